@@ -55,16 +55,16 @@ pub struct TimeMs(pub i64);
 
 /// The name of a piece: a file with bytes of a blob. 128 random bits, so that no two pieces ever share one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct PieceId(pub [u8; 16]);
+pub struct BlobFileId(pub [u8; 16]);
 
-impl PieceId {
+impl BlobFileId {
     /// Reads what `Display` writes: 32 hexadecimal digits in lower case.
-    pub fn parse(text: &[u8]) -> Option<PieceId> {
-        crate::hex::decode_lower_case(text).map(PieceId)
+    pub fn parse(text: &[u8]) -> Option<BlobFileId> {
+        crate::hex::decode_lower_case(text).map(BlobFileId)
     }
 }
 
-impl std::fmt::Display for PieceId {
+impl std::fmt::Display for BlobFileId {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&crate::hex::encode(&self.0))
     }
@@ -75,12 +75,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_name_of_a_piece_reads_back_and_anything_else_is_refused() {
-        let id = PieceId(std::array::from_fn(|byte| byte as u8 * 17));
+    fn the_name_of_a_blob_file_reads_back_and_anything_else_is_refused() {
+        let id = BlobFileId(std::array::from_fn(|byte| byte as u8 * 17));
         assert_eq!(id.to_string(), "00112233445566778899aabbccddeeff");
-        assert_eq!(PieceId::parse(id.to_string().as_bytes()), Some(id));
+        assert_eq!(BlobFileId::parse(id.to_string().as_bytes()), Some(id));
         for text in ["", "00", "00112233445566778899aabbccddeef", "00112233445566778899AABBCCDDEEFF"] {
-            assert_eq!(PieceId::parse(text.as_bytes()), None, "{text}");
+            assert_eq!(BlobFileId::parse(text.as_bytes()), None, "{text}");
         }
     }
 }

@@ -19,7 +19,7 @@ pub mod slot;
 pub mod waits;
 
 pub use codec::{Reader, Truncated};
-pub use ids::{DB_COUNT, DbId, PartitionId, PieceId, TimeMs, Version};
+pub use ids::{BlobFileId, DB_COUNT, DbId, PartitionId, TimeMs, Version};
 pub use shared::SharedBytes;
 pub use slot::{SLOT_COUNT, slot_of};
 pub use waits::{Wait, Waits};

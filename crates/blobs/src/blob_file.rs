@@ -1,7 +1,7 @@
 //! Reads a piece. No byte leaves here before the checksum of its block was compared.
 
-use crate::layout::{BLOCK_BYTES, FOOTER_BYTES, Footer, PIECE_BYTES_MAX, block_count, table_bytes};
-use base::PieceId;
+use crate::layout::{BLOB_FILE_BYTES_MAX, BLOCK_BYTES, FOOTER_BYTES, Footer, block_count, table_bytes};
+use base::BlobFileId;
 use base::checksum::crc32c;
 use env::{File, ReadMode};
 use std::fmt;
@@ -10,8 +10,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 /// An open piece. It stays readable after it has lost its name.
-pub struct Piece {
-    id: PieceId,
+pub struct BlobFile {
+    id: BlobFileId,
     file: Arc<dyn File>,
     data_bytes: u64,
     data_crc64: u64,
@@ -22,11 +22,11 @@ pub struct Piece {
 #[derive(Debug)]
 pub enum ReadError {
     /// There is no such piece.
-    Absent(PieceId),
+    Absent(BlobFileId),
     /// Some bytes are not as they were written.
     Damaged {
         /// The piece.
-        id: PieceId,
+        id: BlobFileId,
         /// Where in its file.
         offset: u64,
         /// What is wrong there.
@@ -57,16 +57,16 @@ impl From<io::Error> for ReadError {
     }
 }
 
-impl Piece {
+impl BlobFile {
     /// Reads footer and table of an open file.
-    pub(crate) fn open(id: PieceId, file: Arc<dyn File>) -> Result<Piece, ReadError> {
+    pub(crate) fn open(id: BlobFileId, file: Arc<dyn File>) -> Result<BlobFile, ReadError> {
         let size = file.size_bytes()?;
         let damaged = |offset, what| ReadError::Damaged { id, offset, what };
         let footer_at = size.checked_sub(FOOTER_BYTES as u64).ok_or(damaged(size, "it is too short"))?;
         let mut bytes = [0; FOOTER_BYTES];
         read_whole(&*file, footer_at, &mut bytes, ReadMode::Wait)?.ok_or(damaged(footer_at, "it is cut off"))?;
         let footer = Footer::decode(&bytes).map_err(|what| damaged(footer_at, what))?;
-        if PIECE_BYTES_MAX < footer.data_bytes || footer.data_bytes + table_bytes(footer.data_bytes) != footer_at {
+        if BLOB_FILE_BYTES_MAX < footer.data_bytes || footer.data_bytes + table_bytes(footer.data_bytes) != footer_at {
             return Err(damaged(footer_at, "its length is not what it says"));
         }
         let mut table = vec![0; table_bytes(footer.data_bytes) as usize];
@@ -75,11 +75,11 @@ impl Piece {
         if crc32c(&table) != footer.table_crc {
             return Err(damaged(footer.data_bytes, "the checksum of its checksums does not match"));
         }
-        Ok(Piece { id, file, data_bytes: footer.data_bytes, data_crc64: footer.data_crc64, table })
+        Ok(BlobFile { id, file, data_bytes: footer.data_bytes, data_crc64: footer.data_crc64, table })
     }
 
     /// Its id.
-    pub fn id(&self) -> PieceId {
+    pub fn id(&self) -> BlobFileId {
         self.id
     }
 
@@ -98,7 +98,7 @@ impl Piece {
         block_count(self.data_bytes)
     }
 
-    /// As [`Piece::read_blocks`], for one.
+    /// As [`BlobFile::read_blocks`], for one.
     ///
     /// # Errors
     /// See there.

@@ -9,8 +9,8 @@
 //!
 //! Invariant: while a [`Held`] exists, no piece is removed.
 
-use crate::store::{GONE_DIR, Store, home_dir, home_path, new_path};
-use base::PieceId;
+use crate::store::{GONE_DIR, Store, home_dir, new_path, settled_path};
+use base::BlobFileId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use std::sync::Arc;
 pub(crate) struct Holds {
     last: u64,
     /// Pieces that were moved to their home since each copy began.
-    moved: BTreeMap<u64, BTreeSet<PieceId>>,
+    moved: BTreeMap<u64, BTreeSet<BlobFileId>>,
 }
 
 impl Holds {
@@ -28,7 +28,7 @@ impl Holds {
         self.moved.is_empty()
     }
 
-    pub(crate) fn note_moved(&mut self, id: PieceId) {
+    pub(crate) fn note_moved(&mut self, id: BlobFileId) {
         self.moved.values_mut().for_each(|moved| _ = moved.insert(id));
     }
 }
@@ -38,14 +38,14 @@ pub struct Held {
     store: Arc<Store>,
     number: u64,
     /// Had no name any more when the moment came.
-    gone: BTreeSet<PieceId>,
+    gone: BTreeSet<BlobFileId>,
 }
 
 /// A piece that a copy needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HeldPiece {
+pub struct HeldBlobFile {
     /// The piece.
-    pub id: PieceId,
+    pub id: BlobFileId,
     /// Its path in the copy.
     pub path: String,
 }
@@ -67,10 +67,10 @@ impl Held {
     ///
     /// # Errors
     /// A directory cannot be listed, or `each` has failed.
-    pub fn each(&self, mut each: impl FnMut(HeldPiece) -> io::Result<()>) -> io::Result<()> {
+    pub fn each(&self, mut each: impl FnMut(HeldBlobFile) -> io::Result<()>) -> io::Result<()> {
         let mut tell = |id| {
             let is_settled_since = self.store.state.lock().holds.moved[&self.number].contains(&id);
-            each(HeldPiece { id, path: if is_settled_since { new_path(id) } else { home_path(id) } })
+            each(HeldBlobFile { id, path: if is_settled_since { new_path(id) } else { settled_path(id) } })
         };
         for first in 0..=u8::MAX {
             self.store.ids_in(&home_dir(first))?.into_iter().try_for_each(&mut tell)?;

@@ -14,13 +14,13 @@ use base::{Reader, Truncated};
 /// Bytes that share a checksum.
 pub const BLOCK_BYTES: usize = 64 << 10;
 /// Most data of a piece: the largest part that S3 knows. It bounds the table in memory.
-pub const PIECE_BYTES_MAX: u64 = 5 << 30;
+pub const BLOB_FILE_BYTES_MAX: u64 = 5 << 30;
 /// Length of the footer.
 pub(crate) const FOOTER_BYTES: usize = 40;
 const FORMAT: u32 = 1;
 const MAGIC: [u8; 8] = *b"LARDERPC";
 
-const _: () = assert!(PIECE_BYTES_MAX.is_multiple_of(BLOCK_BYTES as u64), "only a body's last block is short");
+const _: () = assert!(BLOB_FILE_BYTES_MAX.is_multiple_of(BLOCK_BYTES as u64), "only a body's last block is short");
 
 /// What a footer says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

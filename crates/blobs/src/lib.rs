@@ -33,11 +33,11 @@
 //! 3. The journal is synced before [`Store::start`]. Else a power cut soon after a killed process could bring back an old
 //!    name without its bytes.
 
+mod blob_file;
 mod held;
 mod layout;
 mod md5;
 mod members;
-mod blob_file;
 mod placed;
 mod retained;
 mod space;
@@ -45,10 +45,10 @@ mod store;
 mod writer;
 
 pub use self::md5::Md5;
-pub use held::{Held, HeldPiece};
-pub use layout::{BLOCK_BYTES, PIECE_BYTES_MAX};
+pub use blob_file::{BlobFile, ReadError};
+pub use held::{Held, HeldBlobFile};
+pub use layout::{BLOB_FILE_BYTES_MAX, BLOCK_BYTES};
 pub use members::{Copying, LACKS_ANY_PATH, LOOK_EVERY, Spread};
-pub use blob_file::{Piece, ReadError};
 pub use placed::{PLACED_PATH, Trim};
 pub use retained::retained_path;
 pub use store::{Changes, Pins, Store, Unnamed, places};

@@ -22,9 +22,9 @@
 //! - A committed name has a piece here, or a file in `wanted`, before a checkpoint takes effect that shows it.
 
 use crate::blob_file::ReadError;
-use crate::store::{GONE_DIR, NEW_DIR, Store, found, gone_path, home_dir, home_path, new_path};
+use crate::store::{GONE_DIR, NEW_DIR, Store, found, gone_path, home_dir, new_path, settled_path};
 use crate::writer::Writer;
-use base::PieceId;
+use base::BlobFileId;
 use env::File;
 use std::collections::BTreeSet;
 use std::io;
@@ -48,7 +48,7 @@ const UNKNOWN_WAITS_MAX: u32 = 10;
 pub trait Spread: Send + Sync {
     /// Begins to copy the piece whose data are written to `file`. The bytes of `source`, which the others may have, are the
     /// same. It is the piece itself if there is no such piece.
-    fn begin(&self, id: PieceId, source: PieceId, file: Arc<dyn File>) -> Box<dyn Copying>;
+    fn begin(&self, id: BlobFileId, source: BlobFileId, file: Arc<dyn File>) -> Box<dyn Copying>;
 }
 
 /// A piece on its way to the other members. They remove it if this is dropped before [`Copying::settle`].
@@ -65,21 +65,21 @@ pub trait Copying: Send {
 
 /// What a member lacks.
 pub(crate) struct Wanted {
-    ids: BTreeSet<PieceId>,
+    ids: BTreeSet<BlobFileId>,
     /// Up to here, all had their turn.
-    last: PieceId,
+    last: BlobFileId,
     lacks_any: bool,
     /// Clients wait for these.
-    urgent: BTreeSet<PieceId>,
+    urgent: BTreeSet<BlobFileId>,
     /// Pieces that lost their name while the list of another member was on its way.
-    dropped: Option<BTreeSet<PieceId>>,
+    dropped: Option<BTreeSet<BlobFileId>>,
 }
 
-fn wanted_path(id: PieceId) -> String {
+fn wanted_path(id: BlobFileId) -> String {
     format!("{WANTED_DIR}/{id}")
 }
 
-fn part_path(id: PieceId) -> String {
+fn part_path(id: BlobFileId) -> String {
     format!("{}{PART}", new_path(id))
 }
 
@@ -99,7 +99,7 @@ impl Store {
         }
         let lacks_any = self.lacks_any()?;
         let ids = self.ids_in(WANTED_DIR)?.into_iter().collect();
-        let wanted = Wanted { ids, last: PieceId([0; 16]), lacks_any, urgent: BTreeSet::new(), dropped: None };
+        let wanted = Wanted { ids, last: BlobFileId([0; 16]), lacks_any, urgent: BTreeSet::new(), dropped: None };
         self.state.lock().wanted = Some(wanted);
         self.read_placement()
     }
@@ -154,12 +154,12 @@ impl Store {
         self.state.lock().wanted.is_some()
     }
 
-    /// Begins a piece that another member sends. [`Store::take_in`] must follow [`Writer::finish_received`]. `bytes` is the
+    /// Begins a piece that another member sends. [`Store::accept_received`] must follow [`Writer::finish_received`]. `bytes` is the
     /// length, if it is known.
     ///
     /// # Errors
     /// `AlreadyExists`: it is being received already. `StorageFull`: there is no room.
-    pub fn receive(self: &Arc<Self>, id: PieceId, bytes: Option<u64>) -> io::Result<Writer> {
+    pub fn receive(self: &Arc<Self>, id: BlobFileId, bytes: Option<u64>) -> io::Result<Writer> {
         self.begin_at(id, part_path(id), bytes)
     }
 
@@ -167,34 +167,34 @@ impl Store {
     ///
     /// # Errors
     /// The operating system refused. The piece is kept.
-    pub fn take_in(&self, piece: crate::Unnamed) -> io::Result<()> {
-        let id = piece.name();
+    pub fn accept_received(&self, blob_file: crate::Unnamed) -> io::Result<()> {
+        let id = blob_file.name();
         let _moves = self.moves.lock();
         if self.is_wanted(id) || self.is_placed() { self.bring_home(id).map(drop) } else { Ok(()) }
     }
 
-    /// As [`Store::take_in`], for a piece with the bytes of one that may be here.
+    /// As [`Store::accept_received`], for a piece with the bytes of one that may be here.
     ///
     /// # Errors
     /// `Absent`: it is not.
-    pub fn receive_copy(self: &Arc<Self>, source: PieceId, id: PieceId) -> Result<(), ReadError> {
-        let piece = self.link(source, id)?;
-        Ok(self.take_in(piece)?)
+    pub fn receive_copy(self: &Arc<Self>, source: BlobFileId, id: BlobFileId) -> Result<(), ReadError> {
+        let blob_file = self.link(source, id)?;
+        Ok(self.accept_received(blob_file)?)
     }
 
     /// Whether this member has a piece, whole and synced.
     ///
     /// # Errors
     /// The operating system refused to look.
-    pub fn has(&self, id: PieceId) -> io::Result<bool> {
+    pub fn has(&self, id: BlobFileId) -> io::Result<bool> {
         // In the order in which it moves.
         let is_there = self.exists(&new_path(id))? || self.is_at_home(id)?;
         // A piece that is being received has its place before its directory is synced.
         Ok(is_there && !self.state.lock().uploads.contains(&id))
     }
 
-    pub(crate) fn is_at_home(&self, id: PieceId) -> io::Result<bool> {
-        self.exists(&home_path(id))
+    pub(crate) fn is_at_home(&self, id: BlobFileId) -> io::Result<bool> {
+        self.exists(&settled_path(id))
     }
 
     /// Any error but `NotFound`, such as too many open files, does not say that a file is absent.
@@ -202,23 +202,23 @@ impl Store {
         found(self.disk.open(path).map(drop))
     }
 
-    fn is_wanted(&self, id: PieceId) -> bool {
+    fn is_wanted(&self, id: BlobFileId) -> bool {
         self.state.lock().wanted.as_ref().is_some_and(|wanted| wanted.ids.contains(&id))
     }
 
     /// Notes that a piece with a name is to be fetched, unless it is here.
-    pub(crate) fn want(&self, id: PieceId) -> io::Result<()> {
+    pub(crate) fn want(&self, id: BlobFileId) -> io::Result<()> {
         if !self.is_member() || self.is_at_home(id)? { Ok(()) } else { self.note_wanted(id) }
     }
 
     /// Notes that a piece is to be fetched which is about to be put aside. This survives power loss, or else nothing would say
     /// that the piece is missing.
-    pub(crate) fn want_again(&self, id: PieceId) -> io::Result<()> {
+    pub(crate) fn want_again(&self, id: BlobFileId) -> io::Result<()> {
         self.note_wanted(id)?;
         if self.is_wanted(id) { self.disk.sync_dir(WANTED_DIR) } else { Ok(()) }
     }
 
-    fn note_wanted(&self, id: PieceId) -> io::Result<()> {
+    fn note_wanted(&self, id: BlobFileId) -> io::Result<()> {
         if !self.is_member() || self.is_placed() {
             return Ok(());
         }
@@ -234,7 +234,7 @@ impl Store {
     }
 
     /// A piece is in its place.
-    pub(crate) fn note_arrival(&self, id: PieceId) -> io::Result<()> {
+    pub(crate) fn note_arrival(&self, id: BlobFileId) -> io::Result<()> {
         if self.is_wanted(id) {
             // After a power cut, it would be in `new` again, and nothing would say that it has a name.
             self.disk.sync_dir(&home_dir(id.0[0]))?;
@@ -245,14 +245,14 @@ impl Store {
     }
 
     /// A piece has lost its name.
-    pub(crate) fn want_no_more(&self, id: PieceId) -> io::Result<()> {
+    pub(crate) fn want_no_more(&self, id: BlobFileId) -> io::Result<()> {
         if let Some(dropped) = self.state.lock().wanted.as_mut().and_then(|wanted| wanted.dropped.as_mut()) {
             dropped.insert(id);
         }
         self.forget_wanted(id)
     }
 
-    fn forget_wanted(&self, id: PieceId) -> io::Result<()> {
+    fn forget_wanted(&self, id: BlobFileId) -> io::Result<()> {
         if self.is_wanted(id) {
             found(self.disk.remove(&wanted_path(id)))?;
             let mut state = self.state.lock();
@@ -264,7 +264,7 @@ impl Store {
 
     /// Whether a reader should look again for a piece that is not here, after [`LOOK_EVERY`]. It has done so `waits` times. If
     /// another member has the piece, it is fetched before others.
-    pub fn may_arrive(&self, id: PieceId, waits: u32) -> bool {
+    pub fn may_arrive(&self, id: BlobFileId, waits: u32) -> bool {
         let state = &mut *self.state.lock();
         let (Some(wanted), None) = (&mut state.wanted, &state.placed) else { return false };
         let is_wanted = wanted.ids.contains(&id);
@@ -276,7 +276,7 @@ impl Store {
 
     /// Waits a moment for a piece that another member has. `waits` counts the moments in which nothing has arrived. Returns false
     /// if that is in vain.
-    pub(crate) fn wait_for(&self, id: PieceId, waits: &mut u32) -> bool {
+    pub(crate) fn wait_for(&self, id: BlobFileId, waits: &mut u32) -> bool {
         let may_arrive = self.may_arrive(id, *waits);
         if may_arrive {
             *waits += u32::from(self.arrived.wait_for(&mut self.state.lock(), LOOK_EVERY).timed_out());
@@ -285,18 +285,18 @@ impl Store {
     }
 
     /// Pieces to fetch for which clients wait.
-    pub fn urgent(&self) -> Vec<PieceId> {
+    pub fn urgent(&self) -> Vec<BlobFileId> {
         let mut state = self.state.lock();
         let Some(wanted) = &mut state.wanted else { return Vec::new() };
         std::mem::take(&mut wanted.urgent).into_iter().filter(|id| wanted.ids.contains(id)).collect()
     }
 
     /// The next pieces to fetch, at most `count_max`, each in its turn.
-    pub fn wanted(&self, count_max: usize) -> Vec<PieceId> {
+    pub fn wanted(&self, count_max: usize) -> Vec<BlobFileId> {
         let mut state = self.state.lock();
         let Some(wanted) = &mut state.wanted else { return Vec::new() };
         let later = wanted.ids.range((Bound::Excluded(wanted.last), Bound::Unbounded));
-        let mut next: Vec<PieceId> = later.take(count_max).copied().collect();
+        let mut next: Vec<BlobFileId> = later.take(count_max).copied().collect();
         if next.is_empty() {
             next.extend(wanted.ids.iter().take(count_max));
         }
@@ -305,7 +305,7 @@ impl Store {
     }
 
     /// All pieces that this member knows that it lacks. `None`: it may lack others, too.
-    pub fn lacked(&self) -> Option<Vec<PieceId>> {
+    pub fn lacked(&self) -> Option<Vec<BlobFileId>> {
         let state = self.state.lock();
         state
             .wanted
@@ -324,11 +324,11 @@ impl Store {
     ///
     /// # Errors
     /// The operating system refused.
-    pub fn named(&self, first: u8) -> io::Result<Vec<PieceId>> {
+    pub fn named(&self, first: u8) -> io::Result<Vec<BlobFileId>> {
         // A piece that arrived between the two looks would be in neither.
         let _moves = self.moves.lock();
         self.ensure_complete()?;
-        let mut ids: BTreeSet<PieceId> = self.ids_in(&home_dir(first))?.into_iter().collect();
+        let mut ids: BTreeSet<BlobFileId> = self.ids_in(&home_dir(first))?.into_iter().collect();
         let state = self.state.lock();
         ids.extend(state.wanted.iter().flat_map(|wanted| &wanted.ids).filter(|id| id.0[0] == first));
         Ok(ids.into_iter().collect())
@@ -338,7 +338,7 @@ impl Store {
     ///
     /// # Errors
     /// The operating system refused. Call it again.
-    pub fn place(&self, id: PieceId) -> io::Result<bool> {
+    pub fn place(&self, id: BlobFileId) -> io::Result<bool> {
         let _moves = self.moves.lock();
         // It may have arrived, or lost its name.
         if !self.is_wanted(id) || self.bring_home(id)? {
@@ -356,7 +356,7 @@ impl Store {
     ///
     /// # Errors
     /// The operating system refused. Call it again.
-    pub fn give_up(&self, id: PieceId) -> io::Result<bool> {
+    pub fn abort_fetch(&self, id: BlobFileId) -> io::Result<bool> {
         let _moves = self.moves.lock();
         let was_wanted = self.is_wanted(id);
         self.forget_wanted(id)?;
@@ -364,7 +364,7 @@ impl Store {
     }
 
     /// Whether a stopped member will fetch this piece when it runs again.
-    pub fn will_fetch(&self, id: PieceId) -> bool {
+    pub fn will_fetch(&self, id: BlobFileId) -> bool {
         [LACKS_ANY_PATH, &wanted_path(id)].iter().any(|path| self.disk.open(path).is_ok())
     }
 
@@ -389,8 +389,8 @@ impl Store {
     ///
     /// # Errors
     /// The operating system refused. Call it again.
-    pub fn compare(&self, mine: &[PieceId], theirs: &[PieceId]) -> io::Result<()> {
-        let known: BTreeSet<&PieceId> = theirs.iter().collect();
+    pub fn compare(&self, mine: &[BlobFileId], theirs: &[BlobFileId]) -> io::Result<()> {
+        let known: BTreeSet<&BlobFileId> = theirs.iter().collect();
         for id in mine.iter().filter(|id| !known.contains(id)) {
             let _moves = self.moves.lock();
             self.settle_dropped(*id)?;
@@ -424,13 +424,13 @@ impl Store {
     ///
     /// # Errors
     /// The operating system refused.
-    pub fn unnamed(&self) -> io::Result<Vec<PieceId>> {
+    pub fn unnamed(&self) -> io::Result<Vec<BlobFileId>> {
         let ids = self.ids_in(NEW_DIR)?;
         Ok(self.not_uploaded(ids))
     }
 
     /// Those of these pieces that this process does not upload, and has not reserved.
-    pub fn not_uploaded(&self, mut ids: Vec<PieceId>) -> Vec<PieceId> {
+    pub fn not_uploaded(&self, mut ids: Vec<BlobFileId>) -> Vec<BlobFileId> {
         let state = self.state.lock();
         ids.retain(|id| !state.uploads.contains(id) && !state.reserved.contains(id));
         ids
@@ -440,7 +440,7 @@ impl Store {
     ///
     /// # Errors
     /// The operating system refused to look.
-    pub fn has_name(&self, id: PieceId) -> io::Result<bool> {
+    pub fn has_name(&self, id: BlobFileId) -> io::Result<bool> {
         // As in [`Store::named`].
         let _moves = self.moves.lock();
         self.ensure_complete()?;
@@ -451,7 +451,7 @@ impl Store {
     ///
     /// # Errors
     /// The operating system refused. Call it again.
-    pub fn remove_unnamed(&self, ids: &[PieceId]) -> io::Result<()> {
+    pub fn remove_unnamed(&self, ids: &[BlobFileId]) -> io::Result<()> {
         ids.iter().try_for_each(|id| found(self.disk.remove(&new_path(*id))).map(drop))
     }
 }

@@ -14,9 +14,9 @@
 //!
 //! Invariant: a member that has become placed stays so.
 
-use crate::blob_file::{Piece, ReadError};
-use crate::store::{NEW_DIR, Store, Unnamed, found, home_path, new_path};
-use base::PieceId;
+use crate::blob_file::{BlobFile, ReadError};
+use crate::store::{NEW_DIR, Store, Unnamed, found, new_path, settled_path};
+use base::BlobFileId;
 use base::checksum::Crc64;
 use env::ReadMode;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,12 +31,12 @@ pub const PLACED_PATH: &str = "blobs/PLACED";
 pub(crate) struct Placed {
     seed: u64,
     /// Files that this member intends to remove, with the number of the [`Trim`].
-    trims: BTreeMap<PieceId, u64>,
+    trims: BTreeMap<BlobFileId, u64>,
     last_trim: u64,
     /// Uploads that this member only passes on.
-    pub(crate) staged: BTreeSet<PieceId>,
+    pub(crate) staged: BTreeSet<BlobFileId>,
     /// Files that will never have a name again. The leader has all members delete them.
-    pub(crate) obsolete: BTreeSet<PieceId>,
+    pub(crate) obsolete: BTreeSet<BlobFileId>,
 }
 
 /// The intention to remove surplus copies. Dropping it cancels the removal.
@@ -63,7 +63,7 @@ impl Store {
     ///
     /// # Errors
     /// The marker cannot be written.
-    pub fn enter_placement(&self, random: PieceId) -> io::Result<()> {
+    pub fn enter_placement(&self, random: BlobFileId) -> io::Result<()> {
         let _moves = self.moves.lock();
         if self.is_placed() {
             return Ok(());
@@ -92,7 +92,7 @@ impl Store {
     ///
     /// # Errors
     /// The operating system refused.
-    pub fn list(&self, first: u8) -> io::Result<Vec<PieceId>> {
+    pub fn list(&self, first: u8) -> io::Result<Vec<BlobFileId>> {
         for id in self.ids_in(NEW_DIR)?.into_iter().filter(|id| id.0[0] == first) {
             let _moves = self.moves.lock();
             if self.state.lock().uploads.contains(&id) {
@@ -105,7 +105,7 @@ impl Store {
                 Err(_) => _ = found(self.disk.remove(&new_path(id)))?,
             }
         }
-        let mut ids = self.ids_at_home(first)?;
+        let mut ids = self.settled_ids(first)?;
         // A finished upload that waits for its name is a copy, too.
         ids.extend(self.ids_in(NEW_DIR)?.into_iter().filter(|id| id.0[0] == first));
         Ok(ids)
@@ -115,10 +115,10 @@ impl Store {
     ///
     /// # Errors
     /// See [`ReadError`].
-    pub fn open_at(&self, id: PieceId, path: &str) -> Result<Piece, ReadError> {
+    pub fn open_at(&self, id: BlobFileId, path: &str) -> Result<BlobFile, ReadError> {
         match self.disk.open(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Err(ReadError::Absent(id)),
-            opened => Piece::open(id, opened?),
+            opened => BlobFile::open(id, opened?),
         }
     }
 
@@ -126,17 +126,17 @@ impl Store {
     ///
     /// # Errors
     /// The operating system refused.
-    pub fn length(&self, id: PieceId) -> io::Result<Option<u64>> {
-        for path in [new_path(id), home_path(id)] {
+    pub fn length(&self, id: BlobFileId) -> io::Result<Option<u64>> {
+        for path in [new_path(id), settled_path(id)] {
             match self.open_at(id, &path) {
-                Ok(piece) => {
+                Ok(blob_file) => {
                     let state = self.state.lock();
                     let is_staged = state.placed.as_ref().is_some_and(|placed| placed.staged.contains(&id));
-                    return Ok((!is_staged && !state.uploads.contains(&id)).then(|| piece.data_bytes()));
+                    return Ok((!is_staged && !state.uploads.contains(&id)).then(|| blob_file.data_bytes()));
                 }
                 // After any other error the file counts as missing, so that a good copy replaces it.
                 Err(ReadError::Io(error)) if env::is_out_of_descriptors(&error) => return Err(error),
-                Err(ReadError::Damaged { .. }) if path == home_path(id) => _ = self.set_aside(id)?,
+                Err(ReadError::Damaged { .. }) if path == settled_path(id) => _ = self.quarantine(id)?,
                 Err(_) => {}
             }
         }
@@ -147,7 +147,7 @@ impl Store {
     ///
     /// # Errors
     /// The operating system refused.
-    pub fn confirm(&self, id: PieceId) -> io::Result<Option<u64>> {
+    pub fn confirm(&self, id: BlobFileId) -> io::Result<Option<u64>> {
         {
             // Waits for a removal that has already been decided.
             let _moves = self.moves.lock();
@@ -157,7 +157,7 @@ impl Store {
     }
 
     /// Notes the intention to remove these files. Call it before other members are asked to confirm theirs.
-    pub fn begin_trim(self: &Arc<Self>, ids: &[PieceId]) -> Trim {
+    pub fn begin_trim(self: &Arc<Self>, ids: &[BlobFileId]) -> Trim {
         let number = self.with_placed(|placed| {
             placed.last_trim += 1;
             placed.trims.extend(ids.iter().map(|id| (*id, placed.last_trim)));
@@ -170,7 +170,7 @@ impl Store {
     ///
     /// # Errors
     /// The operating system refused.
-    pub fn delete(&self, ids: &[PieceId]) -> io::Result<()> {
+    pub fn delete(&self, ids: &[BlobFileId]) -> io::Result<()> {
         for id in ids {
             let _moves = self.moves.lock();
             self.settle_dropped(*id)?;
@@ -179,17 +179,17 @@ impl Store {
     }
 
     /// Notes that this member is not a holder of an upload. Its file is removed once the upload has a name.
-    pub fn mark_staged(&self, id: PieceId) {
+    pub fn mark_staged(&self, id: BlobFileId) {
         self.with_placed(|placed| placed.staged.insert(id));
     }
 
     /// Notes files that will never have a name.
-    pub fn mark_obsolete(&self, ids: impl IntoIterator<Item = PieceId>) {
+    pub fn mark_obsolete(&self, ids: impl IntoIterator<Item = BlobFileId>) {
         self.with_placed(|placed| placed.obsolete.extend(ids));
     }
 
     /// Takes up to `count_max` obsolete files that are not pinned.
-    pub fn take_obsolete(&self, count_max: usize) -> Vec<PieceId> {
+    pub fn take_obsolete(&self, count_max: usize) -> Vec<BlobFileId> {
         let state = &mut *self.state.lock();
         let Some(placed) = &mut state.placed else { return Vec::new() };
         placed.obsolete.extract_if(.., |id| !state.readers.contains_key(id)).take(count_max).collect()
@@ -202,8 +202,8 @@ impl Store {
     /// The operating system refused.
     pub fn begin_copy(
         self: &Arc<Self>,
-        source: PieceId,
-        id: PieceId,
+        source: BlobFileId,
+        id: BlobFileId,
         (bytes, crc64): (u64, u64),
     ) -> Result<(Unnamed, bool), ReadError> {
         let (mut copy, is_here) = match self.link(source, id) {
@@ -228,7 +228,7 @@ impl Trim {
     ///
     /// # Errors
     /// The operating system refused.
-    pub fn finish(self, confirmed: &[PieceId]) -> io::Result<usize> {
+    pub fn finish(self, confirmed: &[BlobFileId]) -> io::Result<usize> {
         let mut count = 0;
         for id in confirmed {
             let _moves = self.store.moves.lock();

@@ -7,9 +7,9 @@
 //!
 //! Invariant: a retained piece never counts as a copy. Only [`Store::open_retained`] finds it.
 
-use crate::blob_file::{Piece, ReadError};
+use crate::blob_file::{BlobFile, ReadError};
 use crate::store::{Store, found};
-use base::PieceId;
+use base::BlobFileId;
 use std::io;
 use std::sync::atomic::Ordering;
 
@@ -17,7 +17,7 @@ const RETAIN_PATH: &str = "blobs/RETAIN";
 const RETAINED_DIR: &str = "blobs/retained";
 
 /// The path of a retained piece.
-pub fn retained_path(id: PieceId) -> String {
+pub fn retained_path(id: BlobFileId) -> String {
     format!("{RETAINED_DIR}/{id}")
 }
 
@@ -44,7 +44,7 @@ impl Store {
     ///
     /// # Errors
     /// The directory cannot be listed.
-    pub fn retained(&self) -> io::Result<Vec<PieceId>> {
+    pub fn retained(&self) -> io::Result<Vec<BlobFileId>> {
         self.ids_in(RETAINED_DIR)
     }
 
@@ -52,7 +52,7 @@ impl Store {
     ///
     /// # Errors
     /// The operating system refused. Call it again.
-    pub fn release(&self, ids: &[PieceId]) -> io::Result<()> {
+    pub fn release(&self, ids: &[BlobFileId]) -> io::Result<()> {
         ids.iter().try_for_each(|id| found(self.disk.remove(&retained_path(*id))).map(drop))
     }
 
@@ -60,7 +60,7 @@ impl Store {
     ///
     /// # Errors
     /// See [`ReadError`].
-    pub fn open_retained(&self, id: PieceId) -> Result<Piece, ReadError> {
+    pub fn open_retained(&self, id: BlobFileId) -> Result<BlobFile, ReadError> {
         match self.open_here(id) {
             Err(ReadError::Absent(_)) => self.open_at(id, &retained_path(id)),
             opened => opened,
@@ -74,7 +74,7 @@ impl Store {
     }
 
     /// Removes or retains the file of a piece that has lost its name.
-    pub(crate) fn discard(&self, id: PieceId, path: &str) -> io::Result<()> {
+    pub(crate) fn discard(&self, id: BlobFileId, path: &str) -> io::Result<()> {
         if !self.retains.load(Ordering::Acquire) {
             return found(self.disk.remove(path)).map(drop);
         }

@@ -1,12 +1,12 @@
 //! The directories of pieces: who is where, and why. See the crate's text for the rules.
 
+use crate::blob_file::{BlobFile, ReadError};
 use crate::held::Holds;
 use crate::members::{Spread, Wanted};
-use crate::blob_file::{Piece, ReadError};
 use crate::placed::Placed;
 use crate::space::{Promise, Space};
 use crate::writer::Writer;
-use base::PieceId;
+use base::BlobFileId;
 use env::Disk;
 use parking_lot::{Condvar, Mutex};
 use std::any::Any;
@@ -19,11 +19,11 @@ pub(crate) const NEW_DIR: &str = "blobs/new";
 pub(crate) const GONE_DIR: &str = "blobs/gone";
 const BAD_DIR: &str = "blobs/bad";
 
-pub(crate) fn new_path(id: PieceId) -> String {
+pub(crate) fn new_path(id: BlobFileId) -> String {
     format!("{NEW_DIR}/{id}")
 }
 
-pub(crate) fn gone_path(id: PieceId) -> String {
+pub(crate) fn gone_path(id: BlobFileId) -> String {
     format!("{GONE_DIR}/{id}")
 }
 
@@ -32,22 +32,22 @@ pub(crate) fn home_dir(first: u8) -> String {
     format!("blobs/{first:02x}")
 }
 
-pub(crate) fn home_path(id: PieceId) -> String {
+pub(crate) fn settled_path(id: BlobFileId) -> String {
     format!("{}/{id}", home_dir(id.0[0]))
 }
 
 /// Where a piece may be. It moves from `new` to its home to `gone`, so a search in this order does not miss it.
-pub fn places(id: PieceId) -> [String; 4] {
-    [home_path(id), new_path(id), home_path(id), gone_path(id)]
+pub fn places(id: BlobFileId) -> [String; 4] {
+    [settled_path(id), new_path(id), settled_path(id), gone_path(id)]
 }
 
 /// Pieces that gained a name, and pieces that lost it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Changes {
     /// These have one now.
-    pub kept: Vec<PieceId>,
+    pub kept: Vec<BlobFileId>,
     /// These have none any more.
-    pub dropped: Vec<PieceId>,
+    pub dropped: Vec<BlobFileId>,
 }
 
 /// All pieces of a data directory.
@@ -65,7 +65,7 @@ pub struct Store {
     /// Deleted pieces are kept until they are archived.
     pub(crate) retains: AtomicBool,
     /// Damaged pieces that were put aside.
-    aside_count: AtomicU64,
+    quarantined_count: AtomicU64,
     /// Files created in `new`, and how many of them the last sync of that directory covered. `None` after a sync that
     /// failed: nobody knows which names are durable, and the next sync may not say so.
     created_count: AtomicU64,
@@ -75,15 +75,15 @@ pub struct Store {
 #[derive(Default)]
 pub(crate) struct State {
     /// How many readers each piece has.
-    pub(crate) readers: BTreeMap<PieceId, u32>,
+    pub(crate) readers: BTreeMap<BlobFileId, u32>,
     /// Files in `gone`.
-    pub(crate) gone: BTreeSet<PieceId>,
+    pub(crate) gone: BTreeSet<BlobFileId>,
     /// Copies that are being made of everything.
     pub(crate) holds: Holds,
     /// Pieces that this process uploads, which have no name yet, and those that it receives.
-    pub(crate) uploads: BTreeSet<PieceId>,
+    pub(crate) uploads: BTreeSet<BlobFileId>,
     /// Pieces that another member uploads, which have no name yet. This member may receive them.
-    pub(crate) reserved: BTreeSet<PieceId>,
+    pub(crate) reserved: BTreeSet<BlobFileId>,
     /// Directories that exist, and those whose names have changed since the last [`Store::sync_moves`].
     dirs: BTreeSet<String>,
     pub(crate) moved: BTreeSet<String>,
@@ -105,7 +105,7 @@ impl Store {
             spread: OnceLock::new(),
             era: AtomicU64::new(0),
             retains: AtomicBool::new(false),
-            aside_count: AtomicU64::new(0),
+            quarantined_count: AtomicU64::new(0),
             created_count: AtomicU64::new(0),
             synced_count: Mutex::new(Some(0)),
         })
@@ -128,11 +128,11 @@ impl Store {
     ///
     /// # Errors
     /// `StorageFull`: the disk has no room for that many bytes.
-    pub fn begin(self: &Arc<Self>, id: PieceId, bytes: Option<u64>) -> io::Result<Writer> {
+    pub fn begin(self: &Arc<Self>, id: BlobFileId, bytes: Option<u64>) -> io::Result<Writer> {
         self.begin_at(id, new_path(id), bytes)
     }
 
-    pub(crate) fn begin_at(self: &Arc<Self>, id: PieceId, path: String, bytes: Option<u64>) -> io::Result<Writer> {
+    pub(crate) fn begin_at(self: &Arc<Self>, id: BlobFileId, path: String, bytes: Option<u64>) -> io::Result<Writer> {
         // Before the file is there: without a name and an upload, it would be removed.
         if !self.state.lock().uploads.insert(id) {
             return Err(io::ErrorKind::AlreadyExists.into());
@@ -144,7 +144,7 @@ impl Store {
         begun
     }
 
-    fn create(self: &Arc<Self>, id: PieceId, path: String, bytes: Option<u64>) -> io::Result<Writer> {
+    fn create(self: &Arc<Self>, id: BlobFileId, path: String, bytes: Option<u64>) -> io::Result<Writer> {
         let mut promise = Promise::default();
         self.space.promise(self.disk(), &mut promise, bytes.unwrap_or(0))?;
         let created = self.ensure_dir(NEW_DIR).and_then(|()| self.disk.create_new(&path));
@@ -167,7 +167,7 @@ impl Store {
     ///
     /// # Errors
     /// `Absent`: there is no such piece. Some file systems have no links.
-    pub fn copy(self: &Arc<Self>, source: PieceId, id: PieceId) -> Result<Unnamed, ReadError> {
+    pub fn copy(self: &Arc<Self>, source: BlobFileId, id: BlobFileId) -> Result<Unnamed, ReadError> {
         let mut waits = 0;
         let mut copied = loop {
             match self.link(source, id) {
@@ -184,7 +184,7 @@ impl Store {
         Ok(copied)
     }
 
-    pub(crate) fn link(self: &Arc<Self>, source: PieceId, id: PieceId) -> Result<Unnamed, ReadError> {
+    pub(crate) fn link(self: &Arc<Self>, source: BlobFileId, id: BlobFileId) -> Result<Unnamed, ReadError> {
         let era = self.era();
         // As in [`Store::begin_at`].
         if !self.state.lock().uploads.insert(id) {
@@ -204,14 +204,14 @@ impl Store {
         self.note_created();
         // If the rest fails, this removes the link.
         let mut unnamed = Unnamed::new(Arc::clone(self), id, 0, 0, era);
-        let copied = Piece::open(id, self.disk.open(&new_path(id))?)?;
+        let copied = BlobFile::open(id, self.disk.open(&new_path(id))?)?;
         (unnamed.bytes, unnamed.crc64) = (copied.data_bytes(), copied.crc64());
         self.sync_new()?;
         Ok(unnamed)
     }
 
     /// Stands for a piece without a name that other members have. Dropping it removes no file.
-    pub fn placeholder(self: &Arc<Self>, id: PieceId) -> Unnamed {
+    pub fn placeholder(self: &Arc<Self>, id: BlobFileId) -> Unnamed {
         self.state.lock().reserved.insert(id);
         let (store, era) = (Arc::clone(self), self.era());
         Unnamed {
@@ -229,10 +229,10 @@ impl Store {
 
     /// As [`Store::placeholder`], on the leader, for a piece that another member is about to upload. The piece counts as an
     /// upload of this process: it is no orphan, and it is deleted everywhere if it gets no name.
-    pub fn reserve(self: &Arc<Self>, id: PieceId) -> Unnamed {
-        let mut piece = self.placeholder(id);
-        piece.is_own_upload = true;
-        piece
+    pub fn reserve(self: &Arc<Self>, id: BlobFileId) -> Unnamed {
+        let mut blob_file = self.placeholder(id);
+        blob_file.is_own_upload = true;
+        blob_file
     }
 
     /// A file was created in `new`, or got its name there.
@@ -273,7 +273,7 @@ impl Store {
     ///
     /// # Errors
     /// See [`ReadError`].
-    pub fn open(&self, id: PieceId) -> Result<Piece, ReadError> {
+    pub fn open(&self, id: BlobFileId) -> Result<BlobFile, ReadError> {
         let mut waits = 0;
         loop {
             match self.open_here(id) {
@@ -287,10 +287,10 @@ impl Store {
     ///
     /// # Errors
     /// See [`ReadError`].
-    pub fn open_here(&self, id: PieceId) -> Result<Piece, ReadError> {
+    pub fn open_here(&self, id: BlobFileId) -> Result<BlobFile, ReadError> {
         for path in places(id) {
             match self.disk.open(&path) {
-                Ok(file) => return Piece::open(id, file),
+                Ok(file) => return BlobFile::open(id, file),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(error.into()),
             }
@@ -300,7 +300,7 @@ impl Store {
 
     /// Keeps these pieces readable until the result is dropped, even if they lose their name meanwhile. The caller must
     /// then check that they still have it.
-    pub fn pin(self: &Arc<Self>, ids: Vec<PieceId>) -> Pins {
+    pub fn pin(self: &Arc<Self>, ids: Vec<BlobFileId>) -> Pins {
         let mut state = self.state.lock();
         for id in &ids {
             *state.readers.entry(*id).or_default() += 1;
@@ -335,9 +335,9 @@ impl Store {
     }
 
     /// Moves a piece out of `new`. Returns whether it was there.
-    pub(crate) fn bring_home(&self, id: PieceId) -> io::Result<bool> {
+    pub(crate) fn bring_home(&self, id: BlobFileId) -> io::Result<bool> {
         self.ensure_dir(&home_dir(id.0[0]))?;
-        let is_there = found(self.disk.rename(&new_path(id), &home_path(id)))?;
+        let is_there = found(self.disk.rename(&new_path(id), &settled_path(id)))?;
         if is_there {
             self.state.lock().moved.extend([NEW_DIR.to_owned(), home_dir(id.0[0])]);
             self.note_arrival(id)?;
@@ -345,10 +345,10 @@ impl Store {
         Ok(is_there)
     }
 
-    pub(crate) fn settle_dropped(&self, id: PieceId) -> io::Result<()> {
+    pub(crate) fn settle_dropped(&self, id: BlobFileId) -> io::Result<()> {
         self.ensure_dir(GONE_DIR)?;
         self.want_no_more(id)?;
-        for (dir, path) in [(NEW_DIR.to_owned(), new_path(id)), (home_dir(id.0[0]), home_path(id))] {
+        for (dir, path) in [(NEW_DIR.to_owned(), new_path(id)), (home_dir(id.0[0]), settled_path(id))] {
             if found(self.disk.rename(&path, &gone_path(id)))? {
                 let mut state = self.state.lock();
                 state.gone.insert(id);
@@ -363,7 +363,7 @@ impl Store {
     /// # Errors
     /// The operating system refused. Call it again.
     pub fn clean(&self) -> io::Result<()> {
-        let unread: Vec<PieceId> = {
+        let unread: Vec<BlobFileId> = {
             let state = self.state.lock();
             if !state.holds.is_empty() {
                 return Ok(());
@@ -399,13 +399,13 @@ impl Store {
     /// # Errors
     /// The operating system refused. Nothing with a name was removed.
     pub fn start(&self, changes: &Changes, knows_all: bool) -> io::Result<()> {
-        let kept: BTreeSet<PieceId> = changes.kept.iter().copied().collect();
-        let dropped: BTreeSet<PieceId> = changes.dropped.iter().copied().collect();
+        let kept: BTreeSet<BlobFileId> = changes.kept.iter().copied().collect();
+        let dropped: BTreeSet<BlobFileId> = changes.dropped.iter().copied().collect();
         self.read_retention()?;
         for id in self.ids_in(GONE_DIR)? {
             self.discard(id, &gone_path(id))?;
         }
-        let has_name = |id: &PieceId| (kept.contains(id) || !knows_all) && !dropped.contains(id);
+        let has_name = |id: &BlobFileId| (kept.contains(id) || !knows_all) && !dropped.contains(id);
         let (named, nameless): (Vec<_>, Vec<_>) = self.ids_in(NEW_DIR)?.into_iter().partition(has_name);
         for id in nameless {
             self.discard(id, &new_path(id))?;
@@ -418,7 +418,7 @@ impl Store {
     ///
     /// # Errors
     /// The directory cannot be listed.
-    pub fn ids_at_home(&self, first: u8) -> io::Result<Vec<PieceId>> {
+    pub fn settled_ids(&self, first: u8) -> io::Result<Vec<BlobFileId>> {
         self.ids_in(&home_dir(first))
     }
 
@@ -427,7 +427,7 @@ impl Store {
     ///
     /// # Errors
     /// The operating system refused.
-    pub fn set_aside(&self, id: PieceId) -> io::Result<Option<String>> {
+    pub fn quarantine(&self, id: BlobFileId) -> io::Result<Option<String>> {
         let _moves = self.moves.lock();
         if !self.is_at_home(id)? {
             return Ok(None);
@@ -435,32 +435,32 @@ impl Store {
         self.ensure_dir(BAD_DIR)?;
         self.want_again(id)?;
         let path = format!("{BAD_DIR}/{id}");
-        self.disk.rename(&home_path(id), &path)?;
+        self.disk.rename(&settled_path(id), &path)?;
         self.state.lock().moved.extend([home_dir(id.0[0]), BAD_DIR.to_owned()]);
-        self.aside_count.fetch_add(1, Ordering::Relaxed);
+        self.quarantined_count.fetch_add(1, Ordering::Relaxed);
         Ok(Some(path))
     }
 
     /// Damaged pieces that were put aside since the start.
-    pub fn aside_count(&self) -> u64 {
-        self.aside_count.load(Ordering::Relaxed)
+    pub fn quarantined_count(&self) -> u64 {
+        self.quarantined_count.load(Ordering::Relaxed)
     }
 
     /// Calls `each` with every piece that is where pieces with a name are, and its path.
     ///
     /// # Errors
     /// A directory cannot be listed.
-    pub fn each_at_home(&self, mut each: impl FnMut(PieceId, String)) -> io::Result<()> {
+    pub fn each_settled(&self, mut each: impl FnMut(BlobFileId, String)) -> io::Result<()> {
         for first in 0..=u8::MAX {
-            self.ids_in(&home_dir(first))?.into_iter().for_each(|id| each(id, home_path(id)));
+            self.ids_in(&home_dir(first))?.into_iter().for_each(|id| each(id, settled_path(id)));
         }
         Ok(())
     }
 
     /// The pieces in a directory. Other files are left alone.
-    pub(crate) fn ids_in(&self, dir: &str) -> io::Result<Vec<PieceId>> {
+    pub(crate) fn ids_in(&self, dir: &str) -> io::Result<Vec<BlobFileId>> {
         match self.disk.list(dir) {
-            Ok(names) => Ok(names.iter().filter_map(|name| PieceId::parse(name.as_bytes())).collect()),
+            Ok(names) => Ok(names.iter().filter_map(|name| BlobFileId::parse(name.as_bytes())).collect()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
             Err(error) => Err(error),
         }
@@ -483,7 +483,7 @@ pub(crate) fn found(done: io::Result<()>) -> io::Result<bool> {
 /// Pieces that somebody reads.
 pub struct Pins {
     store: Arc<Store>,
-    ids: Vec<PieceId>,
+    ids: Vec<BlobFileId>,
 }
 
 impl Drop for Pins {
@@ -502,7 +502,7 @@ impl Drop for Pins {
 /// A whole piece that has no name yet. It is removed unless [`Unnamed::name`] is called.
 pub struct Unnamed {
     store: Arc<Store>,
-    id: PieceId,
+    id: BlobFileId,
     bytes: u64,
     crc64: u64,
     era: u64,
@@ -516,7 +516,7 @@ pub struct Unnamed {
 }
 
 impl Unnamed {
-    pub(crate) fn new(store: Arc<Store>, id: PieceId, bytes: u64, crc64: u64, era: u64) -> Unnamed {
+    pub(crate) fn new(store: Arc<Store>, id: BlobFileId, bytes: u64, crc64: u64, era: u64) -> Unnamed {
         store.state.lock().uploads.insert(id);
         Unnamed {
             store,
@@ -542,13 +542,13 @@ impl Unnamed {
     /// has only passed it on.
     ///
     /// # Errors
-    /// As [`Store::take_in`].
-    pub fn hand_over(mut self) -> io::Result<()> {
+    /// As [`Store::accept_received`].
+    pub fn transfer_to_leader(mut self) -> io::Result<()> {
         // If this member led later, it would delete a piece that has a name by then.
         self.is_own_upload = false;
         let store = Arc::clone(&self.store);
         let is_staged = store.with_placed(|placed| placed.staged.contains(&self.id)) == Some(true);
-        if self.is_placeholder || is_staged { Ok(()) } else { store.take_in(self) }
+        if self.is_placeholder || is_staged { Ok(()) } else { store.accept_received(self) }
     }
 
     /// Whether it may get a name. If not, the other members of the cluster may have removed it.
@@ -557,7 +557,7 @@ impl Unnamed {
     }
 
     /// Its id.
-    pub fn id(&self) -> PieceId {
+    pub fn id(&self) -> BlobFileId {
         self.id
     }
 
@@ -572,7 +572,7 @@ impl Unnamed {
     }
 
     /// The piece gets a name now: from here on, the journal decides about it. Returns its id.
-    pub fn name(mut self) -> PieceId {
+    pub fn name(mut self) -> BlobFileId {
         self.is_named = true;
         self.id
     }

@@ -4,11 +4,11 @@
 //!
 //! Invariant: a file whose writer was dropped before [`Writer::finish`] is removed.
 
-use crate::layout::{BLOCK_BYTES, Footer, PIECE_BYTES_MAX};
+use crate::layout::{BLOB_FILE_BYTES_MAX, BLOCK_BYTES, Footer};
 use crate::members::Copying;
 use crate::space::Promise;
 use crate::store::{Store, Unnamed, new_path};
-use base::PieceId;
+use base::BlobFileId;
 use base::checksum::{Crc64, crc32c};
 use env::File;
 use std::io;
@@ -25,7 +25,7 @@ const _: () = assert!(BUFFER_BYTES.is_multiple_of(BLOCK_BYTES), "only the last b
 /// One piece that is being written.
 pub struct Writer {
     store: Arc<Store>,
-    id: PieceId,
+    id: BlobFileId,
     /// Where it is until it is whole. Only a received piece moves then.
     path: String,
     file: Arc<dyn File>,
@@ -43,7 +43,13 @@ pub struct Writer {
 }
 
 impl Writer {
-    pub(crate) fn new(store: Arc<Store>, id: PieceId, path: String, file: Arc<dyn File>, promise: Promise) -> Writer {
+    pub(crate) fn new(
+        store: Arc<Store>,
+        id: BlobFileId,
+        path: String,
+        file: Arc<dyn File>,
+        promise: Promise,
+    ) -> Writer {
         Writer {
             era: store.era(),
             store,
@@ -73,7 +79,7 @@ impl Writer {
 
     /// Copies bytes into the buffer, and returns how many. None: call [`Writer::flush`] first, or the piece is full.
     pub fn take(&mut self, bytes: &[u8]) -> usize {
-        let left = usize::try_from(PIECE_BYTES_MAX - self.bytes()).unwrap_or(usize::MAX);
+        let left = usize::try_from(BLOB_FILE_BYTES_MAX - self.bytes()).unwrap_or(usize::MAX);
         let count = bytes.len().min(BUFFER_BYTES - self.buffer.len()).min(left);
         self.buffer.extend_from_slice(&bytes[..count]);
         count
@@ -86,7 +92,7 @@ impl Writer {
 
     /// Whether the piece has no room for more.
     pub fn is_full(&self) -> bool {
-        self.bytes() == PIECE_BYTES_MAX
+        self.bytes() == BLOB_FILE_BYTES_MAX
     }
 
     /// Whether the buffer must be flushed before the next [`Writer::take`].

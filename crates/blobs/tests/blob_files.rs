@@ -1,14 +1,14 @@
 //! Writing and reading pieces: lengths around the limits of blocks and buffers, damage, a full disk.
 
-use base::PieceId;
+use base::BlobFileId;
 use base::checksum::Crc64;
-use blobs::{BLOCK_BYTES, BUFFER_BYTES, Piece, ReadError, Store, Unnamed};
+use blobs::{BLOCK_BYTES, BUFFER_BYTES, BlobFile, ReadError, Store, Unnamed};
 use env::{ReadMode, RealDisk};
 use sim::{Fault, SimDisk};
 use std::io;
 use std::sync::Arc;
 
-const ID: PieceId = PieceId([0xab; 16]);
+const ID: BlobFileId = BlobFileId([0xab; 16]);
 
 fn bytes(count: usize) -> Vec<u8> {
     (0..count).map(|at| ((at * 31) >> 3) as u8).collect()
@@ -26,10 +26,10 @@ fn upload(store: &Arc<Store>, mut bytes: &[u8], known: bool) -> io::Result<Unnam
     writer.finish()
 }
 
-fn download(piece: &Piece) -> Result<Vec<u8>, ReadError> {
+fn download(blob_file: &BlobFile) -> Result<Vec<u8>, ReadError> {
     let (mut all, mut block) = (Vec::new(), Vec::new());
-    for index in 0..piece.block_count() {
-        piece.read_block(index, &mut block, ReadMode::Wait)?;
+    for index in 0..blob_file.block_count() {
+        blob_file.read_block(index, &mut block, ReadMode::Wait)?;
         all.extend_from_slice(&block);
     }
     Ok(all)
@@ -41,13 +41,13 @@ fn what_was_written_is_read_whatever_its_length() {
     let store = Store::new(Arc::new(RealDisk::open(dir.path()).unwrap()));
     for count in [0, 1, BLOCK_BYTES - 1, BLOCK_BYTES, BLOCK_BYTES + 1, BUFFER_BYTES, 3 * BUFFER_BYTES + 5, 20 << 20] {
         let bytes = bytes(count);
-        let piece = upload(&store, &bytes, count % 2 == 0).unwrap();
+        let blob_file = upload(&store, &bytes, count % 2 == 0).unwrap();
         let mut sum = Crc64::new();
         sum.update(&bytes);
-        assert_eq!((piece.bytes(), piece.crc64()), (count as u64, sum.value()));
+        assert_eq!((blob_file.bytes(), blob_file.crc64()), (count as u64, sum.value()));
         let open = store.open(ID).unwrap();
         assert!(download(&open).unwrap() == bytes, "{count} bytes");
-        drop(piece);
+        drop(blob_file);
         assert!(matches!(store.open(ID), Err(ReadError::Absent(ID))));
     }
     assert_eq!(std::fs::read_dir(dir.path().join("blobs/new")).unwrap().count(), 0);
@@ -57,11 +57,11 @@ fn what_was_written_is_read_whatever_its_length() {
 fn a_copy_has_the_bytes_and_outlives_its_source() {
     let store = Store::new(Arc::new(SimDisk::new()));
     let source = upload(&store, &bytes(100_000), true).unwrap();
-    let copy = store.copy(ID, PieceId([1; 16])).unwrap();
+    let copy = store.copy(ID, BlobFileId([1; 16])).unwrap();
     assert_eq!((copy.bytes(), copy.crc64()), (source.bytes(), source.crc64()));
     drop(source);
-    assert!(download(&store.open(PieceId([1; 16])).unwrap()).unwrap() == bytes(100_000));
-    assert!(matches!(store.copy(ID, PieceId([2; 16])), Err(ReadError::Absent(ID))));
+    assert!(download(&store.open(BlobFileId([1; 16])).unwrap()).unwrap() == bytes(100_000));
+    assert!(matches!(store.copy(ID, BlobFileId([2; 16])), Err(ReadError::Absent(ID))));
 }
 
 #[test]
@@ -73,11 +73,11 @@ fn no_flipped_bit_is_ever_read() {
     let size = disk.content()[&path].len();
     for bit in 0..size * 8 {
         disk.flip_bit(&path, bit);
-        let read = store.open(id).and_then(|piece| download(&piece));
+        let read = store.open(id).and_then(|blob_file| download(&blob_file));
         assert!(matches!(read, Err(ReadError::Damaged { .. })), "bit {bit}");
         disk.flip_bit(&path, bit);
     }
-    assert!(store.open(id).and_then(|piece| download(&piece)).is_ok());
+    assert!(store.open(id).and_then(|blob_file| download(&blob_file)).is_ok());
 }
 
 #[test]

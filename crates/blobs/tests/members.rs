@@ -1,7 +1,7 @@
 //! Pieces of a member of a cluster: what is missing is known, whatever happens, and nothing gets a name that the others may
 //! have removed.
 
-use base::PieceId;
+use base::BlobFileId;
 use base::checksum::Crc64;
 use blobs::{Changes, Copying, ReadError, Spread, Store, Unnamed, Writer};
 use env::{DirLock, Disk, File, LockError};
@@ -14,7 +14,7 @@ use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
 
-const ID: PieceId = PieceId([0xab; 16]);
+const ID: BlobFileId = BlobFileId([0xab; 16]);
 
 fn member(disk: &SimDisk) -> Arc<Store> {
     let store = Store::new(Arc::new(disk.clone()));
@@ -51,19 +51,19 @@ fn is_here(store: &Store) -> bool {
 }
 
 #[test]
-fn a_piece_with_a_name_is_here_or_wanted_after_every_crash() {
+fn a_blob_file_with_a_name_is_here_or_wanted_after_every_crash() {
     let disk = SimDisk::new();
     let store = member(&disk);
     let begun = disk.trace_count();
     store.settle(&named()).unwrap();
     store.sync_moves().unwrap();
     let known = disk.trace_count();
-    store.take_in(received(&store)).unwrap();
+    store.accept_received(received(&store)).unwrap();
     assert_eq!((is_here(&store), store.wanted_count()), (true, Some(0)));
     store.sync_moves().unwrap();
-    assert!(store.set_aside(ID).unwrap().is_some());
+    assert!(store.quarantine(ID).unwrap().is_some());
     assert_eq!((is_here(&store), store.wanted(9)), (false, vec![ID]));
-    store.take_in(received(&store)).unwrap();
+    store.accept_received(received(&store)).unwrap();
     assert_eq!((is_here(&store), store.wanted_count()), (true, Some(0)));
     let mut cut_count = 0;
     for cut in disk.cuts(begun).into_iter().filter(|cut| known <= cut.ops) {
@@ -77,13 +77,13 @@ fn a_piece_with_a_name_is_here_or_wanted_after_every_crash() {
 }
 
 #[test]
-fn a_piece_that_arrives_after_its_name_was_lost_gets_no_place() {
+fn a_blob_file_that_arrives_after_its_name_was_lost_gets_no_place() {
     let disk = SimDisk::new();
     let store = member(&disk);
     store.settle(&named()).unwrap();
     let late = received(&store);
     store.settle(&removed()).unwrap();
-    store.take_in(late).unwrap();
+    store.accept_received(late).unwrap();
     // The member that fetches it asks for the next step only now.
     assert!(store.place(ID).unwrap());
     store.clean().unwrap();
@@ -102,7 +102,7 @@ struct Others {
 }
 
 impl Spread for Others {
-    fn begin(&self, id: PieceId, source: PieceId, _: Arc<dyn File>) -> Box<dyn Copying> {
+    fn begin(&self, id: BlobFileId, source: BlobFileId, _: Arc<dyn File>) -> Box<dyn Copying> {
         assert_eq!((id, source), (ID, ID));
         Box::new(Others { sent: Arc::clone(&self.sent), take_it: self.take_it })
     }
@@ -234,7 +234,7 @@ impl Disk for Interrupted {
 }
 
 #[test]
-fn a_piece_that_arrives_while_names_are_looked_for_has_one() {
+fn a_blob_file_that_arrives_while_names_are_looked_for_has_one() {
     let looks: [(String, Look); 2] = [
         ("list blobs/ab".into(), |store| store.named(0xab).unwrap() == [ID]),
         (format!("open blobs/ab/{ID}"), |store| store.has_name(ID).unwrap()),
@@ -245,7 +245,7 @@ fn a_piece_that_arrives_while_names_are_looked_for_has_one() {
         let late = received(&store);
         let (arriving, arrived) = (Arc::clone(&store), mpsc::channel());
         disk.interrupt(&operation, move || {
-            thread::spawn(move || arrived.0.send(arriving.take_in(late)));
+            thread::spawn(move || arrived.0.send(arriving.accept_received(late)));
             // It must wait until the look is over. So this ends in vain, and the test cannot fail because it is short.
             if let Ok(early) = arrived.1.recv_timeout(Duration::from_millis(300)) {
                 early.unwrap();
@@ -265,17 +265,17 @@ fn wrong_bytes_get_no_place_although_their_name_is_committed_meanwhile() {
     assert_eq!(refused.unwrap_err().kind(), io::ErrorKind::InvalidData);
     store.settle(&named()).unwrap();
     assert_eq!((is_here(&store), store.wanted(9)), (false, vec![ID]));
-    store.take_in(received(&store)).unwrap();
+    store.accept_received(received(&store)).unwrap();
     assert!(is_here(&store));
 }
 
 #[test]
-fn a_member_has_a_piece_only_once_its_directory_is_synced() {
+fn a_member_has_a_blob_file_only_once_its_directory_is_synced() {
     let (disk, store) = Interrupted::member();
     let (asking, had_it) = (Arc::clone(&store), Arc::new(AtomicBool::new(true)));
     let answer = Arc::clone(&had_it);
     disk.interrupt("sync blobs/new", move || answer.store(asking.has(ID).unwrap(), Ordering::Relaxed));
-    store.take_in(received(&store)).unwrap();
+    store.accept_received(received(&store)).unwrap();
     assert_eq!((had_it.load(Ordering::Relaxed), store.has(ID).unwrap()), (false, true));
 }
 
@@ -283,10 +283,10 @@ fn a_member_has_a_piece_only_once_its_directory_is_synced() {
 fn without_file_descriptors_nothing_is_taken_for_absent() {
     let disk = SimDisk::new();
     let store = member(&disk);
-    store.take_in(received(&store)).unwrap();
+    store.accept_received(received(&store)).unwrap();
     store.settle(&named()).unwrap();
     disk.inject(Fault::Descriptors);
-    assert!(store.has_name(ID).is_err() && store.has(ID).is_err() && store.set_aside(ID).is_err());
+    assert!(store.has_name(ID).is_err() && store.has(ID).is_err() && store.quarantine(ID).is_err());
     // Or else it would not compare its pieces with those of another member.
     assert!(Store::new(Arc::new(disk.clone())).resume().is_err());
     disk.heal(Fault::Descriptors);
@@ -294,7 +294,7 @@ fn without_file_descriptors_nothing_is_taken_for_absent() {
 }
 
 #[test]
-fn a_reader_looks_again_for_a_piece_that_is_fetched_and_gives_up_in_the_end() {
+fn a_reader_looks_again_for_a_blob_file_that_is_fetched_and_gives_up_in_the_end() {
     let store = member(&SimDisk::new());
     let looks = |store: &Store| (0..1000).take_while(|waits| store.may_arrive(ID, *waits)).count();
     assert_eq!((looks(&store), store.urgent()), (10, vec![]));

@@ -6,7 +6,7 @@
 //!
 //! Each rule of the crate's text has a planted bug that breaks it, and the test must notice.
 
-use base::PieceId;
+use base::BlobFileId;
 use blobs::{Changes, Pins, Store, Unnamed};
 use env::{Disk, ReadMode};
 use sim::{Cut, Loss, SimDisk};
@@ -30,10 +30,10 @@ enum Bug {
 }
 
 /// A name, and the number of the batch that set it.
-type Names = BTreeMap<&'static str, (usize, Option<PieceId>)>;
+type Names = BTreeMap<&'static str, (usize, Option<BlobFileId>)>;
 
 struct Batch {
-    names: Vec<(&'static str, Option<PieceId>)>,
+    names: Vec<(&'static str, Option<BlobFileId>)>,
     changes: Changes,
 }
 
@@ -55,7 +55,7 @@ struct World {
     checkpoint: (usize, Names),
     draft: Option<Draft>,
     names: Names,
-    piece_count: u64,
+    file_count: u64,
     pins: Vec<Pins>,
 }
 
@@ -73,7 +73,7 @@ impl World {
             checkpoint: (0, Names::new()),
             draft: None,
             names: Names::new(),
-            piece_count: 0,
+            file_count: 0,
             pins: Vec::new(),
         }
     }
@@ -91,31 +91,31 @@ impl World {
         names[self.roll(names.len() as u64) as usize]
     }
 
-    fn next_id(&mut self) -> PieceId {
-        self.piece_count += 1;
+    fn next_id(&mut self) -> BlobFileId {
+        self.file_count += 1;
         let mut id = [0; 16];
-        id[0] = (self.piece_count % 3) as u8;
-        id[8..].copy_from_slice(&self.piece_count.to_be_bytes());
-        PieceId(id)
+        id[0] = (self.file_count % 3) as u8;
+        id[8..].copy_from_slice(&self.file_count.to_be_bytes());
+        BlobFileId(id)
     }
 
-    fn current(&self, name: &str) -> Option<PieceId> {
+    fn current(&self, name: &str) -> Option<BlobFileId> {
         self.names.get(name).and_then(|(_, id)| *id)
     }
 
-    fn append(&mut self, names: Vec<(&'static str, Option<PieceId>)>, changes: Changes) {
+    fn append(&mut self, names: Vec<(&'static str, Option<BlobFileId>)>, changes: Changes) {
         self.journal.push(Batch { names, changes });
         let version = self.journal.len();
         self.names.extend(self.journal[version - 1].names.iter().map(|(name, id)| (*name, (version, *id))));
     }
 
-    fn put(&mut self, name: &'static str, piece: Unnamed) {
+    fn put(&mut self, name: &'static str, blob_file: Unnamed) {
         match self.roll(20) {
-            0 => return drop(piece),             // The client has gone.
-            1 => return std::mem::forget(piece), // So has the process, soon.
+            0 => return drop(blob_file),             // The client has gone.
+            1 => return std::mem::forget(blob_file), // So has the process, soon.
             _ => {}
         }
-        let id = piece.name();
+        let id = blob_file.name();
         let changes = Changes { kept: vec![id], dropped: self.current(name).into_iter().collect() };
         self.append(vec![(name, Some(id))], changes);
     }
@@ -125,16 +125,16 @@ impl World {
         let mut writer = self.store.begin(id, None).expect("there is room");
         assert_eq!(writer.take(&id.0), id.0.len());
         if self.roll(10) > 0 {
-            let piece = writer.finish().expect("the disk takes it");
-            self.put(name, piece);
+            let blob_file = writer.finish().expect("the disk takes it");
+            self.put(name, blob_file);
         }
     }
 
     fn copy(&mut self, source: &str, target: &'static str) {
         if let Some(source) = self.current(source) {
             let id = self.next_id();
-            let piece = self.store.copy(source, id).expect("what has a name is there");
-            self.put(target, piece);
+            let blob_file = self.store.copy(source, id).expect("what has a name is there");
+            self.put(target, blob_file);
         }
     }
 
@@ -229,11 +229,11 @@ impl World {
     }
 
     fn check(&self) -> Result<(), String> {
-        let named: BTreeSet<PieceId> = self.names.values().filter_map(|(_, id)| *id).collect();
+        let named: BTreeSet<BlobFileId> = self.names.values().filter_map(|(_, id)| *id).collect();
         for id in &named {
-            let piece = self.store.open(*id).map_err(|error| error.to_string())?;
+            let blob_file = self.store.open(*id).map_err(|error| error.to_string())?;
             let mut block = Vec::new();
-            piece.read_block(0, &mut block, ReadMode::Wait).map_err(|error| error.to_string())?;
+            blob_file.read_block(0, &mut block, ReadMode::Wait).map_err(|error| error.to_string())?;
         }
         let files = self.disk.content().len();
         if files == named.len() { Ok(()) } else { Err(format!("{files} files for {} names", named.len())) }
@@ -283,7 +283,7 @@ fn fault(bug: Bug) -> Option<String> {
 }
 
 #[test]
-fn no_piece_is_lost_and_none_is_left_over() {
+fn no_blob_file_is_lost_and_none_is_left_over() {
     assert_eq!(fault(Bug::None), None);
 }
 
@@ -296,10 +296,10 @@ fn each_rule_is_needed() {
 
 /// A reader that pinned the pieces of a body gets all of it, though it was deleted meanwhile.
 #[test]
-fn a_pinned_piece_is_readable_until_the_reader_has_gone() {
+fn a_pinned_blob_file_is_readable_until_the_reader_has_gone() {
     let disk = SimDisk::new();
     let store = Store::new(Arc::new(disk.clone()));
-    let mut writer = store.begin(PieceId([1; 16]), Some(5)).unwrap();
+    let mut writer = store.begin(BlobFileId([1; 16]), Some(5)).unwrap();
     writer.take(b"bytes");
     let id = writer.finish().unwrap().name();
     let pins = store.pin(vec![id]);

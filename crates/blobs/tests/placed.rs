@@ -1,12 +1,12 @@
 //! Members that store only their share: surplus copies are removed safely, and no file is lost in a crash.
 
-use base::PieceId;
+use base::BlobFileId;
 use base::checksum::Crc64;
 use blobs::{Changes, Store, Trim};
 use sim::SimDisk;
 use std::sync::Arc;
 
-const ID: PieceId = PieceId([0xab; 16]);
+const ID: BlobFileId = BlobFileId([0xab; 16]);
 
 fn member(disk: &SimDisk) -> Arc<Store> {
     let store = Store::new(Arc::new(disk.clone()));
@@ -16,7 +16,7 @@ fn member(disk: &SimDisk) -> Arc<Store> {
 
 fn placed(disk: &SimDisk) -> Arc<Store> {
     let store = member(disk);
-    store.enter_placement(PieceId([1; 16])).expect("the disk works");
+    store.enter_placement(BlobFileId([1; 16])).expect("the disk works");
     store
 }
 
@@ -25,7 +25,7 @@ fn holder() -> Arc<Store> {
     let mut writer = store.receive(ID, Some(5)).expect("there is room");
     assert_eq!(writer.take(b"bytes"), 5);
     sum.update(b"bytes");
-    store.take_in(writer.finish_received(sum.value()).expect("the disk works")).expect("the disk works");
+    store.accept_received(writer.finish_received(sum.value()).expect("the disk works")).expect("the disk works");
     store
 }
 
@@ -83,7 +83,7 @@ fn a_placed_member_stays_so_and_fetches_nothing_by_itself() {
     let store = member(&disk);
     store.settle(&Changes { kept: vec![ID], dropped: Vec::new() }).unwrap();
     assert_eq!(store.wanted_count(), Some(1));
-    store.enter_placement(PieceId([1; 16])).unwrap();
+    store.enter_placement(BlobFileId([1; 16])).unwrap();
     let restarted = member(&disk);
     assert!(restarted.seed().is_some() && restarted.seed() == store.seed());
     restarted.settle(&Changes { kept: vec![ID], dropped: Vec::new() }).unwrap();
@@ -112,7 +112,7 @@ fn only_an_abandoned_upload_of_this_node_is_deleted_everywhere() {
 
 #[test]
 fn a_list_has_the_complete_files_that_a_crash_has_left() {
-    let (disk, torn) = (SimDisk::new(), PieceId([0xab, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1]));
+    let (disk, torn) = (SimDisk::new(), BlobFileId([0xab, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1]));
     let store = placed(&disk);
     store.begin(ID, None).unwrap().finish().unwrap().name();
     std::mem::forget(store.begin(torn, None).unwrap());

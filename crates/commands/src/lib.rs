@@ -31,6 +31,6 @@ pub use engine::host::Host;
 pub use engine::session::Session;
 pub use engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 pub use script::THREAD_STACK_BYTES;
-pub use scripts::cache::{ScriptFigures, Scripts, Surroundings};
+pub use scripts::cache::{ScriptStats, Scripts, Surroundings};
 pub use scripts::debug::{DebugLine, DebugMode, Debugged, Debugging};
 pub use scripts::run::flags_of;

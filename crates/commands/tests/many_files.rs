@@ -2,7 +2,7 @@
 
 mod harness;
 
-use base::PieceId;
+use base::BlobFileId;
 use commands::Host;
 use commands::Session;
 use commands::engine::host::Upload;
@@ -14,8 +14,8 @@ const FILE_COUNT: u64 = 2_000;
 fn a_blob_of_many_files_is_named_read_and_removed() {
     let mut node = Node::new();
     let mut session = Session::new(1, node.host.users());
-    let id = |number: u64| PieceId(u128::from(number).to_be_bytes());
-    let upload = Upload { pieces: (0..FILE_COUNT).map(|number| (id(number), 1)).collect(), crc64: 5 };
+    let id = |number: u64| BlobFileId(u128::from(number).to_be_bytes());
+    let upload = Upload { blob_files: (0..FILE_COUNT).map(|number| (id(number), 1)).collect(), crc64: 5 };
     node.host.offer(b"upload", upload);
     for (line, expected) in [
         ("blob create photos", "+OK"),
@@ -27,14 +27,15 @@ fn a_blob_of_many_files_is_named_read_and_removed() {
     }
     let opened = String::from_utf8_lossy(&node.line(&mut session, "blob open photos film").reply).into_owned();
     assert!((0..FILE_COUNT).all(|number| opened.contains(&id(number).to_string())));
-    node.keyspace.take_pieces();
+    node.keyspace.take_blob_file_changes();
     assert_eq!(node.line(&mut session, "blob del photos film").reply, b":1\r\n");
-    let dropped: usize = node.keyspace.take_pieces().iter().map(|(_, pieces)| pieces.dropped.len()).sum();
+    let dropped: usize =
+        node.keyspace.take_blob_file_changes().iter().map(|(_, blob_files)| blob_files.dropped.len()).sum();
     assert_eq!(dropped as u64, FILE_COUNT);
 }
 
 /// What BLOB FILES replies: ids, and where the next page begins.
-fn page(reply: &[u8]) -> (Vec<PieceId>, Option<Vec<u8>>) {
+fn page(reply: &[u8]) -> (Vec<BlobFileId>, Option<Vec<u8>>) {
     let bulk = |reply: &[u8]| {
         let end = reply.iter().position(|byte| *byte == b'\r').expect("a line");
         let bytes: usize = String::from_utf8_lossy(&reply[1..end]).parse().expect("a length");
@@ -43,7 +44,7 @@ fn page(reply: &[u8]) -> (Vec<PieceId>, Option<Vec<u8>>) {
     let reply = reply.strip_prefix(b"*2\r\n").expect("two elements");
     let (ids, used) = bulk(reply);
     let after = Some(&reply[used..]).filter(|after| *after != b"$-1\r\n").map(|after| bulk(after).0);
-    (ids.chunks_exact(16).map(|id| PieceId(id.try_into().expect("an id"))).collect(), after)
+    (ids.chunks_exact(16).map(|id| BlobFileId(id.try_into().expect("an id"))).collect(), after)
 }
 
 #[test]
@@ -54,10 +55,10 @@ fn pages_of_files_end_soon_and_have_every_file_once() {
         let mut node = Node::new();
         let mut session = Session::new(1, node.host.users());
         node.line(&mut session, "blob create photos");
-        let id = |number: u64| PieceId(u128::from(number).to_be_bytes());
+        let id = |number: u64| BlobFileId(u128::from(number).to_be_bytes());
         for blob in 0..BLOB_COUNT {
-            let pieces = (blob * FILES_EACH..(blob + 1) * FILES_EACH).map(|number| (id(number), 1)).collect();
-            node.host.offer(b"upload", Upload { pieces, crc64: 5 });
+            let blob_files = (blob * FILES_EACH..(blob + 1) * FILES_EACH).map(|number| (id(number), 1)).collect();
+            node.host.offer(b"upload", Upload { blob_files, crc64: 5 });
             node.line(&mut session, &format!("blob commit photos film{blob:02} upload"));
             node.line(&mut session, &format!("blob put photos film{blob:02}-note text"));
         }

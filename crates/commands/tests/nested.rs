@@ -128,7 +128,7 @@ fn an_error_that_a_script_ends_with_is_told_once() {
             observer: &told,
         };
         let clock = AccessClock { seconds: 0, frequency: None, random: 1 };
-        let moment = Moment { now: node.clock.wall_ms(), clock, refuse_growth: None, weighs: false };
+        let moment = Moment { now: node.clock.wall_ms(), clock, refuse_growth: None, accounts_memory: false };
         let (mut out, mut scratch, args) = (Vec::new(), Scratch::default(), queue.args(0));
         let resolved = resolve(table(), &args).expect("EVAL");
         let ran = run(engine, resolved, &mut session, args, &moment, &mut out, &mut scratch);
@@ -166,7 +166,7 @@ fn what_exec_does_before_its_first_command_is_not_that_commands() {
     let engine =
         Engine { table: table(), keyspace: &node.keyspace, journal: &node.journal, host: &node.host, observer: &told };
     let clock = AccessClock { seconds: 0, frequency: None, random: 1 };
-    let moment = Moment { now: node.clock.wall_ms(), clock, refuse_growth: None, weighs: false };
+    let moment = Moment { now: node.clock.wall_ms(), clock, refuse_growth: None, accounts_memory: false };
     let (mut out, mut scratch, args) = (Vec::new(), Scratch::default(), queue.args(0));
     run(engine, resolve(table(), &args).expect("EXEC"), &mut session, args, &moment, &mut out, &mut scratch);
     assert_eq!(told.0.into_inner(), ["begins", "set", "incr"]);

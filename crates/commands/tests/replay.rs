@@ -522,15 +522,15 @@ fn first_difference(live: &str, other: &str) -> String {
 
 /// Names and codes of the libraries that FCALL looks into.
 fn catalog(node: &Node) -> Vec<(Vec<u8>, Vec<u8>)> {
-    let look = |catalog: &libraries::Catalog| {
+    let look = |catalog: &libraries::LibrarySet| {
         catalog.libraries().map(|library| (library.name.clone(), library.code.to_vec())).collect()
     };
     node.host.scripts().libraries().read(look)
 }
 
 /// What batches said about files of blobs.
-fn pieces(node: &Node) -> Vec<keyspace::names::Pieces> {
-    node.keyspace.take_pieces().into_iter().map(|(_, pieces)| pieces).collect()
+fn blob_files(node: &Node) -> Vec<keyspace::names::BlobFileChanges> {
+    node.keyspace.take_blob_file_changes().into_iter().map(|(_, blob_files)| blob_files).collect()
 }
 
 /// The first record of something that is not there, or with another end than it has.
@@ -605,7 +605,7 @@ fn check(steps: &[Step], wrote: &mut BTreeSet<String>) -> Result<(), TestCaseErr
     let refused = |name: &[u8], error: &commands::Error| panic!("{}: {}", name.escape_ascii(), error.reply());
     libraries::open(&replayed.keyspace, &replayed.journal, &replayed.host, refused).expect("the journal has it");
     prop_assert_eq!(catalog(&replayed), catalog(&node));
-    prop_assert_eq!(pieces(&replayed), pieces(&node));
+    prop_assert_eq!(blob_files(&replayed), blob_files(&node));
     Ok(())
 }
 

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 /// The time spent reading after which it rests. A command that is due waits for the processor that long at most.
 const SPELL: Duration = Duration::from_millis(2);
 /// Bytes read at once: what takes about as long.
-const PIECE_BYTES: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 /// A rest is so many times as long as the reading before it.
 const REST_PER_READING: u32 = 2;
 
@@ -23,16 +23,16 @@ pub struct Pace(AtomicU64);
 
 impl Pace {
     /// Fills `buf` piece by piece, as `read` does with a piece and its place in `buf`. A short piece is the last.
-    pub fn read_pieces(
+    pub fn read_chunks(
         &self,
         buf: &mut [u8],
         mut read: impl FnMut(usize, &mut [u8]) -> io::Result<usize>,
     ) -> io::Result<usize> {
         let mut filled = 0;
-        for piece in buf.chunks_mut(PIECE_BYTES) {
-            let count = self.read(|| read(filled, piece))?;
+        for chunk in buf.chunks_mut(CHUNK_BYTES) {
+            let count = self.read(|| read(filled, chunk))?;
             filled += count;
-            if count < piece.len() {
+            if count < chunk.len() {
                 break;
             }
         }
@@ -80,11 +80,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pieces_end_with_the_file() {
-        let (file, mut buf) = (vec![7; PIECE_BYTES + 5], vec![0; 3 * PIECE_BYTES]);
-        let read = Pace::default().read_pieces(&mut buf, |at, piece| {
-            let count = piece.len().min(file.len() - at);
-            piece[..count].copy_from_slice(&file[at..at + count]);
+    fn chunks_end_with_the_file() {
+        let (file, mut buf) = (vec![7; CHUNK_BYTES + 5], vec![0; 3 * CHUNK_BYTES]);
+        let read = Pace::default().read_chunks(&mut buf, |at, chunk| {
+            let count = chunk.len().min(file.len() - at);
+            chunk[..count].copy_from_slice(&file[at..at + count]);
             Ok(count)
         });
         assert_eq!(read.unwrap(), file.len());

@@ -205,7 +205,7 @@ impl File for RealFile {
         match mode {
             ReadMode::Wait => match &self.pace {
                 None => self.read_at_wait(offset, buf),
-                Some(pace) => pace.read_pieces(buf, |at, piece| self.read_at_wait(offset + at as u64, piece)),
+                Some(pace) => pace.read_chunks(buf, |at, chunk| self.read_at_wait(offset + at as u64, chunk)),
             },
             ReadMode::NoWait => self.read_at_no_wait(offset, buf),
         }

@@ -8,7 +8,7 @@ use std::io;
 
 use crate::position::{Position, SegmentId};
 use crate::record::{BODY_BYTES_MAX, Damage};
-use crate::repair::GiveUp;
+use crate::repair::Discard;
 
 /// An error of code that visits records.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -88,12 +88,12 @@ pub enum Error {
     /// A salvage plan names something that is not lost. Nothing was changed.
     LossNotFound {
         /// What it names.
-        give_up: GiveUp,
+        discard: Discard,
     },
     /// A salvage plan leaves out something that is lost. Nothing was changed.
     LossNotNamed {
         /// What it leaves out.
-        give_up: GiveUp,
+        discard: Discard,
     },
     /// The journal was closed or has stopped after a fatal error.
     Stopped,
@@ -149,8 +149,8 @@ impl fmt::Display for Error {
             Error::Io { op, file, source } => write!(f, "cannot {op} {file}: {source}"),
             Error::SyncFailed { file, source } => write!(f, "syncing {file} failed: {source}"),
             Error::WriteFailed { file, source } => write!(f, "writing {file} failed: {source}"),
-            Error::LossNotFound { give_up } => write!(f, "the plan gives up {give_up}, which is not lost"),
-            Error::LossNotNamed { give_up } => write!(f, "the plan does not name {give_up}, which is lost"),
+            Error::LossNotFound { discard } => write!(f, "the plan gives up {discard}, which is not lost"),
+            Error::LossNotNamed { discard } => write!(f, "the plan does not name {discard}, which is lost"),
             Error::Stopped => f.write_str("the journal has stopped"),
         }
     }

@@ -25,13 +25,13 @@ use base::Wait;
 use env::{Clock, Disk};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
-use crate::segment_table::{Catalog, SegmentInfo};
 use crate::error::Error;
 use crate::flush::Pace;
 use crate::position::{Position, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SegmentId};
 use crate::record::{BODY_BYTES_MAX, HEAD_BYTES, PreparedHead, RecordHead, RecordKind, record_bytes};
 use crate::recover::{self, NewSegments, Recovered, Replay};
 use crate::segment::{Segment, segment_path};
+use crate::segment_table::{SegmentInfo, SegmentTable};
 use crate::sync_times::SyncClock;
 use crate::tail::{Place, RECORD_BUFFERED_BYTES_MAX, Reserve, Tail, Writer, capacity_for, own_head, write_error};
 use crate::waiters::Waiters;
@@ -111,7 +111,7 @@ pub struct Journal {
     pub(crate) sync_clock: SyncClock,
     pub(crate) writer: Mutex<Writer>,
     pub(crate) tail: Mutex<Tail>,
-    pub(crate) catalog: Catalog,
+    pub(crate) segment_table: SegmentTable,
     pub(crate) waiters: Waiters,
     pub(crate) pace: Mutex<Pace>,
     pub(crate) wake: Condvar,
@@ -144,7 +144,7 @@ impl Journal {
         let has_mark = opened.last_is_mark && opened.active.first() < at;
         let content_end = if has_mark { Position { offset: at.offset - HEAD_BYTES, ..at } } else { at };
         let journal = Journal {
-            catalog: Catalog::new(&opened.sealed, &opened.active),
+            segment_table: SegmentTable::new(&opened.sealed, &opened.active),
             writer: Mutex::new(Writer::new(opened.active, at)),
             tail: Mutex::new(tail),
             disk,
@@ -327,7 +327,7 @@ impl Journal {
 
     /// All segments, ascending. The last one is active.
     pub fn segments(&self) -> Vec<SegmentInfo> {
-        self.catalog.list(u64::from(self.written().offset))
+        self.segment_table.list(u64::from(self.written().offset))
     }
 
     /// Removes a segment. The caller must have proved that nothing points into it and that every checkpoint starts
@@ -341,8 +341,8 @@ impl Journal {
         if self.durable().segment <= id && id <= self.tail().segment {
             return Err(Error::SegmentInUse { id });
         }
-        self.catalog.remove(id)?;
-        Catalog::delete(&*self.disk, id)
+        self.segment_table.remove(id)?;
+        SegmentTable::delete(&*self.disk, id)
     }
 
     /// Whether the device had no space for the next segment, or for a write, at the last attempt. One relaxed load.
@@ -547,7 +547,7 @@ impl Journal {
     pub(crate) fn discard_next(&self) -> Result<(), Error> {
         let _prepare = self.prepare.lock();
         let next = self.tail.lock().next.take();
-        next.map_or(Ok(()), |next| Catalog::delete(&*self.disk, next.id))
+        next.map_or(Ok(()), |next| SegmentTable::delete(&*self.disk, next.id))
     }
 
     /// Makes room for a record of `bytes` that does not fit the active segment: in the next segment, or in a new one as
@@ -587,8 +587,8 @@ impl Journal {
         tail.next = None;
         let sealed = tail.segment.id;
         let capacity = self.new_segments.bytes;
-        self.catalog.seal(sealed, u64::from(at.offset + HEAD_BYTES));
-        self.catalog.activate(&next);
+        self.segment_table.seal(sealed, u64::from(at.offset + HEAD_BYTES));
+        self.segment_table.activate(&next);
         tail.rotate(next, capacity);
         writer.take(tail);
         let first = tail.at().to_raw();

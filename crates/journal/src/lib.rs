@@ -13,7 +13,7 @@
 //! | `flush` | group commit, sync modes, the flusher's turns |
 //! | `sync_times` | how many syncs there were and how long they took |
 //! | `waiters` | tasks that wait for the durable frontier |
-//! | `read`, `catalog` | reading records by position; open files |
+//! | `read`, `segment_table` | reading records by position; open files |
 //! | `window` | sequential reading |
 //! | `recover`, `beyond` | opening a journal; torn or damaged |
 //! | `repair` | reports and repairs, while no server runs |
@@ -28,7 +28,6 @@
 //! - No direct I/O: the page cache is what lets an acknowledged write survive `kill -9`.
 
 mod beyond;
-mod segment_table;
 mod error;
 mod flush;
 mod journal;
@@ -41,6 +40,7 @@ mod recover;
 pub mod repair;
 pub mod rewind;
 mod segment;
+mod segment_table;
 mod sync_times;
 mod tail;
 mod waiters;
@@ -49,7 +49,6 @@ mod window;
 #[cfg(test)]
 mod tests;
 
-pub use segment_table::{SEGMENTS_OPEN_MAX, SegmentInfo};
 pub use env::ReadMode;
 pub use error::{BoxError, Error, is_space};
 pub use flush::{MARK_MS, RETRY_MS, SYNC_INTERVAL_MS};
@@ -62,5 +61,6 @@ pub use read::ReadNow;
 pub use record::{BODY_BYTES_MAX, Damage, HEAD_BYTES, Record, RecordHead, RecordKind, record_bytes};
 pub use recover::{Recovered, Replay, Torn};
 pub use segment::{FORMAT_VERSION, HEADER_BYTES, JOURNAL_DIR, segment_path};
+pub use segment_table::{SEGMENTS_OPEN_MAX, SegmentInfo};
 pub use sync_times::{SYNC_OCTAVES, SyncTimes};
 pub use tail::{RECORD_BUFFERED_BYTES_MAX, RESERVE_PART, Reserve, TAIL_BYTES_MAX};

@@ -1,6 +1,6 @@
 //! Repair while no server runs: reports what is damaged, and gives up exactly what the operator names.
 //!
-//! A report lists each stretch of bytes that was synced and has changed since, as a [`GiveUp`]: the smallest part that
+//! A report lists each stretch of bytes that was synced and has changed since, as a [`Discard`]: the smallest part that
 //! must be given up so that the rest opens. The plan for [`salvage`] consists of these items. Nothing else is given up.
 //! A plan that names something undamaged is refused, because it was made for another state of the directory.
 //!
@@ -29,7 +29,7 @@ use crate::window::Window;
 
 /// Something to give up, as the operator names it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum GiveUp {
+pub enum Discard {
     /// The records between two places of one segment.
     Records {
         /// The first damaged record.
@@ -55,23 +55,23 @@ pub enum GiveUp {
     },
 }
 
-impl GiveUp {
+impl Discard {
     /// Where it starts.
     pub fn from(self) -> Position {
         match self {
-            GiveUp::Records { from, .. } | GiveUp::SegmentRest { from } | GiveUp::JournalRest { from } => from,
-            GiveUp::Segment { id } => Position { segment: id, offset: 0 },
+            Discard::Records { from, .. } | Discard::SegmentRest { from } | Discard::JournalRest { from } => from,
+            Discard::Segment { id } => Position { segment: id, offset: 0 },
         }
     }
 }
 
-impl fmt::Display for GiveUp {
+impl fmt::Display for Discard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            GiveUp::Records { from, to } => write!(f, "records {from} {to}"),
-            GiveUp::SegmentRest { from } => write!(f, "segment-rest {from}"),
-            GiveUp::Segment { id } => write!(f, "segment {id}"),
-            GiveUp::JournalRest { from } => write!(f, "journal-rest {from}"),
+            Discard::Records { from, to } => write!(f, "records {from} {to}"),
+            Discard::SegmentRest { from } => write!(f, "segment-rest {from}"),
+            Discard::Segment { id } => write!(f, "segment {id}"),
+            Discard::JournalRest { from } => write!(f, "journal-rest {from}"),
         }
     }
 }
@@ -80,7 +80,7 @@ impl fmt::Display for GiveUp {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Loss {
     /// Its name in a plan.
-    pub give_up: GiveUp,
+    pub discard: Discard,
     /// What is wrong where it starts.
     pub damage: Damage,
     /// Its length in bytes.
@@ -119,8 +119,8 @@ impl fmt::Display for Report {
             let end = if *sealed { "sealed" } else { "open" };
             writeln!(f, "segment {id}: {records} records, {bytes} bytes, {end}")?;
         }
-        for Loss { give_up, damage, bytes } in &self.losses {
-            writeln!(f, "lost: {give_up} ({bytes} bytes): {}", damage.describe())?;
+        for Loss { discard, damage, bytes } in &self.losses {
+            writeln!(f, "lost: {discard} ({bytes} bytes): {}", damage.describe())?;
         }
         if let Some(Torn { at, bytes, records }) = self.torn {
             writeln!(f, "torn tail at {at}: {bytes} bytes, {records} valid records, cut when opened")?;
@@ -172,20 +172,20 @@ pub fn report_new(
         survey.segment(disk, *id, is_known(*id))?;
     }
     if let (true, Some(last)) = (survey.sealed, ids.last()) {
-        survey.note_hole(GiveUp::Segment { id: last.next() }, Damage::SegmentMissing, 0);
+        survey.note_hole(Discard::Segment { id: last.next() }, Damage::SegmentMissing, 0);
     }
     survey.conclude(disk, &ids)
 }
 
 impl Survey {
-    fn note_hole(&mut self, give_up: GiveUp, damage: Damage, bytes: u64) {
-        self.holes.push(Loss { give_up, damage, bytes });
+    fn note_hole(&mut self, discard: Discard, damage: Damage, bytes: u64) {
+        self.holes.push(Loss { discard, damage, bytes });
     }
 
     fn note_missing(&mut self, start: SegmentId, id: SegmentId) {
         let expected = self.segments.last().map_or(start, |last| last.id.next()).max(start);
         for missing in expected.0..id.0 {
-            self.note_hole(GiveUp::Segment { id: SegmentId(missing) }, Damage::SegmentMissing, 0);
+            self.note_hole(Discard::Segment { id: SegmentId(missing) }, Damage::SegmentMissing, 0);
         }
     }
 
@@ -202,7 +202,7 @@ impl Survey {
             Ok(Some(segment)) => self.records(&segment),
             Ok(None) => Ok(()),
             Err(Error::Corrupt { damage, .. }) => {
-                self.note_hole(GiveUp::Segment { id }, damage, bytes);
+                self.note_hole(Discard::Segment { id }, damage, bytes);
                 Ok(())
             }
             Err(other) => Err(other),
@@ -229,10 +229,10 @@ impl Survey {
             }
             let sought = window.seek(at.offset)?;
             let Some(to) = sought.record else {
-                self.note_hole(GiveUp::SegmentRest { from: at }, damage, sought.bytes_end - u64::from(at.offset));
+                self.note_hole(Discard::SegmentRest { from: at }, damage, sought.bytes_end - u64::from(at.offset));
                 return Ok(());
             };
-            self.note_hole(GiveUp::Records { from: at, to }, damage, u64::from(to - at.offset));
+            self.note_hole(Discard::Records { from: at, to }, damage, u64::from(to - at.offset));
             at.offset = to;
         }
         Ok(())
@@ -250,9 +250,9 @@ impl Survey {
     fn conclude(self, disk: &dyn Disk, ids: &[SegmentId]) -> Result<Report, Error> {
         let Survey { segments, mut holes, frontier, unknown: unknown_at, .. } = self;
         // A missing segment and a damaged header are damage without further proof: both were durable before use.
-        let proven = |hole: &Loss| hole.give_up.from() < frontier || matches!(hole.give_up, GiveUp::Segment { .. });
+        let proven = |hole: &Loss| hole.discard.from() < frontier || matches!(hole.discard, Discard::Segment { .. });
         let torn_index = holes.iter().position(|hole| !proven(hole)).unwrap_or(holes.len());
-        let torn_at = holes.get(torn_index).map(|hole| hole.give_up.from());
+        let torn_at = holes.get(torn_index).map(|hole| hole.discard.from());
         if let Some(at) = unknown_at.filter(|at| torn_at.is_none_or(|torn_at| *at < torn_at)) {
             return Err(unknown(at));
         }
@@ -281,32 +281,32 @@ fn torn(disk: &dyn Disk, at: Position, ids: &[SegmentId]) -> Result<Torn, Error>
 /// # Errors
 /// `LossNotFound`: the plan names something that is not lost. `LossNotNamed`: the plan leaves out something that is.
 /// Nothing was changed.
-pub fn salvage(disk: &dyn Disk, start: Option<Position>, plan: &[GiveUp], salt: u64) -> Result<(), Error> {
+pub fn salvage(disk: &dyn Disk, start: Option<Position>, plan: &[Discard], salt: u64) -> Result<(), Error> {
     let losses = report(disk, start)?.losses;
     check_plan(&losses, plan)?;
     let ids = segment::list(disk)?;
-    plan.iter().try_for_each(|give_up| match *give_up {
-        GiveUp::Records { from, to } => salvage_records(disk, from, to),
-        GiveUp::SegmentRest { from } => salvage_segment_rest(disk, from),
-        GiveUp::Segment { id } => salvage_segment(disk, id, salt, ids.last().is_some_and(|last| id < *last)),
-        GiveUp::JournalRest { from } => salvage_journal_rest(disk, from, &ids, salt),
+    plan.iter().try_for_each(|discard| match *discard {
+        Discard::Records { from, to } => salvage_records(disk, from, to),
+        Discard::SegmentRest { from } => salvage_segment_rest(disk, from),
+        Discard::Segment { id } => salvage_segment(disk, id, salt, ids.last().is_some_and(|last| id < *last)),
+        Discard::JournalRest { from } => salvage_journal_rest(disk, from, &ids, salt),
     })
 }
 
-fn check_plan(losses: &[Loss], plan: &[GiveUp]) -> Result<(), Error> {
-    let rest = plan.iter().find(|give_up| matches!(give_up, GiveUp::JournalRest { .. })).map(|rest| rest.from());
-    for give_up in plan {
-        let is_rest = matches!(give_up, GiveUp::JournalRest { .. });
+fn check_plan(losses: &[Loss], plan: &[Discard]) -> Result<(), Error> {
+    let rest = plan.iter().find(|discard| matches!(discard, Discard::JournalRest { .. })).map(|rest| rest.from());
+    for discard in plan {
+        let is_rest = matches!(discard, Discard::JournalRest { .. });
         let names_loss =
-            losses.iter().any(|loss| loss.give_up == *give_up || is_rest && loss.give_up.from() == give_up.from());
-        let covered = !is_rest && rest.is_some_and(|rest| rest <= give_up.from());
+            losses.iter().any(|loss| loss.discard == *discard || is_rest && loss.discard.from() == discard.from());
+        let covered = !is_rest && rest.is_some_and(|rest| rest <= discard.from());
         if !names_loss || covered {
-            return Err(Error::LossNotFound { give_up: *give_up });
+            return Err(Error::LossNotFound { discard: *discard });
         }
     }
-    let named = |loss: &&Loss| plan.contains(&loss.give_up) || rest.is_some_and(|rest| rest <= loss.give_up.from());
+    let named = |loss: &&Loss| plan.contains(&loss.discard) || rest.is_some_and(|rest| rest <= loss.discard.from());
     match losses.iter().find(|loss| !named(loss)) {
-        Some(loss) => Err(Error::LossNotNamed { give_up: loss.give_up }),
+        Some(loss) => Err(Error::LossNotNamed { discard: loss.discard }),
         None => Ok(()),
     }
 }

@@ -28,7 +28,7 @@ pub struct SegmentInfo {
     pub sealed: bool,
 }
 
-pub(crate) struct Catalog {
+pub(crate) struct SegmentTable {
     inner: Mutex<Inner>,
 }
 
@@ -39,12 +39,12 @@ struct Inner {
     uses: u64,
 }
 
-impl Catalog {
-    pub(crate) fn new(sealed: &[(SegmentId, u64)], active: &Arc<Segment>) -> Catalog {
+impl SegmentTable {
+    pub(crate) fn new(sealed: &[(SegmentId, u64)], active: &Arc<Segment>) -> SegmentTable {
         let bytes = sealed.iter().map(|(id, bytes)| (*id, Some(*bytes))).collect();
-        let catalog = Catalog { inner: Mutex::new(Inner { bytes, open: BTreeMap::new(), uses: 0 }) };
-        catalog.activate(active);
-        catalog
+        let segment_table = SegmentTable { inner: Mutex::new(Inner { bytes, open: BTreeMap::new(), uses: 0 }) };
+        segment_table.activate(active);
+        segment_table
     }
 
     /// Adds the segment that is written from now on.

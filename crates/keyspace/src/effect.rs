@@ -155,7 +155,7 @@ pub enum Effect<'a> {
         change: RunChange<'a>,
     },
     /// Files with bytes of blobs gained or lost their name. No key changes.
-    Pieces {
+    BlobFiles {
         /// These have one now.
         kept: Items<'a>,
         /// These have none any more.
@@ -221,7 +221,7 @@ impl<'a> Effect<'a> {
             | Effect::Stream { key, .. }
             | Effect::Queue { key, .. }
             | Effect::Run { key, .. } => Some(key),
-            Effect::Pieces { .. } | Effect::FlushDb | Effect::SwapDbs { .. } => None,
+            Effect::BlobFiles { .. } | Effect::FlushDb | Effect::SwapDbs { .. } => None,
         }
     }
 
@@ -286,8 +286,8 @@ impl<'a> Effect<'a> {
             t if run::TAGS.contains(&t) && db == NAMES_DB => {
                 Effect::Run { key: reader.bytes()?, change: RunChange::decode(t, reader)? }
             }
-            run::PIECES if db == NAMES_DB => {
-                Effect::Pieces { kept: run::read_ids(reader)?, dropped: run::read_ids(reader)? }
+            run::BLOB_FILES if db == NAMES_DB => {
+                Effect::BlobFiles { kept: run::read_ids(reader)?, dropped: run::read_ids(reader)? }
             }
             t if t == Tag::Revise as u8 => Effect::Revise { key: reader.bytes()?, revision: read_revision(reader)? },
             t if t == Tag::FlushDb as u8 => Effect::FlushDb,

@@ -14,10 +14,10 @@
 
 use crate::entry::{Entry, EntryMut, EntryRef, Meta, Payload, Slot, Stored};
 use crate::hasher::hash_bytes;
-use crate::yielding;
 use crate::slab::{self, Slabs};
 use crate::table::{Place, Table, point_of};
 use crate::value::{Kind, Value};
+use crate::yielding;
 use base::name::is_same_name;
 use std::cell::Cell;
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! All partitions of a node, each behind its own lock.
 
 use crate::events::{Interests, Listener};
-use crate::names::Pieces;
+use crate::names::BlobFileChanges;
 use crate::partition::Partition;
 use crate::share::ShareState;
 use crate::stream::BlockLimits;
@@ -33,7 +33,7 @@ pub struct Keyspace {
     pub(crate) share: ShareState,
     /// See [`Keyspace::set_keeps_expired`].
     keeps_expired: AtomicBool,
-    /// See [`Keyspace::set_turns_away`].
+    /// See [`Keyspace::set_rejects_when_busy`].
     turns_away: AtomicBool,
     long_wait: OnceLock<LongWait>,
     interests: AtomicU32,
@@ -41,9 +41,9 @@ pub struct Keyspace {
     /// See [`Keyspace::set_stream_limits`]: entries and bytes.
     stream_limits: [AtomicU64; 2],
     arrivals: AtomicU64,
-    weighed_bytes: AtomicUsize,
-    /// See [`Keyspace::take_pieces`].
-    pieces: Mutex<Vec<(Position, Pieces)>>,
+    accounted_bytes: AtomicUsize,
+    /// See [`Keyspace::take_blob_file_changes`].
+    blob_file_changes: Mutex<Vec<(Position, BlobFileChanges)>>,
 }
 
 impl Keyspace {
@@ -66,35 +66,35 @@ impl Keyspace {
             listener: OnceLock::new(),
             stream_limits: [standard.entry_count_max, standard.bytes_max].map(AtomicU64::new),
             arrivals: AtomicU64::new(1),
-            weighed_bytes: AtomicUsize::new(0),
-            pieces: Mutex::default(),
+            accounted_bytes: AtomicUsize::new(0),
+            blob_file_changes: Mutex::default(),
         }
     }
 
     /// Notes what a batch that ends at `end` did to files of blobs. Its partition is still locked.
     #[inline]
-    pub(crate) fn note_pieces(&self, end: Position, pieces: Option<Pieces>) {
-        if let Some(pieces) = pieces {
-            self.pieces.lock().push((end, pieces));
+    pub(crate) fn note_blob_file_changes(&self, end: Position, blob_file_changes: Option<BlobFileChanges>) {
+        if let Some(blob_file_changes) = blob_file_changes {
+            self.blob_file_changes.lock().push((end, blob_file_changes));
         }
     }
 
     /// Files that gained or lost their name since the last call, and the end of the batch that did it. The order is that
     /// of the batches of one partition; those of different partitions concern different files.
-    pub fn take_pieces(&self) -> Vec<(Position, Pieces)> {
-        std::mem::take(&mut self.pieces.lock())
+    pub fn take_blob_file_changes(&self) -> Vec<(Position, BlobFileChanges)> {
+        std::mem::take(&mut self.blob_file_changes.lock())
     }
 
     /// Bytes of keys, values and tables, as of when each partition was last weighed.
-    pub fn weighed_bytes(&self) -> usize {
-        self.weighed_bytes.load(Ordering::Relaxed)
+    pub fn accounted_bytes(&self) -> usize {
+        self.accounted_bytes.load(Ordering::Relaxed)
     }
 
-    /// Updates [`Keyspace::weighed_bytes`] for one partition. Returns by how many bytes the partition has grown.
-    pub fn weigh(&self, partition: &mut Partition) -> isize {
+    /// Updates [`Keyspace::accounted_bytes`] for one partition. Returns by how many bytes the partition has grown.
+    pub fn account_memory(&self, partition: &mut Partition) -> isize {
         let used_bytes = partition.used_bytes();
-        let grown_bytes = used_bytes.wrapping_sub(std::mem::replace(&mut partition.weighed_bytes, used_bytes));
-        self.weighed_bytes.fetch_add(grown_bytes, Ordering::Relaxed);
+        let grown_bytes = used_bytes.wrapping_sub(std::mem::replace(&mut partition.accounted_bytes, used_bytes));
+        self.accounted_bytes.fetch_add(grown_bytes, Ordering::Relaxed);
         grown_bytes as isize
     }
 
@@ -250,7 +250,7 @@ impl Keyspace {
     }
 
     /// Sets whether commands give up instead of waiting for a partition.
-    pub fn set_turns_away(&self, turns_away: bool) {
+    pub fn set_rejects_when_busy(&self, turns_away: bool) {
         self.turns_away.store(turns_away, Ordering::Relaxed);
     }
 

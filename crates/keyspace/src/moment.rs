@@ -18,5 +18,5 @@ pub struct Moment {
     /// The error for commands that make data grow, when memory or disk is used up.
     pub refuse_growth: Option<&'static str>,
     /// Whether a command must report by how much it has changed memory.
-    pub weighs: bool,
+    pub accounts_memory: bool,
 }

@@ -19,7 +19,7 @@
 
 use crate::entry::Stored;
 use crate::{Keyspace, NAMES_DB};
-use base::PieceId;
+use base::BlobFileId;
 
 /// Longest name of a bucket.
 pub const BUCKET_BYTES_MAX: usize = 63;
@@ -46,11 +46,11 @@ impl Keyspace {
 
 /// Files with bytes of blobs that gained a name, and files that lost it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Pieces {
+pub struct BlobFileChanges {
     /// These have one now.
-    pub kept: Vec<PieceId>,
+    pub kept: Vec<BlobFileId>,
     /// These have none any more.
-    pub dropped: Vec<PieceId>,
+    pub dropped: Vec<BlobFileId>,
 }
 
 /// Whether a bucket may have this name: 3 to 63 letters in lower case, digits, dots and hyphens, with a letter or digit at
@@ -76,7 +76,7 @@ pub enum List<'b> {
     /// Its blobs.
     Blobs(&'b [u8]),
     /// The parts of this upload.
-    Parts(&'b [u8], PieceId),
+    Parts(&'b [u8], BlobFileId),
     /// Its uploads without a name.
     Uploads(&'b [u8]),
 }
@@ -160,7 +160,7 @@ mod tests {
 
     #[test]
     fn all_keys_of_a_bucket_are_in_its_slot() {
-        let lists = [List::Blobs(b"photos"), List::Parts(b"photos", PieceId([b'}'; 16])), List::Uploads(b"photos")];
+        let lists = [List::Blobs(b"photos"), List::Parts(b"photos", BlobFileId([b'}'; 16])), List::Uploads(b"photos")];
         let runs = lists.map(|list| list.run_key(b"a{x}b"));
         for key in [bucket_key(b"photos"), settings_key(b"photos"), body_key(b"photos", 7)].iter().chain(&runs) {
             assert_eq!(slot_of(key), slot_of(b"photos"));

@@ -43,7 +43,7 @@ use crate::entry::{Home, Meta, Payload, Stored};
 use crate::hasher::hash_bytes;
 use crate::index::Index;
 use crate::live::LiveBytes;
-use crate::names::Pieces;
+use crate::names::BlobFileChanges;
 use crate::pieces::InPieces;
 use crate::queue::{Added, JobNumber, SharedBodyId};
 use crate::table::Place;
@@ -132,8 +132,8 @@ pub struct Partition {
     pub revealed: Position,
     /// Blocked commands, and watched keys that do not exist.
     pub waiting: Waiting,
-    /// What it contributes to [`Keyspace::weighed_bytes`](crate::Keyspace::weighed_bytes).
-    pub(crate) weighed_bytes: usize,
+    /// What it contributes to [`Keyspace::accounted_bytes`](crate::Keyspace::accounted_bytes).
+    pub(crate) accounted_bytes: usize,
     /// This node does not lead its cluster, so commands run elsewhere. Set under the partition's lock: a transaction
     /// that began before is over by then.
     pub is_closed: bool,
@@ -151,7 +151,7 @@ pub struct Partition {
     name_keys: BTreeSet<Box<[u8]>>,
     bodies: Bodies,
     /// What the batch that is being applied says about files of blobs.
-    pieces: Pieces,
+    blob_file_changes: BlobFileChanges,
 }
 
 impl Db {
@@ -213,7 +213,7 @@ impl Partition {
             settling: BTreeMap::new(),
             revealed: Position::ZERO,
             waiting: Waiting::default(),
-            weighed_bytes: 0,
+            accounted_bytes: 0,
             is_closed: false,
             loaded_dbs: u64::MAX,
             has_queues: false,
@@ -222,15 +222,15 @@ impl Partition {
             references: Vec::new(),
             name_keys: BTreeSet::new(),
             bodies: Bodies::default(),
-            pieces: Pieces::default(),
+            blob_file_changes: BlobFileChanges::default(),
         }
     }
 
     /// Empties it to be loaded anew. Who waits for its keys stays, and so does whether it is closed.
     pub fn reset(&mut self) {
         let waiting = std::mem::take(&mut self.waiting);
-        let Partition { id, ended, weighed_bytes, is_closed, .. } = *self;
-        *self = Partition { ended, waiting, weighed_bytes, is_closed, ..Partition::new(id) };
+        let Partition { id, ended, accounted_bytes, is_closed, .. } = *self;
+        *self = Partition { ended, waiting, accounted_bytes, is_closed, ..Partition::new(id) };
     }
 
     /// Its number.
@@ -356,9 +356,9 @@ impl Partition {
             Effect::Stream { key, change } => self.change_stream(db, key, change, stamp)?,
             Effect::Queue { key, change } => self.change_queue(db, key, change, stamp),
             Effect::Run { key, change } => self.change_run(db, key, change, stamp),
-            Effect::Pieces { kept, dropped } => {
-                self.pieces.kept.extend(kept.pieces());
-                self.pieces.dropped.extend(dropped.pieces());
+            Effect::BlobFiles { kept, dropped } => {
+                self.blob_file_changes.kept.extend(kept.file_ids());
+                self.blob_file_changes.dropped.extend(dropped.file_ids());
                 Applied::default()
             }
             Effect::FlushDb => self.flush(db, stamp),

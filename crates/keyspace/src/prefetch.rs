@@ -14,7 +14,7 @@ use crate::hasher::hash_bytes;
 use crate::keyspace::Keyspace;
 use crate::partition::Partition;
 use crate::table::Within;
-use crate::table::{Link, Table};
+use crate::table::{ChainLevel, Table};
 use crate::value::Value;
 use base::{DbId, PartitionId};
 
@@ -41,7 +41,7 @@ impl Keyspace {
     /// First step: the key's bucket.
     #[inline]
     pub fn prefetch_bucket(&self, ahead: Ahead, db: DbId) {
-        self.with_table(ahead, db, |table| table.line_of(ahead.hash, Link::First).into_iter().for_each(prefetch));
+        self.with_table(ahead, db, |table| table.line_of(ahead.hash, ChainLevel::First).into_iter().for_each(prefetch));
     }
 
     /// Second step, when the buckets are in the cache: the entries that may be the key's. If the first bucket has none,
@@ -54,7 +54,9 @@ impl Keyspace {
     /// Third step: the entries in the second bucket that may be the key's.
     #[inline]
     pub fn prefetch_far_entry(&self, ahead: Ahead, db: DbId) {
-        self.with_table(ahead, db, |table| table.candidates(ahead.hash, Link::Second).for_each(prefetch_entry_at));
+        self.with_table(ahead, db, |table| {
+            table.candidates(ahead.hash, ChainLevel::Second).for_each(prefetch_entry_at)
+        });
     }
 
     /// `None` if another thread has locked the partition.
@@ -70,14 +72,14 @@ impl Keyspace {
 #[inline]
 fn prefetch_behind(table: &Table, hash: u64, prefetch_slot: impl Fn(u64)) -> bool {
     let mut has_candidates = false;
-    for slot in table.candidates(hash, Link::First) {
+    for slot in table.candidates(hash, ChainLevel::First) {
         has_candidates = true;
         prefetch_slot(slot);
     }
     if has_candidates {
         return false;
     }
-    let second = table.line_of(hash, Link::Second);
+    let second = table.line_of(hash, ChainLevel::Second);
     second.into_iter().for_each(prefetch);
     second.is_some()
 }
@@ -163,7 +165,7 @@ impl LookAhead {
         self.each_value(keyspace, db, |value, elements| match value.within() {
             Within::Bytes(bytes) => prefetch(bytes.as_ptr()),
             Within::Table(table) => {
-                elements.iter().filter_map(|hash| table.line_of(*hash, Link::First)).for_each(prefetch);
+                elements.iter().filter_map(|hash| table.line_of(*hash, ChainLevel::First)).for_each(prefetch);
             }
             Within::Elsewhere => {}
         });
@@ -176,7 +178,7 @@ impl LookAhead {
                 }
                 while far != 0 {
                     let hash = elements[far.trailing_zeros() as usize];
-                    table.candidates(hash, Link::Second).for_each(prefetch_slot);
+                    table.candidates(hash, ChainLevel::Second).for_each(prefetch_slot);
                     far &= far - 1;
                 }
             }
@@ -194,7 +196,8 @@ impl LookAhead {
             }
             let Some(partition) = keyspace.try_lock(ahead.partition) else { continue };
             let index = partition.index(partition.physical(db));
-            let [first, second] = [Link::First, Link::Second].map(|link| index.table().candidates(ahead.hash, link));
+            let [first, second] =
+                [ChainLevel::First, ChainLevel::Second].map(|link| index.table().candidates(ahead.hash, link));
             for slot in first.chain(second) {
                 // SAFETY: the slot came from the index's table, and the partition is locked.
                 if let Stored::Boxed(value) = unsafe { index.entry_of_slot(slot) }.stored() {

@@ -34,7 +34,7 @@ use crate::entry::{ACCESS_BITS, Home, Stored};
 use crate::fetch::{Fetch, ReadError, Spilled};
 use crate::hasher::hash_bytes;
 use crate::keyspace::Keyspace;
-use crate::names::Pieces;
+use crate::names::BlobFileChanges;
 use crate::partition::{Garbage, Partition, Stamp};
 use crate::share::is_selected;
 use base::{PartitionId, Reader, Truncated, Version};
@@ -203,7 +203,7 @@ fn replay_locked(
     for ((partition, batch), is_admitted) in locked.iter_mut().zip(batches).zip(admitted) {
         if !is_admitted {
             // A checkpoint shows what this batch did to keys, but not what it did to files.
-            keyspace.note_pieces(end, pieces_of(batch.effects)?);
+            keyspace.note_blob_file_changes(end, blob_file_changes_of(batch.effects)?);
             continue;
         }
         let stamp = Stamp { version: batch.version, time: record.head.time, home, access };
@@ -213,7 +213,7 @@ fn replay_locked(
         }
         partition.revealed = partition.revealed.max(end);
         partition.note_jobs();
-        keyspace.note_pieces(end, partition.take_pieces());
+        keyspace.note_blob_file_changes(end, partition.take_blob_file_changes());
         if partition.has_garbage() {
             garbage.append(&mut partition.take_garbage());
         }
@@ -254,15 +254,15 @@ pub fn spill_record(keyspace: &Keyspace, record: &Record<'_>) -> Result<(), Repl
 }
 
 /// What a batch says about files of blobs.
-fn pieces_of(effects: &[u8]) -> Result<Option<Pieces>, Truncated> {
-    let (mut reader, mut pieces) = (Reader::new(effects), Pieces::default());
+fn blob_file_changes_of(effects: &[u8]) -> Result<Option<BlobFileChanges>, Truncated> {
+    let (mut reader, mut blob_file_changes) = (Reader::new(effects), BlobFileChanges::default());
     while !reader.is_empty() {
-        if let (_, Effect::Pieces { kept, dropped }) = Effect::decode(&mut reader)? {
-            pieces.kept.extend(kept.pieces());
-            pieces.dropped.extend(dropped.pieces());
+        if let (_, Effect::BlobFiles { kept, dropped }) = Effect::decode(&mut reader)? {
+            blob_file_changes.kept.extend(kept.file_ids());
+            blob_file_changes.dropped.extend(dropped.file_ids());
         }
     }
-    Ok((pieces != Pieces::default()).then_some(pieces))
+    Ok((blob_file_changes != BlobFileChanges::default()).then_some(blob_file_changes))
 }
 
 /// Ends a restart after its last record, before the first command: what a checkpoint had shown in part is whole by now.

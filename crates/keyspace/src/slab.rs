@@ -106,8 +106,8 @@ pub fn is_apart(block_bytes: usize) -> bool {
 
 #[repr(C)]
 struct Head {
-    previous: Link,
-    next: Link,
+    previous: SlabLink,
+    next: SlabLink,
     free: u16,
     fresh: u16,
     used_count: u16,
@@ -115,7 +115,7 @@ struct Head {
     unused: u64,
 }
 
-type Link = Option<Slab>;
+type SlabLink = Option<Slab>;
 
 /// A slab, by the address of its head.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -277,8 +277,8 @@ impl Drop for Whole {
 pub struct Slabs {
     pool: &'static Mutex<Pool>,
     /// Slabs with room, for each class that was used.
-    partial: Vec<Link>,
-    full: Link,
+    partial: Vec<SlabLink>,
+    full: SlabLink,
     slab_count: usize,
     used_bytes: usize,
 }
@@ -462,7 +462,7 @@ impl Slabs {
 }
 
 /// Puts `slab`, which is in no list, first in the list that starts at `first`.
-fn link(first: &mut Link, slab: Slab) {
+fn link(first: &mut SlabLink, slab: Slab) {
     // SAFETY: both slabs belong to the owner of the list and are two; each head is borrowed by itself.
     unsafe {
         slab.head().next = *first;

@@ -1,7 +1,7 @@
 //! Counts of keys and bytes over all partitions, for INFO, MEMORY STATS and metrics.
 //!
-//! A command counts through its transaction ([`Tx::figures`]), which has partitions locked already. All other callers
-//! use [`Keyspace::figures`].
+//! A command counts through its transaction ([`Tx::stats`]), which has partitions locked already. All other callers
+//! use [`Keyspace::stats`].
 
 use crate::Keyspace;
 use crate::partition::{ExpiredCounts, Partition};
@@ -10,7 +10,7 @@ use base::{DB_COUNT, DbId, TimeMs, Version};
 
 /// Keys of one database. Expired keys are not counted, even if they are not removed yet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DbFigures {
+pub struct DbStats {
     /// How many there are.
     pub key_count: u64,
     /// How many of them expire.
@@ -23,7 +23,7 @@ pub struct DbFigures {
     pub table_bytes: u64,
 }
 
-impl DbFigures {
+impl DbStats {
     /// Milliseconds until a key expires, on average over those that do; 0 if there are none.
     pub fn average_left_ms(&self) -> i64 {
         let average = self.time_left_ms.checked_div(i128::from(self.expiring_count)).unwrap_or(0);
@@ -33,11 +33,11 @@ impl DbFigures {
 
 /// What all partitions hold.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Figures {
+pub struct KeyspaceStats {
     /// Each database.
-    pub dbs: [DbFigures; DB_COUNT],
+    pub dbs: [DbStats; DB_COUNT],
     /// What expired and was removed since the start.
-    pub ended: ExpiredCounts,
+    pub expired: ExpiredCounts,
     /// Keys that blocked commands wait for.
     pub waited_key_count: usize,
     /// Those among them whose deletion ends the wait, too.
@@ -48,23 +48,23 @@ pub struct Figures {
     pub versions: Vec<Version>,
 }
 
-impl Figures {
+impl KeyspaceStats {
     /// Counts a partition as of `now`. Cost: proportional to the expired keys that are not removed yet.
     pub(crate) fn add(&mut self, partition: &Partition, now: TimeMs) {
-        for (number, figures) in self.dbs.iter_mut().enumerate() {
+        for (number, stats) in self.dbs.iter_mut().enumerate() {
             let db = partition.physical(DbId(number as u8));
             let index = partition.index(db);
             let key_count = partition.key_count(db, now);
-            let ended_count = index.len() - key_count;
-            figures.key_count += key_count as u64;
-            figures.expiring_count += (index.expiring_count() - ended_count) as u64;
-            figures.time_left_ms += partition.time_left_ms(db, now);
-            figures.expiring_fields_count += partition.expiring_fields_count(db) as u64;
-            figures.table_bytes += index.table_bytes() as u64;
+            let expired_count = index.len() - key_count;
+            stats.key_count += key_count as u64;
+            stats.expiring_count += (index.expiring_count() - expired_count) as u64;
+            stats.time_left_ms += partition.time_left_ms(db, now);
+            stats.expiring_fields_count += partition.expiring_fields_count(db) as u64;
+            stats.table_bytes += index.table_bytes() as u64;
         }
-        let ended = partition.expired_counts();
-        self.ended.key_count += ended.key_count;
-        self.ended.field_count += ended.field_count;
+        let expired = partition.expired_counts();
+        self.expired.key_count += expired.key_count;
+        self.expired.field_count += expired.field_count;
         let (waited, or_gone) = partition.waiting.key_counts();
         self.waited_key_count += waited;
         self.waited_or_gone_count += or_gone;
@@ -80,20 +80,20 @@ impl Figures {
 
 impl Keyspace {
     /// Counts everything as of `now`. Cost: locks each partition, so the caller must hold none.
-    pub fn figures(&self, now: TimeMs) -> Figures {
-        let mut figures = Figures::default();
-        self.ids().for_each(|id| figures.add(&self.lock(id), now));
-        figures
+    pub fn stats(&self, now: TimeMs) -> KeyspaceStats {
+        let mut stats = KeyspaceStats::default();
+        self.ids().for_each(|id| stats.add(&self.lock(id), now));
+        stats
     }
 }
 
 impl Tx<'_> {
     /// Counts everything, including the changes of this transaction. All partitions must be locked, or none
     /// (`Scope::Each`). The reply does not wait until what was counted is durable.
-    pub fn figures(&self) -> Figures {
-        let Some(partitions) = self.all_locked() else { return self.keyspace().figures(self.now()) };
-        let mut figures = Figures::default();
-        partitions.for_each(|partition| figures.add(partition, self.now()));
-        figures
+    pub fn stats(&self) -> KeyspaceStats {
+        let Some(partitions) = self.all_locked() else { return self.keyspace().stats(self.now()) };
+        let mut stats = KeyspaceStats::default();
+        partitions.for_each(|partition| stats.add(partition, self.now()));
+        stats
     }
 }

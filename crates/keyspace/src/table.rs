@@ -110,7 +110,7 @@ impl Chunks {
 
 /// One of the first two buckets of a chain. Nearly all chains have no third.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Link {
+pub enum ChainLevel {
     /// The bucket that the hash addresses.
     First,
     /// Its child. Two in five chains have one, with a fifth of all entries.
@@ -310,7 +310,7 @@ impl Table {
 
     /// The slots of one bucket of `hash`'s chain whose tags match, so that the caller can prefetch what they point to.
     #[inline]
-    pub fn candidates(&self, hash: u64, link: Link) -> impl Iterator<Item = u64> + '_ {
+    pub fn candidates(&self, hash: u64, link: ChainLevel) -> impl Iterator<Item = u64> + '_ {
         let tag = tag_of(hash);
         let bucket = self.link_of(hash, link).unwrap_or(&Bucket::EMPTY);
         let mut found = matches(bucket.tags, tag);
@@ -327,18 +327,18 @@ impl Table {
     }
 
     #[inline]
-    fn link_of(&self, hash: u64, link: Link) -> Option<&Bucket> {
+    fn link_of(&self, hash: u64, link: ChainLevel) -> Option<&Bucket> {
         let first = (self.count != 0).then(|| self.main.at(self.address(hash)))?;
         match link {
-            Link::First => Some(first),
-            Link::Second => first.child().map(|child| self.children.at(child as usize)),
+            ChainLevel::First => Some(first),
+            ChainLevel::Second => first.child().map(|child| self.children.at(child as usize)),
         }
     }
 
     /// The address of a cache line that [`Table::find`] of `hash` will read, for prefetching. To find the second
     /// bucket, the first one is read.
     #[inline]
-    pub fn line_of(&self, hash: u64, link: Link) -> Option<*const u8> {
+    pub fn line_of(&self, hash: u64, link: ChainLevel) -> Option<*const u8> {
         self.link_of(hash, link).map(|bucket| std::ptr::from_ref(bucket).cast())
     }
 
@@ -557,7 +557,7 @@ mod tests {
         let table = filled(COUNT);
         let mut found_count = [0, 0];
         for slot in 1..=COUNT {
-            for (found, link) in found_count.iter_mut().zip([Link::First, Link::Second]) {
+            for (found, link) in found_count.iter_mut().zip([ChainLevel::First, ChainLevel::Second]) {
                 let candidates: Vec<u64> = table.candidates(hash_of(slot), link).collect();
                 assert!(candidates.iter().all(|other| (1..=COUNT).contains(other)), "{candidates:?}");
                 *found += u64::from(candidates.contains(&slot));
@@ -565,7 +565,7 @@ mod tests {
         }
         let [first, second] = found_count;
         assert!(COUNT / 2 < first && COUNT / 10 < second && COUNT * 95 / 100 < first + second, "{first} {second}");
-        assert!(Table::new().candidates(hash_of(1), Link::First).next().is_none());
+        assert!(Table::new().candidates(hash_of(1), ChainLevel::First).next().is_none());
     }
 
     #[test]

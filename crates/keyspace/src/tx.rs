@@ -130,7 +130,7 @@ pub struct Tx<'a> {
     db: DbId,
     now: TimeMs,
     /// What expires then or earlier is absent. This is `now`, unless [`Tx::see_expired`] was called.
-    horizon: TimeMs,
+    expiry_cutoff: TimeMs,
     clock: AccessClock,
     /// Whether reads leave the access clock alone (CLIENT NO-TOUCH).
     no_touch: bool,
@@ -187,11 +187,11 @@ pub enum Needs {
 
 /// Why a transaction did not begin. Nothing happened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Barred {
+pub enum BeginError {
     /// It would have to wait for a slow script.
     Busy,
     /// Another node leads, or none.
-    Elsewhere,
+    NotLeader,
 }
 
 /// How a transaction begins.
@@ -235,10 +235,10 @@ impl<'a> Tx<'a> {
         needs: impl Fn() -> Needs,
         begin: Begin,
         spare: &'a mut Vec<u8>,
-    ) -> Result<Tx<'a>, Barred> {
+    ) -> Result<Tx<'a>, BeginError> {
         let lock = |id| {
-            let guard = keyspace.lock_or_give_up(id).ok_or(Barred::Busy)?;
-            if guard.is_closed && needs() == Needs::Leader { Err(Barred::Elsewhere) } else { Ok(guard) }
+            let guard = keyspace.lock_or_give_up(id).ok_or(BeginError::Busy)?;
+            if guard.is_closed && needs() == Needs::Leader { Err(BeginError::NotLeader) } else { Ok(guard) }
         };
         let parts = Self::lock(ids, lock)?;
         Ok(Self::over(parts, keyspace, journal, begin, spare))
@@ -247,13 +247,13 @@ impl<'a> Tx<'a> {
     #[inline(always)]
     fn lock(
         ids: &[PartitionId],
-        lock: impl Fn(PartitionId) -> Result<MutexGuard<'a, Partition>, Barred>,
-    ) -> Result<Parts<'a>, Barred> {
+        lock: impl Fn(PartitionId) -> Result<MutexGuard<'a, Partition>, BeginError>,
+    ) -> Result<Parts<'a>, BeginError> {
         debug_assert!(ids.is_sorted_by(|a, b| a < b), "partitions are locked in ascending order");
         if let [id] = ids {
             return Ok(Parts::One(Part::new(lock(*id)?)));
         }
-        let parts: Result<Vec<Part<'a>>, Barred> = ids.iter().map(|id| lock(*id).map(Part::new)).collect();
+        let parts: Result<Vec<Part<'a>>, BeginError> = ids.iter().map(|id| lock(*id).map(Part::new)).collect();
         parts.map(Parts::Several)
     }
 
@@ -272,7 +272,7 @@ impl<'a> Tx<'a> {
             parts,
             db,
             now,
-            horizon: now,
+            expiry_cutoff: now,
             clock,
             no_touch,
             spare,
@@ -296,15 +296,15 @@ impl<'a> Tx<'a> {
     }
 
     /// What expires then or earlier is absent.
-    pub fn horizon(&self) -> TimeMs {
-        self.horizon
+    pub fn expiry_cutoff(&self) -> TimeMs {
+        self.expiry_cutoff
     }
 
     /// Makes expired keys visible, for imports of data that may have expired. The batch gets the earliest possible
     /// time, so that a replay finds the same keys.
     pub fn see_expired(&mut self) {
         assert!(!self.has_changes(), "a transaction sees everything at one time");
-        self.horizon = BEGINNING;
+        self.expiry_cutoff = BEGINNING;
     }
 
     /// Whether expired keys are kept (`import-mode`).
@@ -395,7 +395,7 @@ impl<'a> Tx<'a> {
     #[inline(always)]
     fn peek_at(&self, part: usize, db: u8, key: &[u8]) -> Option<(FoundKey, EntryRef<'_>)> {
         let (place, entry) = self.parts[part].guard.index(db).find_entry(hash_bytes(key), key)?;
-        if has_expired(entry.expires(), self.horizon) {
+        if has_expired(entry.expires(), self.expiry_cutoff) {
             return None;
         }
         let (kind, is_spilled) = (entry.kind(), matches!(entry.stored(), Stored::Spilled));
@@ -551,7 +551,7 @@ impl<'a> Tx<'a> {
     fn stamp_with(&mut self, part: usize, access: u32) -> Stamp {
         self.last = None;
         let version = self.parts[part].guard.version().next();
-        Stamp { version, time: self.horizon, home: Home::PENDING, access }
+        Stamp { version, time: self.expiry_cutoff, home: Home::PENDING, access }
     }
 
     /// The access clock of a changed key under LFU policies: a write is a use, and does not begin the count anew.

@@ -20,7 +20,7 @@ thread_local! {
 }
 
 /// From now on this thread calls `give_way` regularly while it frees large collections.
-pub fn free_in_turns(give_way: impl Fn() + 'static) {
+pub fn yield_while_freeing(give_way: impl Fn() + 'static) {
     GIVE_WAY.set(Box::new(give_way));
     LEFT.set(Some(ELEMENTS_PER_TURN));
 }
@@ -48,7 +48,7 @@ mod tests {
         (0..2 * ELEMENTS_PER_TURN).for_each(|_| before_each());
         let given = Rc::new(Cell::new(0));
         let counted = Rc::clone(&given);
-        free_in_turns(move || counted.set(counted.get() + 1));
+        yield_while_freeing(move || counted.set(counted.get() + 1));
         let after = |count: u32| {
             (0..count).for_each(|_| before_each());
             given.get()

@@ -1,6 +1,6 @@
 //! Names of blobs against a sorted map: long lists are cut into runs and joined again, and walks see every name.
 
-use base::{DbId, PieceId, TimeMs};
+use base::{BlobFileId, DbId, TimeMs};
 use env::Clock;
 use journal::{Journal, Options, Position, Record, SEGMENT_BYTES_MIN, SyncMode};
 use keyspace::names::List;
@@ -132,13 +132,13 @@ fn spilled_runs_are_asked_for_together() {
 #[test]
 fn the_node_learns_which_files_a_batch_is_about() {
     let world = World::new();
-    let (one, other) = (PieceId([1; 16]), PieceId([2; 16]));
-    world.with(|tx| tx.change_pieces(BUCKET, &[one], &[other]));
-    let noted = world.keyspace.take_pieces();
+    let (one, other) = (BlobFileId([1; 16]), BlobFileId([2; 16]));
+    world.with(|tx| tx.change_blob_files(BUCKET, &[one], &[other]));
+    let noted = world.keyspace.take_blob_file_changes();
     assert_eq!(noted.len(), 1);
     assert_eq!(
         (noted[0].0, &noted[0].1.kept[..], &noted[0].1.dropped[..]),
         (world.journal.tail(), &[one][..], &[other][..])
     );
-    assert!(world.keyspace.take_pieces().is_empty());
+    assert!(world.keyspace.take_blob_file_changes().is_empty());
 }

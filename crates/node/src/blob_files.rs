@@ -13,7 +13,7 @@
 use crate::inspect;
 use crate::manifest::{Features, MANIFEST_PATH, Manifest};
 use crate::open::{OpenError, checkpoint_path, corrupt_log, io_error, read_file};
-use base::{PartitionId, PieceId, Reader};
+use base::{BlobFileId, PartitionId, Reader};
 use blobs::{ReadError, Store};
 use env::{Disk, ReadMode};
 use journal::{Offline, Position, Record, RecordKind, SegmentId, record_bytes};
@@ -77,7 +77,7 @@ pub fn check(disk: &Arc<dyn Disk>, files_of: FilesOf) -> Result<Report, OpenErro
 ///
 /// # Errors
 /// As [`inspect::check`].
-pub fn needed(disk: &Arc<dyn Disk>, files_of: FilesOf) -> Result<Vec<PieceId>, OpenError> {
+pub fn needed(disk: &Arc<dyn Disk>, files_of: FilesOf) -> Result<Vec<BlobFileId>, OpenError> {
     let mut ids = scan(disk, files_of, false)?.map_or_else(Vec::new, |found| found.named);
     ids.sort_unstable();
     ids.dedup();
@@ -138,7 +138,7 @@ fn scan(disk: &Arc<dyn Disk>, files_of: FilesOf, reads_files: bool) -> Result<Op
 
 fn has_files(disk: &Arc<dyn Disk>) -> bool {
     let mut count = 0;
-    let listed = Store::new(Arc::clone(disk)).each_at_home(|_, _| count += 1);
+    let listed = Store::new(Arc::clone(disk)).each_settled(|_, _| count += 1);
     0 < count || listed.is_err()
 }
 
@@ -296,9 +296,9 @@ impl Tail {
                         // If the file list is stored separately, the files were named part by part, in other records.
                         put_files(&mut files, key, name, files_of(record, &mut |_| None));
                     }
-                    Ok((_, Effect::Pieces { kept, dropped })) => {
-                        self.kept.extend(kept.pieces().map(|id| (id, Named::default())));
-                        self.dropped.extend(dropped.pieces());
+                    Ok((_, Effect::BlobFiles { kept, dropped })) => {
+                        self.kept.extend(kept.file_ids().map(|id| (id, Named::default())));
+                        self.dropped.extend(dropped.file_ids());
                     }
                     Ok(_) => {}
                     // `inspect::check` does not decode effects. Opening the directory reports this error.
@@ -310,7 +310,7 @@ impl Tail {
     }
 }
 
-fn put_files(out: &mut Vec<(PieceId, Named)>, key: &[u8], name: &[u8], files: Option<Vec<(PieceId, u64)>>) {
+fn put_files(out: &mut Vec<(BlobFileId, Named)>, key: &[u8], name: &[u8], files: Option<Vec<(BlobFileId, u64)>>) {
     let bucket = bucket_of_run(key).unwrap_or_default();
     for (id, bytes) in files.unwrap_or_default() {
         let name = format!("{}/{}", String::from_utf8_lossy(bucket), String::from_utf8_lossy(name));

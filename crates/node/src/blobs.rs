@@ -18,11 +18,11 @@
 use crate::node::Node;
 use crate::scrub::Scrub;
 use crate::writers::Writers;
-use base::PieceId;
+use base::BlobFileId;
 use blobs::{Changes, Store, Unnamed};
 use env::Clock;
 use journal::{Position, SyncMode};
-use keyspace::names::Pieces;
+use keyspace::names::BlobFileChanges;
 use keyspace::{BODIES_DB, Keyspace};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -69,7 +69,7 @@ impl Blobs {
     /// Forgets the unsettled changes before the live state is reloaded. The reload reports the committed ones again.
     pub(crate) fn forget_unsettled(&self, keyspace: &Keyspace) {
         let mut waiting = self.waiting.lock();
-        drop(keyspace.take_pieces());
+        drop(keyspace.take_blob_file_changes());
         waiting.clear();
     }
 }
@@ -96,7 +96,7 @@ impl Node {
     /// As [`Node::settle_blobs`], for a caller that knows that everything before `committed` is committed.
     pub(crate) fn settle_blobs_before(&self, committed: Position) -> io::Result<()> {
         let mut waiting = self.blobs.waiting.lock();
-        waiting.extend(self.keyspace.take_pieces());
+        waiting.extend(self.keyspace.take_blob_file_changes());
         let durable = self.journal.durable();
         // Read this after taking the changes: they may come from commands that ran while this node was the leader.
         let end = self.cluster.as_ref().map_or(durable, |cluster| durable.min(cluster.settled_end().max(committed)));

@@ -12,7 +12,7 @@ use crate::manifest::{self, MANIFEST_PATH, Manifest};
 use crate::open::{LOCK_PATH, OpenError, checkpoint_path, corrupt, holds_records, read_file};
 use base::PartitionId;
 use env::{DirLock, Disk, LockError};
-use journal::repair::{self, GiveUp};
+use journal::repair::{self, Discard};
 use journal::{Offline, Position, SegmentId};
 use keyspace::checkpoint::{self, Refusal};
 use keyspace::entry::Stored;
@@ -127,10 +127,10 @@ fn check_locked(disk: &Arc<dyn Disk>, is_known: &dyn Fn(SegmentId) -> bool) -> R
         report.facts.push(format!("torn end at {}: {} bytes, cut off when opened", torn.at, torn.bytes));
     }
     for loss in &found.losses {
-        let from = loss.give_up.from();
+        let from = loss.discard.from();
         let (file, offset, bytes) = (journal::segment_path(from.segment), from.offset, loss.bytes);
         report.problems.push(format!("{file}: damaged at byte {offset}, {bytes} bytes: {}", loss.damage.describe()));
-        report.losses.push(loss.give_up);
+        report.losses.push(loss.discard);
     }
     // A merge may have removed segments. The existing checkpoints do not need them, but a replay from the beginning
     // does.
@@ -252,7 +252,7 @@ pub fn repair(disk: &Arc<dyn Disk>, salvage: Salvage, salt: u64) -> Result<Vec<S
         return Err(OpenError::Corrupt { file: checkpoint_path(*id), offset: 0, what: what.to_owned() });
     }
     let plan = match (salvage, report.losses.first()) {
-        (Salvage::Tail, Some(first)) => vec![GiveUp::JournalRest { from: first.from() }],
+        (Salvage::Tail, Some(first)) => vec![Discard::JournalRest { from: first.from() }],
         _ => report.losses.clone(),
     };
     if let (Some(end), true) = (report.ends_early, plan.is_empty()) {
@@ -264,7 +264,7 @@ pub fn repair(disk: &Arc<dyn Disk>, salvage: Salvage, salt: u64) -> Result<Vec<S
     for (id, _) in &report.checkpoints {
         done.push(format!("{}: removed; the journal is replayed from its beginning instead", checkpoint_path(*id)));
     }
-    done.extend(plan.iter().map(|give_up| format!("journal: discarded {give_up}")));
+    done.extend(plan.iter().map(|discard| format!("journal: discarded {discard}")));
     if done.is_empty() {
         return Ok(done);
     }

@@ -192,10 +192,10 @@ impl Node {
         self.memory.set(limit);
         for id in self.keyspace.ids() {
             if let Some(mut partition) = self.keyspace.try_lock(id) {
-                self.keyspace.weigh(&mut partition);
+                self.keyspace.account_memory(&mut partition);
             }
         }
-        self.note_used_bytes(self.keyspace.weighed_bytes() as u64);
+        self.note_used_bytes(self.keyspace.accounted_bytes() as u64);
     }
 
     /// The memory limit as it was set.
@@ -237,9 +237,9 @@ impl Node {
     /// Measures the memory of keys, values and tables. Cost: locks each partition.
     pub fn measure_memory(&self) -> u64 {
         for id in self.keyspace.ids() {
-            self.keyspace.weigh(&mut self.keyspace.lock(id));
+            self.keyspace.account_memory(&mut self.keyspace.lock(id));
         }
-        let used = self.keyspace.weighed_bytes() as u64;
+        let used = self.keyspace.accounted_bytes() as u64;
         self.note_used_bytes(used);
         used
     }
@@ -250,7 +250,7 @@ impl Node {
         if GROWTH_BYTES_MIN < grown_bytes {
             self.make_room();
         } else {
-            self.note_used_bytes(self.keyspace.weighed_bytes() as u64);
+            self.note_used_bytes(self.keyspace.accounted_bytes() as u64);
         }
     }
 

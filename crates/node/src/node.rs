@@ -294,7 +294,7 @@ impl Node {
         let now = self.clock.command_time().0;
         let clock =
             AccessClock { seconds: (now / 1000) as u64, frequency: self.memory.frequency(), random: self.random() };
-        Moment { now: TimeMs(now), clock, refuse_growth: self.refuse_growth(), weighs: self.memory.weighs() }
+        Moment { now: TimeMs(now), clock, refuse_growth: self.refuse_growth(), accounts_memory: self.memory.weighs() }
     }
 
     /// The error for commands that add data, while the memory or the disk is full.

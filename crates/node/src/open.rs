@@ -537,9 +537,9 @@ impl Replay for Replayer<'_> {
         self.unweighed_bytes += record.body.len();
         if WEIGH_EVERY_BYTES <= self.unweighed_bytes {
             self.unweighed_bytes = 0;
-            let weigh = |id| _ = self.keyspace.weigh(&mut self.keyspace.lock(id));
+            let weigh = |id| _ = self.keyspace.account_memory(&mut self.keyspace.lock(id));
             self.keyspace.ids().for_each(weigh);
-            self.is_over = self.spill_above_bytes < self.keyspace.weighed_bytes() as u64;
+            self.is_over = self.spill_above_bytes < self.keyspace.accounted_bytes() as u64;
         }
         if self.is_over {
             spill_record(self.keyspace, record)?;

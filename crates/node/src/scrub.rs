@@ -13,8 +13,8 @@
 //! everything at once.
 
 use crate::node::Node;
-use base::PieceId;
-use blobs::{BLOCK_BYTES, Piece, ReadError};
+use base::BlobFileId;
+use blobs::{BLOCK_BYTES, BlobFile, ReadError};
 use env::{Clock, ReadMode};
 use parking_lot::Mutex;
 use std::io;
@@ -99,7 +99,7 @@ impl Node {
         if due < state.due_next {
             return Ok(false);
         }
-        state.ids = self.blobs.store.ids_at_home((state.due_next % DIR_COUNT) as u8)?;
+        state.ids = self.blobs.store.settled_ids((state.due_next % DIR_COUNT) as u8)?;
         state.due_next += 1;
         Ok(true)
     }
@@ -110,7 +110,7 @@ impl Node {
             ReadError::Absent(_) | ReadError::WouldWait => Ok(()),
             ReadError::Io(error) => Err(error),
             ReadError::Damaged { .. } => {
-                let Some(path) = self.blobs.store.set_aside(id)? else { return Ok(()) };
+                let Some(path) = self.blobs.store.quarantine(id)? else { return Ok(()) };
                 if self.blobs.store.is_member() {
                     tracing::error!(%error, path, "a blob file is damaged; fetching it from another member");
                 } else {

@@ -6,7 +6,7 @@
 //!   or to let another node leave. So a restart moves nothing.
 
 use crate::ring::{NodeId, Ring};
-use base::PieceId;
+use base::BlobFileId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -95,13 +95,13 @@ impl Layout {
     }
 
     /// The nodes for a new file, without those that have `failed`, and with `extra_count` more than it needs.
-    pub fn upload_targets(&self, file: PieceId, bytes: u64, failed: &[NodeId], extra_count: usize) -> Vec<NodeId> {
+    pub fn upload_targets(&self, file: BlobFileId, bytes: u64, failed: &[NodeId], extra_count: usize) -> Vec<NodeId> {
         let is_eligible = |node| self.has_room(node, bytes) && !failed.contains(&node);
         self.ring.choose(file, self.wanted_copies() + extra_count, is_eligible)
     }
 
     /// The nodes that most likely have a file.
-    pub fn likely_holders(&self, file: PieceId) -> Vec<NodeId> {
+    pub fn likely_holders(&self, file: BlobFileId) -> Vec<NodeId> {
         self.ring.choose(file, self.wanted_copies(), |node| self.is_up(node))
     }
 
@@ -117,7 +117,7 @@ impl Layout {
     }
 
     /// How many of the nodes that are away probably have a file. That includes those whose place on the ring is unknown.
-    fn expected_back(&self, file: PieceId) -> usize {
+    fn expected_back(&self, file: BlobFileId) -> usize {
         let is_away = |node: NodeId| self.states.get(&node) == Some(&NodeState::Away);
         let usual = self.ring.choose(file, self.wanted_copies(), |node| is_away(node) || self.is_up(node));
         let known_count = self.ring.nodes().iter().filter(|node| is_away(node.id)).count();
@@ -126,7 +126,7 @@ impl Layout {
     }
 
     /// What to do about a file that is on these reachable nodes.
-    pub fn plan(&self, file: PieceId, bytes: u64, holders: &[NodeId]) -> Plan {
+    pub fn plan(&self, file: BlobFileId, bytes: u64, holders: &[NodeId]) -> Plan {
         let is_eligible = |node| self.has_room(node, bytes) || (self.is_up(node) && holders.contains(&node));
         let staying = || holders.iter().copied().filter(|node| self.is_up(*node));
         let mut targets = self.ring.choose(file, self.wanted_copies(), is_eligible);

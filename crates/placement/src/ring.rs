@@ -5,7 +5,7 @@
 //! Invariant: the points of a node depend only on its seed and weight. So adding a node moves files only to that node.
 //! A change of [`point`] would move nearly all files of every cluster.
 
-use base::PieceId;
+use base::BlobFileId;
 use std::collections::BTreeSet;
 
 /// The number of a node in its cluster.
@@ -65,7 +65,7 @@ impl Ring {
     }
 
     /// Every node once, in the order in which they follow the file's position.
-    fn successors(&self, file: PieceId) -> impl Iterator<Item = &RingNode> {
+    fn successors(&self, file: BlobFileId) -> impl Iterator<Item = &RingNode> {
         self.nodes_after(u32::from_be_bytes([file.0[0], file.0[1], file.0[2], file.0[3]]))
     }
 
@@ -83,7 +83,7 @@ impl Ring {
     }
 
     /// Chooses `count` eligible nodes for a file, or all if there are fewer. They are in as many zones as possible.
-    pub fn choose(&self, file: PieceId, count: usize, is_eligible: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
+    pub fn choose(&self, file: BlobFileId, count: usize, is_eligible: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
         let count = count.min(self.nodes.len());
         let mut chosen: Vec<&RingNode> = Vec::with_capacity(count);
         for per_zone_max in count.div_ceil(self.zone_count.max(1))..=count {

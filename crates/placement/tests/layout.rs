@@ -1,6 +1,6 @@
 //! Applies plans to simulated clusters until nothing is left to do, and checks where the files are.
 
-use base::PieceId;
+use base::BlobFileId;
 use placement::{Layout, NodeId, NodeState, Ring, RingNode};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ fn node(id: NodeId, weight: u32, zone: u64) -> RingNode {
 
 struct Cluster {
     layout: Layout,
-    files: Vec<(PieceId, Vec<NodeId>)>,
+    files: Vec<(BlobFileId, Vec<NodeId>)>,
 }
 
 impl Cluster {
@@ -23,7 +23,7 @@ impl Cluster {
         let layout =
             Layout { states: ring.nodes().iter().map(|node| (node.id, UP)).collect(), ring, copies: 3, balances: true };
         let upload = |number: u32| {
-            let mut id = PieceId([0; 16]);
+            let mut id = BlobFileId([0; 16]);
             id.0[..4].copy_from_slice(&number.wrapping_mul(0x9e37_79b9).to_be_bytes());
             (id, layout.upload_targets(id, 1, &[], 0))
         };

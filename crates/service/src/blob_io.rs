@@ -22,7 +22,7 @@ use self::download::BlobReader;
 use self::upload::{Checksummer, run_blocking};
 use crate::Server;
 use crate::cluster::placed::{self, Lease};
-use base::PieceId;
+use base::BlobFileId;
 use env::ReadMode;
 use std::io;
 use std::ops::Range;
@@ -50,7 +50,7 @@ impl Pins {
     }
 
     /// Whether the caller must check that the blob still has these files. A single local file stays readable once it is open.
-    pub fn need_check(&self, pieces: &[(PieceId, u64)]) -> bool {
+    pub fn need_check(&self, pieces: &[(BlobFileId, u64)]) -> bool {
         self.is_remote || 1 < pieces.len()
     }
 }
@@ -79,7 +79,7 @@ impl BlobIo<'_> {
     }
 
     /// Keeps the files of a blob until the pins are dropped, even if the blob is deleted.
-    pub async fn pin(self, pieces: &[(PieceId, u64)]) -> Pins {
+    pub async fn pin(self, pieces: &[(BlobFileId, u64)]) -> Pins {
         let (ids, is_remote) = (pieces.iter().map(|(id, _)| *id).collect::<Vec<_>>(), self.is_remote());
         let local = self.0.node.blobs.store.pin(ids.clone());
         let lease = if is_remote { self.0.placer.lease_files(ids).await.ok() } else { None };
@@ -98,7 +98,7 @@ impl BlobIo<'_> {
     pub async fn read(
         self,
         pins: Pins,
-        pieces: Vec<(PieceId, u64)>,
+        pieces: Vec<(BlobFileId, u64)>,
         range: Range<u64>,
     ) -> Result<BlobReader, ReadError> {
         BlobReader::open(self.0, pins, pieces, range.start, range.end).await
@@ -108,12 +108,12 @@ impl BlobIo<'_> {
     ///
     /// # Errors
     /// `Absent` if the blob was deleted or replaced meanwhile.
-    pub async fn link(self, pieces: &[(PieceId, u64)]) -> Result<Vec<Unnamed>, ReadError> {
+    pub async fn link(self, pieces: &[(BlobFileId, u64)]) -> Result<Vec<Unnamed>, ReadError> {
         if self.is_remote() { self.0.placer.link_on_leader(pieces).await } else { self.link_here(pieces).await }
     }
 
     /// As [`BlobIo::link`], on the leader.
-    pub(crate) async fn link_here(self, pieces: &[(PieceId, u64)]) -> Result<Vec<Unnamed>, ReadError> {
+    pub(crate) async fn link_here(self, pieces: &[(BlobFileId, u64)]) -> Result<Vec<Unnamed>, ReadError> {
         if self.0.node.blobs.store.is_placed() {
             let mut copies = Vec::new();
             for (source, _) in pieces {
@@ -122,7 +122,7 @@ impl BlobIo<'_> {
             return Ok(copies);
         }
         let (server, pieces) = (Arc::clone(self.0), pieces.to_vec());
-        let link = move |(source, _): (PieceId, u64)| server.node.blobs.store.copy(source, random_id(&server));
+        let link = move |(source, _): (BlobFileId, u64)| server.node.blobs.store.copy(source, random_id(&server));
         run_blocking(move || pieces.into_iter().map(link).collect()).await
     }
 
@@ -164,10 +164,10 @@ impl BlobIo<'_> {
 }
 
 /// An id that cannot be guessed.
-pub fn random_id(server: &Server) -> PieceId {
+pub fn random_id(server: &Server) -> BlobFileId {
     let mut id = [0; 16];
     server.host().fill_secret(&mut id);
-    PieceId(id)
+    BlobFileId(id)
 }
 
 fn concatenate(server: &Server, files: &[Unnamed], checksums: &mut dyn Checksummer) -> Result<Vec<Unnamed>, ReadError> {

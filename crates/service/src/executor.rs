@@ -294,7 +294,7 @@ impl Executor {
     fn moment(&self) -> Moment {
         let mut moment = self.server.node.moment();
         if self.ignores_memory_limit {
-            moment.weighs = false;
+            moment.accounts_memory = false;
             moment.refuse_growth.take_if(|error| ErrorCode::of(error.as_bytes()) == ErrorCode::Oom);
         }
         moment

@@ -31,7 +31,7 @@ use commands::messages::tracking::Tracking;
 use commands::{Scripts, Surroundings};
 use config::{SettingId, Settings, replace_file};
 use env::{Entropy, RealEntropy};
-use keyspace::stats::Figures;
+use keyspace::stats::KeyspaceStats;
 use node::Node;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -94,7 +94,7 @@ impl ServerHost {
     ) -> Self {
         let run_id = format!("{:016x}{:016x}{:08x}", node.random(), node.random(), node.random() as u32);
         // Opening the data directory counts keys that expired during the replay. They do not belong to this run.
-        let baseline = Mutex::new(node_counts(&node, &node.keyspace.figures(node.moment().now)));
+        let baseline = Mutex::new(node_counts(&node, &node.keyspace.stats(node.moment().now)));
         let scripts = Arc::new(Scripts::default());
         scripts.surround(Box::new(Process { node: Arc::clone(&node), settings: Arc::clone(&settings) }));
         node.keyspace.set_long_wait(wait_aside);
@@ -150,7 +150,7 @@ impl ServerHost {
     }
 
     /// The counters since the last reset.
-    pub fn node_counts(&self, figures: &Figures) -> NodeCounts {
+    pub fn node_counts(&self, figures: &KeyspaceStats) -> NodeCounts {
         let (now, before) = (self.counts_since_start(figures), *self.baseline.lock());
         // The counts of other shards move to shard 0.
         NodeCounts {
@@ -162,7 +162,7 @@ impl ServerHost {
         }
     }
 
-    fn counts_since_start(&self, figures: &Figures) -> NodeCounts {
+    fn counts_since_start(&self, figures: &KeyspaceStats) -> NodeCounts {
         let (own, others) =
             (node_counts(&self.node, figures), if self.shard == 0 { self.shards.expired_count() } else { 0 });
         NodeCounts { expired_keys: own.expired_keys + others, ..own }
@@ -204,16 +204,16 @@ impl Surroundings for Process {
     }
 
     fn turn_away(&self, turns_away: bool) {
-        self.node.keyspace.set_turns_away(turns_away);
+        self.node.keyspace.set_rejects_when_busy(turns_away);
     }
 }
 
 /// The counters since the start.
-fn node_counts(node: &Node, figures: &Figures) -> NodeCounts {
+fn node_counts(node: &Node, figures: &KeyspaceStats) -> NodeCounts {
     let counters = &node.counters;
     NodeCounts {
-        expired_keys: figures.ended.key_count,
-        expired_fields: figures.ended.field_count,
+        expired_keys: figures.expired.key_count,
+        expired_fields: figures.expired.field_count,
         evicted: counters.evicted.load(Ordering::Relaxed),
         spilled: counters.spilled.load(Ordering::Relaxed),
         fetched: counters.fetched.load(Ordering::Relaxed),
@@ -345,14 +345,14 @@ impl Host for ServerHost {
         Ok(())
     }
 
-    fn reset_statistics(&self, figures: &Figures) {
+    fn reset_statistics(&self, figures: &KeyspaceStats) {
         *self.baseline.lock() = self.counts_since_start(figures);
         self.statistics.reset();
         self.scripts.reset_statistics();
         self.users.reset_counts();
     }
 
-    fn info(&self, sections: &[&[u8]], figures: &Figures, out: &mut Vec<u8>) {
+    fn info(&self, sections: &[&[u8]], figures: &KeyspaceStats, out: &mut Vec<u8>) {
         info::write(self, sections, figures, out);
     }
 
@@ -409,7 +409,7 @@ impl Host for ServerHost {
         self.node.checkpoint_finished()
     }
 
-    fn memory(&self, figures: &Figures) -> Memory {
+    fn memory(&self, figures: &KeyspaceStats) -> Memory {
         self.node.note_used_bytes(figures.used_bytes);
         let (used_bytes, peak_bytes) = self.shards.memory_bytes(&self.node, figures.used_bytes);
         let dbs = self.shards.held_databases(self.shard, figures);
@@ -439,7 +439,7 @@ impl Host for ServerHost {
         let first = files.first().map_or_else(|| Crc64::new().value(), blobs::Unnamed::crc64);
         let sum = files.iter().skip(1).fold(first, |sum, file| Crc64::joined(sum, file.crc64(), file.bytes()));
         let pieces = files.into_iter().map(|file| (file.bytes(), file.name())).map(|(bytes, id)| (id, bytes)).collect();
-        Some(Upload { pieces, crc64: sum })
+        Some(Upload { blob_files: pieces, crc64: sum })
     }
 
     fn has_amqp_storage(&self) -> bool {
@@ -584,7 +584,7 @@ mod tests {
 
     fn info(host: &ServerHost, section: &str) -> String {
         let mut out = Vec::new();
-        host.info(&[section.as_bytes()], &host.node.keyspace.figures(host.node.moment().now), &mut out);
+        host.info(&[section.as_bytes()], &host.node.keyspace.stats(host.node.moment().now), &mut out);
         String::from_utf8(out).expect("INFO is text")
     }
 
@@ -601,7 +601,7 @@ mod tests {
         assert!(info(&host, "stats").contains("keyspace_hits:1\r\nkeyspace_misses:1\r\n"));
         command(&host, &mut session, "config resetstat");
         assert!(info(&host, "stats").contains("keyspace_hits:0\r\nkeyspace_misses:0\r\n"));
-        let memory = host.memory(&host.node.keyspace.figures(host.node.moment().now));
+        let memory = host.memory(&host.node.keyspace.stats(host.node.moment().now));
         assert_eq!((memory.key_count, memory.tables.len()), (3, 2));
         assert!(memory.table_bytes() < memory.used_bytes);
     }

@@ -257,9 +257,9 @@ fn unpack(files: Files, needs_end: bool, entries: &mpsc::Sender<S3Result<Entry>>
 /// Reads the archive in these files on another thread. Only the end of the queue shows that the archive is whole.
 /// With `needs_end`, an archive without an end-of-archive block counts as truncated.
 pub async fn entries(api: &Api, files: &[Unnamed], needs_end: bool) -> S3Result<mpsc::Receiver<S3Result<Entry>>> {
-    let pieces: Vec<_> = files.iter().map(|file| (file.id(), file.bytes())).collect();
-    let (pins, bytes) = (api.server.blob_io().pin(&pieces).await, files.iter().map(Unnamed::bytes).sum());
-    let reader = api.server.blob_io().read(pins, pieces, 0..bytes).await.map_err(|error| read_error(&error))?;
+    let blob_files: Vec<_> = files.iter().map(|file| (file.id(), file.bytes())).collect();
+    let (pins, bytes) = (api.server.blob_io().pin(&blob_files).await, files.iter().map(Unnamed::bytes).sum());
+    let reader = api.server.blob_io().read(pins, blob_files, 0..bytes).await.map_err(|error| read_error(&error))?;
     let files = Files::new(reader);
     let (sender, receiver) = mpsc::channel(16);
     tokio::task::spawn_blocking(move || {

@@ -443,7 +443,7 @@ pub async fn attributes(
     let parts = parts_count(&blob).filter(|_| wants(ObjectAttributes::OBJECT_PARTS)).map(|count| {
         let (after, count_max) = (input.part_number_marker.unwrap_or_default(), input.max_parts.unwrap_or(1000));
         let numbered = (1..).zip(&blob.pieces).skip(after.max(0) as usize).take(count_max.max(0) as usize);
-        let part = |(number, (_, bytes)): (i32, &(base::PieceId, u64))| {
+        let part = |(number, (_, bytes)): (i32, &(base::BlobFileId, u64))| {
             let mut part = ObjectPart { part_number: Some(number), size: Some(*bytes as i64), ..ObjectPart::default() };
             set_checksum!(part, &part_checksum_of(&blob, number));
             part

@@ -52,7 +52,7 @@ pub(super) fn drop_bucket(call: &mut Call<'_>) -> Result<Flow, Error> {
     }
     let files = uploads::remove_all(call, name)?;
     call.tx.remove_bucket(name);
-    call.tx.change_pieces(name, &[], &files);
+    call.tx.change_blob_files(name, &[], &files);
     publish_bucket_event(call, StreamEvent::BUCKET_REMOVED, name);
     call.reply.integer(1);
     Ok(Flow::Done)

@@ -25,7 +25,7 @@ use crate::messages::bucket_listeners::StreamEvent;
 use crate::refuse;
 use base::TimeMs;
 use keyspace::names::is_bucket_name;
-use keyspace::queue::{BATCH_JOBS_MAX, JobNumber, NewJob, Terms};
+use keyspace::queue::{BATCH_JOBS_MAX, JobNumber, JobOptions, NewJob};
 use keyspace::{Stop, Tx};
 use serde_json::json;
 use std::sync::Arc;
@@ -161,8 +161,8 @@ impl<'b> Events<'b> {
             let Rule { id, target, .. } = &self.rules()[index];
             let object = self.object(call, number.0 % BATCH_JOBS_MAX, encode_key(name), record);
             let body = self.message(call, Some(reserved.event), reserved.event.name(), id, object);
-            let terms = Terms { expires, ..Terms::default() };
-            let job = NewJob { number, priority: 0, added_at: call.now(), terms, body: body.as_bytes() };
+            let options = JobOptions { expires, ..JobOptions::default() };
+            let job = NewJob { number, priority: 0, added_at: call.now(), options, body: body.as_bytes() };
             in_database(call, target, |call| call.tx.queue_add(&target.queue, &job));
             call.host.count_jobs(target.db, &target.queue, JobEvent::Added, 1);
         }

@@ -101,8 +101,8 @@ impl<'s, P: Iterator<Item = &'s [u8]> + Clone> Scan<'s, P> {
 fn file_count(record: &Record) -> usize {
     match &record.body {
         Body::Small(_) => 0,
-        Body::Pieces(files) if files.is_empty() => record.parts.min(FILES_AND_EVENTS_MAX as u64) as usize,
-        Body::Pieces(files) => files.len(),
+        Body::Files(files) if files.is_empty() => record.parts.min(FILES_AND_EVENTS_MAX as u64) as usize,
+        Body::Files(files) => files.len(),
         Body::Listed(_) => FILES_AND_EVENTS_MAX,
     }
 }

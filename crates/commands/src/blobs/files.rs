@@ -14,7 +14,7 @@ use super::uploads::{files_of_parts, split};
 use super::{bucket_of, files_of};
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
-use base::PieceId;
+use base::BlobFileId;
 use keyspace::names::List;
 use keyspace::tx::Walk;
 
@@ -46,7 +46,7 @@ pub(super) fn files(call: &mut Call<'_>) -> Result<Flow, Error> {
 }
 
 /// Files, and where the next page begins.
-type FilesPage = (Vec<PieceId>, Option<Vec<u8>>);
+type FilesPage = (Vec<BlobFileId>, Option<Vec<u8>>);
 
 fn of_next_upload(call: &mut Call<'_>, bucket: &[u8], from: &[u8]) -> Result<FilesPage, Error> {
     let mut found = None;
@@ -55,7 +55,7 @@ fn of_next_upload(call: &mut Call<'_>, bucket: &[u8], from: &[u8]) -> Result<Fil
         Walk::End
     })?;
     let Some(entry) = found else { return of_blobs(call, bucket, b"") };
-    let id = PieceId(split(&entry).1.try_into().expect("an entry ends with its id"));
+    let id = BlobFileId(split(&entry).1.try_into().expect("an entry ends with its id"));
     Ok((files_of_parts(call, List::Parts(bucket, id))?, Some([&[UPLOADS], &entry[..]].concat())))
 }
 

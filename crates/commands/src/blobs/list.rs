@@ -13,7 +13,7 @@ use super::uploads::split;
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::refuse;
-use base::PieceId;
+use base::BlobFileId;
 use keyspace::names::List;
 use keyspace::tx::Walk;
 use wire::reply::Reply;
@@ -26,7 +26,7 @@ pub(super) struct Page<'c> {
     delimiter: &'c [u8],
     after: &'c [u8],
     /// Of uploads: the last one of the name in `after`. Without it, the page begins with the next name.
-    after_upload: Option<PieceId>,
+    after_upload: Option<BlobFileId>,
     count_max: usize,
     /// Blobs or uploads on the page.
     count: usize,
@@ -61,7 +61,7 @@ impl<'c> Page<'c> {
             } else if call.is_word(at, "AFTER") {
                 page.after = call.arg(at + 1);
             } else if call.is_word(at, "UPLOAD") {
-                page.after_upload = PieceId::parse(call.arg(at + 1));
+                page.after_upload = BlobFileId::parse(call.arg(at + 1));
             } else if call.is_word(at, "COUNT") {
                 let count = usize::try_from(call.integer(at + 1)?).ok().filter(|count| *count > 0);
                 let count = count.ok_or(refuse!("ERR COUNT is an integer from 1 on"))?;
@@ -159,7 +159,9 @@ impl Page<'_> {
         self.reply_prefixes(call);
         let last = self.uploads.last().map(|(entry, _)| split(entry));
         match last.filter(|(name, _)| self.is_cut && *name == self.last) {
-            Some((_, id)) => call.reply.bulk(PieceId(id.try_into().expect("it has 16 bytes")).to_string().as_bytes()),
+            Some((_, id)) => {
+                call.reply.bulk(BlobFileId(id.try_into().expect("it has 16 bytes")).to_string().as_bytes())
+            }
             None => call.reply.null(),
         }
     }

@@ -20,7 +20,7 @@
 //!
 //! A small body is an argument of BLOB PUT, and is in the journal. A larger one is uploaded over HTTP into files; BLOB
 //! COMMIT then names them, alone or between MULTI and EXEC. The commands never touch a file: they say which files have a
-//! name ([`keyspace::Tx::change_pieces`]), and the node moves them.
+//! name ([`keyspace::Tx::change_blob_files`]), and the node moves them.
 //!
 //! Access control sees a blob as the key `bucket/name`.
 //!
@@ -53,10 +53,10 @@ use crate::engine::route::{Data, Route};
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use crate::engine::touches::{KeyUse, Touches};
 use crate::refuse;
-use base::{PieceId, Reader};
+use base::{BlobFileId, Reader};
 use bucket::Bucket;
 use keyspace::names::{List, NAME_BYTES_MAX, is_bucket_name};
-use record::{Body, Fields, Record, read_pieces};
+use record::{Body, Fields, Record, read_files};
 use wire::args::Args;
 
 pub use crate::engine::session::S3Request;
@@ -385,16 +385,16 @@ fn blob_of<'c>(call: &mut Call<'c>) -> Result<(&'c [u8], Record), Error> {
 }
 
 /// Files and their lengths, in order.
-type Files = Vec<(PieceId, u64)>;
+type Files = Vec<(BlobFileId, u64)>;
 
 /// The files of a blob.
 fn files_of(call: &mut Call<'_>, bucket: &[u8], record: &Record) -> Result<Files, Error> {
     Ok(match &record.body {
         Body::Small(_) => Files::new(),
-        Body::Pieces(files) => files.clone(),
+        Body::Files(files) => files.clone(),
         Body::Listed(number) => {
             let list = call.tx.body(bucket, *number)?.expect("a list is there as long as its blob");
-            read_pieces(&mut Reader::new(&list)).expect("only commands write lists")
+            read_files(&mut Reader::new(&list)).expect("only commands write lists")
         }
     })
 }

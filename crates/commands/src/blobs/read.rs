@@ -41,7 +41,7 @@ pub(super) fn open(call: &mut Call<'_>) -> Result<Flow, Error> {
     let (bucket, record) = blob_of(call)?;
     let body = match record.body {
         Body::Small(number) => call.tx.body(bucket, number)?,
-        Body::Pieces(_) | Body::Listed(_) => None,
+        Body::Files(_) | Body::Listed(_) => None,
     };
     let files = files_of(call, bucket, &record)?;
     call.reply.array(7);

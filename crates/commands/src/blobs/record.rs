@@ -20,21 +20,23 @@
 
 use base::codec::{put_bytes, put_varint};
 use base::number::format_i64;
-use base::{PieceId, Reader, TimeMs, Truncated};
+use base::{BlobFileId, Reader, TimeMs, Truncated};
 use keyspace::names::RECORD_BYTES_MAX;
 use wire::reply::Reply;
 
 /// Most files that are listed in the record itself.
-pub const PIECES_MAX: usize = 100;
+pub const RECORD_FILES_MAX: usize = 100;
 /// Most bytes of a media type and of all fields of a blob together, as in S3.
 pub const META_BYTES_MAX: usize = 2 << 10;
 /// Most bytes of all properties of a blob together.
 pub const PROPERTIES_BYTES_MAX: usize = 6 << 10;
 const FRAME_BYTES_MAX: usize = 1 << 10;
-const PIECE_BYTES_MAX: usize = 26;
+const FILE_ENTRY_BYTES_MAX: usize = 26;
 
-const _: () =
-    assert!(META_BYTES_MAX + PROPERTIES_BYTES_MAX + PIECES_MAX * PIECE_BYTES_MAX + FRAME_BYTES_MAX <= RECORD_BYTES_MAX);
+const _: () = assert!(
+    META_BYTES_MAX + PROPERTIES_BYTES_MAX + RECORD_FILES_MAX * FILE_ENTRY_BYTES_MAX + FRAME_BYTES_MAX
+        <= RECORD_BYTES_MAX
+);
 
 /// Where the bytes of a blob are.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,8 +44,8 @@ pub enum Body {
     /// In the journal, under this number.
     Small(u64),
     /// In these files, each with its length.
-    Pieces(Vec<(PieceId, u64)>),
-    /// In more than [`PIECES_MAX`] files. Their list is in the journal under this number.
+    Files(Vec<(BlobFileId, u64)>),
+    /// In more than [`RECORD_FILES_MAX`] files. Their list is in the journal under this number.
     Listed(u64),
 }
 
@@ -101,9 +103,9 @@ impl Record {
                 out.push(0);
                 put_varint(&mut out, *number);
             }
-            Body::Pieces(pieces) => {
+            Body::Files(blob_files) => {
                 out.push(1);
-                put_pieces(&mut out, pieces);
+                put_files(&mut out, blob_files);
             }
             Body::Listed(number) => {
                 out.push(2);
@@ -125,7 +127,7 @@ impl Record {
         let fields = read_fields(reader)?;
         let body = match reader.u8()? {
             0 => Body::Small(reader.varint()?),
-            1 => Body::Pieces(read_pieces(reader)?),
+            1 => Body::Files(read_files(reader)?),
             2 => Body::Listed(reader.varint()?),
             _ => return Err(Truncated),
         };
@@ -174,11 +176,11 @@ impl<'r> Summary<'r> {
 
 /// The files of the blob with this record, each with its length. `list` reads the list with this number, if the record does
 /// not have it. `None` if this is no record, or its list is not there.
-pub fn files_of(record: &[u8], list: &mut dyn FnMut(u64) -> Option<Vec<u8>>) -> Option<Vec<(PieceId, u64)>> {
+pub fn files_of(record: &[u8], list: &mut dyn FnMut(u64) -> Option<Vec<u8>>) -> Option<Vec<(BlobFileId, u64)>> {
     match Record::read(&mut Reader::new(record)).ok()?.body {
         Body::Small(_) => Some(Vec::new()),
-        Body::Pieces(pieces) => Some(pieces),
-        Body::Listed(number) => read_pieces(&mut Reader::new(&list(number)?)).ok(),
+        Body::Files(blob_files) => Some(blob_files),
+        Body::Listed(number) => read_files(&mut Reader::new(&list(number)?)).ok(),
     }
 }
 
@@ -197,17 +199,17 @@ pub(super) fn read_fields(reader: &mut Reader<'_>) -> Result<Fields, Truncated> 
 }
 
 /// Writes a list of files.
-pub(super) fn put_pieces(out: &mut Vec<u8>, pieces: &[(PieceId, u64)]) {
-    put_varint(out, pieces.len() as u64);
-    for (id, bytes) in pieces {
+pub(super) fn put_files(out: &mut Vec<u8>, blob_files: &[(BlobFileId, u64)]) {
+    put_varint(out, blob_files.len() as u64);
+    for (id, bytes) in blob_files {
         out.extend_from_slice(&id.0);
         put_varint(out, *bytes);
     }
 }
 
-/// Reads what [`put_pieces`] wrote.
-pub(super) fn read_pieces(reader: &mut Reader<'_>) -> Result<Vec<(PieceId, u64)>, Truncated> {
-    (0..reader.varint()?).map(|_| Ok((PieceId(reader.array()?), reader.varint()?))).collect()
+/// Reads what [`put_files`] wrote.
+pub(super) fn read_files(reader: &mut Reader<'_>) -> Result<Vec<(BlobFileId, u64)>, Truncated> {
+    (0..reader.varint()?).map(|_| Ok((BlobFileId(reader.array()?), reader.varint()?))).collect()
 }
 
 #[cfg(test)]
@@ -216,7 +218,7 @@ mod tests {
 
     #[test]
     fn a_record_reads_back() {
-        let body = Body::Pieces((0..PIECES_MAX).map(|id| (PieceId([id as u8; 16]), u64::MAX)).collect());
+        let body = Body::Files((0..RECORD_FILES_MAX).map(|id| (BlobFileId([id as u8; 16]), u64::MAX)).collect());
         let property = (b":x".to_vec(), vec![b'v'; PROPERTIES_BYTES_MAX - 2]);
         let fields = vec![(vec![b'n'; 40], vec![b'v'; META_BYTES_MAX - 140]), property];
         let large = Record {

@@ -18,7 +18,7 @@ use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::refuse;
 use base::number::parse_i64;
-use base::{PieceId, TimeMs};
+use base::{BlobFileId, TimeMs};
 use keyspace::names::List;
 use keyspace::tx::Walk;
 
@@ -36,12 +36,12 @@ const BEGUN: &[u8] = b"::begun";
 /// An upload of the bucket and the name that the command names.
 pub(super) struct Begun {
     bucket: Vec<u8>,
-    id: PieceId,
+    id: BlobFileId,
     entry: Vec<u8>,
     pub(super) record: Record,
 }
 
-fn entry_of(name: &[u8], id: PieceId) -> Vec<u8> {
+fn entry_of(name: &[u8], id: BlobFileId) -> Vec<u8> {
     [name, b"\0", &id.0].concat()
 }
 
@@ -60,7 +60,7 @@ pub(super) fn crc64_of(part: &Record) -> u64 {
 impl Begun {
     /// The upload that the fifth argument names. `None` if it is not in the journal.
     pub(super) fn find(call: &mut Call<'_>) -> Result<Option<Begun>, Error> {
-        let Some(id) = PieceId::parse(call.arg(4)) else { return Ok(None) };
+        let Some(id) = BlobFileId::parse(call.arg(4)) else { return Ok(None) };
         let (bucket, entry) = (call.arg(2).to_vec(), entry_of(call.arg(3), id));
         let record = call.tx.blob(List::Uploads(&bucket), &entry)?;
         Ok(record.map(|record| Begun { bucket, id, entry, record: Record::decode(&record) }))
@@ -68,7 +68,7 @@ impl Begun {
 
     /// The upload with this entry in the list of uploads.
     pub(super) fn of_entry(bucket: &[u8], entry: &[u8], record: Record) -> Begun {
-        let id = PieceId(split(entry).1.try_into().expect("an entry ends with its id"));
+        let id = BlobFileId(split(entry).1.try_into().expect("an entry ends with its id"));
         Begun { bucket: bucket.to_vec(), id, entry: entry.to_vec(), record }
     }
 
@@ -82,7 +82,7 @@ impl Begun {
     pub(super) fn abort(&self, call: &mut Call<'_>) -> Result<(), Error> {
         let files = files_of_parts(call, self.parts())?;
         self.remove(call)?;
-        call.tx.change_pieces(&self.bucket, &[], &files);
+        call.tx.change_blob_files(&self.bucket, &[], &files);
         Ok(())
     }
 
@@ -95,7 +95,7 @@ impl Begun {
         &self,
         call: &mut Call<'_>,
         chosen: Option<&[(u32, Sum)]>,
-    ) -> Result<(Vec<Record>, Vec<PieceId>), Error> {
+    ) -> Result<(Vec<Record>, Vec<BlobFileId>), Error> {
         let (mut parts, mut unused, mut next) = (Vec::new(), Vec::new(), 0);
         call.tx.walk_blobs(self.parts(), b"", |number, record| {
             let record = Record::decode(record);
@@ -104,7 +104,7 @@ impl Begun {
             if wanted.is_none_or(|wanted| wanted.is_some_and(fits)) {
                 next += 1;
                 parts.push(record);
-            } else if let Body::Pieces(files) = &record.body {
+            } else if let Body::Files(files) = &record.body {
                 unused.extend(files.iter().map(|(id, _)| *id));
             }
             Walk::On
@@ -141,10 +141,10 @@ pub(super) fn begin(call: &mut Call<'_>) -> Result<Flow, Error> {
         parts: 0,
         media_type: options.media_type.to_vec(),
         fields,
-        body: Body::Pieces(Vec::new()),
+        body: Body::Files(Vec::new()),
     };
-    call.tx.put_blob(List::Uploads(bucket), &entry_of(name, PieceId(id)), &record.encode())?;
-    call.reply.bulk(PieceId(id).to_string().as_bytes());
+    call.tx.put_blob(List::Uploads(bucket), &entry_of(name, BlobFileId(id)), &record.encode())?;
+    call.reply.bulk(BlobFileId(id).to_string().as_bytes());
     Ok(Flow::Done)
 }
 
@@ -168,18 +168,18 @@ pub(super) fn part(call: &mut Call<'_>) -> Result<Flow, Error> {
     let old = call.tx.blob(begun.parts(), &number.to_be_bytes())?.map(|record| Record::decode(&record));
     // Read both lists before anything changes.
     let file = call.host.take_upload(call.arg(6)).ok_or(Error::text("NOFILE no such file was received"))?;
-    let (sum, parts) = options.sum.unwrap_or((file.crc64.to_be_bytes().to_vec(), file.pieces.len() as u64));
+    let (sum, parts) = options.sum.unwrap_or((file.crc64.to_be_bytes().to_vec(), file.blob_files.len() as u64));
     let mut fields = options.fields;
     fields.push((CRC64.to_vec(), file.crc64.to_be_bytes().to_vec()));
-    let kept: Vec<PieceId> = file.pieces.iter().map(|(id, _)| *id).collect();
+    let kept: Vec<BlobFileId> = file.blob_files.iter().map(|(id, _)| *id).collect();
     let part = Record {
-        bytes: file.pieces.iter().map(|(_, bytes)| bytes).sum(),
+        bytes: file.blob_files.iter().map(|(_, bytes)| bytes).sum(),
         modified: call.now(),
         sum,
         parts,
         media_type: Vec::new(),
         fields,
-        body: Body::Pieces(file.pieces),
+        body: Body::Files(file.blob_files),
     };
     call.tx.put_blob(begun.parts(), &number.to_be_bytes(), &part.encode())?;
     let old_bytes = old.as_ref().map_or(0, |old| old.bytes);
@@ -187,10 +187,10 @@ pub(super) fn part(call: &mut Call<'_>) -> Result<Flow, Error> {
     (begun.record.parts, begun.record.modified) = (highest.max(number).into(), call.now());
     call.tx.put_blob(List::Uploads(bucket), &begun.entry, &begun.record.encode())?;
     let dropped = match old.map(|old| old.body) {
-        Some(Body::Pieces(files)) => files.into_iter().map(|(id, _)| id).collect(),
+        Some(Body::Files(files)) => files.into_iter().map(|(id, _)| id).collect(),
         _ => Vec::new(),
     };
-    call.tx.change_pieces(bucket, &kept, &dropped);
+    call.tx.change_blob_files(bucket, &kept, &dropped);
     call.reply.array(2);
     call.reply.bulk(part.etag().as_bytes());
     call.reply.integer(begun.record.bytes as i64);
@@ -209,11 +209,11 @@ pub(super) fn abort(call: &mut Call<'_>) -> Result<Flow, Error> {
 }
 
 /// The files of the parts of an upload.
-pub(super) fn files_of_parts(call: &mut Call<'_>, parts: List<'_>) -> Result<Vec<PieceId>, Error> {
+pub(super) fn files_of_parts(call: &mut Call<'_>, parts: List<'_>) -> Result<Vec<BlobFileId>, Error> {
     let mut files = Vec::new();
     call.tx.walk_blobs(parts, b"", |_, record| {
-        if let Body::Pieces(pieces) = Record::decode(record).body {
-            files.extend(pieces.into_iter().map(|(id, _)| id));
+        if let Body::Files(blob_files) = Record::decode(record).body {
+            files.extend(blob_files.into_iter().map(|(id, _)| id));
         }
         Walk::On
     })?;
@@ -221,10 +221,10 @@ pub(super) fn files_of_parts(call: &mut Call<'_>, parts: List<'_>) -> Result<Vec
 }
 
 /// Removes all uploads of a bucket. Returns their files.
-pub(super) fn remove_all(call: &mut Call<'_>, bucket: &[u8]) -> Result<Vec<PieceId>, Error> {
+pub(super) fn remove_all(call: &mut Call<'_>, bucket: &[u8]) -> Result<Vec<BlobFileId>, Error> {
     let (mut ids, mut files) = (Vec::new(), Vec::new());
     call.tx.walk_blobs(List::Uploads(bucket), b"", |entry, _| {
-        ids.extend(split(entry).1.try_into().map(PieceId));
+        ids.extend(split(entry).1.try_into().map(BlobFileId));
         Walk::On
     })?;
     for id in &ids {
@@ -291,7 +291,7 @@ pub(super) fn uploads(call: &mut Call<'_>) -> Result<Flow, Error> {
         let (name, id) = split(entry);
         call.reply.array(4);
         call.reply.bulk(name);
-        call.reply.bulk(PieceId(id.try_into().expect("an entry ends with its id")).to_string().as_bytes());
+        call.reply.bulk(BlobFileId(id.try_into().expect("an entry ends with its id")).to_string().as_bytes());
         call.reply.integer(record.modified.0);
         put_fields(call, &record.fields);
     }
@@ -305,7 +305,7 @@ mod tests {
 
     #[test]
     fn an_entry_has_a_name_and_an_id() {
-        let entry = entry_of(b"a/b\0", PieceId([7; 16]));
+        let entry = entry_of(b"a/b\0", BlobFileId([7; 16]));
         assert_eq!(split(&entry), (&b"a/b\0"[..], &[7; 16][..]));
     }
 }

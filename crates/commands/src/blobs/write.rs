@@ -6,13 +6,13 @@
 use super::events::{Events, Reserved};
 use super::notifications::EventType;
 use super::options::{Options, ensure_short};
-use super::record::{Body, PIECES_MAX, Record, put_pieces};
+use super::record::{Body, RECORD_FILES_MAX, Record, put_files};
 use super::uploads::{self, Begun};
 use super::{Bucket, Files, bucket_of, files_of, name_of};
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::refuse;
-use base::PieceId;
+use base::BlobFileId;
 use base::checksum::Crc64;
 use keyspace::names::List;
 
@@ -59,7 +59,7 @@ impl<'c> Place<'c> {
     }
 
     /// Counts the old blob out of its bucket, and removes its body. Returns its files.
-    fn clear(&mut self, call: &mut Call<'_>) -> Vec<PieceId> {
+    fn clear(&mut self, call: &mut Call<'_>) -> Vec<BlobFileId> {
         let Some((old, files)) = &self.old else { return Vec::new() };
         self.bucket.blob_count -= 1;
         self.bucket.blob_bytes -= old.bytes;
@@ -74,7 +74,7 @@ impl<'c> Place<'c> {
         call.tx.remove_blob(List::Blobs(self.bucket_name), self.name)?;
         let dropped = self.clear(call);
         call.tx.put_bucket(self.bucket_name, &self.bucket.encode());
-        call.tx.change_pieces(self.bucket_name, &[], &dropped);
+        call.tx.change_blob_files(self.bucket_name, &[], &dropped);
         Ok(())
     }
 
@@ -114,8 +114,8 @@ fn store<'c>(
     call: &mut Call<'c>,
     mut place: Place<'c>,
     record: &Record,
-    kept: &[PieceId],
-    unused: &[PieceId],
+    kept: &[BlobFileId],
+    unused: &[BlobFileId],
     event: Announcement<'c>,
 ) -> Result<Flow, Error> {
     let Place { bucket_name, name, .. } = place;
@@ -124,7 +124,7 @@ fn store<'c>(
     place.bucket.blob_count += 1;
     place.bucket.blob_bytes += record.bytes;
     call.tx.put_bucket(bucket_name, &place.bucket.encode());
-    call.tx.change_pieces(bucket_name, kept, &dropped);
+    call.tx.change_blob_files(bucket_name, kept, &dropped);
     event.add(call, Some(record));
     call.reply.bulk(record.etag().as_bytes());
     Ok(Flow::Done)
@@ -170,11 +170,11 @@ pub(super) fn put(call: &mut Call<'_>) -> Result<Flow, Error> {
 
 /// Where the record of a blob with these files has them.
 fn body_of(call: &mut Call<'_>, bucket: &[u8], files: Files) -> Result<Body, Error> {
-    if files.len() <= PIECES_MAX {
-        return Ok(Body::Pieces(files));
+    if files.len() <= RECORD_FILES_MAX {
+        return Ok(Body::Files(files));
     }
     let mut list = Vec::new();
-    put_pieces(&mut list, &files);
+    put_files(&mut list, &files);
     Ok(Body::Listed(call.tx.put_body(bucket, &list).ok_or(TOO_MANY_BODIES)?))
 }
 
@@ -182,10 +182,10 @@ fn body_of(call: &mut Call<'_>, bucket: &[u8], files: Files) -> Result<Body, Err
 fn commit_received<'c>(call: &mut Call<'c>, place: Place<'c>, options: Options<'c>) -> Result<Flow, Error> {
     let event = place.reserve(call, creation_event(call))?;
     let upload = call.host.take_upload(call.arg(4)).ok_or(uploads::NO_UPLOAD)?;
-    let (sum, parts) = options.sum.unwrap_or((upload.crc64.to_be_bytes().to_vec(), upload.pieces.len() as u64));
-    let kept: Vec<PieceId> = upload.pieces.iter().map(|(id, _)| *id).collect();
-    let bytes = upload.pieces.iter().map(|(_, bytes)| bytes).sum();
-    let body = body_of(call, place.bucket_name, upload.pieces)?;
+    let (sum, parts) = options.sum.unwrap_or((upload.crc64.to_be_bytes().to_vec(), upload.blob_files.len() as u64));
+    let kept: Vec<BlobFileId> = upload.blob_files.iter().map(|(id, _)| *id).collect();
+    let bytes = upload.blob_files.iter().map(|(_, bytes)| bytes).sum();
+    let body = body_of(call, place.bucket_name, upload.blob_files)?;
     let record = Record {
         bytes,
         modified: call.now(),
@@ -209,8 +209,8 @@ pub(super) fn commit(call: &mut Call<'_>) -> Result<Flow, Error> {
     for part in chosen {
         crc64 = Crc64::joined(crc64, uploads::crc64_of(&part), part.bytes);
         bytes += part.bytes;
-        let Body::Pieces(pieces) = part.body else { unreachable!("a part has files") };
-        files.extend(pieces);
+        let Body::Files(blob_files) = part.body else { unreachable!("a part has files") };
+        files.extend(blob_files);
     }
     let (sum, parts) = options.sum.unwrap_or((crc64.to_be_bytes().to_vec(), files.len() as u64));
     let event = place.reserve(call, EventType::CompleteMultipartUpload)?;

@@ -186,13 +186,13 @@ impl<'c> Call<'c> {
     }
 
     /// Keys and fields that expire at or before this time count as absent.
-    pub fn horizon(&self) -> TimeMs {
-        self.tx.horizon()
+    pub fn expiry_cutoff(&self) -> TimeMs {
+        self.tx.expiry_cutoff()
     }
 
-    /// As [`Call::horizon`], for commands that only count keys or fields. While expired ones are kept, they count.
+    /// As [`Call::expiry_cutoff`], for commands that only count keys or fields. While expired ones are kept, they count.
     pub fn horizon_of_counts(&self) -> TimeMs {
-        if self.tx.keeps_expired() { TimeMs(0) } else { self.horizon() }
+        if self.tx.keeps_expired() { TimeMs(0) } else { self.expiry_cutoff() }
     }
 
     /// Whether something that expires at `at` is removed at once, or not stored in the first place.

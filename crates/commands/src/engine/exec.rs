@@ -24,7 +24,7 @@ use crate::refuse;
 use crate::scripts::run::flags_of;
 use base::{DbId, PartitionId};
 use journal::Journal;
-use keyspace::{Barred, Begin, Keyspace, Tx};
+use keyspace::{Begin, BeginError, Keyspace, Tx};
 use smallvec::SmallVec;
 use wire::args::Args;
 use wire::reply::Reply;
@@ -127,11 +127,11 @@ fn exec<'e>(
     let needs = session.needs(transaction.flags());
     let mut tx = match Tx::begin_command(engine.keyspace, engine.journal, &ids, || needs, begin, effects) {
         Ok(tx) => tx,
-        Err(Barred::Elsewhere) => {
+        Err(BeginError::NotLeader) => {
             session.transaction = Some(transaction);
             return Ran::Elsewhere;
         }
-        Err(Barred::Busy) => {
+        Err(BeginError::Busy) => {
             let error = discarded(&busy(engine));
             Reply::new(out, session.protocol).error(error.reply());
             return Ran::refused();
@@ -170,8 +170,8 @@ fn exec<'e>(
     call.observer.begins();
     let flow = run_all(&mut call, &transaction);
     let Call { mut tx, session, .. } = call;
-    if moment.weighs {
-        *grown_bytes += tx.weigh();
+    if moment.accounts_memory {
+        *grown_bytes += tx.account_memory();
     }
     session.forget_caching();
     let committed = tx.commit(garbage);

@@ -14,8 +14,8 @@ use crate::messages::channels::{Channels, Receiver, SubscriptionCounts};
 use crate::messages::tracking::{Tracking, TrackingView};
 use crate::scripts::cache::Scripts;
 use base::Waits;
-use base::{DbId, PieceId, TimeMs};
-use keyspace::stats::Figures;
+use base::{BlobFileId, DbId, TimeMs};
+use keyspace::stats::KeyspaceStats;
 use std::sync::Arc;
 use wire::reply::Protocol;
 
@@ -105,10 +105,10 @@ pub trait Host: Send + Sync {
     fn rewrite_settings(&self) -> Result<(), String>;
 
     /// Resets the counters that INFO shows (CONFIG RESETSTAT).
-    fn reset_statistics(&self, figures: &Figures);
+    fn reset_statistics(&self, stats: &KeyspaceStats);
 
     /// Appends INFO's sections to `out`; an empty list means the default ones.
-    fn info(&self, sections: &[&[u8]], figures: &Figures, out: &mut Vec<u8>);
+    fn info(&self, sections: &[&[u8]], stats: &KeyspaceStats, out: &mut Vec<u8>);
 
     /// The scripts.
     fn scripts(&self) -> &Arc<Scripts>;
@@ -159,7 +159,7 @@ pub trait Host: Send + Sync {
     fn last_checkpoint(&self) -> TimeMs;
 
     /// What takes memory.
-    fn memory(&self, figures: &Figures) -> Memory;
+    fn memory(&self, stats: &KeyspaceStats) -> Memory;
 
     /// Whether expired keys are removed on time, or only treated as absent (DEBUG SET-ACTIVE-EXPIRE).
     fn set_expiry(&self, enabled: bool);
@@ -242,7 +242,7 @@ pub trait Host: Send + Sync {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Upload {
     /// Its files and their lengths, in order.
-    pub pieces: Vec<(PieceId, u64)>,
+    pub blob_files: Vec<(BlobFileId, u64)>,
     /// CRC-64 of all of it.
     pub crc64: u64,
 }

@@ -23,7 +23,7 @@ use crate::scripts::run::locks;
 use base::PartitionId;
 use journal::{Journal, Position};
 use keyspace::waiting::Ready;
-use keyspace::{Barred, Begin, Garbage, Keyspace, Lookups, Spilled, Tx};
+use keyspace::{Begin, BeginError, Garbage, Keyspace, Lookups, Spilled, Tx};
 use smallvec::SmallVec;
 use std::fmt::Display;
 use std::sync::Arc;
@@ -290,8 +290,8 @@ pub fn run<'e>(
     let needs = || session.needs(spec.flags);
     let tx = match Tx::begin_command(engine.keyspace, engine.journal, &ids, needs, begin, effects) {
         Ok(tx) => tx,
-        Err(Barred::Elsewhere) => return Ran::Elsewhere,
-        Err(Barred::Busy) => {
+        Err(BeginError::NotLeader) => return Ran::Elsewhere,
+        Err(BeginError::Busy) => {
             Reply::new(out, protocol).error(busy(engine).reply());
             return Ran::refused();
         }
@@ -329,8 +329,8 @@ pub fn run<'e>(
         call.reply.rewind(start);
         return Ran::Elsewhere;
     }
-    if moment.weighs {
-        *grown_bytes += call.tx.weigh();
+    if moment.accounts_memory {
+        *grown_bytes += call.tx.account_memory();
     }
     if call.session.caching.is_some() {
         remember(engine.host, call.session, spec, &call.args);

@@ -4,7 +4,7 @@
 
 use base::DbId;
 use keyspace::Share;
-use keyspace::stats::Figures;
+use keyspace::stats::KeyspaceStats;
 
 /// One replica of a shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,10 +88,10 @@ pub struct ShardsView {
 
 impl ShardsView {
     /// Takes the keys of shard 0 from this node's own figures, if it has a replica and no leader reports them.
-    pub fn count_locally(&mut self, figures: &Figures) {
+    pub fn count_locally(&mut self, stats: &KeyspaceStats) {
         let is_local = |main: &&mut ShardView| main.replicas.iter().any(|replica| replica.node == self.me);
         if let Some(main) = self.shards.first_mut().filter(is_local).filter(|_| !self.has_reports) {
-            main.key_count = Some(figures.key_count());
+            main.key_count = Some(stats.key_count());
         }
     }
 

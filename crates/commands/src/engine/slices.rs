@@ -89,7 +89,7 @@ pub struct Begun {
     /// The version of the key at the first slice.
     version: Version,
     /// Fields that expired at or before this time are left out.
-    horizon: TimeMs,
+    expiry_cutoff: TimeMs,
     protocol: Protocol,
     /// Which nodes the command can run on.
     needs: Needs,
@@ -133,7 +133,7 @@ impl Call<'_> {
             physical,
             key: key.into(),
             version: self.tx.entry(found).version(),
-            horizon: self.tx.horizon(),
+            expiry_cutoff: self.tx.expiry_cutoff(),
             protocol: self.reply.protocol(),
             needs: self.session.needs(Flags::READONLY),
             start,
@@ -209,7 +209,7 @@ impl Begun {
                 (written, *cursor == 0)
             }
             (Value::Hash(hash), SliceCursor::Hash { cursor, put }) => {
-                let written = put_fields(hash, cursor, self.horizon, *put, reply, is_full);
+                let written = put_fields(hash, cursor, self.expiry_cutoff, *put, reply, is_full);
                 (written, *cursor == 0)
             }
             (Value::List(list), SliceCursor::List { next }) => {
@@ -250,7 +250,7 @@ fn put_members(
 fn put_fields(
     hash: &Hash,
     cursor: &mut u64,
-    horizon: TimeMs,
+    expiry_cutoff: TimeMs,
     put: PutField,
     reply: &mut Reply<'_>,
     is_full: impl Fn(&Reply<'_>, usize) -> bool,
@@ -259,7 +259,7 @@ fn put_fields(
     loop {
         *cursor = hash.scan(*cursor, 1, |field| {
             seen_count += 1;
-            if !has_expired(field.expires, horizon) {
+            if !has_expired(field.expires, expiry_cutoff) {
                 put(reply, &field);
                 count += 1;
             }

@@ -145,7 +145,7 @@ pub(crate) fn live_count(hash: Option<&Hash>, now: TimeMs) -> usize {
 }
 
 fn get(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let now = call.horizon();
+    let now = call.expiry_cutoff();
     match live_field(call.tx.hash(call.args.at(1))?, call.args.at(2), now) {
         Some(field) => call.reply.bulk(field.value),
         None => call.reply.null(),
@@ -154,7 +154,7 @@ fn get(call: &mut Call<'_>) -> Result<Flow, Error> {
 }
 
 fn get_many(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let (now, names) = (call.horizon(), call.args.skip(2));
+    let (now, names) = (call.expiry_cutoff(), call.args.skip(2));
     let hash = call.tx.hash(call.args.at(1))?;
     call.reply.array(names.count());
     let mut guard = RepetitionGuard::new(&call.reply);
@@ -169,14 +169,14 @@ fn get_many(call: &mut Call<'_>) -> Result<Flow, Error> {
 }
 
 fn exists(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let now = call.horizon();
+    let now = call.expiry_cutoff();
     let is_there = live_field(call.tx.hash(call.args.at(1))?, call.args.at(2), now).is_some();
     call.reply.integer(i64::from(is_there));
     Ok(Flow::Done)
 }
 
 fn value_bytes(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let now = call.horizon();
+    let now = call.expiry_cutoff();
     let field = live_field(call.tx.hash(call.args.at(1))?, call.args.at(2), now);
     call.reply.count(field.map_or(0, |field| field.value.len()));
     Ok(Flow::Done)
@@ -214,7 +214,7 @@ fn set_many(call: &mut Call<'_>) -> Result<Flow, Error> {
 }
 
 fn set_if_absent(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let (key, name, now) = (call.arg(1), call.arg(2), call.horizon());
+    let (key, name, now) = (call.arg(1), call.arg(2), call.expiry_cutoff());
     let is_absent = live_field(call.tx.hash(key)?, name, now).is_none();
     if is_absent {
         call.tx.hash_set(key, [(name, call.args.at(3), None)].into_iter())?;
@@ -225,7 +225,7 @@ fn set_if_absent(call: &mut Call<'_>) -> Result<Flow, Error> {
 }
 
 fn delete(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let (key, now) = (call.arg(1), call.horizon());
+    let (key, now) = (call.arg(1), call.expiry_cutoff());
     let hash = call.tx.hash(key)?;
     let names: Vec<&[u8]> = call.args.skip(2).iter().filter(|name| live_field(hash, name, now).is_some()).collect();
     let removed_count = call.tx.hash_delete(key, names.into_iter())?;
@@ -238,7 +238,7 @@ fn delete(call: &mut Call<'_>) -> Result<Flow, Error> {
 }
 
 fn increment(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let (key, name, now) = (call.arg(1), call.arg(2), call.horizon());
+    let (key, name, now) = (call.arg(1), call.arg(2), call.expiry_cutoff());
     let increment = call.integer(3)?;
     let field = live_field(call.tx.hash(key)?, name, now);
     let value = field.map_or(Some(0), |field| parse_i64(field.value));
@@ -255,7 +255,7 @@ fn increment(call: &mut Call<'_>) -> Result<Flow, Error> {
 
 /// The journal records the resulting text, so that no other node has to repeat the addition.
 fn increment_decimal(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let (key, name, now) = (call.arg(1), call.arg(2), call.horizon());
+    let (key, name, now) = (call.arg(1), call.arg(2), call.expiry_cutoff());
     let increment = Decimal::parse(call.arg(3)).ok_or(Error::NotFloat)?;
     if !increment.is_finite() {
         return Err(Error::text("ERR value is NaN or Infinity"));

@@ -237,7 +237,7 @@ fn expire(call: &mut Call<'_>, unit: Unit, origin: CountedFrom) -> Result<Flow, 
     // An unknown word after the fields is more likely a field than an option.
     let conditions = Conditions::parse(before.chain(call.args.skip(after.start).iter())).map_err(|_| WRONG_COUNT)?;
     let at = deadline_unsigned(call, 2, unit, origin)?;
-    let (key, now) = (call.arg(1), call.horizon());
+    let (key, now) = (call.arg(1), call.expiry_cutoff());
     let after = FieldState::ending(call, at);
     let done = if after == FieldState::Absent { REMOVED } else { CHANGED };
     let mut changes = Changes::new(after);
@@ -261,7 +261,7 @@ fn expire(call: &mut Call<'_>, unit: Unit, origin: CountedFrom) -> Result<Flow, 
 fn persist(call: &mut Call<'_>) -> Result<Flow, Error> {
     const CHANGED: i64 = 1;
     let fields = fields_at_once(call)?;
-    let (key, now) = (call.arg(1), call.horizon());
+    let (key, now) = (call.arg(1), call.expiry_cutoff());
     let mut changes = Changes::new(FieldState::Ends(None));
     let hash = call.tx.hash(key)?;
     call.reply.array(fields.count());
@@ -283,11 +283,11 @@ fn persist(call: &mut Call<'_>) -> Result<Flow, Error> {
 fn ttl(call: &mut Call<'_>, unit: Unit, origin: CountedFrom) -> Result<Flow, Error> {
     // Unlike other commands, these report a wrong number of fields as a syntax error.
     let fields = fields_at_once(call).map_err(|error| if error == WRONG_COUNT { Error::Syntax } else { error })?;
-    let (now, horizon) = (call.now(), call.horizon());
+    let (now, expiry_cutoff) = (call.now(), call.expiry_cutoff());
     let hash = call.tx.hash(call.args.at(1))?;
     call.reply.array(fields.count());
     for name in fields.iter() {
-        let answer = match FieldState::of(hash, name, horizon) {
+        let answer = match FieldState::of(hash, name, expiry_cutoff) {
             FieldState::Absent => ABSENT,
             FieldState::Ends(None) => ENDLESS,
             FieldState::Ends(Some(at)) => time_left(at, now, unit, origin),

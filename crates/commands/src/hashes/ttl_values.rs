@@ -181,7 +181,7 @@ fn reply_values<'c>(
     changes: &mut Changes<'c>,
     is_changed: impl Fn(Option<TimeMs>) -> bool,
 ) -> Result<(), Error> {
-    let now = call.horizon();
+    let now = call.expiry_cutoff();
     let hash = call.tx.hash(call.args.at(1))?;
     call.reply.array(fields.count());
     let mut guard = RepetitionGuard::new(&call.reply);
@@ -251,7 +251,7 @@ fn names(pairs: Args<'_>) -> impl Iterator<Item = &[u8]> {
 
 /// HSETEX, once the condition for the key holds. Returns whether the condition for the fields holds, too.
 fn set_fitting<'c>(call: &mut Call<'c>, options: &FieldOptions, pairs: Args<'c>) -> Result<bool, Error> {
-    let (key, now) = (call.arg(1), call.horizon());
+    let (key, now) = (call.arg(1), call.expiry_cutoff());
     let expires = match options.life {
         FieldExpiry::Until { unit, origin, at } => Some(deadline_unsigned(call, at, unit, origin)?),
         FieldExpiry::Unsaid | FieldExpiry::Keep | FieldExpiry::Endless => None,

@@ -98,7 +98,7 @@ fn put_pair(reply: &mut Reply<'_>, field: &Field<'_>) {
 
 /// Writes every field that has not expired with `put`, after a `header` with their number.
 fn list(call: &mut Call<'_>, header: fn(&mut Reply<'_>, usize), put: PutField) -> Result<Flow, Error> {
-    let (key, start, may_slice, now) = (call.args.at(1), call.reply.mark(), call.may_slice(), call.horizon());
+    let (key, start, may_slice, now) = (call.args.at(1), call.reply.mark(), call.may_slice(), call.expiry_cutoff());
     let Some(hash) = call.tx.hash(key)? else {
         header(&mut call.reply, 0);
         return Ok(Flow::Done);
@@ -117,7 +117,7 @@ fn list(call: &mut Call<'_>, header: fn(&mut Reply<'_>, usize), put: PutField) -
 }
 
 fn scan(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let (cursor, now) = (cursor(call, 2)?, call.horizon());
+    let (cursor, now) = (cursor(call, 2)?, call.expiry_cutoff());
     let Some(hash) = call.tx.hash(call.args.at(1))? else {
         reply_scanned(&mut call.reply, 0, 0, &[]);
         return Ok(Flow::Done);
@@ -175,7 +175,7 @@ pub(crate) fn wanted(call: &Call<'_>, with: &str) -> Result<RandomRequest, Error
 }
 
 fn random(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let (wanted, now) = (wanted(call, "WITHVALUES")?, call.horizon());
+    let (wanted, now) = (wanted(call, "WITHVALUES")?, call.expiry_cutoff());
     let with_values = call.arg_count() == 4;
     let mut random = Random::new(call.host.random());
     let hash = call.tx.hash(call.args.at(1))?;

@@ -461,10 +461,10 @@ fn delete(call: &mut Call<'_>) -> Result<Flow, Error> {
 
 /// What the value itself says about an existing element. The version is 0 if the element has expired.
 fn known_of(call: &mut Call<'_>, tb: &[u8], key: &[u8]) -> Result<Element, Error> {
-    let horizon = call.horizon();
+    let expiry_cutoff = call.expiry_cutoff();
     Ok(match call.tx.element(tb, key)? {
         None => Element { version: 1, expires: None },
-        Some(element) if has_expired(element.expires, horizon) => Element { version: 0, ..element },
+        Some(element) if has_expired(element.expires, expiry_cutoff) => Element { version: 0, ..element },
         Some(element) => element,
     })
 }
@@ -481,9 +481,11 @@ struct Current {
 
 /// Looks up an element in a table of this type in the selected database, which may not have the table yet.
 fn current(call: &mut Call<'_>, tb: &[u8], key: &[u8], kind: Kind) -> Result<Current, Error> {
-    let horizon = call.horizon();
+    let expiry_cutoff = call.expiry_cutoff();
     let found = match kind {
-        Kind::Hash => live_field(call.tx.hash(tb)?, key, horizon).map(|field| (field.value.to_vec(), field.expires)),
+        Kind::Hash => {
+            live_field(call.tx.hash(tb)?, key, expiry_cutoff).map(|field| (field.value.to_vec(), field.expires))
+        }
         Kind::Set => call.tx.set(tb)?.filter(|set| set.contains(key)).map(|_| (Vec::new(), None)),
         _ => call.tx.sorted_set(tb)?.and_then(|set| set.score(key)).map(|score| (score_text(score), None)),
     };

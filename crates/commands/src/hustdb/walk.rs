@@ -283,14 +283,14 @@ fn walk(call: &mut Call<'_>, found: Findings) -> Result<Findings, Error> {
         let command = call.args.iter().map(<[u8]>::to_vec).collect();
         Box::new(StoppedWalk { command, at: WalkPosition::start_of(PartitionId(0)), found })
     });
-    let (horizon, readable, mut wanted) = (call.horizon(), ReadableKeys::of_call(call), Vec::new());
+    let (expiry_cutoff, readable, mut wanted) = (call.expiry_cutoff(), ReadableKeys::of_call(call), Vec::new());
     let StoppedWalk { at, found, .. } = &mut *walk;
     let walked = call.tx.each_partition(at.partition, |partition, _| {
         if at.partition != partition.id() {
             *at = WalkPosition::start_of(partition.id());
         }
         if found.looks_into(partition.id()) {
-            walk_partition(partition, horizon, &readable, at, found, &mut wanted);
+            walk_partition(partition, expiry_cutoff, &readable, at, found, &mut wanted);
         }
         if wanted.is_empty() && !found.is_full() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     });
@@ -306,14 +306,14 @@ fn walk(call: &mut Call<'_>, found: Findings) -> Result<Findings, Error> {
 
 fn walk_partition(
     partition: &Partition,
-    horizon: TimeMs,
+    expiry_cutoff: TimeMs,
     readable: &ReadableKeys,
     at: &mut WalkPosition,
     found: &mut Findings,
     wanted: &mut Vec<Spilled>,
 ) {
     while let Some(db) = DBS.get(at.db) {
-        let look = Look { partition, db: partition.physical(*db), horizon };
+        let look = Look { partition, db: partition.physical(*db), expiry_cutoff };
         loop {
             if found.is_full() {
                 return;
@@ -343,7 +343,7 @@ fn walk_bucket(
 ) -> u64 {
     let index = look.partition.index(look.db);
     let is_next = |done: &[Vec<u8>], entry: &EntryRef<'_>| {
-        !has_expired(entry.expires(), look.horizon)
+        !has_expired(entry.expires(), look.expiry_cutoff)
             && readable.contains(entry.key())
             && !done.iter().any(|key| key == entry.key())
     };
@@ -393,7 +393,7 @@ fn with_table<R>(
     kind: Option<&[u8]>,
     look: impl FnOnce(&Look<'_>, &EntryRef<'_>) -> R,
 ) -> Result<Option<R>, Error> {
-    let horizon = call.horizon();
+    let expiry_cutoff = call.expiry_cutoff();
     let (before, tb) = (call.tx.db(), call.arg(2));
     let found = place(&mut call.tx, tb, is_table);
     call.tx.set_db(before);
@@ -402,7 +402,7 @@ fn with_table<R>(
     let physical = partition.physical(db);
     let entry = partition.index(physical).entry(partition.find(physical, tb).expect("it was just found"));
     let is_asked_for = kind.is_none_or(|kind| kind == letter(entry.kind()).as_bytes());
-    Ok(is_asked_for.then(|| look(&Look { partition, db: physical, horizon }, &entry)))
+    Ok(is_asked_for.then(|| look(&Look { partition, db: physical, expiry_cutoff }, &entry)))
 }
 
 fn elements(call: &mut Call<'_>) -> Result<Flow, Error> {
@@ -445,7 +445,7 @@ fn items(call: &mut Call<'_>) -> Result<Flow, Error> {
 struct Look<'p> {
     partition: &'p Partition,
     db: u8,
-    horizon: TimeMs,
+    expiry_cutoff: TimeMs,
 }
 
 impl<'p> Look<'p> {
@@ -470,7 +470,7 @@ impl<'p> Look<'p> {
     fn record(&self, key: &[u8]) -> Option<EntryRef<'p>> {
         let place = self.partition.find(annotations_db(self.db), key)?;
         let record = self.partition.index(annotations_db(self.db)).entry(place);
-        (!has_expired(record.expires(), self.horizon)).then_some(record)
+        (!has_expired(record.expires(), self.expiry_cutoff)).then_some(record)
     }
 }
 
@@ -503,7 +503,7 @@ impl Page {
         each_element(value, scores, |name, value, expires| {
             let element = known.and_then(|known| known.get(name));
             let expires = expires.or(element.and_then(|element| element.expires));
-            if has_expired(expires, look.horizon) || (!matches!(value, Worth::Score(_)) && !self.has(name)) {
+            if has_expired(expires, look.expiry_cutoff) || (!matches!(value, Worth::Score(_)) && !self.has(name)) {
                 return self.is_full();
             }
             let version = element.map_or(1, |element| decode_version(element.value));

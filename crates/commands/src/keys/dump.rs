@@ -61,7 +61,7 @@ pub static COMMANDS: &[Spec] = &[
 ];
 
 fn dump(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let (key, now) = (call.arg(1), call.horizon());
+    let (key, now) = (call.arg(1), call.expiry_cutoff());
     call.tx.find(key);
     let value = call.tx.peek_value(key)?;
     if let Some(Stored::Boxed(Value::Queue(_))) = value {
@@ -239,7 +239,7 @@ fn restore(call: &mut Call<'_>) -> Result<Flow, Error> {
         return Err(Error::text("BUSYKEY Target key name already exists."));
     }
     let expires = options.expires(call)?;
-    let value = image_of(decoded(call, call.arg(3))?, call.horizon())?
+    let value = image_of(decoded(call, call.arg(3))?, call.expiry_cutoff())?
         .filter(|_| !expires.is_some_and(|at| call.ends_at_once(at)));
     match value {
         Some((kind, image)) => {

@@ -271,7 +271,7 @@ pub(crate) fn walk_keys(
     count: usize,
     each: impl FnMut(&EntryRef<'_>),
 ) -> u64 {
-    let mut walk = KeyScan::new(cursor, among, count, call.horizon(), each);
+    let mut walk = KeyScan::new(cursor, among, count, call.expiry_cutoff(), each);
     let next = match u16::try_from(cursor >> CURSOR_BITS) {
         Ok(start) => call.tx.each_partition(PartitionId(start), |partition, db| walk.step_through(partition, db)),
         Err(_) => ControlFlow::Continue(()), // An invalid cursor ends the scan.
@@ -299,7 +299,7 @@ pub(crate) fn scan_keys(
 }
 
 fn keys(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let (pattern, now) = (pattern(call.arg(1)), call.horizon());
+    let (pattern, now) = (pattern(call.arg(1)), call.expiry_cutoff());
     let Call { tx, reply, .. } = call;
     let (mark, mut count) = (reply.mark(), 0);
     let _ = tx.each_partition(PartitionId(0), |partition, db| {
@@ -351,7 +351,7 @@ fn random_key(call: &mut Call<'_>) -> Result<Flow, Error> {
 
 /// A random key; `None` if it has expired or its partition was emptied in between.
 fn draw(call: &mut Call<'_>, counts: &[usize], total: usize, random: &mut Random) -> Option<Vec<u8>> {
-    let (now, id) = (call.horizon(), partition_at(counts, random.below(total))?);
+    let (now, id) = (call.expiry_cutoff(), partition_at(counts, random.below(total))?);
     let drawn = call.tx.each_partition(id, |partition, db| {
         let entry = partition.index(db).sample(random.next());
         let entry = entry.filter(|entry| !has_expired(entry.expires(), now));
@@ -362,7 +362,7 @@ fn draw(call: &mut Call<'_>, counts: &[usize], total: usize, random: &mut Random
 
 /// Any key that has not expired, for databases where nearly all have.
 fn first_key(call: &mut Call<'_>) -> Option<Vec<u8>> {
-    let now = call.horizon();
+    let now = call.expiry_cutoff();
     let first = call.tx.each_partition(PartitionId(0), |partition, db| {
         let (mut point, mut first) = (0, None);
         loop {

@@ -108,7 +108,7 @@ impl<'a> Pattern<'a> {
                 string.map(|string| string.map(|string| string.bytes().to_vec()))
             }
             Pattern::Field { before, after, name } => {
-                let now = call.horizon();
+                let now = call.expiry_cutoff();
                 let hash = call.tx.hash(&[before, element, after].concat());
                 hash.map(|hash| live_field(hash, name, now).map(|field| field.value.to_vec()))
             }

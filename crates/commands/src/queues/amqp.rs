@@ -26,9 +26,9 @@ use crate::engine::waiting::Wait;
 use base::codec::put_varint;
 use base::number::parse_u64;
 use base::{Reader, TimeMs};
-use keyspace::effect::queue::{Moved, Why};
+use keyspace::effect::queue::{Moved, RemovalReason};
 use keyspace::queue::{
-    BATCH_JOBS_MAX, Body, Failure, Job, JobNumber, JobState, NewJob, Queue, SharedBodyId, Terms, parse_id,
+    BATCH_JOBS_MAX, Body, Failure, Job, JobNumber, JobOptions, JobState, NewJob, Queue, SharedBodyId, parse_id,
 };
 use keyspace::waiting::WakeWhen;
 use keyspace::{Kind, Stop};
@@ -198,7 +198,7 @@ pub static COMMANDS: &[Spec] = &[Spec {
 
 /// Splits what is kept with a job into the time at which it expires, and the port's part. Another protocol's job has none.
 fn split_headers<'j>(job: &Job<'j>) -> (Option<TimeMs>, &'j [u8]) {
-    let mut reader = Reader::new(job.terms.headers.unwrap_or_default());
+    let mut reader = Reader::new(job.options.headers.unwrap_or_default());
     let ms = reader.varint().unwrap_or(0);
     let expires = i64::try_from(ms).ok().filter(|ms| *ms != 0).map(TimeMs);
     (expires, reader.rest())
@@ -282,7 +282,7 @@ impl Addition<'_> {
         }
         let state = call.tx.queue(self.queue)?;
         let length = |queue: &Queue| (queue.len() + queue.dead_count()) as u64;
-        let state = state.map(|queue| (queue.settings().refuses_jobs(), length(queue), queue.line_bytes()));
+        let state = state.map(|queue| (queue.settings().refuses_jobs(), length(queue), queue.waiting_bytes()));
         let (is_paused, length, bytes) = state.unwrap_or((false, 0, 0));
         if is_paused {
             return Err(Error::text("PAUSED Queue paused in input, try later"));
@@ -299,7 +299,7 @@ impl Addition<'_> {
         put_varint(&mut kept, expires.filter(|_| terms.expiry != Expiry::Timer).map_or(0, |at| at.0.max(0) as u64));
         kept.extend_from_slice(headers);
         let number = call.tx.next_job(queue).ok_or(TOO_MANY)?;
-        let job_terms = Terms {
+        let job_options = JobOptions {
             due: terms.delay_ms.map(|ms| call.after(ms)),
             expires: match terms.expiry {
                 Expiry::Timer => expires,
@@ -309,10 +309,10 @@ impl Addition<'_> {
             headers: Some(&kept),
             body_bytes: terms.bytes_max.map(|_| body.len() as u64),
             shared_body,
-            ..Terms::default()
+            ..JobOptions::default()
         };
         let added_at = call.now();
-        call.tx.queue_add(queue, &NewJob { number, priority: terms.priority, added_at, terms: job_terms, body });
+        call.tx.queue_add(queue, &NewJob { number, priority: terms.priority, added_at, options: job_options, body });
         call.count_jobs(queue, JobEvent::Added, 1);
         Ok(())
     }
@@ -340,7 +340,7 @@ fn select_shared(call: &Call<'_>, added: &[Addition<'_>]) -> SharedBodies {
 
 /// Returns the shared body of a job if it equals `body`. A dead letter keeps sharing it.
 fn shared_body_of(call: &mut Call<'_>, key: &[u8], job: JobNumber, body: &[u8]) -> Result<Option<SharedBodyId>, Error> {
-    let Some(id) = call.tx.queue(key)?.and_then(|queue| queue.job(job)?.terms.shared_body) else { return Ok(None) };
+    let Some(id) = call.tx.queue(key)?.and_then(|queue| queue.job(job)?.options.shared_body) else { return Ok(None) };
     let found = call.tx.queue_with_bodies(key, &[job])?;
     let is_equal = found.is_some_and(|(queue, bodies)| queue.job(job).is_some_and(|job| bodies.of(&job) == body));
     Ok(is_equal.then_some(id))
@@ -412,7 +412,7 @@ fn publish(call: &mut Call<'_>) -> Result<Flow, Error> {
     // Nothing is refused from here on.
     add_all(call, &added, shared)?;
     for (key, number) in dropped {
-        call.tx.queue_remove(key, Why::Forwarded, &[number]);
+        call.tx.queue_remove(key, RemovalReason::Forwarded, &[number]);
     }
     Ok(Flow::Done)
 }
@@ -508,12 +508,12 @@ fn take_from(call: &mut Call<'_>, key: &[u8], worker: &[u8], bytes_max: usize, c
     let count_max = shared.map_or(count_max, |shared| count_max.min(shared.get().max(1) as usize));
     let (mut taken, mut bytes, mut expired_count) = (Vec::new(), 0, 0);
     let (mut expires_last, mut is_next_earlier) = (None, false);
-    for job in queue.in_line().filter_map(|number| queue.job(number)) {
+    for job in queue.waiting_jobs().filter_map(|number| queue.job(number)) {
         if expired_count == EXPIRED_MAX {
             break;
         }
         let (expires, headers) = split_headers(&job);
-        if !is_current(job.terms.expires, now) || !(is_current(expires, now) || is_offered(&job, since, now)) {
+        if !is_current(job.options.expires, now) || !(is_current(expires, now) || is_offered(&job, since, now)) {
             expired_count += 1;
             continue;
         }
@@ -558,7 +558,7 @@ fn take_from(call: &mut Call<'_>, key: &[u8], worker: &[u8], bytes_max: usize, c
     call.tx.queue_lease(key, true, worker, None, &taken);
     if count < 0 {
         call.count_jobs(key, JobEvent::Done, taken.len());
-        call.tx.queue_remove(key, Why::Done, &numbers);
+        call.tx.queue_remove(key, RemovalReason::Done, &numbers);
     }
     Ok(true)
 }
@@ -566,7 +566,7 @@ fn take_from(call: &mut Call<'_>, key: &[u8], worker: &[u8], bytes_max: usize, c
 /// The bytes of a message, for a reply that has about `bytes_max`.
 fn weight(job: &Job<'_>, headers: &[u8], bytes_max: usize) -> usize {
     // The size of a body that is not in the queue is unknown, but it is large, or it was spilled with others.
-    match (job.body, job.terms.shared_body) {
+    match (job.body, job.options.shared_body) {
         (Body::Here(body), None) => headers.len() + body.len(),
         _ => headers.len() + bytes_max.div_ceil(16),
     }
@@ -678,7 +678,7 @@ fn next_look(front: Option<TimeMs>, behind: impl Iterator<Item = Option<TimeMs>>
 /// What CUT leaves in a queue, and how many messages it takes at most.
 struct CutLimits {
     length: usize,
-    line_bytes: u64,
+    waiting_bytes: u64,
     count: usize,
     /// The earliest time since which a consumer has been available.
     available_since: Option<TimeMs>,
@@ -690,10 +690,10 @@ struct CutLimits {
 /// The messages that CUT takes, each with its attempts, and when it may have something to do again.
 fn find_excess(queue: &Queue, limits: &CutLimits, now: TimeMs) -> (Vec<(JobNumber, u64)>, i64) {
     let excess = queue.len().saturating_sub(limits.length);
-    let mut excess_bytes = queue.line_bytes().saturating_sub(limits.line_bytes);
+    let mut excess_bytes = queue.waiting_bytes().saturating_sub(limits.waiting_bytes);
     let (mut taken, mut bytes, mut next) = (Vec::new(), 0, 0);
-    let mut line = queue.in_line().filter_map(|number| queue.job(number));
-    let takes_expired = !limits.watches || (limits.length == usize::MAX && i64::MAX as u64 <= limits.line_bytes);
+    let mut line = queue.waiting_jobs().filter_map(|number| queue.job(number));
+    let takes_expired = !limits.watches || (limits.length == usize::MAX && i64::MAX as u64 <= limits.waiting_bytes);
     while let Some(job) = line.next() {
         let (expires, headers) = split_headers(&job);
         if excess <= taken.len() && excess_bytes == 0 && (is_current(expires, now) || !takes_expired) {
@@ -710,7 +710,7 @@ fn find_excess(queue: &Queue, limits: &CutLimits, now: TimeMs) -> (Vec<(JobNumbe
             break;
         }
         bytes += weight(&job, headers, REPLY_BYTES_MAX);
-        excess_bytes = excess_bytes.saturating_sub(job.terms.body_bytes.unwrap_or(0));
+        excess_bytes = excess_bytes.saturating_sub(job.options.body_bytes.unwrap_or(0));
         taken.push((job.number, job.attempts()));
     }
     // A worker of any protocol can return a leased message, and a delayed one becomes ready by itself.
@@ -737,7 +737,7 @@ fn cut(call: &mut Call<'_>) -> Result<Flow, Error> {
         return Ok(Flow::Done);
     };
     let limits =
-        CutLimits { length: length_max, line_bytes: line_bytes_max, count: count_max, available_since, watches };
+        CutLimits { length: length_max, waiting_bytes: line_bytes_max, count: count_max, available_since, watches };
     let (taken, next) = find_excess(queue, &limits, now);
     let numbers: Vec<JobNumber> = taken.iter().map(|(number, _)| *number).collect();
     write_messages(call, key, next, &numbers)?;

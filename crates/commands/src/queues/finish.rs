@@ -8,7 +8,7 @@ use crate::engine::route::{Dispatch, Route};
 use crate::engine::spec::{Flags, Keys, Spec};
 use crate::engine::touches::{KeyUse, Touches};
 use base::TimeMs;
-use keyspace::effect::queue::{Moved, Why};
+use keyspace::effect::queue::{Moved, RemovalReason};
 use keyspace::queue::{Failure, Job, JobNumber, JobState, Outcome, Queue, parse_id};
 
 const BY_ID: Spec = Spec {
@@ -120,10 +120,10 @@ pub(super) fn complete(call: &mut Call<'_>, queues: Vec<JobsOf<'_>>, result: &[u
         let (mut plain, mut with_result, mut held) = (Vec::new(), Vec::new(), Vec::new());
         for job in numbers.into_iter().filter_map(|number| queue.job(number)) {
             count += 1;
-            if let (Some(name), Some(hold_ms)) = (job.terms.key, job.terms.hold_ms) {
+            if let (Some(name), Some(hold_ms)) = (job.options.key, job.options.hold_ms) {
                 held.push((job.number, name.to_vec(), hold_ms));
             }
-            match job.terms.result_ms.unwrap_or(settings.result_ms) {
+            match job.options.result_ms.unwrap_or(settings.result_ms) {
                 0 => plain.push(job.number),
                 result_ms => with_result.push((job.number, result_ms)),
             }
@@ -139,7 +139,7 @@ pub(super) fn complete(call: &mut Call<'_>, queues: Vec<JobsOf<'_>>, result: &[u
             call.tx.queue_result(key, number, Outcome::Done, until, result);
         }
         if !plain.is_empty() {
-            call.tx.queue_remove(key, Why::Done, &plain);
+            call.tx.queue_remove(key, RemovalReason::Done, &plain);
         }
     }
     Ok(count)
@@ -152,7 +152,7 @@ fn delete(call: &mut Call<'_>) -> Result<Flow, Error> {
         let result_ms = queue.settings().result_ms;
         let jobs = numbers.into_iter().filter_map(|number| queue.job(number));
         let (with_result, plain): (Vec<_>, Vec<_>) = jobs
-            .map(|job| (job.number, job.terms.result_ms.unwrap_or(result_ms)))
+            .map(|job| (job.number, job.options.result_ms.unwrap_or(result_ms)))
             .partition(|(_, result_ms)| *result_ms != 0);
         count += (with_result.len() + plain.len()) as u64;
         for (number, result_ms) in with_result {
@@ -161,7 +161,7 @@ fn delete(call: &mut Call<'_>) -> Result<Flow, Error> {
         }
         if !plain.is_empty() {
             let numbers: Vec<JobNumber> = plain.into_iter().map(|(number, _)| number).collect();
-            call.tx.queue_remove(key, Why::Deleted, &numbers);
+            call.tx.queue_remove(key, RemovalReason::Deleted, &numbers);
         }
     }
     Ok(reply_count(call, count))
@@ -244,7 +244,7 @@ fn dequeue(call: &mut Call<'_>) -> Result<Flow, Error> {
         let jobs = numbers.into_iter().filter_map(|number| queue.job(number));
         let jobs: Vec<(JobNumber, u64, u64)> = jobs
             .filter(|job| job.state == JobState::Waiting)
-            .map(|job| (job.number, job.attempts(), job.terms.retry_ms.unwrap_or(retry_ms)))
+            .map(|job| (job.number, job.attempts(), job.options.retry_ms.unwrap_or(retry_ms)))
             .collect();
         for (number, attempts, retry_ms) in &jobs {
             let until = call.after(*retry_ms);
@@ -266,14 +266,14 @@ fn work_on(call: &mut Call<'_>) -> Result<Flow, Error> {
     const NO_JOB: Error = Error::text("NOJOB Job not known in the context of this node.");
     let queue = call.tx.queue(key)?.ok_or(NO_JOB)?;
     let job = queue.job(number).filter(|job| matches!(job.state, JobState::Leased(_))).ok_or(NO_JOB)?;
-    let is_too_late = job.terms.expires.is_some_and(|at| at.0 - now.0 < (at.0 - job.added_at.0) / 2);
+    let is_too_late = job.options.expires.is_some_and(|at| at.0 - now.0 < (at.0 - job.added_at.0) / 2);
     // A worker may always have the time that it names. The job is removed when it expires, even while a worker has it.
     if is_too_late && lease_ms.is_none() {
         return Err(Error::text(
             "TOOLATE Half of job TTL already elapsed, you are no longer allowed to postpone the next delivery.",
         ));
     }
-    let retry_ms = lease_ms.or(job.terms.retry_ms).unwrap_or(queue.settings().retry_ms);
+    let retry_ms = lease_ms.or(job.options.retry_ms).unwrap_or(queue.settings().retry_ms);
     let (attempts, worker) = (job.attempts(), job.record.map(|record| record.worker.clone()).unwrap_or_default());
     let JobState::Leased(before) = job.state else { unreachable!("it was looked at above") };
     // A lease that was longer from the beginning stays.

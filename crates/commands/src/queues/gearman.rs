@@ -108,10 +108,10 @@ fn grab(call: &mut Call<'_>) -> Result<Flow, Error> {
             Err(stop) => return Err(stop.into()),
         };
         let Some(queue) = queue.filter(|queue| !queue.settings().holds_jobs()) else { continue };
-        let line = queue.in_line().take(EXPIRED_MAX).filter_map(|number| queue.job(number));
-        let Some(next) = line.into_iter().find(|job| is_current(job.terms.expires, now)) else { continue };
+        let line = queue.waiting_jobs().take(EXPIRED_MAX).filter_map(|number| queue.job(number));
+        let Some(next) = line.into_iter().find(|job| is_current(job.options.expires, now)) else { continue };
         if best.as_ref().is_none_or(|best| best.priority < next.priority) {
-            let unique = next.terms.key.unwrap_or_default().to_vec();
+            let unique = next.options.key.unwrap_or_default().to_vec();
             best = Some(Best { key, priority: next.priority, unique });
         }
     }

@@ -27,9 +27,9 @@ use crate::engine::touches::{KeyUse, Touches};
 use crate::engine::waiting::Wait;
 use base::TimeMs;
 use base::number::{parse_i64, parse_u64};
-use keyspace::effect::queue::Why;
+use keyspace::effect::queue::RemovalReason;
 use keyspace::effect::stream::ConsumerName;
-use keyspace::queue::{Job, JobNumber, JobState, NewJob, Settings, Terms};
+use keyspace::queue::{Job, JobNumber, JobOptions, JobState, NewJob, Settings};
 use keyspace::stream::{Progress, Stream, StreamEntry, StreamId};
 use keyspace::waiting::WakeWhen;
 use keyspace::{Kind, Stop};
@@ -207,7 +207,7 @@ fn put(call: &mut Call<'_>) -> Result<Answered, Error> {
         None => call.tx.queue_set(key, &new_settings()),
     }
     let number = call.tx.next_job(key).ok_or(Error::text("ERR a transaction may add at most 65536 jobs"))?;
-    let job = NewJob { number, priority: priority as u8, added_at: now, terms: Terms::default(), body };
+    let job = NewJob { number, priority: priority as u8, added_at: now, options: JobOptions::default(), body };
     call.tx.queue_add(key, &job);
     call.count_jobs(key, JobEvent::Added, 1);
     Ok(NOTHING)
@@ -221,8 +221,8 @@ fn get(call: &mut Call<'_>) -> Result<Answered, Error> {
     if queue.settings().holds_jobs() {
         return Ok(Err(ABSENT));
     }
-    let is_next = |job: &Job<'_>| is_current(job.terms.expires, now);
-    let job = queue.in_line().filter_map(|number| queue.job(number)).find(is_next);
+    let is_next = |job: &Job<'_>| is_current(job.options.expires, now);
+    let job = queue.waiting_jobs().filter_map(|number| queue.job(number)).find(is_next);
     let Some(job) = job else { return Ok(Err(ABSENT)) };
     let (number, priority, attempts) = (job.number, job.priority, job.attempts() + 1);
     let until = TimeMs(now.0.saturating_add_unsigned(queue.settings().retry_ms));
@@ -231,7 +231,7 @@ fn get(call: &mut Call<'_>) -> Result<Answered, Error> {
     call.tx.queue_lease(key, true, worker, Some(until), &[(number, attempts)]);
     call.count_jobs(key, JobEvent::Delivered, 1);
     if is_done {
-        call.tx.queue_remove(key, Why::Done, &[number]);
+        call.tx.queue_remove(key, RemovalReason::Done, &[number]);
         call.count_jobs(key, JobEvent::Done, 1);
     }
     Ok(Ok((Some(body), (!is_done).then(|| format!("{priority}:{}", number.0)))))
@@ -250,7 +250,7 @@ fn acknowledge(call: &mut Call<'_>) -> Result<Answered, Error> {
         None if call.tx.next_job(key).is_none_or(|next| next <= number) => return Ok(Err(NO_QUEUE)),
         None => return Ok(Err(ABSENT)),
     }
-    call.tx.queue_remove(key, Why::Done, &[number]);
+    call.tx.queue_remove(key, RemovalReason::Done, &[number]);
     call.count_jobs(key, JobEvent::Done, 1);
     Ok(NOTHING)
 }
@@ -313,7 +313,7 @@ fn purge(call: &mut Call<'_>) -> Result<Answered, Error> {
     if is_last {
         call.tx.delete(key);
     } else if !numbers.is_empty() {
-        call.tx.queue_remove(key, Why::Deleted, &numbers);
+        call.tx.queue_remove(key, RemovalReason::Deleted, &numbers);
     }
     Ok(NOTHING)
 }
@@ -417,7 +417,7 @@ fn wait(call: &mut Call<'_>) -> Result<Flow, Error> {
         }
     } else if let Ok(Some(queue)) = call.tx.queue(key)
         && !queue.settings().holds_jobs()
-        && queue.in_line().filter_map(|number| queue.job(number)).any(|job| is_current(job.terms.expires, now))
+        && queue.waiting_jobs().filter_map(|number| queue.job(number)).any(|job| is_current(job.options.expires, now))
     {
         found = Some((DONE, queue.len() as u64));
     }
@@ -446,7 +446,7 @@ fn statistics(call: &mut Call<'_>) -> Result<Flow, Error> {
     let (key, now) = (call.arg(2), call.now());
     let seconds = |at: Option<TimeMs>| (at.unwrap_or(now).0 / 1000) as u64;
     let mut ready = [0; PRIORITY_MAX as usize + 1];
-    let figures = match call.tx.queue(key) {
+    let stats = match call.tx.queue(key) {
         Ok(Some(queue)) => {
             for (priority, count) in queue.waiting_counts() {
                 ready[usize::from(priority).min(ready.len() - 1)] += count as u64;
@@ -472,8 +472,8 @@ fn statistics(call: &mut Call<'_>) -> Result<Flow, Error> {
     };
     call.reply.array(2);
     call.reply.integer(DONE as i64);
-    call.reply.array(ready.len() + figures.len());
-    ready.into_iter().chain(figures).for_each(|figure| call.reply.integer(figure as i64));
+    call.reply.array(ready.len() + stats.len());
+    ready.into_iter().chain(stats).for_each(|figure| call.reply.integer(figure as i64));
     Ok(Flow::Done)
 }
 

@@ -158,7 +158,7 @@ fn write_job(reply: &mut Reply<'_>, key: &[u8], job: &Job<'_>, body: &[u8], retr
     let (worker, error) = job.record.map_or_else(Default::default, |record| (&*record.worker, &*record.error));
     let texts: [(&str, &[u8]); 7] = [
         ("id", &job.number.id(key)),
-        ("key", job.terms.key.unwrap_or_default()),
+        ("key", job.options.key.unwrap_or_default()),
         ("queue", key),
         ("state", state_name(job.state).as_bytes()),
         ("worker", worker),
@@ -168,8 +168,8 @@ fn write_job(reply: &mut Reply<'_>, key: &[u8], job: &Job<'_>, body: &[u8], retr
     let numbers = [
         ("priority", i64::from(job.priority)),
         ("ctime", job.added_at.0),
-        ("ttl", job.terms.expires.map_or(-1, |at| (at.0 - now.0).max(0) / 1000)),
-        ("retry", (job.terms.retry_ms.unwrap_or(retry_ms) / 1000) as i64),
+        ("ttl", job.options.expires.map_or(-1, |at| (at.0 - now.0).max(0) / 1000)),
+        ("retry", (job.options.retry_ms.unwrap_or(retry_ms) / 1000) as i64),
         ("nacks", job.nacks() as i64),
         ("attempts", job.attempts() as i64),
         ("next-requeue-within", until(turn)),

@@ -7,7 +7,7 @@ use crate::engine::error::Error;
 use crate::engine::spec::{Arity, Flags, Keys, Spec};
 use crate::engine::touches::{KeyUse, Touches};
 use crate::refuse;
-use keyspace::effect::queue::{Moved, Why};
+use keyspace::effect::queue::{Moved, RemovalReason};
 use keyspace::queue::{Failure, JobNumber, JobState, Settings};
 use wire::args::Args;
 
@@ -147,7 +147,7 @@ fn purge(call: &mut Call<'_>) -> Result<Flow, Error> {
         let free = jobs.filter(|job| !matches!(job.state, JobState::Leased(_)));
         let numbers: Vec<JobNumber> = free.map(|job| job.number).collect();
         if !numbers.is_empty() {
-            count = call.tx.queue_remove(key, Why::Deleted, &numbers);
+            count = call.tx.queue_remove(key, RemovalReason::Deleted, &numbers);
         }
     }
     call.reply.integer(count as i64);

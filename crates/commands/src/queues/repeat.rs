@@ -8,7 +8,7 @@ use crate::engine::spec::{Arity, Flags, Keys, Spec};
 use crate::engine::touches::{KeyUse, Touches};
 use crate::refuse;
 use base::TimeMs;
-use keyspace::queue::{Repeat, Terms, next_run};
+use keyspace::queue::{JobOptions, Repeat, next_run};
 
 /// Options with an operand.
 const OPTIONS: &[(&str, u8)] = &[
@@ -92,18 +92,18 @@ fn start(call: &mut Call<'_>) -> Result<Flow, Error> {
     let next =
         next_run(line, zone, call.now()).map_err(|reason| refuse!("ERR the clock cannot follow this: {reason}"))?;
     let next = next.ok_or(Error::text("ERR there is no such day"))?;
-    let mut terms = Vec::new();
+    let mut encoded = Vec::new();
     let ttl = options.ttl_ms.filter(|ms| *ms != 0).map(|ms| TimeMs(ms as i64));
-    Terms { expires: ttl, ..options.terms }.encode(&mut terms);
+    JobOptions { expires: ttl, ..options.job_options }.encode(&mut encoded);
     let repeat = Repeat {
         next,
         line: line.into(),
         zone: zone.into(),
         priority: options.priority,
-        terms: terms.into(),
+        options: encoded.into(),
         body: body.into(),
     };
-    if REPEAT_BYTES_MAX < name.len() + line.len() + zone.len() + repeat.terms.len() + body.len() {
+    if REPEAT_BYTES_MAX < name.len() + line.len() + zone.len() + repeat.options.len() + body.len() {
         return Err(refuse!("ERR a repeated job may have at most {REPEAT_BYTES_MAX} bytes"));
     }
     let is_full = call.tx.queue(key)?.is_some_and(|queue| REPEATS_MAX <= queue.repeats().len());

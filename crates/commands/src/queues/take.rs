@@ -12,7 +12,7 @@ use crate::engine::touches::{KeyUse, Touches};
 use crate::engine::waiting::Wait;
 use base::TimeMs;
 use keyspace::Kind;
-use keyspace::effect::queue::Why;
+use keyspace::effect::queue::RemovalReason;
 use keyspace::queue::{Job, JobNumber, Queue};
 use keyspace::waiting::WakeWhen;
 use wire::reply::Reply;
@@ -142,8 +142,8 @@ pub(super) fn take_from(call: &mut Call<'_>, key: &[u8], take: &Take<'_>) -> Res
     let Some(queue) = call.tx.queue(key)?.filter(|queue| !queue.settings().holds_jobs()) else { return Ok(false) };
     let mut taken = Vec::new();
     let mut expired_count = 0;
-    for job in queue.in_line().filter_map(|number| queue.job(number)) {
-        if !is_current(job.terms.expires, now) {
+    for job in queue.waiting_jobs().filter_map(|number| queue.job(number)) {
+        if !is_current(job.options.expires, now) {
             expired_count += 1;
             if expired_count == EXPIRED_MAX {
                 break;
@@ -151,10 +151,10 @@ pub(super) fn take_from(call: &mut Call<'_>, key: &[u8], take: &Take<'_>) -> Res
             continue;
         }
         // LEASE does not turn "at most once" into "at least once".
-        let own_ms = job.terms.retry_ms.unwrap_or(queue.settings().retry_ms);
+        let own_ms = job.options.retry_ms.unwrap_or(queue.settings().retry_ms);
         let retry_ms = if own_ms == 0 || take.no_ack { 0 } else { take.lease_ms.unwrap_or(own_ms) };
         let until = (retry_ms != 0).then(|| TimeMs(now.0.saturating_add_unsigned(retry_ms)));
-        let held = job.terms.key.zip(job.terms.hold_ms).filter(|_| until.is_none());
+        let held = job.options.key.zip(job.options.hold_ms).filter(|_| until.is_none());
         let held = held.map(|(name, hold_ms)| (name.to_vec(), hold_ms));
         taken.push(Taken { number: job.number, attempts: job.attempts() + 1, held, until });
         if taken.len() == take.count {
@@ -182,7 +182,7 @@ pub(super) fn take_from(call: &mut Call<'_>, key: &[u8], take: &Take<'_>) -> Res
             }
             let numbers: Vec<JobNumber> = group.iter().map(|job| job.number).collect();
             call.count_jobs(key, JobEvent::Done, numbers.len());
-            call.tx.queue_remove(key, Why::Done, &numbers);
+            call.tx.queue_remove(key, RemovalReason::Done, &numbers);
         }
     }
     Ok(true)
@@ -219,8 +219,8 @@ fn peek(call: &mut Call<'_>) -> Result<Flow, Error> {
         return Ok(Flow::Done);
     };
     let current = |queue: &Queue| -> Vec<JobNumber> {
-        let jobs = queue.in_line().filter_map(|number| queue.job(number));
-        let current = jobs.filter(|job| is_current(job.terms.expires, now)).map(|job| job.number);
+        let jobs = queue.waiting_jobs().filter_map(|number| queue.job(number));
+        let current = jobs.filter(|job| is_current(job.options.expires, now)).map(|job| job.number);
         if count < 0 { current.collect() } else { current.take(wanted).collect() }
     };
     let mut numbers = current(queue);

@@ -135,7 +135,7 @@ impl Default for Scripts {
 
 /// Figures for INFO.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ScriptFigures {
+pub struct ScriptStats {
     /// Number of scripts.
     pub count: usize,
     /// Bytes of their texts and of the cache's entries.
@@ -248,7 +248,7 @@ impl Scripts {
     }
 
     /// Figures for INFO.
-    pub fn figures(&self) -> ScriptFigures {
+    pub fn stats(&self) -> ScriptStats {
         let bytes_of = |kind: Kind| -> usize {
             let states = held(&self.states);
             let of_kind = states.iter().filter(|(of, _)| *of == kind);
@@ -257,7 +257,7 @@ impl Scripts {
         let (lua_bytes, functions_lua_bytes) = (bytes_of(Kind::Script), bytes_of(Kind::Function));
         let known = held(&self.known);
         let (count, bytes, evicted_count) = (known.scripts.len(), known.bytes, known.evicted_count);
-        ScriptFigures { count, bytes, evicted_count, lua_bytes, functions_lua_bytes }
+        ScriptStats { count, bytes, evicted_count, lua_bytes, functions_lua_bytes }
     }
 
     /// A counter in which a new Lua state reports its memory while it exists.
@@ -488,12 +488,12 @@ mod tests {
         add(&scripts, EVAL_SCRIPTS_COUNT_MAX, false);
         assert!(scripts.is_known(&first) && !scripts.is_known(&second), "the least recently used went");
         assert!(scripts.is_known(&loaded) && scripts.is_known(&promoted));
-        let figures = scripts.figures();
-        assert_eq!((figures.count, figures.evicted_count), (EVAL_SCRIPTS_COUNT_MAX + 2, 1));
+        let stats = scripts.stats();
+        assert_eq!((stats.count, stats.evicted_count), (EVAL_SCRIPTS_COUNT_MAX + 2, 1));
         scripts.flush();
         assert_eq!(
-            scripts.figures(),
-            ScriptFigures { count: 0, bytes: 0, evicted_count: 1, lua_bytes: 0, functions_lua_bytes: 0 }
+            scripts.stats(),
+            ScriptStats { count: 0, bytes: 0, evicted_count: 1, lua_bytes: 0, functions_lua_bytes: 0 }
         );
     }
 

@@ -16,7 +16,7 @@ use crate::engine::route::{Data, Dispatch, Merge, Route};
 use crate::engine::spec::{Arity, Flags, Group, Keys, ROW, Scope, Spec};
 use crate::refuse;
 use crate::scripts::eval::RUNS_SCRIPT;
-use crate::scripts::libraries::{Catalog, Libraries, Library, make, name_of};
+use crate::scripts::libraries::{Libraries, Library, LibrarySet, make, name_of};
 use crate::scripts::run::fcall;
 use base::glob::{Case, glob_matches};
 use keyspace::LIBRARY_PARTITION;
@@ -156,7 +156,7 @@ fn libraries<'c>(call: &Call<'c>) -> &'c Libraries {
 
 fn delete(call: &mut Call<'_>) -> Result<Flow, Error> {
     let name = call.arg(2);
-    if !libraries(call).change(|catalog| catalog.remove(name)) {
+    if !libraries(call).change(|library_set| library_set.remove(name)) {
         return Err(Error::text("ERR Library not found"));
     }
     call.tx.delete_library(name);
@@ -171,7 +171,7 @@ fn reveal(call: &mut Call<'_>) {
 }
 
 fn dump(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let libraries: Vec<_> = libraries(call).read(|catalog| catalog.libraries().cloned().collect());
+    let libraries: Vec<_> = libraries(call).read(|library_set| library_set.libraries().cloned().collect());
     reveal(call);
     let mut payload = Vec::new();
     rdb::dump_functions(&mut payload, libraries.iter().map(|library: &Arc<Library>| &*library.code));
@@ -227,7 +227,7 @@ fn list(call: &mut Call<'_>) -> Result<Flow, Error> {
     }
     let fits =
         |library: &&Arc<Library>| pattern.is_none_or(|pattern| glob_matches(pattern, &library.name, Case::Insensitive));
-    let libraries: Vec<_> = libraries(call).read(|catalog| catalog.libraries().filter(fits).cloned().collect());
+    let libraries: Vec<_> = libraries(call).read(|library_set| library_set.libraries().filter(fits).cloned().collect());
     reveal(call);
     call.reply.array(libraries.len());
     for library in libraries {
@@ -272,12 +272,12 @@ fn load(call: &mut Call<'_>) -> Result<Flow, Error> {
     }
     let code = call.arg(last);
     let name = name_of(code)?;
-    let is_there = libraries(call).read(|catalog| catalog.library(&name).is_some());
+    let is_there = libraries(call).read(|library_set| library_set.library(&name).is_some());
     if is_there && last == 2 {
         return Err(refuse!("ERR Library '{}' already exists", String::from_utf8_lossy(&name)));
     }
     let library = make(call.host, name.clone(), code, Some(LOAD_TIME_MAX_MS))?;
-    libraries(call).change(|catalog| catalog.put(library))?;
+    libraries(call).change(|library_set| library_set.put(library))?;
     call.tx.put_library(&name, code);
     call.reply.bulk(&name);
     Ok(Flow::Done)
@@ -303,22 +303,22 @@ fn policy(call: &Call<'_>) -> Result<Policy, Error> {
 }
 
 /// The libraries of a payload. They must not collide with each other.
-fn restored(call: &Call<'_>) -> Result<Catalog, Error> {
+fn restored(call: &Call<'_>) -> Result<LibrarySet, Error> {
     let codes = rdb::decode_functions(call.arg(2), RESTORED_BYTES_MAX).map_err(|text| refuse!("ERR {text}"))?;
     call.ensure_room(codes.iter().map(Vec::len).sum())?;
-    let mut catalog = Catalog::default();
+    let mut library_set = LibrarySet::default();
     for code in codes {
         let name = name_of(&code)?;
-        if catalog.library(&name).is_some() {
+        if library_set.library(&name).is_some() {
             return Err(refuse!("ERR Library '{}' already exists", String::from_utf8_lossy(&name)));
         }
-        catalog.put(make(call.host, name, &code, None)?)?;
+        library_set.put(make(call.host, name, &code, None)?)?;
     }
-    Ok(catalog)
+    Ok(library_set)
 }
 
 /// The existing libraries together with others.
-fn joined(mut all: Catalog, more: &Catalog, policy: Policy) -> Result<Catalog, Error> {
+fn joined(mut all: LibrarySet, more: &LibrarySet, policy: Policy) -> Result<LibrarySet, Error> {
     for library in more.libraries() {
         if all.remove(&library.name) && policy == Policy::Append {
             return Err(refuse!("ERR Library {} already exists", String::from_utf8_lossy(&library.name)));
@@ -335,10 +335,10 @@ fn restore(call: &mut Call<'_>) -> Result<Flow, Error> {
     let more = restored(call)?;
     if policy == Policy::Flush {
         forget_all(call);
-        libraries(call).change(|catalog| *catalog = more.clone());
+        libraries(call).change(|library_set| *library_set = more.clone());
     } else {
-        let whole = joined(libraries(call).read(Catalog::clone), &more, policy)?;
-        libraries(call).change(|catalog| *catalog = whole);
+        let whole = joined(libraries(call).read(LibrarySet::clone), &more, policy)?;
+        libraries(call).change(|library_set| *library_set = whole);
     }
     for library in more.libraries() {
         call.tx.put_library(&library.name, &library.code);
@@ -356,7 +356,7 @@ fn stats(call: &mut Call<'_>) -> Result<Flow, Error> {
         return Err(error);
     }
     let (libraries_count, functions_count) =
-        scripts.libraries().read(|catalog| (catalog.libraries().len(), catalog.function_count()));
+        scripts.libraries().read(|library_set| (library_set.libraries().len(), library_set.function_count()));
     let reply = &mut call.reply;
     reply.map(2);
     reply.bulk(b"running_script");

@@ -65,13 +65,13 @@ impl FoundFunction {
 
 /// A set of libraries and their functions.
 #[derive(Clone, Debug, Default)]
-pub struct Catalog {
+pub struct LibrarySet {
     libraries: BTreeMap<Vec<u8>, Arc<Library>>,
     /// By name in lower case.
     functions: HashMap<Vec<u8>, FoundFunction, foldhash::fast::RandomState>,
 }
 
-impl Catalog {
+impl LibrarySet {
     /// The function with this name, in any letter case.
     pub fn find(&self, name: &[u8]) -> Option<&FoundFunction> {
         if name.iter().any(u8::is_ascii_uppercase) {
@@ -134,7 +134,7 @@ impl Catalog {
 
 #[derive(Debug, Default)]
 struct Shared {
-    catalog: Catalog,
+    library_set: LibrarySet,
     /// The journal position that the catalog reveals. It is unknown until the partition of libraries is unlocked after
     /// a change.
     revealed: OnceLock<Position>,
@@ -150,8 +150,8 @@ impl Libraries {
     }
 
     /// Calls `look` with the catalog.
-    pub fn read<R>(&self, look: impl FnOnce(&Catalog) -> R) -> R {
-        look(&self.shared().catalog)
+    pub fn read<R>(&self, look: impl FnOnce(&LibrarySet) -> R) -> R {
+        look(&self.shared().library_set)
     }
 
     /// The function with this name, and the journal position that a reply about it reveals. The position is `None`
@@ -162,14 +162,14 @@ impl Libraries {
             let revealed = keyspace.try_lock(LIBRARY_PARTITION)?.revealed;
             Some(*shared.revealed.get_or_init(|| revealed))
         });
-        (shared.catalog.find(name).cloned(), revealed)
+        (shared.library_set.find(name).cloned(), revealed)
     }
 
     /// Changes the catalog. The partition of libraries must be locked.
-    pub fn change<R>(&self, change: impl FnOnce(&mut Catalog) -> R) -> R {
+    pub fn change<R>(&self, change: impl FnOnce(&mut LibrarySet) -> R) -> R {
         let mut shared = self.0.write().unwrap_or_else(PoisonError::into_inner);
         shared.revealed = OnceLock::new();
-        change(&mut shared.catalog)
+        change(&mut shared.library_set)
     }
 }
 
@@ -219,14 +219,14 @@ pub fn open(
 ) -> Result<(), ReadError> {
     let mut stored = library::libraries(keyspace, journal)?;
     stored.sort_unstable_by(|one, other| one.name.cmp(&other.name));
-    let mut catalog = Catalog::default();
+    let mut library_set = LibrarySet::default();
     for library::StoredLibrary { name, code } in stored {
-        let added = make(host, name.clone(), &code, None).and_then(|library| catalog.put(library));
+        let added = make(host, name.clone(), &code, None).and_then(|library| library_set.put(library));
         if let Err(error) = added {
             refused(&name, &error);
         }
     }
-    host.scripts().libraries().change(|all| *all = catalog);
+    host.scripts().libraries().change(|all| *all = library_set);
     Ok(())
 }
 
@@ -249,17 +249,17 @@ mod tests {
 
     #[test]
     fn a_function_belongs_to_one_library() {
-        let mut catalog = Catalog::default();
-        assert_eq!(catalog.put(library("one", &["f", "g"])), Ok(()));
-        let refused = catalog.put(library("two", &["h", "g"]));
+        let mut library_set = LibrarySet::default();
+        assert_eq!(library_set.put(library("one", &["f", "g"])), Ok(()));
+        let refused = library_set.put(library("two", &["h", "g"]));
         assert_eq!(refused.map_err(|error| error.reply().to_string()), Err("ERR Function g already exists".into()));
-        assert!(catalog.find(b"h").is_none(), "nothing of it was added");
-        assert!(catalog.find(b"G").is_some());
-        assert_eq!(catalog.find(b"g").map(|found| &found.function().declared.name[..]), Some(&b"g"[..]));
-        assert_eq!(catalog.put(library("one", &["g", "i"])), Ok(()), "its own are no hindrance");
-        assert!(catalog.find(b"f").is_none() && catalog.find(b"i").is_some());
-        assert!(catalog.remove(b"one") && !catalog.remove(b"one"));
-        assert_eq!((catalog.libraries().len(), catalog.function_count(), catalog.bytes()), (0, 0, 0));
+        assert!(library_set.find(b"h").is_none(), "nothing of it was added");
+        assert!(library_set.find(b"G").is_some());
+        assert_eq!(library_set.find(b"g").map(|found| &found.function().declared.name[..]), Some(&b"g"[..]));
+        assert_eq!(library_set.put(library("one", &["g", "i"])), Ok(()), "its own are no hindrance");
+        assert!(library_set.find(b"f").is_none() && library_set.find(b"i").is_some());
+        assert!(library_set.remove(b"one") && !library_set.remove(b"one"));
+        assert_eq!((library_set.libraries().len(), library_set.function_count(), library_set.bytes()), (0, 0, 0));
     }
 
     #[test]
@@ -267,7 +267,7 @@ mod tests {
         let (keyspace, libraries) = (Keyspace::new(1), Libraries::default());
         let revealed = || libraries.find(b"f", &keyspace).1;
         let mut partition = keyspace.lock(LIBRARY_PARTITION);
-        assert_eq!(libraries.change(|catalog| catalog.put(library("one", &["f"]))), Ok(()));
+        assert_eq!(libraries.change(|library_set| library_set.put(library("one", &["f"]))), Ok(()));
         assert_eq!(revealed(), None);
         let position = Position { offset: 9, ..Position::ZERO };
         partition.revealed = position;

@@ -248,7 +248,9 @@ pub(crate) fn load_library(
 ) -> Result<Declared, Error> {
     let mut of_thread = take_lua(host, Kind::Function);
     // The state still contains deleted libraries.
-    if of_thread.lua.library_count() > 2 * host.scripts().libraries().read(|catalog| catalog.libraries().len()) + 16 {
+    if of_thread.lua.library_count()
+        > 2 * host.scripts().libraries().read(|library_set| library_set.libraries().len()) + 16
+    {
         drop(of_thread);
         of_thread = take_lua(host, Kind::Function);
     }
@@ -347,7 +349,7 @@ pub(crate) fn fcall(call: &mut Call<'_>, spec: &Spec) -> Result<Flow, Error> {
             found
         }
         // Inside EXEC, which has locked everything.
-        _ => call.host.scripts().libraries().read(|catalog| catalog.find(call.arg(1)).cloned()),
+        _ => call.host.scripts().libraries().read(|library_set| library_set.find(call.arg(1)).cloned()),
     };
     let found = found.ok_or(Error::text("ERR Function not found"))?;
     let key_count = key_count(&call.args, Error::text("ERR Bad number of keys provided"))?;

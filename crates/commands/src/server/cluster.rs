@@ -307,7 +307,7 @@ fn slot(call: &Call<'_>) -> Result<u16, Error> {
 
 /// Passes every key in `slot` to `show` until that returns false.
 fn each_key(call: &mut Call<'_>, slot: u16, mut show: impl FnMut(&[u8]) -> bool) {
-    let now = call.horizon();
+    let now = call.expiry_cutoff();
     let partition_count = call.tx.keyspace().partition_count();
     // As in `Keyspace::partition_of`: a partition is a range of slots.
     let id = PartitionId((u32::from(slot) * u32::from(partition_count) / u32::from(SLOT_COUNT)) as u16);

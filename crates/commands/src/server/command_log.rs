@@ -114,7 +114,7 @@ fn slowlog_why(call: &mut Call<'_>) -> Result<Flow, Error> {
 fn write_why(reply: &mut Reply<'_>, entry: &LogEntry) {
     let LogEntry { waits, measure, .. } = entry;
     let us = |wait| (waits.ns(wait) / 1000) as i64;
-    let figures = [
+    let stats = [
         ("timestamp", entry.time_seconds),
         ("total-us", *measure as i64),
         ("working-us", measure.saturating_sub(waits.total_ns() / 1000) as i64),
@@ -123,8 +123,8 @@ fn write_why(reply: &mut Reply<'_>, entry: &LogEntry) {
         ("sync-us", us(Wait::Sync)),
         ("network-us", us(Wait::Network)),
     ];
-    reply.map(figures.len() + 3);
-    for (name, figure) in figures {
+    reply.map(stats.len() + 3);
+    for (name, figure) in stats {
         reply.bulk(name.as_bytes());
         reply.integer(figure);
     }

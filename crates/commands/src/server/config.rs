@@ -99,7 +99,7 @@ fn rewrite(call: &mut Call<'_>) -> Result<Flow, Error> {
 }
 
 fn resetstat(call: &mut Call<'_>) -> Result<Flow, Error> {
-    call.host.reset_statistics(&call.tx.figures());
+    call.host.reset_statistics(&call.tx.stats());
     call.reply.ok();
     Ok(Flow::Done)
 }

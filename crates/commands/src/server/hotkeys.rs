@@ -158,13 +158,13 @@ fn get(call: &mut Call<'_>) -> Result<Flow, Error> {
     reply.array(2);
     reply.integer(0);
     reply.integer(i64::from(SLOT_COUNT) - 1);
-    let figures = [
+    let stats = [
         ("all-commands-all-slots-us", total.0 as i64),
         ("net-bytes-all-commands-all-slots", total.1 as i64),
         ("collection-start-time-unix-ms", started_ms),
         ("collection-duration-ms", duration_ms),
     ];
-    for (name, figure) in figures {
+    for (name, figure) in stats {
         reply.bulk(name.as_bytes());
         reply.integer(figure);
     }

@@ -211,7 +211,7 @@ fn prefixes(call: &mut Call<'_>) -> Result<Flow, Error> {
             return Err(Error::Syntax);
         }
     }
-    let (now, key_count) = (call.horizon(), key_counts(call).iter().sum::<usize>());
+    let (now, key_count) = (call.expiry_cutoff(), key_counts(call).iter().sum::<usize>());
     let (is_sample, readable) = (samples < key_count, ReadableKeys::of_call(call));
     let (mut sums, mut seen_count): (HashMap<Vec<u8>, Sum>, usize) = Default::default();
     let mut outliers = BinaryHeap::<Reverse<(usize, Vec<u8>)>>::new();
@@ -276,7 +276,7 @@ fn malloc_stats(call: &mut Call<'_>) -> Result<Flow, Error> {
 }
 
 fn stats(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let memory = call.host.memory(&call.tx.figures());
+    let memory = call.host.memory(&call.tx.stats());
     let reply = &mut call.reply;
     let percent = |part: u64, whole: u64| 100.0 * part as f64 / whole.max(1) as f64;
     let integers = [
@@ -323,7 +323,7 @@ fn stats(call: &mut Call<'_>) -> Result<Flow, Error> {
 }
 
 fn doctor(call: &mut Call<'_>) -> Result<Flow, Error> {
-    call.reply.verbatim(*b"txt", diagnosis(&call.host.memory(&call.tx.figures())).as_bytes());
+    call.reply.verbatim(*b"txt", diagnosis(&call.host.memory(&call.tx.stats())).as_bytes());
     Ok(Flow::Done)
 }
 

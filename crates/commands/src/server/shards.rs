@@ -43,7 +43,7 @@ pub(super) fn spread(call: &mut Call<'_>) -> Result<Flow, Error> {
 pub(super) fn groups(call: &mut Call<'_>) -> Result<Flow, Error> {
     let mut view = call.host.shards().ok_or(DISABLED)?;
     if !view.has_reports {
-        view.count_locally(&call.tx.figures());
+        view.count_locally(&call.tx.stats());
     }
     for DatabaseView { db, trial, .. } in &mut view.databases {
         // A refusal can quote the keys of any user. Its error code remains.

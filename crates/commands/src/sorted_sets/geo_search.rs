@@ -371,7 +371,7 @@ struct FoundMember<'s> {
 fn search(call: &mut Call<'_>, form: Form) -> Result<Flow, Error> {
     let source = call.arg(form.source_at());
     call.tx.sorted_set(source)?;
-    let set = call.tx.sorted_set_at_hand(source);
+    let set = call.tx.sorted_set_loaded(source);
     let wanted = SearchRequest::parse(call, form, set)?;
     let found = set.map_or_else(Vec::new, |set| wanted.found(set));
     let Some(target) = wanted.store_key else {

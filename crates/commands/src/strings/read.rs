@@ -51,7 +51,7 @@ pub(crate) fn clamp_ordered(start: i64, end: i64, total: usize) -> Option<(usize
 
 /// GET key
 pub(crate) fn get(call: &mut Call<'_>) -> Result<Flow, Error> {
-    put(&mut call.reply, call.tx.string_to_show(call.args.at(1))?);
+    put(&mut call.reply, call.tx.string_for_reply(call.args.at(1))?);
     Ok(Flow::Done)
 }
 
@@ -85,7 +85,7 @@ pub(crate) fn mget(call: &mut Call<'_>) -> Result<Flow, Error> {
     let (mut is_missing, mut guard) = (false, RepetitionGuard::new(reply));
     for key in args.skip(1).iter() {
         guard.check(reply, args.skip(1).iter())?;
-        match tx.string_to_show(key) {
+        match tx.string_for_reply(key) {
             Err(Stop::Spilled) => is_missing = true,
             seen => put(reply, seen.unwrap_or(None)), // A key of another type gives null, not an error.
         }

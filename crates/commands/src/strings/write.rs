@@ -48,7 +48,7 @@ pub(crate) fn set(call: &mut Call<'_>) -> Result<Flow, Error> {
 /// Replies with the string at `key`, as GET does. If there is none, this counts as a miss and publishes the event.
 fn reply_with(call: &mut Call<'_>, key: &[u8]) -> Result<(), Error> {
     call.tx.report_misses(true);
-    read::put(&mut call.reply, call.tx.string_to_show(key)?);
+    read::put(&mut call.reply, call.tx.string_for_reply(key)?);
     call.tx.report_misses(false);
     Ok(())
 }

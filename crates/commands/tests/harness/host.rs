@@ -7,7 +7,7 @@ mod log;
 pub use log::Log;
 
 use base::glob::{Case, glob_matches};
-use base::{DbId, PieceId, TimeMs};
+use base::{BlobFileId, DbId, TimeMs};
 use commands::Scripts;
 use commands::acl::Users;
 use commands::engine::cluster::ClusterView;
@@ -21,7 +21,7 @@ use commands::groups::table;
 use commands::messages::channels::{Channels, Receiver, SubscriptionCounts};
 use commands::messages::tracking::Tracking;
 use env::Clock;
-use keyspace::stats::Figures;
+use keyspace::stats::KeyspaceStats;
 use sim::SimClock;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
@@ -114,7 +114,7 @@ impl Host for TestHost {
         }
         let mut id = [0; 16];
         self.fill_secret(&mut id);
-        Some(Upload { pieces: vec![(PieceId(id), self.random() % 100_000)], crc64: self.random() })
+        Some(Upload { blob_files: vec![(BlobFileId(id), self.random() % 100_000)], crc64: self.random() })
     }
 
     fn random(&self) -> u64 {
@@ -152,9 +152,9 @@ impl Host for TestHost {
         Err("ERR The server is running without a config file".to_owned())
     }
 
-    fn reset_statistics(&self, _figures: &Figures) {}
+    fn reset_statistics(&self, _figures: &KeyspaceStats) {}
 
-    fn info(&self, sections: &[&[u8]], _figures: &Figures, out: &mut Vec<u8>) {
+    fn info(&self, sections: &[&[u8]], _figures: &KeyspaceStats, out: &mut Vec<u8>) {
         for section in sections {
             out.extend_from_slice(b"# ");
             out.extend_from_slice(section);
@@ -207,7 +207,7 @@ impl Host for TestHost {
         TimeMs(0)
     }
 
-    fn memory(&self, _figures: &Figures) -> Memory {
+    fn memory(&self, _figures: &KeyspaceStats) -> Memory {
         Memory {
             used_bytes: 1000,
             peak_bytes: 2000,

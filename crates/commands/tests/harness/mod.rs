@@ -148,7 +148,7 @@ impl Node {
     pub fn moment(&self) -> Moment {
         let now = self.clock.wall_ms();
         let clock = AccessClock { seconds: now.0 as u64 / 1_000, frequency: None, random: 1 };
-        Moment { now, clock, refuse_growth: None, weighs: false }
+        Moment { now, clock, refuse_growth: None, accounts_memory: false }
     }
 
     /// Runs one command given as arguments.

@@ -19,7 +19,7 @@ use std::path::Path;
 use sim::{Cut, Loss, SimDisk};
 
 use super::{Rig, SyncMode};
-use crate::repair::{GiveUp, report, salvage};
+use crate::repair::{Discard, report, salvage};
 use crate::{Position, SegmentId, segment_path};
 
 struct Script {
@@ -37,12 +37,12 @@ fn position(word: &str) -> Position {
     Position { segment: SegmentId(segment.parse().unwrap()), offset: offset.parse().unwrap() }
 }
 
-fn loss(words: &[&str]) -> GiveUp {
+fn loss(words: &[&str]) -> Discard {
     match words {
-        ["records", from, to] => GiveUp::Records { from: position(from), to: number(Some(to)) as u32 },
-        ["segment-rest", from] => GiveUp::SegmentRest { from: position(from) },
-        ["segment", id] => GiveUp::Segment { id: SegmentId(id.parse().unwrap()) },
-        ["journal-rest", from] => GiveUp::JournalRest { from: position(from) },
+        ["records", from, to] => Discard::Records { from: position(from), to: number(Some(to)) as u32 },
+        ["segment-rest", from] => Discard::SegmentRest { from: position(from) },
+        ["segment", id] => Discard::Segment { id: SegmentId(id.parse().unwrap()) },
+        ["journal-rest", from] => Discard::JournalRest { from: position(from) },
         other => panic!("no such loss: {other:?}"),
     }
 }
@@ -105,8 +105,8 @@ impl Script {
             Some("reopen") => self.reopen(words.next().map(position)),
             Some("report") => self.report(),
             Some("salvage") => {
-                let give_up = loss(&words.collect::<Vec<_>>());
-                match salvage(&self.disk, None, &[give_up], 0x5eed) {
+                let discard = loss(&words.collect::<Vec<_>>());
+                match salvage(&self.disk, None, &[discard], 0x5eed) {
                     Ok(()) => self.say("salvaged"),
                     Err(error) => self.say(&format!("refused: {error}")),
                 }

@@ -263,7 +263,7 @@ fn segments_are_listed_scanned_and_removed_while_a_reader_is_at_one() {
             .unwrap();
     }
     assert_eq!(scanned, starts);
-    let kept = rig.journal.catalog.open(&*rig.journal.disk, SegmentId(1)).unwrap();
+    let kept = rig.journal.segment_table.open(&*rig.journal.disk, SegmentId(1)).unwrap();
     rig.journal.remove_segment(SegmentId(1)).unwrap();
     assert!(kept.file.size_bytes().unwrap() > 0);
     let mut buf = Vec::new();

@@ -21,7 +21,7 @@
 //! Deliberately not here: who decides that. See `queue/mod.rs`.
 
 use super::{Items, put_expires, put_head_of, read_expires, read_items};
-use crate::queue::{Counters, Failure, JobNumber, JobState, NewJob, Outcome, Repeat, Settings, Terms};
+use crate::queue::{Counters, Failure, JobNumber, JobOptions, JobState, NewJob, Outcome, Repeat, Settings};
 use base::codec::{put_bytes, put_varint};
 use base::{Reader, TimeMs, Truncated};
 
@@ -43,7 +43,7 @@ pub(super) const TAGS: std::ops::RangeInclusive<u8> = ADD..=COUNTERS;
 /// Why jobs are removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Why {
+pub enum RemovalReason {
     /// Somebody deleted them.
     Deleted = 0,
     /// Workers have done them.
@@ -78,7 +78,7 @@ pub enum QueueChange<'a> {
     /// Jobs and results are removed.
     Remove {
         /// Why.
-        why: Why,
+        why: RemovalReason,
         /// `number*`.
         jobs: Items<'a>,
     },
@@ -185,12 +185,12 @@ fn read_flag(reader: &mut Reader<'_>) -> Result<bool, Truncated> {
     }
 }
 
-fn read_why(reader: &mut Reader<'_>) -> Result<Why, Truncated> {
+fn read_why(reader: &mut Reader<'_>) -> Result<RemovalReason, Truncated> {
     match reader.u8()? {
-        0 => Ok(Why::Deleted),
-        1 => Ok(Why::Done),
-        2 => Ok(Why::Expired),
-        3 => Ok(Why::Forwarded),
+        0 => Ok(RemovalReason::Deleted),
+        1 => Ok(RemovalReason::Done),
+        2 => Ok(RemovalReason::Expired),
+        3 => Ok(RemovalReason::Forwarded),
         _ => Err(Truncated),
     }
 }
@@ -202,10 +202,10 @@ fn read_standing<'a>(reader: &mut Reader<'a>) -> Result<QueueChange<'a>, Truncat
         1 => QueueChange::NextRun { name, next: read_time(reader)? },
         2 => {
             let (next, line, zone) = (read_time(reader)?, reader.bytes()?.into(), reader.bytes()?.into());
-            let (priority, mut terms) = (reader.u8()?, Vec::new());
-            Terms::decode(reader)?.encode(&mut terms);
-            let (terms, body) = (terms.into(), reader.bytes()?.into());
-            QueueChange::Repeat { name, repeat: Some(Repeat { next, line, zone, priority, terms, body }) }
+            let (priority, mut options) = (reader.u8()?, Vec::new());
+            JobOptions::decode(reader)?.encode(&mut options);
+            let (options, body) = (options.into(), reader.bytes()?.into());
+            QueueChange::Repeat { name, repeat: Some(Repeat { next, line, zone, priority, options, body }) }
         }
         3 => QueueChange::DeadTo(name),
         _ => return Err(Truncated),
@@ -233,7 +233,7 @@ impl<'a> QueueChange<'a> {
                 number: read_number(reader)?,
                 priority: reader.u8()?,
                 added_at: read_time(reader)?,
-                terms: Terms::decode(reader)?,
+                options: JobOptions::decode(reader)?,
                 body: reader.bytes()?,
             }),
             LEASE => QueueChange::Lease {
@@ -285,7 +285,7 @@ pub fn put_add(out: &mut Vec<u8>, db: u8, key: &[u8], job: &NewJob<'_>) {
     put_varint(out, job.number.0);
     out.push(job.priority);
     put_time(out, job.added_at);
-    job.terms.encode(out);
+    job.options.encode(out);
     put_bytes(out, job.body);
 }
 
@@ -335,7 +335,7 @@ pub fn put_move(out: &mut Vec<u8>, db: u8, key: &[u8], jobs: &[Moved<'_>]) {
 }
 
 /// Writes a `Remove`.
-pub fn put_remove(out: &mut Vec<u8>, db: u8, key: &[u8], why: Why, numbers: &[JobNumber]) {
+pub fn put_remove(out: &mut Vec<u8>, db: u8, key: &[u8], why: RemovalReason, numbers: &[JobNumber]) {
     put_head_of(out, REMOVE, db, key);
     out.push(why as u8);
     put_varint(out, numbers.len() as u64);
@@ -347,12 +347,12 @@ pub fn put_remove(out: &mut Vec<u8>, db: u8, key: &[u8], why: Why, numbers: &[Jo
 /// Writes a `Repeat`.
 pub fn put_repeat(out: &mut Vec<u8>, db: u8, key: &[u8], name: &[u8], repeat: Option<&Repeat>) {
     put_standing(out, db, key, if repeat.is_some() { 2 } else { 0 }, name);
-    let Some(Repeat { next, line, zone, priority, terms, body }) = repeat else { return };
+    let Some(Repeat { next, line, zone, priority, options, body }) = repeat else { return };
     put_time(out, *next);
     put_bytes(out, line);
     put_bytes(out, zone);
     out.push(*priority);
-    out.extend_from_slice(terms);
+    out.extend_from_slice(options);
     put_bytes(out, body);
 }
 
@@ -435,9 +435,9 @@ pub fn put_counters(out: &mut Vec<u8>, db: u8, key: &[u8], counters: &Counters) 
 pub(super) fn one_of_each() -> Vec<Vec<u8>> {
     let mut all = vec![Vec::new(); 12];
     let (one, other) = (JobNumber(1 << 16), JobNumber(9 << 16 | 1));
-    let terms = Terms { due: Some(TimeMs(9)), key: Some(b"k"), ..Terms::default() };
+    let options = JobOptions { due: Some(TimeMs(9)), key: Some(b"k"), ..JobOptions::default() };
     let failure = Failure { attempts: 300, nacks: 1, error: b"no" };
-    put_add(&mut all[0], 0, b"q", &NewJob { number: one, priority: 3, added_at: TimeMs(5), terms, body: b"body" });
+    put_add(&mut all[0], 0, b"q", &NewJob { number: one, priority: 3, added_at: TimeMs(5), options, body: b"body" });
     put_lease(&mut all[1], 0, b"q", true, b"w", Some(TimeMs(7)), &[(one, 1), (other, 300)]);
     let (later, dead) = (JobState::Delayed(TimeMs(8)), JobState::Dead(TimeMs(9)));
     put_move(
@@ -446,7 +446,7 @@ pub(super) fn one_of_each() -> Vec<Vec<u8>> {
         b"q",
         &[(one, JobState::Waiting, failure), (other, later, failure), (other, dead, failure)],
     );
-    put_remove(&mut all[3], 0, b"q", Why::Done, &[one, other]);
+    put_remove(&mut all[3], 0, b"q", RemovalReason::Done, &[one, other]);
     put_key(&mut all[4], 0, b"q", b"k", Some((one, Some(TimeMs(9)))));
     put_settings(&mut all[5], 0, b"q", &Settings::default());
     put_result(&mut all[6], 0, b"q", one, Outcome::Done, TimeMs(9), b"ok");
@@ -455,14 +455,14 @@ pub(super) fn one_of_each() -> Vec<Vec<u8>> {
     put_dead_to(&mut all[11], 0, b"q", b"dead");
     put_next_run(&mut all[9], 0, b"q", b"daily", TimeMs(9));
     let (line, zone, mut encoded) = (b"* * * * *".as_slice().into(), b"UTC".as_slice().into(), Vec::new());
-    terms.encode(&mut encoded);
-    let (terms, body) = (encoded.into(), b"body".as_slice().into());
+    options.encode(&mut encoded);
+    let (options, body) = (encoded.into(), b"body".as_slice().into());
     put_repeat(
         &mut all[10],
         0,
         b"q",
         b"daily",
-        Some(&Repeat { next: TimeMs(9), line, zone, priority: 3, terms, body }),
+        Some(&Repeat { next: TimeMs(9), line, zone, priority: 3, options, body }),
     );
     all
 }

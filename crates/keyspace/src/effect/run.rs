@@ -14,13 +14,13 @@
 use super::{Items, put_head_of, read_items};
 use crate::databases::NAMES_DB;
 use base::codec::{put_bytes, put_varint};
-use base::{PieceId, Reader, Truncated};
+use base::{BlobFileId, Reader, Truncated};
 
 const PUT: u8 = 60;
 const REMOVE: u8 = 61;
 const CUT: u8 = 62;
 /// The tag of an effect on files.
-pub(super) const PIECES: u8 = 63;
+pub(super) const BLOB_FILES: u8 = 63;
 
 /// The tags of effects on runs.
 pub(super) const TAGS: std::ops::RangeInclusive<u8> = PUT..=CUT;
@@ -61,8 +61,8 @@ impl<'a> RunChange<'a> {
 
 impl<'a> Items<'a> {
     /// The files of a `Pieces`.
-    pub fn pieces(&self) -> impl Iterator<Item = PieceId> + use<'a> {
-        self.each(|reader| reader.array().map(PieceId))
+    pub fn file_ids(&self) -> impl Iterator<Item = BlobFileId> + use<'a> {
+        self.each(|reader| reader.array().map(BlobFileId))
     }
 }
 
@@ -91,8 +91,8 @@ pub fn put_run_cut(out: &mut Vec<u8>, key: &[u8], from: &[u8]) {
 }
 
 /// Writes a `Pieces`.
-pub fn put_pieces(out: &mut Vec<u8>, kept: &[PieceId], dropped: &[PieceId]) {
-    out.extend_from_slice(&[PIECES, NAMES_DB]);
+pub fn put_blob_files(out: &mut Vec<u8>, kept: &[BlobFileId], dropped: &[BlobFileId]) {
+    out.extend_from_slice(&[BLOB_FILES, NAMES_DB]);
     for ids in [kept, dropped] {
         put_varint(out, ids.len() as u64);
         for id in ids {
@@ -108,6 +108,6 @@ pub(super) fn one_of_each() -> Vec<Vec<u8>> {
     put_run_put(&mut all[0], b"run", b"name", b"record");
     put_run_remove(&mut all[1], b"run", b"name");
     put_run_cut(&mut all[2], b"run", b"name");
-    put_pieces(&mut all[3], &[PieceId([1; 16]), PieceId([2; 16])], &[PieceId([3; 16])]);
+    put_blob_files(&mut all[3], &[BlobFileId([1; 16]), BlobFileId([2; 16])], &[BlobFileId([3; 16])]);
     all
 }

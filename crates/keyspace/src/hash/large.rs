@@ -13,8 +13,8 @@
 use super::Field;
 use super::block::Block;
 use crate::hasher::hash_bytes;
-use crate::yielding;
 use crate::table::{Place, Slots, Table, TableBytes};
+use crate::yielding;
 use base::TimeMs;
 use smallvec::SmallVec;
 use std::collections::BTreeSet;

@@ -59,31 +59,31 @@ struct Bounds {
 }
 
 /// A part of a new chunk.
-pub(super) enum Piece<'a> {
+pub(super) enum Span<'a> {
     /// Some elements of another chunk.
     Range(&'a Chunk, Range<usize>),
     /// One new element.
     Element(&'a Packed<'a>),
 }
 
-impl Piece<'_> {
+impl Span<'_> {
     /// Bytes of its data and number of its heads.
     fn extent(&self) -> (usize, usize) {
         match self {
-            Piece::Range(chunk, range) => (chunk.data_at(range.end) - chunk.data_at(range.start), range.len()),
-            Piece::Element(element) => (element.data_bytes, 1),
+            Span::Range(chunk, range) => (chunk.data_at(range.end) - chunk.data_at(range.start), range.len()),
+            Span::Element(element) => (element.data_bytes, 1),
         }
     }
 
     fn write(&self, data: &mut [u8], heads: &mut [u8]) {
         match self {
-            Piece::Range(chunk, range) => {
+            Span::Range(chunk, range) => {
                 let from = chunk.data_at(range.start);
                 data.copy_from_slice(&chunk.data()[from..from + data.len()]);
                 let count = chunk.len();
                 heads.copy_from_slice(&chunk.heads()[count - range.end..count - range.start]);
             }
-            Piece::Element(element) => {
+            Span::Element(element) => {
                 element.write(data);
                 heads[0] = element.head;
             }
@@ -99,14 +99,14 @@ fn room_for(bytes: usize) -> usize {
 
 impl Chunk {
     /// A chunk of these pieces, in order, without spare room.
-    pub fn of(pieces: &[Piece<'_>]) -> Chunk {
-        let used = pieces.iter().map(Piece::extent).map(|(data_bytes, count)| data_bytes + count).sum();
+    pub fn of(spans: &[Span<'_>]) -> Chunk {
+        let used = spans.iter().map(Span::extent).map(|(data_bytes, count)| data_bytes + count).sum();
         let mut room = vec![0; room_for(used)].into_boxed_slice();
         let (mut data_end, mut heads_start) = (0, room.len());
-        for piece in pieces {
-            let (data_bytes, count) = piece.extent();
+        for span in spans {
+            let (data_bytes, count) = span.extent();
             let (left, right) = room.split_at_mut(heads_start - count);
-            piece.write(&mut left[data_end..data_end + data_bytes], &mut right[..count]);
+            span.write(&mut left[data_end..data_end + data_bytes], &mut right[..count]);
             data_end += data_bytes;
             heads_start -= count;
         }
@@ -121,7 +121,7 @@ impl Chunk {
     /// A chunk of one element with room for more at `end`.
     pub fn begun(end: End, element: &Packed<'_>) -> Chunk {
         if CHUNK_BYTES_MAX < element.bytes() {
-            return Chunk::of(&[Piece::Element(element)]);
+            return Chunk::of(&[Span::Element(element)]);
         }
         let mut chunk = Chunk::default().laid_out(CHUNK_BYTES_MAX, end, element);
         let is_pushed = chunk.push_into_gap(end, element);
@@ -369,7 +369,7 @@ impl Chunk {
     pub fn shrink(&mut self, fraction: usize) {
         let room_bytes = self.room.len();
         if self.used_bytes() + ROOM_STEP_BYTES < room_bytes - room_bytes / fraction {
-            *self = Chunk::of(&[Piece::Range(self, 0..self.len())]);
+            *self = Chunk::of(&[Span::Range(self, 0..self.len())]);
         }
     }
 }

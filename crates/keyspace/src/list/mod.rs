@@ -20,7 +20,7 @@ mod tests;
 pub use chunk::End;
 
 use crate::string::Str;
-use chunk::{CHUNK_BYTES_MAX, Chunk, Piece};
+use chunk::{CHUNK_BYTES_MAX, Chunk, Span};
 use held::Held;
 use long::Many;
 use packed::Packed;
@@ -317,33 +317,33 @@ impl List {
 /// The chunk with `removed` elements at `at` replaced by `new`: one chunk, or several if one would be too large.
 fn spliced(chunk: &Chunk, at: usize, removed: usize, new: &Packed<'_>) -> Changed {
     let (before, behind) = (0..at, at + removed..chunk.len());
-    let left = Piece::Range(chunk, before.clone());
-    let right = Piece::Range(chunk, behind.clone());
-    let new_piece = Piece::Element(new);
+    let left = Span::Range(chunk, before.clone());
+    let right = Span::Range(chunk, behind.clone());
+    let new_span = Span::Element(new);
     let (left_bytes, right_bytes) = (chunk.used_bytes_of(before), chunk.used_bytes_of(behind));
     let fits = |bytes: usize| bytes + new.bytes() <= CHUNK_BYTES_MAX;
     let chunks: Changed = if fits(left_bytes + right_bytes) {
-        smallvec![Chunk::of(&[left, new_piece, right])]
+        smallvec![Chunk::of(&[left, new_span, right])]
     } else if left_bytes <= right_bytes && fits(left_bytes) {
-        smallvec![Chunk::of(&[left, new_piece]), Chunk::of(&[right])]
+        smallvec![Chunk::of(&[left, new_span]), Chunk::of(&[right])]
     } else if right_bytes < left_bytes && fits(right_bytes) {
-        smallvec![Chunk::of(&[left]), Chunk::of(&[new_piece, right])]
+        smallvec![Chunk::of(&[left]), Chunk::of(&[new_span, right])]
     } else {
-        smallvec![Chunk::of(&[left]), Chunk::of(&[new_piece]), Chunk::of(&[right])]
+        smallvec![Chunk::of(&[left]), Chunk::of(&[new_span]), Chunk::of(&[right])]
     };
     chunks.into_iter().filter(|chunk| !chunk.is_empty()).collect()
 }
 
 /// The chunk without the elements at the ascending indexes `gone`.
 fn without(chunk: &Chunk, gone: &[usize]) -> Chunk {
-    let mut pieces = Vec::with_capacity(gone.len() + 1);
+    let mut spans = Vec::with_capacity(gone.len() + 1);
     let mut start = 0;
     for index in gone {
-        pieces.push(Piece::Range(chunk, start..*index));
+        spans.push(Span::Range(chunk, start..*index));
         start = index + 1;
     }
-    pieces.push(Piece::Range(chunk, start..chunk.len()));
-    Chunk::of(&pieces)
+    spans.push(Span::Range(chunk, start..chunk.len()));
+    Chunk::of(&spans)
 }
 
 /// Adds a chunk at the back. Two small chunks are joined.
@@ -351,7 +351,7 @@ fn push_merging(chunks: &mut VecDeque<Held>, chunk: Held) {
     match chunks.back_mut() {
         Some(last) if last.used_bytes() + chunk.used_bytes() <= CHUNK_BYTES_MAX / 2 => {
             let (one, other) = (last.make_plain(), chunk.into_plain());
-            *last = Held::from(Chunk::of(&[Piece::Range(one, 0..one.len()), Piece::Range(&other, 0..other.len())]));
+            *last = Held::from(Chunk::of(&[Span::Range(one, 0..one.len()), Span::Range(&other, 0..other.len())]));
         }
         _ => chunks.push_back(chunk),
     }

@@ -2,7 +2,7 @@
 
 use super::{Applied, Partition, Stamp};
 use crate::effect::run::RunChange;
-use crate::names::Pieces;
+use crate::names::BlobFileChanges;
 use crate::value::{Kind, Value};
 use std::ops::Bound;
 
@@ -52,14 +52,14 @@ impl Partition {
         if self.bodies.bytes <= bytes_max { Vec::new() } else { std::mem::take(&mut self.bodies).keys }
     }
 
-    /// Whether [`Partition::take_pieces`] has anything to give.
+    /// Whether [`Partition::take_blob_file_changes`] has anything to give.
     #[inline]
-    pub(crate) fn has_pieces(&self) -> bool {
-        !self.pieces.kept.is_empty() || !self.pieces.dropped.is_empty()
+    pub(crate) fn has_blob_file_changes(&self) -> bool {
+        !self.blob_file_changes.kept.is_empty() || !self.blob_file_changes.dropped.is_empty()
     }
 
     /// Files that gained or lost their name since the last call.
-    pub(crate) fn take_pieces(&mut self) -> Option<Pieces> {
-        self.has_pieces().then(|| std::mem::take(&mut self.pieces))
+    pub(crate) fn take_blob_file_changes(&mut self) -> Option<BlobFileChanges> {
+        self.has_blob_file_changes().then(|| std::mem::take(&mut self.blob_file_changes))
     }
 }

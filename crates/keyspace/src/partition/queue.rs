@@ -2,7 +2,7 @@
 
 use super::{Applied, Partition, Stamp};
 use crate::databases::bodies_db;
-use crate::effect::queue::{QueueChange, Why};
+use crate::effect::queue::{QueueChange, RemovalReason};
 use crate::entry::Stored;
 use crate::queue::{JobNumber, Outcome, Queue, SharedBodyId};
 use crate::value::{Kind, Value};
@@ -134,9 +134,9 @@ fn apply(queue: &mut Queue, change: &QueueChange<'_>) -> Applied {
         }
         QueueChange::Remove { why, jobs } => {
             match why {
-                Why::Done => queue.counters_mut().acknowledged += jobs.count(),
-                Why::Forwarded => queue.counters_mut().buried += jobs.count(),
-                Why::Deleted | Why::Expired => {}
+                RemovalReason::Done => queue.counters_mut().acknowledged += jobs.count(),
+                RemovalReason::Forwarded => queue.counters_mut().buried += jobs.count(),
+                RemovalReason::Deleted | RemovalReason::Expired => {}
             }
             return Applied { added: 0, removed: jobs.numbers().map(|number| u64::from(queue.remove(number))).sum() };
         }

@@ -7,7 +7,7 @@ use super::*;
 use crate::checkpoint::{self, BlockWriter, Header};
 use crate::effect::{put_delete, put_expire, put_hash_delete, put_hash_expire, put_hash_set, put_image};
 use crate::effect::{put_set_add, put_set_remove, queue as queue_effects, sorted_set as scored_effects};
-use crate::queue::{Failure, JobNumber, JobState, NewJob, Outcome, Repeat, Settings, Terms};
+use crate::queue::{Failure, JobNumber, JobOptions, JobState, NewJob, Outcome, Repeat, Settings};
 use crate::random::Random;
 use crate::stream::Progress;
 use base::DB_COUNT;
@@ -201,10 +201,10 @@ impl Live {
             let key = name(self.random.below(50));
             let key = (self.random.below(4) == 0).then_some(&key[..]);
             let due = (self.random.below(8) == 0).then_some(TimeMs(9));
-            let terms = Terms { key, due, expires: key.map(|_| TimeMs(90)), ..Terms::default() };
+            let options = JobOptions { key, due, expires: key.map(|_| TimeMs(90)), ..JobOptions::default() };
             let (number, body) = (JobNumber(self.entries_added), &name(self.entries_added)[..]);
             let priority = self.random.below(3) as u8;
-            queue_effects::put_add(out, 0, KEY, &NewJob { number, priority, added_at: TimeMs(5), terms, body });
+            queue_effects::put_add(out, 0, KEY, &NewJob { number, priority, added_at: TimeMs(5), options, body });
             if let Some(key) = key {
                 queue_effects::put_key(out, 0, KEY, key, Some((number, None)));
             }
@@ -238,7 +238,7 @@ impl Live {
                 let jobs: Vec<_> = found.iter().map(|number| (*number, state, failure)).collect();
                 queue_effects::put_move(out, 0, KEY, &jobs);
             }
-            11..14 => queue_effects::put_remove(out, 0, KEY, queue_effects::Why::Done, &found),
+            11..14 => queue_effects::put_remove(out, 0, KEY, queue_effects::RemovalReason::Done, &found),
             14 if !near.0.is_multiple_of(4) => {
                 if let Some(Value::Queue(queue)) = self.value()
                     && let Some((priority, first, last)) = queue.heavy()
@@ -247,8 +247,8 @@ impl Live {
                 }
             }
             14 if near.0.is_multiple_of(8) => {
-                let [line, zone, terms] = [&b"* * * * *"[..], b"UTC", &[0]].map(Into::into);
-                let repeat = Repeat { next: at, line, zone, priority, terms, body: name(near.0).into() };
+                let [line, zone, options] = [&b"* * * * *"[..], b"UTC", &[0]].map(Into::into);
+                let repeat = Repeat { next: at, line, zone, priority, options, body: name(near.0).into() };
                 let repeat = near.0.is_multiple_of(16).then_some(&repeat);
                 queue_effects::put_repeat(out, 0, KEY, &name(near.0 % 48), repeat);
                 queue_effects::put_next_run(out, 0, KEY, &name(near.0 % 64), at);

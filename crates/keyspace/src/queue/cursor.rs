@@ -131,9 +131,9 @@ impl Moved {
 
 /// Writes a job, and what happened to it.
 fn put_job(job: &Job<'_>, out: &mut Vec<u8>) {
-    let Job { number, priority, added_at, terms, body, state, record } = *job;
+    let Job { number, priority, added_at, options, body, state, record } = *job;
     let body = if let Body::Here(body) = body { body } else { b"" };
-    effects::put_add(out, 0, NAMELESS, &super::NewJob { number, priority, added_at, terms, body });
+    effects::put_add(out, 0, NAMELESS, &super::NewJob { number, priority, added_at, options, body });
     let Some(record) = record else { return };
     // A lease sets the worker, a move everything else. So a job that was taken needs both.
     let failure = Failure { attempts: record.attempts, nacks: record.nacks, error: &record.error };

@@ -18,7 +18,7 @@
 //! first such job in it. `heavy` has the blocks whose bodies are here and would be worth moving. Blocks whose bodies are in
 //! the same string are neighbours.
 
-use super::options::Terms;
+use super::options::JobOptions;
 use super::{Body, JobNumber, NewJob};
 use base::{Reader, TimeMs};
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,7 +37,7 @@ const GONE: u8 = 1;
 /// The queue has a record of the job, which says what happened to it.
 const TOUCHED: u8 = 1 << 1;
 /// Terms are in front of the body.
-const HAS_TERMS: u8 = 1 << 2;
+const HAS_OPTIONS: u8 = 1 << 2;
 
 #[derive(Clone, Copy, Debug)]
 struct Slot {
@@ -72,7 +72,7 @@ pub(super) struct Packed<'a> {
     pub number: JobNumber,
     pub added_at: TimeMs,
     pub is_touched: bool,
-    pub terms: Terms<'a>,
+    pub options: JobOptions<'a>,
     pub body: Body<'a>,
 }
 
@@ -143,12 +143,13 @@ impl Block {
         let (marks, rest) =
             self.bytes[self.start(index)..slot.end as usize].split_first().expect("a job begins with its marks");
         let mut reader = Reader::new(rest);
-        let terms = if marks & HAS_TERMS == 0 { Ok(Terms::default()) } else { Terms::decode(&mut reader) };
+        let options =
+            if marks & HAS_OPTIONS == 0 { Ok(JobOptions::default()) } else { JobOptions::decode(&mut reader) };
         Packed {
             number: self.number(index),
             added_at: TimeMs(self.added_at.0 + i64::from(slot.added)),
             is_touched: marks & TOUCHED != 0,
-            terms: terms.expect("terms are encoded here"),
+            options: options.expect("terms are encoded here"),
             body: self.string.map_or(Body::Here(reader.rest()), Body::In),
         }
     }
@@ -242,10 +243,10 @@ impl Lane {
         if last.is_some_and(|(_, block)| job.number <= block.number(block.slots.len() - 1)) {
             return false;
         }
-        let marks = if is_touched { TOUCHED } else { 0 } | if job.terms.is_empty() { 0 } else { HAS_TERMS };
+        let marks = if is_touched { TOUCHED } else { 0 } | if job.options.is_empty() { 0 } else { HAS_OPTIONS };
         let put = |out: &mut Vec<u8>| {
-            if !job.terms.is_empty() {
-                job.terms.encode(out);
+            if !job.options.is_empty() {
+                job.options.encode(out);
             }
             out.extend_from_slice(job.body);
         };

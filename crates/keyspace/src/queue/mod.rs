@@ -31,9 +31,9 @@ mod bodies;
 mod cursor;
 mod id;
 mod lane;
+mod options;
 mod overdue;
 mod repeat;
-mod options;
 #[cfg(test)]
 mod tests;
 
@@ -41,8 +41,8 @@ pub(crate) use added::Added;
 pub(crate) use bodies::{encode_bodies, find_body};
 pub(crate) use cursor::QueueCursor;
 pub use id::parse_id;
+pub use options::{Counters, JobOptions, Settings, SharedBodyId};
 pub use repeat::{Repeat, next_run};
-pub use options::{Counters, Settings, SharedBodyId, Terms};
 
 use self::lane::{Lane, Packed};
 use base::{TimeMs, Version};
@@ -81,7 +81,7 @@ pub struct NewJob<'a> {
     /// When it was added.
     pub added_at: TimeMs,
     /// How it is treated.
-    pub terms: Terms<'a>,
+    pub options: JobOptions<'a>,
     /// What the worker gets.
     pub body: &'a [u8],
 }
@@ -148,8 +148,8 @@ pub struct Job<'a> {
     /// When it was added.
     pub added_at: TimeMs,
     /// How it is treated.
-    pub terms: Terms<'a>,
-    /// What the worker gets, unless it has a [`Terms::shared_body`].
+    pub options: JobOptions<'a>,
+    /// What the worker gets, unless it has a [`JobOptions::shared_body`].
     pub body: Body<'a>,
     /// Where it is on its way.
     pub state: JobState,
@@ -230,7 +230,7 @@ pub struct Queue {
     leased_count: usize,
     dead_count: usize,
     /// Bytes of the bodies in line, of jobs whose terms have their size; and whether there was such a job.
-    line_bytes: u64,
+    waiting_bytes: u64,
     has_sizes: bool,
     /// Heap bytes of everything but the lanes, roughly.
     other_bytes: usize,
@@ -257,9 +257,9 @@ impl Queue {
         self.again.len() + self.lanes.values().map(Lane::untouched_count).sum::<usize>()
     }
 
-    /// Bytes of the bodies in line. Only jobs with [`Terms::body_bytes`] count.
-    pub fn line_bytes(&self) -> u64 {
-        self.line_bytes
+    /// Bytes of the bodies in line. Only jobs with [`JobOptions::body_bytes`] count.
+    pub fn waiting_bytes(&self) -> u64 {
+        self.waiting_bytes
     }
 
     /// Whether no job is in line.
@@ -308,7 +308,7 @@ impl Queue {
     }
 
     /// The jobs in line, the next one first.
-    pub fn in_line(&self) -> impl Iterator<Item = JobNumber> {
+    pub fn waiting_jobs(&self) -> impl Iterator<Item = JobNumber> {
         // Jobs that come back may have a priority of their own.
         let highest = self.lanes.last_key_value().map(|(priority, _)| *priority);
         let highest = highest.max(self.again.last().map(|(line, _)| *line));
@@ -346,10 +346,10 @@ impl Queue {
     }
 
     fn unpacked<'q>(&'q self, priority: u8, packed: Packed<'q>) -> Job<'q> {
-        let Packed { number, added_at, is_touched, terms, body } = packed;
+        let Packed { number, added_at, is_touched, options, body } = packed;
         let record = if is_touched { self.records.get(&number) } else { None };
         let state = record.map_or(JobState::Waiting, |record| record.state);
-        Job { number, priority, added_at, terms, body, state, record }
+        Job { number, priority, added_at, options, body, state, record }
     }
 
     /// All jobs of a priority from `start` on, by number.
@@ -395,21 +395,21 @@ impl Queue {
     pub fn add(&mut self, job: &NewJob<'_>) -> bool {
         self.counters.added += 1;
         let lane = self.lanes.entry(job.priority).or_default();
-        if !lane.push(job, job.terms.due.is_some()) {
+        if !lane.push(job, job.options.due.is_some()) {
             return false;
         }
-        self.has_sizes |= job.terms.body_bytes.is_some();
-        self.shared_count += usize::from(job.terms.shared_body.is_some());
-        if job.terms.due.is_none() {
-            self.line_bytes += job.terms.body_bytes.unwrap_or(0);
+        self.has_sizes |= job.options.body_bytes.is_some();
+        self.shared_count += usize::from(job.options.shared_body.is_some());
+        if job.options.due.is_none() {
+            self.waiting_bytes += job.options.body_bytes.unwrap_or(0);
         }
-        if let Some(due) = job.terms.due {
+        if let Some(due) = job.options.due {
             let (worker, error) = (Box::default(), Box::default());
             let (priority, state) = (job.priority, JobState::Delayed(due));
             let record = Record { priority, line: priority, state, attempts: 0, nacks: 0, worker, error };
             self.put_record(job.number, record);
         }
-        if let Some(expires) = job.terms.expires {
+        if let Some(expires) = job.options.expires {
             self.put_time(expires, Ends::Job(job.number));
         }
         true
@@ -442,8 +442,8 @@ impl Queue {
             self.drop_time(result.until, Ends::Result(number));
         }
         let Some(job) = self.job(number) else { return false };
-        let (priority, expires, shared_body) = (job.priority, job.terms.expires, job.terms.shared_body);
-        let key = job.terms.key.filter(|key| self.keys.get(*key) == Some(&Holder { number, until: None }));
+        let (priority, expires, shared_body) = (job.priority, job.options.expires, job.options.shared_body);
+        let key = job.options.key.filter(|key| self.keys.get(*key) == Some(&Holder { number, until: None }));
         if let Some(key) = key.map(<[u8]>::to_vec) {
             self.free_key(&key);
         }
@@ -451,7 +451,7 @@ impl Queue {
             self.drop_time(expires, Ends::Job(number));
         }
         if self.take_record(number).is_none() {
-            self.line_bytes -= self.size_of(priority, number);
+            self.waiting_bytes -= self.size_of(priority, number);
         }
         let lane = self.lanes.get_mut(&priority).expect("the job was found there");
         self.unneeded.extend(lane.remove(number));
@@ -494,7 +494,7 @@ impl Queue {
 
     /// The shared body of each job that has one.
     pub(crate) fn shared_bodies(&self) -> impl Iterator<Item = SharedBodyId> {
-        self.jobs(None).filter_map(|job| job.terms.shared_body).take(self.shared_count)
+        self.jobs(None).filter_map(|job| job.options.shared_body).take(self.shared_count)
     }
 
     /// The shared body of each job that was removed since the last call.
@@ -580,7 +580,7 @@ impl Queue {
         } else {
             let Some(job) = self.job(number) else { return };
             let (priority, worker, error) = (job.priority, Box::default(), Box::default());
-            self.line_bytes -= self.size_of(priority, number);
+            self.waiting_bytes -= self.size_of(priority, number);
             self.lanes.get_mut(&priority).expect("the job was found there").touch(number);
             let line = if self.settings.is_late_first == 1 { u8::MAX } else { priority };
             Record { priority, line, state: JobState::Waiting, attempts: 0, nacks: 0, worker, error }
@@ -589,18 +589,18 @@ impl Queue {
         self.put_record(number, record);
     }
 
-    /// What a job counts for [`Queue::line_bytes`].
+    /// What a job counts for [`Queue::waiting_bytes`].
     fn size_of(&self, priority: u8, number: JobNumber) -> u64 {
         if !self.has_sizes {
             return 0;
         }
-        self.lanes.get(&priority).and_then(|lane| lane.get(number)?.terms.body_bytes).unwrap_or(0)
+        self.lanes.get(&priority).and_then(|lane| lane.get(number)?.options.body_bytes).unwrap_or(0)
     }
 
     fn put_record(&mut self, number: JobNumber, record: Record) {
         match record.state {
             JobState::Waiting => {
-                self.line_bytes += self.size_of(record.priority, number);
+                self.waiting_bytes += self.size_of(record.priority, number);
                 self.again.insert((record.line, number));
             }
             JobState::Delayed(due) => self.put_time(due, Ends::Turn(number)),
@@ -624,7 +624,7 @@ impl Queue {
         let record = self.records.remove(&number)?;
         match record.state {
             JobState::Waiting => {
-                self.line_bytes -= self.size_of(record.priority, number);
+                self.waiting_bytes -= self.size_of(record.priority, number);
                 self.again.remove(&(record.line, number));
             }
             JobState::Delayed(due) => self.drop_time(due, Ends::Turn(number)),
@@ -657,7 +657,7 @@ impl Queue {
     /// What it holds, however its jobs are packed: equal queues have equal texts.
     pub fn describe(&self) -> String {
         let jobs: Vec<Job<'_>> = self.jobs(None).collect();
-        let line: Vec<u64> = self.in_line().map(|number| number.0).collect();
+        let line: Vec<u64> = self.waiting_jobs().map(|number| number.0).collect();
         let Queue { keys, results, repeats, dead_to, settings, counters, .. } = self;
         format!("{jobs:?} in line {line:?} {keys:?} {results:?} {repeats:?} {dead_to:?} {settings:?} {counters:?}")
     }

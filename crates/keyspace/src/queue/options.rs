@@ -20,7 +20,7 @@ pub struct SharedBodyId(pub(crate) u64);
 
 /// How a job is treated, where that differs from its queue's settings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Terms<'a> {
+pub struct JobOptions<'a> {
     /// The job joins the line only then.
     pub due: Option<TimeMs>,
     /// The job is removed then, unless it is done before.
@@ -61,10 +61,10 @@ const BODY_BYTES: u64 = 1 << 10;
 const SHARED_BODY: u64 = 1 << 11;
 const KNOWN: u64 = (1 << 12) - 1;
 
-impl<'a> Terms<'a> {
+impl<'a> JobOptions<'a> {
     /// Whether nothing differs from the settings.
     pub fn is_empty(&self) -> bool {
-        *self == Terms::default()
+        *self == JobOptions::default()
     }
 
     /// Appends the terms.
@@ -99,11 +99,11 @@ impl<'a> Terms<'a> {
         self.shared_body.into_iter().for_each(|id| put_varint(out, id.0));
     }
 
-    /// Reads what [`Terms::encode`] wrote.
+    /// Reads what [`JobOptions::encode`] wrote.
     ///
     /// # Errors
     /// The bytes are not terms, or a later release wrote them.
-    pub fn decode(reader: &mut Reader<'a>) -> Result<Terms<'a>, Truncated> {
+    pub fn decode(reader: &mut Reader<'a>) -> Result<JobOptions<'a>, Truncated> {
         let flags = reader.varint()?;
         if flags & !KNOWN != 0 {
             return Err(Truncated);
@@ -119,7 +119,7 @@ impl<'a> Terms<'a> {
         let headers = if flags & HEADERS == 0 { None } else { Some(reader.bytes()?) };
         let body_bytes = if flags & BODY_BYTES == 0 { None } else { Some(reader.varint()?) };
         let shared_body = if flags & SHARED_BODY == 0 { None } else { Some(SharedBodyId(reader.varint()?)) };
-        Ok(Terms {
+        Ok(JobOptions {
             due,
             expires,
             retry_ms,
@@ -144,19 +144,19 @@ fn time_of(ms: Option<u64>) -> Result<Option<TimeMs>, Truncated> {
 /// `retry_ms`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// See [`Terms::retry_ms`].
+    /// See [`JobOptions::retry_ms`].
     pub retry_ms: u64,
     /// How long a job may wait before it is removed.
     pub ttl_ms: u64,
     /// How many jobs may be in line.
     pub length_max: u64,
-    /// See [`Terms::attempts_max`].
+    /// See [`JobOptions::attempts_max`].
     pub attempts_max: u64,
-    /// See [`Terms::backoff_ms`].
+    /// See [`JobOptions::backoff_ms`].
     pub backoff_ms: u64,
     /// The longest pause.
     pub backoff_max_ms: u64,
-    /// See [`Terms::result_ms`].
+    /// See [`JobOptions::result_ms`].
     pub result_ms: u64,
     /// 1: no jobs are accepted. 2: none are given out. 3: both.
     pub paused: u64,
@@ -287,8 +287,8 @@ fn read_fields<const N: usize>(reader: &mut Reader<'_>, fields: [&mut u64; N]) -
 mod tests {
     use super::*;
 
-    fn full() -> Terms<'static> {
-        Terms {
+    fn full() -> JobOptions<'static> {
+        JobOptions {
             due: Some(TimeMs(5)),
             expires: Some(TimeMs(1 << 40)),
             retry_ms: Some(0),
@@ -307,19 +307,19 @@ mod tests {
     #[test]
     fn terms_read_back_and_every_cut_is_refused() {
         let one_each = [
-            Terms::default(),
+            JobOptions::default(),
             full(),
-            Terms { key: Some(b""), ..Terms::default() },
-            Terms { backoff_ms: Some((1, 2)), hold_ms: Some(3), ..Terms::default() },
+            JobOptions { key: Some(b""), ..JobOptions::default() },
+            JobOptions { backoff_ms: Some((1, 2)), hold_ms: Some(3), ..JobOptions::default() },
         ];
-        for terms in one_each {
+        for options in one_each {
             let mut bytes = Vec::new();
-            terms.encode(&mut bytes);
+            options.encode(&mut bytes);
             let mut reader = Reader::new(&bytes);
-            assert_eq!(Terms::decode(&mut reader), Ok(terms));
+            assert_eq!(JobOptions::decode(&mut reader), Ok(options));
             assert!(reader.is_empty());
             for cut in 0..bytes.len() {
-                assert_eq!(Terms::decode(&mut Reader::new(&bytes[..cut])), Err(Truncated));
+                assert_eq!(JobOptions::decode(&mut Reader::new(&bytes[..cut])), Err(Truncated));
             }
         }
     }

@@ -13,12 +13,12 @@ const LEASE_ENDED: &[u8] = b"the worker did not answer in time";
 impl Queue {
     /// What becomes of `job` if it has failed at `now`, after `attempts`: it waits, at once or later, or it is dead.
     pub fn after_failure(&self, job: &Job<'_>, attempts: u64, now: TimeMs) -> JobState {
-        let attempts_max = job.terms.attempts_max.unwrap_or(self.settings.attempts_max);
+        let attempts_max = job.options.attempts_max.unwrap_or(self.settings.attempts_max);
         if attempts_max != 0 && attempts_max <= attempts {
             return if self.dead_to(job).is_empty() { JobState::Dead(now) } else { JobState::Leaving(now) };
         }
         let settings = (self.settings.backoff_ms, self.settings.backoff_max_ms);
-        let (first_ms, max_ms) = job.terms.backoff_ms.unwrap_or(settings);
+        let (first_ms, max_ms) = job.options.backoff_ms.unwrap_or(settings);
         if first_ms == 0 {
             return JobState::Waiting;
         }
@@ -30,7 +30,7 @@ impl Queue {
 
     /// The queue that gets `job` when it is dead; empty for none.
     pub fn dead_to<'q>(&'q self, job: &Job<'q>) -> &'q [u8] {
-        job.terms.dead_to.unwrap_or(&self.dead_to)
+        job.options.dead_to.unwrap_or(&self.dead_to)
     }
 
     /// Dead jobs that are to be moved to another queue, at most `limit`.
@@ -80,7 +80,7 @@ impl Queue {
             effects::put_move(out, db, key, &moved);
         }
         if !gone.is_empty() {
-            effects::put_remove(out, db, key, effects::Why::Expired, &gone);
+            effects::put_remove(out, db, key, effects::RemovalReason::Expired, &gone);
         }
         due().count()
     }
@@ -96,16 +96,16 @@ impl Queue {
         out: &mut Vec<u8>,
     ) {
         let Some(repeat) = self.repeats.get(name) else { return };
-        let terms = repeat.terms_at(now);
+        let options = repeat.terms_at(now);
         let is_full = self.settings.length_max != 0 && self.settings.length_max <= self.len() as u64;
-        let holder = terms.key.and_then(|key| self.holder(key, now));
+        let holder = options.key.and_then(|key| self.holder(key, now));
         let is_dead = |job: Job<'_>| matches!(job.state, JobState::Dead(_) | JobState::Leaving(_));
         let is_taken = holder.is_some_and(|number| !self.job(number).is_some_and(is_dead));
         if !is_full && !is_taken && !self.settings.refuses_jobs() {
             let Some(number) = next_number() else { return };
-            let job = NewJob { number, priority: repeat.priority, added_at: now, terms, body: &repeat.body };
+            let job = NewJob { number, priority: repeat.priority, added_at: now, options, body: &repeat.body };
             effects::put_add(out, db, key, &job);
-            if let Some(taken) = terms.key {
+            if let Some(taken) = options.key {
                 effects::put_key(out, db, key, taken, Some((number, None)));
             }
         }

@@ -3,7 +3,7 @@
 //! Deliberately not here: adding them (`overdue.rs`). The journal says when a line runs next, so a replay never reads a line
 //! or a time zone.
 
-use super::Terms;
+use super::JobOptions;
 use base::{Reader, TimeMs};
 use croner::parser::{CronParser, Seconds};
 use jiff::Timestamp;
@@ -21,21 +21,21 @@ pub struct Repeat {
     /// The priority of the jobs.
     pub priority: u8,
     /// Their encoded terms. `expires` is how long they may be there.
-    pub terms: Box<[u8]>,
+    pub options: Box<[u8]>,
     /// What workers get.
     pub body: Box<[u8]>,
 }
 
 impl Repeat {
     pub(super) fn heap_bytes(&self) -> usize {
-        [&self.line, &self.zone, &self.terms, &self.body].iter().map(|part| part.len()).sum()
+        [&self.line, &self.zone, &self.options, &self.body].iter().map(|part| part.len()).sum()
     }
 
     /// The terms of the job that is added at `now`.
-    pub(super) fn terms_at(&self, now: TimeMs) -> Terms<'_> {
-        let terms = Terms::decode(&mut Reader::new(&self.terms)).expect("they were checked when they came");
-        let expires = terms.expires.map(|ttl| TimeMs(now.0.saturating_add(ttl.0)));
-        Terms { expires, ..terms }
+    pub(super) fn terms_at(&self, now: TimeMs) -> JobOptions<'_> {
+        let options = JobOptions::decode(&mut Reader::new(&self.options)).expect("they were checked when they came");
+        let expires = options.expires.map(|ttl| TimeMs(now.0.saturating_add(ttl.0)));
+        JobOptions { expires, ..options }
     }
 }
 

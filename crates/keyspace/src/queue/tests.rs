@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::effect::Effect;
-use crate::effect::queue::{QueueChange, Why};
+use crate::effect::queue::{QueueChange, RemovalReason};
 use crate::partition::{Partition, Stamp};
 use crate::random::Random;
 use crate::value::{Kind, Value};
@@ -56,12 +56,12 @@ fn is_sized(number: JobNumber) -> bool {
 }
 
 fn compare(queue: &Queue, model: &Model, seed: u64) {
-    assert_eq!(queue.in_line().collect::<Vec<_>>(), model.line(), "seed {seed}");
+    assert_eq!(queue.waiting_jobs().collect::<Vec<_>>(), model.line(), "seed {seed}");
     assert_eq!(queue.len(), model.line().len(), "seed {seed}");
     assert_eq!(queue.is_empty(), model.line().is_empty());
     let waiting = model.0.iter().filter(|job| job.state == JobState::Waiting);
-    let line_bytes: usize = waiting.filter(|job| is_sized(job.number)).map(|job| job.body.len()).sum();
-    assert_eq!(queue.line_bytes(), line_bytes as u64, "seed {seed}");
+    let waiting_bytes: usize = waiting.filter(|job| is_sized(job.number)).map(|job| job.body.len()).sum();
+    assert_eq!(queue.waiting_bytes(), waiting_bytes as u64, "seed {seed}");
     assert_eq!(queue.leased_count(), model.count(|state| matches!(state, JobState::Leased(_))), "seed {seed}");
     assert_eq!(queue.dead_count(), model.count(|state| matches!(state, JobState::Dead(_))), "seed {seed}");
     assert_eq!(queue.delayed_count(), model.count(|state| matches!(state, JobState::Delayed(_))), "seed {seed}");
@@ -94,8 +94,8 @@ fn random_changes_do_what_a_plain_list_does() {
                     let (number, priority) = (JobNumber(step << 16), random.below(3) as u8);
                     let body = vec![step as u8; random.below(60) as usize];
                     let body_bytes = is_sized(number).then_some(body.len() as u64);
-                    let terms = Terms { due, expires, body_bytes, ..Terms::default() };
-                    assert!(queue.add(&NewJob { number, priority, added_at: now, terms, body: &body }));
+                    let options = JobOptions { due, expires, body_bytes, ..JobOptions::default() };
+                    assert!(queue.add(&NewJob { number, priority, added_at: now, options, body: &body }));
                     let state = due.map_or(JobState::Waiting, JobState::Delayed);
                     model.0.push(ModelJob { number, priority, expires, body, state, attempts: 0 });
                 }
@@ -145,7 +145,7 @@ fn pass(queue: &mut Queue, now: TimeMs) {
             Effect::Queue { change: QueueChange::Move { jobs }, .. } => {
                 jobs.moved().for_each(|(number, state, failure)| queue.settle(number, state, &failure));
             }
-            Effect::Queue { change: QueueChange::Remove { why: Why::Expired, jobs }, .. } => {
+            Effect::Queue { change: QueueChange::Remove { why: RemovalReason::Expired, jobs }, .. } => {
                 jobs.numbers().for_each(|number| assert!(queue.remove(number)));
             }
             other => panic!("{other:?}"),
@@ -154,7 +154,7 @@ fn pass(queue: &mut Queue, now: TimeMs) {
 }
 
 fn job(number: u64, body: &[u8]) -> NewJob<'_> {
-    NewJob { number: JobNumber(number), priority: 0, added_at: TimeMs(1), terms: Terms::default(), body }
+    NewJob { number: JobNumber(number), priority: 0, added_at: TimeMs(1), options: JobOptions::default(), body }
 }
 
 #[test]
@@ -171,7 +171,8 @@ fn a_pause_doubles_with_each_failure_up_to_its_limit() {
 #[test]
 fn a_key_is_free_when_its_job_is_gone_unless_it_is_held_longer() {
     let mut queue = Queue::default();
-    let keyed = |number, name| NewJob { terms: Terms { key: Some(name), ..Terms::default() }, ..job(number, b"") };
+    let keyed =
+        |number, name| NewJob { options: JobOptions { key: Some(name), ..JobOptions::default() }, ..job(number, b"") };
     for (number, name) in [(1, &b"short"[..]), (2, b"long")] {
         assert!(queue.add(&keyed(number, name)));
         queue.hold_key(name, JobNumber(number), None);
@@ -200,7 +201,9 @@ fn a_key_with_an_empty_queue_is_deleted() {
     };
     change(&mut partition, 1, &|out| crate::effect::queue::put_add(out, 0, b"q", &job(1, b"body")));
     assert!(partition.find(0, b"q").is_some());
-    change(&mut partition, 2, &|out| crate::effect::queue::put_remove(out, 0, b"q", Why::Done, &[JobNumber(1)]));
+    change(&mut partition, 2, &|out| {
+        crate::effect::queue::put_remove(out, 0, b"q", RemovalReason::Done, &[JobNumber(1)])
+    });
     assert!(partition.find(0, b"q").is_none());
 }
 

@@ -10,8 +10,8 @@ use super::slot::{Inlined, inline, inlined, is_address};
 use crate::hash::block::Block;
 use crate::hasher::hash_bytes;
 use crate::packed::same_name;
-use crate::yielding;
 use crate::table::{Place, Slots, Table, TableBytes};
+use crate::yielding;
 
 /// See the module's text.
 #[derive(Default)]

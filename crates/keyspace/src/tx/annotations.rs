@@ -173,7 +173,7 @@ impl Tx<'_> {
         }
         let found = self.record(part, db, key).expect("what was begun reads on the spot");
         let found = found.expect("a record is a string or a hash");
-        put_following(effect, db, key, self.annotation_hash(found), self.horizon, more);
+        put_following(effect, db, key, self.annotation_hash(found), self.expiry_cutoff, more);
         if FOLLOWING_BYTES_MAX < more.len() {
             more.clear();
             effect::put_delete(more, db, key);
@@ -207,10 +207,17 @@ fn put_following_string(effect: &Effect<'_>, db: u8, key: &[u8], more: &mut Vec<
 }
 
 /// Writes the change of a collection's annotation that follows from a change of the collection.
-fn put_following(effect: &Effect<'_>, db: u8, record: &[u8], elements: &Hash, horizon: TimeMs, more: &mut Vec<u8>) {
+fn put_following(
+    effect: &Effect<'_>,
+    db: u8,
+    record: &[u8],
+    elements: &Hash,
+    expiry_cutoff: TimeMs,
+    more: &mut Vec<u8>,
+) {
     let written = |name| {
         let field = elements.get(name)?;
-        let version = if has_expired(field.expires, horizon) { 0 } else { decode_version(field.value) };
+        let version = if has_expired(field.expires, expiry_cutoff) { 0 } else { decode_version(field.value) };
         Some(encode_version(version_after(version)))
     };
     let has = |name: &&[u8]| elements.get(name).is_some();
@@ -246,7 +253,7 @@ fn put_following(effect: &Effect<'_>, db: u8, record: &[u8], elements: &Hash, ho
         // Adding an existing member writes nothing, and a new member has no version yet.
         Effect::Set { change: SetChange::Add(_), .. }
         | Effect::Revise { .. }
-        | Effect::Pieces { .. }
+        | Effect::BlobFiles { .. }
         | Effect::FlushDb
         | Effect::SwapDbs { .. } => {}
     }

@@ -54,11 +54,11 @@ impl Tx<'_> {
         self.parts.iter().map(|part| part.guard.used_bytes()).sum()
     }
 
-    /// Weighs the locked partitions; see [`Keyspace::weigh`](crate::Keyspace::weigh).
+    /// Weighs the locked partitions; see [`Keyspace::account_memory`](crate::Keyspace::account_memory).
     #[cold]
-    pub fn weigh(&mut self) -> isize {
+    pub fn account_memory(&mut self) -> isize {
         let keyspace = self.keyspace;
-        self.parts.iter_mut().map(|part| keyspace.weigh(&mut part.guard)).sum()
+        self.parts.iter_mut().map(|part| keyspace.account_memory(&mut part.guard)).sum()
     }
 
     /// Whether nothing was changed and nothing is to be reported after reading this one partition.
@@ -81,8 +81,8 @@ impl Tx<'_> {
                 version = part.guard.version();
             }
             revealed = revealed.max(part.guard.revealed);
-            if part.guard.has_pieces() {
-                self.keyspace.note_pieces(part.guard.revealed, part.guard.take_pieces());
+            if part.guard.has_blob_file_changes() {
+                self.keyspace.note_blob_file_changes(part.guard.revealed, part.guard.take_blob_file_changes());
             }
             if part.guard.has_garbage() {
                 garbage.append(&mut part.guard.take_garbage());
@@ -102,7 +102,7 @@ impl Tx<'_> {
         if self.parts.iter().any(|part| part.guard.has_references()) {
             self.update_reference_counts();
         }
-        let (journal, time) = (self.journal, self.horizon);
+        let (journal, time) = (self.journal, self.expiry_cutoff);
         match &mut self.parts {
             Parts::One(part) => {
                 if part.guard.has_unneeded() {
@@ -136,7 +136,7 @@ impl Tx<'_> {
         self.parts.iter_mut().for_each(Part::join_apart);
         let changed = || self.parts.iter().filter(|part| part.effect_count > 0);
         let first = changed().next().expect("several were counted");
-        let head = first.head(RecordKind::MultiBatch, self.horizon, self.journal.term());
+        let head = first.head(RecordKind::MultiBatch, self.expiry_cutoff, self.journal.term());
         let body = batch::encode_several(changed().map(|part| Batch {
             partition: part.guard.id(),
             version: part.guard.version().next(),

@@ -6,12 +6,12 @@
 use super::{FoundKey, Stop, Tx};
 use crate::databases::{BODIES_DB, NAMES_DB};
 use crate::effect;
-use crate::effect::run::{put_pieces, put_run_cut, put_run_put, put_run_remove};
+use crate::effect::run::{put_blob_files, put_run_cut, put_run_put, put_run_remove};
 use crate::entry::Stored;
 use crate::names::{BLOB_COPIES_KEY, List, access_key_key, body_key, bucket_key, owner_of, settings_key};
 use crate::run::Run;
 use crate::value::{Kind, Value};
-use base::PieceId;
+use base::BlobFileId;
 use std::ops::ControlFlow;
 
 /// A longer run is cut in two.
@@ -316,10 +316,10 @@ impl Tx<'_> {
     }
 
     /// Says which files of blobs have a name from this batch on, and which have none any more.
-    pub fn change_pieces(&mut self, bucket: &[u8], kept: &[PieceId], dropped: &[PieceId]) {
+    pub fn change_blob_files(&mut self, bucket: &[u8], kept: &[BlobFileId], dropped: &[BlobFileId]) {
         if !kept.is_empty() || !dropped.is_empty() {
             let part = self.part_of(bucket);
-            self.change_alone(part, |out| put_pieces(out, kept, dropped));
+            self.change_alone(part, |out| put_blob_files(out, kept, dropped));
         }
     }
 

@@ -7,10 +7,10 @@ use super::shared_bodies::find_shared_body;
 use super::{Stop, Tx};
 use crate::databases::bodies_db;
 use crate::effect;
-use crate::effect::queue::{self as effects, Moved, Why};
+use crate::effect::queue::{self as effects, Moved, RemovalReason};
 use crate::entry::Stored;
 use crate::partition::Partition;
-use crate::queue::{Body, Failure, Job, JobNumber, JobState, NewJob, Outcome, Queue, Repeat, Settings, Terms};
+use crate::queue::{Body, Failure, Job, JobNumber, JobOptions, JobState, NewJob, Outcome, Queue, Repeat, Settings};
 use crate::queue::{encode_bodies, find_body};
 use crate::value::{Kind, Value};
 use base::TimeMs;
@@ -35,7 +35,7 @@ impl<'t> Bodies<'t> {
     /// # Panics
     /// When the job was not among those given to [`Tx::queue_with_bodies`].
     pub fn of(&self, job: &Job<'t>) -> &'t [u8] {
-        if let Some(id) = job.terms.shared_body {
+        if let Some(id) = job.options.shared_body {
             return find_shared_body(self.last, self.db, id).expect("the job was asked for");
         }
         let string = match job.body {
@@ -99,7 +99,7 @@ impl Tx<'_> {
         let Some(queue) = self.queue(key)? else { return Ok(None) };
         let (mut apart, mut shared) = (Vec::new(), Vec::new());
         for job in wanted.iter().filter_map(|number| queue.job(*number)) {
-            match (job.terms.shared_body, job.body) {
+            match (job.options.shared_body, job.body) {
                 (Some(id), _) => shared.push(id),
                 (None, Body::In(string)) => apart.push((string, job.number)),
                 (None, Body::Here(_)) => {}
@@ -147,14 +147,14 @@ impl Tx<'_> {
     }
 
     /// Adds a job with a number from [`Tx::next_job`]. Creates the queue if absent. If the job has a
-    /// [`Terms::shared_body`], its own body is ignored.
+    /// [`JobOptions::shared_body`], its own body is ignored.
     pub fn queue_add(&mut self, key: &[u8], job: &NewJob<'_>) {
-        let body = if job.terms.shared_body.is_some() { b"" } else { job.body };
+        let body = if job.options.shared_body.is_some() { b"" } else { job.body };
         let (number, priority, is_large) = (job.number, job.priority, BODY_HERE_BYTES_MAX < body.len());
         let body = if is_large { b"" } else { body };
         let applied = self.change(key, |out, db| effects::put_add(out, db, key, &NewJob { body, ..*job }));
         assert!(applied.added == 1, "numbers of jobs grow");
-        if let Some(id) = job.terms.shared_body {
+        if let Some(id) = job.options.shared_body {
             let part = self.part_of(key);
             let db = self.parts[part].guard.physical(self.db);
             self.parts[part].guard.note_references(db, id, 1);
@@ -163,7 +163,7 @@ impl Tx<'_> {
             let db = self.parts[part].guard.physical(self.db);
             self.put_bodies(part, db, key, priority, &encode_bodies(&[(number, job.body)]), (number, number));
         }
-        if let Some(name) = job.terms.key {
+        if let Some(name) = job.options.key {
             self.queue_hold_key(key, name, job.number, None);
         }
     }
@@ -233,7 +233,7 @@ impl Tx<'_> {
     }
 
     /// Removes jobs, and results of earlier ones. Returns how many jobs were there.
-    pub fn queue_remove(&mut self, key: &[u8], why: Why, numbers: &[JobNumber]) -> u64 {
+    pub fn queue_remove(&mut self, key: &[u8], why: RemovalReason, numbers: &[JobNumber]) -> u64 {
         // The signal is for AWAITJOB. A removal gives GETJOB nothing.
         self.change(key, |out, db| effects::put_remove(out, db, key, why, numbers)).removed
     }
@@ -280,7 +280,7 @@ impl Tx<'_> {
         let Some((queue, bodies)) = self.queue_with_bodies(key, &[number])? else { return Ok(()) };
         let is_leaving = |job: &Job<'_>| matches!(job.state, JobState::Leaving(_));
         let Some(job) = queue.job(number).filter(is_leaving) else { return Ok(()) };
-        let (priority, shared_body, body) = (job.priority, job.terms.shared_body, bodies.of(&job).to_vec());
+        let (priority, shared_body, body) = (job.priority, job.options.shared_body, bodies.of(&job).to_vec());
         let error = job.record.map(|record| record.error.to_vec()).unwrap_or_default();
         let target = queue.dead_to(&job).to_vec();
         let mut ttl_ms = 0;
@@ -301,12 +301,12 @@ impl Tx<'_> {
         }
         let moved = self.next_job(&target).expect("this transaction adds one job");
         let expires = (ttl_ms != 0).then(|| TimeMs(now.0.saturating_add_unsigned(ttl_ms)));
-        let terms = Terms { expires, shared_body, ..Terms::default() };
-        self.queue_add(&target, &NewJob { number: moved, priority, added_at: now, terms, body: &body });
+        let options = JobOptions { expires, shared_body, ..JobOptions::default() };
+        self.queue_add(&target, &NewJob { number: moved, priority, added_at: now, options, body: &body });
         if !error.is_empty() {
             self.queue_move(&target, &[(moved, JobState::Waiting, Failure { attempts: 0, nacks: 0, error: &error })]);
         }
-        self.queue_remove(key, Why::Forwarded, &[number]);
+        self.queue_remove(key, RemovalReason::Forwarded, &[number]);
         Ok(())
     }
 
@@ -320,7 +320,7 @@ impl Tx<'_> {
     /// # Errors
     /// As [`Tx::queue`].
     pub fn queue_catch_up(&mut self, key: &[u8], limit: usize) -> Result<(), Stop> {
-        let now = self.horizon();
+        let now = self.expiry_cutoff();
         let Some(queue) = self.queue(key)? else { return Ok(()) };
         if queue.next_time().is_none_or(|at| now < at) {
             return Ok(());

@@ -52,7 +52,7 @@ pub(super) fn find_shared_body(last: &Partition, db: u8, id: SharedBodyId) -> Op
 
 impl Tx<'_> {
     /// Stores a body for jobs of the selected database, which refer to it with
-    /// [`Terms::shared_body`](crate::queue::Terms::shared_body). If no job does, the commit deletes it again. Returns
+    /// [`JobOptions::shared_body`](crate::queue::JobOptions::shared_body). If no job does, the commit deletes it again. Returns
     /// `None` if this transaction has used up its IDs.
     pub fn share_body(&mut self, body: &[u8]) -> Option<SharedBodyId> {
         let part = self.lock_last_partition();

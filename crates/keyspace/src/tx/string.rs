@@ -64,11 +64,11 @@ impl Tx<'_> {
 
     /// As [`Tx::string`], for a reply with the whole string.
     #[inline]
-    pub fn string_to_show(&mut self, key: &[u8]) -> Result<Option<ReplyString<'_>>, Stop> {
+    pub fn string_for_reply(&mut self, key: &[u8]) -> Result<Option<ReplyString<'_>>, Stop> {
         Ok(self.string_entry(key)?.map(shown_of))
     }
 
-    /// As [`Tx::string_to_show`], with the version that last changed the key.
+    /// As [`Tx::string_for_reply`], with the version that last changed the key.
     #[inline]
     pub fn string_and_version(&mut self, key: &[u8]) -> Result<Option<(ReplyString<'_>, Version)>, Stop> {
         Ok(self.string_entry(key)?.map(|entry| {

@@ -64,7 +64,7 @@ impl Tx<'_> {
         let physical = guard.physical(db);
         let is_there = |key: &&[u8]| {
             let place = guard.find(physical, key);
-            place.is_some_and(|place| !has_expired(guard.index(physical).entry(place).expires(), self.horizon))
+            place.is_some_and(|place| !has_expired(guard.index(physical).entry(place).expires(), self.expiry_cutoff))
         };
         let there: Vec<Vec<u8>> = guard.waiting.watching.keys(db).filter(is_there).map(<[u8]>::to_vec).collect();
         for key in there {

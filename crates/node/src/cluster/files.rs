@@ -16,7 +16,7 @@ use crate::node::Node;
 use crate::open::{
     CHECKPOINT_DIR, OpenError, OpenedMember, checkpoint_path, corrupt, io_error, read_file, read_member,
 };
-use base::PieceId;
+use base::BlobFileId;
 use blobs::Held;
 use env::{Clock, Disk, Entropy, File};
 use replication::{Append, ClusterId, FEATURES_PATH, MEMBERS_PATH, Member, MemberId, Members, Role, VOTE_PATH, Vote};

@@ -1,8 +1,8 @@
 //! After a crash at any moment, each blob has all its bytes, and no file is left over.
 
 use crate::rig::Rig;
-use base::PieceId;
-use blobs::{HeldPiece, places};
+use base::BlobFileId;
+use blobs::{HeldBlobFile, places};
 use commands::blobs::record::files_of;
 use commands::engine::host::Upload;
 use env::{Disk, ReadMode};
@@ -37,8 +37,8 @@ fn ask(rig: &mut Rig, line: &str) -> String {
     String::from_utf8(reply).expect("text")
 }
 
-fn id_of(number: u64) -> PieceId {
-    PieceId((u128::from(number) * 0x0101_0000_0000_0000_0000_0000_0000_0001).to_be_bytes())
+fn id_of(number: u64) -> BlobFileId {
+    BlobFileId((u128::from(number) * 0x0101_0000_0000_0000_0000_0000_0000_0001).to_be_bytes())
 }
 
 /// Uploads a file whose bytes are its id, and names it.
@@ -47,7 +47,7 @@ fn store(rig: &mut Rig, number: u64, name: &str) {
     let mut writer = rig.node.blobs.store.begin(id, None).expect("there is room");
     assert_eq!(writer.take(&id.0), id.0.len());
     let file = writer.finish().expect("the disk takes it");
-    let upload = Upload { crc64: file.crc64(), pieces: vec![(id, file.bytes())] };
+    let upload = Upload { crc64: file.crc64(), blob_files: vec![(id, file.bytes())] };
     rig.connection.host.offer(b"upload", upload);
     file.name();
     let reply = ask(rig, &format!("blob commit photos {name} upload"));
@@ -73,7 +73,7 @@ fn check(disk: &SimDisk, cut: Cut, loss: Loss) {
     let mut file_count = 0;
     for name in NAMES {
         let reply = ask(&mut rig, &format!("blob open photos {name}"));
-        for id in reply.split("\r\n").filter_map(|word| PieceId::parse(word.as_bytes())) {
+        for id in reply.split("\r\n").filter_map(|word| BlobFileId::parse(word.as_bytes())) {
             let (mut block, piece) = (Vec::new(), rig.node.blobs.store.open(id));
             let piece = piece.unwrap_or_else(|error| panic!("{cut:?} {loss:?}: {error}"));
             piece.read_block(0, &mut block, ReadMode::Wait).expect("its bytes are whole");
@@ -132,7 +132,7 @@ fn a_copy_has_the_blobs_of_its_moment_whatever_happens_while_it_is_made() {
         }
         let content = rig.disk.content();
         copied.insert(MANIFEST_PATH.to_owned(), content[MANIFEST_PATH].clone());
-        let copy = |piece: HeldPiece| {
+        let copy = |piece: HeldBlobFile| {
             let path = places(piece.id).into_iter().find(|path| content.contains_key(path)).expect("it is held");
             copied.insert(piece.path, content[&path].clone());
             Ok(())
@@ -198,7 +198,7 @@ fn a_damaged_file_is_found_within_thirty_days_and_put_aside() {
         });
     }
     let scrub = &rig.node.blobs.scrub;
-    assert_eq!((rig.node.blobs.store.aside_count(), scrub.read_bytes.load(Ordering::Relaxed)), (1, 3 * 16));
+    assert_eq!((rig.node.blobs.store.quarantined_count(), scrub.read_bytes.load(Ordering::Relaxed)), (1, 3 * 16));
     let files: Vec<String> = rig.disk.content().into_keys().filter(|path| path.starts_with("blobs/")).collect();
     let path = |number| format!("blobs/{number:02x}/{}", id_of(number));
     assert_eq!(files, [path(1), path(3), path(4), format!("blobs/bad/{}", id_of(2))]);
@@ -207,7 +207,7 @@ fn a_damaged_file_is_found_within_thirty_days_and_put_aside() {
 #[test]
 fn an_uploaded_file_without_a_name_is_removed_at_the_next_start() {
     let rig = Rig::new(SyncMode::Always);
-    let mut writer = rig.node.blobs.store.begin(PieceId([7; 16]), Some(5)).expect("there is room");
+    let mut writer = rig.node.blobs.store.begin(BlobFileId([7; 16]), Some(5)).expect("there is room");
     writer.take(b"bytes");
     std::mem::forget(writer.finish().expect("the disk takes it"));
     let disk = rig.close();

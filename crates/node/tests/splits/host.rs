@@ -55,7 +55,7 @@ impl SplitHost for Host {
     /// No key expires here.
     fn moment(&self) -> Moment {
         let clock = AccessClock { seconds: 0, frequency: None, random: 0 };
-        Moment { now: TimeMs(0), clock, refuse_growth: None, weighs: false }
+        Moment { now: TimeMs(0), clock, refuse_growth: None, accounts_memory: false }
     }
 
     fn keep_segments_from(&self, segment: u32) {

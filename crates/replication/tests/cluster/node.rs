@@ -16,7 +16,7 @@ use keyspace::checkpoint::{self, BlockWriter, Header};
 use keyspace::entry::Stored;
 use keyspace::fetch::{ReadError, read};
 use keyspace::list::End;
-use keyspace::names::Pieces;
+use keyspace::names::BlobFileChanges;
 use keyspace::pieces::PieceLimits;
 use keyspace::replay::{Order, replay_record};
 use keyspace::{
@@ -516,7 +516,7 @@ impl Node {
     fn load(&mut self, entries: &[Entry]) {
         self.counts.loads += 1;
         self.keyspace.ids().for_each(|id| self.keyspace.lock(id).reset());
-        self.keyspace.take_pieces();
+        self.keyspace.take_blob_file_changes();
         self.unsettled.forget();
         self.checkpoint_start = checkpoint_start(&self.disk).unwrap_or(Position::ZERO);
         load_checkpoint(&self.disk, &self.keyspace);
@@ -630,11 +630,11 @@ impl Node {
 
     /// A transaction as on a node alone: it knows nothing of entries, terms and followers.
     pub fn push(&mut self, names: &[&[u8]], element: u64) -> Pushed {
-        self.push_with(names, element, &Pieces::default())
+        self.push_with(names, element, &BlobFileChanges::default())
     }
 
     /// As [`Node::push`], and some files gain or lose their name.
-    pub fn push_with(&mut self, names: &[&[u8]], element: u64, pieces: &Pieces) -> Pushed {
+    pub fn push_with(&mut self, names: &[&[u8]], element: u64, pieces: &BlobFileChanges) -> Pushed {
         let text = element.to_string();
         let mut ids: Vec<PartitionId> = names.iter().map(|name| self.keyspace.partition_of(name)).collect();
         ids.sort_unstable();
@@ -646,7 +646,7 @@ impl Node {
                 names.iter().map(|name| tx.list_push(name, End::Back, [text.as_bytes()].into_iter())).collect();
             match lengths {
                 Ok(lengths) => {
-                    tx.change_pieces(names[0], &pieces.kept, &pieces.dropped);
+                    tx.change_blob_files(names[0], &pieces.kept, &pieces.dropped);
                     let revealed = tx.commit(&mut Vec::new()).revealed;
                     let versions = names.iter().map(|name| self.version(name)).collect();
                     return Pushed { lengths, versions, revealed };

@@ -6,12 +6,12 @@
 //! ```
 
 use super::node::Node;
-use base::PieceId;
+use base::BlobFileId;
 use base::checksum::Crc64;
 use blobs::{Changes, Unnamed};
 use env::ReadMode;
 use journal::Position;
-use keyspace::names::Pieces;
+use keyspace::names::BlobFileChanges;
 use replication::{Event, MemberId, Role};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,15 +19,15 @@ use std::collections::{BTreeMap, BTreeSet};
 pub const FIRSTS: std::ops::Range<u8> = 0..3;
 
 /// The file that an element names.
-pub fn piece_of(element: u64) -> PieceId {
+pub fn piece_of(element: u64) -> BlobFileId {
     let mut id = [0; 16];
     id[0] = (element % 3) as u8;
     id[8..].copy_from_slice(&element.to_be_bytes());
-    PieceId(id)
+    BlobFileId(id)
 }
 
 /// What is in that file.
-fn content_of(id: PieceId) -> Vec<u8> {
+fn content_of(id: BlobFileId) -> Vec<u8> {
     id.0.repeat(3)
 }
 
@@ -58,7 +58,7 @@ pub struct Upload {
 
 /// What a node knows of names that its files do not follow yet.
 pub struct Unsettled {
-    changes: Vec<(Position, Pieces)>,
+    changes: Vec<(Position, BlobFileChanges)>,
     pub committed: Position,
     /// It leads.
     pub reigns: bool,
@@ -110,17 +110,17 @@ impl Node {
         Some((*element, voters.len() / 2 < count))
     }
 
-    pub fn take_upload(&mut self, element: u64) -> PieceId {
+    pub fn take_upload(&mut self, element: u64) -> BlobFileId {
         self.uploads.remove(&element).expect("it is there").piece.name()
     }
 
     /// Whether it would tell the leader that it has the file.
-    pub fn has(&self, id: PieceId) -> bool {
+    pub fn has(&self, id: BlobFileId) -> bool {
         self.store.has(id).expect("the disk opens files")
     }
 
     /// Takes a file that another member sends.
-    pub fn receive_piece(&self, id: PieceId) {
+    pub fn receive_piece(&self, id: BlobFileId) {
         if self.has(id) {
             return;
         }
@@ -130,11 +130,11 @@ impl Node {
         let mut sum = Crc64::new();
         sum.update(&content);
         let piece = writer.finish_received(sum.value()).expect("the disk takes it");
-        self.store.take_in(piece).expect("the disk moves it");
+        self.store.accept_received(piece).expect("the disk moves it");
     }
 
     /// Whether the file is here with all its bytes.
-    pub fn has_piece(&self, id: PieceId) -> bool {
+    pub fn has_piece(&self, id: BlobFileId) -> bool {
         let mut block = Vec::new();
         let read = self.store.open_here(id).and_then(|piece| piece.read_block(0, &mut block, ReadMode::Wait));
         read.is_ok() && block == content_of(id)
@@ -143,11 +143,11 @@ impl Node {
     /// What the housekeeper does. Everything before `shown` is committed.
     pub fn settle_pieces(&mut self, shown: Position) {
         let unsettled = &mut self.unsettled;
-        unsettled.changes.extend(self.keyspace.take_pieces());
+        unsettled.changes.extend(self.keyspace.take_blob_file_changes());
         let knows_all = !unsettled.reigns && unsettled.doubt_end.is_none();
         let committed = if knows_all { Position::from_raw(u64::MAX) } else { unsettled.committed.max(shown) };
         let end = committed.min(self.journal.durable());
-        for (_, Pieces { kept, dropped }) in unsettled.changes.extract_if(.., |(at, _)| *at <= end) {
+        for (_, BlobFileChanges { kept, dropped }) in unsettled.changes.extract_if(.., |(at, _)| *at <= end) {
             self.store.settle(&Changes { kept, dropped }).expect("the disk moves files");
         }
         self.store.clean().expect("the disk removes files");
@@ -162,19 +162,20 @@ impl Node {
     }
 
     /// As the leader: those of these files that have no name and get none.
-    pub fn nameless(&mut self, ids: Vec<PieceId>) -> Vec<PieceId> {
+    pub fn nameless(&mut self, ids: Vec<BlobFileId>) -> Vec<BlobFileId> {
         if self.store.wanted_count().is_none() {
             return Vec::new();
         }
         let mut ids = self.store.not_uploaded(ids);
         self.settle_pieces(Position::ZERO);
-        let waiting: BTreeSet<&PieceId> = self.unsettled.changes.iter().flat_map(|(_, pieces)| &pieces.kept).collect();
+        let waiting: BTreeSet<&BlobFileId> =
+            self.unsettled.changes.iter().flat_map(|(_, pieces)| &pieces.kept).collect();
         ids.retain(|id| !waiting.contains(id) && !self.store.has_name(*id).expect("the disk opens files"));
         ids
     }
 
     /// As [`Node::named_pieces`]. `None`: for some, that is being decided.
-    pub fn decided_pieces(&mut self, first: u8) -> Option<Vec<PieceId>> {
+    pub fn decided_pieces(&mut self, first: u8) -> Option<Vec<BlobFileId>> {
         self.settle_pieces(Position::ZERO);
         let mut changed =
             self.unsettled.changes.iter().flat_map(|(_, pieces)| pieces.kept.iter().chain(&pieces.dropped));
@@ -182,7 +183,7 @@ impl Node {
     }
 
     /// All files with a name, here or still to be fetched.
-    pub fn named_pieces(&self, first: u8) -> Vec<PieceId> {
+    pub fn named_pieces(&self, first: u8) -> Vec<BlobFileId> {
         self.store.named(first).expect("the disk lists files")
     }
 }

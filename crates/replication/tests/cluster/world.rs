@@ -12,9 +12,9 @@ use super::net::Net;
 use super::node::{Counts, Node};
 use super::pieces::{FIRSTS, Naming, named_in, piece_of};
 use super::plant::Plant;
-use base::PieceId;
+use base::BlobFileId;
 use journal::Position;
-use keyspace::names::Pieces;
+use keyspace::names::BlobFileChanges;
 use replication::{Change, ClusterId, Event, Member, MemberId, Members, Role, Vote};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -243,7 +243,7 @@ impl World {
         let others = self.machines.iter().enumerate().filter(|(other, _)| *other != place);
         let has_it = |(_, machine): &(usize, &Machine)| machine.node.as_ref().is_some_and(|node| node.has(id));
         if self.founders as usize / 2 < others.filter(has_it).count() {
-            let aside = self.awake(place).expect("it is awake").store.set_aside(id);
+            let aside = self.awake(place).expect("it is awake").store.quarantine(id);
             self.totals.damaged += u64::from(aside.expect("the disk moves it").is_some());
         }
     }
@@ -259,9 +259,9 @@ impl World {
         if FIRSTS.map(|first| node.decided_pieces(first)).any(|decided| decided.is_none()) {
             return;
         }
-        let mine: Vec<PieceId> = FIRSTS.flat_map(|first| node.named_pieces(first)).collect();
+        let mine: Vec<BlobFileId> = FIRSTS.flat_map(|first| node.named_pieces(first)).collect();
         let named = KEYS.iter().flat_map(|key| named_in(&node.read(key).0, &self.namings));
-        let theirs: Vec<PieceId> = named.map(piece_of).collect();
+        let theirs: Vec<BlobFileId> = named.map(piece_of).collect();
         node.store.compare(&mine, &theirs).expect("the disk moves files");
         node.store.end_comparison().expect("the disk syncs");
     }
@@ -306,8 +306,10 @@ impl World {
         let drops = self.dice.chance(500);
         let dropped = named.first().copied().filter(|_| drops);
         let node = self.awake(place).expect("it serves");
-        let pieces =
-            Pieces { kept: vec![node.take_upload(element)], dropped: dropped.map(piece_of).into_iter().collect() };
+        let pieces = BlobFileChanges {
+            kept: vec![node.take_upload(element)],
+            dropped: dropped.map(piece_of).into_iter().collect(),
+        };
         self.namings.insert(element, Naming { dropped });
         self.push_element(place, vec![key], element, &pieces)
     }
@@ -615,10 +617,16 @@ impl World {
         }
         let element = self.next_element;
         self.next_element += 1;
-        self.push_element(place, keys, element, &Pieces::default())
+        self.push_element(place, keys, element, &BlobFileChanges::default())
     }
 
-    fn push_element(&mut self, place: usize, keys: Vec<usize>, element: u64, pieces: &Pieces) -> Result<(), String> {
+    fn push_element(
+        &mut self,
+        place: usize,
+        keys: Vec<usize>,
+        element: u64,
+        pieces: &BlobFileChanges,
+    ) -> Result<(), String> {
         let call = self.calls.len();
         let names: Vec<&[u8]> = keys.iter().map(|key| KEYS[*key]).collect();
         let node = self.machines[place].node.as_mut().expect("it runs");
@@ -695,8 +703,8 @@ impl World {
     /// A member has the files that have a name, whole, and no others.
     fn judge_pieces(&self, node: &Node, finals: &[Vec<u64>]) -> Result<(), String> {
         let named = finals.iter().flat_map(|list| named_in(list, &self.namings));
-        let expected: BTreeSet<PieceId> = named.map(piece_of).collect();
-        let found: BTreeSet<PieceId> = FIRSTS.flat_map(|first| node.named_pieces(first)).collect();
+        let expected: BTreeSet<BlobFileId> = named.map(piece_of).collect();
+        let found: BTreeSet<BlobFileId> = FIRSTS.flat_map(|first| node.named_pieces(first)).collect();
         let unnamed = node.store.unnamed().expect("the disk lists files");
         if let Some(lost) = expected.iter().find(|id| !node.has_piece(**id)) {
             return Err(format!("member {} does not have the piece {lost}", node.id));

@@ -9,7 +9,7 @@ use super::pieces::download;
 use super::staging::Staging;
 use super::storage::{Storage, link_or_copy};
 use crate::Server;
-use base::{PieceId, Reader};
+use base::{BlobFileId, Reader};
 use blobs::{ReadError, Store, places, retained_path};
 use env::{ReadMode, RealDisk};
 use journal::{Record, RecordHead};
@@ -29,9 +29,9 @@ pub const BLOBS_DIR: &str = "blobs";
 #[derive(Debug, Default)]
 pub struct Named {
     /// Files that gained a name.
-    pub kept: BTreeSet<PieceId>,
+    pub kept: BTreeSet<BlobFileId>,
     /// Files that lost it.
-    pub dropped: BTreeSet<PieceId>,
+    pub dropped: BTreeSet<BlobFileId>,
 }
 
 impl Named {
@@ -44,9 +44,9 @@ impl Named {
             let mut reader = Reader::new(batch.effects);
             while !reader.is_empty() {
                 match Effect::decode(&mut reader) {
-                    Ok((_, Effect::Pieces { kept, dropped })) => {
-                        self.kept.extend(kept.pieces());
-                        self.dropped.extend(dropped.pieces());
+                    Ok((_, Effect::BlobFiles { kept, dropped })) => {
+                        self.kept.extend(kept.file_ids());
+                        self.dropped.extend(dropped.file_ids());
                     }
                     Ok(_) => {}
                     // A replay reports it.
@@ -62,14 +62,14 @@ impl Named {
     }
 
     /// The files that still have their name, and that the data directory `dir` lacks.
-    pub fn missing_in(&self, dir: &Path) -> BTreeSet<PieceId> {
-        let is_missing = |id: &PieceId| places(*id).iter().all(|path| !dir.join(path).exists());
+    pub fn missing_in(&self, dir: &Path) -> BTreeSet<BlobFileId> {
+        let is_missing = |id: &BlobFileId| places(*id).iter().all(|path| !dir.join(path).exists());
         self.kept.difference(&self.dropped).copied().filter(is_missing).collect()
     }
 }
 
 /// Stores each file as `DIR/ID`, after verifying it. A member reads those that it lacks from the others.
-pub fn store_all(server: &Server, ids: &BTreeSet<PieceId>, storage: &Storage, dir: &str) -> Result<(), Error> {
+pub fn store_all(server: &Server, ids: &BTreeSet<BlobFileId>, storage: &Storage, dir: &str) -> Result<(), Error> {
     if ids.is_empty() {
         return Ok(());
     }
@@ -93,7 +93,7 @@ pub fn store_all(server: &Server, ids: &BTreeSet<PieceId>, storage: &Storage, di
 }
 
 /// Links or copies a file of the data directory into `staging`. Returns `None` if it is missing or damaged.
-fn stage_own(id: PieceId, data_dir: &Path, staging: &Path) -> Result<Option<PathBuf>, Error> {
+fn stage_own(id: BlobFileId, data_dir: &Path, staging: &Path) -> Result<Option<PathBuf>, Error> {
     let to = staging.join(id.to_string());
     // In the order in which it moves.
     for from in places(id).into_iter().chain([retained_path(id)]).map(|path| data_dir.join(path)) {
@@ -110,7 +110,7 @@ fn stage_own(id: PieceId, data_dir: &Path, staging: &Path) -> Result<Option<Path
 }
 
 /// Reads a file from another member. Returns `None` if all members answer, and none has it.
-fn stage_remote(server: &Server, id: PieceId, store: &Arc<Store>, staging: &Path) -> Result<Option<PathBuf>, Error> {
+fn stage_remote(server: &Server, id: BlobFileId, store: &Arc<Store>, staging: &Path) -> Result<Option<PathBuf>, Error> {
     let [home, ..] = places(id);
     match server.placer.remote(id).map_err(ReadError::from).and_then(|remote| download(remote, store, id)) {
         Ok(()) => Ok(Some(staging.join(home))),
@@ -120,7 +120,7 @@ fn stage_remote(server: &Server, id: PieceId, store: &Arc<Store>, staging: &Path
 }
 
 /// Reads a whole blob file, which has its own checksums. Errors name `source`, of which it is a copy.
-pub fn verify(id: PieceId, file: &Path, source: &Path) -> Result<(), Error> {
+pub fn verify(id: BlobFileId, file: &Path, source: &Path) -> Result<(), Error> {
     let (dir, name) = (file.parent().unwrap_or(file), file.file_name().unwrap_or_default().to_string_lossy());
     let read = Store::new(Arc::new(RealDisk::open(dir).at(dir)?)).open_at(id, &name).and_then(|piece| {
         let mut block = Vec::new();
@@ -135,7 +135,7 @@ pub fn verify(id: PieceId, file: &Path, source: &Path) -> Result<(), Error> {
 /// The deleted files that the node retained at one time.
 #[derive(Default)]
 pub struct Retained {
-    ids: Vec<PieceId>,
+    ids: Vec<BlobFileId>,
     /// All of them were deleted before this time, on the clock of any member.
     before_ms: i64,
 }

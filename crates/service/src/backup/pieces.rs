@@ -5,8 +5,8 @@
 use super::error::{At, Error};
 use super::write::Draft;
 use crate::cluster::placed::{RemoteFiles, RemotePiece};
-use base::PieceId;
-use blobs::{Changes, Held, HeldPiece, ReadError, Store, places};
+use base::BlobFileId;
+use blobs::{Changes, Held, HeldBlobFile, ReadError, Store, places};
 use commands::blobs::record::files_of;
 use env::{Disk, RealDisk};
 use node::blob_files;
@@ -66,7 +66,7 @@ pub(super) fn collect(remote: &RemoteFiles, draft: &mut Draft<'_>) -> Result<(),
     let (store, mut dirs) = (Store::new(Arc::clone(&disk)), BTreeSet::new());
     for id in blob_files::needed(&disk, files_of)? {
         let [path, ..] = places(id);
-        let (to, piece) = (draft.dir.join(&path), HeldPiece { id, path });
+        let (to, piece) = (draft.dir.join(&path), HeldBlobFile { id, path });
         let dir = to.parent().expect("a file is in a directory");
         if dirs.insert(dir.to_owned()) {
             fs::create_dir_all(dir).at(dir)?;
@@ -94,7 +94,7 @@ pub(super) fn collect(remote: &RemoteFiles, draft: &mut Draft<'_>) -> Result<(),
 }
 
 /// Writes a file from any member to its place in `store`.
-pub(super) fn download(remote: RemotePiece, store: &Arc<Store>, id: PieceId) -> Result<(), ReadError> {
+pub(super) fn download(remote: RemotePiece, store: &Arc<Store>, id: BlobFileId) -> Result<(), ReadError> {
     let mut writer = store.receive(id, None)?;
     let crc64 = remote.read_all(|mut rest| {
         while !rest.is_empty() && !writer.is_full() {
@@ -110,7 +110,7 @@ pub(super) fn download(remote: RemotePiece, store: &Arc<Store>, id: PieceId) -> 
 }
 
 /// `store` reads the blob files of `draft`.
-fn add(piece: &HeldPiece, store: &Store, draft: &mut Draft<'_>) -> io::Result<()> {
+fn add(piece: &HeldBlobFile, store: &Store, draft: &mut Draft<'_>) -> io::Result<()> {
     let (places, to) = (places(piece.id), draft.dir.join(&piece.path));
     let distinct: BTreeSet<&String> = places.iter().collect();
     if distinct.into_iter().any(|from| draft.link_previous(from, &piece.path, None)) {
@@ -128,7 +128,7 @@ fn add(piece: &HeldPiece, store: &Store, draft: &mut Draft<'_>) -> io::Result<()
     draft.add(&piece.path, is_linked).map_err(io::Error::other)
 }
 
-fn copy_file(data_dir: &Path, id: PieceId, to: &Path) -> io::Result<()> {
+fn copy_file(data_dir: &Path, id: BlobFileId, to: &Path) -> io::Result<()> {
     let mut copied = Err(io::ErrorKind::NotFound.into());
     for from in places(id).map(|place| -> PathBuf { data_dir.join(place) }) {
         copied = fs::copy(from, to);

@@ -24,7 +24,7 @@ use super::verify::{self, no_list_notice};
 use super::{LOCK_PATH, origin, read_manifest, shards, versions, write_manifest_of_new_node};
 use crate::cluster::shards::{SHARDS_DIR, dir_of, replica_dirs};
 use crate::data_dir;
-use base::PieceId;
+use base::BlobFileId;
 use base::TimeMs;
 use config::Settings;
 use config::exit::Exit;
@@ -263,7 +263,9 @@ fn add_blobs(plan: &Plan<'_>, destination: &mut Destination) -> Result<(), Error
             places.filter(|path| source.dir.join(path).exists()).map(|path| (path, None)).collect()
         };
         for (path, checksum) in files {
-            let Some(id) = path.rsplit('/').next().and_then(|name| PieceId::parse(name.as_bytes())) else { continue };
+            let Some(id) = path.rsplit('/').next().and_then(|name| BlobFileId::parse(name.as_bytes())) else {
+                continue;
+            };
             if checksum.is_some_and(|checksum| checksum.bytes == 0) {
                 lost.push(id);
             } else if missing.remove(&id) {

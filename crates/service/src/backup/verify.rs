@@ -243,7 +243,7 @@ fn check_archive(archive: &Source, report: &mut Report) -> Result<(), Error> {
 fn check_records(dir: &Path) -> Result<(), Error> {
     let disk = env::RealDisk::open(dir).at(dir)?;
     let found = journal::repair::report_new(&disk, None, &|_| false).map_err(node::OpenError::from)?;
-    let first = found.losses.first().map(|loss| loss.give_up.from()).or(found.torn.map(|torn| torn.at));
+    let first = found.losses.first().map(|loss| loss.discard.from()).or(found.torn.map(|torn| torn.at));
     first.map_or(Ok(()), |at| {
         let what = format!("missing, truncated or damaged at byte {}", at.offset);
         Err(Error::damaged(&dir.join(segment_path(at.segment)), what))

@@ -467,7 +467,7 @@ impl<'d> Draft<'d> {
     }
 
     /// Notes a blob file that the backup lacks.
-    pub fn note_missing(&mut self, id: base::PieceId) {
+    pub fn note_missing(&mut self, id: base::BlobFileId) {
         tracing::error!(%id, "a blob file is lost or on no member that answers, so the backup lacks it");
         self.written.missing_count += 1;
     }

@@ -1,6 +1,6 @@
 //! A blob as BLOB OPEN returns it: its metadata and its files.
 
-use base::PieceId;
+use base::BlobFileId;
 use wire::value::Value;
 
 /// The metadata and the file list of a blob, decoded from the reply of BLOB OPEN.
@@ -18,7 +18,7 @@ pub struct BlobInfo {
     /// All bytes of a small blob.
     pub body: Option<Vec<u8>>,
     /// The files of a larger one, and their lengths.
-    pub pieces: Vec<(PieceId, u64)>,
+    pub pieces: Vec<(BlobFileId, u64)>,
 }
 
 /// Names and values in an array of both.
@@ -34,7 +34,8 @@ impl BlobInfo {
     pub fn of(reply: &Value) -> BlobInfo {
         let parts = reply.elements();
         let pieces = parts[6].elements().chunks(2);
-        let pieces = pieces.filter_map(|pair| Some((PieceId::parse(pair[0].as_bytes()?)?, pair[1].integer() as u64)));
+        let pieces =
+            pieces.filter_map(|pair| Some((BlobFileId::parse(pair[0].as_bytes()?)?, pair[1].integer() as u64)));
         BlobInfo {
             bytes: parts[0].integer() as u64,
             etag: format!("\"{}\"", String::from_utf8_lossy(&parts[1].to_bytes())),

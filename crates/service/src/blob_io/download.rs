@@ -17,8 +17,8 @@ use super::upload::run_blocking;
 use crate::Server;
 use crate::cluster::placed::{Placer, RemotePiece};
 use crate::socket::{End, MinRate, Socket};
-use base::PieceId;
-use blobs::{BLOCK_BYTES, LOOK_EVERY, Piece, ReadError, Store};
+use base::BlobFileId;
+use blobs::{BLOCK_BYTES, BlobFile, LOOK_EVERY, ReadError, Store};
 use bytes::Bytes;
 use env::ReadMode;
 use std::fmt;
@@ -29,7 +29,7 @@ use std::sync::Arc;
 const BLOCKS_AT_ONCE: u64 = 2;
 
 enum Source {
-    Local(Arc<Piece>),
+    Local(Arc<BlobFile>),
     Remote(RemotePiece),
 }
 
@@ -40,7 +40,7 @@ pub struct BlobReader {
     /// Keeps the files until everything is sent.
     pins: Pins,
     /// The files of the whole blob, and their lengths.
-    pieces: Vec<(PieceId, u64)>,
+    pieces: Vec<(BlobFileId, u64)>,
     /// The next byte of the blob, and the end.
     at: u64,
     end: u64,
@@ -70,7 +70,7 @@ impl BlobReader {
     pub(super) async fn open(
         server: &Server,
         pins: Pins,
-        pieces: Vec<(PieceId, u64)>,
+        pieces: Vec<(BlobFileId, u64)>,
         at: u64,
         end: u64,
     ) -> Result<BlobReader, ReadError> {
@@ -154,9 +154,9 @@ impl BlobReader {
         }
     }
 
-    async fn replace(&mut self, id: PieceId, error: ReadError) -> Result<(), ReadError> {
+    async fn replace(&mut self, id: BlobFileId, error: ReadError) -> Result<(), ReadError> {
         let store = Arc::clone(&self.store);
-        let aside = run_blocking(move || store.set_aside(id)).await?;
+        let aside = run_blocking(move || store.quarantine(id)).await?;
         // Without a name, it is nowhere else either.
         let Some(path) = aside else { return Err(error) };
         tracing::error!(%error, path, "a blob file is damaged; fetching it from another member");
@@ -211,7 +211,7 @@ impl BlobReader {
     }
 
     /// The file with the next byte, where in the blob it begins, and its length.
-    fn next_piece(&self) -> (PieceId, u64, u64) {
+    fn next_piece(&self) -> (BlobFileId, u64, u64) {
         let mut start = 0;
         for (id, bytes) in &self.pieces {
             if self.at < start + bytes {
@@ -224,7 +224,7 @@ impl BlobReader {
 }
 
 /// As [`Store::open`], but holds no thread while it waits: fetching the file needs one.
-async fn wait_for(store: &Arc<Store>, id: PieceId, waits: &mut u32) -> Result<Piece, ReadError> {
+async fn wait_for(store: &Arc<Store>, id: BlobFileId, waits: &mut u32) -> Result<BlobFile, ReadError> {
     loop {
         let here = Arc::clone(store);
         match run_blocking(move || here.open_here(id)).await {

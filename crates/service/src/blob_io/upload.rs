@@ -124,7 +124,7 @@ impl<S: Checksummer> BlobWriter<S> {
     /// `StorageFull`, or the operating system refused.
     pub async fn begin(&mut self, left: Option<u64>) -> io::Result<()> {
         let (store, id) = (Arc::clone(&self.server.node.blobs.store), random_id(&self.server));
-        let bytes = left.unwrap_or(0).min(blobs::PIECE_BYTES_MAX);
+        let bytes = left.unwrap_or(0).min(blobs::BLOB_FILE_BYTES_MAX);
         if self.server.blob_io().is_remote() {
             self.lease = Some(self.server.placer.reserve(id, bytes).await?);
         } else {

@@ -32,7 +32,7 @@ use commands::engine::run::NO_SPACE;
 use commands::groups::table;
 use config::SettingId;
 use config::redact::UserData;
-use keyspace::{Barred, Begin, CATALOG_PARTITION, Needs, Partition, Share, Tx};
+use keyspace::{Begin, BeginError, CATALOG_PARTITION, Needs, Partition, Share, Tx};
 use node::manifest::Features;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -391,8 +391,8 @@ impl ServerHost {
             let ids = [CATALOG_PARTITION];
             let begun = Tx::begin_command(&node.keyspace, &node.journal, &ids, || Needs::Leader, begin, &mut spare);
             let mut tx = begun.map_err(|barred| match barred {
-                Barred::Elsewhere => Failure::NotLeader,
-                Barred::Busy => Failure::Refused("BUSY A script is running. Try again.".to_owned()),
+                BeginError::NotLeader => Failure::NotLeader,
+                BeginError::Busy => Failure::Refused("BUSY A script is running. Try again.".to_owned()),
             })?;
             let written = self.write_rows(&mut tx, edit);
             (written, tx.commit(&mut garbage).revealed)

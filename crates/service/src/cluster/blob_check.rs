@@ -13,8 +13,8 @@ use super::coordinator::Coordinator;
 use super::copy::with_stall_timeout;
 use super::pieces::{DONE, NAMED, dial, others, read_ids};
 use crate::executor::{CallError, ErrorCode, Executor};
+use base::BlobFileId;
 use base::DbId;
-use base::PieceId;
 use journal::Position;
 use node::cluster::Cluster;
 use replication::{Member, MemberId};
@@ -106,7 +106,7 @@ async fn compare_with_names(coordinator: &Coordinator) -> io::Result<()> {
 
 /// Files that blobs and uploads need.
 pub(super) struct NamedFiles {
-    pub(super) files: Vec<PieceId>,
+    pub(super) files: Vec<BlobFileId>,
     /// The ids of all others begin with a higher byte.
     pub(super) last: u8,
     /// The files are committed once this is.
@@ -130,7 +130,7 @@ pub(super) async fn named_files(coordinator: &Coordinator, firsts: RangeInclusiv
             };
             let [ids, next] = page.elements() else { return None };
             let ids = ids.to_bytes();
-            let ids = ids.chunks_exact(16).map(|id| PieceId(id.try_into().expect("an id has 16 bytes")));
+            let ids = ids.chunks_exact(16).map(|id| BlobFileId(id.try_into().expect("an id has 16 bytes")));
             files.extend(ids.filter(|id| (first..=last).contains(&id.0[0])));
             while IDS_MAX < files.len() && first < last {
                 last -= 1;

@@ -26,8 +26,8 @@ use super::handshake::{self, Purpose};
 use super::placed::{self, Lease, PlacedCopies};
 use crate::blob_io::upload::run_blocking;
 use crate::socket::Stream;
-use base::PieceId;
-use blobs::{BLOCK_BYTES, Copying, Piece, ReadError, Spread, Store, Writer};
+use base::BlobFileId;
+use blobs::{BLOCK_BYTES, BlobFile, Copying, ReadError, Spread, Store, Writer};
 use env::{File, ReadMode};
 use node::cluster::Cluster;
 use parking_lot::Mutex;
@@ -129,7 +129,7 @@ impl Drop for SendPermit<'_> {
 pub(super) struct PieceReplicator(pub(super) Arc<Coordinator>);
 
 impl Spread for PieceReplicator {
-    fn begin(&self, id: PieceId, source: PieceId, file: Arc<dyn File>) -> Box<dyn Copying> {
+    fn begin(&self, id: BlobFileId, source: BlobFileId, file: Arc<dyn File>) -> Box<dyn Copying> {
         let (coordinator, written) = (Arc::clone(&self.0), watch::Sender::default());
         let (lease, is_settled) = (self.0.server.placer.lease_of(id), AtomicBool::new(false));
         let outgoing = OutgoingPiece { coordinator, id, source, file, written, is_settled, lease };
@@ -150,8 +150,8 @@ type Written = (u64, Option<u64>);
 /// A file that this node writes.
 pub(super) struct OutgoingPiece {
     pub(super) coordinator: Arc<Coordinator>,
-    pub(super) id: PieceId,
-    source: PieceId,
+    pub(super) id: BlobFileId,
+    source: BlobFileId,
     file: Arc<dyn File>,
     pub(super) written: watch::Sender<Written>,
     /// A majority has it. Members that do not take it now will fetch it.
@@ -326,14 +326,14 @@ pub(super) async fn send_request(
 /// Quarantines the file if the error is damage. Returns the error.
 pub(super) fn quarantine(store: &Store, error: ReadError) -> io::Error {
     if let ReadError::Damaged { id, .. } = &error
-        && let Ok(Some(path)) = store.set_aside(*id)
+        && let Ok(Some(path)) = store.quarantine(*id)
     {
         tracing::error!(%error, path, "a blob file is damaged; it will be restored from another member");
     }
     io::Error::other(error)
 }
 
-async fn send_piece(store: &Store, stream: &mut Stream, piece: &Piece) -> io::Result<()> {
+async fn send_piece(store: &Store, stream: &mut Stream, piece: &BlobFile) -> io::Result<()> {
     let mut block = Vec::new();
     for index in 0..piece.block_count() {
         let read = match piece.read_block(index, &mut block, ReadMode::NoWait) {
@@ -347,7 +347,7 @@ async fn send_piece(store: &Store, stream: &mut Stream, piece: &Piece) -> io::Re
 }
 
 /// Receives a file, and keeps it. `bytes` is known unless it is a new upload.
-async fn receive(coordinator: &Coordinator, stream: &mut Stream, id: PieceId, bytes: Option<u64>) -> io::Result<()> {
+async fn receive(coordinator: &Coordinator, stream: &mut Stream, id: BlobFileId, bytes: Option<u64>) -> io::Result<()> {
     let (store, mut part) = (&coordinator.node.blobs.store, Vec::new());
     let mut writer = block_in_place(|| store.receive(id, bytes))?;
     loop {
@@ -376,21 +376,21 @@ async fn receive(coordinator: &Coordinator, stream: &mut Stream, id: PieceId, by
     }
     let crc64 = with_stall_timeout(stream.read_u64()).await?;
     let store = Arc::clone(store);
-    run_blocking(move || store.take_in(writer.finish_received(crc64)?)).await
+    run_blocking(move || store.accept_received(writer.finish_received(crc64)?)).await
 }
 
 async fn flush(coordinator: &Coordinator, mut writer: Writer) -> io::Result<Writer> {
     coordinator.node.blobs.writers.run(move || writer.flush().map(|()| writer)).await
 }
 
-async fn write_ids(stream: &mut Stream, ids: &[PieceId]) -> io::Result<()> {
+async fn write_ids(stream: &mut Stream, ids: &[BlobFileId]) -> io::Result<()> {
     let mut bytes = (ids.len() as u32).to_be_bytes().to_vec();
     bytes.extend(ids.iter().flat_map(|id| id.0));
     with_stall_timeout(stream.write_all(&bytes)).await?;
     with_stall_timeout(stream.flush()).await
 }
 
-pub(super) async fn read_ids(stream: &mut Stream) -> io::Result<Vec<PieceId>> {
+pub(super) async fn read_ids(stream: &mut Stream) -> io::Result<Vec<BlobFileId>> {
     let count = with_stall_timeout(stream.read_u32()).await?;
     if IDS_MAX < count {
         return Err(io::ErrorKind::InvalidData.into());
@@ -402,10 +402,10 @@ pub(super) async fn read_ids(stream: &mut Stream) -> io::Result<Vec<PieceId>> {
     Ok(ids)
 }
 
-async fn read_id(stream: &mut Stream) -> io::Result<PieceId> {
+async fn read_id(stream: &mut Stream) -> io::Result<BlobFileId> {
     let mut id = [0; 16];
     with_stall_timeout(stream.read_exact(&mut id)).await?;
-    Ok(PieceId(id))
+    Ok(BlobFileId(id))
 }
 
 /// Answers another member until it disconnects.
@@ -443,7 +443,7 @@ pub(super) async fn serve(coordinator: &Arc<Coordinator>, mut stream: Stream) ->
     }
 }
 
-async fn reply_with_ids(stream: &mut Stream, ids: Option<Vec<PieceId>>) -> io::Result<()> {
+async fn reply_with_ids(stream: &mut Stream, ids: Option<Vec<BlobFileId>>) -> io::Result<()> {
     match ids {
         None => with_stall_timeout(stream.write_u8(REFUSED)).await,
         Some(ids) => {
@@ -494,7 +494,7 @@ async fn named(
     cluster: &Cluster,
     first: u8,
     entry: u64,
-) -> io::Result<Option<Vec<PieceId>>> {
+) -> io::Result<Option<Vec<BlobFileId>>> {
     let begun = Instant::now();
     while coordinator.node.blobs.store.wanted_count().is_some() && begun.elapsed() < APPLY_TIME_MAX {
         let found = block_in_place(|| match cluster.view() {
@@ -578,7 +578,7 @@ pub(super) fn others(cluster: &Cluster) -> Vec<Member> {
 ///
 /// # Errors
 /// `WouldBlock`: nobody has it, but its blob may have been removed since. Or the leader will place it.
-async fn fetch(coordinator: &Coordinator, id: PieceId) -> io::Result<()> {
+async fn fetch(coordinator: &Coordinator, id: BlobFileId) -> io::Result<()> {
     let Some(cluster) = &coordinator.node.cluster else { return Ok(()) };
     let store = &coordinator.node.blobs.store;
     if block_in_place(|| store.place(id))? {
@@ -608,7 +608,7 @@ async fn fetch(coordinator: &Coordinator, id: PieceId) -> io::Result<()> {
 }
 
 /// `Some` if that member does not have it: the last entry of its log then.
-pub(super) async fn fetch_from(coordinator: &Coordinator, member: &Member, id: PieceId) -> io::Result<Option<u64>> {
+pub(super) async fn fetch_from(coordinator: &Coordinator, member: &Member, id: BlobFileId) -> io::Result<Option<u64>> {
     let request = [&[GET][..], &id.0].concat();
     let asked = tokio::time::timeout(FIRST_BYTE_TIME_MAX, send_request(coordinator, member, &request)).await;
     let (mut stream, reply) = asked.unwrap_or_else(|_| {

@@ -29,7 +29,7 @@ use crate::open::{directory_refused, open_node};
 use crate::signals::StopSignals;
 use crate::stats::process;
 use crate::tls::{self, Tls};
-use base::PieceId;
+use base::BlobFileId;
 use config::exit::Exit;
 use config::{SettingId, Settings};
 use env::{Entropy, RealEntropy};
@@ -319,7 +319,7 @@ impl Startup<'_> {
             // It cannot learn from a journal which blob files exist.
             let mut random = [0; 16];
             let entered =
-                RealEntropy.fill(&mut random).and_then(|()| node.blobs.store.enter_placement(PieceId(random)));
+                RealEntropy.fill(&mut random).and_then(|()| node.blobs.store.enter_placement(BlobFileId(random)));
             entered.map_err(|error| failed(&error))?;
         }
         let recorded = cluster.members().get(cluster.me()).and_then(|me| me.address.parse::<Address>().ok());

@@ -100,7 +100,7 @@ impl Executor {
     /// Earlier commands may have taken or freed memory since the moment began.
     #[inline]
     fn recheck_memory(&self, moment: &mut Moment) {
-        if moment.weighs || moment.refuse_growth.is_some() {
+        if moment.accounts_memory || moment.refuse_growth.is_some() {
             moment.refuse_growth = self.server.node.refuse_growth();
         }
     }

@@ -48,7 +48,7 @@ impl History {
             buckets.iter_mut().zip(&command.buckets).for_each(|(sum, count)| *sum += count);
         }
         let now = Counted { at_ns: env::monotonic_ns(), buckets };
-        let used_bytes = host.node.keyspace.figures(host.node.moment().now).used_bytes;
+        let used_bytes = host.node.keyspace.stats(host.node.moment().now).used_bytes;
         let (used_bytes, _) = host.shards.memory_bytes(&host.node, used_bytes);
         let disk_bytes: u64 = host.shards.segment_sizes(&host.node).iter().sum();
         let mut samples = self.0.lock();

@@ -18,8 +18,8 @@ use commands::engine::host::{Host, Memory, PauseMode};
 use commands::engine::role::Role;
 use commands::groups::table;
 use commands::messages::channels::ChannelKind;
-use commands::scripts::libraries::Catalog;
-use keyspace::stats::{DbFigures, Figures};
+use commands::scripts::libraries::LibrarySet;
+use keyspace::stats::{DbStats, KeyspaceStats};
 use parking_lot::Mutex;
 use std::fmt::Write;
 use std::time::{Duration, Instant};
@@ -66,12 +66,12 @@ impl Section {
 /// Figures that several sections use.
 struct InfoContext<'h> {
     host: &'h ServerHost,
-    figures: &'h Figures,
+    figures: &'h KeyspaceStats,
     totals: Totals,
 }
 
 /// Appends the requested sections.
-pub fn write(host: &ServerHost, asked: &[&[u8]], figures: &Figures, out: &mut Vec<u8>) {
+pub fn write(host: &ServerHost, asked: &[&[u8]], figures: &KeyspaceStats, out: &mut Vec<u8>) {
     let ctx = InfoContext { host, figures, totals: host.statistics.since_reset() };
     let mut text = String::new();
     for section in SECTIONS.iter().filter(|section| section.is_wanted(asked)) {
@@ -167,9 +167,9 @@ fn clients(ctx: &InfoContext<'_>, out: &mut String) {
 fn memory(ctx: &InfoContext<'_>, out: &mut String) {
     let memory = ctx.host.memory(ctx.figures);
     let system_bytes = process::system_memory_bytes();
-    let scripts = ctx.host.scripts.figures();
+    let scripts = ctx.host.scripts.stats();
     let libraries =
-        |count: fn(&commands::scripts::libraries::Catalog) -> usize| ctx.host.scripts.libraries().read(count);
+        |count: fn(&commands::scripts::libraries::LibrarySet) -> usize| ctx.host.scripts.libraries().read(count);
     let policy = ctx.host.setting("maxmemory-policy").unwrap_or_default();
     let nodes = ctx.host.shards.local_nodes(&ctx.host.node);
     let Memory { used_bytes, peak_bytes, process_bytes, clients_bytes, limit_bytes, .. } = memory;
@@ -306,7 +306,7 @@ fn stats(ctx: &InfoContext<'_>, out: &mut String) {
         "expired_stale_perc": "0.00",
         "expired_time_cap_reached_count": 0,
         "evicted_keys": node.evicted,
-        "evicted_scripts": ctx.host.scripts.figures().evicted_count,
+        "evicted_scripts": ctx.host.scripts.stats().evicted_count,
         "spilled_values": node.spilled,
         "fetched_values": node.fetched,
         "evicted_clients": 0,
@@ -491,7 +491,7 @@ fn cluster(ctx: &InfoContext<'_>, out: &mut String) {
 
 /// Whole databases, wherever their shards are. `missing_shards` names those without a leader, whose counts are old or absent.
 fn keyspace(ctx: &InfoContext<'_>, out: &mut String) {
-    let (host, is_shown) = (ctx.host, |(db, missing): &(DbFigures, Vec<u32>)| 0 < db.key_count || !missing.is_empty());
+    let (host, is_shown) = (ctx.host, |(db, missing): &(DbStats, Vec<u32>)| 0 < db.key_count || !missing.is_empty());
     let dbs = host.shards.whole_databases(host.node.has_keys().then_some(host.shard), ctx.figures);
     for (number, (db, missing)) in dbs.iter().enumerate().filter(|(_, found)| is_shown(found)) {
         let (keys, expires, fields) = (db.key_count, db.expiring_count, db.expiring_fields_count);

@@ -21,7 +21,7 @@ use commands::groups::table;
 use config::Settings;
 use journal::{SYNC_OCTAVES, SyncTimes};
 use keyspace::Partition;
-use keyspace::stats::DbFigures;
+use keyspace::stats::DbStats;
 use node::Node;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -70,7 +70,7 @@ impl NodeMetrics {
     fn read_shards(&self, readings: &mut Readings, metric: Metric) {
         let Some(mut view) = self.shards.view() else { return };
         if metric == Metric::ShardKeys && !view.has_reports {
-            view.count_locally(&self.node.keyspace.figures(self.node.moment().now));
+            view.count_locally(&self.node.keyspace.stats(self.node.moment().now));
         }
         let value = |shard: &ShardView| {
             let voters = shard.replicas.iter().filter(|replica| replica.votes);
@@ -151,8 +151,8 @@ impl NodeMetrics {
         }
     }
 
-    fn read_dbs(&self, readings: &mut Readings, value: impl Fn(&DbFigures) -> u64) {
-        let dbs = self.shards.held_databases(0, &self.node.keyspace.figures(self.node.moment().now));
+    fn read_dbs(&self, readings: &mut Readings, value: impl Fn(&DbStats) -> u64) {
+        let dbs = self.shards.held_databases(0, &self.node.keyspace.stats(self.node.moment().now));
         for (number, figures) in dbs.iter().enumerate().filter(|(_, db)| 0 < db.key_count) {
             readings.labelled(&number.to_string(), value(figures) as f64);
         }
@@ -223,7 +223,7 @@ impl MetricsSource for NodeMetrics {
             Metric::JournalBytes => readings.number(journal_bytes()),
             Metric::JournalSegments => readings.number(self.shards.segment_sizes(node).len() as f64),
             Metric::Checkpoints => readings.number(counter(&counters.checkpoints)),
-            Metric::BlobFilesDamaged => readings.number(self.node.blobs.store.aside_count() as f64),
+            Metric::BlobFilesDamaged => readings.number(self.node.blobs.store.quarantined_count() as f64),
             Metric::CheckpointTimestampSeconds => readings.number(node.checkpoint_finished().0 as f64 / 1000.0),
             Metric::MergedBytes => readings.number(counter(&counters.merged_bytes)),
             Metric::ArchiveFailing => readings.number(f64::from(u8::from(self.backups.archive.lock().error.is_some()))),

@@ -7,7 +7,7 @@
 //! receives two replicas.
 
 use crate::network::Network;
-use base::PieceId;
+use base::BlobFileId;
 use gossip::{DEAD_AFTER, Liveness};
 use placement::{Action, Group, Layout, NodeId, NodeState, Policy, Ring, RingNode, plan_replicas};
 use rand::rngs::SmallRng;
@@ -57,7 +57,7 @@ pub fn zone_of(node: NodeId) -> u64 {
 pub struct World {
     pub network: Network,
     pub groups: Vec<Group>,
-    pub blobs: Vec<(PieceId, Vec<NodeId>)>,
+    pub blobs: Vec<(BlobFileId, Vec<NodeId>)>,
     pub random: SmallRng,
     pub now: u64,
     /// How many copies of replicas and of blobs have begun.
@@ -105,12 +105,12 @@ impl World {
         world.grow(node_count);
         let states: BTreeMap<_, _> = world.network.nodes().map(|node| (node, UP)).collect();
         for id in 0..GROUP_COUNT as u64 {
-            let voters = world.replica_ring.choose(PieceId(world.random.random()), 3, |_| true);
+            let voters = world.replica_ring.choose(BlobFileId(world.random.random()), 3, |_| true);
             let bytes = world.random.random_range(500..1500) << 20;
             world.groups.push(Group { id, leader: Some(voters[0]), voters, bytes, ..Group::default() });
         }
         let layout = Layout { ring: Arc::clone(&world.blob_ring), states: states.clone(), copies: 3, balances: true };
-        let ids = std::iter::repeat_with(|| PieceId(world.random.random())).take(BLOB_COUNT);
+        let ids = std::iter::repeat_with(|| BlobFileId(world.random.random())).take(BLOB_COUNT);
         world.blobs = ids.map(|id| (id, layout.upload_targets(id, 1, &[], 0))).collect();
         world.scan.1 = states;
         world

@@ -188,8 +188,8 @@ impl<'l> Loader<'l> {
 
     fn put(&mut self, key: &Key<'_>, db: DbId, object: Object) -> Result<(), Failure> {
         let expires = key.expires.map(|at| TimeMs(at.0.max(1)));
-        let horizon = if self.keeps_expired { BEGINNING } else { self.node.moment().now };
-        let (kind, image) = match image_of(object, horizon) {
+        let expiry_cutoff = if self.keeps_expired { BEGINNING } else { self.node.moment().now };
+        let (kind, image) = match image_of(object, expiry_cutoff) {
             Ok(Some(value)) => value,
             Ok(None) => {
                 self.report.read.ended += 1;

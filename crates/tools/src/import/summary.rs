@@ -139,7 +139,7 @@ impl KeyCounts {
 
 /// The number of keys in all databases of `node`, without expired ones.
 pub(super) fn key_count(node: &Node) -> u64 {
-    node.keyspace.figures(node.moment().now).key_count()
+    node.keyspace.stats(node.moment().now).key_count()
 }
 
 /// The result of an import: what was read, what was skipped, and what the data directory now contains.

@@ -20,7 +20,7 @@ use crate::backup::storage::Storage;
 use crate::backup::time::{Until, name_of};
 use crate::backup::{decode_manifest, read_manifest, write_atomically};
 use crate::cluster::shards::{dir_of, replica_dirs};
-use base::{PieceId, TimeMs};
+use base::{BlobFileId, TimeMs};
 use node::OpenError;
 use node::manifest::{Features, MANIFEST_PATH, Manifest};
 use replication::{FEATURES_PATH, LogEnd, decode_features, encode_features};
@@ -287,7 +287,7 @@ fn enable(features: Features, destination: &mut Destination) -> Result<(), Error
 struct Found {
     named: Named,
     /// The start of the chunk that named each blob file.
-    chunks: BTreeMap<PieceId, u64>,
+    chunks: BTreeMap<BlobFileId, u64>,
     features: u16,
 }
 

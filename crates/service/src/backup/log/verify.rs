@@ -8,7 +8,7 @@ use crate::backup::staging::Staging;
 use crate::backup::storage::Storage;
 use crate::backup::time::name_of;
 use crate::backup::verify::Report;
-use base::PieceId;
+use base::BlobFileId;
 
 impl Catalog<'_> {
     /// Verifies the log archives.
@@ -52,7 +52,7 @@ impl Catalog<'_> {
 }
 
 /// Verifies an archived blob file. Returns a notice if the server had lost it.
-fn check_blob(storage: &Storage, id: PieceId, path: &str) -> Result<Option<String>, Error> {
+fn check_blob(storage: &Storage, id: BlobFileId, path: &str) -> Result<Option<String>, Error> {
     let source = storage.locate(path);
     let staging = matches!(storage, Storage::Bucket(_)).then(Staging::outside).transpose()?;
     let file = staging.as_ref().map_or_else(|| source.clone(), |staging| staging.0.join(id.to_string()));

@@ -26,7 +26,7 @@ use crate::cluster::pieces::{DIRECT, DONE, send_request};
 use crate::executor::{Executor, may};
 use crate::socket::Stream;
 use base::codec::put_bytes;
-use base::{PieceId, Reader, Truncated};
+use base::{BlobFileId, Reader, Truncated};
 use commands::Session;
 use config::SettingId;
 use replication::MemberId;
@@ -110,11 +110,11 @@ impl DirectReads<'_> {
     }
 }
 
-fn ids_of(blob: &BlobInfo) -> Vec<PieceId> {
+fn ids_of(blob: &BlobInfo) -> Vec<BlobFileId> {
     blob.pieces.iter().map(|(id, _)| *id).collect()
 }
 
-async fn has_all(server: &Server, ids: Vec<PieceId>) -> bool {
+async fn has_all(server: &Server, ids: Vec<BlobFileId>) -> bool {
     let store = Arc::clone(&server.node.blobs.store);
     run_blocking(move || ids.into_iter().all(|id| matches!(store.length(id), Ok(Some(_))))).await
 }

@@ -8,7 +8,7 @@ use crate::cluster::copy::with_stall_timeout;
 use crate::cluster::pieces::{self, DONE};
 use crate::cluster::tasks::Results;
 use crate::socket::Stream;
-use base::PieceId;
+use base::BlobFileId;
 use base::checksum::crc32c;
 use blobs::{ReadError, Store};
 use config::SettingId;
@@ -63,7 +63,7 @@ pub(super) fn answer(
 
 fn answer_locally(coordinator: &Coordinator, request: Request) -> io::Result<Vec<u8>> {
     let store = &coordinator.node.blobs.store;
-    let lengths = |ids: Vec<PieceId>, length: fn(&Store, PieceId) -> io::Result<Option<u64>>| {
+    let lengths = |ids: Vec<BlobFileId>, length: fn(&Store, BlobFileId) -> io::Result<Option<u64>>| {
         let found = ids.into_iter().map(|id| Ok(length(store, id)?.map_or(0, |bytes| bytes + 1)));
         found.collect::<io::Result<Vec<u64>>>().map(numbers)
     };
@@ -121,11 +121,11 @@ fn stat(coordinator: &Coordinator) -> io::Result<NodeStat> {
         capacity_bytes,
         free_bytes: space.f_bavail.saturating_mul(space.f_frsize),
         room_bytes: store.room_bytes()?,
-        incarnation: process.wrapping_add(store.aside_count()),
+        incarnation: process.wrapping_add(store.quarantined_count()),
     })
 }
 
-fn read(store: &Store, id: PieceId, first_block: u64, block_count: u64) -> Result<Vec<u8>, ReadError> {
+fn read(store: &Store, id: BlobFileId, first_block: u64, block_count: u64) -> Result<Vec<u8>, ReadError> {
     let (piece, mut blocks) = (store.open_retained(id)?, Vec::new());
     let end = first_block.saturating_add(block_count.min(READ_BLOCKS_MAX)).min(piece.block_count());
     if first_block < end {
@@ -134,7 +134,7 @@ fn read(store: &Store, id: PieceId, first_block: u64, block_count: u64) -> Resul
     Ok([numbers([piece.data_bytes(), piece.crc64(), u64::from(crc32c(&blocks))]), blocks].concat())
 }
 
-async fn fetch(coordinator: &Arc<Coordinator>, id: PieceId, sources: &[NodeId]) -> io::Result<()> {
+async fn fetch(coordinator: &Arc<Coordinator>, id: BlobFileId, sources: &[NodeId]) -> io::Result<()> {
     let (store, members) = (Arc::clone(&coordinator.node.blobs.store), coordinator.cluster().members());
     if run_blocking(move || store.length(id)).await?.is_some() {
         return Ok(());
@@ -153,7 +153,7 @@ async fn fetch(coordinator: &Arc<Coordinator>, id: PieceId, sources: &[NodeId]) 
 }
 
 /// Returns how many files were removed.
-async fn trim(coordinator: &Arc<Coordinator>, id: PieceId, keepers: Vec<NodeId>) -> io::Result<usize> {
+async fn trim(coordinator: &Arc<Coordinator>, id: BlobFileId, keepers: Vec<NodeId>) -> io::Result<usize> {
     if keepers.is_empty() || keepers.contains(&coordinator.cluster().me().0) {
         return Err(io::ErrorKind::InvalidInput.into());
     }

@@ -21,7 +21,7 @@ use crate::blob_io::random_id;
 use crate::blob_io::upload::run_blocking;
 use crate::cluster::coordinator::Coordinator;
 use base::codec::put_bytes;
-use base::{PieceId, Reader, Truncated};
+use base::{BlobFileId, Reader, Truncated};
 use blobs::{ReadError, Unnamed};
 use node::manifest::Features;
 use parking_lot::Mutex;
@@ -49,7 +49,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 #[derive(Default)]
 pub(super) struct Leases {
     /// Those of the files that are being written.
-    writing: Mutex<BTreeMap<PieceId, Weak<Lease>>>,
+    writing: Mutex<BTreeMap<BlobFileId, Weak<Lease>>>,
     /// Those of the files that wait for a command, by the ID of their offer.
     offered: Mutex<BTreeMap<Vec<u8>, Vec<Arc<Lease>>>>,
     /// The last layout from the leader, and when it arrived.
@@ -60,7 +60,7 @@ pub(super) struct Leases {
 pub(crate) struct Lease {
     coordinator: Arc<Coordinator>,
     pub(in crate::cluster) leader: NodeId,
-    token: PieceId,
+    token: BlobFileId,
     /// Its file has all its copies, so the leader need not check that.
     is_in_place: Arc<AtomicBool>,
     _end: oneshot::Sender<()>,
@@ -71,7 +71,7 @@ fn not_connected() -> io::Error {
 }
 
 /// Sends a request, and returns the fields of its reply.
-async fn ask(server: &Server, node: NodeId, kind: Kind, token: PieceId, fields: &[u8]) -> io::Result<Vec<u8>> {
+async fn ask(server: &Server, node: NodeId, kind: Kind, token: BlobFileId, fields: &[u8]) -> io::Result<Vec<u8>> {
     let time_max = if kind == Kind::Link { LINK_TIME_MAX } else { REPLY_TIME_MAX };
     let cluster = server.node.cluster.as_ref().ok_or_else(not_connected)?;
     let asked = timeout(time_max, server.shards().ask_lessor(node, [&[kind as u8][..], &token.0, fields].concat()));
@@ -90,7 +90,7 @@ async fn ask(server: &Server, node: NodeId, kind: Kind, token: PieceId, fields: 
     }
 }
 
-fn id_list(ids: &[PieceId]) -> Vec<u8> {
+fn id_list(ids: &[BlobFileId]) -> Vec<u8> {
     let mut out = Vec::new();
     put_ids(&mut out, ids);
     out
@@ -98,7 +98,7 @@ fn id_list(ids: &[PieceId]) -> Vec<u8> {
 
 impl Lease {
     /// Begins a lease, which is still empty. If the leader changes, the new one is asked to keep the files in `read`.
-    fn begin(placer: &Placer, read: Vec<PieceId>) -> io::Result<Arc<Lease>> {
+    fn begin(placer: &Placer, read: Vec<BlobFileId>) -> io::Result<Arc<Lease>> {
         let coordinator = placer.coordinator()?;
         let leader = coordinator.cluster().leader().ok_or_else(not_connected)?.0;
         let (token, (end, mut ended)) = (random_id(&coordinator.server), oneshot::channel::<()>());
@@ -158,7 +158,7 @@ impl Placer {
     }
 
     /// Has the leader keep these files, even if their blob is deleted.
-    pub(crate) async fn lease_files(&self, ids: Vec<PieceId>) -> io::Result<Arc<Lease>> {
+    pub(crate) async fn lease_files(&self, ids: Vec<BlobFileId>) -> io::Result<Arc<Lease>> {
         let (fields, lease) = (id_list(&ids), Lease::begin(self, ids)?);
         lease.ask_for_layout(Kind::Hold, &fields).await.map(|_| lease)
     }
@@ -167,7 +167,7 @@ impl Placer {
     ///
     /// # Errors
     /// `StorageFull` if too few members have room for `bytes`. `NotConnected` if no leader agrees.
-    pub(crate) async fn reserve(&self, id: PieceId, bytes: u64) -> io::Result<Arc<Lease>> {
+    pub(crate) async fn reserve(&self, id: BlobFileId, bytes: u64) -> io::Result<Arc<Lease>> {
         let lease = Lease::begin(self, Vec::new())?;
         lease.ask_for_layout(Kind::Reserve, &[&id.0[..], &numbers([bytes])].concat()).await?;
         let mut writing = self.leases.writing.lock();
@@ -177,15 +177,15 @@ impl Placer {
     }
 
     /// The lease of a file that this member writes, unless it writes it as the leader.
-    pub(in crate::cluster) fn lease_of(&self, id: PieceId) -> Option<Arc<Lease>> {
+    pub(in crate::cluster) fn lease_of(&self, id: BlobFileId) -> Option<Arc<Lease>> {
         self.leases.writing.lock().get(&id)?.upgrade()
     }
 
     /// Has the leader copy files.
-    pub(crate) async fn link_on_leader(&self, sources: &[(PieceId, u64)]) -> Result<Vec<Unnamed>, ReadError> {
+    pub(crate) async fn link_on_leader(&self, sources: &[(BlobFileId, u64)]) -> Result<Vec<Unnamed>, ReadError> {
         let (lease, mut copies) = (Lease::begin(self, Vec::new())?, Vec::new());
         let decode = |reader: &mut Reader<'_>| -> Result<_, Truncated> {
-            Ok((PieceId(reader.array()?), reader.varint()?, reader.varint()?))
+            Ok((BlobFileId(reader.array()?), reader.varint()?, reader.varint()?))
         };
         for (source, _) in sources {
             let reply = match lease.ask(Kind::Link, &source.0).await {
@@ -213,7 +213,7 @@ impl Placer {
             fields.extend([&lease.token.0[..], &file.id().0, &numbers([file.bytes(), file.crc64()])].concat());
         }
         // From here on, the leader alone decides whether the files are deleted.
-        let handed_over = run_blocking(move || files.into_iter().try_for_each(Unnamed::hand_over)).await;
+        let handed_over = run_blocking(move || files.into_iter().try_for_each(Unnamed::transfer_to_leader)).await;
         let is_offered = handed_over.is_ok() && leases[0].ask(Kind::Offer, &fields).await.is_ok();
         if is_offered {
             self.leases.offered.lock().insert(offer.to_vec(), leases);
@@ -236,7 +236,7 @@ pub(crate) async fn may_serve(server: &Server, patience: Duration) -> bool {
     let begun = Instant::now();
     let reply = loop {
         if let Some(leader) = cluster.leader()
-            && let Ok(reply) = ask(server, leader.0, Kind::Describe, PieceId([0; 16]), &[]).await
+            && let Ok(reply) = ask(server, leader.0, Kind::Describe, BlobFileId([0; 16]), &[]).await
         {
             break reply;
         }

@@ -8,7 +8,7 @@ use crate::Server;
 use crate::blob_io::upload::run_blocking;
 use crate::cluster::coordinator::Coordinator;
 use base::codec::put_bytes;
-use base::{PieceId, Reader, Truncated};
+use base::{BlobFileId, Reader, Truncated};
 use blobs::{Pins, ReadError, Unnamed};
 use config::SettingId;
 use parking_lot::Mutex;
@@ -63,18 +63,18 @@ struct Granted {
     until: Instant,
     pins: Option<Pins>,
     /// Files that have not been offered.
-    files: BTreeMap<PieceId, Unnamed>,
+    files: BTreeMap<BlobFileId, Unnamed>,
     /// The file that the member writes.
-    reserved: Option<PieceId>,
+    reserved: Option<BlobFileId>,
     offer: Option<Vec<u8>>,
 }
 
 /// The leases that this node has granted, by token.
 #[derive(Default)]
-pub(super) struct Grants(Mutex<BTreeMap<PieceId, Granted>>);
+pub(super) struct Grants(Mutex<BTreeMap<BlobFileId, Granted>>);
 
 impl Grants {
-    fn renew<R>(&self, token: PieceId, change: impl FnOnce(&mut Granted) -> R) -> R {
+    fn renew<R>(&self, token: BlobFileId, change: impl FnOnce(&mut Granted) -> R) -> R {
         let (mut all, until) = (self.0.lock(), Instant::now() + LEASE_TIME);
         let empty = || Granted { until, pins: None, files: BTreeMap::new(), reserved: None, offer: None };
         let granted = all.entry(token).or_insert_with(empty);
@@ -141,7 +141,7 @@ fn refusal() -> io::Error {
 pub(in crate::cluster) async fn answer(coordinator: &Arc<Coordinator>, request: &[u8]) -> Result<Vec<u8>, Truncated> {
     use Kind::{Describe, Hold, Link, Offer, Release, Reserve};
     let reader = &mut Reader::new(request);
-    let (number, token) = (reader.u8()?, PieceId(reader.array()?));
+    let (number, token) = (reader.u8()?, BlobFileId(reader.array()?));
     let kind = [Describe, Hold, Reserve, Link, Offer, Release].into_iter().find(|kind| *kind as u8 == number);
     let (server, store) = (&coordinator.server, &coordinator.node.blobs.store);
     let grants = &server.placer.grants;
@@ -158,12 +158,17 @@ pub(in crate::cluster) async fn answer(coordinator: &Arc<Coordinator>, request: 
             grants.renew(token, |granted| _ = granted.pins.get_or_insert_with(|| store.pin(ids)));
             layout(coordinator).await
         }
-        Reserve => reserve(coordinator, token, PieceId(reader.array()?), reader.varint()?).await,
-        Link => link(server, token, PieceId(reader.array()?)).await,
+        Reserve => reserve(coordinator, token, BlobFileId(reader.array()?), reader.varint()?).await,
+        Link => link(server, token, BlobFileId(reader.array()?)).await,
         Offer => {
             let (id, mut files) = (reader.bytes()?, Vec::new());
             while !reader.is_empty() {
-                files.push((PieceId(reader.array()?), PieceId(reader.array()?), reader.varint()?, reader.varint()?));
+                files.push((
+                    BlobFileId(reader.array()?),
+                    BlobFileId(reader.array()?),
+                    reader.varint()?,
+                    reader.varint()?,
+                ));
             }
             offer(server, id, &files).await
         }
@@ -185,7 +190,7 @@ async fn layout(coordinator: &Coordinator) -> io::Result<Vec<u8>> {
     Ok(encode_layout(&coordinator.server.placer.await_placed(coordinator).await?.layout))
 }
 
-async fn reserve(coordinator: &Coordinator, token: PieceId, id: PieceId, bytes: u64) -> io::Result<Vec<u8>> {
+async fn reserve(coordinator: &Coordinator, token: BlobFileId, id: BlobFileId, bytes: u64) -> io::Result<Vec<u8>> {
     let (server, store, layout) = (&coordinator.server, &coordinator.node.blobs.store, layout(coordinator).await?);
     server.placer.ensure_room(bytes)?;
     let file = store.reserve(id);
@@ -201,7 +206,7 @@ async fn reserve(coordinator: &Coordinator, token: PieceId, id: PieceId, bytes: 
     Ok(layout)
 }
 
-async fn link(server: &Arc<Server>, token: PieceId, source: PieceId) -> io::Result<Vec<u8>> {
+async fn link(server: &Arc<Server>, token: BlobFileId, source: BlobFileId) -> io::Result<Vec<u8>> {
     let copy = match server.blob_io().link_here(&[(source, 0)]).await {
         Ok(mut copies) => copies.pop().ok_or_else(refusal)?,
         Err(ReadError::Absent(_)) => return Err(io::ErrorKind::NotFound.into()),
@@ -217,11 +222,11 @@ async fn link(server: &Arc<Server>, token: PieceId, source: PieceId) -> io::Resu
     Ok(reply)
 }
 
-async fn offer(server: &Server, id: &[u8], listed: &[(PieceId, PieceId, u64, u64)]) -> io::Result<Vec<u8>> {
+async fn offer(server: &Server, id: &[u8], listed: &[(BlobFileId, BlobFileId, u64, u64)]) -> io::Result<Vec<u8>> {
     let offered = {
         // Locked until the files are offered, so that the end of their lease finds them.
         let mut all = server.placer.grants.0.lock();
-        let take = |(token, file, bytes, crc64): &(PieceId, PieceId, u64, u64)| {
+        let take = |(token, file, bytes, crc64): &(BlobFileId, BlobFileId, u64, u64)| {
             let granted = all.get_mut(token)?;
             granted.offer = Some(id.to_vec());
             Some(granted.files.remove(file)?.with_summary(*bytes, *crc64))

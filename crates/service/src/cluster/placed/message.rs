@@ -12,7 +12,7 @@ use crate::cluster::coordinator::Coordinator;
 use crate::cluster::pieces::{DONE, PLACED, send_request};
 use crate::socket::Stream;
 use base::codec::{put_bytes, put_varint};
-use base::{PieceId, Reader, Truncated};
+use base::{BlobFileId, Reader, Truncated};
 use placement::NodeId;
 use replication::MemberId;
 use std::io;
@@ -32,30 +32,30 @@ pub(super) enum Request {
     /// 2. Returns the IDs of the files that begin with this byte.
     List { first: u8 },
     /// 3. Returns the length of each file plus one, or 0 if the member lacks it.
-    Probe(Vec<PieceId>),
+    Probe(Vec<BlobFileId>),
     /// 4. As `Probe`, and cancels the member's own removal of these files.
-    Confirm(Vec<PieceId>),
+    Confirm(Vec<BlobFileId>),
     /// 5. Copies a file from one of `sources`.
-    Fetch { id: PieceId, sources: Vec<NodeId> },
+    Fetch { id: BlobFileId, sources: Vec<NodeId> },
     /// 6. Removes a file if all `keepers` confirm theirs. Returns 1 if it did.
-    Trim { id: PieceId, keepers: Vec<NodeId> },
+    Trim { id: BlobFileId, keepers: Vec<NodeId> },
     /// 7. Deletes files that will never have a name again.
-    Delete(Vec<PieceId>),
+    Delete(Vec<BlobFileId>),
     /// 8. Links `source` under a second ID. Returns 1, or 0 if the member lacks it.
-    Link { source: PieceId, id: PieceId },
+    Link { source: BlobFileId, id: BlobFileId },
     /// 9. Returns the length and CRC-64 of a file, the CRC-32C of some blocks, and these. Nothing if the member lacks it.
-    Read { id: PieceId, first_block: u64, block_count: u64 },
+    Read { id: BlobFileId, first_block: u64, block_count: u64 },
     /// 10. Keeps deleted files readable for so long, or renews that. Returns the last entry of the member's log.
     Hold { token: u64, seconds: u64 },
 }
 
-pub(super) fn put_ids(out: &mut Vec<u8>, ids: &[PieceId]) {
+pub(super) fn put_ids(out: &mut Vec<u8>, ids: &[BlobFileId]) {
     put_varint(out, ids.len() as u64);
     out.extend(ids.iter().flat_map(|id| id.0));
 }
 
-pub(super) fn read_ids(reader: &mut Reader<'_>) -> Result<Vec<PieceId>, Truncated> {
-    (0..reader.varint()?).map(|_| reader.array().map(PieceId)).collect()
+pub(super) fn read_ids(reader: &mut Reader<'_>) -> Result<Vec<BlobFileId>, Truncated> {
+    (0..reader.varint()?).map(|_| reader.array().map(BlobFileId)).collect()
 }
 
 /// Encodes numbers without their count.
@@ -74,12 +74,13 @@ pub(super) fn read_numbers(reader: &mut Reader<'_>) -> Result<Vec<u64>, Truncate
 
 impl Request {
     fn encode(&self) -> Vec<u8> {
-        let with_ids = |kind, ids: &[PieceId]| {
+        let with_ids = |kind, ids: &[BlobFileId]| {
             let mut out = vec![kind];
             put_ids(&mut out, ids);
             out
         };
-        let with_id = |kind, id: &PieceId, rest: &[u64]| [&[kind][..], &id.0, &numbers(rest.iter().copied())].concat();
+        let with_id =
+            |kind, id: &BlobFileId, rest: &[u64]| [&[kind][..], &id.0, &numbers(rest.iter().copied())].concat();
         match self {
             Request::Stat { enters } => vec![1, u8::from(*enters)],
             Request::List { first } => vec![2, *first],
@@ -101,12 +102,12 @@ impl Request {
             2 => Request::List { first: reader.u8()? },
             3 => Request::Probe(read_ids(reader)?),
             4 => Request::Confirm(read_ids(reader)?),
-            5 => Request::Fetch { id: PieceId(reader.array()?), sources: read_numbers(reader)? },
-            6 => Request::Trim { id: PieceId(reader.array()?), keepers: read_numbers(reader)? },
+            5 => Request::Fetch { id: BlobFileId(reader.array()?), sources: read_numbers(reader)? },
+            6 => Request::Trim { id: BlobFileId(reader.array()?), keepers: read_numbers(reader)? },
             7 => Request::Delete(read_ids(reader)?),
-            8 => Request::Link { source: PieceId(reader.array()?), id: PieceId(reader.array()?) },
+            8 => Request::Link { source: BlobFileId(reader.array()?), id: BlobFileId(reader.array()?) },
             9 => Request::Read {
-                id: PieceId(reader.array()?),
+                id: BlobFileId(reader.array()?),
                 first_block: reader.varint()?,
                 block_count: reader.varint()?,
             },
@@ -239,7 +240,7 @@ mod tests {
 
     #[test]
     fn every_request_reads_back() {
-        let (id, other) = (PieceId([7; 16]), PieceId([200; 16]));
+        let (id, other) = (BlobFileId([7; 16]), BlobFileId([200; 16]));
         for request in [
             Request::Stat { enters: true },
             Request::List { first: 255 },

@@ -44,7 +44,7 @@ pub(super) use upload::PlacedCopies;
 
 use super::coordinator::Coordinator;
 use super::replicas::Replicas;
-use base::PieceId;
+use base::BlobFileId;
 use blobs::Held;
 use config::{SettingId, Settings};
 use message::NodeStat;
@@ -87,7 +87,7 @@ pub(crate) struct Placer {
     /// Members whose removal is awaited, and until when that request counts.
     leaving: Mutex<BTreeMap<NodeId, Instant>>,
     /// New files that may not be where they belong.
-    suspects: Mutex<BTreeSet<PieceId>>,
+    suspects: Mutex<BTreeSet<BlobFileId>>,
     /// Members that cannot list some of their files, with the first byte of these. They count as silent until they can.
     unlistable: Mutex<BTreeMap<NodeId, u8>>,
     rescan: Notify,
@@ -152,7 +152,7 @@ impl Placer {
     }
 
     /// Has the leader check soon that these files are where they belong.
-    pub(super) fn suspect(&self, ids: impl IntoIterator<Item = PieceId>) {
+    pub(super) fn suspect(&self, ids: impl IntoIterator<Item = BlobFileId>) {
         let mut suspects = self.suspects.lock();
         suspects.extend(ids);
         if SUSPECTS_MAX < suspects.len() {

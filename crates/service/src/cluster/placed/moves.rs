@@ -5,7 +5,7 @@
 use super::message::{Request, call, call_each, read_numbers};
 use crate::cluster::coordinator::Coordinator;
 use crate::cluster::tasks::Results;
-use base::PieceId;
+use base::BlobFileId;
 use placement::{Layout, NodeId};
 use std::io;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ pub(super) struct Moved {
 }
 
 /// Whether a file on these members has all its copies, and none must move.
-pub(super) fn is_in_place(layout: &Layout, id: PieceId, bytes: u64, holders: &[NodeId]) -> bool {
+pub(super) fn is_in_place(layout: &Layout, id: BlobFileId, bytes: u64, holders: &[NodeId]) -> bool {
     let plan = layout.plan(id, bytes, holders);
     plan.additions.is_empty() && plan.removals.is_empty() && !layout.is_under_replicated(holders)
 }
@@ -41,7 +41,7 @@ pub(super) fn is_in_place(layout: &Layout, id: PieceId, bytes: u64, holders: &[N
 pub(super) async fn locate(
     coordinator: &Arc<Coordinator>,
     layout: &Layout,
-    ids: &[PieceId],
+    ids: &[BlobFileId],
 ) -> io::Result<Vec<(u64, Vec<NodeId>)>> {
     let mut found = vec![(0, Vec::new()); ids.len()];
     let replies = call_each(coordinator, layout.reachable(), &Request::Probe(ids.to_vec()), read_numbers);
@@ -58,7 +58,7 @@ pub(super) async fn locate(
 pub(super) async fn relocate(
     coordinator: &Arc<Coordinator>,
     layout: &Layout,
-    ids: &[PieceId],
+    ids: &[BlobFileId],
     mut done: impl FnMut(usize, Moved),
 ) -> io::Result<()> {
     let deleting = coordinator.server.placer.deleting.lock().await;
@@ -77,7 +77,7 @@ pub(super) async fn relocate(
 async fn relocate_one(
     coordinator: &Arc<Coordinator>,
     layout: &Layout,
-    id: PieceId,
+    id: BlobFileId,
     moved: &mut Moved,
 ) -> io::Result<()> {
     // A member may have filled up since the layout was made. Plan for what it can take now.
@@ -104,7 +104,7 @@ async fn relocate_one(
     Ok(())
 }
 
-async fn copy_to(coordinator: &Arc<Coordinator>, id: PieceId, target: NodeId, moved: &mut Moved) -> io::Result<()> {
+async fn copy_to(coordinator: &Arc<Coordinator>, id: BlobFileId, target: NodeId, moved: &mut Moved) -> io::Result<()> {
     let mut sources = moved.holders.clone();
     sources.rotate_left(usize::from(id.0[15]) % moved.holders.len());
     call(coordinator, target, Request::Fetch { id, sources }, |_| Ok(())).await?;
@@ -151,7 +151,7 @@ pub(super) async fn check_suspects(coordinator: Arc<Coordinator>) {
         // Uploads without a name stay in the set. So do the others until they are done, because it shows pending work.
         let ids = store.not_uploaded(placer.suspects.lock().iter().copied().collect());
         for round in ids.chunks(4 * BATCH_SIZE) {
-            let check = |batch: &[PieceId]| {
+            let check = |batch: &[BlobFileId]| {
                 let (coordinator, topology, batch) = (Arc::clone(&coordinator), Arc::clone(&topology), batch.to_vec());
                 async move {
                     let (layout, mut is_done) = (&topology.layout, true);

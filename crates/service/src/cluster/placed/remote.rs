@@ -11,7 +11,7 @@ use crate::blob_io::upload::run_blocking;
 use crate::cluster::coordinator::Coordinator;
 use crate::cluster::tasks::Results;
 use base::checksum::crc32c;
-use base::{PieceId, Reader, Truncated};
+use base::{BlobFileId, Reader, Truncated};
 use blobs::{BLOCK_BYTES, ReadError, Unnamed};
 use placement::NodeId;
 use std::io;
@@ -33,7 +33,7 @@ type Summary = (u64, u64);
 /// A file on other members.
 pub(crate) struct RemotePiece {
     coordinator: Arc<Coordinator>,
-    id: PieceId,
+    id: BlobFileId,
     /// The member to ask first.
     holder: Option<NodeId>,
     /// Known once something has been read.
@@ -57,7 +57,7 @@ impl Placer {
     ///
     /// # Errors
     /// This node is not taking part in a cluster.
-    pub(crate) fn remote(&self, id: PieceId) -> io::Result<RemotePiece> {
+    pub(crate) fn remote(&self, id: BlobFileId) -> io::Result<RemotePiece> {
         let coordinator = self.coordinator()?;
         let mut likely = self.known_layout().map_or_else(Vec::new, |layout| layout.likely_holders(id));
         likely.retain(|node| *node != coordinator.cluster().me().0);
@@ -73,7 +73,7 @@ impl Placer {
     ///
     /// # Errors
     /// `Absent` if the file has been deleted. `NotConnected` if too few members could store the copy.
-    pub(crate) async fn link(&self, source: PieceId) -> Result<Unnamed, ReadError> {
+    pub(crate) async fn link(&self, source: BlobFileId) -> Result<Unnamed, ReadError> {
         let coordinator = self.coordinator()?;
         let topology = self.await_placed(&coordinator).await?;
         let (layout, me) = (&topology.layout, coordinator.cluster().me().0);
@@ -228,7 +228,7 @@ impl RemoteFiles {
     }
 
     /// Prepares to read a file.
-    pub(crate) fn open(&self, id: PieceId) -> io::Result<RemotePiece> {
+    pub(crate) fn open(&self, id: BlobFileId) -> io::Result<RemotePiece> {
         self.coordinator.server.placer.remote(id)
     }
 }

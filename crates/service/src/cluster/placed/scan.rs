@@ -16,7 +16,7 @@ use crate::cluster::blob_check::named_files;
 use crate::cluster::coordinator::Coordinator;
 use crate::cluster::repeats::RepeatFilter;
 use crate::cluster::tasks::Results;
-use base::PieceId;
+use base::BlobFileId;
 use placement::{Layout, NodeId, NodeState};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -36,7 +36,7 @@ const BATCHES_PER_NODE: usize = 2;
 
 /// A file that must be moved.
 struct Work {
-    id: PieceId,
+    id: BlobFileId,
     holder_count: usize,
     additions: Box<[NodeId]>,
 }
@@ -47,9 +47,9 @@ struct Findings {
     progress: Progress,
     work: Vec<Work>,
     /// Files for which no name was found, and whether a leaving member has them.
-    nameless: BTreeMap<PieceId, bool>,
+    nameless: BTreeMap<BlobFileId, bool>,
     /// Names for which no file was found.
-    unfound: BTreeSet<PieceId>,
+    unfound: BTreeSet<BlobFileId>,
     /// Some findings were not remembered.
     is_partial: bool,
 }
@@ -149,7 +149,7 @@ fn has_leaving(layout: &Layout, holders: &[NodeId]) -> bool {
 
 impl Findings {
     /// Both lists are sorted.
-    fn compare(&mut self, layout: &Layout, named: &[PieceId], listed: &[(PieceId, NodeId)]) {
+    fn compare(&mut self, layout: &Layout, named: &[BlobFileId], listed: &[(BlobFileId, NodeId)]) {
         self.progress.file_count += named.len() as u64;
         for copies in listed.chunk_by(|one, other| one.0 == other.0) {
             let (id, holders): (_, Vec<NodeId>) = (copies[0].0, copies.iter().map(|(_, node)| *node).collect());
@@ -171,7 +171,7 @@ impl Findings {
     }
 
     /// Counts a file with a name and at least one holder.
-    fn add(&mut self, layout: &Layout, id: PieceId, holders: &[NodeId]) {
+    fn add(&mut self, layout: &Layout, id: BlobFileId, holders: &[NodeId]) {
         let (plan, progress) = (layout.plan(id, 0, holders), &mut self.progress);
         progress.under_replicated_count += u64::from(layout.is_under_replicated(holders));
         // A list does not show that a file is readable. That must be known before a member is given up.
@@ -204,7 +204,7 @@ async fn resolve_doubts(
     let mut nameless = std::mem::take(&mut findings.nameless);
     // Before the names are read: an upload that is over has its name by then, or never gets one.
     let mut orphans = BTreeSet::from_iter(node.blobs.store.not_uploaded(nameless.keys().copied().collect()));
-    let uploads: Vec<(PieceId, bool)> = nameless.extract_if(.., |id, _| !orphans.contains(id)).collect();
+    let uploads: Vec<(BlobFileId, bool)> = nameless.extract_if(.., |id, _| !orphans.contains(id)).collect();
     findings.progress.undrained_count += uploads.iter().filter(|(_, is_on_leaving)| *is_on_leaving).count() as u64;
     coordinator.server.placer.suspect(uploads.into_iter().map(|(id, _)| id));
     if orphans.is_empty() && findings.unfound.is_empty() {
@@ -286,7 +286,7 @@ async fn move_all(coordinator: &Arc<Coordinator>, topology: &Arc<Topology>, find
 
 async fn move_batch(coordinator: Arc<Coordinator>, topology: Arc<Topology>, batch: Vec<Work>) -> io::Result<()> {
     let (layout, mut failure) = (&topology.layout, None);
-    let ids: Vec<PieceId> = batch.iter().map(|work| work.id).collect();
+    let ids: Vec<BlobFileId> = batch.iter().map(|work| work.id).collect();
     let note = |index: usize, moved: Moved| {
         let (work, mut progress) = (&batch[index], coordinator.server.placer.progress.lock());
         let is_repaired = moved.holders.is_empty() || !layout.is_under_replicated(&moved.holders);

@@ -6,13 +6,13 @@
 use super::Shards;
 use super::reports::Sizes;
 use base::{DB_COUNT, DbId};
-use keyspace::stats::{DbFigures, Figures};
+use keyspace::stats::{DbStats, KeyspaceStats};
 use node::Node;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-fn add(sum: &mut DbFigures, part: &DbFigures) {
+fn add(sum: &mut DbStats, part: &DbStats) {
     sum.key_count = sum.key_count.saturating_add(part.key_count);
     sum.expiring_count = sum.expiring_count.saturating_add(part.expiring_count);
     sum.time_left_ms = sum.time_left_ms.saturating_add(part.time_left_ms);
@@ -24,13 +24,13 @@ fn add(sum: &mut DbFigures, part: &DbFigures) {
 pub(super) fn measure(node: &Node) -> Option<Sizes> {
     let (share, now) = (node.keyspace.share(), node.moment().now);
     let numbers = (0..DB_COUNT as u8).map(DbId).filter(|db| share.has_db(*db));
-    let mut dbs: Vec<(DbId, DbFigures)> = numbers.map(|db| (db, DbFigures::default())).collect();
+    let mut dbs: Vec<(DbId, DbStats)> = numbers.map(|db| (db, DbStats::default())).collect();
     for id in node.keyspace.ids().filter(|id| share.has_slot(node.keyspace.first_slot(*id))) {
         let partition = node.keyspace.lock_within(id, Duration::from_millis(1))?;
         for (db, sum) in &mut dbs {
             let db = partition.physical(*db);
             let (index, key_count) = (partition.index(db), partition.key_count(db, now));
-            let part = DbFigures {
+            let part = DbStats {
                 key_count: key_count as u64,
                 expiring_count: (index.expiring_count() + key_count - index.len()) as u64,
                 time_left_ms: partition.time_left_ms(db, now),
@@ -69,7 +69,7 @@ impl Shards {
     }
 
     /// What the replicas of this node hold of each database. `figures` are those of the shard `own`.
-    pub(crate) fn held_databases(&self, own: u32, figures: &Figures) -> [DbFigures; DB_COUNT] {
+    pub(crate) fn held_databases(&self, own: u32, figures: &KeyspaceStats) -> [DbStats; DB_COUNT] {
         let has_replica = |shard: &u32| self.server_of(*shard).is_some_and(|server| server.node.has_keys());
         let held: Vec<u32> = self.map().active().map(|(shard, _)| shard).filter(has_replica).collect();
         let (mut sums, reports) = (figures.dbs, self.reports.read());
@@ -82,10 +82,10 @@ impl Shards {
     }
 
     /// Each database over all its shards, and those of them that have no leader. `figures` are those of the shard `own`.
-    pub(crate) fn whole_databases(&self, own: Option<u32>, figures: &Figures) -> [(DbFigures, Vec<u32>); DB_COUNT] {
+    pub(crate) fn whole_databases(&self, own: Option<u32>, figures: &KeyspaceStats) -> [(DbStats, Vec<u32>); DB_COUNT] {
         let (map, reports) = (self.map(), self.reports.read());
         std::array::from_fn(|number| {
-            let (db, mut sum, mut missing) = (DbId(number as u8), DbFigures::default(), Vec::new());
+            let (db, mut sum, mut missing) = (DbId(number as u8), DbStats::default(), Vec::new());
             for (shard, _) in map.of_database(db) {
                 if own == Some(shard) || map.is_empty() {
                     add(&mut sum, &figures.dbs[number]);

@@ -5,7 +5,7 @@
 use crate::Server;
 use base::DbId;
 use commands::blobs::notified_databases;
-use keyspace::{Barred, Begin, Needs, Tx};
+use keyspace::{Begin, BeginError, Needs, Tx};
 
 /// Refuses a database that a notification names. The error is a reply. Blocks.
 pub(super) fn ensure_not_notified(main: &Server, db: DbId) -> Result<(), String> {
@@ -15,8 +15,8 @@ pub(super) fn ensure_not_notified(main: &Server, db: DbId) -> Result<(), String>
     let begin = Begin { db: DbId(0), now: moment.now, clock: moment.clock, no_touch: true };
     let begun = Tx::begin_command(&node.keyspace, &node.journal, &ids, || Needs::Leader, begin, &mut spare);
     let mut tx = begun.map_err(|barred| match barred {
-        Barred::Elsewhere => "TRYAGAIN the leader is changing",
-        Barred::Busy => "BUSY A script is running. Try again.",
+        BeginError::NotLeader => "TRYAGAIN the leader is changing",
+        BeginError::Busy => "BUSY A script is running. Try again.",
     })?;
     let named = notified_databases(&mut tx);
     drop(tx.commit(&mut garbage));

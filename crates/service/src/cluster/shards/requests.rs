@@ -100,7 +100,7 @@ impl Server {
         if wanted == 0 {
             return;
         }
-        let (figures, goals) = (self.node.keyspace.figures(self.now()), &self.shards().map().goals);
+        let (figures, goals) = (self.node.keyspace.stats(self.now()), &self.shards().map().goals);
         let mut empty = 0;
         for db in (0..DB_COUNT as u8).filter(|db| wanted >> db & 1 == 1 && !goals.contains_key(&DbId(*db))) {
             if figures.dbs[usize::from(db)].key_count == 0 {
