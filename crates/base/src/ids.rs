@@ -53,7 +53,7 @@ impl Version {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TimeMs(pub i64);
 
-/// The name of a piece: a file with bytes of a blob. 128 random bits, so that no two pieces ever share one.
+/// The id of a blob file: 128 random bits, so that no two files ever share one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BlobFileId(pub [u8; 16]);
 

@@ -19,7 +19,7 @@ use std::sync::Arc;
 /// A buffer may be larger than its part by at most one part in this many.
 const WASTE_PART: usize = 4;
 
-/// See the module's text. A clone is another owner of the same bytes.
+/// A reference-counted slice of a buffer. A clone is another owner of the same bytes.
 #[derive(Clone, Debug)]
 pub struct SharedBytes {
     buffer: Arc<Vec<u8>>,

@@ -1,4 +1,4 @@
-//! Reads a piece. No byte leaves here before the checksum of its block was compared.
+//! Reads a blob file. Data is returned only after the checksum of its block was verified.
 
 use crate::layout::{BLOB_FILE_BYTES_MAX, BLOCK_BYTES, FOOTER_BYTES, Footer, block_count, table_bytes};
 use base::BlobFileId;
@@ -9,7 +9,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// An open piece. It stays readable after it has lost its name.
+/// An open blob file. It stays readable after it has lost its name.
 pub struct BlobFile {
     id: BlobFileId,
     file: Arc<dyn File>,
@@ -18,23 +18,23 @@ pub struct BlobFile {
     table: Vec<u8>,
 }
 
-/// Why a piece could not be read.
+/// Why a blob file could not be read.
 #[derive(Debug)]
 pub enum ReadError {
-    /// There is no such piece.
+    /// There is no such blob file.
     Absent(BlobFileId),
-    /// Some bytes are not as they were written.
+    /// The file is damaged.
     Damaged {
-        /// The piece.
+        /// The blob file.
         id: BlobFileId,
         /// Where in its file.
         offset: u64,
         /// What is wrong there.
         what: &'static str,
     },
-    /// The bytes are not in memory, and the read may not wait.
+    /// The bytes are not in the page cache, and the read must not block.
     WouldWait,
-    /// The operating system refused.
+    /// A system call failed.
     Io(io::Error),
 }
 

@@ -1,13 +1,13 @@
-//! The pieces of one moment, for a copy of the whole data directory.
+//! A snapshot of the set of blob files, for a copy of the whole data directory.
 //!
 //! ```text
-//! hold, and copy the journal ─► sync it, settle ─► list ─► link or copy each piece ─► drop
+//! hold, and copy the journal ─► sync it, settle ─► list ─► link or copy each blob file ─► drop
 //! ```
-//! A copy is what a crash at that moment would leave, so opening it needs no code of its own. A piece that was settled
-//! since then has its name in the end of the copied journal or not at all. In the copy it is in `new`, where a start
-//! looks for it. All others are where they were.
+//! The copy looks like the directory after a crash at that moment, so opening it needs no special code. If a file was
+//! settled after that moment, its name is either in the tail of the copied journal or not in it at all. So the copy
+//! gets it in `new`, where startup looks for it. All other files keep their paths.
 //!
-//! Invariant: while a [`Held`] exists, no piece is removed.
+//! Invariant: while a [`Held`] exists, no blob file is removed.
 
 use crate::store::{GONE_DIR, Store, home_dir, new_path, settled_path};
 use base::BlobFileId;
@@ -15,11 +15,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
-/// What the store notes for each copy that is being made.
+/// The bookkeeping for each copy in progress.
 #[derive(Default)]
 pub(crate) struct Holds {
     last: u64,
-    /// Pieces that were moved to their home since each copy began.
+    /// For each copy, the files that were settled since it began.
     moved: BTreeMap<u64, BTreeSet<BlobFileId>>,
 }
 
@@ -33,25 +33,26 @@ impl Holds {
     }
 }
 
-/// See the module's text. Ends when it is dropped.
+/// A hold for one copy of the data directory. No blob file is removed until it is dropped.
 pub struct Held {
     store: Arc<Store>,
     number: u64,
-    /// Had no name any more when the moment came.
+    /// The files that had already lost their name when the hold began.
     gone: BTreeSet<BlobFileId>,
 }
 
-/// A piece that a copy needs.
+/// A blob file that a copy needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HeldBlobFile {
-    /// The piece.
+    /// The blob file.
     pub id: BlobFileId,
     /// Its path in the copy.
     pub path: String,
 }
 
 impl Store {
-    /// Keeps all pieces that have a name now. No checkpoint may take effect between this and the copy of the journal.
+    /// Keeps all blob files that have a name now. No checkpoint may take effect between this call and the copy of the
+    /// journal.
     pub fn hold(self: &Arc<Self>) -> Held {
         let mut state = self.state.lock();
         state.holds.last += 1;
@@ -62,8 +63,8 @@ impl Store {
 }
 
 impl Held {
-    /// Calls `each` with every piece of the moment, and perhaps with some that got their name later. All changes that
-    /// the copied journal speaks of must have been settled.
+    /// Calls `each` with every blob file that had a name when the hold began, and possibly with some that got one
+    /// later. All changes in the copied journal must have been settled.
     ///
     /// # Errors
     /// A directory cannot be listed, or `each` has failed.
@@ -75,7 +76,7 @@ impl Held {
         for first in 0..=u8::MAX {
             self.store.ids_in(&home_dir(first))?.into_iter().try_for_each(&mut tell)?;
         }
-        // These lost their name after the moment. Some were listed before.
+        // These lost their name after the hold began. Some may have been listed above.
         let mut lost = self.store.ids_in(GONE_DIR)?.into_iter().filter(|id| !self.gone.contains(id));
         lost.try_for_each(tell)
     }

@@ -1,19 +1,19 @@
-//! The bytes of a piece.
+//! The format of a blob file.
 //!
 //! ```text
-//! piece    data | crc32c:u32 for each block of 64 KiB | footer
+//! file     data | crc32c:u32 for each block of 64 KiB | footer
 //! footer   "LARDERPC" format:u32 block_bytes:u32 data_bytes:u64 data_crc64:u64 crc_of_table:u32 crc_of_footer:u32
 //! ```
 //!
-//! Little-endian. The checksum of the footer covers what is before it in the footer. The data come first, so that a piece
-//! can be written while its length is not known. The id of the piece is not in it, so that a copy can share the bytes.
+//! Little-endian. The footer's checksum covers the footer bytes before it. The data comes first, so that a file can be
+//! written before its length is known. The file does not contain its id, so that a copy can be a hard link.
 
 use base::checksum::crc32c;
 use base::{Reader, Truncated};
 
 /// Bytes that share a checksum.
 pub const BLOCK_BYTES: usize = 64 << 10;
-/// Most data of a piece: the largest part that S3 knows. It bounds the table in memory.
+/// Maximum data in one blob file: the largest part that S3 allows. It bounds the checksum table in memory.
 pub const BLOB_FILE_BYTES_MAX: u64 = 5 << 30;
 /// Length of the footer.
 pub(crate) const FOOTER_BYTES: usize = 40;

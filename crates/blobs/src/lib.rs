@@ -1,37 +1,39 @@
-//! The bytes of blobs, as immutable files beside the journal. Each file is a *piece*; a long body has several.
+//! The bytes of blobs, as immutable *blob files* beside the journal. A large blob has several.
+//!
+//! A blob file *has a name* while the record of a blob or of an upload's part refers to it.
 //!
 //! ```text
-//! blobs/new/<id>    uploads in progress, and pieces whose name is not known to be durable
-//! blobs/<aa>/<id>   pieces with a durable name; aa is how the id begins
-//! blobs/gone/<id>   pieces without a name that somebody still reads
-//! blobs/bad/<id>    damaged pieces, for the operator
-//! blobs/wanted/<id> empty; in a cluster, a piece that has a name, and whose bytes are still to be fetched
+//! blobs/new/<id>    uploads in progress, and files whose name is not known to be durable
+//! blobs/<aa>/<id>   settled files, whose name is durable; aa is the first byte of the id
+//! blobs/gone/<id>   files that have lost their name but are still being read
+//! blobs/bad/<id>    quarantined files, for the operator
+//! blobs/wanted/<id> an empty marker in a cluster: the file has a name and must still be fetched
 //! ```
 //!
-//! Deliberately not here: names, protocols, peers, and the journal. The node says which pieces gained or lost their name
-//! ([`Changes`]), and when that is durable.
+//! Deliberately not here: names, protocols, peers, and the journal. The node says which blob files gained or lost their
+//! name ([`Changes`]), and when that is durable.
 //!
-//! | file        | what it does                                            |
-//! |-------------|---------------------------------------------------------|
-//! | `layout.rs` | the bytes of a piece                                    |
-//! | `writer.rs` | writes one                                              |
-//! | `piece.rs`  | reads one, and checks what it reads                     |
-//! | `md5.rs`    | MD5 of several uploads at once                          |
-//! | `store.rs`  | the directories: moves, readers, clean-up at the start  |
-//! | `space.rs`  | how much uploads may still write                        |
-//! | `held.rs`   | the pieces of one moment, for a backup                  |
-//! | `members.rs`| in a cluster: pieces that this member lacks, and others' |
-//! | `placed.rs` | in a cluster: a member that stores only its share       |
-//! | `retained.rs` | deleted pieces that are still to be archived          |
+//! | file | what it does |
+//! |---|---|
+//! | `layout.rs` | the format of a blob file |
+//! | `writer.rs` | writes one |
+//! | `blob_file.rs` | reads and verifies one |
+//! | `md5.rs` | MD5 of several uploads at once |
+//! | `store.rs` | the directories: moves, readers, cleanup at startup |
+//! | `space.rs` | disk space reservations of uploads |
+//! | `held.rs` | a snapshot of the set of files, for a backup |
+//! | `members.rs` | in a cluster: receiving files, and tracking the missing ones |
+//! | `placed.rs` | in a cluster: a member that stores only the files assigned to it |
+//! | `retained.rs` | deleted files that are still to be archived |
 //!
-//! # What keeps bytes and names together
-//! A name is journaled only after its piece was synced. The piece is moved out of `new` only after the name is durable. So a
-//! start finds the difference in `new`, in `gone` and in the end of the journal, and never lists all pieces. Three rules
-//! make that safe. The caller keeps them, and `tests/model.rs` shows what happens without each:
+//! # How files and names stay consistent
+//! A name is journaled only after its file was synced. The file is moved out of `new` only after the name is durable.
+//! So startup finds every inconsistency in `new`, in `gone` and in the tail of the journal, and never lists all files.
+//! The caller must follow three rules to make that safe; `tests/model.rs` shows what happens without each:
 //! 1. [`Store::settle`] gets changes only once their batch is durable.
 //! 2. A checkpoint takes effect only after all changes before its start were settled, and [`Store::sync_moves`] returned.
-//! 3. The journal is synced before [`Store::start`]. Else a power cut soon after a killed process could bring back an old
-//!    name without its bytes.
+//! 3. The journal is synced before [`Store::start`]. Otherwise a power loss soon after a process crash could bring back
+//!    an old name without its file.
 
 mod blob_file;
 mod held;

@@ -1,25 +1,27 @@
-//! The pieces of a member of a cluster. Every member keeps every piece, until it is placed (`placed.rs`).
+//! The blob files of a cluster member. Every member stores every file, until placement is enabled (`placed.rs`).
 //!
 //! ```text
 //! leader   new/<id> ─► copied to a majority while it is written ─► synced there and here ─► the name is journaled
 //! member   new/<id>.part ─► synced ─► new/<id> ─► the name is committed ─► <aa>/<id>
-//!          the name is committed, and the piece is not here ─► wanted/<id> ─► fetched from any member
+//!          the name is committed, and the file is not here ─► wanted/<id> ─► fetched from any member
 //! ```
 //!
-//! A node alone removes nameless files when it starts. A member cannot know which are nameless: the leader may be about to
-//! name them. So it keeps them and asks the leader ([`Store::unnamed`], [`Store::remove_unnamed`]).
+//! A standalone node removes unnamed files at startup. A member cannot do that, because the leader may be about to name
+//! them. So it keeps them and asks the leader ([`Store::unnamed`], [`Store::remove_unnamed`]).
 //!
-//! After it received a copy of the directory, a member may lack any piece. The file `wanted/all` says so until it has
-//! compared its pieces with those of another member. A leader compares them with the names of its blobs instead.
+//! After it has received a copy of the directory, a member may lack any file. The marker `wanted/all` records this
+//! until the member has compared its files with those of another member. A leader compares them with its blob records
+//! instead.
 //!
-//! When another member leads, it does not know what this process uploads, and lets the others remove that. So an era ends, and
-//! none of these pieces may get a name here ([`crate::Unnamed::is_current`]).
+//! A new leader does not know what this process is uploading, and lets the other members remove those files. So a
+//! change of leader ends the *era*, and no file from an earlier era may get a name here
+//! ([`crate::Unnamed::is_current`]).
 //!
-//! Deliberately not here: who leads, and how bytes travel.
+//! Deliberately not here: leadership, and the transport of files.
 //!
 //! # Invariants
 //! - A file `new/<id>` is whole and synced, or this process is writing it. A received one has the sender's checksum.
-//! - A committed name has a piece here, or a file in `wanted`, before a checkpoint takes effect that shows it.
+//! - Before a checkpoint that includes a committed name takes effect, the file is here or has a marker in `wanted`.
 
 use crate::blob_file::ReadError;
 use crate::store::{GONE_DIR, NEW_DIR, Store, found, gone_path, home_dir, new_path, settled_path};
@@ -34,44 +36,44 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 const WANTED_DIR: &str = "blobs/wanted";
-/// Exists while this member may lack pieces that it does not know of.
+/// Exists while this member may lack blob files that it does not know of.
 pub const LACKS_ANY_PATH: &str = "blobs/wanted/all";
 /// What follows the id in the name of a file that is being received.
 const PART: &str = ".part";
-/// How long a reader waits between two looks for a piece, and how often: for a piece that is being fetched, and for one
-/// whose name this member may just have heard of.
+/// How often a reader polls for a missing blob file. The two limits below bound the number of polls: for a file that is
+/// being fetched, and for one whose name this member may only just have learned.
 pub const LOOK_EVERY: Duration = Duration::from_millis(100);
 const WANTED_WAITS_MAX: u32 = 600;
 const UNKNOWN_WAITS_MAX: u32 = 10;
 
-/// Copies pieces to the other members before they get a name.
+/// Replicates blob files to the other members before they get a name.
 pub trait Spread: Send + Sync {
-    /// Begins to copy the piece whose data are written to `file`. The bytes of `source`, which the others may have, are the
-    /// same. It is the piece itself if there is no such piece.
+    /// Starts to replicate the blob file `id`, whose data is written to `file`. `source` is a file with the same bytes
+    /// that the other members may already have, or `id` itself if there is none.
     fn begin(&self, id: BlobFileId, source: BlobFileId, file: Arc<dyn File>) -> Box<dyn Copying>;
 }
 
-/// A piece on its way to the other members. They remove it if this is dropped before [`Copying::settle`].
+/// A replication in progress. The other members remove their copies if this is dropped before [`Copying::settle`].
 pub trait Copying: Send {
-    /// So many bytes of data are in the file. `crc64` is the checksum of all, once they are there.
+    /// Reports that `bytes` of data are in the file. `crc64` is the checksum of all data, once it is complete.
     fn written(&self, bytes: u64, crc64: Option<u64>);
 
-    /// Returns when a majority of the members has the piece on disk. This one has.
+    /// Returns when a majority of the members has the file on disk. This member must already have it.
     ///
     /// # Errors
     /// `NotConnected`: no majority took it.
     fn settle(self: Box<Self>) -> io::Result<()>;
 }
 
-/// What a member lacks.
+/// The blob files that a member lacks.
 pub(crate) struct Wanted {
     ids: BTreeSet<BlobFileId>,
-    /// Up to here, all had their turn.
+    /// The round-robin cursor: the last id that [`Store::wanted`] returned.
     last: BlobFileId,
     lacks_any: bool,
     /// Clients wait for these.
     urgent: BTreeSet<BlobFileId>,
-    /// Pieces that lost their name while the list of another member was on its way.
+    /// Files that lost their name while another member's list was being requested.
     dropped: Option<BTreeSet<BlobFileId>>,
 }
 
@@ -84,11 +86,11 @@ fn part_path(id: BlobFileId) -> String {
 }
 
 impl Store {
-    /// Goes on as a member of a cluster. Instead of [`Store::start`]: nameless pieces stay, because the leader may be about to
-    /// name them.
+    /// Starts the store as part of a cluster member. Unlike [`Store::start`], it keeps unnamed files, because the
+    /// leader may be about to name them.
     ///
     /// # Errors
-    /// The operating system refused. Nothing that a name needs was removed.
+    /// A system call failed. Nothing that a name needs was removed.
     pub fn resume(&self) -> io::Result<()> {
         self.read_retention()?;
         for id in self.ids_in(GONE_DIR)? {
@@ -116,7 +118,7 @@ impl Store {
         Ok(())
     }
 
-    /// The files of a placed member do not show which pieces have a name. Call it while `moves` is locked.
+    /// The files of a placed member do not show which blob files have a name. Call it while `moves` is locked.
     fn ensure_complete(&self) -> io::Result<()> {
         if self.is_placed() {
             Err(io::Error::other("this member stores only its share of the blob files"))
@@ -132,7 +134,7 @@ impl Store {
         }
     }
 
-    /// Sets how pieces get to the other members.
+    /// Sets how blob files are replicated to the other members.
     ///
     /// # Panics
     /// When called twice.
@@ -140,7 +142,7 @@ impl Store {
         assert!(self.spread.set(spread).is_ok(), "a node belongs to one cluster");
     }
 
-    /// Another member may lead from now on.
+    /// Ends the era, because another member may be the leader from now on.
     pub fn end_era(&self) {
         self.era.fetch_add(1, Ordering::AcqRel);
     }
@@ -154,8 +156,8 @@ impl Store {
         self.state.lock().wanted.is_some()
     }
 
-    /// Begins a piece that another member sends. [`Store::accept_received`] must follow [`Writer::finish_received`]. `bytes` is the
-    /// length, if it is known.
+    /// Begins a blob file that another member sends. [`Store::accept_received`] must follow
+    /// [`Writer::finish_received`]. `bytes` is the length, if it is known.
     ///
     /// # Errors
     /// `AlreadyExists`: it is being received already. `StorageFull`: there is no room.
@@ -163,33 +165,33 @@ impl Store {
         self.begin_at(id, part_path(id), bytes)
     }
 
-    /// Keeps a piece that another member sent, and moves it to its place if it has a name here.
+    /// Keeps a blob file that another member sent, and settles it if it already has a name here.
     ///
     /// # Errors
-    /// The operating system refused. The piece is kept.
+    /// A system call failed. The blob file is kept.
     pub fn accept_received(&self, blob_file: crate::Unnamed) -> io::Result<()> {
         let id = blob_file.name();
         let _moves = self.moves.lock();
         if self.is_wanted(id) || self.is_placed() { self.bring_home(id).map(drop) } else { Ok(()) }
     }
 
-    /// As [`Store::accept_received`], for a piece with the bytes of one that may be here.
+    /// As [`Store::accept_received`], but creates the file `id` as a hard link to the local file `source`.
     ///
     /// # Errors
-    /// `Absent`: it is not.
+    /// `Absent`: this member does not have `source`.
     pub fn receive_copy(self: &Arc<Self>, source: BlobFileId, id: BlobFileId) -> Result<(), ReadError> {
         let blob_file = self.link(source, id)?;
         Ok(self.accept_received(blob_file)?)
     }
 
-    /// Whether this member has a piece, whole and synced.
+    /// Whether this member has a blob file, whole and synced.
     ///
     /// # Errors
-    /// The operating system refused to look.
+    /// A system call failed.
     pub fn has(&self, id: BlobFileId) -> io::Result<bool> {
-        // In the order in which it moves.
+        // Check the directories in the order in which a file moves through them.
         let is_there = self.exists(&new_path(id))? || self.is_at_home(id)?;
-        // A piece that is being received has its place before its directory is synced.
+        // A received file is renamed into `new` before that directory is synced.
         Ok(is_there && !self.state.lock().uploads.contains(&id))
     }
 
@@ -206,13 +208,13 @@ impl Store {
         self.state.lock().wanted.as_ref().is_some_and(|wanted| wanted.ids.contains(&id))
     }
 
-    /// Notes that a piece with a name is to be fetched, unless it is here.
+    /// Notes that a blob file with a name is to be fetched, unless it is here.
     pub(crate) fn want(&self, id: BlobFileId) -> io::Result<()> {
         if !self.is_member() || self.is_at_home(id)? { Ok(()) } else { self.note_wanted(id) }
     }
 
-    /// Notes that a piece is to be fetched which is about to be put aside. This survives power loss, or else nothing would say
-    /// that the piece is missing.
+    /// Durably records that a file must be fetched again, before it is quarantined. Otherwise nothing would show after
+    /// a power loss that it is missing.
     pub(crate) fn want_again(&self, id: BlobFileId) -> io::Result<()> {
         self.note_wanted(id)?;
         if self.is_wanted(id) { self.disk.sync_dir(WANTED_DIR) } else { Ok(()) }
@@ -233,10 +235,11 @@ impl Store {
         Ok(())
     }
 
-    /// A piece is in its place.
+    /// Records that a file was settled, and wakes readers that wait for it.
     pub(crate) fn note_arrival(&self, id: BlobFileId) -> io::Result<()> {
         if self.is_wanted(id) {
-            // After a power cut, it would be in `new` again, and nothing would say that it has a name.
+            // Sync before removing the marker. Otherwise a power loss could put the file back into `new` with no sign
+            // of its name.
             self.disk.sync_dir(&home_dir(id.0[0]))?;
             self.forget_wanted(id)?;
         }
@@ -244,7 +247,7 @@ impl Store {
         Ok(())
     }
 
-    /// A piece has lost its name.
+    /// Stops fetching a file that has lost its name.
     pub(crate) fn want_no_more(&self, id: BlobFileId) -> io::Result<()> {
         if let Some(dropped) = self.state.lock().wanted.as_mut().and_then(|wanted| wanted.dropped.as_mut()) {
             dropped.insert(id);
@@ -262,8 +265,8 @@ impl Store {
         Ok(())
     }
 
-    /// Whether a reader should look again for a piece that is not here, after [`LOOK_EVERY`]. It has done so `waits` times. If
-    /// another member has the piece, it is fetched before others.
+    /// Whether a reader that has polled `waits` times for a missing file should poll again after [`LOOK_EVERY`]. If the
+    /// file is wanted, it is fetched before others.
     pub fn may_arrive(&self, id: BlobFileId, waits: u32) -> bool {
         let state = &mut *self.state.lock();
         let (Some(wanted), None) = (&mut state.wanted, &state.placed) else { return false };
@@ -274,8 +277,8 @@ impl Store {
         waits < if is_wanted { WANTED_WAITS_MAX } else { UNKNOWN_WAITS_MAX }
     }
 
-    /// Waits a moment for a piece that another member has. `waits` counts the moments in which nothing has arrived. Returns false
-    /// if that is in vain.
+    /// Waits briefly for a file to arrive from another member. `waits` counts the waits that timed out. Returns false
+    /// if the caller should stop waiting.
     pub(crate) fn wait_for(&self, id: BlobFileId, waits: &mut u32) -> bool {
         let may_arrive = self.may_arrive(id, *waits);
         if may_arrive {
@@ -284,14 +287,14 @@ impl Store {
         may_arrive
     }
 
-    /// Pieces to fetch for which clients wait.
+    /// Takes the wanted files for which clients are waiting.
     pub fn urgent(&self) -> Vec<BlobFileId> {
         let mut state = self.state.lock();
         let Some(wanted) = &mut state.wanted else { return Vec::new() };
         std::mem::take(&mut wanted.urgent).into_iter().filter(|id| wanted.ids.contains(id)).collect()
     }
 
-    /// The next pieces to fetch, at most `count_max`, each in its turn.
+    /// The next files to fetch, at most `count_max`, in round-robin order.
     pub fn wanted(&self, count_max: usize) -> Vec<BlobFileId> {
         let mut state = self.state.lock();
         let Some(wanted) = &mut state.wanted else { return Vec::new() };
@@ -304,7 +307,7 @@ impl Store {
         next
     }
 
-    /// All pieces that this member knows that it lacks. `None`: it may lack others, too.
+    /// All blob files that this member knows that it lacks. `None`: it may lack others, too.
     pub fn lacked(&self) -> Option<Vec<BlobFileId>> {
         let state = self.state.lock();
         state
@@ -313,19 +316,19 @@ impl Store {
             .map_or(Some(Vec::new()), |wanted| (!wanted.lacks_any).then(|| wanted.ids.iter().copied().collect()))
     }
 
-    /// How many pieces this member knows that it lacks. `None`: it may lack others, too.
+    /// How many blob files this member knows that it lacks. `None`: it may lack others, too.
     pub fn wanted_count(&self) -> Option<usize> {
         let state = self.state.lock();
         state.wanted.as_ref().map_or(Some(0), |wanted| (!wanted.lacks_any).then_some(wanted.ids.len()))
     }
 
-    /// All pieces with a name whose id begins with this byte, here or still to be fetched. [`Store::settle`] must have been
-    /// called for all committed changes.
+    /// All blob files with a name whose id begins with this byte, here or still to be fetched. [`Store::settle`] must
+    /// have been called for all committed changes.
     ///
     /// # Errors
-    /// The operating system refused.
+    /// A system call failed.
     pub fn named(&self, first: u8) -> io::Result<Vec<BlobFileId>> {
-        // A piece that arrived between the two looks would be in neither.
+        // Lock out moves: a file that arrived between the two listings would be in neither.
         let _moves = self.moves.lock();
         self.ensure_complete()?;
         let mut ids: BTreeSet<BlobFileId> = self.ids_in(&home_dir(first))?.into_iter().collect();
@@ -334,10 +337,10 @@ impl Store {
         Ok(ids.into_iter().collect())
     }
 
-    /// Looks for a piece that was wanted. Returns false if it is still to be fetched.
+    /// Settles a wanted file if it has arrived. Returns false if it must still be fetched.
     ///
     /// # Errors
-    /// The operating system refused. Call it again.
+    /// A system call failed. Call it again.
     pub fn place(&self, id: BlobFileId) -> io::Result<bool> {
         let _moves = self.moves.lock();
         // It may have arrived, or lost its name.
@@ -352,10 +355,10 @@ impl Store {
         Ok(is_here)
     }
 
-    /// No other member has this piece either: nobody looks for it any more. Returns false if it was not wanted.
+    /// Stops fetching a file, because no other member has it either. Returns false if it was not wanted.
     ///
     /// # Errors
-    /// The operating system refused. Call it again.
+    /// A system call failed. Call it again.
     pub fn abort_fetch(&self, id: BlobFileId) -> io::Result<bool> {
         let _moves = self.moves.lock();
         let was_wanted = self.is_wanted(id);
@@ -363,32 +366,32 @@ impl Store {
         Ok(was_wanted)
     }
 
-    /// Whether a stopped member will fetch this piece when it runs again.
+    /// Whether a stopped member will fetch this blob file when it runs again.
     pub fn will_fetch(&self, id: BlobFileId) -> bool {
         [LACKS_ANY_PATH, &wanted_path(id)].iter().any(|path| self.disk.open(path).is_ok())
     }
 
-    /// Whether a stopped member does not know yet which pieces it lacks, and which have lost their name.
+    /// Whether a stopped member does not know yet which blob files it lacks, and which have lost their name.
     ///
     /// # Errors
-    /// The operating system refused to look.
+    /// A system call failed.
     pub fn lacks_any(&self) -> io::Result<bool> {
         self.exists(LACKS_ANY_PATH)
     }
 
-    /// Before another member is asked for its pieces: from now on, those that lose their name are noted.
+    /// Starts to record the files that lose their name. Call it before requesting another member's list.
     pub fn begin_comparison(&self) {
         if let Some(wanted) = &mut self.state.lock().wanted {
             wanted.dropped = Some(BTreeSet::new());
         }
     }
 
-    /// Compares pieces with a name whose ids begin alike. `mine` are those that [`Store::named`] returned here, before another
-    /// member, which had applied everything that this one has, returned `theirs`. Wants what is not here, and lets go of what
-    /// lost its name while this member was away.
+    /// Reconciles the named files of one id prefix with another member. `mine` is the result of [`Store::named`] here.
+    /// `theirs` was returned later, by a member that had applied everything that this one has. Marks missing files as
+    /// wanted, and drops files that lost their name while this member was away.
     ///
     /// # Errors
-    /// The operating system refused. Call it again.
+    /// A system call failed. Call it again.
     pub fn compare(&self, mine: &[BlobFileId], theirs: &[BlobFileId]) -> io::Result<()> {
         let known: BTreeSet<&BlobFileId> = theirs.iter().collect();
         for id in mine.iter().filter(|id| !known.contains(id)) {
@@ -406,10 +409,10 @@ impl Store {
         Ok(())
     }
 
-    /// Every piece of another member is here or wanted.
+    /// Ends the comparison: every file of the other member is now here or wanted.
     ///
     /// # Errors
-    /// The operating system refused. Compare once more.
+    /// A system call failed. Compare once more.
     pub fn end_comparison(&self) -> io::Result<()> {
         self.sync_moves()?;
         found(self.disk.remove(LACKS_ANY_PATH))?;
@@ -420,26 +423,26 @@ impl Store {
         Ok(())
     }
 
-    /// Pieces here that may have no name: those in `new` that this process does not upload.
+    /// Blob files here that may have no name: those in `new` that this process does not upload.
     ///
     /// # Errors
-    /// The operating system refused.
+    /// A system call failed.
     pub fn unnamed(&self) -> io::Result<Vec<BlobFileId>> {
         let ids = self.ids_in(NEW_DIR)?;
         Ok(self.not_uploaded(ids))
     }
 
-    /// Those of these pieces that this process does not upload, and has not reserved.
+    /// Those of these blob files that this process does not upload, and has not reserved.
     pub fn not_uploaded(&self, mut ids: Vec<BlobFileId>) -> Vec<BlobFileId> {
         let state = self.state.lock();
         ids.retain(|id| !state.uploads.contains(id) && !state.reserved.contains(id));
         ids
     }
 
-    /// Whether a piece has its place among those with a name, here or once it is fetched.
+    /// Whether a file has a name: it is settled here, or wanted.
     ///
     /// # Errors
-    /// The operating system refused to look.
+    /// A system call failed.
     pub fn has_name(&self, id: BlobFileId) -> io::Result<bool> {
         // As in [`Store::named`].
         let _moves = self.moves.lock();
@@ -447,10 +450,10 @@ impl Store {
         Ok(self.is_at_home(id)? || self.is_wanted(id))
     }
 
-    /// Removes pieces of which the leader says that they have no name and get none.
+    /// Removes files that, according to the leader, have no name and will never get one.
     ///
     /// # Errors
-    /// The operating system refused. Call it again.
+    /// A system call failed. Call it again.
     pub fn remove_unnamed(&self, ids: &[BlobFileId]) -> io::Result<()> {
         ids.iter().try_for_each(|id| found(self.disk.remove(&new_path(*id))).map(drop))
     }

@@ -1,4 +1,4 @@
-//! The files of a member that stores only its share of them.
+//! The blob files of a *placed* member, which stores only the files that are assigned to it.
 //!
 //! The file `blobs/PLACED` marks such a member. It no longer fetches or deletes a file because of the journal: the leader
 //! tells it what to do. Every complete file moves to its directory, whether or not it has a name.
@@ -10,7 +10,7 @@
 //!
 //! So two members never both remove a file by relying on each other. `tests/placed.rs` tries all orders of these steps.
 //!
-//! Deliberately not here: which member stores a file (`placement`), and how bytes travel.
+//! Deliberately not here: which member stores a file (`placement`), and the transport of files.
 //!
 //! Invariant: a member that has become placed stays so.
 
@@ -23,7 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
-/// Exists on a member that stores only its share of the files. The checksum of its contents is the member's seed.
+/// The marker of a placed member. The checksum of its contents is the member's seed.
 pub const PLACED_PATH: &str = "blobs/PLACED";
 
 /// The state of a placed member.
@@ -33,7 +33,7 @@ pub(crate) struct Placed {
     /// Files that this member intends to remove, with the number of the [`Trim`].
     trims: BTreeMap<BlobFileId, u64>,
     last_trim: u64,
-    /// Uploads that this member only passes on.
+    /// Uploads that this member only forwards.
     pub(crate) staged: BTreeSet<BlobFileId>,
     /// Files that will never have a name again. The leader has all members delete them.
     pub(crate) obsolete: BTreeSet<BlobFileId>,
@@ -59,7 +59,7 @@ impl Store {
         self.forget_all_wanted()
     }
 
-    /// Makes this member store only its share from now on. `random` determines its positions on the ring.
+    /// Makes this a placed member from now on. `random` determines its positions on the ring.
     ///
     /// # Errors
     /// The marker cannot be written.
@@ -73,7 +73,7 @@ impl Store {
         self.read_placement()
     }
 
-    /// Whether this member stores only its share of the files.
+    /// Whether this member stores only the files that are assigned to it.
     pub fn is_placed(&self) -> bool {
         self.state.lock().placed.is_some()
     }
@@ -91,7 +91,7 @@ impl Store {
     /// ones that a crash has left there.
     ///
     /// # Errors
-    /// The operating system refused.
+    /// A system call failed.
     pub fn list(&self, first: u8) -> io::Result<Vec<BlobFileId>> {
         for id in self.ids_in(NEW_DIR)?.into_iter().filter(|id| id.0[0] == first) {
             let _moves = self.moves.lock();
@@ -111,7 +111,7 @@ impl Store {
         Ok(ids)
     }
 
-    /// Opens the file at `path` as a piece.
+    /// Opens the file at `path` as a blob file.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -125,7 +125,7 @@ impl Store {
     /// The length of a file's data if this member keeps a complete, durable copy. A damaged one is quarantined.
     ///
     /// # Errors
-    /// The operating system refused.
+    /// A system call failed.
     pub fn length(&self, id: BlobFileId) -> io::Result<Option<u64>> {
         for path in [new_path(id), settled_path(id)] {
             match self.open_at(id, &path) {
@@ -146,7 +146,7 @@ impl Store {
     /// As [`Store::length`], for a member that wants to remove its own copy. Cancels this member's intention to do so.
     ///
     /// # Errors
-    /// The operating system refused.
+    /// A system call failed.
     pub fn confirm(&self, id: BlobFileId) -> io::Result<Option<u64>> {
         {
             // Waits for a removal that has already been decided.
@@ -169,7 +169,7 @@ impl Store {
     /// Deletes files that will never have a name again. Local readers and backups keep them until they finish.
     ///
     /// # Errors
-    /// The operating system refused.
+    /// A system call failed.
     pub fn delete(&self, ids: &[BlobFileId]) -> io::Result<()> {
         for id in ids {
             let _moves = self.moves.lock();
@@ -199,7 +199,7 @@ impl Store {
     /// if it lacks the source, only others will.
     ///
     /// # Errors
-    /// The operating system refused.
+    /// A system call failed.
     pub fn begin_copy(
         self: &Arc<Self>,
         source: BlobFileId,
@@ -217,7 +217,7 @@ impl Store {
     /// How much this member may still store.
     ///
     /// # Errors
-    /// The operating system refused.
+    /// A system call failed.
     pub fn room_bytes(&self) -> io::Result<u64> {
         self.space().room_bytes(self.disk())
     }
@@ -227,7 +227,7 @@ impl Trim {
     /// Removes those of these files whose removal has not been cancelled. Returns how many.
     ///
     /// # Errors
-    /// The operating system refused.
+    /// A system call failed.
     pub fn finish(self, confirmed: &[BlobFileId]) -> io::Result<usize> {
         let mut count = 0;
         for id in confirmed {

@@ -1,11 +1,11 @@
-//! Keeps deleted pieces until they are archived.
+//! Keeps deleted blob files until they are archived.
 //!
 //! ```text
 //! blobs/gone/<id> ─► blobs/retained/<id> ─► archived ─► removed
 //! ```
 //! The file `blobs/RETAIN` turns this on, so it applies to the clean-up at the start, too.
 //!
-//! Invariant: a retained piece never counts as a copy. Only [`Store::open_retained`] finds it.
+//! Invariant: a retained blob file never counts as a copy. Only [`Store::open_retained`] finds it.
 
 use crate::blob_file::{BlobFile, ReadError};
 use crate::store::{Store, found};
@@ -16,16 +16,16 @@ use std::sync::atomic::Ordering;
 const RETAIN_PATH: &str = "blobs/RETAIN";
 const RETAINED_DIR: &str = "blobs/retained";
 
-/// The path of a retained piece.
+/// The path of a retained blob file.
 pub fn retained_path(id: BlobFileId) -> String {
     format!("{RETAINED_DIR}/{id}")
 }
 
 impl Store {
-    /// Retains deleted pieces from now on, durably, or stops that and removes those that were retained.
+    /// Retains deleted blob files from now on, durably, or stops that and removes those that were retained.
     ///
     /// # Errors
-    /// The operating system refused. The change applies until the next start anyway.
+    /// A system call failed. The change applies until the next start anyway.
     pub fn set_retains(&self, retains: bool) -> io::Result<()> {
         match (self.retains.swap(retains, Ordering::AcqRel), retains) {
             (false, true) => {
@@ -40,7 +40,7 @@ impl Store {
         }
     }
 
-    /// The retained pieces.
+    /// The retained blob files.
     ///
     /// # Errors
     /// The directory cannot be listed.
@@ -48,15 +48,15 @@ impl Store {
         self.ids_in(RETAINED_DIR)
     }
 
-    /// Removes retained pieces.
+    /// Removes retained blob files.
     ///
     /// # Errors
-    /// The operating system refused. Call it again.
+    /// A system call failed. Call it again.
     pub fn release(&self, ids: &[BlobFileId]) -> io::Result<()> {
         ids.iter().try_for_each(|id| found(self.disk.remove(&retained_path(*id))).map(drop))
     }
 
-    /// As [`Store::open_here`], but also finds a retained piece.
+    /// As [`Store::open_here`], but also finds a retained blob file.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -67,13 +67,13 @@ impl Store {
         }
     }
 
-    /// Reads whether the last run retained pieces.
+    /// Reads whether the last run retained blob files.
     pub(crate) fn read_retention(&self) -> io::Result<()> {
         self.retains.store(found(self.disk.open(RETAIN_PATH).map(drop))?, Ordering::Release);
         Ok(())
     }
 
-    /// Removes or retains the file of a piece that has lost its name.
+    /// Removes or retains the file of a blob file that has lost its name.
     pub(crate) fn discard(&self, id: BlobFileId, path: &str) -> io::Result<()> {
         if !self.retains.load(Ordering::Acquire) {
             return found(self.disk.remove(path)).map(drop);

@@ -1,16 +1,17 @@
-//! How much uploads may still write. An upload of known length is refused at its start if the disk has no room for it.
+//! Disk space reservations of uploads. An upload of known length is rejected at its start if the disk has no room for
+//! it.
 //!
-//! Space that running uploads were promised and have not written yet is taken. Deliberately not here: allocation of files
-//! ahead of use. Some file systems can only do that by writing zeros, which would double the work.
+//! Space that running uploads have reserved but not yet written counts as used. Deliberately not here: preallocating
+//! files. Some file systems can only do that by writing zeros, which would double the work.
 
 use env::Disk;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Promised at a time when the length is not known.
+/// Bytes reserved at a time for an upload of unknown length.
 const STEP_BYTES: u64 = 64 << 20;
 
-/// What is promised to running uploads.
+/// The space that running uploads have reserved.
 #[derive(Default)]
 pub(crate) struct Space {
     promised_bytes: AtomicU64,
@@ -18,17 +19,17 @@ pub(crate) struct Space {
     pub(crate) spare_bytes: AtomicU64,
 }
 
-/// What one upload was promised and has not written.
+/// The bytes that one upload has reserved and not yet written.
 #[derive(Default)]
 pub(crate) struct Promise {
     bytes: u64,
 }
 
 impl Space {
-    /// Promises more.
+    /// Reserves `bytes` more.
     ///
     /// # Errors
-    /// `StorageFull`: the disk does not have it, beside what it promised before.
+    /// `StorageFull`: the disk has no room for them in addition to the existing reservations.
     pub(crate) fn promise(&self, disk: &dyn Disk, promise: &mut Promise, bytes: u64) -> io::Result<()> {
         let before = self.promised_bytes.fetch_add(bytes, Ordering::Relaxed);
         let taken = before.saturating_add(bytes).saturating_add(self.spare_bytes.load(Ordering::Relaxed));
@@ -44,7 +45,7 @@ impl Space {
         }
     }
 
-    /// Makes sure that the upload may write so many bytes now, and counts them as written.
+    /// Deducts `bytes` from the upload's reservation, which is extended first if necessary.
     pub(crate) fn spend(&self, disk: &dyn Disk, promise: &mut Promise, bytes: u64) -> io::Result<()> {
         if promise.bytes < bytes {
             self.promise(disk, promise, STEP_BYTES.max(bytes))?;
@@ -54,14 +55,14 @@ impl Space {
         Ok(())
     }
 
-    /// What could still be promised.
+    /// The bytes that can still be reserved.
     pub(crate) fn room_bytes(&self, disk: &dyn Disk) -> io::Result<u64> {
         let taken =
             self.promised_bytes.load(Ordering::Relaxed).saturating_add(self.spare_bytes.load(Ordering::Relaxed));
         Ok(disk.free_bytes()?.saturating_sub(taken))
     }
 
-    /// Takes back what was not needed.
+    /// Releases the unused rest of a reservation.
     pub(crate) fn release(&self, promise: &mut Promise) {
         self.promised_bytes.fetch_sub(std::mem::take(&mut promise.bytes), Ordering::Relaxed);
     }

@@ -1,4 +1,4 @@
-//! The directories of pieces: who is where, and why. See the crate's text for the rules.
+//! The directories of blob files, and the moves between them. The crate's documentation has the rules.
 
 use crate::blob_file::{BlobFile, ReadError};
 use crate::held::Holds;
@@ -27,7 +27,7 @@ pub(crate) fn gone_path(id: BlobFileId) -> String {
     format!("{GONE_DIR}/{id}")
 }
 
-/// The directory of the pieces whose ids begin with this byte.
+/// The directory of the blob files whose ids begin with this byte.
 pub(crate) fn home_dir(first: u8) -> String {
     format!("blobs/{first:02x}")
 }
@@ -36,12 +36,13 @@ pub(crate) fn settled_path(id: BlobFileId) -> String {
     format!("{}/{id}", home_dir(id.0[0]))
 }
 
-/// Where a piece may be. It moves from `new` to its home to `gone`, so a search in this order does not miss it.
+/// The paths to try for a blob file. It moves from `new` to its settled path to `gone`, so a search in this order
+/// cannot miss it.
 pub fn places(id: BlobFileId) -> [String; 4] {
     [settled_path(id), new_path(id), settled_path(id), gone_path(id)]
 }
 
-/// Pieces that gained a name, and pieces that lost it.
+/// Blob files that gained a name, and blob files that lost it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Changes {
     /// These have one now.
@@ -50,51 +51,52 @@ pub struct Changes {
     pub dropped: Vec<BlobFileId>,
 }
 
-/// All pieces of a data directory.
+/// All blob files of a data directory.
 pub struct Store {
     pub(crate) disk: Arc<dyn Disk>,
     space: Space,
     pub(crate) state: Mutex<State>,
-    /// Held while a piece with a name, or one that has lost it, is looked for and moved.
+    /// Held while a file that has or had a name is looked up and moved.
     pub(crate) moves: Mutex<()>,
-    /// A piece has arrived that was wanted.
+    /// Signalled when a wanted file arrives.
     pub(crate) arrived: Condvar,
     pub(crate) spread: OnceLock<Arc<dyn Spread>>,
-    /// Grows when other members may remove what this process has uploaded and not named ([`Store::end_era`]).
+    /// Incremented when other members may remove this process's unnamed uploads ([`Store::end_era`]).
     pub(crate) era: AtomicU64,
-    /// Deleted pieces are kept until they are archived.
+    /// Deleted blob files are kept until they are archived.
     pub(crate) retains: AtomicBool,
-    /// Damaged pieces that were put aside.
+    /// Number of damaged files that were quarantined.
     quarantined_count: AtomicU64,
-    /// Files created in `new`, and how many of them the last sync of that directory covered. `None` after a sync that
-    /// failed: nobody knows which names are durable, and the next sync may not say so.
+    /// The number of files created in `new`; `synced_count` is how many of them the last sync of that directory
+    /// covered. It is `None` after a failed sync: it is then unknown which entries are durable, and a later sync may
+    /// falsely succeed.
     created_count: AtomicU64,
     synced_count: Mutex<Option<u64>>,
 }
 
 #[derive(Default)]
 pub(crate) struct State {
-    /// How many readers each piece has.
+    /// How many readers each blob file has.
     pub(crate) readers: BTreeMap<BlobFileId, u32>,
     /// Files in `gone`.
     pub(crate) gone: BTreeSet<BlobFileId>,
-    /// Copies that are being made of everything.
+    /// Copies of the data directory that are in progress.
     pub(crate) holds: Holds,
-    /// Pieces that this process uploads, which have no name yet, and those that it receives.
+    /// Blob files that this process uploads, which have no name yet, and those that it receives.
     pub(crate) uploads: BTreeSet<BlobFileId>,
-    /// Pieces that another member uploads, which have no name yet. This member may receive them.
+    /// Blob files that another member uploads, which have no name yet. This member may receive them.
     pub(crate) reserved: BTreeSet<BlobFileId>,
     /// Directories that exist, and those whose names have changed since the last [`Store::sync_moves`].
     dirs: BTreeSet<String>,
     pub(crate) moved: BTreeSet<String>,
     /// Only a member of a cluster has this.
     pub(crate) wanted: Option<Wanted>,
-    /// Only a member that stores its share of the pieces has this.
+    /// Only a placed member has this.
     pub(crate) placed: Option<Placed>,
 }
 
 impl Store {
-    /// The pieces in this data directory. Touches nothing.
+    /// The store of this data directory. Does no I/O.
     pub fn new(disk: Arc<dyn Disk>) -> Arc<Store> {
         Arc::new(Store {
             disk,
@@ -124,7 +126,7 @@ impl Store {
         self.space.spare_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    /// Begins a piece. `bytes` is the length, if it is known.
+    /// Begins a blob file. `bytes` is the length, if it is known.
     ///
     /// # Errors
     /// `StorageFull`: the disk has no room for that many bytes.
@@ -133,7 +135,7 @@ impl Store {
     }
 
     pub(crate) fn begin_at(self: &Arc<Self>, id: BlobFileId, path: String, bytes: Option<u64>) -> io::Result<Writer> {
-        // Before the file is there: without a name and an upload, it would be removed.
+        // Register the upload before the file exists. Otherwise it could be removed as an orphan.
         if !self.state.lock().uploads.insert(id) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
@@ -160,13 +162,13 @@ impl Store {
         }
     }
 
-    /// Gives the bytes of `source` a second owner, without copying them: the piece `id`, which has no name yet.
+    /// Creates the unnamed blob file `id` as a hard link to `source`.
     ///
     /// # Durability
     /// As [`Writer::finish`].
     ///
     /// # Errors
-    /// `Absent`: there is no such piece. Some file systems have no links.
+    /// `Absent`: `source` does not exist. Some file systems do not support hard links.
     pub fn copy(self: &Arc<Self>, source: BlobFileId, id: BlobFileId) -> Result<Unnamed, ReadError> {
         let mut waits = 0;
         let mut copied = loop {
@@ -210,7 +212,7 @@ impl Store {
         Ok(unnamed)
     }
 
-    /// Stands for a piece without a name that other members have. Dropping it removes no file.
+    /// A stand-in for an unnamed blob file that only other members have. Dropping it removes no file.
     pub fn placeholder(self: &Arc<Self>, id: BlobFileId) -> Unnamed {
         self.state.lock().reserved.insert(id);
         let (store, era) = (Arc::clone(self), self.era());
@@ -227,15 +229,15 @@ impl Store {
         }
     }
 
-    /// As [`Store::placeholder`], on the leader, for a piece that another member is about to upload. The piece counts as an
-    /// upload of this process: it is no orphan, and it is deleted everywhere if it gets no name.
+    /// As [`Store::placeholder`], on the leader, for a blob file that another member is about to upload. The blob file
+    /// counts as an upload of this process: it is no orphan, and it is deleted everywhere if it gets no name.
     pub fn reserve(self: &Arc<Self>, id: BlobFileId) -> Unnamed {
         let mut blob_file = self.placeholder(id);
         blob_file.is_own_upload = true;
         blob_file
     }
 
-    /// A file was created in `new`, or got its name there.
+    /// Counts a file that was created in `new`, or renamed there.
     pub(crate) fn note_created(&self) {
         self.created_count.fetch_add(1, Ordering::AcqRel);
     }
@@ -249,7 +251,8 @@ impl Store {
         Ok(())
     }
 
-    /// Makes the names of all files created in `new` before this call durable. Callers that wait share one sync.
+    /// Makes the directory entries of all files created in `new` before this call durable. Concurrent callers share one
+    /// sync.
     pub(crate) fn sync_new(&self) -> io::Result<()> {
         let needed = self.created_count.load(Ordering::Acquire);
         let mut synced = self.synced_count.lock();
@@ -269,7 +272,8 @@ impl Store {
         }
     }
 
-    /// Opens a piece, wherever it is. On a member of a cluster, this waits for a piece that is still being fetched.
+    /// Opens a blob file, wherever it is. On a member of a cluster, this waits for a blob file that is still being
+    /// fetched.
     ///
     /// # Errors
     /// See [`ReadError`].
@@ -298,8 +302,8 @@ impl Store {
         Err(ReadError::Absent(id))
     }
 
-    /// Keeps these pieces readable until the result is dropped, even if they lose their name meanwhile. The caller must
-    /// then check that they still have it.
+    /// Keeps these blob files readable until the result is dropped, even if they lose their name meanwhile. The caller
+    /// must then check that they still have it.
     pub fn pin(self: &Arc<Self>, ids: Vec<BlobFileId>) -> Pins {
         let mut state = self.state.lock();
         for id in &ids {
@@ -309,13 +313,13 @@ impl Store {
         Pins { store: Arc::clone(self), ids }
     }
 
-    /// Moves pieces to where they belong after a change that is durable. Repeating it does no harm.
+    /// Moves blob files to the directories that a durable change calls for. It is idempotent.
     ///
     /// # Durability
     /// None before [`Store::sync_moves`].
     ///
     /// # Errors
-    /// The operating system refused, and some pieces are where they were. Call it again.
+    /// A system call failed, and some blob files are where they were. Call it again.
     pub fn settle(&self, changes: &Changes) -> io::Result<()> {
         let _moves = self.moves.lock();
         for id in &changes.kept {
@@ -334,7 +338,7 @@ impl Store {
         changes.dropped.iter().try_for_each(|id| self.settle_dropped(*id))
     }
 
-    /// Moves a piece out of `new`. Returns whether it was there.
+    /// Moves a blob file out of `new`. Returns whether it was there.
     pub(crate) fn bring_home(&self, id: BlobFileId) -> io::Result<bool> {
         self.ensure_dir(&home_dir(id.0[0]))?;
         let is_there = found(self.disk.rename(&new_path(id), &settled_path(id)))?;
@@ -358,10 +362,11 @@ impl Store {
         Ok(())
     }
 
-    /// Removes pieces without a name that nobody reads any more. While a copy is made of everything, it removes none.
+    /// Removes files that have lost their name and have no readers. Removes none while a copy of the directory is in
+    /// progress.
     ///
     /// # Errors
-    /// The operating system refused. Call it again.
+    /// A system call failed. Call it again.
     pub fn clean(&self) -> io::Result<()> {
         let unread: Vec<BlobFileId> = {
             let state = self.state.lock();
@@ -390,14 +395,14 @@ impl Store {
         done
     }
 
-    /// Cleans up after the last run. `changes` are those of all batches that were replayed, which must be durable. With
-    /// `knows_all` unset, some batches are lost, so files in `new` may have a name that nobody can tell: they are kept.
+    /// Cleans up after the last run. `changes` are those of all replayed batches, which must be durable. If `knows_all`
+    /// is false, some batches are lost. Then any file in `new` may have a name, so these files are kept.
     ///
     /// # Cost
-    /// Lists `new` and `gone`, and looks for each dropped piece. Independent of the number of pieces.
+    /// Lists `new` and `gone`, and looks for each dropped blob file. Independent of the number of blob files.
     ///
     /// # Errors
-    /// The operating system refused. Nothing with a name was removed.
+    /// A system call failed. Nothing with a name was removed.
     pub fn start(&self, changes: &Changes, knows_all: bool) -> io::Result<()> {
         let kept: BTreeSet<BlobFileId> = changes.kept.iter().copied().collect();
         let dropped: BTreeSet<BlobFileId> = changes.dropped.iter().copied().collect();
@@ -414,7 +419,7 @@ impl Store {
         self.clean()
     }
 
-    /// The pieces with a durable name whose ids begin with this byte.
+    /// The blob files with a durable name whose ids begin with this byte.
     ///
     /// # Errors
     /// The directory cannot be listed.
@@ -422,11 +427,11 @@ impl Store {
         self.ids_in(&home_dir(first))
     }
 
-    /// Moves a damaged piece to `blobs/bad`, where nobody looks for it. Returns its path there; `None` if it is not where
-    /// pieces with a name are. A member of a cluster fetches it anew.
+    /// Quarantines a damaged blob file in `blobs/bad`, where no read finds it. Returns its new path, or `None` if it is
+    /// not a settled file. A cluster member fetches it again.
     ///
     /// # Errors
-    /// The operating system refused.
+    /// A system call failed.
     pub fn quarantine(&self, id: BlobFileId) -> io::Result<Option<String>> {
         let _moves = self.moves.lock();
         if !self.is_at_home(id)? {
@@ -441,12 +446,12 @@ impl Store {
         Ok(Some(path))
     }
 
-    /// Damaged pieces that were put aside since the start.
+    /// Number of damaged files that were quarantined since startup.
     pub fn quarantined_count(&self) -> u64 {
         self.quarantined_count.load(Ordering::Relaxed)
     }
 
-    /// Calls `each` with every piece that is where pieces with a name are, and its path.
+    /// Calls `each` with every settled blob file and its path.
     ///
     /// # Errors
     /// A directory cannot be listed.
@@ -457,7 +462,7 @@ impl Store {
         Ok(())
     }
 
-    /// The pieces in a directory. Other files are left alone.
+    /// The blob files in a directory. Other files are left alone.
     pub(crate) fn ids_in(&self, dir: &str) -> io::Result<Vec<BlobFileId>> {
         match self.disk.list(dir) {
             Ok(names) => Ok(names.iter().filter_map(|name| BlobFileId::parse(name.as_bytes())).collect()),
@@ -480,7 +485,7 @@ pub(crate) fn found(done: io::Result<()>) -> io::Result<bool> {
     }
 }
 
-/// Pieces that somebody reads.
+/// Keeps blob files readable until it is dropped.
 pub struct Pins {
     store: Arc<Store>,
     ids: Vec<BlobFileId>,
@@ -499,7 +504,7 @@ impl Drop for Pins {
     }
 }
 
-/// A whole piece that has no name yet. It is removed unless [`Unnamed::name`] is called.
+/// A whole blob file that has no name yet. It is removed unless [`Unnamed::name`] is called.
 pub struct Unnamed {
     store: Arc<Store>,
     id: BlobFileId,
@@ -511,7 +516,7 @@ pub struct Unnamed {
     pub(crate) is_own_upload: bool,
     /// See [`Store::placeholder`].
     is_placeholder: bool,
-    /// On a member that does not lead: keeps the leader's reservation of this piece alive.
+    /// On a member that does not lead: keeps the leader's reservation of this blob file alive.
     pub lease: Option<Arc<dyn Any + Send + Sync>>,
 }
 
@@ -538,13 +543,13 @@ impl Unnamed {
         self
     }
 
-    /// Leaves the piece to the leader, which has reserved it. This member keeps its file as it keeps a received one, unless it
-    /// has only passed it on.
+    /// Transfers the responsibility for the file to the leader, which has reserved it. This member keeps its copy like
+    /// a received one, unless it has only forwarded the upload.
     ///
     /// # Errors
     /// As [`Store::accept_received`].
     pub fn transfer_to_leader(mut self) -> io::Result<()> {
-        // If this member led later, it would delete a piece that has a name by then.
+        // Otherwise, if this member later became the leader, it would delete a file that has a name by then.
         self.is_own_upload = false;
         let store = Arc::clone(&self.store);
         let is_staged = store.with_placed(|placed| placed.staged.contains(&self.id)) == Some(true);
@@ -571,7 +576,7 @@ impl Unnamed {
         self.crc64
     }
 
-    /// The piece gets a name now: from here on, the journal decides about it. Returns its id.
+    /// Marks the file as named, so that only the journal decides from now on whether it is kept. Returns its id.
     pub fn name(mut self) -> BlobFileId {
         self.is_named = true;
         self.id

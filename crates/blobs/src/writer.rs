@@ -1,6 +1,6 @@
-//! Writes a piece: data through one buffer, then the table and the footer, then the syncs.
+//! Writes a blob file: data through one buffer, then the table and the footer, then the syncs.
 //!
-//! Deliberately not here: where the bytes come from, and the name that the piece gets.
+//! Deliberately not here: where the bytes come from, and the name that the blob file gets.
 //!
 //! Invariant: a file whose writer was dropped before [`Writer::finish`] is removed.
 
@@ -16,17 +16,17 @@ use std::sync::Arc;
 
 /// Bytes that are written at once.
 pub const BUFFER_BYTES: usize = 256 << 10;
-/// The device starts writing after so many bytes. So few pages wait for the sync at the end, and the journal's syncs in
-/// between stay fast.
+/// Writeback starts after this many bytes. So the final sync has few dirty pages, and the journal's syncs meanwhile
+/// stay fast.
 const WRITEBACK_BYTES: u64 = 8 << 20;
 
 const _: () = assert!(BUFFER_BYTES.is_multiple_of(BLOCK_BYTES), "only the last buffer ends within a block");
 
-/// One piece that is being written.
+/// One blob file that is being written.
 pub struct Writer {
     store: Arc<Store>,
     id: BlobFileId,
-    /// Where it is until it is whole. Only a received piece moves then.
+    /// Its path until it is complete. Only a received file is renamed then.
     path: String,
     file: Arc<dyn File>,
     buffer: Vec<u8>,
@@ -36,7 +36,7 @@ pub struct Writer {
     behind_bytes: u64,
     sum: Crc64,
     promise: Promise,
-    /// Receives the bytes in a cluster, once the first are written.
+    /// In a cluster, the replication of this file. It starts with the first write.
     copying: Option<Box<dyn Copying>>,
     era: u64,
     is_finished: bool,
@@ -77,7 +77,8 @@ impl Writer {
         self.written_bytes + self.buffer.len() as u64
     }
 
-    /// Copies bytes into the buffer, and returns how many. None: call [`Writer::flush`] first, or the piece is full.
+    /// Copies bytes into the buffer and returns how many. If that is 0, the buffer needs a [`Writer::flush`] or the
+    /// file is full.
     pub fn take(&mut self, bytes: &[u8]) -> usize {
         let left = usize::try_from(BLOB_FILE_BYTES_MAX - self.bytes()).unwrap_or(usize::MAX);
         let count = bytes.len().min(BUFFER_BYTES - self.buffer.len()).min(left);
@@ -90,7 +91,7 @@ impl Writer {
         &self.buffer
     }
 
-    /// Whether the piece has no room for more.
+    /// Whether the blob file has no room for more.
     pub fn is_full(&self) -> bool {
         self.bytes() == BLOB_FILE_BYTES_MAX
     }
@@ -103,7 +104,7 @@ impl Writer {
     /// Writes the full buffer. May wait for the device.
     ///
     /// # Errors
-    /// `StorageFull`, or the operating system refused. Drop the writer then.
+    /// `StorageFull`, or a system call failed. Drop the writer then.
     pub fn flush(&mut self) -> io::Result<()> {
         assert!(self.must_flush() || self.is_full(), "only the last block of a piece is short");
         self.write_out()?;
@@ -111,7 +112,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Has the other members receive what is written. `crc64` is the checksum of everything, once that is known.
+    /// Replicates the written bytes to the other members. `crc64` is the checksum of all data, once that is known.
     fn copy_written(&mut self, crc64: Option<u64>) {
         if self.is_received() {
             return;
@@ -139,30 +140,30 @@ impl Writer {
         Ok(())
     }
 
-    /// Completes the piece. It has no name yet.
+    /// Completes the blob file. It has no name yet.
     ///
     /// # Durability
-    /// On return, the piece survives power loss. In a cluster, a majority of the members has it.
+    /// On return, the blob file survives power loss. In a cluster, a majority of the members has it.
     /// # Cost
     /// Two syncs: one of the file, and one of its directory, which all uploads that wait for it share.
     /// # Errors
-    /// The operating system refused. The file is removed.
+    /// A system call failed. The file is removed.
     pub fn finish(self) -> io::Result<Unnamed> {
         assert!(!self.is_received(), "the sender's checksum must be compared");
         self.complete(None)
     }
 
-    /// As [`Writer::finish`], for a piece that another member sent. `crc64` is the checksum of what it sent.
+    /// As [`Writer::finish`], for a blob file that another member sent. `crc64` is the checksum of what it sent.
     ///
     /// # Errors
-    /// `InvalidData`: these are other bytes. They were never where a name finds them.
+    /// `InvalidData`: the checksum does not match. The file was never visible to readers.
     pub fn finish_received(self, crc64: u64) -> io::Result<Unnamed> {
         self.complete(Some(crc64))
     }
 
     fn complete(mut self, crc64: Option<u64>) -> io::Result<Unnamed> {
         self.write_out()?;
-        // Before it gets its place: if its name is committed just then, it is served.
+        // Verify before the rename: if its name is committed at that moment, the file is served at once.
         if crc64.is_some_and(|crc64| crc64 != self.sum.value()) {
             return Err(io::ErrorKind::InvalidData.into());
         }

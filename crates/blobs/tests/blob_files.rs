@@ -1,4 +1,4 @@
-//! Writing and reading pieces: lengths around the limits of blocks and buffers, damage, a full disk.
+//! Writing and reading blob files: lengths around the limits of blocks and buffers, damage, a full disk.
 
 use base::BlobFileId;
 use base::checksum::Crc64;

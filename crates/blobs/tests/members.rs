@@ -1,5 +1,5 @@
-//! Pieces of a member of a cluster: what is missing is known, whatever happens, and nothing gets a name that the others may
-//! have removed.
+//! Blob files of a member of a cluster: what is missing is known, whatever happens, and nothing gets a name that the
+//! others may have removed.
 
 use base::BlobFileId;
 use base::checksum::Crc64;
@@ -287,7 +287,7 @@ fn without_file_descriptors_nothing_is_taken_for_absent() {
     store.settle(&named()).unwrap();
     disk.inject(Fault::Descriptors);
     assert!(store.has_name(ID).is_err() && store.has(ID).is_err() && store.quarantine(ID).is_err());
-    // Or else it would not compare its pieces with those of another member.
+    // Or else it would not compare its blob files with those of another member.
     assert!(Store::new(Arc::new(disk.clone())).resume().is_err());
     disk.heal(Fault::Descriptors);
     assert!(store.has_name(ID).unwrap() && store.has(ID).unwrap());

@@ -1,8 +1,8 @@
-//! Random histories of uploads, deletes, checkpoints, kills and power cuts: after each start, the pieces on disk are those
-//! that have a name, and each has its bytes.
+//! Random histories of uploads, deletes, checkpoints, kills and power cuts: after each start, the blob files on disk
+//! are those that have a name, and each has its bytes.
 //!
-//! The pieces are real, on a simulated disk. The journal and the checkpoints are models: a list of batches of which a
-//! prefix is durable, and a snapshot of names that is taken while they change.
+//! The blob files are real, on a simulated disk. The journal and the checkpoints are models: a list of batches of which
+//! a prefix is durable, and a snapshot of names that is taken while they change.
 //!
 //! Each rule of the crate's text has a planted bug that breaks it, and the test must notice.
 
@@ -144,7 +144,7 @@ impl World {
         }
     }
 
-    /// The piece of an upload becomes that of an object. Its owner changes, no file does.
+    /// The blob file of an upload becomes that of an object. Its owner changes, no file does.
     fn complete(&mut self, name: &'static str, upload: &'static str) {
         if let Some(id) = self.current(upload) {
             let dropped = self.current(name).into_iter().collect();
@@ -294,7 +294,7 @@ fn each_rule_is_needed() {
     }
 }
 
-/// A reader that pinned the pieces of a body gets all of it, though it was deleted meanwhile.
+/// A reader that pinned the blob files of a body gets all of it, though it was deleted meanwhile.
 #[test]
 fn a_pinned_blob_file_is_readable_until_the_reader_has_gone() {
     let disk = SimDisk::new();

@@ -22,7 +22,7 @@ const REST_PER_READING: u32 = 2;
 pub struct Pace(AtomicU64);
 
 impl Pace {
-    /// Fills `buf` piece by piece, as `read` does with a piece and its place in `buf`. A short piece is the last.
+    /// Fills `buf` in chunks. `read` gets the offset of a chunk in `buf`, and the chunk. A short read ends it.
     pub fn read_chunks(
         &self,
         buf: &mut [u8],

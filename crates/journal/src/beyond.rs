@@ -1,9 +1,9 @@
-//! What follows the first bad record: bytes that may be lost, or proof that the record had been synced.
+//! Searches the bytes after the first bad record for proof that this record had been synced.
 //!
 //! After a power loss, everything beyond the last durable frontier may have holes, because pages reach the device in
-//! any order. So valid records may follow a bad one, and none of them was acknowledged. But each record states the
-//! frontier that its writer knew. If a later valid record has a frontier beyond the bad record, the bad bytes had been
-//! synced and changed afterwards: that is damage, not a crash.
+//! any order. So valid records may follow a bad one without ever having been durable. But each record stores the
+//! durable frontier at the time of its append. If a later valid record has a frontier beyond the bad record, then the
+//! bad bytes were synced and changed afterwards. That is damage, not a torn write.
 //!
 //! Deliberately not here: deciding what to do. Recovery does that (`recover.rs`).
 
@@ -18,13 +18,13 @@ use crate::window::Window;
 /// What follows a bad record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Beyond {
-    /// Bytes up to the last one that is not zero. Cutting at the bad record loses these.
+    /// Bytes up to the last non-zero one. Truncating at the bad record discards them.
     pub(crate) bytes: u64,
     /// Valid records among them.
     pub(crate) records: u64,
     /// A valid record that was written after the bad record had been synced.
     pub(crate) proof: Option<Position>,
-    /// Whether some of the bytes are in the bad record's own segment.
+    /// How many of these bytes are in the bad record's own segment.
     pub(crate) bytes_in_segment: u64,
 }
 
@@ -67,7 +67,8 @@ impl Beyond {
     }
 }
 
-/// Opens the segment. `None` if the file has no valid header and nothing else: a crash left it while it was created.
+/// Opens the segment. Returns `None` if the file has no valid header and only zeros after it, which is what a crash
+/// during its creation leaves.
 ///
 /// # Errors
 /// `Corrupt`: the header is damaged and bytes follow it. A header is durable before the first record is written.

@@ -1,7 +1,7 @@
 //! Errors of the journal, by meaning.
 //!
-//! Deliberately not here: what to do about them. `Full` is reported to the client and ends by itself. `Corrupt` is for
-//! the operator. `SyncFailed` and `WriteFailed` were already passed to the fatal hook.
+//! Deliberately not here: handling them. `Full` is temporary, and is reported to the client. `Corrupt` needs the
+//! operator. `SyncFailed` and `WriteFailed` have already been passed to the fatal hook.
 
 use std::fmt;
 use std::io;
@@ -21,8 +21,8 @@ pub enum Error {
         /// Its length.
         body_bytes: u64,
     },
-    /// There is no room: no space on the device, or no file descriptor for the next segment. Appending works again when
-    /// there is.
+    /// The device is full, or there is no file descriptor for the next segment. Appends succeed again once that is
+    /// resolved.
     Full,
     /// Bytes that were written and synced have changed. The journal changed nothing.
     Corrupt {
@@ -55,14 +55,14 @@ pub enum Error {
         /// The position that was asked for.
         at: Position,
     },
-    /// The visitor of a scan refused a record.
+    /// The visitor of a scan returned an error for a record.
     Visitor {
         /// The position of the record.
         at: Position,
         /// Its reason.
         source: BoxError,
     },
-    /// The operating system refused.
+    /// A system call failed.
     Io {
         /// What was attempted.
         op: &'static str,
@@ -109,7 +109,7 @@ impl Error {
         if is_space(&source) || env::is_out_of_descriptors(&source) { Error::Full } else { Error::io(op, file, source) }
     }
 
-    /// Whether the process or the machine has too many files open. Nothing was tried then, and a later attempt can succeed.
+    /// Whether the process or the machine has too many open files. The operation had no effect, and can be retried.
     pub fn is_out_of_descriptors(&self) -> bool {
         matches!(self, Error::Io { source, .. } if env::is_out_of_descriptors(source))
     }
@@ -120,7 +120,7 @@ impl Error {
     }
 }
 
-/// Whether the operating system refused for lack of space, or because files may not be longer (`ulimit -f`).
+/// Whether a system call failed for lack of space or quota, or because of the file size limit (`ulimit -f`).
 pub fn is_space(error: &io::Error) -> bool {
     use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
     matches!(error.kind(), StorageFull | QuotaExceeded | FileTooLarge)

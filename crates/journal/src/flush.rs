@@ -1,15 +1,15 @@
-//! The flusher: one thread that syncs for all writers, prepares the next segment and states the frontier.
+//! The flusher: one thread that syncs for all writers (group commit), allocates the next segment and writes marks.
 //!
-//! One turn does, in this order:
-//! 1. Sync, if it is due. Everything appended so far is written and synced once, and the tasks that wait for it are
-//!    woken. Meanwhile the next group of writers gathers. Writers that were just woken get a moment to join it: see
-//!    [`Journal::run_flusher`].
-//! 2. Prepare the next segment. If there was no space, try again every [`RETRY_MS`].
-//! 3. After [`MARK_MS`] without appends, write a mark that states the frontier.
+//! Each turn of its loop does, in this order:
+//! 1. Sync, if a sync is due. Everything appended so far is written and synced once, and the tasks that wait for it are
+//!    woken. Meanwhile the next group of writers forms. The next sync waits briefly for the woken writers to join that
+//!    group: see [`Journal::run_flusher`].
+//! 2. Allocate the next segment. If there is no space, retry every [`RETRY_MS`].
+//! 3. After [`MARK_MS`] without appends, write a mark that records the durable frontier.
 //!
 //! # Invariants
-//! - `durable` moves only after every file with bytes before it was synced.
-//! - After a failed sync no other is tried (Rebello et al., ATC '20).
+//! - `durable` advances only after every file that has bytes before it was synced.
+//! - A failed sync is never retried, and no other sync follows it (Rebello et al., ATC '20).
 //! - Only this thread and `close` sync. A request never does.
 
 use std::sync::Arc;
@@ -28,17 +28,17 @@ use crate::waiters::Registered;
 pub const SYNC_INTERVAL_MS: u64 = 1000;
 /// The time between two attempts to allocate the next segment.
 pub const RETRY_MS: u64 = 250;
-/// After this time without appends, a mark states the frontier.
+/// After this time without appends, a mark records the durable frontier.
 pub const MARK_MS: u64 = 100;
 
-/// The longest time that a sync waits for more writers to join. A writer that never returns costs the others this time
-/// once.
+/// The longest time that a sync waits for more writers to join its group. A writer that stops writing delays the others
+/// by this time, once.
 const GATHER_US_MAX: u64 = 2000;
 
 const NS_PER_US: u64 = 1000;
 const NS_PER_MS: u64 = 1_000_000;
 
-/// When the flusher did what, and what it was asked for.
+/// The flusher's schedule: when it last synced and allocated, and whether a sync is requested.
 pub(crate) struct Pace {
     requested: bool,
     synced_ns: u64,
@@ -59,7 +59,8 @@ impl Journal {
         self.request(Registered::Early);
     }
 
-    /// The flusher is woken by the first request, after which others may join, and by the last one that it expects.
+    /// Requests a sync. Only two requests wake the flusher: the first one of a group, and the one that completes the
+    /// group.
     fn request(&self, registered: Registered) {
         let mut pace = self.pace.lock();
         let is_first = !std::mem::replace(&mut pace.requested, true);
@@ -68,8 +69,8 @@ impl Journal {
         }
     }
 
-    /// Ready when every record with content before `end` is on the device. In [`SyncMode::Always`], polling also
-    /// requests the sync. In other modes it comes with the next one; see [`Journal::request_sync`].
+    /// Ready when every record with content before `end` is durable. In [`SyncMode::Always`], polling also requests the
+    /// sync. In other modes the caller waits for the next sync; see [`Journal::request_sync`].
     ///
     /// # Errors
     /// `Stopped`: the record will never be synced. `Full`: it cannot be written now. In both cases the outcome is
@@ -89,7 +90,7 @@ impl Journal {
     }
 
     fn settled(&self, end: Position) -> Poll<Result<(), Error>> {
-        // Marks after the last content need not be durable, and no sync is made for them.
+        // Marks after the last record with content need not be durable, and trigger no sync.
         let end = end.min(self.content_end());
         if end <= self.durable() {
             return Poll::Ready(Ok(()));
@@ -97,7 +98,8 @@ impl Journal {
         if self.stopped.load(Ordering::Acquire) {
             return Poll::Ready(Err(Error::Stopped));
         }
-        // Bytes in flight keep their place, so nothing before them can have failed alone.
+        // Unwritten bytes keep their positions and are retried in order. So only a record that ends after `written` is
+        // affected.
         if self.stuck.load(Ordering::Acquire) && self.written() < end {
             return Poll::Ready(Err(Error::Full));
         }
@@ -106,15 +108,15 @@ impl Journal {
 
     /// Flushes until the journal is closed or stops. Call it once, on a thread of its own.
     ///
-    /// Before a sync it waits for the writers of the last group to return, for at most as long as the last sync took
-    /// and at most `GATHER_US_MAX`. Otherwise the first writer to return would have a sync nearly to itself, the others
-    /// would wait for the next one, and every write would take two syncs.
+    /// Before a sync it waits for the writers of the previous group to write again, for at most the duration of the
+    /// last sync and at most `GATHER_US_MAX`. Otherwise the first of them would start a sync almost alone, the others
+    /// would wait for the next one, and every write would take the time of two syncs.
     pub fn run_flusher(&self) {
         while self.refuse_when_stopped().is_ok() {
             self.gather();
-            // By now these tasks have woken each other, unless the first of them does not exist any more.
+            // Normally the first woken task has woken the others by now. This covers the case that it was dropped.
             self.waiters.wake_reached();
-            // Appending reports a lack of space and errors of the system. The next turn tries again.
+            // Errors are ignored here: appends report a full device and I/O errors, and the next turn retries.
             let pause = self.turn().unwrap_or(Duration::from_millis(RETRY_MS));
             let pause = if self.waiters.has_reached() { Duration::from_micros(GATHER_US_MAX) } else { pause };
             let mut pace = self.pace.lock();
@@ -135,7 +137,7 @@ impl Journal {
         }
     }
 
-    /// One turn of the flusher: does what is due. Returns how long nothing will be due, unless it is asked for.
+    /// Runs one turn of the flusher. Returns how long the flusher may sleep if no sync is requested.
     ///
     /// For simulations without threads. Otherwise call [`Journal::run_flusher`].
     pub fn flusher_turn(&self) -> Result<Duration, Error> {
@@ -166,7 +168,7 @@ impl Journal {
         if !self.tail.lock().unsynced.is_empty() {
             return true;
         }
-        // In `Always`, nobody waits for some records, such as the lease of a job.
+        // `Always` also needs the timer, because no task waits for some records, such as the lease of a job.
         let by_time = self.sync_mode() != SyncMode::Os && SYNC_INTERVAL_MS * NS_PER_MS <= elapsed_ns;
         self.durable() < self.content_end() && (requested || by_time)
     }
@@ -186,7 +188,7 @@ impl Journal {
         due
     }
 
-    /// Whether the frontier is stated already.
+    /// Writes a mark if the journal has been idle for [`MARK_MS`]. Returns false if a mark is needed but not due yet.
     fn mark_when_idle(&self, now_ns: u64) -> Result<bool, Error> {
         if self.durable() < self.content_end() || self.tail.lock().last_is_mark {
             return Ok(true);
@@ -202,7 +204,7 @@ impl Journal {
     /// Writes and syncs everything appended so far, and wakes the tasks that wait for it.
     ///
     /// # Cost
-    /// One `fdatasync`, and one for each segment completed since the last.
+    /// One `fdatasync`, plus one for each segment that was sealed since the last sync.
     /// # Errors
     /// `Full`: the device had no space for the last records; all records before them are durable. After a failed sync, the
     /// journal has called the fatal hook and has stopped.
@@ -254,15 +256,15 @@ impl Journal {
         self.waiters.wake_first();
     }
 
-    /// Syncs everything, writes a mark that states this, and closes the journal. Appending is refused from then on;
-    /// reading still works.
+    /// Syncs everything, writes and syncs a final mark, and closes the journal. Later appends are rejected; reads still
+    /// work.
     ///
     /// # Durability
-    /// Everything appended before is durable, and any later change to it will be detected.
+    /// Everything appended is durable, and recovery will detect any later damage to it.
     ///
     /// # Errors
-    /// The journal is closed all the same. `Full`: the device had no space for the last records, and they are lost. No
-    /// client was told that they are written.
+    /// The journal is closed even then. `Full`: the device had no space for the last records, and they are lost. They
+    /// were never acknowledged to a client.
     pub fn close(&self) -> Result<(), Error> {
         let synced = self.sync_and_mark();
         self.stopped.store(true, Ordering::Release);
@@ -275,14 +277,14 @@ impl Journal {
     fn sync_and_mark(&self) -> Result<(), Error> {
         self.sync()?;
         match if self.append_mark() { self.sync() } else { Ok(()) } {
-            // Without the mark nothing is lost.
+            // Omitting the mark loses no data.
             Err(Error::Full) => Ok(()),
             marked => marked,
         }
     }
 }
 
-/// Frees the unused space of a sealed segment. If the system refuses, only that space is lost.
+/// Frees the unused space of a sealed segment. A failure is ignored, because it only wastes that space.
 fn trim(segment: &Segment, end: u32) {
     segment.file.truncate(u64::from(end)).ok();
 }

@@ -9,14 +9,14 @@
 //! # Invariants
 //! - `durable <= written <= tail`, and each only grows.
 //! - Records are in the order in which `append` returned their positions, without holes between them.
-//! - Before a reply is sent, its bytes are in the page cache: callers use `write_through` or `poll_durable`.
+//! - A record is in the page cache before its reply is sent: callers use `write_through` or `poll_durable`.
 //! - Locks are taken in the order `prepare`, `syncing`, `writer`, `tail`. An ordinary append takes `tail` alone.
 //! - No byte is written beyond allocated space.
 //!
 //! # Limits, and why
-//! - On a device that cannot allocate ahead (copy-on-write file systems), a write may fail for lack of space. The bytes
-//!   are then kept and written later. Callers that wait for them get [`Error::Full`]; the outcome of their records is
-//!   unknown until there is space or the process ends.
+//! - On a file system that cannot preallocate (copy-on-write), a write may fail for lack of space. The bytes are then
+//!   kept and written later. Callers that wait for them get [`Error::Full`]; the outcome of their records is unknown
+//!   until there is space or the process exits.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
@@ -44,7 +44,7 @@ pub enum SyncMode {
     Always = 0,
     /// Once a second: a power loss costs about a second of writes.
     EverySec = 1,
-    /// When the operating system does, at the end of a segment, at close, and on request.
+    /// By the operating system's writeback, and also at the end of a segment, at close, and on request.
     Os = 2,
 }
 
@@ -64,17 +64,17 @@ pub struct Options {
     pub segment_bytes: u32,
     /// When appended bytes are synced.
     pub sync: SyncMode,
-    /// A random number from [`env::Entropy`], new at each opening. It is part of the checksums of new segments, so
-    /// clients cannot store values that look like records.
+    /// A random number from [`env::Entropy`], drawn anew each time the journal is opened. It is mixed into the
+    /// checksums of new segments, so clients cannot store values that look like records.
     pub salt: u64,
     /// The clock for marks and for the flusher.
     pub clock: Arc<dyn Clock>,
     /// Called once when the journal stops, with the reason: a failed sync or write, or the argument of
-    /// [`Journal::stop`]. The real hook ends the process. If it returns, the journal has stopped.
+    /// [`Journal::stop`]. The production hook exits the process. If a hook returns, the journal stays stopped.
     pub fatal: Box<dyn Fn(&Error) + Send + Sync>,
 }
 
-/// The place of an appended record.
+/// The start and the end of an appended record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Appended {
     /// Its first byte: the position to keep in an index.
@@ -95,12 +95,12 @@ pub struct Journal {
     pub(crate) suspect: Mutex<Option<SegmentId>>,
     /// Bytes in flight could not be written for lack of space.
     pub(crate) stuck: AtomicBool,
-    /// The device had no space at the last attempt. Appends do not try again.
+    /// The last allocation or write found the device full. Appends do not retry it; the flusher does.
     pub(crate) full: AtomicBool,
     tail_at: AtomicU64,
     written_at: AtomicU64,
     pub(crate) durable_at: AtomicU64,
-    /// End of the last record that is not a mark: syncs are made up to here.
+    /// End of the last record with content. Only records before this position trigger a sync.
     content_end: AtomicU64,
     /// End of the last record with effects.
     effects_end: AtomicU64,
@@ -140,7 +140,8 @@ impl Journal {
         let at = opened.recovered.tail;
         let capacity = allocated(&opened.active)?;
         let tail = Tail::new(Arc::clone(&opened.active), at, capacity, opened.last_is_mark, options.segment_bytes);
-        // A final mark is no content. So checkpoints begin before it, and the next opening still reads its time.
+        // A trailing mark is not content. So checkpoints start before it, and the next recovery still reads its
+        // timestamp.
         let has_mark = opened.last_is_mark && opened.active.first() < at;
         let content_end = if has_mark { Position { offset: at.offset - HEAD_BYTES, ..at } } else { at };
         let journal = Journal {
@@ -172,19 +173,21 @@ impl Journal {
         Ok((Arc::new(journal), opened.recovered))
     }
 
-    /// Appends one record and returns its place. `head.kind` must be one with content.
+    /// Appends one record and returns its position. `head.kind` must be a kind with content.
     ///
     /// # Durability
-    /// None yet, not even if the process ends: call [`Journal::write_through`] or [`Journal::poll_durable`].
+    /// None yet: the record does not even survive a process crash. Call [`Journal::write_through`] or
+    /// [`Journal::poll_durable`].
     /// # Order
-    /// If two calls follow each other, their records do, too. Callers keep their partition locked during the call.
+    /// Records are in the order of the calls. Callers keep their partition locked during the call.
     /// # Cost
     /// Two checksums, then one copy under a lock. No system call and no allocation, unless the buffer
     /// ([`crate::TAIL_BYTES_MAX`]) or the segment is full, or the record is large.
     /// # Errors
-    /// Nothing was appended. `Full` goes away when there is space; records with [`Reserve::Use`] get it later than
-    /// others. A record with [`Reserve::Applied`] gets no `Full`: it waits in memory, and [`Journal::write_through`]
-    /// reports that it is not written. If you can still refuse the command, call [`Journal::ensure_room`] first.
+    /// Nothing was appended. `Full` lasts until there is space; records with [`Reserve::Use`] get it only when the
+    /// reserve is exhausted. A record with [`Reserve::Applied`] never gets `Full`: it stays in memory, and
+    /// [`Journal::write_through`] reports that it is not written. While the command can still be rejected, call
+    /// [`Journal::ensure_room`] first.
     pub fn append(&self, head: &RecordHead, body: &[u8], reserve: Reserve) -> Result<Appended, Error> {
         assert!(head.kind.is_content(), "marks and seals are the journal's own");
         if (BODY_BYTES_MAX as usize) < body.len() {
@@ -216,8 +219,8 @@ impl Journal {
         }
     }
 
-    /// As [`Journal::append`], for a body of two parts, `front` and `back`. They are not copied together, so a large
-    /// value can stay where it is.
+    /// As [`Journal::append`], for a body of two parts. A large body is written without concatenating them, so a large
+    /// value is not copied.
     pub fn append_parts(&self, head: &RecordHead, body: [&[u8]; 2], reserve: Reserve) -> Result<Appended, Error> {
         assert!(head.kind.is_content(), "marks and seals are the journal's own");
         let body_bytes = body[0].len() + body[1].len();
@@ -248,8 +251,8 @@ impl Journal {
         }
     }
 
-    /// Places a record after the allocated space. It waits in memory until the device has space. `None` if there is
-    /// room after all, or positions do not reach that far.
+    /// Appends a record beyond the allocated space. It stays in memory until the device has space. Returns `None` if
+    /// the record now fits, or if its offset would be too large.
     fn append_beyond(&self, prepared: PreparedHead, kind: RecordKind, body: &[u8]) -> Option<Position> {
         let mut tail = self.tail.lock();
         let start = tail.push_beyond(prepared, kind, body)?;
@@ -258,7 +261,7 @@ impl Journal {
         Some(start)
     }
 
-    /// Returns when every byte before `end` is in the page cache and survives the end of the process.
+    /// Returns when every byte before `end` is in the page cache, and so survives a process crash.
     ///
     /// # Cost
     /// One atomic load if another thread has written it already. Otherwise one write of everything that is buffered.
@@ -293,23 +296,24 @@ impl Journal {
         Position::from_raw(self.durable_at.load(Ordering::Acquire))
     }
 
-    /// End of the last record with content. A mark may follow, for which no sync is made.
+    /// End of the last record with content. A mark may follow it, but a mark triggers no sync.
     pub fn content_end(&self) -> Position {
         Position::from_raw(self.content_end.load(Ordering::Acquire))
     }
 
-    /// End of the last record with effects, or of the journal as it was opened: what replicas must have.
+    /// End of the last record with effects; initially, the end of the recovered journal. Replication must reach this
+    /// position.
     pub fn effects_end(&self) -> Position {
         Position::from_raw(self.effects_end.load(Ordering::Acquire))
     }
 
-    /// The term that batches decided here carry in their heads; 0 without replication.
+    /// The Raft term that is written into the heads of this node's new batches; 0 without replication.
     #[inline]
     pub fn term(&self) -> u64 {
         self.term.load(Ordering::Relaxed)
     }
 
-    /// Changes the term of batches that begin from now on. The caller sees to it that none is under way.
+    /// Sets the term of batches that begin from now on. The caller must ensure that no batch is in progress.
     pub fn set_term(&self, term: u64) {
         self.term.store(term, Ordering::Relaxed);
     }
@@ -319,7 +323,7 @@ impl Journal {
         SyncMode::from_u8(self.sync_mode.load(Ordering::Relaxed))
     }
 
-    /// Changes when appended bytes are synced. The flusher follows at its next turn.
+    /// Changes the sync mode. It takes effect in the flusher's next turn.
     pub fn set_sync_mode(&self, mode: SyncMode) {
         self.sync_mode.store(mode as u8, Ordering::Relaxed);
         self.request_sync();
@@ -330,8 +334,8 @@ impl Journal {
         self.segment_table.list(u64::from(self.written().offset))
     }
 
-    /// Removes a segment. The caller must have proved that nothing points into it and that every checkpoint starts
-    /// after it. Reads in progress finish.
+    /// Removes a segment. The caller must ensure that nothing points into it and that every checkpoint starts after it.
+    /// Reads in progress still complete.
     ///
     /// # Durability
     /// After a crash, the segment may exist again.
@@ -357,7 +361,7 @@ impl Journal {
         tail.next.is_some() || tail.place(bytes, RecordKind::Batch, Reserve::Use) != Place::NoRoom
     }
 
-    /// Whether records of `bytes` in all can be appended now without waiting for the disk.
+    /// Whether records totalling `bytes` can be appended now without waiting for the disk.
     pub fn can_buffer(&self, bytes: u32) -> bool {
         self.tail.lock().place(bytes, RecordKind::Batch, Reserve::Applied) == Place::Here
     }
@@ -392,8 +396,9 @@ impl Journal {
         self.stop(Error::WriteFailed { file: segment_path(id), source })
     }
 
-    /// Stops the journal for good and returns the error for later callers. Nothing is appended or synced after that.
-    /// Also for errors outside of the journal: a failed sync of another file, or damage found in the middle of a batch.
+    /// Stops the journal permanently and returns the error that later callers get. Nothing is appended or synced after
+    /// that. Also used for errors outside the journal: a failed sync of another file, or damage found in the middle of
+    /// a batch.
     pub fn stop(&self, reason: Error) -> Error {
         if !self.stopped.swap(true, Ordering::AcqRel) {
             (self.fatal)(&reason);
@@ -415,7 +420,8 @@ impl Journal {
         }
     }
 
-    /// Appends a mark, unless the last record is one, so that a later opening knows what was synced.
+    /// Appends a mark, so that recovery knows what was synced. Returns false if the last record is already a mark, or
+    /// if there is no room.
     pub(crate) fn append_mark(&self) -> bool {
         let head = own_head(RecordKind::Mark, self.clock.wall_ms());
         let prepared = PreparedHead::new(&head, &[], self.durable());
@@ -470,7 +476,7 @@ impl Journal {
                     Ok(Appended { start, end })
                 }
                 Err(error) => match self.write_refused(start.segment, error) {
-                    // The record has its place and is in flight. Waiting for it reports the result.
+                    // The record has its position and is in flight. A caller that waits for it learns the outcome.
                     Error::Full => Ok(Appended { start, end }),
                     fatal => Err(fatal),
                 },
@@ -478,7 +484,8 @@ impl Journal {
         }
     }
 
-    /// Writes the few bytes that were appended since [`Journal::write_buffered`], while appenders wait.
+    /// Writes the few bytes that were appended since [`Journal::write_buffered`]. The tail lock blocks appends
+    /// meanwhile.
     fn write_in_flight_of(&self, writer: &mut Writer, tail: &mut MutexGuard<'_, Tail>) -> Result<(), Error> {
         writer.take(tail);
         let end = writer.end();
@@ -501,7 +508,8 @@ impl Journal {
         }
     }
 
-    /// Prepares the next segment before it is needed. This is the flusher's task; appenders do it if it is late.
+    /// Allocates the next segment before it is needed. The flusher calls this; if it is late, an append allocates the
+    /// segment instead.
     pub(crate) fn prepare_ahead(&self) -> Result<(), Error> {
         // A device can refuse writes to allocated space, too. Then the journal is full until they succeed.
         if self.stuck.load(Ordering::Acquire) {
@@ -513,7 +521,7 @@ impl Journal {
         next.map(drop)
     }
 
-    /// As [`Journal::ensure_next`], but does not ask a full device again.
+    /// As [`Journal::ensure_next`], but does not retry the allocation while the device is known to be full.
     fn prepare_next(&self, prepare: &MutexGuard<'_, ()>) -> Result<Arc<Segment>, Error> {
         if self.is_full() { self.tail.lock().next.clone().ok_or(Error::Full) } else { self.ensure_next(prepare) }
     }
@@ -571,12 +579,12 @@ impl Journal {
         self.seal(&mut writer, &mut tail, next)
     }
 
-    /// Ends the active segment and starts `next`. Everything appended is written already.
+    /// Seals the active segment and activates `next`. All appended records must have been written.
     fn seal(&self, writer: &mut Writer, tail: &mut MutexGuard<'_, Tail>, next: Arc<Segment>) -> Result<(), Error> {
         let at = tail.at();
         let head = own_head(RecordKind::Seal, self.clock.wall_ms());
         let placed = PreparedHead::new(&head, &[], self.durable()).place(tail.segment.salt, at);
-        // Only a segment that was cut on a full device has no room for its seal.
+        // A segment lacks room for its seal only if recovery truncated it while the device was full.
         if tail.capacity < at.offset + HEAD_BYTES {
             extend(tail, at.offset + HEAD_BYTES)?;
         }

@@ -1,30 +1,29 @@
 //! The journal: segments of checksummed records; append, sync, read, recover, repair.
 //!
-//! It is both the write-ahead log and the place where values are on disk. It does not know what a record's body means.
-//! This crate knows no keys, commands, content of partitions, or runtime.
+//! It is both the write-ahead log and the on-disk store of values. Record bodies are opaque to it: this crate knows
+//! nothing about keys, commands, the content of partitions, or the async runtime.
 //!
 //! | file | what it holds |
 //! |---|---|
 //! | `position` | the position of a record |
-//! | `record` | one record, its checksums, what can be wrong with it |
+//! | `record` | the record format, its checksums, and the kinds of damage |
 //! | `segment` | one file, its header and creation |
 //! | `tail` | the bytes that are not in the page cache yet |
 //! | `journal` | appending, and writing into the page cache |
-//! | `flush` | group commit, sync modes, the flusher's turns |
+//! | `flush` | group commit, sync modes, the flusher thread |
 //! | `sync_times` | how many syncs there were and how long they took |
 //! | `waiters` | tasks that wait for the durable frontier |
 //! | `read`, `segment_table` | reading records by position; open files |
 //! | `window` | sequential reading |
-//! | `recover`, `beyond` | opening a journal; torn or damaged |
+//! | `recover`, `beyond` | crash recovery; telling a torn tail from corruption |
 //! | `repair` | reports and repairs, while no server runs |
-//! | `rewind` | cuts a copy at a moment |
+//! | `rewind` | truncates a copy of a journal for point-in-time recovery |
 //!
 //! `docs/format.md` describes the formats for authors of other programs.
 //!
 //! # Not done, and why
-//! - No compression and no encryption. The layer that makes the bodies would do that.
-//! - No reuse of segment files. The space of a removed one returns to the device, and a new file cannot contain old
-//!   records.
+//! - No compression and no encryption. They belong in the layer that encodes the bodies.
+//! - No reuse of segment files. Removing a segment frees its space, and a new file cannot contain stale records.
 //! - No direct I/O: the page cache is what lets an acknowledged write survive `kill -9`.
 
 mod beyond;

@@ -18,7 +18,7 @@ use crate::window::Window;
 /// Segments kept open between reads.
 const SEGMENTS_OPEN_MAX: usize = 64;
 
-/// See the module's text.
+/// Reads records directly from the segment files, without opening the journal.
 pub struct Offline {
     disk: Arc<dyn Disk>,
     open: std::cell::RefCell<BTreeMap<SegmentId, Segment>>,

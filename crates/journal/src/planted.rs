@@ -1,4 +1,4 @@
-//! Planted bugs that tests must notice. Only test builds can switch them on.
+//! Deliberate bugs that tests must detect. Only test builds can enable them.
 
 #[cfg(not(test))]
 pub(crate) const fn skips_sync() -> bool {
@@ -18,9 +18,9 @@ mod switches {
     use std::cell::Cell;
 
     thread_local! {
-        /// A flusher that reports durable without having synced.
+        /// The flusher reports records as durable without syncing them.
         pub(crate) static SKIP_SYNC: Cell<bool> = const { Cell::new(false) };
-        /// A recovery that takes damage for a tear, as a log without frontiers must.
+        /// Recovery mistakes damage for a torn tail, as it would in a log without frontiers.
         pub(crate) static IGNORE_FRONTIERS: Cell<bool> = const { Cell::new(false) };
     }
 

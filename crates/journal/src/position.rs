@@ -1,16 +1,16 @@
 //! The position of a record: its segment, and the offset in it.
 //!
-//! A position is no byte count since the beginning, because segments have different lengths and are removed.
+//! A position is not a byte offset from the start of the journal, because segments differ in length and can be removed.
 
 use std::fmt;
 
 /// Alignment of every record, in bytes.
 pub const ALIGN_BYTES: u32 = 8;
-/// Largest segment an operator may ask for; also the bound of every record's offset.
+/// Largest configurable segment size. Every record starts below this offset.
 pub const SEGMENT_BYTES_MAX: u32 = 256 << 20;
-/// Smallest segment an operator may ask for.
+/// Smallest configurable segment size.
 pub const SEGMENT_BYTES_MIN: u32 = 64 << 10;
-/// Size of a segment by default.
+/// Default segment size.
 pub const SEGMENT_BYTES_DEFAULT: u32 = 64 << 20;
 /// Bits of a packed position: 28 of segment, 25 of offset in units of [`ALIGN_BYTES`].
 pub const POSITION_BITS: u32 = SEGMENT_BITS + OFFSET_BITS;
@@ -21,7 +21,7 @@ const _: () = assert!(SEGMENT_BYTES_MAX / ALIGN_BYTES == 1 << OFFSET_BITS);
 const _: () = assert!(SEGMENT_BYTES_MIN <= SEGMENT_BYTES_DEFAULT);
 const _: () = assert!(SEGMENT_BYTES_DEFAULT <= SEGMENT_BYTES_MAX);
 
-/// Number of a segment. Counts up from 1, is never used again, and stays below 2^28.
+/// Number of a segment. It counts up from 1, is never reused, and stays below 2^28.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SegmentId(pub u32);
 
@@ -48,10 +48,10 @@ impl fmt::Display for SegmentId {
     }
 }
 
-/// A place in the journal. Positions are ordered as the journal is.
+/// A location in the journal. Positions compare in journal order.
 ///
 /// The *start* of a record is a multiple of [`ALIGN_BYTES`] below [`SEGMENT_BYTES_MAX`], and can be packed. The *end*
-/// of a record larger than a segment may be above; such a position is only compared.
+/// of a record that is larger than a segment may exceed that limit; such a position is only compared, never packed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Position {
     /// The segment.
@@ -87,13 +87,13 @@ impl Position {
         Position { segment: SegmentId((packed >> OFFSET_BITS) as u32), offset }
     }
 
-    /// Both numbers in one, for disk formats and atomics. Has the same order, and works for any offset.
+    /// Segment and offset in one number, for disk formats and atomics. Preserves the order, and works for any offset.
     #[inline]
     pub fn to_raw(self) -> u64 {
         u64::from(self.segment.0) << 32 | u64::from(self.offset)
     }
 
-    /// The position [`Position::to_raw`] made `raw` of.
+    /// The inverse of [`Position::to_raw`].
     #[inline]
     pub fn from_raw(raw: u64) -> Position {
         Position { segment: SegmentId((raw >> 32) as u32), offset: raw as u32 }

@@ -1,27 +1,27 @@
-//! Opening a journal: replay it, find its end, tell a torn tail from damage, cut.
+//! Crash recovery: replays the journal, finds its end, distinguishes a torn tail from damage, and truncates a torn
+//! tail.
 //!
 //! ```text
 //! start ──► record record … Seal ──► next segment … record ✗
 //!                                                          │ is there a later record whose frontier
 //!                                                          │ is after ✗ ?
-//!                                            yes: Corrupt ─┴─ no: the journal ends at ✗; cut
+//!                                            yes: Corrupt ─┴─ no: the journal ends at ✗; truncate
 //! ```
 //!
 //! # Invariants
 //! - Nothing is changed before the whole journal from `start` on was checked.
-//! - After a cut, no byte is left that could be taken for a record later. Later segments are removed first; then the
-//!   tail is truncated and allocated again, so that it reads as zero.
+//! - After truncation, no byte remains that could later be mistaken for a record. Later segments are removed first;
+//!   then the last one is truncated and allocated again, so that its unused space reads as zeros.
 //! - On return everything replayed is durable, so readers see nothing that a second crash could undo.
 //!
 //! # What is detected, and what cannot be
 //! - Any change to a record that was synced before a later record (or mark) was written: `Corrupt`.
 //! - Any change to the header of a segment with records, or a missing segment after a sealed one: `Corrupt`.
-//! - A change to a record of the last sync before a crash, if no mark followed it, looks like a torn tail. It is cut
-//!   with everything after it. The flusher writes a mark when the journal has been idle for a moment, and `close`
-//!   writes and syncs one, so this concerns only a crash under load; in `os` mode, everything since the last segment
-//!   was started.
-//! - A journal whose last records, including the last mark, were replaced by zeros or cut off looks like one that never
-//!   had them.
+//! - Damage to a record of the last sync before a crash looks like a torn tail, unless a mark follows it. The record is
+//!   discarded with everything after it. The flusher writes a mark when the journal is briefly idle, and `close` writes
+//!   and syncs one, so this can happen only after a crash under load. In `os` mode it can affect everything since the
+//!   last segment was started.
+//! - If the last records, including the last mark, were zeroed or truncated, the journal looks as if it never had them.
 //! - Segments before `start` are not read here. Their records are verified when they are read.
 
 use std::fmt;
@@ -42,7 +42,7 @@ const PROGRESS_BYTES: u64 = 16 << 20;
 
 /// Receives the content of the journal, in order, while it is opened.
 pub trait Replay {
-    /// One record with content. Marks and seals are not passed on.
+    /// Receives one record with content. Marks, seals and gaps are skipped.
     fn record(&mut self, at: Position, record: &Record<'_>) -> Result<(), BoxError>;
 
     /// A position that is known from another source to have been durable. A journal that ends before it is damaged, not
@@ -51,8 +51,8 @@ pub trait Replay {
         Position::ZERO
     }
 
-    /// Called now and then, and once at the end, with the bytes read and the bytes to read. The total counts allocated
-    /// files, so the journal may end before it is reached.
+    /// Called periodically, and once at the end, with the bytes read and the total. The total includes preallocated
+    /// space, so the journal may end earlier.
     fn progress(&mut self, _done_bytes: u64, _total_bytes: u64) {}
 }
 
@@ -71,18 +71,19 @@ pub struct Recovered {
     pub records: u64,
     /// Bytes from the start to the tail, including marks and seals.
     pub bytes: u64,
-    /// The latest time in any record, marks included: the wall clock had reached it. The epoch if there is no record.
+    /// The latest timestamp of any record, including marks; the clock had reached at least this time. The epoch if
+    /// there is no record.
     pub time_last: TimeMs,
-    /// What was cut off, if the journal did not end cleanly.
+    /// The tail that was truncated, if the journal did not end cleanly.
     pub torn: Option<Torn>,
 }
 
-/// A tail that was never acknowledged, and was cut off.
+/// A torn tail: bytes that were never known to be durable, and that recovery truncates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Torn {
-    /// Where it was cut.
+    /// The truncation point.
     pub at: Position,
-    /// Bytes cut off, up to the last that was not zero.
+    /// Bytes discarded, up to the last non-zero one.
     pub bytes: u64,
     /// Valid records among them. They were written after a bad one and never known to be synced.
     pub records: u64,
@@ -229,7 +230,8 @@ impl Recovery<'_> {
         }
     }
 
-    /// Replays one segment. Returns where its records end, and the damage there unless it is a seal.
+    /// Replays one segment. Returns where its records end, and the damage at that position; `None` if they end with a
+    /// seal.
     fn walk_segment(&mut self, segment: &Segment, mut at: Position) -> Result<(Position, Option<Damage>), Error> {
         let mut window = Window::new(segment, u64::MAX)?;
         if window.end() < u64::from(at.offset) {
@@ -252,7 +254,7 @@ impl Recovery<'_> {
 
     fn visit(&mut self, at: Position, record: &Record<'_>) -> Result<(), Error> {
         self.frontier = self.frontier.max(record.frontier);
-        // Not only the last record's: an import of expired data writes the earliest possible time.
+        // Take the maximum, not the last timestamp: an import of expired data writes the earliest possible time.
         self.time_last = self.time_last.max(record.head.time);
         self.last_is_mark = record.head.kind == RecordKind::Mark;
         if record.head.kind.is_content() {
@@ -271,7 +273,8 @@ impl Recovery<'_> {
         self.replay.progress(self.bytes, self.bytes_total);
     }
 
-    /// Decides between torn and damaged: returns what a cut at `end` loses, or the error.
+    /// Decides whether the bad record at `end` is a torn tail or damage. Returns what truncation would discard, or
+    /// `Corrupt`.
     fn judge(&self, end: &End, ids: &[SegmentId]) -> Result<Beyond, Error> {
         let later: Vec<SegmentId> = ids.iter().copied().filter(|id| end.at.segment < *id).collect();
         let beyond = Beyond::search(self.disk, end.segment.as_ref(), end.at, &later)?;
@@ -282,7 +285,7 @@ impl Recovery<'_> {
         Ok(beyond)
     }
 
-    /// Cuts the torn tail and makes everything before it durable.
+    /// Truncates the torn tail and makes everything before it durable.
     fn settle(&self, end: End, cut_needed: bool, ids: &[SegmentId], new: NewSegments) -> Result<Segment, Error> {
         let End { at, segment, .. } = end;
         for id in ids.iter().rev().filter(|id| at.segment < **id) {
@@ -305,13 +308,13 @@ impl Recovery<'_> {
     }
 }
 
-/// Cuts everything from `at` on. The space stays allocated if the device allows that.
+/// Truncates the segment at `at`, and allocates its space again if the device has room.
 pub(crate) fn cut(segment: &Segment, at: Position) -> Result<(), Error> {
     let path = segment_path(segment.id);
     let file_bytes = segment.file.size_bytes().map_err(|error| Error::io("measure", &path, error))?;
     segment.file.truncate(u64::from(at.offset)).map_err(|error| Error::io("truncate", &path, error))?;
     match segment.file.allocate(file_bytes).map_err(|error| Error::space_or_io("allocate", &path, error)) {
-        // Appending will report the lack of space. Reading works.
+        // A full device is not an error here: reads work, and appends will report it.
         Ok(()) | Err(Error::Full) => Ok(()),
         Err(error) => Err(error),
     }

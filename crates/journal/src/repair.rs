@@ -1,15 +1,15 @@
-//! Repair while no server runs: reports what is damaged, and gives up exactly what the operator names.
+//! Offline repair: reports what is damaged, and discards exactly what the operator names.
 //!
-//! A report lists each stretch of bytes that was synced and has changed since, as a [`Discard`]: the smallest part that
-//! must be given up so that the rest opens. The plan for [`salvage`] consists of these items. Nothing else is given up.
-//! A plan that names something undamaged is refused, because it was made for another state of the directory.
+//! A report lists each range of bytes that was synced and has changed since, as a [`Discard`]: the smallest range that
+//! must be discarded for the journal to open. The plan for [`salvage`] consists of these items, and nothing else is
+//! discarded. A plan that names an undamaged range is rejected, because it was made for another state of the directory.
 //!
 //! # Invariants
-//! - A frontier is never after the record that states it, and was true at that time. So the largest frontier in the
-//!   journal decides about every bad stretch: before it, the stretch is damage; the first one at or after it is the
-//!   torn tail that opening will cut.
-//! - Salvage changes nothing around a bad stretch. Its own bytes stay in place as the body of a gap.
-//! - After a crash during salvage, a new report names what remains to be given up.
+//! - A frontier is never after the record that stores it, and everything before it was durable at that time. So the
+//!   largest frontier in the journal classifies every bad range: a range before it is damage, and the first range at or
+//!   after it is the torn tail that recovery will truncate.
+//! - Salvage changes nothing around a bad range. The range's own bytes stay in place, as the body of a gap record.
+//! - After a crash during salvage, a new report lists what remains to be discarded.
 //!
 //! Deliberately not here: which keys are lost, and asking the operator.
 
@@ -27,17 +27,17 @@ use crate::segment::{self, HEADER_BYTES, JOURNAL_DIR, Segment, segment_path};
 use crate::tail::own_head;
 use crate::window::Window;
 
-/// Something to give up, as the operator names it.
+/// A range of the journal to discard: one item of a salvage plan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Discard {
-    /// The records between two places of one segment.
+    /// The records between two offsets of one segment.
     Records {
         /// The first damaged record.
         from: Position,
         /// Offset of the next undamaged record.
         to: u32,
     },
-    /// All records from here to the end of a segment that others follow.
+    /// All records from here to the end of a segment that is not the last one.
     SegmentRest {
         /// The first damaged record.
         from: Position,
@@ -76,10 +76,10 @@ impl fmt::Display for Discard {
     }
 }
 
-/// One damaged stretch.
+/// One damaged range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Loss {
-    /// Its name in a plan.
+    /// The plan item that discards it.
     pub discard: Discard,
     /// What is wrong where it starts.
     pub damage: Damage,
@@ -87,7 +87,7 @@ pub struct Loss {
     pub bytes: u64,
 }
 
-/// One segment, as found.
+/// The report on one segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentReport {
     /// Its number.
@@ -100,16 +100,16 @@ pub struct SegmentReport {
     pub sealed: bool,
 }
 
-/// A journal, as found.
+/// The report on a whole journal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
     /// Every segment file, ascending.
     pub segments: Vec<SegmentReport>,
-    /// All damage, in order. Opening refuses the journal while there is any.
+    /// All damage, in order. The journal cannot be opened while there is any.
     pub losses: Vec<Loss>,
-    /// The torn tail that opening will cut off.
+    /// The torn tail that recovery will truncate.
     pub torn: Option<Torn>,
-    /// Where the journal will end once the losses are given up. `None` if there is no segment.
+    /// Where the journal will end once the losses are discarded. `None` if there is no segment.
     pub end: Option<Position>,
 }
 
@@ -133,28 +133,28 @@ impl fmt::Display for Report {
 struct Survey {
     segments: Vec<SegmentReport>,
     holes: Vec<Loss>,
-    /// The highest frontier that any record states.
+    /// The highest frontier in any record.
     frontier: Position,
     /// Whether the last segment was sealed.
     sealed: bool,
-    /// The first record after a damaged one that a later release wrote.
+    /// The first record in an unknown, later format that follows a damaged record.
     unknown: Option<Position>,
 }
 
-/// Reads every segment and reports what it finds. `start` is where opening would start: merge removes segments before
-/// it, so gaps in their numbers are no damage.
+/// Reads every segment and reports what it finds. `start` is where recovery would start. Merges remove segments before
+/// it, so missing segment numbers there are not damage.
 ///
 /// # Cost
 /// Reads every byte of the journal; writes nothing.
 /// # Errors
-/// A later release wrote a segment or a record ([`Damage::Unknown`]). This release must not give it up, unless opening
-/// will cut it anyway.
+/// A later release wrote a segment or a record ([`Damage::Unknown`]). This release must not discard it, unless it is
+/// part of the torn tail.
 pub fn report(disk: &dyn Disk, start: Option<Position>) -> Result<Report, Error> {
     report_new(disk, start, &|_| false)
 }
 
-/// As [`report`], but leaves out the records of segments that `is_known`: sealed ones that were read before and cannot have
-/// been written since. The last segment must not be one of them.
+/// As [`report`], but skips the records of segments for which `is_known` returns true. These must be sealed segments
+/// that were verified earlier and cannot have been written since. The last segment must not be one of them.
 ///
 /// # Errors
 /// As [`report`].
@@ -220,7 +220,7 @@ impl Survey {
                     at = at.after(record_bytes(record.body.len() as u32));
                     continue;
                 }
-                // This is not lost: the release that wrote it can read it.
+                // This is not damage: the release that wrote the record can read it.
                 Err(Damage::Unknown) if self.holes.is_empty() => return Err(unknown(at)),
                 Err(damage) => damage,
             };
@@ -246,7 +246,7 @@ impl Survey {
         }
     }
 
-    /// Separates damage from what opening will cut.
+    /// Separates damage from the torn tail.
     fn conclude(self, disk: &dyn Disk, ids: &[SegmentId]) -> Result<Report, Error> {
         let Survey { segments, mut holes, frontier, unknown: unknown_at, .. } = self;
         // A missing segment and a damaged header are damage without further proof: both were durable before use.
@@ -274,10 +274,10 @@ fn torn(disk: &dyn Disk, at: Position, ids: &[SegmentId]) -> Result<Torn, Error>
     Ok(Torn { at, bytes: beyond.bytes, records: beyond.records })
 }
 
-/// Gives up exactly what `plan` names, so that the journal opens without it. `salt` is as in [`crate::Options::salt`].
+/// Discards exactly what `plan` names, so that the journal can be opened. `salt` is as in [`crate::Options::salt`].
 ///
 /// # Durability
-/// Everything named is gone, durably, on return.
+/// All changes are durable on return.
 /// # Errors
 /// `LossNotFound`: the plan names something that is not lost. `LossNotNamed`: the plan leaves out something that is.
 /// Nothing was changed.
@@ -311,7 +311,7 @@ fn check_plan(losses: &[Loss], plan: &[Discard]) -> Result<(), Error> {
     }
 }
 
-/// Writes one of the journal's own records and makes it durable.
+/// Writes the head of an internal record and syncs it.
 fn put(segment: &Segment, at: Position, kind: RecordKind, body: &[u8]) -> Result<(), Error> {
     let head = PreparedHead::new(&own_head(kind, TimeMs(0)), body, Position::ZERO).place(segment.salt, at);
     let path = segment_path(segment.id);
@@ -320,7 +320,7 @@ fn put(segment: &Segment, at: Position, kind: RecordKind, body: &[u8]) -> Result
     segment.file.sync_data().map_err(|source| Error::SyncFailed { file: path, source })
 }
 
-/// Turns the damaged bytes into one gap record: a new head; the rest stays.
+/// Turns the damaged range into one gap record, by writing a new head over its first bytes.
 fn salvage_records(disk: &dyn Disk, from: Position, to: u32) -> Result<(), Error> {
     let segment = Segment::open(disk, from.segment)?;
     let first = from.after(HEAD_BYTES);

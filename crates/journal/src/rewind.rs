@@ -1,6 +1,6 @@
-//! Cutting a copy of a journal at a moment, so that it ends as it did then.
+//! Point-in-time recovery: truncates a copy of a journal to the state that it had at a given time.
 //!
-//! Only batches count. Records that change nothing may have been written later and stay.
+//! Only the timestamps of batches count. Records without effects are kept even if they were written later.
 
 use crate::error::Error;
 use crate::position::{Position, SegmentId};
@@ -11,27 +11,27 @@ use crate::window::Window;
 use base::TimeMs;
 use env::Disk;
 
-/// Where a journal was cut.
+/// The result of [`rewind`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rewound {
-    /// The time of the last batch that stayed, from the first segment asked about on.
+    /// The timestamp of the last batch that was kept, in segment `first` or later.
     pub last: Option<TimeMs>,
-    /// Whether a later batch was found, so that the journal has everything up to that moment.
+    /// Whether a later batch was found. If so, the journal is complete up to the requested time.
     pub is_whole: bool,
 }
 
-/// Cuts off the first batch after `time`, and all that follows. No record before `first` may be later. The directory must be a
-/// copy that no server uses.
+/// Truncates the journal at the first batch that is later than `time`. No record before segment `first` may be later
+/// than `time`. The directory must be a copy that no server uses.
 ///
 /// # Durability
-/// What was cut off does not come back.
+/// The truncation is durable on return.
 /// # Errors
 /// The journal cannot be read or changed.
 pub fn rewind(disk: &dyn Disk, first: SegmentId, time: TimeMs) -> Result<Rewound, Error> {
     let ids: Vec<SegmentId> = segment::list(disk)?.into_iter().filter(|id| first <= *id).collect();
     let mut last = None;
     let mut next = first;
-    // What is behind a missing segment cannot be used.
+    // Stop at a missing segment: the segments after it cannot be used.
     while ids.contains(&next) {
         let segment = Segment::open(disk, next)?;
         next = next.next();
@@ -53,15 +53,15 @@ pub fn rewind(disk: &dyn Disk, first: SegmentId, time: TimeMs) -> Result<Rewound
 
 /// How reading a segment ended.
 enum End {
-    /// At the first batch after the time asked for.
+    /// At the first batch after the requested time.
     Later(Position),
-    /// At its seal: the next segment goes on.
+    /// At its seal: the journal continues in the next segment.
     Sealed,
-    /// Where nothing else was written.
+    /// At the end of the journal.
     Open,
 }
 
-/// `last` becomes the time of the last batch that was read.
+/// Finds the first batch after `time` in one segment. Updates `last` with the timestamps of the batches before it.
 fn first_after(segment: &Segment, time: TimeMs, last: &mut Option<TimeMs>) -> Result<End, Error> {
     let mut window = Window::new(segment, u64::MAX)?;
     let mut at = segment.first();

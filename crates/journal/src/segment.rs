@@ -60,7 +60,7 @@ impl Segment {
     /// # Durability
     /// Header and name are durable on return.
     /// # Errors
-    /// The file is removed again, unless that fails, too.
+    /// The file is removed, unless the removal also fails.
     pub(crate) fn create(disk: &dyn Disk, id: SegmentId, salt: u64, segment_bytes: u64) -> Result<Segment, Error> {
         let path = segment_path(id);
         match disk.remove(&path) {

@@ -1,8 +1,8 @@
-//! The list of segments, and open files of some of them.
+//! The table of a journal's segments, with a cache of open files.
 //!
 //! # Invariants
-//! - At most [`SEGMENTS_OPEN_MAX`] files are kept open. The one that was not used for the longest time is closed first.
-//!   A reader keeps its file readable even if the segment is removed meanwhile.
+//! - At most [`SEGMENTS_OPEN_MAX`] files are kept open. The least recently used one is closed first. A reader's handle
+//!   stays valid even if the segment is removed meanwhile.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ pub const SEGMENTS_OPEN_MAX: usize = 256;
 pub struct SegmentInfo {
     /// Its number.
     pub id: SegmentId,
-    /// Bytes of header and records. Of the active segment, only what is written so far.
+    /// Bytes of header and records. For the active segment, only those written so far.
     pub bytes: u64,
     /// Whether it is sealed.
     pub sealed: bool,
@@ -47,7 +47,7 @@ impl SegmentTable {
         segment_table
     }
 
-    /// Adds the segment that is written from now on.
+    /// Adds the new active segment.
     pub(crate) fn activate(&self, active: &Arc<Segment>) {
         let mut inner = self.inner.lock();
         inner.bytes.insert(active.id, None);
@@ -98,7 +98,7 @@ impl SegmentTable {
         }
         let segment = Arc::new(Segment::open(disk, id)?);
         let mut inner = self.inner.lock();
-        // The segment was removed meanwhile. The reader may have it, but it is not kept.
+        // If the segment was removed meanwhile, the reader may still use it, but it is not cached.
         if inner.bytes.contains_key(&id) {
             inner.keep(&segment);
         }

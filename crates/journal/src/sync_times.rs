@@ -1,4 +1,4 @@
-//! How many syncs there were and how long they took.
+//! Sync statistics: the number of syncs and a histogram of their durations.
 //!
 //! Deliberately not here: what was synced.
 
@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::journal::Journal;
 
-/// Buckets of durations: up to 1 µs, up to 2, up to 4 and so on. The last one has all syncs of more than half a second.
+/// Number of histogram buckets: up to 1 µs, up to 2 µs, up to 4 µs and so on. The last one counts all syncs of more
+/// than half a second.
 pub const SYNC_OCTAVES: usize = 21;
 
 /// Syncs since the journal was opened, including failed ones.

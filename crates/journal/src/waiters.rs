@@ -1,17 +1,18 @@
 //! Tasks that wait for the durable frontier, on any runtime.
 //!
-//! They also tell how large the next group for a shared sync will be. A writer that waits for each of its writes
-//! returns soon after it was woken. So the next group is expected to be all tasks that waited when the last one was
-//! woken, including those for whom that sync was too early.
+//! Their number also predicts the size of the next group commit. A writer that waits for each of its writes usually
+//! writes again soon after it is woken. So the expected size of the next group is the number of tasks that were waiting
+//! when the last sync finished, including those whose records that sync did not cover.
 //!
-//! When the frontier moves, the flusher wakes one task, which wakes the others when it runs. A waker called on a thread
-//! of its own runtime costs no system call. Called on the flusher's thread, nearly every one does, because the
-//! runtime's thread has gone to sleep again after the previous task.
+//! When the frontier advances, the flusher wakes only one task, and that task wakes the others. Calling a waker on a
+//! thread of its own runtime needs no system call. On the flusher's thread nearly every call needs one, because the
+//! runtime's thread goes back to sleep after each task.
 //!
 //! # Invariants
-//! - A task that polled before the frontier passed its position is woken when it does: by the task before it or, if
-//!   that one never runs, by the flusher at its next turn.
-//! - There is one entry for each task and position, and polling again replaces it. So waiting tasks bound the entries.
+//! - A task that polled before the frontier passed its position is woken afterwards: by the first woken task or, if
+//!   that one never runs, by the flusher in its next turn.
+//! - There is one entry for each task and position, and polling again replaces it. So the number of waiting tasks
+//!   bounds the number of entries.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -67,8 +68,8 @@ impl Waiters {
         1 < group.expected_count && group.waiting.len() < group.expected_count
     }
 
-    /// The frontier is at `durable`. Marks the tasks that wait for it or less; [`Waiters::wake_first`] or
-    /// [`Waiters::wake_reached`] must wake them.
+    /// Marks the tasks that wait for a position up to `durable`, the new frontier. The caller must then wake them with
+    /// [`Waiters::wake_first`] or [`Waiters::wake_reached`].
     pub(crate) fn reach(&self, durable: Position) {
         let mut group = self.group.lock();
         group.expected_count = group.waiting.len();

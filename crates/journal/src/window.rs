@@ -1,8 +1,8 @@
 //! Reading a segment file in large sequential reads, and verifying its records in the buffer.
 //!
-//! This is no memory map: a failing device is an error here and would be a signal there, and the simulated disk cannot
-//! be mapped. Memory holds one window, or one record if that is larger. A length is used only after its checksum holds,
-//! and never beyond the end of the file.
+//! It does not use a memory map: a map turns a device error into a signal, and the simulated disk cannot be mapped. The
+//! buffer holds one window, or one record if that is larger. A record's length is trusted only after the head's
+//! checksum is verified, and never beyond the end of the file.
 
 use env::ReadMode;
 
@@ -11,7 +11,8 @@ use crate::position::{ALIGN_BYTES, Position};
 use crate::record::{Damage, HEAD_BYTES, KIND_AT, RawRecord, Record, RecordKind};
 use crate::segment::{Segment, segment_path};
 
-/// Bytes read at once: enough for sequential reading, and few enough to be checked while they are in the cache.
+/// Bytes per read: large enough for sequential throughput, and small enough to be verified while still in the CPU
+/// cache.
 const WINDOW_BYTES: usize = 1 << 20;
 const WORD: usize = ALIGN_BYTES as usize;
 const _: () = assert!(WORD <= KIND_AT, "the kind lies in a head's second word");
@@ -43,7 +44,7 @@ impl<'a> Window<'a> {
         Ok(Window { segment, end: end.min(file_bytes), buffer: Vec::new(), start: 0, filled: 0 })
     }
 
-    /// A window up to `end`, which was written. If the file is shorter, a record is damaged.
+    /// A window up to `end`, which is known to be written. A shorter file shows up as a damaged record.
     pub(crate) fn up_to(segment: &'a Segment, end: u32) -> Window<'a> {
         Window { segment, end: u64::from(end), buffer: Vec::new(), start: 0, filled: 0 }
     }
@@ -64,7 +65,8 @@ impl<'a> Window<'a> {
         self.end
     }
 
-    /// At least `bytes` from `offset` on, usually many more. Fewer only at the end.
+    /// Returns at least `bytes` bytes starting at `offset`, usually many more. Returns fewer only at the end of the
+    /// window.
     pub(crate) fn from(&mut self, offset: u64, bytes: usize) -> Result<&[u8], Error> {
         let wanted = (self.end.saturating_sub(offset) as usize).min(bytes);
         let inside = self.start <= offset && offset + wanted as u64 <= self.start + self.filled as u64;
@@ -88,7 +90,7 @@ impl<'a> Window<'a> {
         Ok(())
     }
 
-    /// The first valid record at or after `from`, and the end of the last byte before it that is not zero.
+    /// Finds the first valid record at or after `from`, and the end of the non-zero bytes before it.
     pub(crate) fn seek(&mut self, from: u32) -> Result<Sought, Error> {
         assert!(from.is_multiple_of(ALIGN_BYTES), "records are sought where they can start");
         let mut offset = u64::from(from);

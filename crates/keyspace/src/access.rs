@@ -17,7 +17,7 @@ pub const FREQUENCY_INITIAL: u8 = 5;
 pub struct AccessClock {
     /// Seconds since the epoch.
     pub seconds: u64,
-    /// Count uses instead of time, and how; `None` under policies that go by time.
+    /// The parameters of the use counter under LFU policies; `None` under time-based policies.
     pub frequency: Option<Frequency>,
     /// A random number for the probabilistic counter.
     pub random: u64,
@@ -26,9 +26,9 @@ pub struct AccessClock {
 /// Parameters of the logarithmic use counter.
 #[derive(Clone, Copy, Debug)]
 pub struct Frequency {
-    /// `lfu-log-factor`: the higher, the more uses a count takes.
+    /// `lfu-log-factor`: the higher it is, the more uses one increment takes.
     pub log_factor: u32,
-    /// `lfu-decay-time`: minutes per lost count; 0 never decays.
+    /// `lfu-decay-time`: minutes per decrement; 0 disables the decay.
     pub decay_minutes: u32,
 }
 
@@ -62,7 +62,8 @@ impl AccessClock {
         }
         let above = u64::from(counter.saturating_sub(FREQUENCY_INITIAL));
         let odds = above * u64::from(frequency.log_factor) + 1;
-        // The counter and the clock differ between keys. Mixing them in makes keys of one command grow independently.
+        // The counter and the clock differ between keys. Mixing them in gives the keys of one command independent
+        // random numbers.
         let dice = (self.random ^ u64::from(access)).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 20;
         counter + u8::from(dice.is_multiple_of(odds))
     }

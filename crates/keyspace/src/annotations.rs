@@ -1,4 +1,4 @@
-//! Annotations: what the database knows of a key beside its value.
+//! Annotations: metadata that is stored for a key in addition to its value.
 //!
 //! ```text
 //! key in database d               its annotation: same name, database annotations_db(d)
@@ -9,9 +9,9 @@
 //! Clients of hustdb see how often an element was written (its version). HTTP clients see a string's media type.
 //!
 //! Annotations are ordinary values in databases that no client can SELECT (`databases.rs`), so effects, checkpoints and
-//! replay need no code for them. A transaction keeps them right, whichever command runs (`tx/annotations.rs`): in the
-//! same batch it counts the version of a written element up, and removes the annotation of what is removed or replaced.
-//! A string that is changed in place keeps its media type.
+//! replay need no code for them. The transaction keeps them up to date for every command (`tx/annotations.rs`): in the
+//! same batch it increments the version of a written element, and removes the annotation of anything removed or
+//! replaced. A string that is changed in place keeps its media type.
 //!
 //! Deliberately not here: what clients see where there is no annotation, and what a media type is.
 //!
@@ -29,7 +29,7 @@ use base::{Reader, TimeMs};
 /// The highest version of an element. The one after it is 1.
 pub const ELEMENT_VERSION_MAX: u32 = 4_194_303;
 
-/// What is known of an element beside its value.
+/// The annotation of one element.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Element {
     /// 1 for a new element, and one more with each write.

@@ -15,7 +15,8 @@ use base::{PartitionId, Reader, Truncated, Version};
 use journal::{RecordHead, RecordKind};
 use smallvec::SmallVec;
 
-/// A larger record of several effects is no home: to read one value back, a MULTI of megabytes would be read.
+/// A record of several effects that exceeds this size is not used as a home. Otherwise reading one value back could
+/// read a MULTI of megabytes.
 const SHARED_HOME_BYTES_MAX: usize = 64 << 10;
 
 /// What a record changes in one partition.
@@ -67,7 +68,7 @@ pub fn encode_several<'a>(batches: impl Iterator<Item = Batch<'a>> + Clone) -> V
     body
 }
 
-/// The home of a value in a record of this size: none if reading the value back would cost too much.
+/// The home for the values in a record of this size: `home`, or `Home::NONE` if reading one back would cost too much.
 pub fn home_in(home: Home, body_bytes: usize, effect_count: u32) -> Home {
     if effect_count > 1 && body_bytes > SHARED_HOME_BYTES_MAX { Home::NONE } else { home }
 }
@@ -93,7 +94,7 @@ impl<'a> Image<'a> {
         out.extend_from_slice(self.image);
     }
 
-    /// As [`Image::encode`] but for the bytes of the image itself, which must follow.
+    /// As [`Image::encode`], but omits the image's bytes. The caller must append them.
     pub fn encode_head(&self, out: &mut Vec<u8>) {
         out.push(self.db);
         put_bytes(out, self.key);

@@ -1,4 +1,4 @@
-//! The file from which a partition's index is loaded, so that a restart need not read the whole journal.
+//! The checkpoint format: one file with a partition's index, so that recovery need not read the whole journal.
 //!
 //! ```text
 //! header  magic:8 format:u32 partition:u16 zero:u16 start_version:u64 start_segment:u32 start_offset:u32
@@ -10,16 +10,16 @@
 //! value   form 0: image     form 1: home:u64 value_bytes:varint
 //! ```
 //! Little-endian; `key`, `image` and `expires` as in effects. Each crc is CRC-32C of the bytes before it in the same
-//! part. A block's crc also covers the block's number, so swapped blocks are noticed.
+//! part. A block's crc also covers the block's number, so swapped blocks are detected.
 //!
 //! Checkpoints are fuzzy: entries are written bucket by bucket while commands change the partition, each entry with its
-//! version. A restart replays the journal from `start` and skips effects that an entry already shows; that gives the
+//! version. Recovery replays the journal from `start` and skips effects that an entry already includes; that gives the
 //! exact state (ARIES without undo: Mohan et al. 1992). So no command waits for a checkpoint, and memory is not
 //! doubled.
 //!
-//! Entries may show batches from after `start`, up to `end`. The file gets its name only when the journal is durable up
-//! to `end`. A journal that ends earlier has lost batches that the entries show, so the directory is refused as
-//! damaged.
+//! Entries may include batches from after `start`, up to `end`. The file is renamed into place only when the journal is
+//! durable up to `end`. A journal that ends earlier has lost batches that the entries include, so the directory is
+//! rejected as damaged.
 //!
 //! Deliberately not here: files. Blocks are written to byte buffers and read from them.
 
@@ -43,7 +43,7 @@ const END_BYTES: usize = 24;
 /// Values up to this size are copied from memory into the checkpoint. Larger ones get a home in the journal first,
 /// unless they are written in pieces.
 pub const INLINE_BYTES_MAX: usize = 4 << 10;
-/// How often the pieces of one value are started again because a command replaced it. After that it is written whole.
+/// Maximum attempts to write one value in pieces. If a command replaces it during each attempt, it is written whole.
 const PIECES_TRIES_MAX: u32 = 3;
 
 /// Bytes that are read at once.
@@ -64,7 +64,7 @@ pub struct Header {
     pub start_version: Version,
     /// Replay from here.
     pub start: Position,
-    /// Which physical database each number meant at the start.
+    /// The physical database of each logical database number, at the start.
     pub db_map: [u8; DB_COUNT],
 }
 
@@ -80,7 +80,7 @@ pub struct Damage {
 /// Why a checkpoint cannot be loaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// Some bytes are not as they were written.
+    /// The file is damaged.
     Damaged(Damage),
     /// A later release wrote it, in this format.
     Format(u32),
@@ -160,12 +160,12 @@ struct Large {
     kind: Kind,
     key: Vec<u8>,
     rows_begun: u32,
-    /// How many times its pieces were started.
+    /// Pieces written in the current attempt.
     piece_count: u64,
 }
 
 impl BlockWriter {
-    /// Writes the values that `limits` name in pieces.
+    /// A writer that uses `limits` to decide which values to write in pieces.
     pub fn new(limits: PieceLimits) -> Self {
         BlockWriter { limits, body: Vec::new(), block_count: 0, entry_count: 0, large: Vec::new(), piece: Vec::new() }
     }
@@ -174,8 +174,8 @@ impl BlockWriter {
     /// Large values are postponed: call [`BlockWriter::add_piece`] until none [is left](BlockWriter::has_large).
     ///
     /// # Cost
-    /// One chain of the table: about six entries, whose values are copied up to [`INLINE_BYTES_MAX`] each. If the
-    /// journal has no room, values up to the size for pieces are copied.
+    /// One bucket chain: about six entries, whose values are copied up to [`INLINE_BYTES_MAX`] each. If the journal is
+    /// full, larger values have no home and are copied too, up to the threshold for pieces.
     pub fn add_bucket(&mut self, partition: &Partition, db: u8, cursor: u64) -> u64 {
         partition.index(db).scan(cursor, |entry| {
             if self.limits.apply_to(&entry) {
@@ -193,7 +193,8 @@ impl BlockWriter {
         !self.large.is_empty()
     }
 
-    /// Adds a piece of one of these values. If the key was deleted or replaced meanwhile, adds the key as it is.
+    /// Adds the next piece of a postponed value. If the key was deleted or replaced meanwhile, starts over with its
+    /// current state.
     ///
     /// # Cost
     /// Bounded by the limits, except for a value that is replaced again and again: see `PIECES_TRIES_MAX`. That one is
@@ -239,7 +240,7 @@ impl BlockWriter {
         }
     }
 
-    /// Whether the checkpoint can only point to this value, so that it needs a home first.
+    /// Whether this value must be appended to the journal first, because the checkpoint will store only its position.
     pub fn needs_home(&self, entry: &EntryRef<'_>) -> bool {
         let value_bytes = match entry.stored() {
             Stored::Boxed(_) if stays_resident(entry) => 0,
@@ -255,7 +256,7 @@ impl BlockWriter {
         self.body.len()
     }
 
-    /// Puts what was added into a block, if there is anything.
+    /// Appends the pending entries to `out` as one block, unless there are none.
     pub fn seal(&mut self, out: &mut Vec<u8>) {
         if self.body.is_empty() {
             return;
@@ -266,7 +267,7 @@ impl BlockWriter {
         self.block_count += 1;
     }
 
-    /// Appends the end of the file. `end` is the journal's position after all batches that entries show.
+    /// Appends the end of the file. `end` is the journal position after all batches that the entries include.
     pub fn finish(mut self, end: Position, out: &mut Vec<u8>) {
         self.seal(out);
         let start = out.len();
@@ -336,16 +337,16 @@ pub fn read_header(bytes: &[u8]) -> Result<Header, Refusal> {
 pub struct Loaded {
     /// The header.
     pub header: Header,
-    /// Entries in the file. An entry that is there twice counts twice.
+    /// Entries in the file. Duplicates are counted.
     pub entry_count: u64,
-    /// The journal must reach this position, or it has lost batches that entries show.
+    /// The journal must reach this position, or it has lost batches that the entries include.
     pub end: Position,
 }
 
 /// Rebuilds `partition`, which must be new, from the bytes of its checkpoint.
 ///
 /// # Errors
-/// A byte is not as it was written, or the format is another. Throw `partition` away then.
+/// The file is damaged, or has an unknown format. Discard `partition` then.
 pub fn load(bytes: &[u8], partition: &mut Partition) -> Result<Loaded, Refusal> {
     let read = |offset: u64, out: &mut [u8]| {
         let rest = bytes.get(offset as usize..).unwrap_or_default();
@@ -356,8 +357,8 @@ pub fn load(bytes: &[u8], partition: &mut Partition) -> Result<Loaded, Refusal> 
     load_from(read, partition)
 }
 
-/// As [`load`], from a file that is never in memory as a whole. `read` fills a buffer from an offset on and returns the
-/// number of bytes, which is less only at the end.
+/// As [`load`], but streams the file. `read` fills a buffer from the given offset and returns the number of bytes read,
+/// which is short only at the end of the file.
 ///
 /// # Errors
 /// As [`load`], and those of `read`.
@@ -381,7 +382,7 @@ pub fn load_from<E: From<Refusal>>(
             if loader.row.is_some() {
                 return Err(damaged("it ends in the middle of a value").into());
             }
-            // One more byte than there should be.
+            // Read one extra byte, to detect trailing data.
             break load_end(source.peek(END_BYTES + 1)?, block_count, loader.entry_count).map_err(damaged)?;
         };
         let body_bytes = body.len();
@@ -445,7 +446,7 @@ impl<E: From<Refusal>, R: FnMut(u64, &mut [u8]) -> Result<usize, E>> Source<R> {
     fn peek(&mut self, count: usize) -> Result<&[u8], E> {
         while self.bytes.len() < count {
             let known = self.bytes.len();
-            // Not all at once: a damaged length may be anything.
+            // Grow the buffer in steps, because a damaged length field may be huge.
             self.bytes.resize(known + READ_BYTES, 0);
             let read = (self.read)(self.offset + known as u64, &mut self.bytes[known..])?;
             self.bytes.truncate(known + read);
@@ -456,7 +457,7 @@ impl<E: From<Refusal>, R: FnMut(u64, &mut [u8]) -> Result<usize, E>> Source<R> {
         Ok(&self.bytes[..count.min(self.bytes.len())])
     }
 
-    /// Moves on, over bytes that were peeked at.
+    /// Consumes `count` bytes that [`Source::peek`] has returned.
     fn skip(&mut self, count: usize) {
         self.bytes.drain(..count);
         self.offset += count as u64;
@@ -485,7 +486,7 @@ struct Loader<'p> {
     row: Option<Row>,
 }
 
-/// Pieces of a value.
+/// A value whose last piece has not been read yet.
 struct Row {
     db: u8,
     kind: Kind,

@@ -34,7 +34,7 @@ pub const POSITION_END: u64 = (PHYSICAL_DB_COUNT as u64) << CURSOR_BITS;
 const SHORT_BYTES_MAX: usize = 256;
 /// The work of one step, in bytes.
 const STEP_BYTES: usize = 64 << 10;
-/// An element counts as this many bytes besides its own, because it is probably a cache miss.
+/// The fixed cost of an element, in bytes of work, because each element is probably a cache miss.
 const ELEMENT_BYTES: usize = 128;
 
 /// Identifies the way in which this process computes checksums.
@@ -65,7 +65,7 @@ pub struct KeyId {
 }
 
 impl KeyId {
-    /// Stands for the partition itself: its version and the numbers of its databases. It is listed at position 0.
+    /// A pseudo-key for the partition itself: its version and its database map. It is listed at position 0.
     pub const PARTITION: KeyId = KeyId { db: u8::MAX, hash: 0 };
 
     /// Where the key is listed.
@@ -108,8 +108,8 @@ impl Listed {
 }
 
 impl Partition {
-    /// Lists the keys from the start of `range`, until they reach `count_max` or their size reaches `bytes_max`. Returns them
-    /// and the end of the part that was listed, which is not empty.
+    /// Lists keys from the start of `range`, until their number reaches `count_max` or their size reaches `bytes_max`.
+    /// Returns them and the position where the listing stopped, which is always after the start.
     pub fn list_checksums(&self, range: Range<u64>, count_max: usize, bytes_max: usize) -> (Vec<Listed>, u64) {
         let mut keys = Vec::new();
         if range.start == 0 {

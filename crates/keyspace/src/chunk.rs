@@ -1,8 +1,8 @@
 //! The arrays that tables are made of. Small ones grow by doubling; whole ones fill a slab.
 //!
-//! Tables grow without bound and keep most of their memory, so they take it from the slabs that entries use. Slabs
-//! count only pages that were touched, and a freed slab can be used by any index at once. A general allocator would
-//! keep blocks of this size per thread and return them late.
+//! Tables grow without bound and keep most of their memory, so they take it from the same slab pool as entries. A slab
+//! occupies only the pages that were touched, and any index can reuse a freed slab at once. A general-purpose allocator
+//! would cache blocks of this size per thread and release them late.
 //!
 //! Deliberately not here: which chunk an item is in (`table.rs`).
 //!
@@ -15,7 +15,7 @@ use std::ops::{Deref, DerefMut};
 
 const PAGE_BYTES: usize = 4 << 10;
 
-/// See the module's text.
+/// A bounded array of a table's buckets: a small `Vec` at first, then a whole slab.
 pub enum Chunk<T> {
     /// At most a quarter of a slab long.
     Small(Vec<T>),
@@ -33,7 +33,7 @@ pub struct WholeChunk<T> {
 impl<T: Copy> Chunk<T> {
     /// Items in a whole chunk.
     pub const ITEMS_MAX: usize = SLAB_BYTES / size_of::<T>();
-    /// Items in the largest small chunk. Doubling it would take a page, as much as a slab takes at first.
+    /// Items in the largest small chunk. Twice as many would take a page, which is what a new slab takes.
     const SMALL_ITEMS_MAX: usize = Self::ITEMS_MAX / 4;
 
     /// A chunk with one item, for a table that will probably stay small.

@@ -11,7 +11,7 @@
 //! 51       the catalog (`catalog.rs`)
 //! ```
 //!
-//! Clients cannot SELECT 16 and above, so commands that walk, count, flush or evict keys never see what is there.
+//! Clients cannot SELECT 16 and above, so commands that scan, count, flush or evict keys never see those databases.
 //! Effects, checkpoints and merges treat all databases alike.
 
 use base::{DB_COUNT, PartitionId};
@@ -22,11 +22,11 @@ pub const TOPOLOGY_KEY: &[u8] = b"amqp:topology";
 pub(crate) const TOPOLOGY_SLOT: u16 = 4192;
 /// The physical database of libraries.
 pub const LIBRARY_DB: u8 = DB_COUNT as u8;
-/// The partition that has all libraries. To change one, lock it.
+/// The partition that holds all libraries. Lock it to change a library.
 pub const LIBRARY_PARTITION: PartitionId = PartitionId(0);
 /// The first physical database of annotations.
 const ANNOTATIONS_DB_FIRST: u8 = LIBRARY_DB + 1;
-/// The first physical database of bodies of jobs.
+/// The first physical database of job bodies.
 const BODIES_DB_FIRST: u8 = ANNOTATIONS_DB_FIRST + DB_COUNT as u8;
 /// The physical database of buckets and the names of blobs in them.
 pub const NAMES_DB: u8 = BODIES_DB_FIRST + DB_COUNT as u8;

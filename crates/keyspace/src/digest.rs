@@ -71,7 +71,7 @@ impl Partition {
         Ok(line)
     }
 
-    /// What is needed to fetch the value of a spilled entry.
+    /// The request to fetch the value of a spilled entry.
     pub fn wanted(&self, db: u8, entry: &EntryRef<'_>) -> Spilled {
         let position = Position::unpack(entry.home().0);
         Spilled { partition: self.id(), db, key: entry.key().to_vec(), version: entry.version(), position }

@@ -14,10 +14,10 @@
 //!
 //! Effects on collections have a file for each type in the folder `effect`.
 //!
-//! An effect names a physical database (`databases.rs`). What it does depends on nothing but its key, its bytes and the
-//! time of its batch, which decides what has expired: never on another key, a clock or a random number.
+//! An effect names a physical database (`databases.rs`). Its result depends only on its key's state, its own bytes and
+//! the batch's timestamp, which decides what has expired. It never depends on another key, a clock or a random number.
 //!
-//! Invariant: `decode` gives back what `put_*` wrote. Bytes from a disk or a peer are refused, never asserted.
+//! Invariant: `decode` returns what `put_*` wrote. Malformed bytes from a disk or a peer cause an error, never a panic.
 
 mod gathered;
 mod hash;
@@ -154,11 +154,11 @@ pub enum Effect<'a> {
         /// How.
         change: RunChange<'a>,
     },
-    /// Files with bytes of blobs gained or lost their name. No key changes.
+    /// Blob files became referenced or unreferenced. No key changes.
     BlobFiles {
-        /// These have one now.
+        /// The files that are now referenced.
         kept: Items<'a>,
-        /// These have none any more.
+        /// The files that are no longer referenced.
         dropped: Items<'a>,
     },
     /// All keys of the database are deleted.
@@ -205,7 +205,7 @@ impl<'a> Items<'a> {
 }
 
 impl<'a> Effect<'a> {
-    /// The key that it changes. `None` for effects on a whole database, and on files.
+    /// The key that it changes. `None` for effects on a whole database or on blob files.
     pub fn key(&self) -> Option<&'a [u8]> {
         match self {
             Effect::PutString { key, .. }
@@ -328,7 +328,7 @@ fn read_items<'a>(
     let count = reader.varint()?;
     let items = Items { count, reader: reader.clone() };
     for _ in 0..count {
-        skip(reader)?; // Each takes at least a byte, so a count beyond the bytes ends here, not in a long loop.
+        skip(reader)?; // Each item has at least one byte, so a corrupt count fails quickly.
     }
     Ok(items)
 }
@@ -344,8 +344,9 @@ pub fn put_expires(out: &mut Vec<u8>, expires: Option<TimeMs>) {
     put_varint(out, expires.map_or(0, |at| at.0.max(0) as u64 + 1));
 }
 
-/// Calls `each` with the key of each effect of a batch, and with `None` for effects on a whole database. Skips
-/// libraries and annotations, which are not keys. The last effect may lack its value, if that is kept apart.
+/// Calls `each` with the key of each effect of a batch, and with `None` for effects on a whole database. Skips hidden
+/// databases, such as libraries and annotations. The last effect may lack its value, if that is held in a separate
+/// buffer.
 ///
 /// # Panics
 /// When `body` is not made of effects.

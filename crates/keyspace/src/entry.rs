@@ -46,7 +46,7 @@ impl Home {
     }
 }
 
-/// Everything about a key but its name and value.
+/// A key's metadata: everything except its name and value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Meta {
     /// Version of the batch that last changed the key.
@@ -110,7 +110,7 @@ enum Form {
 /// An entry: the address of its block. Dropping it frees nothing; the index frees the block.
 pub struct Entry(NonNull<u8>);
 
-// SAFETY: an entry owns its block and the `Value` behind it outright; nothing in either is tied to a thread.
+// SAFETY: an entry exclusively owns its block and its `Value`, and neither is tied to a thread.
 unsafe impl Send for Entry {}
 
 struct Shape {
@@ -349,13 +349,13 @@ impl Entry {
     /// Takes the boxed value out; `None` for the other forms.
     ///
     /// # Safety
-    /// This entry is not asked for its value again. Only its block is left to be freed.
+    /// The entry's value must not be accessed afterwards. Only its block remains to be freed.
     pub unsafe fn take_boxed(&mut self) -> Option<Box<Value>> {
         if self.form() != Form::Boxed {
             return None;
         }
         let at = self.shape().payload_at();
-        // SAFETY: the pointer came from `Box::into_raw` in `build`; the caller vouches that it is taken once.
+        // SAFETY: the pointer came from `Box::into_raw` in `build`; the caller guarantees that it is taken once.
         Some(unsafe { Box::from_raw(self.u64_at(at) as *mut Value) })
     }
 
@@ -392,13 +392,13 @@ impl Entry {
         self.overwrite_shaped(shape, payload)
     }
 
-    /// As [`Entry::overwrite`], for a put to a key that does not expire: also counts the write and sets version and
-    /// home. Returns whether there was room for all of that.
+    /// As [`Entry::overwrite`], for a put to a key without expiry. Also increments the revision and sets the version
+    /// and the home. Returns false, and changes nothing, if the block cannot hold the result.
     #[inline]
     pub fn rewrite(&mut self, payload: &Payload<'_>, version: Version, home: Home) -> bool {
         let shape = self.shape();
         let at = shape.revision_at();
-        // After the last revision the count starts again at 1, which is stored as no revision at all.
+        // After `u32::MAX` the revision wraps to 1, which is stored by omitting the field.
         if shape.expires || !shape.revision || self.u32_at(at) == u32::MAX || !self.overwrite_shaped(shape, payload) {
             return false;
         }
@@ -485,7 +485,7 @@ impl Entry {
         if (self.u64_at(0) >> 62) & 1 == 0 { 1 } else { self.u32_at(self.shape().revision_at()) }
     }
 
-    /// Counts one more write. Returns false if the block has no room for the count.
+    /// Increments the revision. Returns false if the block has no revision field.
     #[inline]
     pub fn bump_revision(&mut self) -> bool {
         if (self.u64_at(0) >> 62) & 1 == 0 {
@@ -525,12 +525,12 @@ impl std::fmt::Debug for Entry {
 }
 
 /// An entry as the table stores it: the block's address and the low bits of the access clock in one word. The index
-/// that has the table frees the entry.
+/// that owns the table frees the entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Slot(pub u64);
 
 impl Slot {
-    /// Gives the entry to the owner of the slot.
+    /// Packs the entry into a slot, which takes ownership of it.
     #[inline]
     pub fn own(entry: Entry, access: u32) -> Slot {
         let address = entry.0.as_ptr() as u64;
@@ -549,12 +549,12 @@ impl Slot {
         self.pointer()
     }
 
-    /// Takes the entry back.
+    /// Converts the slot back into the entry that it owns.
     ///
     /// # Safety
-    /// The slot came from [`Slot::own`] and has not been taken back before.
+    /// The slot came from [`Slot::own`] and has not been converted back before.
     pub unsafe fn into_entry(self) -> Entry {
-        // SAFETY: the caller vouches; the address of a live block is not null.
+        // SAFETY: guaranteed by the caller; the address of a live block is not null.
         Entry(unsafe { NonNull::new_unchecked(self.pointer()) })
     }
 
@@ -564,7 +564,7 @@ impl Slot {
     /// As for [`Slot::into_entry`], and nothing changes or frees the entry during `'a`.
     #[inline(always)]
     pub unsafe fn entry<'a>(self) -> EntryRef<'a> {
-        // SAFETY: the caller vouches.
+        // SAFETY: guaranteed by the caller.
         let entry = unsafe { self.into_entry() };
         EntryRef { entry, access_low: (self.0 >> POINTER_BITS) as u16, life: std::marker::PhantomData }
     }
@@ -583,7 +583,7 @@ impl Slot {
     #[inline]
     #[must_use]
     pub unsafe fn with_access(self, access: u32) -> Slot {
-        // SAFETY: the caller vouches.
+        // SAFETY: guaranteed by the caller.
         let mut entry = unsafe { self.into_entry() };
         if (entry.u64_at(8) >> 61) as u32 & 7 != access >> 16 & 7 {
             entry.set_access_high(access);
@@ -609,7 +609,7 @@ impl<'a> EntryRef<'a> {
     #[inline]
     pub fn key(&self) -> &'a [u8] {
         let key = self.entry.key();
-        // SAFETY: the block lives for 'a; the creator of this reference vouched for that.
+        // SAFETY: the creator of this reference guarantees that the block lives for 'a.
         unsafe { std::slice::from_raw_parts(key.as_ptr(), key.len()) }
     }
 
@@ -653,7 +653,7 @@ impl EntryMut<'_> {
     /// As for [`Slot::entry`], with no other reference to the entry during the life of this one.
     #[inline(always)]
     pub unsafe fn new(slot: Slot) -> Self {
-        // SAFETY: the caller vouches.
+        // SAFETY: guaranteed by the caller.
         EntryMut { entry: unsafe { slot.into_entry() }, life: std::marker::PhantomData }
     }
 }

@@ -10,8 +10,8 @@
 //!
 //! Deliberately not here: subscribers, and sending events to them (the server).
 //!
-//! Invariants: an event that no subscriber wants is not kept, and costs one branch. A command that is run again has
-//! reported nothing before.
+//! Invariants: an event that no subscriber wants is not stored, and costs one branch. A command that is restarted has
+//! reported nothing in its earlier attempt.
 
 use crate::effect;
 use base::DbId;
@@ -45,7 +45,7 @@ pub enum Event {
     New = 1 << 12,
 }
 
-/// What the listener wants to be called for.
+/// The kinds of notifications that the listener has subscribed to, as bit flags.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Interests(u32);
 
@@ -75,18 +75,18 @@ impl Interests {
         self.0
     }
 
-    /// These, with changed keys switched on or off.
+    /// A copy with the reporting of changed keys switched on or off.
     pub(crate) fn with_changes(self, reports: bool) -> Interests {
         Interests(if reports { self.0 | Self::CHANGES } else { self.0 & !Self::CHANGES })
     }
 
-    /// These, and keeping annotations right.
+    /// A copy with annotation tracking switched on.
     #[must_use]
     pub(crate) fn with_annotations(self) -> Interests {
         Interests(self.0 | Self::ANNOTATIONS)
     }
 
-    /// Whether keys have annotations, which transactions must keep right (`annotations.rs`).
+    /// Whether keys have annotations, which transactions must keep up to date (`annotations.rs`).
     #[inline]
     pub(crate) fn follows_annotations(self) -> bool {
         self.0 & Self::ANNOTATIONS != 0
@@ -187,7 +187,8 @@ pub struct CommitReport<'t> {
     pub flushes: bool,
     /// The connection that changed the keys; 0 is the node itself.
     pub origin: u64,
-    /// Receivers must not see it before the journal has reached this position as durably as the sync mode promises.
+    /// The report must not reach clients before the journal is as durable up to this position as the sync mode
+    /// promises.
     pub revealed: Position,
 }
 
@@ -196,12 +197,12 @@ pub struct CommitReport<'t> {
 pub enum Changed<'t> {
     /// A key of some database.
     Key(&'t [u8]),
-    /// All keys of a database, or which physical database a number means.
+    /// A whole database was flushed, or two databases were swapped.
     All,
 }
 
 impl<'t> CommitReport<'t> {
-    /// Calls `each` for everything that changed. A key may come several times.
+    /// Calls `each` for everything that changed. A key may be reported several times.
     pub fn each_changed(&self, mut each: impl FnMut(Changed<'t>)) {
         if self.flushes {
             each(Changed::All);
@@ -212,7 +213,7 @@ impl<'t> CommitReport<'t> {
     }
 }
 
-/// Is called for what transactions report.
+/// Receives the reports of committed transactions.
 pub trait Listener: Send + Sync {
     /// A transaction was committed. Called while its partitions are locked: must not block, and must not read keys.
     fn on_commit(&self, report: &CommitReport<'_>);

@@ -1,7 +1,8 @@
 //! Reading spilled values: those that are only in the journal.
 //!
-//! An entry knows its value's home, the record that holds it. The record may be a batch, where the value is in an
-//! effect, or an image. Deliberately not here: putting the value back into its entry (`Partition::promote`).
+//! An index entry stores its value's home: the position of the record that holds the value. That record is a batch,
+//! with the value inside an effect, or a record of images. Deliberately not here: putting the value back into its entry
+//! (`Partition::promote`).
 
 use crate::batch::{self, Image};
 use crate::effect::Effect;
@@ -24,7 +25,7 @@ pub struct Spilled {
     pub position: Position,
 }
 
-/// The value, in the record that is its home.
+/// Finds the wanted value in the body of its home record.
 fn value_in<'a>(head: &RecordHead, body: &'a [u8], wanted: &Spilled) -> Result<Option<&'a [u8]>, base::Truncated> {
     if head.kind == RecordKind::Image {
         let mut reader = Reader::new(body);
@@ -57,9 +58,9 @@ pub type Fetch<'f> = dyn FnMut(&Spilled) -> Result<SharedBytes, ReadError> + 'f;
 /// Why a spilled value could not be read.
 #[derive(Debug)]
 pub enum ReadError {
-    /// The journal refused.
+    /// The journal returned an error.
     Journal(journal::Error),
-    /// The record's checksums hold, but the value is not in it.
+    /// The record's checksums match, but the value is not in it.
     NotThere {
         /// The record.
         position: Position,

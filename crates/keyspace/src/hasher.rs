@@ -1,8 +1,8 @@
 //! The hash of keys and fields inside one process.
 //!
-//! The seed is chosen at start, and clients cannot guess it: a client that could compute hashes could send ten thousand
-//! names that share a bucket. Hashes must not be written down or sent to a peer, because another process computes
-//! others.
+//! The seed is chosen at startup, and clients cannot guess it. This prevents hash flooding, in which a client sends
+//! thousands of names that share a bucket. Hashes must not be persisted or sent to a peer, because each process has its
+//! own seed.
 //!
 //! This is foldhash's quality variant: all 64 bits depend on all input bits. [`crate::table`] needs that, since it
 //! addresses buckets by the low bits and tells their slots apart by the highest.

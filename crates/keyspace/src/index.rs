@@ -6,9 +6,9 @@
 //! - Every slot in the table was made by `build` and is freed exactly once, by `remove`, `replace` or drop.
 //! - The blocks of entries are in slabs of this index. They move with the index to the thread that frees it.
 //! - Entries are reached through `&self` or `&mut self` only, so borrowing an entry borrows the index.
-//! - `recent` is empty, or names a place of the table as it is now, with the slot that is there now.
-//! - `queues` names the point of each queue, and no other. Entries are counted in and out in two functions, `build` and
-//!   `discount`, so it is right whatever made the entry: a command, a replay or a checkpoint.
+//! - `recent` is empty, or holds a currently valid place of the table and the slot stored there.
+//! - `queues` holds the scan point of each queue, and nothing else. Every entry passes through `build` and `discount`,
+//!   so the counts are correct whether a command, a replay or a checkpoint created it.
 
 #![expect(unsafe_code, reason = "slots are owning pointers packed with an access clock")]
 
@@ -22,22 +22,22 @@ use base::name::is_same_name;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
-/// See the module's text.
+/// The hash index of one database in one partition. It owns the entries and the slabs that hold them.
 #[derive(Default)]
 pub struct Index {
     table: Table,
-    /// The entry found last: a command looks up its key, and then its effect does.
+    /// A cache of the last lookup: a command looks up its key, and then its effect looks it up again.
     recent: Cell<Recent>,
     slabs: Slabs,
     /// Keys that expire.
     expiring_count: usize,
     /// Keys whose value is only in the journal.
     spilled_count: usize,
-    /// Keys with memory outside of the slabs.
+    /// Keys that own memory outside the slabs.
     apart_count: usize,
     /// Heap bytes of the blocks and the boxed values behind them.
     value_bytes: usize,
-    /// How many queues there are at each point of a scan.
+    /// The number of queues at each scan point; see [`point_of`].
     #[expect(
         clippy::box_collection,
         reason = "nearly all databases have no queue, and each partition has 51 databases"
@@ -117,7 +117,7 @@ impl Index {
         self.value_bytes
     }
 
-    /// Whether there has never been an entry, so that it takes no memory.
+    /// Whether the table has no buckets, and so uses no memory.
     #[inline]
     pub fn is_unused(&self) -> bool {
         self.table.is_unused()
@@ -152,7 +152,8 @@ impl Index {
             let place = self.table.find(hash_bytes(entry.key()), is_it).expect("a block in use is an entry's");
             let block_bytes = entry.block_bytes();
             let copy = self.slabs.alloc(block_bytes);
-            // SAFETY: the copy is as long, of another block, and the table forgets the old one before it is freed.
+            // SAFETY: the copy is a different block of the same size, and the slot is redirected before the old block
+            // is freed.
             unsafe {
                 std::ptr::copy_nonoverlapping(block.as_ptr(), copy.as_ptr(), block_bytes);
                 self.set_slot(place, self.slot(place).moved_to(copy));
@@ -223,17 +224,17 @@ impl Index {
         unsafe { self.slot(place).entry() }
     }
 
-    /// The entry behind a slot that a scan of this index's table gave during the same borrow.
+    /// The entry of a slot that a scan of this index's table returned during the same borrow.
     ///
     /// # Safety
     /// `slot` came from this index's table, and the index was not changed since.
     #[inline]
     pub unsafe fn entry_of_slot(&self, slot: u64) -> EntryRef<'_> {
-        // SAFETY: the caller vouches.
+        // SAFETY: guaranteed by the caller.
         unsafe { Slot(slot).entry() }
     }
 
-    /// Calls `change` on the boxed value at `place`, and counts its memory again.
+    /// Calls `change` on the boxed value at `place`, and updates the memory accounting.
     ///
     /// # Panics
     /// When the value is not boxed.
@@ -248,8 +249,8 @@ impl Index {
         result
     }
 
-    /// Calls `change` on the entry at `place`. It must not change the entry's size: only version, home and overwrites
-    /// of the same size.
+    /// Calls `change` on the entry at `place`. It must not change the entry's size: it may set the version and the
+    /// home, or overwrite the value with one of the same size.
     #[inline]
     pub fn stamp<R>(&mut self, place: Place, change: impl FnOnce(&mut Entry) -> R) -> R {
         // SAFETY: as in `change_value`.
@@ -257,8 +258,8 @@ impl Index {
         change(&mut entry)
     }
 
-    /// As [`Index::stamp`], for a change that may do nothing (`None`). If it does something, the access clock is set,
-    /// too.
+    /// As [`Index::stamp`], for a change that may not apply. If `change` returns `Some`, this also sets the access
+    /// clock.
     #[inline]
     pub fn rewrite<R>(&mut self, place: Place, access: u32, change: impl FnOnce(&mut Entry) -> Option<R>) -> Option<R> {
         let slot = self.slot(place);
@@ -287,7 +288,7 @@ impl Index {
     /// Creates an entry and counts it.
     #[inline]
     fn build(&mut self, key: &[u8], payload: Payload<'_>, meta: &Meta) -> Slot {
-        // SAFETY: the block is as large as asked for, and the slabs give it to nobody else until it is freed.
+        // SAFETY: the block has the requested size, and the slabs do not hand it out again until it is freed.
         let entry = unsafe { Entry::build(key, payload, meta, |block_bytes| self.slabs.alloc(block_bytes)) };
         self.expiring_count += usize::from(meta.expires.is_some());
         self.spilled_count += usize::from(is_spilled(&entry));
@@ -335,7 +336,7 @@ impl Index {
     unsafe fn free(&mut self, mut entry: Entry) -> Option<Box<Value>> {
         self.discount(&entry);
         let block_bytes = entry.block_bytes();
-        // SAFETY: the caller vouches; overwriting in place keeps a block's size.
+        // SAFETY: guaranteed by the caller; overwriting in place keeps a block's size.
         unsafe {
             let value = entry.take_boxed();
             self.slabs.free(entry.block(), block_bytes);
@@ -352,7 +353,7 @@ impl Index {
         place
     }
 
-    /// Replaces the value and the properties of the key at `place`. Returns the old value if it was boxed.
+    /// Replaces the value and the metadata of the key at `place`. Returns the old value if it was boxed.
     ///
     /// # Cost
     /// Allocates one block and frees one.
@@ -361,7 +362,7 @@ impl Index {
         let old = unsafe { self.slot(place).entry() };
         let slot = self.build(old.key(), payload, meta);
         self.set_slot(place, slot);
-        // SAFETY: the table has forgotten the slot.
+        // SAFETY: the table no longer holds the slot.
         unsafe { self.free(old.into_entry()) }
     }
 
@@ -396,7 +397,7 @@ impl Index {
         };
         let slot = self.build(key, payload, meta);
         self.set_slot(place, slot);
-        // SAFETY: the table has forgotten the slot, and the value was copied.
+        // SAFETY: the table no longer holds the slot, and the value was copied.
         unsafe { self.free(old.into_entry()) };
     }
 
@@ -405,7 +406,7 @@ impl Index {
         let mut old = unsafe { self.slot(place).into_entry() };
         self.discount(&old);
         let block_bytes = old.block_bytes();
-        // SAFETY: of the old entry only its key is used from here on, until its block is freed, once.
+        // SAFETY: from here on only the old entry's key is used, and then its block is freed once.
         unsafe {
             let value = old.take_boxed().expect("the caller looked at the form");
             let slot = self.build(old.key(), Payload::Boxed { value, image_bytes }, meta);
@@ -428,7 +429,7 @@ impl Index {
         self.table.scan(cursor, |slot| each(unsafe { Slot(slot).entry() }))
     }
 
-    /// As [`Index::scan`], for queues only: goes on at the next bucket that has one.
+    /// As [`Index::scan`], for queues only: skips ahead to the next bucket that has one.
     pub fn scan_queues(&self, cursor: u64, mut each: impl FnMut(EntryRef<'_>)) -> u64 {
         let next = self.queues.as_ref().and_then(|queues| queues.range(cursor..).next());
         let Some((point, _)) = next else { return 0 };
@@ -464,7 +465,7 @@ impl Index {
 impl Drop for Index {
     fn drop(&mut self) {
         if self.apart_count == 0 {
-            return; // The slabs go as they are, without a look at the blocks in them.
+            return; // Dropping the slabs frees all entries at once.
         }
         let table = std::mem::take(&mut self.table);
         table.each(|slot| {

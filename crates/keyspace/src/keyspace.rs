@@ -14,12 +14,12 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering}
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// How long a command waits for a partition before it checks whether it must give up.
+/// How long a command waits for a partition before it checks whether it must abort.
 const TURNED_AWAY_AFTER: Duration = Duration::from_millis(10);
-/// A wait for a partition that has lasted this long continues in the [`LongWait`] hook.
+/// After this time, a wait for a partition continues inside the [`LongWait`] hook.
 const LONG_WAIT_AFTER: Duration = Duration::from_millis(50);
 
-/// Calls its argument, which blocks the thread for an unknown time, after it has moved the thread's other work elsewhere.
+/// A hook that moves the thread's other work elsewhere and then calls its argument, which may block indefinitely.
 pub type LongWait = fn(&mut dyn FnMut());
 
 /// Keeps the locks of two partitions on different cache lines.
@@ -71,7 +71,7 @@ impl Keyspace {
         }
     }
 
-    /// Notes what a batch that ends at `end` did to files of blobs. Its partition is still locked.
+    /// Records the blob file changes of the batch that ends at `end`. The batch's partition must still be locked.
     #[inline]
     pub(crate) fn note_blob_file_changes(&self, end: Position, blob_file_changes: Option<BlobFileChanges>) {
         if let Some(blob_file_changes) = blob_file_changes {
@@ -79,13 +79,13 @@ impl Keyspace {
         }
     }
 
-    /// Files that gained or lost their name since the last call, and the end of the batch that did it. The order is that
-    /// of the batches of one partition; those of different partitions concern different files.
+    /// Takes the blob file changes since the last call, each with the end position of its batch. The changes of one
+    /// partition are in batch order. Different partitions never change the same file.
     pub fn take_blob_file_changes(&self) -> Vec<(Position, BlobFileChanges)> {
         std::mem::take(&mut self.blob_file_changes.lock())
     }
 
-    /// Bytes of keys, values and tables, as of when each partition was last weighed.
+    /// Bytes of keys, values and tables, as of each partition's last [`Keyspace::account_memory`].
     pub fn accounted_bytes(&self) -> usize {
         self.accounted_bytes.load(Ordering::Relaxed)
     }
@@ -109,18 +109,18 @@ impl Keyspace {
         self.keeps_expired.store(keeps, Ordering::Relaxed);
     }
 
-    /// The next number in the order of arrival, for a command that blocks.
+    /// The next sequence number for a command that blocks. It orders blocked commands by arrival.
     pub(crate) fn next_arrival(&self) -> u64 {
         self.arrivals.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// What the listener wants to be called for. One relaxed load.
+    /// The notifications that the listener has subscribed to. One relaxed load.
     #[inline]
     pub fn interests(&self) -> Interests {
         Interests::from_bits(self.interests.load(Ordering::Relaxed))
     }
 
-    /// `known`, and annotations if keys have some by now.
+    /// `known`, plus annotation tracking if that has been enabled meanwhile.
     pub(crate) fn interests_besides(&self, known: Interests) -> Interests {
         if self.interests().follows_annotations() { known.with_annotations() } else { known }
     }
@@ -132,19 +132,19 @@ impl Keyspace {
             let interests = interests.with_changes(now.wants_changes());
             Some(if now.follows_annotations() { interests.with_annotations() } else { interests }.bits())
         };
-        // The closure always gives a value.
+        // This cannot fail: the closure always returns `Some`.
         let _ = self.interests.fetch_update(Ordering::Relaxed, Ordering::Relaxed, keep);
     }
 
     /// Sets whether the listener wants the names of all changed keys.
     pub fn report_changes(&self, reports: bool) {
         let switch = |now: u32| Some(Interests::from_bits(now).with_changes(reports).bits());
-        // The closure always gives a value.
+        // This cannot fail: the closure always returns `Some`.
         let _ = self.interests.fetch_update(Ordering::Relaxed, Ordering::Relaxed, switch);
     }
 
-    /// Makes transactions look for annotations of the keys that they change. Call it while the partition with the first
-    /// annotation is locked, so that the next transaction there already looks.
+    /// Makes transactions update the annotations of the keys that they change. Call it while the partition with the
+    /// first annotation is locked, so that the next transaction in that partition sees the flag.
     pub fn follow_annotations(&self) {
         self.interests.fetch_or(Interests::NONE.with_annotations().bits(), Ordering::Relaxed);
     }
@@ -161,14 +161,14 @@ impl Keyspace {
         self.listener.get().map(|listener| &**listener)
     }
 
-    /// At which size a block of a stream is full.
+    /// The limits at which a stream block is full.
     #[inline]
     pub fn stream_limits(&self) -> BlockLimits {
         let [entry_count_max, bytes_max] = [0, 1].map(|index: usize| self.stream_limits[index].load(Ordering::Relaxed));
         BlockLimits { entry_count_max, bytes_max }
     }
 
-    /// Sets at which size a block of a stream is full, for entries added later.
+    /// Sets the limits at which a stream block is full, for entries added later.
     pub fn set_stream_limits(&self, limits: BlockLimits) {
         self.stream_limits[0].store(limits.entry_count_max, Ordering::Relaxed);
         self.stream_limits[1].store(limits.bytes_max, Ordering::Relaxed);
@@ -214,19 +214,18 @@ impl Keyspace {
         guard.unwrap_or_else(|| partition.lock())
     }
 
-    /// Sets how [`Keyspace::lock`] waits for a partition that stays locked. A script holds it until it is killed, so the
-    /// waiting thread must not be needed for that. Only the first call has an effect.
+    /// Sets how [`Keyspace::lock`] waits for a partition that stays locked. A script can hold a lock until it is
+    /// killed, so the waiting thread must not keep the kill command from running. Only the first call has an effect.
     pub fn set_long_wait(&self, long_wait: LongWait) {
         self.long_wait.get_or_init(|| long_wait);
     }
 
-    /// As [`Keyspace::lock`], but gives up after `patience`.
+    /// As [`Keyspace::lock`], but returns `None` after `timeout`.
     pub fn lock_within(&self, id: PartitionId, patience: Duration) -> Option<MutexGuard<'_, Partition>> {
         self.partitions[id.index()].0.try_lock_for(patience)
     }
 
-    /// As [`Keyspace::lock`], but gives up if a slow script holds the partition and commands are to be refused
-    /// meanwhile.
+    /// As [`Keyspace::lock`], but returns `None` if it has to wait while [`Keyspace::set_rejects_when_busy`] is on.
     #[inline]
     pub(crate) fn lock_or_give_up(&self, id: PartitionId) -> Option<MutexGuard<'_, Partition>> {
         match self.try_lock(id) {
@@ -249,7 +248,7 @@ impl Keyspace {
         })
     }
 
-    /// Sets whether commands give up instead of waiting for a partition.
+    /// Sets whether commands fail instead of waiting for a locked partition. This is on while a slow script runs.
     pub fn set_rejects_when_busy(&self, turns_away: bool) {
         self.turns_away.store(turns_away, Ordering::Relaxed);
     }

@@ -9,7 +9,7 @@
 //! | what the journal holds | `batch` and `effect`: the layout of records and of changes |
 //! | how a record becomes state again | `replay` |
 //! | how a data type is kept in memory | `string`, `hash`, `list`, `set`, `sorted_set`, `stream`, `queue` |
-//! | how blobs have their names | `names`, `run` |
+//! | how buckets and blob names are stored | `names`, `run` |
 //! | which keys a shard serves | `share` |
 //! | how replicas are compared | `checksums` |
 //! | how a key is found | `index`, `table`, `entry` |

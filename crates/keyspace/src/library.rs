@@ -1,4 +1,4 @@
-//! Libraries of functions, which are stored like keys but are none.
+//! Function libraries, which are stored like keys but are hidden from clients.
 //!
 //! A library is a string, name to code, in the physical database [`LIBRARY_DB`], which clients cannot SELECT. All
 //! libraries are in [`LIBRARY_PARTITION`]. So effects, checkpoints and merges treat them as any string, and commands

@@ -2,8 +2,8 @@
 
 /// Longest key accepted, and longest string value: as Redis's default `proto-max-bulk-len`.
 pub const STRING_BYTES_MAX: usize = 512 << 20;
-/// Strings of this length and more are kept once in memory: the key, its record in the journal and replies share them.
-/// Their records do not pass through the journal's buffer.
+/// Strings of at least this length are held in memory only once: the key, its journal record and replies share one
+/// buffer. Their records bypass the journal's tail buffer.
 pub const SHARED_BYTES_MIN: usize = 256 << 10;
 
 const _: () = assert!(journal::RECORD_BUFFERED_BYTES_MAX as usize <= SHARED_BYTES_MIN);

@@ -1,4 +1,5 @@
-//! How many bytes of each journal segment are homes of values. Merge uses this to choose a segment.
+//! Counts the live bytes of each journal segment: those that are still the home of a value. A merge uses this to choose
+//! a segment.
 
 use crate::entry::Home;
 use journal::Position;
@@ -13,7 +14,7 @@ pub fn segment_of(home: Home) -> u32 {
 }
 
 impl LiveBytes {
-    /// The place of `segment`, or where it would be inserted.
+    /// The index of `segment`, or where it would be inserted.
     fn search(&self, segment: u32) -> Result<usize, usize> {
         self.0.binary_search_by_key(&segment, |(segment, _)| *segment)
     }

@@ -15,8 +15,8 @@ pub struct Moment {
     pub now: TimeMs,
     /// The access clock.
     pub clock: AccessClock,
-    /// The error for commands that make data grow, when memory or disk is used up.
+    /// The error for commands that may add data, if memory or disk is full.
     pub refuse_growth: Option<&'static str>,
-    /// Whether a command must report by how much it has changed memory.
+    /// Whether a command must report its change in memory use.
     pub accounts_memory: bool,
 }

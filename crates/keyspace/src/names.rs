@@ -1,5 +1,5 @@
-//! Where the names of blobs are. All keys of a bucket are in the partition of the bucket's name, so one lock covers a
-//! change, and conditions are exact.
+//! The key layout of buckets and blob names. All keys of a bucket are in the partition of the bucket's name, so one
+//! lock covers a change, and conditional writes are exact.
 //!
 //! ```text
 //! database of names     {bucket}b                  properties of the bucket, a string
@@ -12,10 +12,10 @@
 //! database of bodies    {bucket}<number:8>         the bytes of a small blob, or the list of a large one's files: strings
 //! ```
 //!
-//! A partition keeps the keys of the first database in order, so the run with a name is found by its key. The braces make
-//! the slot that of the bucket, as in every other key.
+//! A partition keeps the keys of the database of names in order, so a range search finds the run that holds a name. The
+//! braces are a hash tag: they put each key into the slot of its bucket.
 //!
-//! Deliberately not here: what properties and records say (`commands/src/blobs`).
+//! Deliberately not here: the content of properties and records (`commands/src/blobs`).
 
 use crate::entry::Stored;
 use crate::{Keyspace, NAMES_DB};
@@ -25,7 +25,7 @@ use base::BlobFileId;
 pub const BUCKET_BYTES_MAX: usize = 63;
 /// Longest name of a blob, as in S3.
 pub const NAME_BYTES_MAX: usize = 1024;
-/// Longest record. A run may exceed its limit by one name.
+/// Longest record of a blob. A run may exceed its size limit by one name and its record.
 pub const RECORD_BYTES_MAX: usize = 12 << 10;
 
 /// The key with the number of copies of a blob file. Its partition is that of the text in braces.
@@ -38,23 +38,23 @@ impl Keyspace {
         match partition.index(NAMES_DB).entry(partition.find(NAMES_DB, BLOB_COPIES_KEY)?).stored() {
             Stored::Int(count) => u64::try_from(count).ok(),
             Stored::Inline(text) => base::number::parse_i64(text).and_then(|count| u64::try_from(count).ok()),
-            // An integer is never spilled. If it were, this answer would remove no copy.
+            // An integer is never spilled. If it were, 0 would be the safe answer, because it removes no copy.
             _ => Some(0),
         }
     }
 }
 
-/// Files with bytes of blobs that gained a name, and files that lost it.
+/// The blob files that a batch has made referenced or unreferenced.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BlobFileChanges {
-    /// These have one now.
+    /// The files that a blob now refers to.
     pub kept: Vec<BlobFileId>,
-    /// These have none any more.
+    /// The files that no blob refers to any more.
     pub dropped: Vec<BlobFileId>,
 }
 
-/// Whether a bucket may have this name: 3 to 63 letters in lower case, digits, dots and hyphens, with a letter or digit at
-/// both ends, as in S3.
+/// Whether this is a valid bucket name, as in S3: 3 to 63 lowercase letters, digits, dots and hyphens, with a letter or
+/// digit at both ends.
 pub fn is_bucket_name(name: &[u8]) -> bool {
     let is_alphanumeric = |byte: &u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     (3..=BUCKET_BYTES_MAX).contains(&name.len())
@@ -62,8 +62,8 @@ pub fn is_bucket_name(name: &[u8]) -> bool {
         && [name.first(), name.last()].into_iter().flatten().all(is_alphanumeric)
 }
 
-/// Whether an access key may have this name: 3 to 128 letters, digits, `-` and `_`, with a capital letter among them. So it is
-/// never that of a bucket.
+/// Whether this is a valid name of an access key: 3 to 128 letters, digits, `-` and `_`, with at least one uppercase
+/// letter. So it never collides with a bucket name.
 pub fn is_access_key(name: &[u8]) -> bool {
     (3..=128).contains(&name.len())
         && name.iter().any(u8::is_ascii_uppercase)
@@ -77,7 +77,7 @@ pub enum List<'b> {
     Blobs(&'b [u8]),
     /// The parts of this upload.
     Parts(&'b [u8], BlobFileId),
-    /// Its uploads without a name.
+    /// Its unfinished multipart uploads.
     Uploads(&'b [u8]),
 }
 
@@ -125,14 +125,14 @@ pub fn body_key(bucket: &[u8], number: u64) -> Vec<u8> {
     key_of(bucket, &[&number.to_be_bytes()])
 }
 
-/// The bucket or access key of a key in the database of names, and what follows it.
+/// Splits a key of the database of names into its bucket or access key, and the rest.
 pub(crate) fn owner_of(key: &[u8]) -> Option<(&[u8], &[u8])> {
     let inner = key.strip_prefix(b"{")?;
     let end = inner.iter().position(|byte| *byte == b'}')?;
     Some((&inner[..end], &inner[end + 1..]))
 }
 
-/// The bucket of a run of names, or `None` if the key has something else.
+/// The bucket that a run's key belongs to. `None` if the key is not that of a run.
 pub fn bucket_of_run(key: &[u8]) -> Option<&[u8]> {
     let (bucket, rest) = owner_of(key)?;
     matches!(rest.first(), Some(b'o' | b'p' | b'u')).then_some(bucket)

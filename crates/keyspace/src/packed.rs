@@ -2,8 +2,8 @@
 //!
 //! Deliberately not here: what the bytes mean.
 //!
-//! Invariant: after growing, a vector has at most an eighth of its bytes as spare room; after shrinking, at most as
-//! many again.
+//! Invariant: after growing, a vector's spare capacity is at most an eighth of its length; after shrinking, at most its
+//! length.
 
 /// Allocations are rounded to this, as allocators do anyway.
 const CAPACITY_STEP_BYTES: usize = 16;

@@ -1,18 +1,18 @@
 //! One partition: its databases of keys, its version, and the functions that change them.
 //!
-//! Commands and replay change a partition through [`Partition::apply`], which takes one effect. So a node that restarts
-//! or follows has the same state as the one that ran the command. SET takes a shortcut: it calls the function that
-//! `apply` calls for its effect (`put_at`), and encodes the effect for the journal only.
+//! Commands and replay change a partition through [`Partition::apply`], which takes one effect. So a restarted node or
+//! a follower reaches the same state as the node that ran the command. SET has a fast path: it directly calls the
+//! function that `apply` would call (`put_at`), and encodes the effect only for the journal.
 //!
 //! Effects and entries name *physical* databases (`databases.rs`). The numbers that clients SELECT are mapped through
-//! `db_map`: SWAPDB exchanges two numbers and moves no key, also while a checkpoint is written.
+//! `db_map`. So SWAPDB only exchanges two numbers and moves no key, even while a checkpoint is being written.
 //!
 //! | file | what it holds |
 //! |---|---|
 //! | `string`, `hash`, `list` … | how changes to values of one type are applied |
-//! | `collection` | what the types of several elements have in common |
+//! | `collection` | the code that all collection types share |
 //! | `deadlines` | when keys and fields expire |
-//! | `names` | the order of the names of blobs |
+//! | `names` | the ordered index of blob names |
 //! | `homes` | where the journal holds the values; the only part that appends to it |
 //!
 //! Deliberately not here: locks and clocks. The caller holds the lock, journals the batch, and passes its time.
@@ -60,7 +60,7 @@ use string::payload_of;
 /// Values with more elements than this are freed by another thread.
 const GARBAGE_ELEMENTS_MIN: usize = 64;
 
-/// Slabs are compacted when more than one part in this many is unused.
+/// Slabs are compacted when more than `1 / IDLE_DIVISOR` of their space is unused.
 const IDLE_DIVISOR: usize = 8;
 
 /// What all effects of a batch have in common.
@@ -70,7 +70,7 @@ pub struct Stamp {
     pub version: Version,
     /// Its timestamp, which decides what has expired.
     pub time: TimeMs,
-    /// The record of the batch: `Home::PENDING` while the batch is made, its position when it is replayed.
+    /// The position of the batch's record in a replay; `Home::PENDING` in a transaction, which has not appended it yet.
     pub home: Home,
     /// Access clock of the keys it creates or overwrites.
     pub access: u32,
@@ -108,16 +108,16 @@ impl std::fmt::Debug for Flushed {
 pub(crate) struct Db {
     pub(crate) index: Index,
     deadlines: BTreeSet<Deadline>,
-    /// How many of the deadlines are those of fields.
+    /// How many of the deadlines belong to hash fields or queues, not to keys.
     field_deadline_count: usize,
-    /// The times of all other deadlines, added up in milliseconds.
+    /// The sum of all key deadlines, in milliseconds.
     key_deadlines_ms: i128,
     pub(crate) live: LiveBytes,
     /// The value that a checkpoint is writing in pieces, if there is one.
     pub(crate) in_pieces: Option<Box<InPieces>>,
 }
 
-/// See the module's text.
+/// One range of slots with its keys in all databases. It is the unit of locking, versioning and checkpointing.
 pub struct Partition {
     id: PartitionId,
     version: Version,
@@ -125,8 +125,8 @@ pub struct Partition {
     db_map: [u8; DB_COUNT],
     garbage: Vec<Garbage>,
     ended: ExpiredCounts,
-    /// While a directory is opened: keys loaded from pieces, and the version until which they stay even if empty. See
-    /// `pieces.rs`.
+    /// During recovery: the keys that were loaded from pieces, each with the version up to which it is kept even if it
+    /// is empty. See `pieces.rs`.
     settling: BTreeMap<(u8, Vec<u8>), Version>,
     /// End of the last batch in the journal. A reply that read this partition must wait for it.
     pub revealed: Position,
@@ -134,28 +134,28 @@ pub struct Partition {
     pub waiting: Waiting,
     /// What it contributes to [`Keyspace::accounted_bytes`](crate::Keyspace::accounted_bytes).
     pub(crate) accounted_bytes: usize,
-    /// This node does not lead its cluster, so commands run elsewhere. Set under the partition's lock: a transaction
-    /// that began before is over by then.
+    /// Whether this node is not the leader, so that commands must run elsewhere. It is set under the partition's lock,
+    /// so every transaction that began earlier has finished by then.
     pub is_closed: bool,
-    /// One bit for each physical database that loading and replay fill. Only a split leaves some out.
+    /// One bit for each physical database that checkpoint loading and replay populate. Only a shard split clears bits.
     pub loaded_dbs: u64,
-    /// Whether there has been a queue here.
+    /// Whether this partition has ever held a queue.
     pub has_queues: bool,
-    /// Where the journal has the last jobs.
+    /// The journal positions of recently added jobs.
     pub(crate) added: Added,
     /// See [`Partition::take_unneeded`].
     unneeded: Vec<(u8, JobNumber)>,
     /// See [`Partition::take_references`].
     references: Vec<(u8, SharedBodyId, i64)>,
-    /// The keys of [`NAMES_DB`], because lists of names are in order.
+    /// The keys of [`NAMES_DB`] in sorted order, because blob names are listed in order.
     name_keys: BTreeSet<Box<[u8]>>,
     bodies: Bodies,
-    /// What the batch that is being applied says about files of blobs.
+    /// The blob file changes of the batch that is being applied.
     blob_file_changes: BlobFileChanges,
 }
 
 impl Db {
-    /// Removes what is kept about an entry outside of it: its deadlines, live bytes and pieces.
+    /// Removes the bookkeeping for an entry: its deadlines, its live bytes, and any checkpoint of it in pieces.
     fn forget(&mut self, hash: u64, place: Place) {
         self.break_pieces(hash);
         let entry = self.index.entry(place);
@@ -167,7 +167,7 @@ impl Db {
         self.index.stamp(place, |entry| entry.set_home(Home::NONE));
     }
 
-    /// Stops writing the value of the key with this hash in pieces, because the key gets another one.
+    /// Aborts writing the key with this hash in pieces, because its value is about to be replaced or removed.
     #[inline]
     fn break_pieces(&mut self, hash: u64) {
         if self.in_pieces.as_ref().is_some_and(|row| row.is_of_hash(hash)) {
@@ -182,8 +182,8 @@ impl Db {
         }
     }
 
-    /// Overwrites a string in its place if it fits there and nothing else about the key changes, as with most writes to
-    /// existing keys. Returns whether it did.
+    /// Overwrites a string in place, if the new value fits and nothing else about the key changes. Most writes to
+    /// existing keys qualify. Returns whether it did.
     #[inline]
     fn rewrite(&mut self, place: Place, payload: &Payload<'_>, stamp: &Stamp) -> bool {
         if self.in_pieces.is_some() {
@@ -226,7 +226,7 @@ impl Partition {
         }
     }
 
-    /// Empties it to be loaded anew. Who waits for its keys stays, and so does whether it is closed.
+    /// Empties the partition before it is reloaded. Keeps its waiters, its counters and `is_closed`.
     pub fn reset(&mut self) {
         let waiting = std::mem::take(&mut self.waiting);
         let Partition { id, ended, accounted_bytes, is_closed, .. } = *self;
@@ -294,12 +294,12 @@ impl Partition {
     /// exceeded.
     pub fn used_bytes(&self) -> usize {
         let held = |db: &Db| db.index.value_bytes() + db.index.table_bytes() + db.deadlines.len() * 40;
-        // Nearly all databases never hold a key, and this is called often.
+        // Skip unused databases: most never hold a key, and this is called often.
         let held_bytes: usize = self.dbs.iter().filter(|db| !db.index.is_unused()).map(held).sum();
         size_of::<Partition>() + self.dbs.len() * size_of::<Db>() + held_bytes
     }
 
-    /// Frees memory that entries leave unused, if it is more than an eighth of their slabs; see [`Index::compact`].
+    /// Compacts the slabs of one database in which more than an eighth of the space is unused; see [`Index::compact`].
     /// Returns whether it did.
     pub fn compact(&mut self) -> bool {
         let is_sparse = |index: &Index| IDLE_DIVISOR * index.idle_bytes() > index.slab_bytes();
@@ -311,7 +311,7 @@ impl Partition {
         std::mem::take(&mut self.garbage)
     }
 
-    /// Whether [`Partition::take_garbage`] has anything to give.
+    /// Whether [`Partition::take_garbage`] would return anything.
     pub fn has_garbage(&self) -> bool {
         !self.garbage.is_empty()
     }
@@ -448,7 +448,7 @@ impl Partition {
         Some(place)
     }
 
-    /// Gives the entry the batch's version and counts the write, once for each batch.
+    /// Sets the entry's version to the batch's, and increments its revision once for each batch.
     fn mark(&mut self, db: u8, place: Place, stamp: &Stamp) {
         let index = &mut self.dbs[usize::from(db)].index;
         let marked = index.stamp(place, |entry| {
@@ -484,8 +484,8 @@ impl Partition {
         Applied { added: 1, removed: 0 }
     }
 
-    /// Empties a database, at once if the batch is new. A replay may meet a checkpoint that already shows later keys,
-    /// so it checks each key.
+    /// Empties a database, normally in O(1). In a replay the checkpoint may already contain keys from later batches, so
+    /// the version of each key is checked.
     fn flush(&mut self, db: u8, stamp: &Stamp) -> Applied {
         if db == NAMES_DB || (stamp.home != Home::PENDING && self.has_newer(db, stamp)) {
             return self.flush_older(db, stamp);
@@ -534,7 +534,7 @@ impl Partition {
     }
 }
 
-/// Tries to put a string into the existing block.
+/// Tries to overwrite a string in the entry's existing allocation.
 fn overwrite(
     index: &mut Index,
     place: Place,

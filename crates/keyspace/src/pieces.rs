@@ -1,39 +1,41 @@
 //! Writing large values into a checkpoint in pieces, so that no lock is held for long. Commands may change the value
 //! between two pieces.
 //!
-//! A piece is a row of changes, encoded as effects. Applied in order to an empty value, all pieces make the value. How
-//! exact that value is depends on the type.
+//! A piece is a sequence of changes, encoded as effects. Applying all pieces in order to an empty value rebuilds the
+//! value. Whether the result is exact or fuzzy depends on the type.
 //!
-//! **Hashes, sets, sorted sets, streams, queues: fuzzy.** The entry has the key's properties from the time of the first piece.
-//! Replay applies every later effect, and after the last piece's version (`until`) the value is exact:
-//! - An element that no effect names since the first piece did not change. The pieces have it as it is, because a scan
-//!   sees every element that stays.
-//! - For an element that effects name, the last effect decides, whatever the pieces say. Effects state results: HINCRBY
-//!   is journaled as the field's new value, SPOP as the members removed.
-//! - An effect that changes only a field's expiry needs the field. If nothing else names the field, the pieces have it.
+//! **Hashes, sets, sorted sets, streams, queues: fuzzy.** The entry has the key's metadata as of the first piece.
+//! Replay applies every later effect, and the value is exact once replay reaches the version of the last piece
+//! (`until`):
+//! - If no effect since the first piece touches an element, the pieces hold its current state, because a scan visits
+//!   every element that exists throughout.
+//! - If effects touch an element, the last one determines its state, whatever the pieces hold. Effects record results:
+//!   HINCRBY is journaled as the field's new value, SPOP as the members removed.
+//! - An effect that changes only a field's expiry needs the field. If no other effect touches the field, the pieces
+//!   hold it.
 //!
 //! This is ARIES-style redo for each element instead of each key.
 //!
-//! *Empty in between.* Before `until`, replay may meet an empty collection that never existed: x is removed before the
-//! scan reaches it, then y is added behind the scan and removed again. An empty collection would be deleted, with its
-//! expiry and revision. So replay keeps such a key until `until`, empty or not. At `until` it is exact and not empty,
-//! because the key existed when the last piece was written.
+//! *Temporarily empty collections.* Before `until`, replay may produce an empty collection that never existed: x is
+//! removed before the scan reaches it, then y is added where the scan has already passed, and removed again. An empty
+//! collection would normally be deleted, losing its expiry and revision. So replay keeps such a key up to `until`, even
+//! if it is empty. At `until` it is exact and not empty, because the key existed when the last piece was written.
 //!
-//! *Streams.* Groups, pending entries and counters are written as they were at the first piece, and so are entries up
-//! to the last id at that time. Replay adds later entries, with the blocks that they opened. A deletion counts for the
-//! largest deleted id, even if its entry is gone already.
+//! *Streams.* Groups, pending entries and counters are written as of the first piece, and so are entries up to the last
+//! id at that time. Replay adds later entries, with the blocks that they opened. A replayed deletion updates the
+//! largest deleted id, even if its entry is already gone.
 //!
-//! *Queues.* The pieces have the jobs up to the last number at the first piece, each with what had happened to it when its
-//! piece was written. Replay adds later jobs, and later effects state what became of the others. Counters are written as
-//! they were at the first piece, after everything that would raise them.
+//! *Queues.* The pieces hold the jobs up to the last job number as of the first piece, each in the state that it had
+//! when its piece was written. Replay adds later jobs, and later effects set the final state of the others. Counters
+//! are written as of the first piece, but last, because loading the jobs would increment them.
 //!
-//! **Lists: exact.** Effects on lists name indexes, not elements, so fuzzy pieces would be useless. Instead, the part
-//! that is already written is kept up to date: a change to it goes into the next piece, reduced to what it does to that
-//! part. When the writer reaches the end, the pieces make the list as it is now, and the entry has the key's present
-//! properties.
+//! **Lists: exact.** Effects on lists refer to indexes, not elements, so fuzzy pieces would be useless. Instead, the
+//! prefix that is already written is kept up to date: each change is clipped to that prefix and added to the next
+//! piece. When the writer reaches the end, the pieces rebuild the current list, and the entry has the key's current
+//! metadata.
 //!
-//! **Deleted, replaced, spilled or expired meanwhile:** the pieces are void. The key is then written as it is, if it
-//! exists.
+//! **If the key is deleted, replaced, spilled or expired meanwhile,** its pieces are discarded. The key is then written
+//! again in its current state, if it exists.
 //!
 //! Deliberately not here: the file (`checkpoint.rs`), locks, and which values are written in pieces (`PieceLimits`).
 //!
@@ -55,15 +57,16 @@ use crate::value::{Kind, Value};
 use base::{PartitionId, Reader, TimeMs, Truncated, Version};
 use std::ops::ControlFlow;
 
-/// The effects in a piece name this key of database 0. The entry around them says which key is meant.
+/// The placeholder key of the effects in a piece, in database 0. The enclosing checkpoint entry has the real key.
 const NAMELESS: &[u8] = b"";
-/// Changes of a list that wait for the next piece. Beyond this, the list is started again.
+/// Limit for the list changes that are buffered for the next piece. If it is exceeded, writing the list starts over.
 const WAITING_BYTES_MAX: usize = 64 << 20;
 
 /// Which values are written in pieces, and how large a piece is.
 #[derive(Clone, Copy, Debug)]
 pub struct PieceLimits {
-    /// Collections from this many heap bytes on are written in pieces. Compressed bytes count as decompressed.
+    /// Collections of at least this many heap bytes are written in pieces. Compressed data counts with its uncompressed
+    /// size.
     pub value_bytes_min: usize,
     /// A piece of this size is full. A single element may be larger.
     pub piece_bytes_max: usize,
@@ -73,17 +76,17 @@ pub struct PieceLimits {
 }
 
 impl PieceLimits {
-    /// Encoding a value below a quarter of a megabyte takes less than a millisecond, and the journal has it from then
-    /// on. A piece takes some tens of microseconds.
+    /// A value below 256 KiB is encoded in less than a millisecond, and then has a home in the journal. A piece takes
+    /// some tens of microseconds.
     pub const STANDARD: PieceLimits =
         PieceLimits { value_bytes_min: 256 << 10, piece_bytes_max: 32 << 10, element_count_max: 512 };
 
-    /// Whether a checkpoint must write this value, and in pieces: a large collection that is not in the journal, or
-    /// that must be in memory after a restart.
+    /// Whether a checkpoint must write this value in pieces. That applies to a large collection that has no home in the
+    /// journal, or that must be resident after a restart.
     pub fn apply_to(&self, entry: &EntryRef<'_>) -> bool {
         match entry.stored() {
             Stored::Inline(_) | Stored::Int(_) | Stored::Spilled => false,
-            // A run is cut long before it is large.
+            // A run is split long before it becomes large.
             Stored::Boxed(Value::Bytes(_) | Value::Run(_)) => false,
             Stored::Boxed(value) => {
                 let bytes = if let Value::List(list) = value { list.expanded_bytes() } else { value.bytes() };
@@ -93,8 +96,8 @@ impl PieceLimits {
     }
 }
 
-/// Whether a checkpoint must hold the value itself. A hash with expiring fields and a queue stay in memory, because the
-/// timer needs them.
+/// Whether a checkpoint must hold the value itself. Queues, and hashes with expiring fields, stay in memory because the
+/// expiry timer needs them.
 pub(crate) fn stays_resident(entry: &EntryRef<'_>) -> bool {
     match entry.stored() {
         Stored::Boxed(Value::Hash(hash)) => hash.next_expiry().is_some(),
@@ -110,12 +113,12 @@ pub enum Piece {
     More,
     /// This was the last piece.
     Last {
-        /// The key's properties for the entry, without a home.
+        /// The key's metadata for the entry, without a home.
         meta: Meta,
         /// Up to this version, replay keeps the key even if it is empty.
         until: Version,
     },
-    /// The pieces are void: the key was deleted, replaced or spilled.
+    /// The earlier pieces must be discarded: the key was deleted, replaced or spilled.
     Broken,
 }
 
@@ -137,21 +140,21 @@ enum Next {
     List(ListWritten),
     /// At this entry, in a stream. Entries above the last id of the first piece are left to replay.
     Stream { from: Option<StreamId>, is_first: bool, counters: Counters },
-    /// Somewhere in a queue.
+    /// At this cursor, in a queue.
     Queue(Box<QueueCursor>),
 }
 
-/// How far a list is written.
+/// The prefix of a list that has been written.
 struct ListWritten {
     count: usize,
-    /// Its length when the last piece was written.
+    /// The length of the whole list when the last piece was written.
     length: usize,
     /// Changes to written elements that are not in a piece yet.
     waiting: Vec<u8>,
 }
 
 impl InPieces {
-    /// Whether the value is that of the key with this hash. A collision of hashes only costs a new start.
+    /// Whether the value belongs to the key with this hash. A hash collision only causes an unnecessary restart.
     #[inline]
     pub(crate) fn is_of_hash(&self, hash: u64) -> bool {
         self.hash == hash
@@ -221,7 +224,7 @@ impl Partition {
         self.dbs.iter_mut().for_each(|db| db.in_pieces = None);
     }
 
-    /// Notes what an upcoming change does to the written part of a list.
+    /// Records how an upcoming change affects the written prefix of a list.
     #[inline]
     pub(crate) fn note_list_change(&mut self, db: u8, key: &[u8], change: &ListChange<'_>) {
         if self.dbs[usize::from(db)].in_pieces.is_some() {
@@ -339,7 +342,7 @@ fn put_sorted_set(
     rank == set.len()
 }
 
-/// Makes the piece longer if the list grows faster than it would be written.
+/// Writes the next piece of a list. If the list has grown, the piece is enlarged so that the writer catches up.
 fn put_list(list: &List, written: &mut ListWritten, limits: &PieceLimits, out: &mut Vec<u8>) -> bool {
     out.append(&mut written.waiting);
     let count_min = list.len().saturating_sub(written.length) * 2;
@@ -368,7 +371,8 @@ fn put_groups(stream: &Stream, out: &mut Vec<u8>) {
     }
 }
 
-/// The counters are last, because a stream refuses entries that are not above its last id.
+/// Writes the next piece of a stream. The counters come last, because a stream rejects entries that are not above its
+/// last id.
 fn put_stream(
     stream: &Stream,
     from: &mut Option<StreamId>,
@@ -392,7 +396,7 @@ fn put_stream(
 /// A value that is built from its pieces.
 pub(crate) struct Assembly {
     kind: Kind,
-    /// A partition with nothing but this value.
+    /// A scratch partition that holds only this value.
     bench: Box<Partition>,
 }
 
@@ -407,7 +411,7 @@ impl Assembly {
         }
         let mut assembly = Assembly { kind, bench: Box::new(Partition::new(PartitionId(0))) };
         assembly.bench.put_value(0, NAMELESS, Value::empty(kind), &Assembly::stamp());
-        // A queue without jobs has counters, and they come last.
+        // Keep the key while it is empty: a queue without jobs still has counters, and they come last.
         assembly.bench.keep_empty(0, NAMELESS);
         Ok(assembly)
     }
@@ -448,7 +452,7 @@ impl Assembly {
     }
 }
 
-/// The value with this image, which is all of its pieces.
+/// Decodes an image that consists of all pieces of a value.
 ///
 /// # Errors
 /// The bytes are not pieces of such a value.

@@ -1,11 +1,11 @@
-//! Prefetching the memory that received commands will use, so that their cache misses happen at the same time.
+//! Prefetches the memory that a pipeline of commands will use, so that their cache misses overlap.
 //!
 //! Finding one of a million keys costs three cache misses, one after the other: its bucket, its entry, its value.
 //! Finding a member of a set of a million costs two more. A pipeline of sixteen commands has sixteen such chains, and
 //! prefetching lets them overlap. (The idea is Valkey's memory access amortization, 2024; here for each connection,
 //! without threads.)
 //!
-//! Deliberately not here: anything that a reply depends on. Without this file every reply is the same.
+//! Prefetching is only an optimization: no reply depends on it.
 
 #![expect(unsafe_code, reason = "prefetch instructions are intrinsics; entries behind candidates are read")]
 
@@ -44,14 +44,14 @@ impl Keyspace {
         self.with_table(ahead, db, |table| table.line_of(ahead.hash, ChainLevel::First).into_iter().for_each(prefetch));
     }
 
-    /// Second step, when the buckets are in the cache: the entries that may be the key's. If the first bucket has none,
-    /// the second bucket of the chain. Returns whether a third step is needed.
+    /// Second step, once the buckets are in the cache: prefetches the entries whose tags match the key. If the first
+    /// bucket has none, prefetches the second bucket of the chain instead. Returns whether a third step is needed.
     #[inline]
     pub fn prefetch_entry(&self, ahead: Ahead, db: DbId) -> bool {
         self.with_table(ahead, db, |table| prefetch_behind(table, ahead.hash, prefetch_entry_at)).unwrap_or(false)
     }
 
-    /// Third step: the entries in the second bucket that may be the key's.
+    /// Third step: prefetches the entries in the second bucket whose tags match the key.
     #[inline]
     pub fn prefetch_far_entry(&self, ahead: Ahead, db: DbId) {
         self.with_table(ahead, db, |table| {
@@ -121,7 +121,7 @@ impl LookAhead {
     /// Notes a key and, for a command on one element, that element.
     ///
     /// # Cost
-    /// Hashing both. Nothing for a key that was noted last.
+    /// Hashing both. If the key equals the previous one, it gets no new run.
     #[inline]
     pub fn note(&mut self, keyspace: &Keyspace, key: &[u8], element: Option<&[u8]>) {
         let hash = hash_bytes(key);
@@ -136,8 +136,8 @@ impl LookAhead {
         }
     }
 
-    /// Prefetches what was noted, each step for all keys together. For a single key only its bucket: waiting for
-    /// further steps would take as long as the command itself.
+    /// Prefetches everything that was noted, one step at a time for all keys. For a single key it prefetches only the
+    /// bucket, because waiting for further steps would take as long as the command itself.
     #[inline]
     pub fn fetch(&mut self, keyspace: &Keyspace, db: DbId) {
         for run in &self.runs {

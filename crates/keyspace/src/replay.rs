@@ -1,29 +1,29 @@
-//! Replays records of the journal: the one way from a record back to live state, for a restart and for a follower.
+//! Replays journal records. This is the only path from a record to live state, both in recovery and on a follower.
 //!
 //! ```text
 //! journal ► replay_record ► batch.rs: its batches ► Partition::replay ► Partition::apply
 //! ```
 //!
-//! Every effect goes through `Partition::apply`, as it did when its command ran. What is decided here is which batches
-//! and effects the state already shows: a checkpoint is written while commands run, so it may show some of them.
+//! Every effect goes through `Partition::apply`, as it did when its command ran. This module decides which batches and
+//! effects to skip: a checkpoint is written while commands run, so it may already include some of them.
 //!
-//! # What [`replay_record`] promises
-//! - *Readers see a record whole or not at all.* All its partitions are locked before the first one changes.
-//! - *Nothing changes before the record is checked.* A body that does not parse, an unknown partition or a version that
-//!   [`Order`] rules out is an error that leaves the state as it was.
-//! - *Replaying twice is replaying once*, with [`Order::Replicated`]: a partition ignores batches up to its own
-//!   version. So a restart may begin at any record before the checkpoints' end, and a follower may be handed a record
-//!   again.
+//! # What [`replay_record`] guarantees
+//! - *Atomicity.* Readers see all of a record or none of it: all its partitions are locked before the first one
+//!   changes.
+//! - *Validation first.* A body that does not parse, an unknown partition or a version that [`Order`] rules out is an
+//!   error that leaves the state unchanged.
+//! - *Idempotence*, with [`Order::Replicated`]: a partition ignores batches up to its own version. So recovery may
+//!   start at any record before the end of the checkpoints, and a follower may receive a record twice.
 //! - *Versions may skip ahead*, with [`Order::Replicated`]. A batch without effects only raises the version: a new
 //!   leader raises all partitions by replaying one `MultiBatch` of such batches ([`crate::batch::encode_several`]).
-//! - *Replies stay behind the journal.* What a reader finds afterwards is revealed by the record's end
-//!   (`Partition::revealed`), so its reply waits at the gate for that.
-//! - *The same records in the same order make the same state* on every node: nothing here reads a clock, draws a random
-//!   number or removes a key because it has expired by now.
+//! - *Replies wait for the journal.* The record's end becomes `Partition::revealed`, so the reply to a later read waits
+//!   at the gate for this record.
+//! - *Determinism.* The same records in the same order give the same state on every node: nothing here reads a clock,
+//!   draws a random number or removes a key because it has expired since.
 //!
 //! # Deliberately not here
-//! - Nobody is notified: no subscriber, no blocked command, no watching client. On a follower there are none.
-//! - The caller decides whether a record may be replayed, because a majority has it.
+//! - Notifying subscribers, blocked commands or watching clients. A follower has none.
+//! - Deciding whether a record is committed and may be replayed. The caller does that.
 //! - Before a follower becomes leader and runs commands, it calls [`Keyspace::follow_annotations`] if one of its
 //!   partitions [has annotations](Partition::has_annotations), as [`finish_restart`] does.
 
@@ -45,23 +45,23 @@ use smallvec::SmallVec;
 /// Which versions the batches of replayed records may have.
 #[derive(Clone, Copy, Debug)]
 pub enum Order<'v> {
-    /// The journal of a node that is alone. `shown` has each partition's version at the start of its checkpoint: batches
-    /// up to there are ignored. After that each version comes once, without a gap; anything else is an error.
+    /// The journal of a standalone node. Batches up to the version in `checkpointed` are skipped. After that, versions
+    /// must be consecutive; anything else is an error.
     Complete {
-        /// By partition.
+        /// For each partition, its version at the start of its checkpoint.
         shown: &'v [Version],
     },
-    /// As `Complete`, after a repair gave up records: versions may skip ahead.
+    /// As `Complete`, after a repair discarded records: versions may skip ahead.
     Salvaged {
-        /// By partition.
+        /// For each partition, its version at the start of its checkpoint.
         shown: &'v [Version],
     },
-    /// The journal of a member of a cluster: versions may skip ahead, and batches may come again.
+    /// The journal of a cluster member: versions may skip ahead, and batches may repeat.
     Replicated,
 }
 
 impl Order<'_> {
-    /// Whether the batch is to be applied; `false` when `partition` already shows it.
+    /// Whether to apply the batch. Returns `false` if `partition` already includes it.
     fn admits(self, partition: &Partition, batch: &Batch<'_>) -> Result<bool, ReplayError> {
         let (shown, may_skip) = match self {
             Order::Complete { shown } => (shown[batch.partition.index()], false),
@@ -82,7 +82,7 @@ impl Order<'_> {
 /// Why a record could not be replayed.
 #[derive(Debug)]
 pub enum ReplayError {
-    /// The body is not what the record's kind says, or names a partition that there is not. Nothing was changed.
+    /// The body does not match the record's kind, or names a partition that does not exist. Nothing was changed.
     Record,
     /// The version of a batch does not follow the partition's. Nothing was changed.
     OutOfOrder {
@@ -122,17 +122,17 @@ impl std::fmt::Display for ReplayError {
 
 impl std::error::Error for ReplayError {}
 
-/// Replays one record, which starts at `at` in this node's journal. See the module's text for what it promises.
+/// Replays one record, which starts at `at` in this node's journal. Readers see all its changes or none.
 ///
 /// `fetch` reads a value that is only in the journal and that an effect changes in place. Values that are no longer
 /// needed go to `garbage`: freeing a large one takes time, so do it after the call, when nothing is locked.
 ///
 /// # Cost
-/// The record's partitions are locked for as long as its effects take, and for a `pread` for each value to fetch.
+/// The record's partitions stay locked while its effects are applied, including one `pread` for each fetched value.
 /// Flushing a database reads the version of each of its keys.
 ///
 /// # Errors
-/// See [`ReplayError`]. After `Effects` and `Fetch` the state is half changed: stop serving it.
+/// See [`ReplayError`]. After `Effects` and `Fetch` the record is partly applied: stop serving this state.
 pub fn replay_record(
     keyspace: &Keyspace,
     at: Position,
@@ -149,8 +149,8 @@ pub fn replay_record(
     replay_locked(keyspace, &mut locked, &batches, (at, record), order, fetch, garbage)
 }
 
-/// Journals and replays a `MultiBatch` that another shard has made, with its versions. Returns false, and changes nothing, if a
-/// partition is closed or already has the version of its batch.
+/// Journals and replays a `MultiBatch` from another shard, keeping its versions. Returns false, and changes nothing, if
+/// a partition is closed or has already reached the version of its batch.
 ///
 /// # Errors
 /// As [`replay_record`].
@@ -195,14 +195,14 @@ fn replay_locked(
     for (partition, batch) in locked.iter().zip(batches) {
         admitted.push(order.admits(partition, batch)?);
     }
-    // How many effects there were is not known before they are read. Only a large record's home depends on it, and such
-    // a record hardly ever has a single effect.
+    // The number of effects is unknown until they are decoded, so assume several. The number matters only for a large
+    // record, which rarely has a single effect.
     let home = batch::home_in(Home(at.pack()), record.body.len(), 2);
     let access = (record.head.time.0 / 1000) as u32 & ((1 << ACCESS_BITS) - 1);
     let end = Position { offset: at.offset + record_bytes(record.body.len() as u32), ..at };
     for ((partition, batch), is_admitted) in locked.iter_mut().zip(batches).zip(admitted) {
         if !is_admitted {
-            // A checkpoint shows what this batch did to keys, but not what it did to files.
+            // A checkpoint includes this batch's changes to keys, but not its changes to blob files.
             keyspace.note_blob_file_changes(end, blob_file_changes_of(batch.effects)?);
             continue;
         }
@@ -221,11 +221,11 @@ fn replay_locked(
     Ok(())
 }
 
-/// Drops the values that a record has put from memory, since the journal has them. For a start with little memory: call it
-/// after [`replay_record`].
+/// Spills the values that a record has put, since the journal holds them. Call it after [`replay_record`] when recovery
+/// is short of memory.
 ///
 /// # Errors
-/// The record is none that was replayed.
+/// The record does not parse, so it cannot have been replayed.
 pub fn spill_record(keyspace: &Keyspace, record: &Record<'_>) -> Result<(), ReplayError> {
     let spill = |partition: &mut Partition, db: u8, key: &[u8]| {
         if let Some(place) = partition.find(db, key) {
@@ -253,7 +253,7 @@ pub fn spill_record(keyspace: &Keyspace, record: &Record<'_>) -> Result<(), Repl
     Ok(())
 }
 
-/// What a batch says about files of blobs.
+/// The blob file changes in a batch, if there are any.
 fn blob_file_changes_of(effects: &[u8]) -> Result<Option<BlobFileChanges>, Truncated> {
     let (mut reader, mut blob_file_changes) = (Reader::new(effects), BlobFileChanges::default());
     while !reader.is_empty() {
@@ -265,11 +265,11 @@ fn blob_file_changes_of(effects: &[u8]) -> Result<Option<BlobFileChanges>, Trunc
     Ok((blob_file_changes != BlobFileChanges::default()).then_some(blob_file_changes))
 }
 
-/// Ends a restart after its last record, before the first command: what a checkpoint had shown in part is whole by now.
-/// What commands read from here on is revealed by `tail`, the end of the journal.
+/// Completes recovery, after the last record and before the first command. Values that a checkpoint held only in part
+/// are complete by now. Replies to later reads wait for `tail`, the end of the journal.
 ///
-/// After a repair (`is_salvaged`) a checkpoint may know versions of batches that were given up. Later batches must not
-/// repeat them, so the partitions' versions are raised past them.
+/// After a repair (`is_salvaged`), a checkpoint may contain versions of discarded batches. Later batches must not reuse
+/// them, so each partition's version is raised to the highest one found.
 pub fn finish_restart(keyspace: &Keyspace, tail: Position, is_salvaged: bool) {
     for id in keyspace.ids() {
         let mut partition = keyspace.lock(id);
@@ -298,7 +298,7 @@ fn newest_version(partition: &Partition) -> Version {
     newest
 }
 
-/// Locks the partitions of `batches`, which must ascend, as every transaction locks them.
+/// Locks the partitions of `batches`. They must be in ascending order, which is the lock order of all transactions.
 fn lock_all<'k>(
     keyspace: &'k Keyspace,
     batches: &[Batch<'_>],
@@ -310,7 +310,7 @@ fn lock_all<'k>(
     Ok(batches.iter().map(|batch| keyspace.lock(batch.partition)).collect())
 }
 
-/// Images change no value: they are the new homes of keys that have not changed since.
+/// Replays a record of images. It changes no value, but becomes the home of each key that has not changed since.
 fn replay_images(keyspace: &Keyspace, at: Position, record: &Record<'_>) -> Result<(), ReplayError> {
     if keyspace.partition_count() <= record.head.partition.0 {
         return Err(ReplayError::Record);
@@ -325,13 +325,13 @@ fn replay_images(keyspace: &Keyspace, at: Position, record: &Record<'_>) -> Resu
 }
 
 impl Partition {
-    /// Applies a batch read from the journal. Effects on keys that already show this batch or a later one are skipped:
-    /// those keys came from a checkpoint that was written after the batch.
+    /// Applies a batch read from the journal. Skips effects on keys whose version is already that of this batch or
+    /// later: those keys came from a checkpoint that was written after the batch.
     ///
     /// `fetch` reads a value that is only in the journal and that an effect changes in place.
     ///
     /// # Errors
-    /// The bytes are not effects, or a value cannot be fetched. The state is then half changed.
+    /// The bytes are not effects, or a value cannot be fetched. The batch is then partly applied.
     pub fn replay(&mut self, body: &[u8], stamp: &Stamp, fetch: &mut Fetch<'_>) -> Result<(), ReplayError> {
         let mut reader = Reader::new(body);
         let mut touched: hashbrown::HashSet<(u8, u64), foldhash::fast::FixedState> = hashbrown::HashSet::default();
@@ -362,7 +362,7 @@ impl Partition {
         Ok(())
     }
 
-    /// Gets the value that `effect` changes in place into memory.
+    /// If `effect` changes a spilled value in place, reads that value into memory.
     fn replay_fetch(&mut self, db: u8, effect: &Effect<'_>, fetch: &mut Fetch<'_>) -> Result<(), ReplayError> {
         let (Effect::PatchString { key, .. }
         | Effect::Hash { key, .. }

@@ -1,25 +1,25 @@
-//! A run: the names in one stretch of an ordered list, each with a record.
+//! A run: consecutive names of a sorted list, each with a record.
 //!
 //! ```text
 //! image   for each name, ascending: name:bytes record:bytes       each with its length in front, as a varint
 //! ```
 //!
-//! A long list is cut into runs of some 32 KiB, each of which is a value of its own ([`crate::names`]). So a list of any
-//! length is spilled, written and read in small parts. In memory a run is its image, and the places where names begin.
+//! A long list is split into runs of about 32 KiB, each of which is a separate value ([`crate::names`]). So a list of
+//! any length is spilled, written and read in small parts. In memory a run is its image, plus the offset of each name.
 //!
-//! Deliberately not here: when a run is cut in two, and what a record says.
+//! Deliberately not here: when a run is split, and the content of a record.
 //!
-//! Invariant: names ascend, byte by byte, and none is there twice.
+//! Invariant: names are in strictly ascending byte order.
 
 use base::codec::put_bytes;
 use base::{Reader, Truncated};
 use std::ops::Range;
 
-/// See the module's text.
+/// A sorted range of blob names with their records, stored as one value.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Run {
     image: Vec<u8>,
-    /// Where in `image` each name begins, with its length.
+    /// The offset in `image` of each name's length prefix.
     starts: Vec<u32>,
 }
 
@@ -30,7 +30,7 @@ impl Run {
     /// Reads an image.
     ///
     /// # Errors
-    /// The bytes are not one.
+    /// The image is malformed.
     pub fn decode(image: &[u8]) -> Result<Run, Truncated> {
         let (mut reader, mut starts, mut last) = (Reader::new(image), Vec::new(), None);
         while !reader.is_empty() {
@@ -119,7 +119,7 @@ impl Run {
         true
     }
 
-    /// Removes this name and all behind it. Returns how many.
+    /// Removes `from` and all later names. Returns how many.
     pub(crate) fn cut(&mut self, from: &[u8]) -> usize {
         let index = self.index_from(from);
         let removed = self.count() - index;
@@ -138,7 +138,7 @@ impl Run {
         self.start_of(index)..self.start_of(index + 1)
     }
 
-    /// Puts other bytes where the entry at `index` is, and moves those behind it.
+    /// Replaces the bytes of the entry at `index`, and shifts the later entries.
     fn replace(&mut self, index: usize, old: Range<usize>, entry: &[u8]) {
         let more = entry.len().saturating_sub(old.len());
         if self.image.capacity() < self.image.len() + more {

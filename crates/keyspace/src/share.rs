@@ -104,7 +104,8 @@ impl Share {
     }
 }
 
-/// The databases for which commands are counted that would be refused if they were detached or spread; one bit for each.
+/// Dry runs of a detach or a spread: in these databases, the commands that would then be rejected are counted. One bit
+/// for each database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Trials {
     /// As if they were detached.
@@ -199,7 +200,7 @@ pub struct Selection(Vec<u64>);
 impl Selection {
     /// What `child` takes from a keyspace whose share is `parent`. `catalog` is the partition of the catalog.
     ///
-    /// A shard other than 0 passes on all numbered databases, because HUSTDB stores some keys of database 0 in database 1.
+    /// A shard other than 0 copies all numbered databases, because HUSTDB stores some keys of database 0 in database 1.
     pub fn new(keyspace: &Keyspace, catalog: &Partition, parent: Share, child: Share) -> Selection {
         let with_hidden = |db: u8| 1_u64 << db | 1 << annotations_db(db) | 1 << bodies_db(db);
         let moved = if parent.is_main {
@@ -247,7 +248,8 @@ impl Selection {
     }
 }
 
-/// Whether an effect on `db` concerns the physical databases in `copied`. Parent and child must agree on their numbers.
+/// Whether an effect on `db` concerns the physical databases in `copied`. SWAPDB always does, because parent and child
+/// must agree on the database numbers.
 #[inline]
 pub(crate) fn is_selected(copied: u64, db: u8, effect: &Effect<'_>) -> bool {
     copied >> db & 1 == 1 || matches!(effect, Effect::SwapDbs { .. })

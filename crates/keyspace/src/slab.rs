@@ -1,10 +1,10 @@
 //! Memory for entries: slabs of equal blocks, owned by one index and taken from a pool that all indexes share. Tables
 //! take whole slabs.
 //!
-//! When another thread frees a block, a general allocator keeps it until the thread that allocated it allocates again.
-//! Connections make entries and a timer spills them, so that memory would come back late or never. Here a partition's
-//! lock protects its blocks: no atomics, no header for each block, and a slab whose last block is freed returns to the
-//! pool at once, for any index and any size.
+//! A general-purpose allocator keeps a block that another thread has freed until the allocating thread allocates again.
+//! Connections create entries and a timer thread spills them, so that memory would be released late or never. Here a
+//! partition's lock protects its blocks. So there are no atomics and no block headers, and a slab whose last block is
+//! freed returns to the pool at once, for any index and any size class.
 //!
 //! ```text
 //! region   4 MiB of pages, aligned to its size, cut into slabs, never returned as a whole
@@ -12,14 +12,14 @@
 //!   head   previous:ptr | next:ptr | free:u16 | fresh:u16 | used_count:u16 | class:u16 | 0:u64
 //!   blocks equal, of the class's size
 //! free     offset of the first freed block, 0 for none; a freed block starts with the offset of the next
-//! fresh    offset of the first block that was never used: pages behind it are untouched
+//! fresh    offset of the first block that was never used: the pages after it are untouched
 //! ```
 //!
-//! Classes are multiples of 8 up to 256 bytes. Above that, they are the sizes of which 30, 29 … 4 blocks fill a slab.
-//! Larger blocks come from the global allocator.
+//! Size classes are multiples of 8 up to 256 bytes. Above that, they are the sizes at which 30, 29 … 4 blocks fill a
+//! slab. Larger blocks come from the global allocator.
 //!
-//! Blocks freed at random leave slabs half empty. The index can empty one: it learns which blocks are in use and moves
-//! them, because only the index knows the pointers to them.
+//! Random frees leave slabs half empty. To compact one, the index asks which of its blocks are in use and moves them,
+//! because only the index knows the pointers to them.
 //!
 //! The operating system takes memory back in whole pages. Where a page is larger than a slab, it is returned only when all
 //! its slabs are free.
@@ -51,7 +51,7 @@ const DIVIDED_BLOCKS_MAX: usize = 30;
 const DIVIDED_BLOCKS_MIN: usize = 4;
 /// Largest block that comes from a slab.
 const BLOCK_BYTES_MAX: usize = divided_bytes(DIVIDED_BLOCKS_MIN);
-/// Slabs of a class that are compared when one is to be emptied.
+/// Maximum slabs of a class that are examined to choose one for compaction.
 const EMPTIED_CHOICE_MAX: usize = 32;
 /// Free slabs whose pages are kept for the next index that needs a slab.
 const WARM_COUNT_MAX: usize = 8;
@@ -98,7 +98,7 @@ pub fn taken_bytes(block_bytes: usize) -> usize {
     }
 }
 
-/// Whether dropping a [`Slabs`] leaves a block of this size allocated.
+/// Whether a block of this size comes from the global allocator, so that dropping a [`Slabs`] does not free it.
 #[inline]
 pub fn is_apart(block_bytes: usize) -> bool {
     BLOCK_BYTES_MAX < block_bytes
@@ -150,7 +150,7 @@ impl Slab {
     /// The caller owns the slab, and holds no other reference to its head.
     #[inline]
     unsafe fn head<'a>(self) -> &'a mut Head {
-        // SAFETY: the caller vouches; `Pool::cut` aligned it and `init` wrote it.
+        // SAFETY: guaranteed by the caller; `Pool::cut` aligned it and `init` wrote it.
         unsafe { &mut *self.0.as_ptr() }
     }
 
@@ -175,11 +175,11 @@ const SYSTEM_PAGES: Pages = Pages { bytes: env::page_bytes, give_back: env::give
 /// Free slabs, of all indexes.
 struct Pool {
     pages: Pages,
-    /// Their pages are in memory.
+    /// Free slabs whose pages are still resident.
     warm: Vec<Slab>,
-    /// Each shares its page with a slab that is not in this set, so the page is still in memory.
+    /// Free slabs whose page cannot be released yet, because it also holds a slab that is not in this set.
     stranded: BTreeSet<Slab>,
-    /// Their pages were returned to the operating system.
+    /// Free slabs whose pages were returned to the operating system.
     cold: Vec<Slab>,
     /// The part of the newest region that is not cut into slabs yet.
     uncut: Option<Slab>,
@@ -244,9 +244,9 @@ fn release(pool: &Mutex<Pool>, slab: Slab) {
     }
     let Some((first, count)) = locked.strand(slab) else { return };
     let give_back = locked.pages.give_back;
-    drop(locked); // Nobody should wait for the system call.
-    // SAFETY: these slabs are whole pages and in no list, so nobody else knows them, and `init` writes a head before
-    // anyone reads it.
+    drop(locked); // Do not hold the pool's lock during the system call.
+    // SAFETY: these slabs cover whole pages and are in no list, so nothing else refers to them. `init` writes a head
+    // before it is read.
     unsafe { give_back(first.0.cast(), count * SLAB_BYTES) };
     pool.lock().cold.extend((0..count).map(|index| first.after(index)));
 }
@@ -336,7 +336,7 @@ impl Slabs {
     #[inline]
     pub unsafe fn free(&mut self, block: NonNull<u8>, block_bytes: usize) {
         let Some(class) = class_of(block_bytes) else {
-            // SAFETY: larger blocks came from `alloc_apart`, by the same test; the caller vouches for the rest.
+            // SAFETY: larger blocks came from `alloc_apart`, by the same test; the caller guarantees the rest.
             return unsafe { free_apart(block, block_bytes) };
         };
         let slab = Slab::of(block);
@@ -345,7 +345,7 @@ impl Slabs {
         assert!(usize::from(head.class) == class, "a block must be freed by the size it was allocated for");
         assert!(0 < head.used_count, "a slab with a block in use must count it");
         let was_full = head.free == 0 && SLAB_BYTES < usize::from(head.fresh) + class_bytes(class);
-        // SAFETY: nobody uses the block any more, and it is at least a word long.
+        // SAFETY: the block is no longer in use, and it is at least a word long.
         unsafe { block.cast::<u16>().write(head.free) };
         head.free = (block.as_ptr().addr() & (SLAB_BYTES - 1)) as u16;
         head.used_count -= 1;
@@ -379,7 +379,7 @@ impl Slabs {
     pub fn empty_one(&mut self) -> Option<Vec<NonNull<u8>>> {
         let (class, slab) = (0..self.partial.len()).find_map(|class| Some((class, self.sparsest(class)?)))?;
         self.unlink(slab);
-        self.link_full(slab); // Blocks are never taken from there.
+        self.link_full(slab); // `alloc` never takes blocks from that list.
         // SAFETY: the slab is ours, and no other reference to its head is alive.
         let head = unsafe { slab.head() };
         let mut offsets: Vec<u16> = (HEAD_BYTES as u16..head.fresh).step_by(class_bytes(class)).collect();
@@ -440,7 +440,7 @@ impl Slabs {
 
     /// Takes `slab` out of its list.
     fn unlink(&mut self, slab: Slab) {
-        // SAFETY: the slab and its neighbours are ours and are three; each head is borrowed by itself.
+        // SAFETY: the slab and its neighbours are ours and distinct, and each head is borrowed separately.
         let (previous, next, class) = unsafe {
             let head = slab.head();
             (head.previous.take(), head.next.take(), usize::from(head.class))
@@ -463,7 +463,7 @@ impl Slabs {
 
 /// Puts `slab`, which is in no list, first in the list that starts at `first`.
 fn link(first: &mut SlabLink, slab: Slab) {
-    // SAFETY: both slabs belong to the owner of the list and are two; each head is borrowed by itself.
+    // SAFETY: both slabs belong to the list's owner and are distinct, and each head is borrowed separately.
     unsafe {
         slab.head().next = *first;
         if let Some(second) = *first {
@@ -501,7 +501,7 @@ fn alloc_apart(block_bytes: usize) -> NonNull<u8> {
 /// As for [`Slabs::free`].
 #[cold]
 unsafe fn free_apart(block: NonNull<u8>, block_bytes: usize) {
-    // SAFETY: the caller vouches that the block came from `alloc_apart` for this size.
+    // SAFETY: the caller guarantees that the block came from `alloc_apart` for this size.
     unsafe { dealloc(block.as_ptr(), apart_layout(block_bytes)) }
 }
 

@@ -1,4 +1,4 @@
-//! Counts of keys and bytes over all partitions, for INFO, MEMORY STATS and metrics.
+//! Statistics of keys and bytes over all partitions, for INFO, MEMORY STATS and metrics.
 //!
 //! A command counts through its transaction ([`Tx::stats`]), which has partitions locked already. All other callers
 //! use [`Keyspace::stats`].
@@ -15,7 +15,7 @@ pub struct DbStats {
     pub key_count: u64,
     /// How many of them expire.
     pub expiring_count: u64,
-    /// Milliseconds until those expire, added up.
+    /// The sum of their remaining TTLs, in milliseconds.
     pub time_left_ms: i128,
     /// How many of them are hashes with fields that expire.
     pub expiring_fields_count: u64,
@@ -31,7 +31,7 @@ impl DbStats {
     }
 }
 
-/// What all partitions hold.
+/// Statistics of all partitions together.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyspaceStats {
     /// Each database.
@@ -40,7 +40,7 @@ pub struct KeyspaceStats {
     pub expired: ExpiredCounts,
     /// Keys that blocked commands wait for.
     pub waited_key_count: usize,
-    /// Those among them whose deletion ends the wait, too.
+    /// How many of those keys have a waiter that a deletion also wakes.
     pub waited_or_gone_count: usize,
     /// Bytes of keys, values and tables.
     pub used_bytes: u64,

@@ -1,8 +1,7 @@
 //! A linear-hashed table of cache-line buckets: the index of a partition, and of every large collection.
 //!
-//! It stores 64-bit slots under 64-bit hashes. A slot is a handle to something that the caller owns, and the table
-//! never looks behind it: callers pass equality and hashing as closures. So this is no map: it has neither keys nor
-//! values.
+//! It stores 64-bit slots under 64-bit hashes. A slot is an opaque handle to something that the caller owns, and
+//! callers pass equality and hashing as closures. So this is not a map: it has neither keys nor values.
 //!
 //! ```text
 //! bucket, 64 bytes = one cache line
@@ -11,12 +10,13 @@
 //! ```
 //!
 //! The table grows by splitting one bucket after every few inserts (Litwin, "Linear hashing", VLDB 1980). It never
-//! rehashes all slots at once, so no pause grows with the table, and the bytes per slot stay level; those of a doubling
-//! table swing by two. Buckets are in chunks of a fixed size, so growing copies none of them.
+//! rehashes all slots at once, so pauses do not grow with the table. Its bytes per slot stay constant, whereas those of
+//! a doubling table vary by a factor of two. Buckets are stored in chunks of a fixed size, so growth copies none of
+//! them.
 //!
 //! Scans visit the hash space in bit-reversed order, as Redis's SCAN does (Pieter Noordhuis, 2012). A cursor is a point
-//! in that order. So a scan sees every slot that is there throughout at least once, however the table grows or shrinks
-//! meanwhile.
+//! in that order. So a slot that exists during the whole scan is visited at least once, even if the table grows or
+//! shrinks.
 //!
 //! Invariants: only a full bucket has a child; a slot is in the chain of the bucket that its hash addresses; `count` is
 //! the number of slots in use.
@@ -34,10 +34,11 @@ const BUCKET_SLOTS: usize = 7;
 const CHILD_SLOT: usize = 6;
 const CHUNK_BITS: usize = 7;
 const CHUNK_BUCKETS: usize = 1 << CHUNK_BITS;
-/// Above this number of entries for two main buckets, one bucket is split. Two in five chains then have a child, and an
-/// entry takes 12.9 to 13.9 bytes. With 13 it would be a third and half a byte more.
+/// A bucket is split when the load reaches this many entries per two main buckets. Two in five chains then have a
+/// child, and an entry takes 12.9 to 13.9 bytes. With a limit of 13, one in three chains would have a child, and an
+/// entry would take half a byte more.
 const FILL_PAIR_MAX: usize = 14;
-/// Below this number of entries for each main bucket, the last bucket is merged back.
+/// The last bucket is merged back when the load falls below this many entries per main bucket.
 const FILL_MIN: usize = 2;
 
 const _: () = assert!(FILL_MIN * 2 < FILL_PAIR_MAX, "a split must not be undone by the next removal");
@@ -113,7 +114,7 @@ impl Chunks {
 pub enum ChainLevel {
     /// The bucket that the hash addresses.
     First,
-    /// Its child. Two in five chains have one, with a fifth of all entries.
+    /// Its child, the overflow bucket. Two in five chains have one, and these hold a fifth of all entries.
     Second,
 }
 
@@ -125,7 +126,7 @@ pub struct Place {
 }
 
 impl Place {
-    /// A place where no entry is.
+    /// A sentinel that is never the place of an entry.
     pub(crate) const NOWHERE: Place = Place { bucket: BucketAt(u32::MAX), slot: u8::MAX };
 }
 
@@ -157,7 +158,7 @@ impl BucketAt {
     }
 }
 
-/// See the module's text.
+/// A hash table of opaque 64-bit slots that grows and shrinks one bucket at a time.
 #[derive(Default)]
 pub struct Table {
     main: Chunks,
@@ -170,7 +171,7 @@ pub struct Table {
     count: usize,
 }
 
-/// Where scans meet the entries with this hash: at the bucket of the first cursor that is not lower.
+/// The position of this hash in scan order: its reversed bits, which are comparable with cursors.
 pub fn point_of(hash: u64) -> u64 {
     hash.reverse_bits() >> (u64::BITS - CURSOR_BITS)
 }
@@ -191,11 +192,11 @@ fn matches(tags: [u8; 8], tag: u8) -> u64 {
 
 /// Where a collection keeps its elements, for prefetching.
 pub(crate) enum Within<'v> {
-    /// Side by side.
+    /// In one contiguous buffer.
     Bytes(&'v [u8]),
     /// In a table, each under the hash of its name.
     Table(&'v Table),
-    /// In some other way.
+    /// In a structure that is not prefetched.
     Elsewhere,
 }
 

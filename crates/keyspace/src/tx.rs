@@ -4,23 +4,23 @@
 //! begin: partitions locked ─► read … change (effect encoded, then applied) … ─► commit: one journal record ─► unlock
 //! ```
 //!
-//! Each change is encoded as an effect, and `Partition::apply` gets what was encoded, as in a replay. (SET takes a
-//! shortcut, see `partition.rs`.) There is no rollback: a command checks first and changes last. What it changed before
-//! it failed stays, as in Redis.
+//! Each change is encoded as an effect, and `Partition::apply` applies the decoded effect, as in a replay. (SET has a
+//! fast path, see `partition.rs`.) There is no rollback: a command validates first and changes last. If it fails after
+//! a change, that change remains, as in Redis.
 //!
 //! If a value is spilled and the command has changed nothing yet, the transaction stops with [`Stop::Spilled`]. The
 //! caller then fetches the value without holding a lock, and runs the command again. After a change, and in a
-//! transaction of several commands (`several.rs`), the value is read at once, under the locks.
+//! transaction of several commands (`several.rs`), the value is read synchronously, under the locks.
 //!
 //! | file | what it holds |
 //! |---|---|
 //! | `string`, `hash`, `list` … | reading and changing values of one type |
-//! | `commit` | from the changes to one record of the journal |
-//! | `flush`, `amqp` | emptying a database; the AMQP topology, which stays |
+//! | `commit` | turning the changes into one journal record |
+//! | `flush`, `amqp` | flushing a database; the AMQP topology, which survives a flush |
 //! | `shared_bodies` | bodies that several jobs share, and their reference counts |
-//! | `share` | the part of the keys that a shard serves |
+//! | `share` | the databases and slots that a shard serves |
 //! | `several` | what MULTI and scripts need beyond one command |
-//! | `waiting`, `events`, `annotations`, `expired` | what follows from changes |
+//! | `waiting`, `events`, `annotations`, `expired` | blocked commands, notifications, key metadata, expiry |
 //!
 //! Deliberately not here: which partitions to lock, replies, waiting.
 //!
@@ -85,7 +85,7 @@ pub enum Stop {
     Unreadable,
 }
 
-/// Where a key is. Valid until the next change.
+/// The location of a key in a locked partition. Valid until the next change.
 #[derive(Clone, Copy, Debug)]
 pub struct FoundKey {
     /// Index of its partition among the locked ones.
@@ -100,36 +100,36 @@ pub struct FoundKey {
 /// The result of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Committed {
-    /// The journal's position after everything that the reply reveals: the transaction's own batch, or an earlier one
-    /// that it read.
+    /// The journal position that the reply must wait for: the end of the transaction's own batch, or of the latest
+    /// batch in a partition that it read.
     pub revealed: Position,
     /// Whether it wrote a batch.
     pub wrote: bool,
     /// The version of the last locked partition. If the transaction wrote there, that is the version of its batch.
     pub version: Version,
-    /// How many keys were found.
+    /// Hits and misses of its key lookups.
     pub lookups: Lookups,
-    /// Changed keys for which commands are blocked. The caller must serve their queues.
+    /// Changed keys on which commands are blocked. The caller must serve those commands.
     pub ready: Vec<Ready>,
 }
 
-/// How many lookups of keys found one.
+/// Hits and misses of key lookups.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Lookups {
-    /// The key existed.
+    /// Lookups that found the key.
     pub hits: u64,
-    /// It did not.
+    /// Lookups that did not.
     pub misses: u64,
 }
 
-/// See the module's text.
+/// A transaction: holds the locks of some partitions, and collects its effects for one journal record.
 pub struct Tx<'a> {
     keyspace: &'a Keyspace,
     journal: &'a Journal,
     parts: Parts<'a>,
     db: DbId,
     now: TimeMs,
-    /// What expires then or earlier is absent. This is `now`, unless [`Tx::see_expired`] was called.
+    /// Keys that expire at or before this time count as absent. This is `now`, unless [`Tx::see_expired`] was called.
     expiry_cutoff: TimeMs,
     clock: AccessClock,
     /// Whether reads leave the access clock alone (CLIENT NO-TOUCH).
@@ -140,32 +140,33 @@ pub struct Tx<'a> {
     /// The latest `revealed` of partitions that were read without staying locked.
     seen: Position,
     lookups: Lookups,
-    /// The key found last, until something changes: a command looks up its key and then changes it.
+    /// The most recently found key, cleared by any change. It saves a second lookup when a command then changes that
+    /// key.
     last: Option<FoundKey>,
-    /// What the listener wants to be called for.
+    /// The notifications that the listener has subscribed to.
     interests: Interests,
     /// Whether the lookup of an absent key is an event.
     reports_misses: bool,
     /// Whether a database was flushed, which is reported even if it was empty.
     flushes: bool,
-    /// The connection it works for; 0 is the node itself.
+    /// The id of the connection that runs it; 0 for the node itself.
     origin: u64,
     /// How many jobs it has added to queues.
     job_count: u64,
     /// How many bodies of small blobs it has stored.
     body_count: u64,
-    /// What only few transactions need.
+    /// Rarely needed state.
     rare: Option<Box<Rare>>,
 }
 
-/// What only few transactions need. It is apart, so that others neither create nor check it.
+/// State that few transactions need. It is boxed separately, so that the others neither initialize nor check it.
 #[derive(Default)]
 struct Rare {
     /// Values to be fetched.
     missing: Vec<Spilled>,
     /// Events and messages for the listener.
     notices: Vec<Notice>,
-    /// Changed keys for which commands are blocked.
+    /// Changed keys on which commands are blocked.
     ready: Vec<Ready>,
     /// The buffer with the command's large arguments, to be shared; see [`Tx::lend`].
     source: Option<Arc<Vec<u8>>>,
@@ -179,9 +180,9 @@ const BEGINNING: TimeMs = TimeMs(0);
 /// Where a command may run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Needs {
-    /// On the node that leads, or is alone.
+    /// Only on the leader, or on a standalone node.
     Leader,
-    /// On any member: it only reads, and its client accepts what this node has applied so far.
+    /// On any member: the command only reads, and its client accepts stale data.
     AnyNode,
 }
 
@@ -190,11 +191,11 @@ pub enum Needs {
 pub enum BeginError {
     /// It would have to wait for a slow script.
     Busy,
-    /// Another node leads, or none.
+    /// This node is not the leader.
     NotLeader,
 }
 
-/// How a transaction begins.
+/// The parameters of a new transaction.
 #[derive(Clone, Copy, Debug)]
 pub struct Begin {
     /// The database the connection has selected.
@@ -208,8 +209,8 @@ pub struct Begin {
 }
 
 impl<'a> Tx<'a> {
-    /// Locks the partitions `ids`, which must ascend without repetition, and begins. `spare` is a buffer that
-    /// transactions reuse one after the other.
+    /// Locks the partitions `ids`, which must be strictly ascending, and begins a transaction. `spare` is an effect
+    /// buffer that successive transactions reuse.
     ///
     /// # Cost
     /// One uncontended lock per partition; no allocation for a single one.
@@ -225,8 +226,8 @@ impl<'a> Tx<'a> {
         Self::over(parts, keyspace, journal, begin, spare)
     }
 
-    /// As [`Tx::begin`] for commands of clients: not where it would have to wait for a slow script, and not on a node where
-    /// the command may not run.
+    /// As [`Tx::begin`], for client commands. Fails if it would have to wait for a slow script, or if the command needs
+    /// the leader and this node is not the leader.
     #[inline(always)]
     pub fn begin_command(
         keyspace: &'a Keyspace,
@@ -295,7 +296,7 @@ impl<'a> Tx<'a> {
         self.now
     }
 
-    /// What expires then or earlier is absent.
+    /// Keys and fields that expire at or before this time count as absent.
     pub fn expiry_cutoff(&self) -> TimeMs {
         self.expiry_cutoff
     }
@@ -344,8 +345,8 @@ impl<'a> Tx<'a> {
         locked_all.then(|| self.parts.iter().map(|part| &*part.guard))
     }
 
-    /// Calls `look` for every partition in turn. Partitions that are not locked are locked for this call only. Stops
-    /// when `look` breaks.
+    /// Calls `look` for each partition from `start` on, until it breaks. If the transaction holds no locks, each
+    /// partition is locked only during its call.
     pub fn each_partition<B>(
         &mut self,
         start: PartitionId,
@@ -421,7 +422,7 @@ impl<'a> Tx<'a> {
         Some(found)
     }
 
-    /// As [`Tx::find`], for a key that the same command has most likely found before. Its use is noted already.
+    /// As [`Tx::find`], but reuses the previous lookup if it found the same key. That access is then not counted again.
     #[inline]
     fn find_again(&mut self, key: &[u8]) -> Option<FoundKey> {
         match self.last {
@@ -532,7 +533,7 @@ impl<'a> Tx<'a> {
         Ok(Some((entry.kind(), image)))
     }
 
-    /// The stamp of the next effect. Forgets where keys were found, because the change may move them.
+    /// The stamp for the next effect. Clears the cached lookup, because the change may move entries.
     #[inline]
     fn stamp(&mut self, part: usize) -> Stamp {
         let access = if self.clock.frequency.is_some() { self.access_counted(part, None) } else { self.clock.fresh() };
@@ -554,10 +555,11 @@ impl<'a> Tx<'a> {
         Stamp { version, time: self.expiry_cutoff, home: Home::PENDING, access }
     }
 
-    /// The access clock of a changed key under LFU policies: a write is a use, and does not begin the count anew.
+    /// The access clock of a changed key under LFU policies: a write counts as an access, and does not reset the
+    /// counter.
     #[cold]
     fn access_counted(&self, part: usize, key: Option<&[u8]>) -> u32 {
-        // The use of a key that was looked up is counted already.
+        // If the key was looked up, that access is already counted.
         if let Some(found) = self.last.filter(|found| usize::from(found.part) == part) {
             return self.entry(found).access();
         }
@@ -575,7 +577,7 @@ impl<'a> Tx<'a> {
         applied
     }
 
-    /// As [`Tx::change`], without serving commands that are blocked for the key.
+    /// As [`Tx::change`], without waking commands that are blocked on the key.
     #[inline]
     fn change_silently(&mut self, part: usize, key: &[u8], encode: impl FnOnce(&mut Vec<u8>, u8)) -> Applied {
         if self.interests.wants_events() {
@@ -600,7 +602,7 @@ impl<'a> Tx<'a> {
         applied
     }
 
-    /// As [`Tx::change_in`], for changes that no annotation follows.
+    /// As [`Tx::change_in`], but does not update annotations.
     fn change_alone(&mut self, part: usize, encode: impl FnOnce(&mut Vec<u8>)) -> Applied {
         let stamp = self.stamp(part);
         let part = &mut self.parts[part];
@@ -615,7 +617,7 @@ impl<'a> Tx<'a> {
         guard.apply(*db, effect, &stamp).expect("an effect made here applies")
     }
 
-    /// Applies effects that were encoded together, without telling anybody.
+    /// Applies a sequence of encoded effects, without notifications.
     fn change_encoded(&mut self, part: usize, body: &[u8]) {
         let stamp = self.stamp(part);
         let part = &mut self.parts[part];
@@ -655,7 +657,7 @@ impl<'a> Tx<'a> {
         Ok(true)
     }
 
-    /// Puts a value given by its image at `key`, whatever was there.
+    /// Replaces the value at `key` with the value that `image` encodes.
     pub fn put_image(&mut self, key: &[u8], kind: Kind, image: &[u8], expires: Option<TimeMs>) {
         self.change(key, |out, db| effect::put_image(out, db, key, kind, expires, image));
     }
@@ -685,7 +687,7 @@ impl<'a> Tx<'a> {
         &self.parts[self.position_of(LIBRARY_PARTITION).expect("the caller has locked it")].guard
     }
 
-    /// Changes libraries or the catalog. Nothing is reported about that.
+    /// Changes libraries or the catalog, without notifications.
     pub(crate) fn change_library(&mut self, encode: impl FnOnce(&mut Vec<u8>)) {
         let part = self.position_of(LIBRARY_PARTITION).expect("who changes libraries has locked them");
         self.change_alone(part, encode);

@@ -1,6 +1,6 @@
-//! Values behind a pointer of their own: collections, large strings, and strings that are changed in place.
+//! Separately allocated values: collections, large strings, and strings that are changed in place.
 //!
-//! Also their images: the bytes that hold a value in the journal and in checkpoints.
+//! This file also encodes their images, the serialized form of a value in the journal and in checkpoints.
 
 use crate::hash::Hash;
 use crate::list::List;
@@ -207,7 +207,7 @@ impl Value {
     }
 }
 
-/// Reads a kind byte from foreign bytes.
+/// Reads a kind byte from untrusted input.
 pub fn read_kind(reader: &mut Reader<'_>) -> Result<Kind, Truncated> {
     Kind::decode(reader.u8()?).ok_or(Truncated)
 }

@@ -5,11 +5,11 @@
 //! a change of a key with a queue ─► Ready ─► Committed::ready ─► the committing thread serves the queue, unlocked
 //! ```
 //!
-//! The command is queued under the locks under which it found nothing, so it misses no change. A change checks one flag
-//! of its partition while no command is blocked.
+//! A command is queued under the same locks under which it found nothing, so it misses no change. While no command is
+//! blocked, a change only checks one flag of its partition.
 //!
-//! Deliberately not here: what a waiter is, and serving it (`commands::engine::waiting`). Databases are those that
-//! clients SELECT, so a waiter stays with its number when SWAPDB brings other keys there.
+//! Deliberately not here: what a waiter is, and serving it (`commands::engine::waiting`). Queues use logical database
+//! numbers, so after SWAPDB a waiter waits for the keys that its number now maps to.
 //!
 //! Invariants: within a queue, the first waiter is served first; one thread at a time serves a queue; there is no queue
 //! without waiters.
@@ -23,12 +23,12 @@ use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A changed key for which commands are blocked.
+/// A changed key on which commands are blocked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ready {
     /// Its partition.
     pub partition: PartitionId,
-    /// The database that clients SELECT for it.
+    /// Its logical database number.
     pub db: DbId,
     /// Its name.
     pub key: Vec<u8>,
@@ -41,7 +41,7 @@ pub struct WakeWhen {
     pub kind: Kind,
     /// Also wake it when the key is deleted or gets another type.
     pub or_gone: bool,
-    /// Wake it only when the key is not a queue with this job, which is there now.
+    /// Wake it only when this job, which exists now, is no longer in the queue at the key.
     pub without_job: Option<JobNumber>,
 }
 
@@ -51,7 +51,7 @@ impl WakeWhen {
         WakeWhen { kind, or_gone: false, without_job: None }
     }
 
-    /// Whether the waiter should try again, for a key that now has this.
+    /// Whether a key in the state `offer` wakes the waiter.
     pub fn is_met_by(self, offer: &Offer<'_>) -> bool {
         match self.without_job {
             Some(number) => offer.queue.is_none_or(|queue| queue.job(number).is_none()),
@@ -60,16 +60,16 @@ impl WakeWhen {
     }
 }
 
-/// What a key has for those who wait. Nothing, if it does not exist.
+/// The state of a key, as far as waiters care. The default stands for an absent key.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Offer<'k> {
-    /// Its type. `None` also for a queue that has no job to give out.
+    /// Its type. `None` also for a queue that has no job to deliver.
     kind: Option<Kind>,
     queue: Option<&'k Queue>,
 }
 
 impl<'k> Offer<'k> {
-    /// What the key with this entry has.
+    /// The state of the key with this entry.
     pub fn of(entry: &EntryRef<'k>) -> Offer<'k> {
         if let Stored::Boxed(Value::Queue(queue)) = entry.stored() {
             let gives = !queue.is_empty() && !queue.settings().holds_jobs();
@@ -86,8 +86,8 @@ pub type Waiter = Arc<dyn Any + Send + Sync>;
 struct WaitersOfKey {
     /// By the order of their arrival.
     waiters: BTreeMap<u64, (WakeWhen, Waiter)>,
-    /// Those that wait for the end of a job, by the job. Then they join the others. So changes of a queue cost the same
-    /// however many wait for its jobs.
+    /// Waiters for the end of a job, indexed by job. When the job ends, they move to `waiters`. So the cost of changing
+    /// a queue does not depend on how many commands wait for its jobs.
     of_jobs: BTreeMap<(JobNumber, u64), (WakeWhen, Waiter)>,
     is_served: bool,
     /// The key changed while its queue was being served.
@@ -107,11 +107,11 @@ impl WaitersOfKey {
     }
 }
 
-/// See the module's text.
+/// The blocked commands of one partition, queued by database and key.
 #[derive(Default)]
 pub struct Waiting {
     queues: BTreeMap<DbId, BTreeMap<Vec<u8>, WaitersOfKey>>,
-    /// Watched keys that do not exist. The same changes concern them.
+    /// Watched keys that do not exist. They are notified of the same changes.
     pub watching: Watching,
 }
 
@@ -161,14 +161,14 @@ impl Waiting {
         }
     }
 
-    /// These jobs of the queue at `key` are gone.
+    /// Makes the waiters for these jobs eligible to wake, because the jobs have left the queue at `key`.
     pub fn free_jobs(&mut self, db: DbId, key: &[u8], jobs: impl Iterator<Item = JobNumber>) {
         if let Some(queue) = self.queue_mut(db, key).filter(|queue| !queue.of_jobs.is_empty()) {
             jobs.for_each(|job| queue.free_job(job));
         }
     }
 
-    /// The queue at `key` was deleted, replaced or moved, so each of its jobs may be gone.
+    /// As [`Waiting::free_jobs`], for all jobs: the queue at `key` was deleted, replaced or moved.
     pub fn free_all_jobs(&mut self, db: DbId, key: &[u8]) {
         if let Some(queue) = self.queue_mut(db, key) {
             let of_jobs = std::mem::take(&mut queue.of_jobs);
@@ -193,7 +193,7 @@ impl Waiting {
         }
     }
 
-    /// The first waiter after `order` that a key with this wakes.
+    /// The first waiter after `order` that `offer` wakes.
     pub fn next(&self, db: DbId, key: &[u8], order: u64, offer: &Offer<'_>) -> Option<(u64, Waiter)> {
         let behind = self.queue(db, key)?.waiters.range(order + 1..);
         let mut met = behind.filter(|(_, (wanted, _))| wanted.is_met_by(offer));

@@ -1,16 +1,16 @@
-//! Keys that did not exist when they were watched (WATCH): whether one has been created since.
+//! Detects the creation of keys that were absent when a client watched them (WATCH).
 //!
 //! ```text
 //! WATCH, the key exists   ─► its version tells whether it changed
 //! WATCH, it does not      ─► Tx::witness ─► first change of the key ─► Witness::has_seen, even if deleted again
 //! ```
 //!
-//! To stop watching a key, drop its `Witness`. Keys without a witness are removed from time to time: after half as many
-//! calls as there are keys. So a call costs two more steps on average, and at least half of the keys have a witness.
+//! To stop watching a key, drop its `Witness`. Keys without a witness are swept after half as many calls as there are
+//! keys. So the amortized cost is two steps per call, and at least half of the keys have a witness.
 //!
 //! Deliberately not here: keys that exist, comparing, transactions.
 //!
-//! Invariant: while a witness exists and has seen nothing, its key is listed.
+//! Invariant: a key stays listed for as long as it has a witness and has not been created.
 
 use base::DbId;
 use std::collections::BTreeMap;
@@ -28,7 +28,7 @@ impl Witness {
     }
 }
 
-/// See the module's text.
+/// The watched keys of one partition that do not exist, each with a weak reference to its witness.
 #[derive(Default)]
 pub struct Watching {
     keys: BTreeMap<DbId, BTreeMap<Vec<u8>, Weak<AtomicBool>>>,

@@ -1,11 +1,11 @@
-//! Freeing large collections on a thread that pauses regularly, so that other threads run.
+//! Lets a thread that frees large collections yield the CPU regularly.
 //!
 //! Freeing millions of elements takes the thread's whole time slice, some milliseconds. Clients whose connections are
 //! ready on the same core would wait for that long.
 //!
-//! Fields, members, and keys of a flushed database are counted. Lists, streams and the trees of sorted sets are not:
-//! they consist of far fewer blocks. Deliberately not here: which values are left to such a thread (`Garbage`), and how
-//! it pauses.
+//! Hash fields, members, and the keys of a flushed database count towards the next pause. Lists, streams and the trees
+//! of sorted sets do not, because they consist of far fewer allocations. Deliberately not here: which values go to such
+//! a thread (`Garbage`), and how it yields.
 
 use std::cell::{Cell, RefCell};
 
@@ -19,7 +19,7 @@ thread_local! {
     static GIVE_WAY: RefCell<Box<dyn Fn()>> = RefCell::new(Box::new(|| ()));
 }
 
-/// From now on this thread calls `give_way` regularly while it frees large collections.
+/// Makes this thread call `yield_cpu` regularly while it frees large collections.
 pub fn yield_while_freeing(give_way: impl Fn() + 'static) {
     GIVE_WAY.set(Box::new(give_way));
     LEFT.set(Some(ELEMENTS_PER_TURN));

@@ -16,7 +16,7 @@ use std::io::{self, Seek, SeekFrom, Write};
 /// Bytes of the head: a name, and the version in digits.
 const HEAD_BYTES: usize = 9;
 
-/// See the module's text.
+/// Writes one RDB file to `W`, key by key.
 pub struct FileWriter<W> {
     out: W,
     /// The checksum of everything after the head.

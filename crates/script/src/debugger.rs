@@ -126,7 +126,7 @@ struct At {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Raised(&'static str);
 
-/// One debugging session. See the module's text.
+/// One session of the script debugger.
 pub struct Debugger {
     state: RefCell<State>,
 }

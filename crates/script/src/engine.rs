@@ -188,7 +188,7 @@ fn hook(lua: &Lua, shared: &Rc<Shared>, triggers: HookTriggers) -> LuaResult<()>
 
 const EVERY_TICK: HookTriggers = HookTriggers::new().every_nth_instruction(TICK_INSTRUCTIONS);
 
-/// See the module's text.
+/// A sandboxed Lua state that runs scripts on one thread.
 pub struct Engine {
     lua: Lua,
     /// Declared after the state, which uses it until it is closed.

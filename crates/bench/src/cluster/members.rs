@@ -19,7 +19,7 @@ pub const MEMBERS: usize = 3;
 const WAIT_MAX: Duration = Duration::from_mins(1);
 const WAIT_STEP: Duration = Duration::from_millis(50);
 
-/// See the module's text. When it is dropped, all servers are killed.
+/// The running servers of one contestant. Dropping it kills them.
 pub struct Members {
     servers: Vec<(Server, Place)>,
     contestant: Contestant,

@@ -8,7 +8,7 @@ use crate::error::Error;
 
 const INPUT_BYTES: usize = 256 << 10;
 
-/// See the module's text.
+/// A blocking TCP connection with a send buffer and a receive buffer.
 pub struct Wire {
     stream: TcpStream,
     /// What is sent with the next [`Wire::flush`].

@@ -11,7 +11,7 @@ use super::user::RuleError;
 use crate::engine::spec::{Flags, Spec};
 use crate::engine::table::Table;
 
-/// See the module's text.
+/// The commands that one selector allows, both as a bit set and as the rules that produced it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CommandRules {
     table: &'static Table,

@@ -43,7 +43,7 @@ impl Entry {
     }
 }
 
-/// See the module's text.
+/// The most recent ACL denials, as ACL LOG reports them.
 #[derive(Debug, Default)]
 pub struct Log {
     /// Newest first.

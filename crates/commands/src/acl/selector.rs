@@ -39,7 +39,7 @@ impl<T> Allowed<T> {
     }
 }
 
-/// See the module's text.
+/// One set of permissions of a user: commands, keys, channels and databases.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Selector {
     pub commands: CommandRules,

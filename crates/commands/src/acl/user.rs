@@ -107,7 +107,7 @@ pub(crate) enum ChangeError {
     Rule(Vec<u8>, RuleError),
 }
 
-/// See the module's text.
+/// The ACL rules of one user: whether it is enabled, its passwords and its selectors.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
     is_enabled: bool,

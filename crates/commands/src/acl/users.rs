@@ -122,7 +122,7 @@ impl Affected {
     }
 }
 
-/// See the module's text.
+/// The registry of all users, with the log and the counters of ACL denials.
 #[derive(Debug)]
 pub struct Users {
     table: &'static Table,

@@ -8,7 +8,7 @@
 use base::codec::put_varint;
 use base::{Reader, TimeMs, Truncated};
 
-/// See the module's text.
+/// The stored properties of a bucket: its creation time, and the number and size of its blobs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Bucket {
     pub(super) created: TimeMs,

@@ -9,7 +9,7 @@ use std::borrow::Cow;
 /// The checksum of an ETag, and the number of parts behind it.
 pub(super) type Sum = (Vec<u8>, u64);
 
-/// See the module's text.
+/// The parsed options of a command that writes a blob, such as its media type, conditions and metadata.
 #[derive(Default)]
 pub(super) struct Options<'c> {
     pub(super) media_type: Cow<'c, [u8]>,

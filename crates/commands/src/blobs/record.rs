@@ -57,7 +57,7 @@ pub fn is_property(name: &[u8]) -> bool {
     name.starts_with(b":")
 }
 
-/// See the module's text.
+/// The stored metadata of one blob, and the location of its body.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     /// Length of the body.

@@ -99,7 +99,7 @@ impl Announcement<'_> {
     }
 }
 
-/// The event for a blob that is stored in one piece. Only the S3 API tells copies and forms from other writes.
+/// The event for a blob that is stored by a single request. Only the S3 API tells copies and forms from other writes.
 fn creation_event(call: &Call<'_>) -> EventType {
     match call.session.s3_request.as_ref().map(|request| &*request.operation) {
         Some("CopyObject") => EventType::Copy,

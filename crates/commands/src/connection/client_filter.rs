@@ -78,7 +78,7 @@ fn ip_of(address: &str) -> &str {
     ip.trim_start_matches('[').trim_end_matches(']')
 }
 
-/// See the module's text.
+/// The parsed criteria of one CLIENT LIST or CLIENT KILL.
 #[derive(Debug, Default)]
 pub struct Filter<'a> {
     wanted: Vec<Criterion<'a>>,

@@ -110,7 +110,7 @@ pub enum Await {
     },
 }
 
-/// See the module's text.
+/// The context of one command execution: its arguments, its transaction, its session and its reply.
 pub struct Call<'c> {
     /// The arguments; 0 is the command's name.
     pub args: Args<'c>,
@@ -190,7 +190,8 @@ impl<'c> Call<'c> {
         self.tx.expiry_cutoff()
     }
 
-    /// As [`Call::expiry_cutoff`], for commands that only count keys or fields. While expired ones are kept, they count.
+    /// As [`Call::expiry_cutoff`], for commands that only count keys or fields. While expired ones are kept, they
+    /// count.
     pub fn horizon_of_counts(&self) -> TimeMs {
         if self.tx.keeps_expired() { TimeMs(0) } else { self.expiry_cutoff() }
     }

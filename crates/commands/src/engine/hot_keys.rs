@@ -152,7 +152,7 @@ struct Samples {
     counts: BTreeMap<u64, usize>,
 }
 
-/// See the module's text.
+/// The measurements and samples from which the most used keys are reported.
 #[derive(Default)]
 pub struct HotKeys {
     measured: Mutex<Option<Measured>>,

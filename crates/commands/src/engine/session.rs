@@ -114,7 +114,7 @@ pub struct S3Request {
     pub id: String,
 }
 
-/// See the module's text.
+/// The state that a connection keeps between commands.
 #[derive(Clone, Debug)]
 pub struct Session {
     /// The connection's number, never used twice.

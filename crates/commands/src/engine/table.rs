@@ -21,7 +21,7 @@ pub struct Row {
     pub index: u16,
 }
 
-/// See the module's text.
+/// The command table: all rows, indexed by name and by number.
 pub struct Table {
     /// The rows that are not subcommands, sorted by name.
     all: Vec<&'static Spec>,

@@ -140,7 +140,7 @@ pub enum Secrets {
 /// Finds the keys that a subcommand touches although its arguments do not name them; see `further_keys.rs`.
 pub type FindKeys = fn(&mut Tx<'_>, &Spec, &Args<'_>) -> Vec<Vec<u8>>;
 
-/// See the module's text.
+/// The keys, channels and databases that a command accesses, and how.
 #[derive(Clone, Copy, Debug)]
 pub struct Touches {
     /// What it does with its keys.

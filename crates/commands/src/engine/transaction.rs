@@ -49,7 +49,7 @@ impl Watched {
     }
 }
 
-/// See the module's text.
+/// The MULTI state of one connection: its queued commands and its watched keys.
 #[derive(Clone, Debug)]
 pub struct Transaction {
     phase: TransactionPhase,

@@ -106,7 +106,7 @@ struct Subscriptions {
     own: HashMap<u64, [BTreeSet<Name>; 3], FixedState>,
 }
 
-/// See the module's text.
+/// The registry of all pub/sub subscriptions.
 #[derive(Default)]
 pub struct Channels {
     state: Mutex<Subscriptions>,

@@ -103,7 +103,7 @@ pub struct TrackingTotals {
     pub prefix_count: usize,
 }
 
-/// See the module's text.
+/// The invalidation table of client-side caching: which connections have read which keys.
 pub struct Tracking {
     state: Mutex<TrackedKeys>,
     /// Called under the lock with whether any connection tracks.

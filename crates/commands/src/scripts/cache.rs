@@ -73,7 +73,7 @@ struct Known {
     bytes: usize,
 }
 
-/// See the module's text.
+/// A node's script cache, and the scripts that are running.
 pub struct Scripts {
     known: Mutex<Known>,
     /// Counts the uses of scripts.

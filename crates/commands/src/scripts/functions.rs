@@ -2,7 +2,7 @@
 //!
 //! A command that changes libraries locks all partitions. This is rare, and ensures that no function runs in between
 //! and sees half of a change. The command first checks everything (it runs the code and looks for collisions), and then
-//! changes the catalog and the stored code.
+//! changes the library set and the stored code.
 //!
 //! Deliberately not here: running functions (`run.rs`), looking them up (`libraries.rs`).
 //!
@@ -347,8 +347,8 @@ fn restore(call: &mut Call<'_>) -> Result<Flow, Error> {
     Ok(Flow::Done)
 }
 
-/// This must answer while a function is slow and everything may be locked. So it counts the catalog, whether it is in
-/// the journal yet or not.
+/// This must answer while a function is slow and everything may be locked. So it counts the library set, whether it is
+/// in the journal yet or not.
 fn stats(call: &mut Call<'_>) -> Result<Flow, Error> {
     let scripts = call.host.scripts();
     let running = scripts.running();

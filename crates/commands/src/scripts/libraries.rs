@@ -1,17 +1,18 @@
-//! The catalog of function libraries: finds functions by name for FCALL.
+//! The loaded function libraries: finds functions by name for FCALL.
 //!
 //! ```text
-//! FUNCTION LOAD ─► code runs once, registers ─► catalog changed ─► code stored (Tx::put_library) ─► … ─► record
-//! start         ─► stored code ─► catalog
+//! FUNCTION LOAD ─► code runs once, registers ─► library set changed ─► code stored (Tx::put_library) ─► … ─► record
+//! start         ─► stored code ─► library set
 //! ```
 //!
-//! The stored code is the data (`keyspace::library`), and the catalog is derived from it. The catalog changes only
-//! while the partition of libraries is locked, so both change in the same order. Reading it does not need that lock.
+//! The stored code is the data (`keyspace::library`), and the library set is derived from it. The library set changes
+//! only while the partition of libraries is locked, so both change in the same order. Reading it does not need that
+//! lock.
 //!
 //! Deliberately not here: commands (`functions.rs`), and Lua states, since each thread has its own.
 //!
-//! Invariants: a function name, in any letter case, belongs to one library only. The catalog has all stored libraries,
-//! except those that this release can no longer load.
+//! Invariants: a function name, in any letter case, belongs to one library only. The library set has all stored
+//! libraries, except those that this release can no longer load.
 
 use crate::engine::error::Error;
 use crate::engine::host::Host;
@@ -95,7 +96,7 @@ impl LibrarySet {
         self.functions.len()
     }
 
-    /// Bytes of the code and of the catalog's entries.
+    /// Bytes of the code and of the library set's entries.
     pub fn bytes(&self) -> usize {
         let codes: usize = self.libraries.values().map(|library| library.code.len() + size_of::<Library>()).sum();
         codes + self.functions.len() * (size_of::<Function>() + size_of::<FoundFunction>())
@@ -135,12 +136,12 @@ impl LibrarySet {
 #[derive(Debug, Default)]
 struct Shared {
     library_set: LibrarySet,
-    /// The journal position that the catalog reveals. It is unknown until the partition of libraries is unlocked after
-    /// a change.
+    /// The journal position that the library set reveals. It is unknown until the partition of libraries is unlocked
+    /// after a change.
     revealed: OnceLock<Position>,
 }
 
-/// See the module's text.
+/// A node's loaded function libraries, shared by all connections.
 #[derive(Debug, Default)]
 pub struct Libraries(RwLock<Shared>);
 
@@ -149,7 +150,7 @@ impl Libraries {
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Calls `look` with the catalog.
+    /// Calls `look` with the library set.
     pub fn read<R>(&self, look: impl FnOnce(&LibrarySet) -> R) -> R {
         look(&self.shared().library_set)
     }
@@ -165,7 +166,7 @@ impl Libraries {
         (shared.library_set.find(name).cloned(), revealed)
     }
 
-    /// Changes the catalog. The partition of libraries must be locked.
+    /// Changes the library set. The partition of libraries must be locked.
     pub fn change<R>(&self, change: impl FnOnce(&mut LibrarySet) -> R) -> R {
         let mut shared = self.0.write().unwrap_or_else(PoisonError::into_inner);
         shared.revealed = OnceLock::new();
@@ -206,7 +207,7 @@ pub fn make(host: &dyn Host, name: Vec<u8>, code: &[u8], time_max_ms: Option<u64
     Ok(Arc::new(Library { name, code: code.into(), stamp, functions }))
 }
 
-/// Loads the catalog from the stored libraries. Calls `refused` for each library that cannot be loaded any more. It
+/// Loads the library set from the stored libraries. Calls `refused` for each library that cannot be loaded any more. It
 /// stays stored, but its functions cannot be called.
 ///
 /// # Errors
@@ -263,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_catalog_reveals_is_known_once_its_partition_is_let_go_of() {
+    fn what_a_library_set_reveals_is_known_once_its_partition_is_unlocked() {
         let (keyspace, libraries) = (Keyspace::new(1), Libraries::default());
         let revealed = || libraries.find(b"f", &keyspace).1;
         let mut partition = keyspace.lock(LIBRARY_PARTITION);

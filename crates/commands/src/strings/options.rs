@@ -79,7 +79,7 @@ pub(crate) enum Taker {
     MsetEx,
 }
 
-/// See the module's text.
+/// The parsed options of SET, GETEX or MSETEX.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SetOptions<'a> {
     /// NX, XX, IFVER, or a comparison such as IFEQ.

@@ -27,7 +27,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-/// See the module's text.
+/// A minimal [`Host`] for tests.
 pub struct TestHost {
     clock: Arc<SimClock>,
     random: AtomicU64,

@@ -37,7 +37,7 @@ const FETCH_ROUNDS_MAX: usize = 1_000;
 /// Keys removed at once.
 const ENDED_KEYS_MAX: usize = 100;
 
-/// See the module's text.
+/// A single-threaded node on a simulated disk and clock, on which tests run commands.
 pub struct Node {
     pub keyspace: Keyspace,
     pub journal: Arc<Journal>,

@@ -8,7 +8,7 @@ use crate::value::Kind;
 use base::TimeMs;
 use base::codec::{put_bytes, put_varint};
 
-/// See the module's text. All elements are of one kind.
+/// A buffer of encoded elements, all of one kind, that become one effect.
 #[derive(Default)]
 pub(crate) struct Gathered {
     count: u64,

@@ -1,24 +1,24 @@
-//! Changes to a queue, and their bytes in the journal, behind tag, database and key.
+//! Effects on a queue, and their encoding after the tag, database and key.
 //!
 //! ```text
-//! 50 add        number priority:u8 added_at terms body:bytes
+//! 50 add        number priority:u8 added_at options body:bytes
 //! 51 lease      is_new:u8 worker:bytes until:time? count (number attempts)*
 //! 52 move       count (number state:u8 at:time? attempts nacks error:bytes)*
-//!               0 waits, 1 waits from then on, 2 is dead, 3 is dead and leaves for another queue
+//!               state: 0 waiting, 1 delayed, 2 dead, 3 dead and about to move to the dead-letter queue
 //! 53 remove     why:u8 count number*
 //! 54 standing   kind:u8     0 name:bytes │ 1 name:bytes next:time │ 3 dead_to:bytes
-//!                           2 name:bytes next:time line:bytes zone:bytes priority:u8 terms body:bytes
+//!                           2 name:bytes next:time line:bytes zone:bytes priority:u8 options body:bytes
 //! 55 key        name:bytes held:u8 (number until:time?)?           held = 0: the key is free
-//! 56 settings   see queue/terms.rs
+//! 56 settings   see queue/options.rs
 //! 57 result     number outcome:u8 until result:bytes
 //! 58 bodies     priority:u8 string first last                      the bodies of these jobs are in this string
-//! 59 counters   see queue/terms.rs
+//! 59 counters   see queue/options.rs
 //! ```
 //!
-//! Numbers, times and counts are varints; `time?` is 0 for none, else the time + 1. An effect states what is true
-//! afterwards, by the job's number. An effect about an absent job changes only counters.
+//! Numbers, times and counts are varints; `time?` is 0 for none, else the time + 1. An effect identifies each job by
+//! its number and records its resulting state. An effect on an absent job changes only counters.
 //!
-//! Deliberately not here: who decides that. See `queue/mod.rs`.
+//! Deliberately not here: what the states mean. See `queue/mod.rs`.
 
 use super::{Items, put_expires, put_head_of, read_expires, read_items};
 use crate::queue::{Counters, Failure, JobNumber, JobOptions, JobState, NewJob, Outcome, Repeat, Settings};
@@ -29,7 +29,7 @@ const ADD: u8 = 50;
 const LEASE: u8 = 51;
 const MOVE: u8 = 52;
 const REMOVE: u8 = 53;
-/// What outlives all jobs: those that the clock adds, and where dead ones go.
+/// State that outlives all jobs: cron jobs, and the default dead-letter queue.
 const STANDING: u8 = 54;
 const KEY: u8 = 55;
 const SETTINGS: u8 = 56;
@@ -44,13 +44,13 @@ pub(super) const TAGS: std::ops::RangeInclusive<u8> = ADD..=COUNTERS;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum RemovalReason {
-    /// Somebody deleted them.
+    /// A command deleted them.
     Deleted = 0,
-    /// Workers have done them.
+    /// Workers completed them.
     Done = 1,
-    /// Their time, or that of their result, is over.
+    /// They, or their results, have expired.
     Expired = 2,
-    /// They are dead, and another queue has them.
+    /// They were moved to a dead-letter queue.
     Forwarded = 3,
 }
 
@@ -59,18 +59,18 @@ pub enum RemovalReason {
 pub enum QueueChange<'a> {
     /// A job is added. The queue is created if absent.
     Add(NewJob<'a>),
-    /// A worker gets jobs.
+    /// Jobs are leased to a worker.
     Lease {
-        /// Whether this is a delivery, and not only a longer lease.
+        /// Whether this is a delivery, not just a renewal of the lease.
         is_new: bool,
-        /// Its name; may be empty.
+        /// The worker's name; may be empty.
         worker: &'a [u8],
         /// When the lease ends, if it does.
         until: Option<TimeMs>,
         /// `(number attempts)*`.
         jobs: Items<'a>,
     },
-    /// Jobs are taken from their workers, or from the line: they wait, at once or later, or are dead.
+    /// Leased or waiting jobs get another state: waiting, delayed or dead.
     Move {
         /// `(number state failure)*`.
         jobs: Items<'a>,
@@ -82,23 +82,23 @@ pub enum QueueChange<'a> {
         /// `number*`.
         jobs: Items<'a>,
     },
-    /// A job that the clock adds is set, or removed.
+    /// A cron job is set or removed.
     Repeat {
         /// Its name.
         name: &'a [u8],
         /// What is added, and when.
         repeat: Option<Repeat>,
     },
-    /// The queue that gets dead jobs that name none is set; empty for none. The queue is created if absent.
+    /// The default dead-letter queue is set; empty for none. The queue is created if absent.
     DeadTo(&'a [u8]),
-    /// The clock adds a job next at another time.
+    /// The next run of a cron job is set.
     NextRun {
         /// Its name.
         name: &'a [u8],
         /// When.
         next: TimeMs,
     },
-    /// A key is taken, or free.
+    /// A deduplication key is reserved or released.
     Key {
         /// The key.
         name: &'a [u8],
@@ -107,7 +107,7 @@ pub enum QueueChange<'a> {
     },
     /// The settings change. The queue is created if absent.
     Settings(Settings),
-    /// A job is gone, and its result is kept.
+    /// A job is removed, and its result is stored.
     Result {
         /// The job.
         number: JobNumber,
@@ -115,7 +115,7 @@ pub enum QueueChange<'a> {
         outcome: Outcome,
         /// Until when the result is kept.
         until: TimeMs,
-        /// What the worker said.
+        /// The worker's result.
         bytes: &'a [u8],
     },
     /// The bodies of jobs are in a string from now on.

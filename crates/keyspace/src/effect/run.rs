@@ -1,15 +1,15 @@
-//! Changes to a run of names, and to the files that blobs have; their bytes in the journal, behind tag, database and key.
+//! Effects on runs of blob names and on blob files, and their encoding after the tag, database and key.
 //!
 //! ```text
 //! 60 put       name:bytes record:bytes
 //! 61 remove    name:bytes
-//! 62 cut       name:bytes                       this name and all behind it are removed
-//! 63 pieces    count (id:16)* count (id:16)*    no key: files that gained a name, and files that lost it
+//! 62 cut       name:bytes                       this name and all later ones are removed
+//! 63 files     count (id:16)* count (id:16)*    no key: blob files that became referenced, and unreferenced
 //! ```
 //!
-//! A run that became too long is cut in two by one batch: a `PutImage` of the second half under its own key, and a cut.
+//! One batch splits a run that has become too long: a `PutImage` of the second half under its own key, and a `Cut`.
 //!
-//! Deliberately not here: when that happens (`tx/names.rs`), and what a record says.
+//! Deliberately not here: when that happens (`tx/names.rs`), and the content of a record.
 
 use super::{Items, put_head_of, read_items};
 use crate::databases::NAMES_DB;
@@ -32,7 +32,7 @@ pub enum RunChange<'a> {
     Put {
         /// The name.
         name: &'a [u8],
-        /// What is said about it.
+        /// Its record.
         record: &'a [u8],
     },
     /// A name is removed. The run is deleted with its last name.
@@ -40,7 +40,7 @@ pub enum RunChange<'a> {
         /// The name.
         name: &'a [u8],
     },
-    /// A name and all behind it are removed.
+    /// A name and all later ones are removed.
     Cut {
         /// The first of them.
         from: &'a [u8],
@@ -60,7 +60,7 @@ impl<'a> RunChange<'a> {
 }
 
 impl<'a> Items<'a> {
-    /// The files of a `Pieces`.
+    /// The file ids of a `BlobFiles` effect.
     pub fn file_ids(&self) -> impl Iterator<Item = BlobFileId> + use<'a> {
         self.each(|reader| reader.array().map(BlobFileId))
     }
@@ -90,7 +90,7 @@ pub fn put_run_cut(out: &mut Vec<u8>, key: &[u8], from: &[u8]) {
     put_bytes(out, from);
 }
 
-/// Writes a `Pieces`.
+/// Writes a `BlobFiles` effect.
 pub fn put_blob_files(out: &mut Vec<u8>, kept: &[BlobFileId], dropped: &[BlobFileId]) {
     out.extend_from_slice(&[BLOB_FILES, NAMES_DB]);
     for ids in [kept, dropped] {

@@ -98,7 +98,7 @@ fn room_for(bytes: usize) -> usize {
 }
 
 impl Chunk {
-    /// A chunk of these pieces, in order, without spare room.
+    /// A chunk of these spans, in order, without spare room.
     pub fn of(spans: &[Span<'_>]) -> Chunk {
         let used = spans.iter().map(Span::extent).map(|(data_bytes, count)| data_bytes + count).sum();
         let mut room = vec![0; room_for(used)].into_boxed_slice();

@@ -8,8 +8,8 @@ use crate::value::{Kind, Value};
 use base::{TimeMs, Version};
 
 impl Partition {
-    /// Calls `change` with the collection of this kind at `key`, which is created if absent and `create`. Then updates
-    /// deadlines and version, and deletes the key if the collection is empty.
+    /// Calls `change` with the collection of this kind at `key`. If the key is absent and `create` is true, creates it
+    /// first. Then updates the deadlines and the version, and deletes the key if the collection is empty.
     pub(super) fn with_collection<R: Default>(
         &mut self,
         db: u8,
@@ -26,8 +26,7 @@ impl Partition {
         let (place, new) = match found {
             Some((place, true)) => (place, false),
             _ if create => {
-                // Only a replay can meet another type here: when a checkpoint shows a value that a later record
-                // replaces.
+                // Only a replay can find another type here: the checkpoint holds a value that a later record replaces.
                 if found.is_some() {
                     self.delete(db, key, stamp);
                 }
@@ -56,13 +55,13 @@ impl Partition {
         result
     }
 
-    /// Whether the key stays although it may be empty: it was loaded from pieces, and is exact only after a later
-    /// version.
+    /// Whether the key must be kept even if it is empty, because it was loaded from pieces and replay has not passed
+    /// the version at which it becomes exact.
     fn is_settling(&self, db: u8, key: &[u8], version: Version) -> bool {
         !self.settling.is_empty() && self.settling.get(&(db, key.to_vec())).is_some_and(|until| version <= *until)
     }
 
-    /// Keeps a key although it is empty, for as long as this partition is there.
+    /// Keeps a key even if it is empty, for the lifetime of this partition.
     pub(crate) fn keep_empty(&mut self, db: u8, key: &[u8]) {
         self.settling.insert((db, key.to_vec()), Version(u64::MAX));
     }
@@ -76,8 +75,9 @@ impl Partition {
         }
     }
 
-    /// Ends a replay. Returns the latest version from which on all values loaded from pieces are exact. Replay has
-    /// passed it, unless a repair gave up records; then collections may be left empty, and are deleted here.
+    /// Ends a replay. Returns the version at which the last value loaded from pieces becomes exact. Replay has reached
+    /// that version, unless a repair discarded records. In that case collections may be left empty, and are deleted
+    /// here.
     pub fn settle(&mut self) -> Version {
         let mut latest = Version(0);
         for ((db, key), until) in std::mem::take(&mut self.settling) {
@@ -94,7 +94,7 @@ impl Partition {
         latest
     }
 
-    /// Makes the key this value.
+    /// Sets the key to this value.
     pub(crate) fn put_value(&mut self, db: u8, key: &[u8], value: Value, stamp: &Stamp) {
         self.put_at(db, key, Payload::Boxed { value: Box::new(value), image_bytes: 0 }, None, stamp);
     }

@@ -13,7 +13,7 @@ use std::ops::ControlFlow;
 pub enum Expiring {
     /// The key.
     Key,
-    /// Some fields of the hash, or something about the queue.
+    /// Fields of a hash expire, or a timed change of a queue is due.
     Fields,
 }
 
@@ -40,7 +40,7 @@ pub fn has_expired(expires: Option<TimeMs>, now: TimeMs) -> bool {
     expires.is_some_and(|at| at <= now)
 }
 
-/// When the next field of a hash expires, or something about a queue changes, if ever.
+/// When the next field of a hash expires, or the next timed change of a queue is due.
 #[inline]
 pub(super) fn next_field_expiry(value: &Value) -> Option<TimeMs> {
     match value {
@@ -96,7 +96,7 @@ impl Partition {
         db.index.len() - ended.filter(|deadline| deadline.expiring == Expiring::Key).count()
     }
 
-    /// Milliseconds until the keys of physical database `db` expire, added up over those that do.
+    /// The sum of the remaining TTLs in physical database `db`, in milliseconds.
     pub fn time_left_ms(&self, db: u8, now: TimeMs) -> i128 {
         let db = &self.dbs[usize::from(db)];
         let left_ms = |at: TimeMs| i128::from(at.0) - i128::from(now.0);

@@ -25,7 +25,7 @@ use base::{Reader, SharedBytes, TimeMs, Truncated, Version};
 use journal::{Journal, RecordHead, RecordKind, Reserve};
 use std::borrow::Cow;
 
-/// Bytes that an entry needs in the segment of its home: the value, the key, and the frame around them.
+/// Bytes that an entry occupies in the segment of its home: the value, the key, and the record overhead.
 #[inline]
 pub(super) fn home_bytes(entry: &Entry) -> u64 {
     const FRAME_BYTES: u64 = 56;
@@ -69,7 +69,7 @@ impl Partition {
         }
     }
 
-    /// The batch is in the journal at `home`: sets the home of the entries whose values it holds.
+    /// After the batch `body` was appended at `home`, sets the home of each entry whose value it holds.
     pub fn set_homes(&mut self, body: &[u8], home: Home) {
         let mut reader = Reader::new(body);
         while !reader.is_empty() {
@@ -203,11 +203,11 @@ impl Partition {
     }
 }
 
-/// Whether spilling the value would free memory, and the value may leave it.
+/// Whether the value may be spilled, and spilling it would free memory.
 pub fn is_spillable(entry: &Entry) -> bool {
     match entry.stored() {
         Stored::Inline(bytes) => bytes.len() > 8,
-        // Workers may come at any time, and spilling a queue would write all of it.
+        // Workers may need a queue at any time, and spilling it would write all of it.
         Stored::Boxed(Value::Queue(_)) => false,
         Stored::Boxed(_) => fields_deadline(entry.stored()).is_none(),
         Stored::Int(_) | Stored::Spilled => false,

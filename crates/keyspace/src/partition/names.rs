@@ -1,4 +1,4 @@
-//! How changes to names of blobs are applied, and the order of their keys.
+//! Applies changes to blob names, and keeps their keys in order.
 
 use super::{Applied, Partition, Stamp};
 use crate::effect::run::RunChange;
@@ -6,7 +6,7 @@ use crate::names::BlobFileChanges;
 use crate::value::{Kind, Value};
 use std::ops::Bound;
 
-/// Memory that a body takes beside its bytes.
+/// Memory overhead of one body.
 const FRAME_BYTES: usize = 64;
 
 /// Bodies of small blobs that are in memory. Some may have been removed since.
@@ -17,7 +17,7 @@ pub(super) struct Bodies {
 }
 
 impl Bodies {
-    /// A body is in memory from now on.
+    /// Records that a body is now in memory.
     pub(super) fn note(&mut self, key: &[u8], bytes: usize) {
         self.keys.push(key.into());
         self.bytes += bytes + FRAME_BYTES;
@@ -42,7 +42,7 @@ impl Partition {
         self.name_keys.range::<[u8], _>((Bound::Included(from), Bound::Unbounded)).map(|key| &**key)
     }
 
-    /// The last key of a bucket or a run that is not behind `key`.
+    /// The greatest key of a bucket or a run that is less than or equal to `key`.
     pub(crate) fn name_key_before(&self, key: &[u8]) -> Option<&[u8]> {
         self.name_keys.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back().map(|key| &**key)
     }
@@ -52,13 +52,13 @@ impl Partition {
         if self.bodies.bytes <= bytes_max { Vec::new() } else { std::mem::take(&mut self.bodies).keys }
     }
 
-    /// Whether [`Partition::take_blob_file_changes`] has anything to give.
+    /// Whether [`Partition::take_blob_file_changes`] would return anything.
     #[inline]
     pub(crate) fn has_blob_file_changes(&self) -> bool {
         !self.blob_file_changes.kept.is_empty() || !self.blob_file_changes.dropped.is_empty()
     }
 
-    /// Files that gained or lost their name since the last call.
+    /// Takes the blob file changes since the last call.
     pub(crate) fn take_blob_file_changes(&mut self) -> Option<BlobFileChanges> {
         self.has_blob_file_changes().then(|| std::mem::take(&mut self.blob_file_changes))
     }

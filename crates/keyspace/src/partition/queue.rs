@@ -32,7 +32,7 @@ impl Partition {
         applied
     }
 
-    /// This is no change that anybody sees, so the key keeps its version.
+    /// Moving bodies changes nothing that a client can see, so the key keeps its version.
     fn move_bodies(&mut self, db: u8, key: &[u8], change: impl FnOnce(&mut Queue)) {
         let Some(place) = self.find(db, key) else { return };
         let index = &mut self.dbs[usize::from(db)].index;
@@ -106,7 +106,7 @@ impl Partition {
         }
     }
 
-    /// Whether [`Partition::take_unneeded`] has anything to give.
+    /// Whether [`Partition::take_unneeded`] would return anything.
     #[inline]
     pub(crate) fn has_unneeded(&self) -> bool {
         !self.unneeded.is_empty()
@@ -119,7 +119,8 @@ impl Partition {
     }
 }
 
-/// Counters rise by what an effect says, whether its jobs are there or not: a replay may begin in the middle.
+/// Counters are incremented as the effect says, even if its jobs are absent, because a replay may start from a fuzzy
+/// checkpoint.
 fn apply(queue: &mut Queue, change: &QueueChange<'_>) -> Applied {
     match change {
         QueueChange::Add(job) => return Applied { added: u64::from(queue.add(job)), removed: 0 },

@@ -1,7 +1,7 @@
 //! How changes to a stream are applied.
 //!
-//! A change to a group, consumer or entry that does not exist does nothing. Only a replay can meet one: when a
-//! checkpoint shows an older value of a key that a later record replaces.
+//! A change to a group, consumer or entry that does not exist does nothing. That happens only in a replay, when the
+//! checkpoint holds an older value of a key that a later record replaces.
 
 use super::{Applied, Partition, Stamp};
 use crate::effect::stream::StreamChange;

@@ -35,7 +35,7 @@ pub(super) fn shared_payload<'a>(value: SharedBytes) -> Payload<'a> {
 }
 
 impl Partition {
-    /// Applies the put of a string below `SHARED_BYTES_MIN`, without an `Effect`: SET's shortcut.
+    /// Applies the put of a string below `SHARED_BYTES_MIN` without decoding an `Effect`. This is the fast path of SET.
     #[inline]
     pub fn put_string(&mut self, db: u8, key: &[u8], expires: Option<TimeMs>, value: &[u8], stamp: &Stamp) -> Place {
         self.put_at(db, key, string_payload(value), expires, stamp)
@@ -75,7 +75,7 @@ impl Partition {
             Stored::Inline(bytes) => bytes.to_vec(),
             Stored::Int(number) => base::number::format_i64(number).as_bytes().to_vec(),
             Stored::Boxed(Value::Bytes(bytes)) => bytes.to_vec(),
-            // Only a replay can meet a value that is not in memory here: when a checkpoint shows a value that a later
+            // Only a replay can find a spilled value or another type here: the checkpoint holds a value that a later
             // record replaces.
             Stored::Spilled | Stored::Boxed(_) => Vec::new(),
         });

@@ -1,22 +1,23 @@
-//! Where the journal has the jobs that were added last.
+//! The journal positions of recently added jobs.
 //!
-//! A worker may have a job as soon as the record that added it is safe. So a partition keeps the ends of its last batches
-//! with jobs. For an older job, the end of the first of these is given: it is later, and nearly always safe, too.
+//! A job may be delivered as soon as the record that added it is durable. So a partition remembers the end positions of
+//! its last batches with jobs. An older job gets the oldest remembered position, which is later than necessary but
+//! nearly always durable too.
 //!
-//! Invariant: every batch up to a version in `ends` ends at or before the position beside it.
+//! Invariant: for each `(version, position)` in `ends`, every batch up to that version ends at or before that position.
 
 use super::JobNumber;
 use base::Version;
 use journal::Position;
 use std::collections::VecDeque;
 
-/// More batches than usually wait for one sync.
+/// Batches remembered: more than usually wait for one sync.
 const BATCHES_MAX: usize = 256;
 
-/// See the module's text.
+/// The versions and end positions of a partition's last batches with jobs.
 #[derive(Debug, Default)]
 pub(crate) struct Added {
-    /// Both ascend.
+    /// Ascending in both version and position.
     ends: VecDeque<(Version, Position)>,
 }
 
@@ -29,7 +30,8 @@ impl Added {
         self.ends.push_back((version, end));
     }
 
-    /// A position before which the journal has this job; `None` if it was added after the last batch that was noted.
+    /// A position at or after the end of the record that added `job`. `None` if the job is newer than the last noted
+    /// batch.
     pub fn end_of(&self, job: JobNumber) -> Option<Position> {
         let at = self.ends.partition_point(|(version, _)| *version < job.version());
         self.ends.get(at).map(|(_, end)| *end)

@@ -1,13 +1,13 @@
-//! A string with the bodies of some jobs, in a database of its own (`databases.rs`). Like any other string, it can leave
-//! memory.
+//! A body string: one string that holds the bodies of some jobs, in a hidden database (`databases.rs`). Like any other
+//! string, it can be spilled.
 //!
 //! ```text
 //! name     the number of its first job, 8 bytes, big-endian
 //! value    the bodies │ for each job, ascending: number:u64 end:u32 │ count:u32            little-endian
 //! ```
 //!
-//! A large job has such a string from the beginning. Those of small jobs are written when memory is short
-//! (`Tx::queue_spill_bodies`). A string is never changed. It is deleted with the last job that needs it.
+//! A large job has such a string from the start. Bodies of small jobs move into one when memory is short
+//! (`Tx::queue_spill_bodies`). A body string is immutable, and is deleted with the last job that needs it.
 
 use super::JobNumber;
 use base::Reader;

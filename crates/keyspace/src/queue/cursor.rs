@@ -1,14 +1,14 @@
-//! Writing a queue in pieces; see `pieces.rs` for why that is right although the queue changes meanwhile.
+//! Writes a queue in pieces. `pieces.rs` explains why this is correct although the queue changes meanwhile.
 //!
 //! ```text
-//! settings and repeats ─► jobs, each with what happened to it ─► keys that are taken ─► results ─► counters
+//! settings and cron jobs ─► jobs, each with its state ─► deduplication keys ─► results ─► counters
 //! ```
 
 use super::{Body, Counters, Failure, Holder, Job, JobNumber, JobState, Queue};
 use crate::effect::queue as effects;
 use std::ops::Bound;
 
-/// The effects in a piece name this key of database 0; see `pieces.rs`.
+/// The placeholder key of the effects in a piece, in database 0; see `pieces.rs`.
 const NAMELESS: &[u8] = b"";
 
 /// Where the next piece of a queue starts.
@@ -53,7 +53,7 @@ impl QueueCursor {
             let mut moved = Moved::default();
             for job in queue.jobs(after) {
                 if self.last < job.number {
-                    // So are all others of its priority.
+                    // The remaining jobs of this priority are also newer than the first piece. Skip them.
                     next = Next::Jobs(Some((job.priority, JobNumber(u64::MAX))));
                     break;
                 }
@@ -96,7 +96,7 @@ impl QueueCursor {
     }
 }
 
-/// Jobs in a row whose bodies are in one string. They are written without bodies, and then moved.
+/// Consecutive jobs whose bodies are in one string. They are written without bodies, followed by a `Bodies` effect.
 #[derive(Default)]
 struct Moved(Option<MovedRow>);
 
@@ -129,13 +129,13 @@ impl Moved {
     }
 }
 
-/// Writes a job, and what happened to it.
+/// Writes a job and its delivery state.
 fn put_job(job: &Job<'_>, out: &mut Vec<u8>) {
     let Job { number, priority, added_at, options, body, state, record } = *job;
     let body = if let Body::Here(body) = body { body } else { b"" };
     effects::put_add(out, 0, NAMELESS, &super::NewJob { number, priority, added_at, options, body });
     let Some(record) = record else { return };
-    // A lease sets the worker, a move everything else. So a job that was taken needs both.
+    // A lease effect sets the worker, and a move effect sets everything else. So a job with a record needs both.
     let failure = Failure { attempts: record.attempts, nacks: record.nacks, error: &record.error };
     let until = if let JobState::Leased(until) = state { until } else { None };
     let attempts = [(number, record.attempts)];

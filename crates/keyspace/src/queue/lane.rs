@@ -3,20 +3,20 @@
 //! ```text
 //! Lane    blocks, the oldest first
 //! Block   slots   number and time of each job, as differences to the first; where its bytes end
-//!         bytes   marks:u8 terms? body, job after job
+//!         bytes   marks:u8 options? body, job after job
 //! ```
 //!
-//! A waiting job takes 13 bytes beside its body. A job that is done leaves a mark. Its bytes are freed with its block, or
-//! when most of the block's jobs are done.
+//! A waiting job takes 13 bytes in addition to its body. A finished job is only marked as gone. Its bytes are freed
+//! with its block, or when most of the block's jobs are finished.
 //!
-//! The bodies of a block can be in a string of their own (`bodies.rs`), so that they can leave memory. The rest of the
-//! block stays here. So finding the next job, and everything that happens to a job, never needs that string.
+//! The bodies of a block can move to a separate string (`bodies.rs`), so that they can be spilled. The rest of the
+//! block stays here. So neither finding the next job nor changing a job's state needs that string.
 //!
-//! Deliberately not here: what happened to a job that was taken (`Record`), and the order between priorities.
+//! Deliberately not here: the delivery state of a job (`Record`), and the order between priorities.
 //!
-//! Invariants: numbers ascend. `front` is the first block with a job that nobody has touched, and `Block::next` is the
-//! first such job in it. `heavy` has the blocks whose bodies are here and would be worth moving. Blocks whose bodies are in
-//! the same string are neighbours.
+//! Invariants: numbers ascend. `front` is the first block with an *untouched* job, one that has no `Record`, and
+//! `Block::next` is the first such job in it. `spillable` holds the blocks whose bodies are inline and large enough to
+//! be worth moving. Blocks whose bodies are in the same string are adjacent.
 
 use super::options::JobOptions;
 use super::{Body, JobNumber, NewJob};
@@ -27,16 +27,16 @@ use std::ops::{Bound, Range};
 /// A full block has this many bytes; a larger job has a block of its own. Tests use short blocks, so that every case
 /// happens often.
 const BLOCK_BYTES: usize = if cfg!(test) { 48 } else { 16 << 10 };
-/// A block is packed anew when only one job in so many is left.
+/// A block is repacked when at most `1 / SPARSE_DIVISOR` of its jobs are left.
 const SPARSE_DIVISOR: usize = 8;
-/// The bodies of a smaller block stay here: a string costs some hundred bytes.
+/// The bodies of a smaller block stay inline, because a separate string costs a few hundred bytes.
 const HEAVY_BYTES_MIN: usize = if cfg!(test) { 24 } else { 2 << 10 };
 
 /// The job is done or deleted.
 const GONE: u8 = 1;
-/// The queue has a record of the job, which says what happened to it.
+/// The queue has a `Record` with the job's delivery state.
 const TOUCHED: u8 = 1 << 1;
-/// Terms are in front of the body.
+/// The job's options precede its body.
 const HAS_OPTIONS: u8 = 1 << 2;
 
 #[derive(Clone, Copy, Debug)]
@@ -48,7 +48,7 @@ struct Slot {
     end: u32,
 }
 
-/// What a waiting job takes beside its body.
+/// The memory overhead of a waiting job.
 #[cfg(test)]
 pub(super) const JOB_BYTES: usize = size_of::<Slot>() + 1;
 
@@ -60,13 +60,13 @@ struct Block {
     slots: Vec<Slot>,
     bytes: Vec<u8>,
     live: usize,
-    /// The first job that nobody has touched; the number of slots if there is none.
+    /// The first untouched job; the number of slots if there is none.
     next: usize,
     /// The string with the bodies of its jobs, if they are not in `bytes`. Such a block takes no more jobs.
     string: Option<JobNumber>,
 }
 
-/// A job as it lies in a block.
+/// A job as it is stored in a block.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Packed<'a> {
     pub number: JobNumber,
@@ -89,7 +89,7 @@ impl Block {
             return None;
         }
         let number = u32::try_from(job.number.0 - self.base.0).ok()?;
-        // Clocks may go back, and then a job looks as old as the block.
+        // If the clock went back, the job gets the block's timestamp.
         let added = u32::try_from((job.added_at.0 - self.added_at.0).max(0)).ok()?;
         Some(Slot { number, added, end: 0 })
     }
@@ -117,7 +117,7 @@ impl Block {
         self.find_next();
     }
 
-    /// Moves on to the first job that nobody has touched.
+    /// Advances `next` to the first untouched job.
     fn find_next(&mut self) {
         while self.next < self.slots.len() && self.marks(self.next) & (GONE | TOUCHED) != 0 {
             self.next += 1;
@@ -154,7 +154,8 @@ impl Block {
         }
     }
 
-    /// A block with those of these jobs that are not gone, if there are any. With a string, their bodies are there.
+    /// Copies the live jobs in this index range into a new block; `None` if there are none. If `string` is given, their
+    /// bodies are left out, because that string holds them.
     fn part(&self, jobs: Range<usize>, string: Option<JobNumber>) -> Option<Block> {
         let (slots, bytes) = (Vec::with_capacity(jobs.len().min(self.live)), Vec::new());
         let mut part = Block { base: self.base, added_at: self.added_at, slots, bytes, live: 0, next: 0, string };
@@ -190,10 +191,10 @@ pub(super) struct Heavy {
     pub last: JobNumber,
 }
 
-/// See the module's text.
+/// The jobs of one priority, in ascending order of their numbers.
 #[derive(Debug)]
 pub(super) struct Lane {
-    /// By the number of the first job that each had when it was made.
+    /// Keyed by the number of each block's first job at the time the block was created.
     blocks: BTreeMap<JobNumber, Block>,
     front: JobNumber,
     heavy: BTreeSet<JobNumber>,
@@ -217,7 +218,7 @@ impl Lane {
         self.live == 0
     }
 
-    /// Jobs that nobody has touched, all of them in line.
+    /// Number of untouched jobs. All of them are waiting.
     pub fn untouched_count(&self) -> usize {
         self.untouched
     }
@@ -338,7 +339,7 @@ impl Lane {
         }
     }
 
-    /// Removes a job, which must be there. Returns the string that no job needs any more.
+    /// Removes a job, which must exist. If it was the last job that needed a body string, returns that string.
     pub fn remove(&mut self, number: JobNumber) -> Option<JobNumber> {
         let (first, index) = self.place(number)?;
         let block = self.blocks.get_mut(&first).expect("it was just found");
@@ -359,14 +360,15 @@ impl Lane {
         unneeded
     }
 
-    /// Whether a neighbour of where a block was has its bodies in this string.
+    /// Whether a neighbour of the removed block at `was_at` has its bodies in this string.
     fn has_string(&self, string: JobNumber, was_at: JobNumber) -> bool {
         let before = self.blocks.range(..was_at).next_back();
         let behind = self.blocks.range(was_at..).next();
         before.into_iter().chain(behind).any(|(_, block)| block.string == Some(string))
     }
 
-    /// The oldest jobs whose bodies are worth moving into a string: those of a block, but not of the one with the next job.
+    /// The oldest jobs whose bodies are worth moving into a string. They fill one block, which is never the block with
+    /// the next job.
     pub fn heavy(&self) -> Option<Heavy> {
         let block = &self.blocks[self.heavy.iter().find(|first| **first != self.front)?];
         let mut jobs = (0..block.slots.len()).filter(|index| block.marks(*index) & GONE == 0);
@@ -374,8 +376,8 @@ impl Lane {
         Some(Heavy { first, last: jobs.next_back().map_or(first, |index| block.number(index)) })
     }
 
-    /// The bodies of the jobs from `first` to `last` are in a string from now on. Usually these are the jobs of one block.
-    /// After a replay, blocks may end elsewhere.
+    /// Records that the bodies of the jobs from `first` to `last` are now in `string`. Usually these are the jobs of
+    /// one block, but after a replay the block boundaries may differ.
     pub fn move_bodies(&mut self, string: JobNumber, first: JobNumber, last: JobNumber) {
         let before = self.blocks.range(..first).next_back().map(|(first, _)| *first);
         let behind = self.blocks.range((Bound::Included(first), Bound::Included(last.max(first))));
@@ -409,7 +411,7 @@ impl Lane {
         self.find_front();
     }
 
-    /// The jobs that nobody has touched, in order.
+    /// The untouched jobs, in order.
     pub fn untouched(&self) -> impl Iterator<Item = JobNumber> {
         self.blocks.range(self.front..).flat_map(|(_, block)| {
             let is_untouched = |index: &usize| block.marks(*index) & (GONE | TOUCHED) == 0;

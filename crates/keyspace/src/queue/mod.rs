@@ -6,25 +6,25 @@
 //!                 └──────┴─► dead, maybe in another queue                   it failed for the last time
 //! ```
 //!
-//! Most jobs only wait: `lane.rs` packs them closely, in the order of their numbers. A job to which something has happened
-//! also has a [`Record`]. The next job is the one with the lowest number among those in line with the highest priority, so
-//! a job that comes back gets its old place.
+//! Most jobs are only waiting: `lane.rs` packs them densely, in the order of their numbers. A job that was ever delayed
+//! or delivered also has a [`Record`]. The next job is the waiting one with the highest priority and the lowest number,
+//! so a requeued job regains its old place.
 //!
 //! | file | what it holds |
 //! |---|---|
 //! | `lane.rs` | the jobs of one priority |
 //! | `bodies.rs` | bodies that are not in the queue itself |
-//! | `terms.rs` | what producers ask for, settings, counters |
-//! | `overdue.rs` | what changes because time has passed |
-//! | `repeat.rs` | jobs that the clock adds |
+//! | `options.rs` | job options, queue settings, counters |
+//! | `overdue.rs` | timed changes: ends of delays and leases, expiry |
+//! | `repeat.rs` | cron jobs |
 //! | `id.rs` | ids of jobs |
 //! | `cursor.rs` | writing a queue into a checkpoint |
-//! | `added.rs` | where the journal has the jobs that were added last |
+//! | `added.rs` | the journal positions of recently added jobs |
 //!
-//! Deliberately not here: what a command decides. Every change states a result, such as a job's new number of attempts, so
-//! that a replay gives the same queue (`effect/queue.rs`).
+//! Deliberately not here: the decisions of commands. Every change records a result, such as a job's new number of
+//! attempts, so that a replay gives the same queue (`effect/queue.rs`).
 //!
-//! Invariants: a job is in exactly one state; `times` has every time at which something about the queue changes.
+//! Invariants: a job is in exactly one state; `times` holds every pending timer of the queue.
 
 mod added;
 mod bodies;
@@ -48,11 +48,11 @@ use self::lane::{Lane, Packed};
 use base::{TimeMs, Version};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A job's number: the version of the batch that added it, and its place in that batch. Numbers are never reused.
+/// A job's number: the version of the batch that added it, and its index in that batch. Numbers are never reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct JobNumber(pub u64);
 
-/// Jobs that one batch may add: numbers have 16 bits for the place in a batch.
+/// Maximum jobs that one batch may add, because the index in a batch has 16 bits.
 pub const BATCH_JOBS_MAX: u64 = 1 << 16;
 
 impl JobNumber {
@@ -80,45 +80,45 @@ pub struct NewJob<'a> {
     pub priority: u8,
     /// When it was added.
     pub added_at: TimeMs,
-    /// How it is treated.
+    /// Its options.
     pub options: JobOptions<'a>,
-    /// What the worker gets.
+    /// The payload for the worker.
     pub body: &'a [u8],
 }
 
-/// Where a job is on its way.
+/// The state of a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum JobState {
-    /// In line.
+    /// Ready for delivery.
     Waiting,
-    /// It joins the line at this time.
+    /// It becomes `Waiting` at this time.
     Delayed(TimeMs),
-    /// A worker has it, until this time if the lease ends.
+    /// Leased to a worker, until this time if the lease expires.
     Leased(Option<TimeMs>),
-    /// It failed too often, the last time at this time.
+    /// It has used up its attempts. The last one failed at this time.
     Dead(TimeMs),
-    /// As `Dead`, and the node is about to move it to another queue.
+    /// As `Dead`, and the node is about to move it to its dead-letter queue.
     Leaving(TimeMs),
 }
 
-/// What happened to a job.
+/// The delivery state of a job.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     priority: u8,
-    /// The priority that it has when it is in line again.
+    /// Its effective priority when it is requeued.
     line: u8,
     state: JobState,
-    /// How often it was given to a worker.
+    /// How often it was delivered to a worker.
     pub attempts: u64,
     /// How often a worker returned it.
     pub nacks: u64,
-    /// The worker that got it last; empty if that gave no name.
+    /// The last worker that received it; empty if that worker gave no name.
     pub worker: Box<[u8]>,
-    /// Why it failed last; empty if nobody said.
+    /// The error of its last failure; empty if none was given.
     pub error: Box<[u8]>,
 }
 
-/// How a failure left a job: the counts and the reason that its record gets.
+/// The counts and the error that a job's record gets after a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Failure<'a> {
     /// See [`Record::attempts`].
@@ -147,18 +147,18 @@ pub struct Job<'a> {
     pub priority: u8,
     /// When it was added.
     pub added_at: TimeMs,
-    /// How it is treated.
+    /// Its options.
     pub options: JobOptions<'a>,
-    /// What the worker gets, unless it has a [`JobOptions::shared_body`].
+    /// The payload for the worker, unless the job has a [`JobOptions::shared_body`].
     pub body: Body<'a>,
-    /// Where it is on its way.
+    /// Its state.
     pub state: JobState,
-    /// What happened to it; `None` for a job that only waits.
+    /// Its delivery state; `None` for a job that has only ever waited.
     pub record: Option<&'a Record>,
 }
 
 impl Job<'_> {
-    /// How often it was given to a worker.
+    /// How often it was delivered to a worker.
     pub fn attempts(&self) -> u64 {
         self.record.map_or(0, |record| record.attempts)
     }
@@ -175,61 +175,62 @@ impl Job<'_> {
 pub enum Outcome {
     /// It was deleted, or it expired.
     Deleted = 0,
-    /// A worker has done it.
+    /// A worker completed it.
     Done = 1,
 }
 
-/// The result of a job that is gone.
+/// The result of a finished job.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JobResult {
     /// How it ended.
     pub outcome: Outcome,
-    /// What the worker said.
+    /// The worker's result.
     pub bytes: Box<[u8]>,
     until: TimeMs,
 }
 
-/// A key that only one job may have.
+/// The job that holds a deduplication key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Holder {
     number: JobNumber,
-    /// `None`: as long as the job is there.
+    /// `None`: for as long as the job exists.
     until: Option<TimeMs>,
 }
 
-/// Something that ends at a time.
+/// What a timer of the queue is for.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Ends {
-    /// The delay or the lease of a job.
+    /// The end of a job's delay or lease, or its move to a dead-letter queue.
     Turn(JobNumber),
-    /// The time a job may be here.
+    /// The expiry of a job.
     Job(JobNumber),
-    /// The time a result is kept.
+    /// The expiry of a result.
     Result(JobNumber),
-    /// The time a key stays taken.
+    /// The release of a deduplication key.
     Key(Box<[u8]>),
-    /// The pause between two jobs that the clock adds.
+    /// The next run of a cron job.
     Repeat(Box<[u8]>),
 }
 
-/// See the module's text.
+/// A job queue with priorities, delays, leases, results and cron jobs.
 #[derive(Debug, Default)]
 pub struct Queue {
     lanes: BTreeMap<u8, Lane>,
     records: BTreeMap<JobNumber, Record>,
-    /// Jobs with a record that are in line, by priority.
+    /// Waiting jobs that have a record, by effective priority.
     again: BTreeSet<(u8, JobNumber)>,
     keys: BTreeMap<Box<[u8]>, Holder>,
     results: BTreeMap<JobNumber, JobResult>,
     repeats: BTreeMap<Box<[u8]>, Repeat>,
-    /// The queue that gets dead jobs that name none; empty for none.
+    /// The default dead-letter queue; empty for none.
     dead_to: Box<[u8]>,
     times: BTreeSet<(TimeMs, Ends)>,
     settings: Settings,
     counters: Counters,
     leased_count: usize,
     dead_count: usize,
-    /// Bytes of the bodies in line, of jobs whose terms have their size; and whether there was such a job.
+    /// The sum of [`JobOptions::body_bytes`] over the waiting jobs. `has_sizes` says whether any job ever had that
+    /// option.
     waiting_bytes: u64,
     has_sizes: bool,
     /// Heap bytes of everything but the lanes, roughly.
@@ -242,32 +243,32 @@ pub struct Queue {
     released: Vec<SharedBodyId>,
 }
 
-/// What a record, a key, a result or a time takes beside its bytes: an estimate for nodes of trees that are partly full.
+/// The estimated overhead of a record, a key, a result or a timer, allowing for partly filled tree nodes.
 const ROW_BYTES: usize = 96;
 
 impl Queue {
-    /// Whether nothing would be lost with it.
+    /// Whether the queue holds no state at all, so that its key can be deleted.
     pub fn is_void(&self) -> bool {
         let is_empty = self.lanes.is_empty() && self.results.is_empty() && self.keys.is_empty();
         is_empty && self.repeats.is_empty() && self.dead_to.is_empty() && self.settings == Settings::default()
     }
 
-    /// Number of jobs in line.
+    /// Number of waiting jobs.
     pub fn len(&self) -> usize {
         self.again.len() + self.lanes.values().map(Lane::untouched_count).sum::<usize>()
     }
 
-    /// Bytes of the bodies in line. Only jobs with [`JobOptions::body_bytes`] count.
+    /// Bytes of the bodies of waiting jobs. Only jobs with [`JobOptions::body_bytes`] count.
     pub fn waiting_bytes(&self) -> u64 {
         self.waiting_bytes
     }
 
-    /// Whether no job is in line.
+    /// Whether no job is waiting.
     pub fn is_empty(&self) -> bool {
         self.again.is_empty() && self.lanes.values().all(|lane| lane.untouched_count() == 0)
     }
 
-    /// Number of jobs with workers.
+    /// Number of leased jobs.
     pub fn leased_count(&self) -> usize {
         self.leased_count
     }
@@ -277,17 +278,17 @@ impl Queue {
         self.dead_count
     }
 
-    /// Number of jobs that join the line later.
+    /// Number of delayed jobs.
     pub fn delayed_count(&self) -> usize {
         self.records.len() - self.again.len() - self.leased_count - self.dead_count
     }
 
-    /// What holds for its jobs unless they say otherwise.
+    /// Its settings, which are the defaults for its jobs.
     pub fn settings(&self) -> &Settings {
         &self.settings
     }
 
-    /// What it has done.
+    /// Its lifetime counters.
     pub fn counters(&self) -> &Counters {
         &self.counters
     }
@@ -302,14 +303,14 @@ impl Queue {
         self.records.len() + self.times.len() + self.lanes.values().map(Lane::block_count).sum::<usize>()
     }
 
-    /// When time next changes something.
+    /// When its next timer is due.
     pub fn next_time(&self) -> Option<TimeMs> {
         self.times.first().map(|(at, _)| *at)
     }
 
-    /// The jobs in line, the next one first.
+    /// The waiting jobs, in delivery order.
     pub fn waiting_jobs(&self) -> impl Iterator<Item = JobNumber> {
-        // Jobs that come back may have a priority of their own.
+        // Requeued jobs may have an effective priority for which there is no lane.
         let highest = self.lanes.last_key_value().map(|(priority, _)| *priority);
         let highest = highest.max(self.again.last().map(|(line, _)| *line));
         let priorities = std::iter::successors(highest, |priority| {
@@ -328,7 +329,7 @@ impl Queue {
         })
     }
 
-    /// How many jobs of each priority are in line.
+    /// Counts of waiting jobs by priority. A priority may appear several times.
     pub fn waiting_counts(&self) -> impl Iterator<Item = (u8, usize)> {
         let untouched = self.lanes.iter().map(|(priority, lane)| (*priority, lane.untouched_count()));
         let again = self.again.iter().filter_map(|(_, number)| Some((self.records.get(number)?.priority, 1)));
@@ -358,8 +359,7 @@ impl Queue {
         packed.map(move |packed| self.unpacked(priority, packed))
     }
 
-    /// All jobs, whatever their state: by priority, the highest first, then by number. With `after`, those behind that
-    /// job.
+    /// All jobs in any state, by descending priority and then by number. With `after`, only the jobs after that one.
     pub fn jobs(&self, after: Option<(u8, JobNumber)>) -> impl Iterator<Item = Job<'_>> {
         let highest = after.map_or(u8::MAX, |(priority, _)| priority);
         self.lanes.range(..=highest).rev().flat_map(move |(priority, _)| {
@@ -380,13 +380,13 @@ impl Queue {
         self.lanes.values().filter_map(|lane| lane.jobs(JobNumber(0)).next()).map(|job| job.added_at).min()
     }
 
-    /// The job for which a key is taken at `now`. The job may be done already.
+    /// The job that holds a deduplication key at `now`. That job may already be finished.
     pub fn holder(&self, key: &[u8], now: TimeMs) -> Option<JobNumber> {
         let holder = self.keys.get(key)?;
         holder.until.is_none_or(|until| now < until).then_some(holder.number)
     }
 
-    /// The result of a job that is gone, if it is still kept at `now`.
+    /// The result of a finished job, unless it has expired at `now`.
     pub fn result(&self, number: JobNumber, now: TimeMs) -> Option<&JobResult> {
         self.results.get(&number).filter(|result| now < result.until)
     }
@@ -415,7 +415,7 @@ impl Queue {
         true
     }
 
-    /// Gives a job to a worker, or changes when its lease ends.
+    /// Leases a job to a worker, or changes when its lease ends.
     pub fn lease(&mut self, number: JobNumber, worker: &[u8], until: Option<TimeMs>, attempts: u64) {
         self.change_record(number, |record| {
             record.state = JobState::Leased(until);
@@ -424,7 +424,7 @@ impl Queue {
         });
     }
 
-    /// Takes a job from its worker, or from the line: it waits, at once or later, or it is dead.
+    /// Sets a leased or waiting job to another state: waiting, delayed or dead.
     pub fn settle(&mut self, number: JobNumber, state: JobState, failure: &Failure<'_>) {
         self.counters.buried += u64::from(matches!(state, JobState::Dead(_)));
         self.change_record(number, |record| {
@@ -465,14 +465,14 @@ impl Queue {
         true
     }
 
-    /// The bodies of the jobs from `first` to `last` of a priority are in a string from now on.
+    /// Records that the bodies of the jobs from `first` to `last` of a priority are now in `string`.
     pub fn move_bodies(&mut self, priority: u8, string: JobNumber, first: JobNumber, last: JobNumber) {
         if let Some(lane) = self.lanes.get_mut(&priority) {
             lane.move_bodies(string, first, last);
         }
     }
 
-    /// The priority and the first and the last number of jobs whose bodies should leave memory next, if that is worth it.
+    /// The priority and the first and last number of the jobs whose bodies should be spilled next, if any are worth it.
     pub fn heavy(&self) -> Option<(u8, JobNumber, JobNumber)> {
         self.lanes.iter().find_map(|(priority, lane)| lane.heavy().map(|jobs| (*priority, jobs.first, jobs.last)))
     }
@@ -482,7 +482,7 @@ impl Queue {
         self.lanes.values().flat_map(Lane::strings)
     }
 
-    /// The strings that no job has needed since the last call.
+    /// Takes the body strings whose last job was removed since the last call.
     pub(crate) fn take_unneeded(&mut self) -> Vec<JobNumber> {
         std::mem::take(&mut self.unneeded)
     }
@@ -502,7 +502,7 @@ impl Queue {
         std::mem::take(&mut self.released)
     }
 
-    /// Keeps the result of a job that is gone.
+    /// Removes a job and stores its result.
     pub fn put_result(&mut self, number: JobNumber, outcome: Outcome, bytes: &[u8], until: TimeMs) {
         self.remove(number);
         self.other_bytes += ROW_BYTES + bytes.len();
@@ -510,7 +510,7 @@ impl Queue {
         self.results.insert(number, JobResult { outcome, bytes: bytes.into(), until });
     }
 
-    /// Takes a key for a job: for as long as the job is there, or until a time.
+    /// Reserves a deduplication key for a job: until `until`, or else for as long as the job exists.
     pub fn hold_key(&mut self, key: &[u8], number: JobNumber, until: Option<TimeMs>) {
         self.free_key(key);
         self.other_bytes += ROW_BYTES + key.len();
@@ -520,7 +520,7 @@ impl Queue {
         self.keys.insert(key.into(), Holder { number, until });
     }
 
-    /// Frees a key.
+    /// Releases a deduplication key.
     pub fn free_key(&mut self, key: &[u8]) {
         let Some(holder) = self.keys.remove(key) else { return };
         self.other_bytes -= ROW_BYTES + key.len();
@@ -529,17 +529,17 @@ impl Queue {
         }
     }
 
-    /// Sets the queue that gets dead jobs that name none; empty for none.
+    /// Sets the default dead-letter queue; empty for none.
     pub fn set_dead_to(&mut self, target: &[u8]) {
         self.dead_to = target.into();
     }
 
-    /// The jobs that the clock adds, by name.
+    /// The cron jobs, by name.
     pub fn repeats(&self) -> impl ExactSizeIterator<Item = (&[u8], &Repeat)> {
         self.repeats.iter().map(|(name, repeat)| (&**name, repeat))
     }
 
-    /// Sets the job that the clock adds under this name, or removes it.
+    /// Sets or removes the cron job with this name.
     pub fn set_repeat(&mut self, name: &[u8], repeat: Option<Repeat>) {
         if let Some(old) = self.repeats.remove(name) {
             self.other_bytes -= ROW_BYTES + name.len() + old.heap_bytes();
@@ -552,7 +552,7 @@ impl Queue {
         }
     }
 
-    /// Sets when the clock adds this job next.
+    /// Sets the next run of a cron job.
     pub fn set_next_run(&mut self, name: &[u8], next: TimeMs) {
         if let Some(repeat) = self.repeats.get(name).cloned() {
             self.set_repeat(name, Some(Repeat { next, ..repeat }));
@@ -569,7 +569,7 @@ impl Queue {
         self.counters = counters;
     }
 
-    /// The counters, to be raised.
+    /// The counters, for incrementing.
     pub fn counters_mut(&mut self) -> &mut Counters {
         &mut self.counters
     }
@@ -589,7 +589,7 @@ impl Queue {
         self.put_record(number, record);
     }
 
-    /// What a job counts for [`Queue::waiting_bytes`].
+    /// The bytes that a job contributes to [`Queue::waiting_bytes`].
     fn size_of(&self, priority: u8, number: JobNumber) -> u64 {
         if !self.has_sizes {
             return 0;
@@ -654,7 +654,7 @@ impl Queue {
         assert!(self.times.remove(&(at, ends)), "what ends has its time in the queue");
     }
 
-    /// What it holds, however its jobs are packed: equal queues have equal texts.
+    /// The queue's content as text, independent of how its jobs are packed. Equal queues have equal texts.
     pub fn describe(&self) -> String {
         let jobs: Vec<Job<'_>> = self.jobs(None).collect();
         let line: Vec<u64> = self.waiting_jobs().map(|number| number.0).collect();
@@ -663,7 +663,7 @@ impl Queue {
     }
 }
 
-/// Two queues are equal if nobody can tell them apart.
+/// Two queues are equal if they have the same content, however it is packed.
 impl PartialEq for Queue {
     fn eq(&self, other: &Queue) -> bool {
         self.describe() == other.describe()

@@ -1,8 +1,7 @@
-//! What a producer asks for with a job, what a queue gives its jobs otherwise, and a queue's counters; with their bytes
-//! in the journal.
+//! Job options, queue settings and queue counters, and their encoding in the journal.
 //!
 //! ```text
-//! terms      flags:varint, then the values that the flags name, in this order:
+//! options    flags:varint, then the values that the flags name, in this order:
 //!            due:time expires:time retry_ms attempts_max backoff_ms:2 result_ms key:bytes hold_ms dead_to:bytes
 //!            headers:bytes body_bytes shared_body
 //! settings   count:varint, then so many varints, in the order of the fields
@@ -18,30 +17,30 @@ use base::{Reader, TimeMs, Truncated};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SharedBodyId(pub(crate) u64);
 
-/// How a job is treated, where that differs from its queue's settings.
+/// The options of one job. Each overrides the queue's settings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct JobOptions<'a> {
-    /// The job joins the line only then.
+    /// The job is delayed until then.
     pub due: Option<TimeMs>,
-    /// The job is removed then, unless it is done before.
+    /// The job is removed then, unless it has finished.
     pub expires: Option<TimeMs>,
-    /// How long a worker may take. 0: the job is given out at most once.
+    /// The duration of a lease. 0: the job is delivered at most once.
     pub retry_ms: Option<u64>,
-    /// The job is dead after failing so many times.
+    /// The job is dead after this many failed attempts.
     pub attempts_max: Option<u64>,
-    /// Pause after the first failure, and the longest pause. It doubles with each failure.
+    /// The backoff after the first failure, and the maximum backoff. It doubles with each failure.
     pub backoff_ms: Option<(u64, u64)>,
     /// How long its result is kept.
     pub result_ms: Option<u64>,
-    /// Only one job with this key waits at a time.
+    /// The deduplication key: only one job with this key waits at a time.
     pub key: Option<&'a [u8]>,
-    /// How long the key stays taken after the job is done.
+    /// How long the key stays reserved after the job is done.
     pub hold_ms: Option<u64>,
-    /// The queue that gets the job when it is dead.
+    /// The dead-letter queue.
     pub dead_to: Option<&'a [u8]>,
-    /// What a protocol keeps with the job beside its body.
+    /// Protocol metadata that is stored with the job.
     pub headers: Option<&'a [u8]>,
-    /// The size of its body, if its queue is limited by bytes: the body itself may be elsewhere.
+    /// The size of its body, if its queue has a byte limit. It is recorded because the body may be stored elsewhere.
     pub body_bytes: Option<u64>,
     /// The body that it shares with other jobs. Its own body is empty then.
     pub shared_body: Option<SharedBodyId>,
@@ -67,7 +66,7 @@ impl<'a> JobOptions<'a> {
         *self == JobOptions::default()
     }
 
-    /// Appends the terms.
+    /// Appends the encoded options.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let flags = [
             (DUE, self.due.is_some()),
@@ -102,7 +101,7 @@ impl<'a> JobOptions<'a> {
     /// Reads what [`JobOptions::encode`] wrote.
     ///
     /// # Errors
-    /// The bytes are not terms, or a later release wrote them.
+    /// The options are malformed, or a later release wrote them.
     pub fn decode(reader: &mut Reader<'a>) -> Result<JobOptions<'a>, Truncated> {
         let flags = reader.varint()?;
         if flags & !KNOWN != 0 {
@@ -140,28 +139,27 @@ fn time_of(ms: Option<u64>) -> Result<Option<TimeMs>, Truncated> {
     ms.map(|ms| i64::try_from(ms).map(TimeMs).map_err(|_| Truncated)).transpose()
 }
 
-/// What holds for a job unless its terms say otherwise, and for the queue itself. 0 is "none" everywhere but for
-/// `retry_ms`.
+/// A queue's limits, and the defaults for its jobs' options. 0 means "none" in every field but `retry_ms`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Settings {
     /// See [`JobOptions::retry_ms`].
     pub retry_ms: u64,
     /// How long a job may wait before it is removed.
     pub ttl_ms: u64,
-    /// How many jobs may be in line.
+    /// Maximum number of waiting jobs.
     pub length_max: u64,
     /// See [`JobOptions::attempts_max`].
     pub attempts_max: u64,
     /// See [`JobOptions::backoff_ms`].
     pub backoff_ms: u64,
-    /// The longest pause.
+    /// The maximum backoff.
     pub backoff_max_ms: u64,
     /// See [`JobOptions::result_ms`].
     pub result_ms: u64,
-    /// 1: no jobs are accepted. 2: none are given out. 3: both.
+    /// 1: no jobs are accepted. 2: none are delivered. 3: both.
     pub paused: u64,
-    /// 1: a job that comes back goes before all others, whatever its priority. Set only when the queue is created, for jobs
-    /// in line do not move.
+    /// 1: a requeued job goes before all others, whatever its priority. Set it only when the queue is created, because
+    /// waiting jobs are not reordered.
     pub is_late_first: u64,
 }
 
@@ -185,9 +183,9 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// The bit of `paused` for jobs that come in.
+    /// The bit of `paused` that stops the queue from accepting jobs.
     pub const PAUSED_IN: u64 = 1;
-    /// The bit of `paused` for jobs that go out.
+    /// The bit of `paused` that stops deliveries.
     pub const PAUSED_OUT: u64 = 2;
 
     /// Whether no jobs are accepted.
@@ -195,7 +193,7 @@ impl Settings {
         self.paused & Settings::PAUSED_IN != 0
     }
 
-    /// Whether no jobs are given out.
+    /// Whether deliveries are paused.
     pub fn holds_jobs(&self) -> bool {
         self.paused & Settings::PAUSED_OUT != 0
     }
@@ -230,14 +228,14 @@ impl Settings {
     }
 }
 
-/// What a queue has done since it was created.
+/// A queue's counters since it was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
     /// Jobs added.
     pub added: u64,
-    /// Jobs given to workers, each time.
+    /// Deliveries to workers, including redeliveries.
     pub delivered: u64,
-    /// Jobs that a worker has done.
+    /// Jobs that a worker completed.
     pub acknowledged: u64,
     /// Jobs that died.
     pub buried: u64,

@@ -1,17 +1,18 @@
-//! What changes in a queue because time has passed, and what becomes of a job that failed.
+//! The timed changes of a queue, and the next state of a job that failed.
 //!
-//! The node's timer, and each command that takes jobs, journals these changes as ordinary effects. Nothing happens by
-//! itself: until then, a lease that has ended still counts.
+//! The node's timer, and each command that takes jobs, journals these changes as ordinary effects. Nothing changes
+//! implicitly: an expired lease stays in force until such an effect ends it.
 
 use super::{Ends, Failure, Job, JobNumber, JobState, NewJob, Queue, next_run};
 use crate::effect::queue::{self as effects, Moved};
 use base::TimeMs;
 
-/// Why a job came back without a worker's word.
+/// The error of a job whose lease expired.
 const LEASE_ENDED: &[u8] = b"the worker did not answer in time";
 
 impl Queue {
-    /// What becomes of `job` if it has failed at `now`, after `attempts`: it waits, at once or later, or it is dead.
+    /// The next state of `job` if it fails at `now` after `attempts` attempts: waiting, delayed by its backoff, or
+    /// dead.
     pub fn after_failure(&self, job: &Job<'_>, attempts: u64, now: TimeMs) -> JobState {
         let attempts_max = job.options.attempts_max.unwrap_or(self.settings.attempts_max);
         if attempts_max != 0 && attempts_max <= attempts {
@@ -28,21 +29,21 @@ impl Queue {
         JobState::Delayed(TimeMs(now.0.saturating_add_unsigned(pause_ms)))
     }
 
-    /// The queue that gets `job` when it is dead; empty for none.
+    /// The dead-letter queue of `job`; empty for none.
     pub fn dead_to<'q>(&'q self, job: &Job<'q>) -> &'q [u8] {
         job.options.dead_to.unwrap_or(&self.dead_to)
     }
 
-    /// Dead jobs that are to be moved to another queue, at most `limit`.
+    /// At most `limit` dead jobs that are due to move to their dead-letter queue.
     pub fn leaving(&self, now: TimeMs, limit: usize) -> impl Iterator<Item = Job<'_>> {
         let due = self.times.iter().take_while(move |(at, _)| *at <= now);
         let jobs = due.filter_map(|(_, ends)| if let Ends::Turn(number) = ends { self.job(*number) } else { None });
         jobs.filter(|job| matches!(job.state, JobState::Leaving(_))).take(limit)
     }
 
-    /// Writes the changes that are due at `now`, at most `limit` of them, as effects on the queue `key`. Returns how many
-    /// there are. Jobs that the clock adds get the numbers that `next_number` gives. Jobs that are leaving stay: they need
-    /// another queue ([`Tx::queue_forward`](crate::Tx::queue_forward)).
+    /// Writes at most `limit` changes that are due at `now`, as effects on the queue `key`. Returns how many are due.
+    /// New runs of cron jobs get their numbers from `next_number`. Jobs in the state `Leaving` are skipped, because
+    /// moving them needs the other queue ([`Tx::queue_forward`](crate::Tx::queue_forward)).
     pub fn put_overdue(
         &self,
         now: TimeMs,
@@ -75,7 +76,7 @@ impl Queue {
                 }
             }
         }
-        // Removals come last, for a job may be due and expire at once.
+        // Removals come last, because a job may become due and expire at the same time.
         if !moved.is_empty() {
             effects::put_move(out, db, key, &moved);
         }
@@ -84,8 +85,8 @@ impl Queue {
         }
         due().count()
     }
-    /// Adds the job that the clock adds under this name, and sets when it does so next: once, however often it was missed.
-    /// Adds nothing while the queue refuses jobs, or while the last such job still has their key.
+    /// Adds one run of the cron job `name`, however many were missed, and sets its next run. Adds no job while the
+    /// queue is full or paused, or while the previous run still holds the deduplication key.
     fn put_repeated(
         &self,
         now: TimeMs,

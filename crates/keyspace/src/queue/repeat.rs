@@ -1,7 +1,7 @@
-//! Jobs that the clock adds, by a line as in crontab.
+//! Cron jobs: jobs that are added on a schedule in crontab syntax.
 //!
-//! Deliberately not here: adding them (`overdue.rs`). The journal says when a line runs next, so a replay never reads a line
-//! or a time zone.
+//! Deliberately not here: adding them (`overdue.rs`). The journal records the time of the next run, so a replay never
+//! evaluates a schedule or a time zone.
 
 use super::JobOptions;
 use base::{Reader, TimeMs};
@@ -9,20 +9,20 @@ use croner::parser::{CronParser, Seconds};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
-/// A job that the clock adds.
+/// A cron job: a schedule, and the job that it adds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Repeat {
-    /// When it is added next.
+    /// The time of the next run.
     pub next: TimeMs,
-    /// Minute, hour, day of the month, month and day of the week; seconds may come first.
+    /// The schedule: minute, hour, day of the month, month and day of the week; seconds may come first.
     pub line: Box<[u8]>,
     /// The name of the time zone, as in the IANA database.
     pub zone: Box<[u8]>,
     /// The priority of the jobs.
     pub priority: u8,
-    /// Their encoded terms. `expires` is how long they may be there.
+    /// Their encoded options. Here `expires` is a TTL, not a point in time.
     pub options: Box<[u8]>,
-    /// What workers get.
+    /// The payload for workers.
     pub body: Box<[u8]>,
 }
 
@@ -31,7 +31,7 @@ impl Repeat {
         [&self.line, &self.zone, &self.options, &self.body].iter().map(|part| part.len()).sum()
     }
 
-    /// The terms of the job that is added at `now`.
+    /// The options of the job that is added at `now`.
     pub(super) fn terms_at(&self, now: TimeMs) -> JobOptions<'_> {
         let options = JobOptions::decode(&mut Reader::new(&self.options)).expect("they were checked when they came");
         let expires = options.expires.map(|ttl| TimeMs(now.0.saturating_add(ttl.0)));
@@ -39,7 +39,7 @@ impl Repeat {
     }
 }
 
-/// When a line runs next after a time; `None` if it never does.
+/// The first run of the schedule `line` after the given time; `None` if there is none.
 ///
 /// # Errors
 /// Says what is wrong with the line or the zone.

@@ -1,16 +1,16 @@
-//! Visiting a table's slots: all of them, some with each call, or a random one.
+//! Visits a table's slots: all at once, incrementally with a cursor, or one at random.
 //!
 //! Deliberately not here: what a slot stands for.
 //!
-//! Invariant: a walk sees each slot that is there throughout at least once, and exactly once while nothing changes.
+//! Invariant: a slot that exists during the whole walk is visited at least once, and exactly once if nothing changes.
 
 use super::{CURSOR_BITS, Table};
 use smallvec::SmallVec;
 
 /// A sample is drawn among this many entries of a window. Fuller windows are rare.
 const WINDOW_COUNT_MAX: usize = 32;
-/// Windows tried for one sample. On average a window has at least a few of `WINDOW_COUNT_MAX` entries, so one in ten is
-/// a hit.
+/// Maximum windows tried for one sample. An average window holds at least a few of `WINDOW_COUNT_MAX` entries, so at
+/// least one try in ten succeeds.
 const SAMPLE_TRIES_MAX: usize = 256;
 
 impl Table {
@@ -37,8 +37,9 @@ impl Table {
     /// A random entry, each equally likely. `None` only if the table is empty.
     ///
     /// Buckets of a linear-hashed table cover hash ranges of two widths and hold varying numbers of entries, so a
-    /// random entry of a random bucket would not be fair. Windows of the larger width are all alike. So this takes a
-    /// random window, and in it a random entry *as if it held `WINDOW_COUNT_MAX`*; if there is none, it tries again.
+    /// random entry of a random bucket would be biased. This uses rejection sampling over equal windows of the larger
+    /// width: it picks a random window, and in it one of `WINDOW_COUNT_MAX` positions. If no entry is at that position,
+    /// it tries again.
     ///
     /// # Cost
     /// Three to ten windows of one or two buckets.
@@ -111,7 +112,7 @@ impl Iterator for Slots<'_> {
     }
 }
 
-/// The heap bytes of a changing table, known at any time without measuring it each time.
+/// A cached measurement of a table's heap bytes.
 #[derive(Debug, Default)]
 pub struct TableBytes {
     bytes: usize,

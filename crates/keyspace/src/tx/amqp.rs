@@ -1,12 +1,13 @@
-//! What AMQP stores for a database: the topology, and a mark for each declared queue.
+//! The AMQP state of a database: the topology, and a marker for each declared queue.
 //!
 //! ```text
 //! amqp:topology     a hash, in the partition of that name
 //! amqp:queue:NAME   an empty string, in the partition of NAME
 //! ```
 //!
-//! Both are hidden among the job bodies of the database, whose names are shorter. Earlier releases stored the hash as an
-//! ordinary key, which stays in use until it is migrated. A client's own hash of that name has no rows of the topology.
+//! Both are stored in the hidden database of job bodies, whose own keys are shorter and cannot collide. Earlier
+//! releases stored the hash as an ordinary key, which stays in use until it is migrated. A client's own hash of that
+//! name is recognized by having no topology rows.
 
 use super::parts::Parts;
 use super::{Stop, Tx};
@@ -16,9 +17,9 @@ use crate::entry::Stored;
 use crate::hash::{Field, Hash};
 use crate::value::{Kind, Value};
 
-/// The beginning of the name of a mark.
+/// The key prefix of a queue's marker.
 const MARK_PREFIX: &[u8] = b"amqp:queue:";
-/// The mark of a name of up to this length is looked up without an allocation.
+/// For a queue name up to this length, looking up the marker needs no allocation.
 const SHORT_NAME_BYTES_MAX: usize = 288;
 
 /// Whether an entry of a database of job bodies is AMQP's.
@@ -90,7 +91,7 @@ impl Tx<'_> {
         self.change_physical(part, db, |out, db| effect::put_hash_delete(out, db, TOPOLOGY_KEY, fields));
     }
 
-    /// Marks the queue `key` as declared, or removes the mark. Writes nothing if that is no change.
+    /// Marks the queue `key` as declared, or removes the marker. Writes nothing if it is already in that state.
     pub fn set_declared(&mut self, key: &[u8], is_declared: bool) {
         let (part, mark) = (self.part_of(key), [MARK_PREFIX, key].concat());
         let db = bodies_db(self.parts[part].guard.physical(self.db));
@@ -116,7 +117,7 @@ impl Tx<'_> {
     /// before the queue was marked does not count, so that it can be deleted.
     ///
     /// # Cost
-    /// No lookup unless the partition has marks or job bodies.
+    /// No lookup unless the partition has markers or job bodies.
     #[inline]
     pub fn belongs_to_amqp(&self, key: &[u8]) -> bool {
         if key == TOPOLOGY_KEY {

@@ -1,4 +1,4 @@
-//! Reading and setting annotations, and keeping them right when their keys change. See [`crate::annotations`].
+//! Reads and sets annotations, and updates them when their keys change. See [`crate::annotations`].
 
 use super::parts::Part;
 use super::{FoundKey, Stop, Tx};
@@ -12,8 +12,8 @@ use crate::partition::has_expired;
 use crate::value::{Kind, Value};
 use base::{Reader, TimeMs};
 
-/// Longest change of an annotation. More might not fit the record of the change it follows, so the annotation is
-/// deleted instead.
+/// Size limit for one update of an annotation. A larger one might not fit in the record of the change that caused it,
+/// so the annotation is deleted instead.
 const FOLLOWING_BYTES_MAX: usize = 16 << 20;
 
 impl Tx<'_> {
@@ -85,7 +85,7 @@ impl Tx<'_> {
         self.change_alone(part, |out| effect::put_string(out, db, key, ends, media_type));
     }
 
-    /// From now on, transactions look for annotations.
+    /// Enables annotation tracking, for this transaction and all later ones.
     fn follow_annotations(&mut self) {
         self.keyspace.follow_annotations();
         self.interests = self.interests.with_annotations();
@@ -160,7 +160,7 @@ impl Tx<'_> {
     /// Updates the annotations in `db` after an effect on a key, or on the whole database of keys.
     fn follow_effect(&mut self, part: usize, db: u8, effect: &Effect<'_>, more: &mut Vec<u8>) {
         let Some(key) = effect.key() else {
-            // Flushing removes annotations with their keys. Exchanging two numbers moves neither.
+            // A flush removes annotations with their keys. SWAPDB moves neither.
             if matches!(effect, Effect::FlushDb) && !self.parts[part].guard.index(db).is_empty() {
                 effect::put_flush(more, db);
             }

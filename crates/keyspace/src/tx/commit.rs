@@ -39,8 +39,8 @@ impl Tx<'_> {
         }
     }
 
-    /// Unlocks without journaling anything, for a temporary keyspace whose changes are thrown away. Values that were
-    /// removed go to `garbage`.
+    /// Unlocks without journaling anything, for a temporary keyspace whose changes are discarded. Removed values go to
+    /// `garbage`.
     pub fn forget(mut self, garbage: &mut Vec<Garbage>) {
         for part in self.parts.iter_mut().filter(|part| part.guard.has_garbage()) {
             garbage.append(&mut part.guard.take_garbage());
@@ -54,21 +54,22 @@ impl Tx<'_> {
         self.parts.iter().map(|part| part.guard.used_bytes()).sum()
     }
 
-    /// Weighs the locked partitions; see [`Keyspace::account_memory`](crate::Keyspace::account_memory).
+    /// Updates the memory accounting of the locked partitions; see
+    /// [`Keyspace::account_memory`](crate::Keyspace::account_memory).
     #[cold]
     pub fn account_memory(&mut self) -> isize {
         let keyspace = self.keyspace;
         self.parts.iter_mut().map(|part| keyspace.account_memory(&mut part.guard)).sum()
     }
 
-    /// Whether nothing was changed and nothing is to be reported after reading this one partition.
+    /// Whether a read of this one partition has left no notification to send and no garbage to free.
     #[inline]
     fn has_only_looked(&self, part: &Part<'_>) -> bool {
         self.rare.is_none() && !self.flushes && !part.guard.has_garbage()
     }
 
     fn commit_news(&mut self, garbage: &mut Vec<Garbage>) -> Committed {
-        // The commit may lock one more partition, for reference counts. Its version is not the one to report.
+        // The commit may lock one more partition, for reference counts. Do not report that partition's version.
         let locked_count = self.parts.len();
         let wrote = self.commit_changes();
         let (mut revealed, mut version) = (self.seen, Version(0));
@@ -171,14 +172,14 @@ impl Tx<'_> {
 /// Appends a record whose effects are already applied.
 ///
 /// # Panics
-/// When the journal refuses the record. A lack of space is no reason to refuse it ([`Reserve::Applied`]). Live state is
-/// then ahead of the journal, so the process stops and restarts from the journal.
+/// If the journal rejects the record. It never does so for lack of space ([`Reserve::Applied`]). After a rejection the
+/// live state is ahead of the journal, so the process must stop and recover from the journal.
 #[inline]
 pub(super) fn append_or_stop(journal: &Journal, head: &RecordHead, body: &[u8]) -> Appended {
     appended_or_stop(journal.append(head, body, Reserve::Applied))
 }
 
-/// As [`append_or_stop`], for one put of a large string whose value is not behind its effect.
+/// As [`append_or_stop`], for a single put of a large string whose value is in a separate buffer.
 ///
 /// # Panics
 /// As [`append_or_stop`].

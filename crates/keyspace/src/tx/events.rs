@@ -1,4 +1,5 @@
-//! Collecting events and messages in a transaction, and passing them on at its end. See [`crate::events`].
+//! Collects events and messages in a transaction, and delivers them to the listener at the commit. See
+//! [`crate::events`].
 
 use super::{FoundKey, Tx};
 use crate::databases::LIBRARY_DB;
@@ -39,7 +40,7 @@ impl Tx<'_> {
         self.rare().notices.push(Notice::Message(message));
     }
 
-    /// Receivers of this transaction's reports must also wait for the journal's `position`.
+    /// Makes this transaction's reply and notifications also wait for the journal's `position`.
     pub fn reveal(&mut self, position: Position) {
         self.seen = self.seen.max(position);
     }
@@ -65,8 +66,8 @@ impl Tx<'_> {
         self.rare().notices.push(Notice::Event(KeyEvent { event, name, db, key: key.into() }));
     }
 
-    /// Reports what the next change of `key` implies. An expired key that is still there is removed. An absent key is
-    /// created, because no other change can happen to it.
+    /// Reports the events that the next change of `key` implies: `expired` if it replaces an expired key that was not
+    /// removed yet, and `new` if the key is absent or expired, because the change can then only create it.
     #[cold]
     pub(super) fn report_implied(&mut self, part: usize, key: &[u8]) {
         let partition = &self.parts[part].guard;
@@ -111,7 +112,7 @@ impl Tx<'_> {
             let (key, name) = match effect {
                 Effect::Hash { key, change: HashChange::Delete(_) } => (key, "hexpired"),
                 Effect::Delete { key } => (key, "expired"),
-                // A job that is due, or whose lease has ended, is no event of its key.
+                // A job that is due, or whose lease has expired, raises no keyspace event.
                 Effect::Queue { .. } => continue,
                 _ => unreachable!("what ends is removed"),
             };

@@ -10,16 +10,16 @@ use crate::value::Value;
 use std::ops::ControlFlow;
 
 impl Tx<'_> {
-    /// Removes up to `limit` expired keys and fields of hashes from the one locked partition, and makes the changes of
-    /// queues that are due. Stops when their names take `bytes_max`, because they must fit one record. Returns how many
-    /// keys and hashes it removed something from. Also removes deadlines whose entry does not exist any more.
+    /// Removes up to `limit` expired keys and hash fields from the one locked partition, and applies the queue changes
+    /// that are due. Stops when the effects reach `bytes_max`, because they must fit in one record. Returns the number
+    /// of keys and hashes affected. Also removes deadlines whose entry no longer exists.
     pub fn remove_expired(&mut self, limit: usize, bytes_max: usize) -> u64 {
         let now = self.now;
         let reports = self.interests.wants_events();
         self.parts[0].join_apart();
         let Part { guard, effects, .. } = &mut self.parts[0];
         let start = effects.len();
-        // The last annotation may be among what is removed.
+        // Check this first: the last annotation may be removed below.
         let had_annotations = guard.has_annotations();
         let mut body = Vec::new();
         let mut count = 0;
@@ -33,8 +33,8 @@ impl Tx<'_> {
                 return if body.len() < bytes_max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) };
             }
             count += 1;
-            // If the key has expired, too, it is deleted here. Removing its fields would delete it only where all of
-            // them are known, and a replay over a later checkpoint may know only some.
+            // If the key itself has also expired, delete it explicitly. Removing its fields would delete it only if all
+            // its fields are known, and a replay over a later checkpoint may know only some.
             match (expiring, entry.stored()) {
                 (Expiring::Fields, Stored::Boxed(Value::Hash(hash))) if !has_expired(entry.expires(), now) => {
                     let mut names: Vec<Vec<u8>> = Vec::new();
@@ -62,8 +62,8 @@ impl Tx<'_> {
         count
     }
 
-    /// Counts what a command removed in `key`'s partition because it set an expiry in the past. Statistics treat that
-    /// like removals by the timer.
+    /// Counts what a command removed in `key`'s partition by setting an expiry in the past. The statistics count these
+    /// like removals by the expiry timer.
     pub fn count_expired(&mut self, key: &[u8], ended: ExpiredCounts) {
         let part = self.part_of(key);
         self.parts[part].guard.count_expired(ended);

@@ -1,7 +1,7 @@
 //! Empties a database, except for some keys and what AMQP stores (`amqp.rs`).
 //!
-//! A table in which nothing stays is flushed with one effect. From any other table, the entries are deleted one by one.
-//! So a replay does not need to know why a key stayed.
+//! If a table keeps no entry, one effect flushes it. Otherwise its entries are deleted one by one. So a replay does not
+//! need to know why a key was kept.
 
 use super::Tx;
 use super::amqp::is_amqp_entry;
@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 /// Upper bound for the bytes of a deletion in a record, without the key.
 const DELETION_BYTES: usize = 8;
 
-/// Whether a flush leaves an entry of a database of job bodies. The commit deletes shared bodies that no job needs.
+/// Whether an entry in a database of job bodies survives a flush. The commit deletes shared bodies that no job needs.
 fn outlives_flush(name: &[u8]) -> bool {
     is_amqp_entry(name) || is_shared_entry(name)
 }
@@ -53,7 +53,7 @@ impl Tx<'_> {
         }
     }
 
-    /// Estimates the bytes of the single deletions of [`Tx::flush_db_except`].
+    /// Estimates the record bytes of the individual deletions that [`Tx::flush_db_except`] would write.
     pub fn flush_bytes(&self, kept: &BTreeSet<Vec<u8>>) -> usize {
         let (keeping, mut bytes) = (self.parts_of(kept), 0);
         for part in 0..self.parts.len() {
@@ -72,7 +72,7 @@ impl Tx<'_> {
         bytes
     }
 
-    /// Whether the journal has space for deletions of so many bytes. They may use its reserve.
+    /// Whether the journal has space for `bytes` of deletions, which may use its reserve.
     pub fn has_space_for_deletions(&self, bytes: usize) -> bool {
         u32::try_from(bytes)
             .is_ok_and(|bytes| self.journal.ensure_room(bytes).is_ok() || self.journal.has_reserve(bytes))

@@ -1,7 +1,7 @@
 //! Buckets and the names of blobs in a transaction.
 //!
-//! The partition of the bucket's name must be locked. None of these changes is reported to anybody: what they change is in
-//! databases that clients cannot select.
+//! The partition of the bucket's name must be locked. These changes cause no notifications, because they are in hidden
+//! databases.
 
 use super::{FoundKey, Stop, Tx};
 use crate::databases::{BODIES_DB, NAMES_DB};
@@ -14,7 +14,7 @@ use crate::value::{Kind, Value};
 use base::BlobFileId;
 use std::ops::ControlFlow;
 
-/// A longer run is cut in two.
+/// A longer run is split in two.
 const RUN_BYTES_MAX: usize = 32 << 10;
 /// A shorter run is joined with the next one, if both together are not longer than `JOINED_BYTES_MAX`.
 const RUN_BYTES_MIN: usize = 8 << 10;
@@ -22,14 +22,14 @@ const JOINED_BYTES_MAX: usize = 24 << 10;
 /// Spilled runs that a walk asks for at once.
 const FETCHED_RUNS_MAX: usize = 16;
 
-/// How a walk through names goes on.
+/// How a walk through names continues.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Walk {
-    /// With the next name.
+    /// Continue with the next name.
     On,
-    /// With the first name that is not before this one. It must be behind the current one.
+    /// Seek to the first name that is greater than or equal to this one. It must be after the current name.
     To(Vec<u8>),
-    /// Not at all.
+    /// Stop.
     End,
 }
 
@@ -76,7 +76,7 @@ impl Tx<'_> {
         self.hidden_string(name, NAMES_DB, &access_key_key(name))
     }
 
-    /// Stores an access key. Without content, it is removed.
+    /// Stores an access key, or removes it if `content` is empty.
     pub fn put_access_key(&mut self, name: &[u8], content: &[u8]) {
         self.put_hidden(name, &access_key_key(name), content);
     }
@@ -106,7 +106,7 @@ impl Tx<'_> {
         self.owners_of(b"k")
     }
 
-    /// The buckets or access keys that have a key with this end.
+    /// The buckets or access keys that have a key with this suffix.
     fn owners_of(&mut self, end: &[u8]) -> Vec<Vec<u8>> {
         let mut names = Vec::new();
         let walked = self.each_partition(base::PartitionId(0), |partition, _| {
@@ -115,7 +115,7 @@ impl Tx<'_> {
                 if found == end {
                     names.push(owner.to_vec());
                 }
-                // Behind all keys of this owner. The one that is looked for is its first.
+                // Skip the other keys of this owner. The wanted key is always its first.
                 from = [b"{", owner, b"~"].concat();
             }
             ControlFlow::<()>::Continue(())
@@ -141,7 +141,7 @@ impl Tx<'_> {
     /// As [`Tx::blob`]. Nothing was changed.
     pub fn put_blob(&mut self, list: List<'_>, name: &[u8], record: &[u8]) -> Result<(), Stop> {
         let part = self.part_of(list.bucket());
-        // Names before the first run get one that begins with the empty name.
+        // A name before the first run goes into a new run that starts at the empty name.
         let key = self.run_with(part, list, name).unwrap_or_else(|| list.run_key(b""));
         self.run(part, &key)?;
         self.change_alone(part, |out| put_run_put(out, &key, name, record));
@@ -189,7 +189,7 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// Calls `each` with names and their records in order, from the first that is not before `from`.
+    /// Calls `each` with the names and their records in order, starting at the first name that is at least `from`.
     ///
     /// # Cost
     /// A search for each [`Walk::To`]. Names in between cost nothing.
@@ -227,7 +227,7 @@ impl Tx<'_> {
         Ok(())
     }
 
-    /// If the run at `key` must be read from disk, asks for the following ones, too: the walk will come to them.
+    /// If the run at `key` is spilled, also requests the following runs, because the walk will need them.
     fn want_runs(&mut self, part: usize, list: List<'_>, key: &[u8]) {
         if self.reads_in_place || self.has_changes() || !self.is_run_spilled(part, key) {
             return;
@@ -247,18 +247,19 @@ impl Tx<'_> {
         self.peek_at(part, NAMES_DB, key).is_some_and(|(found, _)| found.is_spilled)
     }
 
-    /// The key of the run that has `name`, if the list has that name.
+    /// The key of the run whose range contains `name`. `None` if no run starts at or before it.
     fn run_with(&self, part: usize, list: List<'_>, name: &[u8]) -> Option<Vec<u8>> {
         let key = self.parts[part].guard.name_key_before(&list.run_key(name))?;
         (*list.run_key(b"") <= *key).then(|| key.to_vec())
     }
 
-    /// The key of the run with the first name that is not before `name`, or of the one before it.
+    /// The key of the run at which a walk from `name` starts: the one whose range contains `name`, or else the first
+    /// run.
     fn run_from(&self, part: usize, list: List<'_>, name: &[u8]) -> Option<Vec<u8>> {
         self.run_with(part, list, name).or_else(|| self.run_behind(part, list, &list.run_key(b"")))
     }
 
-    /// The key of the run behind this one.
+    /// The key of the next run of the list.
     fn run_behind(&self, part: usize, list: List<'_>, key: &[u8]) -> Option<Vec<u8>> {
         let next = self.parts[part].guard.name_keys(key).find(|next| *next != key)?;
         next.starts_with(&list.run_key(b"")).then(|| next.to_vec())
@@ -282,7 +283,7 @@ impl Tx<'_> {
         }
     }
 
-    /// The number of the next small body in this bucket: no other body there ever has it.
+    /// The number for the next small body. Numbers are never reused within a bucket.
     fn next_body(&mut self, part: usize) -> u64 {
         let version = self.parts[part].guard.version().next();
         self.body_count += 1;
@@ -315,7 +316,7 @@ impl Tx<'_> {
         self.change_alone(part, |out| effect::put_delete(out, BODIES_DB, &body_key(bucket, number)));
     }
 
-    /// Says which files of blobs have a name from this batch on, and which have none any more.
+    /// Records which blob files are referenced from this batch on, and which no longer are.
     pub fn change_blob_files(&mut self, bucket: &[u8], kept: &[BlobFileId], dropped: &[BlobFileId]) {
         if !kept.is_empty() || !dropped.is_empty() {
             let part = self.part_of(bucket);

@@ -1,4 +1,4 @@
-//! The partitions that a transaction has locked. Nearly always this is one, and then nothing is allocated or counted.
+//! The partitions that a transaction has locked. Nearly always there is only one, which needs no allocation.
 //!
 //! Deliberately not here: which partitions to lock, and in which order (`tx.rs`).
 //!
@@ -24,7 +24,8 @@ pub(super) struct Part<'a> {
     pub(super) single_put: Option<(u8, Place)>,
     /// Whether an effect puts a whole value, so that the record is its home.
     pub(super) has_puts: bool,
-    /// The value of a large string, if its put is the only effect. `effects` lacks these bytes at its end.
+    /// The value of a large string, if its put is the only effect. These bytes belong at the end of `effects`, but are
+    /// not copied there.
     pub(super) apart: Option<SharedBytes>,
 }
 
@@ -46,14 +47,14 @@ impl<'a> Part<'a> {
         self.effect_count += 1;
     }
 
-    /// Forgets the changes, after they were journaled or thrown away. Returns their buffer.
+    /// Clears the changes, after they were journaled or discarded. Returns their buffer.
     #[inline]
     pub(super) fn take_changes(&mut self) -> Vec<u8> {
         (self.effect_count, self.single_put, self.has_puts, self.apart) = (0, None, false, None);
         std::mem::take(&mut self.effects)
     }
 
-    /// Deletes the strings of bodies that the changes have left without jobs.
+    /// Deletes the body strings that no job refers to after these changes.
     #[cold]
     pub(super) fn delete_unneeded(&mut self, time: TimeMs) {
         self.join_apart();
@@ -96,7 +97,7 @@ impl<'a> Part<'a> {
     }
 }
 
-/// See the module's text.
+/// The locked partitions of a transaction, in ascending order. A single one is stored inline.
 pub(super) enum Parts<'a> {
     One(Part<'a>),
     Several(Vec<Part<'a>>),

@@ -16,21 +16,21 @@ use crate::value::{Kind, Value};
 use base::TimeMs;
 use journal::Position;
 
-/// A larger body is a string of its own from the beginning, so it can leave memory without being written again.
+/// A larger body is stored in a separate string from the start, so it can be spilled without being written again.
 const BODY_HERE_BYTES_MAX: usize = 4 << 10;
 
 /// Reads the bodies of jobs, wherever they are.
 #[derive(Clone, Copy)]
 pub struct Bodies<'t> {
     partition: &'t Partition,
-    /// The last locked partition. It has the shared bodies, if any were asked for.
+    /// The last locked partition. It holds the shared bodies, if any were requested.
     last: &'t Partition,
     /// The database of their strings.
     db: u8,
 }
 
 impl<'t> Bodies<'t> {
-    /// The body of a job that was asked for.
+    /// The body of a requested job.
     ///
     /// # Panics
     /// When the job was not among those given to [`Tx::queue_with_bodies`].
@@ -79,8 +79,7 @@ impl Tx<'_> {
         JobNumber::next_of(version, &mut self.job_count)
     }
 
-    /// A position before which the journal has everything that says of these jobs that they are there. What happened to
-    /// them later may be behind it.
+    /// A journal position that covers the records that added these jobs. Later changes to the jobs may be after it.
     pub fn jobs_end(&self, key: &[u8], jobs: &[JobNumber]) -> Position {
         let partition = &self.parts[self.part_of(key)].guard;
         let last = jobs.iter().max().and_then(|last| partition.added.end_of(*last));
@@ -90,7 +89,7 @@ impl Tx<'_> {
     /// The queue at `key`, with the bodies of some of its jobs. Unknown jobs are ignored.
     ///
     /// # Errors
-    /// As [`Tx::string`]. `Unreadable` also if a repair has given up a body.
+    /// As [`Tx::string`]. `Unreadable` also if a repair has discarded a body.
     pub fn queue_with_bodies(
         &mut self,
         key: &[u8],
@@ -109,7 +108,7 @@ impl Tx<'_> {
         shared.dedup();
         let part = self.part_of(key);
         let db = bodies_db(self.parts[part].guard.physical(self.db));
-        // All that is missing is fetched at once.
+        // Request all missing bodies together, so that one restart of the command is enough.
         let mut is_missing = false;
         for strings in apart.chunk_by(|one, other| one.0 == other.0) {
             let name = strings[0].0.string_name();
@@ -182,8 +181,8 @@ impl Tx<'_> {
         self.change_alone(part, |out| effects::put_bodies(out, db, key, priority, first, first, last));
     }
 
-    /// Moves bodies of a queue of the one locked partition into strings, at most `limit` of these, and spills them. Each
-    /// is journaled at once, as a batch of its own. Returns how many there were, and how many bytes that freed.
+    /// Moves job bodies of a queue in the one locked partition into at most `limit` strings, and spills those. Each
+    /// string is journaled immediately, as its own batch. Returns the number of strings and the bytes freed.
     pub fn queue_spill_bodies(&mut self, db: u8, key: &[u8], limit: usize) -> (usize, usize) {
         assert!(!self.has_changes(), "this is no part of another batch");
         let (mut count, before) = (0, self.parts[0].guard.used_bytes());
@@ -201,7 +200,7 @@ impl Tx<'_> {
         (count, before.saturating_sub(self.parts[0].guard.used_bytes()))
     }
 
-    /// Moves the oldest bodies that are worth it into a string. Returns its name.
+    /// Moves the oldest bodies that are worth spilling into a string. Returns its key.
     fn queue_move_bodies(&mut self, db: u8, key: &[u8]) -> Option<[u8; 8]> {
         let (_, entry) = self.peek_at(0, db, key)?;
         let Stored::Boxed(Value::Queue(queue)) = entry.stored() else { return None };
@@ -214,7 +213,8 @@ impl Tx<'_> {
         Some(first.string_name())
     }
 
-    /// Gives jobs, each with its number of attempts, to a worker. With `is_new` unset, only changes when leases end.
+    /// Leases jobs to a worker, and sets each job's number of attempts. If `is_new` is false, this is a renewal, not a
+    /// delivery.
     pub fn queue_lease(
         &mut self,
         key: &[u8],
@@ -227,34 +227,34 @@ impl Tx<'_> {
         self.change_silently(part, key, |out, db| effects::put_lease(out, db, key, is_new, worker, until, jobs));
     }
 
-    /// Takes jobs from their workers, or from the line: they wait, at once or later, or are dead.
+    /// Sets leased or waiting jobs to another state: waiting, delayed or dead.
     pub fn queue_move(&mut self, key: &[u8], jobs: &[Moved<'_>]) {
         self.change(key, |out, db| effects::put_move(out, db, key, jobs));
     }
 
     /// Removes jobs, and results of earlier ones. Returns how many jobs were there.
     pub fn queue_remove(&mut self, key: &[u8], why: RemovalReason, numbers: &[JobNumber]) -> u64 {
-        // The signal is for AWAITJOB. A removal gives GETJOB nothing.
+        // This wakes waiters for the sake of AWAITJOB. GETJOB gains nothing from a removal.
         self.change(key, |out, db| effects::put_remove(out, db, key, why, numbers)).removed
     }
 
-    /// Keeps the result of a job that is gone.
+    /// Stores the result of a finished job.
     pub fn queue_result(&mut self, key: &[u8], number: JobNumber, outcome: Outcome, until: TimeMs, bytes: &[u8]) {
         self.change(key, |out, db| effects::put_result(out, db, key, number, outcome, until, bytes));
     }
 
-    /// Takes a key for a job: for as long as the job is there, or until a time.
+    /// Reserves a deduplication key for a job: until `until`, or else for as long as the job exists.
     pub fn queue_hold_key(&mut self, key: &[u8], name: &[u8], number: JobNumber, until: Option<TimeMs>) {
         let part = self.part_of(key);
         self.change_silently(part, key, |out, db| effects::put_key(out, db, key, name, Some((number, until))));
     }
 
-    /// Sets the queue that gets dead jobs that name none; empty for none. Creates the queue if absent.
+    /// Sets the default dead-letter queue; empty for none. Creates the queue if absent.
     pub fn queue_set_dead_to(&mut self, key: &[u8], target: &[u8]) {
         self.change(key, |out, db| effects::put_dead_to(out, db, key, target));
     }
 
-    /// Sets the job that the clock adds under this name, or removes it. Creates the queue if absent.
+    /// Sets or removes the cron job with this name. Setting one creates the queue if absent.
     pub fn queue_repeat(&mut self, key: &[u8], name: &[u8], repeat: Option<&Repeat>) {
         self.change(key, |out, db| effects::put_repeat(out, db, key, name, repeat));
     }
@@ -270,8 +270,8 @@ impl Tx<'_> {
         self.queue_move(key, &[(number, JobState::Dead(now), Failure { attempts, nacks, error: &error })]);
     }
 
-    /// Moves a dead job to the queue that it names for this. If that queue does not take it, it stays dead, and its error
-    /// says why. Both queues must be locked.
+    /// Moves a dead job to its dead-letter queue. If that queue rejects it, the job stays dead, and its error says why.
+    /// Both queues must be locked.
     ///
     /// # Errors
     /// As [`Tx::queue_with_bodies`].
@@ -315,7 +315,7 @@ impl Tx<'_> {
         self.change(key, |out, db| effects::put_settings(out, db, key, settings));
     }
 
-    /// Makes the changes of a queue that are due by now, at most `limit`. The timer may not have come to them yet.
+    /// Applies at most `limit` timed changes of a queue that are due. The timer may not have reached them yet.
     ///
     /// # Errors
     /// As [`Tx::queue`].

@@ -1,10 +1,10 @@
-//! What a transaction of several commands (MULTI, scripts) needs beyond one command: comparing watched keys, fetching
-//! values ahead, and locking more partitions later.
+//! Support for transactions of several commands (MULTI, scripts): comparing watched keys, fetching spilled values in
+//! advance, and locking more partitions later.
 //!
 //! Deliberately not here: the commands.
 //!
-//! Invariant: a transaction waits for partitions in ascending order only. Any other partition it locks only if it is
-//! free.
+//! Invariant: a transaction waits for partition locks only in ascending order. It takes any other lock only if that
+//! lock is free.
 
 use super::parts::Part;
 use super::{FoundKey, Lookups, Tx};
@@ -15,8 +15,8 @@ use journal::Position;
 
 /// The state of a key: absent, or its physical database and the version that last changed it.
 ///
-/// Equal states mean equal content. Only a key that was absent both times may have existed in between; a
-/// [`crate::watching::Witness`] notices that.
+/// Equal states mean equal content, with one exception: a key that was absent both times may have existed in between. A
+/// [`crate::watching::Witness`] detects that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyState(Option<(u8, Version)>);
 
@@ -36,7 +36,7 @@ impl<'a> Tx<'a> {
         KeyState(self.peek(key).map(|found| (found.db, self.entry(found).version())))
     }
 
-    /// Asks for the value of `key` to be fetched, if it is spilled; see [`Tx::into_spilled`].
+    /// Requests a fetch of the value of `key`, if it is spilled; see [`Tx::into_spilled`].
     pub fn fetch_ahead(&mut self, key: &[u8]) {
         if let Some(found @ FoundKey { is_spilled: true, .. }) = self.peek(key) {
             let wanted = self.spilled_at(key, found);
@@ -44,18 +44,18 @@ impl<'a> Tx<'a> {
         }
     }
 
-    /// Asks for spilled values of partitions that are not locked any more; see [`Tx::into_spilled`].
+    /// Requests a fetch of spilled values whose partitions are no longer locked; see [`Tx::into_spilled`].
     pub fn want(&mut self, values: impl IntoIterator<Item = Spilled>) {
         self.rare().missing.extend(values);
     }
 
-    /// Number of values that were asked for.
+    /// Number of requested fetches.
     pub fn missing_count(&self) -> usize {
         self.rare.as_ref().map_or(0, |rare| rare.missing.len())
     }
 
-    /// From now on nothing stops with `Spilled`: spilled values are read under the locks. For commands that follow
-    /// others and must not run twice.
+    /// From now on, spilled values are read under the locks instead of stopping with `Spilled`. Use this once a command
+    /// has run that must not run twice.
     pub fn read_in_place(&mut self) {
         self.reads_in_place = true;
     }
@@ -66,7 +66,7 @@ impl<'a> Tx<'a> {
         self.last = None;
     }
 
-    /// How many lookups found a key so far.
+    /// The hits and misses of key lookups so far.
     pub fn lookups(&self) -> Lookups {
         self.lookups
     }
@@ -82,7 +82,7 @@ impl<'a> Tx<'a> {
         self.parts.iter().map(bytes_of).sum()
     }
 
-    /// The end of what is durable in the journal.
+    /// The journal's durable frontier.
     pub fn durable(&self) -> Position {
         self.journal.durable()
     }
@@ -92,8 +92,8 @@ impl<'a> Tx<'a> {
         self.position_of(self.keyspace.partition_of(key)).is_ok()
     }
 
-    /// Locks a partition as well. Returns false when that would mean to wait for somebody who may be waiting for this
-    /// transaction, and when the partition is closed: the command then begins anew and is told.
+    /// Locks one more partition. Returns false if waiting could deadlock, or if the partition is closed. The command
+    /// must then restart, and learns of a closed partition when it begins again.
     pub fn lock_partition_also(&mut self, id: PartitionId) -> bool {
         let Err(index) = self.position_of(id) else { return true };
         let guard = if index == self.parts.len() { Some(self.keyspace.lock(id)) } else { self.keyspace.try_lock(id) };

@@ -5,8 +5,9 @@
 //! shared:refs:ID    the number of jobs that refer to it, as an integer string, which is never spilled
 //! ```
 //!
-//! ID has 8 bytes, big-endian, and is also in the jobs' terms. Both strings are among the job bodies of the queues'
-//! database, in the last partition. Partitions are locked in ascending order, so every transaction may wait for that one.
+//! ID has 8 bytes, big-endian, and is also stored in the jobs' options. Both strings are in the last partition, among
+//! the job bodies of the queues' database. Partitions are locked in ascending order, so any transaction can wait for
+//! the last one without deadlock.
 //!
 //! Invariant: the record that adds or removes jobs also sets their reference counts, and deletes a body whose count is 0.
 
@@ -52,8 +53,8 @@ pub(super) fn find_shared_body(last: &Partition, db: u8, id: SharedBodyId) -> Op
 
 impl Tx<'_> {
     /// Stores a body for jobs of the selected database, which refer to it with
-    /// [`JobOptions::shared_body`](crate::queue::JobOptions::shared_body). If no job does, the commit deletes it again. Returns
-    /// `None` if this transaction has used up its IDs.
+    /// [`JobOptions::shared_body`](crate::queue::JobOptions::shared_body). If no job does, the commit deletes it again.
+    /// Returns `None` if this transaction has used up its IDs.
     pub fn share_body(&mut self, body: &[u8]) -> Option<SharedBodyId> {
         let part = self.lock_last_partition();
         let partition = &self.parts[part].guard;

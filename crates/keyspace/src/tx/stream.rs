@@ -28,7 +28,7 @@ impl Tx<'_> {
         }
     }
 
-    /// When a block of a stream is full.
+    /// The limits at which a stream block is full.
     #[inline]
     pub fn stream_limits(&self) -> BlockLimits {
         self.keyspace.stream_limits()

@@ -3,14 +3,14 @@
 //! ```text
 //! receive buffer   … │ the value │ …            lent by the connection
 //!                         ▲   ▲   ▲
-//!                    entry ┘   │   └ replies that show it
-//!                            record: effects │ the value apart
+//!                    entry ┘   │   └ replies that return it
+//!                            record: effects │ the value, not copied
 //! ```
 //!
 //! A string of [`SHARED_BYTES_MIN`] or more is held as [`SharedBytes`]. If the connection lent its receive buffer
 //! ([`Tx::lend`]), the key keeps that buffer instead of a copy. The effect is encoded without the value, and the
-//! journal writes the value from the buffer. When another effect follows in the same partition, the value is copied
-//! behind its effect after all.
+//! journal writes the value from the buffer. If another effect follows in the same partition, the value has to be
+//! copied into the effect buffer first.
 //!
 //! Deliberately not here: numbers and bits in strings. Commands change them with patches.
 
@@ -163,7 +163,7 @@ impl Tx<'_> {
 }
 
 impl Part<'_> {
-    /// Copies a value that was kept apart behind its effect, before another effect follows.
+    /// Appends a detached value to its effect. Call it before another effect follows.
     #[inline]
     pub(super) fn join_apart(&mut self) {
         if let Some(value) = self.apart.take() {

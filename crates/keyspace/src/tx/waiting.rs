@@ -10,7 +10,7 @@ use crate::watching::Witness;
 use base::{DbId, Reader};
 
 impl Tx<'_> {
-    /// The next number in the order of arrival. It is higher than that of any command blocked for a locked key.
+    /// The next arrival number. It is higher than that of any command that is blocked on a locked key.
     pub fn next_arrival(&self) -> u64 {
         self.keyspace.next_arrival()
     }

@@ -15,7 +15,7 @@ use std::io::Read;
 
 const WORD_BYTES: u64 = 8;
 
-/// See the module's text.
+/// An RDB value type that Larder does not support, but can skip.
 #[derive(Clone, Copy)]
 pub(crate) enum Foreign {
     Array,

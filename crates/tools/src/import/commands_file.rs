@@ -180,7 +180,7 @@ fn zeros(inner: &mut impl Read) -> std::io::Result<Option<u64>> {
 mod tests {
     use super::*;
 
-    /// The commands in `bytes`, read in pieces, and the bytes left over at the end.
+    /// The commands in `bytes`, read in chunks, and the bytes left over at the end.
     fn commands(bytes: &[u8], ahead_bytes: usize) -> Result<(Vec<String>, u64), ReadError> {
         let (ahead, rest) = bytes.split_at(ahead_bytes.min(bytes.len()));
         let mut reader = CommandsReader::new(ahead.to_vec(), rest, 100);

@@ -175,7 +175,7 @@ impl<'f> Fields<'f> {
     }
 }
 
-/// Names and values, as bytes. See the module's text.
+/// An encoded AMQP field table: a sequence of names with typed values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Table<'t>(&'t [u8]);
 

@@ -2,7 +2,7 @@
 
 use super::fields::{Fields, Malformed, Table, put_long_text, put_short_text};
 
-/// See the module's text. The names are the specification's.
+/// The properties of an AMQP message, named as in the specification.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Properties<'p> {
     /// A media type.
