@@ -9,7 +9,7 @@
 //!
 //! Invariant: while a [`Held`] exists, no blob file is removed.
 
-use crate::store::{GONE_DIR, Store, home_dir, new_path, settled_path};
+use crate::store::{GONE_DIR, Store, new_path, settled_dir, settled_path};
 use base::BlobFileId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -69,16 +69,16 @@ impl Held {
     /// # Errors
     /// A directory cannot be listed, or `each` has failed.
     pub fn each(&self, mut each: impl FnMut(HeldBlobFile) -> io::Result<()>) -> io::Result<()> {
-        let mut tell = |id| {
+        let mut visit = |id| {
             let is_settled_since = self.store.state.lock().holds.moved[&self.number].contains(&id);
             each(HeldBlobFile { id, path: if is_settled_since { new_path(id) } else { settled_path(id) } })
         };
         for first in 0..=u8::MAX {
-            self.store.ids_in(&home_dir(first))?.into_iter().try_for_each(&mut tell)?;
+            self.store.ids_in(&settled_dir(first))?.into_iter().try_for_each(&mut visit)?;
         }
         // These lost their name after the hold began. Some may have been listed above.
         let mut lost = self.store.ids_in(GONE_DIR)?.into_iter().filter(|id| !self.gone.contains(id));
-        lost.try_for_each(tell)
+        lost.try_for_each(visit)
     }
 }
 

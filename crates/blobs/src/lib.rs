@@ -50,7 +50,7 @@ pub use self::md5::Md5;
 pub use blob_file::{BlobFile, ReadError};
 pub use held::{Held, HeldBlobFile};
 pub use layout::{BLOB_FILE_BYTES_MAX, BLOCK_BYTES};
-pub use members::{Copying, LACKS_ANY_PATH, LOOK_EVERY, Spread};
+pub use members::{Copying, LACKS_ANY_PATH, LOOK_EVERY, ReplicationHook};
 pub use placed::{PLACED_PATH, Trim};
 pub use retained::retained_path;
 pub use store::{Changes, Pins, Store, Unnamed, places};

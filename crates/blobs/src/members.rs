@@ -24,7 +24,7 @@
 //! - Before a checkpoint that includes a committed name takes effect, the file is here or has a marker in `wanted`.
 
 use crate::blob_file::ReadError;
-use crate::store::{GONE_DIR, NEW_DIR, Store, found, gone_path, home_dir, new_path, settled_path};
+use crate::store::{GONE_DIR, NEW_DIR, Store, found, gone_path, new_path, settled_dir, settled_path};
 use crate::writer::Writer;
 use base::BlobFileId;
 use env::File;
@@ -47,7 +47,7 @@ const WANTED_WAITS_MAX: u32 = 600;
 const UNKNOWN_WAITS_MAX: u32 = 10;
 
 /// Replicates blob files to the other members before they get a name.
-pub trait Spread: Send + Sync {
+pub trait ReplicationHook: Send + Sync {
     /// Starts to replicate the blob file `id`, whose data is written to `file`. `source` is a file with the same bytes
     /// that the other members may already have, or `id` itself if there is none.
     fn begin(&self, id: BlobFileId, source: BlobFileId, file: Arc<dyn File>) -> Box<dyn Copying>;
@@ -138,8 +138,8 @@ impl Store {
     ///
     /// # Panics
     /// When called twice.
-    pub fn set_spread(&self, spread: Arc<dyn Spread>) {
-        assert!(self.spread.set(spread).is_ok(), "a node belongs to one cluster");
+    pub fn set_replication_hook(&self, replication_hook: Arc<dyn ReplicationHook>) {
+        assert!(self.replication_hook.set(replication_hook).is_ok(), "a node belongs to one cluster");
     }
 
     /// Ends the era, because another member may be the leader from now on.
@@ -172,7 +172,7 @@ impl Store {
     pub fn accept_received(&self, blob_file: crate::Unnamed) -> io::Result<()> {
         let id = blob_file.name();
         let _moves = self.moves.lock();
-        if self.is_wanted(id) || self.is_placed() { self.bring_home(id).map(drop) } else { Ok(()) }
+        if self.is_wanted(id) || self.is_placed() { self.move_to_settled(id).map(drop) } else { Ok(()) }
     }
 
     /// As [`Store::accept_received`], but creates the file `id` as a hard link to the local file `source`.
@@ -190,12 +190,12 @@ impl Store {
     /// A system call failed.
     pub fn has(&self, id: BlobFileId) -> io::Result<bool> {
         // Check the directories in the order in which a file moves through them.
-        let is_there = self.exists(&new_path(id))? || self.is_at_home(id)?;
+        let is_there = self.exists(&new_path(id))? || self.is_settled(id)?;
         // A received file is renamed into `new` before that directory is synced.
         Ok(is_there && !self.state.lock().uploads.contains(&id))
     }
 
-    pub(crate) fn is_at_home(&self, id: BlobFileId) -> io::Result<bool> {
+    pub(crate) fn is_settled(&self, id: BlobFileId) -> io::Result<bool> {
         self.exists(&settled_path(id))
     }
 
@@ -210,7 +210,7 @@ impl Store {
 
     /// Notes that a blob file with a name is to be fetched, unless it is here.
     pub(crate) fn want(&self, id: BlobFileId) -> io::Result<()> {
-        if !self.is_member() || self.is_at_home(id)? { Ok(()) } else { self.note_wanted(id) }
+        if !self.is_member() || self.is_settled(id)? { Ok(()) } else { self.note_wanted(id) }
     }
 
     /// Durably records that a file must be fetched again, before it is quarantined. Otherwise nothing would show after
@@ -240,7 +240,7 @@ impl Store {
         if self.is_wanted(id) {
             // Sync before removing the marker. Otherwise a power loss could put the file back into `new` with no sign
             // of its name.
-            self.disk.sync_dir(&home_dir(id.0[0]))?;
+            self.disk.sync_dir(&settled_dir(id.0[0]))?;
             self.forget_wanted(id)?;
         }
         self.arrived.notify_all();
@@ -248,7 +248,7 @@ impl Store {
     }
 
     /// Stops fetching a file that has lost its name.
-    pub(crate) fn want_no_more(&self, id: BlobFileId) -> io::Result<()> {
+    pub(crate) fn stop_wanting(&self, id: BlobFileId) -> io::Result<()> {
         if let Some(dropped) = self.state.lock().wanted.as_mut().and_then(|wanted| wanted.dropped.as_mut()) {
             dropped.insert(id);
         }
@@ -331,7 +331,7 @@ impl Store {
         // Lock out moves: a file that arrived between the two listings would be in neither.
         let _moves = self.moves.lock();
         self.ensure_complete()?;
-        let mut ids: BTreeSet<BlobFileId> = self.ids_in(&home_dir(first))?.into_iter().collect();
+        let mut ids: BTreeSet<BlobFileId> = self.ids_in(&settled_dir(first))?.into_iter().collect();
         let state = self.state.lock();
         ids.extend(state.wanted.iter().flat_map(|wanted| &wanted.ids).filter(|id| id.0[0] == first));
         Ok(ids.into_iter().collect())
@@ -344,11 +344,11 @@ impl Store {
     pub fn place(&self, id: BlobFileId) -> io::Result<bool> {
         let _moves = self.moves.lock();
         // It may have arrived, or lost its name.
-        if !self.is_wanted(id) || self.bring_home(id)? {
+        if !self.is_wanted(id) || self.move_to_settled(id)? {
             return Ok(true);
         }
         // An earlier call may have ended half-way.
-        let is_here = self.is_at_home(id)?;
+        let is_here = self.is_settled(id)?;
         if is_here {
             self.note_arrival(id)?;
         }
@@ -402,7 +402,7 @@ impl Store {
             let _moves = self.moves.lock();
             let has_lost_name = |wanted: &Wanted| wanted.dropped.as_ref().is_some_and(|dropped| dropped.contains(id));
             let has_lost_name = self.state.lock().wanted.as_ref().is_some_and(has_lost_name);
-            if !has_lost_name && !self.bring_home(*id)? {
+            if !has_lost_name && !self.move_to_settled(*id)? {
                 self.want(*id)?;
             }
         }
@@ -447,7 +447,7 @@ impl Store {
         // As in [`Store::named`].
         let _moves = self.moves.lock();
         self.ensure_complete()?;
-        Ok(self.is_at_home(id)? || self.is_wanted(id))
+        Ok(self.is_settled(id)? || self.is_wanted(id))
     }
 
     /// Removes files that, according to the leader, have no name and will never get one.

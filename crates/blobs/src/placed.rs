@@ -100,7 +100,7 @@ impl Store {
             }
             self.with_placed(|placed| placed.staged.remove(&id));
             match self.open_at(id, &new_path(id)) {
-                Ok(_) => _ = self.bring_home(id)?,
+                Ok(_) => _ = self.move_to_settled(id)?,
                 Err(ReadError::Io(error)) => return Err(error),
                 Err(_) => _ = found(self.disk.remove(&new_path(id)))?,
             }

@@ -14,14 +14,14 @@ const STEP_BYTES: u64 = 64 << 20;
 /// The space that running uploads have reserved.
 #[derive(Default)]
 pub(crate) struct Space {
-    promised_bytes: AtomicU64,
+    reserved_bytes: AtomicU64,
     /// Left free for everything else, above all the journal.
     pub(crate) spare_bytes: AtomicU64,
 }
 
 /// The bytes that one upload has reserved and not yet written.
 #[derive(Default)]
-pub(crate) struct Promise {
+pub(crate) struct Reservation {
     bytes: u64,
 }
 
@@ -30,41 +30,41 @@ impl Space {
     ///
     /// # Errors
     /// `StorageFull`: the disk has no room for them in addition to the existing reservations.
-    pub(crate) fn promise(&self, disk: &dyn Disk, promise: &mut Promise, bytes: u64) -> io::Result<()> {
-        let before = self.promised_bytes.fetch_add(bytes, Ordering::Relaxed);
+    pub(crate) fn reserve(&self, disk: &dyn Disk, reservation: &mut Reservation, bytes: u64) -> io::Result<()> {
+        let before = self.reserved_bytes.fetch_add(bytes, Ordering::Relaxed);
         let taken = before.saturating_add(bytes).saturating_add(self.spare_bytes.load(Ordering::Relaxed));
         match disk.free_bytes() {
             Ok(free) if taken <= free => {
-                promise.bytes += bytes;
+                reservation.bytes += bytes;
                 Ok(())
             }
             refused => {
-                self.promised_bytes.fetch_sub(bytes, Ordering::Relaxed);
+                self.reserved_bytes.fetch_sub(bytes, Ordering::Relaxed);
                 Err(refused.err().unwrap_or_else(|| io::ErrorKind::StorageFull.into()))
             }
         }
     }
 
     /// Deducts `bytes` from the upload's reservation, which is extended first if necessary.
-    pub(crate) fn spend(&self, disk: &dyn Disk, promise: &mut Promise, bytes: u64) -> io::Result<()> {
-        if promise.bytes < bytes {
-            self.promise(disk, promise, STEP_BYTES.max(bytes))?;
+    pub(crate) fn spend(&self, disk: &dyn Disk, reservation: &mut Reservation, bytes: u64) -> io::Result<()> {
+        if reservation.bytes < bytes {
+            self.reserve(disk, reservation, STEP_BYTES.max(bytes))?;
         }
-        promise.bytes -= bytes;
-        self.promised_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        reservation.bytes -= bytes;
+        self.reserved_bytes.fetch_sub(bytes, Ordering::Relaxed);
         Ok(())
     }
 
     /// The bytes that can still be reserved.
     pub(crate) fn room_bytes(&self, disk: &dyn Disk) -> io::Result<u64> {
         let taken =
-            self.promised_bytes.load(Ordering::Relaxed).saturating_add(self.spare_bytes.load(Ordering::Relaxed));
+            self.reserved_bytes.load(Ordering::Relaxed).saturating_add(self.spare_bytes.load(Ordering::Relaxed));
         Ok(disk.free_bytes()?.saturating_sub(taken))
     }
 
     /// Releases the unused rest of a reservation.
-    pub(crate) fn release(&self, promise: &mut Promise) {
-        self.promised_bytes.fetch_sub(std::mem::take(&mut promise.bytes), Ordering::Relaxed);
+    pub(crate) fn release(&self, reservation: &mut Reservation) {
+        self.reserved_bytes.fetch_sub(std::mem::take(&mut reservation.bytes), Ordering::Relaxed);
     }
 }
 
@@ -78,17 +78,17 @@ mod tests {
         let (disk, space) = (SimDisk::new(), Space::default());
         disk.set_capacity_bytes(100 << 20);
         space.spare_bytes.store(10 << 20, Ordering::Relaxed);
-        let (mut one, mut other) = (Promise::default(), Promise::default());
-        space.promise(&disk, &mut one, 60 << 20).unwrap();
-        let refused = space.promise(&disk, &mut other, 31 << 20).unwrap_err();
+        let (mut one, mut other) = (Reservation::default(), Reservation::default());
+        space.reserve(&disk, &mut one, 60 << 20).unwrap();
+        let refused = space.reserve(&disk, &mut other, 31 << 20).unwrap_err();
         assert_eq!(refused.kind(), io::ErrorKind::StorageFull);
-        space.promise(&disk, &mut other, 30 << 20).unwrap();
+        space.reserve(&disk, &mut other, 30 << 20).unwrap();
         space.spend(&disk, &mut one, 60 << 20).unwrap();
         space.release(&mut other);
-        assert_eq!(space.promised_bytes.load(Ordering::Relaxed), 0);
+        assert_eq!(space.reserved_bytes.load(Ordering::Relaxed), 0);
         // Without a known length, an upload asks for more as it goes.
         space.spend(&disk, &mut other, 5).unwrap();
-        assert_eq!(space.promised_bytes.load(Ordering::Relaxed), STEP_BYTES - 5);
+        assert_eq!(space.reserved_bytes.load(Ordering::Relaxed), STEP_BYTES - 5);
         space.spend(&disk, &mut one, 5).unwrap_err();
     }
 }

@@ -2,9 +2,9 @@
 
 use crate::blob_file::{BlobFile, ReadError};
 use crate::held::Holds;
-use crate::members::{Spread, Wanted};
+use crate::members::{ReplicationHook, Wanted};
 use crate::placed::Placed;
-use crate::space::{Promise, Space};
+use crate::space::{Reservation, Space};
 use crate::writer::Writer;
 use base::BlobFileId;
 use env::Disk;
@@ -28,12 +28,12 @@ pub(crate) fn gone_path(id: BlobFileId) -> String {
 }
 
 /// The directory of the blob files whose ids begin with this byte.
-pub(crate) fn home_dir(first: u8) -> String {
+pub(crate) fn settled_dir(first: u8) -> String {
     format!("blobs/{first:02x}")
 }
 
 pub(crate) fn settled_path(id: BlobFileId) -> String {
-    format!("{}/{id}", home_dir(id.0[0]))
+    format!("{}/{id}", settled_dir(id.0[0]))
 }
 
 /// The paths to try for a blob file. It moves from `new` to its settled path to `gone`, so a search in this order
@@ -60,7 +60,7 @@ pub struct Store {
     pub(crate) moves: Mutex<()>,
     /// Signalled when a wanted file arrives.
     pub(crate) arrived: Condvar,
-    pub(crate) spread: OnceLock<Arc<dyn Spread>>,
+    pub(crate) replication_hook: OnceLock<Arc<dyn ReplicationHook>>,
     /// Incremented when other members may remove this process's unnamed uploads ([`Store::end_era`]).
     pub(crate) era: AtomicU64,
     /// Deleted blob files are kept until they are archived.
@@ -104,7 +104,7 @@ impl Store {
             state: Mutex::default(),
             moves: Mutex::default(),
             arrived: Condvar::new(),
-            spread: OnceLock::new(),
+            replication_hook: OnceLock::new(),
             era: AtomicU64::new(0),
             retains: AtomicBool::new(false),
             quarantined_count: AtomicU64::new(0),
@@ -147,16 +147,16 @@ impl Store {
     }
 
     fn create(self: &Arc<Self>, id: BlobFileId, path: String, bytes: Option<u64>) -> io::Result<Writer> {
-        let mut promise = Promise::default();
-        self.space.promise(self.disk(), &mut promise, bytes.unwrap_or(0))?;
+        let mut reservation = Reservation::default();
+        self.space.reserve(self.disk(), &mut reservation, bytes.unwrap_or(0))?;
         let created = self.ensure_dir(NEW_DIR).and_then(|()| self.disk.create_new(&path));
         match created {
             Ok(file) => {
                 self.note_created();
-                Ok(Writer::new(Arc::clone(self), id, path, file, promise))
+                Ok(Writer::new(Arc::clone(self), id, path, file, reservation))
             }
             Err(error) => {
-                self.space.release(&mut promise);
+                self.space.release(&mut reservation);
                 Err(error)
             }
         }
@@ -178,8 +178,8 @@ impl Store {
             }
         };
         copied.is_own_upload = true;
-        if let Some(spread) = self.spread.get() {
-            let copying = spread.begin(id, source, self.disk.open(&new_path(id))?);
+        if let Some(replication_hook) = self.replication_hook.get() {
+            let copying = replication_hook.begin(id, source, self.disk.open(&new_path(id))?);
             copying.written(copied.bytes, Some(copied.crc64));
             copying.settle()?;
         }
@@ -326,7 +326,7 @@ impl Store {
             self.state.lock().holds.note_moved(*id);
             if self.with_placed(|placed| placed.staged.remove(id)) == Some(true) {
                 self.settle_dropped(*id)?;
-            } else if !self.bring_home(*id)? {
+            } else if !self.move_to_settled(*id)? {
                 self.want(*id)?;
             }
         }
@@ -339,11 +339,11 @@ impl Store {
     }
 
     /// Moves a blob file out of `new`. Returns whether it was there.
-    pub(crate) fn bring_home(&self, id: BlobFileId) -> io::Result<bool> {
-        self.ensure_dir(&home_dir(id.0[0]))?;
+    pub(crate) fn move_to_settled(&self, id: BlobFileId) -> io::Result<bool> {
+        self.ensure_dir(&settled_dir(id.0[0]))?;
         let is_there = found(self.disk.rename(&new_path(id), &settled_path(id)))?;
         if is_there {
-            self.state.lock().moved.extend([NEW_DIR.to_owned(), home_dir(id.0[0])]);
+            self.state.lock().moved.extend([NEW_DIR.to_owned(), settled_dir(id.0[0])]);
             self.note_arrival(id)?;
         }
         Ok(is_there)
@@ -351,8 +351,8 @@ impl Store {
 
     pub(crate) fn settle_dropped(&self, id: BlobFileId) -> io::Result<()> {
         self.ensure_dir(GONE_DIR)?;
-        self.want_no_more(id)?;
-        for (dir, path) in [(NEW_DIR.to_owned(), new_path(id)), (home_dir(id.0[0]), settled_path(id))] {
+        self.stop_wanting(id)?;
+        for (dir, path) in [(NEW_DIR.to_owned(), new_path(id)), (settled_dir(id.0[0]), settled_path(id))] {
             if found(self.disk.rename(&path, &gone_path(id)))? {
                 let mut state = self.state.lock();
                 state.gone.insert(id);
@@ -424,7 +424,7 @@ impl Store {
     /// # Errors
     /// The directory cannot be listed.
     pub fn settled_ids(&self, first: u8) -> io::Result<Vec<BlobFileId>> {
-        self.ids_in(&home_dir(first))
+        self.ids_in(&settled_dir(first))
     }
 
     /// Quarantines a damaged blob file in `blobs/bad`, where no read finds it. Returns its new path, or `None` if it is
@@ -434,14 +434,14 @@ impl Store {
     /// A system call failed.
     pub fn quarantine(&self, id: BlobFileId) -> io::Result<Option<String>> {
         let _moves = self.moves.lock();
-        if !self.is_at_home(id)? {
+        if !self.is_settled(id)? {
             return Ok(None);
         }
         self.ensure_dir(BAD_DIR)?;
         self.want_again(id)?;
         let path = format!("{BAD_DIR}/{id}");
         self.disk.rename(&settled_path(id), &path)?;
-        self.state.lock().moved.extend([home_dir(id.0[0]), BAD_DIR.to_owned()]);
+        self.state.lock().moved.extend([settled_dir(id.0[0]), BAD_DIR.to_owned()]);
         self.quarantined_count.fetch_add(1, Ordering::Relaxed);
         Ok(Some(path))
     }
@@ -457,7 +457,7 @@ impl Store {
     /// A directory cannot be listed.
     pub fn each_settled(&self, mut each: impl FnMut(BlobFileId, String)) -> io::Result<()> {
         for first in 0..=u8::MAX {
-            self.ids_in(&home_dir(first))?.into_iter().for_each(|id| each(id, settled_path(id)));
+            self.ids_in(&settled_dir(first))?.into_iter().for_each(|id| each(id, settled_path(id)));
         }
         Ok(())
     }

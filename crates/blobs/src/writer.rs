@@ -6,7 +6,7 @@
 
 use crate::layout::{BLOB_FILE_BYTES_MAX, BLOCK_BYTES, Footer};
 use crate::members::Copying;
-use crate::space::Promise;
+use crate::space::Reservation;
 use crate::store::{Store, Unnamed, new_path};
 use base::BlobFileId;
 use base::checksum::{Crc64, crc32c};
@@ -35,7 +35,7 @@ pub struct Writer {
     written_bytes: u64,
     behind_bytes: u64,
     sum: Crc64,
-    promise: Promise,
+    reservation: Reservation,
     /// In a cluster, the replication of this file. It starts with the first write.
     copying: Option<Box<dyn Copying>>,
     era: u64,
@@ -48,7 +48,7 @@ impl Writer {
         id: BlobFileId,
         path: String,
         file: Arc<dyn File>,
-        promise: Promise,
+        reservation: Reservation,
     ) -> Writer {
         Writer {
             era: store.era(),
@@ -61,7 +61,7 @@ impl Writer {
             written_bytes: 0,
             behind_bytes: 0,
             sum: Crc64::new(),
-            promise,
+            reservation,
             copying: None,
             is_finished: false,
         }
@@ -117,15 +117,15 @@ impl Writer {
         if self.is_received() {
             return;
         }
-        if let Some(spread) = self.store.spread.get() {
-            let begin = || spread.begin(self.id, self.id, Arc::clone(&self.file));
+        if let Some(replication_hook) = self.store.replication_hook.get() {
+            let begin = || replication_hook.begin(self.id, self.id, Arc::clone(&self.file));
             self.copying.get_or_insert_with(begin).written(self.written_bytes, crc64);
         }
     }
 
     fn write_out(&mut self) -> io::Result<()> {
         let bytes = self.buffer.len() as u64;
-        self.store.space().spend(self.store.disk(), &mut self.promise, bytes)?;
+        self.store.space().spend(self.store.disk(), &mut self.reservation, bytes)?;
         for block in self.buffer.chunks(BLOCK_BYTES) {
             self.table.extend_from_slice(&crc32c(block).to_le_bytes());
         }
@@ -190,7 +190,7 @@ impl Writer {
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        self.store.space().release(&mut self.promise);
+        self.store.space().release(&mut self.reservation);
         if !self.is_finished {
             // If this fails, the next start removes the file.
             drop(self.store.disk().remove(&self.path));

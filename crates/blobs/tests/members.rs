@@ -3,7 +3,7 @@
 
 use base::BlobFileId;
 use base::checksum::Crc64;
-use blobs::{Changes, Copying, ReadError, Spread, Store, Unnamed, Writer};
+use blobs::{Changes, Copying, ReadError, ReplicationHook, Store, Unnamed, Writer};
 use env::{DirLock, Disk, File, LockError};
 use parking_lot::Mutex;
 use sim::{Fault, Loss, SimDisk};
@@ -101,7 +101,7 @@ struct Others {
     take_it: bool,
 }
 
-impl Spread for Others {
+impl ReplicationHook for Others {
     fn begin(&self, id: BlobFileId, source: BlobFileId, _: Arc<dyn File>) -> Box<dyn Copying> {
         assert_eq!((id, source), (ID, ID));
         Box::new(Others { sent: Arc::clone(&self.sent), take_it: self.take_it })
@@ -123,7 +123,7 @@ fn an_upload_fails_and_leaves_nothing_unless_a_majority_takes_it() {
     for take_it in [true, false] {
         let disk = SimDisk::new();
         let (store, sent) = (member(&disk), Arc::default());
-        store.set_spread(Arc::new(Others { sent: Arc::clone(&sent), take_it }));
+        store.set_replication_hook(Arc::new(Others { sent: Arc::clone(&sent), take_it }));
         let mut writer = store.begin(ID, None).unwrap();
         let block = vec![7; blobs::BUFFER_BYTES];
         assert_eq!(writer.take(&block), block.len());

@@ -78,8 +78,8 @@ pub(crate) fn open_or_blank(disk: &dyn Disk, id: SegmentId) -> Result<Option<Seg
         Err(damaged @ Error::Corrupt { .. }) => {
             let path = segment_path(id);
             let file = disk.open(&path).map_err(|error| Error::io("open", &path, error))?;
-            let nameless = Segment { id, salt: 0, file };
-            if Window::new(&nameless, u64::MAX)?.is_zero(HEADER_BYTES)? { Ok(None) } else { Err(damaged) }
+            let headerless = Segment { id, salt: 0, file };
+            if Window::new(&headerless, u64::MAX)?.is_zero(HEADER_BYTES)? { Ok(None) } else { Err(damaged) }
         }
         Err(other) => Err(other),
     }

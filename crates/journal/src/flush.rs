@@ -39,7 +39,7 @@ const NS_PER_US: u64 = 1000;
 const NS_PER_MS: u64 = 1_000_000;
 
 /// The flusher's schedule: when it last synced and allocated, and whether a sync is requested.
-pub(crate) struct Pace {
+pub(crate) struct Schedule {
     requested: bool,
     synced_ns: u64,
     /// How long the last sync took.
@@ -47,9 +47,9 @@ pub(crate) struct Pace {
     prepared_ns: Option<u64>,
 }
 
-impl Pace {
-    pub(crate) fn new(now_ns: u64) -> Pace {
-        Pace { requested: false, synced_ns: now_ns, sync_took_ns: 0, prepared_ns: None }
+impl Schedule {
+    pub(crate) fn new(now_ns: u64) -> Schedule {
+        Schedule { requested: false, synced_ns: now_ns, sync_took_ns: 0, prepared_ns: None }
     }
 }
 
@@ -62,8 +62,8 @@ impl Journal {
     /// Requests a sync. Only two requests wake the flusher: the first one of a group, and the one that completes the
     /// group.
     fn request(&self, registered: Registered) {
-        let mut pace = self.pace.lock();
-        let is_first = !std::mem::replace(&mut pace.requested, true);
+        let mut schedule = self.schedule.lock();
+        let is_first = !std::mem::replace(&mut schedule.requested, true);
         if is_first || registered == Registered::GroupComplete {
             self.wake.notify_one();
         }
@@ -76,20 +76,20 @@ impl Journal {
     /// `Stopped`: the record will never be synced. `Full`: it cannot be written now. In both cases the outcome is
     /// unknown.
     pub fn poll_durable(&self, end: Position, ctx: &mut Context<'_>) -> Poll<Result<(), Error>> {
-        let settled = self.settled(end);
-        if settled.is_ready() {
+        let outcome = self.outcome(end);
+        if outcome.is_ready() {
             self.waiters.wake_reached();
-            return settled;
+            return outcome;
         }
-        match self.waiters.register(end, ctx.waker(), || self.settled(end).is_ready()) {
-            Registered::Done => return self.settled(end),
+        match self.waiters.register(end, ctx.waker(), || self.outcome(end).is_ready()) {
+            Registered::Done => return self.outcome(end),
             registered if self.sync_mode() == SyncMode::Always => self.request(registered),
             Registered::Early | Registered::GroupComplete => {}
         }
         Poll::Pending
     }
 
-    fn settled(&self, end: Position) -> Poll<Result<(), Error>> {
+    fn outcome(&self, end: Position) -> Poll<Result<(), Error>> {
         // Marks after the last record with content need not be durable, and trigger no sync.
         let end = end.min(self.content_end());
         if end <= self.durable() {
@@ -100,7 +100,7 @@ impl Journal {
         }
         // Unwritten bytes keep their positions and are retried in order. So only a record that ends after `written` is
         // affected.
-        if self.stuck.load(Ordering::Acquire) && self.written() < end {
+        if self.write_stalled.load(Ordering::Acquire) && self.written() < end {
             return Poll::Ready(Err(Error::Full));
         }
         Poll::Pending
@@ -112,28 +112,28 @@ impl Journal {
     /// last sync and at most `GATHER_US_MAX`. Otherwise the first of them would start a sync almost alone, the others
     /// would wait for the next one, and every write would take the time of two syncs.
     pub fn run_flusher(&self) {
-        while self.refuse_when_stopped().is_ok() {
+        while self.check_running().is_ok() {
             self.gather();
             // Normally the first woken task has woken the others by now. This covers the case that it was dropped.
             self.waiters.wake_reached();
             // Errors are ignored here: appends report a full device and I/O errors, and the next turn retries.
             let pause = self.turn().unwrap_or(Duration::from_millis(RETRY_MS));
             let pause = if self.waiters.has_reached() { Duration::from_micros(GATHER_US_MAX) } else { pause };
-            let mut pace = self.pace.lock();
-            if !pace.requested && self.refuse_when_stopped().is_ok() {
-                self.wake.wait_for(&mut pace, pause);
+            let mut schedule = self.schedule.lock();
+            if !schedule.requested && self.check_running().is_ok() {
+                self.wake.wait_for(&mut schedule, pause);
             }
         }
     }
 
     fn gather(&self) {
-        let mut pace = self.pace.lock();
+        let mut schedule = self.schedule.lock();
         let start_ns = self.clock.monotonic_ns();
-        while pace.requested && self.waiters.is_gathering() {
+        while schedule.requested && self.waiters.is_gathering() {
             let waited_ns = self.clock.monotonic_ns().saturating_sub(start_ns);
-            let patience_ns = pace.sync_took_ns.min(GATHER_US_MAX * NS_PER_US);
-            let Some(left_ns @ 1..) = patience_ns.checked_sub(waited_ns) else { return };
-            self.wake.wait_for(&mut pace, Duration::from_nanos(left_ns));
+            let timeout_ns = schedule.sync_took_ns.min(GATHER_US_MAX * NS_PER_US);
+            let Some(left_ns @ 1..) = timeout_ns.checked_sub(waited_ns) else { return };
+            self.wake.wait_for(&mut schedule, Duration::from_nanos(left_ns));
         }
     }
 
@@ -149,9 +149,9 @@ impl Journal {
     fn turn(&self) -> Result<Duration, Error> {
         let now_ns = self.clock.monotonic_ns();
         if self.sync_is_due(now_ns) {
-            self.pace.lock().synced_ns = now_ns;
-            self.sync_reach()?;
-            self.pace.lock().sync_took_ns = self.clock.monotonic_ns().saturating_sub(now_ns);
+            self.schedule.lock().synced_ns = now_ns;
+            self.sync_appended()?;
+            self.schedule.lock().sync_took_ns = self.clock.monotonic_ns().saturating_sub(now_ns);
         }
         if self.prepare_is_due(now_ns) {
             self.prepare_ahead()?;
@@ -162,8 +162,8 @@ impl Journal {
 
     fn sync_is_due(&self, now_ns: u64) -> bool {
         let (requested, elapsed_ns) = {
-            let mut pace = self.pace.lock();
-            (std::mem::take(&mut pace.requested), now_ns.saturating_sub(pace.synced_ns))
+            let mut schedule = self.schedule.lock();
+            (std::mem::take(&mut schedule.requested), now_ns.saturating_sub(schedule.synced_ns))
         };
         if !self.tail.lock().unsynced.is_empty() {
             return true;
@@ -180,10 +180,10 @@ impl Journal {
                 return false;
             }
         }
-        let mut pace = self.pace.lock();
-        let due = pace.prepared_ns.is_none_or(|last_ns| RETRY_MS * NS_PER_MS <= now_ns.saturating_sub(last_ns));
+        let mut schedule = self.schedule.lock();
+        let due = schedule.prepared_ns.is_none_or(|last_ns| RETRY_MS * NS_PER_MS <= now_ns.saturating_sub(last_ns));
         if due {
-            pace.prepared_ns = Some(now_ns);
+            schedule.prepared_ns = Some(now_ns);
         }
         due
     }
@@ -193,7 +193,7 @@ impl Journal {
         if self.durable() < self.content_end() || self.tail.lock().last_is_mark {
             return Ok(true);
         }
-        if now_ns.saturating_sub(self.pace.lock().synced_ns) < MARK_MS * NS_PER_MS {
+        if now_ns.saturating_sub(self.schedule.lock().synced_ns) < MARK_MS * NS_PER_MS {
             return Ok(false);
         }
         self.append_mark();
@@ -209,14 +209,14 @@ impl Journal {
     /// `Full`: the device had no space for the last records; all records before them are durable. After a failed sync, the
     /// journal has called the fatal hook and has stopped.
     pub fn sync(&self) -> Result<(), Error> {
-        let synced = self.sync_reach();
+        let synced = self.sync_appended();
         self.waiters.wake_reached();
         synced
     }
 
-    fn sync_reach(&self) -> Result<(), Error> {
+    fn sync_appended(&self) -> Result<(), Error> {
         let _one = self.syncing.lock();
-        self.refuse_when_stopped()?;
+        self.check_running()?;
         let (unwritten, sealed, active, end) = {
             let mut writer = self.writer.lock();
             let unwritten = match self.write_buffered(&mut writer) {

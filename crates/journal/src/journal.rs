@@ -26,14 +26,14 @@ use env::{Clock, Disk};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::error::Error;
-use crate::flush::Pace;
+use crate::flush::Schedule;
 use crate::position::{Position, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SegmentId};
 use crate::record::{BODY_BYTES_MAX, HEAD_BYTES, PreparedHead, RecordHead, RecordKind, record_bytes};
 use crate::recover::{self, NewSegments, Recovered, Replay};
 use crate::segment::{Segment, segment_path};
 use crate::segment_table::{SegmentInfo, SegmentTable};
 use crate::sync_times::SyncClock;
-use crate::tail::{Place, RECORD_BUFFERED_BYTES_MAX, Reserve, Tail, Writer, capacity_for, own_head, write_error};
+use crate::tail::{Place, RECORD_BUFFERED_BYTES_MAX, Reserve, Tail, Writer, capacity_for, internal_head, write_error};
 use crate::waiters::Waiters;
 
 /// When appended bytes are synced.
@@ -94,7 +94,7 @@ pub struct Journal {
     /// The segment of the last read that failed a checksum.
     pub(crate) suspect: Mutex<Option<SegmentId>>,
     /// Bytes in flight could not be written for lack of space.
-    pub(crate) stuck: AtomicBool,
+    pub(crate) write_stalled: AtomicBool,
     /// The last allocation or write found the device full. Appends do not retry it; the flusher does.
     pub(crate) full: AtomicBool,
     tail_at: AtomicU64,
@@ -113,7 +113,7 @@ pub struct Journal {
     pub(crate) tail: Mutex<Tail>,
     pub(crate) segment_table: SegmentTable,
     pub(crate) waiters: Waiters,
-    pub(crate) pace: Mutex<Pace>,
+    pub(crate) schedule: Mutex<Schedule>,
     pub(crate) wake: Condvar,
 }
 
@@ -149,14 +149,14 @@ impl Journal {
             writer: Mutex::new(Writer::new(opened.active, at)),
             tail: Mutex::new(tail),
             disk,
-            pace: Mutex::new(Pace::new(options.clock.monotonic_ns())),
+            schedule: Mutex::new(Schedule::new(options.clock.monotonic_ns())),
             clock: options.clock,
             fatal: options.fatal,
             new_segments,
             sync_mode: AtomicU8::new(options.sync as u8),
             stopped: AtomicBool::new(false),
             suspect: Mutex::new(None),
-            stuck: AtomicBool::new(false),
+            write_stalled: AtomicBool::new(false),
             full: AtomicBool::new(false),
             tail_at: AtomicU64::new(at.to_raw()),
             written_at: AtomicU64::new(at.to_raw()),
@@ -199,7 +199,7 @@ impl Journal {
             return self.append_direct(prepared, head.kind, [body, &[]], reserve);
         }
         loop {
-            self.refuse_when_stopped()?;
+            self.check_running()?;
             let mut tail = self.tail.lock();
             let place = tail.place(bytes, head.kind, reserve);
             if place == Place::Here {
@@ -242,7 +242,7 @@ impl Journal {
     pub fn ensure_room(&self, bytes: u32) -> Result<(), Error> {
         let kind = RecordKind::Batch;
         loop {
-            self.refuse_when_stopped()?;
+            self.check_running()?;
             let place = self.tail.lock().place(bytes, kind, Reserve::Keep);
             match place {
                 Place::Here | Place::BufferFull => return Ok(()),
@@ -271,7 +271,7 @@ impl Journal {
         if end <= self.written() {
             return Ok(());
         }
-        self.refuse_when_stopped()?;
+        self.check_running()?;
         let mut writer = self.writer.lock();
         if end <= self.written() {
             return Ok(());
@@ -377,18 +377,18 @@ impl Journal {
         let end = writer.end();
         match writer.write() {
             Ok(()) => {
-                self.stuck.store(false, Ordering::Release);
+                self.write_stalled.store(false, Ordering::Release);
                 assert!(self.written() <= end, "the written frontier only grows");
                 self.written_at.store(end.to_raw(), Ordering::Release);
                 Ok(())
             }
-            Err(error) => Err(self.write_refused(writer.at.segment, error)),
+            Err(error) => Err(self.on_write_error(writer.at.segment, error)),
         }
     }
 
-    fn write_refused(&self, id: SegmentId, source: std::io::Error) -> Error {
+    fn on_write_error(&self, id: SegmentId, source: std::io::Error) -> Error {
         if crate::error::is_space(&source) {
-            self.stuck.store(true, Ordering::Release);
+            self.write_stalled.store(true, Ordering::Release);
             self.full.store(true, Ordering::Relaxed);
             self.waiters.wake_all();
             return Error::Full;
@@ -407,7 +407,7 @@ impl Journal {
         Error::Stopped
     }
 
-    pub(crate) fn refuse_when_stopped(&self) -> Result<(), Error> {
+    pub(crate) fn check_running(&self) -> Result<(), Error> {
         if self.stopped.load(Ordering::Acquire) { Err(Error::Stopped) } else { Ok(()) }
     }
 
@@ -423,7 +423,7 @@ impl Journal {
     /// Appends a mark, so that recovery knows what was synced. Returns false if the last record is already a mark, or
     /// if there is no room.
     pub(crate) fn append_mark(&self) -> bool {
-        let head = own_head(RecordKind::Mark, self.clock.wall_ms());
+        let head = internal_head(RecordKind::Mark, self.clock.wall_ms());
         let prepared = PreparedHead::new(&head, &[], self.durable());
         let mut tail = self.tail.lock();
         if tail.last_is_mark || tail.place(HEAD_BYTES, head.kind, Reserve::Use) != Place::Here {
@@ -443,12 +443,12 @@ impl Journal {
     ) -> Result<Appended, Error> {
         let bytes = record_bytes((body[0].len() + body[1].len()) as u32);
         loop {
-            self.refuse_when_stopped()?;
+            self.check_running()?;
             let mut writer = self.writer.lock();
             self.write_buffered(&mut writer)?;
             let mut tail = self.tail.lock();
             // Another thread may have appended since. Then the bytes before this record are written first.
-            self.write_in_flight_of(&mut writer, &mut tail)?;
+            self.write_buffered_locked(&mut writer, &mut tail)?;
             match tail.place(bytes, kind, reserve) {
                 Place::Here | Place::BufferFull => {}
                 place => {
@@ -475,7 +475,7 @@ impl Journal {
                     self.written_at.store(end.to_raw(), Ordering::Release);
                     Ok(Appended { start, end })
                 }
-                Err(error) => match self.write_refused(start.segment, error) {
+                Err(error) => match self.on_write_error(start.segment, error) {
                     // The record has its position and is in flight. A caller that waits for it learns the outcome.
                     Error::Full => Ok(Appended { start, end }),
                     fatal => Err(fatal),
@@ -486,7 +486,7 @@ impl Journal {
 
     /// Writes the few bytes that were appended since [`Journal::write_buffered`]. The tail lock blocks appends
     /// meanwhile.
-    fn write_in_flight_of(&self, writer: &mut Writer, tail: &mut MutexGuard<'_, Tail>) -> Result<(), Error> {
+    fn write_buffered_locked(&self, writer: &mut Writer, tail: &mut MutexGuard<'_, Tail>) -> Result<(), Error> {
         writer.take(tail);
         let end = writer.end();
         match writer.write() {
@@ -494,7 +494,7 @@ impl Journal {
                 self.written_at.store(end.to_raw(), Ordering::Release);
                 Ok(())
             }
-            Err(error) => MutexGuard::unlocked(tail, || Err(self.write_refused(writer.at.segment, error))),
+            Err(error) => MutexGuard::unlocked(tail, || Err(self.on_write_error(writer.at.segment, error))),
         }
     }
 
@@ -512,12 +512,13 @@ impl Journal {
     /// segment instead.
     pub(crate) fn prepare_ahead(&self) -> Result<(), Error> {
         // A device can refuse writes to allocated space, too. Then the journal is full until they succeed.
-        if self.stuck.load(Ordering::Acquire) {
+        if self.write_stalled.load(Ordering::Acquire) {
             self.write_buffered(&mut self.writer.lock())?;
         }
         let prepare = self.prepare.lock();
         let next = self.ensure_next(&prepare);
-        self.full.store(matches!(next, Err(Error::Full)) || self.stuck.load(Ordering::Acquire), Ordering::Relaxed);
+        self.full
+            .store(matches!(next, Err(Error::Full)) || self.write_stalled.load(Ordering::Acquire), Ordering::Relaxed);
         next.map(drop)
     }
 
@@ -575,14 +576,14 @@ impl Journal {
         let mut writer = self.writer.lock();
         self.write_buffered(&mut writer)?;
         let mut tail = self.tail.lock();
-        self.write_in_flight_of(&mut writer, &mut tail)?;
+        self.write_buffered_locked(&mut writer, &mut tail)?;
         self.seal(&mut writer, &mut tail, next)
     }
 
     /// Seals the active segment and activates `next`. All appended records must have been written.
     fn seal(&self, writer: &mut Writer, tail: &mut MutexGuard<'_, Tail>, next: Arc<Segment>) -> Result<(), Error> {
         let at = tail.at();
-        let head = own_head(RecordKind::Seal, self.clock.wall_ms());
+        let head = internal_head(RecordKind::Seal, self.clock.wall_ms());
         let placed = PreparedHead::new(&head, &[], self.durable()).place(tail.segment.salt, at);
         // A segment lacks room for its seal only if recovery truncated it while the device was full.
         if tail.capacity < at.offset + HEAD_BYTES {

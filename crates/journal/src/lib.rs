@@ -62,4 +62,4 @@ pub use recover::{Recovered, Replay, Torn};
 pub use segment::{FORMAT_VERSION, HEADER_BYTES, JOURNAL_DIR, segment_path};
 pub use segment_table::{SEGMENTS_OPEN_MAX, SegmentInfo};
 pub use sync_times::{SYNC_OCTAVES, SyncTimes};
-pub use tail::{RECORD_BUFFERED_BYTES_MAX, RESERVE_PART, Reserve, TAIL_BYTES_MAX};
+pub use tail::{RECORD_BUFFERED_BYTES_MAX, RESERVE_DIVISOR, Reserve, TAIL_BYTES_MAX};

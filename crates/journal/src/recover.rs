@@ -162,9 +162,9 @@ pub(crate) fn open(
         last_is_mark: false,
     };
     let end = recovery.walk()?;
-    let beyond = recovery.judge(&end, &ids)?;
+    let beyond = recovery.classify_end(&end, &ids)?;
     let at = end.at;
-    let active = recovery.settle(end, beyond.bytes_in_segment > 0, &ids, new)?;
+    let active = recovery.truncate_and_sync(end, beyond.bytes_in_segment > 0, &ids, new)?;
     recovery.report();
     let recovered = Recovered {
         tail: at,
@@ -275,18 +275,24 @@ impl Recovery<'_> {
 
     /// Decides whether the bad record at `end` is a torn tail or damage. Returns what truncation would discard, or
     /// `Corrupt`.
-    fn judge(&self, end: &End, ids: &[SegmentId]) -> Result<Beyond, Error> {
+    fn classify_end(&self, end: &End, ids: &[SegmentId]) -> Result<Beyond, Error> {
         let later: Vec<SegmentId> = ids.iter().copied().filter(|id| end.at.segment < *id).collect();
         let beyond = Beyond::search(self.disk, end.segment.as_ref(), end.at, &later)?;
-        let is_promised = beyond.proof.is_some() || end.at < self.replay.durable_known();
-        if is_promised && !crate::planted::ignores_frontiers() {
+        let was_durable = beyond.proof.is_some() || end.at < self.replay.durable_known();
+        if was_durable && !crate::planted::ignores_frontiers() {
             return Err(corrupt(end.at, end.damage));
         }
         Ok(beyond)
     }
 
     /// Truncates the torn tail and makes everything before it durable.
-    fn settle(&self, end: End, cut_needed: bool, ids: &[SegmentId], new: NewSegments) -> Result<Segment, Error> {
+    fn truncate_and_sync(
+        &self,
+        end: End,
+        cut_needed: bool,
+        ids: &[SegmentId],
+        new: NewSegments,
+    ) -> Result<Segment, Error> {
         let End { at, segment, .. } = end;
         for id in ids.iter().rev().filter(|id| at.segment < **id) {
             let path = segment_path(*id);

@@ -24,7 +24,7 @@ use crate::position::{Position, SegmentId};
 use crate::record::{Damage, HEAD_BYTES, PreparedHead, RecordKind, record_bytes};
 use crate::recover::{Torn, cut};
 use crate::segment::{self, HEADER_BYTES, JOURNAL_DIR, Segment, segment_path};
-use crate::tail::own_head;
+use crate::tail::internal_head;
 use crate::window::Window;
 
 /// A range of the journal to discard: one item of a salvage plan.
@@ -313,7 +313,7 @@ fn check_plan(losses: &[Loss], plan: &[Discard]) -> Result<(), Error> {
 
 /// Writes the head of an internal record and syncs it.
 fn put(segment: &Segment, at: Position, kind: RecordKind, body: &[u8]) -> Result<(), Error> {
-    let head = PreparedHead::new(&own_head(kind, TimeMs(0)), body, Position::ZERO).place(segment.salt, at);
+    let head = PreparedHead::new(&internal_head(kind, TimeMs(0)), body, Position::ZERO).place(segment.salt, at);
     let path = segment_path(segment.id);
     let written = segment.file.write_at(u64::from(at.offset), &head);
     written.map_err(|error| Error::space_or_io("write", &path, error))?;

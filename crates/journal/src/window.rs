@@ -19,7 +19,7 @@ const _: () = assert!(WORD <= KIND_AT, "the kind lies in a head's second word");
 const _: () = assert!(KIND_AT < 2 * WORD, "the kind lies in a head's second word");
 
 /// The result of [`Window::seek`].
-pub(crate) struct Sought {
+pub(crate) struct SeekResult {
     /// Where the record starts.
     pub(crate) record: Option<u32>,
     /// From here to the record, all bytes are zero.
@@ -91,7 +91,7 @@ impl<'a> Window<'a> {
     }
 
     /// Finds the first valid record at or after `from`, and the end of the non-zero bytes before it.
-    pub(crate) fn seek(&mut self, from: u32) -> Result<Sought, Error> {
+    pub(crate) fn seek(&mut self, from: u32) -> Result<SeekResult, Error> {
         assert!(from.is_multiple_of(ALIGN_BYTES), "records are sought where they can start");
         let mut offset = u64::from(from);
         let mut bytes_end = offset;
@@ -105,14 +105,14 @@ impl<'a> Window<'a> {
             }
             let plausible = bytes.get(KIND_AT).is_some_and(|kind| RecordKind::decode(*kind).is_some());
             if plausible && self.record(offset as u32)?.is_ok() {
-                return Ok(Sought { record: Some(offset as u32), bytes_end });
+                return Ok(SeekResult { record: Some(offset as u32), bytes_end });
             }
             offset += u64::from(ALIGN_BYTES);
             if zero_bytes == 0 {
                 bytes_end = offset.min(self.end);
             }
         }
-        Ok(Sought { record: None, bytes_end })
+        Ok(SeekResult { record: None, bytes_end })
     }
 
     /// Whether only zeros follow `from`.

@@ -53,7 +53,7 @@ const FORM_IMAGE: u8 = 0;
 const FORM_HOME: u8 = 1;
 const FORM_PIECE: u8 = 2;
 const FORM_WHOLE: u8 = 3;
-const FORM_BROKEN: u8 = 4;
+const FORM_ABORTED: u8 = 4;
 
 /// Where a checkpoint begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -159,7 +159,7 @@ struct Large {
     db: u8,
     kind: Kind,
     key: Vec<u8>,
-    rows_begun: u32,
+    attempt_count: u32,
     /// Pieces written in the current attempt.
     piece_count: u64,
 }
@@ -180,7 +180,7 @@ impl BlockWriter {
         partition.index(db).scan(cursor, |entry| {
             if self.limits.apply_to(&entry) {
                 let key = entry.key().to_vec();
-                self.large.push(Large { db, kind: entry.kind(), key, rows_begun: 0, piece_count: 0 });
+                self.large.push(Large { db, kind: entry.kind(), key, attempt_count: 0, piece_count: 0 });
             } else {
                 put_entry(&mut self.body, db, &entry);
                 self.entry_count += 1;
@@ -202,15 +202,15 @@ impl BlockWriter {
     pub fn add_piece(&mut self, partition: &mut Partition) {
         let Some(mut large) = self.large.pop() else { return };
         if large.piece_count == 0 {
-            let may_begin = large.rows_begun < PIECES_TRIES_MAX;
+            let may_begin = large.attempt_count < PIECES_TRIES_MAX;
             let kind = may_begin.then(|| partition.begin_pieces(large.db, &large.key, &self.limits)).flatten();
             let Some(kind) = kind else { return self.add_key(partition, large.db, &large.key) };
-            (large.kind, large.rows_begun) = (kind, large.rows_begun + 1);
+            (large.kind, large.attempt_count) = (kind, large.attempt_count + 1);
         }
         self.piece.clear();
         match partition.next_piece(large.db, &self.limits, &mut self.piece) {
-            Piece::Broken => {
-                put_head(&mut self.body, large.db, large.kind, FORM_BROKEN, &large.key);
+            Piece::Aborted => {
+                put_head(&mut self.body, large.db, large.kind, FORM_ABORTED, &large.key);
                 self.large.push(Large { piece_count: 0, ..large });
             }
             Piece::More => {
@@ -373,13 +373,13 @@ pub fn load_from<E: From<Refusal>>(
     }
     partition.set_db_map(header.db_map);
     source.skip(HEADER_BYTES);
-    let mut loader = Loader { partition, entry_count: 0, row: None };
+    let mut loader = Loader { partition, entry_count: 0, partial: None };
     let mut block_count = 0u32;
     let end = loop {
         let offset = source.offset;
         let damaged = |what| Refusal::from(Damage { offset, what });
         let Some(body) = source.peek_block(block_count)? else {
-            if loader.row.is_some() {
+            if loader.partial.is_some() {
                 return Err(damaged("it ends in the middle of a value").into());
             }
             // Read one extra byte, to detect trailing data.
@@ -483,11 +483,11 @@ struct Loader<'p> {
     partition: &'p mut Partition,
     entry_count: u64,
     /// The value whose pieces are being read.
-    row: Option<Row>,
+    partial: Option<PartialValue>,
 }
 
 /// A value whose last piece has not been read yet.
-struct Row {
+struct PartialValue {
     db: u8,
     kind: Kind,
     key: Vec<u8>,
@@ -512,10 +512,15 @@ impl Loader<'_> {
         match form {
             FORM_PIECE => return self.piece(db, kind, key, reader.bytes()?),
             FORM_WHOLE => return self.whole(db, kind, key, reader),
-            FORM_BROKEN => {
-                return self.row.take().filter(|row| row.db == db && row.key == key).map(drop).ok_or(Truncated);
+            FORM_ABORTED => {
+                return self
+                    .partial
+                    .take()
+                    .filter(|partial| partial.db == db && partial.key == key)
+                    .map(drop)
+                    .ok_or(Truncated);
             }
-            FORM_IMAGE | FORM_HOME if self.row.is_none() => {}
+            FORM_IMAGE | FORM_HOME if self.partial.is_none() => {}
             _ => return Err(Truncated),
         }
         let mut meta = read_properties(reader)?;
@@ -541,23 +546,27 @@ impl Loader<'_> {
     }
 
     fn piece(&mut self, db: u8, kind: Kind, key: &[u8], changes: &[u8]) -> Result<(), Truncated> {
-        let row = match &mut self.row {
-            Some(row) if row.db == db && row.kind == kind && row.key == key => row,
+        let partial = match &mut self.partial {
+            Some(partial) if partial.db == db && partial.kind == kind && partial.key == key => partial,
             Some(_) => return Err(Truncated),
-            none => none.insert(Row { db, kind, key: key.to_vec(), value: Assembly::new(kind)? }),
+            none => none.insert(PartialValue { db, kind, key: key.to_vec(), value: Assembly::new(kind)? }),
         };
-        row.value.add(changes)
+        partial.value.add(changes)
     }
 
     fn whole(&mut self, db: u8, kind: Kind, key: &[u8], reader: &mut Reader<'_>) -> Result<(), Truncated> {
-        let row = self.row.take().filter(|row| row.db == db && row.kind == kind && row.key == key).ok_or(Truncated)?;
+        let partial = self
+            .partial
+            .take()
+            .filter(|partial| partial.db == db && partial.kind == kind && partial.key == key)
+            .ok_or(Truncated)?;
         let meta = read_properties(reader)?;
         let until = Version(reader.varint()?);
         if Version::MAX < until {
             return Err(Truncated);
         }
         if self.partition.loaded_dbs >> db & 1 == 1 {
-            self.partition.restore_pieces(db, key, row.value.finish(), &meta, until);
+            self.partition.restore_pieces(db, key, partial.value.finish(), &meta, until);
         }
         self.entry_count += 1;
         Ok(())

@@ -34,7 +34,7 @@ pub struct Index {
     /// Keys whose value is only in the journal.
     spilled_count: usize,
     /// Keys that own memory outside the slabs.
-    apart_count: usize,
+    external_count: usize,
     /// Heap bytes of the blocks and the boxed values behind them.
     value_bytes: usize,
     /// The number of queues at each scan point; see [`point_of`].
@@ -63,7 +63,7 @@ impl Default for Recent {
     }
 }
 
-fn weight(entry: &Entry) -> usize {
+fn heap_bytes_of(entry: &Entry) -> usize {
     let boxed = match entry.stored() {
         Stored::Boxed(value) => value.bytes(),
         Stored::Inline(_) | Stored::Int(_) | Stored::Spilled => 0,
@@ -75,14 +75,14 @@ fn is_spilled(entry: &Entry) -> bool {
     matches!(entry.stored(), Stored::Spilled)
 }
 
-fn owns_apart(entry: &Entry) -> bool {
-    matches!(entry.stored(), Stored::Boxed(_)) || slab::is_apart(entry.block_bytes())
+fn owns_external_memory(entry: &Entry) -> bool {
+    matches!(entry.stored(), Stored::Boxed(_)) || slab::is_oversized(entry.block_bytes())
 }
 
 impl EntryRef<'_> {
     /// Heap bytes of the entry and its value, without its slot in the table.
     pub fn heap_bytes(&self) -> usize {
-        weight(self)
+        heap_bytes_of(self)
     }
 }
 
@@ -148,8 +148,8 @@ impl Index {
         for block in blocks {
             // SAFETY: blocks in use are those of entries in the table.
             let entry = unsafe { Slot(block.as_ptr() as u64).into_entry() };
-            let is_it = |slot: u64| Slot(slot).address() == block.as_ptr();
-            let place = self.table.find(hash_bytes(entry.key()), is_it).expect("a block in use is an entry's");
+            let is_match = |slot: u64| Slot(slot).address() == block.as_ptr();
+            let place = self.table.find(hash_bytes(entry.key()), is_match).expect("a block in use is an entry's");
             let block_bytes = entry.block_bytes();
             let copy = self.slabs.alloc(block_bytes);
             // SAFETY: the copy is a different block of the same size, and the slot is redirected before the old block
@@ -292,21 +292,21 @@ impl Index {
         let entry = unsafe { Entry::build(key, payload, meta, |block_bytes| self.slabs.alloc(block_bytes)) };
         self.expiring_count += usize::from(meta.expires.is_some());
         self.spilled_count += usize::from(is_spilled(&entry));
-        self.apart_count += usize::from(owns_apart(&entry));
-        self.value_bytes += weight(&entry);
+        self.external_count += usize::from(owns_external_memory(&entry));
+        self.value_bytes += heap_bytes_of(&entry);
         if entry.kind() == Kind::Queue {
-            self.queue_comes(key);
+            self.count_queue(key);
         }
         Slot::own(entry, meta.access)
     }
 
     #[cold]
-    fn queue_comes(&mut self, key: &[u8]) {
+    fn count_queue(&mut self, key: &[u8]) {
         *self.queues.get_or_insert_default().entry(point_of(hash_bytes(key))).or_default() += 1;
     }
 
     #[cold]
-    fn queue_goes(&mut self, key: &[u8]) {
+    fn discount_queue(&mut self, key: &[u8]) {
         let queues = self.queues.as_mut().expect("it was noted when it came");
         let point = point_of(hash_bytes(key));
         let count = queues.get_mut(&point).expect("it was noted when it came");
@@ -321,10 +321,10 @@ impl Index {
     fn discount(&mut self, entry: &Entry) {
         self.expiring_count -= usize::from(entry.expires().is_some());
         self.spilled_count -= usize::from(is_spilled(entry));
-        self.apart_count -= usize::from(owns_apart(entry));
-        self.value_bytes -= weight(entry);
+        self.external_count -= usize::from(owns_external_memory(entry));
+        self.value_bytes -= heap_bytes_of(entry);
         if entry.kind() == Kind::Queue {
-            self.queue_goes(entry.key());
+            self.discount_queue(entry.key());
         }
     }
 
@@ -453,18 +453,18 @@ impl Index {
     }
 
     /// Finds an entry by its hash and a condition, for callers that do not know the key (deadlines).
-    pub fn find_where(&self, hash: u64, is_it: impl Fn(&EntryRef<'_>) -> bool) -> Option<Place> {
+    pub fn find_where(&self, hash: u64, is_match: impl Fn(&EntryRef<'_>) -> bool) -> Option<Place> {
         // SAFETY: as in `look_up`.
         self.table.find(hash, |slot| {
             let entry = unsafe { Slot(slot).entry() };
-            is_it(&entry) && hash_bytes(entry.key()) == hash
+            is_match(&entry) && hash_bytes(entry.key()) == hash
         })
     }
 }
 
 impl Drop for Index {
     fn drop(&mut self) {
-        if self.apart_count == 0 {
+        if self.external_count == 0 {
             return; // Dropping the slabs frees all entries at once.
         }
         let table = std::mem::take(&mut self.table);
@@ -495,7 +495,7 @@ mod tests {
     }
 
     fn totals(index: &Index) -> [usize; 5] {
-        [index.len(), index.expiring_count(), index.apart_count, index.value_bytes(), index.slab_bytes()]
+        [index.len(), index.expiring_count(), index.external_count, index.value_bytes(), index.slab_bytes()]
     }
 
     #[test]
@@ -532,7 +532,7 @@ mod tests {
             assert_eq!((entry.key(), entry.value_bytes(), entry.revision()), (&b"key"[..], bytes, 7));
             assert!(matches!(entry.stored(), Stored::Boxed(Value::Bytes(value)) if value.len() == bytes));
         }
-        assert_eq!((index.len(), index.expiring_count(), index.apart_count), (1, 1, 1));
+        assert_eq!((index.len(), index.expiring_count(), index.external_count), (1, 1, 1));
         assert!(index.remove(place).is_some());
         assert_eq!(totals(&index), [0; 5]);
     }
@@ -732,7 +732,7 @@ mod tests {
         put(&mut index, b"integer", Payload::Int(7));
         put(&mut index, b"large", Payload::Inline(&[1; 5_000]));
         put(&mut index, b"boxed", boxed(5_000));
-        assert_eq!(index.apart_count, 2);
+        assert_eq!(index.external_count, 2);
         drop(index); // Miri and the leak checker say whether anything stayed.
     }
 }

@@ -15,7 +15,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// How long a command waits for a partition before it checks whether it must abort.
-const TURNED_AWAY_AFTER: Duration = Duration::from_millis(10);
+const BUSY_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// After this time, a wait for a partition continues inside the [`LongWait`] hook.
 const LONG_WAIT_AFTER: Duration = Duration::from_millis(50);
 
@@ -34,7 +34,7 @@ pub struct Keyspace {
     /// See [`Keyspace::set_keeps_expired`].
     keeps_expired: AtomicBool,
     /// See [`Keyspace::set_rejects_when_busy`].
-    turns_away: AtomicBool,
+    rejects_when_busy: AtomicBool,
     long_wait: OnceLock<LongWait>,
     interests: AtomicU32,
     listener: OnceLock<Arc<dyn Listener>>,
@@ -60,7 +60,7 @@ impl Keyspace {
             slot_shift: (SLOT_COUNT / partition_count).trailing_zeros(),
             share: ShareState::default(),
             keeps_expired: AtomicBool::new(false),
-            turns_away: AtomicBool::new(false),
+            rejects_when_busy: AtomicBool::new(false),
             long_wait: OnceLock::new(),
             interests: AtomicU32::new(Interests::NONE.bits()),
             listener: OnceLock::new(),
@@ -121,7 +121,7 @@ impl Keyspace {
     }
 
     /// `known`, plus annotation tracking if that has been enabled meanwhile.
-    pub(crate) fn interests_besides(&self, known: Interests) -> Interests {
+    pub(crate) fn refresh_interests(&self, known: Interests) -> Interests {
         if self.interests().follows_annotations() { known.with_annotations() } else { known }
     }
 
@@ -221,27 +221,27 @@ impl Keyspace {
     }
 
     /// As [`Keyspace::lock`], but returns `None` after `timeout`.
-    pub fn lock_within(&self, id: PartitionId, patience: Duration) -> Option<MutexGuard<'_, Partition>> {
-        self.partitions[id.index()].0.try_lock_for(patience)
+    pub fn lock_within(&self, id: PartitionId, timeout: Duration) -> Option<MutexGuard<'_, Partition>> {
+        self.partitions[id.index()].0.try_lock_for(timeout)
     }
 
     /// As [`Keyspace::lock`], but returns `None` if it has to wait while [`Keyspace::set_rejects_when_busy`] is on.
     #[inline]
-    pub(crate) fn lock_or_give_up(&self, id: PartitionId) -> Option<MutexGuard<'_, Partition>> {
+    pub(crate) fn lock_unless_busy(&self, id: PartitionId) -> Option<MutexGuard<'_, Partition>> {
         match self.try_lock(id) {
             Some(guard) => Some(guard),
-            None => self.wait_or_give_up(id),
+            None => self.wait_unless_busy(id),
         }
     }
 
     #[cold]
-    fn wait_or_give_up(&self, id: PartitionId) -> Option<MutexGuard<'_, Partition>> {
+    fn wait_unless_busy(&self, id: PartitionId) -> Option<MutexGuard<'_, Partition>> {
         env::waiting(Wait::Lock, || {
             loop {
-                if let Some(guard) = self.partitions[id.index()].0.try_lock_for(TURNED_AWAY_AFTER) {
+                if let Some(guard) = self.partitions[id.index()].0.try_lock_for(BUSY_CHECK_INTERVAL) {
                     return Some(guard);
                 }
-                if self.turns_away.load(Ordering::Relaxed) {
+                if self.rejects_when_busy.load(Ordering::Relaxed) {
                     return None;
                 }
             }
@@ -249,8 +249,8 @@ impl Keyspace {
     }
 
     /// Sets whether commands fail instead of waiting for a locked partition. This is on while a slow script runs.
-    pub fn set_rejects_when_busy(&self, turns_away: bool) {
-        self.turns_away.store(turns_away, Ordering::Relaxed);
+    pub fn set_rejects_when_busy(&self, rejects_when_busy: bool) {
+        self.rejects_when_busy.store(rejects_when_busy, Ordering::Relaxed);
     }
 
     /// Locks one partition if it is free.

@@ -124,7 +124,7 @@ pub struct Partition {
     pub(crate) dbs: Vec<Db>,
     db_map: [u8; DB_COUNT],
     garbage: Vec<Garbage>,
-    ended: ExpiredCounts,
+    expired: ExpiredCounts,
     /// During recovery: the keys that were loaded from pieces, each with the version up to which it is kept even if it
     /// is empty. See `pieces.rs`.
     settling: BTreeMap<(u8, Vec<u8>), Version>,
@@ -157,7 +157,7 @@ pub struct Partition {
 impl Db {
     /// Removes the bookkeeping for an entry: its deadlines, its live bytes, and any checkpoint of it in pieces.
     fn forget(&mut self, hash: u64, place: Place) {
-        self.break_pieces(hash);
+        self.abort_pieces(hash);
         let entry = self.index.entry(place);
         let (expires, fields) = (entry.expires(), fields_deadline(entry.stored()));
         let (home, bytes) = (entry.home(), home_bytes(&entry));
@@ -169,7 +169,7 @@ impl Db {
 
     /// Aborts writing the key with this hash in pieces, because its value is about to be replaced or removed.
     #[inline]
-    fn break_pieces(&mut self, hash: u64) {
+    fn abort_pieces(&mut self, hash: u64) {
         if self.in_pieces.as_ref().is_some_and(|row| row.is_of_hash(hash)) {
             self.in_pieces = None;
         }
@@ -209,7 +209,7 @@ impl Partition {
             dbs: (0..PHYSICAL_DB_COUNT).map(|_| Db::default()).collect(),
             db_map: std::array::from_fn(|db| db as u8),
             garbage: Vec::new(),
-            ended: ExpiredCounts::default(),
+            expired: ExpiredCounts::default(),
             settling: BTreeMap::new(),
             revealed: Position::ZERO,
             waiting: Waiting::default(),
@@ -229,8 +229,8 @@ impl Partition {
     /// Empties the partition before it is reloaded. Keeps its waiters, its counters and `is_closed`.
     pub fn reset(&mut self) {
         let waiting = std::mem::take(&mut self.waiting);
-        let Partition { id, ended, accounted_bytes, is_closed, .. } = *self;
-        *self = Partition { ended, waiting, accounted_bytes, is_closed, ..Partition::new(id) };
+        let Partition { id, expired, accounted_bytes, is_closed, .. } = *self;
+        *self = Partition { expired, waiting, accounted_bytes, is_closed, ..Partition::new(id) };
     }
 
     /// Its number.
@@ -395,7 +395,7 @@ impl Partition {
                 let old = this.index.entry(place).meta();
                 this.forget(hash, place);
                 let revision = if has_expired(old.expires, stamp.time) {
-                    self.ended.key_count += 1;
+                    self.expired.key_count += 1;
                     1
                 } else {
                     old.revision.wrapping_add(u32::from(old.version != stamp.version)).max(1)
@@ -426,7 +426,7 @@ impl Partition {
         let hash = hash_bytes(key);
         let this = &mut self.dbs[usize::from(db)];
         let Some(place) = this.index.find(hash, key) else { return Applied::default() };
-        let ended = has_expired(this.index.entry(place).expires(), stamp.time);
+        let expired = has_expired(this.index.entry(place).expires(), stamp.time);
         this.forget(hash, place);
         let value = this.index.remove(place);
         self.note_gone(db, key, value.as_deref());
@@ -434,8 +434,8 @@ impl Partition {
             self.name_keys.remove(key);
         }
         self.discard(value);
-        self.ended.key_count += u64::from(ended);
-        Applied { added: 0, removed: u64::from(!ended) }
+        self.expired.key_count += u64::from(expired);
+        Applied { added: 0, removed: u64::from(!expired) }
     }
 
     /// Finds a key. If it has expired at the batch's time, deletes it and returns `None`.

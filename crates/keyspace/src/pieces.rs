@@ -119,7 +119,7 @@ pub enum Piece {
         until: Version,
     },
     /// The earlier pieces must be discarded: the key was deleted, replaced or spilled.
-    Broken,
+    Aborted,
 }
 
 /// A value that is being written in pieces.
@@ -191,16 +191,16 @@ impl Partition {
     /// # Cost
     /// Bounded by `limits`, with two exceptions: an element is never split, and all groups of a stream are one piece.
     pub fn next_piece(&mut self, db: u8, limits: &PieceLimits, out: &mut Vec<u8>) -> Piece {
-        let Some(mut row) = self.dbs[usize::from(db)].in_pieces.take() else { return Piece::Broken };
-        let place = self.index(db).find(row.hash, &row.key).expect("a key that goes takes its row along");
+        let Some(mut pending) = self.dbs[usize::from(db)].in_pieces.take() else { return Piece::Aborted };
+        let place = self.index(db).find(pending.hash, &pending.key).expect("a key that goes takes its row along");
         let entry = self.index(db).entry(place);
         let Stored::Boxed(value) = entry.stored() else { unreachable!("a value that is spilled takes its row along") };
-        let is_last = match (value, &mut row.next) {
+        let is_last = match (value, &mut pending.next) {
             (Value::Hash(hash), Next::Cursor(cursor)) => put_hash(hash, cursor, limits, out),
             (Value::Set(set), Next::Cursor(cursor)) => put_set(set, cursor, limits, out),
             (Value::SortedSet(set), Next::Member(last)) => put_sorted_set(set, last, limits, out),
             (Value::List(list), Next::List(written)) => {
-                row.meta = Meta { home: Home::NONE, ..entry.meta() };
+                pending.meta = Meta { home: Home::NONE, ..entry.meta() };
                 put_list(list, written, limits, out)
             }
             (Value::Stream(stream), Next::Stream { from, is_first, counters }) => {
@@ -213,9 +213,9 @@ impl Partition {
             _ => unreachable!("a value that is replaced takes its row along"),
         };
         if is_last {
-            return Piece::Last { meta: row.meta, until: self.version() };
+            return Piece::Last { meta: pending.meta, until: self.version() };
         }
-        self.dbs[usize::from(db)].in_pieces = Some(row);
+        self.dbs[usize::from(db)].in_pieces = Some(pending);
         Piece::More
     }
 
@@ -236,9 +236,11 @@ impl Partition {
     fn note_change_of_written(&mut self, db: u8, key: &[u8], change: &ListChange<'_>) {
         let Some(place) = self.find(db, key) else { return };
         let this = &mut self.dbs[usize::from(db)];
-        let Some(row) = this.in_pieces.as_mut().filter(|row| *row.key == *key) else { return };
+        let Some(pending) = this.in_pieces.as_mut().filter(|pending| *pending.key == *key) else { return };
         let entry = this.index.entry(place);
-        let (Stored::Boxed(Value::List(list)), Next::List(written)) = (entry.stored(), &mut row.next) else { return };
+        let (Stored::Boxed(Value::List(list)), Next::List(written)) = (entry.stored(), &mut pending.next) else {
+            return;
+        };
         written.note(list.len(), change);
         if WAITING_BYTES_MAX < written.waiting.len() {
             this.in_pieces = None;
@@ -397,7 +399,7 @@ fn put_stream(
 pub(crate) struct Assembly {
     kind: Kind,
     /// A scratch partition that holds only this value.
-    bench: Box<Partition>,
+    scratch: Box<Partition>,
 }
 
 impl Assembly {
@@ -409,10 +411,10 @@ impl Assembly {
         if matches!(kind, Kind::String | Kind::Run) {
             return Err(Truncated);
         }
-        let mut assembly = Assembly { kind, bench: Box::new(Partition::new(PartitionId(0))) };
-        assembly.bench.put_value(0, NAMELESS, Value::empty(kind), &Assembly::stamp());
+        let mut assembly = Assembly { kind, scratch: Box::new(Partition::new(PartitionId(0))) };
+        assembly.scratch.put_value(0, NAMELESS, Value::empty(kind), &Assembly::stamp());
         // Keep the key while it is empty: a queue without jobs still has counters, and they come last.
-        assembly.bench.keep_empty(0, NAMELESS);
+        assembly.scratch.keep_empty(0, NAMELESS);
         Ok(assembly)
     }
 
@@ -440,15 +442,15 @@ impl Assembly {
             if !is_of_kind || db != 0 || effect.key() != Some(NAMELESS) {
                 return Err(Truncated);
             }
-            self.bench.apply(0, &effect, &Assembly::stamp())?;
-            drop(self.bench.take_garbage());
+            self.scratch.apply(0, &effect, &Assembly::stamp())?;
+            drop(self.scratch.take_garbage());
         }
         Ok(())
     }
 
     /// The value.
     pub(crate) fn finish(mut self) -> Value {
-        self.bench.take_value(0, NAMELESS).map_or_else(|| Value::empty(self.kind), |value| *value)
+        self.scratch.take_value(0, NAMELESS).map_or_else(|| Value::empty(self.kind), |value| *value)
     }
 }
 

@@ -48,7 +48,7 @@ impl Keyspace {
     /// bucket has none, prefetches the second bucket of the chain instead. Returns whether a third step is needed.
     #[inline]
     pub fn prefetch_entry(&self, ahead: Ahead, db: DbId) -> bool {
-        self.with_table(ahead, db, |table| prefetch_behind(table, ahead.hash, prefetch_entry_at)).unwrap_or(false)
+        self.with_table(ahead, db, |table| prefetch_candidates(table, ahead.hash, prefetch_entry_at)).unwrap_or(false)
     }
 
     /// Third step: prefetches the entries in the second bucket whose tags match the key.
@@ -70,7 +70,7 @@ impl Keyspace {
 /// Prefetches the slots of the first bucket that may match, or the second bucket if there are none. Returns whether it
 /// was the second bucket.
 #[inline]
-fn prefetch_behind(table: &Table, hash: u64, prefetch_slot: impl Fn(u64)) -> bool {
+fn prefetch_candidates(table: &Table, hash: u64, prefetch_slot: impl Fn(u64)) -> bool {
     let mut has_candidates = false;
     for slot in table.candidates(hash, ChainLevel::First) {
         has_candidates = true;
@@ -174,7 +174,7 @@ impl LookAhead {
             if let Within::Table(table) = value.within() {
                 let mut far = 0_u64;
                 for (index, hash) in elements.iter().enumerate() {
-                    far |= u64::from(prefetch_behind(table, *hash, prefetch_slot)) << (index % 64);
+                    far |= u64::from(prefetch_candidates(table, *hash, prefetch_slot)) << (index % 64);
                 }
                 while far != 0 {
                     let hash = elements[far.trailing_zeros() as usize];
@@ -197,7 +197,7 @@ impl LookAhead {
             let Some(partition) = keyspace.try_lock(ahead.partition) else { continue };
             let index = partition.index(partition.physical(db));
             let [first, second] =
-                [ChainLevel::First, ChainLevel::Second].map(|link| index.table().candidates(ahead.hash, link));
+                [ChainLevel::First, ChainLevel::Second].map(|level| index.table().candidates(ahead.hash, level));
             for slot in first.chain(second) {
                 // SAFETY: the slot came from the index's table, and the partition is locked.
                 if let Stored::Boxed(value) = unsafe { index.entry_of_slot(slot) }.stored() {

@@ -49,12 +49,12 @@ pub enum Order<'v> {
     /// must be consecutive; anything else is an error.
     Complete {
         /// For each partition, its version at the start of its checkpoint.
-        shown: &'v [Version],
+        checkpointed: &'v [Version],
     },
     /// As `Complete`, after a repair discarded records: versions may skip ahead.
     Salvaged {
         /// For each partition, its version at the start of its checkpoint.
-        shown: &'v [Version],
+        checkpointed: &'v [Version],
     },
     /// The journal of a cluster member: versions may skip ahead, and batches may repeat.
     Replicated,
@@ -63,12 +63,12 @@ pub enum Order<'v> {
 impl Order<'_> {
     /// Whether to apply the batch. Returns `false` if `partition` already includes it.
     fn admits(self, partition: &Partition, batch: &Batch<'_>) -> Result<bool, ReplayError> {
-        let (shown, may_skip) = match self {
-            Order::Complete { shown } => (shown[batch.partition.index()], false),
-            Order::Salvaged { shown } => (shown[batch.partition.index()], true),
+        let (checkpointed, may_skip) = match self {
+            Order::Complete { checkpointed } => (checkpointed[batch.partition.index()], false),
+            Order::Salvaged { checkpointed } => (checkpointed[batch.partition.index()], true),
             Order::Replicated => (partition.version(), true),
         };
-        if batch.version <= shown {
+        if batch.version <= checkpointed {
             return Ok(false);
         }
         let expected = partition.version().next();
@@ -344,8 +344,9 @@ impl Partition {
             if let Some(key) = effect.key() {
                 let id = (db, hash_bytes(key));
                 if !touched.contains(&id) {
-                    let shown = self.index(db).find(id.1, key).map(|place| self.index(db).entry(place).version());
-                    if shown.is_some_and(|version| version >= stamp.version) {
+                    let checkpointed =
+                        self.index(db).find(id.1, key).map(|place| self.index(db).entry(place).version());
+                    if checkpointed.is_some_and(|version| version >= stamp.version) {
                         continue;
                     }
                     if !is_only {
@@ -468,19 +469,19 @@ mod tests {
     #[test]
     fn a_node_alone_refuses_gaps_and_repetitions_and_changes_nothing() {
         let put = effects(|out| put_string(out, 0, b"a", None, b"v"));
-        let shown = [Version(0), Version(0)];
+        let checkpointed = [Version(0), Version(0)];
         let keyspace = Keyspace::new(2);
-        replay(&keyspace, Order::Complete { shown: &shown }, &[batch(ONE, 1, &put)]).unwrap();
+        replay(&keyspace, Order::Complete { checkpointed: &checkpointed }, &[batch(ONE, 1, &put)]).unwrap();
         let before = dump(&keyspace);
         let refusal = |order, version| {
             let refused = replay(&keyspace, order, &[batch(ONE, 2, &put), batch(OTHER, version, &put)]);
             refused.err().map(|error| error.to_string())
         };
-        let gap = refusal(Order::Complete { shown: &shown }, 3);
+        let gap = refusal(Order::Complete { checkpointed: &checkpointed }, 3);
         assert_eq!(gap.as_deref(), Some("partition 1 has a batch of version 3 where 1 should follow"));
         assert_eq!(dump(&keyspace), before, "the partition in order was not changed either");
-        assert_eq!(refusal(Order::Salvaged { shown: &shown }, 3), None, "a repair left gaps");
-        let repeated = replay(&keyspace, Order::Salvaged { shown: &shown }, &[batch(ONE, 1, &put)]);
+        assert_eq!(refusal(Order::Salvaged { checkpointed: &checkpointed }, 3), None, "a repair left gaps");
+        let repeated = replay(&keyspace, Order::Salvaged { checkpointed: &checkpointed }, &[batch(ONE, 1, &put)]);
         assert!(matches!(repeated, Err(ReplayError::OutOfOrder { .. })));
     }
 
@@ -489,7 +490,7 @@ mod tests {
         let keyspace = Keyspace::new(2);
         let put = effects(|out| put_string(out, 0, b"a", None, b"v"));
         keyspace.lock(ONE).set_version(Version(5));
-        let order = Order::Complete { shown: &[Version(5), Version(0)] };
+        let order = Order::Complete { checkpointed: &[Version(5), Version(0)] };
         replay(&keyspace, order, &[batch(ONE, 5, &put), batch(OTHER, 1, &put)]).unwrap();
         assert!(keyspace.lock(ONE).find(0, b"a").is_none());
         assert!(keyspace.lock(OTHER).find(0, b"a").is_some());

@@ -100,7 +100,7 @@ pub fn taken_bytes(block_bytes: usize) -> usize {
 
 /// Whether a block of this size comes from the global allocator, so that dropping a [`Slabs`] does not free it.
 #[inline]
-pub fn is_apart(block_bytes: usize) -> bool {
+pub fn is_oversized(block_bytes: usize) -> bool {
     BLOCK_BYTES_MAX < block_bytes
 }
 
@@ -300,7 +300,7 @@ impl Slabs {
     /// No lock, except when another slab is needed: for one block in dozens.
     #[inline]
     pub fn alloc(&mut self, block_bytes: usize) -> NonNull<u8> {
-        let Some(class) = class_of(block_bytes) else { return alloc_apart(block_bytes) };
+        let Some(class) = class_of(block_bytes) else { return alloc_oversized(block_bytes) };
         let slab = match self.partial.get(class) {
             Some(Some(slab)) => *slab,
             _ => self.grow(class),
@@ -336,8 +336,8 @@ impl Slabs {
     #[inline]
     pub unsafe fn free(&mut self, block: NonNull<u8>, block_bytes: usize) {
         let Some(class) = class_of(block_bytes) else {
-            // SAFETY: larger blocks came from `alloc_apart`, by the same test; the caller guarantees the rest.
-            return unsafe { free_apart(block, block_bytes) };
+            // SAFETY: larger blocks came from `alloc_oversized`, by the same test; the caller guarantees the rest.
+            return unsafe { free_oversized(block, block_bytes) };
         };
         let slab = Slab::of(block);
         // SAFETY: the block is ours, so its slab is; no other reference to this head is alive.
@@ -486,13 +486,13 @@ impl Drop for Slabs {
     }
 }
 
-fn apart_layout(block_bytes: usize) -> Layout {
+fn oversized_layout(block_bytes: usize) -> Layout {
     Layout::from_size_align(block_bytes, WORD_BYTES).expect("a block's size is bounded by STRING_BYTES_MAX")
 }
 
 #[cold]
-fn alloc_apart(block_bytes: usize) -> NonNull<u8> {
-    let layout = apart_layout(block_bytes);
+fn alloc_oversized(block_bytes: usize) -> NonNull<u8> {
+    let layout = oversized_layout(block_bytes);
     // SAFETY: only blocks larger than BLOCK_BYTES_MAX come here.
     NonNull::new(unsafe { alloc(layout) }).unwrap_or_else(|| handle_alloc_error(layout))
 }
@@ -500,9 +500,9 @@ fn alloc_apart(block_bytes: usize) -> NonNull<u8> {
 /// # Safety
 /// As for [`Slabs::free`].
 #[cold]
-unsafe fn free_apart(block: NonNull<u8>, block_bytes: usize) {
-    // SAFETY: the caller guarantees that the block came from `alloc_apart` for this size.
-    unsafe { dealloc(block.as_ptr(), apart_layout(block_bytes)) }
+unsafe fn free_oversized(block: NonNull<u8>, block_bytes: usize) {
+    // SAFETY: the caller guarantees that the block came from `alloc_oversized` for this size.
+    unsafe { dealloc(block.as_ptr(), oversized_layout(block_bytes)) }
 }
 
 #[cfg(test)]

@@ -258,19 +258,19 @@ impl Table {
         chunks.at_mut(at.index())
     }
 
-    /// The place of the entry with this hash that satisfies `is_it`.
+    /// The place of the entry with this hash that satisfies `is_match`.
     ///
     /// # Cost
-    /// One cache line for nearly every chain, and one call of `is_it` for each matching tag (1 in 128 matches by
+    /// One cache line for nearly every chain, and one call of `is_match` for each matching tag (1 in 128 matches by
     /// chance).
     #[inline]
-    pub fn find(&self, hash: u64, is_it: impl FnMut(u64) -> bool) -> Option<Place> {
-        self.find_slot(hash, is_it).map(|(place, _)| place)
+    pub fn find(&self, hash: u64, is_match: impl FnMut(u64) -> bool) -> Option<Place> {
+        self.find_slot(hash, is_match).map(|(place, _)| place)
     }
 
     /// As [`Table::find`], with the slot.
     #[inline]
-    pub fn find_slot(&self, hash: u64, mut is_it: impl FnMut(u64) -> bool) -> Option<(Place, u64)> {
+    pub fn find_slot(&self, hash: u64, mut is_match: impl FnMut(u64) -> bool) -> Option<(Place, u64)> {
         if self.count == 0 {
             return None;
         }
@@ -281,7 +281,7 @@ impl Table {
             let mut found = matches(bucket.tags, tag);
             while found != 0 {
                 let slot = (found.trailing_zeros() / 8) as usize;
-                if slot < bucket.slots_used_max() && bucket.tags[slot] == tag && is_it(bucket.slots[slot]) {
+                if slot < bucket.slots_used_max() && bucket.tags[slot] == tag && is_match(bucket.slots[slot]) {
                     return Some((Place { bucket: at, slot: slot as u8 }, bucket.slots[slot]));
                 }
                 found &= found - 1;
@@ -311,9 +311,9 @@ impl Table {
 
     /// The slots of one bucket of `hash`'s chain whose tags match, so that the caller can prefetch what they point to.
     #[inline]
-    pub fn candidates(&self, hash: u64, link: ChainLevel) -> impl Iterator<Item = u64> + '_ {
+    pub fn candidates(&self, hash: u64, level: ChainLevel) -> impl Iterator<Item = u64> + '_ {
         let tag = tag_of(hash);
-        let bucket = self.link_of(hash, link).unwrap_or(&Bucket::EMPTY);
+        let bucket = self.bucket_of(hash, level).unwrap_or(&Bucket::EMPTY);
         let mut found = matches(bucket.tags, tag);
         std::iter::from_fn(move || {
             while found != 0 {
@@ -328,9 +328,9 @@ impl Table {
     }
 
     #[inline]
-    fn link_of(&self, hash: u64, link: ChainLevel) -> Option<&Bucket> {
+    fn bucket_of(&self, hash: u64, level: ChainLevel) -> Option<&Bucket> {
         let first = (self.count != 0).then(|| self.main.at(self.address(hash)))?;
-        match link {
+        match level {
             ChainLevel::First => Some(first),
             ChainLevel::Second => first.child().map(|child| self.children.at(child as usize)),
         }
@@ -339,8 +339,8 @@ impl Table {
     /// The address of a cache line that [`Table::find`] of `hash` will read, for prefetching. To find the second
     /// bucket, the first one is read.
     #[inline]
-    pub fn line_of(&self, hash: u64, link: ChainLevel) -> Option<*const u8> {
-        self.link_of(hash, link).map(|bucket| std::ptr::from_ref(bucket).cast())
+    pub fn line_of(&self, hash: u64, level: ChainLevel) -> Option<*const u8> {
+        self.bucket_of(hash, level).map(|bucket| std::ptr::from_ref(bucket).cast())
     }
 
     /// Adds an entry that is absent. `hash_of` returns the hash of a slot's entry.
@@ -558,8 +558,8 @@ mod tests {
         let table = filled(COUNT);
         let mut found_count = [0, 0];
         for slot in 1..=COUNT {
-            for (found, link) in found_count.iter_mut().zip([ChainLevel::First, ChainLevel::Second]) {
-                let candidates: Vec<u64> = table.candidates(hash_of(slot), link).collect();
+            for (found, level) in found_count.iter_mut().zip([ChainLevel::First, ChainLevel::Second]) {
+                let candidates: Vec<u64> = table.candidates(hash_of(slot), level).collect();
                 assert!(candidates.iter().all(|other| (1..=COUNT).contains(other)), "{candidates:?}");
                 *found += u64::from(candidates.contains(&slot));
             }

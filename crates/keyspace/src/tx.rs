@@ -238,7 +238,7 @@ impl<'a> Tx<'a> {
         spare: &'a mut Vec<u8>,
     ) -> Result<Tx<'a>, BeginError> {
         let lock = |id| {
-            let guard = keyspace.lock_or_give_up(id).ok_or(BeginError::Busy)?;
+            let guard = keyspace.lock_unless_busy(id).ok_or(BeginError::Busy)?;
             if guard.is_closed && needs() == Needs::Leader { Err(BeginError::NotLeader) } else { Ok(guard) }
         };
         let parts = Self::lock(ids, lock)?;
@@ -593,9 +593,9 @@ impl<'a> Tx<'a> {
     }
 
     fn change_physical(&mut self, part: usize, db: u8, encode: impl FnOnce(&mut Vec<u8>, u8)) -> Applied {
-        self.parts[part].join_apart();
+        self.parts[part].attach_value();
         let start = self.parts[part].effects.len();
-        let applied = self.change_alone(part, |out| encode(out, db));
+        let applied = self.change_unannotated(part, |out| encode(out, db));
         if self.interests.follows_annotations() {
             self.follow(part, db, start);
         }
@@ -603,7 +603,7 @@ impl<'a> Tx<'a> {
     }
 
     /// As [`Tx::change_in`], but does not update annotations.
-    fn change_alone(&mut self, part: usize, encode: impl FnOnce(&mut Vec<u8>)) -> Applied {
+    fn change_unannotated(&mut self, part: usize, encode: impl FnOnce(&mut Vec<u8>)) -> Applied {
         let stamp = self.stamp(part);
         let part = &mut self.parts[part];
         part.begin_effect(self.spare);
@@ -690,7 +690,7 @@ impl<'a> Tx<'a> {
     /// Changes libraries or the catalog, without notifications.
     pub(crate) fn change_library(&mut self, encode: impl FnOnce(&mut Vec<u8>)) {
         let part = self.position_of(LIBRARY_PARTITION).expect("who changes libraries has locked them");
-        self.change_alone(part, encode);
+        self.change_unannotated(part, encode);
     }
 
     fn ensure_all(&self) {

@@ -166,7 +166,7 @@ impl Value {
     pub fn is_empty_collection(&self) -> bool {
         match self {
             Value::Bytes(_) | Value::Stream(_) => false,
-            Value::Queue(queue) => queue.is_void(),
+            Value::Queue(queue) => queue.is_blank(),
             Value::Run(run) => run.is_empty(),
             Value::Hash(hash) => hash.is_empty(),
             Value::List(list) => list.is_empty(),

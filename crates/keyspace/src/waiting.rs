@@ -72,7 +72,7 @@ impl<'k> Offer<'k> {
     /// The state of the key with this entry.
     pub fn of(entry: &EntryRef<'k>) -> Offer<'k> {
         if let Stored::Boxed(Value::Queue(queue)) = entry.stored() {
-            let gives = !queue.is_empty() && !queue.settings().holds_jobs();
+            let gives = !queue.is_empty() && !queue.settings().is_delivery_paused();
             return Offer { kind: gives.then_some(Kind::Queue), queue: Some(queue) };
         }
         Offer { kind: Some(entry.kind()), queue: None }

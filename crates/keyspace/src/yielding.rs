@@ -16,12 +16,12 @@ const ELEMENTS_PER_TURN: u32 = 2048;
 thread_local! {
     /// Elements left until the next pause. None on a thread that does not pause.
     static LEFT: Cell<Option<u32>> = const { Cell::new(None) };
-    static GIVE_WAY: RefCell<Box<dyn Fn()>> = RefCell::new(Box::new(|| ()));
+    static YIELD_CPU: RefCell<Box<dyn Fn()>> = RefCell::new(Box::new(|| ()));
 }
 
 /// Makes this thread call `yield_cpu` regularly while it frees large collections.
-pub fn yield_while_freeing(give_way: impl Fn() + 'static) {
-    GIVE_WAY.set(Box::new(give_way));
+pub fn yield_while_freeing(yield_cpu: impl Fn() + 'static) {
+    YIELD_CPU.set(Box::new(yield_cpu));
     LEFT.set(Some(ELEMENTS_PER_TURN));
 }
 
@@ -31,7 +31,7 @@ pub(crate) fn before_each() {
     match LEFT.get() {
         None => {}
         Some(0) => {
-            GIVE_WAY.with_borrow(|give_way| give_way());
+            YIELD_CPU.with_borrow(|yield_cpu| yield_cpu());
             LEFT.set(Some(ELEMENTS_PER_TURN - 1));
         }
         Some(left) => LEFT.set(Some(left - 1)),

@@ -155,7 +155,7 @@ impl Memory {
 
 /// Whether the entry is a queue with job bodies that can be spilled.
 fn has_heavy_jobs(entry: &EntryRef<'_>) -> bool {
-    matches!(entry.stored(), Stored::Boxed(Value::Queue(queue)) if queue.heavy().is_some())
+    matches!(entry.stored(), Stored::Boxed(Value::Queue(queue)) if queue.spillable().is_some())
 }
 
 /// How good a victim an entry is; higher is better. `None`: it must stay.

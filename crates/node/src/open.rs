@@ -530,7 +530,11 @@ impl Replay for Replayer<'_> {
             return Ok(entries.add_record(record)?);
         }
         let shown = &*self.start_versions;
-        let order = if self.is_salvaged { Order::Salvaged { shown } } else { Order::Complete { shown } };
+        let order = if self.is_salvaged {
+            Order::Salvaged { checkpointed: shown }
+        } else {
+            Order::Complete { checkpointed: shown }
+        };
         let mut fetch = |wanted: &Spilled| fetch::read_offline(&self.offline, wanted);
         replay_record(self.keyspace, at, record, order, &mut fetch, &mut self.garbage)?;
         self.garbage.clear();

@@ -503,7 +503,9 @@ fn take_from(call: &mut Call<'_>, key: &[u8], worker: &[u8], bytes_max: usize, c
     let since = credit.as_ref().and_then(|credit| credit.available_since());
     // Only messages that need an acknowledgement count towards a prefetch limit.
     let shared = credit.as_ref().map(|credit| &credit.messages).filter(|_| 0 < count);
-    let Some(queue) = call.tx.queue(key)?.filter(|queue| !queue.settings().holds_jobs()) else { return Ok(false) };
+    let Some(queue) = call.tx.queue(key)?.filter(|queue| !queue.settings().is_delivery_paused()) else {
+        return Ok(false);
+    };
     let count_max = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX).min(TAKEN_MAX);
     let count_max = shared.map_or(count_max, |shared| count_max.min(shared.get().max(1) as usize));
     let (mut taken, mut bytes, mut expired_count) = (Vec::new(), 0, 0);
@@ -701,7 +703,7 @@ fn find_excess(queue: &Queue, limits: &CutLimits, now: TimeMs) -> (Vec<(JobNumbe
             next = next_look(expires, behind, now);
             break;
         }
-        if is_offered(&job, limits.available_since, now) && !queue.settings().holds_jobs() {
+        if is_offered(&job, limits.available_since, now) && !queue.settings().is_delivery_paused() {
             next = now.0 + OFFER_LOOK_MS;
             break;
         }

@@ -107,7 +107,7 @@ fn grab(call: &mut Call<'_>) -> Result<Flow, Error> {
             Ok(None) | Err(Stop::WrongType) => None,
             Err(stop) => return Err(stop.into()),
         };
-        let Some(queue) = queue.filter(|queue| !queue.settings().holds_jobs()) else { continue };
+        let Some(queue) = queue.filter(|queue| !queue.settings().is_delivery_paused()) else { continue };
         let line = queue.waiting_jobs().take(EXPIRED_MAX).filter_map(|number| queue.job(number));
         let Some(next) = line.into_iter().find(|job| is_current(job.options.expires, now)) else { continue };
         if best.as_ref().is_none_or(|best| best.priority < next.priority) {

@@ -218,7 +218,7 @@ fn get(call: &mut Call<'_>) -> Result<Answered, Error> {
     let now = call.now();
     call.tx.queue_catch_up(key, OVERDUE_MAX)?;
     let Some(queue) = call.tx.queue(key)? else { return Ok(Err(NO_QUEUE)) };
-    if queue.settings().holds_jobs() {
+    if queue.settings().is_delivery_paused() {
         return Ok(Err(ABSENT));
     }
     let is_next = |job: &Job<'_>| is_current(job.options.expires, now);
@@ -416,7 +416,7 @@ fn wait(call: &mut Call<'_>) -> Result<Flow, Error> {
             }
         }
     } else if let Ok(Some(queue)) = call.tx.queue(key)
-        && !queue.settings().holds_jobs()
+        && !queue.settings().is_delivery_paused()
         && queue.waiting_jobs().filter_map(|number| queue.job(number)).any(|job| is_current(job.options.expires, now))
     {
         found = Some((DONE, queue.len() as u64));

@@ -125,7 +125,7 @@ fn pause(call: &mut Call<'_>) -> Result<Flow, Error> {
 
 /// What is paused, as PAUSE and QSTAT say it.
 pub(super) fn pause_name(settings: &Settings) -> &'static [u8] {
-    match (settings.refuses_jobs(), settings.holds_jobs()) {
+    match (settings.refuses_jobs(), settings.is_delivery_paused()) {
         (false, false) => b"none",
         (true, false) => b"in",
         (false, true) => b"out",

@@ -139,7 +139,9 @@ fn take(call: &mut Call<'_>) -> Result<Flow, Error> {
 /// Gives out the next jobs of a queue. Returns whether there were any.
 pub(super) fn take_from(call: &mut Call<'_>, key: &[u8], take: &Take<'_>) -> Result<bool, Error> {
     let now = call.now();
-    let Some(queue) = call.tx.queue(key)?.filter(|queue| !queue.settings().holds_jobs()) else { return Ok(false) };
+    let Some(queue) = call.tx.queue(key)?.filter(|queue| !queue.settings().is_delivery_paused()) else {
+        return Ok(false);
+    };
     let mut taken = Vec::new();
     let mut expired_count = 0;
     for job in queue.waiting_jobs().filter_map(|number| queue.job(number)) {

@@ -360,7 +360,7 @@ impl Node {
         for segment in self.journal.segments() {
             let mut replay = |at: Position, record: &Record<'_>| {
                 let record = Record { head: bend(record.head), ..*record };
-                let order = Order::Complete { shown: &shown };
+                let order = Order::Complete { checkpointed: &shown };
                 Ok(replay_record(&keyspace, at, &record, order, &mut fetch, &mut Vec::new())?)
             };
             self.journal.scan_segment(segment.id, &mut replay).expect("the journal is sound");

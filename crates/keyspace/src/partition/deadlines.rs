@@ -92,18 +92,18 @@ impl Partition {
     /// Proportional to the expired keys that are not removed yet.
     pub fn key_count(&self, db: u8, now: TimeMs) -> usize {
         let db = &self.dbs[usize::from(db)];
-        let ended = db.deadlines.iter().take_while(|deadline| deadline.at <= now);
-        db.index.len() - ended.filter(|deadline| deadline.expiring == Expiring::Key).count()
+        let expired = db.deadlines.iter().take_while(|deadline| deadline.at <= now);
+        db.index.len() - expired.filter(|deadline| deadline.expiring == Expiring::Key).count()
     }
 
     /// The sum of the remaining TTLs in physical database `db`, in milliseconds.
     pub fn time_left_ms(&self, db: u8, now: TimeMs) -> i128 {
         let db = &self.dbs[usize::from(db)];
         let left_ms = |at: TimeMs| i128::from(at.0) - i128::from(now.0);
-        let ended = db.deadlines.iter().take_while(|deadline| deadline.at <= now);
-        let ended_ms: i128 = ended.filter(|one| one.expiring == Expiring::Key).map(|one| left_ms(one.at)).sum();
+        let expired = db.deadlines.iter().take_while(|deadline| deadline.at <= now);
+        let expired_ms: i128 = expired.filter(|one| one.expiring == Expiring::Key).map(|one| left_ms(one.at)).sum();
         let key_count = (db.deadlines.len() - db.field_deadline_count) as i128;
-        db.key_deadlines_ms - key_count * i128::from(now.0) - ended_ms
+        db.key_deadlines_ms - key_count * i128::from(now.0) - expired_ms
     }
 
     /// Number of hashes in physical database `db` with fields that expire.
@@ -113,13 +113,13 @@ impl Partition {
 
     /// How many keys and fields expired and were removed here since the partition was opened.
     pub fn expired_counts(&self) -> ExpiredCounts {
-        self.ended
+        self.expired
     }
 
     /// Counts what a command removed because it set an expiry in the past.
     pub(crate) fn count_expired(&mut self, more: ExpiredCounts) {
-        self.ended.key_count += more.key_count;
-        self.ended.field_count += more.field_count;
+        self.expired.key_count += more.key_count;
+        self.expired.field_count += more.field_count;
     }
 
     /// The earliest deadline.

@@ -49,7 +49,7 @@ impl Partition {
             }
             applied
         });
-        self.ended.field_count += ended_count;
+        self.expired.field_count += ended_count;
         applied
     }
 
@@ -63,7 +63,7 @@ impl Partition {
             }
             applied
         });
-        self.ended.field_count += ended_count;
+        self.expired.field_count += ended_count;
         applied
     }
 
@@ -77,16 +77,16 @@ impl Partition {
             }
             applied
         });
-        self.ended.field_count += ended_count;
+        self.expired.field_count += ended_count;
         applied
     }
 }
 
 /// Removes `field` if it has expired. Returns whether it had.
 fn drop_expired(hash: &mut Hash, field: &[u8], now: TimeMs) -> bool {
-    let ended = hash.has_expiries() && hash.get(field).is_some_and(|field| has_expired(field.expires, now));
-    if ended {
+    let expired = hash.has_expiries() && hash.get(field).is_some_and(|field| has_expired(field.expires, now));
+    if expired {
         hash.remove(field);
     }
-    ended
+    expired
 }

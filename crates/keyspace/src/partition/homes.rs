@@ -101,7 +101,7 @@ impl Partition {
         }
         let payload = Payload::Spilled { kind: entry.kind(), value_bytes: entry.value_bytes() as u32 };
         let hash = hash_bytes(entry.key());
-        this.break_pieces(hash);
+        this.abort_pieces(hash);
         let before = this.index.value_bytes();
         let old = this.index.replace(place, payload, &meta);
         let won = before - this.index.value_bytes();

@@ -241,7 +241,7 @@ impl Live {
             11..14 => queue_effects::put_remove(out, 0, KEY, queue_effects::RemovalReason::Done, &found),
             14 if !near.0.is_multiple_of(4) => {
                 if let Some(Value::Queue(queue)) = self.value()
-                    && let Some((priority, first, last)) = queue.heavy()
+                    && let Some((priority, first, last)) = queue.spillable()
                 {
                     queue_effects::put_bodies(out, 0, KEY, priority, first, first, last);
                 }

@@ -30,7 +30,7 @@ const BLOCK_BYTES: usize = if cfg!(test) { 48 } else { 16 << 10 };
 /// A block is repacked when at most `1 / SPARSE_DIVISOR` of its jobs are left.
 const SPARSE_DIVISOR: usize = 8;
 /// The bodies of a smaller block stay inline, because a separate string costs a few hundred bytes.
-const HEAVY_BYTES_MIN: usize = if cfg!(test) { 24 } else { 2 << 10 };
+const SPILLABLE_BYTES_MIN: usize = if cfg!(test) { 24 } else { 2 << 10 };
 
 /// The job is done or deleted.
 const GONE: u8 = 1;
@@ -175,8 +175,8 @@ impl Block {
         (part.live != 0).then_some(part)
     }
 
-    fn is_heavy(&self) -> bool {
-        self.string.is_none() && HEAVY_BYTES_MIN <= self.bytes.len()
+    fn is_spillable(&self) -> bool {
+        self.string.is_none() && SPILLABLE_BYTES_MIN <= self.bytes.len()
     }
 
     fn heap_bytes(&self) -> usize {
@@ -186,7 +186,7 @@ impl Block {
 
 /// Jobs whose bodies could move into a string.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Heavy {
+pub(super) struct SpillableJobs {
     pub first: JobNumber,
     pub last: JobNumber,
 }
@@ -197,7 +197,7 @@ pub(super) struct Lane {
     /// Keyed by the number of each block's first job at the time the block was created.
     blocks: BTreeMap<JobNumber, Block>,
     front: JobNumber,
-    heavy: BTreeSet<JobNumber>,
+    spillable: BTreeSet<JobNumber>,
     live: usize,
     untouched: usize,
     heap_bytes: usize,
@@ -208,8 +208,8 @@ const NO_FRONT: JobNumber = JobNumber(u64::MAX);
 
 impl Default for Lane {
     fn default() -> Lane {
-        let (blocks, heavy) = Default::default();
-        Lane { blocks, front: NO_FRONT, heavy, live: 0, untouched: 0, heap_bytes: 0 }
+        let (blocks, spillable) = Default::default();
+        Lane { blocks, front: NO_FRONT, spillable, live: 0, untouched: 0, heap_bytes: 0 }
     }
 }
 
@@ -228,7 +228,7 @@ impl Lane {
     }
 
     pub fn heap_bytes(&self) -> usize {
-        self.heap_bytes + self.heavy.len() * 2 * size_of::<JobNumber>()
+        self.heap_bytes + self.spillable.len() * 2 * size_of::<JobNumber>()
     }
 
     /// The strings with bodies of its jobs.
@@ -282,15 +282,15 @@ impl Lane {
     /// Changes a block, which must be there.
     fn change(&mut self, first: JobNumber, change: impl FnOnce(&mut Block)) {
         let block = self.blocks.get_mut(&first).expect("it was found here");
-        let was_heavy = block.is_heavy();
+        let was_spillable = block.is_spillable();
         self.heap_bytes -= block.heap_bytes();
         change(block);
         self.heap_bytes += block.heap_bytes();
-        if was_heavy != block.is_heavy() {
-            if was_heavy {
-                self.heavy.remove(&first)
+        if was_spillable != block.is_spillable() {
+            if was_spillable {
+                self.spillable.remove(&first)
             } else {
-                self.heavy.insert(first)
+                self.spillable.insert(first)
             };
         }
     }
@@ -298,8 +298,8 @@ impl Lane {
     fn insert(&mut self, block: Block) -> JobNumber {
         let first = block.number(0);
         self.heap_bytes += block.heap_bytes();
-        if block.is_heavy() {
-            self.heavy.insert(first);
+        if block.is_spillable() {
+            self.spillable.insert(first);
         }
         self.blocks.insert(first, block);
         first
@@ -308,7 +308,7 @@ impl Lane {
     fn take(&mut self, first: JobNumber) -> Option<Block> {
         let block = self.blocks.remove(&first)?;
         self.heap_bytes -= block.heap_bytes();
-        self.heavy.remove(&first);
+        self.spillable.remove(&first);
         Some(block)
     }
 
@@ -369,11 +369,11 @@ impl Lane {
 
     /// The oldest jobs whose bodies are worth moving into a string. They fill one block, which is never the block with
     /// the next job.
-    pub fn heavy(&self) -> Option<Heavy> {
-        let block = &self.blocks[self.heavy.iter().find(|first| **first != self.front)?];
+    pub fn spillable(&self) -> Option<SpillableJobs> {
+        let block = &self.blocks[self.spillable.iter().find(|first| **first != self.front)?];
         let mut jobs = (0..block.slots.len()).filter(|index| block.marks(*index) & GONE == 0);
         let first = block.number(jobs.next()?);
-        Some(Heavy { first, last: jobs.next_back().map_or(first, |index| block.number(index)) })
+        Some(SpillableJobs { first, last: jobs.next_back().map_or(first, |index| block.number(index)) })
     }
 
     /// Records that the bodies of the jobs from `first` to `last` are now in `string`. Usually these are the jobs of

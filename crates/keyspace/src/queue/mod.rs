@@ -199,9 +199,9 @@ struct Holder {
 
 /// What a timer of the queue is for.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Ends {
+enum Timer {
     /// The end of a job's delay or lease, or its move to a dead-letter queue.
-    Turn(JobNumber),
+    StateChange(JobNumber),
     /// The expiry of a job.
     Job(JobNumber),
     /// The expiry of a result.
@@ -218,13 +218,13 @@ pub struct Queue {
     lanes: BTreeMap<u8, Lane>,
     records: BTreeMap<JobNumber, Record>,
     /// Waiting jobs that have a record, by effective priority.
-    again: BTreeSet<(u8, JobNumber)>,
+    requeued: BTreeSet<(u8, JobNumber)>,
     keys: BTreeMap<Box<[u8]>, Holder>,
     results: BTreeMap<JobNumber, JobResult>,
     repeats: BTreeMap<Box<[u8]>, Repeat>,
     /// The default dead-letter queue; empty for none.
     dead_to: Box<[u8]>,
-    times: BTreeSet<(TimeMs, Ends)>,
+    times: BTreeSet<(TimeMs, Timer)>,
     settings: Settings,
     counters: Counters,
     leased_count: usize,
@@ -248,14 +248,14 @@ const ROW_BYTES: usize = 96;
 
 impl Queue {
     /// Whether the queue holds no state at all, so that its key can be deleted.
-    pub fn is_void(&self) -> bool {
+    pub fn is_blank(&self) -> bool {
         let is_empty = self.lanes.is_empty() && self.results.is_empty() && self.keys.is_empty();
         is_empty && self.repeats.is_empty() && self.dead_to.is_empty() && self.settings == Settings::default()
     }
 
     /// Number of waiting jobs.
     pub fn len(&self) -> usize {
-        self.again.len() + self.lanes.values().map(Lane::untouched_count).sum::<usize>()
+        self.requeued.len() + self.lanes.values().map(Lane::untouched_count).sum::<usize>()
     }
 
     /// Bytes of the bodies of waiting jobs. Only jobs with [`JobOptions::body_bytes`] count.
@@ -265,7 +265,7 @@ impl Queue {
 
     /// Whether no job is waiting.
     pub fn is_empty(&self) -> bool {
-        self.again.is_empty() && self.lanes.values().all(|lane| lane.untouched_count() == 0)
+        self.requeued.is_empty() && self.lanes.values().all(|lane| lane.untouched_count() == 0)
     }
 
     /// Number of leased jobs.
@@ -280,7 +280,7 @@ impl Queue {
 
     /// Number of delayed jobs.
     pub fn delayed_count(&self) -> usize {
-        self.records.len() - self.again.len() - self.leased_count - self.dead_count
+        self.records.len() - self.requeued.len() - self.leased_count - self.dead_count
     }
 
     /// Its settings, which are the defaults for its jobs.
@@ -312,18 +312,18 @@ impl Queue {
     pub fn waiting_jobs(&self) -> impl Iterator<Item = JobNumber> {
         // Requeued jobs may have an effective priority for which there is no lane.
         let highest = self.lanes.last_key_value().map(|(priority, _)| *priority);
-        let highest = highest.max(self.again.last().map(|(line, _)| *line));
+        let highest = highest.max(self.requeued.last().map(|(line, _)| *line));
         let priorities = std::iter::successors(highest, |priority| {
             let lane = self.lanes.range(..*priority).next_back().map(|(priority, _)| *priority);
-            lane.max(self.again.range(..(*priority, JobNumber(0))).next_back().map(|(line, _)| *line))
+            lane.max(self.requeued.range(..(*priority, JobNumber(0))).next_back().map(|(line, _)| *line))
         });
         priorities.flat_map(|priority| {
-            let again = self.again.range((priority, JobNumber(0))..=(priority, JobNumber(u64::MAX)));
+            let requeued = self.requeued.range((priority, JobNumber(0))..=(priority, JobNumber(u64::MAX)));
             let untouched = self.lanes.get(&priority).into_iter().flat_map(Lane::untouched);
-            let (mut again, mut untouched) = (again.map(|(_, number)| *number).peekable(), untouched.peekable());
-            std::iter::from_fn(move || match (again.peek(), untouched.peek()) {
-                (Some(one), Some(other)) if one < other => again.next(),
-                (Some(_), None) => again.next(),
+            let (mut requeued, mut untouched) = (requeued.map(|(_, number)| *number).peekable(), untouched.peekable());
+            std::iter::from_fn(move || match (requeued.peek(), untouched.peek()) {
+                (Some(one), Some(other)) if one < other => requeued.next(),
+                (Some(_), None) => requeued.next(),
                 _ => untouched.next(),
             })
         })
@@ -332,8 +332,8 @@ impl Queue {
     /// Counts of waiting jobs by priority. A priority may appear several times.
     pub fn waiting_counts(&self) -> impl Iterator<Item = (u8, usize)> {
         let untouched = self.lanes.iter().map(|(priority, lane)| (*priority, lane.untouched_count()));
-        let again = self.again.iter().filter_map(|(_, number)| Some((self.records.get(number)?.priority, 1)));
-        untouched.chain(again)
+        let requeued = self.requeued.iter().filter_map(|(_, number)| Some((self.records.get(number)?.priority, 1)));
+        untouched.chain(requeued)
     }
 
     /// The job with this number.
@@ -410,7 +410,7 @@ impl Queue {
             self.put_record(job.number, record);
         }
         if let Some(expires) = job.options.expires {
-            self.put_time(expires, Ends::Job(job.number));
+            self.put_time(expires, Timer::Job(job.number));
         }
         true
     }
@@ -439,7 +439,7 @@ impl Queue {
     pub fn remove(&mut self, number: JobNumber) -> bool {
         if let Some(result) = self.results.remove(&number) {
             self.other_bytes -= ROW_BYTES + result.bytes.len();
-            self.drop_time(result.until, Ends::Result(number));
+            self.drop_time(result.until, Timer::Result(number));
         }
         let Some(job) = self.job(number) else { return false };
         let (priority, expires, shared_body) = (job.priority, job.options.expires, job.options.shared_body);
@@ -448,7 +448,7 @@ impl Queue {
             self.free_key(&key);
         }
         if let Some(expires) = expires {
-            self.drop_time(expires, Ends::Job(number));
+            self.drop_time(expires, Timer::Job(number));
         }
         if self.take_record(number).is_none() {
             self.waiting_bytes -= self.size_of(priority, number);
@@ -473,8 +473,8 @@ impl Queue {
     }
 
     /// The priority and the first and last number of the jobs whose bodies should be spilled next, if any are worth it.
-    pub fn heavy(&self) -> Option<(u8, JobNumber, JobNumber)> {
-        self.lanes.iter().find_map(|(priority, lane)| lane.heavy().map(|jobs| (*priority, jobs.first, jobs.last)))
+    pub fn spillable(&self) -> Option<(u8, JobNumber, JobNumber)> {
+        self.lanes.iter().find_map(|(priority, lane)| lane.spillable().map(|jobs| (*priority, jobs.first, jobs.last)))
     }
 
     /// The strings with bodies of its jobs.
@@ -506,7 +506,7 @@ impl Queue {
     pub fn put_result(&mut self, number: JobNumber, outcome: Outcome, bytes: &[u8], until: TimeMs) {
         self.remove(number);
         self.other_bytes += ROW_BYTES + bytes.len();
-        self.put_time(until, Ends::Result(number));
+        self.put_time(until, Timer::Result(number));
         self.results.insert(number, JobResult { outcome, bytes: bytes.into(), until });
     }
 
@@ -515,7 +515,7 @@ impl Queue {
         self.free_key(key);
         self.other_bytes += ROW_BYTES + key.len();
         if let Some(until) = until {
-            self.put_time(until, Ends::Key(key.into()));
+            self.put_time(until, Timer::Key(key.into()));
         }
         self.keys.insert(key.into(), Holder { number, until });
     }
@@ -525,7 +525,7 @@ impl Queue {
         let Some(holder) = self.keys.remove(key) else { return };
         self.other_bytes -= ROW_BYTES + key.len();
         if let Some(until) = holder.until {
-            self.drop_time(until, Ends::Key(key.into()));
+            self.drop_time(until, Timer::Key(key.into()));
         }
     }
 
@@ -543,11 +543,11 @@ impl Queue {
     pub fn set_repeat(&mut self, name: &[u8], repeat: Option<Repeat>) {
         if let Some(old) = self.repeats.remove(name) {
             self.other_bytes -= ROW_BYTES + name.len() + old.heap_bytes();
-            self.drop_time(old.next, Ends::Repeat(name.into()));
+            self.drop_time(old.next, Timer::Repeat(name.into()));
         }
         if let Some(repeat) = repeat {
             self.other_bytes += ROW_BYTES + name.len() + repeat.heap_bytes();
-            self.put_time(repeat.next, Ends::Repeat(name.into()));
+            self.put_time(repeat.next, Timer::Repeat(name.into()));
             self.repeats.insert(name.into(), repeat);
         }
     }
@@ -601,19 +601,19 @@ impl Queue {
         match record.state {
             JobState::Waiting => {
                 self.waiting_bytes += self.size_of(record.priority, number);
-                self.again.insert((record.line, number));
+                self.requeued.insert((record.line, number));
             }
-            JobState::Delayed(due) => self.put_time(due, Ends::Turn(number)),
+            JobState::Delayed(due) => self.put_time(due, Timer::StateChange(number)),
             JobState::Leased(until) => {
                 self.leased_count += 1;
                 if let Some(until) = until {
-                    self.put_time(until, Ends::Turn(number));
+                    self.put_time(until, Timer::StateChange(number));
                 }
             }
             JobState::Dead(_) => self.dead_count += 1,
             JobState::Leaving(at) => {
                 self.dead_count += 1;
-                self.put_time(at, Ends::Turn(number));
+                self.put_time(at, Timer::StateChange(number));
             }
         }
         self.other_bytes += ROW_BYTES + record.worker.len() + record.error.len();
@@ -625,33 +625,33 @@ impl Queue {
         match record.state {
             JobState::Waiting => {
                 self.waiting_bytes -= self.size_of(record.priority, number);
-                self.again.remove(&(record.line, number));
+                self.requeued.remove(&(record.line, number));
             }
-            JobState::Delayed(due) => self.drop_time(due, Ends::Turn(number)),
+            JobState::Delayed(due) => self.drop_time(due, Timer::StateChange(number)),
             JobState::Leased(until) => {
                 self.leased_count -= 1;
                 if let Some(until) = until {
-                    self.drop_time(until, Ends::Turn(number));
+                    self.drop_time(until, Timer::StateChange(number));
                 }
             }
             JobState::Dead(_) => self.dead_count -= 1,
             JobState::Leaving(at) => {
                 self.dead_count -= 1;
-                self.drop_time(at, Ends::Turn(number));
+                self.drop_time(at, Timer::StateChange(number));
             }
         }
         self.other_bytes -= ROW_BYTES + record.worker.len() + record.error.len();
         Some(record)
     }
 
-    fn put_time(&mut self, at: TimeMs, ends: Ends) {
+    fn put_time(&mut self, at: TimeMs, timer: Timer) {
         self.other_bytes += ROW_BYTES;
-        self.times.insert((at, ends));
+        self.times.insert((at, timer));
     }
 
-    fn drop_time(&mut self, at: TimeMs, ends: Ends) {
+    fn drop_time(&mut self, at: TimeMs, timer: Timer) {
         self.other_bytes -= ROW_BYTES;
-        assert!(self.times.remove(&(at, ends)), "what ends has its time in the queue");
+        assert!(self.times.remove(&(at, timer)), "what ends has its time in the queue");
     }
 
     /// The queue's content as text, independent of how its jobs are packed. Equal queues have equal texts.

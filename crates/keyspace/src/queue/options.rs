@@ -194,7 +194,7 @@ impl Settings {
     }
 
     /// Whether deliveries are paused.
-    pub fn holds_jobs(&self) -> bool {
+    pub fn is_delivery_paused(&self) -> bool {
         self.paused & Settings::PAUSED_OUT != 0
     }
 

@@ -3,7 +3,7 @@
 //! The node's timer, and each command that takes jobs, journals these changes as ordinary effects. Nothing changes
 //! implicitly: an expired lease stays in force until such an effect ends it.
 
-use super::{Ends, Failure, Job, JobNumber, JobState, NewJob, Queue, next_run};
+use super::{Failure, Job, JobNumber, JobState, NewJob, Queue, Timer, next_run};
 use crate::effect::queue::{self as effects, Moved};
 use base::TimeMs;
 
@@ -37,7 +37,8 @@ impl Queue {
     /// At most `limit` dead jobs that are due to move to their dead-letter queue.
     pub fn leaving(&self, now: TimeMs, limit: usize) -> impl Iterator<Item = Job<'_>> {
         let due = self.times.iter().take_while(move |(at, _)| *at <= now);
-        let jobs = due.filter_map(|(_, ends)| if let Ends::Turn(number) = ends { self.job(*number) } else { None });
+        let jobs =
+            due.filter_map(|(_, timer)| if let Timer::StateChange(number) = timer { self.job(*number) } else { None });
         jobs.filter(|job| matches!(job.state, JobState::Leaving(_))).take(limit)
     }
 
@@ -55,12 +56,12 @@ impl Queue {
     ) -> usize {
         let due = || self.times.iter().take_while(|(at, _)| *at <= now).take(limit);
         let (mut moved, mut gone): (Vec<Moved<'_>>, Vec<JobNumber>) = Default::default();
-        for (_, ends) in due() {
-            match ends {
-                Ends::Job(number) | Ends::Result(number) => gone.push(*number),
-                Ends::Key(taken) => effects::put_key(out, db, key, taken, None),
-                Ends::Repeat(name) => self.put_repeated(now, name, next_number, db, key, out),
-                Ends::Turn(number) => {
+        for (_, timer) in due() {
+            match timer {
+                Timer::Job(number) | Timer::Result(number) => gone.push(*number),
+                Timer::Key(taken) => effects::put_key(out, db, key, taken, None),
+                Timer::Repeat(name) => self.put_repeated(now, name, next_number, db, key, out),
+                Timer::StateChange(number) => {
                     let job = self.job(*number).expect("a job with a record is there");
                     if let JobState::Leaving(_) = job.state {
                         continue;
@@ -97,7 +98,7 @@ impl Queue {
         out: &mut Vec<u8>,
     ) {
         let Some(repeat) = self.repeats.get(name) else { return };
-        let options = repeat.terms_at(now);
+        let options = repeat.options_at(now);
         let is_full = self.settings.length_max != 0 && self.settings.length_max <= self.len() as u64;
         let holder = options.key.and_then(|key| self.holder(key, now));
         let is_dead = |job: Job<'_>| matches!(job.state, JobState::Dead(_) | JobState::Leaving(_));

@@ -32,7 +32,7 @@ impl Repeat {
     }
 
     /// The options of the job that is added at `now`.
-    pub(super) fn terms_at(&self, now: TimeMs) -> JobOptions<'_> {
+    pub(super) fn options_at(&self, now: TimeMs) -> JobOptions<'_> {
         let options = JobOptions::decode(&mut Reader::new(&self.options)).expect("they were checked when they came");
         let expires = options.expires.map(|ttl| TimeMs(now.0.saturating_add(ttl.0)));
         JobOptions { expires, ..options }

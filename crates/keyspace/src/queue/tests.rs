@@ -81,7 +81,7 @@ fn random_changes_do_what_a_plain_list_does() {
         queue.set_settings(Settings { attempts_max: 3, ..Settings::default() });
         let (mut now, mut strings) = (TimeMs(1), BTreeSet::new());
         for step in 1..200 {
-            if let Some((priority, first, last)) = queue.heavy().filter(|_| random.below(8) == 0) {
+            if let Some((priority, first, last)) = queue.spillable().filter(|_| random.below(8) == 0) {
                 queue.move_bodies(priority, first, first, last);
                 assert_eq!(queue.job(first).map(|job| job.body), Some(Body::In(first)));
                 strings.insert(first);
@@ -183,9 +183,9 @@ fn a_key_is_free_when_its_job_is_gone_unless_it_is_held_longer() {
     assert_eq!(queue.holder(b"short", TimeMs(0)), None);
     assert_eq!(queue.holder(b"long", TimeMs(8)), Some(JobNumber(2)));
     assert_eq!(queue.holder(b"long", TimeMs(9)), None);
-    assert!(!queue.is_void(), "the key is still held");
+    assert!(!queue.is_blank(), "the key is still held");
     queue.free_key(b"long");
-    assert!(queue.is_void());
+    assert!(queue.is_blank());
     assert_eq!(queue.other_bytes, 0, "what is taken is given back");
 }
 

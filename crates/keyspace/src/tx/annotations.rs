@@ -24,7 +24,7 @@ impl Tx<'_> {
     /// `Spilled`, `Unreadable`.
     pub fn element(&mut self, key: &[u8], name: &[u8]) -> Result<Option<Element>, Stop> {
         let (part, db) = self.annotations_of(key);
-        let Some(found) = self.record(part, db, key)? else { return Ok(None) };
+        let Some(found) = self.annotation(part, db, key)? else { return Ok(None) };
         Ok(self
             .annotation_hash(found)
             .get(name)
@@ -37,14 +37,14 @@ impl Tx<'_> {
     /// As [`Tx::element`], unless something was changed before.
     pub fn put_element(&mut self, key: &[u8], name: &[u8], element: Element) -> Result<(), Stop> {
         let (part, db) = self.annotations_of(key);
-        let is_new = self.record(part, db, key)?.is_none();
-        let ends = self.peek(key).and_then(|found| self.entry(found).expires());
+        let is_new = self.annotation(part, db, key)?.is_none();
+        let expires = self.peek(key).and_then(|found| self.entry(found).expires());
         self.follow_annotations();
         let version = encode_version(element.version);
         let field = [(name, &version[..], element.expires)];
-        self.change_alone(part, |out| effect::put_hash_set(out, db, key, field.into_iter()));
-        if is_new && ends.is_some() {
-            self.change_alone(part, |out| effect::put_expire(out, db, key, ends));
+        self.change_unannotated(part, |out| effect::put_hash_set(out, db, key, field.into_iter()));
+        if is_new && expires.is_some() {
+            self.change_unannotated(part, |out| effect::put_expire(out, db, key, expires));
         }
         Ok(())
     }
@@ -80,9 +80,9 @@ impl Tx<'_> {
         let (part, db) = self.annotations_of(key);
         let found = self.peek(key).expect("a string that is there is given a type");
         assert_eq!(found.kind, Kind::String, "of a table, elements are recorded");
-        let ends = self.entry(found).expires();
+        let expires = self.entry(found).expires();
         self.follow_annotations();
-        self.change_alone(part, |out| effect::put_string(out, db, key, ends, media_type));
+        self.change_unannotated(part, |out| effect::put_string(out, db, key, expires, media_type));
     }
 
     /// Enables annotation tracking, for this transaction and all later ones.
@@ -98,7 +98,7 @@ impl Tx<'_> {
     }
 
     /// Finds the annotation of a collection. Reads it if it is spilled.
-    fn record(&mut self, part: usize, db: u8, key: &[u8]) -> Result<Option<FoundKey>, Stop> {
+    fn annotation(&mut self, part: usize, db: u8, key: &[u8]) -> Result<Option<FoundKey>, Stop> {
         let Some((found, _)) = self.peek_at(part, db, key).filter(|(found, _)| found.kind == Kind::Hash) else {
             return Ok(None);
         };
@@ -133,7 +133,7 @@ impl Tx<'_> {
             let (db, effect) = Effect::decode(&mut reader).expect("an effect made here decodes");
             let mut more = Vec::new();
             match annotated_db(db) {
-                Some(recorded) => self.follow_end(part, recorded, &effect, &mut more),
+                Some(annotated) => self.follow_expiry(part, annotated, &effect, &mut more),
                 None if LIBRARY_DB <= db => {}
                 None => self.follow_effect(part, annotations_db(db), &effect, &mut more),
             }
@@ -171,7 +171,7 @@ impl Tx<'_> {
             put_following_string(effect, db, key, more);
             return;
         }
-        let found = self.record(part, db, key).expect("what was begun reads on the spot");
+        let found = self.annotation(part, db, key).expect("what was begun reads on the spot");
         let found = found.expect("a record is a string or a hash");
         put_following(effect, db, key, self.annotation_hash(found), self.expiry_cutoff, more);
         if FOLLOWING_BYTES_MAX < more.len() {
@@ -182,7 +182,7 @@ impl Tx<'_> {
 
     /// The timer has removed expired elements from an annotation of a key in `db`. Removes the same members of a set;
     /// fields of a hash expire by themselves.
-    fn follow_end(&mut self, part: usize, db: u8, effect: &Effect<'_>, more: &mut Vec<u8>) {
+    fn follow_expiry(&mut self, part: usize, db: u8, effect: &Effect<'_>, more: &mut Vec<u8>) {
         let Effect::Hash { key, change: HashChange::Delete(fields) } = effect else { return };
         let Some((found, _)) = self.peek_at(part, db, key) else { return };
         let names: Vec<&[u8]> = fields.names().collect();
@@ -210,7 +210,7 @@ fn put_following_string(effect: &Effect<'_>, db: u8, key: &[u8], more: &mut Vec<
 fn put_following(
     effect: &Effect<'_>,
     db: u8,
-    record: &[u8],
+    annotation: &[u8],
     elements: &Hash,
     expiry_cutoff: TimeMs,
     more: &mut Vec<u8>,
@@ -229,26 +229,31 @@ fn put_following(
         | Effect::List { .. }
         | Effect::Stream { .. }
         | Effect::Queue { .. }
-        | Effect::Run { .. } => effect::put_delete(more, db, record),
-        Effect::Expire { expires, .. } => effect::put_expire(more, db, record, *expires),
+        | Effect::Run { .. } => effect::put_delete(more, db, annotation),
+        Effect::Expire { expires, .. } => effect::put_expire(more, db, annotation, *expires),
         Effect::Hash { change: HashChange::Set(fields), .. } => {
-            put_written(more, db, record, fields.triples().map(|(name, _, ends)| (name, written(name), ends)));
+            put_written(
+                more,
+                db,
+                annotation,
+                fields.triples().map(|(name, _, expires)| (name, written(name), expires)),
+            );
         }
         Effect::Hash { change: HashChange::Delete(fields), .. } => {
-            put_gone(more, db, record, fields.names().filter(has));
+            put_gone(more, db, annotation, fields.names().filter(has));
         }
         Effect::Hash { change: HashChange::Expire(fields), .. } => {
-            let ends: Vec<_> = fields.deadlines().filter(|(name, _)| has(name)).collect();
-            if !ends.is_empty() {
-                effect::put_hash_expire(more, db, record, ends.into_iter());
+            let expires: Vec<_> = fields.deadlines().filter(|(name, _)| has(name)).collect();
+            if !expires.is_empty() {
+                effect::put_hash_expire(more, db, annotation, expires.into_iter());
             }
         }
         Effect::Set { change: SetChange::Remove(members), .. }
         | Effect::SortedSet { change: SortedSetChange::Remove(members), .. } => {
-            put_gone(more, db, record, members.names().filter(has));
+            put_gone(more, db, annotation, members.names().filter(has));
         }
         Effect::SortedSet { change: SortedSetChange::Put(members), .. } => {
-            put_written(more, db, record, members.scored().map(|(name, _)| (name, written(name), None)));
+            put_written(more, db, annotation, members.scored().map(|(name, _)| (name, written(name), None)));
         }
         // Adding an existing member writes nothing, and a new member has no version yet.
         Effect::Set { change: SetChange::Add(_), .. }
@@ -262,19 +267,19 @@ fn put_following(
 fn put_written<'e>(
     more: &mut Vec<u8>,
     db: u8,
-    record: &[u8],
+    annotation: &[u8],
     elements: impl Iterator<Item = (&'e [u8], Option<Vec<u8>>, Option<TimeMs>)>,
 ) {
-    let known: Vec<_> = elements.filter_map(|(name, version, ends)| Some((name, version?, ends))).collect();
+    let known: Vec<_> = elements.filter_map(|(name, version, expires)| Some((name, version?, expires))).collect();
     if !known.is_empty() {
-        let fields = known.iter().map(|(name, version, ends)| (*name, &version[..], *ends));
-        effect::put_hash_set(more, db, record, fields);
+        let fields = known.iter().map(|(name, version, expires)| (*name, &version[..], *expires));
+        effect::put_hash_set(more, db, annotation, fields);
     }
 }
 
-fn put_gone<'e>(more: &mut Vec<u8>, db: u8, record: &[u8], names: impl Iterator<Item = &'e [u8]>) {
+fn put_gone<'e>(more: &mut Vec<u8>, db: u8, annotation: &[u8], names: impl Iterator<Item = &'e [u8]>) {
     let names: Vec<&[u8]> = names.collect();
     if !names.is_empty() {
-        effect::put_hash_delete(more, db, record, names.into_iter());
+        effect::put_hash_delete(more, db, annotation, names.into_iter());
     }
 }

@@ -30,12 +30,12 @@ impl Tx<'_> {
     #[inline]
     pub fn commit_in_place(&mut self, garbage: &mut Vec<Garbage>) -> Committed {
         match &self.parts {
-            Parts::One(part) if part.effect_count == 0 && self.has_only_looked(part) => {
+            Parts::One(part) if part.effect_count == 0 && self.is_plain_read(part) => {
                 let revealed = self.seen.max(part.guard.revealed);
                 let version = part.guard.version();
                 Committed { revealed, wrote: false, version, lookups: self.lookups, ready: Vec::new() }
             }
-            _ => self.commit_news(garbage),
+            _ => self.commit_and_notify(garbage),
         }
     }
 
@@ -45,7 +45,7 @@ impl Tx<'_> {
         for part in self.parts.iter_mut().filter(|part| part.guard.has_garbage()) {
             garbage.append(&mut part.guard.take_garbage());
         }
-        self.give_back();
+        self.recycle_buffer();
     }
 
     /// Bytes that the keys, values and tables of the locked partitions take.
@@ -64,11 +64,11 @@ impl Tx<'_> {
 
     /// Whether a read of this one partition has left no notification to send and no garbage to free.
     #[inline]
-    fn has_only_looked(&self, part: &Part<'_>) -> bool {
+    fn is_plain_read(&self, part: &Part<'_>) -> bool {
         self.rare.is_none() && !self.flushes && !part.guard.has_garbage()
     }
 
-    fn commit_news(&mut self, garbage: &mut Vec<Garbage>) -> Committed {
+    fn commit_and_notify(&mut self, garbage: &mut Vec<Garbage>) -> Committed {
         // The commit may lock one more partition, for reference counts. Do not report that partition's version.
         let locked_count = self.parts.len();
         let wrote = self.commit_changes();
@@ -93,7 +93,7 @@ impl Tx<'_> {
             self.call_listener(revealed);
         }
         let ready = self.rare.take().map(|rare| rare.ready).unwrap_or_default();
-        self.give_back();
+        self.recycle_buffer();
         Committed { revealed, wrote, version, lookups: self.lookups, ready }
     }
 
@@ -134,7 +134,7 @@ impl Tx<'_> {
     }
 
     fn commit_many(&mut self) {
-        self.parts.iter_mut().for_each(Part::join_apart);
+        self.parts.iter_mut().for_each(Part::attach_value);
         let changed = || self.parts.iter().filter(|part| part.effect_count > 0);
         let first = changed().next().expect("several were counted");
         let head = first.head(RecordKind::MultiBatch, self.expiry_cutoff, self.journal.term());
@@ -156,7 +156,7 @@ impl Tx<'_> {
 
     /// Keeps the buffer for the next transaction, unless a large batch made it too large.
     #[inline]
-    fn give_back(&mut self) {
+    fn recycle_buffer(&mut self) {
         const SPARE_BYTES_MAX: usize = 1 << 20;
         let parts: &mut [Part<'_>] = &mut self.parts;
         for part in parts.iter_mut().filter(|part| part.effect_count > 0) {
@@ -184,7 +184,7 @@ pub(super) fn append_or_stop(journal: &Journal, head: &RecordHead, body: &[u8]) 
 /// # Panics
 /// As [`append_or_stop`].
 #[cold]
-pub(super) fn append_apart_or_stop(journal: &Journal, head: &RecordHead, effect: &[u8], value: &[u8]) -> Appended {
+pub(super) fn append_detached_or_stop(journal: &Journal, head: &RecordHead, effect: &[u8], value: &[u8]) -> Appended {
     appended_or_stop(journal.append_parts(head, [effect, value], Reserve::Applied))
 }
 

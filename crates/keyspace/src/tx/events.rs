@@ -72,13 +72,13 @@ impl Tx<'_> {
     pub(super) fn report_implied(&mut self, part: usize, key: &[u8]) {
         let partition = &self.parts[part].guard;
         let db = partition.physical(self.db);
-        let ended = partition
+        let expired = partition
             .find(db, key)
             .map(|place| has_expired(partition.index(db).entry(place).expires(), self.expiry_cutoff));
-        if ended == Some(true) {
+        if expired == Some(true) {
             self.notify(Event::Expired, "expired", key);
         }
-        if ended != Some(false) {
+        if expired != Some(false) {
             self.notify(Event::New, "new", key);
         }
     }

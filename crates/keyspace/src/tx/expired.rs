@@ -16,7 +16,7 @@ impl Tx<'_> {
     pub fn remove_expired(&mut self, limit: usize, bytes_max: usize) -> u64 {
         let now = self.now;
         let reports = self.interests.wants_events();
-        self.parts[0].join_apart();
+        self.parts[0].attach_value();
         let Part { guard, effects, .. } = &mut self.parts[0];
         let start = effects.len();
         // Check this first: the last annotation may be removed below.
@@ -64,8 +64,8 @@ impl Tx<'_> {
 
     /// Counts what a command removed in `key`'s partition by setting an expiry in the past. The statistics count these
     /// like removals by the expiry timer.
-    pub fn count_expired(&mut self, key: &[u8], ended: ExpiredCounts) {
+    pub fn count_expired(&mut self, key: &[u8], expired: ExpiredCounts) {
         let part = self.part_of(key);
-        self.parts[part].guard.count_expired(ended);
+        self.parts[part].guard.count_expired(expired);
     }
 }

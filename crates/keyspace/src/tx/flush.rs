@@ -46,7 +46,7 @@ impl Tx<'_> {
                 if self.has_outliving_entries(part, bodies) {
                     self.delete_all_except(part, bodies, outlives_flush);
                 } else if !self.parts[part].guard.index(bodies).is_empty() {
-                    self.change_alone(part, |out| effect::put_flush(out, bodies));
+                    self.change_unannotated(part, |out| effect::put_flush(out, bodies));
                 }
             }
             self.signal_all(part, self.db);

@@ -45,13 +45,13 @@ impl Tx<'_> {
     /// Sets the properties of a bucket. Creates it if absent.
     pub fn put_bucket(&mut self, bucket: &[u8], properties: &[u8]) {
         let part = self.part_of(bucket);
-        self.change_alone(part, |out| effect::put_string(out, NAMES_DB, &bucket_key(bucket), None, properties));
+        self.change_unannotated(part, |out| effect::put_string(out, NAMES_DB, &bucket_key(bucket), None, properties));
     }
 
     /// Deletes a bucket, which must be empty, and its settings.
     pub fn remove_bucket(&mut self, bucket: &[u8]) {
         let part = self.part_of(bucket);
-        self.change_alone(part, |out| effect::put_delete(out, NAMES_DB, &bucket_key(bucket)));
+        self.change_unannotated(part, |out| effect::put_delete(out, NAMES_DB, &bucket_key(bucket)));
         self.put_bucket_settings(bucket, b"");
     }
 
@@ -90,9 +90,9 @@ impl Tx<'_> {
     fn put_hidden(&mut self, owner: &[u8], key: &[u8], content: &[u8]) {
         let part = self.part_of(owner);
         if !content.is_empty() {
-            self.change_alone(part, |out| effect::put_string(out, NAMES_DB, key, None, content));
+            self.change_unannotated(part, |out| effect::put_string(out, NAMES_DB, key, None, content));
         } else if self.peek_at(part, NAMES_DB, key).is_some() {
-            self.change_alone(part, |out| effect::put_delete(out, NAMES_DB, key));
+            self.change_unannotated(part, |out| effect::put_delete(out, NAMES_DB, key));
         }
     }
 
@@ -144,14 +144,14 @@ impl Tx<'_> {
         // A name before the first run goes into a new run that starts at the empty name.
         let key = self.run_with(part, list, name).unwrap_or_else(|| list.run_key(b""));
         self.run(part, &key)?;
-        self.change_alone(part, |out| put_run_put(out, &key, name, record));
+        self.change_unannotated(part, |out| put_run_put(out, &key, name, record));
         let run = self.run(part, &key)?.expect("it has at least this name");
         if RUN_BYTES_MAX < run.image().len() && 1 < run.count() {
             let (first, second) = second_half(run);
-            self.change_alone(part, |out| {
+            self.change_unannotated(part, |out| {
                 effect::put_image(out, NAMES_DB, &list.run_key(&first), Kind::Run, None, &second);
             });
-            self.change_alone(part, |out| put_run_cut(out, &key, &first));
+            self.change_unannotated(part, |out| put_run_cut(out, &key, &first));
         }
         Ok(())
     }
@@ -166,7 +166,7 @@ impl Tx<'_> {
         if self.run(part, &key)?.and_then(|run| run.record(name)).is_none() {
             return Ok(false);
         }
-        self.change_alone(part, |out| put_run_remove(out, &key, name));
+        self.change_unannotated(part, |out| put_run_remove(out, &key, name));
         self.join_run(part, list, &key)?;
         Ok(true)
     }
@@ -175,7 +175,7 @@ impl Tx<'_> {
     fn join_run(&mut self, part: usize, list: List<'_>, key: &[u8]) -> Result<(), Stop> {
         let Some(run) = self.run(part, key)? else { return Ok(()) };
         let mut joined = run.image().to_vec();
-        let Some(next) = self.run_behind(part, list, key).filter(|_| joined.len() < RUN_BYTES_MIN) else {
+        let Some(next) = self.run_after(part, list, key).filter(|_| joined.len() < RUN_BYTES_MIN) else {
             return Ok(());
         };
         if self.peek_at(part, NAMES_DB, &next).is_none_or(|(found, _)| found.is_spilled) {
@@ -183,8 +183,8 @@ impl Tx<'_> {
         }
         joined.extend_from_slice(self.run(part, &next)?.map_or(&[], Run::image));
         if joined.len() <= JOINED_BYTES_MAX {
-            self.change_alone(part, |out| effect::put_image(out, NAMES_DB, key, Kind::Run, None, &joined));
-            self.change_alone(part, |out| effect::put_delete(out, NAMES_DB, &next));
+            self.change_unannotated(part, |out| effect::put_image(out, NAMES_DB, key, Kind::Run, None, &joined));
+            self.change_unannotated(part, |out| effect::put_delete(out, NAMES_DB, &next));
         }
         Ok(())
     }
@@ -216,7 +216,7 @@ impl Tx<'_> {
             }
             next = match walk {
                 Walk::End => return Ok(()),
-                Walk::On => self.run_behind(part, list, &key),
+                Walk::On => self.run_after(part, list, &key),
                 Walk::To(name) => {
                     assert!(from <= name, "a walk goes on, not back");
                     from = name;
@@ -256,11 +256,11 @@ impl Tx<'_> {
     /// The key of the run at which a walk from `name` starts: the one whose range contains `name`, or else the first
     /// run.
     fn run_from(&self, part: usize, list: List<'_>, name: &[u8]) -> Option<Vec<u8>> {
-        self.run_with(part, list, name).or_else(|| self.run_behind(part, list, &list.run_key(b"")))
+        self.run_with(part, list, name).or_else(|| self.run_after(part, list, &list.run_key(b"")))
     }
 
     /// The key of the next run of the list.
-    fn run_behind(&self, part: usize, list: List<'_>, key: &[u8]) -> Option<Vec<u8>> {
+    fn run_after(&self, part: usize, list: List<'_>, key: &[u8]) -> Option<Vec<u8>> {
         let next = self.parts[part].guard.name_keys(key).find(|next| *next != key)?;
         next.starts_with(&list.run_key(b"")).then(|| next.to_vec())
     }
@@ -270,7 +270,7 @@ impl Tx<'_> {
         let (part, all) = (self.part_of(list.bucket()), list.run_key(b""));
         let keys = self.parts[part].guard.name_keys(&all).take_while(|key| key.starts_with(&all));
         for key in keys.map(<[u8]>::to_vec).collect::<Vec<_>>() {
-            self.change_alone(part, |out| effect::put_delete(out, NAMES_DB, &key));
+            self.change_unannotated(part, |out| effect::put_delete(out, NAMES_DB, &key));
         }
     }
 
@@ -298,7 +298,7 @@ impl Tx<'_> {
         }
         let part = self.part_of(bucket);
         let number = self.next_body(part);
-        self.change_alone(part, |out| effect::put_string(out, BODIES_DB, &body_key(bucket, number), None, body));
+        self.change_unannotated(part, |out| effect::put_string(out, BODIES_DB, &body_key(bucket, number), None, body));
         Some(number)
     }
 
@@ -313,14 +313,14 @@ impl Tx<'_> {
     /// Removes the body of a small blob.
     pub fn remove_body(&mut self, bucket: &[u8], number: u64) {
         let part = self.part_of(bucket);
-        self.change_alone(part, |out| effect::put_delete(out, BODIES_DB, &body_key(bucket, number)));
+        self.change_unannotated(part, |out| effect::put_delete(out, BODIES_DB, &body_key(bucket, number)));
     }
 
     /// Records which blob files are referenced from this batch on, and which no longer are.
     pub fn change_blob_files(&mut self, bucket: &[u8], kept: &[BlobFileId], dropped: &[BlobFileId]) {
         if !kept.is_empty() || !dropped.is_empty() {
             let part = self.part_of(bucket);
-            self.change_alone(part, |out| put_blob_files(out, kept, dropped));
+            self.change_unannotated(part, |out| put_blob_files(out, kept, dropped));
         }
     }
 

@@ -4,7 +4,7 @@
 //!
 //! Invariant: they are in ascending order, each once.
 
-use super::commit::{append_apart_or_stop, append_or_stop};
+use super::commit::{append_detached_or_stop, append_or_stop};
 use crate::batch;
 use crate::effect::{self, Effect};
 use crate::entry::Home;
@@ -26,14 +26,14 @@ pub(super) struct Part<'a> {
     pub(super) has_puts: bool,
     /// The value of a large string, if its put is the only effect. These bytes belong at the end of `effects`, but are
     /// not copied there.
-    pub(super) apart: Option<SharedBytes>,
+    pub(super) detached: Option<SharedBytes>,
 }
 
 impl<'a> Part<'a> {
     /// A partition that was just locked.
     #[inline]
     pub(super) fn new(guard: MutexGuard<'a, Partition>) -> Self {
-        Part { guard, effects: Vec::new(), effect_count: 0, single_put: None, has_puts: false, apart: None }
+        Part { guard, effects: Vec::new(), effect_count: 0, single_put: None, has_puts: false, detached: None }
     }
 
     /// Counts an effect that is about to be added. The first one of a transaction uses the memory in `spare`.
@@ -42,7 +42,7 @@ impl<'a> Part<'a> {
         if self.effect_count == 0 {
             self.effects = std::mem::take(spare);
         } else {
-            self.join_apart();
+            self.attach_value();
         }
         self.effect_count += 1;
     }
@@ -50,14 +50,14 @@ impl<'a> Part<'a> {
     /// Clears the changes, after they were journaled or discarded. Returns their buffer.
     #[inline]
     pub(super) fn take_changes(&mut self) -> Vec<u8> {
-        (self.effect_count, self.single_put, self.has_puts, self.apart) = (0, None, false, None);
+        (self.effect_count, self.single_put, self.has_puts, self.detached) = (0, None, false, None);
         std::mem::take(&mut self.effects)
     }
 
     /// Deletes the body strings that no job refers to after these changes.
     #[cold]
     pub(super) fn delete_unneeded(&mut self, time: TimeMs) {
-        self.join_apart();
+        self.attach_value();
         self.single_put = None;
         let stamp = Stamp { version: self.guard.version().next(), time, home: Home::PENDING, access: 0 };
         for (db, string) in self.guard.take_unneeded() {
@@ -81,10 +81,10 @@ impl<'a> Part<'a> {
     #[inline]
     pub(super) fn commit(&mut self, journal: &Journal, time: TimeMs) {
         let head = self.head(RecordKind::Batch, time, journal.term());
-        let Part { guard, effects, effect_count, single_put, has_puts, apart } = self;
-        let appended = match apart {
+        let Part { guard, effects, effect_count, single_put, has_puts, detached } = self;
+        let appended = match detached {
             None => append_or_stop(journal, &head, effects),
-            Some(value) => append_apart_or_stop(journal, &head, effects, value),
+            Some(value) => append_detached_or_stop(journal, &head, effects, value),
         };
         guard.set_version(head.version);
         guard.revealed = appended.end;

@@ -177,8 +177,8 @@ impl Tx<'_> {
         string: &[u8],
         (first, last): (JobNumber, JobNumber),
     ) {
-        self.change_alone(part, |out| effect::put_string(out, bodies_db(db), &first.string_name(), None, string));
-        self.change_alone(part, |out| effects::put_bodies(out, db, key, priority, first, first, last));
+        self.change_unannotated(part, |out| effect::put_string(out, bodies_db(db), &first.string_name(), None, string));
+        self.change_unannotated(part, |out| effects::put_bodies(out, db, key, priority, first, first, last));
     }
 
     /// Moves job bodies of a queue in the one locked partition into at most `limit` strings, and spills those. Each
@@ -204,7 +204,7 @@ impl Tx<'_> {
     fn queue_move_bodies(&mut self, db: u8, key: &[u8]) -> Option<[u8; 8]> {
         let (_, entry) = self.peek_at(0, db, key)?;
         let Stored::Boxed(Value::Queue(queue)) = entry.stored() else { return None };
-        let (priority, first, last) = queue.heavy()?;
+        let (priority, first, last) = queue.spillable()?;
         let jobs = queue.jobs_of(priority, first).take_while(|job| job.number <= last);
         let bodies =
             jobs.filter_map(|job| if let Body::Here(body) = job.body { Some((job.number, body)) } else { None });

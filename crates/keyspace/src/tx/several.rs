@@ -78,7 +78,7 @@ impl<'a> Tx<'a> {
 
     /// Bytes of all changes so far, as the record will hold them.
     pub fn changed_bytes(&self) -> usize {
-        let bytes_of = |part: &Part<'_>| part.effects.len() + part.apart.as_ref().map_or(0, |value| value.len());
+        let bytes_of = |part: &Part<'_>| part.effects.len() + part.detached.as_ref().map_or(0, |value| value.len());
         self.parts.iter().map(bytes_of).sum()
     }
 
@@ -98,7 +98,7 @@ impl<'a> Tx<'a> {
         let Err(index) = self.position_of(id) else { return true };
         let guard = if index == self.parts.len() { Some(self.keyspace.lock(id)) } else { self.keyspace.try_lock(id) };
         let Some(guard) = guard.filter(|guard| !guard.is_closed) else { return false };
-        self.interests = self.keyspace.interests_besides(self.interests);
+        self.interests = self.keyspace.refresh_interests(self.interests);
         self.parts.insert(index, Part::new(guard));
         self.last = None;
         true

@@ -38,7 +38,7 @@ impl Tx<'_> {
         for part in 0..self.parts.len() {
             for db in selection.moved(self.parts[part].guard.id()) {
                 if !self.parts[part].guard.index(db).is_empty() {
-                    self.change_alone(part, |out| effect::put_flush(out, db));
+                    self.change_unannotated(part, |out| effect::put_flush(out, db));
                 }
             }
             // The bodies of the jobs are gone, too.

@@ -60,7 +60,9 @@ impl Tx<'_> {
         let partition = &self.parts[part].guard;
         let (db, version) = (partition.physical(self.db), partition.version().next());
         let id = SharedBodyId(JobNumber::next_of(version, &mut self.rare().shared_body_count)?.0);
-        self.change_alone(part, |out| effect::put_string(out, bodies_db(db), &name_of(BODY_PREFIX, id), None, body));
+        self.change_unannotated(part, |out| {
+            effect::put_string(out, bodies_db(db), &name_of(BODY_PREFIX, id), None, body)
+        });
         self.parts[part].guard.note_references(db, id, 0);
         Some(id)
     }
@@ -91,10 +93,12 @@ impl Tx<'_> {
             };
             let count = before.saturating_add(change);
             if count <= 0 {
-                self.change_alone(part, |out| effect::put_delete(out, db, &name));
-                self.change_alone(part, |out| effect::put_delete(out, db, &name_of(BODY_PREFIX, id)));
+                self.change_unannotated(part, |out| effect::put_delete(out, db, &name));
+                self.change_unannotated(part, |out| effect::put_delete(out, db, &name_of(BODY_PREFIX, id)));
             } else if count != before {
-                self.change_alone(part, |out| effect::put_string(out, db, &name, None, format_i64(count).as_bytes()));
+                self.change_unannotated(part, |out| {
+                    effect::put_string(out, db, &name, None, format_i64(count).as_bytes())
+                });
             }
         }
     }
@@ -107,7 +111,7 @@ impl Tx<'_> {
         let id = self.keyspace.ids().next_back().expect("a keyspace has partitions");
         self.position_of(id).unwrap_or_else(|index| {
             self.parts.insert(index, Part::new(self.keyspace.lock(id)));
-            self.interests = self.keyspace.interests_besides(self.interests);
+            self.interests = self.keyspace.refresh_interests(self.interests);
             index
         })
     }

@@ -45,7 +45,7 @@ fn str_of(stored: Stored<'_>) -> Str<'_> {
 }
 
 #[inline]
-fn shown_of(entry: EntryRef<'_>) -> ReplyString<'_> {
+fn reply_of(entry: EntryRef<'_>) -> ReplyString<'_> {
     match entry.stored() {
         Stored::Boxed(Value::Bytes(bytes)) if SHARED_BYTES_MIN <= bytes.len() => ReplyString::Shared(bytes),
         stored => ReplyString::Str(str_of(stored)),
@@ -65,7 +65,7 @@ impl Tx<'_> {
     /// As [`Tx::string`], for a reply with the whole string.
     #[inline]
     pub fn string_for_reply(&mut self, key: &[u8]) -> Result<Option<ReplyString<'_>>, Stop> {
-        Ok(self.string_entry(key)?.map(shown_of))
+        Ok(self.string_entry(key)?.map(reply_of))
     }
 
     /// As [`Tx::string_for_reply`], with the version that last changed the key.
@@ -73,7 +73,7 @@ impl Tx<'_> {
     pub fn string_and_version(&mut self, key: &[u8]) -> Result<Option<(ReplyString<'_>, Version)>, Stop> {
         Ok(self.string_entry(key)?.map(|entry| {
             let version = entry.version();
-            (shown_of(entry), version)
+            (reply_of(entry), version)
         }))
     }
 
@@ -134,11 +134,11 @@ impl Tx<'_> {
             self.interests.follows_annotations() && !self.parts[part].guard.index(annotations_db(db)).is_empty();
         let changed = &mut self.parts[part];
         changed.begin_effect(self.spare);
-        let Part { guard, effects, effect_count, single_put, has_puts, apart } = changed;
+        let Part { guard, effects, effect_count, single_put, has_puts, detached } = changed;
         let start = effects.len();
         if *effect_count == 1 && !follows {
             effect::put_string_head(effects, db, key, expires, value.len());
-            *apart = Some(shared.clone());
+            *detached = Some(shared.clone());
         } else {
             effect::put_string(effects, db, key, expires, value);
         }
@@ -165,8 +165,8 @@ impl Tx<'_> {
 impl Part<'_> {
     /// Appends a detached value to its effect. Call it before another effect follows.
     #[inline]
-    pub(super) fn join_apart(&mut self) {
-        if let Some(value) = self.apart.take() {
+    pub(super) fn attach_value(&mut self) {
+        if let Some(value) = self.detached.take() {
             self.effects.extend_from_slice(&value);
         }
     }

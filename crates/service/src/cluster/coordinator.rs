@@ -102,7 +102,7 @@ pub fn start(server: &Arc<Server>, membership: Membership) -> Result<PeerRuntime
         let admit = move |stream, source, incoming| port::admit(&coordinator, stream, source, incoming);
         tokio::spawn(port::accept(listener, credentials, admit));
     }
-    server.node.blobs.store.set_spread(Arc::new(PieceReplicator(Arc::clone(&coordinator))));
+    server.node.blobs.store.set_replication_hook(Arc::new(PieceReplicator(Arc::clone(&coordinator))));
     server.node.start_cluster(Arc::clone(&coordinator) as Arc<dyn ClusterHooks>);
     peer_runtime.handle().spawn(super::gossip::run(Arc::clone(&coordinator)));
     tokio::spawn(super::verify::maintain(Arc::clone(server)));

@@ -27,7 +27,7 @@ use super::placed::{self, Lease, PlacedCopies};
 use crate::blob_io::upload::run_blocking;
 use crate::socket::Stream;
 use base::BlobFileId;
-use blobs::{BLOCK_BYTES, BlobFile, Copying, ReadError, Spread, Store, Writer};
+use blobs::{BLOCK_BYTES, BlobFile, Copying, ReadError, ReplicationHook, Store, Writer};
 use env::{File, ReadMode};
 use node::cluster::Cluster;
 use parking_lot::Mutex;
@@ -128,7 +128,7 @@ impl Drop for SendPermit<'_> {
 /// Sends files to the other members before they get a name.
 pub(super) struct PieceReplicator(pub(super) Arc<Coordinator>);
 
-impl Spread for PieceReplicator {
+impl ReplicationHook for PieceReplicator {
     fn begin(&self, id: BlobFileId, source: BlobFileId, file: Arc<dyn File>) -> Box<dyn Copying> {
         let (coordinator, written) = (Arc::clone(&self.0), watch::Sender::default());
         let (lease, is_settled) = (self.0.server.placer.lease_of(id), AtomicBool::new(false));
