@@ -55,7 +55,7 @@ impl Keyspace {
     #[inline]
     pub fn prefetch_far_entry(&self, ahead: Ahead, db: DbId) {
         self.with_table(ahead, db, |table| {
-            table.candidates(ahead.hash, ChainLevel::Second).for_each(prefetch_entry_at)
+            table.candidates(ahead.hash, ChainLevel::Second).for_each(prefetch_entry_at);
         });
     }
 

@@ -160,7 +160,7 @@ impl Page<'_> {
         let last = self.uploads.last().map(|(entry, _)| split(entry));
         match last.filter(|(name, _)| self.is_cut && *name == self.last) {
             Some((_, id)) => {
-                call.reply.bulk(BlobFileId(id.try_into().expect("it has 16 bytes")).to_string().as_bytes())
+                call.reply.bulk(BlobFileId(id.try_into().expect("it has 16 bytes")).to_string().as_bytes());
             }
             None => call.reply.null(),
         }

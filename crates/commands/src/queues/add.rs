@@ -46,7 +46,7 @@ pub static COMMANDS: &[Spec] = &[Spec {
 #[derive(Default)]
 pub(super) struct Options<'a> {
     pub priority: u8,
-    pub job_options: JobOptions<'a>,
+    pub per_job: JobOptions<'a>,
     pub ttl_ms: Option<u64>,
     length_max: Option<u64>,
     /// MAXLEN makes room instead of refusing.
@@ -69,9 +69,9 @@ impl<'a> Options<'a> {
 
     /// Whether the clock can add such jobs again and again.
     pub fn is_for_repeats(&self) -> bool {
-        let Options { job_options, length_max, drops, replaces, counts_running, .. } = self;
-        job_options.due.is_none()
-            && job_options.hold_ms.is_none()
+        let Options { per_job, length_max, drops, replaces, counts_running, .. } = self;
+        per_job.due.is_none()
+            && per_job.hold_ms.is_none()
             && length_max.is_none()
             && !(*drops || *replaces || *counts_running)
     }
@@ -88,28 +88,28 @@ impl<'a> Options<'a> {
         if call.arg_count() <= at + 1 {
             return Err(unknown());
         }
-        let (value, job_options) = (at + 1, &mut self.job_options);
+        let (value, per_job) = (at + 1, &mut self.per_job);
         if call.is_word(at, "REPLICATE") {
             if 1 < call.count_of(value, "REPLICATE")? {
                 return Err(Error::text("NOREPL Not enough reachable nodes for the requested replication level"));
             }
         } else if call.is_word(at, "DELAY") {
             let delay_ms = call.seconds_ms(value, "DELAY")?;
-            job_options.due = (delay_ms != 0).then(|| call.after(delay_ms));
+            per_job.due = (delay_ms != 0).then(|| call.after(delay_ms));
         } else if call.is_word(at, "AT") {
             let due = i64::try_from(call.count_of(value, "AT")?).map_err(|_| Error::OutOfRange)?;
-            job_options.due = (call.now().0 < due).then_some(TimeMs(due));
+            per_job.due = (call.now().0 < due).then_some(TimeMs(due));
         } else if call.is_word(at, "RETRY") {
-            job_options.retry_ms = Some(call.seconds_ms(value, "RETRY")?);
+            per_job.retry_ms = Some(call.seconds_ms(value, "RETRY")?);
         } else if call.is_word(at, "TTL") {
             self.ttl_ms = Some(call.seconds_ms(value, "TTL")?);
         } else if call.is_word(at, "PRIORITY") {
             let priority = call.count_of(value, "PRIORITY")?;
             self.priority = u8::try_from(priority).map_err(|_| refuse!("ERR a priority is a number from 0 to 255"))?;
         } else if call.is_word(at, "ATTEMPTS") {
-            job_options.attempts_max = Some(call.count_of(value, "ATTEMPTS")?);
+            per_job.attempts_max = Some(call.count_of(value, "ATTEMPTS")?);
         } else if call.is_word(at, "RESULT") {
-            job_options.result_ms = Some(call.seconds_ms(value, "RESULT")?);
+            per_job.result_ms = Some(call.seconds_ms(value, "RESULT")?);
         } else if call.is_word(at, "MAXLEN") {
             self.length_max = Some(call.count_of(value, "MAXLEN")?);
             self.drops = at + 2 < call.arg_count() && call.is_word(at + 2, "DROP");
@@ -117,12 +117,12 @@ impl<'a> Options<'a> {
         } else if call.is_word(at, "BACKOFF") {
             let first_ms = call.seconds_ms(value, "BACKOFF")?;
             let max_ms = if at + 2 < call.arg_count() { call.seconds_ms(at + 2, "BACKOFF").ok() } else { None };
-            job_options.backoff_ms = Some((first_ms, max_ms.unwrap_or(0)));
+            per_job.backoff_ms = Some((first_ms, max_ms.unwrap_or(0)));
             return Ok(at + 2 + usize::from(max_ms.is_some()));
         } else if call.is_word(at, "DEADTO") {
-            job_options.dead_to = Some(other_queue(call, value)?);
+            per_job.dead_to = Some(other_queue(call, value)?);
         } else if call.is_word(at, "KEY") {
-            job_options.key = Some(call.arg(value));
+            per_job.key = Some(call.arg(value));
             return self.parse_key_options(call, at + 2);
         } else {
             return Err(unknown());
@@ -137,7 +137,7 @@ impl<'a> Options<'a> {
             } else if call.is_word(at, "RUNNING") {
                 self.counts_running = true;
             } else if call.is_word(at, "FOR") && at + 1 < call.arg_count() {
-                self.job_options.hold_ms = Some(call.seconds_ms(at + 1, "FOR")?);
+                self.per_job.hold_ms = Some(call.seconds_ms(at + 1, "FOR")?);
                 // The key would be free while the job runs, and taken again afterwards.
                 self.counts_running = true;
                 at += 1;
@@ -151,7 +151,7 @@ impl<'a> Options<'a> {
 
     /// The job that has the key already, if it keeps this one out.
     fn same(&self, queue: &Queue, now: TimeMs) -> Option<JobNumber> {
-        let number = queue.holder(self.job_options.key?, now)?;
+        let number = queue.holder(self.per_job.key?, now)?;
         let counts = match queue.job(number).map(|job| job.state) {
             // Done, but its key is still held.
             None => true,
@@ -187,11 +187,11 @@ pub(super) fn add(call: &mut Call<'_>) -> Result<Flow, Error> {
     }
     make_room(queue, &options, &settings, &mut gone)?;
     let ttl_ms = options.ttl_ms.unwrap_or(settings.ttl_ms);
-    options.job_options.expires = (ttl_ms != 0).then(|| call.after(ttl_ms));
+    options.per_job.expires = (ttl_ms != 0).then(|| call.after(ttl_ms));
     let number = call.tx.next_job(key);
     let number = number.ok_or(Error::text("ERR a transaction may add at most 65536 jobs"))?;
     // Nothing is refused from here on.
-    let job = NewJob { number, priority: options.priority, added_at: now, options: options.job_options, body };
+    let job = NewJob { number, priority: options.priority, added_at: now, options: options.per_job, body };
     call.tx.queue_add(key, &job);
     if !gone.is_empty() {
         call.tx.queue_remove(key, RemovalReason::Deleted, &gone);

@@ -94,7 +94,7 @@ fn start(call: &mut Call<'_>) -> Result<Flow, Error> {
     let next = next.ok_or(Error::text("ERR there is no such day"))?;
     let mut encoded = Vec::new();
     let ttl = options.ttl_ms.filter(|ms| *ms != 0).map(|ms| TimeMs(ms as i64));
-    JobOptions { expires: ttl, ..options.job_options }.encode(&mut encoded);
+    JobOptions { expires: ttl, ..options.per_job }.encode(&mut encoded);
     let repeat = Repeat {
         next,
         line: line.into(),

@@ -1,4 +1,4 @@
-//! Changes to a hash, and their bytes in the journal.
+//! Effects on a hash, and their encoding.
 //!
 //! ```text
 //! HashSet     key count:varint (field value expires)*    field, value: varint length, bytes

@@ -1,4 +1,4 @@
-//! Changes to a list, and their bytes in the journal.
+//! Effects on a list, and their encoding.
 //!
 //! ```text
 //! ListPush    key end:u8 count:varint (element)*     end: 0 = front, 1 = back; elements are pushed one after the other

@@ -1,4 +1,4 @@
-//! Changes to a set, and their bytes in the journal.
+//! Effects on a set, and their encoding.
 //!
 //! ```text
 //! SetAdd      key count:varint (member)*       member: varint length, bytes

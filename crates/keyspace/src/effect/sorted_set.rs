@@ -1,4 +1,4 @@
-//! Changes to a sorted set, and their bytes in the journal.
+//! Effects on a sorted set, and their encoding.
 //!
 //! ```text
 //! SortedSetPut     key count:varint (member score:f64 little-endian)*

@@ -1,4 +1,4 @@
-//! Changes to a stream, and their bytes in the journal, behind tag, database and key.
+//! Effects on a stream, and their encoding after the tag, database and key.
 //!
 //! ```text
 //! 30 add              id opens:u8 count:varint (name value)*

@@ -9,8 +9,7 @@
 //! Two `Box<[u8]>` would take 32 bytes of pointers and lengths, and two allocations. Little-endian, unaligned. The
 //! field's hash is not kept: it is computed again when a bucket splits, which is rare.
 //!
-//! Invariant: flags and lengths at the start of a block give the size that it was allocated with, which freeing it
-//! needs.
+//! Invariant: the flags and lengths at the start of a block determine its allocation size, which is needed to free it.
 
 #![expect(unsafe_code, reason = "a block of dynamic layout behind a thin pointer has no safe form")]
 
@@ -29,7 +28,7 @@ const BLOCK_STEP_BYTES: usize = 16;
 /// Longest name or value.
 pub(crate) const PART_BYTES_MAX: usize = u32::MAX as usize;
 
-/// What the first bytes of a block say.
+/// The decoded header of a block.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Shape {
     wide: bool,
@@ -151,23 +150,23 @@ impl Block {
         ManuallyDrop::new(self).0.as_ptr().expose_provenance() as u64
     }
 
-    /// Takes back a block.
+    /// Converts a slot back into the block that it owns.
     ///
     /// # Safety
     /// `slot` came from [`Block::into_slot`]. Of all blocks made from it at most one is dropped, and none is
     /// used after that one, nor changed while another is borrowed.
     pub unsafe fn from_slot(slot: u64) -> Block {
-        // SAFETY: the caller says that `into_slot` made the number.
+        // SAFETY: the caller guarantees that `into_slot` made the number.
         Block(unsafe { start_of(slot) })
     }
 
-    /// What the block behind `slot` holds, without taking it back.
+    /// The field in the block of `slot`, without taking ownership.
     ///
     /// # Safety
-    /// As for [`Block::from_slot`]; the block stays, unchanged, for `'a`.
+    /// As for [`Block::from_slot`]; the block stays live and unchanged for `'a`.
     #[inline]
     pub unsafe fn field_of<'a>(slot: u64) -> Field<'a> {
-        // SAFETY: the caller says that the block is live, and stays so for 'a.
+        // SAFETY: the caller guarantees that the block is live, and stays so for 'a.
         unsafe { field_at(start_of(slot)) }
     }
 }
@@ -183,15 +182,15 @@ unsafe fn start_of(slot: u64) -> NonNull<u8> {
 /// The `N` bytes at `at`.
 ///
 /// # Safety
-/// `start` is that of a live block, and `at..at + N` lies in its head or its expiry.
+/// `start` points to a live block, and `at..at + N` is within its header or its expiry.
 #[inline]
 unsafe fn read<const N: usize>(start: NonNull<u8>, at: usize) -> [u8; N] {
-    // SAFETY: the caller says that the bytes are there; `Block::new` wrote them. An array needs no alignment.
+    // SAFETY: the caller guarantees that the bytes are there; `Block::new` wrote them. An array needs no alignment.
     unsafe { start.add(at).cast::<[u8; N]>().read() }
 }
 
 /// # Safety
-/// `start` is that of a live block.
+/// `start` points to a live block.
 #[inline]
 unsafe fn shape_at(start: NonNull<u8>) -> Shape {
     // SAFETY: every block is at least BLOCK_STEP_BYTES long.
@@ -200,17 +199,17 @@ unsafe fn shape_at(start: NonNull<u8>) -> Shape {
     if flags & FLAG_WIDE == 0 {
         return Shape { wide: false, expires, name_bytes: name_bytes.into(), value_bytes: value_bytes.into() };
     }
-    // SAFETY: the head of a wide block holds two words behind its flags.
+    // SAFETY: the header of a wide block holds two words after its flags.
     let [name_bytes, value_bytes] = unsafe { [read::<4>(start, 1), read::<4>(start, 5)] };
     let part = |word| u32::from_le_bytes(word) as usize;
     Shape { wide: true, expires, name_bytes: part(name_bytes), value_bytes: part(value_bytes) }
 }
 
 /// # Safety
-/// `start` is that of a live block, which stays, unchanged, for `'a`.
+/// `start` points to a block that stays live and unchanged for `'a`.
 #[inline]
 unsafe fn field_at<'a>(start: NonNull<u8>) -> Field<'a> {
-    // SAFETY: the shape of a live block says where the parts lie that `Block::new` wrote.
+    // SAFETY: the header of a live block gives the offsets of the parts that `Block::new` wrote.
     unsafe {
         let shape = shape_at(start);
         let part = |at: usize, bytes: usize| std::slice::from_raw_parts(start.add(at).as_ptr(), bytes);
@@ -224,8 +223,8 @@ unsafe fn field_at<'a>(start: NonNull<u8>) -> Field<'a> {
 
 impl Drop for Block {
     fn drop(&mut self) {
-        // SAFETY: the shape in the block is that of its allocation up to lengths of the same rounded size, and
-        // an owned block is dropped once.
+        // SAFETY: in-place rewrites keep the rounded size, so the header gives the layout of the allocation. An owned
+        // block is dropped once.
         unsafe { dealloc(self.0.as_ptr(), self.shape().layout()) }
     }
 }

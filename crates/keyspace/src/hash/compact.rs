@@ -20,7 +20,7 @@ const EXPIRES_BIT: u8 = 0x80;
 const _: () = assert!(FIELD_COMPACT_BYTES_MAX < EXPIRES_BIT as usize, "a length must leave the expiry bit free");
 const _: () = assert!(FIELD_COMPACT_COUNT_MAX <= u8::MAX as usize, "the count is kept in a byte");
 
-/// See the module's text.
+/// The compact form of a hash: a few short fields in one byte vector.
 #[derive(Default)]
 pub(super) struct Compact {
     fields: Vec<u8>,

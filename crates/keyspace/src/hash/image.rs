@@ -67,7 +67,7 @@ impl Hash {
 
     /// Rebuilds a hash from its image, which must fill `image` exactly.
     ///
-    /// Foreign bytes are safe: memory is allocated for fields that are there, never for a count.
+    /// Safe for untrusted input: it allocates only for fields that are present, never for a claimed count.
     ///
     /// # Errors
     /// The bytes are not the image of a hash.

@@ -25,7 +25,7 @@ const EXPIRY_ENTRY_BYTES: usize = 26;
 
 type Expiries = BTreeSet<(TimeMs, u64)>;
 
-/// See the module's text.
+/// The large form of a hash: a table of separately allocated fields, with an index of their expiries.
 #[derive(Default)]
 pub(super) struct Large {
     table: Table,
@@ -34,9 +34,9 @@ pub(super) struct Large {
     expiries: Option<Box<Expiries>>,
 }
 
-/// The hash behind a slot of a table of this module.
+/// The hash of the element in a slot of this module's table.
 fn hash_of(slot: u64) -> u64 {
-    // SAFETY: tables are private here, call this for slots they hold, and hold live blocks only.
+    // SAFETY: the table is private, holds only live blocks, and calls this only for its own slots.
     hash_bytes(unsafe { Block::field_of(slot) }.name)
 }
 
@@ -183,7 +183,7 @@ impl Drop for Large {
     fn drop(&mut self) {
         self.table.each(|slot| {
             yielding::before_each();
-            // SAFETY: each slot in the table is a live block, is there once, and nobody can look it up any more.
+            // SAFETY: each slot in the table is a live block, is there once, and no lookup follows.
             drop(unsafe { Block::from_slot(slot) });
         });
     }

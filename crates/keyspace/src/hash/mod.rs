@@ -41,7 +41,7 @@ pub struct Field<'a> {
     pub expires: Option<TimeMs>,
 }
 
-/// A hash. See the module's text.
+/// A hash: field names with values and optional expiries.
 #[derive(Default)]
 pub struct Hash {
     form: Form,

@@ -4,9 +4,10 @@
 //! room   gap | data of 0, 1, 2 … | gap | heads … of 2, 1, 0 | gap
 //! ```
 //!
-//! Data grows from left to right and heads from right to left. So both share one gap for elements added at the back,
-//! and have a gap each for elements added at the front. Removing an element at an end only moves a bound. When one gap
-//! is used up and others have room, the chunk is laid out again. A change in the middle makes a new chunk.
+//! The *room* is the chunk's buffer. Data grows from left to right and heads from right to left. So both share one gap
+//! for elements added at the back, and each has its own gap for elements added at the front. Removing an element at an
+//! end only moves a bound. When one gap is exhausted and others are not, the chunk is laid out again. A change in the
+//! middle creates a new chunk.
 //!
 //! Bounds have 16 bits. A room of more than 64 KiB therefore holds exactly one element and has no gaps.
 //!
@@ -24,7 +25,8 @@ pub(super) const CHUNK_BYTES_MAX: usize = 4 << 10;
 
 /// Rooms are rounded up to this, as allocators do anyway.
 const ROOM_STEP_BYTES: usize = 16;
-/// If at least this part of the room is free, the elements are laid out again instead of moving to a larger room.
+/// If at least `1 / FREE_FRACTION_MIN` of the room is free, the elements are laid out again instead of moving to a
+/// larger room.
 const FREE_FRACTION_MIN: usize = 32;
 
 const _: () = assert!(CHUNK_BYTES_MAX.is_multiple_of(ROOM_STEP_BYTES), "a full room is no larger for being rounded");
@@ -39,7 +41,7 @@ pub enum End {
     Back = 1,
 }
 
-/// See the module's text.
+/// Consecutive elements of a list, packed into one buffer that has free space at both ends.
 #[derive(Default)]
 pub(super) struct Chunk {
     room: Box<[u8]>,
@@ -319,8 +321,7 @@ impl Chunk {
         true
     }
 
-    /// The same elements in a room of `bytes`. Most of the spare room is where elements are added at `end`; `next` is
-    /// the first.
+    /// The same elements in a room of `bytes`. Most of the free space goes to `end`, where `next` is about to be added.
     fn laid_out(&self, bytes: usize, end: End, next: &Packed<'_>) -> Chunk {
         let (data, heads) = (self.data(), self.heads());
         let used = data.len() + heads.len();

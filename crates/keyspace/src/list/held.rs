@@ -10,8 +10,8 @@
 //! Deliberately not here: which chunks are compressed (`long.rs`). A chunk of one element beyond `CHUNK_BYTES_MAX`
 //! stays plain, because decompressing it at each read would cost far more than it saves.
 //!
-//! Invariants: a block is smaller than its chunk by at least one part in `SAVED_FRACTION_MIN`. It decompresses to
-//! exactly what was compressed, or the process stops.
+//! Invariants: a block is smaller than its chunk by at least `1 / SAVED_FRACTION_MIN`. It decompresses to exactly what
+//! was compressed, or the process stops.
 
 use super::chunk::{CHUNK_BYTES_MAX, Chunk};
 use lz4_flex::block::{compress_into, decompress_into, get_maximum_output_size};
@@ -21,7 +21,7 @@ const SAVED_FRACTION_MIN: usize = 8;
 
 const BLOCK_BYTES_MAX: usize = get_maximum_output_size(CHUNK_BYTES_MAX);
 
-/// See the module's text.
+/// A chunk as a long list stores it: plain or compressed.
 pub(super) enum Held {
     /// Plain.
     Plain {
@@ -33,7 +33,7 @@ pub(super) enum Held {
     Compressed(Compressed),
 }
 
-/// See the module's text.
+/// The elements of a chunk as one LZ4 block, with their count and their uncompressed data size.
 pub(super) struct Compressed {
     block: Box<[u8]>,
     data_bytes: u16,
@@ -106,10 +106,10 @@ impl Held {
         }
     }
 
-    /// The chunk, which is `scratch` if it is compressed.
+    /// The plain chunk. A compressed one is decompressed into `scratch`.
     ///
+    /// # Cost
     /// Decompressing, if needed: 1 to 2 µs.
-    /// That of expanding it: 1 to 2 µs.
     #[inline]
     pub fn open<'a>(&'a self, scratch: &'a mut Chunk) -> &'a Chunk {
         match self {
@@ -130,7 +130,7 @@ impl Held {
         }
     }
 
-    /// The chunk, which is made plain for good.
+    /// Decompresses the chunk in place, if needed, and returns it.
     #[inline]
     pub fn make_plain(&mut self) -> &mut Chunk {
         if let Held::Compressed(compressed) = self {

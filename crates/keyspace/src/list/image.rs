@@ -28,7 +28,7 @@ impl List {
         let mut reader = Reader::new(image);
         let mut list = List::new();
         for _ in 0..reader.varint()? {
-            list.push(End::Back, Str::of(reader.bytes()?)); // Takes a byte at least, so the loop ends with the bytes.
+            list.push(End::Back, Str::of(reader.bytes()?)); // Consumes a byte, so a corrupt count fails quickly.
         }
         if reader.is_empty() { Ok(list) } else { Err(Truncated) }
     }

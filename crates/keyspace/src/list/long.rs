@@ -4,17 +4,18 @@
 //! distance from the nearer end, in chunks
 //! 0 .. PLAIN_MIN          always plain: queues and readers of the ends use these
 //! PLAIN_MIN .. PLAIN_MAX  unchanged: plain on their way in, compressed on their way out
-//! from PLAIN_MAX on       compressed, unless it saves too little, is not paid for yet, or the chunk was changed since
+//! from PLAIN_MAX on       compressed, unless it saves too little, the budget is used up, or the chunk was changed since
 //! ```
 //!
 //! New chunks at an end push older ones inwards. At `PLAIN_MAX` a chunk is compressed; when removals bring it back to
-//! `PLAIN_MIN`, it is made plain. So a list that grows and shrinks a little does neither. A chunk changed in the middle
-//! stays plain, since it may be changed again soon. Each new chunk at an end has a few others checked in turn, so such
-//! chunks are compressed after a while.
+//! `PLAIN_MIN`, it is decompressed. This hysteresis means that a list that grows and shrinks a little does neither. A
+//! chunk that is changed in the middle stays plain, since it may be changed again soon. Each new chunk at an end
+//! triggers a round-robin check of a few others, so such chunks are compressed eventually.
 //!
-//! Each added element allows a number of bytes to be compressed, so compressing adds a few percent at most to the cost
-//! of adding elements. That pays for all chunks of small elements and for a part of those with larger ones. A chunk
-//! that did not get smaller makes the next attempt cost more, so a list that cannot be compressed is hardly ever tried.
+//! Compression has a budget: each added element allows some bytes to be compressed, so compression adds at most a few
+//! percent to the cost of adding elements. The budget covers all chunks of small elements, and some of those with
+//! larger ones. Each chunk that does not shrink doubles the price of the next attempt, so an incompressible list is
+//! rarely tried.
 //!
 //! There is no setting. Lists below twice `PLAIN_MAX` chunks, such as queues that are soon empty, are never compressed.
 //!
@@ -34,19 +35,18 @@ use std::collections::VecDeque;
 pub(super) const PLAIN_MIN: usize = 4;
 /// Chunks at either end that are not compressed yet.
 pub(super) const PLAIN_MAX: usize = 8;
-/// How many bytes each added element allows to be compressed, at about 2 ns each: a fixed number, and this part of the
-/// element's own bytes, because the other costs of adding it grow with them.
+/// The compression budget that each added element earns, in bytes (about 2 ns each): `ALLOWED_BYTES`, plus
+/// `1 / ALLOWED_DIVISOR` of its own size, because the other costs of adding it grow with its size.
 const ALLOWED_BYTES: usize = 32;
-const ALLOWED_PART: usize = 24;
-/// The unused allowance is kept up to this. It doubles with each failed attempt, as the price does.
+const ALLOWED_DIVISOR: usize = 24;
+/// The limit of the unused budget. It doubles with each failed attempt, as the price does.
 const ALLOWANCE_BYTES_MAX: usize = 2 * CHUNK_BYTES_MAX;
-/// How many chunks are checked for each new one. With one, a growing list would never be checked to its end.
-/// through.
-const LOOKS: usize = 4;
+/// How many chunks are checked for each new one. With only one, the check would never reach the end of a growing list.
+const CHECKS_PER_CHUNK: usize = 4;
 /// Failed attempts after which the price stops doubling: 32 times the bytes of a chunk.
-const VAIN_COUNT_MAX: u32 = 5;
+const FAILURE_COUNT_MAX: u32 = 5;
 
-/// See the module's text.
+/// The long form of a list: a deque of at least two chunks.
 #[derive(Default)]
 pub(super) struct Many {
     chunks: VecDeque<Held>,
@@ -54,12 +54,12 @@ pub(super) struct Many {
     count: usize,
     bytes: Bytes,
     /// The chunk that was checked last.
-    looked_at: usize,
-    /// Bytes that may be compressed: what added elements allow, less what was compressed.
+    last_checked: usize,
+    /// The compression budget: what added elements have earned, minus what was compressed.
     allowance_bytes: usize,
     /// Failed attempts in a row. Each doubles the price of the next.
-    vain_count: u32,
-    /// Where an element was found last. A client that reads a list in parts need not walk to each part from the end.
+    failure_count: u32,
+    /// The chunk of the last lookup. It saves a client that reads a list in ranges a walk from the end for each range.
     mark: Cell<Mark>,
 }
 
@@ -215,7 +215,7 @@ impl Many {
         let (filled, moved_in) = match end {
             End::Front => {
                 self.chunks.push_front(Held::from(new));
-                self.looked_at += 1;
+                self.last_checked += 1;
                 (1, PLAIN_MAX)
             }
             End::Back => {
@@ -225,29 +225,29 @@ impl Many {
         };
         let filled = &mut self.chunks[filled];
         filled.set_untried();
-        self.allowance_bytes += filled.len() * ALLOWED_BYTES + filled.used_bytes() / ALLOWED_PART;
+        self.allowance_bytes += filled.len() * ALLOWED_BYTES + filled.used_bytes() / ALLOWED_DIVISOR;
         self.compress(moved_in);
-        for _ in 0..LOOKS {
-            self.looked_at = if self.looked_at + 1 < self.chunks.len() { self.looked_at + 1 } else { 0 };
-            self.compress(self.looked_at);
+        for _ in 0..CHECKS_PER_CHUNK {
+            self.last_checked = if self.last_checked + 1 < self.chunks.len() { self.last_checked + 1 } else { 0 };
+            self.compress(self.last_checked);
         }
-        self.allowance_bytes = self.allowance_bytes.min(ALLOWANCE_BYTES_MAX << self.vain_count);
+        self.allowance_bytes = self.allowance_bytes.min(ALLOWANCE_BYTES_MAX << self.failure_count);
     }
 
-    /// Compresses a chunk if it is far enough inside, not too large, not tried yet, and paid for.
+    /// Compresses a chunk if it is far enough from both ends, not too large, not tried yet, and within the budget.
     fn compress(&mut self, number: usize) {
         let is_deep = PLAIN_MAX <= number && number + PLAIN_MAX < self.chunks.len();
         if !is_deep || !self.chunks[number].is_untried() || CHUNK_BYTES_MAX < self.chunks[number].used_bytes() {
             return;
         }
         let held = &mut self.chunks[number];
-        let cost = held.used_bytes() << self.vain_count;
+        let cost = held.used_bytes() << self.failure_count;
         if self.allowance_bytes < cost {
             return;
         }
         self.allowance_bytes -= cost;
         self.bytes.remove(Bytes::of(held));
-        self.vain_count = if held.compress() { 0 } else { VAIN_COUNT_MAX.min(self.vain_count + 1) };
+        self.failure_count = if held.compress() { 0 } else { FAILURE_COUNT_MAX.min(self.failure_count + 1) };
         self.bytes.add(Bytes::of(held));
     }
 
@@ -299,7 +299,7 @@ impl Many {
             match end {
                 End::Front => {
                     self.chunks.pop_front();
-                    self.looked_at = self.looked_at.saturating_sub(1);
+                    self.last_checked = self.last_checked.saturating_sub(1);
                 }
                 End::Back => drop(self.chunks.pop_back()),
             }

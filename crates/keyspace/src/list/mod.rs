@@ -1,9 +1,9 @@
 //! The list data type: a sequence of elements that can grow and shrink at both ends.
 //!
-//! A list has two forms that behave alike. A short one is a single chunk. A longer one is a row of chunks of a few KiB.
-//! To find an element, the list walks over the chunks' counts from the nearer end or from where it found one before. A
-//! change in the middle rewrites one chunk. Chunks far from both ends are compressed, so elements are passed to a
-//! closure and cannot be kept.
+//! A list has two forms that behave alike. A short one is a single chunk. A longer one is a sequence of chunks of a few
+//! KiB. To find an element, the list sums the chunks' counts, starting at the nearer end or at the last lookup. A
+//! change in the middle rewrites one chunk. Chunks far from both ends are compressed, so elements are lent to a closure
+//! instead of being returned.
 //!
 //! Deliberately not here: the names that Redis has for its own forms (`commands`), and blocking.
 //!
@@ -30,7 +30,7 @@ use std::convert::Infallible;
 use std::fmt;
 use std::ops::{ControlFlow, Range};
 
-/// A list. See the module's text.
+/// A list: a sequence of elements that is cheap to change at both ends.
 #[derive(Default)]
 pub struct List {
     form: Form,

@@ -24,7 +24,7 @@ impl Set {
 
     /// Rebuilds a set from its image, which must fill `image` exactly.
     ///
-    /// Foreign bytes are safe: memory is allocated for members that are there, never for a count.
+    /// Safe for untrusted input: it allocates only for members that are present, never for a claimed count.
     ///
     /// # Errors
     /// The bytes are not the image of a set: they are too short or too long, or a member is there twice.

@@ -13,7 +13,7 @@ use crate::packed::same_name;
 use crate::table::{Place, Slots, Table, TableBytes};
 use crate::yielding;
 
-/// See the module's text.
+/// The large form of a set: a table whose slots hold short members or point to longer ones.
 #[derive(Default)]
 pub(super) struct Large {
     table: Table,
@@ -24,20 +24,20 @@ pub(super) struct Large {
 /// The member in a slot.
 ///
 /// # Safety
-/// The slot came from `slot_of`, and its block, if it is one's address, stays for `'a`.
+/// The slot came from `slot_of`. If it is the address of a block, that block lives for `'a`.
 #[inline]
 unsafe fn member_of<'a>(slot: u64) -> Member<'a> {
     match inlined(slot) {
-        // SAFETY: the caller says that the block is live, and stays so for 'a.
+        // SAFETY: the caller guarantees that the block is live, and stays so for 'a.
         None => Member::Bytes(unsafe { Block::field_of(slot) }.name),
         Some(Inlined::Int(text)) => Member::Number(text),
         Some(Inlined::Short(bytes, count)) => Member::Short(bytes, count),
     }
 }
 
-/// The hash behind a slot of a table of this module.
+/// The hash of the element in a slot of this module's table.
 fn hash_of(slot: u64) -> u64 {
-    // SAFETY: tables are private here, call this for slots they hold, and hold live blocks only.
+    // SAFETY: the table is private, holds only live blocks, and calls this only for its own slots.
     hash_bytes(&unsafe { member_of(slot) })
 }
 
@@ -128,7 +128,7 @@ impl Drop for Large {
         self.table.each(|slot| {
             yielding::before_each();
             if is_address(slot) {
-                // SAFETY: the slot is in the table once, so its block is live, and nobody can look it up any more.
+                // SAFETY: the slot is in the table once, so its block is live, and no lookup follows.
                 drop(unsafe { Block::from_slot(slot) });
             }
         });

@@ -31,7 +31,7 @@ pub const PACKED_COUNT_MAX: usize = 128;
 /// Longest member of a packed set.
 pub const MEMBER_PACKED_BYTES_MAX: usize = 64;
 
-/// A set. See the module's text.
+/// A set of unique members.
 pub struct Set {
     form: Form,
 }

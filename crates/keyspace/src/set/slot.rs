@@ -9,8 +9,8 @@
 //!
 //! Most members are numbers or short words. They need no block and take 14 bytes instead of 30 or more.
 //!
-//! Invariant: a member that needs no block has exactly one slot, so such slots are equal exactly when their members
-//! are.
+//! Invariant: a member that needs no block has exactly one encoding, so two such slots are equal if and only if their
+//! members are.
 
 use base::number::{NumberText, format_i64, parse_i64};
 

@@ -29,7 +29,7 @@ const _: () = assert!(MEMBER_COMPACT_COUNT_MAX <= u8::MAX as usize, "the count i
 const MEMBERS_BYTES_MAX: usize = MEMBERS_AT + MEMBER_COMPACT_COUNT_MAX * (1 + FLOAT_BYTES + MEMBER_COMPACT_BYTES_MAX);
 const _: () = assert!(MEMBERS_BYTES_MAX <= u16::MAX as usize, "places of members are kept in 16 bits");
 
-/// See the module's text.
+/// The compact form of a sorted set: a few short members, in order, in one byte vector.
 #[derive(Default)]
 pub(super) struct Compact {
     members: Vec<u8>,

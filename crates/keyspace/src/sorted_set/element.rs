@@ -8,7 +8,7 @@
 //! Little-endian, unaligned. The tree has a copy of the score beside the pointer, so that comparing does not follow the
 //! pointer. The block has it too, so that finding a member in the table gives the score without a search in the tree.
 //!
-//! Invariant: the length at the start of a block gives the size that it was allocated with, which freeing it needs.
+//! Invariant: the length at the start of a block determines its allocation size, which is needed to free it.
 
 #![expect(unsafe_code, reason = "a block of dynamic layout behind a thin pointer has no safe form")]
 
@@ -88,23 +88,23 @@ impl Element {
         ManuallyDrop::new(self).0.as_ptr().expose_provenance() as u64
     }
 
-    /// Takes back a block.
+    /// Converts a slot back into the element that it owns.
     ///
     /// # Safety
     /// `slot` came from [`Element::into_slot`]. Of all elements made from it at most one is dropped, and none is used
     /// after that one, nor changed while another is borrowed.
     pub unsafe fn from_slot(slot: u64) -> Element {
-        // SAFETY: the caller says that `into_slot` made the number.
+        // SAFETY: the caller guarantees that `into_slot` made the number.
         Element(unsafe { start_of(slot) })
     }
 
-    /// What the block behind `slot` holds, without taking it back.
+    /// The member and score in the block of `slot`, without taking ownership.
     ///
     /// # Safety
-    /// As for [`Element::from_slot`]; the block stays, unchanged, for `'a`.
+    /// As for [`Element::from_slot`]; the block stays live and unchanged for `'a`.
     #[inline]
     pub unsafe fn scored_of<'a>(slot: u64) -> Scored<'a> {
-        // SAFETY: the caller says that the block is live, and stays so for 'a.
+        // SAFETY: the caller guarantees that the block is live, and stays so for 'a.
         unsafe { scored_at(start_of(slot)) }
     }
 }
@@ -118,10 +118,11 @@ unsafe fn start_of(slot: u64) -> NonNull<u8> {
 }
 
 /// # Safety
-/// `start` is that of a live block, which stays, unchanged, for `'a`.
+/// `start` points to a block that stays live and unchanged for `'a`.
 #[inline]
 unsafe fn scored_at<'a>(start: NonNull<u8>) -> Scored<'a> {
-    // SAFETY: the length in a live block says where the parts lie that `Element::new` wrote; arrays need no alignment.
+    // SAFETY: the length in a live block gives the offsets of the parts that `Element::new` wrote. Arrays need no
+    // alignment.
     unsafe {
         let score = f64::from_le_bytes(start.cast::<[u8; 8]>().read());
         let mut member_bytes = usize::from(start.add(LENGTH_AT).read());

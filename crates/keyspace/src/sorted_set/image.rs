@@ -62,7 +62,7 @@ impl SortedSet {
 
     /// Rebuilds a set from its image, which must fill `image` exactly.
     ///
-    /// Foreign bytes are safe: memory is allocated for members that are there, never for a count.
+    /// Safe for untrusted input: it allocates only for members that are present, never for a claimed count.
     ///
     /// # Errors
     /// The bytes are not the image of a sorted set.

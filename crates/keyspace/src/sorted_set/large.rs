@@ -17,7 +17,7 @@ use std::cmp::Ordering;
 use std::mem::ManuallyDrop;
 use std::ops::Range;
 
-/// See the module's text.
+/// The large form of a sorted set: a tree for the order, and a table for lookups by member.
 #[derive(Default)]
 pub(super) struct Large {
     table: Table,
@@ -180,8 +180,8 @@ impl Drop for Large {
     fn drop(&mut self) {
         self.table.each(|slot| {
             yielding::before_each();
-            // SAFETY: each slot in the table is a live block, is there once, and nobody can look it up any more; a tree
-            // drops without looking behind its slots.
+            // SAFETY: each slot is a live block and is in the table once, and no lookup follows. Dropping the tree does
+            // not dereference its slots.
             drop(unsafe { Element::from_slot(slot) });
         });
     }

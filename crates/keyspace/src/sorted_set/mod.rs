@@ -62,7 +62,7 @@ pub enum Direction {
     Descending,
 }
 
-/// A sorted set. See the module's text.
+/// A sorted set: unique members, ordered by score and then by their bytes.
 #[derive(Default)]
 pub struct SortedSet {
     form: Form,

@@ -9,11 +9,11 @@
 //! counts then lead from a rank to its item. The tree has no order of its own: callers pass comparisons as closures,
 //! and the tree never follows a slot.
 //!
-//! Nodes grow by a few places at a time instead of being allocated whole, so an item costs about a tenth more than its
-//! 16 bytes, in whatever order items arrive. A full node that gets an item at its end keeps its others: members that
-//! arrive in order fill their nodes. Two neighbours are joined when one is nearly empty and both fit one node with room
-//! to spare. A textbook B-tree joins earlier; this is enough to bound the waste, and never splits a node that was just
-//! joined.
+//! Nodes grow by a few slots at a time instead of being allocated whole, so an item costs about a tenth more than its
+//! 16 bytes, in any insertion order. A full node that gets an item at its end is not split in half, so members that
+//! arrive in order fill their nodes. Two neighbours are merged when one is nearly empty and both fit in one node with
+//! room to spare. A textbook B-tree merges earlier; this is enough to bound the waste, and a merged node never has to
+//! split again at once.
 //!
 //! Invariants: `first` is the first item below its child, so it names a live block; no node but an empty root is empty;
 //! `bytes` is the sum of the capacities of all nodes.
@@ -27,7 +27,7 @@ const INNER_COUNT_MAX: usize = 32;
 const LEAF_STEP: usize = 8;
 const INNER_STEP: usize = 4;
 
-/// An item: a score, and a number that only the owner of the tree understands.
+/// An item: a score, and a slot that is opaque to the tree.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Item {
     pub score: f64,
@@ -45,7 +45,7 @@ enum Node {
     Inner(Vec<Child>),
 }
 
-/// See the module's text.
+/// A B+tree of items that are addressed by rank.
 pub(super) struct Tree {
     root: Node,
     bytes: usize,
@@ -103,8 +103,8 @@ impl Tree {
         item
     }
 
-    /// Gives the item with this rank another score, if `is_between` its neighbours and they are in the same leaf; else
-    /// changes nothing. Returns whether it did.
+    /// Changes the score of the item with this rank in place, if both its neighbours are in the same leaf and
+    /// `is_between` accepts them. Returns whether it did.
     #[must_use]
     pub fn rescore_at(&mut self, rank: usize, score: f64, is_between: impl Fn(&Item, &Item) -> bool) -> bool {
         let (mut node, mut rank) = (&mut self.root, rank);

@@ -9,10 +9,11 @@
 //!          count:varint (name_bytes:varint name value_bytes:varint value)*
 //! ```
 //!
-//! Flags: the entry has names of its own (1), another millisecond than the entry before (2), a sequence number (4).
-//! With another millisecond the number is given in full, else as the difference. Without flag 4 it is 0 in a new
-//! millisecond, else one more than before. The block knows its first entry's id and ignores what that entry's bytes
-//! say, because entries removed at the front leave the next one unchanged.
+//! Flags: the entry has its own field names (1), a different millisecond than the previous entry (2), an explicit
+//! sequence number (4). With a different millisecond the sequence number is stored in full, otherwise as a difference.
+//! Without flag 4 it is 0 in a new millisecond, and otherwise the previous one plus 1. The block stores its first
+//! entry's id separately and ignores the encoded one, so that removing entries at the front need not rewrite the next
+//! entry.
 //!
 //! Invariants: ids ascend; `first`, `last` and `count` describe the entries that are left; removed entries at the front
 //! take at most half of the buffer.
@@ -25,7 +26,7 @@ const OWN_NAMES: u8 = 1;
 const NEW_MS: u8 = 2;
 const SEQ: u8 = 4;
 
-/// See the module's text. An empty block keeps its memory, and its ids mean nothing.
+/// Consecutive entries of a stream in one buffer. An empty block keeps its memory, and its ids are meaningless.
 #[derive(Default)]
 pub(super) struct Block {
     first: StreamId,
@@ -359,7 +360,7 @@ impl Block {
         put_bytes(out, &self.bytes[self.start as usize..]);
     }
 
-    /// Rebuilds a block from its image. Foreign bytes are safe.
+    /// Rebuilds a block from its image. Safe for untrusted input.
     ///
     /// # Errors
     /// The bytes are not a block of ascending entries with at least one field each.
@@ -377,7 +378,7 @@ impl Block {
         Ok(block)
     }
 
-    /// Checks all entries of a block from foreign bytes. Returns the last id.
+    /// Checks all entries of a block from untrusted input. Returns the last id.
     fn check(&self, names: &[u8]) -> Result<StreamId, Truncated> {
         let mut reader = Reader::new(names);
         for _ in 0..reader.varint()? {

@@ -17,7 +17,7 @@ const CONSUMER_BYTES: usize = size_of::<Option<Consumer>>() + 2 * (size_of::<Box
 /// Heap bytes of a pending entry: in the group's tree and in its consumer's, whose nodes are two thirds full.
 const PENDING_BYTES: usize = (2 * size_of::<StreamId>() + size_of::<PendingWith>()) * 3 / 2;
 
-/// A consumer group. See the module's text.
+/// A consumer group: its progress, its consumers and its pending entries.
 #[derive(Default)]
 pub struct Group {
     last_id: StreamId,

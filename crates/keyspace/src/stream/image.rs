@@ -38,7 +38,7 @@ impl Stream {
 
     /// Rebuilds a stream from its image, which must fill `image` exactly.
     ///
-    /// Foreign bytes are safe: memory is allocated for what is there, never for a count.
+    /// Safe for untrusted input: it allocates only for data that is present, never for a claimed count.
     ///
     /// # Errors
     /// The bytes are not the image of a stream.

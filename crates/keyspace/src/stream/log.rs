@@ -25,7 +25,7 @@ const INDEXED_BYTES: usize = 2 * (size_of::<StreamId>() + size_of::<Block>());
 /// Up to this size, the tail's buffer is reused for the next block.
 const TAIL_KEPT_BYTES_MAX: usize = 16 << 10;
 
-/// See the module's text.
+/// The entries of a stream: the sealed blocks, ordered by id, and the tail block that grows.
 #[derive(Default)]
 pub(super) struct Log {
     sealed: BTreeMap<StreamId, Block>,
@@ -226,7 +226,7 @@ impl Log {
         self.blocks().for_each(|block| block.encode(out));
     }
 
-    /// Rebuilds the log from its image, with the same blocks. Foreign bytes are safe.
+    /// Rebuilds the log from its image, with the same blocks. Safe for untrusted input.
     ///
     /// # Errors
     /// The bytes are not blocks of ascending entries.

@@ -1,8 +1,8 @@
-//! The stream data type: a log of entries and the consumer groups that read it. An entry has an ascending id, and names
-//! with values.
+//! The stream data type: a log of entries and the consumer groups that read it. An entry has an ascending id and
+//! field-value pairs.
 //!
-//! Entries are packed in blocks (`log`); groups are beside them (`group`). A stream reads no clock and does not decide
-//! where a block ends: the change that is applied says both. A stream may be empty and still exists.
+//! Entries are packed in blocks (`log`); groups are stored separately (`group`). A stream reads no clock and does not
+//! decide where a block ends: the effect supplies both. A stream may exist without entries.
 //!
 //! Invariants: no entry has an id above `last_id`; `bytes` counts the bytes allocated, with an estimate for nodes of
 //! trees; two streams with the same content are equal, wherever their blocks end.
@@ -34,7 +34,7 @@ pub const ENTRY_BYTES_MAX: usize = 1 << 30;
 /// Largest block of several entries, whatever the settings say.
 pub const BLOCK_BYTES_MAX: usize = 1 << 20;
 
-/// When a block is full. 0 is no limit.
+/// The limits at which a block is full. 0 means no limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BlockLimits {
     /// Entries of a block.
@@ -59,7 +59,7 @@ pub struct Counters {
     pub entries_added: u64,
 }
 
-/// A stream. See the module's text.
+/// A stream: a log of entries, with its counters and its consumer groups.
 #[derive(Default)]
 pub struct Stream {
     log: Log,
@@ -186,7 +186,7 @@ impl Stream {
         !self.is_empty() && deleted != StreamId::MIN && id <= deleted
     }
 
-    /// How many entries had been added when the one with this id was, if that is known.
+    /// The number of entries ever added, up to and including this id, if that is known.
     pub fn entries_until(&self, id: StreamId) -> Option<u64> {
         let Counters { last_id, max_deleted_id, entries_added } = self.counters;
         let Some(first) = self.first_id().filter(|_| 0 < entries_added) else {

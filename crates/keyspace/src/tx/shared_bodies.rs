@@ -61,7 +61,7 @@ impl Tx<'_> {
         let (db, version) = (partition.physical(self.db), partition.version().next());
         let id = SharedBodyId(JobNumber::next_of(version, &mut self.rare().shared_body_count)?.0);
         self.change_unannotated(part, |out| {
-            effect::put_string(out, bodies_db(db), &name_of(BODY_PREFIX, id), None, body)
+            effect::put_string(out, bodies_db(db), &name_of(BODY_PREFIX, id), None, body);
         });
         self.parts[part].guard.note_references(db, id, 0);
         Some(id)
@@ -97,7 +97,7 @@ impl Tx<'_> {
                 self.change_unannotated(part, |out| effect::put_delete(out, db, &name_of(BODY_PREFIX, id)));
             } else if count != before {
                 self.change_unannotated(part, |out| {
-                    effect::put_string(out, db, &name, None, format_i64(count).as_bytes())
+                    effect::put_string(out, db, &name, None, format_i64(count).as_bytes());
                 });
             }
         }
