@@ -41,14 +41,14 @@ pub struct Report {
 
 /// Decodes a blob's record into its files, each with its length. Returns `None` for any other record. If the record has
 /// only the number of a separately stored file list, the second argument reads that list.
-pub type FilesOf = fn(&[u8], &mut dyn FnMut(u64) -> Option<Vec<u8>>) -> Option<Vec<(PieceId, u64)>>;
+pub type FilesOf = fn(&[u8], &mut dyn FnMut(u64) -> Option<Vec<u8>>) -> Option<Vec<(BlobFileId, u64)>>;
 
 /// The blob file changes in the journal after the checkpoints.
 #[derive(Default)]
 struct Tail {
     /// The files that were named, each with its blob if that is known.
-    kept: BTreeMap<PieceId, Named>,
-    dropped: BTreeSet<PieceId>,
+    kept: BTreeMap<BlobFileId, Named>,
+    dropped: BTreeSet<BlobFileId>,
 }
 
 /// The blob that a file belongs to.
@@ -156,7 +156,7 @@ struct Check {
     missing_count: u64,
     tail: Tail,
     /// All files that blobs refer to.
-    named: Vec<PieceId>,
+    named: Vec<BlobFileId>,
     bytes: u64,
     report: Report,
 }
@@ -240,7 +240,7 @@ impl Check {
 
     /// Verifies a named file. With `may_have`, the file may be absent, because its batch may not be committed or
     /// applied.
-    fn file(&mut self, id: PieceId, named: &Named, may_have: bool) {
+    fn file(&mut self, id: BlobFileId, named: &Named, may_have: bool) {
         if self.tail.dropped.contains(&id) {
             return;
         }
@@ -264,7 +264,7 @@ impl Check {
         let (named, dropped, problems) = (&self.named, &self.tail.dropped, &mut self.report.problems);
         let lacks_any = self.store.lacks_any().map_err(|error| io_error("open", blobs::LACKS_ANY_PATH, error))?;
         let may_have_orphans = lacks_any || self.is_placed;
-        let listed = self.store.each_at_home(|id, path| {
+        let listed = self.store.each_settled(|id, path| {
             // The next start removes the files that the journal's tail has dropped.
             if !may_have_orphans && named.binary_search(&id).is_err() && !dropped.contains(&id) {
                 problems.push(format!("{path}: orphaned file, no blob refers to it"));
@@ -322,7 +322,7 @@ fn put_files(out: &mut Vec<(BlobFileId, Named)>, key: &[u8], name: &[u8], files:
 ///
 /// # Errors
 /// The file is missing, damaged, or cannot be read.
-pub fn read(store: &Store, id: PieceId, bytes: Option<u64>) -> Result<u64, ReadError> {
+pub fn read(store: &Store, id: BlobFileId, bytes: Option<u64>) -> Result<u64, ReadError> {
     let file = store.open(id)?;
     if bytes.is_some_and(|bytes| bytes != file.data_bytes()) {
         return Err(ReadError::Damaged { id, offset: file.data_bytes(), what: "the length does not match the blob's" });

@@ -48,10 +48,10 @@ pub struct Blobs {
     /// Verifies all files periodically.
     pub scrub: Scrub,
     /// Changes whose batch was not durable, or not committed, at the last check.
-    waiting: Mutex<Vec<(Position, Pieces)>>,
+    waiting: Mutex<Vec<(Position, BlobFileChanges)>>,
 }
 
-fn changes_of(change: Pieces) -> Changes {
+fn changes_of(change: BlobFileChanges) -> Changes {
     Changes { kept: change.kept, dropped: change.dropped }
 }
 
@@ -75,7 +75,7 @@ impl Blobs {
 }
 
 /// Combines the changes of the batches replayed at startup, which determine the named files.
-pub(crate) fn replayed(batches: Vec<(Position, Pieces)>) -> Changes {
+pub(crate) fn replayed(batches: Vec<(Position, BlobFileChanges)>) -> Changes {
     let mut all = Changes::default();
     for (_, change) in batches {
         all.kept.extend(change.kept);
@@ -123,7 +123,7 @@ impl Node {
     ///
     /// # Errors
     /// A system call failed.
-    pub fn named_blobs(&self, first: u8) -> io::Result<Option<Vec<PieceId>>> {
+    pub fn named_blobs(&self, first: u8) -> io::Result<Option<Vec<BlobFileId>>> {
         self.settle_blobs()?;
         let is_open = {
             let waiting = self.blobs.waiting.lock();
@@ -137,7 +137,7 @@ impl Node {
     ///
     /// # Errors
     /// A system call failed.
-    pub fn unnamed_blobs(&self, ids: Vec<PieceId>) -> io::Result<Option<Vec<PieceId>>> {
+    pub fn unnamed_blobs(&self, ids: Vec<BlobFileId>) -> io::Result<Option<Vec<BlobFileId>>> {
         let Some(cluster) = &self.cluster else { return Ok(None) };
         let (store, epoch) = (&self.blobs.store, cluster.gate.leader_epoch());
         if !cluster.serves() || store.wanted_count().is_none() {
@@ -146,7 +146,7 @@ impl Node {
         let ids = store.not_uploaded(ids);
         self.await_blob_commands();
         self.settle_blobs()?;
-        let waiting: BTreeSet<PieceId> =
+        let waiting: BTreeSet<BlobFileId> =
             self.blobs.waiting.lock().iter().flat_map(|(_, change)| change.kept.iter().copied()).collect();
         let mut unnamed = Vec::new();
         for id in ids {
@@ -168,10 +168,10 @@ impl Node {
     ///
     /// # Errors
     /// `WouldBlock` if a batch that drops the file is not settled yet, or a system call failed. Call it again.
-    pub fn abort_blob_fetch(&self, id: PieceId) -> io::Result<bool> {
+    pub fn abort_blob_fetch(&self, id: BlobFileId) -> io::Result<bool> {
         self.settle_blobs()?;
         let is_open = self.blobs.waiting.lock().iter().any(|(_, change)| change.dropped.contains(&id));
-        if is_open { Err(io::ErrorKind::WouldBlock.into()) } else { self.blobs.store.give_up(id) }
+        if is_open { Err(io::ErrorKind::WouldBlock.into()) } else { self.blobs.store.abort_fetch(id) }
     }
 
     /// The housekeeper's periodic work on blobs: settles changes, discards idle uploads, and scrubs.

@@ -33,7 +33,7 @@ pub struct Report {
     /// What is damaged, one line per problem. The directory cannot be opened while there is any.
     pub problems: Vec<String>,
     /// The parts of the journal that a repair would discard.
-    pub losses: Vec<GiveUp>,
+    pub losses: Vec<Discard>,
     /// Damaged checkpoints, and missing ones that are needed; and whether the journal can replace them.
     pub checkpoints: Vec<(PartitionId, bool)>,
     /// Where the journal ends, if the checkpoints contain later batches. The journal has lost those batches.

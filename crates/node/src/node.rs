@@ -335,7 +335,7 @@ impl Node {
     /// Runs the reaper thread. It pauses regularly, unless it falls behind or the node is stopping.
     fn run_reaper(self: Arc<Self>, garbage_queue: mpsc::Receiver<Vec<Garbage>>) {
         let node = Arc::clone(&self);
-        keyspace::patience::free_in_turns(move || {
+        keyspace::yielding::yield_while_freeing(move || {
             if node.pending_garbage_count.load(Ordering::Relaxed) <= PAUSING_BACKLOG_MAX && !node.is_stopping() {
                 std::thread::yield_now();
             }

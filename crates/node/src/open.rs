@@ -283,7 +283,7 @@ pub fn open(
     }
     verify_homes(&keyspace, &journal)?;
     let blobs = Store::new(Arc::clone(disk));
-    let replayed = keyspace.take_pieces();
+    let replayed = keyspace.take_blob_file_changes();
     let changes = crate::blobs::replayed(if selection.is_some() { Vec::new() } else { replayed });
     let started = if member.is_some() { blobs.resume() } else { blobs.start(&changes, !is_salvaged) };
     started.map_err(|error| io_error("clean up", "blobs", error))?;

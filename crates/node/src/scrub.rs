@@ -43,8 +43,8 @@ struct State {
     /// The next directory to read, as a count of `DIR_MS` periods since 1970. 0 before the first turn.
     due_next: u64,
     /// The unread files of the current directory, and the open file with its next block.
-    ids: Vec<PieceId>,
-    open: Option<(Piece, u64)>,
+    ids: Vec<BlobFileId>,
+    open: Option<(BlobFile, u64)>,
     block: Vec<u8>,
     turned_ns: u64,
 }
@@ -105,7 +105,7 @@ impl Node {
     }
 
     /// Quarantines a damaged file, unless its blob was deleted meanwhile.
-    fn quarantine_if_damaged(&self, id: PieceId, error: ReadError) -> io::Result<()> {
+    fn quarantine_if_damaged(&self, id: BlobFileId, error: ReadError) -> io::Result<()> {
         match error {
             ReadError::Absent(_) | ReadError::WouldWait => Ok(()),
             ReadError::Io(error) => Err(error),

@@ -12,7 +12,7 @@ use crate::{era_of, node_of};
 use base::codec::{put_bytes, put_varint};
 use base::{DbId, Reader, Truncated};
 use commands::engine::shards::TrialCount;
-use keyspace::figures::DbFigures;
+use keyspace::stats::DbStats;
 use placement::NodeId;
 use replication::{MemberId, Members, Role};
 use std::collections::BTreeMap;
@@ -51,7 +51,7 @@ pub struct Sizes {
     /// Its memory.
     pub used_bytes: u64,
     /// The databases that have keys. Of their time left, only the average is sent.
-    pub dbs: Vec<(DbId, DbFigures)>,
+    pub dbs: Vec<(DbId, DbStats)>,
 }
 
 impl Sizes {
@@ -76,7 +76,7 @@ impl Sizes {
             let (db, key_count, expiring_count) = (DbId(reader.varint()? as u8), reader.varint()?, reader.varint()?);
             let time_left_ms = i128::from(reader.varint()?).saturating_mul(expiring_count.into());
             let (expiring_fields_count, table_bytes) = (reader.varint()?, reader.varint()?);
-            Ok((db, DbFigures { key_count, expiring_count, time_left_ms, expiring_fields_count, table_bytes }))
+            Ok((db, DbStats { key_count, expiring_count, time_left_ms, expiring_fields_count, table_bytes }))
         };
         Ok(Sizes { used_bytes: reader.varint()?, dbs: read_list(reader, database)? })
     }
@@ -336,7 +336,7 @@ mod tests {
     fn leading(node: NodeId, term: u64) -> Report {
         let members = Membership { list: vec![(MemberId(5), true), (MemberId(7), false)], next: 8 };
         let figures =
-            DbFigures { key_count: 9, expiring_count: 2, time_left_ms: 600, expiring_fields_count: 1, table_bytes: 64 };
+            DbStats { key_count: 9, expiring_count: 2, time_left_ms: 600, expiring_fields_count: 1, table_bytes: 64 };
         let sizes = Sizes { used_bytes: 500, dbs: vec![(DbId(3), figures)] };
         let lead = Lead { term, members, caught_up: vec![7], sizes };
         let replica = ReplicaReport { shard: 1, member: MemberId(node), budget_bytes: 9, lead: Some(lead) };

@@ -97,7 +97,7 @@ impl Node {
                 self.settle_blobs()?;
                 if let Some(lacked) = self.blobs.store.lacked() {
                     // Waits only for the files that were missing first, because new blobs may keep arriving.
-                    let wanted: &BTreeSet<PieceId> = wanted.get_or_insert_with(|| lacked.iter().copied().collect());
+                    let wanted: &BTreeSet<BlobFileId> = wanted.get_or_insert_with(|| lacked.iter().copied().collect());
                     if lacked.iter().all(|id| !wanted.contains(id)) {
                         return Ok(());
                     }
