@@ -73,7 +73,7 @@ impl Store {
         Ok(())
     }
 
-    /// Removes or retains the file of a blob file that has lost its name.
+    /// Removes or retains a blob file that has lost its name.
     pub(crate) fn discard(&self, id: BlobFileId, path: &str) -> io::Result<()> {
         if !self.retains.load(Ordering::Acquire) {
             return found(self.disk.remove(path)).map(drop);

@@ -24,7 +24,7 @@ use keyspace::tx::Walk;
 
 /// Highest number of a part, as in S3.
 pub const PART_NUMBER_MAX: u32 = 10_000;
-/// An upload is given up after this time without a new part.
+/// An upload is aborted after this time without a new part.
 pub const UPLOAD_IDLE_MS_MAX: i64 = 7 * 24 * 3600 * 1000;
 pub(super) const NO_UPLOAD: Error = Error::text("NOUPLOAD there is no such upload");
 const ID_BYTES: usize = 16;

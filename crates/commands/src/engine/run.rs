@@ -63,8 +63,8 @@ pub struct Scratch {
     pub garbage: Vec<Garbage>,
     /// Key lookups of commands that only read. The connection hands them to the statistics.
     pub lookups: Lookups,
-    /// By how many bytes memory has grown or shrunk, measured when [`weighs`](Moment::weighs) is set. The connection
-    /// hands it to the node.
+    /// By how many bytes memory has grown or shrunk, measured when [`Moment::accounts_memory`] is set. The
+    /// connection hands it to the node.
     pub grown_bytes: isize,
     /// Keys that changed while clients were waiting for them. The connection serves these clients.
     pub ready: Vec<Ready>,

@@ -202,7 +202,7 @@ fn a_key_with_an_empty_queue_is_deleted() {
     change(&mut partition, 1, &|out| crate::effect::queue::put_add(out, 0, b"q", &job(1, b"body")));
     assert!(partition.find(0, b"q").is_some());
     change(&mut partition, 2, &|out| {
-        crate::effect::queue::put_remove(out, 0, b"q", RemovalReason::Done, &[JobNumber(1)])
+        crate::effect::queue::put_remove(out, 0, b"q", RemovalReason::Done, &[JobNumber(1)]);
     });
     assert!(partition.find(0, b"q").is_none());
 }
