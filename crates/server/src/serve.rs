@@ -20,26 +20,27 @@ use commands::acl::Users;
 use config::exit::Exit;
 use config::{Loaded, LogLevel, Port, SettingId, Settings, Source};
 use node::{Node, OpenError};
-use service::Server;
-use service::backup::{Jobs, as_url, ensure_no_backups_in};
+use service::backup::jobs::Jobs;
+use service::backup::{as_url, ensure_no_backups_in};
 use service::catalog;
-use service::clients::ClientRegistry;
-use service::cluster::{self, Membership};
+use service::cluster;
+use service::cluster::shards::requests;
+use service::cluster::startup::Membership;
+use service::cluster::{start, startup};
 use service::data_dir;
 use service::deleted_users;
-use service::host::ServerHost;
 use service::idle_uploads;
 use service::listener::{self, Listening, Reserved, Unavailable};
 use service::live_settings::follow_settings;
 use service::open::directory_refused;
-use service::replica;
+use service::replica::{self, row};
 use service::signals::{self, StopSignals};
 use service::stats::history;
 use service::stats::metrics::{MetricsSource, Opening};
-use service::stats::statistics::Statistics;
 use service::tls::Tls;
 use service::unix_socket::UnixSocket;
 use service::users;
+use service::{Process, Server};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -135,8 +136,8 @@ pub fn serve(loaded: Loaded) -> Exit {
         Err(refused) => return addresses_refused(&refused, &settings),
     };
     let mut signals = StopSignals::default();
-    let (node, membership) = match cluster::open(&settings, &runtime, &tls, &mut signals) {
-        Ok(cluster::OpenedNode { node, membership }) => (Arc::new(node), membership),
+    let (node, membership) = match startup::open(&settings, &runtime, &tls, &mut signals) {
+        Ok(startup::OpenedNode { node, membership }) => (Arc::new(node), membership),
         Err(exit) => return exit,
     };
     data_dir::restrict_journal(&settings.data_dir());
@@ -146,7 +147,7 @@ pub fn serve(loaded: Loaded) -> Exit {
     let unix_socket = bind_unix_socket(&settings, is_redis_style);
     backups.prepare(&node, &settings);
     // The expiry timer starts now, and must leave the keys of a replica alone.
-    node.keyspace.set_keeps_expired(replica::follows_primary(&node));
+    node.keyspace.set_keeps_expired(row::follows_primary(&node));
     let running = Arc::clone(&node).start();
     let inputs =
         Inputs { reserved, unix_socket, is_redis_style, membership, signals: &mut signals, backups: &mut backups };
@@ -229,10 +230,10 @@ async fn serve_node(
     opening: &Opening,
     Inputs { reserved, unix_socket, is_redis_style, membership, signals, backups }: Inputs<'_>,
 ) -> Stopped {
-    let statistics = Arc::new(Statistics::new(&settings));
-    let clients = Arc::new(ClientRegistry::new());
-    let host = ServerHost::new(Arc::clone(&node), settings, clients, statistics, users);
-    let scripts = Arc::clone(&host.scripts);
+    let credentials = membership.as_ref().map(Membership::credentials);
+    let server = Server::new(Process::new(settings, users, tls, credentials), Arc::clone(&node));
+    server.process.set_hooks(start::hooks(&server, Arc::new(service::operations::Ops)));
+    let scripts = Arc::clone(server.scripts());
     let failed = |exit, checkpoint| Stopped { exit, checkpoint, scripts: Arc::clone(&scripts), restarts: false };
     let unix_socket = match unix_socket {
         Ok(unix_socket) => unix_socket,
@@ -241,8 +242,6 @@ async fn serve_node(
             return failed(Exit::AddressUnavailable, false);
         }
     };
-    let credentials = membership.as_ref().map(Membership::credentials);
-    let server = Arc::new(Server::new(host, tls, credentials));
     // A cluster member loads them when it becomes the leader.
     if membership.is_none() && !server.read_libraries() {
         return failed(Exit::DataCorrupt, false);
@@ -259,11 +258,12 @@ async fn serve_node(
         tracing::error!("{problem}");
         return failed(Exit::Usage, false);
     }
-    if let Err(problem) = cluster::shards::check_settings(&server.settings, node.cluster.is_some()) {
+    if let Err(problem) = requests::check_settings(&server.settings, node.cluster.is_some()) {
         tracing::error!("{problem}");
         return failed(Exit::Usage, false);
     }
     follow_settings(&server);
+    replica::follow_import_mode(&server);
     server.serve_removed_keys();
     if let Err(problem) = catalog::begin(&server).await.and_then(|()| deleted_users::begin(&server)) {
         tracing::error!("{problem}");
@@ -274,12 +274,12 @@ async fn serve_node(
         tracing::error!("{problem}");
         return failed(Exit::Usage, true);
     }
-    let begun = membership.map(|membership| cluster::start(&server, membership)).transpose();
+    let begun = membership.map(|membership| start::start(&server, membership)).transpose();
     if begun.is_ok() {
         tokio::select! {
             () = catalog::await_first_copy(&server) => {}
             exit = wait_for_stop(&server, signals) => {
-                return Stopped { exit, checkpoint: false, scripts, restarts: server.wants_restart() };
+                return Stopped { exit, checkpoint: false, scripts, restarts: server.process.wants_restart() };
             }
         }
     }
@@ -308,8 +308,8 @@ async fn serve_node(
     }
     tokio::spawn(idle_uploads::follow(Arc::downgrade(&server)));
     tokio::spawn(service::lifecycle::follow(Arc::downgrade(&server)));
-    tokio::spawn(Arc::clone(&server.tls).follow(Arc::clone(&server.settings)));
-    opening.done(Arc::new(service::host::NodeMetrics::new(&server)));
+    tokio::spawn(Arc::clone(&server.process.tls).follow(Arc::clone(&server.settings)));
+    opening.done(Arc::new(service::stats::node_metrics::NodeMetrics::new(&server)));
     // Last, so that a client with a reply also finds the server ready, and its metrics and INFO complete.
     listener::open(&server, ports);
     accept_unix.map(tokio::spawn);
@@ -327,7 +327,7 @@ async fn serve_node(
         };
         tokio::select! {
             // If no other member takes over, the others elect a leader later.
-            _ = async { tokio::join!(cluster.transfer_leadership(None, HANDOVER_MAX), cluster::shards::hand_over(&server)) } => {}
+            _ = async { tokio::join!(cluster.transfer_leadership(None, HANDOVER_MAX), service::cluster::shards::supervisor::hand_over(&server)) } => {}
             () = end_scripts => {}
         }
     }
@@ -339,11 +339,11 @@ async fn serve_node(
         // The last checkpoint needs that, and is written after the connections to the other members have ended.
         cluster.await_commits(COMMITS_TIME_MAX).await;
         backups.finish_shards(left_of(SHARD_ARCHIVES_TIME_MAX));
-        cluster::shards::stop(&server, server.wants_checkpoint()).await;
+        service::cluster::shards::supervisor::stop(&server, server.process.wants_checkpoint()).await;
         // While blob files can still be read from the other members. No task runs on this thread.
         backups.finish(left_of(ARCHIVE_TIME_MAX).max(ARCHIVE_TIME_MIN));
     }
-    Stopped { exit, checkpoint: server.wants_checkpoint(), scripts, restarts: server.wants_restart() }
+    Stopped { exit, checkpoint: server.process.wants_checkpoint(), scripts, restarts: server.process.wants_restart() }
 }
 
 /// Creates every protocol besides RESP, and starts its background tasks.
@@ -451,7 +451,7 @@ fn listen_admin(settings: &Settings, opening: &Arc<Opening>, tls: &Arc<Tls>) -> 
 async fn wait_for_stop(server: &Server, signals: &mut StopSignals) -> Exit {
     tokio::select! {
         () = signals.received() => {}
-        () = server.stopped() => tracing::info!("stopping on SHUTDOWN"),
+        () = server.process.stopped() => tracing::info!("stopping on SHUTDOWN"),
     }
     Exit::Success
 }

@@ -5,6 +5,8 @@
 //! | `blob_io/upload.rs` | writes an upload to files |
 //! | `blob_io/download.rs` | reads files for a download |
 //! | `blob_io/blob_info.rs` | the reply of BLOB OPEN |
+//! | `blob_io/remote.rs` | what the other members do for this one |
+//! | `blob_io/direct.rs`, `volume.rs` | lets the member that stores a blob send it |
 //! | `blob_io/throttle.rs` | keeps transfers from delaying commands |
 //!
 //! On a member that does not lead, the leader protects the files with leases (`cluster::placed::lease`).
@@ -12,17 +14,21 @@
 //! Deliberately not here: names and permissions, which commands check (`commands::blobs`).
 
 pub mod blob_info;
+pub mod direct;
 pub mod download;
+pub mod remote;
 pub mod throttle;
 pub mod upload;
+pub mod volume;
 
 pub use blobs::{Md5, ReadError, Unnamed};
 
 use self::download::BlobReader;
+use self::remote::FileLease;
 use self::upload::{Checksummer, run_blocking};
 use crate::Server;
-use crate::cluster::placed::{self, Lease};
 use base::BlobFileId;
+use config::SettingId;
 use env::ReadMode;
 use std::io;
 use std::ops::Range;
@@ -39,16 +45,12 @@ const ROOM_BYTES_MIN: u64 = 5 << 30;
 pub struct Pins {
     _local: blobs::Pins,
     /// `None` on the leader, and if the leader has not answered.
-    _lease: Option<Arc<Lease>>,
+    _lease: Option<FileLease>,
     /// They were taken on a member that does not lead, and which may lack any of the files.
     is_remote: bool,
 }
 
 impl Pins {
-    pub(crate) fn local(pins: blobs::Pins) -> Pins {
-        Pins { _local: pins, _lease: None, is_remote: false }
-    }
-
     /// Whether the caller must check that the blob still has these files. A single local file stays readable once it is open.
     pub fn need_check(&self, pieces: &[(BlobFileId, u64)]) -> bool {
         self.is_remote || 1 < pieces.len()
@@ -70,7 +72,7 @@ impl BlobIo<'_> {
     /// Whether a member that does not lead may serve a blob request itself, with calls: the leader answers within `patience`,
     /// and has the same users and S3 settings. If the request may upload, give its length, as far as it is known.
     pub async fn may_serve(self, upload_bytes: Option<u64>, patience: Duration) -> bool {
-        if !placed::may_serve(self.0, patience).await {
+        if !self.0.remote_blobs().may_serve(patience).await {
             return false;
         }
         let Some(bytes) = upload_bytes else { return true };
@@ -82,7 +84,7 @@ impl BlobIo<'_> {
     pub async fn pin(self, pieces: &[(BlobFileId, u64)]) -> Pins {
         let (ids, is_remote) = (pieces.iter().map(|(id, _)| *id).collect::<Vec<_>>(), self.is_remote());
         let local = self.0.node.blobs.store.pin(ids.clone());
-        let lease = if is_remote { self.0.placer.lease_files(ids).await.ok() } else { None };
+        let lease = if is_remote { self.0.remote_blobs().lease(ids).await.ok() } else { None };
         Pins { _local: local, _lease: lease, is_remote }
     }
 
@@ -109,7 +111,7 @@ impl BlobIo<'_> {
     /// # Errors
     /// `Absent` if the blob was deleted or replaced meanwhile.
     pub async fn link(self, pieces: &[(BlobFileId, u64)]) -> Result<Vec<Unnamed>, ReadError> {
-        if self.is_remote() { self.0.placer.link_on_leader(pieces).await } else { self.link_here(pieces).await }
+        if self.is_remote() { self.0.remote_blobs().link_on_leader(pieces).await } else { self.link_here(pieces).await }
     }
 
     /// As [`BlobIo::link`], on the leader.
@@ -117,7 +119,7 @@ impl BlobIo<'_> {
         if self.0.node.blobs.store.is_placed() {
             let mut copies = Vec::new();
             for (source, _) in pieces {
-                copies.push(self.0.placer.link(*source).await?);
+                copies.push(self.0.remote_blobs().link(*source).await?);
             }
             return Ok(copies);
         }
@@ -143,7 +145,7 @@ impl BlobIo<'_> {
     pub async fn offer(self, files: Vec<Unnamed>) -> Option<Vec<u8>> {
         let (id, now_ns) = (random_id(self.0).to_string().into_bytes(), env::monotonic_ns());
         if files.iter().any(|file| file.lease.is_some()) {
-            return self.0.placer.offer_to_leader(&id, files).await.then_some(id);
+            return self.0.remote_blobs().offer(&id, files).await.then_some(id);
         }
         match self.0.node.blobs.uploads.offer(&id, files, now_ns) {
             Ok(()) => Some(id),
@@ -156,7 +158,7 @@ impl BlobIo<'_> {
 
     /// Removes offered files unless a command has taken them.
     pub async fn withdraw(self, id: &[u8]) {
-        self.0.placer.end_offer(id);
+        self.0.remote_blobs().end_offer(id);
         if let Some(files) = self.0.node.blobs.uploads.take(id) {
             run_blocking(move || drop(files)).await;
         }
@@ -190,7 +192,9 @@ fn concatenate(server: &Server, files: &[Unnamed], checksums: &mut dyn Checksumm
     let mut block = Vec::new();
     for file in files {
         match store.open(file.id()) {
-            Err(ReadError::Absent(id)) if store.is_placed() => _ = server.placer.remote(id)?.read_all(&mut append)?,
+            Err(ReadError::Absent(id)) if store.is_placed() => {
+                _ = server.remote_blobs().open(id)?.read_all(&mut append)?
+            }
             opened => {
                 let piece = opened?;
                 for index in 0..piece.block_count() {
@@ -202,4 +206,9 @@ fn concatenate(server: &Server, files: &[Unnamed], checksums: &mut dyn Checksumm
     }
     joined.push(writer.finish()?);
     Ok(joined)
+}
+
+/// The length of a day for lifecycle rules, in milliseconds.
+pub fn day_ms(server: &Server) -> i64 {
+    server.settings.number(const { SettingId::of("blob-lifecycle-day") }) * 1000
 }

@@ -132,8 +132,8 @@ fn write(path: &Path, text: &[u8]) -> io::Result<()> {
 /// A sentence that names the file, if it cannot be read.
 pub fn begin(server: &Arc<Server>) -> Result<(), String> {
     let (host, now) = (server.host(), server.node.clock.report().estimate());
-    let record = server.user_record();
-    if !server.server_host().follows_catalog() {
+    let record = &server.process.user_record;
+    if !server.follows_catalog() {
         record.load(server.settings.data_dir().join(FILE_NAME), host.users(), now)?;
         record.update(host.users(), UsersChange::Loaded);
     }
@@ -164,7 +164,7 @@ async fn warn_of_suspended_keys(server: Arc<Server>) {
 /// Removes revoked keys after each deletion, so that other nodes and backups lose them, too.
 async fn purge(server: Arc<Server>) {
     loop {
-        server.user_record().changed.notified().await;
+        server.process.user_record.changed.notified().await;
         run(&server, &[b"ACCESSKEY", b"PURGE"]).await;
     }
 }

@@ -62,6 +62,7 @@ pub use self::waits::{NO_LEADER, Transport};
 
 use crate::Server;
 use crate::clients::Client;
+pub use crate::future::BoxFuture;
 use crate::stats::statistics::Timer;
 use base::DbId;
 use commands::Session;
@@ -72,12 +73,8 @@ use commands::engine::run::{Moment, Scratch};
 use commands::groups::table;
 use journal::Position;
 use node::cluster::LeaderEpoch;
-use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use wire::reply::Protocol;
-
-/// A future whose code is compiled once, here, and not again in each crate that awaits it.
-pub type BoxFuture<'f, T> = Pin<Box<dyn Future<Output = T> + Send + 'f>>;
 
 /// Memory that an idle connection keeps for each of its buffers.
 pub(crate) const IDLE_BUFFER_BYTES_MAX: usize = 64 << 10;

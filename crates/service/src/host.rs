@@ -2,19 +2,16 @@
 //!
 //! Deliberately not here: INFO's text (`stats/info.rs`), counting (`stats/statistics.rs`), connections (`clients.rs`).
 
-use crate::catalog::Catalog;
-use crate::clients::{self, ClientRegistry};
-use crate::cluster;
-use crate::cluster::shards::Shards;
-use crate::deleted_users::UserRecord;
-use crate::replica::Replica;
+use crate::Server;
+use crate::clients::{self};
+use crate::hooks::Hooks;
 use crate::stats::distribution::cumulative_us;
-use crate::stats::history::History;
-use crate::stats::statistics::Statistics;
+use crate::stats::node_counts::NodeCounts;
 use crate::stats::{info, process};
 use crate::users;
 use base::checksum::Crc64;
 use base::{DbId, TimeMs};
+use commands::Scripts;
 use commands::acl::Users;
 use commands::acl::catalog::{Edit, Edited, Rows, version};
 use commands::engine::cluster::ClusterView;
@@ -28,125 +25,34 @@ use commands::engine::role::{LinkView, Role, RoleChange};
 use commands::messages::bucket_listeners::Listeners;
 use commands::messages::channels::{Channels, Receiver};
 use commands::messages::tracking::Tracking;
-use commands::{Scripts, Surroundings};
-use config::{SettingId, Settings, replace_file};
+use config::{SettingId, replace_file};
 use env::{Entropy, RealEntropy};
 use keyspace::stats::KeyspaceStats;
-use node::Node;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
-use tokio::runtime::RuntimeFlavor;
 
-pub use crate::stats::node_metrics::NodeMetrics;
-
-/// The node's own counters. A reset remembers them, and they are subtracted later.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct NodeCounts {
-    /// Keys removed because they expired.
-    pub expired_keys: u64,
-    /// Fields of hashes removed because they expired.
-    pub expired_fields: u64,
-    /// Keys evicted.
-    pub evicted: u64,
-    /// Values spilled.
-    pub spilled: u64,
-    /// Spilled values read back.
-    pub fetched: u64,
-}
-
-/// The server's implementation of [`Host`], through which commands reach settings, clients and statistics.
-pub struct ServerHost {
-    pub(crate) node: Arc<Node>,
-    pub(crate) settings: Arc<Settings>,
-    pub(crate) clients: Arc<ClientRegistry>,
-    pub(crate) statistics: Arc<Statistics>,
-    /// The scripts.
-    pub scripts: Arc<Scripts>,
-    /// The users.
-    pub users: Arc<Users>,
-    pub(crate) user_record: UserRecord,
-    pub(crate) catalog: Catalog,
-    pub(crate) gossip: Arc<cluster::gossip::GossipState>,
-    pub(crate) replica: Replica,
-    /// The shard of `node`.
-    pub(crate) shard: u32,
-    pub(crate) shards: Arc<Shards>,
-    hot_keys: Arc<HotKeys>,
-    bucket_listeners: Arc<Listeners>,
-    pub(crate) run_id: String,
-    pub(crate) rates: info::Rates,
-    pub(crate) history: History,
-    pub(crate) backups: Arc<crate::backup::Status>,
-    pub(crate) health: Arc<crate::health::Monitor>,
-    baseline: Mutex<NodeCounts>,
-}
-
-impl ServerHost {
-    /// A host for this node.
-    pub fn new(
-        node: Arc<Node>,
-        settings: Arc<Settings>,
-        clients: Arc<ClientRegistry>,
-        statistics: Arc<Statistics>,
-        users: impl Into<Arc<Users>>,
-    ) -> Self {
-        let run_id = format!("{:016x}{:016x}{:08x}", node.random(), node.random(), node.random() as u32);
-        // Opening the data directory counts keys that expired during the replay. They do not belong to this run.
-        let baseline = Mutex::new(node_counts(&node, &node.keyspace.stats(node.moment().now)));
-        let scripts = Arc::new(Scripts::default());
-        scripts.surround(Box::new(Process { node: Arc::clone(&node), settings: Arc::clone(&settings) }));
-        node.keyspace.set_long_wait(wait_aside);
-        clients.monitors().want_sample();
-        let users = users.into();
-        ServerHost {
-            node,
-            settings,
-            clients,
-            statistics,
-            scripts,
-            users,
-            user_record: UserRecord::default(),
-            catalog: Catalog::default(),
-            gossip: Arc::default(),
-            replica: Replica::default(),
-            shard: 0,
-            shards: Arc::default(),
-            hot_keys: Arc::default(),
-            bucket_listeners: Arc::default(),
-            run_id,
-            rates: info::Rates::default(),
-            history: History::default(),
-            backups: Arc::default(),
-            health: Arc::default(),
-            baseline,
-        }
-    }
-
-    /// A host for a replica of another shard, in the process of `main`.
-    pub(crate) fn for_shard(main: &ServerHost, node: Arc<Node>, shard: u32) -> Self {
-        let (settings, clients) = (Arc::clone(&main.settings), Arc::clone(&main.clients));
-        let host = ServerHost::new(node, settings, clients, Arc::clone(&main.statistics), Arc::clone(&main.users));
-        let (shards, hot_keys) = (Arc::clone(&main.shards), Arc::clone(&main.hot_keys));
-        ServerHost { shard, shards, hot_keys, health: Arc::clone(&main.health), run_id: main.run_id.clone(), ..host }
+impl Server {
+    /// Returns `None` in a tool that runs commands without serving clients.
+    pub(crate) fn try_hooks(&self) -> Option<&Hooks> {
+        self.process.hooks.get()
     }
 
     /// Applies a changed setting that has no hook.
     pub(crate) fn setting_changed(&self, name: &str) {
         if name == "lua-enable-insecure-api" {
-            self.scripts.renew();
-            self.shards.replicas().iter().for_each(|replica| replica.server.scripts().renew());
+            self.main().scripts.renew();
+            self.shards().other_servers().iter().for_each(|server| server.scripts.renew());
         }
     }
 
     /// Records that the users, these settings or both have been written to the configuration.
     fn note_saved(&self, has_users: bool, settings: Rows) {
         if has_users && !self.follows_catalog() {
-            self.user_record.update(&self.users, UsersChange::Saved);
+            self.process.user_record.update(&self.process.users, UsersChange::Saved);
         }
         let read = || users::configured_rows(&self.settings, users::allows_all_channels(&self.settings)).ok();
-        self.note_written(has_users.then(read).flatten(), settings);
+        self.main().note_written(has_users.then(read).flatten(), settings);
     }
 
     /// The counters since the last reset.
@@ -164,65 +70,14 @@ impl ServerHost {
 
     fn counts_since_start(&self, figures: &KeyspaceStats) -> NodeCounts {
         let (own, others) =
-            (node_counts(&self.node, figures), if self.shard == 0 { self.shards.expired_count() } else { 0 });
+            (NodeCounts::of(&self.node, figures), if self.shard() == 0 { self.shards().expired_count() } else { 0 });
         NodeCounts { expired_keys: own.expired_keys + others, ..own }
     }
 }
 
-fn is_in_multi_thread_runtime() -> bool {
-    tokio::runtime::Handle::try_current().is_ok_and(|handle| handle.runtime_flavor() == RuntimeFlavor::MultiThread)
-}
-
-/// Blocks while another thread takes over this one's tasks. One blocked thread can otherwise stop the whole runtime: an idle
-/// thread does not notice that sockets and timers are no longer polled.
-fn wait_aside(wait: &mut dyn FnMut()) {
-    if is_in_multi_thread_runtime() { tokio::task::block_in_place(wait) } else { wait() }
-}
-
-/// What scripts need from the process.
-struct Process {
-    node: Arc<Node>,
-    settings: Arc<Settings>,
-}
-
-impl Surroundings for Process {
-    fn monotonic_ms(&self) -> u64 {
-        env::monotonic_ns() / 1_000_000
-    }
-
-    fn slow_after_ms(&self) -> u64 {
-        self.settings.script_slow_after_ms()
-    }
-
-    /// Lets another thread of the runtime take over this thread's tasks. If none has done so when the sleep is over,
-    /// because the machine is busy, nothing is different. After that it is only a sleep.
-    fn step_aside(&self) {
-        const TAKE_OVER: Duration = Duration::from_millis(1);
-        if is_in_multi_thread_runtime() {
-            tokio::task::block_in_place(|| std::thread::sleep(TAKE_OVER));
-        }
-    }
-
-    fn turn_away(&self, turns_away: bool) {
-        self.node.keyspace.set_rejects_when_busy(turns_away);
-    }
-}
-
-/// The counters since the start.
-fn node_counts(node: &Node, figures: &KeyspaceStats) -> NodeCounts {
-    let counters = &node.counters;
-    NodeCounts {
-        expired_keys: figures.expired.key_count,
-        expired_fields: figures.expired.field_count,
-        evicted: counters.evicted.load(Ordering::Relaxed),
-        spilled: counters.spilled.load(Ordering::Relaxed),
-        fetched: counters.fetched.load(Ordering::Relaxed),
-    }
-}
-
-impl Host for ServerHost {
+impl Host for Server {
     fn users(&self) -> &Users {
-        &self.users
+        &self.process.users
     }
 
     fn count_jobs(&self, db: DbId, queue: &[u8], event: JobEvent, count: u64) {
@@ -249,29 +104,32 @@ impl Host for ServerHost {
     }
 
     fn users_changed(&self, change: UsersChange) {
-        self.user_record.update(&self.users, change);
+        self.process.user_record.update(&self.process.users, change);
     }
 
     fn purge_access_keys(&self) {
-        self.user_record.purge_soon();
+        self.process.user_record.purge_soon();
     }
 
     fn has_catalog(&self) -> bool {
-        self.uses_catalog()
+        self.main().uses_catalog()
     }
 
     fn edit_catalog(&self, tx: &mut keyspace::Tx<'_>, client: u64, edit: &Edit) -> Result<Edited, String> {
+        if self.shard() != 0 {
+            return Err("ERR users and cluster settings can be changed only in shard 0".to_owned());
+        }
         self.edit_in_transaction(tx, client, edit)
     }
 
     fn set_node_settings(&self, pairs: &[(&[u8], &[u8])]) -> Result<Option<Edit>, String> {
-        self.begin_config_set(pairs)
+        self.main().begin_config_set(pairs)
     }
 
     fn has_old_catalog(&self, member: u64) -> bool {
         let is_follower =
-            self.node.cluster.as_ref().is_some_and(|cluster| cluster.serves() && cluster.me().0 != member);
-        let confirmed = self.catalog.confirmed.lock().get(&member).copied().unwrap_or(0);
+            self.main().node.cluster.as_ref().is_some_and(|cluster| cluster.serves() && cluster.me().0 != member);
+        let confirmed = self.process.catalog.confirmed.lock().get(&member).copied().unwrap_or(0);
         is_follower && confirmed < version(&self.committed_rows())
     }
 
@@ -310,7 +168,9 @@ impl Host for ServerHost {
         let mut found = self.settings.get_matching(patterns);
         // REPLICAOF changes the primary, but not the setting.
         let is_primary = |name: &str| name.eq_ignore_ascii_case("replicaof") || name.eq_ignore_ascii_case("slaveof");
-        found.iter_mut().filter(|(name, _)| is_primary(name)).for_each(|(_, value)| *value = self.replica.primary());
+        for (_, value) in found.iter_mut().filter(|(name, _)| is_primary(name)) {
+            *value = self.try_hooks().map_or_else(String::new, |hooks| hooks.operations.primary(self.main()));
+        }
         for (_, value) in found.iter_mut().filter(|(name, _)| name.eq_ignore_ascii_case("requirepass")) {
             *value = self.shown_password();
         }
@@ -320,10 +180,10 @@ impl Host for ServerHost {
     fn set_settings(&self, pairs: &[(&[u8], &[u8])]) -> Result<(), String> {
         let changed = self.settings.set(pairs).map_err(|refusal| refusal.to_string())?;
         if let Some(password) = changed.iter().find(|setting| setting.name == "requirepass")
-            && !self.uses_catalog()
+            && !self.main().uses_catalog()
         {
-            self.users.set_default_password(password.text.as_bytes());
-            self.catalog.own_password.lock().clone_from(&password.text);
+            self.process.users.set_default_password(password.text.as_bytes());
+            self.process.catalog.own_password.lock().clone_from(&password.text);
         }
         for setting in changed {
             self.setting_changed(setting.name);
@@ -336,7 +196,7 @@ impl Host for ServerHost {
 
     fn rewrite_settings(&self) -> Result<(), String> {
         let stores_users = self.settings.text(SettingId::of("aclfile")).is_empty();
-        if stores_users && let Some(changed) = users::changed_setting(&self.users, &self.settings) {
+        if stores_users && let Some(changed) = users::changed_setting(&self.process.users, &self.settings) {
             self.settings.note(SettingId::of("users"), changed);
         }
         self.settings.rewrite().map_err(|refusal| refusal.to_string())?;
@@ -349,7 +209,7 @@ impl Host for ServerHost {
         *self.baseline.lock() = self.counts_since_start(figures);
         self.statistics.reset();
         self.scripts.reset_statistics();
-        self.users.reset_counts();
+        self.process.users.reset_counts();
     }
 
     fn info(&self, sections: &[&[u8]], figures: &KeyspaceStats, out: &mut Vec<u8>) {
@@ -361,7 +221,7 @@ impl Host for ServerHost {
     }
 
     fn bucket_listeners(&self) -> Option<&Arc<Listeners>> {
-        Some(&self.bucket_listeners)
+        Some(&self.process.bucket_listeners)
     }
 
     fn channels(&self) -> &Channels {
@@ -377,7 +237,7 @@ impl Host for ServerHost {
     }
 
     fn hot_keys(&self) -> &HotKeys {
-        &self.hot_keys
+        &self.process.hot_keys
     }
 
     fn measure_keys(&self) {
@@ -411,8 +271,8 @@ impl Host for ServerHost {
 
     fn memory(&self, figures: &KeyspaceStats) -> Memory {
         self.node.note_used_bytes(figures.used_bytes);
-        let (used_bytes, peak_bytes) = self.shards.memory_bytes(&self.node, figures.used_bytes);
-        let dbs = self.shards.held_databases(self.shard, figures);
+        let (used_bytes, peak_bytes) = self.shards().memory_bytes(&self.node, figures.used_bytes);
+        let dbs = self.try_hooks().map_or(figures.dbs, |hooks| hooks.router.held_databases(self.shard(), figures));
         let filled = dbs.iter().enumerate().filter(|(_, figures)| 0 < figures.key_count);
         Memory {
             used_bytes,
@@ -459,52 +319,53 @@ impl Host for ServerHost {
     }
 
     fn role(&self) -> Role {
-        self.replica.role()
+        self.process.role.get()
     }
 
     fn change_role(&self, tx: &mut keyspace::Tx<'_>, change: RoleChange<'_>) -> Result<&'static str, String> {
-        let map = self.shards.map();
+        let map = self.shards().map();
         if matches!(change, RoleChange::Follow { .. })
-            && (self.shards.is_sharded() || !map.goals.is_empty() || !map.pending.is_empty())
+            && (self.shards().is_sharded() || !map.goals.is_empty() || !map.pending.is_empty())
         {
             return Err("ERR a cluster with several shards cannot follow a primary".to_owned());
         }
-        self.replica.change_role(&self.node, tx, change, None)
+        self.try_hooks()
+            .filter(|_| self.shard() == 0)
+            .ok_or("ERR REPLICAOF cannot run here")?
+            .operations
+            .change_role(self, tx, change)
     }
 
     fn replication_link(&self) -> Option<LinkView> {
-        self.replica.view(&self.node)
+        self.try_hooks()?.operations.replication_link(self.main())
     }
 
     fn shards(&self) -> Option<commands::engine::shards::ShardsView> {
-        self.shards.view()
+        self.try_hooks()?.router.view()
     }
 
     fn leaves_main_shard(&self, db: DbId) -> bool {
-        self.shards.map().goals.contains_key(&db)
+        self.shards().map().goals.contains_key(&db)
     }
 
     fn count_refusal(&self, db: DbId, error: &commands::Error) {
-        self.shards.count_refusal(db, error);
+        self.try_hooks().inspect(|hooks| hooks.router.count_refusal(db, error));
     }
 
     fn cluster(&self) -> Option<ClusterView> {
-        if self.shard != 0 {
-            return self.shards.main()?.host().cluster();
-        }
-        self.gossip.view(&self.node, &self.settings)
+        self.try_hooks()?.admin.view(self.main())
     }
 
     fn health(&self, is_visible: QueueFilter<'_>) -> Vec<Finding> {
-        self.health.findings(is_visible)
+        self.try_hooks().map_or_else(Vec::new, |hooks| hooks.operations.findings(self.main(), is_visible))
     }
 
     fn invitation(&self) -> Result<String, String> {
-        cluster::invitation(&self.node, &self.settings)
+        self.try_hooks().ok_or("this node does not belong to a cluster")?.admin.invitation(self.main())
     }
 }
 
-impl Latency for ServerHost {
+impl Latency for Server {
     fn history(&self, event: &[u8]) -> Vec<(i64, u64)> {
         self.statistics.spikes().history(event)
     }
@@ -527,6 +388,7 @@ impl Latency for ServerHost {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Process;
     use crate::stats::statistics::Finished;
     use commands::Session;
     use commands::engine::run::{Engine, Scratch, Verdict, resolve, run};
@@ -534,11 +396,12 @@ mod tests {
     use commands::groups::table;
     use config::{Inputs, load};
     use env::{RealClock, RealDisk};
+    use node::Node;
     use node::{MemoryLimit, MemoryPolicy, Options};
     use wire::args::Ranges;
     use wire::request::{Limits, Login, RequestParser};
 
-    fn host(dir: &std::path::Path) -> ServerHost {
+    fn host(dir: &std::path::Path) -> Arc<Server> {
         let memory = MemoryLimit {
             bytes_max: 0,
             policy: MemoryPolicy::Spill,
@@ -558,11 +421,10 @@ mod tests {
         let disk = Arc::new(RealDisk::open(dir).expect("a temporary folder"));
         let node = Node::open(disk, Arc::new(RealClock::new()), &RealEntropy, options, &()).expect("an empty folder");
         let settings = Arc::new(load(Inputs::default()).expect("defaults are sound").settings);
-        let statistics = Arc::new(Statistics::new(&settings));
-        ServerHost::new(Arc::new(node), settings, Arc::new(ClientRegistry::new()), statistics, Users::new(table(), b""))
+        Server::new(Process::new(settings, Users::new(table(), b""), Arc::default(), None), Arc::new(node))
     }
 
-    fn command(host: &ServerHost, session: &mut Session, line: &str) -> String {
+    fn command(host: &Server, session: &mut Session, line: &str) -> String {
         let (line, mut ranges) = (format!("{line}\r\n"), Ranges::new());
         RequestParser::new().parse(line.as_bytes(), &Limits::standard(Login::Done), &mut ranges).expect("a command");
         let args = ranges.args(line.as_bytes());
@@ -582,7 +444,7 @@ mod tests {
         String::from_utf8_lossy(&out).into_owned()
     }
 
-    fn info(host: &ServerHost, section: &str) -> String {
+    fn info(host: &Server, section: &str) -> String {
         let mut out = Vec::new();
         host.info(&[section.as_bytes()], &host.node.keyspace.stats(host.node.moment().now), &mut out);
         String::from_utf8(out).expect("INFO is text")

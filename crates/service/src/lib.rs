@@ -15,6 +15,7 @@
 //!
 //! Deliberately not here: data (`keyspace`), what commands do (`commands`), the node's own threads (`node`).
 
+pub mod alarms;
 pub mod backup;
 pub mod blob_io;
 pub mod browser;
@@ -24,24 +25,37 @@ pub mod clients;
 pub mod cluster;
 pub mod data_dir;
 pub mod deleted_users;
+pub mod exclusion;
 pub mod executor;
 pub mod feed;
+mod files;
+pub mod forwarding;
+pub mod future;
 pub mod health;
+pub mod hooks;
 pub mod host;
 pub mod idle_uploads;
+pub mod incoming;
+pub mod layout;
 pub mod lifecycle;
 pub mod listener;
 pub mod live_settings;
-mod migrate;
+pub mod migrate;
 pub mod open;
+pub mod operations;
 pub mod pause;
 pub mod pem_file;
+mod process;
 pub mod program;
 pub mod protocol;
+pub mod readiness;
 pub mod redis_files;
 pub mod replica;
 mod resp;
+pub mod role;
+mod scripts;
 mod server;
+pub mod shards;
 pub mod signals;
 pub mod snapshot;
 pub mod socket;
@@ -50,4 +64,5 @@ pub mod tls;
 pub mod unix_socket;
 pub mod users;
 
+pub use self::process::Process;
 pub use self::server::Server;

@@ -6,10 +6,10 @@
 //! Deliberately not stored: the progress. After a restart or a failover, the pass begins again, and finds less to remove.
 
 use crate::Server;
+use crate::blob_io::day_ms;
 use crate::executor::{CallError, ErrorCode, Executor};
 use crate::socket::End;
 use base::DbId;
-use config::SettingId;
 use config::redact::UserData;
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -23,11 +23,6 @@ const STEP_PAUSE: Duration = Duration::from_millis(1);
 
 /// For each bucket, the day on which its last complete pass began, and its rules.
 type Passes = HashMap<Vec<u8>, (i64, Vec<u8>)>;
-
-/// The length of a day for lifecycle rules, in milliseconds.
-pub fn day_ms(server: &Server) -> i64 {
-    server.settings.number(const { SettingId::of("blob-lifecycle-day") }) * 1000
-}
 
 /// Runs the passes that are due, as long as the server runs.
 pub async fn follow(server: Weak<Server>) {

@@ -163,7 +163,7 @@ pub fn listen_on_reserved(reserved: Vec<Reserved>) -> Result<Vec<Listening>, Una
 
 /// Begins to accept connections.
 pub fn open(server: &Arc<Server>, added: Vec<Listening>) {
-    open_additional(server, &mut server.listeners.lock(), added);
+    open_additional(server, &mut server.process.listeners.lock(), added);
 }
 
 fn open_additional(server: &Arc<Server>, listeners: &mut Vec<ActiveListener>, added: Vec<Listening>) {
@@ -180,7 +180,7 @@ fn open_additional(server: &Arc<Server>, listeners: &mut Vec<ActiveListener>, ad
 /// # Errors
 /// The address that cannot be listened on. The old listeners continue.
 pub fn listen(server: &Arc<Server>, ports: &[Port]) -> Result<(), Unavailable> {
-    let mut listeners = server.listeners.lock();
+    let mut listeners = server.process.listeners.lock();
     let is_new = |port, address: &SocketAddr| listeners.iter().all(|old| (old.port, old.address) != (port, *address));
     let reserved = reserve(&server.settings, ports, is_new)?;
     open_additional(server, &mut listeners, listen_on_reserved(reserved)?);
@@ -298,7 +298,7 @@ fn spawn_connection(server: &Arc<Server>, mut stream: TcpStream, peer: SocketAdd
 
 /// Performs the TLS handshake. The client can be killed meanwhile.
 async fn accept_tls(server: &Server, client: &Client, stream: TcpStream, peer: SocketAddr) -> Option<Stream> {
-    let mut handshake = std::pin::pin!(server.tls.accept(stream, peer));
+    let mut handshake = std::pin::pin!(server.process.tls.accept(stream, peer));
     let stream = poll_fn(|ctx| if client.is_killed(ctx) { Poll::Ready(None) } else { handshake.as_mut().poll(ctx) });
     Some(Stream::Tls(Box::new(stream.await?.into())))
 }

@@ -38,14 +38,6 @@ pub fn follow_settings(server: &Arc<Server>) {
         Ok(())
     });
     follow_pushes(server);
-    server.server_host().replica.set_import_mode(&server.node, settings.import_mode() != 0);
-    let weak = Arc::downgrade(server);
-    settings.on_change(SettingId::of("import-mode"), move |value| {
-        if let Some(server) = weak.upgrade() {
-            server.server_host().replica.set_import_mode(&server.node, value.number != 0);
-        }
-        Ok(())
-    });
     server.node.keyspace.set_stream_limits(stream_limits(settings));
     for name in ["stream-node-max-bytes", "stream-node-max-entries"] {
         let (node, weak) = (Arc::clone(&server.node), Arc::downgrade(&server.settings));
@@ -101,7 +93,7 @@ fn follow_ports(server: &Arc<Server>) {
         listen(server, &[port], "Unable to listen on this port")
     }
     fn load_tls(server: &Arc<Server>) -> Result<(), String> {
-        server.tls.load(&server.settings).map_err(|error| {
+        server.process.tls.load(&server.settings).map_err(|error| {
             tracing::warn!("{error}");
             "Unable to update TLS configuration. Check server logs.".to_owned()
         })

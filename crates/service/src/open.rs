@@ -1,6 +1,6 @@
 //! Opening the data directory: options from settings, progress in the log, and the exit status if it fails.
 
-use crate::backup;
+use crate::backup::{self, origin};
 use crate::data_dir;
 use config::exit::{self, Exit};
 use config::{SettingId, Settings, Source};
@@ -43,7 +43,7 @@ pub fn open_node(settings: &Settings, memory: MemoryLimit) -> Result<Node, OpenE
             "this backup was verified and is now a data directory, no longer a backup; `larder restore` would have kept it"
         );
     }
-    backup::separate_copy(settings);
+    origin::separate_copy(settings);
     if let Ok(false) = env::sync_dir(&data_dir) {
         tracing::warn!(
             dir = %data_dir.display(),
@@ -54,7 +54,7 @@ pub fn open_node(settings: &Settings, memory: MemoryLimit) -> Result<Node, OpenE
     let fatal = Box::new({
         let data_dir = data_dir.clone();
         move |error: &journal::Error| {
-            crate::cluster::restart_if_replaceable(&data_dir, error);
+            crate::cluster::retirement::restart_if_replaceable(&data_dir, error);
             stop_for(error);
         }
     });

@@ -5,8 +5,9 @@
 //! Deliberately not here: RESP, which is always present (`resp.rs`).
 
 use crate::Server;
-use crate::cluster::ForwardedClient;
-use crate::executor::{BoxFuture, Executor};
+use crate::executor::Executor;
+use crate::forwarding::client::ForwardedClient;
+use crate::future::BoxFuture;
 use crate::resp;
 use crate::socket::Socket;
 use base::DbId;

@@ -26,8 +26,9 @@ mod input;
 mod output;
 
 use self::batch::Batch;
-use crate::cluster::ForwardedStream;
-use crate::executor::{BoxFuture, Executor, Progress, Transport};
+use crate::cluster::forwarding::stream::ForwardedStream;
+use crate::executor::{Executor, Progress, Transport};
+use crate::future::BoxFuture;
 use crate::protocol::Accepted;
 use crate::socket::{End, Socket};
 use crate::stats::statistics::Counter;

@@ -1,66 +1,66 @@
-//! The state that all connections share: data, settings, clients, statistics, and how to stop the server.
+//! One replica of a shard, as connections see it: its node, its scripts and its protocols.
+//!
+//! A single node has one server. Clients connect to the server of shard 0, which routes their commands to the others.
+//!
+//! Deliberately not here: what exists once in a process (`process.rs`).
 
+use crate::blob_io::remote::RemoteBlobs;
 use crate::clients::ClientRegistry;
-use crate::cluster::Credentials;
-use crate::cluster::SharedConnection;
-use crate::cluster::placed::Placer;
-use crate::cluster::shards::Shards;
-use crate::cluster::verify::Verifier;
-use crate::deleted_users::UserRecord;
-use crate::host::ServerHost;
-use crate::listener::ActiveListener;
+use crate::cluster::handshake::Credentials;
+use crate::hooks::{ClusterAdmin, Hooks, Operations, Router};
+use crate::process::Process;
 use crate::protocol::Protocol;
+use crate::scripts;
+use crate::shards::Shards;
+use crate::stats::job::JobStatus;
+use crate::stats::node_counts::NodeCounts;
 use crate::stats::statistics::Statistics;
-use crate::tls::Tls;
 use base::TimeMs;
-use commands::Host;
-use commands::Scripts;
 use commands::engine::run::{Engine, Moment, Scratch};
 use commands::engine::waiting;
 use commands::groups::table;
-use config::Port;
+use commands::{Host, Scripts};
 use config::redact::UserData;
-use config::{ClientClass, Settings};
+use config::{ClientClass, Port, Settings};
 use keyspace::Share;
 use node::Node;
 use node::cluster::LeaderEpoch;
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
-use tokio::sync::{Notify, watch};
+use std::sync::atomic::{AtomicU64, Ordering, fence};
+use tokio::sync::watch;
 
 /// A script that has been running for this long may run on for much longer.
 const LONG_SCRIPT_MS: u64 = 100;
 /// After a tracking client has read from a shard, the shard reports changes for this long, until a report asks for them.
 const TRACKED_NS: u64 = 10_000_000_000;
 
-/// The state that all connections share.
+/// One replica of a shard.
 pub struct Server {
+    /// What all replicas share.
+    pub process: Arc<Process>,
     /// The data. Protocols reach it only through an executor.
-    pub(crate) node: Arc<Node>,
-    /// The configuration.
+    pub node: Arc<Node>,
+    /// The configuration of the process. Each command reads it, and the next two fields.
     pub settings: Arc<Settings>,
-    /// The open connections.
+    /// The open connections of the process.
     pub clients: Arc<ClientRegistry>,
-    /// Counters.
+    /// The counters of the process.
     pub statistics: Arc<Statistics>,
+    /// The archiving of this replica's journal. Its time is the last second that can be recovered.
+    pub archiving: Arc<Mutex<JobStatus>>,
+    pub(crate) scripts: Arc<Scripts>,
+    /// The node's counters at the last CONFIG RESETSTAT.
+    pub(crate) baseline: Mutex<NodeCounts>,
+    shard: u32,
+    /// The server of shard 0, unless this is that server.
+    main: Option<Arc<Server>>,
     protocols: Mutex<Vec<Arc<dyn Protocol>>>,
-    host: ServerHost,
     output_bytes_max: CachedSetting,
-    stopping: Notify,
-    stop_checkpoint: Mutex<Option<bool>>,
-    restarts: AtomicBool,
-    cluster_credentials: Option<Credentials>,
     /// Changes with the share. True once the replica is closed.
     share_changes: watch::Sender<bool>,
     /// When a tracking client last read from this shard, by [`env::monotonic_ns`].
     tracked_ns: AtomicU64,
-    pub(crate) verifier: Arc<Verifier>,
-    pub(crate) placer: Arc<Placer>,
-    pub(crate) shared_connection: SharedConnection,
-    /// Certificates and keys.
-    pub tls: Arc<Tls>,
-    pub(crate) listeners: Mutex<Vec<ActiveListener>>,
 }
 
 /// A number that is computed from settings, and computed again when a setting changes.
@@ -82,31 +82,71 @@ impl CachedSetting {
 }
 
 impl Server {
-    /// The state of a server that has just opened its data directory.
-    pub fn new(host: ServerHost, tls: Arc<Tls>, cluster_credentials: Option<Credentials>) -> Server {
-        if let Some(cluster) = host.node.cluster.as_ref().filter(|_| host.shard == 0) {
-            host.clients.number_as_member(cluster.me());
+    /// The server of a single node, or of shard 0.
+    pub fn new(process: Arc<Process>, node: Arc<Node>) -> Arc<Server> {
+        if let Some(cluster) = &node.cluster {
+            process.clients.number_as_member(cluster.me());
         }
-        Server {
-            node: Arc::clone(&host.node),
-            settings: Arc::clone(&host.settings),
-            clients: Arc::clone(&host.clients),
-            statistics: Arc::clone(&host.statistics),
+        let server = Server::of_replica(process, node, 0, None);
+        server.shards().set_main(&server);
+        server
+    }
+
+    /// The server for a replica of another shard, in the process of `main`.
+    pub fn for_shard(main: &Arc<Server>, node: Arc<Node>, shard: u32) -> Arc<Server> {
+        Server::of_replica(Arc::clone(&main.process), node, shard, Some(Arc::clone(main)))
+    }
+
+    fn of_replica(process: Arc<Process>, node: Arc<Node>, shard: u32, main: Option<Arc<Server>>) -> Arc<Server> {
+        Arc::new(Server {
+            settings: Arc::clone(&process.settings),
+            clients: Arc::clone(&process.clients),
+            statistics: Arc::clone(&process.statistics),
+            archiving: Arc::default(),
+            scripts: scripts::for_node(&node, &process.settings),
+            // Opening the data directory counts keys that expired during the replay. They do not belong to this run.
+            baseline: Mutex::new(NodeCounts::of(&node, &node.keyspace.stats(node.moment().now))),
+            process,
+            node,
+            shard,
+            main,
             protocols: Mutex::default(),
-            host,
             output_bytes_max: CachedSetting::default(),
-            stopping: Notify::new(),
-            stop_checkpoint: Mutex::new(None),
-            restarts: AtomicBool::new(false),
-            cluster_credentials,
             share_changes: watch::Sender::new(false),
             tracked_ns: AtomicU64::new(0),
-            verifier: Arc::default(),
-            placer: Arc::default(),
-            shared_connection: SharedConnection::default(),
-            tls,
-            listeners: Mutex::new(Vec::new()),
-        }
+        })
+    }
+
+    /// The server of shard 0. Its node stores the catalog, and is the member of the cluster.
+    pub fn main(&self) -> &Server {
+        self.main.as_deref().unwrap_or(self)
+    }
+
+    /// As [`Server::main`], for a task that must own it.
+    pub fn shared_main(self: &Arc<Self>) -> Arc<Server> {
+        Arc::clone(self.main.as_ref().unwrap_or(self))
+    }
+
+    fn hooks(&self) -> &Hooks {
+        self.process.hooks.get().expect("a process that serves clients has hooks")
+    }
+
+    /// Reaches the leaders of shards.
+    pub fn router(&self) -> &Arc<dyn Router> {
+        &self.hooks().router
+    }
+
+    pub(crate) fn remote_blobs(&self) -> &Arc<dyn RemoteBlobs> {
+        &self.hooks().remote_blobs
+    }
+
+    pub(crate) fn admin(&self) -> &dyn ClusterAdmin {
+        &*self.hooks().admin
+    }
+
+    /// Backups, REPLICAOF and the health checks.
+    pub fn operations(&self) -> &dyn Operations {
+        &*self.hooks().operations
     }
 
     /// Adds a protocol. Call it before the ports are opened.
@@ -126,12 +166,13 @@ impl Server {
     /// The shard whose replica this server has. Clients connect to the server of shard 0.
     #[inline]
     pub fn shard(&self) -> u32 {
-        self.host.shard
+        self.shard
     }
 
+    /// The shard map, and the replicas of this node.
     #[inline]
-    pub(crate) fn shards(&self) -> &Arc<Shards> {
-        &self.host.shards
+    pub fn shards(&self) -> &Arc<Shards> {
+        &self.process.shards
     }
 
     /// The databases and slots that this server's shard has.
@@ -183,11 +224,6 @@ impl Server {
         }
     }
 
-    /// The state of archiving and of scheduled backups.
-    pub(crate) fn backups(&self) -> &Arc<crate::backup::Status> {
-        &self.host.backups
-    }
-
     /// The time by which keys expire.
     pub fn now(&self) -> TimeMs {
         self.node.moment().now
@@ -223,11 +259,6 @@ impl Server {
         self.node.cluster.as_ref().map(|cluster| cluster.me().0)
     }
 
-    /// The protocol and the port number of each listener for clients. Only the server of shard 0 has any.
-    pub fn ports(&self) -> Vec<(Port, u16)> {
-        self.listeners.lock().iter().map(ActiveListener::port).collect()
-    }
-
     /// Whether commands must run on another node, or wait until there is a leader.
     #[inline]
     pub fn must_forward(&self) -> bool {
@@ -236,7 +267,7 @@ impl Server {
 
     /// Whether this node leads, or hears from a leader. A single node is its own leader.
     pub fn has_quorum(&self) -> bool {
-        self.node.cluster.as_ref().is_none_or(crate::cluster::has_quorum)
+        self.node.cluster.as_ref().is_none_or(crate::readiness::has_quorum)
     }
 
     /// Whether this node knows the leader of its cluster. A single node is its own leader.
@@ -271,27 +302,13 @@ impl Server {
 
     /// The scripts.
     #[inline]
-    pub fn scripts(&self) -> &Scripts {
-        &self.host.scripts
-    }
-
-    /// The record of stored and deleted users.
-    pub fn user_record(&self) -> &UserRecord {
-        &self.host.user_record
-    }
-
-    /// Takes a sample for INFO HISTORY.
-    pub fn record_history(&self) {
-        self.host.history.add(&self.host);
-    }
-
-    pub(crate) fn server_host(&self) -> &ServerHost {
-        &self.host
+    pub fn scripts(&self) -> &Arc<Scripts> {
+        &self.scripts
     }
 
     /// The node as commands see it.
     pub fn host(&self) -> &dyn Host {
-        &self.host
+        self
     }
 
     /// A normal connection is closed when this many bytes of replies wait for it; 0 is no limit.
@@ -335,7 +352,7 @@ impl Server {
 
     /// What this node needs to talk to the others of its cluster; `None` for a single node.
     pub fn cluster_credentials(&self) -> Option<&Credentials> {
-        self.cluster_credentials.as_ref()
+        self.process.credentials.as_ref()
     }
 
     /// Loads the function libraries from the data. Another node may have changed them. Returns whether they could be
@@ -345,41 +362,10 @@ impl Server {
             let (library, error) = (String::from_utf8_lossy(name), error.reply());
             tracing::warn!(library = %UserData(&library), error = %UserData(&error), "cannot load a function library; it remains stored");
         };
-        let read = commands::scripts::libraries::open(&self.node.keyspace, &self.node.journal, &self.host, refused);
+        let read = commands::scripts::libraries::open(&self.node.keyspace, &self.node.journal, self, refused);
         if let Err(error) = &read {
             tracing::error!(%error, "cannot read the function libraries");
         }
         read.is_ok()
-    }
-
-    /// Stops the server and starts it again in the same process, unless [`Server::stop`] is called before or after this.
-    pub fn restart(&self) {
-        let mut checkpoint = self.stop_checkpoint.lock();
-        if checkpoint.is_none() {
-            *checkpoint = Some(false);
-            self.restarts.store(true, Ordering::Release);
-        }
-        self.stopping.notify_one();
-    }
-
-    /// Stops the server, with a last checkpoint or without.
-    pub fn stop(&self, checkpoint: bool) {
-        self.stop_checkpoint.lock().get_or_insert(checkpoint);
-        self.restarts.store(false, Ordering::Release);
-        self.stopping.notify_one();
-    }
-    /// Waits until another task calls [`Server::stop`].
-    pub async fn stopped(&self) {
-        self.stopping.notified().await;
-    }
-
-    /// Whether to write a last checkpoint.
-    pub fn wants_checkpoint(&self) -> bool {
-        self.stop_checkpoint.lock().unwrap_or(true)
-    }
-
-    /// Whether to start again after the stop.
-    pub fn wants_restart(&self) -> bool {
-        self.restarts.load(Ordering::Acquire)
     }
 }

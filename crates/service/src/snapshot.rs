@@ -11,7 +11,7 @@
 //! Invariant: one snapshot exists at a time, and its files and processes end with it.
 
 use crate::Server;
-use crate::backup;
+use crate::backup::write;
 use config::redact::UserData;
 use rustix::process::{Pid, Signal, kill_process_group};
 use std::fs::{self, File};
@@ -54,7 +54,7 @@ impl Snapshot {
             let data_dir = server.settings.data_dir();
             remove_leftover(&data_dir);
             let mut snapshot = Snapshot { dir: data_dir.join(DIR_NAME), export: None, turn };
-            backup::copy_keys(&server, &data_dir, &snapshot.dir.join("data"))?;
+            write::copy_keys(&server, &data_dir, &snapshot.dir.join("data"))?;
             snapshot.export = Some(snapshot.start_export()?);
             io::Result::Ok(snapshot)
         };

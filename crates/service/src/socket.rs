@@ -11,18 +11,18 @@
 //! Deliberately not here: what the bytes mean, and when a response may be sent (`executor/commit.rs`).
 
 mod duplex;
-mod multiplex;
+pub(crate) mod multiplex;
 mod read_ahead;
 mod send;
-mod stream;
+pub(crate) mod stream;
 
 pub use self::duplex::Unsent;
-pub(crate) use self::multiplex::Multiplexer;
 pub(crate) use self::read_ahead::Stall;
 pub(crate) use self::send::TURN_BYTES_MAX;
 pub use self::send::{CLIENT_MIN_RATE, MinRate};
 pub use self::stream::Stream;
 
+use self::stream::poll_read_into;
 use crate::clients::Client;
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -30,13 +30,11 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::Poll;
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::io::{AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::time::Instant;
 
-/// Bytes requested in one read.
-pub(crate) const READ_BYTES: usize = 16 << 10;
 /// How long a client may take to accept TLS's `close_notify`.
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(1);
 
@@ -221,30 +219,4 @@ impl Socket {
             let _ = tokio::time::timeout(CLOSE_TIME_MAX, self.stream.shutdown()).await;
         }
     }
-}
-
-/// Reads into the spare capacity of `input`.
-pub(crate) fn poll_read_into(
-    stream: Pin<&mut impl AsyncRead>,
-    ctx: &mut Context<'_>,
-    input: &mut Vec<u8>,
-) -> Poll<io::Result<usize>> {
-    let before = input.len();
-    let mut buffer = ReadBuf::uninit(input.spare_capacity_mut());
-    match stream.poll_read(ctx, &mut buffer) {
-        Poll::Ready(Ok(())) => {
-            let count = buffer.filled().len();
-            set_len(input, before + count);
-            Poll::Ready(Ok(count))
-        }
-        Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
-        Poll::Pending => Poll::Pending,
-    }
-}
-
-#[expect(unsafe_code, reason = "zeroing 16 KiB before each read would cost more than parsing it")]
-fn set_len(input: &mut Vec<u8>, bytes: usize) {
-    assert!(bytes <= input.capacity(), "a read fills no more than the spare capacity");
-    // SAFETY: the bytes up to the old length were initialised, and `ReadBuf` vouches for those behind it.
-    unsafe { input.set_len(bytes) }
 }

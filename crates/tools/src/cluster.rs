@@ -263,11 +263,11 @@ fn table(members: &Value) -> String {
 
 fn rescue(data_dir: &Path, out: &mut dyn Write) -> Exit {
     let dir = shell_word(data_dir);
-    if let Some(reason) = service::cluster::exclusion(data_dir) {
+    if let Some(reason) = service::exclusion::exclusion(data_dir) {
         return failed(&format!("{dir}: {reason}"));
     }
     let rescued = service::backup::adopt(data_dir)
-        .and_then(|_| service::cluster::settle_incoming(data_dir))
+        .and_then(|_| service::incoming::settle_incoming(data_dir))
         .and_then(|()| service::cluster::shards::offline::keep_replicas(data_dir))
         .and_then(|()| data_dir::existing(data_dir))
         .and_then(|disk| node::cluster::files::rescue(&disk, &RealEntropy))
@@ -277,7 +277,7 @@ fn rescue(data_dir: &Path, out: &mut dyn Write) -> Exit {
     match rescued {
         Ok(None) => failed(&format!("{dir} belongs to a single node, not to a member of a cluster")),
         Ok(Some((me, members))) => {
-            if let Err(error) = service::cluster::Retirement::remove(data_dir) {
+            if let Err(error) = service::cluster::retirement::Retirement::remove(data_dir) {
                 return failed(&format!("{dir}: {error}"));
             }
             let others: Vec<String> = members
@@ -286,7 +286,7 @@ fn rescue(data_dir: &Path, out: &mut dyn Write) -> Exit {
                 .filter(|member| member.id != me)
                 .map(|member| format!("member {} ({})", member.id, member.address))
                 .collect();
-            let id = service::cluster::cluster_id(data_dir).unwrap_or_default();
+            let id = service::cluster::retirement::cluster_id(data_dir).unwrap_or_default();
             let others = if others.is_empty() { "none".to_owned() } else { others.join(", ") };
             print(
                 out,

@@ -13,7 +13,7 @@
 use crate::broker::Broker;
 use crate::vhosts::number_of;
 use base::{DB_COUNT, DbId};
-use service::cluster::shards::{Topic, databases_in};
+use service::shards::databases::{Topic, databases_in};
 use std::sync::Arc;
 use tokio::task::JoinSet;
 

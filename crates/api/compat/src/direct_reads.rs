@@ -14,7 +14,7 @@ use api_http::request::{Method, Request};
 use config::Port;
 use service::Server;
 use service::blob_io::blob_info::BlobInfo;
-use service::cluster::{MemberVolume, VolumeApi};
+use service::blob_io::volume::{MemberVolume, VolumeApi};
 use service::executor::{CallError, OrEnded, may};
 use service::socket::End;
 use std::sync::Arc;

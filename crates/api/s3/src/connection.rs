@@ -35,7 +35,7 @@ use s3s::config::{S3Config, StaticConfigProvider};
 use s3s::service::{S3Service, S3ServiceBuilder};
 use s3s::{Body, HttpError, S3Error, S3Result, s3_error};
 use service::clients::Client;
-use service::cluster::{ForwardResult, forward};
+use service::forwarding::{ForwardResult, forward};
 use service::protocol::Accepted;
 use service::socket::{CLIENT_MIN_RATE, Socket, Stream};
 use std::io::{self, IoSlice};

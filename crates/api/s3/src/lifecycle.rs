@@ -129,7 +129,7 @@ impl Api {
         let rules = Lifecycle::stored(settings.get(ConfigKind::Lifecycle.row())?.as_bytes()).ok()?;
         let (tags, modified) = (blob.property("tags").unwrap_or_default(), TimeMs(blob.modified_ms));
         let blob = Candidate { name: key.as_bytes(), bytes: blob.bytes, modified, tags: tags.as_bytes() };
-        let expiry = rules.expiry(blob, service::lifecycle::day_ms(&self.server));
+        let expiry = rules.expiry(blob, service::blob_io::day_ms(&self.server));
         let (time, id) = expiry.filter(|(time, _)| time.0 <= TIME_MS_MAX)?;
         let (date, id) = (http_date(&timestamp(time.0)), utf8_percent_encode(id, ESCAPED));
         Some(format!("expiry-date=\"{date}\", rule-id=\"{id}\""))

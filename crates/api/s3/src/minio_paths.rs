@@ -19,9 +19,8 @@ use hyper::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, USER_AGENT}
 use hyper::http::request::Parts;
 use hyper::{Method, Response, StatusCode};
 use s3s::Body;
-use service::health::write_refusal;
-use service::host::NodeMetrics;
-use service::stats::metrics::{Health, MetricsSource};
+use service::alarms::write_refusal;
+use service::readiness::Health;
 
 const HEALTH: &str = "/minio/health/";
 /// The error in the format of the admin API, which `mc admin` prints.
@@ -82,7 +81,7 @@ pub async fn respond(api: &Api, buckets: &StartupBuckets, parts: &Parts) -> Opti
 /// Why a check fails, if it does.
 async fn problem(api: &Api, buckets: &StartupBuckets, check: Check) -> Option<String> {
     let server = &api.server;
-    match (check, NodeMetrics::new(server).health()) {
+    match (check, server.readiness()) {
         (Check::Live, _) | (Check::Ready, Health::NoQuorum | Health::Joining) => None,
         (Check::Reads, Health::NotReady(_)) if server.has_quorum() => None,
         (_, Health::NotReady(why)) => Some(why),

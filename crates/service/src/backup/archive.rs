@@ -19,7 +19,8 @@
 //!   valid while it is written, and after a crash.
 //! - The node removes no segment before it is listed here.
 
-use super::blob_archive::{BLOBS_DIR, Named, Retained, store_all};
+use super::archived_blobs::{Retained, store_all};
+use super::blob_archive::{BLOBS_DIR, Named};
 use super::catalog::{self, ARCHIVES_DIR, Source, UNTIL_PATH, archive_name, segment_number, segments_in};
 use super::checksum::{Checksum, Extent};
 use super::error::{At, Error};

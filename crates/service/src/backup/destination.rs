@@ -35,7 +35,7 @@ impl Destination {
         super::ensure_no_backups_in(dir)?;
         let created_dirs = missing_dirs(dir).collect();
         let disk: Arc<dyn Disk> = Arc::new(RealDisk::open(dir).at(dir)?);
-        if inspect::holds_data(&*disk)? || super::FileList::exists(dir) {
+        if inspect::holds_data(&*disk)? || super::file_list::FileList::exists(dir) {
             let dir = shell_word(dir);
             return Err(Error::Refused(format!("{dir} holds data already; name a new directory with --data-dir")));
         }

@@ -77,7 +77,7 @@ impl From<OpenError> for Error {
 }
 
 /// Adds the path to an error of the operating system.
-pub(super) trait At<T> {
+pub(crate) trait At<T> {
     /// Any error is [`Error::Io`].
     fn at(self, path: &Path) -> Result<T, Error>;
 

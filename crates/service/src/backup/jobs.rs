@@ -2,8 +2,8 @@
 
 use super::archive::Archive;
 use super::error::Error;
-use super::log::LogArchive;
-use super::origin;
+use super::log::writer::LogArchive;
+use super::own_backups;
 use super::schedule::Schedule;
 use super::staging::Staging;
 use super::storage::Storage;
@@ -88,11 +88,11 @@ impl Jobs {
     /// If the system gives no threads.
     pub fn start(&mut self, server: &Arc<Server>) {
         if self.archive.is_some() || self.schedule.is_some() {
-            origin::record(server);
+            own_backups::record(server);
         }
         if let Some(mut storage) = self.archive.take() {
-            storage.observe_outages(server.backups().observer(|status| &status.archive));
-            server.backups().archive.lock().is_enabled = true;
+            storage.observe_outages(super::status::observer(&server.archiving));
+            server.archiving.lock().is_enabled = true;
             if server.node.cluster.is_some() {
                 let (server, runtime) = (Arc::clone(server), tokio::runtime::Handle::current());
                 self.shard_archivers = Some(spawn("archivers", move |stop| archive_shards(&server, &runtime, stop)));
@@ -106,7 +106,7 @@ impl Jobs {
             }));
         }
         if let Some(schedule) = self.schedule.take() {
-            server.backups().backup.lock().is_enabled = true;
+            server.process.scheduled_backups.lock().is_enabled = true;
             let server = Arc::clone(server);
             self.spawn("backup", move |stop| schedule.run(&server, stop));
         }
@@ -153,22 +153,22 @@ fn spawn(name: &str, work: impl FnOnce(&Receiver<()>) + Send + 'static) -> (Send
 fn archive_shards(main: &Server, runtime: &tokio::runtime::Handle, stop: &Receiver<()>) {
     let mut running: Vec<(Arc<Server>, Sender<()>, Receiver<()>)> = Vec::new();
     while stop.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-        let open = main.shards().replicas();
-        running.retain(|(server, ..)| open.iter().any(|replica| Arc::ptr_eq(&replica.server, server)));
+        let open = main.shards().other_servers();
+        running.retain(|(server, ..)| open.iter().any(|replica| Arc::ptr_eq(replica, server)));
         for replica in open {
-            if running.iter().all(|(server, ..)| !Arc::ptr_eq(&replica.server, server)) {
-                let (server, runtime) = (Arc::clone(&replica.server), runtime.clone());
+            if running.iter().all(|(server, ..)| !Arc::ptr_eq(&replica, server)) {
+                let (server, runtime) = (Arc::clone(&replica), runtime.clone());
                 let (stop, ended) = spawn("archiver", move |stop| {
                     let _span = tracing::info_span!("shard", shard = server.shard()).entered();
                     match Storage::open(&server.settings.archive(), &server.settings) {
                         Ok(mut storage) => {
-                            storage.observe_outages(server.backups().observer(|status| &status.archive));
+                            storage.observe_outages(super::status::observer(&server.archiving));
                             archive(&server, &mut LogArchive::new(&server, storage, runtime), stop);
                         }
                         Err(error) => tracing::error!(%error, "the journal cannot be archived"),
                     }
                 });
-                running.push((Arc::clone(&replica.server), stop, ended));
+                running.push((Arc::clone(&replica), stop, ended));
             }
         }
     }
@@ -181,7 +181,7 @@ fn archive_shards(main: &Server, runtime: &tokio::runtime::Handle, stop: &Receiv
 
 /// Archives until `stop` disconnects, and once more after that.
 fn archive(server: &Server, archive: &mut dyn Archiving, stop: &Receiver<()>) {
-    let (node, status) = (&server.node, &server.backups().archive);
+    let (node, status) = (&server.node, &server.archiving);
     // A complete segment, a change of the leader and a split make a round due at once.
     let state = || (node.journal.written().segment, node.must_forward(), server.shards().stable_numbers());
     let round = |archive: &mut dyn Archiving, is_last| {

@@ -18,12 +18,12 @@
 //! Invariants: retention removes only own backups. A backup that is written next to foreign ones says so, for the restore.
 
 use super::error::Error;
-use super::file_list::{COPY_PATH, FORKED_PATH, LABEL, LABEL_PATH};
-use super::log::{self, Backup};
+use super::file_list::FORKED_PATH;
+use super::log::Backup;
 use super::storage::Storage;
 use super::time::{name_of, second_of};
-use super::{read_manifest, write_atomically, write_manifest_of_new_node};
-use crate::{Server, data_dir};
+use super::{read_manifest, write_manifest_of_new_node};
+use crate::data_dir;
 use config::{SettingId, Settings};
 use node::manifest::Features;
 use std::collections::BTreeSet;
@@ -31,9 +31,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
-const ORIGIN_PATH: &str = "BACKUPS";
-/// Backups that an operator removes stay in the list, so the oldest entries are dropped.
-const BACKUPS_MAX: usize = 100_000;
+pub(crate) const ORIGIN_PATH: &str = "BACKUPS";
 
 /// The content of the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -41,10 +39,10 @@ pub(crate) struct Origin {
     /// The ID of the single node or of the cluster.
     stream: u128,
     /// See [`identity_of`].
-    directory: String,
-    is_copy: bool,
+    pub(crate) directory: String,
+    pub(crate) is_copy: bool,
     /// The seconds of the backups, in all locations.
-    backups: Vec<i64>,
+    pub(crate) backups: Vec<i64>,
 }
 
 /// What a copy of a directory does not inherit: its creation time, or else its inode.
@@ -56,7 +54,7 @@ fn identity_of(dir: &Path) -> String {
 }
 
 impl Origin {
-    fn encode(&self) -> String {
+    pub(crate) fn encode(&self) -> String {
         let kind = if self.is_copy { "copy" } else { "original" };
         let head = [format!("{:032x}", self.stream), self.directory.clone(), kind.to_owned()];
         head.into_iter().chain(self.backups.iter().copied().map(name_of)).collect::<Vec<_>>().join("\n") + "\n"
@@ -70,7 +68,7 @@ impl Origin {
     }
 
     /// Reads the file, as far as it applies to this directory and `stream`.
-    fn read(dir: &Path, stream: u128) -> Origin {
+    pub(crate) fn read(dir: &Path, stream: u128) -> Origin {
         let new = Origin { stream, directory: identity_of(dir), ..Origin::default() };
         let stored = std::fs::read_to_string(dir.join(ORIGIN_PATH)).ok().and_then(|text| Origin::decode(&text));
         match stored.filter(|stored| stored.stream == stream) {
@@ -101,84 +99,6 @@ pub fn separate_copy(settings: &Settings) {
         ),
         Err(error) => tracing::warn!(%error, "cannot give this copy of a data directory its own node ID"),
     }
-}
-
-fn with<T>(server: &Server, use_it: impl FnOnce(&mut Origin) -> T) -> T {
-    let read = || {
-        let origin = Origin::read(&server.settings.data_dir(), log::stream_of(&server.node));
-        if let Some(cluster) = server.node.cluster.as_ref().filter(|_| origin.is_copy) {
-            server.backups().copy_mark.get_or_init(|| format!("member {}\n{}\n", cluster.me().0, origin.directory));
-        }
-        origin
-    };
-    use_it(server.backups().origin.lock().get_or_insert_with(read))
-}
-
-fn change(server: &Server, edit: impl FnOnce(&mut Vec<i64>)) {
-    with(server, |origin| {
-        edit(&mut origin.backups);
-        // A backup must not fail because the disk with the data is full.
-        if let Err(error) = write_atomically(&server.settings.data_dir(), ORIGIN_PATH, origin.encode().as_bytes()) {
-            tracing::warn!(%error, "cannot record the backups of this server; after a restart, the newest may not expire");
-        }
-    });
-}
-
-/// Writes the file, so that later copies of the directory are recognized.
-pub(super) fn record(server: &Server) {
-    change(server, |_| {});
-}
-
-/// Adds a backup to the list. Call it before the backup is complete.
-pub(super) fn add(server: &Server, second: i64) {
-    change(server, |backups| {
-        backups.push(second);
-        backups.drain(..backups.len().saturating_sub(BACKUPS_MAX));
-    });
-}
-
-/// Takes a backup off the list, because it has failed or was removed.
-pub(super) fn remove(server: &Server, second: i64) {
-    change(server, |backups| {
-        if let Some(index) = backups.iter().position(|listed| *listed == second) {
-            backups.remove(index);
-        }
-    });
-}
-
-/// Whether this directory has written a backup in that second.
-pub(super) fn has(server: &Server, second: i64) -> bool {
-    with(server, |origin| origin.backups.contains(&second))
-}
-
-/// Whether this directory is a copy that no backup shows yet.
-pub(super) fn is_unknown_copy(server: &Server) -> bool {
-    with(server, |origin| origin.is_copy && origin.backups.is_empty())
-}
-
-/// The backups with the ID of this node or its cluster: its own, and the foreign ones. Both are oldest first.
-pub(super) fn split(server: &Server, storage: &Storage) -> Result<(Vec<Backup>, Vec<Backup>), Error> {
-    let (mut own, mut foreign) = (Vec::new(), Vec::new());
-    let backups = Backup::of_stream(storage, &server.node)?;
-    let (is_copy, listed) =
-        with(server, |origin| (origin.is_copy, origin.backups.iter().copied().collect::<BTreeSet<_>>()));
-    let read = |backup: &Backup, path: &str| match storage.read(&format!("{}/{path}", backup.name)) {
-        Err(Error::Damaged(_)) => Ok(None),
-        content => content.map(Some),
-    };
-    let known_marks = server.server_host().health.copy_marks();
-    for backup in backups {
-        let is_own = if listed.contains(&backup.taken) {
-            true
-        } else if server.node.cluster.is_some() {
-            read(&backup, COPY_PATH)?.map_or(!is_copy, |mark| known_marks.contains(&mark))
-        } else {
-            // Earlier releases wrote another label, or none.
-            !is_copy && read(&backup, LABEL_PATH)?.is_none_or(|label| label != LABEL.as_bytes())
-        };
-        if is_own { own.push(backup) } else { foreign.push(backup) }
-    }
-    Ok((own, foreign))
 }
 
 /// The notices that `backups`, which are all in `storage`, are not of one history.

@@ -4,7 +4,7 @@
 
 use super::error::{At, Error};
 use super::write::Draft;
-use crate::cluster::placed::{RemoteFiles, RemotePiece};
+use crate::cluster::placed::remote::{RemoteFiles, RemotePiece};
 use base::BlobFileId;
 use blobs::{Changes, Held, HeldBlobFile, ReadError, Store, places};
 use commands::blobs::record::files_of;

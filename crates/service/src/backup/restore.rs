@@ -17,15 +17,14 @@ use super::checksum::{Checksum, Extent};
 use super::destination::Destination;
 use super::error::{At, Error};
 use super::file_list::{FileList, LABEL_PATH, LIST_PATH, NOTES};
-use super::log::{self, POSITION_PATH};
+use super::log::{self, POSITION_PATH, markers};
 use super::storage::Storage;
 use super::time::{Until, name_of};
 use super::verify::{self, no_list_notice};
 use super::{LOCK_PATH, origin, read_manifest, shards, versions, write_manifest_of_new_node};
-use crate::cluster::shards::{SHARDS_DIR, dir_of, replica_dirs};
 use crate::data_dir;
-use base::BlobFileId;
-use base::TimeMs;
+use crate::layout::{SHARDS_DIR, dir_of, replica_dirs};
+use base::{BlobFileId, TimeMs};
 use config::Settings;
 use config::exit::Exit;
 use config::shell_word;
@@ -110,7 +109,7 @@ pub fn restore(source: &Path, until: Option<Until>, settings: &Settings, out: &m
 /// Notes that `storage` has the backups of several histories, or that other disks may have a part of this one.
 fn note_other_histories(storage: &Storage, until: Option<Until>, restored: &mut Restored) -> Result<(), Error> {
     let backups = log::Backup::all(storage)?;
-    let unshared = backups.last().map(|newest| log::sharing::problem(storage, newest)).transpose()?.flatten();
+    let unshared = backups.last().map(|newest| markers::problem(storage, newest)).transpose()?.flatten();
     match until {
         Some(Until::Latest) => restored.gaps.extend(unshared),
         None => restored.notices.extend(unshared),
@@ -122,7 +121,7 @@ fn note_other_histories(storage: &Storage, until: Option<Until>, restored: &mut 
 }
 
 fn mark_recovered(data_dir: &Path) -> Result<(), Error> {
-    env::write_whole(&RealDisk::open(data_dir).at(data_dir)?, crate::replica::RECOVERED_PATH, b"").at(data_dir)
+    env::write_whole(&RealDisk::open(data_dir).at(data_dir)?, crate::replica::row::RECOVERED_PATH, b"").at(data_dir)
 }
 
 fn restore_from_bucket(storage: &Storage, until: Option<Until>, data_dir: &Path) -> Result<Restored, Error> {

@@ -12,11 +12,13 @@ use super::error::{At, Error};
 use super::file_list::{LABEL_PATH, LIST_PATH};
 use super::jobs::POLL_INTERVAL;
 use super::log::{self, Backup};
+use super::own_backups;
 use super::status::BackupAge;
 use super::storage::Storage;
 use super::time::{end_of, name_of, second_of};
-use super::{DRAFT, origin, write};
+use super::{DRAFT, write};
 use crate::Server;
+use crate::backup::status::Status;
 use config::{SettingId, Settings};
 use croner::Cron;
 use croner::parser::{CronParser, Seconds};
@@ -75,8 +77,8 @@ impl Schedule {
 
     /// Writes backups until `stop` disconnects. In a cluster, only the leader does.
     pub fn run(mut self, server: &Server, stop: &Receiver<()>) {
-        self.storage.observe_outages(server.backups().observer(|status| &status.backup));
-        let (status, mut due) = (&server.backups().backup, i64::MIN);
+        self.storage.observe_outages(super::status::observer(&server.process.scheduled_backups));
+        let (status, mut due) = (&server.process.scheduled_backups, i64::MIN);
         let mut incomplete_count: u32 = 0;
         let (now, mut shards) = (|| server.now().0.div_euclid(1000), Vec::new());
         while stop.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
@@ -86,7 +88,7 @@ impl Schedule {
             if server.must_forward() {
                 // The leader reports on the backups.
                 status.lock().error = None;
-                *server.backups().backup_age.lock() = None;
+                *Status::of(server).backup_age.lock() = None;
                 due = i64::MIN;
             } else if due <= now() {
                 let done = self.write_if_due(server, now(), &mut incomplete_count);
@@ -105,7 +107,7 @@ impl Schedule {
 
     /// Publishes the time of the newest complete backup for the health checks.
     fn note_age(&self, server: &Server, newest: Option<i64>, now: i64) {
-        let mut age = server.backups().backup_age.lock();
+        let mut age = Status::of(server).backup_age.lock();
         let time = newest.or(age.filter(|age| !age.has_backup).map(|age| age.time)).unwrap_or(now);
         let overdue_time = self.next_after(self.next_after(time)).saturating_add(OVERDUE_SECONDS);
         *age = Some(BackupAge { has_backup: newest.is_some(), time, overdue_time });
@@ -124,11 +126,12 @@ impl Schedule {
 
     /// Returns the second of the newest complete backup. `incomplete_count` counts the incomplete backups in a row.
     fn write_if_due(&self, server: &Server, now: i64, incomplete_count: &mut u32) -> Result<Option<i64>, Error> {
-        let (backups, foreign) = origin::split(server, &self.storage)?;
+        let (backups, foreign) = own_backups::split(server, &self.storage)?;
         let newest = self.complete(&backups)?.pop().map(|backup| backup.taken);
         self.note_age(server, newest, now);
         // With an archive, the archiver writes the backup after a split.
-        let is_split = !self.has_archive && backups.last().is_some_and(|backup| backup.lacks_shards(server));
+        let is_split = !self.has_archive
+            && backups.last().is_some_and(|backup| backup.lacks_shards(server.shards().stable_numbers()));
         let is_early = |newest| now < self.next_after(newest);
         if !is_split && newest.map_or(self.has_archive && backups.is_empty() && foreign.is_empty(), is_early) {
             *incomplete_count = 0;
@@ -153,7 +156,7 @@ impl Schedule {
     fn remove_expired(&self, server: &Server, now: i64) -> Result<(), Error> {
         let (storage, settings) = (&self.storage, &server.settings);
         let _lock = if let Storage::Dir(dir) = storage { Some(write::lock(dir)?) } else { None };
-        let (backups, foreign) = origin::split(server, storage)?;
+        let (backups, foreign) = own_backups::split(server, storage)?;
         let count = settings.number(const { SettingId::of("backup-keep") }) as usize;
         let days = settings.number(const { SettingId::of("backup-keep-days") });
         let complete = self.complete(&backups)?;
@@ -164,7 +167,7 @@ impl Schedule {
         let (expired, kept) = backups.split_at(backups.partition_point(is_expired));
         for backup in expired {
             self.remove(&backup.name)?;
-            origin::remove(server, backup.taken);
+            own_backups::remove(server, backup.taken);
             tracing::info!(backup = %storage.locate(&backup.name).display(), "removed an expired backup");
         }
         if let (Storage::Bucket(_), Some(oldest)) = (storage, kept.first()) {
@@ -172,12 +175,12 @@ impl Schedule {
             for name in storage.list("")? {
                 let second = second_of(&name).filter(|second| *second < oldest.taken && name_of(*second) == name);
                 if let Some(second) =
-                    second.filter(|second| *second < now - SECONDS_PER_DAY || origin::has(server, *second))
+                    second.filter(|second| *second < now - SECONDS_PER_DAY || own_backups::has(server, *second))
                     && !storage.exists(&format!("{name}/{LIST_PATH}"))?
                     && storage.exists(&format!("{name}/{LABEL_PATH}"))?
                 {
                     self.remove(&name)?;
-                    origin::remove(server, second);
+                    own_backups::remove(server, second);
                 }
             }
         }

@@ -10,33 +10,14 @@
 //! Invariant: a backup is written or restored only if its shards have every slot of every database.
 
 use super::destination::Destination;
-use super::error::{At, Error};
+use super::error::Error;
 use super::log::shards::POSITIONS_PATH;
 use super::restore::{Expected, Restored};
 use super::{LOCK_PATH, read_manifest, remove_if_exists, verify, write_manifest_of_new_node};
-use crate::cluster::shards::{PinnedShard, dir_of, offline, replica_dirs};
+use crate::cluster::shards::offline;
 use crate::data_dir;
-use node::cluster::files::COPIED_DIRS;
-use std::fs;
-use std::path::{Path, PathBuf};
-
-/// Copies the files of a shard into the backup or the copy in `dir`. Returns their paths, relative to `dir`.
-pub(super) fn download(pinned: &PinnedShard, dir: &Path) -> Result<Vec<PathBuf>, Error> {
-    let (relative, mut paths) =
-        (if pinned.shard() == 0 { PathBuf::new() } else { dir_of(Path::new(""), pinned.shard()) }, Vec::new());
-    let dirs = COPIED_DIRS.map(|name| dir.join(&relative).join(name));
-    dirs.iter().try_for_each(|dir| fs::create_dir_all(dir).at(dir))?;
-    for (index, (name, _)) in pinned.files.iter().enumerate() {
-        let to = dir.join(&relative).join(name);
-        let mut file = fs::File::create_new(&to).at(&to)?;
-        pinned.copy(index, &mut file).and_then(|()| file.sync_all()).at(&to)?;
-        paths.push(relative.join(name));
-    }
-    let parents = dirs[0].ancestors().skip(1).take(2).filter(|parent| parent.starts_with(dir));
-    let mut changed = dirs.iter().map(PathBuf::as_path).chain(parents);
-    changed.try_for_each(|dir| env::sync_dir(dir).map(drop).at(dir))?;
-    Ok(paths)
-}
+use crate::layout::{dir_of, replica_dirs};
+use std::path::Path;
 
 /// The keys that the shards in `dir` lack, in words.
 pub(super) fn lacked(dir: &Path) -> Result<Option<String>, Error> {

@@ -4,7 +4,9 @@
 
 use super::catalog::entries_of;
 use super::error::{At, Error};
-use super::s3::{Bucket, Observer};
+use super::s3::Bucket;
+use super::s3::retry::Observer;
+use crate::files::link_or_copy;
 use config::Settings;
 use env::{Entropy, RealDisk, RealEntropy};
 use std::fs::{self, File};
@@ -154,15 +156,6 @@ impl Storage {
             Storage::Dir(_) => super::remove_dir_if_exists(&self.locate(dir)),
             Storage::Bucket(bucket) => bucket.remove_all(dir).at(&self.locate(dir)),
         }
-    }
-}
-
-/// Gives a file a second name, or copies it if that is not possible.
-pub fn link_or_copy(from: &Path, to: &Path) -> io::Result<()> {
-    match fs::hard_link(from, to) {
-        // A copy would truncate a file that may be linked to `from`.
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => fs::copy(from, to).map(drop),
-        linked => linked,
     }
 }
 

@@ -134,7 +134,7 @@ pub(super) fn no_list_notice(dir: &Path) -> String {
 pub fn check(dir: &Path, settings: &Settings) -> Result<Option<Report>, Error> {
     let storage = Storage::open_for_tool(dir, settings)?;
     if let Storage::Bucket(bucket) = &storage {
-        return s3::check(&storage, bucket).map(Some);
+        return s3::check::check(&storage, bucket).map(Some);
     }
     let mut report = Report::default();
     if !dir.is_dir() {
@@ -200,7 +200,7 @@ fn check_backup(dir: &Path, report: &mut Report) -> Result<(), Error> {
     report.problems.extend(content.problems.iter().chain(&content.lost_blobs).map(in_dir));
     report.notices.extend(content.orphans.iter().map(in_dir));
     report.facts.extend(content.facts);
-    for (shard, dir) in crate::cluster::shards::replica_dirs(dir) {
+    for (shard, dir) in crate::layout::replica_dirs(dir) {
         let content = read_content(&data_dir::existing(&dir)?, false)?;
         report.problems.extend(content.problems.iter().map(|line| format!("{}: {line}", dir.display())));
         report.facts.extend(content.facts.iter().map(|line| format!("shard {shard}: {line}")));

@@ -12,18 +12,22 @@ use super::catalog::segment_number;
 use super::checksum::{Checksum, Extent};
 use super::error::{At, Error};
 use super::file_list::{COPY_PATH, FORKED_PATH, FileList, INCOMPLETE_PATH, Kind, LIST_PATH};
-use super::log::{self, Backup, POSITION_PATH};
+use super::log::{self, Backup, POSITION_PATH, reader};
 use super::s3::Bucket;
 use super::s3::upload::Upload;
 use super::staging::Staging;
 use super::storage::{Storage, as_url};
 use super::time::{name_of, second_of};
-use super::{DRAFT, LOCK_PATH, node_of, origin, pieces, shards};
+use super::{DRAFT, LOCK_PATH, node_of, pieces, shards};
+use super::{own_backups, shard_files};
 use crate::Server;
-use crate::cluster::placed::RemoteFiles;
-use crate::cluster::shards::{PinnedShard, cut, dir_of, pin_main_remotely};
-use crate::replica;
-use env::{DirLock, Disk, File, LockError, Pace, ReadMode, RealDisk};
+use crate::backup::status::Status;
+use crate::cluster::placed::Placer;
+use crate::cluster::placed::remote::RemoteFiles;
+use crate::cluster::shards::cut::{self, PinnedShard, pin_main_remotely};
+use crate::files::{copy_prefix, has_bytes, link_snapshot};
+use crate::layout::dir_of;
+use env::{DirLock, Disk, LockError, Pace, RealDisk};
 use journal::{Position, SegmentId};
 use node::{Node, inspect};
 use std::collections::BTreeSet;
@@ -36,7 +40,6 @@ use wire::reply::Reply;
 
 /// How the refusal begins if the target is locked.
 pub(super) const BUSY: &str = "another backup is being written to";
-const COPIED_BYTES: usize = 64 << 10;
 /// Files that [`node::Node::pin_with_blobs`] leaves out because they are each node's own, besides the manifest.
 const OWN_FILES: [&str; 2] = [replication::VOTE_PATH, inspect::SALVAGED_PATH];
 
@@ -101,7 +104,11 @@ pub fn write(server: &Server, target: &Path) -> Result<Written, String> {
 
 /// Refuses a backup of a replica that has only a part of its primary's keys.
 pub(super) fn ensure_loaded(server: &Server) -> Result<(), Error> {
-    if replica::is_loading(server) { Err(Error::Refused(replica::NOT_LOADED.to_owned())) } else { Ok(()) }
+    if server.process.role.get() == commands::engine::role::Role::Loading {
+        Err(Error::Refused(crate::role::NOT_LOADED.to_owned()))
+    } else {
+        Ok(())
+    }
 }
 
 /// As [`write()`], but also while a replica loads, because an archive needs a base. The path of a directory is absolute.
@@ -112,7 +119,7 @@ pub(super) fn write_to(server: &Server, storage: &Storage) -> Result<Written, Er
         return Err(Error::Refused(node::OpenError::NoKeys.to_string()));
     }
     // A member that stores only its share of the blob files reads the rest from the others.
-    let remote = node.blobs.store.is_placed().then(|| RemoteFiles::hold(&server.placer));
+    let remote = node.blobs.store.is_placed().then(|| RemoteFiles::hold(Placer::of(server)));
     let remote = remote.transpose().map_err(|error| Error::Refused(error.to_string()))?;
     match storage {
         Storage::Dir(_) => write_dir(server, remote.as_ref(), &data_dir, storage),
@@ -142,13 +149,13 @@ fn write_dir(
     let previous = previous(storage, node, &foreign).map(|(name, list)| (target.join(name), list));
     let (second, ()) = reserve_second(node, target, |name| Ok((!target.join(name).exists()).then_some(())))?;
     let draft_dir = target.join(name_of(second) + DRAFT);
-    origin::add(server, second);
+    own_backups::add(server, second);
     let mut draft =
         Draft { previous, is_forked: !foreign.is_empty(), ..Draft::new(node, &draft_dir, data_dir, target, second) };
     draft.fill(server, remote).and_then(|()| draft.list.write(&draft_dir)).inspect_err(|_| {
         // What is left is removed before the next backup.
         let _ = fs::remove_dir_all(&draft_dir);
-        origin::remove(server, second);
+        own_backups::remove(server, second);
     })?;
     fs::rename(&draft_dir, &draft.written.dir).at(&draft_dir)?;
     env::sync_dir(target).at(target)?;
@@ -166,13 +173,13 @@ fn write_bucket(
     let foreign = foreign_backups(server, storage)?;
     let (staging, previous) = (Staging::new(data_dir)?, previous(storage, node, &foreign));
     let (second, upload) = reserve_second(node, &bucket.url, |name| Upload::begin(bucket, name, previous.clone()))?;
-    origin::add(server, second);
+    own_backups::add(server, second);
     let mut draft = Draft {
         upload: Some(upload),
         is_forked: !foreign.is_empty(),
         ..Draft::new(node, &staging.0, data_dir, &bucket.url, second)
     };
-    draft.fill(server, remote).inspect_err(|_| origin::remove(server, second))?;
+    draft.fill(server, remote).inspect_err(|_| own_backups::remove(server, second))?;
     let Draft { list, written, upload, .. } = draft;
     let mut upload = upload.expect("the draft keeps its upload");
     upload.finish(&staging.0, &list)?;
@@ -186,28 +193,15 @@ pub(crate) fn copy_keys(server: &Server, data_dir: &Path, dir: &Path) -> io::Res
     // Before the checkpoints are pinned, because the next ones remove it.
     let salvaged = fs::read(data_dir.join(inspect::SALVAGED_PATH)).ok();
     salvaged.map(|text| fs::write(dir.join(inspect::SALVAGED_PATH), text)).transpose()?;
-    let (files, pinned) = cut(server, || server.node.copy_files())?;
+    let (files, pinned) = cut::cut(server, || server.node.copy_files())?;
     // After the journal, so that they know every term and feature in there.
     for path in
         [replication::VOTE_PATH, node::manifest::MANIFEST_PATH].into_iter().filter(|path| data_dir.join(path).exists())
     {
         fs::copy(data_dir.join(path), dir.join(path))?;
     }
-    link_or_copy(&files, data_dir, dir)?;
-    pinned.iter().try_for_each(|shard| shards::download(shard, dir).map(drop)).map_err(io::Error::other)
-}
-
-/// Puts files of `data_dir` into `dir`, without syncing them. Sealed segments are linked, if possible.
-pub(crate) fn link_or_copy(files: &[node::cluster::files::CopiedFile], data_dir: &Path, dir: &Path) -> io::Result<()> {
-    let active = files.iter().filter_map(|file| segment_number(&file.path)).max();
-    for file in files {
-        let (from, to) = (data_dir.join(&file.path), dir.join(&file.path));
-        let is_sealed = segment_number(&file.path).is_some_and(|number| Some(number) != active);
-        if !(is_sealed && has_bytes(&from, file.bytes) && fs::hard_link(&from, &to).is_ok()) {
-            copy(&*file.file, file.bytes, &mut fs::File::create_new(&to)?)?;
-        }
-    }
-    Ok(())
+    link_snapshot(&files, data_dir, dir)?;
+    pinned.iter().try_for_each(|shard| shard_files::download(shard, dir).map(drop)).map_err(io::Error::other)
 }
 
 /// Refuses a directory for backups that is inside the data directory.
@@ -237,7 +231,7 @@ fn reserve_second<T>(
 
 /// The backups that another copy of this data directory has written.
 fn foreign_backups(server: &Server, storage: &Storage) -> Result<Vec<Backup>, Error> {
-    let foreign = match origin::split(server, storage) {
+    let foreign = match own_backups::split(server, storage) {
         Ok((_, foreign)) => foreign,
         Err(Error::Io { path, source }) if source.kind() == io::ErrorKind::TimedOut => {
             return Err(Error::Io { path, source });
@@ -354,7 +348,7 @@ impl<'d> Draft<'d> {
         if remote.is_none() {
             pieces::add_lost(self)?;
         }
-        if let Some(mark) = server.backups().copy_mark.get() {
+        if let Some(mark) = Status::of(server).copy_mark.get() {
             self.add_bytes(COPY_PATH, mark.as_bytes())?;
         }
         if self.is_forked {
@@ -368,11 +362,11 @@ impl<'d> Draft<'d> {
 
     /// Copies shard 0 from this node's directory.
     fn copy_main(&mut self, server: &Server) -> Result<MainCopy, Error> {
-        let (node, was_loading) = (&*server.node, replica::is_loading(server));
+        let (node, was_loading) = (&*server.node, server.process.role.get() == commands::engine::role::Role::Loading);
         OWN_FILES.iter().try_for_each(|path| self.add_own_file(path))?;
-        let ((files, blobs), pinned) = cut(server, || node.pin_with_blobs()).at(self.data_dir)?;
+        let ((files, blobs), pinned) = cut::cut(server, || node.pin_with_blobs()).at(self.data_dir)?;
         node.await_pinned_blobs().at(self.data_dir)?;
-        self.written.was_loading = was_loading || replica::is_loading(server);
+        self.written.was_loading = was_loading || server.process.role.get() == commands::engine::role::Role::Loading;
         let copied_ms = node.clock.report().estimate().0;
         // After the journal, so that it names every feature in there, even during an upgrade.
         self.add_own_file(node::manifest::MANIFEST_PATH)?;
@@ -390,25 +384,25 @@ impl<'d> Draft<'d> {
             }
             let is_linked = sealed.is_some() && has_bytes(&from, file.bytes) && fs::hard_link(&from, &to).is_ok();
             if !is_linked {
-                write_file(&to, |out| copy(&*file.file, file.bytes, out)).at(&to)?;
+                write_file(&to, |out| copy_prefix(&*file.file, file.bytes, out)).at(&to)?;
             }
             self.add(&file.path, is_linked)?;
         }
         if node.cluster.is_some() || self.upload.is_some() {
-            self.add_bytes(POSITION_PATH, &log::position_of_backup(node, self.dir, end, copied_ms)?)?;
+            self.add_bytes(POSITION_PATH, &reader::position_of_backup(node, self.dir, end, copied_ms)?)?;
         }
         Ok(MainCopy { pinned, copied_ms, blobs: Some(blobs), verified })
     }
 
     /// Copies shard 0 from its leader, for a storage member. The backup is then one of that node.
     fn download_main(&mut self, server: &Server) -> Result<MainCopy, Error> {
-        let (main, pinned) = cut(server, || pin_main_remotely(server)).at(self.data_dir)?;
+        let (main, pinned) = cut::cut(server, || pin_main_remotely(server)).at(self.data_dir)?;
         let copied_ms = server.node.clock.report().estimate().0;
-        for path in shards::download(&main, self.dir)? {
+        for path in shard_files::download(&main, self.dir)? {
             self.add_downloaded(&path.to_string_lossy())?;
         }
         self.list.node = u128::from_be_bytes(super::read_manifest(self.dir)?.node_id);
-        self.add_bytes(POSITION_PATH, &log::position_of_backup(&server.node, self.dir, Position::ZERO, copied_ms)?)?;
+        self.add_bytes(POSITION_PATH, &reader::position_of_backup(&server.node, self.dir, Position::ZERO, copied_ms)?)?;
         Ok(MainCopy { pinned, copied_ms, blobs: None, verified: BTreeSet::new() })
     }
 
@@ -416,7 +410,7 @@ impl<'d> Draft<'d> {
     fn add_shards(&mut self, pinned: Vec<PinnedShard>, copied_ms: i64) -> Result<(), Error> {
         let mut positions = Vec::new();
         for shard in pinned {
-            for path in shards::download(&shard, self.dir)? {
+            for path in shard_files::download(&shard, self.dir)? {
                 self.add_downloaded(&path.to_string_lossy())?;
             }
             let dir = dir_of(self.dir, shard.shard());
@@ -427,7 +421,7 @@ impl<'d> Draft<'d> {
         }
         if !positions.is_empty() {
             self.add_bytes(log::shards::POSITIONS_PATH, &positions)?;
-            env::sync_dir(&self.dir.join(crate::cluster::shards::SHARDS_DIR)).at(self.dir)?;
+            env::sync_dir(&self.dir.join(crate::layout::SHARDS_DIR)).at(self.dir)?;
         }
         Ok(())
     }
@@ -528,31 +522,10 @@ impl<'d> Draft<'d> {
     }
 }
 
-fn has_bytes(path: &Path, bytes: u64) -> bool {
-    fs::metadata(path).is_ok_and(|found| found.len() == bytes)
-}
-
 fn write_file(path: &Path, fill: impl FnOnce(&mut fs::File) -> io::Result<()>) -> io::Result<()> {
     let mut file = fs::File::create_new(path)?;
     fill(&mut file)?;
     file.sync_all()
-}
-
-fn copy(from: &dyn File, bytes: u64, to: &mut fs::File) -> io::Result<()> {
-    let (mut buffer, pace) = (vec![0; COPIED_BYTES], Pace::default());
-    let mut offset = 0;
-    while offset < bytes {
-        let wanted = buffer.len().min((bytes - offset) as usize);
-        offset += pace.read(|| {
-            let count = from.read_at(offset, &mut buffer[..wanted], ReadMode::Wait)?;
-            if count == 0 {
-                return Err(io::Error::from(io::ErrorKind::UnexpectedEof));
-            }
-            to.write_all(&buffer[..count])?;
-            Ok(count as u64)
-        })?;
-    }
-    Ok(())
 }
 
 /// Reads every record, and every value that a key points to, except in the `verified` segments: they match the checksums

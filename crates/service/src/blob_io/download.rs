@@ -12,10 +12,10 @@
 //! Deliberately not here: `sendfile`. It cannot check what it sends.
 
 use super::Pins;
+use super::remote::{RemoteBlobs, RemoteFile};
 use super::throttle::throttled;
 use super::upload::run_blocking;
 use crate::Server;
-use crate::cluster::placed::{Placer, RemotePiece};
 use crate::socket::{End, MinRate, Socket};
 use base::BlobFileId;
 use blobs::{BLOCK_BYTES, BlobFile, LOOK_EVERY, ReadError, Store};
@@ -30,13 +30,13 @@ const BLOCKS_AT_ONCE: u64 = 2;
 
 enum Source {
     Local(Arc<BlobFile>),
-    Remote(RemotePiece),
+    Remote(Box<dyn RemoteFile>),
 }
 
 /// Reads a byte range of a blob from its files, and verifies their checksums.
 pub struct BlobReader {
     store: Arc<Store>,
-    placer: Arc<Placer>,
+    remote: Arc<dyn RemoteBlobs>,
     /// Keeps the files until everything is sent.
     pins: Pins,
     /// The files of the whole blob, and their lengths.
@@ -74,10 +74,11 @@ impl BlobReader {
         at: u64,
         end: u64,
     ) -> Result<BlobReader, ReadError> {
-        let (store, placer, blocks) = (Arc::clone(&server.node.blobs.store), Arc::clone(&server.placer), Vec::new());
+        let (store, remote, blocks) =
+            (Arc::clone(&server.node.blobs.store), Arc::clone(server.remote_blobs()), Vec::new());
         let mut reader = BlobReader {
             store,
-            placer,
+            remote,
             pins,
             pieces,
             at,
@@ -179,7 +180,7 @@ impl BlobReader {
             };
             let source = match opened {
                 Err(ReadError::Absent(_)) if is_remote || self.store.is_placed() => {
-                    Source::Remote(self.placer.remote(id)?)
+                    Source::Remote(self.remote.open(id)?)
                 }
                 opened => Source::Local(Arc::new(opened?)),
             };
@@ -188,7 +189,7 @@ impl BlobReader {
         let within = self.at - start;
         let (first, end) = (within / BLOCK_BYTES as u64, (self.end - start).min(bytes).div_ceil(BLOCK_BYTES as u64));
         match &mut self.open.as_mut().expect("it was just opened").0 {
-            Source::Remote(piece) => self.blocks = Box::pin(piece.read(first..end)).await?,
+            Source::Remote(piece) => self.blocks = piece.read(first..end).await?,
             Source::Local(piece) => {
                 let (piece, end) = (Arc::clone(piece), end.min(piece.block_count()).min(first + BLOCKS_AT_ONCE));
                 match piece.read_blocks(first..end, &mut self.blocks, ReadMode::NoWait) {

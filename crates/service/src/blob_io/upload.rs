@@ -10,9 +10,9 @@
 //!
 //! Limits: [`acquire_upload_permit`] limits concurrent uploads, so that their buffers take at most 64 MiB. Others wait.
 
+use super::remote::FileLease;
 use super::{PART_BYTES_MAX, random_id};
 use crate::Server;
-use crate::cluster::placed::Lease;
 use blobs::{BUFFER_BYTES, Md5, Unnamed, Writer};
 use node::writers::Job;
 use std::io;
@@ -103,7 +103,7 @@ pub struct BlobWriter<S> {
     checksums: Option<S>,
     writer: Option<Writer>,
     /// The leader's reservation of the current file, if this member does not lead.
-    lease: Option<Arc<Lease>>,
+    lease: Option<FileLease>,
 }
 
 impl<S: Checksummer> BlobWriter<S> {
@@ -126,9 +126,9 @@ impl<S: Checksummer> BlobWriter<S> {
         let (store, id) = (Arc::clone(&self.server.node.blobs.store), random_id(&self.server));
         let bytes = left.unwrap_or(0).min(blobs::BLOB_FILE_BYTES_MAX);
         if self.server.blob_io().is_remote() {
-            self.lease = Some(self.server.placer.reserve(id, bytes).await?);
+            self.lease = Some(self.server.remote_blobs().reserve(id, bytes).await?);
         } else {
-            self.server.placer.ensure_room(bytes)?;
+            self.server.remote_blobs().ensure_room(bytes)?;
         }
         self.writer = Some(run_blocking(move || store.begin(id, left)).await?);
         Ok(())
@@ -148,7 +148,7 @@ impl<S: Checksummer> BlobWriter<S> {
             let (checksums, finished) = run_blocking(finish).await;
             self.checksums = Some(checksums);
             let mut piece = finished?;
-            piece.lease = self.lease.take().map(|lease| lease as _);
+            piece.lease = self.lease.take();
             self.pieces.push(piece);
         }
         Ok(())

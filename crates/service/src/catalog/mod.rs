@@ -19,8 +19,6 @@ pub(crate) mod settings;
 
 use crate::Server;
 use crate::clients::Client;
-use crate::cluster::catalog as members;
-use crate::host::ServerHost;
 use crate::users;
 use base::{DbId, TimeMs};
 use commands::Host;
@@ -56,7 +54,7 @@ pub(crate) const NO_CLIENT: u64 = 0;
 
 /// A node's copy of the catalog.
 #[derive(Default)]
-pub(crate) struct Catalog {
+pub struct CatalogState {
     state: Mutex<State>,
     /// The `requirepass` of the users in memory, until there is a catalog. CONFIG SET changes the setting earlier.
     pub(crate) own_password: Mutex<String>,
@@ -108,7 +106,7 @@ enum Login {
 }
 
 /// The client that asks for an edit.
-pub(crate) struct Caller {
+pub struct Caller {
     pub(crate) id: u64,
     pub(crate) account: Arc<Account>,
     pub(crate) client: Arc<Client>,
@@ -123,23 +121,23 @@ pub(crate) enum Failure {
 }
 
 /// Keeps a client's connection open while it waits for an edit that may remove its user.
-pub(crate) struct EditorGuard<'h>(&'h ServerHost, u64);
+pub(crate) struct EditorGuard<'h>(&'h Server, u64);
 
 impl<'h> EditorGuard<'h> {
-    pub(crate) fn new(host: &'h ServerHost, client: u64) -> Self {
-        host.catalog.state.lock().editors.entry(client).or_default();
+    pub(crate) fn new(host: &'h Server, client: u64) -> Self {
+        host.process.catalog.state.lock().editors.entry(client).or_default();
         EditorGuard(host, client)
     }
 
     /// Ends the wait for an edit that was stored. Returns whether the caller must close the connection.
     pub(crate) fn finish(self) -> bool {
-        self.0.catalog.state.lock().editors.remove(&self.1) == Some(Login::Ended)
+        self.0.process.catalog.state.lock().editors.remove(&self.1) == Some(Login::Ended)
     }
 }
 
 impl Drop for EditorGuard<'_> {
     fn drop(&mut self) {
-        if self.0.catalog.state.lock().editors.remove(&self.1).is_some_and(|login| login != Login::Valid) {
+        if self.0.process.catalog.state.lock().editors.remove(&self.1).is_some_and(|login| login != Login::Valid) {
             self.0.clients().kill(self.1);
         }
     }
@@ -149,26 +147,26 @@ fn unreadable(error: impl std::fmt::Display) -> String {
     format!("ERR the users cannot be read from the journal: {error}")
 }
 
-impl ServerHost {
+impl Server {
     /// Whether changes of users go to the catalog.
     pub(crate) fn uses_catalog(&self) -> bool {
-        let state = self.catalog.state.lock();
+        let state = self.process.catalog.state.lock();
         state.enforced.is_some() || (state.has_begun && self.node.features.is_enabled(Features::CATALOG))
     }
 
     /// Whether the users in memory come from the catalog.
     pub(crate) fn follows_catalog(&self) -> bool {
-        self.catalog.state.lock().enforced.is_some()
+        self.process.catalog.state.lock().enforced.is_some()
     }
 
     /// The newest rows that this node knows to be committed.
     pub(crate) fn committed_rows(&self) -> Arc<Rows> {
-        Arc::clone(&self.catalog.state.lock().committed)
+        Arc::clone(&self.process.catalog.state.lock().committed)
     }
 
     /// The rows for the users and settings in memory, from which a new catalog is made.
     pub(crate) fn own_rows(&self) -> Rows {
-        let mut rows = rows::rows_of(&self.users, self.catalog.own_password.lock().as_bytes());
+        let mut rows = rows::rows_of(&self.process.users, self.process.catalog.own_password.lock().as_bytes());
         rows.extend(self.own_settings());
         rows
     }
@@ -184,13 +182,13 @@ impl ServerHost {
     /// The changes that `edit` makes to `rows`.
     pub(crate) fn changes_of(&self, edit: &Edit, rows: &Rows) -> Result<Changes, String> {
         let now = self.time();
-        edit.changes(table(), rows, self.origin(&self.catalog.state.lock()), now)
+        edit.changes(table(), rows, self.origin(&self.process.catalog.state.lock()), now)
     }
 
     /// Checks the caller against the users in memory, which may be newer than those that admitted its command.
     pub(crate) fn recheck(&self, caller: Option<&Caller>, edit: &Edit) -> Result<(), String> {
         let Some(caller) = caller else { return Ok(()) };
-        let state = self.catalog.state.lock();
+        let state = self.process.catalog.state.lock();
         let is_valid = state.editors.get(&caller.id).is_none_or(|login| *login == Login::Valid);
         if is_valid && !caller.client.was_killed() && edit.is_permitted(table(), &caller.account.user()) {
             return Ok(());
@@ -200,7 +198,7 @@ impl ServerHost {
 
     /// Records whether this node has the rows of the present leader.
     pub(crate) fn set_in_contact(&self, is_in_contact: bool) {
-        self.catalog.state.lock().is_in_contact = is_in_contact;
+        self.process.catalog.state.lock().is_in_contact = is_in_contact;
     }
 
     /// Makes the users and settings in memory follow `current`. A node that `catches_up` also closes the connections of
@@ -229,9 +227,9 @@ impl ServerHost {
 
     /// Takes committed rows from the journal or from another node, unless this node has newer ones.
     pub(crate) fn accept_rows(&self, committed: Arc<Rows>) {
-        let mut state = self.catalog.state.lock();
+        let mut state = self.process.catalog.state.lock();
         if version(&state.committed) < version(&committed) {
-            self.shards.follow_catalog(&committed);
+            self.shards().follow_catalog(&committed);
             state.committed = committed;
             state.is_unsaved |= self.node.cluster.is_some();
         }
@@ -271,7 +269,7 @@ impl ServerHost {
     /// Records what a command has written to the configuration, which other members may read at their next start.
     pub(crate) fn note_written(&self, users: Option<Rows>, settings: Rows) {
         if self.node.cluster.is_some() && self.uses_catalog() {
-            let mut state = self.catalog.state.lock();
+            let mut state = self.process.catalog.state.lock();
             let written = users.as_ref().map(|users| rows::replaced_users(&state.configured, users));
             state.unrecorded.extend(written.unwrap_or_default());
             state.unrecorded.extend(settings.iter().map(|(row, value)| (row.clone(), Some(value.clone()))));
@@ -281,7 +279,7 @@ impl ServerHost {
 
     /// Records what a command has written to the configuration, or read from it. The next start then finds no change.
     fn note_configured(&self, users: Option<Rows>, settings: Rows) {
-        let mut state = self.catalog.state.lock();
+        let mut state = self.process.catalog.state.lock();
         if let Some(users) = users {
             state.configured.retain(|row, _| !row.starts_with(USER) && row != AMQP_USER);
             state.configured.extend(users.into_iter().filter(|(row, _)| row != REQUIREPASS));
@@ -299,7 +297,7 @@ impl ServerHost {
 
     fn stored_rows(&self, partition: &Partition) -> Result<Rows, String> {
         let mut rows = keyspace::catalog::rows(partition, &self.node.journal).map_err(unreadable)?;
-        rows.retain(|name, _| name != crate::replica::row::NAME && !crate::cluster::shards::is_own_row(name));
+        rows.retain(|name, _| name != crate::replica::row::NAME && !sharding::is_own_row(name));
         Ok(rows)
     }
 
@@ -310,7 +308,7 @@ impl ServerHost {
             Ok(rows) if rows.is_empty() => {}
             Ok(rows) if !self.uses_catalog() => self.prepare_upgrade(&rows),
             Ok(rows) => {
-                let mut state = self.catalog.state.lock();
+                let mut state = self.process.catalog.state.lock();
                 let catches_up = state.catches_up_with(&rows);
                 self.enforce(&mut state, Arc::new(rows), catches_up);
             }
@@ -346,7 +344,7 @@ impl ServerHost {
         let rows = Arc::new(rows);
         // During an upgrade, the rows are written before the feature is enabled.
         if self.uses_catalog() {
-            self.enforce(&mut self.catalog.state.lock(), Arc::clone(&rows), false);
+            self.enforce(&mut self.process.catalog.state.lock(), Arc::clone(&rows), false);
         } else {
             self.prepare_upgrade(&rows);
         }
@@ -378,7 +376,7 @@ impl ServerHost {
         }
     }
 
-    /// As [`ServerHost::write_rows`] in a transaction of its own. Returns when that is durable and committed.
+    /// As [`Server::write_rows`] in a transaction of its own. Returns when that is durable and committed.
     pub(crate) async fn commit_rows(
         &self,
         edit: impl FnOnce(&Rows) -> Result<Changes, String>,
@@ -421,7 +419,7 @@ impl ServerHost {
             if !(epoch.leads() || (cluster.is_readable() && self.follows_catalog())) {
                 return Ok(());
             }
-            let (stored, state) = (self.stored_version(&partition)?, self.catalog.state.lock());
+            let (stored, state) = (self.stored_version(&partition)?, self.process.catalog.state.lock());
             if stored <= version(&state.committed) && version(&state.current) == version(&state.committed) {
                 return Ok(());
             }
@@ -436,18 +434,17 @@ impl ServerHost {
 
 /// Has the catalog record what commands have written to the configuration. The caller holds `editing`.
 async fn commit_unrecorded(server: &Arc<Server>) -> Result<(), String> {
-    let host = server.server_host();
-    let written = host.catalog.state.lock().unrecorded.clone();
+    let written = server.process.catalog.state.lock().unrecorded.clone();
     if !written.is_empty() {
-        members::submit(server, None, &Edit::Saved(written.clone())).await?;
-        host.catalog.state.lock().unrecorded.retain(|row, value| written.get(row) != Some(value));
+        server.admin().submit_catalog(server, None, &Edit::Saved(written.clone())).await?;
+        server.process.catalog.state.lock().unrecorded.retain(|row, value| written.get(row) != Some(value));
     }
     Ok(())
 }
 
 /// Commits all that this node's configuration has for the catalog. [`maintain`] retries after a failure.
 async fn commit_configuration(server: Arc<Server>) {
-    let _one_at_a_time = server.server_host().catalog.editing.lock().await;
+    let _one_at_a_time = server.process.catalog.editing.lock().await;
     let committed = async {
         commit_pending(&server).await?;
         commit_unrecorded(&server).await
@@ -459,18 +456,17 @@ async fn commit_configuration(server: Arc<Server>) {
 
 /// Commits the change of the configuration, if there is one. The caller holds `editing`.
 async fn commit_pending(server: &Arc<Server>) -> Result<(), String> {
-    let host = server.server_host();
-    let Some(pending) = host.catalog.state.lock().pending.clone() else { return Ok(()) };
-    let current = Arc::clone(&host.catalog.state.lock().current);
-    if !host.follows_catalog() || !host.changes_of(&pending, &current)?.is_empty() || has_changed(&pending) {
-        members::submit(server, None, &pending).await?;
+    let Some(pending) = server.process.catalog.state.lock().pending.clone() else { return Ok(()) };
+    let current = Arc::clone(&server.process.catalog.state.lock().current);
+    if !server.follows_catalog() || !server.changes_of(&pending, &current)?.is_empty() || has_changed(&pending) {
+        server.admin().submit_catalog(server, None, &pending).await?;
     }
-    let mut state = host.catalog.state.lock();
+    let mut state = server.process.catalog.state.lock();
     (state.pending, state.is_unsaved) = (None, true);
     let current = Arc::clone(&state.current);
-    host.enforce(&mut state, current, false);
+    server.enforce(&mut state, current, false);
     warn_of_overridden(&state);
-    drop(host.save(&mut state));
+    drop(server.save(&mut state));
     Ok(())
 }
 
@@ -483,29 +479,28 @@ fn has_changed(pending: &Edit) -> bool {
 /// # Errors
 /// An error reply.
 pub(crate) async fn edit(server: &Arc<Server>, caller: &Caller, edit: &Edit) -> Result<Edited, String> {
-    let host = server.server_host();
     if matches!(edit, Edit::Saved(_)) {
         // The file is written, so the command succeeds even without a leader.
         drop(tokio::time::timeout(RECORD_WAIT_MAX, tokio::spawn(commit_configuration(Arc::clone(server)))).await);
         return Ok(Edited::default());
     }
     let edited = async {
-        let editor = EditorGuard::new(host, caller.id);
-        let _one_at_a_time = host.catalog.editing.lock().await;
+        let editor = EditorGuard::new(server, caller.id);
+        let _one_at_a_time = server.process.catalog.editing.lock().await;
         commit_pending(server).await?;
         commit_unrecorded(server).await?;
-        let mut edited = members::submit(server, Some(caller), edit).await?;
+        let mut edited = server.admin().submit_catalog(server, Some(caller), edit).await?;
         edited.closes |= editor.finish();
         Ok(edited)
     };
     let edited: Result<Edited, String> = edited.await;
-    host.conclude(edit, edited.is_ok());
+    server.conclude(edit, edited.is_ok());
     edited
 }
 
 /// In a cluster, a node that is started without a password, or without a source of users, removes nothing.
-fn keep_omitted(host: &ServerHost, before: &Rows, now: &mut Rows) {
-    let is_set = |name| !host.settings.text(SettingId::of(name)).is_empty();
+fn keep_omitted(server: &Server, before: &Rows, now: &mut Rows) {
+    let is_set = |name| !server.settings.text(SettingId::of(name)).is_empty();
     let (has_users, has_password) = (is_set("aclfile") || is_set("users"), is_set("requirepass"));
     let has_amqp_user = is_set("amqp-default-user") || is_set("amqp-default-pass");
     for (row, value) in before {
@@ -526,16 +521,16 @@ fn keep_omitted(host: &ServerHost, before: &Rows, now: &mut Rows) {
 
 /// Reads what this node's configuration defines. A member reads the users with its cluster's `acl-pubsub-default`, and
 /// updates `before` so that a change of that setting alone is no change of a user.
-fn read_configuration(host: &ServerHost, stored: &Rows, before: Option<&mut Rows>) -> Result<Rows, String> {
-    let (own, row) = (host.own_settings(), settings::row_name(SettingId::of("acl-pubsub-default")));
-    let before = before.filter(|_| host.node.cluster.is_some() && !stored.is_empty());
+fn read_configuration(server: &Server, stored: &Rows, before: Option<&mut Rows>) -> Result<Rows, String> {
+    let (own, row) = (server.own_settings(), settings::row_name(SettingId::of("acl-pubsub-default")));
+    let before = before.filter(|_| server.node.cluster.is_some() && !stored.is_empty());
     let is_changed = own.contains_key(&row) && before.as_ref().is_some_and(|before| before.get(&row) != own.get(&row));
     let shared = stored.get(&row).filter(|_| !is_changed);
     let all_channels =
-        shared.map_or_else(|| users::allows_all_channels(&host.settings), |value| value == b"allchannels");
-    let mut now = users::configured_rows(&host.settings, all_channels)?;
+        shared.map_or_else(|| users::allows_all_channels(&server.settings), |value| value == b"allchannels");
+    let mut now = users::configured_rows(&server.settings, all_channels)?;
     if let Some(before) = before.filter(|before| before.get(ALL_CHANNELS) == Some(&vec![u8::from(!all_channels)])) {
-        for (row, earlier) in users::configured_rows(&host.settings, !all_channels)? {
+        for (row, earlier) in users::configured_rows(&server.settings, !all_channels)? {
             if let Some(value) = now.get(&row).filter(|_| before.get(&row) == Some(&earlier)) {
                 before.insert(row, value.clone());
             }
@@ -568,40 +563,39 @@ fn warn_of_overridden(state: &State) {
 /// # Errors
 /// A sentence that says what cannot be read.
 pub async fn begin(server: &Arc<Server>) -> Result<(), String> {
-    let host = server.server_host();
-    *host.catalog.own_password.lock() = host.settings.password().unwrap_or_default();
-    let saved = file::read(&host.settings.data_dir())?;
+    *server.process.catalog.own_password.lock() = server.settings.password().unwrap_or_default();
+    let saved = file::read(&server.settings.data_dir())?;
     let mut before = saved.as_ref().map(|saved| saved.configured.clone());
-    let stored = match &host.node.cluster {
-        None => host.stored_rows(&host.node.keyspace.lock(CATALOG_PARTITION))?,
+    let stored = match &server.node.cluster {
+        None => server.stored_rows(&server.node.keyspace.lock(CATALOG_PARTITION))?,
         Some(_) => {
-            saved.filter(|saved| saved.cluster == host.cluster_id()).map_or_else(Rows::new, |saved| saved.committed)
+            saved.filter(|saved| saved.cluster == server.cluster_id()).map_or_else(Rows::new, |saved| saved.committed)
         }
     };
-    let mut now = read_configuration(host, &stored, before.as_mut())?;
-    if host.node.cluster.as_ref().is_some_and(|cluster| 1 < cluster.members().list().len()) {
+    let mut now = read_configuration(server, &stored, before.as_mut())?;
+    if server.node.cluster.as_ref().is_some_and(|cluster| 1 < cluster.members().list().len()) {
         // The configuration of a new member is no change.
         before.get_or_insert_with(|| now.clone());
     }
-    if let Some(before) = before.as_ref().filter(|_| host.node.cluster.is_some()) {
-        keep_omitted(host, before, &mut now);
+    if let Some(before) = before.as_ref().filter(|_| server.node.cluster.is_some()) {
+        keep_omitted(server, before, &mut now);
     }
     {
-        let mut state = host.catalog.state.lock();
-        let is_enabled = host.node.features.is_enabled(Features::CATALOG);
-        let may_exist = !stored.is_empty() || (host.node.cluster.is_some() && is_enabled);
+        let mut state = server.process.catalog.state.lock();
+        let is_enabled = server.node.features.is_enabled(Features::CATALOG);
+        let may_exist = !stored.is_empty() || (server.node.cluster.is_some() && is_enabled);
         state.pending = may_exist.then(|| Edit::Configure { before, now: now.clone() });
         (state.has_begun, state.configured) = (true, now);
         if !stored.is_empty() {
-            if host.node.cluster.is_some() {
-                host.shards.follow_catalog(&stored);
+            if server.node.cluster.is_some() {
+                server.shards().follow_catalog(&stored);
             }
             state.committed = Arc::new(stored);
             let committed = Arc::clone(&state.committed);
-            host.enforce(&mut state, committed, false);
+            server.enforce(&mut state, committed, false);
         }
     }
-    if host.node.cluster.is_none()
+    if server.node.cluster.is_none()
         && let Err(error) = commit_pending(server).await
     {
         tracing::warn!(%error, "cannot store the changed users of the configuration; will retry");
@@ -614,10 +608,9 @@ pub async fn begin(server: &Arc<Server>) -> Result<(), String> {
 /// Waits until a member has the users of its cluster, so that it never accepts those of its own configuration.
 /// A restored node also waits for the map of its shards.
 pub async fn await_first_copy(server: &Server) {
-    let host = server.server_host();
-    let lacks_map = || host.node.keyspace.share() != Share::WHOLE && host.committed_rows().is_empty();
+    let lacks_map = || server.node.keyspace.share() != Share::WHOLE && server.committed_rows().is_empty();
     let received = async || {
-        while host.node.cluster.is_some() && host.uses_catalog() && (!host.follows_catalog() || lacks_map()) {
+        while server.node.cluster.is_some() && server.uses_catalog() && (!server.follows_catalog() || lacks_map()) {
             tokio::time::sleep(POLL_INTERVAL / 5).await;
         }
     };
@@ -629,10 +622,9 @@ pub async fn await_first_copy(server: &Server) {
 
 /// Follows a member's journal.
 async fn follow(server: Arc<Server>) {
-    let host = server.server_host();
-    while host.node.cluster.is_some() {
-        if host.uses_catalog()
-            && let Err(error) = host.follow_journal().await
+    while server.node.cluster.is_some() {
+        if server.uses_catalog()
+            && let Err(error) = server.follow_journal().await
         {
             tracing::error!(%error, "cannot read the catalog");
             tokio::time::sleep(RETRY_AFTER).await;
@@ -643,18 +635,17 @@ async fn follow(server: Arc<Server>) {
 
 /// Creates a new cluster's catalog, commits changes of the configuration, and repeats failed writes of the file.
 async fn maintain(server: Arc<Server>) {
-    let host = server.server_host();
     loop {
-        let is_pending = host.catalog.state.lock().pending.is_some();
-        let leads = host.node.cluster.as_ref().is_some_and(node::cluster::Cluster::serves);
-        let is_unrecorded = !host.catalog.state.lock().unrecorded.is_empty();
-        if (is_pending || is_unrecorded) && (leads || host.follows_catalog()) {
+        let is_pending = server.process.catalog.state.lock().pending.is_some();
+        let leads = server.node.cluster.as_ref().is_some_and(node::cluster::Cluster::serves);
+        let is_unrecorded = !server.process.catalog.state.lock().unrecorded.is_empty();
+        if (is_pending || is_unrecorded) && (leads || server.follows_catalog()) {
             commit_configuration(Arc::clone(&server)).await;
         }
-        if let Err(error) = host.save(&mut host.catalog.state.lock()) {
+        if let Err(error) = server.save(&mut server.process.catalog.state.lock()) {
             tracing::debug!(%error, "cannot write the file CATALOG; will retry");
         }
-        let awaits_copy = is_pending && !host.follows_catalog();
+        let awaits_copy = is_pending && !server.follows_catalog();
         tokio::time::sleep(if awaits_copy { POLL_INTERVAL / 5 } else { RETRY_AFTER }).await;
     }
 }

@@ -5,7 +5,7 @@
 //! Invariants: a member that has a catalog gives each setting the value of its row, or else its default. A single node
 //! neither writes nor reads these rows.
 
-use crate::host::ServerHost;
+use crate::Server;
 use commands::Host;
 use commands::acl::catalog::{Edit, Rows, SETTING, has_password};
 use commands::groups::table;
@@ -36,7 +36,7 @@ pub(super) fn row(settings: &Settings, id: SettingId) -> (Vec<u8>, Vec<u8>) {
     (row_name(id), settings.text(id).into_bytes())
 }
 
-impl ServerHost {
+impl Server {
     /// The rows of the cluster settings that were set on this member, by its configuration or by CONFIG SET.
     pub(super) fn own_settings(&self) -> Rows {
         let is_set = |id: &SettingId| !matches!(self.settings.entry(*id).source, Source::Default | Source::Cluster);
@@ -73,7 +73,7 @@ impl ServerHost {
     /// The value of `requirepass` for CONFIG GET. Sending it back with CONFIG SET keeps the stored password.
     pub(crate) fn shown_password(&self) -> String {
         let own = self.settings.text(PASSWORD);
-        let enforced = self.catalog.state.lock().enforced.clone();
+        let enforced = self.process.catalog.state.lock().enforced.clone();
         match enforced {
             Some(rows) if has_password(table(), &rows, b"") => String::new(),
             Some(rows) if !has_password(table(), &rows, own.as_bytes()) => HIDDEN_PASSWORD.to_owned(),

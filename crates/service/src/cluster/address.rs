@@ -144,6 +144,24 @@ impl FromStr for Address {
     }
 }
 
+/// The nodes that the settings name.
+#[derive(Clone, Debug)]
+pub(super) struct Seeds {
+    /// `cluster-peers`, sorted.
+    pub(super) peers: Vec<Endpoint>,
+    pub(super) join: Option<Endpoint>,
+}
+
+impl Seeds {
+    pub(super) fn all(&self) -> impl Iterator<Item = &Endpoint> {
+        self.peers.iter().chain(&self.join)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.all().next().is_none()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

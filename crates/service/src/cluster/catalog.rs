@@ -12,12 +12,13 @@
 //! or fetched, so a member without a copy of the keys needs nothing else.
 
 use super::handshake::{self, Purpose};
-use super::view::{has_quorum, view};
+use super::view::view;
 use crate::Server;
 use crate::catalog::file::{put_changes, put_rows, read_changes, read_rows};
 use crate::catalog::settings::{self, SHARD_COPIES};
 use crate::catalog::{Caller, EditorGuard, Failure, NO_CLIENT};
 use crate::executor::NO_LEADER;
+use crate::readiness::has_quorum;
 use crate::socket::Stream;
 use base::{Reader, Truncated};
 use commands::acl::catalog::{Changes, Edit, Edited, Rows, SETTING, USER, VERSION, difference, version};
@@ -93,7 +94,7 @@ async fn exchange(mut stream: Stream, message: &[u8], time_max: Duration) -> io:
 
 /// Has the leader commit an edit, and returns when all ALIVE members enforce it. The error is a reply.
 pub(crate) async fn submit(server: &Arc<Server>, caller: Option<&Caller>, edit: &Edit) -> Result<Edited, String> {
-    let (host, begun) = (server.server_host(), Instant::now());
+    let (host, begun) = (server, Instant::now());
     let (mut rows, client) = (host.committed_rows(), caller.map_or(NO_CLIENT, |caller| caller.id));
     while begun.elapsed() < LEADER_TIME_MAX {
         match host.commit_rows(|rows| host.recheck(caller, edit).and_then(|()| host.changes_of(edit, rows))).await {
@@ -139,7 +140,7 @@ pub(crate) async fn submit(server: &Arc<Server>, caller: Option<&Caller>, edit: 
 
 /// Answers another node.
 pub(super) async fn serve(server: &Arc<Server>, mut stream: Stream) -> io::Result<()> {
-    let (host, (kind, body)) = (server.server_host(), timeout(LEADER_TIME_MAX, receive(&mut stream)).await??);
+    let (host, (kind, body)) = (server, timeout(LEADER_TIME_MAX, receive(&mut stream)).await??);
     let mut reader = Reader::new(&body);
     let answer = match kind {
         PROPOSE => {
@@ -162,7 +163,7 @@ pub(super) async fn serve(server: &Arc<Server>, mut stream: Stream) -> io::Resul
 }
 
 async fn answer_proposal(server: &Arc<Server>, expected: u64, client: u64, changes: Changes) -> Vec<u8> {
-    let host = server.server_host();
+    let host = server;
     if !host.uses_catalog() {
         return vec![NOT_LEADER];
     }
@@ -186,7 +187,7 @@ async fn answer_proposal(server: &Arc<Server>, expected: u64, client: u64, chang
 /// The members that may be running, and have not confirmed this version.
 fn lagging(server: &Server, wanted: u64) -> Vec<(u64, MemberState)> {
     let Some(view) = view(&server.node, &server.settings) else { return Vec::new() };
-    let confirmed = server.server_host().catalog.confirmed.lock();
+    let confirmed = server.process.catalog.confirmed.lock();
     // After an election, members are UNKNOWN for up to a second.
     let running =
         view.members.iter().filter(|member| matches!(member.state, MemberState::Alive | MemberState::Unknown));
@@ -224,7 +225,7 @@ async fn push(server: Arc<Server>, id: u64, version: u64, message: Vec<u8>) {
         if let Ok(stream) = dial(&server, MemberId(id)).await
             && let Ok((STORED, _)) = exchange(stream, &message, ANSWER_TIME_MAX).await
         {
-            let mut confirmed = server.server_host().catalog.confirmed.lock();
+            let mut confirmed = server.process.catalog.confirmed.lock();
             let known = confirmed.entry(id).or_default();
             *known = version.max(*known);
             return;
@@ -238,7 +239,7 @@ pub(super) async fn maintain(server: Arc<Server>) {
     tokio::spawn(fetch_newer(Arc::clone(&server)));
     loop {
         sleep(CHECK_INTERVAL).await;
-        let rows = server.server_host().committed_rows();
+        let rows = server.committed_rows();
         if !rows.is_empty() && !server.must_forward() {
             // The next turn tries again.
             drop(spread(&server, &rows).await);
@@ -249,7 +250,7 @@ pub(super) async fn maintain(server: Arc<Server>) {
 /// Asks each new leader for a newer catalog once: it may not know that this node has lost its copy. Without a leader,
 /// asks the other members in turn.
 async fn fetch_newer(server: Arc<Server>) {
-    let (Some(cluster), host) = (&server.node.cluster, server.server_host()) else { return };
+    let (Some(cluster), host) = (&server.node.cluster, &server) else { return };
     let mut asked_leader = None;
     for turn in 0_usize.. {
         let leader = cluster.leader().filter(|_| has_quorum(cluster));
@@ -288,7 +289,7 @@ async fn ask_for_rows(server: &Server, id: MemberId, request: &[u8]) -> io::Resu
 /// that all members have. The error lists the differences.
 pub(super) async fn initial_rows(server: &Server, cluster: &Cluster, from: Option<u64>) -> Result<Rows, String> {
     let (me, members) = (cluster.me(), cluster.members());
-    let mut described = BTreeMap::from([(me, server.server_host().own_rows())]);
+    let mut described = BTreeMap::from([(me, server.own_rows())]);
     for id in members.list().iter().map(|member| member.id).filter(|id| *id != me) {
         let rows = ask_for_rows(server, id, &[DESCRIBE]).await;
         described.insert(id, rows.map_err(|error| format!("member {id} cannot be reached: {error}"))?);
@@ -348,7 +349,7 @@ pub(super) async fn store_initial_rows(server: &Server, rows: &Rows) -> Result<(
         changes.remove(VERSION);
         Ok(changes)
     };
-    match server.server_host().commit_rows(replace).await {
+    match server.commit_rows(replace).await {
         Ok(_) => Ok(()),
         Err(Failure::NotLeader) => Err("another member leads now; try again".to_owned()),
         Err(Failure::Refused(error)) => Err(error),
@@ -357,7 +358,7 @@ pub(super) async fn store_initial_rows(server: &Server, rows: &Rows) -> Result<(
 
 /// Enforces the first catalog on all members.
 pub(super) async fn activate(server: &Arc<Server>) -> Result<(), String> {
-    match server.server_host().commit_rows(|_| Ok(Changes::new())).await {
+    match server.commit_rows(|_| Ok(Changes::new())).await {
         Ok((rows, _)) => spread(server, &rows).await,
         // The next leader does it.
         Err(_) => Ok(()),

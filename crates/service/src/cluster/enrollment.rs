@@ -8,7 +8,7 @@
 //!
 //! Meanwhile the node answers on its cluster port. Members that connect there show it where their cluster is.
 
-use super::address::{Address, Endpoint};
+use super::address::{Address, Endpoint, Seeds};
 use super::discovery::{self, Answers, MemberInfo, Removal, Requester, State, Status};
 use super::fencing;
 use super::formation::{self, Plan, Step};
@@ -42,24 +42,6 @@ const CONTACT_TIME_MAX: Duration = Duration::from_secs(1);
 const DENIALS_MAX: u32 = 3;
 /// Most addresses that are remembered from incoming connections.
 const CONTACTS_MAX: usize = 64;
-
-/// The nodes that the settings name.
-#[derive(Clone, Debug)]
-pub(super) struct Seeds {
-    /// `cluster-peers`, sorted.
-    pub(super) peers: Vec<Endpoint>,
-    pub(super) join: Option<Endpoint>,
-}
-
-impl Seeds {
-    pub(super) fn all(&self) -> impl Iterator<Item = &Endpoint> {
-        self.peers.iter().chain(&self.join)
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.all().next().is_none()
-    }
-}
 
 /// How the search has ended.
 pub(super) enum Outcome {

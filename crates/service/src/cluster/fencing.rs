@@ -8,6 +8,7 @@
 
 use super::coordinator::Coordinator;
 use super::identity::Peer;
+use crate::exclusion::FENCE_FILE;
 use config::exit::Exit;
 use env::RealDisk;
 use replication::{ClusterId, MemberId};
@@ -16,14 +17,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-const FENCE_FILE: &str = "FENCED";
 const FOUNDED_FILE: &str = "FOUNDED";
-
-/// Why the directory must not be opened, and what to do. `None` if it is not fenced.
-pub fn reason(data_dir: &Path) -> Option<String> {
-    let text = fs::read(data_dir.join(FENCE_FILE)).ok()?;
-    Some(String::from_utf8_lossy(&text).trim().to_owned())
-}
 
 /// Records that `cluster` was formed from this directory while it was empty.
 pub(super) fn mark_founded(data_dir: &Path, cluster: ClusterId) -> io::Result<()> {

@@ -12,39 +12,31 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | `forwarding/client.rs` | the state of a client |
 //! | `forwarding/link.rs` | frames |
-//! | `forwarding/call.rs` | a command for the first node, and its answer |
 //! | `forwarding/relay.rs` | the first node's end of a link |
 //! | `forwarding/stream.rs` | the leader's end of a link |
 //! | `forwarding/shared.rs` | the connection that carries the links of all RESP clients |
 //! | `forwarding/unframed.rs` | forwarding without frames |
-//! | `forwarding/to_shard.rs` | forwarding to the leader of a database's shard |
 //!
 //! Invariant: with frames, a client's bytes pass through at most two nodes. Without, it is forwarded at most [`HOPS_MAX`] times.
 
-mod call;
-mod client;
-mod link;
+pub(crate) mod link;
 mod relay;
-mod shared;
-mod stream;
-pub(super) mod to_shard;
-mod unframed;
+pub(crate) mod shared;
+pub(crate) mod stream;
+pub(crate) mod unframed;
 
-pub(crate) use self::call::{Answer, Call};
-pub use self::client::ForwardedClient;
-pub(crate) use self::shared::SharedConnection;
-pub(super) use self::shared::serve as serve_shared;
-pub use self::stream::ForwardedStream;
-
-use self::client::ClientProtocol;
-use super::coordinator::Coordinator;
-use super::handshake::{self, Credentials, Purpose};
+use self::shared::SharedConnection;
+use self::stream::ForwardedStream;
+use super::coordinator::{Coordinator, dial_member};
+use super::handshake::{Credentials, Purpose};
 use crate::Server;
 use crate::clients::Client;
 use crate::executor::Executor;
+use crate::forwarding::ForwardResult;
+use crate::forwarding::client::{ClientProtocol, ForwardedClient};
 use crate::protocol::Accepted;
+use crate::shards::LEADER_WAIT_MAX;
 use crate::socket::{Socket, Stream};
 use config::Port;
 use node::cluster::Cluster;
@@ -60,30 +52,15 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 
 /// How many times a client may be forwarded. The leader may change on the way.
-const HOPS_MAX: u8 = 4;
-/// How long a client waits for a reachable leader.
-const LEADER_WAIT_MAX: Duration = Duration::from_secs(10);
+pub(crate) const HOPS_MAX: u8 = 4;
 /// Pause before the next attempt to reach the leader.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a former leader may be silent before its clients are disconnected, so that they reach the new one.
-const SILENCE_MAX: Duration = Duration::from_secs(1);
+pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(1);
 /// How often a forwarded connection checks the quorum. It is recalled after two failed checks in a row.
 const QUORUM_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The same for HTTP. Browsers and proxies reuse their connections, and need them for this node's console.
 const HTTP_QUORUM_POLL_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The result of forwarding a client.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ForwardResult {
-    /// This node is done with the connection.
-    Served,
-    /// This node leads by now and must continue itself.
-    BecameLeader,
-    /// The other node has handed a RESP or HTTP connection back. This node must continue with the new input.
-    HandedBack,
-    /// No leader could be reached in time.
-    NoLeader,
-}
 
 /// Forwards a client to the leader, or hands it back to its first node. `input` is what the client has sent and has no response
 /// to yet.
@@ -99,7 +76,7 @@ pub async fn forward(executor: &mut Executor, socket: &mut Socket, port: Port, i
         socket.take_read_ahead(input, usize::MAX);
     }
     if let Some(stream) = socket.stream.forwarded() {
-        let state = |input: &[u8]| ForwardedClient::new(&server, &executor.session, &client, input);
+        let state = |input: &[u8]| ForwardedClient::new(&server, &executor.session, &client, input).to_payload();
         // If this fails, the first node closes the client's connection.
         let _ = client.unless_aborted(stream.hand_back(input, state)).await;
         return ForwardResult::Served;
@@ -122,7 +99,7 @@ pub async fn forward(executor: &mut Executor, socket: &mut Socket, port: Port, i
         ClientProtocol::Resp | ClientProtocol::Amqp => ForwardedClient::new(&server, &executor.session, &client, input),
         _ => ForwardedClient::before_login(&server, &executor.session, &client, input),
     };
-    let opening = Opening { state, protocol, has_frames, shared: &server.shared_connection };
+    let opening = Opening { state, protocol, has_frames, shared: server.process.extension(SharedConnection::default) };
     let (leader, upstream) =
         match tokio::time::timeout(LEADER_WAIT_MAX, opening.send(cluster, credentials, &client)).await {
             Ok(Ok(reached)) => reached,
@@ -149,7 +126,7 @@ pub async fn forward(executor: &mut Executor, socket: &mut Socket, port: Port, i
 }
 
 /// Waits until another node leads, or this node has lost its quorum. A leader that is frozen or cut off closes no connection.
-async fn await_recall(cluster: &Cluster, leader: MemberId, protocol: ClientProtocol) {
+pub(crate) async fn await_recall(cluster: &Cluster, leader: MemberId, protocol: ClientProtocol) {
     let interval = if protocol == ClientProtocol::Http { HTTP_QUORUM_POLL_INTERVAL } else { QUORUM_POLL_INTERVAL };
     tokio::select! {
         biased;
@@ -162,7 +139,7 @@ async fn await_no_quorum(cluster: &Cluster, interval: Duration) {
     let mut missed_count = 0;
     while missed_count < 2 {
         tokio::time::sleep(interval).await;
-        missed_count = if super::has_quorum(cluster) { 0 } else { missed_count + 1 };
+        missed_count = if crate::readiness::has_quorum(cluster) { 0 } else { missed_count + 1 };
     }
 }
 
@@ -228,18 +205,6 @@ impl Opening<'_> {
     }
 }
 
-/// Connects to the member with this number.
-pub(super) async fn dial_member(
-    cluster: &Cluster,
-    member: MemberId,
-    credentials: &Credentials,
-    purpose: Purpose,
-) -> io::Result<Stream> {
-    let members = cluster.members();
-    let member = members.get(member).ok_or_else(|| io::Error::other("its address is unknown"))?;
-    handshake::dial_member(member, credentials, purpose).await
-}
-
 /// Serves a client that another node forwards without frames.
 pub(super) async fn serve(coordinator: &Coordinator, mut stream: Stream) -> io::Result<()> {
     let (forwarded, port) = ForwardedClient::read(&mut stream).await?;
@@ -259,20 +224,20 @@ pub(super) async fn serve_framed(coordinator: &Coordinator, mut stream: Stream) 
 
 /// The TCP connection on which a client is forwarded.
 #[derive(Clone, Copy)]
-struct Upstream {
+pub(crate) struct Upstream {
     peer: SocketAddr,
     local: SocketAddr,
     descriptor: RawFd,
 }
 
 impl Upstream {
-    fn of(stream: &Stream) -> io::Result<Upstream> {
+    pub(crate) fn of(stream: &Stream) -> io::Result<Upstream> {
         let tcp = stream.tcp();
         Ok(Upstream { peer: tcp.peer_addr()?, local: tcp.local_addr()?, descriptor: tcp.as_raw_fd() })
     }
 }
 
-async fn serve_client(
+pub(crate) async fn serve_client(
     server: Arc<Server>,
     stream: Stream,
     upstream: Upstream,

@@ -10,8 +10,9 @@ mod links;
 
 use super::coordinator::Coordinator;
 use super::view::{is_heard, silence, view};
+use crate::Server;
 use crate::socket::Stream;
-use commands::engine::cluster::{ClusterView, MemberState};
+use commands::engine::cluster::{ClusterView, MemberState, MemberView};
 use config::Settings;
 use gossip::{DEAD_AFTER, Gossip, Liveness, TICK};
 use links::Links;
@@ -41,6 +42,11 @@ pub(crate) struct GossipState {
 }
 
 impl GossipState {
+    /// The one of this process.
+    pub(crate) fn of(server: &Server) -> &Arc<GossipState> {
+        server.process.extension(GossipState::default)
+    }
+
     /// Returns `None` while the detector does not run.
     fn liveness(&self, member: u64) -> Option<Liveness> {
         Some(self.members.lock().as_ref()?.get(&member).copied().unwrap_or(Liveness::Unknown))
@@ -67,7 +73,7 @@ impl Coordinator {
     /// How long a member has been DEAD in [`GossipState::view`], if it is. It fell silent about [`DEAD_AFTER`] before that.
     /// A change of the leader does not reset this time; a restart of this node does.
     pub(super) fn dead_for(&self, member: MemberId) -> Option<Duration> {
-        match self.server.server_host().gossip.liveness(member.0) {
+        match GossipState::of(&self.server).liveness(member.0) {
             None => silence(self.cluster(), member)?.checked_sub(DEAD_AFTER),
             Some(Liveness::Dead(time)) if !is_heard(self.cluster(), member) => Some(time),
             Some(_) => None,
@@ -77,7 +83,7 @@ impl Coordinator {
 
 /// Runs the detector until the server stops.
 pub(super) async fn run(coordinator: Arc<Coordinator>) {
-    let (cluster, state) = (coordinator.cluster(), &coordinator.server.server_host().gossip);
+    let (cluster, state) = (coordinator.cluster(), GossipState::of(&coordinator.server));
     let mut ticks = tokio::time::interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while !coordinator.node.features.is_enabled(Features::CATALOG) {
@@ -126,9 +132,28 @@ pub(super) async fn serve(coordinator: &Coordinator, stream: Stream) -> io::Resu
         let mut packet = vec![0; usize::from(stream.read_u16().await?)];
         stream.read_exact(&mut packet).await?;
         // The other member may have applied the upgrade first.
-        let Some(received) = coordinator.server.server_host().gossip.received.lock().clone() else { continue };
+        let Some(received) = GossipState::of(&coordinator.server).received.lock().clone() else { continue };
         if received.send(packet).await.is_err() {
             return Ok(());
+        }
+    }
+}
+
+/// Logs members that fall silent or return.
+pub(super) async fn log_states(server: Arc<Server>) {
+    const INTERVAL: Duration = Duration::from_millis(500);
+    let mut states = BTreeMap::new();
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let members =
+            GossipState::of(&server).view(&server.node, &server.settings).into_iter().flat_map(|view| view.members);
+        for MemberView { id, host, state, .. } in members.filter(|member| member.state != MemberState::Unknown) {
+            match (states.insert(id, state), state) {
+                (Some(before), now) if before == now => {}
+                (None, MemberState::Alive) => {}
+                (_, MemberState::Alive) => tracing::info!(member = id, host, "a member is ALIVE again"),
+                (_, now) => tracing::warn!(member = id, host, "a member is not responding: it is {}", now.name()),
+            }
         }
     }
 }

@@ -15,7 +15,7 @@ use super::discovery::{self, Answers, MemberInfo, Status};
 use super::fencing;
 use super::removal;
 use super::replacement;
-use super::view::has_quorum;
+use crate::readiness::has_quorum;
 use node::cluster::Cluster;
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -12,8 +12,9 @@
 
 use super::address::{Address, Endpoint};
 use super::coordinator::Coordinator;
-use super::copy::{self, ACCEPTED, INCOMING, REFUSED, read_text, write_text};
+use super::copy::{self, ACCEPTED, REFUSED, read_text, write_text};
 use super::handshake::{self, Credentials, Purpose};
+use crate::incoming::{self, INCOMING};
 use crate::socket::Stream;
 use env::{Disk, RealClock, RealDisk, RealEntropy};
 use node::cluster::files::write_member_identity;
@@ -90,11 +91,11 @@ async fn receive_initial_copy(stream: &mut Stream, data_dir: &Path) -> io::Resul
     let (me, partition_count) = (MemberId(stream.read_u64().await?), stream.read_u16().await?);
     tracing::info!(member = me.0, "joined the cluster; receiving a snapshot");
     copy::receive_files(stream, data_dir).await?;
-    let members = copy::received_members(data_dir)?;
+    let members = incoming::received_members(data_dir)?;
     let disk = RealDisk::open(data_dir)?;
     let now = env::Clock::wall_ms(&RealClock::new());
     write_member_identity(&disk as &dyn Disk, INCOMING, me, &members, partition_count, now, &RealEntropy)?;
-    copy::mark_complete(data_dir)?;
+    incoming::mark_complete(data_dir)?;
     stream.write_u8(ACCEPTED).await
 }
 

@@ -5,7 +5,7 @@
 //! dropped if too many wait: Raft repeats what matters. So a slow member delays nobody, and its memory use is limited.
 
 use super::handshake::Purpose;
-use crate::executor::BoxFuture;
+use crate::future::BoxFuture;
 use crate::socket::Stream;
 use journal::Journal;
 use node::Node;

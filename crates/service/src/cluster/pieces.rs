@@ -23,8 +23,12 @@ use super::blob_check;
 use super::coordinator::Coordinator;
 use super::copy::with_stall_timeout;
 use super::handshake::{self, Purpose};
-use super::placed::{self, Lease, PlacedCopies};
+use super::placed::lease::Lease;
+use super::placed::upload::PlacedCopies;
+use super::placed::{self, holder};
+use crate::Server;
 use crate::blob_io::upload::run_blocking;
+use crate::cluster::placed::Placer;
 use crate::socket::Stream;
 use base::BlobFileId;
 use blobs::{BLOCK_BYTES, BlobFile, Copying, ReadError, ReplicationHook, Store, Writer};
@@ -85,6 +89,11 @@ struct Pool {
 }
 
 impl PiecePools {
+    /// The one of this process.
+    pub(crate) fn of(server: &Server) -> &Arc<PiecePools> {
+        server.process.extension(PiecePools::default)
+    }
+
     fn take(&self, member: MemberId) -> Option<Stream> {
         self.0.lock().entry(member).or_default().idle.pop()
     }
@@ -131,7 +140,7 @@ pub(super) struct PieceReplicator(pub(super) Arc<Coordinator>);
 impl ReplicationHook for PieceReplicator {
     fn begin(&self, id: BlobFileId, source: BlobFileId, file: Arc<dyn File>) -> Box<dyn Copying> {
         let (coordinator, written) = (Arc::clone(&self.0), watch::Sender::default());
-        let (lease, is_settled) = (self.0.server.placer.lease_of(id), AtomicBool::new(false));
+        let (lease, is_settled) = (Placer::of(&self.0.server).lease_of(id), AtomicBool::new(false));
         let outgoing = OutgoingPiece { coordinator, id, source, file, written, is_settled, lease };
         if self.0.node.blobs.store.is_placed() {
             return Box::new(PlacedCopies::begin(Arc::new(outgoing)));
@@ -205,7 +214,8 @@ impl Copies {
                 self.outgoing.is_settled.store(true, Ordering::Release);
                 self.sent.detach_all();
                 // Placement may have begun during the upload.
-                coordinator.server.placer.suspect(coordinator.node.blobs.store.is_placed().then_some(self.outgoing.id));
+                Placer::of(&coordinator.server)
+                    .suspect(coordinator.node.blobs.store.is_placed().then_some(self.outgoing.id));
                 return Ok(());
             }
             match self.sent.join_next().await {
@@ -223,7 +233,8 @@ impl Copies {
 impl OutgoingPiece {
     /// Sends it to a member, if need be several times.
     pub(super) async fn send(&self, member: &Member) -> io::Result<MemberId> {
-        let _permit = self.coordinator.piece_pools.try_acquire(member.id).ok_or(io::ErrorKind::ResourceBusy)?;
+        let _permit =
+            PiecePools::of(&self.coordinator.server).try_acquire(member.id).ok_or(io::ErrorKind::ResourceBusy)?;
         let mut tries = 1;
         loop {
             match self.send_once(member).await {
@@ -247,7 +258,7 @@ impl OutgoingPiece {
         if reply != DONE {
             return Err(io::ErrorKind::ConnectionRefused.into());
         }
-        self.coordinator.piece_pools.put_back(member.id, stream);
+        PiecePools::of(&self.coordinator.server).put_back(member.id, stream);
         Ok(())
     }
 
@@ -311,11 +322,11 @@ pub(super) async fn send_request(
         with_stall_timeout(stream.flush()).await?;
         with_stall_timeout(stream.read_u8()).await
     }
-    if let Some(mut stream) = coordinator.piece_pools.take(member.id) {
+    if let Some(mut stream) = PiecePools::of(&coordinator.server).take(member.id) {
         // The other side may have closed it long ago.
         match reply(&mut stream, request).await {
             Ok(reply) => return Ok((stream, reply)),
-            Err(_) => coordinator.piece_pools.forget(member.id),
+            Err(_) => PiecePools::of(&coordinator.server).forget(member.id),
         }
     }
     let mut stream = dial(coordinator, member).await?;
@@ -361,7 +372,7 @@ async fn receive(coordinator: &Coordinator, stream: &mut Stream, id: BlobFileId,
         part.resize(count, 0);
         with_stall_timeout(stream.read_exact(&mut part)).await?;
         if bytes.is_some() && store.is_placed() {
-            coordinator.server.placer.throttle(count, &coordinator.server.settings).await;
+            Placer::of(&coordinator.server).throttle(count, &coordinator.server.settings).await;
         }
         let mut rest = &part[..];
         while !rest.is_empty() {
@@ -435,7 +446,7 @@ pub(super) async fn serve(coordinator: &Arc<Coordinator>, mut stream: Stream) ->
                 let named = named(coordinator, cluster, first, entry).await?;
                 reply_with_ids(&mut stream, named).await?;
             }
-            PLACED => placed::serve(coordinator, &mut stream).await?,
+            PLACED => holder::serve(coordinator, &mut stream).await?,
             DIRECT => placed::direct::serve(coordinator, &mut stream).await?,
             _ => return Err(io::ErrorKind::InvalidData.into()),
         }
@@ -612,7 +623,7 @@ pub(super) async fn fetch_from(coordinator: &Coordinator, member: &Member, id: B
     let request = [&[GET][..], &id.0].concat();
     let asked = tokio::time::timeout(FIRST_BYTE_TIME_MAX, send_request(coordinator, member, &request)).await;
     let (mut stream, reply) = asked.unwrap_or_else(|_| {
-        coordinator.piece_pools.forget(member.id);
+        PiecePools::of(&coordinator.server).forget(member.id);
         Err(io::ErrorKind::TimedOut.into())
     })?;
     let absent_at = match reply {
@@ -624,7 +635,7 @@ pub(super) async fn fetch_from(coordinator: &Coordinator, member: &Member, id: B
         ABSENT => Some(with_stall_timeout(stream.read_u64()).await?),
         _ => return Err(io::ErrorKind::ConnectionRefused.into()),
     };
-    coordinator.piece_pools.put_back(member.id, stream);
+    PiecePools::of(&coordinator.server).put_back(member.id, stream);
     Ok(absent_at)
 }
 

@@ -1,21 +1,9 @@
-//! The cluster port: accepts connections from other nodes and dispatches them by purpose. Frames are received on the
-//! accepting thread ([`super::runtime`]). Everything else runs on the server's threads.
+//! The cluster port: accepts connections from other nodes, and receives Raft frames.
+//!
+//! Deliberately not here: what a connection is for (`cluster::dispatch`).
 
-use super::clock;
-use super::coordinator::Coordinator;
-use super::copy;
-use super::discovery;
-use super::fencing;
-use super::forwarding;
-use super::handshake::{self, Credentials, Incoming, Purpose};
-use super::join;
-use super::own_address;
-use super::pieces;
-use super::removal;
+use super::handshake::{self, Credentials, Incoming};
 use super::repeats::RepeatFilter;
-use super::replacement;
-use super::shards;
-use super::upgrade;
 use crate::socket::Stream;
 use bytes::Bytes;
 use std::collections::VecDeque;
@@ -25,7 +13,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, BufReader};
 use tokio::net::TcpListener;
-use tokio::runtime::Handle;
 use tokio::task::{AbortHandle, JoinHandle};
 
 /// Longest frame. An entry has what one segment has at most, and the last record of a segment may be one of the largest.
@@ -86,86 +73,6 @@ pub(super) async fn accept(
                 tracing::warn!(%peer, "refused a connection on the cluster port: {error}");
             }
         }));
-    }
-}
-
-/// Serves a connection to a member, unless it comes from another cluster or from a clone, or is meant for another member.
-///
-/// # Errors
-/// `PermissionDenied`, with the reason.
-pub(super) fn admit(
-    coordinator: &Arc<Coordinator>,
-    stream: Stream,
-    source: SocketAddr,
-    Incoming { purpose, peer }: Incoming,
-) -> io::Result<()> {
-    let refused = |why: String| io::Error::new(io::ErrorKind::PermissionDenied, why);
-    let (identity, source_host) = (&coordinator.identity, source.ip().to_canonical().to_string());
-    if purpose.has_frames() {
-        fencing::check_contact(coordinator, peer.as_ref(), &source_host);
-    }
-    let mut registration = None;
-    if let Some(peer) = &peer {
-        let member = peer.member;
-        if peer.cluster != identity.cluster {
-            let cluster = base::hex::encode(&peer.cluster.0);
-            return Err(refused(format!("the peer is member {member} of another cluster, {cluster}")));
-        }
-        let duplicate = || refused(format!("the peer is a clone of member {member}, which is already connected"));
-        if identity.book.is_duplicate(peer) {
-            return Err(duplicate());
-        }
-        identity.book.learn(member, peer.endpoints(&source_host));
-        replacement::check_contact(coordinator, peer);
-        if let Some(expected) = peer.expected.filter(|expected| *expected != identity.member) {
-            return Err(refused(format!("the peer expects member {expected} at this address")));
-        }
-        if purpose.has_frames() {
-            registration = Some(identity.book.register(peer).ok_or_else(duplicate)?);
-        }
-    }
-    let runtime = if purpose.is_timely() { Handle::current() } else { coordinator.runtime.clone() };
-    let coordinator = Arc::clone(coordinator);
-    runtime.spawn(async move {
-        serve(coordinator, stream, source, purpose).await;
-        drop(registration);
-    });
-    Ok(())
-}
-
-async fn serve(coordinator: Arc<Coordinator>, stream: Stream, peer: SocketAddr, purpose: Purpose) {
-    let served = async {
-        let stream = stream.move_to_current_runtime()?;
-        match purpose {
-            Purpose::Urgent | Purpose::Bulk => {
-                let deliver = |frame| {
-                    coordinator.cluster().receive(frame);
-                    true
-                };
-                receive_frames(stream, deliver).await
-            }
-            Purpose::ShardFrames => shards::receive_frames(&coordinator, stream).await,
-            Purpose::ShardCopy => shards::receive_snapshot(&coordinator, stream).await,
-            Purpose::Requests => shards::serve_link(&coordinator, stream).await,
-            Purpose::ShardClient => forwarding::to_shard::serve(&coordinator, stream).await,
-            Purpose::Join => join::serve(&coordinator, stream).await,
-            Purpose::Copy => copy::receive_snapshot(&coordinator, stream).await,
-            Purpose::Client => forwarding::serve(&coordinator, stream).await,
-            Purpose::FramedClient => forwarding::serve_framed(&coordinator, stream).await,
-            Purpose::SharedClients => forwarding::serve_shared(&coordinator, stream).await,
-            Purpose::Address => own_address::serve(&coordinator, stream).await,
-            Purpose::Pieces => pieces::serve(&coordinator, stream).await,
-            Purpose::Features => upgrade::serve(&coordinator.node, stream).await,
-            Purpose::Catalog => super::catalog::serve(&coordinator.server, stream).await,
-            Purpose::Digests => super::verify::serve(&coordinator.server, stream).await,
-            Purpose::Discovery => discovery::serve(&coordinator, stream).await,
-            Purpose::Gossip => super::gossip::serve(&coordinator, stream).await,
-            Purpose::Clock => clock::serve(&coordinator.node, stream).await,
-            Purpose::Removal => removal::serve(&coordinator, stream).await,
-        }
-    };
-    if let Err(error) = served.await {
-        tracing::debug!(%peer, ?purpose, %error, "a connection from another node was closed");
     }
 }
 

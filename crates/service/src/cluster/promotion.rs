@@ -5,10 +5,12 @@
 //!
 //! Deliberately not here: the transfer itself (`view`).
 
-use super::forwarding::{ForwardedClient, RETRY_INTERVAL, dial_member};
+use super::coordinator::dial_member;
+use super::forwarding::RETRY_INTERVAL;
 use super::handshake::{Credentials, Purpose};
 use crate::Server;
 use crate::executor::NO_LEADER;
+use crate::forwarding::client::ForwardedClient;
 use node::cluster::Cluster;
 use replication::MemberId;
 use std::io;

@@ -20,17 +20,11 @@ use super::handshake::{self, Credentials, Purpose};
 use crate::socket::Stream;
 use node::cluster::Cluster;
 use replication::{ClusterId, Member, MemberId, Role};
-use std::fs;
 use std::io;
-use std::path::Path;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
 
-const MARKER_FILE: &str = "REMOVED";
-/// What a user reads.
-pub const ADVICE: &str =
-    "this member was removed from its cluster; to use the machine again, join with an empty data directory";
 /// Pause before the others are asked again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Longest wait for an answer.
@@ -114,14 +108,4 @@ pub(super) async fn serve(coordinator: &Coordinator, mut stream: Stream) -> io::
     let is_removed = members.cluster == ClusterId(asked) && members.was_removed(id);
     stream.write_u8(u8::from(is_removed)).await?;
     stream.flush().await
-}
-
-/// Notes in the data directory that its member was removed.
-pub(super) fn write_marker(data_dir: &Path) -> io::Result<()> {
-    fs::File::create(data_dir.join(MARKER_FILE))?.sync_all()
-}
-
-/// Whether the member with this data directory was removed.
-pub fn is_marked(data_dir: &Path) -> bool {
-    data_dir.join(MARKER_FILE).exists()
 }

@@ -19,12 +19,9 @@ use super::repeats::RepeatFilter;
 use super::retirement::MemberFiles;
 use super::view::{await_remaining_majority, view};
 use commands::engine::cluster::{MemberState, MemberView};
-use node::OpenError;
 use node::cluster::Cluster;
 use replication::{Change, MemberId, Role};
-use std::error::Error;
 use std::io;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
@@ -54,7 +51,7 @@ pub(super) fn retire(coordinator: &Coordinator, reason: &str) {
         // A restart would let it vote again.
         return tracing::error!(%error, "cannot mark the data directory; empty it before this node is started again");
     }
-    coordinator.server.restart();
+    coordinator.server.process.restart();
 }
 
 /// Call this for each connection from a member of this cluster. A sole voter has added every member itself, so one that it
@@ -71,11 +68,6 @@ pub(super) fn check_contact(coordinator: &Arc<Coordinator>, peer: &Peer) {
             retire(&coordinator, &reason);
         });
     }
-}
-
-/// Has this member replaced because one of its files is damaged.
-pub(super) fn report_damage(coordinator: &Coordinator, damage: &str) {
-    let _ = coordinator.damage.try_send(damage.to_owned()); // An earlier report has the same effect.
 }
 
 /// Waits for damage, and then has this member replaced.
@@ -111,7 +103,7 @@ pub(super) async fn watch(coordinator: Arc<Coordinator>, mut reports: mpsc::Rece
         }
     };
     let _ = tokio::time::timeout(LEAVE_TIME_MAX, leave).await; // It asks again after the restart.
-    coordinator.server.restart();
+    coordinator.server.process.restart();
 }
 
 async fn ask_for_removal(coordinator: &Coordinator, cluster: &Cluster, requester: Requester) -> io::Result<()> {
@@ -186,25 +178,7 @@ async fn check_dispensable(coordinator: &Coordinator, member: u64) -> Result<(),
         return Err("another member is still fetching blob files".to_owned());
     }
     // Under its new number, the node cannot use its replicas of other shards.
-    super::shards::drain(&coordinator.server, member).await.map_err(|_| "other shards still need it".to_owned())
-}
-
-/// Whether an error, or one of its causes, is a wrong checksum or a missing file. Other members do not share such a fault.
-pub(super) fn is_damage(error: &(dyn Error + 'static)) -> bool {
-    std::iter::successors(Some(error), |error| (*error).source()).any(|error| {
-        let is_in_journal = |error: &journal::Error| matches!(error, journal::Error::Corrupt { damage, .. } if *damage != journal::Damage::Unknown);
-        error.downcast_ref().is_some_and(is_in_journal) || matches!(error.downcast_ref(), Some(OpenError::Corrupt { .. }))
-    })
-}
-
-/// Call this before the process stops for a fatal error of the journal. If the error is damage that other members can make up
-/// for, this restarts the process and does not return.
-pub(crate) fn restart_if_replaceable(data_dir: &Path, error: &journal::Error) {
-    if is_damage(error)
-        && let Some(files) = MemberFiles::read(data_dir).filter(|files| !files.is_sole_voter())
-        && files.retirement(&error.to_string()).write(data_dir).is_ok()
-    {
-        tracing::error!("{error}; restarting, because a command cannot continue");
-        crate::program::restart(None);
-    }
+    super::shards::controller::drain(&coordinator.server, member)
+        .await
+        .map_err(|_| "other shards still need it".to_owned())
 }

@@ -8,6 +8,9 @@ use super::coordinator::Coordinator;
 use super::copy;
 use super::repeats::RepeatFilter;
 use super::view::is_heard;
+use crate::Server;
+use crate::cluster::placed::Placer;
+use crate::readiness::VOTERS_MAX;
 use config::{SettingId, Settings};
 use node::cluster::{ELECTION, View};
 use node::manifest::Features;
@@ -19,8 +22,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// With more voters, each write would wait for more disks without any gain.
-pub(super) const VOTERS_MAX: usize = 7;
 /// Pause between two decisions.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A learner that lacks at most this many entries has caught up.
@@ -65,6 +66,11 @@ pub(crate) enum ReplicaState {
 }
 
 impl Replicas {
+    /// The one of this process.
+    pub(crate) fn of(server: &Server) -> &Arc<Replicas> {
+        server.process.extension(Replicas::default)
+    }
+
     pub(super) fn track_copy(&self, to: MemberId, bytes: u64) -> CopyTracker<'_> {
         self.copies.lock().insert(to, CopyProgress { begun: Instant::now(), bytes, done_bytes: 0 });
         CopyTracker(self, to)
@@ -113,13 +119,13 @@ pub(super) fn state(coordinator: &Coordinator) -> ReplicaState {
         return ReplicaState::Settled;
     }
     let (server, members) = (&coordinator.server, coordinator.cluster().members());
-    let generation = server.placer.generation();
+    let generation = Placer::of(server).generation();
     let is_current = |planned: &&Planned| {
         Some(planned.generation) == generation
             && planned.members == members
             && planned.voter_count == shard_copies(&server.settings)
     };
-    match server.placer.replicas.last.lock().as_ref().filter(is_current) {
+    match Replicas::of(server).last.lock().as_ref().filter(is_current) {
         None => ReplicaState::Unplanned,
         Some(planned) => planned.decision.map_or(ReplicaState::Settled, ReplicaState::Changing),
     }
@@ -193,7 +199,7 @@ fn promotion(view: &View) -> Option<Decision> {
 
 fn plan(coordinator: &Coordinator, view: &View) -> Option<Decision> {
     let (server, members) = (&coordinator.server, coordinator.cluster().members());
-    let (generation, mut layout) = server.placer.replica_layout()?;
+    let (generation, mut layout) = Placer::of(server).replica_layout()?;
     // The planner would take a member that the layout lacks for one that is down.
     if !layout.states.keys().eq(members.list().iter().map(|member| &member.id.0))
         || !view.members.iter().map(|one| &one.member).eq(members.list())
@@ -213,12 +219,12 @@ fn plan(coordinator: &Coordinator, view: &View) -> Option<Decision> {
     // It is normal for a small cluster to have fewer voters.
     let is_small = members.replicas().count() == members.list().len();
     let decision = decision.filter(|decision| !(is_small && decision.action == Action::Wait(Obstacle::NoNode)));
-    *server.placer.replicas.last.lock() = Some(Planned { generation, members, voter_count, decision });
+    *Replicas::of(server).last.lock() = Some(Planned { generation, members, voter_count, decision });
     decision
 }
 
 async fn carry_out(coordinator: &Coordinator, decision: Decision) -> Result<(), String> {
-    let (cluster, replicas) = (coordinator.cluster(), &coordinator.server.placer.replicas);
+    let (cluster, replicas) = (coordinator.cluster(), Replicas::of(&coordinator.server));
     let (member, roles): (_, &[Role]) = match decision.action {
         Action::Wait(_) => return Ok(()),
         // The request for its removal does that. It would lose its connection if the node restarted.

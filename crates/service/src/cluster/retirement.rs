@@ -12,14 +12,17 @@
 //! get a hard link beside the journal, because the new member deletes those that its cluster does not know.
 
 use super::address::{Address, Endpoint};
+use crate::files::link_files;
 use env::RealDisk;
+use node::OpenError;
 use node::cluster::files::COPIED_DIRS;
 use node::inspect::SALVAGED_PATH;
 use node::manifest::{Features, MANIFEST_PATH, Manifest};
 use replication::{ClusterId, FEATURES_PATH, MEMBERS_PATH, MemberId, Members, Role, VOTE_PATH, Vote};
 use std::collections::BTreeSet;
+use std::error::Error;
 use std::fs;
-use std::io;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 const MARKER_FILE: &str = "RETIRED";
@@ -145,24 +148,6 @@ impl Retirement {
     }
 }
 
-/// Creates a hard link in `target` for each file below `source` that has none yet.
-fn link_files(source: &Path, target: &Path) -> io::Result<()> {
-    if !source.exists() {
-        return Ok(());
-    }
-    fs::create_dir_all(target)?;
-    for entry in fs::read_dir(source)? {
-        let entry = entry?;
-        let link = target.join(entry.file_name());
-        if entry.file_type()?.is_dir() {
-            link_files(&entry.path(), &link)?;
-        } else if !link.exists() {
-            fs::hard_link(entry.path(), link)?;
-        }
-    }
-    sync(&[target])
-}
-
 /// Whether the directory has blob files or set-aside files. Then a cluster has existed, and may still need them.
 pub(super) fn has_leftovers(data_dir: &Path) -> bool {
     fn has_file(dir: &Path) -> bool {
@@ -180,8 +165,33 @@ pub(super) fn remove_durably(data_dir: &Path, name: &str) -> io::Result<()> {
     }
 }
 
-fn sync(dirs: &[&Path]) -> io::Result<()> {
+pub(crate) fn sync(dirs: &[&Path]) -> io::Result<()> {
     dirs.iter().try_for_each(|dir| env::sync_dir(dir).map(drop))
+}
+
+/// Whether an error, or one of its causes, is a wrong checksum or a missing file. Other members do not share such a fault.
+pub(super) fn is_damage(error: &(dyn Error + 'static)) -> bool {
+    std::iter::successors(Some(error), |error| (*error).source()).any(|error| {
+        let is_in_journal = |error: &journal::Error| matches!(error, journal::Error::Corrupt { damage, .. } if *damage != journal::Damage::Unknown);
+        error.downcast_ref().is_some_and(is_in_journal) || matches!(error.downcast_ref(), Some(OpenError::Corrupt { .. }))
+    })
+}
+
+/// Call this before the process stops for a fatal error of the journal. If the error is damage that other members can make up
+/// for, this restarts the process and does not return.
+pub(crate) fn restart_if_replaceable(data_dir: &Path, error: &journal::Error) {
+    if is_damage(error)
+        && let Some(files) = MemberFiles::read(data_dir).filter(|files| !files.is_sole_voter())
+        && files.retirement(&error.to_string()).write(data_dir).is_ok()
+    {
+        tracing::error!("{error}; restarting, because a command cannot continue");
+        crate::program::restart(None);
+    }
+}
+
+/// The ID of the cluster to which a data directory belongs, in hexadecimal.
+pub fn cluster_id(data_dir: &Path) -> Option<String> {
+    Some(base::hex::encode(&MemberFiles::read(data_dir)?.retirement("").cluster?.0))
 }
 
 #[cfg(test)]

@@ -9,20 +9,19 @@
 //! ```
 //! From then on the data directory contains the cluster's secret, in [`SECRET_FILE`], which only its owner can read.
 
-use super::address::{Address, Endpoint, InvalidAddress, PORT_DEFAULT, joined};
+use super::address::{Address, Endpoint, InvalidAddress, PORT_DEFAULT, Seeds, joined};
 use super::address_book::AddressBook;
-use super::copy;
 use super::discovery::{Founder, State};
-use super::enrollment::{Applicant, Enrollment, Outcome, Seeds};
+use super::enrollment::{Applicant, Enrollment, Outcome};
 use super::fencing;
 use super::formation::Plan;
 use super::handshake::Credentials;
 use super::identity::Identity;
-use super::removal;
-use super::replacement;
 use super::retirement::{self, MemberFiles, Retirement};
 use super::runtime::PeerRuntime;
 use crate::data_dir;
+use crate::exclusion::exclusion;
+use crate::incoming;
 use crate::listener::{self, Unavailable};
 use crate::live_settings::memory_limit;
 use crate::open::{directory_refused, open_node};
@@ -97,7 +96,7 @@ pub fn open(
     if let Some(held) = data_dir::lock_holder(&data_dir) {
         return Err(directory_refused(&OpenError::Lock(held), settings));
     }
-    copy::install(&data_dir).map_err(|error| failed(&error))?;
+    incoming::install(&data_dir).map_err(|error| failed(&error))?;
     if let Some(reason) = exclusion(&data_dir) {
         return Err(usage(&format!("{}: {reason}", data_dir.display())));
     }
@@ -167,19 +166,6 @@ fn follow_rescue(
     Ok(Some(Retirement { reason, cluster: Some(cluster), member: None, contacts: BTreeSet::new(), ..own }))
 }
 
-/// The ID of the cluster to which a data directory belongs, in hexadecimal.
-pub fn cluster_id(data_dir: &Path) -> Option<String> {
-    Some(base::hex::encode(&MemberFiles::read(data_dir)?.retirement("").cluster?.0))
-}
-
-/// Why the directory must never be opened again, if so.
-pub fn exclusion(data_dir: &Path) -> Option<String> {
-    if super::shards::offline::is_replica(data_dir) {
-        return Some(super::shards::offline::NOT_A_NODE.to_owned());
-    }
-    removal::is_marked(data_dir).then(|| removal::ADVICE.to_owned()).or_else(|| fencing::reason(data_dir))
-}
-
 /// The start of a node that is a member, or is to become one.
 struct Startup<'a> {
     settings: &'a Settings,
@@ -206,7 +192,7 @@ impl Startup<'_> {
             Err(error) => error,
         };
         if let Some(files) = MemberFiles::read(&self.data_dir).filter(|files| !files.is_sole_voter())
-            && replacement::is_damage(&error)
+            && retirement::is_damage(&error)
             && let Some(node) = self.replace(files.retirement(&error.to_string()))?
         {
             return Ok(node);
@@ -308,7 +294,7 @@ impl Startup<'_> {
                 }),
             }
         })?;
-        copy::install(&self.data_dir).map_err(|error| failed(&error))?;
+        incoming::install(&self.data_dir).map_err(|error| failed(&error))?;
         Ok(outcome)
     }
 

@@ -10,8 +10,9 @@
 use super::calls::ranges_of;
 use super::resolve::resolve_composed;
 use super::waits::NoSocket;
-use super::{BoxFuture, CommitToken, ErrorReply, Executor};
+use super::{CommitToken, ErrorReply, Executor};
 use crate::Server;
+use crate::future::BoxFuture;
 use crate::socket::End;
 use commands::engine::waiting::{Outcome, Waiter};
 use commands::{Await, Flow};

@@ -4,9 +4,10 @@
 //! has passed this shard's gate.
 
 use super::route::accept_scripts;
-use super::{BoxFuture, Executor, Origin, Progress, Transport, root};
+use super::{Executor, Origin, Progress, Transport, root};
 use crate::Server;
-use crate::cluster::shards::{Answer, Call, Outcome, S3Context, Watch, Watched};
+use crate::future::BoxFuture;
+use crate::shards::call::{Answer, Call, Outcome, S3Context, Watch, Watched};
 use crate::socket::End;
 use base::Reader;
 use commands::Session;

@@ -11,7 +11,8 @@
 
 use super::resolve::{resolve_composed, resolve_request};
 use super::waits::NoSocket;
-use super::{BoxFuture, CallError, ErrorReply, Executor, IDLE_BUFFER_BYTES_MAX, Progress, Transport};
+use super::{CallError, ErrorReply, Executor, IDLE_BUFFER_BYTES_MAX, Progress, Transport};
+use crate::future::BoxFuture;
 use crate::socket::End;
 use crate::stats::statistics::Timer;
 use base::SharedBytes;

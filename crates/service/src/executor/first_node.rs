@@ -12,8 +12,10 @@
 
 use super::calls::ranges_of;
 use super::waits::NoSocket;
-use super::{BoxFuture, Executor, OrEnded, Origin, Transport};
-use crate::cluster::{Answer, Call, ForwardedClient};
+use super::{Executor, OrEnded, Origin, Transport};
+use crate::forwarding::call::{Answer, Call};
+use crate::forwarding::client::ForwardedClient;
+use crate::future::BoxFuture;
 use crate::socket::End;
 use commands::engine::placement::Placement;
 use commands::engine::route::State;
@@ -53,7 +55,7 @@ impl Executor {
         if std::mem::take(&mut self.has_unreported_modes)
             && let Some(first_node) = transport.first_node()
         {
-            first_node.report(&self.state());
+            first_node.report(&self.state().to_payload());
         }
     }
 
@@ -118,7 +120,8 @@ impl Executor {
         let Some(first_node) = transport.first_node() else { return Ok(None) };
         let credentials = self.credentials.as_deref().map(|[user, password]| [&user[..], &password[..]]);
         let call = Call { state: self.state(), credentials, args: args.iter().collect() };
-        let answer = self.client.unless_aborted(first_node.call(&call)).await.ok_or(End::Killed)??;
+        let answer = self.client.unless_aborted(first_node.call(&call.encode())).await.ok_or(End::Killed)??;
+        let answer = Answer::decode(answer).await?;
         // All earlier replies are committed. This node may no longer lead.
         self.begin_turn();
         Ok(answer)

@@ -8,8 +8,8 @@
 //! ```
 //! Invariant: a reply at level ONE never lets another reply pass the gate earlier.
 
-use super::BoxFuture;
 use super::{Executor, Transport};
+use crate::future::BoxFuture;
 use crate::socket::End;
 use commands::engine::level::Level;
 use commands::engine::run::{self, Moment};

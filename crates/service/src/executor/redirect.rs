@@ -8,7 +8,7 @@
 //! slot of the first key. `route.rs` handles the commands for other shards, including their `MOVED`.
 
 use super::{Executor, Origin};
-use crate::cluster;
+use crate::readiness;
 use base::slot::slot_of;
 use commands::Flags;
 use commands::engine::run::Resolved;
@@ -25,7 +25,7 @@ impl Executor {
         let flags = resolved.spec.flags;
         let is_data = key.is_some() || flags.has(Flags::WRITE) || flags.has(Flags::READONLY);
         let moved = key
-            .filter(|_| cluster::has_cluster_mode(&self.server.settings))
+            .filter(|_| readiness::has_cluster_mode(&self.server.settings))
             .map(|key| slot_of(resolved.spec.keys.name_at(args, key)));
         if moved.is_none() && !(self.session.redirects && is_data) {
             return None;

@@ -30,6 +30,23 @@
 mod calls;
 mod cursor;
 mod division;
+use self::calls::{Attempt, Retries};
+use self::pipeline::Pipeline;
+use self::plan::{Caller, Plan, plan};
+use self::streams::LastIds;
+use self::transaction::RemoteWatch;
+use super::{Executor, Origin, Progress, Transport};
+use crate::readiness;
+use crate::socket::End;
+use base::DbId;
+use commands::engine::footprint::{Footprint, keys_of};
+use commands::engine::route::{Data, Dispatch, State};
+use commands::engine::run::{self, Moment, Resolved};
+use commands::engine::session::ReplyMode;
+use commands::{Error, Flags, Flow, Group, Scope};
+use wire::args::Args;
+use wire::reply::Reply;
+
 #[cfg(test)]
 mod fixtures;
 mod hustdb;
@@ -43,23 +60,7 @@ mod streams;
 mod transaction;
 
 pub(super) use self::calls::NO_SHARD;
-use self::calls::{Attempt, Retries};
-use self::pipeline::Pipeline;
-use self::plan::{Caller, Plan, plan};
 pub(super) use self::scripts::accept_scripts;
-use self::streams::LastIds;
-use self::transaction::RemoteWatch;
-use super::{Executor, Origin, Progress, Transport};
-use crate::cluster;
-use crate::socket::End;
-use base::DbId;
-use commands::engine::footprint::{Footprint, keys_of};
-use commands::engine::route::{Data, Dispatch, State};
-use commands::engine::run::{self, Moment, Resolved};
-use commands::engine::session::ReplyMode;
-use commands::{Error, Flags, Flow, Group, Scope};
-use wire::args::Args;
-use wire::reply::Reply;
 
 /// What an executor keeps between routed commands.
 #[derive(Default)]
@@ -240,13 +241,13 @@ impl Executor {
             && self.session.db == DbId(0)
             && self.session.hops == 0
             && !self.session.has_selected
-            && cluster::has_cluster_mode(&self.server.settings)
+            && readiness::has_cluster_mode(&self.server.settings)
     }
 
     /// Whether a read of the whole database leaves a shard out. A cluster client asks every master, and combines the replies.
     fn skips(&self, shard: u32) -> bool {
         let me = self.server.node.cluster.as_ref().map(|cluster| cluster.me().0);
-        self.redirects_to_slots() && self.server.shards().leader_of(shard).is_some_and(|leader| Some(leader) != me)
+        self.redirects_to_slots() && self.server.router().leader_of(shard).is_some_and(|leader| Some(leader) != me)
     }
 
     /// The MOVED error for a cluster client that has asked the wrong node.
@@ -256,7 +257,7 @@ impl Executor {
         if shards.server_of(shard).is_some_and(|server| !server.must_forward() || self.session.readonly) {
             return None;
         }
-        let (leader, view) = (shards.leader_of(shard)?, self.server.host().cluster()?);
+        let (leader, view) = (self.server.router().leader_of(shard)?, self.server.host().cluster()?);
         let leader = view.member(leader).filter(|leader| leader.port != 0 && leader.id != view.me)?;
         Some(commands::refuse!("MOVED {slot} {}:{}", leader.host, leader.port))
     }

@@ -11,10 +11,11 @@
 //!
 //! Deliberately not here: what commands mean (`commands`), and how the connection waits (`waits.rs`).
 
+use super::Origin;
 use super::calls::ranges_of;
 use super::observe::{NestedObserver, record_keys};
-use super::{BoxFuture, Origin};
 use super::{Executor, Transport};
+use crate::future::BoxFuture;
 use crate::socket::End;
 use crate::stats::statistics::{Counter, Finished, Timer};
 use base::{DbId, Wait, Waits};

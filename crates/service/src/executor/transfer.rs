@@ -4,9 +4,9 @@
 
 use super::{Executor, Transport};
 use crate::migrate;
-use crate::snapshot::Snapshot;
 use crate::socket::End;
 use commands::engine::migration::Migration;
+use commands::engine::role::Role;
 use config::redact::UserData;
 use std::io::Read;
 use std::sync::Arc;
@@ -34,21 +34,23 @@ impl Executor {
 
     /// Carries out SYNC. Returns `Some` after the file was sent, because the connection then ends.
     pub(super) async fn send_snapshot(&mut self, transport: &mut dyn Transport) -> Result<Option<End>, End> {
-        if crate::replica::is_loading(&self.server) {
-            self.reply_error(&format!("LOADING {}", crate::replica::NOT_LOADED));
+        if self.server.process.role.get() == Role::Loading {
+            self.reply_error(&format!("LOADING {}", crate::role::NOT_LOADED));
             return Ok(None);
         }
         let client = Arc::clone(&self.client);
         let _waiting = client.transferring();
-        let (_snapshot, mut file) =
-            match self.unless_killed(transport, Snapshot::write(Arc::clone(&self.server))).await? {
-                Ok(written) => written,
-                Err(error) => {
-                    tracing::error!(error = %UserData(&error), "cannot write an RDB file for SYNC");
-                    self.reply_error(&format!("ERR cannot write the snapshot: {error}"));
-                    return Ok(None);
-                }
-            };
+        let (_snapshot, mut file) = match self
+            .unless_killed(transport, self.server.operations().write_rdb_file(self.server.shared_main()))
+            .await?
+        {
+            Ok(written) => written,
+            Err(error) => {
+                tracing::error!(error = %UserData(&error), "cannot write an RDB file for SYNC");
+                self.reply_error(&format!("ERR cannot write the snapshot: {error}"));
+                return Ok(None);
+            }
+        };
         // The copy may end with writes that were not committed yet.
         self.depend_on_all_writes();
         self.out.extend_from_slice(format!("${}\r\n", file.metadata()?.len()).as_bytes());

@@ -6,19 +6,21 @@
 //! what it waits for can happen: in a cluster, on the leader.
 
 use super::Executor;
-use super::{BoxFuture, Origin};
+use super::Origin;
 use crate::Server;
-use crate::backup;
 use crate::catalog::Caller;
-use crate::cluster::{self, Changed, ForwardedClient, ForwardedStream};
+use crate::cluster::forwarding::stream::ForwardedStream;
+use crate::forwarding::client::ForwardedClient;
+use crate::future::BoxFuture;
+use crate::hooks::{Changed, ClusterReport};
+use crate::shards::LEADER_WAIT_MAX;
 use crate::socket::{End, Socket};
-use commands::Debugging;
 use commands::acl::catalog::Edit;
 use commands::engine::host::Unblock;
 use commands::engine::placement::Placement;
 use commands::engine::run::{Moment, Resolved, Scratch};
 use commands::engine::waiting::{Outcome, Waiter};
-use commands::{Await, Flags, Scope};
+use commands::{Await, Debugging, Flags, Scope};
 use journal::Position;
 use keyspace::Needs;
 use node::Node;
@@ -32,8 +34,6 @@ use wire::reply::Reply;
 
 /// While memory is far over its limit, each write waits this long.
 const MEMORY_THROTTLE_DELAY: Duration = Duration::from_millis(2);
-/// A command waits this long for a leader. An election usually takes 1 to 3 seconds.
-const LEADER_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The error when no leader was elected in time.
 pub const NO_LEADER: &str =
     "CLUSTERDOWN no member leads: a majority of the voting members must run and reach each other";
@@ -372,10 +372,16 @@ impl Executor {
                 }
             }
             Await::Backup(ref target) => {
-                let (server, target) = (Arc::clone(&server), target.clone());
-                let done = tokio::task::spawn_blocking(move || backup::write(&server, &target)).await;
-                match done {
-                    Ok(Ok(written)) => written.write_reply(&mut Reply::new(&mut self.out, self.session.protocol)),
+                let (server, target, protocol) = (server.shared_main(), target.clone(), self.session.protocol);
+                let write = move || {
+                    let mut out = Vec::new();
+                    server
+                        .operations()
+                        .write_backup(&server, &target, &mut Reply::new(&mut out, protocol))
+                        .map(|()| out)
+                };
+                match tokio::task::spawn_blocking(write).await {
+                    Ok(Ok(reply)) => self.out.extend_from_slice(&reply),
                     Ok(Err(why)) => self.reply_error(&format!("ERR {why}")),
                     Err(_) => self.reply_error("ERR the backup was interrupted"),
                 }
@@ -389,7 +395,7 @@ impl Executor {
             Await::Leader => return Err(End::Forwarded),
             Await::AtLevel(_) => unreachable!("`execute` runs the command at that level"),
             Await::Cluster(request) => {
-                let changed = self.unless_killed(transport, cluster::change(&server, request)).await?;
+                let changed = self.unless_killed(transport, server.admin().change(&server, request)).await?;
                 // All earlier replies have been sent. This node may no longer lead.
                 self.begin_turn();
                 match changed {
@@ -398,30 +404,16 @@ impl Executor {
                     Err(error) => self.reply_error(&error),
                 }
             }
-            Await::ClusterBlobs => {
-                let report = self.unless_killed(transport, server.placer.report(&server)).await?;
-                self.begin_turn();
-                report.write(&mut Reply::new(&mut self.out, self.session.protocol));
-            }
             Await::Catalog(ref edit) => return self.edit_catalog(edit).await,
-            Await::ClusterFeatures => {
-                let status = self.unless_killed(transport, cluster::upgrade::status(&server)).await?;
-                self.begin_turn();
-                status.write(&mut Reply::new(&mut self.out, self.session.protocol));
-            }
+            Await::ClusterBlobs => self.reply_report(ClusterReport::Blobs, transport).await?,
+            Await::ClusterFeatures => self.reply_report(ClusterReport::Features, transport).await?,
             Await::ClusterVerify { runs_now } => {
-                let report = self.unless_killed(transport, cluster::verify::report(&server, runs_now)).await?;
-                self.begin_turn();
-                let mut reply = Reply::new(&mut self.out, self.session.protocol);
-                match (report, &server.node.cluster) {
-                    (Ok(Some(report)), Some(cluster)) => report.write(&cluster.members(), &mut reply),
-                    (Ok(_), _) => reply.null(),
-                    (Err(error), _) => self.reply_error(&error),
-                }
+                self.reply_report(ClusterReport::Verify { runs_now }, transport).await?
             }
             Await::Promotion { ref request, is_forced } => {
                 let client = ForwardedClient::new(&server, &self.session, &self.client, request);
-                let promoted = self.unless_killed(transport, cluster::promote(&server, &client, is_forced)).await?;
+                let promoted =
+                    self.unless_killed(transport, server.admin().promote(&server, &client, is_forced)).await?;
                 // All earlier replies have been sent. This node may lead by now.
                 self.begin_turn();
                 match promoted {
@@ -431,17 +423,28 @@ impl Executor {
             }
             Await::Debug(ref debugging) => return transport.debug(self, debugging).await,
             Await::Shutdown { checkpoint } => {
-                server.stop(checkpoint);
+                server.process.stop(checkpoint);
                 return Ok(Some(End::Closed));
             }
         }
         Ok(None)
     }
 
+    async fn reply_report(&mut self, report: ClusterReport, transport: &mut dyn Transport) -> Result<(), End> {
+        let (server, protocol) = (self.server.shared_main(), self.session.protocol);
+        let reply = self.unless_killed(transport, server.admin().report(&server, report, protocol)).await?;
+        self.begin_turn();
+        match reply {
+            Ok(reply) => self.out.extend_from_slice(&reply),
+            Err(error) => self.reply_error(&error),
+        }
+        Ok(())
+    }
+
     /// Changes the catalog and replies. Returns `Some` if the connection has lost its user or its channels.
     async fn edit_catalog(&mut self, edit: &Edit) -> Result<Option<End>, End> {
         // On a task of its own, so that the edit is completed if the client disconnects.
-        let (server, copy) = (Arc::clone(&self.server), edit.clone());
+        let (server, copy) = (self.server.shared_main(), edit.clone());
         let caller =
             Caller { id: self.session.id, account: Arc::clone(&self.session.user), client: Arc::clone(&self.client) };
         let edited = tokio::spawn(async move { crate::catalog::edit(&server, &caller, &copy).await });

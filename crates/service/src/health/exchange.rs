@@ -5,10 +5,12 @@
 //! Invariant: a missing report is a finding. A node never looks healthy because it knows nothing about the others.
 
 use super::INTERVAL;
+use super::Monitor;
 use super::code::Code;
 use super::members::is_down;
 use super::report::Report;
 use crate::Server;
+use crate::cluster::shards::ShardManager;
 use node::manifest::Features;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -41,7 +43,7 @@ fn is_enabled(server: &Server) -> bool {
 /// Asks each member for its report, one request at a time, until the server is gone.
 pub(super) async fn run(server: Weak<Server>) {
     while let Some(server) = server.upgrade() {
-        for member in server.server_host().health.peers.due(&server) {
+        for member in Monitor::of(&server).peers.due(&server) {
             tokio::spawn(fetch(Arc::clone(&server), member));
         }
         drop(server);
@@ -50,9 +52,9 @@ pub(super) async fn run(server: Weak<Server>) {
 }
 
 async fn fetch(server: Arc<Server>, member: u64) {
-    let answer = tokio::time::timeout(ANSWER_TIME_MAX, server.shards().ask_for_health(member)).await;
+    let answer = tokio::time::timeout(ANSWER_TIME_MAX, ShardManager::of(&server).ask_for_health(member)).await;
     let report = answer.ok().and_then(Result::ok).and_then(|bytes| Report::decode(&bytes).ok());
-    if let Some(peer) = server.server_host().health.peers.0.lock().get_mut(&member) {
+    if let Some(peer) = Monitor::of(&server).peers.0.lock().get_mut(&member) {
         peer.is_asked = false;
         if let Some(report) = report {
             peer.copy_mark.clone_from(&report.copy_mark);

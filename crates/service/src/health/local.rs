@@ -5,6 +5,8 @@ use super::report::Report;
 use super::text::{counted, duration, size};
 use super::{Monitor, local_servers};
 use crate::Server;
+use crate::backup::status::Status;
+use crate::replica::Replica;
 use config::SettingId;
 use std::sync::Arc;
 use std::time::Instant;
@@ -125,7 +127,7 @@ impl Checks<'_> {
     }
 
     fn replication(&mut self) {
-        let Some((error, has_failed)) = self.server.server_host().replica.problem(&self.server.node) else { return };
+        let Some((error, has_failed)) = Replica::of(&self.server).problem(&self.server.node) else { return };
         let (code, state) = if has_failed {
             (Code::ReplicationFailed, "has stopped, and does not continue by itself")
         } else {
@@ -136,15 +138,15 @@ impl Checks<'_> {
 
     /// Each replica has an archiver of its own.
     fn archive(&mut self) {
-        if let Some(error) = self.replicas.iter().find_map(|replica| replica.backups().archive.lock().error.clone()) {
+        if let Some(error) = self.replicas.iter().find_map(|replica| replica.archiving.lock().error.clone()) {
             let summary = format!("The journal{} cannot be archived.", self.of_node);
             self.report.add(Code::ArchiveFailing, self.member, summary).detail = Some(error);
         }
     }
 
     fn backups(&mut self) {
-        let status = self.server.backups();
-        let error = status.backup.lock().error.clone();
+        let status = Status::of(&self.server);
+        let error = self.server.process.scheduled_backups.lock().error.clone();
         if let Some(error) = error {
             let summary = format!("The last scheduled backup{} failed.", self.of_node);
             self.report.add(Code::BackupFailing, self.member, summary).detail = Some(error);
@@ -180,7 +182,7 @@ impl Checks<'_> {
     fn certificates(&mut self) {
         let now = self.server.node.clock.report().system.0.div_euclid(1000);
         let days = self.server.settings.number(const { SettingId::of("health-certificate-days") });
-        for (setting, expiry) in self.server.tls.expiries() {
+        for (setting, expiry) in self.server.process.tls.expiries() {
             let (subject, time) =
                 (format!("The certificate in `{setting}`{}", self.of_node), duration(expiry.abs_diff(now)));
             if expiry < now {

@@ -5,7 +5,10 @@ use super::report::Report;
 use super::text::counted;
 use crate::Server;
 use crate::cluster::address::joined;
-use crate::cluster::has_quorum;
+use crate::cluster::placed::Placer;
+use crate::cluster::shards::ShardManager;
+use crate::cluster::verify::Verifier;
+use crate::readiness::has_quorum;
 use commands::engine::cluster::{ClusterView, MemberState, MemberView};
 
 /// A node that has just started has no reports about the shards yet.
@@ -33,7 +36,7 @@ pub(super) fn check_view(server: &Server, report: &mut Report) {
         let problem = report.add(Code::MemberDown, Some(member.id), format!("Node {} {state}.{risk}", member.id));
         problem.detail = Some(joined(&member.host, member.port));
     }
-    let shards = server.shards().view().filter(|_| STARTUP_SECONDS < server.statistics.uptime_seconds());
+    let shards = ShardManager::of(server).view().filter(|_| STARTUP_SECONDS < server.statistics.uptime_seconds());
     for shard in shards.iter().flat_map(|view| &view.shards) {
         if shard.number != 0 && shard.parent.is_none() && shard.leader.is_none() {
             let summary = format!("Shard {} has no leader, so its keys are unavailable.", shard.number);
@@ -60,7 +63,7 @@ fn describe_no_quorum(view: &ClusterView) -> String {
 /// Checks what only the leader of shard 0 knows.
 pub(super) fn check_as_leader(server: &Server, report: &mut Report) {
     let Some(cluster) = server.node.cluster.as_ref().filter(|cluster| cluster.serves()) else { return };
-    if let Some(scan) = server.placer.progress() {
+    if let Some(scan) = Placer::of(server).progress() {
         for (code, count, lack) in [
             (Code::BlobsUnavailable, scan.unavailable_count, "no reachable copy"),
             (Code::BlobsUnderReplicated, scan.under_replicated_count, "too few copies"),
@@ -71,7 +74,7 @@ pub(super) fn check_as_leader(server: &Server, report: &mut Report) {
             }
         }
     }
-    if let Some(comparison) = server.verifier.report() {
+    if let Some(comparison) = Verifier::of(server).report() {
         for member in cluster.members().list().iter().filter(|member| comparison.differs(member.id)) {
             let summary = format!("The data of node {} differs from that of the other nodes.", member.id.0);
             report.add(Code::MemberDiverged, Some(member.id.0), summary);

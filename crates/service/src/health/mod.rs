@@ -15,13 +15,11 @@
 //! | `lag` | measures how far members are behind |
 //! | `queues` | finds stuck queues and dead jobs |
 //! | `exchange` | fetches the reports of the other members |
-//! | `alarms` | why writes are refused, for the health checks of RabbitMQ and MinIO |
 //! | `text` | numbers in messages |
 //!
 //! Invariant: a request reads only memory, locks no partition and waits for no other node. So it is answered without a quorum,
 //! during a long script and on a disk that hangs. Everything else is sampled in the background.
 
-mod alarms;
 mod code;
 mod exchange;
 mod lag;
@@ -31,9 +29,8 @@ mod queues;
 mod report;
 mod text;
 
-pub use self::alarms::{Resource, alarms, write_refusal};
-
 use crate::Server;
+use crate::backup::status::Status;
 use code::Code;
 use commands::engine::health::{Finding, QueueFilter};
 use parking_lot::Mutex;
@@ -62,7 +59,7 @@ pub(crate) struct Monitor {
 
 /// Starts the background tasks. Call it before clients can connect.
 pub fn start(server: &Arc<Server>) {
-    let monitor = &server.server_host().health;
+    let monitor = Monitor::of(server);
     monitor.server.get_or_init(|| Arc::downgrade(server));
     local::sample_storage(server, monitor);
     tokio::spawn(repeat(Arc::downgrade(server), local::sample_storage));
@@ -80,7 +77,7 @@ async fn repeat(server: Weak<Server>, mut sample: impl FnMut(&Arc<Server>, &Moni
     while let Some(server) = server.upgrade() {
         let taken = tokio::task::spawn_blocking(move || {
             let begun = Instant::now();
-            sample(&server, &server.server_host().health);
+            sample(&server, Monitor::of(&server));
             (sample, begun.elapsed())
         });
         let Ok((returned, duration)) = taken.await else { return };
@@ -91,19 +88,24 @@ async fn repeat(server: Weak<Server>, mut sample: impl FnMut(&Arc<Server>, &Moni
 
 /// The encoded report of this node, for another member.
 pub(crate) fn answer(server: &Arc<Server>) -> Vec<u8> {
-    server.server_host().health.own_report(server).encode()
+    Monitor::of(server).own_report(server).encode()
 }
 
 /// The server of shard 0, followed by those of this node's other replicas.
 fn local_servers(main: &Arc<Server>) -> Vec<Arc<Server>> {
-    let others = main.shards().replicas().into_iter().map(|replica| Arc::clone(&replica.server));
+    let others = main.shards().other_servers();
     [Arc::clone(main)].into_iter().chain(others).collect()
 }
 
 impl Monitor {
+    /// The one of this process.
+    pub(crate) fn of(server: &Server) -> &Arc<Monitor> {
+        server.process.extension(Monitor::default)
+    }
+
     /// What only this node can know: its own state, and that of the shards that it leads.
     fn own_report(&self, server: &Arc<Server>) -> Report {
-        let copy_mark = server.backups().copy_mark.get().map(|mark| mark.as_bytes().to_vec());
+        let copy_mark = Status::of(server).copy_mark.get().map(|mark| mark.as_bytes().to_vec());
         let mut report = Report { problems: Vec::new(), queues: self.queues.lock().clone(), copy_mark };
         let storage = *self.storage.lock();
         local::check(server, storage, &mut report);

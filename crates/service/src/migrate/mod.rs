@@ -12,7 +12,9 @@
 //! Invariants: a key is deleted only at the version that the target has acknowledged. Only committed values are sent.
 //! One migration runs at a time, so a key that disappears meanwhile was not moved to the target by another one.
 
+pub mod slots;
 mod target;
+pub mod translate;
 
 use self::target::{Target, Verdict};
 use crate::Server;

@@ -41,7 +41,7 @@ impl Target {
             if server.settings.number(const { SettingId::of("cluster-tls") }) == 0 {
                 return Ok(Stream::Plain(stream));
             }
-            Ok(Stream::Tls(Box::new(server.tls.connect(stream, &request.host).await?.into())))
+            Ok(Stream::Tls(Box::new(server.process.tls.connect(stream, &request.host).await?.into())))
         };
         let mut target =
             Target { stream: BufStream::new(within(limit, CANNOT_CONNECT, connect).await?), timeout: limit };

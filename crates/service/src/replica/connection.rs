@@ -8,8 +8,8 @@
 
 use super::link::{Link, POLL_INTERVAL, Stop};
 use super::row::StreamPosition;
-use super::slots::ensure_all_slots;
 use crate::cluster::address::joined;
+use crate::migrate::slots::ensure_all_slots;
 use config::SettingId;
 use config::redact::without_arguments;
 use std::io::{self, ErrorKind, Read, Write};

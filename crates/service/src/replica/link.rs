@@ -59,7 +59,7 @@ pub(super) struct WritePermit<'w> {
 impl<'w> Write<'w> {
     /// Locks one partition, or all. Returns `None` if this node does not lead, or stops.
     pub(super) fn begin(server: &'w Server, only: Option<PartitionId>, spare: &'w mut Vec<u8>) -> Option<Write<'w>> {
-        let (node, replica) = (&*server.node, &server.server_host().replica);
+        let (node, replica) = (&*server.node, Replica::of(server));
         let ids: Vec<PartitionId> = only.map_or_else(|| node.keyspace.ids().collect(), |id| vec![id]);
         let moment = node.moment();
         let begin = Begin { db: DbId(0), now: moment.now, clock: moment.clock, no_touch: false };
@@ -90,7 +90,7 @@ pub(super) struct Link<'l> {
 
 /// The thread. It runs until the server stops.
 pub(super) fn run(server: &Server, runtime: &Handle) {
-    let (node, replica) = (&*server.node, &server.server_host().replica);
+    let (node, replica) = (&*server.node, Replica::of(server));
     let (mut failed, mut configured_in) = (None, None);
     while !replica.is_stopped.load(Ordering::Acquire) {
         let (generation, epoch) = (replica.generation.load(Ordering::Acquire), node.leader_epoch());

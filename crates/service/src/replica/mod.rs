@@ -12,8 +12,6 @@
 //! | `connection.rs` | the socket and the handshake |
 //! | `snapshot.rs` | the full sync |
 //! | `stream.rs` | applies the primary's commands |
-//! | `translate.rs` | rewrites those that Larder does not accept, also for `larder import` |
-//! | `slots.rs` | detects a shard of a Redis Cluster, also for `larder verify` |
 //! | `report.rs` | INFO and ROLE |
 //!
 //! Invariants:
@@ -24,16 +22,15 @@
 mod connection;
 mod link;
 mod report;
-pub(crate) mod row;
-pub mod slots;
+pub mod row;
 mod snapshot;
 mod stream;
-pub mod translate;
 
 use self::report::{Phase, Progress};
-use self::row::{Row, Upstream};
+use self::row::{OFFLINE_VARIABLE, RECOVERED_PATH, Row, Upstream};
 use crate::Server;
 use crate::cluster::address::joined;
+use crate::role::SharedRole;
 use base::{DB_COUNT, DbId};
 use commands::engine::role::{Role, RoleChange};
 use commands::engine::run::NO_SPACE;
@@ -46,12 +43,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// An empty file that marks a data directory until the first start after point-in-time recovery.
-pub(crate) const RECOVERED_PATH: &str = "RECOVERED";
-
-/// If this variable is set, the server never connects to a primary. `larder export` sets it to read a copy of the data.
-pub const OFFLINE_VARIABLE: &str = "_LARDER_OFFLINE";
-
 /// Upper bound for a record with only the row.
 const ROW_BYTES_MAX: u32 = 2 << 10;
 /// Longest wait for the journal's next segment.
@@ -61,8 +52,6 @@ const HAS_DATA: &str = "ERR this server has keys or functions, which a replica d
                         REPLICAOF host port REPLACE";
 const INCOMPLETE: &str = "LOADING the primary's keys have not all been loaded. To promote this server \
                           nevertheless, run REPLICAOF NO ONE FORCE. To correct the address, run REPLICAOF host port";
-/// Why a backup or a snapshot is refused while [`is_loading`].
-pub(crate) const NOT_LOADED: &str = "this replica has not loaded all keys of its primary yet; see INFO REPLICATION";
 
 /// A node's replication from Redis.
 #[derive(Default)]
@@ -70,9 +59,8 @@ pub(crate) struct Replica {
     state: Mutex<State>,
     /// Wakes the thread.
     changed: Condvar,
-    /// Copies of the role, which commands read without a lock.
-    follows: AtomicBool,
-    is_incomplete: AtomicBool,
+    /// A copy of the role, which commands read without a lock.
+    role: Arc<SharedRole>,
     /// Counts the changes of the role. A link may write only in the generation in which it began.
     generation: AtomicU64,
     is_stopped: AtomicBool,
@@ -97,13 +85,13 @@ fn has_data(tx: &Tx<'_>) -> bool {
 }
 
 impl Replica {
-    /// The role of the data.
-    pub(crate) fn role(&self) -> Role {
-        match (self.follows.load(Ordering::Acquire), self.is_incomplete.load(Ordering::Acquire)) {
-            (false, _) => Role::Primary,
-            (true, false) => Role::Replica,
-            (true, true) => Role::Loading,
-        }
+    /// The one of this process.
+    pub(crate) fn of(server: &Server) -> &Arc<Replica> {
+        server.process.extension(|| Replica { role: Arc::clone(&server.process.role), ..Replica::default() })
+    }
+
+    fn role(&self) -> Role {
+        self.role.get()
     }
 
     /// Applies the setting `import-mode`.
@@ -116,8 +104,8 @@ impl Replica {
     /// Makes commands and the expiry timer follow `state`.
     fn publish(&self, node: &Node, state: &State) {
         let upstream = state.row.upstream.as_ref();
-        self.is_incomplete.store(upstream.is_some_and(|upstream| upstream.is_incomplete), Ordering::Release);
-        self.follows.store(upstream.is_some(), Ordering::Release);
+        let of_replica = |upstream: &Upstream| if upstream.is_incomplete { Role::Loading } else { Role::Replica };
+        self.role.set(upstream.map_or(Role::Primary, of_replica));
         node.keyspace.set_keeps_expired(state.imports || upstream.is_some());
     }
 
@@ -201,14 +189,17 @@ impl Replica {
     }
 }
 
-/// Whether the data of a single node follows a primary.
-pub fn follows_primary(node: &Node) -> bool {
-    Row::read(&node.keyspace.lock(CATALOG_PARTITION), &node.journal).is_ok_and(|row| row.upstream.is_some())
-}
-
-/// Whether the server is a replica that lacks a part of its primary's snapshot.
-pub(crate) fn is_loading(server: &Server) -> bool {
-    server.server_host().replica.role() == Role::Loading
+/// Applies the setting `import-mode`, now and whenever it changes.
+pub fn follow_import_mode(server: &Arc<Server>) {
+    let settings = &server.settings;
+    Replica::of(server).set_import_mode(&server.node, settings.import_mode() != 0);
+    let weak = Arc::downgrade(server);
+    settings.on_change(SettingId::of("import-mode"), move |value| {
+        if let Some(server) = weak.upgrade() {
+            Replica::of(&server).set_import_mode(&server.node, value.number != 0);
+        }
+        Ok(())
+    });
 }
 
 /// Waits until the journal has room for the row, or the disk is full. After a start, it may still be creating a segment.
@@ -222,7 +213,7 @@ fn wait_for_journal(node: &Node) {
 /// Promotes a replica that point-in-time recovery has restored. Its primary would send the later writes again.
 /// Returns false if that is necessary, but not possible at the moment.
 fn promote_recovered(server: &Server) -> bool {
-    let (node, replica) = (&*server.node, &server.server_host().replica);
+    let (node, replica) = (&*server.node, Replica::of(server));
     let (marker, mut spare) = (server.settings.data_dir().join(RECOVERED_PATH), Vec::new());
     if !marker.exists() {
         return true;
@@ -249,7 +240,7 @@ fn promote_recovered(server: &Server) -> bool {
 /// A sentence that says why the server remains a primary, and what to do.
 pub fn apply_setting(server: &Server) -> Result<(), String> {
     promote_recovered(server);
-    let (node, replica) = (&*server.node, &server.server_host().replica);
+    let (node, replica) = (&*server.node, Replica::of(server));
     let Entry { value, source, .. } = server.settings.entry(SettingId::of("replicaof"));
     let configured = value.text;
     if configured.is_empty() && source != Source::Default && replica.role() != Role::Primary {
@@ -282,7 +273,7 @@ pub fn apply_setting(server: &Server) -> Result<(), String> {
 /// # Errors
 /// A sentence that says why the stored state cannot be read.
 pub fn restore(server: &Server) -> Result<(), String> {
-    server.server_host().replica.refresh(&server.node)
+    Replica::of(server).refresh(&server.node)
 }
 
 /// Starts the thread, which runs until [`stop`].
@@ -300,7 +291,7 @@ pub fn start(server: &Arc<Server>) {
 
 /// Ends the link. On return, the thread writes nothing more.
 pub fn stop(server: &Server) {
-    let replica = &server.server_host().replica;
+    let replica = Replica::of(server);
     replica.is_stopped.store(true, Ordering::Release);
     drop(replica.writing.lock());
     let _state = replica.state.lock();

@@ -11,7 +11,8 @@
 use base::codec::{put_bytes, put_varint};
 use base::{DB_COUNT, DbId, Reader, Truncated};
 use journal::Journal;
-use keyspace::{Partition, Tx};
+use keyspace::{CATALOG_PARTITION, Partition, Tx};
+use node::Node;
 
 /// The name of the row. It has no version and is not sent to members with the other rows.
 pub(crate) const NAME: &[u8] = b"replicaof";
@@ -100,6 +101,16 @@ impl Row {
         let (may_replace, is_incomplete) = (flags & MAY_REPLACE != 0, flags & INCOMPLETE != 0);
         Ok(Row { configured, upstream: Some(Upstream { host, port, may_replace, is_incomplete, position }) })
     }
+}
+
+/// An empty file that marks a data directory until the first start after point-in-time recovery.
+pub(crate) const RECOVERED_PATH: &str = "RECOVERED";
+/// If this variable is set, the server never connects to a primary. `larder export` sets it to read a copy of the data.
+pub const OFFLINE_VARIABLE: &str = "_LARDER_OFFLINE";
+
+/// Whether the data of a single node follows a primary.
+pub fn follows_primary(node: &Node) -> bool {
+    Row::read(&node.keyspace.lock(CATALOG_PARTITION), &node.journal).is_ok_and(|row| row.upstream.is_some())
 }
 
 #[cfg(test)]

@@ -2,8 +2,8 @@
 
 use super::batch::Batch;
 use super::{Connection, output};
-use crate::cluster::{ForwardResult, forward};
 use crate::executor::NO_LEADER;
+use crate::forwarding::{ForwardResult, forward};
 use commands::engine::session::ReplyMode;
 use config::Port;
 use wire::request::RequestParser;

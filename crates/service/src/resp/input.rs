@@ -10,7 +10,8 @@
 
 use super::Connection;
 use crate::executor::IDLE_BUFFER_BYTES_MAX;
-use crate::socket::{End, READ_BYTES};
+use crate::socket::End;
+use crate::socket::stream::READ_BYTES;
 use crate::stats::statistics::Counter;
 use keyspace::SHARED_BYTES_MIN;
 use std::future::poll_fn;

@@ -11,7 +11,8 @@
 //! Deliberately not here: how much may be unsent. The owner sees [`Unsent::len`], and stops adding or reading.
 
 use super::send::{TURN_BYTES_MAX, poll_send};
-use super::{End, Socket, Stream, poll_read_into};
+use super::stream::poll_read_into;
+use super::{End, Socket, Stream};
 use crate::clients::Client;
 use std::future::poll_fn;
 use std::pin::Pin;

@@ -8,7 +8,8 @@
 //! - The connection is always read. A channel has at most [`WINDOW_BYTES`] unread, so one that is not read delays no other.
 //! - A channel's bytes arrive in order. After the connection has failed, those that had arrived can still be read.
 
-use super::{Stream, poll_read_into};
+use super::Stream;
+use super::stream::poll_read_into;
 use parking_lot::Mutex;
 use std::collections::{HashMap, VecDeque};
 use std::future::poll_fn;

@@ -3,7 +3,8 @@
 //! Many clients send a whole pipeline before they read a reply. If the server only waited for them to read, both sides would
 //! wait forever once the system's buffers are full.
 
-use super::{End, READ_BYTES, Socket, poll_read_into};
+use super::stream::{READ_BYTES, poll_read_into};
+use super::{End, Socket};
 use std::io;
 use std::mem::MaybeUninit;
 use std::pin::Pin;

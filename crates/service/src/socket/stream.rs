@@ -3,7 +3,7 @@
 //! It is an enum and not a type parameter, so that each protocol is compiled once and not once for each kind of stream.
 
 use super::multiplex::Channel;
-use crate::cluster::ForwardedStream;
+use crate::cluster::forwarding::stream::ForwardedStream;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -142,4 +142,33 @@ impl AsyncWrite for Stream {
             Stream::Channel(stream) => Pin::new(stream).poll_shutdown(ctx),
         }
     }
+}
+
+/// Bytes requested in one read.
+pub(crate) const READ_BYTES: usize = 16 << 10;
+
+/// Reads into the spare capacity of `input`.
+pub(crate) fn poll_read_into(
+    stream: Pin<&mut impl AsyncRead>,
+    ctx: &mut Context<'_>,
+    input: &mut Vec<u8>,
+) -> Poll<io::Result<usize>> {
+    let before = input.len();
+    let mut buffer = ReadBuf::uninit(input.spare_capacity_mut());
+    match stream.poll_read(ctx, &mut buffer) {
+        Poll::Ready(Ok(())) => {
+            let count = buffer.filled().len();
+            set_len(input, before + count);
+            Poll::Ready(Ok(count))
+        }
+        Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
+        Poll::Pending => Poll::Pending,
+    }
+}
+
+#[expect(unsafe_code, reason = "zeroing 16 KiB before each read would cost more than parsing it")]
+fn set_len(input: &mut Vec<u8>, bytes: usize) {
+    assert!(bytes <= input.capacity(), "a read fills no more than the spare capacity");
+    // SAFETY: the bytes up to the old length were initialised, and `ReadBuf` vouches for those behind it.
+    unsafe { input.set_len(bytes) }
 }

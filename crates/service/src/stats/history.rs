@@ -10,7 +10,6 @@
 //! Deliberately not here: anything that a monitoring system needs. That has the counters in the metrics, and keeps them.
 
 use crate::Server;
-use crate::host::ServerHost;
 use crate::stats::distribution::{BUCKET_COUNT, percentile_ns};
 use commands::engine::host::Host;
 use parking_lot::Mutex;
@@ -42,15 +41,15 @@ struct Counted {
 
 impl History {
     /// Takes a sample.
-    pub(crate) fn add(&self, host: &ServerHost) {
+    pub(crate) fn add(&self, host: &Server) {
         let mut buckets = vec![0; BUCKET_COUNT];
         for command in host.statistics.ever().commands.iter().flatten() {
             buckets.iter_mut().zip(&command.buckets).for_each(|(sum, count)| *sum += count);
         }
         let now = Counted { at_ns: env::monotonic_ns(), buckets };
         let used_bytes = host.node.keyspace.stats(host.node.moment().now).used_bytes;
-        let (used_bytes, _) = host.shards.memory_bytes(&host.node, used_bytes);
-        let disk_bytes: u64 = host.shards.segment_sizes(&host.node).iter().sum();
+        let (used_bytes, _) = host.shards().memory_bytes(&host.node, used_bytes);
+        let disk_bytes: u64 = host.shards().segment_sizes(&host.node).iter().sum();
         let mut samples = self.0.lock();
         if let Some(before) = samples.last.replace(now) {
             let rates = rates(&before, samples.last.as_ref().expect("it was just set"));
@@ -85,7 +84,7 @@ fn rates(before: &Counted, now: &Counted) -> String {
 /// Takes samples for as long as the server runs.
 pub async fn record(server: Arc<Server>) {
     loop {
-        server.record_history();
+        server.process.history.add(&server);
         tokio::time::sleep(INTERVAL).await;
     }
 }

@@ -8,7 +8,7 @@
 //!
 //! Source: `genRedisInfoString` of Valkey 9.1 for names and order.
 
-use crate::host::ServerHost;
+use crate::Server;
 use crate::stats::distribution::percentile_ns;
 use crate::stats::process;
 use crate::stats::statistics::{Counter, Totals};
@@ -47,7 +47,7 @@ static SECTIONS: [Section; 14] = [
     Section { name: "Latencystats", is_default: false, write: latencystats },
     Section { name: "Cluster", is_default: true, write: cluster },
     Section { name: "Keyspace", is_default: true, write: keyspace },
-    Section { name: HISTORY, is_default: false, write: |ctx, out| ctx.host.history.write(out) },
+    Section { name: HISTORY, is_default: false, write: |ctx, out| ctx.host.process.history.write(out) },
 ];
 
 /// The samples of the last minutes, see `history.rs`. The only section that `all` leaves out: it is as long as the others
@@ -65,13 +65,13 @@ impl Section {
 
 /// Figures that several sections use.
 struct InfoContext<'h> {
-    host: &'h ServerHost,
+    host: &'h Server,
     figures: &'h KeyspaceStats,
     totals: Totals,
 }
 
 /// Appends the requested sections.
-pub fn write(host: &ServerHost, asked: &[&[u8]], figures: &KeyspaceStats, out: &mut Vec<u8>) {
+pub fn write(host: &Server, asked: &[&[u8]], figures: &KeyspaceStats, out: &mut Vec<u8>) {
     let ctx = InfoContext { host, figures, totals: host.statistics.since_reset() };
     let mut text = String::new();
     for section in SECTIONS.iter().filter(|section| section.is_wanted(asked)) {
@@ -122,7 +122,7 @@ fn server(ctx: &InfoContext<'_>, out: &mut String) {
         "multiplexing_api": "epoll",
         "process_id": std::process::id(),
         "process_supervised": if is_supervised { "systemd" } else { "no" },
-        "run_id": host.run_id,
+        "run_id": host.process.run_id,
         "tcp_port": if host.settings.port() == 0 { host.settings.tls_port() } else { host.settings.port() },
         "server_time_usec": host.wall_us(),
         "uptime_in_seconds": uptime_seconds,
@@ -171,7 +171,7 @@ fn memory(ctx: &InfoContext<'_>, out: &mut String) {
     let libraries =
         |count: fn(&commands::scripts::libraries::LibrarySet) -> usize| ctx.host.scripts.libraries().read(count);
     let policy = ctx.host.setting("maxmemory-policy").unwrap_or_default();
-    let nodes = ctx.host.shards.local_nodes(&ctx.host.node);
+    let nodes = ctx.host.shards().local_nodes(&ctx.host.node);
     let Memory { used_bytes, peak_bytes, process_bytes, clients_bytes, limit_bytes, .. } = memory;
     fields! { out,
         "used_memory": used_bytes,
@@ -230,13 +230,14 @@ fn memory(ctx: &InfoContext<'_>, out: &mut String) {
 
 fn persistence(ctx: &InfoContext<'_>, out: &mut String) {
     let node = &ctx.host.node;
-    let (is_running, nodes) = (node.is_checkpointing(), ctx.host.shards.local_nodes(node));
+    let (is_running, nodes) = (node.is_checkpointing(), ctx.host.shards().local_nodes(node));
     let status = if nodes.iter().any(|node| node.checkpoint_failed()) { "err" } else { "ok" };
     let seconds = |duration: Option<Duration>| duration.map_or(-1, |duration| duration.as_secs() as i64);
     let (took, runs_for) = (seconds(node.checkpoint_took()), seconds(node.checkpoint_runs_for()));
-    let segments = ctx.host.shards.segment_sizes(node);
+    let segments = ctx.host.shards().segment_sizes(node);
     let load = |counter: &std::sync::atomic::AtomicU64| counter.load(std::sync::atomic::Ordering::Relaxed);
-    let (archive, backup) = (ctx.host.backups.archive.lock().clone(), ctx.host.backups.backup.lock().clone());
+    let (archive, backup) =
+        (ctx.host.main().archiving.lock().clone(), ctx.host.process.scheduled_backups.lock().clone());
     fields! { out,
         "loading": flag(ctx.host.role() == Role::Loading),
         "async_loading": 0,
@@ -283,9 +284,9 @@ fn stats(ctx: &InfoContext<'_>, out: &mut String) {
     let (host, totals) = (ctx.host, &ctx.totals);
     let (clients, node) = (host.clients.totals(), host.node_counts(ctx.figures));
     let tracking = host.clients.tracking().totals();
-    let denied = host.users.counts();
+    let denied = host.process.users.counts();
     let now = Flow { commands: totals.calls(), received: clients.received_bytes, sent: clients.sent_bytes };
-    let rates = host.rates.at(Instant::now(), now);
+    let rates = host.process.rates.at(Instant::now(), now);
     fields! { out,
         "total_connections_received": totals.counter(Counter::Connections),
         "total_commands_processed": totals.calls(),
@@ -344,12 +345,13 @@ fn stats(ctx: &InfoContext<'_>, out: &mut String) {
 
 /// Offsets are entries of the cluster's log.
 fn replication(ctx: &InfoContext<'_>, out: &mut String) {
-    let node_id = u128::from_be_bytes(ctx.host.node.manifest.node_id);
+    let (main, operations) = (ctx.host.main(), ctx.host.try_hooks().map(|hooks| &hooks.operations));
+    let node_id = u128::from_be_bytes(main.node.manifest.node_id);
     let view = ctx.host.cluster();
-    let followed = ctx.host.replica.write_role_info(&ctx.host.node, out);
+    let followed = operations.and_then(|operations| operations.write_role_info(main, out));
     match &view {
         _ if followed.is_some() => {}
-        Some(view) if !view.leads() => replica(ctx.host, view, out),
+        Some(view) if !view.leads() => replica(main, view, out),
         Some(view) => leader(view, out),
         None => {
             fields! { out, "role": "master", "connected_slaves": 0, }
@@ -370,13 +372,13 @@ fn replication(ctx: &InfoContext<'_>, out: &mut String) {
         "repl_backlog_first_byte_offset": 0,
         "repl_backlog_histlen": 0,
     }
-    ctx.host.replica.write_link_info(&ctx.host.node, out);
+    operations.inspect(|operations| operations.write_link_info(main, out));
     shard_replicas(ctx, out);
 }
 
 /// A line for each replica of this node, in a cluster with several shards. The other fields describe shard 0.
 fn shard_replicas(ctx: &InfoContext<'_>, out: &mut String) {
-    let Some(view) = ctx.host.shards().filter(|view| 1 < view.shards.len()) else { return };
+    let Some(view) = Host::shards(ctx.host).filter(|view| 1 < view.shards.len()) else { return };
     for shard in &view.shards {
         let role = match shard.replicas.iter().find(|replica| replica.node == view.me) {
             None => continue,
@@ -399,10 +401,10 @@ fn leader(view: &ClusterView, out: &mut String) {
     }
 }
 
-fn replica(server: &ServerHost, view: &ClusterView, out: &mut String) {
+fn replica(server: &Server, view: &ClusterView, out: &mut String) {
     let (votes, cluster) = (view.member(view.me).is_some_and(|me| me.votes), server.node.cluster.as_ref());
     // A member that does not vote remembers a leader that is gone.
-    let is_up = view.leader.is_some() && (votes || cluster.is_some_and(crate::cluster::has_quorum));
+    let is_up = view.leader.is_some() && (votes || cluster.is_some_and(crate::readiness::has_quorum));
     let (host, port) = view.leading().map_or(("", 0), |leader| (leader.host.as_str(), leader.port));
     let silent_ms = view.leading().and_then(|leader| leader.silent_ms);
     if view.member(view.me).is_some_and(|me| me.is_storage) {
@@ -414,7 +416,7 @@ fn replica(server: &ServerHost, view: &ClusterView, out: &mut String) {
         "master_port": port,
         "master_link_status": if is_up { "up" } else { "down" },
         "master_last_io_seconds_ago": silent_ms.map_or(-1, |silent_ms| silent_ms as i64 / 1000),
-        "master_sync_in_progress": flag(cluster.is_some_and(crate::cluster::is_joining)),
+        "master_sync_in_progress": flag(cluster.is_some_and(crate::readiness::is_joining)),
         "slave_read_repl_offset": view.last,
         "slave_repl_offset": view.last,
         "slave_priority": if votes { 100 } else { 0 },
@@ -473,13 +475,13 @@ fn latencystats(ctx: &InfoContext<'_>, out: &mut String) {
 }
 
 /// Clients of Redis Cluster read this. On a single node it is false, whatever the settings say.
-fn has_cluster_mode(host: &ServerHost) -> bool {
+fn has_cluster_mode(host: &Server) -> bool {
     host.cluster().is_some_and(|view| view.has_cluster_mode)
 }
 
 fn cluster(ctx: &InfoContext<'_>, out: &mut String) {
     fields! { out, "cluster_enabled": flag(has_cluster_mode(ctx.host)), }
-    if let Some(view) = ctx.host.shards().filter(|view| 1 < view.shards.len()) {
+    if let Some(view) = Host::shards(ctx.host).filter(|view| 1 < view.shards.len()) {
         let active = || view.shards.iter().filter(|shard| shard.parent.is_none());
         fields! { out,
             "cluster_shards": active().count(),
@@ -492,7 +494,10 @@ fn cluster(ctx: &InfoContext<'_>, out: &mut String) {
 /// Whole databases, wherever their shards are. `missing_shards` names those without a leader, whose counts are old or absent.
 fn keyspace(ctx: &InfoContext<'_>, out: &mut String) {
     let (host, is_shown) = (ctx.host, |(db, missing): &(DbStats, Vec<u32>)| 0 < db.key_count || !missing.is_empty());
-    let dbs = host.shards.whole_databases(host.node.has_keys().then_some(host.shard), ctx.figures);
+    let dbs = match host.try_hooks() {
+        Some(hooks) => hooks.router.whole_databases(host.node.has_keys().then_some(host.shard()), ctx.figures),
+        None => ctx.figures.dbs.map(|figures| (figures, Vec::new())),
+    };
     for (number, (db, missing)) in dbs.iter().enumerate().filter(|(_, found)| is_shown(found)) {
         let (keys, expires, fields) = (db.key_count, db.expiring_count, db.expiring_fields_count);
         let ttl_ms = db.average_left_ms();

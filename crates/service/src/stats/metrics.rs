@@ -8,6 +8,7 @@
 //!
 //! Source: the OpenMetrics text format and the naming practices of Prometheus (base units, `_total` by the encoder).
 
+use crate::readiness::Health;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet, text};
 use prometheus_client::metrics::MetricType;
@@ -279,19 +280,6 @@ impl Readings {
     pub fn histogram(&mut self, label: Option<&str>, histogram: Histogram) {
         self.list.push((label.map(str::to_owned), Reading::Histogram(histogram)));
     }
-}
-
-/// Whether the server can serve commands.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Health {
-    /// Commands are served.
-    Ready,
-    /// It cannot, or not fully. The sentence says why, for example "opening the data directory".
-    NotReady(String),
-    /// The node itself is ready, but it is not in contact with a working leader of its cluster.
-    NoQuorum,
-    /// The node itself is ready, but it does not vote yet. A rolling restart must not go on to the next node.
-    Joining,
 }
 
 /// Provides the numbers.

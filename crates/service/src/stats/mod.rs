@@ -3,9 +3,11 @@
 pub mod distribution;
 pub mod history;
 pub mod info;
+pub mod job;
 pub mod latency_monitor;
 pub mod metrics;
 pub mod monitor;
+pub mod node_counts;
 pub mod node_metrics;
 pub mod process;
 pub mod slow_log;

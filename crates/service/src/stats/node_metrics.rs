@@ -3,22 +3,22 @@
 //! Deliberately not here: names and types (`metrics.rs`), counting.
 
 use crate::Server;
-use crate::clients::ClientRegistry;
-use crate::cluster;
 use crate::cluster::gossip::GossipState;
-use crate::cluster::placed::{Placer, Progress};
-use crate::cluster::shards::Shards;
+use crate::cluster::placed::Placer;
+use crate::cluster::placed::progress::Progress;
+use crate::cluster::shards::ShardManager;
 use crate::cluster::verify::Verifier;
+use crate::health::Monitor;
+use crate::readiness::Health;
 use crate::stats::distribution::{BUCKET_COUNT, bucket_end_ns};
-use crate::stats::metrics::{Health, Histogram, Metric, MetricsSource, Readings};
+use crate::stats::metrics::{Histogram, Metric, MetricsSource, Readings};
 use crate::stats::process;
 use crate::stats::statistics::queues::QueueView;
-use crate::stats::statistics::{CommandTotals, Counter, Statistics};
+use crate::stats::statistics::{CommandTotals, Counter};
 use commands::engine::cluster::MemberState;
 use commands::engine::host::JobEvent;
 use commands::engine::shards::ShardView;
 use commands::groups::table;
-use config::Settings;
 use journal::{SYNC_OCTAVES, SyncTimes};
 use keyspace::Partition;
 use keyspace::stats::DbStats;
@@ -31,46 +31,26 @@ const OCTAVES: std::ops::RangeInclusive<usize> = 0..=20;
 
 /// The source of all metrics of a running server.
 pub struct NodeMetrics {
-    node: Arc<Node>,
-    settings: Arc<Settings>,
-    clients: Arc<ClientRegistry>,
-    statistics: Arc<Statistics>,
-    verifier: Arc<Verifier>,
-    placer: Arc<Placer>,
-    gossip: Arc<GossipState>,
-    shards: Arc<Shards>,
-    backups: Arc<crate::backup::Status>,
-    monitor: Arc<crate::health::Monitor>,
+    server: Arc<Server>,
 }
 
 impl NodeMetrics {
     /// The metrics of this server.
-    pub fn new(server: &Server) -> Self {
-        NodeMetrics {
-            node: Arc::clone(&server.node),
-            settings: Arc::clone(&server.settings),
-            clients: Arc::clone(&server.clients),
-            statistics: Arc::clone(&server.statistics),
-            verifier: Arc::clone(&server.verifier),
-            placer: Arc::clone(&server.placer),
-            gossip: Arc::clone(&server.server_host().gossip),
-            backups: Arc::clone(server.backups()),
-            shards: Arc::clone(server.shards()),
-            monitor: Arc::clone(&server.server_host().health),
-        }
+    pub fn new(server: &Arc<Server>) -> Self {
+        NodeMetrics { server: Arc::clone(server) }
     }
 
     /// Adds up a figure of all partitions. Costs a lock for each.
     fn sum(&self, figure: impl Fn(&Partition) -> u64) -> f64 {
         let of_node = |node: &Arc<Node>| node.keyspace.ids().map(|id| figure(&node.keyspace.lock(id))).sum::<u64>();
-        self.shards.local_nodes(&self.node).iter().map(of_node).sum::<u64>() as f64
+        self.server.shards().local_nodes(&self.server.node).iter().map(of_node).sum::<u64>() as f64
     }
 
     /// Every member describes all shards that serve.
     fn read_shards(&self, readings: &mut Readings, metric: Metric) {
-        let Some(mut view) = self.shards.view() else { return };
+        let Some(mut view) = ShardManager::of(&self.server).view() else { return };
         if metric == Metric::ShardKeys && !view.has_reports {
-            view.count_locally(&self.node.keyspace.stats(self.node.moment().now));
+            view.count_locally(&self.server.node.keyspace.stats(self.server.node.moment().now));
         }
         let value = |shard: &ShardView| {
             let voters = shard.replicas.iter().filter(|replica| replica.votes);
@@ -90,20 +70,20 @@ impl NodeMetrics {
     }
 
     fn read_commands(&self, readings: &mut Readings, value: impl Fn(&CommandTotals) -> u64) {
-        for (number, totals) in self.statistics.ever().called() {
+        for (number, totals) in self.server.statistics.ever().called() {
             readings.labelled(&table().full_name(number), value(totals) as f64);
         }
     }
 
     fn read_durations(&self, readings: &mut Readings) {
-        for (number, totals) in self.statistics.ever().called().filter(|(_, totals)| 0 < totals.calls()) {
+        for (number, totals) in self.server.statistics.ever().called().filter(|(_, totals)| 0 < totals.calls()) {
             readings.histogram(Some(&table().full_name(number)), histogram(totals));
         }
     }
 
     /// A single node has no members.
     fn read_members(&self, readings: &mut Readings) {
-        let Some(view) = self.gossip.view(&self.node, &self.settings) else { return };
+        let Some(view) = GossipState::of(&self.server).view(&self.server.node, &self.server.settings) else { return };
         for state in [MemberState::Alive, MemberState::Suspect, MemberState::Dead, MemberState::Unknown] {
             let count = view.members.iter().filter(|member| member.state == state).count();
             readings.labelled(state.name(), count as f64);
@@ -111,7 +91,7 @@ impl NodeMetrics {
     }
 
     fn read_divergence(&self, readings: &mut Readings) {
-        let (Some(cluster), report) = (&self.node.cluster, self.verifier.report()) else { return };
+        let (Some(cluster), report) = (&self.server.node.cluster, Verifier::of(&self.server).report()) else { return };
         for member in cluster.members().list() {
             let differs = report.as_ref().is_some_and(|report| report.differs(member.id));
             readings.labelled(&member.id.to_string(), f64::from(u8::from(differs)));
@@ -120,39 +100,42 @@ impl NodeMetrics {
 
     /// Only a leader whose members store their share of the blob files has these numbers.
     fn read_placement(&self, readings: &mut Readings, count: impl Fn(&Progress) -> u64) {
-        if let Some(progress) = self.placer.progress() {
+        if let Some(progress) = Placer::of(&self.server).progress() {
             readings.number(count(&progress) as f64);
         }
     }
 
     fn read_disks(&self, readings: &mut Readings, bytes: impl Fn(u64, u64) -> u64) {
-        for (member, capacity_bytes, free_bytes) in self.placer.disks() {
+        for (member, capacity_bytes, free_bytes) in Placer::of(&self.server).disks() {
             readings.labelled(&member.to_string(), bytes(capacity_bytes, free_bytes) as f64);
         }
     }
 
     /// Calls `work` with the keyspaces of all replicas on this node.
     fn with_keyspaces<T>(&self, work: impl FnOnce(&[&keyspace::Keyspace]) -> T) -> T {
-        let replicas = self.shards.replicas();
+        let replicas = ShardManager::of(&self.server).replicas();
         let others = replicas.iter().map(|replica| &replica.node().keyspace);
         // Shard 0 comes last: on a storage member its keyspace is empty, but its share has every database.
-        work(&others.chain([&self.node.keyspace]).collect::<Vec<_>>())
+        work(&others.chain([&self.server.node.keyspace]).collect::<Vec<_>>())
     }
 
     fn read_queues(&self, readings: &mut Readings, value: impl Fn(&QueueView) -> u64) {
-        for (queue, view) in self.with_keyspaces(|all| self.statistics.queues.views(all, self.node.moment().now)) {
+        for (queue, view) in
+            self.with_keyspaces(|all| self.server.statistics.queues.views(all, self.server.node.moment().now))
+        {
             readings.labelled(&queue, value(&view) as f64);
         }
     }
 
     fn read_jobs(&self, readings: &mut Readings, event: JobEvent) {
-        for (queue, count) in self.statistics.queues.counted(event) {
+        for (queue, count) in self.server.statistics.queues.counted(event) {
             readings.labelled(&queue, count as f64);
         }
     }
 
     fn read_dbs(&self, readings: &mut Readings, value: impl Fn(&DbStats) -> u64) {
-        let dbs = self.shards.held_databases(0, &self.node.keyspace.stats(self.node.moment().now));
+        let dbs = ShardManager::of(&self.server)
+            .held_databases(0, &self.server.node.keyspace.stats(self.server.node.moment().now));
         for (number, figures) in dbs.iter().enumerate().filter(|(_, db)| 0 < db.key_count) {
             readings.labelled(&number.to_string(), value(figures) as f64);
         }
@@ -190,48 +173,56 @@ fn histogram(totals: &CommandTotals) -> Histogram {
 impl MetricsSource for NodeMetrics {
     fn read(&self, metric: Metric, readings: &mut Readings) {
         let counter = |counter: &AtomicU64| counter.load(Ordering::Relaxed) as f64;
-        let counted = |counter: Counter| self.statistics.ever().counter(counter) as f64;
-        let (node, counters) = (&self.node, &self.node.counters);
-        let journal_bytes = || self.shards.segment_sizes(node).iter().sum::<u64>() as f64;
+        let counted = |counter: Counter| self.server.statistics.ever().counter(counter) as f64;
+        let (node, counters) = (&self.server.node, &self.server.node.counters);
+        let journal_bytes = || self.server.shards().segment_sizes(node).iter().sum::<u64>() as f64;
         match metric {
-            Metric::UptimeSeconds => readings.number(self.statistics.uptime_seconds()),
+            Metric::UptimeSeconds => readings.number(self.server.statistics.uptime_seconds()),
             Metric::HealthFindings => {
-                for (code, count) in self.monitor.counts() {
+                for (code, count) in Monitor::of(&self.server).counts() {
                     readings.labelled(code, count as f64);
                 }
             }
-            Metric::Connections => readings.number(self.clients.totals().connected as f64),
-            Metric::ConnectionsBlocked => readings.number(self.clients.totals().blocked as f64),
+            Metric::Connections => readings.number(self.server.clients.totals().connected as f64),
+            Metric::ConnectionsBlocked => readings.number(self.server.clients.totals().blocked as f64),
             Metric::ConnectionsAccepted => readings.number(counted(Counter::Connections)),
             Metric::ConnectionsRejected => readings.number(counted(Counter::ConnectionsRejected)),
-            Metric::NetworkInputBytes => readings.number(self.clients.totals().received_bytes as f64),
-            Metric::NetworkOutputBytes => readings.number(self.clients.totals().sent_bytes as f64),
+            Metric::NetworkInputBytes => readings.number(self.server.clients.totals().received_bytes as f64),
+            Metric::NetworkOutputBytes => readings.number(self.server.clients.totals().sent_bytes as f64),
             Metric::Commands => self.read_commands(readings, CommandTotals::calls),
             Metric::CommandErrors => self.read_commands(readings, |totals| totals.rejected + totals.failed),
             Metric::CommandSeconds => self.read_durations(readings),
             Metric::Keys => self.read_dbs(readings, |figures| figures.key_count),
             Metric::KeysWithExpiry => self.read_dbs(readings, |figures| figures.expiring_count),
-            Metric::KeysExpired => readings.number(counter(&counters.expired) + self.shards.expired_count() as f64),
+            Metric::KeysExpired => {
+                readings.number(counter(&counters.expired) + self.server.shards().expired_count() as f64)
+            }
             Metric::KeysEvicted => readings.number(counter(&counters.evicted)),
             Metric::KeyspaceHits => readings.number(counted(Counter::Hits)),
             Metric::KeyspaceMisses => readings.number(counted(Counter::Misses)),
             Metric::MemoryUsedBytes => {
-                readings.number(self.shards.memory_bytes(node, node.memory_used_bytes().0).0 as f64);
+                readings.number(self.server.shards().memory_bytes(node, node.memory_used_bytes().0).0 as f64);
             }
-            Metric::MemoryLimitBytes => readings.number(self.settings.memory_bytes_max() as f64),
+            Metric::MemoryLimitBytes => readings.number(self.server.settings.memory_bytes_max() as f64),
             Metric::MemoryProcessBytes => readings.number(process::resident_bytes() as f64),
             Metric::JournalBytes => readings.number(journal_bytes()),
-            Metric::JournalSegments => readings.number(self.shards.segment_sizes(node).len() as f64),
+            Metric::JournalSegments => readings.number(self.server.shards().segment_sizes(node).len() as f64),
             Metric::Checkpoints => readings.number(counter(&counters.checkpoints)),
-            Metric::BlobFilesDamaged => readings.number(self.node.blobs.store.quarantined_count() as f64),
+            Metric::BlobFilesDamaged => readings.number(self.server.node.blobs.store.quarantined_count() as f64),
             Metric::CheckpointTimestampSeconds => readings.number(node.checkpoint_finished().0 as f64 / 1000.0),
             Metric::MergedBytes => readings.number(counter(&counters.merged_bytes)),
-            Metric::ArchiveFailing => readings.number(f64::from(u8::from(self.backups.archive.lock().error.is_some()))),
-            Metric::ArchiveFailures => readings.number(self.backups.archive.lock().failure_count as f64),
-            Metric::ArchiveTimestampSeconds => readings.number(self.backups.archive.lock().time as f64),
-            Metric::BackupFailing => readings.number(f64::from(u8::from(self.backups.backup.lock().error.is_some()))),
-            Metric::BackupFailures => readings.number(self.backups.backup.lock().failure_count as f64),
-            Metric::BackupTimestampSeconds => readings.number(self.backups.backup.lock().time as f64),
+            Metric::ArchiveFailing => {
+                readings.number(f64::from(u8::from(self.server.archiving.lock().error.is_some())))
+            }
+            Metric::ArchiveFailures => readings.number(self.server.archiving.lock().failure_count as f64),
+            Metric::ArchiveTimestampSeconds => readings.number(self.server.archiving.lock().time as f64),
+            Metric::BackupFailing => {
+                readings.number(f64::from(u8::from(self.server.process.scheduled_backups.lock().error.is_some())))
+            }
+            Metric::BackupFailures => {
+                readings.number(self.server.process.scheduled_backups.lock().failure_count as f64)
+            }
+            Metric::BackupTimestampSeconds => readings.number(self.server.process.scheduled_backups.lock().time as f64),
             Metric::KeysSpilled => readings.number(self.sum(|partition| partition.spilled_count() as u64)),
             Metric::JournalLiveBytes => readings.number(self.sum(live_bytes)),
             Metric::JournalSyncs => readings.number(node.journal.sync_times().count() as f64),
@@ -243,19 +234,19 @@ impl MetricsSource for NodeMetrics {
             }
             Metric::ClusterMembers => self.read_members(readings),
             Metric::ClusterMemberLagSeconds => {
-                for (member, seconds) in self.monitor.lag_seconds() {
+                for (member, seconds) in Monitor::of(&self.server).lag_seconds() {
                     readings.labelled(&member.to_string(), seconds as f64);
                 }
             }
             Metric::ClusterMemberDiverged => self.read_divergence(readings),
             Metric::ClusterVerifyTimestampSeconds => {
-                if let Some(report) = self.verifier.report() {
+                if let Some(report) = Verifier::of(&self.server).report() {
                     readings.number(report.finished.0 as f64 / 1000.0);
                 }
             }
             Metric::QueueJobs => {
                 // The first of these metrics looks for all.
-                self.with_keyspaces(|all| self.statistics.queues.refresh(all));
+                self.with_keyspaces(|all| self.server.statistics.queues.refresh(all));
                 self.read_queues(readings, |queue| queue.waiting);
             }
             Metric::QueueJobsLeased => self.read_queues(readings, |queue| queue.leased),
@@ -274,7 +265,7 @@ impl MetricsSource for NodeMetrics {
             Metric::BlobFilesUnderReplicated => self.read_placement(readings, |scan| scan.under_replicated_count),
             Metric::BlobFilesUnavailable => self.read_placement(readings, |scan| scan.unavailable_count),
             Metric::ClusterReplicaMoves => {
-                if let Some(has_move) = self.placer.has_replica_move() {
+                if let Some(has_move) = Placer::of(&self.server).has_replica_move() {
                     readings.number(f64::from(u8::from(has_move)));
                 }
             }
@@ -282,7 +273,7 @@ impl MetricsSource for NodeMetrics {
             Metric::ClusterDiskBytes => self.read_disks(readings, |capacity_bytes, _| capacity_bytes),
             Metric::ClusterDiskFreeBytes => self.read_disks(readings, |_, free_bytes| free_bytes),
             Metric::ShardsSettled => {
-                if let Some(view) = self.shards.view() {
+                if let Some(view) = ShardManager::of(&self.server).view() {
                     readings.number(f64::from(u8::from(view.is_settled)));
                 }
             }
@@ -300,14 +291,7 @@ impl MetricsSource for NodeMetrics {
     }
 
     fn health(&self) -> Health {
-        if self.node.journal.is_full() {
-            return Health::NotReady("the journal's device has no space left: writes are refused".to_owned());
-        }
-        match &self.node.cluster {
-            Some(member) if !cluster::has_quorum(member) => Health::NoQuorum,
-            Some(member) if cluster::is_joining(member) => Health::Joining,
-            _ => Health::Ready,
-        }
+        self.server.readiness()
     }
 }
 

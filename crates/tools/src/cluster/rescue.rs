@@ -3,8 +3,9 @@
 use super::{failed, print};
 use config::exit::Exit;
 use config::shell_word;
-use service::cluster::shards::{offline, replica_dirs};
+use service::cluster::shards::offline;
 use service::data_dir;
+use service::layout::replica_dirs;
 use service::open::exit_of;
 use std::fmt::Write as _;
 use std::io::Write;
@@ -37,7 +38,7 @@ pub(super) fn advice(data_dir: &Path) -> String {
 /// Makes this node's replica of `shard`, or else each of its replicas other than that of shard 0, a group of one.
 pub(super) fn rescue_shards(data_dir: &Path, shard: Option<u32>, out: &mut dyn Write) -> Exit {
     let dir = shell_word(data_dir);
-    if let Some(reason) = service::cluster::exclusion(data_dir) {
+    if let Some(reason) = service::exclusion::exclusion(data_dir) {
         return failed(&format!("{dir}: {reason}"));
     }
     let mut replicas = replica_dirs(data_dir);

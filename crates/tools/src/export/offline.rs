@@ -10,8 +10,8 @@ use env::{Entropy, RealEntropy};
 use node::inspect;
 use service::backup::verify;
 use service::cluster::shards::offline::{self, Gap};
-use service::cluster::shards::replica_dirs;
 use service::data_dir;
+use service::layout::replica_dirs;
 use std::io;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
@@ -99,7 +99,7 @@ impl ChildServer {
         for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"LARDER_")) {
             command.env_remove(name);
         }
-        command.env(service::replica::OFFLINE_VARIABLE, "yes");
+        command.env(service::replica::row::OFFLINE_VARIABLE, "yes");
         // The users that are stored with the data may lack permissions, or be disabled.
         command.env("LARDER_USERS", format!("{USER} on >{password} ~* &* +@all"));
         command.env("LARDER_REQUIREPASS", &password).stdin(Stdio::null()).stdout(Stdio::null());

@@ -5,7 +5,8 @@
 
 use env::{DirLock, Disk, Entropy, RealEntropy};
 use node::cluster::files::COPIED_DIRS;
-use service::cluster::shards::{SHARDS_DIR, offline, replica_dirs};
+use service::cluster::shards::offline;
+use service::layout::{SHARDS_DIR, replica_dirs};
 use std::fs;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, symlink};

@@ -29,10 +29,8 @@ use keyspace::access::Frequency;
 use keyspace::{AccessClock, Begin, Kind, STRING_BYTES_MAX, Tx};
 use node::Node;
 use rdb::{Extras, Key, Object, Value};
-use service::clients::ClientRegistry;
-use service::host::ServerHost;
-use service::replica::translate::translated;
-use service::stats::statistics::Statistics;
+use service::migrate::translate::translated;
+use service::{Process, Server};
 use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,7 +56,7 @@ pub(super) struct Report {
 /// The visitor of the second pass, which writes the keys and commands of a source to a node.
 pub(super) struct Loader<'l> {
     node: &'l Arc<Node>,
-    host: ServerHost,
+    server: Arc<Server>,
     /// Reads spilled values that a command needs.
     runtime: tokio::runtime::Runtime,
     session: Session,
@@ -84,23 +82,21 @@ impl<'l> Loader<'l> {
     /// # Errors
     /// Existing data cannot be read back.
     pub(super) fn new(node: &'l Arc<Node>, settings: Arc<Settings>, found: &SourceFacts) -> Result<Self, Failure> {
-        let statistics = Arc::new(Statistics::new(&settings));
-        let clients = Arc::new(ClientRegistry::new());
         let keeps_expired = 0 < found.command_count;
         node.keyspace.set_keeps_expired(keeps_expired);
         let users = Users::new(table(), b"");
         let session = session(&users);
         let frequency = frequency(&settings);
-        let host = ServerHost::new(Arc::clone(node), settings, clients, statistics, users);
+        let server = Server::new(Process::new(settings, users, Arc::default(), None), Arc::clone(node));
         let refused = |name: &[u8], error: &commands::Error| {
             let (library, error) = (String::from_utf8_lossy(name), error.reply());
             tracing::warn!(%library, %error, "cannot load an existing function library; it is kept");
         };
-        commands::scripts::libraries::open(&node.keyspace, &node.journal, &host, refused)
+        commands::scripts::libraries::open(&node.keyspace, &node.journal, server.host(), refused)
             .map_err(|error| Failure::Target(format!("cannot read the function libraries: {error}")))?;
         Ok(Loader {
             node,
-            host,
+            server,
             runtime: tokio::runtime::Builder::new_current_thread()
                 .build()
                 .expect("a runtime needs no more than memory"),
@@ -283,7 +279,8 @@ impl<'l> Loader<'l> {
         loop {
             self.reply.clear();
             let Node { keyspace, journal, .. } = &**self.node;
-            let engine = Engine { table: table(), keyspace, journal, host: &self.host, observer: &self.refused };
+            let engine =
+                Engine { table: table(), keyspace, journal, host: self.server.host(), observer: &self.refused };
             let mut moment = self.node.moment();
             moment.clock.frequency = self.frequency;
             match run::run(engine, resolved, &mut self.session, args, &moment, &mut self.reply, &mut self.scratch) {
@@ -381,7 +378,7 @@ fn is_for_import(resolved: Resolved) -> bool {
 
 impl Visitor for Loader<'_> {
     fn file(&mut self) {
-        (self.db, self.db_beyond, self.session) = (0, None, session(&self.host.users));
+        (self.db, self.db_beyond, self.session) = (0, None, session(&self.server.process.users));
     }
 
     fn database(&mut self, number: u64) {

@@ -149,7 +149,7 @@ fn run(request: &ImportRequest, loaded: Loaded) -> Result<Summary, Failure> {
             settings.data_dir().display()
         )));
     }
-    if service::replica::follows_primary(&node) {
+    if service::replica::row::follows_primary(&node) {
         let dir = settings.data_dir();
         return Err(Failure::Refused(format!("{} is a replica: run REPLICAOF NO ONE first", dir.display())));
     }

@@ -13,7 +13,7 @@ use super::{Failure, hustdb_export};
 use commands::engine::run::resolve;
 use commands::groups::table;
 use rdb::{FileError, FileReader, Item, Key};
-use service::replica::translate::translated;
+use service::migrate::translate::translated;
 use std::fs::File;
 use std::io::{Read, Seek};
 use wire::args::Args;

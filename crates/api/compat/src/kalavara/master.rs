@@ -16,7 +16,7 @@ use api_http::problem::{refuse, unless_absent};
 use api_http::request::Method;
 use config::SettingId;
 use service::blob_io::blob_info::BlobInfo;
-use service::cluster::VolumeApi;
+use service::blob_io::volume::VolumeApi;
 use service::executor::CallError;
 use wire::value::Value;
 

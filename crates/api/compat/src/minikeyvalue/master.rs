@@ -9,7 +9,7 @@ use api_http::context::RequestContext;
 use api_http::incoming::Incoming;
 use api_http::problem::unless_absent;
 use api_http::request::Method;
-use service::cluster::VolumeApi;
+use service::blob_io::volume::VolumeApi;
 use service::executor::CallError;
 use wire::value::Value;
 

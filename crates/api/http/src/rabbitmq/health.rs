@@ -19,9 +19,9 @@ use commands::engine::shards::ShardView;
 use config::{Port, SettingId};
 use serde_json::{Value as Json, json};
 use service::Server;
-use service::cluster::shards::databases_in;
+use service::alarms::{self, Resource};
 use service::executor::may;
-use service::health::{self, Resource};
+use service::shards::databases::databases_in;
 use service::stats::process;
 use std::collections::BTreeSet;
 
@@ -56,7 +56,7 @@ pub fn nodes(ctx: &mut Context<'_>) -> Vec<Json> {
         Some(view) => view.members.iter().map(|member| (Some(member.id), !is_down(member))).collect(),
         None => vec![(None, true)],
     };
-    let alarms = health::alarms(server);
+    let alarms = alarms::alarms(server);
     let row = |(member, is_running): (Option<u64>, bool)| {
         let mut node = json!({
             "name": node_name(member),
@@ -98,7 +98,7 @@ fn failed_unless_empty(found: Vec<Json>, name: &str, reason: &str) -> Answer {
 
 /// Answers `aliveness-test` at the leader of a virtual host's shard: whether a message could be published now.
 pub fn aliveness(server: &Server) -> Answer {
-    failed_if(health::write_refusal(server))
+    failed_if(alarms::write_refusal(server))
 }
 
 /// Runs the check that these segments of the path name.
@@ -119,7 +119,8 @@ pub fn check(server: &Server, segments: &[&str]) -> Answer {
         }
         ["below-node-connection-limit"] => failed_if(no_room),
         ["ready-to-serve-clients"] => {
-            let has_listener = server.ports().iter().any(|(port, _)| matches!(port, Port::Amqp | Port::AmqpTls));
+            let has_listener =
+                server.process.ports().iter().any(|(port, _)| matches!(port, Port::Amqp | Port::AmqpTls));
             failed_if(no_quorum.or(no_room).or((!has_listener).then_some("No active listener")))
         }
         _ => Answer::missing(),
@@ -127,7 +128,7 @@ pub fn check(server: &Server, segments: &[&str]) -> Answer {
 }
 
 fn alarms(server: &Server, is_local: bool) -> Answer {
-    let wanted = health::alarms(server).into_iter().filter(|(member, _)| !is_local || *member == server.member());
+    let wanted = alarms::alarms(server).into_iter().filter(|(member, _)| !is_local || *member == server.member());
     let found: Vec<Json> =
         wanted.map(|(member, resource)| json!({"node": node_name(member), "resource": resource.name()})).collect();
     if found.is_empty() && !server.has_quorum() {
@@ -185,7 +186,8 @@ fn listeners(server: &Server) -> Vec<(Option<&'static str>, i64)> {
         Port::AmqpHttp => Some("http"),
         _ => None,
     };
-    let mut all: Vec<_> = server.ports().into_iter().map(|(port, number)| (name(port), i64::from(number))).collect();
+    let mut all: Vec<_> =
+        server.process.ports().into_iter().map(|(port, number)| (name(port), i64::from(number))).collect();
     let cluster_port = server.host().cluster().and_then(|view| Some(view.member(view.me)?.cluster_port));
     all.push((Some("clustering"), cluster_port.map_or(0, i64::from)));
     all.push((Some("http/prometheus"), server.settings.number(const { SettingId::of("admin-port") })));
@@ -234,7 +236,7 @@ fn certificate_expiration(server: &Server, count: &str, unit: &str) -> Answer {
     // TLS uses the system clock, not the server time.
     let now = server.host().wall_us() / 1_000_000;
     let until = now.saturating_add(count.max(0).saturating_mul(days * SECONDS_PER_DAY));
-    let expiring = server.tls.expiries().into_iter().filter(|(_, expiry)| *expiry <= until);
+    let expiring = server.process.tls.expiries().into_iter().filter(|(_, expiry)| *expiry <= until);
     let row = |(setting, expiry): (&str, i64)| {
         let time = jiff::Timestamp::from_second(expiry).unwrap_or(jiff::Timestamp::MAX).to_string();
         json!({"node": own_node(server), "setting": setting, "certfile_expires_on": [time]})

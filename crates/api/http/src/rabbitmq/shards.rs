@@ -16,9 +16,9 @@ use base::codec::put_bytes;
 use base::{DbId, Reader};
 use config::Port;
 use serde_json::{Value as Json, json};
-use service::cluster::shards::{Topic, databases_in};
 use service::executor::{BoxFuture, CallError, Executor};
 use service::protocol::{Accepted, Protocol};
+use service::shards::databases::{Topic, databases_in};
 use std::sync::Arc;
 use wire::http::HeadReader;
 

@@ -25,15 +25,13 @@
 //! - A chain that cannot be continued is left as it is. A new backup starts a new one.
 
 mod chunk;
-mod reader;
+pub(crate) mod markers;
+pub(crate) mod reader;
 pub mod restore;
 pub mod shards;
 pub mod sharing;
 pub mod verify;
-mod writer;
-
-pub use reader::{await_applied, position_of_backup};
-pub use writer::LogArchive;
+pub(crate) mod writer;
 
 use self::chunk::{Chunk, Head};
 use super::blob_archive::BLOBS_DIR;
@@ -111,9 +109,9 @@ impl Backup {
         Ok(backups)
     }
 
-    /// Whether the cluster has completed a split since. While a further one runs, this is false.
-    pub fn lacks_shards(&self, server: &crate::Server) -> bool {
-        server.shards().stable_numbers().is_some_and(|numbers| numbers.iter().any(|one| !self.shards.contains_key(one)))
+    /// Whether the cluster, which has these shards other than 0, has completed a split since. They are `None` during a split.
+    pub fn lacks_shards(&self, stable_numbers: Option<Vec<u32>>) -> bool {
+        stable_numbers.is_some_and(|numbers| numbers.iter().any(|one| !self.shards.contains_key(one)))
     }
 
     /// Whether it was known to lack data when it was written.

@@ -10,9 +10,9 @@ use super::stream_of;
 use crate::backup::blob_archive::Named;
 use crate::backup::checksum::Checksum;
 use crate::backup::error::{At, Error};
+use crate::cluster::view::await_applied;
 use env::{Disk, RealDisk};
 use journal::{HEADER_BYTES, Journal, Position, Record, SegmentId, record_bytes, segment_path};
-use node::cluster::Cluster;
 use node::manifest::Features;
 use node::{Node, blob_files};
 use replication::{Entry, EntryRecord, LogEnd};
@@ -23,15 +23,12 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 /// A chunk of a cluster ends after so many bytes or blob files. That of a single node has at most one segment.
 const CHUNK_BYTES_MAX: usize = 32 << 20;
 const CHUNK_FILES_MAX: usize = 1_000;
 /// The mark of a single node has the checksum of so many bytes.
 const CHECKED_BYTES_MAX: u32 = 4 << 10;
-/// How long a member waits until the end of its log is committed.
-const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn first_in(segment: SegmentId) -> Position {
     Position { segment, offset: HEADER_BYTES }
@@ -69,20 +66,6 @@ fn mark_at(dir: &Path, at: Position) -> Result<Mark, Error> {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof) => Err(gap()),
         read => read.at(&path).map(|()| Mark { position: at.to_raw(), check: Checksum::of(&bytes).crc }),
     }
-}
-
-/// Waits until this member has applied the log up to `index`. Returns the end of its log at that time.
-pub fn await_applied(cluster: &Cluster, index: u64) -> Option<LogEnd> {
-    let begun = Instant::now();
-    while begun.elapsed() < COMMIT_TIMEOUT {
-        let view = cluster.view()?;
-        if index <= view.applied {
-            return Some(view.last);
-        }
-        cluster.leader()?;
-        std::thread::sleep(Duration::from_millis(2));
-    }
-    None
 }
 
 /// The features that the node's batches may use.

@@ -19,7 +19,7 @@ use crate::backup::restore::{Expected, Restored, copy_backup, finish};
 use crate::backup::storage::Storage;
 use crate::backup::time::{Until, name_of};
 use crate::backup::{decode_manifest, read_manifest, write_atomically};
-use crate::cluster::shards::{dir_of, replica_dirs};
+use crate::layout::{dir_of, replica_dirs};
 use base::{BlobFileId, TimeMs};
 use node::OpenError;
 use node::manifest::{Features, MANIFEST_PATH, Manifest};

@@ -15,11 +15,12 @@ use crate::backup::error::{At, Error};
 use crate::backup::read_manifest;
 use crate::backup::storage::Storage;
 use crate::backup::time::Until;
-use crate::cluster::shards::{SHARDS_DIR, activates};
 use crate::data_dir;
+use crate::layout::SHARDS_DIR;
 use base::codec::{put_bytes, put_varint};
 use base::{Reader, Truncated};
 use replication::{LogEnd, MEMBERS_PATH, Members};
+use sharding::activates;
 use std::collections::BTreeMap;
 use std::path::Path;
 

@@ -7,13 +7,15 @@
 //! proves that it reaches the archive.
 
 use super::chunk::Head;
-use super::{Backup, LOG_DIR, stream_of};
+use super::markers::{describe, marked, marker_path};
+use super::stream_of;
 use crate::Server;
 use crate::backup::DRAFT;
 use crate::backup::error::Error;
 use crate::backup::file_list::LIST_PATH;
 use crate::backup::storage::Storage;
 use crate::backup::time::second_of;
+use crate::health::Monitor;
 use replication::MemberId;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -25,33 +27,6 @@ const STALL_TIME_MIN: Duration = Duration::from_secs(10);
 /// The leader recognizes this text in the reports of other members.
 const NO_LEADER_WRITES: &str = "the leader does not write to this archive";
 const ADVICE: &str = "give all members the same `archive`, in a bucket or on a shared file system";
-
-fn markers_dir() -> String {
-    format!("{LOG_DIR}/unshared")
-}
-
-fn marker_path(stream: u128, member: u64) -> String {
-    format!("{}/{stream:032x}.{member}", markers_dir())
-}
-
-/// The members that are known not to reach the archive.
-fn marked(storage: &Storage, stream: u128) -> Result<BTreeSet<u64>, Error> {
-    let prefix = format!("{stream:032x}.");
-    Ok(storage.list(&markers_dir())?.iter().filter_map(|name| name.strip_prefix(&prefix)?.parse().ok()).collect())
-}
-
-fn describe(members: &BTreeSet<u64>) -> String {
-    let numbers: Vec<String> = members.iter().map(u64::to_string).collect();
-    format!("the archive is not shared with member {}", numbers.join(" and member "))
-}
-
-/// Why the backups and the archive of the cluster that wrote `backup` may be in other places, too.
-pub fn problem(storage: &Storage, backup: &Backup) -> Result<Option<String>, Error> {
-    let members = backup.head.map(|head| marked(storage, head.stream)).transpose()?.unwrap_or_default();
-    let root = storage.root().display();
-    Ok((!members.is_empty())
-        .then(|| format!("{root}: {}, so later writes may be only on other disks", describe(&members))))
-}
 
 /// Whether the newest backup is still being written. The archive does not advance meanwhile.
 fn is_backup_running(storage: &Storage) -> Result<bool, Error> {
@@ -111,7 +86,7 @@ pub fn update_markers(server: &Server, storage: &Storage, leads: bool) -> Result
     if !leads {
         return Ok(());
     }
-    for (member, error) in server.server_host().health.archive_errors() {
+    for (member, error) in Monitor::of(server).archive_errors() {
         if error.starts_with(NO_LEADER_WRITES) && unshared.insert(member) {
             storage.replace(&marker_path(stream, member), Vec::new())?;
         }

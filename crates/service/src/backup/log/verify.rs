@@ -1,7 +1,8 @@
 //! The part of `larder check` that reads log archives: every chunk, every blob file, and the links between chunks.
 
+use super::Chain;
+use super::markers;
 use super::restore::Catalog;
-use super::{Chain, sharing};
 use crate::backup::blob_archive::{self, Named};
 use crate::backup::error::{At, Error};
 use crate::backup::staging::Staging;
@@ -14,7 +15,7 @@ impl Catalog<'_> {
     /// Verifies the log archives.
     pub fn check(&self, report: &mut Report) -> Result<(), Error> {
         if let Some(newest) = self.backups.last() {
-            report.problems.extend(sharing::problem(self.storage, newest)?);
+            report.problems.extend(markers::problem(self.storage, newest)?);
         }
         for chain in &self.chains {
             let dir = self.storage.locate(&chain.dir);

@@ -9,18 +9,20 @@
 //! Invariant: the node removes no segment and no blob file that the archive does not have.
 
 use super::chunk::{Chunk, Head};
-use super::reader::{EntryReader, await_applied, features_of, other_history, read_journal};
+use super::reader::{EntryReader, features_of, other_history, read_journal};
 use super::sharing::{self, Watch};
 use super::{Backup, Chain, POSITION_PATH, read_chunk, shards, stream_of};
 use crate::Server;
-use crate::backup::blob_archive::{Named, Retained, store_all};
+use crate::backup::archived_blobs::{Retained, store_all};
+use crate::backup::blob_archive::Named;
 use crate::backup::error::{At, Error};
 use crate::backup::jobs::{Archiving, archive_interval};
-use crate::backup::origin;
+use crate::backup::own_backups;
 use crate::backup::storage::Storage;
 use crate::backup::time::end_of;
 use crate::backup::write::{BUSY, Written, write_to};
-use crate::cluster::shards::dir_of;
+use crate::cluster::view::await_applied;
+use crate::layout::dir_of;
 use journal::Position;
 use std::path::PathBuf;
 use std::time::Instant;
@@ -243,7 +245,10 @@ impl<'s> LogArchive<'s> {
             }
         }
         // A copy of the cluster continues the same chain, and only its backups tell a restore of that.
-        if !requests.is_empty() || newest.lacks_shards(self.server) || origin::is_unknown_copy(self.server) {
+        if !requests.is_empty()
+            || newest.lacks_shards(self.server.shards().stable_numbers())
+            || own_backups::is_unknown_copy(self.server)
+        {
             match self.write_base() {
                 // The next round sees whether that backup is enough.
                 Err(Error::Refused(why)) if why.starts_with(BUSY) => return Ok(()),

@@ -10,13 +10,10 @@
 //! Invariant: the endpoint and the credentials come from the settings or from the `AWS_*` variables that are named here.
 //! The library always gets both, so it never asks an instance metadata service.
 
-mod check;
+pub(crate) mod check;
 mod http;
-mod retry;
+pub(crate) mod retry;
 pub mod upload;
-
-pub use check::check;
-pub use retry::Observer;
 
 use self::retry::{Failure, Retries};
 use super::checksum::{Checksum, Extent, Summer};

@@ -9,7 +9,8 @@
 //! Invariant: the first node stops reading from its client while [`WINDOW_BYTES`] are not credited. So the leader can always
 //! read on to a frame that it waits for, in bounded memory.
 
-use crate::socket::{READ_BYTES, Stream, poll_read_into};
+use crate::socket::Stream;
+use crate::socket::stream::{READ_BYTES, poll_read_into};
 use std::io;
 use std::ops::Range;
 use std::pin::Pin;
@@ -61,12 +62,12 @@ impl Kind {
 }
 
 /// The error for a frame that is malformed or unexpected.
-pub(super) fn invalid() -> io::Error {
+pub(crate) fn invalid() -> io::Error {
     io::ErrorKind::InvalidData.into()
 }
 
 /// Appends `bytes:u32 content`.
-pub(super) fn put_part(out: &mut Vec<u8>, part: &[u8]) {
+pub(crate) fn put_part(out: &mut Vec<u8>, part: &[u8]) {
     out.extend((part.len() as u32).to_be_bytes());
     out.extend_from_slice(part);
 }

@@ -3,11 +3,13 @@
 //! Invariant: a frame is handled only after all replies before it have been written to the client. So SHUTDOWN loses none of
 //! them, and replies stay in order when the connection is handed back.
 
-use super::call::{Answer, Call};
+use super::SILENCE_MAX;
 use super::link::{DATA_BYTES_MAX, Kind, Link, WINDOW_BYTES, invalid};
-use super::{ForwardedClient, SILENCE_MAX};
 use crate::executor::Executor;
-use crate::socket::{End, READ_BYTES, Received, Socket, Stall, Stream};
+use crate::forwarding::call::{Answer, Call};
+use crate::forwarding::client::ForwardedClient;
+use crate::socket::stream::READ_BYTES;
+use crate::socket::{End, Received, Socket, Stall, Stream};
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};

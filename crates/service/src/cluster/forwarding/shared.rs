@@ -2,8 +2,12 @@
 
 use super::super::coordinator::Coordinator;
 use super::super::handshake::{Credentials, Purpose};
-use super::{ForwardedClient, ForwardedStream, Upstream, dial_member, serve_client};
-use crate::socket::{Multiplexer, Stream};
+use super::stream::ForwardedStream;
+use super::{Upstream, serve_client};
+use crate::cluster::coordinator::dial_member;
+use crate::forwarding::client::ForwardedClient;
+use crate::socket::Stream;
+use crate::socket::multiplex::Multiplexer;
 use config::Port;
 use node::cluster::Cluster;
 use replication::MemberId;

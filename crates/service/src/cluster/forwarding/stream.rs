@@ -6,8 +6,6 @@
 //!
 //! Invariant: every byte of the client is either processed here or handed back, never both.
 
-use super::ForwardedClient;
-use super::call::{Answer, Call};
 use super::link::{DATA_BYTES_MAX, KEPT_BYTES_MAX, Kind, Link, WINDOW_BYTES, invalid};
 use crate::socket::Stream;
 use std::collections::VecDeque;
@@ -50,27 +48,27 @@ impl ForwardedStream {
     }
 
     /// Sends the client's state with the next reply or read.
-    pub(crate) fn report(&mut self, state: &ForwardedClient) {
-        self.link.queue(Kind::State, &state.to_payload());
+    pub(crate) fn report(&mut self, state: &[u8]) {
+        self.link.queue(Kind::State, state);
     }
 
-    /// Has the first node run a command. Returns `None` if it declines, because the command needs the leader.
-    pub(crate) async fn call(&mut self, call: &Call<'_>) -> io::Result<Option<Answer>> {
-        self.link.queue(Kind::Call, &call.encode());
+    /// Has the first node run a command. Returns its encoded answer.
+    pub(crate) async fn call(&mut self, call: &[u8]) -> io::Result<&[u8]> {
+        self.link.queue(Kind::Call, call);
         self.await_frame(Kind::Answer).await?;
-        Answer::decode(self.link.payload()).await
+        Ok(self.link.payload())
     }
 
     /// Returns the connection to the first node. `input` was read but not processed. `state` adds the session to all input.
     pub(super) async fn hand_back(
         &mut self,
         input: &mut Vec<u8>,
-        state: impl FnOnce(&[u8]) -> ForwardedClient,
+        state: impl FnOnce(&[u8]) -> Vec<u8>,
     ) -> io::Result<()> {
         self.link.queue(Kind::Stop, &[]);
         self.await_frame(Kind::Stopped).await?;
         input.extend(self.input.drain(..));
-        self.link.queue(Kind::HandBack, &state(input).to_payload());
+        self.link.queue(Kind::HandBack, &state(input));
         poll_fn(|ctx| self.link.poll_send(ctx)).await
     }
 

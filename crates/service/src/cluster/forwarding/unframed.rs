@@ -14,7 +14,7 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
 /// Copies bytes in both directions, until the client or the leader disconnects. `replaced` is ready when another node leads.
-pub(super) async fn relay(replaced: impl Future<Output = ()>, socket: &mut Socket, upstream: Stream) {
+pub(crate) async fn relay(replaced: impl Future<Output = ()>, socket: &mut Socket, upstream: Stream) {
     let Socket { stream, client, .. } = socket;
     let killed = poll_fn(|ctx| if client.is_aborted(ctx) { Poll::Ready(()) } else { Poll::Pending });
     let activity = Activity::default();

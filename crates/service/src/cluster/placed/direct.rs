@@ -14,19 +14,21 @@
 //! - The leader authenticates the user, checks the permissions and looks up the name for every request. Nothing is cached.
 //! - A member serves a blob only if it has all of its files, because a pin protects only the files of its own member.
 
+use super::Placer;
 use super::message::{numbers, put_ids, read_ids, read_message, read_numbers};
 use crate::Server;
-use crate::blob_io::Pins;
 use crate::blob_io::blob_info::BlobInfo;
 use crate::blob_io::upload::run_blocking;
+use crate::blob_io::volume::{MemberVolume, VolumeApi};
 use crate::cluster::address::Address;
 use crate::cluster::coordinator::Coordinator;
 use crate::cluster::copy::with_stall_timeout;
-use crate::cluster::pieces::{DIRECT, DONE, send_request};
+use crate::cluster::pieces::{DIRECT, DONE, PiecePools, send_request};
 use crate::executor::{Executor, may};
 use crate::socket::Stream;
 use base::codec::put_bytes;
 use base::{BlobFileId, Reader, Truncated};
+use blobs::Pins;
 use commands::Session;
 use config::SettingId;
 use replication::MemberId;
@@ -43,71 +45,45 @@ const OPEN: u8 = 2;
 /// Longest wait for a member's reply.
 const REPLY_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// The API whose volume ports are wanted. The numbers are sent between nodes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum VolumeApi {
-    /// `kalavara-volume-port`.
-    Kalavara = 1,
-    /// `minikeyvalue-volume-ports`.
-    Minikeyvalue = 2,
-}
-
-/// The volume ports of a member.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MemberVolume {
-    /// The member's host, as it is written in a URL.
-    pub host: String,
-    /// Never empty.
-    pub ports: Vec<u16>,
-}
-
-/// Direct reads on a member that stores only its share of the blob files.
-#[derive(Clone, Copy)]
-pub struct DirectReads<'s>(&'s Server);
-
-impl Server {
-    /// Returns `None` on a single node, and if every member stores every file.
-    pub fn direct_reads(&self) -> Option<DirectReads<'_>> {
-        self.node.blobs.store.is_placed().then_some(DirectReads(self))
-    }
-}
-
-impl DirectReads<'_> {
-    /// Chooses a random member that has all files of a blob, and a volume port. Only the leader finds one.
-    pub async fn find_volume(self, api: VolumeApi, blob: &BlobInfo) -> Option<MemberVolume> {
-        let (coordinator, ids) = (self.0.placer.coordinator().ok()?, ids_of(blob));
-        let mut likely = self.0.placer.placed()?.layout.likely_holders(*ids.first()?);
-        let first = coordinator.node.random() as usize % likely.len().max(1);
-        likely.rotate_left(first);
-        let mut request = vec![VOLUME, api as u8];
-        put_ids(&mut request, &ids);
-        for member in likely.into_iter().map(MemberId) {
-            let Some(reply) = call(&coordinator, member, &request).await else { continue };
-            let ports = read_numbers(&mut Reader::new(&reply)).ok()?;
-            let ports = ports.into_iter().map(|port| u16::try_from(port).ok()).collect::<Option<_>>()?;
-            let Address { host, .. } = coordinator.cluster().members().get(member)?.address.parse().ok()?;
-            if !host.is_empty() {
-                return Some(MemberVolume { host: if host.contains(':') { format!("[{host}]") } else { host }, ports });
-            }
+/// Chooses a random member that has all files of a blob, and a volume port. Only the leader finds one.
+pub(super) async fn find_volume(placer: &Placer, api: VolumeApi, blob: &BlobInfo) -> Option<MemberVolume> {
+    let (coordinator, ids) = (placer.coordinator().ok()?, ids_of(blob));
+    let mut likely = placer.placed()?.layout.likely_holders(*ids.first()?);
+    let first = coordinator.node.random() as usize % likely.len().max(1);
+    likely.rotate_left(first);
+    let mut request = vec![VOLUME, api as u8];
+    put_ids(&mut request, &ids);
+    for member in likely.into_iter().map(MemberId) {
+        let Some(reply) = call(&coordinator, member, &request).await else { continue };
+        let ports = read_numbers(&mut Reader::new(&reply)).ok()?;
+        let ports = ports.into_iter().map(|port| u16::try_from(port).ok()).collect::<Option<_>>()?;
+        let Address { host, .. } = coordinator.cluster().members().get(member)?.address.parse().ok()?;
+        if !host.is_empty() {
+            return Some(MemberVolume { host: if host.contains(':') { format!("[{host}]") } else { host }, ports });
         }
-        None
     }
+    None
+}
 
-    /// Has the leader run BLOB OPEN as the user with this name and password, or as an anonymous client, and pins the files.
-    ///
-    /// Returns `None` if the leader refuses or does not answer, if the blob is small, or if this member lacks a file.
-    pub async fn open(self, credentials: Option<[&[u8]; 2]>, bucket: &[u8], name: &[u8]) -> Option<(BlobInfo, Pins)> {
-        let coordinator = self.0.placer.coordinator().ok()?;
-        let mut request = vec![OPEN];
-        for field in [bucket, name].into_iter().chain(credentials.into_iter().flatten()) {
-            put_bytes(&mut request, field);
-        }
-        let reply = call(&coordinator, coordinator.cluster().leader()?, &request).await?;
-        let Ok(Decoded::Value { value, .. }) = Value::decode(&reply) else { return None };
-        let blob = (7 <= value.elements().len()).then(|| BlobInfo::of(&value))?;
-        let pins = Pins::local(self.0.node.blobs.store.pin(ids_of(&blob)));
-        has_all(self.0, ids_of(&blob)).await.then_some((blob, pins))
+/// Has the leader run BLOB OPEN as the user with this name and password, or as an anonymous client, and pins the files.
+///
+/// Returns `None` if the leader refuses or does not answer, if the blob is small, or if this member lacks a file.
+pub(super) async fn open(
+    placer: &Placer,
+    credentials: Option<[&[u8]; 2]>,
+    bucket: &[u8],
+    name: &[u8],
+) -> Option<(BlobInfo, Pins)> {
+    let coordinator = placer.coordinator().ok()?;
+    let mut request = vec![OPEN];
+    for field in [bucket, name].into_iter().chain(credentials.into_iter().flatten()) {
+        put_bytes(&mut request, field);
     }
+    let reply = call(&coordinator, coordinator.cluster().leader()?, &request).await?;
+    let Ok(Decoded::Value { value, .. }) = Value::decode(&reply) else { return None };
+    let blob = (7 <= value.elements().len()).then(|| BlobInfo::of(&value))?;
+    let pins = coordinator.node.blobs.store.pin(ids_of(&blob));
+    has_all(&coordinator.server, ids_of(&blob)).await.then_some((blob, pins))
 }
 
 fn ids_of(blob: &BlobInfo) -> Vec<BlobFileId> {
@@ -133,7 +109,7 @@ async fn call(coordinator: &Coordinator, id: MemberId, request: &[u8]) -> Option
         let sent = send_request(coordinator, &member, &framed(DIRECT, request)).await;
         let (mut stream, _) = sent.ok().filter(|(_, status)| *status == DONE)?;
         let reply = read_message(&mut stream).await.ok()?;
-        coordinator.piece_pools.put_back(id, stream);
+        PiecePools::of(&coordinator.server).put_back(id, stream);
         Some(reply)
     };
     tokio::time::timeout(REPLY_TIME_MAX, exchange).await.ok().flatten().filter(|reply| !reply.is_empty())

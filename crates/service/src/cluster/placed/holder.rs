@@ -1,5 +1,6 @@
 //! Answers the requests about this member's files (`message`).
 
+use super::Placer;
 use super::message::{NodeStat, Request, call_each, numbers, put_ids, read_message, read_numbers};
 use crate::blob_io::random_id;
 use crate::blob_io::upload::run_blocking;
@@ -98,7 +99,8 @@ fn answer_locally(coordinator: &Coordinator, request: Request) -> io::Result<Vec
         },
         Request::Hold { token, seconds } => {
             let until = Instant::now() + Duration::from_secs(seconds.min(HOLD_SECONDS_MAX));
-            coordinator.server.placer.holds.lock().entry(token).or_insert_with(|| (store.hold(), until)).1 = until;
+            Placer::of(&coordinator.server).holds.lock().entry(token).or_insert_with(|| (store.hold(), until)).1 =
+                until;
             Ok(numbers([coordinator.cluster().view().ok_or(io::ErrorKind::Interrupted)?.last.index]))
         }
         Request::Fetch { .. } | Request::Trim { .. } => unreachable!("`answer` handles these"),
@@ -140,7 +142,7 @@ async fn fetch(coordinator: &Arc<Coordinator>, id: BlobFileId, sources: &[NodeId
         return Ok(());
     }
     // Concurrent syncs of small files delay those of the journal. A large file or a slow source must not block the others.
-    let _turn = tokio::time::timeout(TURN_WAIT_MAX, coordinator.server.placer.fetching.lock()).await;
+    let _turn = tokio::time::timeout(TURN_WAIT_MAX, Placer::of(&coordinator.server).fetching.lock()).await;
     let mut last = io::Error::other("no member has the file");
     for source in sources.iter().filter_map(|source| members.get(MemberId(*source))) {
         match pieces::fetch_from(coordinator, source, id).await {

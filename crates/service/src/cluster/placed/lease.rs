@@ -20,6 +20,7 @@ use crate::Server;
 use crate::blob_io::random_id;
 use crate::blob_io::upload::run_blocking;
 use crate::cluster::coordinator::Coordinator;
+use crate::cluster::rpc;
 use base::codec::put_bytes;
 use base::{BlobFileId, Reader, Truncated};
 use blobs::{ReadError, Unnamed};
@@ -74,7 +75,9 @@ fn not_connected() -> io::Error {
 async fn ask(server: &Server, node: NodeId, kind: Kind, token: BlobFileId, fields: &[u8]) -> io::Result<Vec<u8>> {
     let time_max = if kind == Kind::Link { LINK_TIME_MAX } else { REPLY_TIME_MAX };
     let cluster = server.node.cluster.as_ref().ok_or_else(not_connected)?;
-    let asked = timeout(time_max, server.shards().ask_lessor(node, [&[kind as u8][..], &token.0, fields].concat()));
+    let coordinator = Placer::of(server).coordinator()?;
+    let asked =
+        timeout(time_max, coordinator.ask(node, rpc::Kind::Lease, [&[kind as u8][..], &token.0, fields].concat()));
     let reply = tokio::select! {
         biased;
         reply = asked => reply.ok().and_then(Result::ok).ok_or_else(not_connected)?,
@@ -126,7 +129,7 @@ impl Lease {
         if reply.is_empty() {
             return Ok(None);
         }
-        let mut known = self.coordinator.server.placer.leases.layout.lock();
+        let mut known = Placer::of(&self.coordinator.server).leases.layout.lock();
         let last = known.as_ref().map(|(layout, _)| layout);
         let layout = lessor::read_layout(&mut Reader::new(&reply), last).map_err(|_| not_connected())?;
         Ok(Some(known.insert((layout, Instant::now())).0.clone()))
@@ -134,7 +137,7 @@ impl Lease {
 
     /// The layout as the leader sees it now.
     pub(super) async fn layout(&self) -> io::Result<Layout> {
-        let known = self.coordinator.server.placer.leases.layout.lock().clone();
+        let known = Placer::of(&self.coordinator.server).leases.layout.lock().clone();
         match known.filter(|(_, at)| at.elapsed() < LAYOUT_AGE_MAX) {
             Some((layout, _)) => Ok(layout),
             None => self.ask_for_layout(Kind::Hold, &id_list(&[])).await?.ok_or_else(not_connected),

@@ -84,7 +84,7 @@ impl Grants {
 }
 
 pub(super) fn catalog_version(server: &Server) -> u64 {
-    commands::acl::catalog::version(&server.server_host().committed_rows())
+    commands::acl::catalog::version(&server.committed_rows())
 }
 
 /// A digest of what must be the same on two members, so that they treat a blob request in the same way.
@@ -144,7 +144,7 @@ pub(in crate::cluster) async fn answer(coordinator: &Arc<Coordinator>, request: 
     let (number, token) = (reader.u8()?, BlobFileId(reader.array()?));
     let kind = [Describe, Hold, Reserve, Link, Offer, Release].into_iter().find(|kind| *kind as u8 == number);
     let (server, store) = (&coordinator.server, &coordinator.node.blobs.store);
-    let grants = &server.placer.grants;
+    let grants = &Placer::of(server).grants;
     let result = match kind.ok_or(Truncated)? {
         Release => {
             let (granted, is_in_place) = (grants.0.lock().remove(&token), reader.u8()? == 1);
@@ -187,18 +187,18 @@ async fn layout(coordinator: &Coordinator) -> io::Result<Vec<u8>> {
     if !coordinator.node.blobs.store.is_placed() {
         return Ok(Vec::new());
     }
-    Ok(encode_layout(&coordinator.server.placer.await_placed(coordinator).await?.layout))
+    Ok(encode_layout(&Placer::of(&coordinator.server).await_placed(coordinator).await?.layout))
 }
 
 async fn reserve(coordinator: &Coordinator, token: BlobFileId, id: BlobFileId, bytes: u64) -> io::Result<Vec<u8>> {
     let (server, store, layout) = (&coordinator.server, &coordinator.node.blobs.store, layout(coordinator).await?);
-    server.placer.ensure_room(bytes)?;
+    Placer::of(server).ensure_room(bytes)?;
     let file = store.reserve(id);
     // After the era was read: a node stops serving before its era ends.
     if server.must_forward() {
         return Err(refusal());
     }
-    server.placer.grants.renew(token, |granted| {
+    Placer::of(server).grants.renew(token, |granted| {
         // A copy that arrived after the file's deletion would stay.
         (granted.reserved, granted.pins) = (Some(id), Some(store.pin(vec![id])));
         granted.files.insert(id, file);
@@ -218,14 +218,14 @@ async fn link(server: &Arc<Server>, token: BlobFileId, source: BlobFileId) -> io
     if server.must_forward() {
         return Err(refusal());
     }
-    server.placer.grants.renew(token, |granted| drop(granted.files.insert(copy.id(), copy)));
+    Placer::of(server).grants.renew(token, |granted| drop(granted.files.insert(copy.id(), copy)));
     Ok(reply)
 }
 
 async fn offer(server: &Server, id: &[u8], listed: &[(BlobFileId, BlobFileId, u64, u64)]) -> io::Result<Vec<u8>> {
     let offered = {
         // Locked until the files are offered, so that the end of their lease finds them.
-        let mut all = server.placer.grants.0.lock();
+        let mut all = Placer::of(server).grants.0.lock();
         let take = |(token, file, bytes, crc64): &(BlobFileId, BlobFileId, u64, u64)| {
             let granted = all.get_mut(token)?;
             granted.offer = Some(id.to_vec());
@@ -244,7 +244,7 @@ async fn offer(server: &Server, id: &[u8], listed: &[(BlobFileId, BlobFileId, u6
 }
 
 async fn end(coordinator: &Coordinator, leases: Vec<Granted>, is_in_place: bool) {
-    let (node, placer): (_, &Placer) = (&coordinator.node, &coordinator.server.placer);
+    let (node, placer): (_, &Placer) = (&coordinator.node, Placer::of(&coordinator.server));
     for Granted { pins, files, reserved, offer, .. } in leases {
         let unused = offer.as_ref().and_then(|offer| node.blobs.uploads.take(offer));
         if offer.is_some() && unused.is_none() && !is_in_place && node.blobs.store.is_placed() {
@@ -261,7 +261,7 @@ async fn end(coordinator: &Coordinator, leases: Vec<Granted>, is_in_place: bool)
 pub(super) async fn expire(coordinator: &Coordinator) {
     let now = Instant::now();
     let expired: Vec<Granted> = {
-        let mut all = coordinator.server.placer.grants.0.lock();
+        let mut all = Placer::of(&coordinator.server).grants.0.lock();
         all.extract_if(.., |_, granted| granted.until < now).map(|(_, granted)| granted).collect()
     };
     end(coordinator, expired, false).await;

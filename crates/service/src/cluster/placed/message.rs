@@ -9,7 +9,7 @@
 
 use super::holder;
 use crate::cluster::coordinator::Coordinator;
-use crate::cluster::pieces::{DONE, PLACED, send_request};
+use crate::cluster::pieces::{DONE, PLACED, PiecePools, send_request};
 use crate::socket::Stream;
 use base::codec::{put_bytes, put_varint};
 use base::{BlobFileId, Reader, Truncated};
@@ -132,13 +132,13 @@ impl Request {
 
 /// What a member reports about itself. Later releases may add fields at the end.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct NodeStat {
+pub(crate) struct NodeStat {
     /// Its seed on the ring. `None` if it stores every file.
     pub(super) seed: Option<u64>,
-    pub(super) weight: u32,
-    pub(super) zone: String,
-    pub(super) capacity_bytes: u64,
-    pub(super) free_bytes: u64,
+    pub(crate) weight: u32,
+    pub(crate) zone: String,
+    pub(crate) capacity_bytes: u64,
+    pub(crate) free_bytes: u64,
     /// What it may still store, given `blob-free-min`.
     pub(super) room_bytes: u64,
     /// Changes when it may have lost files: at a restart, and when it finds damage.
@@ -198,7 +198,7 @@ async fn exchange(coordinator: &Arc<Coordinator>, node: NodeId, request: Request
         return Err(io::ErrorKind::ConnectionRefused.into());
     }
     let (has_failed, reply) = (stream.read_u8().await? != 0, read_message(&mut stream).await?);
-    coordinator.piece_pools.put_back(member.id, stream);
+    PiecePools::of(&coordinator.server).put_back(member.id, stream);
     if has_failed { Err(io::Error::other(String::from_utf8_lossy(&reply).into_owned())) } else { Ok(reply) }
 }
 
@@ -212,7 +212,7 @@ pub(super) async fn call<T>(
     let reply = tokio::time::timeout(request.time_max(), exchange(coordinator, node, request)).await;
     let reply = reply.unwrap_or_else(|_| {
         // Its idle connections may lead nowhere, too.
-        coordinator.piece_pools.forget(MemberId(node));
+        PiecePools::of(&coordinator.server).forget(MemberId(node));
         Err(io::ErrorKind::TimedOut.into())
     });
     let decoded =

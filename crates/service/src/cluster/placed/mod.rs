@@ -15,7 +15,6 @@
 //! | `scan` | the leader finds misplaced, missing and orphaned files |
 //! | `moves` | the leader has files copied, trimmed and deleted |
 //! | `drain` | empties a member before its removal |
-//! | `report` | CLUSTER BLOBS |
 //!
 //! # Invariants
 //! - A file is *deleted* only if it will never have a name again: its removal is committed, its upload was abandoned, or a
@@ -24,26 +23,21 @@
 
 pub(super) mod direct;
 mod drain;
-mod holder;
-mod lease;
+pub(crate) mod holder;
+pub(crate) mod lease;
 pub(super) mod lessor;
 mod message;
-mod monitor;
+pub(crate) mod monitor;
 mod moves;
-mod remote;
-mod report;
+pub(crate) mod progress;
+pub(crate) mod remote;
+mod remote_blobs;
 mod scan;
-mod upload;
+pub(crate) mod upload;
 
-pub(super) use drain::drain;
-pub(super) use holder::serve;
-pub(crate) use lease::{Lease, may_serve};
-pub(crate) use remote::{RemoteFiles, RemotePiece};
-pub(crate) use report::Progress;
-pub(super) use upload::PlacedCopies;
-
+use self::progress::Progress;
 use super::coordinator::Coordinator;
-use super::replicas::Replicas;
+use crate::Server;
 use base::BlobFileId;
 use blobs::Held;
 use config::{SettingId, Settings};
@@ -66,13 +60,13 @@ const THROTTLE_CREDIT: Duration = Duration::from_millis(20);
 const THROTTLE_STEP_MAX: Duration = Duration::from_millis(200);
 
 /// The members as the leader last saw them.
-struct Topology {
+pub(crate) struct Topology {
     /// Grows with each change after which files may belong elsewhere.
-    generation: u64,
+    pub(crate) generation: u64,
     epoch: LeaderEpoch,
-    layout: Layout,
+    pub(crate) layout: Layout,
     /// The last answer of each member that has answered this leader.
-    stats: BTreeMap<NodeId, NodeStat>,
+    pub(crate) stats: BTreeMap<NodeId, NodeStat>,
     /// Whether members store only their share. Otherwise `layout` has an empty ring.
     is_placed: bool,
 }
@@ -82,12 +76,12 @@ struct Topology {
 pub(crate) struct Placer {
     coordinator: OnceLock<Weak<Coordinator>>,
     /// `None` unless this node leads.
-    topology: watch::Sender<Option<Arc<Topology>>>,
-    progress: Mutex<Progress>,
+    pub(crate) topology: watch::Sender<Option<Arc<Topology>>>,
+    pub(crate) progress: Mutex<Progress>,
     /// Members whose removal is awaited, and until when that request counts.
-    leaving: Mutex<BTreeMap<NodeId, Instant>>,
+    pub(crate) leaving: Mutex<BTreeMap<NodeId, Instant>>,
     /// New files that may not be where they belong.
-    suspects: Mutex<BTreeSet<BlobFileId>>,
+    pub(crate) suspects: Mutex<BTreeSet<BlobFileId>>,
     /// Members that cannot list some of their files, with the first byte of these. They count as silent until they can.
     unlistable: Mutex<BTreeMap<NodeId, u8>>,
     rescan: Notify,
@@ -101,12 +95,11 @@ pub(crate) struct Placer {
     grants: lessor::Grants,
     /// When `move-rate` allows the next bytes.
     next_move: Mutex<Option<Instant>>,
-    pub(super) replicas: Replicas,
 }
 
 /// Starts the tasks of a member.
 pub(super) fn start(coordinator: &Arc<Coordinator>) {
-    let _ = coordinator.server.placer.coordinator.set(Arc::downgrade(coordinator)); // A server joins one cluster.
+    let _ = Placer::of(&coordinator.server).coordinator.set(Arc::downgrade(coordinator)); // A server joins one cluster.
     tokio::spawn(monitor::run(Arc::clone(coordinator)));
     tokio::spawn(scan::run(Arc::clone(coordinator)));
     tokio::spawn(moves::delete_obsolete(Arc::clone(coordinator)));
@@ -125,12 +118,17 @@ fn needs_placement(copies: usize, members: &Members) -> bool {
 }
 
 impl Placer {
-    fn coordinator(&self) -> io::Result<Arc<Coordinator>> {
+    /// The one of this process.
+    pub(crate) fn of(server: &Server) -> &Arc<Placer> {
+        server.process.extension(Placer::default)
+    }
+
+    pub(crate) fn coordinator(&self) -> io::Result<Arc<Coordinator>> {
         self.coordinator.get().and_then(Weak::upgrade).ok_or_else(|| io::ErrorKind::NotConnected.into())
     }
 
     /// The topology, if this node leads a cluster whose members store only their share.
-    fn placed(&self) -> Option<Arc<Topology>> {
+    pub(crate) fn placed(&self) -> Option<Arc<Topology>> {
         self.topology.borrow().clone().filter(|topology| topology.is_placed)
     }
 

@@ -2,10 +2,12 @@
 //!
 //! It also starts placement: once there are more members than copies or a member without keys, or if any member already stores only its share.
 
+use super::Placer;
 use super::Topology;
 use super::message::{NodeStat, Request, call};
 use crate::blob_io::upload::run_blocking;
 use crate::cluster::coordinator::Coordinator;
+use crate::cluster::replicas::Replicas;
 use crate::cluster::view::is_heard;
 use config::SettingId;
 use gossip::DEAD_AFTER;
@@ -51,7 +53,7 @@ struct Observed {
 }
 
 pub(super) async fn run(coordinator: Arc<Coordinator>) {
-    let (node, placer) = (&coordinator.node, &coordinator.server.placer);
+    let (node, placer) = (&coordinator.node, Placer::of(&coordinator.server));
     let mut generation = 0;
     loop {
         let epoch = node.leader_epoch();
@@ -141,7 +143,7 @@ fn note_stored(coordinator: &Coordinator, observed: &mut BTreeMap<NodeId, Observ
             status.member.role != Role::Storage
                 && stored < view.last.index
                 && is_heard(coordinator.cluster(), status.member.id)
-                && !coordinator.server.placer.replicas.is_copying_to(status.member.id)
+                && !Replicas::of(&coordinator.server).is_copying_to(status.member.id)
         };
         if stored != member.stored.0 || !status.is_some_and(is_waiting) {
             member.stored = (stored, now);
@@ -151,7 +153,7 @@ fn note_stored(coordinator: &Coordinator, observed: &mut BTreeMap<NodeId, Observ
 
 async fn poll(coordinator: &Arc<Coordinator>, node: NodeId, enters: bool) -> io::Result<NodeStat> {
     let stat = call(coordinator, node, Request::Stat { enters }, NodeStat::decode).await?;
-    let unlistable = &coordinator.server.placer.unlistable;
+    let unlistable = &Placer::of(&coordinator.server).unlistable;
     let first = unlistable.lock().get(&node).copied();
     if let Some(first) = first {
         call(coordinator, node, Request::List { first }, |_| Ok(())).await?;
@@ -162,7 +164,7 @@ async fn poll(coordinator: &Arc<Coordinator>, node: NodeId, enters: bool) -> io:
 
 /// A voter to take over, if this leader has no room for the uploads that pass through its disk, but the cluster has.
 fn successor_with_room(coordinator: &Coordinator) -> Option<MemberId> {
-    let (cluster, topology) = (coordinator.cluster(), coordinator.server.placer.placed()?);
+    let (cluster, topology) = (coordinator.cluster(), Placer::of(&coordinator.server).placed()?);
     let (layout, me) = (&topology.layout, cluster.me());
     if !layout.is_up(me.0) || layout.has_room(me.0, 0) || !layout.accepts(0) {
         return None;
@@ -173,7 +175,7 @@ fn successor_with_room(coordinator: &Coordinator) -> Option<MemberId> {
 }
 
 /// `usize::MAX` means a copy on every member.
-pub(super) async fn configured_copies(coordinator: &Coordinator) -> usize {
+pub(crate) async fn configured_copies(coordinator: &Coordinator) -> usize {
     let node = Arc::clone(&coordinator.node);
     match run_blocking(move || node.keyspace.blob_copies()).await {
         None => COPIES_DEFAULT,
@@ -203,7 +205,7 @@ fn publish(
     copies: usize,
     generation: &mut u64,
 ) {
-    let (placer, is_placed) = (&coordinator.server.placer, coordinator.node.blobs.store.is_placed());
+    let (placer, is_placed) = (Placer::of(&coordinator.server), coordinator.node.blobs.store.is_placed());
     let last = placer.topology.borrow().clone();
     let is_ready = |member: &Observed| {
         member.is_known && member.stat.as_ref().is_none_or(|stat| stat.seed.is_some() || !is_placed)

@@ -2,6 +2,7 @@
 //!
 //! The bytes go directly from a holder to the new member.
 
+use super::Placer;
 use super::message::{Request, call, call_each, read_numbers};
 use crate::cluster::coordinator::Coordinator;
 use crate::cluster::tasks::Results;
@@ -61,7 +62,7 @@ pub(super) async fn relocate(
     ids: &[BlobFileId],
     mut done: impl FnMut(usize, Moved),
 ) -> io::Result<()> {
-    let deleting = coordinator.server.placer.deleting.lock().await;
+    let deleting = Placer::of(&coordinator.server).deleting.lock().await;
     let _pins = coordinator.node.blobs.store.pin(ids.to_vec());
     drop(deleting);
     for (index, (bytes, holders)) in locate(coordinator, layout, ids).await?.into_iter().enumerate() {
@@ -81,7 +82,7 @@ async fn relocate_one(
     moved: &mut Moved,
 ) -> io::Result<()> {
     // A member may have filled up since the layout was made. Plan for what it can take now.
-    let current = coordinator.server.placer.placed();
+    let current = Placer::of(&coordinator.server).placed();
     let layout = current.as_ref().map_or(layout, |topology| &topology.layout);
     let plan = layout.plan(id, moved.bytes, &moved.holders);
     for &target in &plan.additions {
@@ -116,7 +117,7 @@ async fn copy_to(coordinator: &Arc<Coordinator>, id: BlobFileId, target: NodeId,
 /// Has all members delete the files that have lost their name. Those that miss this are cleaned by the next scan. Also ends
 /// the holds of backups, and expired leases.
 pub(super) async fn delete_obsolete(coordinator: Arc<Coordinator>) {
-    let (store, placer) = (&coordinator.node.blobs.store, &coordinator.server.placer);
+    let (store, placer) = (&coordinator.node.blobs.store, Placer::of(&coordinator.server));
     loop {
         placer.holds.lock().retain(|_, (_, until)| Instant::now() < *until);
         super::lessor::expire(&coordinator).await;
@@ -141,7 +142,7 @@ pub(super) async fn delete_obsolete(coordinator: Arc<Coordinator>) {
 
 /// Moves new files that did not get all their copies, or got them in the wrong place. Failures are left to a scan.
 pub(super) async fn check_suspects(coordinator: Arc<Coordinator>) {
-    let (store, placer) = (&coordinator.node.blobs.store, &coordinator.server.placer);
+    let (store, placer) = (&coordinator.node.blobs.store, Placer::of(&coordinator.server));
     loop {
         tokio::time::sleep(SUSPECT_INTERVAL).await;
         let Some(topology) = placer.placed() else {

@@ -147,7 +147,7 @@ impl RemotePiece {
         Err(match failure {
             None => {
                 // Unless the blob has just been deleted, the file is lost.
-                self.coordinator.server.placer.rescan.notify_one();
+                Placer::of(&self.coordinator.server).rescan.notify_one();
                 ReadError::Absent(self.id)
             }
             Some(error) => io::Error::new(io::ErrorKind::NotConnected, error).into(),
@@ -229,7 +229,7 @@ impl RemoteFiles {
 
     /// Prepares to read a file.
     pub(crate) fn open(&self, id: BlobFileId) -> io::Result<RemotePiece> {
-        self.coordinator.server.placer.remote(id)
+        Placer::of(&self.coordinator.server).remote(id)
     }
 }
 

@@ -9,7 +9,7 @@
 
 use super::message::{Request, call_each, read_ids};
 use super::moves::{BATCH_SIZE, Moved, locate, relocate};
-use super::report::{Phase, Progress};
+use super::progress::{Phase, Progress};
 use super::{Placer, Topology};
 use crate::blob_io::upload::run_blocking;
 use crate::cluster::blob_check::named_files;
@@ -65,7 +65,7 @@ impl Placer {
 }
 
 pub(super) async fn run(coordinator: Arc<Coordinator>) {
-    let (placer, logged) = (&coordinator.server.placer, RepeatFilter::default());
+    let (placer, logged) = (Placer::of(&coordinator.server), RepeatFilter::default());
     let mut topologies = placer.topology.subscribe();
     loop {
         drop(topologies.wait_for(|topology| topology.as_ref().is_some_and(|topology| topology.is_placed)).await);
@@ -79,7 +79,7 @@ pub(super) async fn run(coordinator: Arc<Coordinator>) {
 
 /// Scans again and again. Never returns.
 async fn keep_balanced(coordinator: &Arc<Coordinator>, topology: &Arc<Topology>, logged: &RepeatFilter) {
-    let (placer, mut pause) = (&coordinator.server.placer, RETRY_INTERVAL_MIN);
+    let (placer, mut pause) = (Placer::of(&coordinator.server), RETRY_INTERVAL_MIN);
     loop {
         let begun = Instant::now();
         placer.progress.lock().phase = Phase::Scanning;
@@ -114,7 +114,7 @@ fn interrupted() -> io::Error {
 
 async fn scan(coordinator: &Arc<Coordinator>, topology: &Topology) -> io::Result<Findings> {
     let (layout, mut findings) = (&topology.layout, Findings::default());
-    coordinator.server.placer.progress.lock().is_outdated = false;
+    Placer::of(&coordinator.server).progress.lock().is_outdated = false;
     let mut next = Some(0);
     while let Some(first) = next {
         let mut named = named_files(coordinator, first..=u8::MAX).await.ok_or_else(interrupted)?;
@@ -124,7 +124,8 @@ async fn scan(coordinator: &Arc<Coordinator>, topology: &Topology) -> io::Result
             for (node, ids) in
                 call_each(coordinator, layout.reachable(), &Request::List { first }, read_ids).results().await
             {
-                let ids = ids.inspect_err(|_| _ = coordinator.server.placer.unlistable.lock().insert(node, first))?;
+                let ids =
+                    ids.inspect_err(|_| _ = Placer::of(&coordinator.server).unlistable.lock().insert(node, first))?;
                 listed.extend(ids.into_iter().map(|id| (id, node)));
             }
             let start = named.files.partition_point(|id| id.0[0] < first);
@@ -206,7 +207,7 @@ async fn resolve_doubts(
     let mut orphans = BTreeSet::from_iter(node.blobs.store.not_uploaded(nameless.keys().copied().collect()));
     let uploads: Vec<(BlobFileId, bool)> = nameless.extract_if(.., |id, _| !orphans.contains(id)).collect();
     findings.progress.undrained_count += uploads.iter().filter(|(_, is_on_leaving)| *is_on_leaving).count() as u64;
-    coordinator.server.placer.suspect(uploads.into_iter().map(|(id, _)| id));
+    Placer::of(&coordinator.server).suspect(uploads.into_iter().map(|(id, _)| id));
     if orphans.is_empty() && findings.unfound.is_empty() {
         return Ok(());
     }
@@ -246,7 +247,7 @@ async fn resolve_doubts(
 /// Publishes the findings and moves the files, those with the fewest copies first. Returns false if more are left.
 async fn move_all(coordinator: &Arc<Coordinator>, topology: &Arc<Topology>, findings: Findings) -> io::Result<bool> {
     let Findings { mut progress, mut work, is_partial, .. } = findings;
-    let placer = &coordinator.server.placer;
+    let placer = Placer::of(&coordinator.server);
     let (files, under_replicated, unavailable) =
         (work.len(), progress.under_replicated_count, progress.unavailable_count);
     let has_unavailable = {
@@ -288,7 +289,7 @@ async fn move_batch(coordinator: Arc<Coordinator>, topology: Arc<Topology>, batc
     let (layout, mut failure) = (&topology.layout, None);
     let ids: Vec<BlobFileId> = batch.iter().map(|work| work.id).collect();
     let note = |index: usize, moved: Moved| {
-        let (work, mut progress) = (&batch[index], coordinator.server.placer.progress.lock());
+        let (work, mut progress) = (&batch[index], Placer::of(&coordinator.server).progress.lock());
         let is_repaired = moved.holders.is_empty() || !layout.is_under_replicated(&moved.holders);
         progress.under_replicated_count -= u64::from(work.holder_count < layout.wanted_copies() && is_repaired);
         progress.undrained_count +=

@@ -65,7 +65,7 @@ fn ensure_room(layout: &Layout, bytes: u64) -> io::Result<()> {
 
 impl PlacedCopies {
     pub(in crate::cluster) fn begin(outgoing: Arc<OutgoingPiece>) -> PlacedCopies {
-        let layout = outgoing.coordinator.server.placer.known_layout();
+        let layout = Placer::of(&outgoing.coordinator.server).known_layout();
         let mut copies = PlacedCopies { outgoing, asked: BTreeSet::new(), sent: JoinSet::new() };
         if let Some(layout) = layout {
             copies.send(&layout.upload_targets(copies.outgoing.id, 0, &[], 0));
@@ -91,7 +91,7 @@ impl PlacedCopies {
 
     async fn settled(mut self) -> io::Result<()> {
         let coordinator = Arc::clone(&self.outgoing.coordinator);
-        let (placer, me) = (&coordinator.server.placer, coordinator.cluster().me().0);
+        let (placer, me) = (Placer::of(&coordinator.server), coordinator.cluster().me().0);
         let (id, bytes) = (self.outgoing.id, self.outgoing.written.borrow().0);
         let (mut holders, mut failed, mut extra_count) = (Vec::new(), Vec::new(), 0);
         let (begun, mut next_hedge) = (Instant::now(), Instant::now() + HEDGE_AFTER);
@@ -131,7 +131,7 @@ impl PlacedCopies {
         let pins = outgoing.coordinator.node.blobs.store.pin(vec![outgoing.id]);
         tokio::spawn(async move {
             holders.extend(sent.results().await.into_iter().filter(|(_, is_stored)| *is_stored).map(|(node, _)| node));
-            let placer = &outgoing.coordinator.server.placer;
+            let placer = Placer::of(&outgoing.coordinator.server);
             let is_in_place =
                 placer.known_layout().map(|layout| super::moves::is_in_place(&layout, outgoing.id, bytes, &holders));
             match (&outgoing.lease, is_in_place) {

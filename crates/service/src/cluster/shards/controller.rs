@@ -5,14 +5,18 @@
 use super::super::coordinator::Coordinator;
 use super::super::repeats::RepeatFilter;
 use super::super::replicas::shard_copies;
-use super::{ShardMap, node_of, requests};
+use super::ShardManager;
+use super::requests;
 use crate::Server;
 use crate::catalog::Failure;
+use crate::cluster::placed::Placer;
 use commands::acl::catalog::version;
 use node::manifest::Features;
 use parking_lot::Mutex;
 use placement::NodeId;
+use sharding::ShardMap;
 use sharding::controller::{Controller, Effect, Input, Task};
+use sharding::node_of;
 use sharding::reports::Plan;
 use sharding::steps::Progress;
 use std::sync::Arc;
@@ -34,7 +38,7 @@ struct Runner {
 
 /// Commits a change of the map, and sends it to the other nodes. The error is a reply.
 pub(super) async fn edit_map(server: &Arc<Server>, edit: impl FnOnce(&mut ShardMap)) -> Result<(), String> {
-    match server.server_host().commit_rows(|rows| Ok(ShardMap::changes(rows, edit))).await {
+    match server.commit_rows(|rows| Ok(ShardMap::changes(rows, edit))).await {
         Ok((rows, _)) => {
             let server = Arc::clone(server);
             // Nodes that miss it get it with the next check of the catalog.
@@ -51,15 +55,13 @@ pub(super) async fn run(coordinator: Arc<Coordinator>) {
     let runner = Runner { coordinator, controller: Arc::default(), logged: Arc::default() };
     let (server, cluster) = (&runner.coordinator.server, runner.coordinator.cluster());
     loop {
-        let leads = cluster.serves()
-            && server.node.features.is_enabled(Features::SHARDS)
-            && server.server_host().follows_catalog();
+        let leads = cluster.serves() && server.node.features.is_enabled(Features::SHARDS) && server.follows_catalog();
         if leads {
             requests::apply_setting(server).await;
         }
         let plan = if leads && !server.shards().map().is_empty() { runner.turn().await } else { None };
         let is_busy = plan.as_ref().is_some_and(|plan| !plan.is_settled);
-        *server.shards().plan.lock() = plan;
+        *ShardManager::of(server).plan.lock() = plan;
         sleep(if is_busy { TICK } else { IDLE_TICK }).await;
     }
 }
@@ -71,7 +73,7 @@ impl Runner {
         for task in tasks {
             if !matches!(task, Task::BeginSplits { .. }) {
                 tokio::spawn(self.clone().finish(task));
-            } else if !self.coordinator.server.shards().pins.pauses_splits() {
+            } else if !ShardManager::of(&self.coordinator.server).pins.pauses_splits() {
                 self.clone().finish(task).await;
             }
         }
@@ -81,13 +83,13 @@ impl Runner {
     fn decide(&self) -> (Vec<Task>, Option<Plan>) {
         let server = &self.coordinator.server;
         // Read before the map, so that the map is at least as new.
-        let version = version(&server.server_host().committed_rows());
+        let version = version(&server.committed_rows());
         let (map, members) = (server.shards().map(), self.coordinator.cluster().members());
         let nodes: Vec<NodeId> = members.list().iter().map(|member| member.id.0).collect();
-        let layout = server.placer.replica_layout().map(|(_, layout)| layout);
-        let staying_count = nodes.iter().filter(|node| !server.placer.is_leaving(**node)).count();
+        let layout = Placer::of(server).replica_layout().map(|(_, layout)| layout);
+        let staying_count = nodes.iter().filter(|node| !Placer::of(server).is_leaving(**node)).count();
         let voter_count = shard_copies(&server.settings).min(staying_count);
-        let received = server.shards().reports.read();
+        let received = ShardManager::of(server).reports.read();
         self.controller.lock().turn(&Input {
             now: received.now(),
             map: &map,
@@ -105,7 +107,7 @@ impl Runner {
         let mut next = Some(first);
         while let Some(task) = next {
             let progress = self.carry_out(&task).await;
-            let now = self.coordinator.server.shards().reports.read().now();
+            let now = ShardManager::of(&self.coordinator.server).reports.read().now();
             next = self.controller.lock().complete(task, progress, now);
         }
     }
@@ -118,7 +120,7 @@ impl Runner {
             tracing::info!(shard = decision.group, "{decision}");
         }
         let progress = match task.effect() {
-            Effect::Step(shard, step) => server.shards().take_step(shard, &step).await,
+            Effect::Step(shard, step) => ShardManager::of(server).take_step(shard, &step).await,
             Effect::Edit(edit) => edit_map(server, edit).await.map_or_else(Progress::Open, |()| Progress::Done),
         };
         match task {
@@ -143,13 +145,13 @@ impl Runner {
 /// # Errors
 /// An error reply. The request must be repeated within a minute for the replicas to keep moving.
 pub(in crate::cluster) async fn drain(server: &Server, node: NodeId) -> Result<(), String> {
-    let (shards, begun) = (server.shards(), Instant::now());
+    let (shards, begun) = (ShardManager::of(server), Instant::now());
     loop {
         let map = shards.map();
         if map.is_empty() {
             return Ok(());
         }
-        server.placer.mark_leaving(node);
+        Placer::of(server).mark_leaving(node);
         let may_have = |shard: &u32| {
             let reports = shards.reports.read();
             reports

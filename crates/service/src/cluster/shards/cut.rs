@@ -11,16 +11,16 @@
 //!
 //! Deliberately not here: the leader's side (`pins.rs`), and the layout of a backup (`backup/shards.rs`).
 
-use super::Shards;
-use super::link::Kind;
+use super::ShardManager;
 use super::pins::{Ask, IDLE_TIME_MAX};
-use super::reports::put_numbers;
 use crate::Server;
-use crate::backup::await_applied;
+use crate::cluster::rpc::Kind;
+use crate::cluster::view::await_applied;
 use base::{Reader, Truncated};
 use futures_util::future::join_all;
 use keyspace::Share;
 use placement::NodeId;
+use sharding::reports::put_numbers;
 use std::io::{self, Write};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
@@ -37,7 +37,7 @@ const ANSWER_TIME_MAX: Duration = Duration::from_secs(20);
 /// The way to the pin of one shard.
 #[derive(Clone)]
 struct Route {
-    shards: Arc<Shards>,
+    shards: Arc<ShardManager>,
     runtime: Handle,
     node: NodeId,
     token: u64,
@@ -72,7 +72,7 @@ fn wait<T: Send + 'static>(runtime: &Handle, work: impl Future<Output = T> + Sen
 }
 
 impl Route {
-    fn to(shards: &Arc<Shards>, shard: u32) -> io::Result<Route> {
+    fn to(shards: &Arc<ShardManager>, shard: u32) -> io::Result<Route> {
         let node = shards.leader_of(shard).ok_or_else(|| failure(shard, "it has no leader"))?;
         let runtime = shards.coordinator()?.runtime.clone();
         Ok(Route { shards: Arc::clone(shards), runtime, node, token: shards.next_token(), shard })
@@ -154,7 +154,7 @@ fn ask_all(pinned: &[PinnedShard], ask: Ask) -> io::Result<Vec<Vec<u8>>> {
 }
 
 /// Fails while a split runs.
-fn survey(shards: &Arc<Shards>) -> io::Result<Survey> {
+fn survey(shards: &Arc<ShardManager>) -> io::Result<Survey> {
     let route = Route::to(shards, 0)?;
     let answer = wait(&route.runtime, route.clone().ask(Ask::Survey, 0, 0))??;
     let read = |reader: &mut Reader<'_>| -> Result<(Survey, u64), Truncated> {
@@ -175,7 +175,7 @@ fn splitting() -> io::Error {
 }
 
 fn attempt<T>(server: &Server, pin_main: &impl Fn() -> io::Result<T>) -> io::Result<(T, Vec<PinnedShard>)> {
-    let shards = server.shards();
+    let shards = ShardManager::of(server);
     let expected = survey(shards)?.shards;
     let pinned = expected.iter().map(|(shard, _)| Route::to(shards, *shard).map(PinnedShard::new));
     let mut pinned = pinned.collect::<io::Result<Vec<_>>>()?;
@@ -197,7 +197,7 @@ fn attempt<T>(server: &Server, pin_main: &impl Fn() -> io::Result<T>) -> io::Res
 
 /// Pins the files of shard 0 on its leader, for a storage member. Returns when their log is committed. Blocks.
 pub(crate) fn pin_main_remotely(server: &Server) -> io::Result<PinnedShard> {
-    let mut pinned = PinnedShard::new(Route::to(server.shards(), 0)?);
+    let mut pinned = PinnedShard::new(Route::to(ShardManager::of(server), 0)?);
     let route = pinned.route.clone();
     let ask = |ask| wait(&route.runtime, route.clone().ask(ask, 0, 0))?;
     pinned.read_pin(&mut Reader::new(&ask(Ask::Pin)?)).map_err(|_| route.malformed())?;
@@ -209,7 +209,7 @@ pub(crate) fn pin_main_remotely(server: &Server) -> io::Result<PinnedShard> {
 /// # Errors
 /// A shard has no leader, or a split takes too long. The error names the shard.
 pub(crate) fn cut<T>(server: &Server, pin_main: impl Fn() -> io::Result<T>) -> io::Result<(T, Vec<PinnedShard>)> {
-    let (shards, begun) = (server.shards(), Instant::now());
+    let (shards, begun) = (ShardManager::of(server), Instant::now());
     let is_whole = server.node.has_keys() && server.node.keyspace.share() == Share::WHOLE;
     if is_whole && !shards.is_sharded() && shards.map().pending.is_empty() {
         return Ok((pin_main()?, Vec::new()));

@@ -7,8 +7,9 @@
 //!
 //! Deliberately not here: replicas that cannot run any more ([`Replica::retire`]).
 
+use super::ShardManager;
 use super::replica::Replica;
-use super::reports::Membership;
+use sharding::reports::Membership;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -53,7 +54,7 @@ impl Replica {
     /// Whether there are other voters, and all of them are reported.
     fn other_voters_run(&self) -> bool {
         let members = Membership::of(&self.cluster().members());
-        let reports = self.server.shards().reports.read();
+        let reports = ShardManager::of(&self.server).reports.read();
         let mut others = members.list.iter().filter(|(member, votes)| *votes && *member != self.member()).peekable();
         others.peek().is_some() && others.all(|(member, _)| reports.replica(self.shard, *member).is_some())
     }

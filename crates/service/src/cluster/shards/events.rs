@@ -8,8 +8,9 @@
 //! Invariants: nothing is relayed before it is committed. The messages of one shard keep their order. If one is lost, all keys
 //! are invalidated.
 
-use super::link::Kind;
+use super::ShardManager;
 use crate::Server;
+use crate::cluster::rpc::Kind;
 use base::codec::{put_bytes, put_varint};
 use base::{Reader, Truncated};
 use commands::messages::channels::{ChannelKind, each_message};
@@ -114,7 +115,7 @@ pub(super) fn start_relay(server: &Arc<Server>) -> AbortHandle {
 
 /// Returns whether the leader of shard 0 has received the messages.
 async fn send(server: &Server, bytes: Vec<u8>) -> bool {
-    let shards = server.shards();
+    let shards = ShardManager::of(server);
     let Some(leader) = shards.leader_of(0) else { return false };
     matches!(timeout(SEND_TIME_MAX, shards.ask(leader, Kind::Events, bytes)).await, Ok(Ok(answer)) if answer == [1])
 }
@@ -131,7 +132,7 @@ pub(super) fn invalidate_all(server: &Server) {
 }
 
 /// Takes relayed messages. The answer says whether this node still leads shard 0; if not, the new leader's clients have missed them.
-pub(super) fn receive(server: &Server, bytes: &[u8]) -> Result<Vec<u8>, Truncated> {
+pub(crate) fn receive(server: &Server, bytes: &[u8]) -> Result<Vec<u8>, Truncated> {
     deliver(server, bytes).map(|()| vec![u8::from(!server.must_forward())])
 }
 

@@ -1,15 +1,13 @@
-//! Keys and memory over several shards, for INFO, MEMORY and the metrics.
+//! The keys of several shards, for INFO, MEMORY and the metrics.
 //!
 //! Invariant: a command never locks the partitions of another replica than its own, because two transactions could then wait for
 //! each other. The keys of other shards are taken from their leaders' reports, which are about half a second old.
 
-use super::Shards;
-use super::reports::Sizes;
+use super::ShardManager;
 use base::{DB_COUNT, DbId};
 use keyspace::stats::{DbStats, KeyspaceStats};
 use node::Node;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use sharding::reports::Sizes;
 use std::time::Duration;
 
 fn add(sum: &mut DbStats, part: &DbStats) {
@@ -44,30 +42,7 @@ pub(super) fn measure(node: &Node) -> Option<Sizes> {
     Some(Sizes { used_bytes: node.memory_used_bytes().0, dbs })
 }
 
-impl Shards {
-    /// `own`, then the other replicas of this node.
-    pub(crate) fn local_nodes(&self, own: &Arc<Node>) -> Vec<Arc<Node>> {
-        let main = self.main().map(|main| Arc::clone(&main.node));
-        let others = main.into_iter().chain(self.replicas().into_iter().map(|replica| Arc::clone(replica.node())));
-        [Arc::clone(own)].into_iter().chain(others.filter(|node| !Arc::ptr_eq(node, own))).collect()
-    }
-
-    /// The memory of all replicas of this node, and its peak. The replica `own` uses `own_bytes`.
-    pub(crate) fn memory_bytes(&self, own: &Arc<Node>, own_bytes: u64) -> (u64, u64) {
-        let used = own_bytes + self.local_nodes(own)[1..].iter().map(|node| node.memory_used_bytes().0).sum::<u64>();
-        let peak = used.max(own.memory_used_bytes().1);
-        (used, peak.max(self.peak_bytes.fetch_max(peak, Ordering::Relaxed)))
-    }
-
-    /// The sizes of the journal segments of all replicas of this node.
-    pub(crate) fn segment_sizes(&self, own: &Arc<Node>) -> Vec<u64> {
-        let mut sizes = Vec::new();
-        for node in self.local_nodes(own) {
-            sizes.extend(node.journal.segments().iter().map(|segment| segment.bytes));
-        }
-        sizes
-    }
-
+impl ShardManager {
     /// What the replicas of this node hold of each database. `figures` are those of the shard `own`.
     pub(crate) fn held_databases(&self, own: u32, figures: &KeyspaceStats) -> [DbStats; DB_COUNT] {
         let has_replica = |shard: &u32| self.server_of(*shard).is_some_and(|server| server.node.has_keys());
@@ -99,23 +74,5 @@ impl Shards {
             }
             (sum, missing)
         })
-    }
-
-    /// Moves the counts of a replica to shard 0, so that the counters of the node do not fall when the replica leaves.
-    pub(super) fn collect_counters(&self, replica: &Node, main: &Node) {
-        let (source, target) = (&replica.counters, &main.counters);
-        for (source, target) in [
-            (&source.expired, &self.expired_count),
-            (&source.evicted, &target.evicted),
-            (&source.spilled, &target.spilled),
-            (&source.fetched, &target.fetched),
-        ] {
-            target.fetch_add(source.swap(0, Ordering::Relaxed), Ordering::Relaxed);
-        }
-    }
-
-    /// The keys that have expired in this node's replicas of other shards than 0.
-    pub(crate) fn expired_count(&self) -> u64 {
-        self.expired_count.load(Ordering::Relaxed)
     }
 }

@@ -4,10 +4,10 @@
 //!
 //! Invariant: a replica of an earlier era, or one that a rescued catalog does not know, is never deleted.
 
-use super::replica::RETIRED_PATH;
-use super::supervisor::{member_in, replica_dirs};
-use crate::backup::{Error, read_manifest};
+use crate::backup::error::Error;
+use crate::backup::read_manifest;
 use crate::data_dir;
+use crate::layout::{RETIRED_PATH, member_in, replica_dirs};
 use base::slot::SLOT_COUNT;
 use base::{DB_COUNT, DbId};
 use env::{Entropy, RealEntropy};
@@ -77,11 +77,11 @@ pub fn gaps(dir: &Path) -> Result<Vec<Gap>, Error> {
 }
 
 /// Why the directory of a replica cannot be used alone.
-pub(in crate::cluster) const NOT_A_NODE: &str =
+pub(crate) const NOT_A_NODE: &str =
     "this is the replica of one shard, and has only a part of the data; name the directory that contains `shards`";
 
 /// Whether `dir` is the replica of a shard other than 0.
-pub(in crate::cluster) fn is_replica(dir: &Path) -> bool {
+pub(crate) fn is_replica(dir: &Path) -> bool {
     member_in(dir).is_some_and(|member| member.0 >> NODE_BITS != 0)
 }
 
@@ -122,7 +122,7 @@ fn write(dir: &Path, name: &str, bytes: &[u8]) -> Result<(), OpenError> {
 /// # Errors
 /// The directory is in use, damaged, or cannot be written. After a crash in the middle, call it again.
 pub fn rescue(dir: &Path, shard: u32, node: NodeId) -> Result<(), OpenError> {
-    super::super::copy::settle_incoming(dir)?;
+    crate::incoming::settle_incoming(dir)?;
     let _lock = data_dir::lock(dir)?;
     let file = |name| dir.join(name).display().to_string();
     let failed = |op, name, source| OpenError::Io { op, file: file(name), source };

@@ -9,10 +9,10 @@
 //! Invariant: a hold ends after [`HOLD_TIME_MAX`], and a pin after [`IDLE_TIME_MAX`], whatever becomes of the other node.
 
 use super::super::coordinator::Coordinator;
-use super::reports::put_numbers;
-use super::supervisor::dir_of;
-use crate::backup::await_applied;
+use super::ShardManager;
 use crate::blob_io::upload::run_blocking;
+use crate::cluster::view::await_applied;
+use crate::layout::dir_of;
 use base::codec::{put_bytes, put_varint};
 use base::{Reader, Truncated};
 use env::{Disk, ReadMode, RealDisk};
@@ -22,6 +22,7 @@ use node::cluster::LeaderEpoch;
 use node::cluster::files::CopiedFile;
 use parking_lot::Mutex;
 use replication::Members;
+use sharding::reports::put_numbers;
 use std::collections::HashMap;
 use std::io;
 use std::path::Path;
@@ -93,12 +94,12 @@ fn deposed() -> io::Error {
 }
 
 /// Answers a request.
-pub(super) async fn answer(coordinator: &Arc<Coordinator>, body: &[u8]) -> Result<Vec<u8>, Truncated> {
+pub(crate) async fn answer(coordinator: &Arc<Coordinator>, body: &[u8]) -> Result<Vec<u8>, Truncated> {
     let mut reader = Reader::new(body);
     let (kind, key) = (reader.varint()?, (reader.varint()?, reader.varint()? as u32));
     let (file, offset) = (reader.varint()? as usize, reader.varint()?);
     let asks = [Ask::Survey, Ask::Pin, Ask::Release, Ask::Read, Ask::Renew, Ask::Unpin];
-    let pins = &coordinator.server.shards().pins.pins;
+    let pins = &ShardManager::of(&coordinator.server).pins.pins;
     let found = pins.lock().get(&key).cloned();
     let result = match (asks.into_iter().find(|ask| *ask as u64 == kind).ok_or(Truncated)?, found) {
         (Ask::Survey, _) => survey(coordinator).await,
@@ -120,7 +121,7 @@ pub(super) async fn answer(coordinator: &Arc<Coordinator>, body: &[u8]) -> Resul
 }
 
 async fn survey(coordinator: &Arc<Coordinator>) -> io::Result<Vec<u8>> {
-    let (shards, cluster) = (coordinator.server.shards(), coordinator.cluster());
+    let (shards, cluster) = (ShardManager::of(&coordinator.server), coordinator.cluster());
     *shards.pins.paused_until.lock() = Some(Instant::now() + PAUSE_TIME);
     if !cluster.serves() || cluster.confirm_leadership().await.is_err() {
         return Err(deposed());
@@ -147,7 +148,7 @@ fn open_files(node: &Node, dir: &Path) -> io::Result<Vec<CopiedFile>> {
 }
 
 async fn pin(coordinator: &Coordinator, key: (u64, u32)) -> io::Result<Vec<u8>> {
-    let shards = Arc::clone(coordinator.server.shards());
+    let shards = Arc::clone(ShardManager::of(&coordinator.server));
     let node = Arc::clone(&shards.server_of(key.1).ok_or_else(deposed)?.node);
     let cluster = node.cluster.as_ref().ok_or_else(deposed)?;
     let dir = if key.1 == 0 { coordinator.data_dir.clone() } else { dir_of(&coordinator.data_dir, key.1) };

@@ -5,16 +5,19 @@
 //! ```
 
 use super::super::coordinator::Coordinator;
-use super::super::forwarding::dial_member;
 use super::super::handshake::Purpose;
 use super::super::peers::{Dial, Peers};
+use super::super::port;
 use super::super::retirement::MemberFiles;
-use super::super::{copy, port, replacement};
+use super::ShardManager;
 use super::damage::Damage;
-use super::supervisor::replica_dirs;
-use super::{events, node_of, snapshot};
+use super::events;
+use super::snapshot;
 use crate::Server;
-use crate::host::ServerHost;
+use crate::cluster::coordinator::dial_member;
+use crate::cluster::retirement;
+use crate::incoming;
+use crate::layout::{RETIRED_PATH, replica_dirs};
 use crate::live_settings::memory_limit;
 use crate::open::options;
 use crate::socket::Stream;
@@ -24,6 +27,7 @@ use node::cluster::{Cluster, ClusterHooks};
 use node::{MemoryPolicy, Node, Options, Running, ShardOptions};
 use parking_lot::Mutex;
 use replication::{Frame, LogEnd, LogFault, Member, MemberId, Members};
+use sharding::node_of;
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -32,9 +36,6 @@ use std::sync::{Arc, Weak};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
-
-/// A file that marks a replica whose data cannot be trusted. It says why.
-pub(super) const RETIRED_PATH: &str = "RETIRED";
 
 /// An open replica.
 pub(crate) struct Replica {
@@ -53,7 +54,7 @@ pub(crate) struct Replica {
 
 /// Marks a directory as retired if `error` is damage that other replicas can make up for. Returns whether it did.
 pub(super) fn retire_if_replaceable(dir: &Path, error: &(dyn std::error::Error + 'static)) -> bool {
-    replacement::is_damage(error)
+    retirement::is_damage(error)
         && MemberFiles::read(dir).is_none_or(|files| !files.is_sole_voter())
         && std::fs::write(dir.join(RETIRED_PATH), error.to_string()).is_ok()
 }
@@ -107,7 +108,7 @@ pub(super) async fn dial_replica(
 /// Passes frames to a replica, until the other node disconnects or the replica is closed.
 pub(in crate::cluster) async fn receive_frames(coordinator: &Coordinator, mut stream: Stream) -> io::Result<()> {
     let (shard, member) = (stream.read_u32().await?, MemberId(stream.read_u64().await?));
-    let replica = coordinator.server.shards().replica(shard).filter(|replica| replica.member() == member);
+    let replica = ShardManager::of(&coordinator.server).replica(shard).filter(|replica| replica.member() == member);
     let Some(replica) = replica.as_ref().map(Arc::downgrade) else { return Ok(()) };
     port::receive_frames(stream, |frame| {
         let open = replica.upgrade().filter(|replica| !replica.is_closed.load(Ordering::Acquire));
@@ -121,7 +122,7 @@ impl Replica {
     pub(super) fn open(coordinator: &Arc<Coordinator>, shard: u32, dir: PathBuf) -> io::Result<Arc<Replica>> {
         let _span = tracing::info_span!("shard", shard).entered();
         let _runtime = coordinator.runtime.enter();
-        copy::install(&dir)?;
+        incoming::install(&dir)?;
         // The marker says that blob files may be missing, but only shard 0 has any.
         crate::backup::remove_if_exists(&dir.join(blobs::LACKS_ANY_PATH)).map_err(io::Error::other)?;
         let node = Arc::new(open_node(coordinator, &dir, None)?);
@@ -131,10 +132,9 @@ impl Replica {
             // Until its archiver knows what the archive has.
             node.keep_segments_from(journal::SegmentId::FIRST);
         }
-        let host = ServerHost::for_shard(main.server_host(), Arc::clone(&node), shard);
-        let server = Arc::new(Server::new(host, Arc::clone(&main.tls), main.cluster_credentials().cloned()));
+        let server = Server::for_shard(main, Arc::clone(&node), shard);
         server.serve_removed_keys();
-        if let Some(register) = main.shards().register.get() {
+        if let Some(register) = ShardManager::of(main).register.get() {
             register(&server);
         }
         let replica = Arc::new(Replica {

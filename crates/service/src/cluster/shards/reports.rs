@@ -2,15 +2,13 @@
 //!
 //! Deliberately not here: their contents, and what follows from them ([`sharding::reports`]).
 
-pub(super) use sharding::reports::{Lead, Membership, ReplicaReport, Report, Sizes, put_numbers};
-
-use super::link::Kind;
-use super::{Shards, events};
+use super::{ShardManager, events};
 use crate::Server;
+use crate::cluster::rpc::Kind;
 use base::{Reader, Truncated};
 use placement::NodeId;
 use replication::MemberId;
-use sharding::reports::{AGE_MAX, Led, Reports};
+use sharding::reports::{AGE_MAX, Led, ReplicaReport, Report, Reports};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,7 +60,7 @@ impl ReceivedReports {
 
 /// Takes a report of any node.
 pub(super) fn accept(server: &Server, report: Report) {
-    let shards = server.shards();
+    let shards = ShardManager::of(server);
     if shards.reports.write().add(report) {
         shards.changes.send_replace(());
         // The former leader may not have relayed its last changes.
@@ -71,12 +69,12 @@ pub(super) fn accept(server: &Server, report: Report) {
 }
 
 /// Takes a report that has arrived on a link.
-pub(super) fn receive(server: &Server, body: &[u8]) -> Result<(), Truncated> {
+pub(crate) fn receive(server: &Server, body: &[u8]) -> Result<(), Truncated> {
     Report::decode(&mut Reader::new(body)).map(|report| accept(server, report))
 }
 
 /// Sends this node's newest report to another node, one at a time, until the task is aborted.
-pub(super) async fn send_to(shards: Arc<Shards>, node: NodeId, mut reports: watch::Receiver<Vec<u8>>) {
+pub(super) async fn send_to(shards: Arc<ShardManager>, node: NodeId, mut reports: watch::Receiver<Vec<u8>>) {
     loop {
         let report = reports.borrow_and_update().clone();
         drop(timeout(AGE_MAX, shards.ask(node, Kind::Report, report)).await); // The next one follows soon.
@@ -86,7 +84,7 @@ pub(super) async fn send_to(shards: Arc<Shards>, node: NodeId, mut reports: watc
     }
 }
 
-impl Shards {
+impl ShardManager {
     /// The node that leads a shard, as far as this one knows.
     pub(crate) fn leader_of(&self, shard: u32) -> Option<NodeId> {
         match shard {

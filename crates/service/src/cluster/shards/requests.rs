@@ -2,12 +2,13 @@
 //!
 //! During a trial, the leader of a database counts the commands that would be refused. A new leader counts from zero.
 
+use super::ShardManager;
 use super::controller::edit_map;
 use super::notifications::ensure_not_notified;
-use super::{ShardMap, Shards, Topic};
 use crate::Server;
 use crate::blob_io::upload::run_blocking;
 use crate::executor::Executor;
+use crate::shards::databases::Topic;
 use base::{DB_COUNT, DbId};
 use commands::Host;
 use commands::engine::role::Role;
@@ -16,6 +17,7 @@ use config::{SettingId, Settings};
 use node::cluster::LeaderEpoch;
 use node::manifest::Features;
 use parking_lot::Mutex;
+use sharding::ShardMap;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -65,7 +67,7 @@ impl TrialCounts {
     }
 }
 
-impl Shards {
+impl ShardManager {
     /// The count that the leader of a database has reported last.
     pub(super) fn trial_count(&self, db: DbId) -> Option<TrialCount> {
         let (leader, reports) = (self.leader_of(self.map().locate(db, 0))?, self.reports.read());
@@ -93,29 +95,27 @@ pub fn check_settings(settings: &Settings, is_member: bool) -> Result<(), String
     Ok(())
 }
 
-impl Server {
-    /// Notes which databases of the setting `spread` are empty. A new leader calls this before any command runs.
-    pub(in crate::cluster) fn note_empty_databases(&self) {
-        let wanted = configured_dbs(&self.settings).unwrap_or(0) & self.node.keyspace.share().dbs;
-        if wanted == 0 {
-            return;
-        }
-        let (figures, goals) = (self.node.keyspace.stats(self.now()), &self.shards().map().goals);
-        let mut empty = 0;
-        for db in (0..DB_COUNT as u8).filter(|db| wanted >> db & 1 == 1 && !goals.contains_key(&DbId(*db))) {
-            if figures.dbs[usize::from(db)].key_count == 0 {
-                empty |= 1 << db;
-            } else {
-                tracing::warn!("`spread` names database {db}, but it has keys; run `larder cluster spread {db}`");
-            }
-        }
-        self.shards().initial_dbs.store(empty, Ordering::Relaxed);
+/// Notes which databases of the setting `spread` are empty. A new leader calls this before any command runs.
+pub(in crate::cluster) fn note_empty_databases(server: &Server) {
+    let wanted = configured_dbs(&server.settings).unwrap_or(0) & server.node.keyspace.share().dbs;
+    if wanted == 0 {
+        return;
     }
+    let (figures, goals) = (server.node.keyspace.stats(server.now()), &server.shards().map().goals);
+    let mut empty = 0;
+    for db in (0..DB_COUNT as u8).filter(|db| wanted >> db & 1 == 1 && !goals.contains_key(&DbId(*db))) {
+        if figures.dbs[usize::from(db)].key_count == 0 {
+            empty |= 1 << db;
+        } else {
+            tracing::warn!("`spread` names database {db}, but it has keys; run `larder cluster spread {db}`");
+        }
+    }
+    ShardManager::of(server).initial_dbs.store(empty, Ordering::Relaxed);
 }
 
 /// Commits the goals of the setting `spread`.
 pub(super) async fn apply_setting(server: &Arc<Server>) {
-    let dbs = server.shards().initial_dbs.swap(0, Ordering::Relaxed);
+    let dbs = ShardManager::of(server).initial_dbs.swap(0, Ordering::Relaxed);
     for db in (0..DB_COUNT as u8).filter(|db| dbs >> db & 1 == 1).map(DbId) {
         if !server.shards().map().goals.contains_key(&db)
             && let Err(error) = request(server, ShardRequest { db, goal: Goal::Spread(0), mode: Mode::Forced }).await
@@ -194,7 +194,7 @@ async fn begin_trial(server: &Arc<Server>, db: DbId, goal: Goal) -> Result<(), S
     let tried = if goal == Goal::Detached { goal } else { Goal::Spread(0) };
     edit_map(server, |map| _ = map.trials.insert(db, tried)).await?;
     let begun = Instant::now();
-    while server.shards().trial_count(db).is_none() && begun.elapsed() < TRIAL_START_MAX {
+    while ShardManager::of(server).trial_count(db).is_none() && begun.elapsed() < TRIAL_START_MAX {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     Ok(())
@@ -202,7 +202,7 @@ async fn begin_trial(server: &Arc<Server>, db: DbId, goal: Goal) -> Result<(), S
 
 /// Refuses a goal that FORCE does not allow either.
 async fn check_allowed(server: &Arc<Server>, db: DbId, goal: Goal) -> Result<(), String> {
-    if server.server_host().role() != Role::Primary {
+    if server.role() != Role::Primary {
         return Err("ERR this cluster follows a Redis primary; run REPLICAOF NO ONE first".to_owned());
     }
     if goal != Goal::Detached && server.node.manifest.partition_count < 2 {
@@ -233,7 +233,7 @@ async fn check_users(server: &Arc<Server>, db: DbId, goal: Goal) -> Result<(), S
 async fn check_trial(server: &Arc<Server>, map: &ShardMap, db: DbId, goal: Goal) -> Result<(), String> {
     let (number, verb) = (db.0, if goal == Goal::Detached { "detach" } else { "spread" });
     let covers = |tried: &Goal| goal == Goal::Detached || *tried != Goal::Detached;
-    match server.shards().trial_count(db).filter(|_| map.trials.get(&db).is_some_and(covers)) {
+    match ShardManager::of(server).trial_count(db).filter(|_| map.trials.get(&db).is_some_and(covers)) {
         Some(TrialCount { refused_count: 0, .. }) => Ok(()),
         Some(TrialCount { refused_count, seconds, last_error }) => Err(format!(
             "ERR in {seconds} seconds, {refused_count} commands would have been refused, the last one with \"{last_error}\". \

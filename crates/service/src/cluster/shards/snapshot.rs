@@ -9,16 +9,19 @@
 //! - A replica accepts no files with a shorter log than its own.
 
 use super::super::coordinator::Coordinator;
-use super::super::copy::{self, ACCEPTED, INCOMING, REFUSED, with_stall_timeout};
+use super::super::copy::{self, ACCEPTED, REFUSED, with_stall_timeout};
 use super::super::handshake::Purpose;
-use super::node_of;
+use super::ShardManager;
 use super::replica::{Replica, dial_replica};
-use super::supervisor::{Claim, dir_of, member_in, remove_dir};
+use super::supervisor::{Claim, remove_dir};
 use crate::blob_io::upload::run_blocking;
+use crate::incoming::{self, INCOMING};
+use crate::layout::{dir_of, member_in};
 use crate::socket::Stream;
 use env::{Clock, RealClock, RealDisk, RealEntropy};
 use node::cluster::files::write_member_identity;
 use replication::{LogEnd, MemberId, Role};
+use sharding::node_of;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -44,7 +47,7 @@ pub(super) fn offer(replica: &Arc<Replica>, to: MemberId) {
 }
 
 async fn send(replica: &Replica, to: MemberId) -> io::Result<()> {
-    let coordinator = replica.server.shards().coordinator()?;
+    let coordinator = ShardManager::of(&replica.server).coordinator()?;
     let last = replica.cluster().view().ok_or(io::ErrorKind::Interrupted)?.last;
     let mut stream = dial_replica(&coordinator, replica.shard, to, Purpose::ShardCopy).await?;
     stream.write_all(&[last.term.to_be_bytes(), last.index.to_be_bytes()].concat()).await?;
@@ -60,7 +63,7 @@ async fn send(replica: &Replica, to: MemberId) -> io::Result<()> {
 pub(in crate::cluster) async fn receive(coordinator: &Arc<Coordinator>, mut stream: Stream) -> io::Result<()> {
     let (shard, member) = (stream.read_u32().await?, MemberId(stream.read_u64().await?));
     let theirs = LogEnd { term: stream.read_u64().await?, index: stream.read_u64().await? };
-    let (shards, dir) = (coordinator.server.shards(), dir_of(&coordinator.data_dir, shard));
+    let (shards, dir) = (ShardManager::of(&coordinator.server), dir_of(&coordinator.data_dir, shard));
     let (open, stored) = (shards.replica(shard), member_in(&dir));
     let is_wanted = match (&open, stored) {
         (Some(open), _) => open.member() == member && open.cluster().cached_view().last <= theirs,
@@ -83,10 +86,10 @@ pub(in crate::cluster) async fn receive(coordinator: &Arc<Coordinator>, mut stre
         }
         copy::receive_files(&mut stream, &dir).await?;
         let Some(replica) = open.clone() else { return create(coordinator, &dir, member) };
-        shards.replicas.write().remove(&shard);
+        shards.remove_replica(shard);
         // It has gone on voting meanwhile.
         match run_blocking(move || replica.close(false)).await {
-            Some(own) if own <= theirs => copy::mark_complete(&dir),
+            Some(own) if own <= theirs => incoming::mark_complete(&dir),
             _ => Err(io::Error::other("this replica's log is ahead of the snapshot")),
         }
     };
@@ -102,12 +105,12 @@ pub(in crate::cluster) async fn receive(coordinator: &Arc<Coordinator>, mut stre
 
 /// Makes the received files those of a new replica.
 fn create(coordinator: &Coordinator, dir: &Path, member: MemberId) -> io::Result<()> {
-    let members = copy::received_members(dir)?;
+    let members = incoming::received_members(dir)?;
     if members.role(member) != Some(Role::Learner) {
         return Err(io::Error::other("this node has lost the replica"));
     }
     let (partition_count, now) = (coordinator.node.manifest.partition_count, RealClock::new().wall_ms());
     write_member_identity(&RealDisk::open(dir)?, INCOMING, member, &members, partition_count, now, &RealEntropy)?;
-    copy::mark_complete(dir)?;
+    incoming::mark_complete(dir)?;
     dir.ancestors().skip(1).take(2).try_for_each(|parent| env::sync_dir(parent).map(drop))
 }

@@ -8,12 +8,14 @@
 
 use super::super::coordinator::Coordinator;
 use super::super::replicas::shard_copies;
+use super::ShardManager;
 use super::notifications::ensure_not_notified;
 use super::replica::{Replica, open_node};
 use super::steps;
-use super::supervisor::{Claim, dir_of, open_replica, remove_dir};
+use super::supervisor::{Claim, open_replica, remove_dir};
 use crate::Server;
 use crate::blob_io::upload::run_blocking;
+use crate::layout::dir_of;
 use env::{Entropy, RealDisk, RealEntropy};
 use keyspace::{CATALOG_PARTITION, Share};
 use node::cluster::files::COPIED_DIRS;
@@ -88,7 +90,7 @@ pub(super) async fn ask(
     pending: PendingShard,
     is_wanted: bool,
 ) -> Progress {
-    let (splits, number) = (&coordinator.server.shards().splits, pending.parent);
+    let (splits, number) = (&ShardManager::of(&coordinator.server).splits, pending.parent);
     let ended = splits.ended.notified();
     {
         let mut attempts = splits.attempts.lock();
@@ -102,7 +104,7 @@ pub(super) async fn ask(
             let (coordinator, parent) = (Arc::clone(coordinator), Arc::clone(&parent));
             tokio::spawn(async move {
                 let error = run(&coordinator, &parent, child, pending).await.err();
-                let splits = &coordinator.server.shards().splits;
+                let splits = &ShardManager::of(&coordinator.server).splits;
                 splits.note(number, child, Attempt::Ended(error.map(|error| error.to_string()).unwrap_or_default()));
                 splits.ended.notify_waiters();
             });
@@ -135,14 +137,14 @@ fn create_child(
     parent_dir: &Path,
     child: u32,
 ) -> io::Result<Arc<Replica>> {
-    let shards = coordinator.server.shards();
+    let shards = ShardManager::of(&coordinator.server);
     let _claim = Claim::new(shards, child, None).ok_or_else(|| io::Error::other("the node is stopping"))?;
     let dir = dir_of(&coordinator.data_dir, child);
     let draft = dir.with_extension("tmp");
     let mut write = || {
         COPIED_DIRS.iter().try_for_each(|name| std::fs::create_dir_all(draft.join(name)))?;
         let files = split.files()?;
-        crate::backup::link_or_copy(&files, parent_dir, &draft)?;
+        crate::files::link_snapshot(&files, parent_dir, &draft)?;
         for file in files.iter().filter(|file| file.path.starts_with(journal::JOURNAL_DIR)) {
             std::fs::File::open(draft.join(&file.path))?.sync_all()?;
         }
@@ -181,7 +183,7 @@ async fn check_users(parent: &Arc<Server>, share: Share) -> io::Result<()> {
         run_blocking(move || ensure_not_notified(&server, db).map_err(failed)).await?;
     }
     if share.is_spread {
-        timeout(HOLD_TIME_MAX, parent.check_brokers(db)).await?.map_err(failed)?;
+        timeout(HOLD_TIME_MAX, super::brokers::check_brokers(&parent, db)).await?.map_err(failed)?;
     }
     Ok(())
 }
@@ -192,7 +194,7 @@ async fn run(
     number: u32,
     pending: PendingShard,
 ) -> io::Result<()> {
-    let (shards, own) = (coordinator.server.shards(), Arc::clone(coordinator));
+    let (shards, own) = (ShardManager::of(&coordinator.server), Arc::clone(coordinator));
     let parent_dir =
         if pending.parent == 0 { coordinator.data_dir.clone() } else { dir_of(&coordinator.data_dir, pending.parent) };
     let node = Arc::clone(&parent.node);

@@ -4,14 +4,14 @@
 
 use super::super::coordinator::Coordinator;
 use super::super::copy::change_members;
-use super::link::Kind;
-use super::reports::Membership;
-use super::{Shards, split};
+use super::{ShardManager, split};
 use crate::Server;
 use crate::blob_io::upload::run_blocking;
+use crate::cluster::rpc::Kind;
 use base::{Reader, Truncated};
 use keyspace::Share;
 use placement::Action;
+use sharding::reports::Membership;
 use sharding::steps::{Operation, Progress, Step, operations};
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ const TRANSFER_TIME_MAX: Duration = Duration::from_secs(5);
 /// Longest wait for an answer.
 const STEP_TIME_MAX: Duration = Duration::from_secs(8);
 
-impl Shards {
+impl ShardManager {
     /// Has the leader of a shard take a step.
     pub(super) async fn take_step(&self, shard: u32, step: &Step) -> Progress {
         let Some(leader) = self.leader_of(shard) else { return Progress::Open(format!("shard {shard} has no leader")) };
@@ -32,7 +32,7 @@ impl Shards {
 }
 
 /// Takes a step that the controller has asked for.
-pub(super) async fn answer(coordinator: &Arc<Coordinator>, body: &[u8]) -> Result<Vec<u8>, Truncated> {
+pub(crate) async fn answer(coordinator: &Arc<Coordinator>, body: &[u8]) -> Result<Vec<u8>, Truncated> {
     let (shard, step) = Step::decode(&mut Reader::new(body))?;
     let server = coordinator.server.shards().server_of(shard).filter(|server| !server.must_forward());
     let done = |result: Result<(), String>| result.map_or_else(Progress::Open, |()| Progress::Done);

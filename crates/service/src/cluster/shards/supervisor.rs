@@ -3,22 +3,27 @@
 //! Invariant: only the task that holds its [`Claim`] creates, opens, closes or deletes the directory of a shard.
 
 use super::super::coordinator::Coordinator;
-use super::super::copy::INCOMING;
 use super::super::repeats::RepeatFilter;
 use super::super::replicas::caught_up;
+use super::ShardManager;
 use super::figures::measure;
 use super::offline::{self, KEEP_PATH};
-use super::replica::{RETIRED_PATH, Replica, retire_if_replaceable};
-use super::reports::{self, Lead, Membership, ReplicaReport, Report, Sizes};
-use super::{ShardMap, Shards, node_of, snapshot};
+use super::replica::{Replica, retire_if_replaceable};
+use super::reports;
+use super::snapshot;
 use crate::Server;
 use crate::blob_io::upload::run_blocking;
+use crate::incoming::INCOMING;
+use crate::layout::{RETIRED_PATH, SHARDS_DIR, member_in, replica_dirs};
 use crate::live_settings::{configure_replica, memory_limit};
 use futures_util::future::join_all;
 use node::{MemoryLimit, MemoryPolicy, Node};
 use placement::NodeId;
-use replication::{MemberId, Role, VOTE_PATH, Vote};
+use replication::{MemberId, Role};
+use sharding::ShardMap;
 use sharding::era_of;
+use sharding::node_of;
+use sharding::reports::{Lead, Membership, ReplicaReport, Report, Sizes};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -29,8 +34,6 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout};
 
-/// The directory with a subdirectory for each replica.
-pub const SHARDS_DIR: &str = "shards";
 const TICK: Duration = Duration::from_millis(100);
 /// Pause between two reports without news, and its growth with each node.
 const REPORT_INTERVAL_MIN: Duration = Duration::from_millis(500);
@@ -43,11 +46,11 @@ const HANDOVER_TIME_MAX: Duration = Duration::from_secs(5);
 const COMMITS_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// The exclusive right to work on the directory of a shard.
-pub(super) struct Claim(Arc<Shards>, u32);
+pub(super) struct Claim(Arc<ShardManager>, u32);
 
 impl Claim {
     /// `member` is the replica that the node reports meanwhile. Returns `None` if another task has the claim.
-    pub(super) fn new(shards: &Arc<Shards>, shard: u32, member: Option<MemberId>) -> Option<Claim> {
+    pub(super) fn new(shards: &Arc<ShardManager>, shard: u32, member: Option<MemberId>) -> Option<Claim> {
         let mut claimed = shards.claimed.lock();
         if claimed.contains_key(&shard) || shards.is_stopping.load(Ordering::Acquire) {
             return None;
@@ -62,25 +65,6 @@ impl Drop for Claim {
         self.0.claimed.lock().remove(&self.1);
         self.0.wake.notify_one();
     }
-}
-
-/// The directory of a shard.
-pub(crate) fn dir_of(data_dir: &Path, shard: u32) -> PathBuf {
-    data_dir.join(format!("{SHARDS_DIR}/{shard:04}"))
-}
-
-/// The directories of the replicas in a data directory, by shard.
-pub fn replica_dirs(data_dir: &Path) -> BTreeMap<u32, PathBuf> {
-    let entries = std::fs::read_dir(data_dir.join(SHARDS_DIR)).into_iter().flatten().flatten();
-    entries.filter_map(|entry| Some((entry.file_name().to_str()?.parse().ok()?, entry.path()))).collect()
-}
-
-/// The replica in a directory, or in the complete snapshot that waits there.
-pub(super) fn member_in(dir: &Path) -> Option<MemberId> {
-    let read = |dir: &Path| Some(Vote::decode(&std::fs::read(dir.join(VOTE_PATH)).ok()?).ok()?.member);
-    let waiting = || super::super::copy::is_complete(dir).then(|| read(&dir.join(INCOMING))).flatten();
-    // The file may move in between.
-    read(dir).or_else(waiting).or_else(|| read(dir))
 }
 
 /// Deletes a directory, if it exists. It is renamed first, so that a crash leaves no part of a replica.
@@ -136,7 +120,7 @@ fn fixed_budgets(limit: u64, used: &[u64]) -> Vec<u64> {
 
 struct Supervisor {
     coordinator: Arc<Coordinator>,
-    shards: Arc<Shards>,
+    shards: Arc<ShardManager>,
     report: watch::Sender<Vec<u8>>,
     senders: BTreeMap<NodeId, AbortHandle>,
     last: (Report, Instant),
@@ -146,7 +130,7 @@ struct Supervisor {
 
 /// Runs until the server stops.
 pub(super) async fn run(coordinator: Arc<Coordinator>) {
-    let (shards, data_dir) = (Arc::clone(coordinator.server.shards()), coordinator.data_dir.clone());
+    let (shards, data_dir) = (Arc::clone(ShardManager::of(&coordinator.server)), coordinator.data_dir.clone());
     let has_dirs = run_blocking(move || {
         remove_leftovers(&data_dir);
         !replica_dirs(&data_dir).is_empty()
@@ -245,7 +229,7 @@ impl Supervisor {
         if now_open.is_some() != open.is_some() || (open.is_none() && member_in(&dir) != member) {
             return;
         }
-        self.shards.replicas.write().remove(&shard);
+        self.shards.remove_replica(shard);
         let (coordinator, logged) = (Arc::clone(&self.coordinator), Arc::clone(&self.logged));
         tokio::task::spawn_blocking(move || {
             let done = match now_open.map(|replica| replica.close(false)) {
@@ -342,20 +326,16 @@ pub(super) fn open_replica(coordinator: &Arc<Coordinator>, shard: u32, dir: Path
             retire_if_replaceable(&dir, cause);
         }
     })?;
-    let shards = coordinator.server.shards();
-    let mut replicas = shards.replicas.write();
-    if shards.is_stopping.load(Ordering::Acquire) {
-        drop(replicas);
+    if !ShardManager::of(&coordinator.server).add_replica(&replica) {
         replica.close(false);
         return Err(io::Error::other("the node is stopping"));
     }
-    replicas.insert(shard, Arc::clone(&replica));
     Ok(replica)
 }
 
 /// Transfers the leadership of all shards other than 0, so that their clients continue elsewhere. No replica is opened afterwards.
 pub async fn hand_over(server: &Server) {
-    let shards = server.shards();
+    let shards = ShardManager::of(server);
     shards.is_stopping.store(true, Ordering::Release);
     let transfer = |replica: Arc<Replica>| async move {
         replica.server.scripts().stop();
@@ -367,18 +347,18 @@ pub async fn hand_over(server: &Server) {
 
 /// Closes all replicas other than that of shard 0.
 pub async fn stop(server: &Server, checkpoint: bool) {
-    let shards = server.shards();
+    let shards = ShardManager::of(server);
     shards.is_stopping.store(true, Ordering::Release);
     shards.splits.await_cutovers().await;
     // The last checkpoints may take long. Replicas that the node does not report meanwhile would be replaced as lost.
     let members = shards.replicas().iter().map(|replica| (replica.shard, Some(replica.member()))).collect::<Vec<_>>();
     shards.claimed.lock().extend(members);
-    let replicas = std::mem::take(&mut *shards.replicas.write());
+    let open: Vec<u32> = shards.replicas.read().keys().copied().collect();
     let close = |replica: Arc<Replica>| async move {
         replica.cluster().await_commits(COMMITS_TIME_MAX).await;
         run_blocking(move || replica.close(checkpoint)).await
     };
-    join_all(replicas.into_values().map(close)).await;
+    join_all(open.into_iter().filter_map(|shard| shards.remove_replica(shard)).map(close)).await;
 }
 
 #[cfg(test)]

@@ -1,10 +1,12 @@
 //! The shards as commands, INFO and the metrics show them: the map, with the last report of each leader.
 
-use super::{Shards, node_of};
+use super::ShardManager;
+use crate::cluster::gossip::GossipState;
 use commands::acl::catalog::version;
 use commands::engine::shards::{DatabaseView, ReplicaView, ShardView, ShardsView};
 use keyspace::Share;
 use replication::Role;
+use sharding::node_of;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
@@ -16,12 +18,12 @@ fn describe(activity: &str, parent: Option<u32>) -> String {
     }
 }
 
-impl Shards {
+impl ShardManager {
     /// All shards as this node knows them; `None` on a single node. Does not wait.
     pub(crate) fn view(&self) -> Option<ShardsView> {
         let coordinator = self.coordinator().ok()?;
-        let (map, cluster, host) = (self.map(), coordinator.cluster(), coordinator.server.server_host());
-        let members = host.gossip.view(&coordinator.node, &coordinator.server.settings)?;
+        let (map, cluster, host) = (self.map(), coordinator.cluster(), &coordinator.server);
+        let members = GossipState::of(&host).view(&coordinator.node, &coordinator.server.settings)?;
         let database = |db| DatabaseView {
             db,
             goal: map.goals.get(&db).copied(),

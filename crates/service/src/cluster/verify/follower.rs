@@ -2,9 +2,11 @@
 //!
 //! Invariant: an answer shows only committed data, which is at least as recent as the leader's summary.
 
+use super::Verifier;
 use super::leader::RANGE_KEYS_MAX;
 use super::message::{self, Answer, Request, Summary};
 use crate::Server;
+use crate::cluster::shards::ShardManager;
 use crate::socket::Stream;
 use keyspace::checksums::scheme;
 use node::Node;
@@ -26,7 +28,8 @@ pub(in crate::cluster) async fn serve(server: &Server, mut stream: Stream) -> io
     loop {
         let request = tokio::time::timeout(IDLE_TIME_MAX, message::receive(&mut stream, Request::decode));
         let (cluster_id, member, request) = request.await??;
-        let replica = server.shards().replicas().into_iter().find(|one| one.cluster().members().cluster == cluster_id);
+        let replica =
+            ShardManager::of(server).replicas().into_iter().find(|one| one.cluster().members().cluster == cluster_id);
         let server = replica.as_ref().map_or(server, |replica| &*replica.server);
         let Some(cluster) = &server.node.cluster else { return Ok(()) };
         let answer = match request {
@@ -35,7 +38,7 @@ pub(in crate::cluster) async fn serve(server: &Server, mut stream: Stream) -> io
             }
             Request::Compare(summary) => compare(&server.node, cluster, summary).await.unwrap_or_else(Answer::Refused),
             Request::Store(report) => {
-                server.verifier.store(report);
+                Verifier::of(server).store(report);
                 Answer::Agreed
             }
         };

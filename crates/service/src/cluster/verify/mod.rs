@@ -15,22 +15,19 @@
 //!
 //! Invariants: one comparison runs at a time. No connection is opened before the feature `replica-digests` is enabled.
 
-mod follower;
+pub(crate) mod follower;
 mod leader;
 mod message;
 mod report;
-mod shards;
+pub(crate) mod shards;
 mod tally;
-
-pub(super) use follower::serve;
-pub(crate) use report::Report;
-pub(super) use shards::answer;
 
 use crate::Server;
 use config::SettingId;
 use leader::{Comparison, Pace};
 use node::manifest::Features;
 use parking_lot::Mutex;
+use report::Report;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -54,6 +51,11 @@ pub(crate) struct Verifier {
 }
 
 impl Verifier {
+    /// The one of this process.
+    pub(crate) fn of(server: &Server) -> &Arc<Verifier> {
+        server.process.extension(Verifier::default)
+    }
+
     /// The result of the last comparison that this node knows of.
     pub(crate) fn report(&self) -> Option<Arc<Report>> {
         self.last.lock().as_ref().map(|(report, _)| Arc::clone(report))
@@ -76,11 +78,11 @@ impl Verifier {
 /// The cluster is not upgraded or has one member, this node does not lead until the end, or it cannot read a value.
 pub(crate) async fn report(server: &Server, runs_now: bool) -> Result<Option<Arc<Report>>, String> {
     if !runs_now {
-        return Ok(server.verifier.report());
+        return Ok(Verifier::of(server).report());
     }
     // Queue for the lock first, so that no background comparison starts after the cancellation.
-    let (_running, ()) = tokio::join!(biased; server.verifier.running.lock(), async {
-        server.verifier.cancel.notify_waiters();
+    let (_running, ()) = tokio::join!(biased; Verifier::of(server).running.lock(), async {
+        Verifier::of(server).cancel.notify_waiters();
     });
     let report = match Comparison::new(server) {
         Ok(comparison) => compare(server, comparison, Pace::Full).await,
@@ -92,17 +94,17 @@ pub(crate) async fn report(server: &Server, runs_now: bool) -> Result<Option<Arc
 async fn compare(server: &Server, comparison: Comparison<'_>, pace: Pace) -> Result<Arc<Report>, String> {
     let mut report = comparison.run(pace).await?;
     shards::compare_all(server, &mut report, pace).await;
-    if let Some(earlier) = server.verifier.report() {
+    if let Some(earlier) = Verifier::of(server).report() {
         report.keep_findings(&earlier);
     }
-    let report = server.verifier.store(report);
+    let report = Verifier::of(server).store(report);
     leader::publish(server, &report).await;
     Ok(report)
 }
 
 /// Compares the members periodically while this node leads.
 pub(super) async fn maintain(server: Arc<Server>) {
-    let (Some(cluster), verifier) = (&server.node.cluster, &server.verifier) else { return };
+    let (Some(cluster), verifier) = (&server.node.cluster, Verifier::of(&server)) else { return };
     let (mut attempted, mut repeated) = (Instant::now(), Instant::now());
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;

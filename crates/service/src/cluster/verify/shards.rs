@@ -8,15 +8,16 @@
 use super::leader::{Comparison, Pace};
 use super::report::{MemberResult, Report, Verdict};
 use crate::Server;
-use crate::cluster::shards::node_of;
+use crate::cluster::shards::ShardManager;
 use base::{Reader, Truncated};
 use replication::MemberId;
+use sharding::node_of;
 
 /// Compares the replicas of a shard that this node leads.
 pub(in crate::cluster) async fn answer(main: &Server, body: &[u8]) -> Result<Vec<u8>, Truncated> {
     let mut reader = Reader::new(body);
     let (shard, pace) = (reader.u32()?, if reader.u8()? == 0 { Pace::Full } else { Pace::Background });
-    let compared = match main.shards().replica(shard) {
+    let compared = match ShardManager::of(main).replica(shard) {
         None => Err("the leader has changed; try again".to_owned()),
         Some(replica) if replica.cluster().members().replicas().count() < 2 => return Ok(vec![3]),
         Some(replica) => async { Comparison::new(&replica.server)?.run(pace).await }.await,
@@ -37,7 +38,7 @@ pub(super) async fn compare_all(main: &Server, report: &mut Report, pace: Pace) 
     let numbers: Vec<u32> = main.shards().map().active().skip(1).map(|(number, _)| number).collect();
     for shard in numbers {
         let request = [&shard.to_le_bytes()[..], &[u8::from(pace == Pace::Background)]].concat();
-        let compared = match main.shards().ask_to_compare(shard, request).await.as_deref() {
+        let compared = match ShardManager::of(main).ask_to_compare(shard, request).await.as_deref() {
             Ok([1, bytes @ ..]) => {
                 Report::decode(&mut Reader::new(bytes)).map_err(|_| "the answer is malformed".to_owned())
             }

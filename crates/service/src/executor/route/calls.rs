@@ -1,8 +1,9 @@
 //! Makes the calls of a client, and decides how long those that were refused are repeated.
 
 use super::scripts::call_with_scripts;
-use crate::cluster::shards::{Answer, Call, Failure, Outcome, S3Context};
 use crate::executor::{Executor, Origin, Transport, root};
+use crate::shards::LEADER_WAIT_MAX;
+use crate::shards::call::{Answer, Call, Failure, Outcome, S3Context};
 use crate::socket::End;
 use commands::acl::Account;
 use commands::engine::host::Unblock;
@@ -18,8 +19,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use wire::reply::{Protocol, Reply};
 
-/// A command waits this long for the leader of a shard, or less if that has been without one for as long.
-const LEADER_WAIT_MAX: Duration = Duration::from_secs(10);
+/// The wait for the leader of a shard that has been without one for a while.
 const DOWN_WAIT_MAX: Duration = Duration::from_millis(500);
 /// Longest pause before a refused call is repeated. A new map or leader ends it earlier.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
@@ -59,7 +59,7 @@ impl Retries {
     /// The error for a shard for which no more attempts are made.
     pub(super) fn exhausted(&self, executor: &Executor, shard: u32) -> Option<Error> {
         let shards = executor.server.shards();
-        if !self.has_failed_for(if shards.is_down(shard) { DOWN_WAIT_MAX } else { LEADER_WAIT_MAX }) {
+        if !self.has_failed_for(if executor.server.router().is_down(shard) { DOWN_WAIT_MAX } else { LEADER_WAIT_MAX }) {
             return None;
         }
         let keys = match shards.map().share_of(shard).filter(|share| !share.is_main) {
@@ -164,7 +164,7 @@ impl Executor {
             let with_cancel = |call| {
                 let mut canceled = cancel.subscribe();
                 server
-                    .shards()
+                    .router()
                     .call(call, Box::pin(async move { drop(canceled.wait_for(|is_canceled| *is_canceled).await) }))
             };
             let mut called = pin!(join_all(calls.iter().map(with_cancel)));

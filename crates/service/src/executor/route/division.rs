@@ -5,11 +5,11 @@
 //! Invariant: each shard gets its keys in the order of the command, also when they are sent again.
 
 use super::merge::merge_replies;
-use crate::cluster::shards::ShardMap;
 use base::DbId;
 use base::slot::slot_of;
 use commands::engine::route::{Dispatch, Merge};
 use commands::{Keys, Spec};
+use sharding::ShardMap;
 use std::collections::BTreeMap;
 use wire::args::Args;
 use wire::value::Value;

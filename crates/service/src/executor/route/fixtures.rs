@@ -1,12 +1,12 @@
 //! Commands, shard maps and replies for the tests of the router.
 
-use crate::cluster::shards::ShardMap;
 use base::DbId;
 use base::slot::slot_of;
 use commands::engine::footprint::Footprint;
 use commands::engine::run::{Resolved, resolve};
 use commands::groups::table;
 use keyspace::Share;
+use sharding::ShardMap;
 use wire::args::{Args, Ranges};
 use wire::value::Value;
 

@@ -5,8 +5,8 @@
 use super::calls::{Attempt, Retries};
 use super::merge::{HUSTDB_DONE, into_elements};
 use super::several::decode;
-use crate::cluster::shards::Call;
 use crate::executor::{Executor, Transport};
+use crate::shards::call::Call;
 use crate::socket::End;
 use base::DbId;
 use base::number::parse_u64;

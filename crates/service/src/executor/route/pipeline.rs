@@ -4,8 +4,8 @@
 //! call, so commands for one slot stay in order even while that slot moves.
 
 use super::calls::{Called, Retries, only_reads};
-use crate::cluster::shards::{Call, Failure, Outcome, ShardMap};
 use crate::executor::{Executor, Origin, Transport};
+use crate::shards::call::{Call, Failure, Outcome};
 use crate::socket::End;
 use base::{DbId, Reader};
 use bytes::Bytes;
@@ -13,6 +13,7 @@ use commands::engine::footprint::{Footprint, Kinds};
 use commands::engine::route::Dispatch;
 use commands::engine::run::Resolved;
 use commands::{Flags, Scope, Spec};
+use sharding::ShardMap;
 use std::ops::Range;
 use wire::args::{Args, Ranges};
 
@@ -199,8 +200,8 @@ impl Executor {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::shards::Answer;
     use crate::executor::route::fixtures::{Command, DETACHED, SPREAD, map};
+    use crate::shards::call::Answer;
 
     fn items_of(lines: &[&str]) -> Vec<Item> {
         let item = |command: Command| Item {

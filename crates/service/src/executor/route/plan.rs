@@ -2,13 +2,13 @@
 //!
 //! Deliberately not here: the names of commands (each row has a [`Route`](commands::engine::route::Route)), leaders, and calls.
 
-use crate::cluster::shards::ShardMap;
 use base::DbId;
 use commands::engine::footprint::{Conflict, Footprint, keys_of};
 use commands::engine::placement::Placement;
 use commands::engine::route::{Cursor, Dispatch, Merge};
 use commands::engine::run::Resolved;
 use commands::{Error, Flags, Scope};
+use sharding::ShardMap;
 use wire::args::Args;
 
 const NOT_DEBUGGED: Error = Error::text("ERR scripts can be debugged only in databases of shard 0");

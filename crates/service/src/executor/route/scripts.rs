@@ -9,8 +9,8 @@
 
 use super::calls::Called;
 use crate::Server;
-use crate::cluster::shards::{Answer, Call, Outcome};
 use crate::executor::Executor;
+use crate::shards::call::{Answer, Call, Outcome};
 use base::Reader;
 use commands::engine::route::State;
 use commands::engine::run::Resolved;
@@ -54,7 +54,7 @@ fn note(scripts: &mut Vec<Vec<u8>>, resolved: &Resolved, args: &Args<'_>) {
 
 /// Makes a call that does not block, and repeats it with the scripts that its shard lacks. `own` are those of the connection.
 pub(super) async fn call_with_scripts(server: &Server, call: &Call, own: &[Vec<u8>]) -> Called {
-    match server.shards().call(call, Box::pin(pending())).await {
+    match server.router().call(call, Box::pin(pending())).await {
         Ok((_, Answer { outcome: Outcome::NoScript, replies, .. })) => {
             Box::pin(repeat(server, call, own, &replies)).await
         }
@@ -74,13 +74,13 @@ async fn repeat(server: &Server, call: &Call, own: &[Vec<u8>], names: &[u8]) -> 
     Call::put_command(&mut commands, TEXTS, texts.iter().map(Vec::as_slice));
     commands.extend_from_slice(&call.commands);
     let call = Call { commands, ..call.clone() };
-    server.shards().call(&call, Box::pin(pending())).await
+    server.router().call(&call, Box::pin(pending())).await
 }
 
 async fn text_in_main_shard(server: &Server, name: &[u8]) -> Option<Vec<u8>> {
     let mut call = Call::default();
     Call::put_command(&mut call.commands, "script", [&b"show"[..], name].into_iter());
-    let (_, answer) = server.shards().call(&call, Box::pin(pending())).await.ok()?;
+    let (_, answer) = server.router().call(&call, Box::pin(pending())).await.ok()?;
     match Value::decode(answer.last()?) {
         Ok(Decoded::Value { value: Value::Bulk(text), .. }) => Some(text),
         _ => None,

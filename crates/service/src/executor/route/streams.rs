@@ -5,8 +5,8 @@
 
 use super::calls::{Attempt, attempt_of};
 use super::several::decode;
-use crate::cluster::shards::Call;
 use crate::executor::{Executor, Transport};
+use crate::shards::call::Call;
 use crate::socket::End;
 use commands::Flags;
 use commands::engine::route::Dispatch;

@@ -3,8 +3,9 @@
 //! Invariant: if that leader has lost the watched keys, as after a failover or a split, EXEC fails as if one had changed.
 
 use super::calls::{Attempt, Retries, attempt_of};
-use crate::cluster::shards::{Answer, Call, Failure, Outcome, Shards, Watch};
 use crate::executor::{Executor, Transport};
+use crate::hooks::Router;
+use crate::shards::call::{Answer, Call, Failure, Outcome, Watch};
 use crate::socket::End;
 use commands::engine::footprint::{Conflict, Footprint, keys_of};
 use commands::engine::host::Unblock;
@@ -21,7 +22,7 @@ const ABORTED: Error = Error::text("EXECABORT Transaction discarded because of p
 
 /// Keys that the leader of a shard watches for this client. Dropping it ends that.
 pub(super) struct RemoteWatch {
-    shards: Arc<Shards>,
+    router: Arc<dyn Router>,
     token: u64,
     /// The node that has the keys, unless it has lost them.
     node: Option<NodeId>,
@@ -32,7 +33,7 @@ pub(super) struct RemoteWatch {
 
 impl Drop for RemoteWatch {
     fn drop(&mut self) {
-        self.node.into_iter().for_each(|node| self.shards.unwatch(node, self.token));
+        self.node.into_iter().for_each(|node| self.router.unwatch(node, self.token));
     }
 }
 
@@ -63,19 +64,19 @@ impl Executor {
         args: &Args<'_>,
         transport: &mut dyn Transport,
     ) -> Result<Attempt, End> {
-        let (shards, earlier) = (Arc::clone(self.server.shards()), self.routing.get_or_insert_default().watch.take());
+        let (router, earlier) = (Arc::clone(self.server.router()), self.routing.get_or_insert_default().watch.take());
         let all = earlier.as_ref().map_or(*footprint, |earlier| joined(*footprint, &earlier.footprint));
-        if let Some(conflict) = all.conflict(shards.kinds()) {
+        if let Some(conflict) = all.conflict(self.server.shards().kinds()) {
             let keys: Vec<&[u8]> = earlier.iter().map(|earlier| &earlier.key[..]).chain(args.iter().skip(1)).collect();
             let reply = self.error_reply(args, &conflict.error(&keys));
             self.routing.get_or_insert_default().watch = earlier;
             return Ok(Attempt::Replied(reply));
         }
-        let token = earlier.as_ref().map_or_else(|| shards.next_token(), |earlier| earlier.token);
+        let token = earlier.as_ref().map_or_else(|| self.server.shards().next_token(), |earlier| earlier.token);
         let watch = if earlier.is_some() { Watch::Continue(token) } else { Watch::Begin(token) };
         let call = Call { watch, ..self.call_with(shard, resolved, args.iter().skip(1)) };
         let mut watch = earlier.unwrap_or_else(|| RemoteWatch {
-            shards,
+            router,
             token,
             node: None,
             footprint: all,

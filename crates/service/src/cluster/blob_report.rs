@@ -2,64 +2,19 @@
 //!
 //! The counts of files are those of the last scan. Only the leader has them.
 
-use super::monitor::configured_copies;
-use super::{Placer, Topology};
+use super::placed::monitor::configured_copies;
+use super::placed::progress::{Move, Phase, Progress};
+use super::placed::{Placer, Topology};
+use super::replicas::{self, CopyProgress, ReplicaState};
+use super::view::view;
 use crate::Server;
-use crate::cluster::replicas::{self, CopyProgress, ReplicaState};
-use crate::cluster::view::view;
+use crate::cluster::replicas::Replicas;
 use commands::engine::cluster::MemberState;
 use node::manifest::Features;
-use placement::{NodeId, NodeState};
+use placement::NodeState;
 use replication::MemberId;
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use tokio::time::Instant;
 use wire::reply::Reply;
-
-/// What the leader is doing.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Phase {
-    #[default]
-    Scanning,
-    Moving,
-    /// Something is left for the next scan.
-    Retrying,
-    Done,
-}
-
-/// The files that one member must copy.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Move {
-    pub(super) file_count: u64,
-    pub(super) done_count: u64,
-    pub(super) done_bytes: u64,
-}
-
-/// The result of the last scan, and how much of it has been dealt with.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Progress {
-    /// That of the topology which was scanned.
-    pub(super) generation: u64,
-    pub(super) phase: Phase,
-    /// A new file lacks copies, and no scan has counted it yet.
-    pub(super) is_outdated: bool,
-    pub(super) file_count: u64,
-    /// Files with too few copies on reachable members, but at least one.
-    pub(crate) under_replicated_count: u64,
-    /// Files without such a copy.
-    pub(crate) unavailable_count: u64,
-    /// Files that are still to be copied or trimmed.
-    pub(crate) misplaced_count: u64,
-    /// Files that need a leaving member and cannot be moved now.
-    pub(super) undrained_count: u64,
-    /// A file that was to be moved has no holder any more.
-    pub(super) has_vanished: bool,
-    /// By receiving member.
-    pub(super) moves: BTreeMap<NodeId, Move>,
-    pub(super) moving_since: Option<Instant>,
-    /// Why the last attempt failed.
-    pub(super) error: Option<String>,
-}
 
 /// The reply to CLUSTER BLOBS.
 pub(crate) struct Report {
@@ -73,23 +28,10 @@ pub(crate) struct Report {
 }
 
 impl Placer {
-    /// The result of the last scan, if this node leads and has made one.
-    pub(crate) fn progress(&self) -> Option<Progress> {
-        self.placed()?;
-        Some(self.progress.lock().clone()).filter(|progress| progress.generation != 0)
-    }
-
     /// Whether the keys must move to or from a member, if this node leads.
     pub(crate) fn has_replica_move(&self) -> Option<bool> {
         self.topology.borrow().as_ref()?;
         Some(matches!(replicas::state(&*self.coordinator().ok()?), ReplicaState::Changing(_)))
-    }
-
-    /// The size and the free space of each member's disk, if this node leads.
-    pub(crate) fn disks(&self) -> Vec<(NodeId, u64, u64)> {
-        let topology = self.topology.borrow();
-        let stats = topology.iter().flat_map(|topology| &topology.stats);
-        stats.map(|(id, stat)| (*id, stat.capacity_bytes, stat.free_bytes)).collect()
     }
 
     pub(crate) async fn report(&self, server: &Server) -> Report {
@@ -129,7 +71,7 @@ impl Placer {
             _ => "scanning",
         };
         let replicas = self.coordinator().map_or(ReplicaState::Settled, |coordinator| replicas::state(&coordinator));
-        Report { state, copies, topology, progress, replicas, snapshot: self.replicas.copy() }
+        Report { state, copies, topology, progress, replicas, snapshot: Replicas::of(server).copy() }
     }
 }
 

@@ -6,8 +6,8 @@
 //! ```
 //! Each part is `bytes:u32 content`. `closes` is empty unless the connection ends after the reply.
 
-use super::ForwardedClient;
-use super::link::{invalid, put_part};
+use super::client::ForwardedClient;
+use crate::cluster::forwarding::link::{invalid, put_part};
 use std::io;
 
 /// A command about a node.
@@ -21,12 +21,12 @@ pub(crate) struct Call<'a> {
 }
 
 impl<'a> Call<'a> {
-    pub(super) fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let state = self.state.to_payload();
         join([&state[..]].into_iter().chain(self.credentials.unwrap_or_default()).chain(self.args.iter().copied()))
     }
 
-    pub(super) async fn decode(payload: &'a [u8]) -> io::Result<Call<'a>> {
+    pub(crate) async fn decode(payload: &'a [u8]) -> io::Result<Call<'a>> {
         let parts = split(payload)?;
         let [state, user, password, _, ..] = parts[..] else { return Err(invalid()) };
         let credentials = (!user.is_empty()).then_some([user, password]);
@@ -46,12 +46,12 @@ pub(crate) struct Answer {
 
 impl Answer {
     /// `None` means that the command needs the leader after all.
-    pub(super) fn encode(answer: Option<&Answer>) -> Vec<u8> {
+    pub(crate) fn encode(answer: Option<&Answer>) -> Vec<u8> {
         let Some(Answer { state, reply, closes }) = answer else { return Vec::new() };
         join([&state.to_payload()[..], reply, if *closes { &[1] } else { &[] }])
     }
 
-    pub(super) async fn decode(payload: &[u8]) -> io::Result<Option<Answer>> {
+    pub(crate) async fn decode(payload: &[u8]) -> io::Result<Option<Answer>> {
         match split(payload)?[..] {
             [] => Ok(None),
             [state, reply, closes, ..] => {

@@ -12,31 +12,18 @@
 //!
 //! Invariant: a shard runs the commands of a call in order, and none after one that it has refused.
 
-use super::Shards;
-use super::link::Kind;
 use crate::Server;
-use crate::executor::{self, BoxFuture};
 use base::codec::{put_bytes, put_varint};
 use base::{DB_COUNT, DbId, Reader, Truncated, Version};
 use commands::engine::level::Level;
 use commands::engine::transaction::Transaction;
 use keyspace::Share;
 use node::cluster::LeaderEpoch;
-use placement::NodeId;
-use std::sync::{Arc, Weak};
-use std::time::Duration;
-use tokio::sync::oneshot;
-use tokio::time::{sleep, timeout};
+use std::sync::Weak;
 use wire::args::Ranges;
 
-/// How often a caller checks whether the node that it waits for still leads.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A call is given up if its node has not reported for this long.
-const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// The flag of a call that has an [`S3Context`].
 const HAS_S3_REQUEST: u64 = 1 << 13;
-/// The link of watches that were begun on this node.
-const OWN_LINK: u64 = 0;
 
 /// What a call does with the keys that its client watches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -50,7 +37,7 @@ pub(crate) enum Watch {
 }
 
 /// The keys that a client of any node watches in a shard that this node leads.
-pub(crate) struct Watched {
+pub struct Watched {
     pub(crate) transaction: Box<Transaction>,
     /// Changes are seen only by this replica, and only in this epoch.
     pub(crate) server: Weak<Server>,
@@ -85,7 +72,7 @@ impl S3Context {
 
 /// Commands of one client for one shard.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Call {
+pub struct Call {
     pub(crate) shard: u32,
     pub(crate) client: u64,
     pub(crate) address: String,
@@ -130,7 +117,7 @@ pub(crate) enum Outcome {
 
 /// The replies to a call.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Answer {
+pub struct Answer {
     pub(crate) outcome: Outcome,
     /// The database that is selected afterwards.
     pub(crate) db: DbId,
@@ -143,7 +130,7 @@ pub(crate) struct Answer {
 
 /// Why a call has no answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Failure {
+pub enum Failure {
     /// Nothing ran. It may be sent again.
     NotSent,
     /// The commands may have run.
@@ -173,7 +160,7 @@ impl Call {
         Ok(&command[..command.len() - reader.rest().len()])
     }
 
-    fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(self.commands.len() + 96);
         put_varint(&mut out, self.shard.into());
         put_varint(&mut out, self.client);
@@ -191,13 +178,15 @@ impl Call {
             Watch::Begin(token) => (1, token),
             Watch::Continue(token) => (2, token),
         };
-        super::reports::put_numbers(&mut out, [self.expected_share.map_or(0, Share::bits), watch, token]);
+        for number in [self.expected_share.map_or(0, Share::bits), watch, token] {
+            put_varint(&mut out, number);
+        }
         self.s3_request.iter().for_each(|request| request.put(&mut out));
         out.extend_from_slice(&self.commands);
         out
     }
 
-    fn decode(mut bytes: Vec<u8>) -> Result<Call, Truncated> {
+    pub(crate) fn decode(mut bytes: Vec<u8>) -> Result<Call, Truncated> {
         let mut reader = Reader::new(&bytes);
         let (shard, client) = (u32::try_from(reader.varint()?).map_err(|_| Truncated)?, reader.varint()?);
         let (address, user) = (String::from_utf8_lossy(reader.bytes()?).into_owned(), reader.bytes()?.to_vec());
@@ -244,7 +233,7 @@ impl Answer {
         Some(&self.replies[before.last().copied().unwrap_or(0)..*end])
     }
 
-    fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(self.replies.len() + 2 * self.ends.len() + 16);
         out.extend([self.outcome as u8, self.db.0]);
         put_varint(&mut out, self.version.map_or(0, |version| version.0 + 1));
@@ -254,7 +243,7 @@ impl Answer {
         out
     }
 
-    fn decode(mut bytes: Vec<u8>) -> Result<Answer, Truncated> {
+    pub(crate) fn decode(mut bytes: Vec<u8>) -> Result<Answer, Truncated> {
         use Outcome::{Canceled, NoScript, Ran, Refused, Unknown, WatchLost};
         let mut reader = Reader::new(&bytes);
         let number = reader.u8()?;
@@ -269,68 +258,6 @@ impl Answer {
             return Err(Truncated);
         }
         Ok(Answer { outcome: outcome.ok_or(Truncated)?, db, version, ends, replies: bytes })
-    }
-}
-
-/// Runs a call that has arrived on a link.
-pub(super) async fn answer_remote(main: &Server, body: Vec<u8>, link: u64, canceled: oneshot::Receiver<()>) -> Vec<u8> {
-    let Ok(call) = Call::decode(body) else { return Vec::new() };
-    match main.shards().server_of(call.shard) {
-        Some(server) => executor::run_call(server, &call, link, Box::pin(async { _ = canceled.await })).await.encode(),
-        None => Answer::default().encode(),
-    }
-}
-
-impl Shards {
-    /// Has a shard run commands: on this node if it can, or else on its leader. Returns that node, too. A blocking command stops
-    /// waiting when `cancel` is ready.
-    pub(crate) async fn call(&self, call: &Call, mut cancel: BoxFuture<'_, ()>) -> Result<(NodeId, Answer), Failure> {
-        let coordinator = self.coordinator().map_err(|_| Failure::NotSent)?;
-        let me = coordinator.cluster().me().0;
-        let may_run = |server: &Arc<Server>| {
-            !server.must_forward()
-                || (call.reads_anywhere
-                    && server.is_readable()
-                    && self.map().share_of(call.shard) == Some(server.node.keyspace.share()))
-        };
-        if let Some(server) = self.server_of(call.shard).filter(may_run) {
-            return Ok((me, executor::run_call(server, call, OWN_LINK, cancel).await));
-        }
-        let node = self.leader_of(call.shard).filter(|node| *node != me).ok_or(Failure::NotSent)?;
-        let sent = timeout(CHECK_INTERVAL * 2, self.send(node, Kind::Call, call.encode())).await;
-        let Ok(Ok(mut request)) = sent else { return Err(Failure::NotSent) };
-        let (mut is_canceled, mut was_replaced, begun) = (false, false, tokio::time::Instant::now());
-        loop {
-            tokio::select! {
-                biased;
-                answer = request.answer() => {
-                    return answer.ok().and_then(|bytes| Some((node, Answer::decode(bytes).ok()?))).ok_or(Failure::Unknown);
-                }
-                () = &mut cancel, if !is_canceled => {
-                    is_canceled = true;
-                    request.cancel();
-                }
-                // A former leader that still runs answers at once.
-                () = sleep(CHECK_INTERVAL) => {
-                    let is_replaced = self.leader_of(call.shard).is_some_and(|leader| leader != node);
-                    // A cluster with one shard sends no reports.
-                    let is_silent = match call.shard {
-                        0 => self.leader_of(0).is_none() && SILENCE_MAX < begun.elapsed(),
-                        _ => SILENCE_MAX < self.silence_of(node),
-                    };
-                    if (std::mem::replace(&mut was_replaced, is_replaced) && is_replaced) || is_silent {
-                        return Err(Failure::Unknown);
-                    }
-                }
-            }
-        }
-    }
-
-    /// Has `node` forget the keys that a client watches there.
-    pub(crate) fn unwatch(&self, node: NodeId, token: u64) {
-        if self.watches.lock().remove(&token).is_none() {
-            self.send_unwatch(node, token);
-        }
     }
 }
 

@@ -4,13 +4,14 @@
 //! first node ── db:u8 ─► leader ── 1 if it leads that database ─► first node ── the client's state, then as `unframed.rs`
 //! ```
 
-use super::super::coordinator::Coordinator;
-use super::super::handshake::Purpose;
-use super::super::shards::{DIAL_TIME_MAX, Search};
-use super::client::ClientProtocol;
-use super::{ForwardedClient, HOPS_MAX, Upstream, dial_member, serve_client, unframed};
+use super::ShardManager;
+use super::brokers::{DIAL_TIME_MAX, Search};
 use crate::Server;
+use crate::cluster::coordinator::{Coordinator, dial_member};
+use crate::cluster::forwarding::{HOPS_MAX, Upstream, serve_client, unframed};
+use crate::cluster::handshake::Purpose;
 use crate::executor::Executor;
+use crate::forwarding::client::{ClientProtocol, ForwardedClient};
 use crate::protocol::Accepted;
 use crate::socket::{Socket, Stream};
 use base::{DB_COUNT, DbId};
@@ -42,9 +43,9 @@ pub async fn forward_to_shard(
         ClientProtocol::Amqp => ForwardedClient::new(&server, &executor.session, &client, &input),
         _ => ForwardedClient::before_login(&server, &executor.session, &client, &input),
     };
-    let mut search = Search::new(&server, db);
+    let mut search = Search::new(ShardManager::of(&server), db);
     while !client.was_killed() {
-        if let Some(leading) = server.leading_server(db)
+        if let Some(leading) = ShardManager::of(&server).leading_server(db)
             && let Some(serving) = leading.protocol_of(port)
         {
             socket.read_ahead = state.take_input().into();
@@ -87,21 +88,22 @@ async fn offer(server: &Server, node: NodeId, db: DbId, state: &[u8]) -> io::Res
 
 /// Waits until another node leads the shard, or it has had no leader for too long.
 async fn await_recall(server: &Server, shard: u32, node: NodeId, protocol: ClientProtocol) {
-    let (shards, main) = (server.shards(), server.shards().main());
+    let (shards, main) = (ShardManager::of(server), server.shards().main());
     if let Some(cluster) = main.as_ref().and_then(|main| main.node.cluster.as_ref()).filter(|_| shard == 0) {
-        return super::await_recall(cluster, MemberId(node), protocol).await;
+        return crate::cluster::forwarding::await_recall(cluster, MemberId(node), protocol).await;
     }
     let mut changes = shards.subscribe();
     while shards.leader_of(shard).map_or_else(|| !shards.is_down(shard), |leader| leader == node) {
         // The mere passing of time is not announced.
-        let _ = timeout(super::SILENCE_MAX, changes.changed()).await;
+        let _ = timeout(crate::cluster::forwarding::SILENCE_MAX, changes.changed()).await;
     }
 }
 
 /// Serves a client that another node forwards to a shard.
 pub(in crate::cluster) async fn serve(coordinator: &Coordinator, mut stream: Stream) -> io::Result<()> {
     let db = stream.read_u8().await?;
-    let server = (usize::from(db) < DB_COUNT).then(|| coordinator.server.leading_server(DbId(db))).flatten();
+    let server =
+        (usize::from(db) < DB_COUNT).then(|| ShardManager::of(&coordinator.server).leading_server(DbId(db))).flatten();
     stream.write_u8(u8::from(server.is_some())).await?;
     stream.flush().await?;
     let Some(server) = server else { return Ok(()) };

@@ -1,6 +1,5 @@
 //! Why writes are refused, for the health checks of other products' APIs.
 
-use super::code::Code;
 use crate::Server;
 use commands::engine::role::Role;
 
@@ -14,6 +13,14 @@ pub enum Resource {
 }
 
 impl Resource {
+    /// The code of the health finding that reports it.
+    pub fn code(self) -> &'static str {
+        match self {
+            Resource::Memory => "memory-full",
+            Resource::Disk => "disk-full",
+        }
+    }
+
     /// Its name in responses.
     pub fn name(self) -> &'static str {
         match self {
@@ -25,9 +32,8 @@ impl Resource {
 
 /// The members whose memory or disk is full; `None` stands for a single node. The alarms of other members arrive within seconds.
 pub fn alarms(server: &Server) -> Vec<(Option<u64>, Resource)> {
-    let kinds = [(Code::MemoryFull, Resource::Memory), (Code::DiskFull, Resource::Disk)];
     let findings = server.host().health(&|_, _| false);
-    let resource = |name: &str| kinds.into_iter().find(|(code, _)| code.name() == name).map(|(_, resource)| resource);
+    let resource = |code: &str| [Resource::Memory, Resource::Disk].into_iter().find(|resource| resource.code() == code);
     findings.iter().filter_map(|finding| Some((finding.member, resource(finding.code)?))).collect()
 }
 

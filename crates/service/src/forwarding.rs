@@ -1,0 +1,47 @@
+//! Lets another node serve a client's connection. `cluster::forwarding` describes how.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `forwarding/client.rs` | the state of a client, as nodes send it |
+//! | `forwarding/call.rs` | a command for the client's first node, and its answer |
+
+pub mod call;
+pub mod client;
+
+use crate::executor::Executor;
+use crate::socket::Socket;
+use base::DbId;
+use config::Port;
+use std::sync::Arc;
+
+/// The result of forwarding a client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ForwardResult {
+    /// This node is done with the connection.
+    Served,
+    /// This node leads by now and must continue itself.
+    BecameLeader,
+    /// The other node has handed a RESP or HTTP connection back. This node must continue with the new input.
+    HandedBack,
+    /// No leader could be reached in time.
+    NoLeader,
+}
+
+/// Forwards a client to the leader, or hands it back to its first node. `input` is what the client has sent and has no response
+/// to yet.
+pub async fn forward(executor: &mut Executor, socket: &mut Socket, port: Port, input: &mut Vec<u8>) -> ForwardResult {
+    Arc::clone(executor.server.router()).forward(executor, socket, port, input).await
+}
+
+/// Has the leader of a database serve a connection to its end. `input` is what that leader must read first.
+///
+/// # Errors
+/// No leader was reached. The connection is returned, with the reason.
+pub async fn forward_to_shard(
+    executor: &mut Executor,
+    socket: Socket,
+    target: (Port, DbId),
+    input: Vec<u8>,
+) -> Result<(), Box<(Socket, String)>> {
+    Arc::clone(executor.server.router()).forward_to_shard(executor, socket, target, input).await
+}

@@ -1,0 +1,193 @@
+//! What this crate needs from the crates above it: `cluster` and `ops` implement these traits, and the program passes them to
+//! [`Process::set_hooks`](crate::Process::set_hooks).
+//!
+//! Invariant: a command that runs in a replica of the client's own node calls none of them, unless it is about the server.
+
+use crate::Server;
+use crate::blob_io::remote::RemoteBlobs;
+use crate::catalog::Caller;
+use crate::executor::Executor;
+use crate::forwarding::ForwardResult;
+use crate::forwarding::client::ForwardedClient;
+use crate::future::BoxFuture;
+use crate::shards::call::{Answer, Call, Failure};
+use crate::shards::databases::Topic;
+use crate::socket::Socket;
+use base::{DB_COUNT, DbId};
+use commands::acl::catalog::{Edit, Edited};
+use commands::engine::cluster::{ClusterChange, ClusterView};
+use commands::engine::health::{Finding, QueueFilter};
+use commands::engine::role::{LinkView, RoleChange};
+use commands::engine::shards::ShardsView;
+use config::Port;
+use keyspace::Tx;
+use keyspace::stats::{DbStats, KeyspaceStats};
+use placement::NodeId;
+use std::fs::File;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use wire::reply::{Protocol, Reply};
+
+/// The implementations of the four traits.
+pub struct Hooks {
+    /// Reaches the leaders of shards.
+    pub router: Arc<dyn Router>,
+    /// Reaches the blob files of other members.
+    pub remote_blobs: Arc<dyn RemoteBlobs>,
+    /// Shows and changes the cluster.
+    pub admin: Arc<dyn ClusterAdmin>,
+    /// Backups, REPLICAOF and the health checks.
+    pub operations: Arc<dyn Operations>,
+}
+
+/// Sends commands and connections to the leader of a shard, and knows what the leaders have reported.
+pub trait Router: Send + Sync {
+    /// Has a shard run commands: on this node if it can, or else on its leader. Returns that node, too. A blocking command stops
+    /// waiting when `cancel` is ready.
+    fn call<'f>(
+        &'f self,
+        call: &'f Call,
+        cancel: BoxFuture<'f, ()>,
+    ) -> BoxFuture<'f, Result<(NodeId, Answer), Failure>>;
+
+    /// Has `node` forget the keys that a client watches there.
+    fn unwatch(&self, node: NodeId, token: u64);
+
+    /// The node that leads a shard, as far as this one knows.
+    fn leader_of(&self, shard: u32) -> Option<NodeId>;
+
+    /// Whether a shard has had no leader for so long that commands should fail at once.
+    fn is_down(&self, shard: u32) -> bool;
+
+    /// Implements [`forward`](crate::forwarding::forward).
+    fn forward<'f>(
+        &self,
+        executor: &'f mut Executor,
+        socket: &'f mut Socket,
+        port: Port,
+        input: &'f mut Vec<u8>,
+    ) -> BoxFuture<'f, ForwardResult>;
+
+    /// Implements [`forward_to_shard`](crate::forwarding::forward_to_shard).
+    fn forward_to_shard<'f>(
+        &self,
+        executor: &'f mut Executor,
+        socket: Socket,
+        target: (Port, DbId),
+        input: Vec<u8>,
+    ) -> BoxFuture<'f, Result<(), Box<(Socket, String)>>>;
+
+    /// Implements [`Server::ask_leader`].
+    fn ask_leader<'f>(&'f self, db: DbId, topic: Topic, body: &'f [u8]) -> BoxFuture<'f, Result<Vec<u8>, String>>;
+
+    /// Implements [`Server::tell_leader`], without its time limit.
+    fn tell_leader<'f>(&'f self, port: Port, message: &'f [u8]) -> BoxFuture<'f, ()>;
+
+    /// All shards as this node knows them; `None` on a single node. Does not wait.
+    fn view(&self) -> Option<ShardsView>;
+
+    /// What the replicas of this node hold of each database. `figures` are those of the shard `own`.
+    fn held_databases(&self, own: u32, figures: &KeyspaceStats) -> [DbStats; DB_COUNT];
+
+    /// Each database over all its shards, and those of them that have no leader. `figures` are those of the shard `own`.
+    fn whole_databases(&self, own: Option<u32>, figures: &KeyspaceStats) -> [(DbStats, Vec<u32>); DB_COUNT];
+
+    /// Counts a command that would be refused if the trial of `db` were real.
+    fn count_refusal(&self, db: DbId, error: &commands::Error);
+}
+
+/// How a change ended that did not fail.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Changed {
+    /// It is committed.
+    Done,
+    /// Another member leads now, and must make the change.
+    Elsewhere,
+}
+
+/// A report that a command asks the cluster for.
+#[derive(Clone, Copy, Debug)]
+pub enum ClusterReport {
+    /// CLUSTER BLOBS.
+    Blobs,
+    /// CLUSTER FEATURES.
+    Features,
+    /// CLUSTER VERIFY.
+    Verify {
+        /// Compare the members now, instead of returning the last result.
+        runs_now: bool,
+    },
+}
+
+/// The commands about the cluster. `server` is that of shard 0, and each error is a reply.
+pub trait ClusterAdmin: Send + Sync {
+    /// The members as operators and clients see them; `None` for a single node. Does not wait.
+    fn view(&self, server: &Server) -> Option<ClusterView>;
+
+    /// The command line that starts a new member.
+    fn invitation(&self, server: &Server) -> Result<String, String>;
+
+    /// Changes the members, the leader, the features or the shards.
+    fn change<'f>(&self, server: &'f Arc<Server>, change: ClusterChange) -> BoxFuture<'f, Result<Changed, String>>;
+
+    /// Returns when this node leads. The input of `client` is the request for the present leader.
+    fn promote<'f>(
+        &self,
+        server: &'f Server,
+        client: &'f ForwardedClient,
+        is_forced: bool,
+    ) -> BoxFuture<'f, Result<(), String>>;
+
+    /// Returns a report as a reply in `protocol`.
+    fn report<'f>(
+        &self,
+        server: &'f Arc<Server>,
+        report: ClusterReport,
+        protocol: Protocol,
+    ) -> BoxFuture<'f, Result<Vec<u8>, String>>;
+
+    /// Has the leader commit an edit of the catalog, and returns when all ALIVE members enforce it.
+    fn submit_catalog<'f>(
+        &self,
+        server: &'f Arc<Server>,
+        caller: Option<&'f Caller>,
+        edit: &'f Edit,
+    ) -> BoxFuture<'f, Result<Edited, String>>;
+}
+
+/// An RDB file, after a guard that removes it when it is dropped.
+pub type RdbFile = (Box<dyn Send>, File);
+
+/// Backups, REPLICAOF and the health checks. `server` is that of shard 0.
+pub trait Operations: Send + Sync {
+    /// Writes a backup into `target`, and then the reply of BACKUP. Blocks. The error is a sentence for the client.
+    fn write_backup(&self, server: &Server, target: &Path, reply: &mut Reply<'_>) -> Result<(), String>;
+
+    /// Writes all keys into an RDB file, for SYNC.
+    fn write_rdb_file(&self, server: Arc<Server>) -> BoxFuture<'static, io::Result<RdbFile>>;
+
+    /// Runs REPLICAOF in a transaction that has locked all partitions. Both results are the text of the reply.
+    fn change_role(&self, server: &Server, tx: &mut Tx<'_>, change: RoleChange<'_>) -> Result<&'static str, String>;
+
+    /// Takes the role from the data, which another leader may have changed. The error says why it cannot be read.
+    fn refresh_role(&self, server: &Server) -> Result<(), String>;
+
+    /// The primary that the data follows, as the setting `replicaof` spells it. Empty if there is none.
+    fn primary(&self, server: &Server) -> String;
+
+    /// The state of the connection to that primary, for ROLE.
+    fn replication_link(&self, server: &Server) -> Option<LinkView>;
+
+    /// Appends the first fields of INFO REPLICATION if the data follows a primary. Returns its replication ID and offset then.
+    fn write_role_info(&self, server: &Server, out: &mut String) -> Option<(String, u64)>;
+
+    /// Appends the fields of INFO REPLICATION that Redis does not have.
+    fn write_link_info(&self, server: &Server, out: &mut String);
+
+    /// The findings of all members that this node reaches, the most severe first.
+    fn findings(&self, server: &Server, is_visible: QueueFilter<'_>) -> Vec<Finding>;
+
+    /// The encoded health report of this node, for another member.
+    fn health_report(&self, server: &Arc<Server>) -> Vec<u8>;
+}

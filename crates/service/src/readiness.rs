@@ -1,0 +1,65 @@
+//! Whether this node can serve commands, for the health checks, INFO and forwarding.
+
+use crate::Server;
+use config::{SettingId, Settings};
+use node::cluster::{Cluster, ELECTION};
+use replication::Role;
+use std::time::Duration;
+
+/// Whether the server can serve commands.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Health {
+    /// Commands are served.
+    Ready,
+    /// It cannot, or not fully. The sentence says why, for example "opening the data directory".
+    NotReady(String),
+    /// The node itself is ready, but it is not in contact with a working leader of its cluster.
+    NoQuorum,
+    /// The node itself is ready, but it does not vote yet. A rolling restart must not go on to the next node.
+    Joining,
+}
+
+/// After this much silence, a member counts as suspect. A leader hears from each member several times a second.
+pub(crate) const SUSPECT_AFTER: Duration = ELECTION.saturating_mul(2);
+const CLUSTER_ENABLED: SettingId = SettingId::of("cluster-enabled");
+
+/// Whether this node speaks the protocol of Redis Cluster.
+pub fn has_cluster_mode(settings: &Settings) -> bool {
+    settings.number(CLUSTER_ENABLED) == 1
+}
+
+/// Whether this node serves as the leader, or hears from one. A leader without a quorum steps down. Does not wait.
+pub fn has_quorum(cluster: &Cluster) -> bool {
+    let Some(leader) = cluster.leader() else { return false };
+    if leader == cluster.me() {
+        return cluster.serves();
+    }
+    // A learner never starts an election, so it remembers a leader that is gone.
+    let view = cluster.cached_view();
+    let silent_ns = view.members.iter().find(|status| status.member.id == leader).and_then(|status| status.silent_ns);
+    silent_ns.is_none_or(|silent_ns| Duration::from_nanos(silent_ns) < SUSPECT_AFTER)
+}
+
+/// Whether this node is a new member that will vote once it has caught up. Does not wait.
+pub fn is_joining(cluster: &Cluster) -> bool {
+    let members = cluster.members();
+    let voter_count = members.list().iter().filter(|member| member.role == Role::Voter).count();
+    voter_count < VOTERS_MAX && members.get(cluster.me()).is_some_and(|me| me.role == Role::Learner)
+}
+
+/// With more voters, each write would wait for more disks without any gain.
+pub(super) const VOTERS_MAX: usize = 7;
+
+impl Server {
+    /// Whether commands are served now.
+    pub fn readiness(&self) -> Health {
+        if self.node.journal.is_full() {
+            return Health::NotReady("the journal's device has no space left: writes are refused".to_owned());
+        }
+        match &self.node.cluster {
+            Some(member) if !has_quorum(member) => Health::NoQuorum,
+            Some(member) if is_joining(member) => Health::Joining,
+            _ => Health::Ready,
+        }
+    }
+}

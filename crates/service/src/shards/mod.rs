@@ -1,0 +1,131 @@
+//! The shard map and the replicas of this node, as plain data, so that routing a command makes no dynamic call.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `call.rs` | the commands that one node has another run, and their answer |
+//! | `databases.rs` | what protocols know about the shards of databases |
+//! | `figures.rs` | memory and counters over all replicas of this node |
+//!
+//! Deliberately not here: leaders, splits and moves (`cluster::shards`). [`Router`](crate::hooks::Router) reaches them.
+
+pub mod call;
+pub mod databases;
+mod figures;
+
+use self::call::Watched;
+use crate::Server;
+use commands::acl::catalog::Rows;
+use commands::engine::footprint::Kinds;
+use parking_lot::{Mutex, RwLock};
+use sharding::ShardMap;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+
+/// How long a command or a forwarded connection waits for a leader. An election usually takes 1 to 3 seconds.
+pub const LEADER_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// Which shard has which keys, and the server of each replica on this node.
+#[derive(Default)]
+pub struct Shards {
+    /// [`ShardMap::kinds`], for the check before each command.
+    kinds: AtomicU32,
+    map: RwLock<Arc<ShardMap>>,
+    main: OnceLock<Weak<Server>>,
+    /// The servers of the open replicas, without that of shard 0.
+    others: RwLock<BTreeMap<u32, Arc<Server>>>,
+    /// Changes with the map, and with the leader of any shard.
+    pub changes: watch::Sender<()>,
+    /// Wakes the task that opens the replicas of this node and reports on them.
+    pub wake: Notify,
+    /// The keys that clients of any node watch here, by their tokens.
+    pub watches: Mutex<HashMap<u64, Watched>>,
+    last_token: AtomicU64,
+    /// The most memory that all replicas of this node were seen to use together.
+    peak_bytes: AtomicU64,
+    /// The keys that have expired in this node's replicas of other shards than 0.
+    expired_count: AtomicU64,
+}
+
+impl Shards {
+    /// Whether any database has left shard 0. One relaxed load.
+    #[inline]
+    pub(crate) fn is_sharded(&self) -> bool {
+        self.kinds.load(Ordering::Relaxed) != 0
+    }
+
+    /// Which databases have left shard 0.
+    #[inline]
+    pub(crate) fn kinds(&self) -> Kinds {
+        let bits = self.kinds.load(Ordering::Acquire);
+        Kinds { detached: bits as u16, spread: (bits >> 16) as u16 }
+    }
+
+    /// The newest map that this node knows to be committed.
+    pub(crate) fn map(&self) -> Arc<ShardMap> {
+        Arc::clone(&self.map.read())
+    }
+
+    /// Takes the map from the committed rows of the catalog.
+    pub(crate) fn follow_catalog(&self, rows: &Rows) {
+        let (new, mut map) = (ShardMap::of_rows(rows), self.map.write());
+        if **map != new {
+            let Kinds { detached, spread } = new.kinds();
+            *map = Arc::new(new);
+            self.kinds.store(u32::from(detached) | u32::from(spread) << 16, Ordering::Release);
+            self.changes.send_replace(());
+            self.wake.notify_one();
+        }
+    }
+
+    /// A receiver that is notified when the map or the leader of a shard changes.
+    pub(crate) fn subscribe(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
+    }
+
+    /// Records the server of shard 0.
+    pub(crate) fn set_main(&self, main: &Arc<Server>) {
+        self.main.get_or_init(|| Arc::downgrade(main));
+        self.last_token.store(main.node.random(), Ordering::Relaxed);
+    }
+
+    /// The server of shard 0.
+    pub fn main(&self) -> Option<Arc<Server>> {
+        self.main.get()?.upgrade()
+    }
+
+    /// The server for a shard on this node, if it has one.
+    pub fn server_of(&self, shard: u32) -> Option<Arc<Server>> {
+        if shard == 0 { self.main() } else { self.others.read().get(&shard).cloned() }
+    }
+
+    /// The servers of this node's open replicas, without that of shard 0.
+    pub fn other_servers(&self) -> Vec<Arc<Server>> {
+        self.others.read().values().cloned().collect()
+    }
+
+    /// Adds the server of a replica that was opened.
+    pub fn insert_server(&self, server: Arc<Server>) {
+        self.others.write().insert(server.shard(), server);
+    }
+
+    /// Removes the server of a replica that is about to be closed.
+    pub fn remove_server(&self, shard: u32) {
+        self.others.write().remove(&shard);
+    }
+
+    /// The shards that serve, other than 0, ascending. `None` while one is being split.
+    pub(crate) fn stable_numbers(&self) -> Option<Vec<u32>> {
+        let map = self.map();
+        let mut numbers: Vec<u32> = map.active().skip(1).map(|(number, _)| number).collect();
+        numbers.sort_unstable();
+        map.pending.is_empty().then_some(numbers)
+    }
+
+    /// A number that no other watch in the cluster has.
+    pub(crate) fn next_token(&self) -> u64 {
+        self.last_token.fetch_add(1, Ordering::Relaxed).wrapping_add(1)
+    }
+}
