@@ -20,10 +20,10 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use net::tls::Tls;
+use ops::metrics::{self, MetricsSource};
 use service::listener;
 use service::readiness::Health;
-use service::stats::metrics::{self, MetricsSource};
-use service::tls::Tls;
 use std::convert::Infallible;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -150,7 +150,7 @@ mod tests {
     use tokio::net::TcpStream;
 
     use super::*;
-    use service::stats::metrics::{Metric, Opening, Readings};
+    use ops::metrics::{Metric, Opening, Readings};
 
     /// A source with one metric and a fixed health.
     struct Sample(Health);

@@ -200,7 +200,7 @@ fn file_in(variables: &[(OsString, OsString)]) -> Option<PathBuf> {
 /// What `check` reads: the data directory, or the URL in its flag, which the setting would take for a relative path.
 fn checked_location(sub: &ArgMatches, data_dir: PathBuf) -> PathBuf {
     let flag = sub.try_get_raw("data-dir").ok().flatten().and_then(Iterator::last).map(PathBuf::from);
-    flag.filter(|flag| service::backup::as_url(flag).is_some()).unwrap_or(data_dir)
+    flag.filter(|flag| datadir::backup::as_url(flag).is_some()).unwrap_or(data_dir)
 }
 
 /// Runs the subcommand `name`, whose arguments are `sub`.

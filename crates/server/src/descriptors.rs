@@ -4,8 +4,7 @@
 use config::{SettingId, Settings};
 
 /// Descriptors for everything but clients: segments, listeners, other nodes, the admin port, checkpoints and the runtime.
-const RESERVED_MAX: u64 =
-    journal::SEGMENTS_OPEN_MAX as u64 + service::cluster::port::PENDING_HANDSHAKES_MAX as u64 + 64;
+const RESERVED_MAX: u64 = journal::SEGMENTS_OPEN_MAX as u64 + net::port::PENDING_HANDSHAKES_MAX as u64 + 64;
 
 /// How many clients `descriptors` allow. If there are few, the journal gets half of them.
 fn clients_possible(descriptors: u64) -> u64 {

@@ -53,7 +53,7 @@ pub fn relaunch(process: &RedisProcess, settings: &Settings) -> Option<Exit> {
         eprintln!("larder: `daemonize` and `logfile` need a regular configuration file, because it is read again");
         return Some(Exit::Usage);
     }
-    let mut command = service::program::command();
+    let mut command = datadir::program::command();
     command.args(std::env::args_os().skip(1)).args(["--daemonize", "no", "--logfile", ""]);
     match &process.log_file {
         Some(path) => match fs::File::options().create(true).append(true).open(path) {

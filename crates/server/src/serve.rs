@@ -15,29 +15,27 @@ use crate::descriptors;
 use crate::logging;
 use crate::redis_server::{self, PidFile};
 use crate::supervisor;
+use cluster::Membership;
+use cluster::shards::requests;
 use commands::Scripts;
 use commands::acl::Users;
 use config::exit::Exit;
 use config::{Loaded, LogLevel, Port, SettingId, Settings, Source};
+use datadir::backup::{as_url, ensure_no_backups_in};
+use datadir::data_dir;
+use datadir::open::directory_refused;
+use datadir::replicaof;
+use net::tls::Tls;
 use node::{Node, OpenError};
-use service::backup::jobs::Jobs;
-use service::backup::{as_url, ensure_no_backups_in};
+use ops::backup::jobs::Jobs;
+use ops::idle_uploads;
+use ops::metrics::{MetricsSource, Opening};
 use service::catalog;
-use service::cluster;
-use service::cluster::shards::requests;
-use service::cluster::startup::Membership;
-use service::cluster::{start, startup};
-use service::data_dir;
 use service::deleted_users;
-use service::idle_uploads;
 use service::listener::{self, Listening, Reserved, Unavailable};
 use service::live_settings::follow_settings;
-use service::open::directory_refused;
-use service::replica::{self, row};
 use service::signals::{self, StopSignals};
 use service::stats::history;
-use service::stats::metrics::{MetricsSource, Opening};
-use service::tls::Tls;
 use service::unix_socket::UnixSocket;
 use service::users;
 use service::{Process, Server};
@@ -48,7 +46,7 @@ use std::time::{Duration, Instant};
 const DRAIN: Duration = Duration::from_millis(200);
 
 /// How long a stopping leader looks for a successor.
-const HANDOVER_MAX: Duration = Duration::from_secs(5);
+const TRANSFER_TIME_MAX: Duration = Duration::from_secs(5);
 /// How long a stopping leader waits for a script that blocks the leadership transfer.
 const SCRIPTS_TIME_MAX: Duration = Duration::from_secs(1);
 /// Longest wait for the leader to confirm that the end of the log is committed. Each heartbeat carries this
@@ -87,7 +85,7 @@ pub fn serve(loaded: Loaded) -> Exit {
     for warning in loaded.warnings {
         tracing::warn!("{warning}");
     }
-    service::program::restore_settings(&settings);
+    datadir::program::restore_settings(&settings);
     descriptors::limit_clients(&settings);
     config::renamed_commands::apply(&settings);
     if let Err(error) = signals::ignore(&[signals::HANGUP, signals::FILE_TOO_LONG]) {
@@ -136,18 +134,18 @@ pub fn serve(loaded: Loaded) -> Exit {
         Err(refused) => return addresses_refused(&refused, &settings),
     };
     let mut signals = StopSignals::default();
-    let (node, membership) = match startup::open(&settings, &runtime, &tls, &mut signals) {
-        Ok(startup::OpenedNode { node, membership }) => (Arc::new(node), membership),
+    let (node, membership) = match cluster::open(&settings, &runtime, &tls, &mut signals) {
+        Ok(cluster::OpenedNode { node, membership }) => (Arc::new(node), membership),
         Err(exit) => return exit,
     };
     data_dir::restrict_journal(&settings.data_dir());
-    service::snapshot::remove_leftover(&settings.data_dir());
+    ops::snapshot::remove_leftover(&settings.data_dir());
     // The data directory exists and is locked by now. Both files may be in it.
     let _pid_file = loaded.redis_process.as_ref().and_then(PidFile::write);
     let unix_socket = bind_unix_socket(&settings, is_redis_style);
     backups.prepare(&node, &settings);
     // The expiry timer starts now, and must leave the keys of a replica alone.
-    node.keyspace.set_keeps_expired(row::follows_primary(&node));
+    node.keyspace.set_keeps_expired(replicaof::follows_primary(&node));
     let running = Arc::clone(&node).start();
     let inputs =
         Inputs { reserved, unix_socket, is_redis_style, membership, signals: &mut signals, backups: &mut backups };
@@ -181,7 +179,7 @@ pub fn serve(loaded: Loaded) -> Exit {
         );
     }
     if restarts && !signals.was_received() {
-        service::program::restart(Some(&settings));
+        datadir::program::restart(Some(&settings));
         return Exit::Failed;
     }
     exit
@@ -232,7 +230,7 @@ async fn serve_node(
 ) -> Stopped {
     let credentials = membership.as_ref().map(Membership::credentials);
     let server = Server::new(Process::new(settings, users, tls, credentials), Arc::clone(&node));
-    server.process.set_hooks(start::hooks(&server, Arc::new(service::operations::Ops)));
+    server.process.set_hooks(cluster::hooks(&server, Arc::new(ops::operations::Ops)));
     let scripts = Arc::clone(server.scripts());
     let failed = |exit, checkpoint| Stopped { exit, checkpoint, scripts: Arc::clone(&scripts), restarts: false };
     let unix_socket = match unix_socket {
@@ -250,11 +248,11 @@ async fn serve_node(
     if signals.register().is_err() {
         return failed(Exit::Failed, true);
     }
-    if let Err(problem) = replica::restore(&server) {
+    if let Err(problem) = ops::replicaof::restore(&server) {
         tracing::error!("{problem}");
         return failed(Exit::DataCorrupt, false);
     }
-    if let Some(Err(problem)) = node.cluster.is_none().then(|| replica::apply_setting(&server)) {
+    if let Some(Err(problem)) = node.cluster.is_none().then(|| ops::replicaof::apply_setting(&server)) {
         tracing::error!("{problem}");
         return failed(Exit::Usage, false);
     }
@@ -263,7 +261,7 @@ async fn serve_node(
         return failed(Exit::Usage, false);
     }
     follow_settings(&server);
-    replica::follow_import_mode(&server);
+    ops::replicaof::follow_import_mode(&server);
     server.serve_removed_keys();
     if let Err(problem) = catalog::begin(&server).await.and_then(|()| deleted_users::begin(&server)) {
         tracing::error!("{problem}");
@@ -274,7 +272,7 @@ async fn serve_node(
         tracing::error!("{problem}");
         return failed(Exit::Usage, true);
     }
-    let begun = membership.map(|membership| start::start(&server, membership)).transpose();
+    let begun = membership.map(|membership| cluster::start(&server, membership)).transpose();
     if begun.is_ok() {
         tokio::select! {
             () = catalog::await_first_copy(&server) => {}
@@ -283,7 +281,7 @@ async fn serve_node(
             }
         }
     }
-    service::health::start(&server);
+    ops::health::start(&server);
     // This node keeps sending heartbeats until the end of this function.
     let (_lines, ports) = match begun.and_then(|lines| Ok((lines, listen(&server, reserved, is_redis_style)?))) {
         Ok(opened) => opened,
@@ -300,16 +298,16 @@ async fn serve_node(
         }
     };
     backups.start(&server);
-    replica::start(&server);
+    ops::replicaof::start(&server);
     tokio::spawn(listener::sweep(Arc::clone(&server)));
     tokio::spawn(history::record(Arc::clone(&server)));
     if node.cluster.is_none() {
         server.notify_leader();
     }
     tokio::spawn(idle_uploads::follow(Arc::downgrade(&server)));
-    tokio::spawn(service::lifecycle::follow(Arc::downgrade(&server)));
+    tokio::spawn(ops::lifecycle::follow(Arc::downgrade(&server)));
     tokio::spawn(Arc::clone(&server.process.tls).follow(Arc::clone(&server.settings)));
-    opening.done(Arc::new(service::stats::node_metrics::NodeMetrics::new(&server)));
+    opening.done(Arc::new(ops::node_metrics::NodeMetrics::new(&server)));
     // Last, so that a client with a reply also finds the server ready, and its metrics and INFO complete.
     listener::open(&server, ports);
     accept_unix.map(tokio::spawn);
@@ -327,19 +325,19 @@ async fn serve_node(
         };
         tokio::select! {
             // If no other member takes over, the others elect a leader later.
-            _ = async { tokio::join!(cluster.transfer_leadership(None, HANDOVER_MAX), service::cluster::shards::supervisor::hand_over(&server)) } => {}
+            _ = async { tokio::join!(cluster.transfer_leadership(None, TRANSFER_TIME_MAX), cluster::shards::supervisor::transfer_leadership(&server)) } => {}
             () = end_scripts => {}
         }
     }
     server.scripts().stop();
-    replica::stop(&server);
+    ops::replicaof::stop(&server);
     server.unregister_protocols();
     server.clients.close_all().await;
     if let Some(cluster) = &node.cluster {
         // The last checkpoint needs that, and is written after the connections to the other members have ended.
         cluster.await_commits(COMMITS_TIME_MAX).await;
         backups.finish_shards(left_of(SHARD_ARCHIVES_TIME_MAX));
-        service::cluster::shards::supervisor::stop(&server, server.process.wants_checkpoint()).await;
+        cluster::shards::supervisor::stop(&server, server.process.wants_checkpoint()).await;
         // While blob files can still be read from the other members. No task runs on this thread.
         backups.finish(left_of(ARCHIVE_TIME_MAX).max(ARCHIVE_TIME_MIN));
     }

@@ -52,8 +52,8 @@ pub struct Pins {
 
 impl Pins {
     /// Whether the caller must check that the blob still has these files. A single local file stays readable once it is open.
-    pub fn need_check(&self, pieces: &[(BlobFileId, u64)]) -> bool {
-        self.is_remote || 1 < pieces.len()
+    pub fn need_check(&self, blob_files: &[(BlobFileId, u64)]) -> bool {
+        self.is_remote || 1 < blob_files.len()
     }
 }
 
@@ -81,8 +81,8 @@ impl BlobIo<'_> {
     }
 
     /// Keeps the files of a blob until the pins are dropped, even if the blob is deleted.
-    pub async fn pin(self, pieces: &[(BlobFileId, u64)]) -> Pins {
-        let (ids, is_remote) = (pieces.iter().map(|(id, _)| *id).collect::<Vec<_>>(), self.is_remote());
+    pub async fn pin(self, blob_files: &[(BlobFileId, u64)]) -> Pins {
+        let (ids, is_remote) = (blob_files.iter().map(|(id, _)| *id).collect::<Vec<_>>(), self.is_remote());
         let local = self.0.node.blobs.store.pin(ids.clone());
         let lease = if is_remote { self.0.remote_blobs().lease(ids).await.ok() } else { None };
         Pins { _local: local, _lease: lease, is_remote }
@@ -100,32 +100,36 @@ impl BlobIo<'_> {
     pub async fn read(
         self,
         pins: Pins,
-        pieces: Vec<(BlobFileId, u64)>,
+        blob_files: Vec<(BlobFileId, u64)>,
         range: Range<u64>,
     ) -> Result<BlobReader, ReadError> {
-        BlobReader::open(self.0, pins, pieces, range.start, range.end).await
+        BlobReader::open(self.0, pins, blob_files, range.start, range.end).await
     }
 
     /// Makes links to the files of a blob, for a copy.
     ///
     /// # Errors
     /// `Absent` if the blob was deleted or replaced meanwhile.
-    pub async fn link(self, pieces: &[(BlobFileId, u64)]) -> Result<Vec<Unnamed>, ReadError> {
-        if self.is_remote() { self.0.remote_blobs().link_on_leader(pieces).await } else { self.link_here(pieces).await }
+    pub async fn link(self, blob_files: &[(BlobFileId, u64)]) -> Result<Vec<Unnamed>, ReadError> {
+        if self.is_remote() {
+            self.0.remote_blobs().link_on_leader(blob_files).await
+        } else {
+            self.link_here(blob_files).await
+        }
     }
 
     /// As [`BlobIo::link`], on the leader.
-    pub(crate) async fn link_here(self, pieces: &[(BlobFileId, u64)]) -> Result<Vec<Unnamed>, ReadError> {
+    pub async fn link_here(self, blob_files: &[(BlobFileId, u64)]) -> Result<Vec<Unnamed>, ReadError> {
         if self.0.node.blobs.store.is_placed() {
             let mut copies = Vec::new();
-            for (source, _) in pieces {
+            for (source, _) in blob_files {
                 copies.push(self.0.remote_blobs().link(*source).await?);
             }
             return Ok(copies);
         }
-        let (server, pieces) = (Arc::clone(self.0), pieces.to_vec());
+        let (server, blob_files) = (Arc::clone(self.0), blob_files.to_vec());
         let link = move |(source, _): (BlobFileId, u64)| server.node.blobs.store.copy(source, random_id(&server));
-        run_blocking(move || pieces.into_iter().map(link).collect()).await
+        run_blocking(move || blob_files.into_iter().map(link).collect()).await
     }
 
     /// Copies files into as few files as possible, and computes `checksums` over their bytes.
@@ -196,9 +200,9 @@ fn concatenate(server: &Server, files: &[Unnamed], checksums: &mut dyn Checksumm
                 _ = server.remote_blobs().open(id)?.read_all(&mut append)?
             }
             opened => {
-                let piece = opened?;
-                for index in 0..piece.block_count() {
-                    piece.read_block(index, &mut block, ReadMode::Wait)?;
+                let blob_file = opened?;
+                for index in 0..blob_file.block_count() {
+                    blob_file.read_block(index, &mut block, ReadMode::Wait)?;
                     append(&block)?;
                 }
             }

@@ -51,7 +51,7 @@ mod transfer;
 mod waits;
 
 pub use self::blocking::{Completed, Pending, Started};
-pub(crate) use self::callee::run_call;
+pub use self::callee::run_call;
 pub use self::commit::{CommitError, CommitToken};
 pub use self::error::{CallError, ErrorCode, ErrorReply, OrEnded};
 pub(crate) use self::observe::NestedObserver;
@@ -61,10 +61,9 @@ pub(crate) use self::run::Progress;
 pub use self::waits::{NO_LEADER, Transport};
 
 use crate::Server;
-use crate::clients::Client;
-pub use crate::future::BoxFuture;
-use crate::stats::statistics::Timer;
 use base::DbId;
+use clients::Client;
+use clients::statistics::Timer;
 use commands::Session;
 use commands::acl::Account;
 use commands::engine::host::Clients;
@@ -72,6 +71,7 @@ use commands::engine::level::Level;
 use commands::engine::run::{Moment, Scratch};
 use commands::groups::table;
 use journal::Position;
+pub use net::future::BoxFuture;
 use node::cluster::LeaderEpoch;
 use std::sync::{Arc, OnceLock};
 use wire::reply::Protocol;
@@ -96,9 +96,11 @@ enum Origin {
 
 /// Runs commands in one session, and collects their replies.
 pub struct Executor {
-    pub(crate) server: Arc<Server>,
+    /// The replica in which its commands run, unless they are routed.
+    pub server: Arc<Server>,
     pub(crate) client: Arc<Client>,
-    pub(crate) session: Session,
+    /// The state of its client.
+    pub session: Session,
     /// The replies.
     pub(crate) out: Vec<u8>,
     pub(crate) scratch: Scratch,
@@ -124,7 +126,7 @@ pub struct Executor {
     /// The session may have changed since the client's first node last heard of it.
     has_unreported_modes: bool,
     /// How many times in a row another node has handed the connection back without a reply.
-    pub(crate) bounces_count: u32,
+    pub bounces_count: u32,
     /// Created when the first command is sent to another shard.
     routing: Option<Box<route::Routing>>,
     /// Commands run only in this server's shard.
@@ -260,7 +262,7 @@ impl Executor {
     }
 
     /// How many bytes of commands are received while the client accepts no replies.
-    pub(crate) fn read_ahead_bytes_max(&self) -> usize {
+    pub fn read_ahead_bytes_max(&self) -> usize {
         if self.session.is_authenticated { self.server.settings.query_bytes_max() } else { 0 }
     }
 

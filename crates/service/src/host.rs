@@ -3,14 +3,13 @@
 //! Deliberately not here: INFO's text (`stats/info.rs`), counting (`stats/statistics.rs`), connections (`clients.rs`).
 
 use crate::Server;
-use crate::clients::{self};
 use crate::hooks::Hooks;
-use crate::stats::distribution::cumulative_us;
 use crate::stats::node_counts::NodeCounts;
 use crate::stats::{info, process};
 use crate::users;
 use base::checksum::Crc64;
 use base::{DbId, TimeMs};
+use clients::distribution::cumulative_us;
 use commands::Scripts;
 use commands::acl::Users;
 use commands::acl::catalog::{Edit, Edited, Rows, version};
@@ -298,8 +297,9 @@ impl Host for Server {
         // Joining takes as long as writing a small file, and most uploads have only one.
         let first = files.first().map_or_else(|| Crc64::new().value(), blobs::Unnamed::crc64);
         let sum = files.iter().skip(1).fold(first, |sum, file| Crc64::joined(sum, file.crc64(), file.bytes()));
-        let pieces = files.into_iter().map(|file| (file.bytes(), file.name())).map(|(bytes, id)| (id, bytes)).collect();
-        Some(Upload { blob_files: pieces, crc64: sum })
+        let blob_files =
+            files.into_iter().map(|file| (file.bytes(), file.name())).map(|(bytes, id)| (id, bytes)).collect();
+        Some(Upload { blob_files, crc64: sum })
     }
 
     fn has_amqp_storage(&self) -> bool {
@@ -389,7 +389,7 @@ impl Latency for Server {
 mod tests {
     use super::*;
     use crate::Process;
-    use crate::stats::statistics::Finished;
+    use clients::statistics::Finished;
     use commands::Session;
     use commands::engine::run::{Engine, Scratch, Verdict, resolve, run};
     use commands::engine::spec::{Arity, Flags};

@@ -1,66 +1,42 @@
-//! A running server, apart from its protocols other than RESP.
+//! A running server: it accepts clients, and runs their commands in the replicas of this node.
 //!
 //! | to understand | start at |
 //! |---|---|
-//! | the state that all connections share | [`Server`]; [`open`] and [`live_settings`] set it up |
+//! | what exists once, and what each replica has | [`Process`], [`Server`]; [`live_settings`] configures both |
 //! | how a command runs | [`executor`]; [`host`] has what commands need from the server |
-//! | a connection | [`listener`], [`socket`], [`protocol`], `resp`; [`clients`] lists all of them |
+//! | which shard has a key | [`shards`] |
+//! | what this crate asks of `cluster` and `ops` | [`hooks`], [`forwarding`] |
+//! | a connection | [`listener`], [`socket`], [`protocol`], `resp` |
 //! | the bytes of blobs | [`blob_io`] |
-//! | users and TLS | [`users`], [`tls`], [`browser`] |
-//! | the port between nodes, and forwarding to the leader | [`cluster`] |
-//! | backups and point-in-time recovery | [`backup`] |
-//! | following a Redis primary (REPLICAOF) | [`replica`] |
-//! | INFO, metrics, the slow log | [`stats`] |
-//! | the health checks | [`health`] |
+//! | users and cluster settings | [`users`], [`catalog`], [`browser`] |
+//! | INFO and readiness | [`stats`], [`readiness`], [`alarms`] |
 //!
-//! Deliberately not here: data (`keyspace`), what commands do (`commands`), the node's own threads (`node`).
+//! Deliberately not here: data (`keyspace`), what commands do (`commands`), the node's own threads (`node`), the list of
+//! connections (`clients`), other nodes (`cluster`), and backups (`ops`).
 
 pub mod alarms;
-pub mod backup;
 pub mod blob_io;
 pub mod browser;
 pub mod catalog;
-mod certificate;
-pub mod clients;
-pub mod cluster;
-pub mod data_dir;
 pub mod deleted_users;
-pub mod exclusion;
 pub mod executor;
-pub mod feed;
-mod files;
 pub mod forwarding;
-pub mod future;
-pub mod health;
 pub mod hooks;
 pub mod host;
-pub mod idle_uploads;
-pub mod incoming;
-pub mod layout;
-pub mod lifecycle;
 pub mod listener;
 pub mod live_settings;
 pub mod migrate;
-pub mod open;
-pub mod operations;
-pub mod pause;
-pub mod pem_file;
 mod process;
-pub mod program;
 pub mod protocol;
 pub mod readiness;
-pub mod redis_files;
-pub mod replica;
 mod resp;
 pub mod role;
 mod scripts;
 mod server;
 pub mod shards;
 pub mod signals;
-pub mod snapshot;
 pub mod socket;
 pub mod stats;
-pub mod tls;
 pub mod unix_socket;
 pub mod users;
 

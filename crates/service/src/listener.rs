@@ -2,11 +2,12 @@
 //! idle ones.
 
 use crate::Server;
-use crate::clients::Client;
 use crate::protocol::Accepted;
-use crate::socket::{self, Stream};
-use crate::stats::statistics::Counter;
+use crate::socket;
+use clients::Client;
+use clients::statistics::Counter;
 use config::{Port, Settings};
+use net::stream::Stream;
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
 use std::fmt;
 use std::future::poll_fn;

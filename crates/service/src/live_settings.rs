@@ -1,13 +1,13 @@
 //! Settings that take effect while the server runs. Each change is passed to the part that it concerns.
 
 use crate::Server;
-use crate::clients::ClientRegistry;
-use crate::feed::Bounds;
 use crate::listener;
-use crate::tls;
+use clients::ClientRegistry;
+use clients::feed::Bounds;
 use config::{ClientClass, MaxmemoryPolicy, OutputLimit, Port, SettingId, Settings};
 use keyspace::events::{CommitReport, Interests, Listener};
 use keyspace::stream::BlockLimits;
+use net::tls;
 use node::{MemoryLimit, MemoryPolicy};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -59,7 +59,7 @@ pub fn follow_settings(server: &Arc<Server>) {
 }
 
 /// Gives a replica of a shard other than 0 the present settings of `main`, except for the memory limit.
-pub(crate) fn configure_replica(replica: &Server, main: &Server) {
+pub fn configure_replica(replica: &Server, main: &Server) {
     let (settings, node) = (&main.settings, &replica.node);
     if node.journal.sync_mode() != settings.sync() {
         node.journal.set_sync_mode(settings.sync());

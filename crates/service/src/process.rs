@@ -4,8 +4,6 @@
 //! [`Process`].
 
 use crate::catalog::CatalogState;
-use crate::clients::ClientRegistry;
-use crate::cluster::handshake::Credentials;
 use crate::deleted_users::UserRecord;
 use crate::hooks::Hooks;
 use crate::listener::ActiveListener;
@@ -14,13 +12,15 @@ use crate::shards::Shards;
 use crate::stats::history::History;
 use crate::stats::info::Rates;
 use crate::stats::job::JobStatus;
-use crate::stats::statistics::Statistics;
-use crate::tls::Tls;
+use clients::ClientRegistry;
+use clients::statistics::Statistics;
 use commands::acl::Users;
 use commands::engine::hot_keys::HotKeys;
 use commands::messages::bucket_listeners::Listeners;
 use config::{Port, Settings};
 use env::{Entropy, RealEntropy};
+use net::handshake::Credentials;
+use net::tls::Tls;
 use parking_lot::Mutex;
 use std::any::Any;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -7,12 +7,12 @@
 use crate::Server;
 use crate::executor::Executor;
 use crate::forwarding::client::ForwardedClient;
-use crate::future::BoxFuture;
 use crate::resp;
 use crate::socket::Socket;
 use base::DbId;
 use commands::engine::shards::Goal;
 use config::Port;
+use net::future::BoxFuture;
 use std::sync::Arc;
 
 pub use node::cluster::LeaderEpoch;
@@ -74,7 +74,7 @@ impl Accepted {
     }
 
     /// Serves the connection with the protocol of its port.
-    pub(crate) async fn serve(self) {
+    pub async fn serve(self) {
         if matches!(self.port, Port::Resp | Port::Tls) {
             return resp::serve(self).await;
         }

@@ -20,7 +20,7 @@ pub enum Health {
 }
 
 /// After this much silence, a member counts as suspect. A leader hears from each member several times a second.
-pub(crate) const SUSPECT_AFTER: Duration = ELECTION.saturating_mul(2);
+pub const SUSPECT_AFTER: Duration = ELECTION.saturating_mul(2);
 const CLUSTER_ENABLED: SettingId = SettingId::of("cluster-enabled");
 
 /// Whether this node speaks the protocol of Redis Cluster.
@@ -48,7 +48,7 @@ pub fn is_joining(cluster: &Cluster) -> bool {
 }
 
 /// With more voters, each write would wait for more disks without any gain.
-pub(super) const VOTERS_MAX: usize = 7;
+pub const VOTERS_MAX: usize = 7;
 
 impl Server {
     /// Whether commands are served now.

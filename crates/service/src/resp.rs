@@ -26,13 +26,13 @@ mod input;
 mod output;
 
 use self::batch::Batch;
-use crate::cluster::forwarding::stream::ForwardedStream;
 use crate::executor::{Executor, Progress, Transport};
-use crate::future::BoxFuture;
 use crate::protocol::Accepted;
 use crate::socket::{End, Socket};
-use crate::stats::statistics::Counter;
+use clients::statistics::Counter;
 use commands::Debugging;
+use net::forwarded::ForwardedStream;
+use net::future::BoxFuture;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};

@@ -4,7 +4,7 @@ use commands::engine::role::Role;
 use std::sync::atomic::{AtomicU8, Ordering};
 
 /// Why a backup or a snapshot is refused in the role [`Role::Loading`].
-pub(crate) const NOT_LOADED: &str = "this replica has not loaded all keys of its primary yet; see INFO REPLICATION";
+pub const NOT_LOADED: &str = "this replica has not loaded all keys of its primary yet; see INFO REPLICATION";
 
 /// A [`Role`] that can be read without a lock. It is [`Role::Primary`] by default.
 #[derive(Default)]

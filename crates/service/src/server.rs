@@ -5,8 +5,6 @@
 //! Deliberately not here: what exists once in a process (`process.rs`).
 
 use crate::blob_io::remote::RemoteBlobs;
-use crate::clients::ClientRegistry;
-use crate::cluster::handshake::Credentials;
 use crate::hooks::{ClusterAdmin, Hooks, Operations, Router};
 use crate::process::Process;
 use crate::protocol::Protocol;
@@ -14,8 +12,9 @@ use crate::scripts;
 use crate::shards::Shards;
 use crate::stats::job::JobStatus;
 use crate::stats::node_counts::NodeCounts;
-use crate::stats::statistics::Statistics;
 use base::TimeMs;
+use clients::ClientRegistry;
+use clients::statistics::Statistics;
 use commands::engine::run::{Engine, Moment, Scratch};
 use commands::engine::waiting;
 use commands::groups::table;
@@ -23,6 +22,7 @@ use commands::{Host, Scripts};
 use config::redact::UserData;
 use config::{ClientClass, Port, Settings};
 use keyspace::Share;
+use net::handshake::Credentials;
 use node::Node;
 use node::cluster::LeaderEpoch;
 use parking_lot::Mutex;
@@ -159,7 +159,8 @@ impl Server {
         self.protocols.lock().clear();
     }
 
-    pub(crate) fn protocols(&self) -> Vec<Arc<dyn Protocol>> {
+    /// The registered protocols.
+    pub fn protocols(&self) -> Vec<Arc<dyn Protocol>> {
         self.protocols.lock().clone()
     }
 
@@ -181,7 +182,7 @@ impl Server {
     }
 
     /// Wakes those who wait in [`Server::await_departure`].
-    pub(crate) fn note_share_change(&self, is_closed: bool) {
+    pub fn note_share_change(&self, is_closed: bool) {
         self.share_changes.send_modify(|was_closed| *was_closed |= is_closed);
     }
 
@@ -203,17 +204,19 @@ impl Server {
         self.node.keyspace.report_changes(true);
     }
 
-    pub(crate) fn was_tracked(&self) -> bool {
+    /// Whether a tracking client has read from this shard lately.
+    pub fn was_tracked(&self) -> bool {
         let tracked_ns = self.tracked_ns.load(Ordering::SeqCst);
         tracked_ns != 0 && env::monotonic_ns() < tracked_ns + TRACKED_NS
     }
 
     /// Whether a script holds partitions, and has done so for a while.
-    pub(crate) fn has_long_script(&self) -> bool {
+    pub fn has_long_script(&self) -> bool {
         self.scripts().running().iter().any(|running| LONG_SCRIPT_MS <= running.duration_ms())
     }
 
-    pub(crate) fn protocol_of(&self, port: Port) -> Option<Arc<dyn Protocol>> {
+    /// The protocol that serves a port.
+    pub fn protocol_of(&self, port: Port) -> Option<Arc<dyn Protocol>> {
         self.protocols.lock().iter().find(|protocol| protocol.serves(port)).cloned()
     }
 

@@ -11,19 +11,17 @@
 //! Deliberately not here: what the bytes mean, and when a response may be sent (`executor/commit.rs`).
 
 mod duplex;
-pub(crate) mod multiplex;
 mod read_ahead;
 mod send;
-pub(crate) mod stream;
 
 pub use self::duplex::Unsent;
-pub(crate) use self::read_ahead::Stall;
+pub use self::read_ahead::Stall;
 pub(crate) use self::send::TURN_BYTES_MAX;
 pub use self::send::{CLIENT_MIN_RATE, MinRate};
-pub use self::stream::Stream;
+pub use net::stream::Stream;
 
-use self::stream::poll_read_into;
-use crate::clients::Client;
+use clients::Client;
+use net::stream::poll_read_into;
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
@@ -74,17 +72,19 @@ pub enum Received {
 
 /// The connection to one client.
 pub struct Socket {
-    pub(crate) stream: Stream,
-    pub(crate) client: Arc<Client>,
+    /// The connection.
+    pub stream: Stream,
+    /// Its entry in the list of clients.
+    pub client: Arc<Client>,
     /// Bytes that were received but not processed. The next read returns them first.
-    pub(crate) read_ahead: VecDeque<u8>,
+    pub read_ahead: VecDeque<u8>,
     /// Something was read, and nothing was written since. Only [`Socket::exchange`] uses it.
     owes_ack: bool,
 }
 
 impl Socket {
     /// The socket of a registered client.
-    pub(crate) fn new(stream: Stream, client: Arc<Client>) -> Socket {
+    pub fn new(stream: Stream, client: Arc<Client>) -> Socket {
         Socket { stream, client, read_ahead: VecDeque::new(), owes_ack: false }
     }
 

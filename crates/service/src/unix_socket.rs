@@ -8,9 +8,10 @@
 use crate::Server;
 use crate::listener::{ACCEPT_PAUSE, BACKLOG, TOO_MANY_CLIENTS};
 use crate::protocol::Accepted;
-use crate::socket::{self, Stream};
-use crate::stats::statistics::Counter;
+use crate::socket;
+use clients::statistics::Counter;
 use config::{Port, SettingId, Settings};
+use net::stream::Stream;
 use socket2::{Domain, SockAddr, Socket, Type};
 use std::fs;
 use std::io;

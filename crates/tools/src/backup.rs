@@ -11,7 +11,7 @@ use wire::value::Value;
 /// Requests a backup into `target`, and prints its path and size.
 pub fn request(server: &ConnectOptions, target: &Path, loaded: &Loaded, out: &mut dyn Write) -> Exit {
     let address = server.address(&loaded.settings);
-    let is_url = service::backup::as_url(target).is_some();
+    let is_url = datadir::backup::as_url(target).is_some();
     let target = if is_url { Ok(target.to_owned()) } else { std::path::absolute(target) };
     let done = target.map_err(Failure::Io).and_then(|target| {
         let target = target.into_os_string().into_encoded_bytes();

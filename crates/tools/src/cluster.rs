@@ -16,10 +16,10 @@ pub use args::{ClusterRequest, ClusterTask};
 use crate::remote::{ConnectOptions, Connection, Failure};
 use config::exit::Exit;
 use config::{Loaded, shell_word};
+use datadir::data_dir;
+use datadir::open::exit_of;
 use env::RealEntropy;
-use service::cluster::address::host_and_port;
-use service::data_dir;
-use service::open::exit_of;
+use net::address::host_and_port;
 use std::fmt::Write as _;
 use std::io::{self, Write};
 use std::net::IpAddr;
@@ -42,7 +42,7 @@ fn open(server: &ConnectOptions, loaded: &Loaded) -> Result<Connection, Failure>
 
 /// Runs `larder cluster …`.
 pub fn run(request: ClusterRequest, loaded: Loaded, out: &mut dyn Write) -> Exit {
-    service::data_dir::create_private_files();
+    datadir::data_dir::create_private_files();
     let ClusterRequest { server, task } = request;
     if let ClusterTask::RescueShard(shard) = task {
         return rescue::rescue_shards(&loaded.settings.data_dir(), shard, out);
@@ -81,7 +81,7 @@ pub fn run(request: ClusterRequest, loaded: Loaded, out: &mut dyn Write) -> Exit
     let single = format!(
         "{address} is a single node, not a member of a cluster. To form a cluster, restart it with --cluster-port {}; it keeps \
          its data",
-        service::cluster::address::PORT_DEFAULT
+        net::address::PORT_DEFAULT
     );
     match done {
         Ok(text) => print(out, &text),
@@ -263,21 +263,21 @@ fn table(members: &Value) -> String {
 
 fn rescue(data_dir: &Path, out: &mut dyn Write) -> Exit {
     let dir = shell_word(data_dir);
-    if let Some(reason) = service::exclusion::exclusion(data_dir) {
+    if let Some(reason) = datadir::exclusion::exclusion(data_dir) {
         return failed(&format!("{dir}: {reason}"));
     }
-    let rescued = service::backup::adopt(data_dir)
-        .and_then(|_| service::incoming::settle_incoming(data_dir))
-        .and_then(|()| service::cluster::shards::offline::keep_replicas(data_dir))
+    let rescued = datadir::backup::adopt(data_dir)
+        .and_then(|_| datadir::incoming::settle_incoming(data_dir))
+        .and_then(|()| datadir::offline::keep_replicas(data_dir))
         .and_then(|()| data_dir::existing(data_dir))
         .and_then(|disk| node::cluster::files::rescue(&disk, &RealEntropy))
         .and_then(|rescued| {
-            rescued.map(|rescued| service::backup::raise_versions(data_dir).map(|()| rescued)).transpose()
+            rescued.map(|rescued| datadir::backup::raise_versions(data_dir).map(|()| rescued)).transpose()
         });
     match rescued {
         Ok(None) => failed(&format!("{dir} belongs to a single node, not to a member of a cluster")),
         Ok(Some((me, members))) => {
-            if let Err(error) = service::cluster::retirement::Retirement::remove(data_dir) {
+            if let Err(error) = datadir::retirement::Retirement::remove(data_dir) {
                 return failed(&format!("{dir}: {error}"));
             }
             let others: Vec<String> = members
@@ -286,7 +286,7 @@ fn rescue(data_dir: &Path, out: &mut dyn Write) -> Exit {
                 .filter(|member| member.id != me)
                 .map(|member| format!("member {} ({})", member.id, member.address))
                 .collect();
-            let id = service::cluster::retirement::cluster_id(data_dir).unwrap_or_default();
+            let id = datadir::retirement::cluster_id(data_dir).unwrap_or_default();
             let others = if others.is_empty() { "none".to_owned() } else { others.join(", ") };
             print(
                 out,

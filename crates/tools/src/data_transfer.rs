@@ -1,13 +1,12 @@
 //! The arguments of `larder backup` and `restore`, and the dispatch of these subcommands and of `export`.
 
-use crate::export;
-use crate::export::ExportRequest;
+use crate::export::{self, ExportRequest};
 use crate::remote::ConnectOptions;
 use clap::{Arg, ArgMatches, Command, value_parser};
 use config::Loaded;
 use config::exit::Exit;
 use config::flags::with_data_dir;
-use service::backup;
+use datadir::backup;
 use std::io::Write;
 use std::path::PathBuf;
 
@@ -80,7 +79,7 @@ Example:
 /// Runs the subcommand and prints its result.
 pub fn run(request: DataRequest, loaded: Loaded, out: &mut dyn Write) -> Exit {
     if !matches!(request, DataRequest::Export(_)) {
-        service::data_dir::create_private_files();
+        datadir::data_dir::create_private_files();
     }
     match request {
         DataRequest::Backup { server, target } => crate::backup::request(&server, &target, &loaded, out),

@@ -9,14 +9,14 @@ pub use args::{RepairRequest, Salvage};
 use commands::blobs::record::files_of;
 use config::exit::Exit;
 use config::{Loaded, shell_word};
+use datadir::backup::{self, verify};
+use datadir::data_dir;
+use datadir::layout::replica_dirs;
+use datadir::offline;
+use datadir::open::exit_of;
 use env::{Entropy, RealEntropy};
 use node::inspect::{self, Report};
 use node::{OpenError, blob_files};
-use service::backup::{self, verify};
-use service::cluster::shards::offline;
-use service::data_dir;
-use service::layout::replica_dirs;
-use service::open::exit_of;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
@@ -156,7 +156,7 @@ fn report_to(report: &Report, blobs: &blob_files::Report, data_dir: &Path, out: 
 
 /// Reports what a repair would discard, or discards it.
 pub fn repair(request: RepairRequest, out: &mut dyn Write) -> Exit {
-    service::data_dir::create_private_files();
+    datadir::data_dir::create_private_files();
     let RepairRequest { data_dir, salvage } = request;
     let mismatches = match verify::mismatches(&data_dir) {
         Ok(mismatches) => mismatches,

@@ -1,7 +1,8 @@
 //! Rule on dependencies: a crate uses only crates of lower rows, and none that it must not know.
 //!
 //! ```text
-//! server > api-compat > api-http > api-amqp, api-gearman, api-s3, tools > service > config > node
+//! server > api-compat > api-http > api-amqp, api-gearman, api-s3, tools > service
+//! server > ops > cluster > service > clients, datadir > net > config > node
 //! node > sharding > commands > replication > keyspace, rdb, script > blobs, gossip, journal, placement > wire > env > base
 //! sim, bench, xtask: may use any crate; none uses them, except tests, which may use sim
 //! ```
@@ -17,10 +18,14 @@ use serde_json::Value;
 const ROWS: &[&[&str]] = &[
     &["larder"],
     &["server"],
+    &["ops"],
+    &["cluster"],
     &["api-compat"],
     &["api-http"],
     &["api-amqp", "api-gearman", "api-s3", "tools"],
     &["service"],
+    &["clients", "datadir"],
+    &["net"],
     &["config"],
     &["node"],
     &["sharding"],

@@ -18,8 +18,20 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 /// The folders and files of [`CLUSTER_ROOT`], the topmost first.
-const CLUSTER_LAYERS: &[&str] =
-    &["lib", "start", "admin", "verify", "shards", "membership", "blobs", "forwarding", "member"];
+const CLUSTER_LAYERS: &[&str] = &[
+    "lib",
+    "start",
+    "dispatch",
+    "node_hooks",
+    "admin",
+    "verify",
+    "membership",
+    "shards",
+    "replicas",
+    "blobs",
+    "forwarding",
+    "member",
+];
 const CLUSTER_ROOT: &str = "crates/cluster/src";
 
 const COMMANDS_ROOT: &str = "crates/commands/src";

@@ -58,7 +58,7 @@ async fn try_serve(ctx: &mut RequestContext<'_>) -> Option<()> {
         return None;
     }
     if let Some(part) = blobs::describe(ctx, &blob) {
-        let reader = server.blob_io().read(pins, blob.pieces, part.clone()).await.ok()?;
+        let reader = server.blob_io().read(pins, blob.blob_files, part.clone()).await.ok()?;
         ctx.response.announce(part.end - part.start).stream_blob(reader);
     }
     Some(())

@@ -14,12 +14,12 @@
 use crate::connection::{DB, GearmanConnection};
 use crate::handle;
 use base::DbId;
+use clients::Client;
+use clients::feed::FEED_BYTES_MAX;
 use commands::engine::shards::Goal;
 use config::Port;
 use parking_lot::Mutex;
-use service::clients::Client;
 use service::executor::{BoxFuture, CallError, CommitToken, Executor};
-use service::feed::FEED_BYTES_MAX;
 use service::protocol::{Accepted, Protocol};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;

@@ -12,7 +12,6 @@ use jiff::Timestamp;
 use jiff::fmt::rfc2822::DateTimePrinter;
 use service::blob_io::download::BlobReader;
 use service::browser::Sandbox;
-use service::clients;
 use std::io::Write;
 use std::ops::Range;
 

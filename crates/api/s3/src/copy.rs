@@ -67,7 +67,7 @@ impl Conditions<'_> {
 
 /// Links to all files of an object. `None` if it was replaced concurrently.
 async fn linked(api: &Api, blob: &BlobInfo) -> S3Result<Option<Vec<Unnamed>>> {
-    match api.server.blob_io().link(&blob.pieces).await {
+    match api.server.blob_io().link(&blob.blob_files).await {
         Ok(files) => Ok(Some(files)),
         Err(ReadError::Absent(_)) => Ok(None),
         Err(error) => Err(read_error(&error)),
@@ -100,8 +100,8 @@ fn has_checksum(blob: &BlobInfo, algorithm: Algorithm) -> bool {
 
 /// Opens a range of an object that is in files. `None` if it was replaced concurrently.
 async fn reader(api: &Api, blob: &BlobInfo, range: Range<u64>) -> S3Result<Option<BlobReader>> {
-    let pins = api.server.blob_io().pin(&blob.pieces).await;
-    match api.server.blob_io().read(pins, blob.pieces.clone(), range).await {
+    let pins = api.server.blob_io().pin(&blob.blob_files).await;
+    match api.server.blob_io().read(pins, blob.blob_files.clone(), range).await {
         Ok(source) => Ok(Some(source)),
         Err(ReadError::Absent(_)) => Ok(None),
         Err(error) => Err(read_error(&error)),
@@ -241,7 +241,7 @@ pub async fn part(api: &Api, request: S3Request<UploadPartCopyInput>) -> S3Resul
             None => 0..blob.bytes,
         };
         // The MD5 is known only for an object that was not a multipart upload.
-        let is_whole = range == (0..blob.bytes) && blob.pieces.len() == 1 && parts_count(&blob).is_none();
+        let is_whole = range == (0..blob.bytes) && blob.blob_files.len() == 1 && parts_count(&blob).is_none();
         let part =
             if is_whole && blob.etag.len() == 34 && algorithm.is_none_or(|algorithm| has_checksum(&blob, algorithm)) {
                 let md5 = blob.etag.trim_matches('"').to_owned();

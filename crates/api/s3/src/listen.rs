@@ -73,7 +73,7 @@ fn user_of(api: &Api) -> Option<Vec<u8>> {
 impl Subscription {
     fn time_left(&self) -> Duration {
         let Some(expiry) = self.expiry else { return Duration::MAX };
-        let left_us = expiry.saturating_mul(1_000_000).saturating_sub(service::clients::wall_us());
+        let left_us = expiry.saturating_mul(1_000_000).saturating_sub(clients::wall_us());
         Duration::from_micros(u64::try_from(left_us).unwrap_or(0))
     }
 

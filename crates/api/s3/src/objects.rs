@@ -243,7 +243,7 @@ impl ReadOptions {
             if count == 1 {
                 return Ok((0..blob.bytes, false));
             }
-            let sizes = || blob.pieces.iter().map(|(_, bytes)| bytes);
+            let sizes = || blob.blob_files.iter().map(|(_, bytes)| bytes);
             let start: u64 = sizes().take(number as usize - 1).sum();
             return Ok((start..start + sizes().nth(number as usize - 1).copied().unwrap_or_default(), true));
         }
@@ -261,7 +261,7 @@ impl ReadOptions {
 /// The number of parts in which an object was uploaded, each of which is a file.
 pub fn parts_count(blob: &BlobInfo) -> Option<i32> {
     let count = blob.etag.trim_matches('"').split_once('-')?.1.parse().ok()?;
-    (blob.pieces.len() == count as usize).then_some(count)
+    (blob.blob_files.len() == count as usize).then_some(count)
 }
 
 /// Sets the fields that responses to GET and HEAD have in common.
@@ -408,11 +408,11 @@ async fn open_files(
     blob: &BlobInfo,
     part: std::ops::Range<u64>,
 ) -> S3Result<Option<BlobReader>> {
-    let pins = api.server.blob_io().pin(&blob.pieces).await;
-    if pins.need_check(&blob.pieces) && api.open(bucket, key).await?.pieces != blob.pieces {
+    let pins = api.server.blob_io().pin(&blob.blob_files).await;
+    if pins.need_check(&blob.blob_files) && api.open(bucket, key).await?.blob_files != blob.blob_files {
         return Ok(None);
     }
-    match api.server.blob_io().read(pins, blob.pieces.clone(), part).await {
+    match api.server.blob_io().read(pins, blob.blob_files.clone(), part).await {
         Ok(outgoing) => Ok(Some(outgoing)),
         Err(ReadError::Absent(_)) => Ok(None),
         Err(ReadError::Io(error)) if error.kind() == std::io::ErrorKind::NotConnected => {
@@ -442,7 +442,7 @@ pub async fn attributes(
     });
     let parts = parts_count(&blob).filter(|_| wants(ObjectAttributes::OBJECT_PARTS)).map(|count| {
         let (after, count_max) = (input.part_number_marker.unwrap_or_default(), input.max_parts.unwrap_or(1000));
-        let numbered = (1..).zip(&blob.pieces).skip(after.max(0) as usize).take(count_max.max(0) as usize);
+        let numbered = (1..).zip(&blob.blob_files).skip(after.max(0) as usize).take(count_max.max(0) as usize);
         let part = |(number, (_, bytes)): (i32, &(base::BlobFileId, u64))| {
             let mut part = ObjectPart { part_number: Some(number), size: Some(*bytes as i64), ..ObjectPart::default() };
             set_checksum!(part, &part_checksum_of(&blob, number));

@@ -61,7 +61,7 @@ fn seconds_of(time: &str) -> Option<i64> {
 }
 
 fn check_time(parts: &Parts, query: &Query, signing: Signing) -> S3Result<()> {
-    let now = service::clients::wall_us() / 1_000_000;
+    let now = clients::wall_us() / 1_000_000;
     if signing == Signing::UrlV2 {
         let latest = now + URL_SECONDS_MAX + SKEW_SECONDS_MAX;
         if query.get("Expires").and_then(|time| time.parse::<i64>().ok()).is_some_and(|time| latest < time) {

@@ -18,7 +18,7 @@ pub struct BlobInfo {
     /// All bytes of a small blob.
     pub body: Option<Vec<u8>>,
     /// The files of a larger one, and their lengths.
-    pub pieces: Vec<(BlobFileId, u64)>,
+    pub blob_files: Vec<(BlobFileId, u64)>,
 }
 
 /// Names and values in an array of both.
@@ -33,9 +33,9 @@ impl BlobInfo {
     /// If it is an error.
     pub fn of(reply: &Value) -> BlobInfo {
         let parts = reply.elements();
-        let pieces = parts[6].elements().chunks(2);
-        let pieces =
-            pieces.filter_map(|pair| Some((BlobFileId::parse(pair[0].as_bytes()?)?, pair[1].integer() as u64)));
+        let blob_files = parts[6].elements().chunks(2);
+        let blob_files =
+            blob_files.filter_map(|pair| Some((BlobFileId::parse(pair[0].as_bytes()?)?, pair[1].integer() as u64)));
         BlobInfo {
             bytes: parts[0].integer() as u64,
             etag: format!("\"{}\"", String::from_utf8_lossy(&parts[1].to_bytes())),
@@ -43,7 +43,7 @@ impl BlobInfo {
             media_type: parts[3].to_bytes(),
             fields: pairs(&parts[4]),
             body: parts[5].as_bytes().map(<[u8]>::to_vec),
-            pieces: pieces.collect(),
+            blob_files: blob_files.collect(),
         }
     }
 

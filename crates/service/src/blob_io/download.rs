@@ -40,7 +40,7 @@ pub struct BlobReader {
     /// Keeps the files until everything is sent.
     pins: Pins,
     /// The files of the whole blob, and their lengths.
-    pieces: Vec<(BlobFileId, u64)>,
+    blob_files: Vec<(BlobFileId, u64)>,
     /// The next byte of the blob, and the end.
     at: u64,
     end: u64,
@@ -70,7 +70,7 @@ impl BlobReader {
     pub(super) async fn open(
         server: &Server,
         pins: Pins,
-        pieces: Vec<(BlobFileId, u64)>,
+        blob_files: Vec<(BlobFileId, u64)>,
         at: u64,
         end: u64,
     ) -> Result<BlobReader, ReadError> {
@@ -80,7 +80,7 @@ impl BlobReader {
             store,
             remote,
             pins,
-            pieces,
+            blob_files,
             at,
             end,
             open: None,
@@ -170,7 +170,7 @@ impl BlobReader {
         if self.at == self.end {
             return Ok(());
         }
-        let (id, start, bytes) = self.next_piece();
+        let (id, start, bytes) = self.next_blob_file();
         if self.open.as_ref().is_none_or(|(_, begins)| *begins != start) {
             let (store, is_remote) = (Arc::clone(&self.store), self.pins.is_remote);
             let opened = if is_remote {
@@ -189,13 +189,15 @@ impl BlobReader {
         let within = self.at - start;
         let (first, end) = (within / BLOCK_BYTES as u64, (self.end - start).min(bytes).div_ceil(BLOCK_BYTES as u64));
         match &mut self.open.as_mut().expect("it was just opened").0 {
-            Source::Remote(piece) => self.blocks = piece.read(first..end).await?,
-            Source::Local(piece) => {
-                let (piece, end) = (Arc::clone(piece), end.min(piece.block_count()).min(first + BLOCKS_AT_ONCE));
-                match piece.read_blocks(first..end, &mut self.blocks, ReadMode::NoWait) {
+            Source::Remote(blob_file) => self.blocks = blob_file.read(first..end).await?,
+            Source::Local(blob_file) => {
+                let (blob_file, end) =
+                    (Arc::clone(blob_file), end.min(blob_file.block_count()).min(first + BLOCKS_AT_ONCE));
+                match blob_file.read_blocks(first..end, &mut self.blocks, ReadMode::NoWait) {
                     Err(ReadError::WouldWait) => {
                         let mut blocks = std::mem::take(&mut self.blocks);
-                        let read = move || piece.read_blocks(first..end, &mut blocks, ReadMode::Wait).map(|()| blocks);
+                        let read =
+                            move || blob_file.read_blocks(first..end, &mut blocks, ReadMode::Wait).map(|()| blocks);
                         self.blocks = run_blocking(read).await?;
                     }
                     read => read?,
@@ -212,9 +214,9 @@ impl BlobReader {
     }
 
     /// The file with the next byte, where in the blob it begins, and its length.
-    fn next_piece(&self) -> (BlobFileId, u64, u64) {
+    fn next_blob_file(&self) -> (BlobFileId, u64, u64) {
         let mut start = 0;
-        for (id, bytes) in &self.pieces {
+        for (id, bytes) in &self.blob_files {
             if self.at < start + bytes {
                 return (*id, start, *bytes);
             }

@@ -2,9 +2,9 @@
 
 use super::blob_info::BlobInfo;
 use super::volume::{MemberVolume, VolumeApi};
-use crate::future::BoxFuture;
 use base::BlobFileId;
 use blobs::{ReadError, Unnamed};
+use net::future::BoxFuture;
 use std::any::Any;
 use std::io;
 use std::ops::Range;

@@ -98,7 +98,7 @@ impl<S: Checksummer> Job for Flush<S> {
 pub struct BlobWriter<S> {
     server: Arc<Server>,
     /// Whole files.
-    pub pieces: Vec<Unnamed>,
+    pub blob_files: Vec<Unnamed>,
     /// `None` while they are computed.
     checksums: Option<S>,
     writer: Option<Writer>,
@@ -111,7 +111,7 @@ impl<S: Checksummer> BlobWriter<S> {
     pub fn new(server: &Arc<Server>, checksums: S) -> BlobWriter<S> {
         BlobWriter {
             server: Arc::clone(server),
-            pieces: Vec::new(),
+            blob_files: Vec::new(),
             checksums: Some(checksums),
             writer: None,
             lease: None,
@@ -147,9 +147,9 @@ impl<S: Checksummer> BlobWriter<S> {
             };
             let (checksums, finished) = run_blocking(finish).await;
             self.checksums = Some(checksums);
-            let mut piece = finished?;
-            piece.lease = self.lease.take();
-            self.pieces.push(piece);
+            let mut blob_file = finished?;
+            blob_file.lease = self.lease.take();
+            self.blob_files.push(blob_file);
         }
         Ok(())
     }
@@ -185,7 +185,7 @@ impl<S: Checksummer> BlobWriter<S> {
 
     /// The files, and the checksums of all of them together.
     pub fn into_parts(self) -> (Vec<Unnamed>, S) {
-        (self.pieces, self.checksums.expect("they are computed nowhere else"))
+        (self.blob_files, self.checksums.expect("they are computed nowhere else"))
     }
 }
 

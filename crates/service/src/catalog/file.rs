@@ -37,15 +37,18 @@ fn put<'r>(out: &mut Vec<u8>, rows: impl ExactSizeIterator<Item = (&'r Vec<u8>, 
     }
 }
 
-pub(crate) fn put_rows(out: &mut Vec<u8>, rows: &Rows) {
+/// Appends rows, as the file and the messages between members have them.
+pub fn put_rows(out: &mut Vec<u8>, rows: &Rows) {
     put(out, rows.iter().map(|(name, value)| (name, Some(value))));
 }
 
-pub(crate) fn put_changes(out: &mut Vec<u8>, changes: &Changes) {
+/// Appends changes of rows.
+pub fn put_changes(out: &mut Vec<u8>, changes: &Changes) {
     put(out, changes.iter().map(|(name, value)| (name, value.as_ref())));
 }
 
-pub(crate) fn read_changes(reader: &mut Reader<'_>) -> Result<Changes, Truncated> {
+/// Reads what [`put_changes`] has written.
+pub fn read_changes(reader: &mut Reader<'_>) -> Result<Changes, Truncated> {
     let mut changes = Changes::new();
     for _ in 0..reader.varint()? {
         let (name, is_set, value) = (reader.bytes()?, reader.u8()?, reader.bytes()?);
@@ -54,7 +57,8 @@ pub(crate) fn read_changes(reader: &mut Reader<'_>) -> Result<Changes, Truncated
     Ok(changes)
 }
 
-pub(crate) fn read_rows(reader: &mut Reader<'_>) -> Result<Rows, Truncated> {
+/// Reads what [`put_rows`] has written.
+pub fn read_rows(reader: &mut Reader<'_>) -> Result<Rows, Truncated> {
     read_changes(reader)?.into_iter().map(|(name, value)| Ok((name, value.ok_or(Truncated)?))).collect()
 }
 

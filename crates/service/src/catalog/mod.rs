@@ -14,13 +14,13 @@
 //! - Changes of the configuration are enforced from the start, before they are committed.
 //! - The partition of the catalog is locked before `State`.
 
-pub(crate) mod file;
-pub(crate) mod settings;
+pub mod file;
+pub mod settings;
 
 use crate::Server;
-use crate::clients::Client;
 use crate::users;
 use base::{DbId, TimeMs};
+use clients::Client;
 use commands::Host;
 use commands::acl::Account;
 use commands::acl::catalog::{
@@ -50,7 +50,7 @@ const ALL_CHANNELS: &[u8] = b"all-channels";
 /// How long ACL SAVE and CONFIG REWRITE wait for the cluster to record what they have written.
 const RECORD_WAIT_MAX: Duration = Duration::from_secs(3);
 /// The client ID of changes that no client has asked for.
-pub(crate) const NO_CLIENT: u64 = 0;
+pub const NO_CLIENT: u64 = 0;
 
 /// A node's copy of the catalog.
 #[derive(Default)]
@@ -61,7 +61,7 @@ pub struct CatalogState {
     /// Held while this node makes an edit.
     editing: tokio::sync::Mutex<()>,
     /// The version that each member has confirmed to this node.
-    pub(crate) confirmed: Mutex<BTreeMap<u64, u64>>,
+    pub confirmed: Mutex<BTreeMap<u64, u64>>,
 }
 
 #[derive(Default)]
@@ -107,13 +107,14 @@ enum Login {
 
 /// The client that asks for an edit.
 pub struct Caller {
-    pub(crate) id: u64,
+    /// The ID of its connection.
+    pub id: u64,
     pub(crate) account: Arc<Account>,
     pub(crate) client: Arc<Client>,
 }
 
 /// Why changes were not stored.
-pub(crate) enum Failure {
+pub enum Failure {
     /// This node does not lead. Nothing was changed.
     NotLeader,
     /// An error reply.
@@ -121,16 +122,17 @@ pub(crate) enum Failure {
 }
 
 /// Keeps a client's connection open while it waits for an edit that may remove its user.
-pub(crate) struct EditorGuard<'h>(&'h Server, u64);
+pub struct EditorGuard<'h>(&'h Server, u64);
 
 impl<'h> EditorGuard<'h> {
-    pub(crate) fn new(host: &'h Server, client: u64) -> Self {
+    /// Begins the wait of a client.
+    pub fn new(host: &'h Server, client: u64) -> Self {
         host.process.catalog.state.lock().editors.entry(client).or_default();
         EditorGuard(host, client)
     }
 
     /// Ends the wait for an edit that was stored. Returns whether the caller must close the connection.
-    pub(crate) fn finish(self) -> bool {
+    pub fn finish(self) -> bool {
         self.0.process.catalog.state.lock().editors.remove(&self.1) == Some(Login::Ended)
     }
 }
@@ -149,23 +151,23 @@ fn unreadable(error: impl std::fmt::Display) -> String {
 
 impl Server {
     /// Whether changes of users go to the catalog.
-    pub(crate) fn uses_catalog(&self) -> bool {
+    pub fn uses_catalog(&self) -> bool {
         let state = self.process.catalog.state.lock();
         state.enforced.is_some() || (state.has_begun && self.node.features.is_enabled(Features::CATALOG))
     }
 
     /// Whether the users in memory come from the catalog.
-    pub(crate) fn follows_catalog(&self) -> bool {
+    pub fn follows_catalog(&self) -> bool {
         self.process.catalog.state.lock().enforced.is_some()
     }
 
     /// The newest rows that this node knows to be committed.
-    pub(crate) fn committed_rows(&self) -> Arc<Rows> {
+    pub fn committed_rows(&self) -> Arc<Rows> {
         Arc::clone(&self.process.catalog.state.lock().committed)
     }
 
     /// The rows for the users and settings in memory, from which a new catalog is made.
-    pub(crate) fn own_rows(&self) -> Rows {
+    pub fn own_rows(&self) -> Rows {
         let mut rows = rows::rows_of(&self.process.users, self.process.catalog.own_password.lock().as_bytes());
         rows.extend(self.own_settings());
         rows
@@ -180,13 +182,13 @@ impl Server {
     }
 
     /// The changes that `edit` makes to `rows`.
-    pub(crate) fn changes_of(&self, edit: &Edit, rows: &Rows) -> Result<Changes, String> {
+    pub fn changes_of(&self, edit: &Edit, rows: &Rows) -> Result<Changes, String> {
         let now = self.time();
         edit.changes(table(), rows, self.origin(&self.process.catalog.state.lock()), now)
     }
 
     /// Checks the caller against the users in memory, which may be newer than those that admitted its command.
-    pub(crate) fn recheck(&self, caller: Option<&Caller>, edit: &Edit) -> Result<(), String> {
+    pub fn recheck(&self, caller: Option<&Caller>, edit: &Edit) -> Result<(), String> {
         let Some(caller) = caller else { return Ok(()) };
         let state = self.process.catalog.state.lock();
         let is_valid = state.editors.get(&caller.id).is_none_or(|login| *login == Login::Valid);
@@ -197,7 +199,7 @@ impl Server {
     }
 
     /// Records whether this node has the rows of the present leader.
-    pub(crate) fn set_in_contact(&self, is_in_contact: bool) {
+    pub fn set_in_contact(&self, is_in_contact: bool) {
         self.process.catalog.state.lock().is_in_contact = is_in_contact;
     }
 
@@ -226,7 +228,7 @@ impl Server {
     }
 
     /// Takes committed rows from the journal or from another node, unless this node has newer ones.
-    pub(crate) fn accept_rows(&self, committed: Arc<Rows>) {
+    pub fn accept_rows(&self, committed: Arc<Rows>) {
         let mut state = self.process.catalog.state.lock();
         if version(&state.committed) < version(&committed) {
             self.shards().follow_catalog(&committed);
@@ -297,12 +299,12 @@ impl Server {
 
     fn stored_rows(&self, partition: &Partition) -> Result<Rows, String> {
         let mut rows = keyspace::catalog::rows(partition, &self.node.journal).map_err(unreadable)?;
-        rows.retain(|name, _| name != crate::replica::row::NAME && !sharding::is_own_row(name));
+        rows.retain(|name, _| name != datadir::replicaof::NAME && !sharding::is_own_row(name));
         Ok(rows)
     }
 
     /// Enforces the rows in the journal. A member calls this before it serves as the leader.
-    pub(crate) fn enforce_stored_rows(&self) {
+    pub fn enforce_stored_rows(&self) {
         let partition = self.node.keyspace.lock(CATALOG_PARTITION);
         match self.stored_rows(&partition) {
             Ok(rows) if rows.is_empty() => {}
@@ -377,7 +379,7 @@ impl Server {
     }
 
     /// As [`Server::write_rows`] in a transaction of its own. Returns when that is durable and committed.
-    pub(crate) async fn commit_rows(
+    pub async fn commit_rows(
         &self,
         edit: impl FnOnce(&Rows) -> Result<Changes, String>,
     ) -> Result<(Arc<Rows>, Changes), Failure> {

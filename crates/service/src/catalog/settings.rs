@@ -12,7 +12,7 @@ use commands::groups::table;
 use config::{SettingId, Settings, Source};
 
 /// The number of members that store the keys.
-pub(crate) const SHARD_COPIES: SettingId = SettingId::of("shard-copies");
+pub const SHARD_COPIES: SettingId = SettingId::of("shard-copies");
 const PASSWORD: SettingId = SettingId::of("requirepass");
 /// What CONFIG GET shows for a password of which this node has only the hash.
 const HIDDEN_PASSWORD: &str = "(set, not shown)";
@@ -22,12 +22,12 @@ fn has_row(id: SettingId) -> bool {
 }
 
 /// The settings that the catalog stores.
-pub(crate) fn all() -> impl Iterator<Item = SettingId> {
+pub fn all() -> impl Iterator<Item = SettingId> {
     SettingId::all().filter(|id| has_row(*id))
 }
 
 /// The name of a setting's row.
-pub(crate) fn row_name(id: SettingId) -> Vec<u8> {
+pub fn row_name(id: SettingId) -> Vec<u8> {
     [SETTING, id.row().name.as_bytes()].concat()
 }
 

@@ -12,10 +12,10 @@ use super::resolve::resolve_composed;
 use super::waits::NoSocket;
 use super::{CommitToken, ErrorReply, Executor};
 use crate::Server;
-use crate::future::BoxFuture;
 use crate::socket::End;
 use commands::engine::waiting::{Outcome, Waiter};
 use commands::{Await, Flow};
+use net::future::BoxFuture;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 

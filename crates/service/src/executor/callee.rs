@@ -6,7 +6,6 @@
 use super::route::accept_scripts;
 use super::{Executor, Origin, Progress, Transport, root};
 use crate::Server;
-use crate::future::BoxFuture;
 use crate::shards::call::{Answer, Call, Outcome, S3Context, Watch, Watched};
 use crate::socket::End;
 use base::Reader;
@@ -14,6 +13,7 @@ use commands::Session;
 use commands::blobs::S3Request;
 use commands::engine::run::resolve_internal;
 use commands::groups::table;
+use net::future::BoxFuture;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use wire::args::Ranges;
@@ -34,7 +34,7 @@ impl Transport for Cancellation<'_> {
 }
 
 /// Runs a call that has arrived on `link`. A blocking command stops waiting when `cancel` is ready.
-pub(crate) fn run_call<'c>(
+pub fn run_call<'c>(
     server: Arc<Server>,
     call: &'c Call,
     link: u64,

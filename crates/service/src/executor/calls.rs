@@ -12,13 +12,13 @@
 use super::resolve::{resolve_composed, resolve_request};
 use super::waits::NoSocket;
 use super::{CallError, ErrorReply, Executor, IDLE_BUFFER_BYTES_MAX, Progress, Transport};
-use crate::future::BoxFuture;
 use crate::socket::End;
-use crate::stats::statistics::Timer;
 use base::SharedBytes;
+use clients::statistics::Timer;
 use commands::Flags;
 use commands::engine::level::Level;
 use commands::engine::run::Resolved;
+use net::future::BoxFuture;
 use std::ops::Range;
 use std::sync::Arc;
 use wire::args::{Args, ArgsQueue, Ranges};

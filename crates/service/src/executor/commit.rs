@@ -16,7 +16,7 @@ pub use node::gate::GateError as CommitError;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CommitToken {
     /// The end of what must be committed.
-    pub(crate) revealed: Position,
+    pub revealed: Position,
     /// The end of what must be in the page cache.
     written: Position,
 }

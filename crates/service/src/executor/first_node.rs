@@ -15,7 +15,6 @@ use super::waits::NoSocket;
 use super::{Executor, OrEnded, Origin, Transport};
 use crate::forwarding::call::{Answer, Call};
 use crate::forwarding::client::ForwardedClient;
-use crate::future::BoxFuture;
 use crate::socket::End;
 use commands::engine::placement::Placement;
 use commands::engine::route::State;
@@ -24,6 +23,7 @@ use commands::engine::session::ReplyMode;
 use commands::groups::table;
 use commands::{Flags, Flow};
 use journal::Position;
+use net::future::BoxFuture;
 use wire::args::Args;
 
 const MONITOR_PINNED: &str =
@@ -128,7 +128,7 @@ impl Executor {
     }
 
     /// Runs a command that the leader has sent to this first node. Returns `None` if it needs the leader after all.
-    pub(crate) fn answer_call<'f>(&'f mut self, call: Call<'f>) -> BoxFuture<'f, Result<Option<Answer>, End>> {
+    pub fn answer_call<'f>(&'f mut self, call: Call<'f>) -> BoxFuture<'f, Result<Option<Answer>, End>> {
         Box::pin(async move {
             self.begin_turn();
             let closes = match self.run_call(call).await {

@@ -9,12 +9,12 @@
 //! Invariant: a reply at level ONE never lets another reply pass the gate earlier.
 
 use super::{Executor, Transport};
-use crate::future::BoxFuture;
 use crate::socket::End;
 use commands::engine::level::Level;
 use commands::engine::run::{self, Moment};
 use commands::groups::table;
 use journal::Position;
+use net::future::BoxFuture;
 use node::cluster::Cluster;
 use replication::{Member, Role};
 use std::future::poll_fn;

@@ -2,10 +2,10 @@
 
 use super::Executor;
 use crate::Server;
-use crate::clients::{self, Client};
-use crate::stats::monitor::{MonitoredCommand, SAMPLE_INTERVAL};
-use crate::stats::statistics::{Finished, Timer};
 use base::DbId;
+use clients::Client;
+use clients::monitor::{MonitoredCommand, SAMPLE_INTERVAL};
+use clients::statistics::{Finished, Timer};
 use commands::engine::hot_keys::{Cost, uses_keys};
 use commands::engine::nested::{Inner, Observer, Origin};
 use commands::engine::run::Resolved;

@@ -10,7 +10,7 @@
 
 use super::Executor;
 use crate::socket::{End, Socket};
-use crate::stats::statistics::Counter;
+use clients::statistics::Counter;
 use std::time::Duration;
 
 impl Executor {

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use wire::reply::Reply;
 
 /// Bytes of a snapshot that are in memory at a time.
-const PIECE_BYTES: u64 = 256 << 10;
+const CHUNK_BYTES: u64 = 256 << 10;
 
 impl Executor {
     /// Carries out MIGRATE. It runs to its end even if the client disconnects.
@@ -57,8 +57,8 @@ impl Executor {
         while !self.out.is_empty() {
             transport.flush(self).await?;
             let read = move || {
-                let mut piece = Vec::with_capacity(PIECE_BYTES as usize);
-                (&file).take(PIECE_BYTES).read_to_end(&mut piece).map(|_| (piece, file))
+                let mut chunk = Vec::with_capacity(CHUNK_BYTES as usize);
+                (&file).take(CHUNK_BYTES).read_to_end(&mut chunk).map(|_| (chunk, file))
             };
             (self.out, file) = tokio::task::spawn_blocking(read).await.map_err(|_| End::Killed)??;
         }

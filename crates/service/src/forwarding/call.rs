@@ -7,11 +7,11 @@
 //! Each part is `bytes:u32 content`. `closes` is empty unless the connection ends after the reply.
 
 use super::client::ForwardedClient;
-use crate::cluster::forwarding::link::{invalid, put_part};
+use net::link::{invalid, put_part};
 use std::io;
 
 /// A command about a node.
-pub(crate) struct Call<'a> {
+pub struct Call<'a> {
     /// The session on the leader. Its user is ignored.
     pub(crate) state: ForwardedClient,
     /// The user and password of an HTTP request. A RESP client is logged in on its first node already.
@@ -26,7 +26,8 @@ impl<'a> Call<'a> {
         join([&state[..]].into_iter().chain(self.credentials.unwrap_or_default()).chain(self.args.iter().copied()))
     }
 
-    pub(crate) async fn decode(payload: &'a [u8]) -> io::Result<Call<'a>> {
+    /// Reads the payload of a frame.
+    pub async fn decode(payload: &'a [u8]) -> io::Result<Call<'a>> {
         let parts = split(payload)?;
         let [state, user, password, _, ..] = parts[..] else { return Err(invalid()) };
         let credentials = (!user.is_empty()).then_some([user, password]);
@@ -35,7 +36,7 @@ impl<'a> Call<'a> {
 }
 
 /// The result of a command that the first node has run.
-pub(crate) struct Answer {
+pub struct Answer {
     /// The session on the first node afterwards.
     pub(crate) state: ForwardedClient,
     /// The reply, in the session's protocol.
@@ -46,7 +47,7 @@ pub(crate) struct Answer {
 
 impl Answer {
     /// `None` means that the command needs the leader after all.
-    pub(crate) fn encode(answer: Option<&Answer>) -> Vec<u8> {
+    pub fn encode(answer: Option<&Answer>) -> Vec<u8> {
         let Some(Answer { state, reply, closes }) = answer else { return Vec::new() };
         join([&state.to_payload()[..], reply, if *closes { &[1] } else { &[] }])
     }

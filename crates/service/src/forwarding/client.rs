@@ -13,14 +13,14 @@
 //! - A client becomes the default user without a password only if both nodes allow that.
 
 use crate::Server;
-use crate::clients::Client;
-use crate::cluster::forwarding::link::put_part;
 use base::DbId;
+use clients::Client;
 use commands::Session;
 use commands::engine::level::Level;
 use commands::engine::session::ReplyMode;
 use config::Port;
 use config::redact::UserData;
+use net::link::put_part;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -157,7 +157,7 @@ struct FramedFields {
 
 impl ForwardedClient {
     /// The state of a client that has sent `input` and has this `session`.
-    pub(crate) fn new(server: &Server, session: &Session, client: &Client, input: &[u8]) -> ForwardedClient {
+    pub fn new(server: &Server, session: &Session, client: &Client, input: &[u8]) -> ForwardedClient {
         let flags = [
             (AUTHENTICATED, session.is_authenticated),
             (NO_EVICT, session.no_evict),
@@ -192,18 +192,19 @@ impl ForwardedClient {
 
     /// As [`ForwardedClient::new`], for protocols whose credentials come with each request, or which have none. The client counts
     /// as authenticated if this node would serve it without credentials.
-    pub(crate) fn before_login(server: &Server, session: &Session, client: &Client, input: &[u8]) -> ForwardedClient {
+    pub fn before_login(server: &Server, session: &Session, client: &Client, input: &[u8]) -> ForwardedClient {
         let mut session = session.clone();
         session.reset(server.host().users());
         ForwardedClient::new(server, &session, client, input)
     }
 
     /// Encodes a RESP client whose replies this node reads itself, whatever the client has set with CLIENT REPLY.
-    pub(crate) fn encode_with_replies(&self) -> Vec<u8> {
+    pub fn encode_with_replies(&self) -> Vec<u8> {
         ForwardedClient { replies: ReplyMode::On, ..self.clone() }.encode(ClientProtocol::Resp)
     }
 
-    pub(crate) fn encode(&self, client_protocol: ClientProtocol) -> Vec<u8> {
+    /// The bytes that begin a forwarded connection without frames.
+    pub fn encode(&self, client_protocol: ClientProtocol) -> Vec<u8> {
         let protocol = if self.is_resp3 { 3 } else { 2 };
         let mut out =
             vec![self.hops + 1, client_protocol as u8, self.flags, self.db, protocol, number_of(self.replies)];
@@ -214,7 +215,7 @@ impl ForwardedClient {
     }
 
     /// Encodes the state for a connection with frames.
-    pub(crate) fn encode_framed(&self, client_protocol: ClientProtocol) -> Vec<u8> {
+    pub fn encode_framed(&self, client_protocol: ClientProtocol) -> Vec<u8> {
         let mut out = self.encode(client_protocol);
         out.extend(self.framed.id.to_be_bytes());
         out.push(u8::from(self.framed.redirects));
@@ -223,16 +224,17 @@ impl ForwardedClient {
     }
 
     /// Encodes the state as the payload of a frame, or a part of it.
-    pub(crate) fn to_payload(&self) -> Vec<u8> {
+    pub fn to_payload(&self) -> Vec<u8> {
         self.encode_framed(ClientProtocol::Resp)
     }
 
     /// Decodes the result of [`ForwardedClient::to_payload`]. Does not wait.
-    pub(crate) async fn from_payload(mut payload: &[u8]) -> io::Result<ForwardedClient> {
+    pub async fn from_payload(mut payload: &[u8]) -> io::Result<ForwardedClient> {
         Ok(ForwardedClient::read_framed(&mut payload).await?.0)
     }
 
-    pub(crate) async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<(ForwardedClient, Port)> {
+    /// Reads what [`ForwardedClient::encode`] has written, and the port that the client connected to.
+    pub async fn read(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<(ForwardedClient, Port)> {
         let mut head = [0; 6];
         stream.read_exact(&mut head).await?;
         let [hops, client_protocol, flags, db, protocol, replies] = head;
@@ -249,7 +251,8 @@ impl ForwardedClient {
         Ok((ForwardedClient { hops, flags, db, is_resp3: protocol == 3, replies, parts, framed }, port))
     }
 
-    pub(crate) async fn read_framed(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<(ForwardedClient, Port)> {
+    /// As [`ForwardedClient::read`], for a connection with frames.
+    pub async fn read_framed(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<(ForwardedClient, Port)> {
         let (mut client, port) = ForwardedClient::read(stream).await?;
         let (id, redirects) = (stream.read_u64().await?, stream.read_u8().await? != 0);
         client.framed = FramedFields { id, redirects, local_address: read_part(stream).await? };
@@ -257,22 +260,22 @@ impl ForwardedClient {
     }
 
     /// The address that the client connects from.
-    pub(crate) fn address(&self) -> Option<SocketAddr> {
+    pub fn address(&self) -> Option<SocketAddr> {
         parse_address(&self.parts[0])
     }
 
     /// The client's ID on its first node, and the address that it connected to. Known only with frames.
-    pub(crate) fn origin(&self) -> Option<(u64, SocketAddr)> {
+    pub fn origin(&self) -> Option<(u64, SocketAddr)> {
         Some((self.framed.id, parse_address(&self.framed.local_address)?))
     }
 
     /// Takes the bytes that the client has sent and has no answer to yet.
-    pub(crate) fn take_input(&mut self) -> Vec<u8> {
+    pub fn take_input(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.parts[5])
     }
 
     /// Counts a step to another shard on the same node.
-    pub(crate) fn count_hop(&mut self) {
+    pub fn count_hop(&mut self) {
         self.hops += 1;
     }
 
@@ -305,7 +308,7 @@ impl ForwardedClient {
     }
 
     /// Continues the session of a RESP client that another node has served so far. Does not change its user.
-    pub(crate) fn take_over(&self, server: &Server, session: &mut Session) {
+    pub fn take_over(&self, server: &Server, session: &mut Session) {
         // Earlier writes of this client are committed before this position.
         session.written = server.node.cluster.as_ref().map_or(session.written, node::cluster::Cluster::committed_end);
         session.reply_mode = self.replies;
@@ -332,7 +335,7 @@ impl ForwardedClient {
     }
 
     /// Sets the database, the protocol, the names and the modes, except that of CLIENT REPLY.
-    pub(crate) fn apply_modes(&self, session: &mut Session) {
+    pub fn apply_modes(&self, session: &mut Session) {
         let [_, _, name, lib_name, lib_version, _] = &self.parts;
         session.level = Level::EVERY[usize::from(self.flags >> LEVEL_SHIFT) % Level::EVERY.len()];
         session.db = DbId(self.db);

@@ -1,9 +1,9 @@
 //! The connection of MIGRATE to its target. Every command that it sends has a reply of one line.
 
 use crate::Server;
-use crate::socket::Stream;
 use commands::engine::migration::Migration;
 use config::SettingId;
+use net::stream::Stream;
 use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufStream};
@@ -11,8 +11,8 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 const REPLY_BYTES_MAX: u64 = 16 << 10;
-/// The timeout applies to each piece of this size, so that a large value does not need a larger timeout.
-const PIECE_BYTES: usize = 64 << 10;
+/// The timeout applies to each chunk of this size, so that a large value does not need a larger timeout.
+const CHUNK_BYTES: usize = 64 << 10;
 
 const CANNOT_CONNECT: &str = "IOERR error or timeout connecting to the client";
 const CANNOT_WRITE: &str = "IOERR error or timeout writing to target instance";
@@ -74,8 +74,8 @@ impl Target {
     }
 
     async fn write(&mut self, bytes: &[u8]) -> Result<(), String> {
-        for piece in bytes.chunks(PIECE_BYTES) {
-            within(self.timeout, CANNOT_WRITE, self.stream.write_all(piece)).await?;
+        for chunk in bytes.chunks(CHUNK_BYTES) {
+            within(self.timeout, CANNOT_WRITE, self.stream.write_all(chunk)).await?;
         }
         Ok(())
     }

@@ -19,14 +19,14 @@
 
 use super::output::flush;
 use crate::Server;
-use crate::clients::Client;
 use crate::executor::{Executor, NestedObserver};
-use crate::socket::stream::READ_BYTES;
 use crate::socket::{End, Socket};
+use clients::Client;
 use commands::engine::run::Engine;
 use commands::groups::table;
 use commands::{DebugLine, DebugMode, Debugging, Session};
 use journal::Position;
+use net::stream::READ_BYTES;
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::sync::Arc;

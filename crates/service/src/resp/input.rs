@@ -11,9 +11,9 @@
 use super::Connection;
 use crate::executor::IDLE_BUFFER_BYTES_MAX;
 use crate::socket::End;
-use crate::socket::stream::READ_BYTES;
-use crate::stats::statistics::Counter;
+use clients::statistics::Counter;
 use keyspace::SHARED_BYTES_MIN;
+use net::stream::READ_BYTES;
 use std::future::poll_fn;
 use std::ops::Deref;
 use std::sync::Arc;

@@ -12,10 +12,11 @@
 //!
 //! Invariant: a value that is being sent does not change, whatever happens to its key.
 
-use crate::clients::Client;
 use crate::executor::{Executor, IDLE_BUFFER_BYTES_MAX};
-use crate::socket::{End, Socket, Stall, Stream, TURN_BYTES_MAX};
+use crate::socket::{End, Socket, Stall, TURN_BYTES_MAX};
 use base::SharedBytes;
+use clients::Client;
+use net::stream::Stream;
 use node::gate::GateError;
 use std::future::poll_fn;
 use std::pin::Pin;

@@ -42,7 +42,8 @@ pub struct Watched {
     /// Changes are seen only by this replica, and only in this epoch.
     pub(crate) server: Weak<Server>,
     pub(crate) epoch: LeaderEpoch,
-    pub(crate) link: u64,
+    /// The number of the connection on which the watch began. It ends with that connection.
+    pub link: u64,
 }
 
 /// The S3 request that a call belongs to.
@@ -73,7 +74,8 @@ impl S3Context {
 /// Commands of one client for one shard.
 #[derive(Clone, Debug, Default)]
 pub struct Call {
-    pub(crate) shard: u32,
+    /// The shard that must run them.
+    pub shard: u32,
     pub(crate) client: u64,
     pub(crate) address: String,
     /// Empty for the server itself, and a space for the user with the empty name. The client's node has authenticated it.
@@ -85,7 +87,7 @@ pub struct Call {
     pub(crate) imports: bool,
     pub(crate) ignores_memory_limit: bool,
     /// All commands are reads that any replica may serve.
-    pub(crate) reads_anywhere: bool,
+    pub reads_anywhere: bool,
     /// The client needs invalidations for what it reads.
     pub(crate) is_tracked: bool,
     /// The commands begin with MULTI and end with EXEC.
@@ -160,7 +162,8 @@ impl Call {
         Ok(&command[..command.len() - reader.rest().len()])
     }
 
-    pub(crate) fn encode(&self) -> Vec<u8> {
+    /// The body of its request.
+    pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(self.commands.len() + 96);
         put_varint(&mut out, self.shard.into());
         put_varint(&mut out, self.client);
@@ -186,7 +189,8 @@ impl Call {
         out
     }
 
-    pub(crate) fn decode(mut bytes: Vec<u8>) -> Result<Call, Truncated> {
+    /// Reads the body of a request.
+    pub fn decode(mut bytes: Vec<u8>) -> Result<Call, Truncated> {
         let mut reader = Reader::new(&bytes);
         let (shard, client) = (u32::try_from(reader.varint()?).map_err(|_| Truncated)?, reader.varint()?);
         let (address, user) = (String::from_utf8_lossy(reader.bytes()?).into_owned(), reader.bytes()?.to_vec());
@@ -233,7 +237,8 @@ impl Answer {
         Some(&self.replies[before.last().copied().unwrap_or(0)..*end])
     }
 
-    pub(crate) fn encode(&self) -> Vec<u8> {
+    /// The body of its answer.
+    pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(self.replies.len() + 2 * self.ends.len() + 16);
         out.extend([self.outcome as u8, self.db.0]);
         put_varint(&mut out, self.version.map_or(0, |version| version.0 + 1));
@@ -243,7 +248,8 @@ impl Answer {
         out
     }
 
-    pub(crate) fn decode(mut bytes: Vec<u8>) -> Result<Answer, Truncated> {
+    /// Reads the body of an answer.
+    pub fn decode(mut bytes: Vec<u8>) -> Result<Answer, Truncated> {
         use Outcome::{Canceled, NoScript, Ran, Refused, Unknown, WatchLost};
         let mut reader = Reader::new(&bytes);
         let number = reader.u8()?;

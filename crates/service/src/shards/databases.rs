@@ -4,8 +4,8 @@
 //! spread database has none.
 
 use crate::Server;
-use crate::clients::Client;
 use base::{DB_COUNT, DbId};
+use clients::Client;
 use commands::engine::footprint::Kinds;
 use commands::engine::shards::Goal;
 use config::Port;
@@ -102,16 +102,16 @@ impl Server {
     }
 }
 
-/// What the leader of a database is asked about. The numbers are sent between nodes: never reuse one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u8)]
-pub enum Topic {
-    /// Why the database cannot be spread. The answer is empty if it can.
-    Spread = 1,
-    /// A question for the protocol of `amqp-port`.
-    Amqp = 2,
-    /// A question for the protocol of `amqp-http-port`.
-    Management = 3,
+net::tags! {
+    /// What the leader of a database is asked about. The numbers are sent between nodes: never reuse one.
+    pub enum Topic {
+        /// Why the database cannot be spread. The answer is empty if it can.
+        Spread = 1,
+        /// A question for the protocol of `amqp-port`.
+        Amqp = 2,
+        /// A question for the protocol of `amqp-http-port`.
+        Management = 3,
+    }
 }
 
 /// Closes a connection when its database leaves the shard. Dropping it ends that.
@@ -125,7 +125,7 @@ impl Drop for DepartureGuard {
 }
 
 /// Why AMQP and gearman cannot use a spread database.
-pub(crate) fn spread_refusal(db: DbId) -> String {
+pub fn spread_refusal(db: DbId) -> String {
     format!("database {} is spread, so AMQP and gearman cannot use it", db.0)
 }
 

@@ -7,21 +7,21 @@ use std::sync::atomic::Ordering;
 
 impl Shards {
     /// `own`, then the other replicas of this node.
-    pub(crate) fn local_nodes(&self, own: &Arc<Node>) -> Vec<Arc<Node>> {
+    pub fn local_nodes(&self, own: &Arc<Node>) -> Vec<Arc<Node>> {
         let main = self.main().map(|main| Arc::clone(&main.node));
         let others = main.into_iter().chain(self.other_servers().into_iter().map(|server| Arc::clone(&server.node)));
         [Arc::clone(own)].into_iter().chain(others.filter(|node| !Arc::ptr_eq(node, own))).collect()
     }
 
     /// The memory of all replicas of this node, and its peak. The replica `own` uses `own_bytes`.
-    pub(crate) fn memory_bytes(&self, own: &Arc<Node>, own_bytes: u64) -> (u64, u64) {
+    pub fn memory_bytes(&self, own: &Arc<Node>, own_bytes: u64) -> (u64, u64) {
         let used = own_bytes + self.local_nodes(own)[1..].iter().map(|node| node.memory_used_bytes().0).sum::<u64>();
         let peak = used.max(own.memory_used_bytes().1);
         (used, peak.max(self.peak_bytes.fetch_max(peak, Ordering::Relaxed)))
     }
 
     /// The sizes of the journal segments of all replicas of this node.
-    pub(crate) fn segment_sizes(&self, own: &Arc<Node>) -> Vec<u64> {
+    pub fn segment_sizes(&self, own: &Arc<Node>) -> Vec<u64> {
         let mut sizes = Vec::new();
         for node in self.local_nodes(own) {
             sizes.extend(node.journal.segments().iter().map(|segment| segment.bytes));
@@ -30,7 +30,7 @@ impl Shards {
     }
 
     /// Moves the counts of a replica to shard 0, so that the counters of the node do not fall when the replica leaves.
-    pub(crate) fn collect_counters(&self, replica: &Node, main: &Node) {
+    pub fn collect_counters(&self, replica: &Node, main: &Node) {
         let (source, target) = (&replica.counters, &main.counters);
         for (source, target) in [
             (&source.expired, &self.expired_count),
@@ -43,7 +43,7 @@ impl Shards {
     }
 
     /// The keys that have expired in this node's replicas of other shards than 0.
-    pub(crate) fn expired_count(&self) -> u64 {
+    pub fn expired_count(&self) -> u64 {
         self.expired_count.load(Ordering::Relaxed)
     }
 }

@@ -52,19 +52,19 @@ pub struct Shards {
 impl Shards {
     /// Whether any database has left shard 0. One relaxed load.
     #[inline]
-    pub(crate) fn is_sharded(&self) -> bool {
+    pub fn is_sharded(&self) -> bool {
         self.kinds.load(Ordering::Relaxed) != 0
     }
 
     /// Which databases have left shard 0.
     #[inline]
-    pub(crate) fn kinds(&self) -> Kinds {
+    pub fn kinds(&self) -> Kinds {
         let bits = self.kinds.load(Ordering::Acquire);
         Kinds { detached: bits as u16, spread: (bits >> 16) as u16 }
     }
 
     /// The newest map that this node knows to be committed.
-    pub(crate) fn map(&self) -> Arc<ShardMap> {
+    pub fn map(&self) -> Arc<ShardMap> {
         Arc::clone(&self.map.read())
     }
 
@@ -81,7 +81,7 @@ impl Shards {
     }
 
     /// A receiver that is notified when the map or the leader of a shard changes.
-    pub(crate) fn subscribe(&self) -> watch::Receiver<()> {
+    pub fn subscribe(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
     }
 
@@ -117,7 +117,7 @@ impl Shards {
     }
 
     /// The shards that serve, other than 0, ascending. `None` while one is being split.
-    pub(crate) fn stable_numbers(&self) -> Option<Vec<u32>> {
+    pub fn stable_numbers(&self) -> Option<Vec<u32>> {
         let map = self.map();
         let mut numbers: Vec<u32> = map.active().skip(1).map(|(number, _)| number).collect();
         numbers.sort_unstable();
@@ -125,7 +125,7 @@ impl Shards {
     }
 
     /// A number that no other watch in the cluster has.
-    pub(crate) fn next_token(&self) -> u64 {
+    pub fn next_token(&self) -> u64 {
         self.last_token.fetch_add(1, Ordering::Relaxed).wrapping_add(1)
     }
 }

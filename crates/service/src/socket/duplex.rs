@@ -11,9 +11,9 @@
 //! Deliberately not here: how much may be unsent. The owner sees [`Unsent::len`], and stops adding or reading.
 
 use super::send::{TURN_BYTES_MAX, poll_send};
-use super::stream::poll_read_into;
-use super::{End, Socket, Stream};
-use crate::clients::Client;
+use super::{End, Socket};
+use clients::Client;
+use net::stream::{Stream, poll_read_into};
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -156,7 +156,7 @@ fn acknowledge(stream: &Stream) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clients::{self, ClientRegistry};
+    use clients::ClientRegistry;
     use std::io;
     use std::task::Waker;
 

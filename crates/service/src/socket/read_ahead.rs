@@ -3,8 +3,8 @@
 //! Many clients send a whole pipeline before they read a reply. If the server only waited for them to read, both sides would
 //! wait forever once the system's buffers are full.
 
-use super::stream::{READ_BYTES, poll_read_into};
 use super::{End, Socket};
+use net::stream::{READ_BYTES, poll_read_into};
 use std::io;
 use std::mem::MaybeUninit;
 use std::pin::Pin;
@@ -20,7 +20,7 @@ const STALL_TIME: Duration = Duration::from_millis(100);
 
 /// The timer of a blocked write. Replace it with the default whenever the write makes progress.
 #[derive(Default)]
-pub(crate) struct Stall(Option<Pin<Box<Sleep>>>);
+pub struct Stall(Option<Pin<Box<Sleep>>>);
 
 impl Socket {
     /// Reads ahead, and returns when the client has disconnected. Beyond `WAITING_BYTES_MAX`, a disconnect is noticed only
@@ -31,7 +31,7 @@ impl Socket {
 
     /// Call this whenever a write is pending. After `STALL_TIME`, it reads ahead up to `bytes_max`.
     #[cold]
-    pub(crate) fn read_while_blocked(&mut self, stall: &mut Stall, ctx: &mut Context<'_>, bytes_max: usize) {
+    pub fn read_while_blocked(&mut self, stall: &mut Stall, ctx: &mut Context<'_>, bytes_max: usize) {
         if self.read_ahead.len() < bytes_max
             && stall.0.get_or_insert_with(|| Box::pin(sleep(STALL_TIME))).as_mut().poll(ctx).is_ready()
         {
@@ -67,7 +67,7 @@ impl Socket {
     }
 
     /// Moves at most `bytes_max` of the bytes that were read ahead to the end of `input`. Returns how many.
-    pub(crate) fn take_read_ahead(&mut self, input: &mut Vec<u8>, bytes_max: usize) -> usize {
+    pub fn take_read_ahead(&mut self, input: &mut Vec<u8>, bytes_max: usize) -> usize {
         let (count, (front, back)) = (self.read_ahead.len().min(bytes_max), self.read_ahead.as_slices());
         input.extend_from_slice(&front[..count.min(front.len())]);
         input.extend_from_slice(&back[..count.saturating_sub(front.len())]);

@@ -1,7 +1,7 @@
 //! Sends bytes to a client that must read them at a minimum rate.
 
 use super::End;
-use crate::clients::Client;
+use clients::Client;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -111,7 +111,7 @@ pub(super) fn poll_send(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clients::{self, ClientRegistry};
+    use clients::ClientRegistry;
     use std::pin::pin;
     use std::sync::Arc;
     use std::sync::atomic::{AtomicBool, Ordering};

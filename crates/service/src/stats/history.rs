@@ -10,7 +10,7 @@
 //! Deliberately not here: anything that a monitoring system needs. That has the counters in the metrics, and keeps them.
 
 use crate::Server;
-use crate::stats::distribution::{BUCKET_COUNT, percentile_ns};
+use clients::distribution::{BUCKET_COUNT, percentile_ns};
 use commands::engine::host::Host;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -92,7 +92,7 @@ pub async fn record(server: Arc<Server>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::stats::distribution::bucket_of;
+    use clients::distribution::bucket_of;
 
     #[test]
     fn rates_are_those_between_two_samples() {

@@ -9,9 +9,9 @@
 //! Source: `genRedisInfoString` of Valkey 9.1 for names and order.
 
 use crate::Server;
-use crate::stats::distribution::percentile_ns;
 use crate::stats::process;
-use crate::stats::statistics::{Counter, Totals};
+use clients::distribution::percentile_ns;
+use clients::statistics::{Counter, Totals};
 use commands::connection::hello::{REDIS_VERSION, SERVER_NAME, VERSION};
 use commands::engine::cluster::{ClusterView, MemberView};
 use commands::engine::host::{Host, Memory, PauseMode};

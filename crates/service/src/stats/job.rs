@@ -26,7 +26,7 @@ impl JobStatus {
     }
 
     /// Records the result of an attempt. Returns whether the previous one had failed.
-    pub(crate) fn note(&mut self, result: &Result<Option<i64>, impl Display>) -> bool {
+    pub fn note(&mut self, result: &Result<Option<i64>, impl Display>) -> bool {
         match result {
             Ok(time) => self.time = time.unwrap_or(self.time),
             Err(_) => self.failure_count += 1,

@@ -3,10 +3,10 @@
 use super::{failed, print};
 use config::exit::Exit;
 use config::shell_word;
-use service::cluster::shards::offline;
-use service::data_dir;
-use service::layout::replica_dirs;
-use service::open::exit_of;
+use datadir::data_dir;
+use datadir::layout::replica_dirs;
+use datadir::offline;
+use datadir::open::exit_of;
 use std::fmt::Write as _;
 use std::io::Write;
 use std::path::Path;
@@ -38,7 +38,7 @@ pub(super) fn advice(data_dir: &Path) -> String {
 /// Makes this node's replica of `shard`, or else each of its replicas other than that of shard 0, a group of one.
 pub(super) fn rescue_shards(data_dir: &Path, shard: Option<u32>, out: &mut dyn Write) -> Exit {
     let dir = shell_word(data_dir);
-    if let Some(reason) = service::exclusion::exclusion(data_dir) {
+    if let Some(reason) = datadir::exclusion::exclusion(data_dir) {
         return failed(&format!("{dir}: {reason}"));
     }
     let mut replicas = replica_dirs(data_dir);
@@ -47,10 +47,10 @@ pub(super) fn rescue_shards(data_dir: &Path, shard: Option<u32>, out: &mut dyn W
         let wanted = shard.map_or("a shard other than 0".to_owned(), |shard| format!("shard {shard}"));
         return failed(&format!("{dir} has no replica of {wanted}"));
     };
-    let rescued = service::backup::adopt(data_dir).and_then(|_| {
+    let rescued = datadir::backup::adopt(data_dir).and_then(|_| {
         let _lock = data_dir::lock(data_dir)?;
         replicas.iter().try_for_each(|(shard, dir)| offline::rescue(dir, *shard, node))?;
-        replicas.values().try_for_each(|dir| service::backup::raise_versions(dir))
+        replicas.values().try_for_each(|dir| datadir::backup::raise_versions(dir))
     });
     if let Err(error) = rescued {
         eprintln!("larder: {}", data_dir::describe_error(&error, data_dir));

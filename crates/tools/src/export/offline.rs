@@ -6,12 +6,12 @@
 use super::scratch::Scratch;
 use crate::remote::{Connection, Failure};
 use config::{SettingId, Settings, shell_word};
+use datadir::backup::verify;
+use datadir::data_dir;
+use datadir::layout::replica_dirs;
+use datadir::offline::{self, Gap};
 use env::{Entropy, RealEntropy};
 use node::inspect;
-use service::backup::verify;
-use service::cluster::shards::offline::{self, Gap};
-use service::data_dir;
-use service::layout::replica_dirs;
 use std::io;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
@@ -88,7 +88,7 @@ impl ChildServer {
     fn spawn(settings: &Settings, scratch: Scratch, is_member: bool) -> io::Result<ChildServer> {
         let [port, cluster_port] = free_ports()?;
         let password = format!("{:016x}{:016x}", RealEntropy.random_u64()?, RealEntropy.random_u64()?);
-        let mut command = service::program::command();
+        let mut command = datadir::program::command();
         command.args(["serve", "--http-port", "0", "--admin-port", "0", "--log-level", "warn"]);
         // Nothing expires while it is read.
         command.args(["--import-mode=yes", "--port", &port.to_string(), "--data-dir"]).arg(scratch.path());
@@ -99,7 +99,7 @@ impl ChildServer {
         for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"LARDER_")) {
             command.env_remove(name);
         }
-        command.env(service::replica::row::OFFLINE_VARIABLE, "yes");
+        command.env(datadir::replicaof::OFFLINE_VARIABLE, "yes");
         // The users that are stored with the data may lack permissions, or be disabled.
         command.env("LARDER_USERS", format!("{USER} on >{password} ~* &* +@all"));
         command.env("LARDER_REQUIREPASS", &password).stdin(Stdio::null()).stdout(Stdio::null());

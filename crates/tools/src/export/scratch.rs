@@ -3,10 +3,10 @@
 //! A server never writes into a checkpoint or a complete journal segment, so these are symbolic links. The end of the
 //! journal and the small files are copied. Files of blobs are left out, because an export does not read them.
 
+use datadir::layout::{SHARDS_DIR, replica_dirs};
+use datadir::offline;
 use env::{DirLock, Disk, Entropy, RealEntropy};
 use node::cluster::files::COPIED_DIRS;
-use service::cluster::shards::offline;
-use service::layout::{SHARDS_DIR, replica_dirs};
 use std::fs;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, symlink};

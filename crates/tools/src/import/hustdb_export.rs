@@ -11,7 +11,6 @@
 use base::base64;
 use base::number::leading_number;
 use serde_json::{Deserializer, Value};
-use service::clients;
 use std::io::{BufReader, Read};
 use std::path::{Path, PathBuf};
 use wire::args::Ranges;

@@ -9,7 +9,7 @@
 //! Source: behaviour of Redis 7.0 `aof.c`.
 
 use config::shell_word;
-use service::redis_files::{MANIFEST_SUFFIX, Numbered, numbered};
+use datadir::redis_files::{MANIFEST_SUFFIX, Numbered, numbered};
 use std::path::{Path, PathBuf};
 use wire::args::Ranges;
 

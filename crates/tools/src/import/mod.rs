@@ -31,12 +31,12 @@ pub use args::{ImportRequest, Target};
 use config::Loaded;
 use config::exit::Exit;
 use config::size::format_bytes;
+use datadir::data_dir;
+use datadir::open::{exit_of, open_node};
 use load::Loader;
 use node::{MemoryLimit, MemoryPolicy, Node, OpenError};
 use progress::Progress;
-use service::data_dir;
 use service::live_settings::memory_limit;
-use service::open::{exit_of, open_node};
 use service::signals;
 use std::fmt;
 use std::io::Write;
@@ -94,7 +94,7 @@ impl Failure {
 
 /// Runs the import and writes a summary to `out`.
 pub fn import(request: ImportRequest, loaded: Loaded, out: &mut dyn Write) -> Exit {
-    service::data_dir::create_private_files();
+    datadir::data_dir::create_private_files();
     for warning in &loaded.warnings {
         eprintln!("larder: {warning}");
     }
@@ -149,7 +149,7 @@ fn run(request: &ImportRequest, loaded: Loaded) -> Result<Summary, Failure> {
             settings.data_dir().display()
         )));
     }
-    if service::replica::row::follows_primary(&node) {
+    if datadir::replicaof::follows_primary(&node) {
         let dir = settings.data_dir();
         return Err(Failure::Refused(format!("{} is a replica: run REPLICAOF NO ONE first", dir.display())));
     }

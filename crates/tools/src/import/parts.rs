@@ -4,7 +4,7 @@
 
 use super::{Failure, hustdb_export, manifest};
 use config::text_file;
-use service::redis_files::{MANIFEST_SUFFIX, has_usual_name, is_saved, numbered, paths_in};
+use datadir::redis_files::{MANIFEST_SUFFIX, has_usual_name, is_saved, numbered, paths_in};
 use std::path::{Path, PathBuf};
 
 /// Longest manifest. It has one line per file.

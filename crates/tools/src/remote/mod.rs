@@ -90,7 +90,7 @@ impl Connection {
         tls: Option<ClientConnection>,
         time_max: Option<Duration>,
     ) -> Result<Connection, Failure> {
-        let address = service::cluster::address::joined(host, port);
+        let address = net::address::joined(host, port);
         let mut socket = TcpStream::connect((host, port))?;
         let tls = tls.map(|client| handshake(client, &mut socket, &address)).transpose()?;
         socket.set_read_timeout(time_max)?;

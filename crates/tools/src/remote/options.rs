@@ -8,7 +8,7 @@ use super::{Connection, Failure};
 use clap::{Arg, ArgMatches, Command, value_parser};
 use config::flags::{config_flag, switch};
 use config::{SettingId, Settings};
-use service::cluster::address::joined;
+use net::address::joined;
 use std::ffi::OsString;
 use std::fmt;
 use std::path::PathBuf;

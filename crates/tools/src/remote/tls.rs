@@ -3,7 +3,7 @@
 //! The server's certificate and name are always verified.
 
 use config::{SettingId, Settings, TlsAuthClients};
-use service::pem_file;
+use net::pem_file;
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -3,7 +3,7 @@
 use crate::remote::{ConnectOptions, Connection, Failure, TlsOptions};
 use clap::{Arg, ArgMatches, Command, value_parser};
 use config::{SettingId, Settings};
-use service::cluster::address::{host_and_port, joined};
+use net::address::{host_and_port, joined};
 use std::path::PathBuf;
 use std::time::Duration;
 use wire::http::percent_decode;

@@ -262,12 +262,12 @@ async fn receive(
     }
     match written {
         Ok(()) => {
-            let (pieces, digests) = receiving.into_parts();
+            let (blob_files, digests) = receiving.into_parts();
             if let (None, Err(problem)) = (&end, digests.finish()) {
-                run_blocking(move || drop(pieces)).await;
+                run_blocking(move || drop(blob_files)).await;
                 return Err(fail(ctx, 400, &problem));
             }
-            Ok((pieces, end))
+            Ok((blob_files, end))
         }
         Err(error) => {
             run_blocking(move || drop(receiving)).await;
@@ -364,8 +364,8 @@ async fn put_whole(blob_ref: BlobRef<'_>, ctx: &mut RequestContext<'_>, incoming
             }
         }
     }
-    let (pieces, _) = receive(ctx, incoming, &first, false).await?;
-    name(BlobRef { md5: incoming.md5(), ..blob_ref }, ctx, pieces, None).await
+    let (blob_files, _) = receive(ctx, incoming, &first, false).await?;
+    name(BlobRef { md5: incoming.md5(), ..blob_ref }, ctx, blob_files, None).await
 }
 
 /// Stores a blob with the bytes of another one. Large ones are not copied: both have links to the same files.
@@ -387,9 +387,9 @@ async fn copy(blob_ref: BlobRef<'_>, ctx: &mut RequestContext<'_>, source: BlobR
             put_options_of_copy(blob_ref, ctx, &blob);
             return execute_store(ctx).await.map_err(Failed::Call);
         }
-        let linked = ctx.executor.server().blob_io().link(&blob.pieces).await;
+        let linked = ctx.executor.server().blob_io().link(&blob.blob_files).await;
         match linked {
-            Ok(pieces) => return name(blob_ref, ctx, pieces, Some(&blob)).await,
+            Ok(blob_files) => return name(blob_ref, ctx, blob_files, Some(&blob)).await,
             // It was replaced at this moment.
             Err(ReadError::Absent(_)) => {}
             Err(ReadError::Io(error)) => return Err(unwritable(ctx, &error)),
@@ -406,10 +406,10 @@ async fn copy(blob_ref: BlobRef<'_>, ctx: &mut RequestContext<'_>, source: BlobR
 async fn name(
     blob_ref: BlobRef<'_>,
     ctx: &mut RequestContext<'_>,
-    pieces: Vec<Unnamed>,
+    blob_files: Vec<Unnamed>,
     source: Option<&BlobInfo>,
 ) -> Result<(), Failed> {
-    let Some(id) = ctx.executor.server().blob_io().offer(pieces).await else {
+    let Some(id) = ctx.executor.server().blob_io().offer(blob_files).await else {
         return Err(fail(ctx, 503, TOO_MANY));
     };
     let stored = commit(blob_ref, ctx, &id, source).await;
@@ -488,14 +488,14 @@ async fn put_part(
         return Err(refuse_offset(ctx, bytes));
     }
     let sender = PartSender::of(upload);
-    let (pieces, mut end) = receive(ctx, incoming, &[], true).await?;
+    let (blob_files, mut end) = receive(ctx, incoming, &[], true).await?;
     if let Some(end) = end.take_if(|_| !sender.is_alone()) {
-        run_blocking(move || drop(pieces)).await;
+        run_blocking(move || drop(blob_files)).await;
         return Err(body_error(ctx, end));
     }
-    let pieces: Vec<Unnamed> = pieces.into_iter().filter(|piece| piece.bytes() > 0).collect();
-    if !pieces.is_empty() {
-        add_part(blob_ref, ctx, upload, offset, pieces).await?;
+    let blob_files: Vec<Unnamed> = blob_files.into_iter().filter(|blob_file| blob_file.bytes() > 0).collect();
+    if !blob_files.is_empty() {
+        add_part(blob_ref, ctx, upload, offset, blob_files).await?;
     }
     if let Some(end) = end {
         return Err(body_error(ctx, end));
@@ -510,9 +510,9 @@ async fn add_part(
     ctx: &mut RequestContext<'_>,
     upload: &[u8],
     offset: u64,
-    pieces: Vec<Unnamed>,
+    blob_files: Vec<Unnamed>,
 ) -> Result<(), Failed> {
-    let Some(file) = ctx.executor.server().blob_io().offer(pieces).await else {
+    let Some(file) = ctx.executor.server().blob_io().offer(blob_files).await else {
         return Err(fail(ctx, 503, TOO_MANY));
     };
     begin(blob_ref, ctx, b"PART");
@@ -628,15 +628,15 @@ async fn send(blob_ref: BlobRef<'_>, ctx: &mut RequestContext<'_>) -> Result<(),
             ctx.response.body().extend_from_slice(&body[part.start as usize..part.end as usize]);
             return Ok(());
         }
-        let pins = ctx.executor.server().blob_io().pin(&blob.pieces).await;
-        if pins.need_check(&blob.pieces) {
+        let pins = ctx.executor.server().blob_io().pin(&blob.blob_files).await;
+        if pins.need_check(&blob.blob_files) {
             match open(blob_ref, ctx).await? {
-                Some(now) if now.pieces == blob.pieces => {}
+                Some(now) if now.blob_files == blob.blob_files => {}
                 Some(_) => continue,
                 None => return Ok(()),
             }
         }
-        let opened = ctx.executor.server().blob_io().read(pins, blob.pieces, part.clone()).await;
+        let opened = ctx.executor.server().blob_io().read(pins, blob.blob_files, part.clone()).await;
         match opened {
             Ok(outgoing) => {
                 ctx.response.announce(part.end - part.start).stream_blob(outgoing);

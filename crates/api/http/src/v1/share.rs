@@ -93,7 +93,7 @@ pub async fn create(found: RouteMatch, ctx: &mut RequestContext<'_>) -> Result<(
         refuse(ctx.response, 409, "share links need an access key of this user; `larder keys add USER` creates one");
         return Ok(());
     };
-    let now = jiff::Timestamp::from_microsecond(service::clients::wall_us()).unwrap_or_default();
+    let now = jiff::Timestamp::from_microsecond(clients::wall_us()).unwrap_or_default();
     let url = share.presign(share.endpoint.as_ref().unwrap_or(&own_endpoint), (&id, &secret), now);
     let expires = (now.as_second().unsigned_abs() + share.seconds) * 1000;
     let body = json!({"url": url, "key": String::from_utf8_lossy(&id), "expires": expires});

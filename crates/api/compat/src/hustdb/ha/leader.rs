@@ -281,7 +281,7 @@ async fn deliver_batch(
     let host = pair.other().address;
     if connection.is_none() {
         *connection = PeerConnection::open(host).await.ok();
-        *number = (*number + 1).max(service::clients::wall_us() as u64);
+        *number = (*number + 1).max(clients::wall_us() as u64);
     }
     let term = pair.role.read().await.term;
     let target = format!("/hustdb/ha/apply?pair={}&term={term}&line={number}", pair.name);

@@ -24,7 +24,6 @@ use num_bigint::BigUint;
 use parking_lot::Mutex;
 use ring::rand::{SecureRandom, SystemRandom};
 use service::Server;
-use service::clients;
 use service::executor::may;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -1,0 +1,480 @@
+//! The registry: all open connections, and what concerns several of them: pauses, monitors, channels and tracking.
+//!
+//! Invariants: a connection's number is never used for another one. In a cluster, it is the same on every node. A connection that was unregistered or killed receives no further
+//! pushes.
+
+use super::{Client, FeedLimits, Modes, Waiting};
+use crate::feed::{Bounds, SharedBounds};
+use crate::monitor::Monitors;
+use crate::pause::{Pause, Pauses};
+use commands::Session;
+use commands::engine::host::{self, ClientView, PauseMode, Unblock};
+use commands::messages::channels::{Channels, Receiver};
+use commands::messages::tracking::Tracking;
+use parking_lot::Mutex;
+use replication::MemberId;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+use std::net::SocketAddr;
+use std::os::fd::AsRawFd;
+use std::sync::Arc;
+use std::sync::atomic::{Ordering, fence};
+use std::time::Duration;
+use wire::reply::Protocol;
+
+/// How long a draining connection may take to send its last replies.
+const DRAIN_TIME_MAX: Duration = Duration::from_secs(2);
+
+/// How many connection numbers each member of a cluster has. With up to 900 members, JavaScript represents them exactly.
+const IDS_PER_MEMBER: u64 = 10_000_000_000_000;
+
+/// Figures about all connections.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ClientTotals {
+    /// Open connections.
+    pub connected: usize,
+    /// Connections in a blocking command or held by a pause.
+    pub blocked: usize,
+    /// Connections that watch keys.
+    pub watching: usize,
+    /// Number of watches. A key that several connections watch counts several times.
+    pub watched_count: usize,
+    /// Bytes of their buffers.
+    pub memory_bytes: usize,
+    /// The largest query buffer.
+    pub query_bytes_max: usize,
+    /// The largest output buffer.
+    pub output_bytes_max: usize,
+    /// Bytes ever received, closed connections included.
+    pub received_bytes: u64,
+    /// Bytes ever sent, closed connections included.
+    pub sent_bytes: u64,
+}
+
+impl ClientTotals {
+    fn add(&mut self, client: &Client) {
+        self.connected += 1;
+        self.blocked += usize::from(!client.is(Waiting::Not));
+        let watched_count = client.watched_count.load(Ordering::Relaxed);
+        self.watching += usize::from(watched_count != 0);
+        self.watched_count += watched_count;
+        self.memory_bytes += client.memory_bytes();
+        self.query_bytes_max = self.query_bytes_max.max(client.unprocessed_bytes());
+        self.output_bytes_max = self.output_bytes_max.max(client.output_bytes.load(Ordering::Relaxed));
+        self.add_traffic(client);
+    }
+
+    fn add_traffic(&mut self, client: &Client) {
+        self.received_bytes += client.received_bytes.load(Ordering::Relaxed);
+        self.sent_bytes += client.sent_bytes.load(Ordering::Relaxed);
+    }
+}
+
+/// Open connections, and the counters of closed ones.
+struct Connected {
+    clients: BTreeMap<u64, Arc<Client>>,
+    closed: ClientTotals,
+    id_last: u64,
+    /// Numbers that other nodes have given to forwarded connections, until these are unregistered.
+    adopted_ids: BTreeSet<u64>,
+    /// The server stops, so new connections drain at once.
+    is_stopping: bool,
+}
+
+/// All open connections, and the state that they share: pauses, monitors, channels and tracking.
+pub struct ClientRegistry {
+    connected: Mutex<Connected>,
+    pauses: Pauses,
+    monitors: Monitors,
+    channels: Channels,
+    tracking: Tracking,
+    limits: Arc<FeedLimits>,
+}
+
+impl ClientRegistry {
+    /// A registry without connections.
+    #[expect(clippy::new_without_default, reason = "there is one, made by name where the server starts")]
+    pub fn new() -> Self {
+        ClientRegistry {
+            connected: Mutex::new(Connected {
+                clients: BTreeMap::new(),
+                closed: ClientTotals::default(),
+                id_last: 0,
+                adopted_ids: BTreeSet::new(),
+                is_stopping: false,
+            }),
+            pauses: Pauses::default(),
+            monitors: Monitors::default(),
+            channels: Channels::default(),
+            tracking: Tracking::new(usize::MAX),
+            limits: Arc::new(FeedLimits {
+                normal: SharedBounds::new(Bounds::of_limit(0, 0, 0)),
+                pubsub: SharedBounds::new(Bounds::of_limit(0, 0, 0)),
+            }),
+        }
+    }
+
+    /// Numbers connections from a range that no other member uses. It begins with the time, because other members may remember
+    /// numbers from before a restart.
+    pub(crate) fn number_as_member(&self, member: MemberId) {
+        let now_ms = (crate::wall_us() / 1000).unsigned_abs();
+        self.connected.lock().id_last = member.0.saturating_mul(IDS_PER_MEMBER) % (1 << 62) + now_ms % IDS_PER_MEMBER;
+    }
+
+    /// Registers a new connection. Returns `None` if there are `clients_max` already.
+    pub fn register(
+        &self,
+        peer: impl Display,
+        local: impl Display,
+        socket: &impl AsRawFd,
+        clients_max: usize,
+    ) -> Option<Arc<Client>> {
+        self.register_as(None, peer, local, socket, clients_max)
+    }
+
+    /// As [`ClientRegistry::register`]. A forwarded connection keeps `first_id`, its number on its first node, unless that is
+    /// still in use here.
+    pub fn register_as(
+        &self,
+        first_id: Option<u64>,
+        peer: impl Display,
+        local: impl Display,
+        socket: &impl AsRawFd,
+        clients_max: usize,
+    ) -> Option<Arc<Client>> {
+        let mut connected = self.connected.lock();
+        if clients_max <= connected.clients.len() {
+            return None;
+        }
+        let own_range = connected.id_last / IDS_PER_MEMBER;
+        let adopted = first_id.filter(|id| id / IDS_PER_MEMBER != own_range && connected.adopted_ids.insert(*id));
+        let id = adopted.unwrap_or_else(|| {
+            connected.id_last += 1;
+            connected.id_last
+        });
+        let client = Arc::new(Client::accepted(id, peer, local, socket.as_raw_fd(), &self.limits));
+        if connected.is_stopping {
+            client.drain();
+        }
+        let before = connected.clients.insert(id, Arc::clone(&client));
+        assert!(before.is_none(), "a connection's number is never used twice");
+        Some(client)
+    }
+
+    /// A client for commands that run apart from the connection with this number, or for the server itself (0). It is not
+    /// listed, and cannot be killed.
+    pub(crate) fn unregistered(&self, id: u64) -> Arc<Client> {
+        let nowhere = SocketAddr::from(([127, 0, 0, 1], 0));
+        Arc::new(Client::accepted(id, nowhere, nowhere, -1, &self.limits))
+    }
+
+    /// As [`ClientRegistry::unregistered`], for a client of any node that has a shard run its commands.
+    pub(crate) fn unregistered_at(&self, id: u64, address: &str) -> Arc<Client> {
+        Arc::new(Client::accepted(id, address, "", -1, &self.limits))
+    }
+
+    /// Removes a connection that has ended.
+    pub fn unregister(&self, id: u64) {
+        let mut connected = self.connected.lock();
+        if let Some(client) = connected.clients.remove(&id) {
+            connected.closed.add_traffic(&client);
+            drop(connected);
+            self.forget(&client);
+        } else {
+            drop(connected);
+        }
+        // A killed connection may have subscribed to something after it was removed.
+        self.channels.forget(id);
+        self.tracking.stop(id);
+        self.connected.lock().adopted_ids.remove(&id);
+    }
+
+    /// Stops all pushes to a connection.
+    fn forget(&self, client: &Arc<Client>) {
+        client.close();
+        self.monitors.set(client, false);
+        self.channels.forget(client.id());
+        self.tracking.stop(client.id());
+    }
+
+    /// Which connection has subscribed to which channels.
+    #[inline]
+    pub fn channels(&self) -> &Channels {
+        &self.channels
+    }
+
+    /// Which connections track which keys.
+    #[inline]
+    pub fn tracking(&self) -> &Tracking {
+        &self.tracking
+    }
+
+    /// The limits for pushes.
+    pub fn limits(&self) -> &FeedLimits {
+        &self.limits
+    }
+
+    /// The connection with this number, unless it is closing.
+    pub fn receiver(&self, id: u64) -> Option<Arc<dyn Receiver>> {
+        self.find(id).map(|client| client as Arc<dyn Receiver>)
+    }
+
+    /// Figures about all connections.
+    pub fn totals(&self) -> ClientTotals {
+        let connected = self.connected.lock();
+        let mut totals = connected.closed;
+        connected.clients.values().for_each(|client| totals.add(client));
+        totals
+    }
+
+    /// The number of open connections.
+    pub fn count(&self) -> usize {
+        self.connected.lock().clients.len()
+    }
+
+    /// Closes connections for which too many bytes have waited for too long, and those that have been draining for too long.
+    pub fn close_slow(&self) {
+        let now_ns = env::monotonic_ns();
+        for client in self.connected.lock().clients.values() {
+            let since_ns = client.draining_since_ns.load(Ordering::Acquire);
+            let is_overdue = since_ns != 0 && DRAIN_TIME_MAX < Duration::from_nanos(now_ns.saturating_sub(since_ns));
+            if is_overdue || client.feed.overruns(client.bounds(), now_ns) {
+                client.kill();
+            }
+        }
+    }
+
+    /// Closes connections that have sent nothing for more than `seconds_max`. Blocked connections, monitors,
+    /// subscribers and those that another node serves stay open.
+    pub fn close_idle(&self, seconds_max: u64) {
+        let now_ns = env::monotonic_ns();
+        let receives_pushes =
+            |client: &Client| client.modes.lock().monitors || client.is_subscriber.load(Ordering::Relaxed);
+        let is_exempt =
+            |client: &Client| client.is_own.load(Ordering::Relaxed) || client.is_forwarded.load(Ordering::Acquire);
+        let waits = |client: &Client| !client.is(Waiting::Not) || receives_pushes(client) || is_exempt(client);
+        let is_idle = |client: &&Arc<Client>| !waits(client) && seconds_max < client.idle_seconds(now_ns);
+        for client in self.connected.lock().clients.values().filter(is_idle) {
+            client.kill();
+        }
+    }
+
+    /// Closes every connection, after it has sent the replies to the commands that have run. Waits up to `DRAIN_TIME_MAX`.
+    pub async fn close_all(&self) {
+        const POLL_INTERVAL: Duration = Duration::from_millis(2);
+        let open_ids: BTreeSet<u64> = {
+            let mut connected = self.connected.lock();
+            connected.is_stopping = true;
+            connected.clients.values().for_each(|client| client.drain());
+            connected.clients.keys().copied().collect()
+        };
+        let is_awaited = |client: &Arc<Client>| open_ids.contains(&client.id) && !client.is_own.load(Ordering::Relaxed);
+        let begun = tokio::time::Instant::now();
+        while begun.elapsed() < DRAIN_TIME_MAX && self.connected.lock().clients.values().any(is_awaited) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        for client in self.connected.lock().clients.values() {
+            client.kill();
+        }
+    }
+
+    /// Closes connections that wait here for events which happen on another node from now on: blocked, subscribed and
+    /// tracking ones. A blocked command that was served just before still gets its reply.
+    pub fn close_waiting(&self, shard: u32) {
+        // Those that are marked from now on see that this node does not lead.
+        fence(Ordering::SeqCst);
+        for client in self.connected.lock().clients.values() {
+            let waits = !client.is(Waiting::Not) && client.shard.load(Ordering::Acquire) == shard;
+            if waits || (shard == 0 && self.receives_pushes(client)) {
+                client.drain();
+            }
+        }
+    }
+
+    /// Whether a connection is told what happens in channels or to keys.
+    pub fn receives_pushes(&self, client: &Client) -> bool {
+        client.is_subscriber.load(Ordering::Relaxed) || self.tracking.view(client.id).is_some()
+    }
+
+    fn view_of(&self, client: &Client, now_ns: u64) -> ClientView {
+        client.view(now_ns, self.channels.counts(client.id), self.tracking.view(client.id))
+    }
+
+    fn find(&self, id: u64) -> Option<Arc<Client>> {
+        self.connected.lock().clients.get(&id).cloned()
+    }
+
+    /// The connections in MONITOR mode.
+    #[inline]
+    pub fn monitors(&self) -> &Monitors {
+        &self.monitors
+    }
+
+    /// Whether commands may have to wait for a pause. One relaxed load. Call the following functions only if this
+    /// returns true.
+    #[inline]
+    pub fn is_pausing(&self) -> bool {
+        self.pauses.is_pausing()
+    }
+
+    /// The pause in force.
+    pub fn pause_now(&self) -> Option<Pause> {
+        self.pauses.now()
+    }
+
+    /// Begins or ends holding back all commands, for a debugging session.
+    pub fn set_debug_pause(&self, holds: bool) {
+        self.pauses.hold_all(holds);
+    }
+
+    /// Whether keys must not change by themselves: no expiry, no eviction.
+    pub fn keeps_keys(&self) -> bool {
+        self.pauses.keeps_keys()
+    }
+
+    /// Whether a pause holds back commands that may write, or any command.
+    pub fn is_paused(&self, is_write: bool) -> bool {
+        self.pauses.holds(is_write)
+    }
+
+    /// Waits until the pause no longer holds back such a command of `client`.
+    pub async fn unpaused(&self, client: &Client, is_write: bool) {
+        let _waiting = client.wait(Waiting::Postponed);
+        self.pauses.over(is_write).await;
+    }
+}
+
+impl host::Clients for ClientRegistry {
+    fn view(&self, id: u64) -> Option<ClientView> {
+        self.find(id).map(|client| self.view_of(&client, env::monotonic_ns()))
+    }
+
+    fn views(&self) -> Vec<ClientView> {
+        let now_ns = env::monotonic_ns();
+        let clients: Vec<Arc<Client>> = self.connected.lock().clients.values().cloned().collect();
+        clients.iter().map(|client| self.view_of(client, now_ns)).collect()
+    }
+
+    fn kill(&self, id: u64) -> bool {
+        // It disappears from the list at once, as in Redis. Its task ends at its next poll.
+        let mut connected = self.connected.lock();
+        let Some(client) = connected.clients.remove(&id) else { return false };
+        connected.closed.add_traffic(&client);
+        drop(connected);
+        self.forget(&client);
+        client.kill()
+    }
+
+    fn pause(&self, mode: PauseMode, timeout_ms: i64) {
+        self.pauses.add(Pause::new(mode, timeout_ms));
+    }
+
+    fn unpause(&self) {
+        self.pauses.end();
+    }
+
+    fn unblock(&self, id: u64, how: Unblock) -> bool {
+        self.find(id).is_some_and(|client| client.unblock(how))
+    }
+
+    fn update(&self, session: &Session) {
+        if let Some(client) = self.find(session.id) {
+            *client.modes.lock() = Modes::of(session);
+            client.is_resp3.store(session.protocol == Protocol::Resp3, Ordering::Relaxed);
+            client.is_subscriber.store(session.subscription_count > 0, Ordering::Relaxed);
+            self.monitors.set(&client, session.monitors);
+        }
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use base::DbId;
+    use commands::engine::host::Clients;
+    use commands::groups::table;
+
+    pub(crate) fn connect(registry: &ClientRegistry, port: u16) -> Arc<Client> {
+        let address = |port| SocketAddr::from(([127, 0, 0, 1], port));
+        registry.register(address(port), address(6379), &std::io::stdin(), 3).expect("there is room")
+    }
+
+    #[test]
+    fn numbers_are_not_used_twice_and_one_too_many_is_turned_away() {
+        let registry = ClientRegistry::new();
+        assert_eq!([1, 2, 3].map(|port| connect(&registry, port).id()), [1, 2, 3]);
+        let address = SocketAddr::from(([127, 0, 0, 1], 4));
+        assert!(registry.register(address, address, &std::io::stdin(), 3).is_none());
+        registry.unregister(3);
+        assert_eq!(connect(&registry, 5).id(), 4);
+    }
+
+    #[test]
+    fn what_a_closed_connection_counted_stays_counted() {
+        let registry = ClientRegistry::new();
+        let (one, two) = (connect(&registry, 1), connect(&registry, 2));
+        one.count_in(10);
+        two.count_out(7);
+        registry.unregister(1);
+        assert!(registry.kill(2));
+        assert!(!registry.kill(2));
+        registry.unregister(2);
+        let totals = registry.totals();
+        assert_eq!((totals.connected, totals.received_bytes, totals.sent_bytes), (0, 10, 7));
+    }
+
+    #[test]
+    fn a_view_shows_what_the_session_changed() {
+        let registry = ClientRegistry::new();
+        let client = connect(&registry, 9);
+        let mut session = Session::new(client.id(), &commands::acl::Users::new(table(), b""));
+        assert_eq!(registry.view(1).map(|view| view.flags), Some("N".to_owned()));
+        session.name = b"worker".to_vec();
+        session.db = DbId(3);
+        session.no_touch = true;
+        registry.update(&session);
+        let view = registry.view(1).expect("it is connected");
+        assert_eq!((view.name.as_slice(), view.db, view.flags.as_str()), (&b"worker"[..], DbId(3), "T"));
+        assert_eq!((view.address.as_str(), view.command), ("127.0.0.1:9", None));
+    }
+
+    #[tokio::test]
+    async fn a_postponed_command_goes_on_when_the_pause_ends_and_cannot_be_unblocked() {
+        let registry = Arc::new(ClientRegistry::new());
+        let client = connect(&registry, 1);
+        registry.pause(PauseMode::Write, i64::MAX / 2);
+        let waiting = tokio::spawn({
+            let (registry, client) = (Arc::clone(&registry), Arc::clone(&client));
+            async move { registry.unpaused(&client, true).await }
+        });
+        while registry.totals().blocked == 0 {
+            tokio::task::yield_now().await;
+        }
+        assert!(!registry.unblock(1, Unblock::Timeout));
+        registry.unpause();
+        waiting.await.expect("it ends");
+        assert_eq!(registry.totals().blocked, 0);
+    }
+
+    #[tokio::test]
+    async fn a_blocked_command_ends_with_what_it_waits_for_or_unblocked() {
+        let registry = Arc::new(ClientRegistry::new());
+        let client = connect(&registry, 1);
+        assert_eq!(client.blocked(async { 7 }).await, Ok(7));
+        let waiting = tokio::spawn({
+            let client = Arc::clone(&client);
+            async move {
+                let mut blocked = std::pin::pin!(client.blocked(std::future::pending::<()>()));
+                std::future::poll_fn(|ctx| {
+                    assert!(!client.is_killed(ctx));
+                    blocked.as_mut().poll(ctx)
+                })
+                .await
+            }
+        });
+        while !registry.unblock(1, Unblock::Error) {
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(waiting.await.expect("it ends"), Err(Unblock::Error));
+    }
+}

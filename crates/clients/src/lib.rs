@@ -1,0 +1,24 @@
+//! The open connections of a process, and what is counted and logged about their commands.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `client` | one connection as all others see it |
+//! | `client/registry` | lists every open connection |
+//! | [`feed`], `client/pushes` | the messages and invalidations that wait for a connection |
+//! | [`pause`] | CLIENT PAUSE |
+//! | [`statistics`], [`distribution`] | counts and times commands |
+//! | [`slow_log`], [`latency_monitor`], [`monitor`] | SLOWLOG, LATENCY and MONITOR |
+//!
+//! Deliberately not here: sockets, buffers, and running commands (`service`).
+
+mod client;
+pub mod distribution;
+pub mod feed;
+pub mod latency_monitor;
+pub mod monitor;
+pub mod pause;
+pub mod slow_log;
+pub mod statistics;
+
+pub use self::client::registry::{ClientRegistry, ClientTotals};
+pub use self::client::{Client, FeedLimits, wall_us};

@@ -1,0 +1,87 @@
+//! Implements [`ClusterAdmin`], through which commands show and change the cluster.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `changes` | removes a member, or transfers leadership |
+//! | `drain` | empties a member before its removal |
+//! | `promotion` | asks the leader to transfer leadership to this follower |
+//! | `upgrade` | enables the features of a new release once all members have them |
+//! | `blob_report` | CLUSTER BLOBS |
+
+mod blob_report;
+mod changes;
+pub(crate) mod drain;
+mod promotion;
+pub(crate) mod upgrade;
+
+use crate::blobs::Placer;
+use crate::member::gossip::GossipState;
+use crate::membership::catalog;
+use crate::verify;
+use commands::acl::catalog::{Edit, Edited};
+use commands::engine::cluster::{ClusterChange, ClusterView};
+use net::future::BoxFuture;
+use service::Server;
+use service::catalog::Caller;
+use service::forwarding::client::ForwardedClient;
+use service::hooks::{Changed, ClusterAdmin, ClusterReport};
+use std::sync::Arc;
+use wire::reply::{Protocol, Reply};
+
+/// The commands about the cluster.
+pub(crate) struct Admin;
+
+impl ClusterAdmin for Admin {
+    fn view(&self, server: &Server) -> Option<ClusterView> {
+        GossipState::of(server).view(&server.node, &server.settings)
+    }
+
+    fn invitation(&self, server: &Server) -> Result<String, String> {
+        changes::invitation(&server.node, &server.settings)
+    }
+
+    fn change<'f>(&self, server: &'f Arc<Server>, change: ClusterChange) -> BoxFuture<'f, Result<Changed, String>> {
+        Box::pin(changes::change(server, change))
+    }
+
+    fn promote<'f>(
+        &self,
+        server: &'f Server,
+        client: &'f ForwardedClient,
+        is_forced: bool,
+    ) -> BoxFuture<'f, Result<(), String>> {
+        Box::pin(promotion::promote(server, client, is_forced))
+    }
+
+    fn report<'f>(
+        &self,
+        server: &'f Arc<Server>,
+        report: ClusterReport,
+        protocol: Protocol,
+    ) -> BoxFuture<'f, Result<Vec<u8>, String>> {
+        Box::pin(async move {
+            let mut out = Vec::new();
+            let reply = &mut Reply::new(&mut out, protocol);
+            match report {
+                ClusterReport::Blobs => Placer::of(server).report(server).await.write(reply),
+                ClusterReport::Features => upgrade::status(server).await.write(reply),
+                ClusterReport::Verify { runs_now } => {
+                    match (verify::report(server, runs_now).await?, &server.node.cluster) {
+                        (Some(report), Some(cluster)) => report.write(&cluster.members(), reply),
+                        _ => reply.null(),
+                    }
+                }
+            }
+            Ok(out)
+        })
+    }
+
+    fn submit_catalog<'f>(
+        &self,
+        server: &'f Arc<Server>,
+        caller: Option<&'f Caller>,
+        edit: &'f Edit,
+    ) -> BoxFuture<'f, Result<Edited, String>> {
+        Box::pin(catalog::submit(server, caller, edit))
+    }
+}

@@ -1,0 +1,160 @@
+//! Passes each connection and each request of another node to the code that serves it.
+//!
+//! Frames are received on the accepting thread. Everything else runs on the server's threads.
+
+use crate::admin::upgrade;
+use crate::blobs::transfer;
+use crate::forwarding::{self, shared};
+use crate::member::coordinator::Coordinator;
+use crate::member::copy;
+use crate::membership::{clock, discovery, fencing, join, own_address, removal, replacement};
+use crate::shards::{caller, events, replica, reports, snapshot, steps, to_shard};
+use net::future::BoxFuture;
+use net::handshake::{Incoming, Purpose};
+use net::port::receive_frames;
+use net::rpc::{self, Kind};
+use net::stream::Stream;
+use parking_lot::Mutex;
+use std::collections::HashMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+
+/// Serves a connection to a member, unless it comes from another cluster or from a clone, or is meant for another member.
+///
+/// # Errors
+/// `PermissionDenied`, with the reason.
+pub(crate) fn admit(
+    coordinator: &Arc<Coordinator>,
+    stream: Stream,
+    source: SocketAddr,
+    Incoming { purpose, peer }: Incoming,
+) -> io::Result<()> {
+    let refused = |why: String| io::Error::new(io::ErrorKind::PermissionDenied, why);
+    let (identity, source_host) = (&coordinator.identity, source.ip().to_canonical().to_string());
+    if purpose.has_frames() {
+        fencing::check_contact(coordinator, peer.as_ref(), &source_host);
+    }
+    let mut registration = None;
+    if let Some(peer) = &peer {
+        let member = peer.member;
+        if peer.cluster != identity.cluster {
+            let cluster = base::hex::encode(&peer.cluster.0);
+            return Err(refused(format!("the peer is member {member} of another cluster, {cluster}")));
+        }
+        let duplicate = || refused(format!("the peer is a clone of member {member}, which is already connected"));
+        if identity.book.is_duplicate(peer) {
+            return Err(duplicate());
+        }
+        identity.book.learn(member, peer.endpoints(&source_host));
+        replacement::check_contact(coordinator, peer);
+        if let Some(expected) = peer.expected.filter(|expected| *expected != identity.member) {
+            return Err(refused(format!("the peer expects member {expected} at this address")));
+        }
+        if purpose.has_frames() {
+            registration = Some(identity.book.register(peer).ok_or_else(duplicate)?);
+        }
+    }
+    let runtime = if purpose.is_timely() { Handle::current() } else { coordinator.runtime.clone() };
+    let coordinator = Arc::clone(coordinator);
+    runtime.spawn(async move {
+        serve(coordinator, stream, source, purpose).await;
+        drop(registration);
+    });
+    Ok(())
+}
+
+async fn serve(coordinator: Arc<Coordinator>, stream: Stream, peer: SocketAddr, purpose: Purpose) {
+    let served = async {
+        let stream = stream.move_to_current_runtime()?;
+        match purpose {
+            Purpose::Urgent | Purpose::Bulk => {
+                let deliver = |frame| {
+                    coordinator.cluster().receive(frame);
+                    true
+                };
+                receive_frames(stream, deliver).await
+            }
+            Purpose::ShardFrames => replica::receive_frames(&coordinator, stream).await,
+            Purpose::ShardCopy => snapshot::receive(&coordinator, stream).await,
+            Purpose::Requests => serve_requests(&coordinator, stream).await,
+            Purpose::ShardClient => to_shard::serve(&coordinator, stream).await,
+            Purpose::Join => join::serve(&coordinator, stream).await,
+            Purpose::Copy => copy::receive_snapshot(&coordinator, stream).await,
+            Purpose::Client => forwarding::serve(&coordinator, stream).await,
+            Purpose::FramedClient => forwarding::serve_framed(&coordinator, stream).await,
+            Purpose::SharedClients => shared::serve(&coordinator, stream).await,
+            Purpose::Address => own_address::serve(&coordinator, stream).await,
+            Purpose::BlobFiles => transfer::serve(&coordinator, stream).await,
+            Purpose::Features => upgrade::serve(&coordinator.node, stream).await,
+            Purpose::Catalog => crate::membership::catalog::serve(&coordinator.server, stream).await,
+            Purpose::Digests => crate::verify::follower::serve(&coordinator.server, stream).await,
+            Purpose::Discovery => discovery::serve(&coordinator, stream).await,
+            Purpose::Gossip => crate::member::gossip::serve(&coordinator, stream).await,
+            Purpose::Clock => clock::serve(&coordinator.node, stream).await,
+            Purpose::Removal => removal::serve(&coordinator, stream).await,
+        }
+    };
+    if let Err(error) = served.await {
+        tracing::debug!(%peer, ?purpose, %error, "a connection from another node was closed");
+    }
+}
+
+/// Answers a request other than a call, from any node.
+pub(crate) fn answer(
+    coordinator: Arc<Coordinator>,
+    kind: Kind,
+    body: Vec<u8>,
+) -> BoxFuture<'static, io::Result<Vec<u8>>> {
+    Box::pin(async move {
+        let malformed = |_| io::Error::from(io::ErrorKind::InvalidData);
+        match kind {
+            Kind::Report => reports::receive(&coordinator.server, &body).map(|()| Vec::new()).map_err(malformed),
+            Kind::Events => events::receive(&coordinator.server, &body).map_err(malformed),
+            Kind::Lease => crate::blobs::lessor::answer(&coordinator, &body).await.map_err(malformed),
+            Kind::Message => Ok(crate::shards::protocols::deliver(&coordinator.server, &body).await),
+            Kind::Health => Ok(coordinator.server.operations().health_report(&coordinator.server)),
+            Kind::Step => steps::answer(&coordinator, &body).await.map_err(malformed),
+            Kind::Broker => Ok(crate::shards::brokers::answer(&coordinator, &body).await),
+            Kind::Pin | Kind::PinnedBytes => crate::shards::pins::answer(&coordinator, &body).await.map_err(malformed),
+            Kind::Compare => crate::verify::shards::answer(&coordinator.server, &body).await.map_err(malformed),
+            Kind::Answer | Kind::Call | Kind::Cancel | Kind::Unwatch => Err(io::ErrorKind::InvalidData.into()),
+        }
+    })
+}
+
+/// Answers the requests on a connection that another node has opened. A malformed request gets an empty answer.
+async fn serve_requests(coordinator: &Arc<Coordinator>, stream: Stream) -> io::Result<()> {
+    static LAST_NUMBER: AtomicU64 = AtomicU64::new(0);
+    let (watches, number) =
+        (&coordinator.server.process.shards.watches, LAST_NUMBER.fetch_add(1, Ordering::Relaxed) + 1);
+    // A call stops waiting when its sender is dropped.
+    let running: Arc<Mutex<HashMap<u64, oneshot::Sender<()>>>> = Arc::default();
+    let ended =
+        rpc::serve(stream, |kind, body, responder| {
+            let coordinator = Arc::clone(coordinator);
+            match kind {
+                Kind::Call => {
+                    let ((cancel, canceled), running) = (oneshot::channel(), Arc::clone(&running));
+                    running.lock().insert(responder.id, cancel);
+                    tokio::spawn(async move {
+                        let answer = caller::answer_remote(&coordinator.server, body, number, canceled).await;
+                        running.lock().remove(&responder.id);
+                        responder.send(answer);
+                    });
+                }
+                Kind::Cancel => drop(running.lock().remove(&responder.id)),
+                Kind::Unwatch => drop(watches.lock().remove(&responder.id)),
+                _ => drop(tokio::spawn(async move {
+                    responder.send(answer(coordinator, kind, body).await.unwrap_or_default())
+                })),
+            }
+        })
+        .await;
+    running.lock().clear();
+    watches.lock().retain(|_, watched| watched.link != number);
+    ended
+}

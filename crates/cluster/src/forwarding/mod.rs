@@ -1,0 +1,257 @@
+//! Request forwarding: the *first node*, to which a client connected, lets the leader serve the connection.
+//!
+//! ```text
+//! client ◄─► first node ── the client's state and unread bytes ─► leader
+//!                       ◄─ requests and replies ────────────────►
+//!                       ◄─ a command about a node ───────────────   the session stays on the leader
+//!                       ◄─ the client's state and unread bytes ──   the connection is handed back
+//! ```
+//!
+//! Transactions, blocking commands, subscriptions and scripts need no special support: they run on the leader, as on any
+//! connection. A node hands a connection back when it no longer leads, or when the first node must serve what follows.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `relay.rs` | the first node's end of a link |
+//! | `shared.rs` | the connection that carries the links of all RESP clients |
+//! | `unframed.rs` | forwarding without frames |
+//!
+//! The frames are in `net::link`, the leader's end in `net::forwarded`, and a client's state in `service::forwarding`.
+//!
+//! Invariant: with frames, a client's bytes pass through at most two nodes. Without, it is forwarded at most [`HOPS_MAX`] times.
+
+mod relay;
+pub(crate) mod shared;
+pub(crate) mod unframed;
+
+use self::shared::SharedConnection;
+use crate::member::coordinator::{Coordinator, dial_member};
+use clients::Client;
+use config::Port;
+use net::forwarded::ForwardedStream;
+use net::handshake::{Credentials, Purpose};
+use net::stream::Stream;
+use node::cluster::Cluster;
+use node::manifest::Features;
+use replication::MemberId;
+use service::Server;
+use service::executor::Executor;
+use service::forwarding::ForwardResult;
+use service::forwarding::client::{ClientProtocol, ForwardedClient};
+use service::protocol::Accepted;
+use service::shards::LEADER_WAIT_MAX;
+use service::socket::Socket;
+use std::future::poll_fn;
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::{AsRawFd, RawFd};
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+use tokio::io::AsyncWriteExt;
+
+/// How many times a client may be forwarded. The leader may change on the way.
+pub(crate) const HOPS_MAX: u8 = 4;
+/// Pause before the next attempt to reach the leader.
+pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// How long a former leader may be silent before its clients are disconnected, so that they reach the new one.
+pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(1);
+/// How often a forwarded connection checks the quorum. It is recalled after two failed checks in a row.
+const QUORUM_POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// The same for HTTP. Browsers and proxies reuse their connections, and need them for this node's console.
+const HTTP_QUORUM_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Forwards a client to the leader, or hands it back to its first node. `input` is what the client has sent and has no response
+/// to yet.
+pub async fn forward(executor: &mut Executor, socket: &mut Socket, port: Port, input: &mut Vec<u8>) -> ForwardResult {
+    let (server, client) = (Arc::clone(&executor.server), Arc::clone(&socket.client));
+    let protocol = ClientProtocol::of(port);
+    let has_frames = matches!(protocol, ClientProtocol::Resp | ClientProtocol::Http)
+        && executor.session.hops == 0
+        && server.node.features.is_enabled(Features::FRAMED_FORWARDING);
+    // A RESP client may be far ahead. Its first node sends that in frames, not with the state.
+    let reads_ahead = has_frames && protocol == ClientProtocol::Resp && !socket.has_first_node();
+    if !reads_ahead {
+        socket.take_read_ahead(input, usize::MAX);
+    }
+    if let Some(stream) = socket.stream.forwarded() {
+        let state = |input: &[u8]| ForwardedClient::new(&server, &executor.session, &client, input).to_payload();
+        // If this fails, the first node closes the client's connection.
+        let _ = client.unless_aborted(stream.hand_back(input, state)).await;
+        return ForwardResult::Served;
+    }
+    let (Some(cluster), Some(credentials)) = (&server.node.cluster, server.cluster_credentials()) else {
+        return ForwardResult::Served;
+    };
+    if HOPS_MAX <= executor.session.hops {
+        tracing::debug!(client = client.id(), "a client was forwarded too many times; closing its connection");
+        return ForwardResult::Served;
+    }
+    if 1 < executor.bounces_count {
+        // The nodes disagree about who leads.
+        if LEADER_WAIT_MAX < RETRY_INTERVAL * executor.bounces_count {
+            return ForwardResult::NoLeader;
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+    let state = match protocol {
+        ClientProtocol::Resp | ClientProtocol::Amqp => ForwardedClient::new(&server, &executor.session, &client, input),
+        _ => ForwardedClient::before_login(&server, &executor.session, &client, input),
+    };
+    let opening = Opening { state, protocol, has_frames, shared: server.process.extension(SharedConnection::default) };
+    let (leader, upstream) =
+        match tokio::time::timeout(LEADER_WAIT_MAX, opening.send(cluster, credentials, &client)).await {
+            Ok(Ok(reached)) => reached,
+            Ok(Err(result)) => return result,
+            Err(_) => return ForwardResult::NoLeader,
+        };
+    *input = Vec::new();
+    client.set_forwarded(true);
+    let recall = await_recall(cluster, leader, protocol);
+    if !has_frames {
+        unframed::relay(recall, socket, upstream).await;
+        return ForwardResult::Served;
+    }
+    let Ok(Some(mut state)) = relay::relay(recall, executor, socket, upstream, reads_ahead).await else {
+        return ForwardResult::Served;
+    };
+    client.set_forwarded(false);
+    *input = state.take_input();
+    if protocol == ClientProtocol::Resp {
+        state.take_over(&server, &mut executor.session);
+        executor.update_registry();
+    }
+    ForwardResult::HandedBack
+}
+
+/// Waits until another node leads, or this node has lost its quorum. A leader that is frozen or cut off closes no connection.
+pub(crate) async fn await_recall(cluster: &Cluster, leader: MemberId, protocol: ClientProtocol) {
+    let interval = if protocol == ClientProtocol::Http { HTTP_QUORUM_POLL_INTERVAL } else { QUORUM_POLL_INTERVAL };
+    tokio::select! {
+        biased;
+        _ = cluster.await_new_leader(leader) => {}
+        () = await_no_quorum(cluster, interval) => {}
+    }
+}
+
+async fn await_no_quorum(cluster: &Cluster, interval: Duration) {
+    let mut missed_count = 0;
+    while missed_count < 2 {
+        tokio::time::sleep(interval).await;
+        missed_count = if service::readiness::has_quorum(cluster) { 0 } else { missed_count + 1 };
+    }
+}
+
+/// What a node sends first when it forwards a client.
+struct Opening<'s> {
+    state: ForwardedClient,
+    protocol: ClientProtocol,
+    has_frames: bool,
+    shared: &'s SharedConnection,
+}
+
+impl Opening<'_> {
+    /// Tries until a leader is reached. Returns it, and the connection to it.
+    async fn send(
+        self,
+        cluster: &Cluster,
+        credentials: &Credentials,
+        client: &Client,
+    ) -> Result<(MemberId, Stream), ForwardResult> {
+        loop {
+            let leader = tokio::select! {
+                biased;
+                // Nothing has been sent to a leader, so no reply is lost.
+                () = poll_fn(|ctx| if client.is_killed(ctx) { Poll::Ready(()) } else { Poll::Pending }) => {
+                    return Err(ForwardResult::Served);
+                }
+                leader = cluster.await_leader() => leader,
+            };
+            if leader == cluster.me() {
+                return Err(ForwardResult::BecameLeader);
+            }
+            tokio::select! {
+                sent = self.send_to(cluster, leader, credentials) => if let Ok(upstream) = sent {
+                    return Ok((leader, upstream));
+                },
+                _ = cluster.await_new_leader(leader) => {}
+            }
+            // The leader may have just stopped, and another one may be elected soon.
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    }
+
+    async fn send_to(&self, cluster: &Cluster, leader: MemberId, credentials: &Credentials) -> io::Result<Stream> {
+        let (purpose, state) = if self.has_frames {
+            (Purpose::FramedClient, self.state.encode_framed(self.protocol))
+        } else {
+            (Purpose::Client, self.state.encode(self.protocol))
+        };
+        let is_shared = self.has_frames && self.protocol == ClientProtocol::Resp;
+        let channel = if is_shared { Some(self.shared.open(cluster, leader, credentials).await) } else { None };
+        // A leader that does not know shared connections refuses the handshake.
+        let is_refused = |error: &io::Error| error.kind() == io::ErrorKind::PermissionDenied;
+        let mut upstream = match channel.filter(|channel| !channel.as_ref().is_err_and(is_refused)) {
+            Some(channel) => channel?,
+            None => dial_member(cluster, leader, credentials, purpose).await?,
+        };
+        upstream.write_all(&state).await?;
+        upstream.flush().await?;
+        if self.protocol == ClientProtocol::Amqp {
+            unframed::skip_amqp_start(&mut upstream).await?;
+        }
+        Ok(upstream)
+    }
+}
+
+/// Serves a client that another node forwards without frames.
+pub(crate) async fn serve(coordinator: &Coordinator, mut stream: Stream) -> io::Result<()> {
+    let (forwarded, port) = ForwardedClient::read(&mut stream).await?;
+    let upstream = Upstream::of(&stream)?;
+    serve_client(Arc::clone(&coordinator.server), stream, upstream, forwarded, port, false).await;
+    Ok(())
+}
+
+/// Serves a client that another node forwards in frames.
+pub(crate) async fn serve_framed(coordinator: &Coordinator, mut stream: Stream) -> io::Result<()> {
+    let (forwarded, port) = ForwardedClient::read_framed(&mut stream).await?;
+    let stream = Stream::Forwarded(Box::new(ForwardedStream::new(stream)));
+    let upstream = Upstream::of(&stream)?;
+    serve_client(Arc::clone(&coordinator.server), stream, upstream, forwarded, port, false).await;
+    Ok(())
+}
+
+/// The TCP connection on which a client is forwarded.
+#[derive(Clone, Copy)]
+pub(crate) struct Upstream {
+    peer: SocketAddr,
+    local: SocketAddr,
+    descriptor: RawFd,
+}
+
+impl Upstream {
+    pub(crate) fn of(stream: &Stream) -> io::Result<Upstream> {
+        let tcp = stream.tcp();
+        Ok(Upstream { peer: tcp.peer_addr()?, local: tcp.local_addr()?, descriptor: tcp.as_raw_fd() })
+    }
+}
+
+pub(crate) async fn serve_client(
+    server: Arc<Server>,
+    stream: Stream,
+    upstream: Upstream,
+    mut forwarded: ForwardedClient,
+    port: Port,
+    is_replayed: bool,
+) {
+    let peer = forwarded.address().unwrap_or(upstream.peer);
+    // HTTP APIs build URLs of this node from the local address.
+    let (id, local) = forwarded.origin().filter(|_| port == Port::Resp).unzip();
+    let (local, clients_max) = (local.unwrap_or(upstream.local), server.settings.clients_max());
+    let Some(client) = server.clients.register_as(id, peer, local, &upstream.descriptor, clients_max) else { return };
+    let (clients, id) = (Arc::clone(&server.clients), client.id());
+    let mut socket = Socket::new(stream, client);
+    socket.read_ahead = forwarded.take_input().into();
+    Accepted { server, port, socket, forwarded: Some(forwarded), is_replayed }.serve().await;
+    clients.unregister(id);
+}

@@ -1,0 +1,102 @@
+//! Forwards a connection without frames: after the client's state, both nodes only copy bytes.
+//!
+//! This is for protocols without commands about a node, and for all clients until the feature `framed-forwarding` is enabled.
+//! The connection never returns to its first node. A former leader forwards it again.
+
+use super::SILENCE_MAX;
+use clients::Client;
+use net::stream::Stream;
+use service::socket::Socket;
+use std::future::poll_fn;
+use std::io;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::task::{Context, Poll};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+
+/// Copies bytes in both directions, until the client or the leader disconnects. `replaced` is ready when another node leads.
+pub(crate) async fn relay(replaced: impl Future<Output = ()>, socket: &mut Socket, upstream: Stream) {
+    let Socket { stream, client, .. } = socket;
+    let killed = poll_fn(|ctx| if client.is_aborted(ctx) { Poll::Ready(()) } else { Poll::Pending });
+    let activity = Activity::default();
+    let mut upstream = Upstream { stream: upstream, activity: &activity };
+    let (reader, writer) = tokio::io::split(stream);
+    let mut downstream = tokio::io::join(Requests { reader, client }, writer);
+    tokio::select! {
+        _ = tokio::io::copy_bidirectional(&mut downstream, &mut upstream) => {}
+        () = killed => {}
+        () = await_silent_ex_leader(replaced, &activity) => {}
+    }
+}
+
+/// Reads and drops the leader's connection.start: the client has received that of this node.
+pub(super) async fn skip_amqp_start(upstream: &mut Stream) -> io::Result<()> {
+    let mut type_and_channel = [0; 3];
+    upstream.read_exact(&mut type_and_channel).await?;
+    // The payload is followed by one byte that ends the frame.
+    let rest_bytes = u64::from(upstream.read_u32().await?) + 1;
+    tokio::io::copy(&mut upstream.take(rest_bytes), &mut tokio::io::sink()).await.map(drop)
+}
+
+/// Returns when another member leads and `leader` has stopped sending. It may have crashed, and many clients would
+/// wait for it forever. If it is alive, it forwards its clients itself.
+async fn await_silent_ex_leader(replaced: impl Future<Output = ()>, activity: &Activity) {
+    replaced.await;
+    let mut before = None;
+    loop {
+        let now = activity.reads_count.load(Ordering::Relaxed);
+        if before.replace(now) == Some(now) && activity.is_awaited.load(Ordering::Relaxed) {
+            return;
+        }
+        tokio::time::sleep(SILENCE_MAX).await;
+    }
+}
+
+/// The bytes that a client sends. They end when its connection drains: the leader then replies to what it has received, and
+/// closes the connection.
+struct Requests<'c, R> {
+    reader: R,
+    client: &'c Client,
+}
+
+impl<R: AsyncRead + Unpin> AsyncRead for Requests<'_, R> {
+    fn poll_read(mut self: Pin<&mut Self>, ctx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        if self.client.is_killed(ctx) { Poll::Ready(Ok(())) } else { Pin::new(&mut self.reader).poll_read(ctx, buf) }
+    }
+}
+
+/// A connection to the leader that counts what comes from there.
+struct Upstream<'h> {
+    stream: Stream,
+    activity: &'h Activity,
+}
+
+#[derive(Default)]
+struct Activity {
+    reads_count: AtomicU64,
+    /// The last read found nothing. While the client is slow to read, the leader's connection is not read either.
+    is_awaited: AtomicBool,
+}
+
+impl AsyncRead for Upstream<'_> {
+    fn poll_read(mut self: Pin<&mut Self>, ctx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let read = Pin::new(&mut self.stream).poll_read(ctx, buf);
+        self.activity.reads_count.fetch_add(u64::from(read.is_ready()), Ordering::Relaxed);
+        self.activity.is_awaited.store(read.is_pending(), Ordering::Relaxed);
+        read
+    }
+}
+
+impl AsyncWrite for Upstream<'_> {
+    fn poll_write(mut self: Pin<&mut Self>, ctx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(ctx, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, ctx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(ctx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, ctx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(ctx)
+    }
+}

@@ -1,0 +1,126 @@
+//! The state that all cluster tasks of a member share, and its requests to other nodes.
+
+use super::copy;
+use datadir::exclusion;
+use net::address::{Address, Seeds};
+use net::future::BoxFuture;
+use net::handshake::{self, Credentials, Purpose};
+use net::identity::Identity;
+use net::rpc::{Connections, Kind, Request};
+use net::stream::Stream;
+use node::Node;
+use node::cluster::{Cluster, ClusterHooks};
+use placement::NodeId;
+use replication::{Change, Member, MemberId};
+use service::Server;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+
+/// A removed member forwards replies for this long before it stops. One may be the reply to its removal.
+const SHUTDOWN_DELAY: Duration = Duration::from_secs(1);
+
+/// The state that the cluster tasks of a server share.
+pub(crate) struct Coordinator {
+    pub(crate) server: Arc<Server>,
+    pub(crate) node: Arc<Node>,
+    pub(crate) credentials: Credentials,
+    pub(crate) data_dir: PathBuf,
+    /// Locked while the leader changes the replicas, and while another member receives a snapshot.
+    pub(crate) join_lock: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) identity: Arc<Identity>,
+    pub(crate) seeds: Seeds,
+    /// This node formed its cluster from an empty directory.
+    pub(crate) is_founded: bool,
+    /// Reports damaged files to `replacement::watch`.
+    pub(crate) damage: mpsc::Sender<String>,
+    pub(crate) connections: Connections,
+    /// Answers the requests of this node to itself.
+    pub(crate) answer: fn(Arc<Coordinator>, Kind, Vec<u8>) -> BoxFuture<'static, io::Result<Vec<u8>>>,
+    /// The runtime that serves clients.
+    pub(crate) runtime: Handle,
+    /// The runtime for frames.
+    pub(crate) peer_runtime: Handle,
+    /// This member is about to stop for good: it was removed, retired or fenced.
+    pub(crate) is_leaving: AtomicBool,
+}
+
+impl Coordinator {
+    pub(crate) fn cluster(&self) -> &node::cluster::Cluster {
+        self.node.cluster.as_ref().expect("only a member has a coordinator")
+    }
+
+    /// Sends a request to another node.
+    ///
+    /// # Errors
+    /// It was not sent.
+    pub(crate) async fn send(&self, node: NodeId, kind: Kind, body: Vec<u8>) -> io::Result<Request> {
+        let dial = || dial_member(self.cluster(), MemberId(node), &self.credentials, Purpose::Requests);
+        self.connections.send(node, kind, body, dial).await
+    }
+
+    /// Has any node, which may be this one, answer a request other than a call.
+    pub(crate) async fn ask(self: &Arc<Self>, node: NodeId, kind: Kind, body: Vec<u8>) -> io::Result<Vec<u8>> {
+        if node == self.cluster().me().0 {
+            return (self.answer)(Arc::clone(self), kind, body).await;
+        }
+        self.send(node, kind, body).await?.answer().await
+    }
+
+    /// Notes that this member is about to stop for good. Returns false if that was already so.
+    pub(crate) fn begin_leaving(&self) -> bool {
+        !self.is_leaving.swap(true, Ordering::AcqRel)
+    }
+
+    /// This member was removed: it stops after `first` and [`SHUTDOWN_DELAY`].
+    pub(crate) fn leave(&self, first: impl Future<Output = ()> + Send + 'static) {
+        if !self.begin_leaving() {
+            return;
+        }
+        tracing::error!("{}; this node stops", exclusion::ADVICE);
+        let (server, data_dir) = (Arc::clone(&self.server), self.data_dir.clone());
+        self.runtime.spawn(async move {
+            first.await;
+            tokio::time::sleep(SHUTDOWN_DELAY).await;
+            if let Err(error) = exclusion::write_marker(&data_dir) {
+                tracing::error!(%error, "cannot mark the data directory as removed from the cluster");
+            }
+            server.process.stop(false);
+        });
+    }
+
+    /// Learns this machine's host name from the first node that joins, if the settings do not have it.
+    pub(crate) async fn learn_host(&self, dialed: &str) {
+        let Some(cluster) = &self.node.cluster else { return };
+        let members = cluster.members();
+        let Some(me) = members.get(cluster.me()) else { return };
+        let Ok(known) = me.address.parse::<Address>() else { return };
+        if known.host.is_empty() {
+            let address = Address { host: dialed.to_owned(), ..known }.to_string();
+            if let Err(error) = copy::change(self, Change::Set(Member { address, ..me.clone() })).await {
+                tracing::warn!(%error, "cannot record this node's host name");
+            }
+        }
+    }
+}
+
+/// Has this member replaced because one of its files is damaged.
+pub(crate) fn report_damage(coordinator: &Coordinator, damage: &str) {
+    let _ = coordinator.damage.try_send(damage.to_owned()); // An earlier report has the same effect.
+}
+
+/// Connects to the member with this number.
+pub(crate) async fn dial_member(
+    cluster: &Cluster,
+    member: MemberId,
+    credentials: &Credentials,
+    purpose: Purpose,
+) -> io::Result<Stream> {
+    let members = cluster.members();
+    let member = members.get(member).ok_or_else(|| io::Error::other("its address is unknown"))?;
+    handshake::dial_member(member, credentials, purpose).await
+}

@@ -1,0 +1,15 @@
+//! What every other part of the cluster needs of this member.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `coordinator` | the state that all tasks share, and requests to other nodes |
+//! | `copy` | sends and receives a snapshot; changes the members |
+//! | `copies` | the progress of the snapshots that are being sent |
+//! | `view` | the members as this node itself hears from them |
+//! | `gossip` | which members are alive, as all of them report it |
+
+pub(crate) mod coordinator;
+pub(crate) mod copies;
+pub(crate) mod copy;
+pub mod gossip;
+pub mod view;

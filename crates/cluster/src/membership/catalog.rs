@@ -1,0 +1,366 @@
+//! Sends changes of the catalog to the leader, and the committed catalog to the other members.
+//!
+//! ```text
+//! message   bytes:u32 kind:u8 body                    big-endian; rows and changes as in `catalog/file.rs`
+//! PROPOSE   version:u64 client:u64 changes         ─► STORED closes:u8 rows, ROWS (the version is not the leader's), or REFUSED
+//! PUSH      rows                                   ─► STORED
+//! DESCRIBE                                         ─► ROWS: the member's own users and settings, before the upgrade
+//! FETCH     version:u64                            ─► ROWS: the member's committed rows if they are newer, else none
+//! ```
+//!
+//! Invariants: the leader applies changes only to the version for which they were computed. Only committed rows are pushed
+//! or fetched, so a member without a copy of the keys needs nothing else.
+
+use crate::member::view::view;
+use base::{Reader, Truncated};
+use commands::acl::catalog::{Changes, Edit, Edited, Rows, SETTING, USER, VERSION, difference, version};
+use commands::engine::cluster::MemberState;
+use net::handshake::{self, Purpose};
+use net::stream::Stream;
+use node::cluster::Cluster;
+use replication::{MemberId, Role};
+use service::Server;
+use service::catalog::file::{put_changes, put_rows, read_changes, read_rows};
+use service::catalog::settings::{self, SHARD_COPIES};
+use service::catalog::{Caller, EditorGuard, Failure, NO_CLIENT};
+use service::executor::NO_LEADER;
+use service::readiness::has_quorum;
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+// The numbers are sent between nodes: never reuse one.
+const PROPOSE: u8 = 1;
+const PUSH: u8 = 2;
+const DESCRIBE: u8 = 3;
+const STORED: u8 = 4;
+const ROWS: u8 = 5;
+const REFUSED: u8 = 6;
+const NOT_LEADER: u8 = 7;
+const FETCH: u8 = 8;
+
+/// Longest wait for a leader.
+const LEADER_TIME_MAX: Duration = Duration::from_secs(10);
+/// Longest wait for a member's answer. A member that does not answer at all is no longer ALIVE by then.
+const ANSWER_TIME_MAX: Duration = Duration::from_secs(4);
+/// Pause before another attempt.
+const RETRY_AFTER: Duration = Duration::from_millis(50);
+/// Pause between two checks for members with an old catalog.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// While there is no leader, a node that has a catalog asks for a newer one once in this many attempts.
+const FETCH_TURNS: usize = 20;
+/// Most differences that a refused upgrade lists.
+const LISTED_MAX: usize = 10;
+
+async fn send(stream: &mut Stream, message: &[u8]) -> io::Result<()> {
+    let bytes = u32::try_from(message.len()).map_err(|_| io::ErrorKind::InvalidInput)?;
+    stream.write_all(&[&bytes.to_be_bytes()[..], message].concat()).await?;
+    stream.flush().await
+}
+
+async fn receive(stream: &mut Stream) -> io::Result<(u8, Vec<u8>)> {
+    let (bytes, kind, mut body) = (stream.read_u32().await?.saturating_sub(1), stream.read_u8().await?, Vec::new());
+    let read = (&mut *stream).take(u64::from(bytes)).read_to_end(&mut body).await?;
+    if read < bytes as usize { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok((kind, body)) }
+}
+
+fn malformed(_: Truncated) -> io::Error {
+    io::ErrorKind::InvalidData.into()
+}
+
+fn with_rows(kind: u8, rows: &Rows) -> Vec<u8> {
+    let mut message = vec![kind];
+    put_rows(&mut message, rows);
+    message
+}
+
+async fn dial(server: &Server, id: MemberId) -> io::Result<Stream> {
+    let member = server.node.cluster.as_ref().and_then(|cluster| cluster.members().get(id).cloned());
+    let (member, credentials) = member.zip(server.cluster_credentials()).ok_or(io::ErrorKind::NotFound)?;
+    timeout(ANSWER_TIME_MAX, handshake::dial_member(&member, credentials, Purpose::Catalog)).await?
+}
+
+async fn exchange(mut stream: Stream, message: &[u8], time_max: Duration) -> io::Result<(u8, Vec<u8>)> {
+    let exchanged = async {
+        send(&mut stream, message).await?;
+        receive(&mut stream).await
+    };
+    timeout(time_max, exchanged).await?
+}
+
+/// Has the leader commit an edit, and returns when all ALIVE members enforce it. The error is a reply.
+pub(crate) async fn submit(server: &Arc<Server>, caller: Option<&Caller>, edit: &Edit) -> Result<Edited, String> {
+    let (host, begun) = (server, Instant::now());
+    let (mut rows, client) = (host.committed_rows(), caller.map_or(NO_CLIENT, |caller| caller.id));
+    while begun.elapsed() < LEADER_TIME_MAX {
+        match host.commit_rows(|rows| host.recheck(caller, edit).and_then(|()| host.changes_of(edit, rows))).await {
+            Ok((rows, changes)) => return spread(server, &rows).await.map(|()| Edited::of(&changes, false)),
+            Err(Failure::Refused(error)) => return Err(error),
+            Err(Failure::NotLeader) => {}
+        }
+        let leader = server.node.cluster.as_ref().and_then(|cluster| cluster.leader().filter(|id| *id != cluster.me()));
+        if let Some(leader) = leader
+            && let Ok(stream) = dial(server, leader).await
+        {
+            // The users in memory are at least as new as `rows`, and the leader refuses older rows than its own.
+            host.recheck(caller, edit)?;
+            // An edit that fails here may succeed on the leader's newer rows.
+            let changes = host.changes_of(edit, &rows);
+            let mut message = [&[PROPOSE][..], &version(&rows).to_be_bytes(), &client.to_be_bytes()].concat();
+            put_changes(&mut message, changes.as_ref().unwrap_or(&Changes::new()));
+            let unknown =
+                |error| format!("ERR the change may or may not be stored: the leader did not answer: {error}");
+            match exchange(stream, &message, LEADER_TIME_MAX + ANSWER_TIME_MAX).await.map_err(unknown)? {
+                (STORED, closes) => {
+                    let changes = changes?;
+                    // The leader does not wait for this node unless it is ALIVE.
+                    let (closes, committed) = closes.split_first().unwrap_or((&0, &[]));
+                    host.accept_rows(Arc::new(
+                        read_rows(&mut Reader::new(committed)).map_err(malformed).map_err(unknown)?,
+                    ));
+                    return Ok(Edited::of(&changes, *closes != 0));
+                }
+                (ROWS, newer) => {
+                    rows = Arc::new(read_rows(&mut Reader::new(&newer)).map_err(malformed).map_err(unknown)?);
+                    host.accept_rows(Arc::clone(&rows));
+                    continue;
+                }
+                (NOT_LEADER, _) => {}
+                (_, error) => return Err(String::from_utf8_lossy(&error).into_owned()),
+            }
+        }
+        sleep(RETRY_AFTER).await;
+    }
+    Err(NO_LEADER.to_owned())
+}
+
+/// Answers another node.
+pub(crate) async fn serve(server: &Arc<Server>, mut stream: Stream) -> io::Result<()> {
+    let (host, (kind, body)) = (server, timeout(LEADER_TIME_MAX, receive(&mut stream)).await??);
+    let mut reader = Reader::new(&body);
+    let answer = match kind {
+        PROPOSE => {
+            let mut number = || reader.array().map(u64::from_be_bytes).map_err(malformed);
+            let (expected, client) = (number()?, number()?);
+            answer_proposal(server, expected, client, read_changes(&mut reader).map_err(malformed)?).await
+        }
+        PUSH => {
+            host.accept_rows(Arc::new(read_rows(&mut reader).map_err(malformed)?));
+            vec![STORED]
+        }
+        DESCRIBE => with_rows(ROWS, &host.own_rows()),
+        FETCH => {
+            let (known, rows) = (reader.array().map(u64::from_be_bytes).map_err(malformed)?, host.committed_rows());
+            if known < version(&rows) { with_rows(ROWS, &rows) } else { with_rows(ROWS, &Rows::new()) }
+        }
+        _ => return Err(io::ErrorKind::InvalidData.into()),
+    };
+    send(&mut stream, &answer).await
+}
+
+async fn answer_proposal(server: &Arc<Server>, expected: u64, client: u64, changes: Changes) -> Vec<u8> {
+    let host = server;
+    if !host.uses_catalog() {
+        return vec![NOT_LEADER];
+    }
+    let (editor, mut is_current) = (EditorGuard::new(host, client), false);
+    let committed = host.commit_rows(|rows| {
+        is_current = expected != 0 && expected == version(rows);
+        Ok(if is_current { changes } else { Changes::new() })
+    });
+    let refused = |error: String| [&[REFUSED][..], error.as_bytes()].concat();
+    match committed.await {
+        Ok((rows, _)) if !is_current => with_rows(ROWS, &rows),
+        Ok((rows, _)) => match spread(server, &rows).await {
+            Ok(()) => [vec![STORED], with_rows(u8::from(editor.finish()), &rows)].concat(),
+            Err(error) => refused(error),
+        },
+        Err(Failure::NotLeader) => vec![NOT_LEADER],
+        Err(Failure::Refused(error)) => refused(error),
+    }
+}
+
+/// The members that may be running, and have not confirmed this version.
+fn lagging(server: &Server, wanted: u64) -> Vec<(u64, MemberState)> {
+    let Some(view) = view(&server.node, &server.settings) else { return Vec::new() };
+    let confirmed = server.process.catalog.confirmed.lock();
+    // After an election, members are UNKNOWN for up to a second.
+    let running =
+        view.members.iter().filter(|member| matches!(member.state, MemberState::Alive | MemberState::Unknown));
+    let lags = |id: &u64| *id != view.me && confirmed.get(id).is_none_or(|version| *version < wanted);
+    running.filter(|member| lags(&member.id)).map(|member| (member.id, member.state)).collect()
+}
+
+/// Sends committed rows to the members, and waits until each has confirmed them or is no longer ALIVE.
+pub(crate) async fn spread(server: &Arc<Server>, rows: &Rows) -> Result<(), String> {
+    let (wanted, begun) = (version(rows), Instant::now());
+    let (mut pushes, mut asked) = (JoinSet::new(), Vec::new());
+    loop {
+        let lagging = lagging(server, wanted);
+        if lagging.is_empty() || ANSWER_TIME_MAX < begun.elapsed() {
+            return match lagging.iter().find(|(_, state)| *state == MemberState::Alive) {
+                Some((id, _)) => Err(format!("ERR the change is stored, but member {id} has not confirmed it yet")),
+                None => Ok(()),
+            };
+        }
+        for (id, _) in lagging {
+            if !asked.contains(&id) {
+                asked.push(id);
+                pushes.spawn(push(Arc::clone(server), id, wanted, with_rows(PUSH, rows)));
+            }
+        }
+        if let Ok(None) = timeout(RETRY_AFTER, pushes.join_next()).await {
+            sleep(RETRY_AFTER).await;
+        }
+    }
+}
+
+/// Sends rows to a member until it confirms them.
+async fn push(server: Arc<Server>, id: u64, version: u64, message: Vec<u8>) {
+    loop {
+        if let Ok(stream) = dial(&server, MemberId(id)).await
+            && let Ok((STORED, _)) = exchange(stream, &message, ANSWER_TIME_MAX).await
+        {
+            let mut confirmed = server.process.catalog.confirmed.lock();
+            let known = confirmed.entry(id).or_default();
+            *known = version.max(*known);
+            return;
+        }
+        sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// While this node leads, sends the catalog to members that have returned or joined.
+pub(crate) async fn maintain(server: Arc<Server>) {
+    tokio::spawn(fetch_newer(Arc::clone(&server)));
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        let rows = server.committed_rows();
+        if !rows.is_empty() && !server.must_forward() {
+            // The next turn tries again.
+            drop(spread(&server, &rows).await);
+        }
+    }
+}
+
+/// Asks each new leader for a newer catalog once: it may not know that this node has lost its copy. Without a leader,
+/// asks the other members in turn.
+async fn fetch_newer(server: Arc<Server>) {
+    let (Some(cluster), host) = (&server.node.cluster, &server) else { return };
+    let mut asked_leader = None;
+    for turn in 0_usize.. {
+        let leader = cluster.leader().filter(|_| has_quorum(cluster));
+        if leader.is_none() || leader == Some(cluster.me()) {
+            asked_leader = None;
+            host.set_in_contact(cluster.serves());
+        }
+        let members = cluster.members();
+        let others: Vec<_> = members.list().iter().map(|member| member.id).filter(|id| *id != cluster.me()).collect();
+        let source = match leader {
+            Some(leader) => Some(leader).filter(|id| *id != cluster.me() && Some(*id) != asked_leader),
+            None if host.follows_catalog() => {
+                let index = (turn / FETCH_TURNS).checked_rem(others.len());
+                index.filter(|_| turn.is_multiple_of(FETCH_TURNS)).map(|index| others[index])
+            }
+            None => turn.checked_rem(others.len()).map(|index| others[index]),
+        };
+        if let Some(source) = source.filter(|_| host.uses_catalog()) {
+            let request = [&[FETCH][..], &version(&host.committed_rows()).to_be_bytes()].concat();
+            if let Ok(rows) = ask_for_rows(&server, source, &request).await {
+                host.accept_rows(Arc::new(rows));
+                asked_leader = leader.filter(|_| host.follows_catalog());
+                host.set_in_contact(asked_leader.is_some());
+            }
+        }
+        sleep(RETRY_AFTER).await;
+    }
+}
+
+async fn ask_for_rows(server: &Server, id: MemberId, request: &[u8]) -> io::Result<Rows> {
+    let (_, rows) = exchange(dial(server, id).await?, request, ANSWER_TIME_MAX).await?;
+    read_rows(&mut Reader::new(&rows)).map_err(malformed)
+}
+
+/// The users and settings with which the catalog of an upgraded cluster begins: those of the member `from`, or else those
+/// that all members have. The error lists the differences.
+pub(crate) async fn initial_rows(server: &Server, cluster: &Cluster, from: Option<u64>) -> Result<Rows, String> {
+    let (me, members) = (cluster.me(), cluster.members());
+    let mut described = BTreeMap::from([(me, server.own_rows())]);
+    for id in members.list().iter().map(|member| member.id).filter(|id| *id != me) {
+        let rows = ask_for_rows(server, id, &[DESCRIBE]).await;
+        described.insert(id, rows.map_err(|error| format!("member {id} cannot be reached: {error}"))?);
+    }
+    // A setting that any member has set gets a row. Otherwise that member would set it at its next start.
+    let voter_count = members.list().iter().filter(|member| member.role == Role::Voter).count();
+    for id in settings::all() {
+        let row = settings::row_name(id);
+        let default = match id {
+            SHARD_COPIES => voter_count.clamp(3, 7).to_string(),
+            _ if described.values().any(|rows| rows.contains_key(&row)) => id.row().default.to_owned(),
+            _ => continue,
+        };
+        for rows in described.values_mut() {
+            rows.entry(row.clone()).or_insert_with(|| default.clone().into_bytes());
+        }
+    }
+    let source = from.map_or(me, MemberId);
+    let chosen = described.remove(&source).ok_or_else(|| format!("there is no member {source}"))?;
+    let mut differences: Vec<_> =
+        described.iter().flat_map(|(id, rows)| describe_differences((source, &chosen), (*id, rows))).collect();
+    if from.is_some() || differences.is_empty() {
+        return Ok(chosen);
+    }
+    if LISTED_MAX < differences.len() {
+        let more = differences.split_off(LISTED_MAX).len();
+        differences.push(format!("{more} more differences"));
+    }
+    Err(format!(
+        "{}. Make the users and cluster settings equal, or keep those of one member with `larder cluster upgrade --from \
+         MEMBER`",
+        differences.join("; ")
+    ))
+}
+
+/// A sentence for each user or setting in which two members differ.
+fn describe_differences((me, own): (MemberId, &Rows), (id, other): (MemberId, &Rows)) -> Vec<String> {
+    let describe = |(row, value): (Vec<u8>, Option<Vec<u8>>)| {
+        if let Some(name) = row.strip_prefix(SETTING).map(<[u8]>::escape_ascii) {
+            let [here, there] = [own.get(&row)?, &value?].map(|value| value.escape_ascii().to_string());
+            return Some(format!("setting '{name}' is '{here}' on member {me} but '{there}' on member {id}"));
+        }
+        let name = row.strip_prefix(USER)?.escape_ascii();
+        Some(match (value, own.contains_key(&row)) {
+            (None, _) => format!("user '{name}' is on member {me} but not on member {id}"),
+            (_, false) => format!("user '{name}' is on member {id} but not on member {me}"),
+            (_, true) => format!("user '{name}' differs between members {me} and {id}"),
+        })
+    };
+    difference(own, other).into_iter().filter_map(describe).collect()
+}
+
+/// Stores the first catalog. It takes effect when the feature is enabled.
+pub(crate) async fn store_initial_rows(server: &Server, rows: &Rows) -> Result<(), String> {
+    let replace = |present: &Rows| {
+        let mut changes = difference(present, rows);
+        changes.remove(VERSION);
+        Ok(changes)
+    };
+    match server.commit_rows(replace).await {
+        Ok(_) => Ok(()),
+        Err(Failure::NotLeader) => Err("another member leads now; try again".to_owned()),
+        Err(Failure::Refused(error)) => Err(error),
+    }
+}
+
+/// Enforces the first catalog on all members.
+pub(crate) async fn activate(server: &Arc<Server>) -> Result<(), String> {
+    match server.commit_rows(|_| Ok(Changes::new())).await {
+        Ok((rows, _)) => spread(server, &rows).await,
+        // The next leader does it.
+        Err(_) => Ok(()),
+    }
+}

@@ -1,0 +1,29 @@
+//! How a node becomes a member, stays one, and is replaced.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `startup` | forms a cluster, joins one, or opens a member's directory |
+//! | `discovery` | asks any node what it is |
+//! | `enrollment` | a node that is not a member looks for its cluster |
+//! | `formation` | the nodes in `cluster-peers` agree on a new cluster |
+//! | `join` | adds a new member |
+//! | `own_address` | finds this member's address, and has it recorded |
+//! | `isolation` | a member without a leader looks for the others |
+//! | `replacement` | a rolled-back or damaged member has itself removed |
+//! | `removal` | checks which members know of a removal |
+//! | `fencing` | stops a clone, or an accidental second cluster |
+//! | `catalog` | sends changes of users to the leader, and from there to all members |
+//! | `clock` | compares the clocks of the members |
+
+pub(crate) mod catalog;
+pub(crate) mod clock;
+pub(crate) mod discovery;
+mod enrollment;
+pub(crate) mod fencing;
+mod formation;
+pub(crate) mod isolation;
+pub(crate) mod join;
+pub(crate) mod own_address;
+pub(crate) mod removal;
+pub(crate) mod replacement;
+pub mod startup;

@@ -1,0 +1,184 @@
+//! A running member finds that its data cannot be trusted, and the leader removes it so that it can rejoin.
+//!
+//! ```text
+//! rolled back   stops voting at once ─► RETIRED ─► restart
+//! damaged       transfers leadership ─► waits until it can be spared ─► RETIRED ─► asks for its removal ─► restart
+//! ```
+//! A damaged member that still runs has forgotten nothing. So it keeps voting, and keeps serving its blob files, for as long as
+//! the others need that. After the restart, `enrollment` completes the replacement.
+//!
+//! Invariant: a member is never removed at the request of another process while it is connected to the leader.
+
+use super::discovery::{self, Removal, Requester};
+use crate::blobs::check;
+use crate::member::coordinator::Coordinator;
+use crate::member::copy;
+use crate::member::view::{await_remaining_majority, view};
+use commands::engine::cluster::{MemberState, MemberView};
+use datadir::retirement::MemberFiles;
+use net::handshake::{self, Purpose};
+use net::identity::Peer;
+use net::repeats::RepeatFilter;
+use node::cluster::Cluster;
+use replication::{Change, MemberId, Role};
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::mpsc;
+use tokio::task::block_in_place;
+
+/// Pause between two looks for damage, and between two requests for removal.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a retired member tries to be removed before it restarts.
+const LEAVE_TIME_MAX: Duration = Duration::from_secs(15);
+const TRANSFER_TIME_MAX: Duration = Duration::from_secs(5);
+/// Longest pause between two leadership transfers. Two damaged members would otherwise pass it back and forth.
+const TRANSFER_INTERVAL_MAX: Duration = Duration::from_secs(30);
+
+/// Marks the directory as retired, with all addresses at which other members may be.
+fn mark(coordinator: &Coordinator, reason: &str) -> io::Result<()> {
+    tracing::error!("{reason}; this member will be replaced, and the node will rejoin under a new number");
+    let files = MemberFiles::read(&coordinator.data_dir).ok_or(io::ErrorKind::NotFound)?;
+    let mut retirement = files.retirement(reason);
+    retirement.contacts.extend(coordinator.identity.book.learned());
+    retirement.write(&coordinator.data_dir)
+}
+
+/// Marks the directory as retired, and restarts the node. The member must have stopped taking part.
+pub(crate) fn retire(coordinator: &Coordinator, reason: &str) {
+    coordinator.begin_leaving();
+    if let Err(error) = mark(coordinator, reason) {
+        // A restart would let it vote again.
+        return tracing::error!(%error, "cannot mark the data directory; empty it before this node is started again");
+    }
+    coordinator.server.process.restart();
+}
+
+/// Call this for each connection from a member of this cluster. A sole voter has added every member itself, so one that it
+/// does not know proves a rollback. Raft cannot show that, because a sole voter elects itself.
+pub(crate) fn check_contact(coordinator: &Arc<Coordinator>, peer: &Peer) {
+    let Some(cluster) = &coordinator.node.cluster else { return };
+    let members = cluster.members();
+    let mut voters = members.list().iter().filter(|member| member.role == Role::Voter);
+    if members.next_id() <= peer.member && voters.all(|voter| voter.id == cluster.me()) && coordinator.begin_leaving() {
+        let reason = format!("this node has forgotten member {}: the data directory was rolled back", peer.member);
+        let (coordinator, runtime) = (Arc::clone(coordinator), coordinator.runtime.clone());
+        runtime.spawn_blocking(move || {
+            coordinator.node.cluster.as_ref().map(Cluster::withdraw);
+            retire(&coordinator, &reason);
+        });
+    }
+}
+
+/// Waits for damage, and then has this member replaced.
+pub(crate) async fn watch(coordinator: Arc<Coordinator>, mut reports: mpsc::Receiver<String>) {
+    let Some(cluster) = &coordinator.node.cluster else { return };
+    let damage = loop {
+        let reported = tokio::time::timeout(POLL_INTERVAL, reports.recv()).await.ok().flatten();
+        if let Some(damage) = reported.or_else(|| block_in_place(|| coordinator.node.take_damage())) {
+            break damage;
+        }
+    };
+    let (logged, mut handover_interval, mut next_handover) = (RepeatFilter::default(), POLL_INTERVAL, Instant::now());
+    loop {
+        if cluster.serves() && next_handover <= Instant::now() {
+            let _ = cluster.transfer_leadership(None, TRANSFER_TIME_MAX).await; // The request below sees whether it has worked.
+            handover_interval = TRANSFER_INTERVAL_MAX.min(handover_interval * 2);
+            next_handover = Instant::now() + handover_interval;
+        }
+        let checked = ask_for_removal(&coordinator, cluster, Requester::CheckingMember).await;
+        match checked.and_then(|()| block_in_place(|| mark(&coordinator, &damage))) {
+            Ok(()) => break,
+            Err(error) if logged.is_new(&error.to_string()) => {
+                tracing::error!("{damage}; this member cannot be replaced yet: {error}");
+            }
+            Err(_) => {}
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    coordinator.begin_leaving();
+    let leave = async {
+        while ask_for_removal(&coordinator, cluster, Requester::Member).await.is_err() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    let _ = tokio::time::timeout(LEAVE_TIME_MAX, leave).await; // It asks again after the restart.
+    coordinator.server.process.restart();
+}
+
+async fn ask_for_removal(coordinator: &Coordinator, cluster: &Cluster, requester: Requester) -> io::Result<()> {
+    let (member, members, credentials) = (cluster.me(), cluster.members(), &coordinator.credentials);
+    let leader = cluster.leader().filter(|leader| *leader != member).and_then(|leader| members.get(leader));
+    let leader = leader.ok_or_else(|| io::Error::other("no other member leads"))?;
+    let stream = match handshake::dial_member(leader, credentials, Purpose::Discovery).await {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied && credentials.enabled_identity().is_none() => {
+            return Err(io::Error::other("the leader runs an old release"));
+        }
+        dialed => dialed?,
+    };
+    discovery::remove(stream, Removal { cluster: members.cluster, member, instance: credentials.instance, requester })
+        .await
+}
+
+/// Handles a request to remove a member. Returns when the removal is committed. The error is the reason.
+pub(crate) async fn remove(coordinator: &Coordinator, request: Removal) -> Result<(), String> {
+    let Removal { cluster, member, instance, requester } = request;
+    let view = view(&coordinator.node, &coordinator.server.settings).filter(|view| view.id == cluster.0);
+    let view = view.ok_or("the peer belongs to another cluster")?;
+    if !coordinator.node.cluster.as_ref().is_some_and(Cluster::serves) {
+        return Err("the peer is no longer the leader".to_owned());
+    }
+    let Some(state) = view.member(member.0).map(|known| known.state) else { return Ok(()) };
+    let is_running = match coordinator.identity.book.connected(member) {
+        Some(connected) => connected != instance,
+        // Until the upgrade, connections do not name their member.
+        None if coordinator.credentials.enabled_identity().is_none() => {
+            requester == Requester::Successor && state == MemberState::Alive
+        }
+        None => false,
+    };
+    if is_running || member.0 == view.me {
+        return Err("it is still running".to_owned());
+    }
+    if requester != Requester::Successor {
+        check_dispensable(coordinator, member.0).await?;
+    }
+    if requester != Requester::CheckingMember {
+        copy::change(coordinator, Change::Remove(member)).await?;
+        tracing::warn!(
+            member = member.0,
+            "removed a member whose data was lost or damaged; its node rejoins under a new number"
+        );
+    }
+    Ok(())
+}
+
+/// Checks that the other members need neither the votes nor the blob files of a running member.
+async fn check_dispensable(coordinator: &Coordinator, member: u64) -> Result<(), String> {
+    let (node, settings) = (&coordinator.node, &coordinator.server.settings);
+    // A member that has just returned does not know yet which files it lacks.
+    let members = view(node, settings).map_or_else(Vec::new, |view| view.members);
+    for other in members.iter().filter(|other| other.id != member && other.state == MemberState::Alive) {
+        if !check::knows_its_files(coordinator, MemberId(other.id)).await {
+            return Err("another member is still catching up".to_owned());
+        }
+    }
+    await_remaining_majority(node, settings, member).await.map_err(|_| "the other members would have no majority")?;
+    let view = view(node, settings).ok_or("the peer is not a member")?;
+    // A new leader may have applied names whose files it has not looked for yet.
+    block_in_place(|| coordinator.node.settle_blobs()).map_err(|error| error.to_string())?;
+    let has_returned =
+        |other: &MemberView| members.iter().all(|before| before.id != other.id || before.state != MemberState::Alive);
+    if view.members.iter().any(|other| other.id != member && other.state == MemberState::Alive && has_returned(other)) {
+        return Err("another member is still catching up".to_owned());
+    }
+    let others_lack =
+        view.members.iter().any(|other| other.id != member && other.lacks_blobs && other.state == MemberState::Alive);
+    if others_lack || coordinator.node.blobs.store.wanted_count() != Some(0) {
+        return Err("another member is still fetching blob files".to_owned());
+    }
+    // Under its new number, the node cannot use its replicas of other shards.
+    crate::shards::controller::drain(&coordinator.server, member)
+        .await
+        .map_err(|_| "other shards still need it".to_owned())
+}

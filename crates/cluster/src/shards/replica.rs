@@ -1,0 +1,277 @@
+//! One open replica of a shard other than 0: its node, its server, and its connections to the other replicas.
+//!
+//! ```text
+//! frames ─► shard:u32 member:u64, then as between the members of shard 0       big-endian
+//! ```
+
+use super::ShardManager;
+use super::damage::Damage;
+use super::events;
+use super::snapshot;
+use crate::member::coordinator::{Coordinator, dial_member};
+use datadir::incoming;
+use datadir::layout::{RETIRED_PATH, replica_dirs};
+use datadir::open::options;
+use datadir::retirement::{self, MemberFiles};
+use env::{RealClock, RealEntropy};
+use keyspace::share::Selection;
+use net::handshake::Purpose;
+use net::peers::{Dial, Peers};
+use net::port;
+use net::stream::Stream;
+use node::cluster::{Cluster, ClusterHooks};
+use node::{MemoryPolicy, Node, Options, Running, ShardOptions};
+use parking_lot::Mutex;
+use replication::{Frame, LogEnd, LogFault, Member, MemberId, Members};
+use service::Server;
+use service::live_settings::memory_limit;
+use sharding::node_of;
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::runtime::Handle;
+use tokio::task::AbortHandle;
+
+/// An open replica.
+pub struct Replica {
+    pub(crate) shard: u32,
+    pub(crate) server: Arc<Server>,
+    pub(crate) dir: PathBuf,
+    running: Mutex<Option<Running>>,
+    peers: Peers,
+    relay: AbortHandle,
+    /// The members to which a snapshot is being sent.
+    pub(super) receivers: Mutex<BTreeSet<MemberId>>,
+    pub(super) damage: Mutex<Option<Damage>>,
+    is_retired: AtomicBool,
+    is_closed: AtomicBool,
+}
+
+/// Marks a directory as retired if `error` is damage that other replicas can make up for. Returns whether it did.
+pub(super) fn retire_if_replaceable(dir: &Path, error: &(dyn std::error::Error + 'static)) -> bool {
+    retirement::is_damage(error)
+        && MemberFiles::read(dir).is_none_or(|files| !files.is_sole_voter())
+        && std::fs::write(dir.join(RETIRED_PATH), error.to_string()).is_ok()
+}
+
+/// Opens the directory of a replica, or with `selection` the copy of its parent. Blocks.
+pub(super) fn open_node(coordinator: &Coordinator, dir: &Path, selection: Option<&Selection>) -> io::Result<Node> {
+    let (settings, own_dir) = (&coordinator.server.settings, dir.to_owned());
+    let fatal = Box::new(move |error: &journal::Error| {
+        if retire_if_replaceable(&own_dir, error) {
+            tracing::error!("{}: {error}; restarting without this replica", own_dir.display());
+            datadir::program::restart(None);
+        }
+        datadir::open::stop_for(error);
+    });
+    let partition_count = coordinator.node.manifest.partition_count;
+    let mut memory = memory_limit(settings);
+    if memory.policy == MemoryPolicy::Spill {
+        // All replicas may load at once, before the supervisor gives them their budgets.
+        memory.bytes_max = memory.bytes_max.div_ceil(replica_dirs(&coordinator.data_dir).len() as u64 + 1);
+    }
+    let options = Options { partition_count, fatal, ..options(settings, memory) };
+    let (disk, shard) = (
+        datadir::data_dir::existing(dir).map_err(io::Error::other)?,
+        ShardOptions { main: &coordinator.node, selection },
+    );
+    Node::open_as(disk, Arc::new(RealClock::new()), &RealEntropy, options, &(), Some(shard)).map_err(io::Error::other)
+}
+
+fn dialer(coordinator: &Arc<Coordinator>, shard: u32) -> Dial {
+    let coordinator = Arc::clone(coordinator);
+    Arc::new(move |member: Member, _| {
+        let coordinator = Arc::clone(&coordinator);
+        Box::pin(async move { dial_replica(&coordinator, shard, member.id, Purpose::ShardFrames).await })
+    })
+}
+
+/// Connects to the node of a replica, and names the replica.
+pub(super) async fn dial_replica(
+    coordinator: &Coordinator,
+    shard: u32,
+    member: MemberId,
+    purpose: Purpose,
+) -> io::Result<Stream> {
+    let node = MemberId(node_of(member));
+    let mut stream = dial_member(coordinator.cluster(), node, &coordinator.credentials, purpose).await?;
+    stream.write_all(&[&shard.to_be_bytes()[..], &member.0.to_be_bytes()].concat()).await?;
+    stream.flush().await?;
+    Ok(stream)
+}
+
+/// Passes frames to a replica, until the other node disconnects or the replica is closed.
+pub(crate) async fn receive_frames(coordinator: &Coordinator, mut stream: Stream) -> io::Result<()> {
+    let (shard, member) = (stream.read_u32().await?, MemberId(stream.read_u64().await?));
+    let replica = ShardManager::of(&coordinator.server).replica(shard).filter(|replica| replica.member() == member);
+    let Some(replica) = replica.as_ref().map(Arc::downgrade) else { return Ok(()) };
+    port::receive_frames(stream, |frame| {
+        let open = replica.upgrade().filter(|replica| !replica.is_closed.load(Ordering::Acquire));
+        open.map(|replica| replica.cluster().receive(frame)).is_some()
+    })
+    .await
+}
+
+impl Replica {
+    /// Opens a replica and starts its threads. Installs a snapshot first, if one is waiting. Blocks.
+    pub(super) fn open(coordinator: &Arc<Coordinator>, shard: u32, dir: PathBuf) -> io::Result<Arc<Replica>> {
+        let _span = tracing::info_span!("shard", shard).entered();
+        let _runtime = coordinator.runtime.enter();
+        incoming::install(&dir)?;
+        // The marker says that blob files may be missing, but only shard 0 has any.
+        datadir::backup::remove_if_exists(&dir.join(blobs::LACKS_ANY_PATH)).map_err(io::Error::other)?;
+        let node = Arc::new(open_node(coordinator, &dir, None)?);
+        let me = node.cluster.as_ref().ok_or_else(|| io::Error::other("the directory is not a member's"))?.me();
+        let main = &coordinator.server;
+        if !main.settings.archive().as_os_str().is_empty() {
+            // Until its archiver knows what the archive has.
+            node.keep_segments_from(journal::SegmentId::FIRST);
+        }
+        let server = Server::for_shard(main, Arc::clone(&node), shard);
+        server.serve_removed_keys();
+        if let Some(register) = ShardManager::of(main).register.get() {
+            register(&server);
+        }
+        let replica = Arc::new(Replica {
+            shard,
+            peers: Peers::new(me, dialer(coordinator, shard), Arc::clone(&node), coordinator.peer_runtime.clone()),
+            relay: events::start_relay(&server),
+            server,
+            dir,
+            running: Mutex::new(Some(Arc::clone(&node).start())),
+            receivers: Mutex::default(),
+            damage: Mutex::default(),
+            is_retired: AtomicBool::new(false),
+            is_closed: AtomicBool::new(false),
+        });
+        service::live_settings::configure_replica(&replica.server, main);
+        node.start_cluster(Arc::new(Hooks { replica: Arc::downgrade(&replica), runtime: coordinator.runtime.clone() }));
+        Ok(replica)
+    }
+
+    pub fn node(&self) -> &Arc<Node> {
+        &self.server.node
+    }
+
+    pub(crate) fn cluster(&self) -> &Cluster {
+        self.server.node.cluster.as_ref().expect("a replica is a member")
+    }
+
+    /// Its number in its group.
+    pub(super) fn member(&self) -> MemberId {
+        self.cluster().me()
+    }
+
+    /// Marks this replica as one that must not vote again. The supervisor closes it, and the controller replaces it.
+    pub(super) fn retire(&self, reason: &str) {
+        if !self.is_retired.swap(true, Ordering::AcqRel) {
+            tracing::error!(shard = self.shard, "{reason}; this replica will be replaced");
+            let path = self.dir.join(RETIRED_PATH);
+            if let Err(error) = std::fs::write(&path, reason).and_then(|()| env::sync_dir(&self.dir)) {
+                tracing::error!(%error, "cannot write {}; delete the directory before this node is started again", path.display());
+            }
+        }
+    }
+
+    pub(super) fn is_retired(&self) -> bool {
+        self.is_retired.load(Ordering::Acquire)
+    }
+
+    /// Stops serving and voting, ends the threads, and releases the directory. Returns the end of its log. Blocks.
+    pub(super) fn close(&self, checkpoint: bool) -> Option<LogEnd> {
+        let (_span, mut running) =
+            (tracing::info_span!("shard", shard = self.shard).entered(), self.running.lock().take()?);
+        // A checkpoint needs the driver, which therefore ends last.
+        if checkpoint && let Err(error) = running.final_checkpoint() {
+            tracing::warn!(%error, "cannot write the final checkpoint; no data is lost, but the next startup will take longer");
+        }
+        let end = self.cluster().close();
+        self.is_closed.store(true, Ordering::Release);
+        self.server.unregister_protocols();
+        self.server.note_share_change(true);
+        self.relay.abort();
+        self.peers.disconnect();
+        if let Err(error) = running.stop(false) {
+            tracing::warn!(%error, "cannot close a replica");
+        }
+        self.node().unlock_directory();
+        end
+    }
+}
+
+/// The hooks refer to the replica weakly, because its node owns them.
+struct Hooks {
+    replica: Weak<Replica>,
+    runtime: Handle,
+}
+
+impl Hooks {
+    fn with(&self, work: impl FnOnce(Arc<Replica>)) {
+        self.replica.upgrade().map(work).unwrap_or_default();
+    }
+}
+
+impl ClusterHooks for Hooks {
+    fn send(&self, frame: Frame) {
+        self.with(|replica| replica.peers.send(frame));
+    }
+
+    fn members_changed(&self, members: &Members) {
+        self.with(|replica| {
+            replica.peers.follow(members);
+            replica.server.shards().wake.notify_one();
+        });
+    }
+
+    fn offer_snapshot(&self, to: MemberId) {
+        let _runtime = self.runtime.enter();
+        self.with(|replica| snapshot::offer(&replica, to));
+    }
+
+    fn begin_serving(&self) {
+        self.with(|replica| {
+            replica.server.read_libraries();
+            let server = Arc::clone(&replica.server);
+            self.runtime.spawn(async move {
+                let Some(cluster) = &server.node.cluster else { return };
+                let leader = tokio::select! {
+                    leader = cluster.await_leader() => leader,
+                    () = server.await_closed() => return,
+                };
+                server.shards().wake.notify_one();
+                if leader == cluster.me() && !server.node.is_being_filled() {
+                    server.notify_leader();
+                }
+            });
+        });
+    }
+
+    fn has_long_script(&self) -> bool {
+        self.replica.upgrade().is_some_and(|replica| replica.server.has_long_script())
+    }
+
+    fn end_scripts(&self, must_end: bool) {
+        self.with(|replica| replica.server.scripts().set_deposed(must_end));
+    }
+
+    fn end_serving(&self) {
+        self.with(|replica| {
+            replica.server.clients.close_waiting(replica.shard);
+            replica.server.shards().wake.notify_one();
+        });
+    }
+
+    /// The supervisor deletes the replica when the leader reports its removal.
+    fn removed(&self) {}
+
+    fn retired(&self, fault: LogFault) {
+        self.with(|replica| replica.retire(&fault.to_string()));
+    }
+
+    fn delete_log(&self, _: Members) {
+        self.with(|replica| replica.retire("the leader lists this replica as a storage member"));
+    }
+}

@@ -1,0 +1,82 @@
+//! Implements [`Router`], through which `service` reaches the leaders of shards.
+
+use super::{ShardManager, protocols, to_shard};
+use crate::forwarding;
+use base::{DB_COUNT, DbId};
+use commands::engine::shards::ShardsView;
+use config::Port;
+use keyspace::stats::{DbStats, KeyspaceStats};
+use net::future::BoxFuture;
+use placement::NodeId;
+use service::executor::Executor;
+use service::forwarding::ForwardResult;
+use service::hooks::Router;
+use service::shards::call::{Answer, Call, Failure};
+use service::shards::databases::Topic;
+use service::socket::Socket;
+
+impl Router for ShardManager {
+    fn call<'f>(
+        &'f self,
+        call: &'f Call,
+        cancel: BoxFuture<'f, ()>,
+    ) -> BoxFuture<'f, Result<(NodeId, Answer), Failure>> {
+        Box::pin(ShardManager::call(self, call, cancel))
+    }
+
+    fn unwatch(&self, node: NodeId, token: u64) {
+        ShardManager::unwatch(self, node, token);
+    }
+
+    fn leader_of(&self, shard: u32) -> Option<NodeId> {
+        ShardManager::leader_of(self, shard)
+    }
+
+    fn is_down(&self, shard: u32) -> bool {
+        ShardManager::is_down(self, shard)
+    }
+
+    fn forward<'f>(
+        &self,
+        executor: &'f mut Executor,
+        socket: &'f mut Socket,
+        port: Port,
+        input: &'f mut Vec<u8>,
+    ) -> BoxFuture<'f, ForwardResult> {
+        Box::pin(forwarding::forward(executor, socket, port, input))
+    }
+
+    fn forward_to_shard<'f>(
+        &self,
+        executor: &'f mut Executor,
+        socket: Socket,
+        target: (Port, DbId),
+        input: Vec<u8>,
+    ) -> BoxFuture<'f, Result<(), Box<(Socket, String)>>> {
+        Box::pin(to_shard::forward_to_shard(executor, socket, target, input))
+    }
+
+    fn ask_leader<'f>(&'f self, db: DbId, topic: Topic, body: &'f [u8]) -> BoxFuture<'f, Result<Vec<u8>, String>> {
+        Box::pin(ShardManager::ask_leader(self, db, topic, body))
+    }
+
+    fn tell_leader<'f>(&'f self, port: Port, message: &'f [u8]) -> BoxFuture<'f, ()> {
+        Box::pin(protocols::send(self, port, message))
+    }
+
+    fn view(&self) -> Option<ShardsView> {
+        ShardManager::view(self)
+    }
+
+    fn held_databases(&self, own: u32, figures: &KeyspaceStats) -> [DbStats; DB_COUNT] {
+        ShardManager::held_databases(self, own, figures)
+    }
+
+    fn whole_databases(&self, own: Option<u32>, figures: &KeyspaceStats) -> [(DbStats, Vec<u32>); DB_COUNT] {
+        ShardManager::whole_databases(self, own, figures)
+    }
+
+    fn count_refusal(&self, db: DbId, error: &commands::Error) {
+        self.trials.count(db, error);
+    }
+}

@@ -1,0 +1,116 @@
+//! Sends the files of a shard to a new replica, or to one that is too far behind for the log.
+//!
+//! ```text
+//! leader ─► shard:u32 member:u64 term:u64 index:u64 ─► accepted or refused ─► files, as in `cluster/copy.rs`
+//! ```
+//!
+//! # Invariants
+//! - A directory is created only for a learner. A voter that has lost its directory has forgotten its vote, and is replaced.
+//! - A replica accepts no files with a shorter log than its own.
+
+use super::ShardManager;
+use super::replica::{Replica, dial_replica};
+use super::supervisor::{Claim, remove_dir};
+use crate::member::coordinator::Coordinator;
+use crate::member::copy::{self, ACCEPTED, REFUSED, with_stall_timeout};
+use datadir::incoming::{self, INCOMING};
+use datadir::layout::{dir_of, member_in};
+use env::{Clock, RealClock, RealDisk, RealEntropy};
+use net::handshake::Purpose;
+use net::stream::Stream;
+use node::cluster::files::write_member_identity;
+use replication::{LogEnd, MemberId, Role};
+use service::blob_io::upload::run_blocking;
+use sharding::node_of;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+/// Pause before a member is sent another snapshot. It needs time to open the last one, and to report that.
+const REPEAT_AFTER: Duration = Duration::from_secs(1);
+
+/// Sends a member a snapshot in the background, unless one is on its way.
+pub(super) fn offer(replica: &Arc<Replica>, to: MemberId) {
+    if !replica.receivers.lock().insert(to) {
+        return;
+    }
+    let replica = Arc::clone(replica);
+    tokio::spawn(async move {
+        if let Err(error) = send(&replica, to).await {
+            tracing::debug!(shard = replica.shard, node = node_of(to), %error, "cannot send a snapshot");
+        }
+        tokio::time::sleep(REPEAT_AFTER).await;
+        replica.receivers.lock().remove(&to);
+    });
+}
+
+async fn send(replica: &Replica, to: MemberId) -> io::Result<()> {
+    let coordinator = ShardManager::of(&replica.server).coordinator()?;
+    let last = replica.cluster().view().ok_or(io::ErrorKind::Interrupted)?.last;
+    let mut stream = dial_replica(&coordinator, replica.shard, to, Purpose::ShardCopy).await?;
+    stream.write_all(&[last.term.to_be_bytes(), last.index.to_be_bytes()].concat()).await?;
+    stream.flush().await?;
+    if with_stall_timeout(stream.read_u8()).await? != ACCEPTED {
+        return Ok(());
+    }
+    let files = tokio::task::block_in_place(|| replica.node().copy_files())?;
+    copy::send_copied(replica.node(), files, &mut stream, &|damage| replica.report_damage(damage), &|_| {}).await
+}
+
+/// Receives a snapshot from the leader of a shard. The supervisor opens it.
+pub(crate) async fn receive(coordinator: &Arc<Coordinator>, mut stream: Stream) -> io::Result<()> {
+    let (shard, member) = (stream.read_u32().await?, MemberId(stream.read_u64().await?));
+    let theirs = LogEnd { term: stream.read_u64().await?, index: stream.read_u64().await? };
+    let (shards, dir) = (ShardManager::of(&coordinator.server), dir_of(&coordinator.data_dir, shard));
+    let (open, stored) = (shards.replica(shard), member_in(&dir));
+    let is_wanted = match (&open, stored) {
+        (Some(open), _) => open.member() == member && open.cluster().cached_view().last <= theirs,
+        // The supervisor deletes an earlier replica, or opens this one.
+        (None, stored) => stored.is_none(),
+    };
+    let is_wanted = is_wanted && node_of(member) == coordinator.cluster().me().0 && !shards.map().is_canceled(shard);
+    let Some(claim) = is_wanted.then(|| Claim::new(shards, shard, stored)).flatten() else {
+        return stream.write_u8(REFUSED).await;
+    };
+    if member_in(&dir) != stored {
+        return stream.write_u8(REFUSED).await;
+    }
+    stream.write_u8(ACCEPTED).await?;
+    stream.flush().await?;
+    let received = async {
+        if open.is_none() {
+            remove_dir(&dir)?;
+            std::fs::create_dir_all(&dir)?;
+        }
+        copy::receive_files(&mut stream, &dir).await?;
+        let Some(replica) = open.clone() else { return create(coordinator, &dir, member) };
+        shards.remove_replica(shard);
+        // It has gone on voting meanwhile.
+        match run_blocking(move || replica.close(false)).await {
+            Some(own) if own <= theirs => incoming::mark_complete(&dir),
+            _ => Err(io::Error::other("this replica's log is ahead of the snapshot")),
+        }
+    };
+    let received = received.await;
+    if received.is_err() && open.is_none() {
+        remove_dir(&dir)?;
+    }
+    drop(claim);
+    received?;
+    stream.write_u8(ACCEPTED).await?;
+    stream.flush().await
+}
+
+/// Makes the received files those of a new replica.
+fn create(coordinator: &Coordinator, dir: &Path, member: MemberId) -> io::Result<()> {
+    let members = incoming::received_members(dir)?;
+    if members.role(member) != Some(Role::Learner) {
+        return Err(io::Error::other("this node has lost the replica"));
+    }
+    let (partition_count, now) = (coordinator.node.manifest.partition_count, RealClock::new().wall_ms());
+    write_member_identity(&RealDisk::open(dir)?, INCOMING, member, &members, partition_count, now, &RealEntropy)?;
+    incoming::mark_complete(dir)?;
+    dir.ancestors().skip(1).take(2).try_for_each(|parent| env::sync_dir(parent).map(drop))
+}

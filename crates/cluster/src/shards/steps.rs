@@ -1,0 +1,75 @@
+//! Sends the steps of the controller to the leader of a shard, and carries them out there.
+//!
+//! Deliberately not here: their contents and their format ([`sharding::steps`]).
+
+use super::{ShardManager, split};
+use crate::member::coordinator::Coordinator;
+use crate::member::copy::change_members;
+use base::{Reader, Truncated};
+use keyspace::Share;
+use net::rpc::Kind;
+use placement::Action;
+use service::Server;
+use service::blob_io::upload::run_blocking;
+use sharding::reports::Membership;
+use sharding::steps::{Operation, Progress, Step, operations};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
+
+const TRANSFER_TIME_MAX: Duration = Duration::from_secs(5);
+/// Longest wait for an answer.
+const STEP_TIME_MAX: Duration = Duration::from_secs(8);
+
+impl ShardManager {
+    /// Has the leader of a shard take a step.
+    pub(super) async fn take_step(&self, shard: u32, step: &Step) -> Progress {
+        let Some(leader) = self.leader_of(shard) else { return Progress::Open(format!("shard {shard} has no leader")) };
+        let answer = timeout(STEP_TIME_MAX, self.ask(leader, Kind::Step, step.encode(shard))).await;
+        let progress = answer.ok().and_then(Result::ok).and_then(|answer| Progress::decode(&answer));
+        progress.unwrap_or_else(|| Progress::Open(format!("node {leader} does not answer")))
+    }
+}
+
+/// Takes a step that the controller has asked for.
+pub(crate) async fn answer(coordinator: &Arc<Coordinator>, body: &[u8]) -> Result<Vec<u8>, Truncated> {
+    let (shard, step) = Step::decode(&mut Reader::new(body))?;
+    let server = coordinator.server.shards().server_of(shard).filter(|server| !server.must_forward());
+    let done = |result: Result<(), String>| result.map_or_else(Progress::Open, |()| Progress::Done);
+    let progress = match (server, step) {
+        (None, _) => Progress::Open(format!("shard {shard} is changing its leader")),
+        (Some(server), Step::Change(action, members)) => done(change(&server, action, &members).await),
+        (Some(server), Step::Split { child, pending, is_wanted }) => {
+            split::ask(coordinator, server, child, pending, is_wanted).await
+        }
+        (Some(server), Step::Activate(share)) => done(activate(&server, share).await),
+    };
+    Ok(progress.encode())
+}
+
+/// Lets a child serve its share. Returns when that is committed.
+pub(super) async fn activate(server: &Arc<Server>, share: Share) -> Result<(), String> {
+    let (own, epoch, is_first) = (Arc::clone(server), server.node.leader_epoch(), server.node.is_being_filled());
+    let end = run_blocking(move || node::split::activate(&*own.node, share, || _ = own.read_libraries())).await;
+    let end = end.map_err(|error| error.to_string())?;
+    if is_first {
+        server.notify_leader();
+    }
+    server.node.settle(epoch, end).await.map(drop).map_err(|error| error.to_string())
+}
+
+async fn change(server: &Server, action: Action, expected: &Membership) -> Result<(), String> {
+    let (node, cluster) = (&server.node, server.node.cluster.as_ref().ok_or("this node does not belong to a cluster")?);
+    for operation in operations(server.shard(), &cluster.members(), action, expected)? {
+        let done = match operation {
+            Operation::Change(change) => change_members(node, change).await,
+            Operation::Transfer(to) => {
+                let transferred = cluster.transfer_leadership(Some(to), TRANSFER_TIME_MAX).await;
+                transferred.map_err(|refused| refused.map(|refused| refused.to_string()).unwrap_or_default())
+            }
+        };
+        server.shards().wake.notify_one();
+        done?;
+    }
+    Ok(())
+}

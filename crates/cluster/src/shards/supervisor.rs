@@ -1,0 +1,376 @@
+//! Opens, configures and deletes the replicas of this node, and reports on them.
+//!
+//! Invariant: only the task that holds its [`Claim`] creates, opens, closes or deletes the directory of a shard.
+
+use super::ShardManager;
+use super::figures::measure;
+use super::replica::{Replica, retire_if_replaceable};
+use super::reports;
+use super::snapshot;
+use crate::member::coordinator::Coordinator;
+use crate::replicas::caught_up;
+use datadir::incoming::INCOMING;
+use datadir::layout::{RETIRED_PATH, SHARDS_DIR, member_in, replica_dirs};
+use datadir::offline::{self, KEEP_PATH};
+use futures_util::future::join_all;
+use net::repeats::RepeatFilter;
+use node::{MemoryLimit, MemoryPolicy, Node};
+use placement::NodeId;
+use replication::{MemberId, Role};
+use service::Server;
+use service::blob_io::upload::run_blocking;
+use service::live_settings::{configure_replica, memory_limit};
+use sharding::ShardMap;
+use sharding::era_of;
+use sharding::node_of;
+use sharding::reports::{Lead, Membership, ReplicaReport, Report, Sizes};
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::AbortHandle;
+use tokio::time::{Instant, timeout};
+
+const TICK: Duration = Duration::from_millis(100);
+/// Pause between two reports without news, and its growth with each node.
+const REPORT_INTERVAL_MIN: Duration = Duration::from_millis(500);
+const REPORT_INTERVAL_MAX: Duration = Duration::from_secs(2);
+const REPORT_INTERVAL_PER_NODE: Duration = Duration::from_millis(20);
+/// Pause before a directory that could not be opened or deleted is tried again.
+const RETRY_AFTER: Duration = Duration::from_secs(2);
+/// How long a stopping node looks for successors of its leaders, and then for the commit of its logs.
+const TRANSFER_TIME_MAX: Duration = Duration::from_secs(5);
+const COMMITS_TIME_MAX: Duration = Duration::from_millis(500);
+
+/// The exclusive right to work on the directory of a shard.
+pub(super) struct Claim(Arc<ShardManager>, u32);
+
+impl Claim {
+    /// `member` is the replica that the node reports meanwhile. Returns `None` if another task has the claim.
+    pub(super) fn new(shards: &Arc<ShardManager>, shard: u32, member: Option<MemberId>) -> Option<Claim> {
+        let mut claimed = shards.claimed.lock();
+        if claimed.contains_key(&shard) || shards.is_stopping.load(Ordering::Acquire) {
+            return None;
+        }
+        claimed.insert(shard, member);
+        Some(Claim(Arc::clone(shards), shard))
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        self.0.claimed.lock().remove(&self.1);
+        self.0.wake.notify_one();
+    }
+}
+
+/// Deletes a directory, if it exists. It is renamed first, so that a crash leaves no part of a replica.
+pub(super) fn remove_dir(dir: &Path) -> io::Result<()> {
+    let deleted = dir.with_extension("deleted");
+    if deleted.exists() {
+        std::fs::remove_dir_all(&deleted)?;
+    }
+    if dir.exists() {
+        std::fs::rename(dir, &deleted)?;
+        dir.parent().map(env::sync_dir).transpose()?;
+        std::fs::remove_dir_all(&deleted)?;
+    }
+    Ok(())
+}
+
+/// Deletes what a crash has left of a split or of a deletion.
+fn remove_leftovers(data_dir: &Path) {
+    for entry in std::fs::read_dir(data_dir.join(SHARDS_DIR)).into_iter().flatten().flatten() {
+        let path = entry.path();
+        let is_temporary = path.extension().is_some_and(|extension| extension == "tmp" || extension == "deleted");
+        let is_unfinished =
+            || member_in(&path).is_none() && !path.join(journal::JOURNAL_DIR).exists() && path.join(INCOMING).exists();
+        if (is_temporary || is_unfinished())
+            && let Err(error) = std::fs::remove_dir_all(&path)
+        {
+            tracing::warn!(%error, "cannot delete {}", path.display());
+        }
+    }
+}
+
+/// Divides `limit` among replicas that use `used` bytes. Each may use what the others leave, and an equal part in any case. If
+/// they use too much, the largest ones shrink.
+fn budgets(limit: u64, used: &[u64]) -> Vec<u64> {
+    let mut ascending = used.to_vec();
+    ascending.sort_unstable();
+    let (mut left, mut count) = (limit, used.len() as u64);
+    for bytes in ascending {
+        if left / count < bytes {
+            break;
+        }
+        (left, count) = (left - bytes, count - 1);
+    }
+    let budget = |bytes: &u64| left.checked_div(count).unwrap_or_else(|| (bytes + left).max(limit / used.len() as u64));
+    used.iter().map(|bytes| if limit == 0 { 0 } else { budget(bytes).max(1) }).collect()
+}
+
+/// As [`budgets`], for replicas that cannot shrink. Each may use only what the others leave.
+fn fixed_budgets(limit: u64, used: &[u64]) -> Vec<u64> {
+    let total: u64 = used.iter().sum();
+    used.iter().map(|bytes| if limit == 0 { 0 } else { limit.saturating_sub(total - bytes).max(1) }).collect()
+}
+
+struct Supervisor {
+    coordinator: Arc<Coordinator>,
+    shards: Arc<ShardManager>,
+    report: watch::Sender<Vec<u8>>,
+    senders: BTreeMap<NodeId, AbortHandle>,
+    last: (Report, Instant),
+    sizes: BTreeMap<u32, (Sizes, Instant)>,
+    logged: Arc<RepeatFilter>,
+}
+
+/// Runs until the server stops.
+pub(super) async fn run(coordinator: Arc<Coordinator>) {
+    let (shards, data_dir) = (Arc::clone(ShardManager::of(&coordinator.server)), coordinator.data_dir.clone());
+    let has_dirs = run_blocking(move || {
+        remove_leftovers(&data_dir);
+        !replica_dirs(&data_dir).is_empty()
+    });
+    if !has_dirs.await {
+        while shards.map().is_empty() {
+            shards.wake.notified().await;
+        }
+    }
+    shards.begin_reports();
+    let (report, last) = (watch::Sender::new(Vec::new()), (Report::default(), Instant::now()));
+    let (senders, sizes, logged) = Default::default();
+    let mut supervisor = Supervisor { coordinator, shards, report, senders, last, sizes, logged };
+    loop {
+        supervisor.turn();
+        let _ = timeout(TICK, supervisor.shards.wake.notified()).await; // Either ends the wait.
+    }
+}
+
+impl Supervisor {
+    fn turn(&mut self) {
+        let map = self.shards.map();
+        for (shard, dir) in replica_dirs(&self.coordinator.data_dir) {
+            self.manage(&map, shard, dir);
+        }
+        let (main, replicas) = (Arc::clone(&self.coordinator.server), self.shards.replicas());
+        for replica in &replicas {
+            configure_replica(&replica.server, &main);
+            self.watch(replica);
+            self.shards.collect_counters(replica.node(), &main.node);
+        }
+        let own = main.node.has_keys().then_some(&main);
+        let servers: Vec<&Arc<Server>> =
+            own.into_iter().chain(replicas.iter().map(|replica| &replica.server)).collect();
+        let used: Vec<u64> = servers.iter().map(|server| server.node.memory_used_bytes().0).collect();
+        let limit = memory_limit(&main.settings);
+        let mut report = Report { node: self.coordinator.cluster().me().0, ..Report::default() };
+        let divide = if limit.policy == MemoryPolicy::NoEviction { fixed_budgets } else { budgets };
+        for (server, budget_bytes) in servers.iter().zip(divide(limit.bytes_max, &used)) {
+            let (shard, cluster) = (server.shard(), server.node.cluster.as_ref().expect("every shard is a group"));
+            let lead = cluster.serves().then(|| self.lead(shard, &server.node));
+            self.limit_memory(server, MemoryLimit { bytes_max: budget_bytes, ..limit }, lead.as_ref());
+            if server.node.keyspace.trials() != map.trial_bits() {
+                server.node.keyspace.try_set_trials(map.trial_bits());
+            }
+            report.replicas.push(ReplicaReport { shard, member: cluster.me(), budget_bytes, lead });
+        }
+        for replica in replicas.iter().filter(|replica| replica.give_way()) {
+            report.replicas.retain(|reported| reported.shard != replica.shard);
+        }
+        for (shard, member) in self.shards.claimed.lock().iter() {
+            if let Some(member) = member.filter(|_| replicas.iter().all(|replica| replica.shard != *shard)) {
+                report.replicas.push(ReplicaReport { shard: *shard, member, budget_bytes: 0, lead: None });
+            }
+        }
+        report.has_trackers = 0 < main.clients.tracking().totals().client_count;
+        report.trials = self.shards.trials.report(&map, &servers);
+        report.plan.clone_from(&self.shards.plan.lock());
+        self.publish(report);
+    }
+
+    /// Opens, closes or deletes a directory, if that is due.
+    fn manage(&self, map: &ShardMap, shard: u32, dir: PathBuf) {
+        let open = self.shards.replica(shard);
+        let member = open.as_ref().map(|replica| replica.member()).or_else(|| member_in(&dir));
+        let me = self.coordinator.cluster().me().0;
+        let is_removed = self.shards.reports.read().led(shard).is_some_and(|led| match member {
+            Some(member) => led.lead.members.has_removed(member),
+            // The file with its number is damaged.
+            None => led.lead.members.list.iter().all(|(member, _)| node_of(*member) != me),
+        });
+        let has_no_keys = open.as_ref().is_some_and(|replica| replica.node().is_being_filled());
+        let is_deleted = is_removed || (has_no_keys && map.is_canceled(shard) && !dir.join(KEEP_PATH).exists());
+        // It may have writes that the rescued replica lacks.
+        let is_superseded = self
+            .shards
+            .reports
+            .read()
+            .groups()
+            .get(&shard)
+            .is_some_and(|led| member.is_some_and(|member| era_of(member.0) < era_of(led.lead.members.next)));
+        if open.is_some() && !has_no_keys && map.is_canceled(shard) && self.logged.is_new(&format!("{shard} unknown")) {
+            tracing::error!(shard, "the rescued catalog does not know this shard, so its keys are not served");
+        }
+        let is_due = match &open {
+            Some(replica) => replica.is_retired(),
+            // A node that has rejoined under a new number may have been rolled back.
+            None => member.is_some_and(|member| node_of(member) == me) && !dir.join(RETIRED_PATH).exists(),
+        };
+        let reported = member.filter(|_| open.is_none() && !is_deleted);
+        let Some(claim) = (is_deleted || is_due).then(|| Claim::new(&self.shards, shard, reported)).flatten() else {
+            return;
+        };
+        // The task that had the claim before may have opened, closed or replaced the replica.
+        let now_open = self.shards.replica(shard);
+        if now_open.is_some() != open.is_some() || (open.is_none() && member_in(&dir) != member) {
+            return;
+        }
+        self.shards.remove_replica(shard);
+        let (coordinator, logged) = (Arc::clone(&self.coordinator), Arc::clone(&self.logged));
+        tokio::task::spawn_blocking(move || {
+            let done = match now_open.map(|replica| replica.close(false)) {
+                _ if is_deleted && is_superseded => offline::set_aside(&coordinator.data_dir, &dir, shard),
+                _ if is_deleted => {
+                    remove_dir(&dir).inspect(|()| tracing::info!(shard, "deleted a replica that is no longer needed"))
+                }
+                Some(_) => Ok(()),
+                None => open_replica(&coordinator, shard, dir).map(drop),
+            };
+            if let Err(error) = done {
+                if logged.is_new(&format!("{shard} {error}")) {
+                    tracing::error!(shard, %error, "cannot open or delete a replica");
+                }
+                claim.0.claimed.lock().insert(shard, None);
+                std::thread::sleep(RETRY_AFTER);
+            }
+        });
+    }
+
+    /// Does the periodic work of an open replica.
+    fn watch(&self, replica: &Arc<Replica>) {
+        if let Some(damage) = tokio::task::block_in_place(|| replica.node().take_damage()) {
+            replica.report_damage(&damage);
+        }
+        let reports = self.shards.reports.read();
+        let subscribers = self.coordinator.cluster().leader().and_then(|leader| reports.of(leader.0));
+        let is_tracked = subscribers.is_some_and(|report| report.has_trackers) || replica.server.was_tracked();
+        replica.node().keyspace.report_changes(is_tracked);
+        if replica.cluster().serves() {
+            for learner in replica.cluster().members().list().iter().filter(|member| member.role == Role::Learner) {
+                if reports.lacks(replica.shard, learner.id) {
+                    snapshot::offer(replica, learner.id);
+                }
+            }
+        }
+    }
+
+    /// Only the leader evicts keys or refuses writes, so it observes the smallest budget of all replicas.
+    fn limit_memory(&self, server: &Server, mut limit: MemoryLimit, lead: Option<&Lead>) {
+        if let Some(lead) = lead.filter(|_| limit.policy != MemoryPolicy::Spill && self.shards.is_sharded()) {
+            let reports = self.shards.reports.read();
+            let others =
+                lead.members.list.iter().filter(|(member, _)| node_of(*member) != self.coordinator.cluster().me().0);
+            let budgets =
+                others.filter_map(|(member, _)| reports.replica(server.shard(), *member)).map(|one| one.budget_bytes);
+            limit.bytes_max = budgets.chain([limit.bytes_max]).filter(|bytes| *bytes != 0).min().unwrap_or(0);
+        }
+        if server.node.configured_memory_limit() != limit {
+            server.node.set_memory_limit(limit);
+        }
+    }
+
+    fn lead(&mut self, shard: u32, node: &Node) -> Lead {
+        let cluster = node.cluster.as_ref().expect("every shard is a group");
+        let (sizes, at) =
+            self.sizes.entry(shard).or_insert_with(|| (measure(node).unwrap_or_default(), Instant::now()));
+        if REPORT_INTERVAL_MIN / 2 < at.elapsed()
+            && let Some(measured) = measure(node)
+        {
+            (*sizes, *at) = (measured, Instant::now());
+        }
+        let caught_up = caught_up(&cluster.cached_view()).map(node_of).collect();
+        Lead { term: node.journal.term(), members: Membership::of(&cluster.members()), caught_up, sizes: sizes.clone() }
+    }
+
+    fn publish(&mut self, report: Report) {
+        let members = self.coordinator.cluster().members();
+        let interval =
+            (REPORT_INTERVAL_PER_NODE * members.list().len() as u32).clamp(REPORT_INTERVAL_MIN, REPORT_INTERVAL_MAX);
+        let essence = report.essence();
+        if essence != self.last.0 || interval <= self.last.1.elapsed() {
+            self.last = (essence, Instant::now());
+            self.report.send_replace(report.encode());
+        }
+        self.senders
+            .extract_if(.., |node, _| members.get(MemberId(*node)).is_none())
+            .for_each(|(_, task)| task.abort());
+        for node in members.list().iter().map(|member| member.id.0).filter(|node| *node != report.node) {
+            let send = || {
+                tokio::spawn(reports::send_to(Arc::clone(&self.shards), node, self.report.subscribe())).abort_handle()
+            };
+            self.senders.entry(node).or_insert_with(send);
+        }
+        reports::accept(&self.coordinator.server, report);
+    }
+}
+
+/// Opens a replica and makes it known. The caller holds its claim. Blocks.
+pub(super) fn open_replica(coordinator: &Arc<Coordinator>, shard: u32, dir: PathBuf) -> io::Result<Arc<Replica>> {
+    let replica = Replica::open(coordinator, shard, dir.clone()).inspect_err(|error| {
+        if let Some(cause) = error.get_ref() {
+            // Without the marker it is only tried again.
+            retire_if_replaceable(&dir, cause);
+        }
+    })?;
+    if !ShardManager::of(&coordinator.server).add_replica(&replica) {
+        replica.close(false);
+        return Err(io::Error::other("the node is stopping"));
+    }
+    Ok(replica)
+}
+
+/// Transfers the leadership of all shards other than 0, so that their clients continue elsewhere. No replica is opened afterwards.
+pub async fn transfer_leadership(server: &Server) {
+    let shards = ShardManager::of(server);
+    shards.is_stopping.store(true, Ordering::Release);
+    let transfer = |replica: Arc<Replica>| async move {
+        replica.server.scripts().stop();
+        // If no other member takes over, the others elect a leader later.
+        drop(replica.cluster().transfer_leadership(None, TRANSFER_TIME_MAX).await);
+    };
+    join_all(shards.replicas().into_iter().map(transfer)).await;
+}
+
+/// Closes all replicas other than that of shard 0.
+pub async fn stop(server: &Server, checkpoint: bool) {
+    let shards = ShardManager::of(server);
+    shards.is_stopping.store(true, Ordering::Release);
+    shards.splits.await_cutovers().await;
+    // The last checkpoints may take long. Replicas that the node does not report meanwhile would be replaced as lost.
+    let members = shards.replicas().iter().map(|replica| (replica.shard, Some(replica.member()))).collect::<Vec<_>>();
+    shards.claimed.lock().extend(members);
+    let open: Vec<u32> = shards.replicas.read().keys().copied().collect();
+    let close = |replica: Arc<Replica>| async move {
+        replica.cluster().await_commits(COMMITS_TIME_MAX).await;
+        run_blocking(move || replica.close(checkpoint)).await
+    };
+    join_all(open.into_iter().filter_map(|shard| shards.remove_replica(shard)).map(close)).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replicas_share_the_free_memory_and_the_largest_ones_give_way() {
+        assert_eq!(budgets(0, &[5, 7]), [0, 0]);
+        assert_eq!(budgets(90, &[0, 10, 60]), [30, 30, 80]);
+        assert_eq!(budgets(90, &[10, 50, 70]), [40, 40, 40]);
+        assert_eq!(budgets(90, &[200]), [90]);
+        assert!(budgets(90, &[]).is_empty());
+    }
+}

@@ -1,0 +1,90 @@
+//! Starts the tasks of a member.
+
+use crate::admin::Admin;
+use crate::blobs::Placer;
+use crate::blobs::transfer::{self, BlobFileReplicator};
+use crate::dispatch;
+use crate::member::coordinator::Coordinator;
+use crate::membership::startup::Membership;
+use crate::membership::{fencing, isolation, own_address, replacement};
+use crate::node_hooks::{NodeHooks, send_snapshots};
+use crate::shards::ShardManager;
+use net::handshake::{self, Credentials};
+use net::peers::{Dial, Peers};
+use net::port;
+use net::rpc::Connections;
+use net::runtime::PeerRuntime;
+use service::Server;
+use service::hooks::{Hooks, Operations};
+use service::listener::{self, Unavailable};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+
+/// The hooks of a process. A single node needs them, too.
+pub fn hooks(server: &Server, operations: Arc<dyn Operations>) -> Hooks {
+    let (router, remote_blobs) = (Arc::clone(ShardManager::of(server)), Arc::clone(Placer::of(server)));
+    Hooks { router, remote_blobs, admin: Arc::new(Admin), operations }
+}
+
+/// Starts taking part in the cluster. This ends when the returned value is dropped.
+///
+/// # Errors
+/// The address for other nodes cannot be used.
+pub fn start(server: &Arc<Server>, membership: Membership) -> Result<PeerRuntime, Unavailable> {
+    let Membership { credentials, identity, sockets, seeds, peer_runtime } = membership;
+    let Some(cluster) = &server.node.cluster else { return Ok(peer_runtime) };
+    let (lagging, requests) = mpsc::unbounded_channel();
+    let (damage, damage_reports) = mpsc::channel(1);
+    let coordinator = Arc::new(Coordinator {
+        server: Arc::clone(server),
+        node: Arc::clone(&server.node),
+        connections: Connections::default(),
+        answer: dispatch::answer,
+        credentials,
+        data_dir: server.settings.data_dir(),
+        join_lock: Arc::default(),
+        is_founded: fencing::is_founded(&server.settings.data_dir(), identity.cluster),
+        identity,
+        seeds,
+        damage,
+        runtime: Handle::current(),
+        peer_runtime: peer_runtime.handle().clone(),
+        is_leaving: AtomicBool::new(false),
+    });
+    for (address, socket) in sockets {
+        let _between_nodes = peer_runtime.handle().enter();
+        let refused = |error| Unavailable { setting: "cluster-port", address, error };
+        let listener = listener::listen_on(socket).map_err(refused)?;
+        tracing::info!(%address, "listening for other nodes");
+        let (credentials, coordinator) = (coordinator.credentials.clone(), Arc::clone(&coordinator));
+        let admit = move |stream, source, incoming| dispatch::admit(&coordinator, stream, source, incoming);
+        tokio::spawn(port::accept(listener, credentials, admit));
+    }
+    server.node.blobs.store.set_replication_hook(Arc::new(BlobFileReplicator(Arc::clone(&coordinator))));
+    let dial = dialer(coordinator.credentials.clone());
+    let peers = Peers::new(cluster.me(), dial, Arc::clone(&server.node), peer_runtime.handle().clone());
+    server.node.start_cluster(Arc::new(NodeHooks { coordinator: Arc::clone(&coordinator), peers, lagging }));
+    peer_runtime.handle().spawn(crate::member::gossip::run(Arc::clone(&coordinator)));
+    tokio::spawn(crate::verify::maintain(Arc::clone(server)));
+    tokio::spawn(crate::membership::catalog::maintain(Arc::clone(server)));
+    tokio::spawn(crate::membership::clock::maintain(Arc::clone(&coordinator)));
+    tokio::spawn(transfer::maintain(Arc::clone(&coordinator)));
+    crate::blobs::start(&coordinator);
+    crate::shards::start(&coordinator);
+    tokio::spawn(own_address::maintain(Arc::clone(&coordinator)));
+    tokio::spawn(isolation::watch(Arc::clone(&coordinator)));
+    tokio::spawn(replacement::watch(Arc::clone(&coordinator), damage_reports));
+    tokio::spawn(send_snapshots(Arc::clone(&coordinator), requests));
+    tokio::spawn(crate::replicas::maintain(Arc::clone(&coordinator)));
+    tokio::spawn(crate::member::gossip::log_states(Arc::clone(server)));
+    Ok(peer_runtime)
+}
+
+fn dialer(credentials: Credentials) -> Dial {
+    Arc::new(move |member, purpose| {
+        let credentials = credentials.clone();
+        Box::pin(async move { handshake::dial_member(&member, &credentials, purpose).await })
+    })
+}

@@ -1,0 +1,294 @@
+//! The log archive: committed batches in immutable files. Clusters use it, and so does every server that archives in a bucket.
+//!
+//! ```text
+//! TARGET/2026-12-23T16-20-07Z/BACKUP_POSITION     where this backup ends; recovery from it goes on there
+//! TARGET/log/STREAM.TIME/START.log                a chunk: the batches after the position START
+//! TARGET/log/STREAM.TIME/blobs/START/ID           the blob files that these batches name
+//! TARGET/log/STREAM.TIME/TIP                      where the last chunk ends, and up to which time nothing follows
+//! ```
+//! The journals of members differ, so their segments cannot continue one another. Their committed entries are the same, so
+//! any member can continue the archive, and a backup of any member is a base for it (ADR 0040).
+//!
+//! | file | what it does |
+//! |---|---|
+//! | `chunk.rs` | the format of the files |
+//! | `restore.rs` | chooses a backup, and replays the archive into it |
+//! | `shards.rs` | what differs for the shards other than 0 |
+//! | `markers.rs` | the members that do not share the archive |
+//! | `verify.rs` | `larder check` |
+//!
+//! Invariants:
+//! - A chunk is named after the end of the previous one, and is created only if it does not exist. So a *chain* of chunks has
+//!   no gap and no duplicate, even if two members write at once.
+//! - A chain that cannot be continued is left as it is. A new backup starts a new one.
+
+pub mod chunk;
+pub mod markers;
+pub mod restore;
+pub mod shards;
+pub mod verify;
+
+use self::chunk::{Chunk, Head};
+use super::blob_archive::BLOBS_DIR;
+use super::error::{At, Error};
+use super::file_list::{INCOMPLETE_PATH, LIST_PATH};
+use super::storage::Storage;
+use super::time::{end_of, name_of, second_of};
+use super::{node_of, second_in_name};
+use node::Node;
+use std::collections::BTreeMap;
+use std::path::Path;
+
+/// The file in a backup that says where it ends. Backups of a single node in a directory do not have it.
+pub const POSITION_PATH: &str = "BACKUP_POSITION";
+const LOG_DIR: &str = "log";
+const TIP_PATH: &str = "TIP";
+
+/// The ID of the history that a node belongs to: that of its cluster, or else its own.
+pub fn stream_of(node: &Node) -> u128 {
+    u128::from_be_bytes(node.cluster.as_ref().map_or(node.manifest.node_id, |cluster| cluster.members().cluster.0))
+}
+
+/// Reads and verifies one file of a log archive.
+pub fn read_chunk(storage: &Storage, path: &str) -> Result<Chunk, Error> {
+    Chunk::decode(&storage.read(path)?, &storage.locate(path))
+}
+
+/// The head of a file, or `None` if the file is missing or damaged.
+fn read_head(storage: &Storage, path: &str) -> Result<Option<Head>, Error> {
+    match read_chunk(storage, path) {
+        Err(Error::Damaged(_)) => Ok(None),
+        read => read.map(|chunk| Some(chunk.head)),
+    }
+}
+
+/// A complete backup.
+#[derive(Clone, Debug)]
+pub struct Backup {
+    /// The name of its directory.
+    pub name: String,
+    /// The second in that name.
+    pub taken: i64,
+    /// The content of its position file, if it has a valid one.
+    pub head: Option<Head>,
+    /// The positions of the shards other than 0.
+    pub shards: BTreeMap<u32, Head>,
+}
+
+impl Backup {
+    /// The backups in `storage`, oldest first.
+    pub fn all(storage: &Storage) -> Result<Vec<Backup>, Error> {
+        let mut backups = Vec::new();
+        for name in storage.list("")? {
+            let Some(taken) = second_of(&name) else { continue };
+            let is_complete = match storage {
+                Storage::Dir(dir) => dir.join(&name).is_dir(),
+                Storage::Bucket(_) => storage.exists(&format!("{name}/{LIST_PATH}"))?,
+            };
+            if is_complete {
+                let head = read_head(storage, &format!("{name}/{POSITION_PATH}"))?;
+                backups.push(Backup { head, shards: shards::read_positions(storage, &name)?, name, taken });
+            }
+        }
+        backups.sort_by_key(|backup| backup.taken);
+        Ok(backups)
+    }
+
+    /// The backups with the ID of this node or of its cluster, oldest first.
+    pub fn of_stream(storage: &Storage, node: &Node) -> Result<Vec<Backup>, Error> {
+        let (mut backups, stream) = (Backup::all(storage)?, stream_of(node));
+        backups.retain(|backup| match (backup.head, storage) {
+            (Some(head), _) => head.stream == stream,
+            (None, Storage::Dir(dir)) => node_of(&dir.join(&backup.name)) == Some(stream),
+            (None, Storage::Bucket(_)) => false,
+        });
+        Ok(backups)
+    }
+
+    /// Whether the cluster, which has these shards other than 0, has completed a split since. They are `None` during a split.
+    pub fn lacks_shards(&self, stable_numbers: Option<Vec<u32>>) -> bool {
+        stable_numbers.is_some_and(|numbers| numbers.iter().any(|one| !self.shards.contains_key(one)))
+    }
+
+    /// Whether it was known to lack data when it was written.
+    pub fn lacks_data(&self, storage: &Storage) -> Result<bool, Error> {
+        storage.exists(&format!("{}/{INCOMPLETE_PATH}", self.name))
+    }
+
+    /// Where it ends, if a log archive can continue it.
+    pub fn position(&self) -> Option<u64> {
+        self.head.map(|head| head.end.position).filter(|position| *position != 0)
+    }
+
+    /// The earliest time that it can recover: the end of the second in which its journal was copied.
+    pub fn first_ms(&self) -> i64 {
+        end_of(self.head.map_or(self.taken, |head| self.taken.max(head.until_ms.div_euclid(1000))))
+    }
+}
+
+/// A log archive without gaps.
+#[derive(Clone, Debug)]
+pub struct Chain {
+    /// Its directory, relative to the storage.
+    dir: String,
+    /// The history that it belongs to ([`stream_of`]).
+    pub stream: u128,
+    /// The second of the backup that it began with.
+    pub begun: i64,
+    /// Where its chunks start, ascending.
+    pub starts: Vec<u64>,
+    /// Where and when it ends.
+    pub tip: Head,
+    /// Why its end is not known. `tip` is an earlier position then.
+    pub damage: Option<String>,
+}
+
+impl Chain {
+    /// An empty chain that starts at the backup of the second `begun`.
+    pub fn new(shard: u32, stream: u128, begun: i64) -> Chain {
+        let dir = format!("{}/{stream:032x}.{}", shards::log_dir(shard), name_of(begun));
+        Chain { dir, stream, begun, starts: Vec::new(), tip: Head::default(), damage: None }
+    }
+
+    /// The chains of a shard, oldest first. They are not loaded yet.
+    pub fn list(storage: &Storage, shard: u32) -> Result<Vec<Chain>, Error> {
+        let parse = |name: &String| {
+            let (stream, time) = name.split_once('.')?;
+            Some(Chain::new(shard, u128::from_str_radix(stream, 16).ok()?, second_of(time)?))
+        };
+        let mut chains: Vec<Chain> = storage.list(&shards::log_dir(shard))?.iter().filter_map(parse).collect();
+        chains.sort_by_key(|chain| chain.begun);
+        Ok(chains)
+    }
+
+    /// The chains of a shard, oldest first.
+    fn all(storage: &Storage, shard: u32) -> Result<Vec<Chain>, Error> {
+        Chain::list(storage, shard)?.into_iter().map(|chain| chain.load(storage)).collect()
+    }
+
+    /// Finds its chunks and its end.
+    pub fn load(mut self, storage: &Storage) -> Result<Chain, Error> {
+        // Before the list, so that the list has every chunk up to the tip.
+        let tip = read_head(storage, &self.tip_path())?;
+        let start = |name: &String| u64::from_str_radix(name.strip_suffix(".log")?, 16).ok();
+        self.starts = storage.list(&self.dir)?.iter().filter_map(start).collect();
+        (self.tip, self.damage) = (tip.unwrap_or_default(), None);
+        // A writer may have stopped between a chunk and the tip, or a slow one may have written an old tip.
+        for start in self.starts.iter().rev().take_while(|start| self.tip.end.position <= **start) {
+            match read_chunk(storage, &self.chunk_path(*start)) {
+                Err(Error::Damaged(problem)) => self.damage = Some(problem),
+                read => return Ok(Chain { tip: read?.head, ..self.clone() }),
+            }
+        }
+        if tip.is_none() && self.damage.is_none() {
+            self.damage = Some(Error::damaged(&storage.locate(&self.tip_path()), "missing or damaged").to_string());
+        }
+        Ok(self)
+    }
+
+    /// The file that says where it ends.
+    pub fn tip_path(&self) -> String {
+        format!("{}/{TIP_PATH}", self.dir)
+    }
+
+    /// The chunk with the batches after the position `start`.
+    pub fn chunk_path(&self, start: u64) -> String {
+        format!("{}/{start:016x}.log", self.dir)
+    }
+
+    /// The directory with the blob files that this chunk names.
+    pub fn blobs_dir(&self, start: u64) -> String {
+        format!("{}/{BLOBS_DIR}/{start:016x}", self.dir)
+    }
+
+    /// Reads the chunk that starts at `start`.
+    pub fn chunk(&self, storage: &Storage, start: u64) -> Result<Chunk, Error> {
+        let path = self.chunk_path(start);
+        let chunk = read_chunk(storage, &path)?;
+        if chunk.head.stream != self.stream || chunk.head.start != start || chunk.head.end.position <= start {
+            return Err(Error::damaged(&storage.locate(&path), "the file belongs elsewhere"));
+        }
+        Ok(chunk)
+    }
+
+    /// The position of `backup`, if this chain continues it, or will when it has grown.
+    pub fn position_of(&self, backup: &Backup) -> Option<u64> {
+        self.related_position(backup).filter(|position| self.first() <= *position)
+    }
+
+    /// The position of `backup`, if it was taken while or after this chain was written.
+    fn related_position(&self, backup: &Backup) -> Option<u64> {
+        let is_related = backup.head?.stream == self.stream && self.begun <= backup.taken;
+        backup.position().filter(|_| is_related)
+    }
+
+    /// Where its first chunk starts.
+    fn first(&self) -> u64 {
+        self.starts.first().copied().unwrap_or(self.tip.end.position)
+    }
+
+    /// Fails if the chunks that follow `backup` are missing at the start of this chain.
+    fn ensure_reaches_back(&self, storage: &Storage, backup: &Backup) -> Result<(), Error> {
+        let lost = self.related_position(backup).filter(|position| *position < self.first());
+        lost.map_or(Ok(()), |position| Err(Error::missing(&storage.locate(&self.chunk_path(position)))))
+    }
+
+    /// Whether it has the batches after `backup`.
+    fn continues(&self, backup: &Backup) -> bool {
+        // A later backup may belong to another history, with the same positions.
+        let is_in_time = backup.taken * 1000 - 1 <= self.tip.until_ms;
+        is_in_time && self.position_of(backup).is_some_and(|position| position <= self.tip.end.position)
+    }
+}
+
+/// Whether a log archive next to the backup in `dir` continues it.
+pub fn continues(dir: &Path) -> Result<bool, Error> {
+    if !dir.join(POSITION_PATH).exists() {
+        return Ok(false);
+    }
+    let dir = dir.canonicalize().at(dir)?;
+    let Some(parent) = dir.parent().filter(|_| second_in_name(&dir).is_some()) else { return Ok(false) };
+    let storage = Storage::Dir(parent.to_owned());
+    let inventory = restore::LogInventory::read(&storage)?;
+    Ok(inventory.backups.iter().any(|backup| dir.ends_with(&backup.name) && inventory.needs(backup)))
+}
+
+/// Removes the chunks and chains of `stream` that no recovery from the `kept` backups reads.
+pub fn remove_unneeded(storage: &Storage, stream: u128, kept: &[Backup]) -> Result<(), Error> {
+    let newest = kept.last().into_iter().flat_map(|backup| &backup.shards);
+    for (shard, head) in newest {
+        let parts: Vec<Backup> = kept.iter().filter_map(|backup| backup.of_shard(*shard)).collect();
+        remove_unneeded_of(storage, *shard, head.stream, &parts)?;
+    }
+    remove_unneeded_of(storage, 0, stream, kept)
+}
+
+fn remove_unneeded_of(storage: &Storage, shard: u32, stream: u128, kept: &[Backup]) -> Result<(), Error> {
+    let mut chains = Chain::list(storage, shard)?;
+    chains.retain(|chain| chain.stream == stream);
+    // A backup whose position file is damaged is not among `kept`, and cannot be restored.
+    let Some(oldest) = kept.first() else { return Ok(()) };
+    for (index, chain) in chains.iter().enumerate() {
+        if chains.get(index + 1).is_some_and(|next| next.begun <= oldest.taken) {
+            storage.remove_all(&chain.dir)?;
+            continue;
+        }
+        let chain = chain.clone().load(storage)?;
+        let Some(needed) = kept.iter().filter_map(|backup| chain.position_of(backup)).min() else { continue };
+        let Some(first) = chain.starts.iter().copied().rfind(|start| *start <= needed) else { continue };
+        // The chunks go first, so that an interruption leaves none without its blob files.
+        for start in chain.starts.iter().take_while(|start| **start < first) {
+            storage.remove(&chain.chunk_path(*start))?;
+        }
+        let names = storage.list(&format!("{}/{BLOBS_DIR}", chain.dir))?;
+        for start in names.iter().filter_map(|name| u64::from_str_radix(name, 16).ok()).filter(|start| *start < first) {
+            storage.remove_all(&chain.blobs_dir(start))?;
+        }
+        // A writer that was killed has left these.
+        let start = |name: &String| u64::from_str_radix(name.strip_suffix(".tmp")?.split_once('.')?.0, 16).ok();
+        for name in storage.list(&chain.dir)?.iter().filter(|name| start(name).is_some_and(|start| start < needed)) {
+            storage.remove(&format!("{}/{name}", chain.dir))?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,366 @@
+//! Point-in-time recovery from a log archive, and every restore from a bucket.
+//!
+//! ```text
+//! copy the backup ─► append the batches up to the target ─► add their blob files ─► verify, as every restore does
+//! ```
+//! In the backup of a member, the batches become new entries after its last one. Changes of the membership are left out,
+//! because the result is the only member of a new cluster.
+
+use super::chunk::Head;
+use super::{Backup, Chain, POSITION_PATH, shards};
+use crate::backup::appender::Appender;
+use crate::backup::blob_archive::{self, Named};
+use crate::backup::checksum::Checksum;
+use crate::backup::destination::Destination;
+use crate::backup::error::{At, Error};
+use crate::backup::file_list::{FileList, LIST_PATH, NOTES};
+use crate::backup::inventory::describe_ranges;
+use crate::backup::restore::{Expected, Restored, copy_backup, finish};
+use crate::backup::storage::Storage;
+use crate::backup::time::{Until, name_of};
+use crate::backup::{decode_manifest, read_manifest, write_atomically};
+use crate::layout::{dir_of, replica_dirs};
+use base::{BlobFileId, TimeMs};
+use node::OpenError;
+use node::manifest::{Features, MANIFEST_PATH, Manifest};
+use replication::{FEATURES_PATH, LogEnd, decode_features, encode_features};
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+
+const EXPECTED: Expected = Expected { may_be_torn: false, may_lack_blobs: true };
+
+/// The backups and log archives in a storage.
+pub struct LogInventory<'s> {
+    pub(super) storage: &'s Storage,
+    /// The backups, oldest first.
+    pub backups: Vec<Backup>,
+    pub(super) chains: Vec<Chain>,
+    /// The same for each other shard that has chains.
+    pub(super) shards: BTreeMap<u32, LogInventory<'s>>,
+}
+
+impl<'s> LogInventory<'s> {
+    /// Reads the positions of all backups, and the ends of all archives.
+    pub fn read(storage: &'s Storage) -> Result<LogInventory<'s>, Error> {
+        let (backups, mut others) = (Backup::all(storage)?, BTreeMap::new());
+        for shard in shards::archived(storage)? {
+            let backups = backups.iter().filter_map(|backup| backup.of_shard(shard)).collect();
+            others.insert(
+                shard,
+                LogInventory { storage, backups, chains: Chain::all(storage, shard)?, shards: BTreeMap::new() },
+            );
+        }
+        Ok(LogInventory { storage, backups, chains: Chain::all(storage, 0)?, shards: others })
+    }
+
+    /// The chain that continues another shard of `backup` furthest.
+    fn chain_of_shard(&self, backup: &Backup, shard: u32) -> Option<&Chain> {
+        self.shards.get(&shard)?.chain_of(&backup.of_shard(shard)?)
+    }
+
+    /// The time up to which archives continue every shard of `backup`.
+    fn reach_ms(&self, backup: &Backup) -> i64 {
+        let others = backup.shards.keys().map(|shard| self.chain_of_shard(backup, *shard));
+        let ends =
+            others.chain([self.chain_of(backup)]).map(|chain| chain.map_or(i64::MIN, |chain| chain.tip.until_ms));
+        ends.min().unwrap_or(i64::MIN)
+    }
+
+    /// The chain that continues `backup` furthest.
+    fn chain_of(&self, backup: &Backup) -> Option<&Chain> {
+        self.chains.iter().filter(|chain| chain.continues(backup)).max_by_key(|chain| chain.tip.until_ms)
+    }
+
+    /// The newest chain of the server or cluster that wrote `backup`.
+    fn newest_chain(&self, backup: &Backup) -> Option<&Chain> {
+        self.chains.iter().rfind(|chain| backup.head.is_some_and(|head| head.stream == chain.stream))
+    }
+
+    /// The last time that can be recovered from `backup`. Without a later archive, the backup stands for its second.
+    fn last_ms(&self, backup: &Backup) -> i64 {
+        backup.first_ms().max(self.reach_ms(backup))
+    }
+
+    /// The first and the last second that each backup can recover. In a directory, only backups with a log archive count.
+    pub fn ranges(&self) -> Vec<(i64, i64)> {
+        let range = |backup| (Backup::first_ms(backup) / 1000, (self.last_ms(backup) + 1) / 1000 - 1);
+        self.backups.iter().filter(|backup| self.is_in_charge_of(backup)).map(range).collect()
+    }
+
+    fn is_in_charge_of(&self, backup: &Backup) -> bool {
+        matches!(self.storage, Storage::Bucket(_)) || self.newest_chain(backup).is_some()
+    }
+
+    /// The newest second that an archive has completely, if it continues `backup` with further writes or records.
+    pub fn reach_beyond(&self, backup: &Backup) -> Option<i64> {
+        let is_behind = |(shard, head): (&u32, &Head)| {
+            self.chain_of_shard(backup, *shard).is_some_and(|chain| head.end.position < chain.tip.end.position)
+        };
+        let chain = self.chain_of(backup)?;
+        (backup.position() < Some(chain.tip.end.position) || backup.shards.iter().any(is_behind))
+            .then_some(backup.taken.max((chain.tip.until_ms + 1) / 1000 - 1))
+    }
+
+    /// Whether an archive continues `backup`, or will when it has grown.
+    pub fn needs(&self, backup: &Backup) -> bool {
+        self.chains.iter().any(|chain| chain.position_of(backup).is_some())
+    }
+
+    /// Point-in-time recovery. Returns `None`, and does nothing, if it is not for a log archive to recover that time.
+    pub fn recover(&self, until: Until, data_dir: &Path) -> Result<Option<Restored>, Error> {
+        let Until::Millisecond(time_ms) = until else { return self.recover_latest(data_dir) };
+        let covers = |base: &&Backup| (base.first_ms()..=self.last_ms(base)).contains(&time_ms);
+        let candidates = || self.backups.iter().rev().filter(|base| self.is_in_charge_of(base)).filter(covers);
+        let is_complete = |base: &&Backup| time_ms <= self.reach_ms(base);
+        let Some(base) = candidates().find(is_complete).or_else(|| candidates().next()) else {
+            if let Some(base) = self.backups.iter().rfind(|base| base.first_ms() <= time_ms) {
+                let mut reaching = self.chains.iter().filter(|chain| time_ms <= chain.tip.until_ms);
+                reaching.try_for_each(|chain| chain.ensure_reaches_back(self.storage, base))?;
+            }
+            let damage = self.chains.last().and_then(|chain| chain.damage.clone());
+            return damage.map_or(Ok(None), |damage| Err(Error::Damaged(damage)));
+        };
+        self.recover_from(base, TimeMs(time_ms), format!("as the server was at {until}"), data_dir).map(Some)
+    }
+
+    fn recover_latest(&self, data_dir: &Path) -> Result<Option<Restored>, Error> {
+        let Some(newest) = self.backups.last() else { return Ok(None) };
+        if newest.head.is_none() && self.storage.exists(&format!("{}/{POSITION_PATH}", newest.name))? {
+            super::read_chunk(self.storage, &format!("{}/{POSITION_PATH}", newest.name))?;
+        }
+        if !self.is_in_charge_of(newest) {
+            return Ok(None);
+        }
+        let chain = self.newest_chain(newest);
+        chain.and_then(|chain| chain.damage.clone()).map_or(Ok(()), |damage| Err(Error::Damaged(damage)))?;
+        // The newest backup may be that of a follower that was behind.
+        let reaches_tip = |base: &&Backup| {
+            chain.is_some_and(|chain| chain.continues(base) || chain.position_of(base) >= Some(chain.tip.end.position))
+        };
+        let found = self.backups.iter().rev().find(reaches_tip);
+        if let (None, Some(chain)) = (found, chain) {
+            chain.ensure_reaches_back(self.storage, newest)?;
+        }
+        let base = found.unwrap_or(newest);
+        let last_ms = self.last_ms(base);
+        let second = name_of((last_ms + 1) / 1000 - 1);
+        let is_further = |other: &&Chain| Some(other.stream) != base.head.map(|head| head.stream);
+        if let Some(other) = self.chains.iter().filter(is_further).find(|other| last_ms < other.tip.until_ms) {
+            return Err(Error::Refused(format!(
+                "the newest backup is {}, but {} is of another server and reaches further. To restore that server, use \
+                 `--until {}`. To restore the server of the newest backup, use `--until {second}`",
+                self.storage.locate(&base.name).display(),
+                self.storage.locate(&other.dir).display(),
+                name_of((other.tip.until_ms + 1) / 1000 - 1),
+            )));
+        }
+        let state = format!("as the server was at the end of its archive, {second}");
+        let mut restored = self.recover_from(base, TimeMs(i64::MAX), state, data_dir)?;
+        if found.is_none() {
+            let dir = self.storage.locate(&base.name);
+            restored.gaps.push(format!("no archive continues {}, so later writes are missing", dir.display()));
+        }
+        Ok(Some(restored))
+    }
+
+    fn recover_from(&self, base: &Backup, time: TimeMs, state: String, data_dir: &Path) -> Result<Restored, Error> {
+        let mut restored = Restored { state, ..Restored::default() };
+        let (mut destination, mut manifest) = fetch_backup(self.storage, &base.name, data_dir, &mut restored)?;
+        if !replica_dirs(&destination.dir).keys().eq(base.shards.keys()) {
+            let path = self.storage.locate(&format!("{}/{}", base.name, shards::POSITIONS_PATH));
+            return Err(Error::damaged(&path, "missing or damaged"));
+        }
+        // A backup stands for its second if an archive lacks the rest of that. Then no shard may go further.
+        let is_replayed = base.shards.is_empty() || time.0 == i64::MAX || time.0 <= self.reach_ms(base);
+        for (shard, head) in base.shards.iter().filter(|_| is_replayed) {
+            self.recover_shard(base, (*shard, *head), time, &mut destination, &mut restored)?;
+        }
+        if let (Some(chain), Some(head), true) = (self.chain_of(base), base.head, is_replayed) {
+            let is_member = manifest.features.has(Features::CLUSTER);
+            let mut replay = Replay { storage: self.storage, chain, is_member, found: Found::default() };
+            replay.append_to(head, time, &mut destination, Path::new(""))?;
+            replay.add_blobs(&mut destination, &mut restored)?;
+            let features = Features::from_bits(replay.found.features);
+            manifest.features = manifest.features.with(features);
+            if is_member {
+                enable(features, &mut destination)?;
+            }
+        }
+        let mut streams: Vec<u128> = self.chains.iter().map(|chain| chain.stream).collect();
+        streams.retain(|stream| base.head.is_some_and(|head| head.stream != *stream));
+        if !streams.is_empty() {
+            let (root, name) = (self.storage.root().display(), &base.name);
+            restored
+                .notices
+                .push(format!("{root} has the histories of several servers; this is that of the backup {name}"));
+        }
+        finish(destination, manifest, self.storage.root(), EXPECTED, restored)
+    }
+
+    /// Continues a shard other than 0 up to `time`.
+    fn recover_shard(
+        &self,
+        base: &Backup,
+        (shard, head): (u32, Head),
+        time: TimeMs,
+        destination: &mut Destination,
+        restored: &mut Restored,
+    ) -> Result<(), Error> {
+        let Some(chain) = self.chain_of_shard(base, shard) else {
+            let dir = self.storage.locate(&base.name);
+            restored.gaps.push(format!(
+                "no archive continues shard {shard} of {}, so its later writes are missing",
+                dir.display()
+            ));
+            return Ok(());
+        };
+        if time.0 == i64::MAX {
+            chain.damage.clone().map_or(Ok(()), |damage| Err(Error::Damaged(damage)))?;
+            let end = Until::Millisecond(chain.tip.until_ms);
+            restored.notices.push(format!("the archive of shard {shard} has all writes up to {end}"));
+        }
+        let relative = dir_of(Path::new(""), shard);
+        let mut replay = Replay { storage: self.storage, chain, is_member: true, found: Found::default() };
+        replay.append_to(head, time, destination, &relative)?;
+        let dir = destination.dir.join(relative);
+        let mut manifest = read_manifest(&dir)?;
+        manifest.features = manifest.features.with(Features::from_bits(replay.found.features));
+        write_atomically(&dir, MANIFEST_PATH, &manifest.encode())
+    }
+
+    /// The error for a time that cannot be recovered. `other_ranges` can be recovered without a log archive.
+    pub fn refusal(&self, until: Until, other_ranges: Vec<(i64, i64)>) -> Error {
+        let ranges = describe_ranges([self.ranges(), other_ranges].concat());
+        Error::Refused(format!("{} cannot recover {until}; {ranges}", self.storage.root().display()))
+    }
+}
+
+/// Restores the backup `name` in a bucket, without later writes. An empty name is the bucket's prefix itself.
+pub fn restore_alone(storage: &Storage, name: &str, data_dir: &Path) -> Result<Restored, Error> {
+    let source = if name.is_empty() { storage.root().to_owned() } else { storage.locate(name) };
+    let mut restored = Restored { state: format!("as {} was", source.display()), ..Restored::default() };
+    let (destination, manifest) = fetch_backup(storage, name, data_dir, &mut restored)?;
+    finish(destination, manifest, &source, EXPECTED, restored)
+}
+
+/// Copies all files of a backup but its manifest, which it returns.
+fn fetch_backup(
+    storage: &Storage,
+    name: &str,
+    data_dir: &Path,
+    restored: &mut Restored,
+) -> Result<(Destination, Manifest), Error> {
+    if let Storage::Dir(dir) = storage {
+        return Ok((copy_backup(&dir.join(name), data_dir, restored)?.0, read_manifest(&dir.join(name))?));
+    }
+    let in_backup = |path: &str| if name.is_empty() { path.to_owned() } else { format!("{name}/{path}") };
+    let list = FileList::decode(&storage.read(&in_backup(LIST_PATH))?, &storage.locate(&in_backup(LIST_PATH)))?;
+    let manifest =
+        decode_manifest(&storage.read(&in_backup(MANIFEST_PATH))?, &storage.locate(&in_backup(MANIFEST_PATH)))?;
+    let mut destination = Destination::create(data_dir)?;
+    // The journal goes first: it keeps a server from taking an interrupted restore for a new directory.
+    for (path, checksum) in
+        list.files.iter().rev().filter(|(path, _)| *path != MANIFEST_PATH && !NOTES.contains(&path.as_str()))
+    {
+        let (from, to) = (in_backup(path), destination.add_file(path)?);
+        storage.download(&from, &to)?;
+        if Checksum::of_file(&to, None)? != *checksum {
+            return Err(Error::damaged(&storage.locate(&from), "checksum mismatch"));
+        }
+    }
+    Ok((destination, manifest))
+}
+
+/// Enables the negotiated ones among `features` in a member's directory: the archive has no entries that do so.
+fn enable(features: Features, destination: &mut Destination) -> Result<(), Error> {
+    let bits = features.bits() & Features::NEGOTIATED.bits();
+    if bits == 0 {
+        return Ok(());
+    }
+    let before = fs::read(destination.add_file(FEATURES_PATH)?).ok().and_then(|bytes| decode_features(&bytes).ok());
+    write_atomically(&destination.dir, FEATURES_PATH, &encode_features(bits | before.unwrap_or(0)))
+}
+
+/// What the replayed batches need.
+#[derive(Default)]
+struct Found {
+    named: Named,
+    /// The start of the chunk that named each blob file.
+    chunks: BTreeMap<BlobFileId, u64>,
+    features: u16,
+}
+
+/// Continues a copy of a backup with the batches of a chain.
+struct Replay<'r> {
+    storage: &'r Storage,
+    chain: &'r Chain,
+    is_member: bool,
+    found: Found,
+}
+
+impl Replay<'_> {
+    /// As [`Replay::append`], to the directory `relative` of a restore.
+    fn append_to(
+        &mut self,
+        base: Head,
+        time: TimeMs,
+        destination: &mut Destination,
+        relative: &Path,
+    ) -> Result<(), Error> {
+        let appended = self.append(base, time, &destination.dir.join(relative));
+        destination.add_segments(relative).and(appended)
+    }
+
+    /// Appends the batches after `base`, up to the first one that is later than `time`.
+    fn append(&mut self, base: Head, time: TimeMs, dir: &Path) -> Result<(), Error> {
+        let (chain, after) = (self.chain, base.end.position);
+        if chain.tip.end.position <= after {
+            return Ok(());
+        }
+        let log_end = self.is_member.then_some(LogEnd { index: after, term: base.end.check });
+        let mut out = Appender::open(dir, log_end)?;
+        let mut start = chain.starts.iter().copied().rfind(|start| *start <= after).unwrap_or(after);
+        // A chunk is read only if it can have a batch up to `time`, so later damage does not matter.
+        'chunks: while start < chain.tip.end.position {
+            let chunk = chain.chunk(self.storage, start)?;
+            self.found.features |= chunk.head.features().bits();
+            for batch in chunk.batches().filter(|batch| after < batch.position) {
+                if time < batch.head.time {
+                    break 'chunks;
+                }
+                shards::ensure_no_split(&batch)?;
+                out.push(batch.head, batch.body).map_err(OpenError::from)?;
+                let mut named = Named::default();
+                named.note(&batch.head, batch.body);
+                self.found.chunks.extend(named.kept.iter().map(|id| (*id, start)));
+                self.found.named.kept.extend(named.kept);
+                self.found.named.dropped.extend(named.dropped);
+            }
+            if time.0 <= chunk.head.until_ms && after <= chunk.head.end.position {
+                break;
+            }
+            start = chunk.head.end.position;
+        }
+        Ok(out.close().map_err(OpenError::from)?)
+    }
+
+    fn add_blobs(&self, destination: &mut Destination, restored: &mut Restored) -> Result<(), Error> {
+        for id in self.found.named.missing_in(&destination.dir) {
+            let [home, ..] = blobs::places(id);
+            let (from, to) =
+                (format!("{}/{id}", self.chain.blobs_dir(self.found.chunks[&id])), destination.add_file(home)?);
+            self.storage.download(&from, &to)?;
+            if 0 < fs::metadata(&to).at(&to)?.len() {
+                blob_archive::verify(id, &to, &self.storage.locate(&from))?;
+                continue;
+            }
+            fs::remove_file(&to).at(&to)?;
+            // For a single node, the final check names the blob.
+            if self.is_member {
+                restored.lost_blobs.push(format!("the blob file {id} was lost before it could be archived"));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,107 @@
+//! The log archives of the shards other than 0.
+//!
+//! ```text
+//! TARGET/BACKUP/shards/POSITIONS           (shard:varint bytes:varint chunk)*: where each shard ends in this backup
+//! TARGET/log/shards/NNNN/STREAM.TIME/      a chain of one shard
+//! TARGET/log/shards/NNNN/NEEDS_BACKUP      its leader has no backup to start a chain from
+//! ```
+//! A shard never writes a backup of its own. The leader of shard 0 writes one of all shards if any needs it.
+//!
+//! Invariant: a recovery does not cross a split, because the log of the new shard has no base before it.
+
+use super::chunk::{Batch, Chunk, Head, Mark};
+use super::{Backup, Chain, LOG_DIR};
+use crate::backup::error::{At, Error};
+use crate::backup::read_manifest;
+use crate::backup::storage::Storage;
+use crate::backup::time::Until;
+use crate::data_dir;
+use crate::layout::SHARDS_DIR;
+use base::codec::{put_bytes, put_varint};
+use base::{Reader, Truncated};
+use replication::{LogEnd, MEMBERS_PATH, Members};
+use sharding::activates;
+use std::collections::BTreeMap;
+use std::path::Path;
+
+/// The file in a backup that says where its shards end.
+pub const POSITIONS_PATH: &str = "shards/POSITIONS";
+
+/// The directory with the chains of a shard.
+pub(super) fn log_dir(shard: u32) -> String {
+    if shard == 0 { LOG_DIR.to_owned() } else { format!("{LOG_DIR}/{SHARDS_DIR}/{shard:04}") }
+}
+
+/// The file with which a shard asks for a backup.
+pub fn request_path(shard: u32) -> String {
+    format!("{}/NEEDS_BACKUP", log_dir(shard))
+}
+
+/// The shards other than 0 that have chains.
+pub(super) fn archived(storage: &Storage) -> Result<Vec<u32>, Error> {
+    Ok(storage.list(&format!("{LOG_DIR}/{SHARDS_DIR}"))?.iter().filter_map(|name| name.parse().ok()).collect())
+}
+
+/// Appends the position of the replica in `dir`, whose log is committed and was pinned before `copied_ms`.
+pub fn put_position(out: &mut Vec<u8>, shard: u32, dir: &Path, copied_ms: i64) -> Result<(), Error> {
+    let path = dir.join(MEMBERS_PATH);
+    let members = Members::decode(&std::fs::read(&path).at(&path)?).map_err(|what| Error::damaged(&path, what))?;
+    let LogEnd { index, term } =
+        node::blob_files::log_end(&data_dir::existing(dir)?, read_manifest(dir)?.partition_count)?;
+    let (stream, end) = (u128::from_be_bytes(members.cluster.0), Mark { position: index, check: term });
+    put_varint(out, shard.into());
+    put_bytes(out, &Head { stream, end, until_ms: copied_ms, ..Head::default() }.encode_end());
+    Ok(())
+}
+
+/// The positions of the shards in the backup `name`. Empty if the file is missing or damaged, which a restore notices.
+pub(super) fn read_positions(storage: &Storage, name: &str) -> Result<BTreeMap<u32, Head>, Error> {
+    let path = format!("{name}/{POSITIONS_PATH}");
+    let bytes = match storage.read(&path) {
+        Err(Error::Damaged(_)) => Vec::new(),
+        read => read?,
+    };
+    let read = |reader: &mut Reader<'_>| -> Result<BTreeMap<u32, Head>, Truncated> {
+        let mut heads = BTreeMap::new();
+        while !reader.is_empty() {
+            let shard = reader.varint()? as u32;
+            heads.insert(shard, Chunk::decode(reader.bytes()?, Path::new(&path)).map_err(|_| Truncated)?.head);
+        }
+        Ok(heads)
+    };
+    Ok(read(&mut Reader::new(&bytes)).unwrap_or_default())
+}
+
+impl Backup {
+    /// The part of this backup that the chains of one shard continue.
+    pub(super) fn of_shard(&self, shard: u32) -> Option<Backup> {
+        let head = Some(*self.shards.get(&shard)?);
+        Some(Backup { name: self.name.clone(), taken: self.taken, head, shards: BTreeMap::new() })
+    }
+}
+
+/// The earliest time up to which the newest chains of these shards go. `None` if one has none.
+pub fn reach_ms(storage: &Storage, shards: &[u32]) -> Result<Option<i64>, Error> {
+    let mut reach_ms = i64::MAX;
+    for shard in shards {
+        let Some(chain) = Chain::list(storage, *shard)?.pop() else { return Ok(None) };
+        reach_ms = reach_ms.min(chain.load(storage)?.tip.until_ms);
+    }
+    Ok(Some(reach_ms))
+}
+
+/// Refuses a batch that completes a split, in the parent or in the catalog.
+pub(super) fn ensure_no_split(batch: &Batch<'_>) -> Result<(), Error> {
+    let mut is_split = false;
+    node::stored_share::each_catalog_row(&batch.head, batch.body, |name, value| {
+        is_split |= name == keyspace::share::SHARE_ROW || activates(name, value);
+    });
+    if !is_split {
+        return Ok(());
+    }
+    let [at, before] = [0, 1].map(|earlier_ms| Until::Millisecond(batch.head.time.0 - earlier_ms));
+    Err(Error::Refused(format!(
+        "a shard was split at {at}, and recovery cannot cross a split. Use `--until {before}`, or a time after the next \
+         backup, which the cluster writes after each split"
+    )))
+}

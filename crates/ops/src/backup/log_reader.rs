@@ -1,0 +1,215 @@
+//! Reads the committed batches of a running node from its journal.
+//!
+//! A member's index of the log forgets old entries, and all before the last checkpoint at a restart. So this reads the records
+//! that state the entries, in the segments that the node keeps for the archive.
+//!
+//! Invariant: an entry is returned only if it is committed, and follows the previous one by index and term.
+
+use cluster::member::view::await_applied;
+use datadir::backup::blob_archive::Named;
+use datadir::backup::checksum::Checksum;
+use datadir::backup::error::{At, Error};
+use datadir::backup::log::chunk::{Chunk, Head, Mark};
+use datadir::backup::log::stream_of;
+use env::{Disk, RealDisk};
+use journal::{HEADER_BYTES, Journal, Position, Record, SegmentId, record_bytes, segment_path};
+use node::manifest::Features;
+use node::{Node, blob_files};
+use replication::{Entry, EntryRecord, LogEnd};
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::Arc;
+
+/// A chunk of a cluster ends after so many bytes or blob files. That of a single node has at most one segment.
+const CHUNK_BYTES_MAX: usize = 32 << 20;
+const CHUNK_FILES_MAX: usize = 1_000;
+/// The mark of a single node has the checksum of so many bytes.
+const CHECKED_BYTES_MAX: u32 = 4 << 10;
+
+fn first_in(segment: SegmentId) -> Position {
+    Position { segment, offset: HEADER_BYTES }
+}
+
+fn gap() -> Error {
+    Error::Damaged("the journal no longer has the writes that follow the archive".to_owned())
+}
+
+/// The error for a journal that does not have the archived writes.
+pub fn other_history() -> Error {
+    Error::Damaged("the journal has another history than the archive".to_owned())
+}
+
+fn journal_error(error: journal::Error) -> Error {
+    match error {
+        journal::Error::SegmentUnknown { .. } => gap(),
+        error => Error::Open(error.into()),
+    }
+}
+
+fn scan(journal: &Journal, range: Range<Position>, mut visit: impl FnMut(Position, &Record<'_>)) -> Result<(), Error> {
+    let scanned = journal.scan_range(range, &mut |at, record| {
+        visit(at, record);
+        Ok(())
+    });
+    scanned.map_err(journal_error)
+}
+
+/// The mark of a position in the journal of the single node in `dir`.
+fn mark_at(dir: &Path, at: Position) -> Result<Mark, Error> {
+    let (path, start) = (dir.join(segment_path(at.segment)), at.offset.saturating_sub(CHECKED_BYTES_MAX));
+    let mut bytes = vec![0; (at.offset - start) as usize];
+    match File::open(&path).and_then(|file| file.read_exact_at(&mut bytes, u64::from(start))) {
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof) => Err(gap()),
+        read => read.at(&path).map(|()| Mark { position: at.to_raw(), check: Checksum::of(&bytes).crc }),
+    }
+}
+
+/// The features that the node's batches may use.
+pub fn features_of(node: &Node, data_dir: &Path) -> Result<u16, Error> {
+    // A member may have accepted features that its cluster has not enabled.
+    let used = datadir::backup::read_manifest(data_dir)?.features.without(Features::NEGOTIATED);
+    Ok(used.with(node.features.all()).bits())
+}
+
+/// The position file for the backup in `draft`, whose journal was copied before `copied_ms` and ends at `end`.
+///
+/// On a member, the position is the last entry in the backup. It is left unknown if that entry is not committed soon.
+pub fn position_of_backup(node: &Node, draft: &Path, end: Position, copied_ms: i64) -> Result<Vec<u8>, Error> {
+    let end = match &node.cluster {
+        None => mark_at(draft, end)?,
+        Some(cluster) => {
+            let disk: Arc<dyn Disk> = Arc::new(RealDisk::open(draft).at(draft)?);
+            let LogEnd { index, term } = blob_files::log_end(&disk, node.manifest.partition_count)?;
+            // After an election, another entry may have taken its place. For a storage member, the leader has checked that.
+            let is_committed = !node.has_keys() || await_applied(cluster, index).is_some_and(|last| last.term == term);
+            if is_committed { Mark { position: index, check: term } } else { Mark::default() }
+        }
+    };
+    Ok(Head { stream: stream_of(node), end, until_ms: copied_ms, ..Head::default() }.encode_end())
+}
+
+/// Adds the batches of a single node to `chunk`, up to `durable` or the end of a segment.
+pub fn read_journal(
+    node: &Node,
+    data_dir: &Path,
+    durable: Position,
+    chunk: &mut Chunk,
+    named: &mut Named,
+) -> Result<(), Error> {
+    let start = Position::from_raw(chunk.head.end.position);
+    if mark_at(data_dir, start)? != chunk.head.end || durable < start {
+        return Err(other_history());
+    }
+    let end = durable.min(first_in(start.segment.next()));
+    scan(&node.journal, start..end, |at, record| {
+        if record.head.kind.has_effects() {
+            chunk.push(at.to_raw() + u64::from(record_bytes(record.body.len() as u32)), record);
+            named.note_record(record);
+        }
+    })?;
+    chunk.head.end = mark_at(data_dir, end)?;
+    Ok(())
+}
+
+/// Reads the committed entries of a member, in order.
+#[derive(Clone, Debug)]
+pub struct EntryReader {
+    /// The last entry that was read.
+    pub last: Mark,
+    /// The following entries need no segment before this one. `None` until an entry was read.
+    pub needed: Option<SegmentId>,
+    /// The journal was scanned up to here.
+    scanned: Position,
+    /// The entries after `last` that the scan has found. The last ones may still be superseded.
+    pending: VecDeque<EntryRecord>,
+    /// The greatest index that a scanned record states as committed.
+    commit: u64,
+}
+
+impl EntryReader {
+    /// A reader for the entries after `last`.
+    ///
+    /// # Cost
+    /// Reads the journal backwards until it finds that entry.
+    pub fn after(journal: &Journal, last: Mark) -> Result<EntryReader, Error> {
+        let (end, segments) = (journal.written(), journal.segments());
+        let mut segment = end.segment;
+        loop {
+            // The record of the next entry comes after all records with a lower index.
+            let mut is_found = false;
+            scan(journal, first_in(segment)..end.min(first_in(segment.next())), |_, record| {
+                is_found |= EntryRecord::of(record).is_some_and(|stated| stated.entry.index <= last.position + 1);
+            })?;
+            match segments.iter().find(|earlier| earlier.id.next() == segment) {
+                Some(earlier) if !is_found => segment = earlier.id,
+                _ => break,
+            }
+        }
+        Ok(EntryReader { last, needed: None, scanned: first_in(segment), pending: VecDeque::new(), commit: 0 })
+    }
+
+    /// The next committed entry. The member has applied the entries up to `applied`.
+    fn next(&mut self, journal: &Journal, applied: u64) -> Result<Option<Entry>, Error> {
+        let index = self.last.position + 1;
+        if self.commit < index {
+            let end = journal.tail();
+            while self.commit < index && self.scanned < end {
+                self.scan_to(journal, end.min(first_in(self.scanned.segment.next())))?;
+            }
+            if self.commit < index {
+                // The scan has seen every record that the member wrote before it applied these entries.
+                self.commit = self.commit.max(applied);
+            }
+        }
+        if self.commit < index {
+            return Ok(None);
+        }
+        let stated = self.pending.pop_front().filter(|stated| stated.entry.index == index).ok_or_else(gap)?;
+        if stated.previous_term != self.last.check {
+            return Err(other_history());
+        }
+        self.last = Mark { position: index, check: stated.entry.term };
+        self.needed = Some(stated.entry.end.segment);
+        Ok(Some(stated.entry))
+    }
+
+    fn scan_to(&mut self, journal: &Journal, end: Position) -> Result<(), Error> {
+        scan(journal, self.scanned..end, |_, record| {
+            let Some(stated) = EntryRecord::of(record) else { return };
+            self.pending.truncate(self.pending.partition_point(|earlier| earlier.entry.index < stated.entry.index));
+            self.pending.extend(Some(stated).filter(|_| self.last.position < stated.entry.index));
+            self.commit = self.commit.max(stated.commit);
+        })?;
+        self.scanned = end;
+        Ok(())
+    }
+
+    /// Skips the entries up to `mark`, as far as they are committed here. Returns whether it has reached `mark`.
+    pub fn skip_to(&mut self, journal: &Journal, applied: u64, mark: Mark) -> Result<bool, Error> {
+        while self.last.position < mark.position {
+            if self.next(journal, applied)?.is_none() {
+                return Ok(false);
+            }
+        }
+        if self.last == mark { Ok(true) } else { Err(other_history()) }
+    }
+
+    /// Adds entries to `chunk` until it is full, or has those up to `applied`.
+    pub fn read(&mut self, journal: &Journal, applied: u64, chunk: &mut Chunk, named: &mut Named) -> Result<(), Error> {
+        while self.last.position < applied && chunk.bytes() < CHUNK_BYTES_MAX && named.kept.len() < CHUNK_FILES_MAX {
+            let Some(entry) = self.next(journal, applied)? else { break };
+            let read = entry.each_record(journal, Position::ZERO, &mut |_, record| {
+                chunk.push(entry.index, record);
+                named.note_record(record);
+                Ok(())
+            });
+            read.map_err(journal_error)?;
+            chunk.head.end = self.last;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,336 @@
+//! Writes the log archive while the server runs.
+//!
+//! ```text
+//! find the tip ─► note the time ─► confirm the leadership ─► blob files ─► chunk ─► tip ─► let the node remove files
+//! ```
+//! The leader archives. The other members only read the tip, and keep everything after it: any of them may lead next. A
+//! follower archives when it stops, and when the tip has not moved for several rounds.
+//!
+//! Invariant: the node removes no segment and no blob file that the archive does not have.
+
+use super::archived_blobs::{Retained, store_all};
+use super::jobs::{Archiving, archive_interval};
+use super::log_reader::{EntryReader, features_of, other_history, read_journal};
+use super::own_backups;
+use super::sharing::{self, Watch};
+use super::write::{BUSY, Written, write_to};
+use cluster::member::view::await_applied;
+use datadir::backup::blob_archive::Named;
+use datadir::backup::error::{At, Error};
+use datadir::backup::log::chunk::{Chunk, Head};
+use datadir::backup::log::{Backup, Chain, POSITION_PATH, read_chunk, shards, stream_of};
+use datadir::backup::storage::Storage;
+use datadir::backup::time::end_of;
+use datadir::layout::dir_of;
+use journal::Position;
+use service::Server;
+use std::path::PathBuf;
+use std::time::Instant;
+use tokio::runtime::Handle;
+
+/// A follower archives if the tip has not moved for so many intervals.
+const STALLED_INTERVALS: u32 = 3;
+
+/// How far a round goes.
+#[derive(Clone, Copy)]
+struct Horizon {
+    /// Everything up to this position is committed.
+    position: u64,
+    /// All writes that were acknowledged up to this time are before it. Only a single node or a leader knows that.
+    until_ms: Option<i64>,
+}
+
+/// The writer of a log archive.
+pub struct LogArchive<'s> {
+    server: &'s Server,
+    storage: Storage,
+    runtime: Handle,
+    /// On a member: reads the entries after the tip.
+    reader: Option<EntryReader>,
+    retained: Retained,
+    /// The time of the tip, and since when it has been that.
+    seen: Option<(i64, Instant)>,
+    /// On a follower whose last round could use the storage.
+    watch: Option<Watch>,
+}
+
+impl Archiving for LogArchive<'_> {
+    fn round(&mut self, is_last: bool) -> Result<Option<i64>, Error> {
+        let server = self.server;
+        if server.shard() != 0 {
+            return self.round_of_shard(is_last);
+        }
+        let watch = self.watch.take();
+        let newest = Chain::list(&self.storage, 0)?.into_iter().rfind(|chain| chain.stream == stream_of(&server.node));
+        let mut chain = newest.map(|chain| chain.load(&self.storage)).transpose()?;
+        let found = chain.as_ref().map(|chain| chain.tip);
+        // After the tip was read, so that a leader has everything up to the tip.
+        let horizon = self.horizon(is_last)?;
+        let reached = self.round_of_main(&mut chain, horizon, is_last)?;
+        let leads = horizon.until_ms.is_some();
+        let marked = sharing::update_markers(server, &self.storage, leads);
+        // The last round has archived all that it can.
+        if is_last {
+            return Ok(reached);
+        }
+        marked?;
+        if let Some(cluster) = server.node.cluster.as_ref().filter(|_| !leads) {
+            let leader = cluster.leader().filter(|leader| *leader != cluster.me());
+            let watch = self.watch.insert(Watch::after(watch, leader, found, chain.map(|chain| chain.tip)));
+            watch.ensure_leader_writes(&self.storage, archive_interval(&server.settings) * STALLED_INTERVALS)?;
+        }
+        Ok(reached)
+    }
+
+    fn is_waiting(&self) -> bool {
+        self.watch.as_ref().is_some_and(Watch::is_waiting)
+    }
+}
+
+impl<'s> LogArchive<'s> {
+    /// A writer that has done nothing yet. `runtime` is that of the server.
+    pub fn new(server: &'s Server, storage: Storage, runtime: Handle) -> LogArchive<'s> {
+        LogArchive { server, storage, runtime, reader: None, retained: Retained::default(), seen: None, watch: None }
+    }
+
+    /// The directory of the node or the replica.
+    fn dir(&self) -> PathBuf {
+        match (self.server.shard(), self.server.settings.data_dir()) {
+            (0, data_dir) => data_dir,
+            (shard, data_dir) => dir_of(&data_dir, shard),
+        }
+    }
+
+    /// A round of shard 0. Returns the last second that all shards have archived.
+    fn round_of_main(
+        &mut self,
+        chain: &mut Option<Chain>,
+        horizon: Horizon,
+        is_last: bool,
+    ) -> Result<Option<i64>, Error> {
+        let server = self.server;
+        if horizon.until_ms.is_some() {
+            *chain = Some(self.lead(chain.take(), horizon, is_last)?);
+        } else if let Some(chain) = chain {
+            match self.follow(chain, horizon, is_last) {
+                // The leader continues the archive, or starts a new one.
+                Err(Error::Damaged(_)) => self.reader = None,
+                followed => followed?,
+            }
+        } else if self.seen.is_some() || server.node.cluster.as_ref().is_some_and(|cluster| cluster.leader().is_none())
+        {
+            // The archive may be back later, as after a file system was mounted again.
+            return Ok(None);
+        } else {
+            // An archive that begins now needs nothing earlier.
+            server.node.keep_segments_from(server.node.journal.durable().segment);
+        }
+        let until_ms = chain.as_ref().map(|chain| chain.tip.until_ms);
+        self.retained.release(&server.node, until_ms.unwrap_or(server.now().0)).at(&server.settings.data_dir())?;
+        // A time can be recovered only if every shard has archived it.
+        let numbers: Vec<u32> = server.shards().map().active().skip(1).map(|(number, _)| number).collect();
+        let reach_ms = until_ms.zip(shards::reach_ms(&self.storage, &numbers)?).map(|(own, others)| own.min(others));
+        Ok(reach_ms.map(|until_ms| (until_ms + 1).div_euclid(1000) - 1))
+    }
+
+    /// A round of a shard other than 0. Until it has a chain, its replicas keep their whole journal.
+    fn round_of_shard(&mut self, is_last: bool) -> Result<Option<i64>, Error> {
+        let (node, shard) = (&self.server.node, self.server.shard());
+        if node.is_being_filled() || node.cluster.as_ref().is_none_or(|cluster| cluster.view().is_none()) {
+            return Ok(None);
+        }
+        let newest = Chain::list(&self.storage, shard)?.into_iter().rfind(|chain| chain.stream == stream_of(node));
+        let mut chain = newest.map(|chain| chain.load(&self.storage)).transpose()?;
+        let horizon = self.horizon(is_last)?;
+        let continued = match &mut chain {
+            None => Err(other_history()),
+            Some(chain) if horizon.until_ms.is_none() => self.follow(chain, horizon, is_last),
+            Some(chain) if chain.tip.end.position <= horizon.position => self.append(chain, horizon),
+            Some(_) => Err(other_history()),
+        };
+        if let Err(Error::Damaged(_)) = continued {
+            self.reader = None;
+            if horizon.until_ms.is_some() {
+                self.begin_chain(chain.map(|chain| chain.begun), horizon)?;
+            }
+            return Ok(None);
+        }
+        continued.map(|()| None)
+    }
+
+    /// Starts a chain of a shard from the oldest backup after `begun` that its journal continues, or else asks for a backup.
+    fn begin_chain(&mut self, begun: Option<i64>, horizon: Horizon) -> Result<(), Error> {
+        let (node, shard) = (&self.server.node, self.server.shard());
+        let backups = Backup::all(&self.storage)?;
+        for backup in backups.iter().filter(|backup| begun < Some(backup.taken)) {
+            let Some(base) = backup.shards.get(&shard).filter(|head| head.stream == stream_of(node)) else { continue };
+            if horizon.position < base.end.position {
+                // It was written during this round.
+                return Ok(());
+            }
+            let probe = EntryReader::after(&node.journal, base.end).and_then(|mut reader| {
+                reader.read(&node.journal, base.end.position + 1, &mut Chunk::after(*base), &mut Named::default())
+            });
+            match probe {
+                Err(Error::Damaged(_)) if base.end.position < horizon.position => continue,
+                Ok(()) | Err(Error::Damaged(_)) => {}
+                Err(error) => return Err(error),
+            }
+            if begun.is_some() {
+                tracing::warn!(
+                    "the archive cannot be continued, so point-in-time recovery has a gap; starting a new archive"
+                );
+            }
+            let mut chain = Chain::new(shard, base.stream, backup.taken);
+            chain.tip = Head { until_ms: backup.taken * 1000 - 1, ..*base };
+            self.storage.replace(&chain.tip_path(), chain.tip.encode_end())?;
+            self.storage.remove(&shards::request_path(shard))?;
+            return self.append(&mut chain, horizon);
+        }
+        // The leader of shard 0 notices a new shard by itself.
+        if backups.last().is_some_and(|backup| backup.shards.contains_key(&shard)) {
+            self.storage.replace(&shards::request_path(shard), Vec::new())?;
+        }
+        Ok(())
+    }
+
+    fn horizon(&self, is_last: bool) -> Result<Horizon, Error> {
+        let (node, now_ms) = (&self.server.node, self.server.now().0);
+        let Some(cluster) = &node.cluster else {
+            let position = datadir::backup::sync_journal(node)?.to_raw();
+            let until_ms = if is_last { end_of(now_ms.div_euclid(1000)) } else { now_ms - 1 };
+            return Ok(Horizon { position, until_ms: Some(until_ms) });
+        };
+        let leads = cluster.serves() && self.runtime.block_on(cluster.confirm_leadership()).is_ok();
+        let Some(view) = cluster.view() else { return Ok(Horizon { position: 0, until_ms: None }) };
+        if await_applied(cluster, view.last.index).is_none() {
+            return Ok(Horizon { position: view.applied, until_ms: None });
+        }
+        Ok(Horizon { position: view.last.index, until_ms: leads.then_some(now_ms - 1) })
+    }
+
+    /// Continues the chain, or starts a new one. Makes sure that it has a backup to start from.
+    fn lead(&mut self, chain: Option<Chain>, horizon: Horizon, is_last: bool) -> Result<Chain, Error> {
+        if let Some(mut chain) = chain {
+            let has_tip = chain.tip.end.position <= horizon.position;
+            match if has_tip { self.append(&mut chain, horizon) } else { Err(other_history()) } {
+                Err(Error::Damaged(problem)) => tracing::warn!(
+                    %problem,
+                    "the archive cannot be continued, so point-in-time recovery has a gap; starting a new archive"
+                ),
+                // A backup needs the leaders of all shards, which a stopping node no longer reaches.
+                appended if is_last && self.server.shards().is_sharded() => return appended.map(|()| chain),
+                appended => return appended.and_then(|()| self.ensure_base(&chain)).map(|()| chain),
+            }
+        }
+        self.reader = None;
+        let (written, base) = self.write_base()?;
+        let mut chain = Chain::new(0, base.stream, written.second);
+        chain.tip = Head { until_ms: written.second * 1000 - 1, ..base };
+        self.storage.replace(&chain.tip_path(), chain.tip.encode_end())?;
+        self.append(&mut chain, self.horizon(is_last)?)?;
+        Ok(chain)
+    }
+
+    fn ensure_base(&self, chain: &Chain) -> Result<(), Error> {
+        let backups = Backup::all(&self.storage)?;
+        let Some(newest) = backups.iter().rfind(|backup| chain.position_of(backup).is_some()) else {
+            tracing::warn!("point-in-time recovery has no backup to start from; writing one");
+            return self.write_base().map(drop);
+        };
+        let mut requests = Vec::new();
+        for path in self.server.shards().stable_numbers().into_iter().flatten().map(shards::request_path) {
+            if self.storage.exists(&path)? {
+                requests.push(path);
+            }
+        }
+        // A copy of the cluster continues the same chain, and only its backups tell a restore of that.
+        if !requests.is_empty()
+            || newest.lacks_shards(self.server.shards().stable_numbers())
+            || own_backups::is_unknown_copy(self.server)
+        {
+            match self.write_base() {
+                // The next round sees whether that backup is enough.
+                Err(Error::Refused(why)) if why.starts_with(BUSY) => return Ok(()),
+                written => drop(written?),
+            }
+        }
+        requests.iter().try_for_each(|path| self.storage.remove(path))
+    }
+
+    fn write_base(&self) -> Result<(Written, Head), Error> {
+        let written = write_to(self.server, &self.storage)?;
+        let path = format!("{}/{POSITION_PATH}", datadir::backup::time::name_of(written.second));
+        let head = read_chunk(&self.storage, &path)?.head;
+        if head.end.position == 0 {
+            return Err(Error::Refused("the leader has changed during the first backup".to_owned()));
+        }
+        tracing::info!(backup = %written.dir.display(), "wrote a backup to start the archive from");
+        Ok((written, head))
+    }
+
+    fn follow(&mut self, chain: &mut Chain, horizon: Horizon, is_last: bool) -> Result<(), Error> {
+        let unmoved = self.seen.filter(|(until_ms, _)| *until_ms == chain.tip.until_ms);
+        let (_, since) = *self.seen.insert(unmoved.unwrap_or((chain.tip.until_ms, Instant::now())));
+        let patience = archive_interval(&self.server.settings) * STALLED_INTERVALS;
+        if is_last || patience < since.elapsed() {
+            self.append(chain, horizon)
+        } else {
+            self.advance(chain, horizon).map(drop)
+        }
+    }
+
+    /// Moves on to the tip, and lets the node remove the segments before it. Returns false if this member is behind the tip.
+    fn advance(&mut self, chain: &Chain, horizon: Horizon) -> Result<bool, Error> {
+        let (node, tip) = (&self.server.node, chain.tip.end);
+        chain.damage.clone().map_or(Ok(()), |damage| Err(Error::Damaged(damage)))?;
+        if node.cluster.is_none() {
+            node.keep_segments_from(Position::from_raw(tip.position).segment);
+            return Ok(true);
+        }
+        // A reader that has a gap before the tip may still have everything after it.
+        let moved = self.reader.take().and_then(|mut reader| {
+            reader.skip_to(&node.journal, horizon.position, tip).ok().map(|is_at_tip| (reader, is_at_tip))
+        });
+        let (reader, is_at_tip) = match moved {
+            Some(moved) => moved,
+            None => (EntryReader::after(&node.journal, tip)?, true),
+        };
+        if let Some(segment) = reader.needed {
+            node.keep_segments_from(segment);
+        }
+        self.reader = Some(reader);
+        Ok(is_at_tip)
+    }
+
+    /// Archives the batches between the tip and `horizon`.
+    fn append(&mut self, chain: &mut Chain, horizon: Horizon) -> Result<(), Error> {
+        let (node, data_dir) = (&self.server.node, self.dir());
+        let before = chain.tip;
+        loop {
+            if !self.advance(chain, horizon)? {
+                return Ok(());
+            }
+            let (mut chunk, mut named, mut reader) = (Chunk::after(chain.tip), Named::default(), self.reader.clone());
+            match &mut reader {
+                Some(reader) => reader.read(&node.journal, horizon.position, &mut chunk, &mut named)?,
+                None => read_journal(node, &data_dir, Position::from_raw(horizon.position), &mut chunk, &mut named)?,
+            }
+            let start = chunk.head.start;
+            if chunk.head.end.position == start {
+                break;
+            }
+            chunk.head.features = features_of(node, &data_dir)?;
+            store_all(self.server, &named.kept, &self.storage, &chain.blobs_dir(start))?;
+            if self.storage.create(&chain.chunk_path(start), chunk.encode())? {
+                (chain.tip, self.reader) = (chunk.head, reader);
+            } else {
+                // Another member was faster.
+                chain.tip = chain.chunk(&self.storage, start)?.head;
+            }
+            chain.starts.push(start);
+        }
+        chain.tip.until_ms = chain.tip.until_ms.max(horizon.until_ms.unwrap_or(i64::MIN));
+        if chain.tip == before { Ok(()) } else { self.storage.replace(&chain.tip_path(), chain.tip.encode_end()) }
+    }
+}

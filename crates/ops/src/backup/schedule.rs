@@ -1,0 +1,236 @@
+//! Scheduled backups, and their retention.
+//!
+//! The next backup is due at the first time of the schedule after the newest backup. So there is no state besides the backups:
+//! a run that was missed is made up for, and a new leader neither repeats nor skips one.
+//!
+//! A backup that lacks data is neither the newest nor one of those to keep. It stays until it is older than all that are kept.
+//!
+//! Invariants: backups are removed only after a complete new one was written, and only this server's own (`origin.rs`).
+//! An archive is shortened only after the backups that needed it are gone.
+
+use super::jobs::POLL_INTERVAL;
+use super::own_backups;
+use super::status::{BackupAge, Status};
+use super::write;
+use config::{SettingId, Settings};
+use croner::Cron;
+use croner::parser::{CronParser, Seconds};
+use datadir::backup::DRAFT;
+use datadir::backup::error::{At, Error};
+use datadir::backup::file_list::{LABEL_PATH, LIST_PATH};
+use datadir::backup::log::{self, Backup};
+use datadir::backup::storage::Storage;
+use datadir::backup::time::{end_of, name_of, second_of};
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use service::Server;
+use std::path::PathBuf;
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
+
+/// The longest time until the next attempt after a backup has failed. It doubles with each incomplete backup in a row,
+/// because those use space.
+const RETRY_SECONDS: i64 = 60;
+const DOUBLINGS_MAX: u32 = 20;
+/// The backups are overdue this long after the second missing one was due. A backup takes time, and the schedule may be dense.
+const OVERDUE_SECONDS: i64 = 3600;
+const SECONDS_PER_DAY: i64 = 86_400;
+
+/// When and where backups are written.
+pub struct Schedule {
+    cron: Cron,
+    storage: Storage,
+    /// The journal is archived in the same place. The archiver writes the first backup then.
+    has_archive: bool,
+}
+
+impl Schedule {
+    /// Reads the settings. Returns `None` if there is no schedule.
+    pub fn new(settings: &Settings) -> Result<Option<Schedule>, Error> {
+        let line = settings.text(const { SettingId::of("backup-schedule") });
+        let dir = settings.text(const { SettingId::of("backup-dir") });
+        if line.is_empty() {
+            let refused = Error::Refused("`backup-dir` needs `backup-schedule`".to_owned());
+            return if dir.is_empty() { Ok(None) } else { Err(refused) };
+        }
+        let invalid = |why: String| Error::Refused(format!("`backup-schedule` must be a cron expression: {why}"));
+        let parser = CronParser::builder().seconds(Seconds::Optional).build();
+        let cron = parser.parse(&line).map_err(|error| invalid(error.to_string()))?;
+        let location = if dir.is_empty() { settings.archive() } else { PathBuf::from(dir) };
+        if location.as_os_str().is_empty() {
+            return Err(Error::Refused("`backup-schedule` needs `backup-dir` or `archive`".to_owned()));
+        }
+        write::ensure_outside(&settings.data_dir(), &location)?;
+        let has_archive = location == settings.archive();
+        let schedule = Schedule { cron, storage: Storage::open(&location, settings)?, has_archive };
+        if schedule.next_after(Timestamp::now().as_second()) == i64::MAX {
+            return Err(invalid("this one matches no future time".to_owned()));
+        }
+        Ok(Some(schedule))
+    }
+
+    /// The first second of the schedule after `second`, or `i64::MAX`.
+    fn next_after(&self, second: i64) -> i64 {
+        let Ok(after) = Timestamp::from_second(second) else { return i64::MAX };
+        let next = self.cron.find_next_occurrence(&after.to_zoned_datetime(TimeZone::UTC), false);
+        next.map_or(i64::MAX, |next| next.timestamp().as_second())
+    }
+
+    /// Writes backups until `stop` disconnects. In a cluster, only the leader does.
+    pub fn run(mut self, server: &Server, stop: &Receiver<()>) {
+        self.storage.observe_outages(super::status::observer(&server.process.scheduled_backups));
+        let (status, mut due) = (&server.process.scheduled_backups, i64::MIN);
+        let mut incomplete_count: u32 = 0;
+        let (now, mut shards) = (|| server.now().0.div_euclid(1000), Vec::new());
+        while stop.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            if let Some(split) = server.shards().stable_numbers().filter(|numbers| *numbers != shards) {
+                (shards, due) = (split, i64::MIN);
+            }
+            if server.must_forward() {
+                // The leader reports on the backups.
+                status.lock().error = None;
+                *Status::of(server).backup_age.lock() = None;
+                due = i64::MIN;
+            } else if due <= now() {
+                let done = self.write_if_due(server, now(), &mut incomplete_count);
+                status.lock().note(&done);
+                due = match done {
+                    Ok(newest) => newest.map_or(now() + 1, |newest| self.next_after(newest)),
+                    Err(error) => {
+                        tracing::error!(%error, "the scheduled backup has failed");
+                        let delay = RETRY_SECONDS << incomplete_count.saturating_sub(1).min(DOUBLINGS_MAX);
+                        self.next_after(now()).min(now() + delay)
+                    }
+                };
+            }
+        }
+    }
+
+    /// Publishes the time of the newest complete backup for the health checks.
+    fn note_age(&self, server: &Server, newest: Option<i64>, now: i64) {
+        let mut age = Status::of(server).backup_age.lock();
+        let time = newest.or(age.filter(|age| !age.has_backup).map(|age| age.time)).unwrap_or(now);
+        let overdue_time = self.next_after(self.next_after(time)).saturating_add(OVERDUE_SECONDS);
+        *age = Some(BackupAge { has_backup: newest.is_some(), time, overdue_time });
+    }
+
+    /// Those of `backups` that lack no data.
+    fn complete(&self, backups: &[Backup]) -> Result<Vec<Backup>, Error> {
+        let mut complete = Vec::new();
+        for backup in backups {
+            if !backup.lacks_data(&self.storage)? {
+                complete.push(backup.clone());
+            }
+        }
+        Ok(complete)
+    }
+
+    /// Returns the second of the newest complete backup. `incomplete_count` counts the incomplete backups in a row.
+    fn write_if_due(&self, server: &Server, now: i64, incomplete_count: &mut u32) -> Result<Option<i64>, Error> {
+        let (backups, foreign) = own_backups::split(server, &self.storage)?;
+        let newest = self.complete(&backups)?.pop().map(|backup| backup.taken);
+        self.note_age(server, newest, now);
+        // With an archive, the archiver writes the backup after a split.
+        let is_split = !self.has_archive
+            && backups.last().is_some_and(|backup| backup.lacks_shards(server.shards().stable_numbers()));
+        let is_early = |newest| now < self.next_after(newest);
+        if !is_split && newest.map_or(self.has_archive && backups.is_empty() && foreign.is_empty(), is_early) {
+            *incomplete_count = 0;
+            return Ok(newest);
+        }
+        write::ensure_loaded(server)?;
+        let written = write::write_to(server, &self.storage)?;
+        if written.lacks_data() {
+            *incomplete_count = incomplete_count.saturating_add(1);
+            let (dir, count) = (written.dir.display(), written.missing_count + written.damaged_count);
+            let what =
+                if written.was_loading { "keys of the primary".to_owned() } else { format!("{count} blob files") };
+            return Err(Error::Refused(format!("{dir} lacks {what}, so no older backup was removed")));
+        }
+        *incomplete_count = 0;
+        self.note_age(server, Some(written.second), now);
+        tracing::info!(backup = %written.dir.display(), "wrote a scheduled backup");
+        self.remove_expired(server, server.now().0.div_euclid(1000))?;
+        Ok(Some(written.second))
+    }
+
+    fn remove_expired(&self, server: &Server, now: i64) -> Result<(), Error> {
+        let (storage, settings) = (&self.storage, &server.settings);
+        let _lock = if let Storage::Dir(dir) = storage { Some(write::lock(dir)?) } else { None };
+        let (backups, foreign) = own_backups::split(server, storage)?;
+        let count = settings.number(const { SettingId::of("backup-keep") }) as usize;
+        let days = settings.number(const { SettingId::of("backup-keep-days") });
+        let complete = self.complete(&backups)?;
+        let oldest = complete.get(expired_count(&complete, count, now - days * SECONDS_PER_DAY));
+        // With too few complete backups, an incomplete one may be the base of the recovery window.
+        let oldest = oldest.filter(|oldest| complete.first().is_some_and(|first| first.taken < oldest.taken));
+        let is_expired = |backup: &Backup| oldest.is_some_and(|oldest| backup.taken < oldest.taken);
+        let (expired, kept) = backups.split_at(backups.partition_point(is_expired));
+        for backup in expired {
+            self.remove(&backup.name)?;
+            own_backups::remove(server, backup.taken);
+            tracing::info!(backup = %storage.locate(&backup.name).display(), "removed an expired backup");
+        }
+        if let (Storage::Bucket(_), Some(oldest)) = (storage, kept.first()) {
+            // Interrupted uploads, and backups whose removal was interrupted. A recent upload of another server may still run.
+            for name in storage.list("")? {
+                let second = second_of(&name).filter(|second| *second < oldest.taken && name_of(*second) == name);
+                if let Some(second) =
+                    second.filter(|second| *second < now - SECONDS_PER_DAY || own_backups::has(server, *second))
+                    && !storage.exists(&format!("{name}/{LIST_PATH}"))?
+                    && storage.exists(&format!("{name}/{LABEL_PATH}"))?
+                {
+                    self.remove(&name)?;
+                    own_backups::remove(server, second);
+                }
+            }
+        }
+        let mut remaining = [kept, &foreign].concat();
+        remaining.sort_by_key(|backup| backup.taken);
+        log::remove_unneeded(storage, log::stream_of(&server.node), &remaining)
+    }
+
+    /// Removes a backup. Its first step makes it no backup, so that an interruption leaves no damaged one.
+    fn remove(&self, name: &str) -> Result<(), Error> {
+        let storage = &self.storage;
+        if let Storage::Dir(dir) = storage {
+            let draft = format!("{name}{DRAFT}");
+            std::fs::rename(dir.join(name), dir.join(&draft)).and_then(|()| env::sync_dir(dir)).at(&dir.join(name))?;
+            return storage.remove_all(&draft);
+        }
+        storage.remove(&format!("{name}/{LIST_PATH}"))?;
+        storage.remove_all(name)
+    }
+}
+
+/// How many of the `backups`, oldest first, may go. The last `count` stay, and those that recover the times from `since` on.
+fn expired_count(backups: &[Backup], count: usize, since: i64) -> usize {
+    if count == 0 {
+        return 0;
+    }
+    // Point-in-time recovery cannot start from a backup whose position is not known.
+    let is_base = |backup: &Backup| backup.head.is_none() || backup.position().is_some();
+    let needed = backups.iter().rposition(|backup| is_base(backup) && backup.first_ms() <= end_of(since));
+    backups.len().saturating_sub(count).min(needed.unwrap_or(0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retention_keeps_the_count_and_the_base_of_the_window() {
+        let backups = [10, 20, 30, 40].map(|taken| Backup {
+            name: name_of(taken),
+            taken,
+            head: None,
+            shards: std::collections::BTreeMap::new(),
+        });
+        assert_eq!(expired_count(&backups, 0, 50), 0);
+        assert_eq!(expired_count(&backups, 1, 50), 3);
+        assert_eq!(expired_count(&backups, 3, 50), 1);
+        assert_eq!(expired_count(&backups, 9, 50), 0);
+        assert_eq!(expired_count(&backups, 1, 29), 1);
+        assert_eq!(expired_count(&backups, 1, 30), 2);
+        assert_eq!(expired_count(&backups, 1, 5), 0);
+    }
+}

@@ -1,0 +1,195 @@
+//! The checks of a node's own state: disk, memory, connections, replication from Redis, backups, clock and certificates.
+
+use super::code::Code;
+use super::report::Report;
+use super::text::{counted, duration, size};
+use super::{Monitor, local_servers};
+use crate::backup::status::Status;
+use crate::replicaof::ReplicaOf;
+use config::SettingId;
+use service::Server;
+use std::sync::Arc;
+use std::time::Instant;
+
+/// A larger difference between the system clock and the server time is reported, as in `contrib/alerts.yml`.
+const SKEW_MS_MAX: u64 = 2000;
+/// The used share of `maxmemory` and of `maxclients` above which they are reported.
+const MEMORY_PERCENT_MAX: u128 = 95;
+const CLIENTS_PERCENT_MAX: u128 = 90;
+const SECONDS_PER_DAY: i64 = 86_400;
+
+/// What cannot be read without waiting for the disk.
+#[derive(Clone, Copy, Default)]
+pub(super) struct StorageSample {
+    /// The free bytes and the size of the data directory's file system, if it reports them.
+    space: Option<(u64, u64)>,
+    /// How many blob files this member has yet to fetch, and since when it has lacked some.
+    lacking: Option<(usize, Instant)>,
+}
+
+pub(super) fn sample_storage(server: &Arc<Server>, monitor: &Monitor) {
+    let space = rustix::fs::statvfs(server.settings.data_dir()).ok().filter(|space| 0 < space.f_blocks);
+    let space = space.map(|space| {
+        // As in `df`, blocks that are reserved for others do not count.
+        let usable_count = space.f_blocks.saturating_sub(space.f_bfree).saturating_add(space.f_bavail);
+        (space.f_bavail.saturating_mul(space.f_frsize), usable_count.saturating_mul(space.f_frsize))
+    });
+    let wanted_count = server.node.blobs.store.wanted_count().filter(|count| 0 < *count && server.is_cluster_member());
+    let mut sample = monitor.storage.lock();
+    let since = sample.lacking.map_or_else(Instant::now, |(_, since)| since);
+    *sample = StorageSample { space, lacking: wanted_count.map(|count| (count, since)) };
+}
+
+/// The node under check.
+struct Checks<'c> {
+    server: &'c Server,
+    /// The servers of all its replicas.
+    replicas: Vec<Arc<Server>>,
+    member: Option<u64>,
+    /// " of node 2", or empty on a single node.
+    of_node: String,
+    report: &'c mut Report,
+}
+
+pub(super) fn check(server: &Arc<Server>, storage: StorageSample, report: &mut Report) {
+    let member = server.node.cluster.as_ref().map(|cluster| cluster.me().0);
+    let of_node = member.map_or_else(String::new, |member| format!(" of node {member}"));
+    let mut checks = Checks { server, replicas: local_servers(server), member, of_node, report };
+    checks.disk(storage);
+    checks.memory();
+    checks.clients();
+    checks.replication();
+    checks.archive();
+    checks.backups();
+    checks.clock();
+    checks.certificates();
+}
+
+fn exceeds(used: u64, limit: u64, percent: u128) -> bool {
+    0 < limit && u128::from(limit) * percent < u128::from(used) * 100
+}
+
+impl Checks<'_> {
+    fn disk(&mut self, StorageSample { space, lacking }: StorageSample) {
+        let (settings, of_node) = (&self.server.settings, &self.of_node);
+        let threshold = settings.number(const { SettingId::of("health-disk-free") });
+        // A negative number is a percentage.
+        let free_bytes_min = |bytes: u64| u64::try_from(threshold).unwrap_or(bytes / 100 * threshold.unsigned_abs());
+        if self.replicas.iter().any(|replica| replica.node.journal.is_full()) {
+            self.report.add(Code::DiskFull, self.member, format!("The disk{of_node} is full."));
+        } else if let Some((free, bytes)) = space.filter(|(free, bytes)| *free < free_bytes_min(*bytes)) {
+            let summary = format!("The disk{of_node} is nearly full: {} of {} are free.", size(free), size(bytes));
+            self.report.add(Code::DiskLow, self.member, summary);
+        }
+        if self.replicas.iter().any(|replica| replica.node.checkpoint_failed()) {
+            self.report.add(Code::CheckpointFailing, self.member, format!("The last checkpoint{of_node} failed."));
+        }
+        let lag_seconds_max = settings.number(const { SettingId::of("health-member-lag") }).unsigned_abs();
+        if let Some((count, _)) = lacking.filter(|(_, since)| lag_seconds_max <= since.elapsed().as_secs()) {
+            let summary = format!("The disk{of_node} lacks {}.", counted(count as u64, "blob file"));
+            self.report.add(Code::BlobsUnderReplicated, self.member, summary);
+        }
+    }
+
+    fn memory(&mut self) {
+        let (settings, of_node) = (&self.server.settings, &self.of_node);
+        let used_bytes = self.replicas.iter().map(|replica| replica.node.memory_used_bytes().0).sum();
+        let is_refusing =
+            |replica: &Arc<Server>| replica.growth_refusal().is_some_and(|error| error.starts_with("OOM"));
+        if self.replicas.iter().any(is_refusing) {
+            let summary = format!("The memory{of_node} is full, so commands that need more are refused.");
+            self.report.add(Code::MemoryFull, self.member, summary);
+        } else if exceeds(used_bytes, settings.memory_bytes_max(), MEMORY_PERCENT_MAX) {
+            let effect = match self.server.host().setting("maxmemory-policy").as_deref() {
+                Some("spill") => "values spill to disk, and reading them takes longer",
+                Some("noeviction") => "commands that need more are refused",
+                _ => "keys are evicted",
+            };
+            let summary = format!("The memory{of_node} is near its limit. At the limit, {effect}.");
+            self.report.add(Code::MemoryLimit, self.member, summary);
+        }
+    }
+
+    fn clients(&mut self) {
+        let (clients, of_node) = (&self.server.clients, &self.of_node);
+        let (count, limit) = (clients.count() as u64, self.server.settings.clients_max() as u64);
+        if exceeds(count, limit, CLIENTS_PERCENT_MAX) {
+            let summary = format!("The connection limit{of_node} is almost reached: {count} of {limit} are in use.");
+            self.report.add(Code::ConnectionsHigh, self.member, summary);
+        }
+        if self.replicas.iter().any(|replica| replica.scripts().is_busy()) {
+            let summary = format!("A slow script blocks the clients{of_node}, so their commands fail with BUSY.");
+            self.report.add(Code::ScriptBusy, self.member, summary);
+        }
+        if clients.is_pausing() && clients.pause_now().is_some() {
+            self.report.add(Code::ClientsPaused, self.member, format!("The clients{of_node} are paused."));
+        }
+    }
+
+    fn replication(&mut self) {
+        let Some((error, has_failed)) = ReplicaOf::of(&self.server).problem(&self.server.node) else { return };
+        let (code, state) = if has_failed {
+            (Code::ReplicationFailed, "has stopped, and does not continue by itself")
+        } else {
+            (Code::ReplicationInterrupted, "is interrupted")
+        };
+        self.report.add(code, self.member, format!("Replication from the primary {state}.")).detail = Some(error);
+    }
+
+    /// Each replica has an archiver of its own.
+    fn archive(&mut self) {
+        if let Some(error) = self.replicas.iter().find_map(|replica| replica.archiving.lock().error.clone()) {
+            let summary = format!("The journal{} cannot be archived.", self.of_node);
+            self.report.add(Code::ArchiveFailing, self.member, summary).detail = Some(error);
+        }
+    }
+
+    fn backups(&mut self) {
+        let status = Status::of(&self.server);
+        let error = self.server.process.scheduled_backups.lock().error.clone();
+        if let Some(error) = error {
+            let summary = format!("The last scheduled backup{} failed.", self.of_node);
+            self.report.add(Code::BackupFailing, self.member, summary).detail = Some(error);
+        }
+        let Some(age) = *status.backup_age.lock() else { return };
+        let overdue_time = match self.server.settings.number(const { SettingId::of("health-backup-age") }) {
+            0 => age.overdue_time,
+            seconds => age.time.saturating_add(seconds),
+        };
+        let now = self.server.now().0.div_euclid(1000);
+        if overdue_time < now {
+            let time = duration(now.abs_diff(age.time));
+            let summary = if age.has_backup {
+                format!("The newest backup is {time} old.")
+            } else {
+                format!("There is still no backup after {time}.")
+            };
+            self.report.add(Code::BackupOld, None, summary);
+        }
+    }
+
+    fn clock(&mut self) {
+        let skew_ms = self.server.node.clock.report().skew_ms();
+        if let Some(skew_ms) = skew_ms.filter(|skew_ms| SKEW_MS_MAX < skew_ms.unsigned_abs()) {
+            let (time, side) =
+                (duration(skew_ms.unsigned_abs() / 1000), if 0 < skew_ms { "ahead of" } else { "behind" });
+            let summary = format!("The system clock{} is {time} {side} the server time.", self.of_node);
+            self.report.add(Code::ClockSkew, self.member, summary);
+        }
+    }
+
+    /// TLS uses the system clock, not the server time.
+    fn certificates(&mut self) {
+        let now = self.server.node.clock.report().system.0.div_euclid(1000);
+        let days = self.server.settings.number(const { SettingId::of("health-certificate-days") });
+        for (setting, expiry) in self.server.process.tls.expiries() {
+            let (subject, time) =
+                (format!("The certificate in `{setting}`{}", self.of_node), duration(expiry.abs_diff(now)));
+            if expiry < now {
+                self.report.add(Code::CertificateExpired, self.member, format!("{subject} expired {time} ago."));
+            } else if expiry - now < days * SECONDS_PER_DAY {
+                self.report.add(Code::CertificateExpiring, self.member, format!("{subject} expires in {time}."));
+            }
+        }
+    }
+}

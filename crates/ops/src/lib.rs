@@ -1,0 +1,22 @@
+//! What a server does besides running commands: backups, health checks, metrics, and following a Redis primary.
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`backup`] | writes backups and archives |
+//! | [`health`] | the findings of HEALTH and `larder doctor` |
+//! | [`metrics`], [`node_metrics`] | the list of Prometheus metrics; their values |
+//! | [`replicaof`], [`snapshot`] | follows a Redis primary; writes an RDB file for SYNC |
+//! | [`lifecycle`], [`idle_uploads`] | expire blobs and abandoned uploads |
+//! | [`operations`] | offers this crate to `service` and `cluster` |
+//!
+//! Deliberately not here: restoring and checking backups, which needs no server (`datadir::backup`).
+
+pub mod backup;
+pub mod health;
+pub mod idle_uploads;
+pub mod lifecycle;
+pub mod metrics;
+pub mod node_metrics;
+pub mod operations;
+pub mod replicaof;
+pub mod snapshot;

@@ -1,0 +1,61 @@
+//! Implements [`Operations`], through which commands and the cluster reach this crate.
+
+use crate::backup::write;
+use crate::health::{self, Monitor};
+use crate::replicaof::ReplicaOf;
+use crate::snapshot::Snapshot;
+use commands::engine::health::{Finding, QueueFilter};
+use commands::engine::role::{LinkView, RoleChange};
+use keyspace::Tx;
+use net::future::BoxFuture;
+use service::Server;
+use service::hooks::{Operations, RdbFile};
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use wire::reply::Reply;
+
+/// Backups, REPLICAOF and the health checks.
+pub struct Ops;
+
+impl Operations for Ops {
+    fn write_backup(&self, server: &Server, target: &Path, reply: &mut Reply<'_>) -> Result<(), String> {
+        write::write(server, target).map(|written| written.write_reply(reply)).map_err(|error| error.to_string())
+    }
+
+    fn write_rdb_file(&self, server: Arc<Server>) -> BoxFuture<'static, io::Result<RdbFile>> {
+        Box::pin(async { Snapshot::write(server).await.map(|(snapshot, file)| (Box::new(snapshot) as _, file)) })
+    }
+
+    fn change_role(&self, server: &Server, tx: &mut Tx<'_>, change: RoleChange<'_>) -> Result<&'static str, String> {
+        ReplicaOf::of(server).change_role(&server.node, tx, change, None)
+    }
+
+    fn refresh_role(&self, server: &Server) -> Result<(), String> {
+        ReplicaOf::of(server).refresh(&server.node)
+    }
+
+    fn primary(&self, server: &Server) -> String {
+        ReplicaOf::of(server).primary()
+    }
+
+    fn replication_link(&self, server: &Server) -> Option<LinkView> {
+        ReplicaOf::of(server).view(&server.node)
+    }
+
+    fn write_role_info(&self, server: &Server, out: &mut String) -> Option<(String, u64)> {
+        ReplicaOf::of(server).write_role_info(&server.node, out)
+    }
+
+    fn write_link_info(&self, server: &Server, out: &mut String) {
+        ReplicaOf::of(server).write_link_info(&server.node, out);
+    }
+
+    fn findings(&self, server: &Server, is_visible: QueueFilter<'_>) -> Vec<Finding> {
+        Monitor::of(server).findings(is_visible)
+    }
+
+    fn health_report(&self, server: &Arc<Server>) -> Vec<u8> {
+        health::answer(server)
+    }
+}

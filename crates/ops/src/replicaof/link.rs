@@ -1,0 +1,277 @@
+//! The replica's thread, which connects to the primary again and again, and the transactions in which it writes.
+//!
+//! The thread uses blocking sockets, because the RDB reader and the transactions block anyway.
+//!
+//! Invariant: a link checks that it is still wanted after it has locked the partitions. So it writes nothing after
+//! REPLICAOF, an election or the shutdown.
+
+use super::connection::{Connection, Resync};
+use super::report::{Phase, Progress};
+use super::{ReplicaOf, apply_setting, promote_recovered, snapshot, stream};
+use base::{DbId, PartitionId};
+use commands::engine::run::NO_SPACE;
+use datadir::replicaof::{StreamPosition, Upstream};
+use journal::Position;
+use keyspace::{Begin, Tx};
+use node::cluster::LeaderEpoch;
+use node::manifest::Features;
+use parking_lot::MutexGuard;
+use service::Server;
+use std::convert::Infallible;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+use tokio::runtime::Handle;
+
+/// How often a member looks for a change of the row or of the leader, and a link for its own end.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Longest pause between two attempts to connect.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(1);
+/// Longest pause after a broken full sync, which costs the primary a fork.
+const SYNC_RETRY_AFTER_MAX: Duration = Duration::from_secs(30);
+/// Pause between two checks while values are being spilled.
+const CROWDED_PAUSE: Duration = Duration::from_millis(1);
+
+const NO_MEMORY: &str = "paused, because the data does not fit `maxmemory`; raise it with CONFIG SET";
+
+/// Why a link has ended.
+#[derive(Debug)]
+pub(super) enum Stop {
+    /// The role or the leader has changed, or the server stops.
+    Canceled,
+    /// The next attempt may succeed.
+    Broken(String),
+    /// The primary has sent something that cannot be applied. There is no next attempt.
+    Failed(String),
+}
+
+/// A transaction of the replica's thread.
+pub(super) struct Write<'w> {
+    pub tx: Tx<'w>,
+    pub permit: WritePermit<'w>,
+}
+
+/// Keeps the server from stopping until a transaction is committed.
+pub(super) struct WritePermit<'w> {
+    server: &'w Server,
+    _writing: MutexGuard<'w, ()>,
+}
+
+impl<'w> Write<'w> {
+    /// Locks one partition, or all. Returns `None` if this node does not lead, or stops.
+    pub(super) fn begin(server: &'w Server, only: Option<PartitionId>, spare: &'w mut Vec<u8>) -> Option<Write<'w>> {
+        let (node, replica) = (&*server.node, ReplicaOf::of(server));
+        let ids: Vec<PartitionId> = only.map_or_else(|| node.keyspace.ids().collect(), |id| vec![id]);
+        let moment = node.moment();
+        let begin = Begin { db: DbId(0), now: moment.now, clock: moment.clock, no_touch: false };
+        let tx = Tx::begin(&node.keyspace, &node.journal, &ids, begin, spare);
+        let permit = WritePermit { server, _writing: replica.writing.lock() };
+        let is_barred = replica.is_stopped.load(Ordering::Acquire) || tx.partitions().any(|one| one.is_closed);
+        (!is_barred).then_some(Write { tx, permit })
+    }
+
+    /// Journals the changes. Returns the end of their record.
+    pub(super) fn commit(self) -> Position {
+        let (node, mut garbage) = (&self.permit.server.node, Vec::new());
+        let committed = self.tx.commit(&mut garbage);
+        node.discard(garbage);
+        node.serve_blocked(committed.ready);
+        committed.revealed
+    }
+}
+
+/// The link to one primary, during one time as the leader.
+pub(super) struct PrimaryConnection<'l> {
+    pub server: &'l Server,
+    replica: &'l ReplicaOf,
+    runtime: &'l Handle,
+    generation: u64,
+    epoch: LeaderEpoch,
+}
+
+/// The thread. It runs until the server stops.
+pub(super) fn run(server: &Server, runtime: &Handle) {
+    let (node, replica) = (&*server.node, ReplicaOf::of(server));
+    let (mut failed, mut configured_in) = (None, None);
+    while !replica.is_stopped.load(Ordering::Acquire) {
+        let (generation, epoch) = (replica.generation.load(Ordering::Acquire), node.leader_epoch());
+        let link = PrimaryConnection { server, replica, runtime, generation, epoch };
+        let leads = !node.must_forward();
+        if node.cluster.is_some() {
+            if let Err(error) = replica.refresh(node) {
+                link.report(|progress| progress.set_error(&error));
+            }
+            if leads && node.features.is_enabled(Features::CATALOG) && configured_in.replace(epoch) != Some(epoch) {
+                replica.state.lock().progress = Progress::default();
+                if let Err(problem) = apply_setting(server) {
+                    tracing::warn!("{problem}");
+                }
+                continue;
+            }
+        }
+        if leads && link.upstream().is_ok() && failed != Some((generation, epoch)) {
+            if let Stop::Failed(error) = link.follow() {
+                failed = Some((generation, epoch));
+                link.report(|progress| {
+                    progress.phase = Phase::Failed;
+                    progress.set_error(&error);
+                });
+            }
+            // Partitions stay closed for a while during a transfer of the leadership.
+            link.pause(Some(POLL_INTERVAL));
+        } else {
+            link.pause(node.cluster.is_some().then_some(POLL_INTERVAL));
+        }
+    }
+}
+
+impl PrimaryConnection<'_> {
+    /// Connects again after each broken connection.
+    fn follow(&self) -> Stop {
+        let mut delay = POLL_INTERVAL;
+        loop {
+            let Err(stop) = self.follow_once();
+            let mut phase = Phase::Connecting;
+            self.report(|progress| {
+                phase = std::mem::take(&mut progress.phase);
+                if phase == Phase::Connected {
+                    progress.down_since = Some(Instant::now());
+                }
+            });
+            let Stop::Broken(error) = stop else { return stop };
+            if let Err(stop) = self.ensure_current() {
+                return stop;
+            }
+            self.report(|progress| progress.set_error(&error));
+            delay = match phase {
+                Phase::Connected => POLL_INTERVAL,
+                Phase::Sync => SYNC_RETRY_AFTER_MAX.min(2 * delay),
+                Phase::Connecting | Phase::Failed => RETRY_AFTER_MAX.min(2 * delay),
+            };
+            self.pause(Some(delay));
+        }
+    }
+
+    fn follow_once(&self) -> Result<Infallible, Stop> {
+        if !promote_recovered(self.server) {
+            return Err(Stop::Broken("the recovered replica cannot be promoted yet".to_owned()));
+        }
+        self.ensure_current()?;
+        let upstream = self.upstream()?;
+        let mut connection = Connection::open(self, &upstream.host, upstream.port)?;
+        let position = match (connection.request_resync(upstream.position.as_ref())?, &upstream.position) {
+            (Resync::Partial { id }, Some(position)) => {
+                tracing::info!(offset = position.offset, "the primary continues with a partial resync");
+                self.report(|progress| progress.partial_sync_count += 1);
+                StreamPosition { id: id.unwrap_or_else(|| position.id.clone()), ..position.clone() }
+            }
+            (Resync::Partial { .. }, None) => return Err(Stop::Broken("the primary sent no snapshot".to_owned())),
+            (Resync::Full { id, offset }, _) if upstream.may_replace => {
+                snapshot::sync(self, &mut connection, StreamPosition { id, offset, db: DbId(0) })?
+            }
+            (Resync::Full { .. }, _) => {
+                let Upstream { host, port, .. } = upstream;
+                return Err(Stop::Failed(format!(
+                    "this primary cannot continue where the last one stopped. To discard the keys and copy its own, \
+                     run REPLICAOF {host} {port} REPLACE"
+                )));
+            }
+        };
+        stream::follow(self, &mut connection, position)
+    }
+
+    /// Sleeps for `time_max`, or without a limit. REPLICAOF and the shutdown end the sleep.
+    fn pause(&self, time_max: Option<Duration>) {
+        let mut state = self.replica.state.lock();
+        match time_max {
+            _ if !self.is_wanted() => {}
+            Some(time_max) => _ = self.replica.changed.wait_for(&mut state, time_max),
+            None => self.replica.changed.wait(&mut state),
+        }
+    }
+
+    fn is_wanted(&self) -> bool {
+        self.replica.generation.load(Ordering::Acquire) == self.generation
+            && !self.replica.is_stopped.load(Ordering::Acquire)
+    }
+
+    /// Returns `Canceled` if this link must end.
+    pub(super) fn ensure_current(&self) -> Result<(), Stop> {
+        if self.is_wanted() && self.server.node.leader_epoch() == self.epoch { Ok(()) } else { Err(Stop::Canceled) }
+    }
+
+    /// The stored state.
+    pub(super) fn upstream(&self) -> Result<Upstream, Stop> {
+        self.replica.state.lock().row.upstream.clone().ok_or(Stop::Canceled)
+    }
+
+    /// Updates what INFO shows, unless another link has replaced this one.
+    pub(super) fn report(&self, update: impl FnOnce(&mut Progress)) {
+        let mut state = self.replica.state.lock();
+        if self.is_wanted() {
+            update(&mut state.progress);
+        }
+    }
+
+    /// Begins a transaction on one partition, or on all.
+    pub(super) fn write<'w>(&'w self, only: Option<PartitionId>, spare: &'w mut Vec<u8>) -> Result<Write<'w>, Stop> {
+        let write = Write::begin(self.server, only, spare).ok_or(Stop::Canceled)?;
+        self.ensure_current()?;
+        Ok(write)
+    }
+
+    /// Changes the stored state in a transaction that has locked the partition of the catalog.
+    pub(super) fn store(&self, tx: &mut Tx<'_>, update: impl FnOnce(&mut Upstream)) {
+        let mut state = self.replica.state.lock();
+        if let Some(upstream) = &mut state.row.upstream {
+            update(upstream);
+        }
+        state.row.write(tx);
+        self.replica.publish(&self.server.node, &state);
+    }
+
+    /// Waits until everything before `end` is as safe as an acknowledged write. This also limits the uncommitted writes.
+    pub(super) fn settle(&self, end: Position) -> Result<(), Stop> {
+        let settled = self.runtime.block_on(self.server.node.settle(self.epoch, end));
+        settled.map(drop).map_err(|error| Stop::Broken(error.to_string()))
+    }
+
+    /// Waits until the memory and the disk have room for `bytes` more. Meanwhile the primary buffers its stream.
+    pub(super) fn wait_for_capacity(&self, bytes: usize) -> Result<(), Stop> {
+        let node = &self.server.node;
+        let (mut searched_at, mut was_paused) = (None, false);
+        loop {
+            self.ensure_current()?;
+            let problem = match node.refuse_growth() {
+                Some(NO_SPACE) => Some(NO_SPACE),
+                Some(_) => Some(NO_MEMORY),
+                None if !self.has_disk_space(bytes) => Some(NO_SPACE),
+                None if !node.throttles_writes() => break,
+                None if node.has_stopped_spilling() => {
+                    // Nothing else writes now. So if another search frees nothing, the keys alone need too much.
+                    let (used, _) = node.memory_used_bytes();
+                    node.restart_spill_sweep();
+                    searched_at.replace(used).is_some_and(|before| before <= used).then_some(NO_MEMORY)
+                }
+                None => None,
+            };
+            if let Some(problem) = problem {
+                was_paused = true;
+                let problem = if problem == NO_SPACE { "paused, because the disk is full" } else { problem };
+                self.report(|progress| progress.set_error(problem));
+            }
+            self.pause(Some(if problem.is_some() { POLL_INTERVAL } else { CROWDED_PAUSE }));
+        }
+        if was_paused {
+            tracing::info!("replication from the primary continues");
+            self.report(|progress| progress.error = None);
+        }
+        Ok(())
+    }
+
+    /// Whether the journal can take a record of this size. Smaller ones fit its reserve.
+    fn has_disk_space(&self, bytes: usize) -> bool {
+        const LARGE_BYTES: usize = 64 << 10;
+        let bytes = bytes.min(journal::BODY_BYTES_MAX as usize);
+        bytes <= LARGE_BYTES || self.server.node.journal.ensure_room(bytes as u32).is_ok()
+    }
+}
