@@ -192,7 +192,7 @@ def test_a_damaged_or_newer_features_file_is_refused(start_cluster):
     node = start_cluster(size=1).nodes[0]
     node.stop()
     intact = (node.dir / "FEATURES").read_bytes()
-    for content, status in ((intact[:-1], DATA_CORRUPT), (with_checksum(intact[:-6] + b"\x10\x01"), OTHER_RELEASE)):
+    for content, status in ((intact[:-1], DATA_CORRUPT), (with_checksum(intact[:-6] + b"\x80\x01"), OTHER_RELEASE)):
         (node.dir / "FEATURES").write_bytes(content)
         node.spawn()
         assert node.wait() == status

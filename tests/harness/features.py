@@ -9,7 +9,8 @@ from tests.harness.cluster import Cluster, Node, StartCluster
 from tests.harness.server import Server
 from tests.harness.waiting import wait_until
 
-SHARDS, BLOB_PLACEMENT, CATALOG, PEER_IDENTITY = 8, 32, 64, 256
+# Bits in the low byte of a feature word. With FURTHER, the high byte is the count of the features after number 16.
+SHARDS, FURTHER, BLOB_PLACEMENT, CATALOG, RESERVED = 8, 16, 32, 64, 128
 NAMES = [
     b"shards",
     b"blob-placement",
@@ -40,13 +41,13 @@ def with_checksum(data: bytes) -> bytes:
 
 
 def has_accepted(server: Server) -> bool:
-    return bool(struct.unpack_from("<H", (server.dir / "MANIFEST").read_bytes(), 14)[0] & PEER_IDENTITY)
+    return bool((server.dir / "MANIFEST").read_bytes()[14] & CATALOG)
 
 
 def clear_features(server: Server) -> None:
     """Turns a directory that has never seen an upgrade command into one of release 2f690ea."""
     manifest = bytearray((server.dir / "MANIFEST").read_bytes()[:-4])
-    manifest[14] &= ~(SHARDS | BLOB_PLACEMENT | CATALOG)
+    manifest[14] &= ~(SHARDS | FURTHER | BLOB_PLACEMENT | CATALOG)
     manifest[15] = 0
     (server.dir / "MANIFEST").write_bytes(with_checksum(bytes(manifest)))
     (server.dir / "FEATURES").unlink(missing_ok=True)

@@ -1,17 +1,17 @@
 //! The features of a data directory, and the writes of `MANIFEST` and `FEATURES` that record them.
 //!
-//! Queues and blobs are noted in the manifest after their first use. Until then, a release without the feature refuses the
-//! directory as damaged, not as newer. Nothing is lost by that.
+//! Queues and blobs are added to the manifest shortly after their first use. Until then, a release without the feature
+//! refuses the directory as damaged, not as newer. No data is lost by that.
 //!
 //! A [negotiated](Features::NEGOTIATED) feature changes what other nodes must understand, so it takes two steps:
 //!
 //! ```text
-//! accepted   MANIFEST has the bit: a release without the feature no longer opens this directory
-//! enabled    every member has accepted it, and the cluster has committed that: FEATURES has the bit
+//! accepted   MANIFEST has the feature: a release without it no longer opens this directory
+//! enabled    every member has accepted it, and the cluster has committed that: FEATURES has the feature
 //! ```
 //! A single node and the first member of a new cluster take both steps at once.
 //!
-//! To add a feature, add a row to the table in [`crate::manifest`], and use the new format only if
+//! To add a feature, append a row to the table in [`crate::manifest`], and use the new format only if
 //! `node.features.is_enabled(Features::NAME)`. Members apply the commit at different times, so a node must *read* the new
 //! format regardless.
 //!
@@ -24,16 +24,16 @@ use env::Disk;
 use replication::{FEATURES_PATH, decode_features, encode_features};
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The negotiated features that a node may use. Clones share their state.
 #[derive(Clone, Debug)]
-pub struct EnabledFeatures(Arc<AtomicU16>);
+pub struct EnabledFeatures(Arc<AtomicU64>);
 
 impl EnabledFeatures {
     /// Starts with `features` enabled.
     pub fn new(features: Features) -> EnabledFeatures {
-        EnabledFeatures(Arc::new(AtomicU16::new(features.bits())))
+        EnabledFeatures(Arc::new(AtomicU64::new(features.bits())))
     }
 
     /// All enabled features.
@@ -60,12 +60,12 @@ pub(crate) fn read_enabled(disk: &dyn Disk, path: &str) -> Result<Features, Open
     let features = Features::from_bits(decode_features(&bytes).map_err(|damaged| corrupt(path, 0, damaged.0))?);
     match features.without(Features::NEGOTIATED) {
         Features::NONE => Ok(features),
-        unknown => Err(OpenError::Features { features: unknown.bits() }),
+        features => Err(OpenError::Features { features }),
     }
 }
 
 impl Node {
-    /// The manifest as it is now.
+    /// The current manifest, with the features that were added since the node opened.
     pub(crate) fn manifest_now(&self) -> Manifest {
         Manifest { features: self.manifest.features.with(*self.noted_features.lock()), ..self.manifest }
     }
@@ -83,7 +83,7 @@ impl Node {
         Ok(())
     }
 
-    /// Writes the manifest anew if the data uses a feature that it does not name. If that fails, the next call tries again.
+    /// Adds queues and blobs to the manifest if the data uses them. If the write fails, the next call retries it.
     pub(crate) fn note_features(&self) {
         if self.manifest_now().features.has(Features::QUEUES.with(Features::BLOBS)) {
             return;
@@ -117,6 +117,15 @@ impl Node {
         self.add_to_manifest(features)
     }
 
+    /// The features that a new Raft group starts with, if this node is one of its first members.
+    ///
+    /// A new cluster starts upgraded. A new shard has only the features of its cluster, because members that still run an
+    /// earlier release must be able to open its files.
+    pub(crate) fn founding_features(&self) -> Features {
+        let is_shard_0 = self.owns_clock;
+        if is_shard_0 { Features::NEGOTIATED } else { self.features.all() }
+    }
+
     /// Enables features durably. A member does this only when the cluster has committed them.
     pub(crate) fn enable_features(&self, features: Features) -> io::Result<()> {
         let features = self.features.all().with(features);
@@ -128,8 +137,10 @@ impl Node {
         Ok(())
     }
 
-    /// Call this before serving. A single node enables all features of this release. A member accepts those of its cluster:
-    /// its manifest lacks them if it was restored from older files and has received a copy.
+    /// Brings the manifest up to date. Call this before serving.
+    ///
+    /// A single node enables all features of this release. A member accepts the features of its cluster. Its manifest lacks
+    /// them if it was restored from older files and has then received a snapshot.
     ///
     /// # Errors
     /// The manifest cannot be written. The node can still serve.

@@ -1,15 +1,21 @@
-//! The file `MANIFEST`, which describes a data directory.
+//! The file `MANIFEST`, which describes a data directory, and the table of features.
 //!
 //! ```text
 //! magic:8 format:u32 partition_count:u16 features:u16 node_id:16 created_ms:i64 crc:u32     44 bytes
 //! ```
-//! Little-endian; crc is CRC-32C of the bytes before it. Written when the directory is created, as format 1 without
-//! features, and again when a feature is first used, as format 2. So a directory without features opens in releases that
-//! know only format 1. Those releases refuse format 2 as *newer*, not as damaged, because the length is the same.
+//! Integers are little-endian, `features` is a [feature word](replication::pack_features), and `crc` is the CRC-32C of the bytes
+//! before it. A new directory has format 1 and no features, so every release opens it. The first feature makes it format 2.
+//!
+//! Invariant: the length never changes. Earlier releases report any other length as damage, and a member with a damaged
+//! manifest sets its data aside.
+//!
+//! Deliberately not here: when a feature is accepted and enabled ([`crate::features`]).
 
 use base::checksum::crc32c;
 use base::ids::PARTITION_COUNT_MAX;
 use base::{Reader, TimeMs, Truncated};
+use replication::{pack_features, unpack_features};
+use std::fmt;
 
 /// The file's name in the data directory.
 pub const MANIFEST_PATH: &str = "MANIFEST";
@@ -20,102 +26,138 @@ const FORMAT_PLAIN: u32 = 1;
 const MAGIC: [u8; 8] = *b"LARDERMF";
 const MANIFEST_BYTES: usize = 44;
 
-/// What a directory uses that earlier releases do not know. Bits are never used again; `docs/format.md` lists them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Features(u16);
+/// A set of features: formats that earlier releases cannot read. Feature `n` is bit `n - 1`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Features(u64);
 
 /// Defines a constant for each row, [`Features::NEGOTIATED`], and the names that operators see.
 macro_rules! negotiated_features {
-    ($($(#[$doc:meta])* $constant:ident = $bit:literal, $name:literal;)*) => {
+    ($($(#[$doc:meta])* $constant:ident = $number:literal, $name:literal;)*) => {
         impl Features {
-            $($(#[$doc])* pub const $constant: Features = Features($bit);)*
+            $($(#[$doc])* pub const $constant: Features = Features::numbered($number);)*
             /// The features that a cluster uses only after `larder cluster upgrade`; see [`crate::features`].
-            pub const NEGOTIATED: Features = Features(0 $(| $bit)*);
+            pub const NEGOTIATED: Features = Features(0 $(| Features::$constant.0)*);
             const NAMES: &[(Features, &str)] = &[$((Features::$constant, $name)),*];
         }
     };
 }
 
-// Each change of a journal or wire format adds a row.
+// Each change of a journal or wire format appends a row with the next number, up to 64. A row is never removed. The bit of
+// number 5 is the flag for further features, and number 8 is reserved.
 negotiated_features! {
     /// Databases may have shards of their own.
-    SHARDS = 8, "shards";
+    SHARDS = 4, "shards";
     /// Members may store only their share of the blob files.
-    BLOB_PLACEMENT = 32, "blob-placement";
+    BLOB_PLACEMENT = 6, "blob-placement";
     /// The journal may contain the catalog, which has the users of all nodes.
-    CATALOG = 64, "catalog";
+    CATALOG = 7, "catalog";
     /// Every connection between members carries the cluster ID and the number of the member that opens it.
-    PEER_IDENTITY = 256, "peer-identity";
+    PEER_IDENTITY = 9, "peer-identity";
     /// Members compare their clocks over connections of their own.
-    CLOCK_EXCHANGE = 512, "clock-exchange";
+    CLOCK_EXCHANGE = 10, "clock-exchange";
     /// Forwarded clients are sent in frames, so that commands about a node run on the node that the client connected to.
-    FRAMED_FORWARDING = 1024, "framed-forwarding";
+    FRAMED_FORWARDING = 11, "framed-forwarding";
     /// The leader compares its data with the other members'.
-    REPLICA_DIGESTS = 2048, "replica-digests";
+    REPLICA_DIGESTS = 12, "replica-digests";
     /// The AMQP topology may contain further exchange types, policy keys and policy patterns.
-    AMQP_EXTENSIONS = 4096, "amqp-extensions";
+    AMQP_EXTENSIONS = 13, "amqp-extensions";
     /// The AMQP topology is in hidden storage, with a mark for each declared queue.
-    AMQP_STORAGE = 8192, "amqp-storage";
+    AMQP_STORAGE = 14, "amqp-storage";
     /// There may be named virtual hosts, and AMQP policies may apply to exchanges.
-    AMQP_VHOSTS = 16384, "amqp-vhosts";
+    AMQP_VHOSTS = 15, "amqp-vhosts";
     /// Several queues may refer to one stored message body.
-    SHARED_BODIES = 32768, "shared-bodies";
+    SHARED_BODIES = 16, "shared-bodies";
 }
 
+const _: () = assert!(
+    Features::from_word(Features::KNOWN.word()).0 == Features::KNOWN.0,
+    "a feature word can only store consecutive numbers"
+);
+
 impl Features {
-    /// Nothing: every release opens the directory.
+    /// The empty set: every release opens the directory.
     pub const NONE: Features = Features(0);
-    /// The directory is a member's of a cluster: records are shown only once they are committed.
-    pub const CLUSTER: Features = Features(1);
-    /// There are queues, or have been.
-    pub const QUEUES: Features = Features(2);
-    /// There are buckets, or have been.
-    pub const BLOBS: Features = Features(4);
-    /// Everything that this release knows.
+    /// The directory belongs to a cluster member, so only committed records are applied.
+    pub const CLUSTER: Features = Features::numbered(1);
+    /// The directory has or had queues.
+    pub const QUEUES: Features = Features::numbered(2);
+    /// The directory has or had buckets.
+    pub const BLOBS: Features = Features::numbered(3);
+    /// All features of this release.
     const KNOWN: Features =
         Features(Features::CLUSTER.0 | Features::QUEUES.0 | Features::BLOBS.0 | Features::NEGOTIATED.0);
 
+    const fn numbered(number: u32) -> Features {
+        Features(1 << (number - 1))
+    }
+
     /// The features with these bits, which may include some that this release does not know.
-    pub const fn from_bits(bits: u16) -> Features {
+    pub const fn from_bits(bits: u64) -> Features {
         Features(bits)
     }
 
-    /// The bits, as they are stored and sent.
-    pub const fn bits(self) -> u16 {
+    /// One bit for each feature. Files and messages have [`Features::word`] instead.
+    pub const fn bits(self) -> u64 {
         self.0
     }
 
-    /// The names of the negotiated features among these.
+    /// Decodes a feature word, which may have features that this release does not know.
+    pub const fn from_word(word: u16) -> Features {
+        Features(unpack_features(word))
+    }
+
+    /// Encodes the set as a [feature word](replication::pack_features).
+    pub const fn word(self) -> u16 {
+        pack_features(self.0)
+    }
+
+    /// The names of the negotiated features in the set.
     pub fn names(self) -> Vec<&'static str> {
         Features::NAMES.iter().filter(|(feature, _)| self.has(*feature)).map(|(_, name)| *name).collect()
     }
 
-    /// These, except for `others`.
+    /// The features in the set that this release does not know, if there are any.
+    pub fn unknown(self) -> Option<Features> {
+        Some(self.without(Features::KNOWN)).filter(|unknown| *unknown != Features::NONE)
+    }
+
+    /// The set without `others`.
     #[must_use]
     pub fn without(self, others: Features) -> Features {
         Features(self.0 & !others.0)
     }
 
-    /// Both these and `others`.
+    /// The union with `others`.
     #[must_use]
     pub fn with(self, others: Features) -> Features {
         Features(self.0 | others.0)
     }
 
-    /// Whether all of `others` are among these.
+    /// Whether the set has all of `others`.
+    #[inline]
     pub fn has(self, others: Features) -> bool {
         self.0 & others.0 == others.0
+    }
+}
+
+/// Identifies features whose names are unknown: the first 16 by their bits, and further ones by their numbers.
+impl fmt::Display for Features {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let bits = Some(self.0 as u16).filter(|bits| *bits != 0).map(|bits| format!("{bits:#06x}"));
+        let further = (u16::BITS + 1..=u64::BITS).filter(|number| self.has(Features::numbered(*number)));
+        let parts: Vec<_> = bits.into_iter().chain(further.map(|number| format!("number {number}"))).collect();
+        f.write_str(&parts.join(", "))
     }
 }
 
 /// The contents of `MANIFEST`: the identity, partition count and features of a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Manifest {
-    /// Partitions, fixed for the life of the directory.
+    /// The number of partitions. It never changes.
     pub partition_count: u16,
     /// Features that the directory uses.
     pub features: Features,
-    /// A random number that tells nodes apart.
+    /// A random ID of the node.
     pub node_id: [u8; 16],
     /// When the directory was created.
     pub created: TimeMs,
@@ -124,20 +166,19 @@ pub struct Manifest {
 /// Why a manifest is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// Some bytes are not as they were written.
+    /// The file is corrupt.
     Damaged,
-    /// A later release wrote it.
+    /// A later release wrote the file in this format.
     Format(u32),
-    /// It names features that this release does not know: a later release wrote it. The bits of those.
-    Features(u16),
+    /// The directory needs these features of a later release.
+    Features(Features),
 }
 
 impl Manifest {
-    /// The file's bytes.
+    /// Encodes the file.
     ///
     /// # Panics
-    /// When the partitions would not divide the slots evenly. Nothing is written then, because no later start could
-    /// read it.
+    /// If the partition count is not a power of two. No node could open such a directory.
     pub fn encode(&self) -> Vec<u8> {
         assert!(self.partition_count.is_power_of_two(), "configuration refuses other counts");
         let format = if self.features == Features::NONE { FORMAT_PLAIN } else { FORMAT };
@@ -145,7 +186,7 @@ impl Manifest {
         out.extend_from_slice(&MAGIC);
         out.extend_from_slice(&format.to_le_bytes());
         out.extend_from_slice(&self.partition_count.to_le_bytes());
-        out.extend_from_slice(&self.features.0.to_le_bytes());
+        out.extend_from_slice(&self.features.word().to_le_bytes());
         out.extend_from_slice(&self.node_id);
         out.extend_from_slice(&self.created.0.to_le_bytes());
         let crc = crc32c(&out);
@@ -154,7 +195,7 @@ impl Manifest {
         out
     }
 
-    /// Reads the file's bytes.
+    /// Decodes the file.
     ///
     /// # Errors
     /// A byte differs from what `encode` wrote, or a later release wrote the file.
@@ -169,7 +210,7 @@ impl Manifest {
         let read = || -> Result<(u32, Manifest), Truncated> {
             let mut reader = Reader::new(&covered[MAGIC.len()..]);
             let format = reader.u32()?;
-            let (partition_count, features) = (reader.u16()?, Features(reader.u16()?));
+            let (partition_count, features) = (reader.u16()?, Features::from_word(reader.u16()?));
             let (node_id, created) = (reader.array()?, TimeMs(reader.u64()? as i64));
             Ok((format, Manifest { partition_count, features, node_id, created }))
         };
@@ -180,8 +221,8 @@ impl Manifest {
             FORMAT_PLAIN | FORMAT => {}
             later => return Err(Refusal::Format(later)),
         }
-        if !Features::KNOWN.has(features) {
-            return Err(Refusal::Features(features.0 & !Features::KNOWN.0));
+        if let Some(unknown) = features.unknown() {
+            return Err(Refusal::Features(unknown));
         }
         if !count.is_power_of_two() || PARTITION_COUNT_MAX < count {
             return Err(Refusal::Damaged);
@@ -199,7 +240,7 @@ mod tests {
         Manifest { partition_count: 64, features: Features::NONE, node_id, created }
     }
 
-    /// As a later release may write it.
+    /// A manifest as a later release may write it.
     fn with_words(format: u32, features: u16) -> Vec<u8> {
         let mut bytes = plain().encode();
         bytes[8..12].copy_from_slice(&format.to_le_bytes());
@@ -211,7 +252,7 @@ mod tests {
 
     #[test]
     fn it_reads_back_and_every_flipped_bit_and_cut_is_refused() {
-        for features in [Features::NONE, Features::CLUSTER] {
+        for features in [Features::NONE, Features::CLUSTER, Features::KNOWN] {
             let manifest = Manifest { features, ..plain() };
             let bytes = manifest.encode();
             assert_eq!(Manifest::decode(&bytes), Ok(manifest));
@@ -248,6 +289,32 @@ mod tests {
     #[test]
     fn what_a_later_release_wrote_is_newer_and_not_damaged() {
         assert_eq!(Manifest::decode(&with_words(3, 0)), Err(Refusal::Format(3)));
-        assert_eq!(Manifest::decode(&with_words(2, 0b1_0111)), Err(Refusal::Features(0b1_0000)));
+        assert_eq!(Manifest::decode(&with_words(2, 0b1_0111)), Err(Refusal::Features(Features(0b1_0000))));
+        assert_eq!(Manifest::decode(&with_words(2, 0b1000_0111)), Err(Refusal::Features(Features(0b1000_0000))));
+    }
+
+    #[test]
+    fn the_first_16_features_are_written_as_earlier_releases_did() {
+        let manifest = Manifest { features: Features(Features::KNOWN.0 & 0xffff), ..plain() };
+        assert_eq!(manifest.encode(), with_words(2, 0xff6f));
+        let bits: Vec<u64> = Features::NAMES.iter().map(|(feature, _)| feature.0).collect();
+        assert_eq!(bits[..11], [8, 32, 64, 256, 512, 1024, 2048, 4096, 8192, 16384, 32768]);
+    }
+
+    #[test]
+    fn the_next_feature_keeps_the_length_and_is_refused_as_newer() {
+        let number = Features::KNOWN.0.ilog2() + 2;
+        let next = Features::numbered(number);
+        let bytes = Manifest { features: Features::KNOWN.with(next), ..plain() }.encode();
+        assert_eq!(bytes, with_words(2, u16::from_le_bytes([0x7f, number as u8 - 16])));
+        assert_eq!(Manifest::decode(&bytes), Err(Refusal::Features(next)));
+        assert!(matches!(Manifest::decode(&with_words(2, 0xff7f)), Err(Refusal::Features(_))));
+    }
+
+    #[test]
+    fn unknown_features_are_shown_as_bits_or_numbers() {
+        assert_eq!(Features(0x80).to_string(), "0x0080");
+        assert_eq!(Features(0x1_0000).to_string(), "number 17");
+        assert_eq!(Features(0x6_0080).to_string(), "0x0080, number 18, number 19");
     }
 }

@@ -75,8 +75,8 @@ pub enum OpenError {
     },
     /// The directory uses features that this release does not know.
     Features {
-        /// The bits of those features, as the manifest has them.
-        features: u16,
+        /// The unknown features.
+        features: Features,
     },
     /// The directory has no manifest, journal or checkpoint. Only inspection reports this; opening creates them.
     NoData {
@@ -113,10 +113,7 @@ impl fmt::Display for OpenError {
                 write!(f, "{file} has format {format}, which a later release of Larder wrote")
             }
             OpenError::Features { features } => {
-                write!(
-                    f,
-                    "{MANIFEST_PATH} requires features ({features:#06x}) that only a later release of Larder supports"
-                )
+                write!(f, "{MANIFEST_PATH} requires features ({features}) that only a later release of Larder supports")
             }
             OpenError::NoData { dir } => write!(f, "{} holds no data of Larder", dir.display()),
             OpenError::HasPeers { count } => write!(

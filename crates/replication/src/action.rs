@@ -22,7 +22,7 @@ pub enum Action {
     SaveMembers(Members),
     /// The cluster has enabled these features. Add them to [`crate::FEATURES_PATH`], whole and synced. After a restart, this
     /// may be repeated.
-    EnableFeatures(u16),
+    EnableFeatures(u64),
     /// Append to the journal with [`Append::write`], and pass the result to [`crate::Driver::appended`] at once.
     Append(Append),
     /// Start a sync of the journal, whatever the sync mode, and do not wait for it. Report its completion with

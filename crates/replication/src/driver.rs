@@ -138,7 +138,7 @@ pub struct Driver {
     pub(crate) device: Device,
     pub(crate) has_log: bool,
     pub(crate) lists: MemberLists,
-    pub(crate) features: u16,
+    pub(crate) features: u64,
     /// [`Action::Retire`] or [`Action::DeleteLog`] was issued.
     is_withdrawn: bool,
 }

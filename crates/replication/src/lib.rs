@@ -109,7 +109,7 @@ pub use archived::EntryRecord;
 pub use driver::{Driver, MemberStatus, Outcome, Settings};
 pub use entries::{Entries, Entry, InconsistentLog, LogEnd};
 pub use event::{Event, Refused};
-pub use features::{FEATURES_PATH, decode_features, encode_features};
+pub use features::{FEATURES_PATH, decode_features, encode_features, pack_features, unpack_features};
 pub use frame::{Frame, FrameError};
 pub use leading::VERSION_GAP;
 pub use lease::Lease;

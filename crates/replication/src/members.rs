@@ -75,7 +75,7 @@ pub enum Change {
     /// Enable features that every member has accepted. The members stay the same.
     Enable {
         /// Their bits. Opaque here.
-        features: u16,
+        features: u64,
         /// [`Members::next_id`] when the members were asked. If it has changed, a node that was not asked has joined.
         next_id: MemberId,
     },
@@ -284,7 +284,7 @@ impl Change {
             }
             Change::Enable { features, next_id } => {
                 out.push(CHANGE_ENABLE);
-                out.extend_from_slice(&features.to_le_bytes());
+                out.extend_from_slice(&crate::pack_features(*features).to_le_bytes());
                 out.extend_from_slice(&next_id.0.to_le_bytes());
             }
         }
@@ -296,7 +296,10 @@ impl Change {
         let change = match reader.u8().ok()? {
             CHANGE_SET => Change::Set(read_member(&mut reader)?),
             CHANGE_REMOVE => Change::Remove(MemberId(reader.u64().ok()?)),
-            CHANGE_ENABLE => Change::Enable { features: reader.u16().ok()?, next_id: MemberId(reader.u64().ok()?) },
+            CHANGE_ENABLE => Change::Enable {
+                features: crate::unpack_features(reader.u16().ok()?),
+                next_id: MemberId(reader.u64().ok()?),
+            },
             _ => return None,
         };
         reader.is_empty().then_some(change)
@@ -338,6 +341,15 @@ mod tests {
             let bytes = change.encode();
             assert_eq!(Change::decode(&bytes), Some(change));
             assert!((0..bytes.len()).all(|cut| Change::decode(&bytes[..cut]).is_none()));
+        }
+    }
+
+    #[test]
+    fn further_features_do_not_change_the_length_of_a_change() {
+        for (features, word) in [(0xff68, [0x68, 0xff]), (0x3_ff00, [0x10, 0x02])] {
+            let change = Change::Enable { features, next_id: MemberId(7) };
+            assert_eq!(change.encode(), [4, word[0], word[1], 7, 0, 0, 0, 0, 0, 0, 0]);
+            assert_eq!(Change::decode(&change.encode()), Some(change));
         }
     }
 

@@ -49,7 +49,7 @@ impl Driver {
     }
 
     /// Sets the features that the cluster has enabled so far. A leader passes them on to the storage members.
-    pub fn set_features(&mut self, features: u16) {
+    pub fn set_features(&mut self, features: u64) {
         self.features = features;
     }
 
@@ -84,7 +84,7 @@ impl Driver {
 
     fn send_member_list(&mut self, to: u64) {
         let mut message = self.message(MEMBER_LIST, to);
-        (message.commit, message.reject_hint) = (self.applied, u64::from(self.features));
+        (message.commit, message.reject_hint) = (self.applied, u64::from(crate::pack_features(self.features)));
         if !self.has_confirmed_list(to) {
             message.context = self.members.encode().into();
         }
@@ -146,7 +146,7 @@ impl Driver {
             raft.become_follower(message.term, message.from);
         }
         if kind == MEMBER_LIST {
-            let features = message.reject_hint as u16;
+            let features = crate::unpack_features(message.reject_hint as u16);
             if features & !self.features != 0 {
                 self.features |= features;
                 self.queue.push_back(Action::EnableFeatures(features));

@@ -38,7 +38,11 @@ struct Trio {
 
 impl Trio {
     fn new() -> Trio {
-        let members = Members::new(CLUSTER, 0, (1..=3).map(|id| member(id, Role::Voter)).collect());
+        Trio::with_roles([Role::Voter; 3])
+    }
+
+    fn with_roles(roles: [Role; 3]) -> Trio {
+        let members = Members::new(CLUSTER, 0, (1..).zip(roles).map(|(id, role)| member(id, role)).collect());
         let node = |id| Node::create(Vote::new(CLUSTER, MemberId(id)), &members, id, Plant::Nothing);
         let mut trio = Trio {
             nodes: (1..=3).map(node).collect(),
@@ -472,6 +476,18 @@ fn features_are_enabled_on_every_member_unless_a_node_joined_since_they_were_acc
     assert_eq!(trio.nodes[leader].tell(enable(4)), Err(Refused::ChangePending));
     trio.run_until("it has joined", |trio| trio.nodes[leader].driver.members().get(MemberId(4)).is_some());
     assert_eq!(trio.nodes[leader].tell(enable(4)), Err(Refused::MemberJoined));
+}
+
+#[test]
+fn further_features_are_enabled_on_voters_and_storage_members() {
+    let mut trio = Trio::with_roles([Role::Voter, Role::Voter, Role::Storage]);
+    let leader = trio.leader().unwrap();
+    // Three upgrades: to the features up to 16, to feature 17, and to 18 and 19.
+    for (features, enabled) in [(0xff68, 0xff68), (0x1_0000, 0x1_ff68), (0x6_0000, 0x7_ff68)] {
+        trio.run(5);
+        trio.nodes[leader].tell(Event::Change(Change::Enable { features, next_id: MemberId(4) })).unwrap();
+        trio.run_until("all have enabled them", |trio| trio.nodes.iter().all(|node| node.features == enabled));
+    }
 }
 
 /// A lease survives neither a transfer nor a sleep.

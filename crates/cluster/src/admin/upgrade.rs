@@ -1,11 +1,11 @@
 //! `larder cluster upgrade`: the members accept the features of a new release, and the leader commits them.
 //!
 //! ```text
-//! a node asks     ─► step:u8 cluster:16 member:u64 features:u16     the member that it expects; numbers are big-endian
+//! a node asks     ─► step:u8 cluster:16 member:u64 features:u16     the member that it expects, and a feature word
 //! another answers ─► a text: empty for yes, else the reason
 //! ```
-//! Step 1 only asks, so an upgrade that is blocked changes nothing. In step 2 the member syncs the bits to its manifest
-//! before it answers. Release 2f690ea closes the connection during the handshake.
+//! Numbers are big-endian. Step 1 only asks, so an upgrade that is blocked changes nothing. In step 2 the member syncs the
+//! features to its manifest before it answers. Release 2f690ea closes the connection during the handshake.
 //!
 //! Deliberately not here: the table of features and their files ([`node::features`]).
 //!
@@ -185,7 +185,7 @@ async fn ask(address: &Address, credentials: &Credentials, request: Request) -> 
         dialed => dialed?,
     };
     let Request { step, cluster, member, features } = request;
-    let bytes = [&[step as u8][..], &cluster.0, &member.0.to_be_bytes(), &features.bits().to_be_bytes()].concat();
+    let bytes = [&[step as u8][..], &cluster.0, &member.0.to_be_bytes(), &features.word().to_be_bytes()].concat();
     stream.write_all(&bytes).await?;
     stream.flush().await?;
     read_text(&mut stream).await
@@ -196,7 +196,7 @@ pub(crate) async fn serve(node: &Node, mut stream: Stream) -> io::Result<()> {
     let Some(cluster) = &node.cluster else { return Ok(()) };
     let (step, mut cluster_id) = (stream.read_u8().await?, [0; 16]);
     stream.read_exact(&mut cluster_id).await?;
-    let (member, features) = (MemberId(stream.read_u64().await?), Features::from_bits(stream.read_u16().await?));
+    let (member, features) = (MemberId(stream.read_u64().await?), Features::from_word(stream.read_u16().await?));
     let answer = if (ClusterId(cluster_id), member) != (cluster.members().cluster, cluster.me()) {
         Err("cannot be reached: another node has its address".to_owned())
     } else if !Features::NEGOTIATED.has(features) {

@@ -1,14 +1,15 @@
 //! A node with an empty data directory joins a cluster.
 //!
 //! ```text
-//! new node ─► its address followed by ` features=N`, and the host it connected to
+//! new node ─► its address followed by ` features=N` and perhaps ` further=M`, and the host it connected to
 //! member   ─► 0, its number, partitions, then a copy of the data (`copy`), which for a storage member has no keys
 //!             1, the leader's address: ask the leader instead
 //!             2, the reason for a refusal
 //!             3, why it cannot be now: ask again
 //! ```
-//! Numbers are big-endian. `N` has the bits of the features that the node supports. Release 2f690ea neither sends nor reads
-//! them. They are not stored, because the node may be downgraded.
+//! Numbers are big-endian. `N` has the bits of the features up to 16 that the node supports, and `M` those of its further
+//! features. `N` is not a feature word: a leader of release fa9fc56 would take its count for missing features. Release 2f690ea
+//! neither sends nor reads features. They are not stored, because the node may be downgraded.
 
 use crate::member::coordinator::Coordinator;
 use crate::member::copy::{self, ACCEPTED, REFUSED, read_text, write_text};
@@ -74,7 +75,7 @@ async fn request_join(credentials: &Credentials, asked: &Endpoint, own: &Address
         return Err(unsupported("the other nodes cannot reach this one: it listens only on this machine; set --bind"));
     }
     let address = Address { host: own_host, ..own.clone() };
-    write_text(&mut stream, &format!("{address} features={}", Features::NEGOTIATED.bits())).await?;
+    write_text(&mut stream, &format!("{address} {}", describe_features(Features::NEGOTIATED))).await?;
     write_text(&mut stream, &asked.host).await?;
     match stream.read_u8().await? {
         ACCEPTED => Ok(JoinReply::Accepted(stream)),
@@ -154,13 +155,35 @@ pub(crate) async fn serve(coordinator: &Coordinator, mut stream: Stream) -> io::
     Ok(())
 }
 
+/// The text in which a joining node names the features that it supports.
+fn describe_features(features: Features) -> String {
+    match (features.bits() as u16, features.bits() >> u16::BITS) {
+        (first, 0) => format!("features={first}"),
+        (first, further) => format!("features={first} further={further}"),
+    }
+}
+
 /// The features that a joining node names after its address.
 fn supported_features(text: &str) -> Features {
-    let bits = text.split(' ').find_map(|word| word.strip_prefix("features=")?.parse().ok());
-    bits.map_or(Features::NONE, Features::from_bits)
+    let bits = |name| text.split(' ').find_map(|word| word.strip_prefix(name)?.parse::<u64>().ok()).unwrap_or(0);
+    Features::from_bits(bits("features=") | bits("further=") << u16::BITS)
 }
 
 async fn refuse(stream: &mut Stream, why: &str) -> io::Result<()> {
     stream.write_u8(REFUSED).await?;
     write_text(stream, why).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_joining_node_names_further_features_apart_from_the_first_16() {
+        for (bits, text) in [(0xff68, "features=65384"), (0x3_ff68, "features=65384 further=3")] {
+            assert_eq!(describe_features(Features::from_bits(bits)), text);
+            assert_eq!(supported_features(&format!("host:7379 resp=6379 {text}")).bits(), bits);
+        }
+        assert_eq!(supported_features("host:7379 resp=6379"), Features::NONE);
+    }
 }

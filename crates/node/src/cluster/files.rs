@@ -166,9 +166,9 @@ impl Node {
         }
         env::write_whole(&*self.disk, MEMBERS_PATH, &members.encode())?;
         env::write_whole(&*self.disk, VOTE_PATH, &Vote::new(members.cluster, me).encode())?;
-        // A new cluster starts upgraded.
-        self.accept_features(Features::NEGOTIATED)?;
-        env::write_whole(&*self.disk, FEATURES_PATH, &replication::encode_features(Features::NEGOTIATED.bits()))?;
+        let features = self.founding_features();
+        self.accept_features(features)?;
+        env::write_whole(&*self.disk, FEATURES_PATH, &replication::encode_features(features.bits()))?;
         // Writing the manifest makes this a member's directory.
         let manifest = self.manifest_now();
         let manifest = Manifest { features: manifest.features.with(Features::CLUSTER), ..manifest };

@@ -30,6 +30,10 @@ impl ClusterHooks for NoPeers {
 }
 
 fn open(disk: &SimDisk) -> Arc<Node> {
+    open_as(disk, None)
+}
+
+fn open_as(disk: &SimDisk, shard: Option<crate::ShardOptions<'_>>) -> Arc<Node> {
     let options = Options {
         partition_count: 4,
         segment_bytes: SEGMENT_BYTES_MIN,
@@ -46,7 +50,9 @@ fn open(disk: &SimDisk) -> Arc<Node> {
         fatal: Box::new(|error| panic!("{error}")),
     };
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-    Node::open(disk, Arc::new(RealClock::new()), &RealEntropy, options, &()).map(Arc::new).expect("a sound directory")
+    Node::open_as(disk, Arc::new(RealClock::new()), &RealEntropy, options, &(), shard)
+        .map(Arc::new)
+        .expect("a sound directory")
 }
 
 /// The first member of a new cluster, once it leads.
@@ -87,6 +93,19 @@ fn a_single_node_enables_features_only_after_its_manifest_has_them() {
     assert!(node.features.is_enabled(all));
     drop(node);
     assert!(open(&disk).manifest.features.has(all));
+}
+
+#[test]
+fn a_new_shard_has_only_the_features_that_its_cluster_has_enabled() {
+    use crate::manifest::Features;
+    let (main, disk) = (open(&SimDisk::new()), SimDisk::new());
+    main.enable_features(Features::SHARDS).expect("the disk has room");
+    let shard = open_as(&disk, Some(crate::ShardOptions { main: &main, selection: None }));
+    shard.form_cluster("", &RealEntropy).expect("the disk has room");
+    drop(shard);
+    let reopened = open(&disk);
+    assert_eq!(reopened.manifest.features, Features::CLUSTER.with(Features::SHARDS));
+    assert_eq!(reopened.features.all(), Features::SHARDS);
 }
 
 fn put(node: &Node, key: &[u8]) {

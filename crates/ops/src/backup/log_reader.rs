@@ -69,10 +69,10 @@ fn mark_at(dir: &Path, at: Position) -> Result<Mark, Error> {
 }
 
 /// The features that the node's batches may use.
-pub fn features_of(node: &Node, data_dir: &Path) -> Result<u16, Error> {
+pub fn features_of(node: &Node, data_dir: &Path) -> Result<Features, Error> {
     // A member may have accepted features that its cluster has not enabled.
     let used = datadir::backup::read_manifest(data_dir)?.features.without(Features::NEGOTIATED);
-    Ok(used.with(node.features.all()).bits())
+    Ok(used.with(node.features.all()))
 }
 
 /// The position file for the backup in `draft`, whose journal was copied before `copied_ms` and ends at `end`.

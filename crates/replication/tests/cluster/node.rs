@@ -124,7 +124,7 @@ pub struct Node {
     pub fault: Option<replication::LogFault>,
     /// It has become a storage member of these.
     pub demoted: Option<Members>,
-    pub features: u16,
+    pub features: u64,
     /// Its device hangs: entries for others cannot be read, and nothing is synced.
     pub hangs: bool,
     /// A command runs that does not end soon.

@@ -31,7 +31,7 @@ pub struct Head {
     /// The ID of the cluster, or of the single node.
     pub stream: u128,
     /// The features that its batches may use.
-    pub features: u16,
+    pub features: Features,
     /// Its batches come after this position.
     pub start: u64,
     /// Its batches go up to here.
@@ -59,11 +59,6 @@ pub struct Batch<'c> {
 }
 
 impl Head {
-    /// The features that the batches may use.
-    pub fn features(&self) -> Features {
-        Features::from_bits(self.features)
-    }
-
     /// A file that states only the end of this chunk.
     pub fn encode_end(self) -> Vec<u8> {
         Chunk::after(self).encode()
@@ -104,7 +99,7 @@ impl Chunk {
     /// The bytes of its file.
     pub fn encode(&self) -> Vec<u8> {
         let Head { stream, features, start, end, until_ms } = self.head;
-        let mut out = [&MAGIC[..], &FORMAT.to_le_bytes(), &features.to_le_bytes(), &[0; 2]].concat();
+        let mut out = [&MAGIC[..], &FORMAT.to_le_bytes(), &features.word().to_le_bytes(), &[0; 2]].concat();
         out.extend_from_slice(&stream.to_be_bytes());
         for number in [start, end.position, end.check, until_ms as u64] {
             out.extend_from_slice(&number.to_le_bytes());
@@ -135,7 +130,8 @@ impl Chunk {
 }
 
 fn read_chunk(reader: &mut Reader<'_>) -> Result<Chunk, Truncated> {
-    let (features, _zero, stream) = (reader.u16()?, reader.u16()?, u128::from_be_bytes(reader.array()?));
+    let (features, _zero, stream) =
+        (Features::from_word(reader.u16()?), reader.u16()?, u128::from_be_bytes(reader.array()?));
     let (start, end) = (reader.u64()?, Mark { position: reader.u64()?, check: reader.u64()? });
     let head = Head { stream, features, start, end, until_ms: reader.u64()? as i64 };
     let batches = reader.rest().to_vec();

@@ -181,7 +181,7 @@ impl<'s> LogInventory<'s> {
             let mut replay = Replay { storage: self.storage, chain, is_member, found: Found::default() };
             replay.append_to(head, time, &mut destination, Path::new(""))?;
             replay.add_blobs(&mut destination, &mut restored)?;
-            let features = Features::from_bits(replay.found.features);
+            let features = replay.found.features;
             manifest.features = manifest.features.with(features);
             if is_member {
                 enable(features, &mut destination)?;
@@ -225,7 +225,7 @@ impl<'s> LogInventory<'s> {
         replay.append_to(head, time, destination, &relative)?;
         let dir = destination.dir.join(relative);
         let mut manifest = read_manifest(&dir)?;
-        manifest.features = manifest.features.with(Features::from_bits(replay.found.features));
+        manifest.features = manifest.features.with(replay.found.features);
         write_atomically(&dir, MANIFEST_PATH, &manifest.encode())
     }
 
@@ -288,7 +288,7 @@ struct Found {
     named: Named,
     /// The start of the chunk that named each blob file.
     chunks: BTreeMap<BlobFileId, u64>,
-    features: u16,
+    features: Features,
 }
 
 /// Continues a copy of a backup with the batches of a chain.
@@ -324,7 +324,10 @@ impl Replay<'_> {
         // A chunk is read only if it can have a batch up to `time`, so later damage does not matter.
         'chunks: while start < chain.tip.end.position {
             let chunk = chain.chunk(self.storage, start)?;
-            self.found.features |= chunk.head.features().bits();
+            if let Some(features) = chunk.head.features.unknown() {
+                return Err(OpenError::Features { features }.into());
+            }
+            self.found.features = self.found.features.with(chunk.head.features);
             for batch in chunk.batches().filter(|batch| after < batch.position) {
                 if time < batch.head.time {
                     break 'chunks;
