@@ -10,7 +10,7 @@
 //!   live state is reloaded before any client reads it.
 //! - After a heartbeat, and after a restart, a member ignores vote requests for one election timeout on its own clock.
 //!   The leader lease depends on this (see `lease`). Vote requests of a leadership transfer are exempt.
-//! - A member ignores a `TimeoutNow` that was sent before the last heartbeat it has received, because the leader may
+//! - A member ignores a `TimeoutNow` that was sent before the newest heartbeat it has received, because the leader may
 //!   have aborted that transfer.
 
 use crate::action::Action;
@@ -95,8 +95,7 @@ pub struct Driver {
     pub(crate) lease: lease::LeaseTracker,
     /// Vote requests are ignored until this time, because the leader's lease may rely on this member.
     no_vote_before_ns: u64,
-    /// The sender and the `sent_ns` of the last heartbeat received.
-    pub(crate) heartbeat: (u64, u64),
+    pub(crate) heartbeat: lease::NewestHeartbeat,
     /// When the last frame from each member arrived.
     pub(crate) last_heard_ns: BTreeMap<u64, u64>,
     /// The last entry that all members have, according to the leader's last heartbeat.
@@ -193,7 +192,7 @@ impl Driver {
             random_state: settings.seed,
             lease: lease::LeaseTracker::new(settings.election_ns),
             no_vote_before_ns: now_ns + settings.election_ns,
-            heartbeat: (0, 0),
+            heartbeat: lease::NewestHeartbeat::default(),
             last_heard_ns: BTreeMap::new(),
             matched_min: 0,
             queue: VecDeque::new(),
@@ -454,8 +453,7 @@ impl Driver {
         if asks_vote && self.now_ns < self.no_vote_before_ns && message.context != CAMPAIGN_TRANSFER {
             return Ok(());
         }
-        let is_stale = self.heartbeat.0 != from || metadata.sent_ns < self.heartbeat.1;
-        if kind == MessageType::MsgTimeoutNow && is_stale {
+        if kind == MessageType::MsgTimeoutNow && self.heartbeat.supersedes(from, metadata.sent_ns) {
             return Ok(());
         }
         self.step_raft(message);
@@ -464,7 +462,7 @@ impl Driver {
         }
         match kind {
             MessageType::MsgHeartbeat if self.raw.raft.leader_id == from => {
-                self.heartbeat = (from, metadata.sent_ns);
+                self.heartbeat.receive(from, term, metadata.sent_ns);
                 self.no_vote_before_ns = self.now_ns + self.election_ns;
                 self.matched_min = metadata.last;
             }

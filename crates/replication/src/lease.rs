@@ -37,19 +37,14 @@
 //! `TimeoutNow`, and does not renew it during the transfer.
 //!
 //! If the transfer is aborted, `TimeoutNow` may still be in flight. So the leader renews its lease only after the
-//! target has acknowledged a heartbeat that was sent after the abort. The target then ignores the delayed `TimeoutNow`,
-//! because it was sent before the last heartbeat that the target has received. If the transfer was aborted before
+//! target of each aborted transfer has acknowledged a heartbeat that was sent after the abort. That target then ignores the
+//! delayed `TimeoutNow`, because it is older than its [`NewestHeartbeat`]. If the transfer was aborted before
 //! `TimeoutNow` could be sent, the leader renews its lease at once.
 //!
 //! # Restart
 //! Nothing about a lease is stored on disk. A member that restarts is a follower and has no lease. But it may have
 //! acknowledged a heartbeat just before it stopped, and the leader's lease may rely on that. So it ignores vote
 //! requests for `T` after it starts, as if it had just received a heartbeat (`Driver::open`).
-//!
-//! # Known limits
-//! In two cases, the target can still act on the `TimeoutNow` of an aborted transfer while the lease is valid:
-//! - A second transfer begins before the first target has acknowledged a heartbeat. Only the last target is tracked.
-//! - A delayed heartbeat from before the transfer reaches the target after a newer one, and `TimeoutNow` follows it.
 //!
 //! Sources: Gray and Cheriton, "Leases", SOSP '89; Ongaro's Raft thesis, sections 3.10 and 6.4.1.
 
@@ -80,19 +75,39 @@ pub(crate) struct LeaseTracker {
     length_ns: u64,
     /// For each member, the send time of the latest heartbeat that it has acknowledged in this term.
     acknowledged: BTreeMap<u64, u64>,
-    transfer: TransferState,
+    /// Whether a leadership transfer is in progress.
+    is_transferring: bool,
+    /// The members that may still act on the `TimeoutNow` of an aborted transfer, and when it was aborted.
+    aborted: BTreeMap<u64, u64>,
 }
 
-/// Whether a leadership transfer is in progress. The lease is renewed only in the state `None`.
-#[derive(Debug, PartialEq)]
-enum TransferState {
-    None,
-    InProgress,
-    /// The transfer was aborted at `at_ns`, but its target `to` may still receive `TimeoutNow`.
-    Aborted {
-        to: u64,
-        at_ns: u64,
-    },
+/// The newest heartbeat that a follower has received, by the time of sending. Heartbeats can arrive out of order when a
+/// connection is replaced.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct NewestHeartbeat {
+    leader: u64,
+    term: u64,
+    sent_ns: u64,
+}
+
+impl NewestHeartbeat {
+    /// Records a heartbeat of the present leader. Times of different terms are not compared, because the leader's clock may
+    /// have started again.
+    pub(crate) fn receive(&mut self, leader: u64, term: u64, sent_ns: u64) {
+        if (leader, term) != (self.leader, self.term) || self.sent_ns < sent_ns {
+            *self = NewestHeartbeat { leader, term, sent_ns };
+        }
+    }
+
+    /// The time that a response to `leader` repeats. It is 0 if the heartbeat came from another member.
+    pub(crate) fn sent_ns_of(self, leader: u64) -> u64 {
+        if self.leader == leader { self.sent_ns } else { 0 }
+    }
+
+    /// Whether a `TimeoutNow` must be ignored, because its transfer may have been aborted.
+    pub(crate) fn supersedes(self, sender: u64, sent_ns: u64) -> bool {
+        self.leader != sender || sent_ns < self.sent_ns
+    }
 }
 
 impl LeaseTracker {
@@ -102,7 +117,8 @@ impl LeaseTracker {
             lease: Lease::default(),
             length_ns,
             acknowledged: BTreeMap::new(),
-            transfer: TransferState::None,
+            is_transferring: false,
+            aborted: BTreeMap::new(),
         }
     }
 
@@ -117,15 +133,15 @@ impl LeaseTracker {
     pub(crate) fn acknowledge(&mut self, voter: u64, sent_ns: u64) {
         let latest = self.acknowledged.entry(voter).or_default();
         *latest = sent_ns.max(*latest);
-        if matches!(self.transfer, TransferState::Aborted { to, at_ns } if to == voter && at_ns < sent_ns) {
-            self.transfer = TransferState::None;
+        if self.aborted.get(&voter).is_some_and(|at_ns| *at_ns < sent_ns) {
+            self.aborted.remove(&voter);
         }
     }
 
     /// Extends the lease, counting from the latest send time that a majority of `voters` has acknowledged. The leader,
     /// `me`, counts as having acknowledged `now_ns`. Never shortens the lease.
     pub(crate) fn renew(&mut self, voters: &[u64], me: u64, now_ns: u64) {
-        if self.transfer != TransferState::None || !voters.contains(&me) {
+        if self.is_transferring || !self.aborted.is_empty() || !voters.contains(&me) {
             return;
         }
         let sent_time =
@@ -141,20 +157,22 @@ impl LeaseTracker {
 
     /// Revokes the lease, because a leadership transfer begins.
     pub(crate) fn begin_transfer(&mut self) {
-        self.transfer = TransferState::InProgress;
+        self.is_transferring = true;
         self.lease.until_ns.store(0, Ordering::Release);
     }
 
     /// Records that the transfer was aborted. `sent_to` is its target if `TimeoutNow` may have been sent.
     pub(crate) fn abort_transfer(&mut self, sent_to: Option<u64>, now_ns: u64) {
-        self.transfer = sent_to.map_or(TransferState::None, |to| TransferState::Aborted { to, at_ns: now_ns });
+        self.is_transferring = false;
+        self.aborted.extend(sent_to.map(|to| (to, now_ns)));
     }
 
     /// Revokes the lease and forgets all acknowledgements, because this node is not the leader.
     pub(crate) fn end(&mut self) {
         self.lease.until_ns.store(0, Ordering::Release);
         self.acknowledged.clear();
-        self.transfer = TransferState::None;
+        self.is_transferring = false;
+        self.aborted.clear();
     }
 }
 
@@ -200,5 +218,33 @@ mod tests {
         tracker.abort_transfer(None, 150);
         tracker.renew(&voters, 1, 160);
         assert!(lease.is_valid(160), "it was never sent");
+    }
+
+    #[test]
+    fn a_second_transfer_does_not_forget_the_target_of_the_first() {
+        for second in [None, Some(3)] {
+            let (mut tracker, voters) = (LeaseTracker::new(1000), [1, 2, 3]);
+            let lease = tracker.handle();
+            for (target, now_ns) in [(Some(2), 100), (second, 110)] {
+                tracker.begin_transfer();
+                tracker.abort_transfer(target, now_ns);
+            }
+            tracker.acknowledge(3, 120);
+            tracker.renew(&voters, 1, 130);
+            assert!(!lease.is_valid(130), "member 2 may still receive TimeoutNow");
+            tracker.acknowledge(2, 120);
+            tracker.renew(&voters, 1, 140);
+            assert!(lease.is_valid(140));
+        }
+    }
+
+    #[test]
+    fn a_delayed_heartbeat_does_not_revive_an_aborted_transfer() {
+        let mut newest = NewestHeartbeat::default();
+        newest.receive(1, 7, 300);
+        newest.receive(1, 7, 100);
+        assert!(newest.supersedes(1, 200) && !newest.supersedes(1, 300) && newest.supersedes(2, 400));
+        newest.receive(1, 8, 100);
+        assert!(!newest.supersedes(1, 200), "the clock of a restarted leader may be behind");
     }
 }
