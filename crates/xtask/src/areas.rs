@@ -19,7 +19,7 @@ struct Area {
 /// Every crate, and every folder with tests, is in at least one area.
 const AREAS: &[Area] = &[
     Area { name: "storage", crates: &["base", "env", "journal", "keyspace", "node", "sim"], folders: &[] },
-    Area { name: "commands", crates: &["commands", "rdb", "script", "service", "wire"], folders: &["resp"] },
+    Area { name: "commands", crates: &["clients", "commands", "rdb", "script", "service", "wire"], folders: &["resp"] },
     Area { name: "queues", crates: &["api-gearman"], folders: &["queues"] },
     Area { name: "blobs", crates: &["blobs"], folders: &["blobs"] },
     Area { name: "http", crates: &["api-http"], folders: &["http"] },
@@ -28,9 +28,9 @@ const AREAS: &[Area] = &[
     Area { name: "amqp", crates: &["api-amqp"], folders: &["amqp"] },
     Area { name: "s3", crates: &["api-s3"], folders: &["s3"] },
     Area { name: "permissions", crates: &[], folders: &["permissions"] },
-    Area { name: "cluster", crates: &["gossip", "placement", "replication", "service"], folders: &["cluster"] },
-    Area { name: "shards", crates: &["node", "placement", "sharding"], folders: &["shards"] },
-    Area { name: "operations", crates: &["config", "server", "tools"], folders: &["operations", "replica"] },
+    Area { name: "cluster", crates: &["cluster", "gossip", "net", "placement", "replication"], folders: &["cluster"] },
+    Area { name: "shards", crates: &["cluster", "node", "placement", "service", "sharding"], folders: &["shards"] },
+    Area { name: "operations", crates: &["config", "datadir", "ops", "server", "tools"], folders: &["operations", "replica"] },
     Area { name: "crash", crates: &[], folders: &["crash"] },
     Area { name: "clients", crates: &[], folders: &["applications", "differential"] },
     Area { name: "tooling", crates: &["bench", "xtask"], folders: &["harness"] },
