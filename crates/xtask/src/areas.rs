@@ -30,7 +30,11 @@ const AREAS: &[Area] = &[
     Area { name: "permissions", crates: &[], folders: &["permissions"] },
     Area { name: "cluster", crates: &["cluster", "gossip", "net", "placement", "replication"], folders: &["cluster"] },
     Area { name: "shards", crates: &["cluster", "node", "placement", "service", "sharding"], folders: &["shards"] },
-    Area { name: "operations", crates: &["config", "datadir", "ops", "server", "tools"], folders: &["operations", "replica"] },
+    Area {
+        name: "operations",
+        crates: &["config", "datadir", "ops", "server", "tools"],
+        folders: &["operations", "replica"],
+    },
     Area { name: "crash", crates: &[], folders: &["crash"] },
     Area { name: "clients", crates: &[], folders: &["applications", "differential"] },
     Area { name: "tooling", crates: &["bench", "xtask"], folders: &["harness"] },

@@ -16,7 +16,7 @@ const CYCLE_FILES_MAX: usize = 35;
 const CRATE_LINES_MAX: usize = 16_000;
 /// The rule applies to the crates in these folders.
 const FOLDERS: &[&str] =
-    &["crates/api", "crates/cluster", "crates/datadir", "crates/net", "crates/ops", "crates/service"];
+    &["crates/api", "crates/clients", "crates/cluster", "crates/datadir", "crates/net", "crates/ops", "crates/service"];
 
 /// The broken rules, as text.
 pub fn problems(sources: &[Source]) -> Vec<String> {

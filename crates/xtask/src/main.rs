@@ -37,6 +37,10 @@ usage: cargo xtask <chore>
 const ALL: &str = "--workspace";
 const WITHOUT: &str = "--exclude=larder";
 
+/// Parts of the names of the simulations of crashes and network faults that take minutes. `ci` runs them, and `test` all others.
+const SIMULATIONS: &[&str] =
+    &["keeps_every_acknowledged_write", "a_segment_goes_only_when", "clients_are_told_the_truth", "every_planted_bug"];
+
 /// What `test` will do and how long that takes. It is printed first, because much of that time passes without a word.
 fn test_plan(missing: &[&str]) -> String {
     let clients = if missing.is_empty() {
@@ -83,7 +87,9 @@ fn test() -> Result<(), Failure> {
     // All in one, or the server would be compiled anew for the programs under tests/: which features its dependencies
     // have depends on what is built with it.
     step("build", &mut cargo(&["build", ALL, WITHOUT, "--all-targets"]))?;
-    step("tests of all crates", &mut cargo(&["test", ALL, WITHOUT]))?;
+    let skipped = SIMULATIONS.iter().flat_map(|name| ["--skip", name]);
+    step("tests of all crates", cargo(&["test", ALL, WITHOUT, "--"]).args(skipped))?;
+    println!("SKIPPED: the long simulations; `cargo xtask test storage` and `cargo xtask test cluster` run them");
     if !missing.is_empty() {
         println!("SKIPPED: the tests with real clients, because these programs are missing: {}", missing.join(", "));
         return Ok(());
@@ -94,6 +100,7 @@ fn test() -> Result<(), Failure> {
 
 /// What only CI adds to `test`, which ran before and built everything.
 fn ci() -> Result<(), Failure> {
+    step("long simulations", cargo(&["test", ALL, WITHOUT, "--"]).args(SIMULATIONS))?;
     step("format", &mut cargo(&["fmt", "--all", "--check"]))?;
     let clippy = ["clippy", ALL, WITHOUT, "--all-targets", "--", "-D", "warnings"];
     step("lints", &mut cargo(&clippy))?;
