@@ -263,7 +263,7 @@ impl Client {
     }
 
     /// Records how many bytes were read ahead.
-    pub(crate) fn set_read_ahead_bytes(&self, bytes: usize) {
+    pub fn set_read_ahead_bytes(&self, bytes: usize) {
         self.read_ahead_bytes.store(bytes, Ordering::Relaxed);
     }
 
@@ -319,7 +319,7 @@ impl Client {
     }
 
     /// Sets the shard whose loss of leadership closes this connection while it waits.
-    pub(crate) fn set_shard(&self, shard: u32) {
+    pub fn set_shard(&self, shard: u32) {
         self.shard.store(shard, Ordering::Release);
     }
 
@@ -331,7 +331,7 @@ impl Client {
 
     /// As [`Client::kill`], but the replies to commands that have run are still sent. The registry kills the connection if that
     /// takes too long.
-    pub(crate) fn drain(&self) {
+    pub fn drain(&self) {
         if !self.was_killed() {
             self.draining_since_ns.store(env::monotonic_ns().max(1), Ordering::Release);
             self.interrupt();
@@ -340,7 +340,7 @@ impl Client {
 
     /// As [`Client::was_killed`], for a task that sends replies: false while the connection drains.
     #[inline]
-    pub(crate) fn was_aborted(&self) -> bool {
+    pub fn was_aborted(&self) -> bool {
         self.was_killed() && self.draining_since_ns.load(Ordering::Acquire) == 0
     }
 
@@ -415,12 +415,12 @@ impl Client {
     }
 
     /// The client debugs a script until the returned guard is dropped. Meanwhile it is not closed for being idle.
-    pub(crate) fn debugging(&self) -> WaitGuard<'_> {
+    pub fn debugging(&self) -> WaitGuard<'_> {
         self.wait(Waiting::Debugging)
     }
 
     /// MIGRATE or SYNC runs until the returned guard is dropped. Meanwhile the client is not closed for being idle.
-    pub(crate) fn transferring(&self) -> WaitGuard<'_> {
+    pub fn transferring(&self) -> WaitGuard<'_> {
         self.wait(Waiting::Postponed)
     }
 
@@ -508,7 +508,7 @@ impl Client {
 }
 
 /// Ends a wait when it is dropped.
-pub(crate) struct WaitGuard<'c>(&'c Client);
+pub struct WaitGuard<'c>(&'c Client);
 
 impl Drop for WaitGuard<'_> {
     fn drop(&mut self) {

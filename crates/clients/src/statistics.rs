@@ -289,7 +289,7 @@ impl Statistics {
             LogKind::Slow => env::waits_since(env::monotonic_ns().saturating_sub(measure * 1000 + 999)),
             _ => Waits::default(),
         };
-        let measurement = Measurement { measure, time_seconds: clients::wall_us() / 1_000_000, waits };
+        let measurement = Measurement { measure, time_seconds: crate::wall_us() / 1_000_000, waits };
         self.logs[kind as usize].record(measurement, finished.args, finished.client, entries_max);
     }
 
@@ -302,7 +302,7 @@ impl Statistics {
         }
         let name = client.command().map(|number| table().full_name(number).into_bytes()).unwrap_or_default();
         let waits = Waits::of(wait, held_ns);
-        let measurement = Measurement { measure: held_ns / 1000, time_seconds: clients::wall_us() / 1_000_000, waits };
+        let measurement = Measurement { measure: held_ns / 1000, time_seconds: crate::wall_us() / 1_000_000, waits };
         self.logs[LogKind::Held as usize].record_args(
             measurement,
             vec![name],
@@ -315,7 +315,7 @@ impl Statistics {
     fn record_spike(&self, duration_ms: u64, finished: &Finished<'_>) {
         let is_fast = finished.resolved.spec.flags.has(Flags::FAST);
         let event = if is_fast { "fast-command" } else { "command" };
-        self.spikes.add(event, clients::wall_us() / 1_000_000, duration_ms);
+        self.spikes.add(event, crate::wall_us() / 1_000_000, duration_ms);
     }
 
     /// Latency spikes.

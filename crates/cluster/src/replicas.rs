@@ -6,6 +6,7 @@
 
 use crate::blobs::Placer;
 use crate::member::coordinator::Coordinator;
+use crate::member::copies::Copies;
 use crate::member::copy;
 use crate::member::view::is_heard;
 use config::{SettingId, Settings};
@@ -186,13 +187,13 @@ fn plan(coordinator: &Coordinator, view: &View) -> Option<Decision> {
 }
 
 async fn carry_out(coordinator: &Coordinator, decision: Decision) -> Result<(), String> {
-    let (cluster, replicas) = (coordinator.cluster(), Replicas::of(&coordinator.server));
+    let (cluster, copies) = (coordinator.cluster(), Copies::of(&coordinator.server));
     let (member, roles): (_, &[Role]) = match decision.action {
         Action::Wait(_) => return Ok(()),
         // The request for its removal does that. It would lose its connection if the node restarted.
         Action::Remove(member) if decision.reason == Reason::Leaving(member) => return Ok(()),
         // A joining node answers nothing until it has its snapshot.
-        Action::Remove(member) if replicas.is_copying_to(MemberId(member)) => return Ok(()),
+        Action::Remove(member) if copies.is_copying_to(MemberId(member)) => return Ok(()),
         Action::TransferLeadership(to) => {
             tracing::info!("{decision}");
             let transferred = cluster.transfer_leadership(Some(MemberId(to)), TRANSFER_TIME_MAX).await;

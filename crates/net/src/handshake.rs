@@ -167,6 +167,7 @@ impl Credentials {
     }
 
     /// The credentials of the same process as a member, or as no member.
+    #[must_use]
     pub fn with_identity(&self, identity: Option<Arc<Identity>>) -> Credentials {
         Credentials { identity, ..self.clone() }
     }
@@ -453,8 +454,10 @@ mod tests {
                 drop(accept(&mut Stream::Plain(stream), &to).await);
             }
         });
-        let unused = service::listener::bind("127.0.0.1:0".parse().unwrap()).unwrap();
-        let former = unused.local_addr().unwrap().as_socket().unwrap().to_string();
+        // Bound, but not listening.
+        let unused = tokio::net::TcpSocket::new_v4().unwrap();
+        unused.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let former = unused.local_addr().unwrap().to_string();
         let member = |id, address: &str| Member { id: MemberId(id), role: Role::Voter, address: address.to_owned() };
         let error = dial_member(&member(3, &actual), &from, Purpose::Urgent).await.unwrap_err();
         assert_eq!(error.to_string(), "member 2 has this address now");

@@ -197,7 +197,7 @@ fn concatenate(server: &Server, files: &[Unnamed], checksums: &mut dyn Checksumm
     for file in files {
         match store.open(file.id()) {
             Err(ReadError::Absent(id)) if store.is_placed() => {
-                _ = server.remote_blobs().open(id)?.read_all(&mut append)?
+                _ = server.remote_blobs().open(id)?.read_all(&mut append)?;
             }
             opened => {
                 let blob_file = opened?;

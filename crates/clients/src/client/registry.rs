@@ -116,7 +116,7 @@ impl ClientRegistry {
 
     /// Numbers connections from a range that no other member uses. It begins with the time, because other members may remember
     /// numbers from before a restart.
-    pub(crate) fn number_as_member(&self, member: MemberId) {
+    pub fn number_as_member(&self, member: MemberId) {
         let now_ms = (crate::wall_us() / 1000).unsigned_abs();
         self.connected.lock().id_last = member.0.saturating_mul(IDS_PER_MEMBER) % (1 << 62) + now_ms % IDS_PER_MEMBER;
     }
@@ -163,13 +163,13 @@ impl ClientRegistry {
 
     /// A client for commands that run apart from the connection with this number, or for the server itself (0). It is not
     /// listed, and cannot be killed.
-    pub(crate) fn unregistered(&self, id: u64) -> Arc<Client> {
+    pub fn unregistered(&self, id: u64) -> Arc<Client> {
         let nowhere = SocketAddr::from(([127, 0, 0, 1], 0));
         Arc::new(Client::accepted(id, nowhere, nowhere, -1, &self.limits))
     }
 
     /// As [`ClientRegistry::unregistered`], for a client of any node that has a shard run its commands.
-    pub(crate) fn unregistered_at(&self, id: u64, address: &str) -> Arc<Client> {
+    pub fn unregistered_at(&self, id: u64, address: &str) -> Arc<Client> {
         Arc::new(Client::accepted(id, address, "", -1, &self.limits))
     }
 

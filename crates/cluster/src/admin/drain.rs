@@ -1,6 +1,7 @@
 //! Waits until the other members have the blob files and the keys of a member that is about to be removed.
 
 use crate::blobs::Placer;
+use crate::blobs::drain::WAIT_TIME_MAX;
 use crate::blobs::progress::Phase;
 use crate::replicas;
 use placement::{NodeId, NodeState};
@@ -8,8 +9,6 @@ use service::Server;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long one request waits, and how long the member counts as leaving after it.
-pub(crate) const WAIT_TIME_MAX: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Returns when the cluster no longer needs this member. Returns false if this node has stopped leading.

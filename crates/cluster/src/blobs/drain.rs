@@ -2,11 +2,12 @@
 //!
 //! A member is leaving only while its removal is being requested. If the operator gives up, files move back.
 
-use crate::admin::drain::WAIT_TIME_MAX;
 use placement::NodeId;
 use std::time::Duration;
 use tokio::time::Instant;
 
+/// How long one request waits, and how long the member counts as leaving after it.
+pub(crate) const WAIT_TIME_MAX: Duration = Duration::from_secs(10);
 const LEAVING_TIME: Duration = Duration::from_mins(1);
 
 impl super::Placer {

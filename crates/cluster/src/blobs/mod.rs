@@ -26,7 +26,7 @@
 
 pub(crate) mod check;
 pub(crate) mod direct;
-mod drain;
+pub(crate) mod drain;
 pub(crate) mod holder;
 pub(crate) mod lease;
 pub(crate) mod lessor;

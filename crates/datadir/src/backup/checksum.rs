@@ -91,6 +91,7 @@ impl Checksum {
     }
 
     /// The checksum of these bytes followed by those of `next`.
+    #[must_use]
     pub fn followed_by(self, next: Checksum) -> Checksum {
         Checksum { bytes: self.bytes + next.bytes, crc: Crc64::joined(self.crc, next.crc, next.bytes) }
     }

@@ -408,7 +408,7 @@ impl Executor {
             Await::ClusterBlobs => self.reply_report(ClusterReport::Blobs, transport).await?,
             Await::ClusterFeatures => self.reply_report(ClusterReport::Features, transport).await?,
             Await::ClusterVerify { runs_now } => {
-                self.reply_report(ClusterReport::Verify { runs_now }, transport).await?
+                self.reply_report(ClusterReport::Verify { runs_now }, transport).await?;
             }
             Await::Promotion { ref request, is_forced } => {
                 let client = ForwardedClient::new(&server, &self.session, &self.client, request);

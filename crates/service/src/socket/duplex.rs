@@ -190,7 +190,7 @@ mod tests {
     #[test]
     fn a_slow_client_gets_all_bytes_in_order_while_more_are_added() {
         let registry = ClientRegistry::new();
-        let client = clients::tests::connect(&registry, 1);
+        let client = registry.unregistered(1);
         let (mut stream, mut unsent) = (Slow { step: 7, is_ready: false, taken: Vec::new() }, Unsent::default());
         let mut ctx = Context::from_waker(Waker::noop());
         let mut expected = Vec::new();

@@ -151,7 +151,8 @@ mod tests {
         // Either everything was taken but held back, or only a part was taken.
         for room in [3, 2] {
             let registry = ClientRegistry::new();
-            let client = clients::tests::connect(&registry, 1);
+            let address = std::net::SocketAddr::from(([127, 0, 0, 1], 1));
+            let client = registry.register(address, address, &std::io::stdin(), 1).expect("there is room");
             let (mut stream, woken) = (HoldsBack(room), Arc::new(Woken::default()));
             let waker = Waker::from(Arc::clone(&woken));
             let mut ctx = Context::from_waker(&waker);
