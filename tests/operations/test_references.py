@@ -44,7 +44,7 @@ def check_generated(page: str, text: str) -> None:
 
 def all_metrics() -> list[Metric]:
     """Reads the server's table, because no single server exposes every metric."""
-    source = (ROOT / "crates/service/src/stats/metrics.rs").read_text()
+    source = (ROOT / "crates/ops/src/metrics.rs").read_text()
     table = source.partition("pub static FAMILIES")[2].partition("\n];")[0]
     metrics = [Metric(*row) for row in ROW.findall(table)]
     assert len(metrics) == table.count("Metric::") > 0, "a row has a form that ROW does not match"

@@ -8,7 +8,7 @@
 //! adds up the shards. CONFIG RESETSTAT stores the current sums, and INFO subtracts them: counters never go back, so a
 //! reset cannot collide with counting, and Prometheus sees the full numbers.
 //!
-//! Deliberately not here: counters of the node (expiry, eviction, merge) and of each connection (`clients.rs`).
+//! Deliberately not here: counters of the node (expiry, eviction, merge) and of each connection (`client.rs`).
 //!
 //! Invariant: every shard but the last is written by one thread only.
 

@@ -7,7 +7,7 @@
 //! | `detector.rs` | the state of each member; drives the crate `foca`, which probes members and spreads changes |
 //! | `packet.rs` | the format of packets |
 //!
-//! Deliberately not here: sockets and clocks (`service::cluster::gossip`), and any decision. The list of members is an
+//! Deliberately not here: sockets and clocks (`cluster::member::gossip`), and any decision. The list of members is an
 //! input, and Raft changes it.
 
 mod detector;

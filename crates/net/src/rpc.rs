@@ -47,7 +47,7 @@ crate::tags! {
         PinnedBytes = 21,
         /// Compares the replicas of a shard (`cluster::verify`).
         Compare = 22,
-        /// A request about a lease of blob files (`placed::lease`).
+        /// A request about a lease of blob files (`cluster::blobs::lease`).
         Lease = 16,
         /// A message for a protocol (`protocols`).
         Message = 17,

@@ -11,7 +11,7 @@
 //!
 //! During the *hold*, the parent blocks commands on the child's share, so that the child can catch up.
 //!
-//! Deliberately not here: the child's replicas, and who starts or completes a split (`service::cluster::shards`).
+//! Deliberately not here: the child's replicas, and who starts or completes a split (`cluster::shards`).
 //!
 //! # Invariants
 //! - The outcome of a split is stored once, by the parent's leader. It never changes.

@@ -6,7 +6,7 @@
 //! | `layout.rs` | the ring with the state of each node: where an upload goes, and which copies to add or remove |
 //! | `planner.rs` | the next change to the members of each Raft group |
 //!
-//! Deliberately not here: finding out where files are, and moving them (`service::cluster`).
+//! Deliberately not here: finding out where files are, and moving them (the crate `cluster`).
 
 mod layout;
 mod planner;

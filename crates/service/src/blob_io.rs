@@ -9,7 +9,7 @@
 //! | `blob_io/direct.rs`, `volume.rs` | lets the member that stores a blob send it |
 //! | `blob_io/throttle.rs` | keeps transfers from delaying commands |
 //!
-//! On a member that does not lead, the leader protects the files with leases (`cluster::placed::lease`).
+//! On a member that does not lead, the leader protects the files with leases (`cluster::blobs::lease`).
 //!
 //! Deliberately not here: names and permissions, which commands check (`commands::blobs`).
 

@@ -1,6 +1,6 @@
 //! The node as commands see it: implements `Host` with the server's settings, connections, statistics and data.
 //!
-//! Deliberately not here: INFO's text (`stats/info.rs`), counting (`stats/statistics.rs`), connections (`clients.rs`).
+//! Deliberately not here: INFO's text (`stats/info.rs`), and counters and connections (`clients`).
 
 use crate::Server;
 use crate::hooks::Hooks;

@@ -1,6 +1,6 @@
 //! `larder doctor`: prints the findings of a running server, and exits with a status that tells the worst of them.
 //!
-//! Deliberately not here: the checks (`service::health`).
+//! Deliberately not here: the checks (`ops::health`).
 
 use crate::remote::{ConnectOptions, Failure};
 use clap::{ArgMatches, Command};

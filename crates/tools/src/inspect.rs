@@ -1,6 +1,6 @@
 //! `larder check` and `larder repair`: report the damage in a data directory, a backup or an archive.
 //!
-//! Deliberately not here: finding and removing damage (`node::inspect`, `service::backup::verify`).
+//! Deliberately not here: finding and removing damage (`node::inspect`, `datadir::backup::verify`).
 
 mod args;
 

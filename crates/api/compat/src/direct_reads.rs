@@ -3,7 +3,7 @@
 //! ```text
 //! GET master ─► leader: a member that has the files ─► redirect ─► GET its volume port ─► bytes from its disk
 //! ```
-//! A follower serves only what the leader has allowed (`service::cluster::DirectReads`). For anything else, including all
+//! A follower serves only what the leader has allowed (`service::blob_io::direct`). For anything else, including all
 //! refusals, it forwards the connection to the leader.
 
 use super::{kalavara, minikeyvalue};

@@ -6,13 +6,13 @@
 //! GET 2      id:16                                     ─► 0 bytes:u64 data  ─► 3 entry:u64: it is not here
 //! UNNAMED 3  count:u32 (id:16)*                        ─► 0 count:u32 (id:16)*     asks the leader
 //! NAMED 4    first:u8 entry:u64                        ─► 0 count:u32 (id:16)*     once that entry is applied
-//! PLACED 5    see `placed::message`
-//! DIRECT 6   see `placed::direct`
+//! PLACED 5    see `message`
+//! DIRECT 6   see `direct`
 //! refused                                              ─► 1
 //! data       (count:u32 bytes)* 0:u32 crc64:u64
 //! ```
 //! An `entry` is the last one in the sender's log. `source` is a file with the same bytes, or the file itself.
-//! A leader sends a file while it writes it. So does a member for which `leader` has reserved the file (`placed::lease`). A
+//! A leader sends a file while it writes it. So does a member for which `leader` has reserved the file (`lease`). A
 //! member accepts files only if that is its current leader, and asks that leader or a later one whether they may be removed.
 //!
 //! Connections are reused, because many files are small.

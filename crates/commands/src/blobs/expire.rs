@@ -9,7 +9,7 @@
 //! A step decides and removes under the bucket's lock, by the rules that are stored at that moment. So it never removes a
 //! blob that was replaced, or whose rule was deleted, during the pass.
 //!
-//! Deliberately not here: when passes run (`service/src/lifecycle.rs`).
+//! Deliberately not here: when passes run (`ops/src/lifecycle.rs`).
 //!
 //! Invariant: the work of a step does not depend on the size of the bucket.
 

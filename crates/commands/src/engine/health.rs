@@ -1,6 +1,6 @@
 //! The health of the server, as commands see it.
 //!
-//! Deliberately not here: the checks and their texts (`service::health`), and the reply (`server/health.rs`).
+//! Deliberately not here: the checks and their texts (`ops::health`), and the reply (`server/health.rs`).
 
 use base::DbId;
 

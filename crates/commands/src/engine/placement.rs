@@ -1,7 +1,7 @@
 //! Which node of a cluster runs a command: the leader, or the *first node*, to which the client connected.
 //!
 //! Deliberately not here: reads that any member may serve ([`Session::needs`](crate::Session::needs)), and how a command
-//! reaches its node (`service::cluster`).
+//! reaches its node (the crate `cluster`).
 //!
 //! Invariant: a new server command that uses no data is a [`Placement::NodeChange`] unless its row has another
 //! [`Route`](crate::engine::route::Route). So it never acts on a node that the client did not choose.

@@ -1,6 +1,6 @@
 //! The shards of a cluster as commands see them, and the changes that operators ask for.
 //!
-//! Deliberately not here: replies (`server/shards.rs`), and splits and moves (`service::cluster::shards`).
+//! Deliberately not here: replies (`server/shards.rs`), and splits and moves (`cluster::shards`).
 
 use base::DbId;
 use keyspace::Share;

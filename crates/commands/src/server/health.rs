@@ -6,7 +6,7 @@
 //! | `detail` | INFO |
 //! | `members` | CLUSTER MEMBERS |
 //!
-//! Deliberately not here: the checks (`service::health`).
+//! Deliberately not here: the checks (`ops::health`).
 
 use crate::acl::{ReadableKeys, may_run};
 use crate::engine::call::{Call, Flow};

@@ -1,6 +1,6 @@
 //! REPLICAOF.
 //!
-//! Deliberately not here: the replication link and its stored state (`service::replica`).
+//! Deliberately not here: the replication link and its stored state (`ops::replicaof`).
 
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;

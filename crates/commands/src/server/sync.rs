@@ -1,6 +1,6 @@
 //! SYNC and REPLCONF, as far as `redis-cli --rdb` needs them: a snapshot, without the stream of later writes.
 //!
-//! Deliberately not here: writing and sending the file (`service::snapshot`).
+//! Deliberately not here: writing and sending the file (`ops::snapshot`).
 
 use crate::acl::may_read_any_key;
 use crate::engine::call::{Await, Call, Flow};

@@ -1,6 +1,6 @@
 //! Chooses the time that a member trusts, given the clocks of the voters.
 //!
-//! Deliberately not here: exchanging the clocks (`service::cluster::clock`).
+//! Deliberately not here: exchanging the clocks (`cluster::membership::clock`).
 
 use super::{Report, TOLERANCE_MS};
 use base::TimeMs;

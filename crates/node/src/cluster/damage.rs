@@ -2,7 +2,7 @@
 //!
 //! A snapshot is a plain copy of files. If the sender did not verify them, it would spread its damage to new members.
 //!
-//! Deliberately not here: what a damaged member does (`service::cluster`), and blob files (`scrub`).
+//! Deliberately not here: what a damaged member does (the crate `cluster`), and blob files (`scrub`).
 
 use super::files::CopiedFile;
 use crate::node::Node;

@@ -1,6 +1,6 @@
 //! Publishes the driver's state to other threads: the state of the members, and how many of them have a write on disk.
 //!
-//! Deliberately not here: the timeouts after which a member counts as suspect or dead (`service::cluster`).
+//! Deliberately not here: the timeouts after which a member counts as suspect or dead (the crate `cluster`).
 //!
 //! Invariant: a member's silence is measured only while this node expects messages from it. A follower receives messages
 //! only from the leader. The measurement restarts when the leader changes.

@@ -1,4 +1,4 @@
-//! A model of `service::cluster::shards::split` and of `steps::activate`: the tasks of a leader that call `node::split`.
+//! A model of `cluster::shards::split` and of `steps::activate`: the tasks of a leader that call `node::split`.
 //!
 //! Each `Phase` is a point at which the real task waits, so that anything else can happen in between.
 

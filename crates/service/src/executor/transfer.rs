@@ -1,6 +1,6 @@
 //! The commands that send data to other programs: MIGRATE and SYNC.
 //!
-//! Deliberately not here: the work itself (`migrate`, `snapshot.rs`).
+//! Deliberately not here: the work itself (`migrate`, `ops::snapshot`).
 
 use super::{Executor, Transport};
 use crate::migrate;

@@ -1,6 +1,6 @@
 //! A cluster: the real detectors, planner and layout, with models of Raft, of copies and of the leader's monitor.
 //!
-//! The leader of group 0 plans once a second. It derives the layout as `service::cluster::placed::monitor` does. A group
+//! The leader of group 0 plans once a second. It derives the layout as `cluster::blobs::monitor` does. A group
 //! with a majority online has a leader and takes each step at once. A copy of a replica takes [`COPY_SECONDS`].
 //!
 //! Checked every second: each group has three voters or more and a quorum, each blob has a copy online, and no node
