@@ -375,3 +375,16 @@ def test_backups_during_splits_have_every_key(start_cluster, tmp_path):
     for backup in backups:
         with restored(backup) as server:
             assert read(server, keys) == [b"kept"] * len(keys)
+
+
+def test_a_transaction_in_another_shard_sees_the_state_of_the_process(start_cluster, tmp_path):
+    options = f"--backup-dir {tmp_path} --backup-schedule '0 0 29 2 *' --archive {tmp_path}"
+    cluster = start_cluster(FEW_FILES, options, size=1)
+    detach(cluster, DETACHED)
+    names = ["backup_schedule_status", "archive_status", "run_id", "master_replid", "role"]
+    wait_until(lambda: [cluster.leader().info()[name] for name in names[:2]] == ["ok", "ok"], "backups and the archive")
+    with cluster.leader().connect() as client:
+        replies = client.pipeline([("SELECT", DETACHED), ("MULTI",), ("SET", "key", 1), ("INFO",), ("EXEC",)])
+    inside = dict(line.split(":", 1) for line in replies[-1][1].decode().splitlines() if ":" in line)
+    outside = cluster.leader().info()
+    assert [inside[name] for name in names] == [outside[name] for name in names]

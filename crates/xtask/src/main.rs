@@ -25,8 +25,8 @@ usage: cargo xtask <chore>
 
   test    the tests of all crates, then real clients against the server; says what it skipped;
           `test AREA` runs the Rust and Python tests of one area, and an unknown area lists them
-  ci      what CI runs after `test`: format, lints, tidiness, documentation, licences, a check of fuzz/, and
-          all other tests under tests/ that are not marked `slow`
+  ci      what CI runs after `test`: the long simulations, format, lints, tidiness, documentation, licences, a
+          check of fuzz/, and all other tests under tests/ that are not marked `slow`
   dist    builds a release and writes what people install to target/dist: an archive, a Debian package and their
           checksums; `dist PROGRAM` packs that program instead
   tidy    crate edges, layers of folders, import cycles, headers, sizes, unfinished code, dead files, links of documents
