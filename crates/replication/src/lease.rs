@@ -14,9 +14,9 @@
 //! follower     receives it at t' ≥ t   ├──────── grants no vote: T ────────┤
 //! ```
 //! 1. A follower that receives a heartbeat ignores vote requests for the next `T`, and starts no election itself
-//!    (`Driver::receive`). Its response repeats `t`, the time of sending on the leader's clock.
+//!    (`Driver::receive`). Its response repeats the newest `t` that it has received: a time on the leader's clock.
 //! 2. When a majority of the voters, the leader included, has acknowledged heartbeats sent at `t` or later, the lease
-//!    extends to `t + 3/4 T`. It counts from the *sending*, so a delayed message can only shorten it.
+//!    extends to `t + 3/4 T`. It counts from the *sending*, so a delay never makes it longer.
 //! 3. A candidate needs the votes of a majority, and any two majorities overlap. So no candidate wins before `t + T`,
 //!    unless the leader itself votes. The leader revokes its lease when it steps down, before it can vote.
 //! 4. A new leader has no lease until it has committed an entry of its own term and applied its whole log
@@ -38,8 +38,8 @@
 //!
 //! If the transfer is aborted, `TimeoutNow` may still be in flight. So the leader renews its lease only after the
 //! target of each aborted transfer has acknowledged a heartbeat that was sent after the abort. That target then ignores the
-//! delayed `TimeoutNow`, because it is older than its [`NewestHeartbeat`]. If the transfer was aborted before
-//! `TimeoutNow` could be sent, the leader renews its lease at once.
+//! delayed `TimeoutNow`, as it ignores any that was sent before its [`NewestHeartbeat`]. A transfer that is aborted before
+//! `TimeoutNow` could be sent adds no such wait.
 //!
 //! # Restart
 //! Nothing about a lease is stored on disk. A member that restarts is a follower and has no lease. But it may have
@@ -104,7 +104,7 @@ impl NewestHeartbeat {
         if self.leader == leader { self.sent_ns } else { 0 }
     }
 
-    /// Whether a `TimeoutNow` must be ignored, because its transfer may have been aborted.
+    /// Whether a `TimeoutNow` was sent before this heartbeat, or by another member. Its transfer may have been aborted.
     pub(crate) fn supersedes(self, sender: u64, sent_ns: u64) -> bool {
         self.leader != sender || sent_ns < self.sent_ns
     }
