@@ -46,7 +46,7 @@ def reader(start_server):
         (DEEP_JSON + "return #cjson.decode(('['):rep(4000) .. (']'):rep(4000))", 1),
         (DEEP_JSON + "return cjson.decode(('['):rep(1e5))", "too many nested"),
         (DEEP_JSON + "return cjson.decode(('{\"a\":'):rep(1e5))", "too many nested"),
-        (DEEP_JSON + NEST + "return cjson.encode(nest(1e5, 1))", "excessive depth"),
+        (DEEP_JSON + NEST + "return cjson.encode(nest(1e5, 1))", "excessive nesting"),
         (DEEP_JSON + "local t = {} t.a = t return cjson.encode(t)", "ERR"),
         (BELOW_GSUB + "return below(1000, type)", "C stack overflow"),
         (BELOW_GSUB + DEEP_JSON + "return below(190, function() cjson.decode(('{\"a\":'):rep(1e5)) end)", "nested"),

@@ -255,7 +255,7 @@ fn put_table(
     depth: usize,
 ) -> Result<(), Problem> {
     if depth > settings.encode_depth_max.min(DEPTH_MAX) {
-        return Err(format!("Cannot serialise, excessive depth ({depth})").into());
+        return Err(format!("Cannot serialise, excessive nesting ({depth})").into());
     }
     if let Some(count) = array_count(settings, table)? {
         out.push(b'[');
