@@ -8,7 +8,7 @@
 //! For OBJECT FREQ, one command is sampled every `SAMPLE_INTERVAL`.
 //!
 //! A command never waits for a monitor. A monitor that reads too slowly is closed (`feed.rs`).
-//! Deliberately not here: which commands are shown (`executor/observe.rs`), and which arguments are secrets (`redact`).
+//! Deliberately not here: which commands are shown (`service::executor`), and which arguments are secrets (`redact`).
 //!
 //! Source: behaviour of Valkey 9.1 `replicationFeedMonitors`.
 

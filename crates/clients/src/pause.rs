@@ -1,6 +1,6 @@
 //! CLIENT PAUSE: holds commands back for a while, or while a client debugs a script in SYNC mode.
 //!
-//! Deliberately not here: the waiting connections (`executor/waits.rs`), and which commands may write.
+//! Deliberately not here: the waiting connections (`service::executor`), and which commands may write.
 //!
 //! Invariants: another pause never makes a pause shorter or weaker. Every waiting command notices the end of a pause.
 

@@ -1,7 +1,7 @@
 //! The files that keep a data directory from being opened again: its member was removed from the cluster, or was fenced.
 
 use std::fs;
-use std::io::{self};
+use std::io;
 use std::path::Path;
 
 const MARKER_FILE: &str = "REMOVED";

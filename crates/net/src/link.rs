@@ -4,7 +4,7 @@
 //! kind:u8 bytes:u32 payload          big-endian
 //! ```
 //!
-//! Deliberately not here: when each frame is sent (`relay.rs`, `stream.rs`).
+//! Deliberately not here: when each frame is sent (`cluster::forwarding`, `forwarded.rs`).
 //!
 //! Invariant: the first node stops reading from its client while [`WINDOW_BYTES`] are not credited. So the leader can always
 //! read on to a frame that it waits for, in bounded memory.

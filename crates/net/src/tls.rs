@@ -5,7 +5,7 @@
 //! TcpStream ─► accept: handshake ─► TlsStream  a stream like any other, for every port
 //! ```
 //!
-//! Deliberately not here: the ports (`listener.rs`, `server/src/admin.rs`); cryptography (rustls, ADR 0014).
+//! Deliberately not here: the ports (`service::listener`, `server/src/admin.rs`); cryptography (rustls, ADR 0014).
 //!
 //! Not done, and why: keys with a passphrase, because the passphrase would have to be stored beside them; lists of
 //! ciphers, because rustls has only sound ones; revocation lists and users by certificate, because nobody has asked for

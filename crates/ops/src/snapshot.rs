@@ -6,7 +6,7 @@
 //! The copy is what a crash would leave, so it is consistent, and clients are never paused. The other process keeps the
 //! key names in memory, but only few values.
 //!
-//! Deliberately not here: sending the file (`executor/transfer.rs`), and its format (`rdb`).
+//! Deliberately not here: sending the file (`service::executor`), and its format (`rdb`).
 //!
 //! Invariant: one snapshot exists at a time, and its files and processes end with it.
 

@@ -46,6 +46,10 @@
 //! acknowledged a heartbeat just before it stopped, and the leader's lease may rely on that. So it ignores vote
 //! requests for `T` after it starts, as if it had just received a heartbeat (`Driver::open`).
 //!
+//! # Known limits
+//! If the target of an aborted transfer never answers again, this leader gets no lease for the rest of its term. Reads stay
+//! correct, but each waits for a round trip. Removing that member does not help, because it may not know of its removal.
+//!
 //! Sources: Gray and Cheriton, "Leases", SOSP '89; Ongaro's Raft thesis, sections 3.10 and 6.4.1.
 
 use std::collections::BTreeMap;

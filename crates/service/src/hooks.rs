@@ -1,7 +1,8 @@
 //! What this crate needs from the crates above it: `cluster` and `ops` implement these traits, and the program passes them to
 //! [`Process::set_hooks`](crate::Process::set_hooks).
 //!
-//! Invariant: a command that runs in a replica of the client's own node calls none of them, unless it is about the server.
+//! Invariant: a command that runs in a replica of the client's own node calls none of them, unless it is about the server or
+//! uploads a blob.
 
 use crate::Server;
 use crate::blob_io::remote::RemoteBlobs;

@@ -21,6 +21,11 @@ impl SharedRole {
         }
     }
 
+    /// Whether the data lacks a part of its primary's snapshot.
+    pub fn is_loading(&self) -> bool {
+        self.get() == Role::Loading
+    }
+
     /// Changes the role.
     pub fn set(&self, role: Role) {
         let number = match role {

@@ -2,11 +2,9 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | `socket/stream.rs` | TCP with or without TLS, or a Unix socket |
 //! | `socket/send.rs` | sending with a minimum rate |
 //! | `socket/read_ahead.rs` | receiving while a command or a write waits |
 //! | `socket/duplex.rs` | sending and receiving at the same time |
-//! | `socket/multiplex.rs` | many streams over one connection |
 //!
 //! Deliberately not here: what the bytes mean, and when a response may be sent (`executor/commit.rs`).
 

@@ -7,7 +7,7 @@
 //! A queue that becomes empty is deleted, and its own counters with it. So these are kept here, for as long as the process
 //! runs. After a restart, the scan finds the queues that no command has used yet.
 //!
-//! Deliberately not here: the names of metrics (`metrics.rs`).
+//! Deliberately not here: the names of metrics (`ops::metrics`).
 //!
 //! Invariant: no partition is locked while `counts` is, because commands count while they hold partitions.
 //!

@@ -1,4 +1,4 @@
-//! The requests about placed files, and how they are sent. They use the connections of `blob_files`.
+//! The requests about placed files, and how they are sent. They use the connections of `transfer`.
 //!
 //! ```text
 //! request   5 length:u32 kind:u8 fields        ─► 0, at once

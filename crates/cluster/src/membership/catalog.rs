@@ -1,7 +1,7 @@
 //! Sends changes of the catalog to the leader, and the committed catalog to the other members.
 //!
 //! ```text
-//! message   bytes:u32 kind:u8 body                    big-endian; rows and changes as in `catalog/file.rs`
+//! message   bytes:u32 kind:u8 body                    big-endian; rows and changes as in `service::catalog::file`
 //! PROPOSE   version:u64 client:u64 changes         ─► STORED closes:u8 rows, ROWS (the version is not the leader's), or REFUSED
 //! PUSH      rows                                   ─► STORED
 //! DESCRIBE                                         ─► ROWS: the member's own users and settings, before the upgrade
@@ -94,10 +94,11 @@ async fn exchange(mut stream: Stream, message: &[u8], time_max: Duration) -> io:
 
 /// Has the leader commit an edit, and returns when all ALIVE members enforce it. The error is a reply.
 pub(crate) async fn submit(server: &Arc<Server>, caller: Option<&Caller>, edit: &Edit) -> Result<Edited, String> {
-    let (host, begun) = (server, Instant::now());
-    let (mut rows, client) = (host.committed_rows(), caller.map_or(NO_CLIENT, |caller| caller.id));
+    let begun = Instant::now();
+    let (mut rows, client) = (server.committed_rows(), caller.map_or(NO_CLIENT, |caller| caller.id));
     while begun.elapsed() < LEADER_TIME_MAX {
-        match host.commit_rows(|rows| host.recheck(caller, edit).and_then(|()| host.changes_of(edit, rows))).await {
+        match server.commit_rows(|rows| server.recheck(caller, edit).and_then(|()| server.changes_of(edit, rows))).await
+        {
             Ok((rows, changes)) => return spread(server, &rows).await.map(|()| Edited::of(&changes, false)),
             Err(Failure::Refused(error)) => return Err(error),
             Err(Failure::NotLeader) => {}
@@ -107,9 +108,9 @@ pub(crate) async fn submit(server: &Arc<Server>, caller: Option<&Caller>, edit: 
             && let Ok(stream) = dial(server, leader).await
         {
             // The users in memory are at least as new as `rows`, and the leader refuses older rows than its own.
-            host.recheck(caller, edit)?;
+            server.recheck(caller, edit)?;
             // An edit that fails here may succeed on the leader's newer rows.
-            let changes = host.changes_of(edit, &rows);
+            let changes = server.changes_of(edit, &rows);
             let mut message = [&[PROPOSE][..], &version(&rows).to_be_bytes(), &client.to_be_bytes()].concat();
             put_changes(&mut message, changes.as_ref().unwrap_or(&Changes::new()));
             let unknown =
@@ -119,14 +120,14 @@ pub(crate) async fn submit(server: &Arc<Server>, caller: Option<&Caller>, edit: 
                     let changes = changes?;
                     // The leader does not wait for this node unless it is ALIVE.
                     let (closes, committed) = closes.split_first().unwrap_or((&0, &[]));
-                    host.accept_rows(Arc::new(
+                    server.accept_rows(Arc::new(
                         read_rows(&mut Reader::new(committed)).map_err(malformed).map_err(unknown)?,
                     ));
                     return Ok(Edited::of(&changes, *closes != 0));
                 }
                 (ROWS, newer) => {
                     rows = Arc::new(read_rows(&mut Reader::new(&newer)).map_err(malformed).map_err(unknown)?);
-                    host.accept_rows(Arc::clone(&rows));
+                    server.accept_rows(Arc::clone(&rows));
                     continue;
                 }
                 (NOT_LEADER, _) => {}
@@ -140,7 +141,7 @@ pub(crate) async fn submit(server: &Arc<Server>, caller: Option<&Caller>, edit: 
 
 /// Answers another node.
 pub(crate) async fn serve(server: &Arc<Server>, mut stream: Stream) -> io::Result<()> {
-    let (host, (kind, body)) = (server, timeout(LEADER_TIME_MAX, receive(&mut stream)).await??);
+    let (kind, body) = timeout(LEADER_TIME_MAX, receive(&mut stream)).await??;
     let mut reader = Reader::new(&body);
     let answer = match kind {
         PROPOSE => {
@@ -149,12 +150,12 @@ pub(crate) async fn serve(server: &Arc<Server>, mut stream: Stream) -> io::Resul
             answer_proposal(server, expected, client, read_changes(&mut reader).map_err(malformed)?).await
         }
         PUSH => {
-            host.accept_rows(Arc::new(read_rows(&mut reader).map_err(malformed)?));
+            server.accept_rows(Arc::new(read_rows(&mut reader).map_err(malformed)?));
             vec![STORED]
         }
-        DESCRIBE => with_rows(ROWS, &host.own_rows()),
+        DESCRIBE => with_rows(ROWS, &server.own_rows()),
         FETCH => {
-            let (known, rows) = (reader.array().map(u64::from_be_bytes).map_err(malformed)?, host.committed_rows());
+            let (known, rows) = (reader.array().map(u64::from_be_bytes).map_err(malformed)?, server.committed_rows());
             if known < version(&rows) { with_rows(ROWS, &rows) } else { with_rows(ROWS, &Rows::new()) }
         }
         _ => return Err(io::ErrorKind::InvalidData.into()),
@@ -163,12 +164,11 @@ pub(crate) async fn serve(server: &Arc<Server>, mut stream: Stream) -> io::Resul
 }
 
 async fn answer_proposal(server: &Arc<Server>, expected: u64, client: u64, changes: Changes) -> Vec<u8> {
-    let host = server;
-    if !host.uses_catalog() {
+    if !server.uses_catalog() {
         return vec![NOT_LEADER];
     }
-    let (editor, mut is_current) = (EditorGuard::new(host, client), false);
-    let committed = host.commit_rows(|rows| {
+    let (editor, mut is_current) = (EditorGuard::new(server, client), false);
+    let committed = server.commit_rows(|rows| {
         is_current = expected != 0 && expected == version(rows);
         Ok(if is_current { changes } else { Changes::new() })
     });
@@ -250,30 +250,30 @@ pub(crate) async fn maintain(server: Arc<Server>) {
 /// Asks each new leader for a newer catalog once: it may not know that this node has lost its copy. Without a leader,
 /// asks the other members in turn.
 async fn fetch_newer(server: Arc<Server>) {
-    let (Some(cluster), host) = (&server.node.cluster, &server) else { return };
+    let Some(cluster) = &server.node.cluster else { return };
     let mut asked_leader = None;
     for turn in 0_usize.. {
         let leader = cluster.leader().filter(|_| has_quorum(cluster));
         if leader.is_none() || leader == Some(cluster.me()) {
             asked_leader = None;
-            host.set_in_contact(cluster.serves());
+            server.set_in_contact(cluster.serves());
         }
         let members = cluster.members();
         let others: Vec<_> = members.list().iter().map(|member| member.id).filter(|id| *id != cluster.me()).collect();
         let source = match leader {
             Some(leader) => Some(leader).filter(|id| *id != cluster.me() && Some(*id) != asked_leader),
-            None if host.follows_catalog() => {
+            None if server.follows_catalog() => {
                 let index = (turn / FETCH_TURNS).checked_rem(others.len());
                 index.filter(|_| turn.is_multiple_of(FETCH_TURNS)).map(|index| others[index])
             }
             None => turn.checked_rem(others.len()).map(|index| others[index]),
         };
-        if let Some(source) = source.filter(|_| host.uses_catalog()) {
-            let request = [&[FETCH][..], &version(&host.committed_rows()).to_be_bytes()].concat();
+        if let Some(source) = source.filter(|_| server.uses_catalog()) {
+            let request = [&[FETCH][..], &version(&server.committed_rows()).to_be_bytes()].concat();
             if let Ok(rows) = ask_for_rows(&server, source, &request).await {
-                host.accept_rows(Arc::new(rows));
-                asked_leader = leader.filter(|_| host.follows_catalog());
-                host.set_in_contact(asked_leader.is_some());
+                server.accept_rows(Arc::new(rows));
+                asked_leader = leader.filter(|_| server.follows_catalog());
+                server.set_in_contact(asked_leader.is_some());
             }
         }
         sleep(RETRY_AFTER).await;

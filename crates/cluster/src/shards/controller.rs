@@ -1,6 +1,6 @@
 //! Runs the controller on the leader of shard 0: collects its input, and carries out its tasks.
 //!
-//! Deliberately not here: the decisions ([`sharding::controller`]), and the replicas of shard 0 (`cluster/replicas.rs`).
+//! Deliberately not here: the decisions ([`sharding::controller`]), and the replicas of shard 0 (`replicas.rs`).
 
 use super::ShardManager;
 use super::requests;

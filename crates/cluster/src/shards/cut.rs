@@ -9,7 +9,7 @@
 //!
 //! A broken hold, a new leader or a split makes the cut begin again.
 //!
-//! Deliberately not here: the leader's side (`pins.rs`), and the layout of a backup (`backup/shards.rs`).
+//! Deliberately not here: the leader's side (`pins.rs`), and the layout of a backup (`datadir::backup`).
 
 use super::ShardManager;
 use super::pins::{Ask, IDLE_TIME_MAX};

@@ -1,7 +1,7 @@
 //! Sends the files of a shard to a new replica, or to one that is too far behind for the log.
 //!
 //! ```text
-//! leader ─► shard:u32 member:u64 term:u64 index:u64 ─► accepted or refused ─► files, as in `cluster/copy.rs`
+//! leader ─► shard:u32 member:u64 term:u64 index:u64 ─► accepted or refused ─► files, as in `member/copy.rs`
 //! ```
 //!
 //! # Invariants

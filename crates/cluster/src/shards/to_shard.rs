@@ -73,7 +73,7 @@ pub async fn forward_to_shard(
 
 /// Connects to a node, and sends it the client if it leads the database.
 async fn offer(server: &Server, node: NodeId, db: DbId, state: &[u8]) -> io::Result<Stream> {
-    let main = server.shards().main().ok_or(io::ErrorKind::NotConnected)?;
+    let main = server.main();
     let (cluster, credentials) =
         main.node.cluster.as_ref().zip(main.cluster_credentials()).ok_or(io::ErrorKind::NotConnected)?;
     let mut upstream = dial_member(cluster, MemberId(node), credentials, Purpose::ShardClient).await?;
@@ -89,8 +89,8 @@ async fn offer(server: &Server, node: NodeId, db: DbId, state: &[u8]) -> io::Res
 
 /// Waits until another node leads the shard, or it has had no leader for too long.
 async fn await_recall(server: &Server, shard: u32, node: NodeId, protocol: ClientProtocol) {
-    let (shards, main) = (ShardManager::of(server), server.shards().main());
-    if let Some(cluster) = main.as_ref().and_then(|main| main.node.cluster.as_ref()).filter(|_| shard == 0) {
+    let shards = ShardManager::of(server);
+    if let Some(cluster) = server.main().node.cluster.as_ref().filter(|_| shard == 0) {
         return crate::forwarding::await_recall(cluster, MemberId(node), protocol).await;
     }
     let mut changes = shards.subscribe();

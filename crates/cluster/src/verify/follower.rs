@@ -37,6 +37,7 @@ pub(crate) async fn serve(server: &Server, mut stream: Stream) -> io::Result<()>
                 Answer::Refused("another node has its address".to_owned())
             }
             Request::Compare(summary) => compare(&server.node, cluster, summary).await.unwrap_or_else(Answer::Refused),
+            Request::Store(_) if server.shard() != 0 => Answer::Agreed,
             Request::Store(report) => {
                 Verifier::of(server).store(report);
                 Answer::Agreed

@@ -92,7 +92,7 @@ impl<'s> Comparison<'s> {
             return Err(DEPOSED.to_owned());
         }
         let tally = Tally::new(&members);
-        let main = server.shards().main().filter(|_| server.shard() != 0);
+        let main = (server.shard() != 0).then(|| server.main());
         let nodes = main.and_then(|main| main.node.cluster.as_ref().map(Cluster::members));
         Ok(Comparison { node, cluster, credentials, members, nodes, epoch, peers: Vec::new(), tally })
     }

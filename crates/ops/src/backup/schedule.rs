@@ -5,7 +5,7 @@
 //!
 //! A backup that lacks data is neither the newest nor one of those to keep. It stays until it is older than all that are kept.
 //!
-//! Invariants: backups are removed only after a complete new one was written, and only this server's own (`origin.rs`).
+//! Invariants: backups are removed only after a complete new one was written, and only this server's own (`own_backups.rs`).
 //! An archive is shortened only after the backups that needed it are gone.
 
 use super::jobs::POLL_INTERVAL;

@@ -105,11 +105,7 @@ pub fn write(server: &Server, target: &Path) -> Result<Written, String> {
 
 /// Refuses a backup of a replica that has only a part of its primary's keys.
 pub(super) fn ensure_loaded(server: &Server) -> Result<(), Error> {
-    if server.process.role.get() == commands::engine::role::Role::Loading {
-        Err(Error::Refused(service::role::NOT_LOADED.to_owned()))
-    } else {
-        Ok(())
-    }
+    if server.process.role.is_loading() { Err(Error::Refused(service::role::NOT_LOADED.to_owned())) } else { Ok(()) }
 }
 
 /// As [`write()`], but also while a replica loads, because an archive needs a base. The path of a directory is absolute.
@@ -363,11 +359,11 @@ impl<'d> Draft<'d> {
 
     /// Copies shard 0 from this node's directory.
     fn copy_main(&mut self, server: &Server) -> Result<MainCopy, Error> {
-        let (node, was_loading) = (&*server.node, server.process.role.get() == commands::engine::role::Role::Loading);
+        let (node, was_loading) = (&*server.node, server.process.role.is_loading());
         OWN_FILES.iter().try_for_each(|path| self.add_own_file(path))?;
         let ((files, blobs), pinned) = cut::cut(server, || node.pin_with_blobs()).at(self.data_dir)?;
         node.await_pinned_blobs().at(self.data_dir)?;
-        self.written.was_loading = was_loading || server.process.role.get() == commands::engine::role::Role::Loading;
+        self.written.was_loading = was_loading || server.process.role.is_loading();
         let copied_ms = node.clock.report().estimate().0;
         // After the journal, so that it names every feature in there, even during an upgrade.
         self.add_own_file(node::manifest::MANIFEST_PATH)?;

@@ -39,7 +39,7 @@ pub(super) struct QueueProblem {
 pub(super) struct Report {
     pub(super) problems: Vec<Problem>,
     pub(super) queues: Vec<QueueProblem>,
-    /// What the node marks its backups with, if its directory was moved (`backup/origin.rs`).
+    /// What the node marks its backups with, if its directory was moved (`datadir::backup::origin`).
     pub(super) copy_mark: Option<Vec<u8>>,
 }
 

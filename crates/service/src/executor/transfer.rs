@@ -6,7 +6,6 @@ use super::{Executor, Transport};
 use crate::migrate;
 use crate::socket::End;
 use commands::engine::migration::Migration;
-use commands::engine::role::Role;
 use config::redact::UserData;
 use std::io::Read;
 use std::sync::Arc;
@@ -34,7 +33,7 @@ impl Executor {
 
     /// Carries out SYNC. Returns `Some` after the file was sent, because the connection then ends.
     pub(super) async fn send_snapshot(&mut self, transport: &mut dyn Transport) -> Result<Option<End>, End> {
-        if self.server.process.role.get() == Role::Loading {
+        if self.server.process.role.is_loading() {
             self.reply_error(&format!("LOADING {}", crate::role::NOT_LOADED));
             return Ok(None);
         }

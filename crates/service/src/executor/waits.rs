@@ -395,7 +395,8 @@ impl Executor {
             Await::Leader => return Err(End::Forwarded),
             Await::AtLevel(_) => unreachable!("`execute` runs the command at that level"),
             Await::Cluster(request) => {
-                let changed = self.unless_killed(transport, server.admin().change(&server, request)).await?;
+                let changed =
+                    self.unless_killed(transport, server.admin().change(&server.shared_main(), request)).await?;
                 // All earlier replies have been sent. This node may no longer lead.
                 self.begin_turn();
                 match changed {
@@ -413,7 +414,7 @@ impl Executor {
             Await::Promotion { ref request, is_forced } => {
                 let client = ForwardedClient::new(&server, &self.session, &self.client, request);
                 let promoted =
-                    self.unless_killed(transport, server.admin().promote(&server, &client, is_forced)).await?;
+                    self.unless_killed(transport, server.admin().promote(server.main(), &client, is_forced)).await?;
                 // All earlier replies have been sent. This node may lead by now.
                 self.begin_turn();
                 match promoted {
