@@ -293,8 +293,14 @@ def test_access_keys_are_listed_created_and_deleted(console):
     server.call("ACL", "DELUSER", "app")
 
 
-def test_user_of_another_database_uploads_and_previews(console, s3):
+def test_blobs_need_database_0_whichever_database_is_selected(console, s3):
     console.server.call("ACL", "SETUSER", "third", "on", ">pw", "~*", "+@all", "resetdbs", "db=3")
+    with console.page_as("third", "pw", "keys") as page:
+        page.get_by_label("Database").select_option("3")
+        expect(page.get_by_text("There are no keys in this database.")).to_be_visible()
+        console.show(page, "blobs/files")
+        expect(page.locator("main .wrong").last).to_contain_text("permission")
+    console.server.call("ACL", "SETUSER", "third", "resetdbs", "db=0,3")
     with console.page_as("third", "pw", "keys") as page:
         page.get_by_label("Database").select_option("3")
         expect(page.get_by_text("There are no keys in this database.")).to_be_visible()
