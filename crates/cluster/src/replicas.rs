@@ -18,10 +18,8 @@ use placement::{Action, Decision, Group, NodeId, NodeState, Obstacle, Policy, Re
 use replication::{Change, Member, MemberId, MemberStatus, Members, Role};
 use service::Server;
 use service::readiness::VOTERS_MAX;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::Instant;
 
 /// Pause between two decisions.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

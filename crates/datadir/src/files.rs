@@ -1,7 +1,7 @@
 //! Links and copies files.
 
 use crate::backup::inventory::segment_number;
-use env::{Disk, File, Pace, ReadMode};
+use env::{File, Pace, ReadMode};
 use node::cluster::files::CopiedFile;
 use std::fs;
 use std::io::{self, Write};

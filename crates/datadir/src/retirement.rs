@@ -22,7 +22,7 @@ use replication::{ClusterId, FEATURES_PATH, MEMBERS_PATH, MemberId, Members, Rol
 use std::collections::BTreeSet;
 use std::error::Error;
 use std::fs;
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 
 const MARKER_FILE: &str = "RETIRED";

@@ -7,7 +7,7 @@ use crate::blobs::progress::{Move, Phase, Progress};
 use crate::blobs::{Placer, Topology};
 use crate::member::copies::{Copies, CopyProgress};
 use crate::member::view::view;
-use crate::replicas::{self, ReplicaState, Replicas};
+use crate::replicas::{self, ReplicaState};
 use commands::engine::cluster::MemberState;
 use node::manifest::Features;
 use placement::NodeState;

@@ -9,7 +9,7 @@ use net::identity::Identity;
 use net::rpc::{Connections, Kind, Request};
 use net::stream::Stream;
 use node::Node;
-use node::cluster::{Cluster, ClusterHooks};
+use node::cluster::Cluster;
 use placement::NodeId;
 use replication::{Change, Member, MemberId};
 use service::Server;
