@@ -14,12 +14,12 @@
 //! | `dispatch`, `node_hooks` | serve the connections and requests of other nodes; what the Raft driver asks for |
 //! | `admin` | the commands that change the cluster or report on it |
 //! | [`verify`] | compares the data of the members |
-//! | `membership` | forms a cluster, joins one, and replaces members; the catalog and the clock |
+//! | `membership` | forms a cluster, joins one, and replaces members; compares their clocks |
 //! | [`shards`] | further Raft groups, for databases that are detached or spread |
 //! | `replicas` | keeps the keys of shard 0 on `shard-copies` voters |
 //! | [`mod@blobs`] | replicates and places blob files |
 //! | `forwarding` | forwards clients to the leader, and their commands about a node back |
-//! | [`member`] | the state that all tasks share; snapshots; which members are alive |
+//! | [`member`] | the state that all tasks share; snapshots; the catalog; which members are alive |
 //!
 //! Deliberately not here: elections and commits (`replication`, `node::cluster`), and the transport (`net`).
 

@@ -68,7 +68,7 @@ pub fn start(server: &Arc<Server>, membership: Membership) -> Result<PeerRuntime
     server.node.start_cluster(Arc::new(NodeHooks { coordinator: Arc::clone(&coordinator), peers, lagging }));
     peer_runtime.handle().spawn(crate::member::gossip::run(Arc::clone(&coordinator)));
     tokio::spawn(crate::verify::maintain(Arc::clone(server)));
-    tokio::spawn(crate::membership::catalog::maintain(Arc::clone(server)));
+    tokio::spawn(crate::member::catalog::maintain(Arc::clone(server)));
     tokio::spawn(crate::membership::clock::maintain(Arc::clone(&coordinator)));
     tokio::spawn(transfer::maintain(Arc::clone(&coordinator)));
     crate::blobs::start(&coordinator);

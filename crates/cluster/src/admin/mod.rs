@@ -15,8 +15,8 @@ mod promotion;
 pub(crate) mod upgrade;
 
 use crate::blobs::Placer;
+use crate::member::catalog;
 use crate::member::gossip::GossipState;
-use crate::membership::catalog;
 use crate::verify;
 use commands::acl::catalog::{Edit, Edited};
 use commands::engine::cluster::{ClusterChange, ClusterView};

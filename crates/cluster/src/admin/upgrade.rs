@@ -12,8 +12,8 @@
 //! Invariant: a feature is enabled only if every member, voting or not, has accepted it. The driver refuses the commit if a
 //! node has joined meanwhile, and `join` refuses later nodes that lack the feature.
 
+use crate::member::catalog;
 use crate::member::copy::{self, read_text, write_text};
-use crate::membership::catalog;
 use base::DbId;
 use net::address::{Address, joined};
 use net::handshake::{self, Credentials, Purpose};

@@ -5,9 +5,11 @@
 //! | `coordinator` | the state that all tasks share, and requests to other nodes |
 //! | `copy` | sends and receives a snapshot; changes the members |
 //! | `copies` | the progress of the snapshots that are being sent |
+//! | `catalog` | sends changes of users to the leader, and from there to all members |
 //! | `view` | the members as this node itself hears from them |
 //! | `gossip` | which members are alive, as all of them report it |
 
+pub(crate) mod catalog;
 pub(crate) mod coordinator;
 pub(crate) mod copies;
 pub(crate) mod copy;

@@ -12,10 +12,8 @@
 //! | `replacement` | a rolled-back or damaged member has itself removed |
 //! | `removal` | checks which members know of a removal |
 //! | `fencing` | stops a clone, or an accidental second cluster |
-//! | `catalog` | sends changes of users to the leader, and from there to all members |
 //! | `clock` | compares the clocks of the members |
 
-pub(crate) mod catalog;
 pub(crate) mod clock;
 pub(crate) mod discovery;
 mod enrollment;

@@ -42,7 +42,7 @@ pub(super) async fn edit_map(server: &Arc<Server>, edit: impl FnOnce(&mut ShardM
         Ok((rows, _)) => {
             let server = Arc::clone(server);
             // Nodes that miss it get it with the next check of the catalog.
-            tokio::spawn(async move { drop(crate::membership::catalog::spread(&server, &rows).await) });
+            tokio::spawn(async move { drop(crate::member::catalog::spread(&server, &rows).await) });
             Ok(())
         }
         Err(Failure::NotLeader) => Err("TRYAGAIN the leader is changing".to_owned()),

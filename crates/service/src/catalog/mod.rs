@@ -7,7 +7,7 @@
 //!
 //! A single node has no catalog until a command changes a user. A cluster has one once the feature `catalog` is enabled.
 //!
-//! Deliberately not here: what rows mean (`commands::acl::catalog`), and the messages (`cluster::membership::catalog`).
+//! Deliberately not here: what rows mean (`commands::acl::catalog`), and the messages (`cluster::member::catalog`).
 //!
 //! Invariants:
 //! - A leader enforces the rows in its journal. A follower enforces the newest committed rows that it knows.

@@ -11,7 +11,7 @@
 //! Invariants: the leader applies changes only to the version for which they were computed. Only committed rows are pushed
 //! or fetched, so a member without a copy of the keys needs nothing else.
 
-use crate::member::view::view;
+use super::view::view;
 use base::{Reader, Truncated};
 use commands::acl::catalog::{Changes, Edit, Edited, Rows, SETTING, USER, VERSION, difference, version};
 use commands::engine::cluster::MemberState;
