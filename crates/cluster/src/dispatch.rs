@@ -133,27 +133,26 @@ async fn serve_requests(coordinator: &Arc<Coordinator>, stream: Stream) -> io::R
         (&coordinator.server.process.shards.watches, LAST_NUMBER.fetch_add(1, Ordering::Relaxed) + 1);
     // A call stops waiting when its sender is dropped.
     let running: Arc<Mutex<HashMap<u64, oneshot::Sender<()>>>> = Arc::default();
-    let ended =
-        rpc::serve(stream, |kind, body, responder| {
-            let coordinator = Arc::clone(coordinator);
-            match kind {
-                Kind::Call => {
-                    let ((cancel, canceled), running) = (oneshot::channel(), Arc::clone(&running));
-                    running.lock().insert(responder.id, cancel);
-                    tokio::spawn(async move {
-                        let answer = caller::answer_remote(&coordinator.server, body, number, canceled).await;
-                        running.lock().remove(&responder.id);
-                        responder.send(answer);
-                    });
-                }
-                Kind::Cancel => drop(running.lock().remove(&responder.id)),
-                Kind::Unwatch => drop(watches.lock().remove(&responder.id)),
-                _ => drop(tokio::spawn(async move {
-                    responder.send(answer(coordinator, kind, body).await.unwrap_or_default())
-                })),
+    let ended = rpc::serve(stream, |kind, body, responder| {
+        let coordinator = Arc::clone(coordinator);
+        match kind {
+            Kind::Call => {
+                let ((cancel, canceled), running) = (oneshot::channel(), Arc::clone(&running));
+                running.lock().insert(responder.id, cancel);
+                tokio::spawn(async move {
+                    let answer = caller::answer_remote(&coordinator.server, body, number, canceled).await;
+                    running.lock().remove(&responder.id);
+                    responder.send(answer);
+                });
             }
-        })
-        .await;
+            Kind::Cancel => drop(running.lock().remove(&responder.id)),
+            Kind::Unwatch => drop(watches.lock().remove(&responder.id)),
+            _ => drop(tokio::spawn(async move {
+                responder.send(answer(coordinator, kind, body).await.unwrap_or_default());
+            })),
+        }
+    })
+    .await;
     running.lock().clear();
     watches.lock().retain(|_, watched| watched.link != number);
     ended

@@ -195,7 +195,7 @@ impl MetricsSource for NodeMetrics {
             Metric::Keys => self.read_dbs(readings, |figures| figures.key_count),
             Metric::KeysWithExpiry => self.read_dbs(readings, |figures| figures.expiring_count),
             Metric::KeysExpired => {
-                readings.number(counter(&counters.expired) + self.server.shards().expired_count() as f64)
+                readings.number(counter(&counters.expired) + self.server.shards().expired_count() as f64);
             }
             Metric::KeysEvicted => readings.number(counter(&counters.evicted)),
             Metric::KeyspaceHits => readings.number(counted(Counter::Hits)),
@@ -212,15 +212,15 @@ impl MetricsSource for NodeMetrics {
             Metric::CheckpointTimestampSeconds => readings.number(node.checkpoint_finished().0 as f64 / 1000.0),
             Metric::MergedBytes => readings.number(counter(&counters.merged_bytes)),
             Metric::ArchiveFailing => {
-                readings.number(f64::from(u8::from(self.server.archiving.lock().error.is_some())))
+                readings.number(f64::from(u8::from(self.server.archiving.lock().error.is_some())));
             }
             Metric::ArchiveFailures => readings.number(self.server.archiving.lock().failure_count as f64),
             Metric::ArchiveTimestampSeconds => readings.number(self.server.archiving.lock().time as f64),
             Metric::BackupFailing => {
-                readings.number(f64::from(u8::from(self.server.process.scheduled_backups.lock().error.is_some())))
+                readings.number(f64::from(u8::from(self.server.process.scheduled_backups.lock().error.is_some())));
             }
             Metric::BackupFailures => {
-                readings.number(self.server.process.scheduled_backups.lock().failure_count as f64)
+                readings.number(self.server.process.scheduled_backups.lock().failure_count as f64);
             }
             Metric::BackupTimestampSeconds => readings.number(self.server.process.scheduled_backups.lock().time as f64),
             Metric::KeysSpilled => readings.number(self.sum(|partition| partition.spilled_count() as u64)),

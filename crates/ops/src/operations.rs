@@ -20,7 +20,7 @@ pub struct Ops;
 
 impl Operations for Ops {
     fn write_backup(&self, server: &Server, target: &Path, reply: &mut Reply<'_>) -> Result<(), String> {
-        write::write(server, target).map(|written| written.write_reply(reply)).map_err(|error| error.to_string())
+        write::write(server, target).map(|written| written.write_reply(reply))
     }
 
     fn write_rdb_file(&self, server: Arc<Server>) -> BoxFuture<'static, io::Result<RdbFile>> {

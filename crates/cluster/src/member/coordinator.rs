@@ -24,6 +24,9 @@ use tokio::sync::mpsc;
 /// A removed member forwards replies for this long before it stops. One may be the reply to its removal.
 const SHUTDOWN_DELAY: Duration = Duration::from_secs(1);
 
+/// Answers a request.
+type Answerer = fn(Arc<Coordinator>, Kind, Vec<u8>) -> BoxFuture<'static, io::Result<Vec<u8>>>;
+
 /// The state that the cluster tasks of a server share.
 pub(crate) struct Coordinator {
     pub(crate) server: Arc<Server>,
@@ -40,7 +43,7 @@ pub(crate) struct Coordinator {
     pub(crate) damage: mpsc::Sender<String>,
     pub(crate) connections: Connections,
     /// Answers the requests of this node to itself.
-    pub(crate) answer: fn(Arc<Coordinator>, Kind, Vec<u8>) -> BoxFuture<'static, io::Result<Vec<u8>>>,
+    pub(crate) answer: Answerer,
     /// The runtime that serves clients.
     pub(crate) runtime: Handle,
     /// The runtime for frames.

@@ -23,7 +23,7 @@ impl ShardManager {
     pub fn view(&self) -> Option<ShardsView> {
         let coordinator = self.coordinator().ok()?;
         let (map, cluster, host) = (self.map(), coordinator.cluster(), &coordinator.server);
-        let members = GossipState::of(&host).view(&coordinator.node, &coordinator.server.settings)?;
+        let members = GossipState::of(host).view(&coordinator.node, &coordinator.server.settings)?;
         let database = |db| DatabaseView {
             db,
             goal: map.goals.get(&db).copied(),

@@ -127,7 +127,7 @@ impl Checks<'_> {
     }
 
     fn replication(&mut self) {
-        let Some((error, has_failed)) = ReplicaOf::of(&self.server).problem(&self.server.node) else { return };
+        let Some((error, has_failed)) = ReplicaOf::of(self.server).problem(&self.server.node) else { return };
         let (code, state) = if has_failed {
             (Code::ReplicationFailed, "has stopped, and does not continue by itself")
         } else {
@@ -145,7 +145,7 @@ impl Checks<'_> {
     }
 
     fn backups(&mut self) {
-        let status = Status::of(&self.server);
+        let status = Status::of(self.server);
         let error = self.server.process.scheduled_backups.lock().error.clone();
         if let Some(error) = error {
             let summary = format!("The last scheduled backup{} failed.", self.of_node);
