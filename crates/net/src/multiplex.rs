@@ -5,7 +5,7 @@
 //! ```
 //!
 //! # Invariants
-//! - The connection is always read. A channel has at most [`WINDOW_BYTES`] unread, so one that is not read delays no other.
+//! - The connection is always read. A channel has at most `WINDOW_BYTES` unread, so one that is not read delays no other.
 //! - A channel's bytes arrive in order. After the connection has failed, those that had arrived can still be read.
 
 use crate::stream::{Stream, poll_read_into};

@@ -142,7 +142,7 @@ impl Socket {
         Ok(Received::Bytes(count))
     }
 
-    /// Whether the client connected to another node, to which [`crate::cluster::forward`] can hand it back.
+    /// Whether the client connected to another node, to which [`crate::forwarding::forward`] can hand it back.
     #[inline]
     pub fn has_first_node(&self) -> bool {
         matches!(self.stream, Stream::Forwarded(_))

@@ -62,7 +62,7 @@ pub(crate) fn warn_if_default_is_missing(settings: &Settings, text: &str, has_pa
     }
 }
 
-/// As [`warn_if_default_is_missing`], for a server that has loaded its users.
+/// As `warn_if_default_is_missing`, for a server that has loaded its users.
 pub fn warn_at_startup(server: &Server) {
     let file = server.settings.text(ACLFILE);
     if let Some(text) = Some(file).filter(|file| !file.is_empty()).and_then(|file| text_file::read(file.as_ref()).ok())

@@ -165,7 +165,7 @@ impl RemoteBlobFile {
     /// Passes all data to `each`, and returns their CRC-64. Blocks this thread.
     ///
     /// # Errors
-    /// As [`RemoteBlobFile::read`], or `each` has failed.
+    /// As `read`, or `each` has failed.
     pub fn read_all(mut self, mut each: impl FnMut(&[u8]) -> io::Result<()>) -> Result<u64, ReadError> {
         let (runtime, mut offset) = (self.coordinator.runtime.clone(), 0);
         loop {

@@ -5,7 +5,7 @@
 //! files ─► (path_bytes:u16 path bytes:u64 content)* 0:u16   numbers are big-endian
 //! ```
 //! The receiver writes all files below `incoming`, and a last file marks the copy as complete. At its next start it
-//! installs the copy ([`install`]) before it opens anything. So an interrupted copy changes nothing.
+//! installs the copy ([`datadir::incoming::install`]) before it opens anything. So an interrupted copy changes nothing.
 //!
 //! Invariants: only file names that belong to a copy are written. A member never accepts files from a node that has
 //! less data than itself.

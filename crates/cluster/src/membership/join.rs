@@ -42,7 +42,7 @@ enum JoinReply {
     RetryLater(String),
 }
 
-/// Asks the cluster of the node at `first` for a new member number, and receives a copy. [`copy::install`] installs it. If the
+/// Asks the cluster of the node at `first` for a new member number, and receives a copy. [`datadir::incoming::install`] installs it. If the
 /// host of `own` is empty, the local address of the connection is used.
 ///
 /// # Errors

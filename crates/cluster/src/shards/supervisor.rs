@@ -1,6 +1,6 @@
 //! Opens, configures and deletes the replicas of this node, and reports on them.
 //!
-//! Invariant: only the task that holds its [`Claim`] creates, opens, closes or deletes the directory of a shard.
+//! Invariant: only the task that holds its `Claim` creates, opens, closes or deletes the directory of a shard.
 
 use super::ShardManager;
 use super::figures::measure;

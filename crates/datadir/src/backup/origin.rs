@@ -39,7 +39,7 @@ pub const ORIGIN_PATH: &str = "BACKUPS";
 pub struct Origin {
     /// The ID of the single node or of the cluster.
     stream: u128,
-    /// See [`identity_of`].
+    /// What a copy of the directory does not inherit: its creation time, or else its inode.
     pub directory: String,
     /// Whether this directory is a copy of the one that wrote the file first.
     pub is_copy: bool,

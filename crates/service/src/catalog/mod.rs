@@ -378,7 +378,7 @@ impl Server {
         }
     }
 
-    /// As [`Server::write_rows`] in a transaction of its own. Returns when that is durable and committed.
+    /// As `write_rows` in a transaction of its own. Returns when that is durable and committed.
     pub async fn commit_rows(
         &self,
         edit: impl FnOnce(&Rows) -> Result<Changes, String>,
