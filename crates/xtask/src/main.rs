@@ -51,7 +51,7 @@ fn test_plan(missing: &[&str]) -> String {
     };
     format!(
         "\
-This takes three steps. On two cores they need about fifteen minutes the first time, and about three from then on.
+This takes three steps. On two cores they need about twenty minutes the first time, and about three from then on.
   1. Cargo compiles all crates with their tests. The first time, it downloads what they depend on.
   2. The tests of all crates run.
   3. {clients}."
