@@ -16,6 +16,7 @@ pub mod cli;
 pub mod descriptors;
 pub mod logging;
 pub mod packaging;
+pub mod panics;
 pub mod redis_server;
 pub mod serve;
 pub mod supervisor;

@@ -12,12 +12,7 @@ use tools::{access_keys, cluster, data_transfer, doctor, import, inspect, verify
 static ALLOCATOR: Allocator = Allocator;
 
 fn main() -> ExitCode {
-    // A release build aborts on any panic. A debug build would only end the task, and tests would not notice.
-    let report = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |panic| {
-        report(panic);
-        std::process::abort();
-    }));
+    server::panics::abort_on_panic();
     let actions = Actions {
         serve: serve::serve,
         check: Some(inspect::check),

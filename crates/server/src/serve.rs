@@ -205,7 +205,7 @@ struct Stopped {
     checkpoint: bool,
     /// The scripts. Some may still run.
     scripts: Arc<Scripts>,
-    /// Start again, because the data directory was replaced.
+    /// Start again, because this member is being replaced.
     restarts: bool,
 }
 
@@ -315,7 +315,10 @@ async fn serve_node(
     let exit = wait_for_stop(&server, signals).await;
     let stopping = Instant::now();
     let left_of = |time: Duration| time.saturating_sub(stopping.elapsed());
-    supervisor::notify(supervisor::State::Stopping);
+    // After this notification, systemd kills a process that has not exited in time.
+    if !server.process.wants_restart() {
+        supervisor::notify(supervisor::State::Stopping);
+    }
     if let Some(cluster) = &node.cluster {
         // Clients continue with another leader while this node finishes. A slow script would prevent that, and ends anyway.
         let end_scripts = async {
