@@ -270,7 +270,7 @@ def test_a_member_that_is_too_far_behind_gets_a_snapshot(cluster):
         node.start()
         eventually(lambda: cluster.leader().call("SET", "behind", "x") == b"OK", "a leader")
     behind.start()
-    eventually(lambda: "restarting to install the snapshot" in behind.log(), "it gets a copy")
+    eventually(lambda: "installed the snapshot" in behind.log(), "it gets a copy")
 
     def has_all() -> bool:
         connection = behind.connect()
@@ -280,7 +280,7 @@ def test_a_member_that_is_too_far_behind_gets_a_snapshot(cluster):
     eventually(has_all, "it has what it missed")
     eventually(lambda: cluster.leader().call("LEVEL", "ALL", "SET", "behind", "y") == b"OK", "all have it")
     copies = sum(node.log().count("too far behind for the log; sending it a snapshot") for node in cluster.nodes)
-    assert (copies, behind.log().count("restarting ")) == (1, 1)
+    assert (copies, behind.log().count("installed the"), behind.log().count("data directory open")) == (1, 1, 2)
 
 
 def offer_snapshot(cluster: Cluster, node: Node) -> socket.socket:

@@ -1,10 +1,12 @@
 """Members beyond `shard-copies` have no keys. They serve clients, and take the place of a voter that is lost."""
 
+import concurrent.futures
 import contextlib
+import random
 import re
 import shutil
-import signal
 import struct
+import threading
 
 import boto3
 import pika
@@ -146,18 +148,58 @@ def test_the_voters_move_to_different_zones(start_cluster):
     for node, zone in zones.items():
         change(node, "CONFIG", "SET", "cluster-zone", zone)
     wait_until(lambda: sorted(map(zones.get, cluster.wait_for_voters(3))) == list("abc"), "each zone has a voter")
-    # Nodes have restarted for that.
     zone_of = lambda node: node.call("CONFIG", "GET", "cluster-zone")[1].decode()
     assert wait_until(lambda: {node: zone_of(node) for node in zones}, ignore=TRANSIENT) == zones
 
 
-def test_a_signal_ends_a_node_that_is_about_to_restart(start_cluster):
+def test_a_node_keeps_its_clients_while_it_loses_and_gains_the_keys(start_cluster):
+    cluster = start_cluster("--segment-bytes 1mb --maxmemory 4mb", size=2)
+    values = {f"key-{number}": random.randbytes(20_000) for number in range(300)}
+    for key, value in values.items():
+        change(cluster.leader(), "SET", key, value)
+    run_ids = [node.info("server")["run_id"] for node in cluster.nodes]
+    for _ in range(3):
+        moved, is_over = cluster.follower(), threading.Event()
+        # Keys that are changed in place make this node's journal longer than the one that it will receive.
+        change(cluster.leader(), "APPEND", "long", bytes(300_000))
+        moved.call("SAVE")
+        with moved.connect() as client, concurrent.futures.ThreadPoolExecutor() as pool:
+            assert client.call("READONLY") == b"OK"
+            wait_until(lambda client=client: client.call("STRLEN", "long"), "the follower has the write")
+            reader = pool.submit(read_until, is_over, moved, values)
+            try:
+                for count in (1, 2):
+                    change(cluster.leader(), "CONFIG", "SET", "shard-copies", count)
+                    cluster.wait_for_voters(count)
+            finally:
+                is_over.set()
+            reader.result()
+            cluster.make_leader(moved)
+            assert client.call("MGET", *list(values)[:20]) == list(values.values())[:20]
+    assert [node.info("server")["run_id"] for node in cluster.nodes] == run_ids
+    for node in cluster.nodes:
+        node.restart(kill=True)
+    cluster.wait_until_serving()
+    with cluster.leader().connect() as client:
+        assert all(client.call("GET", key) == value for key, value in values.items())
+
+
+def read_until(is_over, node, values):
+    """Reads spilled values from the node's own copy, while it has one."""
+    while not is_over.wait(0.002):
+        key = random.choice(list(values))
+        assert node.call("LEVEL", "ONE", "GET", key) == values[key]
+
+
+def test_a_signal_ends_a_node_that_is_deleting_its_keys(start_cluster):
     cluster = start_cluster(size=2)
     demoted = cluster.follower()
     change(cluster.leader(), "CONFIG", "SET", "shard-copies", 1)
-    while "restarting to delete them" not in demoted.log():
+    while "deleting them" not in demoted.log():
         demoted.check_running()
-    assert demoted.stop() in (0, -signal.SIGTERM)
+    assert demoted.stop() == 0
+    demoted.start()
+    assert demoted not in cluster.wait_for_voters(1)
 
 
 def test_a_rescue_cancels_the_deletion_of_the_keys(start_cluster):

@@ -157,7 +157,7 @@ def test_a_member_that_missed_the_upgrade_learns_it_from_a_snapshot(pending, tmp
         node.restart()
         write(node, "missed")
     behind.start()
-    wait_until(lambda: "restarting to install the snapshot" in behind.log(), "it gets a copy")
+    wait_until(lambda: "installed the snapshot" in behind.log(), "it gets a copy")
     wait_until_upgraded(behind)
     write(behind, "caught up", "ALL")
 

@@ -106,6 +106,21 @@ impl Store {
         self.read_placement()
     }
 
+    /// Records that this running member installs a snapshot, and so may lack any file. A comparison in progress fails.
+    ///
+    /// # Errors
+    /// A system call failed. Call it again.
+    pub fn note_snapshot(&self) -> io::Result<()> {
+        let _moves = self.moves.lock();
+        if self.is_placed() {
+            return self.forget_all_wanted();
+        }
+        if let Some(wanted) = &mut self.state.lock().wanted {
+            (wanted.lacks_any, wanted.dropped) = (true, None);
+        }
+        Ok(())
+    }
+
     /// A placed member fetches only what the leader tells it to.
     pub(crate) fn forget_all_wanted(&self) -> io::Result<()> {
         if let Some(wanted) = &mut self.state.lock().wanted {
@@ -415,6 +430,10 @@ impl Store {
     /// A system call failed. Compare once more.
     pub fn end_comparison(&self) -> io::Result<()> {
         self.sync_moves()?;
+        let _moves = self.moves.lock();
+        if self.state.lock().wanted.as_ref().is_some_and(|wanted| wanted.lacks_any && wanted.dropped.is_none()) {
+            return Err(io::ErrorKind::Interrupted.into()); // A snapshot was installed meanwhile.
+        }
         found(self.disk.remove(LACKS_ANY_PATH))?;
         self.disk.sync_dir(WANTED_DIR)?;
         if let Some(wanted) = &mut self.state.lock().wanted {

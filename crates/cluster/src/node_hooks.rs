@@ -1,21 +1,15 @@
-//! Implements [`ClusterHooks`] for the node of shard 0, and sends snapshots to lagging members.
+//! Implements [`ClusterHooks`] for the node of shard 0.
 
 use crate::member::coordinator::Coordinator;
 use crate::member::copy;
 use crate::membership::{removal, replacement};
-use crate::shards::requests;
-use datadir::incoming;
+use crate::shards::{requests, snapshot};
 use net::peers::Peers;
-use net::repeats::RepeatFilter;
 use node::cluster::ClusterHooks;
 use replication::{Frame, LogFault, MemberId, Members};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::mpsc;
 
-/// Pause before a failed write is repeated.
-const RETRY_AFTER: Duration = Duration::from_millis(500);
 /// How long a removed member keeps voting if the others do not acknowledge its removal.
 const REMOVAL_ACK_TIME_MAX: Duration = Duration::from_mins(1);
 
@@ -23,8 +17,6 @@ const REMOVAL_ACK_TIME_MAX: Duration = Duration::from_mins(1);
 pub(crate) struct NodeHooks {
     pub(crate) coordinator: Arc<Coordinator>,
     pub(crate) peers: Peers,
-    /// Passes lagging members to [`send_snapshots`].
-    pub(crate) lagging: mpsc::UnboundedSender<MemberId>,
 }
 
 impl ClusterHooks for NodeHooks {
@@ -37,7 +29,7 @@ impl ClusterHooks for NodeHooks {
     }
 
     fn offer_snapshot(&self, to: MemberId) {
-        let _ = self.lagging.send(to); // Fails only while the server stops.
+        snapshot::offer(&self.coordinator.server, to);
     }
 
     fn begin_serving(&self) {
@@ -85,45 +77,7 @@ impl ClusterHooks for NodeHooks {
     }
 
     fn delete_log(&self, members: Members) {
-        let (server, data_dir, join_lock) = (
-            Arc::clone(&self.coordinator.server),
-            self.coordinator.data_dir.clone(),
-            Arc::clone(&self.coordinator.join_lock),
-        );
-        self.coordinator.runtime.spawn(async move {
-            // No snapshot may take the place of the empty one before the restart.
-            std::mem::forget(join_lock.lock().await);
-            let logged = RepeatFilter::default();
-            while let Err(error) = tokio::task::block_in_place(|| incoming::stage_empty(&data_dir, &members)) {
-                if logged.is_new(&error.to_string()) {
-                    tracing::error!(%error, "cannot prepare to delete the keys of this storage member; will retry");
-                }
-                tokio::time::sleep(RETRY_AFTER).await;
-            }
-            tracing::info!("this member no longer stores keys; restarting to delete them");
-            server.process.restart();
-        });
-    }
-}
-
-/// Sends snapshots to members that are too far behind for the log, one after the other.
-pub(crate) async fn send_snapshots(coordinator: Arc<Coordinator>, mut requests: mpsc::UnboundedReceiver<MemberId>) {
-    let mut lagging = BTreeSet::new();
-    loop {
-        let next = match lagging.pop_first() {
-            Some(next) => next,
-            None => match requests.recv().await {
-                Some(next) => next,
-                None => return,
-            },
-        };
-        let Some(members) = coordinator.node.cluster.as_ref().map(node::cluster::Cluster::members) else { return };
-        if let Some(member) = members.get(next)
-            && let Err(error) = copy::send_snapshot(&coordinator, member).await
-        {
-            tracing::debug!(member = next.0, %error, "cannot send a snapshot to a member");
-        }
-        // This member was asked for again and again while its copy was on its way. If it still needs one, it will be again.
-        lagging.extend(std::iter::from_fn(|| requests.try_recv().ok()).filter(|id| *id != next));
+        let (coordinator, generation) = (Arc::clone(&self.coordinator), self.coordinator.node.journal.generation());
+        self.coordinator.runtime.spawn(async move { copy::delete_keys(&coordinator, members, generation).await });
     }
 }

@@ -114,7 +114,7 @@ pub(crate) async fn maintain(coordinator: Arc<Coordinator>) {
         }
         // A node that joins meanwhile could take the same vacancy.
         let _joins = coordinator.join_lock.lock().await;
-        let Some(view) = tokio::task::block_in_place(|| cluster.view()) else { return };
+        let Some(view) = tokio::task::block_in_place(|| cluster.view()) else { continue };
         let decision = if is_planned(&coordinator) { plan(&coordinator, &view) } else { promotion(&view) };
         if let Some(decision) = decision
             && let Err(error) = carry_out(&coordinator, decision).await
@@ -188,7 +188,7 @@ async fn carry_out(coordinator: &Coordinator, decision: Decision) -> Result<(), 
     let (cluster, copies) = (coordinator.cluster(), Copies::of(&coordinator.server));
     let (member, roles): (_, &[Role]) = match decision.action {
         Action::Wait(_) => return Ok(()),
-        // The request for its removal does that. It would lose its connection if the node restarted.
+        // The request for its removal does that.
         Action::Remove(member) if decision.reason == Reason::Leaving(member) => return Ok(()),
         // A joining node answers nothing until it has its snapshot.
         Action::Remove(member) if copies.is_copying_to(MemberId(member)) => return Ok(()),

@@ -7,7 +7,7 @@ use crate::dispatch;
 use crate::member::coordinator::Coordinator;
 use crate::membership::startup::Membership;
 use crate::membership::{fencing, isolation, own_address, replacement};
-use crate::node_hooks::{NodeHooks, send_snapshots};
+use crate::node_hooks::NodeHooks;
 use crate::shards::ShardManager;
 use net::handshake::{self, Credentials};
 use net::peers::{Dial, Peers};
@@ -35,7 +35,6 @@ pub fn hooks(server: &Server, operations: Arc<dyn Operations>) -> Hooks {
 pub fn start(server: &Arc<Server>, membership: Membership) -> Result<PeerRuntime, Unavailable> {
     let Membership { credentials, identity, sockets, seeds, peer_runtime } = membership;
     let Some(cluster) = &server.node.cluster else { return Ok(peer_runtime) };
-    let (lagging, requests) = mpsc::unbounded_channel();
     let (damage, damage_reports) = mpsc::channel(1);
     let coordinator = Arc::new(Coordinator {
         server: Arc::clone(server),
@@ -65,7 +64,7 @@ pub fn start(server: &Arc<Server>, membership: Membership) -> Result<PeerRuntime
     server.node.blobs.store.set_replication_hook(Arc::new(BlobFileReplicator(Arc::clone(&coordinator))));
     let dial = dialer(coordinator.credentials.clone());
     let peers = Peers::new(cluster.me(), dial, Arc::clone(&server.node), peer_runtime.handle().clone());
-    server.node.start_cluster(Arc::new(NodeHooks { coordinator: Arc::clone(&coordinator), peers, lagging }));
+    server.node.start_cluster(Arc::new(NodeHooks { coordinator: Arc::clone(&coordinator), peers }));
     peer_runtime.handle().spawn(crate::member::gossip::run(Arc::clone(&coordinator)));
     tokio::spawn(crate::verify::maintain(Arc::clone(server)));
     tokio::spawn(crate::member::catalog::maintain(Arc::clone(server)));
@@ -76,7 +75,6 @@ pub fn start(server: &Arc<Server>, membership: Membership) -> Result<PeerRuntime
     tokio::spawn(own_address::maintain(Arc::clone(&coordinator)));
     tokio::spawn(isolation::watch(Arc::clone(&coordinator)));
     tokio::spawn(replacement::watch(Arc::clone(&coordinator), damage_reports));
-    tokio::spawn(send_snapshots(Arc::clone(&coordinator), requests));
     tokio::spawn(crate::replicas::maintain(Arc::clone(&coordinator)));
     tokio::spawn(crate::member::gossip::log_states(Arc::clone(server)));
     Ok(peer_runtime)

@@ -1,7 +1,7 @@
 //! A snapshot that waits in a data directory until it replaces the data.
 //!
-//! The receiver writes all files below `incoming`, and a last file marks the snapshot as complete. The next start installs it
-//! ([`install`]) before it opens anything. So an interrupted transfer changes nothing.
+//! The receiver writes all files below `incoming`, and a last file marks the snapshot as complete. Only a complete one is
+//! installed ([`install`]), at the latest by the next start. So an interrupted transfer changes nothing.
 
 use crate::retirement::Retirement;
 use env::RealDisk;
@@ -49,7 +49,7 @@ pub fn received_members(data_dir: &Path) -> io::Result<Members> {
 }
 
 /// Whether a complete copy waits to be installed.
-pub(crate) fn is_complete(data_dir: &Path) -> bool {
+pub fn is_complete(data_dir: &Path) -> bool {
     data_dir.join(INCOMING).join(WHOLE).exists()
 }
 
@@ -61,7 +61,7 @@ pub fn mark_complete(data_dir: &Path) -> io::Result<()> {
     fs::File::open(data_dir)?.sync_all()
 }
 
-/// Replaces the directory's contents with a complete copy. The directory must not be in use. If this is interrupted by
+/// Replaces the directory's contents with a complete copy. Its journal must be closed or suspended. If this is interrupted by
 /// a crash, the next call completes it. Removes a copy that is not complete. Returns whether there was a complete one.
 pub fn install(data_dir: &Path) -> io::Result<bool> {
     let incoming = data_dir.join(INCOMING);

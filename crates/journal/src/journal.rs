@@ -7,7 +7,7 @@
 //! ```
 //!
 //! # Invariants
-//! - `durable <= written <= tail`, and each only grows.
+//! - `durable <= written <= tail`, and each only grows until the files are replaced (`reopen.rs`).
 //! - Records are in the order in which `append` returned their positions, without holes between them.
 //! - A record is in the page cache before its reply is sent: callers use `write_through` or `poll_durable`.
 //! - Locks are taken in the order `prepare`, `syncing`, `writer`, `tail`. An ordinary append takes `tail` alone.
@@ -88,7 +88,7 @@ pub struct Journal {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) clock: Arc<dyn Clock>,
     fatal: Box<dyn Fn(&Error) + Send + Sync>,
-    new_segments: NewSegments,
+    pub(crate) new_segments: NewSegments,
     sync_mode: AtomicU8,
     pub(crate) stopped: AtomicBool,
     /// The segment of the last read that failed a checksum.
@@ -97,16 +97,16 @@ pub struct Journal {
     pub(crate) write_stalled: AtomicBool,
     /// The last allocation or write found the device full. Appends do not retry it; the flusher does.
     pub(crate) full: AtomicBool,
-    tail_at: AtomicU64,
-    written_at: AtomicU64,
+    pub(crate) tail_at: AtomicU64,
+    pub(crate) written_at: AtomicU64,
     pub(crate) durable_at: AtomicU64,
     /// End of the last record with content. Only records before this position trigger a sync.
-    content_end: AtomicU64,
+    pub(crate) content_end: AtomicU64,
     /// End of the last record with effects.
-    effects_end: AtomicU64,
+    pub(crate) effects_end: AtomicU64,
     /// The term that new batches carry.
     term: AtomicU64,
-    prepare: Mutex<()>,
+    pub(crate) prepare: Mutex<()>,
     pub(crate) syncing: Mutex<()>,
     pub(crate) sync_clock: SyncClock,
     pub(crate) writer: Mutex<Writer>,
@@ -115,6 +115,7 @@ pub struct Journal {
     pub(crate) waiters: Waiters,
     pub(crate) schedule: Mutex<Schedule>,
     pub(crate) wake: Condvar,
+    pub(crate) generation: AtomicU64,
 }
 
 impl Journal {
@@ -140,10 +141,7 @@ impl Journal {
         let at = opened.recovered.tail;
         let capacity = allocated(&opened.active)?;
         let tail = Tail::new(Arc::clone(&opened.active), at, capacity, opened.last_is_mark, options.segment_bytes);
-        // A trailing mark is not content. So checkpoints start before it, and the next recovery still reads its
-        // timestamp.
-        let has_mark = opened.last_is_mark && opened.active.first() < at;
-        let content_end = if has_mark { Position { offset: at.offset - HEAD_BYTES, ..at } } else { at };
+        let content_end = opened.content_end();
         let journal = Journal {
             segment_table: SegmentTable::new(&opened.sealed, &opened.active),
             writer: Mutex::new(Writer::new(opened.active, at)),
@@ -169,6 +167,7 @@ impl Journal {
             sync_clock: SyncClock::default(),
             waiters: Waiters::default(),
             wake: Condvar::new(),
+            generation: AtomicU64::new(0),
         };
         Ok((Arc::new(journal), opened.recovered))
     }
@@ -277,8 +276,8 @@ impl Journal {
             return Ok(());
         }
         self.write_buffered(&mut writer)?;
-        assert!(end <= self.written(), "everything appended has been written");
-        Ok(())
+        // Only a position of another generation can be beyond everything appended.
+        if end <= self.written() { Ok(()) } else { Err(Error::PositionUnknown { at: end }) }
     }
 
     /// Where the next record goes.
@@ -529,6 +528,7 @@ impl Journal {
 
     /// Returns the next segment, and creates it if necessary.
     fn ensure_next(&self, _prepare: &MutexGuard<'_, ()>) -> Result<Arc<Segment>, Error> {
+        self.check_running()?;
         let id = {
             let tail = self.tail.lock();
             if let Some(next) = &tail.next {
@@ -616,7 +616,7 @@ fn extend(tail: &mut Tail, capacity: u32) -> Result<(), Error> {
     Ok(())
 }
 
-fn allocated(segment: &Segment) -> Result<u32, Error> {
+pub(crate) fn allocated(segment: &Segment) -> Result<u32, Error> {
     let bytes = segment.file.size_bytes().map_err(|error| Error::io("measure", &segment_path(segment.id), error))?;
     Ok(bytes.min(u64::from(u32::MAX)) as u32)
 }

@@ -36,6 +36,7 @@ mod position;
 mod read;
 mod record;
 mod recover;
+mod reopen;
 pub mod repair;
 pub mod rewind;
 mod segment;
@@ -59,6 +60,7 @@ pub use position::{
 pub use read::ReadNow;
 pub use record::{BODY_BYTES_MAX, Damage, HEAD_BYTES, Record, RecordHead, RecordKind, record_bytes};
 pub use recover::{Recovered, Replay, Torn};
+pub use reopen::Suspended;
 pub use segment::{FORMAT_VERSION, HEADER_BYTES, JOURNAL_DIR, segment_path};
 pub use segment_table::{SEGMENTS_OPEN_MAX, SegmentInfo};
 pub use sync_times::{SYNC_OCTAVES, SyncTimes};

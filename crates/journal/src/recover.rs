@@ -105,6 +105,16 @@ pub(crate) struct Opened {
     pub(crate) sealed: Vec<(SegmentId, u64)>,
 }
 
+impl Opened {
+    /// The end of the last record with content. A trailing mark is not content. So checkpoints start before it, and the next
+    /// recovery still reads its timestamp.
+    pub(crate) fn content_end(&self) -> Position {
+        let at = self.recovered.tail;
+        let has_mark = self.last_is_mark && self.active.first() < at;
+        if has_mark { Position { offset: at.offset - crate::record::HEAD_BYTES, ..at } } else { at }
+    }
+}
+
 /// Options for new segments.
 #[derive(Clone, Copy)]
 pub(crate) struct NewSegments {

@@ -32,19 +32,29 @@ pub(crate) struct SegmentTable {
     inner: Mutex<Inner>,
 }
 
+#[derive(Default)]
 struct Inner {
     /// `None` for the active segment, whose length the caller knows.
     bytes: BTreeMap<SegmentId, Option<u64>>,
     open: BTreeMap<SegmentId, (Arc<Segment>, u64)>,
     uses: u64,
+    /// The number of calls of [`SegmentTable::replace`].
+    generation: u64,
 }
 
 impl SegmentTable {
     pub(crate) fn new(sealed: &[(SegmentId, u64)], active: &Arc<Segment>) -> SegmentTable {
-        let bytes = sealed.iter().map(|(id, bytes)| (*id, Some(*bytes))).collect();
-        let segment_table = SegmentTable { inner: Mutex::new(Inner { bytes, open: BTreeMap::new(), uses: 0 }) };
-        segment_table.activate(active);
+        let segment_table = SegmentTable { inner: Mutex::default() };
+        segment_table.replace(sealed, active);
         segment_table
+    }
+
+    /// Lists only these segments from now on.
+    pub(crate) fn replace(&self, sealed: &[(SegmentId, u64)], active: &Arc<Segment>) {
+        let bytes = sealed.iter().map(|(id, bytes)| (*id, Some(*bytes))).chain([(active.id, None)]).collect();
+        let mut inner = self.inner.lock();
+        *inner = Inner { bytes, generation: inner.generation + 1, ..Inner::default() };
+        inner.keep(active);
     }
 
     /// Adds the new active segment.
@@ -96,10 +106,11 @@ impl SegmentTable {
         if let Some(segment) = self.peek(id)? {
             return Ok(segment);
         }
+        let generation = self.inner.lock().generation;
         let segment = Arc::new(Segment::open(disk, id)?);
         let mut inner = self.inner.lock();
-        // If the segment was removed meanwhile, the reader may still use it, but it is not cached.
-        if inner.bytes.contains_key(&id) {
+        // If the segment was removed or replaced meanwhile, the reader may still use it, but it is not cached.
+        if inner.generation == generation && inner.bytes.contains_key(&id) {
             inner.keep(&segment);
         }
         Ok(segment)

@@ -71,6 +71,19 @@ impl Keyspace {
         }
     }
 
+    /// Replaces all keys with those of `source`, which has as many partitions. Closed partitions are not read until
+    /// [`finish_restart`](crate::replay::finish_restart).
+    pub fn take_partitions_of(&self, source: &Keyspace) {
+        for id in self.ids() {
+            let loaded = source.lock(id).replace(Partition::new(id));
+            let mut partition = self.lock(id);
+            let former = partition.replace(loaded);
+            _ = self.account_memory(&mut partition);
+            // The keys are freed without the lock.
+            drop((partition, former));
+        }
+    }
+
     /// Records the blob file changes of the batch that ends at `end`. The batch's partition must still be locked.
     #[inline]
     pub(crate) fn note_blob_file_changes(&self, end: Position, blob_file_changes: Option<BlobFileChanges>) {

@@ -137,6 +137,8 @@ pub struct Partition {
     /// Whether this node is not the leader, so that commands must run elsewhere. It is set under the partition's lock,
     /// so every transaction that began earlier has finished by then.
     pub is_closed: bool,
+    /// Whether it is being loaded again, so that not even a follower may read it.
+    pub(crate) is_reloading: bool,
     /// One bit for each physical database that checkpoint loading and replay populate. Only a shard split clears bits.
     pub loaded_dbs: u64,
     /// Whether this partition has ever held a queue.
@@ -215,6 +217,7 @@ impl Partition {
             waiting: Waiting::default(),
             accounted_bytes: 0,
             is_closed: false,
+            is_reloading: false,
             loaded_dbs: u64::MAX,
             has_queues: false,
             added: Added::default(),
@@ -228,9 +231,14 @@ impl Partition {
 
     /// Empties the partition before it is reloaded. Keeps its waiters, its counters and `is_closed`.
     pub fn reset(&mut self) {
+        self.replace(Partition::new(self.id));
+    }
+
+    /// As [`Partition::reset`], with the keys of `other`. Returns the former keys.
+    pub(crate) fn replace(&mut self, other: Partition) -> Partition {
         let waiting = std::mem::take(&mut self.waiting);
-        let Partition { id, expired, accounted_bytes, is_closed, .. } = *self;
-        *self = Partition { expired, waiting, accounted_bytes, is_closed, ..Partition::new(id) };
+        let Partition { expired, accounted_bytes, is_closed, .. } = *self;
+        std::mem::replace(self, Partition { expired, waiting, accounted_bytes, is_closed, is_reloading: true, ..other })
     }
 
     /// Its number.

@@ -279,7 +279,7 @@ pub fn finish_restart(keyspace: &Keyspace, tail: Position, is_salvaged: bool) {
         if id == CATALOG_PARTITION {
             keyspace.restore_share(&partition);
         }
-        partition.revealed = tail;
+        (partition.revealed, partition.is_reloading) = (tail, false);
         partition.note_jobs();
         let settled_at = partition.settle();
         if is_salvaged {

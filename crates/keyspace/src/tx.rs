@@ -239,7 +239,11 @@ impl<'a> Tx<'a> {
     ) -> Result<Tx<'a>, BeginError> {
         let lock = |id| {
             let guard = keyspace.lock_unless_busy(id).ok_or(BeginError::Busy)?;
-            if guard.is_closed && needs() == Needs::Leader { Err(BeginError::NotLeader) } else { Ok(guard) }
+            if guard.is_closed && (guard.is_reloading || needs() == Needs::Leader) {
+                Err(BeginError::NotLeader)
+            } else {
+                Ok(guard)
+            }
         };
         let parts = Self::lock(ids, lock)?;
         Ok(Self::over(parts, keyspace, journal, begin, spare))

@@ -54,11 +54,14 @@ struct PeerConnections {
     bulk: Sender,
 }
 
+/// A frame, and the [`Journal::generation`] that has its entries.
+type Queued = (Frame, u64);
+
 /// The sending end of one connection.
 struct Sender {
     outlet: Arc<Outlet>,
     /// `None` asks the task to finish a frame that was begun.
-    frames: mpsc::Sender<Option<Frame>>,
+    frames: mpsc::Sender<Option<Queued>>,
 }
 
 impl Sender {
@@ -69,17 +72,17 @@ impl Sender {
             && let Some(mut connection) = self.outlet.connection.try_lock()
             && let Some(connection) = connection.as_mut()
         {
-            connection.encode(&frame, journal);
+            connection.encode(&frame, journal, journal.generation());
             // After an error, the task tries again and gets one, too.
             if !matches!(connection.poll_send(&mut Context::from_waker(Waker::noop())), Poll::Ready(Ok(()))) {
                 self.queue(None);
             }
         } else if frame.is_urgent() || frame.has_entries() || waiting_count < WAITING_EMPTY_MAX {
-            self.queue(Some(frame));
+            self.queue(Some((frame, journal.generation())));
         }
     }
 
-    fn queue(&self, frame: Option<Frame>) {
+    fn queue(&self, frame: Option<Queued>) {
         if let Ok(permit) = self.frames.try_reserve() {
             self.outlet.waiting_count.fetch_add(1, Ordering::AcqRel);
             permit.send(frame);
@@ -133,7 +136,7 @@ async fn run(
     purpose: Purpose,
     node: Arc<Node>,
     outlet: Arc<Outlet>,
-    mut frames: mpsc::Receiver<Option<Frame>>,
+    mut frames: mpsc::Receiver<Option<Queued>>,
 ) {
     // The other connection to this member fails for the same reasons.
     let is_logged = purpose == Purpose::Urgent;
@@ -178,7 +181,7 @@ async fn run(
 }
 
 /// Sends frames until the sender is dropped (`Ok`).
-async fn send_all(outlet: &Outlet, journal: &Journal, frames: &mut mpsc::Receiver<Option<Frame>>) -> io::Result<()> {
+async fn send_all(outlet: &Outlet, journal: &Journal, frames: &mut mpsc::Receiver<Option<Queued>>) -> io::Result<()> {
     loop {
         let frame = tokio::select! {
             biased;
@@ -187,10 +190,10 @@ async fn send_all(outlet: &Outlet, journal: &Journal, frames: &mut mpsc::Receive
             error = poll_fn(|ctx| outlet.with(|connection| connection.poll_closed(ctx))) => return Err(error),
         };
         let Some(frame) = frame else { return Ok(()) };
-        if let Some(frame) = frame {
+        if let Some((frame, generation)) = frame {
             // Entries are read from the journal. Many entries take long, so another thread serves the other connections
             // meanwhile. For a few, waking that thread would take longer than reading them.
-            let encode = || outlet.with(|connection| connection.encode(&frame, journal));
+            let encode = || outlet.with(|connection| connection.encode(&frame, journal, generation));
             if frame.is_short() { encode() } else { tokio::task::block_in_place(encode) }
         }
         let sent = poll_fn(|ctx| outlet.with(|connection| connection.poll_send(ctx))).await;
@@ -222,14 +225,15 @@ struct Connection {
 
 impl Connection {
     /// Makes a frame the one to send. One that cannot be encoded is dropped.
-    fn encode(&mut self, frame: &Frame, journal: &Journal) {
+    fn encode(&mut self, frame: &Frame, journal: &Journal, generation: u64) {
         let start = self.out.len();
         self.out.extend_from_slice(&[0; 4]);
         // Compaction may have removed them, or they are damaged. `replacement` looks for damage.
         let written = frame.write(journal, &mut self.out);
         let written =
             written.inspect_err(|error| tracing::debug!(%error, "dropped a frame: its entries cannot be read"));
-        match written.ok().and_then(|()| u32::try_from(self.out.len() - start - 4).ok()) {
+        let written = written.ok().filter(|()| journal.generation() == generation);
+        match written.and_then(|()| u32::try_from(self.out.len() - start - 4).ok()) {
             Some(bytes) => self.out[start..start + 4].copy_from_slice(&bytes.to_le_bytes()),
             None => self.out.truncate(start),
         }

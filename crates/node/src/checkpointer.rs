@@ -75,6 +75,13 @@ struct State {
     tail: Position,
 }
 
+impl State {
+    fn opened(headers: Vec<Option<Header>>, pinned: Vec<Vec<u32>>, tail: Position) -> State {
+        let started = headers.iter().map(|header| header.map_or(Position::ZERO, |header| header.start)).min();
+        State { headers, pinned, tail: started.unwrap_or(tail) }
+    }
+}
+
 /// Bytes that a cycle wrote.
 #[derive(Clone, Copy, Default)]
 struct Written {
@@ -146,9 +153,8 @@ impl Checkpoints {
         opened: TimeMs,
     ) -> Self {
         const ENTRY_BYTES_TYPICAL: u64 = 48;
-        let started = headers.iter().map(|header| header.map_or(Position::ZERO, |header| header.start)).min();
         Checkpoints {
-            state: Mutex::new(State { headers, pinned, tail: started.unwrap_or(tail) }),
+            state: Mutex::new(State::opened(headers, pinned, tail)),
             tail_bytes_due: AtomicU64::new(tail_bytes_min.max(entries * ENTRY_BYTES_TYPICAL)),
             tail_bytes_due_quiet: AtomicU64::new(QUIET_TAIL_BYTES),
             tail_bytes_min,
@@ -157,6 +163,11 @@ impl Checkpoints {
             begun_ns: AtomicU64::new(NONE_NS),
             took_ns: AtomicU64::new(NONE_NS),
         }
+    }
+
+    /// Records that the files were replaced with these.
+    pub(crate) fn replace(&self, headers: Vec<Option<Header>>, pinned: Vec<Vec<u32>>, tail: Position) {
+        *self.state.lock() = State::opened(headers, pinned, tail);
     }
 }
 
@@ -371,6 +382,10 @@ impl Node {
         let tail = self.journal.tail();
         let (mut headers, mut pinned, mut written) = (Vec::new(), Vec::new(), Written::default());
         let loads = self.cluster.as_ref().map(Cluster::loads);
+        // After `loads` was read: a load that is requested later aborts the cycle below.
+        if self.cluster.as_ref().is_some_and(|cluster| !cluster.is_loaded()) {
+            return Err(CheckpointError::Aborted);
+        }
         let mut shown = Position::ZERO;
         for id in self.keyspace.ids() {
             if !even_when_stopping && self.is_stopping() {

@@ -26,6 +26,8 @@ impl Node {
                 Err(error) => Err(error),
             };
             match image {
+                // A snapshot may have replaced the journal, which then has another record at that position.
+                Ok(_) if self.journal.generation() != 0 && !self.is_still_at(&spilled) => {}
                 Ok(image) => self.make_resident(&spilled, image)?,
                 // A merge moved the value before it was read. The key points to the new record.
                 Err(error) if !self.is_still_at(&spilled) => drop(error),

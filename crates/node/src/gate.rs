@@ -74,11 +74,13 @@ impl Node {
     /// # Errors
     /// The journal cannot be written or synced, or this node is no longer the leader. Whether the command took effect
     /// is then unknown, and the connection must report that.
-    pub async fn settle(&self, since: LeaderEpoch, revealed: Position) -> Result<u64, GateError> {
+    pub async fn settle(&self, since: LeaderEpoch, mut revealed: Position) -> Result<u64, GateError> {
         if let Some(cluster) = &self.cluster {
             if revealed <= cluster.committed_end() {
                 run_other_tasks().await;
             } else {
+                // A connection may remember a position in a journal that a snapshot has replaced.
+                revealed = revealed.min(self.journal.effects_end());
                 // This way of yielding wakes no other worker thread, which would find nothing to do.
                 tokio::task::yield_now().await;
             }

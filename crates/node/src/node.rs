@@ -209,8 +209,9 @@ impl Node {
         let loading = Loading { spill_above_bytes: options.memory.spill_above_bytes(), selection };
         let count = options.partition_count;
         let opened = open::open(&disk, &*system_clock, entropy, count, journal_options, loading, progress)?;
-        let Opened { is_salvaged, lock, manifest, keyspace, journal, recovered, .. } = opened;
-        let Opened { headers, pinned, checkpoint_entries, member, blobs, .. } = opened;
+        let Opened { lock, manifest, blobs, data } = opened;
+        let open::Data { is_salvaged, keyspace, journal, recovered, headers, pinned, checkpoint_entries, member } =
+            data;
         let features = member.as_ref().map_or(Features::NONE, |member| member.features);
         let cluster = member.map(|member| cluster::open(member, word(), recovered.tail, &keyspace)).transpose()?;
         clock.raise(open::time_floor(&recovered));

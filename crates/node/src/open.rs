@@ -168,6 +168,14 @@ pub struct Opened {
     pub lock: DirLock,
     /// The directory's manifest.
     pub manifest: Manifest,
+    /// The blob files.
+    pub blobs: Arc<Store>,
+    /// The keys and the journal.
+    pub data: Data,
+}
+
+/// The contents of the checkpoints and the journal.
+pub struct Data {
     /// Whether a repair has discarded data, and no complete checkpoint was written since.
     pub is_salvaged: bool,
     /// The live state.
@@ -182,8 +190,6 @@ pub struct Opened {
     pub pinned: Vec<Vec<u32>>,
     /// The number of entries in all checkpoints.
     pub checkpoint_entries: u64,
-    /// The blob files.
-    pub blobs: Arc<Store>,
     /// The Raft state, if the directory is a member's. The live state then contains only the checkpoints, until the
     /// driver has the committed entries applied.
     pub member: Option<OpenedMember>,
@@ -236,11 +242,33 @@ pub fn open(
     entropy: &dyn Entropy,
     partition_count: u16,
     journal_options: journal::Options,
-    Loading { spill_above_bytes, selection }: Loading<'_>,
+    loading: Loading<'_>,
     progress: &dyn Progress,
 ) -> Result<Opened, OpenError> {
     let lock = disk.lock(LOCK_PATH).map_err(OpenError::Lock)?;
     let manifest = read_or_create_manifest(&**disk, clock, entropy, partition_count)?;
+    let data = read_data(disk, &manifest, loading, progress, |start, replay| {
+        Journal::open(Arc::clone(disk), journal_options, start, replay)
+    })?;
+    let blobs = Store::new(Arc::clone(disk));
+    let replayed = data.keyspace.take_blob_file_changes();
+    let changes = crate::blobs::replayed(if loading.selection.is_some() { Vec::new() } else { replayed });
+    let started = if data.member.is_some() { blobs.resume() } else { blobs.start(&changes, !data.is_salvaged) };
+    started.map_err(|error| io_error("clean up", "blobs", error))?;
+    Ok(Opened { lock, manifest, blobs, data })
+}
+
+/// Loads the checkpoints, and replays the journal that `open_journal` opens.
+pub(crate) fn read_data(
+    disk: &Arc<dyn Disk>,
+    manifest: &Manifest,
+    Loading { spill_above_bytes, selection }: Loading<'_>,
+    progress: &dyn Progress,
+    open_journal: impl FnOnce(
+        Option<Position>,
+        &mut dyn Replay,
+    ) -> Result<(Arc<Journal>, journal::Recovered), journal::Error>,
+) -> Result<Data, OpenError> {
     let keyspace = Keyspace::new(manifest.partition_count);
     if let Some(selection) = selection {
         keyspace.ids().for_each(|id| keyspace.lock(id).loaded_dbs = selection.copied(id));
@@ -269,7 +297,7 @@ pub fn open(
         is_over: false,
         progress,
     };
-    let (journal, recovered) = Journal::open(Arc::clone(disk), journal_options, start, &mut replayer)?;
+    let (journal, recovered) = open_journal(start, &mut replayer)?;
     match &mut member {
         None => finish_restart(&keyspace, recovered.tail, is_salvaged),
         // Every cluster's log begins with entry 1.
@@ -279,24 +307,7 @@ pub fn open(
         Some(member) => member.entries.finish(start).map_err(|disorder| corrupt_log(&disorder))?,
     }
     verify_homes(&keyspace, &journal)?;
-    let blobs = Store::new(Arc::clone(disk));
-    let replayed = keyspace.take_blob_file_changes();
-    let changes = crate::blobs::replayed(if selection.is_some() { Vec::new() } else { replayed });
-    let started = if member.is_some() { blobs.resume() } else { blobs.start(&changes, !is_salvaged) };
-    started.map_err(|error| io_error("clean up", "blobs", error))?;
-    Ok(Opened {
-        lock,
-        manifest,
-        is_salvaged,
-        keyspace,
-        journal,
-        recovered,
-        headers,
-        pinned,
-        checkpoint_entries,
-        blobs,
-        member,
-    })
+    Ok(Data { is_salvaged, keyspace, journal, recovered, headers, pinned, checkpoint_entries, member })
 }
 
 /// Reads `VOTE`, `MEMBERS` and `FEATURES`. The log's index is empty until the journal is read.

@@ -356,6 +356,11 @@ impl Driver {
         self.lease.handle()
     }
 
+    /// Publishes the lease through the handle of this member's previous driver. Call it before the first event.
+    pub fn continue_lease(&mut self, lease: Lease) {
+        self.lease.adopt(lease);
+    }
+
     /// The state of every member, as this node knows it.
     pub fn status(&self) -> Vec<MemberStatus> {
         let status = |member: &Member| {

@@ -126,6 +126,12 @@ impl LeaseTracker {
         }
     }
 
+    /// Revokes the [`Lease`] of an earlier tracker, and makes it follow this one.
+    pub(crate) fn adopt(&mut self, lease: Lease) {
+        lease.until_ns.store(0, Ordering::Release);
+        self.lease = lease;
+    }
+
     /// Returns a [`Lease`] that follows this tracker.
     pub(crate) fn handle(&self) -> Lease {
         self.lease.clone()

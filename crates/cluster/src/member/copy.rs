@@ -4,25 +4,27 @@
 //! ```text
 //! files ─► (path_bytes:u16 path bytes:u64 content)* 0:u16   numbers are big-endian
 //! ```
-//! The receiver writes all files below `incoming`, and a last file marks the copy as complete. At its next start it
-//! installs the copy ([`datadir::incoming::install`]) before it opens anything. So an interrupted copy changes nothing.
+//! The receiver writes all files below `incoming`, and a last file marks the copy as complete. Then it installs the copy
+//! ([`datadir::incoming::install`]), or its next start does. So an interrupted copy changes nothing.
 //!
 //! Invariants: only file names that belong to a copy are written. A member never accepts files from a node that has
 //! less data than itself.
 
 use super::coordinator::{self, Coordinator};
 use crate::member::copies::Copies;
-use datadir::incoming::{begin_copy, mark_complete, received_members};
-use env::ReadMode;
-use net::handshake::{self, Purpose};
+use base::BlobFileId;
+use datadir::incoming::{self, begin_copy, mark_complete, received_members};
+use env::{Entropy, ReadMode, RealEntropy};
 use net::stream::Stream;
 use node::Node;
 use node::cluster::files::{COPIED_DIRS, CopiedFile};
 use node::manifest::Features;
-use replication::{Change, FEATURES_PATH, LogEnd, MEMBERS_PATH, Member, MemberId, Members, Role};
+use replication::{Change, FEATURES_PATH, LogEnd, MEMBERS_PATH, MemberId, Members, Role};
+use service::blob_io::upload::run_blocking;
 use std::fs;
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -197,23 +199,9 @@ pub(crate) async fn change_members(node: &Node, change: Change) -> Result<(), St
     Err("the members could not be changed in time: there may be no majority".into())
 }
 
-/// Sends a copy to a member that is too far behind for the log.
-pub(crate) async fn send_snapshot(coordinator: &Coordinator, to: &Member) -> io::Result<()> {
-    let Some(cluster) = &coordinator.node.cluster else { return Ok(()) };
-    let last = cluster.view().ok_or(io::ErrorKind::Interrupted)?.last;
-    let mut stream = handshake::dial_member(to, &coordinator.credentials, Purpose::Copy).await?;
-    stream.write_u64(last.term).await?;
-    stream.write_u64(last.index).await?;
-    if with_stall_timeout(stream.read_u8()).await? != ACCEPTED {
-        return Ok(());
-    }
-    tracing::info!(member = to.id.0, "a member is too far behind for the log; sending it a snapshot");
-    send_files(coordinator, &mut stream, to.id).await
-}
-
-/// Receives a copy from the leader, and restarts with it.
+/// Receives a snapshot of shard 0 from its leader, and installs it.
 ///
-/// Meanwhile this node goes on taking part. If it then has more than the copy, it restarts without it: another leader may
+/// Meanwhile this node goes on taking part. If it then has more than the snapshot, it continues without it: another leader may
 /// have committed entries with this node's vote.
 pub(crate) async fn receive_snapshot(coordinator: &Coordinator, mut stream: Stream) -> io::Result<()> {
     let Some(cluster) = &coordinator.node.cluster else { return Ok(()) };
@@ -222,10 +210,14 @@ pub(crate) async fn receive_snapshot(coordinator: &Coordinator, mut stream: Stre
     if theirs < own {
         return stream.write_u8(REFUSED).await;
     }
-    let Ok(one) = coordinator.join_lock.try_lock() else { return stream.write_u8(REFUSED).await };
+    let Ok(_one) = coordinator.join_lock.try_lock() else { return stream.write_u8(REFUSED).await };
     stream.write_u8(ACCEPTED).await?;
     receive_files(&mut stream, &coordinator.data_dir).await?;
     let own = tokio::task::block_in_place(|| cluster.withdraw()).ok_or(io::ErrorKind::Interrupted)?;
+    // A member that is being replaced or removed must not take part again.
+    if coordinator.is_leaving.load(std::sync::atomic::Ordering::Acquire) {
+        return stream.write_u8(REFUSED).await;
+    }
     let marked = received_members(&coordinator.data_dir).and_then(|members| {
         // A storage member may have had a log. Its member list shows how far that went.
         if own <= theirs && (coordinator.node.has_keys() || cluster.members().accepts_snapshot(cluster.me(), &members))
@@ -235,21 +227,54 @@ pub(crate) async fn receive_snapshot(coordinator: &Coordinator, mut stream: Stre
             Err(io::Error::other("this node's log is ahead of the snapshot"))
         }
     });
-    let answer = match marked {
-        Ok(()) => {
-            tracing::info!("restarting to install the snapshot");
-            ACCEPTED
+    let told = stream.write_u8(if marked.is_ok() { ACCEPTED } else { REFUSED }).await;
+    if reopen(coordinator, None).await {
+        match marked {
+            Ok(()) => tracing::info!("installed the snapshot"),
+            Err(error) => tracing::warn!(%error, "discarded the snapshot"),
         }
-        Err(error) => {
-            tracing::warn!(%error, "restarting without the snapshot");
-            REFUSED
-        }
-    };
-    // No other copy may take the place of this one before the restart.
-    std::mem::forget(one);
-    let told = stream.write_u8(answer).await;
-    coordinator.server.process.restart();
+    }
     told
+}
+
+/// Deletes the keys of a member that `members` lists as a storage member, if they are still those of the journal's `generation`.
+pub(crate) async fn delete_keys(coordinator: &Coordinator, members: Members, generation: u64) {
+    let _one = coordinator.join_lock.lock().await;
+    // If a snapshot was installed meanwhile, the next member list decides again.
+    if coordinator.node.journal.generation() == generation {
+        tracing::info!("this member no longer stores keys; deleting them");
+        if tokio::task::block_in_place(|| coordinator.cluster().withdraw()).is_some() {
+            reopen(coordinator, Some(members)).await;
+        }
+    }
+}
+
+/// Has the withdrawn member of shard 0 continue: as a storage member if `storage` has its member list, or else with the snapshot,
+/// if that is complete. Returns false if the node is stopping.
+async fn reopen(coordinator: &Coordinator, storage: Option<Members>) -> bool {
+    let (node, data_dir) = (Arc::clone(&coordinator.node), coordinator.data_dir.clone());
+    run_blocking(move || {
+        node.reopen(&|| {
+            if let Some(members) = &storage {
+                enter_placement(&node)?;
+                if !incoming::is_complete(&data_dir) {
+                    incoming::stage_empty(&data_dir, members)?;
+                }
+            }
+            // Before, so that no comparison removes the marker that `install` writes. A placed member removes it afterwards.
+            let note = || node.blobs.store.note_snapshot();
+            incoming::is_complete(&data_dir).then(note).transpose()?;
+            incoming::install(&data_dir)?.then(note).transpose().map(drop)
+        })
+    })
+    .await
+}
+
+/// Makes a member without keys a placed one, because it cannot learn from a journal which blob files exist.
+pub(crate) fn enter_placement(node: &Node) -> io::Result<()> {
+    let mut random = [0; 16];
+    RealEntropy.fill(&mut random)?;
+    node.blobs.store.enter_placement(BlobFileId(random))
 }
 
 #[cfg(test)]

@@ -13,7 +13,6 @@ use super::discovery::{Founder, State};
 use super::enrollment::{Applicant, Enrollment, Outcome};
 use super::fencing;
 use super::formation::Plan;
-use base::BlobFileId;
 use config::exit::Exit;
 use config::{SettingId, Settings};
 use datadir::data_dir;
@@ -302,11 +301,7 @@ impl Startup<'_> {
         let Startup { settings, seeds, sockets, credentials, .. } = self;
         let cluster = node.cluster.as_ref().expect("the directory is a member's by now");
         if !node.has_keys() {
-            // It cannot learn from a journal which blob files exist.
-            let mut random = [0; 16];
-            let entered =
-                RealEntropy.fill(&mut random).and_then(|()| node.blobs.store.enter_placement(BlobFileId(random)));
-            entered.map_err(|error| failed(&error))?;
+            crate::member::copy::enter_placement(&node).map_err(|error| failed(&error))?;
         }
         let recorded = cluster.members().get(cluster.me()).and_then(|me| me.address.parse::<Address>().ok());
         let own = own_address(settings, &seeds, recorded.as_ref());

@@ -59,7 +59,7 @@ use placement::NodeId;
 use replication::MemberId;
 use service::Server;
 use service::shards::Shards as ShardTable;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
@@ -79,6 +79,8 @@ pub struct ShardManager {
     /// The directories that a task is creating, opening, closing or deleting, and the member that is in each, if any.
     claimed: Mutex<BTreeMap<u32, Option<MemberId>>>,
     reports: RwLock<reports::ReceivedReports>,
+    /// The shards and members to which a snapshot is being sent.
+    receivers: Mutex<BTreeSet<(u32, MemberId)>>,
     splits: split::Splits,
     pins: pins::Pins,
     trials: requests::TrialCounts,

@@ -26,7 +26,6 @@ use replication::{Frame, LogEnd, LogFault, Member, MemberId, Members};
 use service::Server;
 use service::live_settings::memory_limit;
 use sharding::node_of;
-use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -43,8 +42,6 @@ pub struct Replica {
     running: Mutex<Option<Running>>,
     peers: Peers,
     relay: AbortHandle,
-    /// The members to which a snapshot is being sent.
-    pub(super) receivers: Mutex<BTreeSet<MemberId>>,
     pub(super) damage: Mutex<Option<Damage>>,
     is_retired: AtomicBool,
     is_closed: AtomicBool,
@@ -142,7 +139,6 @@ impl Replica {
             server,
             dir,
             running: Mutex::new(Some(Arc::clone(&node).start())),
-            receivers: Mutex::default(),
             damage: Mutex::default(),
             is_retired: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),
@@ -227,8 +223,7 @@ impl ClusterHooks for Hooks {
     }
 
     fn offer_snapshot(&self, to: MemberId) {
-        let _runtime = self.runtime.enter();
-        self.with(|replica| snapshot::offer(&replica, to));
+        self.with(|replica| snapshot::offer(&replica.server, to));
     }
 
     fn begin_serving(&self) {

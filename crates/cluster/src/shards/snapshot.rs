@@ -3,23 +3,26 @@
 //! ```text
 //! leader ─► shard:u32 member:u64 term:u64 index:u64 ─► accepted or refused ─► files, as in `member/copy.rs`
 //! ```
+//! For shard 0, the connection has a purpose of its own and omits the first two numbers, and `member/copy.rs` is the receiver.
 //!
 //! # Invariants
 //! - A directory is created only for a learner. A voter that has lost its directory has forgotten its vote, and is replaced.
 //! - A replica accepts no files with a shorter log than its own.
 
 use super::ShardManager;
-use super::replica::{Replica, dial_replica};
+use super::replica::dial_replica;
 use super::supervisor::{Claim, remove_dir};
-use crate::member::coordinator::Coordinator;
+use crate::member::coordinator::{Coordinator, dial_member};
 use crate::member::copy::{self, ACCEPTED, REFUSED, with_stall_timeout};
 use datadir::incoming::{self, INCOMING};
 use datadir::layout::{dir_of, member_in};
 use env::{Clock, RealClock, RealDisk, RealEntropy};
 use net::handshake::Purpose;
 use net::stream::Stream;
+use node::cluster::Cluster;
 use node::cluster::files::write_member_identity;
 use replication::{LogEnd, MemberId, Role};
+use service::Server;
 use service::blob_io::upload::run_blocking;
 use sharding::node_of;
 use std::io;
@@ -32,31 +35,41 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 const REPEAT_AFTER: Duration = Duration::from_secs(1);
 
 /// Sends a member a snapshot in the background, unless one is on its way.
-pub(super) fn offer(replica: &Arc<Replica>, to: MemberId) {
-    if !replica.receivers.lock().insert(to) {
+pub(crate) fn offer(server: &Arc<Server>, to: MemberId) {
+    let (server, shards) = (Arc::clone(server), Arc::clone(ShardManager::of(server)));
+    let Ok(coordinator) = shards.coordinator() else { return };
+    if !shards.receivers.lock().insert((server.shard(), to)) {
         return;
     }
-    let replica = Arc::clone(replica);
-    tokio::spawn(async move {
-        if let Err(error) = send(&replica, to).await {
-            tracing::debug!(shard = replica.shard, node = node_of(to), %error, "cannot send a snapshot");
+    coordinator.runtime.clone().spawn(async move {
+        if let Err(error) = send(&coordinator, &server, to).await {
+            tracing::debug!(shard = server.shard(), member = to.0, %error, "cannot send a snapshot");
         }
         tokio::time::sleep(REPEAT_AFTER).await;
-        replica.receivers.lock().remove(&to);
+        shards.receivers.lock().remove(&(server.shard(), to));
     });
 }
 
-async fn send(replica: &Replica, to: MemberId) -> io::Result<()> {
-    let coordinator = ShardManager::of(&replica.server).coordinator()?;
-    let last = replica.cluster().view().ok_or(io::ErrorKind::Interrupted)?.last;
-    let mut stream = dial_replica(&coordinator, replica.shard, to, Purpose::ShardCopy).await?;
+async fn send(coordinator: &Coordinator, server: &Server, to: MemberId) -> io::Result<()> {
+    let (node, shard, generation) = (&server.node, server.shard(), server.node.journal.generation());
+    let last = node.cluster.as_ref().and_then(Cluster::view).ok_or(io::ErrorKind::Interrupted)?.last;
+    let mut stream = match shard {
+        0 => dial_member(coordinator.cluster(), to, &coordinator.credentials, Purpose::Copy).await?,
+        _ => dial_replica(coordinator, shard, to, Purpose::ShardCopy).await?,
+    };
     stream.write_all(&[last.term.to_be_bytes(), last.index.to_be_bytes()].concat()).await?;
     stream.flush().await?;
-    if with_stall_timeout(stream.read_u8()).await? != ACCEPTED {
+    if with_stall_timeout(stream.read_u8()).await? != ACCEPTED || node.journal.generation() != generation {
         return Ok(());
     }
-    let files = tokio::task::block_in_place(|| replica.node().copy_files())?;
-    copy::send_copied(replica.node(), files, &mut stream, &|damage| replica.report_damage(damage), &|_| {}).await
+    if shard == 0 {
+        tracing::info!(member = to.0, "a member is too far behind for the log; sending it a snapshot");
+        return copy::send_files(coordinator, &mut stream, to).await;
+    }
+    let replica = ShardManager::of(server).replica(shard).filter(|replica| Arc::ptr_eq(replica.node(), node));
+    let replica = replica.ok_or(io::ErrorKind::Interrupted)?;
+    let files = tokio::task::block_in_place(|| node.copy_files())?;
+    copy::send_copied(node, files, &mut stream, &|damage| replica.report_damage(damage), &|_| {}).await
 }
 
 /// Receives a snapshot from the leader of a shard. The supervisor opens it.

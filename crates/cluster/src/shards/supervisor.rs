@@ -262,7 +262,7 @@ impl Supervisor {
         if replica.cluster().serves() {
             for learner in replica.cluster().members().list().iter().filter(|member| member.role == Role::Learner) {
                 if reports.lacks(replica.shard, learner.id) {
-                    snapshot::offer(replica, learner.id);
+                    snapshot::offer(&replica.server, learner.id);
                 }
             }
         }

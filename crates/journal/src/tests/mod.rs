@@ -7,6 +7,7 @@ mod damage;
 mod golden;
 mod property;
 mod range;
+mod reopen;
 mod rewind;
 mod space;
 mod threads;

@@ -100,9 +100,9 @@ impl<'n> Performer<'n> {
             Action::Load { job, entries } => {
                 cluster.loads_wanted.fetch_add(1, Ordering::AcqRel);
                 cluster.update_drafts(|drafts| drafts.loads += 1);
-                drop(cluster.jobs.send(Job::Load { job, entries }));
+                drop(cluster.jobs.lock().send(Job::Load { job, entries }));
             }
-            Action::Apply { job, entries } => drop(cluster.jobs.send(Job::Apply { job, entries })),
+            Action::Apply { job, entries } => drop(cluster.jobs.lock().send(Job::Apply { job, entries })),
             Action::Committed { end } => cluster.gate.commit(end),
             Action::ReadConfirmed { read } => cluster.gate.confirm(read),
             Action::OfferSnapshot { to } => cluster.hooks().offer_snapshot(to),

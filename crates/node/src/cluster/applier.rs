@@ -145,7 +145,7 @@ pub(super) fn retry_without_descriptors<T, E>(
 }
 
 /// Converts an error from reloading the checkpoints into a journal error.
-fn unloadable(error: OpenError) -> journal::Error {
+pub(super) fn unloadable(error: OpenError) -> journal::Error {
     match error {
         OpenError::Journal(error) => error,
         other => journal::Error::Visitor { at: Position::ZERO, source: other.into() },

@@ -35,9 +35,11 @@ impl Node {
     }
 
     fn segment_damage(&self, id: SegmentId) -> Option<String> {
+        let generation = self.journal.generation();
         let error = self.journal.scan_segment(id, &mut |_, _| Ok(())).err()?;
         // The scan has marked the segment as suspect again. Clear the mark.
         self.journal.take_suspect_segment();
-        matches!(error, journal::Error::Corrupt { .. }).then(|| error.to_string())
+        let is_same_file = self.has_keys() && self.journal.generation() == generation;
+        (is_same_file && matches!(error, journal::Error::Corrupt { .. })).then(|| error.to_string())
     }
 }

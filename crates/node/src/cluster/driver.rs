@@ -42,8 +42,6 @@ pub(super) enum Message {
     AwaitCopies(CopiesRequest),
     /// Withdraws this member until it is opened again. The reply is the end of its log.
     Withdraw(mpsc::SyncSender<LogEnd>),
-    /// As `Withdraw`, and commands no longer run here.
-    Close(mpsc::SyncSender<LogEnd>),
     Stop,
 }
 
@@ -244,17 +242,15 @@ impl DriverThread<'_> {
                 performed?;
             }
             Some(Message::View(reply)) => drop(reply.send(view(cluster, &active.driver))),
-            Some(Message::AwaitCopies(request)) => active.publisher.add_request(request),
-            Some(Message::Withdraw(reply)) => {
-                // Entries that become durable from now on are not acknowledged.
-                let _ = reply.send(active.driver.last()); // The requester waits for it.
-                return Ok(ControlFlow::Break(()));
+            Some(Message::AwaitCopies(request)) => {
+                active.publisher.add_request(request, self.node.journal.effects_end())
             }
-            Some(Message::Close(reply)) => {
+            Some(Message::Withdraw(reply)) => {
                 if cluster.gate.leader_epoch().leads() {
                     self.performer.stop_serving();
                 }
-                cluster.follow(None);
+                cluster.follow(cluster.leader().filter(|leader| *leader != cluster.me));
+                // Entries that become durable from now on are not acknowledged.
                 let _ = reply.send(active.driver.last()); // The requester waits for it.
                 return Ok(ControlFlow::Break(()));
             }

@@ -130,6 +130,12 @@ impl Gate {
         self.lease_held_epoch.store(0, Ordering::Release);
     }
 
+    /// Records that the journal was replaced. No reply of an earlier leader epoch passes any more.
+    pub(super) fn forget_positions(&self) {
+        self.resume();
+        self.committed.store(0, Ordering::Release);
+    }
+
     fn wake_all(&self) {
         let waiting = {
             let mut waiting = self.waiting.lock();

@@ -16,6 +16,7 @@
 //! | `applier`, `syncer` | these two threads |
 //! | `uncommitted_tail` | the writes of a former leader that may never be committed |
 //! | `files` | forms a cluster, and lists the files of a snapshot |
+//! | `reopen` | installs a snapshot in a running member |
 //! | `checksums` | computes the checksums by which replicas are compared |
 //! | `damage` | verifies the files of a running member |
 //! | `disk_full` | a leader with a full disk transfers leadership |
@@ -36,6 +37,7 @@ mod driver;
 pub mod files;
 mod gate;
 mod group_commit;
+mod reopen;
 mod status;
 mod syncer;
 #[cfg(test)]
@@ -94,7 +96,7 @@ pub trait ClusterHooks: Send + Sync {
     fn removed(&self);
     /// This member's log cannot be trusted, and it no longer takes part. It must not start under its ID again.
     fn retired(&self, fault: LogFault);
-    /// This member has become a storage member, and no longer takes part. It must start again with these members and no keys.
+    /// This member has become a storage member, and no longer takes part. It must be reopened with these members and no keys.
     fn delete_log(&self, members: Members);
 }
 
@@ -114,16 +116,16 @@ pub struct View {
 /// This node's membership in a cluster: its replication threads and the state that they share.
 pub struct Cluster {
     me: MemberId,
-    has_log: bool,
+    has_log: AtomicBool,
     pub(crate) gate: Gate,
     lease: Lease,
     /// `None` before the driver thread has started, and after it has ended.
     active: Mutex<Option<Active>>,
-    messages: mpsc::Sender<Message>,
+    messages: Mutex<mpsc::Sender<Message>>,
     /// `None` after the driver thread has ended.
     inputs: Mutex<Option<VecDeque<Input>>>,
     syncer: Syncer,
-    jobs: mpsc::Sender<Job>,
+    jobs: Mutex<mpsc::Sender<Job>>,
     /// `None` once the threads have started.
     start: Mutex<Option<Start>>,
     threads: Mutex<Vec<JoinHandle<()>>>,
@@ -136,6 +138,8 @@ pub struct Cluster {
     /// The number of requested loads of the live state, and of finished ones.
     loads_wanted: AtomicU64,
     loads_done: AtomicU64,
+    /// The number of loads whose files were replaced since.
+    loads_outdated: AtomicU64,
     /// The writes in a former leader's live state that may not be committed.
     uncommitted_tail: UncommittedTail,
     /// Whether the disk is full and a leadership transfer would not help.
@@ -169,29 +173,27 @@ struct Drafts {
 }
 
 impl Cluster {
-    pub(crate) fn new(driver: Driver, members: Members, me: MemberId) -> Cluster {
-        let (messages, messages_receiver) = mpsc::channel();
-        let (jobs, jobs_receiver) = mpsc::channel();
-        let cached_view = View { leader: None, members: driver.status(), last: driver.last(), applied: 0 };
-        Cluster {
+    fn new(driver: Driver, me: MemberId) -> Cluster {
+        let cluster = Cluster {
             me,
-            has_log: driver.has_log(),
+            has_log: AtomicBool::new(false),
             gate: Gate::default(),
             lease: driver.lease(),
             active: Mutex::new(None),
-            messages,
-            inputs: Mutex::new(Some(VecDeque::new())),
+            messages: Mutex::new(mpsc::channel().0),
+            inputs: Mutex::default(),
             syncer: Syncer::default(),
-            jobs,
-            start: Mutex::new(Some(Start { driver, messages: messages_receiver, jobs: jobs_receiver })),
+            jobs: Mutex::new(mpsc::channel().0),
+            start: Mutex::default(),
             threads: Mutex::default(),
             hooks: OnceLock::new(),
-            members: Mutex::new(members),
+            members: Mutex::new(driver.members().clone()),
             leader: watch::Sender::new(None),
-            cached_view: Mutex::new(Arc::new(cached_view)),
+            cached_view: Mutex::new(first_view(&driver)),
             is_open: AtomicBool::new(false),
             loads_wanted: AtomicU64::new(0),
             loads_done: AtomicU64::new(0),
+            loads_outdated: AtomicU64::new(0),
             uncommitted_tail: UncommittedTail::default(),
             refuses_growth: AtomicBool::new(false),
             applied_end: AtomicU64::new(Position::ZERO.to_raw()),
@@ -200,7 +202,22 @@ impl Cluster {
             drafts: Mutex::default(),
             drafts_changed: Condvar::new(),
             log_start: AtomicU64::new(Position::ZERO.to_raw()),
-        }
+        };
+        cluster.prepare(driver);
+        cluster
+    }
+
+    /// Makes `driver` the one that the next threads start with. No threads may be running.
+    fn prepare(&self, driver: Driver) {
+        let ((message_sender, messages), (job_sender, jobs)) = (mpsc::channel(), mpsc::channel());
+        *self.messages.lock() = message_sender;
+        *self.jobs.lock() = job_sender;
+        *self.inputs.lock() = Some(VecDeque::new());
+        self.syncer.reset();
+        self.members.lock().clone_from(driver.members());
+        *self.cached_view.lock() = first_view(&driver);
+        self.has_log.store(driver.has_log(), Ordering::Release);
+        *self.start.lock() = Some(Start { driver, messages, jobs });
     }
 
     /// This member's ID.
@@ -226,8 +243,13 @@ impl Cluster {
 
     /// Whether this follower's live state may be read (READONLY): it is loaded, and everything in it is committed.
     pub fn is_readable(&self) -> bool {
-        let is_loaded = self.loads_wanted.load(Ordering::Acquire) == self.loads_done.load(Ordering::Acquire);
-        is_loaded && 0 < self.loads_done.load(Ordering::Acquire) && !self.uncommitted_tail.exists()
+        self.is_loaded() && !self.uncommitted_tail.exists()
+    }
+
+    /// Whether the applier has loaded the live state from the present files, and no other load is requested.
+    pub(crate) fn is_loaded(&self) -> bool {
+        let done = self.loads_done.load(Ordering::Acquire);
+        self.loads_outdated.load(Ordering::Acquire) < done && self.loads_wanted.load(Ordering::Acquire) == done
     }
 
     /// The position before which blob file changes are committed. For a leader, or a former one with an uncommitted
@@ -259,7 +281,7 @@ impl Cluster {
         self.leader.send_replace(leader);
     }
 
-    /// The current state of the cluster. `None` when the node is stopping.
+    /// The current state of the cluster. `None` while this member is withdrawn, or the node is stopping.
     pub fn view(&self) -> Option<View> {
         let (sender, reply) = mpsc::sync_channel(1);
         self.send(Message::View(sender));
@@ -326,7 +348,7 @@ impl Cluster {
         }
     }
 
-    /// Withdraws this member until the node is opened again: it acknowledges no more entries and grants no more votes.
+    /// Withdraws this member until [`Node::reopen`]: it runs no commands, acknowledges no entries and grants no votes.
     /// Returns the end of its log, which covers everything that it has acknowledged. `None` when the node is stopping.
     pub fn withdraw(&self) -> Option<LogEnd> {
         let (sender, reply) = mpsc::sync_channel(1);
@@ -334,11 +356,9 @@ impl Cluster {
         reply.recv().ok()
     }
 
-    /// As [`Cluster::withdraw`], and returns when no command runs here any more.
+    /// As [`Cluster::withdraw`], and forgets the leader.
     pub fn close(&self) -> Option<LogEnd> {
-        let (sender, reply) = mpsc::sync_channel(1);
-        self.send(Message::Close(sender));
-        reply.recv().ok()
+        self.withdraw().inspect(|_| self.follow(None))
     }
 
     fn request(&self, event: Event) -> Result<(), Option<Refused>> {
@@ -349,7 +369,7 @@ impl Cluster {
 
     fn send(&self, message: Message) {
         // The driver thread has exited if the node is stopping.
-        drop(self.messages.send(message));
+        drop(self.messages.lock().send(message));
     }
 
     fn hooks(&self) -> &dyn ClusterHooks {
@@ -430,19 +450,22 @@ impl Cluster {
 
     /// Ends the threads. What was journaled is synced when the journal is closed.
     pub(crate) fn stop(&self) {
+        self.join(&mut self.threads.lock());
+    }
+
+    fn join(&self, threads: &mut Vec<JoinHandle<()>>) {
         self.send(Message::Stop);
-        drop(self.jobs.send(Job::Stop));
-        let threads = std::mem::take(&mut *self.threads.lock());
-        for thread in threads {
+        drop(self.jobs.lock().send(Job::Stop));
+        for thread in threads.drain(..) {
             thread.join().expect("the cluster's threads do not panic");
         }
     }
 }
 
 impl Node {
-    /// False for a storage member of a cluster, whose keyspace is always empty.
+    /// False for a storage member of a cluster, whose keyspace is always empty, and during [`Node::reopen`].
     pub fn has_keys(&self) -> bool {
-        self.cluster.as_ref().is_none_or(|cluster| cluster.has_log)
+        self.cluster.as_ref().is_none_or(|cluster| cluster.has_log.load(Ordering::Acquire))
     }
 
     /// Begins to take part in the cluster, if this node belongs to one.
@@ -451,15 +474,19 @@ impl Node {
     /// When called twice, or when the system cannot start a thread.
     pub fn start_cluster(self: &Arc<Self>, hooks: Arc<dyn ClusterHooks>) {
         let Some(cluster) = &self.cluster else { return };
-        let Start { driver, messages, jobs } = cluster.start.lock().take().expect("a member begins once");
-        hooks.members_changed(driver.members());
         assert!(cluster.hooks.set(hooks).is_ok(), "a member begins once");
+        cluster.threads.lock().extend(self.spawn_cluster_threads(cluster));
+    }
+
+    fn spawn_cluster_threads(self: &Arc<Self>, cluster: &Cluster) -> [JoinHandle<()>; 3] {
+        let Start { driver, messages, jobs } = cluster.start.lock().take().expect("each driver starts once");
+        cluster.hooks().members_changed(driver.members());
         let [one, two, three] = [(); 3].map(|()| Arc::clone(self));
-        cluster.threads.lock().extend([
+        [
             spawn("driver", Box::new(move || driver::run(&one, driver, &messages))),
             spawn("applier", Box::new(move || applier::run(&two, &jobs))),
             spawn("syncer", Box::new(move || syncer::run(&three))),
-        ]);
+        ]
     }
 
     /// The position from which the log is kept for members that are behind: about [`LOG_KEEP_BYTES`] before the end.
@@ -479,11 +506,20 @@ impl Node {
 /// Opens the driver of a member, and closes the partitions, so that no command runs until it is the leader. `seed` is
 /// random.
 pub(crate) fn open(member: OpenedMember, seed: u64, tail: Position, keyspace: &Keyspace) -> Result<Cluster, OpenError> {
-    let OpenedMember { vote, members, entries, features } = member;
+    let me = member.vote.member;
     keyspace.ids().for_each(|id| keyspace.lock(id).is_closed = true);
+    Ok(Cluster::new(open_driver(member, seed, tail)?, me))
+}
+
+fn first_view(driver: &Driver) -> Arc<View> {
+    Arc::new(View { leader: None, members: driver.status(), last: driver.last(), applied: 0 })
+}
+
+fn open_driver(member: OpenedMember, seed: u64, tail: Position) -> Result<Driver, OpenError> {
+    let OpenedMember { vote, members, entries, features } = member;
     let settings = Settings { election_ns: ELECTION.as_nanos() as u64, seed };
-    let driver = Driver::open(settings, vote, members.clone(), entries, tail, env::monotonic_ns());
+    let driver = Driver::open(settings, vote, members, entries, tail, env::monotonic_ns());
     let mut driver = driver.map_err(|disorder| open::corrupt_log(&disorder))?;
     driver.set_features(features.bits());
-    Ok(Cluster::new(driver, members, vote.member))
+    Ok(driver)
 }

@@ -62,8 +62,9 @@ impl StatusPublisher {
         MemberStatus { silent_ns: silent_ns.filter(|_| is_reachable), ..status }
     }
 
-    pub(super) fn add_request(&mut self, request: CopiesRequest) {
-        self.requests.push(request);
+    pub(super) fn add_request(&mut self, request: CopiesRequest, effects_end: Position) {
+        // The client may remember a position in a journal that a snapshot has replaced.
+        self.requests.push(CopiesRequest { end: request.end.min(effects_end), ..request });
     }
 
     fn reply_to_requests(&mut self, me: MemberId, driver: &Driver) {

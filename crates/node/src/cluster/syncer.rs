@@ -29,6 +29,11 @@ impl Syncer {
         self.change(|state| state.is_stopped = true);
     }
 
+    /// Prepares for a new thread.
+    pub(super) fn reset(&self) {
+        self.change(|state| *state = State::default());
+    }
+
     fn change(&self, change: impl FnOnce(&mut State)) {
         change(&mut self.state.lock());
         self.changed.notify_one();
@@ -48,7 +53,7 @@ pub(super) fn run(node: &Node) {
     while let Some(end) = cluster.syncer.next() {
         while node.journal.durable() < end {
             if node.journal.sync().is_err() {
-                if node.is_stopping() {
+                if node.is_stopping() || cluster.syncer.state.lock().is_stopped {
                     return;
                 }
                 // The disk is full. The records wait in memory, and are not acknowledged until there is space.

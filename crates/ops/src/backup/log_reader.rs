@@ -128,6 +128,8 @@ pub struct EntryReader {
     pending: VecDeque<EntryRecord>,
     /// The greatest index that a scanned record states as committed.
     commit: u64,
+    /// The [`Journal::generation`] to which the positions refer.
+    generation: u64,
 }
 
 impl EntryReader {
@@ -136,7 +138,7 @@ impl EntryReader {
     /// # Cost
     /// Reads the journal backwards until it finds that entry.
     pub fn after(journal: &Journal, last: Mark) -> Result<EntryReader, Error> {
-        let (end, segments) = (journal.written(), journal.segments());
+        let (generation, end, segments) = (journal.generation(), journal.written(), journal.segments());
         let mut segment = end.segment;
         loop {
             // The record of the next entry comes after all records with a lower index.
@@ -149,7 +151,19 @@ impl EntryReader {
                 _ => break,
             }
         }
-        Ok(EntryReader { last, needed: None, scanned: first_in(segment), pending: VecDeque::new(), commit: 0 })
+        Ok(EntryReader {
+            last,
+            needed: None,
+            scanned: first_in(segment),
+            pending: VecDeque::new(),
+            commit: 0,
+            generation,
+        })
+    }
+
+    /// Fails if a snapshot has replaced the journal, so that what was read may be other records.
+    fn check_generation(&self, journal: &Journal) -> Result<(), Error> {
+        if journal.generation() == self.generation { Ok(()) } else { Err(gap()) }
     }
 
     /// The next committed entry. The member has applied the entries up to `applied`.
@@ -192,9 +206,10 @@ impl EntryReader {
     pub fn skip_to(&mut self, journal: &Journal, applied: u64, mark: Mark) -> Result<bool, Error> {
         while self.last.position < mark.position {
             if self.next(journal, applied)?.is_none() {
-                return Ok(false);
+                return self.check_generation(journal).map(|()| false);
             }
         }
+        self.check_generation(journal)?;
         if self.last == mark { Ok(true) } else { Err(other_history()) }
     }
 
@@ -210,6 +225,6 @@ impl EntryReader {
             read.map_err(journal_error)?;
             chunk.head.end = self.last;
         }
-        Ok(())
+        self.check_generation(journal)
     }
 }

@@ -360,6 +360,7 @@ impl<'d> Draft<'d> {
     /// Copies shard 0 from this node's directory.
     fn copy_main(&mut self, server: &Server) -> Result<MainCopy, Error> {
         let (node, was_loading) = (&*server.node, server.process.role.is_loading());
+        let generation = node.journal.generation();
         OWN_FILES.iter().try_for_each(|path| self.add_own_file(path))?;
         let ((files, blobs), pinned) = cut::cut(server, || node.pin_with_blobs()).at(self.data_dir)?;
         node.await_pinned_blobs().at(self.data_dir)?;
@@ -387,6 +388,10 @@ impl<'d> Draft<'d> {
         }
         if node.cluster.is_some() || self.upload.is_some() {
             self.add_bytes(POSITION_PATH, &log_reader::position_of_backup(node, self.dir, end, copied_ms)?)?;
+        }
+        // Segments are linked by their paths.
+        if node.journal.generation() != generation {
+            return Err(Error::Refused("this member's data was replaced during the backup; try again".to_owned()));
         }
         Ok(MainCopy { pinned, copied_ms, blobs: Some(blobs), verified })
     }
