@@ -9,15 +9,17 @@ not torn.
 
 import contextlib
 import fcntl
+import itertools
 import os
 import pathlib
+import shutil
 import struct
 import subprocess
 import threading
 import time
 
 DISK_BYTES = 192 << 20
-FILLER = ".filler"
+FILLER, INODES = ".filler", ".inodes"
 EXT4_SHUTDOWN, WITHOUT_LOG = 0x8004587D, struct.pack("I", 2)
 FREEZE, THAW = 0xC0045877, 0xC0045878
 # A slow disk works for a moment, and then hangs for longer than this machine's disk ever takes.
@@ -36,6 +38,7 @@ class Disk:
         """Creates the file system in the file `image` and mounts it."""
         self.mount_point, self.image, self.is_frozen = mount_point, image, False
         self.slowness: threading.Thread | None = None
+        self.locked: list[str] = []
         self.is_repaired = threading.Event()
         with open(image, "wb") as file:
             file.truncate(size)
@@ -82,6 +85,18 @@ class Disk:
                 except OSError:
                     step //= 2
 
+    def use_all_inodes(self) -> None:
+        """Leaves no inode free."""
+        with contextlib.suppress(OSError):
+            (self.mount_point / INODES).mkdir()
+            for number in itertools.count():
+                os.mknod(f"{self.mount_point}/{INODES}/{number}")
+
+    def lock_directories(self) -> None:
+        """Lets nobody, not even root, create, rename or remove a file."""
+        self.locked = [path for path, _, _ in os.walk(self.mount_point)]
+        run("chattr", "+i", *self.locked)
+
     def freeze(self) -> None:
         """Blocks all writes and syncs. A blocked process cannot even be killed."""
         self.speed_up()
@@ -117,8 +132,12 @@ class Disk:
             self.slowness = None
 
     def repair(self) -> None:
-        """Undoes `fill`, `freeze` and `slow_down`."""
+        """Undoes every fault except `cut_power`."""
         self.thaw()
+        if self.locked:
+            subprocess.run(["chattr", "-i", *self.locked], check=False)
+            self.locked = []
+        shutil.rmtree(self.mount_point / INODES, ignore_errors=True)
         (self.mount_point / FILLER).unlink(missing_ok=True)
 
     def close(self) -> None:

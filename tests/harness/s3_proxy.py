@@ -18,6 +18,7 @@ class Request:
     method: str
     path: str
     headers: dict[str, str]
+    client: str
 
 
 # A status with an S3 error code, or what happens to the connection:
@@ -32,13 +33,14 @@ Fault = tuple[int, str] | Literal["reset", "lose", "cut", "silence", "corrupt"]
 class S3Proxy:
     """Use it as a context manager. `fault` is called for each request, one at a time, and may be replaced."""
 
-    def __init__(self, upstream_port: int) -> None:
+    def __init__(self, upstream_port: int, host: str = "127.0.0.1") -> None:
         self.upstream_port = upstream_port
         self.fault: Callable[[Request], Fault | None] = lambda _: None
         self.requests: list[Request] = []
         self.lock, self.closed = threading.Lock(), threading.Event()
-        self._server = ThreadingHTTPServer(("127.0.0.1", 0), type("Handler", (_Handler,), {"proxy": self}))
-        self.url = f"http://127.0.0.1:{self._server.server_port}"
+        self._server = ThreadingHTTPServer((host, 0), type("Handler", (_Handler,), {"proxy": self}))
+        self.port = self._server.server_port
+        self.url = f"http://127.0.0.1:{self.port}"
 
     def __enter__(self) -> Self:
         threading.Thread(target=self._server.serve_forever, args=(0.05,), daemon=True).start()
@@ -64,7 +66,8 @@ class _Handler(BaseHTTPRequestHandler):
         """Logs nothing."""
 
     def relay(self) -> None:
-        request = Request(self.command, self.path, {name.lower(): value for name, value in self.headers.items()})
+        named = {name.lower(): value for name, value in self.headers.items()}
+        request = Request(self.command, self.path, named, self.client_address[0])
         body = self.rfile.read(int(request.headers.get("content-length", 0)))
         with self.proxy.lock:
             self.proxy.requests.append(request)
