@@ -3,6 +3,7 @@
 import functools
 import os
 import shutil
+import socket
 
 import pytest
 
@@ -293,6 +294,23 @@ def test_a_member_that_cannot_read_a_spilled_value_is_replaced(start_cluster, pr
     eventually(has_noticed, "it reads the damage")
     check_replaced(cluster, node, number)
     assert {key: read_locally(node, key) for key in values} == values
+
+
+def test_a_member_that_restarts_itself_does_not_tell_systemd_that_it_stops(start_cluster, tmp_path):
+    cluster = start_cluster(peers=True)
+    node = cluster.follower()
+    number, copy = cluster.member_id(node), copy_directory(node, tmp_path / "copy")
+    write(cluster.leader(), "key", level="ALL")
+    node.kill()
+    restore_directory(node, copy)
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:
+        node.env["NOTIFY_SOCKET"] = str(node.home / "notify")
+        systemd.bind(node.env["NOTIFY_SOCKET"])
+        node.spawn()
+        check_replaced(cluster, node, number)
+        assert node.stop() == 0
+        systemd.sendto(b"end", node.env["NOTIFY_SOCKET"])
+        assert list(iter(lambda: systemd.recv(64), b"end")).count(b"STOPPING=1") == 1
 
 
 def test_a_retired_member_can_be_rescued_if_the_others_are_lost(start_cluster):

@@ -41,7 +41,7 @@ class Scene:
     """The servers of one row, by their roles in shard 0."""
 
     def __init__(self, stack: contextlib.ExitStack, *, is_single: bool, has_bucket: bool) -> None:
-        flags = f"--segment-bytes 1mb --health-queue-wait 0 {QUIET_DISK}"
+        flags = f"--segment-bytes 1mb --blob-free-min 16mb --health-queue-wait 0 {QUIET_DISK}"
         if has_bucket:
             bucket = stack.enter_context(RootKeyServer("--s3-buckets backups"))
             bucket.start()
@@ -230,7 +230,7 @@ def writing(clients: list[Client]) -> Iterator[None]:
 
     def all_succeed() -> bool:
         for client in clients:
-            assert client.succeeds(0), (client.name, client.attempts[-1:])
+            assert client.succeeds(0), (client.name, client.failures()[-1:])
         return True
 
     try:
