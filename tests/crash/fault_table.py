@@ -40,9 +40,10 @@ ROLES = ("leader", "follower", "other")
 class Scene:
     """The servers of one row, by their roles in shard 0."""
 
-    def __init__(self, stack: contextlib.ExitStack, *, is_single: bool, has_bucket: bool) -> None:
+    def __init__(self, stack: contextlib.ExitStack, row: str) -> None:
+        self.row, is_single = row, "@single" in row
         flags = f"--segment-bytes 1mb --blob-free-min 16mb --health-queue-wait 0 {QUIET_DISK}"
-        if has_bucket:
+        if "silent-bucket" in row:
             bucket = stack.enter_context(RootKeyServer("--s3-buckets backups"))
             bucket.start()
             self.proxy = stack.enter_context(S3Proxy(bucket.s3_port, host=""))
@@ -129,6 +130,8 @@ def silent_bucket(scene: Scene, node: Node) -> Iterator[None]:
     """The bucket of the archive accepts this node's requests, and never answers them."""
     scene.proxy.fault = lambda request: "silence" if request.client == node.host else None
     yield
+    if "+" not in scene.row:
+        wait_until(lambda: "archive-failing" in diagnose(node)[1], "the bucket is reported", timeout=OUTAGE_S_MAX)
     scene.proxy.fault = lambda _: None
 
 
@@ -245,7 +248,7 @@ def writing(clients: list[Client]) -> Iterator[None]:
 def run_row(row: str) -> str:
     """Runs one row, and returns its figures. Raises `AssertionError` with the violations."""
     with contextlib.ExitStack() as stack:
-        scene = Scene(stack, is_single="@single" in row, has_bucket="silent-bucket" in row)
+        scene = Scene(stack, row)
         faults = [(name, scene.nodes[role]) for name, role in (part.split("@") for part in row.split("+"))]
         clients = [kind(node) for node in scene.nodes.values() for kind in CLIENTS]
         with writing(clients):

@@ -146,7 +146,10 @@ impl HttpService for Client {
         let (is_read, is_copy) = (request.method().is_safe(), request.headers().contains_key("x-amz-copy-source"));
         let connected = tokio::time::timeout(CONNECT_TIMEOUT, self.sender()).await;
         let mut sender = connected.map_err(|error| HttpError::new(HttpErrorKind::Connect, error))??;
-        let response = sender.send_request(request).await;
+        // A listing has more time as a whole, but not for each page.
+        let time_max = if is_read { super::REQUEST_TIMEOUT } else { Duration::MAX };
+        let response = tokio::time::timeout(time_max, sender.send_request(request)).await;
+        let response = response.map_err(|error| HttpError::new(HttpErrorKind::Timeout, error))?;
         let response = response.map_err(|error| HttpError::new(HttpErrorKind::Request, error))?;
         *self.idle.lock() = Some((sender, Instant::now()));
         let interrupted = |error| HttpError::new(HttpErrorKind::Interrupted, error);

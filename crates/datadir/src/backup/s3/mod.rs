@@ -35,7 +35,7 @@ pub const SCHEME: &str = "s3://";
 /// Larger files use multipart uploads, with parts of this size.
 const PART_BYTES: u64 = 16 << 20;
 /// An attempt has this long, and more time for its body at the lowest rate.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 const BYTES_PER_SECOND_MIN: u64 = 256 << 10;
 /// The same for a listing, with all its pages.
 const LIST_TIMEOUT: Duration = Duration::from_mins(2);
@@ -131,7 +131,7 @@ impl Bucket {
         timeout: Duration,
         request: impl Future<Output = object_store::Result<T>>,
     ) -> Result<T, Failure> {
-        let silent = |_| Failure::Transient(io::Error::new(io::ErrorKind::TimedOut, "the S3 service does not answer"));
+        let silent = |_| Failure::silence();
         Ok(self.runtime.block_on(async { tokio::time::timeout(timeout, request).await }).map_err(silent)??)
     }
 

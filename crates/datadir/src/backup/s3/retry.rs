@@ -31,6 +31,13 @@ pub enum Failure {
     Permanent(io::Error),
 }
 
+impl Failure {
+    /// The response has not arrived in time.
+    pub fn silence() -> Failure {
+        Failure::Transient(io::Error::new(io::ErrorKind::TimedOut, "the S3 service does not answer"))
+    }
+}
+
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Failure {
         Failure::Permanent(error)
@@ -48,6 +55,7 @@ impl From<object_store::Error> for Failure {
         };
         let error = io::Error::new(kind, error);
         match transport {
+            Some(HttpErrorKind::Timeout) => Failure::silence(),
             Some(HttpErrorKind::Connect) => Failure::Unreachable(error),
             Some(HttpErrorKind::Request | HttpErrorKind::Interrupted) => Failure::Transient(error),
             _ => Failure::Permanent(error),
