@@ -8,8 +8,9 @@ use env::Disk;
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Bytes reserved at a time for an upload of unknown length.
-const STEP_BYTES: u64 = 64 << 20;
+/// Bytes reserved at a time for an upload of unknown length, which includes every copy on another member. Slow uploads
+/// keep their reservations for long, so a large step would refuse others while the disk has room.
+const STEP_BYTES: u64 = 1 << 20;
 
 /// The space that running uploads have reserved.
 #[derive(Default)]
@@ -89,6 +90,16 @@ mod tests {
         // Without a known length, an upload asks for more as it goes.
         space.spend(&disk, &mut other, 5).unwrap();
         assert_eq!(space.reserved_bytes.load(Ordering::Relaxed), STEP_BYTES - 5);
-        space.spend(&disk, &mut one, 5).unwrap_err();
+        space.spend(&disk, &mut one, 90 << 20).unwrap_err();
+    }
+
+    #[test]
+    fn uploads_of_unknown_length_reserve_little_more_than_they_write() {
+        let (disk, space) = (SimDisk::new(), Space::default());
+        disk.set_capacity_bytes(1 << 30);
+        for _ in 0..25 {
+            space.spend(&disk, &mut Reservation::default(), 256 << 10).unwrap();
+        }
+        assert!(1000 << 20 < space.room_bytes(&disk).unwrap());
     }
 }
