@@ -86,6 +86,16 @@ groups:
         annotations:
           finding: disk-full
           summary: "The disk of {{ $labels.instance }} is full. Free disk space"
+      - alert: LarderDescriptorsExhausted
+        expr: larder_health_findings{code="descriptors-exhausted"} > 0
+        annotations:
+          finding: descriptors-exhausted
+          summary: "{{ $labels.instance }} has no file descriptors left. Raise the open file limit"
+      - alert: LarderDiskUnwritable
+        expr: larder_health_findings{code="disk-unwritable"} > 0
+        annotations:
+          finding: disk-unwritable
+          summary: "The data directory of {{ $labels.instance }} is not writable. Check its mount and permissions"
       - alert: LarderDiskLow
         expr: larder_health_findings{code="disk-low"} > 0
         for: 5m

@@ -126,6 +126,20 @@ impl Store {
         self.space.spare_bytes.store(bytes, Ordering::Relaxed);
     }
 
+    /// Checks whether a blob file could be created.
+    ///
+    /// # Errors
+    /// As [`Disk::probe`].
+    pub fn probe(&self) -> io::Result<()> {
+        // The first upload creates the directory.
+        found(self.disk.probe(NEW_DIR)).map(drop)
+    }
+
+    /// Whether a sync of the directory of new files has failed. No upload succeeds after that. Does not wait.
+    pub fn has_failed_sync(&self) -> bool {
+        self.synced_count.try_lock().is_some_and(|count| count.is_none())
+    }
+
     /// Begins a blob file. `bytes` is the length, if it is known.
     ///
     /// # Errors
@@ -149,7 +163,11 @@ impl Store {
     fn create(self: &Arc<Self>, id: BlobFileId, path: String, bytes: Option<u64>) -> io::Result<Writer> {
         let mut reservation = Reservation::default();
         self.space.reserve(self.disk(), &mut reservation, bytes.unwrap_or(0))?;
-        let created = self.ensure_dir(NEW_DIR).and_then(|()| self.disk.create_new(&path));
+        // Deleting the file must not need a new directory, for which a full disk has no room.
+        let created = self
+            .ensure_dir(GONE_DIR)
+            .and_then(|()| self.ensure_dir(NEW_DIR))
+            .and_then(|()| self.disk.create_new(&path));
         match created {
             Ok(file) => {
                 self.note_created();
@@ -264,7 +282,10 @@ impl Store {
                 let done = self.disk.sync_dir(NEW_DIR);
                 match &done {
                     Ok(()) => *synced = Some(covered),
+                    // The directory could not be opened, so no sync was tried.
                     Err(error) if env::is_out_of_descriptors(error) => {}
+                    Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied) => {
+                    }
                     Err(_) => *synced = None,
                 }
                 done

@@ -126,6 +126,7 @@ fn exit_of_journal(error: &journal::Error) -> Exit {
         }
         journal::Error::Corrupt { .. } | journal::Error::Visitor { .. } => Exit::DataCorrupt,
         journal::Error::SyncFailed { .. } | journal::Error::WriteFailed { .. } => Exit::SyncFailed,
+        journal::Error::ThreadEnded { .. } => Exit::Failed,
         _ => Exit::DataDirUnusable,
     }
 }

@@ -64,6 +64,11 @@ pub trait File: Send + Sync {
     /// Tells the system to start writing these bytes to the device, and that nobody will read them soon. A hint: nothing
     /// waits, and nothing is durable.
     fn start_writeback(&self, _offset: u64, _bytes: u64) {}
+
+    /// Whether the file is known to have lost its last name.
+    fn is_deleted(&self) -> bool {
+        false
+    }
 }
 
 /// One directory tree that this process owns.
@@ -99,6 +104,22 @@ pub trait Disk: Send + Sync {
 
     /// Bytes that this process may still write.
     fn free_bytes(&self) -> io::Result<u64>;
+
+    /// Whether the file system is known to have no inode for another file.
+    fn lacks_inodes(&self) -> bool {
+        false
+    }
+
+    /// Fails as the creation of a small file in `dir` would, as far as that can be predicted. Writes nothing to a disk
+    /// that has room.
+    fn probe(&self, _dir: &str) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// Creates a file without a name, whose space is freed when it is dropped. `None` if this disk has no such files.
+    fn create_unnamed(&self) -> io::Result<Option<Arc<dyn File>>> {
+        Ok(None)
+    }
 
     /// Makes the names in `dir` (empty for the root) survive power loss.
     ///
@@ -180,6 +201,12 @@ impl std::error::Error for LockError {
 /// # Cost
 /// Two syncs, one of the file and one of its directory.
 pub fn write_whole(disk: &dyn Disk, path: &str, bytes: &[u8]) -> io::Result<()> {
+    replace(disk, path, bytes)?;
+    disk.sync_dir(path.rsplit_once('/').map_or("", |(dir, _)| dir))
+}
+
+/// As [`write_whole`], without the sync of the directory. Returns the new file. After an error, `path` is unchanged.
+pub fn replace(disk: &dyn Disk, path: &str, bytes: &[u8]) -> io::Result<Arc<dyn File>> {
     let draft = format!("{path}.tmp");
     match disk.remove(&draft) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -189,5 +216,5 @@ pub fn write_whole(disk: &dyn Disk, path: &str, bytes: &[u8]) -> io::Result<()> 
     file.write_at(0, bytes)?;
     file.sync_data()?;
     disk.rename(&draft, path)?;
-    disk.sync_dir(path.rsplit_once('/').map_or("", |(dir, _)| dir))
+    Ok(file)
 }

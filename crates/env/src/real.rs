@@ -9,7 +9,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::{Advice, FallocateFlags, FlockOperation};
+use rustix::fs::{Access, Advice, AtFlags, FallocateFlags, FlockOperation, Mode, OFlags, StatxFlags};
 use rustix::io::{Errno, ReadWriteFlags};
 
 use crate::disk::{DirLock, Disk, File, LockError, ReadMode};
@@ -17,6 +17,10 @@ use crate::pace::Pace;
 
 /// Bytes written at once on a file system that cannot allocate, where zeros are written instead.
 const ZEROS_BYTES: usize = 16 << 10;
+/// A disk that has no room for a file of this size is full.
+const PROBE_BYTES: u64 = 64 << 10;
+/// On a file system without `O_TMPFILE`, an unnamed file has this name for a moment.
+const UNNAMED_PATH: &str = "UNNAMED.tmp";
 
 /// A directory of the operating system.
 pub struct RealDisk {
@@ -128,6 +132,27 @@ impl Disk for RealDisk {
         Ok(space.f_bavail.saturating_mul(space.f_frsize))
     }
 
+    fn lacks_inodes(&self) -> bool {
+        rustix::fs::statvfs(&self.root).is_ok_and(|space| 0 < space.f_files && space.f_favail == 0)
+    }
+
+    fn probe(&self, dir: &str) -> io::Result<()> {
+        let path = self.path(dir);
+        drop(fs::File::open(&path)?);
+        // These are only hints: a privileged process may write more, and some file systems report no space at all.
+        if let Err(errno) = rustix::fs::access(&path, Access::WRITE_OK) {
+            create_unnamed_in(&path).map_err(|_| errno)?;
+        }
+        if self.lacks_inodes() || self.free_bytes().is_ok_and(|bytes| bytes < PROBE_BYTES) {
+            self.file(create_unnamed_in(&path)?).allocate(PROBE_BYTES)?;
+        }
+        Ok(())
+    }
+
+    fn create_unnamed(&self) -> io::Result<Option<Arc<dyn File>>> {
+        Ok(Some(self.file(create_unnamed_in(&self.root)?)))
+    }
+
     fn sync_dir(&self, dir: &str) -> io::Result<()> {
         sync_dir(&self.path(dir)).map(drop)
     }
@@ -149,6 +174,21 @@ impl Disk for RealDisk {
         file.set_len(0).map_err(refused)?;
         writeln!(file, "{}", std::process::id()).map_err(refused)?;
         Ok(DirLock::new(Box::new(file)))
+    }
+}
+
+fn create_unnamed_in(dir: &Path) -> io::Result<fs::File> {
+    let (flags, mode) = (OFlags::RDWR | OFlags::CLOEXEC, Mode::RUSR | Mode::WUSR);
+    match rustix::fs::open(dir, flags | OFlags::TMPFILE, mode) {
+        Err(Errno::OPNOTSUPP | Errno::ISDIR | Errno::INVAL) => {
+            let path = dir.join(UNNAMED_PATH);
+            let file = rustix::fs::open(&path, flags | OFlags::CREATE, mode)?;
+            match fs::remove_file(path) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+                _ => Ok(file.into()),
+            }
+        }
+        file => Ok(file?.into()),
     }
 }
 
@@ -236,6 +276,13 @@ impl File for RealFile {
 
     fn size_bytes(&self) -> io::Result<u64> {
         Ok(self.file.metadata()?.len())
+    }
+
+    fn is_deleted(&self) -> bool {
+        // Not `fstat`: after a query of the timestamps, Linux updates them at the next write.
+        let found =
+            rustix::fs::statx(&self.file, "", AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC, StatxFlags::NLINK);
+        found.is_ok_and(|found| found.stx_nlink == 0)
     }
 
     fn start_writeback(&self, offset: u64, bytes: u64) {

@@ -6,6 +6,8 @@
 use std::fmt;
 use std::io;
 
+use env::WriteFault;
+
 use crate::position::{Position, SegmentId};
 use crate::record::{BODY_BYTES_MAX, Damage};
 use crate::repair::Discard;
@@ -21,9 +23,8 @@ pub enum Error {
         /// Its length.
         body_bytes: u64,
     },
-    /// The device is full, or there is no file descriptor for the next segment. Appends succeed again once that is
-    /// resolved.
-    Full,
+    /// The device is full, or refuses writes for another reason that can end. Appends then succeed again.
+    Full(WriteFault),
     /// Bytes that were written and synced have changed. The journal changed nothing.
     Corrupt {
         /// The segment's file.
@@ -95,6 +96,11 @@ pub enum Error {
         /// What it leaves out.
         discard: Discard,
     },
+    /// A thread that the node needs has ended while the node was running.
+    ThreadEnded {
+        /// Its name.
+        name: &'static str,
+    },
     /// The journal was closed or has stopped after a fatal error.
     Stopped,
 }
@@ -104,14 +110,14 @@ impl Error {
         Error::Io { op, file: file.to_owned(), source }
     }
 
-    /// `Full` if space or file descriptors are missing, else `Io`.
+    /// `Full` if the operation may be repeated, else `Io`.
     pub(crate) fn space_or_io(op: &'static str, file: &str, source: io::Error) -> Error {
-        if is_space(&source) || env::is_out_of_descriptors(&source) { Error::Full } else { Error::io(op, file, source) }
+        WriteFault::of(&source).map_or_else(|| Error::io(op, file, source), Error::Full)
     }
 
-    /// Whether the process or the machine has too many open files. The operation had no effect, and can be retried.
-    pub fn is_out_of_descriptors(&self) -> bool {
-        matches!(self, Error::Io { source, .. } if env::is_out_of_descriptors(source))
+    /// Whether a [`WriteFault`] caused it, so that the operation can be retried. Such a fault can prevent reads, too.
+    pub fn is_temporary(&self) -> bool {
+        matches!(self, Error::Full(_)) || matches!(self, Error::Io { source, .. } if WriteFault::of(source).is_some())
     }
 
     /// Whether the process must stop, because the content of the device is unknown.
@@ -120,19 +126,14 @@ impl Error {
     }
 }
 
-/// Whether a system call failed for lack of space or quota, or because of the file size limit (`ulimit -f`).
-pub fn is_space(error: &io::Error) -> bool {
-    use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
-    matches!(error.kind(), StorageFull | QuotaExceeded | FileTooLarge)
-}
-
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Error::RecordTooLarge { body_bytes } => {
                 write!(f, "a record of {body_bytes} bytes is over the limit of {BODY_BYTES_MAX}")
             }
-            Error::Full => f.write_str("no space left for the journal"),
+            Error::Full(WriteFault::Space) => f.write_str("no space left for the journal"),
+            Error::Full(fault) => write!(f, "cannot write the journal: {fault}"),
             Error::Corrupt { file, offset, damage: Damage::Unknown } => {
                 write!(f, "{file} holds at offset {offset} what this release cannot know: a later one wrote it")
             }
@@ -151,6 +152,7 @@ impl fmt::Display for Error {
             Error::WriteFailed { file, source } => write!(f, "writing {file} failed: {source}"),
             Error::LossNotFound { discard } => write!(f, "the plan gives up {discard}, which is not lost"),
             Error::LossNotNamed { discard } => write!(f, "the plan does not name {discard}, which is lost"),
+            Error::ThreadEnded { name } => write!(f, "the {name} thread has ended unexpectedly"),
             Error::Stopped => f.write_str("the journal has stopped"),
         }
     }
@@ -164,7 +166,8 @@ impl std::error::Error for Error {
                 Some(source)
             }
             Error::RecordTooLarge { .. }
-            | Error::Full
+            | Error::Full(_)
+            | Error::ThreadEnded { .. }
             | Error::Corrupt { .. }
             | Error::FormatUnknown { .. }
             | Error::SegmentUnknown { .. }

@@ -17,6 +17,8 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use env::WriteFault;
+
 use crate::error::Error;
 use crate::journal::{Journal, SyncMode};
 use crate::position::Position;
@@ -28,6 +30,9 @@ use crate::waiters::Registered;
 pub const SYNC_INTERVAL_MS: u64 = 1000;
 /// The time between two attempts to allocate the next segment.
 pub const RETRY_MS: u64 = 250;
+/// The same while the disk reports too little space. A failed allocation takes all free space for a moment, which a
+/// checkpoint may need in order to free more.
+const HOPELESS_RETRY_MS: u64 = 5000;
 /// After this time without appends, a mark records the durable frontier.
 pub const MARK_MS: u64 = 100;
 
@@ -101,7 +106,7 @@ impl Journal {
         // Unwritten bytes keep their positions and are retried in order. So only a record that ends after `written` is
         // affected.
         if self.write_stalled.load(Ordering::Acquire) && self.written() < end {
-            return Poll::Ready(Err(Error::Full));
+            return Poll::Ready(Err(Error::Full(self.refusal().unwrap_or(WriteFault::Space))));
         }
         Poll::Pending
     }
@@ -112,6 +117,10 @@ impl Journal {
     /// last sync and at most `GATHER_US_MAX`. Otherwise the first of them would start a sync almost alone, the others
     /// would wait for the next one, and every write would take the time of two syncs.
     pub fn run_flusher(&self) {
+        // Some file systems report every file as deleted.
+        let active = Arc::clone(&self.tail.lock().segment);
+        self.detects_deletion.store(!active.file.is_deleted(), Ordering::Relaxed);
+        drop(active);
         while self.check_running().is_ok() {
             self.gather();
             // Normally the first woken task has woken the others by now. This covers the case that it was dropped.
@@ -174,14 +183,16 @@ impl Journal {
     }
 
     fn prepare_is_due(&self, now_ns: u64) -> bool {
-        {
-            let tail = self.tail.lock();
-            if tail.next.is_some() && !self.is_full() {
-                return false;
-            }
+        let (has_next, refusal) = (self.tail.lock().next.is_some(), self.refusal());
+        if has_next && refusal.is_none() {
+            return false;
         }
+        let is_hopeless = !has_next
+            && refusal == Some(WriteFault::Space)
+            && self.disk.free_bytes().is_ok_and(|bytes| bytes < u64::from(self.new_segments.bytes));
+        let pause_ms = if is_hopeless { HOPELESS_RETRY_MS } else { RETRY_MS };
         let mut schedule = self.schedule.lock();
-        let due = schedule.prepared_ns.is_none_or(|last_ns| RETRY_MS * NS_PER_MS <= now_ns.saturating_sub(last_ns));
+        let due = schedule.prepared_ns.is_none_or(|last_ns| pause_ms * NS_PER_MS <= now_ns.saturating_sub(last_ns));
         if due {
             schedule.prepared_ns = Some(now_ns);
         }
@@ -221,7 +232,7 @@ impl Journal {
             let mut writer = self.writer.lock();
             let unwritten = match self.write_buffered(&mut writer) {
                 Ok(()) => None,
-                Err(full @ Error::Full) => Some(full),
+                Err(full @ Error::Full(_)) => Some(full),
                 Err(stopped) => return Err(stopped),
             };
             // Starting a new segment needs the writer lock, so the list of segments and the frontier match.
@@ -246,7 +257,8 @@ impl Journal {
         let start_ns = self.clock.monotonic_ns();
         let synced = segment.file.sync_data();
         self.sync_clock.note(self.clock.monotonic_ns().saturating_sub(start_ns));
-        synced.map_err(|source| self.stop(Error::SyncFailed { file: segment_path(segment.id), source }))
+        synced.map_err(|source| self.stop(Error::SyncFailed { file: segment_path(segment.id), source }))?;
+        self.ensure_exists(segment)
     }
 
     fn advance_durable(&self, end: Position) {
@@ -278,7 +290,7 @@ impl Journal {
         self.sync()?;
         match if self.append_mark() { self.sync() } else { Ok(()) } {
             // Omitting the mark loses no data.
-            Err(Error::Full) => Ok(()),
+            Err(Error::Full(_)) => Ok(()),
             marked => marked,
         }
     }

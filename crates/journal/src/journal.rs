@@ -22,10 +22,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
 use base::Wait;
-use env::{Clock, Disk};
+use env::{Clock, Disk, WriteFault};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::error::Error;
+use crate::fault::FaultCell;
 use crate::flush::Schedule;
 use crate::position::{Position, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SegmentId};
 use crate::record::{BODY_BYTES_MAX, HEAD_BYTES, PreparedHead, RecordHead, RecordKind, record_bytes};
@@ -88,15 +89,19 @@ pub struct Journal {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) clock: Arc<dyn Clock>,
     fatal: Box<dyn Fn(&Error) + Send + Sync>,
-    new_segments: NewSegments,
+    pub(crate) new_segments: NewSegments,
     sync_mode: AtomicU8,
     pub(crate) stopped: AtomicBool,
     /// The segment of the last read that failed a checksum.
     pub(crate) suspect: Mutex<Option<SegmentId>>,
     /// Bytes in flight could not be written for lack of space.
     pub(crate) write_stalled: AtomicBool,
-    /// The last allocation or write found the device full. Appends do not retry it; the flusher does.
-    pub(crate) full: AtomicBool,
+    /// Why the last allocation or write was refused. Appends do not retry it; the flusher does.
+    pub(crate) refused: FaultCell,
+    /// See [`Journal::report_fault`].
+    pub(crate) reported: FaultCell,
+    /// Whether the deletion of a segment in use stops the journal. The flusher thread sets it.
+    pub(crate) detects_deletion: AtomicBool,
     tail_at: AtomicU64,
     written_at: AtomicU64,
     pub(crate) durable_at: AtomicU64,
@@ -157,7 +162,9 @@ impl Journal {
             stopped: AtomicBool::new(false),
             suspect: Mutex::new(None),
             write_stalled: AtomicBool::new(false),
-            full: AtomicBool::new(false),
+            refused: FaultCell::default(),
+            reported: FaultCell::default(),
+            detects_deletion: AtomicBool::new(false),
             tail_at: AtomicU64::new(at.to_raw()),
             written_at: AtomicU64::new(at.to_raw()),
             durable_at: AtomicU64::new(at.to_raw()),
@@ -209,9 +216,9 @@ impl Journal {
             }
             drop(tail);
             match self.make_room(place, bytes, head.kind, reserve) {
-                Err(Error::Full) if reserve == Reserve::Applied => {
-                    if let Some(start) = self.append_beyond(prepared, head.kind, body) {
-                        return Ok(Appended { start, end: start.after(bytes) });
+                Err(Error::Full(fault)) if reserve == Reserve::Applied => {
+                    if let Some(appended) = self.append_beyond(prepared, head.kind, body, fault) {
+                        return Ok(appended);
                     }
                 }
                 made => made?,
@@ -251,14 +258,26 @@ impl Journal {
         }
     }
 
-    /// Appends a record beyond the allocated space. It stays in memory until the device has space. Returns `None` if
-    /// the record now fits, or if its offset would be too large.
-    fn append_beyond(&self, prepared: PreparedHead, kind: RecordKind, body: &[u8]) -> Option<Position> {
+    /// Appends a record that the device has no room for. It stays in memory until it can be written. If its offset would
+    /// be too large, this waits for a while and returns `None`.
+    #[cold]
+    fn append_beyond(
+        &self,
+        prepared: PreparedHead,
+        kind: RecordKind,
+        body: &[u8],
+        fault: WriteFault,
+    ) -> Option<Appended> {
+        self.refused.set(Some(fault));
         let mut tail = self.tail.lock();
-        let start = tail.push_beyond(prepared, kind, body)?;
-        self.full.store(true, Ordering::Relaxed);
-        self.note_appended(kind, start.after(record_bytes(body.len() as u32)));
-        Some(start)
+        let Some(start) = tail.push_beyond(prepared, kind, body) else {
+            drop(tail);
+            self.refused.wait();
+            return None;
+        };
+        let end = start.after(record_bytes(body.len() as u32));
+        self.note_appended(kind, end);
+        Some(Appended { start, end })
     }
 
     /// Returns when every byte before `end` is in the page cache, and so survives a process crash.
@@ -345,14 +364,15 @@ impl Journal {
         if self.durable().segment <= id && id <= self.tail().segment {
             return Err(Error::SegmentInUse { id });
         }
-        self.segment_table.remove(id)?;
-        SegmentTable::delete(&*self.disk, id)
+        // If the file cannot be deleted, the segment stays in the list for another attempt.
+        self.segment_table.peek(id)?;
+        SegmentTable::delete(&*self.disk, id)?;
+        self.segment_table.remove(id)
     }
 
-    /// Whether the device had no space for the next segment, or for a write, at the last attempt. One relaxed load.
-    #[inline]
-    pub fn is_full(&self) -> bool {
-        self.full.load(Ordering::Relaxed)
+    /// Limits how many segment files stay open for reading. Initially, that is [`crate::SEGMENTS_OPEN_MAX`].
+    pub fn limit_open_segments(&self, count_max: usize) {
+        self.segment_table.limit(count_max);
     }
 
     /// Whether a record of `bytes` that frees space still has room, including the reserve.
@@ -387,11 +407,11 @@ impl Journal {
     }
 
     fn on_write_error(&self, id: SegmentId, source: std::io::Error) -> Error {
-        if crate::error::is_space(&source) {
+        if let Some(fault) = WriteFault::of(&source) {
+            self.refused.set(Some(fault));
             self.write_stalled.store(true, Ordering::Release);
-            self.full.store(true, Ordering::Relaxed);
             self.waiters.wake_all();
-            return Error::Full;
+            return Error::Full(fault);
         }
         self.stop(Error::WriteFailed { file: segment_path(id), source })
     }
@@ -434,7 +454,27 @@ impl Journal {
         true
     }
 
+    /// Appends a record that is too large for the buffer.
     fn append_direct(
+        &self,
+        prepared: PreparedHead,
+        kind: RecordKind,
+        body: [&[u8]; 2],
+        reserve: Reserve,
+    ) -> Result<Appended, Error> {
+        loop {
+            match self.try_append_direct(prepared, kind, body, reserve) {
+                Err(Error::Full(fault)) if reserve == Reserve::Applied => {
+                    if let Some(appended) = self.append_beyond(prepared, kind, &body.concat(), fault) {
+                        return Ok(appended);
+                    }
+                }
+                appended => return appended,
+            }
+        }
+    }
+
+    fn try_append_direct(
         &self,
         prepared: PreparedHead,
         kind: RecordKind,
@@ -454,14 +494,7 @@ impl Journal {
                 place => {
                     drop(tail);
                     drop(writer);
-                    match self.make_room(place, bytes, kind, reserve) {
-                        Err(Error::Full) if reserve == Reserve::Applied => {
-                            if let Some(start) = self.append_beyond(prepared, kind, &body.concat()) {
-                                return Ok(Appended { start, end: start.after(bytes) });
-                            }
-                        }
-                        made => made?,
-                    }
+                    self.make_room(place, bytes, kind, reserve)?;
                     continue;
                 }
             }
@@ -477,7 +510,7 @@ impl Journal {
                 }
                 Err(error) => match self.on_write_error(start.segment, error) {
                     // The record has its position and is in flight. A caller that waits for it learns the outcome.
-                    Error::Full => Ok(Appended { start, end }),
+                    Error::Full(_) => Ok(Appended { start, end }),
                     fatal => Err(fatal),
                 },
             };
@@ -516,15 +549,23 @@ impl Journal {
             self.write_buffered(&mut self.writer.lock())?;
         }
         let prepare = self.prepare.lock();
-        let next = self.ensure_next(&prepare);
-        self.full
-            .store(matches!(next, Err(Error::Full)) || self.write_stalled.load(Ordering::Acquire), Ordering::Relaxed);
-        next.map(drop)
+        self.ensure_next(&prepare)?;
+        // The lock keeps a write from failing between the check and the change.
+        if self.refusal().is_some() {
+            let _writer = self.writer.lock();
+            if !self.write_stalled.load(Ordering::Acquire) {
+                self.refused.set(None);
+            }
+        }
+        Ok(())
     }
 
     /// As [`Journal::ensure_next`], but does not retry the allocation while the device is known to be full.
     fn prepare_next(&self, prepare: &MutexGuard<'_, ()>) -> Result<Arc<Segment>, Error> {
-        if self.is_full() { self.tail.lock().next.clone().ok_or(Error::Full) } else { self.ensure_next(prepare) }
+        match self.refusal() {
+            Some(fault) => self.tail.lock().next.clone().ok_or(Error::Full(fault)),
+            None => self.ensure_next(prepare),
+        }
     }
 
     /// Returns the next segment, and creates it if necessary.
@@ -543,12 +584,11 @@ impl Journal {
                 self.tail.lock().next = Some(Arc::clone(&next));
                 Ok(next)
             }
-            Err(Error::Full) => {
-                self.full.store(true, Ordering::Relaxed);
-                Err(Error::Full)
+            Err(Error::Full(fault)) => {
+                self.refused.set(Some(fault));
+                Err(Error::Full(fault))
             }
-            Err(fatal) if fatal.is_fatal() => Err(self.stop(fatal)),
-            Err(error) => Err(error),
+            Err(fatal) => Err(self.stop(fatal)),
         }
     }
 
@@ -569,7 +609,7 @@ impl Journal {
                 return Ok(());
             }
             if tail.is_fresh() {
-                return extend(&mut tail, capacity_for(bytes));
+                return extend(&*self.disk, &mut tail, capacity_for(bytes));
             }
         }
         let next = self.prepare_next(&prepare)?;
@@ -587,7 +627,7 @@ impl Journal {
         let placed = PreparedHead::new(&head, &[], self.durable()).place(tail.segment.salt, at);
         // A segment lacks room for its seal only if recovery truncated it while the device was full.
         if tail.capacity < at.offset + HEAD_BYTES {
-            extend(tail, at.offset + HEAD_BYTES)?;
+            extend(&*self.disk, tail, at.offset + HEAD_BYTES)?;
         }
         if let Err(source) = tail.segment.file.write_at(u64::from(at.offset), &placed) {
             let error = write_error(&tail.segment, source);
@@ -609,9 +649,9 @@ impl Journal {
 }
 
 /// Allocates space up to `capacity` for the active segment.
-fn extend(tail: &mut Tail, capacity: u32) -> Result<(), Error> {
+fn extend(disk: &dyn Disk, tail: &mut Tail, capacity: u32) -> Result<(), Error> {
     let allocated = tail.segment.file.allocate(u64::from(capacity));
-    allocated.map_err(|error| Error::space_or_io("allocate", &segment_path(tail.segment.id), error))?;
+    allocated.map_err(|error| Error::Full(WriteFault::of_allocation(disk, &error)))?;
     tail.capacity = tail.capacity.max(capacity);
     Ok(())
 }

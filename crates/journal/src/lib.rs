@@ -11,6 +11,7 @@
 //! | `tail` | the bytes that are not in the page cache yet |
 //! | `journal` | appending, and writing into the page cache |
 //! | `flush` | group commit, sync modes, the flusher thread |
+//! | `fault` | whether the journal can be written, and why not |
 //! | `sync_times` | how many syncs there were and how long they took |
 //! | `waiters` | tasks that wait for the durable frontier |
 //! | `read`, `segment_table` | reading records by position; open files |
@@ -28,6 +29,7 @@
 
 mod beyond;
 mod error;
+mod fault;
 mod flush;
 mod journal;
 mod offline;
@@ -48,8 +50,8 @@ mod window;
 #[cfg(test)]
 mod tests;
 
-pub use env::ReadMode;
-pub use error::{BoxError, Error, is_space};
+pub use env::{ReadMode, WriteFault};
+pub use error::{BoxError, Error};
 pub use flush::{MARK_MS, RETRY_MS, SYNC_INTERVAL_MS};
 pub use journal::{Appended, Journal, Options, SyncMode};
 pub use offline::Offline;

@@ -321,7 +321,7 @@ pub(crate) fn cut(segment: &Segment, at: Position) -> Result<(), Error> {
     segment.file.truncate(u64::from(at.offset)).map_err(|error| Error::io("truncate", &path, error))?;
     match segment.file.allocate(file_bytes).map_err(|error| Error::space_or_io("allocate", &path, error)) {
         // A full device is not an error here: reads work, and appends will report it.
-        Ok(()) | Err(Error::Full) => Ok(()),
+        Ok(()) | Err(Error::Full(_)) => Ok(()),
         Err(error) => Err(error),
     }
 }

@@ -20,7 +20,7 @@ use std::io;
 use std::sync::Arc;
 
 use base::checksum::crc32c;
-use env::{Disk, File, ReadMode};
+use env::{Disk, File, ReadMode, WriteFault};
 
 use crate::error::Error;
 use crate::position::{ALIGN_BYTES, Position, SegmentId};
@@ -60,25 +60,26 @@ impl Segment {
     /// # Durability
     /// Header and name are durable on return.
     /// # Errors
-    /// The file is removed, unless the removal also fails.
+    /// `Full`, unless a sync failed. The file is removed, unless the removal also fails.
     pub(crate) fn create(disk: &dyn Disk, id: SegmentId, salt: u64, segment_bytes: u64) -> Result<Segment, Error> {
         let path = segment_path(id);
+        let refused = |error| Error::Full(WriteFault::of_allocation(disk, &error));
         match disk.remove(&path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(Error::io("remove", &path, error)),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(refused(error)),
             _ => {}
         }
-        let file = disk.create_new(&path).map_err(|error| Error::space_or_io("create", &path, error))?;
+        let file = disk.create_new(&path).map_err(refused)?;
         let filled = file.allocate(segment_bytes).and_then(|()| file.write_at(0, &header(id, salt)));
         if let Err(error) = filled {
-            disk.remove(&path).map_err(|error| Error::io("remove", &path, error))?;
-            return Err(Error::space_or_io("allocate", &path, error));
+            disk.remove(&path).map_err(refused)?;
+            return Err(refused(error));
         }
         match file.sync_data().and_then(|()| disk.sync_dir(JOURNAL_DIR)) {
             Ok(()) => Ok(Segment { id, salt, file }),
             // The directory could not be opened for its sync. So no sync was tried, and the caller may try again.
             Err(error) if env::is_out_of_descriptors(&error) => {
-                disk.remove(&path).map_err(|error| Error::io("remove", &path, error))?;
-                Err(Error::Full)
+                disk.remove(&path).map_err(refused)?;
+                Err(refused(error))
             }
             Err(source) => Err(Error::SyncFailed { file: path, source }),
         }

@@ -36,15 +36,25 @@ struct Inner {
     /// `None` for the active segment, whose length the caller knows.
     bytes: BTreeMap<SegmentId, Option<u64>>,
     open: BTreeMap<SegmentId, (Arc<Segment>, u64)>,
+    open_count_max: usize,
     uses: u64,
 }
 
 impl SegmentTable {
     pub(crate) fn new(sealed: &[(SegmentId, u64)], active: &Arc<Segment>) -> SegmentTable {
         let bytes = sealed.iter().map(|(id, bytes)| (*id, Some(*bytes))).collect();
-        let segment_table = SegmentTable { inner: Mutex::new(Inner { bytes, open: BTreeMap::new(), uses: 0 }) };
+        let segment_table = SegmentTable {
+            inner: Mutex::new(Inner { bytes, open: BTreeMap::new(), open_count_max: SEGMENTS_OPEN_MAX, uses: 0 }),
+        };
         segment_table.activate(active);
         segment_table
+    }
+
+    /// Keeps at most `count_max` files open from now on.
+    pub(crate) fn limit(&self, count_max: usize) {
+        let mut inner = self.inner.lock();
+        inner.open_count_max = count_max.min(SEGMENTS_OPEN_MAX);
+        inner.close_idle();
     }
 
     /// Adds the new active segment.
@@ -105,10 +115,13 @@ impl SegmentTable {
         Ok(segment)
     }
 
-    /// Removes the file of a segment that is no longer in the list.
+    /// Removes the file of a segment, if it exists.
     pub(crate) fn delete(disk: &dyn Disk, id: SegmentId) -> Result<(), Error> {
         let path = segment_path(id);
-        disk.remove(&path).map_err(|error| Error::io("remove", &path, error))
+        match disk.remove(&path) {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(Error::io("remove", &path, error)),
+            _ => Ok(()),
+        }
     }
 }
 
@@ -116,7 +129,11 @@ impl Inner {
     fn keep(&mut self, segment: &Arc<Segment>) {
         self.uses += 1;
         self.open.insert(segment.id, (Arc::clone(segment), self.uses));
-        while SEGMENTS_OPEN_MAX < self.open.len() {
+        self.close_idle();
+    }
+
+    fn close_idle(&mut self) {
+        while self.open_count_max < self.open.len() {
             let idle = self.open.iter().min_by_key(|(_, (_, used))| *used).map(|(id, _)| *id);
             idle.map(|id| self.open.remove(&id));
         }

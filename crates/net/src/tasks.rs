@@ -1,6 +1,20 @@
-//! Waits for a set of tasks without panicking while the server stops.
+//! Starts tasks that the node needs, and waits for a set of tasks without panicking while the server stops.
 
-use tokio::task::JoinSet;
+use config::exit::{self, Exit};
+use tokio::task::{JoinHandle, JoinSet};
+
+/// Starts a task that must run until it is aborted or the runtime shuts down. If it returns, the process exits, because
+/// the node would look healthy and no longer do this work.
+pub fn spawn_needed<F: Future<Output = ()> + Send + 'static>(task: F) -> JoinHandle<()> {
+    tokio::spawn(needed(task))
+}
+
+/// As [`spawn_needed`], for a caller that starts the task itself.
+pub async fn needed<F: Future<Output = ()>>(task: F) {
+    task.await;
+    let name = std::any::type_name::<F>().trim_end_matches("::{{closure}}");
+    exit::stop(Exit::Failed, &format!("the task {name} has ended unexpectedly"));
+}
 
 /// Collects the results of all tasks.
 pub trait Results<T> {
@@ -20,5 +34,26 @@ impl<T: Send + 'static> Results<T> for JoinSet<T> {
             }
         }
         results
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn duty() {
+        tokio::task::yield_now().await;
+    }
+
+    #[tokio::test]
+    async fn a_needed_task_that_returns_ends_the_process() {
+        const CHILD: &str = "TEST_TASK_RETURNS";
+        if std::env::var_os(CHILD).is_some() {
+            return spawn_needed(duty()).await.unwrap();
+        }
+        let mut child = std::process::Command::new(std::env::current_exe().unwrap());
+        let ended = child.args(["a_needed_task_that_returns", "--nocapture"]).env(CHILD, "1").output().unwrap();
+        assert_eq!(ended.status.code(), Some(1));
+        assert!(String::from_utf8_lossy(&ended.stderr).contains("tests::duty has ended unexpectedly"));
     }
 }

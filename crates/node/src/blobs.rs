@@ -176,7 +176,10 @@ impl Node {
 
     /// The housekeeper's periodic work on blobs: settles changes, discards idle uploads, and scrubs.
     pub(crate) fn blobs_turn(&self) {
-        if let Err(error) = self.settle_blobs() {
+        // The disk watch logs a disk that cannot be written.
+        if let Err(error) = self.disk_reserve.lend_if_full(|| self.settle_blobs())
+            && !self.journal.is_full()
+        {
             tracing::warn!(%error, "cannot move blob files; will retry");
         }
         self.blobs.uploads.discard_idle(self.clock.monotonic_ns());

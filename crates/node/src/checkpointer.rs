@@ -16,7 +16,7 @@ use crate::cluster::Cluster;
 use crate::node::Node;
 use crate::open::{CHECKPOINT_DIR, checkpoint_path, draft_path, live_segments};
 use base::{PartitionId, TimeMs, Version};
-use env::{Clock, File};
+use env::{Clock, File, WriteFault};
 use journal::{Position, SegmentId};
 use keyspace::PHYSICAL_DB_COUNT;
 use keyspace::checkpoint::{BlockWriter, Header};
@@ -42,6 +42,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// times the cycle's duration if that is longer, because each attempt may fill the disk.
 const RETRY_PAUSE_MIN: Duration = Duration::from_secs(5);
 const RETRY_FACTOR: u32 = 100;
+/// The same factor for cycles that would free space on a full disk.
+const RECLAIM_FACTOR: u32 = 10;
 
 /// After this many polls without a write, the node is idle and a checkpoint disturbs no client. A tail of
 /// `QUIET_TAIL_BYTES` then justifies one, because it makes the next start faster. If the last cycle wrote much, the
@@ -304,6 +306,7 @@ impl Node {
     /// Runs the housekeeper thread: checkpoints, merges and the maintenance of blob files.
     pub(crate) fn run_housekeeper(&self) {
         let (mut quiet_polls, mut tail_last, mut retry_ns) = (0, Position::ZERO, None);
+        let mut reclaim_ns = 0;
         while !self.is_stopping() {
             let wanted = {
                 let mut state = self.housekeeping.state.lock();
@@ -322,12 +325,33 @@ impl Node {
             let merged = self.merge_turn(0 < quiet_polls);
             self.blobs_turn();
             let is_retry_due = retry_ns.is_some_and(|retry_ns| retry_ns <= self.clock.monotonic_ns());
-            if wanted || is_due || merged || is_retry_due {
+            let is_hopeless = retry_ns.is_some() && self.journal.is_full();
+            if (wanted || reclaim_ns <= self.clock.monotonic_ns()) && self.can_reclaim() {
+                self.disk_reserve.lend(|| self.checkpoint_or_report());
+                reclaim_ns = self.next_attempt_ns(RECLAIM_FACTOR);
+            } else if wanted || is_retry_due || ((is_due || merged) && !is_hopeless) {
                 self.checkpoint_or_report();
-                let pause = RETRY_PAUSE_MIN.max(self.checkpoint_took().unwrap_or_default() * RETRY_FACTOR);
-                retry_ns = self.checkpoint_failed().then(|| self.clock.monotonic_ns() + pause.as_nanos() as u64);
+            } else {
+                continue;
             }
+            retry_ns = self.checkpoint_failed().then(|| self.next_attempt_ns(RETRY_FACTOR));
         }
+    }
+
+    /// The end of a pause of `factor` times the last cycle's duration.
+    fn next_attempt_ns(&self, factor: u32) -> u64 {
+        let pause = RETRY_PAUSE_MIN.max(self.checkpoint_took().unwrap_or_default() * factor);
+        self.clock.monotonic_ns() + pause.as_nanos() as u64
+    }
+
+    /// Whether the disk is full, and a checkpoint may free a segment.
+    fn can_reclaim(&self) -> bool {
+        if !self.journal.write_fault().is_some_and(WriteFault::is_disk_full) {
+            return false;
+        }
+        let live = self.live_bytes();
+        let is_dead = |id: SegmentId| live.get(&id.0).is_none_or(|bytes| *bytes == 0);
+        self.journal.segments().iter().any(|segment| segment.sealed && is_dead(segment.id))
     }
 
     fn checkpoint_or_report(&self) {
@@ -618,7 +642,7 @@ impl Sink {
 mod tests {
     use super::*;
 
-    const FAILURE: Result<(), CheckpointError> = Err(CheckpointError::Journal(journal::Error::Full));
+    const FAILURE: Result<(), CheckpointError> = Err(CheckpointError::Journal(journal::Error::Stopped));
 
     #[test]
     fn a_cycle_that_was_under_way_is_not_the_one_that_was_asked_for() {

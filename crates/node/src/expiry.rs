@@ -46,7 +46,7 @@ impl Node {
                     soonest = Some(soonest.map_or(due.0, |soonest| soonest.min(due.0)));
                     break;
                 }
-                if self.journal.is_full() {
+                if self.journal.refusal().is_some() {
                     return SLEEP_MAX;
                 }
                 let begin = Begin { db: DbId(0), now: moment.now, clock: moment.clock, no_touch: true };

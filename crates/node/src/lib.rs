@@ -23,6 +23,8 @@
 //! | [`writers`]      | the threads that write uploads                                        |
 //! | [`split`]        | splits a new shard off this one                                       |
 //! | [`stored_share`] | reads a shard's share from a directory that is not in use             |
+//! | [`disk_reserve`] | space and inodes that are held back for freeing more                  |
+//! | `disk_watch`     | finds out whether the data directory can be written                   |
 //! | `dead_letters`   | moves dead jobs to their dead-letter queues                           |
 //! | `sweep`          | finds the last values to spill                                        |
 
@@ -32,6 +34,8 @@ pub mod checkpointer;
 pub mod clock;
 pub mod cluster;
 mod dead_letters;
+pub mod disk_reserve;
+mod disk_watch;
 pub mod expiry;
 pub mod features;
 pub mod fetch;

@@ -321,7 +321,7 @@ impl Node {
     fn reclaim(&self, limit: &MemoryLimit, used: u64) {
         let excess = used - limit.bytes_max;
         if limit.policy != MemoryPolicy::Spill {
-            if self.journal.is_full() || self.is_paused() || self.is_being_filled() {
+            if self.journal.refusal().is_some() || self.is_paused() || self.is_being_filled() {
                 return;
             }
             self.reclaim_by_samples(limit, excess);
@@ -417,7 +417,7 @@ impl Node {
         if self.is_being_filled() {
             return 0;
         }
-        if self.journal.is_full() {
+        if self.journal.refusal().is_some() {
             return 0;
         }
         let (moment, mut spare) = (self.moment(), Vec::new());

@@ -93,7 +93,9 @@ impl Node {
         let Some(segment) = others.into_iter().filter(worth).min_by_key(|segment| live_of(segment.id)) else {
             return is_quiet && !empty.is_empty();
         };
-        if let Err(error) = self.merge_segment(segment.id) {
+        if let Err(error) = self.merge_segment(segment.id)
+            && !error.is_temporary()
+        {
             tracing::warn!(%error, segment = segment.id.0, "compaction failed; the segment is skipped until the next restart");
             self.unmergeable.lock().insert(segment.id);
         }

@@ -5,6 +5,7 @@
 //! housekeeper  checkpoints and merges
 //! timer        expiry, the memory limit, and steps of the system clock
 //! reaper       frees large values
+//! disk-watch   finds out whether the data directory can be written
 //! ```
 //!
 //! Invariants: at most one checkpoint or merge runs at a time; after `stop` nothing is appended.
@@ -13,6 +14,7 @@ use crate::blobs::Blobs;
 use crate::checkpointer::{Checkpoints, Cycles};
 use crate::clock::ServerClock;
 use crate::cluster::{self, Cluster};
+use crate::disk_reserve::DiskReserve;
 use crate::features::EnabledFeatures;
 use crate::manifest::Features;
 use crate::memory::{Memory, MemoryLimit};
@@ -20,7 +22,7 @@ use crate::open::{self, Loading, OpenError, Opened, Progress};
 use base::{Reader, TimeMs};
 use env::{Clock, DirLock, Disk, Entropy};
 use journal::{Journal, SegmentId, SyncMode};
-use keyspace::moment::{Moment, NO_SPACE};
+use keyspace::moment::{Moment, no_room};
 use keyspace::pieces::PieceLimits;
 use keyspace::waiting::Ready;
 use keyspace::{AccessClock, Garbage, Keyspace};
@@ -55,7 +57,7 @@ pub struct Options {
 /// Further options for a replica of a shard other than 0.
 #[derive(Clone, Copy)]
 pub struct ShardOptions<'n> {
-    /// The node of shard 0 in this process. The replica shares its clock and its features.
+    /// The node of shard 0 in this process. The replica shares its clock, its features and its disk reserve.
     pub main: &'n Node,
     /// If the directory is a copy of the parent shard's, the part of it to load.
     pub selection: Option<&'n keyspace::share::Selection>,
@@ -120,6 +122,7 @@ pub struct Node {
     /// The server time.
     pub clock: Arc<ServerClock>,
     pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) disk_reserve: Arc<DiskReserve>,
     pub(crate) memory: Memory,
     pub(crate) checkpoints: Checkpoints,
     pub(crate) is_salvaged: AtomicBool,
@@ -216,7 +219,9 @@ impl Node {
         clock.raise(open::time_floor(&recovered));
         let (sender, receiver) = mpsc::channel();
         let tail = journal.tail();
+        let own_reserve = || Arc::new(DiskReserve::new(Arc::clone(&disk), manifest.partition_count));
         let node = Node {
+            disk_reserve: shard.map_or_else(own_reserve, |shard| Arc::clone(&shard.main.disk_reserve)),
             keyspace,
             journal,
             counters: Counters::default(),
@@ -277,12 +282,14 @@ impl Node {
     /// When called twice, or when the system cannot start a thread.
     pub fn start(self: Arc<Self>) -> Running {
         let garbage_queue = self.garbage_queue.lock().take().expect("a node is started once");
-        let [one, two, three, four] = [(); 4].map(|()| Arc::clone(&self));
-        let flusher = spawn("flusher", Box::new(move || one.journal.run_flusher()));
+        // The disk watch reports a failure, and tries again.
+        drop(self.disk_reserve.fill());
+        let flusher = spawn(&self, "flusher", Node::is_stopping, |node| node.journal.run_flusher());
         let threads = vec![
-            spawn("housekeeper", Box::new(move || two.run_housekeeper())),
-            spawn("timer", Box::new(move || three.run_timer())),
-            spawn("reaper", Box::new(move || four.run_reaper(garbage_queue))),
+            spawn(&self, "housekeeper", Node::is_stopping, |node| node.run_housekeeper()),
+            spawn(&self, "timer", Node::is_stopping, |node| node.run_timer()),
+            spawn(&self, "reaper", Node::is_stopping, |node| node.run_reaper(garbage_queue)),
+            spawn(&self, "disk-watch", Node::is_stopping, |node| node.run_disk_watch()),
         ];
         Running { node: self, threads, flusher }
     }
@@ -304,7 +311,7 @@ impl Node {
             return Some("OOM command not allowed when used memory > 'maxmemory'.");
         }
         let is_relieved = || self.cluster.as_ref().is_some_and(|cluster| !cluster.refuses_growth());
-        (self.journal.is_full() && !is_relieved()).then_some(NO_SPACE)
+        (self.journal.refusal().is_some() && !is_relieved()).then(|| no_room(&self.journal))
     }
 
     /// A random number. Fast, but predictable: not for secrets.
@@ -333,8 +340,8 @@ impl Node {
     }
 
     /// Runs the reaper thread. It pauses regularly, unless it falls behind or the node is stopping.
-    fn run_reaper(self: Arc<Self>, garbage_queue: mpsc::Receiver<Vec<Garbage>>) {
-        let node = Arc::clone(&self);
+    fn run_reaper(self: &Arc<Self>, garbage_queue: mpsc::Receiver<Vec<Garbage>>) {
+        let node = Arc::clone(self);
         keyspace::yielding::yield_while_freeing(move || {
             if node.pending_garbage_count.load(Ordering::Relaxed) <= PAUSING_BACKLOG_MAX && !node.is_stopping() {
                 std::thread::yield_now();
@@ -396,13 +403,23 @@ impl Node {
     }
 }
 
-/// Starts a thread. It logs in the caller's span, which names the shard.
-pub(crate) fn spawn(name: &str, work: Box<dyn FnOnce() + Send>) -> JoinHandle<()> {
-    let span = tracing::Span::current();
-    std::thread::Builder::new()
-        .name(name.to_owned())
-        .spawn(move || span.in_scope(work))
-        .expect("a thread for each duty")
+/// Starts a thread that the node needs. If it ends while `may_end` is false, the node calls its fatal hook. The thread
+/// logs in the caller's span, which names the shard.
+pub(crate) fn spawn(
+    node: &Arc<Node>,
+    name: &'static str,
+    may_end: fn(&Node) -> bool,
+    work: impl FnOnce(&Arc<Node>) + Send + 'static,
+) -> JoinHandle<()> {
+    let (node, span) = (Arc::clone(node), tracing::Span::current());
+    let run = move || {
+        let _span = span.enter();
+        work(&node);
+        if !may_end(&node) {
+            node.journal.stop(journal::Error::ThreadEnded { name });
+        }
+    };
+    std::thread::Builder::new().name(name.to_owned()).spawn(run).expect("a thread for each duty")
 }
 
 impl Running {

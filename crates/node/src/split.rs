@@ -140,7 +140,7 @@ impl<H: SplitHost> Split<H> {
             let Some(body) = self.selection.filter(&batches).map_err(|_| "a batch is malformed")? else {
                 return Ok(());
             };
-            if child.journal().is_full() {
+            if child.journal().refusal().is_some() {
                 return Err("the disk is full".into());
             }
             let mut garbage = Vec::new();

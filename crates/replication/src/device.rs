@@ -20,6 +20,9 @@ use std::collections::BTreeSet;
 /// Election timeouts without progress after which a disk counts as hanging. The largest values take several seconds to
 /// write on a slow disk, and a shorter limit would make the leader step down for each of them.
 const STALL_TIMEOUTS: u64 = 10;
+/// The same for a disk that is known to refuse writes. A leader cannot send the entries that it could not write, so it
+/// cannot complete a transfer.
+const FULL_STALL_TIMEOUTS: u64 = 3;
 
 /// The state of this member's disk, and what the other members report about theirs.
 #[derive(Debug, Default)]
@@ -59,7 +62,8 @@ impl Driver {
 
     /// Whether a sync is pending, and nothing has progressed for [`STALL_TIMEOUTS`].
     pub(crate) fn is_stalled(&self) -> bool {
-        self.durable < self.sync_requested && self.device.progress_ns + STALL_TIMEOUTS * self.election_ns <= self.now_ns
+        let timeouts = if self.device.is_full { FULL_STALL_TIMEOUTS } else { STALL_TIMEOUTS };
+        self.durable < self.sync_requested && self.device.progress_ns + timeouts * self.election_ns <= self.now_ns
     }
 
     /// Steps down if this leader's disk hangs and the other reachable voters form a majority.

@@ -122,6 +122,11 @@ pub(crate) struct Metadata {
 }
 
 impl Frame {
+    /// Whether an encoded frame asks its receiver to append entries. Does not verify the frame.
+    pub fn is_append(bytes: &[u8]) -> bool {
+        bytes.get(1).is_some_and(|kind| KINDS.contains(&(*kind, MessageType::MsgAppend)))
+    }
+
     pub(crate) fn new(cluster: ClusterId, message: &Message, metadata: Metadata) -> Frame {
         let kind = KINDS.iter().find(|(_, kind)| *kind == message.get_msg_type());
         let (kind, _) = kind.expect("only messages of these kinds are made for others");

@@ -8,7 +8,7 @@ use commands::engine::role::Role;
 pub enum Resource {
     /// `maxmemory` is reached, and nothing can be evicted or spilled.
     Memory,
-    /// The disk of the data directory is full.
+    /// The disk of the data directory is full, or cannot be written for another reason.
     Disk,
 }
 
@@ -33,7 +33,10 @@ impl Resource {
 /// The members whose memory or disk is full; `None` stands for a single node. The alarms of other members arrive within seconds.
 pub fn alarms(server: &Server) -> Vec<(Option<u64>, Resource)> {
     let findings = server.host().health(&|_, _| false);
-    let resource = |code: &str| [Resource::Memory, Resource::Disk].into_iter().find(|resource| resource.code() == code);
+    let resource = |code: &str| match code {
+        "descriptors-exhausted" | "disk-unwritable" => Some(Resource::Disk),
+        _ => [Resource::Memory, Resource::Disk].into_iter().find(|resource| resource.code() == code),
+    };
     findings.iter().filter_map(|finding| Some((finding.member, resource(finding.code)?))).collect()
 }
 

@@ -57,6 +57,11 @@ impl Pins {
     }
 }
 
+/// Why a blob file could not be written, in words for a client.
+pub fn write_error_cause(error: &io::Error) -> String {
+    journal::WriteFault::of(error).map_or_else(|| "see the server's log".to_owned(), |fault| fault.to_string())
+}
+
 /// The blob files on this node. Protocols reach them only through this type.
 #[derive(Clone, Copy)]
 pub struct BlobIo<'s>(&'s Arc<Server>);
@@ -76,6 +81,9 @@ impl BlobIo<'_> {
             return false;
         }
         let Some(bytes) = upload_bytes else { return true };
+        if self.0.node.journal.is_full() {
+            return false;
+        }
         let store = Arc::clone(&self.0.node.blobs.store);
         run_blocking(move || store.room_bytes()).await.is_ok_and(|room| bytes.max(ROOM_BYTES_MIN) <= room)
     }

@@ -53,8 +53,8 @@ pub const VOTERS_MAX: usize = 7;
 impl Server {
     /// Whether commands are served now.
     pub fn readiness(&self) -> Health {
-        if self.node.journal.is_full() {
-            return Health::NotReady("the journal's device has no space left: writes are refused".to_owned());
+        if let Some(fault) = self.node.journal.refusal() {
+            return Health::NotReady(format!("{fault}: writes are refused"));
         }
         match &self.node.cluster {
             Some(member) if !has_quorum(member) => Health::NoQuorum,

@@ -105,7 +105,8 @@ pub fn write_error(error: &io::Error) -> S3Error {
         return s3_error!(ServiceUnavailable, "too few members of the cluster could store this object");
     }
     tracing::error!(%error, "an object cannot be written");
-    s3_error!(InternalError, "the object cannot be written; see the server's log")
+    let cause = service::blob_io::write_error_cause(error);
+    s3_error!(InternalError, "the object cannot be written: {cause}")
 }
 
 /// Reads a body, within the limits for its size and rate.

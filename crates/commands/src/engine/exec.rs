@@ -16,7 +16,7 @@ use crate::engine::further_keys::lock_further_keys;
 use crate::engine::nested::Origin;
 use crate::engine::placement::Placement;
 use crate::engine::role::ensure_role_allows;
-use crate::engine::run::{self, Engine, Moment, NO_SPACE, Ran, Resolved, Scratch, Verdict, allowed, busy, partitions};
+use crate::engine::run::{self, Engine, Moment, Ran, Resolved, Scratch, Verdict, allowed, busy, partitions};
 use crate::engine::session::Session;
 use crate::engine::spec::{Flags, Scope};
 use crate::engine::transaction::{Transaction, selected_by};
@@ -117,7 +117,7 @@ fn exec<'e>(
     }
     let writes = transaction.flags().has(Flags::WRITE);
     if moment.refuse_growth.is_some() && writes && !has_reserve(engine.journal, &transaction) {
-        Reply::new(out, session.protocol).error(discarded(&Error::text(NO_SPACE)).reply());
+        Reply::new(out, session.protocol).error(discarded(&Error::text(run::no_room(engine.journal))).reply());
         return Ran::refused();
     }
     let needs_all = std::mem::take(&mut session.needs_all_partitions);

@@ -30,7 +30,7 @@ use std::sync::Arc;
 use wire::args::Args;
 use wire::reply::{Apart, Reply};
 
-pub use keyspace::moment::{Moment, NO_SPACE};
+pub use keyspace::moment::{Moment, NO_SPACE, no_room};
 
 /// From this size of arguments on, space in the journal is checked before the command runs.
 const LARGE_ARGS_BYTES: usize = 16 << 10;
@@ -274,7 +274,7 @@ pub fn run<'e>(
         return Ran::refused();
     }
     if moment.refuse_growth.is_some() && spec.flags.has(Flags::WRITE) && !has_reserve(engine.journal, &args) {
-        Reply::new(out, protocol).error(NO_SPACE);
+        Reply::new(out, protocol).error(no_room(engine.journal));
         return Ran::refused();
     }
     let ids = match partitions(engine.keyspace, spec, &args) {
@@ -397,7 +397,7 @@ fn ensure_room(journal: &Journal, spec: &Spec, args: &Args<'_>) -> Result<(), Er
     record_size::ensure_args_fit(spec, args, 0)?;
     let bytes = args.iter().map(<[u8]>::len).sum::<usize>() + RECORD_FRAME_BYTES;
     let has_room = || u32::try_from(bytes).is_ok_and(|bytes| journal.ensure_room(bytes).is_ok());
-    if spec.flags.has(Flags::DENYOOM) && !has_room() { Err(Error::text(NO_SPACE)) } else { Ok(()) }
+    if spec.flags.has(Flags::DENYOOM) && !has_room() { Err(Error::text(no_room(journal))) } else { Ok(()) }
 }
 
 /// The error reply when spilled values cannot be read from disk, because of `reason`. The command has changed nothing,

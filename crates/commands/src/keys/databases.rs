@@ -18,7 +18,6 @@ use crate::refuse;
 use base::number::parse_i64;
 use base::{DB_COUNT, DbId, PartitionId};
 use keyspace::databases::TOPOLOGY_KEY;
-use keyspace::moment::NO_SPACE;
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
@@ -140,7 +139,7 @@ fn ensure_flush_fits(call: &Call<'_>, bytes: usize) -> Result<(), Error> {
         return Ok(());
     }
     call.ensure_room(bytes)?;
-    if call.tx.has_space_for_deletions(bytes) { Ok(()) } else { Err(Error::text(NO_SPACE)) }
+    call.tx.refuse_deletions(bytes).map_or(Ok(()), |reply| Err(Error::text(reply)))
 }
 
 fn flush_db(call: &mut Call<'_>) -> Result<Flow, Error> {

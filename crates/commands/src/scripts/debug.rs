@@ -268,7 +268,7 @@ impl Stage<'_> {
         }
         let is_refused = self.own.is_none() && self.moment.refuse_growth.is_some();
         if is_refused && resolved.spec.flags.has(Flags::WRITE) && !run::has_reserve(self.engine.journal, args) {
-            return Err(Error::text(run::NO_SPACE));
+            return Err(Error::text(run::no_room(self.engine.journal)));
         }
         Ok(resolved)
     }

@@ -157,7 +157,7 @@ pub fn remove_dir_if_exists(dir: &Path) -> Result<(), Error> {
 pub fn sync_journal(node: &node::Node) -> Result<journal::Position, Error> {
     match node.journal.sync() {
         // Records that found no space were never acknowledged, and all before them are durable.
-        Ok(()) | Err(journal::Error::Full) => Ok(node.journal.durable()),
+        Ok(()) | Err(journal::Error::Full(_)) => Ok(node.journal.durable()),
         Err(error) => Err(Error::Open(error.into())),
     }
 }

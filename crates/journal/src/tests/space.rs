@@ -18,7 +18,7 @@ fn append_until_full(rig: &Rig, reserve: Reserve) -> usize {
     for count in 0..10_000 {
         match append(rig, reserve) {
             Ok(appended) => rig.journal.write_through(appended.end).unwrap(),
-            Err(Error::Full) => return count,
+            Err(Error::Full(_)) => return count,
             Err(other) => panic!("{other}"),
         }
     }
@@ -38,7 +38,7 @@ fn a_full_disk_refuses_ordinary_records_and_leaves_room_for_deletes() {
     let ordinary = append_until_full(&rig, Reserve::Keep);
     assert!(ordinary > 100);
     assert!(rig.journal.is_full());
-    assert!(matches!(append(&rig, Reserve::Keep), Err(Error::Full)));
+    assert!(matches!(append(&rig, Reserve::Keep), Err(Error::Full(_))));
     let deletes = append_until_full(&rig, Reserve::Use);
     assert_eq!(deletes, SEGMENT_BYTES_MIN as usize / 16 / 552);
     let first = rig.replayed.len();
@@ -64,14 +64,14 @@ fn what_is_applied_is_placed_without_room_and_written_when_there_is_some() {
         append_until_full(&rig, Reserve::Keep);
         append_until_full(&rig, Reserve::Use);
         let bytes = record_bytes(body.len() as u32);
-        assert!(matches!(rig.journal.ensure_room(bytes), Err(Error::Full)));
+        assert!(matches!(rig.journal.ensure_room(bytes), Err(Error::Full(_))));
         let before = rig.journal.tail();
         let parts = [&body[..400], &body[400..]];
         let appended = rig.journal.append_parts(&head(RecordKind::Batch, 1), parts, Reserve::Applied).unwrap();
         assert_eq!((appended.start, appended.end), (before, before.after(bytes)));
         let next = rig.journal.append(&head(RecordKind::Batch, 1), b"next", Reserve::Applied).unwrap();
         assert_eq!(next.start, appended.end);
-        assert!(matches!(rig.journal.write_through(appended.end), Err(Error::Full)));
+        assert!(matches!(rig.journal.write_through(appended.end), Err(Error::Full(_))));
         assert!(rig.journal.is_full());
         rig.disk.set_capacity_bytes(u64::MAX);
         rig.clock.advance_ms(RETRY_MS);
@@ -87,12 +87,30 @@ fn what_is_applied_is_placed_without_room_and_written_when_there_is_some() {
 }
 
 #[test]
+fn applied_records_of_any_size_queue_after_a_refused_write() {
+    for (body, count) in [(vec![1; 100_000], 30), (vec![2; 300_000], 10)] {
+        let rig = Rig::new();
+        rig.disk.inject(Fault::WriteSpace);
+        for _ in 0..count {
+            let appended = rig.journal.append(&head(RecordKind::Batch, 1), &body, Reserve::Applied).unwrap();
+            assert!(matches!(rig.journal.write_through(appended.end), Err(Error::Full(_))));
+            assert!(rig.journal.is_exhausted());
+        }
+        rig.disk.heal(Fault::WriteSpace);
+        rig.journal.flusher_turn().unwrap();
+        assert!(!rig.journal.is_full());
+        rig.journal.close().unwrap();
+        assert_eq!(Rig::open(&rig.disk).bodies(), vec![body; count]);
+    }
+}
+
+#[test]
 fn it_heals_by_itself_when_space_returns() {
     let rig = small();
     append_until_full(&rig, Reserve::Keep);
     rig.journal.flusher_turn().unwrap_err();
     rig.disk.set_capacity_bytes(u64::MAX);
-    assert!(matches!(append(&rig, Reserve::Keep), Err(Error::Full)), "appends do not ask the device again");
+    assert!(matches!(append(&rig, Reserve::Keep), Err(Error::Full(_))), "appends do not ask the device again");
     rig.clock.advance_ms(RETRY_MS);
     rig.journal.flusher_turn().unwrap();
     assert!(!rig.journal.is_full());
@@ -118,7 +136,7 @@ fn a_giant_record_without_space_is_refused_and_costs_no_more_than_once() {
     let giant = vec![1; 1 << 20];
     for _ in 0..5 {
         let refused = rig.journal.append(&head(RecordKind::Batch, 1), &giant, Reserve::Keep);
-        assert!(matches!(refused, Err(Error::Full)), "{refused:?}");
+        assert!(matches!(refused, Err(Error::Full(_))), "{refused:?}");
     }
     assert_eq!(rig.journal.segments().len(), 2);
     append(&rig, Reserve::Keep).unwrap();
@@ -132,7 +150,7 @@ fn a_full_disk_still_opens() {
     disk.set_capacity_bytes(u64::from(SEGMENT_BYTES_MIN));
     let again = Rig::open(&disk);
     assert_eq!(again.bodies().len(), count);
-    assert!(matches!(append(&again, Reserve::Keep), Err(Error::Full)));
+    assert!(matches!(append(&again, Reserve::Keep), Err(Error::Full(_))));
     append(&again, Reserve::Use).unwrap();
 }
 
@@ -142,10 +160,10 @@ fn a_write_without_space_is_kept_told_and_done_later() {
     rig.disk.inject(Fault::WriteSpace);
     let first = append(&rig, Reserve::Keep).unwrap();
     assert!(poll(&rig.journal, first.end).is_pending());
-    assert!(matches!(rig.journal.write_through(first.end), Err(Error::Full)));
-    assert!(matches!(poll(&rig.journal, first.end), Poll::Ready(Err(Error::Full))));
+    assert!(matches!(rig.journal.write_through(first.end), Err(Error::Full(_))));
+    assert!(matches!(poll(&rig.journal, first.end), Poll::Ready(Err(Error::Full(_)))));
     let large = rig.journal.append(&head(RecordKind::Batch, 2), &vec![7; 300_000], Reserve::Keep);
-    assert!(matches!(large, Err(Error::Full)));
+    assert!(matches!(large, Err(Error::Full(_))));
     let second = append(&rig, Reserve::Keep).unwrap();
     rig.disk.heal(Fault::WriteSpace);
     rig.journal.write_through(second.end).unwrap();
@@ -160,7 +178,7 @@ fn the_journal_is_full_until_a_refused_write_succeeds() {
     rig.journal.flusher_turn().unwrap();
     rig.disk.inject(Fault::WriteSpace);
     let appended = append(&rig, Reserve::Keep).unwrap();
-    assert!(matches!(rig.journal.write_through(appended.end), Err(Error::Full)));
+    assert!(matches!(rig.journal.write_through(appended.end), Err(Error::Full(_))));
     rig.clock.advance_ms(RETRY_MS);
     drop(rig.journal.flusher_turn());
     assert!(rig.journal.is_full());
@@ -177,7 +195,7 @@ fn closing_without_space_for_the_last_record_ends_the_journal_and_keeps_those_be
     rig.journal.write_through(kept.end).unwrap();
     rig.disk.inject(Fault::WriteSpace);
     append(&rig, Reserve::Keep).unwrap();
-    assert!(matches!(rig.journal.close(), Err(Error::Full)));
+    assert!(matches!(rig.journal.close(), Err(Error::Full(_))));
     assert!(kept.end <= rig.journal.durable(), "what was written is synced");
     assert!(matches!(append(&rig, Reserve::Use), Err(Error::Stopped)));
     rig.disk.heal(Fault::WriteSpace);

@@ -72,10 +72,10 @@ impl Tx<'_> {
         bytes
     }
 
-    /// Whether the journal has space for `bytes` of deletions, which may use its reserve.
-    pub fn has_space_for_deletions(&self, bytes: usize) -> bool {
-        u32::try_from(bytes)
-            .is_ok_and(|bytes| self.journal.ensure_room(bytes).is_ok() || self.journal.has_reserve(bytes))
+    /// The error reply if the journal has no room for `bytes` of deletions, which may use its reserve.
+    pub fn refuse_deletions(&self, bytes: usize) -> Option<&'static str> {
+        let has_room = |bytes| self.journal.ensure_room(bytes).is_ok() || self.journal.has_reserve(bytes);
+        (!u32::try_from(bytes).is_ok_and(has_room)).then(|| crate::moment::no_room(self.journal))
     }
 
     fn has_outliving_entries(&self, part: usize, bodies: u8) -> bool {

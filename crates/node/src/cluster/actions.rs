@@ -25,12 +25,6 @@ const COMMANDS_TIME_MAX: Duration = Duration::from_nanos(TRANSFER_LEASE_NS / 2);
 /// The journal has stopped after a fatal error, or the node is stopping.
 pub(super) struct Stopped;
 
-impl From<journal::Error> for Stopped {
-    fn from(_: journal::Error) -> Stopped {
-        Stopped
-    }
-}
-
 /// Performs the actions of the replication driver.
 pub(super) struct Performer<'n> {
     node: &'n Node,
@@ -67,18 +61,20 @@ impl<'n> Performer<'n> {
     pub(super) fn perform(&self, driver: &mut Driver, action: Action) -> Result<(), Stopped> {
         let (node, cluster) = (self.node, self.cluster);
         match action {
-            Action::SaveVote(vote) => self.save(VOTE_PATH, &vote.encode())?,
+            Action::SaveVote(vote) => self.save(VOTE_PATH, || cluster.vote_file.lock().save(&*node.disk, vote))?,
             Action::SaveMembers(members) => {
-                self.save(MEMBERS_PATH, &members.encode())?;
+                self.save(MEMBERS_PATH, || env::write_whole(&*node.disk, MEMBERS_PATH, &members.encode()))?;
                 cluster.hooks().members_changed(&members);
                 *cluster.members.lock() = members;
             }
             Action::EnableFeatures(bits) => {
                 let features = Features::from_bits(bits);
-                self.save_with(FEATURES_PATH, || node.enable_features(features))?;
+                self.save(FEATURES_PATH, || node.enable_features(features))?;
                 tracing::info!(features = ?features.names(), "the cluster is upgraded");
             }
-            Action::Append(append) => driver.appended(append.write(&node.journal, node.clock.wall_ms())?),
+            Action::Append(append) => {
+                driver.appended(append.write(&node.journal, node.clock.wall_ms()).map_err(|error| self.stop(error))?);
+            }
             Action::Sync { end } => cluster.syncer.request(end),
             Action::Send(frame) => cluster.hooks().send(frame),
             Action::StartServing { term, raise } => self.serve(term, raise)?,
@@ -142,29 +138,30 @@ impl<'n> Performer<'n> {
         }
     }
 
-    /// Durably writes a file that later actions depend on. If the disk is full or the process is out of file
-    /// descriptors, it retries. The member neither votes nor replicates meanwhile.
-    fn save(&self, path: &str, bytes: &[u8]) -> Result<(), Stopped> {
-        self.save_with(path, || env::write_whole(&*self.node.disk, path, bytes))
+    /// Stops the node, because the driver cannot continue after `error`.
+    fn stop(&self, error: journal::Error) -> Stopped {
+        self.node.journal.stop(error);
+        Stopped
     }
 
-    /// As [`Self::save`], for a file that `write` writes.
-    fn save_with(&self, path: &str, write: impl Fn() -> std::io::Result<()>) -> Result<(), Stopped> {
-        let mut has_waited = false;
-        loop {
-            let Err(source) = write() else { return Ok(()) };
-            if !journal::is_space(&source) && !env::is_out_of_descriptors(&source) {
-                self.node.journal.stop(journal::Error::SyncFailed { file: path.to_owned(), source });
-                return Err(Stopped);
+    /// Calls `write`, which durably writes a file that later actions depend on. While the disk refuses that, it retries.
+    /// The member neither votes nor replicates meanwhile.
+    fn save(&self, path: &str, write: impl Fn() -> std::io::Result<()>) -> Result<(), Stopped> {
+        let saved = loop {
+            let Err(source) = self.node.disk_reserve.lend_if_full(&write) else { break Ok(()) };
+            if env::WriteFault::of(&source).is_none() {
+                break Err(self.stop(journal::Error::SyncFailed { file: path.to_owned(), source }));
             }
             if self.node.is_stopping() {
-                return Err(Stopped);
+                break Err(Stopped);
             }
-            if !std::mem::replace(&mut has_waited, true) {
+            if !self.cluster.awaits_disk.swap(true, Ordering::Relaxed) {
                 tracing::error!(file = path, %source, "cannot write the cluster state; this node neither votes nor replicates until the write succeeds");
             }
             std::thread::sleep(Duration::from_millis(journal::RETRY_MS));
-        }
+        };
+        self.cluster.awaits_disk.store(false, Ordering::Relaxed);
+        saved
     }
 
     /// Locks all partitions at once, so that no command is running, and closes them. Returns false, and changes
@@ -242,7 +239,7 @@ impl<'n> Performer<'n> {
             _ => (RecordKind::MultiBatch, batch::encode_several(batches.into_iter())),
         };
         let head = RecordHead { kind, partition, version, time: node.clock.wall_ms(), term };
-        let at = node.journal.append(&head, &body, Reserve::Applied)?.start;
+        let at = node.journal.append(&head, &body, Reserve::Applied).map_err(|error| self.stop(error))?.start;
         let record = Record { head, frontier: Position::ZERO, body: &body };
         let mut fetch = |_: &_| unreachable!("nothing is changed in place");
         replay_record(&node.keyspace, at, &record, Order::Replicated, &mut fetch, &mut Vec::new())

@@ -74,7 +74,9 @@ impl Applier<'_> {
         node.blobs.forget_unsettled(&node.keyspace);
         if !std::mem::replace(&mut self.is_fresh, false) {
             tracing::info!("reloading the data: this node was the leader, and some of its writes were not committed");
-            open::reload_checkpoints(&node.disk, &node.keyspace).map_err(unloadable)?;
+            retry_during_fault(node, journal::Error::is_temporary, || {
+                open::reload_checkpoints(&node.disk, &node.keyspace).map_err(unloadable)
+            })?;
         }
         self.start = node.checkpoints_start();
         cluster.applied_end.store(self.start.to_raw(), Ordering::Release);
@@ -96,7 +98,7 @@ impl Applier<'_> {
     fn apply_entry(&mut self, entry: &Entry) -> Result<(), journal::Error> {
         let (node, start) = (self.node, self.start);
         let mut applied = None;
-        retry_without_descriptors(node, journal::Error::is_out_of_descriptors, || {
+        retry_during_fault(node, journal::Error::is_temporary, || {
             entry.each_record(&node.journal, start, &mut |at, record| {
                 if applied < Some(at) {
                     self.apply_record(at, record)?;
@@ -110,11 +112,8 @@ impl Applier<'_> {
     fn apply_record(&mut self, at: Position, record: &Record<'_>) -> Result<(), BoxError> {
         let node = self.node;
         let mut fetch = |wanted: &Spilled| -> Result<base::SharedBytes, ReadError> {
-            let is_out_of_descriptors =
-                |error: &ReadError| matches!(error, ReadError::Journal(error) if error.is_out_of_descriptors());
-            let read = retry_without_descriptors(node, is_out_of_descriptors, || {
-                fetch::read(&node.journal, wanted, ReadMode::Wait)
-            })?;
+            let is_temporary = |error: &ReadError| matches!(error, ReadError::Journal(error) if error.is_temporary());
+            let read = retry_during_fault(node, is_temporary, || fetch::read(&node.journal, wanted, ReadMode::Wait))?;
             Ok(read.expect("a read that waits does not give up"))
         };
         replay_record(&node.keyspace, at, record, Order::Replicated, &mut fetch, &mut self.garbage)?;
@@ -127,16 +126,16 @@ impl Applier<'_> {
     }
 }
 
-/// Retries `work` while the process is out of file descriptors. If members stopped for that, the cluster could lose its
-/// majority.
-pub(super) fn retry_without_descriptors<T, E>(
+/// Retries `work` while files cannot be opened, as without file descriptors. If members stopped for that, the cluster
+/// could lose its majority.
+pub(super) fn retry_during_fault<T, E>(
     node: &Node,
-    is_out_of_descriptors: impl Fn(&E) -> bool,
+    is_temporary: impl Fn(&E) -> bool,
     mut work: impl FnMut() -> Result<T, E>,
 ) -> Result<T, E> {
     loop {
         match work() {
-            Err(error) if is_out_of_descriptors(&error) && !node.is_stopping() => {
+            Err(error) if is_temporary(&error) && !node.is_stopping() => {
                 std::thread::sleep(Duration::from_millis(journal::RETRY_MS));
             }
             done => return done,
@@ -148,6 +147,7 @@ pub(super) fn retry_without_descriptors<T, E>(
 fn unloadable(error: OpenError) -> journal::Error {
     match error {
         OpenError::Journal(error) => error,
+        OpenError::Io { op, file, source } => journal::Error::Io { op, file, source },
         other => journal::Error::Visitor { at: Position::ZERO, source: other.into() },
     }
 }

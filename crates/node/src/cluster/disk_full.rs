@@ -1,7 +1,7 @@
 //! A full disk in a cluster: the node reports it to the other members, and a leader transfers leadership to a member with
-//! free space.
+//! free space. Every [`env::WriteFault`] counts as a full disk.
 //!
-//! The transfer starts as soon as the next segment cannot be allocated. Writes still fit into the active segment, so none is
+//! The transfer starts as soon as no new file can be written. Writes still fit into the active segment, so none is
 //! refused meanwhile. If a transfer would not help, the leader refuses writes at once, as a single node does.
 
 use super::{ELECTION, View};
@@ -52,7 +52,8 @@ impl Attempts {
 impl DiskFullWatch {
     /// Returns the next event for the driver, if any. Call it at every tick. `view` is called only if it is needed.
     pub(super) fn poll(&mut self, node: &Node, view: impl FnOnce() -> View) -> Option<Event> {
-        let is_full = node.journal.is_full();
+        let fault = node.journal.write_fault();
+        let is_full = fault.is_some();
         if is_full != self.is_full {
             self.is_full = is_full;
             return Some(Event::DiskSpace { is_full });
@@ -68,9 +69,9 @@ impl DiskFullWatch {
         // If a transfer fails, the writes that have waited for it run before the next tick.
         let is_transferring = !serves && cluster.leader() == Some(cluster.me()) && self.attempts.will_repeat();
         cluster.refuses_growth.store(is_full && to.is_none() && !is_transferring, Ordering::Relaxed);
-        let to = to?;
+        let (to, fault) = to.zip(fault)?;
         self.attempts.record(now);
-        tracing::warn!(member = to.0, "the disk is full; transferring leadership to a member with free space");
+        tracing::warn!(member = to.0, "{fault}; transferring leadership to a member that can write");
         Some(Event::Transfer { to })
     }
 }

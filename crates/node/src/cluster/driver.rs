@@ -14,7 +14,7 @@ use super::status::{CopiesRequest, StatusPublisher};
 use super::{Cluster, View};
 use crate::node::Node;
 use journal::Journal;
-use replication::{Action, Driver, Event, LogEnd, Refused};
+use replication::{Action, Driver, Event, Frame, LogEnd, Refused};
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
 use std::sync::{Arc, mpsc};
@@ -119,6 +119,10 @@ impl Cluster {
 impl Active {
     fn step(&mut self, cluster: &Cluster, input: Input) {
         let event = match input {
+            // The entries would pile up in memory. The leader sends them again.
+            Input::Event(Event::Frame(frame)) if self.node.journal.is_exhausted() && Frame::is_append(&frame) => {
+                Event::Time
+            }
             Input::Event(event) => event,
             Input::Proposal => Event::Journaled { end: cluster.gate.begin_proposal(&self.node.journal) },
         };

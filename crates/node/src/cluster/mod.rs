@@ -19,6 +19,7 @@
 //! | `checksums` | computes the checksums by which replicas are compared |
 //! | `damage` | verifies the files of a running member |
 //! | `disk_full` | a leader with a full disk transfers leadership |
+//! | `vote_file` | stores the vote, even while no file can be created |
 //! | `status` | publishes the state of the members, and counts the replicas of a write |
 //!
 //! # Invariants
@@ -41,6 +42,7 @@ mod syncer;
 #[cfg(test)]
 mod tests;
 mod uncommitted_tail;
+mod vote_file;
 
 use crate::cluster::gate::Gate;
 use crate::node::{Node, spawn};
@@ -62,6 +64,7 @@ use std::time::Duration;
 use syncer::Syncer;
 use tokio::sync::watch;
 use uncommitted_tail::UncommittedTail;
+use vote_file::VoteFile;
 
 pub use gate::{LeaderEpoch, LeadershipLost};
 
@@ -127,6 +130,11 @@ pub struct Cluster {
     /// `None` once the threads have started.
     start: Mutex<Option<Start>>,
     threads: Mutex<Vec<JoinHandle<()>>>,
+    /// Whether the threads were asked to end.
+    is_ending: AtomicBool,
+    /// Whether the driver thread waits until it can write a file. It handles no events meanwhile.
+    awaits_disk: AtomicBool,
+    vote_file: Mutex<VoteFile>,
     hooks: OnceLock<Arc<dyn ClusterHooks>>,
     members: Mutex<Members>,
     leader: watch::Sender<Option<MemberId>>,
@@ -185,6 +193,9 @@ impl Cluster {
             jobs,
             start: Mutex::new(Some(Start { driver, messages: messages_receiver, jobs: jobs_receiver })),
             threads: Mutex::default(),
+            is_ending: AtomicBool::new(false),
+            awaits_disk: AtomicBool::new(false),
+            vote_file: Mutex::default(),
             hooks: OnceLock::new(),
             members: Mutex::new(members),
             leader: watch::Sender::new(None),
@@ -262,13 +273,26 @@ impl Cluster {
     /// The current state of the cluster. `None` when the node is stopping.
     pub fn view(&self) -> Option<View> {
         let (sender, reply) = mpsc::sync_channel(1);
-        self.send(Message::View(sender));
-        reply.recv().ok()
+        let mut request = Some(Message::View(sender));
+        // Callers must not hang for as long as the disk refuses writes.
+        while !self.awaits_disk.load(Ordering::Relaxed) {
+            if let Some(request) = request.take() {
+                self.send(request);
+            }
+            match reply.recv_timeout(Duration::from_millis(journal::RETRY_MS)) {
+                Err(mpsc::RecvTimeoutError::Timeout) => {}
+                view => return view.ok(),
+            }
+        }
+        Some(View::clone(&self.cached_view()))
     }
 
     /// Passes a frame from another member, as [`Frame::write`] encoded it, to the driver.
     pub fn receive(&self, frame: Bytes) {
-        self.notify(Event::Frame(frame));
+        // Frames may be lost, and must not pile up.
+        if !self.awaits_disk.load(Ordering::Relaxed) {
+            self.notify(Event::Frame(frame));
+        }
     }
 
     /// Reports that the connection for entries to `member` has failed, and that the frames on it are lost.
@@ -348,6 +372,9 @@ impl Cluster {
     }
 
     fn send(&self, message: Message) {
+        if matches!(message, Message::Stop | Message::Withdraw(_) | Message::Close(_)) {
+            self.is_ending.store(true, Ordering::Release);
+        }
         // The driver thread has exited if the node is stopping.
         drop(self.messages.send(message));
     }
@@ -454,11 +481,14 @@ impl Node {
         let Start { driver, messages, jobs } = cluster.start.lock().take().expect("a member begins once");
         hooks.members_changed(driver.members());
         assert!(cluster.hooks.set(hooks).is_ok(), "a member begins once");
-        let [one, two, three] = [(); 3].map(|()| Arc::clone(self));
+        *cluster.vote_file.lock() = VoteFile::open(&*self.disk);
+        let may_end = |node: &Node| {
+            node.is_stopping() || node.cluster.as_ref().is_some_and(|cluster| cluster.is_ending.load(Ordering::Acquire))
+        };
         cluster.threads.lock().extend([
-            spawn("driver", Box::new(move || driver::run(&one, driver, &messages))),
-            spawn("applier", Box::new(move || applier::run(&two, &jobs))),
-            spawn("syncer", Box::new(move || syncer::run(&three))),
+            spawn(self, "driver", may_end, move |node| driver::run(node, driver, &messages)),
+            spawn(self, "applier", may_end, move |node| applier::run(node, &jobs)),
+            spawn(self, "syncer", may_end, |node| syncer::run(node)),
         ]);
     }
 

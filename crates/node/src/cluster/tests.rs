@@ -161,7 +161,7 @@ fn a_member_without_file_descriptors_waits_for_them() {
     let moved = Member { id: cluster.me(), role: Role::Voter, address: "elsewhere".to_owned() };
     cluster.change(Change::Set(moved.clone())).expect("it leads");
     let mut tries = 0;
-    let read = applier::retry_without_descriptors(&node, env::is_out_of_descriptors, || {
+    let read = applier::retry_during_fault(&node, env::is_out_of_descriptors, || {
         tries += 1;
         if tries == 3 {
             disk.heal(Fault::Descriptors);
@@ -172,7 +172,7 @@ fn a_member_without_file_descriptors_waits_for_them() {
     while cluster.members().get(cluster.me()) != Some(&moved) {
         std::thread::yield_now();
     }
-    let refused = applier::retry_without_descriptors(&node, env::is_out_of_descriptors, || disk.open("none").map(drop));
+    let refused = applier::retry_during_fault(&node, env::is_out_of_descriptors, || disk.open("none").map(drop));
     assert!(refused.is_err(), "only descriptors are waited for");
     cluster.stop();
 }
@@ -189,4 +189,29 @@ fn a_member_that_stops_while_nobody_leads_does_not_wait_for_a_leader() {
     let begun = std::time::Instant::now();
     assert_eq!(runtime.block_on(cluster.transfer_leadership(None, TIMEOUT)), Ok(()));
     assert!(begun.elapsed() < TIMEOUT);
+}
+
+#[test]
+fn a_needed_thread_that_ends_calls_the_fatal_hook() {
+    let node = open(&SimDisk::new());
+    crate::node::spawn(&node, "asked", |_| true, |_| {}).join().expect("it may end");
+    let fatal = crate::node::spawn(&node, "driver", Node::is_stopping, |_| {}).join().expect_err("the hook panics");
+    assert_eq!(fatal.downcast_ref::<String>().expect("a message"), "the driver thread has ended unexpectedly");
+}
+
+#[test]
+fn a_vote_is_stored_while_no_file_can_be_created() {
+    let disk = SimDisk::new();
+    open(&disk).form_cluster("", &RealEntropy).expect("the disk has room");
+    let stored = || crate::open::read_member(&disk).expect("it is a member").vote;
+    let mut file = super::vote_file::VoteFile::open(&disk);
+    for (id, is_refused) in [(2, true), (3, false), (4, true)] {
+        let vote = replication::Vote::new(stored().cluster, MemberId(id));
+        if is_refused {
+            disk.inject(Fault::Descriptors);
+        }
+        file.save(&disk, vote).expect("the file is open");
+        disk.heal(Fault::Descriptors);
+        assert_eq!(stored().member, MemberId(id));
+    }
 }

@@ -73,7 +73,7 @@ impl History {
             if rig.node.journal.sync_mode() != SyncMode::Always {
                 match rig.connection.settle(revealed) {
                     // It waits in memory for space, so nothing was acknowledged.
-                    Ok(()) | Err(GateError::Journal(journal::Error::Full)) => {}
+                    Ok(()) | Err(GateError::Journal(journal::Error::Full(_))) => {}
                     Err(other) => panic!("the disk takes it: {other}"),
                 }
             }

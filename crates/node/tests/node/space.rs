@@ -31,9 +31,13 @@ fn later(rig: &Rig) {
 
 /// Sets keys until one is refused. Returns how many were set.
 fn fill(rig: &mut Rig, name: &str, value: &str) -> usize {
+    fill_until(rig, name, value, REFUSED)
+}
+
+fn fill_until(rig: &mut Rig, name: &str, value: &str, refusal: &str) -> usize {
     for number in 0..10_000 {
         let reply = rig.connection.line(&format!("SET {name}:{number} {value}"));
-        if reply.starts_with(REFUSED) {
+        if reply.starts_with(refusal) {
             return number;
         }
         assert_eq!(reply, "+OK\r\n");
@@ -129,7 +133,8 @@ fn without_file_descriptors_writes_are_refused_reads_go_on_and_it_heals() {
     rig.idle();
     rig.disk.inject(Fault::Descriptors);
     let value = "v".repeat(1_000);
-    assert!(0 < fill(&mut rig, "key", &value), "what was prepared before is used first");
+    let count = fill_until(&mut rig, "key", &value, "-MISCONF Larder has no file descriptors left");
+    assert!(0 < count, "what was prepared before is used first");
     assert_eq!(rig.connection.line("GET key:0"), format!("$1000\r\n{value}\r\n"));
     assert_eq!(rig.connection.line("DEL key:0"), ":1\r\n");
     rig.node.checkpoint_all(false).expect_err("a checkpoint is a file");

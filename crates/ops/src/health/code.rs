@@ -50,6 +50,10 @@ codes! {
         "Run `larder cluster status`, which shows how to replace the node's data.";
     DiskFull, "disk-full", Critical,
         "Free disk space or enlarge the disk. Writes resume automatically.";
+    DescriptorsExhausted, "descriptors-exhausted", Critical,
+        "Raise the open file limit (`ulimit -n`), or close connections. The node resumes automatically.";
+    DiskUnwritable, "disk-unwritable", Critical,
+        "Check the mount and the permissions of the data directory. The node resumes automatically.";
     MemoryFull, "memory-full", Critical,
         "Raise `maxmemory`, delete keys, or set `maxmemory-policy` to `spill`.";
     ScriptBusy, "script-busy", Critical,

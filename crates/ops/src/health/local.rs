@@ -7,6 +7,7 @@ use super::{Monitor, local_servers};
 use crate::backup::status::Status;
 use crate::replicaof::ReplicaOf;
 use config::SettingId;
+use journal::WriteFault;
 use service::Server;
 use std::sync::Arc;
 use std::time::Instant;
@@ -75,8 +76,19 @@ impl Checks<'_> {
         let threshold = settings.number(const { SettingId::of("health-disk-free") });
         // A negative number is a percentage.
         let free_bytes_min = |bytes: u64| u64::try_from(threshold).unwrap_or(bytes / 100 * threshold.unsigned_abs());
-        if self.replicas.iter().any(|replica| replica.node.journal.is_full()) {
-            self.report.add(Code::DiskFull, self.member, format!("The disk{of_node} is full."));
+        if let Some(fault) = self.replicas.iter().find_map(|replica| replica.node.journal.write_fault()) {
+            let (code, summary) = match fault {
+                WriteFault::Space => (Code::DiskFull, format!("The disk{of_node} is full.")),
+                WriteFault::Inodes => (Code::DiskFull, format!("The disk{of_node} is full: it has no free inodes.")),
+                WriteFault::Descriptors => {
+                    (Code::DescriptorsExhausted, format!("The process{of_node} has no file descriptors left."))
+                }
+                WriteFault::Unwritable { .. } => {
+                    (Code::DiskUnwritable, format!("The data directory{of_node} is not writable."))
+                }
+            };
+            self.report.add(code, self.member, summary).detail =
+                (code == Code::DiskUnwritable).then(|| fault.to_string());
         } else if let Some((free, bytes)) = space.filter(|(free, bytes)| *free < free_bytes_min(*bytes)) {
             let summary = format!("The disk{of_node} is nearly full: {} of {} are free.", size(free), size(bytes));
             self.report.add(Code::DiskLow, self.member, summary);

@@ -9,7 +9,7 @@ use super::connection::{Connection, Resync};
 use super::report::{Phase, Progress};
 use super::{ReplicaOf, apply_setting, promote_recovered, snapshot, stream};
 use base::{DbId, PartitionId};
-use commands::engine::run::NO_SPACE;
+use commands::engine::run::{NO_SPACE, no_room};
 use datadir::replicaof::{StreamPosition, Upstream};
 use journal::Position;
 use keyspace::{Begin, Tx};
@@ -242,9 +242,9 @@ impl PrimaryConnection<'_> {
         loop {
             self.ensure_current()?;
             let problem = match node.refuse_growth() {
-                Some(NO_SPACE) => Some(NO_SPACE),
-                Some(_) => Some(NO_MEMORY),
-                None if !self.has_disk_space(bytes) => Some(NO_SPACE),
+                Some(refusal) if refusal.starts_with("OOM") => Some(NO_MEMORY),
+                Some(refusal) => Some(refusal),
+                None if !self.has_disk_space(bytes) => Some(no_room(&node.journal)),
                 None if !node.throttles_writes() => break,
                 None if node.has_stopped_spilling() => {
                     // Nothing else writes now. So if another search frees nothing, the keys alone need too much.

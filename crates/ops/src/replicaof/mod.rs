@@ -29,7 +29,7 @@ mod stream;
 use self::report::{Phase, Progress};
 use base::{DB_COUNT, DbId};
 use commands::engine::role::{Role, RoleChange};
-use commands::engine::run::NO_SPACE;
+use commands::engine::run::no_room;
 use config::{Entry, SettingId, Source};
 use datadir::replicaof::{OFFLINE_VARIABLE, RECOVERED_PATH, Row, Upstream};
 use keyspace::databases::LIBRARY_DB;
@@ -162,7 +162,7 @@ impl ReplicaOf {
             }
         };
         if !node.journal.has_reserve(ROW_BYTES_MAX) {
-            return Err(NO_SPACE.to_owned());
+            return Err(no_room(&node.journal).to_owned());
         }
         match (&upstream, &state.progress.error) {
             (Some(upstream), _) => {
@@ -205,7 +205,10 @@ pub fn follow_import_mode(server: &Arc<Server>) {
 /// Waits until the journal has room for the row, or the disk is full. After a start, it may still be creating a segment.
 fn wait_for_journal(node: &Node) {
     let begun = Instant::now();
-    while !node.journal.has_reserve(ROW_BYTES_MAX) && !node.journal.is_full() && begun.elapsed() < SEGMENT_WAIT_MAX {
+    while !node.journal.has_reserve(ROW_BYTES_MAX)
+        && node.journal.refusal().is_none()
+        && begun.elapsed() < SEGMENT_WAIT_MAX
+    {
         std::thread::sleep(Duration::from_millis(1));
     }
 }

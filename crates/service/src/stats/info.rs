@@ -257,7 +257,7 @@ fn persistence(ctx: &InfoContext<'_>, out: &mut String) {
         "aof_last_rewrite_time_sec": took,
         "aof_current_rewrite_time_sec": runs_for,
         "aof_last_bgrewrite_status": status,
-        "aof_last_write_status": if nodes.iter().any(|node| node.journal.is_full()) { "err" } else { "ok" },
+        "aof_last_write_status": if nodes.iter().any(|node| node.journal.refusal().is_some()) { "err" } else { "ok" },
         "aof_last_cow_size": 0,
         "module_fork_in_progress": 0,
         "module_fork_last_cow_size": 0,

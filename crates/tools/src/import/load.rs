@@ -139,7 +139,7 @@ impl<'l> Loader<'l> {
         let has_room = || u32::try_from(bytes).is_ok_and(|bytes| self.node.journal.ensure_room(bytes).is_ok());
         let mut searched_at = None;
         loop {
-            if self.node.journal.is_full() || (LARGE_BYTES < bytes && !has_room()) {
+            if self.node.journal.refusal().is_some() || (LARGE_BYTES < bytes && !has_room()) {
                 return Err(Failure::NoSpace);
             }
             if !self.node.throttles_writes() {

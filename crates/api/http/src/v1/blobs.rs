@@ -215,14 +215,16 @@ fn unwritable(ctx: &mut RequestContext<'_>, error: &io::Error) -> Failed {
     if error.kind() == io::ErrorKind::StorageFull {
         return match error.get_ref() {
             Some(reason) => fail(ctx, 507, &format!("the cluster has no room for this blob: {reason}")),
-            None => fail(ctx, 507, "the disk has no room for this blob (blob-free-min is left free)"),
+            None => {
+                fail(ctx, 507, "the disk has no room for this blob (blob-free-min is left free), or no free inodes")
+            }
         };
     }
     if error.kind() == io::ErrorKind::NotConnected {
         return fail(ctx, 503, "too few members of the cluster could store this blob");
     }
     tracing::error!(%error, "cannot write the blob");
-    fail(ctx, 500, "the blob cannot be written; see the server's log")
+    fail(ctx, 500, &format!("the blob cannot be written: {}", service::blob_io::write_error_cause(error)))
 }
 
 const TOO_MANY: &str = "there are too many uploads, or another node leads now; send it again";

@@ -1,0 +1,108 @@
+//! Whether the journal can be written, and why not.
+//!
+//! | question | true when | used to |
+//! |---|---|---|
+//! | [`Journal::is_full`] | the node cannot create files, for any reason | move leaderships away, report health |
+//! | [`Journal::refusal`] | the journal has no next segment, or a write was refused | refuse commands that add data |
+//! | [`Journal::is_exhausted`] | further records would only pile up in memory | drop a leader's entries |
+//!
+//! Each row implies those above it. Deliberately not here: retrying, which the flusher does.
+
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use env::WriteFault;
+use parking_lot::{Condvar, Mutex};
+
+use crate::error::Error;
+use crate::flush::RETRY_MS;
+use crate::journal::Journal;
+use crate::position::SEGMENT_BYTES_MAX;
+use crate::segment::{Segment, segment_path};
+
+/// Without a next segment, the active one grows. From this offset on, it is about to reach its limit.
+const EXHAUSTED_OFFSET: u32 = SEGMENT_BYTES_MAX - (4 << 20);
+
+/// An optional fault. Finding none takes one relaxed load.
+#[derive(Default)]
+pub(crate) struct FaultCell {
+    is_set: AtomicBool,
+    fault: Mutex<Option<WriteFault>>,
+    cleared: Condvar,
+}
+
+impl FaultCell {
+    #[inline]
+    pub(crate) fn get(&self) -> Option<WriteFault> {
+        if self.is_set.load(Ordering::Relaxed) { self.get_locked() } else { None }
+    }
+
+    #[cold]
+    fn get_locked(&self) -> Option<WriteFault> {
+        *self.fault.lock()
+    }
+
+    pub(crate) fn set(&self, fault: Option<WriteFault>) {
+        let mut current = self.fault.lock();
+        *current = fault;
+        self.is_set.store(fault.is_some(), Ordering::Relaxed);
+        if fault.is_none() {
+            self.cleared.notify_all();
+        }
+    }
+
+    /// Waits until the fault ends, at most for [`RETRY_MS`].
+    pub(crate) fn wait(&self) {
+        self.cleared.wait_while_for(&mut self.fault.lock(), |fault| fault.is_some(), Duration::from_millis(RETRY_MS));
+    }
+}
+
+impl Journal {
+    /// Why the last attempt to allocate the next segment, or to write, was refused.
+    #[inline]
+    pub fn refusal(&self) -> Option<WriteFault> {
+        self.refused.get()
+    }
+
+    /// The [`Journal::refusal`], or else the fault of [`Journal::report_fault`].
+    pub fn write_fault(&self) -> Option<WriteFault> {
+        self.refusal().or_else(|| self.reported.get())
+    }
+
+    /// Whether there is a [`Journal::write_fault`] of any kind.
+    pub fn is_full(&self) -> bool {
+        self.write_fault().is_some()
+    }
+
+    /// Sets or clears a fault that was found elsewhere in the data directory. Records are still accepted.
+    pub fn report_fault(&self, fault: Option<WriteFault>) {
+        self.reported.set(fault);
+    }
+
+    /// Whether further records cannot be written until the fault ends, not even those that may use the reserve.
+    #[inline]
+    pub fn is_exhausted(&self) -> bool {
+        self.refusal().is_some()
+            && (self.write_stalled.load(Ordering::Acquire) || EXHAUSTED_OFFSET <= self.tail().offset)
+    }
+
+    /// Stops the journal if the file of its active segment was deleted. Every sync checks that, too.
+    pub fn stop_if_deleted(&self) {
+        let active = std::sync::Arc::clone(&self.tail.lock().segment);
+        drop(self.ensure_exists(&active));
+    }
+
+    /// Writes to a deleted file succeed, but no restart finds them. So they must not be acknowledged.
+    pub(crate) fn ensure_exists(&self, segment: &Segment) -> Result<(), Error> {
+        // The journal itself removes only segments before the durable frontier. Read that after the file's state.
+        if self.detects_deletion.load(Ordering::Relaxed)
+            && segment.file.is_deleted()
+            && self.durable().segment <= segment.id
+        {
+            let source = io::Error::new(io::ErrorKind::NotFound, "the file was deleted");
+            return Err(self.stop(Error::io("write", &segment_path(segment.id), source)));
+        }
+        Ok(())
+    }
+}

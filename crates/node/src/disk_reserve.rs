@@ -1,0 +1,79 @@
+//! The disk reserve: space and inodes that are held back, because freeing space needs some first.
+//!
+//! Segments are removed only after a checkpoint, and a deleted blob file may need a new directory. The reserve consists
+//! of open files without names, so it never outlives the process or appears in a copy. All replicas of a node share it.
+//!
+//! Deliberately not here: the journal's reserve for records that delete keys.
+
+use env::{Disk, File};
+use parking_lot::Mutex;
+use std::io;
+use std::sync::Arc;
+
+/// Most files in the reserve. Each takes a file descriptor.
+pub const FILE_COUNT_MAX: u64 = 128;
+/// The reserve takes at most one of this many file descriptors.
+pub const DESCRIPTORS_DIVISOR: u64 = 128;
+/// Files in addition to one for each partition's checkpoint.
+const SPARE_FILE_COUNT: u64 = 8;
+const RESERVE_BYTES: u64 = 8 << 20;
+/// The file size limit (`ulimit -f`) allows this much, because it allows a segment.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// The disk reserve of a node.
+pub(crate) struct DiskReserve {
+    disk: Arc<dyn Disk>,
+    file_count: u64,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    files: Vec<Arc<dyn File>>,
+    borrower_count: usize,
+}
+
+impl DiskReserve {
+    /// An empty reserve.
+    pub(crate) fn new(disk: Arc<dyn Disk>, partition_count: u16) -> DiskReserve {
+        let allowed_count = (env::take_descriptors(0) / DESCRIPTORS_DIVISOR).clamp(1, FILE_COUNT_MAX);
+        let file_count = (u64::from(partition_count) + SPARE_FILE_COUNT).min(allowed_count);
+        DiskReserve { disk, file_count, state: Mutex::default() }
+    }
+
+    /// Takes from the disk what the reserve lacks. Returns false, and does nothing, while it is lent.
+    ///
+    /// # Errors
+    /// The reserve is incomplete.
+    pub(crate) fn fill(&self) -> io::Result<bool> {
+        let mut state = self.state.lock();
+        while state.borrower_count == 0 && (state.files.len() as u64) < self.file_count {
+            let Some(file) = self.disk.create_unnamed()? else { break };
+            file.allocate((RESERVE_BYTES / self.file_count).min(FILE_BYTES_MAX))?;
+            state.files.push(file);
+        }
+        Ok(state.borrower_count == 0)
+    }
+
+    /// Frees the reserve while `work` runs.
+    pub(crate) fn lend<T>(&self, work: impl FnOnce() -> T) -> T {
+        {
+            let mut state = self.state.lock();
+            state.borrower_count += 1;
+            state.files.clear();
+        }
+        let done = work();
+        self.state.lock().borrower_count -= 1;
+        // The disk watch reports a failure, and tries again.
+        drop(self.fill());
+        done
+    }
+
+    /// Runs `work`. If the disk is full, runs it again with the reserve.
+    pub(crate) fn lend_if_full(&self, work: impl Fn() -> io::Result<()>) -> io::Result<()> {
+        match work() {
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => self.lend(work),
+            done => done,
+        }
+    }
+}
