@@ -114,7 +114,7 @@ pub(crate) async fn maintain(coordinator: Arc<Coordinator>) {
         }
         // A node that joins meanwhile could take the same vacancy.
         let _joins = coordinator.join_lock.lock().await;
-        let Some(view) = tokio::task::block_in_place(|| cluster.view()) else { return };
+        let Some(view) = tokio::task::block_in_place(|| cluster.view()) else { continue };
         let decision = if is_planned(&coordinator) { plan(&coordinator, &view) } else { promotion(&view) };
         if let Some(decision) = decision
             && let Err(error) = carry_out(&coordinator, decision).await

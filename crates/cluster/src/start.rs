@@ -60,25 +60,25 @@ pub fn start(server: &Arc<Server>, membership: Membership) -> Result<PeerRuntime
         tracing::info!(%address, "listening for other nodes");
         let (credentials, coordinator) = (coordinator.credentials.clone(), Arc::clone(&coordinator));
         let admit = move |stream, source, incoming| dispatch::admit(&coordinator, stream, source, incoming);
-        tokio::spawn(port::accept(listener, credentials, admit));
+        net::tasks::spawn_needed(port::accept(listener, credentials, admit));
     }
     server.node.blobs.store.set_replication_hook(Arc::new(BlobFileReplicator(Arc::clone(&coordinator))));
     let dial = dialer(coordinator.credentials.clone());
     let peers = Peers::new(cluster.me(), dial, Arc::clone(&server.node), peer_runtime.handle().clone());
     server.node.start_cluster(Arc::new(NodeHooks { coordinator: Arc::clone(&coordinator), peers, lagging }));
-    peer_runtime.handle().spawn(crate::member::gossip::run(Arc::clone(&coordinator)));
-    tokio::spawn(crate::verify::maintain(Arc::clone(server)));
-    tokio::spawn(crate::member::catalog::maintain(Arc::clone(server)));
-    tokio::spawn(crate::membership::clock::maintain(Arc::clone(&coordinator)));
-    tokio::spawn(transfer::maintain(Arc::clone(&coordinator)));
+    peer_runtime.handle().spawn(net::tasks::needed(crate::member::gossip::run(Arc::clone(&coordinator))));
+    net::tasks::spawn_needed(crate::verify::maintain(Arc::clone(server)));
+    net::tasks::spawn_needed(crate::member::catalog::maintain(Arc::clone(server)));
+    net::tasks::spawn_needed(crate::membership::clock::maintain(Arc::clone(&coordinator)));
+    net::tasks::spawn_needed(transfer::maintain(Arc::clone(&coordinator)));
     crate::blobs::start(&coordinator);
     crate::shards::start(&coordinator);
-    tokio::spawn(own_address::maintain(Arc::clone(&coordinator)));
+    net::tasks::spawn_needed(own_address::maintain(Arc::clone(&coordinator)));
     tokio::spawn(isolation::watch(Arc::clone(&coordinator)));
     tokio::spawn(replacement::watch(Arc::clone(&coordinator), damage_reports));
-    tokio::spawn(send_snapshots(Arc::clone(&coordinator), requests));
-    tokio::spawn(crate::replicas::maintain(Arc::clone(&coordinator)));
-    tokio::spawn(crate::member::gossip::log_states(Arc::clone(server)));
+    net::tasks::spawn_needed(send_snapshots(Arc::clone(&coordinator), requests));
+    net::tasks::spawn_needed(crate::replicas::maintain(Arc::clone(&coordinator)));
+    net::tasks::spawn_needed(crate::member::gossip::log_states(Arc::clone(server)));
     Ok(peer_runtime)
 }
 

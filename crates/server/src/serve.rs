@@ -299,18 +299,19 @@ async fn serve_node(
     };
     backups.start(&server);
     ops::replicaof::start(&server);
-    tokio::spawn(listener::sweep(Arc::clone(&server)));
-    tokio::spawn(history::record(Arc::clone(&server)));
+    net::tasks::spawn_needed(listener::sweep(Arc::clone(&server)));
+    net::tasks::spawn_needed(history::record(Arc::clone(&server)));
+    net::tasks::spawn_needed(descriptors::follow_replicas(Arc::clone(&server)));
     if node.cluster.is_none() {
         server.notify_leader();
     }
     tokio::spawn(idle_uploads::follow(Arc::downgrade(&server)));
     tokio::spawn(ops::lifecycle::follow(Arc::downgrade(&server)));
-    tokio::spawn(Arc::clone(&server.process.tls).follow(Arc::clone(&server.settings)));
+    net::tasks::spawn_needed(Arc::clone(&server.process.tls).follow(Arc::clone(&server.settings)));
     opening.done(Arc::new(ops::node_metrics::NodeMetrics::new(&server)));
     // Last, so that a client with a reply also finds the server ready, and its metrics and INFO complete.
     listener::open(&server, ports);
-    accept_unix.map(tokio::spawn);
+    accept_unix.map(net::tasks::spawn_needed);
     supervisor::notify(supervisor::State::Ready);
     let exit = wait_for_stop(&server, signals).await;
     let stopping = Instant::now();
@@ -440,7 +441,7 @@ fn listen_admin(settings: &Settings, opening: &Arc<Opening>, tls: &Arc<Tls>) -> 
         for (address, listener) in bound {
             tracing::info!(%address, "listening for metrics and health");
             let tls = settings.admin_tls().then(|| Arc::clone(tls));
-            tokio::spawn(admin::serve(listener, Arc::clone(opening) as Arc<dyn MetricsSource>, tls));
+            net::tasks::spawn_needed(admin::serve(listener, Arc::clone(opening) as Arc<dyn MetricsSource>, tls));
         }
     }
     Ok(())

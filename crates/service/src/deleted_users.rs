@@ -138,7 +138,7 @@ pub fn begin(server: &Arc<Server>) -> Result<(), String> {
         record.update(host.users(), UsersChange::Loaded);
     }
     tokio::spawn(warn_of_suspended_keys(Arc::clone(server)));
-    tokio::spawn(purge(Arc::clone(server)));
+    net::tasks::spawn_needed(purge(Arc::clone(server)));
     Ok(())
 }
 

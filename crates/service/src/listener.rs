@@ -170,7 +170,7 @@ pub fn open(server: &Arc<Server>, added: Vec<Listening>) {
 fn open_additional(server: &Arc<Server>, listeners: &mut Vec<ActiveListener>, added: Vec<Listening>) {
     for Listening { port, address, socket } in added {
         tracing::info!(%address, "listening for {}", port.name());
-        let task = tokio::spawn(accept(Arc::clone(server), Arc::clone(&socket), port)).abort_handle();
+        let task = net::tasks::spawn_needed(accept(Arc::clone(server), Arc::clone(&socket), port)).abort_handle();
         listeners.push(ActiveListener { port, address, socket, task });
     }
 }

@@ -105,10 +105,10 @@ pub struct Placer {
 /// Starts the tasks of a member.
 pub(crate) fn start(coordinator: &Arc<Coordinator>) {
     let _ = Placer::of(&coordinator.server).coordinator.set(Arc::downgrade(coordinator)); // A server joins one cluster.
-    tokio::spawn(monitor::run(Arc::clone(coordinator)));
-    tokio::spawn(scan::run(Arc::clone(coordinator)));
-    tokio::spawn(moves::delete_obsolete(Arc::clone(coordinator)));
-    tokio::spawn(moves::check_suspects(Arc::clone(coordinator)));
+    net::tasks::spawn_needed(monitor::run(Arc::clone(coordinator)));
+    net::tasks::spawn_needed(scan::run(Arc::clone(coordinator)));
+    net::tasks::spawn_needed(moves::delete_obsolete(Arc::clone(coordinator)));
+    net::tasks::spawn_needed(moves::check_suspects(Arc::clone(coordinator)));
 }
 
 /// Whether the leader is about to tell this member to store only its share. It should fetch nothing by itself then.

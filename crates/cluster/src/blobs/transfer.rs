@@ -522,7 +522,7 @@ async fn named(
 
 /// Fetches what this member lacks, and removes what has no name, for as long as the server runs.
 pub(crate) async fn maintain(coordinator: Arc<Coordinator>) {
-    tokio::spawn(fetch_wanted(Arc::clone(&coordinator)));
+    net::tasks::spawn_needed(fetch_wanted(Arc::clone(&coordinator)));
     let mut cleaned = Instant::now();
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -236,7 +236,7 @@ async fn push(server: Arc<Server>, id: u64, version: u64, message: Vec<u8>) {
 
 /// While this node leads, sends the catalog to members that have returned or joined.
 pub(crate) async fn maintain(server: Arc<Server>) {
-    tokio::spawn(fetch_newer(Arc::clone(&server)));
+    net::tasks::spawn_needed(fetch_newer(Arc::clone(&server)));
     loop {
         sleep(CHECK_INTERVAL).await;
         let rows = server.committed_rows();

@@ -93,8 +93,8 @@ pub struct ShardManager {
 pub(crate) fn start(coordinator: &Arc<Coordinator>) {
     let shards = ShardManager::of(&coordinator.server);
     let _ = shards.coordinator.set(Arc::downgrade(coordinator)); // A server joins one cluster.
-    tokio::spawn(supervisor::run(Arc::clone(coordinator)));
-    tokio::spawn(controller::run(Arc::clone(coordinator)));
+    net::tasks::spawn_needed(supervisor::run(Arc::clone(coordinator)));
+    net::tasks::spawn_needed(controller::run(Arc::clone(coordinator)));
 }
 
 /// Sets the protocols of replicas. Call it before the cluster is started.

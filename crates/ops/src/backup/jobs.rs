@@ -141,8 +141,12 @@ impl Jobs {
 /// Starts a thread. Dropping the sender asks it to stop, and the receiver disconnects when it has ended.
 fn spawn(name: &str, work: impl FnOnce(&Receiver<()>) + Send + 'static) -> (Sender<()>, Receiver<()>) {
     let ((stop, stopped), (running, ended)) = (mpsc::channel(), mpsc::channel());
+    let unexpected = format!("the {name} thread has ended unexpectedly");
     let spawned = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
         work(&stopped);
+        if stopped.try_recv() == Err(mpsc::TryRecvError::Empty) {
+            config::exit::stop(config::exit::Exit::Failed, &unexpected);
+        }
         drop(running);
     });
     spawned.expect("a thread for each duty");
@@ -160,12 +164,9 @@ fn archive_shards(main: &Server, runtime: &tokio::runtime::Handle, stop: &Receiv
                 let (server, runtime) = (Arc::clone(&replica), runtime.clone());
                 let (stop, ended) = spawn("archiver", move |stop| {
                     let _span = tracing::info_span!("shard", shard = server.shard()).entered();
-                    match Storage::open(&server.settings.archive(), &server.settings) {
-                        Ok(mut storage) => {
-                            storage.observe_outages(super::status::observer(&server.archiving));
-                            archive(&server, &mut LogArchive::new(&server, storage, runtime), stop);
-                        }
-                        Err(error) => tracing::error!(%error, "the journal cannot be archived"),
+                    if let Some(mut storage) = open_archive(&server, stop) {
+                        storage.observe_outages(super::status::observer(&server.archiving));
+                        archive(&server, &mut LogArchive::new(&server, storage, runtime), stop);
                     }
                 });
                 running.push((Arc::clone(&replica), stop, ended));
@@ -176,6 +177,23 @@ fn archive_shards(main: &Server, runtime: &tokio::runtime::Handle, stop: &Receiv
     let ends: Vec<Receiver<()>> = running.into_iter().map(|(.., ended)| ended).collect();
     for ended in ends {
         let _ = ended.recv(); // It only disconnects.
+    }
+}
+
+/// Opens the archive's storage, and retries until `stop` disconnects.
+fn open_archive(server: &Server, stop: &Receiver<()>) -> Option<Storage> {
+    loop {
+        let opened = Storage::open(&server.settings.archive(), &server.settings);
+        let problem = opened.as_ref().err().map(ToString::to_string);
+        let was_failing = std::mem::replace(&mut server.archiving.lock().error, problem).is_some();
+        match opened {
+            Ok(storage) => return Some(storage),
+            Err(error) if !was_failing => tracing::error!(%error, "the journal cannot be archived; will retry"),
+            Err(_) => {}
+        }
+        if stop.recv_timeout(POLL_INTERVAL) != Err(RecvTimeoutError::Timeout) {
+            return None;
+        }
     }
 }
 
