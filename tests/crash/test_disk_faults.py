@@ -1,0 +1,252 @@
+"""A node that cannot write names the cause, hands over its leaderships, and resumes by itself."""
+
+import contextlib
+import errno
+import itertools
+import os
+import resource
+import shutil
+
+import pytest
+
+from tests.harness import Refused, wait_until
+from tests.harness.disk import Disk, run
+from tests.harness.health import QUIET_DISK, findings
+from tests.harness.shards import groups, key_in, shards_of, spread
+
+FLAGS = f"{QUIET_DISK} --segment-bytes 1mb --partitions 4 --blob-free-min 0"
+DISK_BYTES = 96 << 20
+LARGE = os.urandom(300_000)
+HAND_OVER_SECONDS, RESUME_SECONDS = 15, 30
+needs_disk = pytest.mark.skipif(not os.access("/dev/loop-control", os.W_OK), reason="loop devices need root")
+
+
+@contextlib.contextmanager
+def no_space(server):
+    server.disk.fill()
+    yield
+    server.disk.repair()
+
+
+@contextlib.contextmanager
+def no_inodes(server):
+    filler = server.dir / ".inodes"
+    filler.mkdir()
+    with pytest.raises(OSError, match=os.strerror(errno.ENOSPC)):
+        for number in itertools.count():
+            os.mknod(f"{filler}/{number}")
+    yield
+    shutil.rmtree(filler)
+
+
+@contextlib.contextmanager
+def limited(server, kind, limit):
+    before = resource.prlimit(server.pid, kind)
+    resource.prlimit(server.pid, kind, (limit, before[1]))
+    yield
+    resource.prlimit(server.pid, kind, before)
+
+
+def no_descriptors(server):
+    return limited(server, resource.RLIMIT_NOFILE, 3)
+
+
+@contextlib.contextmanager
+def read_only(server):
+    """Makes the directories immutable, because permissions do not apply to root."""
+    directories = [directory for directory, _, _ in os.walk(server.dir)]
+    run("chattr", "+i", *directories)
+    try:
+        yield
+    finally:
+        run("chattr", "-i", *directories)
+
+
+# The finding of each fault, and what replies and the log say.
+CAUSES = {
+    no_space: ("disk-full", "no space left"),
+    no_inodes: ("disk-full", "inodes"),
+    no_descriptors: ("descriptors-exhausted", "no file descriptors"),
+    read_only: ("disk-unwritable", "not writable"),
+}
+
+
+@contextlib.contextmanager
+def on_own_disk(start_server):
+    server = start_server(FLAGS, http=True, start=False)
+    with contextlib.closing(Disk(server.dir, server.home / "disk.img", DISK_BYTES)) as server.disk:
+        server.start()
+        assert request(server, "PUT", "") < 300
+        yield server
+
+
+def request(server, method, name, body=None):
+    with contextlib.closing(server.http()) as client:
+        return client.request(method, f"/v1/blobs/box{name}", body).status
+
+
+def wait_for_writes(server, timeout, keys=("key",)):
+    def succeed():
+        replies = {str(server.call("SET", key, value)) for key in keys for value in ("small", LARGE)}
+        assert (replies, request(server, "PUT", "/blob", LARGE) // 100) == ({"b'OK'"}, 2)
+        return True
+
+    wait_until(succeed, "all writes succeed", timeout=timeout, ignore=(OSError, AssertionError))
+
+
+def wait_until_healthy(server):
+    def is_healthy():
+        assert [finding for finding in findings(server).values() if finding["severity"] != "notice"] == []
+        return True
+
+    wait_until(is_healthy, "the findings clear", timeout=RESUME_SECONDS, ignore=(OSError, AssertionError))
+
+
+def write_until_refused(client):
+    """Returns the acknowledged keys and the error."""
+    keys = []
+    while (reply := client.call("SET", key := os.urandom(8), LARGE)) == b"OK":
+        keys.append(key)
+    return keys, reply
+
+
+def check_single_node(server, fault):
+    code, cause = CAUSES[fault]
+    with server.connect() as client, contextlib.closing(server.http()) as http:
+
+        def codes():
+            return [finding["code"] for finding in http.request("GET", "/v1/health").json()["findings"]]
+
+        assert client.call("PING") == b"PONG" and code not in codes()
+        with fault(server):
+            wait_until(lambda: codes()[:1] == [code], "an idle node finds the fault", timeout=HAND_OVER_SECONDS)
+            keys, refusal = write_until_refused(client)
+            assert isinstance(refusal, Refused) and cause in str(refusal)
+            wait_until(lambda: cause in server.log(), "the log names the cause")
+    wait_for_writes(server, RESUME_SECONDS)
+    wait_until_healthy(server)
+    return keys
+
+
+@needs_disk
+@pytest.mark.netns
+def test_a_single_node_names_each_cause_and_resumes(start_server):
+    with on_own_disk(start_server) as server:
+        keys = [key for fault in CAUSES for key in check_single_node(server, fault)]
+        server.restart(kill=True)
+        assert server.call("MGET", *keys) == [LARGE] * len(keys)
+
+
+@needs_disk
+@pytest.mark.netns
+@pytest.mark.parametrize("fault", [no_space, pytest.param(no_inodes, marks=pytest.mark.slow)])
+def test_flushall_frees_a_full_disk(start_server, fault):
+    with on_own_disk(start_server) as server, server.connect() as client:
+        assert {client.call("SET", number, LARGE) for number in range(60)} == {b"OK"}
+        with fault(server):
+            write_until_refused(client)
+            if fault is no_space:
+                # Sealing a segment has freed its unused end.
+                server.disk.fill()
+            assert client.call("FLUSHALL") == b"OK"
+            wait_for_writes(server, RESUME_SECONDS)
+
+
+@needs_disk
+@pytest.mark.netns
+def test_deleting_a_blob_needs_no_inode(start_server):
+    with on_own_disk(start_server) as server:
+        assert request(server, "PUT", "/blob", LARGE) < 300
+        with no_inodes(server):
+            assert request(server, "DELETE", "/blob") < 300
+            wait_until(lambda: not server.blob_files(), "the file is removed", timeout=RESUME_SECONDS)
+
+
+@pytest.mark.parametrize("sync", ["always", "os"])
+def test_a_deleted_journal_stops_the_server(start_server, sync):
+    server = start_server(FLAGS, sync=sync)
+    wait_until(lambda: len(list(server.dir.glob("journal/*"))) == 2, "the next segment exists")
+    assert server.call("SET", "key", "kept") == b"OK"
+    shutil.rmtree(server.dir / "journal")
+    if sync == "always":
+        with pytest.raises(ConnectionError):
+            server.call("SET", "key", "lost")
+    assert server.wait() == 8
+    assert "journal/00000001.seg: the file was deleted" in server.log()
+
+
+def test_followers_resume_after_they_could_not_write_large_values(start_cluster):
+    cluster = start_cluster(FLAGS)
+    leader = cluster.leader()
+    assert request(leader, "PUT", "") < 300
+    for follower in set(cluster.nodes) - {leader}:
+        # The second follower's fault leaves a majority only if the first has resumed.
+        with limited(follower, resource.RLIMIT_FSIZE, 1):
+            for _ in range(5):
+                wait_for_writes(leader, HAND_OVER_SECONDS)
+    for node in cluster.nodes:
+        wait_for_writes(node, RESUME_SECONDS)
+        wait_until_healthy(node)
+
+
+def refused_writes(server):
+    """Even allocated space cannot be written, as on a full copy-on-write file system."""
+    return limited(server, resource.RLIMIT_FSIZE, 100)
+
+
+@needs_disk
+@pytest.mark.netns
+@pytest.mark.parametrize(
+    ("fault", "shard_count"),
+    [
+        (read_only, 0),
+        *(pytest.param(fault, 2, marks=pytest.mark.slow) for fault in (*CAUSES, refused_writes)),
+    ],
+)
+def test_a_leader_that_cannot_write_hands_over_and_resumes(start_cluster, fault, shard_count):
+    cluster, keys = start_cluster(FLAGS, disk_bytes=4 * DISK_BYTES), ["key"]
+    if shard_count:
+        spread(cluster, 0, shard_count)
+        keys = [key_in(shard) for shard in shards_of(cluster.leader(), 0)]
+    victim = cluster.leader()
+    member, (healthy, other) = cluster.member_id(victim), set(cluster.nodes) - {victim}
+    assert request(victim, "PUT", "") < 300
+
+    def has_handed_over():
+        return not {shard["leader"] for shard in groups(healthy)["shards"]} & {member, None}
+
+    with fault(victim):
+        for _ in range(10):
+            wait_for_writes(healthy, HAND_OVER_SECONDS, keys)
+        wait_until(has_handed_over, "other nodes lead", timeout=HAND_OVER_SECONDS, ignore=(OSError, AssertionError))
+    wait_until_healthy(victim)
+    other.kill()
+    wait_until(lambda: [victim.try_call("GET", key) for key in keys] == [LARGE] * len(keys), timeout=RESUME_SECONDS)
+    wait_for_writes(victim, RESUME_SECONDS, keys)
+
+
+@needs_disk
+@pytest.mark.netns
+@pytest.mark.slow
+def test_flushall_frees_the_full_disks_of_a_cluster(start_cluster):
+    cluster = start_cluster(FLAGS, disk_bytes=DISK_BYTES)
+    node = cluster.leader()
+    assert request(node, "PUT", "") < 300
+    assert {node.call("SET", number, LARGE) for number in range(60)} == {b"OK"}
+    for member in cluster.nodes:
+        member.disk.fill()
+    wait_until(lambda: "no space left" in str(node.try_call("SET", os.urandom(8), LARGE[:20_000])))
+    wait_until(lambda: node.try_call("FLUSHALL") == b"OK", timeout=HAND_OVER_SECONDS)
+    wait_for_writes(node, RESUME_SECONDS)
+
+
+@pytest.mark.slow
+def test_the_open_file_limit_grows_with_the_replicas(start_cluster):
+    before = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (1024, before[1]))
+    try:
+        cluster = start_cluster(FLAGS, "--maxclients 1000")
+    finally:
+        resource.setrlimit(resource.RLIMIT_NOFILE, before)
+    spread(cluster, 0, 2)
+    wait_until(lambda: 1000 + 3 * 256 < resource.prlimit(cluster.nodes[0].pid, resource.RLIMIT_NOFILE)[0], timeout=10)
