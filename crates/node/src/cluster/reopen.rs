@@ -113,5 +113,5 @@ impl Node {
 
 /// Whether another attempt may succeed.
 fn may_pass(error: &OpenError) -> bool {
-    matches!(error, OpenError::Io { .. } | OpenError::Journal(journal::Error::Full | journal::Error::Io { .. }))
+    matches!(error, OpenError::Io { .. } | OpenError::Journal(journal::Error::Full(_) | journal::Error::Io { .. }))
 }
