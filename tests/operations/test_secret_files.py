@@ -31,6 +31,7 @@ def test_server_and_tools_read_the_password_from_a_file(start_server, tmp_path, 
     [
         ("requirepass", "hidden"),
         ("cluster-secret", "hidden"),
+        ("cluster-previous-secret", "hidden"),
         ("users", "app on >hidden ~* +@all"),
         ("rename-command", "flushall hidden"),
         ("hustdb-binlog-auth", "user:hidden"),

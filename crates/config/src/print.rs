@@ -166,7 +166,7 @@ LARDER_REQUIREPASS_FILE=/run/secrets/password larder --bind '*'
 ```
 
 This works for `requirepass`, `cluster-secret`, `users`, `rename-command`, `amqp-default-pass`, `hustdb-binlog-auth`,
-`s3-root-password` and `backup-s3-secret-key`. Subcommands such as
+`cluster-previous-secret`, `s3-root-password` and `backup-s3-secret-key`. Subcommands such as
 `larder cluster status` also read their password from `LARDER_REQUIREPASS_FILE`.
 
 - Trailing newlines are dropped. For `users` and `rename-command`, each line is one item of the list.

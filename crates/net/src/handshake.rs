@@ -9,6 +9,9 @@
 //! side then sends its own identity before its proof, which covers both. An identity ([`super::identity`]) follows its
 //! length, a big-endian `u16`. The length is 0 on a node that is not a member.
 //!
+//! During a rotation, a node has two secrets. It answers with the one that the other side has proved. If its own proof is
+//! refused, it connects again with the previous secret.
+//!
 //! With `cluster-tls`, all of this is inside a TLS connection. Without it, what follows is neither encrypted nor
 //! authenticated: use a network that only the cluster's nodes can reach.
 //!
@@ -146,7 +149,8 @@ async fn read_identity(stream: &mut Stream, signed: &mut Vec<u8>) -> io::Result<
 /// What a node needs to talk to the others: the secret that they share, and TLS if `cluster-tls` is on.
 #[derive(Clone)]
 pub struct Credentials {
-    secret: hmac::Key,
+    secret: Secret,
+    previous_secret: Option<Secret>,
     tls: Option<Arc<Tls>>,
     /// Tells this process from a clone of its data directory.
     pub instance: InstanceId,
@@ -162,8 +166,19 @@ impl Credentials {
     /// # Errors
     /// The system has no random numbers.
     pub fn new(secret: &str, tls: Option<Arc<Tls>>) -> io::Result<Credentials> {
-        let secret = hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes());
-        Ok(Credentials { secret, tls, instance: InstanceId::random()?, started: Instant::now(), identity: None })
+        let (secret, instance) = (Secret::new(secret), InstanceId::random()?);
+        Ok(Credentials { secret, previous_secret: None, tls, instance, started: Instant::now(), identity: None })
+    }
+
+    /// Adds the secret that is being replaced, unless it is empty.
+    #[must_use]
+    pub fn with_previous_secret(self, secret: &str) -> Credentials {
+        Credentials { previous_secret: (!secret.is_empty()).then(|| Secret::new(secret)), ..self }
+    }
+
+    /// The secrets, the current one first.
+    fn secrets(&self) -> impl Iterator<Item = &Secret> {
+        std::iter::once(&self.secret).chain(&self.previous_secret)
     }
 
     /// The credentials of the same process as a member, or as no member.
@@ -184,19 +199,29 @@ impl Credentials {
             Some(tls) => tls.accept(stream, peer).await.map(|stream| Stream::Tls(Box::new(stream.into()))),
         }
     }
+}
+
+/// The key for the proofs of a handshake.
+#[derive(Clone)]
+struct Secret(Arc<hmac::Key>);
+
+impl Secret {
+    fn new(text: &str) -> Secret {
+        Secret(Arc::new(hmac::Key::new(hmac::HMAC_SHA256, text.as_bytes())))
+    }
 
     fn message(side: &[u8], nonces: &[[u8; NONCE_BYTES]; 2], purpose: &[u8]) -> Vec<u8> {
         [side, &nonces[0], &nonces[1], purpose].concat()
     }
 
     fn proof(&self, side: &[u8], nonces: &[[u8; NONCE_BYTES]; 2], purpose: &[u8]) -> [u8; PROOF_BYTES] {
-        let tag = hmac::sign(&self.secret, &Self::message(side, nonces, purpose));
+        let tag = hmac::sign(&self.0, &Self::message(side, nonces, purpose));
         tag.as_ref().try_into().expect("SHA-256 has 32 bytes")
     }
 
     /// Compares in constant time, so that the time does not reveal how many bytes are right.
     fn verify(&self, proof: &[u8], side: &[u8], nonces: &[[u8; NONCE_BYTES]; 2], purpose: &[u8]) -> bool {
-        hmac::verify(&self.secret, &Self::message(side, nonces, purpose), proof).is_ok()
+        hmac::verify(&self.0, &Self::message(side, nonces, purpose), proof).is_ok()
     }
 }
 
@@ -283,6 +308,23 @@ async fn connect(
     credentials: &Credentials,
     purpose: Purpose,
 ) -> io::Result<Stream> {
+    for secret in credentials.secrets() {
+        if let Some(stream) = connect_with(secret, host, port, expected, credentials, purpose).await? {
+            return Ok(stream);
+        }
+    }
+    Err(refused("the peer has a different cluster secret"))
+}
+
+/// Returns `None` if the peer does not prove that it knows `secret`.
+async fn connect_with(
+    secret: &Secret,
+    host: &str,
+    port: u16,
+    expected: Option<MemberId>,
+    credentials: &Credentials,
+    purpose: Purpose,
+) -> io::Result<Option<Stream>> {
     let stream = timeout(CONNECT_TIME_MAX, TcpStream::connect((host, port))).await??;
     stream.set_nodelay(true)?;
     set_keepalive(&stream, purpose)?;
@@ -298,21 +340,21 @@ async fn connect(
             None => vec![purpose as u8],
             Some(own) => [&[IDENTIFIED, purpose as u8][..], &encode_identity(Some(own))].concat(),
         };
-        stream.write_all(&[&nonces[1][..], &signed, &credentials.proof(b"dials", &nonces, &signed)].concat()).await?;
+        stream.write_all(&[&nonces[1][..], &signed, &secret.proof(b"dials", &nonces, &signed)].concat()).await?;
         let mut proof = [0; PROOF_BYTES];
         let answer = async {
             let peer = if own.is_some() { read_identity(&mut stream, &mut signed).await? } else { None };
             stream.read_exact(&mut proof).await.map(|_| peer)
         };
-        let answer = answer.await.ok().filter(|_| credentials.verify(&proof, b"accepts", &nonces, &signed));
-        answer.map(|peer| (stream, peer)).ok_or_else(|| refused("the peer has a different cluster secret"))
+        let answer = answer.await.ok().filter(|_| secret.verify(&proof, b"accepts", &nonces, &signed));
+        io::Result::Ok(answer.map(|peer| (stream, peer)))
     };
-    let (stream, peer) = timeout(TIME_MAX, handshake).await.map_err(|_| timed_out())??;
+    let Some((stream, peer)) = timeout(TIME_MAX, handshake).await.map_err(|_| timed_out())?? else { return Ok(None) };
     if let Some(identity) = identity {
         let peer = peer.ok_or_else(|| refused("the peer is not a member of a cluster"))?;
         verify_peer(identity, &peer, host, expected)?;
     }
-    Ok(stream)
+    Ok(Some(stream))
 }
 
 fn timed_out() -> io::Error {
@@ -385,9 +427,8 @@ pub(crate) async fn accept(stream: &mut Stream, credentials: &Credentials) -> io
         }
         let mut proof = [0; PROOF_BYTES];
         stream.read_exact(&mut proof).await?;
-        if !credentials.verify(&proof, b"dials", &nonces, &signed) {
-            return Err(refused("the peer does not have the cluster's secret"));
-        }
+        let secret = credentials.secrets().find(|secret| secret.verify(&proof, b"dials", &nonces, &signed));
+        let secret = secret.ok_or_else(|| refused("the peer does not have the cluster's secret"))?;
         let purpose = Purpose::decode(signed[usize::from(peer.is_some())]);
         let purpose = purpose.ok_or_else(|| refused("the peer's request needs a later release"))?;
         if peer.is_none() && purpose.needs_identity() && credentials.enabled_identity().is_some() {
@@ -398,7 +439,7 @@ pub(crate) async fn accept(stream: &mut Stream, credentials: &Credentials) -> io
         let own = credentials.identity.as_ref().map(|identity| identity.as_peer(credentials.instance, None, ""));
         let mut answer = if peer.is_some() { encode_identity(own.as_ref()) } else { Vec::new() };
         signed.extend(&answer);
-        answer.extend(credentials.proof(b"accepts", &nonces, &signed));
+        answer.extend(secret.proof(b"accepts", &nonces, &signed));
         stream.write_all(&answer).await?;
         stream.flush().await?;
         set_keepalive(stream.tcp(), purpose)?;

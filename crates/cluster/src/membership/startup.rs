@@ -51,6 +51,7 @@ pub(crate) const SECRET_FILE: &str = "CLUSTER-SECRET";
 const PORT: SettingId = SettingId::of("cluster-port");
 const HOST: SettingId = SettingId::of("cluster-host");
 const SECRET: SettingId = SettingId::of("cluster-secret");
+const PREVIOUS_SECRET: SettingId = SettingId::of("cluster-previous-secret");
 const PEERS: SettingId = SettingId::of("cluster-peers");
 const JOIN: SettingId = SettingId::of("join");
 const KEEP_BLOBS: SettingId = SettingId::of("keep-blobs");
@@ -132,7 +133,7 @@ pub fn open(
     }
     let tls = tls::is_between_nodes(settings).then(|| Arc::clone(tls));
     let credentials = secret(settings, &data_dir).and_then(|secret| Credentials::new(&secret, tls));
-    let credentials = credentials.map_err(|error| failed(&error))?;
+    let credentials = credentials.map_err(|error| failed(&error))?.with_previous_secret(&settings.text(PREVIOUS_SECRET));
     let mut startup = Startup { settings, runtime, signals, data_dir, seeds, own, sockets, credentials };
     let node = match retired {
         Some(retired) => startup.replace(retired)?.ok_or(Exit::DataCorrupt)?,

@@ -8,9 +8,10 @@ use wire::args::Args;
 pub const REPLACEMENT: &[u8] = b"(redacted)";
 
 /// Settings whose values are secrets, under all of their names.
-const SECRET_SETTINGS: [&[u8]; 14] = [
+const SECRET_SETTINGS: [&[u8]; 15] = [
     b"amqp-default-pass",
     b"backup-s3-secret-key",
+    b"cluster-previous-secret",
     b"cluster-secret",
     b"hustdb-binlog-auth",
     b"masterauth",

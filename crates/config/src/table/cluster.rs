@@ -50,6 +50,12 @@ pub(super) const SETTINGS: &[Setting] = &[
         ..CLUSTER
     },
     Setting {
+        name: "cluster-previous-secret",
+        effect: Secret,
+        summary: "Former `cluster-secret`, which this node still accepts and tries while the secret is being rotated",
+        ..CLUSTER
+    },
+    Setting {
         name: "cluster-host",
         summary: "Host name or IP address that this node advertises to other nodes and to clients; detected if empty",
         ..CLUSTER

@@ -1,0 +1,20 @@
+"""The cluster secret changes node by node."""
+
+from tests.harness import run_larder, wait_until
+from tests.harness.cluster import PEERS_SECRET
+
+
+def test_two_rolling_restarts_replace_the_secret(start_cluster, start_server):
+    cluster = start_cluster(size=2, peers=True)
+    for previous in (PEERS_SECRET, ""):
+        for node in cluster.nodes:
+            node.flags = ["--cluster-secret", "the-new-secret"]
+            node.env["LARDER_CLUSTER_PREVIOUS_SECRET"] = previous
+            node.restart()
+            # Two voters commit only if each can connect to the other.
+            wait_until(lambda node=node: node.try_call("SET", "key", "x") == b"OK", "a write is committed")
+    first = cluster.nodes[0]
+    assert "--cluster-secret the-new-secret" in first.cli("add").stdout
+    join = f"--join {first.host}:{first.cluster_port} --cluster-secret {PEERS_SECRET}"
+    refused = run_larder(*start_server(join, ports=["cluster"], start=False).command()[1:])
+    assert refused.returncode != 0 and "different cluster secret" in refused.stderr, refused
