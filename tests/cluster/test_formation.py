@@ -241,6 +241,7 @@ def test_peers_that_serve_different_clusters_say_so(start_cluster):
     cluster = start_cluster(size=2, peers=True)
     for node in cluster.nodes:
         node.kill()
+    for node in cluster.nodes:
         assert run_larder("cluster", "rescue", "--data-dir", node.dir).returncode == 0
     cluster.heal()
     wait_for_log(cluster.nodes[1], "serves another cluster with separate data")

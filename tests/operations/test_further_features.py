@@ -12,6 +12,7 @@ import pytest
 
 from tests.harness import LARDER
 from tests.harness.features import FURTHER, with_checksum
+from tests.harness.shards import detach
 from tests.operations.backups import LIST, SMALL, files_in, take_backup
 from tests.operations.recovery import mark, restored, wait_for_base, wait_until_archived
 
@@ -102,6 +103,23 @@ def test_a_member_is_neither_replaced_nor_rescued(program, start_cluster):
     assert_does_not_start(program, number, node)
     assert_refuses(program, number, "cluster", "rescue", "--data-dir", node.dir)
     assert files_in(node.dir) == before
+
+
+def test_a_shard_is_not_rescued(program, start_cluster):
+    if program != LARDER:
+        pytest.skip("release fa9fc56 changes the replica before it checks it")
+    cluster = start_cluster(SMALL, size=1)
+    detach(cluster, 1)
+    (node,) = cluster.nodes
+    node.stop()
+    for path in (node.dir / "MANIFEST", node.dir / "shards/0001/MANIFEST", node.dir / "shards/0001/FEATURES"):
+        intact = path.read_bytes()
+        number = add_next_feature(path)
+        before = files_in(node.dir)
+        for flags in (["--shard", "1"], ["--shard", "all"], ["--yes"], []):
+            assert_refuses(program, number, "cluster", "rescue", "--data-dir", node.dir, *flags)
+        assert files_in(node.dir) == before
+        path.write_bytes(intact)
 
 
 @pytest.mark.parametrize("is_member", [False, True], ids=["single", "member"])

@@ -8,6 +8,9 @@ use std::path::{Path, PathBuf};
 /// The directory with a subdirectory for each replica.
 pub const SHARDS_DIR: &str = "shards";
 
+/// The file with the cluster's secret.
+pub const SECRET_FILE: &str = "CLUSTER-SECRET";
+
 /// The directory of a shard.
 pub fn dir_of(data_dir: &Path, shard: u32) -> PathBuf {
     data_dir.join(format!("{SHARDS_DIR}/{shard:04}"))

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`data_dir`], [`open`] | creates, locks and opens the directory; exit statuses |
 //! | [`layout`], [`offline`] | where the replicas of further shards are; their rescue |
+//! | [`rescue`] | what the survivors of a lost majority have, and how they continue |
 //! | [`incoming`] | a snapshot that waits to be installed |
 //! | [`retirement`], [`exclusion`] | the directory of a member that is replaced, removed or fenced |
 //! | [`replicaof`] | the stored state of REPLICAOF |
@@ -23,4 +24,5 @@ pub mod open;
 pub mod program;
 pub mod redis_files;
 pub mod replicaof;
+pub mod rescue;
 pub mod retirement;

@@ -14,7 +14,7 @@ use env::{Entropy, RealEntropy};
 use keyspace::Share;
 use node::OpenError;
 use placement::NodeId;
-use replication::{ClusterId, MEMBERS_PATH, Member, MemberId, Members, Role, VOTE_PATH, Vote};
+use replication::{ClusterId, LogEnd, MEMBERS_PATH, Member, MemberId, Members, Role, VOTE_PATH, Vote};
 use sharding::{ERA_SHIFT, NODE_BITS, era_of, member_on};
 use std::fmt;
 use std::path::Path;
@@ -100,8 +100,13 @@ pub fn node_in(data_dir: &Path) -> Option<NodeId> {
 /// # Errors
 /// A file is damaged or cannot be read.
 pub fn describe_log(dir: &Path) -> Result<String, Error> {
-    let end = node::blob_files::log_end(&data_dir::existing(dir)?, read_manifest(dir)?.partition_count)?;
+    let end = log_end(dir)?;
     Ok(format!("its log ends with entry {} of term {}", end.index, end.term))
+}
+
+/// Reads where the log of a replica ends.
+pub(crate) fn log_end(dir: &Path) -> Result<LogEnd, Error> {
+    Ok(node::blob_files::log_end(&data_dir::existing(dir)?, read_manifest(dir)?.partition_count)?)
 }
 
 /// Protects all replicas of a node whose shard 0 is about to be rescued.

@@ -55,7 +55,7 @@ impl EnabledFeatures {
 }
 
 /// Reads a member's `FEATURES` file at `path`. If it does not exist, no feature is enabled.
-pub(crate) fn read_enabled(disk: &dyn Disk, path: &str) -> Result<Features, OpenError> {
+pub fn read_enabled(disk: &dyn Disk, path: &str) -> Result<Features, OpenError> {
     let Some(bytes) = read_file(disk, path)? else { return Ok(Features::NONE) };
     let features = Features::from_bits(decode_features(&bytes).map_err(|damaged| corrupt(path, 0, damaged.0))?);
     match features.without(Features::NEGOTIATED) {

@@ -141,6 +141,17 @@ impl Members {
         Members { cluster, last_id: self.last_id.max(only.id.0), list: vec![only], ..self.clone() }
     }
 
+    /// As [`Members::rescue`], for several survivors that keep their IDs. The log that they continue ends with the entry
+    /// `index`. Its configuration changes are never applied, because they could bring back a lost voter.
+    ///
+    /// # Panics
+    /// As [`Members::new`].
+    #[must_use]
+    pub fn rescue_all(&self, survivors: Vec<Member>, cluster: ClusterId, index: u64) -> Members {
+        let new = Members::new(cluster, self.hash_seed, survivors);
+        Members { index, last_id: self.last_id.max(new.last_id), ..new }
+    }
+
     /// All members, ordered by ID.
     pub fn list(&self) -> &[Member] {
         &self.list

@@ -517,7 +517,8 @@ mod tests {
         }
         assert_eq!(run_cli("larder cluster transfer --host b", &[], ALL).1, "b:6379 Transfer(None)\n");
         assert_eq!(run_cli("larder cluster transfer 2", &[], ALL).1, "127.0.0.1:6379 Transfer(Some(\"2\"))\n");
-        assert_eq!(run_cli("larder cluster rescue --data-dir /srv/x", &[], ALL).1, " Rescue\n");
+        let rescue = " Rescue(Rescue { mode: Alone, shards: None, is_forced: false })\n";
+        assert_eq!(run_cli("larder cluster rescue --data-dir /srv/x", &[], ALL).1, rescue);
         for line in
             ["larder cluster", "larder cluster remove", "larder cluster leave", "larder cluster rescue --port 1"]
         {

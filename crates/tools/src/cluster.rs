@@ -1,7 +1,7 @@
 //! `larder cluster`: shows and changes a cluster from the command line.
 //!
-//! `rescue` changes the directory of a stopped member. The other subcommands send CLUSTER commands to a running member
-//! over the Redis protocol, as any client can.
+//! `rescue` uses a member's directory and the cluster ports. The other subcommands send CLUSTER commands to a running
+//! member over the Redis protocol, as any client can.
 //!
 //! CLUSTER HELP lists the commands.
 
@@ -9,21 +9,19 @@ mod args;
 mod blobs;
 mod rescue;
 mod shards;
+mod status;
 mod verify;
 
-pub use args::{ClusterRequest, ClusterTask};
+pub use args::{ClusterRequest, ClusterTask, Rescue};
 
 use crate::remote::{ConnectOptions, Connection, Failure};
+use config::Loaded;
 use config::exit::Exit;
-use config::{Loaded, shell_word};
-use datadir::data_dir;
-use datadir::open::exit_of;
-use env::RealEntropy;
 use net::address::host_and_port;
+use status::{Copies, Decode, Features, Member, or_dash, query, query_optional};
 use std::fmt::Write as _;
 use std::io::{self, Write};
 use std::net::IpAddr;
-use std::path::Path;
 use std::time::Duration;
 use wire::value::Value;
 
@@ -44,12 +42,10 @@ fn open(server: &ConnectOptions, loaded: &Loaded) -> Result<Connection, Failure>
 pub fn run(request: ClusterRequest, loaded: Loaded, out: &mut dyn Write) -> Exit {
     datadir::data_dir::create_private_files();
     let ClusterRequest { server, task } = request;
-    if let ClusterTask::RescueShard(shard) = task {
-        return rescue::rescue_shards(&loaded.settings.data_dir(), shard, out);
+    if let ClusterTask::Rescue(task) = task {
+        return rescue::run(task, &loaded.settings, out);
     }
-    let Some(server) = server.filter(|_| task != ClusterTask::Rescue) else {
-        return rescue(&loaded.settings.data_dir(), out);
-    };
+    let server = server.expect("every other subcommand has connection options");
     let done = match &task {
         ClusterTask::Status => status(&server, &loaded),
         ClusterTask::Add => open(&server, &loaded)
@@ -75,7 +71,7 @@ pub fn run(request: ClusterRequest, loaded: Loaded, out: &mut dyn Write) -> Exit
             }
             Err(failure) => Err(failure),
         },
-        ClusterTask::Rescue | ClusterTask::RescueShard(_) => unreachable!("it asks no node"),
+        ClusterTask::Rescue(_) => unreachable!("it has returned above"),
     };
     let address = server.address(&loaded.settings);
     let single = format!(
@@ -145,8 +141,15 @@ fn change(server: &ConnectOptions, loaded: &Loaded, words: &[&[u8]]) -> Result<S
 
 fn upgrade(server: &ConnectOptions, loaded: &Loaded, from: Option<&str>) -> Result<String, Failure> {
     let words: [&[u8]; 4] = [b"CLUSTER", b"UPGRADE", b"FROM", from.unwrap_or_default().as_bytes()];
-    open(server, loaded)?.execute(if from.is_some() { &words } else { &words[..2] })?;
-    Ok("The cluster is upgraded: all features of this release are enabled.\n".to_owned())
+    let mut connection = open(server, loaded)?;
+    connection.execute(if from.is_some() { &words } else { &words[..2] })?;
+    let mut text = "The cluster is upgraded: all features of this release are enabled.\n".to_owned();
+    // The user may lack the permission.
+    let copies = connection.execute(&[b"CONFIG", b"GET", b"shard-copies"]).map(|reply| Copies::decode(&reply));
+    if let Ok(Copies { voter_count: Some(count) }) = copies {
+        let _ = writeln!(text, "Up to {count} members vote (`shard-copies`); further nodes become storage members.");
+    }
+    Ok(text)
 }
 
 /// The members as a table. During an election, the node may ask a leader that is gone. Then this tries again.
@@ -170,40 +173,23 @@ fn is_leaderless(failure: &Failure) -> bool {
 
 fn read_status(connection: &mut Connection) -> Result<String, Failure> {
     // First, because CLUSTER MEMBERS moves the connection to the leader, which may run an old release.
-    let pending = match connection.execute(&[b"CLUSTER", b"FEATURES"]) {
-        Ok(features) => pending_upgrade(&features),
-        // The node runs an old release, or the user lacks the permission.
-        Err(Failure::Refused(_)) => String::new(),
-        Err(failure) => return Err(failure),
-    };
-    let findings = match connection.execute(&[b"CLUSTER", b"LASTVERIFY"]) {
-        Err(Failure::Refused(_)) => String::new(),
-        report => verify::findings(&report?),
-    };
-    let mut text = table(&connection.execute(&[b"CLUSTER", b"MEMBERS"])?);
-    let has_leader = text.contains(" leader ");
-    if let Some(groups) = shards::read(connection)? {
-        text.push_str(&shards::summary(&groups));
-    }
-    match connection.execute(&[b"CLUSTER", b"BLOBS"]) {
-        Err(Failure::Refused(_)) => {}
-        report => text.push_str(&blobs::summary(&report?)),
-    }
-    text.push_str(&findings);
-    text.push_str(&pending);
-    if !has_leader {
+    let features: Option<Features> = query_optional(connection, "FEATURES")?;
+    let comparison = query_optional(connection, "LASTVERIFY")?;
+    let members: Vec<Member> = query(connection, "MEMBERS")?;
+    let mut text = table(&members);
+    text.extend(shards::read(connection)?.as_ref().map(shards::summary));
+    text.extend(query_optional(connection, "BLOBS")?.as_ref().map(blobs::summary));
+    text.extend(comparison.as_ref().map(verify::findings));
+    text.extend(features.as_ref().map(pending_upgrade));
+    if members.iter().all(|member| member.role != "leader") {
         text.push_str(&leaderless(connection)?);
     }
     Ok(text)
 }
 
 /// Describes a pending upgrade, given the reply to CLUSTER FEATURES. Empty if there is none.
-fn pending_upgrade(features: &Value) -> String {
-    let list = |name| match field_value(features, name) {
-        Some(Value::Array(items)) => items.iter().filter_map(Value::as_bytes).map(String::from_utf8_lossy).collect(),
-        _ => Vec::new(),
-    };
-    let (pending, blockers) = (list("pending").join(", "), list("blockers").join("\n  "));
+fn pending_upgrade(features: &Features) -> String {
+    let (pending, blockers) = (features.pending.join(", "), features.blockers.join("\n  "));
     if pending.is_empty() {
         String::new()
     } else if blockers.is_empty() {
@@ -217,93 +203,28 @@ fn pending_upgrade(features: &Value) -> String {
 
 /// Explains what to do if no member leads.
 fn leaderless(connection: &mut Connection) -> Result<String, Failure> {
-    let info = connection.execute(&[b"CLUSTER", b"INFO"])?;
-    let info = String::from_utf8_lossy(info.as_bytes().unwrap_or_default()).into_owned();
+    let info: String = query(connection, "INFO")?;
     let figure = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)).unwrap_or("?").to_owned();
     Ok(format!(
         "\nNo member leads: a majority of the voting members must run and reach each other. Start them again.\nIf they are lost \
-         permanently, choose the member with the longest log, stop it, and run `larder cluster rescue` there.\nThe log of {} \
-         ends with term {}, entry {}. The longest log has the highest term and, within that, the highest entry.\nNever do this if \
-         the other members still serve clients, or if this node was removed: there would be two databases.\n",
+         permanently, run `larder cluster rescue --dry-run` on a survivor. Never rescue while the other members still serve \
+         clients: there would be two databases.\nThe log of {} ends with term {}, entry {}.\n",
         connection.address,
         figure("cluster_log_term:"),
         figure("cluster_log_entry:"),
     ))
 }
 
-/// The value with this name in a map, which RESP2 sends as an array.
-fn field_value<'v>(map: &'v Value, name: &str) -> Option<&'v Value> {
-    let Value::Array(parts) = map else { return None };
-    parts.chunks_exact(2).find(|pair| pair[0].as_bytes() == Some(name.as_bytes())).map(|pair| &pair[1])
-}
-
-/// The field of a member with this name.
-fn field(member: &Value, name: &str) -> String {
-    match field_value(member, name) {
-        Some(Value::Integer(number)) => number.to_string(),
-        Some(value) => String::from_utf8_lossy(value.as_bytes().unwrap_or(b"-")).into_owned(),
-        None => String::new(),
-    }
-}
-
-fn table(members: &Value) -> String {
-    let Value::Array(members) = members else { return String::new() };
+fn table(members: &[Member]) -> String {
     let mut text = format!("{:<8}{:<10}{:<9}{:<28}{:>8}\n", "member", "role", "state", "address", "behind");
-    for member in members {
-        let [id, role, state, host, port, behind] =
-            ["member", "role", "state", "host", "port", "entries-behind"].map(|name| field(member, name));
-        // RESP2 has no other way to say yes.
-        let note = if field(member, "lacks-blobs") == "1" { "  fetches blobs" } else { "" };
+    for Member { id, role, state, host, port, entries_behind, lacks_blobs, has_old_catalog } in members {
+        let behind = or_dash(*entries_behind);
+        let note = if *lacks_blobs { "  fetches blobs" } else { "" };
         // A member that is ALIVE confirms the catalog within moments.
-        let users = if field(member, "old-catalog") == "1" && state != "ALIVE" { "  may have old users" } else { "" };
+        let users = if *has_old_catalog && state != "ALIVE" { "  may have old users" } else { "" };
         let _ = writeln!(text, "{id:<8}{role:<10}{state:<9}{:<28}{behind:>8}{note}{users}", format!("{host}:{port}"));
     }
     text
-}
-
-fn rescue(data_dir: &Path, out: &mut dyn Write) -> Exit {
-    let dir = shell_word(data_dir);
-    if let Some(reason) = datadir::exclusion::exclusion(data_dir) {
-        return failed(&format!("{dir}: {reason}"));
-    }
-    let rescued = datadir::backup::adopt(data_dir)
-        .and_then(|_| datadir::incoming::settle_incoming(data_dir))
-        .and_then(|()| datadir::offline::keep_replicas(data_dir))
-        .and_then(|()| data_dir::existing(data_dir))
-        .and_then(|disk| node::cluster::files::rescue(&disk, &RealEntropy))
-        .and_then(|rescued| {
-            rescued.map(|rescued| datadir::backup::raise_versions(data_dir).map(|()| rescued)).transpose()
-        });
-    match rescued {
-        Ok(None) => failed(&format!("{dir} belongs to a single node, not to a member of a cluster")),
-        Ok(Some((me, members))) => {
-            if let Err(error) = datadir::retirement::Retirement::remove(data_dir) {
-                return failed(&format!("{dir}: {error}"));
-            }
-            let others: Vec<String> = members
-                .list()
-                .iter()
-                .filter(|member| member.id != me)
-                .map(|member| format!("member {} ({})", member.id, member.address))
-                .collect();
-            let id = datadir::retirement::cluster_id(data_dir).unwrap_or_default();
-            let others = if others.is_empty() { "none".to_owned() } else { others.join(", ") };
-            print(
-                out,
-                &format!(
-                    "Member {me} is now the only member of a new cluster. Removed: {others}.\nStart it as before, and add nodes \
-                     with `larder cluster add`. Start the removed nodes with --join and `--keep-blobs {id}`: they may have the only \
-                     copies of blob files.\nNever rescue \
-                     a second member.\n{}",
-                    rescue::advice(data_dir)
-                ),
-            )
-        }
-        Err(error) => {
-            eprintln!("larder: {}", data_dir::describe_error(&error, data_dir));
-            exit_of(&error)
-        }
-    }
 }
 
 #[cfg(test)]
@@ -344,6 +265,6 @@ mod tests {
 member  role      state    address                       behind
 2       leader    ALIVE    10.0.0.2:6379                      -  fetches blobs
 ";
-        assert_eq!(table(&Value::Array(vec![member])), expected);
+        assert_eq!(table(&[Member::decode(&member)]), expected);
     }
 }

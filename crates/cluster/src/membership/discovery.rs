@@ -3,6 +3,7 @@
 //! ```text
 //! STATUS 1                                                 ─► bytes:u32 status
 //! REMOVE 2  cluster:16 member:u64 instance:16 requester:u8 ─► a text: empty for success, else the reason
+//! RESCUE 3  see `datadir::rescue`
 //!
 //! status   instance:16 uptime_ms:u64 state
 //! state    0 settings address plan             empty; the plan is empty, or the file `MEMBERS` of a cluster to be formed
@@ -13,11 +14,12 @@
 //! Numbers in a status are little-endian, and texts have a varint length; further bytes are ignored. Other numbers are
 //! big-endian. Release 2f690ea closes the connection during the handshake.
 
-use super::replacement;
+use super::{replacement, rescue};
 use crate::member::coordinator::Coordinator;
 use crate::member::copy::{read_text, write_text};
 use base::Reader;
 use base::codec::{put_bytes, put_varint};
+use datadir::rescue::REQUEST_TAG as RESCUE;
 use net::address::{Address, Endpoint};
 use net::handshake::{self, Credentials, Purpose};
 use net::identity::{InstanceId, read_str};
@@ -26,6 +28,7 @@ use net::tasks::Results;
 use replication::{ClusterId, MemberId, Members};
 use std::collections::BTreeMap;
 use std::io;
+use std::path::PathBuf;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
@@ -234,6 +237,7 @@ pub(crate) async fn serve(coordinator: &Coordinator, mut stream: Stream) -> io::
             let info = MemberInfo { me, leader, endpoints: endpoints.collect(), members };
             write_status(&mut stream, &Status::new(&coordinator.credentials, State::Member(info))).await
         }
+        RESCUE => rescue::serve(coordinator, stream).await,
         REMOVE => {
             let (mut cluster_id, mut instance) = ([0; 16], [0; 16]);
             stream.read_exact(&mut cluster_id).await?;
@@ -254,9 +258,10 @@ pub(crate) async fn serve(coordinator: &Coordinator, mut stream: Stream) -> io::
 }
 
 /// Answers a request to a node that is not a member.
-pub(crate) async fn serve_status(mut stream: Stream, status: Status) -> io::Result<()> {
+pub(crate) async fn serve_status(mut stream: Stream, status: Status, data_dir: PathBuf) -> io::Result<()> {
     match timeout(STATUS_TIME_MAX, stream.read_u8()).await?? {
         STATUS => write_status(&mut stream, &status).await,
+        RESCUE => rescue::serve_rejoining(&data_dir, stream).await,
         _ => Ok(()),
     }
 }

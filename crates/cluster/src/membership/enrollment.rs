@@ -137,8 +137,9 @@ impl<'a> Enrollment<'a> {
         let mut tasks = JoinSet::new();
         for (_, socket) in sockets {
             let (listening, credentials) = (Arc::clone(&self.listening), self.credentials.clone());
+            let data_dir = self.data_dir.to_owned();
             let handle = move |stream, source, incoming| {
-                note_connection(&listening, &credentials, stream, source, incoming);
+                note_connection(&listening, &credentials, &data_dir, stream, source, incoming);
                 Ok(())
             };
             tasks.spawn(port::accept(listener::listen_on(socket.try_clone()?)?, self.credentials.clone(), handle));
@@ -283,8 +284,9 @@ impl<'a> Enrollment<'a> {
         members.retain(|(_, info)| info.members.cluster == cluster);
         if members.is_empty() {
             return Ok(Round::Wait(format!(
-                "{first} belongs to another cluster; if that one was rescued, join it with `keep-blobs`, and otherwise with an \
-                 empty data directory"
+                "{first} belongs to another cluster; if that one was rescued, join it with `--keep-blobs {}`. Do not \
+                 empty this node, which may have the only copies of blob files",
+                base::hex::encode(&first_info.members.cluster.0)
             )));
         }
         self.hints =
@@ -425,6 +427,7 @@ impl<'a> Enrollment<'a> {
 fn note_connection(
     listening: &Mutex<Listening>,
     credentials: &Credentials,
+    data_dir: &Path,
     stream: Stream,
     source: SocketAddr,
     incoming: Incoming,
@@ -432,7 +435,8 @@ fn note_connection(
     let (mut listening, host) = (listening.lock(), source.ip().to_canonical().to_string());
     match incoming {
         Incoming { purpose: Purpose::Discovery, .. } => {
-            tokio::spawn(discovery::serve_status(stream, Status::new(credentials, listening.state.clone())));
+            let status = Status::new(credentials, listening.state.clone());
+            tokio::spawn(discovery::serve_status(stream, status, data_dir.to_owned()));
         }
         Incoming { purpose, .. } if !purpose.has_frames() || CONTACTS_MAX <= listening.contacts.len() => {}
         Incoming { peer: Some(peer), .. } => listening.contacts.extend(peer.endpoints(&host)),

@@ -11,6 +11,7 @@
 //! | `isolation` | a member without a leader looks for the others |
 //! | `replacement` | a rolled-back or damaged member has itself removed |
 //! | `removal` | checks which members know of a removal |
+//! | `rescue` | answers `larder cluster rescue` |
 //! | `fencing` | stops a clone, or an accidental second cluster |
 //! | `clock` | compares the clocks of the members |
 
@@ -24,4 +25,5 @@ pub(crate) mod join;
 pub(crate) mod own_address;
 pub(crate) mod removal;
 pub(crate) mod replacement;
+mod rescue;
 pub mod startup;

@@ -68,10 +68,16 @@ pub(crate) async fn maintain(coordinator: Arc<Coordinator>) {
 fn report_other_clusters(identity: &Identity, answers: &Answers, logged: &RepeatFilter) {
     for (entry, answer) in answers {
         let info = answer.as_ref().ok().and_then(Status::member);
-        if info.is_some_and(|info| info.members.cluster != identity.cluster) && logged.is_new(&entry.to_string()) {
+        if let Some(other) = info.map(|info| info.members.cluster).filter(|other| *other != identity.cluster)
+            && logged.is_new(&entry.to_string())
+        {
             tracing::error!(
-                "{entry} is in `cluster-peers`, but serves another cluster with separate data; empty the data \
-                 directories of the cluster that you do not want"
+                "{entry} is in `cluster-peers`, but serves another cluster with separate data; do not empty \
+                 either node, which may have the only copies of shards and blob files. After a rescue, `larder cluster rescue \
+                 --dry-run` shows how they can be joined. Otherwise start the nodes of the unwanted cluster with `keep-blobs` \
+                 and the ID of the other: this node has {}, and that one {}",
+                base::hex::encode(&identity.cluster.0),
+                base::hex::encode(&other.0)
             );
         }
     }

@@ -49,7 +49,7 @@ pub(crate) fn retire(coordinator: &Coordinator, reason: &str) {
     coordinator.begin_leaving();
     if let Err(error) = mark(coordinator, reason) {
         // A restart would let it vote again.
-        return tracing::error!(%error, "cannot mark the data directory; empty it before this node is started again");
+        return tracing::error!(%error, "cannot mark the data directory; before this node is started again, move everything but `blobs` out of it");
     }
     coordinator.server.process.restart();
 }

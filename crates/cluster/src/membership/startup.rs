@@ -19,7 +19,9 @@ use config::{SettingId, Settings};
 use datadir::data_dir;
 use datadir::exclusion::exclusion;
 use datadir::incoming;
+use datadir::layout::SECRET_FILE;
 use datadir::open::{directory_refused, open_node};
+use datadir::rescue::{History, Order};
 use datadir::retirement::{self, MemberFiles, Retirement};
 use env::{Entropy, RealEntropy};
 use net::address::{Address, Endpoint, InvalidAddress, PORT_DEFAULT, Seeds, joined};
@@ -46,8 +48,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::runtime::Runtime;
 
-/// The file with the cluster's secret.
-pub(crate) const SECRET_FILE: &str = "CLUSTER-SECRET";
 const PORT: SettingId = SettingId::of("cluster-port");
 const HOST: SettingId = SettingId::of("cluster-host");
 const SECRET: SettingId = SettingId::of("cluster-secret");
@@ -97,6 +97,7 @@ pub fn open(
     if let Some(held) = data_dir::lock_holder(&data_dir) {
         return Err(directory_refused(&OpenError::Lock(held), settings));
     }
+    Order::carry_out(&data_dir).map_err(|error| directory_refused(&error, settings))?;
     incoming::install(&data_dir).map_err(|error| failed(&error))?;
     if let Some(reason) = exclusion(&data_dir) {
         return Err(usage(&format!("{}: {reason}", data_dir.display())));
@@ -133,7 +134,8 @@ pub fn open(
     }
     let tls = tls::is_between_nodes(settings).then(|| Arc::clone(tls));
     let credentials = secret(settings, &data_dir).and_then(|secret| Credentials::new(&secret, tls));
-    let credentials = credentials.map_err(|error| failed(&error))?.with_previous_secret(&settings.text(PREVIOUS_SECRET));
+    let credentials =
+        credentials.map_err(|error| failed(&error))?.with_previous_secret(&settings.text(PREVIOUS_SECRET));
     let mut startup = Startup { settings, runtime, signals, data_dir, seeds, own, sockets, credentials };
     let node = match retired {
         Some(retired) => startup.replace(retired)?.ok_or(Exit::DataCorrupt)?,
@@ -160,6 +162,11 @@ fn follow_rescue(
         cluster.ok_or_else(|| usage(&"`keep-blobs` takes the cluster ID that `larder cluster rescue` has printed"))?;
     let own = retired.clone().or_else(|| Some(files?.retirement("")));
     let Some(own) = own.filter(|own| own.cluster != Some(cluster)) else { return Ok(retired) };
+    let history = own.cluster.map(|current| History::read(&settings.data_dir(), current)).unwrap_or_default();
+    if history.former(cluster).is_some_and(|former| former.is_left_together) {
+        // The setting remains from an earlier rescue.
+        return Ok(retired);
+    }
     if seeds.is_empty() {
         return Err(usage(&"`keep-blobs` needs `join` or `cluster-peers`"));
     }

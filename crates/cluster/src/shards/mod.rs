@@ -14,6 +14,7 @@
 //! | `damage` | a damaged replica stays until the others can spare it |
 //! | `supervisor` | opens, configures and deletes the replicas of this node |
 //! | `snapshot` | creates a replica on another node, or replaces its files |
+//! | `rescue` | makes a replica a group of one, after its majority was lost |
 //! | `steps` | the leader of a shard carries out what the controller asks for |
 //! | `split` | the leader of a shard creates a new one |
 //! | `controller` | the leader of shard 0 runs the controller, and carries out its tasks |
@@ -43,6 +44,7 @@ pub(crate) mod protocols;
 pub(crate) mod replica;
 pub(crate) mod reports;
 pub mod requests;
+pub(crate) mod rescue;
 mod router;
 pub(crate) mod snapshot;
 mod split;

@@ -41,9 +41,9 @@ macro_rules! codes {
 
 codes! {
     NoQuorum, "no-quorum", Critical,
-        "Start the nodes that are down, or repair the network. If a majority is lost permanently, run `larder cluster rescue`.";
+        "Start the nodes that are down, or repair the network. If a majority is lost permanently, run `larder cluster rescue --dry-run`.";
     ShardNoQuorum, "shard-no-quorum", Critical,
-        "Start the nodes that have its replicas. If they are lost permanently, run `larder cluster rescue --shard N`.";
+        "Start the nodes that have its replicas. If they are lost permanently, run `larder cluster rescue --dry-run`.";
     BlobsUnavailable, "blobs-unavailable", Critical,
         "Start the nodes that are down. If they are lost permanently, restore the blobs from a backup.";
     MemberDiverged, "member-diverged", Critical,

@@ -2,12 +2,12 @@
 
 use crate::remote::ConnectOptions;
 use clap::{Arg, ArgGroup, ArgMatches, Command};
-use config::flags::{switch, with_data_dir};
+use config::flags::{setting, switch, with_data_dir};
 
 /// What `larder cluster` is asked to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterRequest {
-    /// How to reach any member; `None` for `rescue`, which needs no server.
+    /// How to reach any member; `None` for `rescue`, which uses the cluster ports.
     pub server: Option<ConnectOptions>,
     /// What to do.
     pub task: ClusterTask,
@@ -43,10 +43,56 @@ pub enum ClusterTask {
     Wait(Option<u64>),
     /// Set the number of copies of a blob file.
     BlobCopies(String),
-    /// Continue with one stopped member after the majority was lost permanently.
-    Rescue,
-    /// The same for one shard other than 0, or for all of them that the member has.
-    RescueShard(Option<u32>),
+    /// Continue with the survivors after a majority was lost permanently.
+    Rescue(Rescue),
+}
+
+/// The options of `larder cluster rescue`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Rescue {
+    pub(super) mode: RescueMode,
+    pub(super) shards: Option<Shards>,
+    pub(super) is_forced: bool,
+}
+
+/// Which nodes a rescue changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RescueMode {
+    /// None.
+    DryRun,
+    /// All survivors.
+    Together,
+    /// The stopped node of the data directory.
+    Alone,
+}
+
+/// The value of `--shard`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Shards {
+    One(u32),
+    /// All but shard 0.
+    Others,
+}
+
+fn rescue_command() -> Command {
+    let shard = Arg::new("shard")
+        .long("shard")
+        .value_name("N")
+        .value_parser(|text: &str| if text == "all" { Ok(Shards::Others) } else { text.parse().map(Shards::One) })
+        .help("Rescue this shard of a stopped member instead of shard 0; `all` is every other one that it has");
+    let connection = ["cluster-peers", "cluster-tls", "tls-cert-file", "tls-key-file", "tls-ca-cert-file"];
+    with_data_dir(Command::new("rescue"))
+        .about("Continue with the survivors after the permanent loss of a majority")
+        .arg(switch("dry-run").help("Survey the survivors, and print the plan and what would be lost"))
+        .arg(switch("yes").help("Print the plan, and carry it out on all survivors"))
+        .arg(shard)
+        .group(ArgGroup::new("mode").args(["dry-run", "yes", "shard"]))
+        .arg(switch("force").help("Proceed even if a survivor may have a longer log than the one that continues"))
+        .args(connection.map(|name| setting(name).help_heading("Reaching the survivors")))
+        .after_help(
+            "Start all survivors, and run this on one of them. Without --dry-run or --yes, it changes only the directory of \
+             a stopped member, which then forms a new cluster alone.",
+        )
 }
 
 /// The options of `detach` and `spread` that exclude each other.
@@ -68,11 +114,6 @@ impl ClusterRequest {
     pub fn command() -> Command {
         let online = |name: &'static str, about: &'static str| ConnectOptions::add_to(Command::new(name).about(about));
         let member = || Arg::new("member").value_name("MEMBER").help("The member ID that `status` shows");
-        let rescued_shard = Arg::new("shard")
-            .long("shard")
-            .value_name("N")
-            .value_parser(|text: &str| if text == "all" { Ok(None) } else { text.parse::<u32>().map(Some) })
-            .help("Rescue this shard instead of shard 0; `all` is every shard other than 0 that this member has");
         Command::new("cluster")
             .about("Show and change the members and shards of a cluster")
             .after_help("If the cluster has a password, set it in the environment variable LARDER_REQUIREPASS.")
@@ -125,10 +166,7 @@ impl ClusterRequest {
                 online("blob-copies", "Set how many members store each blob file")
                     .arg(Arg::new("count").value_name("COUNT").required(true).help("A number from 2 to 100, or `all`")),
             )
-            .subcommand(with_data_dir(Command::new("rescue")).arg(rescued_shard).about(
-                "Form a new cluster from one stopped member after a permanent loss of quorum. Writes that only other \
-             members had are lost",
-            ))
+            .subcommand(rescue_command())
     }
 
     /// Reads the arguments of [`Self::command`].
@@ -154,10 +192,18 @@ impl ClusterRequest {
             }
             "wait" => ClusterTask::Wait(sub.get_one("timeout").copied()),
             "blob-copies" => ClusterTask::BlobCopies(text("count")?),
-            _ => match sub.get_one::<Option<u32>>("shard") {
-                None | Some(Some(0)) => ClusterTask::Rescue,
-                Some(shard) => ClusterTask::RescueShard(*shard),
-            },
+            _ => {
+                let mode = match (sub.get_flag("dry-run"), sub.get_flag("yes")) {
+                    (true, _) => RescueMode::DryRun,
+                    (_, true) => RescueMode::Together,
+                    _ => RescueMode::Alone,
+                };
+                ClusterTask::Rescue(Rescue {
+                    mode,
+                    shards: sub.get_one("shard").copied(),
+                    is_forced: sub.get_flag("force"),
+                })
+            }
         };
         Some(ClusterRequest { server: ConnectOptions::of(sub), task })
     }

@@ -1,29 +1,25 @@
 //! The parts of `larder cluster` that are about the placement of blob files: they show CLUSTER BLOBS, and wait for moves.
 
-use super::{RETRY, change, field, field_value, is_leaderless, open, shards, status};
+use super::status::{Blobs, Disk, FileMove, Groups, or_dash, query};
+use super::{RETRY, change, is_leaderless, open, shards, status};
 use crate::remote::{ConnectOptions, Failure};
 use config::Loaded;
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
-use wire::value::Value;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long shards must stay settled. The leader needs a moment to plan for a member that has just joined.
 const SETTLED_TIME_MIN: Duration = Duration::from_millis(600);
 
 /// CLUSTER BLOBS, and CLUSTER GROUPS if there are several shards.
-fn report(server: &ConnectOptions, loaded: &Loaded) -> Result<(Value, Option<Value>), Failure> {
+fn report(server: &ConnectOptions, loaded: &Loaded) -> Result<(Blobs, Option<Groups>), Failure> {
     let mut connection = open(server, loaded)?;
-    Ok((connection.execute(&[b"CLUSTER", b"BLOBS"])?, shards::read(&mut connection)?))
-}
-
-pub(super) fn rows<'v>(report: &'v Value, name: &str) -> &'v [Value] {
-    field_value(report, name).map_or(&[], Value::elements)
+    Ok((query(&mut connection, "BLOBS")?, shards::read(&mut connection)?))
 }
 
 /// A number of bytes with a binary unit.
-pub(super) fn size(row: &Value, name: &str) -> String {
-    let Ok(mut size) = field(row, name).parse::<f64>() else { return "-".to_owned() };
+pub(super) fn size(bytes: Option<u64>) -> String {
+    let Some(mut size) = bytes.map(|bytes| bytes as f64) else { return "-".to_owned() };
     let mut units = ["B", "KiB", "MiB", "GiB", "TiB"].as_slice();
     while 1024.0 <= size && 1 < units.len() {
         (size, units) = (size / 1024.0, &units[1..]);
@@ -31,29 +27,26 @@ pub(super) fn size(row: &Value, name: &str) -> String {
     format!("{size:.1} {}", units[0])
 }
 
-/// The move of the keys to or from a member, if there is one.
-fn replica_move(report: &Value) -> Option<&Value> {
-    field_value(report, "replica-move").filter(|found| !found.elements().is_empty())
-}
-
 /// One line each about the redundancy of the files, an error, and a move of the keys.
-fn redundancy(report: &Value) -> String {
-    let [state, copies, error] = ["state", "copies", "error"].map(|name| field(report, name));
-    let mut text = format!("Blob files: {state}, {copies} copies");
-    for name in ["under-replicated", "unavailable", "misplaced"] {
-        if let Ok(count @ 1..) = field(report, name).parse::<u64>() {
+fn redundancy(report: &Blobs) -> String {
+    let mut text = format!("Blob files: {}, {} copies", report.state, report.copies);
+    for (count, name) in [
+        (report.under_replicated_count, "under-replicated"),
+        (report.unavailable_count, "unavailable"),
+        (report.misplaced_count, "misplaced"),
+    ] {
+        if count != 0 {
             let _ = write!(text, ", {count} {name}");
         }
     }
     text.push_str(".\n");
-    if error != "-" {
+    if let Some(error) = &report.error {
         let _ = writeln!(text, "The last attempt to move them failed: {error}");
     }
-    if let Some(found) = replica_move(report) {
-        let _ = writeln!(text, "Keys: {}.", field(found, "description"));
-        let [to, left] = ["to", "seconds-left"].map(|name| field(found, name));
-        if to != "-" {
-            let [done, total] = ["bytes-done", "bytes"].map(|name| size(found, name));
+    if let Some(found) = &report.replica_move {
+        let _ = writeln!(text, "Keys: {}.", found.description);
+        if let Some(to) = found.to {
+            let (done, total, left) = (size(found.done_bytes), size(found.bytes), or_dash(found.seconds_left));
             let _ = writeln!(text, "Member {to} has received {done} of {total}; seconds left: {left}.");
         }
     }
@@ -62,15 +55,15 @@ fn redundancy(report: &Value) -> String {
 
 /// The part of `larder cluster status` about disks. Empty while every member stores every file, so that the output stays
 /// one table.
-pub(super) fn summary(report: &Value) -> String {
-    if field(report, "files") == "-" {
+pub(super) fn summary(report: &Blobs) -> String {
+    if report.file_count.is_none() {
         return String::new();
     }
     let mut text =
         format!("\n{:<8}{:<10}{:<12}{:>6}{:>13}{:>13}\n", "disk of", "state", "zone", "weight", "used", "capacity");
-    for member in rows(report, "members") {
-        let [id, state, zone, weight] = ["member", "state", "zone", "weight"].map(|name| field(member, name));
-        let [used, capacity] = ["used-bytes", "capacity-bytes"].map(|name| size(member, name));
+    for Disk { member: id, state, zone, weight, used_bytes, capacity_bytes } in &report.disks {
+        let (zone, weight) = (or_dash(zone.as_ref()), or_dash(*weight));
+        let (used, capacity) = (size(*used_bytes), size(*capacity_bytes));
         let _ = writeln!(text, "#{id:<7}{state:<10}{zone:<12}{weight:>6}{used:>13}{capacity:>13}");
     }
     text + "\n" + &redundancy(report)
@@ -80,14 +73,13 @@ pub(super) fn summary(report: &Value) -> String {
 pub(super) fn moves(server: &ConnectOptions, loaded: &Loaded) -> Result<String, Failure> {
     let (report, groups) = report(server, loaded)?;
     let mut text = groups.as_ref().map(shards::progress).unwrap_or_default() + &redundancy(&report);
-    let moves = rows(&report, "moves");
-    if !moves.is_empty() {
+    if !report.moves.is_empty() {
         let _ =
             writeln!(text, "\n{:<10}{:>12}{:>12}{:>13}{:>14}", "to member", "files", "done", "copied", "seconds left");
     }
-    for row in moves {
-        let [to, files, done, left] = ["to", "files", "files-done", "seconds-left"].map(|name| field(row, name));
-        let _ = writeln!(text, "{to:<10}{files:>12}{done:>12}{:>13}{left:>14}", size(row, "bytes-done"));
+    for FileMove { to, file_count, done_count, done_bytes, seconds_left } in &report.moves {
+        let (copied, left) = (size(*done_bytes), or_dash(*seconds_left));
+        let _ = writeln!(text, "{to:<10}{file_count:>12}{done_count:>12}{copied:>13}{left:>14}");
     }
     Ok(text)
 }
@@ -100,8 +92,8 @@ pub(super) fn wait(server: &ConnectOptions, loaded: &Loaded, timeout: Option<Dur
         let state = match report(server, loaded) {
             Ok((report, groups)) => {
                 let state = groups.as_ref().map(shards::state).unwrap_or_default() + &redundancy(&report);
-                let is_balanced = field(&report, "state") == "balanced" && replica_move(&report).is_none();
-                if is_balanced && groups.as_ref().is_none_or(shards::is_settled) {
+                let is_balanced = report.state == "balanced" && report.replica_move.is_none();
+                if is_balanced && groups.as_ref().is_none_or(|groups| groups.is_settled) {
                     if groups.is_none() || SETTLED_TIME_MIN <= since.elapsed() {
                         return Ok(state);
                     }

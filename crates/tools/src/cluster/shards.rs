@@ -1,79 +1,67 @@
 //! The parts of `larder cluster` that are about shards: they show CLUSTER GROUPS, and detach and spread databases.
 
-use super::blobs::{rows, size};
-use super::{ATTEMPTS_MAX, RETRY, field, is_leaderless, open};
+use super::blobs::size;
+use super::status::{Database, Groups, Replica, Shard, or_dash, query, query_optional};
+use super::{ATTEMPTS_MAX, RETRY, is_leaderless, open};
 use crate::remote::{ConnectOptions, Connection, Failure};
 use config::Loaded;
 use std::fmt::Write as _;
-use wire::value::Value;
 
 /// CLUSTER GROUPS. `None` if the cluster has one shard, and no other is wanted or tried.
-pub(super) fn read(connection: &mut Connection) -> Result<Option<Value>, Failure> {
-    match connection.execute(&[b"CLUSTER", b"GROUPS"]) {
-        Ok(groups) => {
-            let is_sharded = 1 < rows(&groups, "shards").len() || !rows(&groups, "databases").is_empty();
-            Ok(is_sharded.then_some(groups))
-        }
-        // The node runs an old release, or the user lacks the permission.
-        Err(Failure::Refused(_)) => Ok(None),
-        Err(failure) => Err(failure),
-    }
+pub(super) fn read(connection: &mut Connection) -> Result<Option<Groups>, Failure> {
+    let groups: Option<Groups> = query_optional(connection, "GROUPS")?;
+    Ok(groups.filter(|groups| 1 < groups.shards.len() || !groups.databases.is_empty()))
 }
 
-pub(super) fn is_settled(groups: &Value) -> bool {
-    field(groups, "settled") == "1"
-}
-
-fn is_active(shard: &Value) -> bool {
-    field(shard, "splitting-from") == "-"
+fn is_active(shard: &Shard) -> bool {
+    shard.parent.is_none()
 }
 
 /// The databases of a shard, with runs as ranges: `0-2,5`.
-fn databases(shard: &Value) -> String {
-    let numbers: Vec<i64> = rows(shard, "databases").iter().map(Value::integer).collect();
-    let run = |run: &[i64]| match run {
+fn databases(shard: &Shard) -> String {
+    let run = |run: &[u64]| match run {
         [first, .., last] => format!("{first}-{last}"),
         _ => run[0].to_string(),
     };
-    let runs: Vec<String> = numbers.chunk_by(|one, next| one + 1 == *next).map(run).collect();
+    let runs: Vec<String> = shard.databases.chunk_by(|one, next| one + 1 == *next).map(run).collect();
     if runs.is_empty() { "-".to_owned() } else { runs.join(",") }
 }
 
-fn replicas(shard: &Value) -> String {
-    let replica = |replica: &Value| {
-        let note = match (&*field(replica, "role"), &*field(replica, "running")) {
+fn replicas(shard: &Shard) -> String {
+    let replica = |replica: &Replica| {
+        let note = match (replica.role.as_str(), replica.is_running) {
             ("learner", _) => "(new)",
-            (_, "0") => "(down)",
+            (_, false) => "(down)",
             _ => "",
         };
-        field(replica, "member") + note
+        replica.member.to_string() + note
     };
-    rows(shard, "replicas").iter().map(replica).collect::<Vec<_>>().join(" ")
+    shard.replicas.iter().map(replica).collect::<Vec<_>>().join(" ")
 }
 
-fn table(groups: &Value) -> String {
-    let shards = rows(groups, "shards");
+fn table(groups: &Groups) -> String {
+    let shards = &groups.shards;
     let width = shards.iter().map(|shard| databases(shard).len()).fold("database".len(), usize::max) + 2;
     let line = |[number, kind, dbs, slots, keys, memory, leader, replicas]: [&str; 8]| {
         format!("{number:<7}{kind:<10}{dbs:<width$}{slots:<12}{keys:>11}{memory:>12}  {leader:<8}{replicas}\n")
     };
     let mut text = line(["shard", "kind", "database", "slots", "keys", "memory", "leader", "replicas"]);
     for shard in shards {
-        let [number, kind, first, last, keys, leader] =
-            ["shard", "kind", "first-slot", "last-slot", "keys", "leader"].map(|name| field(shard, name));
-        let slots = if kind == "spread" { format!("{first}-{last}") } else { "all".to_owned() };
-        let (kind, memory) = (if is_active(shard) { &kind } else { "splitting" }, size(shard, "used-memory"));
+        let (number, keys, leader) = (shard.number.to_string(), or_dash(shard.key_count), or_dash(shard.leader));
+        let slots =
+            if shard.kind == "spread" { format!("{}-{}", shard.first_slot, shard.last_slot) } else { "all".to_owned() };
+        let (kind, memory) = (if is_active(shard) { &shard.kind } else { "splitting" }, size(shard.used_bytes));
         text += &line([&number, kind, &databases(shard), &slots, &keys, &memory, &leader, &replicas(shard)]);
     }
     text
 }
 
 /// One line: how many shards there are, and whether they have settled.
-pub(super) fn state(groups: &Value) -> String {
-    let (active, pending): (Vec<&Value>, Vec<&Value>) = rows(groups, "shards").iter().partition(|one| is_active(one));
-    let mut text = format!("Shards: {}, {}", active.len(), if is_settled(groups) { "settled" } else { "not settled" });
-    let moving_count = active.iter().filter(|shard| field(shard, "activity") != "-").count();
-    let leaderless_count = active.iter().filter(|shard| field(shard, "leader") == "-").count();
+pub(super) fn state(groups: &Groups) -> String {
+    let (active, pending): (Vec<&Shard>, Vec<&Shard>) = groups.shards.iter().partition(|one| is_active(one));
+    let mut text = format!("Shards: {}, {}", active.len(), if groups.is_settled { "settled" } else { "not settled" });
+    let moving_count = active.iter().filter(|shard| shard.activity.is_some()).count();
+    let leaderless_count = active.iter().filter(|shard| shard.leader.is_none()).count();
     for (count, name) in
         [(pending.len(), "splitting"), (moving_count, "changing"), (leaderless_count, "without a leader")]
     {
@@ -85,46 +73,47 @@ pub(super) fn state(groups: &Value) -> String {
 }
 
 /// Describes the trial of a database, if it has one.
-fn trial(database: &Value) -> Option<String> {
-    let [db, trial, seconds, count, error] =
-        ["database", "trial", "trial-seconds", "would-refuse", "last-refusal"].map(|name| field(database, name));
-    let verb = if trial == "detached" { "detach" } else { "spread" };
-    let result = match &*count {
-        "-" => "its leader has not reported a count yet.".to_owned(),
-        "0" => {
+fn trial(database: &Database) -> Option<String> {
+    let (db, seconds, error) = (database.number, database.trial_seconds, or_dash(database.last_refusal.as_ref()));
+    let verb = if database.trial.as_ref()? == "detached" { "detach" } else { "spread" };
+    let result = match database.refused_count {
+        None => "its leader has not reported a count yet.".to_owned(),
+        Some(0) => {
             format!("no command would have been refused in {seconds} s. To proceed, run `larder cluster {verb} {db}`.")
         }
-        _ => format!("{count} of the commands in {seconds} s would have been refused. The last error:\n  {error}"),
+        Some(count) => {
+            format!("{count} of the commands in {seconds} s would have been refused. The last error:\n  {error}")
+        }
     };
-    (trial != "-").then(|| format!("Trial to {verb} database {db}: {result}\n"))
+    Some(format!("Trial to {verb} database {db}: {result}\n"))
 }
 
 /// The state, then a line for each split, move and trial.
-pub(super) fn progress(groups: &Value) -> String {
+pub(super) fn progress(groups: &Groups) -> String {
     let mut text = state(groups);
-    for shard in rows(groups, "shards") {
-        let [number, leader, activity] = ["shard", "leader", "activity"].map(|name| field(shard, name));
-        if activity != "-" {
+    for shard in &groups.shards {
+        let number = shard.number;
+        if let Some(activity) = &shard.activity {
             let _ = writeln!(text, "Shard {number}: {activity}.");
-        } else if leader == "-" && is_active(shard) {
+        } else if shard.leader.is_none() && is_active(shard) {
             let _ = writeln!(
                 text,
                 "Shard {number} has no leader: a majority of its replicas must run and reach each other."
             );
         }
     }
-    text.extend(rows(groups, "databases").iter().filter_map(trial));
+    text.extend(groups.databases.iter().filter_map(trial));
     text
 }
 
 /// The part of `larder cluster status` about shards.
-pub(super) fn summary(groups: &Value) -> String {
+pub(super) fn summary(groups: &Groups) -> String {
     format!("\n{}\n{}", table(groups), progress(groups))
 }
 
 /// `larder cluster shards`. It needs no leader.
 pub(super) fn list(server: &ConnectOptions, loaded: &Loaded) -> Result<String, Failure> {
-    let groups = open(server, loaded)?.execute(&[b"CLUSTER", b"GROUPS"])?;
+    let groups = query(&mut open(server, loaded)?, "GROUPS")?;
     Ok(format!("{}\n{}", table(&groups), progress(&groups)))
 }
 
@@ -165,10 +154,10 @@ pub(super) fn request(server: &ConnectOptions, loaded: &Loaded, words: &[String]
 fn await_goal(server: &ConnectOptions, loaded: &Loaded, words: &[String]) {
     let Ok(mut connection) = open(server, loaded) else { return };
     let goal = if words[0] == "DETACH" { "detached" } else { "spread" };
-    let is_it = |database: &Value| field(database, "database") == words[1] && field(database, "goal") == goal;
+    let is_it = |database: &Database| database.number.to_string() == words[1] && database.goal.as_deref() == Some(goal);
     for _ in 0..50 {
         match read(&mut connection) {
-            Ok(groups) if !groups.as_ref().is_some_and(|groups| rows(groups, "databases").iter().any(is_it)) => {
+            Ok(groups) if !groups.as_ref().is_some_and(|groups| groups.databases.iter().any(is_it)) => {
                 std::thread::sleep(RETRY / 20);
             }
             _ => return,
@@ -179,8 +168,8 @@ fn await_goal(server: &ConnectOptions, loaded: &Loaded, words: &[String]) {
 /// Says that a removal takes time, if the member has replicas to move. The removal itself reports any error.
 pub(super) fn announce_removal(server: &ConnectOptions, loaded: &Loaded, member: &str) {
     let Ok(Some(groups)) = open(server, loaded).and_then(|mut connection| read(&mut connection)) else { return };
-    let has_replica = |shard: &&Value| rows(shard, "replicas").iter().any(|replica| field(replica, "member") == member);
-    let count = rows(&groups, "shards").iter().skip(1).filter(has_replica).count();
+    let has_replica = |shard: &&Shard| shard.replicas.iter().any(|replica| replica.member.to_string() == member);
+    let count = groups.shards.iter().skip(1).filter(has_replica).count();
     if count != 0 {
         eprintln!("waiting: the replicas of member {member} must move first; it has {count}");
     }

@@ -1,21 +1,20 @@
 //! `larder cluster verify`, and the findings of the last comparison in `larder cluster status`.
 
-use super::{field, field_value};
+use super::status::{Compared, Comparison, query};
 use crate::remote::{ConnectOptions, Failure};
 use config::Settings;
 use config::exit::Exit;
 use std::fmt::Write;
-use wire::value::Value;
 
 /// Compares the members. Returns the text to print and the exit status.
 pub(super) fn run(server: &ConnectOptions, settings: &Settings) -> Result<(String, Exit), Failure> {
     // No timeout, because the time grows with the data.
-    let report = server.connect(settings, None)?.execute(&[b"CLUSTER", b"VERIFY"])?;
-    let (compared, skipped) = (field(&report, "keys-compared"), field(&report, "keys-skipped"));
+    let report: Comparison = query(&mut server.connect(settings, None)?, "VERIFY")?;
+    let (compared, skipped) = (report.compared_count, report.skipped_count);
     let mut text = format!("Keys compared: {compared}. Keys skipped because they were being written: {skipped}.\n");
-    let problems: Vec<&Value> = members(&report).iter().filter(|one| field(one, "result") != "consistent").collect();
+    let problems: Vec<&Compared> = report.members.iter().filter(|one| one.result != "consistent").collect();
     for member in &problems {
-        let _ = writeln!(text, "{}", field(member, "message"));
+        let _ = writeln!(text, "{}", member.message);
     }
     let exit = if problems.is_empty() {
         text.push_str("All members have the same data.\n");
@@ -29,9 +28,8 @@ pub(super) fn run(server: &ConnectOptions, settings: &Settings) -> Result<(Strin
 }
 
 /// Describes the members that differ, given the reply to CLUSTER LASTVERIFY. Empty if there are none.
-pub(super) fn findings(report: &Value) -> String {
-    let lines: Vec<String> =
-        members(report).iter().filter(|one| differs(one)).map(|one| field(one, "message")).collect();
+pub(super) fn findings(report: &Comparison) -> String {
+    let lines: Vec<&str> = report.members.iter().filter(|one| differs(one)).map(|one| one.message.as_str()).collect();
     if lines.is_empty() {
         String::new()
     } else {
@@ -39,10 +37,6 @@ pub(super) fn findings(report: &Value) -> String {
     }
 }
 
-fn members(report: &Value) -> &[Value] {
-    field_value(report, "members").map_or(&[], Value::elements)
-}
-
-fn differs(member: &Value) -> bool {
-    matches!(field(member, "result").as_str(), "diverged" | "disputed")
+fn differs(member: &Compared) -> bool {
+    matches!(member.result.as_str(), "diverged" | "disputed")
 }
