@@ -90,7 +90,7 @@ def test_the_upgrade_refuses_different_settings_and_keeps_all_voters(start_clust
     wait_for(cluster, DELAY, "600")
     second.restart()
     change(second, "ACL", "SETUSER", "joe")
-    for name, wanted in ((DELAY, "600"), ("cluster-balance", "no"), ("shard-copies", "4")):
+    for name, wanted in ((DELAY, "600"), ("cluster-balance", "no"), ("shard-copies", "5")):
         wait_for(cluster, name, wanted)
 
 

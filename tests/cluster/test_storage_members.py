@@ -304,11 +304,15 @@ def test_a_voter_whose_directory_is_from_its_time_as_a_storage_member_is_replace
     assert spare in cluster.wait_for_voters(4)
 
 
-def test_an_upgraded_cluster_keeps_its_voters(start_cluster):
-    cluster = start_pending_cluster(start_cluster, 4)
+def test_an_upgraded_cluster_keeps_its_voters_and_the_place_of_a_removed_one(start_cluster):
+    cluster = start_pending_cluster(start_cluster, 5)
+    cluster.nodes[-1].kill()
+    cluster.remove(cluster.nodes[-1])
     upgrade(cluster.nodes[0])
+    wait_until(lambda: "Up to 5 members vote" in cluster.nodes[0].cli("upgrade").stdout, "the command says so")
+    assert cluster.nodes[0].cli("wait", "--timeout", 100).returncode == 0
     added = cluster.add()
     assert cluster.nodes[0].cli("wait", "--timeout", 100).returncode == 0
-    assert cluster.wait_for_voters(4) == set(cluster.nodes) - {added}
+    assert cluster.wait_for_voters(5) == set(cluster.nodes)
     upload(added, NAMES)
     wait_for_copies(cluster, len(NAMES), copies=5)

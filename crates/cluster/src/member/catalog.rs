@@ -18,7 +18,7 @@ use commands::engine::cluster::MemberState;
 use net::handshake::{self, Purpose};
 use net::stream::Stream;
 use node::cluster::Cluster;
-use replication::{MemberId, Role};
+use replication::MemberId;
 use service::Server;
 use service::catalog::file::{put_changes, put_rows, read_changes, read_rows};
 use service::catalog::settings::{self, SHARD_COPIES};
@@ -294,8 +294,10 @@ pub(crate) async fn initial_rows(server: &Server, cluster: &Cluster, from: Optio
         let rows = ask_for_rows(server, id, &[DESCRIBE]).await;
         described.insert(id, rows.map_err(|error| format!("member {id} cannot be reached: {error}"))?);
     }
+    // An even number tolerates no more failures than one less. It usually means that a dead voter was removed for the
+    // upgrade, so its place is kept for the next node.
+    let voter_count = members.replicas().count() | 1;
     // A setting that any member has set gets a row. Otherwise that member would set it at its next start.
-    let voter_count = members.list().iter().filter(|member| member.role == Role::Voter).count();
     for id in settings::all() {
         let row = settings::row_name(id);
         let default = match id {
