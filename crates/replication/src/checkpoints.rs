@@ -114,7 +114,7 @@ impl Driver {
 
     pub(crate) fn offer_snapshot_to(&mut self, to: u64) {
         let offered = self.snapshot_offered_ns.get(&to).copied();
-        if offered.is_none_or(|offered_ns| offered_ns + self.election_ns <= self.now_ns) {
+        if offered.is_none_or(|offered_ns| offered_ns + self.timeout.longer_ns() <= self.now_ns) {
             self.snapshot_offered_ns.insert(to, self.now_ns);
             self.queue.push_back(Action::OfferSnapshot { to: crate::MemberId(to) });
         }

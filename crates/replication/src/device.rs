@@ -59,7 +59,8 @@ impl Driver {
 
     /// Whether a sync is pending, and nothing has progressed for [`STALL_TIMEOUTS`].
     pub(crate) fn is_stalled(&self) -> bool {
-        self.durable < self.sync_requested && self.device.progress_ns + STALL_TIMEOUTS * self.election_ns <= self.now_ns
+        self.durable < self.sync_requested
+            && self.device.progress_ns + STALL_TIMEOUTS * self.timeout.longer_ns() <= self.now_ns
     }
 
     /// Steps down if this leader's disk hangs and the other reachable voters form a majority.
@@ -79,6 +80,6 @@ impl Driver {
     }
 
     fn is_reachable(&self, member: u64) -> bool {
-        self.last_heard_ns.get(&member).is_some_and(|heard_ns| self.now_ns < heard_ns + self.election_ns)
+        self.last_heard_ns.get(&member).is_some_and(|heard_ns| self.now_ns < heard_ns + self.timeout.longer_ns())
     }
 }

@@ -25,6 +25,7 @@ use crate::lease::{self, Lease};
 use crate::members::{ADDRESS_BYTES_MAX, Change, Member, MemberId, Members, Role};
 use crate::storage::Store;
 use crate::storage_members::MemberLists;
+use crate::timeout::Timeout;
 use crate::turn::{PendingReady, Unsynced};
 use crate::vote::Vote;
 use bytes::Bytes;
@@ -47,8 +48,8 @@ const CAMPAIGN_TRANSFER: &[u8] = b"CampaignTransfer";
 /// The parameters of a driver. Deliberately not `Default`.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
-    /// The election timeout. A follower that hears from no leader starts an election after a random time between one
-    /// and two timeouts. It must be the same on all members.
+    /// The base election timeout. A follower that hears from no leader starts an election after a random time between one
+    /// and two timeouts. It must be the same on all members; [`Driver::set_election_timeout`] sets another one.
     pub election_ns: u64,
     /// Seeds the randomized election timeouts, which make split votes rare.
     pub seed: u64,
@@ -88,7 +89,7 @@ pub struct Driver {
     pub(crate) me: MemberId,
     pub(crate) vote: Vote,
     pub(crate) members: Members,
-    pub(crate) election_ns: u64,
+    pub(crate) timeout: Timeout,
     pub(crate) now_ns: u64,
     ticked_ns: u64,
     random_state: u64,
@@ -186,7 +187,7 @@ impl Driver {
             me: vote.member,
             vote: Vote { term, voted_for, ..vote },
             members,
-            election_ns: settings.election_ns,
+            timeout: Timeout::new(settings.election_ns, settings.election_ns),
             now_ns,
             ticked_ns: now_ns,
             random_state: settings.seed,
@@ -232,7 +233,23 @@ impl Driver {
 
     /// The longest time between two events.
     pub fn tick_ns(&self) -> u64 {
-        self.election_ns / ELECTION_TICKS
+        self.timeout.shorter_ns() / ELECTION_TICKS
+    }
+
+    /// Changes this member's election timeout. The other members need not have the same one.
+    ///
+    /// # Panics
+    /// If it is too short to be divided into ticks.
+    pub fn set_election_timeout(&mut self, timeout_ns: u64) {
+        assert!(ELECTION_TICKS <= timeout_ns, "a tick takes time");
+        self.timeout = Timeout::new(self.timeout.base_ns, timeout_ns);
+        // The response to an earlier heartbeat may be sent under the new timeout.
+        self.withhold_votes();
+    }
+
+    /// Helps to elect no other leader for one timeout. An earlier promise stays in force.
+    fn withhold_votes(&mut self) {
+        self.no_vote_before_ns = self.no_vote_before_ns.max(self.now_ns + self.timeout.shorter_ns());
     }
 
     /// Handles one event. `now_ns` comes from a monotonic clock. Afterwards, perform all actions
@@ -292,7 +309,7 @@ impl Driver {
         // heartbeats.
         let ticks = if self.leads() || !self.is_stalled() { ticks } else { 0 };
         for _ in 0..ticks.min(TICKS_AT_ONCE_MAX) {
-            self.raw.tick();
+            self.tick();
             self.randomize_timeout();
         }
         if 0 < ticks {
@@ -302,6 +319,20 @@ impl Driver {
             }
         }
         self.renew_lease();
+    }
+
+    /// Advances the heartbeat timer, and the election timer unless that must wait.
+    fn tick(&mut self) {
+        let elapsed = self.raw.raft.election_elapsed;
+        // A candidate votes for itself.
+        let is_early = !self.leads() && election_ticks() <= elapsed + 1 && self.now_ns < self.no_vote_before_ns;
+        if self.timeout.count_tick() && !is_early {
+            self.raw.tick();
+        } else {
+            self.raw.raft.election_elapsed = 0;
+            self.raw.tick();
+            self.raw.raft.election_elapsed = elapsed;
+        }
     }
 
     /// Sets the randomized election timeout. The `raft` crate would use the thread's random generator; with this one,
@@ -463,7 +494,7 @@ impl Driver {
         match kind {
             MessageType::MsgHeartbeat if self.raw.raft.leader_id == from => {
                 self.heartbeat.receive(from, term, metadata.sent_ns);
-                self.no_vote_before_ns = self.now_ns + self.election_ns;
+                self.withhold_votes();
                 self.matched_min = metadata.last;
             }
             MessageType::MsgHeartbeatResponse if self.leads() => self.heartbeat_acknowledged(from, metadata),

@@ -175,7 +175,7 @@ impl Driver {
             Some(_) if to == self.me || self.transfer.is_some() => return Ok(()),
             Some(_) => {}
         }
-        let until_ns = self.now_ns + TRANSFER_TIMEOUTS * self.election_ns;
+        let until_ns = self.now_ns + TRANSFER_TIMEOUTS * self.timeout.longer_ns();
         self.transfer = Some(Transfer { to: to.0, until_ns, is_started: false });
         self.lease.begin_transfer();
         if self.write_state == WriteState::Open {

@@ -7,7 +7,8 @@
 //! on the lease: they wait until they are committed.
 //!
 //! # Why a lease read is safe
-//! `T` is the election timeout ([`crate::Settings::election_ns`]), which is the same on all members.
+//! `T` is the base election timeout ([`crate::Settings::election_ns`]), which is the same on all members. `timeout.rs`
+//! explains how a member with another timeout keeps these rules.
 //!
 //! ```text
 //! leader     sends a heartbeat at t ├───── lease: 3/4 T ─────┤
@@ -75,7 +76,6 @@ impl Lease {
 #[derive(Debug)]
 pub(crate) struct LeaseTracker {
     lease: Lease,
-    /// Three quarters of the election timeout. The last quarter is the margin for clock drift.
     length_ns: u64,
     /// For each member, the send time of the latest heartbeat that it has acknowledged in this term.
     acknowledged: BTreeMap<u64, u64>,
@@ -114,12 +114,16 @@ impl NewestHeartbeat {
     }
 }
 
+/// The length of a lease: three quarters of the election timeout. The last quarter is the margin for clock drift.
+pub(crate) fn length_ns(election_ns: u64) -> u64 {
+    election_ns - election_ns / 4
+}
+
 impl LeaseTracker {
     pub(crate) fn new(election_ns: u64) -> LeaseTracker {
-        let length_ns = election_ns - election_ns / 4;
         LeaseTracker {
             lease: Lease::default(),
-            length_ns,
+            length_ns: length_ns(election_ns),
             acknowledged: BTreeMap::new(),
             is_transferring: false,
             aborted: BTreeMap::new(),

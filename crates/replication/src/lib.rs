@@ -57,6 +57,7 @@
 //! | `members`, `vote` | the files `MEMBERS` and `VOTE` |
 //! | `storage_members` | members without a log, and how they get or delete one |
 //! | `lease` | the leader lease, which lets a leader answer reads without a round trip |
+//! | `timeout` | the election timeout, and why changing it is safe |
 //! | `log_fault` | detects that this member has lost entries, or has diverged |
 //! | `logger` | passes the `raft` crate's warnings to the log |
 //!
@@ -100,6 +101,7 @@ mod members;
 mod payload;
 mod storage;
 mod storage_members;
+mod timeout;
 mod turn;
 mod vote;
 

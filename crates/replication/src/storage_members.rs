@@ -188,7 +188,7 @@ impl Driver {
         if self
             .last_heard_ns
             .get(&leader)
-            .is_some_and(|heard_ns| heard_ns + LEADER_TIMEOUTS * self.election_ns <= self.now_ns)
+            .is_some_and(|heard_ns| heard_ns + LEADER_TIMEOUTS * self.timeout.longer_ns() <= self.now_ns)
         {
             self.raw.raft.become_follower(term, 0);
         }

@@ -209,7 +209,7 @@ impl Driver {
         let last = if self.leads() { self.matched_min() } else { self.entries().last() };
         let sent_ns = match message.get_msg_type() {
             MessageType::MsgHeartbeat | MessageType::MsgTimeoutNow => self.now_ns,
-            MessageType::MsgHeartbeatResponse => self.heartbeat.sent_ns_of(message.to),
+            MessageType::MsgHeartbeatResponse => self.timeout.backdate(self.heartbeat.sent_ns_of(message.to)),
             _ => 0,
         };
         let Device { is_full, lacks_blob_files, .. } = self.device;

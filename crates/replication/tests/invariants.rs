@@ -831,3 +831,30 @@ fn lost_entries_are_sent_once_more_whether_or_not_the_loss_is_reported() {
     assert_eq!(repeats_on_a_slow_link(true, true), 0);
     assert_eq!(repeats_on_a_slow_link(true, false), 0);
 }
+
+#[test]
+fn no_lease_outlasts_an_election_whatever_the_timeouts_are_and_however_they_change() {
+    const TIMEOUTS_MS: [u64; 3] = [ELECTION_MS / 4, ELECTION_MS, 4 * ELECTION_MS];
+    for case in 0..54 {
+        let [of_leader, before, after] = [1, 3, 9].map(|digit| TIMEOUTS_MS[case / digit % 3]);
+        let mut trio = Trio::new();
+        let first = trio.leader().unwrap();
+        for (place, node) in trio.nodes.iter_mut().enumerate() {
+            node.driver.set_election_timeout(1_000_000 * if place == first { of_leader } else { before });
+        }
+        trio.run(2 * ELECTION_STEPS);
+        trio.run_until("it has a lease", |trio| trio.nodes[first].has_lease());
+        trio.isolated = Some(first);
+        for place in [(first + 1) % 3, (first + 2) % 3] {
+            if 27 <= case {
+                trio.nodes[place].crash(None);
+                trio.nodes[place].restart(place as u64);
+            }
+            trio.nodes[place].driver.set_election_timeout(1_000_000 * after);
+        }
+        trio.run((3 * after / 4 / STEP_MS) as usize);
+        assert_eq!(trio.leader(), None, "case {case}: the timeout has not passed");
+        trio.run_until("another one serves", |trio| trio.leader().is_some());
+        assert!(!trio.nodes[first].has_lease(), "case {case}");
+    }
+}

@@ -8,9 +8,12 @@ use config::{ClientClass, MaxmemoryPolicy, OutputLimit, Port, SettingId, Setting
 use keyspace::events::{CommitReport, Interests, Listener};
 use keyspace::stream::BlockLimits;
 use net::tls;
-use node::{MemoryLimit, MemoryPolicy};
+use node::{MemoryLimit, MemoryPolicy, Node};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+const ELECTION_TIMEOUT: SettingId = SettingId::of("cluster-election-timeout");
 
 /// Settings that take effect while the server runs.
 pub fn follow_settings(server: &Arc<Server>) {
@@ -55,7 +58,19 @@ pub fn follow_settings(server: &Arc<Server>) {
         node.blobs.store.set_spare_bytes(value.number as u64);
         Ok(())
     });
+    set_election_timeout(&server.node, settings.number(ELECTION_TIMEOUT));
+    let node = Arc::clone(&server.node);
+    settings.on_change(ELECTION_TIMEOUT, move |value| {
+        set_election_timeout(&node, value.number);
+        Ok(())
+    });
     follow_ports(server);
+}
+
+fn set_election_timeout(node: &Node, timeout_ms: i64) {
+    if let Some(cluster) = &node.cluster {
+        cluster.set_election_timeout(Duration::from_millis(timeout_ms.unsigned_abs()));
+    }
 }
 
 /// Gives a replica of a shard other than 0 the present settings of `main`, except for the memory limit.
@@ -66,6 +81,7 @@ pub fn configure_replica(replica: &Server, main: &Server) {
     }
     node.keyspace
         .set_interests(Interests::of_letters(&settings.text(const { SettingId::of("notify-keyspace-events") })));
+    set_election_timeout(node, settings.number(ELECTION_TIMEOUT));
     node.keyspace.set_keeps_expired(settings.import_mode() != 0);
     node.keyspace.set_stream_limits(stream_limits(settings));
     node.expiry_enabled.store(main.node.expiry_enabled.load(Ordering::Relaxed), Ordering::Relaxed);

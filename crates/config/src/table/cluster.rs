@@ -77,6 +77,14 @@ pub(super) const SETTINGS: &[Setting] = &[
         ..CLUSTER
     },
     Setting {
+        name: "cluster-election-timeout",
+        kind: Kind::Integer { min: 300, max: 10_000 },
+        default: "1000",
+        reload: Shared,
+        summary: "Milliseconds without a leader's heartbeat after which a voter may start an election",
+        ..CLUSTER
+    },
+    Setting {
         name: "cluster-zone",
         reload: Live,
         summary: "Name of this node's failure domain, such as a rack; the copies of a blob file are put in different zones",

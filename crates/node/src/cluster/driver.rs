@@ -11,7 +11,7 @@
 use super::actions::{Performer, Stopped, is_quick};
 use super::disk_full::DiskFullWatch;
 use super::status::{CopiesRequest, StatusPublisher};
-use super::{Cluster, View};
+use super::{Cluster, ELECTION, View};
 use crate::node::Node;
 use journal::Journal;
 use replication::{Action, Driver, Event, LogEnd, Refused};
@@ -167,7 +167,7 @@ pub(super) fn run(node: &Arc<Node>, mut driver: Driver, messages: &mpsc::Receive
         node,
         cluster,
         performer: Performer::new(node),
-        tick_ns,
+        election_timeout: ELECTION,
         next_tick_ns: now_ns + tick_ns,
         lacks_blob_files,
         disk_full: DiskFullWatch::default(),
@@ -195,7 +195,7 @@ struct DriverThread<'n> {
     node: &'n Node,
     cluster: &'n Cluster,
     performer: Performer<'n>,
-    tick_ns: u64,
+    election_timeout: Duration,
     next_tick_ns: u64,
     lacks_blob_files: bool,
     disk_full: DiskFullWatch,
@@ -279,7 +279,11 @@ impl DriverThread<'_> {
         active.step(self.cluster, Input::Event(event));
         active.perform_all(&self.performer)?;
         self.performer.is_transfer_blocked.set(false);
-        self.next_tick_ns = env::monotonic_ns() + self.tick_ns;
+        let timeout = self.cluster.election_timeout();
+        if std::mem::replace(&mut self.election_timeout, timeout) != timeout {
+            active.driver.set_election_timeout(timeout.as_nanos() as u64);
+        }
+        self.next_tick_ns = env::monotonic_ns() + active.driver.tick_ns();
         Ok(())
     }
 }

@@ -65,7 +65,7 @@ use uncommitted_tail::UncommittedTail;
 
 pub use gate::{LeaderEpoch, LeadershipLost};
 
-/// The election timeout. It is long enough for a machine with two busy cores.
+/// The default election timeout. Leaders of all releases compute their leases from it, so it must never change.
 pub const ELECTION: Duration = Duration::from_secs(1);
 /// Bytes of journal kept for members that are behind. A member that is further behind gets a snapshot.
 const LOG_KEEP_BYTES: u64 = 1 << 30;
@@ -117,6 +117,8 @@ pub struct Cluster {
     has_log: bool,
     pub(crate) gate: Gate,
     lease: Lease,
+    /// The configured election timeout. The driver adopts it at its next tick.
+    election_ns: AtomicU64,
     /// `None` before the driver thread has started, and after it has ended.
     active: Mutex<Option<Active>>,
     messages: mpsc::Sender<Message>,
@@ -178,6 +180,7 @@ impl Cluster {
             has_log: driver.has_log(),
             gate: Gate::default(),
             lease: driver.lease(),
+            election_ns: AtomicU64::new(ELECTION.as_nanos() as u64),
             active: Mutex::new(None),
             messages,
             inputs: Mutex::new(Some(VecDeque::new())),
@@ -211,6 +214,16 @@ impl Cluster {
     /// The leader, as far as this node knows.
     pub fn leader(&self) -> Option<MemberId> {
         *self.leader.borrow()
+    }
+
+    /// This member's election timeout.
+    pub fn election_timeout(&self) -> Duration {
+        Duration::from_nanos(self.election_ns.load(Ordering::Relaxed))
+    }
+
+    /// Changes this member's election timeout. That is safe at any time, whichever timeouts the others have.
+    pub fn set_election_timeout(&self, timeout: Duration) {
+        self.election_ns.store(timeout.as_nanos() as u64, Ordering::Relaxed);
     }
 
     /// The members, as of the last change.
