@@ -149,6 +149,7 @@ fn group(view: &View, bytes: u64) -> Group {
         leader: view.leader.map(|leader| leader.0),
         bytes,
         is_pinned: true,
+        home: Vec::new(),
     }
 }
 

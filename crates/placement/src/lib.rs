@@ -13,5 +13,5 @@ mod planner;
 mod ring;
 
 pub use layout::{Layout, NodeState, Plan, ROOM_BYTES_MIN};
-pub use planner::{Action, Decision, Group, Obstacle, Policy, Reason, plan_leaders, plan_replicas};
+pub use planner::{Action, Cells, Decision, Group, Obstacle, Policy, Reason, plan_cells, plan_leaders, plan_replicas};
 pub use ring::{NodeId, Ring, RingNode, WEIGHT_MAX};

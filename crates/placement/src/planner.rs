@@ -8,18 +8,20 @@
 //!
 //! # Invariants
 //! - A voter is removed only if the group has more than it needs, and a majority of the others answers.
-//! - A replica moves only off a node that is leaving or down, to a zone with fewer voters, or for balance. So a node that
-//!   is [away](NodeState::Away) causes no move.
+//! - A replica moves only off a node that is leaving or down, to a zone with fewer voters, to its cell, or for balance.
+//!   So a node that is [away](NodeState::Away) causes no move.
 //! - A node receives one replica at a time.
 //! - If over a third of the nodes do not answer, the cause is probably the network, and no move begins except off a
 //!   leaving node. The third is rounded up, so that the loss of any one of three equal zones is repaired.
 //!
 //! Not done: a promotion and a removal in one step (joint consensus). Between the two, a zone can have two of four voters.
 
+mod cells;
 mod decision;
 mod leaders;
 mod loads;
 
+pub use cells::{Cells, plan_cells};
 pub use decision::{Action, Decision, Obstacle, Reason};
 pub use leaders::plan_leaders;
 
@@ -45,9 +47,15 @@ pub struct Group {
     pub bytes: u64,
     /// Its replicas count as load, but do not move for balance.
     pub is_pinned: bool,
+    /// The nodes of its [cell](Cells). If there are none, its replicas may be anywhere.
+    pub home: Vec<NodeId>,
 }
 
 impl Group {
+    fn is_outside(&self, node: NodeId) -> bool {
+        !self.home.is_empty() && !self.home.contains(&node)
+    }
+
     fn replicas(&self) -> impl Iterator<Item = NodeId> {
         self.voters.iter().chain(&self.learners).copied()
     }
@@ -74,7 +82,7 @@ pub fn plan_replicas(layout: &Layout, groups: &[Group], policy: Policy) -> Vec<D
     // The groups that are closest to losing their majority choose their nodes first.
     let mut groups: Vec<&Group> = groups.iter().collect();
     groups.sort_by_cached_key(|group| (planner.answering_count(&group.voters), group.id));
-    for stage in [Planner::continue_move, Planner::repair, Planner::gain_zone] {
+    for stage in [Planner::continue_move, Planner::repair, Planner::gain_zone, Planner::move_home] {
         for group in &groups {
             if !planner.decisions.contains_key(&group.id)
                 && let Some((action, reason)) = stage(&planner, group)
@@ -83,7 +91,11 @@ pub fn plan_replicas(layout: &Layout, groups: &[Group], policy: Policy) -> Vec<D
             }
         }
     }
-    if policy.balances && !planner.has_outage {
+    // Until all groups are in their cells, the loads of the nodes say little.
+    let is_moving_home = |group: &&Group| {
+        planner.decisions.contains_key(&group.id) && group.replicas().any(|node| group.is_outside(node))
+    };
+    if policy.balances && !planner.has_outage && !groups.iter().any(is_moving_home) {
         planner.balance(&groups);
     }
     planner.decisions.into_values().collect()
@@ -124,7 +136,7 @@ impl<'a> Planner<'a> {
             (Action::Remove(node), _) => Some(node),
             (Action::TransferLeadership(_), _) => group.leader,
             (Action::Wait(Obstacle::Busy(_)), _) => None,
-            (_, Reason::SharedZone(node) | Reason::Overloaded(node)) => Some(node),
+            (_, Reason::SharedZone(node) | Reason::OutsideCell(node) | Reason::Overloaded(node)) => Some(node),
             _ => None,
         };
         if let Some(source) = source {
@@ -186,7 +198,17 @@ impl<'a> Planner<'a> {
             let cost = if self.policy.balances { self.loads.of(node).cost(group.bytes).max(0.0).to_bits() } else { 0 };
             let (is_learner, follows) = (group.learners.contains(&node), group.leader != Some(node));
             let (is_down, is_leaving) = (state == NodeState::Down, state == NodeState::Leaving);
-            (is_down, is_leaving, neighbor_count, state == NodeState::Away, cost, is_learner, follows, node)
+            (
+                is_down,
+                is_leaving,
+                neighbor_count,
+                state == NodeState::Away,
+                group.is_outside(node),
+                cost,
+                is_learner,
+                follows,
+                node,
+            )
         };
         voters.iter().copied().filter(is_spare).max_by_key(|node| rank(*node))
     }
@@ -228,6 +250,7 @@ impl<'a> Planner<'a> {
         let neighbor_count = |node| self.neighbor_count(node, voters.iter().copied());
         match self.least_needed(group, &voters).filter(|node| *node != learner) {
             Some(source) if neighbor_count(learner) < neighbor_count(source) => (action, Reason::SharedZone(source)),
+            Some(source) if group.is_outside(source) => (action, Reason::OutsideCell(source)),
             Some(source) => (action, Reason::Overloaded(source)),
             None => (Action::Remove(learner), Reason::UnneededLearner),
         }
@@ -242,7 +265,9 @@ impl<'a> Planner<'a> {
             return (Action::Remove(source), reason);
         }
         let others = group.voters.iter().copied().filter(|node| *node != source && self.answers(*node));
-        let successor = others.min_by_key(|node| (!self.layout.is_up(*node), *node));
+        let successor = others.min_by_key(|node| {
+            (!self.layout.is_up(*node), !self.layout.has_room(*node, 0), group.is_outside(*node), *node)
+        });
         (successor.map_or(Action::Wait(Obstacle::NoQuorum), Action::TransferLeadership), reason)
     }
 
@@ -269,6 +294,21 @@ impl<'a> Planner<'a> {
             .then(|| (self.add_learner(target), Reason::SharedZone(source)))
     }
 
+    /// Begins a move if a node of the group's cell can replace a voter outside it.
+    fn move_home(&self, group: &Group) -> Option<(Action, Reason)> {
+        if !self.policy.balances || self.has_outage || group.is_pinned || !self.is_healthy(group) {
+            return None;
+        }
+        let with_source = |target: NodeId| {
+            let source = self.least_needed(group, &[&group.voters[..], &[target]].concat())?;
+            group.is_outside(source).then_some((target, source))
+        };
+        let moves = group.home.iter().copied().filter(|node| self.can_take(group, *node)).filter_map(with_source);
+        let rank = |node: NodeId| (self.busy.contains(&node), self.loads.of(node).with(0.0).max(0.0).to_bits());
+        let (target, source) = moves.min_by_key(|(target, _)| rank(*target))?;
+        Some((self.add_learner(target), Reason::OutsideCell(source)))
+    }
+
     fn is_healthy(&self, group: &Group) -> bool {
         self.has_quorum(group) && group.replicas().all(|node| self.layout.is_up(node))
     }
@@ -277,12 +317,15 @@ impl<'a> Planner<'a> {
         if self.busy.contains(&target) { Action::Wait(Obstacle::Busy(target)) } else { Action::AddLearner(target) }
     }
 
-    /// The next node on the ring with room, in a zone with the fewest replicas. It is busy only if all such nodes are.
+    /// The next node on the ring with room, in a zone with the fewest replicas, and in the group's cell if possible.
+    /// It is busy only if all such nodes are.
     fn next_node(&self, group: &Group) -> Option<NodeId> {
         let on_ring = self.layout.ring.group_successors(group.id).map(|node| node.id);
         let others = self.layout.states.keys().copied().filter(|node| !self.zones.contains_key(node));
         let eligible = on_ring.chain(others).filter(|node| self.can_take(group, *node));
-        eligible.min_by_key(|node| (self.neighbor_count(*node, group.replicas()), self.busy.contains(node)))
+        eligible.min_by_key(|node| {
+            (self.neighbor_count(*node, group.replicas()), group.is_outside(*node), self.busy.contains(node))
+        })
     }
 
     fn can_take(&self, group: &Group, node: NodeId) -> bool {
@@ -305,6 +348,7 @@ impl<'a> Planner<'a> {
                     let others = || group.replicas().filter(|node| *node != source);
                     self.loads.is_worth_moving(group.bytes, source_load, *load)
                         && self.can_take(group, *target)
+                        && !group.is_outside(*target)
                         && self.neighbor_count(*target, others()) <= self.neighbor_count(source, others())
                 };
                 Some((*candidates.iter().find(fits)?, *target))

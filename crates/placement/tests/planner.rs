@@ -1,7 +1,10 @@
 //! Takes the planner's steps until none is left, and checks them and where the replicas end up.
 
 use placement::Action::{AddLearner, Promote, Remove, TransferLeadership, Wait};
-use placement::{Action, Decision, Group, Layout, NodeId, NodeState, Obstacle, Policy, Ring, RingNode, plan_replicas};
+use placement::{
+    Action, Cells, Decision, Group, Layout, NodeId, NodeState, Obstacle, Policy, Ring, RingNode, plan_cells,
+    plan_replicas,
+};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -79,6 +82,20 @@ impl Cluster {
             steps.extend(actions.into_iter().filter(|action| !matches!(action, Wait(_))));
         }
         panic!("the moves do not end: {:?}", self.plan());
+    }
+
+    /// Adapts the cells, and moves the replicas there. Returns the number of copies.
+    fn settle_in(&mut self, cells: &mut Cells) -> usize {
+        *cells = plan_cells(&self.layout, &self.groups, 3, cells);
+        for group in &mut self.groups {
+            group.home = cells.home_of(group.id).to_vec();
+        }
+        let copy_count = self.settle().iter().filter(|action| matches!(action, AddLearner(_))).count();
+        assert_eq!(plan_cells(&self.layout, &self.groups, 3, cells), *cells, "the cells do not settle");
+        for group in self.groups.iter().filter(|group| !group.home.is_empty()) {
+            assert!(group.voters.iter().all(|node| group.home.contains(node)), "{group:?}");
+        }
+        copy_count
     }
 
     fn count_on(&self, node: NodeId) -> usize {
@@ -191,4 +208,69 @@ fn the_share_of_a_node_follows_its_weight() {
     (cluster.layout.ring, cluster.policy.voter_count) = (Arc::new(Ring::new(nodes)), 1);
     cluster.settle();
     assert_eq!([cluster.count_on(1), cluster.count_on(2)], [10, 30]);
+}
+
+#[test]
+fn a_cluster_that_grows_node_by_node_has_few_replica_sets_and_stays_balanced() {
+    for zones in ["aaaaaaaaaaaa", "abcabcabcabc", "abababababab", "abcdefghijkl"] {
+        let (mut cluster, mut cells) = (Cluster::new(zones, 32, &[1, 2, 3]), Cells::default());
+        for count in 3..=12 {
+            cluster.layout = Cluster::new(&zones[..count], 0, &[1]).layout;
+            cluster.settle_in(&mut cells);
+            if count % 3 == 0 {
+                let sets: BTreeSet<BTreeSet<_>> =
+                    cluster.groups.iter().map(|group| group.voters.iter().collect()).collect();
+                assert_eq!(sets.len(), count / 3, "{zones} {cells:?}");
+                assert!((1..=count as u64).all(|node| cluster.count_on(node).abs_diff(96 / count) <= 1), "{cells:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_new_node_takes_the_place_of_a_lost_one_in_its_cell() {
+    let (mut cluster, mut cells) = (Cluster::new("aaaaaaaaa", 30, &[1, 2, 3]), Cells::default());
+    assert_eq!(cluster.settle_in(&mut cells), 60);
+    cluster.layout = Cluster::new("aaaaaaaaaa", 0, &[1]).with(&[2], NodeState::Down).layout;
+    assert_eq!(cluster.settle_in(&mut cells), 10);
+    assert!(cells.nodes.contains(&vec![1, 3, 10]));
+}
+
+#[test]
+fn cells_cost_no_zone_and_no_weight() {
+    let cells = |zones, heavy: &[NodeId]| {
+        let mut layout = Cluster::new(zones, 0, &[1]).layout;
+        let weighted =
+            |node: &RingNode| RingNode { weight: if heavy.contains(&node.id) { 4 } else { 1 }, ..node.clone() };
+        layout.ring = Arc::new(Ring::new(layout.ring.nodes().iter().map(weighted).collect()));
+        plan_cells(&layout, &[], 3, &Cells::default()).nodes
+    };
+    assert_eq!(cells("aabbcc", &[]), [[1, 3, 5], [2, 4, 6]]);
+    assert_eq!(cells("aaaaaa", &[1, 4, 5]), [[1, 4, 5], [2, 3, 6]]);
+    assert!(cells("aaaabc", &[]).is_empty() && cells("aaaaaa", &[6]).is_empty());
+}
+
+#[test]
+fn cells_settle_with_any_zones_and_sizes() {
+    let mut state = 1_u64;
+    let mut random = |bound: u64| {
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        (state >> 33) % bound
+    };
+    for _ in 0..100 {
+        let zone_count = 1 + random(4);
+        let zones: String = (0..13).map(|_| char::from(b'a' + random(zone_count) as u8)).collect();
+        let (mut cluster, mut cells) = (Cluster::new(&zones, 1 + random(20), &[1, 2, 3]), Cells::default());
+        for group in &mut cluster.groups {
+            group.bytes += random(5000);
+        }
+        for count in [6, 7, 10, 13] {
+            cluster.layout = Cluster::new(&zones[..count], 0, &[1]).layout;
+            cluster.settle_in(&mut cells);
+        }
+        for _ in 0..4 {
+            cluster = cluster.with(&[1 + random(13)], NodeState::Leaving);
+            cluster.settle_in(&mut cells);
+        }
+    }
 }

@@ -4,7 +4,7 @@
 //! [`Effect`] of each, and passes the result to [`Controller::complete`], which may return the next task:
 //!
 //! ```text
-//! a move    Change
+//! a move    Change, after SetCells if it is to another cell
 //! a split   BeginSplits, and in later turns: Split ─done─► Activate ─done─► EndSplit
 //!                                              └──────────canceled───────────┘
 //! ```
@@ -19,7 +19,9 @@ use crate::steps::{Progress, Step};
 use crate::{PendingShard, ShardMap, node_of};
 use commands::engine::shards::Goal;
 use keyspace::Share;
-use placement::{Action, Decision, Group, Layout, NodeId, NodeState, Policy, Reason, plan_leaders, plan_replicas};
+use placement::{
+    Action, Cells, Decision, Group, Layout, NodeId, NodeState, Policy, Reason, plan_cells, plan_leaders, plan_replicas,
+};
 use replication::MemberId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -35,6 +37,8 @@ const BACKOFF_MIN: Duration = Duration::from_millis(200);
 const BACKOFF_MAX: Duration = Duration::from_mins(1);
 /// A voter that its node has not reported for this long is replaced.
 const LOST_AFTER: Duration = Duration::from_secs(5);
+/// A node counts as full for this long after it has last reported that. A nearly full disk often changes its state.
+const FULL_FOR: Duration = Duration::from_secs(5);
 
 /// What the controller knows at the start of a turn.
 pub struct Input<'a> {
@@ -61,6 +65,8 @@ pub struct Input<'a> {
 pub enum Task {
     /// Changes the members or the leader of a shard, if it still has these members.
     Change(Decision, Membership),
+    /// Records in the map where the replicas belong.
+    SetCells(Cells),
     /// Adds pending shards to the map. It must end before the next turn.
     BeginSplits {
         /// The highest number of a shard that has been reported.
@@ -104,6 +110,13 @@ pub struct Controller {
     backoff: BTreeMap<u32, (Duration, Duration)>,
     /// Since when each voter has been missing.
     missing: BTreeMap<(u32, MemberId), Duration>,
+    /// Until when each node counts as full.
+    full: BTreeMap<NodeId, Duration>,
+    /// The number of nodes at the last turn.
+    node_count: Option<usize>,
+    /// A node has joined, or a shard was split. Only then does a cluster get its first cells, so an upgrade moves nothing.
+    has_grown: bool,
+    is_setting_cells: bool,
 }
 
 impl Task {
@@ -113,6 +126,7 @@ impl Task {
             Task::Change(decision, ref members) => {
                 Effect::Step(decision.group as u32, Step::Change(decision.action, members.clone()))
             }
+            Task::SetCells(ref cells) => Effect::Edit(Box::new(move |map| map.cells.clone_from(cells))),
             Task::BeginSplits { used, ref splits } => Effect::Edit(Box::new(move |map| {
                 map.skip_numbers(used);
                 for pending in splits {
@@ -171,6 +185,7 @@ fn groups(map: &ShardMap, reports: &Reports, is_splitting: bool, now: Duration) 
             bytes: lead.sizes.used_bytes + if shard == 0 { MAIN_REPLICA_BYTES } else { REPLICA_BYTES },
             // A move would change the leader, which cancels a split.
             is_pinned: shard == 0 || is_splitting,
+            home: map.cells.home_of(shard.into()).to_vec(),
         })
     };
     map.active().map(|(number, _)| number).chain(map.pending.keys().copied()).filter_map(group).collect()
@@ -185,11 +200,19 @@ impl Controller {
         for (&child, &pending) in map.pending.iter().filter(|(child, _)| self.asked.insert(**child)) {
             tasks.push(Task::Split { child, pending, is_wanted: due.contains(&(pending.parent, pending.share)) });
         }
+        let is_splitting = !due.is_empty() || !map.pending.is_empty();
+        let has_new_node = self.node_count.replace(input.nodes.len()).is_some_and(|count| count < input.nodes.len());
+        self.has_grown |= is_splitting || has_new_node;
         // The planner would take a node that the layout lacks for one that is down.
         let Some(layout) = input.layout.filter(|layout| layout.states.keys().eq(input.nodes)) else {
             return (tasks, None);
         };
-        let (decisions, is_known) = self.decide(input, layout.clone(), !due.is_empty());
+        let (layout, groups) =
+            (self.with_reports(input, layout.clone()), groups(map, input.reports, is_splitting, input.now));
+        if !is_splitting {
+            tasks.extend(self.set_cells(input, &layout, &groups));
+        }
+        let (decisions, is_known) = self.decide(input, layout, &groups);
         let mut activities: BTreeMap<u32, String> = BTreeMap::new();
         for decision in &decisions {
             let shard = decision.group as u32;
@@ -204,7 +227,7 @@ impl Controller {
             activities.entry(*shard).or_insert_with(|| note.clone());
         }
         let is_settled =
-            is_known && due.is_empty() && map.pending.is_empty() && decisions.is_empty() && self.changing.is_empty();
+            is_known && !is_splitting && !self.is_setting_cells && decisions.is_empty() && self.changing.is_empty();
         (tasks, Some(Plan { version: input.version, is_settled, activities: activities.into_iter().collect() }))
     }
 
@@ -212,6 +235,7 @@ impl Controller {
     pub fn complete(&mut self, task: Task, progress: Progress, now: Duration) -> Option<Task> {
         match (task, progress) {
             (Task::Change(decision, _), _) => _ = self.changing.remove(&(decision.group as u32)),
+            (Task::SetCells(_), _) => self.is_setting_cells = false,
             (Task::BeginSplits { .. }, _) => {}
             (Task::Split { child, pending, .. }, Progress::Done) => return Some(Task::Activate(child, pending)),
             (
@@ -226,20 +250,45 @@ impl Controller {
         None
     }
 
-    /// The next change of each shard. Also returns whether every shard has a leader and running replicas.
-    fn decide(&mut self, input: &Input<'_>, mut layout: Layout, is_splitting: bool) -> (Vec<Decision>, bool) {
-        let Input { now, map, reports, voter_count, .. } = *input;
-        for (node, state) in &mut layout.states {
-            if matches!(state, NodeState::Up { .. }) && reports.of(*node, now).is_none() {
+    /// Corrects the states of the nodes that send no reports, or report a full disk.
+    fn with_reports(&mut self, input: &Input<'_>, mut layout: Layout) -> Layout {
+        self.full.retain(|_, until| input.now < *until);
+        for (node, state) in layout.states.iter_mut().filter(|(_, state)| matches!(state, NodeState::Up { .. })) {
+            let Some(report) = input.reports.of(*node, input.now) else {
                 *state = NodeState::Away;
+                continue;
+            };
+            if report.is_full {
+                self.full.insert(*node, input.now + FULL_FOR);
+            }
+            if self.full.contains_key(node) {
+                *state = NodeState::Up { room_bytes: 0 };
             }
         }
-        let groups = groups(map, reports, is_splitting || !map.pending.is_empty(), now);
-        let policy = Policy { voter_count, balances: layout.balances };
+        layout
+    }
+
+    /// The task that adapts the cells, if that is due. They stay as they are while a node is away, or a size is unknown.
+    fn set_cells(&mut self, input: &Input<'_>, layout: &Layout, groups: &[Group]) -> Option<Task> {
+        let known = &input.map.cells;
+        let is_wanted = layout.balances && (self.has_grown || !known.nodes.is_empty());
+        let is_known =
+            groups.len() == input.map.active().count() && layout.states.values().all(|state| *state != NodeState::Away);
+        if self.is_setting_cells || !is_wanted || !is_known {
+            return None;
+        }
+        let cells = plan_cells(layout, groups, input.voter_count, known);
+        self.is_setting_cells = cells != *known;
+        self.is_setting_cells.then_some(Task::SetCells(cells))
+    }
+
+    /// The next change of each shard. Also returns whether every shard has a leader and running replicas.
+    fn decide(&mut self, input: &Input<'_>, mut layout: Layout, groups: &[Group]) -> (Vec<Decision>, bool) {
+        let Input { now, map, reports, voter_count, .. } = *input;
+        let policy = Policy { voter_count, balances: layout.balances && !self.is_setting_cells };
         let mut decisions: BTreeMap<u64, Decision> =
-            plan_replicas(&layout, &groups, policy).into_iter().map(|decision| (decision.group, decision)).collect();
-        decisions
-            .extend(self.lost_voters(reports, &groups, now).into_iter().map(|decision| (decision.group, decision)));
+            plan_replicas(&layout, groups, policy).into_iter().map(|decision| (decision.group, decision)).collect();
+        decisions.extend(self.lost_voters(reports, groups, now).into_iter().map(|decision| (decision.group, decision)));
         decisions.remove(&0);
         let is_running = |group: &Group| {
             let members = &reports.groups[&(group.id as u32)].lead.members.list;
@@ -248,7 +297,8 @@ impl Controller {
         };
         let is_known = groups.len() == map.active().count() + map.pending.len() && groups.iter().all(is_running);
         if is_known && decisions.is_empty() && policy.balances && self.changing.is_empty() {
-            decisions.extend(plan_leaders(&layout, &groups).map(|decision| (decision.group, decision)));
+            layout.states.retain(|node, _| !self.full.contains_key(node));
+            decisions.extend(plan_leaders(&layout, groups).map(|decision| (decision.group, decision)));
         }
         (decisions.into_values().collect(), is_known)
     }
@@ -431,6 +481,50 @@ mod tests {
             cluster.now += wait;
         }
         assert!(matches!(cluster.run(&[Progress::Done])[..], [(1, Step::Change(Action::Remove(3), _))]));
+    }
+
+    /// The tasks for shards 0, 1 and so on with these voters, of which the first leads. `full` is a node with a full disk.
+    fn tasks_for(
+        controller: &mut Controller,
+        node_count: u64,
+        voters: &[[NodeId; 3]],
+        full: Option<NodeId>,
+        now: Duration,
+    ) -> Vec<Task> {
+        let (mut map, mut reports, nodes) = (ShardMap::default(), Reports::default(), Vec::from_iter(1..=node_count));
+        for db in 1..voters.len() as u8 {
+            map.begin_split(PendingShard { share: Share::of_database(DbId(db), false), parent: 0, term: 2 });
+            map.end_split(db.into(), true);
+        }
+        for &node in &nodes {
+            let replica = |(shard, voters): (u32, &[NodeId; 3])| {
+                let members = Membership { list: voters.map(|node| (MemberId(node), true)).into(), next: 9 };
+                let lead = (voters[0] == node).then(|| Lead { members, ..Lead::default() });
+                voters.contains(&node).then_some(ReplicaReport { shard, member: MemberId(node), budget_bytes: 0, lead })
+            };
+            let replicas = (0..).zip(voters).filter_map(replica).collect();
+            reports.add(Report { node, replicas, is_full: full == Some(node), ..Report::default() }, now);
+        }
+        let states = nodes.iter().map(|node| (*node, NodeState::Up { room_bytes: 1 << 40 })).collect();
+        let layout = Some(&Layout { ring: Arc::default(), states, copies: 3, balances: true });
+        let (map, reports, nodes) = (&map, &reports, &nodes[..]);
+        controller.turn(&Input { now, map, version: 1, reports, nodes, layout, voter_count: 3, partition_count: 64 }).0
+    }
+
+    #[test]
+    fn a_node_gets_no_leadership_until_its_disk_has_had_space_for_a_while() {
+        let (mut controller, voters) = (Controller::default(), [[1, 2, 3], [1, 2, 3], [1, 2, 3], [2, 1, 3]]);
+        assert_eq!(tasks_for(&mut controller, 3, &voters, Some(3), Duration::ZERO), []);
+        assert_eq!(tasks_for(&mut controller, 3, &voters, None, TICK), []);
+        let tasks = tasks_for(&mut controller, 3, &voters, None, FULL_FOR);
+        assert!(matches!(tasks[..], [Task::Change(Decision { action: Action::TransferLeadership(3), .. }, _)]));
+    }
+
+    #[test]
+    fn a_cluster_without_cells_moves_nothing_until_it_grows() {
+        let (mut controller, voters) = (Controller::default(), [[1, 2, 3], [1, 2, 4], [3, 5, 6], [5, 1, 3], [2, 4, 6]]);
+        assert_eq!(tasks_for(&mut controller, 6, &voters, None, TICK), []);
+        assert!(matches!(tasks_for(&mut controller, 7, &voters, None, TICK)[..], [Task::SetCells(_)]));
     }
 
     fn widths(count: u16, node_count: usize) -> Vec<u16> {

@@ -6,6 +6,8 @@
 //! last-shard     N                numbers are never used again
 //! database/D     detached | spread COUNT     what the operator wants; COUNT 0 follows the number of nodes
 //! trial/D        detached | spread 0
+//! cell/C         NODE ...         the nodes of a cell, numbered from 0
+//! home/N         C                the cell of shard N. Both are only advice; earlier releases ignore them
 //! ```
 //! Shard 0 has no row: it has all databases that no other shard has.
 //!
@@ -17,11 +19,14 @@ use commands::engine::footprint::{Footprint, Kinds};
 use commands::engine::shards::Goal;
 use keyspace::Share;
 use keyspace::share::{SHARE_ROW, SPLIT_ROW, Trials};
+use placement::Cells;
 use std::collections::BTreeMap;
 
 const SHARD: &str = "shard/";
 const LAST: &str = "last-shard";
 const GOAL: &str = "database/";
+const CELL: &str = "cell/";
+const HOME: &str = "home/";
 const TRIAL: &str = "trial/";
 
 /// A shard that is being split off.
@@ -47,6 +52,8 @@ pub struct ShardMap {
     pub goals: BTreeMap<DbId, Goal>,
     /// The goals that are only being tried.
     pub trials: BTreeMap<DbId, Goal>,
+    /// Where the replicas belong.
+    pub cells: Cells,
 }
 
 /// Whether a row of the catalog's database is about the shard itself, and not part of the catalog.
@@ -80,6 +87,13 @@ fn goals(rows: &Rows, prefix: &'static str) -> BTreeMap<DbId, Goal> {
     with_prefix(rows, prefix).filter_map(goal).collect()
 }
 
+fn cells(rows: &Rows) -> Cells {
+    let by_number: BTreeMap<u32, Vec<&str>> = with_prefix(rows, CELL).collect();
+    let nodes = by_number.values().map(|words| words.iter().filter_map(|word| word.parse().ok()).collect());
+    let homes = with_prefix(rows, HOME).filter_map(|(shard, words)| Some((shard.into(), words.first()?.parse().ok()?)));
+    Cells { nodes: nodes.collect(), homes: homes.collect() }
+}
+
 fn goal_text(goal: Goal) -> String {
     match goal {
         Goal::Detached => "detached".to_owned(),
@@ -91,6 +105,7 @@ impl ShardMap {
     /// Reads the map from the catalog. Ignores malformed rows.
     pub fn of_rows(rows: &Rows) -> ShardMap {
         let mut map = ShardMap { goals: goals(rows, GOAL), trials: goals(rows, TRIAL), ..ShardMap::default() };
+        map.cells = cells(rows);
         map.last = rows.get(LAST.as_bytes()).and_then(|last| str::from_utf8(last).ok()?.parse().ok()).unwrap_or(0);
         for (number, words) in with_prefix(rows, SHARD) {
             match words.iter().map_while(|word| word.parse().ok()).collect::<Vec<u64>>()[..] {
@@ -114,7 +129,11 @@ impl ShardMap {
         let goals = self.goals.iter().map(|(db, goal)| (format!("{GOAL}{}", db.0), goal_text(*goal)));
         let trials = self.trials.iter().map(|(db, goal)| (format!("{TRIAL}{}", db.0), goal_text(*goal)));
         let last = (self.last != 0).then(|| (LAST.to_owned(), self.last.to_string()));
-        let rows = active.chain(pending).chain(goals).chain(trials).chain(last);
+        let cells = self.cells.nodes.iter().enumerate().map(|(cell, nodes)| {
+            (format!("{CELL}{cell}"), nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(" "))
+        });
+        let homes = self.cells.homes.iter().map(|(shard, cell)| (format!("{HOME}{shard}"), cell.to_string()));
+        let rows = active.chain(pending).chain(goals).chain(trials).chain(cells).chain(homes).chain(last);
         rows.map(|(name, value)| (name.into_bytes(), value.into_bytes())).collect()
     }
 

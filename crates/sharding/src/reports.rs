@@ -119,6 +119,8 @@ pub struct Report {
     pub trials: Vec<(DbId, TrialCount)>,
     /// Present if it runs the controller.
     pub plan: Option<Plan>,
+    /// The disk is full for any of its replicas. Earlier releases do not send this.
+    pub is_full: bool,
 }
 
 /// The last report of a shard's leader.
@@ -221,6 +223,7 @@ impl Report {
                 put_bytes(out, text.as_bytes());
             });
         });
+        put_varint(&mut out, self.is_full.into());
         out
     }
 
@@ -250,6 +253,7 @@ impl Report {
             has_trackers: reader.varint()? != 0,
             trials: read_list(reader, trial)?,
             plan: read_list(reader, plan)?.pop(),
+            is_full: !reader.is_empty() && reader.varint()? != 0,
         })
     }
 
@@ -342,20 +346,22 @@ mod tests {
         let replica = ReplicaReport { shard: 1, member: MemberId(node), budget_bytes: 9, lead: Some(lead) };
         let plan = Plan { version: 4, is_settled: false, activities: vec![(1, "moving".to_owned())] };
         let trials = vec![(DbId(3), TrialCount::default())];
-        Report { node, replicas: vec![replica], has_trackers: true, trials, plan: Some(plan) }
+        Report { node, replicas: vec![replica], has_trackers: true, trials, plan: Some(plan), is_full: true }
     }
 
     #[test]
     fn a_report_reads_back_and_every_cut_is_refused() {
         let bytes = leading(5, 2).encode();
         assert_eq!(Report::decode(&mut Reader::new(&bytes)), Ok(leading(5, 2)));
-        assert!((0..bytes.len()).all(|cut| Report::decode(&mut Reader::new(&bytes[..cut])).is_err()));
+        let earlier = &bytes[..bytes.len() - 1];
+        assert_eq!(Report::decode(&mut Reader::new(earlier)), Ok(Report { is_full: false, ..leading(5, 2) }));
+        assert!((0..earlier.len()).all(|cut| Report::decode(&mut Reader::new(&bytes[..cut])).is_err()));
     }
 
     #[test]
     fn the_encoding_of_a_report_is_fixed_and_later_fields_are_ignored() {
         let lead: &[u8] = &[2, 2, 5, 1, 7, 0, 8, 1, 7, 0xf4, 3, 1, 3, 9, 2, 0xac, 2, 1, 64];
-        let bytes = [&[5, 1, 1, 5, 9, 1], lead, &[1, 1, 3, 0, 0, 0, 1, 4, 0, 1, 1, 6], b"moving"].concat();
+        let bytes = [&[5, 1, 1, 5, 9, 1], lead, &[1, 1, 3, 0, 0, 0, 1, 4, 0, 1, 1, 6], b"moving", &[1]].concat();
         assert_eq!(leading(5, 2).encode(), bytes);
         assert_eq!(Report::decode(&mut Reader::new(&[&bytes[..], b"more"].concat())), Ok(leading(5, 2)));
     }

@@ -186,6 +186,7 @@ impl Supervisor {
                 report.replicas.push(ReplicaReport { shard: *shard, member, budget_bytes: 0, lead: None });
             }
         }
+        report.is_full = servers.iter().any(|server| server.node.journal.is_full());
         report.has_trackers = 0 < main.clients.tracking().totals().client_count;
         report.trials = self.shards.trials.report(&map, &servers);
         report.plan.clone_from(&self.shards.plan.lock());

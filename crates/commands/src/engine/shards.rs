@@ -5,6 +5,7 @@
 use base::DbId;
 use keyspace::Share;
 use keyspace::stats::KeyspaceStats;
+use std::collections::BTreeSet;
 
 /// One replica of a shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -93,6 +94,26 @@ impl ShardsView {
         if let Some(main) = self.shards.first_mut().filter(is_local).filter(|_| !self.has_reports) {
             main.key_count = Some(stats.key_count());
         }
+    }
+
+    /// The voters of each shard that serves.
+    fn voters(&self) -> impl Iterator<Item = Vec<&ReplicaView>> {
+        let active = self.shards.iter().filter(|shard| shard.parent.is_none());
+        active.map(|shard| shard.replicas.iter().filter(|replica| replica.votes).collect())
+    }
+
+    /// How many more nodes may fail, whichever they are, before a shard loses its majority.
+    pub fn tolerated_failure_count(&self) -> usize {
+        let spare_count = |voters: Vec<&ReplicaView>| {
+            voters.iter().filter(|voter| voter.is_running).count().saturating_sub(voters.len() / 2 + 1)
+        };
+        self.voters().map(spare_count).min().unwrap_or(0)
+    }
+
+    /// The number of distinct sets of nodes that vote in a shard. With fewer, further failures are less likely to matter.
+    pub fn replica_set_count(&self) -> usize {
+        let sets = self.voters().map(|voters| voters.iter().map(|voter| voter.node).collect::<Vec<_>>());
+        sets.filter(|set| !set.is_empty()).collect::<BTreeSet<_>>().len()
     }
 
     /// The shards that serve a database, by slot.

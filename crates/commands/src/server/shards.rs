@@ -54,7 +54,7 @@ pub(super) fn groups(call: &mut Call<'_>) -> Result<Flow, Error> {
         }
     }
     let reply = &mut call.reply;
-    reply.map(3);
+    reply.map(5);
     reply.bulk(b"settled");
     reply.boolean(view.is_settled);
     reply.bulk(b"shards");
@@ -63,6 +63,8 @@ pub(super) fn groups(call: &mut Call<'_>) -> Result<Flow, Error> {
     reply.bulk(b"databases");
     reply.array(view.databases.len());
     view.databases.iter().for_each(|database| write_database(reply, database));
+    write_number(reply, "tolerated-failures", Some(view.tolerated_failure_count() as u64));
+    write_number(reply, "replica-sets", Some(view.replica_set_count() as u64));
     Ok(Flow::Done)
 }
 

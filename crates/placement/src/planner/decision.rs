@@ -48,6 +48,8 @@ pub enum Reason {
     SharedZone(NodeId),
     /// This node has more than its share of the replicas.
     Overloaded(NodeId),
+    /// It has a replica on this node, which is not in its cell.
+    OutsideCell(NodeId),
     /// This node leads more groups than others.
     TooManyLeaders(NodeId),
     /// This node is running, but has lost its replica.
@@ -100,6 +102,7 @@ impl fmt::Display for Reason {
             Reason::Leaving(node) => write!(out, "node {node} is leaving"),
             Reason::SharedZone(node) => write!(out, "node {node} shares its zone with another voter"),
             Reason::TooManyLeaders(node) => write!(out, "node {node} leads more than its share of the shards"),
+            Reason::OutsideCell(node) => write!(out, "node {node} is outside the shard's cell"),
             Reason::Lost(node) => write!(out, "the replica on node {node} is missing or damaged"),
             Reason::Overloaded(node) => write!(out, "node {node} has more than its share of the keys"),
         }

@@ -6,13 +6,13 @@ use crate::ring::{NodeId, WEIGHT_MAX};
 use std::collections::BTreeMap;
 
 /// The fraction of the mean load by which a move must narrow the gap between two nodes.
-const GAIN_MIN: f64 = 0.1;
+pub(super) const GAIN_MIN: f64 = 0.1;
 
-/// The replicas on one node.
+/// The replicas on one node, or in one cell.
 #[derive(Clone, Copy)]
 pub(super) struct Load {
-    bytes: f64,
-    weight: f64,
+    pub(super) bytes: f64,
+    pub(super) weight: f64,
 }
 
 impl Load {
@@ -25,6 +25,16 @@ impl Load {
     /// Every move for balance lowers that sum, so the moves end.
     pub(super) fn cost(self, bytes: u64) -> f64 {
         self.with(-(bytes as f64) / 2.0)
+    }
+
+    /// Whether moving a replica to `target` narrows the gap by at least `gain_min`.
+    ///
+    /// If there are many replicas, no single one does. So a move also counts if the remaining gap is still that wide.
+    pub(super) fn is_worth_moving(self, bytes: u64, target: Load, gain_min: f64) -> bool {
+        let before = self.with(0.0) - target.with(0.0);
+        let after = self.with(-(bytes as f64)) - target.with(bytes as f64);
+        let gain = before - after.abs();
+        0.0 < gain && gain_min <= gain.max(after)
     }
 }
 
@@ -65,12 +75,7 @@ impl Loads {
     }
 
     /// Whether moving a replica narrows the gap between two nodes enough.
-    ///
-    /// If a node has many replicas, no single one does. So a move also counts if the remaining gap is still that wide.
     pub(super) fn is_worth_moving(&self, bytes: u64, source: Load, target: Load) -> bool {
-        let before = source.with(0.0) - target.with(0.0);
-        let after = source.with(-(bytes as f64)) - target.with(bytes as f64);
-        let gain = before - after.abs();
-        0.0 < gain && self.gain_min <= gain.max(after)
+        source.is_worth_moving(bytes, target, self.gain_min)
     }
 }

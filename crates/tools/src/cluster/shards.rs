@@ -117,15 +117,24 @@ pub(super) fn progress(groups: &Value) -> String {
     text
 }
 
+/// One line: how many nodes may fail. Empty if the node runs a release that does not report it.
+fn tolerance(groups: &Value) -> String {
+    let [Ok(count), Ok(sets)] = ["tolerated-failures", "replica-sets"].map(|name| field(groups, name).parse::<u64>())
+    else {
+        return String::new();
+    };
+    format!("Node failures that every shard tolerates now: {count}. Distinct replica sets: {sets}.\n")
+}
+
 /// The part of `larder cluster status` about shards.
 pub(super) fn summary(groups: &Value) -> String {
-    format!("\n{}\n{}", table(groups), progress(groups))
+    format!("\n{}\n{}{}", table(groups), progress(groups), tolerance(groups))
 }
 
 /// `larder cluster shards`. It needs no leader.
 pub(super) fn list(server: &ConnectOptions, loaded: &Loaded) -> Result<String, Failure> {
     let groups = open(server, loaded)?.execute(&[b"CLUSTER", b"GROUPS"])?;
-    Ok(format!("{}\n{}", table(&groups), progress(&groups)))
+    Ok(format!("{}\n{}{}", table(&groups), progress(&groups), tolerance(&groups)))
 }
 
 /// `larder cluster detach` and `spread`. `words` are the arguments of CLUSTER. A repetition changes nothing, so an election is
