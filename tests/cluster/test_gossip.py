@@ -67,46 +67,42 @@ def test_a_cut_between_two_nodes_moves_nothing():
         before = wait_for_copies(cluster, len(names))
         # On a busy machine, a member can be DEAD while it joins.
         deaths = [node.log().count(DEAD_IN_LOG) for node in cluster.nodes]
-
-        def is_cut_off_for_long() -> bool:
-            """If a busy machine causes an election, this moves the cut to the new leader."""
-            leader = cluster.leader()
-            if leader is not cut.get("leader"):
-                cluster.heal()
-                target = next(node for node in cluster.nodes if node is not leader)
-                cut.update(leader=leader, target=target, number=cluster.member_id(target))
-                cluster.block(leader, target)
-                cluster.block(target, leader)
-            # Without gossip, the member would be DEAD after 10 seconds.
-            return (leader.members()[cut["number"]][b"silent-ms"] or 0) > 13_000
-
-        cut = {}
-        wait_until(is_cut_off_for_long, "the leader has long not heard from a member", ignore=IGNORED)
-        leader, target = cut["leader"], cut["target"]
+        leader, target = cluster.leader(), cluster.follower()
+        cluster.block(leader, target)
+        cluster.block(target, leader)
+        wait_until(lambda: all("using a relay" in node.log() for node in (leader, target)), "both use a relay")
+        wait_until(lambda: {row["state"] for row in report(leader)["members"]} == {"up"}, "all are up", ignore=IGNORED)
         wait_for_counts(cluster.nodes, ALIVE=4)
         assert [node.log().count(DEAD_IN_LOG) for node in cluster.nodes] == deaths
-        assert {row["member"]: row["state"] for row in report(leader)["members"]}[cut["number"]] == "away"
         assert holders(cluster.nodes) == before
-        assert f"ip={target.host},port={target.port},state=online" not in leader.call("INFO", "replication").decode()
         check_readable(leader, names)
 
 
 @pytest.mark.netns
-def test_a_removal_counts_only_members_that_the_leader_hears():
-    with Cluster(REMOTE_METRICS) as cluster:
+def test_a_member_that_the_leader_does_not_hear_is_alive_but_does_not_count_for_a_removal():
+    with Cluster(REMOTE_METRICS, size=4) as cluster:
+        voters = cluster.wait_for_voters(3)
+        (storage,) = set(cluster.nodes) - voters
 
         def is_refused() -> bool:
             cluster.heal()
             cluster.term()
             leader = cluster.leader()
-            unreachable, other = (cluster.member_id(node) for node in cluster.nodes if node is not leader)
-            target = next(node for node in cluster.nodes if node is not leader)
-            cluster.block(leader, target)
-            cluster.block(target, leader)
-            wait_until(lambda: cluster.leader() is not leader or silent_ms(leader, unreachable) > 3000, "it is silent")
+            target, neighbor = voters - {leader}
+            unreachable, other = cluster.member_id(target), cluster.member_id(neighbor)
+            # The nodes form a chain, so no single relay connects its ends.
+            for one, another in ((leader, target), (leader, storage), (neighbor, target)):
+                cluster.block(one, another)
+                cluster.block(another, one)
+            # Without gossip, the member would be DEAD after 10 seconds.
+            wait_until(lambda: cluster.leader() is not leader or silent_ms(leader, unreachable) > 13_000, "silence")
             if cluster.leader() is not leader:
                 return False
-            wait_for_counts([leader], ALIVE=3)
+            wait_for_counts([leader], ALIVE=4)
+            assert {row["member"]: row["state"] for row in report(leader)["members"]}[unreachable] == "away"
+            assert (
+                f"ip={target.host},port={target.port},state=online" not in leader.call("INFO", "replication").decode()
+            )
             return "no majority" in str(leader.call("CLUSTER", "FORGET", other))
 
         def silent_ms(leader: Node, number: int) -> int:

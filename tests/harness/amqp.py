@@ -54,9 +54,9 @@ LOGIN = long(b"") + CREDENTIALS
 class Wire:
     """A connection with an open channel, number 1."""
 
-    def __init__(self, port: int, timeout_s: float = 60, properties: bytes = b"") -> None:
+    def __init__(self, port: int, timeout_s: float = 60, properties: bytes = b"", host: str = "127.0.0.1") -> None:
         """Logs in as `guest`. `properties` are the encoded entries of the client properties."""
-        self.socket = socket.create_connection(("127.0.0.1", port), timeout_s)
+        self.socket = socket.create_connection((host, port), timeout_s)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.input = bytearray()
         self.socket.sendall(HEADER)

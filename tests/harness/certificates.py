@@ -3,6 +3,7 @@
 import pathlib
 import shutil
 import subprocess
+from collections.abc import Iterable
 
 # A configuration with which `openssl ca` signs every request.
 RULES = """
@@ -47,12 +48,15 @@ class Authority:
             *("-subj", f"/CN={name}", "-keyout", home / f"{name}.key", "-out", self.certificate),
         )
 
-    def sign(self, name: str, valid: tuple[str, str] = VALID) -> tuple[pathlib.Path, pathlib.Path]:
-        """Issues a client and server certificate for localhost. Returns the paths of the certificate and its key."""
+    def sign(
+        self, name: str, valid: tuple[str, str] = VALID, addresses: Iterable[str] = ()
+    ) -> tuple[pathlib.Path, pathlib.Path]:
+        """Issues a client and server certificate for localhost and `addresses`. Returns its path and that of its key."""
+        names = "IP:127.0.0.1,DNS:localhost" + "".join(f",IP:{address}" for address in addresses)
         key, request, certificate = (self.home / f"{name}.{ending}" for ending in ("key", "csr", "crt"))
         openssl(
             *("req", "-new", "-nodes", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-subj", f"/CN={name}"),
-            *("-addext", "subjectAltName=IP:127.0.0.1,DNS:localhost", "-keyout", key, "-out", request),
+            *("-addext", f"subjectAltName={names}", "-keyout", key, "-out", request),
         )
         openssl(
             *("ca", "-batch", "-notext", "-config", self.home / "rules", "-in", request, "-out", certificate),

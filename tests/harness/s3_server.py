@@ -47,8 +47,8 @@ class RootKeyServer(S3Server):
         self._has_key = True
 
 
-def s3_client(port: int, key: str = KEY, secret: str = SECRET) -> Any:
+def s3_client(port: int, key: str = KEY, secret: str = SECRET, host: str = "127.0.0.1") -> Any:
     """Returns a boto3 client for a port of this machine, such as that of a cluster member. It does not retry."""
     config = Config(retries={"total_max_attempts": 1}, s3={"addressing_style": "path"})
     session = boto3.Session(aws_access_key_id=key, aws_secret_access_key=secret, region_name="us-east-1")
-    return session.client("s3", endpoint_url=f"http://127.0.0.1:{port}", config=config)
+    return session.client("s3", endpoint_url=f"http://{host}:{port}", config=config)

@@ -15,6 +15,7 @@ use net::port::receive_frames;
 use net::rpc::{self, Kind};
 use net::stream::Stream;
 use parking_lot::Mutex;
+use replication::MemberId;
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
@@ -49,7 +50,9 @@ pub(crate) fn admit(
         if identity.book.is_duplicate(peer) {
             return Err(duplicate());
         }
-        identity.book.learn(member, peer.endpoints(&source_host));
+        if !peer.is_relayed() {
+            identity.book.learn(member, peer.endpoints(&source_host));
+        }
         replacement::check_contact(coordinator, peer);
         if let Some(expected) = peer.expected.filter(|expected| *expected != identity.member) {
             return Err(refused(format!("the peer expects member {expected} at this address")));
@@ -58,18 +61,31 @@ pub(crate) fn admit(
             registration = Some(identity.book.register(peer).ok_or_else(duplicate)?);
         }
     }
-    let runtime = if purpose.is_timely() { Handle::current() } else { coordinator.runtime.clone() };
+    let neighbor = peer.filter(|peer| !peer.is_relayed()).map(|peer| peer.member);
+    // A relayed connection may carry frames.
+    let runtime =
+        if purpose.is_timely() || purpose == Purpose::Relay { Handle::current() } else { coordinator.runtime.clone() };
     let coordinator = Arc::clone(coordinator);
     runtime.spawn(async move {
-        serve(coordinator, stream, source, purpose).await;
+        serve(coordinator, stream, source, neighbor, purpose).await;
         drop(registration);
     });
     Ok(())
 }
 
-async fn serve(coordinator: Arc<Coordinator>, stream: Stream, peer: SocketAddr, purpose: Purpose) {
+/// `neighbor` is the member that has opened the connection, unless it uses a relay.
+async fn serve(
+    coordinator: Arc<Coordinator>,
+    stream: Stream,
+    peer: SocketAddr,
+    neighbor: Option<MemberId>,
+    purpose: Purpose,
+) {
     let served = async {
-        let stream = stream.move_to_current_runtime()?;
+        let mut stream = stream.move_to_current_runtime()?;
+        if let Some(member) = neighbor {
+            stream = stream.on_link_to(member, &coordinator.identity.routes);
+        }
         match purpose {
             Purpose::Urgent | Purpose::Bulk => {
                 let deliver = |frame| {
@@ -95,6 +111,9 @@ async fn serve(coordinator: Arc<Coordinator>, stream: Stream, peer: SocketAddr, 
             Purpose::Discovery => discovery::serve(&coordinator, stream).await,
             Purpose::Gossip => crate::member::gossip::serve(&coordinator, stream).await,
             Purpose::Clock => clock::serve(&coordinator.node, stream).await,
+            Purpose::Relay => {
+                net::relay::serve(stream, coordinator.cluster().members(), &coordinator.credentials).await
+            }
             Purpose::Removal => removal::serve(&coordinator, stream).await,
         }
     };

@@ -67,6 +67,7 @@ pub fn start(server: &Arc<Server>, membership: Membership) -> Result<PeerRuntime
     let peers = Peers::new(cluster.me(), dial, Arc::clone(&server.node), peer_runtime.handle().clone());
     server.node.start_cluster(Arc::new(NodeHooks { coordinator: Arc::clone(&coordinator), peers, lagging }));
     peer_runtime.handle().spawn(crate::member::gossip::run(Arc::clone(&coordinator)));
+    peer_runtime.handle().spawn(crate::member::links::maintain(Arc::clone(&coordinator)));
     tokio::spawn(crate::verify::maintain(Arc::clone(server)));
     tokio::spawn(crate::member::catalog::maintain(Arc::clone(server)));
     tokio::spawn(crate::membership::clock::maintain(Arc::clone(&coordinator)));

@@ -61,7 +61,9 @@ impl AddressBook {
             return None;
         }
         *count += 1;
-        book.dialed_as = Some(peer.dialed.clone());
+        if !peer.is_relayed() {
+            book.dialed_as = Some(peer.dialed.clone());
+        }
         Some(Registration { book: self.clone(), member: peer.member })
     }
 

@@ -16,6 +16,7 @@
 
 use crate::address::Endpoint;
 use crate::identity::{Identity, InstanceId, Peer};
+use crate::routes::Half;
 use crate::stream::Stream;
 use crate::tls::Tls;
 use env::{Entropy, RealEntropy};
@@ -23,6 +24,7 @@ use node::manifest::Features;
 use replication::{Member, MemberId};
 use ring::hmac;
 use socket2::{SockRef, TcpKeepalive};
+use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -92,6 +94,8 @@ crate::tags! {
         Discovery = 19,
         /// Many RESP clients that another node accepted, each in frames.
         SharedClients = 25,
+        /// A connection for another member, which the sender cannot reach.
+        Relay = 26,
     }
 }
 
@@ -123,6 +127,7 @@ impl Purpose {
                 | Purpose::ShardFrames
                 | Purpose::ShardCopy
                 | Purpose::Requests
+                | Purpose::Relay
         )
     }
 }
@@ -154,6 +159,8 @@ pub struct Credentials {
     pub started: Instant,
     /// `None` until the node is a member.
     pub(crate) identity: Option<Arc<Identity>>,
+    /// The member through which to connect. It is set only within [`dial_via`].
+    relay: Option<Arc<Member>>,
 }
 
 impl Credentials {
@@ -163,7 +170,14 @@ impl Credentials {
     /// The system has no random numbers.
     pub fn new(secret: &str, tls: Option<Arc<Tls>>) -> io::Result<Credentials> {
         let secret = hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes());
-        Ok(Credentials { secret, tls, instance: InstanceId::random()?, started: Instant::now(), identity: None })
+        Ok(Credentials {
+            secret,
+            tls,
+            instance: InstanceId::random()?,
+            started: Instant::now(),
+            identity: None,
+            relay: None,
+        })
     }
 
     /// The credentials of the same process as a member, or as no member.
@@ -215,7 +229,7 @@ fn refused(why: &str) -> io::Error {
 ///
 /// Those for frames fail within seconds, also if the other node reads nothing for that long. The others may wait for a client or a
 /// disk, and there may be many: they fail within a minute, and only if the machine does not answer.
-fn set_keepalive(stream: &TcpStream, purpose: Purpose) -> io::Result<()> {
+pub(crate) fn set_keepalive(stream: &TcpStream, purpose: Purpose) -> io::Result<()> {
     let socket = SockRef::from(stream);
     let is_shared = matches!(purpose, Purpose::Requests | Purpose::SharedClients);
     let is_urgent = purpose.has_frames() || purpose == Purpose::ShardFrames || is_shared;
@@ -231,15 +245,44 @@ fn set_keepalive(stream: &TcpStream, purpose: Purpose) -> io::Result<()> {
     Ok(())
 }
 
-/// Connects to a member, at its recorded address or at one that handshakes have shown.
+/// Connects to a member on its present [route](crate::routes). The connection fails when that changes.
 ///
 /// # Errors
 /// As [`dial`], for the recorded address. Also if another member, or a clone of this one, answers there.
 pub async fn dial_member(member: &Member, credentials: &Credentials, purpose: Purpose) -> io::Result<Stream> {
-    let endpoints = match &credentials.identity {
-        Some(identity) => identity.book.endpoints(member),
-        None => Vec::from_iter(Endpoint::of(member)),
+    let Some(Identity { routes, .. }) = credentials.enabled_identity() else {
+        return Box::pin(dial_via(None, member, credentials, purpose)).await;
     };
+    let (relay, breaker) = routes.enter(member.id);
+    let mut dial = Box::pin(dial_via(relay.as_ref(), member, credentials, purpose));
+    let mut dial = poll_fn(|ctx| breaker.poll(Half::Read, ctx, |ctx| dial.as_mut().poll(ctx)));
+    let prompt = timeout(FALLBACK_DELAY, &mut dial).await;
+    // A member that refuses the handshake has been reached.
+    if !prompt
+        .as_ref()
+        .is_ok_and(|dialed| dialed.as_ref().err().is_none_or(|error| error.kind() == io::ErrorKind::PermissionDenied))
+    {
+        routes.suspect(member.id);
+    }
+    let stream = if let Ok(dialed) = prompt { dialed? } else { dial.await? };
+    Ok(stream.with_breaker(breaker))
+}
+
+/// Connects to a member through `relay`. Without one, tries its recorded address, and those that handshakes have shown.
+///
+/// # Errors
+/// As [`dial_member`].
+pub async fn dial_via(
+    relay: Option<&Member>,
+    member: &Member,
+    credentials: &Credentials,
+    purpose: Purpose,
+) -> io::Result<Stream> {
+    let endpoints = match &credentials.identity {
+        Some(identity) if relay.is_none() => identity.book.endpoints(member),
+        _ => Vec::from_iter(Endpoint::of(member)),
+    };
+    let credentials = Credentials { relay: relay.cloned().map(Arc::new), ..credentials.clone() };
     let attempt = |Endpoint { host, port }| {
         let (credentials, id) = (credentials.clone(), member.id);
         async move { connect(&host, port, Some(id), &credentials, purpose).await }
@@ -283,17 +326,14 @@ async fn connect(
     credentials: &Credentials,
     purpose: Purpose,
 ) -> io::Result<Stream> {
-    let stream = timeout(CONNECT_TIME_MAX, TcpStream::connect((host, port))).await??;
-    stream.set_nodelay(true)?;
-    set_keepalive(&stream, purpose)?;
+    let (mut stream, dialed) = match credentials.relay.as_deref().zip(expected) {
+        Some((relay, member)) => (crate::relay::open(relay, member, credentials, purpose).await?, ""),
+        None => (open(host, port, credentials, purpose).await?, host),
+    };
     let identity = credentials.enabled_identity();
     let handshake = async {
-        let mut stream = match &credentials.tls {
-            None => Stream::Plain(stream),
-            Some(tls) => Stream::Tls(Box::new(tls.connect(stream, host).await?.into())),
-        };
         let nonces = [read_greeting(&mut stream).await?, nonce()?];
-        let own = identity.map(|identity| identity.as_peer(credentials.instance, expected, host));
+        let own = identity.map(|identity| identity.as_peer(credentials.instance, expected, dialed));
         let mut signed = match &own {
             None => vec![purpose as u8],
             Some(own) => [&[IDENTIFIED, purpose as u8][..], &encode_identity(Some(own))].concat(),
@@ -319,6 +359,16 @@ fn timed_out() -> io::Error {
     let advice = "the handshake timed out; check that this is the peer's `cluster-port`, and that both nodes have the \
                   same `cluster-tls`";
     io::Error::new(io::ErrorKind::TimedOut, advice)
+}
+
+/// Opens a TCP connection to a node, with TLS if `cluster-tls` is on.
+pub(crate) async fn open(host: &str, port: u16, credentials: &Credentials, purpose: Purpose) -> io::Result<Stream> {
+    let stream = timeout(CONNECT_TIME_MAX, TcpStream::connect((host, port))).await??;
+    stream.set_nodelay(true)?;
+    set_keepalive(&stream, purpose)?;
+    let Some(tls) = &credentials.tls else { return Ok(Stream::Plain(stream)) };
+    let stream = timeout(TIME_MAX, tls.connect(stream, host)).await.map_err(|_| timed_out())??;
+    Ok(Stream::Tls(Box::new(stream.into())))
 }
 
 /// Reads the greeting, and returns the peer's nonce.
@@ -411,6 +461,7 @@ pub(crate) async fn accept(stream: &mut Stream, credentials: &Credentials) -> io
 mod tests {
     use super::*;
     use crate::address_book::AddressBook;
+    use crate::routes::Routes;
     use node::features::EnabledFeatures;
     use parking_lot::Mutex;
     use replication::{ClusterId, Role};
@@ -439,8 +490,15 @@ mod tests {
     fn member_of(cluster: u8, features: Features) -> Credentials {
         let (cluster, features) = (ClusterId([cluster; 16]), EnabledFeatures::new(features));
         let (created, address) = (base::TimeMs(0), Mutex::new(":7379".parse().unwrap()));
-        let identity =
-            Identity { cluster, member: MemberId(2), features, created, address, book: AddressBook::default() };
+        let identity = Identity {
+            cluster,
+            member: MemberId(2),
+            features,
+            created,
+            address,
+            book: AddressBook::default(),
+            routes: Routes::default(),
+        };
         Credentials::new("secret", None).unwrap().with_identity(Some(Arc::new(identity)))
     }
 
@@ -524,7 +582,7 @@ mod tests {
         for byte in 0..=u8::MAX {
             assert_eq!(
                 Purpose::decode(byte).map(|purpose| purpose as u8),
-                matches!(byte, 1..=14 | 16..=19 | 24 | 25).then_some(byte)
+                matches!(byte, 1..=14 | 16..=19 | 24..=26).then_some(byte)
             );
         }
     }

@@ -7,6 +7,7 @@
 
 use crate::address::{Address, Endpoint};
 use crate::address_book::AddressBook;
+use crate::routes::Routes;
 use base::codec::put_bytes;
 use base::{Reader, TimeMs};
 use env::{Clock, Entropy, RealClock, RealEntropy};
@@ -41,6 +42,8 @@ pub struct Identity {
     pub address: Mutex<Address>,
     /// The addresses that this member has learned.
     pub book: AddressBook,
+    /// How this member reaches the others.
+    pub routes: Routes,
 }
 
 impl Identity {
@@ -77,11 +80,16 @@ pub struct Peer {
     pub expected: Option<MemberId>,
     /// Its current address. The host may be empty.
     pub(crate) address: Address,
-    /// The host that it has connected to; empty if it has accepted the connection.
+    /// The host that it has connected to; empty if it has accepted the connection, or uses a relay.
     pub(crate) dialed: String,
 }
 
 impl Peer {
+    /// Whether a peer that has opened a connection uses a relay. The source address is then the relay's.
+    pub fn is_relayed(&self) -> bool {
+        self.dialed.is_empty()
+    }
+
     /// Where this peer may be reached, best first. `seen_as` is its host as the connection shows it.
     pub fn endpoints(&self, seen_as: &str) -> Vec<Endpoint> {
         let (stated, seen) = (self.address.endpoint(), Endpoint { host: seen_as.to_owned(), port: self.address.port });

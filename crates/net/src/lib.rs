@@ -8,6 +8,7 @@
 //! | [`port`] | accepts connections from other nodes |
 //! | [`handshake`], [`identity`] | admits only nodes that know the cluster's secret; what members say about themselves |
 //! | [`peers`], [`runtime`] | sends Raft frames, on a thread that never waits for clients |
+//! | [`routes`], [`relay`] | reaches a member through a third one while the direct link is broken |
 //! | [`rpc`] | requests between two nodes, many at once on one connection |
 //! | [`link`], [`forwarded`], [`multiplex`] | the frames of a forwarded client; the leader's end; many links on one connection |
 //! | [`future`], [`tasks`], [`repeats`], `tags` | helpers for tasks, log messages and message numbers |
@@ -26,7 +27,9 @@ pub mod multiplex;
 pub mod peers;
 pub mod pem_file;
 pub mod port;
+pub mod relay;
 pub mod repeats;
+pub mod routes;
 pub mod rpc;
 pub mod runtime;
 pub mod stream;

@@ -4,9 +4,13 @@
 
 use crate::forwarded::ForwardedStream;
 use crate::multiplex::Channel;
+use crate::routes::{Breaker, Half, Routes};
+use replication::MemberId;
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::TlsStream;
@@ -24,15 +28,68 @@ pub enum Stream {
     Forwarded(Box<ForwardedStream>),
     /// One of many streams over a connection between two nodes.
     Channel(Channel),
+    /// A connection with another member.
+    Routed(Box<RoutedStream>),
+}
+
+/// A TCP or TLS connection with a member, which fails when the route to that member changes.
+#[derive(Debug)]
+pub struct RoutedStream {
+    stream: Stream,
+    breaker: Arc<Breaker>,
+}
+
+impl RoutedStream {
+    /// Not inlined, so that the methods of [`Stream`] are not recursive for clients.
+    #[inline(never)]
+    fn poll<T>(
+        &mut self,
+        half: Half,
+        ctx: &mut Context<'_>,
+        operation: impl FnOnce(Pin<&mut Stream>, &mut Context<'_>) -> Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        self.breaker.poll(half, ctx, |ctx| operation(Pin::new(&mut self.stream), ctx))
+    }
+}
+
+impl Drop for RoutedStream {
+    fn drop(&mut self) {
+        if self.breaker.is_tripped() {
+            // Otherwise the system would deliver the unsent requests when the link works again.
+            drop(socket2::SockRef::from(self.stream.tcp()).set_linger(Some(Duration::ZERO)));
+        }
+    }
 }
 
 impl Stream {
+    pub(crate) fn with_breaker(self, breaker: Arc<Breaker>) -> Stream {
+        Stream::Routed(Box::new(RoutedStream { stream: self, breaker }))
+    }
+
+    /// Makes a connection that `member` has opened directly fail when this node finds that link broken.
+    #[must_use]
+    pub fn on_link_to(self, member: MemberId, routes: &Routes) -> Stream {
+        match routes.enter(member) {
+            (None, breaker) => self.with_breaker(breaker),
+            (Some(_), _) => self,
+        }
+    }
+
+    /// Whether it is TCP without TLS or frames.
+    pub fn is_plain(&self) -> bool {
+        match self {
+            Stream::Routed(routed) => routed.stream.is_plain(),
+            _ => matches!(self, Stream::Plain(_)),
+        }
+    }
+
     /// The TCP connection of a stream between two nodes.
     pub fn tcp(&self) -> &TcpStream {
         match self {
             Stream::Plain(stream) => stream,
             Stream::Tls(stream) => stream.get_ref().0,
             Stream::Forwarded(stream) => stream.tcp(),
+            Stream::Routed(routed) => routed.stream.tcp(),
             Stream::Unix(_) => unreachable!("nodes connect to each other over TCP"),
             Stream::Channel(_) => unreachable!("only RESP clients use channels, and they need no TCP options"),
         }
@@ -43,7 +100,7 @@ impl Stream {
     pub fn forwarded(&mut self) -> Option<&mut ForwardedStream> {
         match self {
             Stream::Forwarded(stream) => Some(stream),
-            Stream::Plain(_) | Stream::Tls(_) | Stream::Unix(_) | Stream::Channel(_) => None,
+            Stream::Plain(_) | Stream::Tls(_) | Stream::Unix(_) | Stream::Channel(_) | Stream::Routed(_) => None,
         }
     }
 
@@ -54,6 +111,9 @@ impl Stream {
             Stream::Tls(stream) => Pin::new(&mut **stream)
                 .poll_fill_buf(ctx)
                 .map_ok(|bytes| buffer.put_slice(&bytes[..bytes.len().min(buffer.remaining())])),
+            Stream::Routed(routed) => {
+                routed.poll(Half::Read, ctx, |stream, ctx| stream.get_mut().poll_peek(ctx, buffer))
+            }
             Stream::Unix(_) | Stream::Forwarded(_) | Stream::Channel(_) => Poll::Ready(Ok(())),
         }
     }
@@ -62,7 +122,9 @@ impl Stream {
     pub fn move_to_current_runtime(self) -> io::Result<Stream> {
         match self {
             Stream::Plain(stream) => TcpStream::from_std(stream.into_std()?).map(Stream::Plain),
-            Stream::Tls(_) | Stream::Unix(_) | Stream::Forwarded(_) | Stream::Channel(_) => Ok(self),
+            Stream::Tls(_) | Stream::Unix(_) | Stream::Forwarded(_) | Stream::Channel(_) | Stream::Routed(_) => {
+                Ok(self)
+            }
         }
     }
 }
@@ -75,6 +137,7 @@ impl AsyncRead for Stream {
             Stream::Unix(stream) => Pin::new(stream).poll_read(ctx, buffer),
             Stream::Forwarded(stream) => Pin::new(stream).poll_read(ctx, buffer),
             Stream::Channel(stream) => Pin::new(stream).poll_read(ctx, buffer),
+            Stream::Routed(routed) => routed.poll(Half::Read, ctx, |stream, ctx| stream.poll_read(ctx, buffer)),
             Stream::Tls(stream) => {
                 // TLS may hold back the end of a request. Its answer would never come.
                 if let Poll::Ready(Err(error)) = Pin::new(&mut *stream).poll_flush(ctx) {
@@ -95,6 +158,7 @@ impl AsyncWrite for Stream {
             Stream::Tls(stream) => Pin::new(stream).poll_write(ctx, bytes),
             Stream::Forwarded(stream) => Pin::new(stream).poll_write(ctx, bytes),
             Stream::Channel(stream) => Pin::new(stream).poll_write(ctx, bytes),
+            Stream::Routed(routed) => routed.poll(Half::Write, ctx, |stream, ctx| stream.poll_write(ctx, bytes)),
         }
     }
 
@@ -109,6 +173,9 @@ impl AsyncWrite for Stream {
             Stream::Tls(stream) => Pin::new(stream).poll_write_vectored(ctx, parts),
             Stream::Forwarded(stream) => Pin::new(stream).poll_write_vectored(ctx, parts),
             Stream::Channel(stream) => Pin::new(stream).poll_write_vectored(ctx, parts),
+            Stream::Routed(routed) => {
+                routed.poll(Half::Write, ctx, |stream, ctx| stream.poll_write_vectored(ctx, parts))
+            }
         }
     }
 
@@ -119,6 +186,7 @@ impl AsyncWrite for Stream {
             Stream::Tls(stream) => stream.is_write_vectored(),
             Stream::Forwarded(stream) => stream.is_write_vectored(),
             Stream::Channel(stream) => stream.is_write_vectored(),
+            Stream::Routed(routed) => routed.stream.is_write_vectored(),
         }
     }
 
@@ -130,6 +198,7 @@ impl AsyncWrite for Stream {
             Stream::Tls(stream) => Pin::new(stream).poll_flush(ctx),
             Stream::Forwarded(stream) => Pin::new(stream).poll_flush(ctx),
             Stream::Channel(stream) => Pin::new(stream).poll_flush(ctx),
+            Stream::Routed(routed) => routed.poll(Half::Write, ctx, Stream::poll_flush),
         }
     }
 
@@ -140,6 +209,7 @@ impl AsyncWrite for Stream {
             Stream::Tls(stream) => Pin::new(stream).poll_shutdown(ctx),
             Stream::Forwarded(stream) => Pin::new(stream).poll_shutdown(ctx),
             Stream::Channel(stream) => Pin::new(stream).poll_shutdown(ctx),
+            Stream::Routed(routed) => routed.poll(Half::Write, ctx, Stream::poll_shutdown),
         }
     }
 }

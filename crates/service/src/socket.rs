@@ -212,7 +212,7 @@ impl Socket {
 
     /// Closes the connection. A TLS client is told that this is intended.
     pub async fn close(mut self) {
-        if !matches!(self.stream, Stream::Plain(_)) {
+        if !self.stream.is_plain() {
             // If the client has disconnected or does not read, nothing is lost.
             let _ = tokio::time::timeout(CLOSE_TIME_MAX, self.stream.shutdown()).await;
         }

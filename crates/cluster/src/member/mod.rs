@@ -8,10 +8,12 @@
 //! | `catalog` | sends changes of users to the leader, and from there to all members |
 //! | `view` | the members as this node itself hears from them |
 //! | `gossip` | which members are alive, as all of them report it |
+//! | `links` | finds broken links to other members, and routes around them |
 
 pub(crate) mod catalog;
 pub(crate) mod coordinator;
 pub(crate) mod copies;
 pub(crate) mod copy;
 pub mod gossip;
+pub mod links;
 pub mod view;

@@ -321,6 +321,7 @@ impl Startup<'_> {
             created: node.manifest.created,
             address: Mutex::new(own),
             book: AddressBook::default(),
+            routes: net::routes::Routes::default(),
         });
         let credentials = credentials.with_identity(Some(Arc::clone(&identity)));
         let peer_runtime = PeerRuntime::start().map_err(|error| failed(&error))?;
