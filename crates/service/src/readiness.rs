@@ -37,7 +37,8 @@ pub fn has_quorum(cluster: &Cluster) -> bool {
     // A learner never starts an election, so it remembers a leader that is gone.
     let view = cluster.cached_view();
     let silent_ns = view.members.iter().find(|status| status.member.id == leader).and_then(|status| status.silent_ns);
-    silent_ns.is_none_or(|silent_ns| Duration::from_nanos(silent_ns) < SUSPECT_AFTER)
+    silent_ns
+        .is_none_or(|silent_ns| Duration::from_nanos(silent_ns) < SUSPECT_AFTER.max(2 * cluster.election_timeout()))
 }
 
 /// Whether this node is a new member that will vote once it has caught up. Does not wait.
@@ -51,8 +52,23 @@ pub fn is_joining(cluster: &Cluster) -> bool {
 pub const VOTERS_MAX: usize = 7;
 
 impl Server {
-    /// Whether commands are served now.
+    /// Whether commands are served now. A node of a sharded cluster serves some while it knows the leader of any shard.
     pub fn readiness(&self) -> Health {
+        match self.main_readiness() {
+            Health::NoQuorum | Health::NotReady(_) if self.shards().is_sharded() && self.reaches_any_shard() => {
+                Health::Ready
+            }
+            health => health,
+        }
+    }
+
+    fn reaches_any_shard(&self) -> bool {
+        let is_led = |shard| self.try_hooks().is_some_and(|hooks| hooks.router.leader_of(shard).is_some());
+        self.has_quorum() || self.shards().map().active().any(|(shard, _)| shard != 0 && is_led(shard))
+    }
+
+    /// As [`Server::readiness`], for shard 0 alone, which has the blobs.
+    pub fn main_readiness(&self) -> Health {
         if self.node.journal.is_full() {
             return Health::NotReady("the journal's device has no space left: writes are refused".to_owned());
         }

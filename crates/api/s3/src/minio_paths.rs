@@ -81,7 +81,7 @@ pub async fn respond(api: &Api, buckets: &StartupBuckets, parts: &Parts) -> Opti
 /// Why a check fails, if it does.
 async fn problem(api: &Api, buckets: &StartupBuckets, check: Check) -> Option<String> {
     let server = &api.server;
-    match (check, server.readiness()) {
+    match (check, server.main_readiness()) {
         (Check::Live, _) | (Check::Ready, Health::NoQuorum | Health::Joining) => None,
         (Check::Reads, Health::NotReady(_)) if server.has_quorum() => None,
         (_, Health::NotReady(why)) => Some(why),
