@@ -112,6 +112,8 @@ pub enum Dispatch {
     Pages,
     /// It uses no data, and goes to each shard of the selected database.
     SelectedShards(Merge),
+    /// It uses no data, and goes to each shard in which the connection may have written. The smallest counts are the reply.
+    WrittenShards,
     /// It uses no data, and goes to each shard of the cluster. Only for the group `Scripting`.
     AllShards(Merge),
     /// It uses channels. The leader of shard 0 has them, whichever database is selected.

@@ -148,6 +148,8 @@ pub struct Session {
     pub redirects: bool,
     /// It has sent SELECT, which clients of Redis Cluster never do.
     pub has_selected: bool,
+    /// Another node has served it before, so this one does not know in which shards it has written.
+    pub has_moved: bool,
     /// READONLY.
     pub readonly: bool,
     /// The client has introduced itself as a Redis replica, so SYNC is refused.
@@ -220,6 +222,7 @@ impl Session {
             is_primary: false,
             redirects: false,
             has_selected: false,
+            has_moved: false,
             readonly: false,
             is_replica: false,
             level: Level::default(),

@@ -8,10 +8,9 @@ use crate::connection::client::timeout_ms;
 use crate::connection::hello::VERSION;
 use crate::engine::call::{Await, Call, Flow};
 use crate::engine::error::Error;
-use crate::engine::route::{Data, Dispatch, Merge, Route, State};
+use crate::engine::route::{Data, Dispatch, Route, State};
 use crate::engine::spec::{ADMIN, Arity, Flags, ROW, Scope, Spec};
 use crate::engine::touches::Touches;
-use crate::server::cluster::for_leader;
 use crate::server::replicaof::REPLICAOF;
 use base::number::parse_i64;
 use std::ffi::OsStr;
@@ -19,8 +18,8 @@ use std::os::unix::ffi::OsStrExt;
 
 const SAVING: Flags = Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::DANGEROUS);
 
-/// Waits for the copies of the writes in each shard of the selected database.
-const WAITING: Route = Route { dispatch: Dispatch::SelectedShards(Merge::Least), ..Route::ANYWHERE };
+/// Waits for the copies of the writes in each shard that has any.
+const WAITING: Route = Route { dispatch: Dispatch::WrittenShards, ..Route::ANYWHERE };
 
 /// The rows, sorted by name.
 pub static COMMANDS: &[Spec] = &[
@@ -281,17 +280,9 @@ fn lastsave(call: &mut Call<'_>) -> Result<Flow, Error> {
     Ok(Flow::Done)
 }
 
-/// Only the leader knows which members have a write.
-fn ask_leader(call: &Call<'_>) -> Option<Flow> {
-    crate::server::cluster::known(call).and_then(|view| for_leader(call, &view))
-}
-
 fn wait(call: &mut Call<'_>) -> Result<Flow, Error> {
     let replica_count = call.integer(1)?;
     let timeout_ms = timeout_ms(call, 2)? as u64;
-    if let Some(flow) = ask_leader(call) {
-        return Ok(flow);
-    }
     if !call.may_wait {
         call.reply.integer(0);
         return Ok(Flow::Done);
@@ -308,9 +299,6 @@ fn waitaof(call: &mut Call<'_>) -> Result<Flow, Error> {
         .filter(|count| 0 <= *count)
         .ok_or(Error::text("ERR value is out of range, must be positive"))?;
     let timeout_ms = timeout_ms(call, 3)? as u64;
-    if let Some(flow) = ask_leader(call) {
-        return Ok(flow);
-    }
     if !call.may_wait {
         call.reply.array(2);
         call.reply.integer(i64::from(call.session.written <= call.tx.durable()));

@@ -21,6 +21,7 @@
 //! | `route/hustdb.rs` | hustdb's listings of several shards |
 //! | `route/requests.rs` | what HTTP and S3 decide about routing |
 //! | `route/transaction.rs` | WATCH and EXEC |
+//! | `route/written.rs` | the shards that WAIT covers |
 //!
 //! # Invariants
 //! - The row of a command decides, never its name. See [`commands::engine::route`].
@@ -35,6 +36,7 @@ use self::pipeline::Pipeline;
 use self::plan::{Caller, Plan, plan};
 use self::streams::LastIds;
 use self::transaction::RemoteWatch;
+use self::written::WrittenShards;
 use super::{Executor, Origin, Progress, Transport};
 use crate::readiness;
 use crate::socket::End;
@@ -58,6 +60,7 @@ mod scripts;
 mod several;
 mod streams;
 mod transaction;
+mod written;
 
 pub(super) use self::calls::NO_SHARD;
 pub(super) use self::scripts::accept_scripts;
@@ -71,6 +74,7 @@ pub(super) struct Routing {
     scripts: Vec<Vec<u8>>,
     /// How many calls have written.
     pub(super) write_count: u64,
+    written: WrittenShards,
     /// See [`Executor::limit_to_shard`].
     pub(super) limit: Option<keyspace::Share>,
 }
@@ -106,7 +110,8 @@ impl Executor {
             self.note_script(resolved, args);
         }
         if !self.is_away() {
-            return (resolved.spec.group == Group::Scripting && resolved.spec.scope != Scope::Script)
+            let is_about_scripts = resolved.spec.group == Group::Scripting && resolved.spec.scope != Scope::Script;
+            return (is_about_scripts || resolved.spec.route.dispatch == Dispatch::WrittenShards)
                 .then_some(Progress::NotBegun);
         }
         Some(if self.try_pipeline(resolved, args) { Progress::Finished } else { Progress::NotBegun })
@@ -222,11 +227,25 @@ impl Executor {
         }
     }
 
+    /// The shards in which the calls of this connection have written, if there are any.
+    fn written_shards(&self) -> Option<&WrittenShards> {
+        self.routing.as_ref().map(|routing| &routing.written).filter(|written| !written.is_empty())
+    }
+
+    /// Whether WAIT covers a shard. If the connection's writes are not all known, it covers the selected database, too.
+    fn may_have_written(&self, share: keyspace::Share) -> bool {
+        let written = self.written_shards();
+        written.is_some_and(|written| written.covers(share))
+            || (share.is_main && self.session.written != journal::Position::ZERO)
+            || (share.has_db(self.session.db) && (written.is_none() || self.session.has_moved))
+    }
+
     fn caller(&self) -> Caller {
         Caller {
             db: self.session.db,
             watches_remotely: self.watches_remotely(),
             calls_main: self.calls_main(),
+            has_written_in_calls: self.written_shards().is_some(),
             debugs: self.session.debugs.is_some(),
             follows_slots: self.redirects_to_slots(),
         }

@@ -299,9 +299,17 @@ impl Executor {
         what: impl Future<Output = ()>,
     ) -> Result<bool, End> {
         let (client, server) = (Arc::clone(&self.client), Arc::clone(&self.server));
+        let is_call = self.origin == Origin::Call;
         let waited = async {
-            let may_wait = 0 < timeout_ms || server.can_serve_waiters();
-            if may_wait { Ok(within(timeout_ms, what).await) } else { Err(End::Killed) }
+            if timeout_ms == 0 && !server.can_serve_waiters() {
+                return Err(End::Killed);
+            }
+            tokio::select! {
+                biased;
+                done = within(timeout_ms, what) => Ok(done),
+                // Registered connections are closed instead.
+                () = server.await_leadership_loss(), if is_call => Err(End::Forwarded),
+            }
         };
         match self.unless_killed(transport, client.blocked(waited)).await? {
             Ok(Err(end)) => Err(end),
@@ -311,6 +319,13 @@ impl Executor {
                 Ok(false)
             }
         }
+    }
+
+    /// Whether another node leads this shard. For a call it is enough that this node does not, because the caller retries.
+    fn is_led_elsewhere(&self) -> bool {
+        let Some(cluster) = &self.server.node.cluster else { return false };
+        cluster.leader().is_some_and(|leader| leader != cluster.me())
+            || (self.origin == Origin::Call && !cluster.serves())
     }
 
     /// Ends a blocking command with the error of CLIENT UNBLOCK, and counts it as failed.
@@ -336,6 +351,8 @@ impl Executor {
         let written = self.session.written;
         transport.flush(self).await?;
         match what {
+            // Only the leader of this shard knows which members have a write.
+            Await::Durable { .. } | Await::Replicas { .. } if self.is_led_elsewhere() => return Err(End::Forwarded),
             Await::Durable { local_count, replica_count, timeout_ms } => {
                 let node = Arc::clone(&server.node);
                 let wait = async move {

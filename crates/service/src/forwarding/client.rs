@@ -311,6 +311,7 @@ impl ForwardedClient {
     pub fn take_over(&self, server: &Server, session: &mut Session) {
         // Earlier writes of this client are committed before this position.
         session.written = server.node.cluster.as_ref().map_or(session.written, node::cluster::Cluster::committed_end);
+        session.has_moved = true;
         session.reply_mode = self.replies;
         self.apply_modes(session);
     }

@@ -7,6 +7,7 @@ use crate::shards::call::{Answer, Call, Failure, Outcome, S3Context};
 use crate::socket::End;
 use commands::acl::Account;
 use commands::engine::host::Unblock;
+use commands::engine::level::Level;
 use commands::engine::run::Resolved;
 use commands::{Error, Flags};
 use futures_util::future::join_all;
@@ -190,9 +191,16 @@ impl Executor {
             let called = join_all(calls.iter().map(|call| call_with_scripts(&server, call, scripts)));
             client.unless_aborted(called).await.ok_or(End::Killed)?
         };
-        for version in called.iter().flatten().filter_map(|(_, answer)| answer.version) {
-            self.session.written_version = version;
-            self.routing.get_or_insert_default().write_count += 1;
+        for (call, called) in calls.iter().zip(&called) {
+            let Ok((node, Answer { version: Some(version), .. })) = called else { continue };
+            self.session.written_version = *version;
+            let routing = self.routing.get_or_insert_default();
+            routing.write_count += 1;
+            // The requests of other protocols are independent, even on one connection.
+            if self.origin == Origin::Resp {
+                let share = || server.shards().map().share_of(call.shard);
+                routing.written.add(call.shard, share, (call.level == Level::One).then_some(*node));
+            }
         }
         self.mark_settled();
         Ok(Ok(called))

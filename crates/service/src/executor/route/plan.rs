@@ -22,6 +22,8 @@ pub(super) struct Caller {
     pub(super) watches_remotely: bool,
     /// It sends commands for shard 0 as calls, too.
     pub(super) calls_main: bool,
+    /// Shards have written for it in calls.
+    pub(super) has_written_in_calls: bool,
     /// It debugs scripts.
     pub(super) debugs: bool,
     /// It is a cluster client, which divides its commands by slot itself.
@@ -82,6 +84,7 @@ fn plan_without_data(resolved: &Resolved, caller: Caller, map: &ShardMap) -> Pla
     match resolved.spec.route.dispatch {
         Dispatch::AllShards(merge) => Plan::Each(None, merge),
         Dispatch::SelectedShards(merge) if is_away => Plan::Each(Some(caller.db), merge),
+        Dispatch::WrittenShards if is_away || caller.has_written_in_calls => Plan::Each(None, Merge::Least),
         Dispatch::Channels if is_away => Plan::One(0),
         Dispatch::ClusterLeader if caller.calls_main => Plan::One(0),
         _ if needs_leader && caller.calls_main => Plan::One(0),
@@ -149,9 +152,11 @@ mod tests {
                 Dispatch::Divided { .. } => matches!(spec.keys, Keys::Range { first: 1, last: -1, .. } | Keys::InIds),
                 Dispatch::WholeDatabase(_) | Dispatch::Cursor(_) | Dispatch::Pages => !has_keys && uses_data(&resolved),
                 Dispatch::AllShards(_) if spec.group != Group::Scripting => false,
-                Dispatch::AllShards(_) | Dispatch::SelectedShards(_) | Dispatch::Channels | Dispatch::ClusterLeader => {
-                    !has_keys && !uses_data(&resolved)
-                }
+                Dispatch::AllShards(_)
+                | Dispatch::SelectedShards(_)
+                | Dispatch::WrittenShards
+                | Dispatch::Channels
+                | Dispatch::ClusterLeader => !has_keys && !uses_data(&resolved),
             };
             assert!(fits, "{resolved:?}");
             let is_script = matches!(route.state, State::ScriptText { .. } | State::ScriptFlush);
@@ -225,14 +230,18 @@ mod tests {
     }
 
     #[test]
-    fn channels_stay_in_shard_0_and_waits_follow_the_database() {
+    fn channels_stay_in_shard_0_and_waits_follow_the_writes() {
         for line in ["PUBLISH news text", "PUBSUB NUMPAT"] {
             assert_eq!(planned(line, in_db(IN_MAIN)), Plan::Main, "{line}");
             assert_eq!(planned(line, in_db(DETACHED)), Plan::One(0), "{line}");
         }
-        for line in ["WAIT 1 0", "WAITAOF 1 0 0", "SCRIPT EXISTS digest"] {
+        assert_eq!(planned("SCRIPT EXISTS digest", in_db(IN_MAIN)), Plan::Main);
+        assert_eq!(planned("SCRIPT EXISTS digest", in_db(SPREAD)), Plan::Each(Some(SPREAD), Merge::Least));
+        for line in ["WAIT 1 0", "WAITAOF 1 0 0"] {
             assert_eq!(planned(line, in_db(IN_MAIN)), Plan::Main, "{line}");
-            assert_eq!(planned(line, in_db(SPREAD)), Plan::Each(Some(SPREAD), Merge::Least), "{line}");
+            for caller in [in_db(SPREAD), Caller { has_written_in_calls: true, ..in_db(IN_MAIN) }] {
+                assert_eq!(planned(line, caller), Plan::Each(None, Merge::Least), "{line}");
+            }
         }
     }
 

@@ -13,7 +13,8 @@ use crate::socket::End;
 use base::DbId;
 use base::number::parse_u64;
 use commands::Flags;
-use commands::engine::route::{Cursor, Merge};
+use commands::engine::host::Unblock;
+use commands::engine::route::{Cursor, Dispatch, Merge};
 use commands::engine::run::Resolved;
 use keyspace::Share;
 use std::time::Duration;
@@ -49,7 +50,7 @@ impl Executor {
         transport: &mut dyn Transport,
     ) -> Result<Vec<u8>, End> {
         let (mut retries, flags) = (Retries::new(self), resolved.spec.flags);
-        let limit = self.limit();
+        let (limit, is_wait) = (self.limit(), resolved.spec.route.dispatch == Dispatch::WrittenShards);
         let is_optional = matches!(merge, Merge::Reachable | Merge::Any);
         let is_read = matches!(merge, Merge::Sum | Merge::Joined | Merge::Random);
         let mut words: Vec<&[u8]> = args.iter().skip(1).collect();
@@ -67,8 +68,11 @@ impl Executor {
                     && limit.is_none_or(|limit| limit.contains(*share))
                     && !covered.iter().any(|done| done.contains(*share))
             };
-            let open: Vec<(u32, Share)> =
-                map.active().filter(|(shard, share)| is_open(share) && !(is_read && self.skips(*shard))).collect();
+            let open: Vec<(u32, Share)> = map
+                .active()
+                .filter(|(shard, share)| is_open(share) && !(is_read && self.skips(*shard)))
+                .filter(|(_, share)| !is_wait || self.may_have_written(*share))
+                .collect();
             let call = |(shard, share): &(u32, Share)| Call {
                 expected_share: Some(*share),
                 ..self.call_with(*shard, resolved, words.iter().copied())
@@ -76,10 +80,20 @@ impl Executor {
             let calls: Vec<Call> = open.iter().map(call).collect();
             let called = match self.call_all(&calls, flags.has(Flags::BLOCKING), transport).await? {
                 Ok(called) => called,
+                Err(Unblock::Timeout) if is_wait => {
+                    // Asks for the counts so far.
+                    words.fill(b"0");
+                    continue;
+                }
                 Err(how) => return Ok(self.unblocked_reply(how)),
             };
             let mut refused = Vec::new();
             for (called, (shard, share)) in called.into_iter().zip(open) {
+                if let (true, Ok((leader, _)), Some(written)) = (is_wait, &called, self.written_shards())
+                    && written.may_be_lost(shard, *leader)
+                {
+                    return Err(End::Io);
+                }
                 match attempt_of(called, repeats)? {
                     Attempt::Replied(reply) => values.push(decode(&reply)?),
                     Attempt::Again => match retries.exhausted(self, shard) {
