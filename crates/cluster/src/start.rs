@@ -66,6 +66,7 @@ pub fn start(server: &Arc<Server>, membership: Membership) -> Result<PeerRuntime
     let peers = Peers::new(cluster.me(), dial, Arc::clone(&server.node), peer_runtime.handle().clone());
     server.node.start_cluster(Arc::new(NodeHooks { coordinator: Arc::clone(&coordinator), peers }));
     peer_runtime.handle().spawn(net::tasks::needed(crate::member::gossip::run(Arc::clone(&coordinator))));
+    peer_runtime.handle().spawn(net::tasks::needed(crate::member::links::maintain(Arc::clone(&coordinator))));
     net::tasks::spawn_needed(crate::verify::maintain(Arc::clone(server)));
     net::tasks::spawn_needed(crate::member::catalog::maintain(Arc::clone(server)));
     net::tasks::spawn_needed(crate::membership::clock::maintain(Arc::clone(&coordinator)));
