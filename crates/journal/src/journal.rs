@@ -32,6 +32,7 @@ use crate::record::{BODY_BYTES_MAX, HEAD_BYTES, PreparedHead, RecordHead, Record
 use crate::recover::{self, NewSegments, Recovered, Replay};
 use crate::segment::{Segment, segment_path};
 use crate::segment_table::{SegmentInfo, SegmentTable};
+use crate::stall::DiskLock;
 use crate::sync_times::SyncClock;
 use crate::tail::{Place, RECORD_BUFFERED_BYTES_MAX, Reserve, Tail, Writer, capacity_for, internal_head, write_error};
 use crate::waiters::Waiters;
@@ -106,10 +107,10 @@ pub struct Journal {
     effects_end: AtomicU64,
     /// The term that new batches carry.
     term: AtomicU64,
-    prepare: Mutex<()>,
+    pub(crate) prepare: DiskLock<()>,
     pub(crate) syncing: Mutex<()>,
     pub(crate) sync_clock: SyncClock,
-    pub(crate) writer: Mutex<Writer>,
+    pub(crate) writer: DiskLock<Writer>,
     pub(crate) tail: Mutex<Tail>,
     pub(crate) segment_table: SegmentTable,
     pub(crate) waiters: Waiters,
@@ -146,7 +147,7 @@ impl Journal {
         let content_end = if has_mark { Position { offset: at.offset - HEAD_BYTES, ..at } } else { at };
         let journal = Journal {
             segment_table: SegmentTable::new(&opened.sealed, &opened.active),
-            writer: Mutex::new(Writer::new(opened.active, at)),
+            writer: DiskLock::new(Writer::new(opened.active, at)),
             tail: Mutex::new(tail),
             disk,
             schedule: Mutex::new(Schedule::new(options.clock.monotonic_ns())),
@@ -164,7 +165,7 @@ impl Journal {
             content_end: AtomicU64::new(content_end.to_raw()),
             effects_end: AtomicU64::new(at.to_raw()),
             term: AtomicU64::new(0),
-            prepare: Mutex::new(()),
+            prepare: DiskLock::new(()),
             syncing: Mutex::new(()),
             sync_clock: SyncClock::default(),
             waiters: Waiters::default(),

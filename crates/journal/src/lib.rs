@@ -12,6 +12,7 @@
 //! | `journal` | appending, and writing into the page cache |
 //! | `flush` | group commit, sync modes, the flusher thread |
 //! | `sync_times` | how many syncs there were and how long they took |
+//! | `stall` | waiting for a disk that hangs, and noticing it |
 //! | `waiters` | tasks that wait for the durable frontier |
 //! | `read`, `segment_table` | reading records by position; open files |
 //! | `window` | sequential reading |
@@ -40,6 +41,7 @@ pub mod repair;
 pub mod rewind;
 mod segment;
 mod segment_table;
+mod stall;
 mod sync_times;
 mod tail;
 mod waiters;
@@ -61,5 +63,6 @@ pub use record::{BODY_BYTES_MAX, Damage, HEAD_BYTES, Record, RecordHead, RecordK
 pub use recover::{Recovered, Replay, Torn};
 pub use segment::{FORMAT_VERSION, HEADER_BYTES, JOURNAL_DIR, segment_path};
 pub use segment_table::{SEGMENTS_OPEN_MAX, SegmentInfo};
+pub use stall::{LONG_WAIT_AFTER, LongWait};
 pub use sync_times::{SYNC_OCTAVES, SyncTimes};
 pub use tail::{RECORD_BUFFERED_BYTES_MAX, RESERVE_DIVISOR, Reserve, TAIL_BYTES_MAX};

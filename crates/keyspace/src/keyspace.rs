@@ -9,6 +9,7 @@ use base::PartitionId;
 use base::Wait;
 use base::slot::{SLOT_COUNT, slot_of};
 use journal::Position;
+use journal::{LONG_WAIT_AFTER, LongWait};
 use parking_lot::{Mutex, MutexGuard};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -16,11 +17,6 @@ use std::time::Duration;
 
 /// How long a command waits for a partition before it checks whether it must abort.
 const BUSY_CHECK_INTERVAL: Duration = Duration::from_millis(10);
-/// After this time, a wait for a partition continues inside the [`LongWait`] hook.
-const LONG_WAIT_AFTER: Duration = Duration::from_millis(50);
-
-/// A hook that moves the thread's other work elsewhere and then calls its argument, which may block indefinitely.
-pub type LongWait = fn(&mut dyn FnMut());
 
 /// Keeps the locks of two partitions on different cache lines.
 #[repr(align(128))]
@@ -236,15 +232,25 @@ impl Keyspace {
 
     #[cold]
     fn wait_unless_busy(&self, id: PartitionId) -> Option<MutexGuard<'_, Partition>> {
-        env::waiting(Wait::Lock, || {
+        let is_busy = || self.rejects_when_busy.load(Ordering::Relaxed);
+        let wait = |time_max: Duration| {
+            let mut waited = Duration::ZERO;
             loop {
-                if let Some(guard) = self.partitions[id.index()].0.try_lock_for(BUSY_CHECK_INTERVAL) {
-                    return Some(guard);
-                }
-                if self.rejects_when_busy.load(Ordering::Relaxed) {
-                    return None;
+                let guard = self.lock_within(id, BUSY_CHECK_INTERVAL);
+                waited += BUSY_CHECK_INTERVAL;
+                if guard.is_some() || is_busy() || time_max <= waited {
+                    return guard;
                 }
             }
+        };
+        env::waiting(Wait::Lock, || {
+            let Some(long_wait) = self.long_wait.get() else { return wait(Duration::MAX) };
+            let mut guard = wait(LONG_WAIT_AFTER);
+            // The holder may be stuck in a write to the disk.
+            if guard.is_none() && !is_busy() {
+                long_wait(&mut || guard = wait(Duration::MAX));
+            }
+            guard
         })
     }
 

@@ -1,4 +1,4 @@
-//! Lets scripts, and threads that wait for their locks, block without stopping the runtime.
+//! Lets scripts, and threads that wait for their locks or for the disk, block without stopping the runtime.
 
 use commands::{Scripts, Surroundings};
 use config::Settings;
@@ -12,6 +12,7 @@ pub(crate) fn for_node(node: &Arc<Node>, settings: &Arc<Settings>) -> Arc<Script
     let scripts = Arc::new(Scripts::default());
     scripts.surround(Box::new(Environment { node: Arc::clone(node), settings: Arc::clone(settings) }));
     node.keyspace.set_long_wait(wait_aside);
+    node.journal.set_long_wait(wait_aside);
     scripts
 }
 
