@@ -6,6 +6,7 @@ use super::{bucket_of, settings, uploads};
 use crate::acl::ReadableKeys;
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
+use crate::engine::nested::Deleted;
 use crate::messages::bucket_listeners::StreamEvent;
 use keyspace::names::is_bucket_name;
 
@@ -54,6 +55,7 @@ pub(super) fn drop_bucket(call: &mut Call<'_>) -> Result<Flow, Error> {
     call.tx.remove_bucket(name);
     call.tx.change_blob_files(name, &[], &files);
     publish_bucket_event(call, StreamEvent::BUCKET_REMOVED, name);
+    call.observer.deleted(Deleted::Bucket(name), call.session.user.name(), call.now());
     call.reply.integer(1);
     Ok(Flow::Done)
 }

@@ -20,7 +20,7 @@ use crate::engine::error::Error;
 use crate::engine::record_size::ensure_args_fit;
 use crate::engine::run::{Resolved, Verdict, remember};
 use crate::engine::spec::Flags;
-use base::DbId;
+use base::{DbId, TimeMs};
 use wire::args::Args;
 use wire::reply::{Protocol, Reply};
 
@@ -61,6 +61,20 @@ pub trait Observer {
 
     /// A command that a script called was refused with `error`. Statistics count it; other observers ignore it.
     fn refused(&self, _args: &Args<'_>, _error: &str) {}
+
+    /// A command, nested or not, has deleted databases or a bucket as `user`. `time` is that of its journal record.
+    fn deleted(&self, _what: Deleted<'_>, _user: &[u8], _time: TimeMs) {}
+}
+
+/// What a command has deleted as a whole.
+#[derive(Clone, Copy, Debug)]
+pub enum Deleted<'d> {
+    /// The keys of all databases.
+    All,
+    /// The keys of one database.
+    Database(DbId),
+    /// A bucket.
+    Bucket(&'d [u8]),
 }
 
 /// Ignores everything.

@@ -10,6 +10,7 @@
 use crate::acl::Categories;
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
+use crate::engine::nested::Deleted;
 use crate::engine::route::{Data, Dispatch, Merge, Route};
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use crate::engine::touches::{Dbs, Touches};
@@ -149,6 +150,7 @@ fn flush_db(call: &mut Call<'_>) -> Result<Flow, Error> {
     kept.extend(legacy_topology(call));
     ensure_flush_fits(call, call.tx.flush_bytes(&kept))?;
     call.tx.flush_db_except(&kept);
+    call.observer.deleted(Deleted::Database(call.tx.db()), call.session.user.name(), call.now());
     call.reply.ok();
     Ok(Flow::Done)
 }
@@ -170,6 +172,7 @@ fn flush_all(call: &mut Call<'_>) -> Result<Flow, Error> {
         call.tx.flush_db_except(&kept);
     }
     call.tx.set_db(selected);
+    call.observer.deleted(Deleted::All, call.session.user.name(), call.now());
     call.reply.ok();
     Ok(Flow::Done)
 }

@@ -1,15 +1,16 @@
-//! Shows commands to MONITOR, and counts and logs commands that run inside others.
+//! Shows commands to MONITOR, counts and logs commands that run inside others, and logs mass deletions.
 
 use super::Executor;
 use crate::Server;
-use base::DbId;
+use base::{DbId, TimeMs};
 use clients::Client;
 use clients::monitor::{MonitoredCommand, SAMPLE_INTERVAL};
 use clients::statistics::{Finished, Timer};
 use commands::engine::hot_keys::{Cost, uses_keys};
-use commands::engine::nested::{Inner, Observer, Origin};
+use commands::engine::nested::{Deleted, Inner, Observer, Origin};
 use commands::engine::run::Resolved;
 use commands::{Flags, Session};
+use config::redact::UserData;
 use std::cell::Cell;
 use std::sync::Arc;
 use wire::args::Args;
@@ -90,6 +91,22 @@ impl Observer for NestedObserver<'_> {
             };
             show(self.server, *resolved, &MonitoredCommand { time_us: clients::wall_us(), db: *db, source, args });
         }
+    }
+
+    fn deleted(&self, what: Deleted<'_>, user: &[u8], time: TimeMs) {
+        let what = match what {
+            Deleted::All => "FLUSHALL deleted the keys of all databases".to_owned(),
+            Deleted::Database(db) => format!("FLUSHDB deleted the keys of database {}", db.0),
+            Deleted::Bucket(name) => format!("the bucket {} was deleted", UserData(name.escape_ascii())),
+        };
+        // The log's own timestamps are later, and come from the system clock.
+        let before = jiff::Timestamp::from_millisecond(time.0 - 1).unwrap_or_default();
+        tracing::warn!(
+            user = %UserData(user.escape_ascii()),
+            client = self.client.address(),
+            shard = self.server.shards().is_sharded().then(|| self.server.shard()),
+            "{what}; `larder restore --until {before:.3}` recovers the state before that"
+        );
     }
 
     fn refused(&self, args: &Args<'_>, error: &str) {
