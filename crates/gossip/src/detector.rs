@@ -30,6 +30,8 @@ pub const TICK: Duration = Duration::from_millis(250);
 /// About how long a member has been silent when it is declared dead.
 pub const DEAD_AFTER: Duration = Duration::from_secs(10);
 const PROBE_TICKS: u32 = 2;
+/// A link counts as broken after two rounds of probes and this many more ticks without a packet.
+const LINK_GRACE_TICKS: u64 = 16;
 /// A suspicion is shown only when it is this old. Most are caused by a lost packet, and are refuted sooner.
 const GRACE_TICKS: u64 = 6;
 /// How long a member has to refute a suspicion.
@@ -64,6 +66,8 @@ struct Peer {
     since: u64,
     /// There has been a sign of life. Until then, an entry that is alive only makes `foca` probe the member.
     is_seen: bool,
+    /// The last tick at which a packet came from the member itself, or at which it was not alive.
+    heard: u64,
 }
 
 impl Peer {
@@ -131,7 +135,8 @@ impl Gossip {
         for member in members {
             if !self.peers.contains_key(&member) {
                 let entry = Member::alive(Identity { member, generation: 0 });
-                self.peers.insert(member, Peer { entry: entry.clone(), since: self.now, is_seen: false });
+                self.peers
+                    .insert(member, Peer { entry: entry.clone(), since: self.now, is_seen: false, heard: self.now });
                 self.apply(entry, false);
             }
         }
@@ -141,6 +146,12 @@ impl Gossip {
     /// The state of every other member.
     pub fn members(&self) -> impl Iterator<Item = (MemberId, Liveness)> {
         self.peers.iter().map(|(member, peer)| (*member, peer.liveness(self.now)))
+    }
+
+    /// The members that are alive according to others, although their own packets do not arrive here.
+    pub fn unreachable(&self) -> impl Iterator<Item = MemberId> {
+        let ticks_max = 2 * u64::from(PROBE_TICKS) * self.peers.len() as u64 + LINK_GRACE_TICKS;
+        self.peers.iter().filter(move |(_, peer)| peer.heard + ticks_max < self.now).map(|(member, _)| *member)
     }
 
     /// The next packet to send, and its receiver. It has less than 64 KiB, and may be lost. Call this until it returns `None`
@@ -159,6 +170,9 @@ impl Gossip {
     pub fn tick(&mut self) {
         let is_announcing = self.now.is_multiple_of(ANNOUNCE_TICKS);
         self.now += 1;
+        for peer in self.peers.values_mut().filter(|peer| peer.liveness(self.now) != Liveness::Alive) {
+            peer.heard = self.now;
+        }
         let now = self.now;
         let due: Vec<_> = self.timers.extract_if(.., |(at, _)| *at <= now).collect();
         for (_, timer) in due {
@@ -190,6 +204,7 @@ impl Gossip {
         if header.dst.member != self.foca.identity().member || !self.peers.contains_key(&header.src.member) {
             return Ok(());
         }
+        self.peers.entry(header.src.member).and_modify(|peer| peer.heard = self.now);
         self.merge(Member::new(header.src, header.src_incarnation, State::Alive));
         for update in updates {
             self.merge(update);

@@ -34,10 +34,11 @@ const RECEIVED_MAX: usize = 64;
 /// stay alive without doing any work, and would never be replaced.
 const STALLED_TICKS_MAX: u32 = 8;
 
-/// What the detector shares with the rest of the server. Both fields are `None` until it runs.
+/// What the detector shares with the rest of the server. It is empty until it runs.
 #[derive(Default)]
 pub struct GossipState {
     members: Mutex<Option<BTreeMap<u64, Liveness>>>,
+    unreachable: Mutex<Vec<u64>>,
     received: Mutex<Option<mpsc::Sender<Vec<u8>>>>,
 }
 
@@ -45,6 +46,11 @@ impl GossipState {
     /// The one of this process.
     pub fn of(server: &Server) -> &Arc<GossipState> {
         server.process.extension(GossipState::default)
+    }
+
+    /// The members that others see alive, but that this node cannot reach.
+    pub fn unreachable(&self) -> Vec<u64> {
+        self.unreachable.lock().clone()
     }
 
     /// Returns `None` while the detector does not run.
@@ -108,6 +114,7 @@ pub(crate) async fn run(coordinator: Arc<Coordinator>) {
                     detector.tick();
                 }
                 *state.members.lock() = Some(detector.members().collect());
+                *state.unreachable.lock() = detector.unreachable().collect();
             }
             Some(packet) = received.recv() => {
                 if stalled_ticks <= STALLED_TICKS_MAX
