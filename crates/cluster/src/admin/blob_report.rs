@@ -1,6 +1,6 @@
 //! The state of the blob files and of the replicas, as CLUSTER BLOBS and the metrics show it.
 //!
-//! The counts of files are those of the last scan. Only the leader has them.
+//! Except for the total, the counts of files are those of the last scan. Only the leader has them.
 
 use crate::blobs::monitor::configured_copies;
 use crate::blobs::progress::{Move, Phase, Progress};
@@ -35,6 +35,7 @@ impl Placer {
     }
 
     pub(crate) async fn report(&self, server: &Server) -> Report {
+        self.recount().await;
         let is_enabled = server.node.features.is_enabled(Features::BLOB_PLACEMENT);
         let copies = match self.coordinator() {
             Ok(coordinator) if is_enabled => configured_copies(&coordinator).await,

@@ -90,6 +90,8 @@ pub struct Placer {
     /// Members that cannot list some of their files, with the first byte of these. They count as silent until they can.
     unlistable: Mutex<BTreeMap<NodeId, u8>>,
     rescan: Notify,
+    /// Locked while the files are counted, and for a pause after that.
+    counting: Arc<tokio::sync::Mutex<()>>,
     /// Locked while obsolete files are deleted, so that none of them is being copied at the same time.
     deleting: tokio::sync::Mutex<()>,
     /// Locked while this node fetches a file.

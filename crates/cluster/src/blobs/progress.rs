@@ -1,9 +1,20 @@
 //! How far the leader has come with the moves that its last scan of the blob files has found necessary.
 
 use super::Placer;
+use super::check::named_files;
+use base::BlobFileId;
 use placement::NodeId;
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
 use tokio::time::Instant;
+
+/// Most files in [`Progress::unavailable`].
+pub(super) const UNAVAILABLE_LISTED_MAX: usize = 100;
+/// Longest wait for a new count of the files. A later request gets the result of a slower one.
+const COUNT_WAIT_MAX: Duration = Duration::from_millis(200);
+/// The pause after a count is this many times as long as the count took.
+const COUNT_PAUSE_FACTOR: u32 = 20;
 
 /// What the leader is doing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -37,6 +48,8 @@ pub struct Progress {
     pub under_replicated_count: u64,
     /// Files without such a copy.
     pub unavailable_count: u64,
+    /// The first of them.
+    pub unavailable: Vec<BlobFileId>,
     /// Files that are still to be copied or trimmed.
     pub misplaced_count: u64,
     /// Files that need a leaving member and cannot be moved now.
@@ -55,6 +68,29 @@ impl Placer {
     pub fn progress(&self) -> Option<Progress> {
         self.placed()?;
         Some(self.progress.lock().clone()).filter(|progress| progress.generation != 0)
+    }
+
+    /// Updates the number of files, because the last scan may be a day old. It asks no other member.
+    pub(crate) async fn recount(&self) {
+        let (Ok(coordinator), Ok(turn)) = (self.coordinator(), Arc::clone(&self.counting).try_lock_owned()) else {
+            return;
+        };
+        if self.progress().is_none() {
+            return;
+        }
+        let (done, counted) = tokio::sync::oneshot::channel::<()>();
+        tokio::spawn(async move {
+            let (begun, mut next, mut count) = (Instant::now(), Some(0), 0);
+            while let Some(first) = next {
+                let Some(named) = named_files(&coordinator, first..=u8::MAX).await else { return };
+                (next, count) = (named.last.checked_add(1), count + named.files.len() as u64);
+            }
+            Placer::of(&coordinator.server).progress.lock().file_count = count;
+            drop((done, coordinator));
+            tokio::time::sleep(begun.elapsed() * COUNT_PAUSE_FACTOR).await;
+            drop(turn);
+        });
+        drop(tokio::time::timeout(COUNT_WAIT_MAX, counted).await);
     }
 
     /// The size and the free space of each member's disk, if this node leads.

@@ -10,7 +10,7 @@
 use super::check::named_files;
 use super::message::{Request, call_each, read_ids};
 use super::moves::{BATCH_SIZE, Moved, locate, relocate};
-use super::progress::{Phase, Progress};
+use super::progress::{Phase, Progress, UNAVAILABLE_LISTED_MAX};
 use super::{Placer, Topology};
 use crate::member::coordinator::Coordinator;
 use base::BlobFileId;
@@ -236,6 +236,9 @@ async fn resolve_doubts(
         for (id, (_, holders)) in batch.iter().zip(locate(coordinator, layout, batch).await?) {
             if holders.is_empty() {
                 findings.progress.unavailable_count += 1;
+                if findings.progress.unavailable.len() < UNAVAILABLE_LISTED_MAX {
+                    findings.progress.unavailable.push(*id);
+                }
             } else {
                 findings.add(layout, *id, &holders);
             }
