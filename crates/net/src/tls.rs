@@ -26,15 +26,16 @@ use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
+use tokio_rustls::rustls::client::verify_server_cert_signed_by_trust_anchor;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use tokio_rustls::rustls::server::WebPkiClientVerifier;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use tokio_rustls::rustls::server::danger::ClientCertVerifier;
+use tokio_rustls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use tokio_rustls::rustls::version::{TLS12, TLS13};
 use tokio_rustls::rustls::{
-    CertificateError, ClientConfig, ClientConnection, Error, InconsistentKeys, InvalidMessage, RootCertStore,
-    ServerConfig, SupportedProtocolVersion,
+    AlertDescription, CertificateError, ClientConfig, ClientConnection, Error, InconsistentKeys, InvalidMessage,
+    RootCertStore, ServerConfig, SupportedProtocolVersion,
 };
 pub use tokio_rustls::server::TlsStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector, client};
@@ -117,6 +118,21 @@ pub struct Tls {
     stamps: Mutex<[FileStamp; FILES.len()]>,
     failures: Mutex<FailureLog>,
     expiries: Mutex<Vec<(&'static str, i64)>>,
+    trust: Mutex<Trust>,
+}
+
+/// Whether others accept the certificate in force.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Trust {
+    /// Nothing speaks against it.
+    #[default]
+    Assumed,
+    /// No CA in `tls-ca-cert-file` has issued it, and no client has judged it yet. That file may be only for their certificates.
+    Doubtful,
+    /// It is doubtful, and all clients have refused it so far.
+    RefusedByClients,
+    /// No CA in that file has issued it, although the nodes verify each other with it.
+    RefusedByNodes,
 }
 
 /// What changes when a file is replaced or written: device, inode, size, and the time of the last change in seconds and
@@ -153,6 +169,12 @@ impl Tls {
         let connector = has_nodes.then(|| connector(settings)).transpose()?;
         let expiries = if is_wanted { expiries(settings) } else { Vec::new() };
         *self.expiries.lock() = expiries;
+        let trust = match is_wanted && has_foreign_issuer(settings) == Some(true) {
+            true if has_nodes => Trust::RefusedByNodes,
+            true => Trust::Doubtful,
+            false => Trust::Assumed,
+        };
+        *self.trust.lock() = trust;
         *self.connector.write() = connector;
         *self.config.write() = config.map(Arc::new);
         Ok(())
@@ -161,6 +183,26 @@ impl Tls {
     /// The settings whose certificates are in use, each with the Unix time in seconds at which it must be renewed.
     pub fn expiries(&self) -> Vec<(&'static str, i64)> {
         self.expiries.lock().clone()
+    }
+
+    /// Whether the certificate in force is from a CA that the other nodes or the clients do not trust.
+    pub fn is_untrusted(&self) -> bool {
+        matches!(*self.trust.lock(), Trust::RefusedByClients | Trust::RefusedByNodes)
+    }
+
+    /// Records what the result of a handshake says about a doubtful certificate.
+    fn note_verdict(&self, error: Option<&io::Error>) {
+        use AlertDescription::{BadCertificate, CertificateUnknown, DecryptError, UnknownCA};
+        let mut trust = self.trust.lock();
+        if matches!(*trust, Trust::Doubtful | Trust::RefusedByClients) {
+            match error.map(|error| error.get_ref().and_then(|inner| inner.downcast_ref::<Error>())) {
+                None => *trust = Trust::Assumed,
+                Some(Some(Error::AlertReceived(BadCertificate | CertificateUnknown | DecryptError | UnknownCA))) => {
+                    *trust = Trust::RefusedByClients;
+                }
+                Some(_) => {}
+            }
+        }
     }
 
     /// As [`Tls::load`], if a file has changed since. Unusable files are logged once.
@@ -184,7 +226,8 @@ impl Tls {
     pub async fn accept(&self, stream: TcpStream, peer: SocketAddr) -> Option<TlsStream<TcpStream>> {
         let config = self.config.read().clone()?;
         let handshake = handshake(config, stream);
-        let why = match tokio::time::timeout(Duration::from_secs(HANDSHAKE_SECONDS_MAX), handshake).await {
+        let ended = tokio::time::timeout(Duration::from_secs(HANDSHAKE_SECONDS_MAX), handshake).await;
+        let why = match ended.inspect(|result| self.note_verdict(result.as_ref().err())) {
             Ok(Ok(stream)) => return Some(stream),
             Ok(Err(error)) => failure_reason(&error),
             Err(_) => Some("timed out".to_owned()),
@@ -274,6 +317,17 @@ fn expiries(settings: &Settings) -> Vec<(&'static str, i64)> {
     };
     let found = [(CERT_FILE, times(CERT_FILE).min()), (CA_FILE, times(CA_FILE).max())];
     found.into_iter().filter_map(|(id, time)| Some((id.row().name, time?))).collect()
+}
+
+/// Whether no CA in `tls-ca-cert-file` has issued the certificate. Returns `None` if one of the files is not usable.
+fn has_foreign_issuer(settings: &Settings) -> Option<bool> {
+    let chain = NamedFile::read(settings, CERT_FILE, "").ok()?.certificates().ok()?;
+    let (own, roots) = (ParsedCertificate::try_from(chain.first()?).ok()?, ca_certificates(settings, "").ok()?);
+    let algorithms = ring::default_provider().signature_verification_algorithms.all;
+    Some(matches!(
+        verify_server_cert_signed_by_trust_anchor(&own, &roots, &chain[1..], UnixTime::now(), algorithms),
+        Err(Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature))
+    ))
 }
 
 fn stamps_of(settings: &Settings) -> [FileStamp; FILES.len()] {
