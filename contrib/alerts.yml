@@ -162,3 +162,91 @@ groups:
         annotations:
           finding: jobs-dead
           summary: "Queues on {{ $labels.instance }} have dead jobs. Fix the cause, then retry or delete them"
+      - alert: LarderDiskStalled
+        expr: larder_health_findings{code="disk-stalled"} > 0
+        for: 30s
+        annotations:
+          finding: disk-stalled
+          summary: "The disk of {{ $labels.instance }} does not respond. Check the device"
+      - alert: LarderThreadStalled
+        expr: larder_health_findings{code="thread-stalled"} > 0
+        for: 30s
+        annotations:
+          finding: thread-stalled
+          summary: "A replication thread of {{ $labels.instance }} is stuck. Check its disk and CPU"
+      - alert: LarderCertificateUntrusted
+        expr: larder_health_findings{code="certificate-untrusted"} > 0
+        annotations:
+          finding: certificate-untrusted
+          summary: "The TLS certificate of {{ $labels.instance }} is from the wrong CA. Replace it"
+      - alert: LarderBlobsDamaged
+        expr: larder_health_findings{code="blobs-damaged"} > 0
+        annotations:
+          finding: blobs-damaged
+          summary: "Blobs on {{ $labels.instance }} are damaged. `larder doctor` names them"
+      - alert: LarderLinkBroken
+        expr: larder_health_findings{code="link-broken"} > 0
+        for: 1m
+        annotations:
+          finding: link-broken
+          summary: "{{ $labels.instance }} cannot reach a running member. Repair the network"
+      - alert: LarderReplicaStalled
+        expr: larder_health_findings{code="replica-stalled"} > 0
+        for: 5m
+        annotations:
+          finding: replica-stalled
+          summary: "{{ $labels.instance }} reports a replica that does not advance. `larder doctor` names it"
+      - alert: LarderDiskSlow
+        expr: larder_health_findings{code="disk-slow"} > 0
+        for: 5m
+        annotations:
+          finding: disk-slow
+          summary: "The disk of {{ $labels.instance }} takes seconds for a sync. Check the device"
+      - alert: LarderBlobSpaceFull
+        expr: larder_health_findings{code="blob-space-full"} > 0
+        for: 1m
+        annotations:
+          finding: blob-space-full
+          summary: "{{ $labels.instance }} has no disk space for uploads. Free disk space"
+      - alert: LarderRequestsFailing
+        expr: larder_health_findings{code="requests-failing"} > 0
+        for: 30s
+        annotations:
+          finding: requests-failing
+          summary: "Requests fail on {{ $labels.instance }}. `larder doctor` shows the likely cause"
+      - alert: LarderRequestsHanging
+        expr: larder_health_findings{code="requests-hanging"} > 0
+        for: 30s
+        annotations:
+          finding: requests-hanging
+          summary: "Requests hang on {{ $labels.instance }}. `larder doctor` shows the likely cause"
+      - alert: LarderWritesRefused
+        expr: larder_health_findings{code="writes-refused"} > 0
+        for: 1m
+        annotations:
+          finding: writes-refused
+          summary: "{{ $labels.instance }} refuses writes. `larder doctor` shows the likely cause"
+      - alert: LarderUploadsFailing
+        expr: larder_health_findings{code="uploads-failing"} > 0
+        for: 30s
+        annotations:
+          finding: uploads-failing
+          summary: "Uploads fail on {{ $labels.instance }}. `larder doctor` shows the likely cause"
+      - alert: LarderDownloadsFailing
+        expr: larder_health_findings{code="downloads-failing"} > 0
+        for: 30s
+        annotations:
+          finding: downloads-failing
+          summary: "Downloads fail on {{ $labels.instance }}. `larder doctor` shows the likely cause"
+      - alert: LarderRequestsInterrupted
+        expr: larder_health_findings{code="requests-interrupted"} > 0
+        for: 1m
+        annotations:
+          finding: requests-interrupted
+          summary: "Requests on {{ $labels.instance }} keep ending with an unknown outcome. `larder doctor` shows the likely cause"
+      - alert: LarderConnectionsRefused
+        expr: larder_health_findings{code="connections-refused"} > 0
+        for: 1m
+        annotations:
+          finding: connections-refused
+          summary: "{{ $labels.instance }} refuses connections. `larder doctor` shows the likely cause"

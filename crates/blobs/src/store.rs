@@ -446,6 +446,14 @@ impl Store {
         Ok(Some(path))
     }
 
+    /// The files in quarantine, including those of earlier runs.
+    ///
+    /// # Errors
+    /// The directory cannot be listed.
+    pub fn quarantined(&self) -> io::Result<Vec<BlobFileId>> {
+        self.ids_in(BAD_DIR)
+    }
+
     /// Number of damaged files that were quarantined since startup.
     pub fn quarantined_count(&self) -> u64 {
         self.quarantined_count.load(Ordering::Relaxed)

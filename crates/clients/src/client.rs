@@ -116,6 +116,8 @@ pub struct Client {
     killed: AtomicBool,
     /// Commands are queued or keys are watched.
     has_transaction: AtomicBool,
+    /// 0 unless a request waits for the disk or another node. Then 1, plus the samples that have seen this wait.
+    held: AtomicU8,
     waker: Mutex<Option<Waker>>,
     /// Pushes that wait to be sent.
     pub feed: Feed,
@@ -157,6 +159,16 @@ pub struct FeedLimits {
     pub pubsub: SharedBounds,
 }
 
+/// Ends the mark of [`Client::hold`].
+struct Held<'c>(&'c AtomicU8);
+
+impl Drop for Held<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        self.0.store(0, Ordering::Relaxed);
+    }
+}
+
 /// Adds to a counter that only the caller writes.
 fn add(counter: &AtomicU64, more: u64) {
     counter.store(counter.load(Ordering::Relaxed) + more, Ordering::Relaxed);
@@ -186,6 +198,7 @@ impl Client {
             waiting: AtomicU8::new(Waiting::Not as u8),
             killed: AtomicBool::new(false),
             has_transaction: AtomicBool::new(false),
+            held: AtomicU8::new(0),
             unblocked: Mutex::new(None),
             waker: Mutex::new(None),
             modes: Mutex::new(Modes::fresh()),
@@ -252,6 +265,17 @@ impl Client {
     /// A command begins to wait. It is counted when it has finished.
     pub fn wait_in_command(&self, now_ns: u64) {
         self.last_ns.store(now_ns, Ordering::Relaxed);
+    }
+
+    /// Marks a request as waiting for the disk or another node, until the result is dropped.
+    ///
+    /// # Cost
+    /// Two plain stores. The health checks measure the time, so no clock is read here.
+    #[inline]
+    #[must_use]
+    pub fn hold(&self) -> impl Sized + Send {
+        self.held.store(1, Ordering::Relaxed);
+        Held(&self.held)
     }
 
     /// Sets the sizes of the buffers: received but not run, free space behind it, replies not sent yet.

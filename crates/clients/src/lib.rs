@@ -7,12 +7,14 @@
 //! | [`feed`], `client/pushes` | the messages and invalidations that wait for a connection |
 //! | [`pause`] | CLIENT PAUSE |
 //! | [`statistics`], [`distribution`] | counts and times commands |
+//! | [`failures`] | recent failures of requests, for the health checks |
 //! | [`slow_log`], [`latency_monitor`], [`monitor`] | SLOWLOG, LATENCY and MONITOR |
 //!
 //! Deliberately not here: sockets, buffers, and running commands (`service`).
 
 mod client;
 pub mod distribution;
+pub mod failures;
 pub mod feed;
 pub mod latency_monitor;
 pub mod monitor;

@@ -20,13 +20,14 @@ pub use self::counters::{CommandTotals, Counter, Totals};
 use self::queues::QueueCounts;
 use crate::Client;
 use crate::distribution::bucket_of;
+use crate::failures::Failures;
 use crate::latency_monitor::LatencyMonitor;
 use crate::slow_log::{Measurement, SlowLog};
 use base::{Wait, Waits};
-use commands::Flags;
 use commands::engine::host::LogKind;
 use commands::engine::run::{Resolved, Verdict};
 use commands::groups::table;
+use commands::{Flags, Scope};
 use config::Settings;
 use keyspace::Lookups;
 use parking_lot::Mutex;
@@ -102,6 +103,8 @@ pub struct Statistics {
     spikes: LatencyMonitor,
     /// What happened to jobs.
     pub queues: QueueCounts,
+    /// Recent failures of requests.
+    pub failures: Arc<Failures>,
     settings: Arc<Settings>,
     started_ns: u64,
 }
@@ -141,6 +144,7 @@ impl Statistics {
             logs: std::array::from_fn(|_| SlowLog::default()),
             spikes: LatencyMonitor::default(),
             queues: QueueCounts::default(),
+            failures: Arc::default(),
             settings: Arc::clone(settings),
             started_ns: env::monotonic_ns(),
         }
@@ -207,6 +211,10 @@ impl Statistics {
             writer.add(&command.failed, 1);
             return false;
         }
+        // A script can reply with any error, and commands without keys only report the state of the cluster.
+        if !matches!(finished.resolved.spec.scope, Scope::Script | Scope::Nothing) {
+            self.failures.note_reply(finished.reply);
+        }
         self.count_failure(command, writer, finished.reply)
     }
 
@@ -222,6 +230,7 @@ impl Statistics {
     #[cold]
     pub fn failed_late(&self, number: u16, reply: &[u8]) {
         let (shard, writer) = self.shard();
+        self.failures.note_reply(reply);
         self.count_failure(shard.command(number), writer, reply);
     }
 
@@ -233,6 +242,7 @@ impl Statistics {
             let (shard, writer) = self.shard();
             writer.add(&shard.command(row.number_of(spec)).rejected, 1);
         }
+        self.failures.note_reply(error.as_bytes());
         self.count_error(error_code(error.as_bytes()));
     }
 

@@ -10,6 +10,7 @@ use keyspace::Tx;
 use net::future::BoxFuture;
 use service::Server;
 use service::hooks::{Operations, RdbFile};
+use service::stats::job::RecoveryTimes;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -49,6 +50,10 @@ impl Operations for Ops {
 
     fn write_link_info(&self, server: &Server, out: &mut String) {
         ReplicaOf::of(server).write_link_info(&server.node, out);
+    }
+
+    fn recovery_times(&self, server: &Server) -> RecoveryTimes {
+        Monitor::of(server).recovery_times(server)
     }
 
     fn findings(&self, server: &Server, is_visible: QueueFilter<'_>) -> Vec<Finding> {

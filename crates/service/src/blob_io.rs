@@ -8,6 +8,7 @@
 //! | `blob_io/remote.rs` | what the other members do for this one |
 //! | `blob_io/direct.rs`, `volume.rs` | lets the member that stores a blob send it |
 //! | `blob_io/throttle.rs` | keeps transfers from delaying commands |
+//! | `blob_io/watch.rs` | reports transfers that fail or hang |
 //!
 //! On a member that does not lead, the leader protects the files with leases (`cluster::blobs::lease`).
 //!
@@ -20,6 +21,7 @@ pub mod remote;
 pub mod throttle;
 pub mod upload;
 pub mod volume;
+mod watch;
 
 pub use blobs::{Md5, ReadError, Unnamed};
 
@@ -28,6 +30,7 @@ use self::remote::FileLease;
 use self::upload::{Checksummer, run_blocking};
 use crate::Server;
 use base::BlobFileId;
+use clients::failures::Failure;
 use config::SettingId;
 use env::ReadMode;
 use std::io;
@@ -106,16 +109,39 @@ impl BlobIo<'_> {
         BlobReader::open(self.0, pins, blob_files, range.start, range.end).await
     }
 
+    /// Reports a blob that still exists, although [`BlobIo::read`] has repeatedly not found its files.
+    pub fn note_missing(self, blob_files: &[(BlobFileId, u64)]) {
+        let failures = &self.0.statistics.failures;
+        failures.note(Failure::Download, "a blob file is missing");
+        for (id, _) in blob_files {
+            failures.note_unreadable(*id, 0);
+        }
+    }
+
+    /// Whether the disks are too full for an upload of `bytes`, as far as this node knows. It may wait for the disk.
+    pub fn lacks_room(self, bytes: u64) -> bool {
+        self.0.node.blobs.store.room_bytes().is_ok_and(|room| room < bytes)
+            || self.0.remote_blobs().ensure_room(bytes).is_err()
+    }
+
+    /// Reports a failed copy, unless its source was deleted meanwhile.
+    fn note_copy(self, error: &ReadError) {
+        if !matches!(error, ReadError::Absent(_)) {
+            self.0.statistics.failures.note(Failure::Upload, error);
+        }
+    }
+
     /// Makes links to the files of a blob, for a copy.
     ///
     /// # Errors
     /// `Absent` if the blob was deleted or replaced meanwhile.
     pub async fn link(self, blob_files: &[(BlobFileId, u64)]) -> Result<Vec<Unnamed>, ReadError> {
-        if self.is_remote() {
+        let linked = if self.is_remote() {
             self.0.remote_blobs().link_on_leader(blob_files).await
         } else {
             self.link_here(blob_files).await
-        }
+        };
+        linked.inspect_err(|error| self.note_copy(error))
     }
 
     /// As [`BlobIo::link`], on the leader.
@@ -139,7 +165,9 @@ impl BlobIo<'_> {
         mut checksums: S,
     ) -> Result<(Vec<Unnamed>, S), ReadError> {
         let server = Arc::clone(self.0);
-        run_blocking(move || concatenate(&server, &files, &mut checksums).map(|joined| (joined, checksums))).await
+        run_blocking(move || concatenate(&server, &files, &mut checksums).map(|joined| (joined, checksums)))
+            .await
+            .inspect_err(|error| self.note_copy(error))
     }
 
     /// Makes files available to a command that names them. Returns the id by which BLOB COMMIT and BLOB PART take them.
@@ -148,14 +176,18 @@ impl BlobIo<'_> {
     /// Returns `None` and removes the files if too many uploads wait, or if another node has led the cluster meanwhile.
     pub async fn offer(self, files: Vec<Unnamed>) -> Option<Vec<u8>> {
         let (id, now_ns) = (random_id(self.0).to_string().into_bytes(), env::monotonic_ns());
+        let refused = || {
+            self.0.statistics.failures.note(Failure::Interrupted, "the leader did not take the files of an upload");
+            None
+        };
         if files.iter().any(|file| file.lease.is_some()) {
-            return self.0.remote_blobs().offer(&id, files).await.then_some(id);
+            return self.0.remote_blobs().offer(&id, files).await.then_some(id).or_else(refused);
         }
         match self.0.node.blobs.uploads.offer(&id, files, now_ns) {
             Ok(()) => Some(id),
             Err(files) => {
                 run_blocking(move || drop(files)).await;
-                None
+                refused()
             }
         }
     }

@@ -8,9 +8,10 @@
 pub mod call;
 pub mod client;
 
-use crate::executor::Executor;
+use crate::executor::{Executor, NO_LEADER};
 use crate::socket::Socket;
 use base::DbId;
+use clients::failures::Failure;
 use config::Port;
 use std::sync::Arc;
 
@@ -30,7 +31,11 @@ pub enum ForwardResult {
 /// Forwards a client to the leader, or hands it back to its first node. `input` is what the client has sent and has no response
 /// to yet.
 pub async fn forward(executor: &mut Executor, socket: &mut Socket, port: Port, input: &mut Vec<u8>) -> ForwardResult {
-    Arc::clone(executor.server.router()).forward(executor, socket, port, input).await
+    let result = Arc::clone(executor.server.router()).forward(executor, socket, port, input).await;
+    if result == ForwardResult::NoLeader {
+        executor.server.statistics.failures.note(Failure::Unavailable, NO_LEADER);
+    }
+    result
 }
 
 /// Has the leader of a database serve a connection to its end. `input` is what that leader must read first.
@@ -43,5 +48,12 @@ pub async fn forward_to_shard(
     target: (Port, DbId),
     input: Vec<u8>,
 ) -> Result<(), Box<(Socket, String)>> {
-    Arc::clone(executor.server.router()).forward_to_shard(executor, socket, target, input).await
+    let result = Arc::clone(executor.server.router()).forward_to_shard(executor, socket, target, input).await;
+    // Using a spread database for queues is the client's mistake.
+    if let Err(refused) = &result
+        && !executor.server.database_kinds().is_spread(target.1)
+    {
+        executor.server.statistics.failures.note(Failure::Unavailable, &refused.1);
+    }
+    result
 }

@@ -13,6 +13,7 @@ use crate::forwarding::client::ForwardedClient;
 use crate::shards::call::{Answer, Call, Failure};
 use crate::shards::databases::Topic;
 use crate::socket::Socket;
+use crate::stats::job::RecoveryTimes;
 use base::{DB_COUNT, DbId};
 use commands::acl::catalog::{Edit, Edited};
 use commands::engine::cluster::{ClusterChange, ClusterView};
@@ -186,7 +187,10 @@ pub trait Operations: Send + Sync {
     /// Appends the fields of INFO REPLICATION that Redis does not have.
     fn write_link_info(&self, server: &Server, out: &mut String);
 
-    /// The findings of all members that this node reaches, the most severe first.
+    /// What can be restored, according to all members that this node reaches.
+    fn recovery_times(&self, server: &Server) -> RecoveryTimes;
+
+    /// The findings of all members that this node reaches, each cause before its symptoms.
     fn findings(&self, server: &Server, is_visible: QueueFilter<'_>) -> Vec<Finding>;
 
     /// The encoded health report of this node, for another member.

@@ -5,6 +5,7 @@ use crate::Server;
 use crate::protocol::Accepted;
 use crate::socket;
 use clients::Client;
+use clients::failures::Failure;
 use clients::statistics::Counter;
 use config::{Port, Settings};
 use net::stream::Stream;
@@ -255,6 +256,9 @@ async fn accept(server: Arc<Server>, listener: Arc<TcpListener>, port: Port) {
             Ok((stream, peer)) => spawn_connection(&server, stream, peer, port),
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");
+                if error.kind() != io::ErrorKind::ConnectionAborted {
+                    server.statistics.failures.note(Failure::Connection, &error);
+                }
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }
@@ -270,6 +274,7 @@ fn spawn_connection(server: &Arc<Server>, mut stream: TcpStream, peer: SocketAdd
     let registered = server.clients.register(peer, local, &stream, server.settings.clients_max());
     let Some(client) = registered else {
         server.statistics.count(Counter::ConnectionsRejected, 1);
+        server.statistics.failures.note(Failure::Connection, "maxclients is reached");
         let refusal: &[u8] = match port {
             Port::Resp => TOO_MANY_CLIENTS,
             _ if port.is_plain_http() => HTTP_TOO_MANY_CLIENTS,

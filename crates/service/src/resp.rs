@@ -151,6 +151,7 @@ impl Connection {
         loop {
             let stopped_by = self.parse_batch(input, batch);
             self.prefetch(input, batch);
+            let is_diagnosis = batch.is_diagnosis() && self.executor.out.is_empty() && !self.executor.has_pipelined();
             self.executor.timer = self.executor.server.statistics.timer();
             for command in &batch.commands[..batch.count] {
                 let args = command.ranges.args(&input[command.start..command.start + command.bytes]);
@@ -180,6 +181,10 @@ impl Connection {
                 }
             }
             self.done = batch.end;
+            // A leader whose disk hangs cannot confirm its leadership, but must still report its health.
+            if is_diagnosis && self.done == input.len() {
+                self.executor.skip_gate();
+            }
             if stopped_by.is_some() && self.executor.has_pipelined() {
                 Box::pin(self.executor.run_pipelined(&mut self.link)).await?;
             }

@@ -84,12 +84,32 @@ pub(crate) fn to_json(value: &Value) -> Json {
     }
 }
 
+/// Prints the first of several findings with one code, and the number of the others.
+fn print_similar(similar: &[Json], indent: &str, out: &mut dyn Write) -> io::Result<()> {
+    let text = |name: &str| similar[0][name].as_str().unwrap_or_default();
+    let more = if similar.len() == 1 { String::new() } else { format!(" ({} more like this)", similar.len() - 1) };
+    writeln!(out, "{indent}{} {}: {}{more}", text("severity").to_uppercase(), text("code"), text("summary"))?;
+    for blob in similar[0]["blobs"].as_array().into_iter().flatten() {
+        let name = blob["name"].as_str().map_or_else(|| blob["name"].to_string(), str::to_owned);
+        let path = format!("{}/{name}", blob["bucket"].as_str().unwrap_or_default());
+        writeln!(out, "{indent}  {}", path.replace(char::is_control, "\u{fffd}"))?;
+    }
+    for line in [text("detail"), text("advice")].into_iter().filter(|line| !line.is_empty()) {
+        writeln!(out, "{indent}  {line}")?;
+    }
+    Ok(())
+}
+
 fn print(report: &Json, out: &mut dyn Write) -> io::Result<()> {
-    for finding in report["findings"].as_array().into_iter().flatten() {
-        let text = |name: &str| finding[name].as_str().unwrap_or_default();
-        writeln!(out, "{} {}: {}", text("severity").to_uppercase(), text("code"), text("summary"))?;
-        for line in [text("detail"), text("advice")].into_iter().filter(|line| !line.is_empty()) {
-            writeln!(out, "  {line}")?;
+    let findings = report["findings"].as_array().map_or(&[][..], Vec::as_slice);
+    for group in findings.chunk_by(|_, next| next["cause"].is_string()) {
+        let (cause, symptoms) = group.split_at(1);
+        print_similar(cause, "", out)?;
+        if !symptoms.is_empty() {
+            writeln!(out, "  Likely effects:")?;
+        }
+        for similar in symptoms.chunk_by(|one, next| one["code"] == next["code"] && one["advice"] == next["advice"]) {
+            print_similar(similar, "    ", out)?;
         }
         writeln!(out)?;
     }

@@ -377,6 +377,7 @@ pub async fn get(api: &Api, request: S3Request<GetObjectInput>) -> S3Result<S3Re
     ensure_may_override(overrides, request.credentials.is_some())?;
     let read_options = read_options!(input, request.headers);
     let wants_tags = asks_for_tags(api, "GetObject", &request.headers, &input.bucket, &input.key).await?;
+    let mut missing = Vec::new();
     for _ in 0..ATTEMPTS_MAX {
         let blob = api.open(&input.bucket, &input.key).await?;
         read_options.check_conditions(&blob)?;
@@ -385,18 +386,20 @@ pub async fn get(api: &Api, request: S3Request<GetObjectInput>) -> S3Result<S3Re
         describe!(output, blob, part, is_part, read_options, wants_checksum);
         output.expiration = api.expiration(&input.bucket, &input.key, &blob).await;
         output.tag_count = blob.property("tags").map(|tags| properties::tags_of(&tags).len() as i32);
-        output.body = match &blob.body {
-            Some(body) => Some(send::from_memory(body[part.start as usize..part.end as usize].to_vec())),
-            None => match open_files(api, &input.bucket, &input.key, &blob, part.clone()).await? {
-                Some(outgoing) => Some(send::from_files(outgoing, part.end - part.start)),
-                None => continue,
-            },
+        output.body = if let Some(body) = &blob.body {
+            Some(send::from_memory(body[part.start as usize..part.end as usize].to_vec()))
+        } else if let Some(outgoing) = open_files(api, &input.bucket, &input.key, &blob, part.clone()).await? {
+            Some(send::from_files(outgoing, part.end - part.start))
+        } else {
+            missing = blob.blob_files;
+            continue;
         };
         api.report_read(&input.bucket, &input.key, "GET").await;
         let mut headers = literal_expires(&blob, input.response_expires.is_some(), request.extensions.get());
         headers.extend(tags_header(&blob, wants_tags));
         return Ok(S3Response::with_headers(output, headers));
     }
+    api.server.blob_io().note_missing(&missing);
     Err(s3_error!(InternalError, "the bytes of the object are missing; see the server's log"))
 }
 

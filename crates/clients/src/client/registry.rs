@@ -232,6 +232,15 @@ impl ClientRegistry {
         self.connected.lock().clients.len()
     }
 
+    /// Takes a sample of the waits of [`Client::hold`]. Returns how many have lasted through `samples_min` earlier ones.
+    pub fn sample_held(&self, samples_min: u8) -> usize {
+        let age = |held: u8| (held != 0).then(|| held.saturating_add(1));
+        let is_old = |client: &&Arc<Client>| {
+            client.held.fetch_update(Ordering::Relaxed, Ordering::Relaxed, age).is_ok_and(|held| samples_min < held)
+        };
+        self.connected.lock().clients.values().filter(is_old).count()
+    }
+
     /// Closes connections for which too many bytes have waited for too long, and those that have been draining for too long.
     pub fn close_slow(&self) {
         let now_ns = env::monotonic_ns();

@@ -26,6 +26,9 @@ impl Severity {
     }
 }
 
+/// The bucket and the name of a blob.
+pub type BlobName = (Vec<u8>, Vec<u8>);
+
 /// One problem.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
@@ -43,6 +46,10 @@ pub struct Finding {
     pub detail: Option<String>,
     /// The first of the queues that have the problem.
     pub queues: Vec<(DbId, Vec<u8>)>,
+    /// The first of the blobs that have the problem.
+    pub blobs: Vec<BlobName>,
+    /// If this is a symptom, the code of its likely cause. That is the nearest earlier finding without a cause.
+    pub cause: Option<&'static str>,
 }
 
 /// Returns whether the user may see a queue of a database. Without a name, returns whether the user may see all of them.

@@ -3,6 +3,7 @@
 //! | part of the reply | needs the permission for |
 //! |---|---|
 //! | findings about a queue | QSCAN in its database, and reading its key |
+//! | `blobs` | BLOB BUCKETS, and reading the blob |
 //! | `detail` | INFO |
 //! | `members` | CLUSTER MEMBERS |
 //!
@@ -52,12 +53,23 @@ fn readable_queues(call: &Call<'_>) -> Result<[ReadableKeys; DB_COUNT], Error> {
     Ok(std::array::from_fn(|db| ReadableKeys::in_database(call.session, resolved, &args, DbId(db as u8))))
 }
 
+/// The blobs that the user may read, as `bucket/name`.
+fn readable_blobs(call: &Call<'_>) -> Result<ReadableKeys, Error> {
+    let command = command(&["BLOB", "BUCKETS"]);
+    let args = command.args(0);
+    Ok(ReadableKeys::of(call.session, resolve_internal(call.table, &args)?, &args))
+}
+
 fn health(call: &mut Call<'_>) -> Result<Flow, Error> {
     let readable = readable_queues(call)?;
-    let findings = call.host.health(&|db, name| {
+    let mut findings = call.host.health(&|db, name| {
         let readable = readable.get(usize::from(db.0));
         readable.is_some_and(|keys| name.map_or(*keys == ReadableKeys::All, |name| keys.contains(name)))
     });
+    for finding in findings.iter_mut().filter(|finding| !finding.blobs.is_empty()) {
+        let readable = readable_blobs(call)?;
+        finding.blobs.retain(|(bucket, name)| readable.contains(&[bucket, &b"/"[..], name].concat()));
+    }
     let (has_details, has_members) = (may(call, &["INFO"]), may(call, &["CLUSTER", "MEMBERS"]));
     let worst = findings.iter().map(|finding| finding.severity).max().filter(|worst| Severity::Notice < *worst);
     let cluster = call.host.cluster();
@@ -79,7 +91,7 @@ fn health(call: &mut Call<'_>) -> Result<Flow, Error> {
 }
 
 fn put_finding(reply: &mut Reply<'_>, finding: &Finding, has_details: bool) {
-    reply.map(7);
+    reply.map(9);
     put_text(reply, "code", Some(finding.code));
     put_text(reply, "severity", Some(finding.severity.name()));
     put_number(reply, "member", finding.member);
@@ -94,6 +106,15 @@ fn put_finding(reply: &mut Reply<'_>, finding: &Finding, has_details: bool) {
         reply.bulk(b"name");
         reply.bulk(name);
     }
+    reply.bulk(b"blobs");
+    reply.array(finding.blobs.len());
+    for (bucket, name) in &finding.blobs {
+        reply.map(2);
+        for part in [&b"bucket"[..], bucket, b"name", name] {
+            reply.bulk(part);
+        }
+    }
+    put_text(reply, "cause", finding.cause);
 }
 
 /// Unlike CLUSTER MEMBERS, this never asks the leader.

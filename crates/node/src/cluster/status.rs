@@ -96,6 +96,11 @@ impl Cluster {
         Arc::clone(&self.cached_view.lock())
     }
 
+    /// Whether the driver has started and has not been withdrawn, so that [`Cluster::cached_view`] should keep changing.
+    pub fn takes_part(&self) -> bool {
+        self.hooks.get().is_some() && self.inputs.lock().is_some()
+    }
+
     /// The end of the committed part of the journal, while this node leads.
     pub fn committed_end(&self) -> Position {
         self.gate.committed()

@@ -21,6 +21,7 @@
 
 use super::archived_blobs::{Retained, store_all};
 use super::jobs::Archiving;
+use super::status::Status;
 use super::write;
 use datadir::backup::blob_archive::{BLOBS_DIR, Named};
 use datadir::backup::checksum::{Checksum, Extent};
@@ -57,7 +58,10 @@ impl Archiving for Archive<'_> {
     fn round(&mut self, is_last: bool) -> Result<Option<i64>, Error> {
         let is_first = !std::mem::take(&mut self.has_succeeded);
         let mut list = self.prepare(is_first)?;
-        let start = self.backups()?.first().map_or(Ok(None), |(_, oldest)| end_of_journal(oldest))?;
+        let (backups, status) = (self.backups()?, Status::of(self.server));
+        status.note_backup(backups.last().map_or(0, |(taken, _)| *taken));
+        status.note_archive_start(backups.first().map(|(taken, _)| *taken));
+        let start = backups.first().map_or(Ok(None), |(_, oldest)| end_of_journal(oldest))?;
         let start = start.unwrap_or(Position::ZERO);
         let first = start.segment.0;
         let until = self.node.moment().now.0.div_euclid(1000) - i64::from(!is_last);

@@ -13,6 +13,7 @@ use super::jobs::{Archiving, archive_interval};
 use super::log_reader::{EntryReader, features_of, other_history, read_journal};
 use super::own_backups;
 use super::sharing::{self, Watch};
+use super::status::Status;
 use super::write::{BUSY, Written, write_to};
 use cluster::member::view::await_applied;
 use datadir::backup::blob_archive::Named;
@@ -68,6 +69,9 @@ impl Archiving for LogArchive<'_> {
         let horizon = self.horizon(is_last)?;
         let reached = self.round_of_main(&mut chain, horizon, is_last)?;
         let leads = horizon.until_ms.is_some();
+        if !leads {
+            Status::of(server).note_archive_start(None);
+        }
         let marked = sharing::update_markers(server, &self.storage, leads);
         // The last round has archived all that it can.
         if is_last {
@@ -238,6 +242,11 @@ impl<'s> LogArchive<'s> {
             tracing::warn!("point-in-time recovery has no backup to start from; writing one");
             return self.write_base().map(drop);
         };
+        // Recovery cannot cross a split.
+        let (status, numbers) = (Status::of(self.server), self.server.shards().stable_numbers());
+        let is_base = |backup: &&Backup| chain.position_of(backup).is_some() && !backup.lacks_shards(numbers.clone());
+        status.note_archive_start(backups.iter().find(is_base).map(|backup| backup.first_ms().div_euclid(1000)));
+        status.note_backup(newest.taken);
         let mut requests = Vec::new();
         for path in self.server.shards().stable_numbers().into_iter().flatten().map(shards::request_path) {
             if self.storage.exists(&path)? {
@@ -266,6 +275,7 @@ impl<'s> LogArchive<'s> {
             return Err(Error::Refused("the leader has changed during the first backup".to_owned()));
         }
         tracing::info!(backup = %written.dir.display(), "wrote a backup to start the archive from");
+        Status::of(self.server).note_archive_start(Some(written.second.max(head.until_ms.div_euclid(1000))));
         Ok((written, head))
     }
 

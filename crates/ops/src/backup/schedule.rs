@@ -107,6 +107,7 @@ impl Schedule {
 
     /// Publishes the time of the newest complete backup for the health checks.
     fn note_age(&self, server: &Server, newest: Option<i64>, now: i64) {
+        Status::of(server).note_backup(newest.unwrap_or(0));
         let mut age = Status::of(server).backup_age.lock();
         let time = newest.or(age.filter(|age| !age.has_backup).map(|age| age.time)).unwrap_or(now);
         let overdue_time = self.next_after(self.next_after(time)).saturating_add(OVERDUE_SECONDS);

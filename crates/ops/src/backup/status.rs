@@ -4,7 +4,7 @@ use datadir::backup::origin::Origin;
 use datadir::backup::s3::retry::Observer;
 use parking_lot::Mutex;
 use service::Server;
-use service::stats::job::JobStatus;
+use service::stats::job::{JobStatus, RecoveryTimes};
 use std::sync::{Arc, OnceLock};
 
 /// Begins the error of an attempt that has not ended yet.
@@ -15,6 +15,8 @@ const RETRYING: &str = "retrying: ";
 pub struct Status {
     /// `None` unless this node writes the scheduled backups and has listed the existing ones.
     pub(crate) backup_age: Mutex<Option<BackupAge>>,
+    /// What this node has written or listed.
+    pub(crate) recovery: Mutex<RecoveryTimes>,
     /// `None` until it is needed.
     pub(super) origin: Mutex<Option<Origin>>,
     /// What this member marks its backups with, if its directory is a copy or was moved. It is set with `origin`.
@@ -25,6 +27,17 @@ impl Status {
     /// The one of this process.
     pub(crate) fn of(server: &Server) -> &Arc<Status> {
         server.process.extension(Status::default)
+    }
+
+    /// Records that there is a backup of this second.
+    pub(super) fn note_backup(&self, second: i64) {
+        let mut recovery = self.recovery.lock();
+        recovery.newest_backup = recovery.newest_backup.max(second);
+    }
+
+    /// Records the first second that the archive can recover, or that this node does not know it.
+    pub(super) fn note_archive_start(&self, second: Option<i64>) {
+        self.recovery.lock().archive_from = second.unwrap_or(0);
     }
 }
 

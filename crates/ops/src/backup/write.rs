@@ -118,10 +118,12 @@ pub(super) fn write_to(server: &Server, storage: &Storage) -> Result<Written, Er
     // A member that stores only its share of the blob files reads the rest from the others.
     let remote = node.blobs.store.is_placed().then(|| RemoteFiles::hold(Placer::of(server)));
     let remote = remote.transpose().map_err(|error| Error::Refused(error.to_string()))?;
-    match storage {
+    let written = match storage {
         Storage::Dir(_) => write_dir(server, remote.as_ref(), &data_dir, storage),
         Storage::Bucket(bucket) => write_bucket(server, remote.as_ref(), &data_dir, storage, bucket),
-    }
+    }?;
+    Status::of(server).note_backup(written.second);
+    Ok(written)
 }
 
 /// Locks a directory with backups, and creates it if it does not exist.

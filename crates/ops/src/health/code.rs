@@ -1,6 +1,7 @@
 //! The table of findings: the code, severity and advice of each kind.
 //!
 //! To add a finding, add a row here, a check, a rule in `contrib/alerts.yml` and a row in `docs/health.md`.
+//! If it causes other findings, or follows from them, also add it to `causes.rs`.
 //!
 //! Invariant: names are part of the product, and are sent between members. Never change one.
 
@@ -50,24 +51,54 @@ codes! {
         "Run `larder cluster status`, which shows how to replace the node's data.";
     DiskFull, "disk-full", Critical,
         "Free disk space or enlarge the disk. Writes resume automatically.";
+    DiskStalled, "disk-stalled", Critical,
+        "Check the device and the kernel's log. Requests continue as soon as the disk responds.";
     MemoryFull, "memory-full", Critical,
         "Raise `maxmemory`, delete keys, or set `maxmemory-policy` to `spill`.";
     ScriptBusy, "script-busy", Critical,
         "Run `SCRIPT KILL` or `FUNCTION KILL`. If the script has written data, only `SHUTDOWN NOSAVE` stops it.";
     CertificateExpired, "certificate-expired", Critical,
         "Replace the file. The server loads it within seconds, without a restart.";
+    CertificateUntrusted, "certificate-untrusted", Critical,
+        "Install a certificate from the right CA, with its intermediates, or add its CA to `tls-ca-cert-file` everywhere.";
+    BlobsDamaged, "blobs-damaged", Critical,
+        "Upload the blobs again from a backup, or delete them. Check the disk: `larder check` reads all files.";
+    ThreadStalled, "thread-stalled", Critical,
+        "Check the node's disk and CPU. If both are fine, save the log and restart the node.";
     ReplicationFailed, "replication-failed", Critical,
         "The keys are stale, so do not promote this server. Remove the cause, then run `REPLICAOF host port REPLACE`.";
+    RequestsFailing, "requests-failing", Critical,
+        "See the error and the server's log. In a cluster, `larder cluster shards` shows the leaders.";
+    RequestsHanging, "requests-hanging", Critical,
+        "Check the disks, the network and the load. `SLOWLOG WHY` shows what slow commands waited for.";
+    WritesRefused, "writes-refused", Critical,
+        "Free the memory or the disk space that the error names.";
+    UploadsFailing, "uploads-failing", Critical,
+        "Check the free disk space, `blob-free-min` and the server's log.";
+    DownloadsFailing, "downloads-failing", Critical,
+        "See the server's log, and check the disks that store the blobs.";
+    ConnectionsRefused, "connections-refused", Warning,
+        "Close unused connections, or raise `maxclients` and the limit on open files.";
+    RequestsInterrupted, "requests-interrupted", Warning,
+        "This is expected when a leader fails. If it continues, check the network and the disks.";
     ReplicationInterrupted, "replication-interrupted", Warning,
         "See `replicaof_error` in `INFO REPLICATION`. The server retries automatically.";
     MemberDown, "member-down", Warning,
         "Start the node, or repair its network. If it is lost permanently, add a new node and run `larder cluster remove`.";
+    LinkBroken, "link-broken", Warning,
+        "Repair the network or the firewall between the two nodes. Both are running, so remove neither.";
+    ReplicaStalled, "replica-stalled", Warning,
+        "Check the node's disk, network and log. A replica that receives a snapshot continues by itself.";
     MemberLagging, "member-lagging", Warning,
         "Check the node's disk, network and load. A node that has just started or joined catches up by itself.";
     BlobsUnderReplicated, "blobs-under-replicated", Warning,
         "Start the nodes that are down, or add disk space. `larder cluster moves` shows the repair.";
     DiskLow, "disk-low", Warning,
         "Free disk space or enlarge the disk. When it is full, writes are refused.";
+    DiskSlow, "disk-slow", Warning,
+        "Check the device, and what else uses it.";
+    BlobSpaceFull, "blob-space-full", Warning,
+        "Free disk space, enlarge the disk, or lower `blob-free-min`.";
     CheckpointFailing, "checkpoint-failing", Warning,
         "See the server's log for the reason. The data is safe in the journal, but the journal grows and a restart takes longer.";
     ArchiveFailing, "archive-failing", Warning,
@@ -88,6 +119,8 @@ codes! {
         "Start a worker, or check why the workers make no progress.";
     JobsDead, "jobs-dead", Warning,
         "Fix the cause of the failures, then retry or delete the jobs.";
+    NoFaultTolerance, "no-fault-tolerance", Notice,
+        "Run at least three nodes, with `shard-copies` of 3 or more.";
     QueuePaused, "queue-paused", Notice,
         "Jobs are not delivered until you resume the queue.";
     MemoryLimit, "memory-limit", Notice,

@@ -110,6 +110,8 @@ impl Peers {
         {
             all.problems.extend_from_slice(&report.problems);
             all.queues.extend_from_slice(&report.queues);
+            all.recovery.newest_backup = all.recovery.newest_backup.max(report.recovery.newest_backup);
+            all.recovery.archive_from = all.recovery.archive_from.max(report.recovery.archive_from);
         }
     }
 }

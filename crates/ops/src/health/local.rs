@@ -6,6 +6,7 @@ use super::text::{counted, duration, size};
 use super::{Monitor, local_servers};
 use crate::backup::status::Status;
 use crate::replicaof::ReplicaOf;
+use clients::failures::Failure;
 use config::SettingId;
 use service::Server;
 use std::sync::Arc;
@@ -16,6 +17,8 @@ const SKEW_MS_MAX: u64 = 2000;
 /// The used share of `maxmemory` and of `maxclients` above which they are reported.
 const MEMORY_PERCENT_MAX: u128 = 95;
 const CLIENTS_PERCENT_MAX: u128 = 90;
+/// With less room for blobs, nearly all uploads fail.
+const BLOB_ROOM_BYTES_MIN: u64 = 1 << 20;
 const SECONDS_PER_DAY: i64 = 86_400;
 
 /// What cannot be read without waiting for the disk.
@@ -25,6 +28,7 @@ pub(super) struct StorageSample {
     space: Option<(u64, u64)>,
     /// How many blob files this member has yet to fetch, and since when it has lacked some.
     lacking: Option<(usize, Instant)>,
+    lacks_blob_room: bool,
 }
 
 pub(super) fn sample_storage(server: &Arc<Server>, monitor: &Monitor) {
@@ -35,9 +39,12 @@ pub(super) fn sample_storage(server: &Arc<Server>, monitor: &Monitor) {
         (space.f_bavail.saturating_mul(space.f_frsize), usable_count.saturating_mul(space.f_frsize))
     });
     let wanted_count = server.node.blobs.store.wanted_count().filter(|count| 0 < *count && server.is_cluster_member());
+    // A server that gets no uploads needs no room for them.
+    let lacks_blob_room =
+        server.statistics.failures.has_happened(Failure::Upload) && server.blob_io().lacks_room(BLOB_ROOM_BYTES_MIN);
     let mut sample = monitor.storage.lock();
     let since = sample.lacking.map_or_else(Instant::now, |(_, since)| since);
-    *sample = StorageSample { space, lacking: wanted_count.map(|count| (count, since)) };
+    *sample = StorageSample { space, lacking: wanted_count.map(|count| (count, since)), lacks_blob_room };
 }
 
 /// The node under check.
@@ -70,7 +77,7 @@ fn exceeds(used: u64, limit: u64, percent: u128) -> bool {
 }
 
 impl Checks<'_> {
-    fn disk(&mut self, StorageSample { space, lacking }: StorageSample) {
+    fn disk(&mut self, StorageSample { space, lacking, lacks_blob_room }: StorageSample) {
         let (settings, of_node) = (&self.server.settings, &self.of_node);
         let threshold = settings.number(const { SettingId::of("health-disk-free") });
         // A negative number is a percentage.
@@ -83,6 +90,10 @@ impl Checks<'_> {
         }
         if self.replicas.iter().any(|replica| replica.node.checkpoint_failed()) {
             self.report.add(Code::CheckpointFailing, self.member, format!("The last checkpoint{of_node} failed."));
+        }
+        if lacks_blob_room {
+            let summary = format!("There is no disk space for the uploads{of_node}.");
+            self.report.add(Code::BlobSpaceFull, self.member, summary);
         }
         let lag_seconds_max = settings.number(const { SettingId::of("health-member-lag") }).unsigned_abs();
         if let Some((count, _)) = lacking.filter(|(_, since)| lag_seconds_max <= since.elapsed().as_secs()) {
@@ -180,6 +191,13 @@ impl Checks<'_> {
 
     /// TLS uses the system clock, not the server time.
     fn certificates(&mut self) {
+        if self.server.process.tls.is_untrusted() {
+            let summary = format!(
+                "The certificate{} is not from a CA in `tls-ca-cert-file`, so new TLS connections fail.",
+                self.of_node
+            );
+            self.report.add(Code::CertificateUntrusted, self.member, summary);
+        }
         let now = self.server.node.clock.report().system.0.div_euclid(1000);
         let days = self.server.settings.number(const { SettingId::of("health-certificate-days") });
         for (setting, expiry) in self.server.process.tls.expiries() {

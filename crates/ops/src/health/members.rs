@@ -4,15 +4,21 @@ use super::code::Code;
 use super::report::Report;
 use super::text::counted;
 use cluster::blobs::Placer;
+use cluster::member::gossip::GossipState;
 use cluster::shards::ShardManager;
 use cluster::verify::Verifier;
 use commands::engine::cluster::{ClusterView, MemberState, MemberView};
+use commands::engine::shards::ShardView;
 use net::address::joined;
 use service::Server;
 use service::readiness::has_quorum;
 
 /// A node that has just started has no reports about the shards yet.
 const STARTUP_SECONDS: f64 = 3.0;
+
+/// Replaces the advice to rescue a group that has lost no majority. A rescue would discard acknowledged writes.
+const MAJORITY_RUNS: &str =
+    "A majority of the replicas is running. Wait for the election, or repair the network and the disks of the nodes.";
 
 pub(super) fn is_down(member: &MemberView) -> bool {
     matches!(member.state, MemberState::Suspect | MemberState::Dead)
@@ -23,7 +29,10 @@ pub(super) fn check_view(server: &Server, report: &mut Report) {
     let (Some(cluster), Some(view)) = (&server.node.cluster, server.host().cluster()) else { return };
     let has_quorum = has_quorum(cluster);
     if !has_quorum {
-        report.add(Code::NoQuorum, None, describe_no_quorum(&view));
+        let problem = report.add(Code::NoQuorum, None, describe_no_quorum(&view));
+        if view.voter_count() / 2 < reachable_voter_count(&view) {
+            problem.advice = MAJORITY_RUNS;
+        }
     }
     let is_last_spare = has_quorum && reachable_voter_count(&view) == view.voter_count() / 2 + 1;
     for member in view.members.iter().filter(|member| is_down(member)) {
@@ -36,12 +45,45 @@ pub(super) fn check_view(server: &Server, report: &mut Report) {
         let problem = report.add(Code::MemberDown, Some(member.id), format!("Node {} {state}.{risk}", member.id));
         problem.detail = Some(joined(&member.host, member.port));
     }
+    let unreachable = GossipState::of(server).unreachable();
     let shards = ShardManager::of(server).view().filter(|_| STARTUP_SECONDS < server.statistics.uptime_seconds());
     for shard in shards.iter().flat_map(|view| &view.shards) {
         if shard.number != 0 && shard.parent.is_none() && shard.leader.is_none() {
             let summary = format!("Shard {} has no leader, so its keys are unavailable.", shard.number);
-            report.add(Code::ShardNoQuorum, None, summary);
+            let problem = report.add(Code::ShardNoQuorum, None, summary);
+            if has_running_majority(shard, &view, &unreachable) {
+                problem.advice = MAJORITY_RUNS;
+            }
         }
+    }
+    // The replicas of a shard are unknown until its leader has reported, and incomplete during a split.
+    let settled = shards.iter().flat_map(|view| &view.shards).filter(|shard| shard.parent.is_none());
+    let counts = settled.map(|shard| shard.replicas.iter().filter(|replica| replica.votes).count());
+    if let Some(count @ ..3) = counts.chain([view.voter_count()]).filter(|count| 0 < *count).min() {
+        let replicas = counted(count as u64, "voting replica");
+        let summary = format!("The cluster tolerates no failure of a node, because keys have only {replicas}.");
+        report.add(Code::NoFaultTolerance, None, summary);
+    }
+}
+
+/// Whether a majority of a shard's voters run. Behind a broken link, no report shows that, so a live node is enough.
+fn has_running_majority(shard: &ShardView, view: &ClusterView, unreachable: &[u64]) -> bool {
+    if shard.replicas.is_empty() {
+        return !unreachable.is_empty() && !view.members.iter().any(is_down);
+    }
+    let voters = || shard.replicas.iter().filter(|replica| replica.votes);
+    let is_up = |node| view.member(node).is_some_and(|member| !is_down(member));
+    let running =
+        voters().filter(|replica| is_up(replica.node) && (replica.is_running || unreachable.contains(&replica.node)));
+    voters().count() / 2 < running.count()
+}
+
+/// Reports the running members that this node cannot reach.
+pub(super) fn check_links(server: &Server, report: &mut Report) {
+    let Some(view) = server.host().cluster() else { return };
+    for member in GossipState::of(server).unreachable().into_iter().filter_map(|id| view.member(id)) {
+        let summary = format!("Node {} cannot reach node {}, which other nodes see alive.", view.me, member.id);
+        report.add(Code::LinkBroken, Some(member.id), summary).detail = Some(joined(&member.host, member.cluster_port));
     }
 }
 

@@ -14,19 +14,27 @@
 //! | `members` | checks of the cluster: quorum, members, shards, blob files |
 //! | `lag` | measures how far members are behind |
 //! | `queues` | finds stuck queues and dead jobs |
+//! | `requests` | reports requests that have failed |
+//! | `stalls` | finds disks, threads, replicas and requests that make no progress |
+//! | `lost_blobs` | names the blobs that cannot be read |
+//! | `causes` | groups symptoms under their causes |
 //! | `exchange` | fetches the reports of the other members |
 //! | `text` | numbers in messages |
 //!
 //! Invariant: a request reads only memory, locks no partition and waits for no other node. So it is answered without a quorum,
 //! during a long script and on a disk that hangs. Everything else is sampled in the background.
 
+mod causes;
 mod code;
 mod exchange;
 mod lag;
 mod local;
+mod lost_blobs;
 mod members;
 mod queues;
 mod report;
+mod requests;
+mod stalls;
 mod text;
 
 use self::code::Code;
@@ -35,7 +43,7 @@ use crate::backup::status::Status;
 use commands::engine::health::{Finding, QueueFilter};
 use parking_lot::Mutex;
 use service::Server;
-use std::cmp::Reverse;
+use service::stats::job::RecoveryTimes;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
@@ -54,10 +62,15 @@ pub(crate) struct Monitor {
     storage: Mutex<local::StorageSample>,
     lags: Mutex<Vec<lag::Lag>>,
     queues: Mutex<Vec<QueueProblem>>,
+    stalls: Mutex<Vec<report::Problem>>,
+    lost_blobs: Mutex<lost_blobs::LostBlobs>,
     peers: exchange::Peers,
 }
 
 /// Starts the background tasks. Call it before clients can connect.
+///
+/// # Panics
+/// If the system cannot start a thread.
 pub fn start(server: &Arc<Server>) {
     let monitor = Monitor::of(server);
     monitor.server.get_or_init(|| Arc::downgrade(server));
@@ -65,6 +78,10 @@ pub fn start(server: &Arc<Server>) {
     tokio::spawn(repeat(Arc::downgrade(server), local::sample_storage));
     let mut tracker = queues::Tracker::default();
     tokio::spawn(repeat(Arc::downgrade(server), move |server, monitor| tracker.sample(server, monitor)));
+    tokio::spawn(lost_blobs::run(Arc::downgrade(server)));
+    let (watched, runtime) = (Arc::downgrade(server), tokio::runtime::Handle::current());
+    let thread = std::thread::Builder::new().name("health".to_owned());
+    thread.spawn(move || stalls::run(&watched, &runtime)).expect("a thread for each duty");
     if server.is_cluster_member() {
         let mut tracker = lag::Tracker::default();
         tokio::spawn(repeat(Arc::downgrade(server), move |server, monitor| tracker.sample(server, monitor)));
@@ -106,10 +123,14 @@ impl Monitor {
     /// What only this node can know: its own state, and that of the shards that it leads.
     fn own_report(&self, server: &Arc<Server>) -> Report {
         let copy_mark = Status::of(server).copy_mark.get().map(|mark| mark.as_bytes().to_vec());
-        let mut report = Report { problems: Vec::new(), queues: self.queues.lock().clone(), copy_mark };
+        let (problems, recovery) = (self.stalls.lock().clone(), *Status::of(server).recovery.lock());
+        let mut report = Report { problems, queues: self.queues.lock().clone(), copy_mark, recovery };
         let storage = *self.storage.lock();
         local::check(server, storage, &mut report);
         members::check_as_leader(server, &mut report);
+        members::check_links(server, &mut report);
+        self.lost_blobs.lock().check(&mut report);
+        requests::check(server, &mut report);
         lag::check(&self.lags.lock(), &mut report);
         report
     }
@@ -127,7 +148,7 @@ impl Monitor {
         report
     }
 
-    /// The findings of all members that this node reaches, the most severe first.
+    /// The findings of all members that this node reaches, each cause before its symptoms.
     pub(crate) fn findings(&self, is_visible: QueueFilter<'_>) -> Vec<Finding> {
         let Some(server) = self.server.get().and_then(Weak::upgrade) else { return Vec::new() };
         let mut report = self.observations(&server);
@@ -137,8 +158,14 @@ impl Monitor {
         report.problems.dedup();
         let mut findings: Vec<Finding> = report.problems.into_iter().map(report::Problem::into_finding).collect();
         findings.extend(queues::findings(report.queues, is_visible));
-        findings.sort_by_key(|finding| Reverse(finding.severity));
-        findings
+        causes::grouped(findings)
+    }
+
+    /// What can be restored, according to all members that this node reaches.
+    pub(crate) fn recovery_times(&self, server: &Server) -> RecoveryTimes {
+        let mut report = Report { recovery: *Status::of(server).recovery.lock(), ..Report::default() };
+        self.peers.add_reports(&mut report);
+        report.recovery
     }
 
     /// Why other members cannot archive, by their numbers.

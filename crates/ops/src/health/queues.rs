@@ -154,6 +154,8 @@ pub(super) fn findings(mut problems: Vec<QueueProblem>, is_visible: QueueFilter<
             advice: code.advice(),
             detail: None,
             queues: listed.collect(),
+            blobs: Vec::new(),
+            cause: None,
         })
     };
     CODES.into_iter().filter_map(finding).collect()

@@ -15,18 +15,20 @@ use super::Pins;
 use super::remote::{RemoteBlobs, RemoteFile};
 use super::throttle::throttled;
 use super::upload::run_blocking;
+use super::watch::watched;
 use crate::Server;
 use crate::socket::{End, MinRate, Socket};
 use base::BlobFileId;
 use blobs::{BLOCK_BYTES, BlobFile, LOOK_EVERY, ReadError, Store};
 use bytes::Bytes;
+use clients::failures::{Failure, Failures};
 use env::ReadMode;
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
 /// Blocks that are read, checked and sent together. A system call for each would cost more.
-const BLOCKS_AT_ONCE: u64 = 2;
+pub const BLOCKS_AT_ONCE: u64 = 2;
 
 enum Source {
     Local(Arc<BlobFile>),
@@ -37,6 +39,7 @@ enum Source {
 pub struct BlobReader {
     store: Arc<Store>,
     remote: Arc<dyn RemoteBlobs>,
+    failures: Arc<Failures>,
     /// Keeps the files until everything is sent.
     pins: Pins,
     /// The files of the whole blob, and their lengths.
@@ -79,6 +82,7 @@ impl BlobReader {
         let mut reader = BlobReader {
             store,
             remote,
+            failures: Arc::clone(&server.statistics.failures),
             pins,
             blob_files,
             at,
@@ -89,8 +93,21 @@ impl BlobReader {
             unsent: 0..0,
             waits: 0,
         };
-        reader.read().await?;
-        Ok(reader)
+        match reader.read().await {
+            Ok(()) => Ok(reader),
+            // The caller finds out whether the blob still exists.
+            Err(absent @ ReadError::Absent(_)) => Err(absent),
+            Err(error) => Err(reader.failed(error)),
+        }
+    }
+
+    /// Reports a failed read to the health checks.
+    #[cold]
+    fn failed(&self, error: ReadError) -> ReadError {
+        let (id, start, _) = self.next_blob_file();
+        self.failures.note(Failure::Download, &error);
+        self.failures.note_unreadable(id, (self.at - start) / BLOCK_BYTES as u64);
+        error
     }
 
     /// Sends everything.
@@ -110,7 +127,7 @@ impl BlobReader {
 
     async fn send_next(&mut self, socket: &mut Socket, min_rate: MinRate) -> Result<(), End> {
         if self.unsent.is_empty()
-            && let Err(error) = self.read().await
+            && let Err(error) = self.read().await.map_err(|error| self.failed(error))
         {
             tracing::error!(%error, "cannot send the rest of a blob; closing the connection");
             return Err(End::Io);
@@ -131,7 +148,7 @@ impl BlobReader {
         }
         if self.unsent.is_empty() {
             self.blocks = std::mem::take(&mut self.lent).try_into_mut().map(Vec::from).unwrap_or_default();
-            throttled(self.read()).await?;
+            throttled(self.read()).await.map_err(|error| self.failed(error))?;
         }
         self.lent = Bytes::from(std::mem::take(&mut self.blocks));
         self.at += self.unsent.len() as u64;
@@ -189,7 +206,9 @@ impl BlobReader {
         let within = self.at - start;
         let (first, end) = (within / BLOCK_BYTES as u64, (self.end - start).min(bytes).div_ceil(BLOCK_BYTES as u64));
         match &mut self.open.as_mut().expect("it was just opened").0 {
-            Source::Remote(blob_file) => self.blocks = blob_file.read(first..end).await?,
+            Source::Remote(blob_file) => {
+                self.blocks = Box::pin(watched(&self.failures, blob_file.read(first..end))).await?
+            }
             Source::Local(blob_file) => {
                 let (blob_file, end) =
                     (Arc::clone(blob_file), end.min(blob_file.block_count()).min(first + BLOCKS_AT_ONCE));
@@ -198,7 +217,7 @@ impl BlobReader {
                         let mut blocks = std::mem::take(&mut self.blocks);
                         let read =
                             move || blob_file.read_blocks(first..end, &mut blocks, ReadMode::Wait).map(|()| blocks);
-                        self.blocks = run_blocking(read).await?;
+                        self.blocks = Box::pin(watched(&self.failures, run_blocking(read))).await?;
                     }
                     read => read?,
                 }

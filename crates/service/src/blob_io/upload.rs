@@ -11,7 +11,8 @@
 //! Limits: [`acquire_upload_permit`] limits concurrent uploads, so that their buffers take at most 64 MiB. Others wait.
 
 use super::remote::FileLease;
-use super::{PART_BYTES_MAX, random_id};
+use super::watch::{note_upload, watched};
+use super::{PART_BYTES_MAX, ROOM_BYTES_MIN, random_id};
 use crate::Server;
 use blobs::{BUFFER_BYTES, Md5, Unnamed, Writer};
 use node::writers::Job;
@@ -123,6 +124,15 @@ impl<S: Checksummer> BlobWriter<S> {
     /// # Errors
     /// `StorageFull`, or the operating system refused.
     pub async fn begin(&mut self, left: Option<u64>) -> io::Result<()> {
+        let failures = Arc::clone(&self.server.statistics.failures);
+        match watched(&failures, Box::pin(self.create(left))).await {
+            // A client can announce more than any disk holds.
+            Err(error) if error.kind() == io::ErrorKind::StorageFull && Some(ROOM_BYTES_MIN) < left => Err(error),
+            created => note_upload(&failures, created),
+        }
+    }
+
+    async fn create(&mut self, left: Option<u64>) -> io::Result<()> {
         let (store, id) = (Arc::clone(&self.server.node.blobs.store), random_id(&self.server));
         let bytes = left.unwrap_or(0).min(blobs::BLOB_FILE_BYTES_MAX);
         if self.server.blob_io().is_remote() {
@@ -145,9 +155,10 @@ impl<S: Checksummer> BlobWriter<S> {
                 checksums.update(writer.unwritten());
                 (checksums, writer.finish())
             };
-            let (checksums, finished) = run_blocking(finish).await;
+            let failures = &self.server.statistics.failures;
+            let (checksums, finished) = watched(failures, run_blocking(finish)).await;
             self.checksums = Some(checksums);
-            let mut blob_file = finished?;
+            let mut blob_file = note_upload(failures, finished)?;
             blob_file.lease = self.lease.take();
             self.blob_files.push(blob_file);
         }
@@ -178,9 +189,10 @@ impl<S: Checksummer> BlobWriter<S> {
 
     async fn flush(&mut self, writer: Writer) -> io::Result<Writer> {
         let checksums = self.checksums.take().expect("they are computed nowhere else");
-        let (checksums, flushed) = self.server.node.blobs.writers.run(Flush { checksums, writer }).await;
+        let (failures, writers) = (&self.server.statistics.failures, &self.server.node.blobs.writers);
+        let (checksums, flushed) = watched(failures, writers.run(Flush { checksums, writer })).await;
         self.checksums = Some(checksums);
-        flushed
+        note_upload(failures, flushed)
     }
 
     /// The files, and the checksums of all of them together.

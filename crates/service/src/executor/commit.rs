@@ -3,9 +3,10 @@
 //! A reply reveals writes, its own or those of other clients. It may be sent only when these are as durable as the sync
 //! mode and the consistency level promise. Protocols see only an opaque token for that, never a journal position.
 
-use super::{Executor, Transport};
+use super::{Executor, Origin, Transport};
 use crate::socket::End;
 use base::Wait;
+use clients::failures::Failure;
 use journal::Position;
 use std::sync::Arc;
 
@@ -78,11 +79,16 @@ impl Executor {
         if self.is_settled {
             return Ok(());
         }
+        let _held = self.client.hold();
         let (node, revealed) = (&self.server.node, self.session.revealed);
         // Forwarded clients share a connection, whose task gathers their replies.
         let is_ready = self.session.has_first_node
             && node.cluster.as_ref().is_some_and(|cluster| cluster.passes(self.epoch, revealed));
-        let held_ns = if is_ready { 0 } else { node.settle(self.epoch, revealed).await? };
+        let held_ns = if is_ready {
+            0
+        } else {
+            node.settle(self.epoch, revealed).await.inspect_err(|error| self.note_interrupted(error))?
+        };
         if held_ns != 0 {
             let wait = if self.server.node.cluster.is_some() { Wait::Network } else { Wait::Sync };
             self.server.statistics.record_commit_wait(wait, held_ns, &self.client);
@@ -91,9 +97,22 @@ impl Executor {
             let (journal, end) =
                 (&self.server.node.journal, std::mem::replace(&mut self.written_first, Position::ZERO));
             // If another node leads by now, the journal may have been truncated.
-            journal.write_through(end.min(journal.tail()))?;
+            journal.write_through(end.min(journal.tail())).inspect_err(|error| self.note_interrupted(error))?;
         }
         Ok(())
+    }
+
+    /// Records that the outcome of a request is unknown. For a call, the client's own executor does that.
+    #[cold]
+    pub(super) fn note_interrupted(&self, error: &dyn std::fmt::Display) {
+        if !matches!(self.origin, Origin::Maintenance | Origin::Call) {
+            self.server.statistics.failures.note(Failure::Interrupted, error);
+        }
+    }
+
+    /// Lets the replies so far leave without the gate. They must reveal no data.
+    pub(crate) fn skip_gate(&mut self) {
+        self.is_settled = !self.has_pushes;
     }
 
     /// Identifies this executor's last write. It changes with every write.
@@ -108,8 +127,10 @@ impl Executor {
     /// The connection must end. If the disk fails, the process stops.
     pub async fn wait_durable(&mut self, transport: &mut dyn Transport) -> Result<(), End> {
         let (node, written) = (Arc::clone(&self.server.node), self.session.written);
+        let client = Arc::clone(&self.client);
+        let _held = client.hold();
         let synced = self.unless_killed(transport, async move { node.durable(written).await }).await?;
-        synced.map_err(|_| End::Io)
+        synced.inspect_err(|error| self.note_interrupted(error)).map_err(|_| End::Io)
     }
 
     /// Whether everything that this executor wrote is on disk, or will be when [`Executor::wait_committed`] returns.

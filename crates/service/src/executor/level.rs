@@ -77,6 +77,7 @@ impl Executor {
                 if let Err(missing) = self.unless_closed(copied).await? {
                     self.out.truncate(start);
                     self.scratch.apart.truncate(start);
+                    self.server.statistics.failures.note_reply(missing.as_bytes());
                     self.reply_error(&missing);
                 }
             }

@@ -17,6 +17,7 @@ use super::observe::{NestedObserver, record_keys};
 use super::{Executor, Transport};
 use crate::socket::End;
 use base::{DbId, Wait, Waits};
+use clients::failures::Failure;
 use clients::statistics::{Counter, Finished, Timer};
 use commands::engine::hot_keys::Cost;
 use commands::engine::level::Level;
@@ -406,6 +407,7 @@ impl Executor {
                     let node = Arc::clone(&self.server.node);
                     if let Err(error) = node.fetch(wanted).await {
                         tracing::error!(%error, "cannot read a spilled value from disk");
+                        self.server.statistics.failures.note(Failure::Unavailable, "a spilled value cannot be read");
                         let error = run::unfetched(&mut self.session, *resolved, &error);
                         return Ok(self.fail(&error));
                     }
@@ -454,6 +456,7 @@ impl Executor {
 
     /// Replies with an error to a command that had begun.
     fn fail(&mut self, error: &commands::Error) -> Flow {
+        self.server.statistics.failures.note_reply(error.reply().as_bytes());
         self.reply_error(error.reply());
         self.session.takes_slices = true;
         Flow::Done

@@ -5,7 +5,7 @@
 use super::Connection;
 use commands::engine::run::{self, Resolved};
 use commands::groups::table;
-use commands::{Group, Keys};
+use commands::{Flags, Group, Keys};
 use keyspace::prefetch::LookAhead;
 use wire::args::{Args, Ranges};
 use wire::request::{Parsed, ProtocolError};
@@ -23,6 +23,17 @@ pub(super) struct Batch {
     /// Index of the command that has only partly arrived. The parser continues with its arguments.
     pub(super) unfinished: usize,
     ahead: LookAhead,
+}
+
+impl Batch {
+    /// Whether this is only HEALTH, or the AUTH before it. Any node answers these from its own state.
+    #[inline]
+    pub(super) fn is_diagnosis(&self) -> bool {
+        self.count == 1
+            && self.commands[0].resolved.as_ref().is_ok_and(|resolved| {
+                resolved.spec.flags.has(Flags::NOSCRIPT) && matches!(resolved.row.spec.name, "health" | "auth")
+            })
+    }
 }
 
 /// A command that was parsed.

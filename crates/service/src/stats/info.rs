@@ -238,6 +238,7 @@ fn persistence(ctx: &InfoContext<'_>, out: &mut String) {
     let load = |counter: &std::sync::atomic::AtomicU64| counter.load(std::sync::atomic::Ordering::Relaxed);
     let (archive, backup) =
         (ctx.host.main().archiving.lock().clone(), ctx.host.process.scheduled_backups.lock().clone());
+    let recovery = ctx.host.try_hooks().map(|hooks| hooks.operations.recovery_times(ctx.host)).unwrap_or_default();
     fields! { out,
         "loading": flag(ctx.host.role() == Role::Loading),
         "async_loading": 0,
@@ -270,11 +271,13 @@ fn persistence(ctx: &InfoContext<'_>, out: &mut String) {
         "journal_replayed_records": node.recovered.records,
         "journal_replayed_bytes": node.recovered.bytes,
         "archive_status": archive.state(),
+        "archive_from_time": recovery.archive_from,
         "archive_until_time": archive.time,
         "archive_failures": archive.failure_count,
         "archive_last_error": archive.error.as_deref().unwrap_or_default(),
         "backup_schedule_status": backup.state(),
         "backup_last_time": backup.time,
+        "backup_newest_time": recovery.newest_backup,
         "backup_failures": backup.failure_count,
         "backup_last_error": backup.error.as_deref().unwrap_or_default(),
     }

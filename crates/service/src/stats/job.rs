@@ -35,3 +35,12 @@ impl JobStatus {
         std::mem::replace(&mut self.error, error).is_some()
     }
 }
+
+/// What can be restored. The times are Unix times in seconds, or 0 if they are not known.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RecoveryTimes {
+    /// The newest backup, scheduled or not.
+    pub newest_backup: i64,
+    /// The start of the range that the current archive can recover.
+    pub archive_from: i64,
+}

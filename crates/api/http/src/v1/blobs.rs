@@ -621,7 +621,8 @@ async fn send(blob_ref: BlobRef<'_>, ctx: &mut RequestContext<'_>) -> Result<(),
     {
         return report_upload_offset(blob_ref, ctx, &upload).await;
     }
-    for _ in 0..TRIES_MAX {
+    let mut missing = Vec::new();
+    for attempt in 1..=TRIES_MAX {
         let Some(blob) = open(blob_ref, ctx).await? else { return Ok(()) };
         let Some(part) = describe(ctx, &blob) else { return Ok(()) };
         if let Some(body) = blob.body {
@@ -635,6 +636,9 @@ async fn send(blob_ref: BlobRef<'_>, ctx: &mut RequestContext<'_>) -> Result<(),
                 Some(_) => continue,
                 None => return Ok(()),
             }
+        }
+        if attempt == TRIES_MAX {
+            missing.clone_from(&blob.blob_files);
         }
         let opened = ctx.executor.server().blob_io().read(pins, blob.blob_files, part.clone()).await;
         match opened {
@@ -655,6 +659,7 @@ async fn send(blob_ref: BlobRef<'_>, ctx: &mut RequestContext<'_>) -> Result<(),
             }
         }
     }
+    ctx.executor.server().blob_io().note_missing(&missing);
     tracing::error!(path = %UserData(ctx.request.path), "the blob's data file is missing");
     refuse(ctx.response, 500, "the bytes of the blob are missing; see the server's log");
     Ok(())

@@ -188,8 +188,14 @@ impl Executor {
         } else {
             let scripts = self.routing.as_ref().map_or(&[][..], |routing| &routing.scripts[..]);
             let called = join_all(calls.iter().map(|call| call_with_scripts(&server, call, scripts)));
+            let _held = client.hold();
             client.unless_aborted(called).await.ok_or(End::Killed)?
         };
+        for (call, called) in calls.iter().zip(&called) {
+            if matches!(called, Err(Failure::Unknown) | Ok((_, Answer { outcome: Outcome::Unknown, .. }))) {
+                self.note_interrupted(&format_args!("the answer of shard {} was lost", call.shard));
+            }
+        }
         for version in called.iter().flatten().filter_map(|(_, answer)| answer.version) {
             self.session.written_version = version;
             self.routing.get_or_insert_default().write_count += 1;
