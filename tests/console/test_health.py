@@ -57,7 +57,9 @@ def replaced_by_files(*directories: Path) -> Iterator[None]:
 
         def replace(directory: Path = directory) -> bool:
             # The server may create the directory again in between.
-            directory.rename(directory.with_suffix(f".{time.monotonic_ns()}" if aside(directory).exists() else ".aside"))
+            directory.rename(
+                directory.with_suffix(f".{time.monotonic_ns()}" if aside(directory).exists() else ".aside")
+            )
             directory.write_text("")
             return True
 
@@ -191,6 +193,16 @@ def test_the_console_loads_during_a_long_script(start_server, browser):
             expect_healthy(page)
 
 
+def test_a_follower_shows_the_backups_and_keys_of_the_cluster(start_cluster, browser, tmp_path):
+    cluster = start_cluster(QUIET_DISK, "--partitions 4 --archive-interval 1 --archive", tmp_path / "archive", size=2)
+    cluster.write("key")
+    follower = cluster.follower()
+    with contextlib.closing(Console(follower, browser)) as console, console.page() as page:
+        expect(page.get_by_text("The whole cluster has 1 key.")).to_be_visible()
+        expect(page.get_by_role("heading", name=f"This node (node {cluster.member_id(follower)})")).to_be_visible()
+        expect(page.get_by_text(re.compile(r"Last backup: \S+Z .* Recoverable from \S+Z to \S+Z"))).to_be_visible()
+
+
 @pytest.fixture(scope="module")
 def shared_cluster() -> Iterator[Cluster]:
     """Three voters and a storage member, with a second shard and some blob files."""
@@ -231,7 +243,11 @@ def test_a_lagging_member_and_a_dead_member(cluster, browser):
             with causing(page, full):
                 faults.enter_context(full_disk(victim))
                 cluster.write("key")
-            assert (counts(victim)["disk-full"], counts(storage)["disk-full"]) == (1, 0), "only its own metric counts it"
+            effects = finding(page, "disk-full").get_by_role("list", name="Likely effects")
+            expect(effects).to_contain_text(f"Node {member} runs, but does not advance", timeout=SECONDS_MAX * 1000)
+            assert (counts(victim)["disk-full"], counts(storage)["disk-full"]) == (1, 0), (
+                "only its own metric counts it"
+            )
         expect_healthy(page)
 
         lost = {

@@ -1,6 +1,7 @@
 // Activity: slow commands, hot keys, clients, checkpoints and backups.
 
 import { showDialog, button, confirmAction, every, fill, h, list, notice, setText } from "./dom.js";
+import { recoverySentence } from "./figures.js";
 import { count, duration, moment, show, size, some, time } from "./format.js";
 import { all, fieldsOf, may, ServerError, run } from "./server.js";
 import { reasonOf } from "./slow.js";
@@ -18,7 +19,7 @@ export async function activity(element, _, signal) {
   const advice = h("ul", { class: "advice" });
   const clients = h("tbody");
   const clientsNote = h("p", { class: "soft" });
-  const saved = h("p");
+  const [saved, recovery] = [h("p"), h("p")];
   const backup = h("p", { role: "status", class: "word" });
   const [hot, drawHot] = hotKeys(mayMeasure);
 
@@ -28,7 +29,7 @@ export async function activity(element, _, signal) {
     h("div", { class: "halves" }, hot, prefixes(signal)),
     h("section", {}, h("h2", {}, "Clients"), clientsNote,
       h("div", { class: "scroll" }, h("table", {}, h("thead", {}, h("tr", {}, h("th", {}, "Client"), h("th", {}, "User"), h("th", {}, "Last command"), h("th", { class: "number" }, "Idle"), h("th", { class: "number" }, "Memory"), h("th", {}, h("span", { class: "unseen" }, "Change")))), clients))),
-    h("section", {}, h("h2", {}, "Checkpoints and backups"), saved,
+    h("section", {}, h("h2", {}, "Checkpoints and backups"), saved, recovery,
       h("div", { class: "buttons actions" }, mayBackUp && button("Back up", backUp), maySave && button("Write a checkpoint", () => act("Checkpoint started.", "BGSAVE"))), backup));
 
   async function act(text, ...args) {
@@ -90,6 +91,7 @@ export async function activity(element, _, signal) {
     list(clients, lines.slice(0, CLIENTS), (client) => client.id, clientRow);
 
     const fields = info instanceof ServerError ? {} : fieldsOf(info);
+    setText(recovery, info instanceof ServerError ? "" : recoverySentence(fields));
     setText(saved, fields.rdb_bgsave_in_progress === "1" ? "The server is writing a checkpoint."
       : `The last checkpoint was written ${moment(Number(fields.rdb_last_save_time) * 1000)}. Since then, there were ${count(Number(fields.rdb_changes_since_last_save))} changes; they are in the journal.`);
   }

@@ -1,5 +1,6 @@
 // The server's metrics as a time series. The samples are kept when the user leaves the overview.
 
+import { time as timeSpan } from "./format.js";
 import { all, fieldsOf, partsOf, ServerError } from "./server.js";
 
 /** Samples that are kept: ten minutes. */
@@ -38,6 +39,15 @@ export async function measure() {
   if (before || samples.length === 0) samples.push(sample);
   samples.splice(0, samples.length - KEPT);
   return { fields, commands: before ? busiest(before.commands, now.commands, seconds) : [] };
+}
+
+/** The last backup and the recoverable times, from INFO PERSISTENCE. Times are written as `larder restore --until` takes them. */
+export function recoverySentence(fields) {
+  const [newest, from, until] = ["backup_newest_time", "archive_from_time", "archive_until_time"].map((name) => Number(fields[name] ?? 0));
+  const utc = (seconds) => new Date(seconds * 1000).toISOString().replace(".000", "");
+  const backup = newest > 0 ? `Last backup: ${utc(newest)} (${timeSpan(Date.now() / 1000 - newest)} ago).` : "No backup is known.";
+  if (fields.archive_status === "off") return `${backup} Point-in-time recovery is off.`;
+  return `${backup} ${from > 0 && from <= until ? `Recoverable from ${utc(from)} to ${utc(until)}.` : "The recoverable times are not known yet."}`;
 }
 
 const healthCalls = (measured) => measured.commands.get("health")?.calls ?? 0;

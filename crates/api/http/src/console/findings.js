@@ -14,6 +14,9 @@ import { request, select, ServerError } from "./server.js";
  * @property {string} advice Commands and settings are in backticks.
  * @property {string | null} detail
  * @property {Queue[]} queues
+ * @property {{bucket: string, name: string | {base64: string}}[]} [blobs]
+ * @property {string | null} [cause] Set for a symptom, which follows its cause in the report.
+ * @property {Finding[]} [symptoms] Set by `grouped`.
  * @typedef {{member: number, role: string, state: string, host: string, port: number}} Member
  * @typedef {object} Health
  * @property {"ok" | "warning" | "critical" | "unknown"} status
@@ -29,7 +32,7 @@ const TIMEOUT_MS = 6000;
 const QUEUES_LISTED_MAX = 20;
 const NUMBERS = ["No", "One", "Two", "Three", "Four", "Five", "Six", "Seven", "Eight", "Nine"];
 /** The page with more about a finding, by a word of its code. */
-const LINKS = [[/quorum|member|blobs|health/, "#/nodes", "View nodes"], [/memory|connections|slow/, "#/activity", "View activity"]];
+const LINKS = [[/quorum|member|link|replica-|blobs-un|health/, "#/nodes", "View nodes"], [/memory|connections|slow/, "#/activity", "View activity"]];
 
 /** @type {Set<(health: Health) => void>} */
 const listeners = new Set();
@@ -105,8 +108,27 @@ export function stuckQueues(health, db) {
   return { paths, isComplete: health.status !== "unknown" && listed.length < QUEUES_LISTED_MAX };
 }
 
+/**
+ * The causes, each with its symptoms. Similar symptoms become one.
+ * @param {Health} health
+ */
+export function grouped(health) {
+  /** @type {{cause: Finding, kinds: Finding[][]}[]} */
+  const groups = [];
+  for (const finding of health.findings) {
+    const kinds = finding.cause ? groups.at(-1)?.kinds : undefined;
+    const similar = kinds?.find(([first]) => first.code === finding.code && first.advice === finding.advice);
+    if (similar) similar.push(finding);
+    else if (kinds) kinds.push([finding]);
+    else groups.push({ cause: finding, kinds: [] });
+  }
+  /** @type {(similar: Finding[]) => Finding} */
+  const merged = ([first, ...rest]) => (rest.length === 0 ? first : { ...first, summary: `${first.summary} (${count(rest.length)} more like this)` });
+  return groups.map(({ cause, kinds }) => ({ ...cause, symptoms: kinds.map(merged) }));
+}
+
 /** @type {(health: Health) => Finding[]} */
-export const problemsOf = (health) => health.findings.filter((finding) => finding.severity !== "notice");
+export const problemsOf = (health) => grouped(health).filter((finding) => finding.severity !== "notice");
 
 /**
  * The state in one sentence.
@@ -137,15 +159,18 @@ function links({ code, queues }, isFull) {
 function findingElement(finding, isFull) {
   const { code, severity, advice } = finding;
   const [summary, detail, more] = [h("strong"), h("small", { class: "data" }), h("span")];
+  const [blobs, symptoms] = [h("p", { class: "data" }), findingList(isFull, "Likely effects")];
   const element = h("li", { class: `finding ${severity}-finding`, "data-code": code },
     h("span", { class: "severity" }, severity),
-    h("div", {}, h("p", {}, summary, " ", detail), h("p", {}, withCode(advice), " ", more)),
-    isFull && h("span", { class: "tag" }, code));
+    h("div", {}, h("p", {}, summary, " ", detail), blobs, h("p", {}, withCode(advice), " ", more)),
+    isFull && h("span", { class: "tag" }, code), symptoms.element);
   let linked = "";
   /** @param {Finding} now */
   const update = (now) => {
     setText(summary, now.queues.length > 0 ? now.summary : now.summary.replaceAll("`", ""));
     setText(detail, now.detail ?? "");
+    setText(blobs, (now.blobs ?? []).map(({ bucket, name }) => `${bucket}/${show(name)}`).join(", "));
+    symptoms.draw(now.symptoms ?? []);
     if (linked !== JSON.stringify(now.queues)) fill(more, links(now, isFull));
     linked = JSON.stringify(now.queues);
   };
@@ -155,10 +180,11 @@ function findingElement(finding, isFull) {
 /**
  * A list of findings. With `isFull`, it also shows their codes and links to all their queues.
  * @param {boolean} [isFull]
+ * @param {string} [label]
  * @returns {{element: HTMLElement, draw: (findings: Finding[]) => void}}
  */
-export function findingList(isFull = false) {
-  const element = h("ul", { class: "findings", "aria-label": "Findings", hidden: true });
+export function findingList(isFull = false, label = "Findings") {
+  const element = h("ul", { class: "findings", "aria-label": label, hidden: true });
   /** @param {Finding[]} findings */
   function draw(findings) {
     element.hidden = findings.length === 0;

@@ -1,7 +1,7 @@
 // The Health page, and what the other pages show during an outage.
 
 import { empty, fill, h, setText } from "./dom.js";
-import { findingList, headline, lacksQuorum, onHealth, problemsOf } from "./findings.js";
+import { findingList, grouped, headline, lacksQuorum, onHealth, problemsOf } from "./findings.js";
 import { size } from "./format.js";
 import { request, ServerError } from "./server.js";
 
@@ -51,7 +51,7 @@ export async function health(element, _, signal) {
   await onHealth((report) => {
     const scope = report.member === null ? "" : `This is the view of node ${report.member}, with the findings of the nodes that it reaches.`;
     setText(state, `${headline(report)} ${report.error ?? scope}`);
-    findings.draw(report.findings);
+    findings.draw(grouped(report));
   }, signal);
 }
 
@@ -82,7 +82,8 @@ export function healthIndicators(link) {
     badge.className = `problem-count ${report.status}-finding`;
     setText(badge, String(problems.length));
     banner.hidden = report.status !== "critical";
-    setText(text, banner.hidden ? "" : `${problems[0].summary}${lacksQuorum(report) ? " The data on this page is not current." : ""}`);
+    const effect = problems[0]?.severity === "critical" ? undefined : problems[0]?.symptoms?.[0];
+    setText(text, banner.hidden ? "" : `${problems[0].summary}${effect ? ` ${effect.summary}` : ""}${lacksQuorum(report) ? " The data on this page is not current." : ""}`);
   });
   return banner;
 }

@@ -61,7 +61,7 @@ function blobFiles() {
     state.className = `state ${kind}`;
     const copies = report.copies === "all" || report.members.length <= Number(report.copies) && report.files === null ? "Every node stores every file." : `Each file has ${report.copies} copies.`;
     setText(counts, report.files === null ? copies
-      : `${copies} Last scan: ${some(report.files, "file")}, ${count(report["under-replicated"])} under-replicated, ${count(report.unavailable)} unavailable, ${count(report.misplaced)} to be moved.`);
+      : `${copies} ${some(report.files, "file")}, ${count(report["under-replicated"])} under-replicated, ${count(report.unavailable)} unavailable, ${count(report.misplaced)} to be moved.`);
     error.hidden = !report.error;
     setText(error, report.error ?? "");
     list(disks, report.members, (disk) => disk.member, rowOf(diskCells));

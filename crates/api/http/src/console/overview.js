@@ -2,10 +2,10 @@
 
 import { chart } from "./chart.js";
 import { every, fill, h, list, setText } from "./dom.js";
-import { measure, samples } from "./figures.js";
+import { measure, recoverySentence, samples } from "./figures.js";
 import { about, count, duration, size, some, time } from "./format.js";
 import { scanPrefix, drawShares } from "./finder.js";
-import { findingList, headline, lacksQuorum, onHealth } from "./findings.js";
+import { currentHealth, findingList, grouped, headline, lacksQuorum, onHealth } from "./findings.js";
 import { partsOf, ServerError } from "./server.js";
 import { findWarnings as commandWarnings } from "./slow.js";
 
@@ -30,26 +30,30 @@ export async function overview(element, _, signal) {
   const summary = h("h1", {});
   const details = h("p", { class: "details" });
   const [unknown, findings] = [h("p", { class: "wrong" }), findingList()];
+  const [backups, node] = [h("p", { class: "details" }), h("p", { class: "details" })];
+  const nodeName = h("h2");
   const busy = h("tbody");
   const noneBusy = h("p", { class: "soft" }, "No commands are running.");
   const stored = h("div", { class: "shelf" });
   const fills = h("section", { hidden: true }, h("h2", {}, "Memory by prefix"), h("p", { class: "soft" }, "Keys grouped by name prefix."), stored);
 
   const figures = h("div", { class: "page" },
+    h("section", {}, nodeName, node),
     h("div", { class: "charts" }, charts.map((one) => one.element)),
     fills,
     h("section", {}, h("h2", {}, "Commands by CPU time"),
       h("table", { class: "busy" }, h("thead", {}, h("tr", {},
         h("th", {}, "Command"), h("th", { class: "number" }, "Per second"), h("th", { class: "number" }, "Average"), h("th", {}, "CPU (one core)"))), busy),
       noneBusy));
-  fill(element, h("header", {}, summary, unknown, details, findings.element), figures);
+  fill(element, h("header", {}, summary, unknown, details, backups, findings.element), figures);
 
   let [report, hints] = [null, []];
   function drawFindings() {
     setText(summary, headline(report));
     summary.className = report.status === "critical" ? "wrong" : "";
+    setText(nodeName, report.member === null ? "This server" : `This node (node ${report.member})`);
     setText(unknown, report.error ?? "");
-    findings.draw([...report.findings, ...hints]);
+    findings.draw([...grouped(report), ...hints]);
   }
 
   // The findings must appear even if the figures are denied or late.
@@ -62,7 +66,9 @@ export async function overview(element, _, signal) {
     figures.hidden = samples.length === 0;
     if (!fields) return;
     for (const one of charts) one.draw(samples);
-    setText(details, sentence(fields));
+    setText(details, keysSentence(fields, (await currentHealth()).member !== null));
+    setText(backups, recoverySentence(fields));
+    setText(node, nodeSentence(fields));
     list(busy, commands.slice(0, 6), (command) => command.name, busyRow);
     noneBusy.hidden = commands.length > 0;
   });
@@ -82,11 +88,16 @@ export async function overview(element, _, signal) {
   scanPrefix("", { pages: 1 }).then((found) => { fills.hidden = !drawShares(stored, found); }).catch(() => {});
 }
 
-function sentence(fields) {
+function keysSentence(fields, isCluster) {
   const databases = Object.entries(fields).filter(([name]) => /^db\d+$/.test(name));
   const keys = databases.reduce((sum, [, text]) => sum + Number(partsOf(text).keys), 0);
+  const isPartial = databases.some(([, text]) => partsOf(text).missing_shards);
+  return `${isCluster ? "The whole cluster" : "The server"} has ${isPartial ? "at least " : ""}${some(keys, "key")}.`;
+}
+
+function nodeSentence(fields) {
   const free = fields.disk_free_bytes ? ` The disk has ${size(Number(fields.disk_free_bytes))} free.` : "";
-  return `${some(keys, "key")}, uptime ${time(Number(fields.uptime_in_seconds))}, version ${fields.larder_version}.${free}`;
+  return `Version ${fields.larder_version}, uptime ${time(Number(fields.uptime_in_seconds))}.${free}`;
 }
 
 function busyRow({ name }) {
