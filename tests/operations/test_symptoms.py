@@ -3,6 +3,8 @@
 import contextlib
 import os
 import re
+import shutil
+import subprocess
 import time
 
 import pytest
@@ -62,6 +64,38 @@ def test_only_failures_of_the_server_are_findings_and_they_clear(start_server):
 
         assert server.call("CONFIG", "SET", "maxmemory", 0, "blob-free-min", 0) == b"OK"
         wait_until_clear(server)
+
+
+def test_refused_connections_are_reported(start_server):
+    server = start_server(QUIET_DISK, http=True)
+    with server.connect() as client:
+        assert client.call("CONFIG", "SET", "maxclients", 1) == b"OK"
+        with server.connect() as refused:
+            assert "max number of clients" in str(refused.read())
+        assert client.call("CONFIG", "SET", "maxclients", 100) == b"OK"
+    assert causes(server) == [("connections-refused", None)]
+
+
+@pytest.mark.slow
+def test_a_write_with_an_unknown_outcome_is_reported(start_cluster):
+    cluster = start_cluster(QUIET_DISK, "--partitions 4", size=2)
+    leader = cluster.leader()
+    cluster.follower().pause()
+    assert isinstance(leader.try_call("SET", "key", "value"), OSError)
+    wait_for_finding(leader, "requests-interrupted", cause="member-down")
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not shutil.which("strace"), reason="needs strace")
+def test_slow_syncs_are_reported(start_server):
+    server = start_server(QUIET_DISK, "--sync always", http=True)
+    delay = f"strace -f -qq -o /dev/null -e trace=fdatasync -e inject=fdatasync:delay_exit=1500000 -p {server.pid}"
+    with subprocess.Popen(delay.split()) as tracer:
+        try:
+            wait_until(lambda: server.call("INCR", "key") and "disk-slow" in findings(server), "the disk is slow")
+        finally:
+            tracer.terminate()
+    wait_until_clear(server)
 
 
 def test_damaged_blobs_of_a_single_node_are_named(start_server):
