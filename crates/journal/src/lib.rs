@@ -14,6 +14,7 @@
 //! | `reopen` | continuing with other files, such as those of a snapshot |
 //! | `fault` | whether the journal can be written, and why not |
 //! | `sync_times` | how many syncs there were and how long they took |
+//! | `stall` | waiting for a disk that hangs, and noticing it |
 //! | `waiters` | tasks that wait for the durable frontier |
 //! | `read`, `segment_table` | reading records by position; open files |
 //! | `window` | sequential reading |
@@ -44,6 +45,7 @@ pub mod repair;
 pub mod rewind;
 mod segment;
 mod segment_table;
+mod stall;
 mod sync_times;
 mod tail;
 mod waiters;
@@ -66,5 +68,6 @@ pub use recover::{Recovered, Replay, Torn};
 pub use reopen::Suspended;
 pub use segment::{FORMAT_VERSION, HEADER_BYTES, JOURNAL_DIR, segment_path};
 pub use segment_table::{SEGMENTS_OPEN_MAX, SegmentInfo};
+pub use stall::{LONG_WAIT_AFTER, LongWait};
 pub use sync_times::{SYNC_OCTAVES, SyncTimes};
 pub use tail::{RECORD_BUFFERED_BYTES_MAX, RESERVE_DIVISOR, Reserve, TAIL_BYTES_MAX};

@@ -189,9 +189,13 @@ impl Executor {
         } else {
             let scripts = self.routing.as_ref().map_or(&[][..], |routing| &routing.scripts[..]);
             let called = join_all(calls.iter().map(|call| call_with_scripts(&server, call, scripts)));
+            let _held = client.hold();
             client.unless_aborted(called).await.ok_or(End::Killed)?
         };
         for (call, called) in calls.iter().zip(&called) {
+            if matches!(called, Err(Failure::Unknown) | Ok((_, Answer { outcome: Outcome::Unknown, .. }))) {
+                self.note_interrupted(&format_args!("the answer of shard {} was lost", call.shard));
+            }
             let Ok((node, Answer { version: Some(version), .. })) = called else { continue };
             self.session.written_version = *version;
             let routing = self.routing.get_or_insert_default();
