@@ -53,6 +53,10 @@ impl Journal {
 
     /// Identifies the write and the sync in progress, if any. If a number stays the same, the disk hangs. Does not wait.
     pub fn pending_io(&self) -> [Option<u64>; 2] {
+        let is_suspended = self.generation() % 2 == 1;
+        if is_suspended {
+            return [None; 2];
+        }
         [
             self.writer.mutex.is_locked().then(|| self.written().to_raw()),
             self.syncing.is_locked().then(|| self.sync_times().count()),

@@ -81,7 +81,10 @@ fn has_running_majority(shard: &ShardView, view: &ClusterView, unreachable: &[u6
 /// Reports the running members that this node cannot reach.
 pub(super) fn check_links(server: &Server, report: &mut Report) {
     let Some(view) = server.host().cluster() else { return };
-    for member in GossipState::of(server).unreachable().into_iter().filter_map(|id| view.member(id)) {
+    // Once a third member relays the link, gossip works again.
+    let relayed = cluster::member::links::broken_links(server).into_iter().map(|(member, _)| member.0);
+    let broken: std::collections::BTreeSet<u64> = relayed.chain(GossipState::of(server).unreachable()).collect();
+    for member in broken.into_iter().filter_map(|id| view.member(id)) {
         let summary = format!("Node {} cannot reach node {}, which other nodes see alive.", view.me, member.id);
         report.add(Code::LinkBroken, Some(member.id), summary).detail = Some(joined(&member.host, member.cluster_port));
     }

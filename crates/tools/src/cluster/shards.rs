@@ -107,9 +107,8 @@ pub(super) fn progress(groups: &Groups) -> String {
 }
 
 /// One line: how many nodes may fail. Empty if the node runs a release that does not report it.
-fn tolerance(groups: &Value) -> String {
-    let [Ok(count), Ok(sets)] = ["tolerated-failures", "replica-sets"].map(|name| field(groups, name).parse::<u64>())
-    else {
+fn tolerance(groups: &Groups) -> String {
+    let Some((count, sets)) = groups.tolerated_failure_count.zip(groups.replica_set_count) else {
         return String::new();
     };
     format!("Node failures that every shard tolerates now: {count}. Distinct replica sets: {sets}.\n")

@@ -164,6 +164,8 @@ replies! {
     /// CLUSTER GROUPS.
     Groups {
         is_settled: bool = "settled",
+        tolerated_failure_count: Option<u64> = "tolerated-failures",
+        replica_set_count: Option<u64> = "replica-sets",
         shards: Vec<Shard> = "shards",
         databases: Vec<Database> = "databases",
     }
