@@ -86,7 +86,7 @@ impl Journal {
             self.waiters.wake_reached();
             return outcome;
         }
-        match self.waiters.register(end, ctx.waker(), || self.outcome(end).is_ready()) {
+        match self.waiters.register(end.min(self.content_end()), ctx.waker(), || self.outcome(end).is_ready()) {
             Registered::Done => return self.outcome(end),
             registered if self.sync_mode() == SyncMode::Always => self.request(registered),
             Registered::Early | Registered::GroupComplete => {}

@@ -444,8 +444,9 @@ impl Journal {
     /// if there is no room.
     pub(crate) fn append_mark(&self) -> bool {
         let head = internal_head(RecordKind::Mark, self.clock.wall_ms());
-        let prepared = PreparedHead::new(&head, &[], self.durable());
         let mut tail = self.tail.lock();
+        // Under the lock, so that the frontier is one of this tail's generation.
+        let prepared = PreparedHead::new(&head, &[], self.durable());
         if tail.last_is_mark || tail.place(HEAD_BYTES, head.kind, Reserve::Use) != Place::Here {
             return false;
         }

@@ -10,6 +10,7 @@
 //! - The partitions are empty while the files change, so no value is read from or written to the wrong journal.
 //! - No checkpoint is written from the withdrawal until the applier has loaded the new state.
 
+use super::applier::unloadable;
 use super::{Cluster, open_driver};
 use crate::node::Node;
 use crate::open::{self, Data, Loading, OpenError};
@@ -25,7 +26,7 @@ impl Node {
     /// Takes part in the cluster again after [`Cluster::withdraw`], with the files that `replace` leaves in the directory.
     /// Blocks. Returns false if the node is stopping.
     ///
-    /// If a system call fails, as on a full disk, `replace` is called again. Damaged files stop the journal.
+    /// While the disk refuses writes, `replace` is called again. Other errors stop the journal.
     pub fn reopen(self: &Arc<Self>, replace: &dyn Fn() -> io::Result<()>) -> bool {
         let cluster = self.cluster.as_ref().expect("only a member receives a snapshot");
         let mut threads = cluster.threads.lock();
@@ -36,6 +37,7 @@ impl Node {
         cluster.loads_outdated.store(u64::MAX, Ordering::Release);
         cluster.update_drafts(|drafts| drafts.loads += 1);
         cluster.join(&mut threads);
+        cluster.gate.forget_positions();
         // A split that this node began as the leader reads the journal until it notices that it has failed.
         while self.split_from.load(Ordering::Relaxed) != u32::MAX && !self.is_stopping() {
             std::thread::sleep(RETRY_AFTER);
@@ -45,26 +47,28 @@ impl Node {
         self.blobs.forget_unsettled(&self.keyspace);
         let (mut journal, mut is_logged) = (self.journal.suspend(), false);
         let data = loop {
-            match self.read_replaced(&mut journal, replace) {
+            match self.read_replaced(&mut journal, replace).map_err(unloadable) {
                 Ok(data) => break data,
                 Err(_) if self.is_stopping() => return false,
-                Err(error) if !may_pass(&error) => return self.stop_for(error),
+                Err(error) if !error.is_temporary() => return self.stop_for(error),
                 Err(error) if !std::mem::replace(&mut is_logged, true) => {
                     tracing::error!(%error, "cannot replace the data of this member; will retry");
+                    // The leader may change meanwhile, so this node is not ready.
+                    cluster.follow(None);
                 }
                 Err(_) => std::thread::sleep(RETRY_AFTER),
             }
         };
         journal.resume();
-        if let Err(error) = self.continue_with(cluster, data) {
+        if let Err(error) = self.continue_with(cluster, data).map_err(unloadable) {
             return self.stop_for(error);
         }
         threads.extend(self.spawn_cluster_threads(cluster));
         true
     }
 
-    fn stop_for(&self, error: OpenError) -> bool {
-        self.journal.stop(super::applier::unloadable(error));
+    fn stop_for(&self, error: journal::Error) -> bool {
+        self.journal.stop(error);
         false
     }
 
@@ -98,7 +102,6 @@ impl Node {
         }
         self.keyspace.take_partitions_of(&data.keyspace);
         self.keyspace.restore_share(&self.keyspace.lock(keyspace::CATALOG_PARTITION));
-        cluster.gate.forget_positions();
         cluster.uncommitted_tail.begin(Position::ZERO, Position::ZERO);
         for position in [&cluster.applied_end, &cluster.log_start] {
             position.store(Position::ZERO.to_raw(), Ordering::Release);
@@ -109,9 +112,4 @@ impl Node {
         cluster.prepare(driver);
         Ok(())
     }
-}
-
-/// Whether another attempt may succeed.
-fn may_pass(error: &OpenError) -> bool {
-    matches!(error, OpenError::Io { .. } | OpenError::Journal(journal::Error::Full(_) | journal::Error::Io { .. }))
 }

@@ -50,7 +50,12 @@ impl Executor {
     /// Begins a new group of requests. Call it only if no response waits for [`Executor::wait_committed`].
     #[inline]
     pub fn begin_turn(&mut self) {
-        self.epoch = self.server.node.leader_epoch();
+        let epoch = self.server.node.leader_epoch();
+        if std::mem::replace(&mut self.epoch, epoch) != epoch {
+            // A snapshot may have replaced the journal with a shorter one.
+            let (session, end) = (&mut self.session, self.server.node.journal.effects_end());
+            (session.written, session.revealed) = (session.written.min(end), session.revealed.min(end));
+        }
     }
 
     /// What the replies so far depend on.

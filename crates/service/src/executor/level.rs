@@ -104,8 +104,11 @@ async fn wait_for_all_replicas(cluster: &Cluster, end: Position) -> Result<(), S
         let members = cluster.members();
         let is_other = |member: &&Member| member.role == Role::Voter && member.id != cluster.me();
         let others = members.list().iter().filter(is_other).count();
-        if timeout(MEMBERS_POLL_INTERVAL, cluster.copies(end, others)).await.is_ok() {
-            return Ok(());
+        match timeout(MEMBERS_POLL_INTERVAL, cluster.copies(end, others)).await {
+            Ok(count) if others <= count => return Ok(()),
+            // This member has withdrawn, and counts no copies.
+            Ok(_) => tokio::time::sleep(MEMBERS_POLL_INTERVAL).await,
+            Err(_) => {}
         }
         if ALL_WAIT_MAX <= begun.elapsed() {
             let count = cluster.copies(end, 0).await;
