@@ -49,11 +49,12 @@ def test_waits_count_the_copies_wherever_the_leaders_are(start_cluster):
     db, shard = next(
         (db, shard) for db in (1, 2) for shard in shards_of(main, db) if node_of(cluster, shard["leader"]) is not main
     )
-    with main.connect() as unsafe, main.connect() as safe:
-        for client, level in ((unsafe, "ONE"), (safe, "QUORUM")):
+    with main.connect() as unsafe, main.connect() as safe, main.connect() as confirmed:
+        for client, level in ((unsafe, "ONE"), (safe, "QUORUM"), (confirmed, "ONE")):
             assert set(client.pipeline([("SELECT", db), ("LEVEL", level), ("SET", key_in(shard), 1)])) == {b"OK"}
+        assert confirmed.call("WAIT", 2, 0) == 2
         node_of(cluster, shard["leader"]).kill()
-        assert safe.call("WAIT", 1, 0) == 1
+        assert safe.call("WAIT", 1, 0) == confirmed.call("WAIT", 1, 0) == 1
         with pytest.raises(ConnectionError):
             unsafe.call("WAIT", 1, 0)
 

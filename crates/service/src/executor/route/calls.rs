@@ -160,6 +160,12 @@ impl Executor {
             self.wait_committed().await.map_err(|_| End::Io)?;
         }
         let (server, client) = (Arc::clone(&self.server), Arc::clone(&self.client));
+        // Read before the calls, because a later term may already have lost their writes.
+        let terms: Vec<(u32, u64)> = calls
+            .iter()
+            .filter(|call| call.level == Level::One)
+            .filter_map(|call| Some((call.shard, server.router().term_of(call.shard)?)))
+            .collect();
         let called = if may_block {
             let cancel = watch::Sender::new(false);
             let with_cancel = |call| {
@@ -203,7 +209,8 @@ impl Executor {
             // The requests of other protocols are independent, even on one connection.
             if self.origin == Origin::Resp {
                 let share = || server.shards().map().share_of(call.shard);
-                routing.written.add(call.shard, share, (call.level == Level::One).then_some(*node));
+                let term = terms.iter().find(|(shard, _)| *shard == call.shard).map(|(_, term)| *term);
+                routing.written.add(call.shard, share, (call.level == Level::One).then_some((*node, term)));
             }
         }
         self.mark_settled();

@@ -90,12 +90,18 @@ impl Executor {
             let mut refused = Vec::new();
             for (called, (shard, share)) in called.into_iter().zip(open) {
                 if let (true, Ok((leader, _)), Some(written)) = (is_wait, &called, self.written_shards())
-                    && written.may_be_lost(shard, *leader)
+                    && written.may_be_lost(shard, (*leader, self.server.router().term_of(shard)))
                 {
                     return Err(End::Io);
                 }
                 match attempt_of(called, repeats)? {
-                    Attempt::Replied(reply) => values.push(decode(&reply)?),
+                    Attempt::Replied(reply) => {
+                        let value = decode(&reply)?;
+                        if is_wait {
+                            self.note_copies(shard, &value);
+                        }
+                        values.push(value);
+                    }
                     Attempt::Again => match retries.exhausted(self, shard) {
                         _ if is_optional && !values.is_empty() && retries.has_failed_for(OPTIONAL_WAIT_MAX) => {}
                         Some(error) => missing.push((shard, error)),
@@ -128,6 +134,17 @@ impl Executor {
             rows.truncate(shown_prefix_count(args));
         }
         Ok(self.encode(&merged))
+    }
+
+    /// Takes a shard's reply to WAIT or WAITAOF. Writes that a majority has no longer depend on their leader.
+    fn note_copies(&mut self, shard: u32, reply: &Value) {
+        let count = if let Value::Array(counts) = reply { counts.last() } else { Some(reply) };
+        if let Some(Value::Integer(count)) = count
+            && usize::try_from(*count).is_ok_and(|count| self.server.router().is_majority(shard, count))
+            && let Some(routing) = &mut self.routing
+        {
+            routing.written.confirm(shard);
+        }
     }
 
     /// Divides the keys of a command among their shards.

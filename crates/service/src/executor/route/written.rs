@@ -6,22 +6,25 @@ use keyspace::Share;
 use placement::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// A leader, and its term if that is known.
+type Leadership = (NodeId, Option<u64>);
+
 /// The shards in which the calls of one connection have written.
 #[derive(Default)]
 pub(super) struct WrittenShards {
     /// The share of each at the first write.
     shares: BTreeMap<u32, Share>,
     /// The shards, with their leaders, that have acknowledged a write before its commit.
-    uncommitted: BTreeSet<(u32, NodeId)>,
+    uncommitted: BTreeSet<(u32, Leadership)>,
 }
 
 impl WrittenShards {
     /// Notes a write. `only_on` is the leader, if it has replied without waiting for a majority.
-    pub(super) fn add(&mut self, shard: u32, share: impl FnOnce() -> Option<Share>, only_on: Option<NodeId>) {
+    pub(super) fn add(&mut self, shard: u32, share: impl FnOnce() -> Option<Share>, only_on: Option<Leadership>) {
         if !self.shares.contains_key(&shard) {
             self.shares.extend(share().map(|share| (shard, share)));
         }
-        self.uncommitted.extend(only_on.map(|node| (shard, node)));
+        self.uncommitted.extend(only_on.map(|leader| (shard, leader)));
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -34,7 +37,28 @@ impl WrittenShards {
     }
 
     /// Whether `leader` may lack a write that a former leader of the shard has acknowledged.
-    pub(super) fn may_be_lost(&self, shard: u32, leader: NodeId) -> bool {
-        self.uncommitted.iter().any(|(written, node)| *written == shard && *node != leader)
+    pub(super) fn may_be_lost(&self, shard: u32, leader: Leadership) -> bool {
+        self.uncommitted.iter().any(|(written, former)| *written == shard && *former != leader)
+    }
+
+    /// Notes that a majority has all writes so far in a shard.
+    pub(super) fn confirm(&mut self, shard: u32) {
+        self.uncommitted.retain(|(written, _)| *written != shard);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_leader_of_a_later_term_may_lack_unconfirmed_writes() {
+        let mut written = WrittenShards::default();
+        written.add(1, || None, Some((7, Some(2))));
+        assert!(!written.may_be_lost(1, (7, Some(2))));
+        written.confirm(2);
+        assert!(written.may_be_lost(1, (7, Some(4))));
+        written.confirm(1);
+        assert!(!written.may_be_lost(1, (7, Some(4))));
     }
 }
