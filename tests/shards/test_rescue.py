@@ -220,3 +220,58 @@ def test_a_survivor_that_needs_tls_is_not_taken_for_lost(start_cluster, tmp_path
     stopped.stop()
     assert "its logs are unknown" in rescue(stopped, status=1)
     assert "Shard 0 has a majority" in rescue(stopped, "--dry-run", "--cluster-tls", *tls)
+
+
+@pytest.mark.slow
+def test_a_frozen_survivor_is_not_taken_for_lost(start_cluster):
+    _, behind, ahead = with_a_shorter_log(start_cluster)
+    ahead.start()
+    ahead.pause()
+    before = identities(behind)
+    assert "may be frozen" in rescue(behind, "--yes", status=1)
+    assert identities(behind) == before
+    assert "may be frozen" in rescue(behind), "without --yes, it only warns"
+    ahead.resume()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["VOTE", "MEMBERS"])
+def test_a_replica_without_its_identity_is_reported_and_kept(start_cluster, name):
+    cluster, behind, ahead = with_a_shorter_log(start_cluster)
+    next(ahead.dir.glob(f"shards/*/{name}")).write_bytes(b"damaged")
+    cluster.heal()
+    assert "VOTE or MEMBERS is unreadable" in rescue(behind, "--yes", status=1)
+    rescue(behind, "--yes", "--force")
+    wait_until((ahead.dir / "set-aside/shard-1/journal").exists, "the longer log is set aside")
+
+
+@pytest.mark.slow
+def test_the_rescue_outwaits_the_longest_election_timeout(start_cluster):
+    cluster = start_cluster(FEW_FILES)
+    detach(cluster, 1)
+    call(cluster.leader(), 0, "CONFIG", "SET", "cluster-election-timeout", 10000)
+    survivor = cluster.follower()
+    wait_until(lambda: survivor.call("CONFIG", "GET", "cluster-election-timeout")[1] == b"10000", "it is applied")
+    for node in [node for node in cluster.nodes if node is not survivor]:
+        cluster.discard(node)
+    assert rescue(survivor, "--dry-run").count("has no majority") == 2
+
+
+def test_a_replaced_group_with_a_leader_is_an_objection(start_cluster):
+    cluster = start_cluster(FEW_FILES)
+    detach(cluster, 1)
+    stopped, other, _ = cluster.nodes
+    stopped.stop()
+    rescue(stopped, "--shard", 1, "--force")
+    call(other, 1, "SET", "key", "acknowledged")
+    assert "shard 1: the former group" in rescue(stopped, "--yes", status=1)
+
+
+def test_the_survey_tries_the_previous_secret(start_cluster):
+    stopped = start_cluster(FEW_FILES, size=2).follower()
+    stopped.stop()
+    path = stopped.dir / "CLUSTER-SECRET"
+    previous = path.read_text().strip()
+    path.write_text("a secret that the other node lacks")
+    assert "--cluster-previous-secret" in rescue(stopped, "--dry-run", status=1)
+    assert "Shard 0 has a majority" in rescue(stopped, "--dry-run", f"--cluster-previous-secret={previous}")

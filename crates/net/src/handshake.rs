@@ -398,10 +398,28 @@ async fn connect_with(
     Ok(Some(stream))
 }
 
+/// The peer has accepted the connection, but has not finished the handshake.
+#[derive(Debug)]
+struct HandshakeTimeout;
+
+impl std::fmt::Display for HandshakeTimeout {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(
+            "the handshake timed out; check that this is the peer's `cluster-port`, and that both nodes have the \
+             same `cluster-tls`",
+        )
+    }
+}
+
+impl std::error::Error for HandshakeTimeout {}
+
 fn timed_out() -> io::Error {
-    let advice = "the handshake timed out; check that this is the peer's `cluster-port`, and that both nodes have the \
-                  same `cluster-tls`";
-    io::Error::new(io::ErrorKind::TimedOut, advice)
+    io::Error::new(io::ErrorKind::TimedOut, HandshakeTimeout)
+}
+
+/// Whether [`dial`] has timed out after TCP had connected, as it does with a frozen process.
+pub fn is_handshake_timeout(error: &io::Error) -> bool {
+    matches!(error.get_ref(), Some(cause) if cause.is::<HandshakeTimeout>())
 }
 
 /// Opens a TCP connection to a node, with TLS if `cluster-tls` is on.

@@ -37,6 +37,9 @@ pub(super) async fn serve_rejoining(data_dir: &Path, mut stream: Stream) -> io::
     let outcome = block_in_place(|| match request {
         Request::Inventory => {
             let inventory = Inventory::read(data_dir, |_| None);
+            if inventory.is_none() && rescue::has_journals(data_dir) {
+                return Err("its member files cannot be read".into());
+            }
             Ok(Answer::Inventory(inventory.map(|inventory| Inventory { is_rejoining: true, ..inventory })))
         }
         Request::StoredFiles => Ok(Answer::Files(rescue::stored_files(data_dir)?)),

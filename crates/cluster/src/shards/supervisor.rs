@@ -205,14 +205,14 @@ impl Supervisor {
         });
         let has_no_keys = open.as_ref().is_some_and(|replica| replica.node().is_being_filled());
         let is_deleted = is_removed || (has_no_keys && map.is_canceled(shard) && !dir.join(KEEP_PATH).exists());
-        // It may have writes that the rescued replica lacks.
+        // It may have writes that the rescued replica lacks. Without its number, it may be of any era.
         let is_superseded = self
             .shards
             .reports
             .read()
             .groups()
             .get(&shard)
-            .is_some_and(|led| member.is_some_and(|member| era_of(member.0) < era_of(led.lead.members.next)));
+            .is_some_and(|led| member.map_or(0, |member| era_of(member.0)) < era_of(led.lead.members.next));
         if open.is_some() && !has_no_keys && map.is_canceled(shard) && self.logged.is_new(&format!("{shard} unknown")) {
             tracing::error!(shard, "the rescued catalog does not know this shard, so its keys are not served");
         }

@@ -65,9 +65,11 @@ pub struct Inventory {
     pub allows_storage_members: bool,
     /// It waits to rejoin as a new member, and refuses all changes.
     pub is_rejoining: bool,
+    /// The shards of which it has a journal, but no readable VOTE or MEMBERS.
+    pub unidentified: Vec<u32>,
 }
 
-fields!(Inventory: node, members, history, contacts, logs, shards, allows_storage_members, is_rejoining);
+fields!(Inventory: node, members, history, contacts, logs, shards, allows_storage_members, is_rejoining, unidentified);
 
 impl Inventory {
     /// Reads everything but the logs. Returns `None` unless the directory has the intact identity of a member.
@@ -84,13 +86,19 @@ impl Inventory {
             logs: Vec::new(),
             shards: Vec::new(),
             is_rejoining: false,
+            unidentified: Vec::new(),
         })
     }
 
     /// As [`Inventory::without_logs`], with the logs. It reads those from disk for which `open` returns `None`.
     pub fn read(data_dir: &Path, open: impl Fn(u32) -> Option<OpenLog>) -> Option<Inventory> {
+        let mut unidentified = Vec::new();
         let log = |(shard, dir): (u32, PathBuf)| {
-            let (member, members, open) = (member_in(&dir)?, members_in(&dir)?, open(shard));
+            let Some((member, members)) = member_in(&dir).zip(members_in(&dir)) else {
+                unidentified.extend(has_journal(&dir).then_some(shard));
+                return None;
+            };
+            let open = open(shard);
             let end = open.map(|open| open.end).or_else(|| log_end(&dir).ok());
             let role = members.role(member);
             // A learner never forgets its leader, because it starts no election.
@@ -100,7 +108,8 @@ impl Inventory {
             has_log.then_some(Log { shard, member, members, end, is_retired, has_leader })
         };
         let inventory = Inventory::without_logs(data_dir)?;
-        Some(Inventory { logs: all_dirs(data_dir).filter_map(log).collect(), ..inventory })
+        let logs = all_dirs(data_dir).filter_map(log).collect();
+        Some(Inventory { logs, unidentified, ..inventory })
     }
 
     /// Its replica of a shard.
@@ -111,6 +120,18 @@ impl Inventory {
 
 fn all_dirs(data_dir: &Path) -> impl Iterator<Item = (u32, PathBuf)> {
     std::iter::once((0, data_dir.to_owned())).chain(replica_dirs(data_dir))
+}
+
+fn has_journal(dir: &Path) -> bool {
+    match std::fs::read_dir(dir.join(journal::JOURNAL_DIR)) {
+        Ok(mut entries) => entries.next().is_some(),
+        Err(error) => error.kind() != std::io::ErrorKind::NotFound,
+    }
+}
+
+/// Whether the directory has a journal of any shard.
+pub fn has_journals(data_dir: &Path) -> bool {
+    all_dirs(data_dir).any(|(_, dir)| has_journal(&dir))
 }
 
 fn members_in(dir: &Path) -> Option<Members> {

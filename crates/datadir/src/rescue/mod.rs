@@ -18,6 +18,6 @@ mod request;
 
 pub use codec::Field;
 pub use history::{Former, History};
-pub use inventory::{Inventory, Log, OpenLog, check_release, needed_files, stored_files};
+pub use inventory::{Inventory, Log, OpenLog, check_release, has_journals, needed_files, stored_files};
 pub use order::{Order, rescue_alone};
 pub use request::{Answer, REQUEST_TAG, Request, receive, send};

@@ -80,7 +80,14 @@ fn rescue_command() -> Command {
         .value_name("N")
         .value_parser(|text: &str| if text == "all" { Ok(Shards::Others) } else { text.parse().map(Shards::One) })
         .help("Rescue this shard of a stopped member instead of shard 0; `all` is every other one that it has");
-    let connection = ["cluster-peers", "cluster-tls", "tls-cert-file", "tls-key-file", "tls-ca-cert-file"];
+    let connection = [
+        "cluster-peers",
+        "cluster-previous-secret",
+        "cluster-tls",
+        "tls-cert-file",
+        "tls-key-file",
+        "tls-ca-cert-file",
+    ];
     with_data_dir(Command::new("rescue"))
         .about("Continue with the survivors after the permanent loss of a majority")
         .arg(switch("dry-run").help("Survey the survivors, and print the plan and what would be lost"))

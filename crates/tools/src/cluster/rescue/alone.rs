@@ -11,11 +11,25 @@ use datadir::rescue::{Request, rescue_alone};
 use std::fmt::Write as _;
 use std::path::Path;
 
-/// Rescues the wanted shards, unless another survivor has more. Returns the text to print.
-pub(super) fn run(data_dir: &Path, task: Rescue, plan: &Plan<'_>, surveyor: &Surveyor) -> Result<String, Error> {
+/// Rescues the wanted shards, unless another survivor has more. Returns the text to print, and the wanted shards
+/// that were left alone only because they still have a leader.
+pub(super) fn run(
+    data_dir: &Path,
+    task: Rescue,
+    plan: &Plan<'_>,
+    surveyor: &Surveyor,
+) -> Result<(String, Vec<u32>), Error> {
     let wanted = wanted(data_dir, task.shards)?;
     let (mut text, mut rescued, mut objections) = (String::new(), Vec::new(), plan.survey.unknown.clone());
     let on = plan.survey.survivors.iter().find(|one| one.endpoint.is_none()).expect("the stopped node is a survivor");
+    let answering = || plan.survey.survivors.iter().filter(|one| one.endpoint.is_some());
+    if answering().next().is_none() && objections.len() == plan.survey.silent_count {
+        // Scripts rely on success when no survivor answers.
+        for warning in std::mem::take(&mut objections) {
+            eprintln!("larder: {warning}");
+        }
+    }
+    let mut still_led = Vec::new();
     for number in wanted {
         let others =
             plan.shards.get(&number).filter(|shard| shard.replicas.iter().any(|one| one.on.endpoint.is_some()));
@@ -24,7 +38,11 @@ pub(super) fn run(data_dir: &Path, task: Rescue, plan: &Plan<'_>, surveyor: &Sur
             if has_majority && number == 0 {
                 objections.push("shard 0 has a majority, so a rescue would create a second database".to_owned());
             } else if has_majority && (!task.is_forced || task.shards == Some(Shards::Others)) {
-                let _ = writeln!(text, "Shard {number} has a majority, and is left alone.");
+                if matches!(shard.verdict, Verdict::Led) {
+                    still_led.push(number);
+                } else {
+                    let _ = writeln!(text, "Shard {number} has a majority, and is left alone.");
+                }
                 continue;
             } else if shard.replicas.iter().all(|one| one.on.endpoint.is_some()) {
                 objections.push(format!("shard {number} has since been rescued on another node"));
@@ -32,12 +50,13 @@ pub(super) fn run(data_dir: &Path, task: Rescue, plan: &Plan<'_>, surveyor: &Sur
                 objections.extend(shard.objections_to(Replica { on, log }));
             }
         }
+        objections.extend(answering().filter_map(|one| one.unknown_log(number)));
         rescued.push(number);
     }
     let advice = "Start this node, and run `larder cluster rescue --dry-run` for a plan that uses all survivors";
     check_objections(&objections, task, advice)?;
     if rescued == [0] {
-        return rescue_main(data_dir);
+        return Ok((rescue_main(data_dir)?, still_led));
     }
     for number in &rescued {
         surveyor.answer_here(&Request::RescueShard(*number))?;
@@ -54,7 +73,7 @@ pub(super) fn run(data_dir: &Path, task: Rescue, plan: &Plan<'_>, surveyor: &Sur
     if plan.participants().any(|one| plan.is_straggler(one)) {
         text.push_str(OTHER_SURVIVORS);
     }
-    Ok(text)
+    Ok((text, still_led))
 }
 
 const OTHER_SURVIVORS: &str = "Do not empty other survivors: they may have the only copies of shards and blob files. When \

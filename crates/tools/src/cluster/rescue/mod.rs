@@ -22,8 +22,8 @@ use std::io::{self, Write};
 use std::time::{Duration, Instant};
 use survey::{Survey, Surveyor};
 
-/// How long replicas may take to notice that their leader is gone.
-const LEADER_LOSS_TIME_MAX: Duration = Duration::from_secs(10);
+/// How long replicas may take to notice that their leader is gone, with the longest `cluster-election-timeout`.
+const LEADER_LOSS_TIME_MAX: Duration = Duration::from_secs(25);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Why a rescue has not happened.
@@ -88,7 +88,9 @@ fn rescue(task: Rescue, settings: &Settings, out: &mut dyn Write) -> Result<Exit
         }
         RescueMode::Alone => {
             let survey = stable_survey(&surveyor);
-            Ok(super::print(out, &alone::run(&data_dir, task, &plan_of(&survey, &surveyor)?, &surveyor)?))
+            let (text, still_led) = alone::run(&data_dir, task, &plan_of(&survey, &surveyor)?, &surveyor)?;
+            let exit = super::print(out, &text);
+            Ok(if still_led.is_empty() { exit } else { incomplete(&still_led) })
         }
         RescueMode::DryRun | RescueMode::Together => rescue_together(task, &surveyor, None, out),
     }
@@ -108,15 +110,19 @@ fn rescue_together(
     }
     out.write_all(report::describe(&plan, surveyor).as_bytes())?;
     out.flush()?;
-    let advice = "Nodes must run this release, and the command needs their TLS settings. To continue with a damaged replica, \
-                  stop its node, rescue it without --yes, and repair it";
+    let advice = "Nodes must run this release, and the command needs their TLS settings and, while the secret \
+                  is being rotated, --cluster-previous-secret. Resume or kill a frozen node. To continue with a \
+                  damaged replica, stop its node, rescue it without --yes, and repair it";
     check_objections(&plan.objections(), task, advice)?;
     if matches!(plan.shards[&0].verdict, Verdict::Lost) {
         let why = "no survivor has an intact log of shard 0. Restore a backup, or stop a damaged member and rescue it without --yes";
         return Err(Error::Refused(why.to_owned()));
     }
+    let still_led = plan.still_led();
     if !plan.has_changes() {
-        writeln!(out, "\nThere is nothing to rescue.")?;
+        if still_led.is_empty() {
+            writeln!(out, "\nThere is nothing to rescue.")?;
+        }
     } else if task.mode == RescueMode::DryRun {
         writeln!(out, "\nNothing was changed. If the members that do not answer are lost permanently, use --yes.")?;
     } else {
@@ -125,8 +131,21 @@ fn rescue_together(
             return rescue_together(task, surveyor, Some(&plan), out);
         }
     }
+    if !still_led.is_empty() {
+        return Ok(incomplete(&still_led));
+    }
     let has_lost = plan.shards.values().any(|shard| matches!(shard.verdict, Verdict::Lost));
     Ok(if has_lost { Exit::Incomplete } else { Exit::Success })
+}
+
+/// Reports the shards that have a leader but no majority.
+fn incomplete(still_led: &[u32]) -> Exit {
+    eprintln!(
+        "larder: these shards have no majority among the survivors, but still have a leader: {}. Check that this \
+         machine reaches all survivors, and repeat the command",
+        report::listed(still_led)
+    );
+    Exit::Incomplete
 }
 
 /// Repeats the survey while a shard without a majority still has a leader. After that, its logs no longer change.
@@ -134,8 +153,7 @@ fn stable_survey(surveyor: &Surveyor) -> Survey {
     let begun = Instant::now();
     loop {
         let survey = surveyor.survey();
-        let is_changing = Plan::new(&survey)
-            .is_some_and(|plan| plan.shards.values().any(|shard| matches!(shard.verdict, Verdict::Led)));
+        let is_changing = Plan::new(&survey).is_some_and(|plan| !plan.still_led().is_empty());
         if !is_changing || LEADER_LOSS_TIME_MAX < begun.elapsed() {
             return survey;
         }
@@ -147,7 +165,8 @@ fn stable_survey(surveyor: &Surveyor) -> Survey {
 fn plan_of<'s>(survey: &'s Survey, surveyor: &Surveyor) -> Result<Plan<'s>, Error> {
     Plan::new(survey).filter(|_| surveyor.has_found_itself(survey)).ok_or_else(|| {
         let why = "this node runs, but does not answer on its cluster port. It may be starting. If it has a new address, name that \
-                   in --cluster-peers; if it has `cluster-tls`, pass its TLS settings";
+                   in --cluster-peers; if it has `cluster-tls`, pass its TLS settings; if the secret is being \
+                   rotated, pass --cluster-previous-secret";
         Error::Refused([&[why.to_owned()], &survey.unknown[..]].concat().join("\n  "))
     })
 }

@@ -97,7 +97,8 @@ impl<'s> Plan<'s> {
         })?;
         let numbers =
             inventories().flat_map(|one| one.logs.iter().map(|log| log.shard).chain(one.shards.iter().copied()));
-        let numbers: BTreeSet<u32> = numbers.chain([0]).collect();
+        let unidentified = inventories().flat_map(|one| one.unidentified.iter().copied());
+        let numbers: BTreeSet<u32> = numbers.chain(unidentified).chain([0]).collect();
         let mut plan = Plan { survey, latest, shards: BTreeMap::new() };
         plan.shards = numbers.into_iter().map(|number| (number, plan.assess(number))).collect();
         Some(plan)
@@ -166,6 +167,15 @@ impl<'s> Plan<'s> {
         1 < self.shards.len() && self.participants().any(|one| !self.keeps_number(one))
     }
 
+    /// The shards that cannot be rescued yet, because a survivor still knows a leader.
+    pub(super) fn still_led(&self) -> Vec<u32> {
+        self.shards
+            .iter()
+            .filter(|(_, shard)| matches!(shard.verdict, Verdict::Led))
+            .map(|(number, _)| *number)
+            .collect()
+    }
+
     pub(super) fn has_changes(&self) -> bool {
         self.rescues().next().is_some() || self.participants().any(|one| self.is_straggler(one))
     }
@@ -180,6 +190,17 @@ impl<'s> Plan<'s> {
     pub(super) fn objections(&self) -> Vec<String> {
         let mut objections = self.survey.unknown.clone();
         objections.extend(self.rescues().flat_map(|chosen| self.shards[&chosen.log.shard].objections_to(chosen)));
+        for (&number, shard) in &self.shards {
+            for one in &self.survey.survivors {
+                if !matches!(shard.verdict, Verdict::Majority) {
+                    objections.extend(one.unknown_log(number));
+                }
+                let is_replaced = number != 0 && !shard.replicas.iter().any(|replica| replica.on.is(&one.inventory));
+                if is_replaced && one.inventory.log(number).is_some_and(|log| log.has_leader) {
+                    objections.push(format!("shard {number}: the former group of member {} has a leader", one.node()));
+                }
+            }
+        }
         for straggler in self.participants().filter(|one| self.is_straggler(one)) {
             let (node, former) = (straggler.node(), self.historian().inventory.history.former(straggler.cluster()));
             objections.extend(match (former, straggler.inventory.log(0)) {

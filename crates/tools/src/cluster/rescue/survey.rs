@@ -23,6 +23,8 @@ use tokio::runtime::Runtime;
 const INVENTORY_TIME_MAX: Duration = Duration::from_mins(1);
 /// Longest wait for another answer, for which a survivor may read a whole replica.
 const ANSWER_TIME_MAX: Duration = Duration::from_mins(30);
+/// The failure of a node whose handshake times out.
+const SILENT: &str = "it accepts connections but is silent, so it may be frozen";
 
 /// A node that has answered, or the stopped one whose directory the command reads.
 #[derive(Clone)]
@@ -41,6 +43,15 @@ impl Survivor {
         self.inventory.members.cluster
     }
 
+    /// A sentence if it has a journal of this shard, but cannot tell whose it is.
+    pub(super) fn unknown_log(&self, shard: u32) -> Option<String> {
+        let node = self.node();
+        self.inventory
+            .unidentified
+            .contains(&shard)
+            .then(|| format!("shard {shard}: the log of member {node} is unknown: VOTE or MEMBERS is unreadable"))
+    }
+
     /// Whether both are the same member of the same cluster.
     pub(super) fn is(&self, other: &Inventory) -> bool {
         (self.cluster(), self.node()) == (other.members.cluster, other.node)
@@ -54,6 +65,8 @@ pub(super) struct Survey {
     pub(super) survivors: Vec<Survivor>,
     /// A sentence for each node that runs, but has not described itself.
     pub(super) unknown: Vec<String>,
+    /// How many of those nodes have not even answered the handshake.
+    pub(super) silent_count: usize,
 }
 
 /// Asks the nodes that a data directory knows of.
@@ -107,7 +120,8 @@ impl Surveyor {
                         }
                     }
                     Some(Answer::Failed(why)) => {
-                        survey.unknown.push(format!("{endpoint} runs, but its logs are unknown: {why}"))
+                        survey.silent_count += usize::from(why == SILENT);
+                        survey.unknown.push(format!("{endpoint} runs, but its logs are unknown: {why}"));
                     }
                     _ => {}
                 }
@@ -174,6 +188,7 @@ impl Surveyor {
 async fn exchange(at: Endpoint, credentials: Credentials, request: Request) -> Option<Answer> {
     let mut stream = match handshake::dial(&at.host, at.port, &credentials, Purpose::Discovery).await {
         Ok(stream) => stream,
+        Err(error) if handshake::is_handshake_timeout(&error) => return Some(Answer::Failed(SILENT.to_owned())),
         Err(error) => {
             use io::ErrorKind::{InvalidData, PermissionDenied, Unsupported};
             let is_running = matches!(error.kind(), PermissionDenied | InvalidData | Unsupported);

@@ -46,6 +46,9 @@ pub(super) fn carry_out(plan: &Plan<'_>, surveyor: &Surveyor) -> Result<String, 
     if is_partial {
         return Ok("\nThe survivors are in one cluster again. Their shards are next.\n\n".to_owned());
     }
+    if !plan.still_led().is_empty() {
+        return Ok("\nThe plan is carried out.\n".to_owned());
+    }
     let mut text =
         "\nThe rescue is done. The cluster adds replicas by itself; `larder cluster moves` shows that.\n".to_owned();
     if has_new_id {
