@@ -14,6 +14,7 @@ use crate::lease;
 
 /// The base election timeout and the configured one.
 #[derive(Clone, Copy, Debug)]
+#[expect(clippy::struct_field_names, reason = "names end in their unit")]
 pub(crate) struct Timeout {
     pub(crate) base_ns: u64,
     configured_ns: u64,

@@ -491,7 +491,8 @@ mod tests {
         full: Option<NodeId>,
         now: Duration,
     ) -> Vec<Task> {
-        let (mut map, mut reports, nodes) = (ShardMap::default(), Reports::default(), Vec::from_iter(1..=node_count));
+        let (mut map, mut reports, nodes) =
+            (ShardMap::default(), Reports::default(), (1..=node_count).collect::<Vec<_>>());
         for db in 1..voters.len() as u8 {
             map.begin_split(PendingShard { share: Share::of_database(DbId(db), false), parent: 0, term: 2 });
             map.end_split(db.into(), true);

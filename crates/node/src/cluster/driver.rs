@@ -247,7 +247,7 @@ impl DriverThread<'_> {
             }
             Some(Message::View(reply)) => drop(reply.send(view(cluster, &active.driver))),
             Some(Message::AwaitCopies(request)) => {
-                active.publisher.add_request(request, self.node.journal.effects_end())
+                active.publisher.add_request(request, self.node.journal.effects_end());
             }
             Some(Message::Withdraw(reply)) => {
                 if cluster.gate.leader_epoch().leads() {

@@ -207,7 +207,7 @@ impl BlobReader {
         let (first, end) = (within / BLOCK_BYTES as u64, (self.end - start).min(bytes).div_ceil(BLOCK_BYTES as u64));
         match &mut self.open.as_mut().expect("it was just opened").0 {
             Source::Remote(blob_file) => {
-                self.blocks = Box::pin(watched(&self.failures, blob_file.read(first..end))).await?
+                self.blocks = Box::pin(watched(&self.failures, blob_file.read(first..end))).await?;
             }
             Source::Local(blob_file) => {
                 let (blob_file, end) =

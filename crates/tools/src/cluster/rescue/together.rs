@@ -73,7 +73,7 @@ fn await_leaders(
         for (endpoint, answer) in surveyor.ask_each(endpoints.to_vec(), &Request::Inventory) {
             match answer {
                 Some(Answer::Inventory(Some(one))) if one.members.cluster == cluster && !one.is_rejoining => {
-                    members.push(one)
+                    members.push(one);
                 }
                 _ => awaited.push(endpoint.to_string()),
             }
