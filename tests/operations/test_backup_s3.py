@@ -127,6 +127,26 @@ def test_an_archive_survives_an_outage_and_a_crash(start_server, start_cluster, 
             assert copy.call("DBSIZE") == count
 
 
+def test_an_archive_continues_if_the_service_hangs_up_on_a_chunk_that_exists(start_server, proxy, env):
+    stored = set()
+
+    def hang_up(request):
+        if request.method != "PUT" or not request.path.endswith(".log"):
+            return None
+        exists = request.path in stored
+        stored.add(request.path)
+        return "reset" if exists else "lose"
+
+    proxy.fault = hang_up
+    server = start_server(SMALL, f"--archive-interval 1 --archive '{URL}'", env=env)
+    wait_for_base(server)
+    write_keys(server, "key", 10)
+    wait_until_archived(server)
+    assert stored
+    with restored(URL, *LATEST, env=env) as copy:
+        assert copy.call("DBSIZE") == 10
+
+
 def test_retention_removes_backups_and_the_archive_before_them(start_server, vault, env):
     flags = (SMALL, *EVERY_SECOND, f"--backup-keep 1 --archive-interval 1 --archive '{URL}'")
     server = start_server(*flags, http=True, env=env)

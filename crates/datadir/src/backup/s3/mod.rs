@@ -190,7 +190,17 @@ impl Bucket {
     pub fn put(&self, path: &str, bytes: Vec<u8>, may_replace: bool) -> io::Result<()> {
         let mode = if may_replace { PutMode::Overwrite } else { PutMode::Create };
         let (key, timeout, payload) = (self.key(path), timeout_for(bytes.len() as u64), PutPayload::from(bytes));
-        self.run(timeout, || self.store.put_opts(&key, payload.clone(), mode.clone().into())).map(drop)
+        let mut is_retry = false;
+        self.retries.run(|| {
+            // A service may refuse a large body by closing the connection, so that its status never arrives.
+            if std::mem::replace(&mut is_retry, true)
+                && !may_replace
+                && self.attempt(REQUEST_TIMEOUT, self.store.head(&key)).is_ok()
+            {
+                return Err(Failure::Permanent(io::ErrorKind::AlreadyExists.into()));
+            }
+            self.attempt(timeout, self.store.put_opts(&key, payload.clone(), mode.clone().into())).map(drop)
+        })
     }
 
     /// Stores a file as an object.
