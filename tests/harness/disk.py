@@ -18,7 +18,7 @@ import subprocess
 import threading
 import time
 
-DISK_BYTES = 192 << 20
+DISK_BYTES, INODE_COUNT = 192 << 20, 8192
 FILLER, INODES = ".filler", ".inodes"
 EXT4_SHUTDOWN, WITHOUT_LOG = 0x8004587D, struct.pack("I", 2)
 FREEZE, THAW = 0xC0045877, 0xC0045878
@@ -42,7 +42,7 @@ class Disk:
         self.is_repaired = threading.Event()
         with open(image, "wb") as file:
             file.truncate(size)
-        run("mkfs.ext4", "-q", "-m", 0, image)
+        run("mkfs.ext4", "-q", "-m", 0, "-N", INODE_COUNT, image)
         self._mount()
 
     def _mount(self) -> None:
