@@ -5,10 +5,14 @@ import json
 import re
 import shutil
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
 
 from tests.harness import wait_until
 from tests.harness.catalog import change
 from tests.harness.placement import holders, upload, wait_for_copies, wait_for_report
+from tests.harness.shards import spread
 
 NAMES = [f"blob-{number}" for number in range(30)]
 
@@ -125,3 +129,20 @@ def test_members_are_listed_without_permission_for_blobs_and_without_a_leader(cl
             node.kill()
     wait_until(lambda: b"cluster_state:fail" in survivor.call("CLUSTER", "INFO"), "the leader is missed")
     wait_for_rows(survivor, has_only_members, "members are listed without a leader")
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+def test_reports_do_not_deadlock_with_updates_of_the_topology(start_cluster):
+    """The race needs a thread to be preempted, so it shows best on a busy machine."""
+    cluster = start_cluster("--segment-bytes 1mb", size=4)
+    spread(cluster, 0, 4)
+    commands = [["GET", "key"], *[["CLUSTER", "BLOBS"]] * 10, ["DBSIZE"]]
+
+    def ask(node):
+        with contextlib.closing(node.http()) as client:
+            for _ in range(5000):
+                assert client.request("POST", "/v1/pipeline", commands).status == 200
+
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(ask, [*[cluster.leader()] * 3, cluster.follower()]))

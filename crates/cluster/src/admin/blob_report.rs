@@ -42,7 +42,9 @@ impl Placer {
             _ => usize::MAX,
         };
         let members = view(&server.node, &server.settings).map_or_else(Vec::new, |view| view.members);
-        let (topology, progress) = (self.topology.borrow().clone(), self.progress());
+        // Two statements, because `progress` takes the same read lock. With a writer in between, that would deadlock.
+        let topology = self.topology.borrow().clone();
+        let progress = self.progress();
         let is_whole = members.iter().all(|member| member.state == MemberState::Alive);
         let current = topology.as_ref().filter(|topology| {
             topology.layout.copies == copies
