@@ -257,3 +257,13 @@ def test_the_log_has_the_time_to_restore_after_a_flush(start_server, tmp_path):
     assert done.returncode == 0, done
     restored.start()
     assert restored.call("GET", "key") == b"value"
+
+
+def test_no_removal_is_advised_without_a_majority(start_cluster):
+    cluster = start_cluster(size=2)
+    survivor = cluster.leader()
+    cluster.follower().kill()
+    wait_for_finding(survivor, "no-quorum")
+    advice = wait_for_finding(survivor, "member-down")["advice"]
+    assert "cluster rescue" in advice
+    assert "cluster remove" not in advice

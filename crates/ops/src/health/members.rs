@@ -44,6 +44,10 @@ pub(super) fn check_view(server: &Server, report: &mut Report) {
         };
         let problem = report.add(Code::MemberDown, Some(member.id), format!("Node {} {state}.{risk}", member.id));
         problem.detail = Some(joined(&member.host, member.port));
+        // Without a majority, no member can be removed.
+        if !has_quorum && reachable_voter_count(&view) <= view.voter_count() / 2 {
+            problem.advice = Code::NoQuorum.advice();
+        }
     }
     let unreachable = GossipState::of(server).unreachable();
     let shards = ShardManager::of(server).view().filter(|_| STARTUP_SECONDS < server.statistics.uptime_seconds());
