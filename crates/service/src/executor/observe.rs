@@ -101,11 +101,13 @@ impl Observer for NestedObserver<'_> {
         };
         // The log's own timestamps are later, and come from the system clock.
         let before = jiff::Timestamp::from_millisecond(time.0 - 1).unwrap_or_default();
+        let shard = self.server.shards().is_sharded().then(|| self.server.shard());
+        let rule = if shard.is_some() { "; if several shards log this, use the earliest time" } else { "" };
         tracing::warn!(
             user = %UserData(user.escape_ascii()),
             client = self.client.address(),
-            shard = self.server.shards().is_sharded().then(|| self.server.shard()),
-            "{what}; `larder restore --until {before:.3}` recovers the state before that"
+            shard,
+            "{what}; `larder restore --until {before:.3}` recovers the state before that from an archive{rule}"
         );
     }
 
