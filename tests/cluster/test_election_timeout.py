@@ -2,6 +2,8 @@
 
 import time
 
+from tests.harness import encode
+from tests.harness.health import wait_for_finding
 from tests.harness.shards import detach, node_of, shards_of
 from tests.harness.waiting import wait_until
 
@@ -28,3 +30,15 @@ def test_a_change_reaches_every_shard_and_survives_a_restart(start_cluster):
     wait_until(lambda: election_count() > before, "a shard has a new leader")
     assert time.monotonic() - begun > 2.5
     wait_until(lambda: election_count() >= before + 2, "both shards have one")
+
+
+def test_a_request_that_waits_for_a_long_election_is_reported(start_cluster):
+    cluster = start_cluster()
+    survivor = cluster.follower()
+    assert survivor.call("CONFIG", "SET", SETTING, 10000) == b"OK"
+    for node in cluster.nodes:
+        if node is not survivor:
+            node.kill()
+    with survivor.connect() as client:
+        client.send(encode("SET", "key", "value"))
+        wait_for_finding(survivor, "requests-hanging")

@@ -2,6 +2,7 @@
 
 from tests.harness import run_larder, wait_until
 from tests.harness.cluster import PEERS_SECRET
+from tests.harness.health import doctor
 
 
 def test_two_rolling_restarts_replace_the_secret(start_cluster, start_server):
@@ -18,3 +19,9 @@ def test_two_rolling_restarts_replace_the_secret(start_cluster, start_server):
     join = f"--join {first.host}:{first.cluster_port} --cluster-secret {PEERS_SECRET}"
     refused = run_larder(*start_server(join, ports=["cluster"], start=False).command()[1:])
     assert refused.returncode != 0 and "different cluster secret" in refused.stderr, refused
+
+    first.flags = ["--cluster-secret", "a-mistyped-secret"]
+    first.restart()
+    for node in cluster.nodes:
+        wait_until(lambda node=node: "has a different cluster secret" in doctor(node).stdout, "the cause is named")
+        assert "rescue" not in doctor(node).stdout

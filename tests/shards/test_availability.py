@@ -75,6 +75,10 @@ def test_six_nodes_form_two_cells_that_fail_separately(start_cluster):
     cluster.nodes[3].kill()
     commands = [("SELECT", 1), ("SET", far, 1), ("WAIT", 2, 0), ("SET", near, 1), ("SELECT", 0), ("WAIT", 2, 100)]
     eventually(lambda: replies(node, *commands)[2::3] == [2, 1], "WAIT covers exactly the shards with writes")
+    # The write in database 0 forwards the connection to the leader of shard 0.
+    commands = [("SELECT", 1), ("SET", near, 1), ("SELECT", 0), ("SET", "key", 1), ("WAIT", 2, 100)]
+    for one in cluster.nodes[:3]:
+        eventually(lambda one=one: replies(one, *commands) == [b"OK"] * 4 + [1], "WAIT covers the earlier write")
 
     for lost in cluster.nodes[:2]:
         lost.kill()

@@ -5,8 +5,9 @@ import shutil
 
 import pytest
 
-from tests.harness import Authority, run_larder, wait_until
+from tests.harness import Authority, encode, run_larder, wait_until
 from tests.harness.features import start_pending_cluster
+from tests.harness.health import QUIET_DISK, doctor, findings, wait_for_finding
 from tests.harness.placement import check_readable, upload, wait_for_copies
 from tests.harness.shards import TRANSIENT, detach, key_in, node_of, shards_of, spread, wait_until_settled
 
@@ -74,6 +75,7 @@ def test_one_command_continues_with_the_longest_logs(start_cluster):
     cluster.wait_for_voters(2)
     wait_until_settled(cluster)
     assert "nothing to rescue" in rescue(ahead, "--yes")
+    wait_until(lambda: ahead.cli("verify").returncode == 0, "the replicas are compared")
     assert list(behind.dir.glob("set-aside/member-*/journal")) and (behind.dir / "set-aside/shard-1").exists()
 
 
@@ -107,6 +109,50 @@ def test_a_removed_node_returns_with_the_only_copy_of_a_blob_file(start_cluster)
     wait_for_copies(cluster, len(NAMES), copies=2)
     check_readable(survivor, NAMES)
     wait_until((away.dir / "set-aside/shard-1").exists, "the superseded replica is set aside")
+
+
+def test_a_lost_majority_that_returns_forms_no_second_database(start_cluster):
+    cluster = start_cluster(FEW_FILES, QUIET_DISK)
+    detach(cluster, 1)
+    survivor, *lost = cluster.nodes
+    for db in (0, 1):
+        call(survivor, db, "LEVEL", "ALL", "SET", "key", "old")
+    for node in lost:
+        node.kill()
+    survivor.kill()
+    survivor.start()
+    rescue(survivor, "--yes", "--force")
+    for db in (0, 1):
+        call(survivor, db, "SET", "key", "new")
+    for node in lost:
+        node.start()
+    for node in cluster.nodes:
+        wait_for_finding(node, "member-left-behind")
+    with lost[0].connect() as main, lost[1].connect() as detached:
+        main.send(encode("SET", "key", "diverged"))
+        detached.send(encode("SELECT", 1) + encode("SET", "key", "diverged"))
+        assert detached.read() == b"OK"
+        assert all("CLUSTERDOWN" in str(client.read()) for client in (main, detached))
+    assert doctor(lost[0]).stdout.startswith("WARNING member-left-behind")
+
+    rescue(survivor, "--yes", "--force")
+    cluster.wait_until_whole()
+    assert [call(lost[0], db, "GET", "key") for db in (0, 1)] == [b"new"] * 2
+    wait_until(lambda: "member-left-behind" not in findings(survivor), "the finding clears")
+
+
+def test_a_member_that_was_rescued_alone_beside_its_cluster_is_reported(start_cluster):
+    cluster = start_cluster(FEW_FILES, QUIET_DISK)
+    rescued, other, _ = cluster.nodes
+    rescued.stop()
+    rescue(rescued, "--force")
+    rescued.start()
+    for node in (rescued, other):
+        wait_for_finding(node, "split-brain")
+        assert call(node, 0, "SET", "key", "x") == b"OK"
+    wait_until(lambda: other.cli("remove", 1).returncode == 0, "the member is removed")
+    for node in (rescued, other):
+        wait_until(lambda node=node: "split-brain" not in findings(node), "the finding clears")
 
 
 def test_a_stopped_member_leaves_shards_with_a_majority_alone(start_cluster):

@@ -7,7 +7,7 @@ use crate::blobs::transfer;
 use crate::forwarding::{self, shared};
 use crate::member::coordinator::Coordinator;
 use crate::member::copy;
-use crate::membership::{clock, discovery, fencing, join, own_address, removal, replacement};
+use crate::membership::{clock, discovery, fencing, join, own_address, removal, replacement, split_brain};
 use crate::shards::{caller, events, replica, reports, snapshot, steps, to_shard};
 use net::future::BoxFuture;
 use net::handshake::{Incoming, Purpose};
@@ -43,6 +43,7 @@ pub(crate) fn admit(
     if let Some(peer) = &peer {
         let member = peer.member;
         if peer.cluster != identity.cluster {
+            split_brain::note_contact(coordinator, peer, &source_host);
             let cluster = base::hex::encode(&peer.cluster.0);
             return Err(refused(format!("the peer is member {member} of another cluster, {cluster}")));
         }
@@ -89,7 +90,9 @@ async fn serve(
         match purpose {
             Purpose::Urgent | Purpose::Bulk => {
                 let deliver = |frame| {
-                    coordinator.cluster().receive(frame);
+                    if coordinator.takes_frames() {
+                        coordinator.cluster().receive(frame);
+                    }
                     true
                 };
                 receive_frames(stream, deliver).await

@@ -6,9 +6,10 @@ use crate::blobs::transfer::{self, BlobFileReplicator};
 use crate::dispatch;
 use crate::member::coordinator::Coordinator;
 use crate::membership::startup::Membership;
-use crate::membership::{fencing, isolation, own_address, replacement};
+use crate::membership::{fencing, isolation, own_address, replacement, split_brain};
 use crate::node_hooks::NodeHooks;
 use crate::shards::ShardManager;
+use datadir::rescue::History;
 use net::handshake::{self, Credentials};
 use net::peers::{Dial, Peers};
 use net::port;
@@ -45,6 +46,8 @@ pub fn start(server: &Arc<Server>, membership: Membership) -> Result<PeerRuntime
         data_dir: server.settings.data_dir(),
         join_lock: Arc::default(),
         is_founded: fencing::is_founded(&server.settings.data_dir(), identity.cluster),
+        history: History::read(&server.settings.data_dir(), identity.cluster),
+        is_superseded: AtomicBool::new(false),
         identity,
         seeds,
         damage,
@@ -74,6 +77,7 @@ pub fn start(server: &Arc<Server>, membership: Membership) -> Result<PeerRuntime
     crate::blobs::start(&coordinator);
     crate::shards::start(&coordinator);
     net::tasks::spawn_needed(own_address::maintain(Arc::clone(&coordinator)));
+    net::tasks::spawn_needed(split_brain::watch(Arc::clone(&coordinator)));
     tokio::spawn(isolation::watch(Arc::clone(&coordinator)));
     tokio::spawn(replacement::watch(Arc::clone(&coordinator), damage_reports));
     net::tasks::spawn_needed(crate::replicas::maintain(Arc::clone(&coordinator)));

@@ -142,6 +142,7 @@ pub fn rescue(dir: &Path, shard: u32, node: NodeId) -> Result<(), OpenError> {
     let only = Member { id, role: Role::Voter, address: format!("node {node}, shard {shard}") };
     let mut vote = vote.rescue(ClusterId(group));
     vote.member = id;
+    let members = members.ignoring_changes_through(log_end(dir).map_or(0, |end| end.index));
     write(dir, MEMBERS_PATH, &members.replace_all(only, ClusterId(group)).encode())?;
     write(dir, VOTE_PATH, &vote.encode())?;
     match std::fs::remove_file(dir.join(RETIRED_PATH)) {

@@ -24,9 +24,11 @@ use crate::stream::Stream;
 use crate::tls::Tls;
 use env::{Entropy, RealEntropy};
 use node::manifest::Features;
+use parking_lot::Mutex;
 use replication::{Member, MemberId};
 use ring::hmac;
 use socket2::{SockRef, TcpKeepalive};
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
@@ -151,6 +153,9 @@ async fn read_identity(stream: &mut Stream, signed: &mut Vec<u8>) -> io::Result<
     Ok(Peer::decode(&fields))
 }
 
+/// Longer than the pause between two attempts to reach a member.
+const MISMATCH_RECENT_FOR: Duration = Duration::from_secs(15);
+
 /// What a node needs to talk to the others: the secret that they share, and TLS if `cluster-tls` is on.
 #[derive(Clone)]
 pub struct Credentials {
@@ -165,6 +170,8 @@ pub struct Credentials {
     pub(crate) identity: Option<Arc<Identity>>,
     /// The member through which to connect. It is set only within [`dial_via`].
     relay: Option<Arc<Member>>,
+    /// When each member last proved to have another secret.
+    mismatches: Arc<Mutex<BTreeMap<MemberId, Instant>>>,
 }
 
 impl Credentials {
@@ -182,6 +189,7 @@ impl Credentials {
             started: Instant::now(),
             identity: None,
             relay: None,
+            mismatches: Arc::default(),
         })
     }
 
@@ -189,6 +197,11 @@ impl Credentials {
     #[must_use]
     pub fn with_previous_secret(self, secret: &str) -> Credentials {
         Credentials { previous_secret: (!secret.is_empty()).then(|| Secret::new(secret)), ..self }
+    }
+
+    /// Whether the node at a member's address has recently had another secret.
+    pub fn has_other_secret(&self, member: MemberId) -> bool {
+        self.mismatches.lock().get(&member).is_some_and(|seen| seen.elapsed() < MISMATCH_RECENT_FOR)
     }
 
     /// The secrets, the current one first.
@@ -357,6 +370,7 @@ async fn connect(
             return Ok(stream);
         }
     }
+    credentials.mismatches.lock().extend(expected.map(|member| (member, Instant::now())));
     Err(refused("the peer has a different cluster secret"))
 }
 

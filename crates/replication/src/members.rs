@@ -125,7 +125,7 @@ impl Members {
     /// The configuration of a new cluster that consists of `survivor` alone, after a majority was lost permanently.
     /// `cluster` is a new ID, so that the other members can rejoin only with a snapshot of the survivor. If there are
     /// several survivors, rescue only the one with the greatest [`crate::Driver::last`]. Committed writes that it lacks
-    /// are lost.
+    /// are lost. See also [`Members::ignoring_changes_through`].
     ///
     /// # Errors
     /// The survivor is not a member.
@@ -141,8 +141,15 @@ impl Members {
         Members { cluster, last_id: self.last_id.max(only.id.0), list: vec![only], ..self.clone() }
     }
 
+    /// This list, such that the configuration changes in the log up to the entry `index` are never applied. After a rescue,
+    /// they could bring back a lost voter.
+    #[must_use]
+    pub fn ignoring_changes_through(self, index: u64) -> Members {
+        Members { index: self.index.max(index), ..self }
+    }
+
     /// As [`Members::rescue`], for several survivors that keep their IDs. The log that they continue ends with the entry
-    /// `index`. Its configuration changes are never applied, because they could bring back a lost voter.
+    /// `index`, and its configuration changes are ignored.
     ///
     /// # Panics
     /// As [`Members::new`].

@@ -578,6 +578,21 @@ fn an_offer_that_was_given_up_is_ignored_when_it_comes_at_last() {
 }
 
 #[test]
+fn a_rescue_ignores_a_pending_change_that_names_a_lost_voter() {
+    let mut trio = Trio::new();
+    let survivor = trio.leader().unwrap();
+    let lost = (survivor + 1) % 3;
+    (trio.is_up[lost], trio.is_up[(survivor + 2) % 3]) = (false, false);
+    let moved = Member { address: "elsewhere".to_owned(), ..member(lost as u64 + 1, Role::Voter) };
+    trio.nodes[survivor].tell(Event::Change(Change::Set(moved))).unwrap();
+    trio.run(5 * ELECTION_STEPS);
+    trio.nodes[survivor].rescue(ClusterId([2; 16]));
+    trio.run(5 * ELECTION_STEPS);
+    assert_eq!(trio.leader(), Some(survivor));
+    assert_eq!(trio.nodes[survivor].driver.members().list().len(), 1);
+}
+
+#[test]
 fn the_last_survivor_is_rescued_as_a_cluster_of_its_own() {
     let mut trio = Trio::new();
     let leader = trio.leader().unwrap();

@@ -59,9 +59,6 @@ pub trait Router: Send + Sync {
     /// The node that leads a shard, as far as this one knows.
     fn leader_of(&self, shard: u32) -> Option<NodeId>;
 
-    /// The term of a shard's last known leader.
-    fn term_of(&self, shard: u32) -> Option<u64>;
-
     /// Whether a shard's leader and any `follower_count` other replicas include a majority of its voters.
     fn is_majority(&self, shard: u32, follower_count: usize) -> bool;
 

@@ -99,12 +99,14 @@ pub async fn forward(executor: &mut Executor, socket: &mut Socket, port: Port, i
         _ => ForwardedClient::before_login(&server, &executor.session, &client, input),
     };
     let opening = Opening { state, protocol, has_frames, shared: server.process.extension(SharedConnection::default) };
+    let held = client.hold();
     let (leader, upstream) =
         match tokio::time::timeout(LEADER_WAIT_MAX, opening.send(cluster, credentials, &client)).await {
             Ok(Ok(reached)) => reached,
             Ok(Err(result)) => return result,
             Err(_) => return ForwardResult::NoLeader,
         };
+    drop(held);
     *input = Vec::new();
     client.set_forwarded(true);
     let recall = await_recall(cluster, leader, protocol);

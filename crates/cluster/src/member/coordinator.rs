@@ -2,6 +2,7 @@
 
 use super::copy;
 use datadir::exclusion;
+use datadir::rescue::History;
 use net::address::{Address, Seeds};
 use net::future::BoxFuture;
 use net::handshake::{self, Credentials, Purpose};
@@ -39,6 +40,10 @@ pub(crate) struct Coordinator {
     pub(crate) seeds: Seeds,
     /// This node formed its cluster from an empty directory.
     pub(crate) is_founded: bool,
+    /// The clusters that rescues have ended.
+    pub(crate) history: History,
+    /// This node's cluster was rescued without it. Its replicas receive no frames.
+    pub(crate) is_superseded: AtomicBool,
     /// Reports damaged files to `replacement::watch`.
     pub(crate) damage: mpsc::Sender<String>,
     pub(crate) connections: Connections,
@@ -72,6 +77,11 @@ impl Coordinator {
             return (self.answer)(Arc::clone(self), kind, body).await;
         }
         self.send(node, kind, body).await?.answer().await
+    }
+
+    /// Whether the replicas of this node may receive frames.
+    pub(crate) fn takes_frames(&self) -> bool {
+        !self.is_superseded.load(Ordering::Relaxed)
     }
 
     /// Notes that this member is about to stop for good. Returns false if that was already so.

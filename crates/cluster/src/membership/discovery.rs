@@ -9,7 +9,7 @@
 //! state    0 settings address plan             empty; the plan is empty, or the file `MEMBERS` of a cluster to be formed
 //!          1                                   a single node with data
 //!          2                                   only joins an existing cluster
-//!          3 member:u64 leader:u64 members count:varint (member:u64 endpoint)*
+//!          3 member:u64 leader:u64 members count:varint (member:u64 endpoint)* [count:varint (cluster:16 together:u8)*]
 //! ```
 //! Numbers in a status are little-endian, and texts have a varint length; further bytes are ignored. Other numbers are
 //! big-endian. Release 2f690ea closes the connection during the handshake.
@@ -83,6 +83,8 @@ pub(crate) struct MemberInfo {
     pub(crate) members: Members,
     /// Where it looks for each member.
     pub(crate) endpoints: Vec<(MemberId, Endpoint)>,
+    /// The clusters that its rescues have ended, and whether the survivors left each together. Release fa9fc56 sends none.
+    pub(crate) formers: Vec<(ClusterId, bool)>,
 }
 
 /// The statuses of several nodes.
@@ -109,7 +111,7 @@ impl Status {
             }
             State::Standalone => out.push(1),
             State::Joining => out.push(2),
-            State::Member(MemberInfo { me, leader, members, endpoints }) => {
+            State::Member(MemberInfo { me, leader, members, endpoints, formers }) => {
                 out.push(3);
                 out.extend(me.0.to_le_bytes());
                 out.extend(leader.map_or(0, |leader| leader.0).to_le_bytes());
@@ -118,6 +120,11 @@ impl Status {
                 for (member, endpoint) in endpoints {
                     out.extend(member.0.to_le_bytes());
                     put_bytes(&mut out, endpoint.to_string().as_bytes());
+                }
+                put_varint(&mut out, formers.len() as u64);
+                for (cluster, is_left_together) in formers {
+                    out.extend(cluster.0);
+                    out.push(u8::from(*is_left_together));
                 }
             }
         }
@@ -144,6 +151,9 @@ impl Status {
                 members: Members::decode(reader.bytes().ok()?).ok()?,
                 endpoints: (0..reader.varint().ok()?)
                     .map(|_| Some((MemberId(reader.u64().ok()?), read_str(reader)?.parse().ok()?)))
+                    .collect::<Option<_>>()?,
+                formers: (0..reader.varint().unwrap_or(0))
+                    .map(|_| Some((ClusterId(reader.array().ok()?), reader.u8().ok()? == 1)))
                     .collect::<Option<_>>()?,
             }),
             _ => return None,
@@ -233,8 +243,9 @@ pub(crate) async fn serve(coordinator: &Coordinator, mut stream: Stream) -> io::
                 .list()
                 .iter()
                 .flat_map(|member| book.endpoints(member).into_iter().map(|endpoint| (member.id, endpoint)));
-            let leader = cluster.leader().filter(|leader| *leader != me || cluster.serves());
-            let info = MemberInfo { me, leader, endpoints: endpoints.collect(), members };
+            let leader = cluster.leader().filter(|_| service::readiness::has_quorum(cluster));
+            let formers = coordinator.history.formers.iter().map(|one| (one.cluster, one.is_left_together)).collect();
+            let info = MemberInfo { me, leader, endpoints: endpoints.collect(), members, formers };
             write_status(&mut stream, &Status::new(&coordinator.credentials, State::Member(info))).await
         }
         RESCUE => rescue::serve(coordinator, stream).await,
@@ -288,12 +299,20 @@ mod tests {
             State::Empty(founder),
             State::Standalone,
             State::Joining,
-            State::Member(MemberInfo { me: MemberId(1), leader: None, members, endpoints }),
+            State::Member(MemberInfo {
+                me: MemberId(1),
+                leader: None,
+                members,
+                endpoints,
+                formers: vec![(ClusterId([4; 16]), true)],
+            }),
         ] {
             let status = Status { instance: InstanceId([7; 16]), uptime_ms: 8, state };
             let bytes = status.encode();
-            assert_eq!(Status::decode(&[&bytes[..], b"later"].concat()), Some(status));
-            assert!((0..bytes.len()).all(|cut| Status::decode(&bytes[..cut]).is_none()));
+            assert_eq!(Status::decode(&[&bytes[..], b"later"].concat()).as_ref(), Some(&status));
+            // The status of a member of release fa9fc56 ends before its former clusters.
+            let whole: Vec<_> = (0..bytes.len()).filter(|cut| Status::decode(&bytes[..*cut]).is_some()).collect();
+            assert_eq!(whole, Vec::from_iter(status.member().map(|_| bytes.len() - 18)));
         }
     }
 }

@@ -12,6 +12,7 @@
 //! | `replacement` | a rolled-back or damaged member has itself removed |
 //! | `removal` | checks which members know of a removal |
 //! | `rescue` | answers `larder cluster rescue` |
+//! | `split_brain` | detects members of a cluster that a rescue has ended |
 //! | `fencing` | stops a clone, or an accidental second cluster |
 //! | `clock` | compares the clocks of the members |
 
@@ -26,4 +27,5 @@ pub(crate) mod own_address;
 pub(crate) mod removal;
 pub(crate) mod replacement;
 mod rescue;
+pub(crate) mod split_brain;
 pub mod startup;

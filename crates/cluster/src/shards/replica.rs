@@ -107,7 +107,10 @@ pub(crate) async fn receive_frames(coordinator: &Coordinator, mut stream: Stream
     let Some(replica) = replica.as_ref().map(Arc::downgrade) else { return Ok(()) };
     port::receive_frames(stream, |frame| {
         let open = replica.upgrade().filter(|replica| !replica.is_closed.load(Ordering::Acquire));
-        open.map(|replica| replica.cluster().receive(frame)).is_some()
+        if let Some(replica) = open.as_ref().filter(|_| coordinator.takes_frames()) {
+            replica.cluster().receive(frame);
+        }
+        open.is_some()
     })
     .await
 }

@@ -32,10 +32,6 @@ impl Router for ShardManager {
         ShardManager::leader_of(self, shard)
     }
 
-    fn term_of(&self, shard: u32) -> Option<u64> {
-        self.reports.read().groups().get(&shard).map(|led| led.lead.term)
-    }
-
     fn is_majority(&self, shard: u32, follower_count: usize) -> bool {
         self.reports.read().led(shard).is_some_and(|led| {
             let lacking_count = led.lead.members.list.len().saturating_sub(follower_count + 1);

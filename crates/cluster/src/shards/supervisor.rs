@@ -169,10 +169,11 @@ impl Supervisor {
         let limit = memory_limit(&main.settings);
         let mut report = Report { node: self.coordinator.cluster().me().0, ..Report::default() };
         let divide = if limit.policy == MemoryPolicy::NoEviction { fixed_budgets } else { budgets };
-        for (server, budget_bytes) in servers.iter().zip(divide(limit.bytes_max, &used)) {
+        let shares = divide(limit.bytes_max, &used).into_iter().zip(fixed_budgets(limit.refusal_bytes, &used));
+        for (server, (budget_bytes, refusal_bytes)) in servers.iter().zip(shares) {
             let (shard, cluster) = (server.shard(), server.node.cluster.as_ref().expect("every shard is a group"));
             let lead = cluster.serves().then(|| self.lead(shard, &server.node));
-            self.limit_memory(server, MemoryLimit { bytes_max: budget_bytes, ..limit }, lead.as_ref());
+            self.limit_memory(server, MemoryLimit { bytes_max: budget_bytes, refusal_bytes, ..limit }, lead.as_ref());
             if server.node.keyspace.trials() != map.trial_bits() {
                 server.node.keyspace.try_set_trials(map.trial_bits());
             }

@@ -180,6 +180,7 @@ impl Node {
 
 /// Makes a stopped member the only member of a new cluster, after a majority was lost permanently: see
 /// [`Members::rescue`]. Returns its ID and the previous configuration; `None` if the directory is a single node's.
+/// The configuration changes in its log are ignored from now on.
 ///
 /// # Errors
 /// The directory is in use, has no data, cannot be read or written, or is damaged. After a crash in the middle, call
@@ -198,6 +199,10 @@ pub fn rescue(disk: &Arc<dyn Disk>, entropy: &dyn Entropy) -> Result<Option<(Mem
     entropy.fill(&mut cluster).map_err(|error| io_error("read", "/dev/urandom", error))?;
     let cluster = ClusterId(cluster);
     let rescued = members.rescue(vote.member, cluster).map_err(|damaged| corrupt(MEMBERS_PATH, 0, damaged.0))?;
+    // A damaged log is repaired after the rescue.
+    let manifest = read_file(&**disk, MANIFEST_PATH)?.and_then(|bytes| Manifest::decode(&bytes).ok());
+    let end = manifest.and_then(|manifest| crate::blob_files::log_end(disk, manifest.partition_count).ok());
+    let rescued = rescued.ignoring_changes_through(end.map_or(0, |end| end.index));
     for (path, bytes) in [(MEMBERS_PATH, rescued.encode()), (VOTE_PATH, vote.rescue(cluster).encode())] {
         env::write_whole(&**disk, path, &bytes).map_err(|error| io_error("write", path, error))?;
     }

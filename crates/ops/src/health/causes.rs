@@ -15,6 +15,8 @@ const STORAGE: Codes = &["descriptors-exhausted", "disk-unwritable", "disk-full"
 const TLS: Codes = &["certificate-untrusted", "certificate-expired"];
 /// A node does not respond in time.
 const SILENCE: Codes = &["thread-stalled", "member-down", "link-broken", "disk-slow"];
+/// A rescue has divided the members.
+const RESCUE: Codes = &["split-brain", "member-left-behind"];
 /// A shard commits nothing.
 const QUORUM: Codes = &["no-quorum", "shard-no-quorum", "replica-stalled"];
 
@@ -29,14 +31,14 @@ enum Place {
 fn causes_of(code: &str) -> (Place, &'static [Codes]) {
     use Place::{AnyNode, SameNode};
     match code {
-        "member-down" | "link-broken" => (AnyNode, &[TLS]),
+        "member-down" | "link-broken" => (AnyNode, &[TLS, RESCUE]),
         "thread-stalled" => (SameNode, &[STORAGE, &["script-busy", "disk-slow"]]),
         "checkpoint-failing" | "blob-space-full" | "disk-slow" | "disk-low" => (SameNode, &[STORAGE]),
         "connections-refused" => (SameNode, &[&["descriptors-exhausted", "connections-high"]]),
         "writes-refused" => (AnyNode, &[STORAGE, &["memory-full"]]),
         "member-lagging" | "health-incomplete" => (SameNode, &[STORAGE, TLS, SILENCE, &["replica-stalled"]]),
         "no-quorum" | "shard-no-quorum" | "replica-stalled" | "blobs-unavailable" | "blobs-under-replicated" => {
-            (AnyNode, &[STORAGE, SILENCE])
+            (AnyNode, &[STORAGE, SILENCE, RESCUE])
         }
         "requests-failing" => {
             (AnyNode, &[QUORUM, STORAGE, SILENCE, &["replication-failed", "replication-interrupted"]])

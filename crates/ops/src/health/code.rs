@@ -41,6 +41,8 @@ macro_rules! codes {
 }
 
 codes! {
+    SplitBrain, "split-brain", Critical,
+        "Choose one side, and stop the other. `larder cluster rescue --dry-run` compares their logs.";
     NoQuorum, "no-quorum", Critical,
         "Start the nodes that are down, or repair the network. If a majority is lost permanently, run `larder cluster rescue --dry-run`.";
     ShardNoQuorum, "shard-no-quorum", Critical,
@@ -58,7 +60,7 @@ codes! {
     DiskStalled, "disk-stalled", Critical,
         "Check the device and the kernel's log. Requests continue as soon as the disk responds.";
     MemoryFull, "memory-full", Critical,
-        "Raise `maxmemory`, delete keys, or set `maxmemory-policy` to `spill`.";
+        "Delete keys, or add memory. If `maxmemory-policy` is `noeviction`, raise `maxmemory` or set the policy to `spill`.";
     ScriptBusy, "script-busy", Critical,
         "Run `SCRIPT KILL` or `FUNCTION KILL`. If the script has written data, only `SHUTDOWN NOSAVE` stops it.";
     CertificateExpired, "certificate-expired", Critical,
@@ -89,6 +91,8 @@ codes! {
         "See `replicaof_error` in `INFO REPLICATION`. The server retries automatically.";
     MemberDown, "member-down", Warning,
         "Start the node, or repair its network. If it is lost permanently, add a new node and run `larder cluster remove`.";
+    MemberLeftBehind, "member-left-behind", Warning,
+        "Do not empty it. Run `larder cluster rescue --yes`, which adds it with its blob files.";
     LinkBroken, "link-broken", Warning,
         "Repair the network or the firewall between the two nodes. Both are running, so remove neither.";
     ReplicaStalled, "replica-stalled", Warning,

@@ -3,6 +3,7 @@
 use super::code::Code;
 use super::report::Report;
 use super::text::counted;
+use cluster::SplitBrainWatch;
 use cluster::blobs::Placer;
 use cluster::member::gossip::GossipState;
 use cluster::shards::ShardManager;
@@ -10,6 +11,7 @@ use cluster::verify::Verifier;
 use commands::engine::cluster::{ClusterView, MemberState, MemberView};
 use commands::engine::shards::ShardView;
 use net::address::joined;
+use replication::MemberId;
 use service::Server;
 use service::readiness::has_quorum;
 
@@ -20,6 +22,10 @@ const STARTUP_SECONDS: f64 = 3.0;
 const MAJORITY_RUNS: &str =
     "A majority of the replicas is running. Wait for the election, or repair the network and the disks of the nodes.";
 
+/// Replaces the advice for nodes that run, but cannot authenticate each other.
+const SECRET_DIFFERS: &str =
+    "Restart the node that has the wrong `cluster-secret`. During a rotation, set `cluster-previous-secret`, too.";
+
 pub(super) fn is_down(member: &MemberView) -> bool {
     matches!(member.state, MemberState::Suspect | MemberState::Dead)
 }
@@ -28,15 +34,27 @@ pub(super) fn is_down(member: &MemberView) -> bool {
 pub(super) fn check_view(server: &Server, report: &mut Report) {
     let (Some(cluster), Some(view)) = (&server.node.cluster, server.host().cluster()) else { return };
     let has_quorum = has_quorum(cluster);
+    let has_other_secret = |member: &MemberView| {
+        is_down(member) && server.cluster_credentials().is_some_and(|own| own.has_other_secret(MemberId(member.id)))
+    };
+    let shards = ShardManager::of(server).view().filter(|_| STARTUP_SECONDS < server.statistics.uptime_seconds());
+    let secret_advice = view.members.iter().any(has_other_secret).then_some(SECRET_DIFFERS);
     if !has_quorum {
-        let problem = report.add(Code::NoQuorum, None, describe_no_quorum(&view));
-        if view.voter_count() / 2 < reachable_voter_count(&view) {
+        let has_shards = shards.as_ref().is_some_and(|view| 1 < view.shards.len());
+        let problem = report.add(Code::NoQuorum, None, describe_no_quorum(&view, has_shards));
+        if let Some(advice) = secret_advice {
+            problem.advice = advice;
+        } else if view.voter_count() / 2 < reachable_voter_count(&view) {
             problem.advice = MAJORITY_RUNS;
         }
     }
     let is_last_spare = has_quorum && reachable_voter_count(&view) == view.voter_count() / 2 + 1;
     for member in view.members.iter().filter(|member| is_down(member)) {
-        let state = if member.state == MemberState::Dead { "is down" } else { "is not responding" };
+        let state = match member.state {
+            _ if has_other_secret(member) => "has a different cluster secret",
+            MemberState::Dead => "is down",
+            _ => "is not responding",
+        };
         let risk = if member.votes && is_last_spare {
             " If another voting node fails, the cluster loses its quorum."
         } else {
@@ -44,18 +62,21 @@ pub(super) fn check_view(server: &Server, report: &mut Report) {
         };
         let problem = report.add(Code::MemberDown, Some(member.id), format!("Node {} {state}.{risk}", member.id));
         problem.detail = Some(joined(&member.host, member.port));
-        // Without a majority, no member can be removed.
-        if !has_quorum && reachable_voter_count(&view) <= view.voter_count() / 2 {
+        if has_other_secret(member) {
+            problem.advice = SECRET_DIFFERS;
+        } else if !has_quorum && reachable_voter_count(&view) <= view.voter_count() / 2 {
+            // Without a majority, no member can be removed.
             problem.advice = Code::NoQuorum.advice();
         }
     }
     let unreachable = GossipState::of(server).unreachable();
-    let shards = ShardManager::of(server).view().filter(|_| STARTUP_SECONDS < server.statistics.uptime_seconds());
     for shard in shards.iter().flat_map(|view| &view.shards) {
         if shard.number != 0 && shard.parent.is_none() && shard.leader.is_none() {
             let summary = format!("Shard {} has no leader, so its keys are unavailable.", shard.number);
             let problem = report.add(Code::ShardNoQuorum, None, summary);
-            if has_running_majority(shard, &view, &unreachable) {
+            if let Some(advice) = secret_advice {
+                problem.advice = advice;
+            } else if has_running_majority(shard, &view, &unreachable) {
                 problem.advice = MAJORITY_RUNS;
             }
         }
@@ -94,17 +115,31 @@ pub(super) fn check_links(server: &Server, report: &mut Report) {
     }
 }
 
+/// Reports the running nodes on the other side of a rescue.
+pub(super) fn check_rescue(server: &Server, report: &mut Report) {
+    let Some(me) = server.node.cluster.as_ref().map(|cluster| cluster.me().0) else { return };
+    for other in SplitBrainWatch::of(server).counterparts() {
+        let (code, summary) = match (other.is_former_serving, other.is_rescued) {
+            (true, _) => (Code::SplitBrain, "A rescued cluster and its former cluster both accept writes.".to_owned()),
+            (false, true) => (Code::MemberLeftBehind, format!("The cluster was rescued without node {me}.")),
+            (false, false) => (Code::MemberLeftBehind, "A node that was lost before a rescue has returned.".to_owned()),
+        };
+        report.add(code, other.is_rescued.then_some(me), summary).detail = Some(other.endpoint.to_string());
+    }
+}
+
 fn reachable_voter_count(view: &ClusterView) -> usize {
     view.members.iter().filter(|member| member.votes && member.state == MemberState::Alive).count()
 }
 
-fn describe_no_quorum(view: &ClusterView) -> String {
+fn describe_no_quorum(view: &ClusterView, has_shards: bool) -> String {
+    let requests = if has_shards { "Reads and writes in shard 0" } else { "Reads and writes" };
     let (reachable_count, voter_count, me) = (reachable_voter_count(view), view.voter_count(), view.me);
     if voter_count / 2 < reachable_count {
-        format!("Node {me} has no contact with a leader. Reads and writes wait until one is elected.")
+        format!("Node {me} has no contact with a leader. {requests} wait until one is elected.")
     } else {
         format!(
-            "The cluster has no quorum: node {me} reaches {reachable_count} of {voter_count} voting nodes. Reads and writes fail."
+            "The cluster has no quorum: node {me} reaches {reachable_count} of {voter_count} voting nodes. {requests} fail."
         )
     }
 }

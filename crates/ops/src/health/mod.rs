@@ -129,6 +129,7 @@ impl Monitor {
         local::check(server, storage, &mut report);
         members::check_as_leader(server, &mut report);
         members::check_links(server, &mut report);
+        members::check_rescue(server, &mut report);
         self.lost_blobs.lock().check(&mut report);
         requests::check(server, &mut report);
         lag::check(&self.lags.lock(), &mut report);

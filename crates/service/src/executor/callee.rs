@@ -54,6 +54,7 @@ pub fn run_call<'c>(
                 version: None,
                 ends: vec![executor.out.len()],
                 replies: executor.out,
+                term: None,
             };
         };
         (executor.session.user, executor.session.is_authenticated) = (user, true);
@@ -101,7 +102,7 @@ impl Executor {
             };
             self.session.transaction = Some(watched.transaction);
         }
-        let mut ends = Vec::new();
+        let (mut ends, first_term) = (Vec::new(), server.node.journal.term());
         let mut outcome = self.run_commands(call, commands, &mut ends, &mut cancellation).await;
         if let (Watch::Begin(token) | Watch::Continue(token), Some(transaction)) =
             (call.watch, self.session.transaction.take())
@@ -118,7 +119,9 @@ impl Executor {
         }
         self.out.truncate(ends.last().copied().unwrap_or(0));
         let version = (self.session.written != written).then_some(self.session.written_version);
-        Answer { outcome, db: self.session.db, version, ends, replies: self.out }
+        // If the term changes during the call, a write counts as the earlier term's, and a WAIT as the later one's.
+        let term = call.wants_term.then(|| if version.is_some() { first_term } else { server.node.journal.term() });
+        Answer { outcome, db: self.session.db, version, ends, replies: self.out, term }
     }
 
     async fn run_commands(

@@ -232,12 +232,13 @@ impl Executor {
         self.routing.as_ref().map(|routing| &routing.written).filter(|written| !written.is_empty())
     }
 
-    /// Whether WAIT covers a shard. If the connection's writes are not all known, it covers the selected database, too.
+    /// Whether WAIT covers a shard. If the connection's writes are not all known, it covers all shards.
     fn may_have_written(&self, share: keyspace::Share) -> bool {
         let written = self.written_shards();
         written.is_some_and(|written| written.covers(share))
             || (share.is_main && self.session.written != journal::Position::ZERO)
-            || (share.has_db(self.session.db) && (written.is_none() || self.session.has_moved))
+            || (share.has_db(self.session.db) && written.is_none())
+            || self.session.has_moved
     }
 
     fn caller(&self) -> Caller {
@@ -245,7 +246,7 @@ impl Executor {
             db: self.session.db,
             watches_remotely: self.watches_remotely(),
             calls_main: self.calls_main(),
-            has_written_in_calls: self.written_shards().is_some(),
+            has_written_in_calls: self.written_shards().is_some() || self.session.has_moved,
             debugs: self.session.debugs.is_some(),
             follows_slots: self.redirects_to_slots(),
         }

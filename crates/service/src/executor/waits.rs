@@ -163,6 +163,8 @@ impl Executor {
             return Err(End::Forwarded);
         }
         transport.flush(self).await?;
+        let client = Arc::clone(&self.client);
+        let _held = client.hold();
         let Ok(leader) =
             self.unless_killed(transport, tokio::time::timeout(LEADER_WAIT_MAX, cluster.await_leader())).await?
         else {

@@ -4,9 +4,10 @@
 //! call     shard client address user db level flags share watch token [s3] commands
 //! s3       operation id has_user user
 //! command  count (argument)*
-//! answer   outcome db version count (end)* replies
+//! answer   outcome db version count (end)* replies [term:u64]
 //! ```
-//! Numbers are varints, and strings have their length in front. `commands` and `replies` take the rest.
+//! Numbers are varints, and strings have their length in front. `commands` and `replies` take the rest. The term
+//! is sent only if the call asks for it. Release fa9fc56 neither asks nor sends it.
 //!
 //! Deliberately not here: which commands go where (`executor/route.rs`), and running them (`executor/callee.rs`).
 //!
@@ -24,6 +25,9 @@ use wire::args::Ranges;
 
 /// The flag of a call that has an [`S3Context`].
 const HAS_S3_REQUEST: u64 = 1 << 13;
+
+/// The flag of a call whose answer is to have the term.
+const WANTS_TERM: u64 = 1 << 7;
 
 /// What a call does with the keys that its client watches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -92,6 +96,8 @@ pub struct Call {
     pub(crate) is_tracked: bool,
     /// The commands begin with MULTI and end with EXEC.
     pub(crate) is_transaction: bool,
+    /// The answer is to have [`Answer::term`].
+    pub(crate) wants_term: bool,
     pub(crate) expected_share: Option<Share>,
     pub(crate) watch: Watch,
     pub(crate) s3_request: Option<S3Context>,
@@ -128,6 +134,8 @@ pub struct Answer {
     /// Where each reply ends.
     pub(crate) ends: Vec<usize>,
     pub(crate) replies: Vec<u8>,
+    /// The term in which the leader has run the commands.
+    pub(crate) term: Option<u64>,
 }
 
 /// Why a call has no answer.
@@ -175,6 +183,7 @@ impl Call {
         let flags = [is_resp3, no_touch, imports, ignores_memory_limit, reads_anywhere, is_tracked, is_transaction];
         out.extend([self.db.0, self.level as u8]);
         let flags = flags.into_iter().rev().fold(0, |bits, flag| bits << 1 | u64::from(flag));
+        let flags = flags | if self.wants_term { WANTS_TERM } else { 0 };
         put_varint(&mut out, flags | if self.s3_request.is_some() { HAS_S3_REQUEST } else { 0 });
         let (watch, token) = match self.watch {
             Watch::None => (0, 0),
@@ -222,6 +231,7 @@ impl Call {
             reads_anywhere,
             is_tracked,
             is_transaction,
+            wants_term: flags & WANTS_TERM != 0,
             expected_share,
             watch,
             s3_request,
@@ -245,6 +255,7 @@ impl Answer {
         put_varint(&mut out, self.ends.len() as u64);
         self.ends.iter().for_each(|end| put_varint(&mut out, *end as u64));
         out.extend_from_slice(&self.replies);
+        out.extend(self.term.filter(|_| !self.ends.is_empty()).iter().flat_map(|term| term.to_le_bytes()));
         out
     }
 
@@ -263,7 +274,8 @@ impl Answer {
         if !ends.is_sorted() || ends.last().is_some_and(|end| bytes.len() < *end) {
             return Err(Truncated);
         }
-        Ok(Answer { outcome: outcome.ok_or(Truncated)?, db, version, ends, replies: bytes })
+        let term = ends.last().and_then(|end| Reader::new(&bytes.split_off(*end)).u64().ok());
+        Ok(Answer { outcome: outcome.ok_or(Truncated)?, db, version, ends, replies: bytes, term })
     }
 }
 
@@ -275,6 +287,7 @@ mod tests {
     fn calls_and_answers_read_back_and_a_cut_answer_is_refused() {
         let mut call = Call { shard: 7, user: b"ann".to_vec(), db: DbId(3), is_tracked: true, ..Call::default() };
         (call.expected_share, call.watch) = (Some(Share::WHOLE), Watch::Continue(u64::MAX));
+        call.wants_term = true;
         call.s3_request = Some(S3Context { operation: "PutObject".into(), id: "7".into(), user: Some(Vec::new()) });
         Call::put_command(&mut call.commands, "set", [&b"key"[..], b""].into_iter());
         let read = Call::decode(call.encode()).unwrap();
@@ -283,7 +296,11 @@ mod tests {
         let command = Call::read_command(&mut Reader::new(&read.commands), &mut ranges).unwrap();
         assert_eq!(ranges.args(command).iter().collect::<Vec<_>>(), [&b"set"[..], b"key", b""]);
         let (ends, replies) = (vec![5, 9], b"+OK\r\n:1\r\n".to_vec());
-        let bytes = Answer { outcome: Outcome::Ran, db: DbId(3), version: Some(Version(0)), ends, replies }.encode();
+        let answer =
+            Answer { outcome: Outcome::Ran, db: DbId(3), version: Some(Version(0)), ends, replies, term: None };
+        let read = Answer::decode(Answer { term: Some(4), ..answer.clone() }.encode()).unwrap();
+        assert_eq!((read.term, &read.replies), (Some(4), &answer.replies));
+        let bytes = answer.encode();
         assert_eq!(Answer::decode(bytes.clone()).unwrap().last(), Some(&b":1\r\n"[..]));
         assert!((0..bytes.len()).all(|cut| Answer::decode(bytes[..cut].to_vec()).is_err()));
     }

@@ -121,6 +121,7 @@ impl Executor {
             }),
             db: session.db,
             level: session.level,
+            wants_term: session.level == Level::One,
             is_resp3: session.protocol == Protocol::Resp3,
             no_touch: session.no_touch,
             imports: session.imports,
@@ -160,12 +161,6 @@ impl Executor {
             self.wait_committed().await.map_err(|_| End::Io)?;
         }
         let (server, client) = (Arc::clone(&self.server), Arc::clone(&self.client));
-        // Read before the calls, because a later term may already have lost their writes.
-        let terms: Vec<(u32, u64)> = calls
-            .iter()
-            .filter(|call| call.level == Level::One)
-            .filter_map(|call| Some((call.shard, server.router().term_of(call.shard)?)))
-            .collect();
         let called = if may_block {
             let cancel = watch::Sender::new(false);
             let with_cancel = |call| {
@@ -202,15 +197,14 @@ impl Executor {
             if matches!(called, Err(Failure::Unknown) | Ok((_, Answer { outcome: Outcome::Unknown, .. }))) {
                 self.note_interrupted(&format_args!("the answer of shard {} was lost", call.shard));
             }
-            let Ok((node, Answer { version: Some(version), .. })) = called else { continue };
+            let Ok((node, Answer { version: Some(version), term, .. })) = called else { continue };
             self.session.written_version = *version;
             let routing = self.routing.get_or_insert_default();
             routing.write_count += 1;
             // The requests of other protocols are independent, even on one connection.
             if self.origin == Origin::Resp {
                 let share = || server.shards().map().share_of(call.shard);
-                let term = terms.iter().find(|(shard, _)| *shard == call.shard).map(|(_, term)| *term);
-                routing.written.add(call.shard, share, (call.level == Level::One).then_some((*node, term)));
+                routing.written.add(call.shard, share, (call.level == Level::One).then_some((*node, *term)));
             }
         }
         self.mark_settled();

@@ -22,7 +22,7 @@ pub(super) struct Caller {
     pub(super) watches_remotely: bool,
     /// It sends commands for shard 0 as calls, too.
     pub(super) calls_main: bool,
-    /// Shards have written for it in calls.
+    /// Shards have written for it in calls, or may have before it was forwarded.
     pub(super) has_written_in_calls: bool,
     /// It debugs scripts.
     pub(super) debugs: bool,

@@ -8,7 +8,7 @@ use super::cursor::Scan;
 use super::division::Division;
 use super::merge::{into_elements, merge_replies, shown_prefix_count};
 use crate::executor::{Executor, Transport};
-use crate::shards::call::Call;
+use crate::shards::call::{Call, Outcome};
 use crate::socket::End;
 use base::DbId;
 use base::number::parse_u64;
@@ -75,6 +75,7 @@ impl Executor {
                 .collect();
             let call = |(shard, share): &(u32, Share)| Call {
                 expected_share: Some(*share),
+                wants_term: is_wait,
                 ..self.call_with(*shard, resolved, words.iter().copied())
             };
             let calls: Vec<Call> = open.iter().map(call).collect();
@@ -89,8 +90,9 @@ impl Executor {
             };
             let mut refused = Vec::new();
             for (called, (shard, share)) in called.into_iter().zip(open) {
-                if let (true, Ok((leader, _)), Some(written)) = (is_wait, &called, self.written_shards())
-                    && written.may_be_lost(shard, (*leader, self.server.router().term_of(shard)))
+                if let (true, Ok((leader, answer)), Some(written)) = (is_wait, &called, self.written_shards())
+                    && answer.outcome == Outcome::Ran
+                    && written.may_be_lost(shard, (*leader, answer.term))
                 {
                     return Err(End::Io);
                 }

@@ -121,7 +121,11 @@ fn rescue_together(
     let still_led = plan.still_led();
     if !plan.has_changes() {
         if still_led.is_empty() {
-            writeln!(out, "\nThere is nothing to rescue.")?;
+            writeln!(
+                out,
+                "\n{}",
+                if first.is_some() { "No other shard needs a rescue." } else { "There is nothing to rescue." }
+            )?;
         }
     } else if task.mode == RescueMode::DryRun {
         writeln!(out, "\nNothing was changed. If the members that do not answer are lost permanently, use --yes.")?;
