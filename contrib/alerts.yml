@@ -194,6 +194,18 @@ groups:
         annotations:
           finding: blobs-damaged
           summary: "Blobs on {{ $labels.instance }} are damaged. `larder doctor` names them"
+      - alert: LarderSplitBrain
+        expr: larder_health_findings{code="split-brain"} > 0
+        for: 1m
+        annotations:
+          finding: split-brain
+          summary: "{{ $labels.instance }} sees both a rescued cluster and its former one accept writes. Stop one of them"
+      - alert: LarderMemberLeftBehind
+        expr: larder_health_findings{code="member-left-behind"} > 0
+        for: 5m
+        annotations:
+          finding: member-left-behind
+          summary: "{{ $labels.instance }} reports a node that has missed a rescue. `larder cluster rescue --yes` adds it"
       - alert: LarderLinkBroken
         expr: larder_health_findings{code="link-broken"} > 0
         for: 1m

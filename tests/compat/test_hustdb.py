@@ -156,9 +156,10 @@ def test_listings_statistics_and_exports(db):
         ]
     ]
     assert len(halves[0]) + len(halves[1]) == 25, "buckets part the table"
-    for wrong in ["size=1001", "size=-1", "size=1&start=5&end=5", "size=1&end=1025", "size=1&offset=1000001"]:
+    for wrong in ["size=1001", "size=-1", "size=1&start=5&end=5", "size=1&end=1025", "size=1&offset=-1"]:
         path = wrong if "offset" in wrong else f"offset=0&{wrong}"
         db.check(f"hkeys?tb=list&{path}", 400, b"")
+    db.items("hkeys?tb=list&offset=100000001&size=1", 0)
     for missing in [
         "hkeys?tb=list&offset=0",
         "hkeys?tb=list&size=1",

@@ -13,7 +13,7 @@ while it reopens) and compares what a restart finds with what the writers know:
 
 A round fails unless a minimum number of writes is acknowledged.
 
-The sync mode changes from round to round, and so do small segments and a small memory limit (Larder only).
+The sync mode changes from round to round, and so do small segments, a small memory limit and tiny pages (Larder only).
 
 What this deliberately is not: a power cut. The page cache survives a `kill -9`; the journal's own tests cut recorded
 write and fsync traces. `--plant-loss` is the negative control: it plants one fault of each kind behind the judge's
@@ -36,7 +36,13 @@ REOPEN_S_MAX = 0.1
 PROBLEMS_SHOWN = 20
 # Acknowledged writes in each round. Planted faults need enough of them to find a key of each type.
 WRITES_MIN, PLANT_WRITES_MIN = 20, 3000
-FLAGS = ("", "--segment-bytes {small}", "--maxmemory {tight}", "--segment-bytes {small} --maxmemory {tight}")
+FLAGS = (
+    "",
+    "--segment-bytes {small}",
+    "--maxmemory {tight}",
+    "--segment-bytes {small} --maxmemory {tight}",
+    "--segment-bytes {small} --maxmemory 1 --collection-page-bytes 32",
+)
 
 
 def write_for(server, writers, duration_s: float, rng, end, writes_min: int = WRITES_MIN):

@@ -419,9 +419,11 @@ def main() -> int:
     options.add_argument(
         "--plant-difference", action="store_true", help="write a key to Larder alone; passes if just that is found"
     )
+    options.add_argument("--paged", action="store_true", help="spill everything, and page small collections, too")
     chosen = options.parse_args()
+    flags = "--maxmemory 1 --collection-page-bytes 32" if chosen.paged else ""
     begun, seed = time.monotonic(), chosen.seed
-    with Server() as larder, RedisServer("--hz 500") as redis:
+    with Server(flags) as larder, RedisServer("--hz 500") as redis:
         larder.start()
         redis.start()
         comparison = Comparison(larder, redis, is_planted=chosen.plant_difference)

@@ -14,6 +14,13 @@ def test_random_commands_get_the_same_replies_as_from_redis():
 
 
 @pytest.mark.serial
+@pytest.mark.timeout(900)
+def test_paged_collections_give_the_same_replies_as_redis():
+    output = run_module("tests.differential.compare_redis", "--seed", 2, "--episodes", 12, "--paged")
+    assert "0 of 12 episodes differed" in output
+
+
+@pytest.mark.serial
 def test_a_planted_difference_is_found():
     output = run_module("tests.differential.compare_redis", "--seed", 1, "--seconds", 0, "--plant-difference")
     assert "1 of 1 episodes differed" in output

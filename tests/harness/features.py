@@ -23,6 +23,7 @@ NAMES = [
     b"amqp-storage",
     b"amqp-vhosts",
     b"shared-bodies",
+    b"pages",
 ]
 # A build of release 2f690ea.
 OLD = os.environ.get("LARDER_OLD")

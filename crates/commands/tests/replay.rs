@@ -390,6 +390,8 @@ enum Step {
     Wait(u64),
     RemoveEnded,
     Spill,
+    /// Collections are converted into pages, for this many steps.
+    Page(usize),
     /// `import-mode`, and whether the connection is the source.
     Import(&'static str, bool),
 }
@@ -406,6 +408,7 @@ impl std::fmt::Debug for Step {
             Step::Wait(ms) => write!(f, "\n# clock {ms}"),
             Step::RemoveEnded => write!(f, "\n# remove ended"),
             Step::Spill => write!(f, "\n# spill"),
+            Step::Page(count) => write!(f, "\n# page for {count} steps"),
             Step::Import(mode, imports) => write!(f, "\n# import-mode {mode}, source {imports}"),
         }
     }
@@ -432,6 +435,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         2 => (1u64..2_500).prop_map(Step::Wait),
         1 => Just(Step::RemoveEnded),
         2 => Just(Step::Spill),
+        1 => select(vec![0, 1, 100]).prop_map(Step::Page),
         1 => (select(vec!["yes", "no"]), any::<bool>()).prop_map(|(mode, imports)| Step::Import(mode, imports)),
     ];
     proptest::collection::vec(step, 1..100)
@@ -478,6 +482,7 @@ fn run(steps: &[Step], wrote: &mut BTreeSet<String>) -> Node {
             Step::Wait(ms) => node.clock.advance_ms(*ms),
             Step::RemoveEnded => node.remove_expired(),
             Step::Spill => node.spill_all(),
+            Step::Page(count) => node.page_all(*count),
             Step::Import(mode, imports) => {
                 session.imports = *imports;
                 node.host.set_settings(&[(b"import-mode", mode.as_bytes())]).expect("the test's host takes anything");

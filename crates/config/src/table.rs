@@ -577,7 +577,7 @@ const NODE_SETTINGS: &[Setting] = &[
         reload: Live,
         effect: Real,
         group: Memory,
-        summary: "Memory limit for keys and values; 0 means no limit",
+        summary: "Memory limit for keys and values; with 0, the policy `spill` derives one from the cgroup or the machine, and the others have none",
     },
     Setting {
         name: "maxmemory-policy",
@@ -598,6 +598,16 @@ const NODE_SETTINGS: &[Setting] = &[
         effect: Real,
         group: Memory,
         summary: "Number of keys sampled to choose one to spill or evict; a higher number is more accurate but slower",
+    },
+    Setting {
+        name: "collection-page-bytes",
+        also: &[],
+        kind: Kind::Bytes { min: 32, max: 1 << 20 },
+        default: "6kb",
+        reload: Live,
+        effect: Real,
+        group: Memory,
+        summary: "Size at which a page of a large collection is split; lower it only to test paging",
     },
     Setting {
         name: "lfu-log-factor",

@@ -58,6 +58,12 @@ pub fn open_node(settings: &Settings, memory: MemoryLimit) -> Result<Node, OpenE
             stop_for(error);
         }
     });
+    if settings.memory_bytes_max() == 0 && memory.bytes_max != 0 {
+        tracing::info!(
+            limit_mib = memory.bytes_max >> 20,
+            "`maxmemory` is not set; values spill to disk above this limit"
+        );
+    }
     let options = Options { fatal, ..options(settings, memory) };
     let started = Instant::now();
     let log = ProgressLog { last: Mutex::new(started) };

@@ -1,6 +1,11 @@
 //! How many files this process may have open, and how to recognise an error for lack of descriptors.
 
 use std::io;
+use std::time::Duration;
+
+/// Longest wait for a descriptor. After that, a restart is the faster way to get one.
+const WAIT_MAX: Duration = Duration::from_secs(30);
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 use rustix::io::Errno;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -20,6 +25,18 @@ pub fn take_descriptors(wanted: u64) -> u64 {
 /// a later attempt can succeed.
 pub fn is_out_of_descriptors(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
+}
+
+/// Repeats `work` while `is_refused` says that it lacked a descriptor, for [`WAIT_MAX`] at most. Blocks.
+pub fn await_descriptor<T>(mut work: impl FnMut() -> T, is_refused: impl Fn(&T) -> bool) -> T {
+    for _ in 0..WAIT_MAX.as_millis() / RETRY_INTERVAL.as_millis() {
+        let done = work();
+        if !is_refused(&done) {
+            return done;
+        }
+        std::thread::sleep(RETRY_INTERVAL);
+    }
+    work()
 }
 
 #[cfg(test)]

@@ -7,7 +7,8 @@
 //! end     0:u32 entry_count:u64 end_segment:u32 end_offset:u32 crc:u32         24 bytes
 //!
 //! entry   db:u8 kind:u8 form:u8 key version:varint revision:varint expires access:varint value
-//! value   form 0: image     form 1: home:u64 value_bytes:varint
+//! value   form 0: image     form 1: home:u64 value_bytes:varint     form 6: head:bytes
+//! pages   db:u8 kind:u8 form:u8=5 key piece:bytes                             before the entry of a paged collection
 //! ```
 //! Little-endian; `key`, `image` and `expires` as in effects. Each crc is CRC-32C of the bytes before it in the same
 //! part. A block's crc also covers the block's number, so swapped blocks are detected.
@@ -26,6 +27,7 @@
 use crate::databases::PHYSICAL_DB_COUNT;
 use crate::effect::{put_expires, read_expires};
 use crate::entry::{EntryRef, Home, Meta, Payload, Stored};
+use crate::pages::{Rebuild, Snapshot};
 use crate::partition::Partition;
 use crate::pieces::{Assembly, Piece, PieceLimits, stays_resident};
 use crate::value::{Kind, Value, read_kind};
@@ -54,6 +56,8 @@ const FORM_HOME: u8 = 1;
 const FORM_PIECE: u8 = 2;
 const FORM_WHOLE: u8 = 3;
 const FORM_ABORTED: u8 = 4;
+const FORM_PAGES: u8 = 5;
+const FORM_PAGED: u8 = 6;
 
 /// Where a checkpoint begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -162,6 +166,26 @@ struct Large {
     attempt_count: u32,
     /// Pieces written in the current attempt.
     piece_count: u64,
+    /// Of a paged collection: the pages that are left, and its entry.
+    paged: Option<(Snapshot, Vec<u8>)>,
+}
+
+impl Large {
+    fn snapshot_if_paged(&mut self, partition: &mut Partition) {
+        let taken = partition.change_paged(self.db, &self.key, |value| {
+            // The caller has normally done this in steps.
+            while value.move_to_pages(READ_BYTES) {}
+            let mut head = Vec::new();
+            value.put_head(&mut head);
+            (Snapshot::of(&value.maps()), head)
+        });
+        let Some(((snapshot, head), place)) = taken.zip(partition.find(self.db, &self.key)) else { return };
+        let (entry, mut encoded) = (partition.index(self.db).entry(place), Vec::new());
+        put_head(&mut encoded, self.db, entry.kind(), FORM_PAGED, &self.key);
+        put_properties(&mut encoded, &entry.meta());
+        put_bytes(&mut encoded, &head);
+        (self.kind, self.paged) = (entry.kind(), Some((snapshot, encoded)));
+    }
 }
 
 impl BlockWriter {
@@ -180,7 +204,7 @@ impl BlockWriter {
         partition.index(db).scan(cursor, |entry| {
             if self.limits.apply_to(&entry) {
                 let key = entry.key().to_vec();
-                self.large.push(Large { db, kind: entry.kind(), key, attempt_count: 0, piece_count: 0 });
+                self.large.push(Large { db, kind: entry.kind(), key, attempt_count: 0, piece_count: 0, paged: None });
             } else {
                 put_entry(&mut self.body, db, &entry);
                 self.entry_count += 1;
@@ -201,6 +225,21 @@ impl BlockWriter {
     /// copied whole.
     pub fn add_piece(&mut self, partition: &mut Partition) {
         let Some(mut large) = self.large.pop() else { return };
+        if large.piece_count == 0 && large.paged.is_none() {
+            large.snapshot_if_paged(partition);
+        }
+        if let Some((snapshot, entry)) = &mut large.paged {
+            self.piece.clear();
+            let is_last = snapshot.put_piece(self.limits.piece_bytes_max, &mut self.piece);
+            put_head(&mut self.body, large.db, large.kind, FORM_PAGES, &large.key);
+            put_bytes(&mut self.body, &self.piece);
+            if !is_last {
+                return self.large.push(large);
+            }
+            self.body.append(entry);
+            self.entry_count += 1;
+            return;
+        }
         if large.piece_count == 0 {
             let may_begin = large.attempt_count < PIECES_TRIES_MAX;
             let kind = may_begin.then(|| partition.begin_pieces(large.db, &large.key, &self.limits)).flatten();
@@ -373,7 +412,7 @@ pub fn load_from<E: From<Refusal>>(
     }
     partition.set_db_map(header.db_map);
     source.skip(HEADER_BYTES);
-    let mut loader = Loader { partition, entry_count: 0, partial: None };
+    let mut loader = Loader { partition, entry_count: 0, partial: None, pages: None };
     let mut block_count = 0u32;
     let end = loop {
         let offset = source.offset;
@@ -484,6 +523,8 @@ struct Loader<'p> {
     entry_count: u64,
     /// The value whose pieces are being read.
     partial: Option<PartialValue>,
+    /// The pages of the next entry.
+    pages: Option<Rebuild>,
 }
 
 /// A value whose last piece has not been read yet.
@@ -520,7 +561,11 @@ impl Loader<'_> {
                     .map(drop)
                     .ok_or(Truncated);
             }
-            FORM_IMAGE | FORM_HOME if self.partial.is_none() => {}
+            FORM_PAGES => {
+                return self.pages.get_or_insert_with(|| Rebuild::new(&self.partition.pager)).add(reader.bytes()?);
+            }
+            FORM_IMAGE | FORM_HOME | FORM_PAGED
+                if self.partial.is_none() && self.pages.is_some() == (form == FORM_PAGED) => {}
             _ => return Err(Truncated),
         }
         let mut meta = read_properties(reader)?;
@@ -531,6 +576,8 @@ impl Loader<'_> {
             }
             let value_bytes = u32::try_from(reader.varint()?).map_err(|_| Truncated)?;
             Payload::Spilled { kind, value_bytes }
+        } else if let Some(pages) = self.pages.take() {
+            Payload::Boxed { value: Box::new(Value::from_head(kind, reader.bytes()?, pages)?), image_bytes: 0 }
         } else {
             let image = reader.bytes()?;
             match kind {

@@ -16,6 +16,7 @@ use crate::databases::PHYSICAL_DB_COUNT;
 use crate::entry::{EntryRef, Stored};
 use crate::hasher::hash_bytes;
 use crate::list::End;
+use crate::pages::Reach;
 use crate::partition::Partition;
 use crate::queue::QueueCursor;
 use crate::sorted_set::Direction;
@@ -184,6 +185,15 @@ impl ValueChecksum {
             if let Some(sum) = checksum.advance(Stored::Boxed(value)) {
                 return sum;
             }
+        }
+    }
+
+    /// The elements that the next step reads, at most.
+    pub fn reach(&self, value: &Value) -> Reach<'static> {
+        match (value, self.stream) {
+            (Value::Stream(_), None) => Reach::FromId(StreamId::MIN),
+            (_, Some(StreamCursor::Entries(from))) => Reach::FromId(from),
+            _ => Reach::Indexes(self.count as i64, (self.count + STEP_BYTES / ELEMENT_BYTES + 1) as i64),
         }
     }
 

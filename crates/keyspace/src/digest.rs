@@ -74,7 +74,7 @@ impl Partition {
     /// The request to fetch the value of a spilled entry.
     pub fn wanted(&self, db: u8, entry: &EntryRef<'_>) -> Spilled {
         let position = Position::unpack(entry.home().0);
-        Spilled { partition: self.id(), db, key: entry.key().to_vec(), version: entry.version(), position }
+        Spilled { partition: self.id(), db, key: entry.key().to_vec(), version: entry.version(), position, page: None }
     }
 }
 

@@ -2,10 +2,11 @@
 //!
 //! An index entry stores its value's home: the position of the record that holds the value. That record is a batch,
 //! with the value inside an effect, or a record of images. Deliberately not here: putting the value back into its entry
-//! (`Partition::promote`).
+//! (`Partition::make_resident`).
 
 use crate::batch::{self, Image};
 use crate::effect::Effect;
+use crate::pages::{PageId, is_page_record};
 use base::{PartitionId, Reader, SharedBytes, Version, Wait};
 use env::ReadMode;
 use journal::{Journal, Offline, Position, ReadNow, RecordHead, RecordKind};
@@ -23,10 +24,15 @@ pub struct Spilled {
     pub version: Version,
     /// The record that holds it.
     pub position: Position,
+    /// If only a page of the value is wanted, which one. Its record is then read whole, whatever the version.
+    pub page: Option<PageId>,
 }
 
 /// Finds the wanted value in the body of its home record.
 fn value_in<'a>(head: &RecordHead, body: &'a [u8], wanted: &Spilled) -> Result<Option<&'a [u8]>, base::Truncated> {
+    if wanted.page.is_some() {
+        return Ok((head.kind == RecordKind::Image && is_page_record(body)).then_some(body));
+    }
     if head.kind == RecordKind::Image {
         let mut reader = Reader::new(body);
         while !reader.is_empty() {
@@ -65,6 +71,15 @@ pub enum ReadError {
         /// The record.
         position: Position,
     },
+}
+
+impl From<ReadError> for journal::Error {
+    fn from(error: ReadError) -> journal::Error {
+        match error {
+            ReadError::Journal(error) => error,
+            ReadError::NotThere { position } => journal::Error::Visitor { at: position, source: Box::new(error) },
+        }
+    }
 }
 
 impl std::fmt::Display for ReadError {
@@ -125,18 +140,23 @@ fn read_with(
     Ok(Some(SharedBytes::part_of(buffer, start..start + bytes)))
 }
 
-/// Reads a spilled value that an atomic batch in progress needs, and stops the process if that fails.
+/// Reads a spilled value that an atomic batch in progress needs, and stops the process if that fails. It outwaits a short
+/// lack of file descriptors.
 ///
 /// # Panics
 /// When the value cannot be read and the journal's fatal hook returns. The batch must not be left half done.
 pub fn read_or_stop(journal: &Journal, wanted: &Spilled) -> SharedBytes {
-    let error = match read(journal, wanted, ReadMode::Wait) {
+    stop_unless_read(journal, || read(journal, wanted, ReadMode::Wait))
+}
+
+/// As [`read_or_stop`], for any read that waits.
+pub(crate) fn stop_unless_read<T>(journal: &Journal, read: impl FnMut() -> Result<Option<T>, ReadError>) -> T {
+    let is_refused =
+        |read: &Result<_, ReadError>| matches!(read, Err(ReadError::Journal(error)) if error.is_temporary());
+    let error = match env::await_descriptor(read, is_refused) {
         Ok(Some(image)) => return image,
         Ok(None) => unreachable!("a waiting read does not give up"),
-        Err(ReadError::Journal(error)) => error,
-        Err(error @ ReadError::NotThere { position }) => {
-            journal::Error::Visitor { at: position, source: Box::new(error) }
-        }
+        Err(error) => error.into(),
     };
     let stopped = journal.stop(error);
     panic!("a value needed by a batch in progress cannot be read: {stopped}");

@@ -19,13 +19,14 @@ static KEYED: OnceLock<Keyed> = OnceLock::new();
 
 /// A hash function picked by a seed.
 struct Keyed {
+    seed: u64,
     start: u64,
     shared: SharedSeed,
 }
 
 impl Keyed {
     fn new(seed: u64) -> Self {
-        Keyed { start: seed.rotate_left(32), shared: SharedSeed::from_u64(seed) }
+        Keyed { seed, start: seed.rotate_left(32), shared: SharedSeed::from_u64(seed) }
     }
 
     #[inline]
@@ -43,13 +44,9 @@ pub fn seed(seed: u64) -> bool {
     KEYED.set(Keyed::new(seed)).is_ok()
 }
 
-/// As [`seed`]. Returns the seed in use: that of the first call in this process.
+/// As [`seed`]. Returns the seed in use, which may be an earlier one.
 pub fn seed_once(seed: u64) -> u64 {
-    static SEED: OnceLock<u64> = OnceLock::new();
-    *SEED.get_or_init(|| {
-        self::seed(seed);
-        seed
-    })
+    KEYED.get_or_init(|| Keyed::new(seed)).seed
 }
 
 /// The hash of `bytes`, the same throughout this process.

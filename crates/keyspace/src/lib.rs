@@ -9,6 +9,7 @@
 //! | what the journal holds | `batch` and `effect`: the layout of records and of changes |
 //! | how a record becomes state again | `replay` |
 //! | how a data type is kept in memory | `string`, `hash`, `list`, `set`, `sorted_set`, `stream`, `queue` |
+//! | how a collection can be larger than memory | `pages` |
 //! | how buckets and blob names are stored | `names`, `run` |
 //! | which keys a shard serves | `share` |
 //! | how replicas are compared | `checksums` |
@@ -38,6 +39,8 @@ pub mod live;
 pub mod moment;
 pub mod names;
 mod packed;
+mod paged;
+pub mod pages;
 pub mod partition;
 pub mod pieces;
 pub mod prefetch;

@@ -55,7 +55,8 @@ pub(crate) fn read_string(journal: &Journal, db: u8, entry: &EntryRef<'_>) -> Re
         Stored::Spilled => {
             let (version, position) = (entry.version(), Position::unpack(entry.home().0));
             let (partition, key) = (LIBRARY_PARTITION, entry.key().to_vec());
-            let read = fetch::read(journal, &Spilled { partition, db, key, version, position }, ReadMode::Wait);
+            let read =
+                fetch::read(journal, &Spilled { partition, db, key, version, position, page: None }, ReadMode::Wait);
             read.map(|value| value.expect("a waiting read does not give up").to_vec())
         }
     }

@@ -13,7 +13,8 @@
 //! | `collection` | the code that all collection types share |
 //! | `deadlines` | when keys and fields expire |
 //! | `names` | the ordered index of blob names |
-//! | `homes` | where the journal holds the values; the only part that appends to it |
+//! | `homes` | where the journal holds the values |
+//! | `paging`, `pages` | how collections get pages, and how these leave memory |
 //!
 //! Deliberately not here: locks and clocks. The caller holds the lock, journals the batch, and passes its time.
 //!
@@ -28,6 +29,8 @@ mod hash;
 mod homes;
 mod list;
 mod names;
+mod pages;
+mod paging;
 mod queue;
 mod set;
 mod sorted_set;
@@ -36,6 +39,8 @@ mod string;
 
 pub use deadlines::{ExpiredCounts, Expiring, has_expired};
 pub use homes::is_spillable;
+pub use pages::{PageCursor, PageStep};
+pub use paging::bytes_to_page;
 
 use crate::databases::{BODIES_DB, NAMES_DB, PHYSICAL_DB_COUNT, annotations_db};
 use crate::effect::Effect;
@@ -44,6 +49,7 @@ use crate::hasher::hash_bytes;
 use crate::index::Index;
 use crate::live::LiveBytes;
 use crate::names::BlobFileChanges;
+use crate::pages::Pager;
 use crate::pieces::InPieces;
 use crate::queue::{Added, JobNumber, SharedBodyId};
 use crate::table::Place;
@@ -54,7 +60,9 @@ use deadlines::{Deadline, fields_deadline, next_field_expiry};
 use homes::home_bytes;
 use journal::Position;
 use names::Bodies;
+use paging::Conversion;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use string::payload_of;
 
 /// Values with more elements than this are freed by another thread.
@@ -115,6 +123,8 @@ pub(crate) struct Db {
     pub(crate) live: LiveBytes,
     /// The value that a checkpoint is writing in pieces, if there is one.
     pub(crate) in_pieces: Option<Box<InPieces>>,
+    /// The collection that is being converted into pages, if there is one.
+    conversion: Option<Box<Conversion>>,
 }
 
 /// One range of slots with its keys in all databases. It is the unit of locking, versioning and checkpointing.
@@ -154,6 +164,9 @@ pub struct Partition {
     bodies: Bodies,
     /// The blob file changes of the batch that is being applied.
     blob_file_changes: BlobFileChanges,
+    pub(crate) pager: Arc<Pager>,
+    /// The paged collections, by database and key.
+    paged_keys: BTreeSet<(u8, Box<[u8]>)>,
 }
 
 impl Db {
@@ -169,11 +182,14 @@ impl Db {
         self.index.stamp(place, |entry| entry.set_home(Home::NONE));
     }
 
-    /// Aborts writing the key with this hash in pieces, because its value is about to be replaced or removed.
+    /// Aborts writing the key with this hash in pieces, and converting it, because its value is about to be replaced or removed.
     #[inline]
     fn abort_pieces(&mut self, hash: u64) {
         if self.in_pieces.as_ref().is_some_and(|row| row.is_of_hash(hash)) {
             self.in_pieces = None;
+        }
+        if self.conversion.as_ref().is_some_and(|conversion| conversion.is_of_hash(hash)) {
+            self.conversion = None;
         }
     }
 
@@ -226,12 +242,14 @@ impl Partition {
             name_keys: BTreeSet::new(),
             bodies: Bodies::default(),
             blob_file_changes: BlobFileChanges::default(),
+            pager: Pager::new(id),
+            paged_keys: BTreeSet::new(),
         }
     }
 
-    /// Empties the partition before it is reloaded. Keeps its waiters, its counters and `is_closed`.
+    /// Empties the partition before it is reloaded. Keeps its waiters, its counters, its journal and `is_closed`.
     pub fn reset(&mut self) {
-        self.replace(Partition::new(self.id));
+        self.replace(Partition { pager: Arc::clone(&self.pager), ..Partition::new(self.id) });
     }
 
     /// As [`Partition::reset`], with the keys of `other`. Returns the former keys.
@@ -304,7 +322,7 @@ impl Partition {
         let held = |db: &Db| db.index.value_bytes() + db.index.table_bytes() + db.deadlines.len() * 40;
         // Skip unused databases: most never hold a key, and this is called often.
         let held_bytes: usize = self.dbs.iter().filter(|db| !db.index.is_unused()).map(held).sum();
-        size_of::<Partition>() + self.dbs.len() * size_of::<Db>() + held_bytes
+        size_of::<Partition>() + self.dbs.len() * size_of::<Db>() + held_bytes + self.page_bytes()
     }
 
     /// Compacts the slabs of one database in which more than an eighth of the space is unused; see [`Index::compact`].
@@ -357,10 +375,19 @@ impl Partition {
                 let image_bytes = u32::try_from(image.len()).map_err(|_| Truncated)?;
                 self.put(db, key, Payload::Boxed { value, image_bytes }, *expires, stamp)
             }
-            Effect::Hash { key, change } => self.hash_change(db, key, change, stamp)?,
+            Effect::Hash { key, change } => {
+                let applied = self.hash_change(db, key, change, stamp)?;
+                self.follow_in_draft(db, effect, applied)
+            }
             Effect::List { key, change } => self.list_change(db, key, change, stamp),
-            Effect::Set { key, change } => self.set_change(db, key, change, stamp)?,
-            Effect::SortedSet { key, change } => self.change_sorted_set(db, key, change, stamp)?,
+            Effect::Set { key, change } => {
+                let applied = self.set_change(db, key, change, stamp)?;
+                self.follow_in_draft(db, effect, applied)
+            }
+            Effect::SortedSet { key, change } => {
+                let applied = self.change_sorted_set(db, key, change, stamp)?;
+                self.follow_in_draft(db, effect, applied)
+            }
             Effect::Stream { key, change } => self.change_stream(db, key, change, stamp)?,
             Effect::Queue { key, change } => self.change_queue(db, key, change, stamp),
             Effect::Run { key, change } => self.change_run(db, key, change, stamp),
@@ -375,6 +402,16 @@ impl Partition {
                 Applied::default()
             }
         })
+    }
+
+    /// Repeats an effect if its collection is being converted. Returns `applied`.
+    #[inline]
+    fn follow_in_draft(&mut self, db: u8, effect: &Effect<'_>, applied: Applied) -> Applied {
+        let this = &mut self.dbs[usize::from(db)];
+        if this.conversion.is_some() {
+            this.follow_in_draft(effect);
+        }
+        applied
     }
 
     fn put(&mut self, db: u8, key: &[u8], payload: Payload<'_>, expires: Option<TimeMs>, stamp: &Stamp) -> Applied {
@@ -535,6 +572,9 @@ impl Partition {
         }
         let stamp = Stamp { version: meta.version, time: TimeMs(i64::MIN), home: meta.home, access: meta.access };
         self.has_queues |= matches!(&payload, Payload::Boxed { value, .. } if value.kind() == Kind::Queue);
+        if matches!(&payload, Payload::Boxed { value, .. } if value.is_paged()) {
+            self.paged_keys.insert((db, key.into()));
+        }
         let place = self.put_at(db, key, payload, meta.expires, &stamp);
         self.dbs[usize::from(db)].set_revision(place, meta.revision);
         self.unneeded.clear();

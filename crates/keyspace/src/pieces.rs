@@ -34,7 +34,7 @@
 //! piece. When the writer reaches the end, the pieces rebuild the current list, and the entry has the key's current
 //! metadata.
 //!
-//! **If the key is deleted, replaced, spilled or expired meanwhile,** its pieces are discarded. The key is then written
+//! **If the key is deleted, replaced, spilled, paged or expired meanwhile,** its pieces are discarded. The key is then written
 //! again in its current state, if it exists.
 //!
 //! Deliberately not here: the file (`checkpoint.rs`), locks, and which values are written in pieces (`PieceLimits`).
@@ -82,12 +82,13 @@ impl PieceLimits {
         PieceLimits { value_bytes_min: 256 << 10, piece_bytes_max: 32 << 10, element_count_max: 512 };
 
     /// Whether a checkpoint must write this value in pieces. That applies to a large collection that has no home in the
-    /// journal, or that must be resident after a restart.
+    /// journal, or that must be resident after a restart. A paged one always has pieces, of another kind.
     pub fn apply_to(&self, entry: &EntryRef<'_>) -> bool {
         match entry.stored() {
             Stored::Inline(_) | Stored::Int(_) | Stored::Spilled => false,
             // A run is split long before it becomes large.
             Stored::Boxed(Value::Bytes(_) | Value::Run(_)) => false,
+            Stored::Boxed(value) if value.is_paged() => true,
             Stored::Boxed(value) => {
                 let bytes = if let Value::List(list) = value { list.expanded_bytes() } else { value.bytes() };
                 (!entry.home().is_known() || stays_resident(entry)) && self.value_bytes_min <= bytes
@@ -162,7 +163,7 @@ impl InPieces {
 }
 
 impl Partition {
-    /// Starts writing the value at `key` in pieces, if it exists and `limits` apply to it. Returns its type.
+    /// Starts writing the unpaged value at `key` in pieces, if it exists and `limits` apply to it. Returns its type.
     pub fn begin_pieces(&mut self, db: u8, key: &[u8], limits: &PieceLimits) -> Option<Kind> {
         let entry = self.index(db).entry(self.find(db, key)?);
         let Stored::Boxed(value) = entry.stored() else { return None };

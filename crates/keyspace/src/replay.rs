@@ -35,6 +35,7 @@ use crate::fetch::{Fetch, ReadError, Spilled};
 use crate::hasher::hash_bytes;
 use crate::keyspace::Keyspace;
 use crate::names::BlobFileChanges;
+use crate::pages::is_page_record;
 use crate::partition::{Garbage, Partition, Stamp};
 use crate::share::is_selected;
 use base::{PartitionId, Reader, Truncated, Version};
@@ -141,6 +142,10 @@ pub fn replay_record(
     fetch: &mut Fetch<'_>,
     garbage: &mut Vec<Garbage>,
 ) -> Result<(), ReplayError> {
+    if is_page(record) {
+        // The effects before it have made the same changes in memory.
+        return Ok(());
+    }
     if record.head.kind == RecordKind::Image {
         return replay_images(keyspace, at, record);
     }
@@ -234,6 +239,9 @@ pub fn spill_record(keyspace: &Keyspace, record: &Record<'_>) -> Result<(), Repl
         }
     };
     let mut reader = Reader::new(record.body);
+    if is_page(record) {
+        return Ok(());
+    }
     if record.head.kind == RecordKind::Image {
         let mut partition = keyspace.lock(record.head.partition);
         while !reader.is_empty() {
@@ -251,6 +259,11 @@ pub fn spill_record(keyspace: &Keyspace, record: &Record<'_>) -> Result<(), Repl
         }
     }
     Ok(())
+}
+
+/// Whether a record holds a page of a collection.
+pub fn is_page(record: &Record<'_>) -> bool {
+    record.head.kind == RecordKind::Image && is_page_record(record.body)
 }
 
 /// The blob file changes in a batch, if there are any.
@@ -383,7 +396,7 @@ impl Partition {
         }
         let version = entry.version();
         let position = Position::unpack(entry.home().0);
-        let wanted = Spilled { partition: self.id(), db, key: key.to_vec(), version, position };
+        let wanted = Spilled { partition: self.id(), db, key: key.to_vec(), version, position, page: None };
         let image = fetch(&wanted).map_err(ReplayError::Fetch)?;
         self.promote(db, key, version, image)?;
         Ok(())

@@ -19,6 +19,7 @@
 //! | `flush`, `amqp` | flushing a database; the AMQP topology, which survives a flush |
 //! | `shared_bodies` | bodies that several jobs share, and their reference counts |
 //! | `share` | the databases and slots that a shard serves |
+//! | `pages` | reading the pages of a collection ahead |
 //! | `several` | what MULTI and scripts need beyond one command |
 //! | `waiting`, `events`, `annotations`, `expired` | blocked commands, notifications, key metadata, expiry |
 //!
@@ -36,6 +37,7 @@ mod flush;
 mod hash;
 mod list;
 mod names;
+mod pages;
 mod parts;
 mod queue;
 mod set;
@@ -495,7 +497,7 @@ impl<'a> Tx<'a> {
         let entry = self.entry(found);
         let partition = self.parts[usize::from(found.part)].guard.id();
         let (version, position) = (entry.version(), Position::unpack(entry.home().0));
-        Spilled { partition, db: found.db, key: key.to_vec(), version, position }
+        Spilled { partition, db: found.db, key: key.to_vec(), version, position, page: None }
     }
 
     /// The values that stopped this transaction with [`Stop::Spilled`]. Fetch them and run the command again.

@@ -116,6 +116,10 @@ fn scan(disk: &Arc<dyn Disk>, files_of: FilesOf, reads_files: bool) -> Result<Op
     let Some(manifest) = manifest.filter(has_blobs) else {
         return Ok(None);
     };
+    // The first hash fixes the seed of the process, which may open this member next.
+    if let Some(seed) = crate::open::shared_hash_seed(&**disk) {
+        keyspace::hasher::seed_once(seed);
+    }
     let mut found = Check {
         disk: Arc::clone(disk),
         offline: Offline::new(Arc::clone(disk)),
@@ -234,7 +238,7 @@ impl Check {
 
     fn spilled(&self, partition: PartitionId, db: u8, entry: &EntryRef<'_>) -> Option<Vec<u8>> {
         let (key, position) = (entry.key().to_vec(), Position::unpack(entry.home().0));
-        let wanted = Spilled { partition, db, key, version: entry.version(), position };
+        let wanted = Spilled { partition, db, key, version: entry.version(), position, page: None };
         fetch::read_offline(&self.offline, &wanted).ok().map(|image| image.to_vec())
     }
 

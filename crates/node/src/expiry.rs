@@ -54,12 +54,16 @@ impl Node {
                 // Only the leader removes expired keys. Until it does, a follower treats them as absent.
                 let Ok(mut tx) = tx else { return SLEEP_MAX };
                 let expired = tx.remove_expired(EXPIRED_BATCH_MAX, EXPIRED_BYTES_MAX);
-                let mut garbage = Vec::new();
+                let (mut garbage, is_unchanged) = (Vec::new(), tx.changed_bytes() == 0);
                 self.serve_blocked(tx.commit(&mut garbage).ready);
                 self.discard(garbage);
                 self.counters.expired.fetch_add(expired, Ordering::Relaxed);
                 if !self.forward_dead(id, &moment) {
                     return SLEEP_MAX;
+                }
+                // A hash with an unreadable page keeps its deadline.
+                if is_unchanged && self.keyspace.lock(id).next_deadline() == Some(due) {
+                    break;
                 }
                 std::thread::yield_now();
             }

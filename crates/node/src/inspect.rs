@@ -199,7 +199,7 @@ fn check_checkpoints(
     Ok(seen)
 }
 
-/// Reads every spilled value of the partition, except those in known segments. Returns how many were readable.
+/// Reads every spilled value and page of the partition, except those in known segments. Returns how many were readable.
 fn check_values(
     offline: &Offline,
     partition: &Partition,
@@ -207,28 +207,26 @@ fn check_values(
     report: &mut Report,
 ) -> u64 {
     let mut count = 0;
+    let mut check = |wanted: Spilled| {
+        if is_known(wanted.position.segment) {
+            return;
+        }
+        match fetch::read_offline(offline, &wanted) {
+            Ok(_) => count += 1,
+            Err(error) => {
+                let (key, db) = (String::from_utf8_lossy(&wanted.key), wanted.db);
+                report.problems.push(format!("the value of key {key:?} in database {db} cannot be read: {error}"));
+            }
+        }
+    };
     for db in 0..keyspace::PHYSICAL_DB_COUNT {
         partition.index(db).each(|entry| {
-            let position = Position::unpack(entry.home().0);
-            if !matches!(entry.stored(), Stored::Spilled) || is_known(position.segment) {
-                return;
-            }
-            let wanted = Spilled {
-                partition: partition.id(),
-                db,
-                key: entry.key().to_vec(),
-                version: entry.version(),
-                position,
-            };
-            match fetch::read_offline(offline, &wanted) {
-                Ok(_) => count += 1,
-                Err(error) => {
-                    let key = String::from_utf8_lossy(&wanted.key).into_owned();
-                    report.problems.push(format!("the value of key {key:?} in database {db} cannot be read: {error}"));
-                }
+            if matches!(entry.stored(), Stored::Spilled) {
+                check(partition.wanted(db, &entry));
             }
         });
     }
+    partition.each_stored_page(check);
     count
 }
 

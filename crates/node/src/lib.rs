@@ -46,6 +46,8 @@ pub mod memory;
 pub mod merge;
 pub mod node;
 pub mod open;
+mod paging;
+mod replayer;
 pub mod scrub;
 pub mod split;
 pub mod stored_share;

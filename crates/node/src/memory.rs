@@ -6,6 +6,8 @@
 //! spill, a sweep scans the tables for the remaining values, a bounded part in each turn. After a round that freed
 //! nothing, it sleeps until memory has grown (`sweep.rs`).
 //!
+//! A large collection is paged instead of being spilled (`paging.rs`).
+//!
 //! A queue stays in memory, except for the bodies of its jobs. They are moved into strings, the oldest first, and these
 //! strings are spilled. The jobs at the head of the queue stay.
 //!
@@ -18,7 +20,7 @@ use crate::node::Node;
 use crate::sweep::Sweep;
 use base::{DbId, PartitionId, TimeMs};
 use keyspace::access::Frequency;
-use keyspace::databases::{TOPOLOGY_KEY, bodies_db};
+use keyspace::databases::{TOPOLOGY_KEY, annotations_db, bodies_db};
 use keyspace::entry::{EntryRef, Stored};
 use keyspace::partition::is_spillable;
 use keyspace::{AccessClock, Begin, Kind, NAMES_DB, Needs, Partition, Tx, Value};
@@ -63,18 +65,41 @@ pub struct MemoryLimit {
     pub lfu_log_factor: u32,
     /// `lfu-decay-time`, minutes.
     pub lfu_decay_minutes: u32,
+    /// Under `Spill`, writes are refused while more than this, and than `bytes_max`, cannot be spilled; 0 if they never are.
+    pub refusal_bytes: u64,
+    /// The size at which the pages of a collection are split.
+    pub page_bytes_max: u32,
 }
 
 impl MemoryLimit {
+    /// No limit, with the default parameters.
+    pub const NONE: MemoryLimit = MemoryLimit {
+        bytes_max: 0,
+        policy: MemoryPolicy::Spill,
+        samples: 5,
+        lfu_log_factor: 10,
+        lfu_decay_minutes: 1,
+        refusal_bytes: 0,
+        page_bytes_max: keyspace::pages::PAGE_BYTES_MAX,
+    };
+
+    fn is_beyond_refusal(&self, used: u64) -> bool {
+        self.policy == MemoryPolicy::Spill && 0 < self.refusal_bytes && self.refusal_bytes.max(self.bytes_max) < used
+    }
+
     /// The memory usage above which values are spilled; `u64::MAX` if they never are.
     pub(crate) fn spill_above_bytes(&self) -> u64 {
         if self.policy == MemoryPolicy::Spill && self.bytes_max != 0 { self.bytes_max } else { u64::MAX }
     }
 }
 
-/// How often memory is checked with a limit, and without one.
-const INTERVAL_LIMITED: Duration = Duration::from_millis(5);
-const INTERVAL_UNLIMITED: Duration = Duration::from_millis(100);
+/// How often memory is checked near the limit, and far from it.
+const INTERVAL_MIN: Duration = Duration::from_millis(5);
+const INTERVAL_MAX: Duration = Duration::from_millis(100);
+/// Memory grows by less than this in a millisecond.
+const GROWTH_BYTES_PER_MS_MAX: u64 = 2 << 20;
+/// No further victim is spilled under one lock after this many bytes.
+const FREED_BYTES_PER_LOCK: u64 = 256 << 10;
 /// Most victims under one lock.
 const VICTIMS_PER_LOCK: usize = 16;
 /// After this many locks in a row without a victim, sampling stops. With more partitions, each is tried once.
@@ -98,6 +123,8 @@ pub(crate) struct Memory {
     policy: AtomicU8,
     used_bytes: AtomicU64,
     peak_bytes: AtomicU64,
+    /// The part of `used_bytes` that pages take, at the last measurement.
+    page_bytes: AtomicU64,
     weighs: AtomicBool,
     refusing: AtomicBool,
     throttling: AtomicBool,
@@ -114,6 +141,7 @@ impl Memory {
             policy: AtomicU8::new(limit.policy as u8),
             used_bytes: AtomicU64::new(0),
             peak_bytes: AtomicU64::new(0),
+            page_bytes: AtomicU64::new(0),
             weighs: AtomicBool::new(false),
             refusing: AtomicBool::new(false),
             throttling: AtomicBool::new(false),
@@ -151,6 +179,16 @@ impl Memory {
     pub(crate) fn is_refusing(&self) -> bool {
         self.refusing.load(Ordering::Relaxed)
     }
+
+    /// The error while writes are refused.
+    #[cold]
+    pub(crate) fn refusal(&self) -> &'static str {
+        if self.limit.read().policy == MemoryPolicy::Spill {
+            "OOM command not allowed: the keys, which cannot spill to disk, take nearly all the memory that the process may use."
+        } else {
+            "OOM command not allowed when used memory > 'maxmemory'."
+        }
+    }
 }
 
 /// Whether the entry is a queue with job bodies that can be spilled.
@@ -158,14 +196,12 @@ fn has_heavy_jobs(entry: &EntryRef<'_>) -> bool {
     matches!(entry.stored(), Stored::Boxed(Value::Queue(queue)) if queue.spillable().is_some())
 }
 
-/// How good a victim an entry is; higher is better. `None`: it must stay.
+/// How good a victim an entry is; higher is better. `None`: it must stay. Under `Spill`, pass only entries that can spill.
 fn score(policy: MemoryPolicy, entry: &EntryRef<'_>, clock: &AccessClock, random: u64) -> Option<u64> {
     let is_volatile = entry.expires().is_some();
     match policy {
         MemoryPolicy::NoEviction => None,
-        MemoryPolicy::Spill => {
-            (is_spillable(entry) || has_heavy_jobs(entry)).then(|| clock.idle_seconds(entry.access()))
-        }
+        MemoryPolicy::Spill => Some(clock.idle_seconds(entry.access())),
         // Queues are not a cache and are never evicted. Neither is the AMQP topology before its migration.
         _ if entry.kind() == Kind::Queue || entry.key() == TOPOLOGY_KEY => None,
         MemoryPolicy::VolatileLru
@@ -226,7 +262,8 @@ impl Node {
     pub fn has_stopped_spilling(&self) -> bool {
         let (used, _) = self.memory_used_bytes();
         let rests = || self.memory.sweep.try_lock().is_some_and(|mut sweep| !sweep.is_awake(used));
-        self.throttles_writes() && self.memory_limit().policy == MemoryPolicy::Spill && rests()
+        let is_paging = || 0 < self.memory.page_bytes.load(Ordering::Relaxed) || self.converting_bytes().is_some();
+        self.throttles_writes() && self.memory_limit().policy == MemoryPolicy::Spill && !is_paging() && rests()
     }
 
     /// Restarts the spill sweep, although memory has not grown.
@@ -236,9 +273,17 @@ impl Node {
 
     /// Measures the memory of keys, values and tables. Cost: locks each partition.
     pub fn measure_memory(&self) -> u64 {
+        let (mut page_bytes, mut read_count, mut evicted_count) = (0, 0, 0);
         for id in self.keyspace.ids() {
-            self.keyspace.account_memory(&mut self.keyspace.lock(id));
+            let mut partition = self.keyspace.lock(id);
+            self.keyspace.account_memory(&mut partition);
+            page_bytes += partition.page_bytes() as u64;
+            let (read, evicted) = partition.take_page_counts();
+            (read_count, evicted_count) = (read_count + read, evicted_count + evicted);
         }
+        self.memory.page_bytes.store(page_bytes, Ordering::Relaxed);
+        self.counters.fetched.fetch_add(read_count, Ordering::Relaxed);
+        self.counters.spilled.fetch_add(evicted_count, Ordering::Relaxed);
         let used = self.keyspace.accounted_bytes() as u64;
         self.note_used_bytes(used);
         used
@@ -260,7 +305,10 @@ impl Node {
         self.memory.peak_bytes.fetch_max(used, Ordering::Relaxed);
         let limit = self.memory_limit();
         let is_over = limit.bytes_max > 0 && limit.bytes_max < used;
-        self.memory.refusing.store(is_over && limit.policy == MemoryPolicy::NoEviction, Ordering::Relaxed);
+        let is_still_full = self.memory.is_refusing() && limit.is_beyond_refusal(used);
+        self.memory
+            .refusing
+            .store(is_still_full || is_over && limit.policy == MemoryPolicy::NoEviction, Ordering::Relaxed);
         let is_far_over = is_over && limit.bytes_max + limit.bytes_max / 10 < used;
         self.memory.throttling.store(is_far_over && limit.policy != MemoryPolicy::NoEviction, Ordering::Relaxed);
     }
@@ -268,18 +316,21 @@ impl Node {
     /// Checks the limit once. Returns the time until the next check.
     pub fn memory_turn(&self) -> Duration {
         self.spill_blobs();
+        self.continue_paging();
         let limit = self.memory_limit();
-        let used = self.measure_memory();
-        if limit.bytes_max == 0 {
-            self.compact_some();
-            return INTERVAL_UNLIMITED;
-        }
-        if limit.bytes_max < used && limit.policy != MemoryPolicy::NoEviction {
+        let mut used = self.measure_memory();
+        if (1..used).contains(&limit.bytes_max) {
             self.reclaim(&limit, used);
-            self.measure_memory();
+            used = self.measure_memory();
         }
         self.compact_some();
-        INTERVAL_LIMITED
+        if self.converting_bytes().is_some() {
+            return Duration::ZERO;
+        }
+        // Only what is left after a turn counts, so a burst or one large value refuses nothing.
+        self.memory.refusing.fetch_or(limit.is_beyond_refusal(used), Ordering::Relaxed);
+        let room = if limit.bytes_max == 0 { u64::MAX } else { limit.bytes_max.saturating_sub(used) };
+        Duration::from_millis(room / GROWTH_BYTES_PER_MS_MAX).clamp(INTERVAL_MIN, INTERVAL_MAX)
     }
 
     /// Spills what exceeds the limit, on the caller's thread. A bulk load calls this, because it can outrun the periodic check.
@@ -291,6 +342,7 @@ impl Node {
         let used = self.measure_memory();
         if limit.bytes_max < used {
             self.reclaim(&limit, used);
+            while self.continue_paging() && !self.is_stopping() {}
             self.compact_some();
             self.measure_memory();
         }
@@ -316,25 +368,37 @@ impl Node {
         }
     }
 
-    /// Reduces memory usage from `used` bytes to the limit, if possible. Evicts nothing while clients are paused, or
-    /// while the journal is full, because its reserve is for clients' deletes.
+    /// Reduces memory usage from `used` bytes to the limit, if possible. Pages and other values give up memory in proportion to
+    /// what they take, and no key is evicted while pages can go.
     fn reclaim(&self, limit: &MemoryLimit, used: u64) {
-        let excess = used - limit.bytes_max;
+        let mut excess = (used - limit.bytes_max).saturating_sub(self.converting_bytes().unwrap_or(0));
+        let page_bytes = self.memory.page_bytes.load(Ordering::Relaxed).min(used);
+        let evict_pages = |bytes: u64| if page_bytes == 0 { 0 } else { self.evict_pages(bytes) };
+        let share = (u128::from(excess) * u128::from(page_bytes)).div_ceil(u128::from(used)) as u64;
+        excess = excess.saturating_sub(evict_pages(if limit.policy == MemoryPolicy::Spill { share } else { excess }));
+        if 0 < excess && limit.policy != MemoryPolicy::NoEviction {
+            evict_pages(excess.saturating_sub(self.reclaim_values(limit, excess, used - page_bytes)));
+        }
+    }
+
+    /// Frees `excess` of the `used` bytes outside pages, if possible. Returns the bytes freed. Evicts nothing while clients are
+    /// paused, or while the journal is full, because its reserve is for clients' deletes.
+    fn reclaim_values(&self, limit: &MemoryLimit, excess: u64, used: u64) -> u64 {
         if limit.policy != MemoryPolicy::Spill {
-            if self.journal.refusal().is_some() || self.is_paused() || self.is_being_filled() {
-                return;
-            }
-            self.reclaim_by_samples(limit, excess);
-            return;
+            let must_wait = self.journal.refusal().is_some() || self.is_paused() || self.is_being_filled();
+            return if must_wait { 0 } else { self.reclaim_by_samples(limit, excess) };
         }
         let mut sweep = self.memory.sweep.lock();
         if !sweep.is_awake(used) {
-            return;
+            return 0;
         }
         let freed = self.reclaim_by_samples(limit, excess);
-        if freed < excess {
-            self.reclaim_by_sweep(&mut sweep, excess - freed, used - freed);
-        }
+        freed + self.reclaim_by_sweep(&mut sweep, limit, excess.saturating_sub(freed), used.saturating_sub(freed))
+    }
+
+    /// Whether a value of `db` can leave memory, whole or in pages.
+    fn can_spill(&self, db: u8, entry: &EntryRef<'_>, limit: &MemoryLimit) -> bool {
+        is_spillable(entry) || self.bytes_to_page(db, entry, limit.page_bytes_max).is_some()
     }
 
     /// Spills or evicts from each partition in turn, starting at a random one, until `excess` bytes are freed or no
@@ -356,24 +420,28 @@ impl Node {
         freed
     }
 
-    /// Spills the values that the sweep finds, for one turn at most. Without writes, `used` only shrinks.
-    fn reclaim_by_sweep(&self, sweep: &mut Sweep, excess: u64, used: u64) {
+    /// Spills the values that the sweep finds, for one turn at most. Without writes, `used` only shrinks. Returns the
+    /// bytes freed.
+    fn reclaim_by_sweep(&self, sweep: &mut Sweep, limit: &MemoryLimit, excess: u64, used: u64) -> u64 {
         let (mut freed, mut chains) = (0, 0);
         while freed < excess && chains < SWEEP_CHAINS_PER_TURN && sweep.is_awake(used) && !self.is_stopping() {
-            let (walked, step) = self.sweep_some(sweep, used);
+            let (walked, step) = self.sweep_some(sweep, limit, used);
             chains += walked;
             freed += step;
         }
+        freed
     }
 
     /// Advances the sweep under one lock. Returns the number of chains visited, at least one, and the bytes freed.
-    fn sweep_some(&self, sweep: &mut Sweep, used: u64) -> (usize, u64) {
+    fn sweep_some(&self, sweep: &mut Sweep, limit: &MemoryLimit, used: u64) -> (usize, u64) {
         let moment = self.moment();
         let mut partition = self.keyspace.lock(PartitionId(sweep.partition()));
         let (mut cursor, mut walked, mut keys, mut queues) = (sweep.cursor(), 0, Vec::new(), Vec::new());
-        while walked < SWEEP_CHAINS_PER_LOCK && (walked == 0 || cursor != 0) {
+        let mut found_bytes = 0;
+        while walked < SWEEP_CHAINS_PER_LOCK && found_bytes < FREED_BYTES_PER_LOCK && (walked == 0 || cursor != 0) {
             cursor = partition.index(sweep.db()).scan(cursor, |entry| {
-                if is_spillable(&entry) {
+                if self.can_spill(sweep.db(), &entry, limit) {
+                    found_bytes += entry.heap_bytes() as u64;
                     keys.push(entry.key().to_vec());
                 } else if has_heavy_jobs(&entry) {
                     queues.push(entry.key().to_vec());
@@ -402,7 +470,7 @@ impl Node {
             }
             let bytes = self.spill_one(&mut partition, db, &key, moment.now);
             freed += bytes;
-            if bytes == 0 {
+            if bytes == 0 || FREED_BYTES_PER_LOCK <= freed {
                 break;
             }
         }
@@ -433,12 +501,18 @@ impl Node {
         freed as u64
     }
 
-    /// Spills one value. If it has no home, it is appended to the journal first. Returns the bytes freed, 0 if the
+    /// Spills or pages one value. If it has no home, it is appended to the journal first. Returns the bytes freed, 0 if the
     /// journal is full.
     pub(crate) fn spill_one(&self, partition: &mut Partition, db: u8, key: &[u8], now: TimeMs) -> u64 {
         let Some(place) = partition.find(db, key) else { return 0 };
-        let has_home = partition.index(db).entry(place).home().is_known();
-        if !has_home && partition.write_home(db, place, &self.journal, now).is_none() {
+        if let Some(bytes) = self.page_victim(partition, db, key, place) {
+            return bytes;
+        }
+        let entry = partition.index(db).entry(place);
+        if !is_spillable(&entry) {
+            return 0;
+        }
+        if !entry.home().is_known() && partition.write_home(db, place, &self.journal, now).is_none() {
             return 0;
         }
         let bytes = partition.spill(db, place) as u64;
@@ -472,13 +546,17 @@ impl Node {
     /// The best victim among a few random keys of `partition`.
     fn victim(&self, partition: &Partition, limit: &MemoryLimit, clock: &AccessClock) -> Option<(u8, Vec<u8>)> {
         let mut best: Option<(u64, u8, Vec<u8>)> = None;
-        // Job bodies and blob names may be spilled, but never evicted.
-        let hidden = (0..base::DB_COUNT as u8).map(bodies_db).chain([NAMES_DB]);
+        // Job bodies, annotations and blob names may be spilled, but never evicted.
+        let hidden = (0..base::DB_COUNT as u8).flat_map(|db| [bodies_db(db), annotations_db(db)]).chain([NAMES_DB]);
         let hidden = hidden.filter(|_| limit.policy == MemoryPolicy::Spill);
         for db in (0..base::DB_COUNT as u8).chain(hidden).filter(|db| !partition.index(*db).is_empty()) {
             for _ in 0..limit.samples.max(1) {
                 let random = self.random();
                 let Some(entry) = partition.index(db).sample(random) else { break };
+                if limit.policy == MemoryPolicy::Spill && !self.can_spill(db, &entry, limit) && !has_heavy_jobs(&entry)
+                {
+                    continue;
+                }
                 let Some(score) = score(limit.policy, &entry, clock, random) else { continue };
                 if best.as_ref().is_none_or(|(best, ..)| *best < score) {
                     best = Some((score, db, entry.key().to_vec()));

@@ -13,7 +13,10 @@ use env::Clock;
 use journal::{Position, Record, RecordKind, SegmentId, SegmentInfo};
 use keyspace::batch::{self, Batch, Image};
 use keyspace::effect::Effect;
+use keyspace::partition::PageCursor;
+use keyspace::replay::is_page;
 use keyspace::{Home, Kind};
+use parking_lot::MutexGuard;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -54,6 +57,18 @@ struct Pace {
     /// Whether the merge was aborted, because the node is stopping or the journal is full. The rest can be copied
     /// later.
     is_aborted: bool,
+}
+
+impl Pace {
+    /// Counts copied bytes, and pauses if it is time.
+    fn add(&mut self, bytes: u64) {
+        self.copied_bytes += bytes;
+        self.since_pause_bytes += bytes;
+        if BUDGET_BYTES <= self.since_pause_bytes {
+            self.since_pause_bytes = 0;
+            std::thread::sleep(BUDGET_PAUSE);
+        }
+    }
 }
 
 impl Node {
@@ -112,6 +127,7 @@ impl Node {
             }
             self.merge_record(at, record, &mut pace)
         });
+        let scanned = scanned.and_then(|()| self.merge_pages(id, &mut pace));
         self.counters.merged_bytes.fetch_add(pace.copied_bytes, Ordering::Relaxed);
         match scanned {
             Err(journal::Error::Visitor { .. }) if pace.is_aborted => Ok(()),
@@ -119,7 +135,25 @@ impl Node {
         }
     }
 
+    /// Copies the live pages of a segment. A page's record does not name its key, so this walks the directories instead.
+    fn merge_pages(&self, segment: SegmentId, pace: &mut Pace) -> Result<(), journal::Error> {
+        for id in self.keyspace.ids() {
+            let mut next = Some(PageCursor::default());
+            while let Some(cursor) = next.filter(|_| !self.is_stopping()) {
+                let mut partition = self.keyspace.lock(id);
+                let step = partition.move_pages(cursor, segment.0, self.clock.wall_ms())?;
+                MutexGuard::unlock_fair(partition);
+                pace.add(step.bytes as u64);
+                next = step.next;
+            }
+        }
+        Ok(())
+    }
+
     fn merge_record(&self, at: Position, record: &Record<'_>, pace: &mut Pace) -> Result<(), journal::BoxError> {
+        if is_page(record) {
+            return Ok(());
+        }
         let home = Home(at.pack());
         if record.head.kind == RecordKind::Image {
             let mut reader = Reader::new(record.body);
@@ -149,12 +183,7 @@ impl Node {
             pace.is_aborted = true;
             return Err("no disk space for the journal".into());
         };
-        pace.copied_bytes += bytes;
-        pace.since_pause_bytes += bytes;
-        if BUDGET_BYTES <= pace.since_pause_bytes {
-            pace.since_pause_bytes = 0;
-            std::thread::sleep(BUDGET_PAUSE);
-        }
+        pace.add(bytes);
         Ok(())
     }
 }

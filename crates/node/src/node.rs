@@ -19,6 +19,7 @@ use crate::features::EnabledFeatures;
 use crate::manifest::Features;
 use crate::memory::{Memory, MemoryLimit};
 use crate::open::{self, Loading, OpenError, Opened, Progress};
+use crate::paging::Paging;
 use base::{Reader, TimeMs};
 use env::{Clock, DirLock, Disk, Entropy};
 use journal::{Journal, SegmentId, SyncMode};
@@ -124,6 +125,7 @@ pub struct Node {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) disk_reserve: Arc<DiskReserve>,
     pub(crate) memory: Memory,
+    pub(crate) paging: Paging,
     pub(crate) checkpoints: Checkpoints,
     pub(crate) is_salvaged: AtomicBool,
     pub(crate) housekeeping: Housekeeping,
@@ -209,7 +211,8 @@ impl Node {
             fatal: options.fatal,
         };
         let selection = shard.and_then(|shard| shard.selection);
-        let loading = Loading { spill_above_bytes: options.memory.spill_above_bytes(), selection };
+        let MemoryLimit { page_bytes_max, .. } = options.memory;
+        let loading = Loading { spill_above_bytes: options.memory.spill_above_bytes(), page_bytes_max, selection };
         let count = options.partition_count;
         let opened = open::open(&disk, &*system_clock, entropy, count, journal_options, loading, progress)?;
         let Opened { lock, manifest, blobs, data } = opened;
@@ -238,6 +241,7 @@ impl Node {
             split_from: AtomicU32::new(u32::MAX),
             blobs: Blobs::new(blobs),
             memory: Memory::new(options.memory),
+            paging: Paging::default(),
             checkpoints: Checkpoints::new(
                 headers,
                 pinned,
@@ -309,7 +313,7 @@ impl Node {
     #[inline]
     pub fn refuse_growth(&self) -> Option<&'static str> {
         if self.memory.is_refusing() {
-            return Some("OOM command not allowed when used memory > 'maxmemory'.");
+            return Some(self.memory.refusal());
         }
         let is_relieved = || self.cluster.as_ref().is_some_and(|cluster| !cluster.refuses_growth());
         (self.journal.refusal().is_some() && !is_relieved()).then(|| no_room(&self.journal))

@@ -7,7 +7,7 @@
 //! 1. Lock the directory and read the manifest, or create it in a new directory.
 //! 2. Load each partition from its checkpoint. Without one, it starts empty.
 //! 3. Replay the journal from where the earliest checkpoint began. `journal/src/recover.rs` finds the end of the
-//!    journal and cuts off a torn record; [`keyspace::replay`] applies each record.
+//!    journal and cuts off a torn record; `replayer.rs` applies each record.
 //! 4. Check that the journal position of every value is in an existing segment.
 //! 5. Remove blob files that no blob refers to. A member of a cluster asks the leader about them later.
 //!
@@ -19,14 +19,15 @@
 
 use crate::inspect::SALVAGED_PATH;
 use crate::manifest::{Features, MANIFEST_PATH, Manifest, Refusal};
+use crate::replayer::{LiveState, Replayer};
 use base::{PartitionId, TimeMs, Version};
 use blobs::Store;
 use env::{Clock, DirLock, Disk, Entropy, LockError, ReadMode};
-use journal::{Journal, Offline, Position, Record, Replay, SegmentId};
+use journal::{Journal, Offline, Position, Replay, SegmentId};
 use keyspace::checkpoint::{self, Header, Loaded};
-use keyspace::replay::{Order, finish_restart, replay_record, spill_record};
+use keyspace::replay::finish_restart;
 use keyspace::share::Selection;
-use keyspace::{Garbage, Keyspace, Partition, Spilled, fetch};
+use keyspace::{Keyspace, Partition};
 use replication::{Damaged, Entries, InconsistentLog, MEMBERS_PATH, Members, Role, VOTE_PATH, Vote};
 use std::fmt;
 use std::path::PathBuf;
@@ -223,6 +224,8 @@ pub(crate) fn io_error(op: &'static str, file: &str, source: std::io::Error) -> 
 pub struct Loading<'s> {
     /// Above this memory usage, replayed values are spilled: they stay only in the journal.
     pub spill_above_bytes: u64,
+    /// The size of the pages of collections that are paged then.
+    pub page_bytes_max: u32,
     /// For a split, the only databases to load.
     pub selection: Option<&'s Selection>,
 }
@@ -262,7 +265,7 @@ pub fn open(
 pub(crate) fn read_data(
     disk: &Arc<dyn Disk>,
     manifest: &Manifest,
-    Loading { spill_above_bytes, selection }: Loading<'_>,
+    Loading { spill_above_bytes, page_bytes_max, selection }: Loading<'_>,
     progress: &dyn Progress,
     open_journal: impl FnOnce(
         Option<Position>,
@@ -284,20 +287,21 @@ pub(crate) fn read_data(
     let durable_known = loaded.iter().flatten().map(|loaded| loaded.end).max().unwrap_or(Position::ZERO);
     let is_salvaged = read_file(&**disk, SALVAGED_PATH)?.is_some();
     let mut member = manifest.features.has(Features::CLUSTER).then(|| read_member(&**disk)).transpose()?;
+    let versions: Vec<_> =
+        headers.iter().map(|header| header.map_or(Version(0), |header| header.start_version)).collect();
+    // The child of a split does not know here which features its cluster has.
+    let page_bytes_max = Some(page_bytes_max).filter(|_| manifest.features.has(Features::PAGES) && selection.is_none());
     let mut replayer = Replayer {
         entries: member.as_mut().map(|member| &mut member.entries),
-        keyspace: &keyspace,
+        state: LiveState::new(&keyspace, &versions, is_salvaged, spill_above_bytes, page_bytes_max),
         offline: Offline::new(Arc::clone(disk)),
-        start_versions: headers.iter().map(|header| header.map_or(Version(0), |header| header.start_version)).collect(),
         durable_known: if is_salvaged { Position::ZERO } else { durable_known },
-        is_salvaged,
-        garbage: Vec::new(),
-        spill_above_bytes,
-        unweighed_bytes: 0,
-        is_over: false,
+        deferred: None,
         progress,
     };
     let (journal, recovered) = open_journal(start, &mut replayer)?;
+    keyspace.ids().for_each(|id| keyspace.lock(id).attach_journal(&journal));
+    replayer.finish(&journal, recovered.tail)?;
     match &mut member {
         None => finish_restart(&keyspace, recovered.tail, is_salvaged),
         // Every cluster's log begins with entry 1.
@@ -509,63 +513,6 @@ fn verify_homes(keyspace: &Keyspace, journal: &Journal) -> Result<(), OpenError>
         }
     }
     Ok(())
-}
-
-/// Bytes of replayed records after which memory usage is measured again.
-const WEIGH_EVERY_BYTES: usize = 1 << 20;
-
-struct Replayer<'r> {
-    /// The log's index, on a member. Its records are only indexed here; committed entries are applied later.
-    entries: Option<&'r mut Entries>,
-    keyspace: &'r Keyspace,
-    offline: Offline,
-    start_versions: Vec<Version>,
-    /// The checkpoints contain batches up to this position, so the journal must reach it.
-    durable_known: Position,
-    /// A repair has discarded records, so versions may have gaps.
-    is_salvaged: bool,
-    garbage: Vec<Garbage>,
-    spill_above_bytes: u64,
-    /// Bytes replayed since memory usage was measured, and whether it exceeded the limit then.
-    unweighed_bytes: usize,
-    is_over: bool,
-    progress: &'r dyn Progress,
-}
-
-impl Replay for Replayer<'_> {
-    fn record(&mut self, at: Position, record: &Record<'_>) -> Result<(), journal::BoxError> {
-        if let Some(entries) = &mut self.entries {
-            return Ok(entries.add_record(record)?);
-        }
-        let shown = &*self.start_versions;
-        let order = if self.is_salvaged {
-            Order::Salvaged { checkpointed: shown }
-        } else {
-            Order::Complete { checkpointed: shown }
-        };
-        let mut fetch = |wanted: &Spilled| fetch::read_offline(&self.offline, wanted);
-        replay_record(self.keyspace, at, record, order, &mut fetch, &mut self.garbage)?;
-        self.garbage.clear();
-        self.unweighed_bytes += record.body.len();
-        if WEIGH_EVERY_BYTES <= self.unweighed_bytes {
-            self.unweighed_bytes = 0;
-            let weigh = |id| _ = self.keyspace.account_memory(&mut self.keyspace.lock(id));
-            self.keyspace.ids().for_each(weigh);
-            self.is_over = self.spill_above_bytes < self.keyspace.accounted_bytes() as u64;
-        }
-        if self.is_over {
-            spill_record(self.keyspace, record)?;
-        }
-        Ok(())
-    }
-
-    fn durable_known(&self) -> Position {
-        self.durable_known
-    }
-
-    fn progress(&mut self, done_bytes: u64, total_bytes: u64) {
-        self.progress.journal(done_bytes, total_bytes);
-    }
 }
 
 /// The latest time in the journal. If the system clock was set back, the server time starts here.

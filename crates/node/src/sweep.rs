@@ -2,24 +2,24 @@
 //!
 //! Deliberately not here: locks, tables, spilling; see `memory.rs`.
 //!
-//! A round visits every database of keys and of job bodies, in every partition. If a round freed nothing, only newer
+//! A round visits every database of keys, of job bodies and of annotations, in every partition. If a round freed nothing, only newer
 //! values can be spilled. So the sweep sleeps until memory has grown, and costs nothing while the keys alone exceed the
 //! limit.
 
 use base::DB_COUNT;
-use keyspace::databases::bodies_db;
+use keyspace::databases::{annotations_db, bodies_db};
 
 /// How much memory must grow before a sweep that freed nothing starts again.
 const GROWTH_BYTES: u64 = 256 << 10;
 
 /// The number of databases that a round visits in each partition.
-const STEP_COUNT: u8 = 2 * DB_COUNT as u8;
+const STEP_COUNT: u8 = 3 * DB_COUNT as u8;
 
 /// The cursor of the scan for values to spill.
 #[derive(Default)]
 pub(crate) struct Sweep {
     partition: u16,
-    /// Databases of keys come first, then those of bodies.
+    /// Databases of keys come first, then those of bodies and of annotations.
     step: u8,
     cursor: u64,
     round_bytes: u64,
@@ -35,7 +35,8 @@ impl Sweep {
 
     /// The database to visit in that partition.
     pub fn db(&self) -> u8 {
-        if self.step < STEP_COUNT / 2 { self.step } else { bodies_db(self.step - STEP_COUNT / 2) }
+        let db = self.step % DB_COUNT as u8;
+        [db, bodies_db(db), annotations_db(db)][usize::from(self.step) / DB_COUNT]
     }
 
     /// The table's cursor.
@@ -78,7 +79,11 @@ mod tests {
         for step in 1..=2 * usize::from(STEP_COUNT) {
             sweep.advance(0, 0, 2, used);
             let (partition, step) = (step / usize::from(STEP_COUNT) % 2, (step % usize::from(STEP_COUNT)) as u8);
-            let db = if step < DB_COUNT as u8 { step } else { bodies_db(step - DB_COUNT as u8) };
+            let db = match step / DB_COUNT as u8 {
+                0 => step,
+                1 => bodies_db(step - DB_COUNT as u8),
+                _ => annotations_db(step - 2 * DB_COUNT as u8),
+            };
             assert_eq!((usize::from(sweep.partition()), sweep.db()), (partition, db));
         }
     }

@@ -281,6 +281,7 @@ impl Host for Server {
             tables: filled.map(|(number, figures)| (DbId(number as u8), figures.table_bytes)).collect(),
             key_count: dbs.iter().map(|db| db.key_count).sum(),
             limit_bytes: self.settings.memory_bytes_max(),
+            effective_limit_bytes: crate::live_settings::memory_limit(&self.settings).bytes_max,
         }
     }
 
@@ -308,6 +309,10 @@ impl Host for Server {
 
     fn has_bucket_configs(&self) -> bool {
         self.node.features.is_enabled(node::manifest::Features::CATALOG)
+    }
+
+    fn spare_memory_bytes(&self) -> u64 {
+        crate::live_settings::spare_bytes(&self.settings)
     }
 
     fn has_shared_bodies(&self) -> bool {
@@ -402,13 +407,7 @@ mod tests {
     use wire::request::{Limits, Login, RequestParser};
 
     fn host(dir: &std::path::Path) -> Arc<Server> {
-        let memory = MemoryLimit {
-            bytes_max: 0,
-            policy: MemoryPolicy::Spill,
-            samples: 5,
-            lfu_log_factor: 10,
-            lfu_decay_minutes: 1,
-        };
+        let memory = MemoryLimit { bytes_max: 0, policy: MemoryPolicy::Spill, samples: 5, ..MemoryLimit::NONE };
         let options = Options {
             partition_count: 4,
             segment_bytes: 1 << 20,

@@ -2,6 +2,7 @@
 
 use crate::Server;
 use crate::listener;
+use crate::stats::cgroup;
 use clients::ClientRegistry;
 use clients::feed::Bounds;
 use config::{ClientClass, MaxmemoryPolicy, OutputLimit, Port, SettingId, Settings};
@@ -14,6 +15,14 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 const ELECTION_TIMEOUT: SettingId = SettingId::of("cluster-election-timeout");
+const PAGE_BYTES: SettingId = SettingId::of("collection-page-bytes");
+
+/// What the process needs apart from its keys and values.
+const OVERHEAD_BYTES: u64 = 64 << 20;
+/// Of the rest, keys and values take this part by default. The remainder is for fragmentation, buffers and the page cache.
+const DERIVED_PERCENT: u64 = 65;
+/// Writes are refused if this part cannot be spilled.
+const REFUSAL_PERCENT: u64 = 85;
 
 /// Settings that take effect while the server runs.
 pub fn follow_settings(server: &Arc<Server>) {
@@ -24,6 +33,7 @@ pub fn follow_settings(server: &Arc<Server>) {
         SettingId::of("maxmemory-samples"),
         SettingId::of("lfu-log-factor"),
         SettingId::of("lfu-decay-time"),
+        PAGE_BYTES,
     ] {
         let (node, weak) = (Arc::clone(&server.node), Arc::downgrade(&server.settings));
         settings.on_change(name, move |_| {
@@ -180,7 +190,21 @@ fn stream_limits(settings: &Settings) -> BlockLimits {
     BlockLimits { entry_count_max: settings.stream_block_entries_max(), bytes_max: settings.stream_block_bytes_max() }
 }
 
-/// The memory limit in `settings`.
+/// The memory that the process has for keys, values and commands; 0 if that is unknown.
+fn usable_bytes() -> u64 {
+    let process_bytes = cgroup::memory_bytes_max();
+    process_bytes - OVERHEAD_BYTES.min(process_bytes / 2)
+}
+
+/// The memory that one command may take beyond the limit.
+pub(crate) fn spare_bytes(settings: &Settings) -> u64 {
+    match usable_bytes() {
+        0 => u64::MAX,
+        usable => usable.saturating_sub(memory_limit(settings).bytes_max).max(usable / 4),
+    }
+}
+
+/// The memory limit in `settings`. Without one, values spill before the process runs out of memory.
 pub fn memory_limit(settings: &Settings) -> MemoryLimit {
     let policy = match settings.maxmemory_policy() {
         MaxmemoryPolicy::Spill => MemoryPolicy::Spill,
@@ -193,8 +217,16 @@ pub fn memory_limit(settings: &Settings) -> MemoryLimit {
         MaxmemoryPolicy::VolatileRandom => MemoryPolicy::VolatileRandom,
         MaxmemoryPolicy::VolatileTtl => MemoryPolicy::VolatileTtl,
     };
+    let bytes_max = match settings.memory_bytes_max() {
+        0 if policy == MemoryPolicy::Spill => usable_bytes() / 100 * DERIVED_PERCENT,
+        configured => configured,
+    };
+    let refusal_bytes = usable_bytes() / 100 * REFUSAL_PERCENT;
     MemoryLimit {
-        bytes_max: settings.memory_bytes_max(),
+        bytes_max,
+        // A configured limit near or above that may rely on swap space.
+        refusal_bytes: if bytes_max <= refusal_bytes / 6 * 5 { refusal_bytes } else { 0 },
+        page_bytes_max: settings.number(PAGE_BYTES) as u32,
         policy,
         samples: settings.eviction_samples() as u32,
         lfu_log_factor: settings.lfu_log_factor(),

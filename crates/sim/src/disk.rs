@@ -110,6 +110,8 @@ pub enum Fault {
     Cold,
 }
 
+const EMFILE: i32 = 24;
+
 /// A disk in memory. Clones share its content, like two handles of one device.
 #[derive(Clone)]
 pub struct SimDisk {
@@ -127,6 +129,7 @@ pub(crate) struct Inner {
     pub(crate) trace: Vec<Op>,
     capacity_bytes: u64,
     faults: BTreeSet<Fault>,
+    refused_open_count: u32,
     locks: BTreeSet<String>,
 }
 
@@ -150,9 +153,15 @@ impl SimDisk {
             trace: Vec::new(),
             capacity_bytes: u64::MAX,
             faults: BTreeSet::new(),
+            refused_open_count: 0,
             locks: BTreeSet::new(),
         };
         SimDisk { shared: Arc::new(Mutex::new(inner)), root: PathBuf::from("sim") }
+    }
+
+    /// The next `count` attempts to open a file fail for lack of descriptors.
+    pub fn refuse_opens(&self, count: u32) {
+        self.shared.lock().refused_open_count = count;
     }
 
     /// Every named file and its content, as a running process sees it.
@@ -227,7 +236,6 @@ impl Inner {
     }
 
     fn fail_without_descriptors(&self) -> io::Result<()> {
-        const EMFILE: i32 = 24;
         if self.faults.contains(&Fault::Descriptors) { Err(io::Error::from_raw_os_error(EMFILE)) } else { Ok(()) }
     }
 
@@ -272,7 +280,11 @@ impl Disk for SimDisk {
     }
 
     fn open(&self, path: &str) -> io::Result<Arc<dyn File>> {
-        let inner = self.shared.lock();
+        let mut inner = self.shared.lock();
+        if let Some(count) = inner.refused_open_count.checked_sub(1) {
+            inner.refused_open_count = count;
+            return Err(io::Error::from_raw_os_error(EMFILE));
+        }
         inner.fail_without_descriptors()?;
         let file = inner.file(path)?;
         Ok(Arc::new(SimFile { shared: Arc::clone(&self.shared), file }))

@@ -193,8 +193,7 @@ fn copy_string(tx: &mut Tx<'_>, key: &[u8], out: &mut Vec<u8>) -> Got {
 }
 
 fn options(sync: SyncMode) -> Options {
-    let memory =
-        MemoryLimit { bytes_max: 0, policy: MemoryPolicy::Spill, samples: 5, lfu_log_factor: 10, lfu_decay_minutes: 1 };
+    let memory = MemoryLimit { bytes_max: 0, policy: MemoryPolicy::Spill, samples: 5, ..MemoryLimit::NONE };
     Options {
         partition_count: PARTITION_COUNT,
         segment_bytes: SEGMENT_BYTES_DEFAULT,

@@ -15,6 +15,7 @@
 //! Deliberately not here: what the user may do.
 
 use crate::engine::call::{Call, Flow};
+use crate::engine::elements::Elements;
 use crate::engine::error::Error;
 use crate::engine::help::{HELP, help};
 use crate::engine::route::{Data, Route};
@@ -43,6 +44,7 @@ const ROW: Spec = Spec {
     subcommands: &[],
     touches: Touches::BY_FLAGS,
     route: Route::data(Data::Main),
+    elements: Elements::Unknown,
 };
 
 pub(super) static COMMANDS: &[Spec] = &[Spec {

@@ -47,6 +47,7 @@ pub mod uploads;
 mod write;
 
 use crate::engine::call::Call;
+use crate::engine::elements::Elements;
 use crate::engine::error::Error;
 use crate::engine::help::{HELP, help};
 use crate::engine::route::{Data, Route};
@@ -81,6 +82,7 @@ const READ: Spec = Spec {
     subcommands: &[],
     touches: Touches::keys(&[KeyUse::RO_ACCESS]),
     route: Route::data(Data::Main),
+    elements: Elements::Unknown,
 };
 
 const WRITE: Spec = Spec {

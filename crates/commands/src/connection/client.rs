@@ -5,6 +5,7 @@
 
 use crate::connection::client_filter;
 use crate::engine::call::{Call, Flow};
+use crate::engine::elements::Elements;
 use crate::engine::error::Error;
 use crate::engine::help::{HELP, help};
 use crate::engine::host::{ClientView, Host, PauseMode, Unblock};
@@ -35,6 +36,7 @@ const ROW: Spec = Spec {
     subcommands: &[],
     touches: Touches::BY_FLAGS,
     route: Route { state: State::Clients, ..Route::ANYWHERE },
+    elements: Elements::Unknown,
 };
 
 const ADMIN: Flags = ROW.flags.and(Flags::ADMIN).and(Flags::DANGEROUS);

@@ -4,6 +4,7 @@
 
 use crate::acl;
 use crate::engine::call::{Await, Call, Flow};
+use crate::engine::elements::Elements;
 use crate::engine::error::Error;
 use crate::engine::level::Level;
 use crate::engine::route::{Data, Route, State};
@@ -39,6 +40,7 @@ const ROW: Spec = Spec {
     subcommands: &[],
     touches: Touches::BY_FLAGS,
     route: Route::ANYWHERE,
+    elements: Elements::Unknown,
 };
 
 const BEFORE_AUTH: Flags =

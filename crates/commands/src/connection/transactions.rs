@@ -5,6 +5,7 @@
 //! Source: behaviour of Valkey 9.1 `multi.c`.
 
 use crate::engine::call::{Call, Flow};
+use crate::engine::elements::Elements;
 use crate::engine::error::Error;
 use crate::engine::route::{Dispatch, Route, State};
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
@@ -26,6 +27,7 @@ const ROW: Spec = Spec {
     subcommands: &[],
     touches: Touches::BY_FLAGS,
     route: Route::DEFAULT,
+    elements: Elements::Unknown,
 };
 
 /// The rows, sorted by name.

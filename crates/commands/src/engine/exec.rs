@@ -10,6 +10,7 @@
 //! Deliberately not here: how one command runs inside the transaction (`nested.rs`).
 
 use crate::engine::call::{Call, Flow};
+use crate::engine::elements::{self, Elements};
 use crate::engine::error::Error;
 use crate::engine::footprint::admits_transaction;
 use crate::engine::further_keys::lock_further_keys;
@@ -231,6 +232,9 @@ fn fetch_ahead(transaction: &Transaction, selected: DbId, tx: &mut Tx<'_>) {
         }
         if spec.scope == Scope::Keys && !spec.flags.has(Flags::BLIND) && tx.missing_count() < FETCHED_AHEAD_MAX {
             spec.keys.each_name(&args, |key| tx.fetch_ahead(key));
+            if spec.elements != Elements::Unknown && tx.has_pages() {
+                elements::read_ahead(tx, spec, &args);
+            }
         }
     }
     tx.set_db(selected);

@@ -1,6 +1,7 @@
 //! HELP of commands with subcommands, computed from the table.
 
 use crate::engine::call::{Call, Flow};
+use crate::engine::elements::Elements;
 use crate::engine::error::Error;
 use crate::engine::route::Route;
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
@@ -22,6 +23,7 @@ pub const HELP: Spec = Spec {
     subcommands: &[],
     touches: Touches::BY_FLAGS,
     route: Route::ANYWHERE,
+    elements: Elements::Unknown,
 };
 
 /// A subcommand as HELP shows it: its name in capitals and what it takes.

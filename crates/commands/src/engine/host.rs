@@ -183,6 +183,11 @@ pub trait Host: Send + Sync {
         true
     }
 
+    /// The memory that one command may take beyond the limit.
+    fn spare_memory_bytes(&self) -> u64 {
+        u64::MAX
+    }
+
     /// Whether the feature `shared-bodies` is enabled.
     fn has_shared_bodies(&self) -> bool {
         true
@@ -268,6 +273,8 @@ pub struct Memory {
     pub key_count: u64,
     /// The limit of `used_bytes`; 0 is none.
     pub limit_bytes: u64,
+    /// The limit in force, which may be derived from the memory that the process may use; 0 for none.
+    pub effective_limit_bytes: u64,
 }
 
 impl Memory {

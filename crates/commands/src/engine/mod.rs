@@ -5,6 +5,7 @@
 //! | `spec.rs`        | what a row of the command table says                    |
 //! | `touches.rs`     | what a row says about keys, channels and databases      |
 //! | `route.rs`       | what a row says about routing in a cluster              |
+//! | `elements.rs`    | what a row says about the elements of a collection      |
 //! | `further_keys.rs` | keys that are known only under the locks               |
 //! | `table.rs`       | from a command's name to its row                        |
 //! | `run.rs`         | runs one command                                        |
@@ -35,6 +36,7 @@
 pub mod call;
 pub mod cluster;
 pub mod credit;
+pub mod elements;
 pub mod error;
 mod exec;
 pub mod footprint;
@@ -44,6 +46,7 @@ pub mod help;
 pub mod host;
 pub mod hot_keys;
 pub mod level;
+pub(crate) mod loadable;
 pub mod migration;
 pub mod nested;
 pub mod placement;

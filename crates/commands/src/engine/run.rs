@@ -9,6 +9,7 @@
 
 use crate::acl;
 use crate::engine::call::{Await, Call, Flow};
+use crate::engine::elements::{self, Elements};
 use crate::engine::error::Error;
 use crate::engine::exec;
 use crate::engine::footprint::{self, Footprint};
@@ -323,8 +324,10 @@ pub fn run<'e>(
     if is_large && let Some(source) = source {
         call.tx.lend(source);
     }
-    let outcome =
-        call.check_role(spec).and_then(|()| call.protect_declared(resolved)).and_then(|()| (spec.handler)(&mut call));
+    let outcome = call.check_role(spec).and_then(|()| call.protect_declared(resolved)).and_then(|()| {
+        call.read_ahead(spec)?;
+        (spec.handler)(&mut call)
+    });
     if ids.is_empty() && has_lost_keys(&call, resolved) {
         call.reply.rewind(start);
         return Ran::Elsewhere;
@@ -366,6 +369,36 @@ pub fn run<'e>(
     Ran::Done { flow, revealed, wrote: committed.wrote, verdict }
 }
 
+/// Pages can be evicted as fast as they are read. After this many attempts, a command reads the rest under its locks.
+const READ_AHEAD_ATTEMPTS_MAX: u8 = 16;
+
+impl Call<'_> {
+    /// Stops the command until the pages that its row names are read.
+    #[inline]
+    fn read_ahead(&mut self, spec: &Spec) -> Result<(), Error> {
+        if spec.elements == Elements::Unknown || !self.tx.has_pages() {
+            return Ok(());
+        }
+        self.read_pages(spec)
+    }
+
+    #[cold]
+    fn read_pages(&mut self, spec: &Spec) -> Result<(), Error> {
+        let attempt = std::mem::take(&mut self.session.read_ahead_count);
+        if spec.elements == Elements::All {
+            self.ensure_loadable(self.args.at(1), usize::MAX)?;
+        }
+        if attempt < READ_AHEAD_ATTEMPTS_MAX {
+            elements::read_ahead(&mut self.tx, spec, &self.args);
+        }
+        if self.tx.missing_count() == 0 {
+            return Ok(());
+        }
+        self.session.read_ahead_count = attempt + 1;
+        Err(Error::Spilled)
+    }
+}
+
 /// Whether a command that locks one partition after another has missed keys, because a split took them meanwhile.
 fn has_lost_keys(call: &Call<'_>, resolved: Resolved) -> bool {
     let keyspace = call.tx.keyspace();
@@ -405,7 +438,7 @@ fn ensure_room(journal: &Journal, spec: &Spec, args: &Args<'_>) -> Result<(), Er
 #[cold]
 pub fn unfetched(session: &mut Session, resolved: Resolved, reason: &dyn Display) -> Error {
     let error = refuse!("ERR a value could not be read back from the journal: {reason}");
-    session.unfinished = Unfinished::default();
+    (session.unfinished, session.read_ahead_count) = (Unfinished::default(), 0);
     if resolved.spec.scope != Scope::Queued {
         return error;
     }

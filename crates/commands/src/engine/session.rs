@@ -184,6 +184,8 @@ pub struct Session {
     pub transaction: Option<Box<Transaction>>,
     /// Work of the current command, kept while a value is read from disk.
     pub(crate) unfinished: Unfinished,
+    /// How often the current command has stopped for pages.
+    pub(crate) read_ahead_count: u8,
     /// Set while a command that waited for a key runs again.
     pub waiter: Option<Arc<Waiter>>,
     /// The limits of the AMQP consumer for which AMQP TAKE runs.
@@ -240,6 +242,7 @@ impl Session {
             located: None,
             transaction: None,
             unfinished: Unfinished::default(),
+            read_ahead_count: 0,
             waiter: None,
             credit: None,
             s3_request: None,

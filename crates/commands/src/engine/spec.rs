@@ -2,6 +2,7 @@
 //! categories, routing, HTTP routes and the reference are computed from them.
 
 use crate::engine::call::Handler;
+use crate::engine::elements::Elements;
 use crate::engine::help::help;
 use crate::engine::route::Route;
 use crate::engine::touches::{KeyUse, Touches};
@@ -413,6 +414,7 @@ pub const ROW: Spec = Spec {
     subcommands: &[],
     touches: Touches::BY_FLAGS,
     route: Route::DEFAULT,
+    elements: Elements::Unknown,
 };
 
 /// Flags of administration.
@@ -449,6 +451,8 @@ pub struct Spec {
     pub touches: Touches,
     /// How a cluster routes it.
     pub route: Route,
+    /// The elements that it uses, if its key has a paged collection.
+    pub elements: Elements,
 }
 
 impl Spec {

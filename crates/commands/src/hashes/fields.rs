@@ -8,6 +8,7 @@
 //! Source: behaviour of Valkey 9.1 `t_hash.c`.
 
 use crate::engine::call::{Call, Flow};
+use crate::engine::elements::Elements;
 use crate::engine::error::Error;
 use crate::engine::route::Route;
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
@@ -36,6 +37,7 @@ const READ: Spec = Spec {
     subcommands: &[],
     touches: Touches::BY_FLAGS,
     route: Route::DEFAULT,
+    elements: Elements::Unknown,
 };
 
 const WRITE: Spec = Spec { arity: Arity::Exactly(4), flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST), ..READ };
@@ -44,6 +46,7 @@ const WRITE: Spec = Spec { arity: Arity::Exactly(4), flags: Flags::WRITE.and(Fla
 pub static COMMANDS: &[Spec] = &[
     Spec {
         name: "hdel",
+        elements: Elements::Names,
         touches: Touches::keys(&[KeyUse::RW_DELETE]),
         arity: Arity::AtLeast(3),
         flags: Flags::WRITE.and(Flags::FAST),
@@ -55,14 +58,22 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "hexists",
+        elements: Elements::Names,
         touches: Touches::keys(&[KeyUse::RO]),
         summary: "Returns whether a hash has a field.",
         handler: exists,
         ..READ
     },
-    Spec { name: "hget", summary: "Returns the value of a field of a hash.", handler: get, ..READ },
+    Spec {
+        name: "hget",
+        elements: Elements::Names,
+        summary: "Returns the value of a field of a hash.",
+        handler: get,
+        ..READ
+    },
     Spec {
         name: "hincrby",
+        elements: Elements::Pairs,
         summary: "Adds an integer to a field of a hash; an absent field counts as 0.",
         syntax: "key field increment",
         handler: increment,
@@ -70,6 +81,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "hincrbyfloat",
+        elements: Elements::Pairs,
         since: "2.6.0",
         summary: "Adds a decimal number to a field of a hash; an absent field counts as 0.",
         syntax: "key field increment",
@@ -88,6 +100,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "hmget",
+        elements: Elements::Names,
         arity: Arity::AtLeast(3),
         complexity: "O(N) for N fields",
         summary: "Returns the values of fields of a hash.",
@@ -97,6 +110,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "hmset",
+        elements: Elements::Pairs,
         touches: Touches::keys(&[KeyUse::RW_UPDATE]),
         arity: Arity::AtLeast(4),
         complexity: "O(N) for N fields",
@@ -107,6 +121,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "hset",
+        elements: Elements::Pairs,
         touches: Touches::keys(&[KeyUse::RW_UPDATE]),
         arity: Arity::AtLeast(4),
         complexity: "O(N) for N fields",
@@ -117,6 +132,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "hsetnx",
+        elements: Elements::Pairs,
         touches: Touches::keys(&[KeyUse::RW_INSERT]),
         summary: "Sets a field of a hash, if it does not exist.",
         syntax: "key field value",
@@ -125,6 +141,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "hstrlen",
+        elements: Elements::Names,
         touches: Touches::keys(&[KeyUse::RO]),
         since: "3.2.0",
         summary: "Returns the length of the value of a field of a hash.",

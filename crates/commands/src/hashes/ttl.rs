@@ -10,6 +10,7 @@
 //! Source: behaviour of Valkey 9.1 `t_hash.c`.
 
 use crate::engine::call::{Call, Flow};
+use crate::engine::elements::Elements;
 use crate::engine::error::Error;
 use crate::engine::route::Route;
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
@@ -39,6 +40,7 @@ const WRITE: Spec = Spec {
     subcommands: &[],
     touches: Touches::BY_FLAGS,
     route: Route::DEFAULT,
+    elements: Elements::Unknown,
 };
 
 const READ: Spec = Spec {
@@ -52,6 +54,7 @@ const READ: Spec = Spec {
 pub static COMMANDS: &[Spec] = &[
     Spec {
         name: "hexpire",
+        elements: Elements::Fields,
         touches: Touches::keys(&[KeyUse::RW_UPDATE]),
         summary: "Sets fields of a hash to expire after a number of seconds.",
         syntax: "key seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]",
@@ -60,6 +63,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "hexpireat",
+        elements: Elements::Fields,
         touches: Touches::keys(&[KeyUse::RW_UPDATE]),
         summary: "Sets fields of a hash to expire at a Unix time in seconds.",
         syntax: "key unix-time-seconds [NX | XX | GT | LT] FIELDS numfields field [field ...]",
@@ -68,12 +72,14 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "hexpiretime",
+        elements: Elements::Fields,
         summary: "Returns the Unix times in seconds at which fields of a hash expire.",
         handler: |call| ttl(call, Unit::Seconds, CountedFrom::Epoch),
         ..READ
     },
     Spec {
         name: "hpersist",
+        elements: Elements::Fields,
         touches: Touches::keys(&[KeyUse::RW_UPDATE]),
         arity: Arity::AtLeast(5),
         summary: "Removes the expiry times of fields of a hash.",
@@ -83,6 +89,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "hpexpire",
+        elements: Elements::Fields,
         touches: Touches::keys(&[KeyUse::RW_UPDATE]),
         summary: "Sets fields of a hash to expire after a number of milliseconds.",
         syntax: "key milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]",
@@ -91,6 +98,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "hpexpireat",
+        elements: Elements::Fields,
         touches: Touches::keys(&[KeyUse::RW_UPDATE]),
         summary: "Sets fields of a hash to expire at a Unix time in milliseconds.",
         syntax: "key unix-time-milliseconds [NX | XX | GT | LT] FIELDS numfields field [field ...]",
@@ -99,18 +107,21 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "hpexpiretime",
+        elements: Elements::Fields,
         summary: "Returns the Unix times in milliseconds at which fields of a hash expire.",
         handler: |call| ttl(call, Unit::Milliseconds, CountedFrom::Epoch),
         ..READ
     },
     Spec {
         name: "hpttl",
+        elements: Elements::Fields,
         summary: "Returns the milliseconds until fields of a hash expire.",
         handler: |call| ttl(call, Unit::Milliseconds, CountedFrom::Now),
         ..READ
     },
     Spec {
         name: "httl",
+        elements: Elements::Fields,
         summary: "Returns the seconds until fields of a hash expire, rounded.",
         handler: |call| ttl(call, Unit::Seconds, CountedFrom::Now),
         ..READ

@@ -9,6 +9,7 @@
 //! Source: behaviour of Valkey 9.1 `t_hash.c`.
 
 use crate::engine::call::{Call, Flow};
+use crate::engine::elements::Elements;
 use crate::engine::error::Error;
 use crate::engine::route::Route;
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
@@ -39,12 +40,14 @@ const ROW: Spec = Spec {
     subcommands: &[],
     touches: Touches::BY_FLAGS,
     route: Route::DEFAULT,
+    elements: Elements::Unknown,
 };
 
 /// The rows, sorted by name.
 pub static COMMANDS: &[Spec] = &[
     Spec {
         name: "hgetdel",
+        elements: Elements::Fields,
         touches: Touches::keys(&[KeyUse::RW_ACCESS_DELETE]),
         summary: "Returns the values of fields of a hash and removes them.",
         syntax: "key FIELDS numfields field [field ...]",
@@ -53,6 +56,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "hgetex",
+        elements: Elements::Fields,
         summary: "Returns the values of fields of a hash and changes their expiry times.",
         syntax: "key [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST] FIELDS numfields field [field ...]",
         handler: get_and_expire,
@@ -60,6 +64,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "hsetex",
+        elements: Elements::FieldPairs,
         touches: Touches::keys(&[KeyUse::RW_INSERT]),
         arity: Arity::AtLeast(6),
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),

@@ -5,6 +5,7 @@
 //! Source: behaviour of Valkey 9.1 `t_hash.c`.
 
 use crate::engine::call::{Call, Flow};
+use crate::engine::elements::Elements;
 use crate::engine::error::Error;
 use crate::engine::random::{LISTED_RATIO_MAX, Random, shuffle_first};
 use crate::engine::route::Route;
@@ -39,13 +40,20 @@ const ROW: Spec = Spec {
     subcommands: &[],
     touches: Touches::BY_FLAGS,
     route: Route::DEFAULT,
+    elements: Elements::Unknown,
 };
 
 /// The rows, sorted by name.
 pub static COMMANDS: &[Spec] = &[
-    Spec { name: "hgetall", summary: "Returns all fields of a hash with their values.", ..ROW },
+    Spec {
+        name: "hgetall",
+        elements: Elements::All,
+        summary: "Returns all fields of a hash with their values.",
+        ..ROW
+    },
     Spec {
         name: "hkeys",
+        elements: Elements::All,
         summary: "Returns the names of all fields of a hash.",
         handler: |call| list(call, put_array, |reply, field| reply.bulk(field.name)),
         ..ROW
@@ -62,6 +70,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "hscan",
+        elements: Elements::Cursor,
         arity: Arity::AtLeast(3),
         since: "2.8.0",
         complexity: "O(COUNT) for each call, O(N) for a walk over N fields",
@@ -72,6 +81,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "hvals",
+        elements: Elements::All,
         summary: "Returns the values of all fields of a hash.",
         handler: |call| list(call, put_array, |reply, field| reply.bulk(field.value)),
         ..ROW
@@ -105,7 +115,7 @@ fn list(call: &mut Call<'_>, header: fn(&mut Reply<'_>, usize), put: PutField) -
     };
     let count = live_count(Some(hash), now);
     header(&mut call.reply, count);
-    if may_slice && slices::is_large(hash.bytes()) {
+    if may_slice && slices::is_large(hash.expanded_bytes()) {
         return Ok(call.begin_slices(key, start, count, SliceCursor::Hash { cursor: 0, put }));
     }
     hash.scan(0, usize::MAX, |field| {

@@ -8,6 +8,7 @@
 //! Source: behaviour of Redis 7.0 and Valkey 9.1 `hyperloglog.c`.
 
 use crate::engine::call::{Call, Flow};
+use crate::engine::elements::Elements;
 use crate::engine::error::Error;
 use crate::engine::route::Route;
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
@@ -39,6 +40,7 @@ const ADD: Spec = Spec {
     handler: add,
     subcommands: &[],
     route: Route::DEFAULT,
+    elements: Elements::Unknown,
 };
 
 const DEBUG: Spec = Spec {

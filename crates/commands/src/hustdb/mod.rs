@@ -25,6 +25,7 @@ pub mod logged;
 pub mod walk;
 
 use crate::engine::call::{Call, Flow};
+use crate::engine::elements::Elements;
 use crate::engine::error::Error;
 use crate::engine::help::{HELP, help};
 use crate::engine::route::{Data, Route};
@@ -76,6 +77,7 @@ pub(crate) const READ: Spec = Spec {
     subcommands: &[],
     touches: Touches::keys(&[KeyUse::RO_ACCESS]).reaching(Dbs::All),
     route: Route::data(Data::InDatabase { db: DBS[0], also: None }),
+    elements: Elements::Unknown,
 };
 
 const WRITE: Spec = Spec {

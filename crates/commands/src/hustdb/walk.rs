@@ -3,10 +3,11 @@
 //! Items belong to files and buckets. A file is every [`FILE_COUNT`]th partition, so a page of one file reads only a
 //! part of the data. hustdb's clients compute the bucket from the name: [`bucket`].
 //!
-//! Each page is found by walking from the start. A walk over everything reads each partition under its own lock, so a
-//! page may mix different moments. Spilled values and tables are read from disk first. For this the walk stops, stores
-//! its results in the session (`StoppedWalk`), and continues from there when the command runs again. So it never
-//! needs more memory at a time than the next table, and finishes even if memory is short.
+//! A page of a paged table is found by its rank, and any other by walking from the start.
+//!
+//! A walk over everything reads each partition under its own lock, so a page may mix different moments. Spilled values
+//! and tables are read from disk first. For this the walk stops, stores its results in the session (`StoppedWalk`), and
+//! continues from there when the command runs again. So it finishes even if memory is short.
 //!
 //! A walk over everything skips the keys that the user may not read.
 //!
@@ -36,12 +37,10 @@ use wire::reply::Reply;
 pub const FILE_COUNT: u16 = 10;
 /// Number of buckets.
 pub const BUCKET_COUNT: u16 = 1024;
-/// Most items in a page, and most items that can be skipped before it.
+/// Most items in a page.
 pub const PAGE_ITEMS_MAX: usize = 1_000_000;
 /// Once a page has this many bytes, it takes no further item.
 pub const PAGE_BYTES_MAX: usize = 64 << 20;
-/// Items that may be skipped before a page.
-const SKIPPED_MAX: usize = 100_000_000;
 /// Once spilled values of this size are requested, the walk waits for them before it continues.
 const FETCHED_BYTES: usize = 64 << 10;
 /// Most tables that are listed one by one.
@@ -141,8 +140,12 @@ impl Page {
         }
     }
 
+    fn has_all_buckets(&self) -> bool {
+        self.buckets.len() == usize::from(BUCKET_COUNT)
+    }
+
     fn has(&self, name: &[u8]) -> bool {
-        self.buckets.len() == usize::from(BUCKET_COUNT) || self.buckets.contains(&bucket(name))
+        self.has_all_buckets() || self.buckets.contains(&bucket(name))
     }
 }
 
@@ -161,7 +164,7 @@ fn bounded(call: &Call<'_>, index: usize, max: usize) -> Result<Option<usize>, E
 
 /// Parses `offset count start end NAMES|VALUES` from argument `from` on; `None` if a number is out of range.
 fn page_args(call: &Call<'_>, from: usize) -> Result<Option<Page>, Error> {
-    let (skip, count) = (bounded(call, from, SKIPPED_MAX)?, bounded(call, from + 1, PAGE_ITEMS_MAX)?);
+    let (skip, count) = (bounded(call, from, usize::MAX)?, bounded(call, from + 1, PAGE_ITEMS_MAX)?);
     let bucket_at = |index| bounded(call, index, usize::from(BUCKET_COUNT));
     let (start, end) = (bucket_at(from + 2)?, bucket_at(from + 3)?);
     let has_values = call.is_word(from + 4, "VALUES");
@@ -499,20 +502,29 @@ impl Page {
             _ => unreachable!("the record of a table is a hash, and this one was asked for"),
         });
         let table = self.file.map(|_| (entry.key().to_vec(), letter(entry.kind())));
-        let scores = self.scores;
-        each_element(value, scores, |name, value, expires| {
-            let element = known.and_then(|known| known.get(name));
-            let expires = expires.or(element.and_then(|element| element.expires));
-            if has_expired(expires, look.expiry_cutoff) || (!matches!(value, Worth::Score(_)) && !self.has(name)) {
+        let (mut ranks, is_paged) = (ranks_of(value, self.scores), value.is_paged());
+        let has_all_names = entry.kind() == Kind::SortedSet || self.has_all_buckets();
+        // In a paged table, the offset counts expired elements too, so that those before it need not be read.
+        if is_paged && has_all_names {
+            let skipped = self.skip.min(ranks.len());
+            (ranks.start, self.skip) = (ranks.start + skipped, self.skip - skipped);
+        }
+        each_element(value, ranks, |name, value, expires| {
+            if !has_all_names && !self.has(name) {
                 return self.is_full();
             }
-            let version = element.map_or(1, |element| decode_version(element.value));
-            let value = match value {
-                Worth::Score(score) => Some(score_text(score)),
-                Worth::Bytes(bytes) => self.has_values.then(|| bytes.to_vec()),
-                Worth::Nothing => None,
-            };
-            self.add(|| PageItem { name: name.to_vec(), value, version, expires, table: table.clone() });
+            let element = known.filter(|_| !is_paged || self.skip == 0).and_then(|known| known.get(name));
+            let expires = expires.or(element.and_then(|element| element.expires));
+            if !has_expired(expires, look.expiry_cutoff) {
+                let version = element.map_or(1, |element| decode_version(element.value));
+                let has_values = self.has_values;
+                let value = || match value {
+                    Worth::Score(score) => Some(score_text(score)),
+                    Worth::Bytes(bytes) => has_values.then(|| bytes.to_vec()),
+                    Worth::Nothing => None,
+                };
+                self.add(|| PageItem { name: name.to_vec(), value: value(), version, expires, table: table.clone() });
+            }
             self.is_full()
         });
     }
@@ -525,38 +537,46 @@ enum Worth<'v> {
     Nothing,
 }
 
-/// Calls `each` with the name, value and expiry time of each element, until it returns true.
-fn each_element(
-    value: &Value,
-    scores: Option<(f64, f64)>,
-    mut each: impl FnMut(&[u8], Worth<'_>, Option<TimeMs>) -> bool,
-) {
-    // `any` stops when `each` returns true. Its result is not needed.
-    let _ = match value {
-        Value::Hash(hash) => hash.iter().any(|field| each(field.name, Worth::Bytes(field.value), field.expires)),
-        Value::Set(set) => set.iter().any(|member| each(&member, Worth::Nothing, None)),
-        Value::SortedSet(set) => {
-            let (min, max) = scores.unwrap_or((f64::NEG_INFINITY, f64::INFINITY));
-            let from = set.partition_by_score(|score| score < min);
-            let to = set.partition_by_score(|score| score <= max);
-            let ranks = from..to.max(from);
-            let mut scored = set.walk(ranks, keyspace::sorted_set::Direction::Ascending);
-            scored.any(|scored| each(scored.member, Worth::Score(scored.score), None))
+/// The ranks of a table's elements. For a sorted set, `scores` limits them.
+fn ranks_of(value: &Value, scores: Option<(f64, f64)>) -> Range<usize> {
+    match (value, scores) {
+        (Value::Hash(hash), _) => 0..hash.len(),
+        (Value::Set(set), _) => 0..set.len(),
+        (Value::SortedSet(set), None) => 0..set.len(),
+        (Value::SortedSet(set), Some((min, max))) => {
+            let first = set.partition_by_score(|score| score < min);
+            first..set.partition_by_score(|score| score <= max).max(first)
         }
-        _ => false,
+        _ => 0..0,
+    }
+}
+
+/// Calls `each` with the name, value and expiry time of each element with these ranks, until it returns true.
+fn each_element(value: &Value, ranks: Range<usize>, mut each: impl FnMut(&[u8], Worth<'_>, Option<TimeMs>) -> bool) {
+    let flow = |is_done| if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) };
+    // It does not matter whether the visit ended early.
+    let _ = match value {
+        Value::Hash(hash) => {
+            hash.visit(ranks.start, |field| flow(each(field.name, Worth::Bytes(field.value), field.expires)))
+        }
+        Value::Set(set) => set.visit(ranks.start, |member| flow(each(member, Worth::Nothing, None))),
+        Value::SortedSet(set) => set.visit(ranks, |scored| flow(each(scored.member, Worth::Score(scored.score), None))),
+        _ => ControlFlow::Continue(()),
     };
 }
 
 /// Number of a table's elements and their size; `None` if the table is spilled.
 fn measure(entry: &EntryRef<'_>) -> Option<(i64, i64)> {
     let Stored::Boxed(value) = entry.stored() else { return None };
-    let (mut count, mut bytes) = (0, 0);
-    each_element(value, None, |name, value, _| {
-        count += 1;
-        bytes += name.len() as i64 + if let Worth::Bytes(value) = value { value.len() as i64 } else { 0 };
-        false
+    let (count, bytes) = value.paged_size().unwrap_or_else(|| {
+        let (ranks, mut bytes) = (ranks_of(value, None), 0);
+        each_element(value, ranks.clone(), |name, value, _| {
+            bytes += name.len() + if let Worth::Bytes(value) = value { value.len() } else { 0 };
+            false
+        });
+        (ranks.len(), bytes)
     });
-    Some((count, bytes))
+    Some((count as i64, bytes as i64))
 }
 
 fn stat(call: &mut Call<'_>) -> Result<Flow, Error> {

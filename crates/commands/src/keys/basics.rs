@@ -10,6 +10,7 @@
 //! Source: behaviour of Valkey 9.1 `db.c`.
 
 use crate::engine::call::{Call, Flow};
+use crate::engine::elements::Elements;
 use crate::engine::error::Error;
 use crate::engine::route::Route;
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
@@ -34,6 +35,7 @@ const ROW: Spec = Spec {
     subcommands: &[],
     touches: Touches::BY_FLAGS,
     route: Route::DEFAULT,
+    elements: Elements::Unknown,
 };
 
 /// The rows, sorted by name.
@@ -197,6 +199,7 @@ fn copy_value(call: &mut Call<'_>, source: &[u8], target: &[u8], db: DbId) -> Re
     let undeclared = call.ensure_undeclared(target);
     call.tx.set_db(source_db);
     undeclared?;
+    call.ensure_loadable(source, usize::MAX)?;
     let Some((kind, image)) = call.tx.image(source)? else { return Ok(false) };
     call.ensure_room(source.len() + target.len() + image.len())?;
     call.tx.set_db(db);

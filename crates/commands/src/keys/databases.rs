@@ -9,6 +9,7 @@
 
 use crate::acl::Categories;
 use crate::engine::call::{Call, Flow};
+use crate::engine::elements::Elements;
 use crate::engine::error::Error;
 use crate::engine::nested::Deleted;
 use crate::engine::route::{Data, Dispatch, Merge, Route};
@@ -40,6 +41,7 @@ const ROW: Spec = Spec {
     subcommands: &[],
     touches: Touches::BY_FLAGS.also_in(Categories::KEYSPACE),
     route: Route::DEFAULT,
+    elements: Elements::Unknown,
 };
 
 /// The rows, sorted by name.

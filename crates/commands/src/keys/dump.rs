@@ -9,6 +9,7 @@
 //! Source: behaviour of Valkey 9.1 `cluster.c`.
 
 use crate::engine::call::{Call, Flow};
+use crate::engine::elements::Elements;
 use crate::engine::error::Error;
 use crate::engine::route::Route;
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
@@ -43,6 +44,7 @@ const ROW: Spec = Spec {
     subcommands: &[],
     touches: Touches::BY_FLAGS,
     route: Route::DEFAULT,
+    elements: Elements::All,
 };
 
 /// The rows, sorted by name.
@@ -50,6 +52,7 @@ pub static COMMANDS: &[Spec] = &[
     ROW,
     Spec {
         name: "restore",
+        elements: Elements::Unknown,
         touches: Touches::keys(&[KeyUse::OW_UPDATE]),
         arity: Arity::AtLeast(4),
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::DANGEROUS),

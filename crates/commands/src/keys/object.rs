@@ -17,6 +17,7 @@
 //! Source: behaviour of Valkey 9.1 `object.c`.
 
 use crate::engine::call::{Call, Flow};
+use crate::engine::elements::Elements;
 use crate::engine::error::Error;
 use crate::engine::route::Route;
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
@@ -62,6 +63,7 @@ const ROW: Spec = Spec {
     subcommands: &[],
     touches: Touches::BY_FLAGS,
     route: Route::DEFAULT,
+    elements: Elements::Unknown,
 };
 
 /// The rows, sorted by name.

@@ -14,6 +14,7 @@
 //! Source: behaviour of Valkey 9.1 `db.c`. The cursor was invented by P. Noordhuis for Redis's `dict.c`.
 
 use crate::engine::call::{Call, Flow};
+use crate::engine::elements::Elements;
 use crate::engine::error::Error;
 use crate::engine::random::Random;
 use crate::engine::route::{Cursor, Dispatch, Merge, Route};
@@ -57,6 +58,7 @@ const ROW: Spec = Spec {
     subcommands: &[],
     touches: Touches::BY_FLAGS,
     route: Route::DEFAULT,
+    elements: Elements::Unknown,
 };
 
 /// The rows, sorted by name.

@@ -10,6 +10,7 @@
 
 use crate::acl::{Categories, may_read_any_key};
 use crate::engine::call::{Call, Flow};
+use crate::engine::elements::Elements;
 use crate::engine::error::Error;
 use crate::engine::route::{Data, Route};
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
@@ -38,6 +39,7 @@ const ROW: Spec = Spec {
     handler: |call| sort(call, Access::Write),
     subcommands: &[],
     route: Route::data(Data::KeysAndPatterns),
+    elements: Elements::Unknown,
 };
 
 /// The rows, sorted by name.
@@ -193,6 +195,7 @@ fn elements(call: &mut Call<'_>, descending: bool) -> Result<(Vec<Vec<u8>>, bool
     let key = call.arg(1);
     let Some(found) = call.tx.find(key) else { return Ok((Vec::new(), true)) };
     let kind = call.tx.entry(found).kind();
+    call.ensure_loadable(key, usize::MAX)?;
     Ok(match kind {
         Kind::List => (in_direction(elements_of_list(call.tx.list(key)?), descending), true),
         Kind::Set => (call.tx.set(key)?.into_iter().flat_map(Set::iter).map(|member| member.to_vec()).collect(), false),

@@ -5,6 +5,7 @@
 //! Source: behaviour of Valkey 9.1 `t_list.c`.
 
 use crate::engine::call::{Call, Flow};
+use crate::engine::elements::Elements;
 use crate::engine::error::Error;
 use crate::engine::spec::{Arity, Flags, Keys, Spec};
 use crate::engine::touches::{KeyUse, Touches};
@@ -44,6 +45,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "rpoplpush",
+        elements: Elements::Last,
         touches: Touches::keys(&[KeyUse::RW_ACCESS_DELETE, KeyUse::RW_INSERT]),
         flags: Flags::WRITE.and(Flags::DENYOOM),
         keys: Keys::TWO,

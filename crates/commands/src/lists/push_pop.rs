@@ -6,6 +6,7 @@
 //! Source: behaviour of Valkey 9.1 `t_list.c`.
 
 use crate::engine::call::{Call, Flow};
+use crate::engine::elements::Elements;
 use crate::engine::error::Error;
 use crate::engine::route::Route;
 use crate::engine::slices::{self, SliceCursor, put_element};
@@ -34,6 +35,7 @@ pub(crate) const ROW: Spec = Spec {
     subcommands: &[],
     touches: Touches::BY_FLAGS,
     route: Route::DEFAULT,
+    elements: Elements::Unknown,
 };
 
 const PUSH: Spec = Spec {
@@ -54,7 +56,14 @@ const POP: Spec = Spec {
 
 /// The rows, sorted by name.
 pub static COMMANDS: &[Spec] = &[
-    Spec { name: "lindex", summary: "Returns the element at a position.", syntax: "key index", handler: at, ..ROW },
+    Spec {
+        name: "lindex",
+        elements: Elements::Index,
+        summary: "Returns the element at a position.",
+        syntax: "key index",
+        handler: at,
+        ..ROW
+    },
     Spec {
         name: "linsert",
         touches: Touches::keys(&[KeyUse::RW_INSERT]),
@@ -78,6 +87,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "lpop",
+        elements: Elements::First,
         touches: Touches::keys(&[KeyUse::RW_ACCESS_DELETE]),
         summary: "Removes and returns elements at the front.",
         handler: pop_front,
@@ -85,6 +95,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "lpush",
+        elements: Elements::First,
         touches: Touches::keys(&[KeyUse::RW_INSERT]),
         summary: "Adds elements at the front of a list, one after the other, and returns the new length.",
         handler: push_front,
@@ -92,6 +103,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "lpushx",
+        elements: Elements::First,
         touches: Touches::keys(&[KeyUse::RW_INSERT]),
         since: "2.2.0",
         summary: "Adds elements at the front of a list, if it exists, and returns the new length.",
@@ -100,6 +112,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "lrange",
+        elements: Elements::Range,
         arity: Arity::Exactly(4),
         complexity: "O(S+N) where S is the distance of the first element from the nearer end and N how many there are",
         summary: "Returns the elements between two positions, both included.",
@@ -109,6 +122,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "lset",
+        elements: Elements::Index,
         touches: Touches::keys(&[KeyUse::RW_UPDATE]),
         arity: Arity::Exactly(4),
         flags: Flags::WRITE.and(Flags::DENYOOM),
@@ -130,6 +144,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "rpop",
+        elements: Elements::Last,
         touches: Touches::keys(&[KeyUse::RW_ACCESS_DELETE]),
         summary: "Removes and returns elements at the back.",
         handler: pop_back,
@@ -137,6 +152,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "rpush",
+        elements: Elements::Last,
         touches: Touches::keys(&[KeyUse::RW_INSERT]),
         summary: "Adds elements at the back of a list, and returns the new length.",
         handler: push_back,
@@ -144,6 +160,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "rpushx",
+        elements: Elements::Last,
         touches: Touches::keys(&[KeyUse::RW_INSERT]),
         since: "2.2.0",
         summary: "Adds elements at the back of a list, if it exists, and returns the new length.",

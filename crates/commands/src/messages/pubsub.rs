@@ -9,6 +9,7 @@
 
 use crate::acl;
 use crate::engine::call::{Call, Flow};
+use crate::engine::elements::Elements;
 use crate::engine::error::Error;
 use crate::engine::help::{HELP, help};
 use crate::engine::route::{Dispatch, Route};
@@ -37,6 +38,7 @@ const ROW: Spec = Spec {
     subcommands: &[],
     touches: Touches::BY_FLAGS,
     route: Route::DEFAULT,
+    elements: Elements::Unknown,
 };
 
 const PUBLISH: Spec = Spec {

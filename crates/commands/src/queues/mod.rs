@@ -30,6 +30,7 @@ mod times;
 pub(crate) mod topology;
 
 use crate::engine::call::Call;
+use crate::engine::elements::Elements;
 use crate::engine::error::Error;
 use crate::engine::host::JobEvent;
 use crate::engine::route::Route;
@@ -69,6 +70,7 @@ const ROW: Spec = Spec {
     subcommands: &[],
     touches: Touches::BY_FLAGS,
     route: Route::DEFAULT,
+    elements: Elements::Unknown,
 };
 
 const BAD_ID: Error = Error::text("BADID Invalid Job ID format.");

@@ -148,7 +148,8 @@ fn usage(call: &mut Call<'_>) -> Result<Flow, Error> {
 
 /// Bytes that a key and its value take in memory.
 fn bytes_of(entry: &EntryRef<'_>) -> usize {
-    entry.heap_bytes() + SLOT_BYTES
+    let page_bytes = if let keyspace::entry::Stored::Boxed(value) = entry.stored() { value.page_bytes() } else { 0 };
+    entry.heap_bytes() + page_bytes + SLOT_BYTES
 }
 
 fn largest(call: &mut Call<'_>) -> Result<Flow, Error> {
@@ -338,7 +339,7 @@ fn diagnosis(memory: &Memory) -> String {
     if 1.4 < memory.process_ratio() {
         found.push("The process takes far more memory than keys and values do: buffers or fragmentation.");
     }
-    if memory.limit_bytes != 0 && memory.limit_bytes < memory.used_bytes + memory.used_bytes / 10 {
+    if memory.effective_limit_bytes != 0 && memory.effective_limit_bytes < memory.used_bytes + memory.used_bytes / 10 {
         found.push("The memory limit is all but reached: values are spilled, evicted or refused.");
     }
     if found.is_empty() {
@@ -353,7 +354,16 @@ mod tests {
 
     fn memory(used_bytes: u64, peak_bytes: u64, process_bytes: u64, limit_bytes: u64) -> Memory {
         let tables = Vec::new();
-        Memory { used_bytes, peak_bytes, process_bytes, limit_bytes, clients_bytes: 0, tables, key_count: 1 }
+        Memory {
+            used_bytes,
+            peak_bytes,
+            process_bytes,
+            limit_bytes,
+            effective_limit_bytes: limit_bytes,
+            clients_bytes: 0,
+            tables,
+            key_count: 1,
+        }
     }
 
     #[test]

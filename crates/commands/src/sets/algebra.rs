@@ -8,6 +8,7 @@
 
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
+use crate::engine::loadable::SetOperation;
 use crate::engine::record_size::CHANGED_BYTES_MAX;
 use crate::engine::spec::{Arity, Flags, Keys, Spec};
 use crate::engine::touches::{KeyUse, Touches};
@@ -38,21 +39,21 @@ pub static COMMANDS: &[Spec] = &[
     Spec {
         name: "sdiff",
         summary: "Returns the members that only the first set has.",
-        handler: |call| reply_made(call, each_of_difference),
+        handler: |call| reply_made(call, SetOperation::Diff),
         ..MAKE
     },
     Spec {
         name: "sdiffstore",
         touches: Touches::keys(&[KeyUse::OW_UPDATE, KeyUse::RO_ACCESS]),
         summary: "Stores the members that only the first set has.",
-        handler: |call| store_made(call, each_of_difference, "sdiffstore"),
+        handler: |call| store_made(call, SetOperation::Diff, "sdiffstore"),
         ..STORE
     },
     Spec {
         name: "sinter",
         complexity: "O(N*M) for N members in the smallest of M sets",
         summary: "Returns the members that all sets have.",
-        handler: |call| reply_made(call, each_of_intersection),
+        handler: |call| reply_made(call, SetOperation::Inter),
         ..MAKE
     },
     Spec {
@@ -72,20 +73,20 @@ pub static COMMANDS: &[Spec] = &[
         touches: Touches::keys(&[KeyUse::OW_UPDATE, KeyUse::RO_ACCESS]),
         complexity: "O(N*M) for N members in the smallest of M sets",
         summary: "Stores the members that all sets have.",
-        handler: |call| store_made(call, each_of_intersection, "sinterstore"),
+        handler: |call| store_made(call, SetOperation::Inter, "sinterstore"),
         ..STORE
     },
     Spec {
         name: "sunion",
         summary: "Returns the members that any of the sets has.",
-        handler: |call| reply_made(call, each_of_union),
+        handler: |call| reply_made(call, SetOperation::Union),
         ..MAKE
     },
     Spec {
         name: "sunionstore",
         touches: Touches::keys(&[KeyUse::OW_UPDATE, KeyUse::RO_ACCESS]),
         summary: "Stores the members that any of the sets has.",
-        handler: |call| store_made(call, each_of_union, "sunionstore"),
+        handler: |call| store_made(call, SetOperation::Union, "sunionstore"),
         ..STORE
     },
 ];
@@ -93,8 +94,13 @@ pub static COMMANDS: &[Spec] = &[
 /// Called once with each member of a result, until it returns `Break`.
 type Each<'e> = dyn FnMut(&[u8]) -> ControlFlow<()> + 'e;
 
-/// One of the three operations.
-type Make = fn(&[Option<&Set>], &mut Each<'_>) -> ControlFlow<()>;
+fn each_of(operation: SetOperation, sets: &[Option<&Set>], each: &mut Each<'_>) -> ControlFlow<()> {
+    match operation {
+        SetOperation::Union => each_of_union(sets, each),
+        SetOperation::Inter => each_of_intersection(sets, each),
+        SetOperation::Diff => each_of_difference(sets, each),
+    }
+}
 
 /// Calls `each` with the members that are in every set. Iterates over the smallest set.
 fn each_of_intersection(sets: &[Option<&Set>], each: &mut Each<'_>) -> ControlFlow<()> {
@@ -138,24 +144,28 @@ fn each_of_difference(sets: &[Option<&Set>], each: &mut Each<'_>) -> ControlFlow
 
 /// Checks that each key is absent or has a set, and that the sets are in memory. All that are missing are requested
 /// together.
-fn look_up<'k>(call: &mut Call<'_>, keys: impl Iterator<Item = &'k [u8]>) -> Result<(), Error> {
+fn look_up<'k>(
+    call: &mut Call<'_>,
+    keys: impl Iterator<Item = &'k [u8]> + Clone,
+    operation: SetOperation,
+) -> Result<(), Error> {
     let mut spilled = Ok(());
-    for key in keys {
+    for key in keys.clone() {
         match call.tx.set(key).map_err(Error::from) {
             Ok(_) => {}
             Err(Error::Spilled) => spilled = Err(Error::Spilled),
             Err(error) => return Err(error),
         }
     }
-    spilled
+    spilled.and_then(|()| call.ensure_combinable(keys, operation))
 }
 
-fn reply_made(call: &mut Call<'_>, make: Make) -> Result<Flow, Error> {
+fn reply_made(call: &mut Call<'_>, operation: SetOperation) -> Result<Flow, Error> {
     let keys = call.args.skip(1).iter();
-    look_up(call, keys.clone())?;
+    look_up(call, keys.clone(), operation)?;
     let Call { tx, reply, .. } = call;
     let (mark, mut count) = (reply.mark(), 0);
-    let _ = make(&tx.sets(keys), &mut |member| {
+    let _ = each_of(operation, &tx.sets(keys), &mut |member| {
         reply.bulk(member);
         count += 1;
         ControlFlow::Continue(())
@@ -164,11 +174,11 @@ fn reply_made(call: &mut Call<'_>, make: Make) -> Result<Flow, Error> {
     Ok(Flow::Done)
 }
 
-fn store_made(call: &mut Call<'_>, make: Make, event: &'static str) -> Result<Flow, Error> {
+fn store_made(call: &mut Call<'_>, operation: SetOperation, event: &'static str) -> Result<Flow, Error> {
     let (target, keys) = (call.arg(1), call.args.skip(2).iter());
-    look_up(call, keys.clone())?;
+    look_up(call, keys.clone(), operation)?;
     let (mut members, mut count) = (Vec::new(), 0);
-    let made = make(&call.tx.sets(keys), &mut |member| {
+    let made = each_of(operation, &call.tx.sets(keys), &mut |member| {
         put_bytes(&mut members, member);
         count += 1;
         if target.len() + members.len() < CHANGED_BYTES_MAX {
@@ -218,7 +228,7 @@ fn count_intersection(call: &mut Call<'_>) -> Result<Flow, Error> {
     }
     let limit = limit(call, 2 + key_count)?;
     let keys = call.args.skip(2).iter().take(key_count);
-    look_up(call, keys.clone())?;
+    look_up(call, keys.clone(), SetOperation::Inter)?;
     let mut count = 0;
     let _ = each_of_intersection(&call.tx.sets(keys), &mut |_| {
         count += 1;

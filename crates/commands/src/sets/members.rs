@@ -5,6 +5,7 @@
 //! Source: behaviour of Valkey 9.1 `t_set.c`.
 
 use crate::engine::call::{Call, Flow};
+use crate::engine::elements::Elements;
 use crate::engine::error::Error;
 use crate::engine::route::Route;
 use crate::engine::slices::{self, SliceCursor};
@@ -32,6 +33,7 @@ pub(crate) const READ: Spec = Spec {
     subcommands: &[],
     touches: Touches::BY_FLAGS,
     route: Route::DEFAULT,
+    elements: Elements::Unknown,
 };
 
 const WRITE: Spec = Spec {
@@ -46,6 +48,7 @@ const WRITE: Spec = Spec {
 pub static COMMANDS: &[Spec] = &[
     Spec {
         name: "sadd",
+        elements: Elements::Names,
         touches: Touches::keys(&[KeyUse::RW_INSERT]),
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
         summary: "Adds members to a set and returns how many of them are new.",
@@ -61,6 +64,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "sismember",
+        elements: Elements::Names,
         touches: Touches::keys(&[KeyUse::RO]),
         arity: Arity::Exactly(3),
         summary: "Returns whether a set has a member.",
@@ -70,6 +74,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "smembers",
+        elements: Elements::All,
         flags: Flags::READONLY,
         complexity: "O(N) for N members in the set",
         summary: "Returns all members of a set.",
@@ -78,6 +83,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "smismember",
+        elements: Elements::Names,
         arity: Arity::AtLeast(3),
         since: "6.2.0",
         complexity: "O(N) for N members given",
@@ -99,6 +105,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "srem",
+        elements: Elements::Names,
         touches: Touches::keys(&[KeyUse::RW_DELETE]),
         summary: "Removes members of a set, and the key with the last one; returns how many there were.",
         handler: remove,
@@ -106,6 +113,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "sscan",
+        elements: Elements::Cursor,
         arity: Arity::AtLeast(3),
         flags: Flags::READONLY,
         since: "2.8.0",
@@ -176,7 +184,7 @@ fn members(call: &mut Call<'_>) -> Result<Flow, Error> {
     };
     let count = set.len();
     call.reply.set(count);
-    if may_slice && slices::is_large(set.bytes()) {
+    if may_slice && slices::is_large(set.expanded_bytes()) {
         return Ok(call.begin_slices(key, start, count, SliceCursor::Set { cursor: 0 }));
     }
     set.scan(0, count, |member| call.reply.bulk(&member));

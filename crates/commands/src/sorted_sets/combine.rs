@@ -7,6 +7,7 @@
 
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
+use crate::engine::loadable::SetOperation;
 use crate::engine::spec::{Arity, Flags, Keys, Spec};
 use crate::engine::touches::{KeyUse, Touches};
 use crate::refuse;
@@ -103,14 +104,6 @@ pub static COMMANDS: &[Spec] = &[
         ..STORE
     },
 ];
-
-/// How the sets are combined.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum SetOperation {
-    Union,
-    Inter,
-    Diff,
-}
 
 /// How the scores of a member in several sets are combined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -233,14 +226,14 @@ fn keys(call: &Call<'_>, count_at: usize) -> Result<std::ops::Range<usize>, Erro
 }
 
 /// Loads all sets into memory, and refuses keys of other types.
-fn ensure_sources(call: &mut Call<'_>, keys: std::ops::Range<usize>) -> Result<(), Error> {
-    for index in keys {
+fn ensure_sources(call: &mut Call<'_>, keys: std::ops::Range<usize>, operation: SetOperation) -> Result<(), Error> {
+    for index in keys.clone() {
         match call.tx.sorted_set(call.args.at(index)) {
             Err(Stop::WrongType) => _ = call.tx.set(call.args.at(index))?,
             other => _ = other?,
         }
     }
-    Ok(())
+    call.ensure_combinable(keys.map(|index| call.arg(index)), operation)
 }
 
 impl CombineRequest {
@@ -348,7 +341,7 @@ fn difference<'s>(sources: &'s [Source<'_>]) -> impl Iterator<Item = Scored<'s>>
 
 fn reply_with(call: &mut Call<'_>, operation: SetOperation) -> Result<Flow, Error> {
     let keys = keys(call, 1)?;
-    ensure_sources(call, keys.clone())?;
+    ensure_sources(call, keys.clone(), operation)?;
     let wanted = CombineRequest::parse(call, keys.end, keys.len(), operation, Purpose::Reply)?;
     let mut out = Vec::new();
     let mut reply = wire::reply::Reply::new(&mut out, call.reply.protocol());
@@ -361,7 +354,7 @@ fn reply_with(call: &mut Call<'_>, operation: SetOperation) -> Result<Flow, Erro
 
 fn store_result(call: &mut Call<'_>, operation: SetOperation, event: &'static str) -> Result<Flow, Error> {
     let keys = keys(call, 2)?;
-    ensure_sources(call, keys.clone())?;
+    ensure_sources(call, keys.clone(), operation)?;
     let wanted = CombineRequest::parse(call, keys.end, keys.len(), operation, Purpose::Store)?;
     let sources = wanted.sources(call, keys, operation);
     let members = combined(&sources, operation, wanted.aggregate);
@@ -372,7 +365,7 @@ fn store_result(call: &mut Call<'_>, operation: SetOperation, event: &'static st
 
 fn count_inter(call: &mut Call<'_>) -> Result<Flow, Error> {
     let keys = keys(call, 1)?;
-    ensure_sources(call, keys.clone())?;
+    ensure_sources(call, keys.clone(), SetOperation::Inter)?;
     let wanted = CombineRequest::parse(call, keys.end, keys.len(), SetOperation::Inter, Purpose::Count)?;
     let limit = if wanted.limit == 0 { usize::MAX } else { wanted.limit };
     let sources = wanted.sources(call, keys, SetOperation::Inter);

@@ -8,6 +8,7 @@
 //! Source: behaviour of Valkey 9.1 `geo.c`.
 
 use crate::engine::call::{Call, Flow};
+use crate::engine::elements::Elements;
 use crate::engine::error::Error;
 use crate::engine::route::Route;
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
@@ -35,6 +36,7 @@ pub(crate) const ROW: Spec = Spec {
     subcommands: &[],
     touches: Touches::BY_FLAGS,
     route: Route::DEFAULT,
+    elements: Elements::Unknown,
 };
 
 /// The rows, sorted by name.
@@ -61,12 +63,14 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "geohash",
+        elements: Elements::Names,
         summary: "Returns the positions of members of a sorted set as geohashes.",
         handler: texts,
         ..ROW
     },
     Spec {
         name: "geopos",
+        elements: Elements::Names,
         summary: "Returns the longitudes and latitudes of members of a sorted set.",
         handler: positions,
         ..ROW

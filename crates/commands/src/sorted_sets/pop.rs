@@ -5,6 +5,7 @@
 //! Source: behaviour of Valkey 9.1 `t_zset.c`.
 
 use crate::engine::call::{Call, Flow};
+use crate::engine::elements::Elements;
 use crate::engine::error::Error;
 use crate::engine::spec::{Arity, Flags, Keys, Spec};
 use crate::engine::touches::{KeyUse, Touches};
@@ -41,6 +42,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "zpopmax",
+        elements: Elements::Last,
         touches: Touches::keys(&[KeyUse::RW_ACCESS_DELETE]),
         summary: "Removes and returns the members of a sorted set with the highest scores.",
         handler: |call| pop(call, Direction::Descending),
@@ -48,6 +50,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "zpopmin",
+        elements: Elements::First,
         touches: Touches::keys(&[KeyUse::RW_ACCESS_DELETE]),
         summary: "Removes and returns the members of a sorted set with the lowest scores.",
         handler: |call| pop(call, Direction::Ascending),

@@ -5,6 +5,7 @@
 //! Source: behaviour of Valkey 9.1 `t_zset.c`.
 
 use crate::engine::call::{Call, Flow};
+use crate::engine::elements::Elements;
 use crate::engine::error::Error;
 use crate::engine::slices::{self, SliceCursor, put_scored};
 use crate::engine::spec::{Arity, Flags, Keys, Spec};
@@ -35,6 +36,7 @@ const REMOVE: Spec = Spec {
 pub static COMMANDS: &[Spec] = &[
     Spec {
         name: "zcount",
+        elements: Elements::Scores,
         since: "2.0.0",
         summary: "Returns how many members of a sorted set have scores within bounds.",
         handler: |call| count(call, By::Score),
@@ -49,6 +51,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "zrange",
+        elements: Elements::Range,
         summary: "Returns members of a sorted set from one bound to another, by rank, score or member.",
         syntax: "key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]",
         handler: |call| range(call, None, None),
@@ -64,6 +67,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "zrangebyscore",
+        elements: Elements::Scores,
         since: "1.0.5",
         summary: "Returns members of a sorted set with scores within bounds.",
         syntax: "key min max [WITHSCORES] [LIMIT offset count]",
@@ -109,6 +113,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "zrevrange",
+        elements: Elements::ReverseRange,
         summary: "Returns members of a sorted set from one rank to another, highest score first.",
         syntax: "key start stop [WITHSCORES]",
         handler: |call| range(call, Some(By::Rank), Some(Direction::Descending)),
@@ -124,6 +129,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "zrevrangebyscore",
+        elements: Elements::Scores,
         since: "2.2.0",
         summary: "Returns members of a sorted set with scores within bounds, highest score first.",
         syntax: "key max min [WITHSCORES] [LIMIT offset count]",
@@ -203,7 +209,7 @@ fn range(call: &mut Call<'_>, by: Option<By>, direction: Option<Direction>) -> R
     let ranks = limit.of(bounds.ranks(set, direction), direction);
     let count = ranks.len();
     put_header(&mut call.reply, count, with_scores);
-    if may_slice && slices::is_large_part(set.bytes(), count, set.len()) {
+    if may_slice && slices::is_large_part(set.expanded_bytes(), count, set.len()) {
         return Ok(call.begin_slices(key, start, count, SliceCursor::SortedSet { ranks, direction, with_scores }));
     }
     set.walk(ranks, direction).for_each(|scored| put_scored(&mut call.reply, scored, with_scores));
@@ -270,6 +276,8 @@ fn remove(call: &mut Call<'_>, by: By, event: &'static str) -> Result<Flow, Erro
     if count == set.len() {
         call.tx.delete(key);
     } else {
+        call.ensure_loadable(key, count)?;
+        let set = call.tx.sorted_set(key)?.expect("it was just found");
         let mut gathered = Gathered::default();
         set.walk(ranks, Direction::Ascending).for_each(|scored| gathered.push(scored.member));
         call.ensure_room(gathered.effect_bytes())?;

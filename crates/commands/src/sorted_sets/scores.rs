@@ -9,6 +9,7 @@
 //! Source: behaviour of Valkey 9.1 `t_zset.c`.
 
 use crate::engine::call::{Call, Flow};
+use crate::engine::elements::Elements;
 use crate::engine::error::Error;
 use crate::engine::route::Route;
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
@@ -36,6 +37,7 @@ pub(crate) const READ: Spec = Spec {
     subcommands: &[],
     touches: Touches::BY_FLAGS,
     route: Route::DEFAULT,
+    elements: Elements::Unknown,
 };
 
 const WRITE: Spec = Spec { flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST), ..READ };
@@ -51,6 +53,7 @@ const RANK: Spec = Spec {
 pub static COMMANDS: &[Spec] = &[
     Spec {
         name: "zadd",
+        elements: Elements::Scored,
         touches: Touches::keys(&[KeyUse::RW_UPDATE]),
         arity: Arity::AtLeast(4),
         complexity: "O(log N) for each member, N members in the set",
@@ -70,6 +73,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "zincrby",
+        elements: Elements::Increment,
         arity: Arity::Exactly(4),
         complexity: "O(log N) for N members",
         summary: "Adds to the score of a member of a sorted set; an absent member counts as 0.",
@@ -79,6 +83,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "zmscore",
+        elements: Elements::Names,
         arity: Arity::AtLeast(3),
         since: "6.2.0",
         complexity: "O(N) for N members asked for",
@@ -89,12 +94,14 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "zrank",
+        elements: Elements::Rank,
         summary: "Returns the rank of a member of a sorted set, counted from the lowest score.",
         handler: |call| rank(call, |_, rank| rank),
         ..RANK
     },
     Spec {
         name: "zrem",
+        elements: Elements::Ranks,
         touches: Touches::keys(&[KeyUse::RW_DELETE]),
         arity: Arity::AtLeast(3),
         flags: Flags::WRITE.and(Flags::FAST),
@@ -106,11 +113,18 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "zrevrank",
+        elements: Elements::Rank,
         summary: "Returns the rank of a member of a sorted set, counted from the highest score.",
         handler: |call| rank(call, |set, rank| set.len() - 1 - rank),
         ..RANK
     },
-    Spec { name: "zscore", summary: "Returns the score of a member of a sorted set.", handler: score, ..READ },
+    Spec {
+        name: "zscore",
+        elements: Elements::Names,
+        summary: "Returns the score of a member of a sorted set.",
+        handler: score,
+        ..READ
+    },
 ];
 
 /// The options of ZADD.

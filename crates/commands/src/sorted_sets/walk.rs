@@ -3,6 +3,7 @@
 //! Source: behaviour of Valkey 9.1 `t_zset.c`.
 
 use crate::engine::call::{Call, Flow};
+use crate::engine::elements::Elements;
 use crate::engine::error::Error;
 use crate::engine::random::{LISTED_RATIO_MAX, Random, shuffle_first};
 use crate::engine::spec::{Arity, Flags, Spec};
@@ -31,6 +32,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "zscan",
+        elements: Elements::Cursor,
         arity: Arity::AtLeast(3),
         flags: Flags::READONLY,
         since: "2.8.0",

@@ -7,6 +7,7 @@
 //! Source: behaviour of Valkey 9.1 `t_stream.c`.
 
 use crate::engine::call::{Call, Flow};
+use crate::engine::elements::Elements;
 use crate::engine::error::Error;
 use crate::engine::route::Route;
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
@@ -33,6 +34,7 @@ pub(crate) const READ: Spec = Spec {
     subcommands: &[],
     touches: Touches::BY_FLAGS,
     route: Route::DEFAULT,
+    elements: Elements::Unknown,
 };
 
 pub(crate) const WRITE: Spec = Spec { flags: Flags::WRITE.and(Flags::FAST), complexity: "O(1)", ..READ };
@@ -53,6 +55,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "xdel",
+        elements: Elements::Id,
         touches: Touches::keys(&[KeyUse::RW_DELETE]),
         arity: Arity::AtLeast(3),
         complexity: "O(log(N)) for each id in a stream of N entries",
@@ -74,12 +77,14 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "xrange",
+        elements: Elements::Id,
         summary: "Returns the entries of a stream within a range of ids.",
         syntax: "key start end [COUNT count]",
         ..READ
     },
     Spec {
         name: "xrevrange",
+        elements: Elements::Id,
         summary: "Returns the entries of a stream within a range of ids, last to first.",
         syntax: "key end start [COUNT count]",
         handler: range_back,

@@ -1,6 +1,7 @@
 //! The rows of commands for strings. The handlers are in `read.rs`, `write.rs`, `counters.rs` and `lcs.rs`. Commands
 //! for bits have their rows in `bits.rs`.
 
+use crate::engine::elements::Elements;
 use crate::engine::route::Route;
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use crate::engine::touches::{KeyUse, Touches};
@@ -21,6 +22,7 @@ const READ: Spec = Spec {
     subcommands: &[],
     touches: Touches::BY_FLAGS,
     route: Route::DEFAULT,
+    elements: Elements::Unknown,
 };
 
 const WRITE: Spec = Spec { flags: Flags::WRITE.and(Flags::DENYOOM), ..READ };

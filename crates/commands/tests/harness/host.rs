@@ -216,6 +216,7 @@ impl Host for TestHost {
             tables: vec![(DbId(0), 100)],
             key_count: 3,
             limit_bytes: 0,
+            effective_limit_bytes: 0,
         }
     }
 

@@ -20,7 +20,9 @@ use commands::{Flow, Host, Session};
 use env::Clock;
 use journal::{Journal, Options, Position, Record, RecordHead, SEGMENT_BYTES_MIN, SyncMode};
 use keyspace::access::AccessClock;
+use keyspace::databases::annotations_db;
 use keyspace::events::Interests;
+use keyspace::pages::PageWriter;
 use keyspace::replay::{Order, finish_restart, replay_record};
 use keyspace::{Begin, Keyspace, Partition, Tx, fetch};
 use sim::{SimClock, SimDisk};
@@ -307,7 +309,7 @@ impl Node {
     fn fetch(&self, wanted: &keyspace::Spilled) {
         let image = fetch::read_or_stop(&self.journal, wanted);
         let mut partition = self.keyspace.lock(wanted.partition);
-        partition.promote(wanted.db, &wanted.key, wanted.version, image).expect("an image");
+        partition.make_resident(wanted, image).expect("an image");
     }
 
     /// Wants to hear of the events that `letters` stand for.
@@ -336,6 +338,24 @@ impl Node {
     pub fn spill_all(&self) {
         for id in self.keyspace.ids() {
             spill_partition(&mut self.keyspace.lock(id));
+        }
+    }
+
+    /// Does up to `step_count` steps of converting each collection into tiny pages, and evicts the pages.
+    pub fn page_all(&self, step_count: usize) {
+        let writer = PageWriter { journal: &self.journal, now: self.clock.wall_ms(), page_bytes_max: 48 };
+        for id in self.keyspace.ids() {
+            let mut partition = self.keyspace.lock(id);
+            for db in (0..base::DB_COUNT as u8).flat_map(|db| [db, annotations_db(db)]) {
+                let mut keys = Vec::new();
+                partition.index(db).each(|entry| keys.push(entry.key().to_vec()));
+                for key in keys {
+                    let place = partition.find(db, &key).expect("it was just seen");
+                    partition.begin_paging(db, place, &writer);
+                    (0..step_count).all(|_| partition.continue_paging(db, &writer));
+                    partition.evict_pages_of(db, &key, writer.now);
+                }
+            }
         }
     }
 

@@ -1,7 +1,7 @@
 //! The hash data type: field names with values. Each field may have an expiry of its own.
 //!
-//! A hash has two forms that behave alike. A small one is `compact`: one byte vector. Past a limit it becomes `large`,
-//! a table of blocks, and stays so.
+//! A hash has three forms that behave alike. A small one is `compact`: one byte vector. Past a limit it becomes `large`,
+//! a table of blocks, and stays so. When memory is short, a large one becomes `paged`.
 //!
 //! A hash reads no clock. A field that has expired is still there until it is removed; callers compare the times.
 //!
@@ -14,16 +14,19 @@ pub(crate) mod block;
 mod compact;
 mod image;
 mod large;
+mod paged;
 #[cfg(test)]
 mod tests;
 
 pub use image::HashImageError;
+pub(crate) use paged::Paged;
 
 use crate::table::Within;
 use base::TimeMs;
 use compact::Compact;
 use large::Large;
 use std::fmt;
+use std::ops::ControlFlow;
 
 /// Most fields of a compact hash.
 pub const FIELD_COMPACT_COUNT_MAX: usize = 128;
@@ -50,6 +53,7 @@ pub struct Hash {
 enum Form {
     Compact(Compact),
     Large(Box<Large>),
+    Paged(Box<Paged>),
 }
 
 impl Default for Form {
@@ -67,6 +71,7 @@ impl Hash {
         match &self.form {
             Form::Compact(compact) => Within::Bytes(compact.as_bytes()),
             Form::Large(large) => Within::Table(large.table()),
+            Form::Paged(_) => Within::Elsewhere,
         }
     }
 
@@ -75,12 +80,31 @@ impl Hash {
         Hash::default()
     }
 
+    /// A hash in pages.
+    pub(crate) fn of_pages(paged: Paged) -> Self {
+        Self { form: Form::Paged(Box::new(paged)) }
+    }
+
+    pub(crate) fn paged(&self) -> Option<&Paged> {
+        if let Form::Paged(paged) = &self.form { Some(paged) } else { None }
+    }
+
+    pub(crate) fn paged_mut(&mut self) -> Option<&mut Paged> {
+        if let Form::Paged(paged) = &mut self.form { Some(paged) } else { None }
+    }
+
+    /// The bytes that it would take if all its pages were resident: a measure of the work to read all of it.
+    pub fn expanded_bytes(&self) -> usize {
+        self.bytes() + self.paged().map_or(0, |paged| paged.fields.pages.data_bytes())
+    }
+
     /// Number of fields, including expired ones that are not removed yet.
     #[inline]
     pub fn len(&self) -> usize {
         match &self.form {
             Form::Compact(compact) => compact.len(),
             Form::Large(large) => large.len(),
+            Form::Paged(paged) => paged.len(),
         }
     }
 
@@ -90,7 +114,7 @@ impl Hash {
         self.len() == 0
     }
 
-    /// Heap bytes, without the allocator's own overhead.
+    /// Heap bytes, without the allocator's own overhead, and without pages.
     ///
     /// # Cost
     /// Constant: each change updates the number. For a large hash the table is exact to a thousandth of its slots, and
@@ -100,6 +124,7 @@ impl Hash {
         match &self.form {
             Form::Compact(compact) => compact.bytes(),
             Form::Large(large) => large.bytes(),
+            Form::Paged(paged) => paged.bytes(),
         }
     }
 
@@ -117,6 +142,7 @@ impl Hash {
         match &self.form {
             Form::Compact(compact) => compact.get(field),
             Form::Large(large) => large.get(field),
+            Form::Paged(paged) => paged.get(field),
         }
     }
 
@@ -134,7 +160,10 @@ impl Hash {
         {
             return is_new;
         }
-        self.enlarge().set(field, value, expires)
+        match self.paged_mut() {
+            Some(paged) => paged.set(field, value, expires),
+            None => self.enlarge().set(field, value, expires),
+        }
     }
 
     /// The large form. Converts the hash if it is compact.
@@ -149,7 +178,7 @@ impl Hash {
         }
         match &mut self.form {
             Form::Large(large) => large,
-            Form::Compact(_) => unreachable!("the form was just made large"),
+            Form::Compact(_) | Form::Paged(_) => unreachable!("the form was just made large"),
         }
     }
 
@@ -158,6 +187,7 @@ impl Hash {
         match &mut self.form {
             Form::Compact(compact) => compact.remove(field),
             Form::Large(large) => large.remove(field),
+            Form::Paged(paged) => paged.remove(field),
         }
     }
 
@@ -166,6 +196,7 @@ impl Hash {
         match &mut self.form {
             Form::Compact(compact) => compact.set_expiry(field, expires),
             Form::Large(large) => large.set_expiry(field, expires),
+            Form::Paged(paged) => paged.set_expiry(field, expires),
         }
     }
 
@@ -175,6 +206,7 @@ impl Hash {
         match &self.form {
             Form::Compact(compact) => compact.has_expiries(),
             Form::Large(large) => large.has_expiries(),
+            Form::Paged(paged) => paged.next_expiry().is_some(),
         }
     }
 
@@ -186,6 +218,7 @@ impl Hash {
         match &self.form {
             Form::Compact(compact) => compact.next_expiry(),
             Form::Large(large) => large.next_expiry(),
+            Form::Paged(paged) => paged.next_expiry(),
         }
     }
 
@@ -195,6 +228,7 @@ impl Hash {
         match &self.form {
             Form::Compact(compact) => compact.expired(now).take(limit).for_each(|field| each(field.name)),
             Form::Large(large) => large.expired(now).take(limit).for_each(|field| each(field.name)),
+            Form::Paged(paged) => paged.expired(now).take(limit).for_each(each),
         }
     }
 
@@ -206,6 +240,7 @@ impl Hash {
         match &self.form {
             Form::Compact(compact) => compact.expired(now).count(),
             Form::Large(large) => large.expired(now).count(),
+            Form::Paged(paged) => paged.count_expired(now),
         }
     }
 
@@ -214,6 +249,16 @@ impl Hash {
         match &self.form {
             Form::Compact(compact) => Fields::Compact(compact.fields()),
             Form::Large(large) => Fields::Large(large.fields()),
+            Form::Paged(paged) => Fields::Paged(paged.fields()),
+        }
+    }
+
+    /// As [`Hash::iter`] from the field with the index `first`, until `visit` breaks. A paged hash reads no earlier page, and
+    /// keeps only a few.
+    pub fn visit<B>(&self, first: usize, visit: impl FnMut(Field<'_>) -> ControlFlow<B>) -> ControlFlow<B> {
+        match self.paged() {
+            Some(paged) => paged.visit(first, visit),
+            None => self.iter().skip(first).try_for_each(visit),
         }
     }
 
@@ -229,6 +274,7 @@ impl Hash {
                 0
             }
             Form::Large(large) => large.scan(cursor, count, &mut each),
+            Form::Paged(paged) => paged.scan(cursor, count, &mut each),
         }
     }
 
@@ -237,6 +283,7 @@ impl Hash {
         match &self.form {
             Form::Compact(compact) => compact.sample(random),
             Form::Large(large) => large.sample(random),
+            Form::Paged(paged) => paged.sample(random),
         }
     }
 }
@@ -244,6 +291,7 @@ impl Hash {
 enum Fields<'a> {
     Compact(compact::Fields<'a>),
     Large(large::Fields<'a>),
+    Paged(Box<dyn Iterator<Item = Field<'a>> + 'a>),
 }
 
 impl<'a> Iterator for Fields<'a> {
@@ -254,6 +302,7 @@ impl<'a> Iterator for Fields<'a> {
         match self {
             Fields::Compact(fields) => fields.next(),
             Fields::Large(fields) => fields.next(),
+            Fields::Paged(fields) => fields.next(),
         }
     }
 }

@@ -28,6 +28,7 @@ use super::Changed;
 use super::chunk::{CHUNK_BYTES_MAX, Chunk, End};
 use super::held::Held;
 use super::packed::Packed;
+use super::paged::Paged;
 use std::cell::Cell;
 use std::collections::VecDeque;
 
@@ -61,6 +62,8 @@ pub(super) struct Many {
     failure_count: u32,
     /// The chunk of the last lookup. It saves a client that reads a list in ranges a walk from the end for each range.
     mark: Cell<Mark>,
+    /// If the list is paged, its elements. There are no chunks then. A third form would make every list larger.
+    pub paged: Option<Box<Paged>>,
 }
 
 /// A chunk, and the number of elements before it.
@@ -117,16 +120,21 @@ impl Many {
         many
     }
 
+    /// A list in pages.
+    pub fn of_pages(paged: Paged) -> Many {
+        Many { paged: Some(Box::new(paged)), ..Many::default() }
+    }
+
     /// Number of elements.
     #[inline]
     pub fn count(&self) -> usize {
-        self.count
+        self.paged.as_ref().map_or(self.count, |paged| paged.len())
     }
 
     /// Number of chunks.
     #[inline]
     pub fn chunk_count(&self) -> usize {
-        self.chunks.len()
+        self.paged.as_ref().map_or(self.chunks.len(), |paged| paged.pages.page_count() + paged.rest.chunk_count())
     }
 
     /// Removes and returns all chunks.
@@ -137,13 +145,20 @@ impl Many {
     /// Heap bytes.
     #[inline]
     pub fn bytes(&self) -> usize {
-        size_of::<Many>() + self.chunks.capacity() * size_of::<Held>() + self.bytes.held
+        size_of::<Many>()
+            + match &self.paged {
+                None => self.chunks.capacity() * size_of::<Held>() + self.bytes.held,
+                Some(paged) => paged.bytes(),
+            }
     }
 
     /// As [`super::List::expanded_bytes`].
     #[inline]
     pub fn expanded_bytes(&self) -> usize {
-        self.bytes() + self.bytes.saved
+        match &self.paged {
+            None => self.bytes() + self.bytes.saved,
+            Some(paged) => paged.pages.data_bytes() + paged.rest.expanded_bytes(),
+        }
     }
 
     /// As [`super::List::locate`].

@@ -3,7 +3,7 @@
 //! A list has two forms that behave alike. A short one is a single chunk. A longer one is a sequence of chunks of a few
 //! KiB. To find an element, the list sums the chunks' counts, starting at the nearer end or at the last lookup. A
 //! change in the middle rewrites one chunk. Chunks far from both ends are compressed, so elements are lent to a closure
-//! instead of being returned.
+//! instead of being returned. When memory is short, a long list is `paged`.
 //!
 //! Deliberately not here: the names that Redis has for its own forms (`commands`), and blocking.
 //!
@@ -14,10 +14,12 @@ mod held;
 mod image;
 mod long;
 mod packed;
+mod paged;
 #[cfg(test)]
 mod tests;
 
 pub use chunk::End;
+pub(crate) use paged::Paged;
 
 use crate::string::Str;
 use chunk::{CHUNK_BYTES_MAX, Chunk, Span};
@@ -56,6 +58,21 @@ impl List {
     /// An empty list; allocates nothing.
     pub fn new() -> Self {
         List::default()
+    }
+
+    /// A list in pages.
+    pub(crate) fn of_pages(paged: Paged) -> Self {
+        List { form: Form::Many(Box::new(Many::of_pages(paged))) }
+    }
+
+    #[inline]
+    pub(crate) fn paged(&self) -> Option<&Paged> {
+        if let Form::Many(many) = &self.form { many.paged.as_deref() } else { None }
+    }
+
+    #[inline]
+    pub(crate) fn paged_mut(&mut self) -> Option<&mut Paged> {
+        if let Form::Many(many) = &mut self.form { many.paged.as_deref_mut() } else { None }
     }
 
     /// Number of elements.
@@ -123,9 +140,16 @@ impl List {
     /// A walk over the chunks from the nearer end, or from the last element found, and over half a chunk. Far from both
     /// ends also decompressing a chunk: 1 to 2 µs and an allocation.
     pub fn get<R>(&self, index: usize, read: impl FnOnce(Str<'_>) -> R) -> Option<R> {
-        (index < self.len()).then(|| {
-            let (number, at) = self.locate(index);
-            read(self.open(number, &mut Chunk::default()).get(at))
+        let (list, index) = match self.paged() {
+            None => (self, index),
+            Some(paged) => match index.checked_sub(paged.pages.len()) {
+                Some(index) => (&paged.rest, index),
+                None => return paged.pages.at(index).map(|(_, element)| read(Str::of(element))),
+            },
+        };
+        (index < list.len()).then(|| {
+            let (number, at) = list.locate(index);
+            read(list.open(number, &mut Chunk::default()).get(at))
         })
     }
 
@@ -134,7 +158,7 @@ impl List {
     pub fn end(&self, end: End) -> Option<Str<'_>> {
         match &self.form {
             Form::One(chunk) => chunk.end(end),
-            Form::Many(many) => many.end(end).end(end),
+            Form::Many(many) => many.paged.as_ref().map_or_else(|| many.end(end).end(end), |paged| paged.end(end)),
         }
     }
 
@@ -151,6 +175,20 @@ impl List {
         mut visit: impl FnMut(Str<'_>) -> ControlFlow<B>,
     ) -> Option<B> {
         assert!(range.end <= self.len(), "only elements that are there are shown");
+        let Some(paged) = self.paged() else { return self.walk_chunks(end, range, visit) };
+        let mut broken = None;
+        paged.walk(end, range, &mut |element| visit(element).map_break(|value| broken = Some(value)));
+        broken
+    }
+
+    /// As [`List::walk`], for a list that is not paged.
+    #[inline]
+    fn walk_chunks<B>(
+        &self,
+        end: End,
+        range: Range<usize>,
+        mut visit: impl FnMut(Str<'_>) -> ControlFlow<B>,
+    ) -> Option<B> {
         let (mut left, mut scratch) = (range.len(), Chunk::default());
         if left == 0 {
             return None;
@@ -194,6 +232,9 @@ impl List {
     /// Constant; now and then a chunk of a few KiB is copied or allocated.
     #[inline]
     pub fn push(&mut self, end: End, element: Str<'_>) {
+        if let Some(paged) = self.paged_mut() {
+            return paged.insert(if end == End::Front { 0 } else { paged.len() }, element);
+        }
         let packed = Packed::of(element);
         match &mut self.form {
             Form::One(chunk) => {
@@ -237,6 +278,9 @@ impl List {
             self.form = Form::default();
             return;
         }
+        if let Some(paged) = self.paged_mut() {
+            return paged.trim(end, count);
+        }
         match &mut self.form {
             Form::One(chunk) => {
                 chunk.trim(end, count);
@@ -259,7 +303,7 @@ impl List {
     pub fn set(&mut self, index: usize, element: Str<'_>) -> bool {
         let is_there = index < self.len();
         if is_there {
-            self.splice(index, 1, &Packed::of(element));
+            self.splice(index, 1, element);
         }
         is_there
     }
@@ -272,16 +316,19 @@ impl List {
         match index {
             0 => self.push(End::Front, element),
             _ if index == self.len() => self.push(End::Back, element),
-            _ if index < self.len() => self.splice(index, 0, &Packed::of(element)),
+            _ if index < self.len() => self.splice(index, 0, element),
             _ => return false,
         }
         true
     }
 
     /// Replaces `removed` elements from element `index` on by `new`.
-    fn splice(&mut self, index: usize, removed: usize, new: &Packed<'_>) {
+    fn splice(&mut self, index: usize, removed: usize, new: Str<'_>) {
+        if let Some(paged) = self.paged_mut() {
+            return if removed == 0 { paged.insert(index, new) } else { paged.set(index, new) };
+        }
         let (number, at) = self.locate(index);
-        let changed = spliced(self.open(number, &mut Chunk::default()), at, removed, new);
+        let changed = spliced(self.open(number, &mut Chunk::default()), at, removed, &Packed::of(new));
         match &mut self.form {
             Form::One(_) => self.set_chunks(changed.into_iter().map(Held::from).collect()),
             Form::Many(many) => many.replace(number, changed),
@@ -293,6 +340,13 @@ impl List {
     /// # Cost
     /// A walk over the chunks, and a copy of each that loses an element. Such chunks stay plain for a while.
     pub fn remove_all(&mut self, indexes: impl Iterator<Item = usize>) {
+        match self.paged_mut() {
+            Some(paged) => paged.remove_all(&indexes.collect::<Vec<_>>()),
+            None => self.remove_from_chunks(indexes),
+        }
+    }
+
+    fn remove_from_chunks(&mut self, indexes: impl Iterator<Item = usize>) {
         let mut indexes = indexes.peekable();
         let chunks = match std::mem::take(&mut self.form) {
             Form::One(chunk) => VecDeque::from([Held::from(chunk)]),

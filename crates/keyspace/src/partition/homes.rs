@@ -7,7 +7,7 @@
 //! segment is merged     a copy is appended, which is the new home
 //! ```
 //!
-//! This is the only part of a partition that appends to the journal. It appends images, which change no value.
+//! This file appends images, which change no value. A paged collection has no home: each of its pages has one.
 //!
 //! Invariant: `Db::live` counts a home exactly while an entry points to it.
 
@@ -67,6 +67,7 @@ impl Partition {
         for db in &self.dbs {
             db.live.each(&mut each);
         }
+        self.pager.live.lock().each(&mut each);
     }
 
     /// After the batch `body` was appended at `home`, sets the home of each entry whose value it holds.
@@ -168,7 +169,9 @@ impl Partition {
     /// Replays an image: it becomes the home of its key, unless the key has changed since.
     pub fn rehome(&mut self, image: &Image<'_>, home: Home) {
         let Some(place) = self.find(image.db, image.key) else { return };
-        if self.index(image.db).entry(place).version() == image.version {
+        let entry = self.index(image.db).entry(place);
+        // A conversion into pages changes no version.
+        if entry.version() == image.version && !matches!(entry.stored(), Stored::Boxed(value) if value.is_paged()) {
             self.set_new_home(image.db, place, home, image.image.len());
         }
     }
@@ -209,7 +212,7 @@ pub fn is_spillable(entry: &Entry) -> bool {
         Stored::Inline(bytes) => bytes.len() > 8,
         // Workers may need a queue at any time, and spilling it would write all of it.
         Stored::Boxed(Value::Queue(_)) => false,
-        Stored::Boxed(_) => fields_deadline(entry.stored()).is_none(),
+        Stored::Boxed(value) => fields_deadline(entry.stored()).is_none() && !value.is_paged(),
         Stored::Int(_) | Stored::Spilled => false,
     }
 }

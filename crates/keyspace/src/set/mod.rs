@@ -2,7 +2,8 @@
 //!
 //! A set has three forms that behave alike. A set of integers is `ints`, sorted and as narrow as possible. A small set
 //! of anything else is `packed`: one byte vector, searched from the front. A larger one is `large`, a table. `ints` and
-//! `packed` share one vector, whose first byte says which of them it is, so that a set is no larger than a vector.
+//! `packed` share one vector, whose first byte says which of them it is, so that a set is no larger than a vector. When memory is
+//! short, a large set is paged.
 //!
 //! Invariants: members are unique; `bytes` counts the bytes allocated.
 //!
@@ -17,12 +18,13 @@ mod slot;
 #[cfg(test)]
 mod tests;
 
+use crate::pages::NameMap;
 use crate::table::Within;
 use base::number::{NumberText, format_i64, parse_i64};
 use ints::Ints;
 use large::Large;
 use std::fmt;
-use std::ops::Deref;
+use std::ops::{ControlFlow, Deref};
 
 /// Most members of a set of integers in its sorted form.
 pub const INTS_COUNT_MAX: usize = 512;
@@ -40,6 +42,8 @@ enum Form {
     /// `ints`, or `packed` if the first byte is its mark. No bytes at all are an empty set of integers.
     Small(Vec<u8>),
     Large(Box<Large>),
+    /// Each member is a name without a value.
+    Paged(Box<NameMap>),
 }
 
 const _: () = assert!(size_of::<Set>() == size_of::<Vec<u8>>(), "a set must be no larger than a string");
@@ -51,7 +55,7 @@ pub enum SetForm {
     Ints,
     /// Members side by side.
     Packed,
-    /// A table.
+    /// A table, or pages.
     Large,
 }
 
@@ -82,6 +86,7 @@ enum View<'a> {
     Ints(Ints<'a>),
     Packed(&'a [u8]),
     Large(&'a Large),
+    Paged(&'a NameMap),
 }
 
 fn is_packed(bytes: &[u8]) -> bool {
@@ -95,6 +100,7 @@ impl Set {
         match &self.form {
             Form::Small(bytes) => Within::Bytes(bytes),
             Form::Large(large) => Within::Table(large.table()),
+            Form::Paged(_) => Within::Elsewhere,
         }
     }
 
@@ -109,7 +115,26 @@ impl Set {
             Form::Small(bytes) if is_packed(bytes) => View::Packed(bytes),
             Form::Small(bytes) => View::Ints(Ints::new(bytes)),
             Form::Large(large) => View::Large(large),
+            Form::Paged(paged) => View::Paged(paged),
         }
+    }
+
+    /// A set in pages.
+    pub(crate) fn of_pages(paged: NameMap) -> Self {
+        Self { form: Form::Paged(Box::new(paged)) }
+    }
+
+    pub(crate) fn paged(&self) -> Option<&NameMap> {
+        if let Form::Paged(paged) = &self.form { Some(paged) } else { None }
+    }
+
+    pub(crate) fn paged_mut(&mut self) -> Option<&mut NameMap> {
+        if let Form::Paged(paged) = &mut self.form { Some(paged) } else { None }
+    }
+
+    /// The bytes that it would take if all its pages were resident: a measure of the work to read all of it.
+    pub fn expanded_bytes(&self) -> usize {
+        self.bytes() + self.paged().map_or(0, |paged| paged.pages.data_bytes())
     }
 
     /// The present form.
@@ -117,7 +142,7 @@ impl Set {
         match self.view() {
             View::Ints(_) => SetForm::Ints,
             View::Packed(_) => SetForm::Packed,
-            View::Large(_) => SetForm::Large,
+            View::Large(_) | View::Paged(_) => SetForm::Large,
         }
     }
 
@@ -128,6 +153,7 @@ impl Set {
             View::Ints(ints) => ints.len(),
             View::Packed(bytes) => packed::len(bytes),
             View::Large(large) => large.len(),
+            View::Paged(paged) => paged.pages.len(),
         }
     }
 
@@ -137,7 +163,7 @@ impl Set {
         self.len() == 0
     }
 
-    /// Heap bytes, without the allocator's own overhead.
+    /// Heap bytes, without the allocator's own overhead, and without pages.
     ///
     /// # Cost
     /// Constant: each change updates the number. For a large set the table is exact to a thousandth of its slots.
@@ -146,6 +172,7 @@ impl Set {
         match &self.form {
             Form::Small(bytes) => bytes.capacity(),
             Form::Large(large) => large.bytes(),
+            Form::Paged(paged) => size_of::<NameMap>() + paged.pages.bytes(),
         }
     }
 
@@ -159,6 +186,7 @@ impl Set {
             View::Ints(ints) => parse_i64(member).is_some_and(|number| ints.rank(number).is_ok()),
             View::Packed(bytes) => packed::contains(bytes, member),
             View::Large(large) => large.contains(member),
+            View::Paged(paged) => paged.find(member).is_some(),
         }
     }
 
@@ -193,6 +221,7 @@ impl Set {
                 }
             },
             Form::Large(large) => return large.add(member),
+            Form::Paged(paged) => return paged.set(member, [&[], &[]]),
         }
         self.enlarge().add(member)
     }
@@ -209,7 +238,7 @@ impl Set {
         }
         match &mut self.form {
             Form::Large(large) => large,
-            Form::Small(_) => unreachable!("the form was just made large"),
+            Form::Small(_) | Form::Paged(_) => unreachable!("the form was just made large"),
         }
     }
 
@@ -219,6 +248,7 @@ impl Set {
             Form::Small(bytes) if is_packed(bytes) => packed::remove(bytes, member),
             Form::Small(bytes) => parse_i64(member).is_some_and(|number| ints::remove(bytes, number)),
             Form::Large(large) => large.remove(member),
+            Form::Paged(paged) => paged.remove(member),
         }
     }
 
@@ -229,6 +259,16 @@ impl Set {
             View::Ints(ints) => Members::Ints(ints, 0),
             View::Packed(bytes) => Members::Packed(packed::members(bytes)),
             View::Large(large) => Members::Large(large.members()),
+            View::Paged(paged) => Members::Paged(Box::new(paged.iter())),
+        }
+    }
+
+    /// As [`Set::iter`] from the member with the index `first`, until `visit` breaks. A paged set reads no earlier page, and
+    /// keeps only a few.
+    pub fn visit<B>(&self, first: usize, mut visit: impl FnMut(&[u8]) -> ControlFlow<B>) -> ControlFlow<B> {
+        match self.paged() {
+            Some(paged) => paged.visit(first, |(member, _)| visit(member)),
+            None => self.iter().skip(first).try_for_each(|member| visit(&member)),
         }
     }
 
@@ -237,13 +277,14 @@ impl Set {
     ///
     /// A member that exists from the first call to the last is visited at least once. A small set is visited whole in
     /// one step, whatever the cursor, so this holds even if the form changes.
-    pub fn scan(&self, cursor: u64, count: usize, each: impl FnMut(Member<'_>)) -> u64 {
+    pub fn scan(&self, cursor: u64, count: usize, mut each: impl FnMut(Member<'_>)) -> u64 {
         match self.view() {
             View::Ints(_) | View::Packed(_) => {
                 self.iter().for_each(each);
                 0
             }
             View::Large(large) => large.scan(cursor, count, each),
+            View::Paged(paged) => paged.scan(cursor, count, |(member, _)| each(Member::Bytes(member))),
         }
     }
 
@@ -251,6 +292,7 @@ impl Set {
     pub fn sample(&self, random: u64) -> Option<Member<'_>> {
         match self.view() {
             View::Large(large) => large.sample(random),
+            View::Paged(paged) => paged.sample(random).map(|(member, _)| Member::Bytes(member)),
             View::Ints(ints) => {
                 let index = (random >> 8).checked_rem(ints.len() as u64)?;
                 Some(Member::Number(format_i64(ints.get(index as usize))))
@@ -287,6 +329,7 @@ enum Members<'a> {
     Ints(Ints<'a>, usize),
     Packed(packed::Members<'a>),
     Large(large::Members<'a>),
+    Paged(Box<dyn Iterator<Item = (&'a [u8], &'a [u8])> + 'a>),
 }
 
 impl<'a> Iterator for Members<'a> {
@@ -304,6 +347,7 @@ impl<'a> Iterator for Members<'a> {
             }
             Members::Packed(members) => members.next().map(Member::Bytes),
             Members::Large(members) => members.next(),
+            Members::Paged(members) => members.next().map(|(member, _)| Member::Bytes(member)),
         }
     }
 }

@@ -163,16 +163,7 @@ impl Large {
 
     /// One step of a scan: whole buckets of the table, until `count` members were visited.
     pub fn scan(&self, cursor: u64, count: usize, mut each: impl FnMut(Scored<'_>)) -> u64 {
-        let (mut cursor, mut seen_count) = (cursor, 0);
-        loop {
-            cursor = self.table.scan(cursor, |slot| {
-                seen_count += 1;
-                each(self.scored(slot));
-            });
-            if cursor == 0 || count <= seen_count {
-                return cursor;
-            }
-        }
+        self.table.scan_some(cursor, count, |slot| each(self.scored(slot)))
     }
 }
 

@@ -1,7 +1,8 @@
 //! The sorted-set data type: unique members, ordered by score and then by their bytes.
 //!
-//! A sorted set has two forms that behave alike. A small one is `compact`: one byte vector in order. Past a limit it
-//! becomes `large`, a counted B+tree in order and a table by member, and stays so. A command for a range (by rank,
+//! A sorted set has three forms that behave alike. A small one is `compact`: one byte vector in order. Past a limit it
+//! becomes `large`, a counted B+tree in order and a table by member, and stays so. When memory is short, it becomes
+//! `paged`. A command for a range (by rank,
 //! score or member) finds the ranks of its ends and walks from one to the other.
 //!
 //! Invariants: members are unique; no score is NaN; `bytes` counts the bytes allocated; ranks count from 0 at the
@@ -14,18 +15,20 @@ mod compact;
 mod element;
 mod image;
 mod large;
+mod paged;
 #[cfg(test)]
 mod tests;
 mod tree;
 
 pub use image::{SortedSetImageError, encode_image};
+pub(crate) use paged::Paged;
 
 use crate::table::Within;
 use compact::Compact;
 use large::Large;
 use std::cmp::Ordering;
 use std::fmt;
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 
 /// Most members of a compact sorted set.
 pub const MEMBER_COMPACT_COUNT_MAX: usize = 128;
@@ -71,6 +74,7 @@ pub struct SortedSet {
 enum Form {
     Compact(Compact),
     Large(Box<Large>),
+    Paged(Box<Paged>),
 }
 
 impl Default for Form {
@@ -88,6 +92,7 @@ impl SortedSet {
         match &self.form {
             Form::Compact(compact) => Within::Bytes(compact.as_bytes()),
             Form::Large(large) => Within::Table(large.table()),
+            Form::Paged(_) => Within::Elsewhere,
         }
     }
 
@@ -96,12 +101,31 @@ impl SortedSet {
         SortedSet::default()
     }
 
+    /// A sorted set in pages.
+    pub(crate) fn of_pages(paged: Paged) -> Self {
+        Self { form: Form::Paged(Box::new(paged)) }
+    }
+
+    pub(crate) fn paged(&self) -> Option<&Paged> {
+        if let Form::Paged(paged) = &self.form { Some(paged) } else { None }
+    }
+
+    pub(crate) fn paged_mut(&mut self) -> Option<&mut Paged> {
+        if let Form::Paged(paged) = &mut self.form { Some(paged) } else { None }
+    }
+
+    /// The bytes that it would take if all its pages were resident: a measure of the work to read all of it.
+    pub fn expanded_bytes(&self) -> usize {
+        self.bytes() + self.paged().map_or(0, |paged| paged.order.data_bytes())
+    }
+
     /// Number of members.
     #[inline]
     pub fn len(&self) -> usize {
         match &self.form {
             Form::Compact(compact) => compact.len(),
             Form::Large(large) => large.len(),
+            Form::Paged(paged) => paged.len(),
         }
     }
 
@@ -111,7 +135,7 @@ impl SortedSet {
         self.len() == 0
     }
 
-    /// Heap bytes, without the allocator's own overhead.
+    /// Heap bytes, without the allocator's own overhead, and without pages.
     ///
     /// # Cost
     /// Constant: each change updates the number. For a large set the table is exact to a thousandth of its members.
@@ -120,6 +144,7 @@ impl SortedSet {
         match &self.form {
             Form::Compact(compact) => compact.bytes(),
             Form::Large(large) => large.bytes(),
+            Form::Paged(paged) => paged.bytes(),
         }
     }
 
@@ -137,6 +162,7 @@ impl SortedSet {
         match &self.form {
             Form::Compact(compact) => compact.score(member),
             Form::Large(large) => large.score(member),
+            Form::Paged(paged) => paged.score(member),
         }
     }
 
@@ -157,7 +183,10 @@ impl SortedSet {
                 return old;
             }
         }
-        self.enlarge().set(member, score)
+        match self.paged_mut() {
+            Some(paged) => paged.set(member, score),
+            None => self.enlarge().set(member, score),
+        }
     }
 
     /// The large form. Converts the set if it is compact.
@@ -172,7 +201,7 @@ impl SortedSet {
         }
         match &mut self.form {
             Form::Large(large) => large,
-            Form::Compact(_) => unreachable!("the form was just made large"),
+            Form::Compact(_) | Form::Paged(_) => unreachable!("the form was just made large"),
         }
     }
 
@@ -181,6 +210,7 @@ impl SortedSet {
         match &mut self.form {
             Form::Compact(compact) => compact.remove(member),
             Form::Large(large) => large.remove(member),
+            Form::Paged(paged) => paged.remove(member),
         }
     }
 
@@ -192,6 +222,7 @@ impl SortedSet {
         match &self.form {
             Form::Compact(compact) => compact.members().take_while(|scored| is_before(scored.score)).count(),
             Form::Large(large) => large.partition_by_score(is_before),
+            Form::Paged(paged) => paged.partition_point(&|scored| is_before(scored.score)),
         }
     }
 
@@ -201,6 +232,7 @@ impl SortedSet {
         match &self.form {
             Form::Compact(compact) => compact.members().take_while(|scored| is_before(scored.member)).count(),
             Form::Large(large) => large.partition_by_member(is_before),
+            Form::Paged(paged) => paged.partition_point(&|scored| is_before(scored.member)),
         }
     }
 
@@ -212,6 +244,9 @@ impl SortedSet {
         match &self.form {
             Form::Compact(compact) => compact.members().position(|scored| scored.member == member),
             Form::Large(large) => large.score(member).map(|score| large.count_before(&Scored { member, score })),
+            Form::Paged(paged) => paged
+                .score(member)
+                .map(|score| paged.partition_point(&|other| other.order(&Scored { member, score }).is_lt())),
         }
     }
 
@@ -222,6 +257,7 @@ impl SortedSet {
     pub(crate) fn count_through(&self, last: &Scored<'_>) -> usize {
         match &self.form {
             Form::Compact(compact) => compact.members().take_while(|scored| scored.order(last).is_le()).count(),
+            Form::Paged(paged) => paged.partition_point(&|scored| scored.order(last).is_le()),
             Form::Large(large) => {
                 let before = large.count_before(last);
                 before + usize::from(large.at(before).is_some_and(|scored| scored.order(last).is_eq()))
@@ -237,6 +273,7 @@ impl SortedSet {
         match &self.form {
             Form::Compact(compact) => compact.members().nth(rank),
             Form::Large(large) => large.at(rank),
+            Form::Paged(paged) => paged.at(rank),
         }
     }
 
@@ -253,6 +290,15 @@ impl SortedSet {
             }
             (Form::Compact(compact), Direction::Descending) => Walk::Descending(compact.members_back(ranks)),
             (Form::Large(large), _) => Walk::Large(large.walk(ranks, direction)),
+            (Form::Paged(paged), _) => Walk::Paged(paged.walk(ranks, direction)),
+        }
+    }
+
+    /// The members with these ranks, which must exist, until `visit` breaks. A paged set keeps only a few pages.
+    pub fn visit<B>(&self, ranks: Range<usize>, visit: impl FnMut(Scored<'_>) -> ControlFlow<B>) -> ControlFlow<B> {
+        match self.paged() {
+            Some(paged) => paged.visit(ranks, visit),
+            None => self.walk(ranks, Direction::Ascending).try_for_each(visit),
         }
     }
 
@@ -266,24 +312,26 @@ impl SortedSet {
     ///
     /// A member that exists from the first call to the last is visited at least once. A compact set is visited whole in
     /// one step, whatever the cursor, so this holds even if the form changes.
-    pub fn scan(&self, cursor: u64, count: usize, each: impl FnMut(Scored<'_>)) -> u64 {
+    pub fn scan(&self, cursor: u64, count: usize, mut each: impl FnMut(Scored<'_>)) -> u64 {
         match &self.form {
             Form::Compact(compact) => {
                 compact.members().for_each(each);
                 0
             }
             Form::Large(large) => large.scan(cursor, count, each),
+            Form::Paged(paged) => paged.scan(cursor, count, &mut each),
         }
     }
 }
 
-enum Walk<A, D, L> {
+enum Walk<'a, A, D, L> {
     Ascending(A),
     Descending(D),
     Large(L),
+    Paged(Box<dyn Iterator<Item = Scored<'a>> + 'a>),
 }
 
-impl<'a, A, D, L> Iterator for Walk<A, D, L>
+impl<'a, A, D, L> Iterator for Walk<'a, A, D, L>
 where
     A: Iterator<Item = Scored<'a>>,
     D: Iterator<Item = Scored<'a>>,
@@ -297,6 +345,7 @@ where
             Walk::Ascending(members) => members.next(),
             Walk::Descending(members) => members.next(),
             Walk::Large(members) => members.next(),
+            Walk::Paged(members) => members.next(),
         }
     }
 }

@@ -47,6 +47,13 @@ pub struct StreamEntry<'a> {
 }
 
 impl<'a> StreamEntry<'a> {
+    /// An entry whose `values` are in the form with their own names.
+    pub(super) fn with_own_names(id: StreamId, values: &'a [u8]) -> StreamEntry<'a> {
+        let mut values = Reader::new(values);
+        let left = values.varint().expect("an entry is read as it was written") as usize;
+        StreamEntry { id, fields: Fields { left, names: None, values } }
+    }
+
     /// Its names and values, in the order in which they were given.
     #[inline]
     pub fn fields(&self) -> Fields<'a> {

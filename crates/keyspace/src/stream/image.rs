@@ -24,11 +24,21 @@ use std::collections::BTreeMap;
 impl Stream {
     /// Appends the image of the stream.
     pub fn encode(&self, out: &mut Vec<u8>) {
+        self.encode_with(true, out);
+    }
+
+    /// Appends the head of a paged stream.
+    pub(crate) fn put_head(&self, out: &mut Vec<u8>) {
+        self.log.paged.iter().for_each(|paged| paged.put_head(out));
+        self.encode_with(false, out);
+    }
+
+    fn encode_with(&self, with_pages: bool, out: &mut Vec<u8>) {
         let Counters { last_id, max_deleted_id, entries_added } = self.counters;
         put_id(out, last_id);
         put_id(out, max_deleted_id);
         put_varint(out, entries_added);
-        self.log.encode(out);
+        self.log.encode(with_pages, out);
         put_varint(out, self.groups.len() as u64);
         for (name, group) in self.groups() {
             put_bytes(out, name);

@@ -1,6 +1,7 @@
 //! The entries of a stream: blocks in the order of their ids. Only the last one grows.
 //!
 //! ```text
+//! paged    the oldest entries               only after memory was short; a sealed block then moves there
 //! sealed   first id ► block … block        trimmed to their size
 //! tail     block                            grows; empty when all its entries were removed
 //! ```
@@ -11,10 +12,11 @@
 //! Invariants:
 //! - Ids ascend through all blocks, and no sealed block is empty.
 //! - A sealed block's key is at most its first entry's id, and above the last id of the block before.
-//! - `count` is the number of entries in all blocks; `block_bytes` is the sum over the sealed blocks.
+//! - `count` is the number of entries in all blocks, without the paged ones; `block_bytes` is the sum over the sealed blocks.
 
 use super::block::{Block, StreamEntry};
 use super::id::StreamId;
+use super::paged::Paged;
 use base::codec::put_varint;
 use base::{Reader, Truncated};
 use std::collections::BTreeMap;
@@ -28,6 +30,7 @@ const TAIL_KEPT_BYTES_MAX: usize = 16 << 10;
 /// The entries of a stream: the sealed blocks, ordered by id, and the tail block that grows.
 #[derive(Default)]
 pub(super) struct Log {
+    pub paged: Option<Box<Paged>>,
     sealed: BTreeMap<StreamId, Block>,
     tail: Block,
     count: u64,
@@ -45,16 +48,41 @@ pub enum Trim {
 
 impl Log {
     pub fn len(&self) -> u64 {
-        self.count
+        self.count + self.paged.as_ref().map_or(0, |paged| paged.pages.len() as u64)
     }
 
+    /// The number of blocks. Of paged entries, each page counts as one.
     pub fn block_count(&self) -> usize {
+        self.resident_block_count() + self.paged.as_ref().map_or(0, |paged| paged.pages.page_count())
+    }
+
+    fn resident_block_count(&self) -> usize {
         self.sealed.len() + usize::from(!self.tail.is_empty())
+    }
+
+    /// The paged entries, unless there are none.
+    #[inline]
+    fn older(&self) -> Option<&Paged> {
+        self.paged.as_deref().filter(|paged| 0 < paged.pages.len())
+    }
+
+    /// Moves about `bytes_max` of the sealed blocks into pages, if the log is paged. Returns whether more is left.
+    pub fn move_to_pages(&mut self, bytes_max: usize) -> bool {
+        let Some(paged) = &mut self.paged else { return false };
+        let full_bytes = paged.pages.data_bytes().saturating_add(bytes_max);
+        while paged.pages.data_bytes() < full_bytes {
+            let Some((_, block)) = self.sealed.pop_first() else { break };
+            paged.push(&block);
+            self.count -= u64::from(block.count());
+            self.block_bytes -= block.heap_bytes();
+        }
+        !self.sealed.is_empty()
     }
 
     /// Heap bytes. The index is estimated by the number of blocks.
     pub fn bytes(&self) -> usize {
-        self.block_bytes + self.tail.heap_bytes() + self.sealed.len() * INDEXED_BYTES
+        let paged_bytes = self.paged.as_ref().map_or(0, |paged| size_of::<Paged>() + paged.pages.bytes());
+        self.block_bytes + self.tail.heap_bytes() + self.sealed.len() * INDEXED_BYTES + paged_bytes
     }
 
     /// The blocks, in order.
@@ -64,12 +92,12 @@ impl Log {
 
     /// Id of the first entry.
     pub fn first(&self) -> Option<StreamId> {
-        self.blocks().next().map(Block::first)
+        self.older().map(|paged| paged.first).or_else(|| self.blocks().next().map(Block::first))
     }
 
     /// Id of the last entry.
     pub fn last(&self) -> Option<StreamId> {
-        self.blocks().next_back().map(Block::last)
+        self.blocks().next_back().map(Block::last).or_else(|| Some(self.older()?.last))
     }
 
     /// Bytes and entries of the block that the next entry would be added to. Zeros if it would open a block anyway.
@@ -90,6 +118,9 @@ impl Log {
             self.block_bytes += sealed.heap_bytes();
             let before = self.sealed.insert(key, sealed);
             assert!(before.is_none(), "blocks do not overlap");
+            if self.sealed.len() == 1 {
+                self.move_to_pages(usize::MAX);
+            }
         }
         self.tail.push(id, fields);
         self.count += 1;
@@ -113,7 +144,16 @@ impl Log {
         let entries = blocks
             .take_while(move |block| block.first() <= end)
             .flat_map(|block| block.entries().map(|entry| (entry.id == block.first(), entry)));
-        entries.skip_while(move |(_, entry)| entry.id < start).take_while(move |(_, entry)| entry.id <= end)
+        let mut entries =
+            entries.skip_while(move |(_, entry)| entry.id < start).take_while(move |(_, entry)| entry.id <= end);
+        let mut older = self.older().and_then(|paged| paged.range(start, end, false));
+        std::iter::from_fn(move || {
+            let paged = older.as_mut().and_then(Iterator::next);
+            paged.or_else(|| {
+                older = None;
+                entries.next()
+            })
+        })
     }
 
     /// As [`Log::range`], in reverse order.
@@ -125,14 +165,20 @@ impl Log {
         let tail = Some(&self.tail).filter(|tail| !tail.is_empty() && tail.first() <= end);
         let blocks = tail.into_iter().chain(sealed).take_while(move |block| start <= block.last());
         let entries = blocks.flat_map(|block| block.entries().collect::<Vec<_>>().into_iter().rev());
-        entries.skip_while(move |entry| end < entry.id).take_while(move |entry| start <= entry.id)
+        let older = self.older().and_then(|paged| paged.range(start, end, true)).into_iter().flatten();
+        let entries = entries.skip_while(move |entry| end < entry.id).take_while(move |entry| start <= entry.id);
+        entries.chain(older.map(|(_, entry)| entry))
     }
 
     /// The last id that a trim removes; `None` if it removes nothing. An `approximate` trim removes whole blocks only,
     /// and at most `limit` entries in all, unless `limit` is 0.
     pub fn trim_end(&self, trim: Trim, approximate: bool, limit: u64) -> Option<StreamId> {
-        let (mut left_count, mut taken_count) = (self.count, 0);
-        let mut end = None;
+        let (paged_count, mut end) =
+            self.older().map_or((0, None), |paged| paged.trimmed(trim, approximate, limit, self.len()));
+        let (mut left_count, mut taken_count) = (self.count, paged_count as u64);
+        if taken_count + left_count < self.len() {
+            return end;
+        }
         for block in self.blocks() {
             let count = u64::from(block.count());
             if matches!(trim, Trim::Length(most) if left_count <= most) || (limit != 0 && limit < taken_count + count) {
@@ -165,7 +211,7 @@ impl Log {
     /// # Cost
     /// A step for each block, and a walk over the removed entries of the last.
     pub fn trim(&mut self, through: StreamId) -> u64 {
-        let before = self.count;
+        let (before, paged_count) = (self.count, self.paged.as_mut().map_or(0, |paged| paged.trim(through)));
         while let Some(mut first) = self.sealed.first_entry() {
             let block = first.get_mut();
             if through < block.first() {
@@ -189,7 +235,7 @@ impl Log {
                 self.tail = Block::default();
             }
         }
-        before - self.count
+        before - self.count + paged_count
     }
 
     /// Removes an entry. Returns whether it existed.
@@ -197,6 +243,9 @@ impl Log {
     /// # Cost
     /// A search, and a move within the entry's block.
     pub fn remove(&mut self, id: StreamId) -> bool {
+        if let Some(paged) = self.paged.as_mut().filter(|paged| 0 < paged.pages.len() && id <= paged.last) {
+            return paged.remove(id);
+        }
         let removed = if !self.tail.is_empty() && self.tail.first() <= id {
             remove_from(&mut self.tail, id)
         } else {
@@ -220,9 +269,13 @@ impl Log {
         removed
     }
 
-    /// Appends the image: `block_count:varint block*`.
-    pub fn encode(&self, out: &mut Vec<u8>) {
-        put_varint(out, self.block_count() as u64);
+    /// Appends the image: `block_count:varint block*`. The paged entries are part of it only `with_pages`.
+    pub fn encode(&self, with_pages: bool, out: &mut Vec<u8>) {
+        let mut older = Log::default();
+        let entries = self.older().filter(|_| with_pages).and_then(|paged| paged.range(paged.first, paged.last, false));
+        entries.into_iter().flatten().for_each(|(opens, entry)| older.push(entry.id, opens, entry.fields()));
+        put_varint(out, (older.resident_block_count() + self.resident_block_count()) as u64);
+        older.blocks().for_each(|block| block.encode(out));
         self.blocks().for_each(|block| block.encode(out));
     }
 

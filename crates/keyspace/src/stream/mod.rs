@@ -14,6 +14,7 @@ mod group;
 mod id;
 mod image;
 mod log;
+mod paged;
 #[cfg(test)]
 mod tests;
 
@@ -23,6 +24,7 @@ pub use id::{IdText, StreamId};
 pub(crate) use id::{put_id, put_id_after, read_id, read_id_after};
 pub(crate) use image::{put_count_known, put_time_known, read_count_known, read_time_known};
 pub use log::Trim;
+pub(crate) use paged::Paged;
 
 use base::TimeMs;
 use log::Log;
@@ -72,6 +74,29 @@ impl Stream {
     /// An empty stream; allocates nothing.
     pub fn new() -> Self {
         Stream::default()
+    }
+
+    /// Gives an unpaged stream its older entries in pages.
+    pub(crate) fn set_pages(&mut self, paged: Paged) {
+        self.log.paged = Some(Box::new(paged));
+    }
+
+    pub(crate) fn paged(&self) -> Option<&Paged> {
+        self.log.paged.as_deref()
+    }
+
+    pub(crate) fn paged_mut(&mut self) -> Option<&mut Paged> {
+        self.log.paged.as_deref_mut()
+    }
+
+    /// Moves about `bytes_max` of the entries into pages, if the stream is paged. Returns whether more is left.
+    pub(crate) fn move_to_pages(&mut self, bytes_max: usize) -> bool {
+        self.log.move_to_pages(bytes_max)
+    }
+
+    /// Heap bytes of the entries.
+    pub(crate) fn entry_bytes(&self) -> usize {
+        self.log.bytes()
     }
 
     /// Number of entries.

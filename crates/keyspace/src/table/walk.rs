@@ -5,6 +5,7 @@
 //! Invariant: a slot that exists during the whole walk is visited at least once, and exactly once if nothing changes.
 
 use super::{CURSOR_BITS, Table};
+use crate::pages::is_paged_cursor;
 use smallvec::SmallVec;
 
 /// A sample is drawn among this many entries of a window. Fuller windows are rare.
@@ -15,9 +16,9 @@ const SAMPLE_TRIES_MAX: usize = 256;
 
 impl Table {
     /// One step of a scan: whole buckets, until `count` entries were visited. Returns the next cursor. 0 starts and
-    /// ends a scan.
+    /// ends a scan. So does a cursor of the collection's paged form, which another member may have returned.
     pub fn scan_some(&self, cursor: u64, count: usize, mut each: impl FnMut(u64)) -> u64 {
-        let (mut cursor, mut seen_count) = (cursor, 0);
+        let (mut cursor, mut seen_count) = (if is_paged_cursor(cursor) { 0 } else { cursor }, 0);
         loop {
             cursor = self.scan(cursor, |slot| {
                 seen_count += 1;

@@ -32,6 +32,13 @@ impl Tx<'_> {
                 queue.put_overdue(now, limit, &mut next_number, db, entry.key(), &mut body);
                 return if body.len() < bytes_max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) };
             }
+            // Its expired fields stay hidden, and the key can still be deleted.
+            if let Stored::Boxed(Value::Hash(hash)) = entry.stored()
+                && !has_expired(entry.expires(), now)
+                && hash.paged().is_some_and(|paged| !paged.load_expired(now, limit))
+            {
+                return ControlFlow::Continue(());
+            }
             count += 1;
             // If the key itself has also expired, delete it explicitly. Removing its fields would delete it only if all
             // its fields are known, and a replay over a later checkpoint may know only some.

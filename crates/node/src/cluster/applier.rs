@@ -91,6 +91,10 @@ impl Applier<'_> {
         for entry in entries {
             self.apply_entry(entry)?;
             self.cluster.applied_end.fetch_max(entry.end.to_raw(), Ordering::AcqRel);
+            // A follower has no client to throttle, so it frees the memory itself.
+            if self.node.throttles_writes() {
+                self.node.spill_excess();
+            }
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! Computes the checksums of a range of keys while commands run, for the comparison of replicas.
 //!
-//! Invariants: a partition is locked only for a bounded amount of work, and never while the disk is read. Nothing is
-//! changed: a spilled value stays spilled, and no access clock moves.
+//! Invariants: a partition is locked only for a bounded amount of work, and not while the disk is read. A spilled
+//! value stays spilled, and no key's access clock moves. Pages are read ahead of each step, and evicted as usual.
 
 use super::Cluster;
 use crate::node::Node;
@@ -76,12 +76,23 @@ impl Node {
     }
 
     fn value_checksum(&self, id: PartitionId, key: KeyId, version: Version) -> Result<Option<u64>, ReadError> {
-        let mut checksum = ValueChecksum::default();
+        let (mut checksum, mut has_fetched) = (ValueChecksum::default(), false);
         loop {
             let partition = self.keyspace.lock(id);
             let Some(entry) = partition.find_by_id(key).filter(|entry| entry.version() == version) else {
                 return Ok(None);
             };
+            if let Stored::Boxed(value) = entry.stored()
+                && !std::mem::take(&mut has_fetched)
+            {
+                let missing = value.load_now(checksum.reach(value), &self.journal, || partition.wanted(key.db, &entry));
+                if !missing.is_empty() {
+                    MutexGuard::unlock_fair(partition);
+                    missing.iter().try_for_each(|page| self.fetch_blocking(page))?;
+                    has_fetched = true;
+                    continue;
+                }
+            }
             let sum = if matches!(entry.stored(), Stored::Spilled) {
                 let (wanted, kind) = (partition.wanted(key.db, &entry), entry.kind());
                 MutexGuard::unlock_fair(partition);

@@ -15,6 +15,7 @@
 //! | [`fuzzy`]    | checkpoints written while commands run give, with the journal, the exact state       |
 //! | [`crash`]    | after a crash at any moment, nothing acknowledged is lost                            |
 //! | [`damage`]   | every flipped bit is refused, or makes no difference, or looks like a torn write     |
+//! | [`paged`]    | large collections stay within the memory limit, also in a restart                    |
 //! | [`queues`]   | queues answer like a plain list of jobs, wherever the bodies of the jobs are          |
 //! | [`waiting`]  | the removal of expired and evicted keys wakes commands that are blocked for them     |
 //! | [`writers`]  | threads that write during checkpoints, merges and spilling lose nothing either       |
@@ -32,6 +33,7 @@ mod history;
 mod host;
 mod inspected;
 mod merged;
+mod paged;
 mod queues;
 mod reopened;
 mod rig;

@@ -31,7 +31,7 @@ const FETCH_ROUNDS_MAX: usize = 100;
 
 /// A limit of `bytes_max` (0 for none) at which values are spilled.
 pub fn spill_at(bytes_max: u64) -> MemoryLimit {
-    MemoryLimit { bytes_max, policy: MemoryPolicy::Spill, samples: 3, lfu_log_factor: 10, lfu_decay_minutes: 1 }
+    MemoryLimit { bytes_max, policy: MemoryPolicy::Spill, samples: 3, ..MemoryLimit::NONE }
 }
 
 /// Random numbers that are the same in each run.
@@ -126,6 +126,14 @@ impl Rig {
     /// Spills every value that can be spilled.
     pub fn spill(&self) {
         self.node.set_memory_limit(spill_at(1));
+        self.node.memory_turn();
+        self.node.set_memory_limit(spill_at(0));
+    }
+
+    /// As [`Rig::spill`], but all collections above a few hundred bytes get tiny pages.
+    pub fn page(&self) {
+        self.node.upgrade_at_start().expect("the disk takes the manifest");
+        self.node.set_memory_limit(MemoryLimit { page_bytes_max: 32, ..spill_at(1) });
         self.node.memory_turn();
         self.node.set_memory_limit(spill_at(0));
     }

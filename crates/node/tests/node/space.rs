@@ -148,6 +148,20 @@ fn without_file_descriptors_writes_are_refused_reads_go_on_and_it_heals() {
 }
 
 #[test]
+fn a_script_outwaits_a_lack_of_descriptors_for_a_spilled_value() {
+    let mut rig = Rig::new(SyncMode::EverySec);
+    let value = "v".repeat(1_000);
+    rig.connection.line(&format!("SET key {value}"));
+    rig.spill();
+    rig.idle();
+    rig.node.journal.limit_open_segments(0);
+    rig.disk.refuse_opens(3);
+    let script = "redis.call('SET', 'other', 'x') return #redis.call('GET', 'key')";
+    assert_eq!(rig.connection.call(&["EVAL", script, "0"]).reply, b":1000\r\n");
+    assert!(rig.fatal.lock().is_empty());
+}
+
+#[test]
 fn a_value_larger_than_what_is_left_is_refused_and_nothing_stops() {
     let mut rig = with_room(u64::from(SEGMENT_BYTES_MIN));
     later(&rig);

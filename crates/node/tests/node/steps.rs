@@ -184,6 +184,8 @@ pub enum Step {
     Expire,
     /// Memory is over its limit, and values are spilled.
     Spill,
+    /// The same, and collections are paged. The conversion of a large one only begins.
+    Page,
     /// A segment is merged, if one is worth it.
     Merge,
     /// A checkpoint of all partitions. Segments that are not needed are removed.
@@ -212,6 +214,7 @@ impl std::fmt::Debug for Step {
             Step::Idle => f.write_str("\n# idle"),
             Step::Expire => f.write_str("\n# expire"),
             Step::Spill => f.write_str("\n# spill"),
+            Step::Page => f.write_str("\n# page"),
             Step::Merge => f.write_str("\n# merge"),
             Step::Checkpoint => f.write_str("\n# checkpoint"),
             Step::Reopen => f.write_str("\n# reopen"),
@@ -246,6 +249,7 @@ pub fn steps(count_max: usize) -> impl Strategy<Value = Vec<Step>> {
         1 => Just(Step::Idle),
         2 => Just(Step::Expire),
         3 => Just(Step::Spill),
+        1 => Just(Step::Page),
         4 => Just(Step::Merge),
         3 => Just(Step::Checkpoint),
         1 => Just(Step::Reopen),
@@ -261,6 +265,7 @@ pub fn on_collections(counts: std::ops::Range<usize>) -> impl Strategy<Value = V
         1 => (1u64..200).prop_map(Step::Wait),
         2 => Just(Step::Expire),
         1 => Just(Step::Spill),
+        1 => Just(Step::Page),
     ];
     proptest::collection::vec(step, counts)
 }
@@ -277,6 +282,7 @@ pub fn churn(count_max: usize) -> impl Strategy<Value = Vec<Step>> {
         5 => command(&["SET kept value", "HSET kept_hash field value"]),
         2 => command(&["DEL one", "DEL one_hash", "APPEND kept value"]),
         4 => Just(Step::Spill),
+        2 => Just(Step::Page),
         6 => Just(Step::Merge),
         3 => Just(Step::Checkpoint),
         2 => Just(Step::Sync),
@@ -322,6 +328,7 @@ pub fn take(rig: &mut Rig, step: &Step) -> Option<Position> {
         Step::Idle => rig.idle(),
         Step::Expire => drop(rig.node.expire_turn()),
         Step::Spill => rig.spill(),
+        Step::Page => rig.page(),
         Step::Merge => {
             rig.node.merge_turn(true);
         }

@@ -27,7 +27,7 @@ fn a_key_that_ends_or_is_evicted_is_handed_over_for_those_who_wait_for_it() {
     rig.node.expire_turn();
     assert_eq!(std::mem::take(&mut *handed.lock()), [(DbId(3), b"ends".to_vec())]);
     let policy = MemoryPolicy::AllKeysRandom;
-    let limit = MemoryLimit { bytes_max: 1, policy, samples: 3, lfu_log_factor: 10, lfu_decay_minutes: 1 };
+    let limit = MemoryLimit { bytes_max: 1, policy, samples: 3, ..MemoryLimit::NONE };
     rig.node.set_memory_limit(limit);
     rig.node.memory_turn();
     assert_eq!(rig.connection.line("EXISTS nobody's"), ":0\r\n");
@@ -44,7 +44,7 @@ fn nothing_is_removed_or_evicted_while_clients_are_paused() {
     rig.connection.line("SET stays v");
     rig.clock.advance_ms(10);
     let policy = MemoryPolicy::AllKeysRandom;
-    let limit = MemoryLimit { bytes_max: 1, policy, samples: 3, lfu_log_factor: 10, lfu_decay_minutes: 1 };
+    let limit = MemoryLimit { bytes_max: 1, policy, samples: 3, ..MemoryLimit::NONE };
     rig.node.set_memory_limit(limit);
     let removed = |rig: &Rig| {
         rig.node.expire_turn();
@@ -67,7 +67,7 @@ fn a_command_that_makes_memory_grow_by_much_is_made_room_for_before_the_next() {
         rig.connection.line("SET ends v EX 100");
         rig.connection.line("SET stays v");
         let bytes_max = rig.node.measure_memory() + 100_000;
-        let limit = MemoryLimit { bytes_max, policy, samples: 3, lfu_log_factor: 10, lfu_decay_minutes: 1 };
+        let limit = MemoryLimit { bytes_max, policy, samples: 3, ..MemoryLimit::NONE };
         rig.node.set_memory_limit(limit);
         rig.connection.line("SET small v");
         assert_eq!(rig.connection.line("EXISTS ends stays"), ":2\r\n", "{policy:?}");
@@ -89,13 +89,7 @@ fn memory_that_a_command_frees_counts_before_the_next_is_refused() {
         rig.connection.line(&format!("XADD s * f {value}{value}"));
         let bytes_max = rig.node.measure_memory() + 5_000;
         let policy = MemoryPolicy::NoEviction;
-        rig.node.set_memory_limit(MemoryLimit {
-            bytes_max,
-            policy,
-            samples: 3,
-            lfu_log_factor: 10,
-            lfu_decay_minutes: 1,
-        });
+        rig.node.set_memory_limit(MemoryLimit { bytes_max, policy, samples: 3, ..MemoryLimit::NONE });
         let refused = (0..10).find(|number| rig.connection.line(&format!("SET {number} {value}")).starts_with("-OOM"));
         assert!(refused.is_some_and(|number| (3..=6).contains(&number)), "it is refused at the limit: {refused:?}");
         for line in &frees {

@@ -10,6 +10,7 @@ use clients::failures::Failure;
 use config::SettingId;
 use journal::WriteFault;
 use service::Server;
+use service::live_settings::memory_limit;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -94,8 +95,14 @@ impl Checks<'_> {
                     (Code::DiskUnwritable, format!("The data directory{of_node} is not writable."))
                 }
             };
-            self.report.add(code, self.member, summary).detail =
-                (code == Code::DiskUnwritable).then(|| fault.to_string());
+            self.report.add(code, self.member, summary).detail = match (fault, space) {
+                (WriteFault::Unwritable { .. }, _) => Some(fault.to_string()),
+                (WriteFault::Space, Some((free, _))) => {
+                    let segment = size(settings.segment_bytes().into());
+                    Some(format!("{} are free; each replica takes {segment} at a time", size(free)))
+                }
+                _ => None,
+            };
         } else if let Some((free, bytes)) = space.filter(|(free, bytes)| *free < free_bytes_min(*bytes)) {
             let summary = format!("The disk{of_node} is nearly full: {} of {} are free.", size(free), size(bytes));
             self.report.add(Code::DiskLow, self.member, summary);
@@ -122,7 +129,7 @@ impl Checks<'_> {
         if self.replicas.iter().any(is_refusing) {
             let summary = format!("The memory{of_node} is full, so commands that need more are refused.");
             self.report.add(Code::MemoryFull, self.member, summary);
-        } else if exceeds(used_bytes, settings.memory_bytes_max(), MEMORY_PERCENT_MAX) {
+        } else if exceeds(used_bytes, memory_limit(settings).bytes_max, MEMORY_PERCENT_MAX) {
             let effect = match self.server.host().setting("maxmemory-policy").as_deref() {
                 Some("spill") => "values spill to disk, and reading them takes longer",
                 Some("noeviction") => "commands that need more are refused",

@@ -240,6 +240,7 @@ impl Node {
         let members = Members::decode(&file(&self.disk, MEMBERS_PATH).expect("there")).expect("whole");
         let vote = Vote::decode(&file(&self.disk, VOTE_PATH).expect("there")).expect("whole");
         let members = members.rescue(self.id, cluster).expect("a member");
+        let members = members.ignoring_changes_through(self.driver.last().index);
         env::write_whole(&self.disk, MEMBERS_PATH, &members.encode()).expect("written");
         env::write_whole(&self.disk, VOTE_PATH, &vote.rescue(cluster).encode()).expect("written");
         self.restart(5);

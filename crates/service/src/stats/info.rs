@@ -172,7 +172,8 @@ fn memory(ctx: &InfoContext<'_>, out: &mut String) {
         |count: fn(&commands::scripts::libraries::LibrarySet) -> usize| ctx.host.scripts.libraries().read(count);
     let policy = ctx.host.setting("maxmemory-policy").unwrap_or_default();
     let nodes = ctx.host.shards().local_nodes(&ctx.host.node);
-    let Memory { used_bytes, peak_bytes, process_bytes, clients_bytes, limit_bytes, .. } = memory;
+    let Memory { used_bytes, peak_bytes, process_bytes, clients_bytes, limit_bytes, effective_limit_bytes, .. } =
+        memory;
     fields! { out,
         "used_memory": used_bytes,
         "used_memory_human": human(used_bytes),
@@ -209,6 +210,7 @@ fn memory(ctx: &InfoContext<'_>, out: &mut String) {
         // Job queues read this to learn whether keys may be evicted. Spilling loses no keys.
         "maxmemory_policy": if policy == "spill" { "noeviction" } else { &policy },
         "larder_maxmemory_policy": policy,
+        "larder_maxmemory": effective_limit_bytes,
         "allocator_frag_ratio": format!("{:.2}", memory.process_ratio()),
         "allocator_frag_bytes": process_bytes as i64 - used_bytes as i64,
         "allocator_rss_ratio": "1.00",

@@ -129,7 +129,11 @@ fn run(request: &ImportRequest, loaded: Loaded) -> Result<Summary, Failure> {
     }
     let settings = Arc::new(loaded.settings);
     // An import must keep all keys, whatever the server's policy evicts later.
-    let limit = MemoryLimit { policy: MemoryPolicy::Spill, ..memory_limit(&settings) };
+    let mut limit = MemoryLimit { policy: MemoryPolicy::Spill, refusal_bytes: 0, ..memory_limit(&settings) };
+    if settings.memory_bytes_max() == 0 && 0 < limit.bytes_max {
+        // A derived limit never refuses an import.
+        limit.bytes_max = limit.bytes_max.max(2 * found.names_bytes);
+    }
     if 0 < limit.bytes_max && limit.bytes_max < found.names_bytes {
         return Err(Failure::Refused(format!(
             "--maxmemory {} is too small: keys cannot spill to disk, and these {} keys need at least {} bytes; \

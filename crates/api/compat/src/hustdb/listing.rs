@@ -20,9 +20,6 @@ use wire::value::{Decoded, Value};
 
 /// Most items in a page.
 const SIZE_MAX: i64 = 1000;
-/// Largest offset of a page, in a live listing or a snapshot.
-const OFFSET_MAX: i64 = 1_000_000;
-const SNAPSHOT_OFFSET_MAX: i64 = 100_000_000;
 /// Capacities are reported in pages of this size.
 const CAPACITY_PAGE_BYTES: i64 = 4096;
 /// The table does not exist.
@@ -193,7 +190,7 @@ async fn page(listing: Listing, ctx: &mut HustContext<'_>) -> Result<(), Failed>
     let parameters = Parameters(ctx.request.query);
     let subject = subject(listing, ctx)?;
     let is_async = listing != Listing::ByScore && parameters.flag("async", false);
-    let offset = parameters.bounded("offset", 0, if is_async { SNAPSHOT_OFFSET_MAX } else { OFFSET_MAX })?;
+    let offset = parameters.bounded("offset", 0, i64::MAX)?;
     let size = parameters.bounded("size", 0, SIZE_MAX)?;
     let (items, total) = if is_async {
         // A user who may not list the current items may not read an old snapshot, either.
@@ -364,7 +361,7 @@ async fn export(ctx: &mut HustContext<'_>) -> Result<(), Failed> {
         (None, None) => return Err(Failed::Status(NOT_FOUND)),
     };
     let subject = subject_of(source, parameters)?;
-    let offset = parameters.bounded("offset", 0, SNAPSHOT_OFFSET_MAX)?;
+    let offset = parameters.bounded("offset", 0, i64::MAX)?;
     let size = parameters.bounded("size", 0, PAGE_ITEMS_MAX as i64)?;
     if 0 < offset && size == 0 {
         return Err(Failed::Status(BAD_REQUEST));

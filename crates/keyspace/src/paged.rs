@@ -1,0 +1,146 @@
+//! A paged collection of any type: its maps, its head in a checkpoint, and the pages that a command needs.
+//!
+//! The *head* is what a collection has apart from its pages: `page_bytes_max:varint`, followed by the head of its type. A set
+//! has that of its map, and a list nothing. A stream has that of its pages, followed by its image without their entries.
+
+use crate::fetch::Spilled;
+use crate::hash::{self, Hash};
+use crate::list::{self, List};
+use crate::pages::{Load, NameMap, PageId, PageMap, Reach, Rebuild, ranks_between};
+use crate::set::Set;
+use crate::sorted_set::{self, SortedSet};
+use crate::stream::{self, Stream};
+use crate::value::{Kind, Value};
+use base::codec::put_varint;
+use base::{Reader, Truncated};
+use journal::{Journal, Position};
+use smallvec::{SmallVec, smallvec};
+
+impl Value {
+    /// Whether it is a collection in pages.
+    pub fn is_paged(&self) -> bool {
+        !self.maps().is_empty()
+    }
+
+    /// Heap bytes of its resident pages, which [`Value::bytes`] leaves out.
+    pub fn page_bytes(&self) -> usize {
+        self.maps().iter().map(|map| map.resident_bytes()).sum()
+    }
+
+    /// For a paged hash, set or sorted set: the number of its elements, and the lengths of their names and values. Reads no page.
+    pub fn paged_size(&self) -> Option<(usize, usize)> {
+        match self {
+            Value::Hash(hash) => hash.paged().map(|hash| (hash.len(), hash.text_bytes())),
+            Value::Set(set) => set.paged().map(|members| (members.pages.len(), members.text_bytes())),
+            Value::SortedSet(set) => set.paged().map(|set| (set.len(), set.text_bytes())),
+            _ => None,
+        }
+    }
+
+    /// Its maps. There are none unless it is paged.
+    pub(crate) fn maps(&self) -> SmallVec<[&PageMap; 2]> {
+        let maps = match self {
+            Value::Hash(hash) => hash.paged().map(|hash| smallvec![&hash.fields.pages, &hash.expiries]),
+            Value::Set(set) => set.paged().map(|members| smallvec![&members.pages]),
+            Value::SortedSet(set) => set.paged().map(|set| smallvec![&set.scores.pages, &set.order]),
+            Value::List(list) => list.paged().map(|list| smallvec![&list.pages]),
+            Value::Stream(stream) => stream.paged().map(|entries| smallvec![&entries.pages]),
+            Value::Bytes(_) | Value::Queue(_) | Value::Run(_) => None,
+        };
+        maps.unwrap_or_default()
+    }
+
+    /// The map with this index in [`Value::maps`].
+    pub(crate) fn map_mut(&mut self, index: usize) -> Option<&mut PageMap> {
+        match (self, index) {
+            (Value::Hash(hash), 0) => Some(&mut hash.paged_mut()?.fields.pages),
+            (Value::Hash(hash), 1) => Some(&mut hash.paged_mut()?.expiries),
+            (Value::Set(set), 0) => Some(&mut set.paged_mut()?.pages),
+            (Value::SortedSet(set), 0) => Some(&mut set.paged_mut()?.scores.pages),
+            (Value::SortedSet(set), 1) => Some(&mut set.paged_mut()?.order),
+            (Value::List(list), 0) => Some(&mut list.paged_mut()?.pages),
+            (Value::Stream(stream), 0) => Some(&mut stream.paged_mut()?.pages),
+            _ => None,
+        }
+    }
+
+    /// Moves about `bytes_max` of a paged list or stream into its pages. Returns whether more is left.
+    pub(crate) fn move_to_pages(&mut self, bytes_max: usize) -> bool {
+        match self {
+            Value::List(list) => list.paged_mut().is_some_and(|list| {
+                list.convert(bytes_max);
+                !list.rest.is_empty()
+            }),
+            Value::Stream(stream) => stream.move_to_pages(bytes_max),
+            _ => false,
+        }
+    }
+
+    /// Appends the head of a paged collection. [`Value::move_to_pages`] must have nothing left.
+    pub(crate) fn put_head(&self, out: &mut Vec<u8>) {
+        put_varint(out, self.maps()[0].page_bytes_max().into());
+        match self {
+            Value::Hash(hash) => hash.paged().iter().for_each(|hash| hash.put_head(out)),
+            Value::Set(set) => set.paged().iter().for_each(|members| members.put_head(out)),
+            Value::SortedSet(set) => set.paged().iter().for_each(|set| set.scores.put_head(out)),
+            Value::Stream(stream) => stream.put_head(out),
+            _ => {}
+        }
+    }
+
+    /// Rebuilds a paged collection.
+    ///
+    /// # Errors
+    /// The bytes are not the head of such a collection.
+    pub(crate) fn from_head(kind: Kind, head: &[u8], pages: Rebuild) -> Result<Value, Truncated> {
+        let head = &mut Reader::new(head);
+        let [first, second] = pages.finish(u32::try_from(head.varint()?).map_err(|_| Truncated)?);
+        Ok(match kind {
+            Kind::Hash => Value::Hash(Hash::of_pages(hash::Paged::from_head(head, [first, second])?)),
+            Kind::Set => Value::Set(Set::of_pages(NameMap::from_head(head, first)?)),
+            Kind::SortedSet => {
+                Value::SortedSet(SortedSet::of_pages(sorted_set::Paged::from_head(head, [first, second])?))
+            }
+            Kind::List => Value::List(List::of_pages(list::Paged { pages: first, rest: List::new() })),
+            Kind::Stream => {
+                let entries = stream::Paged::from_head(head, first)?;
+                let mut stream = Stream::decode(head.rest())?;
+                stream.set_pages(entries);
+                Value::Stream(Box::new(stream))
+            }
+            Kind::String | Kind::Queue | Kind::Run => return Err(Truncated),
+        })
+    }
+
+    /// Makes the pages for `reach` resident if they are in the page cache, and returns the others. `key` describes its key.
+    pub fn load_now(&self, reach: Reach<'_>, journal: &Journal, key: impl Fn() -> Spilled) -> Vec<Spilled> {
+        let (maps, generation, mut missing) = (self.maps(), journal.generation(), Vec::new());
+        self.load(reach, &mut |pages, at| {
+            let Err(home) = pages.load_now(at) else { return true };
+            let map = maps.iter().position(|map| std::ptr::eq(*map, pages)).expect("a collection lists its maps");
+            let (position, page) = (Position::unpack(home.0), Some(PageId { map, at, generation }));
+            missing.push(Spilled { position, page, ..key() });
+            false
+        });
+        missing
+    }
+
+    /// Requests the pages that `reach` needs. Does nothing if it does not apply to the type.
+    fn load(&self, reach: Reach<'_>, load: &mut Load<'_>) {
+        match (self, reach) {
+            (Value::Hash(hash), _) => hash.paged().iter().for_each(|hash| hash.fields.load(reach, load)),
+            (Value::Set(set), _) => set.paged().iter().for_each(|members| members.load(reach, load)),
+            (Value::SortedSet(set), _) => set.paged().iter().for_each(|set| set.load(reach, load)),
+            (Value::List(list), Reach::Indexes(first, last)) => {
+                list.paged()
+                    .iter()
+                    .for_each(|list| list.pages.load_ranks(ranks_between(first, last, list.len()), load));
+            }
+            (Value::Stream(stream), Reach::Id(id)) => stream.paged().iter().for_each(|entries| entries.load(id, load)),
+            (Value::Stream(stream), Reach::FromId(id)) => {
+                stream.paged().iter().for_each(|entries| entries.load_from(id, load));
+            }
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! A page: consecutive elements of a map in one buffer. An element has a key and a value, and either may be empty.
+//!
+//! ```text
+//! record    255:u8 codec:u8 data_bytes:varint data           the body of a record of kind `Image`
+//! data      element*                                         as they are with codec 0; a block of LZ4 with codec 1
+//! element   key_bytes:varint value_bytes:varint key value
+//! ```
+//! A record does not name its collection. Only a directory knows what a page belongs to.
+//!
+//! Deliberately not here: the order of the elements. The map chooses their indexes.
+
+use base::codec::put_varint;
+use base::{Reader, Truncated};
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// Takes the place of the database with which the image of a whole value begins.
+const PAGE_MARK: u8 = u8::MAX;
+const CODEC_NONE: u8 = 0;
+const CODEC_LZ4: u8 = 1;
+/// A page is stored compressed if that saves at least this part of it.
+const SAVED_FRACTION_MIN: usize = 8;
+/// LZ4 expands no block by more than this factor.
+const EXPANSION_MAX: usize = 256;
+
+/// A key and its value.
+pub(crate) type Element<'p> = (&'p [u8], &'p [u8]);
+
+/// Whether a record of kind `Image` holds a page.
+pub fn is_page_record(body: &[u8]) -> bool {
+    body.first() == Some(&PAGE_MARK)
+}
+
+/// Consecutive elements of a map.
+#[derive(Default)]
+pub(crate) struct Page {
+    data: Vec<u8>,
+    /// The offset of each element in `data`.
+    starts: Vec<u32>,
+    /// Whether it was used since the eviction last passed it.
+    is_used: AtomicBool,
+}
+
+impl Clone for Page {
+    fn clone(&self) -> Page {
+        self.part(0..self.len())
+    }
+}
+
+fn read_element<'p>(reader: &mut Reader<'p>) -> Result<Element<'p>, Truncated> {
+    let (key_bytes, value_bytes) = (reader.varint()? as usize, reader.varint()? as usize);
+    Ok((reader.take(key_bytes)?, reader.take(value_bytes)?))
+}
+
+/// Reserves less than a vector would, because pages take most of the memory.
+fn reserve<T>(items: &mut Vec<T>, count: usize) {
+    if items.capacity() - items.len() < count {
+        items.reserve_exact(count + items.len() / 8);
+    }
+}
+
+impl Page {
+    /// The number of elements.
+    pub fn len(&self) -> usize {
+        self.starts.len()
+    }
+
+    /// The bytes of its elements, with their lengths.
+    pub fn data_bytes(&self) -> usize {
+        self.data.len()
+    }
+
+    /// Heap bytes, with those of the `Arc` around it.
+    pub fn heap_bytes(&self) -> usize {
+        2 * size_of::<usize>() + size_of::<Page>() + self.data.capacity() + self.starts.capacity() * size_of::<u32>()
+    }
+
+    /// Protects the page from the next round of eviction.
+    pub fn mark_used(&self) {
+        self.is_used.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether it was used since the last call.
+    pub fn take_used(&self) -> bool {
+        self.is_used.swap(false, Ordering::Relaxed)
+    }
+
+    fn element_at(&self, start: u32) -> Element<'_> {
+        read_element(&mut Reader::new(&self.data[start as usize..])).expect("a page is read as it was written")
+    }
+
+    /// The element with this index.
+    pub fn at(&self, index: usize) -> Element<'_> {
+        self.element_at(self.starts[index])
+    }
+
+    /// The number of leading elements whose keys satisfy `is_before`.
+    pub fn partition_point(&self, is_before: impl Fn(&[u8]) -> bool) -> usize {
+        self.starts.partition_point(|start| is_before(self.element_at(*start).0))
+    }
+
+    /// The index of `key`, or the index at which it belongs.
+    pub fn search(&self, key: &[u8]) -> Result<usize, usize> {
+        self.starts.binary_search_by(|start| self.element_at(*start).0.cmp(key))
+    }
+
+    fn offset_of(&self, index: usize) -> usize {
+        self.starts.get(index).map_or(self.data.len(), |start| *start as usize)
+    }
+
+    /// Inserts an element before the one with this index. Its value is the concatenation of two parts.
+    pub fn insert(&mut self, index: usize, key: &[u8], value: [&[u8]; 2]) {
+        let (offset, end) = (self.offset_of(index), self.data.len());
+        let text_bytes = key.len() + value[0].len() + value[1].len();
+        reserve(&mut self.data, text_bytes + 10);
+        put_varint(&mut self.data, key.len() as u64);
+        put_varint(&mut self.data, (text_bytes - key.len()) as u64);
+        for part in [key, value[0], value[1]] {
+            self.data.extend_from_slice(part);
+        }
+        let bytes = self.data.len() - end;
+        self.data[offset..].rotate_right(bytes);
+        self.starts[index..].iter_mut().for_each(|start| *start += bytes as u32);
+        reserve(&mut self.starts, 1);
+        self.starts.insert(index, offset as u32);
+    }
+
+    /// Removes the elements with these indexes.
+    pub fn remove(&mut self, indexes: Range<usize>) {
+        let bytes = self.offset_of(indexes.start)..self.offset_of(indexes.end);
+        self.starts[indexes.end..].iter_mut().for_each(|start| *start -= bytes.len() as u32);
+        self.starts.drain(indexes);
+        self.data.drain(bytes);
+    }
+
+    /// A copy of the elements with these indexes.
+    pub fn part(&self, indexes: Range<usize>) -> Page {
+        let first = self.offset_of(indexes.start);
+        let data = self.data[first..self.offset_of(indexes.end)].to_vec();
+        let starts = self.starts[indexes].iter().map(|start| start - first as u32).collect();
+        Page { data, starts, is_used: AtomicBool::new(true) }
+    }
+
+    /// Adds the elements of `next` at the end.
+    pub fn append(&mut self, next: &Page) {
+        let offset = self.data.len() as u32;
+        self.starts.extend(next.starts.iter().map(|start| start + offset));
+        reserve(&mut self.data, next.data.len());
+        self.data.extend_from_slice(&next.data);
+    }
+
+    /// The index that divides the bytes most evenly. Both sides have an element.
+    pub fn middle(&self) -> usize {
+        self.starts.partition_point(|start| (*start as usize) < self.data.len() / 2).clamp(1, self.len() - 1)
+    }
+
+    /// The body of its record.
+    pub fn encode(&self) -> Vec<u8> {
+        let block = lz4_flex::block::compress(&self.data);
+        let is_worthwhile = block.len() <= self.data.len() - self.data.len() / SAVED_FRACTION_MIN;
+        let (codec, data) = if is_worthwhile { (CODEC_LZ4, &block) } else { (CODEC_NONE, &self.data) };
+        let mut body = Vec::with_capacity(data.len() + 8);
+        body.extend([PAGE_MARK, codec]);
+        put_varint(&mut body, self.data.len() as u64);
+        body.extend_from_slice(data);
+        body
+    }
+
+    /// Rebuilds a page from the body of its record.
+    ///
+    /// # Errors
+    /// The bytes are not a page.
+    pub fn decode(body: &[u8]) -> Result<Page, Truncated> {
+        let mut reader = Reader::new(body);
+        let (head, data_bytes) = (reader.array()?, reader.varint()? as usize);
+        let data = match head {
+            [PAGE_MARK, CODEC_NONE] => reader.rest().to_vec(),
+            [PAGE_MARK, CODEC_LZ4] if data_bytes / EXPANSION_MAX <= body.len() => {
+                lz4_flex::block::decompress(reader.rest(), data_bytes).map_err(|_| Truncated)?
+            }
+            _ => return Err(Truncated),
+        };
+        let (mut reader, mut starts) = (Reader::new(&data), Vec::with_capacity(64));
+        while !reader.is_empty() {
+            starts.push(u32::try_from(data.len() - reader.rest().len()).map_err(|_| Truncated)?);
+            read_element(&mut reader)?;
+        }
+        if data.len() == data_bytes {
+            Ok(Page { data, starts, is_used: AtomicBool::new(true) })
+        } else {
+            Err(Truncated)
+        }
+    }
+}

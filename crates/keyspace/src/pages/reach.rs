@@ -1,0 +1,66 @@
+//! Which pages a command will probably need, so that it can read them without holding a lock.
+//!
+//! This is only a hint. A command that needs another page reads it under the lock.
+
+use super::directory::At;
+use super::map::PageMap;
+use crate::stream::StreamId;
+use std::ops::Range;
+
+/// The most pages that are read ahead for one range.
+const RANGE_PAGES_MAX: usize = 128;
+
+/// Elements that a command reads or changes.
+#[derive(Clone, Copy, Debug)]
+pub enum Reach<'a> {
+    /// A field or a member.
+    Name(&'a [u8]),
+    /// A member of a sorted set, and its rank.
+    Ranked(&'a [u8]),
+    /// The place of a member of a sorted set, if it had this score.
+    Scored(f64, &'a [u8]),
+    /// The elements from one index through another. Negative indexes count from the end.
+    Indexes(i64, i64),
+    /// The next elements of a scan.
+    Cursor(u64),
+    /// The entries of a stream next to this ID.
+    Id(StreamId),
+    /// Many entries of a stream from this ID on.
+    FromId(StreamId),
+}
+
+/// Requests a page of one of a collection's maps. Returns whether it is resident.
+pub(crate) type Load<'l> = dyn FnMut(&PageMap, At) -> bool + 'l;
+
+/// The ranks of [`Reach::Indexes`] among `count` elements.
+pub(crate) fn ranks_between(first: i64, last: i64, count: usize) -> Range<usize> {
+    let rank = |index: i64| if index < 0 { index + count as i64 } else { index };
+    let clamp = |rank: i64| rank.clamp(0, count as i64) as usize;
+    clamp(rank(first))..clamp(rank(last).saturating_add(1))
+}
+
+impl PageMap {
+    /// Requests the first pages with these ranks. Ranks beyond the end are left out.
+    pub fn load_ranks(&self, ranks: Range<usize>, load: &mut Load<'_>) {
+        let mut left = ranks.end.min(self.len()).saturating_sub(ranks.start);
+        let Some((first, index)) = (0 < left).then(|| self.locate(ranks.start)) else { return };
+        left += index;
+        for at in std::iter::successors(Some(first), |at| self.next(*at)).take(RANGE_PAGES_MAX) {
+            load(self, at);
+            left = left.saturating_sub(self.slot(at).count as usize);
+            if left == 0 {
+                break;
+            }
+        }
+    }
+
+    /// Requests the first pages from `first` on.
+    pub fn load_from(&self, first: Option<At>, load: &mut Load<'_>) {
+        std::iter::successors(first, |at| self.next(*at)).take(RANGE_PAGES_MAX).for_each(|at| _ = load(self, at));
+    }
+
+    /// Requests a page, if there is one. Returns whether it is resident.
+    pub fn load(&self, at: Option<At>, load: &mut Load<'_>) -> bool {
+        at.is_some_and(|at| load(self, at))
+    }
+}

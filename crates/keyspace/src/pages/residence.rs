@@ -1,0 +1,180 @@
+//! Moves the pages of a map between memory and the journal.
+//!
+//! Eviction is the clock algorithm: a page that was used since the hand last passed it stays for one more round.
+//!
+//! Invariant: a page leaves memory only under an exclusive reference, so no element is borrowed then.
+
+use super::directory::At;
+use super::map::PageMap;
+use super::page::Page;
+use super::pager::read_record;
+use crate::entry::Home;
+use crate::fetch::{ReadError, stop_unless_read};
+use crate::live::segment_of;
+use base::{TimeMs, Wait};
+use journal::{Position, ReadMode, record_bytes};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// The bytes that one step of an eviction or a merge handles. That takes less than a millisecond.
+const STEP_BYTES: usize = 128 << 10;
+/// The slots that one step of a merge examines.
+const STEP_SLOTS_MAX: usize = 16 << 10;
+
+/// Where the next step begins in the maps of a collection. If the map changes meanwhile, some pages are passed twice or not at
+/// all.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Hand {
+    pub map: usize,
+    pub at: At,
+}
+
+impl PageMap {
+    /// The page at `at`. It is read if it is not resident.
+    ///
+    /// # Panics
+    /// As [`crate::fetch::read_or_stop`].
+    pub(super) fn page(&self, at: At) -> &Page {
+        let Some(page) = self.slot(at).page.get() else { return self.keep(at, self.read_or_stop(at)) };
+        page.mark_used();
+        page
+    }
+
+    /// Makes a page resident, waiting for the disk. Returns `false` if it cannot be read.
+    pub fn try_load(&self, at: At) -> bool {
+        let read = || env::waiting(Wait::Disk, || self.read(at, ReadMode::Wait)).ok().flatten();
+        self.slot(at).page.get().is_some() || read().map(|page| self.keep(at, page)).is_some()
+    }
+
+    fn keep(&self, at: At, page: Page) -> &Page {
+        self.slot(at).page.get_or_init(|| {
+            self.branches[at.branch].resident_bytes.update(|bytes| bytes + page.heap_bytes());
+            self.pager.resident_bytes.fetch_add(page.heap_bytes(), Ordering::Relaxed);
+            Arc::new(page)
+        })
+    }
+
+    #[cold]
+    pub(super) fn read_or_stop(&self, at: At) -> Page {
+        stop_unless_read(self.pager.journal(), || env::waiting(Wait::Disk, || self.read(at, ReadMode::Wait)))
+    }
+
+    fn read(&self, at: At, mode: ReadMode) -> Result<Option<Page>, ReadError> {
+        let body = read_record(self.pager.journal(), Position::unpack(self.slot(at).home.0), mode)?;
+        body.map(|body| self.decode(at, &body)).transpose()
+    }
+
+    fn decode(&self, at: At, body: &[u8]) -> Result<Page, ReadError> {
+        let slot = self.slot(at);
+        self.pager.read_count.fetch_add(1, Ordering::Relaxed);
+        let is_expected =
+            |page: &Page| (page.len(), page.data_bytes()) == (slot.count as usize, slot.data_bytes as usize);
+        Page::decode(body)
+            .ok()
+            .filter(is_expected)
+            .ok_or(ReadError::NotThere { position: Position::unpack(slot.home.0) })
+    }
+
+    /// Makes a page resident if that needs no wait for the disk. Otherwise, and if it cannot be read, returns its home.
+    pub fn load_now(&self, at: At) -> Result<(), Home> {
+        match self.slot(at).page.get() {
+            Some(page) => page.mark_used(),
+            None => _ = self.keep(at, self.read(at, ReadMode::NoWait).ok().flatten().ok_or(self.slot(at).home)?),
+        }
+        Ok(())
+    }
+
+    /// Whether the page at `at` exists, and has this home.
+    pub fn has_home_at(&self, at: At, home: Home) -> bool {
+        self.branches.get(at.branch).and_then(|branch| branch.slots.get(at.slot)).is_some_and(|slot| slot.home == home)
+    }
+
+    /// Makes a page resident with the record that was read from its home.
+    ///
+    /// # Errors
+    /// The record holds another page.
+    pub fn install(&self, at: At, body: &[u8]) -> Result<(), ReadError> {
+        self.keep(at, self.decode(at, body)?);
+        Ok(())
+    }
+
+    /// Calls `each` for the pages that have a home.
+    pub fn each_home(&self, mut each: impl FnMut(At, Home)) {
+        for (branch, slots) in self.branches.iter().map(|branch| &branch.slots).enumerate() {
+            let homes = slots.iter().map(|slot| slot.home).enumerate().filter(|(_, home)| home.is_known());
+            homes.for_each(|(slot, home)| each(At { branch, slot }, home));
+        }
+    }
+
+    /// Heap bytes of its resident pages.
+    pub fn resident_bytes(&self) -> usize {
+        self.branches.iter().map(|branch| branch.resident_bytes.get()).sum()
+    }
+
+    /// Evicts some pages from `from` on, and writes those that have changed. With `spares_used`, it is a step of the clock.
+    /// Returns the bytes freed, and where to continue; `None` at the end. If the journal is full, changed pages stay.
+    pub fn evict(&mut self, from: At, spares_used: bool, now: TimeMs) -> (usize, Option<At>) {
+        let is_resident = |branch: &usize| 0 < self.branches[*branch].resident_bytes.get();
+        let Some(branch) = (from.branch..self.branches.len()).find(is_resident) else { return (0, None) };
+        let mut freed_bytes = 0;
+        for slot in if branch == from.branch { from.slot } else { 0 }..self.branches[branch].slots.len() {
+            let at = At { branch, slot };
+            if STEP_BYTES <= freed_bytes {
+                return (freed_bytes, Some(at));
+            }
+            if self.slot(at).page.get().is_some_and(|page| !(page.take_used() && spares_used)) {
+                freed_bytes += self.evict_page(at, now);
+            }
+        }
+        (freed_bytes, Some(At { branch: branch + 1, slot: 0 }))
+    }
+
+    fn evict_page(&mut self, at: At, now: TimeMs) -> usize {
+        let slot = self.slot(at);
+        let freed_bytes = slot.resident_bytes();
+        if !slot.home.is_known() {
+            let page = slot.page.get().filter(|_| self.pager.journal().refusal().is_none());
+            if page.map(|page| page.encode()).and_then(|body| self.rehome(at, &body, now)).is_none() {
+                return 0;
+            }
+        }
+        self.slot_mut(at).page.take();
+        self.pager.evicted_count.fetch_add(1, Ordering::Relaxed);
+        *self.branches[at.branch].resident_bytes.get_mut() -= freed_bytes;
+        self.pager.resident_bytes.fetch_sub(freed_bytes, Ordering::Relaxed);
+        freed_bytes
+    }
+
+    /// Appends a page's record, which becomes its home. Returns `None` if the journal has no room.
+    fn rehome(&mut self, at: At, body: &[u8], now: TimeMs) -> Option<()> {
+        let home = self.pager.write(body, now)?;
+        self.count_out(at);
+        let slot = self.slot_mut(at);
+        (slot.home, slot.record_bytes) = (home, record_bytes(body.len() as u32));
+        self.count_in(at);
+        Some(())
+    }
+
+    /// Copies some of the pages from `from` on whose homes are in `segment`. Returns the bytes copied, and where to continue;
+    /// `None` at the end.
+    ///
+    /// # Errors
+    /// A page cannot be read, or the journal has no room.
+    pub fn move_homes(&mut self, from: At, segment: u32, now: TimeMs) -> Result<(usize, Option<At>), ReadError> {
+        let first_in = |branch| (branch < self.branches.len()).then_some(At { branch, slot: 0 });
+        let (mut next, mut copied_bytes) = (first_in(from.branch), 0);
+        for _ in 0..STEP_SLOTS_MAX {
+            let Some(at) = next.filter(|_| copied_bytes < STEP_BYTES) else { break };
+            let home = self.slot(at).home;
+            if home.is_known() && segment_of(home) == segment {
+                let body = read_record(self.pager.journal(), Position::unpack(home.0), ReadMode::Wait)?;
+                let body = body.expect("a waiting read does not give up");
+                let full = ReadError::Journal(journal::Error::Full(env::WriteFault::Space));
+                self.rehome(at, &body, now).ok_or(full)?;
+                copied_bytes += body.len();
+            }
+            next = self.next(at);
+        }
+        Ok((copied_bytes, next))
+    }
+}

@@ -1,0 +1,104 @@
+//! The directories of a paged collection in a checkpoint.
+//!
+//! ```text
+//! piece   slot*                                                      in the order of the maps, and of their pages
+//! slot    map:u8 bound:bytes home:u64 page
+//! page    count:varint data_bytes:varint record_bytes:varint         with a home
+//!         record:bytes                                               with home 0: it has changed since it was written
+//! ```
+//! A snapshot shows the collection at one version, however long it takes to write.
+
+use super::directory::{Bound, Slot};
+use super::map::PageMap;
+use super::page::Page;
+use super::pager::Pager;
+use crate::entry::Home;
+use base::codec::{put_bytes, put_varint};
+use base::{Reader, Truncated};
+use std::collections::VecDeque;
+use std::sync::{Arc, OnceLock};
+
+/// The pages of a collection at one moment.
+pub(crate) struct Snapshot {
+    /// The branches that are left, each with the number of its map.
+    branches: VecDeque<(u8, Arc<Vec<Slot>>)>,
+    /// The slots of the first branch that are written.
+    written_count: usize,
+}
+
+impl Snapshot {
+    /// # Cost
+    /// One pointer for each branch. While the snapshot exists, a change copies its branch and its page.
+    pub fn of(maps: &[&PageMap]) -> Snapshot {
+        let numbered = (0..).zip(maps);
+        let branches = numbered
+            .flat_map(|(number, map)| map.branches.iter().map(move |branch| (number, Arc::clone(&branch.slots))));
+        Snapshot { branches: branches.collect(), written_count: 0 }
+    }
+
+    /// Appends slots until `out` has `bytes_max`. Returns whether that was the last piece.
+    pub fn put_piece(&mut self, bytes_max: usize, out: &mut Vec<u8>) -> bool {
+        while let Some((map, slots)) = self.branches.front().filter(|_| out.len() < bytes_max) {
+            let slot = &slots[self.written_count];
+            out.push(*map);
+            put_bytes(out, &slot.low);
+            out.extend_from_slice(&slot.home.0.to_le_bytes());
+            if slot.home.is_known() {
+                for number in [slot.count, slot.data_bytes, slot.record_bytes] {
+                    put_varint(out, number.into());
+                }
+            } else {
+                put_bytes(out, &slot.page.get().expect("a page without a home is resident").encode());
+            }
+            self.written_count += 1;
+            if self.written_count == slots.len() {
+                self.branches.pop_front();
+                self.written_count = 0;
+            }
+        }
+        self.branches.is_empty()
+    }
+}
+
+/// The maps of a collection, while their pieces are read.
+pub(crate) struct Rebuild([PageMap; 2]);
+
+impl Rebuild {
+    pub fn new(pager: &Arc<Pager>) -> Rebuild {
+        Rebuild([(); 2].map(|()| PageMap::new(pager, 0)))
+    }
+
+    /// # Errors
+    /// The bytes are not a piece.
+    pub fn add(&mut self, piece: &[u8]) -> Result<(), Truncated> {
+        let mut reader = Reader::new(piece);
+        while !reader.is_empty() {
+            let map = self.0.get_mut(usize::from(reader.u8()?)).ok_or(Truncated)?;
+            let (low, home) = (Bound::of(reader.bytes()?), Home(reader.u64()?));
+            let slot = if home == Home::NONE {
+                Slot::of(low, Page::decode(reader.bytes()?)?)
+            } else {
+                let mut number = || u32::try_from(reader.varint()?).map_err(|_| Truncated);
+                Slot {
+                    low,
+                    home,
+                    count: number()?,
+                    data_bytes: number()?,
+                    record_bytes: number()?,
+                    page: OnceLock::new(),
+                }
+            };
+            if slot.count == 0 || home == Home::PENDING || home.0 >> journal::POSITION_BITS != 0 {
+                return Err(Truncated);
+            }
+            map.push_slot(slot);
+        }
+        Ok(())
+    }
+
+    /// The maps. A collection that has only one ignores the second.
+    pub fn finish(mut self, page_bytes_max: u32) -> [PageMap; 2] {
+        self.0.iter_mut().for_each(|map| map.page_bytes_max = page_bytes_max);
+        self.0
+    }
+}

@@ -1,0 +1,166 @@
+//! The pages of a partition's collections: their memory, their eviction, and their moves in the journal.
+//!
+//! Deliberately not here: how a collection gets its pages (`paging.rs`), and when any of this is done (the node).
+//!
+//! Invariant: `paged_keys` has the key of every paged collection. A key that is no longer one is removed when a walk reaches it.
+
+use super::Partition;
+use crate::entry::{Home, Stored};
+use crate::fetch::{ReadError, Spilled};
+use crate::pages::{At, Hand, PageId, PageMap};
+use crate::value::Value;
+use base::TimeMs;
+use journal::{Journal, Position};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+/// The maps that one step of a walk may pass without finding work.
+const IDLE_MAPS_MAX: usize = 64;
+
+/// The place of a walk over all pages of a partition. The default is the beginning.
+#[derive(Clone, Debug, Default)]
+pub struct PageCursor {
+    key: (u8, Box<[u8]>),
+    hand: Hand,
+}
+
+/// One step of a walk.
+#[derive(Debug)]
+pub struct PageStep {
+    /// The bytes that it has freed or copied.
+    pub bytes: usize,
+    /// `None` at the end.
+    pub next: Option<PageCursor>,
+}
+
+impl Partition {
+    /// Sets the journal from which pages are read. Call it after a checkpoint was loaded, before any value is used.
+    pub fn attach_journal(&self, journal: &Arc<Journal>) {
+        self.pager.attach(journal);
+    }
+
+    /// Whether any collection here may be paged.
+    #[inline]
+    pub fn has_pages(&self) -> bool {
+        !self.paged_keys.is_empty()
+    }
+
+    /// Heap bytes of the resident pages.
+    pub fn page_bytes(&self) -> usize {
+        self.pager.resident_bytes.load(Ordering::Relaxed)
+    }
+
+    /// How many pages were read from the journal since the last call, and how many have left memory.
+    pub fn take_page_counts(&self) -> (u64, u64) {
+        (self.pager.read_count.swap(0, Ordering::Relaxed), self.pager.evicted_count.swap(0, Ordering::Relaxed))
+    }
+
+    fn paged(&self, db: u8, key: &[u8]) -> Option<&Value> {
+        match self.index(db).entry(self.find(db, key)?).stored() {
+            Stored::Boxed(value) if value.is_paged() => Some(value),
+            _ => None,
+        }
+    }
+
+    /// Calls `change` with the collection at `key`, if it is paged. It must change no element.
+    pub(crate) fn change_paged<R>(&mut self, db: u8, key: &[u8], change: impl FnOnce(&mut Value) -> R) -> Option<R> {
+        let place = self.paged(db, key).and(self.find(db, key))?;
+        Some(self.dbs[usize::from(db)].index.change_value(place, change))
+    }
+
+    /// One step of the clock that evicts pages. Changed pages are written to the journal first.
+    pub fn evict_pages(&mut self, cursor: PageCursor, now: TimeMs) -> PageStep {
+        let stepped = self.walk_pages(cursor, |map, at| Ok(map.evict(at, true, now)));
+        stepped.expect("an eviction reads nothing")
+    }
+
+    /// One step of copying the pages whose homes are in `segment`.
+    ///
+    /// # Errors
+    /// A page cannot be read, or the journal has no room.
+    pub fn move_pages(&mut self, cursor: PageCursor, segment: u32, now: TimeMs) -> Result<PageStep, ReadError> {
+        let mut is_needed = false;
+        self.pager.live.lock().each(&mut |live, _| is_needed |= live == segment);
+        if !is_needed {
+            return Ok(PageStep { bytes: 0, next: None });
+        }
+        self.walk_pages(cursor, |map, at| map.move_homes(at, segment, now))
+    }
+
+    fn walk_pages(
+        &mut self,
+        mut cursor: PageCursor,
+        mut step: impl FnMut(&mut PageMap, At) -> Result<(usize, Option<At>), ReadError>,
+    ) -> Result<PageStep, ReadError> {
+        for _ in 0..IDLE_MAPS_MAX {
+            let Some(key) = self.paged_keys.range(&cursor.key..).next().cloned() else {
+                return Ok(PageStep { bytes: 0, next: None });
+            };
+            let Hand { map, at } = if key == cursor.key { cursor.hand } else { Hand::default() };
+            let stepped = self.change_paged(key.0, &key.1, |value| value.map_mut(map).map(|pages| step(pages, at)));
+            if stepped.is_none() {
+                self.paged_keys.remove(&key);
+            }
+            let Some((bytes, next)) = stepped.flatten().transpose()? else {
+                // The lowest key above this one.
+                cursor = PageCursor { key: (key.0, [&key.1[..], &[0]].concat().into()), hand: Hand::default() };
+                continue;
+            };
+            let hand = next.map_or(Hand { map: map + 1, at: At::default() }, |at| Hand { map, at });
+            cursor = PageCursor { key, hand };
+            if 0 < bytes || next.is_some() {
+                return Ok(PageStep { bytes, next: Some(cursor) });
+            }
+        }
+        Ok(PageStep { bytes: 0, next: Some(cursor) })
+    }
+
+    /// The map with the page that `wanted` names, if that still has its home.
+    fn map_with(&self, wanted: &Spilled, page: PageId) -> Option<&PageMap> {
+        let map = self.paged(wanted.db, &wanted.key)?.maps().get(page.map).copied()?;
+        let is_current = self.pager.journal().generation() == page.generation;
+        (is_current && map.has_home_at(page.at, Home(wanted.position.pack()))).then_some(map)
+    }
+
+    /// Whether the value or the page that `wanted` names still is at its position.
+    pub fn is_still_at(&self, wanted: &Spilled) -> bool {
+        if let Some(page) = wanted.page {
+            return self.map_with(wanted, page).is_some();
+        }
+        let entry = self.find(wanted.db, &wanted.key).map(|place| self.index(wanted.db).entry(place));
+        entry.is_some_and(|entry| entry.version() == wanted.version && entry.home().0 == wanted.position.pack())
+    }
+
+    /// Puts a value or a page that was read back into its key, unless it has changed since.
+    ///
+    /// # Errors
+    /// The bytes are not what was wanted.
+    pub fn make_resident(&mut self, wanted: &Spilled, image: base::SharedBytes) -> Result<(), ReadError> {
+        match wanted.page {
+            Some(page) => self.map_with(wanted, page).map_or(Ok(()), |map| map.install(page.at, &image)),
+            None => match self.promote(wanted.db, &wanted.key, wanted.version, image) {
+                Ok(_) => Ok(()),
+                Err(_) => Err(ReadError::NotThere { position: wanted.position }),
+            },
+        }
+    }
+
+    /// Calls `each` for every page that is in the journal, to check that it can be read.
+    pub fn each_stored_page(&self, mut each: impl FnMut(Spilled)) {
+        for (db, key) in &self.paged_keys {
+            for (map, pages) in self.paged(*db, key).map(Value::maps).unwrap_or_default().into_iter().enumerate() {
+                pages.each_home(|at, home| {
+                    let (page, position) = (Some(PageId { map, at, generation: 0 }), Position::unpack(home.0));
+                    each(Spilled {
+                        partition: self.id,
+                        db: *db,
+                        key: key.to_vec(),
+                        version: self.version,
+                        position,
+                        page,
+                    });
+                });
+            }
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! A sorted set in pages.
+//!
+//! ```text
+//! scores   member ─► score:f64 little-endian
+//! order    score member ─► nothing, or 1:u8 for minus zero
+//! score    in `order`: its bits, big-endian, with the sign flipped, and all others too if it is negative; zero has no sign
+//! head     that of `scores`                           in a checkpoint
+//! ```
+//! Invariant: `order` has each member of `scores`, with its score. While a conversion fills it, it may lack some.
+
+use super::{Direction, Scored};
+use crate::pages::{Load, NameMap, PageMap, Pager, Reach, ranks_between};
+use base::{Reader, Truncated};
+use smallvec::SmallVec;
+use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
+
+const SIGN: u64 = 1 << 63;
+
+/// The paged form of a sorted set.
+pub(crate) struct Paged {
+    pub scores: NameMap,
+    pub order: PageMap,
+}
+
+fn key_of(&Scored { member, score }: &Scored<'_>) -> SmallVec<[u8; 64]> {
+    // Adding zero turns -0 into 0.
+    let bits = (score + 0.0).to_bits();
+    let mut key = SmallVec::from_slice(&(if bits & SIGN == 0 { bits | SIGN } else { !bits }).to_be_bytes());
+    key.extend_from_slice(member);
+    key
+}
+
+/// Reads a key of `order`, or a bound between two.
+fn read_key(key: &[u8]) -> Scored<'_> {
+    let (bits, member) = key.split_first_chunk().expect("a page is read as it was written");
+    let bits = u64::from_be_bytes(*bits);
+    Scored { member, score: f64::from_bits(if bits & SIGN == 0 { !bits } else { bits ^ SIGN }) }
+}
+
+fn scored_of<'p>((key, value): (&'p [u8], &'p [u8])) -> Scored<'p> {
+    if value.is_empty() { read_key(key) } else { Scored { score: -0.0, ..read_key(key) } }
+}
+
+fn read_score(value: &[u8]) -> f64 {
+    f64::from_le_bytes(value.try_into().expect("a page is read as it was written"))
+}
+
+impl Paged {
+    pub fn new(pager: &Arc<Pager>, page_bytes_max: u32) -> Paged {
+        Paged { scores: NameMap::new(pager, page_bytes_max), order: PageMap::new(pager, page_bytes_max) }
+    }
+
+    pub fn from_head(head: &mut Reader<'_>, [pages, order]: [PageMap; 2]) -> Result<Paged, Truncated> {
+        Ok(Paged { scores: NameMap::from_head(head, pages)?, order })
+    }
+
+    pub fn len(&self) -> usize {
+        self.scores.pages.len()
+    }
+
+    pub fn bytes(&self) -> usize {
+        size_of::<Paged>() + self.scores.pages.bytes() + self.order.bytes()
+    }
+
+    /// The lengths of all members.
+    pub fn text_bytes(&self) -> usize {
+        self.scores.text_bytes() - self.len() * size_of::<f64>()
+    }
+
+    pub fn visit<B>(&self, ranks: Range<usize>, mut visit: impl FnMut(Scored<'_>) -> ControlFlow<B>) -> ControlFlow<B> {
+        self.order.visit(ranks, false, |element| visit(scored_of(element)))
+    }
+
+    pub fn score(&self, member: &[u8]) -> Option<f64> {
+        self.scores.find(member).map(|(_, value)| read_score(value))
+    }
+
+    /// Returns the old score.
+    pub fn set(&mut self, member: &[u8], score: f64) -> Option<f64> {
+        let old = self.remove_from_order(member);
+        self.put_score(Scored { member, score });
+        self.put_in_order(Scored { member, score });
+        old
+    }
+
+    /// The first half of adding a member.
+    pub fn put_score(&mut self, scored: Scored<'_>) {
+        self.scores.set(scored.member, [&scored.score.to_le_bytes(), &[]]);
+    }
+
+    /// The second half of adding a member.
+    pub fn put_in_order(&mut self, scored: Scored<'_>) {
+        let sign: &[u8] = if scored.score.to_bits() == SIGN { &[1] } else { &[] };
+        self.order.set(&key_of(&scored), [sign, &[]]);
+    }
+
+    pub fn remove(&mut self, member: &[u8]) -> Option<f64> {
+        self.remove_from_order(member).inspect(|_| _ = self.scores.remove(member))
+    }
+
+    fn remove_from_order(&mut self, member: &[u8]) -> Option<f64> {
+        self.score(member).inspect(|score| _ = self.order.remove(&key_of(&Scored { member, score: *score })))
+    }
+
+    /// The number of leading members that satisfy `is_before`. It is also called with prefixes of members.
+    pub fn partition_point(&self, is_before: &dyn Fn(Scored<'_>) -> bool) -> usize {
+        self.order.partition_point(|key| is_before(read_key(key)))
+    }
+
+    pub fn at(&self, rank: usize) -> Option<Scored<'_>> {
+        self.order.at(rank).map(scored_of)
+    }
+
+    pub fn walk(&self, ranks: Range<usize>, direction: Direction) -> Box<dyn Iterator<Item = Scored<'_>> + '_> {
+        Box::new(self.order.walk(ranks, direction == Direction::Descending).map(scored_of))
+    }
+
+    pub fn scan(&self, cursor: u64, count: usize, each: &mut dyn FnMut(Scored<'_>)) -> u64 {
+        self.scores.scan(cursor, count, |(member, value)| each(Scored { member, score: read_score(value) }))
+    }
+
+    pub fn load(&self, reach: Reach<'_>, load: &mut Load<'_>) {
+        let place = match reach {
+            Reach::Ranked(member) => {
+                let is_resident = self.scores.pages.load(self.scores.page_of(member), load);
+                is_resident.then(|| self.score(member)).flatten().map(|score| Scored { member, score })
+            }
+            Reach::Scored(score, member) => Some(Scored { member, score }),
+            Reach::Indexes(first, last) => return self.order.load_ranks(ranks_between(first, last, self.len()), load),
+            _ => return self.scores.load(reach, load),
+        };
+        self.order.load(place.and_then(|place| self.order.page_of(&key_of(&place))), load);
+    }
+}

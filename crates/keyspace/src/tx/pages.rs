@@ -1,0 +1,54 @@
+//! Reads the pages that a command will need before it runs, so that it does not wait for the disk under its locks.
+
+use super::Tx;
+use crate::entry::Stored;
+use crate::pages::Reach;
+use crate::value::Value;
+
+/// The most pages that one transaction asks to be fetched.
+const MISSING_PAGES_MAX: usize = 128;
+
+impl Tx<'_> {
+    /// Whether a locked partition may have a paged collection.
+    #[inline]
+    pub fn has_pages(&self) -> bool {
+        self.parts.iter().any(|part| part.guard.has_pages())
+    }
+
+    /// Whether `key` has a paged collection.
+    pub fn is_paged(&self, key: &[u8]) -> bool {
+        self.boxed(key).is_some_and(Value::is_paged)
+    }
+
+    fn boxed(&self, key: &[u8]) -> Option<&Value> {
+        if let Stored::Boxed(value) = self.entry(self.peek(key)?).stored() { Some(value) } else { None }
+    }
+
+    /// The most bytes of pages that `count` elements of the collection at `key` are in.
+    pub fn paged_bytes(&self, key: &[u8], count: usize) -> usize {
+        let maps = self.boxed(key).into_iter().flat_map(Value::maps);
+        maps.map(|map| map.data_bytes().min(count.saturating_mul(map.page_bytes_max() as usize))).sum()
+    }
+
+    /// The size of the set or sorted set at `key`, if it is not spilled; otherwise 0.
+    pub fn member_count(&self, key: &[u8]) -> usize {
+        match self.boxed(key) {
+            Some(Value::Set(set)) => set.len(),
+            Some(Value::SortedSet(set)) => set.len(),
+            _ => 0,
+        }
+    }
+
+    /// Makes the pages for `reach` resident if they are in the page cache, and requests a fetch of the others; see
+    /// [`Tx::into_spilled`].
+    pub fn read_ahead(&mut self, key: &[u8], reach: Reach<'_>) {
+        let Some(found) = self.peek(key).filter(|_| self.missing_count() < MISSING_PAGES_MAX) else { return };
+        let Stored::Boxed(value) = self.entry(found).stored() else { return };
+        for wanted in value.load_now(reach, self.journal, || self.spilled_at(key, found)) {
+            let requested = &mut self.rare().missing;
+            if !requested.contains(&wanted) {
+                requested.push(wanted);
+            }
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! Large collections under the memory limit: when they are converted into pages, and which pages leave memory (ADR 0054).
+//!
+//! A collection is converted when it would otherwise be spilled. A small one is converted at once. A larger one takes steps
+//! between the checks of the limit, and only one is converted at a time.
+//!
+//! One clock passes over the pages of all partitions. Pages leave memory under every policy, because that loses nothing.
+//!
+//! Deliberately not here: the pages themselves ([`keyspace::pages`]), and the choice of a victim (`memory.rs`).
+
+use crate::manifest::Features;
+use crate::node::Node;
+use base::{PartitionId, TimeMs};
+use env::Clock;
+use keyspace::entry::Entry;
+use keyspace::pages::PageWriter;
+use keyspace::partition::{PageCursor, bytes_to_page};
+use keyspace::table::Place;
+use keyspace::{Keyspace, Partition};
+use parking_lot::Mutex;
+
+/// A collection of up to this many full pages is converted under one lock.
+const PROMPT_PAGES_MAX: usize = 40;
+/// The steps of a conversion between two checks of the limit.
+const STEPS_PER_TURN: usize = 8;
+
+/// The state of a node's paging.
+#[derive(Default)]
+pub(crate) struct Paging {
+    /// The conversion that takes steps.
+    running: Mutex<Option<Running>>,
+    hand: Mutex<PageClock>,
+}
+
+#[derive(Clone, Copy)]
+struct Running {
+    partition: PartitionId,
+    db: u8,
+    /// The memory that it will free.
+    bytes: u64,
+}
+
+/// The hand of the clock that evicts pages.
+#[derive(Default)]
+pub(crate) struct PageClock {
+    partition: u16,
+    cursor: PageCursor,
+}
+
+impl PageClock {
+    /// Evicts pages until `bytes` are freed, or every page has had its second chance. Returns the bytes freed.
+    pub(crate) fn evict(&mut self, keyspace: &Keyspace, bytes: u64, now: TimeMs) -> u64 {
+        let (mut freed, mut passed_count) = (0, 0);
+        while freed < bytes && passed_count <= 2 * keyspace.partition_count() {
+            let mut partition = keyspace.lock(PartitionId(self.partition));
+            let step =
+                (0 < partition.page_bytes()).then(|| partition.evict_pages(std::mem::take(&mut self.cursor), now));
+            freed += step.as_ref().map_or(0, |step| step.bytes as u64);
+            let next = step.and_then(|step| step.next);
+            if next.is_none() {
+                self.partition = (self.partition + 1) % keyspace.partition_count();
+                passed_count += 1;
+            }
+            self.cursor = next.unwrap_or_default();
+        }
+        freed
+    }
+}
+
+impl Node {
+    pub(crate) fn page_writer(&self) -> PageWriter<'_> {
+        let page_bytes_max = self.configured_memory_limit().page_bytes_max;
+        PageWriter { journal: &self.journal, now: self.clock.wall_ms(), page_bytes_max }
+    }
+
+    /// If this entry is a collection that is paged instead of being spilled, returns its size.
+    pub(crate) fn bytes_to_page(&self, db: u8, entry: &Entry, page_bytes_max: u32) -> Option<usize> {
+        bytes_to_page(db, entry, page_bytes_max).filter(|_| self.features.is_enabled(Features::PAGES))
+    }
+
+    /// Pages a victim. Returns the bytes that this frees, now or when its conversion ends. Returns `None` if it is to be spilled
+    /// whole instead.
+    pub(crate) fn page_victim(&self, partition: &mut Partition, db: u8, key: &[u8], place: Place) -> Option<u64> {
+        let (writer, entry) = (self.page_writer(), partition.index(db).entry(place));
+        let bytes =
+            self.bytes_to_page(db, &entry, writer.page_bytes_max).filter(|_| self.journal.refusal().is_none())?;
+        let (heap_bytes, has_home) = (entry.heap_bytes() as u64, entry.home().is_known());
+        if bytes <= PROMPT_PAGES_MAX * writer.page_bytes_max as usize {
+            let before = partition.used_bytes();
+            if partition.begin_paging(db, place, &writer) {
+                while partition.continue_paging(db, &writer) {}
+                partition.evict_pages_of(db, key, writer.now);
+                return Some(before.saturating_sub(partition.used_bytes()) as u64);
+            }
+        } else {
+            let mut running = self.paging.running.lock();
+            if running.is_none() && partition.begin_paging(db, place, &writer) {
+                *running = Some(Running { partition: partition.id(), db, bytes: heap_bytes });
+                return Some(heap_bytes);
+            }
+        }
+        // Reads can bring in collections faster than they are converted.
+        (partition.is_paging(db, key) || !has_home || !self.throttles_writes()).then_some(0)
+    }
+
+    /// The memory that the running conversion will free. `None` if none is running.
+    pub(crate) fn converting_bytes(&self) -> Option<u64> {
+        self.paging.running.lock().map(|running| running.bytes)
+    }
+
+    /// Does some steps of the running conversion. Returns whether more follow.
+    pub(crate) fn continue_paging(&self) -> bool {
+        for _ in 0..STEPS_PER_TURN {
+            let Some(Running { partition: id, db, .. }) = *self.paging.running.lock() else { return false };
+            let writer = self.page_writer();
+            let mut partition = self.keyspace.lock(id);
+            if !partition.continue_paging(db, &writer) {
+                // Another thread may have ended it, and begun the next.
+                self.paging.running.lock().take_if(|running| (running.partition, running.db) == (id, db));
+                let garbage = partition.take_garbage();
+                drop(partition);
+                self.discard(garbage);
+                // The sweep has skipped the collections that had to wait.
+                self.restart_spill_sweep();
+                return false;
+            }
+            parking_lot::MutexGuard::unlock_fair(partition);
+        }
+        true
+    }
+
+    /// Evicts about `bytes` of pages. Returns the bytes freed.
+    pub(crate) fn evict_pages(&self, bytes: u64) -> u64 {
+        self.paging.hand.lock().evict(&self.keyspace, bytes, self.clock.wall_ms())
+    }
+}

@@ -1,0 +1,150 @@
+//! Replays the journal when a directory is opened, within the memory limit.
+//!
+//! ```text
+//! while the journal is opened   records are replayed, and values that are in the journal whole are spilled
+//! afterwards                    the deferred records are replayed, collections are paged, and changed pages are written
+//! ```
+//! Pages can be read and written only in an open journal. So all records are deferred if a checkpoint has pages, and otherwise
+//! those after the memory limit was first exceeded.
+
+use crate::open::Progress;
+use crate::paging::PageClock;
+use base::{Reader, Version};
+use journal::{BoxError, Journal, Offline, Position, ReadMode, Record, Replay};
+use keyspace::effect::Effect;
+use keyspace::fetch::{self, Fetch};
+use keyspace::pages::PageWriter;
+use keyspace::partition::bytes_to_page;
+use keyspace::replay::{Order, replay_record, spill_record};
+use keyspace::{Keyspace, Spilled, batch};
+use replication::Entries;
+use std::sync::Arc;
+
+/// Bytes of replayed records after which memory usage is measured again.
+const WEIGH_EVERY_BYTES: usize = 1 << 20;
+/// The same while there are pages, because a small record can read one.
+const WEIGH_PAGES_EVERY_BYTES: usize = 16 << 10;
+
+/// Receives the records while the journal is opened.
+pub(crate) struct Replayer<'r> {
+    /// The log's index, on a member. Its records are only indexed here; committed entries are applied later.
+    pub(crate) entries: Option<&'r mut Entries>,
+    pub(crate) state: LiveState<'r>,
+    pub(crate) offline: Offline,
+    /// The checkpoints contain batches up to this position, so the journal must reach it.
+    pub(crate) durable_known: Position,
+    /// The first record that is not replayed yet.
+    pub(crate) deferred: Option<Position>,
+    pub(crate) progress: &'r dyn Progress,
+}
+
+/// The live state under replay.
+pub(crate) struct LiveState<'r> {
+    keyspace: &'r Keyspace,
+    order: Order<'r>,
+    spill_above_bytes: u64,
+    /// The page size, if the directory may get pages.
+    page_bytes_max: Option<u32>,
+    has_pages: bool,
+    /// Bytes replayed since memory usage was measured, and by how much it exceeded the limit then.
+    unweighed_bytes: usize,
+    excess_bytes: u64,
+}
+
+impl<'r> LiveState<'r> {
+    /// `checkpointed` has the version of each partition's checkpoint. If a repair has discarded records (`is_salvaged`),
+    /// versions may have gaps.
+    pub(crate) fn new(
+        keyspace: &'r Keyspace,
+        checkpointed: &'r [Version],
+        is_salvaged: bool,
+        spill_above_bytes: u64,
+        page_bytes_max: Option<u32>,
+    ) -> LiveState<'r> {
+        let order = if is_salvaged { Order::Salvaged { checkpointed } } else { Order::Complete { checkpointed } };
+        let has_pages = keyspace.ids().any(|id| keyspace.lock(id).has_pages());
+        LiveState { keyspace, order, spill_above_bytes, page_bytes_max, has_pages, unweighed_bytes: 0, excess_bytes: 0 }
+    }
+
+    fn replay(&mut self, at: Position, record: &Record<'_>, fetch: &mut Fetch<'_>) -> Result<(), BoxError> {
+        replay_record(self.keyspace, at, record, self.order, fetch, &mut Vec::new())?;
+        self.unweighed_bytes += record.body.len();
+        if self.unweighed_bytes >= if self.has_pages { WEIGH_PAGES_EVERY_BYTES } else { WEIGH_EVERY_BYTES } {
+            self.weigh();
+        }
+        if 0 < self.excess_bytes {
+            spill_record(self.keyspace, record)?;
+        }
+        Ok(())
+    }
+
+    fn weigh(&mut self) {
+        self.keyspace.ids().for_each(|id| _ = self.keyspace.account_memory(&mut self.keyspace.lock(id)));
+        self.excess_bytes = (self.keyspace.accounted_bytes() as u64).saturating_sub(self.spill_above_bytes);
+        self.unweighed_bytes = 0;
+    }
+
+    /// Pages the large collections that a record has changed. Returns whether there were any.
+    fn page_changed(&self, record: &Record<'_>, writer: &PageWriter<'_>) -> bool {
+        let mut has_paged = false;
+        for batch in batch::batches(&record.head, record.body).unwrap_or_default() {
+            let (mut partition, mut reader) = (self.keyspace.lock(batch.partition), Reader::new(batch.effects));
+            while let Ok((db, effect)) = Effect::decode(&mut reader) {
+                let is_large =
+                    |place: &_| bytes_to_page(db, &partition.index(db).entry(*place), writer.page_bytes_max).is_some();
+                let place = effect.key().and_then(|key| partition.find(db, key)).filter(is_large);
+                has_paged |= place.is_some_and(|place| partition.begin_paging(db, place, writer));
+                while partition.continue_paging(db, writer) {}
+            }
+            drop(partition.take_garbage());
+        }
+        has_paged
+    }
+}
+
+impl Replayer<'_> {
+    /// Replays the deferred records, which end at `end`. It may append pages after them.
+    pub(crate) fn finish(self, journal: &Arc<Journal>, end: Position) -> Result<(), journal::Error> {
+        let Replayer { mut state, deferred: Some(start), .. } = self else { return Ok(()) };
+        let mut clock = PageClock::default();
+        let mut fetch = |wanted: &Spilled| {
+            Ok(fetch::read(journal, wanted, ReadMode::Wait)?.expect("a waiting read does not give up"))
+        };
+        journal.scan_range(start..end, &mut |at, record| {
+            state.replay(at, record, &mut fetch)?;
+            let now = record.head.time;
+            if let Some(page_bytes_max) = state.page_bytes_max.filter(|_| 0 < state.excess_bytes)
+                && state.page_changed(record, &PageWriter { journal, now, page_bytes_max })
+            {
+                state.has_pages = true;
+                state.weigh();
+            }
+            if state.unweighed_bytes == 0 && state.has_pages {
+                clock.evict(state.keyspace, state.excess_bytes, now);
+            }
+            Ok(())
+        })
+    }
+}
+
+impl Replay for Replayer<'_> {
+    fn record(&mut self, at: Position, record: &Record<'_>) -> Result<(), BoxError> {
+        if let Some(entries) = &mut self.entries {
+            return Ok(entries.add_record(record)?);
+        }
+        let state = &mut self.state;
+        if state.has_pages || (0 < state.excess_bytes && state.page_bytes_max.is_some()) {
+            self.deferred.get_or_insert(at);
+            return Ok(());
+        }
+        state.replay(at, record, &mut |wanted: &Spilled| fetch::read_offline(&self.offline, wanted))
+    }
+
+    fn durable_known(&self) -> Position {
+        self.durable_known
+    }
+
+    fn progress(&mut self, done_bytes: u64, total_bytes: u64) {
+        self.progress.journal(done_bytes, total_bytes);
+    }
+}

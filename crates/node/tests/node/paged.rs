@@ -1,0 +1,241 @@
+//! Collections that are larger than the memory limit: their cost, their restart, a full disk, and damage.
+
+use crate::rig::{Rig, spill_at};
+use crate::steps::{Step, check_all, on_collections, take};
+use journal::SyncMode;
+use keyspace::checksums::POSITION_END;
+use keyspace::entry::Stored;
+use node::MemoryLimit;
+use proptest::prelude::*;
+use sim::Fault;
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+
+const LIMIT_BYTES: u64 = 1 << 20;
+const COUNT: usize = 8_000;
+
+/// For each type, the command that adds the element `N` with the text `V`, and one that reads it.
+const TYPES: [(&str, &str); 5] = [
+    ("HSET k N V", "HGET k N"),
+    ("SADD k V", "SISMEMBER k V"),
+    ("ZADD k N V", "ZRANK k V"),
+    ("RPUSH k V", "LINDEX k N"),
+    ("XADD k 1-N f V", "XRANGE k 1-N 1-N"),
+];
+
+/// Fills in a template. The text has 400 digits, which compress badly.
+fn line(template: &str, number: usize) -> String {
+    let digits = (1..=25).map(|part| format!("{:016x}", ((number + 1) as u64 * 31 + part).wrapping_pow(23)));
+    let word = |word: &str| match word {
+        "V" => digits.clone().collect(),
+        "N" | "1-N" => word.replace('N', &number.to_string()),
+        _ => word.to_owned(),
+    };
+    template.split(' ').map(word).collect::<Vec<_>>().join(" ")
+}
+
+fn upgraded() -> Rig {
+    let rig = Rig::new(SyncMode::Os);
+    rig.node.upgrade_at_start().expect("the disk takes the manifest");
+    rig
+}
+
+fn fill(rig: &mut Rig, add: &str) {
+    for number in 0..COUNT {
+        assert!(!rig.connection.line(&line(add, number)).starts_with('-'));
+        if number % 100 == 0 {
+            rig.node.spill_excess();
+        }
+    }
+}
+
+fn limited(add: &str) -> Rig {
+    let mut rig = upgraded();
+    rig.node.set_memory_limit(spill_at(LIMIT_BYTES));
+    fill(&mut rig, add);
+    rig
+}
+
+fn is_paged(rig: &Rig) -> bool {
+    let partition = rig.node.keyspace.lock(rig.node.keyspace.partition_of(b"k"));
+    let entry = partition.index(0).entry(partition.find(0, b"k").expect("the key exists"));
+    matches!(entry.stored(), Stored::Boxed(value) if value.is_paged())
+}
+
+fn journal_bytes(rig: &Rig) -> u64 {
+    rig.node.journal.write_through(rig.node.journal.tail()).expect("the disk has room");
+    rig.node.journal.segments().iter().map(|segment| segment.bytes).sum()
+}
+
+#[test]
+fn a_command_on_one_element_reads_and_writes_few_pages() {
+    for (add, read) in TYPES {
+        let mut rig = limited(add);
+        // So small a collection is converted in one pass, and exists twice meanwhile.
+        let (used, peak) = rig.node.memory_used_bytes();
+        assert!(used <= LIMIT_BYTES && peak < 2 * LIMIT_BYTES, "{add}: {used}, at most {peak}");
+        rig.spill();
+        rig.disk.inject(Fault::Cold);
+        let (bytes, fetched) = (journal_bytes(&rig), rig.node.counters.fetched.load(Ordering::Relaxed));
+        let reply = rig.connection.line(&line(read, 1));
+        assert!(reply == ":1\r\n" || reply.contains(&line("V", 1)), "{read}: {reply}");
+        rig.connection.line(&line(add, COUNT));
+        rig.spill();
+        let read_count = rig.node.counters.fetched.load(Ordering::Relaxed) - fetched;
+        assert!((1..=4).contains(&read_count), "{add}: {read_count} pages were read");
+        assert!(journal_bytes(&rig) - bytes < 16 << 10, "{add}: {} bytes", journal_bytes(&rig) - bytes);
+    }
+}
+
+#[test]
+fn a_listing_of_a_table_needs_little_memory_at_any_offset() {
+    for (add, letter) in [("HUSTDB HSET k V N 0 0", "H"), ("HUSTDB SADD k V 0 0", "S"), ("ZADD k N V", "Z")] {
+        let mut rig = limited(add);
+        let mut names = BTreeSet::new();
+        for buckets in ["0 1024", "1 1024"] {
+            for offset in (0..COUNT).step_by(500) {
+                rig.spill();
+                let used = rig.node.memory_used_bytes().0;
+                assert!(rig.connection.line("HUSTDB STAT k").contains(&format!(":{COUNT}\r\n")));
+                let page = rig.connection.line(&format!("HUSTDB ELEMENTS k {letter} {offset} 500 {buckets} NAMES"));
+                names.extend(page.lines().filter(|line| line.len() == 400).map(str::to_owned));
+                let grown = rig.node.memory_used_bytes().0.saturating_sub(used);
+                assert!(grown < LIMIT_BYTES / 2, "{add}: {grown} bytes at offset {offset}");
+            }
+            assert_eq!(names.len(), COUNT, "{add}");
+        }
+    }
+}
+
+#[test]
+fn a_restart_fits_in_the_limit_with_and_without_a_checkpoint() {
+    for ((add, _), has_checkpoint) in TYPES.into_iter().flat_map(|one| [(one, false), (one, true)]) {
+        let mut rig = limited(add);
+        if has_checkpoint {
+            rig.node.checkpoint_all(false).expect("the disk has room");
+            (COUNT..2 * COUNT).for_each(|number| drop(rig.connection.line(&line(add, number))));
+        }
+        let (live, clock) = (rig.dump(), rig.clock.clone());
+        let rig = Rig::open_limited(&rig.close(), SyncMode::Os, clock, spill_at(LIMIT_BYTES)).expect("it reopens");
+        assert!(rig.node.measure_memory() < LIMIT_BYTES * 5 / 4, "{add}: {}", rig.node.measure_memory());
+        assert!(rig.dump() == live, "{add}");
+    }
+}
+
+#[test]
+fn a_hash_with_an_expiring_field_leaves_memory() {
+    let mut rig = upgraded();
+    fill(&mut rig, TYPES[0].0);
+    assert_eq!(rig.connection.line("HPEXPIRE k 100 FIELDS 1 7"), "*1\r\n:1\r\n");
+    rig.node.set_memory_limit(spill_at(LIMIT_BYTES));
+    (0..2).for_each(|_| rig.node.spill_excess());
+    assert!(rig.node.measure_memory() <= LIMIT_BYTES);
+    rig.node.checkpoint_all(false).expect("the disk has room");
+    take(&mut rig, &Step::Reopen);
+    rig.clock.advance_ms(100);
+    rig.node.expire_turn();
+    assert_eq!(rig.node.counters.expired.load(Ordering::Relaxed), 1);
+    assert_eq!(rig.connection.line("HLEN k"), format!(":{}\r\n", COUNT - 1));
+}
+
+#[test]
+fn nothing_is_paged_before_the_upgrade() {
+    let mut rig = Rig::new(SyncMode::Os);
+    fill(&mut rig, TYPES[0].0);
+    rig.spill();
+    assert!(!is_paged(&rig) && rig.node.measure_memory() < LIMIT_BYTES);
+}
+
+#[test]
+fn a_full_disk_during_a_conversion_loses_nothing() {
+    for (add, _) in TYPES {
+        let mut rig = upgraded();
+        fill(&mut rig, add);
+        let live = rig.dump();
+        rig.idle();
+        rig.disk.set_capacity_bytes(rig.disk.used_bytes());
+        rig.node.set_memory_limit(MemoryLimit { page_bytes_max: 128, ..spill_at(1) });
+        (0..2).for_each(|_| rig.node.spill_excess());
+        assert!(rig.node.journal.refusal().is_some(), "{add}");
+        assert!(rig.dump() == live, "{add}");
+        rig.disk.set_capacity_bytes(u64::MAX);
+        assert!(Rig::open(&rig.close()).expect("it reopens").dump() == live, "{add}");
+    }
+}
+
+#[test]
+fn a_deleted_collection_frees_its_segments() {
+    let mut rig = limited(TYPES[0].0);
+    rig.node.checkpoint_all(false).expect("the disk has room");
+    let live_bytes: u64 = rig.node.live_bytes().values().sum();
+    assert!(LIMIT_BYTES < live_bytes, "{live_bytes}");
+    rig.connection.line("DEL k");
+    let rig = Rig::open(&rig.close()).expect("it reopens");
+    assert_eq!(rig.node.live_bytes().values().sum::<u64>(), 0);
+}
+
+#[test]
+fn an_unreadable_page_fails_only_its_command() {
+    let mut rig = limited(TYPES[0].0);
+    rig.spill();
+    rig.idle();
+    rig.disk.inject(Fault::Read);
+    for command in ["HGET k 1", "HSET k 1 x", "HGETALL k"] {
+        assert!(rig.connection.line(command).starts_with("-ERR a value could not be read back"), "{command}");
+    }
+    assert_eq!(rig.connection.line("DEL k"), ":1\r\n");
+    assert!(rig.fatal.lock().is_empty());
+}
+
+#[test]
+fn an_unreadable_page_stops_neither_the_expiry_timer_nor_a_comparison() {
+    for (add, _) in TYPES {
+        let mut rig = limited(add);
+        rig.connection.line("HPEXPIRE k 10 FIELDS 1 7");
+        rig.spill();
+        rig.idle();
+        rig.disk.inject(Fault::Read);
+        rig.clock.advance_ms(1000);
+        rig.node.expire_turn();
+        let compare = |id| rig.node.range_checksums(id, 0..POSITION_END, usize::MAX, usize::MAX);
+        assert!(rig.node.keyspace.ids().any(|id| compare(id).is_err()), "{add}");
+        assert_eq!(rig.connection.line("DEL k"), ":1\r\n");
+        assert!(rig.fatal.lock().is_empty());
+    }
+}
+
+#[test]
+fn writes_are_refused_while_the_keys_alone_need_too_much() {
+    let mut rig = upgraded();
+    (0..COUNT).for_each(|number| drop(rig.connection.line(&line("SET N V", number))));
+    let limit = MemoryLimit { refusal_bytes: LIMIT_BYTES * 3 / 2, ..spill_at(LIMIT_BYTES) };
+    rig.node.set_memory_limit(limit);
+    rig.node.memory_turn();
+    assert_eq!(rig.connection.line("SET a b"), "+OK\r\n", "values can spill");
+    (0..COUNT).for_each(|number| drop(rig.connection.line(&line("SET V 1", number))));
+    rig.node.memory_turn();
+    assert!(rig.connection.line("SET a b").starts_with("-OOM command not allowed: the keys"));
+    assert_eq!(rig.connection.line("FLUSHALL"), "+OK\r\n");
+    rig.node.memory_turn();
+    assert_eq!(rig.connection.line("SET a b"), "+OK\r\n");
+}
+
+#[test]
+fn pages_survive_checkpoints_merges_and_restarts() {
+    let maintenance = proptest::sample::select(vec![Step::Page, Step::Checkpoint, Step::Merge, Step::Reopen]);
+    let rounds = proptest::collection::vec((on_collections(5..30), maintenance), 5..20);
+    let sequences =
+        rounds.prop_map(|rounds| rounds.into_iter().flat_map(|(steps, last)| [steps, vec![last]].concat()).collect());
+    check_all(40, sequences, |steps| {
+        let mut rig = Rig::new(SyncMode::Os);
+        // Spilling moves the bodies of jobs, which changes the dump.
+        for step in steps.iter().filter(|step| !format!("{step:?}").contains("ADDJOB")) {
+            let before = matches!(step, Step::Page | Step::Checkpoint | Step::Merge | Step::Reopen).then(|| rig.dump());
+            take(&mut rig, step);
+            if let Some(before) = before {
+                prop_assert_eq!(before, rig.dump(), "{:?}", step);
+            }
+        }
+        Ok(())
+    });
+}

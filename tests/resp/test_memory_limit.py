@@ -1,0 +1,61 @@
+"""The memory limit that applies without `maxmemory`."""
+
+import subprocess
+
+import pytest
+
+from tests.harness import Server, wait_until
+from tests.harness.health import findings
+
+GROUP_BYTES = 64 << 20
+has_namespaces = subprocess.run(["unshare", "--map-root-user", "--mount", "true"], check=False).returncode == 0
+
+
+class Confined(Server):
+    """Sees a control group with a memory limit. Nothing enforces it."""
+
+    def command(self):
+        script = (
+            "mount -t tmpfs none /sys/fs/cgroup && cd /sys/fs/cgroup && mkdir memory && "
+            f'echo {GROUP_BYTES} | tee memory.max > memory/memory.limit_in_bytes && cd - > /dev/null && exec "$@"'
+        )
+        return ["unshare", "--map-root-user", "--mount", "sh", "-c", script, "sh", *super().command()]
+
+
+@pytest.mark.skipif(not has_namespaces, reason="needs a mount namespace")
+def test_the_limit_is_derived_from_the_control_group(start_server):
+    server = start_server("--partitions 4", kind=Confined, http=True)
+    limit = int(server.info("memory")["larder_maxmemory"])
+    assert GROUP_BYTES // 4 < limit < GROUP_BYTES // 2
+    assert f"limit_mib={limit >> 20}" in server.log()
+    assert server.call("CONFIG", "GET", "maxmemory")[1] == b"0" == server.info("memory")["maxmemory"].encode()
+
+    with server.connect() as client:
+        for number in range(64):
+            assert client.call("SET", number, b"v" * (1 << 20)) == b"OK"
+        wait_until(lambda: int(server.info("memory")["used_memory"]) <= limit, "values have spilled")
+
+        names = (f"{number:0{1 << 19}}" for number in range(200))
+        refused = next(reply for name in names if (reply := client.call("SET", name, 1)) != b"OK")
+        assert str(refused).startswith("OOM command not allowed: the keys"), refused
+        assert "memory-full" in findings(server)
+        assert client.call("GET", 7) == b"v" * (1 << 20)
+        assert client.call("FLUSHALL") == b"OK"
+        wait_until(lambda: client.call("SET", "key", 1) == b"OK", "writes resume")
+
+    assert server.call("CONFIG", "SET", "maxmemory-policy", "allkeys-lru") == b"OK"
+    assert server.info("memory")["larder_maxmemory"] == "0", "no key is evicted without a configured limit"
+
+
+@pytest.mark.skipif(not has_namespaces, reason="needs a mount namespace")
+def test_a_command_that_would_exhaust_memory_is_refused(start_server):
+    server = start_server("--partitions 4 --maxmemory 1mb", kind=Confined)
+    with server.connect() as client:
+        client.pipeline([("ZADD", "large", number, f"{number:02000}") for number in range(6000)])
+        client.call("ZADD", "small", 1, f"{7:02000}")
+        wait_until(lambda: int(server.info("memory")["used_memory"]) < 2 << 20, "the sorted set is paged")
+        for command in ("RENAME large b", "DUMP large", "SORT large", "ZUNION 1 large", "ZREMRANGEBYRANK large 1 -1"):
+            assert str(client.call(*command.split())).startswith("OOM the command would read"), command
+        assert client.call("ZINTERCARD", 2, "large", "small") == 1
+        assert client.call("ZREMRANGEBYRANK", "large", 0, 9) == 10
+        assert client.call("RENAME", "small", "large") == b"OK"
