@@ -41,7 +41,7 @@ FLAGS = (
     "--segment-bytes {small}",
     "--maxmemory {tight}",
     "--segment-bytes {small} --maxmemory {tight}",
-    "--segment-bytes {small} --maxmemory 1 --collection-page-bytes 32",
+    "--segment-bytes {small} --maxmemory 1 --collection-page-bytes 32 --compression-write-threshold 1",
 )
 
 

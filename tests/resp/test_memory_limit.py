@@ -8,6 +8,11 @@ from tests.harness import Server, wait_until
 from tests.harness.health import findings
 
 GROUP_BYTES = 64 << 20
+TOO_LARGE = (
+    "RENAME large b, DUMP large, SORT large, ZUNION 1 large, ZREMRANGEBYRANK large 1 -1, ZRANGE large 0 -1, "
+    "ZPOPMIN large 6000, LRANGE list 0 -1, LPOP list 6000, XRANGE stream - +, XREAD STREAMS stream 0, "
+    "XREADGROUP GROUP g c STREAMS stream >, HRANDFIELD hash 6000, EVAL return(redis.call('HGETALL',KEYS[1])) 1 hash"
+)
 has_namespaces = subprocess.run(["unshare", "--map-root-user", "--mount", "true"], check=False).returncode == 0
 
 
@@ -51,11 +56,14 @@ def test_the_limit_is_derived_from_the_control_group(start_server):
 def test_a_command_that_would_exhaust_memory_is_refused(start_server):
     server = start_server("--partitions 4 --maxmemory 1mb", kind=Confined)
     with server.connect() as client:
-        client.pipeline([("ZADD", "large", number, f"{number:02000}") for number in range(6000)])
+        for add in ("ZADD large {}", "RPUSH list", "XADD stream 1-{} field", "HSET hash {}"):
+            client.pipeline([(*add.format(number).split(), f"{number:02000}") for number in range(6000)])
         client.call("ZADD", "small", 1, f"{7:02000}")
-        wait_until(lambda: int(server.info("memory")["used_memory"]) < 2 << 20, "the sorted set is paged")
-        for command in ("RENAME large b", "DUMP large", "SORT large", "ZUNION 1 large", "ZREMRANGEBYRANK large 1 -1"):
+        client.call("XGROUP", "CREATE", "stream", "g", 0)
+        wait_until(lambda: int(server.info("memory")["used_memory"]) < 2 << 20, "the collections are paged")
+        for command in TOO_LARGE.split(", "):
             assert str(client.call(*command.split())).startswith("OOM the command would read"), command
+        assert len(client.call("XRANGE", "stream", "1-5900", "+")) == len(client.call("LRANGE", "list", 0, 99)) == 100
         assert client.call("ZINTERCARD", 2, "large", "small") == 1
         assert client.call("ZREMRANGEBYRANK", "large", 0, 9) == 10
         assert client.call("RENAME", "small", "large") == b"OK"

@@ -189,6 +189,14 @@ impl Settings {
         SYNC_MODES[self.number(const { SettingId::of("sync") }) as usize]
     }
 
+    /// Which new records are compressed.
+    pub fn compression(&self) -> journal::Compression {
+        journal::Compression {
+            codec: journal::Codec::ALL[self.number(const { SettingId::of("compression") }) as usize],
+            batch_bytes_min: self.number(const { SettingId::of("compression-write-threshold") }) as usize,
+        }
+    }
+
     /// What happens at the memory limit.
     pub fn maxmemory_policy(&self) -> MaxmemoryPolicy {
         MaxmemoryPolicy::ALL[self.number(const { SettingId::of("maxmemory-policy") }) as usize]

@@ -8,7 +8,9 @@ use self::cluster::CLUSTER;
 use crate::Effect::{Real, Secret};
 use crate::Group::{Memory, Network, Observability, Security, Storage};
 use crate::Reload::{Live, Protected, Shared, Start};
-use crate::choices::{CHANNEL_DEFAULTS, LOG_FORMATS, LOG_LEVELS, POLICIES, RDB_VERSION_CHECKS, SYNC, TLS_AUTH_CLIENTS};
+use crate::choices::{
+    CHANNEL_DEFAULTS, CODECS, LOG_FORMATS, LOG_LEVELS, POLICIES, RDB_VERSION_CHECKS, SYNC, TLS_AUTH_CLIENTS,
+};
 use crate::kind::Kind;
 use crate::{Setting, special};
 
@@ -598,6 +600,26 @@ const NODE_SETTINGS: &[Setting] = &[
         effect: Real,
         group: Memory,
         summary: "Number of keys sampled to choose one to spill or evict; a higher number is more accurate but slower",
+    },
+    Setting {
+        name: "compression",
+        also: &[],
+        kind: Kind::Choice(CODECS),
+        default: "lz4",
+        reload: Live,
+        effect: Real,
+        group: Memory,
+        summary: "Compression of the values and pages that spilling and compaction write to disk",
+    },
+    Setting {
+        name: "compression-write-threshold",
+        also: &[],
+        kind: Kind::Bytes { min: 0, max: 16 << 20 },
+        default: "0",
+        reload: Live,
+        effect: Real,
+        group: Memory,
+        summary: "Size from which a write is compressed at once; 0 means never",
     },
     Setting {
         name: "collection-page-bytes",

@@ -68,6 +68,7 @@ pub fn open_node(settings: &Settings, memory: MemoryLimit) -> Result<Node, OpenE
     let started = Instant::now();
     let log = ProgressLog { last: Mutex::new(started) };
     let node = Node::open(disk, Arc::new(RealClock::new()), &RealEntropy, options, &log)?;
+    node.set_compression(settings.compression());
     if let Err(error) = node.upgrade_at_start() {
         tracing::warn!(%error, "cannot upgrade the data directory; the next start tries again");
     }

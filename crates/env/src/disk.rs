@@ -65,6 +65,9 @@ pub trait File: Send + Sync {
     /// waits, and nothing is durable.
     fn start_writeback(&self, _offset: u64, _bytes: u64) {}
 
+    /// Tells the system to start reading these bytes into its cache. A hint: it does not wait for them.
+    fn read_ahead(&self, _offset: u64, _bytes: u64) {}
+
     /// Whether the file is known to have lost its last name.
     fn is_deleted(&self) -> bool {
         false

@@ -285,6 +285,11 @@ impl File for RealFile {
         found.is_ok_and(|found| found.stx_nlink == 0)
     }
 
+    fn read_ahead(&self, offset: u64, bytes: u64) {
+        // Without a length, the advice would apply to the rest of the file.
+        let _ = rustix::fs::fadvise(&self.file, offset, std::num::NonZeroU64::new(bytes.max(1)), Advice::WillNeed);
+    }
+
     fn start_writeback(&self, offset: u64, bytes: u64) {
         // Linux starts writing dirty pages here, and drops clean ones. Where it does not, more stays in memory.
         let _ = rustix::fs::fadvise(&self.file, offset, std::num::NonZeroU64::new(bytes), Advice::DontNeed);

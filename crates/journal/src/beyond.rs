@@ -11,7 +11,6 @@ use env::Disk;
 
 use crate::error::Error;
 use crate::position::{Position, SegmentId};
-use crate::record::record_bytes;
 use crate::segment::{HEADER_BYTES, Segment, segment_path};
 use crate::window::Window;
 
@@ -60,7 +59,7 @@ impl Beyond {
             if bad < record.frontier {
                 self.proof = self.proof.or(Some(Position { segment: segment.id, offset: start }));
             }
-            offset = start + record_bytes(record.body.len() as u32);
+            offset = start + record.stored_bytes;
         };
         self.bytes += bytes_end - u64::from(from);
         Ok(())

@@ -21,15 +21,16 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
-use base::Wait;
+use base::{Version, Wait};
 use env::{Clock, Disk, WriteFault};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
+use crate::compression::{Codec, Compression, Compressor};
 use crate::error::Error;
 use crate::fault::FaultCell;
 use crate::flush::Schedule;
 use crate::position::{Position, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SegmentId};
-use crate::record::{BODY_BYTES_MAX, HEAD_BYTES, PreparedHead, RecordHead, RecordKind, record_bytes};
+use crate::record::{BODY_BYTES_MAX, HEAD_BYTES, PreparedHead, Record, RecordHead, RecordKind, record_bytes};
 use crate::recover::{self, NewSegments, Recovered, Replay};
 use crate::segment::{Segment, segment_path};
 use crate::segment_table::{SegmentInfo, SegmentTable};
@@ -85,6 +86,18 @@ pub struct Appended {
     pub end: Position,
 }
 
+impl Appended {
+    /// The bytes that the record takes in the journal.
+    pub fn stored_bytes(&self) -> u32 {
+        self.end.offset - self.start.offset
+    }
+
+    /// The record that was appended with this head and body, to replay it. It states no frontier.
+    pub fn record<'b>(&self, head: RecordHead, body: &'b [u8]) -> Record<'b> {
+        Record { head, frontier: Position::ZERO, body, stored_bytes: self.stored_bytes() }
+    }
+}
+
 /// The journal of one node.
 pub struct Journal {
     pub(crate) disk: Arc<dyn Disk>,
@@ -92,6 +105,7 @@ pub struct Journal {
     fatal: Box<dyn Fn(&Error) + Send + Sync>,
     pub(crate) new_segments: NewSegments,
     sync_mode: AtomicU8,
+    compressor: Compressor,
     pub(crate) stopped: AtomicBool,
     /// The segment of the last read that failed a checksum.
     pub(crate) suspect: Mutex<Option<SegmentId>>,
@@ -158,6 +172,7 @@ impl Journal {
             fatal: options.fatal,
             new_segments,
             sync_mode: AtomicU8::new(options.sync as u8),
+            compressor: Compressor::default(),
             stopped: AtomicBool::new(false),
             suspect: Mutex::new(None),
             write_stalled: AtomicBool::new(false),
@@ -189,7 +204,7 @@ impl Journal {
     /// Records are in the order of the calls. Callers keep their partition locked during the call.
     /// # Cost
     /// Two checksums, then one copy under a lock. No system call and no allocation, unless the buffer
-    /// ([`crate::TAIL_BYTES_MAX`]) or the segment is full, or the record is large.
+    /// ([`crate::TAIL_BYTES_MAX`]) or the segment is full, or the record is large or compressed.
     /// # Errors
     /// Nothing was appended. `Full` lasts until there is space; records with [`Reserve::Use`] get it only when the
     /// reserve is exhausted. A record with [`Reserve::Applied`] never gets `Full`: it stays in memory, and
@@ -200,8 +215,35 @@ impl Journal {
         if (BODY_BYTES_MAX as usize) < body.len() {
             return Err(Error::RecordTooLarge { body_bytes: body.len() as u64 });
         }
+        match self.compressor.compress(head.kind, [body, &[]]) {
+            None => self.append_prepared(PreparedHead::new(head, body, self.durable()), head, body, reserve),
+            Some(compressed) => self.append_compressed(head, compressed, body.len(), reserve),
+        }
+    }
+
+    #[cold]
+    fn append_compressed(
+        &self,
+        head: &RecordHead,
+        (codec, stored): (Codec, Vec<u8>),
+        expanded_bytes: usize,
+        reserve: Reserve,
+    ) -> Result<Appended, Error> {
+        let prepared = PreparedHead::of_parts(head, [&stored, &[]], codec, self.durable());
+        let appended = self.append_prepared(prepared, head, &stored, reserve)?;
+        self.compressor.saved_bytes.fetch_add((expanded_bytes - stored.len()) as u64, Ordering::Relaxed);
+        Ok(appended)
+    }
+
+    #[inline(always)]
+    fn append_prepared(
+        &self,
+        prepared: PreparedHead,
+        head: &RecordHead,
+        body: &[u8],
+        reserve: Reserve,
+    ) -> Result<Appended, Error> {
         let bytes = record_bytes(body.len() as u32);
-        let prepared = PreparedHead::new(head, body, self.durable());
         if RECORD_BUFFERED_BYTES_MAX < bytes {
             return self.append_direct(prepared, head.kind, [body, &[]], reserve);
         }
@@ -237,7 +279,10 @@ impl Journal {
         if record_bytes(body_bytes as u32) <= RECORD_BUFFERED_BYTES_MAX {
             return self.append(head, &body.concat(), reserve);
         }
-        let prepared = PreparedHead::of_parts(head, body, self.durable());
+        if let Some(compressed) = self.compressor.compress(head.kind, body) {
+            return self.append_compressed(head, compressed, body_bytes, reserve);
+        }
+        let prepared = PreparedHead::of_parts(head, body, Codec::None, self.durable());
         self.append_direct(prepared, head.kind, body, reserve)
     }
 
@@ -348,9 +393,14 @@ impl Journal {
         self.request_sync();
     }
 
+    /// Sets which records are compressed from now on. Initially, none is. Earlier releases cannot read such records.
+    pub fn set_compression(&self, compression: Compression) {
+        self.compressor.set(compression);
+    }
+
     /// All segments, ascending. The last one is active.
     pub fn segments(&self) -> Vec<SegmentInfo> {
-        self.segment_table.list(u64::from(self.written().offset))
+        self.segment_table.list(u64::from(self.written().offset), self.compressor.saved_bytes.load(Ordering::Relaxed))
     }
 
     /// Removes a segment. The caller must ensure that nothing points into it and that every checkpoint starts after it.
@@ -625,7 +675,9 @@ impl Journal {
     /// Seals the active segment and activates `next`. All appended records must have been written.
     fn seal(&self, writer: &mut Writer, tail: &mut MutexGuard<'_, Tail>, next: Arc<Segment>) -> Result<(), Error> {
         let at = tail.at();
-        let head = internal_head(RecordKind::Seal, self.clock.wall_ms());
+        let saved_bytes = self.compressor.saved_bytes.load(Ordering::Relaxed);
+        let head =
+            RecordHead { version: Version(saved_bytes), ..internal_head(RecordKind::Seal, self.clock.wall_ms()) };
         let placed = PreparedHead::new(&head, &[], self.durable()).place(tail.segment.salt, at);
         // A segment lacks room for its seal only if recovery truncated it while the device was full.
         if tail.capacity < at.offset + HEAD_BYTES {
@@ -636,9 +688,10 @@ impl Journal {
             return Err(if error.is_fatal() { MutexGuard::unlocked(tail, || self.stop(error)) } else { error });
         }
         tail.next = None;
-        let sealed = tail.segment.id;
+        self.compressor.saved_bytes.fetch_sub(saved_bytes, Ordering::Relaxed);
+        let (id, bytes) = (tail.segment.id, u64::from(at.offset + HEAD_BYTES));
         let capacity = self.new_segments.bytes;
-        self.segment_table.seal(sealed, u64::from(at.offset + HEAD_BYTES));
+        self.segment_table.seal(SegmentInfo { id, bytes, saved_bytes, sealed: true });
         self.segment_table.activate(&next);
         tail.rotate(next, capacity);
         writer.take(tail);

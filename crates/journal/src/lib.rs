@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `position` | the position of a record |
 //! | `record` | the record format, its checksums, and the kinds of damage |
+//! | `compression` | compressed bodies |
 //! | `segment` | one file, its header and creation |
 //! | `tail` | the bytes that are not in the page cache yet |
 //! | `journal` | appending, and writing into the page cache |
@@ -25,11 +26,12 @@
 //! `docs/format.md` describes the formats for authors of other programs.
 //!
 //! # Not done, and why
-//! - No compression and no encryption. They belong in the layer that encodes the bodies.
+//! - No encryption. It belongs in the layer that encodes the bodies.
 //! - No reuse of segment files. Removing a segment frees its space, and a new file cannot contain stale records.
 //! - No direct I/O: the page cache is what lets an acknowledged write survive `kill -9`.
 
 mod beyond;
+mod compression;
 mod error;
 mod fault;
 mod flush;
@@ -54,6 +56,7 @@ mod window;
 #[cfg(test)]
 mod tests;
 
+pub use compression::{Codec, Compression};
 pub use env::{ReadMode, WriteFault};
 pub use error::{BoxError, Error};
 pub use flush::{MARK_MS, RETRY_MS, SYNC_INTERVAL_MS};

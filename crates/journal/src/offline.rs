@@ -10,8 +10,8 @@ use env::{Disk, ReadMode};
 use crate::beyond::open_or_blank;
 use crate::error::Error;
 use crate::position::{Position, SegmentId};
-use crate::read::{ReadNow, read_file};
-use crate::record::{Record, RecordKind, record_bytes};
+use crate::read::{READ_FIRST_BYTES, ReadNow, read_file};
+use crate::record::{Record, RecordKind};
 use crate::segment::{self, Segment};
 use crate::window::Window;
 
@@ -43,7 +43,7 @@ impl Offline {
             open.insert(at.segment, Segment::open(&*self.disk, at.segment)?);
         }
         let segment = open.get(&at.segment).ok_or(Error::SegmentUnknown { id: at.segment })?;
-        read_file(segment, at, ReadMode::Wait, buf)
+        read_file(segment, at, READ_FIRST_BYTES, ReadMode::Wait, buf)
     }
 
     /// Calls `each` with the records from `start` on, or with all, until the journal ends or a record is damaged.
@@ -61,7 +61,7 @@ impl Offline {
                 let Ok(record) = window.record(at.offset)? else { return Ok(()) };
                 each(&record);
                 is_sealed = record.head.kind == RecordKind::Seal;
-                at = at.after(record_bytes(record.body.len() as u32));
+                at = at.after(record.stored_bytes);
             }
         }
         Ok(())

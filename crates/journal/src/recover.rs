@@ -33,8 +33,9 @@ use env::Disk;
 use crate::beyond::{Beyond, open_or_blank};
 use crate::error::{BoxError, Error};
 use crate::position::{Position, SegmentId};
-use crate::record::{Damage, Record, RecordKind, record_bytes};
+use crate::record::{Damage, Record, RecordKind};
 use crate::segment::{self, HEADER_BYTES, JOURNAL_DIR, Segment, segment_path};
+use crate::segment_table::SegmentInfo;
 use crate::window::Window;
 
 /// Bytes replayed between two reports of progress.
@@ -102,7 +103,7 @@ pub(crate) struct Opened {
     pub(crate) recovered: Recovered,
     pub(crate) active: Arc<Segment>,
     pub(crate) last_is_mark: bool,
-    pub(crate) sealed: Vec<(SegmentId, u64)>,
+    pub(crate) sealed: Vec<SegmentInfo>,
 }
 
 impl Opened {
@@ -208,8 +209,19 @@ fn bytes_total(disk: &dyn Disk, ids: &[SegmentId], start: Position) -> Result<u6
     Ok(total.saturating_sub(u64::from(start.offset)))
 }
 
-fn sealed(disk: &dyn Disk, ids: &[SegmentId], active: SegmentId) -> Result<Vec<(SegmentId, u64)>, Error> {
-    ids.iter().filter(|id| **id < active).map(|id| Ok((*id, file_bytes(disk, *id)?))).collect()
+fn sealed(disk: &dyn Disk, ids: &[SegmentId], active: SegmentId) -> Result<Vec<SegmentInfo>, Error> {
+    let info = |id: SegmentId| {
+        let bytes = file_bytes(disk, id)?;
+        Ok(SegmentInfo { id, bytes, saved_bytes: saved_bytes(disk, id, bytes).unwrap_or(0), sealed: true })
+    };
+    ids.iter().copied().filter(|id| *id < active).map(info).collect()
+}
+
+/// What compression has saved in a segment of `bytes`. `None` unless its file ends with its seal.
+fn saved_bytes(disk: &dyn Disk, id: SegmentId, bytes: u64) -> Option<u64> {
+    let (segment, end) = (Segment::open(disk, id).ok()?, u32::try_from(bytes).ok()?);
+    let head = Window::up_to(&segment, end).record(end.checked_sub(crate::record::HEAD_BYTES)?).ok()?.ok()?.head;
+    (head.kind == RecordKind::Seal).then_some(head.version.0)
 }
 
 fn corrupt(at: Position, damage: Damage) -> Error {
@@ -253,7 +265,7 @@ impl Recovery<'_> {
                 Err(Damage::Unknown) => return Err(corrupt(at, Damage::Unknown)),
                 Err(damage) => return Ok((at, Some(damage))),
             };
-            let bytes = record_bytes(record.body.len() as u32);
+            let bytes = record.stored_bytes;
             self.visit(at, &record)?;
             at = at.after(bytes);
             if record.head.kind == RecordKind::Seal {
@@ -271,7 +283,7 @@ impl Recovery<'_> {
             self.replay.record(at, record).map_err(|source| Error::Visitor { at, source })?;
             self.records += 1;
         }
-        self.bytes += u64::from(record_bytes(record.body.len() as u32));
+        self.bytes += u64::from(record.stored_bytes);
         if PROGRESS_BYTES <= self.bytes - self.bytes_reported {
             self.report();
         }

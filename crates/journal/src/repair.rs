@@ -21,7 +21,7 @@ use env::Disk;
 use crate::beyond::{Beyond, open_or_blank};
 use crate::error::Error;
 use crate::position::{Position, SegmentId};
-use crate::record::{Damage, HEAD_BYTES, PreparedHead, RecordKind, record_bytes};
+use crate::record::{Damage, HEAD_BYTES, PreparedHead, RecordKind};
 use crate::recover::{Torn, cut};
 use crate::segment::{self, HEADER_BYTES, JOURNAL_DIR, Segment, segment_path};
 use crate::tail::internal_head;
@@ -217,7 +217,7 @@ impl Survey {
                 Ok(record) => {
                     self.frontier = self.frontier.max(record.frontier);
                     self.note_record(record.head.kind);
-                    at = at.after(record_bytes(record.body.len() as u32));
+                    at = at.after(record.stored_bytes);
                     continue;
                 }
                 // This is not damage: the release that wrote the record can read it.

@@ -4,7 +4,7 @@
 
 use crate::error::Error;
 use crate::position::{Position, SegmentId};
-use crate::record::{RecordKind, record_bytes};
+use crate::record::RecordKind;
 use crate::recover::cut;
 use crate::segment::{self, JOURNAL_DIR, Segment, segment_path};
 use crate::window::Window;
@@ -75,7 +75,7 @@ fn first_after(segment: &Segment, time: TimeMs, last: &mut Option<TimeMs>) -> Re
             }
             *last = (*last).max(Some(record.head.time));
         }
-        at = at.after(record_bytes(record.body.len() as u32));
+        at = at.after(record.stored_bytes);
     }
     Ok(End::Open)
 }

@@ -24,6 +24,8 @@ pub struct SegmentInfo {
     pub id: SegmentId,
     /// Bytes of header and records. For the active segment, only those written so far.
     pub bytes: u64,
+    /// How much larger it would be without compression. This is too low for a segment that was active at a restart.
+    pub saved_bytes: u64,
     /// Whether it is sealed.
     pub sealed: bool,
 }
@@ -35,7 +37,7 @@ pub(crate) struct SegmentTable {
 #[derive(Default)]
 struct Inner {
     /// `None` for the active segment, whose length the caller knows.
-    bytes: BTreeMap<SegmentId, Option<u64>>,
+    listed: BTreeMap<SegmentId, Option<SegmentInfo>>,
     open: BTreeMap<SegmentId, (Arc<Segment>, u64)>,
     open_count_max: usize,
     uses: u64,
@@ -44,7 +46,7 @@ struct Inner {
 }
 
 impl SegmentTable {
-    pub(crate) fn new(sealed: &[(SegmentId, u64)], active: &Arc<Segment>) -> SegmentTable {
+    pub(crate) fn new(sealed: &[SegmentInfo], active: &Arc<Segment>) -> SegmentTable {
         let segment_table =
             SegmentTable { inner: Mutex::new(Inner { open_count_max: SEGMENTS_OPEN_MAX, ..Inner::default() }) };
         segment_table.replace(sealed, active);
@@ -52,10 +54,10 @@ impl SegmentTable {
     }
 
     /// Lists only these segments from now on.
-    pub(crate) fn replace(&self, sealed: &[(SegmentId, u64)], active: &Arc<Segment>) {
-        let bytes = sealed.iter().map(|(id, bytes)| (*id, Some(*bytes))).chain([(active.id, None)]).collect();
+    pub(crate) fn replace(&self, sealed: &[SegmentInfo], active: &Arc<Segment>) {
+        let listed = sealed.iter().map(|info| (info.id, Some(*info))).chain([(active.id, None)]).collect();
         let mut inner = self.inner.lock();
-        *inner = Inner { bytes, generation: inner.generation + 1, open: BTreeMap::new(), ..*inner };
+        *inner = Inner { listed, generation: inner.generation + 1, open: BTreeMap::new(), ..*inner };
         inner.keep(active);
     }
 
@@ -69,33 +71,28 @@ impl SegmentTable {
     /// Adds the new active segment.
     pub(crate) fn activate(&self, active: &Arc<Segment>) {
         let mut inner = self.inner.lock();
-        inner.bytes.insert(active.id, None);
+        inner.listed.insert(active.id, None);
         inner.keep(active);
     }
 
-    /// Notes that `id` is sealed and ends at `bytes`.
-    pub(crate) fn seal(&self, id: SegmentId, bytes: u64) {
-        let replaced = self.inner.lock().bytes.insert(id, Some(bytes));
+    /// Notes that the active segment is sealed.
+    pub(crate) fn seal(&self, info: SegmentInfo) {
+        let replaced = self.inner.lock().listed.insert(info.id, Some(info));
         assert!(replaced == Some(None), "only the active segment is sealed");
     }
 
     /// Removes `id` from the list. Open handles stay valid.
     pub(crate) fn remove(&self, id: SegmentId) -> Result<(), Error> {
         let mut inner = self.inner.lock();
-        inner.bytes.remove(&id).ok_or(Error::SegmentUnknown { id })?;
+        inner.listed.remove(&id).ok_or(Error::SegmentUnknown { id })?;
         inner.open.remove(&id);
         Ok(())
     }
 
-    /// All segments, ascending. The active one ends at `active_bytes`.
-    pub(crate) fn list(&self, active_bytes: u64) -> Vec<SegmentInfo> {
-        let inner = self.inner.lock();
-        let info = |(id, bytes): (&SegmentId, &Option<u64>)| SegmentInfo {
-            id: *id,
-            bytes: bytes.unwrap_or(active_bytes),
-            sealed: bytes.is_some(),
-        };
-        inner.bytes.iter().map(info).collect()
+    /// All segments, ascending. The sizes are those of the active one.
+    pub(crate) fn list(&self, bytes: u64, saved_bytes: u64) -> Vec<SegmentInfo> {
+        let active = |id| SegmentInfo { id, bytes, saved_bytes, sealed: false };
+        self.inner.lock().listed.iter().map(|(id, sealed)| sealed.unwrap_or(active(*id))).collect()
     }
 
     /// The segment, if its file is open.
@@ -107,7 +104,7 @@ impl SegmentTable {
             *used = uses;
             return Ok(Some(Arc::clone(segment)));
         }
-        if inner.bytes.contains_key(&id) { Ok(None) } else { Err(Error::SegmentUnknown { id }) }
+        if inner.listed.contains_key(&id) { Ok(None) } else { Err(Error::SegmentUnknown { id }) }
     }
 
     /// The segment, whose file is opened if needed.
@@ -119,7 +116,7 @@ impl SegmentTable {
         let segment = Arc::new(Segment::open(disk, id)?);
         let mut inner = self.inner.lock();
         // If the segment was removed or replaced meanwhile, the reader may still use it, but it is not cached.
-        if inner.generation == generation && inner.bytes.contains_key(&id) {
+        if inner.generation == generation && inner.listed.contains_key(&id) {
             inner.keep(&segment);
         }
         Ok(segment)

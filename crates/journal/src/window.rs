@@ -34,6 +34,8 @@ pub(crate) struct Window<'a> {
     buffer: Vec<u8>,
     start: u64,
     filled: usize,
+    /// The body of the last compressed record.
+    expanded: Vec<u8>,
 }
 
 impl<'a> Window<'a> {
@@ -41,18 +43,18 @@ impl<'a> Window<'a> {
     pub(crate) fn new(segment: &'a Segment, end: u64) -> Result<Window<'a>, Error> {
         let path = || segment_path(segment.id);
         let file_bytes = segment.file.size_bytes().map_err(|error| Error::io("measure", &path(), error))?;
-        Ok(Window { segment, end: end.min(file_bytes), buffer: Vec::new(), start: 0, filled: 0 })
+        Ok(Window { segment, end: end.min(file_bytes), buffer: Vec::new(), start: 0, filled: 0, expanded: Vec::new() })
     }
 
     /// A window up to `end`, which is known to be written. A shorter file shows up as a damaged record.
     pub(crate) fn up_to(segment: &'a Segment, end: u32) -> Window<'a> {
-        Window { segment, end: u64::from(end), buffer: Vec::new(), start: 0, filled: 0 }
+        Window { segment, end: u64::from(end), buffer: Vec::new(), start: 0, filled: 0, expanded: Vec::new() }
     }
 
     /// A window over a copy of the bytes from `start` on.
     pub(crate) fn over(segment: &'a Segment, start: u32, buffer: Vec<u8>) -> Window<'a> {
         let (start, filled) = (u64::from(start), buffer.len());
-        Window { segment, end: start + filled as u64, buffer, start, filled }
+        Window { segment, end: start + filled as u64, buffer, start, filled, expanded: Vec::new() }
     }
 
     /// The segment that is read.
@@ -141,8 +143,9 @@ impl<'a> Window<'a> {
         if self.end < u64::from(offset) + record_bytes as u64 {
             return Ok(Err(Damage::Short));
         }
-        let bytes = self.from(u64::from(offset), record_bytes)?;
-        Ok(RawRecord { bytes, salt, at }.verify_body(&head))
+        let available_bytes = self.from(u64::from(offset), record_bytes)?.len();
+        let bytes = &self.buffer[self.filled - available_bytes..self.filled];
+        Ok(RawRecord { bytes, salt, at }.verify_body(&head, &mut self.expanded))
     }
 }
 

@@ -19,7 +19,6 @@ use crate::sorted_set::Scored;
 use crate::value::{Kind, Value};
 use base::TimeMs;
 use base::number::format_i64;
-use journal::Position;
 use std::fmt::Write;
 
 impl Partition {
@@ -73,8 +72,7 @@ impl Partition {
 
     /// The request to fetch the value of a spilled entry.
     pub fn wanted(&self, db: u8, entry: &EntryRef<'_>) -> Spilled {
-        let position = Position::unpack(entry.home().0);
-        Spilled { partition: self.id(), db, key: entry.key().to_vec(), version: entry.version(), position, page: None }
+        Spilled::of(self.id(), db, entry)
     }
 }
 

@@ -6,6 +6,7 @@
 
 use crate::batch::{self, Image};
 use crate::effect::Effect;
+use crate::entry::Entry;
 use crate::pages::{PageId, is_page_record};
 use base::{PartitionId, Reader, SharedBytes, Version, Wait};
 use env::ReadMode;
@@ -24,8 +25,33 @@ pub struct Spilled {
     pub version: Version,
     /// The record that holds it.
     pub position: Position,
+    /// About the bytes of that record, if it holds nothing else.
+    pub record_bytes: usize,
     /// If only a page of the value is wanted, which one. Its record is then read whole, whatever the version.
     pub page: Option<PageId>,
+}
+
+impl Spilled {
+    /// The whole value of an entry.
+    pub fn of(partition: PartitionId, db: u8, entry: &Entry) -> Spilled {
+        let (position, record_bytes) = record_of(entry);
+        Spilled {
+            partition,
+            db,
+            key: entry.key().to_vec(),
+            version: entry.version(),
+            position,
+            record_bytes,
+            page: None,
+        }
+    }
+}
+
+/// The home of an entry, and about the bytes of that record.
+pub(crate) fn record_of(entry: &Entry) -> (Position, usize) {
+    /// The record's head, an expiry, and a revision or a media type.
+    const FRAME_BYTES: usize = 160;
+    (Position::unpack(entry.home().0), FRAME_BYTES + entry.text_bytes())
 }
 
 /// Finds the wanted value in the body of its home record.
@@ -105,13 +131,14 @@ impl std::error::Error for ReadError {
 /// Reads a spilled value. `Ok(None)` only with `ReadMode::NoWait`, when it is not in the page cache.
 ///
 /// # Cost
-/// One `pread` of its record, two if it is longer than 4 KiB. The value is copied if it is a small part of the record.
+/// One `pread` of its record, two if it is long or has other values. The value is copied if it is a small part of the record.
 ///
 /// # Errors
 /// The record is damaged, or does not hold the value. `Journal(SegmentUnknown)`: merge has removed the segment
 /// meanwhile, and the key has another home or none.
 pub fn read(journal: &Journal, wanted: &Spilled, mode: ReadMode) -> Result<Option<SharedBytes>, ReadError> {
-    let read = || read_with(wanted, |buffer| journal.read(wanted.position, mode, buffer));
+    let read =
+        || read_with(wanted, |buffer| journal.read_expecting(wanted.position, wanted.record_bytes, mode, buffer));
     if mode == ReadMode::Wait { env::waiting(Wait::Disk, read) } else { read() }
 }
 

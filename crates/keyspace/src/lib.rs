@@ -47,6 +47,7 @@ pub mod prefetch;
 pub mod queue;
 #[cfg(test)]
 mod random;
+pub mod read_ahead;
 pub mod replay;
 pub mod run;
 pub mod set;

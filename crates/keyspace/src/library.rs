@@ -17,7 +17,7 @@ use crate::tx::Tx;
 use crate::value::Value;
 use base::number::format_i64;
 use env::ReadMode;
-use journal::{Journal, Position};
+use journal::Journal;
 
 /// A library's name and its code.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,10 +53,7 @@ pub(crate) fn read_string(journal: &Journal, db: u8, entry: &EntryRef<'_>) -> Re
         Stored::Boxed(Value::Bytes(bytes)) => Ok(bytes.to_vec()),
         Stored::Boxed(_) => unreachable!("this database holds only strings"),
         Stored::Spilled => {
-            let (version, position) = (entry.version(), Position::unpack(entry.home().0));
-            let (partition, key) = (LIBRARY_PARTITION, entry.key().to_vec());
-            let read =
-                fetch::read(journal, &Spilled { partition, db, key, version, position, page: None }, ReadMode::Wait);
+            let read = fetch::read(journal, &Spilled::of(LIBRARY_PARTITION, db, entry), ReadMode::Wait);
             read.map(|value| value.expect("a waiting read does not give up").to_vec())
         }
     }

@@ -1,5 +1,5 @@
 //! Counts the live bytes of each journal segment: those that are still the home of a value. A merge uses this to choose
-//! a segment.
+//! a segment. They are counted without compression, because a key does not know the stored size of its value.
 
 use crate::entry::Home;
 use journal::Position;

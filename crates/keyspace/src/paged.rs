@@ -1,7 +1,8 @@
 //! A paged collection of any type: its maps, its head in a checkpoint, and the pages that a command needs.
 //!
 //! The *head* is what a collection has apart from its pages: `page_bytes_max:varint`, followed by the head of its type. A set
-//! has that of its map, and a list nothing. A stream has that of its pages, followed by its image without their entries.
+//! has that of its map, and a list nothing. A stream has that of its entries, then `image:bytes` without what is in pages, then
+//! that of each group.
 
 use crate::fetch::Spilled;
 use crate::hash::{self, Hash};
@@ -9,17 +10,17 @@ use crate::list::{self, List};
 use crate::pages::{Load, NameMap, PageId, PageMap, Reach, Rebuild, ranks_between};
 use crate::set::Set;
 use crate::sorted_set::{self, SortedSet};
-use crate::stream::{self, Stream};
+use crate::stream::Stream;
 use crate::value::{Kind, Value};
 use base::codec::put_varint;
 use base::{Reader, Truncated};
-use journal::{Journal, Position};
+use journal::Journal;
 use smallvec::{SmallVec, smallvec};
 
 impl Value {
     /// Whether it is a collection in pages.
     pub fn is_paged(&self) -> bool {
-        !self.maps().is_empty()
+        if let Value::Stream(stream) = self { stream.paged().is_some() } else { !self.maps().is_empty() }
     }
 
     /// Heap bytes of its resident pages, which [`Value::bytes`] leaves out.
@@ -44,7 +45,7 @@ impl Value {
             Value::Set(set) => set.paged().map(|members| smallvec![&members.pages]),
             Value::SortedSet(set) => set.paged().map(|set| smallvec![&set.scores.pages, &set.order]),
             Value::List(list) => list.paged().map(|list| smallvec![&list.pages]),
-            Value::Stream(stream) => stream.paged().map(|entries| smallvec![&entries.pages]),
+            Value::Stream(stream) => Some(stream.maps().collect()),
             Value::Bytes(_) | Value::Queue(_) | Value::Run(_) => None,
         };
         maps.unwrap_or_default()
@@ -59,7 +60,7 @@ impl Value {
             (Value::SortedSet(set), 0) => Some(&mut set.paged_mut()?.scores.pages),
             (Value::SortedSet(set), 1) => Some(&mut set.paged_mut()?.order),
             (Value::List(list), 0) => Some(&mut list.paged_mut()?.pages),
-            (Value::Stream(stream), 0) => Some(&mut stream.paged_mut()?.pages),
+            (Value::Stream(stream), _) => stream.map_mut(index),
             _ => None,
         }
     }
@@ -94,39 +95,37 @@ impl Value {
     /// The bytes are not the head of such a collection.
     pub(crate) fn from_head(kind: Kind, head: &[u8], pages: Rebuild) -> Result<Value, Truncated> {
         let head = &mut Reader::new(head);
-        let [first, second] = pages.finish(u32::try_from(head.varint()?).map_err(|_| Truncated)?);
+        let mut next_map = pages.finish(u32::try_from(head.varint()?).map_err(|_| Truncated)?);
         Ok(match kind {
-            Kind::Hash => Value::Hash(Hash::of_pages(hash::Paged::from_head(head, [first, second])?)),
-            Kind::Set => Value::Set(Set::of_pages(NameMap::from_head(head, first)?)),
+            Kind::Hash => Value::Hash(Hash::of_pages(hash::Paged::from_head(head, [next_map(), next_map()])?)),
+            Kind::Set => Value::Set(Set::of_pages(NameMap::from_head(head, next_map())?)),
             Kind::SortedSet => {
-                Value::SortedSet(SortedSet::of_pages(sorted_set::Paged::from_head(head, [first, second])?))
+                Value::SortedSet(SortedSet::of_pages(sorted_set::Paged::from_head(head, [next_map(), next_map()])?))
             }
-            Kind::List => Value::List(List::of_pages(list::Paged { pages: first, rest: List::new() })),
-            Kind::Stream => {
-                let entries = stream::Paged::from_head(head, first)?;
-                let mut stream = Stream::decode(head.rest())?;
-                stream.set_pages(entries);
-                Value::Stream(Box::new(stream))
-            }
+            Kind::List => Value::List(List::of_pages(list::Paged { pages: next_map(), rest: List::new() })),
+            Kind::Stream => Value::Stream(Box::new(Stream::from_head(head, next_map)?)),
             Kind::String | Kind::Queue | Kind::Run => return Err(Truncated),
         })
     }
 
     /// Makes the pages for `reach` resident if they are in the page cache, and returns the others. `key` describes its key.
     pub fn load_now(&self, reach: Reach<'_>, journal: &Journal, key: impl Fn() -> Spilled) -> Vec<Spilled> {
-        let (maps, generation, mut missing) = (self.maps(), journal.generation(), Vec::new());
+        let (generation, mut missing) = (journal.generation(), Vec::new());
         self.load(reach, &mut |pages, at| {
-            let Err(home) = pages.load_now(at) else { return true };
-            let map = maps.iter().position(|map| std::ptr::eq(*map, pages)).expect("a collection lists its maps");
-            let (position, page) = (Position::unpack(home.0), Some(PageId { map, at, generation }));
-            missing.push(Spilled { position, page, ..key() });
+            if pages.load_now(at) {
+                return true;
+            }
+            let map =
+                self.maps().iter().position(|map| std::ptr::eq(*map, pages)).expect("a collection lists its maps");
+            let ((position, record_bytes), page) = (pages.record_of(at), Some(PageId { map, at, generation }));
+            missing.push(Spilled { position, record_bytes, page, ..key() });
             false
         });
         missing
     }
 
     /// Requests the pages that `reach` needs. Does nothing if it does not apply to the type.
-    fn load(&self, reach: Reach<'_>, load: &mut Load<'_>) {
+    pub(crate) fn load(&self, reach: Reach<'_>, load: &mut Load<'_>) {
         match (self, reach) {
             (Value::Hash(hash), _) => hash.paged().iter().for_each(|hash| hash.fields.load(reach, load)),
             (Value::Set(set), _) => set.paged().iter().for_each(|members| members.load(reach, load)),
@@ -136,10 +135,7 @@ impl Value {
                     .iter()
                     .for_each(|list| list.pages.load_ranks(ranks_between(first, last, list.len()), load));
             }
-            (Value::Stream(stream), Reach::Id(id)) => stream.paged().iter().for_each(|entries| entries.load(id, load)),
-            (Value::Stream(stream), Reach::FromId(id)) => {
-                stream.paged().iter().for_each(|entries| entries.load_from(id, load));
-            }
+            (Value::Stream(stream), _) => stream.load(reach, load),
             _ => {}
         }
     }

@@ -39,7 +39,7 @@ use crate::pages::is_page_record;
 use crate::partition::{Garbage, Partition, Stamp};
 use crate::share::is_selected;
 use base::{PartitionId, Reader, Truncated, Version};
-use journal::{Journal, Position, Record, RecordHead, RecordKind, Reserve, record_bytes};
+use journal::{Journal, Position, Record, RecordHead, RecordKind, Reserve};
 use parking_lot::MutexGuard;
 use smallvec::SmallVec;
 
@@ -182,8 +182,8 @@ pub fn import_batches(
     }
     let (kind, body) = if batches.len() == 1 { (RecordKind::Batch, first.effects) } else { (kind, body) };
     let head = RecordHead { kind, partition: first.partition, version: first.version, ..head };
-    let at = journal.append(&head, body, Reserve::Applied).expect("the journal of an open partition runs").start;
-    let record = Record { head, frontier: Position::ZERO, body };
+    let appended = journal.append(&head, body, Reserve::Applied).expect("the journal of an open partition runs");
+    let (at, record) = (appended.start, appended.record(head, body));
     replay_locked(keyspace, &mut locked, &batches, (at, &record), Order::Replicated, fetch, garbage).map(|()| true)
 }
 
@@ -204,7 +204,7 @@ fn replay_locked(
     // record, which rarely has a single effect.
     let home = batch::home_in(Home(at.pack()), record.body.len(), 2);
     let access = (record.head.time.0 / 1000) as u32 & ((1 << ACCESS_BITS) - 1);
-    let end = Position { offset: at.offset + record_bytes(record.body.len() as u32), ..at };
+    let end = Position { offset: at.offset + record.stored_bytes, ..at };
     for ((partition, batch), is_admitted) in locked.iter_mut().zip(batches).zip(admitted) {
         if !is_admitted {
             // A checkpoint includes this batch's changes to keys, but not its changes to blob files.
@@ -394,11 +394,9 @@ impl Partition {
         if !matches!(entry.stored(), Stored::Spilled) {
             return Ok(());
         }
-        let version = entry.version();
-        let position = Position::unpack(entry.home().0);
-        let wanted = Spilled { partition: self.id(), db, key: key.to_vec(), version, position, page: None };
+        let wanted = Spilled::of(self.id(), db, &entry);
         let image = fetch(&wanted).map_err(ReplayError::Fetch)?;
-        self.promote(db, key, version, image)?;
+        self.promote(db, key, wanted.version, image)?;
         Ok(())
     }
 }
@@ -446,7 +444,12 @@ mod tests {
         };
         let Batch { partition, version, .. } = batches[0];
         let head = RecordHead { kind, partition, version, time: TimeMs(0), term: 0 };
-        let record = Record { head, frontier: Position::ZERO, body: &body };
+        let record = Record {
+            head,
+            frontier: Position::ZERO,
+            body: &body,
+            stored_bytes: journal::record_bytes(body.len() as u32),
+        };
         replay_record(keyspace, AT, &record, order, fetch, &mut Vec::new())
     }
 
@@ -537,7 +540,7 @@ mod tests {
         let keyspace = Keyspace::new(2);
         let put = effects(|out| put_string(out, 0, b"a", None, b"v"));
         replay(&keyspace, Order::Replicated, &[batch(ONE, 1, &put)]).unwrap();
-        let end = Position { offset: AT.offset + record_bytes(put.len() as u32), ..AT };
+        let end = Position { offset: AT.offset + journal::record_bytes(put.len() as u32), ..AT };
         assert_eq!((keyspace.lock(ONE).revealed, keyspace.lock(OTHER).revealed), (end, Position::ZERO));
     }
 

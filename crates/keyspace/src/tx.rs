@@ -477,7 +477,7 @@ impl<'a> Tx<'a> {
     #[cold]
     fn unspill(&mut self, key: &[u8], found: FoundKey) -> Result<(), Stop> {
         self.last = None;
-        let wanted = self.spilled_at(key, found);
+        let wanted = self.spilled_at(found);
         if !self.reads_in_place && !self.has_changes() {
             self.rare().missing.push(wanted);
             return Err(Stop::Spilled);
@@ -493,11 +493,8 @@ impl<'a> Tx<'a> {
         Ok(())
     }
 
-    fn spilled_at(&self, key: &[u8], found: FoundKey) -> Spilled {
-        let entry = self.entry(found);
-        let partition = self.parts[usize::from(found.part)].guard.id();
-        let (version, position) = (entry.version(), Position::unpack(entry.home().0));
-        Spilled { partition, db: found.db, key: key.to_vec(), version, position, page: None }
+    fn spilled_at(&self, found: FoundKey) -> Spilled {
+        Spilled::of(self.parts[usize::from(found.part)].guard.id(), found.db, &self.entry(found))
     }
 
     /// The values that stopped this transaction with [`Stop::Spilled`]. Fetch them and run the command again.

@@ -16,7 +16,7 @@ use crate::open::{OpenError, checkpoint_path, corrupt_log, io_error, read_file};
 use base::{BlobFileId, PartitionId, Reader};
 use blobs::{ReadError, Store};
 use env::{Disk, ReadMode};
-use journal::{Offline, Position, Record, RecordKind, SegmentId, record_bytes};
+use journal::{Offline, Position, Record, RecordKind, SegmentId};
 use keyspace::effect::Effect;
 use keyspace::effect::run::RunChange;
 use keyspace::entry::{EntryRef, Stored};
@@ -183,7 +183,7 @@ impl Check {
             if entries.as_ref().is_none_or(|entries| entries.owns(at, record.head.term)) {
                 tail.note(record, files_of);
             }
-            at.offset += record_bytes(record.body.len() as u32);
+            at.offset += record.stored_bytes;
             if record.head.kind == RecordKind::Seal {
                 at = first_in(at.segment.next());
             }
@@ -237,8 +237,7 @@ impl Check {
     }
 
     fn spilled(&self, partition: PartitionId, db: u8, entry: &EntryRef<'_>) -> Option<Vec<u8>> {
-        let (key, position) = (entry.key().to_vec(), Position::unpack(entry.home().0));
-        let wanted = Spilled { partition, db, key, version: entry.version(), position, page: None };
+        let wanted = Spilled::of(partition, db, entry);
         fetch::read_offline(&self.offline, &wanted).ok().map(|image| image.to_vec())
     }
 

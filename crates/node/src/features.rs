@@ -134,7 +134,21 @@ impl Node {
             env::write_whole(&*self.disk, FEATURES_PATH, &encode_features(features.bits()))?;
         }
         self.features.0.store(features.bits(), Ordering::Release);
+        self.apply_compression();
         Ok(())
+    }
+
+    /// Sets which new records are compressed. None is until the feature `pages` is enabled.
+    pub fn set_compression(&self, compression: journal::Compression) {
+        *self.compression.lock() = compression;
+        self.apply_compression();
+    }
+
+    /// The timer calls this, too, because shard 0 enables the features of all replicas.
+    pub(crate) fn apply_compression(&self) {
+        if self.features.is_enabled(Features::PAGES) {
+            self.journal.set_compression(*self.compression.lock());
+        }
     }
 
     /// Brings the manifest up to date. Call this before serving.

@@ -1,4 +1,9 @@
 //! Reads spilled values back into memory. No lock is held, and no runtime thread is blocked, while the disk is read.
+//!
+//! ```text
+//! in the page cache? ─ no ─► start the read ─► let other clients run ─► there now? ─ no ─► wait on another thread
+//! ```
+//! So a busy server has many reads in flight, and seldom wakes a thread for one (ADR 0056).
 
 use crate::node::Node;
 use base::SharedBytes;
@@ -9,8 +14,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::task::JoinSet;
 
-/// The most reads that one command has in flight.
+/// The most threads that wait for one command.
 const READS_MAX: usize = 32;
+/// How often other clients run before a thread waits for a read.
+const YIELDS_MAX: usize = 3;
 
 impl Node {
     /// Reads spilled values and pages, and puts them back into their keys, unless these have changed. The caller then runs the
@@ -22,14 +29,18 @@ impl Node {
     /// # Errors
     /// A value cannot be read: its record is damaged.
     pub async fn fetch(self: &Arc<Self>, wanted: Vec<Spilled>) -> Result<(), ReadError> {
-        let (mut cold, mut reads) = (Vec::new(), JoinSet::new());
-        for spilled in wanted {
-            match fetch::read(&self.journal, &spilled, ReadMode::NoWait).transpose() {
-                Some(image) => self.take_in(&spilled, image)?,
-                None => cold.push(spilled),
+        // The command has just missed its pages in the page cache.
+        let (mut cold, values): (Vec<_>, Vec<_>) = wanted.into_iter().partition(|spilled| spilled.page.is_some());
+        cold.extend(self.fetch_cached(values)?);
+        cold.iter().for_each(|spilled| self.journal.read_ahead(spilled.position, spilled.record_bytes));
+        for _ in 0..YIELDS_MAX {
+            if cold.is_empty() {
+                return Ok(());
             }
+            tokio::task::yield_now().await;
+            cold = self.fetch_cached(cold)?;
         }
-        let mut cold = cold.into_iter();
+        let (mut cold, mut reads) = (cold.into_iter(), JoinSet::new());
         loop {
             for spilled in cold.by_ref().take(READS_MAX - reads.len()) {
                 let node = Arc::clone(self);
@@ -45,6 +56,18 @@ impl Node {
             };
             self.take_in(&spilled, image.expect("a waiting read does not give up"))?;
         }
+    }
+
+    /// Fetches what is in the page cache, and returns the rest.
+    fn fetch_cached(&self, wanted: Vec<Spilled>) -> Result<Vec<Spilled>, ReadError> {
+        let mut cold = Vec::new();
+        for spilled in wanted {
+            match fetch::read(&self.journal, &spilled, ReadMode::NoWait).transpose() {
+                Some(image) => self.take_in(&spilled, image)?,
+                None => cold.push(spilled),
+            }
+        }
+        Ok(cold)
     }
 
     /// As [`Node::fetch`], on this thread.

@@ -67,7 +67,7 @@ negotiated_features! {
     AMQP_VHOSTS = 15, "amqp-vhosts";
     /// Several queues may refer to one stored message body.
     SHARED_BODIES = 16, "shared-bodies";
-    /// The journal and the checkpoints may contain pages of collections.
+    /// The journal and the checkpoints may contain pages of collections, and the journal compressed records.
     PAGES = 17, "pages";
 }
 

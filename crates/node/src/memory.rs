@@ -262,8 +262,13 @@ impl Node {
     pub fn has_stopped_spilling(&self) -> bool {
         let (used, _) = self.memory_used_bytes();
         let rests = || self.memory.sweep.try_lock().is_some_and(|mut sweep| !sweep.is_awake(used));
-        let is_paging = || 0 < self.memory.page_bytes.load(Ordering::Relaxed) || self.converting_bytes().is_some();
+        let is_paging = || self.has_resident_pages() || self.converting_bytes().is_some();
         self.throttles_writes() && self.memory_limit().policy == MemoryPolicy::Spill && !is_paging() && rests()
+    }
+
+    /// Whether any page was in memory at the last measurement.
+    pub(crate) fn has_resident_pages(&self) -> bool {
+        0 < self.memory.page_bytes.load(Ordering::Relaxed)
     }
 
     /// Restarts the spill sweep, although memory has not grown.

@@ -51,6 +51,11 @@ fn last_puts(effects: &[u8]) -> LastPuts<'_> {
     last
 }
 
+/// The size of a segment without compression, as its live bytes are counted.
+fn expanded_bytes(segment: &SegmentInfo) -> u64 {
+    segment.bytes + segment.saved_bytes
+}
+
 struct Pace {
     copied_bytes: u64,
     since_pause_bytes: u64,
@@ -89,7 +94,7 @@ impl Node {
         let _state = self.cluster.as_ref().map(Cluster::lock_state);
         let (live, first_tail) = (self.live_bytes(), self.first_tail_segment());
         let segments = self.journal.segments();
-        let total_bytes: u64 = segments.iter().map(|segment| segment.bytes).sum();
+        let total_bytes: u64 = segments.iter().map(expanded_bytes).sum();
         let live_total: u64 = live.values().sum();
         if total_bytes < 2 * live_total + self.merge_dead_bytes_min.load(Ordering::Relaxed) {
             return false;
@@ -103,7 +108,7 @@ impl Node {
         }
         let unmergeable = self.unmergeable.lock().clone();
         let worth = |segment: &&SegmentInfo| {
-            live_of(segment.id) * 100 < segment.bytes * LIVE_PERCENT_MAX && !unmergeable.contains(&segment.id)
+            live_of(segment.id) * 100 < expanded_bytes(segment) * LIVE_PERCENT_MAX && !unmergeable.contains(&segment.id)
         };
         let Some(segment) = others.into_iter().filter(worth).min_by_key(|segment| live_of(segment.id)) else {
             return is_quiet && !empty.is_empty();

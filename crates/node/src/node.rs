@@ -22,7 +22,7 @@ use crate::open::{self, Loading, OpenError, Opened, Progress};
 use crate::paging::Paging;
 use base::{Reader, TimeMs};
 use env::{Clock, DirLock, Disk, Entropy};
-use journal::{Journal, SegmentId, SyncMode};
+use journal::{Codec, Compression, Journal, SegmentId, SyncMode};
 use keyspace::moment::{Moment, no_room};
 use keyspace::pieces::PieceLimits;
 use keyspace::waiting::Ready;
@@ -126,6 +126,8 @@ pub struct Node {
     pub(crate) disk_reserve: Arc<DiskReserve>,
     pub(crate) memory: Memory,
     pub(crate) paging: Paging,
+    /// As it was set. It takes effect with the feature `pages`.
+    pub(crate) compression: Mutex<Compression>,
     pub(crate) checkpoints: Checkpoints,
     pub(crate) is_salvaged: AtomicBool,
     pub(crate) housekeeping: Housekeeping,
@@ -242,6 +244,7 @@ impl Node {
             blobs: Blobs::new(blobs),
             memory: Memory::new(options.memory),
             paging: Paging::default(),
+            compression: Mutex::new(Compression { codec: Codec::Lz4, batch_bytes_min: 0 }),
             checkpoints: Checkpoints::new(
                 headers,
                 pinned,
@@ -395,6 +398,7 @@ impl Node {
         while !self.is_stopping() {
             let pause = self.expire_turn().min(self.memory_turn());
             self.note_features();
+            self.apply_compression();
             self.clock_turn();
             let mut state = self.housekeeping.state.lock();
             if !state.stopping {

@@ -7,7 +7,7 @@ use crate::manifest::{Features, Manifest};
 use crate::open::{OpenError, Unloaded, checkpoint_path, read_file};
 use base::Reader;
 use env::Disk;
-use journal::{HEADER_BYTES, Offline, Position, RecordHead, RecordKind, SegmentId, record_bytes};
+use journal::{HEADER_BYTES, Offline, Position, RecordHead, RecordKind, SegmentId};
 use keyspace::databases::CATALOG_DB;
 use keyspace::effect::Effect;
 use keyspace::share::SHARE_ROW;
@@ -54,7 +54,7 @@ pub fn read(disk: &Arc<dyn Disk>, manifest: &Manifest) -> Result<Share, OpenErro
                 }
             });
         }
-        at.offset += record_bytes(record.body.len() as u32);
+        at.offset += record.stored_bytes;
         if record.head.kind == RecordKind::Seal {
             at = first_in(at.segment.next());
         }

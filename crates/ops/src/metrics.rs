@@ -156,7 +156,11 @@ pub static FAMILIES: &[Family] = &[
     gauge(Metric::MemoryLimitBytes, "memory_limit_bytes", "Limit of memory_used_bytes; 0 means no limit"),
     gauge(Metric::MemoryProcessBytes, "memory_process_bytes", "Resident memory of the process"),
     gauge(Metric::JournalBytes, "journal_bytes", "Size of all journal segments"),
-    gauge(Metric::JournalLiveBytes, "journal_live_bytes", "Bytes of journal_bytes that are still needed"),
+    gauge(
+        Metric::JournalLiveBytes,
+        "journal_live_bytes",
+        "Bytes of journal_bytes that are still needed, before compression",
+    ),
     gauge(Metric::JournalSegments, "journal_segments", "Journal segment files"),
     counter(Metric::JournalSyncs, "journal_syncs", "Journal fsync calls"),
     histogram(Metric::JournalSyncSeconds, "journal_sync_seconds", "Duration of a journal fsync"),

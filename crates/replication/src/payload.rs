@@ -60,7 +60,7 @@ mod tests {
         let records = [(head(RecordKind::Batch, 7), &b"abc"[..]), (head(RecordKind::MultiBatch, 8), &b""[..])];
         let mut bytes = Vec::new();
         for (head, body) in records {
-            put(&mut bytes, &Record { head, frontier: Position::ZERO, body });
+            put(&mut bytes, &Record { head, frontier: Position::ZERO, body, stored_bytes: 0 });
         }
         let mut reader = Reader::new(&bytes);
         assert_eq!([next(&mut reader, 9).unwrap(), next(&mut reader, 9).unwrap()], records);

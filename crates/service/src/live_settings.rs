@@ -52,11 +52,12 @@ pub fn follow_settings(server: &Arc<Server>) {
     });
     follow_pushes(server);
     server.node.keyspace.set_stream_limits(stream_limits(settings));
-    for name in ["stream-node-max-bytes", "stream-node-max-entries"] {
+    for name in ["stream-node-max-bytes", "stream-node-max-entries", "compression", "compression-write-threshold"] {
         let (node, weak) = (Arc::clone(&server.node), Arc::downgrade(&server.settings));
         settings.on_change(SettingId::of(name), move |_| {
             if let Some(settings) = weak.upgrade() {
                 node.keyspace.set_stream_limits(stream_limits(&settings));
+                node.set_compression(settings.compression());
             }
             Ok(())
         });
@@ -94,6 +95,7 @@ pub fn configure_replica(replica: &Server, main: &Server) {
     set_election_timeout(node, settings.number(ELECTION_TIMEOUT));
     node.keyspace.set_keeps_expired(settings.import_mode() != 0);
     node.keyspace.set_stream_limits(stream_limits(settings));
+    node.set_compression(settings.compression());
     node.expiry_enabled.store(main.node.expiry_enabled.load(Ordering::Relaxed), Ordering::Relaxed);
 }
 

@@ -153,11 +153,15 @@ impl Connection {
             self.prefetch(input, batch);
             let is_diagnosis = batch.is_diagnosis() && self.executor.out.is_empty() && !self.executor.has_pipelined();
             self.executor.timer = self.executor.server.statistics.timer();
+            let mut has_read_ahead = false;
             for command in &batch.commands[..batch.count] {
                 let args = command.ranges.args(&input[command.start..command.start + command.bytes]);
                 self.done = command.start + command.bytes;
                 let progress = self.executor.try_execute(&args, &command.resolved, &mut moment);
                 if !matches!(progress, Progress::Finished) {
+                    if progress.needs_disk() && !std::mem::replace(&mut has_read_ahead, true) {
+                        self.read_ahead(input, batch);
+                    }
                     let ended =
                         pin!(self.executor.finish(progress, args, &command.resolved, &mut moment, &mut self.link))
                             .await;

@@ -130,6 +130,9 @@ pub(crate) struct Inner {
     capacity_bytes: u64,
     faults: BTreeSet<Fault>,
     refused_open_count: u32,
+    /// The files and offsets that were read ahead.
+    read_ahead: BTreeSet<(usize, u64)>,
+    unannounced_count: usize,
     locks: BTreeSet<String>,
 }
 
@@ -154,6 +157,8 @@ impl SimDisk {
             capacity_bytes: u64::MAX,
             faults: BTreeSet::new(),
             refused_open_count: 0,
+            read_ahead: BTreeSet::new(),
+            unannounced_count: 0,
             locks: BTreeSet::new(),
         };
         SimDisk { shared: Arc::new(Mutex::new(inner)), root: PathBuf::from("sim") }
@@ -162,6 +167,11 @@ impl SimDisk {
     /// The next `count` attempts to open a file fail for lack of descriptors.
     pub fn refuse_opens(&self, count: u32) {
         self.shared.lock().refused_open_count = count;
+    }
+
+    /// The number of waiting reads so far that no [`File::read_ahead`] had announced.
+    pub fn unannounced_read_count(&self) -> usize {
+        self.shared.lock().unannounced_count
     }
 
     /// Every named file and its content, as a running process sees it.
@@ -370,8 +380,10 @@ struct SimFile {
 
 impl File for SimFile {
     fn read_at(&self, offset: u64, buf: &mut [u8], mode: ReadMode) -> io::Result<usize> {
-        let inner = self.shared.lock();
+        let mut inner = self.shared.lock();
         inner.fail_on(Fault::Read)?;
+        inner.unannounced_count +=
+            usize::from(mode == ReadMode::Wait && !inner.read_ahead.remove(&(self.file, offset)));
         if mode == ReadMode::NoWait && inner.faults.contains(&Fault::Cold) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
@@ -379,6 +391,10 @@ impl File for SimFile {
         let count = bytes.len().min(buf.len());
         buf[..count].copy_from_slice(&bytes[..count]);
         Ok(count)
+    }
+
+    fn read_ahead(&self, offset: u64, _bytes: u64) {
+        self.shared.lock().read_ahead.insert((self.file, offset));
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {

@@ -2,14 +2,16 @@
 //!
 //! Invariant: this is only a hint. A wrong or missing one changes no reply, and arguments that do not parse are ignored.
 
-use crate::engine::spec::Spec;
+use crate::engine::spec::{Flags, Scope, Spec};
+use base::DbId;
 use base::number::{parse_f64, parse_i64, parse_u64};
 use keyspace::Tx;
 use keyspace::pages::Reach;
+use keyspace::read_ahead::ReadAhead;
 use keyspace::stream::StreamId;
 use wire::args::Args;
 
-/// The elements that a command uses in the collection at its first key.
+/// The elements that a command uses in the collections at its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Elements {
     /// None, or the row does not say.
@@ -22,14 +24,14 @@ pub enum Elements {
     Fields,
     /// Every other argument after `FIELDS count` is a field.
     FieldPairs,
-    /// The argument after the key is a member whose rank is needed.
-    Rank,
+    /// The argument at this position is a field or a member.
+    Name(u8),
+    /// The argument at this position is a member whose rank is needed.
+    Rank(u8),
     /// Every argument after the key is a member that leaves its rank.
     Ranks,
     /// The arguments end with pairs of a score and a member.
     Scored,
-    /// The argument after the key is an increment, and the next a member.
-    Increment,
     /// The two arguments after the key are scores.
     Scores,
     /// The argument after the key is an index.
@@ -46,12 +48,17 @@ pub enum Elements {
     Cursor,
     /// The argument after the key is the ID of an entry.
     Id,
+    /// The arguments end with an ID for each key, as in XREAD.
+    Streams,
+    /// The argument after the key is a consumer group, and IDs of its pending entries follow.
+    Pending,
     /// All elements.
     All,
 }
 
 impl Elements {
-    fn each<'a>(self, args: &Args<'a>, mut each: impl FnMut(Reach<'a>)) {
+    /// `last_id` is the key's ID for [`Elements::Streams`].
+    fn each<'a>(self, args: &Args<'a>, last_id: &[u8], mut each: impl FnMut(Reach<'a>)) {
         let rest = || args.iter().skip(2);
         let fields = || rest().skip_while(|arg| !arg.eq_ignore_ascii_case(b"fields")).skip(2);
         let index = |at| rest().nth(at).and_then(parse_i64);
@@ -62,9 +69,9 @@ impl Elements {
             Elements::Pairs => rest().step_by(2).map(Reach::Name).for_each(each),
             Elements::Fields => fields().map(Reach::Name).for_each(each),
             Elements::FieldPairs => fields().step_by(2).map(Reach::Name).for_each(each),
-            Elements::Rank => rest().take(1).map(Reach::Ranked).for_each(each),
+            Elements::Name(at) => args.nth(at.into()).into_iter().map(Reach::Name).for_each(each),
+            Elements::Rank(at) => args.nth(at.into()).into_iter().map(Reach::Ranked).for_each(each),
             Elements::Ranks => rest().map(Reach::Ranked).for_each(each),
-            Elements::Increment => rest().skip(1).map(Reach::Ranked).for_each(each),
             Elements::Scored => {
                 for at in (3..args.count()).rev().step_by(2) {
                     let Some(score) = parse_f64(args.at(at - 1)).filter(|score| !score.is_nan()) else { break };
@@ -77,12 +84,18 @@ impl Elements {
                 scores.map(|score| Reach::Scored(score, b"")).for_each(each);
             }
             Elements::Index => index(0).into_iter().for_each(|index| each(Reach::Indexes(index, index))),
+            Elements::Range if rest().skip(2).any(|arg| !arg.eq_ignore_ascii_case(b"withscores")) => {}
             Elements::Range => range().into_iter().for_each(|(first, last)| each(Reach::Indexes(first, last))),
             Elements::ReverseRange => range().into_iter().for_each(|(first, last)| each(Reach::Indexes(!last, !first))),
             Elements::First => each(Reach::Indexes(0, 0)),
             Elements::Last => each(Reach::Indexes(-1, -1)),
             Elements::Cursor => rest().take(1).filter_map(parse_u64).map(Reach::Cursor).for_each(each),
             Elements::Id => rest().take(1).filter_map(id_of).map(Reach::Id).for_each(each),
+            Elements::Streams if last_id == b">" => each(Reach::Undelivered(args.at(2))),
+            Elements::Streams => id_of(last_id).and_then(StreamId::next).into_iter().map(Reach::Id).for_each(each),
+            Elements::Pending => {
+                rest().skip(1).filter_map(id_of).map(|id| Reach::Pending(args.at(2), id)).for_each(each)
+            }
             Elements::All => each(Reach::Indexes(0, -1)),
         }
     }
@@ -100,11 +113,23 @@ fn id_of(text: &[u8]) -> Option<StreamId> {
 /// Reads the pages that a command will need if they are in the page cache, and requests a fetch of the others.
 #[cold]
 pub(crate) fn read_ahead(tx: &mut Tx<'_>, spec: &Spec, args: &Args<'_>) {
-    let key = args.at(1);
-    if tx.is_paged(key) {
-        let is_by_rank = || args.iter().skip(4).all(|arg| arg.eq_ignore_ascii_case(b"withscores"));
-        if spec.elements != Elements::Range || is_by_rank() {
-            spec.elements.each(args, |reach| tx.read_ahead(key, reach));
-        }
+    each_reach(spec, args, |key, reach| tx.read_ahead(key, reach));
+}
+
+/// Adds the spilled values and the pages that a later command of a pipeline will probably need.
+pub fn add_reads(reads: &mut ReadAhead<'_>, db: DbId, spec: &Spec, args: &Args<'_>) {
+    if spec.elements != Elements::Unknown {
+        each_reach(spec, args, |key, reach| reads.add_key(db, key, Some(reach)));
+    } else if spec.scope == Scope::Keys && !spec.flags.has(Flags::BLIND) {
+        spec.keys.each_name(args, |key| reads.add_key(db, key, None));
+    }
+}
+
+/// Calls `each` with the keys of a command, and what it needs of them.
+pub(super) fn each_reach<'a>(spec: &Spec, args: &Args<'a>, mut each: impl FnMut(&'a [u8], Reach<'a>)) {
+    let mut keys = smallvec::SmallVec::<[&[u8]; 2]>::new();
+    spec.keys.each_name(args, |key| keys.push(key));
+    for (key, at) in keys.iter().zip(args.count() - keys.len()..) {
+        spec.elements.each(args, args.at(at), |reach| each(key, reach));
     }
 }

@@ -1,13 +1,20 @@
-//! Refuses a command that would read more of a paged collection than the process has memory for.
+//! Reads the pages that a command names before it runs, and refuses it if the process has no memory for them.
 //!
 //! No page leaves memory while a command holds its locks. Without this check, the system would kill the process.
 
 use crate::engine::call::Call;
+use crate::engine::elements::{self, Elements};
 use crate::engine::error::Error;
+use crate::engine::host::Host;
+use crate::engine::spec::Spec;
 use crate::refuse;
 
 /// A command holds what it reads as pages, as its result, and in the reply or the journal record.
 const COPY_COUNT: u64 = 3;
+/// Every process has memory for this much.
+const UNCHECKED_BYTES_MAX: usize = 1 << 20;
+/// Pages can be evicted as fast as they are read. After this many attempts, a command reads the rest under its locks.
+const READ_AHEAD_ATTEMPTS_MAX: u8 = 16;
 
 /// How sets are combined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,12 +25,52 @@ pub(crate) enum SetOperation {
 }
 
 impl Call<'_> {
+    /// Stops the command until the pages that its row names are read.
+    #[inline]
+    pub(super) fn read_ahead(&mut self, spec: &Spec) -> Result<(), Error> {
+        if spec.elements == Elements::Unknown || !self.tx.has_pages() {
+            return Ok(());
+        }
+        self.read_pages(spec)
+    }
+
+    #[cold]
+    fn read_pages(&mut self, spec: &Spec) -> Result<(), Error> {
+        let attempt = std::mem::take(&mut self.session.read_ahead_count);
+        if spec.elements == Elements::All {
+            self.ensure_loadable(self.args.at(1), usize::MAX)?;
+        }
+        if attempt < READ_AHEAD_ATTEMPTS_MAX {
+            elements::read_ahead(&mut self.tx, spec, &self.args);
+        }
+        if self.tx.missing_count() == 0 {
+            return Ok(());
+        }
+        self.session.read_ahead_count = attempt + 1;
+        Err(Error::Spilled)
+    }
+
+    /// Reads the pages that the row names under the locks, for a command in a script or a transaction. So a damaged page fails
+    /// only that command.
+    #[inline]
+    pub(super) fn read_pages_in_place(&self, spec: &Spec) -> Result<(), Error> {
+        if spec.elements == Elements::Unknown || !self.tx.has_pages() {
+            return Ok(());
+        }
+        if spec.elements == Elements::All {
+            self.ensure_loadable(self.args.at(1), usize::MAX)?;
+        }
+        let mut read = Ok(());
+        elements::each_reach(spec, &self.args, |key, reach| read = read.and_then(|()| self.tx.read_pages(key, reach)));
+        Ok(read?)
+    }
+
     /// Whether the command may read `count` elements from anywhere in the collection at `key`.
     ///
     /// # Errors
     /// It may not; the text says why.
     pub(crate) fn ensure_loadable(&self, key: &[u8], count: usize) -> Result<(), Error> {
-        if self.tx.has_pages() { self.ensure_memory(self.tx.paged_bytes(key, count)) } else { Ok(()) }
+        if self.tx.has_pages() { ensure_memory(self.host, self.tx.paged_bytes(key, count)) } else { Ok(()) }
     }
 
     /// Whether the command may combine the sets or sorted sets at `keys`.
@@ -44,17 +91,21 @@ impl Call<'_> {
             SetOperation::Inter => counts.min(),
             SetOperation::Diff => counts.next(),
         };
-        self.ensure_memory(keys.map(|key| self.tx.paged_bytes(key, count.unwrap_or(0))).sum())
+        ensure_memory(self.host, keys.map(|key| self.tx.paged_bytes(key, count.unwrap_or(0))).sum())
     }
+}
 
-    fn ensure_memory(&self, paged_bytes: usize) -> Result<(), Error> {
-        let needed = paged_bytes as u64 * COPY_COUNT;
-        if needed == 0 || needed <= self.host.spare_memory_bytes() {
-            return Ok(());
-        }
-        Err(refuse!(
-            "OOM the command would read {paged_bytes} bytes of a collection at once, which is more than the process has \
-             memory for; use a scan or smaller ranges"
-        ))
+/// Whether a command may read this many bytes of pages.
+///
+/// # Errors
+/// It may not; the text says why.
+#[inline]
+pub(crate) fn ensure_memory(host: &dyn Host, paged_bytes: usize) -> Result<(), Error> {
+    if paged_bytes <= UNCHECKED_BYTES_MAX || paged_bytes as u64 * COPY_COUNT <= host.spare_memory_bytes() {
+        return Ok(());
     }
+    Err(refuse!(
+        "OOM the command would read {paged_bytes} bytes of a collection at once, which is more than the process has \
+         memory for; use a scan or smaller ranges"
+    ))
 }

@@ -9,7 +9,6 @@
 
 use crate::acl;
 use crate::engine::call::{Await, Call, Flow};
-use crate::engine::elements::{self, Elements};
 use crate::engine::error::Error;
 use crate::engine::exec;
 use crate::engine::footprint::{self, Footprint};
@@ -367,36 +366,6 @@ pub fn run<'e>(
     }
     let revealed = call.reveals.unwrap_or(committed.revealed);
     Ran::Done { flow, revealed, wrote: committed.wrote, verdict }
-}
-
-/// Pages can be evicted as fast as they are read. After this many attempts, a command reads the rest under its locks.
-const READ_AHEAD_ATTEMPTS_MAX: u8 = 16;
-
-impl Call<'_> {
-    /// Stops the command until the pages that its row names are read.
-    #[inline]
-    fn read_ahead(&mut self, spec: &Spec) -> Result<(), Error> {
-        if spec.elements == Elements::Unknown || !self.tx.has_pages() {
-            return Ok(());
-        }
-        self.read_pages(spec)
-    }
-
-    #[cold]
-    fn read_pages(&mut self, spec: &Spec) -> Result<(), Error> {
-        let attempt = std::mem::take(&mut self.session.read_ahead_count);
-        if spec.elements == Elements::All {
-            self.ensure_loadable(self.args.at(1), usize::MAX)?;
-        }
-        if attempt < READ_AHEAD_ATTEMPTS_MAX {
-            elements::read_ahead(&mut self.tx, spec, &self.args);
-        }
-        if self.tx.missing_count() == 0 {
-            return Ok(());
-        }
-        self.session.read_ahead_count = attempt + 1;
-        Err(Error::Spilled)
-    }
 }
 
 /// Whether a command that locks one partition after another has missed keys, because a split took them meanwhile.

@@ -176,6 +176,7 @@ pub(crate) fn wanted(call: &Call<'_>, with: &str) -> Result<RandomRequest, Error
     }
     let count = number.unsigned_abs() as usize;
     let is_too_many = has_values && i64::MAX as usize / 2 < count;
+    call.ensure_loadable(call.args.at(1), count)?;
     match number {
         _ if is_too_many => Err(Error::OutOfRange),
         0.. => Ok(RandomRequest::Different(count)),
@@ -238,30 +239,34 @@ fn reply_fields(reply: &mut Reply<'_>, fields: &[Field<'_>], with_values: bool) 
 
 /// Draws `count` fields. Each draw can return any field.
 fn repeated<'h>(hash: &'h Hash, live_count: usize, count: usize, now: TimeMs, random: &mut Random) -> Vec<Field<'h>> {
-    if live_count < hash.len() {
-        // Some fields have expired, but the timer has not removed them yet. This is rare, so the others can be listed.
+    if !is_worth_drawing(hash, live_count, count) {
         let live: Vec<_> = live_fields(Some(hash), now).collect();
         return (0..count).map(|_| live[random.below(live.len())]).collect();
     }
-    (0..count).filter_map(|_| hash.sample(random.next())).collect()
+    drawn(hash, now, random).take(count).collect()
+}
+
+/// Whether drawing `count` fields visits fewer than listing all, although a draw may find one that has expired.
+fn is_worth_drawing(hash: &Hash, live_count: usize, count: usize) -> bool {
+    live_count == hash.len() || count.saturating_mul(LISTED_RATIO_MAX) < live_count
+}
+
+/// Random fields without end. At least one must be live.
+fn drawn<'h>(hash: &'h Hash, now: TimeMs, random: &mut Random) -> impl Iterator<Item = Field<'h>> {
+    std::iter::from_fn(|| hash.sample(random.next())).filter(move |field| !has_expired(field.expires, now))
 }
 
 /// `count` different fields, or all if there are no more.
 fn different<'h>(hash: &'h Hash, live_count: usize, count: usize, now: TimeMs, random: &mut Random) -> Vec<Field<'h>> {
-    if live_count <= count.saturating_mul(LISTED_RATIO_MAX) || live_count < hash.len() || hash.is_compact() {
+    if live_count <= count.saturating_mul(LISTED_RATIO_MAX) || hash.is_compact() {
         let mut fields: Vec<_> = live_fields(Some(hash), now).collect();
         shuffle_first(&mut fields, count, random);
         fields.truncate(count);
         return fields;
     }
     let mut names = HashSet::<&[u8], foldhash::fast::FixedState>::default();
-    let mut fields = Vec::with_capacity(count);
-    while fields.len() < count {
-        // At most a third of the fields are drawn, so that three draws find two new ones on average.
-        let drawn = hash.sample(random.next());
-        fields.extend(drawn.filter(|field| names.insert(field.name)));
-    }
-    fields
+    // At most a third of the live fields are drawn, so that three draws find two new ones on average.
+    drawn(hash, now, random).filter(|field| names.insert(field.name)).take(count).collect()
 }
 
 #[cfg(test)]

@@ -123,6 +123,7 @@ pub static COMMANDS: &[Spec] = &[Spec {
         },
         Spec {
             name: "hdel",
+            elements: Elements::Name(3),
             summary: "Removes an element of a hash.",
             handler: |call| remove(call, Kind::Hash),
             ..REMOVE
@@ -130,12 +131,14 @@ pub static COMMANDS: &[Spec] = &[Spec {
         HELP,
         Spec {
             name: "hget",
+            elements: Elements::Name(3),
             summary: "Returns the value, the version and the expiry time of an element of a hash.",
             handler: |call| look(call, Kind::Hash),
             ..READ
         },
         Spec {
             name: "hincrby",
+            elements: Elements::Name(3),
             arity: Arity::AtLeast(7),
             summary: "Adds an integer to an element of a hash.",
             syntax: "table-key element increment ttl ver [DUP]",
@@ -144,6 +147,7 @@ pub static COMMANDS: &[Spec] = &[Spec {
         },
         Spec {
             name: "hset",
+            elements: Elements::Name(3),
             arity: Arity::AtLeast(7),
             summary: "Sets an element of a hash.",
             syntax: "table-key element value ttl ver [DUP | EXACT]",
@@ -163,6 +167,7 @@ pub static COMMANDS: &[Spec] = &[Spec {
         logged::RESYNC,
         Spec {
             name: "sadd",
+            elements: Elements::Name(3),
             arity: Arity::AtLeast(6),
             summary: "Adds an element to a set, or writes it again.",
             syntax: "table-key element ttl ver [DUP | EXACT]",
@@ -172,12 +177,14 @@ pub static COMMANDS: &[Spec] = &[Spec {
         logged::SENT,
         Spec {
             name: "sget",
+            elements: Elements::Name(3),
             summary: "Returns the version and the expiry time of an element of a set.",
             handler: |call| look(call, Kind::Set),
             ..READ
         },
         Spec {
             name: "srem",
+            elements: Elements::Name(3),
             summary: "Removes an element of a set.",
             handler: |call| remove(call, Kind::Set),
             ..REMOVE
@@ -186,6 +193,7 @@ pub static COMMANDS: &[Spec] = &[Spec {
         walk::TABLES,
         Spec {
             name: "zadd",
+            elements: Elements::Rank(4),
             arity: Arity::AtLeast(8),
             summary: "Sets the score of an element of a sorted set (opt 0), or adds to it (1) or subtracts from it (-1).",
             syntax: "table-key score element opt ttl ver [DUP | EXACT]",
@@ -195,12 +203,14 @@ pub static COMMANDS: &[Spec] = &[Spec {
         },
         Spec {
             name: "zget",
+            elements: Elements::Name(3),
             summary: "Returns the score, the version and the expiry time of an element of a sorted set.",
             handler: |call| look(call, Kind::SortedSet),
             ..READ
         },
         Spec {
             name: "zrem",
+            elements: Elements::Rank(3),
             summary: "Removes an element of a sorted set.",
             complexity: "O(log N) for N elements",
             handler: |call| remove(call, Kind::SortedSet),

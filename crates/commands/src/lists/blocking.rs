@@ -5,6 +5,7 @@
 //! Source: behaviour of Valkey 9.1 `t_list.c`, `blocked.c`.
 
 use crate::engine::call::{Call, Flow};
+use crate::engine::elements::Elements;
 use crate::engine::error::Error;
 use crate::engine::spec::{Arity, Flags, Keys, Spec};
 use crate::engine::touches::{KeyUse, Touches};
@@ -55,6 +56,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "blpop",
+        elements: Elements::First,
         touches: Touches::keys(&[KeyUse::RW_ACCESS_DELETE]),
         summary: "Removes and returns the first element of the first list that exists. Waits if there is none.",
         handler: pop_front,
@@ -62,6 +64,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "brpop",
+        elements: Elements::Last,
         touches: Touches::keys(&[KeyUse::RW_ACCESS_DELETE]),
         summary: "Removes and returns the last element of the first list that exists. Waits if there is none.",
         handler: pop_back,
@@ -69,6 +72,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "brpoplpush",
+        elements: Elements::Last,
         touches: Touches::keys(&[KeyUse::RW_ACCESS_DELETE, KeyUse::RW_INSERT]),
         arity: Arity::Exactly(4),
         since: "2.2.0",

@@ -7,6 +7,7 @@
 use crate::engine::call::{Call, Flow};
 use crate::engine::elements::Elements;
 use crate::engine::error::Error;
+use crate::engine::loadable::ensure_memory;
 use crate::engine::spec::{Arity, Flags, Keys, Spec};
 use crate::engine::touches::{KeyUse, Touches};
 use crate::lists::push_pop::{ROW, give, put_elements, take};
@@ -143,6 +144,7 @@ pub(crate) fn pop_from_first(call: &mut Call<'_>, wanted: &PopMany) -> Result<bo
         let Some(list) = call.tx.list(key)? else { continue };
         let of = list.len();
         let count = wanted.count.min(of);
+        ensure_memory(call.host, list.paged_bytes(count))?;
         call.reply.array(2);
         call.reply.bulk(key);
         call.reply.array(count);

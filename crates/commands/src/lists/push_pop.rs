@@ -8,6 +8,7 @@
 use crate::engine::call::{Call, Flow};
 use crate::engine::elements::Elements;
 use crate::engine::error::Error;
+use crate::engine::loadable::ensure_memory;
 use crate::engine::route::Route;
 use crate::engine::slices::{self, SliceCursor, put_element};
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
@@ -250,6 +251,7 @@ fn range(call: &mut Call<'_>) -> Result<Flow, Error> {
     };
     let (before, behind) = outside(from, to, list.len());
     let count = list.len() - before - behind;
+    ensure_memory(call.host, list.paged_bytes(count))?;
     call.reply.array(count);
     if may_slice && slices::is_large_part(list.expanded_bytes(), count, list.len()) {
         return Ok(call.begin_slices(key, start, count, SliceCursor::List { next: before }));
@@ -317,6 +319,7 @@ fn pop_many(call: &mut Call<'_>, key: &[u8], end: End) -> Result<Flow, Error> {
     };
     let of = list.len();
     let count = count.min(of);
+    ensure_memory(call.host, list.paged_bytes(count))?;
     call.reply.array(count);
     put_elements(&mut call.reply, list, end, count);
     take(call, key, end, count, of);

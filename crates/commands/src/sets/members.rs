@@ -94,6 +94,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "smove",
+        elements: Elements::Name(3),
         touches: Touches::keys(&[KeyUse::RW_ACCESS_DELETE, KeyUse::RW_INSERT]),
         arity: Arity::Exactly(4),
         keys: Keys::TWO,

@@ -72,6 +72,7 @@ fn pop_many(call: &mut Call<'_>) -> Result<Flow, Error> {
     let count = call.integer(2).ok().and_then(|count| usize::try_from(count).ok());
     let count = count.ok_or(Error::text("ERR value is out of range, must be positive"))?;
     let (key, mut random) = (call.arg(1), Random::new(call.host.random()));
+    call.ensure_loadable(key, count)?;
     let Some(set) = call.tx.set(key)? else {
         call.reply.set(0);
         return Ok(Flow::Done);
@@ -128,6 +129,7 @@ fn random(call: &mut Call<'_>) -> Result<Flow, Error> {
     if count == Some(i64::MIN) {
         return Err(refuse!("ERR value is out of range, value must between {} and {}", -i64::MAX, i64::MAX));
     }
+    call.ensure_loadable(call.args.at(1), count.map_or(1, |count| count.unsigned_abs() as usize))?;
     let mut random = Random::new(call.host.random());
     let set = call.tx.set(call.args.at(1))?;
     let Some(count) = count else {

@@ -83,6 +83,7 @@ pub(crate) fn take(
     direction: Direction,
     in_pairs: bool,
 ) -> Result<(), Error> {
+    call.ensure_loadable(key, count)?;
     let Some(set) = call.tx.sorted_set(key)?.filter(|_| 0 < count) else { return Ok(()) };
     let ranks = match direction {
         Direction::Ascending => 0..count,

@@ -7,6 +7,7 @@
 use crate::engine::call::{Call, Flow};
 use crate::engine::elements::Elements;
 use crate::engine::error::Error;
+use crate::engine::loadable::ensure_memory;
 use crate::engine::slices::{self, SliceCursor, put_scored};
 use crate::engine::spec::{Arity, Flags, Keys, Spec};
 use crate::engine::touches::{KeyUse, Touches};
@@ -208,6 +209,7 @@ fn range(call: &mut Call<'_>, by: Option<By>, direction: Option<Direction>) -> R
     };
     let ranks = limit.of(bounds.ranks(set, direction), direction);
     let count = ranks.len();
+    ensure_memory(call.host, set.paged_bytes(count))?;
     put_header(&mut call.reply, count, with_scores);
     if may_slice && slices::is_large_part(set.expanded_bytes(), count, set.len()) {
         return Ok(call.begin_slices(key, start, count, SliceCursor::SortedSet { ranks, direction, with_scores }));
@@ -239,6 +241,7 @@ fn range_store(call: &mut Call<'_>) -> Result<Flow, Error> {
     if let Some(set) = call.tx.sorted_set(source)? {
         let ranks = limit.of(bounds.ranks(set, direction), direction);
         count = ranks.len();
+        ensure_memory(call.host, set.paged_bytes(count))?;
         encode_image(&mut image, count, set.walk(ranks, Direction::Ascending));
     }
     store(call, target, count, &image, "zrangestore")

@@ -73,7 +73,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "zincrby",
-        elements: Elements::Increment,
+        elements: Elements::Rank(3),
         arity: Arity::Exactly(4),
         complexity: "O(log N) for N members",
         summary: "Adds to the score of a member of a sorted set; an absent member counts as 0.",
@@ -94,7 +94,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "zrank",
-        elements: Elements::Rank,
+        elements: Elements::Rank(2),
         summary: "Returns the rank of a member of a sorted set, counted from the lowest score.",
         handler: |call| rank(call, |_, rank| rank),
         ..RANK
@@ -113,7 +113,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "zrevrank",
-        elements: Elements::Rank,
+        elements: Elements::Rank(2),
         summary: "Returns the rank of a member of a sorted set, counted from the highest score.",
         handler: |call| rank(call, |set, rank| set.len() - 1 - rank),
         ..RANK

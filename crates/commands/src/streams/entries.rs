@@ -9,6 +9,7 @@
 use crate::engine::call::{Call, Flow};
 use crate::engine::elements::Elements;
 use crate::engine::error::Error;
+use crate::engine::loadable::ensure_memory;
 use crate::engine::route::Route;
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use crate::engine::touches::{KeyUse, Touches};
@@ -360,7 +361,11 @@ fn range(call: &mut Call<'_>) -> Result<Flow, Error> {
     match call.tx.stream(call.args.at(1))? {
         None => call.reply.array(0),
         Some(_) if count == Some(0) => call.reply.null_array(),
-        Some(stream) => write_entries(&mut call.reply, stream.range(start, end).take(count.unwrap_or(usize::MAX))),
+        Some(stream) => {
+            let count = count.unwrap_or(usize::MAX);
+            ensure_memory(call.host, stream.paged_bytes(start, end, count))?;
+            write_entries(&mut call.reply, stream.range(start, end).take(count));
+        }
     }
     Ok(Flow::Done)
 }
@@ -371,7 +376,11 @@ fn range_back(call: &mut Call<'_>) -> Result<Flow, Error> {
     match call.tx.stream(call.args.at(1))? {
         None => call.reply.array(0),
         Some(_) if count == Some(0) => call.reply.null_array(),
-        Some(stream) => write_entries(&mut call.reply, stream.range_back(start, end).take(count.unwrap_or(usize::MAX))),
+        Some(stream) => {
+            let count = count.unwrap_or(usize::MAX);
+            ensure_memory(call.host, stream.paged_bytes(start, end, count))?;
+            write_entries(&mut call.reply, stream.range_back(start, end).take(count));
+        }
     }
     Ok(Flow::Done)
 }

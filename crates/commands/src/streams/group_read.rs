@@ -10,7 +10,9 @@
 //! Source: behaviour of Valkey 9.1 `t_stream.c`, and of Redis 8.8 for CLAIM.
 
 use crate::engine::call::{Await, Call, Flow};
+use crate::engine::elements::Elements;
 use crate::engine::error::Error;
+use crate::engine::loadable::ensure_memory;
 use crate::engine::spec::{Arity, Flags, Keys, Share, Spec};
 use crate::engine::touches::{KeyUse, Touches};
 use crate::engine::waiting::Wait;
@@ -23,7 +25,7 @@ use base::TimeMs;
 use keyspace::Kind;
 use keyspace::effect::stream::{ConsumerName, PendingEntry};
 use keyspace::events::Event;
-use keyspace::stream::{Group, Pending, Stream, StreamId};
+use keyspace::stream::{Consumer, Group, Pending, Stream, StreamId};
 use wire::reply::Protocol;
 
 /// A waiting CLAIM runs again after at most this time, because XCLAIM can make an entry idle without waking it.
@@ -34,6 +36,7 @@ const CLAIM_RETRY_MS_MIN: i64 = 10;
 /// The rows, sorted by name.
 pub static COMMANDS: &[Spec] = &[Spec {
     name: "xreadgroup",
+    elements: Elements::Streams,
     touches: Touches::keys(&[KeyUse::RO_ACCESS]),
     arity: Arity::AtLeast(7),
     flags: Flags::WRITE.and(Flags::BLOCKING).and(Flags::MOVABLEKEYS),
@@ -121,13 +124,19 @@ fn read(call: &mut Call<'_>) -> Result<Flow, Error> {
     let mut sources = Vec::with_capacity(wanted.count);
     for index in 0..wanted.count {
         let (key, group) = (wanted.key(index), read.who.group);
-        if call.tx.stream(key)?.and_then(|stream| stream.group(group)).is_none() {
+        let Some((stream, group)) = call.tx.stream(key)?.and_then(|stream| Some((stream, stream.group(group)?))) else {
             let (key, group) = (String::from_utf8_lossy(key), String::from_utf8_lossy(group));
             return Err(refuse!(
                 "NOGROUP No such key '{key}' or consumer group '{group}' in XREADGROUP with GROUP option"
             ));
-        }
-        sources.push(from(wanted.id(index))?);
+        };
+        let source = from(wanted.id(index))?;
+        let (start, count) = match source {
+            ReadFrom::New => (group.progress().last_id, usize::MAX),
+            ReadFrom::Pending(after) => (after, group.consumer(read.who.consumer).map_or(0, Consumer::pending_count)),
+        };
+        ensure_memory(call.host, stream.paged_bytes(start, StreamId::MAX, count.min(read.options.most())))?;
+        sources.push(source);
     }
     let (mark, mut served_count) = (call.reply.mark(), 0);
     for (index, source) in sources.into_iter().enumerate() {

@@ -6,6 +6,7 @@
 //! Source: behaviour of Valkey 9.1 `t_stream.c`.
 
 use crate::engine::call::{Call, Flow};
+use crate::engine::elements::Elements;
 use crate::engine::error::Error;
 use crate::engine::help::{HELP, help};
 use crate::engine::spec::{Arity, Flags, Keys, Scope, Spec};
@@ -30,6 +31,7 @@ const SUBCOMMAND: Spec = Spec {
 pub static COMMANDS: &[Spec] = &[
     Spec {
         name: "xack",
+        elements: Elements::Pending,
         touches: Touches::keys(&[KeyUse::RW_UPDATE]),
         complexity: "O(log(N)) for each id, where N is the number of pending entries",
         summary: "Acknowledges entries that were delivered to a consumer of a group; returns how many were pending.",

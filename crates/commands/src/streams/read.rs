@@ -3,7 +3,9 @@
 //! Source: behaviour of Valkey 9.1 `t_stream.c`.
 
 use crate::engine::call::{Call, Flow};
+use crate::engine::elements::Elements;
 use crate::engine::error::Error;
+use crate::engine::loadable::ensure_memory;
 use crate::engine::route::{Dispatch, Route};
 use crate::engine::spec::{Arity, Flags, Keys, Share, Spec};
 use crate::engine::waiting::Wait;
@@ -20,6 +22,7 @@ use wire::reply::Protocol;
 /// The rows, sorted by name.
 pub static COMMANDS: &[Spec] = &[Spec {
     name: "xread",
+    elements: Elements::Streams,
     keys: Keys::After { word: "STREAMS", share: Share::Half, from: 1, options: OPTIONS },
     flags: Flags::READONLY.and(Flags::BLOCKING).and(Flags::MOVABLEKEYS),
     arity: Arity::AtLeast(4),
@@ -144,6 +147,7 @@ fn read(call: &mut Call<'_>) -> Result<Flow, Error> {
         let key = wanted.key(index);
         let found = call.tx.stream(key)?.filter(|stream| stream.top_id().is_some_and(|top| after < top));
         let (Some(stream), Some(start)) = (found, after.next()) else { continue };
+        ensure_memory(call.host, stream.paged_bytes(start, StreamId::MAX, options.most()))?;
         if call.reply.protocol() == Protocol::Resp2 {
             call.reply.array(2);
         }

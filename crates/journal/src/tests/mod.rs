@@ -2,6 +2,7 @@
 //!
 //! They are inside the crate because negative controls need switches that only test builds have.
 
+mod compressed;
 mod crash;
 mod damage;
 mod golden;

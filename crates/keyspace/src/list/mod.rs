@@ -75,6 +75,12 @@ impl List {
         if let Form::Many(many) = &mut self.form { many.paged.as_deref_mut() } else { None }
     }
 
+    /// About the bytes that `count` consecutive elements take in pages; 0 unless it is paged.
+    #[inline]
+    pub fn paged_bytes(&self, count: usize) -> usize {
+        self.paged().map_or(0, |paged| paged.pages.bytes_of(count))
+    }
+
     /// Number of elements.
     #[inline]
     pub fn len(&self) -> usize {

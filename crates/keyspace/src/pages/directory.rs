@@ -87,6 +87,11 @@ impl Slot {
         Slot { low, home: Home::NONE, count, data_bytes, record_bytes: 0, page: OnceLock::from(Arc::new(page)) }
     }
 
+    /// The bytes of its record without compression, as `LiveBytes` counts them.
+    pub fn live_bytes(&self) -> u64 {
+        u64::from(journal::HEAD_BYTES) + u64::from(self.data_bytes)
+    }
+
     pub fn resident_bytes(&self) -> usize {
         self.page.get().map_or(0, |page| page.heap_bytes())
     }

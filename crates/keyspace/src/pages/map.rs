@@ -16,7 +16,9 @@
 use super::directory::{At, BRANCH_SLOTS_MAX, Bound, Branch, Slot};
 use super::page::{Element, Page};
 use super::pager::Pager;
+use super::residence::Sequence;
 use crate::entry::Home;
+use std::cell::Cell;
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -31,6 +33,7 @@ pub(crate) struct PageMap {
     pub(super) pager: Arc<Pager>,
     pub(super) branches: Vec<Branch>,
     pub(super) page_bytes_max: u32,
+    pub(super) sequence: Cell<Sequence>,
     count: usize,
     page_count: usize,
     data_bytes: usize,
@@ -41,7 +44,21 @@ impl PageMap {
     /// An empty map.
     pub fn new(pager: &Arc<Pager>, page_bytes_max: u32) -> PageMap {
         let pager = Arc::clone(pager);
-        PageMap { pager, branches: Vec::new(), page_bytes_max, count: 0, page_count: 0, data_bytes: 0, bound_bytes: 0 }
+        PageMap {
+            pager,
+            branches: Vec::new(),
+            page_bytes_max,
+            sequence: Cell::default(),
+            count: 0,
+            page_count: 0,
+            data_bytes: 0,
+            bound_bytes: 0,
+        }
+    }
+
+    /// An empty map with the same pager and page size.
+    pub fn empty_like(&self) -> PageMap {
+        PageMap::new(&self.pager, self.page_bytes_max)
     }
 
     /// The number of elements.
@@ -60,6 +77,11 @@ impl PageMap {
     /// The bytes of all elements, resident or not.
     pub fn data_bytes(&self) -> usize {
         self.data_bytes
+    }
+
+    /// The bytes of `count` average elements, or of all.
+    pub fn bytes_of(&self, count: usize) -> usize {
+        self.data_bytes / self.count.max(1) * count.min(self.count)
     }
 
     /// Heap bytes of the directory. The pager counts the resident pages, because a read can add some.
@@ -83,7 +105,7 @@ impl PageMap {
         (branch + 1 < self.branches.len()).then_some(At { branch: branch + 1, slot: 0 })
     }
 
-    fn previous(&self, At { branch, slot }: At) -> Option<At> {
+    pub(super) fn previous(&self, At { branch, slot }: At) -> Option<At> {
         match slot.checked_sub(1) {
             Some(slot) => Some(At { branch, slot }),
             None => branch.checked_sub(1).map(|branch| At { branch, slot: self.branches[branch].slots.len() - 1 }),
@@ -111,7 +133,7 @@ impl PageMap {
     }
 
     /// The number of elements before a page.
-    fn rank_of(&self, at: At) -> usize {
+    pub fn rank_of(&self, at: At) -> usize {
         let sum = |branches: &[Branch]| branches.iter().map(|branch| branch.count).sum::<usize>();
         let (earlier, later) = self.branches.split_at(at.branch);
         let before = if earlier.len() <= later.len() { sum(earlier) } else { self.count - sum(later) };
@@ -364,7 +386,7 @@ impl PageMap {
         self.bound_bytes += slot.low.heap_bytes();
         self.pager.resident_bytes.fetch_add(slot.resident_bytes(), Ordering::Relaxed);
         if slot.home.is_known() {
-            self.pager.live.lock().add(slot.home, slot.record_bytes.into());
+            self.pager.live.lock().add(slot.home, slot.live_bytes());
         }
     }
 
@@ -380,7 +402,7 @@ impl PageMap {
         self.bound_bytes -= slot.low.heap_bytes();
         self.pager.resident_bytes.fetch_sub(slot.resident_bytes(), Ordering::Relaxed);
         if slot.home.is_known() {
-            self.pager.live.lock().remove(slot.home, slot.record_bytes.into());
+            self.pager.live.lock().remove(slot.home, slot.live_bytes());
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Pages: the form of a collection that is larger than memory (ADR 0054).
 //!
 //! ```text
-//! hash, set, sorted set, list, stream ─► one or two maps ─► a directory in memory ─► pages, in memory or in the journal
+//! hash, set, sorted set, list, stream ─► maps ─► a directory in memory ─► pages, in memory or in the journal
 //! ```
 //! Paging is local to a node, as spilling is. Effects, replication and archives do not know of it, and the members of a cluster
 //! may keep one collection in different forms.

@@ -97,7 +97,7 @@ impl NameMap {
             Reach::Name(name) => _ = self.pages.load(self.page_of(name), load),
             Reach::Cursor(cursor) => _ = self.pages.load(self.pages.page_of(&start_of(cursor)), load),
             Reach::Indexes(first, last) => self.pages.load_ranks(ranks_between(first, last, self.pages.len()), load),
-            Reach::Ranked(_) | Reach::Scored(..) | Reach::Id(_) | Reach::FromId(_) => {}
+            _ => {}
         }
     }
 

@@ -1,8 +1,7 @@
 //! A page: consecutive elements of a map in one buffer. An element has a key and a value, and either may be empty.
 //!
 //! ```text
-//! record    255:u8 codec:u8 data_bytes:varint data           the body of a record of kind `Image`
-//! data      element*                                         as they are with codec 0; a block of LZ4 with codec 1
+//! record    255:u8 element*           the body of a record of kind `Image`
 //! element   key_bytes:varint value_bytes:varint key value
 //! ```
 //! A record does not name its collection. Only a directory knows what a page belongs to.
@@ -16,12 +15,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Takes the place of the database with which the image of a whole value begins.
 const PAGE_MARK: u8 = u8::MAX;
-const CODEC_NONE: u8 = 0;
-const CODEC_LZ4: u8 = 1;
-/// A page is stored compressed if that saves at least this part of it.
-const SAVED_FRACTION_MIN: usize = 8;
-/// LZ4 expands no block by more than this factor.
-const EXPANSION_MAX: usize = 256;
 
 /// A key and its value.
 pub(crate) type Element<'p> = (&'p [u8], &'p [u8]);
@@ -156,14 +149,7 @@ impl Page {
 
     /// The body of its record.
     pub fn encode(&self) -> Vec<u8> {
-        let block = lz4_flex::block::compress(&self.data);
-        let is_worthwhile = block.len() <= self.data.len() - self.data.len() / SAVED_FRACTION_MIN;
-        let (codec, data) = if is_worthwhile { (CODEC_LZ4, &block) } else { (CODEC_NONE, &self.data) };
-        let mut body = Vec::with_capacity(data.len() + 8);
-        body.extend([PAGE_MARK, codec]);
-        put_varint(&mut body, self.data.len() as u64);
-        body.extend_from_slice(data);
-        body
+        [&[PAGE_MARK], &self.data[..]].concat()
     }
 
     /// Rebuilds a page from the body of its record.
@@ -171,24 +157,12 @@ impl Page {
     /// # Errors
     /// The bytes are not a page.
     pub fn decode(body: &[u8]) -> Result<Page, Truncated> {
-        let mut reader = Reader::new(body);
-        let (head, data_bytes) = (reader.array()?, reader.varint()? as usize);
-        let data = match head {
-            [PAGE_MARK, CODEC_NONE] => reader.rest().to_vec(),
-            [PAGE_MARK, CODEC_LZ4] if data_bytes / EXPANSION_MAX <= body.len() => {
-                lz4_flex::block::decompress(reader.rest(), data_bytes).map_err(|_| Truncated)?
-            }
-            _ => return Err(Truncated),
-        };
-        let (mut reader, mut starts) = (Reader::new(&data), Vec::with_capacity(64));
+        let data = body.strip_prefix(&[PAGE_MARK]).ok_or(Truncated)?;
+        let (mut reader, mut starts) = (Reader::new(data), Vec::with_capacity(32));
         while !reader.is_empty() {
             starts.push(u32::try_from(data.len() - reader.rest().len()).map_err(|_| Truncated)?);
             read_element(&mut reader)?;
         }
-        if data.len() == data_bytes {
-            Ok(Page { data, starts, is_used: AtomicBool::new(true) })
-        } else {
-            Err(Truncated)
-        }
+        Ok(Page { data: data.to_vec(), starts, is_used: AtomicBool::new(true) })
     }
 }

@@ -5,12 +5,12 @@
 //!
 //! Invariant: `live` counts a page's record exactly while a directory points to it.
 
+use super::directory::Slot;
 use super::page::is_page_record;
-use crate::entry::Home;
 use crate::fetch::ReadError;
 use crate::live::LiveBytes;
 use base::{PartitionId, SharedBytes, TimeMs, Version};
-use journal::{Journal, Position, ReadMode, ReadNow, RecordHead, RecordKind, Reserve};
+use journal::{Appended, Journal, Position, ReadMode, ReadNow, RecordHead, RecordKind, Reserve};
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock};
@@ -40,13 +40,9 @@ pub(crate) struct Pager {
 ///
 /// # Errors
 /// The record is damaged, or holds no page.
-pub(super) fn read_record(
-    journal: &Journal,
-    position: Position,
-    mode: ReadMode,
-) -> Result<Option<SharedBytes>, ReadError> {
-    let mut buffer = Vec::new();
-    match journal.read(position, mode, &mut buffer).map_err(ReadError::Journal)? {
+pub(super) fn read_record(journal: &Journal, slot: &Slot, mode: ReadMode) -> Result<Option<SharedBytes>, ReadError> {
+    let (position, mut buffer) = (Position::unpack(slot.home.0), Vec::new());
+    match journal.read_expecting(position, slot.record_bytes as usize, mode, &mut buffer).map_err(ReadError::Journal)? {
         ReadNow::WouldBlock => Ok(None),
         ReadNow::Record(head, body) if head.kind == RecordKind::Image && is_page_record(&buffer[body.clone()]) => {
             Ok(Some(SharedBytes::part_of(buffer, body)))
@@ -77,10 +73,9 @@ impl Pager {
     }
 
     /// Appends the record of a page. Returns `None` if the journal has no room.
-    pub fn write(&self, body: &[u8], time: TimeMs) -> Option<Home> {
+    pub fn write(&self, body: &[u8], time: TimeMs) -> Option<Appended> {
         let head =
             RecordHead { kind: RecordKind::Image, partition: self.partition, version: Version(0), time, term: 0 };
-        let appended = self.journal().append(&head, body, Reserve::Keep).ok()?;
-        Some(Home(appended.start.pack()))
+        self.journal().append(&head, body, Reserve::Keep).ok()
     }
 }

@@ -27,6 +27,10 @@ pub enum Reach<'a> {
     Id(StreamId),
     /// Many entries of a stream from this ID on.
     FromId(StreamId),
+    /// The next entry for this consumer group.
+    Undelivered(&'a [u8]),
+    /// A pending entry of this consumer group.
+    Pending(&'a [u8], StreamId),
 }
 
 /// Requests a page of one of a collection's maps. Returns whether it is resident.

@@ -2,6 +2,8 @@
 //!
 //! Eviction is the clock algorithm: a page that was used since the hand last passed it stays for one more round.
 //!
+//! When adjacent pages are read one after the other, as by a scan or by the consumer of a list, the following ones are read ahead.
+//!
 //! Invariant: a page leaves memory only under an exclusive reference, so no element is borrowed then.
 
 use super::directory::At;
@@ -12,7 +14,7 @@ use crate::entry::Home;
 use crate::fetch::{ReadError, stop_unless_read};
 use crate::live::segment_of;
 use base::{TimeMs, Wait};
-use journal::{Position, ReadMode, record_bytes};
+use journal::{Position, ReadMode};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -20,6 +22,18 @@ use std::sync::atomic::Ordering;
 const STEP_BYTES: usize = 128 << 10;
 /// The slots that one step of a merge examines.
 const STEP_SLOTS_MAX: usize = 16 << 10;
+/// The most pages that are read ahead of a sequence.
+const AHEAD_PAGES_MAX: usize = 32;
+/// A sequence continues across this many pages, which may be resident.
+const GAP_PAGES_MAX: usize = 2;
+
+/// The last reads of a map.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Sequence {
+    last: At,
+    /// How many in a row were of adjacent pages.
+    count: usize,
+}
 
 /// Where the next step begins in the maps of a collection. If the map changes meanwhile, some pages are passed twice or not at
 /// all.
@@ -60,13 +74,14 @@ impl PageMap {
     }
 
     fn read(&self, at: At, mode: ReadMode) -> Result<Option<Page>, ReadError> {
-        let body = read_record(self.pager.journal(), Position::unpack(self.slot(at).home.0), mode)?;
+        let body = read_record(self.pager.journal(), self.slot(at), mode)?;
         body.map(|body| self.decode(at, &body)).transpose()
     }
 
     fn decode(&self, at: At, body: &[u8]) -> Result<Page, ReadError> {
         let slot = self.slot(at);
         self.pager.read_count.fetch_add(1, Ordering::Relaxed);
+        self.follow_sequence(at);
         let is_expected =
             |page: &Page| (page.len(), page.data_bytes()) == (slot.count as usize, slot.data_bytes as usize);
         Page::decode(body)
@@ -75,13 +90,37 @@ impl PageMap {
             .ok_or(ReadError::NotThere { position: Position::unpack(slot.home.0) })
     }
 
-    /// Makes a page resident if that needs no wait for the disk. Otherwise, and if it cannot be read, returns its home.
-    pub fn load_now(&self, at: At) -> Result<(), Home> {
-        match self.slot(at).page.get() {
-            Some(page) => page.mark_used(),
-            None => _ = self.keep(at, self.read(at, ReadMode::NoWait).ok().flatten().ok_or(self.slot(at).home)?),
+    /// Reads ahead if the page at `at` continues a sequence. The longer that is, the more pages are read.
+    fn follow_sequence(&self, at: At) {
+        let Sequence { last, count } = self.sequence.get();
+        // When a list or a stream is consumed, each page takes the place of the last one.
+        let is_adjacent = at.branch == last.branch && at.slot.abs_diff(last.slot) <= GAP_PAGES_MAX + 1;
+        let count = if is_adjacent { count + 1 } else { 0 };
+        self.sequence.set(Sequence { last: at, count });
+        if 2 <= count && (count.is_power_of_two() || count.is_multiple_of(AHEAD_PAGES_MAX / 2)) {
+            let step = |here: &At| if at.slot < last.slot { self.previous(*here) } else { self.next(*here) };
+            let ahead = std::iter::successors(step(&at), step).take(AHEAD_PAGES_MAX.min(2 * count));
+            for (position, bytes) in ahead.filter(|at| !self.is_resident(*at)).map(|at| self.record_of(at)) {
+                self.pager.journal().read_ahead(position, bytes);
+            }
         }
-        Ok(())
+    }
+
+    /// Whether a page is in memory.
+    pub fn is_resident(&self, at: At) -> bool {
+        self.slot(at).page.get().is_some()
+    }
+
+    /// The home of a page, and the bytes of that record.
+    pub fn record_of(&self, at: At) -> (Position, usize) {
+        (Position::unpack(self.slot(at).home.0), self.slot(at).record_bytes as usize)
+    }
+
+    /// Makes a page resident if that needs no wait for the disk. Returns whether it is resident.
+    pub fn load_now(&self, at: At) -> bool {
+        let read = || self.read(at, ReadMode::NoWait).ok().flatten();
+        self.slot(at).page.get().map(|page| page.mark_used()).is_some()
+            || read().map(|page| self.keep(at, page)).is_some()
     }
 
     /// Whether the page at `at` exists, and has this home.
@@ -99,10 +138,10 @@ impl PageMap {
     }
 
     /// Calls `each` for the pages that have a home.
-    pub fn each_home(&self, mut each: impl FnMut(At, Home)) {
+    pub fn each_home(&self, mut each: impl FnMut(At)) {
         for (branch, slots) in self.branches.iter().map(|branch| &branch.slots).enumerate() {
             let homes = slots.iter().map(|slot| slot.home).enumerate().filter(|(_, home)| home.is_known());
-            homes.for_each(|(slot, home)| each(At { branch, slot }, home));
+            homes.for_each(|(slot, _)| each(At { branch, slot }));
         }
     }
 
@@ -147,10 +186,10 @@ impl PageMap {
 
     /// Appends a page's record, which becomes its home. Returns `None` if the journal has no room.
     fn rehome(&mut self, at: At, body: &[u8], now: TimeMs) -> Option<()> {
-        let home = self.pager.write(body, now)?;
+        let appended = self.pager.write(body, now)?;
         self.count_out(at);
         let slot = self.slot_mut(at);
-        (slot.home, slot.record_bytes) = (home, record_bytes(body.len() as u32));
+        (slot.home, slot.record_bytes) = (Home(appended.start.pack()), appended.stored_bytes());
         self.count_in(at);
         Some(())
     }
@@ -167,7 +206,7 @@ impl PageMap {
             let Some(at) = next.filter(|_| copied_bytes < STEP_BYTES) else { break };
             let home = self.slot(at).home;
             if home.is_known() && segment_of(home) == segment {
-                let body = read_record(self.pager.journal(), Position::unpack(home.0), ReadMode::Wait)?;
+                let body = read_record(self.pager.journal(), self.slot(at), ReadMode::Wait)?;
                 let body = body.expect("a waiting read does not give up");
                 let full = ReadError::Journal(journal::Error::Full(env::WriteFault::Space));
                 self.rehome(at, &body, now).ok_or(full)?;

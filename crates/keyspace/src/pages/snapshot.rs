@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! piece   slot*                                                      in the order of the maps, and of their pages
-//! slot    map:u8 bound:bytes home:u64 page
+//! slot    map:varint bound:bytes home:u64 page
 //! page    count:varint data_bytes:varint record_bytes:varint         with a home
 //!         record:bytes                                               with home 0: it has changed since it was written
 //! ```
@@ -15,13 +15,13 @@ use super::pager::Pager;
 use crate::entry::Home;
 use base::codec::{put_bytes, put_varint};
 use base::{Reader, Truncated};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, OnceLock};
 
 /// The pages of a collection at one moment.
 pub(crate) struct Snapshot {
     /// The branches that are left, each with the number of its map.
-    branches: VecDeque<(u8, Arc<Vec<Slot>>)>,
+    branches: VecDeque<(u64, Arc<Vec<Slot>>)>,
     /// The slots of the first branch that are written.
     written_count: usize,
 }
@@ -40,7 +40,7 @@ impl Snapshot {
     pub fn put_piece(&mut self, bytes_max: usize, out: &mut Vec<u8>) -> bool {
         while let Some((map, slots)) = self.branches.front().filter(|_| out.len() < bytes_max) {
             let slot = &slots[self.written_count];
-            out.push(*map);
+            put_varint(out, *map);
             put_bytes(out, &slot.low);
             out.extend_from_slice(&slot.home.0.to_le_bytes());
             if slot.home.is_known() {
@@ -61,11 +61,15 @@ impl Snapshot {
 }
 
 /// The maps of a collection, while their pieces are read.
-pub(crate) struct Rebuild([PageMap; 2]);
+pub(crate) struct Rebuild {
+    pager: Arc<Pager>,
+    /// By their numbers. An empty map has no slot, and is missing.
+    maps: BTreeMap<u64, PageMap>,
+}
 
 impl Rebuild {
     pub fn new(pager: &Arc<Pager>) -> Rebuild {
-        Rebuild([(); 2].map(|()| PageMap::new(pager, 0)))
+        Rebuild { pager: Arc::clone(pager), maps: BTreeMap::new() }
     }
 
     /// # Errors
@@ -73,7 +77,7 @@ impl Rebuild {
     pub fn add(&mut self, piece: &[u8]) -> Result<(), Truncated> {
         let mut reader = Reader::new(piece);
         while !reader.is_empty() {
-            let map = self.0.get_mut(usize::from(reader.u8()?)).ok_or(Truncated)?;
+            let map = self.maps.entry(reader.varint()?).or_insert_with(|| PageMap::new(&self.pager, 0));
             let (low, home) = (Bound::of(reader.bytes()?), Home(reader.u64()?));
             let slot = if home == Home::NONE {
                 Slot::of(low, Page::decode(reader.bytes()?)?)
@@ -96,9 +100,14 @@ impl Rebuild {
         Ok(())
     }
 
-    /// The maps. A collection that has only one ignores the second.
-    pub fn finish(mut self, page_bytes_max: u32) -> [PageMap; 2] {
-        self.0.iter_mut().for_each(|map| map.page_bytes_max = page_bytes_max);
-        self.0
+    /// Returns a function that returns one map after the other.
+    pub fn finish(mut self, page_bytes_max: u32) -> impl FnMut() -> PageMap {
+        let mut number = 0;
+        move || {
+            let mut map = self.maps.remove(&number).unwrap_or_else(|| PageMap::new(&self.pager, 0));
+            map.page_bytes_max = page_bytes_max;
+            number += 1;
+            map
+        }
     }
 }

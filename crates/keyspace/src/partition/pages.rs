@@ -10,7 +10,7 @@ use crate::fetch::{ReadError, Spilled};
 use crate::pages::{At, Hand, PageId, PageMap};
 use crate::value::Value;
 use base::TimeMs;
-use journal::{Journal, Position};
+use journal::Journal;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -149,14 +149,16 @@ impl Partition {
     pub fn each_stored_page(&self, mut each: impl FnMut(Spilled)) {
         for (db, key) in &self.paged_keys {
             for (map, pages) in self.paged(*db, key).map(Value::maps).unwrap_or_default().into_iter().enumerate() {
-                pages.each_home(|at, home| {
-                    let (page, position) = (Some(PageId { map, at, generation: 0 }), Position::unpack(home.0));
+                pages.each_home(|at| {
+                    let (page, (position, record_bytes)) =
+                        (Some(PageId { map, at, generation: 0 }), pages.record_of(at));
                     each(Spilled {
                         partition: self.id,
                         db: *db,
                         key: key.to_vec(),
                         version: self.version,
                         position,
+                        record_bytes,
                         page,
                     });
                 });

@@ -110,6 +110,12 @@ impl SortedSet {
         if let Form::Paged(paged) = &self.form { Some(paged) } else { None }
     }
 
+    /// About the bytes that `count` consecutive members take in pages; 0 unless it is paged.
+    #[inline]
+    pub fn paged_bytes(&self, count: usize) -> usize {
+        self.paged().map_or(0, |paged| paged.order.bytes_of(count))
+    }
+
     pub(crate) fn paged_mut(&mut self) -> Option<&mut Paged> {
         if let Form::Paged(paged) = &mut self.form { Some(paged) } else { None }
     }

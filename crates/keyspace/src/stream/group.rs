@@ -1,13 +1,18 @@
 //! Consumer groups: how far a group has read, its consumers, and entries that were delivered but not acknowledged
 //! (pending).
 //!
+//! In a paged stream, only the newest pending entries are in the trees, and the others in pages (`paged_pending.rs`).
+//!
 //! Deliberately not here: entries. An entry may be deleted while its id is pending.
 //!
 //! Invariants: an id is pending with one consumer at most; each consumer's ids are among the group's; `bytes` counts
 //! names, consumers and pending ids, estimated for each node of a tree.
 
-use super::id::StreamId;
-use base::TimeMs;
+use super::id::{StreamId, put_id, read_id};
+use super::paged_pending::PagedPending;
+use crate::pages::PageMap;
+use base::codec::put_varint;
+use base::{Reader, TimeMs, Truncated};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Heap bytes of a group without consumers.
@@ -23,6 +28,7 @@ pub struct Group {
     last_id: StreamId,
     entries_read: Option<u64>,
     pending: BTreeMap<StreamId, PendingWith>,
+    pub(super) paged: Option<Box<PagedPending>>,
     by_name: BTreeMap<Box<[u8]>, u32>,
     /// Consumers by number. Free numbers are used again.
     consumers: Vec<Option<Consumer>>,
@@ -41,6 +47,8 @@ pub struct Consumer {
     seen_at: TimeMs,
     active_at: Option<TimeMs>,
     pending: BTreeSet<StreamId>,
+    /// Its pending entries that are in pages.
+    paged_count: usize,
 }
 
 impl Consumer {
@@ -61,7 +69,7 @@ impl Consumer {
 
     /// Number of its pending entries.
     pub fn pending_count(&self) -> usize {
-        self.pending.len()
+        self.pending.len() + self.paged_count
     }
 }
 
@@ -122,7 +130,68 @@ impl Group {
 
     /// Number of pending entries.
     pub fn pending_count(&self) -> usize {
-        self.pending.len()
+        self.pending.len() + self.paged.as_ref().map_or(0, |paged| paged.len())
+    }
+
+    /// The paged entries, if `id` belongs among them.
+    pub(super) fn paged_at(&self, id: StreamId) -> Option<&PagedPending> {
+        self.paged.as_deref().filter(|paged| id <= paged.through)
+    }
+
+    /// The pending entries that are not in pages.
+    pub(super) fn unpaged(&self) -> impl ExactSizeIterator<Item = Pending<'_>> {
+        self.pending.iter().map(|(id, with)| self.shown(*id, with))
+    }
+
+    /// Heap bytes of [`Group::unpaged`].
+    pub(super) fn unpaged_bytes(&self) -> usize {
+        self.pending.len() * PENDING_BYTES
+    }
+
+    /// Moves about `bytes_max` of the oldest pending entries into pages like those of `entries`. The newest ones stay, because
+    /// most are acknowledged soon. Returns whether more is left.
+    #[cold]
+    pub(super) fn move_to_pages(&mut self, entries: &PageMap, bytes_max: usize) -> bool {
+        let excess_count = self.pending.len().saturating_sub(entries.page_bytes_max() as usize / PENDING_BYTES);
+        let count = excess_count.min(bytes_max.div_ceil(PENDING_BYTES));
+        let empty = || Box::new(PagedPending { pages: entries.empty_like(), through: StreamId::MIN });
+        for (id, with) in std::iter::from_fn(|| self.pending.pop_first()).take(count) {
+            let PendingWith { consumer, delivered_at, delivery_count } = with;
+            let consumer = self.consumers[consumer as usize].as_mut().expect("a number in use is of a consumer");
+            consumer.pending.remove(&id);
+            consumer.paged_count += 1;
+            self.paged.get_or_insert_with(empty).insert(Pending {
+                id,
+                consumer: &consumer.name,
+                delivered_at,
+                delivery_count,
+            });
+        }
+        count < excess_count
+    }
+
+    /// Appends its part of a paged stream's head: `0:u8`, or `1:u8 through:id` and each consumer's `paged_count:varint`.
+    pub(super) fn put_head(&self, out: &mut Vec<u8>) {
+        out.push(u8::from(self.paged.is_some()));
+        if let Some(paged) = &self.paged {
+            put_id(out, paged.through);
+            self.consumers().for_each(|consumer| put_varint(out, consumer.paged_count as u64));
+        }
+    }
+
+    /// Reads what [`Group::put_head`] wrote.
+    pub(super) fn read_head(
+        &mut self,
+        head: &mut Reader<'_>,
+        pages: impl FnOnce() -> PageMap,
+    ) -> Result<(), Truncated> {
+        if head.u8()? != 0 {
+            self.paged = Some(Box::new(PagedPending { pages: pages(), through: read_id(head)? }));
+            for number in self.by_name.values() {
+                self.consumers[*number as usize].as_mut().ok_or(Truncated)?.paged_count = head.varint()? as usize;
+            }
+        }
+        Ok(())
     }
 
     fn shown(&self, id: StreamId, with: &PendingWith) -> Pending<'_> {
@@ -133,7 +202,8 @@ impl Group {
     /// Pending entries from `start` to `end`, both included.
     pub fn pending(&self, start: StreamId, end: StreamId) -> impl Iterator<Item = Pending<'_>> {
         let found = (start <= end).then(|| self.pending.range(start..=end));
-        found.into_iter().flatten().map(|(id, with)| self.shown(*id, with))
+        let older = self.paged_at(start).map(|paged| paged.range(None, start, end));
+        older.into_iter().flatten().chain(found.into_iter().flatten().map(|(id, with)| self.shown(*id, with)))
     }
 
     /// Pending entries of one consumer from `start` to `end`, both included.
@@ -144,22 +214,24 @@ impl Group {
         end: StreamId,
     ) -> impl Iterator<Item = Pending<'g>> {
         let found = (start <= end).then(|| consumer.pending.range(start..=end));
-        found.into_iter().flatten().map(|id| self.shown(*id, &self.pending[id]))
+        let older = self.paged_at(start).map(|paged| paged.range(Some(&consumer.name), start, end));
+        older.into_iter().flatten().chain(found.into_iter().flatten().map(|id| self.shown(*id, &self.pending[id])))
     }
 
     /// Id of the last pending entry.
     pub fn last_pending(&self) -> Option<StreamId> {
-        self.pending.last_key_value().map(|(id, _)| *id)
+        self.pending.last_key_value().map(|(id, _)| *id).or_else(|| self.paged.as_ref()?.last())
     }
 
     /// The pending entry with this id.
     pub fn pending_at(&self, id: StreamId) -> Option<Pending<'_>> {
-        self.pending.get(&id).map(|with| self.shown(id, with))
+        self.pending.get(&id).map(|with| self.shown(id, with)).or_else(|| self.paged_at(id)?.get(id))
     }
 
     /// Heap bytes, without the group's name.
     pub(crate) fn bytes(&self) -> usize {
-        GROUP_BYTES + 2 * self.name_bytes + self.consumers.len() * CONSUMER_BYTES + self.pending.len() * PENDING_BYTES
+        let paged_bytes = self.paged.as_ref().map_or(0, |paged| size_of::<PagedPending>() + paged.pages.bytes());
+        GROUP_BYTES + 2 * self.name_bytes + self.consumers.len() * CONSUMER_BYTES + self.unpaged_bytes() + paged_bytes
     }
 
     /// Notes that a consumer asked for entries and whether it received some. Creates it if absent. Returns its number,
@@ -170,7 +242,7 @@ impl Group {
             (consumer.seen_at, consumer.active_at) = (seen_at, active_at.or(consumer.active_at));
             return (number, false);
         }
-        let consumer = Consumer { name: name.into(), seen_at, active_at, pending: BTreeSet::new() };
+        let consumer = Consumer { name: name.into(), seen_at, active_at, pending: BTreeSet::new(), paged_count: 0 };
         if self.by_name.len() == self.consumers.len() {
             self.consumers.push(None);
         }
@@ -192,11 +264,20 @@ impl Group {
         for id in &consumer.pending {
             self.pending.remove(id);
         }
-        Some(consumer.pending.len())
+        if let Some(paged) = &mut self.paged {
+            paged.remove_all(name);
+        }
+        Some(consumer.pending_count())
     }
 
     /// Makes an entry pending with a consumer, whichever consumer had it before.
     pub(crate) fn hold(&mut self, id: StreamId, consumer: u32, delivered_at: TimeMs, delivery_count: u64) {
+        if self.paged_at(id).is_some() {
+            self.release_paged(id);
+            self.at_mut(consumer).paged_count += 1;
+            let pending = Pending { id, consumer: &self.at(consumer).name.clone(), delivered_at, delivery_count };
+            return self.paged.iter_mut().for_each(|paged| paged.insert(pending));
+        }
         let before = self.pending.insert(id, PendingWith { consumer, delivered_at, delivery_count });
         let moves = before.as_ref().is_none_or(|before| before.consumer != consumer);
         if let Some(before) = before.filter(|_| moves) {
@@ -209,8 +290,14 @@ impl Group {
 
     /// Acknowledges an entry. Returns whether it was pending.
     pub(crate) fn release(&mut self, id: StreamId) -> bool {
-        let Some(with) = self.pending.remove(&id) else { return false };
+        let Some(with) = self.pending.remove(&id) else { return self.release_paged(id) };
         self.at_mut(with.consumer).pending.remove(&id)
+    }
+
+    #[cold]
+    fn release_paged(&mut self, id: StreamId) -> bool {
+        let name = self.paged.as_mut().filter(|paged| id <= paged.through).and_then(|paged| paged.remove(id));
+        name.map(|name| self.at_mut(self.by_name[&name[..]]).paged_count -= 1).is_some()
     }
 }
 
@@ -218,7 +305,7 @@ impl Group {
 impl PartialEq for Group {
     fn eq(&self, other: &Self) -> bool {
         let seen = |consumer: &Consumer| (consumer.seen_at, consumer.active_at);
-        let all = |group: &Group| group.pending.len();
+        let all = Group::pending_count;
         self.progress() == other.progress()
             && all(self) == all(other)
             && self

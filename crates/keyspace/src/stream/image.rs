@@ -16,7 +16,8 @@
 
 use super::id::{put_id, put_id_after, read_id, read_id_after};
 use super::log::Log;
-use super::{Counters, Group, Progress, Stream, StreamId};
+use super::{Counters, Group, Paged, Pending, Progress, Stream, StreamId};
+use crate::pages::PageMap;
 use base::codec::{put_bytes, put_varint, put_varint_signed};
 use base::{Reader, TimeMs, Truncated};
 use std::collections::BTreeMap;
@@ -30,7 +31,20 @@ impl Stream {
     /// Appends the head of a paged stream.
     pub(crate) fn put_head(&self, out: &mut Vec<u8>) {
         self.log.paged.iter().for_each(|paged| paged.put_head(out));
-        self.encode_with(false, out);
+        let mut image = Vec::new();
+        self.encode_with(false, &mut image);
+        put_bytes(out, &image);
+        self.groups.values().for_each(|group| group.put_head(out));
+    }
+
+    /// Rebuilds a paged stream. `next_map` returns its maps in order.
+    pub(crate) fn from_head(head: &mut Reader<'_>, mut next_map: impl FnMut() -> PageMap) -> Result<Stream, Truncated> {
+        let entries = Paged::from_head(head, next_map())?;
+        let mut stream = Stream::decode(head.bytes()?)?;
+        stream.set_pages(entries);
+        stream.groups.values_mut().try_for_each(|group| group.read_head(head, &mut next_map))?;
+        stream.group_bytes = stream.groups().map(|(name, group)| name.len() + group.bytes()).sum();
+        Ok(stream)
     }
 
     fn encode_with(&self, with_pages: bool, out: &mut Vec<u8>) {
@@ -42,7 +56,11 @@ impl Stream {
         put_varint(out, self.groups.len() as u64);
         for (name, group) in self.groups() {
             put_bytes(out, name);
-            encode_group(out, group);
+            if with_pages {
+                encode_group(out, group, group.pending_count(), group.pending(StreamId::MIN, StreamId::MAX));
+            } else {
+                encode_group(out, group, group.unpaged().len(), group.unpaged());
+            }
         }
     }
 
@@ -71,7 +89,12 @@ impl Stream {
     }
 }
 
-fn encode_group(out: &mut Vec<u8>, group: &Group) {
+fn encode_group<'g>(
+    out: &mut Vec<u8>,
+    group: &Group,
+    pending_count: usize,
+    pending: impl Iterator<Item = Pending<'g>>,
+) {
     put_id(out, group.progress().last_id);
     put_count_known(out, group.progress().entries_read);
     put_varint(out, group.consumers().len() as u64);
@@ -82,9 +105,9 @@ fn encode_group(out: &mut Vec<u8>, group: &Group) {
         put_varint_signed(out, consumer.seen_at().0);
         put_time_known(out, consumer.active_at());
     }
-    put_varint(out, group.pending_count() as u64);
+    put_varint(out, pending_count as u64);
     let mut previous = StreamId::MIN;
-    for pending in group.pending(StreamId::MIN, StreamId::MAX) {
+    for pending in pending {
         put_id_after(out, previous, pending.id);
         put_varint(out, numbers[pending.consumer] as u64);
         put_varint_signed(out, pending.delivered_at.0);

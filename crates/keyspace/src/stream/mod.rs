@@ -15,6 +15,7 @@ mod id;
 mod image;
 mod log;
 mod paged;
+mod paged_pending;
 #[cfg(test)]
 mod tests;
 
@@ -26,6 +27,7 @@ pub(crate) use image::{put_count_known, put_time_known, read_count_known, read_t
 pub use log::Trim;
 pub(crate) use paged::Paged;
 
+use crate::pages::{Load, PageMap, Reach};
 use base::TimeMs;
 use log::Log;
 use std::collections::BTreeMap;
@@ -85,18 +87,60 @@ impl Stream {
         self.log.paged.as_deref()
     }
 
-    pub(crate) fn paged_mut(&mut self) -> Option<&mut Paged> {
-        self.log.paged.as_deref_mut()
+    /// The map of its entries, and those of its groups. There are none unless it is paged.
+    pub(crate) fn maps(&self) -> impl Iterator<Item = &PageMap> {
+        let pending = || self.groups.values().filter_map(|group| Some(&group.paged.as_ref()?.pages));
+        self.paged().into_iter().flat_map(move |entries| std::iter::once(&entries.pages).chain(pending()))
     }
 
-    /// Moves about `bytes_max` of the entries into pages, if the stream is paged. Returns whether more is left.
+    /// The map with this index in [`Stream::maps`]. Its elements must not be changed.
+    pub(crate) fn map_mut(&mut self, index: usize) -> Option<&mut PageMap> {
+        let pending = self.groups.values_mut().filter_map(|group| Some(&mut group.paged.as_mut()?.pages));
+        std::iter::once(&mut self.log.paged.as_mut()?.pages).chain(pending).nth(index)
+    }
+
+    /// Requests the pages that `reach` needs.
+    pub(crate) fn load(&self, reach: Reach<'_>, load: &mut Load<'_>) {
+        let Some(entries) = self.paged() else { return };
+        match reach {
+            Reach::Id(id) => entries.load(id, load),
+            Reach::FromId(id) => entries.load_from(id, load),
+            Reach::Undelivered(group) => {
+                let next = self.group(group).and_then(|group| group.progress().last_id.next());
+                next.into_iter().for_each(|id| entries.load(id, load));
+            }
+            Reach::Pending(group, id) => {
+                self.group(group).and_then(|group| group.paged_at(id)).iter().for_each(|paged| paged.load(id, load));
+            }
+            _ => {}
+        }
+    }
+
+    /// About the bytes that the first `count` entries from `start` to `end` take in pages. Reads no page.
+    #[inline]
+    pub fn paged_bytes(&self, start: StreamId, end: StreamId, count: usize) -> usize {
+        self.paged().map_or(0, |entries| entries.bytes_between(start, end, count))
+    }
+
+    /// Moves about `bytes_max` of the entries or the pending entries into pages, if the stream is paged. Returns whether more is
+    /// left.
     pub(crate) fn move_to_pages(&mut self, bytes_max: usize) -> bool {
-        self.log.move_to_pages(bytes_max)
+        if self.log.move_to_pages(bytes_max) {
+            return true;
+        }
+        let (Some(entries), mut left_bytes) = (&self.log.paged, bytes_max) else { return false };
+        self.groups.values_mut().any(|group| {
+            let (before, unpaged_bytes) = (group.bytes(), group.unpaged_bytes());
+            let is_left = group.move_to_pages(&entries.pages, left_bytes);
+            left_bytes = left_bytes.saturating_sub(unpaged_bytes - group.unpaged_bytes());
+            self.group_bytes = self.group_bytes + group.bytes() - before;
+            is_left
+        })
     }
 
-    /// Heap bytes of the entries.
+    /// Heap bytes of the entries and the pending entries.
     pub(crate) fn entry_bytes(&self) -> usize {
-        self.log.bytes()
+        self.log.bytes() + self.groups.values().map(Group::unpaged_bytes).sum::<usize>()
     }
 
     /// Number of entries.
@@ -336,6 +380,9 @@ impl Stream {
         let Some(group) = self.groups.get_mut(name) else { return R::default() };
         let before = group.bytes();
         let result = change(group);
+        if let Some(entries) = &self.log.paged {
+            group.move_to_pages(&entries.pages, group.bytes().saturating_sub(before));
+        }
         self.group_bytes = self.group_bytes + group.bytes() - before;
         result
     }

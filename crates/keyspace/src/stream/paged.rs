@@ -91,6 +91,18 @@ impl Paged {
         self.pages.at(rank).map(entry_of)
     }
 
+    /// As [`super::Stream::paged_bytes`].
+    pub(super) fn bytes_between(&self, start: StreamId, end: StreamId, count: usize) -> usize {
+        let bytes = self.pages.bytes_of(count);
+        let rank = |id| self.pages.page_of(&key_of(id)).map_or(0, |at| self.pages.rank_of(at));
+        // For the usual small count, the ranks are not worth their time.
+        if bytes <= super::BLOCK_BYTES_MAX {
+            bytes
+        } else {
+            self.pages.bytes_of(rank(end).saturating_sub(rank(start))).min(bytes)
+        }
+    }
+
     fn count_before(&self, id: StreamId) -> usize {
         if id <= self.first {
             return 0;

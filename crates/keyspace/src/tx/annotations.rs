@@ -92,7 +92,7 @@ impl Tx<'_> {
     }
 
     /// The partition and database with the annotation of a key of the selected database.
-    fn annotations_of(&self, key: &[u8]) -> (usize, u8) {
+    pub(super) fn annotations_of(&self, key: &[u8]) -> (usize, u8) {
         let part = self.part_of(key);
         (part, annotations_db(self.parts[part].guard.physical(self.db)))
     }

@@ -237,7 +237,7 @@ impl Tx<'_> {
         let keys: Vec<Vec<u8>> = following.take(FETCHED_RUNS_MAX - 1).map(<[u8]>::to_vec).collect();
         for key in keys {
             if let Some((found @ FoundKey { is_spilled: true, .. }, _)) = self.peek_at(part, NAMES_DB, &key) {
-                let wanted = self.spilled_at(&key, found);
+                let wanted = self.spilled_at(found);
                 self.rare().missing.push(wanted);
             }
         }

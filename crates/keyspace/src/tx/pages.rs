@@ -1,6 +1,6 @@
 //! Reads the pages that a command will need before it runs, so that it does not wait for the disk under its locks.
 
-use super::Tx;
+use super::{FoundKey, Stop, Tx};
 use crate::entry::Stored;
 use crate::pages::Reach;
 use crate::value::Value;
@@ -13,11 +13,6 @@ impl Tx<'_> {
     #[inline]
     pub fn has_pages(&self) -> bool {
         self.parts.iter().any(|part| part.guard.has_pages())
-    }
-
-    /// Whether `key` has a paged collection.
-    pub fn is_paged(&self, key: &[u8]) -> bool {
-        self.boxed(key).is_some_and(Value::is_paged)
     }
 
     fn boxed(&self, key: &[u8]) -> Option<&Value> {
@@ -43,8 +38,33 @@ impl Tx<'_> {
     /// [`Tx::into_spilled`].
     pub fn read_ahead(&mut self, key: &[u8], reach: Reach<'_>) {
         let Some(found) = self.peek(key).filter(|_| self.missing_count() < MISSING_PAGES_MAX) else { return };
+        self.read_ahead_in(found, reach);
+        if let (true, Reach::Name(name) | Reach::Ranked(name)) = (self.interests.follows_annotations(), reach) {
+            let (part, db) = self.annotations_of(key);
+            if let Some((annotation, _)) = self.peek_at(part, db, key) {
+                self.read_ahead_in(annotation, Reach::Name(name));
+            }
+        }
+    }
+
+    /// Makes the pages for `reach` resident, waiting for the disk.
+    ///
+    /// # Errors
+    /// `Unreadable`.
+    pub fn read_pages(&self, key: &[u8], reach: Reach<'_>) -> Result<(), Stop> {
+        let mut is_readable = true;
+        if let Some(value) = self.boxed(key) {
+            value.load(reach, &mut |pages, at| {
+                is_readable = is_readable && pages.try_load(at);
+                is_readable
+            });
+        }
+        if is_readable { Ok(()) } else { Err(Stop::Unreadable) }
+    }
+
+    fn read_ahead_in(&mut self, found: FoundKey, reach: Reach<'_>) {
         let Stored::Boxed(value) = self.entry(found).stored() else { return };
-        for wanted in value.load_now(reach, self.journal, || self.spilled_at(key, found)) {
+        for wanted in value.load_now(reach, self.journal, || self.spilled_at(found)) {
             let requested = &mut self.rare().missing;
             if !requested.contains(&wanted) {
                 requested.push(wanted);

@@ -8,7 +8,7 @@ use crate::manifest::Features;
 use crate::node::Node;
 use base::Version;
 use env::Clock;
-use journal::{Position, Record, RecordHead, RecordKind, Reserve};
+use journal::{RecordHead, RecordKind, Reserve};
 use keyspace::batch::{self, Batch};
 use keyspace::replay::{Order, replay_record};
 use replication::{Action, Driver, Event, FEATURES_PATH, MEMBERS_PATH, VOTE_PATH};
@@ -239,8 +239,8 @@ impl<'n> Performer<'n> {
             _ => (RecordKind::MultiBatch, batch::encode_several(batches.into_iter())),
         };
         let head = RecordHead { kind, partition, version, time: node.clock.wall_ms(), term };
-        let at = node.journal.append(&head, &body, Reserve::Applied).map_err(|error| self.stop(error))?.start;
-        let record = Record { head, frontier: Position::ZERO, body: &body };
+        let appended = node.journal.append(&head, &body, Reserve::Applied).map_err(|error| self.stop(error))?;
+        let (at, record) = (appended.start, appended.record(head, &body));
         let mut fetch = |_: &_| unreachable!("nothing is changed in place");
         replay_record(&node.keyspace, at, &record, Order::Replicated, &mut fetch, &mut Vec::new())
             .expect("these batches were just made");

@@ -11,6 +11,7 @@ use crate::node::Node;
 use crate::open::{self, OpenError};
 use journal::{BoxError, Position, ReadMode, Record};
 use keyspace::fetch::{self, ReadError};
+use keyspace::read_ahead::ReadAhead;
 use keyspace::replay::{Order, finish_restart, replay_record};
 use keyspace::{Garbage, Spilled};
 use replication::{Entry, Event};
@@ -89,6 +90,7 @@ impl Applier<'_> {
 
     fn apply(&mut self, entries: &[Entry]) -> Result<(), journal::Error> {
         for entry in entries {
+            self.read_ahead(entry);
             self.apply_entry(entry)?;
             self.cluster.applied_end.fetch_max(entry.end.to_raw(), Ordering::AcqRel);
             // A follower has no client to throttle, so it frees the memory itself.
@@ -97,6 +99,19 @@ impl Applier<'_> {
             }
         }
         Ok(())
+    }
+
+    /// The leader has read the pages for many clients at once. A follower that read them one by one would fall behind.
+    fn read_ahead(&self, entry: &Entry) {
+        if self.node.has_resident_pages() {
+            let mut reads = ReadAhead::new(&self.node.keyspace);
+            // Applying the entry meets the same error.
+            let _ = entry.each_record(&self.node.journal, self.start, &mut |_, record| {
+                reads.add_record(record);
+                Ok(())
+            });
+            reads.start(&self.node.journal);
+        }
     }
 
     fn apply_entry(&mut self, entry: &Entry) -> Result<(), journal::Error> {

@@ -1,4 +1,4 @@
-//! A segment that cannot be read does not stop others from being merged.
+//! Which segments are merged, if some are damaged or compressed.
 
 use crate::rig::Rig;
 use journal::SyncMode;
@@ -26,4 +26,23 @@ fn a_damaged_segment_is_left_alone_and_the_others_are_merged() {
     assert!(after.contains(&1), "{after:?}");
     assert!(!after.contains(&2), "{after:?}");
     assert!(0 < rig.node.counters.merged_bytes.load(Ordering::Relaxed));
+}
+
+#[test]
+fn a_compressed_segment_is_merged_when_it_is_mostly_dead() {
+    let mut rig = Rig::new(SyncMode::Os);
+    rig.node.upgrade_at_start().expect("the disk takes the manifest");
+    rig.node.set_compression(journal::Compression { codec: journal::Codec::Lz4, batch_bytes_min: 1 });
+    // Without compression, the tenth that stays live would be larger than its segment.
+    for number in 0..2_000 {
+        let key = if number % 10 == 0 { number } else { 1 };
+        rig.connection.line(&format!("SET {key} {}", "v".repeat(2_000)));
+    }
+    rig.idle();
+    rig.node.checkpoint_all(false).expect("there is room");
+    let live = rig.dump();
+    (0..4).for_each(|_| _ = rig.node.merge_turn(false));
+    assert!(!rig.node.live_bytes().contains_key(&1));
+    rig.spill();
+    assert_eq!(rig.dump(), live);
 }

@@ -88,6 +88,42 @@ fn a_command_on_one_element_reads_and_writes_few_pages() {
 }
 
 #[test]
+fn a_scan_reads_ahead() {
+    for (index, scan) in [(0, "HSCAN k 0 COUNT 8000"), (3, "LPOS k none RANK -1"), (4, "XRANGE k - +")] {
+        let mut rig = limited(TYPES[index].0);
+        rig.spill();
+        rig.idle();
+        let before = rig.disk.unannounced_read_count();
+        rig.connection.line(scan);
+        let count = rig.disk.unannounced_read_count() - before;
+        assert!((1..20).contains(&count), "{scan} waited for {count} pages, one by one");
+    }
+}
+
+#[test]
+fn the_pages_for_a_record_are_read_ahead() {
+    let mut rig = limited(TYPES[0].0);
+    let start = rig.node.journal.tail();
+    rig.connection.line("HSET k 1 x 2 x 3 x");
+    let (end, mut reads) = (rig.node.journal.tail(), Vec::new());
+    for reads_ahead in [false, true] {
+        rig.spill();
+        rig.idle();
+        let mut ahead = keyspace::read_ahead::ReadAhead::new(&rig.node.keyspace);
+        let mut add = |_, record: &journal::Record<'_>| {
+            ahead.add_record(record);
+            Ok(())
+        };
+        rig.node.journal.scan_range(start..if reads_ahead { end } else { start }, &mut add).expect("it is readable");
+        ahead.start(&rig.node.journal);
+        let before = rig.disk.unannounced_read_count();
+        rig.connection.line("EVAL redis.call('HMGET',KEYS[1],1,2,3) 1 k");
+        reads.push(rig.disk.unannounced_read_count() - before);
+    }
+    assert!(matches!(reads[..], [1.., 0]), "{reads:?}");
+}
+
+#[test]
 fn a_listing_of_a_table_needs_little_memory_at_any_offset() {
     for (add, letter) in [("HUSTDB HSET k V N 0 0", "H"), ("HUSTDB SADD k V 0 0", "S"), ("ZADD k N V", "Z")] {
         let mut rig = limited(add);
@@ -133,9 +169,49 @@ fn a_hash_with_an_expiring_field_leaves_memory() {
     rig.node.checkpoint_all(false).expect("the disk has room");
     take(&mut rig, &Step::Reopen);
     rig.clock.advance_ms(100);
+    rig.connection.line("HRANDFIELD k");
+    rig.connection.line("HRANDFIELD k 3");
+    assert!(rig.node.measure_memory() < 2 * LIMIT_BYTES, "an expired field must not make a command read all others");
     rig.node.expire_turn();
     assert_eq!(rig.node.counters.expired.load(Ordering::Relaxed), 1);
     assert_eq!(rig.connection.line("HLEN k"), format!(":{}\r\n", COUNT - 1));
+}
+
+#[test]
+fn pending_entries_leave_memory_and_survive_a_restart() {
+    const SMALL_BYTES: u64 = 200 << 10;
+    let mut rig = upgraded();
+    let empty_bytes = rig.node.measure_memory();
+    fill(&mut rig, "XADD k 1-N f v");
+    // One group reads before the conversion, one never, and one after it.
+    for (group, consumers) in [("a", "z y"), ("b", ""), ("c", "y x")] {
+        rig.connection.line(&format!("XGROUP CREATE k {group} 0"));
+        for consumer in consumers.split_whitespace() {
+            rig.connection.line(&format!("XREADGROUP GROUP {group} {consumer} COUNT {} STREAMS k >", COUNT / 2));
+        }
+        rig.node.set_memory_limit(spill_at(1));
+        (0..2).for_each(|_| rig.node.spill_excess());
+        assert!(is_paged(&rig) && rig.node.measure_memory() < empty_bytes + SMALL_BYTES, "{group}");
+    }
+    let live = rig.dump();
+    rig.node.checkpoint_all(false).expect("the disk has room");
+    take(&mut rig, &Step::Reopen);
+    assert!(rig.node.measure_memory() < empty_bytes + SMALL_BYTES && rig.dump() == live);
+    assert_eq!(rig.connection.line("XACK k c 1-7 1-7999"), ":2\r\n");
+    assert_eq!(rig.connection.line("XGROUP DELCONSUMER k c y"), format!(":{}\r\n", COUNT / 2 - 1));
+    assert!(rig.connection.line("XPENDING k c").starts_with(&format!("*4\r\n:{}\r\n", COUNT / 2 - 1)));
+}
+
+#[test]
+fn nothing_is_compressed_before_the_upgrade() {
+    let mut rig = Rig::new(SyncMode::Os);
+    rig.node.set_compression(journal::Compression { codec: journal::Codec::Zstd, batch_bytes_min: 1 });
+    for is_upgraded in [false, true] {
+        let before = journal_bytes(&rig);
+        rig.connection.line(&format!("SET k {}", "v".repeat(10_000)));
+        assert_eq!(journal_bytes(&rig) - before < 10_000, is_upgraded);
+        rig.node.upgrade_at_start().expect("the disk takes the manifest");
+    }
 }
 
 #[test]
@@ -180,9 +256,10 @@ fn an_unreadable_page_fails_only_its_command() {
     rig.spill();
     rig.idle();
     rig.disk.inject(Fault::Read);
-    for command in ["HGET k 1", "HSET k 1 x", "HGETALL k"] {
+    for command in ["HGET k 1", "HSET k 1 x", "HGETALL k", "HUSTDB HGET k 1"] {
         assert!(rig.connection.line(command).starts_with("-ERR a value could not be read back"), "{command}");
     }
+    assert!(rig.connection.line("EVAL return(redis.call('HGET',KEYS[1],1)) 1 k").contains("could not be read"));
     assert_eq!(rig.connection.line("DEL k"), ":1\r\n");
     assert!(rig.fatal.lock().is_empty());
 }

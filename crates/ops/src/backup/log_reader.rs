@@ -12,7 +12,7 @@ use datadir::backup::error::{At, Error};
 use datadir::backup::log::chunk::{Chunk, Head, Mark};
 use datadir::backup::log::stream_of;
 use env::{Disk, RealDisk};
-use journal::{HEADER_BYTES, Journal, Position, Record, SegmentId, record_bytes, segment_path};
+use journal::{HEADER_BYTES, Journal, Position, Record, SegmentId, segment_path};
 use node::manifest::Features;
 use node::{Node, blob_files};
 use replication::{Entry, EntryRecord, LogEnd};
@@ -107,7 +107,7 @@ pub fn read_journal(
     let end = durable.min(first_in(start.segment.next()));
     scan(&node.journal, start..end, |at, record| {
         if record.head.kind.has_effects() {
-            chunk.push(at.to_raw() + u64::from(record_bytes(record.body.len() as u32)), record);
+            chunk.push(at.to_raw() + u64::from(record.stored_bytes), record);
             named.note_record(record);
         }
     })?;

@@ -460,7 +460,7 @@ impl Node {
         let head = RecordHead { kind: RecordKind::MultiBatch, partition, version, time: self.clock.wall_ms(), term };
         let body = batch::encode_several(batches.into_iter());
         let appended = self.journal.append(&head, &body, Reserve::Keep).expect("there is room");
-        self.apply_record(appended.start, &Record { head, frontier: Position::ZERO, body: &body });
+        self.apply_record(appended.start, &appended.record(head, &body));
     }
 
     fn stop(&mut self) {

@@ -11,8 +11,10 @@ use crate::socket::End;
 use base::Reader;
 use commands::Session;
 use commands::blobs::S3Request;
+use commands::engine::elements::add_reads;
 use commands::engine::run::resolve_internal;
 use commands::groups::table;
+use keyspace::read_ahead::ReadAhead;
 use net::future::BoxFuture;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -132,12 +134,16 @@ impl Executor {
         transport: &mut dyn Transport,
     ) -> Outcome {
         let (mut reader, mut ranges, mut moment) = (Reader::new(commands), Ranges::new(), self.moment());
+        let mut has_read_ahead = false;
         while !reader.is_empty() && (call.is_transaction || self.out.len() < REPLIES_BYTES_MAX) {
             let Ok(command) = Call::read_command(&mut reader, &mut ranges) else { return Outcome::Unknown };
             let args = ranges.args(command);
             let resolved = resolve_internal(table(), &args);
             let progress = self.try_execute(&args, &resolved, &mut moment);
             if !matches!(progress, Progress::Finished) {
+                if progress.needs_disk() && !std::mem::replace(&mut has_read_ahead, true) {
+                    self.read_ahead(reader.clone());
+                }
                 match self.finish_boxed(progress, args, &resolved, &mut moment, transport).await {
                     Ok(None) => {}
                     Err(End::Forwarded) => return Outcome::Refused,
@@ -154,5 +160,17 @@ impl Executor {
             }
         }
         Outcome::Ran
+    }
+
+    /// Starts the disk reads for the remaining commands of a call.
+    fn read_ahead(&self, mut commands: Reader<'_>) {
+        let (mut reads, mut ranges) = (ReadAhead::new(&self.server.node.keyspace), Ranges::new());
+        while let Ok(command) = Call::read_command(&mut commands, &mut ranges) {
+            let args = ranges.args(command);
+            if let Ok(resolved) = resolve_internal(table(), &args) {
+                add_reads(&mut reads, self.session.db, resolved.spec, &args);
+            }
+        }
+        reads.start(&self.server.node.journal);
     }
 }

@@ -58,6 +58,13 @@ pub(crate) enum Progress {
     },
 }
 
+impl Progress {
+    /// Whether the command waits for a spilled value or a page.
+    pub(crate) fn needs_disk(&self) -> bool {
+        matches!(self, Progress::Stopped { ran: Err(Ran::Spilled(_)), .. })
+    }
+}
+
 impl Executor {
     /// Runs a command as far as it goes without waiting, which nearly always is to its end: then nothing else has to be
     /// done, and no future is made. [`Executor::finish`] does the rest.

@@ -3,10 +3,12 @@
 //! Deliberately not here: the syntax of requests (`wire::request`).
 
 use super::Connection;
+use commands::engine::elements::add_reads;
 use commands::engine::run::{self, Resolved};
 use commands::groups::table;
 use commands::{Flags, Group, Keys};
 use keyspace::prefetch::LookAhead;
+use keyspace::read_ahead::ReadAhead;
 use wire::args::{Args, Ranges};
 use wire::request::{Parsed, ProtocolError};
 
@@ -107,6 +109,20 @@ impl Connection {
         }
         batch.end = start;
         None
+    }
+
+    /// Starts the disk reads for the commands of a batch that have not run yet.
+    #[cold]
+    pub(super) fn read_ahead(&self, input: &[u8], batch: &Batch) {
+        let node = &self.executor.server.node;
+        let mut reads = ReadAhead::new(&node.keyspace);
+        for command in batch.commands[..batch.count].iter().filter(|command| self.done <= command.start) {
+            if let Ok(resolved) = &command.resolved {
+                let args = command.ranges.args(&input[command.start..command.start + command.bytes]);
+                add_reads(&mut reads, self.executor.session.db, resolved.spec, &args);
+            }
+        }
+        reads.start(&node.journal);
     }
 
     /// Prefetches the memory that the commands of a batch will touch.

@@ -160,7 +160,7 @@ mod tests {
         let mut chunk = Chunk::after(Head { stream: 7, end: Mark { position: 3, check: 2 }, ..Head::default() });
         let (partition, version, time) = (PartitionId(5), Version(6), TimeMs(100));
         let head = RecordHead { kind: RecordKind::Batch, partition, version, time, term: 0 };
-        chunk.push(4, &Record { head, frontier: journal::Position::ZERO, body: b"effects" });
+        chunk.push(4, &Record { head, frontier: journal::Position::ZERO, body: b"effects", stored_bytes: 56 });
         let (bytes, decode) = (chunk.encode(), |bytes: &[u8]| Chunk::decode(bytes, Path::new("chunk")));
         let decoded = decode(&bytes).unwrap();
         assert_eq!((&decoded, decoded.head.start, decoded.head.until_ms), (&chunk, 3, 99));
