@@ -4,6 +4,7 @@
 //! - `load`, `connection`, `workload`, `resp`, `client`, `cross_check`, `wrk`: where the load comes from
 //! - `floor`: the server that stores nothing
 //! - `compare`, `memory`, `elements`, `restart`, `spill`, `pauses`, `http`: one measurement each, of a server
+//! - `disk`: more data than memory with a limited page cache, compared with Kvrocks
 //! - `cluster`: three nodes beside three members of etcd
 //! - `shards`: the same writes on 3, 6 and 9 nodes, compared with a Valkey Cluster
 //! - `blobs`: a large file, beside nginx
@@ -24,6 +25,7 @@ mod cluster;
 mod compare;
 mod connection;
 mod cross_check;
+mod disk;
 mod elements;
 mod engine;
 mod error;
@@ -122,6 +124,13 @@ enum Task {
         #[command(flatten)]
         flags: spill::Flags,
     },
+    /// Ten times as much data as memory with a limited page cache, compared with Kvrocks
+    Disk {
+        #[command(flatten)]
+        setup: Setup,
+        #[command(flatten)]
+        flags: disk::Flags,
+    },
     /// Get and put of the engine alone, in this process, and synced puts by one writer and by many
     Engine {
         #[command(flatten)]
@@ -207,6 +216,7 @@ fn run(task: Task) -> Result<(), Error> {
         Task::Restart { setup, flags } => restart::run(&setup, &flags),
         Task::Pauses { setup, flags } => pauses::run(&setup, &flags),
         Task::Spill { setup, flags } => spill::run(&setup, &flags),
+        Task::Disk { setup, flags } => disk::run(&setup, &flags),
         Task::Engine { setup, flags } => engine::run(&setup, &flags),
         Task::Http { setup, flags } => http::run(&setup, &flags),
         Task::Cluster { setup, flags } => cluster::run(&setup, &flags),
@@ -226,6 +236,7 @@ fn run_all(setup: &Setup) -> Result<(), Error> {
     restart::run(setup, &defaults())?;
     pauses::run(setup, &defaults())?;
     spill::run(setup, &defaults())?;
+    disk::run(setup, &defaults())?;
     engine::run(setup, &defaults())?;
     http::run(setup, &defaults())?;
     blobs::run(setup, &defaults())?;
@@ -258,6 +269,6 @@ mod tests {
         let _: (restart::Flags, pauses::Flags, spill::Flags) = (defaults(), defaults(), defaults());
         let _: (engine::Flags, elements::Flags, http::Flags) = (defaults(), defaults(), defaults());
         let _: (cluster::Flags, queues::Flags, s3::Flags) = (defaults(), defaults(), defaults());
-        let _: shards::Flags = defaults();
+        let _: (shards::Flags, disk::Flags) = (defaults(), defaults());
     }
 }

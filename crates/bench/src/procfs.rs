@@ -54,6 +54,26 @@ fn cpu_ticks(stat: &str) -> Option<u64> {
     Some(utime + stime)
 }
 
+/// A process's disk traffic since its start.
+#[derive(Clone, Copy, Debug)]
+pub struct Io {
+    /// Bytes that were not in the page cache, including readahead.
+    pub read_bytes: u64,
+    /// Bytes of the pages that it has made dirty.
+    pub written_bytes: u64,
+}
+
+/// The disk traffic of all threads of `pid`.
+pub fn io(pid: u32) -> Result<Io, Error> {
+    let file = path(pid, "io");
+    let text = fs::read_to_string(&file).map_err(Error::io("read /proc/PID/io"))?;
+    let field = |name: &'static str| {
+        let number = text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<u64>().ok());
+        number.ok_or_else(|| Error::NoField { file: file.clone(), field: name })
+    };
+    Ok(Io { read_bytes: field("read_bytes:")?, written_bytes: field("write_bytes:")? })
+}
+
 /// The processes that `pid` has started, and those that they have started.
 pub fn descendants(pid: u32) -> Vec<u32> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();

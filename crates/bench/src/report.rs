@@ -199,6 +199,7 @@ pub fn series_of(contestant: Contestant) -> Series {
         Contestant::Nginx => "#e0a030",
         Contestant::Etcd => "#4a6fa5",
         Contestant::Minio => "#8d5a97",
+        Contestant::Kvrocks => "#7a5c3e",
     };
     Series { name: contestant.name().into(), colour }
 }
@@ -230,7 +231,7 @@ fn machine(setup: &Setup, others: &[(&str, String)]) -> String {
 
 /// The flags that affect the measurement, without those for paths of programs and files.
 fn measuring_args(mut args: impl Iterator<Item = String>) -> String {
-    const PLACES: [&str; 14] = [
+    const PLACES: [&str; 15] = [
         "--larder-command",
         "--baseline",
         "--valkey-command",
@@ -239,6 +240,7 @@ fn measuring_args(mut args: impl Iterator<Item = String>) -> String {
         "--wrk-command",
         "--etcd-command",
         "--minio-command",
+        "--kvrocks-command",
         "--rabbitmq-command",
         "--beanstalkd-command",
         "--nats-command",

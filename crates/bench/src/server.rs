@@ -46,6 +46,8 @@ pub enum Contestant {
     Etcd,
     /// `minio server`, with one drive.
     Minio,
+    /// `kvrocks`.
+    Kvrocks,
 }
 
 impl Contestant {
@@ -59,12 +61,13 @@ impl Contestant {
             Self::Nginx => "nginx",
             Self::Etcd => "etcd",
             Self::Minio => "minio",
+            Self::Kvrocks => "kvrocks",
         }
     }
 
     /// Whether it stores data.
     pub fn stores(self) -> bool {
-        matches!(self, Self::Peer | Self::Larder | Self::Baseline | Self::Etcd | Self::Minio)
+        matches!(self, Self::Peer | Self::Larder | Self::Baseline | Self::Etcd | Self::Minio | Self::Kvrocks)
     }
 }
 
@@ -139,6 +142,8 @@ pub struct Launch {
     pub program: Option<String>,
     /// Larder's worker threads. With a number, the server is not pinned; without, it has one thread per core.
     pub workers: Option<usize>,
+    /// The directory of the cgroup that the server starts in.
+    pub cgroup: Option<PathBuf>,
 }
 
 impl Launch {
@@ -156,6 +161,7 @@ impl Launch {
             flags,
             program: None,
             workers: None,
+            cgroup: None,
         }
     }
 
@@ -174,12 +180,31 @@ impl Launch {
             }
             Contestant::Nginx => (setup.nginx_command.clone(), nginx_args(dir, port)?),
             Contestant::Etcd => (setup.etcd_command.clone(), etcd_args(data_dir, port)),
+            Contestant::Kvrocks => {
+                let sync = if self.sync == Sync::Always { "yes" } else { "no" };
+                let args = [
+                    "--dir",
+                    &data_dir,
+                    "--bind",
+                    "127.0.0.1",
+                    "--port",
+                    &port_text,
+                    "--rocksdb.write_options.sync",
+                    sync,
+                ];
+                (setup.kvrocks_command.clone(), args.map(String::from).to_vec())
+            }
             Contestant::Minio => {
                 let args = vec!["server".into(), data_dir, "--address".into(), format!("127.0.0.1:{port}")];
                 (setup.minio_command.clone(), args)
             }
         };
-        let mut command = Command::new(self.program.as_ref().unwrap_or(&program));
+        let program = self.program.as_ref().unwrap_or(&program);
+        let mut command = Command::new(if self.cgroup.is_some() { "sh" } else { program });
+        if let Some(cgroup) = &self.cgroup {
+            // The process joins before `exec`, because Larder reads its memory limit at startup.
+            command.args(["-c", r#"echo $$ > "$0/cgroup.procs" && exec "$@""#]).arg(cgroup).arg(program);
+        }
         command.envs(self.workers.map(|count| ("TOKIO_WORKER_THREADS", count.to_string())));
         command.args(args).args(&self.flags);
         if self.contestant == Contestant::Minio {
@@ -348,6 +373,15 @@ impl Server {
         let Ok(mut client) = Client::connect(self.port) else { return false };
         let ponged = client.call("PING").is_ok_and(|reply| reply == Reply::Simple("PONG".into()));
         ponged && (!self.contestant.stores() || client.call_integer("DBSIZE").is_ok_and(|size| size == keys as i64))
+    }
+
+    /// Returns the server's death if that has caused `error`, and otherwise `error`.
+    pub fn explain(&mut self, error: Error) -> Error {
+        // A process closes its sockets before it has an exit status.
+        crate::setup::settle();
+        let Ok(Some(status)) = self.child.try_wait() else { return error };
+        eprintln!("{} ended with {status}", self.contestant.name());
+        Error::ServerDied { server: self.contestant.name(), log: self.keep_log() }
     }
 
     /// Moves the log out of the directory, which will be removed.

@@ -45,6 +45,9 @@ pub struct Setup {
     /// The MinIO server program, for `s3`
     #[arg(long, default_value = "minio", value_name = "PROGRAM")]
     pub minio_command: String,
+    /// The Kvrocks program, for `disk`
+    #[arg(long, default_value = "kvrocks", value_name = "PROGRAM")]
+    pub kvrocks_command: String,
     /// The RabbitMQ server without its wrapper, for `queues`
     #[arg(long, default_value = "/usr/lib/rabbitmq/bin/rabbitmq-server", value_name = "PROGRAM")]
     pub rabbitmq_command: String,
@@ -66,7 +69,7 @@ pub struct Setup {
     /// A tenth of the keys and requests, two rounds, results under target/bench: for trying things out
     #[arg(long)]
     pub quick: bool,
-    /// Rounds per figure [default: 5, with --quick 2]
+    /// Rounds per figure [default: 5, with --quick or for `disk` 2]
     #[arg(long, value_name = "COUNT")]
     rounds: Option<u32>,
     /// Where tables and plots go [default: docs/benchmarks, with --quick target/bench]
@@ -81,6 +84,11 @@ impl Setup {
     /// Rounds for each figure.
     pub fn rounds(&self) -> u32 {
         self.rounds.unwrap_or(if self.quick { ROUNDS_QUICK } else { ROUNDS }).max(1)
+    }
+
+    /// Returns this setup with another default for `--rounds`.
+    pub fn with_default_rounds(&self, rounds: u32) -> Self {
+        Self { rounds: self.rounds.or(Some(rounds)), ..self.clone() }
     }
 
     /// Where tables and plots go.

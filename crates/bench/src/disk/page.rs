@@ -1,0 +1,89 @@
+//! The section that `disk` writes: its method, targets and figures.
+
+use super::cache::DROP_INTERVAL;
+use super::script::{CONNECTIONS, Op, RANGE_COUNT, ZIPF_EXPONENT};
+use super::{Flags, Row, Sample};
+use crate::error::Error;
+use crate::report::{self, Bound, Check, Page, Table, mib, number};
+use crate::setup::Setup;
+use crate::stats::Spread;
+
+/// Writes the section.
+pub(super) fn write(setup: &Setup, flags: &Flags, rows: &[Row]) -> Result<(), Error> {
+    let mut facts = Vec::new();
+    if !flags.larder_only {
+        facts.push(("kvrocks", report::version(&setup.kvrocks_command)));
+    }
+    for (contestant, name) in flags.contestants().iter().zip(["larder's settings", "kvrocks's settings"]) {
+        let settings = flags.settings(*contestant).join(" ");
+        facts.push((name, if settings.is_empty() { "the defaults".into() } else { format!("`{settings}`") }));
+    }
+    let mut page = Page::with_versions(setup, &facts, "disk", "Commands on data on disk", &method(setup, flags));
+    let throughputs = rows.iter().filter_map(throughput_check);
+    page.checks(&throughputs.chain(rows.iter().filter_map(|row| written_check(flags, row))).collect::<Vec<_>>());
+    let mut table =
+        Table::new(&["load", "server", "thousand/s", "CPU µs", "p99 ms", "bytes read", "bytes written", "disk MiB"]);
+    for row in rows {
+        for (contestant, samples) in flags.contestants().iter().zip(&row.samples) {
+            let spread = |figure: fn(&Sample) -> f64| Spread::of(samples.iter().map(figure));
+            table.row([
+                row.load.to_string(),
+                contestant.name().into(),
+                spread(|sample| sample.throughput / 1000.0).to_string(),
+                number(spread(|sample| sample.cpu_us).median),
+                number(spread(|sample| sample.p99_ms).median),
+                format!("{:.0}", mean(samples, |sample| sample.read_bytes)),
+                format!("{:.0}", mean(samples, |sample| sample.written_bytes)),
+                mib(samples.iter().map(|sample| sample.disk_bytes).max().unwrap_or(0)),
+            ]);
+        }
+    }
+    let about = "CPU time and bytes are per request, and count until the server is idle again. Bytes are means, here and \
+                 in the targets, because compaction comes in bursts. Disk space is the largest after a run.";
+    page.table("Figures", about, &table);
+    page.write(setup)
+}
+
+fn mean(samples: &[Sample], figure: fn(&Sample) -> f64) -> f64 {
+    samples.iter().map(figure).sum::<f64>() / samples.len() as f64
+}
+
+fn method(setup: &Setup, flags: &Flags) -> String {
+    let Flags { memory_mib, collections, element_bytes, string_bytes, .. } = flags;
+    let limit = if flags.no_cgroup {
+        format!("is configured for {memory_mib} MiB, and its page cache is dropped every {DROP_INTERVAL:?}")
+    } else {
+        format!("runs in a cgroup of {memory_mib} MiB, which includes its page cache")
+    };
+    format!(
+        "Each server {limit}. It holds {} MiB of one type: strings of {string_bytes} bytes, or {collections} collections \
+         with elements of {element_bytes} bytes. The data compresses by half. The servers alternate in runs of {:?}, with \
+         sync `{}`, and {CONNECTIONS} connections without pipelining unless a row says otherwise. The Zipfian exponent is \
+         {ZIPF_EXPONENT}. XRANGE reads {RANGE_COUNT} entries from a random position. Every reply is checked.",
+        mib(flags.data_bytes(setup)),
+        flags.run_time(setup),
+        flags.sync.name()
+    )
+}
+
+fn throughput_check(row: &Row) -> Option<Check> {
+    let [larder, kvrocks] = &row.samples[..] else { return None };
+    Some(Check {
+        claim: format!("{}: throughput ÷ Kvrocks", row.load),
+        measured: Spread::of(larder.iter().zip(kvrocks).map(|(ours, theirs)| ours.throughput / theirs.throughput)),
+        bound: Bound::AtLeast(if matches!(row.load.op, Op::Set | Op::Hset | Op::Zadd) { 1.0 } else { 1.5 }),
+    })
+}
+
+fn written_check(flags: &Flags, row: &Row) -> Option<Check> {
+    let (claim, divisor, bound) = match row.load.op {
+        Op::Set | Op::Hset => ("KiB written per request", 1024.0, 16.0),
+        // The pages of the member, of its old score and of its new score.
+        Op::Zadd => ("KiB written for each of its three pages", 3.0 * 1024.0, 16.0),
+        // Every second request appends.
+        Op::RpushLpop | Op::XaddXrange => ("bytes written ÷ appended", flags.element_bytes as f64 / 2.0, 3.0),
+        Op::Get | Op::Hget | Op::Sismember | Op::Zscore | Op::Zrank => return None,
+    };
+    let measured = Spread::of([mean(&row.samples[0], |sample| sample.written_bytes) / divisor]);
+    Some(Check { claim: format!("{}: {claim}", row.load), measured, bound: Bound::AtMost(bound) })
+}
