@@ -10,6 +10,7 @@ use std::io::Read;
 
 fuzz_target!(|bytes: &[u8]| {
     let Ok(mut reader) = FileReader::open(bytes.chain(&[0xff, 0, 0, 0, 0, 0, 0, 0, 0][..])) else { return };
+    reader.divide_collections();
     let mut passed_bytes = 0;
     loop {
         match reader.read_next() {

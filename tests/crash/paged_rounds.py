@@ -1,6 +1,6 @@
 """Takes one collection of each type, several times as large as `maxmemory`, through a crash, a new member and a restore.
 
-    load | change at random | kill -9, restart | a new member takes over | back up, restore
+    load | change at random | kill -9, restart | a new member takes over | back up, restore | export, import
 
 After each step, every element must be as written, and the anonymous memory of each process must have stayed below 1.25 times
 the limit plus 64 MiB.
@@ -9,6 +9,7 @@ the limit plus 64 MiB.
 import contextlib
 import itertools
 import random
+import subprocess
 import sys
 import threading
 import time
@@ -17,6 +18,7 @@ from typing import Any
 
 from tests.harness import Cluster, Connection, Server, ServerDied
 from tests.harness.modules import argument_parser
+from tests.harness.paths import LARDER
 from tests.operations.backups import restore, take_backup
 
 ELEMENT_BYTES, BATCH_COUNT = 1000, 1000
@@ -128,6 +130,15 @@ def step(name: str, servers: list[Any], limit_bytes: int) -> Iterator[None]:
     assert max(samples) < limit_bytes * 1.25 + (64 << 20), f"{name} needs too much memory"
 
 
+def run_tool(tool: Server, *args: object) -> None:
+    """Runs `larder` as the process of `tool`, so that `step` samples its memory."""
+    with subprocess.Popen([str(LARDER), *map(str, args)], stdout=subprocess.PIPE) as process:
+        tool.process = process
+        summary, _ = process.communicate()
+    tool.process = None
+    assert process.returncode == 0, summary
+
+
 def run(collections: list[Collection], limit_bytes: int, dice: random.Random) -> None:
     """Takes the collections through all steps, in one database."""
     flags, names = f"--maxmemory {limit_bytes} --partitions 8", ", ".join(one.kind for one in collections)
@@ -136,7 +147,7 @@ def run(collections: list[Collection], limit_bytes: int, dice: random.Random) ->
         for one in collections:
             one.check(server)
 
-    with Cluster(flags, size=1) as cluster, Server(flags) as restored:
+    with Cluster(flags, size=1) as cluster, Server(flags, ports=["cluster"]) as restored, Server(flags) as imported:
         first = cluster.nodes[0]
         with step(f"{names}: load and change", cluster.nodes, limit_bytes):
             for one in collections:
@@ -155,6 +166,11 @@ def run(collections: list[Collection], limit_bytes: int, dice: random.Random) ->
             assert restore(take_backup(second, second.home / "backups"), restored.dir).returncode == 0
             restored.start()
             check(restored)
+        with step(f"{names}: export and import", [restored, imported], limit_bytes):
+            run_tool(imported, "export", imported.home / "dump.rdb", "--port", restored.port)
+            run_tool(imported, "import", imported.home / "dump.rdb", "--data-dir", imported.dir, *flags.split())
+            imported.start()
+            check(imported)
 
 
 def main() -> int:

@@ -60,7 +60,7 @@ TABLE = {
     READ: """
         DIGEST str; GET str; GETRANGE str 0 -1; GETVER str; LCS str str; MGET other str; STRLEN str; SUBSTR str 0 -1
         BITCOUNT str; BITFIELD_RO str GET u8 0; BITPOS str 1; GETBIT str 0; PFCOUNT hll
-        DUMP str; EXISTS str; EXPIRETIME str; PEXPIRETIME str; PTTL str; TOUCH str; TTL str; TYPE str
+        DUMP str; DUMPPART str 0; EXISTS str; EXPIRETIME str; PEXPIRETIME str; PTTL str; TOUCH str; TTL str; TYPE str
         SORT_RO list ALPHA; SORT_RO otherlist BY nosort GET st*; MEMORY|USAGE str
         OBJECT|ENCODING str; !OBJECT|FREQ str; OBJECT|IDLETIME str; OBJECT|REFCOUNT str; OBJECT|REVISION str
         OBJECT|VERSION str

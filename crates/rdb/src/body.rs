@@ -5,8 +5,8 @@
 //! refused.
 
 use crate::element::Element;
-use crate::object::Extras;
-use crate::{DumpError, string};
+use crate::object::{Extras, Span};
+use crate::{DumpError, Part, string};
 use base::Reader;
 use std::borrow::Cow;
 
@@ -20,12 +20,22 @@ pub(crate) struct Body<'a> {
     left_bytes: usize,
     /// Data that the decoded object cannot hold.
     pub(crate) extras: Extras,
+    /// Which part of its value this is.
+    pub(crate) part: Part,
+    /// The stream entries so far, with those of earlier parts.
+    pub(crate) entries: Span,
 }
 
 impl<'a> Body<'a> {
     /// Starts at the first byte. The value may take `bytes_max` of memory.
     pub(crate) fn new(bytes: &'a [u8], bytes_max: usize) -> Self {
-        Body { reader: Reader::new(bytes), left_bytes: bytes_max, extras: Extras::default() }
+        Body {
+            reader: Reader::new(bytes),
+            left_bytes: bytes_max,
+            extras: Extras::default(),
+            part: Part::WHOLE,
+            entries: Span::default(),
+        }
     }
 
     /// Whether everything has been read.

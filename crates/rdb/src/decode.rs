@@ -12,7 +12,7 @@ use crate::stream_decode::{StreamForm, stream};
 use crate::template::{self, Templates};
 use crate::ziplist::ZiplistReader;
 use crate::zipmap::ZipmapReader;
-use crate::{DumpError, bitmap, intset};
+use crate::{DumpError, Part, bitmap, intset};
 use base::TimeMs;
 
 /// Memory a value may take while [`decode_dump`] builds it, counted generously: some fifteen million hash fields.
@@ -52,23 +52,24 @@ pub fn decode_dump_unchecked(payload: &[u8]) -> Result<Object, DumpError> {
 
 fn decode(payload: &[u8], checksum: Checksum, versions: Versions, value_bytes_max: usize) -> Result<Object, DumpError> {
     let (encoding, bytes) = open(payload, checksum, versions)?;
-    let (object, extras) = body(encoding, bytes, value_bytes_max, &Templates::default())?;
+    let (object, extras) = body(encoding, &mut Body::new(bytes, value_bytes_max), &Templates::default())?;
     if extras.member_expiries.is_empty() { Ok(object) } else { Err(DumpError::BadFormat("members of a set expire")) }
 }
 
-/// Decodes a value in this encoding, which may take `value_bytes_max` of memory while it is built.
+/// Decodes a value in this encoding, or a part of one.
 pub(crate) fn body(
     encoding: Encoding,
-    bytes: &[u8],
-    value_bytes_max: usize,
+    body: &mut Body<'_>,
     templates: &Templates,
 ) -> Result<(Object, Extras), DumpError> {
-    let mut body = Body::new(bytes, value_bytes_max);
-    let object = object(encoding, &mut body, templates)?;
+    let object = object(encoding, body, templates)?;
     if !body.is_empty() {
         return Err(DumpError::BadFormat("bytes follow the value"));
     }
-    Ok((checked(object)?, body.extras))
+    if body.part == Part::WHOLE && object.is_empty_collection() {
+        return Err(EMPTY);
+    }
+    Ok((checked(object)?, std::mem::take(&mut body.extras)))
 }
 
 fn object(encoding: Encoding, body: &mut Body<'_>, templates: &Templates) -> Result<Object, DumpError> {
@@ -113,26 +114,18 @@ fn object(encoding: Encoding, body: &mut Body<'_>, templates: &Templates) -> Res
     })
 }
 
-/// What holds for every collection however it was encoded: something in it, nothing twice, scores in order.
+/// What holds for every collection however it was encoded: nothing twice, scores in order.
 fn checked(mut object: Object) -> Result<Object, DumpError> {
-    let empty = match &mut object {
-        Object::String(_) | Object::Stream(_) => false,
-        Object::List(items) => items.is_empty(),
-        Object::Set(members) => {
-            refuse_duplicates(members.iter().map(Vec::as_slice))?;
-            members.is_empty()
-        }
-        Object::Hash(fields) => {
-            refuse_duplicates(fields.iter().map(|(name, _, _)| name.as_slice()))?;
-            fields.is_empty()
-        }
+    match &mut object {
+        Object::String(_) | Object::Stream(_) | Object::List(_) => {}
+        Object::Set(members) => refuse_duplicates(members.iter().map(Vec::as_slice))?,
+        Object::Hash(fields) => refuse_duplicates(fields.iter().map(|(name, _, _)| name.as_slice()))?,
         Object::SortedSet(members) => {
             refuse_duplicates(members.iter().map(|(member, _)| member.as_slice()))?;
             sort_by_score(members)?;
-            members.is_empty()
         }
-    };
-    if empty { Err(EMPTY) } else { Ok(object) }
+    }
+    Ok(object)
 }
 
 /// Sorting finds duplicates without a hash table an attacker could choose keys for.

@@ -79,12 +79,16 @@ fn dump_hash_metadata(out: &mut Vec<u8>, fields: &[HashField], earliest: TimeMs)
     put_payload(out, Encoding::HashMetadata, |out| {
         out.extend_from_slice(&earliest.0.to_le_bytes());
         put_length(out, fields.len() as u64);
-        for (name, value, expires) in fields {
-            put_length(out, expires.map_or(0, |at| at.0.abs_diff(earliest.0) + 1));
-            put_string(out, name);
-            put_string(out, value);
+        for field in fields {
+            put_field_relative(out, field, earliest);
         }
     });
+}
+
+pub(crate) fn put_field_relative(out: &mut Vec<u8>, (name, value, expires): &HashField, earliest: TimeMs) {
+    put_length(out, expires.map_or(0, |at| at.0.abs_diff(earliest.0) + 1));
+    put_string(out, name);
+    put_string(out, value);
 }
 
 #[cfg(test)]

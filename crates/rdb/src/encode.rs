@@ -60,12 +60,17 @@ pub fn dump_string(out: &mut Vec<u8>, bytes: &[u8]) {
 pub fn dump_list(out: &mut Vec<u8>, put_all: impl FnOnce(&mut dyn FnMut(&[u8]))) {
     put_payload(out, Encoding::ListQuicklist2, |out| {
         let start = out.len();
-        let mut nodes = ListNodes { out, count: 0, open: ListpackWriter::default() };
-        put_all(&mut |item| nodes.push(item));
-        nodes.close();
-        let count = nodes.count;
+        let count = put_list_nodes(out, put_all);
         put_length_before(out, start, count);
     });
+}
+
+/// Appends elements of a list in nodes, and returns the count of these.
+pub(crate) fn put_list_nodes(out: &mut Vec<u8>, put_all: impl FnOnce(&mut dyn FnMut(&[u8]))) -> u64 {
+    let mut nodes = ListNodes { out, count: 0, open: ListpackWriter::default() };
+    put_all(&mut |item| nodes.push(item));
+    nodes.close();
+    nodes.count
 }
 
 /// Cuts a list into nodes: `2 listpack` for many elements, `1 string` for a single large one.
@@ -175,7 +180,7 @@ where
     }
 }
 
-fn put_field_expiring<N: AsRef<[u8]>, V: AsRef<[u8]>>(
+pub(crate) fn put_field_expiring<N: AsRef<[u8]>, V: AsRef<[u8]>>(
     out: &mut Vec<u8>,
     (name, value, expires_at): (N, V, Option<TimeMs>),
 ) {

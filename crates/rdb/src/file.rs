@@ -7,7 +7,8 @@
 //! 255 crc64:u64          little-endian, over everything before; 0 is "not computed"
 //! ```
 //! Only a buffer and the current value are in memory. The value's end is found first, and its bytes are copied
-//! (`extent.rs`). The caller can then decode it like a payload of DUMP: [`Encoded::object`].
+//! (`extent.rs`). The caller can then decode it like a payload of DUMP: [`Encoded::object`]. A large collection can
+//! be read in parts instead (`parts.rs`).
 //!
 //! Deliberately not here: opening files, removing expired keys, storing keys.
 //!
@@ -23,15 +24,20 @@
 mod extent;
 mod foreign;
 pub(crate) mod key_meta;
+pub(crate) mod parts;
 mod source;
 
+use crate::body::Body;
 use crate::decode::{self, VALUE_BYTES_MAX};
 use crate::format::{Encoding, VERSIONS_REDIS, VERSIONS_VALKEY};
+use crate::object::Span;
 use crate::template::Templates;
 use crate::{DumpError, Extras, Object};
 use base::TimeMs;
 use foreign::Foreign;
+use parts::{PART_BYTES, Part, Splitter};
 use source::Source;
+use std::cell::Cell;
 use std::fmt;
 use std::io::Read;
 
@@ -173,8 +179,10 @@ pub struct Key<'f> {
     pub frequency: Option<u8>,
     /// Attributes that keys in Larder cannot have, in words.
     pub attached: Vec<String>,
-    /// Its value.
+    /// Its value, or a part of it.
     pub value: Value<'f>,
+    /// Which part that is; see [`FileReader::divide_collections`].
+    pub part: Part,
 }
 
 /// A value in its encoded form.
@@ -196,6 +204,9 @@ pub struct Encoded<'f> {
     encoding: Encoding,
     body: &'f [u8],
     templates: &'f Templates,
+    part: Part,
+    /// The stream entries of the earlier parts.
+    decoded: &'f Cell<Span>,
 }
 
 impl Encoded<'_> {
@@ -215,7 +226,11 @@ impl Encoded<'_> {
     /// # Errors
     /// `BadFormat`: it is not valid.
     pub fn object_and_extras(&self) -> Result<(Object, Extras), DumpError> {
-        decode::body(self.encoding, self.body, VALUE_BYTES_MAX, self.templates)
+        let mut body = Body::new(self.body, VALUE_BYTES_MAX);
+        if self.part != Part::WHOLE {
+            (body.part, body.entries) = (self.part, self.decoded.get());
+        }
+        decode::body(self.encoding, &mut body, self.templates).inspect(|_| self.decoded.set(body.entries))
     }
 }
 
@@ -239,6 +254,7 @@ impl Said {
 }
 
 /// What a type byte means.
+#[derive(Clone, Copy)]
 enum Kind {
     Encoded(Encoding),
     Foreign(Foreign),
@@ -261,6 +277,8 @@ pub struct FileReader<R> {
     version: u16,
     said: Said,
     templates: Templates,
+    splitter: Splitter,
+    part_bytes: usize,
     name: Vec<u8>,
     text: Vec<u8>,
 }
@@ -286,11 +304,19 @@ impl<R: Read> FileReader<R> {
                 version,
                 said: Said::default(),
                 templates: Templates::default(),
+                splitter: Splitter::default(),
+                part_bytes: usize::MAX,
                 name: Vec::new(),
                 text: Vec::new(),
             }),
             None => Err(FileError::Version { text }),
         }
+    }
+
+    /// From now on, a large collection is returned as consecutive keys of one name, each with a [`Part`] of its elements. The
+    /// parts of a stream must be decoded in order, and each only once.
+    pub fn divide_collections(&mut self) {
+        self.part_bytes = PART_BYTES;
     }
 
     /// The version of the format.
@@ -316,6 +342,9 @@ impl<R: Read> FileReader<R> {
     /// # Cost
     /// One pass over the bytes, and one copy of the value.
     pub fn read_next(&mut self) -> Result<Item<'_>, FileError> {
+        if let Some((encoding, _)) = self.splitter.open {
+            return self.value(Kind::Encoded(encoding));
+        }
         loop {
             let [opcode] = self.source.array()?;
             match opcode {
@@ -412,7 +441,12 @@ impl<R: Read> FileReader<R> {
         let kind = Kind::decode(byte, self.version);
         let kind = kind.ok_or_else(|| FileError::Unknown { offset_bytes: self.position_bytes(), byte })?;
         self.source.string(NAME_BYTES_MAX, &mut self.name)?;
-        let templates = &self.templates;
+        self.value(kind)
+    }
+
+    /// Reads the value of the current key, or its next part.
+    fn value(&mut self, kind: Kind) -> Result<Item<'_>, FileError> {
+        let mut part = Part::WHOLE;
         let value = match kind {
             Kind::Module => {
                 let id = self.source.length()?;
@@ -423,16 +457,17 @@ impl<R: Read> FileReader<R> {
                 foreign.skip(&mut self.source)?;
                 Value::Foreign(foreign.text())
             }
-            Kind::Encoded(encoding)
-                if self.source.keeping(VALUE_BYTES_MAX, |source| extent::value(source, encoding, templates))? =>
-            {
-                Value::Encoded(Encoded { encoding, body: self.source.kept(), templates })
+            Kind::Encoded(encoding) => {
+                let encoded;
+                (encoded, part) = self.splitter.read(&mut self.source, encoding, &self.templates, self.part_bytes)?;
+                encoded.map_or(Value::TooLarge, Value::Encoded)
             }
-            Kind::Encoded(_) => Value::TooLarge,
         };
-        let said = std::mem::take(&mut self.said);
-        let attached = said.attached();
-        let Said { expires, idle_seconds, frequency, .. } = said;
-        Ok(Item::Key(Key { name: &self.name, expires, idle_seconds, frequency, attached, value }))
+        let attached = self.said.attached();
+        let Said { expires, idle_seconds, frequency, .. } = self.said;
+        if part.is_last {
+            self.said = Said::default();
+        }
+        Ok(Item::Key(Key { name: &self.name, expires, idle_seconds, frequency, attached, value, part }))
     }
 }

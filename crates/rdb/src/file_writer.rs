@@ -5,10 +5,10 @@
 //!
 //! Deliberately not here: opening files, syncing them, and getting the payloads.
 
-use crate::DumpError;
 use crate::file::{OPCODE_DATABASE, OPCODE_END, OPCODE_EXPIRES_MS, OPCODE_SIZES};
 use crate::format::{Checksum, VERSION_REDIS_7_0, VERSIONS_VALKEY, Versions, split_footer};
 use crate::string::{put_length, put_raw};
+use crate::{DumpError, Joined, decode_dump};
 use base::TimeMs;
 use crc_fast::{CrcAlgorithm, Digest};
 use std::io::{self, Seek, SeekFrom, Write};
@@ -78,16 +78,42 @@ impl<W: Write + Seek> FileWriter<W> {
     pub fn key(&mut self, name: &[u8], payload: &[u8], expires: Option<TimeMs>) -> io::Result<()> {
         let (value, version) = split_footer(payload, Checksum::Verify, Versions::Known).map_err(invalid)?;
         let (kind, body) = value.split_first().ok_or(io::ErrorKind::InvalidData)?;
+        self.begin_key(name, *kind, version, expires);
+        self.flush()?;
+        self.sum.update(body);
+        self.out.write_all(body)
+    }
+
+    /// Writes a key from the payloads of its parts, which `joined` has measured. Returns false if there are none.
+    ///
+    /// # Errors
+    /// As [`FileWriter::key`], and those of `parts`.
+    pub fn key_in_parts(
+        &mut self,
+        name: &[u8],
+        joined: &Joined,
+        parts: impl Iterator<Item = io::Result<Vec<u8>>>,
+        expires: Option<TimeMs>,
+    ) -> io::Result<bool> {
+        let Some(encoding) = joined.encoding else { return Ok(false) };
+        self.begin_key(name, encoding.byte(), encoding.version(), expires);
+        joined.put_head(&mut self.buffer);
+        for payload in parts {
+            joined.put_elements(&mut self.buffer, &decode_dump(&payload?).map_err(invalid)?);
+            self.flush()?;
+        }
+        joined.put_tail(&mut self.buffer);
+        self.flush().map(|()| true)
+    }
+
+    fn begin_key(&mut self, name: &[u8], kind: u8, version: u16, expires: Option<TimeMs>) {
         self.version = self.version.max(version);
         if let Some(at) = expires {
             self.buffer.push(OPCODE_EXPIRES_MS);
             self.buffer.extend_from_slice(&at.0.to_le_bytes());
         }
-        self.buffer.push(*kind);
+        self.buffer.push(kind);
         put_raw(&mut self.buffer, name);
-        self.flush()?;
-        self.sum.update(body);
-        self.out.write_all(body)
     }
 
     /// Writes the end, then the head, and returns the file's version with what it was written to.

@@ -145,13 +145,13 @@ impl Encoding {
     }
 
     /// The type byte.
-    fn byte(self) -> u8 {
+    pub(crate) fn byte(self) -> u8 {
         self as u16 as u8
     }
 
     /// The version to write with an encoding: the oldest one whose readers know it, but at least that of Redis 7.0. So
     /// older servers can restore whatever they support.
-    fn version(self) -> u16 {
+    pub(crate) fn version(self) -> u16 {
         match self {
             Encoding::HashExpiring => VERSION_VALKEY_9_0,
             Encoding::HashMetadata => VERSION_REDIS_7_4,

@@ -38,6 +38,7 @@ mod file_writer;
 mod format;
 mod functions;
 mod intset;
+mod join;
 mod listpack;
 mod lzf;
 mod object;
@@ -52,10 +53,12 @@ pub use decode::{VALUE_BYTES_MAX, decode_dump, decode_dump_unchecked, decode_dum
 pub use downgrade::{Attribute, Downgraded, downgrade};
 pub use encode::{dump_hash, dump_list, dump_set, dump_sorted_set, dump_string, encode_dump};
 pub use error::DumpError;
+pub use file::parts::{PART_BYTES, Part, read_dump};
 pub use file::{Encoded, FileError, FileReader, Item, Key, Value};
 pub use file_writer::{FileWriter, payload_version};
 pub use format::Versions;
 pub use functions::{decode_functions, dump_functions};
+pub use join::Joined;
 pub use object::{
     Extras, HashField, Object, Stream, StreamConsumer, StreamEntry, StreamGroup, StreamId, StreamPending, StreamState,
 };

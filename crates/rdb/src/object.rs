@@ -26,6 +26,18 @@ pub enum Object {
     Stream(Stream),
 }
 
+impl Object {
+    /// Whether it is a list, set, hash or sorted set without elements. Only a part of a value may be.
+    pub fn is_empty_collection(&self) -> bool {
+        match self {
+            Object::String(_) | Object::Stream(_) => false,
+            Object::List(items) | Object::Set(items) => items.is_empty(),
+            Object::Hash(fields) => fields.is_empty(),
+            Object::SortedSet(members) => members.is_empty(),
+        }
+    }
+}
+
 /// Data of a value that an [`Object`] cannot hold.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Extras {
@@ -42,6 +54,21 @@ pub struct StreamId {
     pub ms: u64,
     /// Counter within the millisecond.
     pub seq: u64,
+}
+
+/// The count of some stream entries, and the ids at their ends; these are 0-0 if there are none.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Span {
+    pub count: u64,
+    pub first_id: StreamId,
+    pub last_id: StreamId,
+}
+
+impl Span {
+    pub(crate) fn push(&mut self, id: StreamId) {
+        let first_id = if self.count == 0 { id } else { self.first_id };
+        *self = Span { count: self.count + 1, first_id, last_id: id };
+    }
 }
 
 /// A stream: the entries, and what is remembered beyond them.

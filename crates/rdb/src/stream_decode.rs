@@ -23,7 +23,7 @@ use crate::DumpError;
 use crate::body::Body;
 use crate::decode::refuse_duplicates;
 use crate::listpack::ListpackReader;
-use crate::object::{Stream, StreamConsumer, StreamEntry, StreamGroup, StreamId, StreamPending, StreamState};
+use crate::object::{Span, Stream, StreamConsumer, StreamEntry, StreamGroup, StreamId, StreamPending, StreamState};
 use base::TimeMs;
 use std::sync::Arc;
 
@@ -60,13 +60,16 @@ pub(crate) enum StreamForm {
 
 pub(crate) fn stream(body: &mut Body<'_>, form: StreamForm) -> Result<Stream, DumpError> {
     let entries = entries(body)?;
-    if body.length()? != 0 && entries.is_empty() {
+    if !body.part.is_last {
+        return Ok(Stream { entries, state: StreamState::default() });
+    }
+    if body.length()? != 0 && body.entries.count == 0 {
         return Err(DumpError::BadFormat("stream has a length and no entries"));
     }
     let mut state = StreamState {
         last_id: id(body)?,
         max_deleted_id: StreamId::default(),
-        entries_added: entries.len() as u64,
+        entries_added: body.entries.count,
         groups: Vec::new(),
     };
     if StreamForm::V2 <= form {
@@ -74,7 +77,7 @@ pub(crate) fn stream(body: &mut Body<'_>, form: StreamForm) -> Result<Stream, Du
         state.max_deleted_id = id(body)?;
         state.entries_added = body.length()?;
     }
-    if entries.last().is_some_and(|newest| state.last_id < newest.id) {
+    if state.last_id < body.entries.last_id {
         return Err(DISORDER);
     }
     let mut stream = Stream { entries, state };
@@ -120,7 +123,13 @@ fn entries(body: &mut Body<'_>) -> Result<Vec<StreamEntry>, DumpError> {
         let master_id = node_key(&body.string()?)?;
         node(&body.string()?, master_id, body, &mut all)?;
     }
-    if all.is_sorted_by(|older: &StreamEntry, newer| older.id < newer.id) { Ok(all) } else { Err(DISORDER) }
+    for entry in &all {
+        if 0 < body.entries.count && entry.id <= body.entries.last_id {
+            return Err(DISORDER);
+        }
+        body.entries.push(entry.id);
+    }
+    Ok(all)
 }
 
 fn node_key(key: &[u8]) -> Result<StreamId, DumpError> {
@@ -203,7 +212,8 @@ type Names = Arc<[Vec<u8>]>;
 fn group(body: &mut Body<'_>, form: StreamForm, stream: &Stream) -> Result<StreamGroup, DumpError> {
     let name = body.kept_string()?;
     let last_id = id(body)?;
-    let entries_read = if StreamForm::V2 <= form { entries_read(body)? } else { entries_read_guess(last_id, stream) };
+    let entries_read =
+        if StreamForm::V2 <= form { entries_read(body)? } else { entries_read_guess(last_id, body.entries, stream) };
     let mut pending = pending(body)?;
     let mut consumers = body.counted(|body| consumer(body, form, &mut pending))?;
     if StreamForm::V5 <= form {
@@ -239,16 +249,13 @@ fn entries_read(body: &mut Body<'_>) -> Result<Option<u64>, DumpError> {
 }
 
 /// What Redis 7 assumes for a group of an older version without a counter. It is known only at both ends of the stream.
-fn entries_read_guess(last_id: StreamId, stream: &Stream) -> Option<u64> {
-    let (Some(first), count) = (stream.entries.first(), stream.entries.len() as u64) else {
-        return Some(0);
-    };
-    if last_id < first.id {
+fn entries_read_guess(last_id: StreamId, Span { count, first_id, .. }: Span, stream: &Stream) -> Option<u64> {
+    if count == 0 || last_id < first_id {
         Some(0)
     } else if last_id == stream.state.last_id {
         Some(count)
     } else {
-        (last_id == first.id).then_some(1)
+        (last_id == first_id).then_some(1)
     }
 }
 

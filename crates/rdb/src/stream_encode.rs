@@ -6,7 +6,7 @@
 use crate::encode::put_length_before;
 use crate::format::{Encoding, put_payload};
 use crate::listpack::ListpackWriter;
-use crate::object::{StreamConsumer, StreamGroup, StreamId, StreamPending, StreamState};
+use crate::object::{Span, StreamConsumer, StreamGroup, StreamId, StreamPending, StreamState};
 use crate::stream_decode::{ENTRY_ELEMENTS, FLAG_SAME_NAMES, StreamForm, UNKNOWN};
 use crate::string::{put_length, put_string};
 
@@ -26,18 +26,28 @@ where
     F: Iterator<Item = (N, V)> + Clone,
     E: Iterator<Item = (StreamId, F)>,
 {
-    let (encoding, form) = form_of(state);
-    put_payload(out, encoding, |out| {
-        let span = put_entries(out, entries);
-        assert!(span.last_id <= state.last_id, "no entry is newer than the stream's last id");
-        put_length(out, span.count);
-        put_id(out, state.last_id);
-        put_id(out, span.first_id);
-        put_id(out, state.max_deleted_id);
-        put_length(out, state.entries_added);
-        put_length(out, state.groups.len() as u64);
-        state.groups.iter().for_each(|group| put_group(out, group, form));
+    put_payload(out, form_of(state).0, |out| {
+        let start = out.len();
+        let (node_count, span) = put_nodes(out, entries);
+        match node_count {
+            0 => put_length(out, 0),
+            _ => put_length_before(out, start, node_count),
+        }
+        put_state(out, span, state);
     });
+}
+
+/// Appends what follows the entries in `span`.
+pub(crate) fn put_state(out: &mut Vec<u8>, span: Span, state: &StreamState) {
+    assert!(span.last_id <= state.last_id, "no entry is newer than the stream's last id");
+    put_length(out, span.count);
+    put_id(out, state.last_id);
+    put_id(out, span.first_id);
+    put_id(out, state.max_deleted_id);
+    put_length(out, state.entries_added);
+    put_length(out, state.groups.len() as u64);
+    let (_, form) = form_of(state);
+    state.groups.iter().for_each(|group| put_group(out, group, form));
 }
 
 /// The oldest form that holds the state.
@@ -50,21 +60,13 @@ fn form_of(state: &StreamState) -> (Encoding, StreamForm) {
     }
 }
 
-/// How many entries were written, and from where to where; ids are 0-0 when there were none.
-#[derive(Default)]
-struct Span {
-    count: u64,
-    first_id: StreamId,
-    last_id: StreamId,
-}
-
-fn put_entries<N, V, F>(out: &mut Vec<u8>, entries: impl Iterator<Item = (StreamId, F)>) -> Span
+/// Appends entries in nodes. Returns the count of nodes, and the span of the entries.
+pub(crate) fn put_nodes<N, V, F>(out: &mut Vec<u8>, entries: impl Iterator<Item = (StreamId, F)>) -> (u64, Span)
 where
     N: AsRef<[u8]>,
     V: AsRef<[u8]>,
     F: Iterator<Item = (N, V)> + Clone,
 {
-    let start = out.len();
     let mut span = Span::default();
     let mut node_count = 0;
     let mut node: Option<Node<F>> = None;
@@ -78,18 +80,12 @@ where
             Node::new(id, fields.clone())
         });
         open.push(id, fields);
-        span.first_id = if span.count == 0 { id } else { span.first_id };
-        span.last_id = id;
-        span.count += 1;
+        span.push(id);
     }
     if let Some(last) = node {
         last.put(out);
     }
-    match node_count {
-        0 => put_length(out, 0),
-        _ => put_length_before(out, start, node_count),
-    }
-    span
+    (node_count, span)
 }
 
 /// Entries that share a listpack; the first of them is the master.

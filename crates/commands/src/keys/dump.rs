@@ -29,6 +29,8 @@ use rdb::{DumpError, Object, Versions};
 /// Largest memory for a decompressed payload. DUMP itself cannot return larger values, because its reply is one string.
 const RESTORED_BYTES_MAX: usize = 1 << 30;
 
+pub(super) const QUEUE: Error = Error::text("ERR a queue cannot be dumped");
+
 const ROW: Spec = Spec {
     name: "dump",
     arity: Arity::Exactly(2),
@@ -51,6 +53,19 @@ const ROW: Spec = Spec {
 pub static COMMANDS: &[Spec] = &[
     ROW,
     Spec {
+        name: "dumppart",
+        elements: Elements::Unknown,
+        arity: Arity::Exactly(3),
+        // It waits for pages by running again.
+        flags: Flags::READONLY.and(Flags::NO_MULTI).and(Flags::NOSCRIPT),
+        since: "larder 0.2",
+        complexity: "O(N) for N bytes returned",
+        summary: "Returns the next part of a key's value in serialized form.",
+        syntax: "key cursor",
+        handler: super::dump_part::dump_part,
+        ..ROW
+    },
+    Spec {
         name: "restore",
         elements: Elements::Unknown,
         touches: Touches::keys(&[KeyUse::OW_UPDATE]),
@@ -68,7 +83,7 @@ fn dump(call: &mut Call<'_>) -> Result<Flow, Error> {
     call.tx.find(key);
     let value = call.tx.peek_value(key)?;
     if let Some(Stored::Boxed(Value::Queue(_))) = value {
-        return Err(Error::text("ERR a queue cannot be dumped"));
+        return Err(QUEUE);
     }
     let payload = value.and_then(|value| payload(value, now));
     match payload {
@@ -79,7 +94,7 @@ fn dump(call: &mut Call<'_>) -> Result<Flow, Error> {
 }
 
 /// The payload of a value; `None` for a hash whose fields have all expired.
-fn payload(value: Stored<'_>, now: TimeMs) -> Option<Vec<u8>> {
+pub(super) fn payload(value: Stored<'_>, now: TimeMs) -> Option<Vec<u8>> {
     let mut out = Vec::new();
     match value {
         Stored::Inline(bytes) => rdb::dump_string(&mut out, bytes),

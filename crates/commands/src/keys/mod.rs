@@ -9,16 +9,20 @@
 //! | `sort.rs`      | SORT                                  |
 //! | `object.rs`    | OBJECT                                |
 //! | `dump.rs`      | DUMP, RESTORE                         |
+//! | `dump_part.rs` | DUMPPART                              |
+//! | `store_parts.rs` | stores a large collection of an import |
 //! | `migrate.rs`   | MIGRATE                               |
 
 pub mod basics;
 pub mod databases;
 pub mod dump;
+pub(crate) mod dump_part;
 pub mod expire;
 mod migrate;
 pub mod object;
 pub mod scan;
 pub mod sort;
+pub mod store_parts;
 
 use crate::engine::spec::Spec;
 

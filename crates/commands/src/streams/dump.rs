@@ -5,11 +5,11 @@
 use keyspace::effect::stream::PendingEntry;
 use keyspace::stream::{BlockLimits, Counters, Group, Pending, Progress, Stream, StreamId};
 
-fn given(id: StreamId) -> rdb::StreamId {
+pub(crate) fn given(id: StreamId) -> rdb::StreamId {
     rdb::StreamId { ms: id.ms, seq: id.seq }
 }
 
-fn taken(id: rdb::StreamId) -> StreamId {
+pub(crate) fn taken(id: rdb::StreamId) -> StreamId {
     StreamId { ms: id.ms, seq: id.seq }
 }
 
@@ -26,7 +26,7 @@ pub(crate) fn dump(out: &mut Vec<u8>, stream: &Stream) {
     rdb::dump_stream(out, entries.map(|entry| (given(entry.id), entry.fields())), &state);
 }
 
-fn dump_group(name: &[u8], group: &Group, entries_added: u64) -> rdb::StreamGroup {
+pub(crate) fn dump_group(name: &[u8], group: &Group, entries_added: u64) -> rdb::StreamGroup {
     let consumers = group.consumers().map(|consumer| {
         let pending = group.pending_with(consumer, StreamId::MIN, StreamId::MAX);
         let pending = pending.map(|Pending { id, delivered_at, delivery_count, .. }| rdb::StreamPending {

@@ -7,7 +7,7 @@
 //! socket ─► [temporary file] ─► decode, sort by partition ─► chunks ─► second thread: small records in the journal
 //! ```
 //! An empty server loads the snapshot as it arrives. A server with keys first receives and checks all of it, so that a
-//! broken transfer does not cost it the keys.
+//! broken transfer does not cost it the keys. A large collection takes many chunks, and is paged while it grows.
 //!
 //! Invariants: only a few chunks are in memory. The row says "incomplete" from the flush until the last key is stored.
 
@@ -18,9 +18,11 @@ use super::report::Phase;
 use super::stream::{printable, run_own};
 use base::{DB_COUNT, DbId, PartitionId, TimeMs};
 use commands::keys::dump::image_of;
+use commands::keys::store_parts::{StoreError, store_part};
 use datadir::replicaof::StreamPosition;
 use keyspace::{CATALOG_PARTITION, Keyspace, Kind};
-use rdb::{Encoded, FileError, FileReader, Item, Key, Value};
+use node::manifest::Features;
+use rdb::{Encoded, FileError, FileReader, Item, Key, Object, Part, Value};
 use std::fs::File;
 use std::io::{self, Read, Seek, Write};
 use std::ops::Range;
@@ -162,8 +164,8 @@ fn spool_error(error: io::Error) -> io::Error {
     io::Error::other(format!("cannot store the snapshot in the data directory: {error}"))
 }
 
-fn refused(db: u64, key: &Key<'_>, why: &str) -> Stop {
-    Stop::Failed(format!("the key {} in database {db} cannot be stored: {why}", printable(key.name)))
+fn refused(db: u64, name: &[u8], why: &str) -> Stop {
+    Stop::Failed(format!("the key {} in database {db} cannot be stored: {why}", printable(name)))
 }
 
 fn database(number: u64) -> Option<DbId> {
@@ -180,7 +182,7 @@ fn supported<'k>(number: u64, key: &Key<'k>) -> Result<(DbId, Encoded<'k>), Stop
         (Value::Foreign(what), ..) => format!("it is {what}"),
         (Value::TooLarge, ..) => "its value is too large".to_owned(),
     };
-    Err(refused(number, key, &why))
+    Err(refused(number, key.name, &why))
 }
 
 /// Refuses data beside keys that Larder would lose.
@@ -195,6 +197,7 @@ fn ensure_supported(item: &Item<'_>) -> Result<(), Stop> {
 
 /// Reads a snapshot to its end without storing anything.
 fn check(link: &PrimaryConnection<'_>, reader: &mut FileReader<impl Read>) -> Result<(), Stop> {
+    reader.divide_collections();
     let mut db = 0;
     loop {
         link.ensure_current()?;
@@ -213,6 +216,10 @@ fn load(link: &PrimaryConnection<'_>, reader: &mut FileReader<impl Read>) -> Res
         (upstream.is_incomplete, upstream.position) = (true, None);
     })?;
     link.server.node.measure_memory();
+    // Without pages, the collection could be spilled and read back whole for each part.
+    if link.server.node.features.is_enabled(Features::PAGES) {
+        reader.divide_collections();
+    }
     let (sender, receiver) = sync_channel(1);
     std::thread::scope(|scope| {
         let storing = std::thread::Builder::new().name("replica-load".to_owned());
@@ -239,7 +246,7 @@ fn decode(
             Item::Database(number) => db = number,
             Item::Key(key) => {
                 chunk.add(&link.server.node.keyspace, db, &key)?;
-                if CHUNK_BYTES <= chunk.bytes.len() + chunk.keys.len() * KEY_FRAME_BYTES {
+                if chunk.part.is_some() || CHUNK_BYTES <= chunk.bytes.len() + chunk.keys.len() * KEY_FRAME_BYTES {
                     send(&mut chunk)?;
                 }
             }
@@ -263,6 +270,38 @@ struct Chunk {
     /// Their names and values.
     bytes: Vec<u8>,
     keys: Vec<ChunkKey>,
+    /// A part of a large collection, which ends the chunk.
+    part: Option<ChunkPart>,
+}
+
+struct ChunkPart {
+    db: DbId,
+    name: Vec<u8>,
+    expires: Option<TimeMs>,
+    object: Object,
+    part: Part,
+}
+
+impl ChunkPart {
+    fn store(&self, link: &PrimaryConnection<'_>, spare: &mut Vec<u8>) -> Result<(), Stop> {
+        let node = &link.server.node;
+        let stored = store_part(&self.name, &self.object, self.part, self.expires, &mut |bytes, change| {
+            node.spill_excess();
+            link.wait_for_capacity(bytes)?;
+            let mut write = link.write(Some(node.keyspace.partition_of(&self.name)), spare)?;
+            write.tx.see_expired();
+            write.tx.set_db(self.db);
+            change(&mut write.tx);
+            write.commit();
+            Ok(())
+        });
+        stored.map_err(|error| match error {
+            StoreError::Refused(why) => refused(self.db.0.into(), &self.name, why),
+            StoreError::Write(stop) => stop,
+        })?;
+        link.report(|progress| progress.loaded_key_count += u64::from(self.part.is_last));
+        Ok(())
+    }
 }
 
 struct ChunkKey {
@@ -285,13 +324,18 @@ impl Chunk {
     /// Adds a key, even if it has expired: a later command of the primary may still change it.
     fn add(&mut self, keyspace: &Keyspace, number: u64, key: &Key<'_>) -> Result<(), Stop> {
         let (db, encoded) = supported(number, key)?;
-        let refuse = |why: &str| refused(number, key, why);
+        let refuse = |why: &str| refused(number, key.name, why);
         let (object, extras) = encoded.object_and_extras().map_err(|error| refuse(&error.to_string()))?;
         if !extras.member_expiries.is_empty() {
             return Err(refuse("members of sets cannot expire in Larder"));
         }
         if 0 < extras.producer_id_count {
             return Err(refuse("Larder would lose the stream's idempotent producer IDs"));
+        }
+        let expires = key.expires.map(|at| TimeMs(at.0.max(1)));
+        if key.part != Part::WHOLE {
+            self.part = Some(ChunkPart { db, name: key.name.to_vec(), expires, object, part: key.part });
+            return Ok(());
         }
         let image = image_of(object, TimeMs(0)).map_err(|_| refuse("its value is not valid in Larder"))?;
         let Some((kind, image)) = image else { return Ok(()) };
@@ -301,7 +345,7 @@ impl Chunk {
         let name = self.bytes.len()..self.bytes.len() + key.name.len();
         self.bytes.extend_from_slice(key.name);
         self.bytes.extend_from_slice(&image);
-        let (partition, expires) = (keyspace.partition_of(key.name), key.expires.map(|at| TimeMs(at.0.max(1))));
+        let partition = keyspace.partition_of(key.name);
         self.keys.push(ChunkKey { partition, db, kind, expires, name, end: self.bytes.len() });
         Ok(())
     }
@@ -325,6 +369,9 @@ fn store_chunks(link: &PrimaryConnection<'_>, chunks: &Receiver<Chunk>) -> Resul
             store_record(link, &chunk.bytes, record, &mut spare)?;
         }
         link.report(|progress| progress.loaded_key_count += chunk.keys.len() as u64);
+        if let Some(part) = &chunk.part {
+            part.store(link, &mut spare)?;
+        }
         if node.cluster.is_some() {
             link.settle(node.journal.effects_end())?;
         }

@@ -26,8 +26,44 @@ const TIME_BYTES: u64 = 8;
 
 pub(crate) type Walked = Result<(), FileError>;
 
-/// Skips a value in this encoding.
-pub(crate) fn value<R: Read>(source: &mut Source<R>, encoding: Encoding, templates: &Templates) -> Walked {
+/// The bytes before the count of a value's elements.
+pub(crate) fn head_bytes(encoding: Encoding) -> usize {
+    if matches!(encoding, Encoding::HashMetadata | Encoding::SetMetadata) { TIME_BYTES as usize } else { 0 }
+}
+
+/// The function that skips one element or node. `None` if this encoding does not begin with their count.
+pub(crate) fn element<R: Read>(encoding: Encoding) -> Option<fn(&mut Source<R>) -> Walked> {
+    Some(match encoding {
+        Encoding::List | Encoding::Set | Encoding::ListQuicklist => Source::skip_string,
+        Encoding::ListQuicklist2 | Encoding::SetMetadata => |source| {
+            source.length()?;
+            source.skip_string()
+        },
+        Encoding::Hash
+        | Encoding::StreamV1
+        | Encoding::StreamV2
+        | Encoding::StreamV3
+        | Encoding::StreamV4
+        | Encoding::StreamV5 => two_strings,
+        Encoding::HashExpiring => |source| {
+            two_strings(source)?;
+            source.skip(TIME_BYTES)
+        },
+        Encoding::HashMetadata | Encoding::HashMetadataCandidate => length_and_two_strings,
+        Encoding::SortedSetText => |source| {
+            source.skip_string()?;
+            score_text(source)
+        },
+        Encoding::SortedSet => |source| {
+            source.skip_string()?;
+            source.skip(size_of::<f64>() as u64)
+        },
+        _ => return None,
+    })
+}
+
+/// Skips what follows the last [`element`], or the whole value if its encoding has none.
+pub(crate) fn rest<R: Read>(source: &mut Source<R>, encoding: Encoding, templates: &Templates) -> Walked {
     match encoding {
         Encoding::String
         | Encoding::ListZiplist
@@ -40,21 +76,17 @@ pub(crate) fn value<R: Read>(source: &mut Source<R>, encoding: Encoding, templat
         | Encoding::HashTemplateListpackRef
         | Encoding::SortedSetZiplist
         | Encoding::SortedSetListpack => source.skip_string(),
-        Encoding::List | Encoding::Set | Encoding::ListQuicklist => counted(source, Source::skip_string),
-        Encoding::ListQuicklist2 => counted(source, |source| {
-            source.length()?;
-            source.skip_string()
-        }),
-        Encoding::Hash => counted(source, two_strings),
-        Encoding::HashExpiring => counted(source, |source| {
-            two_strings(source)?;
-            source.skip(TIME_BYTES)
-        }),
-        Encoding::HashMetadataCandidate => counted(source, length_and_two_strings),
-        Encoding::HashMetadata => {
-            source.skip(TIME_BYTES)?;
-            counted(source, length_and_two_strings)
-        }
+        Encoding::List
+        | Encoding::ListQuicklist
+        | Encoding::ListQuicklist2
+        | Encoding::Set
+        | Encoding::SetMetadata
+        | Encoding::Hash
+        | Encoding::HashExpiring
+        | Encoding::HashMetadata
+        | Encoding::HashMetadataCandidate
+        | Encoding::SortedSet
+        | Encoding::SortedSetText => Ok(()),
         Encoding::HashTemplateArrayRef => {
             let name_count = templates.name_count(source.length()?);
             let name_count =
@@ -73,25 +105,10 @@ pub(crate) fn value<R: Read>(source: &mut Source<R>, encoding: Encoding, templat
             source.length()?;
             source.skip_string()
         }
-        Encoding::SetMetadata => {
-            source.skip(TIME_BYTES)?;
-            counted(source, |source| {
-                source.length()?;
-                source.skip_string()
-            })
-        }
         Encoding::HashListpackEx | Encoding::SetListpackEx => {
             source.skip(TIME_BYTES)?;
             source.skip_string()
         }
-        Encoding::SortedSetText => counted(source, |source| {
-            source.skip_string()?;
-            score_text(source)
-        }),
-        Encoding::SortedSet => counted(source, |source| {
-            source.skip_string()?;
-            source.skip(size_of::<f64>() as u64)
-        }),
         Encoding::StreamV1 => stream(source, 1),
         Encoding::StreamV2 => stream(source, 2),
         Encoding::StreamV3 => stream(source, 3),
@@ -145,7 +162,6 @@ fn own_names<R: Read>(source: &mut Source<R>) -> Result<u64, FileError> {
 
 /// See `stream_decode.rs` for what these are.
 fn stream<R: Read>(source: &mut Source<R>, form: u32) -> Walked {
-    counted(source, two_strings)?;
     lengths(source, 3)?;
     if 2 <= form {
         lengths(source, 5)?;

@@ -30,6 +30,8 @@ pub(crate) struct Source<R> {
     passed_bytes: u64,
     digest: Digest,
     kept: Vec<u8>,
+    /// The size of the compressed strings in `kept` after decompression.
+    expanded_bytes: usize,
     keeping: Keeping,
 }
 
@@ -54,6 +56,7 @@ impl<R: Read> Source<R> {
             passed_bytes: 0,
             digest: Digest::new(CrcAlgorithm::Crc64Redis),
             kept: Vec::new(),
+            expanded_bytes: 0,
             keeping: Keeping::No,
         }
     }
@@ -177,7 +180,7 @@ impl<R: Read> Source<R> {
             string::Head::Form(form @ 0..=2) => 1 << form,
             string::Head::Form(string::FORM_LZF) => {
                 let packed_bytes = self.length()?;
-                self.length()?;
+                self.expanded_bytes = self.expanded_bytes.saturating_add(self.length()? as usize);
                 packed_bytes
             }
             string::Head::Form(_) => return Err(self.broken(BROKEN_FORM)),
@@ -191,6 +194,7 @@ impl<R: Read> Source<R> {
         bytes_max: usize,
         walk: impl FnOnce(&mut Self) -> Result<(), FileError>,
     ) -> Result<bool, FileError> {
+        self.expanded_bytes = 0;
         self.kept.clear();
         self.kept.shrink_to(SPARE_BYTES_MAX);
         self.keeping = Keeping::Upto(bytes_max);
@@ -198,6 +202,11 @@ impl<R: Read> Source<R> {
         let is_whole = self.keeping != Keeping::TooMuch;
         self.keeping = Keeping::No;
         walked.map(|()| is_whole)
+    }
+
+    /// Whether all that was passed is kept, and exceeds `bytes` after decompression.
+    pub(crate) fn has_kept_more_than(&self, bytes: usize) -> bool {
+        self.keeping != Keeping::TooMuch && bytes < self.kept.len().saturating_add(self.expanded_bytes)
     }
 
     /// The bytes that were kept last.

@@ -11,11 +11,11 @@ use base::TimeMs;
 use base::base64;
 use base::json::put_string;
 use base::number::format_f64;
-use rdb::{Object, StreamId, StreamState};
+use rdb::{Object, Part, StreamId, StreamState};
 use std::fmt::Write;
 
-/// The JSON object for a key, followed by a newline.
-pub(super) fn line(db: u64, name: &[u8], object: &Object, expires: Option<TimeMs>) -> String {
+/// The JSON object for a key, followed by a newline. The texts of a collection's parts form its line together.
+pub(super) fn line(db: u64, name: &[u8], object: &Object, part: Part, expires: Option<TimeMs>) -> String {
     let kind = match object {
         Object::String(_) => "string",
         Object::List(_) => "list",
@@ -24,10 +24,24 @@ pub(super) fn line(db: u64, name: &[u8], object: &Object, expires: Option<TimeMs
         Object::SortedSet(_) => "zset",
         Object::Stream(_) => "stream",
     };
-    let mut out = format!("{{\"db\":{db},\"key\":");
-    put_text(&mut out, name);
-    let _ = write!(out, ",\"type\":\"{kind}\",\"value\":");
+    let mut out = String::new();
+    if part.is_first {
+        let _ = write!(out, "{{\"db\":{db},\"key\":");
+        put_text(&mut out, name);
+        let _ = write!(out, ",\"type\":\"{kind}\",\"value\":");
+        if matches!(object, Object::Stream(_)) {
+            out.push_str("{\"entries\":");
+        }
+    }
     put_value(&mut out, object);
+    // The parts share one pair of brackets.
+    if !part.is_first {
+        out.replace_range(..1, ",");
+    }
+    if !part.is_last {
+        out.pop();
+        return out;
+    }
     if let Object::Stream(stream) = object {
         put_state(&mut out, &stream.state);
     }
@@ -38,6 +52,7 @@ pub(super) fn line(db: u64, name: &[u8], object: &Object, expires: Option<TimeMs
     out
 }
 
+/// Writes a string, or the array of a collection's elements.
 fn put_value(out: &mut String, object: &Object) {
     match object {
         Object::String(bytes) => put_text(out, bytes),
@@ -58,26 +73,25 @@ fn put_value(out: &mut String, object: &Object) {
             });
         }),
         Object::Stream(stream) => {
-            out.push_str("{\"entries\":");
             put_all(out, &stream.entries, |out, entry| {
                 let _ = write!(out, "[\"{}\",", id(entry.id));
                 let fields: Vec<(&Vec<u8>, &Vec<u8>)> = entry.names.iter().zip(&entry.values).collect();
                 put_all(out, &fields, |out, (name, value)| put_pair(out, name, |out| put_text(out, value)));
                 out.push(']');
             });
-            out.push_str(",\"groups\":");
-            put_all(out, &stream.state.groups, |out, group| {
-                put_pair(out, &group.name, |out| {
-                    let _ = write!(out, "\"{}\"", id(group.last_id));
-                });
-            });
-            out.push('}');
         }
     }
 }
 
-/// Writes what a stream has beside its entries. The groups have the same order as in the value.
+/// Writes what a stream has after its entries. Both lists of groups have the same order.
 fn put_state(out: &mut String, state: &StreamState) {
+    out.push_str(",\"groups\":");
+    put_all(out, &state.groups, |out, group| {
+        put_pair(out, &group.name, |out| {
+            let _ = write!(out, "\"{}\"", id(group.last_id));
+        });
+    });
+    out.push('}');
     let (last, deleted, added) = (id(state.last_id), id(state.max_deleted_id), state.entries_added);
     let _ =
         write!(out, r#","state":{{"last_id":"{last}","max_deleted_id":"{deleted}","entries_added":{added},"groups":"#);
@@ -155,7 +169,7 @@ mod tests {
             (Object::SortedSet(vec![(text("a"), 1.5), (text("b"), f64::INFINITY)]), r#"[["a",1.5],["b","inf"]]"#),
         ];
         for (object, value) in cases {
-            let line = line(3, b"k", &object, Some(TimeMs(7)));
+            let line = line(3, b"k", &object, Part::WHOLE, Some(TimeMs(7)));
             let parsed: serde_json::Value = serde_json::from_str(&line).unwrap();
             assert_eq!(parsed["value"], serde_json::from_str::<serde_json::Value>(value).unwrap(), "{line}");
             assert_eq!((&parsed["db"], &parsed["key"], &parsed["expires_ms"]), (&3.into(), &"k".into(), &7.into()));

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! running server ─┐
-//!                 ├─► SCAN, DUMP, PEXPIRETIME ─► RDB file, or a line of JSON for each key ─► summary
+//!                 ├─► SCAN, DUMPPART, PEXPIRETIME ─► RDB file, or a line of JSON for each key ─► summary
 //! data directory ─┘ served by a child process (`offline.rs`)
 //! ```
 //! An export of a running server is not a consistent snapshot, because keys are read one by one. An export of a backup
@@ -17,11 +17,11 @@ mod offline;
 mod output;
 mod report;
 mod scratch;
+mod value;
 
 pub use args::ExportRequest;
 
 use crate::remote::{Connection, Failure};
-use base::TimeMs;
 use base::number::parse_u64;
 use commands::keys::scan;
 use config::Loaded;
@@ -33,6 +33,7 @@ use std::collections::{HashSet, VecDeque};
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
+use value::Dumped;
 use wire::value::Value;
 
 /// Key names requested per SCAN.
@@ -41,8 +42,6 @@ const NAMES_COUNT: &[u8] = b"1000";
 const VALUES_BYTES: usize = 4 << 20;
 const VALUES_COUNT_MAX: usize = 500;
 const BUFFER_BYTES: usize = 1 << 20;
-/// The reply of PEXPIRETIME for a key that does not expire.
-const NEVER: i64 = -1;
 /// The first byte of the payload of a string.
 const TYPE_STRING: u8 = 0;
 
@@ -111,8 +110,8 @@ fn run(request: &ExportRequest, loaded: &Loaded) -> Result<(String, bool), Strin
         let reason = "other nodes have shards of it; export a backup or the running cluster";
         report.add(Loss::Whole, reason, format!("database {db}").as_bytes());
     }
-    let done =
-        write_all(&mut connection, &info, &mut output, &mut report).and_then(|count| Ok((count, output.finish()?)));
+    let done = write_all(&mut connection, &info, &mut output, &mut report, &work_dir)
+        .and_then(|count| Ok((count, output.finish()?)));
     let (count, version) = done.map_err(|failure| {
         // Remove the incomplete temporary file.
         let _ = std::fs::remove_file(&draft);
@@ -134,6 +133,7 @@ fn write_all(
     info: &str,
     output: &mut Output,
     report: &mut Report,
+    work_dir: &Path,
 ) -> Result<u64, Failure> {
     match connection.execute(&[b"FUNCTION", b"DUMP"]) {
         Ok(libraries) => output.libraries(libraries.as_bytes().unwrap_or_default(), report)?,
@@ -157,7 +157,7 @@ fn write_all(
     for (db, keys, expiring) in databases(info) {
         connection.execute(&[b"SELECT", db.to_string().as_bytes()])?;
         output.database(db, keys, expiring)?;
-        total += write_database(connection, db, output, report)?;
+        total += write_database(connection, db, output, report, work_dir)?;
     }
     Ok(total)
 }
@@ -180,6 +180,7 @@ fn write_database(
     db: u64,
     output: &mut Output,
     report: &mut Report,
+    work_dir: &Path,
 ) -> Result<u64, Failure> {
     let (mut cursor, mut total) = (0, 0);
     // A name may come twice, and a file with two keys of one name is refused.
@@ -195,7 +196,7 @@ fn write_database(
             names.iter().filter_map(Value::as_bytes).filter(|name| seen.insert(name.to_vec())).collect();
         while !names.is_empty() {
             let some: Vec<&[u8]> = names.drain(..values_count.min(names.len())).collect();
-            let (count, bytes) = write_keys(connection, db, &some, output, report)?;
+            let (count, bytes) = write_keys(connection, db, &some, output, report, work_dir)?;
             total += count;
             values_count = match bytes {
                 ..VALUES_BYTES => VALUES_COUNT_MAX.min(values_count * 2),
@@ -222,27 +223,27 @@ fn write_keys(
     names: &[&[u8]],
     output: &mut Output,
     report: &mut Report,
+    work_dir: &Path,
 ) -> Result<(u64, usize), Failure> {
-    let commands: Vec<[&[u8]; 2]> =
-        names.iter().flat_map(|name| [[&b"DUMP"[..], name], [&b"PEXPIRETIME"[..], name]]).collect();
-    let commands: Vec<&[&[u8]]> = commands.iter().map(|words| &words[..]).collect();
-    let mut replies = connection.execute_pipeline(&commands)?.into_iter();
+    connection.request_values(names, b"PEXPIRETIME")?;
+    let replies = names.iter().map(|_| Ok([connection.read()?, connection.read()?]));
+    let replies = replies.collect::<Result<Vec<_>, Failure>>()?;
     let (mut count, mut bytes, mut strings) = (0, 0, Vec::new());
-    for name in names {
-        let (payload, expires) = match (replies.next(), replies.next()) {
-            (Some(Value::Bulk(payload)), Some(Value::Integer(NEVER))) => (payload, None),
-            (Some(Value::Bulk(payload)), Some(Value::Integer(at))) if 0 <= at => (payload, Some(TimeMs(at))),
-            (Some(Value::Error(why)), _) | (_, Some(Value::Error(why))) => {
-                report.add(Loss::Whole, String::from_utf8_lossy(&why).trim_start_matches("ERR "), name);
-                continue;
+    for (name, replies) in names.iter().zip(replies) {
+        match value::read(connection, name, replies, work_dir)? {
+            Dumped::Absent => {}
+            Dumped::Refused(why) => report.add(Loss::Whole, &why, name),
+            Dumped::Whole(payload, expires) => {
+                bytes += payload.len();
+                if payload.first() == Some(&TYPE_STRING) {
+                    strings.push(*name);
+                }
+                count += u64::from(output.key(db, name, payload, expires, report)?);
             }
-            // The key was deleted meanwhile, perhaps between the two commands.
-            _ => continue,
-        };
-        bytes += payload.len();
-        count += u64::from(output.key(db, name, &payload, expires, report)?);
-        if payload.first() == Some(&TYPE_STRING) {
-            strings.push(*name);
+            Dumped::Parts(parts, expires) => {
+                bytes += rdb::PART_BYTES;
+                count += u64::from(output.key_in_parts(db, name, &parts, expires, report)?);
+            }
         }
     }
     note_media_types(connection, &strings, report)?;

@@ -2,10 +2,11 @@
 
 use super::lines;
 use super::report::{Loss, Report};
+use super::value::Spool;
 use base::TimeMs;
 use env::{Clock, RealClock};
 use memchr::memmem;
-use rdb::Attribute;
+use rdb::{Attribute, Joined, Part};
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
 
@@ -59,31 +60,56 @@ impl Output {
         &mut self,
         db: u64,
         name: &[u8],
-        payload: &[u8],
+        payload: Vec<u8>,
         expires: Option<TimeMs>,
         report: &mut Report,
     ) -> io::Result<bool> {
         match self {
             Output::Rdb { writer, version_max, prefers_lowest } => {
-                let version = rdb::payload_version(payload).map_err(io::Error::other)?;
-                // Version 11 adds only a statistic. Unless it was asked for, that must not exclude Redis 7.0.
-                let target = if version == 11 && *prefers_lowest { 10 } else { version_max.unwrap_or(version) };
-                if version <= target {
-                    return writer.key(name, payload, expires).map(|()| true);
-                }
-                let older = rdb::downgrade(payload, target, RealClock::new().wall_ms()).map_err(io::Error::other)?;
-                let Some(older) = older else { return Ok(false) };
-                if let Some((loss, reason)) = older.dropped.map(|attribute| describe(attribute, target)) {
-                    report.add(loss, reason, name);
-                }
-                writer.key(name, &older.payload, expires)?;
+                let mut target = Target::new(*version_max, *prefers_lowest);
+                let Some(payload) = target.convert(payload)? else { return Ok(false) };
+                target.report(name, report);
+                writer.key(name, &payload, expires)?;
             }
             Output::Json(out) => {
-                let object = rdb::decode_dump(payload).map_err(io::Error::other)?;
-                out.write_all(lines::line(db, name, &object, expires).as_bytes())?;
+                let object = rdb::decode_dump(&payload).map_err(io::Error::other)?;
+                out.write_all(lines::line(db, name, &object, Part::WHOLE, expires).as_bytes())?;
             }
         }
         Ok(true)
+    }
+
+    /// As [`Output::key`], for a collection in parts.
+    pub fn key_in_parts(
+        &mut self,
+        db: u64,
+        name: &[u8],
+        parts: &Spool,
+        expires: Option<TimeMs>,
+        report: &mut Report,
+    ) -> io::Result<bool> {
+        match self {
+            Output::Rdb { writer, version_max, prefers_lowest } => {
+                let (mut target, mut joined) = (Target::new(*version_max, *prefers_lowest), Joined::default());
+                let mut convert =
+                    |payload: io::Result<Vec<u8>>| payload.and_then(|payload| target.convert(payload)).transpose();
+                for payload in parts.payloads().filter_map(&mut convert) {
+                    joined.measure(&payload?).map_err(io::Error::other)?;
+                }
+                let is_written = writer.key_in_parts(name, &joined, parts.payloads().filter_map(convert), expires)?;
+                target.report(name, report);
+                Ok(is_written)
+            }
+            Output::Json(out) => {
+                let count = parts.payloads().len();
+                for (index, payload) in parts.payloads().enumerate() {
+                    let object = rdb::decode_dump(&payload?).map_err(io::Error::other)?;
+                    let part = Part { is_first: index == 0, is_last: index + 1 == count };
+                    out.write_all(lines::line(db, name, &object, part, expires).as_bytes())?;
+                }
+                Ok(0 < count)
+            }
+        }
     }
 
     /// Ends the file. Returns its version if it is an RDB file.
@@ -91,6 +117,41 @@ impl Output {
         match self {
             Output::Rdb { writer, .. } => Ok(Some(writer.finish()?.0)),
             Output::Json(mut out) => out.flush().map(|()| None),
+        }
+    }
+}
+
+/// Converts the payloads of one key to the RDB version that was asked for.
+struct Target {
+    version_max: Option<u16>,
+    prefers_lowest: bool,
+    /// One time for all parts, so that a part has the same fields when it is measured and when it is written.
+    now: Option<TimeMs>,
+    lost: Option<(Loss, &'static str)>,
+}
+
+impl Target {
+    fn new(version_max: Option<u16>, prefers_lowest: bool) -> Target {
+        Target { version_max, prefers_lowest, now: None, lost: None }
+    }
+
+    /// Returns `None` if all of the payload has expired.
+    fn convert(&mut self, payload: Vec<u8>) -> io::Result<Option<Vec<u8>>> {
+        let version = rdb::payload_version(&payload).map_err(io::Error::other)?;
+        // Version 11 adds only a statistic. Unless it was asked for, that must not exclude Redis 7.0.
+        let target = if version == 11 && self.prefers_lowest { 10 } else { self.version_max.unwrap_or(version) };
+        if version <= target {
+            return Ok(Some(payload));
+        }
+        let now = *self.now.get_or_insert_with(|| RealClock::new().wall_ms());
+        let Some(older) = rdb::downgrade(&payload, target, now).map_err(io::Error::other)? else { return Ok(None) };
+        self.lost = older.dropped.map(|attribute| describe(attribute, target)).or(self.lost);
+        Ok(Some(older.payload))
+    }
+
+    fn report(&self, name: &[u8], report: &mut Report) {
+        if let Some((loss, reason)) = self.lost {
+            report.add(loss, reason, name);
         }
     }
 }

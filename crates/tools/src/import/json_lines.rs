@@ -2,32 +2,89 @@
 //!
 //! People edit such files, so every value is checked: an [`Object`] from here is one that Redis could have.
 
+use super::long_line::LongLine;
 use base::{TimeMs, base64};
-use rdb::{Object, Stream, StreamConsumer, StreamEntry, StreamGroup, StreamId, StreamPending, StreamState};
+use rdb::{
+    Object, PART_BYTES, Part, Stream, StreamConsumer, StreamEntry, StreamGroup, StreamId, StreamPending, StreamState,
+};
 use serde_json::Value;
 use serde_json::value::RawValue;
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
 use std::io::{BufRead, BufReader, Read};
 
 /// What is wrong with a line, as the object of "has".
 type Problem = &'static str;
 
-/// One key of the file.
+const EMPTY: Problem = "an empty collection";
+const DISORDER: Problem = "stream entries that are out of order";
+
+/// One key of the file, or a part of a large collection.
 pub(super) struct JsonKey {
     pub db: u64,
     pub name: Vec<u8>,
     pub expires: Option<TimeMs>,
     pub object: Object,
+    pub part: Part,
 }
 
-/// The keys of a file. An error says which line is wrong.
-pub(super) fn keys(file: impl Read) -> impl Iterator<Item = Result<JsonKey, String>> {
-    let lines = BufReader::new(file).split(b'\n').zip(1u64..);
-    lines.filter_map(|(line, number)| match line {
-        Err(error) => Some(Err(format!("cannot be read: {error}"))),
-        Ok(line) if line.trim_ascii().is_empty() => None,
-        Ok(line) => Some(key(&line).map_err(|problem| format!("has {problem} in line {number}"))),
-    })
+/// Calls `visit` with the keys of `file`, which `input` reads from its start. `failure` gets a text that says what is wrong.
+pub(super) fn each_key<E>(
+    input: impl Read,
+    file: &File,
+    failure: impl Fn(String) -> E,
+    mut visit: impl FnMut(JsonKey) -> Result<(), E>,
+) -> Result<(), E> {
+    let unreadable = |error| failure(format!("cannot be read: {error}"));
+    let (mut input, mut offset, mut number) = (BufReader::new(input), 0, 0u64);
+    loop {
+        number += 1;
+        let invalid = |problem: Problem| failure(format!("has {problem} in line {number}"));
+        let mut line = Vec::new();
+        if (&mut input).take(PART_BYTES as u64).read_until(b'\n', &mut line).map_err(unreadable)? == 0 {
+            return Ok(());
+        }
+        if line.ends_with(b"\n") {
+            offset += line.len() as u64;
+        } else {
+            let long = LongLine::read(line.as_slice().chain(&mut input), offset).map_err(unreadable)?;
+            let (parts, mut earlier) = (long.parts(), (0, StreamId::default()));
+            offset = long.end;
+            if 1 < parts.len() && !has_elements(&long.frame).map_err(invalid)? {
+                for (index, elements) in parts.iter().enumerate() {
+                    let mut key = key(&long.with(file, elements).map_err(unreadable)?).map_err(invalid)?;
+                    key.part = Part { is_first: index == 0, is_last: index + 1 == parts.len() };
+                    continue_stream(&mut key.object, &mut earlier).map_err(invalid)?;
+                    visit(key)?;
+                }
+                continue;
+            }
+            line = match parts.first().zip(parts.last()) {
+                Some((first, last)) => long.with(file, &(first.start..last.end)).map_err(unreadable)?,
+                None => long.frame,
+            };
+        }
+        if !line.trim_ascii().is_empty() {
+            visit(key(&line).map_err(invalid)?)?;
+        }
+    }
+}
+
+/// Whether the frame of a long line still has a value, because the array that was cut out is another one.
+fn has_elements(frame: &[u8]) -> Result<bool, Problem> {
+    match key(frame) {
+        Err(EMPTY) => Ok(false),
+        key => Ok(!matches!(key?.object, Object::Stream(stream) if stream.entries.is_empty())),
+    }
+}
+
+/// Checks a part of a stream against the count and the last ID of the earlier entries, and adds its own.
+fn continue_stream(part: &mut Object, (count, last_id): &mut (u64, StreamId)) -> Result<(), Problem> {
+    let Object::Stream(Stream { entries, state }) = part else { return Ok(()) };
+    let (_, last) = entries.first().zip(entries.last()).filter(|(first, _)| *last_id < first.id).ok_or(DISORDER)?;
+    (*count, *last_id) = (*count + entries.len() as u64, last.id);
+    state.entries_added = state.entries_added.max(*count);
+    Ok(())
 }
 
 fn key(line: &[u8]) -> Result<JsonKey, Problem> {
@@ -51,7 +108,7 @@ fn key(line: &[u8]) -> Result<JsonKey, Problem> {
         _ => return Err("an unknown type"),
     };
     let (db, name) = (count(&member("db")?)?, text(&member("key")?)?);
-    Ok(JsonKey { db, name, expires: optional(&member("expires_ms")?, time)?, object })
+    Ok(JsonKey { db, name, expires: optional(&member("expires_ms")?, time)?, object, part: Part::WHOLE })
 }
 
 fn text(value: &Value) -> Result<Vec<u8>, Problem> {
@@ -87,7 +144,7 @@ fn pair(value: &Value) -> Result<&[Value; 2], Problem> {
 }
 
 fn nonempty<T>(items: Vec<T>) -> Result<Vec<T>, Problem> {
-    if items.is_empty() { Err("an empty collection") } else { Ok(items) }
+    if items.is_empty() { Err(EMPTY) } else { Ok(items) }
 }
 
 fn ensure_unique<T: Ord>(mut names: impl Iterator<Item = T>) -> Result<(), Problem> {
@@ -134,7 +191,7 @@ fn stream(value: &Value, state: &Value) -> Result<Stream, Problem> {
     })?;
     let ids = || std::iter::once(StreamId::default()).chain(entries.iter().map(|entry| entry.id));
     if !ids().is_sorted_by(|one, next| one < next) {
-        return Err("stream entries that are out of order");
+        return Err(DISORDER);
     }
     let groups = items(&value["groups"])?.iter().enumerate().map(|(at, named)| group(named, &state["groups"][at]));
     let groups = groups.collect::<Result<Vec<_>, _>>()?;

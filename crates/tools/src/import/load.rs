@@ -1,4 +1,5 @@
-//! Loads a source into a node: each key as a batch of its own, commands through the command table.
+//! Loads a source into a node: each key as a batch of its own, a large collection as many, and commands
+//! through the command table.
 //!
 //! As in Redis, expired keys of an RDB file are left out. If commands follow the file, they are kept, because the
 //! commands were recorded while these keys existed. While commands run, nothing expires.
@@ -23,12 +24,13 @@ use commands::engine::session::Session;
 use commands::engine::spec::{Flags, Scope};
 use commands::groups::table;
 use commands::keys::dump::image_of;
+use commands::keys::store_parts::{StoreError, store_part};
 use config::size::format_bytes;
 use config::{MaxmemoryPolicy, Settings};
 use keyspace::access::Frequency;
 use keyspace::{AccessClock, Begin, Kind, STRING_BYTES_MAX, Tx};
 use node::Node;
-use rdb::{Extras, Key, Object, Value};
+use rdb::{Extras, Key, Object, Part, Value};
 use service::migrate::translate::translated;
 use service::{Process, Server};
 use std::cell::RefCell;
@@ -66,6 +68,8 @@ pub(super) struct Loader<'l> {
     /// How use counters are kept, if the policy has any.
     frequency: Option<Frequency>,
     last_key: LastKey,
+    /// The database of the collection whose earlier parts are stored.
+    incomplete: Option<DbId>,
     /// The database of the current keys. Commands use the session's database.
     db: u64,
     /// The database of the current commands, if it does not exist here.
@@ -106,6 +110,7 @@ impl<'l> Loader<'l> {
             effects: Vec::new(),
             frequency,
             last_key: LastKey::default(),
+            incomplete: None,
             db: 0,
             db_beyond: None,
             keeps_expired,
@@ -167,8 +172,38 @@ impl<'l> Loader<'l> {
         self.report.missing.add(format!("database {}, key {}: {why}", self.db, printable(key)));
     }
 
-    /// Begins a key. Returns its database, or `None` if the key is left out.
+    /// Lists a key as not imported, and removes its earlier parts.
+    fn reject(&mut self, key: &[u8], why: &str) -> Result<(), Failure> {
+        self.not_imported(key, why);
+        self.last_key.begin(key);
+        self.incomplete.take().map_or(Ok(()), |db| self.write(key, db, key.len(), &mut |tx| _ = tx.delete(key)))
+    }
+
+    /// Waits until there is room for `bytes`, and commits a change of `key`.
+    fn write(
+        &mut self,
+        key: &[u8],
+        db: DbId,
+        bytes: usize,
+        change: &mut dyn FnMut(&mut Tx<'_>),
+    ) -> Result<(), Failure> {
+        self.wait_for_capacity(bytes)?;
+        let id = self.node.keyspace.partition_of(key);
+        let mut tx = begin(self.node, self.frequency, &[id], db, &mut self.effects);
+        if self.keeps_expired {
+            tx.see_expired();
+        }
+        change(&mut tx);
+        tx.commit(&mut self.scratch.garbage);
+        self.discard();
+        Ok(())
+    }
+
+    /// Begins a key or its next part. Returns its database, or `None` if the key is left out.
     fn admit(&mut self, key: &Key<'_>) -> Option<DbId> {
+        if !key.part.is_first {
+            return self.incomplete;
+        }
         self.last_key.begin(key.name);
         let Some(db) = u8::try_from(self.db).ok().filter(|db| usize::from(*db) < DB_COUNT) else {
             self.report.missing.add_of_database(self.db);
@@ -184,6 +219,9 @@ impl<'l> Loader<'l> {
 
     fn put(&mut self, key: &Key<'_>, db: DbId, object: Object) -> Result<(), Failure> {
         let expires = key.expires.map(|at| TimeMs(at.0.max(1)));
+        if key.part != Part::WHOLE {
+            return self.put_part(key, db, &object, expires);
+        }
         let expiry_cutoff = if self.keeps_expired { BEGINNING } else { self.node.moment().now };
         let (kind, image) = match image_of(object, expiry_cutoff) {
             Ok(Some(value)) => value,
@@ -201,27 +239,50 @@ impl<'l> Loader<'l> {
             self.not_imported(key.name, "the value exceeds the record size limit of 1 GiB");
             return Ok(());
         }
-        self.wait_for_capacity(bytes)?;
-        let id = self.node.keyspace.partition_of(key.name);
-        let mut tx = begin(self.node, self.frequency, &[id], db, &mut self.effects);
-        if self.keeps_expired {
-            tx.see_expired();
-        }
-        match kind {
-            Kind::String => tx.put_string(key.name, &image, expires),
-            _ => tx.put_image(key.name, kind, &image, expires),
-        }
-        if let Some(access) = access_of(key, tx.clock())
-            && let Some(found) = tx.peek(key.name)
-        {
-            tx.set_access(found, access);
-        }
-        tx.commit(&mut self.scratch.garbage);
+        self.write(key.name, db, bytes, &mut |tx| {
+            match kind {
+                Kind::String => tx.put_string(key.name, &image, expires),
+                _ => tx.put_image(key.name, kind, &image, expires),
+            }
+            set_access(tx, key);
+        })?;
         self.last_key.imported(kind);
-        self.report.read.uncounted += u64::from(key.frequency.is_some() && self.frequency.is_none());
-        self.discard();
-        self.report.read.keys += 1;
+        self.count_key(key);
         Ok(())
+    }
+
+    fn put_part(&mut self, key: &Key<'_>, db: DbId, object: &Object, expires: Option<TimeMs>) -> Result<(), Failure> {
+        self.incomplete = Some(db);
+        let stored = store_part(key.name, object, key.part, expires, &mut |bytes, change| {
+            self.node.spill_excess();
+            self.write(key.name, db, bytes, change)
+        });
+        match stored {
+            Ok(()) => {}
+            Err(StoreError::Refused(why)) => return self.reject(key.name, why),
+            Err(StoreError::Write(failure)) => return Err(failure),
+        }
+        let mut kind = None;
+        self.write(key.name, db, 0, &mut |tx| {
+            set_access(tx, key);
+            kind = tx.peek(key.name).map(|found| tx.entry(found).kind());
+        })?;
+        if let Some(kind) = kind {
+            self.last_key.imported(kind);
+        }
+        if key.part.is_last {
+            self.incomplete = None;
+            match kind {
+                Some(_) => self.count_key(key),
+                None => self.report.read.ended += 1,
+            }
+        }
+        Ok(())
+    }
+
+    fn count_key(&mut self, key: &Key<'_>) {
+        self.report.read.uncounted += u64::from(key.frequency.is_some() && self.frequency.is_none());
+        self.report.read.keys += 1;
     }
 
     /// Lists facts about a key that are not kept, and sets the expiry of its members.
@@ -229,7 +290,7 @@ impl<'l> Loader<'l> {
         if !self.last_key.is_imported() {
             return Ok(());
         }
-        for what in &key.attached {
+        for what in key.attached.iter().filter(|_| key.part.is_last) {
             self.not_imported(key.name, &format!("imported without {what}"));
         }
         if 0 < extras.producer_id_count {
@@ -328,10 +389,16 @@ fn begin<'t>(
 }
 
 /// As RESTORE: keeps what the current policy uses.
-fn access_of(key: &Key<'_>, clock: &AccessClock) -> Option<u32> {
-    match clock.frequency {
+fn set_access(tx: &mut Tx<'_>, key: &Key<'_>) {
+    let clock = tx.clock();
+    let access = match clock.frequency {
         None => key.idle_seconds.map(|seconds| clock.idle_since(seconds)),
         Some(_) => key.frequency.map(|count| clock.with_frequency(count)),
+    };
+    if let Some(access) = access
+        && let Some(found) = tx.peek(key.name)
+    {
+        tx.set_access(found, access);
     }
 }
 
@@ -395,23 +462,22 @@ impl Visitor for Loader<'_> {
             Value::Encoded(encoded) => match encoded.object_and_extras() {
                 Ok((object, extras)) => {
                     self.put(key, db, object)?;
-                    return self.put_extras(key, extras);
+                    self.put_extras(key, extras)
                 }
-                Err(rdb::DumpError::BadFormat(why)) => self.not_imported(key.name, why),
-                Err(error) => self.not_imported(key.name, &error.to_string()),
+                Err(rdb::DumpError::BadFormat(why)) => self.reject(key.name, why),
+                Err(error) => self.reject(key.name, &error.to_string()),
             },
-            Value::Module(module) => self.not_imported(key.name, &format!("a value of the module {module}")),
-            Value::Foreign(what) => self.not_imported(key.name, &format!("{what}, an unsupported type")),
-            Value::TooLarge => self.not_imported(key.name, "a value too large to hold in memory"),
+            Value::Module(module) => self.reject(key.name, &format!("a value of the module {module}")),
+            Value::Foreign(what) => self.reject(key.name, &format!("{what}, an unsupported type")),
+            Value::TooLarge => self.reject(key.name, "a value too large to hold in memory"),
         }
-        Ok(())
     }
 
-    fn json_key(&mut self, JsonKey { db, name, expires, object }: JsonKey) -> Result<(), Failure> {
+    fn json_key(&mut self, JsonKey { db, name, expires, object, part }: JsonKey) -> Result<(), Failure> {
         self.db = db;
         // `put` takes the value separately.
         let value = Value::Foreign("JSON");
-        let key = Key { name: &name, expires, idle_seconds: None, frequency: None, attached: Vec::new(), value };
+        let key = Key { name: &name, expires, idle_seconds: None, frequency: None, attached: Vec::new(), value, part };
         self.admit(&key).map_or(Ok(()), |db| self.put(&key, db, object))
     }
 

@@ -6,7 +6,7 @@
 //! by command ─► checkpoint, close ─► summary
 //! ```
 //! Keys become ordinary journal batches, and commands run through the command table. Memory is limited as in a server:
-//! values spill at `maxmemory`. Only one key or command of the source is in memory at a time.
+//! values spill at `maxmemory`. Only one key, command or part of a large collection is in memory at a time.
 //!
 //! Deliberately not here: the format of RDB files and values (`rdb`), and what commands do (`commands`).
 //!
@@ -19,6 +19,7 @@ mod extras;
 mod hustdb_export;
 mod json_lines;
 mod load;
+mod long_line;
 mod manifest;
 mod parts;
 mod progress;

@@ -36,7 +36,7 @@ pub(super) trait Visitor {
     }
     /// The following keys belong to this database.
     fn database(&mut self, _number: u64) {}
-    /// A key.
+    /// A key, or a part of a large collection.
     fn key(&mut self, key: &Key<'_>) -> Result<(), Failure>;
     /// A key of a JSON export.
     fn json_key(&mut self, key: JsonKey) -> Result<(), Failure>;
@@ -72,14 +72,14 @@ fn file(part: &Part, progress: &Progress, visitor: &mut dyn Visitor) -> Result<(
     let mut head = Vec::new();
     (&mut file).take(HEAD_BYTES).read_to_end(&mut head).map_err(unreadable)?;
     file.rewind().map_err(unreadable)?;
-    let file = Counted::new(file, progress);
+    let (uncounted, file) = (&file, Counted::new(&file, progress));
     visitor.file();
     if head.starts_with(hustdb_export::HEAD) {
         return hustdb_export::commands(file)
             .try_for_each(|command| visitor.command(command.map_err(|what| failure(part, what))?.args(b"")));
     }
     if head.starts_with(b"{") {
-        return json_lines::keys(file).try_for_each(|key| visitor.json_key(key.map_err(|what| failure(part, what))?));
+        return json_lines::each_key(file, uncounted, |what| failure(part, what), |key| visitor.json_key(key));
     }
     if !head.starts_with(b"REDIS") && !head.starts_with(b"VALKEY") {
         if let Some(what) = unknown_format(&head) {
@@ -88,6 +88,7 @@ fn file(part: &Part, progress: &Progress, visitor: &mut dyn Visitor) -> Result<(
         return commands(part, CommandsReader::new(Vec::new(), file, 0), visitor);
     }
     let mut reader = FileReader::open(file).map_err(|error| failure(part, error.to_string()))?;
+    reader.divide_collections();
     keys(&mut reader, visitor).map_err(|stop| match stop {
         Stop::File(error) => failure(part, error.to_string()),
         Stop::Visitor(failure) => failure,
@@ -259,13 +260,17 @@ impl Visitor for Check {
     }
 
     fn key(&mut self, key: &Key<'_>) -> Result<(), Failure> {
-        self.count_key(key.name, key.expires.is_some());
+        if key.part.is_first {
+            self.count_key(key.name, key.expires.is_some());
+        }
         Ok(())
     }
 
     fn json_key(&mut self, key: JsonKey) -> Result<(), Failure> {
         self.found.is_json = true;
-        self.count_key(&key.name, key.expires.is_some());
+        if key.part.is_first {
+            self.count_key(&key.name, key.expires.is_some());
+        }
         Ok(())
     }
 

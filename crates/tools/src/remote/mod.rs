@@ -3,6 +3,7 @@
 //! `options.rs` has the options that all tools share, `tls.rs` their TLS client.
 
 mod options;
+pub(crate) mod parts;
 mod tls;
 
 pub use options::ConnectOptions;
@@ -77,6 +78,8 @@ pub struct Connection {
     received: Vec<u8>,
     /// Bytes at the front of `received` that were returned.
     read_bytes: usize,
+    /// Whether DUMPPART can be used; `None` until it has been tried.
+    dumps_parts: Option<bool>,
 }
 
 impl Connection {
@@ -98,7 +101,7 @@ impl Connection {
             Some(client) => Box::new(StreamOwned::new(client, socket)),
             None => Box::new(socket),
         };
-        Ok(Connection { stream, address, received: Vec::new(), read_bytes: 0 })
+        Ok(Connection { stream, address, received: Vec::new(), read_bytes: 0, dumps_parts: None })
     }
 
     /// The host, without the port.
@@ -184,6 +187,12 @@ impl Connection {
     /// # Errors
     /// `Io`: the connection broke.
     pub fn execute_pipeline(&mut self, commands: &[&[&[u8]]]) -> Result<VecDeque<Value>, Failure> {
+        self.send(commands)?;
+        (0..commands.len()).map(|_| self.read()).collect()
+    }
+
+    /// Sends commands without reading their replies.
+    pub(crate) fn send(&mut self, commands: &[&[&[u8]]]) -> io::Result<()> {
         let mut request = Vec::new();
         let mut writer = Reply::new(&mut request, Protocol::Resp2);
         for words in commands {
@@ -191,11 +200,11 @@ impl Connection {
             words.iter().for_each(|word| writer.bulk(word));
         }
         self.stream.write_all(&request)?;
-        self.stream.flush()?;
-        (0..commands.len()).map(|_| self.read()).collect()
+        self.stream.flush()
     }
 
-    fn read(&mut self) -> Result<Value, Failure> {
+    /// Reads the next reply.
+    pub(crate) fn read(&mut self) -> Result<Value, Failure> {
         loop {
             match Value::decode(&self.received[self.read_bytes..]).map_err(io::Error::other)? {
                 Decoded::Value { value, bytes } => {

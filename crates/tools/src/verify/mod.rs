@@ -1,7 +1,7 @@
 //! `larder verify`: compares all keys of a Redis or Valkey server with those of a running Larder.
 //!
 //! ```text
-//! SCAN the source ─► DUMP and expiry time on both sides ─► unequal ─► wait for replication, compare again
+//! SCAN the source ─► hash and expiry time on both sides ─► unequal ─► wait for replication, compare again
 //! SCAN Larder ─► EXISTS on the source ───────────────────► missing ─┘
 //! ```
 //! Both servers may be in use. A key that stays unequal is excused only if the source changes it and Larder keeps up.
@@ -135,11 +135,7 @@ impl Side {
 
     /// Reads keys. `expiry` is the command that returns the expiry time.
     fn read(&mut self, keys: &[Vec<u8>], expiry: &[u8]) -> Result<Vec<Contents>, String> {
-        let commands: Vec<[&[u8]; 2]> = keys.iter().flat_map(|key| [[b"DUMP", &key[..]], [expiry, key]]).collect();
-        let mut replies = self.pipeline(&commands.iter().map(|command| &command[..]).collect::<Vec<_>>())?;
-        let pairs = std::iter::from_fn(|| replies.pop_front().zip(replies.pop_front()));
-        let contents = pairs.map(|(dump, time)| Contents::of(&dump, &time, expiry == b"PTTL"));
-        contents.collect::<Result<_, _>>().map_err(|why| self.error(&Failure::Refused(why)))
+        contents::read(&mut self.0, keys, expiry).map_err(|failure| self.error(&failure))
     }
 
     /// The code of all function libraries. Redis 6 has none.
