@@ -139,6 +139,44 @@ def b64(text):
     return base64.b64encode(text.encode()).decode()
 
 
+def fill_one_file(start_server, flags, count):
+    """Writes `count` pairs and as many elements of each type to file 0. Returns the server, its API and all items."""
+    server, names = start_server("--partitions 1", flags, http=True), [f"{number:040}" for number in range(count)]
+    pairs = [word for name in names for word in (name, "v" * 200)]
+    scored = [word for name in names for word in (int(name) % 3, name)]
+    for command in (("MSET", *pairs), ("HSET", "h", *pairs), ("SADD", "s", *names), ("ZADD", "z", *scored)):
+        server.call(*command)
+    return server, Api(server.http_port, "/hustdb/"), sorted((tb, name) for tb in ("", "h", "s", "z") for name in names)
+
+
+def items_of(db, query):
+    items = json.loads(db.check(f"keys?file=0&noval=false&{query}", 200))
+    return [(item.get("tb", ""), base64.b64decode(item["key"]).decode()) for item in items]
+
+
+@pytest.mark.parametrize("is_paged", [False, True])
+def test_keys_continues_after_the_previous_page(start_server, is_paged):
+    server, db, expected = fill_one_file(start_server, "", 2000)
+    if is_paged:
+        server.call("CONFIG", "SET", "maxmemory", 1)
+        wait_until(lambda: all(server.call("MEMORY", "USAGE", tb) < 30_000 for tb in "hsz"), "the tables are paged")
+        server.call("CONFIG", "SET", "maxmemory", 0)
+    found = []
+    while page := items_of(db, f"offset={len(found)}&size=700"):
+        found += page
+        # A listing that counted from the start would now miss an item.
+        tb, name = page[-1]
+        assert server.call(*{"": ["DEL"], "h": ["HDEL", tb], "s": ["SREM", tb], "z": ["ZREM", tb]}[tb], name) == 1
+    assert sorted(found) == expected
+
+
+def test_an_export_is_read_in_steps_and_has_no_limit(start_server):
+    _, db, expected = fill_one_file(start_server, "--maxmemory 1mb", 3000)
+    db.check("export?file=0&noval=false&size=2000000", 200)
+    pages = [items_of(db, f"async=true&offset={offset}&size=1000") for offset in range(0, len(expected) + 1, 1000)]
+    assert sorted(item for page in pages for item in page) == expected
+
+
 def test_listings_statistics_and_exports(db):
     for number in range(25):
         db.check(f"hset?tb=list&key=f{number:02}&val=v{number}", 200)

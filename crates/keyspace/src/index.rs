@@ -424,7 +424,7 @@ impl Index {
     }
 
     /// Calls `each` for the entries of the bucket at `cursor`; see [`Table::scan`].
-    pub fn scan(&self, cursor: u64, mut each: impl FnMut(EntryRef<'_>)) -> u64 {
+    pub fn scan<'i>(&'i self, cursor: u64, mut each: impl FnMut(EntryRef<'i>)) -> u64 {
         // SAFETY: as in `look_up`.
         self.table.scan(cursor, |slot| each(unsafe { Slot(slot).entry() }))
     }

@@ -38,6 +38,15 @@ impl Value {
         }
     }
 
+    /// For a paged hash or set: the rank of the first element after `name`, which need not exist.
+    pub fn paged_rank_after(&self, name: &[u8]) -> Option<usize> {
+        match self {
+            Value::Hash(hash) => hash.paged().map(|hash| hash.fields.rank_after(name)),
+            Value::Set(set) => set.paged().map(|members| members.rank_after(name)),
+            _ => None,
+        }
+    }
+
     /// Its maps. There are none unless it is paged.
     pub(crate) fn maps(&self) -> SmallVec<[&PageMap; 2]> {
         let maps = match self {

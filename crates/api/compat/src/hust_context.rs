@@ -23,6 +23,8 @@ pub struct HustState {
     pub cache: Mutex<Store>,
     /// hustdb's snapshots.
     pub exports: hustdb::exports::Exports,
+    /// Where recent pages of hustdb's `keys` have ended.
+    pub bookmarks: hustdb::bookmarks::Bookmarks,
     /// Writes that other hustdb servers have missed.
     pub binlog: hustdb::binlog::Binlog,
     /// Clients that may replace the table of hustdb's HA module.

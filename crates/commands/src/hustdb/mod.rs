@@ -21,6 +21,7 @@
 //!
 //! Source: hustdb's published API; `docs/adr/0017-versions-of-elements.md`.
 
+mod cursor;
 pub mod logged;
 pub mod walk;
 

@@ -3,7 +3,8 @@
 //! Items belong to files and buckets. A file is every [`FILE_COUNT`]th partition, so a page of one file reads only a
 //! part of the data. hustdb's clients compute the bucket from the name: [`bucket`].
 //!
-//! A page of a paged table is found by its rank, and any other by walking from the start.
+//! A page of a paged table is found by its rank, and any other by walking from the start. With `AFTER cursor`, a page
+//! begins after an earlier one instead, and its last item has the next cursor as a seventh element (`cursor.rs`).
 //!
 //! A walk over everything reads each partition under its own lock, so a page may mix different moments. Spilled values
 //! and tables are read from disk first. For this the walk stops, stores its results in the session (`StoppedWalk`), and
@@ -16,6 +17,7 @@
 //! Invariant: a walk has the stored order of partitions, databases, keys and elements. The order does not change while
 //! nothing is written. Sorted sets are in the order of scores.
 
+use super::cursor::{Cursor, Element, Start, order_of, rank_after};
 use crate::acl::ReadableKeys;
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
@@ -29,7 +31,7 @@ use keyspace::annotations::decode_version;
 use keyspace::databases::annotations_db;
 use keyspace::entry::{EntryRef, Stored};
 use keyspace::partition::has_expired;
-use keyspace::{Kind, Partition, Spilled, Value};
+use keyspace::{Kind, Partition, Share, Spilled, Value};
 use std::ops::{ControlFlow, Range};
 use wire::reply::Reply;
 
@@ -46,6 +48,9 @@ const FETCHED_BYTES: usize = 64 << 10;
 /// Most tables that are listed one by one.
 pub const TABLES_MAX: usize = 8192;
 
+/// The status for a cursor after which the listing cannot continue.
+pub const STALE: u16 = 409;
+
 /// Spilled values are read by running the command again, which is not possible inside MULTI and scripts.
 const WALK: Spec = Spec { flags: Flags::READONLY.and(Flags::NO_MULTI).and(Flags::NOSCRIPT), ..READ };
 
@@ -56,17 +61,17 @@ pub(crate) const ELEMENTS: Spec = Spec {
     arity: Arity::AtLeast(9),
     complexity: "O(N) for N elements",
     summary: "Returns a page of a table's elements.",
-    syntax: "table-key <H | S | Z> offset count bucket-start bucket-end <NAMES | VALUES> [min max]",
+    syntax: "table-key <H | S | Z> offset count bucket-start bucket-end <NAMES | VALUES> [min max | AFTER cursor]",
     handler: elements,
     ..WALK
 };
 
 pub(crate) const ITEMS: Spec = Spec {
     name: "items",
-    arity: Arity::Exactly(8),
+    arity: Arity::AtLeast(8),
     complexity: "O(N) for N items in all",
     summary: "Returns a page of the pairs and elements of a file.",
-    syntax: "file offset count bucket-start bucket-end <NAMES | VALUES>",
+    syntax: "file offset count bucket-start bucket-end <NAMES | VALUES> [AFTER cursor]",
     handler: items,
     route: Route { dispatch: Dispatch::Pages, ..READ.route },
     ..EACH
@@ -122,11 +127,28 @@ struct Page {
     file: Option<usize>,
     items: Vec<PageItem>,
     bytes: usize,
+    /// The item after which the page begins, until the walk has passed its key.
+    after: Option<Cursor>,
+    /// The last item, if a cursor was requested.
+    last: Option<Cursor>,
+    is_stale: bool,
 }
 
 impl Page {
+    /// Applies the argument of AFTER.
+    fn begin_after(&mut self, cursor: &[u8], share: Share) -> Result<(), Error> {
+        self.last = Some(Cursor::default());
+        match Cursor::decode(cursor, share).map_err(|_| Error::text("ERR invalid cursor"))? {
+            Start::First => {}
+            Start::After(cursor) => self.after = Some(cursor),
+            Start::End => self.count = 0,
+            Start::Stale => self.is_stale = true,
+        }
+        Ok(())
+    }
+
     fn is_full(&self) -> bool {
-        self.items.len() >= self.count || PAGE_BYTES_MAX <= self.bytes
+        self.is_stale || self.items.len() >= self.count || PAGE_BYTES_MAX <= self.bytes
     }
 
     /// Adds the next matching item, or skips it if it comes before the page.
@@ -182,6 +204,9 @@ fn page_args(call: &Call<'_>, from: usize) -> Result<Option<Page>, Error> {
         file: None,
         items: Vec::new(),
         bytes: 0,
+        after: None,
+        last: None,
+        is_stale: false,
     }))
 }
 
@@ -192,12 +217,16 @@ fn reply_status(call: &mut Call<'_>, status: i64) -> Flow {
 }
 
 fn reply_page(call: &mut Call<'_>, page: &Page) -> Flow {
+    if page.is_stale {
+        return reply_status(call, STALE.into());
+    }
     // In a spread database, the listing of a file continues in the next shard.
     let is_partial = page.file.is_some() && call.session.expected_share.is_some();
     call.reply.array(page.items.len() + 1 + usize::from(is_partial));
     call.reply.integer(DONE);
-    for item in &page.items {
-        put_item(&mut call.reply, item);
+    let cursor = page.last.as_ref().map(|last| last.encode(call.tx.keyspace().share()));
+    for (index, item) in page.items.iter().enumerate() {
+        put_item(&mut call.reply, item, cursor.as_deref().filter(|_| index + 1 == page.items.len()));
     }
     if is_partial {
         call.reply.integer(page.skip as i64);
@@ -214,18 +243,18 @@ struct StoppedWalk {
     found: Findings,
 }
 
-/// The position of a walk: the bucket at `cursor` is next, except for its entries that were read already.
+/// The position of a walk: the keys from `(cursor, key)` on are next, in the order of [`order_of`].
 #[derive(Clone, Debug)]
 struct WalkPosition {
     partition: PartitionId,
     db: usize,
     cursor: u64,
-    done: Vec<Vec<u8>>,
+    key: Vec<u8>,
 }
 
 impl WalkPosition {
     fn start_of(partition: PartitionId) -> WalkPosition {
-        WalkPosition { partition, db: 0, cursor: 0, done: Vec::new() }
+        WalkPosition { partition, db: 0, cursor: 0, key: Vec::new() }
     }
 }
 
@@ -264,16 +293,11 @@ impl Findings {
     }
 
     /// Adds an entry. Everything that is needed for it is in memory.
-    fn take(&mut self, look: &Look<'_>, entry: &EntryRef<'_>) {
+    fn take(&mut self, look: &Look<'_>, db: u8, entry: &EntryRef<'_>) {
         match self {
             Findings::Tables(totals) => totals.add(entry),
             Findings::Items(page) if page.is_full() => {}
-            Findings::Items(page) => match entry.kind() {
-                Kind::String => page.walk_pair(entry),
-                Kind::SortedSet if !page.has(entry.key()) => {}
-                Kind::Hash | Kind::Set | Kind::SortedSet => page.walk_table(look, entry),
-                Kind::List | Kind::Stream | Kind::Queue | Kind::Run => {}
-            },
+            Findings::Items(page) => page.walk_key(look, db, entry),
         }
     }
 }
@@ -284,7 +308,14 @@ fn walk(call: &mut Call<'_>, found: Findings) -> Result<Findings, Error> {
     let stopped = stopped.filter(|walk| walk.command.iter().map(Vec::as_slice).eq(call.args.iter()));
     let mut walk = stopped.unwrap_or_else(|| {
         let command = call.args.iter().map(<[u8]>::to_vec).collect();
-        Box::new(StoppedWalk { command, at: WalkPosition::start_of(PartitionId(0)), found })
+        let at = match &found {
+            Findings::Items(Page { after: Some(Cursor { db, key, .. }), .. }) => {
+                let partition = call.tx.keyspace().partition_of(key);
+                WalkPosition { partition, db: usize::from(*db), cursor: order_of(key).0, key: key.clone() }
+            }
+            _ => WalkPosition::start_of(PartitionId(0)),
+        };
+        Box::new(StoppedWalk { command, at, found })
     });
     let (expiry_cutoff, readable, mut wanted) = (call.expiry_cutoff(), ReadableKeys::of_call(call), Vec::new());
     let StoppedWalk { at, found, .. } = &mut *walk;
@@ -325,7 +356,7 @@ fn walk_partition(
             if !wanted.is_empty() {
                 return;
             }
-            at.done.clear();
+            at.key.clear();
             at.cursor = next;
             if next == 0 {
                 break;
@@ -344,50 +375,49 @@ fn walk_bucket(
     found: &mut Findings,
     wanted: &mut Vec<Spilled>,
 ) -> u64 {
-    let index = look.partition.index(look.db);
-    let is_next = |done: &[Vec<u8>], entry: &EntryRef<'_>| {
-        !has_expired(entry.expires(), look.expiry_cutoff)
-            && readable.contains(entry.key())
-            && !done.iter().any(|key| key == entry.key())
-    };
-    let (mut taken, mut bytes) = (0, 0);
-    let next = index.scan(at.cursor, |entry| {
-        if !is_next(&at.done, &entry) || FETCHED_BYTES <= bytes {
-            return;
+    let mut entries = Vec::new();
+    let next = look.partition.index(look.db).scan(at.cursor, |entry| {
+        let order = order_of(entry.key());
+        let is_visible = !has_expired(entry.expires(), look.expiry_cutoff) && readable.contains(entry.key());
+        if is_visible && (at.cursor, &at.key[..]) <= order {
+            entries.push((order, entry));
+        }
+    });
+    entries.sort_unstable_by_key(|(order, _)| *order);
+    let mut bytes = 0;
+    for ((cursor, key), entry) in entries {
+        if FETCHED_BYTES <= bytes || found.is_full() {
+            break;
         }
         let count = wanted.len();
         found.want(look, &entry, wanted);
-        if count < wanted.len() {
+        if wanted.is_empty() {
+            found.take(look, at.db as u8, &entry);
+        } else if count < wanted.len() {
             bytes += entry.value_bytes().max(1);
-        } else if wanted.is_empty() {
-            found.take(look, &entry);
-            taken += 1;
-        }
-    });
-    if !wanted.is_empty() {
-        let mut names: Vec<Vec<u8>> = Vec::with_capacity(taken);
-        index.scan(at.cursor, |entry| {
-            if names.len() < taken && is_next(&at.done, &entry) {
-                names.push(entry.key().to_vec());
+            if count == 0 {
+                (at.cursor, at.key) = (cursor, key.to_vec());
             }
-        });
-        at.done.append(&mut names);
+        }
     }
     next
 }
 
-fn put_item(reply: &mut Reply<'_>, item: &PageItem) {
+fn put_item(reply: &mut Reply<'_>, item: &PageItem, cursor: Option<&[u8]>) {
     let put = |reply: &mut Reply<'_>, bytes: Option<&[u8]>| match bytes {
         Some(bytes) => reply.bulk(bytes),
         None => reply.null(),
     };
-    reply.array(6);
+    reply.array(6 + usize::from(cursor.is_some()));
     reply.bulk(&item.name);
     put(reply, item.value.as_deref());
     reply.integer(i64::from(item.version));
     reply.integer(item.expires.map_or(0, |at| at.0 / 1000));
     put(reply, item.table.as_ref().map(|(table, _)| &table[..]));
     put(reply, item.table.as_ref().map(|(_, kind)| kind.as_bytes()));
+    if let Some(cursor) = cursor {
+        reply.bulk(cursor);
+    }
 }
 
 /// Finds the table at argument 2 and calls `look` with its entry; `None` if there is no table of this type.
@@ -412,6 +442,7 @@ fn elements(call: &mut Call<'_>) -> Result<Flow, Error> {
     let Some(mut page) = page_args(call, 4)? else { return Ok(reply_status(call, REFUSED)) };
     match call.arg_count() {
         9 => {}
+        11 if call.is_word(9, "AFTER") => page.begin_after(call.arg(10), call.tx.keyspace().share())?,
         11 => page.scores = Some((call.float(9)?, call.float(10)?)),
         _ => return Err(Error::Syntax),
     }
@@ -421,7 +452,7 @@ fn elements(call: &mut Call<'_>) -> Result<Flow, Error> {
     let found = with_table(call, Some(kind), |look, entry| {
         look.want_table(entry, &mut wanted);
         if wanted.is_empty() {
-            page.walk_table(look, entry);
+            page.walk_key(look, 0, entry);
         }
     })?;
     if is_elsewhere || found.is_none() {
@@ -438,6 +469,11 @@ fn items(call: &mut Call<'_>) -> Result<Flow, Error> {
     let (file, page) = (bounded(call, 2, usize::from(FILE_COUNT) - 1)?, page_args(call, 3)?);
     let (Some(file), Some(mut page)) = (file, page) else { return Ok(reply_status(call, REFUSED)) };
     page.file = Some(file);
+    match call.arg_count() {
+        8 => {}
+        10 if call.is_word(8, "AFTER") => page.begin_after(call.arg(9), call.tx.keyspace().share())?,
+        _ => return Err(Error::Syntax),
+    }
     let Findings::Items(page) = walk(call, Findings::Items(page))? else {
         unreachable!("a walk finds what its own command looks for")
     };
@@ -478,6 +514,23 @@ impl<'p> Look<'p> {
 }
 
 impl Page {
+    /// Adds the items of a key. `db` is an index of [`DBS`].
+    fn walk_key(&mut self, look: &Look<'_>, db: u8, entry: &EntryRef<'_>) {
+        let after = self.after.take().filter(|after| after.db == db && after.key == entry.key());
+        let (count, mut element) = (self.items.len(), None);
+        match entry.kind() {
+            Kind::String if after.is_none() => self.walk_pair(entry),
+            Kind::SortedSet if !self.has(entry.key()) => {}
+            Kind::Hash | Kind::Set | Kind::SortedSet => {
+                element = self.walk_table(look, entry, after.and_then(|after| after.element).as_ref());
+            }
+            Kind::String | Kind::List | Kind::Stream | Kind::Queue | Kind::Run => {}
+        }
+        if self.last.is_some() && count < self.items.len() {
+            self.last = Some(Cursor { db, key: entry.key().to_vec(), element });
+        }
+    }
+
     fn walk_pair(&mut self, entry: &EntryRef<'_>) {
         if !self.has(entry.key()) {
             return;
@@ -494,7 +547,8 @@ impl Page {
         self.add(|| PageItem { name, value, version, expires, table: None });
     }
 
-    fn walk_table(&mut self, look: &Look<'_>, entry: &EntryRef<'_>) {
+    /// Adds elements of a table, and returns the last one.
+    fn walk_table(&mut self, look: &Look<'_>, entry: &EntryRef<'_>, after: Option<&Element>) -> Option<Element> {
         let Stored::Boxed(value) = entry.stored() else { unreachable!("a table that was asked for is in memory") };
         let record = look.record(entry.key());
         let known = record.as_ref().map(|record| match record.stored() {
@@ -503,13 +557,23 @@ impl Page {
         });
         let table = self.file.map(|_| (entry.key().to_vec(), letter(entry.kind())));
         let (mut ranks, is_paged) = (ranks_of(value, self.scores), value.is_paged());
+        match (after, value) {
+            (None, _) => {}
+            (Some(after), Value::SortedSet(set)) => ranks.start = rank_after(set, after),
+            (Some(after), _) => {
+                self.is_stale |= after.is_paged != is_paged;
+                ranks.start = value.paged_rank_after(&after.name).unwrap_or(0);
+            }
+        }
+        let is_by_hash = self.last.is_some() && !is_paged && entry.kind() != Kind::SortedSet;
+        let (count, mut last_score) = (self.items.len(), 0.0);
         let has_all_names = entry.kind() == Kind::SortedSet || self.has_all_buckets();
         // In a paged table, the offset counts expired elements too, so that those before it need not be read.
         if is_paged && has_all_names {
             let skipped = self.skip.min(ranks.len());
             (ranks.start, self.skip) = (ranks.start + skipped, self.skip - skipped);
         }
-        each_element(value, ranks, |name, value, expires| {
+        let each = |name: &[u8], value: Worth<'_>, expires: Option<TimeMs>| {
             if !has_all_names && !self.has(name) {
                 return self.is_full();
             }
@@ -517,6 +581,9 @@ impl Page {
             let expires = expires.or(element.and_then(|element| element.expires));
             if !has_expired(expires, look.expiry_cutoff) {
                 let version = element.map_or(1, |element| decode_version(element.value));
+                if let Worth::Score(score) = value {
+                    last_score = score;
+                }
                 let has_values = self.has_values;
                 let value = || match value {
                     Worth::Score(score) => Some(score_text(score)),
@@ -526,7 +593,13 @@ impl Page {
                 self.add(|| PageItem { name: name.to_vec(), value: value(), version, expires, table: table.clone() });
             }
             self.is_full()
-        });
+        };
+        if is_by_hash {
+            each_by_hash(value, after.map(|after| order_of(&after.name)), each);
+        } else {
+            each_element(value, ranks, each);
+        }
+        self.items[count..].last().map(|item| Element { is_paged, score: last_score, name: item.name.clone() })
     }
 }
 
@@ -563,6 +636,38 @@ fn each_element(value: &Value, ranks: Range<usize>, mut each: impl FnMut(&[u8], 
         Value::SortedSet(set) => set.visit(ranks, |scored| flow(each(scored.member, Worth::Score(scored.score), None))),
         _ => ControlFlow::Continue(()),
     };
+}
+
+/// As [`each_element`], for the elements of an unpaged hash or set that follow `after` in the order of [`order_of`].
+fn each_by_hash(
+    value: &Value,
+    after: Option<(u64, &[u8])>,
+    mut each: impl FnMut(&[u8], Worth<'_>, Option<TimeMs>) -> bool,
+) {
+    let (mut cursor, mut names) = (after.map_or(0, |(cursor, _)| cursor), Vec::new());
+    loop {
+        let mut add = |name: &[u8]| {
+            let order = order_of(name);
+            if after < Some(order) {
+                names.push((order.0, name.to_vec()));
+            }
+        };
+        cursor = match value {
+            Value::Hash(hash) => hash.scan(cursor, 1, |field| add(field.name)),
+            Value::Set(set) => set.scan(cursor, 1, |member| add(&member)),
+            _ => 0,
+        };
+        names.sort_unstable();
+        let is_done = names.drain(..).any(|(_, name)| match value {
+            Value::Hash(hash) => {
+                hash.get(&name).is_some_and(|field| each(&name, Worth::Bytes(field.value), field.expires))
+            }
+            _ => each(&name, Worth::Nothing, None),
+        });
+        if is_done || cursor == 0 {
+            return;
+        }
+    }
 }
 
 /// Number of a table's elements and their size; `None` if the table is spilled.

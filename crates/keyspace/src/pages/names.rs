@@ -101,6 +101,12 @@ impl NameMap {
         }
     }
 
+    /// The rank of the first name after `name`, which need not exist.
+    pub fn rank_after(&self, name: &[u8]) -> usize {
+        let key = self.key_of(name);
+        self.pages.partition_point(|other| other <= &key[..])
+    }
+
     /// A name with its value.
     pub fn find(&self, name: &[u8]) -> Option<Element<'_>> {
         self.pages.find(&self.key_of(name)).map(named)

@@ -1,7 +1,7 @@
 //! Snapshots of listings. EXPORT makes them, and asynchronous listings read pages from them.
 //!
-//! A snapshot is made during the request, one at a time, and kept in memory. The last `KEPT_COUNT` are kept, each with
-//! at most `PAGE_ITEMS_MAX` items and about 64 MiB of names and values. hustdb writes files in the background and
+//! A snapshot is made during the request, one at a time, and kept in a file without a name unless it is small. The last
+//! `KEPT_COUNT` are kept. hustdb writes files in the background and
 //! reports their completion; here a task is complete when its token is returned.
 //!
 //! Deliberately not here: surviving a restart.
@@ -9,10 +9,17 @@
 use commands::acl::ReadableKeys;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
+use std::io::{self, BufRead, BufReader, BufWriter, Seek, SeekFrom, Write};
+use std::path::Path;
 use std::sync::Arc;
+use tempfile::SpooledTempFile;
 
 /// Number of snapshots, and of completed tasks, that are remembered.
 const KEPT_COUNT: usize = 3;
+/// A larger snapshot is kept on disk.
+const RESIDENT_BYTES_MAX: usize = 1 << 20;
+/// The offset of one in this many items stays in memory.
+const INDEX_STEP: usize = 256;
 
 /// What a snapshot contains.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,10 +46,53 @@ pub enum ExportSource {
 /// Items, each as JSON.
 pub type Items = Vec<Box<[u8]>>;
 
+/// The items of a snapshot, one on each line. Its methods may wait for the disk.
+pub struct ItemFile {
+    file: Mutex<SpooledTempFile>,
+    offsets: Vec<u64>,
+    bytes: u64,
+    /// The number of items.
+    pub count: usize,
+}
+
+impl ItemFile {
+    /// An empty snapshot, whose file will be in `dir`.
+    pub fn new(dir: &Path) -> ItemFile {
+        let file = Mutex::new(SpooledTempFile::new_in(RESIDENT_BYTES_MAX, dir));
+        ItemFile { file, offsets: Vec::new(), bytes: 0, count: 0 }
+    }
+
+    /// Adds items, before any are read.
+    pub fn append(&mut self, items: &Items) -> io::Result<()> {
+        let mut out = BufWriter::new(self.file.get_mut());
+        for item in items {
+            if self.count.is_multiple_of(INDEX_STEP) {
+                self.offsets.push(self.bytes);
+            }
+            out.write_all(item)?;
+            out.write_all(b"\n")?;
+            (self.count, self.bytes) = (self.count + 1, self.bytes + item.len() as u64 + 1);
+        }
+        out.flush()
+    }
+
+    /// Up to `count` items from the index `first` on.
+    pub fn page(&self, first: usize, count: usize) -> io::Result<Items> {
+        let Some(offset) = self.offsets.get(first / INDEX_STEP) else { return Ok(Items::new()) };
+        let mut file = self.file.lock();
+        file.seek(SeekFrom::Start(*offset))?;
+        let mut lines = BufReader::new(&mut *file);
+        for _ in 0..first % INDEX_STEP {
+            lines.skip_until(b'\n')?;
+        }
+        lines.split(b'\n').take(count).map(|line| line.map(Box::from)).collect()
+    }
+}
+
 struct Snapshot {
     token: u64,
     subject: Subject,
-    items: Arc<Items>,
+    items: Arc<ItemFile>,
 }
 
 #[derive(Default)]
@@ -67,7 +117,7 @@ impl Drop for Running<'_> {
 
 impl Running<'_> {
     /// Stores the items and returns the task's token.
-    pub fn done(self, subject: Subject, items: Items) -> u64 {
+    pub fn done(self, subject: Subject, items: ItemFile) -> u64 {
         let mut state = self.0.0.lock();
         state.token_last += 1;
         let token = state.token_last;
@@ -90,7 +140,7 @@ impl Exports {
     }
 
     /// The snapshot with this content.
-    pub fn find(&self, subject: &Subject) -> Option<Arc<Items>> {
+    pub fn find(&self, subject: &Subject) -> Option<Arc<ItemFile>> {
         let state = self.0.lock();
         state.done.iter().find(|snapshot| snapshot.subject == *subject).map(|snapshot| Arc::clone(&snapshot.items))
     }
@@ -121,12 +171,14 @@ mod tests {
         drop(first);
         for file in 0..4 {
             let running = exports.begin().expect("none is running");
-            assert_eq!(running.done(subject(file), vec![b"{}"[..].into()]), file as u64 + 1);
+            let mut items = ItemFile::new(Path::new("."));
+            items.append(&vec![b"{}"[..].into()]).unwrap();
+            assert_eq!(running.done(subject(file), items), file as u64 + 1);
         }
         assert_eq!(exports.counts(), (0, KEPT_COUNT));
         assert!(exports.find(&subject(0)).is_none() && exports.find(&subject(3)).is_some());
         assert!(!exports.is_done(1) && exports.is_done(4));
-        exports.begin().expect("none is running").done(subject(3), Vec::new());
-        assert_eq!(exports.find(&subject(3)).map(|items| items.len()), Some(0));
+        exports.begin().expect("none is running").done(subject(3), ItemFile::new(Path::new(".")));
+        assert_eq!(exports.find(&subject(3)).map(|items| items.count), Some(0));
     }
 }

@@ -6,13 +6,14 @@
 //!
 //! The `val` of a sorted set's member is its score. `gz` never appears, because values are not stored compressed.
 
-use super::exports::{ExportSource, Items, Subject};
+use super::bookmarks::PageStart;
+use super::exports::{ExportSource, ItemFile, Items, Subject};
 use super::parameters::Parameters;
 use super::{BAD_REQUEST, NOT_FOUND};
 use crate::hust_context::HustContext;
 use base::base64;
 use base::json::put_string;
-use commands::hustdb::walk::{BUCKET_COUNT, FILE_COUNT, PAGE_BYTES_MAX, PAGE_ITEMS_MAX};
+use commands::hustdb::walk::{BUCKET_COUNT, FILE_COUNT, PAGE_BYTES_MAX, PAGE_ITEMS_MAX, STALE};
 use config::Port;
 use service::executor::{CallError, readable_keys};
 use std::io::Write;
@@ -24,6 +25,11 @@ const SIZE_MAX: i64 = 1000;
 const CAPACITY_PAGE_BYTES: i64 = 4096;
 /// The table does not exist.
 const NO_TABLE: u16 = 412;
+
+/// The items that an export reads at a time.
+const EXPORT_STEP_COUNT: i64 = 10_000;
+/// How often an export begins if its cursor becomes stale.
+const EXPORT_ATTEMPTS_MAX: usize = 5;
 
 /// An endpoint for several items.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -195,12 +201,14 @@ async fn page(listing: Listing, ctx: &mut HustContext<'_>) -> Result<(), Failed>
     let (items, total) = if is_async {
         // A user who may not list the current items may not read an old snapshot, either.
         let letter = listing.letter().unwrap_or_default();
-        if let Err(Failed::Call(error)) = list(ctx, &subject, letter, (0, 1), None).await {
+        if let Err(Failed::Call(error)) = list(ctx, &subject, letter, (0, 1), Within::All).await {
             return Err(Failed::Call(error));
         }
         let items = ctx.shared.exports.find(&subject).ok_or(500)?;
-        let page = items.iter().skip(offset as usize).take(size as usize).cloned().collect();
-        (page, items.len())
+        on_disk(move || Ok((items.page(offset as usize, size as usize)?, items.count))).await?
+    } else if listing == Listing::Keys {
+        let start = PageStart { subject: subject.clone(), peer: parameters.number("peer", -1), offset };
+        (keys(ctx, start, size).await?, 0)
     } else {
         let bounds = match listing {
             Listing::ByScore => Some((parameters.number("min", 0), parameters.number("max", 0))),
@@ -210,7 +218,8 @@ async fn page(listing: Listing, ctx: &mut HustContext<'_>) -> Result<(), Failed>
             return Err(Failed::Status(BAD_REQUEST));
         }
         let letter = listing.letter().unwrap_or_default();
-        (list(ctx, &subject, letter, (offset, size), bounds).await?.0, 0)
+        let within = bounds.map_or(Within::All, |(min, max)| Within::Scores(min, max));
+        (list(ctx, &subject, letter, (offset, size), within).await?.items, 0)
     };
     // A table is in one shard. The other peers have none of its elements, and the first one has the snapshots of files.
     let is_here = match &subject.source {
@@ -233,14 +242,76 @@ fn put_page(ctx: &mut HustContext<'_>, items: &Items, total: usize) {
     out.push(b']');
 }
 
-/// Lists the items. Returns them as JSON, and the size of their names and values.
+/// Runs `work` on a thread that may wait for the disk.
+async fn on_disk<T: Send + 'static>(work: impl FnOnce() -> std::io::Result<T> + Send + 'static) -> Result<T, Failed> {
+    let done = tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| Err(error.into()));
+    done.map_err(|error| {
+        tracing::warn!(%error, "cannot use the temporary file of a hustdb export");
+        Failed::Status(500)
+    })
+}
+
+/// A page of a file. It continues after the previous page if that was listed lately.
+async fn keys(ctx: &mut HustContext<'_>, mut start: PageStart, size: i64) -> Result<Items, Failed> {
+    let continued = match ctx.shared.bookmarks.take(&start) {
+        Some(cursor) => list(ctx, &start.subject, "", (0, size), Within::After(&cursor)).await,
+        None => Err(Failed::Status(STALE)),
+    };
+    let listed = match continued {
+        Err(Failed::Status(STALE) | Failed::Call(CallError::Reply(_))) => {
+            begin(ctx, &start.subject, "", (start.offset, size), size).await?
+        }
+        listed => listed?,
+    };
+    if let Some(cursor) = listed.cursor.filter(|_| listed.is_full) {
+        start.offset += listed.items.len() as i64;
+        ctx.shared.bookmarks.put(start, cursor);
+    }
+    Ok(listed.items)
+}
+
+/// The items among which a page is counted.
+#[derive(Clone, Copy)]
+enum Within<'c> {
+    All,
+    /// Both ends are included.
+    Scores(i64, i64),
+    /// Those after a cursor, or all if it is empty.
+    After(&'c [u8]),
+}
+
+/// A page of a listing.
+struct Listed {
+    items: Items,
+    /// Whether more items may follow.
+    is_full: bool,
+    cursor: Option<Vec<u8>>,
+}
+
+/// Lists a first page with its cursor. A leader of an earlier release has no cursors, and is asked for `size_max` items instead.
+async fn begin(
+    ctx: &mut HustContext<'_>,
+    subject: &Subject,
+    letter: &str,
+    (offset, size): (i64, i64),
+    size_max: i64,
+) -> Result<Listed, Failed> {
+    match list(ctx, subject, letter, (offset, size), Within::After(b"")).await {
+        Err(Failed::Call(CallError::Reply(error))) if error.code_name() == "ERR" => {
+            list(ctx, subject, letter, (offset, size_max), Within::All).await
+        }
+        listed => listed,
+    }
+}
+
+/// Lists items as JSON.
 async fn list(
     ctx: &mut HustContext<'_>,
     subject: &Subject,
     letter: &str,
     (offset, size): (i64, i64),
-    bounds: Option<(i64, i64)>,
-) -> Result<(Items, usize), Failed> {
+    within: Within<'_>,
+) -> Result<Listed, Failed> {
     ctx.arguments.begin(b"HUSTDB");
     match &subject.source {
         ExportSource::Table(name) => ctx.arguments.add(b"ELEMENTS").add(name).add(letter.as_bytes()),
@@ -248,8 +319,10 @@ async fn list(
     };
     ctx.arguments.add_number(offset).add_number(size).add_number(subject.start).add_number(subject.end);
     ctx.arguments.add(if subject.noval { b"NAMES" } else { b"VALUES" });
-    if let Some((min, max)) = bounds {
-        ctx.arguments.add_number(min).add_number(max);
+    match within {
+        Within::All => {}
+        Within::Scores(min, max) => _ = ctx.arguments.add_number(min).add_number(max),
+        Within::After(cursor) => _ = ctx.arguments.add(b"AFTER").add(cursor),
     }
     let rows = call(ctx).await?;
     let mut bytes = 0;
@@ -260,7 +333,8 @@ async fn list(
         Some(json_of(row, letter == "Z"))
     });
     let items: Items = items.collect();
-    Ok((items, bytes))
+    let cursor = rows.last().and_then(|row| row.elements().get(6)).map(Value::to_bytes);
+    Ok(Listed { is_full: PAGE_BYTES_MAX <= bytes || items.len() as i64 == size, items, cursor })
 }
 
 /// Converts `[name, value, version, expiry, table, kind]` to JSON.
@@ -362,7 +436,7 @@ async fn export(ctx: &mut HustContext<'_>) -> Result<(), Failed> {
     };
     let subject = subject_of(source, parameters)?;
     let offset = parameters.bounded("offset", 0, i64::MAX)?;
-    let size = parameters.bounded("size", 0, PAGE_ITEMS_MAX as i64)?;
+    let size = parameters.bounded("size", 0, i64::MAX)?;
     if 0 < offset && size == 0 {
         return Err(Failed::Status(BAD_REQUEST));
     }
@@ -370,27 +444,53 @@ async fn export(ctx: &mut HustContext<'_>) -> Result<(), Failed> {
         return Err(Failed::Status(NOT_FOUND));
     }
     let running = ctx.shared.exports.begin().ok_or(NO_TABLE)?;
-    let letter = match &subject.source {
-        ExportSource::Table(name) => letter_of(ctx, name).await?,
-        ExportSource::File(..) => String::new(),
-    };
-    let count = if size == 0 { PAGE_ITEMS_MAX as i64 } else { size };
-    let (items, bytes) = list(ctx, &subject, &letter, (offset, count), None).await?;
-    // An incomplete list must not become a snapshot.
-    if PAGE_BYTES_MAX <= bytes || (size == 0 && items.len() == PAGE_ITEMS_MAX) {
-        return Err(Failed::Status(500));
+    for _ in 0..EXPORT_ATTEMPTS_MAX {
+        match snapshot(ctx, &subject, offset, if size == 0 { i64::MAX } else { size }).await {
+            Err(Failed::Status(STALE)) => {}
+            items => {
+                put_text(ctx, &running.done(subject, items?).to_string());
+                return Ok(());
+            }
+        }
     }
-    let token = running.done(subject, items);
-    put_text(ctx, &token.to_string());
-    Ok(())
+    Err(Failed::Status(500))
 }
 
-/// The letter for this table's type.
-async fn letter_of(ctx: &mut HustContext<'_>, name: &[u8]) -> Result<String, Failed> {
+/// Reads up to `left` items from `offset` on.
+async fn snapshot(
+    ctx: &mut HustContext<'_>,
+    subject: &Subject,
+    offset: i64,
+    mut left: i64,
+) -> Result<ItemFile, Failed> {
+    let (letter, count) = match &subject.source {
+        ExportSource::Table(name) => letter_and_count(ctx, name).await?,
+        ExportSource::File(..) => (String::new(), i64::MAX),
+    };
+    // A table that fits one page is read at one moment.
+    let size_max = left.min(PAGE_ITEMS_MAX as i64);
+    let size = if count < PAGE_ITEMS_MAX as i64 { size_max } else { left.min(EXPORT_STEP_COUNT) };
+    let mut file = ItemFile::new(&ctx.executor.server().settings.data_dir());
+    let mut listed = begin(ctx, subject, &letter, (offset, size), size_max).await?;
+    loop {
+        let Listed { items, is_full, cursor } = listed;
+        left -= items.len() as i64;
+        file = on_disk(move || file.append(&items).map(|()| file)).await?;
+        if left == 0 || !is_full {
+            return Ok(file);
+        }
+        // An incomplete list must not become a snapshot.
+        let cursor = cursor.ok_or(500)?;
+        listed = list(ctx, subject, &letter, (0, left.min(EXPORT_STEP_COUNT)), Within::After(&cursor)).await?;
+    }
+}
+
+/// The letter for this table's type, and the number of its elements.
+async fn letter_and_count(ctx: &mut HustContext<'_>, name: &[u8]) -> Result<(String, i64), Failed> {
     ctx.arguments.begin(b"HUSTDB").add(b"STAT").add(name);
     let row = call(ctx).await?;
-    let letter = row.first().and_then(Value::as_bytes).ok_or(500)?;
-    Ok(String::from_utf8_lossy(letter).into_owned())
+    let [letter, count, ..] = &row[..] else { return Err(Failed::Status(500)) };
+    Ok((String::from_utf8_lossy(&letter.to_bytes()).into_owned(), count.integer()))
 }
 
 fn task_status(ctx: &mut HustContext<'_>) -> Result<(), Failed> {

@@ -14,6 +14,7 @@
 //! Source: hustdb's published API; `docs/adr/0017-versions-of-elements.md`.
 
 pub mod binlog;
+pub mod bookmarks;
 pub mod exports;
 pub mod ha;
 mod listing;
