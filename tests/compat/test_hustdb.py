@@ -170,6 +170,16 @@ def test_keys_continues_after_the_previous_page(start_server, is_paged):
     assert sorted(found) == expected
 
 
+def test_keys_counts_for_a_client_that_deletes_items(start_server):
+    server, db, expected = fill_one_file(start_server, "", 100)
+    found = []
+    while page := items_of(db, f"offset={len(found) // 2}&size=20"):
+        found += page
+        for tb, name in page[::2]:
+            server.call(*{"": ["DEL"], "h": ["HDEL", tb], "s": ["SREM", tb], "z": ["ZREM", tb]}[tb], name)
+    assert sorted(found) == expected
+
+
 def test_an_export_is_read_in_steps_and_has_no_limit(start_server):
     _, db, expected = fill_one_file(start_server, "--maxmemory 1mb", 3000)
     db.check("export?file=0&noval=false&size=2000000", 200)

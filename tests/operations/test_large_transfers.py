@@ -120,6 +120,8 @@ def test_a_long_line_of_json_may_be_edited(start_server, tmp_path):
     for damaged in (line[:-100], line.replace('"1-2000"', '"1-5"'), line.replace('"1-2000",', '"1-2000"')):
         path.write_text(f"{line}\n\n{damaged}\n")
         assert "in line 3" in run_import(path, server.dir).stderr
+    path.write_text(json.dumps({"db": 0, "key": "set", "type": "set", "value": [*map(text, range(COUNT)), text(0)]}))
+    assert "a duplicate element in line 1" in run_import(path, server.dir).stderr
     path.write_text(f"{line}\n{line}")
     assert run_import(path, server.dir, *FEW.split()).returncode == 0
     server.start()

@@ -11,6 +11,7 @@ GROUP_BYTES = 64 << 20
 TOO_LARGE = (
     "RENAME large b, DUMP large, SORT large, ZUNION 1 large, ZREMRANGEBYRANK large 1 -1, ZRANGE large 0 -1, "
     "ZPOPMIN large 6000, LRANGE list 0 -1, LPOP list 6000, XRANGE stream - +, XREAD STREAMS stream 0, "
+    "XINFO STREAM stream FULL COUNT 0, GEOSEARCH large FROMLONLAT -180 -85 BYRADIUS 999 km, "
     "XREADGROUP GROUP g c STREAMS stream >, HRANDFIELD hash 6000, EVAL return(redis.call('HGETALL',KEYS[1])) 1 hash"
 )
 has_namespaces = subprocess.run(["unshare", "--map-root-user", "--mount", "true"], check=False).returncode == 0
@@ -64,6 +65,9 @@ def test_a_command_that_would_exhaust_memory_is_refused(start_server):
         for command in TOO_LARGE.split(", "):
             assert str(client.call(*command.split())).startswith("OOM the command would read"), command
         assert len(client.call("XRANGE", "stream", "1-5900", "+")) == len(client.call("LRANGE", "list", 0, 99)) == 100
+        assert len(client.call("HSCAN", "hash", 0, "COUNT", 10**6)[1]) < 6000
+        script = "for i = 0, 5999 do redis.call('HGET', KEYS[1], i) end return redis.call('MEMORY', 'USAGE', KEYS[1])"
+        assert client.call("EVAL", script, 1, "hash") < 11 << 20
         assert client.call("ZINTERCARD", 2, "large", "small") == 1
         assert client.call("ZREMRANGEBYRANK", "large", 0, 9) == 10
         assert client.call("RENAME", "small", "large") == b"OK"

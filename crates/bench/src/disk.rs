@@ -36,6 +36,7 @@ const IDLE_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Flags of `disk`.
 #[derive(Args, Clone, Debug)]
+#[expect(clippy::struct_field_names, reason = "the fields name the flags")]
 pub struct Flags {
     /// MiB of memory for each server, including its page cache
     #[arg(long, default_value_t = 128, value_parser = value_parser!(u64).range(96..))]

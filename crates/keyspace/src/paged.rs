@@ -4,10 +4,10 @@
 //! has that of its map, and a list nothing. A stream has that of its entries, then `image:bytes` without what is in pages, then
 //! that of each group.
 
-use crate::fetch::Spilled;
+use crate::fetch::{ReadError, Spilled};
 use crate::hash::{self, Hash};
 use crate::list::{self, List};
-use crate::pages::{Load, NameMap, PageId, PageMap, Reach, Rebuild, ranks_between};
+use crate::pages::{Load, Lost, NameMap, PageId, PageMap, Reach, Rebuild, ranks_between};
 use crate::set::Set;
 use crate::sorted_set::{self, SortedSet};
 use crate::stream::Stream;
@@ -84,6 +84,27 @@ impl Value {
             Value::Stream(stream) => stream.move_to_pages(bytes_max),
             _ => false,
         }
+    }
+
+    /// Removes the pages whose records a repair has discarded. Returns how many.
+    ///
+    /// # Errors
+    /// The disk cannot be read.
+    pub(crate) fn salvage(&mut self) -> Result<usize, ReadError> {
+        let mut lost = Vec::new();
+        while let Some(map) = self.map_mut(lost.len()) {
+            lost.push(map.remove_lost()?);
+        }
+        let count = lost.iter().map(Lost::page_count).sum();
+        match self {
+            _ if count == 0 => {}
+            Value::Hash(hash) => hash.paged_mut().into_iter().for_each(|hash| hash.salvage(&lost)),
+            Value::Set(set) => set.paged_mut().into_iter().for_each(NameMap::salvage),
+            Value::SortedSet(set) => set.paged_mut().into_iter().for_each(|set| set.salvage(&lost)),
+            Value::Stream(stream) => stream.salvage(&lost),
+            _ => {}
+        }
+        Ok(count)
     }
 
     /// Appends the head of a paged collection. [`Value::move_to_pages`] must have nothing left.

@@ -69,17 +69,17 @@ impl<'k> ReadAhead<'k> {
 fn each_reach<'e>(effect: &Effect<'e>, each: impl FnMut(Reach<'e>)) {
     match effect {
         Effect::Hash { change: HashChange::Set(fields), .. } => {
-            fields.triples().map(|(name, ..)| Reach::Name(name)).for_each(each)
+            fields.triples().map(|(name, ..)| Reach::Name(name)).for_each(each);
         }
         Effect::Hash { change: HashChange::Expire(fields), .. } => {
-            fields.deadlines().map(|(name, _)| Reach::Name(name)).for_each(each)
+            fields.deadlines().map(|(name, _)| Reach::Name(name)).for_each(each);
         }
         Effect::Hash { change: HashChange::Delete(names), .. }
         | Effect::Set { change: SetChange::Add(names) | SetChange::Remove(names), .. } => {
-            names.names().map(Reach::Name).for_each(each)
+            names.names().map(Reach::Name).for_each(each);
         }
         Effect::SortedSet { change: SortedSetChange::Remove(names), .. } => {
-            names.names().map(Reach::Ranked).for_each(each)
+            names.names().map(Reach::Ranked).for_each(each);
         }
         Effect::SortedSet { change: SortedSetChange::Put(members), .. } => {
             members.scored().flat_map(|(name, score)| [Reach::Ranked(name), Reach::Scored(score, name)]).for_each(each);

@@ -174,6 +174,8 @@ struct Rare {
     source: Option<Arc<Vec<u8>>>,
     /// How many shared bodies it has stored.
     shared_body_count: u64,
+    /// [`Tx::page_bytes`] before its first nested command.
+    first_page_bytes: Option<usize>,
 }
 
 /// Earlier than any expiry time.

@@ -53,11 +53,17 @@ impl Node {
                 let tx = Tx::begin_command(&self.keyspace, &self.journal, &[id], || Needs::Leader, begin, &mut spare);
                 // Only the leader removes expired keys. Until it does, a follower treats them as absent.
                 let Ok(mut tx) = tx else { return SLEEP_MAX };
+                let page_bytes = tx.page_bytes();
                 let expired = tx.remove_expired(EXPIRED_BATCH_MAX, EXPIRED_BYTES_MAX);
+                let has_read_pages = page_bytes < tx.page_bytes();
                 let (mut garbage, is_unchanged) = (Vec::new(), tx.changed_bytes() == 0);
                 self.serve_blocked(tx.commit(&mut garbage).ready);
                 self.discard(garbage);
                 self.counters.expired.fetch_add(expired, Ordering::Relaxed);
+                // This thread also enforces the memory limit.
+                if has_read_pages {
+                    self.memory_turn();
+                }
                 if !self.forward_dead(id, &moment) {
                     return SLEEP_MAX;
                 }

@@ -134,19 +134,22 @@ impl Node {
             env::write_whole(&*self.disk, FEATURES_PATH, &encode_features(features.bits()))?;
         }
         self.features.0.store(features.bits(), Ordering::Release);
-        self.apply_compression();
+        self.follow_pages_feature();
         Ok(())
     }
 
     /// Sets which new records are compressed. None is until the feature `pages` is enabled.
     pub fn set_compression(&self, compression: journal::Compression) {
         *self.compression.lock() = compression;
-        self.apply_compression();
+        self.follow_pages_feature();
     }
 
-    /// The timer calls this, too, because shard 0 enables the features of all replicas.
-    pub(crate) fn apply_compression(&self) {
-        if self.features.is_enabled(Features::PAGES) {
+    /// Begins to page and to compress once that is enabled. The timer calls this, too, because shard 0 enables the features of all
+    /// replicas, and each needs the feature in its own manifest first.
+    pub(crate) fn follow_pages_feature(&self) {
+        let accept = || self.features.is_enabled(Features::PAGES) && self.add_to_manifest(Features::PAGES).is_ok();
+        if self.may_page.load(Ordering::Acquire) || accept() {
+            self.may_page.store(true, Ordering::Release);
             self.journal.set_compression(*self.compression.lock());
         }
     }

@@ -32,7 +32,9 @@ impl Node {
         // The command has just missed its pages in the page cache.
         let (mut cold, values): (Vec<_>, Vec<_>) = wanted.into_iter().partition(|spilled| spilled.page.is_some());
         cold.extend(self.fetch_cached(values)?);
-        cold.iter().for_each(|spilled| self.journal.read_ahead(spilled.position, spilled.record_bytes));
+        for spilled in &cold {
+            self.journal.read_ahead(spilled.position, spilled.record_bytes);
+        }
         for _ in 0..YIELDS_MAX {
             if cold.is_empty() {
                 return Ok(());

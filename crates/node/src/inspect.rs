@@ -262,7 +262,7 @@ pub fn repair(disk: &Arc<dyn Disk>, salvage: Salvage, salt: u64) -> Result<Vec<S
     for (id, _) in &report.checkpoints {
         done.push(format!("{}: removed; the journal is replayed from its beginning instead", checkpoint_path(*id)));
     }
-    done.extend(plan.iter().map(|discard| format!("journal: discarded {discard}")));
+    done.extend(plan.iter().map(|discard| format!("{DISCARDED} {discard}")));
     if done.is_empty() {
         return Ok(done);
     }
@@ -283,6 +283,14 @@ pub fn repair(disk: &Arc<dyn Disk>, salvage: Salvage, salt: u64) -> Result<Vec<S
     }
     disk.sync_dir(crate::open::CHECKPOINT_DIR).map_err(|error| io("sync", crate::open::CHECKPOINT_DIR, error))?;
     Ok(done)
+}
+
+/// Begins the line of `SALVAGED` for discarded records.
+const DISCARDED: &str = "journal: discarded";
+
+/// Whether the text of `SALVAGED` says that records were discarded. A restore writes that file, too.
+pub(crate) fn has_discarded_records(salvaged: &[u8]) -> bool {
+    salvaged.split(|byte| *byte == b'\n').any(|line| line.starts_with(DISCARDED.as_bytes()))
 }
 
 /// Refuses to repair a member that has peers. They may have committed entries on the strength of its acknowledgements,

@@ -86,11 +86,6 @@ impl MemoryLimit {
     fn is_beyond_refusal(&self, used: u64) -> bool {
         self.policy == MemoryPolicy::Spill && 0 < self.refusal_bytes && self.refusal_bytes.max(self.bytes_max) < used
     }
-
-    /// The memory usage above which values are spilled; `u64::MAX` if they never are.
-    pub(crate) fn spill_above_bytes(&self) -> u64 {
-        if self.policy == MemoryPolicy::Spill && self.bytes_max != 0 { self.bytes_max } else { u64::MAX }
-    }
 }
 
 /// How often memory is checked near the limit, and far from it.
@@ -324,16 +319,17 @@ impl Node {
         self.continue_paging();
         let limit = self.memory_limit();
         let mut used = self.measure_memory();
+        let mut kept = used;
         if (1..used).contains(&limit.bytes_max) {
-            self.reclaim(&limit, used);
+            kept = limit.bytes_max + self.reclaim(&limit, used);
             used = self.measure_memory();
         }
         self.compact_some();
         if self.converting_bytes().is_some() {
             return Duration::ZERO;
         }
-        // Only what is left after a turn counts, so a burst or one large value refuses nothing.
-        self.memory.refusing.fetch_or(limit.is_beyond_refusal(used), Ordering::Relaxed);
+        // Only what this turn could not free counts. A burst can write as much again meanwhile.
+        self.memory.refusing.fetch_or(limit.is_beyond_refusal(kept.min(used)), Ordering::Relaxed);
         let room = if limit.bytes_max == 0 { u64::MAX } else { limit.bytes_max.saturating_sub(used) };
         Duration::from_millis(room / GROWTH_BYTES_PER_MS_MAX).clamp(INTERVAL_MIN, INTERVAL_MAX)
     }
@@ -341,7 +337,7 @@ impl Node {
     /// Spills what exceeds the limit, on the caller's thread. A bulk load calls this, because it can outrun the periodic check.
     pub fn spill_excess(&self) {
         let limit = self.memory_limit();
-        if limit.spill_above_bytes() == u64::MAX {
+        if limit.policy != MemoryPolicy::Spill || limit.bytes_max == 0 {
             return;
         }
         let used = self.measure_memory();
@@ -374,16 +370,18 @@ impl Node {
     }
 
     /// Reduces memory usage from `used` bytes to the limit, if possible. Pages and other values give up memory in proportion to
-    /// what they take, and no key is evicted while pages can go.
-    fn reclaim(&self, limit: &MemoryLimit, used: u64) {
+    /// what they take, and no key is evicted while pages can go. Returns the excess that remains.
+    fn reclaim(&self, limit: &MemoryLimit, used: u64) -> u64 {
         let mut excess = (used - limit.bytes_max).saturating_sub(self.converting_bytes().unwrap_or(0));
         let page_bytes = self.memory.page_bytes.load(Ordering::Relaxed).min(used);
         let evict_pages = |bytes: u64| if page_bytes == 0 { 0 } else { self.evict_pages(bytes) };
         let share = (u128::from(excess) * u128::from(page_bytes)).div_ceil(u128::from(used)) as u64;
         excess = excess.saturating_sub(evict_pages(if limit.policy == MemoryPolicy::Spill { share } else { excess }));
         if 0 < excess && limit.policy != MemoryPolicy::NoEviction {
-            evict_pages(excess.saturating_sub(self.reclaim_values(limit, excess, used - page_bytes)));
+            excess = excess.saturating_sub(self.reclaim_values(limit, excess, used - page_bytes));
+            excess = excess.saturating_sub(evict_pages(excess));
         }
+        excess
     }
 
     /// Frees `excess` of the `used` bytes outside pages, if possible. Returns the bytes freed. Evicts nothing while clients are

@@ -126,6 +126,8 @@ pub struct Node {
     pub(crate) disk_reserve: Arc<DiskReserve>,
     pub(crate) memory: Memory,
     pub(crate) paging: Paging,
+    /// Whether the feature `pages` is enabled, and in this directory's manifest.
+    pub(crate) may_page: AtomicBool,
     /// As it was set. It takes effect with the feature `pages`.
     pub(crate) compression: Mutex<Compression>,
     pub(crate) checkpoints: Checkpoints,
@@ -213,8 +215,7 @@ impl Node {
             fatal: options.fatal,
         };
         let selection = shard.and_then(|shard| shard.selection);
-        let MemoryLimit { page_bytes_max, .. } = options.memory;
-        let loading = Loading { spill_above_bytes: options.memory.spill_above_bytes(), page_bytes_max, selection };
+        let loading = Loading { memory: options.memory, selection };
         let count = options.partition_count;
         let opened = open::open(&disk, &*system_clock, entropy, count, journal_options, loading, progress)?;
         let Opened { lock, manifest, blobs, data } = opened;
@@ -244,6 +245,7 @@ impl Node {
             blobs: Blobs::new(blobs),
             memory: Memory::new(options.memory),
             paging: Paging::default(),
+            may_page: AtomicBool::new(false),
             compression: Mutex::new(Compression { codec: Codec::Lz4, batch_bytes_min: 0 }),
             checkpoints: Checkpoints::new(
                 headers,
@@ -396,9 +398,9 @@ impl Node {
 
     fn run_timer(&self) {
         while !self.is_stopping() {
+            self.follow_pages_feature();
             let pause = self.expire_turn().min(self.memory_turn());
             self.note_features();
-            self.apply_compression();
             self.clock_turn();
             let mut state = self.housekeeping.state.lock();
             if !state.stopping {

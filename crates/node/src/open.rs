@@ -19,6 +19,7 @@
 
 use crate::inspect::SALVAGED_PATH;
 use crate::manifest::{Features, MANIFEST_PATH, Manifest, Refusal};
+use crate::memory::MemoryLimit;
 use crate::replayer::{LiveState, Replayer};
 use base::{PartitionId, TimeMs, Version};
 use blobs::Store;
@@ -222,10 +223,8 @@ pub(crate) fn io_error(op: &'static str, file: &str, source: std::io::Error) -> 
 /// Limits what is loaded into memory.
 #[derive(Clone, Copy)]
 pub struct Loading<'s> {
-    /// Above this memory usage, replayed values are spilled: they stay only in the journal.
-    pub spill_above_bytes: u64,
-    /// The size of the pages of collections that are paged then.
-    pub page_bytes_max: u32,
+    /// The limit that the replay keeps to.
+    pub memory: MemoryLimit,
     /// For a split, the only databases to load.
     pub selection: Option<&'s Selection>,
 }
@@ -265,7 +264,7 @@ pub fn open(
 pub(crate) fn read_data(
     disk: &Arc<dyn Disk>,
     manifest: &Manifest,
-    Loading { spill_above_bytes, page_bytes_max, selection }: Loading<'_>,
+    Loading { memory, selection }: Loading<'_>,
     progress: &dyn Progress,
     open_journal: impl FnOnce(
         Option<Position>,
@@ -285,15 +284,16 @@ pub(crate) fn read_data(
     let start = headers.iter().map(|header| header.map_or(Position::ZERO, |header| header.start)).min();
     let start = start.filter(|start| *start != Position::ZERO);
     let durable_known = loaded.iter().flatten().map(|loaded| loaded.end).max().unwrap_or(Position::ZERO);
-    let is_salvaged = read_file(&**disk, SALVAGED_PATH)?.is_some();
+    let salvaged = read_file(&**disk, SALVAGED_PATH)?;
+    let is_salvaged = salvaged.is_some();
     let mut member = manifest.features.has(Features::CLUSTER).then(|| read_member(&**disk)).transpose()?;
     let versions: Vec<_> =
         headers.iter().map(|header| header.map_or(Version(0), |header| header.start_version)).collect();
     // The child of a split does not know here which features its cluster has.
-    let page_bytes_max = Some(page_bytes_max).filter(|_| manifest.features.has(Features::PAGES) && selection.is_none());
+    let may_page = manifest.features.has(Features::PAGES) && selection.is_none();
     let mut replayer = Replayer {
         entries: member.as_mut().map(|member| &mut member.entries),
-        state: LiveState::new(&keyspace, &versions, is_salvaged, spill_above_bytes, page_bytes_max),
+        state: LiveState::new(&keyspace, &versions, is_salvaged, memory, may_page),
         offline: Offline::new(Arc::clone(disk)),
         durable_known: if is_salvaged { Position::ZERO } else { durable_known },
         deferred: None,
@@ -301,6 +301,9 @@ pub(crate) fn read_data(
     };
     let (journal, recovered) = open_journal(start, &mut replayer)?;
     keyspace.ids().for_each(|id| keyspace.lock(id).attach_journal(&journal));
+    if salvaged.is_some_and(|text| crate::inspect::has_discarded_records(&text)) {
+        salvage_pages(&keyspace)?;
+    }
     replayer.finish(&journal, recovered.tail)?;
     match &mut member {
         None => finish_restart(&keyspace, recovered.tail, is_salvaged),
@@ -502,6 +505,16 @@ pub(crate) fn live_segments(partition: &Partition) -> Vec<u32> {
     segments.sort_unstable();
     segments.dedup();
     segments
+}
+
+fn salvage_pages(keyspace: &Keyspace) -> Result<(), journal::Error> {
+    for id in keyspace.ids() {
+        let (pages, collections) = keyspace.lock(id).salvage_pages()?;
+        if 0 < pages {
+            tracing::warn!(pages, collections, "removed the pages that the repair has discarded");
+        }
+    }
+    Ok(())
 }
 
 fn verify_homes(keyspace: &Keyspace, journal: &Journal) -> Result<(), OpenError> {

@@ -7,7 +7,6 @@
 //!
 //! Deliberately not here: the pages themselves ([`keyspace::pages`]), and the choice of a victim (`memory.rs`).
 
-use crate::manifest::Features;
 use crate::node::Node;
 use base::{PartitionId, TimeMs};
 use env::Clock;
@@ -17,6 +16,7 @@ use keyspace::partition::{PageCursor, bytes_to_page};
 use keyspace::table::Place;
 use keyspace::{Keyspace, Partition};
 use parking_lot::Mutex;
+use std::sync::atomic::Ordering;
 
 /// A collection of up to this many full pages is converted under one lock.
 const PROMPT_PAGES_MAX: usize = 40;
@@ -74,7 +74,7 @@ impl Node {
 
     /// If this entry is a collection that is paged instead of being spilled, returns its size.
     pub(crate) fn bytes_to_page(&self, db: u8, entry: &Entry, page_bytes_max: u32) -> Option<usize> {
-        bytes_to_page(db, entry, page_bytes_max).filter(|_| self.features.is_enabled(Features::PAGES))
+        bytes_to_page(db, entry, page_bytes_max).filter(|_| self.may_page.load(Ordering::Acquire))
     }
 
     /// Pages a victim. Returns the bytes that this frees, now or when its conversion ends. Returns `None` if it is to be spilled

@@ -7,6 +7,7 @@
 //! Pages can be read and written only in an open journal. So all records are deferred if a checkpoint has pages, and otherwise
 //! those after the memory limit was first exceeded.
 
+use crate::memory::{MemoryLimit, MemoryPolicy};
 use crate::open::Progress;
 use crate::paging::PageClock;
 use base::{Reader, Version};
@@ -16,7 +17,7 @@ use keyspace::fetch::{self, Fetch};
 use keyspace::pages::PageWriter;
 use keyspace::partition::bytes_to_page;
 use keyspace::replay::{Order, replay_record, spill_record};
-use keyspace::{Keyspace, Spilled, batch};
+use keyspace::{Keyspace, Partition, Spilled, batch};
 use replication::Entries;
 use std::sync::Arc;
 
@@ -42,7 +43,9 @@ pub(crate) struct Replayer<'r> {
 pub(crate) struct LiveState<'r> {
     keyspace: &'r Keyspace,
     order: Order<'r>,
-    spill_above_bytes: u64,
+    bytes_max: u64,
+    /// Under the other policies, only pages leave memory.
+    spills: bool,
     /// The page size, if the directory may get pages.
     page_bytes_max: Option<u32>,
     has_pages: bool,
@@ -58,12 +61,15 @@ impl<'r> LiveState<'r> {
         keyspace: &'r Keyspace,
         checkpointed: &'r [Version],
         is_salvaged: bool,
-        spill_above_bytes: u64,
-        page_bytes_max: Option<u32>,
+        limit: MemoryLimit,
+        may_page: bool,
     ) -> LiveState<'r> {
         let order = if is_salvaged { Order::Salvaged { checkpointed } } else { Order::Complete { checkpointed } };
         let has_pages = keyspace.ids().any(|id| keyspace.lock(id).has_pages());
-        LiveState { keyspace, order, spill_above_bytes, page_bytes_max, has_pages, unweighed_bytes: 0, excess_bytes: 0 }
+        let bytes_max = if limit.bytes_max == 0 { u64::MAX } else { limit.bytes_max };
+        let spills = limit.policy == MemoryPolicy::Spill;
+        let page_bytes_max = (spills && may_page).then_some(limit.page_bytes_max);
+        LiveState { keyspace, order, bytes_max, spills, page_bytes_max, has_pages, unweighed_bytes: 0, excess_bytes: 0 }
     }
 
     fn replay(&mut self, at: Position, record: &Record<'_>, fetch: &mut Fetch<'_>) -> Result<(), BoxError> {
@@ -72,7 +78,7 @@ impl<'r> LiveState<'r> {
         if self.unweighed_bytes >= if self.has_pages { WEIGH_PAGES_EVERY_BYTES } else { WEIGH_EVERY_BYTES } {
             self.weigh();
         }
-        if 0 < self.excess_bytes {
+        if self.spills && 0 < self.excess_bytes {
             spill_record(self.keyspace, record)?;
         }
         Ok(())
@@ -80,7 +86,7 @@ impl<'r> LiveState<'r> {
 
     fn weigh(&mut self) {
         self.keyspace.ids().for_each(|id| _ = self.keyspace.account_memory(&mut self.keyspace.lock(id)));
-        self.excess_bytes = (self.keyspace.accounted_bytes() as u64).saturating_sub(self.spill_above_bytes);
+        self.excess_bytes = (self.keyspace.accounted_bytes() as u64).saturating_sub(self.bytes_max);
         self.unweighed_bytes = 0;
     }
 
@@ -90,34 +96,58 @@ impl<'r> LiveState<'r> {
         for batch in batch::batches(&record.head, record.body).unwrap_or_default() {
             let (mut partition, mut reader) = (self.keyspace.lock(batch.partition), Reader::new(batch.effects));
             while let Ok((db, effect)) = Effect::decode(&mut reader) {
-                let is_large =
-                    |place: &_| bytes_to_page(db, &partition.index(db).entry(*place), writer.page_bytes_max).is_some();
-                let place = effect.key().and_then(|key| partition.find(db, key)).filter(is_large);
-                has_paged |= place.is_some_and(|place| partition.begin_paging(db, place, writer));
-                while partition.continue_paging(db, writer) {}
+                has_paged |= effect.key().is_some_and(|key| page_if_large(&mut partition, db, key, writer));
             }
-            drop(partition.take_garbage());
         }
         has_paged
     }
+
+    /// Pages all large collections. Returns whether there were any.
+    fn page_all(&self, writer: &PageWriter<'_>) -> bool {
+        let mut has_paged = false;
+        for (id, db) in self.keyspace.ids().flat_map(|id| (0..keyspace::PHYSICAL_DB_COUNT).map(move |db| (id, db))) {
+            let (mut partition, mut keys) = (self.keyspace.lock(id), Vec::new());
+            partition.index(db).each(|entry| {
+                keys.extend(bytes_to_page(db, &entry, writer.page_bytes_max).map(|_| entry.key().to_vec()));
+            });
+            for key in keys {
+                has_paged |= page_if_large(&mut partition, db, &key, writer);
+            }
+        }
+        has_paged
+    }
+}
+
+/// Returns whether it has paged the collection at `key`.
+fn page_if_large(partition: &mut Partition, db: u8, key: &[u8], writer: &PageWriter<'_>) -> bool {
+    let is_large = |place: &_| bytes_to_page(db, &partition.index(db).entry(*place), writer.page_bytes_max).is_some();
+    let has_begun =
+        partition.find(db, key).filter(is_large).is_some_and(|place| partition.begin_paging(db, place, writer));
+    while partition.continue_paging(db, writer) {}
+    drop(partition.take_garbage());
+    has_begun
 }
 
 impl Replayer<'_> {
     /// Replays the deferred records, which end at `end`. It may append pages after them.
     pub(crate) fn finish(self, journal: &Arc<Journal>, end: Position) -> Result<(), journal::Error> {
         let Replayer { mut state, deferred: Some(start), .. } = self else { return Ok(()) };
-        let mut clock = PageClock::default();
+        let (mut clock, mut has_paged_all) = (PageClock::default(), false);
         let mut fetch = |wanted: &Spilled| {
             Ok(fetch::read(journal, wanted, ReadMode::Wait)?.expect("a waiting read does not give up"))
         };
         journal.scan_range(start..end, &mut |at, record| {
             state.replay(at, record, &mut fetch)?;
             let now = record.head.time;
-            if let Some(page_bytes_max) = state.page_bytes_max.filter(|_| 0 < state.excess_bytes)
-                && state.page_changed(record, &PageWriter { journal, now, page_bytes_max })
-            {
-                state.has_pages = true;
-                state.weigh();
+            if let Some(page_bytes_max) = state.page_bytes_max.filter(|_| 0 < state.excess_bytes) {
+                let writer = PageWriter { journal, now, page_bytes_max };
+                // Before the restart, collections that no record changes may have made room.
+                let is_far_over = state.bytes_max / 10 < state.excess_bytes;
+                let pages_all = is_far_over && !std::mem::replace(&mut has_paged_all, true);
+                if (pages_all && state.page_all(&writer)) || state.page_changed(record, &writer) {
+                    state.has_pages = true;
+                    state.weigh();
+                }
             }
             if state.unweighed_bytes == 0 && state.has_pages {
                 clock.evict(state.keyspace, state.excess_bytes, now);

@@ -92,6 +92,11 @@ impl Server {
         server
     }
 
+    /// The free space on the data disk, if it is known.
+    pub fn disk_free_bytes(&self) -> Option<u64> {
+        self.node.disk_free_bytes()
+    }
+
     /// The server for a replica of another shard, in the process of `main`.
     pub fn for_shard(main: &Arc<Server>, node: Arc<Node>, shard: u32) -> Arc<Server> {
         Server::of_replica(Arc::clone(&main.process), node, shard, Some(Arc::clone(main)))

@@ -94,7 +94,7 @@ impl Elements {
             Elements::Streams if last_id == b">" => each(Reach::Undelivered(args.at(2))),
             Elements::Streams => id_of(last_id).and_then(StreamId::next).into_iter().map(Reach::Id).for_each(each),
             Elements::Pending => {
-                rest().skip(1).filter_map(id_of).map(|id| Reach::Pending(args.at(2), id)).for_each(each)
+                rest().skip(1).filter_map(id_of).map(|id| Reach::Pending(args.at(2), id)).for_each(each);
             }
             Elements::All => each(Reach::Indexes(0, -1)),
         }

@@ -1,6 +1,6 @@
 //! Reads the pages that a command names before it runs, and refuses it if the process has no memory for them.
 //!
-//! No page leaves memory while a command holds its locks. Without this check, the system would kill the process.
+//! No page leaves memory while a handler runs. Without this check, the system would kill the process.
 
 use crate::engine::call::Call;
 use crate::engine::elements::{self, Elements};
@@ -14,7 +14,7 @@ const COPY_COUNT: u64 = 3;
 /// Every process has memory for this much.
 const UNCHECKED_BYTES_MAX: usize = 1 << 20;
 /// Pages can be evicted as fast as they are read. After this many attempts, a command reads the rest under its locks.
-const READ_AHEAD_ATTEMPTS_MAX: u8 = 16;
+pub(super) const READ_AHEAD_ATTEMPTS_MAX: u8 = 16;
 
 /// How sets are combined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,11 +51,14 @@ impl Call<'_> {
     }
 
     /// Reads the pages that the row names under the locks, for a command in a script or a transaction. So a damaged page fails
-    /// only that command.
-    #[inline]
-    pub(super) fn read_pages_in_place(&self, spec: &Spec) -> Result<(), Error> {
+    /// only that command. If the earlier commands have read too many pages, it evicts some first.
+    pub(super) fn read_pages_in_place(&mut self, spec: &Spec) -> Result<(), Error> {
         if spec.elements == Elements::Unknown || !self.tx.has_pages() {
             return Ok(());
+        }
+        let grown_bytes = self.tx.grown_page_bytes();
+        if ensure_memory(self.host, grown_bytes).is_err() {
+            self.tx.evict_pages(grown_bytes);
         }
         if spec.elements == Elements::All {
             self.ensure_loadable(self.args.at(1), usize::MAX)?;

@@ -406,7 +406,9 @@ fn rerun(engine: Engine<'_>, waiter: &Arc<Waiter>, moment: &Moment, scratch: &mu
     RequestParser::new().parse(&waiter.request, &limits, &mut ranges).expect("it was written here");
     let args = ranges.args(&waiter.request);
     let resolved = resolve_internal(engine.table, &args).expect("it was resolved before");
-    let mut session = Session { waiter: Some(Arc::clone(waiter)), ..waiter.session.clone() };
+    // Each run has a new session, which could not count its attempts.
+    let read_ahead_count = super::loadable::READ_AHEAD_ATTEMPTS_MAX;
+    let mut session = Session { waiter: Some(Arc::clone(waiter)), read_ahead_count, ..waiter.session.clone() };
     let mut reply = Vec::new();
     // The reply goes to another connection, so it is written whole.
     let wants_apart = scratch.apart.is_wanted();

@@ -11,6 +11,7 @@
 use super::dump::{QUEUE, payload};
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
+use crate::engine::loadable::ensure_memory;
 use crate::streams::dump::{dump_group, given};
 use base::TimeMs;
 use keyspace::Value;
@@ -62,6 +63,10 @@ pub(super) fn dump_part(call: &mut Call<'_>) -> Result<Flow, Error> {
     let bytes = match call.tx.peek_value(key)? {
         Some(Stored::Boxed(Value::Queue(_))) => return Err(QUEUE),
         Some(Stored::Boxed(Value::List(list))) => list.expanded_bytes(),
+        Some(Stored::Boxed(Value::Stream(stream))) => {
+            ensure_memory(call.host, stream.groups().map(|(_, group)| 2 * group.paged_bytes(usize::MAX)).sum())?;
+            stream.bytes()
+        }
         Some(Stored::Boxed(value)) if !matches!(value, Value::Bytes(_)) => value.bytes(),
         _ => 0,
     };

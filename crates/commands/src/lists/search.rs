@@ -159,6 +159,7 @@ fn remove(call: &mut Call<'_>) -> Result<Flow, Error> {
     let mut indexes = call.tx.list(key)?.map_or_else(Vec::new, |list| matches(list, wanted, &search));
     indexes.sort_unstable();
     if !indexes.is_empty() {
+        call.ensure_loadable(key, indexes.len())?;
         call.tx.list_remove(key, &indexes)?;
         call.notify(Event::List, "lrem", key);
         call.notify_if_gone(key);

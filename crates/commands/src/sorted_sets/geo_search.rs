@@ -13,6 +13,8 @@
 
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
+use crate::engine::host::Host;
+use crate::engine::loadable::ensure_memory;
 use crate::engine::spec::{Arity, Flags, Keys, Spec};
 use crate::engine::touches::{KeyUse, Touches};
 use crate::refuse;
@@ -322,8 +324,8 @@ impl<'a> SearchRequest<'a> {
     }
 
     /// The members within the shape, sorted and limited.
-    fn found<'s>(&self, set: &'s SortedSet) -> Vec<FoundMember<'s>> {
-        let (Some(center), Some(shape)) = (self.center, &self.shape) else { return Vec::new() };
+    fn found<'s>(&self, set: &'s SortedSet, host: &dyn Host) -> Result<Vec<FoundMember<'s>>, Error> {
+        let (Some(center), Some(shape)) = (self.center, &self.shape) else { return Ok(Vec::new()) };
         let enough = self.count.filter(|_| self.takes_any).unwrap_or(usize::MAX);
         let mut ranges = shape.bounds(center).scores();
         // As in Redis, the search begins in the range of scores around the centre. This decides which members ANY
@@ -335,7 +337,12 @@ impl<'a> SearchRequest<'a> {
         let ranks = ranges.into_iter().map(|scores| {
             set.partition_by_score(|score| score < scores.start)..set.partition_by_score(|score| score < scores.end)
         });
-        let members = ranks.flat_map(|ranks| set.walk(ranks, Direction::Ascending));
+        let (mut read_count, mut outcome) = (0, Ok(()));
+        let members = ranks.flat_map(|ranks| set.walk(ranks, Direction::Ascending)).take_while(|_| {
+            read_count += 1;
+            outcome = ensure_memory(host, set.paged_bytes(read_count));
+            outcome.is_ok()
+        });
         let within = members.filter_map(|scored| {
             let place = Location::of_score(scored.score);
             let distance_m = shape.distance_within_m(center, place)?;
@@ -350,7 +357,7 @@ impl<'a> SearchRequest<'a> {
             Some(Direction::Descending) => found.sort_by(|a, b| b.distance.total_cmp(&a.distance)),
         }
         found.truncate(self.count.unwrap_or(usize::MAX));
-        found
+        outcome.map(|()| found)
     }
 }
 
@@ -373,7 +380,7 @@ fn search(call: &mut Call<'_>, form: Form) -> Result<Flow, Error> {
     call.tx.sorted_set(source)?;
     let set = call.tx.sorted_set_loaded(source);
     let wanted = SearchRequest::parse(call, form, set)?;
-    let found = set.map_or_else(Vec::new, |set| wanted.found(set));
+    let found = set.map_or(Ok(Vec::new()), |set| wanted.found(set, call.host))?;
     let Some(target) = wanted.store_key else {
         reply_found(&mut call.reply, &wanted, &found);
         return Ok(Flow::Done);

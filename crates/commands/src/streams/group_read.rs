@@ -136,6 +136,7 @@ fn read(call: &mut Call<'_>) -> Result<Flow, Error> {
             ReadFrom::Pending(after) => (after, group.consumer(read.who.consumer).map_or(0, Consumer::pending_count)),
         };
         ensure_memory(call.host, stream.paged_bytes(start, StreamId::MAX, count.min(read.options.most())))?;
+        ensure_memory(call.host, read.idle_ms_min.map_or(0, |_| group.paged_bytes(usize::MAX)))?;
         sources.push(source);
     }
     let (mark, mut served_count) = (call.reply.mark(), 0);

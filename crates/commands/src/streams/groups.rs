@@ -9,6 +9,7 @@ use crate::engine::call::{Call, Flow};
 use crate::engine::elements::Elements;
 use crate::engine::error::Error;
 use crate::engine::help::{HELP, help};
+use crate::engine::loadable::ensure_memory;
 use crate::engine::spec::{Arity, Flags, Keys, Scope, Spec};
 use crate::engine::touches::{KeyUse, Touches};
 use crate::refuse;
@@ -231,7 +232,11 @@ fn create_consumer(call: &mut Call<'_>) -> Result<Flow, Error> {
 
 fn delete_consumer(call: &mut Call<'_>) -> Result<Flow, Error> {
     let (key, who) = (call.arg(2), reading(call));
-    let is_there = required_group(call)?.consumer(who.consumer).is_some();
+    let (host, group) = (call.host, required_group(call)?);
+    let held_count = group.consumer(who.consumer).map(keyspace::stream::Consumer::pending_count);
+    // Its entries alternate with those of the other consumers.
+    ensure_memory(host, group.paged_bytes(held_count.unwrap_or(0).saturating_mul(group.consumers().len())))?;
+    let is_there = held_count.is_some();
     let pending_count = if is_there { call.tx.stream_remove_consumer(key, who) } else { 0 };
     if is_there {
         call.notify(Event::Stream, "xgroup-delconsumer", key);
@@ -299,14 +304,21 @@ fn pending(call: &mut Call<'_>) -> Result<Flow, Error> {
         return Ok(Flow::Done);
     };
     let consumer = shown.consumer.map(|name| group.consumer(name));
+    // With IDLE, the number of entries to read is not known in advance.
+    let (mut read_count, mut outcome) = (0, Ok(()));
+    let fits = |_: &Pending<'_>| {
+        read_count += 1;
+        outcome = ensure_memory(call.host, group.paged_bytes(read_count));
+        outcome.is_ok()
+    };
     match consumer {
         Some(None) => reply.array(0),
         Some(Some(consumer)) => {
-            write_pending(reply, &shown, now, group.pending_with(consumer, shown.start, shown.end));
+            write_pending(reply, &shown, now, group.pending_with(consumer, shown.start, shown.end).take_while(fits));
         }
-        None => write_pending(reply, &shown, now, group.pending(shown.start, shown.end)),
+        None => write_pending(reply, &shown, now, group.pending(shown.start, shown.end).take_while(fits)),
     }
-    Ok(Flow::Done)
+    outcome.map(|()| Flow::Done)
 }
 
 fn write_pending_sum(reply: &mut wire::reply::Reply<'_>, group: &Group) {

@@ -149,6 +149,7 @@ fn full_count(call: &Call<'_>) -> Result<Option<usize>, Error> {
 
 fn stream(call: &mut Call<'_>) -> Result<Flow, Error> {
     let full_count = full_count(call)?;
+    call.ensure_loadable(call.args.at(2), full_count.unwrap_or(0))?;
     let stream = call.tx.stream(call.args.at(2))?.ok_or(Error::NoSuchKey)?;
     let reply = &mut call.reply;
     reply.map(if full_count.is_some() { 9 } else { 10 });

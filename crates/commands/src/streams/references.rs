@@ -7,6 +7,7 @@
 
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
+use crate::engine::loadable::ensure_memory;
 use crate::engine::spec::{Arity, Spec};
 use crate::engine::touches::{KeyUse, Touches};
 use crate::streams::entries::WRITE;
@@ -97,7 +98,12 @@ impl Releases {
 /// For a trim with DELREF: acknowledges the entries up to `end` in all groups.
 pub(crate) fn release_through(call: &mut Call<'_>, key: &[u8], end: StreamId) -> Result<(), Error> {
     if let Some(stream) = call.tx.stream(key)?.filter(|stream| stream.groups().len() != 0) {
-        let ids: Vec<StreamId> = stream.range(StreamId::MIN, end).map(|entry| entry.id).collect();
+        let first = stream.first_id().unwrap_or(StreamId::MAX);
+        let pending = stream.groups().flat_map(|(_, group)| group.pending(first, end)).map(|pending| pending.id);
+        let exists = |id: &StreamId| stream.counters().max_deleted_id < *id || stream.entry(*id).is_some();
+        let mut ids: Vec<StreamId> = pending.filter(exists).collect();
+        ids.sort_unstable();
+        ids.dedup();
         Releases::of(stream, &ids.into_iter()).apply(call, key);
     }
     Ok(())
@@ -110,12 +116,14 @@ pub(crate) fn trim_acknowledged(call: &mut Call<'_>, key: &[u8], trim: Trim, lim
     let read_by_all = stream.groups().map(|(_, group)| group.progress().last_id).min().unwrap_or(StreamId::MAX);
     // The entries before the first one that stays are trimmed together; later ones are deleted one by one.
     let (mut prefix_end, mut later, mut has_skipped, mut removed_count) = (None, Vec::new(), false, 0);
-    for entry in stream.range(StreamId::MIN, read_by_all) {
+    for (index, entry) in stream.range(StreamId::MIN, read_by_all).enumerate() {
         let is_reached = match trim {
             Trim::Length(length) => stream.len() - removed_count <= length,
             Trim::Before(id) => id <= entry.id,
         };
-        if is_reached || (limit != 0 && removed_count == limit) {
+        // XADD cannot fail any more. So a trim ends early if the pages that it reads would exhaust the memory.
+        let is_exhausted = ensure_memory(call.host, stream.paged_bytes(StreamId::MIN, StreamId::MAX, index)).is_err();
+        if is_reached || is_exhausted || (limit != 0 && removed_count == limit) {
             break;
         }
         if is_referenced(stream, entry.id, None) {

@@ -10,7 +10,7 @@
 
 use super::Field;
 use crate::effect::{put_expires, read_expires};
-use crate::pages::{NameMap, PageMap, Pager};
+use crate::pages::{Lost, NameMap, PageMap, Pager};
 use base::{Reader, TimeMs, Truncated};
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -120,6 +120,20 @@ impl Paged {
             self.expiries.set(&key(after), [&[], &[]]);
             self.next_expiry = Some(self.next_expiry.map_or(after, |next| next.min(after)));
         }
+    }
+
+    /// Restores the invariants after its maps have lost pages.
+    pub fn salvage(&mut self, lost: &[Lost]) {
+        self.fields.salvage();
+        let is_orphan = |key: &[u8]| lost[0].contains(&self.fields.key_of(split_time(key).1));
+        for key in self.expiries.select(|(key, _)| is_orphan(key).then(|| key.to_vec())) {
+            self.expiries.remove(&key);
+        }
+        let key_of = |field: Field<'_>| Some([&time_bytes(field.expires?), field.name].concat());
+        for key in self.fields.select(|element| key_of(field_of(element)).filter(|key| lost[1].contains(key))) {
+            self.expiries.set(&key, [&[], &[]]);
+        }
+        self.next_expiry = self.expiries.at(0).map(|(key, _)| split_time(key).0);
     }
 
     pub fn next_expiry(&self) -> Option<TimeMs> {

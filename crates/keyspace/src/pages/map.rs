@@ -21,12 +21,20 @@ use crate::entry::Home;
 use std::cell::Cell;
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// A visit keeps this many of the pages that it reads.
 const VISIT_KEPT_PAGES_MAX: usize = 8;
 /// A branch grows by this many slots at a time.
 const SLOTS_RESERVED: usize = 16;
+
+static ARE_IN_USE: AtomicBool = AtomicBool::new(false);
+
+/// Whether this process has ever had a paged collection.
+#[inline]
+pub(crate) fn are_in_use() -> bool {
+    ARE_IN_USE.load(Ordering::Relaxed)
+}
 
 /// A sequence of elements in pages.
 pub(crate) struct PageMap {
@@ -43,6 +51,7 @@ pub(crate) struct PageMap {
 impl PageMap {
     /// An empty map.
     pub fn new(pager: &Arc<Pager>, page_bytes_max: u32) -> PageMap {
+        ARE_IN_USE.store(true, Ordering::Relaxed);
         let pager = Arc::clone(pager);
         PageMap {
             pager,
@@ -358,7 +367,7 @@ impl PageMap {
     }
 
     /// Removes consecutive pages of one branch without reading them.
-    fn remove_slots(&mut self, at: At, count: usize) {
+    pub(super) fn remove_slots(&mut self, at: At, count: usize) {
         (at.slot..at.slot + count).for_each(|slot| self.count_out(At { slot, ..at }));
         if count == self.branches[at.branch].slots.len() {
             self.branches.remove(at.branch);

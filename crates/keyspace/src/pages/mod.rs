@@ -15,6 +15,7 @@
 //! | `residence` | loads, evicts and moves the pages of a map |
 //! | `names` | a map in the order of a stored hash, for hashes, sets and sorted sets |
 //! | `snapshot` | the directory in a checkpoint |
+//! | `salvage` | removes the pages that a repair has discarded |
 //! | `reach` | the pages that a command will probably need |
 //!
 //! Each type has a file `paged.rs`, and `partition/paging.rs` converts collections.
@@ -29,13 +30,14 @@ mod page;
 mod pager;
 mod reach;
 mod residence;
+mod salvage;
 mod snapshot;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use directory::At;
 pub use directory::PageId;
-pub(crate) use map::PageMap;
+pub(crate) use map::{PageMap, are_in_use};
 pub(crate) use names::{NameMap, is_paged_cursor};
 pub use page::is_page_record;
 pub use pager::PageWriter;
@@ -43,6 +45,7 @@ pub(crate) use pager::Pager;
 pub use reach::Reach;
 pub(crate) use reach::{Load, ranks_between};
 pub(crate) use residence::Hand;
+pub(crate) use salvage::Lost;
 pub(crate) use snapshot::{Rebuild, Snapshot};
 
 /// A page is split when its elements take more than this. Pages then average 4 KiB.

@@ -23,6 +23,8 @@ use std::sync::Arc;
 use twox_hash::XxHash3_64;
 
 const POINT_BYTES: usize = CURSOR_BITS as usize / 8;
+/// One step of a scan reads about this much at most, whatever its count.
+const SCAN_BYTES_MAX: usize = 4 << 20;
 const PAGED_CURSOR: u64 = 1 << CURSOR_BITS;
 
 /// Whether a scan of a paged collection has returned this cursor.
@@ -80,7 +82,8 @@ impl NameMap {
         (self.point_of(name) * count) >> CURSOR_BITS
     }
 
-    fn key_of(&self, name: &[u8]) -> SmallVec<[u8; 64]> {
+    /// The key of `name` in the pages.
+    pub fn key_of(&self, name: &[u8]) -> SmallVec<[u8; 64]> {
         let mut key = SmallVec::from_slice(&point_bytes(self.point_of(name)));
         key.extend_from_slice(name);
         key
@@ -129,6 +132,21 @@ impl NameMap {
         self.pages.visit(first..self.pages.len(), false, |element| visit(named(element)))
     }
 
+    /// As [`PageMap::select`], with names instead of keys.
+    pub fn select<T>(&self, mut select: impl FnMut(Element<'_>) -> Option<T>) -> Vec<T> {
+        self.pages.select(|element| select(named(element)))
+    }
+
+    /// Counts the names and values again, after pages were lost.
+    pub fn salvage(&mut self) {
+        let mut bytes = 0;
+        self.select(|(name, value)| -> Option<()> {
+            bytes += name.len() + value.len();
+            None
+        });
+        self.text_bytes = bytes;
+    }
+
     /// All names with their values.
     pub fn iter(&self) -> impl Iterator<Item = Element<'_>> {
         self.pages.walk(0..self.pages.len(), false).map(named)
@@ -141,6 +159,7 @@ impl NameMap {
 
     /// One step of a scan, as [`crate::hash::Hash::scan`].
     pub fn scan<'m>(&'m self, cursor: u64, count: usize, mut each: impl FnMut(Element<'m>)) -> u64 {
+        let count = count.min(SCAN_BYTES_MAX / self.pages.bytes_of(1).max(1));
         let mut last_point: &[u8] = &[];
         for (index, element) in self.pages.walk_from(&start_of(cursor), false).enumerate() {
             let point = &element.0[..POINT_BYTES];

@@ -73,7 +73,7 @@ impl PageMap {
         stop_unless_read(self.pager.journal(), || env::waiting(Wait::Disk, || self.read(at, ReadMode::Wait)))
     }
 
-    fn read(&self, at: At, mode: ReadMode) -> Result<Option<Page>, ReadError> {
+    pub(super) fn read(&self, at: At, mode: ReadMode) -> Result<Option<Page>, ReadError> {
         let body = read_record(self.pager.journal(), self.slot(at), mode)?;
         body.map(|body| self.decode(at, &body)).transpose()
     }

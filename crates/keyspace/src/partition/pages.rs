@@ -5,8 +5,9 @@
 //! Invariant: `paged_keys` has the key of every paged collection. A key that is no longer one is removed when a walk reaches it.
 
 use super::Partition;
-use crate::entry::{Home, Stored};
+use crate::entry::{Home, Payload, Stored};
 use crate::fetch::{ReadError, Spilled};
+use crate::hasher::hash_bytes;
 use crate::pages::{At, Hand, PageId, PageMap};
 use crate::value::Value;
 use base::TimeMs;
@@ -143,6 +144,29 @@ impl Partition {
                 Err(_) => Err(ReadError::NotThere { position: wanted.position }),
             },
         }
+    }
+
+    /// Removes the pages whose records a repair has discarded. Returns how many, and from how many collections. Call it before the
+    /// journal is replayed.
+    ///
+    /// # Errors
+    /// The disk cannot be read. The partition must not be used then.
+    pub fn salvage_pages(&mut self) -> Result<(usize, usize), ReadError> {
+        let (mut page_count, mut key_count) = (0, 0);
+        for (db, key) in self.paged_keys.clone() {
+            let Some(place) = self.paged(db, &key).and(self.find(db, &key)) else { continue };
+            // The entry is made anew, because the deadline of its fields may change.
+            let this = &mut self.dbs[usize::from(db)];
+            let meta = this.index.entry(place).meta();
+            this.forget(hash_bytes(&key), place);
+            let mut value = this.index.remove(place).expect("a paged collection is boxed");
+            let count = value.salvage()?;
+            (page_count, key_count) = (page_count + count, key_count + usize::from(0 < count));
+            if matches!(*value, Value::Stream(_)) || 0 < value.maps()[0].len() {
+                self.restore(db, &key, Payload::Boxed { value, image_bytes: 0 }, &meta);
+            }
+        }
+        Ok((page_count, key_count))
     }
 
     /// Calls `each` for every page that is in the journal, to check that it can be read.

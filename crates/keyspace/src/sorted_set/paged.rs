@@ -9,7 +9,7 @@
 //! Invariant: `order` has each member of `scores`, with its score. While a conversion fills it, it may lack some.
 
 use super::{Direction, Scored};
-use crate::pages::{Load, NameMap, PageMap, Pager, Reach, ranks_between};
+use crate::pages::{Load, Lost, NameMap, PageMap, Pager, Reach, ranks_between};
 use base::{Reader, Truncated};
 use smallvec::SmallVec;
 use std::ops::{ControlFlow, Range};
@@ -93,6 +93,20 @@ impl Paged {
     pub fn put_in_order(&mut self, scored: Scored<'_>) {
         let sign: &[u8] = if scored.score.to_bits() == SIGN { &[1] } else { &[] };
         self.order.set(&key_of(&scored), [sign, &[]]);
+    }
+
+    /// Restores what one map has lost from the other.
+    pub fn salvage(&mut self, lost: &[Lost]) {
+        self.scores.salvage();
+        let copy_if_lost = |scored: Scored<'_>| {
+            let is_lost = lost[0].contains(&self.scores.key_of(scored.member)) || lost[1].contains(&key_of(&scored));
+            is_lost.then(|| (scored.member.to_vec(), scored.score))
+        };
+        let mut copies = self.order.select(|element| copy_if_lost(scored_of(element)));
+        copies.extend(self.scores.select(|(member, value)| copy_if_lost(Scored { member, score: read_score(value) })));
+        for (member, score) in copies {
+            self.set(&member, score);
+        }
     }
 
     pub fn remove(&mut self, member: &[u8]) -> Option<f64> {

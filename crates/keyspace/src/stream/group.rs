@@ -133,6 +133,11 @@ impl Group {
         self.pending.len() + self.paged.as_ref().map_or(0, |paged| paged.len())
     }
 
+    /// About the bytes that `count` consecutive pending entries take in pages.
+    pub fn paged_bytes(&self, count: usize) -> usize {
+        self.paged.as_ref().map_or(0, |paged| paged.pages.bytes_of(count.min(paged.len())))
+    }
+
     /// The paged entries, if `id` belongs among them.
     pub(super) fn paged_at(&self, id: StreamId) -> Option<&PagedPending> {
         self.paged.as_deref().filter(|paged| id <= paged.through)
@@ -168,6 +173,17 @@ impl Group {
             });
         }
         count < excess_count
+    }
+
+    /// Rebuilds its paged entries from those that are left, after pages were lost.
+    pub(super) fn salvage(&mut self) {
+        let Some(paged) = &mut self.paged else { return };
+        let left = paged.copies(|one| (one.id, self.by_name[one.consumer], one.delivered_at, one.delivery_count));
+        paged.pages = paged.pages.empty_like();
+        self.consumers.iter_mut().flatten().for_each(|consumer| consumer.paged_count = 0);
+        for (id, consumer, delivered_at, delivery_count) in left {
+            self.hold(id, consumer, delivered_at, delivery_count);
+        }
     }
 
     /// Appends its part of a paged stream's head: `0:u8`, or `1:u8 through:id` and each consumer's `paged_count:varint`.

@@ -43,7 +43,7 @@ impl Stream {
         let mut stream = Stream::decode(head.bytes()?)?;
         stream.set_pages(entries);
         stream.groups.values_mut().try_for_each(|group| group.read_head(head, &mut next_map))?;
-        stream.group_bytes = stream.groups().map(|(name, group)| name.len() + group.bytes()).sum();
+        stream.count_group_bytes();
         Ok(stream)
     }
 

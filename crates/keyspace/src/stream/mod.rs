@@ -27,7 +27,7 @@ pub(crate) use image::{put_count_known, put_time_known, read_count_known, read_t
 pub use log::Trim;
 pub(crate) use paged::Paged;
 
-use crate::pages::{Load, PageMap, Reach};
+use crate::pages::{Load, Lost, PageMap, Reach};
 use base::TimeMs;
 use log::Log;
 use std::collections::BTreeMap;
@@ -93,10 +93,22 @@ impl Stream {
         self.paged().into_iter().flat_map(move |entries| std::iter::once(&entries.pages).chain(pending()))
     }
 
-    /// The map with this index in [`Stream::maps`]. Its elements must not be changed.
+    /// The map with this index in [`Stream::maps`].
     pub(crate) fn map_mut(&mut self, index: usize) -> Option<&mut PageMap> {
         let pending = self.groups.values_mut().filter_map(|group| Some(&mut group.paged.as_mut()?.pages));
         std::iter::once(&mut self.log.paged.as_mut()?.pages).chain(pending).nth(index)
+    }
+
+    /// Restores the invariants after its maps have lost pages.
+    pub(crate) fn salvage(&mut self, lost: &[Lost]) {
+        self.log.paged.iter_mut().for_each(|entries| entries.salvage());
+        let groups = self.groups.values_mut().filter(|group| group.paged.is_some()).zip(&lost[1..]);
+        groups.filter(|(_, lost)| 0 < lost.page_count()).for_each(|(group, _)| group.salvage());
+        self.count_group_bytes();
+    }
+
+    fn count_group_bytes(&mut self) {
+        self.group_bytes = self.groups().map(|(name, group)| name.len() + group.bytes()).sum();
     }
 
     /// Requests the pages that `reach` needs.
@@ -106,8 +118,9 @@ impl Stream {
             Reach::Id(id) => entries.load(id, load),
             Reach::FromId(id) => entries.load_from(id, load),
             Reach::Undelivered(group) => {
-                let next = self.group(group).and_then(|group| group.progress().last_id.next());
-                next.into_iter().for_each(|id| entries.load(id, load));
+                if let Some(id) = self.group(group).and_then(|group| group.progress().last_id.next()) {
+                    entries.load(id, load);
+                }
             }
             Reach::Pending(group, id) => {
                 self.group(group).and_then(|group| group.paged_at(id)).iter().for_each(|paged| paged.load(id, load));

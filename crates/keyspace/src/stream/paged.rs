@@ -152,6 +152,12 @@ impl Paged {
         true
     }
 
+    /// Restores the invariants after pages were lost.
+    pub(super) fn salvage(&mut self) {
+        self.open_block(0);
+        self.last = self.at(self.pages.len().saturating_sub(1)).map_or(StreamId::MIN, |(_, entry)| entry.id);
+    }
+
     /// Makes an entry the first of its block, after those before it were removed.
     fn open_block(&mut self, rank: usize) {
         let Some((key, value)) = self.pages.at(rank) else { return };

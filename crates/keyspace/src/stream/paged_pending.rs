@@ -90,6 +90,11 @@ impl PagedPending {
         Some(consumer)
     }
 
+    /// What `copy` returns for each entry. This does not rely on the invariant.
+    pub fn copies<T>(&self, copy: impl Fn(Pending<'_>) -> T) -> Vec<T> {
+        self.pages.select(|element| (element.0[0] == 0).then(|| copy(pending_of(element))))
+    }
+
     /// Removes the entries of a consumer.
     pub fn remove_all(&mut self, consumer: &[u8]) {
         let first = |this: &Self| this.range(Some(consumer), StreamId::MIN, StreamId::MAX).next().map(|first| first.id);

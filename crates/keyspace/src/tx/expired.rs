@@ -33,10 +33,8 @@ impl Tx<'_> {
                 return if body.len() < bytes_max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) };
             }
             // Its expired fields stay hidden, and the key can still be deleted.
-            if let Stored::Boxed(Value::Hash(hash)) = entry.stored()
-                && !has_expired(entry.expires(), now)
-                && hash.paged().is_some_and(|paged| !paged.load_expired(now, limit))
-            {
+            let paged = if let Stored::Boxed(Value::Hash(hash)) = entry.stored() { hash.paged() } else { None };
+            if paged.is_some_and(|paged| !has_expired(entry.expires(), now) && !paged.load_expired(now, limit)) {
                 return ControlFlow::Continue(());
             }
             count += 1;
@@ -56,7 +54,8 @@ impl Tx<'_> {
                 }
                 _ => effect::put_delete(&mut body, db, entry.key()),
             }
-            if body.len() < bytes_max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            // Each field of a paged hash may have waited for the disk.
+            if body.len() < bytes_max && paged.is_none() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
         self.change_encoded(0, &body);
         if had_annotations {

@@ -3,6 +3,7 @@
 use super::{FoundKey, Stop, Tx};
 use crate::entry::Stored;
 use crate::pages::Reach;
+use crate::partition::PageCursor;
 use crate::value::Value;
 
 /// The most pages that one transaction asks to be fetched.
@@ -12,7 +13,39 @@ impl Tx<'_> {
     /// Whether a locked partition may have a paged collection.
     #[inline]
     pub fn has_pages(&self) -> bool {
-        self.parts.iter().any(|part| part.guard.has_pages())
+        match &*self.parts {
+            [one] => one.guard.has_pages(),
+            // A script may have locked all partitions, and asks for each of its commands.
+            parts => crate::pages::are_in_use() && parts.iter().any(|part| part.guard.has_pages()),
+        }
+    }
+
+    /// Heap bytes of the resident pages of the locked partitions.
+    pub fn page_bytes(&self) -> usize {
+        self.parts.iter().map(|part| part.guard.page_bytes()).sum()
+    }
+
+    /// By how much [`Tx::page_bytes`] has grown since the first call.
+    pub fn grown_page_bytes(&mut self) -> usize {
+        let bytes = self.page_bytes();
+        bytes.saturating_sub(*self.rare().first_page_bytes.get_or_insert(bytes))
+    }
+
+    /// Evicts about `bytes` of pages. No other thread can do that while this transaction has their locks.
+    pub fn evict_pages(&mut self, mut bytes: usize) {
+        // The first round of the clock only clears the marks of the used pages.
+        for part in (0..self.parts.len()).chain(0..self.parts.len()) {
+            let mut next = Some(PageCursor::default());
+            while let Some(cursor) = next.filter(|_| 0 < bytes) {
+                let step = self.parts[part].guard.evict_pages(cursor, self.now);
+                (bytes, next) = (bytes.saturating_sub(step.bytes), step.next);
+            }
+        }
+    }
+
+    /// Whether `key` has a paged collection.
+    pub fn is_paged(&self, key: &[u8]) -> bool {
+        self.boxed(key).is_some_and(Value::is_paged)
     }
 
     fn boxed(&self, key: &[u8]) -> Option<&Value> {

@@ -120,7 +120,7 @@ fn the_pages_for_a_record_are_read_ahead() {
         rig.connection.line("EVAL redis.call('HMGET',KEYS[1],1,2,3) 1 k");
         reads.push(rig.disk.unannounced_read_count() - before);
     }
-    assert!(matches!(reads[..], [1.., 0]), "{reads:?}");
+    assert!(0 < reads[0] && reads[1] == 0, "{reads:?}");
 }
 
 #[test]
@@ -175,6 +175,77 @@ fn a_hash_with_an_expiring_field_leaves_memory() {
     rig.node.expire_turn();
     assert_eq!(rig.node.counters.expired.load(Ordering::Relaxed), 1);
     assert_eq!(rig.connection.line("HLEN k"), format!(":{}\r\n", COUNT - 1));
+}
+
+#[test]
+fn fields_that_expire_together_are_removed_within_the_limit() {
+    let mut rig = limited(TYPES[0].0);
+    for number in (0..COUNT).step_by(4) {
+        rig.connection.line(&line("HPEXPIRE k 100 FIELDS 1 N", number));
+    }
+    rig.node.memory_turn();
+    rig.clock.advance_ms(100);
+    rig.node.expire_turn();
+    assert!(rig.node.measure_memory() < LIMIT_BYTES * 5 / 4);
+    assert_eq!(rig.connection.line("HLEN k"), format!(":{}\r\n", COUNT / 4 * 3));
+}
+
+#[test]
+fn a_restart_evicts_pages_under_every_policy() {
+    let mut rig = limited(TYPES[0].0);
+    rig.node.checkpoint_all(false).expect("the disk has room");
+    fill(&mut rig, TYPES[0].0);
+    let (clock, limit) =
+        (rig.clock.clone(), MemoryLimit { policy: node::MemoryPolicy::AllKeysLru, ..spill_at(LIMIT_BYTES) });
+    let rig = Rig::open_limited(&rig.close(), SyncMode::Os, clock, limit).expect("it reopens");
+    assert!(rig.node.measure_memory() < LIMIT_BYTES * 5 / 4);
+}
+
+#[test]
+fn a_restart_pages_a_collection_that_no_record_changes() {
+    let mut rig = upgraded();
+    fill(&mut rig, TYPES[0].0);
+    rig.node.checkpoint_all(false).expect("the disk has room");
+    fill(&mut rig, "SET other V");
+    let clock = rig.clock.clone();
+    assert!(is_paged(
+        &Rig::open_limited(&rig.close(), SyncMode::Os, clock, spill_at(LIMIT_BYTES)).expect("it reopens")
+    ));
+}
+
+#[test]
+fn a_repair_discards_only_the_damaged_pages() {
+    let adds = ["HSETEX k PX 1000 FIELDS 1 N V"].into_iter().chain(TYPES[1..].iter().map(|(add, _)| *add));
+    for (add, length) in adds.zip(["HLEN k", "SCARD k", "ZCARD k", "LLEN k", "XLEN k"]) {
+        let mut rig = upgraded();
+        fill(&mut rig, add);
+        rig.connection.line("XGROUP CREATE k g 0");
+        rig.connection.line("XREADGROUP GROUP g c STREAMS k >");
+        rig.node.set_memory_limit(spill_at(1));
+        (0..2).for_each(|_| rig.node.spill_excess());
+        rig.node.checkpoint_all(false).expect("the disk has room");
+        let mut pages = Vec::new();
+        rig.node.keyspace.lock(rig.node.keyspace.partition_of(b"k")).each_stored_page(|page| pages.push(page.position));
+        // The replay needs the last page.
+        rig.connection.line(&line(add, COUNT));
+        let (clock, disk) = (rig.clock.clone(), rig.close());
+        for page in [pages[0], pages[pages.len() - 1]] {
+            disk.flip_bit(&journal::segment_path(page.segment), (page.offset as usize + 50) * 8);
+        }
+        let shared: std::sync::Arc<dyn env::Disk> = std::sync::Arc::new(disk.clone());
+        node::inspect::repair(&shared, node::inspect::Salvage::Records, 7).expect("it is repaired");
+        let mut rig = Rig::open_at(&disk, SyncMode::Os, clock).expect("it reopens");
+        let count: usize = rig.connection.line(length)[1..].trim().parse().expect("it is a number");
+        // A sorted set has each member in two pages.
+        let lost_count = if length == "ZCARD k" { 0..1 } else { 1..40 };
+        assert!(lost_count.contains(&(COUNT + 1 - count)), "{add}: {count}");
+        assert_eq!(rig.connection.line("COPY k copy"), ":1\r\n");
+        assert_eq!(rig.connection.line(&length.replace('k', "copy")), rig.connection.line(length));
+        assert_eq!(rig.connection.line("XPENDING copy g"), rig.connection.line("XPENDING k g"));
+        rig.clock.advance_ms(1000);
+        rig.node.expire_turn();
+        assert_eq!(rig.connection.line("EXISTS k") == ":0\r\n", length == "HLEN k");
+    }
 }
 
 #[test]
@@ -295,6 +366,21 @@ fn writes_are_refused_while_the_keys_alone_need_too_much() {
     assert_eq!(rig.connection.line("FLUSHALL"), "+OK\r\n");
     rig.node.memory_turn();
     assert_eq!(rig.connection.line("SET a b"), "+OK\r\n");
+}
+
+#[test]
+fn values_that_are_written_while_others_spill_cause_no_refusal() {
+    let rig = upgraded();
+    rig.node.set_memory_limit(MemoryLimit { refusal_bytes: 1, ..spill_at(4 * LIMIT_BYTES) });
+    let (node, mut connection, value) = (&rig.node, rig.connect(), "v".repeat(20_000));
+    std::thread::scope(|scope| {
+        let mut write = move |number| connection.line(&format!("SET {number} {value}"));
+        let writer = scope.spawn(move || (0..2_000).all(|number| write(number) == "+OK\r\n"));
+        while !writer.is_finished() {
+            node.memory_turn();
+        }
+        assert!(writer.join().expect("the writer ends"));
+    });
 }
 
 #[test]

@@ -11,6 +11,7 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io::{BufRead, BufReader, Read};
 
 /// What is wrong with a line, as the object of "has".
@@ -51,10 +52,12 @@ pub(super) fn each_key<E>(
             let (parts, mut earlier) = (long.parts(), (0, StreamId::default()));
             offset = long.end;
             if 1 < parts.len() && !has_elements(&long.frame).map_err(invalid)? {
+                let mut names = BTreeSet::new();
                 for (index, elements) in parts.iter().enumerate() {
                     let mut key = key(&long.with(file, elements).map_err(unreadable)?).map_err(invalid)?;
                     key.part = Part { is_first: index == 0, is_last: index + 1 == parts.len() };
                     continue_stream(&mut key.object, &mut earlier).map_err(invalid)?;
+                    ensure_new_names(&key.object, &mut names).map_err(invalid)?;
                     visit(key)?;
                 }
                 continue;
@@ -150,6 +153,22 @@ fn nonempty<T>(items: Vec<T>) -> Result<Vec<T>, Problem> {
 fn ensure_unique<T: Ord>(mut names: impl Iterator<Item = T>) -> Result<(), Problem> {
     let mut seen = BTreeSet::new();
     if names.all(|name| seen.insert(name)) { Ok(()) } else { Err("a duplicate element") }
+}
+
+/// Refuses a part that repeats one of the first names of its collection. `earlier` has their hashes.
+fn ensure_new_names(part: &Object, earlier: &mut BTreeSet<u64>) -> Result<(), Problem> {
+    const COUNT_MAX: usize = 1 << 20;
+    let mut is_new = |name: &[u8]| {
+        let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(name);
+        if earlier.len() < COUNT_MAX { earlier.insert(hash) } else { !earlier.contains(&hash) }
+    };
+    let are_new = match part {
+        Object::Hash(fields) => fields.iter().all(|(name, ..)| is_new(name)),
+        Object::Set(members) => members.iter().all(|name| is_new(name)),
+        Object::SortedSet(members) => members.iter().all(|(name, _)| is_new(name)),
+        _ => true,
+    };
+    if are_new { Ok(()) } else { Err("a duplicate element") }
 }
 
 fn hash(value: &Value) -> Result<Object, Problem> {

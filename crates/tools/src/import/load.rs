@@ -253,14 +253,24 @@ impl<'l> Loader<'l> {
 
     fn put_part(&mut self, key: &Key<'_>, db: DbId, object: &Object, expires: Option<TimeMs>) -> Result<(), Failure> {
         self.incomplete = Some(db);
+        let mut has_written = !key.part.is_first;
         let stored = store_part(key.name, object, key.part, expires, &mut |bytes, change| {
             self.node.spill_excess();
-            self.write(key.name, db, bytes, change)
+            self.write(key.name, db, bytes, change).inspect(|()| has_written = true)
         });
         match stored {
             Ok(()) => {}
             Err(StoreError::Refused(why)) => return self.reject(key.name, why),
-            Err(StoreError::Write(failure)) => return Err(failure),
+            Err(StoreError::Write(failure)) => {
+                // A part of a collection would look like all of it. The deletion may use the journal's reserve.
+                let id = self.node.keyspace.partition_of(key.name);
+                let mut tx = begin(self.node, self.frequency, &[id], db, &mut self.effects);
+                if has_written {
+                    tx.delete(key.name);
+                }
+                tx.commit(&mut self.scratch.garbage);
+                return Err(failure);
+            }
         }
         let mut kind = None;
         self.write(key.name, db, 0, &mut |tx| {

@@ -164,7 +164,7 @@ impl Digest {
             }
             // Adding 0 makes -0 equal to 0.
             Object::SortedSet(members) => {
-                self.extend("zset", members.iter().map(|(member, score)| (member, (score + 0.0).to_bits())))
+                self.extend("zset", members.iter().map(|(member, score)| (member, (score + 0.0).to_bits())));
             }
             Object::Stream(stream) => {
                 self.extend(

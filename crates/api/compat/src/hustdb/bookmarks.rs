@@ -39,7 +39,13 @@ impl Bookmarks {
 
     pub(super) fn take(&self, start: &PageStart) -> Option<Vec<u8>> {
         let mut kept = self.0.lock();
-        let index = kept.iter().position(|(other, ..)| other == start)?;
+        let Some(index) = kept.iter().position(|(other, ..)| other == start) else {
+            // This client counts for itself, for example because it deletes items. It must not meet an earlier bookmark later.
+            kept.retain(|(other, ..)| {
+                (&other.subject, other.peer) != (&start.subject, start.peer) || other.offset < start.offset
+            });
+            return None;
+        };
         kept.remove(index).filter(|(.., made)| made.elapsed() < AGE_MAX).map(|(_, cursor, _)| cursor)
     }
 }

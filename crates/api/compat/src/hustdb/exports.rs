@@ -18,6 +18,8 @@ use tempfile::SpooledTempFile;
 const KEPT_COUNT: usize = 3;
 /// A larger snapshot is kept on disk.
 const RESIDENT_BYTES_MAX: usize = 1 << 20;
+/// A page ends after this many bytes. That is enough for a page of a live listing, in base64.
+const PAGE_BYTES_MAX: usize = commands::hustdb::walk::PAGE_BYTES_MAX / 2 * 3;
 /// The offset of one in this many items stays in memory.
 const INDEX_STEP: usize = 256;
 
@@ -62,6 +64,12 @@ impl ItemFile {
         ItemFile { file, offsets: Vec::new(), bytes: 0, count: 0 }
     }
 
+    /// Whether it would be larger with `items` than the space that it leaves on its disk.
+    pub fn crowds(&self, items: &Items, free_bytes: u64) -> bool {
+        let added_bytes: u64 = items.iter().map(|item| item.len() as u64 + 1).sum();
+        free_bytes.saturating_sub(added_bytes).max(RESIDENT_BYTES_MAX as u64) < self.bytes + added_bytes
+    }
+
     /// Adds items, before any are read.
     pub fn append(&mut self, items: &Items) -> io::Result<()> {
         let mut out = BufWriter::new(self.file.get_mut());
@@ -85,7 +93,16 @@ impl ItemFile {
         for _ in 0..first % INDEX_STEP {
             lines.skip_until(b'\n')?;
         }
-        lines.split(b'\n').take(count).map(|line| line.map(Box::from)).collect()
+        let (mut items, mut bytes) = (Items::new(), 0);
+        for line in lines.split(b'\n').take(count) {
+            let line = line?;
+            bytes += line.len();
+            items.push(line.into());
+            if PAGE_BYTES_MAX <= bytes {
+                break;
+            }
+        }
+        Ok(items)
     }
 }
 
@@ -160,6 +177,13 @@ impl Exports {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_snapshot_takes_at_most_half_of_the_free_space() {
+        let (file, items) = (ItemFile::new(Path::new(".")), |bytes| vec![vec![b'x'; bytes].into()]);
+        assert!(!file.crowds(&items(1000), 0));
+        assert!(file.crowds(&items(2 << 20), 3 << 20) && !file.crowds(&items(2 << 20), 5 << 20));
+    }
 
     #[test]
     fn one_runs_at_a_time_and_the_last_few_are_kept() {

@@ -475,6 +475,10 @@ async fn snapshot(
     loop {
         let Listed { items, is_full, cursor } = listed;
         left -= items.len() as i64;
+        if ctx.executor.server().disk_free_bytes().is_some_and(|free_bytes| file.crowds(&items, free_bytes)) {
+            tracing::warn!("a hustdb export was refused, because it would take more than half of the free disk space");
+            return Err(Failed::Status(507));
+        }
         file = on_disk(move || file.append(&items).map(|()| file)).await?;
         if left == 0 || !is_full {
             return Ok(file);
