@@ -33,7 +33,7 @@ from tests.harness.waiting import wait_until
 OUTAGE_S_MAX, RECOVERY_S_MAX = 15, 30
 # A fault lasts this long after the first failure, so that a write which begins too late can time out.
 HOLD_S = OUTAGE_S_MAX + TIMEOUT_S + 2
-NO_REPORT, SYNC_FAILED = 1, 3
+NO_REPORT, SYNC_FAILED, READ_FAILED = 1, 3, 8
 ROLES = ("leader", "follower", "other")
 
 
@@ -98,10 +98,10 @@ def no_descriptors(_: Scene, node: Node) -> Iterator[None]:
 
 
 def io_errors(_: Scene, node: Node) -> Iterator[None]:
-    """Every write and sync fails, so the process stops."""
+    """Every read, write and sync fails. The first one decides the status with which the process stops."""
     disk_of(node).cut_power()
     yield
-    assert (status := node.wait()) == SYNC_FAILED, f"exit status {status}"
+    assert (status := node.wait()) in (SYNC_FAILED, READ_FAILED), f"exit status {status}"
     disk_of(node).restore_power()
 
 

@@ -128,6 +128,12 @@ def test_a_lost_majority_that_returns_forms_no_second_database(start_cluster):
         node.start()
     for node in cluster.nodes:
         wait_for_finding(node, "member-left-behind")
+    # They remember it after a power failure.
+    for node in cluster.nodes:
+        node.kill()
+    for node in lost:
+        node.start()
+        wait_for_finding(node, "member-left-behind")
     with lost[0].connect() as main, lost[1].connect() as detached:
         main.send(encode("SET", "key", "diverged"))
         detached.send(encode("SELECT", 1) + encode("SET", "key", "diverged"))
@@ -135,10 +141,13 @@ def test_a_lost_majority_that_returns_forms_no_second_database(start_cluster):
         assert all("CLUSTERDOWN" in str(client.read()) for client in (main, detached))
     assert doctor(lost[0]).stdout.startswith("WARNING member-left-behind")
 
+    survivor.start()
+    wait_for_finding(survivor, "member-left-behind")
     rescue(survivor, "--yes", "--force")
     cluster.wait_until_whole()
     assert [call(lost[0], db, "GET", "key") for db in (0, 1)] == [b"new"] * 2
     wait_until(lambda: "member-left-behind" not in findings(survivor), "the finding clears")
+    wait_until(lambda: survivor.cli("verify").returncode == 0, "the members compute the same checksums")
 
 
 def test_a_member_that_was_rescued_alone_beside_its_cluster_is_reported(start_cluster):

@@ -47,7 +47,7 @@ pub fn start(server: &Arc<Server>, membership: Membership) -> Result<PeerRuntime
         join_lock: Arc::default(),
         is_founded: fencing::is_founded(&server.settings.data_dir(), identity.cluster),
         history: History::read(&server.settings.data_dir(), identity.cluster),
-        is_superseded: AtomicBool::new(false),
+        is_superseded: split_brain::stored_successor(&server.settings.data_dir(), identity.cluster).is_some().into(),
         identity,
         seeds,
         damage,

@@ -1,8 +1,8 @@
 //! Detects that a rescued cluster and members of its former cluster run at the same time (ADR 0050).
 //!
 //! A member asks the members that it does not hear from, and the members of former clusters that have connected, for their
-//! status. After `rescue --yes`, the operator has declared the former cluster lost. Its members then drop all frames until they
-//! restart, so they elect no leader, keep their data, and still answer the next rescue.
+//! status. After `rescue --yes`, the operator has declared the former cluster lost. Its members then drop all frames, also after a
+//! restart. So they elect no leader, keep their data, and still answer the next rescue.
 //!
 //! Invariant: a node that was rescued alone stops no other node, because that may have been a mistake. Both sides only report it.
 
@@ -13,15 +13,18 @@ use commands::engine::cluster::MemberState;
 use net::address::Endpoint;
 use net::identity::Peer;
 use parking_lot::Mutex;
-use replication::MemberId;
+use replication::{ClusterId, MemberId};
 use service::Server;
 use service::readiness::has_quorum;
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
+/// Has the ID of the cluster that a rescue has ended, and the address of a survivor.
+const SUPERSEDED_FILE: &str = "SUPERSEDED";
 /// Pause between two checks. The first one begins at startup, and so precedes the first election.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// A member of a former cluster is asked for this long after it has last connected.
@@ -31,7 +34,7 @@ const CONTACT_TIME_MAX: Duration = Duration::from_secs(15);
 #[derive(Clone, Debug)]
 pub struct Counterpart {
     /// Its cluster port.
-    pub endpoint: Endpoint,
+    pub endpoint: String,
     /// It is in the rescued cluster, and this node is in the former one.
     pub is_rescued: bool,
     /// The former cluster has a leader, and so accepts writes.
@@ -58,6 +61,12 @@ impl SplitBrainWatch {
     }
 }
 
+/// The address of the rescued cluster, if this directory has stored that a rescue has ended `cluster`.
+pub(crate) fn stored_successor(data_dir: &Path, cluster: ClusterId) -> Option<String> {
+    let text = std::fs::read_to_string(data_dir.join(SUPERSEDED_FILE)).ok()?;
+    Some(text.strip_prefix(&base::hex::encode(&cluster.0))?.trim().to_owned())
+}
+
 /// Call this for each connection from a member of another cluster.
 pub(crate) fn note_contact(coordinator: &Coordinator, peer: &Peer, source_host: &str) {
     if coordinator.history.former(peer.cluster).is_some() && !peer.is_relayed() {
@@ -79,8 +88,12 @@ pub(crate) async fn watch(coordinator: Arc<Coordinator>) {
         // Each answer takes effect at once. A lost machine delays the last one by seconds.
         while let Some(answer) = asked.join_next().await {
             if let Ok((Ok(status), endpoint)) = answer {
-                found.extend(status.member().and_then(|info| examine(&coordinator, info, endpoint)));
+                found.extend(status.member().and_then(|info| examine(&coordinator, info, endpoint.to_string())));
             }
+        }
+        if found.is_empty() && !coordinator.takes_frames() {
+            let stored = stored_successor(&coordinator.data_dir, coordinator.identity.cluster);
+            found.extend(stored.map(|endpoint| Counterpart { endpoint, is_rescued: true, is_former_serving: false }));
         }
         found.sort_by(|one, other| one.endpoint.cmp(&other.endpoint));
         *state.counterparts.lock() = found;
@@ -100,7 +113,7 @@ fn suspects(coordinator: &Coordinator, state: &SplitBrainWatch) -> BTreeSet<Endp
 }
 
 /// Compares another node's cluster with this one's. Stops replication here if that node's rescue has ended this cluster.
-fn examine(coordinator: &Coordinator, info: &MemberInfo, endpoint: Endpoint) -> Option<Counterpart> {
+fn examine(coordinator: &Coordinator, info: &MemberInfo, endpoint: String) -> Option<Counterpart> {
     if coordinator.history.former(info.members.cluster).is_some() {
         return Some(Counterpart { endpoint, is_rescued: false, is_former_serving: info.leader.is_some() });
     }
@@ -109,8 +122,13 @@ fn examine(coordinator: &Coordinator, info: &MemberInfo, endpoint: Endpoint) -> 
         tracing::error!(
             "the cluster was rescued without this node, and continues at {endpoint}. This node keeps its data, and serves no \
              commands. To add it, run `larder cluster rescue --yes`. To continue the former cluster instead, stop the rescued \
-             nodes and restart this one"
+             nodes, delete the file {SUPERSEDED_FILE}, and restart this one"
         );
+        let text = format!("{} {endpoint}\n", base::hex::encode(&coordinator.identity.cluster.0));
+        let write = |disk| env::write_whole(&disk, SUPERSEDED_FILE, text.as_bytes());
+        if let Err(error) = env::RealDisk::open(&coordinator.data_dir).and_then(write) {
+            tracing::warn!(%error, "cannot write {SUPERSEDED_FILE}; restart this node only while the rescued cluster runs");
+        }
     }
     Some(Counterpart { endpoint, is_rescued: true, is_former_serving: has_quorum(coordinator.cluster()) })
 }

@@ -124,7 +124,7 @@ pub(super) fn check_rescue(server: &Server, report: &mut Report) {
             (false, true) => (Code::MemberLeftBehind, format!("The cluster was rescued without node {me}.")),
             (false, false) => (Code::MemberLeftBehind, "A node that was lost before a rescue has returned.".to_owned()),
         };
-        report.add(code, other.is_rescued.then_some(me), summary).detail = Some(other.endpoint.to_string());
+        report.add(code, other.is_rescued.then_some(me), summary).detail = Some(other.endpoint);
     }
 }
 
