@@ -110,6 +110,7 @@ def test_cargo_install():
     """Uses `--path`, because with `--git` cargo could reuse stale build results."""
     with tempfile.TemporaryDirectory(prefix="larder-test-") as home:
         command = ["cargo", "install", "--debug", "--locked", "--root", home, "--path", ROOT / "crates/larder"]
+        command += ["--features", "regex-syntax/default"]  # As in the tests' build, so that it is reused.
         run_program(*command, env=os.environ | {"CARGO_TARGET_DIR": str(TARGET)})
         assert run_program(f"{home}/bin/larder", "version").stdout.startswith("larder ")
 

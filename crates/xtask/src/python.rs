@@ -14,8 +14,8 @@ pub const CLIENT_PROGRAMS: &[&str] = &["python3", "redis-cli", "redis-benchmark"
 /// The files in `tests/resp` that use real clients. `cargo xtask test` runs them, and `cargo xtask ci` all others.
 const CLIENT_TESTS: &str = "test_clients*.py";
 
-/// How many test files CI runs at a time. More would overload two cores, and cause timeouts.
-const WORKERS: &str = "2";
+/// How many test files CI runs at a time. Tests of clusters mostly wait, so two would leave two cores half idle.
+const WORKERS: &str = "3";
 
 /// Those of `programs` that cannot be started here.
 pub fn missing<'a>(programs: &[&'a str]) -> Vec<&'a str> {
