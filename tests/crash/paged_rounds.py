@@ -139,7 +139,7 @@ def run_tool(tool: Server, *args: object) -> None:
     assert process.returncode == 0, summary
 
 
-def run(collections: list[Collection], limit_bytes: int, dice: random.Random) -> None:
+def run(collections: list[Collection], limit_bytes: int, dice: random.Random, *, exports: bool) -> None:
     """Takes the collections through all steps, in one database."""
     flags, names = f"--maxmemory {limit_bytes} --partitions 8", ", ".join(one.kind for one in collections)
 
@@ -166,6 +166,8 @@ def run(collections: list[Collection], limit_bytes: int, dice: random.Random) ->
             assert restore(take_backup(second, second.home / "backups"), restored.dir).returncode == 0
             restored.start()
             check(restored)
+        if not exports:
+            return
         with step(f"{names}: export and import", [restored, imported], limit_bytes):
             run_tool(imported, "export", imported.home / "dump.rdb", "--port", restored.port)
             run_tool(imported, "import", imported.home / "dump.rdb", "--data-dir", imported.dir, *flags.split())
@@ -180,11 +182,12 @@ def main() -> int:
     parser.add_argument("--maxmemory-mib", type=int, default=256)
     parser.add_argument("--factor", type=int, default=10, help="the size of each collection ÷ maxmemory")
     parser.add_argument("--together", action="store_true", help="keep all types in one database")
+    parser.add_argument("--no-export", action="store_true", help="end after the restore")
     args = parser.parse_args()
     limit_bytes = args.maxmemory_mib << 20
     collections = [Collection(kind, limit_bytes * args.factor // ELEMENT_BYTES) for kind in args.types]
     for group in [collections] if args.together else [[one] for one in collections]:
-        run(group, limit_bytes, random.Random(1))
+        run(group, limit_bytes, random.Random(1), exports=not args.no_export)
     print(f"{len(collections)} collections are equal")
     return 0
 

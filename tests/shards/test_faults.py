@@ -8,7 +8,8 @@ from tests.harness import wait_until
 from tests.harness.faults import flip_bit
 from tests.harness.shards import TRANSIENT, detach, node_of, shards_of, wait_until_settled
 
-SPILLING = "--maxmemory 3mb --segment-bytes 1mb"
+# `damage_values` finds the values by their bytes.
+SPILLING = "--maxmemory 3mb --segment-bytes 1mb --compression none"
 VALUES = {f"key:{number}": f"value {number:04} ".encode() * 10_000 for number in range(40)}
 eventually = functools.partial(wait_until, ignore=TRANSIENT)
 

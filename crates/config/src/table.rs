@@ -8,14 +8,13 @@ use self::cluster::CLUSTER;
 use crate::Effect::{Real, Secret};
 use crate::Group::{Memory, Network, Observability, Security, Storage};
 use crate::Reload::{Live, Protected, Shared, Start};
-use crate::choices::{
-    CHANNEL_DEFAULTS, CODECS, LOG_FORMATS, LOG_LEVELS, POLICIES, RDB_VERSION_CHECKS, SYNC, TLS_AUTH_CLIENTS,
-};
+use crate::choices::{CHANNEL_DEFAULTS, LOG_FORMATS, LOG_LEVELS, POLICIES, RDB_VERSION_CHECKS, SYNC, TLS_AUTH_CLIENTS};
 use crate::kind::Kind;
 use crate::{Setting, special};
 
 mod cluster;
 mod health;
+mod pages;
 mod replica;
 mod s3;
 
@@ -42,9 +41,10 @@ const MONITORING: Setting = Setting {
 
 /// Every setting that has an effect.
 pub static SETTINGS: &[Setting] = &{
-    const PARTS: [&[Setting]; 5] =
-        [NODE_SETTINGS, health::SETTINGS, s3::SETTINGS, replica::SETTINGS, cluster::SETTINGS];
-    let mut all = [CLUSTER; PARTS[0].len() + PARTS[1].len() + PARTS[2].len() + PARTS[3].len() + PARTS[4].len()];
+    const PARTS: [&[Setting]; 6] =
+        [NODE_SETTINGS, pages::SETTINGS, health::SETTINGS, s3::SETTINGS, replica::SETTINGS, cluster::SETTINGS];
+    let mut all =
+        [CLUSTER; PARTS[0].len() + PARTS[1].len() + PARTS[2].len() + PARTS[3].len() + PARTS[4].len() + PARTS[5].len()];
     let (mut part, mut start) = (0, 0);
     while part < PARTS.len() {
         all.split_at_mut(start).1.split_at_mut(PARTS[part].len()).0.copy_from_slice(PARTS[part]);
@@ -600,36 +600,6 @@ const NODE_SETTINGS: &[Setting] = &[
         effect: Real,
         group: Memory,
         summary: "Number of keys sampled to choose one to spill or evict; a higher number is more accurate but slower",
-    },
-    Setting {
-        name: "compression",
-        also: &[],
-        kind: Kind::Choice(CODECS),
-        default: "lz4",
-        reload: Live,
-        effect: Real,
-        group: Memory,
-        summary: "Compression of the values and pages that spilling and compaction write to disk",
-    },
-    Setting {
-        name: "compression-write-threshold",
-        also: &[],
-        kind: Kind::Bytes { min: 0, max: 16 << 20 },
-        default: "0",
-        reload: Live,
-        effect: Real,
-        group: Memory,
-        summary: "Size from which a write is compressed at once; 0 means never",
-    },
-    Setting {
-        name: "collection-page-bytes",
-        also: &[],
-        kind: Kind::Bytes { min: 32, max: 1 << 20 },
-        default: "6kb",
-        reload: Live,
-        effect: Real,
-        group: Memory,
-        summary: "Size at which a page of a large collection is split; lower it only to test paging",
     },
     Setting {
         name: "lfu-log-factor",

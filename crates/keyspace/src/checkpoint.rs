@@ -217,6 +217,24 @@ impl BlockWriter {
         !self.large.is_empty()
     }
 
+    /// Adds the next piece of a paged collection that [`BlockWriter::add_piece`] has begun. That needs no lock. Returns whether
+    /// there was one.
+    pub fn add_pages(&mut self) -> bool {
+        let Some(Large { db, kind, key, paged: Some((snapshot, entry)), .. }) = self.large.last_mut() else {
+            return false;
+        };
+        self.piece.clear();
+        let is_last = snapshot.put_piece(self.limits.piece_bytes_max, &mut self.piece);
+        put_head(&mut self.body, *db, *kind, FORM_PAGES, key);
+        put_bytes(&mut self.body, &self.piece);
+        if is_last {
+            self.body.append(entry);
+            self.entry_count += 1;
+            self.large.pop();
+        }
+        true
+    }
+
     /// Adds the next piece of a postponed value. If the key was deleted or replaced meanwhile, starts over with its
     /// current state.
     ///
@@ -228,16 +246,9 @@ impl BlockWriter {
         if large.piece_count == 0 && large.paged.is_none() {
             large.snapshot_if_paged(partition);
         }
-        if let Some((snapshot, entry)) = &mut large.paged {
-            self.piece.clear();
-            let is_last = snapshot.put_piece(self.limits.piece_bytes_max, &mut self.piece);
-            put_head(&mut self.body, large.db, large.kind, FORM_PAGES, &large.key);
-            put_bytes(&mut self.body, &self.piece);
-            if !is_last {
-                return self.large.push(large);
-            }
-            self.body.append(entry);
-            self.entry_count += 1;
+        if large.paged.is_some() {
+            self.large.push(large);
+            self.add_pages();
             return;
         }
         if large.piece_count == 0 {

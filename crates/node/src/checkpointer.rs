@@ -560,11 +560,12 @@ impl Node {
                 home_bytes += appended_bytes;
             }
             while blocks.has_large() {
-                let (writer, mut partition) = (self.page_writer(), self.keyspace.lock(id));
-                if !(partition.is_moving_to_pages(db) && partition.continue_paging(db, &writer)) {
-                    blocks.add_piece(&mut partition);
+                if !blocks.add_pages() {
+                    let (writer, mut partition) = (self.page_writer(), self.keyspace.lock(id));
+                    if !(partition.is_moving_to_pages(db) && partition.continue_paging(db, &writer)) {
+                        blocks.add_piece(&mut partition);
+                    }
                 }
-                drop(partition);
                 // Lets a waiting thread lock the partition between two pieces of a large value. The unlock is not a
                 // fair one, because then no other thread could lock the partition until the waiting one has woken up.
                 std::thread::yield_now();

@@ -9,6 +9,9 @@ use crate::queue::JobNumber;
 use crate::value::Value;
 use std::ops::ControlFlow;
 
+/// The paged hashes of one batch. Each of their fields may need a page.
+const PAGED_COUNT_MAX: usize = 4;
+
 impl Tx<'_> {
     /// Removes up to `limit` expired keys and hash fields from the one locked partition, and applies the queue changes
     /// that are due. Stops when the effects reach `bytes_max`, because they must fit in one record. Returns the number
@@ -22,7 +25,7 @@ impl Tx<'_> {
         // Check this first: the last annotation may be removed below.
         let had_annotations = guard.has_annotations();
         let mut body = Vec::new();
-        let mut count = 0;
+        let (mut count, mut paged_count) = (0, 0);
         let (version, job_count) = (guard.version().next(), &mut self.job_count);
         let mut next_number = || JobNumber::next_of(version, job_count);
         guard.each_expired(now, limit, |db, entry, expiring| {
@@ -54,8 +57,12 @@ impl Tx<'_> {
                 }
                 _ => effect::put_delete(&mut body, db, entry.key()),
             }
-            // Each field of a paged hash may have waited for the disk.
-            if body.len() < bytes_max && paged.is_none() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            paged_count += usize::from(paged.is_some());
+            if body.len() < bytes_max && paged_count < PAGED_COUNT_MAX {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
         });
         self.change_encoded(0, &body);
         if had_annotations {

@@ -159,7 +159,7 @@ impl Target {
 fn describe(attribute: Attribute, target: u16) -> (Loss, &'static str) {
     match (attribute, target) {
         (Attribute::ConsumerActiveTime, _) => {
-            (Loss::Note, "streams without the active time of consumers, which needs --rdb-version 11")
+            (Loss::Note, "streams without the active time of consumers, which needs --rdb-version 11, 12 or 80")
         }
         (Attribute::FieldExpiry, ..12) => {
             (Loss::Attribute, "hashes without the expiry times of fields, which need --rdb-version 12 or 80")

@@ -37,11 +37,9 @@ impl ImportRequest {
                 "An RDB file (dump.rdb), an append-only directory (appendonlydir), its manifest, an append-only \
                  file from before Redis 7, or the output of `larder export --format json`",
             ))
-            .arg(
-                switch("merge")
-                    .conflicts_with("replace")
-                    .help("Keep the existing keys; imported keys replace those with the same name. RDB files only"),
-            )
+            .arg(switch("merge").conflicts_with("replace").help(
+                "Keep the existing keys; imported keys replace those with the same name. RDB and JSON files only",
+            ))
             .arg(switch("replace").help("Remove all existing keys after the source has been verified"))
             .args([setting("maxmemory"), setting("maxmemory-policy"), setting("partitions"), setting("segment-bytes")])
     }
