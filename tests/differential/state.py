@@ -78,7 +78,11 @@ def read_more(client: Connection, key: bytes, kind: bytes) -> list:
     if kind == b"string":
         found.append(client.call("GETVER", key, "MEDIATYPE"))
     if kind == b"stream":
-        found.append(client.call("XINFO", "STREAM", key, "FULL", "COUNT", 0))
+        info = named(client.call("XINFO", "STREAM", key, "FULL", "COUNT", 0))
+        if b"32" in named(client.call("CONFIG", "GET", "collection-page-bytes")).values():
+            # These count blocks or pages, and a restart may change the form.
+            del info[b"radix-tree-keys"], info[b"radix-tree-nodes"]
+        found.append(info)
     return found
 
 

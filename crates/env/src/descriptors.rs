@@ -27,7 +27,7 @@ pub fn is_out_of_descriptors(error: &io::Error) -> bool {
     matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
 }
 
-/// Repeats `work` while `is_refused` says that it lacked a descriptor, for [`WAIT_MAX`] at most. Blocks.
+/// Repeats `work` while `is_refused` says that it lacked a descriptor, for `WAIT_MAX` at most. Blocks.
 pub fn await_descriptor<T>(mut work: impl FnMut() -> T, is_refused: impl Fn(&T) -> bool) -> T {
     for _ in 0..WAIT_MAX.as_millis() / RETRY_INTERVAL.as_millis() {
         let done = work();

@@ -315,8 +315,13 @@ impl PageMap {
     fn change(&mut self, at: At, change: impl FnOnce(&mut Page)) {
         self.page(at);
         self.count_out(at);
-        let slot = self.slot_mut(at);
-        let page = Arc::make_mut(slot.page.get_mut().expect("the page was just read"));
+        let slot = &mut Arc::make_mut(&mut self.branches[at.branch].slots)[at.slot];
+        let page = slot.page.get_mut().expect("the page was just read");
+        if page.is_shared() {
+            let copy = Arc::new(Page::clone(page));
+            std::mem::replace(page, copy).release(&self.pager.resident_bytes);
+        }
+        let page = Arc::make_mut(page);
         change(page);
         (slot.home, slot.count, slot.data_bytes) = (Home::NONE, page.len() as u32, page.data_bytes() as u32);
         self.count_in(at);
@@ -369,14 +374,13 @@ impl PageMap {
     /// Removes consecutive pages of one branch without reading them.
     pub(super) fn remove_slots(&mut self, at: At, count: usize) {
         (at.slot..at.slot + count).for_each(|slot| self.count_out(At { slot, ..at }));
-        if count == self.branches[at.branch].slots.len() {
+        let slots = Arc::make_mut(&mut self.branches[at.branch].slots);
+        let pages = slots.drain(at.slot..at.slot + count).filter_map(|slot| slot.page.into_inner());
+        pages.for_each(|page| page.release(&self.pager.resident_bytes));
+        if slots.is_empty() {
             self.branches.remove(at.branch);
-        } else {
-            let slots = Arc::make_mut(&mut self.branches[at.branch].slots);
-            slots.drain(at.slot..at.slot + count);
-            if slots.len() < slots.capacity() / 2 {
-                slots.shrink_to(slots.len() + SLOTS_RESERVED / 2);
-            }
+        } else if slots.len() < slots.capacity() / 2 {
+            slots.shrink_to(slots.len() + SLOTS_RESERVED / 2);
         }
         if at == At::default() && !self.branches.is_empty() {
             self.bound_bytes -= std::mem::replace(&mut self.slot_mut(at).low, Bound::LOWEST).heap_bytes();

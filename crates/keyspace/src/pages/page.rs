@@ -11,7 +11,8 @@
 use base::codec::put_varint;
 use base::{Reader, Truncated};
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 /// Takes the place of the database with which the image of a whole value begins.
 const PAGE_MARK: u8 = u8::MAX;
@@ -32,6 +33,16 @@ pub(crate) struct Page {
     starts: Vec<u32>,
     /// Whether it was used since the eviction last passed it.
     is_used: AtomicBool,
+    /// Counts its memory after it has left its map, while a snapshot has it.
+    retained_in: OnceLock<Arc<AtomicUsize>>,
+}
+
+impl Drop for Page {
+    fn drop(&mut self) {
+        if let Some(bytes) = self.retained_in.get() {
+            bytes.fetch_sub(self.heap_bytes(), Ordering::Relaxed);
+        }
+    }
 }
 
 impl Clone for Page {
@@ -66,6 +77,18 @@ impl Page {
     /// Heap bytes, with those of the `Arc` around it.
     pub fn heap_bytes(&self) -> usize {
         2 * size_of::<usize>() + size_of::<Page>() + self.data.capacity() + self.starts.capacity() * size_of::<u32>()
+    }
+
+    /// Whether a snapshot has it, too. Its branch must not be shared.
+    pub fn is_shared(self: &Arc<Self>) -> bool {
+        1 < Arc::strong_count(self)
+    }
+
+    /// Drops a page that has left its map. It counts in `bytes` as long as a snapshot has it.
+    pub fn release(self: Arc<Self>, bytes: &Arc<AtomicUsize>) {
+        if self.is_shared() && self.retained_in.set(Arc::clone(bytes)).is_ok() {
+            bytes.fetch_add(self.heap_bytes(), Ordering::Relaxed);
+        }
     }
 
     /// Protects the page from the next round of eviction.
@@ -131,7 +154,7 @@ impl Page {
         let first = self.offset_of(indexes.start);
         let data = self.data[first..self.offset_of(indexes.end)].to_vec();
         let starts = self.starts[indexes].iter().map(|start| start - first as u32).collect();
-        Page { data, starts, is_used: AtomicBool::new(true) }
+        Page { data, starts, is_used: AtomicBool::new(true), retained_in: OnceLock::new() }
     }
 
     /// Adds the elements of `next` at the end.
@@ -163,6 +186,6 @@ impl Page {
             starts.push(u32::try_from(data.len() - reader.rest().len()).map_err(|_| Truncated)?);
             read_element(&mut reader)?;
         }
-        Ok(Page { data: data.to_vec(), starts, is_used: AtomicBool::new(true) })
+        Ok(Page { data: data.to_vec(), starts, is_used: AtomicBool::new(true), retained_in: OnceLock::new() })
     }
 }

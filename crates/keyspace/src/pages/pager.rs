@@ -30,7 +30,8 @@ pub struct PageWriter<'j> {
 pub(crate) struct Pager {
     partition: PartitionId,
     journal: OnceLock<Arc<Journal>>,
-    pub resident_bytes: AtomicUsize,
+    /// With the pages that only a snapshot still has.
+    pub resident_bytes: Arc<AtomicUsize>,
     pub live: Mutex<LiveBytes>,
     pub read_count: AtomicU64,
     pub evicted_count: AtomicU64,
@@ -56,7 +57,7 @@ impl Pager {
         Arc::new(Pager {
             partition,
             journal: OnceLock::new(),
-            resident_bytes: AtomicUsize::new(0),
+            resident_bytes: Arc::default(),
             live: Mutex::default(),
             read_count: AtomicU64::new(0),
             evicted_count: AtomicU64::new(0),

@@ -1,6 +1,7 @@
 //! Moves the pages of a map between memory and the journal.
 //!
 //! Eviction is the clock algorithm: a page that was used since the hand last passed it stays for one more round.
+//! So does one that a checkpoint has yet to write, because evicting it would free nothing.
 //!
 //! When adjacent pages are read one after the other, as by a scan or by the consumer of a list, the following ones are read ahead.
 //!
@@ -155,13 +156,15 @@ impl PageMap {
     pub fn evict(&mut self, from: At, spares_used: bool, now: TimeMs) -> (usize, Option<At>) {
         let is_resident = |branch: &usize| 0 < self.branches[*branch].resident_bytes.get();
         let Some(branch) = (from.branch..self.branches.len()).find(is_resident) else { return (0, None) };
+        // Otherwise a snapshot would also keep the pages that are read from now on.
+        Arc::make_mut(&mut self.branches[branch].slots);
         let mut freed_bytes = 0;
         for slot in if branch == from.branch { from.slot } else { 0 }..self.branches[branch].slots.len() {
             let at = At { branch, slot };
             if STEP_BYTES <= freed_bytes {
                 return (freed_bytes, Some(at));
             }
-            if self.slot(at).page.get().is_some_and(|page| !(page.take_used() && spares_used)) {
+            if self.slot(at).page.get().is_some_and(|page| !(spares_used && (page.take_used() || page.is_shared()))) {
                 freed_bytes += self.evict_page(at, now);
             }
         }
@@ -177,7 +180,7 @@ impl PageMap {
                 return 0;
             }
         }
-        self.slot_mut(at).page.take();
+        self.slot_mut(at).page.take().expect("the page is resident").release(&self.pager.resident_bytes);
         self.pager.evicted_count.fetch_add(1, Ordering::Relaxed);
         *self.branches[at.branch].resident_bytes.get_mut() -= freed_bytes;
         self.pager.resident_bytes.fetch_sub(freed_bytes, Ordering::Relaxed);

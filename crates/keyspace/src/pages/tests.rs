@@ -159,3 +159,18 @@ fn the_order_of_names_is_stored_and_never_changes() {
     names.set(b"name", [&[], &[]]);
     assert_eq!(base::hex::encode(names.pages.at(0).unwrap().0), "ee45d2433b6e616d65");
 }
+
+#[test]
+fn the_pages_that_a_snapshot_keeps_are_counted_until_it_ends() {
+    let pager = pager();
+    let mut map = PageMap::new(&pager, PAGE_BYTES);
+    (0..500).for_each(|rank| map.insert_at(rank, &[], [b"eight by", &[]]));
+    let (snapshot, bytes) = (Snapshot::of(&[&map]), map.resident_bytes());
+    assert_eq!([(); 2].map(|()| map.evict(At::default(), true, NOW).0), [0, 0]);
+    map.replace_at(0, &[], [b"changed", &[]]);
+    map.remove_ranks(100..200);
+    evict(&mut map);
+    assert_eq!(pager.resident_bytes.load(Ordering::Relaxed), bytes);
+    drop(snapshot);
+    assert_eq!(pager.resident_bytes.load(Ordering::Relaxed), 0);
+}
