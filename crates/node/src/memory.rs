@@ -99,6 +99,8 @@ const FREED_BYTES_PER_LOCK: u64 = 256 << 10;
 const VICTIMS_PER_LOCK: usize = 16;
 /// After this many locks in a row without a victim, sampling stops. With more partitions, each is tried once.
 const FRUITLESS_MIN: u64 = 64;
+/// An attempt that frees less than this has found only what was just written.
+const FRUITFUL_BYTES_MIN: u64 = 16 << 10;
 /// Most bytes that are evicted at once for one command. The rest is left to the next check.
 const ROOM_BYTES_MAX: u64 = 1 << 20;
 /// If one command allocates more than this, keys are evicted at once.
@@ -321,7 +323,14 @@ impl Node {
         let mut used = self.measure_memory();
         let mut kept = used;
         if (1..used).contains(&limit.bytes_max) {
-            kept = limit.bytes_max + self.reclaim(&limit, used);
+            // Among many keys, one attempt finds only some of the values. Writes are refused only after a fruitless one.
+            loop {
+                let before = kept;
+                kept = limit.bytes_max + self.reclaim(&limit, before);
+                if !limit.is_beyond_refusal(kept) || before - kept < FRUITFUL_BYTES_MIN {
+                    break;
+                }
+            }
             used = self.measure_memory();
         }
         self.compact_some();

@@ -384,6 +384,20 @@ fn values_that_are_written_while_others_spill_cause_no_refusal() {
 }
 
 #[test]
+fn a_few_large_values_among_many_keys_cause_no_refusal() {
+    let mut rig = upgraded();
+    for first in (0..100_000).step_by(1_000) {
+        let pairs: Vec<String> = (first..first + 1_000).map(|number| format!("{number} 1")).collect();
+        rig.connection.line(&format!("MSET {}", pairs.join(" ")));
+    }
+    let (key_bytes, value) = (rig.node.measure_memory(), "v".repeat(20_000));
+    (0..200).for_each(|number| drop(rig.connection.line(&format!("SET {number} {value}"))));
+    rig.node.set_memory_limit(MemoryLimit { refusal_bytes: key_bytes + LIMIT_BYTES, ..spill_at(key_bytes) });
+    rig.node.memory_turn();
+    assert_eq!(rig.connection.line("SET a b"), "+OK\r\n");
+}
+
+#[test]
 fn pages_survive_checkpoints_merges_and_restarts() {
     let maintenance = proptest::sample::select(vec![Step::Page, Step::Checkpoint, Step::Merge, Step::Reopen]);
     let rounds = proptest::collection::vec((on_collections(5..30), maintenance), 5..20);
