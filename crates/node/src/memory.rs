@@ -254,6 +254,11 @@ impl Node {
         self.memory.throttling.load(Ordering::Relaxed)
     }
 
+    /// Whether the process is nearly out of memory, and spilling may still free some. Writers should wait for that.
+    pub fn is_memory_critical(&self) -> bool {
+        !self.memory.is_refusing() && self.memory_limit().is_beyond_refusal(self.memory_used_bytes().0)
+    }
+
     /// Whether memory is far above its limit while the spill sweep sleeps. The sweep may have missed values that were
     /// written during its last round; [`Node::restart_spill_sweep`] finds them.
     pub fn has_stopped_spilling(&self) -> bool {

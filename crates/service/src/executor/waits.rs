@@ -34,6 +34,8 @@ use wire::reply::Reply;
 
 /// While memory is far over its limit, each write waits this long.
 const MEMORY_THROTTLE_DELAY: Duration = Duration::from_millis(2);
+/// How often that delay is repeated while the process is nearly out of memory.
+const MEMORY_THROTTLE_COUNT_MAX: usize = 500;
 /// The error when no leader was elected in time.
 pub const NO_LEADER: &str =
     "CLUSTERDOWN no member leads: a majority of the voting members must run and reach each other";
@@ -132,7 +134,13 @@ impl Executor {
         }
         if is_write && self.server.node.throttles_writes() {
             transport.flush(self).await?;
-            tokio::time::sleep(MEMORY_THROTTLE_DELAY).await;
+            // With one delay each, large writes can still arrive faster than values spill.
+            for _ in 0..MEMORY_THROTTLE_COUNT_MAX {
+                tokio::time::sleep(MEMORY_THROTTLE_DELAY).await;
+                if !self.server.node.is_memory_critical() {
+                    break;
+                }
+            }
             self.refresh_clock(moment);
         }
         Ok(None)
