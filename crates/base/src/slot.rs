@@ -39,6 +39,7 @@ const fn tables() -> [[u16; 256]; 8] {
 }
 
 /// CRC16/XMODEM of `bytes`.
+#[inline(always)]
 pub fn crc16(bytes: &[u8]) -> u16 {
     let mut crc = 0u16;
     let (words, rest) = bytes.as_chunks::<8>();
@@ -67,17 +68,18 @@ pub fn crc16(bytes: &[u8]) -> u16 {
 
 /// The slot of `key`. If there is text between the first `{` and the next `}`, only that text counts, so that clients
 /// can keep keys together.
+#[inline(always)]
 pub fn slot_of(key: &[u8]) -> u16 {
     crc16(hash_tag(key).unwrap_or(key)) % SLOT_COUNT
 }
 
-#[inline]
+#[inline(always)]
 fn hash_tag(key: &[u8]) -> Option<&[u8]> {
     if has_brace(key) { tag_within(key) } else { None }
 }
 
 /// Whether `key` contains a `{`. Checks eight bytes at a time, since nearly all keys are short and have none.
-#[inline]
+#[inline(always)]
 fn has_brace(key: &[u8]) -> bool {
     const LOW: u64 = u64::MAX / 0xff;
     const BRACES: u64 = LOW * b'{' as u64;

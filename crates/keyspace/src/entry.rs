@@ -122,34 +122,42 @@ struct Shape {
 }
 
 impl Shape {
+    #[inline(always)]
     fn key_extended(&self) -> bool {
         self.key_bytes >= LENGTH_EXTENDED
     }
 
+    #[inline(always)]
     fn value_extended(&self) -> bool {
         self.value_bytes >= LENGTH_EXTENDED
     }
 
+    #[inline(always)]
     fn revision_at(&self) -> usize {
         HEAD_BYTES + 8 * usize::from(self.expires)
     }
 
+    #[inline(always)]
     fn key_length_at(&self) -> usize {
         self.revision_at() + 4 * usize::from(self.revision)
     }
 
+    #[inline(always)]
     fn value_length_at(&self) -> usize {
         self.key_length_at() + 4 * usize::from(self.key_extended())
     }
 
+    #[inline(always)]
     fn key_at(&self) -> usize {
         self.value_length_at() + 4 * usize::from(self.value_extended())
     }
 
+    #[inline(always)]
     fn payload_at(&self) -> usize {
         self.key_at() + self.key_bytes
     }
 
+    #[inline(always)]
     fn payload_bytes(&self) -> usize {
         match self.form {
             Form::Inline => self.value_bytes,
@@ -158,6 +166,7 @@ impl Shape {
         }
     }
 
+    #[inline(always)]
     fn block_bytes(&self) -> usize {
         // Rounded to words, so that a value may change its length by a byte or two within its block.
         (self.payload_at() + self.payload_bytes()).next_multiple_of(8)

@@ -63,6 +63,7 @@ impl Default for Recent {
     }
 }
 
+#[inline(always)]
 fn heap_bytes_of(entry: &Entry) -> usize {
     let boxed = match entry.stored() {
         Stored::Boxed(value) => value.bytes(),
@@ -75,6 +76,7 @@ fn is_spilled(entry: &Entry) -> bool {
     matches!(entry.stored(), Stored::Spilled)
 }
 
+#[inline(always)]
 fn owns_external_memory(entry: &Entry) -> bool {
     matches!(entry.stored(), Stored::Boxed(_)) || slab::is_oversized(entry.block_bytes())
 }

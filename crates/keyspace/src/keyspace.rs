@@ -273,6 +273,7 @@ impl Keyspace {
     }
 
     /// Locks one partition if it is free.
+    #[inline]
     pub fn try_lock(&self, id: PartitionId) -> Option<MutexGuard<'_, Partition>> {
         self.partitions[id.index()].0.try_lock()
     }

@@ -327,7 +327,7 @@ impl Table {
         })
     }
 
-    #[inline]
+    #[inline(always)]
     fn bucket_of(&self, hash: u64, level: ChainLevel) -> Option<&Bucket> {
         let first = (self.count != 0).then(|| self.main.at(self.address(hash)))?;
         match level {

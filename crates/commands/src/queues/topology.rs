@@ -26,12 +26,13 @@ impl Call<'_> {
 
     /// Refuses a command that would write a key that belongs to AMQP, unless it is a queue command. DEL skips such keys
     /// by itself, and HUSTDB stores its value in another database.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn protect_declared(&mut self, resolved: Resolved) -> Result<(), Error> {
         let is_possible = resolved.spec.flags.has(Flags::WRITE) && self.tx.may_have_amqp_keys();
         if is_possible { self.protect_named(resolved) } else { Ok(()) }
     }
 
+    #[inline(never)]
     fn protect_named(&mut self, resolved: Resolved) -> Result<(), Error> {
         let spec = resolved.spec;
         let has_locks = matches!(spec.scope, Scope::Keys | Scope::Whole);
