@@ -2,12 +2,13 @@
 //!
 //! No page leaves memory while a handler runs. Without this check, the system would kill the process.
 
-use crate::engine::call::Call;
+use crate::engine::call::{Call, Flow};
 use crate::engine::elements::{self, Elements};
 use crate::engine::error::Error;
 use crate::engine::host::Host;
-use crate::engine::spec::Spec;
+use crate::engine::spec::{Flags, Spec};
 use crate::refuse;
+use keyspace::pages::catch_unreadable;
 
 /// A command holds what it reads as pages, as its result, and in the reply or the journal record.
 const COPY_COUNT: u64 = 3;
@@ -25,16 +26,33 @@ pub(crate) enum SetOperation {
 }
 
 impl Call<'_> {
-    /// Stops the command until the pages that its row names are read.
+    /// Calls the handler, once the pages that its row names are read.
     #[inline]
-    pub(super) fn read_ahead(&mut self, spec: &Spec) -> Result<(), Error> {
-        if spec.elements == Elements::Unknown || !self.tx.has_pages() {
-            return Ok(());
+    pub(super) fn handle(&mut self, spec: &Spec) -> Result<Flow, Error> {
+        if self.may_need_pages(spec) { self.handle_paged(spec, Self::read_pages) } else { (spec.handler)(self) }
+    }
+
+    /// As [`Call::handle`], for a command in a script or a transaction.
+    pub(super) fn handle_nested(&mut self, spec: &Spec) -> Result<Flow, Error> {
+        if self.may_need_pages(spec) {
+            self.handle_paged(spec, Self::read_pages_in_place)
+        } else {
+            (spec.handler)(self)
         }
-        self.read_pages(spec)
+    }
+
+    #[inline]
+    fn may_need_pages(&self, spec: &Spec) -> bool {
+        spec.elements != Elements::Unknown && self.tx.has_pages()
     }
 
     #[cold]
+    fn handle_paged(&mut self, spec: &Spec, read: fn(&mut Self, &Spec) -> Result<(), Error>) -> Result<Flow, Error> {
+        read(self, spec)?;
+        if spec.flags.has(Flags::READONLY) { catch_unreadable(|| (spec.handler)(self))? } else { (spec.handler)(self) }
+    }
+
+    /// Stops the command until the pages are read.
     fn read_pages(&mut self, spec: &Spec) -> Result<(), Error> {
         let attempt = std::mem::take(&mut self.session.read_ahead_count);
         if spec.elements == Elements::All {
@@ -52,10 +70,7 @@ impl Call<'_> {
 
     /// Reads the pages that the row names under the locks, for a command in a script or a transaction. So a damaged page fails
     /// only that command. If the earlier commands have read too many pages, it evicts some first.
-    pub(super) fn read_pages_in_place(&mut self, spec: &Spec) -> Result<(), Error> {
-        if spec.elements == Elements::Unknown || !self.tx.has_pages() {
-            return Ok(());
-        }
+    fn read_pages_in_place(&mut self, spec: &Spec) -> Result<(), Error> {
         let grown_bytes = self.tx.grown_page_bytes();
         if ensure_memory(self.host, grown_bytes).is_err() {
             self.tx.evict_pages(grown_bytes);

@@ -109,8 +109,7 @@ impl<'c> Call<'c> {
             .and_then(|()| self.check_role(spec))
             .and_then(|()| self.check_share(&resolved, origin))
             .and_then(|()| self.protect_declared(resolved))
-            .and_then(|()| self.read_pages_in_place(spec))
-            .and_then(|()| (spec.handler)(self));
+            .and_then(|()| self.handle_nested(spec));
         let (flow, verdict) = match outcome {
             Ok(Flow::Close) => (Flow::Close, Verdict::Answered),
             Ok(Flow::Done | Flow::Subscribed | Flow::Unsubscribed) => (Flow::Done, Verdict::Answered),

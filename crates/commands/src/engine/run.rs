@@ -323,10 +323,7 @@ pub fn run<'e>(
     if is_large && let Some(source) = source {
         call.tx.lend(source);
     }
-    let outcome = call.check_role(spec).and_then(|()| call.protect_declared(resolved)).and_then(|()| {
-        call.read_ahead(spec)?;
-        (spec.handler)(&mut call)
-    });
+    let outcome = call.check_role(spec).and_then(|()| call.protect_declared(resolved)).and_then(|()| call.handle(spec));
     if ids.is_empty() && has_lost_keys(&call, resolved) {
         call.reply.rewind(start);
         return Ran::Elsewhere;

@@ -25,6 +25,7 @@ use journal::Position;
 use keyspace::entry::Stored;
 use keyspace::hash::{Field, Hash};
 use keyspace::list::{End, List};
+use keyspace::pages::catch_unreadable;
 use keyspace::partition::has_expired;
 use keyspace::set::Set;
 use keyspace::sorted_set::{Direction, Scored, SortedSet};
@@ -174,7 +175,8 @@ impl Begun {
         let begin = Begin { db: self.db, now: moment.now, clock: moment.clock, no_touch: true };
         let tx = Tx::begin_command(engine.keyspace, engine.journal, &[partition], || self.needs, begin, effects);
         let written = tx.ok().and_then(|tx| {
-            let is_last = self.write(&tx, &mut reply)?;
+            // After a damaged page, the command runs again, and replies with the error.
+            let is_last = catch_unreadable(|| self.write(&tx, &mut reply)).ok()??;
             Some((is_last, tx.commit(garbage).revealed))
         });
         match written {

@@ -118,7 +118,7 @@ fn list(call: &mut Call<'_>, header: fn(&mut Reply<'_>, usize), put: PutField) -
     if may_slice && slices::is_large(hash.expanded_bytes()) {
         return Ok(call.begin_slices(key, start, count, SliceCursor::Hash { cursor: 0, put }));
     }
-    hash.scan(0, usize::MAX, |field| {
+    hash.scan_all(|field| {
         if !has_expired(field.expires, now) {
             put(&mut call.reply, &field);
         }

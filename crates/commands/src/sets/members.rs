@@ -188,7 +188,7 @@ fn members(call: &mut Call<'_>) -> Result<Flow, Error> {
     if may_slice && slices::is_large(set.expanded_bytes()) {
         return Ok(call.begin_slices(key, start, count, SliceCursor::Set { cursor: 0 }));
     }
-    set.scan(0, count, |member| call.reply.bulk(&member));
+    set.scan_all(|member| call.reply.bulk(member));
     Ok(Flow::Done)
 }
 

@@ -262,8 +262,20 @@ impl Hash {
         }
     }
 
+    /// Calls `each` with all fields, in the order of a scan. A paged hash keeps only a few pages.
+    pub fn scan_all(&self, mut each: impl FnMut(Field<'_>)) {
+        let Some(paged) = self.paged() else {
+            self.scan(0, usize::MAX, each);
+            return;
+        };
+        let _ = paged.visit::<()>(0, |field| {
+            each(field);
+            ControlFlow::Continue(())
+        });
+    }
+
     /// One step of a scan: calls `each` with about `count` fields and returns the next cursor. 0 starts and ends a
-    /// scan.
+    /// scan. A paged hash returns a few megabytes at most, whatever the count.
     ///
     /// A field that exists from the first call to the last is visited at least once. A compact hash is visited whole in
     /// one step, whatever the cursor, so this holds even if the form changes.

@@ -177,7 +177,7 @@ impl PageMap {
     pub fn walk_from(&self, key: &[u8], is_reverse: bool) -> Walk<'_> {
         let at = self.page_of(key);
         let is_before = |other: &[u8]| if is_reverse { other <= key } else { other < key };
-        let index = at.map_or(0, |at| self.page(at).partition_point(is_before));
+        let index = at.and_then(|at| self.page_in_walk(at)).map_or(0, |page| page.partition_point(is_before));
         Walk { map: self, at, index, left: usize::MAX, is_reverse }
     }
 
@@ -193,8 +193,8 @@ impl PageMap {
         while let Some(here) = at.filter(|_| 0 < left) {
             page_count += 1;
             let is_borrowed = VISIT_KEPT_PAGES_MAX < page_count && self.slot(here).page.get().is_none();
-            let borrowed = is_borrowed.then(|| self.read_or_stop(here));
-            let page = borrowed.as_ref().unwrap_or_else(|| self.page(here));
+            let borrowed = is_borrowed.then(|| self.read_in_walk(here));
+            let Some(page) = borrowed.as_ref().map_or_else(|| self.page_in_walk(here), Option::as_ref) else { break };
             let indexes = if is_reverse { 0..index.min(page.len()) } else { index..page.len() };
             let count = indexes.len().min(left);
             if is_reverse {
@@ -476,12 +476,12 @@ impl<'m> Iterator for Walk<'m> {
             if self.is_reverse {
                 if let Some(index) = self.index.min(count).checked_sub(1) {
                     self.index = index;
-                    return Some(self.map.page(at).at(index));
+                    return Some(self.map.page_in_walk(at)?.at(index));
                 }
                 (self.at, self.index) = (self.map.previous(at), usize::MAX);
             } else if self.index < count {
                 self.index += 1;
-                return Some(self.map.page(at).at(self.index - 1));
+                return Some(self.map.page_in_walk(at)?.at(self.index - 1));
             } else {
                 (self.at, self.index) = (self.map.next(at), 0);
             }

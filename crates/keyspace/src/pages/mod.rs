@@ -17,6 +17,7 @@
 //! | `snapshot` | the directory in a checkpoint |
 //! | `salvage` | removes the pages that a repair has discarded |
 //! | `reach` | the pages that a command will probably need |
+//! | `unreadable` | fails a scan or a range at a damaged page |
 //!
 //! Each type has a file `paged.rs`, and `partition/paging.rs` converts collections.
 //!
@@ -34,6 +35,7 @@ mod salvage;
 mod snapshot;
 #[cfg(test)]
 mod tests;
+mod unreadable;
 
 pub(crate) use directory::At;
 pub use directory::PageId;
@@ -47,6 +49,7 @@ pub(crate) use reach::{Load, ranks_between};
 pub(crate) use residence::Hand;
 pub(crate) use salvage::Lost;
 pub(crate) use snapshot::{Rebuild, Snapshot};
+pub use unreadable::catch_unreadable;
 
 /// A page is split when its elements take more than this. Pages then average 4 KiB.
 pub const PAGE_BYTES_MAX: u32 = 6 << 10;

@@ -61,7 +61,7 @@ impl PageMap {
         self.slot(at).page.get().is_some() || read().map(|page| self.keep(at, page)).is_some()
     }
 
-    fn keep(&self, at: At, page: Page) -> &Page {
+    pub(super) fn keep(&self, at: At, page: Page) -> &Page {
         self.slot(at).page.get_or_init(|| {
             self.branches[at.branch].resident_bytes.update(|bytes| bytes + page.heap_bytes());
             self.pager.resident_bytes.fetch_add(page.heap_bytes(), Ordering::Relaxed);

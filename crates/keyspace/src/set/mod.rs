@@ -272,8 +272,20 @@ impl Set {
         }
     }
 
+    /// Calls `each` with all members, in the order of a scan. A paged set keeps only a few pages.
+    pub fn scan_all(&self, mut each: impl FnMut(&[u8])) {
+        let Some(paged) = self.paged() else {
+            self.scan(0, usize::MAX, |member| each(&member));
+            return;
+        };
+        let _ = paged.visit::<()>(0, |(member, _)| {
+            each(member);
+            ControlFlow::Continue(())
+        });
+    }
+
     /// One step of a scan: calls `each` with about `count` members and returns the next cursor. 0 starts and ends a
-    /// scan.
+    /// scan. A paged set returns a few megabytes at most, whatever the count.
     ///
     /// A member that exists from the first call to the last is visited at least once. A small set is visited whole in
     /// one step, whatever the cursor, so this holds even if the form changes.

@@ -1,0 +1,74 @@
+"""Replies that span many pages of a collection."""
+
+import pytest
+
+from tests.harness import Refused, wait_until
+
+COUNT = 3000
+ADDS = {
+    "hash": "HSET k {}",
+    "set": "SADD k",
+    "zset": "ZADD k {}",
+    "list": "RPUSH k",
+    "stream": "XADD k 1-{} field",
+}
+READS = {
+    "hash": ["HKEYS k", "HVALS k"],
+    "set": ["SMEMBERS k"],
+    "zset": ["ZRANGE k 0 -1", "ZREVRANGE k 0 -1", "ZRANGEBYSCORE k -inf +inf"],
+    "list": ["LRANGE k 0 -1"],
+    "stream": ["XRANGE k - +", "XREVRANGE k + -"],
+}
+
+
+def element(number):
+    return f"element:{number:05}:".ljust(2000, "x").encode()
+
+
+def start_paged(start_server, kind):
+    """Starts a server with a paged collection of 6 MB, none of which is in memory."""
+    server = start_server("--partitions 1 --compression none")
+    with server.connect() as client:
+        client.pipeline([(*ADDS[kind].format(number).split(), element(number)) for number in range(COUNT)])
+    server.call("CONFIG", "SET", "maxmemory", 1)
+    wait_until(lambda: int(server.info("memory")["used_memory"]) < 1 << 20, "the collection is paged")
+    assert server.call("SAVE") == b"OK"
+    server.restart()
+    return server
+
+
+def replies(server, command):
+    """Returns the replies to a command alone and in a transaction, where it is not sliced."""
+    with server.connect() as client:
+        executed = client.pipeline([("MULTI",), tuple(command.split()), ("EXEC",)])[2]
+        # If the page is among those that are read ahead, the transaction fails before it begins.
+        return [client.call(*command.split()), executed if isinstance(executed, Refused) else executed[0]]
+
+
+@pytest.mark.parametrize("kind", ADDS)
+def test_a_whole_collection_is_returned_with_every_element(start_server, kind):
+    server = start_paged(start_server, kind)
+    for command in READS[kind]:
+        assert server.call("EVAL", "return #redis.call(unpack(ARGV))", 1, "k", *command.split()) == COUNT, command
+        assert list(map(len, replies(server, command))) == [COUNT, COUNT], command
+
+
+@pytest.mark.parametrize("kind", ADDS)
+def test_a_damaged_page_fails_only_the_read(start_server, kind):
+    server = start_paged(start_server, kind)
+    for path in (server.dir / "journal").iterdir():
+        with path.open("r+b") as segment:
+            content, offset = segment.read(), -1
+            while (offset := content.find(element(COUNT // 2)[:20], offset + 1)) >= 0:
+                segment.seek(offset)
+                segment.write(b"damage")
+    for command in READS[kind]:
+        for reply in replies(server, command):
+            assert isinstance(reply, Refused), command
+            assert "could not be read" in str(reply), command
+    if kind in ("hash", "set", "zset"):
+        reply = server.call(f"{kind[0]}SCAN", "k", 0, "COUNT", 500)
+        while not isinstance(reply, Refused):
+            assert reply[0] != b"0", "the scan has skipped the page"
+            reply = server.call(f"{kind[0]}SCAN", "k", reply[0], "COUNT", 500)
+    assert server.call("SET", "other", 1) == b"OK"
