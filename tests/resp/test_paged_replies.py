@@ -3,6 +3,7 @@
 import pytest
 
 from tests.harness import Refused, wait_until
+from tests.harness.health import wait_for_finding
 
 COUNT = 3000
 ADDS = {
@@ -27,7 +28,7 @@ def element(number):
 
 def start_paged(start_server, kind):
     """Starts a server with a paged collection of 6 MB, none of which is in memory."""
-    server = start_server("--partitions 1 --compression none")
+    server = start_server("--partitions 1 --compression none", http=True)
     with server.connect() as client:
         client.pipeline([(*ADDS[kind].format(number).split(), element(number)) for number in range(COUNT)])
     server.call("CONFIG", "SET", "maxmemory", 1)
@@ -71,4 +72,5 @@ def test_a_damaged_page_fails_only_the_read(start_server, kind):
         while not isinstance(reply, Refused):
             assert reply[0] != b"0", "the scan has skipped the page"
             reply = server.call(f"{kind[0]}SCAN", "k", reply[0], "COUNT", 500)
+    wait_for_finding(server, "requests-failing")
     assert server.call("SET", "other", 1) == b"OK"

@@ -35,10 +35,11 @@ pub enum Failure {
 }
 
 /// The beginnings of the error replies that are failures. BUSY is none, because a client's script causes it.
-const REPLIES: [(&str, Failure); 5] = [
+const REPLIES: [(&str, Failure); 6] = [
     ("CLUSTERDOWN ", Failure::Unavailable),
     ("LOADING ", Failure::Unavailable),
     ("NOREPLICAS ", Failure::Unavailable),
+    ("ERR the value could not be read back", Failure::Unavailable),
     ("MISCONF ", Failure::Refused),
     ("OOM command not allowed when", Failure::Refused),
 ];
