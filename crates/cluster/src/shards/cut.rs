@@ -3,9 +3,9 @@
 //! ```text
 //! survey ─► each other shard: hold, pin ─► survey ─► this node catches up with shard 0, and pins it ─► release ─► survey
 //! ```
-//! Commands keep running during a hold, but a reply waits if it reveals a later write. All pins happen before any release. So if
-//! a write is in the cut, so is every write that was acknowledged before it was sent. Shard 0 needs no hold, because it is
-//! pinned last. A storage member has the leader of shard 0 pin it.
+//! Commands keep running during a hold, but a reply waits if it reveals a write that was not committed before the hold. All pins
+//! happen before any release. So if a write is in the cut, so is every write that was acknowledged before it was sent. Shard 0
+//! needs no hold, because it is pinned last. A storage member has the leader of shard 0 pin it.
 //!
 //! A broken hold, a new leader or a split makes the cut begin again.
 //!

@@ -153,12 +153,11 @@ async fn pin(coordinator: &Coordinator, key: (u64, u32)) -> io::Result<Vec<u8>> 
     let cluster = node.cluster.as_ref().ok_or_else(deposed)?;
     let dir = if key.1 == 0 { coordinator.data_dir.clone() } else { dir_of(&coordinator.data_dir, key.1) };
     let members = cluster.members();
-    let (epoch, end) = (node.leader_epoch(), node.journal.content_end());
+    let epoch = node.leader_epoch();
     if !epoch.leads() || !cluster.serves() {
         return Err(deposed());
     }
-    cluster.hold_replies(end);
-    let hold = Arc::new(Mutex::new(Some(Hold(Arc::clone(&node), end))));
+    let hold = Arc::new(Mutex::new(Some(Hold(Arc::clone(&node), cluster.hold_replies()))));
     let expiring = Arc::clone(&hold);
     tokio::spawn(async move {
         sleep(HOLD_TIME_MAX).await;

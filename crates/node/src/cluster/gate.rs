@@ -226,10 +226,14 @@ impl Gate {
 }
 
 impl Cluster {
-    /// Holds back the leader's replies that reveal the journal after `end`, until [`Cluster::release_replies`] is called with
-    /// the same position. Commands keep running, and are committed.
-    pub fn hold_replies(&self, end: Position) {
+    /// Holds back the leader's replies that reveal writes that are not committed yet, until [`Cluster::release_replies`] is
+    /// called with the result. Commands keep running, and are committed.
+    ///
+    /// The end of the journal would be too late a limit: a copy of the journal loses the writes that are in no entry yet.
+    pub fn hold_replies(&self) -> Position {
+        let end = self.gate.committed();
         self.gate.change_holds(|holds| holds.push(end.to_raw() + 1));
+        end
     }
 
     /// Undoes one call of [`Cluster::hold_replies`].

@@ -112,6 +112,27 @@ fn put(node: &Node, key: &[u8]) {
 }
 
 #[test]
+fn a_backup_holds_the_reply_to_a_write_that_is_journaled_but_in_no_entry() {
+    let node = leader();
+    let (cluster, epoch) = (node.cluster.as_ref().expect("it is a member"), node.leader_epoch());
+    let (end, held) = {
+        // Nothing is proposed meanwhile.
+        let _driver = cluster.active.lock();
+        put(&node, b"key");
+        (node.journal.effects_end(), cluster.hold_replies())
+    };
+    while cluster.committed_end() < end || !cluster.passes(epoch, held) {
+        std::thread::yield_now();
+    }
+    assert!(!cluster.passes(epoch, end));
+    cluster.release_replies(held);
+    while !cluster.passes(epoch, end) {
+        std::thread::yield_now();
+    }
+    cluster.stop();
+}
+
+#[test]
 fn a_checkpoint_during_step_down_does_not_begin_at_the_start_of_the_epoch() {
     let node = leader();
     let cluster = node.cluster.as_ref().expect("it is a member");
