@@ -99,6 +99,13 @@ pub enum ReadError {
     },
 }
 
+impl ReadError {
+    /// Whether the read may succeed later, as after a lack of file descriptors.
+    pub fn is_temporary(&self) -> bool {
+        matches!(self, ReadError::Journal(error) if error.is_temporary())
+    }
+}
+
 impl From<ReadError> for journal::Error {
     fn from(error: ReadError) -> journal::Error {
         match error {
@@ -178,9 +185,7 @@ pub fn read_or_stop(journal: &Journal, wanted: &Spilled) -> SharedBytes {
 
 /// As [`read_or_stop`], for any read that waits.
 pub(crate) fn stop_unless_read<T>(journal: &Journal, read: impl FnMut() -> Result<Option<T>, ReadError>) -> T {
-    let is_refused =
-        |read: &Result<_, ReadError>| matches!(read, Err(ReadError::Journal(error)) if error.is_temporary());
-    let error = match env::await_descriptor(read, is_refused) {
+    let error = match env::await_descriptor(read, |read| read.as_ref().is_err_and(ReadError::is_temporary)) {
         Ok(Some(image)) => return image,
         Ok(None) => unreachable!("a waiting read does not give up"),
         Err(error) => error.into(),

@@ -532,7 +532,7 @@ impl<'a> Tx<'a> {
         match entry.stored() {
             Stored::Inline(bytes) => image.extend_from_slice(bytes),
             Stored::Int(number) => image.extend_from_slice(format_i64(number).as_bytes()),
-            Stored::Boxed(value) => value.encode_image(&mut image),
+            Stored::Boxed(value) => crate::pages::catch_unreadable(|| value.encode_image(&mut image))?,
             Stored::Spilled => unreachable!("the value was just made resident"),
         }
         Ok(Some((entry.kind(), image)))

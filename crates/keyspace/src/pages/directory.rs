@@ -7,7 +7,9 @@
 //!
 //! Invariants: no branch is empty. A slot has a home, a resident page, or both. With both, they are equal.
 
+use super::footprint::{Retained, block_bytes};
 use super::page::Page;
+use super::pager::Pager;
 use crate::entry::Home;
 use std::cell::Cell;
 use std::ops::Deref;
@@ -97,9 +99,20 @@ impl Slot {
     }
 }
 
+/// The slots of a branch, which snapshots may share.
+pub(super) struct Slots(Vec<Slot>, Retained);
+
+impl Deref for Slots {
+    type Target = [Slot];
+
+    fn deref(&self) -> &[Slot] {
+        &self.0
+    }
+}
+
 /// Consecutive slots, with their sums.
 pub(super) struct Branch {
-    pub slots: Arc<Vec<Slot>>,
+    pub slots: Arc<Slots>,
     /// The elements of all its pages.
     pub count: usize,
     pub resident_bytes: Cell<usize>,
@@ -109,7 +122,17 @@ impl Branch {
     pub fn of(slots: Vec<Slot>) -> Branch {
         let count = slots.iter().map(|slot| slot.count as usize).sum();
         let resident_bytes = Cell::new(slots.iter().map(Slot::resident_bytes).sum());
-        Branch { slots: Arc::new(slots), count, resident_bytes }
+        Branch { slots: Arc::new(Slots(slots, Retained::default())), count, resident_bytes }
+    }
+
+    /// The slots, for a change. If a snapshot has them, they are copied first, and `pager` counts the originals.
+    pub fn slots_mut(&mut self, pager: &Pager) -> &mut Vec<Slot> {
+        if Arc::get_mut(&mut self.slots).is_none() {
+            let Slots(slots, retained) = &*self.slots;
+            retained.count(block_bytes(slots.capacity() * size_of::<Slot>()), &pager.resident_bytes);
+            self.slots = Arc::new(Slots(slots.clone(), Retained::default()));
+        }
+        &mut Arc::get_mut(&mut self.slots).expect("no snapshot has the copy").0
     }
 }
 

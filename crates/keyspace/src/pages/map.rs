@@ -96,7 +96,8 @@ impl PageMap {
     /// Heap bytes of the directory. The pager counts the resident pages, because a read can add some.
     pub fn bytes(&self) -> usize {
         let branch_bytes = size_of::<Branch>() + SLOTS_RESERVED / 2 * size_of::<Slot>();
-        self.page_count * size_of::<Slot>() + self.bound_bytes + self.branches.len() * branch_bytes
+        // On average, the allocator rounds the block of a branch up by an eighth.
+        self.page_count * (size_of::<Slot>() * 9 / 8) + self.bound_bytes + self.branches.len() * branch_bytes
     }
 
     pub(super) fn slot(&self, at: At) -> &Slot {
@@ -104,7 +105,7 @@ impl PageMap {
     }
 
     pub(super) fn slot_mut(&mut self, at: At) -> &mut Slot {
-        &mut Arc::make_mut(&mut self.branches[at.branch].slots)[at.slot]
+        &mut self.branches[at.branch].slots_mut(&self.pager)[at.slot]
     }
 
     pub(super) fn next(&self, At { branch, slot }: At) -> Option<At> {
@@ -151,7 +152,7 @@ impl PageMap {
 
     /// The element with this key.
     pub fn find(&self, key: &[u8]) -> Option<Element<'_>> {
-        let page = self.page(self.page_of(key)?);
+        let page = self.try_page(self.page_of(key)?)?;
         page.search(key).ok().map(|index| page.at(index))
     }
 
@@ -163,7 +164,8 @@ impl PageMap {
 
     /// The number of leading elements whose keys satisfy `is_before`. It is also called with bounds, which are prefixes of keys.
     pub fn partition_point(&self, is_before: impl Fn(&[u8]) -> bool) -> usize {
-        self.page_where(&is_before).map_or(0, |at| self.rank_of(at) + self.page(at).partition_point(&is_before))
+        let index_in = |at| self.try_page(at).map_or(0, |page| page.partition_point(&is_before));
+        self.page_where(&is_before).map_or(0, |at| self.rank_of(at) + index_in(at))
     }
 
     /// The elements with these ranks, which must exist. The pages that it reads stay resident.
@@ -177,7 +179,7 @@ impl PageMap {
     pub fn walk_from(&self, key: &[u8], is_reverse: bool) -> Walk<'_> {
         let at = self.page_of(key);
         let is_before = |other: &[u8]| if is_reverse { other <= key } else { other < key };
-        let index = at.and_then(|at| self.page_in_walk(at)).map_or(0, |page| page.partition_point(is_before));
+        let index = at.and_then(|at| self.try_page(at)).map_or(0, |page| page.partition_point(is_before));
         Walk { map: self, at, index, left: usize::MAX, is_reverse }
     }
 
@@ -193,8 +195,8 @@ impl PageMap {
         while let Some(here) = at.filter(|_| 0 < left) {
             page_count += 1;
             let is_borrowed = VISIT_KEPT_PAGES_MAX < page_count && self.slot(here).page.get().is_none();
-            let borrowed = is_borrowed.then(|| self.read_in_walk(here));
-            let Some(page) = borrowed.as_ref().map_or_else(|| self.page_in_walk(here), Option::as_ref) else { break };
+            let borrowed = is_borrowed.then(|| self.try_read(here));
+            let Some(page) = borrowed.as_ref().map_or_else(|| self.try_page(here), Option::as_ref) else { break };
             let indexes = if is_reverse { 0..index.min(page.len()) } else { index..page.len() };
             let count = indexes.len().min(left);
             if is_reverse {
@@ -315,7 +317,7 @@ impl PageMap {
     fn change(&mut self, at: At, change: impl FnOnce(&mut Page)) {
         self.page(at);
         self.count_out(at);
-        let slot = &mut Arc::make_mut(&mut self.branches[at.branch].slots)[at.slot];
+        let slot = &mut self.branches[at.branch].slots_mut(&self.pager)[at.slot];
         let page = slot.page.get_mut().expect("the page was just read");
         if page.is_shared() {
             let copy = Arc::new(Page::clone(page));
@@ -331,7 +333,7 @@ impl PageMap {
     fn split(&mut self, at: At, preferred: Option<usize>) {
         self.split_page(at, preferred);
         while BRANCH_SLOTS_MAX < self.branches[at.branch].slots.len() {
-            let mut slots = Arc::unwrap_or_clone(std::mem::take(&mut self.branches[at.branch].slots));
+            let mut slots = std::mem::take(self.branches[at.branch].slots_mut(&self.pager));
             let upper = slots.split_off(slots.len() - BRANCH_SLOTS_MAX / 2);
             slots.shrink_to_fit();
             self.branches.splice(at.branch..=at.branch, [Branch::of(slots), Branch::of(upper)]);
@@ -354,7 +356,7 @@ impl PageMap {
     }
 
     fn insert_slot(&mut self, at: At, slot: Slot) {
-        let slots = Arc::make_mut(&mut self.branches[at.branch].slots);
+        let slots = self.branches[at.branch].slots_mut(&self.pager);
         if slots.len() == slots.capacity() {
             slots.reserve_exact(SLOTS_RESERVED);
         }
@@ -374,7 +376,7 @@ impl PageMap {
     /// Removes consecutive pages of one branch without reading them.
     pub(super) fn remove_slots(&mut self, at: At, count: usize) {
         (at.slot..at.slot + count).for_each(|slot| self.count_out(At { slot, ..at }));
-        let slots = Arc::make_mut(&mut self.branches[at.branch].slots);
+        let slots = self.branches[at.branch].slots_mut(&self.pager);
         let pages = slots.drain(at.slot..at.slot + count).filter_map(|slot| slot.page.into_inner());
         pages.for_each(|page| page.release(&self.pager.resident_bytes));
         if slots.is_empty() {
@@ -476,12 +478,12 @@ impl<'m> Iterator for Walk<'m> {
             if self.is_reverse {
                 if let Some(index) = self.index.min(count).checked_sub(1) {
                     self.index = index;
-                    return Some(self.map.page_in_walk(at)?.at(index));
+                    return Some(self.map.try_page(at)?.at(index));
                 }
                 (self.at, self.index) = (self.map.previous(at), usize::MAX);
             } else if self.index < count {
                 self.index += 1;
-                return Some(self.map.page_in_walk(at)?.at(self.index - 1));
+                return Some(self.map.try_page(at)?.at(self.index - 1));
             } else {
                 (self.at, self.index) = (self.map.next(at), 0);
             }

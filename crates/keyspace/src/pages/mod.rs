@@ -11,20 +11,23 @@
 //! | `page` | some kilobytes of elements, and their record in the journal |
 //! | `pager` | reads and writes the pages of a partition, and counts them |
 //! | `directory` | what stays in memory of each page |
+//! | `footprint` | the memory that pages and directories take |
 //! | `map` | a sequence of elements in pages: search, ranks, changes |
 //! | `residence` | loads, evicts and moves the pages of a map |
 //! | `names` | a map in the order of a stored hash, for hashes, sets and sorted sets |
 //! | `snapshot` | the directory in a checkpoint |
 //! | `salvage` | removes the pages that a repair has discarded |
 //! | `reach` | the pages that a command will probably need |
-//! | `unreadable` | fails a scan or a range at a damaged page |
+//! | `unreadable` | fails a command at a damaged page |
 //!
 //! Each type has a file `paged.rs`, and `partition/paging.rs` converts collections.
 //!
 //! A page is read when it is first used, under the partition's lock. So no handler depends on the form. The common commands
-//! read ahead without the lock, and reply with an error if a page is damaged. Any other read of a damaged page stops the process.
+//! read ahead without the lock, and reply with an error if a page is damaged. Elsewhere, a damaged page stops the process
+//! unless it is read inside [`catch_unreadable`].
 
 mod directory;
+mod footprint;
 mod map;
 mod names;
 mod page;

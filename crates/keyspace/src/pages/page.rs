@@ -8,11 +8,12 @@
 //!
 //! Deliberately not here: the order of the elements. The map chooses their indexes.
 
+use super::footprint::{Retained, block_bytes, page_capacity};
 use base::codec::put_varint;
 use base::{Reader, Truncated};
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
 
 /// Takes the place of the database with which the image of a whole value begins.
 const PAGE_MARK: u8 = u8::MAX;
@@ -33,16 +34,7 @@ pub(crate) struct Page {
     starts: Vec<u32>,
     /// Whether it was used since the eviction last passed it.
     is_used: AtomicBool,
-    /// Counts its memory after it has left its map, while a snapshot has it.
-    retained_in: OnceLock<Arc<AtomicUsize>>,
-}
-
-impl Drop for Page {
-    fn drop(&mut self) {
-        if let Some(bytes) = self.retained_in.get() {
-            bytes.fetch_sub(self.heap_bytes(), Ordering::Relaxed);
-        }
-    }
+    retained: Retained,
 }
 
 impl Clone for Page {
@@ -56,11 +48,15 @@ fn read_element<'p>(reader: &mut Reader<'p>) -> Result<Element<'p>, Truncated> {
     Ok((reader.take(key_bytes)?, reader.take(value_bytes)?))
 }
 
-/// Reserves less than a vector would, because pages take most of the memory.
-fn reserve<T>(items: &mut Vec<T>, count: usize) {
-    if items.capacity() - items.len() < count {
-        items.reserve_exact(count + items.len() / 8);
-    }
+fn varint_bytes(value: usize) -> usize {
+    (value | 1).ilog2() as usize / 7 + 1
+}
+
+/// A copy whose capacity is its whole block.
+fn copy_of(bytes: &[u8]) -> Vec<u8> {
+    let mut copy = Vec::with_capacity(page_capacity(bytes.len()));
+    copy.extend_from_slice(bytes);
+    copy
 }
 
 impl Page {
@@ -74,9 +70,10 @@ impl Page {
         self.data.len()
     }
 
-    /// Heap bytes, with those of the `Arc` around it.
+    /// Heap bytes, with those of the `Arc` around it. A sixteenth is added for the gaps that the allocator leaves.
     pub fn heap_bytes(&self) -> usize {
-        2 * size_of::<usize>() + size_of::<Page>() + self.data.capacity() + self.starts.capacity() * size_of::<u32>()
+        let data_bytes = self.data.capacity() + self.data.capacity() / 16;
+        2 * size_of::<usize>() + size_of::<Page>() + data_bytes + self.starts.capacity() * size_of::<u32>()
     }
 
     /// Whether a snapshot has it, too. Its branch must not be shared.
@@ -86,8 +83,8 @@ impl Page {
 
     /// Drops a page that has left its map. It counts in `bytes` as long as a snapshot has it.
     pub fn release(self: Arc<Self>, bytes: &Arc<AtomicUsize>) {
-        if self.is_shared() && self.retained_in.set(Arc::clone(bytes)).is_ok() {
-            bytes.fetch_add(self.heap_bytes(), Ordering::Relaxed);
+        if self.is_shared() {
+            self.retained.count(self.heap_bytes(), bytes);
         }
     }
 
@@ -120,6 +117,12 @@ impl Page {
         self.starts.binary_search_by(|start| self.element_at(*start).0.cmp(key))
     }
 
+    /// Makes room for `count` more elements of `bytes` in all. A vector would reserve more, and pages take most of the memory.
+    fn reserve(&mut self, count: usize, bytes: usize) {
+        self.data.reserve_exact(page_capacity(self.data.len() + bytes) - self.data.len());
+        self.starts.reserve_exact(block_bytes((self.len() + count) * size_of::<u32>()) / size_of::<u32>() - self.len());
+    }
+
     fn offset_of(&self, index: usize) -> usize {
         self.starts.get(index).map_or(self.data.len(), |start| *start as usize)
     }
@@ -128,7 +131,7 @@ impl Page {
     pub fn insert(&mut self, index: usize, key: &[u8], value: [&[u8]; 2]) {
         let (offset, end) = (self.offset_of(index), self.data.len());
         let text_bytes = key.len() + value[0].len() + value[1].len();
-        reserve(&mut self.data, text_bytes + 10);
+        self.reserve(1, varint_bytes(key.len()) + varint_bytes(text_bytes - key.len()) + text_bytes);
         put_varint(&mut self.data, key.len() as u64);
         put_varint(&mut self.data, (text_bytes - key.len()) as u64);
         for part in [key, value[0], value[1]] {
@@ -137,7 +140,6 @@ impl Page {
         let bytes = self.data.len() - end;
         self.data[offset..].rotate_right(bytes);
         self.starts[index..].iter_mut().for_each(|start| *start += bytes as u32);
-        reserve(&mut self.starts, 1);
         self.starts.insert(index, offset as u32);
     }
 
@@ -152,16 +154,16 @@ impl Page {
     /// A copy of the elements with these indexes.
     pub fn part(&self, indexes: Range<usize>) -> Page {
         let first = self.offset_of(indexes.start);
-        let data = self.data[first..self.offset_of(indexes.end)].to_vec();
+        let data = copy_of(&self.data[first..self.offset_of(indexes.end)]);
         let starts = self.starts[indexes].iter().map(|start| start - first as u32).collect();
-        Page { data, starts, is_used: AtomicBool::new(true), retained_in: OnceLock::new() }
+        Page { data, starts, is_used: AtomicBool::new(true), retained: Retained::default() }
     }
 
     /// Adds the elements of `next` at the end.
     pub fn append(&mut self, next: &Page) {
         let offset = self.data.len() as u32;
+        self.reserve(next.len(), next.data.len());
         self.starts.extend(next.starts.iter().map(|start| start + offset));
-        reserve(&mut self.data, next.data.len());
         self.data.extend_from_slice(&next.data);
     }
 
@@ -186,6 +188,6 @@ impl Page {
             starts.push(u32::try_from(data.len() - reader.rest().len()).map_err(|_| Truncated)?);
             read_element(&mut reader)?;
         }
-        Ok(Page { data: data.to_vec(), starts, is_used: AtomicBool::new(true), retained_in: OnceLock::new() })
+        Ok(Page { data: copy_of(data), starts, is_used: AtomicBool::new(true), retained: Retained::default() })
     }
 }

@@ -30,7 +30,7 @@ pub struct PageWriter<'j> {
 pub(crate) struct Pager {
     partition: PartitionId,
     journal: OnceLock<Arc<Journal>>,
-    /// With the pages that only a snapshot still has.
+    /// With the pages and branches that only a snapshot still has.
     pub resident_bytes: Arc<AtomicUsize>,
     pub live: Mutex<LiveBytes>,
     pub read_count: AtomicU64,

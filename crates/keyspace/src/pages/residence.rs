@@ -157,7 +157,7 @@ impl PageMap {
         let is_resident = |branch: &usize| 0 < self.branches[*branch].resident_bytes.get();
         let Some(branch) = (from.branch..self.branches.len()).find(is_resident) else { return (0, None) };
         // Otherwise a snapshot would also keep the pages that are read from now on.
-        Arc::make_mut(&mut self.branches[branch].slots);
+        self.branches[branch].slots_mut(&self.pager);
         let mut freed_bytes = 0;
         for slot in if branch == from.branch { from.slot } else { 0 }..self.branches[branch].slots.len() {
             let at = At { branch, slot };

@@ -8,7 +8,7 @@
 //! ```
 //! A snapshot shows the collection at one version, however long it takes to write.
 
-use super::directory::{Bound, Slot};
+use super::directory::{Bound, Slot, Slots};
 use super::map::PageMap;
 use super::page::Page;
 use super::pager::Pager;
@@ -21,7 +21,7 @@ use std::sync::{Arc, OnceLock};
 /// The pages of a collection at one moment.
 pub(crate) struct Snapshot {
     /// The branches that are left, each with the number of its map.
-    branches: VecDeque<(u64, Arc<Vec<Slot>>)>,
+    branches: VecDeque<(u64, Arc<Slots>)>,
     /// The slots of the first branch that are written.
     written_count: usize,
 }

@@ -161,16 +161,33 @@ fn the_order_of_names_is_stored_and_never_changes() {
 }
 
 #[test]
-fn the_pages_that_a_snapshot_keeps_are_counted_until_it_ends() {
+fn the_pages_and_branches_that_a_snapshot_keeps_are_counted_until_it_ends() {
     let pager = pager();
     let mut map = PageMap::new(&pager, PAGE_BYTES);
     (0..500).for_each(|rank| map.insert_at(rank, &[], [b"eight by", &[]]));
     let (snapshot, bytes) = (Snapshot::of(&[&map]), map.resident_bytes());
+    let slot_bytes = map.page_count() * size_of::<super::directory::Slot>();
     assert_eq!([(); 2].map(|()| map.evict(At::default(), true, NOW).0), [0, 0]);
     map.replace_at(0, &[], [b"changed", &[]]);
     map.remove_ranks(100..200);
     evict(&mut map);
-    assert_eq!(pager.resident_bytes.load(Ordering::Relaxed), bytes);
+    assert!((slot_bytes..2 * slot_bytes).contains(&(pager.resident_bytes.load(Ordering::Relaxed) - bytes)));
     drop(snapshot);
     assert_eq!(pager.resident_bytes.load(Ordering::Relaxed), 0);
+}
+
+#[test]
+fn all_pages_take_blocks_of_one_size_however_they_were_made() {
+    let (pager, mut random) = (pager(), Random(1));
+    let mut map = PageMap::new(&pager, super::PAGE_BYTES_MAX);
+    for step in 0..3000 {
+        map.set(&random.below(1000).to_be_bytes(), [&[0; 1000], &[]]);
+        if step % 1000 == 500 {
+            evict(&mut map);
+        }
+    }
+    let places = std::iter::successors(Some(At::default()), |at| map.next(*at));
+    for page in places.map(|at| map.page(at)).filter(|page| 2 < page.len()) {
+        assert!((6500..6900).contains(&page.heap_bytes()), "{}", page.heap_bytes());
+    }
 }

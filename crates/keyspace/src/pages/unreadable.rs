@@ -1,25 +1,26 @@
-//! Lets a command that only reads fail at a damaged page, instead of stopping the process.
+//! Lets a command fail at a damaged page, instead of stopping the process.
 //!
-//! A walk cannot return an error to its handler. Inside [`catch_unreadable`], it ends early instead, and the caller discards the
-//! result. A write cannot do that, because it may have changed something already.
+//! A walk or a search cannot return an error to its handler. Inside [`catch_unreadable`], it finds nothing more instead, and the
+//! result is discarded. A write can use that only before its first change.
 
 use super::directory::At;
 use super::map::PageMap;
 use super::page::Page;
+use crate::fetch::ReadError;
 use crate::tx::Stop;
 use base::Wait;
 use journal::ReadMode;
 use std::cell::Cell;
 
 thread_local! {
-    /// Inside [`catch_unreadable`], whether a walk has ended early.
+    /// Inside [`catch_unreadable`], whether a page could not be read.
     static HAS_FAILED: Cell<Option<bool>> = const { Cell::new(None) };
 }
 
 /// Calls `read`, which must change nothing.
 ///
 /// # Errors
-/// `Unreadable` if it has walked to a page that cannot be read.
+/// `Unreadable` if it needed a page that cannot be read.
 pub fn catch_unreadable<R>(read: impl FnOnce() -> R) -> Result<R, Stop> {
     let outer = HAS_FAILED.replace(Some(false));
     let result = read();
@@ -27,17 +28,21 @@ pub fn catch_unreadable<R>(read: impl FnOnce() -> R) -> Result<R, Stop> {
 }
 
 impl PageMap {
-    /// Reads the next page of a walk. Returns `None` if the walk must end.
+    /// Reads a page. Returns `None` only inside [`catch_unreadable`].
     #[cold]
-    pub(super) fn read_in_walk(&self, at: At) -> Option<Page> {
+    pub(super) fn try_read(&self, at: At) -> Option<Page> {
         let Some(has_failed) = HAS_FAILED.get() else { return Some(self.read_or_stop(at)) };
-        let page = env::waiting(Wait::Disk, || self.read(at, ReadMode::Wait)).ok().flatten();
-        HAS_FAILED.set(Some(has_failed || page.is_none()));
+        if has_failed {
+            return None;
+        }
+        let read = || env::waiting(Wait::Disk, || self.read(at, ReadMode::Wait));
+        let page = env::await_descriptor(read, |read| read.as_ref().is_err_and(ReadError::is_temporary)).ok().flatten();
+        HAS_FAILED.set(Some(page.is_none()));
         page
     }
 
-    /// As [`PageMap::page`], for a walk.
-    pub(super) fn page_in_walk(&self, at: At) -> Option<&Page> {
-        Some(if self.is_resident(at) { self.page(at) } else { self.keep(at, self.read_in_walk(at)?) })
+    /// As [`PageMap::page`], but returns `None` for a damaged page inside [`catch_unreadable`].
+    pub(super) fn try_page(&self, at: At) -> Option<&Page> {
+        Some(if self.is_resident(at) { self.page(at) } else { self.keep(at, self.try_read(at)?) })
     }
 }

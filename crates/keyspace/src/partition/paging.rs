@@ -33,7 +33,7 @@ const STEP_PAGES: usize = 24;
 const ELEMENT_BYTES: usize = 32;
 /// One pass is enough for this many full pages.
 const PASS_PAGES: usize = 2048;
-const PASS_COUNT_MAX: usize = 8;
+const PASS_COUNT_MAX: usize = 12;
 
 /// A collection that is being converted.
 pub(crate) struct Conversion {

@@ -21,6 +21,10 @@ use std::time::Duration;
 
 /// Under load, the applier sleeps this long between rounds. Waking it for each entry would cost more than applying a small one.
 const PAUSE: Duration = Duration::from_millis(4);
+/// Bytes of applied records after which memory is measured.
+const MEASURE_EVERY_BYTES: usize = 1 << 20;
+/// While there are pages, a record counts this many times, because each small effect can read a page.
+const PAGED_FACTOR: usize = 16;
 
 /// A message to the applier thread.
 pub(super) enum Job {
@@ -32,7 +36,8 @@ pub(super) enum Job {
 /// Runs the applier thread: loads checkpoints and applies committed entries until the node stops.
 pub(super) fn run(node: &Arc<Node>, jobs: &mpsc::Receiver<Job>) {
     let cluster = node.cluster.as_ref().expect("only members apply entries");
-    let mut applier = Applier { node, cluster, start: Position::ZERO, is_fresh: true, garbage: Vec::new() };
+    let mut applier =
+        Applier { node, cluster, start: Position::ZERO, is_fresh: true, garbage: Vec::new(), unmeasured_bytes: 0 };
     let mut next = jobs.recv().ok();
     while let Some(job) = next {
         // Everything before the applied entries is committed, too. After a load, the whole live state is.
@@ -66,6 +71,7 @@ struct Applier<'n> {
     /// Whether the live state is still as opening the directory left it, so that the checkpoints need no reload.
     is_fresh: bool,
     garbage: Vec<Garbage>,
+    unmeasured_bytes: usize,
 }
 
 impl Applier<'_> {
@@ -93,10 +99,7 @@ impl Applier<'_> {
             self.read_ahead(entry);
             self.apply_entry(entry)?;
             self.cluster.applied_end.fetch_max(entry.end.to_raw(), Ordering::AcqRel);
-            // A follower has no client to throttle, so it frees the memory itself.
-            if self.node.throttles_writes() {
-                self.node.spill_excess();
-            }
+            self.spill_if_far_over();
         }
         Ok(())
     }
@@ -131,8 +134,9 @@ impl Applier<'_> {
     fn apply_record(&mut self, at: Position, record: &Record<'_>) -> Result<(), BoxError> {
         let node = self.node;
         let mut fetch = |wanted: &Spilled| -> Result<base::SharedBytes, ReadError> {
-            let is_temporary = |error: &ReadError| matches!(error, ReadError::Journal(error) if error.is_temporary());
-            let read = retry_during_fault(node, is_temporary, || fetch::read(&node.journal, wanted, ReadMode::Wait))?;
+            let read = retry_during_fault(node, ReadError::is_temporary, || {
+                fetch::read(&node.journal, wanted, ReadMode::Wait)
+            })?;
             Ok(read.expect("a read that waits does not give up"))
         };
         replay_record(&node.keyspace, at, record, Order::Replicated, &mut fetch, &mut self.garbage)?;
@@ -141,7 +145,26 @@ impl Applier<'_> {
         if !self.garbage.is_empty() {
             node.discard(std::mem::take(&mut self.garbage));
         }
+        self.limit_memory(record);
         Ok(())
+    }
+
+    /// A follower has no client to throttle, so it frees the memory itself.
+    fn spill_if_far_over(&self) {
+        if self.node.throttles_writes() {
+            self.node.spill_excess();
+        }
+    }
+
+    /// Measures memory now and then, because a member that catches up can outrun the periodic check.
+    fn limit_memory(&mut self, record: &Record<'_>) {
+        let factor = if self.node.has_resident_pages() { PAGED_FACTOR } else { 1 };
+        self.unmeasured_bytes += record.body.len() * factor;
+        if MEASURE_EVERY_BYTES <= self.unmeasured_bytes {
+            self.unmeasured_bytes = 0;
+            self.node.measure_memory();
+            self.spill_if_far_over();
+        }
     }
 }
 
