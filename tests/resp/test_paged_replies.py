@@ -20,6 +20,24 @@ READS = {
     "list": ["LRANGE k 0 -1"],
     "stream": ["XRANGE k - +", "XREVRANGE k + -"],
 }
+# Further commands that need the page of the middle element. The set `small` has only that element.
+OTHERS = {
+    "hash": [],
+    "set": ["SUNION k", "SINTER small k", "SDIFFSTORE to small k", "SINTERCARD 1 k", "ZUNION 1 k", "SORT k ALPHA"],
+    "zset": [
+        "ZUNIONSTORE to 1 k",
+        "ZINTERCARD 2 small k",
+        "ZRANGESTORE to k 0 -1",
+        "ZRANGE k 1500 1500 BYSCORE",
+        "ZREVRANGEBYLEX k + -",
+        "ZRANGEBYLEX k - +",
+        "ZREMRANGEBYSCORE k 1 2000",
+        "ZPOPMAX k 2000",
+    ],
+    "list": ["LREM k 0 x", "LPOS k x", "LINSERT k AFTER x y", "LPOP k 2000", "LTRIM k 1500 -1", "SORT k ALPHA"],
+    "stream": [],
+}
+COUNTS = {"hash": "HLEN", "set": "SCARD", "zset": "ZCARD", "list": "LLEN", "stream": "XLEN"}
 
 
 def element(number):
@@ -55,7 +73,7 @@ def test_a_whole_collection_is_returned_with_every_element(start_server, kind):
 
 
 @pytest.mark.parametrize("kind", ADDS)
-def test_a_damaged_page_fails_only_the_read(start_server, kind):
+def test_a_damaged_page_fails_only_the_command(start_server, kind):
     server = start_paged(start_server, kind)
     for path in (server.dir / "journal").iterdir():
         with path.open("r+b") as segment:
@@ -63,7 +81,8 @@ def test_a_damaged_page_fails_only_the_read(start_server, kind):
             while (offset := content.find(element(COUNT // 2)[:20], offset + 1)) >= 0:
                 segment.seek(offset)
                 segment.write(b"damage")
-    for command in READS[kind]:
+    server.call("SADD", "small", element(COUNT // 2))
+    for command in [*READS[kind], *OTHERS[kind], "DUMP k", "RENAME k to", "COPY k to", "MOVE k 1"]:
         for reply in replies(server, command):
             assert isinstance(reply, Refused), command
             assert "could not be read" in str(reply), command
@@ -72,5 +91,6 @@ def test_a_damaged_page_fails_only_the_read(start_server, kind):
         while not isinstance(reply, Refused):
             assert reply[0] != b"0", "the scan has skipped the page"
             reply = server.call(f"{kind[0]}SCAN", "k", reply[0], "COUNT", 500)
+    assert (server.call(COUNTS[kind], "k"), server.call("EXISTS", "to")) == (COUNT, 0)
     wait_for_finding(server, "requests-failing")
     assert server.call("SET", "other", 1) == b"OK"

@@ -52,6 +52,8 @@ pub enum Elements {
     Streams,
     /// The argument after the key is a consumer group, and IDs of its pending entries follow.
     Pending,
+    /// Those that a search finds. None is read ahead, but a command that only reads fails at a damaged page.
+    Searched,
     /// All elements.
     All,
 }
@@ -64,7 +66,7 @@ impl Elements {
         let index = |at| rest().nth(at).and_then(parse_i64);
         let range = || index(0).zip(index(1));
         match self {
-            Elements::Unknown => {}
+            Elements::Unknown | Elements::Searched => {}
             Elements::Names => rest().map(Reach::Name).for_each(each),
             Elements::Pairs => rest().step_by(2).map(Reach::Name).for_each(each),
             Elements::Fields => fields().map(Reach::Name).for_each(each),
@@ -118,7 +120,7 @@ pub(crate) fn read_ahead(tx: &mut Tx<'_>, spec: &Spec, args: &Args<'_>) {
 
 /// Adds the spilled values and the pages that a later command of a pipeline will probably need.
 pub fn add_reads(reads: &mut ReadAhead<'_>, db: DbId, spec: &Spec, args: &Args<'_>) {
-    if spec.elements != Elements::Unknown {
+    if !matches!(spec.elements, Elements::Unknown | Elements::Searched) {
         each_reach(spec, args, |key, reach| reads.add_key(db, key, Some(reach)));
     } else if spec.scope == Scope::Keys && !spec.flags.has(Flags::BLIND) {
         spec.keys.each_name(args, |key| reads.add_key(db, key, None));

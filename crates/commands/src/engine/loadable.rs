@@ -8,7 +8,11 @@ use crate::engine::error::Error;
 use crate::engine::host::Host;
 use crate::engine::spec::{Flags, Spec};
 use crate::refuse;
-use keyspace::pages::catch_unreadable;
+use keyspace::Value;
+use keyspace::entry::Stored;
+use keyspace::pages::{Reach, catch_unreadable};
+use keyspace::sorted_set::{Direction, Scored};
+use std::ops::Range;
 
 /// A command holds what it reads as pages, as its result, and in the reply or the journal record.
 const COPY_COUNT: u64 = 3;
@@ -89,6 +93,21 @@ impl Call<'_> {
     /// It may not; the text says why.
     pub(crate) fn ensure_loadable(&self, key: &[u8], count: usize) -> Result<(), Error> {
         if self.tx.has_pages() { ensure_memory(self.host, self.tx.paged_bytes(key, count)) } else { Ok(()) }
+    }
+
+    /// Reads the pages from which the members of the sorted set at `key` with these ranks will be removed.
+    ///
+    /// # Errors
+    /// They are too many, or one is damaged.
+    pub(crate) fn read_members(&self, key: &[u8], ranks: Range<usize>) -> Result<(), Error> {
+        if !self.tx.has_pages() || !self.tx.is_paged(key) {
+            return Ok(());
+        }
+        self.ensure_loadable(key, ranks.len())?;
+        let found = self.tx.peek(key).map(|found| self.tx.entry(found).stored());
+        let Some(Stored::Boxed(Value::SortedSet(set))) = found else { return Ok(()) };
+        let read = |scored: Scored<'_>| self.tx.read_pages(key, Reach::Name(scored.member));
+        Ok(catch_unreadable(|| set.walk(ranks, Direction::Ascending).try_for_each(read))??)
     }
 
     /// Whether the command may combine the sets or sorted sets at `keys`.

@@ -18,6 +18,7 @@ use crate::engine::touches::{KeyUse, Touches};
 use crate::hashes::fields::live_field;
 use crate::repetition::ensure_fits;
 use keyspace::list::{End, List};
+use keyspace::pages::catch_unreadable;
 use keyspace::set::Set;
 use keyspace::sorted_set::SortedSet;
 use keyspace::{Event, Kind, Str, Value};
@@ -312,7 +313,7 @@ fn results(
 fn sort(call: &mut Call<'_>, access: Access) -> Result<Flow, Error> {
     let mut options = SortOptions::parse(call, access)?;
     let is_ordered = matches!(options.by, Some(Pattern::Constant | Pattern::Element));
-    let (mut elements, has_order) = elements(call, is_ordered && options.descending)?;
+    let (mut elements, has_order) = catch_unreadable(|| elements(call, is_ordered && options.descending))??;
     // A result that is stored, or used by a script or transaction, must not depend on the internal form of a set.
     let orders_set = !has_order && (options.target.is_some() || !call.may_wait);
     if is_ordered && orders_set {

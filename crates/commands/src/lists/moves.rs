@@ -14,6 +14,7 @@ use crate::lists::push_pop::{ROW, give, put_elements, take};
 use base::number::parse_i64;
 use keyspace::Event;
 use keyspace::list::End;
+use keyspace::pages::catch_unreadable;
 use std::ops::Range;
 
 /// The rows, sorted by name.
@@ -148,7 +149,7 @@ pub(crate) fn pop_from_first(call: &mut Call<'_>, wanted: &PopMany) -> Result<bo
         call.reply.array(2);
         call.reply.bulk(key);
         call.reply.array(count);
-        put_elements(&mut call.reply, list, wanted.end, count);
+        catch_unreadable(|| put_elements(&mut call.reply, list, wanted.end, count))?;
         take(call, key, wanted.end, count, of);
         return Ok(true);
     }

@@ -16,6 +16,7 @@ use crate::engine::touches::{KeyUse, Touches};
 use crate::lists::search::{Search, matches};
 use base::number::parse_i64;
 use keyspace::list::{End, List};
+use keyspace::pages::{Reach, catch_unreadable};
 use keyspace::{Event, Str};
 use std::ops::{ControlFlow, Range};
 use wire::reply::Reply;
@@ -321,7 +322,7 @@ fn pop_many(call: &mut Call<'_>, key: &[u8], end: End) -> Result<Flow, Error> {
     let count = count.min(of);
     ensure_memory(call.host, list.paged_bytes(count))?;
     call.reply.array(count);
-    put_elements(&mut call.reply, list, end, count);
+    catch_unreadable(|| put_elements(&mut call.reply, list, end, count))?;
     take(call, key, end, count, of);
     Ok(Flow::Done)
 }
@@ -353,9 +354,9 @@ fn insert(call: &mut Call<'_>) -> Result<Flow, Error> {
     let (key, pivot) = (call.arg(1), Str::of(call.arg(3)));
     let found = call.tx.list(key)?.map(|list| {
         let search = Search { end: End::Front, compared_max: usize::MAX, skipped: 0, count_max: 1 };
-        (list.len(), matches(list, pivot, &search).first().copied())
+        matches(list, pivot, &search).map(|found| (list.len(), found.first().copied()))
     });
-    match found {
+    match found.transpose()? {
         None => call.reply.integer(0),
         Some((_, None)) => call.reply.integer(-1),
         Some((count, Some(index))) => {
@@ -372,6 +373,12 @@ fn trim(call: &mut Call<'_>) -> Result<Flow, Error> {
     if let Some(list) = call.tx.list(key)? {
         let count = list.len();
         let (front, back) = outside(start, stop, count);
+        if call.tx.has_pages() && front + back < count {
+            let edges = [(front, front), (back, count - back - 1)].into_iter().filter(|(removed, _)| 0 < *removed);
+            for (_, index) in edges {
+                call.tx.read_pages(key, Reach::Indexes(index as i64, index as i64))?;
+            }
+        }
         call.tx.list_trim(key, count, front, back);
         call.notify(Event::List, "ltrim", key);
         call.notify_if_gone(key);

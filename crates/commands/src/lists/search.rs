@@ -12,6 +12,7 @@ use crate::lists::push_pop::ROW;
 use crate::refuse;
 use base::number::parse_i64;
 use keyspace::list::{End, List};
+use keyspace::pages::catch_unreadable;
 use keyspace::{Event, Str};
 use std::ops::ControlFlow;
 
@@ -53,12 +54,15 @@ pub(crate) struct Search {
 }
 
 /// The positions of elements equal to `wanted`, in the order in which they are found.
-pub(crate) fn matches(list: &List, wanted: Str<'_>, search: &Search) -> Vec<usize> {
+///
+/// # Errors
+/// A page is damaged.
+pub(crate) fn matches(list: &List, wanted: Str<'_>, search: &Search) -> Result<Vec<usize>, Error> {
     let count = list.len();
     let compared = search.compared_max.min(count);
     let range = if search.end == End::Front { 0..compared } else { count - compared..count };
     let (mut found, mut place, mut skipped) = (Vec::new(), 0, 0);
-    list.walk(search.end, range, |element| {
+    let compare = |element: Str<'_>| {
         let index = if search.end == End::Front { place } else { count - 1 - place };
         place += 1;
         if element == wanted && skipped < search.skipped {
@@ -67,8 +71,9 @@ pub(crate) fn matches(list: &List, wanted: Str<'_>, search: &Search) -> Vec<usiz
             found.push(index);
         }
         if found.len() < search.count_max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-    });
-    found
+    };
+    catch_unreadable(|| list.walk(search.end, range, compare))?;
+    Ok(found)
 }
 
 /// An integer that can be negated, which excludes the lowest one.
@@ -133,7 +138,7 @@ fn positions(call: &mut Call<'_>) -> Result<Flow, Error> {
         skipped: rank.unsigned_abs() as usize - 1,
         count_max: all_if_0(count.unwrap_or(1)),
     };
-    let found = call.tx.list(call.args.at(1))?.map_or_else(Vec::new, |list| matches(list, wanted, &search));
+    let found = call.tx.list(call.args.at(1))?.map_or(Ok(Vec::new()), |list| matches(list, wanted, &search))?;
     match (count, found.first()) {
         (None, None) => call.reply.null(),
         (None, Some(first)) => call.reply.count(*first),
@@ -156,7 +161,7 @@ fn remove(call: &mut Call<'_>) -> Result<Flow, Error> {
         skipped: 0,
         count_max: all_if_0(count.unsigned_abs() as usize),
     };
-    let mut indexes = call.tx.list(key)?.map_or_else(Vec::new, |list| matches(list, wanted, &search));
+    let mut indexes = call.tx.list(key)?.map_or(Ok(Vec::new()), |list| matches(list, wanted, &search))?;
     indexes.sort_unstable();
     if !indexes.is_empty() {
         call.ensure_loadable(key, indexes.len())?;

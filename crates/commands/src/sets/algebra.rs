@@ -14,6 +14,7 @@ use crate::engine::spec::{Arity, Flags, Keys, Spec};
 use crate::engine::touches::{KeyUse, Touches};
 use crate::sets::members::READ;
 use base::codec::{put_bytes, put_varint};
+use keyspace::pages::catch_unreadable;
 use keyspace::set::{Member, Set};
 use keyspace::{Event, Kind};
 use std::ops::ControlFlow;
@@ -165,11 +166,13 @@ fn reply_made(call: &mut Call<'_>, operation: SetOperation) -> Result<Flow, Erro
     look_up(call, keys.clone(), operation)?;
     let Call { tx, reply, .. } = call;
     let (mark, mut count) = (reply.mark(), 0);
-    let _ = each_of(operation, &tx.sets(keys), &mut |member| {
-        reply.bulk(member);
-        count += 1;
-        ControlFlow::Continue(())
-    });
+    let _ = catch_unreadable(|| {
+        each_of(operation, &tx.sets(keys), &mut |member| {
+            reply.bulk(member);
+            count += 1;
+            ControlFlow::Continue(())
+        })
+    })?;
     reply.set_since(mark, count);
     Ok(Flow::Done)
 }
@@ -178,15 +181,17 @@ fn store_made(call: &mut Call<'_>, operation: SetOperation, event: &'static str)
     let (target, keys) = (call.arg(1), call.args.skip(2).iter());
     look_up(call, keys.clone(), operation)?;
     let (mut members, mut count) = (Vec::new(), 0);
-    let made = each_of(operation, &call.tx.sets(keys), &mut |member| {
-        put_bytes(&mut members, member);
-        count += 1;
-        if target.len() + members.len() < CHANGED_BYTES_MAX {
-            ControlFlow::Continue(())
-        } else {
-            ControlFlow::Break(())
-        }
-    });
+    let made = catch_unreadable(|| {
+        each_of(operation, &call.tx.sets(keys), &mut |member| {
+            put_bytes(&mut members, member);
+            count += 1;
+            if target.len() + members.len() < CHANGED_BYTES_MAX {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
+            }
+        })
+    })?;
     if made.is_break() {
         return Err(Error::text("ERR the result is too large to be stored"));
     }
@@ -230,10 +235,12 @@ fn count_intersection(call: &mut Call<'_>) -> Result<Flow, Error> {
     let keys = call.args.skip(2).iter().take(key_count);
     look_up(call, keys.clone(), SetOperation::Inter)?;
     let mut count = 0;
-    let _ = each_of_intersection(&call.tx.sets(keys), &mut |_| {
-        count += 1;
-        if count == limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-    });
+    let _ = catch_unreadable(|| {
+        each_of_intersection(&call.tx.sets(keys), &mut |_| {
+            count += 1;
+            if count == limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        })
+    })?;
     call.reply.count(count);
     Ok(Flow::Done)
 }

@@ -16,6 +16,7 @@ use crate::sorted_sets::scores::READ;
 use base::number::{parse_f64, parse_i64};
 use foldhash::fast::FixedState;
 use keyspace::entry::Stored;
+use keyspace::pages::catch_unreadable;
 use keyspace::set::{Member, Set};
 use keyspace::sorted_set::{Scored, SortedSet, encode_image};
 use keyspace::{Stop, Value};
@@ -345,8 +346,8 @@ fn reply_with(call: &mut Call<'_>, operation: SetOperation) -> Result<Flow, Erro
     let wanted = CombineRequest::parse(call, keys.end, keys.len(), operation, Purpose::Reply)?;
     let mut out = Vec::new();
     let mut reply = wire::reply::Reply::new(&mut out, call.reply.protocol());
-    let sources = wanted.sources(call, keys, operation);
-    let members = combined(&sources, operation, wanted.aggregate);
+    let sources = catch_unreadable(|| wanted.sources(call, keys, operation))?;
+    let members = catch_unreadable(|| combined(&sources, operation, wanted.aggregate))?;
     reply_members(&mut reply, members.len(), members.into_iter(), wanted.with_scores);
     call.reply.raw(&out);
     Ok(Flow::Done)
@@ -356,8 +357,8 @@ fn store_result(call: &mut Call<'_>, operation: SetOperation, event: &'static st
     let keys = keys(call, 2)?;
     ensure_sources(call, keys.clone(), operation)?;
     let wanted = CombineRequest::parse(call, keys.end, keys.len(), operation, Purpose::Store)?;
-    let sources = wanted.sources(call, keys, operation);
-    let members = combined(&sources, operation, wanted.aggregate);
+    let sources = catch_unreadable(|| wanted.sources(call, keys, operation))?;
+    let members = catch_unreadable(|| combined(&sources, operation, wanted.aggregate))?;
     let (mut image, count) = (Vec::new(), members.len());
     encode_image(&mut image, count, members.into_iter());
     store(call, call.arg(1), count, &image, event)
@@ -368,8 +369,8 @@ fn count_inter(call: &mut Call<'_>) -> Result<Flow, Error> {
     ensure_sources(call, keys.clone(), SetOperation::Inter)?;
     let wanted = CombineRequest::parse(call, keys.end, keys.len(), SetOperation::Inter, Purpose::Count)?;
     let limit = if wanted.limit == 0 { usize::MAX } else { wanted.limit };
-    let sources = wanted.sources(call, keys, SetOperation::Inter);
-    let count = intersection(&sources, wanted.aggregate).take(limit).count();
+    let sources = catch_unreadable(|| wanted.sources(call, keys, SetOperation::Inter))?;
+    let count = catch_unreadable(|| intersection(&sources, wanted.aggregate).take(limit).count())?;
     call.reply.count(count);
     Ok(Flow::Done)
 }

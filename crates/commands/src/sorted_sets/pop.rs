@@ -83,12 +83,12 @@ pub(crate) fn take(
     direction: Direction,
     in_pairs: bool,
 ) -> Result<(), Error> {
-    call.ensure_loadable(key, count)?;
+    let ranks_among = |len: usize| if direction == Direction::Ascending { 0..count } else { len - count..len };
+    if call.tx.has_pages() && call.tx.is_paged(key) {
+        call.read_members(key, ranks_among(call.tx.member_count(key)))?;
+    }
     let Some(set) = call.tx.sorted_set(key)?.filter(|_| 0 < count) else { return Ok(()) };
-    let ranks = match direction {
-        Direction::Ascending => 0..count,
-        Direction::Descending => set.len() - count..set.len(),
-    };
+    let ranks = ranks_among(set.len());
     let mut gathered = Gathered::default();
     for Scored { member, score } in set.walk(ranks, direction) {
         if in_pairs {

@@ -13,6 +13,7 @@ use crate::engine::spec::{Arity, Flags, Keys, Spec};
 use crate::engine::touches::{KeyUse, Touches};
 use crate::sorted_sets::bounds::{Bounds, By, Limit};
 use crate::sorted_sets::scores::READ;
+use keyspace::pages::catch_unreadable;
 use keyspace::sorted_set::{Direction, Scored, encode_image};
 use keyspace::{Event, Kind};
 use wire::reply::{Protocol, Reply};
@@ -45,6 +46,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "zlexcount",
+        elements: Elements::Searched,
         since: "2.8.9",
         summary: "Returns how many members of a sorted set with equal scores are between two bounds.",
         handler: |call| count(call, By::Member),
@@ -60,6 +62,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "zrangebylex",
+        elements: Elements::Searched,
         since: "2.8.9",
         summary: "Returns the members between two bounds, in a sorted set with equal scores.",
         syntax: "key min max [LIMIT offset count]",
@@ -122,6 +125,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "zrevrangebylex",
+        elements: Elements::Searched,
         since: "2.8.9",
         summary: "Returns the members between two bounds, in a sorted set with equal scores, the last member first.",
         syntax: "key max min [LIMIT offset count]",
@@ -239,10 +243,10 @@ fn range_store(call: &mut Call<'_>) -> Result<Flow, Error> {
     let (target, source) = (call.arg(1), call.arg(2));
     let (mut image, mut count) = (Vec::new(), 0);
     if let Some(set) = call.tx.sorted_set(source)? {
-        let ranks = limit.of(bounds.ranks(set, direction), direction);
+        let ranks = limit.of(catch_unreadable(|| bounds.ranks(set, direction))?, direction);
         count = ranks.len();
         ensure_memory(call.host, set.paged_bytes(count))?;
-        encode_image(&mut image, count, set.walk(ranks, Direction::Ascending));
+        catch_unreadable(|| encode_image(&mut image, count, set.walk(ranks, Direction::Ascending)))?;
     }
     store(call, target, count, &image, "zrangestore")
 }
@@ -274,12 +278,12 @@ fn remove(call: &mut Call<'_>, by: By, event: &'static str) -> Result<Flow, Erro
         call.reply.integer(0);
         return Ok(Flow::Done);
     };
-    let ranks = bounds.ranks(set, Direction::Ascending);
+    let ranks = catch_unreadable(|| bounds.ranks(set, Direction::Ascending))?;
     let count = ranks.len();
     if count == set.len() {
         call.tx.delete(key);
     } else {
-        call.ensure_loadable(key, count)?;
+        call.read_members(key, ranks.clone())?;
         let set = call.tx.sorted_set(key)?.expect("it was just found");
         let mut gathered = Gathered::default();
         set.walk(ranks, Direction::Ascending).for_each(|scored| gathered.push(scored.member));
