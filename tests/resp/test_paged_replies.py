@@ -20,9 +20,9 @@ READS = {
     "list": ["LRANGE k 0 -1"],
     "stream": ["XRANGE k - +", "XREVRANGE k + -"],
 }
-# Further commands that need the page of the middle element. The set `small` has only that element.
+# Further commands that need the page of the middle element.
 OTHERS = {
-    "hash": [],
+    "hash": ["SORT empty BY nosort GET k*->1500"],
     "set": ["SUNION k", "SINTER small k", "SDIFFSTORE to small k", "SINTERCARD 1 k", "ZUNION 1 k", "SORT k ALPHA"],
     "zset": [
         "ZUNIONSTORE to 1 k",
@@ -72,15 +72,30 @@ def test_a_whole_collection_is_returned_with_every_element(start_server, kind):
         assert list(map(len, replies(server, command))) == [COUNT, COUNT], command
 
 
-@pytest.mark.parametrize("kind", ADDS)
-def test_a_damaged_page_fails_only_the_command(start_server, kind):
-    server = start_paged(start_server, kind)
+def damage(server, number):
+    """Damages every copy of an element."""
     for path in (server.dir / "journal").iterdir():
         with path.open("r+b") as segment:
             content, offset = segment.read(), -1
-            while (offset := content.find(element(COUNT // 2)[:20], offset + 1)) >= 0:
+            while (offset := content.find(element(number)[:20], offset + 1)) >= 0:
                 segment.seek(offset)
                 segment.write(b"damage")
+
+
+def test_a_list_is_not_changed_next_to_a_damaged_page(start_server):
+    server = start_paged(start_server, "list")
+    damage(server, COUNT - 1)
+    commands = [("LINSERT", "k", "AFTER", element(COUNT - 4), "x"), ("LMOVE", "k", "k", "LEFT", "RIGHT")]
+    for command in commands:
+        assert "could not be read" in str(server.call(*command)), command[0]
+    assert server.call("LLEN", "k") == COUNT
+
+
+@pytest.mark.parametrize("kind", ADDS)
+def test_a_damaged_page_fails_only_the_command(start_server, kind):
+    server = start_paged(start_server, kind)
+    damage(server, COUNT // 2)
+    server.call("RPUSH", "empty", "")
     server.call("SADD", "small", element(COUNT // 2))
     for command in [*READS[kind], *OTHERS[kind], "DUMP k", "RENAME k to", "COPY k to", "MOVE k 1"]:
         for reply in replies(server, command):

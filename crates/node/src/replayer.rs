@@ -10,7 +10,7 @@
 use crate::memory::{MemoryLimit, MemoryPolicy};
 use crate::open::Progress;
 use crate::paging::PageClock;
-use base::{Reader, Version};
+use base::{Reader, TimeMs, Version};
 use journal::{BoxError, Journal, Offline, Position, ReadMode, Record, Replay};
 use keyspace::effect::Effect;
 use keyspace::fetch::{self, Fetch};
@@ -132,13 +132,13 @@ impl Replayer<'_> {
     /// Replays the deferred records, which end at `end`. It may append pages after them.
     pub(crate) fn finish(self, journal: &Arc<Journal>, end: Position) -> Result<(), journal::Error> {
         let Replayer { mut state, deferred: Some(start), .. } = self else { return Ok(()) };
-        let (mut clock, mut has_paged_all) = (PageClock::default(), false);
+        let (mut clock, mut has_paged_all, mut now) = (PageClock::default(), false, TimeMs(0));
         let mut fetch = |wanted: &Spilled| {
             Ok(fetch::read(journal, wanted, ReadMode::Wait)?.expect("a waiting read does not give up"))
         };
         journal.scan_range(start..end, &mut |at, record| {
             state.replay(at, record, &mut fetch)?;
-            let now = record.head.time;
+            now = record.head.time;
             if let Some(page_bytes_max) = state.page_bytes_max.filter(|_| 0 < state.excess_bytes) {
                 let writer = PageWriter { journal, now, page_bytes_max };
                 // Before the restart, collections that no record changes may have made room.
@@ -153,7 +153,10 @@ impl Replayer<'_> {
                 clock.evict(state.keyspace, state.excess_bytes, now);
             }
             Ok(())
-        })
+        })?;
+        state.weigh();
+        clock.evict(state.keyspace, state.excess_bytes, now);
+        Ok(())
     }
 }
 

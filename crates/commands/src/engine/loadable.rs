@@ -14,8 +14,9 @@ use keyspace::pages::{Reach, catch_unreadable};
 use keyspace::sorted_set::{Direction, Scored};
 use std::ops::Range;
 
-/// A command holds what it reads as pages, as its result, and in the reply or the journal record.
-const COPY_COUNT: u64 = 3;
+/// A command holds what it reads as pages, as its result, and in the reply or the journal record. Pages count twice, because
+/// they may be half empty.
+const COPY_COUNT: u64 = 4;
 /// Every process has memory for this much.
 const UNCHECKED_BYTES_MAX: usize = 1 << 20;
 /// Pages can be evicted as fast as they are read. After this many attempts, a command reads the rest under its locks.
@@ -95,6 +96,15 @@ impl Call<'_> {
         if self.tx.has_pages() { ensure_memory(self.host, self.tx.paged_bytes(key, count)) } else { Ok(()) }
     }
 
+    /// Reads the page with this element of the list at `key`, before a change that needs it.
+    ///
+    /// # Errors
+    /// It is damaged.
+    #[inline]
+    pub(crate) fn read_element(&self, key: &[u8], index: i64) -> Result<(), Error> {
+        if self.tx.has_pages() { Ok(self.tx.read_pages(key, Reach::Indexes(index, index))?) } else { Ok(()) }
+    }
+
     /// Reads the pages from which the members of the sorted set at `key` with these ranks will be removed.
     ///
     /// # Errors
@@ -106,7 +116,10 @@ impl Call<'_> {
         self.ensure_loadable(key, ranks.len())?;
         let found = self.tx.peek(key).map(|found| self.tx.entry(found).stored());
         let Some(Stored::Boxed(Value::SortedSet(set))) = found else { return Ok(()) };
-        let read = |scored: Scored<'_>| self.tx.read_pages(key, Reach::Name(scored.member));
+        // Removing all members deletes the key.
+        let is_all = ranks.len() == set.len();
+        let read =
+            |scored: Scored<'_>| if is_all { Ok(()) } else { self.tx.read_pages(key, Reach::Name(scored.member)) };
         Ok(catch_unreadable(|| set.walk(ranks, Direction::Ascending).try_for_each(read))??)
     }
 

@@ -113,7 +113,7 @@ impl<'a> Pattern<'a> {
             Pattern::Field { before, after, name } => {
                 let now = call.expiry_cutoff();
                 let hash = call.tx.hash(&[before, element, after].concat());
-                hash.map(|hash| live_field(hash, name, now).map(|field| field.value.to_vec()))
+                hash.and_then(|hash| catch_unreadable(|| live_field(hash, name, now).map(|field| field.value.to_vec())))
             }
         };
         match found.map_err(Error::from) {

@@ -76,6 +76,9 @@ pub(crate) fn move_between(
     (source, from): (&[u8], End),
     (target, to): (&[u8], End),
 ) -> Result<bool, Error> {
+    for (key, end) in [(source, from), (target, to)] {
+        call.read_element(key, if end == End::Front { 0 } else { -1 })?;
+    }
     let Some(list) = call.tx.list(source)? else { return Ok(false) };
     let count = list.len();
     let index = if from == End::Front { 0 } else { count - 1 };

@@ -16,7 +16,7 @@ use crate::engine::touches::{KeyUse, Touches};
 use crate::lists::search::{Search, matches};
 use base::number::parse_i64;
 use keyspace::list::{End, List};
-use keyspace::pages::{Reach, catch_unreadable};
+use keyspace::pages::catch_unreadable;
 use keyspace::{Event, Str};
 use std::ops::{ControlFlow, Range};
 use wire::reply::Reply;
@@ -360,6 +360,7 @@ fn insert(call: &mut Call<'_>) -> Result<Flow, Error> {
         None => call.reply.integer(0),
         Some((_, None)) => call.reply.integer(-1),
         Some((count, Some(index))) => {
+            call.read_element(key, (index + behind) as i64)?;
             call.tx.list_insert(key, index + behind, call.args.at(4))?;
             call.notify(Event::List, "linsert", key);
             call.reply.count(count + 1);
@@ -376,7 +377,7 @@ fn trim(call: &mut Call<'_>) -> Result<Flow, Error> {
         if call.tx.has_pages() && front + back < count {
             let edges = [(front, front), (back, count - back - 1)].into_iter().filter(|(removed, _)| 0 < *removed);
             for (_, index) in edges {
-                call.tx.read_pages(key, Reach::Indexes(index as i64, index as i64))?;
+                call.read_element(key, index as i64)?;
             }
         }
         call.tx.list_trim(key, count, front, back);

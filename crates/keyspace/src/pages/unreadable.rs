@@ -6,7 +6,6 @@
 use super::directory::At;
 use super::map::PageMap;
 use super::page::Page;
-use crate::fetch::ReadError;
 use crate::tx::Stop;
 use base::Wait;
 use journal::ReadMode;
@@ -35,8 +34,7 @@ impl PageMap {
         if has_failed {
             return None;
         }
-        let read = || env::waiting(Wait::Disk, || self.read(at, ReadMode::Wait));
-        let page = env::await_descriptor(read, |read| read.as_ref().is_err_and(ReadError::is_temporary)).ok().flatten();
+        let page = env::waiting(Wait::Disk, || self.read(at, ReadMode::Wait)).ok().flatten();
         HAS_FAILED.set(Some(page.is_none()));
         page
     }
