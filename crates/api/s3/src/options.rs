@@ -139,7 +139,8 @@ fn verdict(rule: &str, name: &str, value: &str) -> Option<bool> {
 }
 
 fn lists(list: &str, name: &str) -> bool {
-    list.split_ascii_whitespace().any(|entry| entry == name)
+    // The search is far quicker, and rules out most names.
+    list.contains(name) && list.split_ascii_whitespace().any(|entry| entry == name)
 }
 
 /// Whether a query parameter selects an operation.
@@ -155,10 +156,7 @@ fn unsupported(operation: &str, kind: &str, name: &str) -> S3Error {
 pub fn check_header(operation: &str, name: &str, value: &str) -> S3Result<()> {
     let (rules, _) = rules_of(operation).unwrap_or_default();
     let is_read = ["Get", "Head", "List"].iter().any(|verb| operation.starts_with(verb));
-    // Most headers have no rule, and searching a list is far quicker than parsing it.
-    let first_word = name.split('-').next().unwrap_or(name);
-    let lists = rules.iter().copied().chain((!is_read).then_some(CONDITIONS));
-    let mut rules = lists.filter(|list| list.contains(first_word)).flat_map(str::split_ascii_whitespace);
+    let mut rules = rules.iter().copied().chain((!is_read).then_some(CONDITIONS)).flat_map(str::split_ascii_whitespace);
     match rules.find_map(|rule| verdict(rule, name, value)).filter(|_| !value.is_empty()) {
         None | Some(true) => Ok(()),
         Some(false) if name == "x-amz-acl" => Err(s3_error!(InvalidArgument, "there is no such canned ACL")),
