@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use placement::{Action, Decision, Group, NodeId, NodeState, Obstacle, Policy, Reason, plan_replicas};
 use replication::{Change, Member, MemberId, MemberStatus, Members, Role};
 use service::Server;
+use service::blob_io::upload::run_blocking;
 use service::readiness::VOTERS_MAX;
 use std::sync::Arc;
 use std::time::Duration;
@@ -114,7 +115,8 @@ pub(crate) async fn maintain(coordinator: Arc<Coordinator>) {
         }
         // A node that joins meanwhile could take the same vacancy.
         let _joins = coordinator.join_lock.lock().await;
-        let Some(view) = tokio::task::block_in_place(|| cluster.view()) else { continue };
+        let own = Arc::clone(&coordinator);
+        let Some(view) = run_blocking(move || own.cluster().view()).await else { continue };
         let decision = if is_planned(&coordinator) { plan(&coordinator, &view) } else { promotion(&view) };
         if let Some(decision) = decision
             && let Err(error) = carry_out(&coordinator, decision).await

@@ -10,14 +10,22 @@ use base::SharedBytes;
 use journal::ReadMode;
 use keyspace::Spilled;
 use keyspace::fetch::{self, ReadError};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, LazyLock};
+use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinSet;
 
-/// The most threads that wait for one command.
+/// The most threads that wait for reads. More reads can be in flight.
 const READS_MAX: usize = 32;
 /// How often other clients run before a thread waits for a read.
 const YIELDS_MAX: usize = 3;
+
+/// The threads that wait for reads. Each thread in the server's own pool takes over a worker at times, and the allocator then
+/// keeps megabytes for it.
+static READERS: LazyLock<Runtime> = LazyLock::new(|| {
+    let built = Builder::new_current_thread().max_blocking_threads(READS_MAX).thread_name("reader").build();
+    built.expect("a runtime without drivers needs no resources")
+});
 
 impl Node {
     /// Reads spilled values and pages, and puts them back into their keys, unless these have changed. The caller then runs the
@@ -46,16 +54,11 @@ impl Node {
         loop {
             for spilled in cold.by_ref().take(READS_MAX - reads.len()) {
                 let node = Arc::clone(self);
-                reads.spawn_blocking(move || {
-                    (fetch::read(&node.journal, &spilled, ReadMode::Wait).transpose(), spilled)
-                });
+                let read = move || (fetch::read(&node.journal, &spilled, ReadMode::Wait).transpose(), spilled);
+                reads.spawn_blocking_on(read, READERS.handle());
             }
-            let (image, spilled) = match reads.join_next().await {
-                None => return Ok(()),
-                // The runtime is shutting down, and is about to drop the caller, too.
-                Some(Err(error)) if error.is_cancelled() => std::future::pending().await,
-                Some(joined) => joined.expect("reading does not panic"),
-            };
+            let Some(joined) = reads.join_next().await else { return Ok(()) };
+            let (image, spilled) = joined.expect("reading does not panic");
             self.take_in(&spilled, image.expect("a waiting read does not give up"))?;
         }
     }

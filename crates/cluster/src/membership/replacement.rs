@@ -75,7 +75,9 @@ pub(crate) async fn watch(coordinator: Arc<Coordinator>, mut reports: mpsc::Rece
     let Some(cluster) = &coordinator.node.cluster else { return };
     let damage = loop {
         let reported = tokio::time::timeout(POLL_INTERVAL, reports.recv()).await.ok().flatten();
-        if let Some(damage) = reported.or_else(|| block_in_place(|| coordinator.node.take_damage())) {
+        let node = &coordinator.node;
+        let confirmed = || node.journal.has_suspect_segment().then(|| block_in_place(|| node.take_damage()))?;
+        if let Some(damage) = reported.or_else(confirmed) {
             break damage;
         }
     };

@@ -254,7 +254,9 @@ impl Supervisor {
 
     /// Does the periodic work of an open replica.
     fn watch(&self, replica: &Arc<Replica>) {
-        if let Some(damage) = tokio::task::block_in_place(|| replica.node().take_damage()) {
+        if replica.node().journal.has_suspect_segment()
+            && let Some(damage) = tokio::task::block_in_place(|| replica.node().take_damage())
+        {
             replica.report_damage(&damage);
         }
         let reports = self.shards.reports.read();
