@@ -19,7 +19,7 @@ from typing import Any
 from tests.harness import Cluster, Connection, Server, ServerDied
 from tests.harness.modules import argument_parser
 from tests.harness.paths import LARDER
-from tests.operations.backups import restore, take_backup
+from tests.operations.backups import backups_in
 
 ELEMENT_BYTES, BATCH_COUNT = 1000, 1000
 NOISE = random.Random(0).randbytes(1 << 20)
@@ -163,7 +163,8 @@ def run(collections: list[Collection], limit_bytes: int, dice: random.Random, *,
             check(second)
         cluster.remove(first)
         with step(f"{names}: backup and restore", [second, restored], limit_bytes):
-            assert restore(take_backup(second, second.home / "backups"), restored.dir).returncode == 0
+            run_tool(restored, "backup", second.home / "backups", "--port", second.port)
+            run_tool(restored, "restore", *backups_in(second.home / "backups"), "--data-dir", restored.dir)
             restored.start()
             check(restored)
         if not exports:
