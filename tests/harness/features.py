@@ -62,6 +62,7 @@ def start_pending_cluster(start_cluster: StartCluster, size: int, **options: obj
     first.stop()
     clear_features(first)
     first.start()
+    cluster.wait_until_serving()
     for _ in range(size - 1):
         cluster.add()
     return cluster
