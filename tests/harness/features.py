@@ -24,6 +24,7 @@ NAMES = [
     b"amqp-vhosts",
     b"shared-bodies",
     b"pages",
+    b"batching",
 ]
 # A build of release 2f690ea.
 OLD = os.environ.get("LARDER_OLD")

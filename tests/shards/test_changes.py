@@ -213,7 +213,7 @@ def test_each_of_six_nodes_has_only_one_of_two_equal_databases(start_cluster):
 def test_shards_follow_the_nodes_and_fail_one_by_one(start_cluster):
     cluster = start_cluster("--spread 0 --partitions 8")
     keys = [f"key-{number}" for number in range(2000)]
-    wait_for_shards(cluster, 0, 6)
+    wait_for_shards(cluster, 0, 4)
     write(cluster.nodes[1], 0, *(("SET", key, key) for key in keys))
     for _ in range(3):
         cluster.add()

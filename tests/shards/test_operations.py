@@ -407,10 +407,10 @@ def test_the_script_starts_a_sharded_cluster_that_grows_and_shrinks(start_server
     script = ROOT / "scripts" / "cluster.sh"
     try:
         started = run(script, "start", 3, "--dir", tmp_path, "--spread", 0)
-        assert "Shards: 9, settled." in started
+        assert "Shards: 5, settled." in started
         port = re.search(r"node=1 .*resp=(\d+)", started)[1]
-        assert "node=5 " in run(script, "add", 2, "--dir", tmp_path)
-        assert "Shards: 17, settled." in run(program, "cluster", "wait", "--port", port)
+        assert "node=6 " in run(script, "add", 3, "--dir", tmp_path)
+        assert "Shards: 9, settled." in run(program, "cluster", "wait", "--port", port)
         assert "the replicas of member 2 must move first" in run(program, "cluster", "remove", 2, "--port", port)
     finally:
         run(script, "stop", "--dir", tmp_path)

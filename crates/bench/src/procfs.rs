@@ -144,14 +144,20 @@ fn path(pid: u32, file: &str) -> PathBuf {
     PathBuf::from(format!("/proc/{pid}/{file}"))
 }
 
+/// The threads of `pid`; 0 if it has ended.
+pub fn thread_count(pid: u32) -> usize {
+    fs::read_dir(path(pid, "task")).map_or(0, Iterator::count)
+}
+
 /// Disk blocks of the files in `dir`, including preallocated ones. Files that disappear meanwhile count as 0.
+/// The hard links of a file share its blocks.
 pub fn disk_bytes(dir: &Path) -> u64 {
     let Ok(entries) = fs::read_dir(dir) else { return 0 };
     entries
         .flatten()
         .map(|entry| match entry.metadata() {
             Ok(metadata) if metadata.is_dir() => disk_bytes(&entry.path()),
-            Ok(metadata) => metadata.blocks() * STAT_BLOCK_BYTES,
+            Ok(metadata) => metadata.blocks() * STAT_BLOCK_BYTES / metadata.nlink().max(1),
             Err(_) => 0,
         })
         .sum()

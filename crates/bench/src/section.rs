@@ -7,7 +7,7 @@ const PAGES: &[(&str, &[&str])] = &[
     ("keys", &["compare", "sync", "types", "http", "engine"]),
     ("memory", &["memory", "elements", "spill"]),
     ("latency", &["pauses", "restart"]),
-    ("cluster", &["cluster", "shards"]),
+    ("cluster", &["cluster", "shards", "shards-cost"]),
     ("blobs", &["s3", "blobs"]),
 ];
 

@@ -2,6 +2,7 @@
 //!
 //! All nodes share one machine, so throughput cannot grow. The work and the memory of the busiest node show whether it would.
 
+mod cost;
 mod nodes;
 
 use std::collections::BTreeMap;
@@ -11,7 +12,7 @@ use std::time::Duration;
 use base::slot::slot_of;
 use clap::Args;
 
-use self::nodes::{Kind, Nodes, SHARD_COUNT};
+use self::nodes::{Kind, Nodes, SHARD_COUNT, Shards};
 use crate::client::Client;
 use crate::error::Error;
 use crate::peer;
@@ -40,6 +41,9 @@ pub struct Flags {
     /// Commands that a client sends before it reads their replies
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..))]
     pipeline: u64,
+    /// Only compare spread databases with a whole one; this needs no peer
+    #[arg(long)]
+    cost_only: bool,
 }
 
 /// The busiest node of one run.
@@ -83,7 +87,8 @@ fn write_keys(nodes: &Nodes, number: u64, key_count: u64, depth: u64) -> Result<
 }
 
 fn measure(setup: &Setup, flags: &Flags, kind: Kind, node_count: usize) -> Result<Sample, Error> {
-    let (nodes, key_count) = (&Nodes::start(setup, kind, node_count)?, setup.scaled(flags.keys));
+    let (nodes, key_count) =
+        (&Nodes::start(setup, kind, node_count, Shards::Fixed(SHARD_COUNT))?, setup.scaled(flags.keys));
     settle();
     let before = nodes.usage()?;
     thread::scope(|scope| {
@@ -109,6 +114,10 @@ fn measure(setup: &Setup, flags: &Flags, kind: Kind, node_count: usize) -> Resul
 
 /// Measures and writes the page.
 pub fn run(setup: &Setup, flags: &Flags) -> Result<(), Error> {
+    cost::run(setup)?;
+    if flags.cost_only {
+        return Ok(());
+    }
     peer::identify(setup)?;
     let mut samples: BTreeMap<(&str, usize), Vec<Sample>> = BTreeMap::new();
     for number in 1..=setup.rounds() {

@@ -98,6 +98,7 @@ async fn serve(
                 receive_frames(stream, deliver).await
             }
             Purpose::ShardFrames => replica::receive_frames(&coordinator, stream).await,
+            Purpose::SharedFrames => replica::receive_shared_frames(&coordinator, stream).await,
             Purpose::ShardCopy => snapshot::receive(&coordinator, stream).await,
             Purpose::Requests => serve_requests(&coordinator, stream).await,
             Purpose::ShardClient => to_shard::serve(&coordinator, stream).await,

@@ -18,6 +18,7 @@ use replication::{ClusterId, LogEnd, MEMBERS_PATH, Member, MemberId, Members, Ro
 use sharding::{ERA_SHIFT, NODE_BITS, era_of, member_on};
 use std::fmt;
 use std::path::Path;
+use std::sync::Arc;
 
 /// An empty file in a replica whose node was rescued. The catalog may be older than the split that has created it.
 pub const KEEP_PATH: &str = "KEEP";
@@ -64,8 +65,10 @@ fn gaps_between(mut shares: Vec<Share>) -> Vec<Gap> {
 /// # Errors
 /// A file is damaged or cannot be read, or `dir` is only a replica.
 pub fn gaps(dir: &Path) -> Result<Vec<Gap>, Error> {
-    let share_in =
-        |dir: &Path| Ok::<_, Error>(node::stored_share::read(&data_dir::existing(dir)?, &read_manifest(dir)?)?);
+    let share_in = |dir: &Path| {
+        let (disk, manifest) = open_replayed(dir)?;
+        Ok::<_, Error>(node::stored_share::read(&disk, &manifest)?)
+    };
     if is_replica(dir) {
         return Err(Error::Refused(format!("{}: {NOT_A_NODE}", dir.display())));
     }
@@ -106,7 +109,15 @@ pub fn describe_log(dir: &Path) -> Result<String, Error> {
 
 /// Reads where the log of a replica ends.
 pub(crate) fn log_end(dir: &Path) -> Result<LogEnd, Error> {
-    Ok(node::blob_files::log_end(&data_dir::existing(dir)?, read_manifest(dir)?.partition_count)?)
+    let (disk, manifest) = open_replayed(dir)?;
+    Ok(node::blob_files::log_end(&disk, manifest.partition_count)?)
+}
+
+/// Opens a directory whose journal is about to be read.
+fn open_replayed(dir: &Path) -> Result<(Arc<dyn env::Disk>, node::manifest::Manifest), Error> {
+    let (disk, manifest) = (data_dir::existing(dir)?, read_manifest(dir)?);
+    node::inspect::replay_shared_log(&*disk)?;
+    Ok((disk, manifest))
 }
 
 /// Protects all replicas of a node whose shard 0 is about to be rescued.
@@ -128,6 +139,8 @@ fn write(dir: &Path, name: &str, bytes: &[u8]) -> Result<(), OpenError> {
 /// The directory is in use, damaged, or cannot be written. After a crash in the middle, call it again.
 pub fn rescue(dir: &Path, shard: u32, node: NodeId) -> Result<(), OpenError> {
     crate::incoming::settle_incoming(dir)?;
+    // A damaged log is repaired after the rescue.
+    drop(open_replayed(dir));
     let _lock = data_dir::lock(dir)?;
     let file = |name| dir.join(name).display().to_string();
     let failed = |op, name, source| OpenError::Io { op, file: file(name), source };

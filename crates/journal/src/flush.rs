@@ -71,6 +71,7 @@ impl Journal {
         let is_first = !std::mem::replace(&mut schedule.requested, true);
         if is_first || registered == Registered::GroupComplete {
             self.wake.notify_one();
+            self.wake_flusher.get().inspect(|wake| wake());
         }
     }
 
@@ -117,10 +118,7 @@ impl Journal {
     /// last sync and at most `GATHER_US_MAX`. Otherwise the first of them would start a sync almost alone, the others
     /// would wait for the next one, and every write would take the time of two syncs.
     pub fn run_flusher(&self) {
-        // Some file systems report every file as deleted.
-        let active = Arc::clone(&self.tail.lock().segment);
-        self.detects_deletion.store(!active.file.is_deleted(), Ordering::Relaxed);
-        drop(active);
+        self.detect_deletion();
         while self.check_running().is_ok() {
             self.gather();
             // Normally the first woken task has woken the others by now. This covers the case that it was dropped.
@@ -133,6 +131,18 @@ impl Journal {
                 self.wake.wait_for(&mut schedule, pause);
             }
         }
+    }
+
+    /// Replaces [`Journal::run_flusher`]: the caller runs [`Journal::flusher_turn`] when that is due, and soon after `wake`.
+    pub fn set_flusher(&self, wake: impl Fn() + Send + Sync + 'static) {
+        self.detect_deletion();
+        self.wake_flusher.get_or_init(|| Box::new(wake));
+    }
+
+    fn detect_deletion(&self) {
+        // Some file systems report every file as deleted.
+        let active = Arc::clone(&self.tail.lock().segment);
+        self.detects_deletion.store(!active.file.is_deleted(), Ordering::Relaxed);
     }
 
     fn gather(&self) {
@@ -148,8 +158,10 @@ impl Journal {
 
     /// Runs one turn of the flusher. Returns how long the flusher may sleep if no sync is requested.
     ///
-    /// For simulations without threads. Otherwise call [`Journal::run_flusher`].
+    /// # Errors
+    /// `Stopped` once the journal is closed. After any other error, call it again in [`RETRY_MS`].
     pub fn flusher_turn(&self) -> Result<Duration, Error> {
+        self.check_running()?;
         let pause = self.turn();
         self.waiters.wake_reached();
         pause
@@ -178,7 +190,8 @@ impl Journal {
             return true;
         }
         // `Always` also needs the timer, because no task waits for some records, such as the lease of a job.
-        let by_time = self.sync_mode() != SyncMode::Os && SYNC_INTERVAL_MS * NS_PER_MS <= elapsed_ns;
+        let has_timer = self.sync_mode() != SyncMode::Os || self.is_shared();
+        let by_time = has_timer && SYNC_INTERVAL_MS * NS_PER_MS <= elapsed_ns;
         self.durable() < self.content_end() && (requested || by_time)
     }
 
@@ -189,7 +202,7 @@ impl Journal {
         }
         let is_hopeless = !has_next
             && refusal == Some(WriteFault::Space)
-            && self.disk.free_bytes().is_ok_and(|bytes| bytes < u64::from(self.new_segments.bytes));
+            && self.disk.free_bytes().is_ok_and(|bytes| bytes < u64::from(self.next_segment_bytes()));
         let pause_ms = if is_hopeless { HOPELESS_RETRY_MS } else { RETRY_MS };
         let mut schedule = self.schedule.lock();
         let due = schedule.prepared_ns.is_none_or(|last_ns| pause_ms * NS_PER_MS <= now_ns.saturating_sub(last_ns));

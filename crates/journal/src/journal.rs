@@ -18,8 +18,8 @@
 //!   kept and written later. Callers that wait for them get [`Error::Full`]; the outcome of their records is unknown
 //!   until there is space or the process exits.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use base::{Version, Wait};
 use env::{Clock, Disk, WriteFault};
@@ -38,6 +38,9 @@ use crate::stall::DiskLock;
 use crate::sync_times::SyncClock;
 use crate::tail::{Place, RECORD_BUFFERED_BYTES_MAX, Reserve, Tail, Writer, capacity_for, internal_head, write_error};
 use crate::waiters::Waiters;
+
+/// The size of the first segments of a journal whose segments grow.
+const GROWING_BYTES_MIN: u64 = 1 << 20;
 
 /// When appended bytes are synced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,6 +123,13 @@ pub struct Journal {
     pub(crate) tail_at: AtomicU64,
     pub(crate) written_at: AtomicU64,
     pub(crate) durable_at: AtomicU64,
+    /// The end of its bytes in the shared log, and the token that names them there; 0 if it is not attached.
+    pub(crate) logged_at: AtomicU64,
+    pub(crate) shared_token: AtomicU64,
+    /// The active segment when [`Journal::grow_segments`] was called.
+    grows_after: OnceLock<SegmentId>,
+    /// See [`Journal::take_was_read`].
+    pub(crate) was_read: AtomicBool,
     /// End of the last record with content. Only records before this position trigger a sync.
     pub(crate) content_end: AtomicU64,
     /// End of the last record with effects.
@@ -135,6 +145,8 @@ pub struct Journal {
     pub(crate) waiters: Waiters,
     pub(crate) schedule: Mutex<Schedule>,
     pub(crate) wake: Condvar,
+    /// Replaces `wake` if the flusher has no thread of its own.
+    pub(crate) wake_flusher: OnceLock<Box<dyn Fn() + Send + Sync>>,
     pub(crate) generation: AtomicU64,
 }
 
@@ -182,6 +194,10 @@ impl Journal {
             tail_at: AtomicU64::new(at.to_raw()),
             written_at: AtomicU64::new(at.to_raw()),
             durable_at: AtomicU64::new(at.to_raw()),
+            logged_at: AtomicU64::new(Position::ZERO.to_raw()),
+            shared_token: AtomicU64::new(0),
+            grows_after: OnceLock::new(),
+            was_read: AtomicBool::new(false),
             content_end: AtomicU64::new(content_end.to_raw()),
             effects_end: AtomicU64::new(at.to_raw()),
             term: AtomicU64::new(0),
@@ -190,6 +206,7 @@ impl Journal {
             sync_clock: SyncClock::default(),
             waiters: Waiters::default(),
             wake: Condvar::new(),
+            wake_flusher: OnceLock::new(),
             generation: AtomicU64::new(0),
         };
         Ok((Arc::new(journal), opened.recovered))
@@ -396,6 +413,32 @@ impl Journal {
     /// Sets which records are compressed from now on. Initially, none is. Earlier releases cannot read such records.
     pub fn set_compression(&self, compression: Compression) {
         self.compressor.set(compression);
+    }
+
+    /// Makes each new segment only about as large as the earlier new ones together, up to [`Options::segment_bytes`].
+    pub fn grow_segments(&self) {
+        self.grows_after.get_or_init(|| self.tail().segment);
+    }
+
+    /// Continues in a new segment, so that a checkpoint can remove all earlier records.
+    ///
+    /// # Errors
+    /// As [`Journal::append`].
+    pub fn begin_segment(&self) -> Result<(), Error> {
+        let prepare = self.prepare.lock();
+        if !self.tail.lock().is_fresh() {
+            self.switch_to_next(&prepare)?;
+        }
+        // Checkpoints start there.
+        self.content_end.fetch_max(self.tail.lock().segment.first().to_raw(), Ordering::AcqRel);
+        Ok(())
+    }
+
+    pub(crate) fn next_segment_bytes(&self) -> u32 {
+        let Some(last_old) = self.grows_after.get() else { return self.new_segments.bytes };
+        let new = self.segments().into_iter().filter(|segment| *last_old < segment.id);
+        let bytes: u64 = new.map(|segment| segment.bytes).sum();
+        bytes.next_power_of_two().max(GROWING_BYTES_MIN).min(self.new_segments.bytes.into()) as u32
     }
 
     /// All segments, ascending. The last one is active.
@@ -629,11 +672,12 @@ impl Journal {
             }
             tail.segment.id.next()
         };
-        let NewSegments { salt, bytes } = self.new_segments;
+        let (salt, bytes) = (self.new_segments.salt, self.next_segment_bytes());
         match Segment::create(&*self.disk, id, salt, u64::from(bytes)) {
             Ok(next) => {
                 let next = Arc::new(next);
-                self.tail.lock().next = Some(Arc::clone(&next));
+                let mut tail = self.tail.lock();
+                (tail.next, tail.next_bytes) = (Some(Arc::clone(&next)), bytes);
                 Ok(next)
             }
             Err(Error::Full(fault)) => {
@@ -664,7 +708,11 @@ impl Journal {
                 return extend(&*self.disk, &mut tail, capacity_for(bytes));
             }
         }
-        let next = self.prepare_next(&prepare)?;
+        self.switch_to_next(&prepare)
+    }
+
+    fn switch_to_next(&self, prepare: &MutexGuard<'_, ()>) -> Result<(), Error> {
+        let next = self.prepare_next(prepare)?;
         let mut writer = self.writer.lock();
         self.write_buffered(&mut writer)?;
         let mut tail = self.tail.lock();
@@ -690,10 +738,9 @@ impl Journal {
         tail.next = None;
         self.compressor.saved_bytes.fetch_sub(saved_bytes, Ordering::Relaxed);
         let (id, bytes) = (tail.segment.id, u64::from(at.offset + HEAD_BYTES));
-        let capacity = self.new_segments.bytes;
         self.segment_table.seal(SegmentInfo { id, bytes, saved_bytes, sealed: true });
         self.segment_table.activate(&next);
-        tail.rotate(next, capacity);
+        tail.rotate(next);
         writer.take(tail);
         let first = tail.at().to_raw();
         self.tail_at.store(first, Ordering::Release);

@@ -12,6 +12,7 @@
 //! | `tail` | the bytes that are not in the page cache yet |
 //! | `journal` | appending, and writing into the page cache |
 //! | `flush` | group commit, sync modes, the flusher thread |
+//! | `shared` | one sync for several journals |
 //! | `reopen` | continuing with other files, such as those of a snapshot |
 //! | `fault` | whether the journal can be written, and why not |
 //! | `sync_times` | how many syncs there were and how long they took |
@@ -47,6 +48,7 @@ pub mod repair;
 pub mod rewind;
 mod segment;
 mod segment_table;
+pub mod shared;
 mod stall;
 mod sync_times;
 mod tail;

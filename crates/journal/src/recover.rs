@@ -9,7 +9,7 @@
 //! ```
 //!
 //! # Invariants
-//! - Nothing is changed before the whole journal from `start` on was checked.
+//! - Except for the replay of a shared log, nothing is changed before the whole journal from `start` on was checked.
 //! - After truncation, no byte remains that could later be mistaken for a record. Later segments are removed first;
 //!   then the last one is truncated and allocated again, so that its unused space reads as zeros.
 //! - On return everything replayed is durable, so readers see nothing that a second crash could undo.
@@ -154,6 +154,7 @@ pub(crate) fn open(
 ) -> Result<Opened, Error> {
     let made = disk.create_dir(JOURNAL_DIR).and_then(|()| disk.sync_dir(""));
     made.map_err(|error| Error::io("create", JOURNAL_DIR, error))?;
+    crate::shared::replay(disk)?;
     let ids = segment::list(disk)?;
     let oldest = Position { segment: ids.first().copied().unwrap_or(SegmentId::FIRST), offset: HEADER_BYTES };
     if ids.is_empty() && start.is_none() {

@@ -29,6 +29,10 @@ impl<T> DiskLock<T> {
         self.mutex.try_lock()
     }
 
+    pub(crate) fn try_lock_for(&self, timeout: Duration) -> Option<MutexGuard<'_, T>> {
+        self.mutex.try_lock_for(timeout)
+    }
+
     #[inline]
     pub(crate) fn lock(&self) -> MutexGuard<'_, T> {
         self.mutex.try_lock_for(LONG_WAIT_AFTER).unwrap_or_else(|| self.wait_long())

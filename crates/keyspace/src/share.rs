@@ -141,6 +141,12 @@ impl Keyspace {
         Share::from_bits(self.share.bits.load(Ordering::Acquire))
     }
 
+    /// The partitions that can have keys. A child that is being filled has no share yet, so that is all of them.
+    pub fn held_ids(&self) -> impl Iterator<Item = PartitionId> {
+        let share = self.share();
+        self.ids().filter(move |id| share == Share::NONE || share.has_slot(self.first_slot(*id)))
+    }
+
     /// The trials.
     pub fn trials(&self) -> Trials {
         let bits = self.share.trials.load(Ordering::Relaxed);

@@ -101,6 +101,8 @@ crate::tags! {
         SharedClients = 25,
         /// A connection for another member, which the sender cannot reach.
         Relay = 26,
+        /// Channels, each as `ShardFrames`.
+        SharedFrames = 27,
     }
 }
 
@@ -112,7 +114,7 @@ impl Purpose {
 
     /// Whether the connection runs on the thread for frames, and fails within seconds if nothing arrives.
     pub fn is_timely(self) -> bool {
-        self.has_frames() || matches!(self, Purpose::Gossip | Purpose::ShardFrames)
+        self.has_frames() || matches!(self, Purpose::Gossip | Purpose::ShardFrames | Purpose::SharedFrames)
     }
 
     /// Whether only the handshake can tell that the other node belongs to this cluster.
@@ -130,6 +132,7 @@ impl Purpose {
                 | Purpose::Catalog
                 | Purpose::Gossip
                 | Purpose::ShardFrames
+                | Purpose::SharedFrames
                 | Purpose::ShardCopy
                 | Purpose::Requests
                 | Purpose::Relay
@@ -271,7 +274,8 @@ fn refused(why: &str) -> io::Error {
 pub(crate) fn set_keepalive(stream: &TcpStream, purpose: Purpose) -> io::Result<()> {
     let socket = SockRef::from(stream);
     let is_shared = matches!(purpose, Purpose::Requests | Purpose::SharedClients);
-    let is_urgent = purpose.has_frames() || purpose == Purpose::ShardFrames || is_shared;
+    let is_urgent =
+        purpose.has_frames() || matches!(purpose, Purpose::ShardFrames | Purpose::SharedFrames) || is_shared;
     let pause = Duration::from_secs(if is_urgent { 1 } else { 15 });
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(pause).with_interval(pause).with_retries(3))?;
     #[cfg(target_os = "linux")]

@@ -23,8 +23,10 @@ const HEADER_BYTES: usize = 13;
 const DATA_BYTES_MAX: usize = 64 << 10;
 /// Bytes that a channel may send before the other side has read them: about as many as a TCP connection buffers.
 const WINDOW_BYTES: usize = 4 << 20;
-/// Once this many bytes wait to be sent, all channels wait. This limits how long a large reply delays small ones.
+/// Once this many bytes wait to be sent, the channels that have added to them wait. This limits how long a large reply delays small ones.
 const UNSENT_BYTES_MAX: usize = 256 << 10;
+/// The same for the other channels. It is higher, so that a busy channel cannot take all the room each time.
+const UNSENT_BYTES_HARD_MAX: usize = 4 * UNSENT_BYTES_MAX;
 /// Memory that the empty input of a channel keeps.
 const KEPT_BYTES_MAX: usize = 16 << 10;
 
@@ -175,7 +177,7 @@ impl Multiplexer {
         let slot = Slot { input, credit_bytes, is_accepted, has_ended: false, is_closed: false, waker: None };
         state.channels.insert(id, slot);
         state.queue(id, kind, &[]);
-        Channel { multiplexer: Arc::clone(self), id, uncredited_bytes: 0, last_write: None }
+        Channel { multiplexer: Arc::clone(self), id, uncredited_bytes: 0, queued_write: 0, last_write: None }
     }
 
     async fn receive(self: &Arc<Self>, mut reader: impl AsyncRead + Unpin, accept: impl Fn(Channel)) -> io::Result<()> {
@@ -251,6 +253,8 @@ pub struct Channel {
     multiplexer: Arc<Multiplexer>,
     id: u64,
     uncredited_bytes: usize,
+    /// The write that has the last data of this channel.
+    queued_write: u64,
     /// After a shutdown, the write that has this channel's last bytes.
     last_write: Option<u64>,
 }
@@ -302,9 +306,11 @@ impl AsyncRead for Channel {
 }
 
 impl AsyncWrite for Channel {
-    fn poll_write(self: Pin<&mut Self>, ctx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(mut self: Pin<&mut Self>, ctx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let mut state = self.multiplexer.0.lock();
-        let (is_broken, is_full) = (state.is_broken, UNSENT_BYTES_MAX <= state.unsent.len());
+        let next_write = state.writes_begun + 1;
+        let unsent_bytes_max = if self.queued_write == next_write { UNSENT_BYTES_MAX } else { UNSENT_BYTES_HARD_MAX };
+        let (is_broken, is_full) = (state.is_broken, unsent_bytes_max <= state.unsent.len());
         let slot = state.slot(self.id);
         if is_broken || slot.is_closed {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
@@ -319,6 +325,8 @@ impl AsyncWrite for Channel {
         let count = bytes.len().min(slot.credit_bytes).min(DATA_BYTES_MAX);
         slot.credit_bytes -= count;
         state.queue(self.id, Kind::Data, &bytes[..count]);
+        drop(state);
+        self.queued_write = next_write;
         Poll::Ready(Ok(count))
     }
 

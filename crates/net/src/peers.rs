@@ -49,7 +49,7 @@ pub struct Peers {
 
 /// The two connections to one member. They close when this is dropped.
 struct PeerConnections {
-    address: String,
+    member: Member,
     urgent: Sender,
     bulk: Sender,
 }
@@ -107,10 +107,15 @@ impl Peers {
     /// Connects to exactly these members from now on.
     pub fn follow(&self, members: &Members) {
         let mut connections = self.connections.lock();
-        connections.retain(|id, peer| members.get(*id).is_some_and(|member| member.address == peer.address));
+        connections.retain(|id, peer| members.get(*id).is_some_and(|member| member.address == peer.member.address));
         for member in members.list().iter().filter(|member| member.id != self.me) {
             connections.entry(member.id).or_insert_with(|| self.connect(member));
         }
+    }
+
+    /// Replaces all connections. Frames may be lost meanwhile.
+    pub fn reconnect(&self) {
+        self.connections.lock().values_mut().for_each(|peer| *peer = self.connect(&peer.member));
     }
 
     /// Closes all connections.
@@ -126,7 +131,7 @@ impl Peers {
             self.runtime.spawn(run(member.clone(), dial, purpose, node, Arc::clone(&outlet), frames));
             Sender { outlet, frames: sender }
         };
-        PeerConnections { address: member.address.clone(), urgent: open(Purpose::Urgent), bulk: open(Purpose::Bulk) }
+        PeerConnections { member: member.clone(), urgent: open(Purpose::Urgent), bulk: open(Purpose::Bulk) }
     }
 }
 

@@ -91,7 +91,7 @@ impl Stream {
             Stream::Forwarded(stream) => stream.tcp(),
             Stream::Routed(routed) => routed.stream.tcp(),
             Stream::Unix(_) => unreachable!("nodes connect to each other over TCP"),
-            Stream::Channel(_) => unreachable!("only RESP clients use channels, and they need no TCP options"),
+            Stream::Channel(_) => unreachable!("the users of channels need no TCP options"),
         }
     }
 

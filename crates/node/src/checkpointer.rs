@@ -15,6 +15,7 @@
 use crate::cluster::Cluster;
 use crate::node::Node;
 use crate::open::{CHECKPOINT_DIR, checkpoint_path, draft_path, live_segments};
+use crate::pool::Next;
 use base::{PartitionId, TimeMs, Version};
 use env::{Clock, File, WriteFault};
 use journal::{Position, SegmentId};
@@ -38,6 +39,8 @@ const BLOCK_BYTES: usize = 64 << 10;
 const WRITE_BYTES: usize = 64 << 10;
 /// How often the housekeeper checks whether there is work.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The same for an idle replica of a shard other than 0.
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A failed cycle is retried even if no checkpoint is due. The retry follows after this pause, or after `RETRY_FACTOR`
 /// times the cycle's duration if that is longer, because each attempt may fill the disk.
 const RETRY_PAUSE_MIN: Duration = Duration::from_secs(5);
@@ -219,6 +222,46 @@ impl Cycles {
     }
 }
 
+/// The state of the housekeeper, which runs checkpoints, merges and the maintenance of blob files.
+#[derive(Default)]
+pub(crate) struct Housekeeper {
+    quiet_polls: u32,
+    tail_last: Option<Position>,
+    retry_ns: Option<u64>,
+    reclaim_ns: u64,
+}
+
+impl Housekeeper {
+    pub(crate) fn turn(&mut self, node: &Node) -> Next {
+        let wanted = node.housekeeping.state.lock().cycles.wanted;
+        let (tail, tail_bytes) = (node.journal.content_end(), node.tail_bytes());
+        self.quiet_polls = match self.tail_last.replace(tail) {
+            // A member has yet to load its state.
+            None if !wanted => return Next::after(POLL_INTERVAL),
+            Some(last) if last == tail => self.quiet_polls.saturating_add(1),
+            _ => 0,
+        };
+        let is_more_than = |bytes: &AtomicU64| bytes.load(Ordering::Relaxed) < tail_bytes;
+        let is_due = is_more_than(&node.checkpoints.tail_bytes_due)
+            || (self.quiet_polls == QUIET_POLLS && is_more_than(&node.checkpoints.tail_bytes_due_quiet));
+        let merged = node.merge_turn(0 < self.quiet_polls);
+        node.blobs_turn();
+        let is_retry_due = self.retry_ns.is_some_and(|retry_ns| retry_ns <= node.clock.monotonic_ns());
+        let is_hopeless = self.retry_ns.is_some() && node.journal.is_full();
+        if (wanted || self.reclaim_ns <= node.clock.monotonic_ns()) && node.can_reclaim() {
+            node.disk_reserve.lend(|| node.checkpoint_or_report());
+            self.reclaim_ns = node.next_attempt_ns(RECLAIM_FACTOR);
+        } else if wanted || is_retry_due || ((is_due || merged) && !is_hopeless) {
+            node.checkpoint_or_report();
+        } else {
+            let is_idle = !node.is_main && QUIET_POLLS < self.quiet_polls;
+            return Next::tick(if is_idle { IDLE_POLL_INTERVAL } else { POLL_INTERVAL });
+        }
+        self.retry_ns = node.checkpoint_failed().then(|| node.next_attempt_ns(RETRY_FACTOR));
+        Next::after(POLL_INTERVAL)
+    }
+}
+
 impl Node {
     /// Requests a checkpoint of all partitions. Returns false, and does nothing, if one is already requested or
     /// running.
@@ -228,7 +271,7 @@ impl Node {
             return false;
         }
         state.cycles.schedule();
-        self.housekeeping.changed.notify_all();
+        self.tasks.housekeeper.wake();
         true
     }
 
@@ -236,7 +279,7 @@ impl Node {
     /// one.
     pub fn schedule_checkpoint(&self) {
         self.housekeeping.state.lock().cycles.schedule();
-        self.housekeeping.changed.notify_all();
+        self.tasks.housekeeper.wake();
     }
 
     /// Writes a checkpoint of all partitions now, after the one in progress if there is one. Blocks.
@@ -246,7 +289,7 @@ impl Node {
     pub fn checkpoint_now(&self) -> Result<(), CheckpointError> {
         let mut state = self.housekeeping.state.lock();
         let awaited = state.cycles.schedule();
-        self.housekeeping.changed.notify_all();
+        self.tasks.housekeeper.wake();
         while state.cycles.ended < awaited && !state.stopping {
             self.housekeeping.changed.wait(&mut state);
         }
@@ -312,41 +355,6 @@ impl Node {
             }
         }
         bytes
-    }
-
-    /// Runs the housekeeper thread: checkpoints, merges and the maintenance of blob files.
-    pub(crate) fn run_housekeeper(&self) {
-        let (mut quiet_polls, mut tail_last, mut retry_ns) = (0, Position::ZERO, None);
-        let mut reclaim_ns = 0;
-        while !self.is_stopping() {
-            let wanted = {
-                let mut state = self.housekeeping.state.lock();
-                if !state.cycles.wanted && !state.stopping {
-                    self.housekeeping.changed.wait_for(&mut state, POLL_INTERVAL);
-                }
-                state.cycles.wanted
-            };
-            let tail = self.journal.content_end();
-            quiet_polls = if tail == tail_last { quiet_polls + 1 } else { 0 };
-            tail_last = tail;
-            let tail_bytes = self.tail_bytes();
-            let is_more_than = |bytes: &AtomicU64| bytes.load(Ordering::Relaxed) < tail_bytes;
-            let is_due = is_more_than(&self.checkpoints.tail_bytes_due)
-                || (quiet_polls == QUIET_POLLS && is_more_than(&self.checkpoints.tail_bytes_due_quiet));
-            let merged = self.merge_turn(0 < quiet_polls);
-            self.blobs_turn();
-            let is_retry_due = retry_ns.is_some_and(|retry_ns| retry_ns <= self.clock.monotonic_ns());
-            let is_hopeless = retry_ns.is_some() && self.journal.is_full();
-            if (wanted || reclaim_ns <= self.clock.monotonic_ns()) && self.can_reclaim() {
-                self.disk_reserve.lend(|| self.checkpoint_or_report());
-                reclaim_ns = self.next_attempt_ns(RECLAIM_FACTOR);
-            } else if wanted || is_retry_due || ((is_due || merged) && !is_hopeless) {
-                self.checkpoint_or_report();
-            } else {
-                continue;
-            }
-            retry_ns = self.checkpoint_failed().then(|| self.next_attempt_ns(RETRY_FACTOR));
-        }
     }
 
     /// The end of a pause of `factor` times the last cycle's duration.
@@ -428,6 +436,10 @@ impl Node {
             && !cluster.await_checkpoint(loads, shown, || self.is_stopping())
         {
             return Err(CheckpointError::Aborted);
+        }
+        if self.journal.is_shared() {
+            // The record that settles the checkpoint must not depend on the shared log.
+            self.journal.sync()?;
         }
         // A restart does not replay the batches before the checkpoint, so their blob file changes must be carried out
         // now.

@@ -1,4 +1,4 @@
-//! The disk watch: a thread that finds out whether the data directory can be written, and logs when that changes.
+//! The disk watch: a task that finds out whether the data directory can be written, and logs when that changes.
 //!
 //! The journal writes into space that it allocated earlier, so it notices a fault late. Uploads and checkpoints fail at
 //! once. The watch reports the fault through [`journal::Journal::is_full`], so that a leader hands over and the health
@@ -8,6 +8,7 @@
 //! and forth.
 
 use crate::node::Node;
+use crate::pool::Next;
 use env::WriteFault;
 use std::io;
 use std::time::Duration;
@@ -17,44 +18,48 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 const RAISE_PROBES: u32 = 2;
 const CLEAR_PROBES: u32 = 4;
 
-impl Node {
-    /// Runs the disk watch until the node stops.
-    pub(crate) fn run_disk_watch(&self) {
-        let (mut reported, mut differing_count) = (None, 0);
-        while self.sleep(PROBE_INTERVAL) {
-            self.stop_if_files_are_lost();
-            let (refusal, probed) = (self.journal.refusal(), self.probe_disk(reported));
-            let fault = refusal.or(probed);
-            differing_count = if fault == reported { 0 } else { differing_count + 1 };
-            if differing_count < fault.map_or(CLEAR_PROBES, |_| RAISE_PROBES) {
-                continue;
-            }
-            (reported, differing_count) = (fault, 0);
-            self.journal.report_fault(fault);
+/// The state of a replica's disk watch.
+#[derive(Default)]
+pub(crate) struct DiskWatch {
+    reported: Option<WriteFault>,
+    /// Probes in a row with another result.
+    differing_count: u32,
+}
+
+impl DiskWatch {
+    pub(crate) fn turn(&mut self, node: &Node) -> Next {
+        node.stop_if_files_are_lost();
+        if let Some(cluster) = node.cluster.as_ref().filter(|_| node.journal.has_lost_shared_log()) {
+            cluster.syncer.wake();
+        }
+        let (refusal, probed) = (node.journal.refusal(), node.probe_disk(self.reported));
+        let fault = refusal.or(probed);
+        self.differing_count = if fault == self.reported { 0 } else { self.differing_count + 1 };
+        if fault.map_or(CLEAR_PROBES, |_| RAISE_PROBES) <= self.differing_count {
+            (self.reported, self.differing_count) = (fault, 0);
+            node.journal.report_fault(fault);
             if let Some(fault) = fault {
                 tracing::error!("cannot write new files: {fault}; the node resumes by itself when that ends");
             } else {
                 tracing::info!("the data directory can be written again");
-                if self.checkpoint_failed() {
-                    self.schedule_checkpoint();
+                if node.checkpoint_failed() {
+                    node.schedule_checkpoint();
                 }
             }
         }
+        if node.is_main || fault.is_some() { Next::after(PROBE_INTERVAL) } else { Next::tick(PROBE_INTERVAL) }
     }
+}
 
-    /// Waits for `pause`. Returns false as soon as the node is stopping.
-    fn sleep(&self, pause: Duration) -> bool {
-        let mut state = self.housekeeping.state.lock();
-        self.housekeeping.changed.wait_while_for(&mut state, |state| !state.stopping, pause);
-        !state.stopping
-    }
-
+impl Node {
     /// What prevents new files now. While the reserve is lent, free space proves nothing, so the answer is `previous`.
     fn probe_disk(&self, previous: Option<WriteFault>) -> Option<WriteFault> {
         let probe = || {
             self.disk.probe(journal::JOURNAL_DIR)?;
             self.disk.probe("")?;
-            self.blobs.store.probe()?;
+            if self.is_main {
+                self.blobs.store.probe()?;
+            }
             self.disk_reserve.fill()
         };
         match probe() {

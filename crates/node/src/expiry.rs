@@ -6,6 +6,7 @@
 //! removed while clients are paused (CLIENT PAUSE), because the data must not change then.
 
 use crate::node::Node;
+use crate::timer::IDLE_AFTER;
 use base::DbId;
 use env::Clock;
 use keyspace::{Begin, Needs, Tx};
@@ -14,8 +15,8 @@ use std::time::Duration;
 
 /// Most removals under one lock.
 pub const EXPIRED_BATCH_MAX: usize = 64;
-/// The longest sleep. It is short because a key that is set meanwhile may expire before the next known deadline.
-const SLEEP_MAX: Duration = Duration::from_millis(100);
+/// The pause while nothing can be removed.
+const RETRY_AFTER: Duration = Duration::from_millis(200);
 /// Most bytes of key and field names that are removed under one lock. The last removal may exceed this by a key and a
 /// field of 512 MiB each.
 pub const EXPIRED_BYTES_MAX: usize = 16 << 20;
@@ -30,14 +31,14 @@ impl Node {
     /// Removes everything that has expired. Returns the time until the next known deadline.
     pub fn expire_turn(&self) -> Duration {
         if !self.expiry_enabled.load(Ordering::Relaxed) || self.keyspace.keeps_expired() || self.is_being_filled() {
-            return SLEEP_MAX;
+            return RETRY_AFTER;
         }
         if self.is_paused() {
             return SLEEP_MIN;
         }
         let mut soonest: Option<i64> = None;
         let mut spare = Vec::new();
-        for id in self.keyspace.ids() {
+        for id in self.keyspace.held_ids() {
             loop {
                 let moment = self.moment();
                 let due = self.keyspace.lock(id).next_deadline();
@@ -47,12 +48,12 @@ impl Node {
                     break;
                 }
                 if self.journal.refusal().is_some() {
-                    return SLEEP_MAX;
+                    return RETRY_AFTER;
                 }
                 let begin = Begin { db: DbId(0), now: moment.now, clock: moment.clock, no_touch: true };
                 let tx = Tx::begin_command(&self.keyspace, &self.journal, &[id], || Needs::Leader, begin, &mut spare);
                 // Only the leader removes expired keys. Until it does, a follower treats them as absent.
-                let Ok(mut tx) = tx else { return SLEEP_MAX };
+                let Ok(mut tx) = tx else { return RETRY_AFTER };
                 let page_bytes = tx.page_bytes();
                 let expired = tx.remove_expired(EXPIRED_BATCH_MAX, EXPIRED_BYTES_MAX);
                 let has_read_pages = page_bytes < tx.page_bytes();
@@ -65,7 +66,7 @@ impl Node {
                     self.memory_turn();
                 }
                 if !self.forward_dead(id, &moment) {
-                    return SLEEP_MAX;
+                    return RETRY_AFTER;
                 }
                 // A hash with an unreadable page keeps its deadline.
                 if is_unchanged && self.keyspace.lock(id).next_deadline() == Some(due) {
@@ -74,7 +75,7 @@ impl Node {
                 std::thread::yield_now();
             }
         }
-        let wait = soonest.map_or(SLEEP_MAX, |at| Duration::from_millis((at - self.clock.wall_ms().0).max(0) as u64));
-        wait.clamp(SLEEP_MIN, SLEEP_MAX)
+        let wait = soonest.map_or(IDLE_AFTER, |at| Duration::from_millis((at - self.clock.wall_ms().0).max(0) as u64));
+        wait.clamp(SLEEP_MIN, IDLE_AFTER)
     }
 }

@@ -122,8 +122,7 @@ impl Node {
     /// A new cluster starts upgraded. A new shard has only the features of its cluster, because members that still run an
     /// earlier release must be able to open its files.
     pub(crate) fn founding_features(&self) -> Features {
-        let is_shard_0 = self.owns_clock;
-        if is_shard_0 { Features::NEGOTIATED } else { self.features.all() }
+        if self.is_main { Features::NEGOTIATED } else { self.features.all() }
     }
 
     /// Enables features durably. A member does this only when the cluster has committed them.

@@ -107,7 +107,7 @@ impl Node {
     /// # Errors
     /// The journal has stopped or is full.
     pub async fn durable(&self, end: Position) -> Result<(), Error> {
-        if end <= self.journal.durable() {
+        if end <= self.journal.acknowledged() {
             return Ok(());
         }
         self.journal.request_sync();

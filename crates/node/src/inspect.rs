@@ -38,6 +38,8 @@ pub struct Report {
     pub checkpoints: Vec<(PartitionId, bool)>,
     /// Where the journal ends, if the checkpoints contain later batches. The journal has lost those batches.
     pub ends_early: Option<Position>,
+    /// Whether the shared log is missing or damaged.
+    pub has_damaged_shared_log: bool,
     /// Where the journal's torn end begins, if it has one. That is normal after a crash.
     pub torn: Option<Position>,
 }
@@ -54,7 +56,7 @@ pub enum Salvage {
 /// Reads the manifest, every checkpoint, every record of the journal, and every value that a checkpoint points to.
 ///
 /// # Cost
-/// Reads the whole directory. Writes only the lock.
+/// Reads the whole directory. Writes only the lock, and replays a shared log.
 ///
 /// # Errors
 /// The directory is in use, cannot be read at all, holds no data, or was written by a later release.
@@ -98,6 +100,21 @@ pub(crate) fn lock(disk: &Arc<dyn Disk>) -> Result<DirLock, OpenError> {
     disk.lock(LOCK_PATH).map_err(OpenError::Lock)
 }
 
+/// Completes the journal of a replica that has crashed, so that its files can be read. Does nothing if the directory is in use.
+///
+/// # Errors
+/// As [`journal::shared::replay`].
+pub fn replay_shared_log(disk: &dyn Disk) -> Result<(), OpenError> {
+    if matches!(journal::shared::is_needed(disk), Ok(false)) {
+        return Ok(());
+    }
+    match disk.lock(LOCK_PATH) {
+        Ok(_lock) => Ok(journal::shared::replay(disk)?),
+        Err(LockError::Held { .. }) => Ok(()),
+        Err(error) => Err(OpenError::Lock(error)),
+    }
+}
+
 fn check_locked(disk: &Arc<dyn Disk>, is_known: &dyn Fn(SegmentId) -> bool) -> Result<Report, OpenError> {
     let mut report = Report::default();
     let Some(bytes) = read_file(&**disk, MANIFEST_PATH)? else {
@@ -116,6 +133,13 @@ fn check_locked(disk: &Arc<dyn Disk>, is_known: &dyn Fn(SegmentId) -> bool) -> R
         Err(manifest::Refusal::Features(features)) => return Err(OpenError::Features { features }),
     };
     report.facts.push(format!("{MANIFEST_PATH}: {} partitions", manifest.partition_count));
+    match journal::shared::replay(&**disk) {
+        Err(error @ journal::Error::Corrupt { .. }) => {
+            report.problems.push(error.to_string());
+            report.has_damaged_shared_log = true;
+        }
+        replayed => replayed?,
+    }
     let seen = check_checkpoints(disk, manifest.partition_count, is_known, &mut report)?;
     let found = repair::report_new(&**disk, seen.start, is_known)?;
     report.facts.extend(found.segments.iter().map(|segment| {
@@ -259,6 +283,9 @@ pub fn repair(disk: &Arc<dyn Disk>, salvage: Salvage, salt: u64) -> Result<Vec<S
         return Err(OpenError::Corrupt { file, offset, what: what.to_owned() });
     }
     let mut done = Vec::new();
+    if report.has_damaged_shared_log {
+        done.push(format!("{DISCARDED} the damaged shared log, and the last writes that only it had"));
+    }
     for (id, _) in &report.checkpoints {
         done.push(format!("{}: removed; the journal is replayed from its beginning instead", checkpoint_path(*id)));
     }
@@ -273,6 +300,9 @@ pub fn repair(disk: &Arc<dyn Disk>, salvage: Salvage, salt: u64) -> Result<Vec<S
         let _ = writeln!(text, "{line}");
     }
     env::write_whole(&**disk, SALVAGED_PATH, text.as_bytes()).map_err(|error| io("write", SALVAGED_PATH, error))?;
+    if report.has_damaged_shared_log {
+        journal::shared::discard(&**disk)?;
+    }
     if !plan.is_empty() {
         let start = salvage_start(disk)?;
         repair::salvage(&**disk, start, &plan, salt)?;

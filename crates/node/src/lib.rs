@@ -26,6 +26,8 @@
 //! | [`disk_reserve`] | space and inodes that are held back for freeing more                  |
 //! | `disk_watch`     | finds out whether the data directory can be written                   |
 //! | `dead_letters`   | moves dead jobs to their dead-letter queues                           |
+//! | `pool`           | the threads that all replicas of a process share                      |
+//! | `timer`          | schedules expiry and the checks of the memory limit                   |
 //! | `sweep`          | finds the last values to spill                                        |
 
 pub mod blob_files;
@@ -47,11 +49,13 @@ pub mod merge;
 pub mod node;
 pub mod open;
 mod paging;
+mod pool;
 mod replayer;
 pub mod scrub;
 pub mod split;
 pub mod stored_share;
 mod sweep;
+mod timer;
 pub mod writers;
 
 pub use memory::{MemoryLimit, MemoryPolicy};

@@ -69,6 +69,8 @@ negotiated_features! {
     SHARED_BODIES = 16, "shared-bodies";
     /// The journal and the checkpoints may contain pages of collections, and the journal compressed records.
     PAGES = 17, "pages";
+    /// The replicas of a node share a log and their connections to other nodes.
+    BATCHING = 18, "batching";
 }
 
 const _: () = assert!(

@@ -223,7 +223,7 @@ impl Node {
     /// even by the caller (CONFIG SET in a MULTI), the last measurement is used.
     pub fn set_memory_limit(&self, limit: MemoryLimit) {
         self.memory.set(limit);
-        for id in self.keyspace.ids() {
+        for id in self.keyspace.held_ids() {
             if let Some(mut partition) = self.keyspace.try_lock(id) {
                 self.keyspace.account_memory(&mut partition);
             }
@@ -281,7 +281,7 @@ impl Node {
     /// Measures the memory of keys, values and tables. Cost: locks each partition.
     pub fn measure_memory(&self) -> u64 {
         let (mut page_bytes, mut read_count, mut evicted_count) = (0, 0, 0);
-        for id in self.keyspace.ids() {
+        for id in self.keyspace.held_ids() {
             let mut partition = self.keyspace.lock(id);
             self.keyspace.account_memory(&mut partition);
             page_bytes += partition.page_bytes() as u64;
@@ -339,11 +339,24 @@ impl Node {
             used = self.measure_memory();
         }
         self.compact_some();
+        if self.converting_bytes().is_none() {
+            // Only what this turn could not free counts. A burst can write as much again meanwhile.
+            self.memory.refusing.fetch_or(limit.is_beyond_refusal(kept.min(used)), Ordering::Relaxed);
+        }
+        self.memory_pause()
+    }
+
+    /// Whether the last measurement exceeds the limit, or a collection is being converted.
+    pub(crate) fn has_excess(&self) -> bool {
+        (1..self.memory_used_bytes().0).contains(&self.memory_limit().bytes_max) || self.converting_bytes().is_some()
+    }
+
+    /// The time until the next check of the limit.
+    pub(crate) fn memory_pause(&self) -> Duration {
         if self.converting_bytes().is_some() {
             return Duration::ZERO;
         }
-        // Only what this turn could not free counts. A burst can write as much again meanwhile.
-        self.memory.refusing.fetch_or(limit.is_beyond_refusal(kept.min(used)), Ordering::Relaxed);
+        let (limit, (used, _)) = (self.memory_limit(), self.memory_used_bytes());
         let room = if limit.bytes_max == 0 { u64::MAX } else { limit.bytes_max.saturating_sub(used) };
         Duration::from_millis(room / GROWTH_BYTES_PER_MS_MAX).clamp(INTERVAL_MIN, INTERVAL_MAX)
     }
@@ -377,7 +390,7 @@ impl Node {
 
     /// Compacts slabs whose entries were mostly removed, a bounded number in each turn.
     fn compact_some(&self) {
-        for id in self.keyspace.ids() {
+        for id in self.keyspace.held_ids() {
             let mut partition = self.keyspace.lock(id);
             (0..COMPACTED_SLABS_PER_LOCK).all(|_| partition.compact());
         }

@@ -91,6 +91,12 @@ impl Node {
     /// space as well. While there are no writes (`is_quiet`), no regular checkpoint comes, so one empty segment is
     /// enough.
     pub fn merge_turn(&self, is_quiet: bool) -> bool {
+        // Most turns end here, and so wait for no lock.
+        let is_loading = self.cluster.as_ref().is_some_and(|cluster| !cluster.is_loaded());
+        let bytes: u64 = self.journal.segments().iter().map(expanded_bytes).sum();
+        if is_loading || bytes < self.merge_dead_bytes_min.load(Ordering::Relaxed) {
+            return false;
+        }
         let _state = self.cluster.as_ref().map(Cluster::lock_state);
         let (live, first_tail) = (self.live_bytes(), self.first_tail_segment());
         let segments = self.journal.segments();

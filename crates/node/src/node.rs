@@ -1,4 +1,4 @@
-//! The node: its state, its threads, and its shutdown.
+//! The node: its state, its background tasks, and its shutdown.
 //!
 //! ```text
 //! flusher      the journal's group commit
@@ -8,18 +8,23 @@
 //! disk-watch   finds out whether the data directory can be written
 //! ```
 //!
+//! The tasks run in the pools of the process (`pool.rs`), except for the flusher of shard 0, which times a group commit.
+//!
 //! Invariants: at most one checkpoint or merge runs at a time; after `stop` nothing is appended.
 
 use crate::blobs::Blobs;
-use crate::checkpointer::{Checkpoints, Cycles};
+use crate::checkpointer::{Checkpoints, Cycles, Housekeeper};
 use crate::clock::ServerClock;
 use crate::cluster::{self, Cluster};
 use crate::disk_reserve::DiskReserve;
+use crate::disk_watch::DiskWatch;
 use crate::features::EnabledFeatures;
 use crate::manifest::Features;
 use crate::memory::{Memory, MemoryLimit};
 use crate::open::{self, Loading, OpenError, Opened, Progress};
 use crate::paging::Paging;
+use crate::pool::{Duty, Next, Pools, Task};
+use crate::timer::Timer;
 use base::{Reader, TimeMs};
 use env::{Clock, DirLock, Disk, Entropy};
 use journal::{Codec, Compression, Journal, SegmentId, SyncMode};
@@ -33,6 +38,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering}
 use std::sync::mpsc;
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 /// While at most this many transactions' garbage is queued, the reaper pauses regularly so that other threads run.
 const PAUSING_BACKLOG_MAX: usize = 8;
@@ -58,7 +64,7 @@ pub struct Options {
 /// Further options for a replica of a shard other than 0.
 #[derive(Clone, Copy)]
 pub struct ShardOptions<'n> {
-    /// The node of shard 0 in this process. The replica shares its clock, its features and its disk reserve.
+    /// The node of shard 0 in this process. The replica shares its clock, its features, its threads and its disk reserve.
     pub main: &'n Node,
     /// If the directory is a copy of the parent shard's, the part of it to load.
     pub selection: Option<&'n keyspace::share::Selection>,
@@ -114,8 +120,8 @@ pub struct Node {
     pub(crate) kept_from: AtomicU32,
     /// As `kept_from`, for a split that has yet to read these segments.
     pub(crate) split_from: AtomicU32,
-    /// False if the clock is that of shard 0, which alone sets it.
-    pub(crate) owns_clock: bool,
+    /// False for a replica of a shard other than 0. Only shard 0 sets the clock, and has blobs.
+    pub(crate) is_main: bool,
     /// Held while checkpoints are installed or segments are removed, and while the files of a snapshot are listed.
     pub(crate) files_lock: Mutex<()>,
     /// The seed of the hash function for keys.
@@ -133,6 +139,9 @@ pub struct Node {
     pub(crate) checkpoints: Checkpoints,
     pub(crate) is_salvaged: AtomicBool,
     pub(crate) housekeeping: Housekeeping,
+    /// The pools of the shards other than 0.
+    pub(crate) shared_pools: Arc<Pools>,
+    pub(crate) tasks: Tasks,
     /// Segments that could not be merged, because something in them cannot be read.
     pub(crate) unmergeable: Mutex<BTreeSet<SegmentId>>,
     random_state: AtomicU64,
@@ -158,12 +167,19 @@ pub(crate) struct HousekeepingState {
     pub(crate) cycles: Cycles,
 }
 
-/// A node with its threads.
+pub(crate) struct Tasks {
+    flusher: Task,
+    pub(crate) housekeeper: Task,
+    timer: Task,
+    reaper: Task,
+    disk_watch: Task,
+}
+
+/// A node whose tasks run.
 pub struct Running {
     /// The node.
     pub node: Arc<Node>,
-    threads: Vec<JoinHandle<()>>,
-    flusher: JoinHandle<()>,
+    flusher: Option<JoinHandle<()>>,
 }
 
 impl Node {
@@ -222,7 +238,13 @@ impl Node {
         let open::Data { is_salvaged, keyspace, journal, recovered, headers, pinned, checkpoint_entries, member } =
             data;
         let features = member.as_ref().map_or(Features::NONE, |member| member.features);
-        let cluster = member.map(|member| cluster::open(member, word(), recovered.tail, &keyspace)).transpose()?;
+        let pools = shard.map_or_else(Pools::new, |shard| Arc::clone(&shard.main.shared_pools));
+        let cluster =
+            member.map(|member| cluster::open(member, word(), recovered.tail, &keyspace, &pools)).transpose()?;
+        if shard.is_some() {
+            pools.start_monitor();
+            journal.grow_segments();
+        }
         clock.raise(open::time_floor(&recovered));
         let (sender, receiver) = mpsc::channel();
         let tail = journal.tail();
@@ -240,7 +262,7 @@ impl Node {
             manifest,
             noted_features: Mutex::new(Features::NONE),
             features: shard.map_or_else(|| EnabledFeatures::new(features), |shard| shard.main.features.clone()),
-            owns_clock: shard.is_none(),
+            is_main: shard.is_none(),
             split_from: AtomicU32::new(u32::MAX),
             blobs: Blobs::new(blobs),
             memory: Memory::new(options.memory),
@@ -258,6 +280,14 @@ impl Node {
             ),
             is_salvaged: AtomicBool::new(is_salvaged),
             housekeeping: Housekeeping::default(),
+            tasks: Tasks {
+                flusher: pools.task(Duty::Flusher),
+                housekeeper: pools.task(Duty::Housekeeper),
+                timer: pools.task(Duty::Timer),
+                reaper: pools.task(Duty::Reaper),
+                disk_watch: pools.task(Duty::DiskWatch),
+            },
+            shared_pools: if shard.is_some() { pools } else { Pools::new() },
             unmergeable: Mutex::default(),
             random_state: AtomicU64::new(word() | 1),
             reaper: Mutex::new(sender),
@@ -294,14 +324,34 @@ impl Node {
         let garbage_queue = self.garbage_queue.lock().take().expect("a node is started once");
         // The disk watch reports a failure, and tries again.
         drop(self.disk_reserve.fill());
-        let flusher = spawn(&self, "flusher", Node::is_stopping, |node| node.journal.run_flusher());
-        let threads = vec![
-            spawn(&self, "housekeeper", Node::is_stopping, |node| node.run_housekeeper()),
-            spawn(&self, "timer", Node::is_stopping, |node| node.run_timer()),
-            spawn(&self, "reaper", Node::is_stopping, |node| node.run_reaper(garbage_queue)),
-            spawn(&self, "disk-watch", Node::is_stopping, |node| node.run_disk_watch()),
-        ];
-        Running { node: self, threads, flusher }
+        let flusher = self.start_flusher();
+        let (mut housekeeper, mut timer, mut watch) = (Housekeeper::default(), Timer::default(), DiskWatch::default());
+        self.start_until_stop(&self.tasks.housekeeper, move |node| housekeeper.turn(node));
+        self.start_until_stop(&self.tasks.timer, move |node| timer.turn(node));
+        self.start_until_stop(&self.tasks.disk_watch, move |node| watch.turn(node));
+        self.start_until_stop(&self.tasks.reaper, move |node| node.reaper_turn(&garbage_queue));
+        Running { node: self, flusher }
+    }
+
+    /// The flusher ends when the journal is closed or has stopped.
+    fn start_flusher(self: &Arc<Self>) -> Option<JoinHandle<()>> {
+        let (journal, task) = (Arc::clone(&self.journal), self.tasks.flusher.clone());
+        if self.is_main {
+            let thread = std::thread::Builder::new().name(task.name().to_owned());
+            return Some(thread.spawn(move || journal.run_flusher()).expect("a thread for each duty"));
+        }
+        journal.set_flusher(move || task.wake());
+        self.tasks.flusher.start(move || match journal.flusher_turn() {
+            Ok(pause) => Next::tick(pause.min(Duration::from_millis(journal::RETRY_MS))),
+            Err(journal::Error::Stopped) => Next::Never,
+            Err(_) => Next::after(Duration::from_millis(journal::RETRY_MS)),
+        });
+        None
+    }
+
+    fn start_until_stop(self: &Arc<Self>, task: &Task, mut turn: impl FnMut(&Arc<Node>) -> Next + Send + 'static) {
+        let turn = move |node: &Arc<Node>| if node.is_stopping() { Next::Never } else { turn(node) };
+        task.start(needed(self, task.name(), Node::is_stopping, turn));
     }
 
     /// The time and the limits with which a command runs. The time never decreases, and is never before the latest time
@@ -339,8 +389,9 @@ impl Node {
     pub fn discard(&self, garbage: Vec<Garbage>) {
         if !garbage.is_empty() {
             self.pending_garbage_count.fetch_add(1, Ordering::Relaxed);
-            // The reaper lives as long as the node.
+            // Once the reaper has ended, this frees the values.
             drop(self.reaper.lock().send(garbage));
+            self.tasks.reaper.wake();
         }
     }
 
@@ -349,18 +400,22 @@ impl Node {
         self.pending_garbage_count.load(Ordering::Relaxed)
     }
 
-    /// Runs the reaper thread. It pauses regularly, unless it falls behind or the node is stopping.
-    fn run_reaper(self: &Arc<Self>, garbage_queue: mpsc::Receiver<Vec<Garbage>>) {
-        let node = Arc::clone(self);
+    /// Frees the next values. It pauses regularly, unless it falls behind or the node is stopping.
+    fn reaper_turn(self: &Arc<Self>, garbage_queue: &mpsc::Receiver<Vec<Garbage>>) -> Next {
+        let node = Arc::downgrade(self);
         keyspace::yielding::yield_while_freeing(move || {
-            if node.pending_garbage_count.load(Ordering::Relaxed) <= PAUSING_BACKLOG_MAX && !node.is_stopping() {
+            if node
+                .upgrade()
+                .is_some_and(|node| node.pending_discard_count() <= PAUSING_BACKLOG_MAX && !node.is_stopping())
+            {
                 std::thread::yield_now();
             }
         });
-        for garbage in garbage_queue {
+        for garbage in garbage_queue.try_iter() {
             drop(garbage);
             self.pending_garbage_count.fetch_sub(1, Ordering::Relaxed);
         }
+        Next::WhenWoken
     }
 
     /// Sets the callback that runs blocked commands. It receives the keys that the node itself changed (expiry,
@@ -386,7 +441,7 @@ impl Node {
 
     /// Wakes the timer thread, which removes expired keys.
     pub fn wake(&self) {
-        self.housekeeping.changed.notify_all();
+        self.tasks.timer.wake();
     }
 
     /// Runs the commands that are blocked on these keys.
@@ -396,52 +451,36 @@ impl Node {
         }
     }
 
-    fn run_timer(&self) {
-        while !self.is_stopping() {
-            self.follow_pages_feature();
-            let pause = self.expire_turn().min(self.memory_turn());
-            self.note_features();
-            self.clock_turn();
-            let mut state = self.housekeeping.state.lock();
-            if !state.stopping {
-                self.housekeeping.changed.wait_for(&mut state, pause);
-            }
-        }
-    }
-
     pub(crate) fn is_stopping(&self) -> bool {
         self.housekeeping.state.lock().stopping
     }
 }
 
-/// Starts a thread that the node needs. If it ends while `may_end` is false, the node calls its fatal hook. The thread
+/// Makes `turn` a task that the node needs. If it ends while `may_end` is false, the node calls its fatal hook. The task
 /// logs in the caller's span, which names the shard.
-pub(crate) fn spawn(
+pub(crate) fn needed<T: FnMut(&Arc<Node>) -> Next + Send + 'static>(
     node: &Arc<Node>,
     name: &'static str,
     may_end: fn(&Node) -> bool,
-    work: impl FnOnce(&Arc<Node>) + Send + 'static,
-) -> JoinHandle<()> {
+    mut turn: T,
+) -> impl FnMut() -> Next + Send + use<T> {
     let (node, span) = (Arc::clone(node), tracing::Span::current());
-    let run = move || {
-        let _span = span.enter();
-        work(&node);
-        if !may_end(&node) {
+    move || {
+        let next = span.in_scope(|| turn(&node));
+        if next == Next::Never && !may_end(&node) {
             node.journal.stop(journal::Error::ThreadEnded { name });
         }
-    };
-    std::thread::Builder::new().name(name.to_owned()).spawn(run).expect("a thread for each duty")
+        next
+    }
 }
 
 impl Running {
-    fn end_threads(&mut self) {
+    fn end_tasks(&mut self) {
         let node = &self.node;
         node.housekeeping.state.lock().stopping = true;
         node.housekeeping.changed.notify_all();
-        *node.reaper.lock() = mpsc::channel().0;
-        for thread in self.threads.drain(..) {
-            thread.join().expect("the node's threads do not panic");
-        }
+        let Tasks { housekeeper, timer, reaper, disk_watch, .. } = &node.tasks;
+        Task::join_all(&[housekeeper, timer, reaper, disk_watch]);
     }
 
     /// Ends the background work and writes a checkpoint. A member keeps taking part in its cluster until [`Running::stop`].
@@ -449,7 +488,7 @@ impl Running {
     /// # Errors
     /// As [`Node::checkpoint_all`].
     pub fn final_checkpoint(&mut self) -> Result<(), crate::checkpointer::CheckpointError> {
-        self.end_threads();
+        self.end_tasks();
         self.node.checkpoint_all(true)
     }
 
@@ -463,14 +502,18 @@ impl Running {
     /// The last checkpoint could not be written (nothing is lost, but the next start takes longer), or the journal
     /// could not be closed.
     pub fn stop(mut self, checkpoint: bool) -> Result<(), crate::checkpointer::CheckpointError> {
-        self.end_threads();
+        self.end_tasks();
         let written = if checkpoint { self.final_checkpoint() } else { Ok(()) };
         let node = &self.node;
         if let Some(cluster) = &node.cluster {
             cluster.stop();
         }
         let closed = node.journal.close();
-        self.flusher.join().expect("the flusher does not panic");
+        node.leave_shared_log();
+        match self.flusher {
+            Some(thread) => thread.join().expect("the flusher does not panic"),
+            None => Task::join_all(&[&node.tasks.flusher]),
+        }
         written.and(closed.map_err(Into::into))
     }
 }

@@ -146,8 +146,8 @@ impl Task {
 
 /// The number of shards that a spread database is to have.
 fn wanted_count(count: u16, node_count: usize, partition_count: u16) -> usize {
-    // Halving gives shards of equal size only for a power of two.
-    let count = if count == 0 { (2 * node_count).next_power_of_two() } else { count.into() };
+    // Halving gives shards of equal size only for a power of two. This is the one nearest to one leader for each node.
+    let count = if count == 0 { (2 * node_count / 3 + 1).next_power_of_two().max(2) } else { count.into() };
     count.min(partition_count.into())
 }
 
@@ -170,6 +170,21 @@ fn due_splits(map: &ShardMap, node_count: usize, partition_count: u16) -> Vec<(u
         }
     }
     due
+}
+
+/// The further splits of the databases without a fixed number of shards: those that leaders ask for, and those that have begun.
+fn overloaded_splits(input: &Input<'_>) -> Vec<(u32, Share)> {
+    let Input { map, reports, now, .. } = *input;
+    let is_due = |(shard, share): &(u32, Share)| {
+        let report = reports.led(*shard, now).and_then(|led| reports.of(led.node, now));
+        // The end tells a report from before the last split.
+        let is_asked = report.is_some_and(|report| report.overloaded.contains(&(*shard, share.end)));
+        let can_split = base::slot::SLOT_COUNT / input.partition_count < share.end - share.first;
+        *shard != 0 && can_split && (is_asked || map.is_parent(*shard))
+    };
+    let shards =
+        map.goals.iter().filter(|(_, goal)| **goal == Goal::Spread(0)).flat_map(|(db, _)| map.of_database(*db));
+    shards.filter(is_due).map(|(shard, share)| (shard, share.upper_half())).collect()
 }
 
 /// The shards as the planner sees them. A shard of which no leader has ever reported is left out.
@@ -196,7 +211,13 @@ impl Controller {
     /// unknown.
     pub fn turn(&mut self, input: &Input<'_>) -> (Vec<Task>, Option<Plan>) {
         let (map, mut tasks) = (input.map, Vec::new());
-        let due = due_splits(map, input.nodes.len(), input.partition_count);
+        let mut due = due_splits(map, input.nodes.len(), input.partition_count);
+        for split in overloaded_splits(input) {
+            // Nothing is balanced while a split is due, so one that keeps failing must not stay due.
+            if !due.contains(&split) && !self.is_paused(split.0, input.now) {
+                due.push(split);
+            }
+        }
         for (&child, &pending) in map.pending.iter().filter(|(child, _)| self.asked.insert(**child)) {
             tasks.push(Task::Split { child, pending, is_wanted: due.contains(&(pending.parent, pending.share)) });
         }
@@ -329,16 +350,20 @@ impl Controller {
     ) -> Option<Task> {
         let (Input { now, map, reports, .. }, mut splits) = (input, Vec::new());
         for (parent, share) in due.iter().copied() {
-            let is_paused = self.backoff.get(&parent).is_some_and(|(until, _)| now < until);
             let is_busy = map.is_parent(parent)
                 || activities.contains_key(&parent)
                 || SPLITS_MAX <= map.pending.len() + splits.len();
-            if let Some(led) = reports.led(parent, *now).filter(|_| !is_paused && !is_busy) {
+            if let Some(led) = reports.led(parent, *now).filter(|_| !self.is_paused(parent, *now) && !is_busy) {
                 splits.push(PendingShard { share, parent, term: led.lead.term });
             }
         }
         let used = reports.groups.keys().next_back().copied().unwrap_or(0);
         (!splits.is_empty()).then_some(Task::BeginSplits { used, splits })
+    }
+
+    /// Whether the last split of `parent` was canceled too recently for another attempt.
+    fn is_paused(&self, parent: u32, now: Duration) -> bool {
+        self.backoff.get(&parent).is_some_and(|(until, _)| now < *until)
     }
 
     /// Ends the tasks of one question about a split. If the split is still in the map, the next turn asks again.
@@ -374,13 +399,14 @@ mod tests {
         now: Duration,
         /// A node that has lost its replica of shard 1.
         loser: Option<NodeId>,
+        overloaded: Vec<(u32, u16)>,
     }
 
     impl Cluster {
         fn new() -> Cluster {
             let mut map = ShardMap::default();
             map.goals.insert(DbId(3), Goal::Detached);
-            Cluster { controller: Controller::default(), map, now: Duration::ZERO, loser: None }
+            Cluster { controller: Controller::default(), map, now: Duration::ZERO, loser: None, overloaded: Vec::new() }
         }
 
         fn turn(&mut self) -> (Vec<Task>, Plan) {
@@ -392,7 +418,15 @@ mod tests {
                     |shard| ReplicaReport { shard, member: MemberId(node), budget_bytes: 0, lead: lead.clone() };
                 let shards =
                     map.active().map(|(shard, _)| shard).filter(|shard| (*shard, Some(node)) != (1, self.loser));
-                reports.add(Report { node, replicas: shards.map(replica).collect(), ..Report::default() }, now);
+                reports.add(
+                    Report {
+                        node,
+                        replicas: shards.map(replica).collect(),
+                        overloaded: self.overloaded.clone(),
+                        ..Report::default()
+                    },
+                    now,
+                );
             }
             let states = NODES.map(|node| (node, NodeState::Up { room_bytes: 1 << 40 })).into();
             let layout = Some(&Layout { ring: Arc::default(), states, copies: 3, balances: false });
@@ -443,6 +477,22 @@ mod tests {
         assert_eq!(cluster.run(&[Progress::Done, Progress::Done]), steps);
         assert_eq!(cluster.map.share_of(1), Some(pending.share));
         assert_eq!(cluster.turn(), (vec![], Plan { version: 1, is_settled: true, activities: vec![] }));
+    }
+
+    #[test]
+    fn an_overloaded_shard_is_split_once_unless_the_number_of_shards_is_fixed() {
+        let mut cluster = Cluster::new();
+        cluster.map.goals.insert(DbId(3), Goal::Spread(4));
+        while let Some((parent, share)) = due_splits(&cluster.map, 3, 64).pop() {
+            cluster.map.begin_split(PendingShard { share, parent, term: 2 });
+            cluster.map.end_split(*cluster.map.pending.keys().next().unwrap(), true);
+        }
+        cluster.overloaded = vec![(1, 4096)];
+        assert_eq!(cluster.turn().0, []);
+        cluster.map.goals.insert(DbId(3), Goal::Spread(0));
+        cluster.run(&[]);
+        cluster.run(&[Progress::Done, Progress::Done]);
+        assert_eq!((cluster.map.share_of(1).unwrap().end, cluster.turn().0), (2048, vec![]));
     }
 
     #[test]
@@ -543,8 +593,7 @@ mod tests {
     #[test]
     fn the_widest_shards_are_halved_until_there_are_enough() {
         assert_eq!(widths(3, 9), [4096, 4096, 8192]);
-        assert_eq!(widths(0, 3), [2048; 8]);
-        assert_eq!(widths(0, 6), [1024; 16]);
+        assert_eq!([1, 2, 3, 5, 6, 9, 12].map(|node_count| widths(0, node_count).len()), [2, 2, 4, 4, 8, 8, 16]);
         assert_eq!(widths(0, 100), [256; 64]);
     }
 }

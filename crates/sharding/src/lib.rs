@@ -11,12 +11,14 @@
 //! | `member.rs` | the member numbers of replicas |
 //! | `reports.rs` | what each node tells the others about its replicas |
 //! | `controller.rs` | decides on splits and moves |
+//! | `load.rs` | whether a shard is too large or too busy |
 //! | `steps.rs` | what the controller asks the leader of a shard to do |
 //!
 //! Deliberately not here: sockets, files, threads and clocks. An argument `now` is the time since any fixed moment. So the
 //! server and the simulation in `node/tests/splits` run the same code.
 
 pub mod controller;
+pub mod load;
 mod map;
 mod member;
 pub mod reports;

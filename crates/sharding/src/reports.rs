@@ -121,6 +121,9 @@ pub struct Report {
     pub plan: Option<Plan>,
     /// The disk is full for any of its replicas. Earlier releases do not send this.
     pub is_full: bool,
+    /// The shards that it leads and that [should be split](crate::load), each with the end of its slots. Earlier releases do not
+    /// send this.
+    pub overloaded: Vec<(u32, u16)>,
 }
 
 /// The last report of a shard's leader.
@@ -224,6 +227,7 @@ impl Report {
             });
         });
         put_varint(&mut out, self.is_full.into());
+        put_list(&mut out, &self.overloaded, |out, (shard, end)| put_numbers(out, [(*shard).into(), (*end).into()]));
         out
     }
 
@@ -247,6 +251,7 @@ impl Report {
             let activities = read_list(reader, |reader| Ok((reader.varint()? as u32, read_text(reader)?)))?;
             Ok(Plan { version, is_settled, activities })
         };
+        let overloaded = |reader: &mut Reader<'_>| Ok((reader.varint()? as u32, reader.varint()? as u16));
         Ok(Report {
             node: reader.varint()?,
             replicas: read_list(reader, replica)?,
@@ -254,6 +259,7 @@ impl Report {
             trials: read_list(reader, trial)?,
             plan: read_list(reader, plan)?.pop(),
             is_full: !reader.is_empty() && reader.varint()? != 0,
+            overloaded: if reader.is_empty() { Vec::new() } else { read_list(reader, overloaded)? },
         })
     }
 
@@ -346,22 +352,34 @@ mod tests {
         let replica = ReplicaReport { shard: 1, member: MemberId(node), budget_bytes: 9, lead: Some(lead) };
         let plan = Plan { version: 4, is_settled: false, activities: vec![(1, "moving".to_owned())] };
         let trials = vec![(DbId(3), TrialCount::default())];
-        Report { node, replicas: vec![replica], has_trackers: true, trials, plan: Some(plan), is_full: true }
+        Report {
+            node,
+            replicas: vec![replica],
+            has_trackers: true,
+            trials,
+            plan: Some(plan),
+            is_full: true,
+            overloaded: vec![(1, 64)],
+        }
     }
 
     #[test]
     fn a_report_reads_back_and_every_cut_is_refused() {
         let bytes = leading(5, 2).encode();
         assert_eq!(Report::decode(&mut Reader::new(&bytes)), Ok(leading(5, 2)));
-        let earlier = &bytes[..bytes.len() - 1];
-        assert_eq!(Report::decode(&mut Reader::new(earlier)), Ok(Report { is_full: false, ..leading(5, 2) }));
+        let earlier = &bytes[..bytes.len() - 4];
+        assert_eq!(
+            Report::decode(&mut Reader::new(earlier)),
+            Ok(Report { is_full: false, overloaded: vec![], ..leading(5, 2) })
+        );
         assert!((0..earlier.len()).all(|cut| Report::decode(&mut Reader::new(&bytes[..cut])).is_err()));
     }
 
     #[test]
     fn the_encoding_of_a_report_is_fixed_and_later_fields_are_ignored() {
         let lead: &[u8] = &[2, 2, 5, 1, 7, 0, 8, 1, 7, 0xf4, 3, 1, 3, 9, 2, 0xac, 2, 1, 64];
-        let bytes = [&[5, 1, 1, 5, 9, 1], lead, &[1, 1, 3, 0, 0, 0, 1, 4, 0, 1, 1, 6], b"moving", &[1]].concat();
+        let bytes =
+            [&[5, 1, 1, 5, 9, 1], lead, &[1, 1, 3, 0, 0, 0, 1, 4, 0, 1, 1, 6], b"moving", &[1, 1, 1, 64]].concat();
         assert_eq!(leading(5, 2).encode(), bytes);
         assert_eq!(Report::decode(&mut Reader::new(&[&bytes[..], b"more"].concat())), Ok(leading(5, 2)));
     }

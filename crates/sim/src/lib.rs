@@ -9,6 +9,7 @@
 mod clock;
 mod crash;
 mod disk;
+mod subdirectory;
 
 pub use clock::SimClock;
 pub use crash::{Cut, Loss};

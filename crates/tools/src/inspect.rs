@@ -212,6 +212,9 @@ fn proposal(report: &Report) -> Vec<String> {
     let mut lines: Vec<String> = report.problems.iter().map(|problem| format!("PROBLEM {problem}")).collect();
     let journal = report.losses.iter().map(|loss| format!("--salvage records would give up: {loss}"));
     lines.extend(journal);
+    if report.has_damaged_shared_log {
+        lines.push("--salvage records would give up: the last writes, which only the shared log had".to_owned());
+    }
     if let Some(first) = report.losses.first() {
         lines.push(format!("--salvage tail would give up: everything from {} on", first.from()));
     }

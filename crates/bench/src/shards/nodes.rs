@@ -29,6 +29,15 @@ pub enum Kind {
     Peer,
 }
 
+/// How Larder's database is divided.
+#[derive(Clone, Copy)]
+pub enum Shards {
+    Whole,
+    Default,
+    /// Cluster clients need [`SHARD_COUNT`].
+    Fixed(u16),
+}
+
 /// What one node has used so far.
 pub struct Usage {
     /// CPU time.
@@ -66,9 +75,9 @@ fn text_of(reply: &Reply) -> String {
 
 impl Nodes {
     /// Returns when all replicas and leaders are in place.
-    pub fn start(setup: &Setup, kind: Kind, count: usize) -> Result<Nodes, Error> {
+    pub fn start(setup: &Setup, kind: Kind, count: usize, shards: Shards) -> Result<Nodes, Error> {
         let mut nodes = Nodes { kind, processes: Vec::new(), ports: Vec::new() };
-        if kind == Kind::Peer { nodes.start_peer(setup, count) } else { nodes.start_larder(setup, count) }?;
+        if kind == Kind::Peer { nodes.start_peer(setup, count) } else { nodes.start_larder(setup, count, shards) }?;
         Ok(nodes)
     }
 
@@ -76,7 +85,7 @@ impl Nodes {
         &self.processes[node % self.processes.len()][0].0
     }
 
-    fn start_larder(&mut self, setup: &Setup, count: usize) -> Result<(), Error> {
+    fn start_larder(&mut self, setup: &Setup, count: usize, shards: Shards) -> Result<(), Error> {
         let mut common = vec![format!("--cluster-enabled={}", if self.kind == Kind::Routing { "no" } else { "yes" })];
         for _ in 0..count {
             let (place, cluster_port) = (Place::new(setup)?, free_port()?.to_string());
@@ -91,7 +100,11 @@ impl Nodes {
             }
             self.processes.push(vec![(server, place)]);
         }
-        repeat(self.first(0), &format!("CLUSTER SPREAD 0 SHARDS {SHARD_COUNT}"), |_| true)?;
+        match shards {
+            Shards::Whole => repeat(self.first(0), "WAIT 2 100", |reply| matches!(reply, Reply::Integer(2)))?,
+            Shards::Default => repeat(self.first(0), "CLUSTER SPREAD 0", |_| true)?,
+            Shards::Fixed(count) => repeat(self.first(0), &format!("CLUSTER SPREAD 0 SHARDS {count}"), |_| true)?,
+        }
         let mut wait = std::process::Command::new(&setup.larder_command);
         wait.args(["cluster", "wait", "--port", &self.first(0).port().to_string()]);
         let output = wait.output().map_err(Error::io("run `larder cluster wait`"))?;
@@ -168,6 +181,14 @@ impl Nodes {
         // A node that redirects counts only its own slots.
         let asked = if self.kind == Kind::Routing { 1 } else { self.processes.len() };
         (0..asked).map(|node| Ok(self.first(node).client()?.call_integer("DBSIZE")? as u64)).sum()
+    }
+
+    /// The number of threads and the disk space of each process.
+    pub fn threads_and_disk_bytes(&self) -> impl Iterator<Item = (usize, u64)> {
+        let figures = |(server, place): &(Server, Place)| {
+            (procfs::thread_count(server.pid()), procfs::disk_bytes(&place.data_dir()))
+        };
+        self.processes.iter().flatten().map(figures)
     }
 
     /// The usage of each node, summed over its processes.

@@ -24,8 +24,8 @@ mod relay;
 pub(crate) mod shared;
 pub(crate) mod unframed;
 
-use self::shared::SharedConnection;
 use crate::member::coordinator::{Coordinator, dial_member};
+use crate::member::shared_connection::SharedConnection;
 use clients::Client;
 use config::Port;
 use net::forwarded::ForwardedStream;
@@ -190,7 +190,11 @@ impl Opening<'_> {
             (Purpose::Client, self.state.encode(self.protocol))
         };
         let is_shared = self.has_frames && self.protocol == ClientProtocol::Resp;
-        let channel = if is_shared { Some(self.shared.open(cluster, leader, credentials).await) } else { None };
+        let channel = if is_shared {
+            Some(self.shared.open(cluster, leader, credentials, Purpose::SharedClients).await)
+        } else {
+            None
+        };
         // A leader that does not know shared connections refuses the handshake.
         let is_refused = |error: &io::Error| error.kind() == io::ErrorKind::PermissionDenied;
         let mut upstream = match channel.filter(|channel| !channel.as_ref().is_err_and(is_refused)) {

@@ -9,6 +9,7 @@
 //! | `view` | the members as this node itself hears from them |
 //! | `gossip` | which members are alive, as all of them report it |
 //! | `links` | finds broken links to other members, and routes around them |
+//! | `shared_connection` | a connection with a channel for each client or replica |
 
 pub(crate) mod catalog;
 pub(crate) mod coordinator;
@@ -16,4 +17,5 @@ pub(crate) mod copies;
 pub(crate) mod copy;
 pub mod gossip;
 pub mod links;
+pub(crate) mod shared_connection;
 pub mod view;

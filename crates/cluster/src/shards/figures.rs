@@ -7,6 +7,7 @@ use super::ShardManager;
 use base::{DB_COUNT, DbId};
 use keyspace::stats::{DbStats, KeyspaceStats};
 use node::Node;
+use sharding::load::Halves;
 use sharding::reports::Sizes;
 use std::time::Duration;
 
@@ -23,7 +24,7 @@ pub(super) fn measure(node: &Node) -> Option<Sizes> {
     let (share, now) = (node.keyspace.share(), node.moment().now);
     let numbers = (0..DB_COUNT as u8).map(DbId).filter(|db| share.has_db(*db));
     let mut dbs: Vec<(DbId, DbStats)> = numbers.map(|db| (db, DbStats::default())).collect();
-    for id in node.keyspace.ids().filter(|id| share.has_slot(node.keyspace.first_slot(*id))) {
+    for id in node.keyspace.held_ids() {
         let partition = node.keyspace.lock_within(id, Duration::from_millis(1))?;
         for (db, sum) in &mut dbs {
             let db = partition.physical(*db);
@@ -40,6 +41,19 @@ pub(super) fn measure(node: &Node) -> Option<Sizes> {
     }
     dbs.retain(|(_, figures)| 0 < figures.key_count);
     Some(Sizes { used_bytes: node.memory_used_bytes().0, dbs })
+}
+
+/// As [`measure`], for the decision to split.
+pub(super) fn measure_halves(node: &Node) -> Option<Halves> {
+    let (share, mut halves) = (node.keyspace.share(), Halves::default());
+    for id in node.keyspace.held_ids() {
+        let half = usize::from(share.first.midpoint(share.end) <= node.keyspace.first_slot(id));
+        let (partition, mut live_bytes) = (node.keyspace.lock_within(id, Duration::from_millis(1))?, 0);
+        partition.each_live(|_, bytes| live_bytes += bytes);
+        halves.write_counts[half] += partition.version().0;
+        halves.stored_bytes[half] += live_bytes.max(partition.used_bytes() as u64);
+    }
+    Some(halves)
 }
 
 impl ShardManager {

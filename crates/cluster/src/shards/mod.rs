@@ -55,6 +55,7 @@ mod view;
 
 use self::replica::Replica;
 use crate::member::coordinator::Coordinator;
+use crate::member::shared_connection::SharedConnection;
 use net::rpc::Kind;
 use parking_lot::{Mutex, RwLock};
 use placement::NodeId;
@@ -83,6 +84,9 @@ pub struct ShardManager {
     reports: RwLock<reports::ReceivedReports>,
     /// The shards and members to which a snapshot is being sent.
     receivers: Mutex<BTreeSet<(u32, MemberId)>>,
+    turns: OnceLock<Arc<node::cluster::Turns>>,
+    /// The connections for the frames of all replicas, by node and by whether the frames are urgent.
+    frame_connections: Mutex<BTreeMap<(MemberId, bool), Arc<SharedConnection>>>,
     splits: split::Splits,
     pins: pins::Pins,
     trials: requests::TrialCounts,

@@ -3,6 +3,7 @@
 //! ```text
 //! frames ─► shard:u32 member:u64, then as between the members of shard 0       big-endian
 //! ```
+//! With the feature `batching`, these connections are channels of two connections to each node.
 
 use super::ShardManager;
 use super::damage::Damage;
@@ -16,10 +17,12 @@ use datadir::retirement::{self, MemberFiles};
 use env::{RealClock, RealEntropy};
 use keyspace::share::Selection;
 use net::handshake::Purpose;
+use net::multiplex::Multiplexer;
 use net::peers::{Dial, Peers};
 use net::port;
 use net::stream::Stream;
-use node::cluster::{Cluster, ClusterHooks};
+use node::cluster::{Cluster, ClusterHooks, Turns};
+use node::manifest::Features;
 use node::{MemoryPolicy, Node, Options, Running, ShardOptions};
 use parking_lot::Mutex;
 use replication::{Frame, LogEnd, LogFault, Member, MemberId, Members};
@@ -41,6 +44,8 @@ pub struct Replica {
     pub(crate) dir: PathBuf,
     running: Mutex<Option<Running>>,
     peers: Peers,
+    /// Whether `peers` were connected with the feature `batching`.
+    shares_connections: AtomicBool,
     relay: AbortHandle,
     pub(super) damage: Mutex<Option<Damage>>,
     is_retired: AtomicBool,
@@ -80,9 +85,18 @@ pub(super) fn open_node(coordinator: &Coordinator, dir: &Path, selection: Option
 
 fn dialer(coordinator: &Arc<Coordinator>, shard: u32) -> Dial {
     let coordinator = Arc::clone(coordinator);
-    Arc::new(move |member: Member, _| {
+    Arc::new(move |member: Member, purpose| {
         let coordinator = Arc::clone(&coordinator);
-        Box::pin(async move { dial_replica(&coordinator, shard, member.id, Purpose::ShardFrames).await })
+        Box::pin(async move {
+            if !coordinator.node.features.is_enabled(Features::BATCHING) {
+                return dial_replica(&coordinator, shard, member.id, Purpose::ShardFrames).await;
+            }
+            let (node, connections) =
+                (MemberId(node_of(member.id)), &ShardManager::of(&coordinator.server).frame_connections);
+            let connection = Arc::clone(connections.lock().entry((node, purpose == Purpose::Urgent)).or_default());
+            let channel = connection.open(coordinator.cluster(), node, &coordinator.credentials, Purpose::SharedFrames);
+            name_replica(channel.await?, shard, member.id).await
+        })
     })
 }
 
@@ -94,7 +108,11 @@ pub(super) async fn dial_replica(
     purpose: Purpose,
 ) -> io::Result<Stream> {
     let node = MemberId(node_of(member));
-    let mut stream = dial_member(coordinator.cluster(), node, &coordinator.credentials, purpose).await?;
+    name_replica(dial_member(coordinator.cluster(), node, &coordinator.credentials, purpose).await?, shard, member)
+        .await
+}
+
+async fn name_replica(mut stream: Stream, shard: u32, member: MemberId) -> io::Result<Stream> {
     stream.write_all(&[&shard.to_be_bytes()[..], &member.0.to_be_bytes()].concat()).await?;
     stream.flush().await?;
     Ok(stream)
@@ -113,6 +131,15 @@ pub(crate) async fn receive_frames(coordinator: &Coordinator, mut stream: Stream
         open.is_some()
     })
     .await
+}
+
+/// As [`receive_frames`], for each channel of a connection.
+pub(crate) async fn receive_shared_frames(coordinator: &Arc<Coordinator>, stream: Stream) -> io::Result<()> {
+    let accept = |channel| {
+        let coordinator = Arc::clone(coordinator);
+        tokio::spawn(async move { receive_frames(&coordinator, Stream::Channel(channel)).await });
+    };
+    Arc::<Multiplexer>::default().run(stream, accept).await
 }
 
 impl Replica {
@@ -138,6 +165,7 @@ impl Replica {
         let replica = Arc::new(Replica {
             shard,
             peers: Peers::new(me, dialer(coordinator, shard), Arc::clone(&node), coordinator.peer_runtime.clone()),
+            shares_connections: node.features.is_enabled(Features::BATCHING).into(),
             relay: events::start_relay(&server),
             server,
             dir,
@@ -147,6 +175,10 @@ impl Replica {
             is_closed: AtomicBool::new(false),
         });
         service::live_settings::configure_replica(&replica.server, main);
+        ShardManager::of(main)
+            .turns
+            .get_or_init(|| Turns::start(&main.node, coordinator.peer_runtime.clone()))
+            .add(&node);
         node.start_cluster(Arc::new(Hooks { replica: Arc::downgrade(&replica), runtime: coordinator.runtime.clone() }));
         Ok(replica)
     }
@@ -157,6 +189,14 @@ impl Replica {
 
     pub(crate) fn cluster(&self) -> &Cluster {
         self.server.node.cluster.as_ref().expect("a replica is a member")
+    }
+
+    /// Moves to the shared connections once the cluster is upgraded.
+    pub(super) fn follow_upgrade(&self) {
+        if self.node().features.is_enabled(Features::BATCHING) && !self.shares_connections.swap(true, Ordering::Relaxed)
+        {
+            self.peers.reconnect();
+        }
     }
 
     /// Its number in its group.

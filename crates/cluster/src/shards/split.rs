@@ -155,6 +155,8 @@ fn create_child(
         env::write_whole(&RealDisk::open(&draft)?, MANIFEST_PATH, &manifest.encode())?;
         let node = open_node(coordinator, &draft, Some(split.selection()))?;
         node.keyspace.lock(CATALOG_PARTITION).store_empty_share();
+        // Otherwise the child and each of its replicas would keep the parent's last segment, however little of it is live.
+        node.journal.begin_segment().and_then(|()| node.journal.sync()).map_err(io::Error::other)?;
         let (me, seed) = (coordinator.cluster().me().0, coordinator.cluster().members().hash_seed);
         let first =
             Member { id: member_on(me, MemberId(0)), role: Role::Voter, address: format!("node {me}, shard {child}") };

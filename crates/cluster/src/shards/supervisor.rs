@@ -3,7 +3,7 @@
 //! Invariant: only the task that holds its `Claim` creates, opens, closes or deletes the directory of a shard.
 
 use super::ShardManager;
-use super::figures::measure;
+use super::figures::{measure, measure_halves};
 use super::replica::{Replica, retire_if_replaceable};
 use super::reports;
 use super::snapshot;
@@ -22,6 +22,7 @@ use service::blob_io::upload::run_blocking;
 use service::live_settings::{configure_replica, memory_limit};
 use sharding::ShardMap;
 use sharding::era_of;
+use sharding::load::LoadWatch;
 use sharding::node_of;
 use sharding::reports::{Lead, Membership, ReplicaReport, Report, Sizes};
 use std::collections::BTreeMap;
@@ -125,6 +126,7 @@ struct Supervisor {
     senders: BTreeMap<NodeId, AbortHandle>,
     last: (Report, Instant),
     sizes: BTreeMap<u32, (Sizes, Instant)>,
+    loads: BTreeMap<u32, LoadWatch>,
     logged: Arc<RepeatFilter>,
 }
 
@@ -142,8 +144,8 @@ pub(super) async fn run(coordinator: Arc<Coordinator>) {
     }
     shards.begin_reports();
     let (report, last) = (watch::Sender::new(Vec::new()), (Report::default(), Instant::now()));
-    let (senders, sizes, logged) = Default::default();
-    let mut supervisor = Supervisor { coordinator, shards, report, senders, last, sizes, logged };
+    let (senders, sizes, loads, logged) = Default::default();
+    let mut supervisor = Supervisor { coordinator, shards, report, senders, last, sizes, loads, logged };
     loop {
         supervisor.turn();
         let _ = timeout(TICK, supervisor.shards.wake.notified()).await; // Either ends the wait.
@@ -174,6 +176,12 @@ impl Supervisor {
             let (shard, cluster) = (server.shard(), server.node.cluster.as_ref().expect("every shard is a group"));
             let lead = cluster.serves().then(|| self.lead(shard, &server.node));
             self.limit_memory(server, MemoryLimit { bytes_max: budget_bytes, refusal_bytes, ..limit }, lead.as_ref());
+            if let Some(lead) = lead.as_ref().filter(|_| shard != 0) {
+                let (share, now) = (server.node.keyspace.share(), self.shards.reports.read().now());
+                if self.loads.entry(shard).or_default().poll(lead.term, share, now, || measure_halves(&server.node)) {
+                    report.overloaded.push((shard, share.end));
+                }
+            }
             if server.node.keyspace.trials() != map.trial_bits() {
                 server.node.keyspace.try_set_trials(map.trial_bits());
             }
@@ -254,6 +262,7 @@ impl Supervisor {
 
     /// Does the periodic work of an open replica.
     fn watch(&self, replica: &Arc<Replica>) {
+        replica.follow_upgrade();
         if replica.node().journal.has_suspect_segment()
             && let Some(damage) = tokio::task::block_in_place(|| replica.node().take_damage())
         {

@@ -10,6 +10,7 @@ mod property;
 mod range;
 mod reopen;
 mod rewind;
+mod shared;
 mod space;
 mod threads;
 mod use_it;

@@ -84,7 +84,7 @@ impl<'a> Tx<'a> {
 
     /// The journal's durable frontier.
     pub fn durable(&self) -> Position {
-        self.journal.durable()
+        self.journal.acknowledged()
     }
 
     /// Whether the partition of `key` is locked.

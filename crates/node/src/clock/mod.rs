@@ -214,7 +214,7 @@ impl Node {
 
     /// Adopts the system clock if this node cannot ask others, and logs skew.
     pub(crate) fn clock_turn(&self) {
-        if !self.owns_clock {
+        if !self.is_main {
             return;
         }
         let is_in_doubt = self.clock.report().trusted.is_none() || self.clock.step_age().is_some();

@@ -75,7 +75,7 @@ impl<'n> Performer<'n> {
             Action::Append(append) => {
                 driver.appended(append.write(&node.journal, node.clock.wall_ms()).map_err(|error| self.stop(error))?);
             }
-            Action::Sync { end } => cluster.syncer.request(end),
+            Action::Sync { end } => cluster.request_sync(node, end),
             Action::Send(frame) => cluster.hooks().send(frame),
             Action::StartServing { term, raise } => self.serve(term, raise)?,
             Action::PauseWrites if !self.try_close() => {
@@ -96,9 +96,9 @@ impl<'n> Performer<'n> {
             Action::Load { job, entries } => {
                 cluster.loads_wanted.fetch_add(1, Ordering::AcqRel);
                 cluster.update_drafts(|drafts| drafts.loads += 1);
-                drop(cluster.jobs.lock().send(Job::Load { job, entries }));
+                cluster.add_job(Job::Load { job, entries });
             }
-            Action::Apply { job, entries } => drop(cluster.jobs.lock().send(Job::Apply { job, entries })),
+            Action::Apply { job, entries } => cluster.add_job(Job::Apply { job, entries }),
             Action::Committed { end } => cluster.gate.commit(end),
             Action::ReadConfirmed { read } => cluster.gate.confirm(read),
             Action::OfferSnapshot { to } => cluster.hooks().offer_snapshot(to),

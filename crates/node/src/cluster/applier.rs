@@ -1,4 +1,4 @@
-//! The applier thread: applies committed entries to the live state.
+//! The applier: applies committed entries to the live state.
 //!
 //! ```text
 //! Load   partitions emptied ─► checkpoints ─► entries from where they begin
@@ -9,6 +9,7 @@
 use super::Cluster;
 use crate::node::Node;
 use crate::open::{self, OpenError};
+use crate::pool::{Next, next_tick_ns};
 use journal::{BoxError, Position, ReadMode, Record};
 use keyspace::fetch::{self, ReadError};
 use keyspace::read_ahead::ReadAhead;
@@ -19,47 +20,37 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-/// Under load, the applier sleeps this long between rounds. Waking it for each entry would cost more than applying a small one.
+/// Under load, the applier runs this often. Waking it for each entry would cost more than applying a small one.
 const PAUSE: Duration = Duration::from_millis(4);
 /// Bytes of applied records after which memory is measured.
 const MEASURE_EVERY_BYTES: usize = 1 << 20;
 /// While there are pages, a record counts this many times, because each small effect can read a page.
 const PAGED_FACTOR: usize = 16;
 
-/// A message to the applier thread.
+/// A message to the applier.
 pub(super) enum Job {
     Load { job: u64, entries: Vec<Entry> },
     Apply { job: u64, entries: Vec<Entry> },
     Stop,
 }
 
-/// Runs the applier thread: loads checkpoints and applies committed entries until the node stops.
-pub(super) fn run(node: &Arc<Node>, jobs: &mpsc::Receiver<Job>) {
-    let cluster = node.cluster.as_ref().expect("only members apply entries");
-    let mut applier =
-        Applier { node, cluster, start: Position::ZERO, is_fresh: true, garbage: Vec::new(), unmeasured_bytes: 0 };
-    let mut next = jobs.recv().ok();
-    while let Some(job) = next {
-        // Everything before the applied entries is committed, too. After a load, the whole live state is.
-        let (done, entries, certain, result) = match &job {
-            Job::Load { job, entries } => (*job, entries, Position::from_raw(u64::MAX), applier.load(entries)),
-            Job::Apply { job, entries } => {
-                (*job, entries, entries.last().map_or(Position::ZERO, |entry| entry.end), applier.apply(entries))
-            }
-            Job::Stop => return,
-        };
-        cluster.uncommitted_tail.resolve(certain);
-        if let Err(error) = result {
-            // A member that skipped an entry would silently diverge from the others.
-            node.journal.stop(error);
-            return;
-        }
-        cluster.applied_index.store(entries.last().map_or(0, |entry| entry.index), Ordering::Release);
-        next = jobs.try_recv().ok().or_else(|| {
-            cluster.notify(Event::Applied { job: done });
-            std::thread::sleep(PAUSE);
-            jobs.recv().ok()
-        });
+impl Cluster {
+    pub(super) fn add_job(&self, job: Job) {
+        // The applier has ended if the node is stopping.
+        drop(self.jobs.lock().send(job));
+        self.applier.wake_at(self.applier_paused_ns.load(Ordering::Relaxed));
+    }
+}
+
+/// The applier's task: loads checkpoints and applies committed entries until the node stops.
+pub(super) fn task(jobs: mpsc::Receiver<Job>) -> impl FnMut(&Arc<Node>) -> Next {
+    let (mut start, mut is_fresh, mut unmeasured_bytes) = (Position::ZERO, true, 0);
+    move |node| {
+        let cluster = node.cluster.as_ref().expect("only members apply entries");
+        let mut applier = Applier { node, cluster, start, is_fresh, garbage: Vec::new(), unmeasured_bytes };
+        let next = applier.turn(&jobs);
+        (start, is_fresh, unmeasured_bytes) = (applier.start, applier.is_fresh, applier.unmeasured_bytes);
+        next
     }
 }
 
@@ -75,6 +66,33 @@ struct Applier<'n> {
 }
 
 impl Applier<'_> {
+    fn turn(&mut self, jobs: &mpsc::Receiver<Job>) -> Next {
+        let (cluster, mut last) = (self.cluster, None);
+        cluster.applier_paused_ns.store(next_tick_ns(PAUSE), Ordering::Relaxed);
+        for job in jobs.try_iter() {
+            // Everything before the applied entries is committed, too. After a load, the whole live state is.
+            let (done, entries, certain, result) = match &job {
+                Job::Load { job, entries } => (*job, entries, Position::from_raw(u64::MAX), self.load(entries)),
+                Job::Apply { job, entries } => {
+                    (*job, entries, entries.last().map_or(Position::ZERO, |entry| entry.end), self.apply(entries))
+                }
+                Job::Stop => return Next::Never,
+            };
+            cluster.uncommitted_tail.resolve(certain);
+            if let Err(error) = result {
+                // A member that skipped an entry would silently diverge from the others.
+                self.node.journal.stop(error);
+                return Next::Never;
+            }
+            cluster.applied_index.store(entries.last().map_or(0, |entry| entry.index), Ordering::Release);
+            last = Some(done);
+        }
+        if let Some(job) = last {
+            cluster.notify(Event::Applied { job });
+        }
+        Next::WhenWoken
+    }
+
     fn load(&mut self, entries: &[Entry]) -> Result<(), journal::Error> {
         let (node, cluster) = (self.node, self.cluster);
         let maintenance = cluster.lock_state();

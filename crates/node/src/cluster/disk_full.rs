@@ -18,7 +18,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// After this long without an attempt, the next one counts as the first.
 const FORGET_AFTER: Duration = Duration::from_mins(1);
 
-/// Watches for a full disk on the driver thread.
+/// Watches for a full disk in the driver task.
 #[derive(Default)]
 pub(super) struct DiskFullWatch {
     is_full: bool,

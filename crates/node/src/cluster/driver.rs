@@ -1,10 +1,10 @@
 //! Passes events to the replication driver, which is behind a lock (ADR 0046).
 //!
 //! The thread that reports an event handles it itself, unless another thread has the lock and handles it instead. So a
-//! write needs no thread switch. The *driver thread* handles the rest: timers, requests, and anything that may block.
+//! write needs no thread switch. The *driver task* handles the rest: timers, requests, and anything that may block.
 //!
 //! # Invariants
-//! - Only the driver thread waits for the lock.
+//! - Only the driver task waits for the lock.
 //! - Events are handled in the order in which they were reported, and before any later request.
 //! - All actions of an event are performed, in order, before the next event is handled.
 
@@ -13,6 +13,7 @@ use super::disk_full::DiskFullWatch;
 use super::status::{CopiesRequest, StatusPublisher};
 use super::{Cluster, ELECTION, View};
 use crate::node::Node;
+use crate::pool::{Next, next_tick_ns};
 use journal::Journal;
 use replication::{Action, Driver, Event, Frame, LogEnd, Refused};
 use std::collections::VecDeque;
@@ -20,21 +21,21 @@ use std::ops::ControlFlow;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-/// Longer frames are left to the driver thread, because other connections would wait while they are checked and appended.
+/// Longer frames are left to the driver task, because other connections would wait while they are checked and appended.
 const QUICK_FRAME_BYTES_MAX: usize = 64 << 10;
 /// In the journal, the records of a frame take at most this many times the frame's length.
 const RECORD_BYTES_FACTOR: usize = 5;
 /// Any event may append an `Entry` record, which is shorter than this.
 const ENTRY_RECORD_BYTES: u32 = 256;
-/// After this many events, a thread other than the driver thread returns to its own work.
+/// After this many events, any other thread returns to its own work.
 const QUICK_INPUTS_MAX: usize = 16;
+/// After this many messages, the driver task lets those of other replicas run.
+const MESSAGES_PER_TURN: usize = 8;
 
-/// A message to the driver thread.
+/// A message to the driver task.
 pub(super) enum Message {
-    /// Another thread has left events or an action to the driver thread.
+    /// Another thread has left events or an action to the driver task.
     Resume,
-    /// The gate has a new deadline.
-    Deadline,
     /// An operator's request. The reply says whether it was refused.
     Request(Event, mpsc::SyncSender<Result<(), Refused>>),
     View(mpsc::SyncSender<View>),
@@ -50,7 +51,7 @@ pub(super) struct Active {
     node: Arc<Node>,
     driver: Driver,
     publisher: StatusPublisher,
-    /// What another thread has left for the driver thread: an action that may block, or a fatal error.
+    /// What another thread has left for the driver task: an action that may block, or a fatal error.
     left: Option<Result<Action, Stopped>>,
 }
 
@@ -158,71 +159,83 @@ impl Active {
     }
 }
 
-/// Runs the driver thread until the node stops or withdraws.
-pub(super) fn run(node: &Arc<Node>, mut driver: Driver, messages: &mpsc::Receiver<Message>) {
-    let cluster = node.cluster.as_ref().expect("only members have a driver");
-    let (tick_ns, now_ns) = (driver.tick_ns(), env::monotonic_ns());
-    // Set this before the first frame is sent, because every frame reports it.
-    let lacks_blob_files = node.blobs.store.wanted_count() != Some(0);
-    drop(driver.step(now_ns, Event::BlobFiles { lacks: lacks_blob_files }));
-    let mut thread = DriverThread {
-        node,
-        cluster,
-        performer: Performer::new(node),
+/// The driver's task. It runs until the node stops or withdraws.
+pub(super) fn task(driver: Driver, messages: mpsc::Receiver<Message>) -> impl FnMut(&Arc<Node>) -> Next {
+    let mut ticks = Ticks {
         election_timeout: ELECTION,
-        next_tick_ns: now_ns + tick_ns,
-        lacks_blob_files,
+        next_ns: env::monotonic_ns() + driver.tick_ns(),
+        lacks_blob_files: false,
         disk_full: DiskFullWatch::default(),
     };
-    let mut active = Active { node: Arc::clone(node), driver, publisher: StatusPublisher::new(now_ns), left: None };
-    if active.perform_all(&thread.performer).is_ok() {
-        *cluster.active.lock() = Some(active);
-        loop {
-            cluster.handle_inputs();
-            let message = thread.receive(messages);
-            let mut guard = cluster.active.lock();
-            let active = guard.as_mut().expect("only this thread removes it");
-            if !matches!(thread.handle(active, message), Ok(ControlFlow::Continue(()))) {
-                // Under the same lock, so that nothing is acknowledged after a withdrawal.
-                *guard = None;
-                break;
-            }
+    let mut unstarted = Some(driver);
+    move |node| {
+        let cluster = node.cluster.as_ref().expect("only members have a driver");
+        let mut turn = Turn { node, cluster, performer: Performer::new(node), ticks: &mut ticks };
+        let started = unstarted.take().map_or(Ok(()), |driver| turn.start(driver));
+        let next = started.map_or(Next::Never, |()| turn.run(&messages));
+        if next == Next::Never {
+            *cluster.inputs.lock() = None;
+            cluster.syncer.wake();
         }
+        next
     }
-    *cluster.inputs.lock() = None;
-    cluster.syncer.stop();
 }
 
-struct DriverThread<'n> {
-    node: &'n Node,
-    cluster: &'n Cluster,
-    performer: Performer<'n>,
+/// What the driver task remembers from one tick to the next.
+struct Ticks {
     election_timeout: Duration,
-    next_tick_ns: u64,
+    next_ns: u64,
     lacks_blob_files: bool,
     disk_full: DiskFullWatch,
 }
 
-impl DriverThread<'_> {
-    /// Waits for the next message. Returns `None` if a tick is due.
-    fn receive(&self, messages: &mpsc::Receiver<Message>) -> Option<Message> {
-        loop {
-            let (now_ns, deadline_ns) = (env::monotonic_ns(), self.cluster.gate.deadline_ns().unwrap_or(u64::MAX));
-            if self.next_tick_ns <= now_ns {
-                return None;
-            }
-            if deadline_ns <= now_ns {
-                self.cluster.push(Input::Proposal);
-                return Some(Message::Resume);
-            }
-            match messages.recv_timeout(Duration::from_nanos(deadline_ns.min(self.next_tick_ns) - now_ns)) {
-                Ok(Message::Deadline) | Err(mpsc::RecvTimeoutError::Timeout) => {}
-                Ok(message) => return Some(message),
-                Err(mpsc::RecvTimeoutError::Disconnected) => return Some(Message::Stop),
-            }
-        }
+/// One turn of the driver task.
+struct Turn<'n> {
+    node: &'n Arc<Node>,
+    cluster: &'n Cluster,
+    performer: Performer<'n>,
+    ticks: &'n mut Ticks,
+}
+
+impl Turn<'_> {
+    fn start(&mut self, mut driver: Driver) -> Result<(), Stopped> {
+        let (node, now_ns) = (Arc::clone(self.node), env::monotonic_ns());
+        // Set this before the first frame is sent, because every frame reports it.
+        self.ticks.lacks_blob_files = node.blobs.store.wanted_count() != Some(0);
+        drop(driver.step(now_ns, Event::BlobFiles { lacks: self.ticks.lacks_blob_files }));
+        let mut active = Active { node, driver, publisher: StatusPublisher::new(now_ns), left: None };
+        active.perform_all(&self.performer)?;
+        *self.cluster.active.lock() = Some(active);
+        Ok(())
     }
 
+    /// Handles a tick, a deadline and some messages, as far as they are due.
+    fn run(&mut self, messages: &mpsc::Receiver<Message>) -> Next {
+        let cluster = self.cluster;
+        for _ in 0..MESSAGES_PER_TURN {
+            cluster.handle_inputs();
+            let (now_ns, deadline_ns) = (env::monotonic_ns(), cluster.gate.deadline_ns().unwrap_or(u64::MAX));
+            let message = if self.ticks.next_ns <= now_ns {
+                None
+            } else if deadline_ns <= now_ns {
+                cluster.push(Input::Proposal);
+                Some(Message::Resume)
+            } else {
+                let Ok(message) = messages.try_recv() else { return Next::At(deadline_ns.min(self.ticks.next_ns)) };
+                Some(message)
+            };
+            let mut guard = cluster.active.lock();
+            let active = guard.as_mut().expect("only this task removes it");
+            if !matches!(self.handle(active, message), Ok(ControlFlow::Continue(()))) {
+                // Under the same lock, so that nothing is acknowledged after a withdrawal.
+                *guard = None;
+                return Next::Never;
+            }
+        }
+        Next::after(Duration::ZERO)
+    }
+
+    /// `None` is a tick.
     fn handle(&mut self, active: &mut Active, message: Option<Message>) -> Result<ControlFlow<()>, Stopped> {
         let cluster = self.cluster;
         active.perform_all(&self.performer)?;
@@ -232,7 +245,7 @@ impl DriverThread<'_> {
         }
         match message {
             None => self.tick(active)?,
-            Some(Message::Resume | Message::Deadline) => {}
+            Some(Message::Resume) => {}
             Some(Message::Request(Event::Transfer { .. }, reply)) if cluster.hooks().has_long_script() => {
                 let _ = reply.send(Err(Refused::Busy)); // The requester may have timed out.
             }
@@ -272,18 +285,18 @@ impl DriverThread<'_> {
         }
         let lacks = self.node.blobs.store.wanted_count() != Some(0);
         let changed =
-            (std::mem::replace(&mut self.lacks_blob_files, lacks) != lacks).then_some(Event::BlobFiles { lacks });
-        let event = changed.or_else(|| self.disk_full.poll(self.node, || view(self.cluster, &active.driver)));
+            (std::mem::replace(&mut self.ticks.lacks_blob_files, lacks) != lacks).then_some(Event::BlobFiles { lacks });
+        let event = changed.or_else(|| self.ticks.disk_full.poll(self.node, || view(self.cluster, &active.driver)));
         let event = event.unwrap_or(Event::Time);
         self.performer.record_transfer(&event);
         active.step(self.cluster, Input::Event(event));
         active.perform_all(&self.performer)?;
         self.performer.is_transfer_blocked.set(false);
         let timeout = self.cluster.election_timeout();
-        if std::mem::replace(&mut self.election_timeout, timeout) != timeout {
+        if std::mem::replace(&mut self.ticks.election_timeout, timeout) != timeout {
             active.driver.set_election_timeout(timeout.as_nanos() as u64);
         }
-        self.next_tick_ns = env::monotonic_ns() + active.driver.tick_ns();
+        self.ticks.next_ns = next_tick_ns(Duration::from_nanos(active.driver.tick_ns()));
         Ok(())
     }
 }

@@ -12,8 +12,8 @@
 //! - A leader answers a read only if it was still the leader *after* the command ran. Its lease confirms that, or else
 //!   a read index, which is a heartbeat round trip to a majority.
 
+use super::Cluster;
 use super::group_commit::{Decision, GroupCommit};
-use super::{Cluster, Message};
 use journal::{Journal, Position};
 use parking_lot::Mutex;
 use replication::Event;
@@ -276,7 +276,7 @@ impl Cluster {
 
     /// Waits until everything before `revealed` is committed and not held back, or leadership has ended.
     async fn committed(&self, since: LeaderEpoch, revealed: Position) {
-        let mut has_joined = false;
+        let (mut has_joined, mut waiter) = (false, None);
         poll_fn(|ctx| {
             let mut waiting = self.gate.waiting.lock();
             // Checked under the lock that `commit` takes after it has advanced the position, so that no wakeup is
@@ -285,12 +285,16 @@ impl Cluster {
                 return Poll::Ready(());
             }
             waiting.commits.insert((revealed.to_raw(), ctx.waker().data().addr()), ctx.waker().clone());
-            if !std::mem::replace(&mut has_joined, true) {
-                let decision = waiting.group.join(revealed, env::monotonic_ns());
+            if let Some(turns) = self.turns.get() {
+                drop(waiting);
+                waiter.get_or_insert_with(|| turns.join());
+            } else if !std::mem::replace(&mut has_joined, true) {
+                let (decision, deadline_ns) =
+                    (waiting.group.join(revealed, env::monotonic_ns()), waiting.group.deadline_ns());
                 drop(waiting);
                 match decision {
                     Decision::Propose => self.propose(),
-                    Decision::StartTimer => self.send(Message::Deadline),
+                    Decision::StartTimer => self.driver.wake_at(deadline_ns.unwrap_or(0)),
                     Decision::Wait => {}
                 }
             }

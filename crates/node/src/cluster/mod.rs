@@ -1,4 +1,4 @@
-//! A member of a cluster: the threads around [`replication::Driver`], and their interface to the rest of the node.
+//! A member of a cluster: the tasks around [`replication::Driver`], and their interface to the rest of the node.
 //!
 //! ```text
 //! peers' frames ──► driver ──► applier   loads the live state and applies committed entries
@@ -11,9 +11,10 @@
 //! |---|---|
 //! | `gate` | holds replies back until the writes that they reveal are committed |
 //! | `group_commit` | decides when waiting writes are proposed |
-//! | `driver` | passes events to the driver; the driver thread |
+//! | `driver` | passes events to the driver; the driver task |
 //! | `actions` | performs the driver's actions |
-//! | `applier`, `syncer` | these two threads |
+//! | `applier`, `syncer` | these two tasks |
+//! | `turns` | the replicas of a node propose and sync together |
 //! | `uncommitted_tail` | the writes of a former leader that may never be committed |
 //! | `files` | forms a cluster, and lists the files of a snapshot |
 //! | `reopen` | installs a snapshot in a running member |
@@ -43,12 +44,14 @@ mod status;
 mod syncer;
 #[cfg(test)]
 mod tests;
+mod turns;
 mod uncommitted_tail;
 mod vote_file;
 
 use crate::cluster::gate::Gate;
-use crate::node::{Node, spawn};
+use crate::node::{Node, needed};
 use crate::open::{self, OpenError, OpenedMember};
+use crate::pool::{Duty, Pools, Task};
 use applier::Job;
 use bytes::Bytes;
 use driver::{Active, Input, Message};
@@ -61,7 +64,6 @@ use replication::{
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, mpsc};
-use std::thread::JoinHandle;
 use std::time::Duration;
 use syncer::Syncer;
 use tokio::sync::watch;
@@ -69,6 +71,7 @@ use uncommitted_tail::UncommittedTail;
 use vote_file::VoteFile;
 
 pub use gate::{LeaderEpoch, LeadershipLost};
+pub use turns::Turns;
 
 /// The default election timeout. Leaders of all releases compute their leases from it, so it must never change.
 pub const ELECTION: Duration = Duration::from_secs(1);
@@ -116,7 +119,7 @@ pub struct View {
     pub applied: u64,
 }
 
-/// This node's membership in a cluster: its replication threads and the state that they share.
+/// This node's membership in a cluster: its replication tasks and the state that they share.
 pub struct Cluster {
     me: MemberId,
     has_log: AtomicBool,
@@ -124,19 +127,28 @@ pub struct Cluster {
     lease: Lease,
     /// The configured election timeout. The driver adopts it at its next tick.
     election_ns: AtomicU64,
-    /// `None` before the driver thread has started, and after it has ended.
+    /// `None` before the driver task has started, and after it has ended.
     active: Mutex<Option<Active>>,
     messages: Mutex<mpsc::Sender<Message>>,
-    /// `None` after the driver thread has ended.
+    /// `None` after the driver task has ended.
     inputs: Mutex<Option<VecDeque<Input>>>,
-    syncer: Syncer,
+    driver: Task,
+    applier: Task,
+    /// A job does not wake the applier before this time.
+    applier_paused_ns: AtomicU64,
+    pub(crate) syncer: Task,
+    /// The position up to which the driver waits for a sync.
+    sync_end: AtomicU64,
+    /// Set for a shard other than 0.
+    turns: OnceLock<turns::Participant>,
     jobs: Mutex<mpsc::Sender<Job>>,
-    /// `None` once the threads have started.
+    /// `None` once the tasks have started.
     start: Mutex<Option<Start>>,
-    threads: Mutex<Vec<JoinHandle<()>>>,
-    /// Whether the threads were asked to end.
+    /// Whether the tasks were started and not joined. It is locked while they are restarted.
+    is_running: Mutex<bool>,
+    /// Whether the tasks were asked to end.
     is_ending: AtomicBool,
-    /// Whether the driver thread waits until it can write a file. It handles no events meanwhile.
+    /// Whether the driver task waits until it can write a file. It handles no events meanwhile.
     awaits_disk: AtomicBool,
     vote_file: Mutex<VoteFile>,
     hooks: OnceLock<Arc<dyn ClusterHooks>>,
@@ -166,7 +178,7 @@ pub struct Cluster {
     log_start: AtomicU64,
 }
 
-/// What the threads start with.
+/// What the tasks start with.
 struct Start {
     driver: Driver,
     messages: mpsc::Receiver<Message>,
@@ -183,7 +195,7 @@ struct Drafts {
 }
 
 impl Cluster {
-    fn new(driver: Driver, me: MemberId) -> Cluster {
+    fn new(driver: Driver, me: MemberId, pools: &Pools) -> Cluster {
         let cluster = Cluster {
             me,
             has_log: AtomicBool::new(false),
@@ -193,10 +205,15 @@ impl Cluster {
             active: Mutex::new(None),
             messages: Mutex::new(mpsc::channel().0),
             inputs: Mutex::default(),
-            syncer: Syncer::default(),
+            driver: pools.task(Duty::Driver),
+            applier: pools.task(Duty::Applier),
+            applier_paused_ns: AtomicU64::new(0),
+            syncer: pools.task(Duty::Syncer),
+            sync_end: AtomicU64::new(0),
+            turns: OnceLock::new(),
             jobs: Mutex::new(mpsc::channel().0),
             start: Mutex::default(),
-            threads: Mutex::default(),
+            is_running: Mutex::default(),
             is_ending: AtomicBool::new(false),
             awaits_disk: AtomicBool::new(false),
             vote_file: Mutex::default(),
@@ -221,14 +238,14 @@ impl Cluster {
         cluster
     }
 
-    /// Makes `driver` the one that the next threads start with. No threads may be running.
+    /// Makes `driver` the one that the next tasks start with. No tasks may be running.
     fn prepare(&self, driver: Driver) {
         let ((message_sender, messages), (job_sender, jobs)) = (mpsc::channel(), mpsc::channel());
         self.is_ending.store(false, Ordering::Release);
         *self.messages.lock() = message_sender;
         *self.jobs.lock() = job_sender;
         *self.inputs.lock() = Some(VecDeque::new());
-        self.syncer.reset();
+        self.sync_end.store(0, Ordering::Release);
         self.members.lock().clone_from(driver.members());
         *self.cached_view.lock() = first_view(&driver);
         self.has_log.store(driver.has_log(), Ordering::Release);
@@ -409,12 +426,13 @@ impl Cluster {
         if matches!(message, Message::Stop | Message::Withdraw(_)) {
             self.is_ending.store(true, Ordering::Release);
         }
-        // The driver thread has exited if the node is stopping.
+        // The driver task has exited if the node is stopping.
         drop(self.messages.lock().send(message));
+        self.driver.wake();
     }
 
     fn hooks(&self) -> &dyn ClusterHooks {
-        &**self.hooks.get().expect("the hooks are set before the threads start")
+        &**self.hooks.get().expect("the hooks are set before the tasks start")
     }
 
     /// Prevents a reload of the live state until the guard is dropped.
@@ -489,17 +507,16 @@ impl Cluster {
         self.drafts_changed.notify_all();
     }
 
-    /// Ends the threads. What was journaled is synced when the journal is closed.
+    /// Ends the tasks. What was journaled is synced when the journal is closed.
     pub(crate) fn stop(&self) {
-        self.join(&mut self.threads.lock());
+        self.join(&mut self.is_running.lock());
     }
 
-    fn join(&self, threads: &mut Vec<JoinHandle<()>>) {
+    fn join(&self, is_running: &mut bool) {
         self.send(Message::Stop);
-        drop(self.jobs.lock().send(Job::Stop));
-        for thread in threads.drain(..) {
-            thread.join().expect("the cluster's threads do not panic");
-        }
+        self.add_job(Job::Stop);
+        Task::join_all(&[&self.driver, &self.applier, &self.syncer]);
+        *is_running = false;
     }
 }
 
@@ -516,21 +533,21 @@ impl Node {
     pub fn start_cluster(self: &Arc<Self>, hooks: Arc<dyn ClusterHooks>) {
         let Some(cluster) = &self.cluster else { return };
         assert!(cluster.hooks.set(hooks).is_ok(), "a member begins once");
-        cluster.threads.lock().extend(self.spawn_cluster_threads(cluster));
+        self.start_cluster_tasks(cluster, &mut cluster.is_running.lock());
     }
 
-    fn spawn_cluster_threads(self: &Arc<Self>, cluster: &Cluster) -> [JoinHandle<()>; 3] {
+    fn start_cluster_tasks(self: &Arc<Self>, cluster: &Cluster, is_running: &mut bool) {
         let Start { driver, messages, jobs } = cluster.start.lock().take().expect("each driver starts once");
         cluster.hooks().members_changed(driver.members());
         *cluster.vote_file.lock() = VoteFile::open(&*self.disk);
         let may_end = |node: &Node| {
             node.is_stopping() || node.cluster.as_ref().is_some_and(|cluster| cluster.is_ending.load(Ordering::Acquire))
         };
-        [
-            spawn(self, "driver", may_end, move |node| driver::run(node, driver, &messages)),
-            spawn(self, "applier", may_end, move |node| applier::run(node, &jobs)),
-            spawn(self, "syncer", may_end, |node| syncer::run(node)),
-        ]
+        let mut syncer = Syncer::default();
+        cluster.driver.start(needed(self, "driver", may_end, driver::task(driver, messages)));
+        cluster.applier.start(needed(self, "applier", may_end, applier::task(jobs)));
+        cluster.syncer.start(needed(self, "syncer", may_end, move |node| syncer.turn(node)));
+        *is_running = true;
     }
 
     /// The position from which the log is kept for members that are behind: about [`LOG_KEEP_BYTES`] before the end.
@@ -549,10 +566,16 @@ impl Node {
 
 /// Opens the driver of a member, and closes the partitions, so that no command runs until it is the leader. `seed` is
 /// random.
-pub(crate) fn open(member: OpenedMember, seed: u64, tail: Position, keyspace: &Keyspace) -> Result<Cluster, OpenError> {
+pub(crate) fn open(
+    member: OpenedMember,
+    seed: u64,
+    tail: Position,
+    keyspace: &Keyspace,
+    pools: &Pools,
+) -> Result<Cluster, OpenError> {
     let me = member.vote.member;
     keyspace.ids().for_each(|id| keyspace.lock(id).is_closed = true);
-    Ok(Cluster::new(open_driver(member, seed, tail)?, me))
+    Ok(Cluster::new(open_driver(member, seed, tail)?, me, pools))
 }
 
 fn first_view(driver: &Driver) -> Arc<View> {

@@ -1,7 +1,7 @@
 //! Replaces the journal and the checkpoints of a running member: with a snapshot, or with nothing if it becomes a storage member.
 //!
 //! ```text
-//! withdraw ─► end the replication threads ─► empty the partitions ─► replace the files ─► read them ─► start the threads
+//! withdraw ─► end the replication tasks ─► empty the partitions ─► replace the files ─► read them ─► start the tasks
 //! ```
 //! To the other members, this is a restart. But the [`Node`] stays the same, so its clients, its blob files and the other
 //! replicas of the process are not affected. Meanwhile it has no keys, and clients are forwarded to the last known leader.
@@ -29,14 +29,14 @@ impl Node {
     /// While the disk refuses writes, `replace` is called again. Other errors stop the journal.
     pub fn reopen(self: &Arc<Self>, replace: &dyn Fn() -> io::Result<()>) -> bool {
         let cluster = self.cluster.as_ref().expect("only a member receives a snapshot");
-        let mut threads = cluster.threads.lock();
-        if threads.is_empty() || self.is_stopping() {
+        let mut is_running = cluster.is_running.lock();
+        if !*is_running || self.is_stopping() {
             return false;
         }
         cluster.has_log.store(false, Ordering::Release);
         cluster.loads_outdated.store(u64::MAX, Ordering::Release);
         cluster.update_drafts(|drafts| drafts.loads += 1);
-        cluster.join(&mut threads);
+        cluster.join(&mut is_running);
         cluster.gate.forget_positions();
         // A split that this node began as the leader reads the journal until it notices that it has failed.
         while self.split_from.load(Ordering::Relaxed) != u32::MAX && !self.is_stopping() {
@@ -63,7 +63,7 @@ impl Node {
         if let Err(error) = self.continue_with(cluster, data).map_err(unloadable) {
             return self.stop_for(error);
         }
-        threads.extend(self.spawn_cluster_threads(cluster));
+        self.start_cluster_tasks(cluster, &mut is_running);
         true
     }
 

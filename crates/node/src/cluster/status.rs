@@ -38,7 +38,7 @@ impl StatusPublisher {
         if is_changed {
             (self.leader, self.since_ns) = (leader, now_ns);
         }
-        if is_changed || self.published_ns + driver.tick_ns() <= now_ns {
+        if is_changed || self.published_ns + driver.tick_ns() * 3 / 4 <= now_ns {
             self.published_ns = now_ns;
             let members =
                 driver.status().into_iter().map(|status| self.with_silence(cluster.me, status, now_ns)).collect();

@@ -209,8 +209,9 @@ fn a_member_that_stops_while_nobody_leads_does_not_wait_for_a_leader() {
 #[test]
 fn a_needed_thread_that_ends_calls_the_fatal_hook() {
     let node = open(&SimDisk::new());
-    crate::node::spawn(&node, "asked", |_| true, |_| {}).join().expect("it may end");
-    let fatal = crate::node::spawn(&node, "driver", Node::is_stopping, |_| {}).join().expect_err("the hook panics");
+    let end = |may_end| std::thread::spawn(needed(&node, "driver", may_end, |_| crate::pool::Next::Never)).join();
+    end(|_| true).expect("it may end");
+    let fatal = end(Node::is_stopping).expect_err("the hook panics");
     assert_eq!(fatal.downcast_ref::<String>().expect("a message"), "the driver thread has ended unexpectedly");
 }
 

@@ -144,6 +144,6 @@ impl Executor {
         let waits =
             || journal.sync_mode() == journal::SyncMode::Always && self.session.written <= self.session.revealed;
         let has_called = self.routing.as_ref().is_some_and(|routing| routing.write_count != 0);
-        !has_called && (self.session.written <= journal.durable() || waits())
+        !has_called && (self.session.written <= journal.acknowledged() || waits())
     }
 }

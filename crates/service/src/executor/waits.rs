@@ -373,7 +373,7 @@ impl Executor {
                     replicas(&node, written, replica_count).await;
                 };
                 if self.blocked(transport, timeout_ms, wait).await? {
-                    let local = i64::from(written <= server.node.journal.durable());
+                    let local = i64::from(written <= server.node.journal.acknowledged());
                     let count = replicas(&server.node, written, 0).await;
                     let mut reply = Reply::new(&mut self.out, self.session.protocol);
                     reply.array(2);

@@ -154,9 +154,7 @@ impl ClusterRequest {
                         .value_name("COUNT")
                         .value_parser(clap::value_parser!(u16).range(2..))
                         .conflicts_with("cancel")
-                        .help(
-                            "The number of shards. By default it grows with the cluster: at least two for each member",
-                        ),
+                        .help("The number of shards. By default it grows with the cluster: about one for each member"),
                 ),
             )
             .subcommand(

@@ -6,6 +6,7 @@
 use datadir::layout::{SHARDS_DIR, replica_dirs};
 use datadir::offline;
 use env::{DirLock, Disk, Entropy, RealEntropy};
+use journal::shared;
 use node::cluster::files::COPIED_DIRS;
 use std::fs;
 use std::io;
@@ -79,7 +80,11 @@ fn copy_shard(root: &Path, copy: &Path) -> io::Result<()> {
             }
         }
     }
-    Ok(())
+    for name in [shared::LOG_PATH, shared::MARKER_PATH].into_iter().filter(|name| root.join(name).exists()) {
+        copy_file(&root.join(name), &copy.join(name))?;
+    }
+    // Now, so that only one copy of the log exists at a time.
+    shared::replay(&env::RealDisk::open(copy)?).map_err(io::Error::other)
 }
 
 /// The server opens every file for writing, so it needs its own copy of a read-only file.

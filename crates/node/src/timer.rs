@@ -1,0 +1,59 @@
+//! The timer: removes expired keys, enforces the memory limit, and follows the system clock.
+//!
+//! A turn locks every partition several times. A node can have many replicas, so an idle one skips most turns.
+//!
+//! Invariant: a replica's memory grows, and its keys get deadlines, only when its journal is written, applied or read.
+
+use crate::cluster::Cluster;
+use crate::node::Node;
+use crate::pool::Next;
+use journal::Position;
+use std::time::Duration;
+
+/// A replica is idle after this time without activity. It then does a turn this often, and at its next deadline.
+pub(crate) const IDLE_AFTER: Duration = Duration::from_secs(5);
+/// How often an active replica measures the partitions outside its share.
+const COUNT_ALL_EVERY: Duration = Duration::from_secs(1);
+/// The periods at which the timers of several replicas wake together, longest first.
+const PERIODS: [Duration; 3] = [Duration::from_millis(100), Duration::from_millis(20), Duration::from_millis(5)];
+
+/// The state of a replica's timer.
+#[derive(Default)]
+pub(crate) struct Timer {
+    /// The ends of the journal and of its applied part, at the last turn.
+    ends: Option<(Position, Option<Position>)>,
+    active_until_ns: u64,
+    expiry_due_ns: u64,
+    count_due_ns: u64,
+}
+
+impl Timer {
+    /// Other measurements leave out the partitions that a split has emptied.
+    fn count_all_if_due(&mut self, node: &Node, now_ns: u64) {
+        if !node.is_main && self.count_due_ns <= now_ns && now_ns < self.active_until_ns {
+            self.count_due_ns = now_ns + COUNT_ALL_EVERY.as_nanos() as u64;
+            node.keyspace.ids().for_each(|id| _ = node.keyspace.account_memory(&mut node.keyspace.lock(id)));
+        }
+    }
+
+    pub(crate) fn turn(&mut self, node: &Node) -> Next {
+        node.follow_pages_feature();
+        let now_ns = env::monotonic_ns();
+        let ends = (node.journal.content_end(), node.cluster.as_ref().map(Cluster::applied_end));
+        if node.is_main || self.ends.replace(ends) != Some(ends) || node.journal.take_was_read() || node.has_excess() {
+            self.active_until_ns = now_ns + IDLE_AFTER.as_nanos() as u64;
+        }
+        if now_ns < self.active_until_ns || self.expiry_due_ns <= now_ns {
+            self.count_all_if_due(node, now_ns);
+            let pause = node.expire_turn();
+            self.expiry_due_ns = env::monotonic_ns() + pause.as_nanos() as u64;
+            node.memory_turn();
+            node.note_features();
+            node.clock_turn();
+        }
+        let pause = if now_ns < self.active_until_ns { node.memory_pause() } else { PERIODS[0] };
+        let pause = pause.min(Duration::from_nanos(self.expiry_due_ns.saturating_sub(env::monotonic_ns())));
+        let period = PERIODS.into_iter().find(|period| *period <= pause && !node.is_main);
+        period.map_or_else(|| Next::after(pause), Next::tick)
+    }
+}
