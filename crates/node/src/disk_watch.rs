@@ -14,6 +14,8 @@ use std::io;
 use std::time::Duration;
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+/// A replica that has written nothing, and has no fault, probes in one of so many turns. Shard 0 watches the same disk.
+const IDLE_TURNS: u32 = 8;
 /// Failed probes in a row that begin a fault, and good ones that end it.
 const RAISE_PROBES: u32 = 2;
 const CLEAR_PROBES: u32 = 4;
@@ -24,10 +26,24 @@ pub(crate) struct DiskWatch {
     reported: Option<WriteFault>,
     /// Probes in a row with another result.
     differing_count: u32,
+    /// The end of the journal at the last turn.
+    end: Option<journal::Position>,
+    skipped_count: u32,
 }
 
 impl DiskWatch {
+    fn skips_turn(&mut self, node: &Node) -> bool {
+        let end = node.journal.content_end();
+        let is_idle = self.end.replace(end) == Some(end) && !node.is_main && !node.journal.is_full();
+        self.skipped_count =
+            if is_idle && self.differing_count == 0 { (self.skipped_count + 1) % IDLE_TURNS } else { 0 };
+        self.skipped_count != 0
+    }
+
     pub(crate) fn turn(&mut self, node: &Node) -> Next {
+        if self.skips_turn(node) {
+            return Next::tick(PROBE_INTERVAL);
+        }
         node.stop_if_files_are_lost();
         if let Some(cluster) = node.cluster.as_ref().filter(|_| node.journal.has_lost_shared_log()) {
             cluster.syncer.wake();

@@ -70,7 +70,7 @@ impl Help {
 pub struct Actions {
     /// Serves until asked to stop.
     pub serve: fn(Loaded) -> Exit,
-    /// Checks a data directory from end to end and writes a report. Changes nothing.
+    /// Checks a data directory from end to end and writes a report. It changes no data.
     pub check: Option<CheckAction>,
     /// Reports damage, or discards the damaged data. No server may use the directory.
     pub repair: Option<fn(RepairRequest, &mut dyn Write) -> Exit>,

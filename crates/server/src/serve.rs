@@ -118,6 +118,8 @@ pub fn serve(loaded: Loaded) -> Exit {
     let threads = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .thread_stack_size(commands::THREAD_STACK_BYTES)
+        // Idle threads take turns, so periodic work keeps as many alive as it has jobs in this time.
+        .thread_keep_alive(std::time::Duration::from_secs(2))
         .on_thread_start(|| env::take_slices(env::Slices::Short))
         .build();
     let runtime = match threads {

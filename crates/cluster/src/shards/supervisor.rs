@@ -36,6 +36,8 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout};
 
 const TICK: Duration = Duration::from_millis(100);
+/// How often the directories are listed, unless a replica or the map has changed.
+const SCAN_INTERVAL: Duration = Duration::from_millis(500);
 /// Pause between two reports without news, and its growth with each node.
 const REPORT_INTERVAL_MIN: Duration = Duration::from_millis(500);
 const REPORT_INTERVAL_MAX: Duration = Duration::from_secs(2);
@@ -146,18 +148,29 @@ pub(super) async fn run(coordinator: Arc<Coordinator>) {
     let (report, last) = (watch::Sender::new(Vec::new()), (Report::default(), Instant::now()));
     let (senders, sizes, loads, logged) = Default::default();
     let mut supervisor = Supervisor { coordinator, shards, report, senders, last, sizes, loads, logged };
+    let mut scan_due = Instant::now();
     loop {
+        if scan_due <= Instant::now() {
+            supervisor.scan();
+            scan_due = Instant::now() + SCAN_INTERVAL;
+        }
         supervisor.turn();
-        let _ = timeout(TICK, supervisor.shards.wake.notified()).await; // Either ends the wait.
+        if timeout(TICK, supervisor.shards.wake.notified()).await.is_ok() {
+            scan_due = Instant::now();
+        }
     }
 }
 
 impl Supervisor {
-    fn turn(&mut self) {
+    fn scan(&self) {
         let map = self.shards.map();
         for (shard, dir) in replica_dirs(&self.coordinator.data_dir) {
             self.manage(&map, shard, dir);
         }
+    }
+
+    fn turn(&mut self) {
+        let map = self.shards.map();
         let (main, replicas) = (Arc::clone(&self.coordinator.server), self.shards.replicas());
         for replica in &replicas {
             configure_replica(&replica.server, &main);

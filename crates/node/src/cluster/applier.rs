@@ -22,6 +22,8 @@ use std::time::Duration;
 
 /// Under load, the applier runs this often. Waking it for each entry would cost more than applying a small one.
 const PAUSE: Duration = Duration::from_millis(4);
+/// The same in shards other than 0, each of which gets only a part of the writes.
+const SHARD_PAUSE: Duration = Duration::from_millis(20);
 /// Bytes of applied records after which memory is measured.
 const MEASURE_EVERY_BYTES: usize = 1 << 20;
 /// While there are pages, a record counts this many times, because each small effect can read a page.
@@ -68,7 +70,8 @@ struct Applier<'n> {
 impl Applier<'_> {
     fn turn(&mut self, jobs: &mpsc::Receiver<Job>) -> Next {
         let (cluster, mut last) = (self.cluster, None);
-        cluster.applier_paused_ns.store(next_tick_ns(PAUSE), Ordering::Relaxed);
+        let pause = if self.node.is_main { PAUSE } else { SHARD_PAUSE };
+        cluster.applier_paused_ns.store(next_tick_ns(pause), Ordering::Relaxed);
         for job in jobs.try_iter() {
             // Everything before the applied entries is committed, too. After a load, the whole live state is.
             let (done, entries, certain, result) = match &job {

@@ -5,13 +5,15 @@
 //! one.
 //!
 //! # Invariants
-//! - A write waits at most as long as the last entry took to commit, and at most [`DELAY_NS_MAX`].
+//! - A write waits at most as long as the last entry took to commit, and at most [`DELAY_NS_MAX`] or [`TURN_DELAY_NS_MAX`].
 //! - A single client never waits.
 
 use journal::Position;
 
 /// Longest delay of a write. On a slow link, several entries are therefore replicated at a time.
 const DELAY_NS_MAX: u64 = 1_000_000;
+/// The same for the turns of a node, which cost an entry in each shard.
+const TURN_DELAY_NS_MAX: u64 = 8_000_000;
 
 /// What to do for a client that has begun to wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,9 +35,15 @@ pub(super) struct GroupCommit {
     expected_count: usize,
     expected_until_ns: u64,
     deadline_ns: Option<u64>,
+    is_for_turns: bool,
 }
 
 impl GroupCommit {
+    /// The group commit of all shards of a node.
+    pub(super) fn for_turns() -> GroupCommit {
+        GroupCommit { is_for_turns: true, ..GroupCommit::default() }
+    }
+
     /// When the waiting writes must be proposed.
     pub(super) fn deadline_ns(&self) -> Option<u64> {
         self.deadline_ns
@@ -66,7 +74,8 @@ impl GroupCommit {
     /// Records that everything before `end` is committed, which releases the replies of `client_count` clients.
     pub(super) fn commit(&mut self, end: Position, client_count: usize, now_ns: u64) {
         if let Some((_, proposed_ns)) = self.in_flight.take_if(|(proposed, _)| *proposed <= end) {
-            self.delay_ns = now_ns.saturating_sub(proposed_ns).min(DELAY_NS_MAX);
+            let delay_ns_max = if self.is_for_turns { TURN_DELAY_NS_MAX } else { DELAY_NS_MAX };
+            self.delay_ns = now_ns.saturating_sub(proposed_ns).min(delay_ns_max);
         }
         let still_expected = if now_ns < self.expected_until_ns { self.expected_count } else { 0 };
         // Two groups that alternate thus merge into one. The bound keeps clients that never return from adding up.

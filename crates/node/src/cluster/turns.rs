@@ -101,7 +101,7 @@ impl Turns {
     pub fn start(main: &Node, runtime: Handle) -> Arc<Turns> {
         let turns = Arc::new(Turns {
             runtime,
-            proposals: Mutex::default(),
+            proposals: Mutex::new(Proposals { group: GroupCommit::for_turns(), ..Proposals::default() }),
             timer: main.shared_pools.task(Duty::Proposer),
             log: SharedLog::new(Arc::clone(&main.disk), LOG_BYTES),
             unsynced: Mutex::default(),
