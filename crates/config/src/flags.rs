@@ -2,6 +2,7 @@
 
 use crate::{FILE_VARIABLE, Kind, Setting, SettingId, values_of};
 use clap::{Arg, ArgAction, Command, value_parser};
+use std::ffi::OsString;
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
@@ -45,6 +46,26 @@ pub fn flag(row: &'static Setting) -> Arg {
         Kind::Text => arg.value_name("TEXT"),
         Kind::Lines(_) => arg.value_name("LINES"),
     }
+}
+
+/// Rewrites `--flag yes` as `--flag=yes`, and likewise `no`, for all yes-or-no settings. The parser cannot accept any word after
+/// such a flag, because that may be a subcommand or a path.
+pub fn attach_switch_values(arguments: &[OsString]) -> Vec<OsString> {
+    let is_switch = |argument: &OsString| {
+        let id = argument.to_str().and_then(|flag| SettingId::find_own(flag.strip_prefix("--")?));
+        id.is_some_and(|id| matches!(id.row().kind, Kind::Flag))
+    };
+    let mut attached: Vec<OsString> = Vec::new();
+    for argument in arguments {
+        let is_value = argument.eq_ignore_ascii_case("yes") || argument.eq_ignore_ascii_case("no");
+        if let Some(flag) = attached.last_mut().filter(|flag| is_value && is_switch(flag)) {
+            flag.push("=");
+            flag.push(argument);
+        } else {
+            attached.push(argument.clone());
+        }
+    }
+    attached
 }
 
 fn help_of(row: &Setting) -> String {

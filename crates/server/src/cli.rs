@@ -11,7 +11,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use clap_complete::Shell;
 use commands::connection::hello::REDIS_VERSION;
 use config::exit::Exit;
-use config::flags::{config_flag, flag, with_data_dir};
+use config::flags::{attach_switch_values, config_flag, flag, with_data_dir};
 use config::redact::without_credentials;
 use config::{
     ConfigError, ConfigFile, FILE_VARIABLE, Inputs, Loaded, RedisCommandLine, SettingId, effective_toml, load,
@@ -126,10 +126,12 @@ pub fn run(
                 Some(name @ ("serve" | "config")) => (name, &arguments[2..]),
                 _ => ("serve", arguments.get(1..).unwrap_or_default()),
             };
-            if redis_server::is_meant(rest, &error) {
-                return run_as_redis_server(name, rest, variables, actions, out);
+            let is_for_redis = redis_server::is_meant(rest, &error);
+            match command(&actions, Help::of(&arguments)).try_get_matches_from(attach_switch_values(&arguments)) {
+                Ok(matches) if !is_for_redis || redis_server::has_cluster_flag(rest) => matches,
+                Err(error) if !is_for_redis => return report_parse_error(&error, out),
+                _ => return run_as_redis_server(name, rest, variables, actions, out),
             }
-            return report_parse_error(&error, out);
         }
     };
     let (name, sub) = matches.subcommand().unwrap_or(("serve", &matches));

@@ -43,6 +43,12 @@ pub fn is_meant(arguments: &[OsString], error: &clap::Error) -> bool {
     first.starts_with("--") && (has_stray_value || has_redis_flag)
 }
 
+/// Whether `arguments` have a flag that forms a Larder cluster, but is refused or ignored as a directive of `redis-server`.
+pub fn has_cluster_flag(arguments: &[OsString]) -> bool {
+    let mut names = arguments.iter().filter_map(|argument| argument.to_str()?.split('=').next());
+    names.any(|name| matches!(name, "--cluster-enabled" | "--cluster-port"))
+}
+
 /// Starts this program again in the background, or with its log in a file, if `process` asks for that. Returns `None`
 /// if this process is the one that serves.
 pub fn relaunch(process: &RedisProcess, settings: &Settings) -> Option<Exit> {
