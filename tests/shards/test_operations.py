@@ -95,8 +95,10 @@ def test_all_topology_commands_agree_with_the_shards(sharded):
     assert len(masters) > 1
     for node in sharded.nodes:
         slots = node.call("CLUSTER", "SLOTS")
-        assert [(first, last, master[1]) for first, last, master, *_ in slots] == ranges
-        assert not masters & {replica[1] for row in slots for replica in row[3:]}
+        by_slot = sorted((slot, master[1]) for first, last, master, *_ in slots for slot in range(first, last + 1))
+        assert by_slot == [(slot, port) for first, last, port in ranges for slot in range(first, last + 1)]
+        for index, row in enumerate(slots):
+            assert masters & {replica[1] for replica in row[3:]} <= {earlier[2][1] for earlier in slots[:index]}
         lines = [line.split() for line in node.call("CLUSTER", "NODES").decode().splitlines()]
         ports = {line[0]: int(re.split("[:@]", line[1])[1]) for line in lines}
         assert sorted((*map(int, span.split("-")), ports[line[0]]) for line in lines for span in line[8:]) == ranges

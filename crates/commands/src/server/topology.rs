@@ -3,8 +3,9 @@
 //! With `cluster-enabled`, each shard of database 0 is a range of slots, and its leader is the master of that range. Otherwise,
 //! and while database 0 is in shard 0, there is one range.
 //!
-//! Invariant: a node is either a master or a replica, although it can lead some shards and follow others. Clients keep one role
-//! for each address. If a master were also listed as a replica, redis-py would leave it out of SCAN and DBSIZE.
+//! Invariant: a node is either a master or a replica, although it can lead some shards and follow others. Only CLUSTER SLOTS also
+//! lists a master as a replica, and never before it has listed it as a master. Clients keep one role for each address: redis-py
+//! takes the first, and leaves replicas out of SCAN and DBSIZE.
 
 use super::cluster::view;
 use crate::engine::call::{Call, Flow};
@@ -20,6 +21,8 @@ use wire::reply::Reply;
 
 /// Added to the number of a master, to name its entry in CLUSTER SHARDS.
 const SHARD_NAME_BIT: u64 = 1 << 31;
+/// Part of the name of the connection on which ioredis asks for the slots.
+const IOREDIS_NAME: &str = "-cluster(refresher)";
 
 /// The slots of one shard.
 struct SlotRange {
@@ -120,15 +123,38 @@ impl Topology {
         line
     }
 
-    /// The master of a range, then the members that READONLY clients can read from.
-    fn serving(&self, range: &SlotRange) -> Vec<&MemberView> {
+    /// The master of a range, then the members that READONLY clients can read from. Of the other masters, these include only
+    /// those in `masters`.
+    fn serving(&self, range: &SlotRange, masters: &[u64]) -> Vec<&MemberView> {
         let is_readable = |member: &&MemberView| {
             range.is_readable_on(member.id) == Some(true)
-                && !self.is_master(member.id)
+                && member.id != range.master
+                && (!self.is_master(member.id) || masters.contains(&member.id))
                 && member.state != MemberState::Dead
                 && member.port != 0
         };
         self.view.member(range.master).into_iter().chain(self.view.members.iter().filter(is_readable)).collect()
+    }
+
+    /// The rows of CLUSTER SLOTS. A master that would first appear as a replica gets an earlier row for its first slot.
+    fn slot_rows(&self) -> Vec<(Range<u16>, Vec<&MemberView>)> {
+        let (mut rows, mut masters, mut remaining) = (Vec::new(), Vec::new(), Vec::new());
+        for (index, range) in self.ranges.iter().enumerate() {
+            let (earlier, mut slots) = (&self.ranges[..index], range.slots.clone());
+            if earlier.iter().all(|other| other.master != range.master)
+                && earlier.iter().any(|other| other.is_readable_on(range.master) == Some(true))
+            {
+                slots.start += 1;
+                rows.push((range.slots.start..slots.start, self.serving(range, &masters)));
+                masters.push(range.master);
+            }
+            remaining.push((slots, range));
+        }
+        for (slots, range) in remaining.into_iter().filter(|(slots, _)| !slots.is_empty()) {
+            rows.push((slots, self.serving(range, &masters)));
+            masters.push(range.master);
+        }
+        rows
     }
 
     /// A node in CLUSTER SHARDS.
@@ -211,12 +237,17 @@ pub(super) fn replicas(call: &mut Call<'_>) -> Result<Flow, Error> {
 
 pub(super) fn slots(call: &mut Call<'_>) -> Result<Flow, Error> {
     let (topology, reply) = (Topology::of(call)?, &mut call.reply);
-    reply.array(topology.ranges.len());
-    for range in &topology.ranges {
-        let serving = topology.serving(range);
+    // ioredis sends no READONLY to a master, so with `scaleReads` it would be redirected until it gives up.
+    let rows = if String::from_utf8_lossy(&call.session.name).contains(IOREDIS_NAME) {
+        topology.ranges.iter().map(|range| (range.slots.clone(), topology.serving(range, &[]))).collect()
+    } else {
+        topology.slot_rows()
+    };
+    reply.array(rows.len());
+    for (slots, serving) in rows {
         reply.array(2 + serving.len());
-        reply.integer(range.slots.start.into());
-        reply.integer(i64::from(range.slots.end) - 1);
+        reply.integer(slots.start.into());
+        reply.integer(i64::from(slots.end) - 1);
         for member in serving {
             reply.array(4);
             reply.bulk(member.host.as_bytes());
