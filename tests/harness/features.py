@@ -25,6 +25,7 @@ NAMES = [
     b"shared-bodies",
     b"pages",
     b"batching",
+    b"messages",
 ]
 # A build of release 2f690ea.
 OLD = os.environ.get("LARDER_OLD")

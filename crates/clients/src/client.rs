@@ -135,6 +135,8 @@ pub struct Client {
     modes: Mutex<Modes>,
     is_resp3: AtomicBool,
     is_subscriber: AtomicBool,
+    /// With `cluster-enabled`, it counts as a client of Redis Cluster.
+    follows_slots: AtomicBool,
     /// The client is the server itself.
     is_own: AtomicBool,
     /// Another node serves the client, and closes the connection if it is idle.
@@ -204,6 +206,7 @@ impl Client {
             modes: Mutex::new(Modes::fresh()),
             is_resp3: AtomicBool::new(false),
             is_subscriber: AtomicBool::new(false),
+            follows_slots: AtomicBool::new(true),
             is_own: AtomicBool::new(false),
             is_forwarded: AtomicBool::new(false),
             shard: AtomicU32::new(0),

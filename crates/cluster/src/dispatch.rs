@@ -8,7 +8,7 @@ use crate::forwarding::{self, shared};
 use crate::member::coordinator::Coordinator;
 use crate::member::copy;
 use crate::membership::{clock, discovery, fencing, join, own_address, removal, replacement, split_brain};
-use crate::shards::{caller, events, replica, reports, snapshot, steps, to_shard};
+use crate::shards::{caller, events, replica, reports, snapshot, steps, subscriptions, to_shard};
 use net::future::BoxFuture;
 use net::handshake::{Incoming, Purpose};
 use net::port::receive_frames;
@@ -137,6 +137,7 @@ pub(crate) fn answer(
         match kind {
             Kind::Report => reports::receive(&coordinator.server, &body).map(|()| Vec::new()).map_err(malformed),
             Kind::Events => events::receive(&coordinator.server, &body).map_err(malformed),
+            Kind::Subscriptions => subscriptions::receive(&coordinator.server, &body).map_err(malformed),
             Kind::Lease => crate::blobs::lessor::answer(&coordinator, &body).await.map_err(malformed),
             Kind::Message => Ok(crate::shards::protocols::deliver(&coordinator.server, &body).await),
             Kind::Health => Ok(coordinator.server.operations().health_report(&coordinator.server)),

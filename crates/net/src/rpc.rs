@@ -39,6 +39,8 @@ crate::tags! {
         Step = 6,
         /// Messages for subscribers (`events`).
         Events = 7,
+        /// The subscription counts of the sender (`subscriptions`).
+        Subscriptions = 50,
         /// A question of AMQP or gearman for the leader of a database (`brokers`).
         Broker = 12,
         /// A step of a backup (`pins`).

@@ -71,6 +71,8 @@ negotiated_features! {
     PAGES = 17, "pages";
     /// The replicas of a node share a log and their connections to other nodes.
     BATCHING = 18, "batching";
+    /// Nodes exchange their subscription counts, and any node serves shard channels.
+    MESSAGES = 19, "messages";
 }
 
 const _: () = assert!(

@@ -149,7 +149,7 @@ impl Executor {
     fn with(server: Arc<Server>, client: Arc<Client>, mut session: Session, origin: Origin) -> Executor {
         session.takes_slices = true;
         if origin != Origin::Resp {
-            session.protocol = Protocol::Resp3;
+            (session.protocol, session.has_selected) = (Protocol::Resp3, true);
         }
         let mut scratch = Scratch::default();
         scratch.apart.want(origin == Origin::Resp);

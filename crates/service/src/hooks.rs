@@ -56,6 +56,9 @@ pub trait Router: Send + Sync {
     /// Has `node` forget the keys that a client watches there.
     fn unwatch(&self, node: NodeId, token: u64);
 
+    /// Waits until the responsive nodes have this node's subscriptions, and the messages that its replica of `shard` has published.
+    fn await_messages(&self, shard: u32) -> BoxFuture<'_, ()>;
+
     /// The node that leads a shard, as far as this one knows.
     fn leader_of(&self, shard: u32) -> Option<NodeId>;
 

@@ -96,6 +96,7 @@ pub(crate) async fn serve(Accepted { server, mut socket, forwarded, .. }: Accept
         forwarded.resume(&server, &mut executor.session);
         executor.session.has_first_node = socket.has_first_node();
         executor.update_registry();
+        executor.resume_shard_channels();
     }
     let input = std::mem::take(&mut socket.read_ahead).into();
     Connection { executor, link: RespTransport(socket), input, done: 0, parser: RequestParser::new() }.serve().await;

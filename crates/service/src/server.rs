@@ -60,7 +60,7 @@ pub struct Server {
     /// Changes with the share. True once the replica is closed.
     share_changes: watch::Sender<bool>,
     /// When a tracking client last read from this shard, by [`env::monotonic_ns`].
-    tracked_ns: AtomicU64,
+    tracked_ns: Mutex<Option<u64>>,
 }
 
 /// A number that is computed from settings, and computed again when a setting changes.
@@ -118,7 +118,7 @@ impl Server {
             protocols: Mutex::default(),
             output_bytes_max: CachedSetting::default(),
             share_changes: watch::Sender::new(false),
-            tracked_ns: AtomicU64::new(0),
+            tracked_ns: Mutex::default(),
         })
     }
 
@@ -205,14 +205,16 @@ impl Server {
 
     /// Has this shard relay the names of changed keys, because a tracking client is about to read.
     pub(crate) fn note_tracked(&self) {
-        self.tracked_ns.store(env::monotonic_ns().max(1), Ordering::SeqCst);
+        *self.tracked_ns.lock() = Some(env::monotonic_ns());
         self.node.keyspace.report_changes(true);
     }
 
-    /// Whether a tracking client has read from this shard lately.
-    pub fn was_tracked(&self) -> bool {
-        let tracked_ns = self.tracked_ns.load(Ordering::SeqCst);
-        tracked_ns != 0 && env::monotonic_ns() < tracked_ns + TRACKED_NS
+    /// Has this shard relay the names of changed keys if the cluster has tracking clients, or if one has called it lately.
+    pub fn follow_trackers(&self, has_trackers: bool) {
+        // The lock keeps this from undoing a concurrent `note_tracked`.
+        let tracked_ns = self.tracked_ns.lock();
+        let was_tracked = tracked_ns.is_some_and(|tracked_ns| env::monotonic_ns() < tracked_ns + TRACKED_NS);
+        self.node.keyspace.report_changes(has_trackers || was_tracked);
     }
 
     /// Whether a script holds partitions, and has done so for a while.

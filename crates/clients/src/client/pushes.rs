@@ -3,6 +3,7 @@
 //! Deliberately not here: which client receives what (`commands::messages`), and how much may wait for it (`feed.rs`).
 
 use super::Client;
+use super::registry::IDS_PER_MEMBER;
 use commands::messages::channels::{ChannelKind, Delivery, Receiver};
 use journal::Position;
 use std::sync::atomic::Ordering;
@@ -10,7 +11,12 @@ use wire::reply::{Protocol, Reply};
 
 impl Receiver for Client {
     fn receive(&self, delivery: &Delivery<'_>) {
-        let Delivery { kind, pattern, channel, message, revealed } = *delivery;
+        let Delivery { kind, pattern, channel, message, revealed, master } = *delivery;
+        // A forwarded connection keeps the number that its first node has given it.
+        if master.is_some_and(|master| master != self.id / IDS_PER_MEMBER) && self.follows_slots.load(Ordering::Relaxed)
+        {
+            return;
+        }
         self.push(self.limits.pubsub.get(), revealed, |out, protocol| {
             let mut reply = Reply::new(out, protocol);
             match kind {

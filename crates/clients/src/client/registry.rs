@@ -26,7 +26,7 @@ use wire::reply::Protocol;
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// How many connection numbers each member of a cluster has. With up to 900 members, JavaScript represents them exactly.
-const IDS_PER_MEMBER: u64 = 10_000_000_000_000;
+pub(super) const IDS_PER_MEMBER: u64 = 10_000_000_000_000;
 
 /// Figures about all connections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -391,6 +391,7 @@ impl host::Clients for ClientRegistry {
             *client.modes.lock() = Modes::of(session);
             client.is_resp3.store(session.protocol == Protocol::Resp3, Ordering::Relaxed);
             client.is_subscriber.store(session.subscription_count > 0, Ordering::Relaxed);
+            client.follows_slots.store(!session.has_selected && session.db.0 == 0, Ordering::Relaxed);
             self.monitors.set(&client, session.monitors);
         }
     }

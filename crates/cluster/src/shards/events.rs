@@ -1,28 +1,34 @@
-//! Relays messages, keyspace events and invalidations from other shards to the leader of shard 0, where all subscribers and
-//! tracking clients are.
+//! Relays what a shard publishes. Messages of shard channels go to the nodes that have subscribers. Other messages, keyspace
+//! events and invalidations go to the leader of shard 0, which has their clients.
 //!
 //! ```text
-//! 1 channel message | 2 shard-channel message | 3 client key | 4       4 invalidates all keys
+//! 1 channel message | 2 shard-channel message | 3 client key | 4 | 5 master channel message
 //! ```
+//! 4 invalidates all keys. 5 is a keyspace event of database 0 with `cluster-enabled`. Without the feature `messages`, there is
+//! no 5, and everything goes to the leader of shard 0.
 //!
-//! Invariants: nothing is relayed before it is committed. The messages of one shard keep their order. If one is lost, all keys
-//! are invalidated.
+//! Invariants: nothing is relayed before it is committed. The messages of one shard for one target keep their order. If an
+//! invalidation is lost, all keys are invalidated. Each target has its own queue, so a slow node delays no other.
 
 use super::ShardManager;
+use super::subscriptions::REPLY_DELAY_MAX;
 use base::codec::{put_bytes, put_varint};
-use base::{Reader, Truncated};
+use base::{DbId, Reader, Truncated};
 use commands::messages::channels::{ChannelKind, each_message};
+use futures_util::future::join_all;
 use journal::Position;
 use keyspace::events::{Changed, CommitReport, Interests, Listener};
 use net::rpc::Kind;
-use node::Node;
 use node::cluster::LeaderEpoch;
 use parking_lot::Mutex;
+use placement::NodeId;
 use service::Server;
+use service::readiness::has_cluster_mode;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::sync::Notify;
-use tokio::task::AbortHandle;
+use tokio::runtime::Handle;
+use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
 // The numbers are sent between nodes: never reuse one.
@@ -30,6 +36,7 @@ const MESSAGE: u8 = 1;
 const SHARD_MESSAGE: u8 = 2;
 const CHANGED: u8 = 3;
 const ALL_CHANGED: u8 = 4;
+const MASTER_EVENT: u8 = 5;
 /// With more waiting, further messages are dropped, as for a subscriber that does not read.
 const WAITING_BYTES_MAX: usize = 64 << 20;
 const SEND_TIME_MAX: Duration = Duration::from_secs(5);
@@ -44,57 +51,67 @@ struct Waiting {
     has_lost: bool,
 }
 
-struct Relay {
-    node: Weak<Node>,
-    waiting: Mutex<Waiting>,
-    added: Notify,
+/// The receiver of a queue.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Target {
+    MainLeader,
+    Node(NodeId),
 }
 
-impl Listener for Relay {
-    fn on_commit(&self, report: &CommitReport<'_>) {
-        let Some(epoch) = self.node.upgrade().map(|node| node.leader_epoch()) else { return };
+/// How far a queue has come, in published messages. Replies do not wait for events and invalidations.
+#[derive(Default)]
+struct Counts {
+    added: u64,
+    /// Sent or lost.
+    done: u64,
+    /// The target has not answered in time, so replies do not wait for it.
+    is_stalled: bool,
+}
+
+#[derive(Default)]
+struct Queue {
+    waiting: Mutex<Waiting>,
+    added: Notify,
+    counts: watch::Sender<Counts>,
+}
+
+impl Queue {
+    /// Has `put` append an item that depends on the journal up to `revealed`.
+    fn add(&self, epoch: LeaderEpoch, revealed: Position, put: impl FnOnce(&mut Vec<u8>)) {
         let mut waiting = self.waiting.lock();
         if waiting.epoch != epoch {
             *waiting = Waiting { epoch, ..Waiting::default() };
         }
-        waiting.revealed = waiting.revealed.max(Some(report.revealed));
+        waiting.revealed = waiting.revealed.max(Some(revealed));
         self.added.notify_one();
         if WAITING_BYTES_MAX < waiting.bytes.len() {
             waiting.has_lost = true;
-            return;
+        } else {
+            put(&mut waiting.bytes);
         }
-        let out = &mut waiting.bytes;
-        each_message(report, |kind, channel, message| {
-            out.push(if kind == ChannelKind::Shard { SHARD_MESSAGE } else { MESSAGE });
-            put_bytes(out, channel);
-            put_bytes(out, message);
-        });
-        report.each_changed(|changed| match changed {
-            Changed::All if report.interests.wants_changes() => out.push(ALL_CHANGED),
-            Changed::All => {}
-            Changed::Key(key) => {
-                out.push(CHANGED);
-                put_varint(out, report.origin);
-                put_bytes(out, key);
-            }
-        });
     }
-}
 
-/// Relays what a replica commits, until the task is aborted.
-pub(super) fn start_relay(server: &Arc<Server>) -> AbortHandle {
-    let relay = Arc::new(Relay { node: Arc::downgrade(&server.node), waiting: Mutex::default(), added: Notify::new() });
-    server.node.keyspace.set_listener(Arc::clone(&relay) as Arc<dyn Listener>);
-    let server = Arc::clone(server);
-    let relayed = async move {
-        let mut has_failed = false;
+    async fn await_sent(&self) {
+        let (wanted, mut counts) = (self.counts.borrow().added, self.counts.subscribe());
+        let sent = counts.wait_for(|counts| counts.is_stalled || wanted <= counts.done);
+        if timeout(REPLY_DELAY_MAX, sent).await.is_err() {
+            self.counts.send_modify(|counts| counts.is_stalled = counts.done < wanted);
+        }
+    }
+
+    /// Sends what is added. Never returns.
+    async fn run(&self, server: &Server, target: Target) {
+        let (mut has_failed, has_trackers) = (false, target == Target::MainLeader);
         loop {
-            if has_failed {
+            if has_failed && has_trackers {
                 tokio::time::sleep(RETRY_AFTER).await;
             } else {
-                relay.added.notified().await;
+                self.added.notified().await;
             }
-            let Waiting { mut bytes, epoch, revealed, has_lost } = std::mem::take(&mut *relay.waiting.lock());
+            let (Waiting { mut bytes, epoch, revealed, has_lost }, done) = {
+                let mut waiting = self.waiting.lock();
+                (std::mem::take(&mut *waiting), self.counts.borrow().added)
+            };
             if let Some(revealed) = revealed
                 && server.node.settle(epoch, revealed).await.is_err()
             {
@@ -106,18 +123,122 @@ pub(super) fn start_relay(server: &Arc<Server>) -> AbortHandle {
                     "messages for subscribers were dropped: they came faster than they could be sent"
                 );
             }
-            bytes.extend((has_lost || has_failed).then_some(ALL_CHANGED));
-            has_failed = !bytes.is_empty() && !send(&server, bytes).await;
+            bytes.extend((has_trackers && (has_lost || has_failed)).then_some(ALL_CHANGED));
+            has_failed = !bytes.is_empty() && !send(server, target, bytes).await;
+            self.counts.send_modify(|counts| (counts.done, counts.is_stalled) = (done, has_failed));
         }
-    };
-    tokio::spawn(relayed).abort_handle()
+    }
 }
 
-/// Returns whether the leader of shard 0 has received the messages.
-async fn send(server: &Server, bytes: Vec<u8>) -> bool {
+/// Relays what one replica commits, until the replica is closed.
+pub(crate) struct Relay {
+    server: Weak<Server>,
+    runtime: Handle,
+    queues: Mutex<BTreeMap<Target, Arc<Queue>>>,
+}
+
+impl Relay {
+    /// The queue for a target. Its first use starts its task.
+    fn queue(&self, server: &Arc<Server>, target: Target) -> Arc<Queue> {
+        let start = || {
+            let queue = Arc::new(Queue::default());
+            let (own, server) = (Arc::clone(&queue), Arc::clone(server));
+            self.runtime.spawn(async move {
+                tokio::select! {
+                    () = own.run(&server, target) => {}
+                    () = server.await_closed() => {}
+                }
+            });
+            queue
+        };
+        Arc::clone(self.queues.lock().entry(target).or_insert_with(start))
+    }
+
+    /// Waits until the responsive nodes have delivered the messages so far, so that no later message overtakes them.
+    pub(super) async fn await_sent(&self) {
+        let queues: Vec<Arc<Queue>> = self.queues.lock().values().cloned().collect();
+        join_all(queues.iter().map(|queue| queue.await_sent())).await;
+    }
+}
+
+/// Calls `each` with the targets of a message. Shard 0 has already delivered it to the clients of this node.
+fn each_target(server: &Server, kind: ChannelKind, channel: &[u8], each: impl FnMut(Target)) {
+    let (channels, is_main) = (server.clients.channels(), server.shard() == 0);
+    if kind != ChannelKind::Shard || !server.shares_subscriptions() {
+        return (!is_main).then_some(Target::MainLeader).into_iter().for_each(each);
+    }
+    // Just after the upgrade, the leader of shard 0 has subscribers that it has not announced yet.
+    let leader = ShardManager::of(server).leader_of(0);
+    let unknown = leader.filter(|leader| Some(*leader) != server.main().member() && !channels.remote().knows(*leader));
+    let own = server.main().member().filter(|_| !is_main && channels.receiver_count(kind, channel) != 0);
+    let known = channels.remote().nodes_of(channel).into_iter().filter(|node| Some(*node) != unknown);
+    known.chain(unknown).chain(own).map(Target::Node).for_each(each);
+}
+
+impl Listener for Relay {
+    fn on_commit(&self, report: &CommitReport<'_>) {
+        let Some(server) = self.server.upgrade() else { return };
+        let epoch = server.leader_epoch();
+        let master =
+            server.main().member().filter(|_| has_cluster_mode(&server.settings) && server.shares_subscriptions());
+        each_message(report, |kind, channel, message, event_db| {
+            each_target(&server, kind, channel, |target| {
+                let queue = self.queue(&server, target);
+                queue.add(epoch, report.revealed, |out| {
+                    if let Some(master) = master.filter(|_| event_db == Some(DbId(0))) {
+                        out.push(MASTER_EVENT);
+                        put_varint(out, master);
+                    } else {
+                        out.push(if kind == ChannelKind::Shard { SHARD_MESSAGE } else { MESSAGE });
+                    }
+                    put_bytes(out, channel);
+                    put_bytes(out, message);
+                    // No waiter is woken, because none waits for this count.
+                    queue.counts.send_if_modified(|counts| {
+                        counts.added += u64::from(event_db.is_none());
+                        false
+                    });
+                });
+            });
+        });
+        if server.shard() == 0 || !report.interests.wants_changes() {
+            return;
+        }
+        self.queue(&server, Target::MainLeader).add(epoch, report.revealed, |out| {
+            report.each_changed(|changed| match changed {
+                Changed::All => out.push(ALL_CHANGED),
+                Changed::Key(key) => {
+                    out.push(CHANGED);
+                    put_varint(out, report.origin);
+                    put_bytes(out, key);
+                }
+            });
+        });
+    }
+}
+
+/// Creates the relay of a replica.
+pub(super) fn start_relay(server: &Arc<Server>) -> Arc<Relay> {
+    let relay =
+        Arc::new(Relay { server: Arc::downgrade(server), runtime: Handle::current(), queues: Mutex::default() });
+    let listener = Arc::clone(&relay) as Arc<dyn Listener>;
+    match server.shard() {
+        0 => server.clients.channels().set_relay(listener),
+        _ => server.node.keyspace.set_listener(listener),
+    }
+    relay
+}
+
+/// Returns whether the target has received the messages.
+async fn send(server: &Server, target: Target, bytes: Vec<u8>) -> bool {
     let shards = ShardManager::of(server);
-    let Some(leader) = shards.leader_of(0) else { return false };
-    matches!(timeout(SEND_TIME_MAX, shards.ask(leader, Kind::Events, bytes)).await, Ok(Ok(answer)) if answer == [1])
+    let node = match target {
+        Target::MainLeader => shards.leader_of(0),
+        Target::Node(node) => Some(node),
+    };
+    let Some(node) = node else { return false };
+    let answer = timeout(SEND_TIME_MAX, shards.ask(node, Kind::Events, bytes)).await;
+    matches!(answer, Ok(Ok(answer)) if answer == [1] || target != Target::MainLeader)
 }
 
 fn invalidate(server: &Server, changes: &[&[u8]], flushes: bool, origin: u64) {
@@ -143,6 +264,7 @@ fn deliver(server: &Server, bytes: &[u8]) -> Result<(), Truncated> {
         match reader.u8()? {
             MESSAGE => channels.publish(ChannelKind::Channel, reader.bytes()?, reader.bytes()?, Position::ZERO),
             SHARD_MESSAGE => channels.publish(ChannelKind::Shard, reader.bytes()?, reader.bytes()?, Position::ZERO),
+            MASTER_EVENT => channels.publish_event(reader.varint()?, reader.bytes()?, reader.bytes()?),
             CHANGED => {
                 let origin = reader.varint()?;
                 effect.clear();

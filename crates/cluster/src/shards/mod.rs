@@ -22,6 +22,7 @@
 //! | `notifications` | bucket notifications keep their database in shard 0 |
 //! | `brokers`, `to_shard` | find the leader of a database for AMQP and gearman, and forward their connections to it |
 //! | `events` | relays messages and invalidations to the subscribers |
+//! | `subscriptions` | each node sends its subscription counts to all others |
 //! | `figures` | keys over several shards, for INFO and the metrics |
 //! | `cut`, `pins` | the files of all shards at one moment, for a backup |
 //! | `protocols` | the messages of protocols to the leader |
@@ -49,6 +50,7 @@ mod router;
 pub(crate) mod snapshot;
 mod split;
 pub(crate) mod steps;
+pub(crate) mod subscriptions;
 pub mod supervisor;
 pub(crate) mod to_shard;
 mod view;
@@ -94,6 +96,9 @@ pub struct ShardManager {
     initial_dbs: AtomicU16,
     /// The controller's last result, while this node leads shard 0.
     plan: Mutex<Option<sharding::reports::Plan>>,
+    subscriptions: subscriptions::Progress,
+    /// The relay of shard 0.
+    main_relay: OnceLock<Arc<events::Relay>>,
     is_stopping: AtomicBool,
 }
 

@@ -35,7 +35,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::Handle;
-use tokio::task::AbortHandle;
 
 /// An open replica.
 pub struct Replica {
@@ -46,7 +45,7 @@ pub struct Replica {
     peers: Peers,
     /// Whether `peers` were connected with the feature `batching`.
     shares_connections: AtomicBool,
-    relay: AbortHandle,
+    pub(super) relay: Arc<events::Relay>,
     pub(super) damage: Mutex<Option<Damage>>,
     is_retired: AtomicBool,
     is_closed: AtomicBool,
@@ -231,7 +230,6 @@ impl Replica {
         self.is_closed.store(true, Ordering::Release);
         self.server.unregister_protocols();
         self.server.note_share_change(true);
-        self.relay.abort();
         self.peers.disconnect();
         if let Err(error) = running.stop(false) {
             tracing::warn!(%error, "cannot close a replica");

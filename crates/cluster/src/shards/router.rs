@@ -28,6 +28,17 @@ impl Router for ShardManager {
         ShardManager::unwatch(self, node, token);
     }
 
+    fn await_messages(&self, shard: u32) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if let Some(replica) = self.replica(shard) {
+                replica.relay.await_sent().await;
+            } else if let Some(relay) = self.main_relay.get().filter(|_| shard == 0) {
+                relay.await_sent().await;
+                self.subscriptions.await_confirmed().await;
+            }
+        })
+    }
+
     fn leader_of(&self, shard: u32) -> Option<NodeId> {
         ShardManager::leader_of(self, shard)
     }

@@ -6,13 +6,13 @@ use super::ShardManager;
 use super::figures::{measure, measure_halves};
 use super::replica::{Replica, retire_if_replaceable};
 use super::reports;
-use super::snapshot;
+use super::{events, snapshot, subscriptions};
 use crate::member::coordinator::Coordinator;
 use crate::replicas::caught_up;
 use datadir::incoming::INCOMING;
 use datadir::layout::{RETIRED_PATH, SHARDS_DIR, member_in, replica_dirs};
 use datadir::offline::{self, KEEP_PATH};
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use net::repeats::RepeatFilter;
 use node::{MemoryLimit, MemoryPolicy, Node};
 use placement::NodeId;
@@ -145,6 +145,8 @@ pub(super) async fn run(coordinator: Arc<Coordinator>) {
         }
     }
     shards.begin_reports();
+    shards.subscriptions.follow(&coordinator.server);
+    shards.main_relay.get_or_init(|| events::start_relay(&coordinator.server));
     let (report, last) = (watch::Sender::new(Vec::new()), (Report::default(), Instant::now()));
     let (senders, sizes, loads, logged) = Default::default();
     let mut supervisor = Supervisor { coordinator, shards, report, senders, last, sizes, loads, logged };
@@ -213,6 +215,8 @@ impl Supervisor {
         report.trials = self.shards.trials.report(&map, &servers);
         report.plan.clone_from(&self.shards.plan.lock());
         self.publish(report);
+        subscriptions::expire(&main);
+        main.close_misplaced_subscribers();
     }
 
     /// Opens, closes or deletes a directory, if that is due.
@@ -283,8 +287,7 @@ impl Supervisor {
         }
         let reports = self.shards.reports.read();
         let subscribers = self.coordinator.cluster().leader().and_then(|leader| reports.of(leader.0));
-        let is_tracked = subscribers.is_some_and(|report| report.has_trackers) || replica.server.was_tracked();
-        replica.node().keyspace.report_changes(is_tracked);
+        replica.server.follow_trackers(subscribers.is_some_and(|report| report.has_trackers));
         if replica.cluster().serves() {
             for learner in replica.cluster().members().list().iter().filter(|member| member.role == Role::Learner) {
                 if reports.lacks(replica.shard, learner.id) {
@@ -336,7 +339,9 @@ impl Supervisor {
             .for_each(|(_, task)| task.abort());
         for node in members.list().iter().map(|member| member.id.0).filter(|node| *node != report.node) {
             let send = || {
-                tokio::spawn(reports::send_to(Arc::clone(&self.shards), node, self.report.subscribe())).abort_handle()
+                let reported = reports::send_to(Arc::clone(&self.shards), node, self.report.subscribe());
+                tokio::spawn(join(reported, subscriptions::send_to(Arc::clone(&self.coordinator.server), node)))
+                    .abort_handle()
             };
             self.senders.entry(node).or_insert_with(send);
         }

@@ -200,7 +200,7 @@ const SUBCOMMANDS: &[Spec] = &[
         summary: "Sets whether the connection is informed when keys that it has read change.",
         syntax: "<ON | OFF> [REDIRECT client-id] [PREFIX prefix [PREFIX prefix ...]] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]",
         handler: client_tracking::tracking,
-        route: Route { node: Placement::Leader, ..ROW.route },
+        route: Route { node: Placement::Leader, state: State::Tracking, ..ROW.route },
         ..ROW
     },
     Spec {

@@ -118,6 +118,8 @@ pub enum Dispatch {
     AllShards(Merge),
     /// It uses channels. The leader of shard 0 has them, whichever database is selected.
     Channels,
+    /// As `Channels`, but the selected database's shard for the slot of the first argument runs it.
+    ShardChannel,
     /// It manages the cluster. A protocol that never forwards connections sends it to the leader of shard 0.
     ClusterLeader,
 }
@@ -172,6 +174,10 @@ pub enum State {
     None,
     /// Reads or changes the connections of a node, so a transaction for another shard cannot contain it.
     Clients,
+    /// Sets how the connection tracks keys. With BCAST, every shard must relay its changes first.
+    Tracking,
+    /// Changes or counts subscriptions to shard channels, which any node can serve.
+    ShardSubscriptions,
     /// Selects the database in its first argument.
     Select,
     /// Begins or ends a transaction.

@@ -146,7 +146,7 @@ pub struct Session {
     pub is_primary: bool,
     /// CLIENT CAPA REDIRECT.
     pub redirects: bool,
-    /// It has sent SELECT, which clients of Redis Cluster never do.
+    /// It has sent SELECT, which clients of Redis Cluster never do, or it is otherwise known not to be such a client.
     pub has_selected: bool,
     /// Another node has served it before, so this one does not know in which shards it has written.
     pub has_moved: bool,
@@ -164,6 +164,10 @@ pub struct Session {
     pub monitors: bool,
     /// Number of channels and patterns it has subscribed to.
     pub subscription_count: usize,
+    /// It has published or changed subscriptions, and its replies must wait until other nodes know that.
+    pub has_unsent_messages: bool,
+    /// The shard channels to which it subscribes again once it has been forwarded.
+    pub suspended_channels: Vec<Arc<[u8]>>,
     /// CLIENT TRACKING: for which reads it wants invalidation messages.
     pub caching: Option<Caching>,
     /// CLIENT TRACKING NOLOOP: no messages about its own changes.
@@ -232,6 +236,8 @@ impl Session {
             has_first_node: false,
             monitors: false,
             subscription_count: 0,
+            has_unsent_messages: false,
+            suspended_channels: Vec::new(),
             caching: None,
             debugs: None,
             caches_no_loop: false,

@@ -16,17 +16,19 @@
 //!
 //! Source: behaviour of Valkey 9.1 `pubsub.c`.
 
+use crate::messages::remote::{RemoteSubscriptions, Update};
+use base::DbId;
 use base::glob::{Case, glob_matches};
 use foldhash::fast::FixedState;
 use journal::Position;
-use keyspace::events::{CommitReport, KeyEvent, Message, Notice};
+use keyspace::events::{CommitReport, KeyEvent, Listener, Message, Notice};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
-/// The kinds of subscriptions.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The kinds of subscriptions. Their numbers are sent between nodes: never reorder them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ChannelKind {
     /// A channel, by its name.
     Channel,
@@ -35,6 +37,8 @@ pub enum ChannelKind {
     /// A channel of a shard. These have names of their own, and patterns do not match them.
     Shard,
 }
+
+const KINDS: [ChannelKind; 3] = [ChannelKind::Channel, ChannelKind::Pattern, ChannelKind::Shard];
 
 /// A message for one subscriber.
 #[derive(Clone, Copy, Debug)]
@@ -49,6 +53,8 @@ pub struct Delivery<'d> {
     pub message: &'d [u8],
     /// The subscriber may receive the message only when the journal is safe up to this position.
     pub revealed: Position,
+    /// For a keyspace event, the master of its key. Cluster clients that have connected to another node do not receive it.
+    pub master: Option<u64>,
 }
 
 /// A connection that can receive messages.
@@ -104,6 +110,9 @@ struct Subscriptions {
     names: [HashMap<Name, Subscribers, FixedState>; 3],
     /// Subscribed names by connection and kind.
     own: HashMap<u64, [BTreeSet<Name>; 3], FixedState>,
+    /// For each node that gets updates, the names whose counts have changed since its last one.
+    unsent: BTreeMap<u64, BTreeSet<(ChannelKind, Name)>>,
+    on_change: Option<Box<dyn Fn() + Send + Sync>>,
 }
 
 /// The registry of all pub/sub subscriptions.
@@ -112,10 +121,22 @@ pub struct Channels {
     state: Mutex<Subscriptions>,
     /// Number of connections that have subscriptions.
     subscriber_count: AtomicUsize,
+    remote: RemoteSubscriptions,
+    relay: OnceLock<Arc<dyn Listener>>,
 }
 
 impl Subscriptions {
+    fn note_change(&mut self, kind: ChannelKind, name: &[u8]) {
+        let Some(on_change) = &self.on_change else { return };
+        let name = Name::from(name);
+        for unsent in self.unsent.values_mut() {
+            unsent.insert((kind, Arc::clone(&name)));
+        }
+        on_change();
+    }
+
     fn remove(&mut self, id: u64, kind: ChannelKind, name: &[u8]) {
+        self.note_change(kind, name);
         let names = &mut self.names[kind as usize];
         let subscribers = names.get_mut(name).expect("a connection's own names have subscribers");
         subscribers.remove(&id);
@@ -155,6 +176,7 @@ impl Channels {
         if !own[kind as usize].contains(name) {
             let name: Name = name.into();
             own[kind as usize].insert(Arc::clone(&name));
+            state.note_change(kind, &name);
             state.names[kind as usize].entry(name).or_default().insert(id, Arc::clone(receiver));
         }
         self.subscriber_count.store(state.own.len(), Ordering::Relaxed);
@@ -182,7 +204,7 @@ impl Channels {
         }
         let state = &mut *self.state.lock();
         let Some(own) = state.own.remove(&id) else { return false };
-        for (kind, names) in [ChannelKind::Channel, ChannelKind::Pattern, ChannelKind::Shard].into_iter().zip(own) {
+        for (kind, names) in KINDS.into_iter().zip(own) {
             for name in &names {
                 state.remove(id, kind, name);
             }
@@ -241,11 +263,21 @@ impl Channels {
     /// Delivers a message to all its subscribers. Costs as much as [`Channels::receiver_count`], and what the receivers
     /// do.
     pub fn publish(&self, kind: ChannelKind, channel: &[u8], message: &[u8], revealed: Position) {
+        self.deliver(Delivery { kind, pattern: b"", channel, message, revealed, master: None });
+    }
+
+    /// Delivers a committed keyspace event. See [`Delivery::master`].
+    pub fn publish_event(&self, master: u64, channel: &[u8], message: &[u8]) {
+        let (kind, revealed) = (ChannelKind::Channel, Position::ZERO);
+        self.deliver(Delivery { kind, pattern: b"", channel, message, revealed, master: Some(master) });
+    }
+
+    fn deliver(&self, direct: Delivery<'_>) {
         if self.subscriber_count() == 0 {
             return;
         }
         let state = self.state.lock();
-        let direct = Delivery { kind, pattern: b"", channel, message, revealed };
+        let Delivery { kind, channel, .. } = direct;
         for receiver in state.names[kind as usize].get(channel).into_iter().flat_map(BTreeMap::values) {
             receiver.receive(&direct);
         }
@@ -259,29 +291,72 @@ impl Channels {
 }
 
 impl Channels {
+    /// The subscriptions of the other nodes. There are none unless the cluster has several shards.
+    pub fn remote(&self) -> &RemoteSubscriptions {
+        &self.remote
+    }
+
+    /// Sets a function that is called under the lock whenever a subscription begins or ends. Updates need it.
+    pub fn set_on_change(&self, on_change: impl Fn() + Send + Sync + 'static) {
+        self.state.lock().on_change = Some(Box::new(on_change));
+    }
+
+    /// The changes since the last update for `node`, or all counts if there was none.
+    pub fn take_update(&self, node: u64) -> Update {
+        let state = &mut *self.state.lock();
+        let unsent = state.unsent.insert(node, BTreeSet::new());
+        let (is_complete, names) = (unsent.is_none(), &state.names);
+        let all_of = |kind: ChannelKind| names[kind as usize].keys().map(move |name| (kind, Arc::clone(name)));
+        let counted = |(kind, name): (ChannelKind, Name)| {
+            let count = names[kind as usize].get(&name).map_or(0, BTreeMap::len);
+            (kind, name, count)
+        };
+        let counts = match unsent {
+            Some(unsent) => unsent.into_iter().map(counted).collect(),
+            None => KINDS.into_iter().flat_map(all_of).map(counted).collect(),
+        };
+        Update { is_complete, counts }
+    }
+
+    /// Stops recording changes for `node`.
+    pub fn forget_node(&self, node: u64) {
+        self.state.lock().unsent.remove(&node);
+    }
+
+    /// Has [`Channels::announce`] also pass messages to `relay`, for the subscribers on other nodes. Only the first call counts.
+    pub fn set_relay(&self, relay: Arc<dyn Listener>) {
+        self.relay.get_or_init(|| relay);
+    }
+
     /// Publishes the results of a committed transaction: its messages, and the events that `notify-keyspace-events`
     /// selects. `__keyspace@db__:key` comes before `__keyevent@db__:event`.
     pub fn announce(&self, report: &CommitReport<'_>) {
         if !report.notices.is_empty() && self.subscriber_count() != 0 {
-            each_message(report, |kind, channel, message| self.publish(kind, channel, message, report.revealed));
+            each_message(report, |kind, channel, message, _| self.publish(kind, channel, message, report.revealed));
+        }
+        if let Some(relay) = self.relay.get()
+            && report.notices.iter().any(|notice| matches!(notice, Notice::Message(message) if message.is_shard))
+        {
+            relay.on_commit(report);
         }
     }
 }
 
-/// Calls `each` with the channel and the message of every event and message of a transaction.
-pub fn each_message(report: &CommitReport<'_>, mut each: impl FnMut(ChannelKind, &[u8], &[u8])) {
+/// Calls `each` with the channel and the message of every event and message of a transaction, and with the database
+/// of an event.
+pub fn each_message(report: &CommitReport<'_>, mut each: impl FnMut(ChannelKind, &[u8], &[u8], Option<DbId>)) {
     for notice in report.notices {
         match notice {
             Notice::Message(Message { is_shard, channel, message }) => {
-                each(if *is_shard { ChannelKind::Shard } else { ChannelKind::Channel }, channel, message);
+                each(if *is_shard { ChannelKind::Shard } else { ChannelKind::Channel }, channel, message, None);
             }
             Notice::Event(KeyEvent { name, db, key, .. }) => {
                 if report.interests.by_key() {
                     let channel = [format!("__keyspace@{}__:", db.0).as_bytes(), key].concat();
-                    each(ChannelKind::Channel, &channel, name.as_bytes());
+                    each(ChannelKind::Channel, &channel, name.as_bytes(), Some(*db));
                 }
                 if report.interests.by_event() {
-                    each(ChannelKind::Channel, format!("__keyevent@{}__:{name}", db.0).as_bytes(), key);
+                    each(ChannelKind::Channel, format!("__keyevent@{}__:{name}", db.0).as_bytes(), key, Some(*db));
                 }
             }
         }

@@ -12,11 +12,13 @@ use crate::engine::call::{Call, Flow};
 use crate::engine::elements::Elements;
 use crate::engine::error::Error;
 use crate::engine::help::{HELP, help};
-use crate::engine::route::{Dispatch, Route};
+use crate::engine::route::{Dispatch, Route, State};
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use crate::engine::touches::{ChannelArgs, Touches};
 use crate::messages::channels::{ChannelKind, SubscriptionCounts};
+use base::DbId;
 use keyspace::events::Message;
+use std::sync::Arc;
 
 const ROW: Spec = Spec {
     name: "",
@@ -95,6 +97,7 @@ pub static COMMANDS: &[Spec] = &[
         summary: "Sends a message to a channel of a shard, and returns how many subscribers receive it.",
         syntax: "shardchannel message",
         handler: spublish,
+        route: Route::dispatch(Dispatch::ShardChannel),
         ..PUBLISH
     },
     Spec {
@@ -105,6 +108,7 @@ pub static COMMANDS: &[Spec] = &[
         summary: "Subscribes to channels of shards.",
         syntax: "shardchannel [shardchannel ...]",
         handler: ssubscribe,
+        route: Route::state(State::ShardSubscriptions),
         ..ROW
     },
     Spec {
@@ -121,6 +125,7 @@ pub static COMMANDS: &[Spec] = &[
         summary: "Ends subscriptions to channels of shards, or all of them.",
         syntax: "[shardchannel [shardchannel ...]]",
         handler: sunsubscribe,
+        route: Route::state(State::ShardSubscriptions),
         ..ROW
     },
     Spec {
@@ -172,6 +177,7 @@ const SUBCOMMANDS: &[Spec] = &[
         summary: "Returns the channels of shards that have subscribers.",
         syntax: "[pattern]",
         handler: |call| names(call, ChannelKind::Shard),
+        route: Route { state: State::ShardSubscriptions, ..SUBCOMMAND.route },
         ..SUBCOMMAND
     },
     Spec {
@@ -181,6 +187,7 @@ const SUBCOMMANDS: &[Spec] = &[
         summary: "Returns how many subscribers channels of shards have.",
         syntax: "[shardchannel [shardchannel ...]]",
         handler: |call| number_of_subscribers(call, ChannelKind::Shard),
+        route: Route { state: State::ShardSubscriptions, ..SUBCOMMAND.route },
         ..SUBCOMMAND
     },
 ];
@@ -244,6 +251,7 @@ fn unsubscribe_all(call: &mut Call<'_>, kind: ChannelKind, word: &[u8]) -> Resul
 /// Writes the answer for one name, and stores the connection's new count.
 fn answer(call: &mut Call<'_>, word: &[u8], name: Option<&[u8]>, kind: ChannelKind, counts: SubscriptionCounts) {
     call.session.subscription_count = counts.total();
+    call.session.has_unsent_messages = true;
     call.reply.push(3);
     call.reply.bulk(word);
     match name {
@@ -263,9 +271,12 @@ fn spublish(call: &mut Call<'_>) -> Result<Flow, Error> {
 
 fn publish_to(call: &mut Call<'_>, kind: ChannelKind) -> Result<Flow, Error> {
     let (channel, message) = (call.arg(1), call.arg(2));
-    let receiver_count = call.host.channels().receiver_count(kind, channel);
-    // Subscribers are at the leader of shard 0, to which other shards relay their messages.
-    if receiver_count > 0 || !call.tx.keyspace().share().is_main {
+    let (channels, is_main) = (call.host.channels(), call.tx.keyspace().share().is_main);
+    let remote_count = if has_remote(call, kind) { channels.remote().receiver_count(kind, channel) } else { 0 };
+    let receiver_count = channels.receiver_count(kind, channel) + remote_count;
+    // Other shards relay a message in any case, because they may not know its subscribers.
+    if receiver_count > 0 || !is_main {
+        call.session.has_unsent_messages |= remote_count > 0 || !is_main;
         // The message may depend on everything that this connection has read.
         call.tx.reveal(call.session.revealed);
         call.tx.publish(Message {
@@ -282,12 +293,36 @@ fn names(call: &mut Call<'_>, kind: ChannelKind) -> Result<Flow, Error> {
     if call.arg_count() > 3 {
         return Err(wrong_subcommand(call));
     }
-    let names = call.host.channels().names(kind, call.args.nth(2));
+    let names = subscribed_names(call, kind, call.args.nth(2));
     call.reply.array(names.len());
     for name in &names {
         call.reply.bulk(name);
     }
     Ok(Flow::Done)
+}
+
+/// Whether other nodes than this one may have subscribers of this kind. The leader of shard 0 has all but those of shard channels.
+fn has_remote(call: &Call<'_>, kind: ChannelKind) -> bool {
+    kind == ChannelKind::Shard || !call.tx.keyspace().share().is_main
+}
+
+/// Whether PUBSUB covers the other nodes. A cluster client asks every node, and adds the replies.
+fn shows_remote(call: &Call<'_>, kind: ChannelKind) -> bool {
+    let is_cluster_client = || {
+        !call.session.has_selected
+            && call.session.db == DbId(0)
+            && call.session.hops == 0
+            && call.host.cluster().is_some_and(|view| view.has_cluster_mode)
+    };
+    has_remote(call, kind) && !is_cluster_client()
+}
+
+fn subscribed_names(call: &Call<'_>, kind: ChannelKind, glob: Option<&[u8]>) -> Vec<Arc<[u8]>> {
+    let mut names = call.host.channels().names(kind, glob);
+    if shows_remote(call, kind) {
+        call.host.channels().remote().add_names(kind, glob, &mut names);
+    }
+    names
 }
 
 fn wrong_subcommand(call: &Call<'_>) -> Error {
@@ -296,16 +331,23 @@ fn wrong_subcommand(call: &Call<'_>) -> Error {
 }
 
 fn number_of_patterns(call: &mut Call<'_>) -> Result<Flow, Error> {
-    call.reply.count(call.host.channels().name_count(ChannelKind::Pattern));
+    let kind = ChannelKind::Pattern;
+    let count = if has_remote(call, kind) {
+        subscribed_names(call, kind, None).len()
+    } else {
+        call.host.channels().name_count(kind)
+    };
+    call.reply.count(count);
     Ok(Flow::Done)
 }
 
 fn number_of_subscribers(call: &mut Call<'_>, kind: ChannelKind) -> Result<Flow, Error> {
-    let names = call.args.skip(2);
+    let (names, channels, is_global) = (call.args.skip(2), call.host.channels(), shows_remote(call, kind));
     call.reply.array(2 * names.count());
     for name in names.iter() {
         call.reply.bulk(name);
-        call.reply.count(call.host.channels().subscribers_of(kind, name));
+        let remote_count = if is_global { channels.remote().subscribers_of(kind, name) } else { 0 };
+        call.reply.count(channels.subscribers_of(kind, name) + remote_count);
     }
     Ok(Flow::Done)
 }

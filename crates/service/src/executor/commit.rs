@@ -84,7 +84,7 @@ impl Executor {
         if self.is_settled {
             return Ok(());
         }
-        let _held = self.client.hold();
+        let held = self.client.hold();
         let (node, revealed) = (&self.server.node, self.session.revealed);
         // Forwarded clients share a connection, whose task gathers their replies.
         let is_ready = self.session.has_first_node
@@ -103,6 +103,10 @@ impl Executor {
                 (&self.server.node.journal, std::mem::replace(&mut self.written_first, Position::ZERO));
             // If another node leads by now, the journal may have been truncated.
             journal.write_through(end.min(journal.tail())).inspect_err(|error| self.note_interrupted(error))?;
+        }
+        drop(held);
+        if self.session.has_unsent_messages {
+            Box::pin(self.wait_for_messages()).await;
         }
         Ok(())
     }

@@ -18,6 +18,7 @@
 //! | `route/cursor.rs` | follows a cursor through the shards |
 //! | `route/merge.rs` | merges the replies of several shards |
 //! | `route/streams.rs` | resolves the `$` of XREAD once |
+//! | `route/messages.rs` | sharded Pub/Sub and broadcast tracking |
 //! | `route/hustdb.rs` | hustdb's listings of several shards |
 //! | `route/requests.rs` | what HTTP and S3 decide about routing |
 //! | `route/transaction.rs` | WATCH and EXEC |
@@ -53,6 +54,7 @@ use wire::reply::Reply;
 mod fixtures;
 mod hustdb;
 mod merge;
+mod messages;
 mod pipeline;
 mod plan;
 mod requests;
@@ -111,7 +113,9 @@ impl Executor {
         }
         if !self.is_away() {
             let is_about_scripts = resolved.spec.group == Group::Scripting && resolved.spec.scope != Scope::Script;
-            return (is_about_scripts || resolved.spec.route.dispatch == Dispatch::WrittenShards)
+            return (is_about_scripts
+                || resolved.spec.route.state == State::Tracking
+                || resolved.spec.route.dispatch == Dispatch::WrittenShards)
                 .then_some(Progress::NotBegun);
         }
         Some(if self.try_pipeline(resolved, args) { Progress::Finished } else { Progress::NotBegun })
@@ -125,6 +129,11 @@ impl Executor {
         moment: &mut Moment,
         transport: &mut dyn Transport,
     ) -> Result<Option<Flow>, End> {
+        if matches!(resolved.spec.route.state, State::Tracking | State::ShardSubscriptions)
+            && let Some(flow) = Box::pin(self.route_messages(resolved, args, moment, transport)).await?
+        {
+            return Ok(Some(flow));
+        }
         let (spec, is_away) = (resolved.spec, self.is_away());
         let is_open = self.session.transaction.as_ref().is_some_and(|transaction| transaction.is_open());
         let is_exec = is_open && spec.scope == Scope::Queued;
@@ -202,7 +211,7 @@ impl Executor {
                 Plan::Each(db, merge) => return self.ask_each(db, merge, resolved, args, transport).await.map(Some),
                 Plan::Scan(db, cursor) => return self.scan(db, cursor, resolved, args, transport).await.map(Some),
                 Plan::Items(db) => return self.list_items(db, resolved, args, transport).await.map(Some),
-                Plan::One(shard) => shard,
+                Plan::One(shard) => self.shard_of_channel(resolved, args).unwrap_or(shard),
             };
             // Redis never redirects CLUSTER COUNTKEYSINSLOT or GETKEYSINSLOT.
             if let Some(moved) = self.moved(shard, &footprint).filter(|_| !matches!(route.data, Data::Slot { .. })) {

@@ -180,8 +180,10 @@ impl Executor {
             }
             Flow::Subscribed => {
                 is_push = true;
+                let is_served = self.server.can_serve_waiters()
+                    || resolved.as_ref().is_ok_and(|resolved| self.serves_shard_channels(resolved));
                 // Otherwise the messages are published elsewhere.
-                (!self.server.can_serve_waiters()).then_some(End::Killed)
+                (!is_served).then_some(End::Killed)
             }
             Flow::Unsubscribed => {
                 is_push = true;

@@ -3,7 +3,8 @@
 //! ```text
 //! hops:u8 speaks:u8 flags:u8 db:u8 protocol:u8 replies:u8 (bytes:u32 content)*6: address, user, name, library, its version, input
 //! ```
-//! On a connection with frames, `id:u64 redirects:u8 bytes:u32 local_address` follows. Numbers are big-endian.
+//! On a connection with frames, `id:u64 flags:u8 bytes:u32 local_address [count:u32 (bytes:u32 shard_channel)*]` follows.
+//! Numbers are big-endian.
 //!
 //! Only the user's name is sent, so a forwarded client has the permissions that the receiving node gives to that user.
 //! The catalog replicates users, but nodes can differ while one is behind, or before the feature `catalog` is enabled.
@@ -43,6 +44,12 @@ const IMPORTS: u8 = 1 << 4;
 const LEVEL_SHIFT: u32 = 5;
 /// The sending node lets no client become the default user without a password. Earlier releases ignore this bit.
 const NEEDS_PASSWORD: u8 = 1 << 7;
+
+// The flags of a connection with frames. All but the first need the feature `messages`.
+const REDIRECTS: u8 = 1;
+/// The client has not sent SELECT.
+const FOLLOWS_SLOTS: u8 = 1 << 1;
+const HAS_CHANNELS: u8 = 1 << 2;
 
 /// The protocol of a client. The numbers are sent between nodes: never reuse one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -152,6 +159,8 @@ pub struct ForwardedClient {
 struct FramedFields {
     id: u64,
     redirects: bool,
+    follows_slots: bool,
+    shard_channels: Vec<Arc<[u8]>>,
     local_address: Vec<u8>,
 }
 
@@ -185,6 +194,8 @@ impl ForwardedClient {
             framed: FramedFields {
                 id: client.id(),
                 redirects: session.redirects,
+                follows_slots: !session.has_selected && server.shares_subscriptions(),
+                shard_channels: session.suspended_channels.clone(),
                 local_address: client.local_address().as_bytes().to_vec(),
             },
         }
@@ -218,8 +229,20 @@ impl ForwardedClient {
     pub fn encode_framed(&self, client_protocol: ClientProtocol) -> Vec<u8> {
         let mut out = self.encode(client_protocol);
         out.extend(self.framed.id.to_be_bytes());
-        out.push(u8::from(self.framed.redirects));
+        let channels = &self.framed.shard_channels;
+        let flags = [
+            (REDIRECTS, self.framed.redirects),
+            (FOLLOWS_SLOTS, self.framed.follows_slots),
+            (HAS_CHANNELS, !channels.is_empty()),
+        ];
+        out.push(flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag).sum());
         put_part(&mut out, &self.framed.local_address);
+        if !channels.is_empty() {
+            out.extend((channels.len() as u32).to_be_bytes());
+            for channel in channels {
+                put_part(&mut out, channel);
+            }
+        }
         out
     }
 
@@ -254,8 +277,15 @@ impl ForwardedClient {
     /// As [`ForwardedClient::read`], for a connection with frames.
     pub async fn read_framed(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<(ForwardedClient, Port)> {
         let (mut client, port) = ForwardedClient::read(stream).await?;
-        let (id, redirects) = (stream.read_u64().await?, stream.read_u8().await? != 0);
-        client.framed = FramedFields { id, redirects, local_address: read_part(stream).await? };
+        let (id, flags, local_address) = (stream.read_u64().await?, stream.read_u8().await?, read_part(stream).await?);
+        let (redirects, follows_slots) = (flags & REDIRECTS != 0, flags & FOLLOWS_SLOTS != 0);
+        let mut shard_channels = Vec::new();
+        if flags & HAS_CHANNELS != 0 {
+            for _ in 0..stream.read_u32().await? {
+                shard_channels.push(read_part(stream).await?.into());
+            }
+        }
+        client.framed = FramedFields { id, redirects, follows_slots, shard_channels, local_address };
         Ok((client, port))
     }
 
@@ -303,6 +333,8 @@ impl ForwardedClient {
     /// Restores the session of a RESP client on the leader.
     pub(crate) fn resume(&self, server: &Server, session: &mut Session) {
         session.hops = self.hops;
+        session.has_selected = !self.framed.follows_slots;
+        session.suspended_channels.clone_from(&self.framed.shard_channels);
         self.apply_login(server, session);
         self.take_over(server, session);
     }

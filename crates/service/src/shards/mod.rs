@@ -18,7 +18,7 @@ use commands::acl::catalog::Rows;
 use commands::engine::footprint::Kinds;
 use parking_lot::{Mutex, RwLock};
 use sharding::ShardMap;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -42,6 +42,8 @@ pub struct Shards {
     pub wake: Notify,
     /// The keys that clients of any node watch here, by their tokens.
     pub watches: Mutex<HashMap<u64, Watched>>,
+    /// The subscribers that only the master of a slot may serve, with the slots of their channels.
+    pub(crate) master_bound: Mutex<BTreeMap<u64, BTreeSet<u16>>>,
     last_token: AtomicU64,
     /// The most memory that all replicas of this node were seen to use together.
     peak_bytes: AtomicU64,

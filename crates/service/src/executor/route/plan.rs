@@ -85,7 +85,7 @@ fn plan_without_data(resolved: &Resolved, caller: Caller, map: &ShardMap) -> Pla
         Dispatch::AllShards(merge) => Plan::Each(None, merge),
         Dispatch::SelectedShards(merge) if is_away => Plan::Each(Some(caller.db), merge),
         Dispatch::WrittenShards if is_away || caller.has_written_in_calls => Plan::Each(None, Merge::Least),
-        Dispatch::Channels if is_away => Plan::One(0),
+        Dispatch::Channels | Dispatch::ShardChannel if is_away => Plan::One(0),
         Dispatch::ClusterLeader if caller.calls_main => Plan::One(0),
         _ if needs_leader && caller.calls_main => Plan::One(0),
         _ => Plan::Main,
@@ -156,6 +156,7 @@ mod tests {
                 | Dispatch::SelectedShards(_)
                 | Dispatch::WrittenShards
                 | Dispatch::Channels
+                | Dispatch::ShardChannel
                 | Dispatch::ClusterLeader => !has_keys && !uses_data(&resolved),
             };
             assert!(fits, "{resolved:?}");
