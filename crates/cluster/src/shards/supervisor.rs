@@ -36,6 +36,9 @@ use tokio::task::AbortHandle;
 use tokio::time::{Instant, timeout};
 
 const TICK: Duration = Duration::from_millis(100);
+/// The tick of a node with more than so many replicas, while their memory does not change.
+const IDLE_TICK: Duration = Duration::from_millis(250);
+const MANY_REPLICAS: usize = 16;
 /// How often the directories are listed, unless a replica or the map has changed.
 const SCAN_INTERVAL: Duration = Duration::from_millis(500);
 /// Pause between two reports without news, and its growth with each node.
@@ -129,6 +132,7 @@ struct Supervisor {
     last: (Report, Instant),
     sizes: BTreeMap<u32, (Sizes, Instant)>,
     loads: BTreeMap<u32, LoadWatch>,
+    used_bytes: Vec<u64>,
     logged: Arc<RepeatFilter>,
 }
 
@@ -148,16 +152,15 @@ pub(super) async fn run(coordinator: Arc<Coordinator>) {
     shards.subscriptions.follow(&coordinator.server);
     shards.main_relay.get_or_init(|| events::start_relay(&coordinator.server));
     let (report, last) = (watch::Sender::new(Vec::new()), (Report::default(), Instant::now()));
-    let (senders, sizes, loads, logged) = Default::default();
-    let mut supervisor = Supervisor { coordinator, shards, report, senders, last, sizes, loads, logged };
+    let (senders, sizes, loads, used_bytes, logged) = Default::default();
+    let mut supervisor = Supervisor { coordinator, shards, report, senders, last, sizes, loads, used_bytes, logged };
     let mut scan_due = Instant::now();
     loop {
         if scan_due <= Instant::now() {
             supervisor.scan();
             scan_due = Instant::now() + SCAN_INTERVAL;
         }
-        supervisor.turn();
-        if timeout(TICK, supervisor.shards.wake.notified()).await.is_ok() {
+        if timeout(supervisor.turn(), supervisor.shards.wake.notified()).await.is_ok() {
             scan_due = Instant::now();
         }
     }
@@ -171,7 +174,8 @@ impl Supervisor {
         }
     }
 
-    fn turn(&mut self) {
+    /// Returns the pause until the next turn.
+    fn turn(&mut self) -> Duration {
         let map = self.shards.map();
         let (main, replicas) = (Arc::clone(&self.coordinator.server), self.shards.replicas());
         for replica in &replicas {
@@ -217,6 +221,8 @@ impl Supervisor {
         self.publish(report);
         subscriptions::expire(&main);
         main.close_misplaced_subscribers();
+        let is_idle = std::mem::replace(&mut self.used_bytes, used) == self.used_bytes;
+        if is_idle && MANY_REPLICAS < replicas.len() { IDLE_TICK } else { TICK }
     }
 
     /// Opens, closes or deletes a directory, if that is due.

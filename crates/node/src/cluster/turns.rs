@@ -21,6 +21,10 @@ use replication::Event;
 use std::sync::{Arc, Weak};
 use tokio::runtime::Handle;
 
+/// While so many clients wait for this node, a sync waits this long for the turns of the other nodes.
+const BUSY_CLIENTS_MIN: usize = 6;
+const GATHER_NS: u64 = 500_000;
+
 /// What the replicas of the shards other than 0 share.
 pub struct Turns {
     runtime: Handle,
@@ -80,6 +84,10 @@ impl Replicas {
 }
 
 impl Proposals {
+    fn is_busy(&self) -> bool {
+        BUSY_CLIENTS_MIN <= self.joined_count + self.waiting_count
+    }
+
     fn begin_turn(&mut self, now_ns: u64) -> Vec<Arc<Node>> {
         self.last_turn += 1;
         self.waiting_count = std::mem::take(&mut self.joined_count);
@@ -183,14 +191,18 @@ impl Participant {
 
     /// Has the next turn sync this replica's entries.
     pub(super) fn request_sync(&self) {
-        if self.turns.unsynced.lock().add(&self.node) {
-            let syncer = self.turns.syncer.clone();
-            self.turns.runtime.spawn(async move {
-                // The frames that have arrived with this one may have entries, too.
-                tokio::task::yield_now().await;
-                syncer.wake();
-            });
+        if !self.turns.unsynced.lock().add(&self.node) {
+            return;
         }
+        if self.turns.proposals.lock().is_busy() {
+            return self.turns.syncer.wake_at(env::monotonic_ns() + GATHER_NS);
+        }
+        let syncer = self.turns.syncer.clone();
+        self.turns.runtime.spawn(async move {
+            // The frames that have arrived with this one may have entries, too.
+            tokio::task::yield_now().await;
+            syncer.wake();
+        });
     }
 }
 
