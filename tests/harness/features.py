@@ -26,6 +26,7 @@ NAMES = [
     b"pages",
     b"batching",
     b"messages",
+    b"transactions",
 ]
 # A build of release 2f690ea.
 OLD = os.environ.get("LARDER_OLD")

@@ -1,6 +1,7 @@
 //! All partitions of a node, each behind its own lock.
 
 use crate::events::{Interests, Listener};
+use crate::locks::SlotLocks;
 use crate::names::BlobFileChanges;
 use crate::partition::Partition;
 use crate::share::ShareState;
@@ -27,6 +28,8 @@ pub struct Keyspace {
     partitions: Vec<Padded>,
     slot_shift: u32,
     pub(crate) share: ShareState,
+    /// The slots that transactions over several shards have locked.
+    pub slot_locks: Arc<SlotLocks>,
     /// See [`Keyspace::set_keeps_expired`].
     keeps_expired: AtomicBool,
     /// See [`Keyspace::set_rejects_when_busy`].
@@ -55,6 +58,7 @@ impl Keyspace {
             partitions: (0..partition_count).map(|id| Padded(Mutex::new(Partition::new(PartitionId(id))))).collect(),
             slot_shift: (SLOT_COUNT / partition_count).trailing_zeros(),
             share: ShareState::default(),
+            slot_locks: Arc::default(),
             keeps_expired: AtomicBool::new(false),
             rejects_when_busy: AtomicBool::new(false),
             long_wait: OnceLock::new(),
@@ -199,8 +203,9 @@ impl Keyspace {
         self.partition_of_slot(slot_of(key))
     }
 
+    /// The partition that owns a slot.
     #[inline]
-    pub(crate) fn partition_of_slot(&self, slot: u16) -> PartitionId {
+    pub fn partition_of_slot(&self, slot: u16) -> PartitionId {
         PartitionId(slot >> self.slot_shift)
     }
 

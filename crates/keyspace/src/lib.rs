@@ -36,6 +36,7 @@ pub mod library;
 mod limits;
 pub mod list;
 pub mod live;
+pub mod locks;
 pub mod moment;
 pub mod names;
 mod packed;

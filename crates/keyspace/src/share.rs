@@ -32,7 +32,7 @@ pub struct Share {
     pub first: u16,
     /// The slot after the last one.
     pub end: u16,
-    /// The database is spread, so the keys of a command must be in one slot.
+    /// The database is spread over shards by slot.
     pub is_spread: bool,
     /// This is shard 0, which also has the blobs and the catalog.
     pub is_main: bool,

@@ -19,6 +19,7 @@
 //! | `flush`, `amqp` | flushing a database; the AMQP topology, which survives a flush |
 //! | `shared_bodies` | bodies that several jobs share, and their reference counts |
 //! | `share` | the databases and slots that a shard serves |
+//! | `copies` | running commands on copies of the keys of several shards |
 //! | `pages` | reading the pages of a collection ahead |
 //! | `several` | what MULTI and scripts need beyond one command |
 //! | `waiting`, `events`, `annotations`, `expired` | blocked commands, notifications, key metadata, expiry |
@@ -31,6 +32,7 @@
 mod amqp;
 mod annotations;
 mod commit;
+mod copies;
 mod events;
 mod expired;
 mod flush;
@@ -49,6 +51,7 @@ mod stream;
 mod string;
 mod waiting;
 
+pub use copies::read_keyed_effect;
 pub use names::Walk;
 pub use queue::Bodies;
 pub use several::KeyState;

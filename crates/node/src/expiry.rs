@@ -68,8 +68,12 @@ impl Node {
                 if !self.forward_dead(id, &moment) {
                     return RETRY_AFTER;
                 }
-                // A hash with an unreadable page keeps its deadline.
+                // A locked key keeps its deadline, and so does a hash with an unreadable page.
                 if is_unchanged && self.keyspace.lock(id).next_deadline() == Some(due) {
+                    if self.keyspace.share().is_spread {
+                        let retry = moment.now.0 + RETRY_AFTER.as_millis() as i64;
+                        soonest = Some(soonest.map_or(retry, |soonest| soonest.min(retry)));
+                    }
                     break;
                 }
                 std::thread::yield_now();

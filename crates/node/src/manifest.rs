@@ -73,6 +73,8 @@ negotiated_features! {
     BATCHING = 18, "batching";
     /// Nodes exchange their subscription counts, and any node serves shard channels.
     MESSAGES = 19, "messages";
+    /// Transactions may span the shards of a spread database, whose catalogs then have their intents and records.
+    TRANSACTIONS = 20, "transactions";
 }
 
 const _: () = assert!(

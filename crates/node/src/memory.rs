@@ -562,6 +562,9 @@ impl Node {
         for _ in 0..VICTIMS_PER_LOCK {
             let victim = tx.partition(id).and_then(|partition| self.victim(partition, limit, &moment.clock));
             let Some((db, key)) = victim else { break };
+            if self.keyspace.slot_locks.has_key(&key) {
+                continue;
+            }
             tx.delete_physical(db, &key);
             count += 1;
         }

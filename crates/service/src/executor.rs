@@ -25,6 +25,7 @@
 //! | `executor/first_node.rs` | commands about a node, on a forwarded connection |
 //! | `executor/route.rs` | sends commands to other shards |
 //! | `executor/callee.rs` | runs the commands that arrive there |
+//! | `executor/participant.rs`, `scratch.rs` | the steps of transactions over several shards that arrive there |
 //! | `executor/redirect.rs` | MOVED and REDIRECT |
 //! | `executor/observe.rs` | MONITOR, and statistics of nested commands |
 //! | `executor/pushes.rs` | pub/sub messages for protocols other than RESP |
@@ -41,12 +42,14 @@ mod error;
 mod first_node;
 mod level;
 mod observe;
+mod participant;
 mod permissions;
 mod pushes;
 mod redirect;
 mod resolve;
 mod route;
 mod run;
+mod scratch;
 mod transfer;
 mod waits;
 
@@ -150,6 +153,10 @@ impl Executor {
         session.takes_slices = true;
         if origin != Origin::Resp {
             (session.protocol, session.has_selected) = (Protocol::Resp3, true);
+        }
+        if !matches!(origin, Origin::Resp | Origin::Call) {
+            // Their commands run one after the other, so a trial must not count them.
+            session.pipeline_writes = commands::engine::session::PipelineWrites::Several;
         }
         let mut scratch = Scratch::default();
         scratch.apart.want(origin == Origin::Resp);

@@ -103,6 +103,9 @@ pub trait Router: Send + Sync {
 
     /// Counts a command that would be refused if the trial of `db` were real.
     fn count_refusal(&self, db: DbId, error: &commands::Error);
+
+    /// Counts a pipeline whose writes would lose their order after a trial.
+    fn count_reordered(&self, db: DbId);
 }
 
 /// How a change ended that did not fail.

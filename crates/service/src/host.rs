@@ -357,6 +357,15 @@ impl Host for Server {
         self.try_hooks().inspect(|hooks| hooks.router.count_refusal(db, error));
     }
 
+    fn count_reordered(&self, db: DbId) {
+        self.try_hooks().inspect(|hooks| hooks.router.count_reordered(db));
+    }
+
+    fn copy_bytes_max(&self) -> Option<u64> {
+        self.has_transactions()
+            .then(|| self.settings.number(const { config::SettingId::of("cross-slot-copy-bytes") }) as u64)
+    }
+
     fn cluster(&self) -> Option<ClusterView> {
         self.try_hooks()?.admin.view(self.main())
     }

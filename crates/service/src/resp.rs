@@ -127,7 +127,12 @@ impl Connection {
         match next {
             Next::Flush => Ok(()),
             Next::Close(end) => Err(end),
-            Next::NeedsInput { bytes_missing } => self.read(bytes_missing).await,
+            Next::NeedsInput { bytes_missing } => {
+                if self.input.is_empty() {
+                    self.executor.begin_pipeline();
+                }
+                self.read(bytes_missing).await
+            }
         }
     }
 

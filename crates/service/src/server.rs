@@ -10,6 +10,7 @@ use crate::process::Process;
 use crate::protocol::Protocol;
 use crate::scripts;
 use crate::shards::Shards;
+use crate::shards::transactions::Transactions;
 use crate::stats::job::JobStatus;
 use crate::stats::node_counts::NodeCounts;
 use base::TimeMs;
@@ -50,6 +51,7 @@ pub struct Server {
     /// The archiving of this replica's journal. Its time is the last second that can be recovered.
     pub archiving: Arc<Mutex<JobStatus>>,
     pub(crate) scripts: Arc<Scripts>,
+    pub(crate) transactions: Transactions,
     /// The node's counters at the last CONFIG RESETSTAT.
     pub(crate) baseline: Mutex<NodeCounts>,
     shard: u32,
@@ -108,6 +110,7 @@ impl Server {
             clients: Arc::clone(&process.clients),
             statistics: Arc::clone(&process.statistics),
             archiving: Arc::default(),
+            transactions: Transactions::default(),
             scripts: scripts::for_node(&node, &process.settings),
             // Opening the data directory counts keys that expired during the replay. They do not belong to this run.
             baseline: Mutex::new(NodeCounts::of(&node, &node.keyspace.stats(node.moment().now))),

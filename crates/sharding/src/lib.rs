@@ -13,6 +13,7 @@
 //! | `controller.rs` | decides on splits and moves |
 //! | `load.rs` | whether a shard is too large or too busy |
 //! | `steps.rs` | what the controller asks the leader of a shard to do |
+//! | `transactions/` | two-phase commit between the shards of a spread database |
 //!
 //! Deliberately not here: sockets, files, threads and clocks. An argument `now` is the time since any fixed moment. So the
 //! server and the simulation in `node/tests/splits` run the same code.
@@ -23,6 +24,7 @@ mod map;
 mod member;
 pub mod reports;
 pub mod steps;
+pub mod transactions;
 
 pub use map::{PendingShard, ShardMap, activates, is_own_row};
 pub use member::{ERA_SHIFT, NODE_BITS, era_of, member_on, node_of};

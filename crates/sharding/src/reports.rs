@@ -176,20 +176,20 @@ impl Membership {
 }
 
 /// Appends varints.
-pub fn put_numbers<const N: usize>(out: &mut Vec<u8>, numbers: [u64; N]) {
+pub fn put_numbers(out: &mut Vec<u8>, numbers: impl IntoIterator<Item = u64>) {
     for number in numbers {
         put_varint(out, number);
     }
 }
 
-fn put_list<T>(out: &mut Vec<u8>, items: &[T], mut put: impl FnMut(&mut Vec<u8>, &T)) {
+pub(crate) fn put_list<T>(out: &mut Vec<u8>, items: &[T], mut put: impl FnMut(&mut Vec<u8>, &T)) {
     put_varint(out, items.len() as u64);
     for item in items {
         put(out, item);
     }
 }
 
-fn read_list<'r, T>(
+pub(crate) fn read_list<'r, T>(
     reader: &mut Reader<'r>,
     mut read: impl FnMut(&mut Reader<'r>) -> Result<T, Truncated>,
 ) -> Result<Vec<T>, Truncated> {
@@ -228,6 +228,7 @@ impl Report {
         });
         put_varint(&mut out, self.is_full.into());
         put_list(&mut out, &self.overloaded, |out, (shard, end)| put_numbers(out, [(*shard).into(), (*end).into()]));
+        put_numbers(&mut out, self.trials.iter().map(|(_, count)| count.reordered_count));
         out
     }
 
@@ -244,7 +245,7 @@ impl Report {
         };
         let trial = |reader: &mut Reader<'_>| {
             let (db, seconds, refused_count) = (DbId(reader.varint()? as u8), reader.varint()?, reader.varint()?);
-            Ok((db, TrialCount { seconds, refused_count, last_error: read_text(reader)? }))
+            Ok((db, TrialCount { seconds, refused_count, last_error: read_text(reader)?, reordered_count: 0 }))
         };
         let plan = |reader: &mut Reader<'_>| {
             let (version, is_settled) = (reader.varint()?, reader.varint()? != 0);
@@ -252,7 +253,7 @@ impl Report {
             Ok(Plan { version, is_settled, activities })
         };
         let overloaded = |reader: &mut Reader<'_>| Ok((reader.varint()? as u32, reader.varint()? as u16));
-        Ok(Report {
+        let mut report = Report {
             node: reader.varint()?,
             replicas: read_list(reader, replica)?,
             has_trackers: reader.varint()? != 0,
@@ -260,7 +261,11 @@ impl Report {
             plan: read_list(reader, plan)?.pop(),
             is_full: !reader.is_empty() && reader.varint()? != 0,
             overloaded: if reader.is_empty() { Vec::new() } else { read_list(reader, overloaded)? },
-        })
+        };
+        for (_, count) in &mut report.trials {
+            count.reordered_count = if reader.is_empty() { 0 } else { reader.varint()? };
+        }
+        Ok(report)
     }
 
     /// This report without the figures that change all the time.

@@ -44,6 +44,7 @@ pub fn status_of(error: &ErrorReply) -> u16 {
         | Code::ReadOnly
         | Code::TryAgain
         | Code::Unblocked => 503,
+        Code::Uncertain => 500,
         Code::MaxLen | Code::Misconf | Code::Oom => 507,
         Code::Err | Code::Other if matches!(error.detail(), b"no such key" | b"index out of range") => 404,
         // The same request never succeeds, wherever the slots are.

@@ -1,11 +1,13 @@
 //! A consistent cut: the files of all shards at one moment, for a backup or for SYNC.
 //!
 //! ```text
-//! survey ─► each other shard: hold, pin ─► survey ─► this node catches up with shard 0, and pins it ─► release ─► survey
+//! survey ─► each other shard: drain, hold, pin ─► survey ─► this node catches up with shard 0, and pins it ─► release ─► survey
 //! ```
 //! Commands keep running during a hold, but a reply waits if it reveals a write that was not committed before the hold. All pins
 //! happen before any release. So if a write is in the cut, so is every write that was acknowledged before it was sent. Shard 0
 //! needs no hold, because it is pinned last. A storage member has the leader of shard 0 pin it.
+//!
+//! The shards are drained of transactions first, in the order in which those take their locks. So a cut has no intent.
 //!
 //! A broken hold, a new leader or a split makes the cut begin again.
 //!
@@ -148,9 +150,9 @@ impl Drop for PinnedShard {
 }
 
 /// Sends the same request to all shards at once.
-fn ask_all(pinned: &[PinnedShard], ask: Ask) -> io::Result<Vec<Vec<u8>>> {
+fn ask_all(pinned: &[PinnedShard], ask: Ask, file: usize) -> io::Result<Vec<Vec<u8>>> {
     let Some(first) = pinned.first() else { return Ok(Vec::new()) };
-    let asked: Vec<_> = pinned.iter().map(|one| one.route.clone().ask(ask, 0, 0)).collect();
+    let asked: Vec<_> = pinned.iter().map(|one| one.route.clone().ask(ask, file, 0)).collect();
     wait(&first.route.runtime, join_all(asked))?.into_iter().collect()
 }
 
@@ -180,7 +182,13 @@ fn attempt<T>(server: &Server, pin_main: &impl Fn() -> io::Result<T>) -> io::Res
     let expected = survey(shards)?.shards;
     let pinned = expected.iter().map(|(shard, _)| Route::to(shards, *shard).map(PinnedShard::new));
     let mut pinned = pinned.collect::<io::Result<Vec<_>>>()?;
-    let answers = ask_all(&pinned, Ask::Pin)?;
+    let drains = server.has_transactions();
+    let mut routes: Vec<&Route> = pinned.iter().map(|one| &one.route).filter(|_| drains).collect();
+    routes.sort_unstable_by_key(|route| route.shard);
+    for route in routes {
+        wait(&route.runtime, route.clone().ask(Ask::Drain, 0, 0))??;
+    }
+    let answers = ask_all(&pinned, Ask::Pin, drains.into())?;
     for ((one, answer), (_, share)) in pinned.iter_mut().zip(answers).zip(&expected) {
         if one.read_pin(&mut Reader::new(&answer)).map_err(|_| one.route.malformed())? != *share {
             return Err(splitting());
@@ -192,7 +200,7 @@ fn attempt<T>(server: &Server, pin_main: &impl Fn() -> io::Result<T>) -> io::Res
             .ok_or_else(|| failure(0, "this node is too far behind"))?;
     }
     let main = pin_main()?;
-    ask_all(&pinned, Ask::Release)?;
+    ask_all(&pinned, Ask::Release, 0)?;
     if survey(shards)?.shards == expected { Ok((main, pinned)) } else { Err(splitting()) }
 }
 

@@ -16,6 +16,7 @@ use base::{Reader, Truncated};
 use datadir::layout::dir_of;
 use env::{Disk, ReadMode, RealDisk};
 use journal::Position;
+use keyspace::locks::Ticket;
 use node::Node;
 use node::cluster::LeaderEpoch;
 use node::cluster::files::CopiedFile;
@@ -32,6 +33,8 @@ use tokio::time::{Instant, sleep};
 
 /// Longest time for which a backup delays a reply.
 const HOLD_TIME_MAX: Duration = Duration::from_secs(1);
+/// Longest time for which a backup delays a transaction over several shards.
+const DRAIN_TIME_MAX: Duration = Duration::from_secs(3);
 /// A pin that was not renewed for this long is dropped.
 pub(super) const IDLE_TIME_MAX: Duration = Duration::from_mins(1);
 /// No split begins for this long after a survey.
@@ -45,7 +48,8 @@ const READ_BYTES_MAX: u64 = 1 << 20;
 pub(super) enum Ask {
     /// Pauses splits. The leader of shard 0 answers with the end of its log, and the shards.
     Survey = 1,
-    /// Begins the hold and pins the files. The answer has the share, and the name and length of each file.
+    /// Begins the hold and pins the files. The answer has the share, and the name and length of each file. If `file` is
+    /// 1, the shard must still be drained.
     Pin = 2,
     /// Ends the hold. Succeeds if it was not broken, once the pinned log is committed.
     Release = 3,
@@ -55,12 +59,15 @@ pub(super) enum Ask {
     Renew = 5,
     /// Drops a pin.
     Unpin = 6,
+    /// Waits until the transactions over several shards have ended, and keeps new ones out until the files are pinned.
+    Drain = 7,
 }
 
 /// The pins of this node, by token and shard.
 #[derive(Default)]
 pub(super) struct Pins {
-    pins: Mutex<HashMap<(u64, u32), Arc<Pin>>>,
+    held: Mutex<HashMap<(u64, u32), Arc<Pin>>>,
+    drains: Mutex<HashMap<(u64, u32), (LeaderEpoch, Ticket)>>,
     paused_until: Mutex<Option<Instant>>,
 }
 
@@ -98,12 +105,19 @@ pub(crate) async fn answer(coordinator: &Arc<Coordinator>, body: &[u8]) -> Resul
     let mut reader = Reader::new(body);
     let (kind, key) = (reader.varint()?, (reader.varint()?, reader.varint()? as u32));
     let (file, offset) = (reader.varint()? as usize, reader.varint()?);
-    let asks = [Ask::Survey, Ask::Pin, Ask::Release, Ask::Read, Ask::Renew, Ask::Unpin];
-    let pins = &ShardManager::of(&coordinator.server).pins.pins;
+    let asks = [Ask::Survey, Ask::Pin, Ask::Release, Ask::Read, Ask::Renew, Ask::Unpin, Ask::Drain];
+    let pins = &ShardManager::of(&coordinator.server).pins.held;
     let found = pins.lock().get(&key).cloned();
-    let result = match (asks.into_iter().find(|ask| *ask as u64 == kind).ok_or(Truncated)?, found) {
+    let ask = asks.into_iter().find(|ask| *ask as u64 == kind).ok_or(Truncated)?;
+    let drains = &ShardManager::of(&coordinator.server).pins.drains;
+    let drained = matches!(ask, Ask::Pin | Ask::Unpin).then(|| drains.lock().remove(&key)).flatten();
+    let result = match (ask, found) {
         (Ask::Survey, _) => survey(coordinator).await,
-        (Ask::Pin, _) => pin(coordinator, key).await,
+        (Ask::Drain, _) => drain(coordinator, key).await.map(|()| Vec::new()),
+        (Ask::Pin, _) if file == 1 && drained.is_none() => {
+            Err(io::Error::other("the other shards took too long to end their transactions"))
+        }
+        (Ask::Pin, _) => pin(coordinator, key, drained.as_ref().map(|(epoch, _)| *epoch)).await,
         (_, None) => Err(io::Error::other("its files are no longer pinned")),
         (Ask::Release, Some(pin)) => pin.release().await.map(|()| Vec::new()),
         (Ask::Read, Some(pin)) => run_blocking(move || pin.read(file, offset)).await,
@@ -147,14 +161,29 @@ fn open_files(node: &Node, dir: &Path) -> io::Result<Vec<CopiedFile>> {
     Ok(files)
 }
 
-async fn pin(coordinator: &Coordinator, key: (u64, u32)) -> io::Result<Vec<u8>> {
+async fn drain(coordinator: &Coordinator, key: (u64, u32)) -> io::Result<()> {
+    let shards = Arc::clone(ShardManager::of(&coordinator.server));
+    let server = shards.server_of(key.1).ok_or_else(deposed)?;
+    let epoch = Some(server.node.leader_epoch()).filter(|_| !server.must_forward()).ok_or_else(deposed)?;
+    let ticket = server.drain_transactions(server.share(), DRAIN_TIME_MAX).await;
+    let ticket = ticket.ok_or_else(|| io::Error::other("a transaction over several shards does not end"))?;
+    server.node.settle(epoch, server.node.journal.effects_end()).await.map_err(|_| deposed())?;
+    shards.pins.drains.lock().insert(key, (epoch, ticket));
+    tokio::spawn(async move {
+        sleep(DRAIN_TIME_MAX).await;
+        shards.pins.drains.lock().remove(&key);
+    });
+    Ok(())
+}
+
+async fn pin(coordinator: &Coordinator, key: (u64, u32), drained: Option<LeaderEpoch>) -> io::Result<Vec<u8>> {
     let shards = Arc::clone(ShardManager::of(&coordinator.server));
     let node = Arc::clone(&shards.server_of(key.1).ok_or_else(deposed)?.node);
     let cluster = node.cluster.as_ref().ok_or_else(deposed)?;
     let dir = if key.1 == 0 { coordinator.data_dir.clone() } else { dir_of(&coordinator.data_dir, key.1) };
     let members = cluster.members();
     let epoch = node.leader_epoch();
-    if !epoch.leads() || !cluster.serves() {
+    if !epoch.leads() || !cluster.serves() || drained.is_some_and(|drained| drained != epoch) {
         return Err(deposed());
     }
     let hold = Arc::new(Mutex::new(Some(Hold(Arc::clone(&node), cluster.hold_replies()))));
@@ -172,14 +201,14 @@ async fn pin(coordinator: &Coordinator, key: (u64, u32)) -> io::Result<Vec<u8>> 
         put_varint(&mut out, file.bytes);
     }
     let pin = Pin { node, epoch, members, files, hold, renewed: Mutex::new(Instant::now()) };
-    shards.pins.pins.lock().insert(key, Arc::new(pin));
+    shards.pins.held.lock().insert(key, Arc::new(pin));
     tokio::spawn(async move {
         let is_used =
-            || shards.pins.pins.lock().get(&key).is_some_and(|pin| pin.renewed.lock().elapsed() < IDLE_TIME_MAX);
+            || shards.pins.held.lock().get(&key).is_some_and(|pin| pin.renewed.lock().elapsed() < IDLE_TIME_MAX);
         while is_used() {
             sleep(HOLD_TIME_MAX).await;
         }
-        shards.pins.pins.lock().remove(&key);
+        shards.pins.held.lock().remove(&key);
     });
     Ok(out)
 }

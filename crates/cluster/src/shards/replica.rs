@@ -270,6 +270,7 @@ impl ClusterHooks for Hooks {
     fn begin_serving(&self) {
         self.with(|replica| {
             replica.server.read_libraries();
+            replica.server.follow_leadership();
             let server = Arc::clone(&replica.server);
             self.runtime.spawn(async move {
                 let Some(cluster) = &server.node.cluster else { return };
@@ -295,6 +296,7 @@ impl ClusterHooks for Hooks {
 
     fn end_serving(&self) {
         self.with(|replica| {
+            replica.server.follow_leadership();
             replica.server.clients.close_waiting(replica.shard);
             replica.server.shards().wake.notify_one();
         });

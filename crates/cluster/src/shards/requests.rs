@@ -45,6 +45,10 @@ impl TrialCounts {
         }
     }
 
+    pub(super) fn count_reordered(&self, db: DbId) {
+        self.0.lock().entry(db).and_modify(|counting| counting.count.reordered_count += 1);
+    }
+
     /// Begins and ends counting as the map and the leaders have changed, and returns the counts.
     pub(super) fn report(&self, map: &ShardMap, servers: &[&Arc<Server>]) -> Vec<(DbId, TrialCount)> {
         let wanted = |db: &DbId| {
@@ -232,7 +236,7 @@ async fn check_trial(server: &Arc<Server>, map: &ShardMap, db: DbId, goal: Goal)
     let covers = |tried: &Goal| goal == Goal::Detached || *tried != Goal::Detached;
     match ShardManager::of(server).trial_count(db).filter(|_| map.trials.get(&db).is_some_and(covers)) {
         Some(TrialCount { refused_count: 0, .. }) => Ok(()),
-        Some(TrialCount { refused_count, seconds, last_error }) => Err(format!(
+        Some(TrialCount { refused_count, seconds, last_error, .. }) => Err(format!(
             "ERR in {seconds} seconds, {refused_count} commands would have been refused, the last one with \"{last_error}\". \
              Change the application and begin a new trial, or run `larder cluster {verb} {number} --force`"
         )),

@@ -97,4 +97,8 @@ impl Router for ShardManager {
     fn count_refusal(&self, db: DbId, error: &commands::Error) {
         self.trials.count(db, error);
     }
+
+    fn count_reordered(&self, db: DbId) {
+        self.trials.count_reordered(db);
+    }
 }

@@ -237,6 +237,11 @@ async fn run(
         if shards.is_stopping.load(Ordering::Acquire) {
             return Err(io::Error::other("the node is stopping"));
         }
+        // An intent names this shard, so its keys must not move.
+        let Some(_drained) = parent.drain_transactions(pending.share, HOLD_TIME_MAX).await else {
+            next_hold = Instant::now() + 2 * HOLD_TIME_MAX;
+            continue;
+        };
         split = run_blocking(move || split.hold().map(|()| split)).await?;
         let (held, mut is_all) = (Instant::now(), false);
         check_users(parent, pending.share).await?;

@@ -295,6 +295,7 @@ impl Supervisor {
         let subscribers = self.coordinator.cluster().leader().and_then(|leader| reports.of(leader.0));
         replica.server.follow_trackers(subscribers.is_some_and(|report| report.has_trackers));
         if replica.cluster().serves() {
+            replica.server.recover_transactions();
             for learner in replica.cluster().members().list().iter().filter(|member| member.role == Role::Learner) {
                 if reports.lacks(replica.shard, learner.id) {
                     snapshot::offer(&replica.server, learner.id);

@@ -53,6 +53,21 @@ impl Account {
         Arc::new(Account { name: DEFAULT.to_vec(), is_limited: AtomicBool::new(false), user, is_server: true })
     }
 
+    /// Its permissions, without its passwords. Empty if it may do everything.
+    pub fn encode_rules(&self) -> Vec<u8> {
+        if !self.is_limited() {
+            return Vec::new();
+        }
+        let mut user = User::clone(&self.user());
+        user.set_password(b"");
+        user.encode()
+    }
+
+    /// An account that no later change of the users affects. Returns `None` if the rules are invalid.
+    pub fn with_rules(name: &[u8], rules: &[u8], table: &'static Table) -> Option<Arc<Self>> {
+        User::decode(rules, table).map(|user| Account::new(name, user))
+    }
+
     /// Whether this is the server's own account, to which no bucket policy applies.
     pub fn is_server(&self) -> bool {
         self.is_server

@@ -9,10 +9,10 @@
 //!
 //! Deliberately not here: how one command runs inside the transaction (`nested.rs`).
 
+use crate::engine::admission::admits_transaction;
 use crate::engine::call::{Call, Flow};
 use crate::engine::elements::{self, Elements};
 use crate::engine::error::Error;
-use crate::engine::footprint::admits_transaction;
 use crate::engine::further_keys::lock_further_keys;
 use crate::engine::nested::Origin;
 use crate::engine::placement::Placement;
@@ -38,7 +38,7 @@ const ABORTED: Error = Error::text("EXECABORT Transaction discarded because of p
 /// Handles a command while the connection has a transaction: queues it, refuses it, or runs EXEC. Returns `None` if the
 /// command runs as it would without a transaction.
 #[cold]
-pub fn in_transaction(
+pub(crate) fn in_transaction(
     engine: Engine<'_>,
     resolved: Resolved,
     session: &mut Session,
@@ -93,7 +93,7 @@ fn check(transaction: &Transaction, session: &Session, moment: &Moment) -> Resul
 }
 
 /// The error that EXEC returns when the transaction was discarded.
-pub(crate) fn discarded(error: &Error) -> Error {
+pub fn discarded(error: &Error) -> Error {
     refuse!("EXECABORT Transaction discarded because of: {}", error.reply())
 }
 
@@ -138,7 +138,7 @@ fn exec<'e>(
             return Ran::refused();
         }
     };
-    if engine.keyspace.checks_share() && !admits_transaction(engine.host, engine.keyspace, session, &transaction) {
+    if engine.keyspace.checks_share() && !admits_transaction(engine.host, &tx, session, &transaction) {
         session.transaction = Some(transaction);
         return Ran::Elsewhere;
     }
@@ -196,7 +196,7 @@ fn run_all<'c>(call: &mut Call<'c>, transaction: &'c Transaction) -> Flow {
 }
 
 /// The partitions of all queued commands and watched keys, ascending.
-fn locks(keyspace: &Keyspace, transaction: &Transaction) -> SmallVec<[PartitionId; 4]> {
+pub fn locks(keyspace: &Keyspace, transaction: &Transaction) -> SmallVec<[PartitionId; 4]> {
     let mut ids: SmallVec<[PartitionId; 4]> = SmallVec::new();
     for (resolved, args) in transaction.commands() {
         match resolved.spec.scope {
@@ -211,7 +211,7 @@ fn locks(keyspace: &Keyspace, transaction: &Transaction) -> SmallVec<[PartitionI
 }
 
 /// Whether a watched key has changed.
-fn has_changed(transaction: &Transaction, tx: &mut Tx<'_>) -> bool {
+pub fn has_changed(transaction: &Transaction, tx: &mut Tx<'_>) -> bool {
     let selected = tx.db();
     let has_changed = transaction.watched().any(|(db, key, watched)| {
         tx.set_db(db);
@@ -222,7 +222,7 @@ fn has_changed(transaction: &Transaction, tx: &mut Tx<'_>) -> bool {
 }
 
 /// Asks for the values that the queued commands will probably need.
-fn fetch_ahead(transaction: &Transaction, selected: DbId, tx: &mut Tx<'_>) {
+pub fn fetch_ahead(transaction: &Transaction, selected: DbId, tx: &mut Tx<'_>) {
     for (resolved, args) in transaction.commands() {
         let spec = resolved.spec;
         if spec.name == "select"

@@ -5,21 +5,18 @@
 //! Invariant: whether a command is refused depends on the kind of its databases, never on where their slots are at the moment.
 //! So a split breaks no application.
 
-use crate::engine::call::Call;
 use crate::engine::error::Error;
-use crate::engine::host::Host;
-use crate::engine::nested::Origin;
-use crate::engine::route::{Data, Dispatch, State};
+use crate::engine::route::{Data, State};
 use crate::engine::run::Resolved;
-use crate::engine::session::Session;
-use crate::engine::spec::{Flags, Keys, Scope, Spec};
+use crate::engine::spec::{Flags, Keys, Scope};
 use crate::engine::touches::Dbs;
 use crate::engine::transaction::{Transaction, selected_by};
 use crate::refuse;
 use base::number::parse_u64;
 use base::slot::{SLOT_COUNT, slot_of};
 use base::{DB_COUNT, DbId};
-use keyspace::{Keyspace, Share};
+use keyspace::Share;
+use std::collections::BTreeSet;
 use wire::args::Args;
 
 /// Bytes of a key that an error message repeats.
@@ -36,7 +33,7 @@ pub struct Kinds {
 
 impl Kinds {
     /// As far as a shard can tell from its own share.
-    fn seen_from(share: Share) -> Kinds {
+    pub(super) fn seen_from(share: Share) -> Kinds {
         let detached = if share.is_main { !share.dbs } else { share.dbs };
         Kinds { detached, spread: if share.is_spread { share.dbs } else { 0 } }
     }
@@ -168,6 +165,11 @@ impl Footprint {
         }
     }
 
+    /// Whether the keys are in more than one slot.
+    pub fn has_several_slots(&self) -> bool {
+        self.slots.is_some_and(|(low, high)| low != high)
+    }
+
     /// The lowest of the databases.
     pub fn db(&self) -> Option<DbId> {
         lowest(self.dbs)
@@ -185,7 +187,7 @@ impl Footprint {
             None if !kinds.is_spread(db) => None,
             None if self.is_broker => Some(Conflict::Broker(db)),
             None if self.is_whole_db => Some(Conflict::WholeDatabase(db)),
-            None => self.slots.filter(|(low, high)| low != high).map(|_| Conflict::Slots(db)),
+            None => self.has_several_slots().then_some(Conflict::Slots(db)),
         }
     }
 
@@ -200,10 +202,13 @@ impl Footprint {
     }
 }
 
-/// Whether a command on several shards is divided among them, or sent to each. One that names its databases is neither.
-fn is_divisible(spec: &Spec) -> bool {
-    matches!(spec.route.dispatch, Dispatch::Divided { .. })
-        || (matches!(spec.keys, Keys::None) && !matches!(spec.touches.dbs, Dbs::At(_)))
+/// The slots of the keys of some commands.
+pub fn slots_of(commands: &[(Resolved, Args<'_>)]) -> BTreeSet<u16> {
+    let mut slots = BTreeSet::new();
+    for (resolved, args) in commands {
+        resolved.spec.keys.each_name(args, |key| _ = slots.insert(slot_of(key)));
+    }
+    slots
 }
 
 /// The keys of a command.
@@ -213,7 +218,7 @@ pub fn keys_of<'a>(resolved: &Resolved, args: &Args<'a>) -> Vec<&'a [u8]> {
     keys
 }
 
-fn quoted(key: &[u8]) -> String {
+pub(super) fn quoted(key: &[u8]) -> String {
     format!("'{}'", key[..key.len().min(QUOTED_BYTES_MAX)].escape_ascii())
 }
 
@@ -248,80 +253,6 @@ impl Conflict {
                 };
                 refuse!("CROSSSLOT {named}, and database {db} is spread. {TAGS}")
             }
-        }
-    }
-}
-
-/// Counts a command or transaction that would be refused if its database were detached or spread.
-fn count_trials(host: &dyn Host, keyspace: &Keyspace, footprint: &Footprint, keys: &dyn Fn() -> Vec<Vec<u8>>) {
-    let trials = keyspace.trials();
-    let tried = if footprint.is_everywhere { u16::MAX } else { footprint.dbs };
-    for db in (0..DB_COUNT as u8).filter(|db| (tried & (trials.detached | trials.spread)) >> db & 1 == 1) {
-        if let Some(conflict) = footprint.conflict(Kinds { detached: 1 << db, spread: trials.spread & 1 << db }) {
-            let keys = keys();
-            host.count_refusal(DbId(db), &conflict.error(&keys.iter().map(Vec::as_slice).collect::<Vec<_>>()));
-        }
-    }
-}
-
-fn owned_keys(resolved: &Resolved, args: &Args<'_>) -> Vec<Vec<u8>> {
-    keys_of(resolved, args).into_iter().map(<[u8]>::to_vec).collect()
-}
-
-/// Whether this shard has everything that a client's command uses. Call it under the command's locks.
-#[cold]
-pub(crate) fn admits(
-    host: &dyn Host,
-    keyspace: &Keyspace,
-    session: &mut Session,
-    resolved: &Resolved,
-    args: &Args<'_>,
-) -> bool {
-    session.footprint = Footprint::of(resolved, args, session.db);
-    if !is_divisible(resolved.spec) && session.waiter.is_none() {
-        count_trials(host, keyspace, &session.footprint, &|| owned_keys(resolved, args));
-    }
-    session.footprint.is_within(keyspace.share(), session.expected_share)
-}
-
-/// As [`admits`], for EXEC.
-#[cold]
-pub(crate) fn admits_transaction(
-    host: &dyn Host,
-    keyspace: &Keyspace,
-    session: &mut Session,
-    queued: &Transaction,
-) -> bool {
-    session.footprint = Footprint::of_transaction(queued, session.db);
-    let keys = || queued.commands().flat_map(|(resolved, args)| owned_keys(&resolved, &args)).collect();
-    count_trials(host, keyspace, &session.footprint, &keys);
-    session.footprint.is_within(keyspace.share(), None)
-}
-
-impl Call<'_> {
-    /// Refuses a command of a script that leaves the shard, or the slot of its declared keys.
-    #[inline]
-    pub(crate) fn check_share(&mut self, resolved: &Resolved, origin: Origin) -> Result<(), Error> {
-        if origin == Origin::Script && self.tx.keyspace().checks_share() {
-            self.check_scripted(resolved)
-        } else {
-            Ok(())
-        }
-    }
-
-    #[cold]
-    fn check_scripted(&mut self, resolved: &Resolved) -> Result<(), Error> {
-        let (keyspace, mut footprint) = (self.tx.keyspace(), self.session.footprint);
-        let has_declared = footprint.slots.is_some();
-        footprint.add(resolved, &self.args, self.session.db);
-        if !has_declared && footprint.slots.is_some() {
-            // Without declared keys, a script in a spread database runs on any of its shards.
-            footprint.slots = Some((0, SLOT_COUNT - 1));
-        }
-        count_trials(self.host, keyspace, &footprint, &|| owned_keys(resolved, &self.args));
-        match footprint.conflict(Kinds::seen_from(keyspace.share())) {
-            Some(conflict) => Err(conflict.error(&keys_of(resolved, &self.args))),
-            None => Ok(()),
         }
     }
 }

@@ -226,6 +226,14 @@ pub trait Host: Send + Sync {
     /// Counts a command that would get `error` if the trial of `db` were real.
     fn count_refusal(&self, _db: DbId, _error: &crate::Error) {}
 
+    /// Counts a pipeline whose writes would not keep their order if its database were spread.
+    fn count_reordered(&self, _db: DbId) {}
+
+    /// The setting `cross-slot-copy-bytes`. `None` until the feature `transactions` is enabled.
+    fn copy_bytes_max(&self) -> Option<u64> {
+        None
+    }
+
     /// The cluster that this node belongs to; `None` for a single node.
     fn cluster(&self) -> Option<ClusterView> {
         None

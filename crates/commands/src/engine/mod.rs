@@ -33,12 +33,14 @@
 //! | `help.rs`        | HELP of commands with subcommands                       |
 //! | `random.rs`      | random numbers for one command                          |
 
+pub mod across;
+mod admission;
 pub mod call;
 pub mod cluster;
 pub mod credit;
 pub mod elements;
 pub mod error;
-mod exec;
+pub mod exec;
 pub mod footprint;
 pub(crate) mod further_keys;
 pub mod health;

@@ -88,10 +88,10 @@ pub enum Data {
     Nothing,
 }
 
-/// How a command reaches its shards. Inside a transaction or a script, a command never leaves the shard that runs these.
+/// How a command reaches its shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dispatch {
-    /// To the shard that has its data. It is refused if it needs several slots of a spread database.
+    /// To the shard that has its data. With several slots of a spread database, it runs on copies (`across.rs`).
     OneShard,
     /// As `OneShard`, but never in one call with other commands of a pipeline.
     Alone,
@@ -99,6 +99,14 @@ pub enum Dispatch {
     Watch,
     /// As `OneShard`. With BLOCK, each ID `$` is resolved once, so that a repeated call misses no entry.
     StreamRead,
+    /// As `OneShard`. With several slots, it reads each stream that has entries for its group.
+    GroupRead,
+    /// As `OneShard`. With several slots, it takes from the first key that has something.
+    FirstReady,
+    /// As `OneShard`. Between two slots, it is a pop and a push.
+    ListMove,
+    /// As `OneShard`. Between two slots, it is SREM and SADD.
+    SetMove,
     /// Each shard gets its own keys, with their values. Integer replies are added, and arrays keep the order of the keys.
     Divided {
         /// A keyword, in upper case, that may follow the keys with one operand. Every shard gets both.

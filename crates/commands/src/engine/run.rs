@@ -8,10 +8,11 @@
 //! or a disk synced first, that is returned to the connection, which waits.
 
 use crate::acl;
+use crate::engine::admission;
 use crate::engine::call::{Await, Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::exec;
-use crate::engine::footprint::{self, Footprint};
+use crate::engine::footprint::Footprint;
 use crate::engine::host::Host;
 use crate::engine::nested::Observer;
 use crate::engine::record_size;
@@ -122,7 +123,8 @@ pub enum Ran {
     /// Nothing was changed. The command can run again once these values have been read. The list is empty if a BLOB
     /// command only needs more locks.
     Spilled(Vec<Spilled>),
-    /// Nothing was changed: another node of the cluster leads, or none does now, or the keys belong to another shard.
+    /// Nothing was changed: another node of the cluster leads, or none does now, or the keys belong to another shard. Or
+    /// else [`Session::awaited_slots`] are locked.
     Elsewhere,
 }
 
@@ -296,7 +298,7 @@ pub fn run<'e>(
             return Ran::refused();
         }
     };
-    if engine.keyspace.checks_share() && !footprint::admits(engine.host, engine.keyspace, session, &resolved, &args) {
+    if engine.keyspace.checks_share() && !admission::admits(engine.host, &tx, session, &resolved, &args) {
         return Ran::Elsewhere;
     }
     let reply = Reply::with_apart(out, protocol, apart);

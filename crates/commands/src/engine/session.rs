@@ -16,6 +16,7 @@ use crate::scripts::run::Located;
 use base::DbId;
 use keyspace::Needs;
 use std::any::Any;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use wire::reply::Protocol;
 
@@ -204,9 +205,31 @@ pub struct Session {
     pub expected_share: Option<keyspace::Share>,
     /// What the current command or transaction has declared. It is set only while the keyspace checks its share.
     pub(crate) footprint: Footprint,
+    /// The slots that the running script may use, if the footprint has several.
+    pub(crate) declared_slots: BTreeSet<u16>,
+    /// In a spread database, that script runs on copies of its keys.
+    pub(crate) is_on_copies: bool,
+    /// The slots of the last command, if it did not run because one is locked.
+    pub awaited_slots: BTreeSet<u16>,
+    /// Commands that take elements, jobs or entries only report whether they could. If so, they reply OK, or with the element
+    /// that they would move. If they would block but may not, they reply with their timeout in milliseconds.
+    pub probes: bool,
+    /// What the current pipeline has written during a trial.
+    pub pipeline_writes: PipelineWrites,
     /// Whether the caller can finish replies that come in slices ([`Flow::Begun`](crate::Flow::Begun)). Otherwise
     /// replies are written whole.
     pub takes_slices: bool,
+}
+
+/// The slots to which a pipeline has written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PipelineWrites {
+    /// None.
+    None,
+    /// This one.
+    Slot(u16),
+    /// More than one.
+    Several,
 }
 
 impl Session {
@@ -256,6 +279,11 @@ impl Session {
             needs_all_partitions: false,
             expected_share: None,
             footprint: Footprint::default(),
+            declared_slots: BTreeSet::new(),
+            is_on_copies: false,
+            awaited_slots: BTreeSet::new(),
+            probes: false,
+            pipeline_writes: PipelineWrites::None,
             takes_slices: false,
         }
     }

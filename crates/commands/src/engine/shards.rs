@@ -59,6 +59,8 @@ pub struct TrialCount {
     pub refused_count: u64,
     /// The error that the last one would have got.
     pub last_error: String,
+    /// The pipelines that have written to several slots. They would run, but not in order.
+    pub reordered_count: u64,
 }
 
 /// A database that has a goal or a trial.

@@ -77,6 +77,11 @@ impl Transaction {
         }
     }
 
+    /// An open transaction without commands.
+    pub fn empty() -> Transaction {
+        Transaction::new(TransactionPhase::Open)
+    }
+
     /// MULTI.
     pub(crate) fn open(transaction: &mut Option<Box<Transaction>>) {
         transaction.get_or_insert_with(|| Box::new(Transaction::new(TransactionPhase::Watching))).phase =
@@ -112,7 +117,7 @@ impl Transaction {
     }
 
     /// Queues a command with these flags. If the transaction is aborted, nothing is stored.
-    pub(crate) fn queue(&mut self, resolved: Resolved, args: &Args<'_>, flags: Flags) {
+    pub fn queue(&mut self, resolved: Resolved, args: &Args<'_>, flags: Flags) {
         assert!(self.is_open(), "commands are queued after MULTI");
         if self.phase == TransactionPhase::Open {
             self.commands.push(resolved);
@@ -140,7 +145,7 @@ impl Transaction {
     }
 
     /// The database in which the next queued command will run; `None` for the one selected now.
-    pub(crate) fn selected(&self) -> Option<DbId> {
+    pub fn selected(&self) -> Option<DbId> {
         self.selected
     }
 
@@ -174,7 +179,7 @@ impl Transaction {
 }
 
 /// The database that a SELECT names.
-pub(crate) fn selected_by(args: &Args<'_>) -> Option<DbId> {
+pub fn selected_by(args: &Args<'_>) -> Option<DbId> {
     let number = args.nth(1).and_then(parse_i64).and_then(|number| u8::try_from(number).ok());
     number.filter(|number| usize::from(*number) < DB_COUNT).map(DbId)
 }

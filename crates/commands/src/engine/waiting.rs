@@ -248,7 +248,11 @@ impl Call<'_> {
     /// As [`Call::wait_for_keys`], for keys by their names.
     pub fn wait_for_names(&mut self, keys: impl Iterator<Item = Vec<u8>>, wait: &Wait<'_>) -> Flow {
         if !self.may_wait {
-            self.reply.null_array();
+            if self.session.probes {
+                self.reply.integer(wait.timeout_ms as i64);
+            } else {
+                self.reply.null_array();
+            }
             return Flow::Done;
         }
         if let Some(waiter) = &self.session.waiter {

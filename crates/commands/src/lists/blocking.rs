@@ -7,6 +7,7 @@
 use crate::engine::call::{Call, Flow};
 use crate::engine::elements::Elements;
 use crate::engine::error::Error;
+use crate::engine::route::{Dispatch, Route};
 use crate::engine::spec::{Arity, Flags, Keys, Spec};
 use crate::engine::touches::{KeyUse, Touches};
 use crate::engine::waiting::Wait;
@@ -33,6 +34,7 @@ const MOVE: Spec =
 pub static COMMANDS: &[Spec] = &[
     Spec {
         name: "blmove",
+        route: Route::dispatch(Dispatch::ListMove),
         touches: Touches::keys(&[KeyUse::RW_ACCESS_DELETE, KeyUse::RW_INSERT]),
         arity: Arity::Exactly(6),
         since: "6.2.0",
@@ -43,6 +45,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "blmpop",
+        route: Route::dispatch(Dispatch::FirstReady),
         touches: Touches::keys(&[KeyUse::RW_ACCESS_DELETE]),
         arity: Arity::AtLeast(5),
         flags: Flags::WRITE.and(Flags::BLOCKING).and(Flags::MOVABLEKEYS),
@@ -56,6 +59,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "blpop",
+        route: Route::dispatch(Dispatch::FirstReady),
         elements: Elements::First,
         touches: Touches::keys(&[KeyUse::RW_ACCESS_DELETE]),
         summary: "Removes and returns the first element of the first list that exists. Waits if there is none.",
@@ -64,6 +68,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "brpop",
+        route: Route::dispatch(Dispatch::FirstReady),
         elements: Elements::Last,
         touches: Touches::keys(&[KeyUse::RW_ACCESS_DELETE]),
         summary: "Removes and returns the last element of the first list that exists. Waits if there is none.",
@@ -72,6 +77,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "brpoplpush",
+        route: Route::dispatch(Dispatch::ListMove),
         elements: Elements::Last,
         touches: Touches::keys(&[KeyUse::RW_ACCESS_DELETE, KeyUse::RW_INSERT]),
         arity: Arity::Exactly(4),
@@ -92,6 +98,9 @@ fn pop(call: &mut Call<'_>, end: End) -> Result<Flow, Error> {
     let timeout_ms = call.timeout_ms(timeout_at)?;
     for index in 1..timeout_at {
         let key = call.arg(index);
+        if call.session.probes && call.tx.list(key)?.is_some() && call.ends_probe() {
+            return Ok(Flow::Done);
+        }
         let Some(list) = call.tx.list(key)? else { continue };
         let of = list.len();
         call.reply.array(2);
@@ -126,7 +135,7 @@ fn move_waiting(call: &mut Call<'_>, from: End, to: End, timeout_at: usize) -> R
     if move_between(call, (source, from), (target, to))? {
         return Ok(Flow::Done);
     }
-    if !call.may_wait {
+    if !call.may_wait && !call.session.probes {
         call.reply.null();
         return Ok(Flow::Done);
     }

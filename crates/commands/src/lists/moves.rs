@@ -8,6 +8,7 @@ use crate::engine::call::{Call, Flow};
 use crate::engine::elements::Elements;
 use crate::engine::error::Error;
 use crate::engine::loadable::ensure_memory;
+use crate::engine::route::{Dispatch, Route};
 use crate::engine::spec::{Arity, Flags, Keys, Spec};
 use crate::engine::touches::{KeyUse, Touches};
 use crate::lists::push_pop::{ROW, give, put_elements, take};
@@ -21,6 +22,7 @@ use std::ops::Range;
 pub static COMMANDS: &[Spec] = &[
     Spec {
         name: "lmove",
+        route: Route::dispatch(Dispatch::ListMove),
         touches: Touches::keys(&[KeyUse::RW_ACCESS_DELETE, KeyUse::RW_INSERT]),
         arity: Arity::Exactly(5),
         flags: Flags::WRITE.and(Flags::DENYOOM),
@@ -34,6 +36,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "lmpop",
+        route: Route::dispatch(Dispatch::FirstReady),
         touches: Touches::keys(&[KeyUse::RW_ACCESS_DELETE]),
         arity: Arity::AtLeast(4),
         flags: Flags::WRITE.and(Flags::MOVABLEKEYS),
@@ -47,6 +50,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "rpoplpush",
+        route: Route::dispatch(Dispatch::ListMove),
         elements: Elements::Last,
         touches: Touches::keys(&[KeyUse::RW_ACCESS_DELETE, KeyUse::RW_INSERT]),
         flags: Flags::WRITE.and(Flags::DENYOOM),
@@ -83,7 +87,9 @@ pub(crate) fn move_between(
     let count = list.len();
     let index = if from == End::Front { 0 } else { count - 1 };
     let element = list.get(index, |element| element.bytes().to_vec()).expect("an empty list does not exist");
-    if source == target && from == to {
+    if call.session.probes {
+        // It only shows the element.
+    } else if source == target && from == to {
         call.tx.list_set(source, index, &element)?; // The element replaces itself, but the key counts as written.
         call.notify(Event::List, if to == End::Front { "lpush" } else { "rpush" }, source);
         call.notify(Event::List, if from == End::Front { "lpop" } else { "rpop" }, source);
@@ -145,6 +151,9 @@ impl PopMany {
 pub(crate) fn pop_from_first(call: &mut Call<'_>, wanted: &PopMany) -> Result<bool, Error> {
     for index in wanted.keys.clone() {
         let key = call.arg(index);
+        if call.session.probes && call.tx.list(key)?.is_some() && call.ends_probe() {
+            return Ok(true);
+        }
         let Some(list) = call.tx.list(key)? else { continue };
         let of = list.len();
         let count = wanted.count.min(of);

@@ -7,6 +7,7 @@ use super::{EXPIRED_MAX, OVERDUE_MAX, ROW, is_current};
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::host::JobEvent;
+use crate::engine::route::{Dispatch, Route};
 use crate::engine::spec::{Arity, Flags, Keys, Share, Spec};
 use crate::engine::touches::{KeyUse, Touches};
 use crate::engine::waiting::Wait;
@@ -24,6 +25,7 @@ const OPTIONS: &[(&str, u8)] = &[("TIMEOUT", 1), ("COUNT", 1), ("WORKER", 1), ("
 pub static COMMANDS: &[Spec] = &[
     Spec {
         name: "getjob",
+        route: Route::dispatch(Dispatch::FirstReady),
         touches: Touches::keys(&[KeyUse::RW_ACCESS_UPDATE]),
         arity: Arity::AtLeast(3),
         flags: Flags::WRITE.and(Flags::BLOCKING).and(Flags::MOVABLEKEYS),
@@ -165,6 +167,9 @@ pub(super) fn take_from(call: &mut Call<'_>, key: &[u8], take: &Take<'_>) -> Res
     }
     if taken.is_empty() {
         return Ok(false);
+    }
+    if call.ends_probe() {
+        return Ok(true);
     }
     let numbers: Vec<JobNumber> = taken.iter().map(|job| job.number).collect();
     write_jobs(call, key, &numbers, take.has_counters)?;

@@ -119,7 +119,7 @@ fn write_database(reply: &mut Reply<'_>, database: &DatabaseView) {
     let name = |goal: Goal| if goal == Goal::Detached { "detached" } else { "spread" };
     let count = database.trial.as_ref().and_then(|(_, count)| count.as_ref());
     let wanted = if let Some(Goal::Spread(count @ 1..)) = database.goal { Some(count.into()) } else { None };
-    reply.map(7);
+    reply.map(8);
     write_number(reply, "database", Some(database.db.0.into()));
     write_text(reply, "goal", database.goal.map(name));
     write_number(reply, "shards", wanted);
@@ -127,4 +127,5 @@ fn write_database(reply: &mut Reply<'_>, database: &DatabaseView) {
     write_number(reply, "trial-seconds", count.map(|count| count.seconds));
     write_number(reply, "would-refuse", count.map(|count| count.refused_count));
     write_text(reply, "last-refusal", count.map(|count| &*count.last_error).filter(|error| !error.is_empty()));
+    write_number(reply, "would-reorder", count.map(|count| count.reordered_count));
 }

@@ -7,7 +7,7 @@
 use crate::engine::call::{Call, Flow};
 use crate::engine::elements::Elements;
 use crate::engine::error::Error;
-use crate::engine::route::Route;
+use crate::engine::route::{Dispatch, Route};
 use crate::engine::slices::{self, SliceCursor};
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use crate::engine::touches::{KeyUse, Touches};
@@ -94,6 +94,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "smove",
+        route: Route::dispatch(Dispatch::SetMove),
         elements: Elements::Name(3),
         touches: Touches::keys(&[KeyUse::RW_ACCESS_DELETE, KeyUse::RW_INSERT]),
         arity: Arity::Exactly(4),

@@ -6,6 +6,7 @@
 
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
+use crate::engine::route::{Dispatch, Route};
 use crate::engine::spec::{Arity, Flags, Keys, Spec};
 use crate::engine::waiting::Wait;
 use crate::sorted_sets::pop::{PopFirst, pop_from_first, take};
@@ -28,6 +29,7 @@ const POP: Spec = Spec {
 pub static COMMANDS: &[Spec] = &[
     Spec {
         name: "bzmpop",
+        route: Route::dispatch(Dispatch::FirstReady),
         arity: Arity::AtLeast(5),
         flags: Flags::WRITE.and(Flags::BLOCKING).and(Flags::MOVABLEKEYS),
         keys: Keys::Counted { count_at: 2, also: 0, step: 1 },
@@ -40,6 +42,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "bzpopmax",
+        route: Route::dispatch(Dispatch::FirstReady),
         summary: "Removes and returns the member with the highest score of the first sorted set that exists. \
             Waits if there is none.",
         handler: |call| pop(call, Direction::Descending),
@@ -47,6 +50,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "bzpopmin",
+        route: Route::dispatch(Dispatch::FirstReady),
         summary: "Removes and returns the member with the lowest score of the first sorted set that exists. \
             Waits if there is none.",
         handler: |call| pop(call, Direction::Ascending),
@@ -64,6 +68,9 @@ fn pop(call: &mut Call<'_>, direction: Direction) -> Result<Flow, Error> {
     for index in 1..timeout_at {
         let key = call.arg(index);
         if call.tx.sorted_set(key)?.is_some() {
+            if call.ends_probe() {
+                return Ok(Flow::Done);
+            }
             call.reply.array(3);
             call.reply.bulk(key);
             take(call, key, 1, direction, false)?;

@@ -7,6 +7,7 @@
 use crate::engine::call::{Call, Flow};
 use crate::engine::elements::Elements;
 use crate::engine::error::Error;
+use crate::engine::route::{Dispatch, Route};
 use crate::engine::spec::{Arity, Flags, Keys, Spec};
 use crate::engine::touches::{KeyUse, Touches};
 use crate::sorted_sets::range::Gathered;
@@ -30,6 +31,7 @@ const POP: Spec = Spec {
 pub static COMMANDS: &[Spec] = &[
     Spec {
         name: "zmpop",
+        route: Route::dispatch(Dispatch::FirstReady),
         touches: Touches::keys(&[KeyUse::RW_ACCESS_DELETE]),
         arity: Arity::AtLeast(4),
         flags: Flags::WRITE.and(Flags::MOVABLEKEYS),
@@ -153,6 +155,9 @@ pub(crate) fn pop_from_first(call: &mut Call<'_>, wanted: &PopFirst) -> Result<b
     for index in wanted.keys.clone() {
         let key = call.arg(index);
         let Some(len) = call.tx.sorted_set(key)?.map(SortedSet::len) else { continue };
+        if call.ends_probe() {
+            return Ok(true);
+        }
         let count = wanted.count.min(len);
         call.reply.array(2);
         call.reply.bulk(key);

@@ -13,6 +13,7 @@ use crate::engine::call::{Await, Call, Flow};
 use crate::engine::elements::Elements;
 use crate::engine::error::Error;
 use crate::engine::loadable::ensure_memory;
+use crate::engine::route::{Dispatch, Route};
 use crate::engine::spec::{Arity, Flags, Keys, Share, Spec};
 use crate::engine::touches::{KeyUse, Touches};
 use crate::engine::waiting::Wait;
@@ -36,6 +37,7 @@ const CLAIM_RETRY_MS_MIN: i64 = 10;
 /// The rows, sorted by name.
 pub static COMMANDS: &[Spec] = &[Spec {
     name: "xreadgroup",
+    route: Route::dispatch(Dispatch::GroupRead),
     elements: Elements::Streams,
     touches: Touches::keys(&[KeyUse::RO_ACCESS]),
     arity: Arity::AtLeast(7),
@@ -121,7 +123,7 @@ fn from(text: &[u8]) -> Result<ReadFrom, Error> {
 
 fn read(call: &mut Call<'_>) -> Result<Flow, Error> {
     let (read, wanted) = parse(call)?;
-    let mut sources = Vec::with_capacity(wanted.count);
+    let (mut sources, now) = (Vec::with_capacity(wanted.count), call.now());
     for index in 0..wanted.count {
         let (key, group) = (wanted.key(index), read.who.group);
         let Some((stream, group)) = call.tx.stream(key)?.and_then(|stream| Some((stream, stream.group(group)?))) else {
@@ -137,6 +139,14 @@ fn read(call: &mut Call<'_>) -> Result<Flow, Error> {
         };
         ensure_memory(call.host, stream.paged_bytes(start, StreamId::MAX, count.min(read.options.most())))?;
         ensure_memory(call.host, read.idle_ms_min.map_or(0, |_| group.paged_bytes(usize::MAX)))?;
+        let is_ready = || {
+            matches!(source, ReadFrom::Pending(_))
+                || stream.top_id().is_some_and(|top| start < top)
+                || !claimable(stream, group, &read, now).is_empty()
+        };
+        if call.session.probes && is_ready() && call.ends_probe() {
+            return Ok(Flow::Done);
+        }
         sources.push(source);
     }
     let (mark, mut served_count) = (call.reply.mark(), 0);

@@ -118,6 +118,14 @@ pub(super) const SETTINGS: &[Setting] = &[
         ..CLUSTER
     },
     Setting {
+        name: "cross-slot-copy-bytes",
+        kind: Kind::Bytes { min: 0, max: 256 << 20 },
+        default: "64mb",
+        reload: Live,
+        summary: "Most bytes of values that a command or script over several slots of a spread database may copy",
+        ..CLUSTER
+    },
+    Setting {
         name: "cluster-balance",
         kind: Kind::Choice(SWITCH),
         default: "yes",

@@ -17,7 +17,7 @@ impl Tx<'_> {
     /// that are due. Stops when the effects reach `bytes_max`, because they must fit in one record. Returns the number
     /// of keys and hashes affected. Also removes deadlines whose entry no longer exists.
     pub fn remove_expired(&mut self, limit: usize, bytes_max: usize) -> u64 {
-        let now = self.now;
+        let (now, locks) = (self.now, &self.keyspace.slot_locks);
         let reports = self.interests.wants_events();
         self.parts[0].attach_value();
         let Part { guard, effects, .. } = &mut self.parts[0];
@@ -29,6 +29,10 @@ impl Tx<'_> {
         let (version, job_count) = (guard.version().next(), &mut self.job_count);
         let mut next_number = || JobNumber::next_of(version, job_count);
         guard.each_expired(now, limit, |db, entry, expiring| {
+            // The transaction that has locked it runs at an earlier time.
+            if locks.has_key(entry.key()) {
+                return ControlFlow::Continue(());
+            }
             if let (Expiring::Fields, Stored::Boxed(Value::Queue(queue))) = (expiring, entry.stored())
                 && !has_expired(entry.expires(), now)
             {

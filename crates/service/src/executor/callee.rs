@@ -105,7 +105,11 @@ impl Executor {
             self.session.transaction = Some(watched.transaction);
         }
         let (mut ends, first_term) = (Vec::new(), server.node.journal.term());
-        let mut outcome = self.run_commands(call, commands, &mut ends, &mut cancellation).await;
+        self.session.probes = call.probes;
+        let mut outcome = match &call.step {
+            Some(step) => Box::pin(self.serve_step((step, commands), &mut ends, &mut cancellation)).await,
+            None => self.run_commands(call, commands, &mut ends, &mut cancellation).await,
+        };
         if let (Watch::Begin(token) | Watch::Continue(token), Some(transaction)) =
             (call.watch, self.session.transaction.take())
             && !transaction.is_open()

@@ -63,6 +63,7 @@ codes! {
     TooLate = "TOOLATE",
     TryAgain = "TRYAGAIN",
     Unblocked = "UNBLOCKED",
+    Uncertain = "UNCERTAIN",
     Unkillable = "UNKILLABLE",
     WrongPass = "WRONGPASS",
     WrongType = "WRONGTYPE",

@@ -3,7 +3,8 @@
 //! ```text
 //! command ─► footprint ─► shard 0            as in a cluster with one shard
 //!                      ├► one other shard    a call to its leader, on this node or another
-//!                      ├► several shards     divided, or sent to each, and the replies merged
+//!                      ├► several slots      a transaction over their shards
+//!                      ├► a whole database   sent to each shard, and the replies merged
 //!                      └► a conflict         CROSSSLOT or CROSSSHARD
 //! ```
 //!
@@ -14,6 +15,7 @@
 //! | `route/pipeline.rs` | sends the commands of a pipeline together |
 //! | `route/scripts.rs` | sends a shard the scripts that it lacks |
 //! | `route/several.rs` | commands for several shards |
+//! | `route/across/` | transactions over several slots |
 //! | `route/division.rs` | divides the keys of a command among shards |
 //! | `route/cursor.rs` | follows a cursor through the shards |
 //! | `route/merge.rs` | merges the replies of several shards |
@@ -26,13 +28,15 @@
 //!
 //! # Invariants
 //! - The row of a command decides, never its name. See [`commands::engine::route`].
-//! - A command is sent again only if it certainly did not run, or only reads. If its outcome is unknown, the connection ends.
+//! - A command is sent again only if it certainly did not run, or only reads. If its outcome is unknown, the connection ends,
+//!   or in a pipeline the reply is UNCERTAIN.
 //! - Replies keep the order of their commands. Commands for one slot run in that order, too.
 
+mod across;
 mod calls;
 mod cursor;
 mod division;
-use self::calls::{Attempt, Retries};
+use self::calls::{Attempt, Retries, UNCERTAIN};
 use self::pipeline::Pipeline;
 use self::plan::{Caller, Plan, plan};
 use self::streams::LastIds;
@@ -45,7 +49,7 @@ use base::DbId;
 use commands::engine::footprint::{Footprint, keys_of};
 use commands::engine::route::{Data, Dispatch, State};
 use commands::engine::run::{self, Moment, Resolved};
-use commands::engine::session::ReplyMode;
+use commands::engine::session::{PipelineWrites, ReplyMode};
 use commands::{Error, Flags, Flow, Group, Scope};
 use wire::args::Args;
 use wire::reply::Reply;
@@ -76,7 +80,11 @@ pub(super) struct Routing {
     scripts: Vec<Vec<u8>>,
     /// How many calls have written.
     pub(super) write_count: u64,
+    /// That count when the client last waited for all its replies.
+    earlier_write_count: u64,
     written: WrittenShards,
+    /// The answer to a call of the current command was lost.
+    is_uncertain: bool,
     /// See [`Executor::limit_to_shard`].
     pub(super) limit: Option<keyspace::Share>,
 }
@@ -89,6 +97,21 @@ impl Executor {
             && self.origin != Origin::Call
             && self.server.shard() == 0
             && !self.is_pinned
+    }
+
+    /// Notes that the following commands are not in one pipeline with the earlier ones.
+    #[inline]
+    pub(crate) fn begin_pipeline(&mut self) {
+        self.session.pipeline_writes = PipelineWrites::None;
+        if let Some(routing) = &mut self.routing {
+            routing.earlier_write_count = routing.write_count;
+        }
+    }
+
+    /// Whether a shard has written for an earlier command of this RESP pipeline.
+    fn follows_write(&self) -> bool {
+        self.origin == Origin::Resp
+            && self.routing.as_ref().is_some_and(|routing| routing.earlier_write_count < routing.write_count)
     }
 
     /// Whether the connection watches keys in another shard.
@@ -160,11 +183,20 @@ impl Executor {
         {
             self.wait_for_unpause(is_held, transport).await?;
         }
+        let follows_write = self.follows_write();
+        self.routing.iter_mut().for_each(|routing| routing.is_uncertain = false);
         let reply = if is_exec {
-            self.route_exec(resolved, transport).await?
+            self.route_exec(resolved, transport).await
         } else {
-            self.dispatch(resolved, args, transport).await?
+            self.dispatch(resolved, args, transport).await
         };
+        let reply = match reply {
+            Err(End::Io) if follows_write && self.routing.get_or_insert_default().is_uncertain => {
+                Some(self.error_reply(args, &UNCERTAIN))
+            }
+            reply => reply?,
+        };
+        self.routing.iter_mut().for_each(|routing| routing.is_uncertain = false);
         let Some(reply) = reply else { return Ok(None) };
         if self.session.caching.is_some() {
             self.session.forget_caching();
@@ -212,14 +244,17 @@ impl Executor {
                 Plan::Scan(db, cursor) => return self.scan(db, cursor, resolved, args, transport).await.map(Some),
                 Plan::Items(db) => return self.list_items(db, resolved, args, transport).await.map(Some),
                 Plan::One(shard) => self.shard_of_channel(resolved, args).unwrap_or(shard),
+                Plan::Across(db) if route.dispatch == Dispatch::Watch => map.shard_of(&footprint, db),
+                Plan::Across(db) => return Box::pin(self.run_across(db, resolved, args, transport)).await.map(Some),
             };
             // Redis never redirects CLUSTER COUNTKEYSINSLOT or GETKEYSINSLOT.
             if let Some(moved) = self.moved(shard, &footprint).filter(|_| !matches!(route.data, Data::Slot { .. })) {
                 return Ok(Some(self.error_reply(args, &moved)));
             }
-            attempt = if route.dispatch == Dispatch::Watch {
-                self.watch(shard, &footprint, resolved, args, transport).await?
-            } else if self.resolve_last_ids(shard, &mut last_ids, args, transport).await? {
+            if route.dispatch == Dispatch::Watch {
+                return self.watch(&footprint, resolved, args, transport).await.map(Some);
+            }
+            attempt = if self.resolve_last_ids(&mut last_ids, args, transport).await?.is_ok() {
                 self.remember_reads(resolved, args);
                 let call = self.call_with(shard, resolved, last_ids.replace(args).skip(1));
                 self.attempt(&call, resolved.spec.flags, transport).await?
@@ -258,6 +293,7 @@ impl Executor {
             has_written_in_calls: self.written_shards().is_some() || self.session.has_moved,
             debugs: self.session.debugs.is_some(),
             follows_slots: self.redirects_to_slots(),
+            spans_slots: self.spans_slots(),
         }
     }
 

@@ -30,6 +30,7 @@ use commands::groups::table;
 use commands::{Await, Flags, Flow, Scope, Session};
 use journal::Position;
 use keyspace::Lookups;
+use keyspace::locks::Mode;
 use net::future::BoxFuture;
 use std::cell::Cell;
 use std::sync::Arc;
@@ -407,7 +408,7 @@ impl Executor {
         moment: &mut Moment,
         transport: &mut dyn Transport,
     ) -> Result<Flow, End> {
-        let (mut waits, mut held_since) = (Waits::default(), None);
+        let (mut waits, mut held_since, mut pass) = (Waits::default(), None, None);
         loop {
             let begun_ns = env::monotonic_ns();
             let again = match ran {
@@ -421,6 +422,20 @@ impl Executor {
                         return Ok(self.fail(&error));
                     }
                     waits += Waits::of(Wait::Disk, env::monotonic_ns().saturating_sub(begun_ns));
+                    *moment = self.moment();
+                    None
+                }
+                Ran::Elsewhere if !self.session.awaited_slots.is_empty() => {
+                    let (server, slots) = (Arc::clone(&self.server), std::mem::take(&mut self.session.awaited_slots));
+                    drop(pass.take());
+                    match self.unless_killed(transport, server.acquire_slots(slots, Mode::Pass)).await? {
+                        Ok(ticket) => pass = Some(ticket),
+                        Err(error) => {
+                            let error = self.session.turn_away(resolved.spec, error);
+                            return Ok(self.fail(&error));
+                        }
+                    }
+                    waits += Waits::of(Wait::Lock, env::monotonic_ns().saturating_sub(begun_ns));
                     *moment = self.moment();
                     None
                 }

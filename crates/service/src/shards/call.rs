@@ -1,7 +1,7 @@
 //! Calls: commands that a client's node has the leader of a shard run.
 //!
 //! ```text
-//! call     shard client address user db level flags share watch token [s3] commands
+//! call     shard client address user db level flags share watch token [s3] [step] commands
 //! s3       operation id has_user user
 //! command  count (argument)*
 //! answer   outcome db version count (end)* replies [term:u64]
@@ -13,6 +13,7 @@
 //!
 //! Invariant: a shard runs the commands of a call in order, and none after one that it has refused.
 
+use super::step::Step;
 use crate::Server;
 use base::codec::{put_bytes, put_varint};
 use base::{DB_COUNT, DbId, Reader, Truncated, Version};
@@ -25,6 +26,10 @@ use wire::args::Ranges;
 
 /// The flag of a call that has an [`S3Context`].
 const HAS_S3_REQUEST: u64 = 1 << 13;
+
+/// The flags of [`Call::step`] and [`Call::probes`].
+const HAS_STEP: u64 = 1 << 14;
+const PROBES: u64 = 1 << 20;
 
 /// The flag of a call whose answer is to have the term.
 const WANTS_TERM: u64 = 1 << 7;
@@ -101,6 +106,10 @@ pub struct Call {
     pub(crate) expected_share: Option<Share>,
     pub(crate) watch: Watch,
     pub(crate) s3_request: Option<S3Context>,
+    /// The commands belong to a transaction over several shards.
+    pub(crate) step: Option<Box<Step>>,
+    /// See [`Session::probes`](commands::Session::probes).
+    pub(crate) probes: bool,
     pub(crate) commands: Vec<u8>,
 }
 
@@ -147,7 +156,7 @@ pub enum Failure {
     Unknown,
 }
 
-fn read_db(reader: &mut Reader<'_>) -> Result<DbId, Truncated> {
+pub(super) fn read_db(reader: &mut Reader<'_>) -> Result<DbId, Truncated> {
     Some(reader.u8()?).filter(|db| usize::from(*db) < DB_COUNT).map(DbId).ok_or(Truncated)
 }
 
@@ -184,6 +193,7 @@ impl Call {
         out.extend([self.db.0, self.level as u8]);
         let flags = flags.into_iter().rev().fold(0, |bits, flag| bits << 1 | u64::from(flag));
         let flags = flags | if self.wants_term { WANTS_TERM } else { 0 };
+        let flags = flags | if self.step.is_some() { HAS_STEP } else { 0 } | if self.probes { PROBES } else { 0 };
         put_varint(&mut out, flags | if self.s3_request.is_some() { HAS_S3_REQUEST } else { 0 });
         let (watch, token) = match self.watch {
             Watch::None => (0, 0),
@@ -194,6 +204,7 @@ impl Call {
             put_varint(&mut out, number);
         }
         self.s3_request.iter().for_each(|request| request.put(&mut out));
+        self.step.iter().for_each(|step| step.put(&mut out));
         out.extend_from_slice(&self.commands);
         out
     }
@@ -215,6 +226,7 @@ impl Call {
             _ => return Err(Truncated),
         };
         let s3_request = (flags & HAS_S3_REQUEST != 0).then(|| S3Context::read(&mut reader)).transpose()?;
+        let step = (flags & HAS_STEP != 0).then(|| Step::read(&mut reader).map(Box::new)).transpose()?;
         let head_bytes = bytes.len() - reader.rest().len();
         bytes.drain(..head_bytes);
         Ok(Call {
@@ -235,6 +247,8 @@ impl Call {
             expected_share,
             watch,
             s3_request,
+            step,
+            probes: flags & PROBES != 0,
             commands: bytes,
         })
     }

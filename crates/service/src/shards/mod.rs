@@ -5,12 +5,15 @@
 //! | `call.rs` | the commands that one node has another run, and their answer |
 //! | `databases.rs` | what protocols know about the shards of databases |
 //! | `figures.rs` | memory and counters over all replicas of this node |
+//! | `step.rs`, `transactions.rs` | the messages and the state of transactions over several shards |
 //!
 //! Deliberately not here: leaders, splits and moves (`cluster::shards`). [`Router`](crate::hooks::Router) reaches them.
 
 pub mod call;
 pub mod databases;
 mod figures;
+pub(crate) mod step;
+pub(crate) mod transactions;
 
 use self::call::Watched;
 use crate::Server;
@@ -26,6 +29,9 @@ use tokio::sync::{Notify, watch};
 
 /// How long a command or a forwarded connection waits for a leader. An election usually takes 1 to 3 seconds.
 pub const LEADER_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// A database, a command, and its keys in ascending order.
+type BlockedOn = (base::DbId, &'static str, Vec<Vec<u8>>);
 
 /// Which shard has which keys, and the server of each replica on this node.
 #[derive(Default)]
@@ -44,6 +50,10 @@ pub struct Shards {
     pub watches: Mutex<HashMap<u64, Watched>>,
     /// The subscribers that only the master of a slot may serve, with the slots of their channels.
     pub(crate) master_bound: Mutex<BTreeMap<u64, BTreeSet<u16>>>,
+    /// The queues of this node's clients that are blocked on keys of several slots.
+    pub(crate) blocked: Mutex<HashMap<BlockedOn, Arc<tokio::sync::Mutex<()>>>>,
+    /// The committed transactions of which another shard was found to have lost its part.
+    pub(crate) partial_count: AtomicU64,
     last_token: AtomicU64,
     /// The most memory that all replicas of this node were seen to use together.
     peak_bytes: AtomicU64,

@@ -158,6 +158,8 @@ fn clients(ctx: &InfoContext<'_>, out: &mut String) {
         "total_watched_keys": clients.watched_count,
         "total_blocking_keys": ctx.figures.waited_key_count,
         "total_blocking_keys_on_nokey": ctx.figures.waited_or_gone_count,
+        "locking_transactions": ctx.host.locking_count(),
+        "partial_transactions": ctx.host.shards().partial_count.load(std::sync::atomic::Ordering::Relaxed),
         "paused_reason": if pause.is_some() { "client_pause" } else { "none" },
         "paused_actions": actions,
         "paused_timeout_milliseconds": pause.map_or(0, |pause| pause.left_ms()),

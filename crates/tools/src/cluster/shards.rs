@@ -85,7 +85,12 @@ fn trial(database: &Database) -> Option<String> {
             format!("{count} of the commands in {seconds} s would have been refused. The last error:\n  {error}")
         }
     };
-    Some(format!("Trial to {verb} database {db}: {result}\n"))
+    let ordering = database.reordered_count.filter(|count| 0 < *count).map(|count| {
+        format!(
+            "  {count} pipelines wrote to several slots. They would still run, but in order only within each slot.\n"
+        )
+    });
+    Some(format!("Trial to {verb} database {db}: {result}\n{}", ordering.unwrap_or_default()))
 }
 
 /// The state, then a line for each split, move and trial.

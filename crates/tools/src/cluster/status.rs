@@ -200,5 +200,6 @@ replies! {
         trial_seconds: u64 = "trial-seconds",
         refused_count: Option<u64> = "would-refuse",
         last_refusal: Option<String> = "last-refusal",
+        reordered_count: Option<u64> = "would-reorder",
     }
 }

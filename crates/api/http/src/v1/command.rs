@@ -147,10 +147,18 @@ pub async fn batch(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
 /// exceed the largest size of an argument, no further command runs.
 async fn each(ctx: &mut RequestContext<'_>, commands: &ArgsQueue) -> Result<Value, CallError> {
     let bytes_max = ctx.executor.server().settings.bulk_bytes_max();
-    let mut replies = Vec::with_capacity(commands.count());
+    let (mut replies, earlier_write) = (Vec::with_capacity(commands.count()), ctx.executor.last_write());
     for index in 0..commands.count() {
         let reply = if ctx.executor.replies().len() <= bytes_max {
-            ctx.executor.execute(commands.args(index), ctx.socket).await.or_ended()?
+            let (follows_write, executed) = (
+                ctx.executor.last_write() != earlier_write,
+                ctx.executor.execute(commands.args(index), ctx.socket).await,
+            );
+            match (executed.or_ended(), ctx.executor.uncertain_reply()) {
+                // The client would repeat the earlier writes, too.
+                (Err(_), Some(error)) if follows_write => Err(ErrorReply::new(error.reply())),
+                (executed, _) => executed?,
+            }
         } else {
             Err(ErrorReply::new(format!("ERR not run: the replies before have more than {bytes_max} bytes")))
         };

@@ -27,6 +27,7 @@ use replication::{FEATURES_PATH, LogEnd, decode_features, encode_features};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
+use std::sync::Arc;
 
 const EXPECTED: Expected = Expected { may_be_torn: false, may_lack_blobs: true };
 
@@ -173,8 +174,19 @@ impl<'s> LogInventory<'s> {
         }
         // A backup stands for its second if an archive lacks the rest of that. Then no shard may go further.
         let is_replayed = base.shards.is_empty() || time.0 == i64::MAX || time.0 <= self.reach_ms(base);
+        let ends = if time.0 == i64::MAX {
+            self.common_ends(base, &destination.dir, manifest.features)?
+        } else {
+            BTreeMap::new()
+        };
         for (shard, head) in base.shards.iter().filter(|_| is_replayed) {
-            self.recover_shard(base, (*shard, *head), time, &mut destination, &mut restored)?;
+            self.recover_shard(
+                base,
+                (*shard, *head),
+                (time, ends.get(shard).copied()),
+                &mut destination,
+                &mut restored,
+            )?;
         }
         if let (Some(chain), Some(head), true) = (self.chain_of(base), base.head, is_replayed) {
             let is_member = manifest.features.has(Features::CLUSTER);
@@ -198,12 +210,29 @@ impl<'s> LogInventory<'s> {
         finish(destination, manifest, self.storage.root(), EXPECTED, restored)
     }
 
-    /// Continues a shard other than 0 up to `time`.
+    /// For each shard, the time that the archives of all shards of its database reach. Further writes could be parts of
+    /// transactions. `dir` has the backup, which has these features.
+    fn common_ends(&self, base: &Backup, dir: &Path, features: Features) -> Result<BTreeMap<u32, TimeMs>, Error> {
+        let mut ends = Vec::new();
+        let features = self.chain_of(base).map_or(features, |chain| features.with(chain.tip.features));
+        for (shard, dir) in replica_dirs(dir).into_iter().filter(|_| features.has(Features::TRANSACTIONS)) {
+            let disk: Arc<dyn env::Disk> = Arc::new(env::RealDisk::open(&dir).at(&dir)?);
+            let db = node::stored_share::read(&disk, &read_manifest(&dir)?)?.db();
+            ends.push((shard, db, self.chain_of_shard(base, shard).map_or(i64::MIN, |chain| chain.tip.until_ms)));
+        }
+        let common = |(shard, db, _): &(u32, _, i64)| {
+            let of_db: Vec<i64> = ends.iter().filter(|(_, of, _)| of == db).map(|(.., end)| *end).collect();
+            Some((*shard, TimeMs(*of_db.iter().min().filter(|_| 1 < of_db.len())?)))
+        };
+        Ok(ends.iter().filter_map(common).collect())
+    }
+
+    /// Continues a shard other than 0 up to `time`, or else up to the common end of its database.
     fn recover_shard(
         &self,
         base: &Backup,
         (shard, head): (u32, Head),
-        time: TimeMs,
+        (time, common_end): (TimeMs, Option<TimeMs>),
         destination: &mut Destination,
         restored: &mut Restored,
     ) -> Result<(), Error> {
@@ -218,8 +247,15 @@ impl<'s> LogInventory<'s> {
         if time.0 == i64::MAX {
             chain.damage.clone().map_or(Ok(()), |damage| Err(Error::Damaged(damage)))?;
             let end = Until::Millisecond(chain.tip.until_ms);
-            restored.notices.push(format!("the archive of shard {shard} has all writes up to {end}"));
+            let cut = common_end.filter(|common| common.0 < chain.tip.until_ms).map(|common| {
+                let common = Until::Millisecond(common.0.max(base.first_ms()));
+                format!(", but it is restored up to {common}, as are the other shards of its database")
+            });
+            restored
+                .notices
+                .push(format!("the archive of shard {shard} has all writes up to {end}{}", cut.unwrap_or_default()));
         }
+        let time = common_end.unwrap_or(time);
         let relative = dir_of(Path::new(""), shard);
         let mut replay = Replay { storage: self.storage, chain, is_member: true, found: Found::default() };
         replay.append_to(head, time, destination, &relative)?;

@@ -29,6 +29,11 @@ const BLOCKED_AFTER: Duration = Duration::from_secs(3);
 /// The shard of a client that waits for a call. No loss of leadership on this node closes it.
 pub(in crate::executor) const NO_SHARD: u32 = u32::MAX;
 
+/// The reply to a write whose outcome is unknown. If its connection ended instead, the client would repeat the other commands
+/// of its pipeline, too.
+pub(super) const UNCERTAIN: Error =
+    Error::text("UNCERTAIN the command may or may not have run, because the leader of its shard has changed or failed");
+
 /// The result of one call.
 pub(super) type Called = Result<(NodeId, Answer), Failure>;
 
@@ -196,6 +201,7 @@ impl Executor {
         for (call, called) in calls.iter().zip(&called) {
             if matches!(called, Err(Failure::Unknown) | Ok((_, Answer { outcome: Outcome::Unknown, .. }))) {
                 self.note_interrupted(&format_args!("the answer of shard {} was lost", call.shard));
+                self.uncertain();
             }
             let Ok((node, Answer { version: Some(version), term, .. })) = called else { continue };
             self.session.written_version = *version;
@@ -211,6 +217,12 @@ impl Executor {
         Ok(Ok(called))
     }
 
+    /// Notes that the outcome of the current command is unknown. Returns how the connection ends, unless it is in a pipeline.
+    pub(super) fn uncertain(&mut self) -> End {
+        self.routing.get_or_insert_default().is_uncertain = true;
+        End::Io
+    }
+
     /// As [`Executor::call_all`], for calls that do not block.
     pub(super) async fn call_each(
         &mut self,
@@ -221,7 +233,7 @@ impl Executor {
     }
 
     /// All replies in the buffer have passed their gates. So they do not depend on the leader of shard 0.
-    fn mark_settled(&mut self) {
+    pub(super) fn mark_settled(&mut self) {
         self.begin_turn();
         self.is_settled = self.session.caching.is_none() && !self.has_pushes;
     }

@@ -3,7 +3,7 @@
 //! Invariant: commands are sent again only after all calls of the last round have been answered. A shard runs a prefix of its
 //! call, so commands for one slot stay in order even while that slot moves.
 
-use super::calls::{Called, Retries, only_reads};
+use super::calls::{Called, Retries, UNCERTAIN, only_reads};
 use crate::executor::{Executor, Origin, Transport};
 use crate::shards::call::{Call, Failure, Outcome};
 use crate::socket::End;
@@ -149,7 +149,8 @@ impl Executor {
         Ok(())
     }
 
-    /// Sends each shard its commands that have no reply, and stores the replies. Returns false if the outcome of a write is unknown.
+    /// Sends each shard its commands that have no reply, and stores the replies. Returns false if the outcome of a write is
+    /// unknown, and the client would repeat no other write along with it.
     async fn run_round(
         &mut self,
         commands: &[u8],
@@ -175,25 +176,36 @@ impl Executor {
             call
         };
         let calls: Vec<Call> = parts.iter().map(call).collect();
-        let (mut is_known, mut refused) = (true, Vec::new());
+        let (mut refused, mut uncertain, part_count) = (Vec::new(), Vec::new(), parts.len());
         for (called, (shard, part)) in self.call_each(&calls, transport).await?.into_iter().zip(parts) {
-            is_known &= store_replies(items, &part, called);
-            if items[part[0]].reply.is_none() {
+            if !store_replies(items, &part, called) {
+                uncertain.push(part);
+            } else if items[part[0]].reply.is_none() {
                 refused.push((shard, part));
             }
         }
-        if is_known && !refused.is_empty() {
+        if uncertain.len() == part_count && !self.follows_write() {
+            return Ok(false);
+        }
+        for part in uncertain {
+            self.fail_items(items, part, &UNCERTAIN);
+        }
+        if !refused.is_empty() {
             retries.pause(self).await?;
-            for (error, part) in
-                refused.into_iter().filter_map(|(shard, part)| Some((retries.exhausted(self, shard)?, part)))
-            {
-                for index in part {
-                    let name = crate::executor::calls::ranges_of(&[items[index].resolved.row.spec.name.as_bytes()]);
-                    items[index].reply = Some(self.error_reply(&name.args(&[]), &error).into());
-                }
+        }
+        for (shard, part) in refused {
+            if let Some(error) = retries.exhausted(self, shard) {
+                self.fail_items(items, part, &error);
             }
         }
-        Ok(is_known)
+        Ok(true)
+    }
+
+    fn fail_items(&self, items: &mut [Item], part: Vec<usize>, error: &commands::Error) {
+        for index in part {
+            let name = crate::executor::calls::ranges_of(&[items[index].resolved.row.spec.name.as_bytes()]);
+            items[index].reply.get_or_insert_with(|| self.error_reply(&name.args(&[]), error).into());
+        }
     }
 }
 

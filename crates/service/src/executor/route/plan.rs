@@ -28,6 +28,8 @@ pub(super) struct Caller {
     pub(super) debugs: bool,
     /// It is a cluster client, which divides its commands by slot itself.
     pub(super) follows_slots: bool,
+    /// Its commands may use several slots.
+    pub(super) spans_slots: bool,
 }
 
 /// How a command runs.
@@ -39,6 +41,8 @@ pub(super) enum Plan {
     One(u32),
     /// Its keys are divided among the shards of this database.
     Divided(DbId),
+    /// As a transaction over several slots of this database.
+    Across(DbId),
     /// On each shard of a database, or of the cluster.
     Each(Option<DbId>, Merge),
     /// On the shard that its cursor names.
@@ -71,6 +75,8 @@ pub(super) fn plan(
     };
     match (conflict, resolved.spec.route.dispatch) {
         (Conflict::Slots(db), Dispatch::Divided { .. }) if !caller.follows_slots => Plan::Divided(db),
+        (Conflict::Slots(_), _) if resolved.spec.scope == Scope::Script && caller.debugs => Plan::Refused(NOT_DEBUGGED),
+        (Conflict::Slots(db), _) if caller.spans_slots => Plan::Across(db),
         (Conflict::WholeDatabase(db), Dispatch::WholeDatabase(merge)) => Plan::Each(Some(db), merge),
         (Conflict::WholeDatabase(db), Dispatch::Cursor(cursor)) => Plan::Scan(db, cursor),
         (Conflict::WholeDatabase(db), Dispatch::Pages) => Plan::Items(db),
@@ -148,7 +154,13 @@ mod tests {
             let has_keys = !matches!(spec.keys, Keys::None);
             let fits = match route.dispatch {
                 Dispatch::OneShard => true,
-                Dispatch::Alone | Dispatch::Watch | Dispatch::StreamRead => has_keys,
+                Dispatch::Alone
+                | Dispatch::Watch
+                | Dispatch::StreamRead
+                | Dispatch::GroupRead
+                | Dispatch::FirstReady
+                | Dispatch::ListMove
+                | Dispatch::SetMove => has_keys,
                 Dispatch::Divided { .. } => matches!(spec.keys, Keys::Range { first: 1, last: -1, .. } | Keys::InIds),
                 Dispatch::WholeDatabase(_) | Dispatch::Cursor(_) | Dispatch::Pages => !has_keys && uses_data(&resolved),
                 Dispatch::AllShards(_) if spec.group != Group::Scripting => false,
@@ -185,6 +197,7 @@ mod tests {
         }
         for line in ["RENAME b c", "MSETNX b 1 c 2", "WATCH b c", "EVAL return 2 b c"] {
             assert_refused(line, in_db(SPREAD), "CROSSSLOT keys 'b' and 'c'");
+            assert_eq!(planned(line, Caller { spans_slots: true, ..in_db(SPREAD) }), Plan::Across(SPREAD));
         }
     }
 

@@ -34,6 +34,11 @@ impl Executor {
         Some(executor)
     }
 
+    /// The reply for the last command, if it has ended because the outcome of a call is unknown.
+    pub fn uncertain_reply(&self) -> Option<commands::Error> {
+        self.routing.as_ref().filter(|routing| routing.is_uncertain).map(|_| super::calls::UNCERTAIN)
+    }
+
     /// Whether commands may run on other nodes.
     pub fn makes_calls(&self) -> bool {
         self.routes()

@@ -1,4 +1,4 @@
-//! Commands for several shards: divides their keys, sends them to each shard, or follows a cursor. Each shard is atomic by itself.
+//! Commands for several shards: divides their keys, sends them to each shard, or follows a cursor.
 //!
 //! Invariant: a command for a whole shard names the share that it expects. So if a shard splits meanwhile, every key is still
 //! covered exactly once.
@@ -12,11 +12,12 @@ use crate::shards::call::{Call, Outcome};
 use crate::socket::End;
 use base::DbId;
 use base::number::parse_u64;
-use commands::Flags;
 use commands::engine::host::Unblock;
+use commands::engine::level::Level;
 use commands::engine::route::{Cursor, Dispatch, Merge};
 use commands::engine::run::Resolved;
-use keyspace::Share;
+use commands::{Flags, Group};
+use keyspace::{Needs, STRING_BYTES_MAX, Share};
 use std::time::Duration;
 use wire::args::Args;
 use wire::reply::Reply;
@@ -149,7 +150,7 @@ impl Executor {
         }
     }
 
-    /// Divides the keys of a command among their shards.
+    /// Divides the keys of a command among their shards. They commit together, except at level ONE and for jobs.
     pub(super) async fn divide(
         &mut self,
         db: DbId,
@@ -170,8 +171,16 @@ impl Executor {
             }
         };
         self.remember_reads(resolved, args);
+        let is_atomic = self.spans_slots()
+            && self.session.level != Level::One
+            && self.session.needs(spec.flags) == Needs::Leader
+            && spec.group != Group::Queue
+            && args.within_bytes() < STRING_BYTES_MAX;
         loop {
             let parts = division.take_parts(&self.server.shards().map(), db);
+            if is_atomic && 1 < parts.len() {
+                return Box::pin(self.run_across(db, resolved, args, transport)).await;
+            }
             let call = |(shard, part): (&u32, &Vec<usize>)| {
                 self.call_with(*shard, resolved, division.args_of(part).into_iter())
             };

@@ -54,30 +54,33 @@ fn last_id(info: &Value) -> Option<Vec<u8>> {
 }
 
 impl Executor {
-    /// Asks a shard for the IDs that are not known yet. Returns false if it has refused.
+    /// Asks for the IDs that are not known yet. The inner error is a shard that has refused.
     pub(super) async fn resolve_last_ids(
         &mut self,
-        shard: u32,
         ids: &mut LastIds,
         args: &Args<'_>,
         transport: &mut dyn Transport,
-    ) -> Result<bool, End> {
+    ) -> Result<Result<(), u32>, End> {
         if ids.open.is_empty() {
-            return Ok(true);
+            return Ok(Ok(()));
         }
+        let map = self.server.shards().map();
         let ask = |(key, _): &(usize, usize)| {
+            let shard = map.locate(self.session.db, base::slot::slot_of(args.at(*key)));
             // As the server itself, because the client's user may lack the permission for XINFO.
             let mut call = Call { user: Vec::new(), is_resp3: true, ..self.new_call(shard, Flags::READONLY) };
             Call::put_command(&mut call.commands, "xinfo", [b"STREAM", args.at(*key)].into_iter());
             call
         };
         let (calls, mut known): (Vec<Call>, _) = (ids.open.iter().map(ask).collect(), Vec::new());
-        for (called, (_, position)) in self.call_each(&calls, transport).await?.into_iter().zip(&ids.open) {
-            let Attempt::Replied(reply) = attempt_of(called, Flags::READONLY)? else { return Ok(false) };
+        for ((called, call), (_, position)) in
+            self.call_each(&calls, transport).await?.into_iter().zip(&calls).zip(&ids.open)
+        {
+            let Attempt::Replied(reply) = attempt_of(called, Flags::READONLY)? else { return Ok(Err(call.shard)) };
             known.extend(last_id(&decode(&reply)?).map(|id| (*position, id)));
         }
         *ids = LastIds { open: Vec::new(), known };
-        Ok(true)
+        Ok(Ok(()))
     }
 }
 

@@ -7,6 +7,7 @@ use crate::executor::{Executor, Transport};
 use crate::hooks::Router;
 use crate::shards::call::{Answer, Call, Failure, Outcome, Watch};
 use crate::socket::End;
+use base::slot::slot_of;
 use commands::engine::footprint::{Conflict, Footprint, keys_of};
 use commands::engine::host::Unblock;
 use commands::engine::placement::Placement;
@@ -15,25 +16,31 @@ use commands::engine::run::Resolved;
 use commands::engine::transaction::Transaction;
 use commands::{Error, Flags};
 use placement::NodeId;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use wire::args::Args;
 
 const ABORTED: Error = Error::text("EXECABORT Transaction discarded because of previous errors.");
 
-/// Keys that the leader of a shard watches for this client. Dropping it ends that.
+/// Keys that the leaders of shards watch for this client. Dropping it ends that.
 pub(super) struct RemoteWatch {
     router: Arc<dyn Router>,
-    token: u64,
-    /// The node that has the keys, unless it has lost them.
-    node: Option<NodeId>,
+    pub(super) shards: BTreeMap<u32, ShardWatch>,
     footprint: Footprint,
     /// One of the keys, for error messages.
     key: Vec<u8>,
 }
 
+/// The watched keys of one shard.
+pub(super) struct ShardWatch {
+    pub(super) token: u64,
+    node: NodeId,
+    pub(super) slots: BTreeSet<u16>,
+}
+
 impl Drop for RemoteWatch {
     fn drop(&mut self) {
-        self.node.into_iter().for_each(|node| self.router.unwatch(node, self.token));
+        self.shards.values().for_each(|watch| self.router.unwatch(watch.node, watch.token));
     }
 }
 
@@ -55,44 +62,67 @@ fn is_local(resolved: &Resolved) -> bool {
 }
 
 impl Executor {
-    /// Has a shard watch keys.
+    /// The reply to WATCH.
     pub(super) async fn watch(
         &mut self,
-        shard: u32,
         footprint: &Footprint,
         resolved: &Resolved,
         args: &Args<'_>,
         transport: &mut dyn Transport,
-    ) -> Result<Attempt, End> {
+    ) -> Result<Vec<u8>, End> {
         let (router, earlier) = (Arc::clone(self.server.router()), self.routing.get_or_insert_default().watch.take());
-        let all = earlier.as_ref().map_or(*footprint, |earlier| joined(*footprint, &earlier.footprint));
-        if let Some(conflict) = all.conflict(self.server.shards().kinds()) {
-            let keys: Vec<&[u8]> = earlier.iter().map(|earlier| &earlier.key[..]).chain(args.iter().skip(1)).collect();
-            let reply = self.error_reply(args, &conflict.error(&keys));
-            self.routing.get_or_insert_default().watch = earlier;
-            return Ok(Attempt::Replied(reply));
-        }
-        let token = earlier.as_ref().map_or_else(|| self.server.shards().next_token(), |earlier| earlier.token);
-        let watch = if earlier.is_some() { Watch::Continue(token) } else { Watch::Begin(token) };
-        let call = Call { watch, ..self.call_with(shard, resolved, args.iter().skip(1)) };
-        let mut watch = earlier.unwrap_or_else(|| RemoteWatch {
-            router,
-            token,
-            node: None,
-            footprint: all,
-            key: args.at(1).to_vec(),
-        });
-        let attempt = match self.call_each(&[call], transport).await?.swap_remove(0) {
-            Ok((node, Answer { outcome: Outcome::Ran, replies, .. })) if replies.starts_with(b"+") => {
-                (watch.node, watch.footprint) = (Some(node), all);
-                Attempt::Replied(replies)
+        let new = || RemoteWatch { router, shards: BTreeMap::new(), footprint: *footprint, key: args.at(1).to_vec() };
+        let mut watch = earlier.unwrap_or_else(new);
+        let all = joined(*footprint, &watch.footprint);
+        let reply = match all.conflict(self.server.shards().kinds()) {
+            Some(conflict) if !(matches!(conflict, Conflict::Slots(_)) && self.spans_slots()) => {
+                let keys: Vec<&[u8]> = [&watch.key[..]].into_iter().chain(args.iter().skip(1)).collect();
+                self.error_reply(args, &conflict.error(&keys))
             }
-            // The transaction will fail, so the further keys need not be watched.
-            Ok((_, Answer { outcome: Outcome::WatchLost, .. })) => Attempt::Replied(b"+OK\r\n".to_vec()),
-            called => attempt_of(called, Flags::READONLY)?,
+            _ => {
+                watch.footprint = all;
+                self.watch_keys(&mut watch, resolved, args, transport).await?
+            }
         };
-        self.routing.get_or_insert_default().watch = watch.node.is_some().then_some(watch);
-        Ok(attempt)
+        self.routing.get_or_insert_default().watch = (!watch.shards.is_empty()).then_some(watch);
+        Ok(reply)
+    }
+
+    async fn watch_keys(
+        &mut self,
+        watch: &mut RemoteWatch,
+        resolved: &Resolved,
+        args: &Args<'_>,
+        transport: &mut dyn Transport,
+    ) -> Result<Vec<u8>, End> {
+        let (mut open, mut retries) = (args.iter().skip(1).collect::<Vec<_>>(), Retries::new(self));
+        while let Some(first) = open.first() {
+            let (map, db) = (self.server.shards().map(), self.session.db);
+            let shard = map.locate(db, slot_of(first));
+            let (keys, others): (Vec<&[u8]>, _) = open.iter().partition(|key| map.locate(db, slot_of(key)) == shard);
+            let earlier = watch.shards.get(&shard).map(|earlier| earlier.token);
+            let token = earlier.unwrap_or_else(|| self.server.shards().next_token());
+            let call = self.call_with(shard, resolved, keys.iter().copied());
+            let call = Call { watch: earlier.map_or(Watch::Begin(token), Watch::Continue), ..call };
+            match self.call_each(&[call], transport).await?.swap_remove(0) {
+                Ok((_, Answer { outcome: Outcome::Ran, replies, .. })) if !replies.starts_with(b"+") => {
+                    return Ok(replies);
+                }
+                // If the earlier keys are lost, the transaction will fail anyway.
+                Ok((node, Answer { outcome: Outcome::Ran | Outcome::WatchLost, .. })) => {
+                    let watched =
+                        watch.shards.entry(shard).or_insert(ShardWatch { token, node, slots: BTreeSet::new() });
+                    watched.slots.extend(keys.into_iter().map(slot_of));
+                    open = others;
+                }
+                _ => {
+                    if let Err(error) = retries.wait(self, shard).await? {
+                        return Ok(self.error_reply(args, &error));
+                    }
+                }
+            }
+        }
+        Ok(b"+OK\r\n".to_vec())
     }
 
     /// The reply to EXEC. `None` if this node can run the transaction in shard 0.
@@ -153,16 +183,24 @@ impl Executor {
         Call::put_command(&mut commands, "exec", [].into_iter());
         loop {
             let map = self.server.shards().map();
-            if let Some(conflict) = footprint.conflict(map.kinds()) {
-                return Ok(Err(conflict_error(conflict, transaction, watch.as_ref())));
-            }
+            let spread = match footprint.conflict(map.kinds()) {
+                Some(Conflict::Slots(db) | Conflict::WholeDatabase(db)) if self.spans_slots() => Some(db),
+                Some(conflict) => return Ok(Err(conflict_error(conflict, transaction, watch.as_ref()))),
+                None => None,
+            };
             // These keys were watched before their database left shard 0.
             if transaction.watched_count() != 0 {
                 return Ok(Ok(failed));
             }
+            if let Some(db) = spread {
+                return Box::pin(self.exec_across(db, transaction, watch.as_ref(), transport)).await;
+            }
             let shard = map.shard_of(&footprint, self.session.db);
+            if watch.as_ref().is_some_and(|watch| !watch.shards.keys().eq([&shard])) {
+                return Ok(Ok(failed));
+            }
             let mut call = [Call { is_transaction: true, commands, ..self.new_call(shard, Flags::WRITE) }];
-            call[0].watch = watch.as_ref().map_or(Watch::None, |watch| Watch::Continue(watch.token));
+            call[0].watch = watch.as_ref().map_or(Watch::None, |watch| Watch::Continue(watch.shards[&shard].token));
             let called = self.call_each(&call, transport).await?.swap_remove(0);
             [Call { commands, .. }] = call;
             match (&called, &mut watch) {
@@ -171,7 +209,7 @@ impl Executor {
                 }
                 (Ok((_, answer @ Answer { outcome: Outcome::Ran, .. })), watch) => {
                     if let Some(watch) = watch {
-                        watch.node = None;
+                        watch.shards.clear();
                     }
                     if std::mem::replace(&mut self.session.db, answer.db) != answer.db {
                         self.update_registry();

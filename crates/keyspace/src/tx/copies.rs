@@ -1,0 +1,95 @@
+//! Copies keys of several shards into a scratch keyspace, and applies the changes that commands have made there (ADR 0058).
+//!
+//! ```text
+//! copy     key kind:u8 expires version revision image
+//! ```
+//! Deliberately not here: queues and annotations, which have entries in hidden databases.
+//!
+//! Invariant: changes are applied to the keys as they were copied, and at the time at which they were made.
+
+use super::{BEGINNING, Stop, Tx};
+use crate::effect::{Effect, put_expires, read_expires};
+use crate::entry::{Home, Stored};
+use crate::events::Notice;
+use crate::partition::Stamp;
+use crate::value::read_kind;
+use base::codec::{put_bytes, put_varint};
+use base::{Reader, TimeMs, Truncated, Version};
+
+/// Reads the next effect, which must change one key. Returns that key, and the bytes of the effect.
+///
+/// # Errors
+/// The bytes are no such effect.
+pub fn read_keyed_effect<'e>(reader: &mut Reader<'e>) -> Result<(&'e [u8], &'e [u8]), Truncated> {
+    let bytes = reader.rest();
+    let key = Effect::decode(reader)?.1.key().ok_or(Truncated)?;
+    Ok((key, &bytes[..bytes.len() - reader.rest().len()]))
+}
+
+impl Tx<'_> {
+    /// Sets the time that commands see, which is also that of the next record.
+    pub fn set_time(&mut self, time: TimeMs) {
+        assert!(!self.has_changes(), "a transaction sees everything at one time");
+        (self.now, self.expiry_cutoff, self.last) = (time, time, None);
+    }
+
+    /// About how large a copy of `key` is. It reads nothing from disk.
+    pub fn copy_bytes(&self, key: &[u8]) -> usize {
+        self.peek(key).map(|found| self.entry(found)).map_or(0, |entry| match entry.stored() {
+            Stored::Boxed(value) if value.is_paged() => self.paged_bytes(key, usize::MAX),
+            Stored::Boxed(value) => value.bytes(),
+            _ => entry.text_bytes(),
+        })
+    }
+
+    /// Appends a copy of `key`, if it exists.
+    ///
+    /// # Errors
+    /// Its value cannot be read.
+    pub fn put_copy(&mut self, key: &[u8], out: &mut Vec<u8>) -> Result<(), Stop> {
+        let meta = self.find(key).map(|found| self.entry(found).meta());
+        let Some((meta, (kind, image))) = meta.zip(self.image(key)?) else { return Ok(()) };
+        put_bytes(out, key);
+        out.push(kind as u8);
+        put_expires(out, meta.expires);
+        put_varint(out, meta.version.0);
+        put_varint(out, meta.revision.into());
+        put_bytes(out, &image);
+        Ok(())
+    }
+
+    /// Adds copies to a scratch keyspace with one partition. They do not count as changes.
+    ///
+    /// # Errors
+    /// The bytes are not copies.
+    pub fn load_copies(&mut self, copies: &[u8]) -> Result<(), Truncated> {
+        let (mut reader, partition) = (Reader::new(copies), &mut *self.parts[0].guard);
+        let db = partition.physical(self.db);
+        while !reader.is_empty() {
+            let (key, kind, expires) = (reader.bytes()?, read_kind(&mut reader)?, read_expires(&mut reader)?);
+            let (version, revision) = (Version(reader.varint()?), (reader.varint()? as u32).max(1));
+            let stamp = Stamp { version, time: BEGINNING, home: Home::PENDING, access: self.clock.fresh() };
+            partition.apply(db, &Effect::PutImage { key, kind, expires, image: reader.bytes()? }, &stamp)?;
+            partition.apply(db, &Effect::Revise { key, revision }, &stamp)?;
+            partition.set_version(version.max(partition.version()));
+        }
+        Ok(())
+    }
+
+    /// Ends a transaction in a scratch keyspace with one partition. Returns its effects, events and messages.
+    pub fn into_changes(mut self) -> (Vec<u8>, Vec<Notice>) {
+        self.parts[0].attach_value();
+        (self.parts[0].take_changes(), self.rare.take().map(|rare| rare.notices).unwrap_or_default())
+    }
+
+    /// Applies an effect that [`read_keyed_effect`] has returned, in the selected database. The transaction must have a change
+    /// already, so that a spilled value is read under its locks.
+    pub fn apply_copied(&mut self, key: &[u8], effect: &[u8]) {
+        assert!(self.has_changes(), "a prepared transaction cannot be refused");
+        self.peek_value(key).expect("after a change, a value that cannot be read stops the journal");
+        self.change(key, |out, db| {
+            out.extend([effect[0], db]);
+            out.extend_from_slice(&effect[2..]);
+        });
+    }
+}

@@ -1,0 +1,481 @@
+//! Carries out one step of a transaction over several shards, at the leader of a shard.
+//!
+//! ```text
+//! lock the slots ─► lock the partitions ─► check ─► participant ─► its rows and the work, in one batch ─► unlock ─► gate
+//! ```
+//! Deliberately not here: the protocol (`sharding::transactions`), and commands on copies (`scratch.rs`).
+//!
+//! Invariant: `Apply` checks nothing. Its result depends only on the intent and on the locked keys.
+
+use super::observe::NestedObserver;
+use super::scratch::{compute, copy_keys};
+use super::{Executor, Transport, root};
+use crate::Server;
+use crate::shards::call::{Call, Outcome};
+use crate::shards::step::{Changes, Receipt, Step, Work, intern, read_strings};
+use crate::shards::transactions::KeptReplies;
+use base::codec::put_bytes;
+use base::slot::slot_of;
+use base::{PartitionId, Reader, TimeMs, Truncated};
+use commands::acl::Account;
+use commands::engine::exec;
+use commands::engine::footprint::{keys_of, slots_of};
+use commands::engine::level::Level;
+use commands::engine::nested::Origin;
+use commands::engine::route::State;
+use commands::engine::run::{Scratch, resolve_internal};
+use commands::engine::transaction::Transaction;
+use commands::groups::table;
+use commands::scripts::eval::{is_missing, preload, text_of};
+use commands::{Error, Flags, refuse};
+use env::Clock;
+use futures_util::FutureExt;
+use keyspace::events::Notice;
+use keyspace::locks::{Mode, Ticket};
+use keyspace::{Begin, BeginError, CATALOG_PARTITION, Needs, STRING_BYTES_MAX, Spilled, Tx};
+use sharding::transactions::{Kind, Status};
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use wire::args::Ranges;
+use wire::reply::{Protocol, Reply};
+
+/// A row that is set only in order to write a batch.
+const MARK_ROW: &[u8] = b"tx:mark";
+/// Space in the journal is checked for work of this size, and for all while memory or disk is short.
+const LARGE_WORK_BYTES: usize = 16 << 10;
+/// Bytes of the records of a transaction, besides its work.
+const FRAME_BYTES: usize = 1 << 10;
+
+/// Why a step has changed nothing.
+pub(super) enum Stop {
+    /// This node does not lead, or the shard does not have the slots.
+    Elsewhere,
+    /// A watched key has changed.
+    Changed,
+    Error(Error),
+    /// These values must be read first.
+    Spilled(Vec<Spilled>),
+    /// A read must wait for these slots.
+    Locked(BTreeSet<u16>),
+}
+
+impl From<Error> for Stop {
+    fn from(error: Error) -> Stop {
+        Stop::Error(error)
+    }
+}
+
+impl From<Truncated> for Stop {
+    fn from(_: Truncated) -> Stop {
+        Stop::Error(Error::text("ERR a step of a transaction is malformed"))
+    }
+}
+
+/// A step with its decoded work.
+struct Task<'t> {
+    step: &'t Step,
+    work: Work<'t>,
+    commands: Transaction,
+    changes: Changes<'t>,
+    /// The keys to copy.
+    copied: Vec<&'t [u8]>,
+    watched: Option<&'t Transaction>,
+    /// Whether the coordinator waits for the replies.
+    is_awaited: bool,
+}
+
+/// What a step has got so far.
+struct Progress<'p> {
+    /// The lock, before the participant has taken it and after it has released it.
+    ticket: Option<Ticket>,
+    is_fetched: bool,
+    /// Where each reply ends.
+    ends: &'p mut Vec<usize>,
+}
+
+fn parse(commands: &[u8]) -> Result<Transaction, Stop> {
+    let (mut reader, mut ranges, mut parsed) = (Reader::new(commands), Ranges::new(), Transaction::empty());
+    while !reader.is_empty() {
+        let command = Call::read_command(&mut reader, &mut ranges)?;
+        let args = ranges.args(command);
+        let resolved = resolve_internal(table(), &args)?;
+        parsed.queue(resolved, &args, resolved.spec.flags);
+    }
+    Ok(parsed)
+}
+
+/// Refuses commands that the user may not run, or for which there is no memory.
+pub(super) fn check_commands(call: &commands::Call<'_>, queued: &Transaction) -> Result<(), Error> {
+    if let Some((resolved, _)) = queued.commands().find(|(one, args)| !commands::acl::may_run(call.session, *one, args))
+    {
+        let name = resolved.full_name();
+        return Err(refuse!(
+            "NOPERM ACLs rules changed, and this user may no longer run '{name}' with these arguments"
+        ));
+    }
+    call.refuse_growth.filter(|_| queued.flags().has(Flags::DENYOOM)).map_or(Ok(()), |why| Err(Error::text(why)))
+}
+
+impl Executor {
+    /// Carries out a step, and appends the replies to its commands and then its receipt.
+    pub(super) async fn serve_step(
+        &mut self,
+        (step, commands): (&Step, &[u8]),
+        ends: &mut Vec<usize>,
+        transport: &mut dyn Transport,
+    ) -> Outcome {
+        let (server, watched) = (Arc::clone(&self.server), self.session.transaction.take());
+        server.node.clock.raise(step.time);
+        let mut progress = Progress { ticket: None, is_fetched: false, ends };
+        let taken = self.take_step(step, commands, watched.as_deref(), &mut progress, transport).await;
+        self.session.transaction = watched;
+        if let Some(ticket) = progress.ticket {
+            server.release_slots(ticket, &mut self.scratch).await;
+        }
+        if !self.scratch.garbage.is_empty() {
+            server.node.discard(std::mem::take(&mut self.scratch.garbage));
+        }
+        if self.scratch.grown_bytes != 0 {
+            server.node.note_growth(std::mem::take(&mut self.scratch.grown_bytes));
+        }
+        match taken {
+            Ok(mut receipt) => {
+                if self.confirm_step(step.request.kind, &mut receipt).await.is_none() {
+                    return Outcome::Unknown;
+                }
+                receipt.time = server.node.clock.wall_ms();
+                receipt.put(&mut self.out);
+            }
+            Err(Stop::Error(error)) => self.reply_error(error.reply()),
+            Err(Stop::Changed) => return Outcome::WatchLost,
+            Err(Stop::Elsewhere | Stop::Spilled(_) | Stop::Locked(_)) => return Outcome::Refused,
+        }
+        self.is_settled = true;
+        ends.push(self.out.len());
+        Outcome::Ran
+    }
+
+    /// Waits until the result may be revealed.
+    async fn confirm_step(&mut self, kind: Kind, receipt: &mut Receipt) -> Option<()> {
+        match kind {
+            // A later step confirms these.
+            Kind::Lock | Kind::Compute => return Some(()),
+            Kind::Ask | Kind::Abort => self.server.node.cluster.as_ref()?.confirm_leadership().await.ok()?,
+            Kind::Run | Kind::Apply | Kind::Read if matches!(self.session.level, Level::All | Level::Strong) => {
+                let start = self.out.len();
+                self.reach_level(start, self.session.revealed).await.ok()?;
+                receipt.payload = self.out.split_off(start);
+            }
+            _ => {}
+        }
+        self.wait_committed().await.ok()
+    }
+
+    async fn take_step(
+        &mut self,
+        step: &Step,
+        commands: &[u8],
+        watched: Option<&Transaction>,
+        progress: &mut Progress<'_>,
+        transport: &mut dyn Transport,
+    ) -> Result<Receipt, Stop> {
+        let (server, request, is_awaited) = (Arc::clone(&self.server), &step.request, self.session.id != 0);
+        if server.must_forward() || !server.share().is_spread {
+            return Err(Stop::Elsewhere);
+        }
+        let intent =
+            (request.kind == Kind::Apply).then(|| server.transactions.participant.lock().work_of(request.id()));
+        let work = match (intent.as_ref().and_then(Option::as_ref), request.kind) {
+            (Some(intent), _) => self.resume(Work::decode(intent)?)?,
+            (None, Kind::Prepare | Kind::Run) => Work { commands, changes: &step.payload, ..Work::default() },
+            (None, _) => Work { commands, ..Work::default() },
+        };
+        let (commands, changes) = (parse(work.commands)?, Changes::decode(work.changes, self.session.db)?);
+        if self.may_have_to_wait() && intent.is_none() {
+            let first = commands.commands().max_by_key(|(resolved, _)| resolved.spec.flags.is_held());
+            if let Some((resolved, args)) = first {
+                let admitted = self.wait_for_admission(&resolved, &args, &mut self.moment(), transport).await;
+                admitted.map_err(|_| Stop::Elsewhere)?.map_or(Ok(()), Err)?;
+            }
+        }
+        if request.kind == Kind::Compute {
+            return compute(self, &commands, &step.payload, progress.ends);
+        }
+        if !request.slots.is_empty() && request.waits {
+            progress.ticket = Some(server.acquire_slots(request.slots.clone(), Mode::Lock).await?);
+        } else if !request.slots.is_empty() {
+            progress.ticket = server.node.keyspace.slot_locks.acquire(request.slots.clone(), Mode::Lock).now_or_never();
+            if progress.ticket.is_none() {
+                return Ok(Receipt::new(Status::Pending));
+            }
+        }
+        let copied = if request.kind == Kind::Lock { read_strings(&step.payload)? } else { Vec::new() };
+        let (task, mut pass) = (Task { step, work, commands, changes, copied, watched, is_awaited }, None);
+        loop {
+            match self.run_task(&task, progress) {
+                // The command that needs a value reports that it is unreadable.
+                Err(Stop::Spilled(wanted)) => drop(server.node.fetch(wanted).await),
+                Err(Stop::Locked(slots)) => {
+                    drop(pass.take());
+                    pass = Some(server.acquire_slots(slots, Mode::Pass).await?);
+                }
+                done => return done,
+            }
+        }
+    }
+
+    /// Restores the session that prepared an intent.
+    fn resume<'w>(&mut self, work: Work<'w>) -> Result<Work<'w>, Truncated> {
+        let (session, [is_resp3, no_touch, imports]) = (&mut self.session, work.flags);
+        (session.id, session.db, session.no_touch, session.imports) = (work.client, work.db, no_touch, imports);
+        session.protocol = if is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
+        session.user = match work.rules {
+            [] => Arc::clone(root()),
+            rules => Account::with_rules(work.user, rules, table()).ok_or(Truncated)?,
+        };
+        for [name, text] in read_strings(work.scripts)?.as_chunks().0 {
+            if is_missing(self.server.host(), name) {
+                preload(self.server.host(), text);
+            }
+        }
+        Ok(work)
+    }
+
+    /// The part of a step that runs under the locks of the partitions.
+    fn run_task(&mut self, task: &Task<'_>, progress: &mut Progress<'_>) -> Result<Receipt, Stop> {
+        let (moment, kind, server) = (self.moment(), task.step.request.kind, &*self.server);
+        let (node, session) = (&server.node, &mut self.session);
+        let Scratch { garbage, grown_bytes, .. } = &mut self.scratch;
+        let begin = Begin { db: session.db, now: moment.now, clock: moment.clock, no_touch: session.no_touch };
+        let (ids, mut spare) = (task.partitions(server), Vec::new());
+        let mut tx = match Tx::begin_command(&node.keyspace, &node.journal, &ids, || Needs::Leader, begin, &mut spare) {
+            Ok(tx) if node.leader_epoch() == self.epoch => tx,
+            Err(BeginError::Busy) => return Err(server.scripts().busy_error().map_or(Stop::Elsewhere, Stop::Error)),
+            Ok(_) | Err(BeginError::NotLeader) => return Err(Stop::Elsewhere),
+        };
+        // No command that has used these keys has seen a later time.
+        tx.set_time(node.clock.wall_ms());
+        tx.set_origin(session.id);
+        if !std::mem::replace(&mut progress.is_fetched, true) && kind != Kind::Validate {
+            exec::fetch_ahead(&task.commands, session.db, &mut tx);
+            if 0 < tx.missing_count() {
+                return Err(Stop::Spilled(tx.into_spilled()));
+            }
+        }
+        let observer = NestedObserver { server, client: &self.client, timer: Cell::new(server.statistics.timer()) };
+        let no_args = Ranges::new();
+        let mut call = commands::Call {
+            args: no_args.args(&[]),
+            reply: Reply::new(&mut self.out, session.protocol),
+            tx,
+            session,
+            table: table(),
+            host: server.host(),
+            observer: if kind == Kind::Lock { &() } else { &observer },
+            may_wait: false,
+            refuse_growth: moment.refuse_growth,
+            reveals: None,
+        };
+        let receipt = match kind {
+            Kind::Read | Kind::Validate => task.read(server, &mut call, progress.ends),
+            _ => task.take_part(server, &mut call, progress),
+        };
+        if moment.accounts_memory {
+            *grown_bytes += call.tx.account_memory();
+        }
+        // Blocked commands are served when the lock is released.
+        let committed = call.tx.commit_in_place(garbage);
+        call.session.revealed = call.session.revealed.max(committed.revealed);
+        if committed.wrote {
+            (call.session.written, call.session.written_version) = (committed.revealed, committed.version);
+        }
+        if kind != Kind::Lock {
+            server.statistics.count_lookups(committed.lookups);
+        }
+        receipt
+    }
+}
+
+fn ensure_served(tx: &Tx<'_>, slots: &BTreeSet<u16>) -> Result<(), Stop> {
+    let share = tx.keyspace().share();
+    let has_all =
+        share.has_db(tx.db()) && slots.first().into_iter().chain(slots.last()).all(|slot| share.has_slot(*slot));
+    if has_all { Ok(()) } else { Err(Stop::Elsewhere) }
+}
+
+impl<'t> Task<'t> {
+    /// The partitions to lock, ascending.
+    fn partitions(&self, server: &Server) -> Vec<PartitionId> {
+        let (keyspace, request) = (&server.node.keyspace, &self.step.request);
+        let mut ids = exec::locks(keyspace, &self.commands).to_vec();
+        if matches!(request.kind, Kind::Read | Kind::Validate) {
+            return ids;
+        }
+        let keys = self.changes.effects.iter().map(|(key, _)| key).chain(&self.copied);
+        let slots = keys.map(|key| slot_of(key)).chain(request.slots.iter().copied());
+        ids.extend(slots.map(|slot| keyspace.partition_of_slot(slot)).chain([CATALOG_PARTITION]));
+        ids.extend(self.watched.into_iter().flat_map(|watched| exec::locks(keyspace, watched)));
+        ids.sort_unstable();
+        ids.dedup();
+        ids
+    }
+
+    /// Returns a number that changes whenever one of the keys does. A `Read` also runs the commands.
+    fn read(&'t self, server: &Server, call: &mut commands::Call<'t>, ends: &mut Vec<usize>) -> Result<Receipt, Stop> {
+        let (locks, commands) = (&server.node.keyspace.slot_locks, self.commands.commands().collect::<Vec<_>>());
+        let slots = slots_of(&commands);
+        ensure_served(&call.tx, &slots)?;
+        if locks.is_used() && locks.has_any(slots.iter().copied()) {
+            return Err(Stop::Locked(slots));
+        }
+        // Keys expire and are evicted without a write. A write counts for more than all of that together.
+        let (mut absent_count, mut key_count) = (0, 0);
+        for (resolved, args) in &commands {
+            resolved.spec.keys.each_name(args, |key| {
+                absent_count += u64::from(call.tx.peek(key).is_none());
+                key_count += 1;
+            });
+        }
+        let write_count = slots.iter().fold(0_u32, |sum, slot| sum.wrapping_add(locks.write_count(*slot)));
+        let number = u64::from(write_count).wrapping_mul(key_count + 1).wrapping_add(absent_count);
+        if self.step.request.kind == Kind::Read {
+            check_commands(call, &self.commands)?;
+            self.run(call, ends);
+        }
+        Ok(Receipt { number: number ^ server.node.journal.term().reverse_bits(), ..Receipt::new(Status::Done) })
+    }
+
+    fn take_part(
+        &'t self,
+        server: &Server,
+        call: &mut commands::Call<'t>,
+        progress: &mut Progress<'_>,
+    ) -> Result<Receipt, Stop> {
+        let (request, now, start) = (&self.step.request, call.tx.now(), call.reply.mark());
+        let mut participant = server.transactions.participant.lock();
+        ensure_served(&call.tx, &request.slots)?;
+        if matches!(request.kind, Kind::Prepare | Kind::Run) {
+            call.tx.set_time(participant.lock_of(request.id()).map_or(now, |(_, time)| time).max(self.changes.time));
+            self.check(call)?;
+            call.tx.set_time(now);
+        } else if request.kind == Kind::Apply {
+            call.refuse_growth = Some(intern(self.work.refusal)?).filter(|text| !text.is_empty());
+        }
+        if let Some(ticket) = progress.ticket.take() {
+            participant.hold(request, ticket, now);
+        }
+        let intent = if request.kind == Kind::Prepare { self.intent(call) } else { Vec::new() };
+        let step = participant.handle(request, &intent, self.first_key());
+        drop(participant);
+        progress.ticket = step.released;
+        if let Some(time) = step.runs_at.map(|time| time.max(self.changes.time)) {
+            self.go_back(call, time, !step.rows.is_empty());
+        }
+        for (name, value) in &step.rows {
+            call.tx.set_catalog_row(name, value.as_deref());
+        }
+        let mut receipt = Receipt { statuses: step.statuses, ..Receipt::new(Status::Done) };
+        if step.runs_at.is_some() {
+            self.run(call, progress.ends);
+            (receipt.number, receipt.payload) = copy_keys(call, &self.copied, self.step.number)?;
+        }
+        if let Some(ticket) = progress.ticket.as_ref().filter(|_| call.tx.has_changes()) {
+            ticket.slots().iter().for_each(|slot| server.node.keyspace.slot_locks.note_write(*slot));
+        }
+        if request.kind == Kind::Apply {
+            let mut kept = server.transactions.kept_replies.lock();
+            if !self.is_awaited && step.runs_at.is_some() {
+                let (replies, ends) = (call.reply.since(start).to_vec(), progress.ends.clone());
+                kept.insert(request.id(), KeptReplies { time: now, replies, ends });
+            } else if let Some(KeptReplies { replies, ends, .. }) = kept.get(&request.id()) {
+                call.reply.raw(replies);
+                progress.ends.clone_from(ends);
+            }
+        }
+        Ok(receipt)
+    }
+
+    /// Lets the work see an earlier time, which is also that of its batch.
+    fn go_back(&self, call: &mut commands::Call<'_>, time: TimeMs, is_recorded: bool) {
+        let sees_expired = call.session.imports && call.tx.keeps_expired() && self.work.changes.is_empty();
+        // A restore ends before the first batch that is too late. This one keeps the work behind the steps that led to it.
+        if is_recorded && (time < self.step.time || sees_expired) {
+            call.tx.set_catalog_row(MARK_ROW, Some(b"0"));
+            call.tx.commit_in_place(&mut Vec::new());
+        }
+        call.tx.set_time(time);
+        if sees_expired {
+            call.tx.see_expired();
+        }
+    }
+
+    /// Checks everything that could keep the work from being done.
+    fn check(&self, call: &mut commands::Call<'_>) -> Result<(), Stop> {
+        check_commands(call, &self.commands)?;
+        if self.watched.is_some_and(|watched| exec::has_changed(watched, &mut call.tx)) {
+            return Err(Stop::Changed);
+        }
+        let bytes = self.work.commands.len() + self.work.changes.len();
+        if STRING_BYTES_MAX < bytes {
+            return Err(
+                refuse!("ERR a transaction over several slots may write {STRING_BYTES_MAX} bytes at most").into()
+            );
+        }
+        let writes = self.commands.flags().is_held() || !self.work.changes.is_empty();
+        if writes && (LARGE_WORK_BYTES < bytes || call.refuse_growth.is_some()) {
+            return call.tx.refuse_deletions(bytes + FRAME_BYTES).map_or(Ok(()), |why| Err(Error::text(why).into()));
+        }
+        Ok(())
+    }
+
+    fn intent(&self, call: &commands::Call<'_>) -> Vec<u8> {
+        let (session, mut scripts) = (&*call.session, Vec::new());
+        let called = self.commands.commands().filter(|(resolved, _)| resolved.spec.route.state == State::ScriptDigest);
+        for name in called.map(|(_, args)| args.at(1)).collect::<BTreeSet<_>>() {
+            if let Some(text) = text_of(call.host, name) {
+                put_bytes(&mut scripts, name);
+                put_bytes(&mut scripts, &text);
+            }
+        }
+        Work {
+            db: session.db,
+            flags: [session.protocol == Protocol::Resp3, session.no_touch, session.imports],
+            client: session.id,
+            user: session.user.name(),
+            rules: &session.user.encode_rules(),
+            refusal: call.refuse_growth.unwrap_or_default().as_bytes(),
+            scripts: &scripts,
+            ..self.work
+        }
+        .encode()
+    }
+
+    fn first_key(&self) -> &[u8] {
+        let named = self.commands.commands().find_map(|(resolved, args)| keys_of(&resolved, &args).first().copied());
+        named.or(self.changes.effects.first().map(|(key, _)| *key)).unwrap_or_default()
+    }
+
+    fn run(&'t self, call: &mut commands::Call<'t>, ends: &mut Vec<usize>) {
+        if !self.changes.effects.is_empty() && !call.tx.has_changes() {
+            call.tx.set_catalog_row(MARK_ROW, Some(b"0"));
+        }
+        for (key, effect) in &self.changes.effects {
+            call.tx.apply_copied(key, effect);
+        }
+        for notice in &self.changes.notices {
+            match notice {
+                Notice::Event(event) => call.tx.notify(event.event, event.name, &event.key),
+                Notice::Message(message) => call.tx.publish(message.clone()),
+            }
+        }
+        let start = call.reply.mark();
+        for (resolved, args) in self.commands.commands() {
+            if resolved.spec.scope == commands::Scope::Script {
+                call.session.declare(&[(resolved, args)]);
+            }
+            call.step(resolved, args, Origin::Queue);
+            ends.push(call.reply.since(start).len());
+        }
+    }
+}

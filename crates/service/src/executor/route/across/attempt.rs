@@ -1,0 +1,277 @@
+//! One attempt at a transaction: the work of each shard by one version of the map, and the calls that carry it.
+
+use super::Ended;
+use crate::executor::route::calls::{Called, Retries};
+use crate::executor::route::transaction::RemoteWatch;
+use crate::executor::{Executor, Transport};
+use crate::shards::call::{Call, Failure, Outcome, Watch};
+use crate::shards::step::{Receipt, Step};
+use crate::socket::End;
+use base::DbId;
+use commands::engine::level::Level;
+use commands::{Flags, refuse};
+use env::Clock;
+use sharding::ShardMap;
+use sharding::transactions::{self, Coordinator, Id, Kind, Network, Request, Status};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// Why an attempt has no replies.
+pub(super) enum Failed {
+    /// A slot was in use. The next attempt waits for its locks.
+    Conflict,
+    /// This shard has lost its lock.
+    Unlocked(u32),
+    /// This shard has no leader, or no longer has the slots.
+    Unavailable(u32),
+    /// The transaction may be committed.
+    Unknown,
+    Closed(End),
+    Final(Ended),
+}
+
+/// The work of one shard, and its last answer.
+#[derive(Default)]
+pub(super) struct Part {
+    slots: BTreeSet<u16>,
+    commands: Vec<u8>,
+    command_count: usize,
+    pub(super) payload: Vec<u8>,
+    pub(super) writes: bool,
+    watch: Watch,
+    replies: Vec<Vec<u8>>,
+    /// The number and the payload of the receipt.
+    number: u64,
+    pub(super) output: Vec<u8>,
+}
+
+/// A command: its shard, and its index there.
+#[derive(Clone, Copy)]
+pub(super) struct Place(u32, usize);
+
+pub(super) struct Attempt<'a> {
+    pub(super) executor: &'a mut Executor,
+    transport: &'a mut dyn Transport,
+    pub(super) db: DbId,
+    pub(super) map: Arc<ShardMap>,
+    pub(super) parts: BTreeMap<u32, Part>,
+    /// Whether `Lock` carries the work. It must then change nothing.
+    pub(super) locks_with_work: bool,
+    /// Whether the commands replace one whose permissions were checked.
+    pub(super) is_rewritten: bool,
+    pub(super) level_error: Option<Vec<u8>>,
+    lease_ms: u64,
+    copied_bytes: u64,
+    retries: Option<Retries>,
+    /// The first reason that rules out another attempt.
+    failed: Option<Failed>,
+}
+
+impl<'a> Attempt<'a> {
+    pub(super) fn new(
+        executor: &'a mut Executor,
+        transport: &'a mut dyn Transport,
+        db: DbId,
+        lease_ms: u64,
+    ) -> Attempt<'a> {
+        Attempt {
+            map: executor.server.shards().map(),
+            executor,
+            transport,
+            db,
+            parts: BTreeMap::new(),
+            locks_with_work: false,
+            is_rewritten: false,
+            level_error: None,
+            lease_ms,
+            copied_bytes: 0,
+            retries: None,
+            failed: None,
+        }
+    }
+
+    pub(super) fn part(&mut self, shard: u32) -> &mut Part {
+        self.parts.entry(shard).or_default()
+    }
+
+    /// The shard that runs the commands without keys.
+    pub(super) fn first_shard(&self) -> u32 {
+        *self.parts.keys().next().expect("the slots are added first")
+    }
+
+    /// Adds a slot to those that are locked, and returns its shard.
+    pub(super) fn add_slot(&mut self, slot: u16) -> u32 {
+        let shard = self.map.locate(self.db, slot);
+        self.part(shard).slots.insert(slot);
+        shard
+    }
+
+    /// Returns false if a watched key has moved to another shard.
+    pub(super) fn add_watches(&mut self, watch: Option<&RemoteWatch>) -> bool {
+        watch.into_iter().flat_map(|watch| &watch.shards).all(|(shard, watched)| {
+            self.part(*shard).watch = Watch::Continue(watched.token);
+            watched.slots.iter().all(|slot| self.add_slot(*slot) == *shard)
+        })
+    }
+
+    pub(super) fn add_command<'w>(
+        &mut self,
+        shard: u32,
+        (name, flags): (&str, Flags),
+        args: impl ExactSizeIterator<Item = &'w [u8]>,
+    ) -> Place {
+        let part = self.part(shard);
+        Call::put_command(&mut part.commands, name, args);
+        part.writes |= flags.is_held();
+        part.command_count += 1;
+        Place(shard, part.command_count - 1)
+    }
+
+    /// Removes the work of all shards, and its replies.
+    pub(super) fn clear_work(&mut self) {
+        for part in self.parts.values_mut() {
+            *part = Part { slots: std::mem::take(&mut part.slots), watch: part.watch, ..Part::default() };
+        }
+    }
+
+    /// The reply to a command, unless it was lost.
+    pub(super) fn take_reply(&mut self, Place(shard, index): Place) -> Option<Vec<u8>> {
+        self.part(shard).replies.get_mut(index).map(std::mem::take)
+    }
+
+    /// Begins a transaction on the slots that were added.
+    pub(super) fn begin(&mut self) -> Coordinator {
+        let server = &self.executor.server;
+        let id = Id { time_ms: server.node.clock.wall_ms().0 as u64, token: server.shards().next_token() };
+        let slots = self.parts.iter_mut().map(|(shard, part)| (*shard, std::mem::take(&mut part.slots)));
+        Coordinator::new(id, slots.collect(), self.lease_ms)
+    }
+
+    /// Has all shards do their work.
+    pub(super) async fn commit(&mut self, coordinator: Coordinator) -> Result<(), Failed> {
+        let writers: Vec<u32> = self.parts.iter().filter(|(_, part)| part.writes).map(|(shard, _)| *shard).collect();
+        self.locks_with_work = false;
+        match coordinator.commit(self, &writers).await {
+            transactions::Outcome::Committed => {
+                self.failed.take().filter(|failed| matches!(failed, Failed::Closed(_))).map_or(Ok(()), Err)
+            }
+            outcome => Err(self.failure(outcome)),
+        }
+    }
+
+    /// Whether the work neither writes nor depends on watched keys.
+    pub(super) fn only_reads(&self) -> bool {
+        self.parts.values().all(|part| !part.writes && part.watch == Watch::None)
+    }
+
+    /// Has all shards do work that only reads, without locks. If no key has changed by a second round, the replies show the
+    /// moment between the two.
+    pub(super) async fn read_snapshot(&mut self) -> Result<(), Failed> {
+        let numbers = self.ask_all(Kind::Read).await?;
+        if self.parts.len() == 1 || self.ask_all(Kind::Validate).await? == numbers {
+            Ok(())
+        } else {
+            Err(Failed::Conflict)
+        }
+    }
+
+    async fn ask_all(&mut self, kind: Kind) -> Result<Vec<u64>, Failed> {
+        let requests = self.parts.keys().map(|shard| (*shard, Request::new(kind, Id::default()))).collect();
+        let statuses = self.send(requests).await;
+        match self.parts.keys().copied().zip(statuses).find(|(_, status)| *status != Status::Done) {
+            Some((shard, status)) => Err(self.failure(transactions::Outcome::Aborted(shard, status))),
+            None => Ok(self.parts.values().map(|part| part.number).collect()),
+        }
+    }
+
+    pub(super) fn failure(&mut self, outcome: transactions::Outcome) -> Failed {
+        let transactions::Outcome::Aborted(shard, status) = outcome else { return Failed::Unknown };
+        self.failed.take().unwrap_or(match status {
+            Status::Pending => Failed::Conflict,
+            Status::Absent | Status::Forgotten => Failed::Unlocked(shard),
+            _ => Failed::Unavailable(shard),
+        })
+    }
+
+    fn call_for(&self, shard: u32, request: Request) -> Call {
+        let (part, kind, mut call) = (&self.parts[&shard], request.kind, self.executor.new_call(shard, Flags::WRITE));
+        let has_work = !matches!(kind, Kind::Apply | Kind::Abort) && (kind != Kind::Lock || self.locks_with_work);
+        let (commands, payload) =
+            if has_work { (part.commands.clone(), part.payload.clone()) } else { Default::default() };
+        if self.is_rewritten || !has_work {
+            call.user.clear();
+        }
+        if matches!(kind, Kind::Prepare | Kind::Run) {
+            call.watch = part.watch;
+        }
+        if call.level == Level::One {
+            (call.level, call.wants_term) = (Level::Quorum, false);
+        }
+        let step =
+            Step { request, time: self.executor.server.node.clock.wall_ms(), number: self.copied_bytes, payload };
+        let probes = self.is_rewritten && matches!(kind, Kind::Lock | Kind::Read);
+        Call { db: self.db, commands, probes, step: Some(Box::new(step)), ..call }
+    }
+
+    fn store(&mut self, shard: u32, kind: Kind, called: Called) -> Status {
+        let answer = match called {
+            Ok((_, answer)) => answer,
+            Err(Failure::NotSent) => return Status::Refused,
+            Err(Failure::Unknown) => return Status::Unknown,
+        };
+        let ended = match (answer.outcome, answer.last()) {
+            (Outcome::Refused, _) => return Status::Refused,
+            (Outcome::WatchLost, _) => Ended::Changed,
+            (Outcome::Ran, Some([b'-', text @ ..])) => {
+                Ended::Refused(refuse!("{}", String::from_utf8_lossy(text).trim_end()))
+            }
+            (_, last) => {
+                let Some(receipt) = last.and_then(|last| Receipt::decode(last, 1)) else { return Status::Unknown };
+                let (ends, mut start) = (&answer.ends[..answer.ends.len() - 1], 0);
+                if !ends.is_empty() {
+                    let reply = |end: &usize| answer.replies[std::mem::replace(&mut start, *end)..*end].to_vec();
+                    self.part(shard).replies = ends.iter().map(reply).collect();
+                }
+                return self.store_receipt(shard, kind, receipt);
+            }
+        };
+        self.failed.get_or_insert(Failed::Final(ended));
+        Status::Refused
+    }
+
+    fn store_receipt(&mut self, shard: u32, kind: Kind, receipt: Receipt) -> Status {
+        self.executor.server.node.clock.raise(receipt.time);
+        self.part(shard).number = receipt.number;
+        match kind {
+            Kind::Lock => (self.copied_bytes, self.part(shard).output) = (receipt.number, receipt.payload),
+            Kind::Compute => self.part(shard).output = receipt.payload,
+            _ if !receipt.payload.is_empty() => self.level_error = Some(receipt.payload),
+            _ => {}
+        }
+        receipt.statuses[0]
+    }
+}
+
+impl Network for Attempt<'_> {
+    async fn send(&mut self, requests: Vec<(u32, Request)>) -> Vec<Status> {
+        if requests.is_empty() {
+            return Vec::new();
+        }
+        let asked: Vec<(u32, Kind)> = requests.iter().map(|(shard, request)| (*shard, request.kind)).collect();
+        let calls: Vec<Call> = requests.into_iter().map(|(shard, request)| self.call_for(shard, request)).collect();
+        match Box::pin(self.executor.call_each(&calls, self.transport)).await {
+            Ok(called) => {
+                asked.into_iter().zip(called).map(|((shard, kind), one)| self.store(shard, kind, one)).collect()
+            }
+            Err(end) => {
+                self.failed = Some(Failed::Closed(end));
+                vec![Status::Unknown; asked.len()]
+            }
+        }
+    }
+
+    async fn pause(&mut self, shard: u32) -> bool {
+        let retries = self.retries.get_or_insert_with(|| Retries::new(self.executor));
+        matches!(retries.wait(self.executor, shard).await, Ok(Ok(())))
+    }
+}

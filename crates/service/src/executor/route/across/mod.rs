@@ -1,0 +1,159 @@
+//! Coordinates commands and transactions over several slots of a spread database (ADR 0058).
+//!
+//! | file | contents |
+//! |---|---|
+//! | `attempt.rs` | the work of each shard in one attempt, and the calls that carry it |
+//! | `parts.rs` | each shard runs the commands for its keys |
+//! | `copies.rs` | one shard runs all commands on copies |
+//! | `probes.rs` | pops, moves and reads of streams, which may block |
+//!
+//! Invariant: another attempt follows only if the last one has certainly changed nothing.
+
+mod attempt;
+mod copies;
+mod parts;
+mod probes;
+
+use self::attempt::{Attempt, Failed};
+use super::calls::Retries;
+use super::transaction::RemoteWatch;
+use crate::executor::{Executor, Transport};
+use crate::socket::End;
+use base::DbId;
+use commands::Error;
+use commands::engine::across::Method;
+use commands::engine::exec::discarded;
+use commands::engine::host::Unblock;
+use commands::engine::run::Resolved;
+use commands::engine::transaction::Transaction;
+use wire::args::Args;
+use wire::reply::Reply;
+
+/// How long locks outlast a coordinator that has failed. An attempt that takes longer is repeated with twice the time.
+const LEASE_MS_MIN: u64 = 2000;
+const LEASE_MS_MAX: u64 = 1 << 20;
+
+const REPLY_LOST: &str =
+    "UNCERTAIN the transaction is committed, but the reply to this command was lost with the leader of its shard";
+
+/// Commands that run together.
+#[derive(Clone, Copy)]
+struct Job<'j> {
+    db: DbId,
+    method: Method,
+    commands: &'j [(Resolved, Args<'j>)],
+    watch: Option<&'j RemoteWatch>,
+}
+
+/// How a job has ended.
+enum Ended {
+    /// With the reply to each command, unless that was lost.
+    Committed(Vec<Option<Vec<u8>>>),
+    /// It has run, but with this error in place of its replies.
+    BelowLevel(Vec<u8>),
+    /// It has found nothing, and would wait for this many milliseconds.
+    Blocks(u64),
+    /// A watched key has changed.
+    Changed,
+    Refused(Error),
+}
+
+impl Executor {
+    /// Whether this client's commands may use several slots.
+    pub(super) fn spans_slots(&self) -> bool {
+        self.server.has_transactions() && !self.redirects_to_slots()
+    }
+
+    /// The reply to a command on several slots.
+    pub(super) async fn run_across(
+        &mut self,
+        db: DbId,
+        resolved: &Resolved,
+        args: &Args<'_>,
+        transport: &mut dyn Transport,
+    ) -> Result<Vec<u8>, End> {
+        self.remember_reads(resolved, args);
+        let ended = match Method::of_command(resolved, args, db) {
+            Ok(Method::Probes) => self.run_blocking(db, resolved, args, transport).await?,
+            Ok(method) => {
+                self.run_job(Job { db, method, commands: &[(*resolved, *args)], watch: None }, transport).await?
+            }
+            Err(error) => Ended::Refused(error),
+        };
+        match ended {
+            Ended::Committed(mut replies) => replies.pop().flatten().ok_or_else(|| self.uncertain()),
+            Ended::BelowLevel(reply) => Ok(reply),
+            Ended::Blocks(_) | Ended::Changed => Ok(self.unblocked_reply(Unblock::Timeout)),
+            Ended::Refused(error) => Ok(self.error_reply(args, &error)),
+        }
+    }
+
+    /// The reply to EXEC for a transaction on several slots.
+    pub(super) async fn exec_across(
+        &mut self,
+        db: DbId,
+        transaction: &Transaction,
+        watch: Option<&RemoteWatch>,
+        transport: &mut dyn Transport,
+    ) -> Result<Result<Vec<u8>, Error>, End> {
+        let commands: Vec<_> = transaction.commands().collect();
+        let method = match Method::of_transaction(&commands, db) {
+            Ok(method) => method,
+            Err(error) => return Ok(Err(error)),
+        };
+        let is_of_routing =
+            |error: &Error| ["CROSSSLOT", "CLUSTERDOWN"].iter().any(|code| error.reply().starts_with(code));
+        let mut out = Vec::new();
+        match self.run_job(Job { db, method, commands: &commands, watch }, transport).await? {
+            Ended::Committed(replies) => {
+                let mut array = Reply::new(&mut out, self.session.protocol);
+                array.array(replies.len());
+                for reply in replies {
+                    match reply {
+                        Some(reply) => array.raw(&reply),
+                        None => array.error(REPLY_LOST),
+                    }
+                }
+            }
+            Ended::BelowLevel(reply) => out = reply,
+            Ended::Blocks(_) | Ended::Changed => return Ok(Ok(self.unblocked_reply(Unblock::Timeout))),
+            Ended::Refused(error) => return Ok(Err(if is_of_routing(&error) { error } else { discarded(&error) })),
+        }
+        if let Some(selected) = transaction.selected() {
+            self.session.db = selected;
+            self.update_registry();
+        }
+        Ok(Ok(out))
+    }
+
+    async fn run_job(&mut self, job: Job<'_>, transport: &mut dyn Transport) -> Result<Ended, End> {
+        let (mut retries, mut lease_ms, mut is_first) = (Retries::new(self), LEASE_MS_MIN, true);
+        loop {
+            let mut attempt = Attempt::new(self, transport, job.db, lease_ms);
+            let ran = match job.method {
+                _ if !attempt.add_watches(job.watch) => Ok(Ended::Changed),
+                Method::Parts => attempt.run_parts(job.commands, is_first).await,
+                Method::Copies => attempt.run_on_copies(job.commands).await,
+                Method::Probes => attempt.run_probes(&job.commands[0], is_first).await,
+            };
+            let shard = match ran {
+                Ok(ended) => return Ok(attempt.level_error.map_or(ended, Ended::BelowLevel)),
+                Err(Failed::Final(ended)) => return Ok(ended),
+                Err(Failed::Closed(end)) => return Err(end),
+                Err(Failed::Unknown) => return Err(self.uncertain()),
+                Err(Failed::Conflict) => None,
+                Err(Failed::Unlocked(shard)) => {
+                    lease_ms = (2 * lease_ms).min(LEASE_MS_MAX);
+                    Some(shard)
+                }
+                Err(Failed::Unavailable(shard)) => Some(shard),
+            };
+            is_first = false;
+            if let Some(shard) = shard
+                && let Err(error) = retries.wait(self, shard).await?
+            {
+                return Ok(Ended::Refused(error));
+            }
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! Has each shard run the commands for its own keys, and puts the replies together.
+
+use super::Ended;
+use super::attempt::{Attempt, Failed, Place};
+use crate::executor::calls::ranges_of;
+use crate::executor::route::division::Division;
+use crate::executor::route::merge::merge_replies;
+use crate::executor::route::several::decode;
+use base::slot::{SLOT_COUNT, slot_of};
+use commands::engine::footprint::Footprint;
+use commands::engine::route::{Dispatch, Merge, State};
+use commands::engine::run::{Resolved, resolve_internal};
+use commands::engine::transaction::selected_by;
+use commands::groups::table;
+use wire::args::Args;
+
+/// Where the reply to a command comes from.
+pub(super) enum Source<'s> {
+    Known(Vec<u8>),
+    One(Place),
+    /// With the positions of the keys that each shard has got.
+    Divided(Box<Division<'s>>, Vec<(Place, Vec<usize>)>),
+    Each(Merge, Vec<Place>),
+}
+
+impl Attempt<'_> {
+    pub(super) async fn run_parts(
+        &mut self,
+        commands: &[(Resolved, Args<'_>)],
+        is_first: bool,
+    ) -> Result<Ended, Failed> {
+        let footprints: Vec<_> =
+            commands.iter().map(|(resolved, args)| Footprint::of(resolved, args, self.db)).collect();
+        let is_whole_db = footprints.iter().any(|footprint| footprint.is_whole_db);
+        if is_whole_db {
+            (0..SLOT_COUNT).for_each(|slot| _ = self.add_slot(slot));
+        }
+        for ((resolved, args), footprint) in commands.iter().zip(&footprints) {
+            match footprint.slots {
+                Some((low, high)) if low == high => _ = self.add_slot(low),
+                _ => resolved.spec.keys.each_name(args, |key| _ = self.add_slot(slot_of(key))),
+            }
+        }
+        let sources: Vec<_> =
+            commands.iter().zip(&footprints).map(|(command, footprint)| self.add(command, footprint)).collect();
+        if is_first && !is_whole_db && self.only_reads() {
+            self.read_snapshot().await?;
+        } else {
+            let mut coordinator = self.begin();
+            if !is_first {
+                coordinator.lock_all(self).await.map_err(|outcome| self.failure(outcome))?;
+            }
+            self.commit(coordinator).await?;
+        }
+        Ok(self.collect(sources))
+    }
+
+    /// Adds a command to the work of its shards.
+    pub(super) fn add<'s>(&mut self, (resolved, args): &(Resolved, Args<'s>), footprint: &Footprint) -> Source<'s> {
+        let (spec, row) = (resolved.spec, (resolved.row.spec.name, resolved.spec.flags));
+        if spec.route.state == State::Select && selected_by(args).is_some() {
+            return Source::Known(b"+OK\r\n".to_vec());
+        }
+        if let Dispatch::WholeDatabase(merge) = spec.route.dispatch {
+            let shards: Vec<u32> = self.parts.keys().copied().collect();
+            let places = shards.into_iter().map(|shard| self.add_command(shard, row, args.iter().skip(1)));
+            return Source::Each(merge, places.collect());
+        }
+        if !footprint.has_several_slots() {
+            let shard = footprint.slots.map_or(self.first_shard(), |(slot, _)| self.map.locate(self.db, slot));
+            return Source::One(self.add_command(shard, row, args.iter().skip(1)));
+        }
+        match Division::new(spec, *args) {
+            Ok(mut division) => {
+                let parts = division.take_parts(&self.map, self.db).into_iter();
+                let places = parts
+                    .map(|(shard, keys)| (self.add_command(shard, row, division.args_of(&keys).into_iter()), keys));
+                let places = places.collect();
+                Source::Divided(Box::new(division), places)
+            }
+            Err(malformed) => match resolve_internal(table(), &ranges_of(&malformed).args(&[])) {
+                Ok(_) => Source::One(self.add_command(self.first_shard(), row, malformed.into_iter().skip(1))),
+                Err(error) => Source::Known(self.executor.error_reply(args, &error)),
+            },
+        }
+    }
+
+    /// The replies of a committed transaction.
+    pub(super) fn collect(&mut self, sources: Vec<Source<'_>>) -> Ended {
+        Ended::Committed(sources.into_iter().map(|source| self.reply_from(source)).collect())
+    }
+
+    fn reply_from(&mut self, source: Source<'_>) -> Option<Vec<u8>> {
+        let value = match source {
+            Source::Known(reply) => return Some(reply),
+            Source::One(place) => return self.take_reply(place),
+            Source::Divided(mut division, places) => {
+                for (place, keys) in places {
+                    division.add_reply(keys, decode(&self.take_reply(place)?).ok()?);
+                }
+                division.into_reply()
+            }
+            Source::Each(merge, places) => {
+                let values =
+                    places.into_iter().map(|place| decode(&self.take_reply(place)?).ok()).collect::<Option<_>>()?;
+                merge_replies(merge, values, self.executor.server.node.random())
+            }
+        };
+        Some(self.executor.encode(&value))
+    }
+}

@@ -1,0 +1,278 @@
+//! Pops, moves and reads of streams over several slots. None of them copies a collection.
+//!
+//! ```text
+//! lock, and probe each key ─► commit commands with one key each
+//!         ▲                └► nothing is ready ─► block a probe of each key, without locks ─┐
+//!         └─────────────────────────────────────────────────────────────────────────────────┘
+//! ```
+//! A probe is the command itself with one key, and takes nothing ([`Session::probes`](commands::Session::probes)).
+//!
+//! Invariant: a blocked probe can be dropped at any time.
+
+use super::attempt::{Attempt, Failed, Place};
+use super::{Ended, Job};
+use crate::Server;
+use crate::executor::calls::ranges_of;
+use crate::executor::route::calls::{NO_SHARD, Retries};
+use crate::executor::route::several::decode;
+use crate::executor::route::streams::LastIds;
+use crate::executor::{Executor, Transport};
+use crate::shards::call::{Call, Outcome};
+use crate::socket::End;
+use base::DbId;
+use base::number::parse_u64;
+use base::slot::slot_of;
+use commands::engine::across::Method;
+use commands::engine::route::Dispatch;
+use commands::engine::run::Resolved;
+use commands::{Error, Flags, Keys};
+use futures_util::future::select_all;
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::OwnedMutexGuard;
+use tokio::time::{Instant, sleep, timeout};
+use wire::args::Args;
+
+/// The pause after a blocked probe has failed.
+const RETRY_AFTER: Duration = Duration::from_millis(20);
+
+/// A command with one key.
+#[derive(Clone)]
+struct Single<'s> {
+    name: &'static str,
+    key: &'s [u8],
+    /// The arguments after the name.
+    args: Vec<&'s [u8]>,
+}
+
+fn single<'s>(name: &'static str, args: &[&'s [u8]]) -> Single<'s> {
+    Single { name, key: args[0], args: args.to_vec() }
+}
+
+/// The probes of a command. A move has one that can block, which is the first.
+fn probes_of<'s>(resolved: &Resolved, args: &Args<'s>) -> Vec<Single<'s>> {
+    let (spec, words, mut positions) = (resolved.spec, args.iter().collect::<Vec<_>>(), Vec::new());
+    let id_count = match spec.route.dispatch {
+        Dispatch::ListMove => {
+            return vec![
+                single(spec.name, &[&[words[1], words[1]], &words[3..]].concat()),
+                single("llen", &words[2..3]),
+            ];
+        }
+        Dispatch::SetMove => {
+            return vec![
+                single("scard", &words[1..2]),
+                single("scard", &words[2..3]),
+                single("sismember", &[words[1], words[3]]),
+            ];
+        }
+        dispatch => usize::from(dispatch != Dispatch::FirstReady),
+    };
+    spec.keys.each(args, |position| positions.push(position));
+    let (mut head, tail) = (words[1..positions[0]].to_vec(), &words[positions[0] + (1 + id_count) * positions.len()..]);
+    if let Keys::Counted { count_at, .. } = spec.keys {
+        head[usize::from(count_at) - 1] = b"1";
+    }
+    let probe = |at: &usize| {
+        let id = if id_count == 1 { &words[at + positions.len()..][..1] } else { &[] };
+        Single { name: spec.name, key: words[*at], args: [&head[..], &[words[*at]], id, tail].concat() }
+    };
+    positions.iter().map(probe).collect()
+}
+
+fn is_error(reply: &[u8]) -> bool {
+    reply.starts_with(b"-")
+}
+
+/// Whether the reply to a probe is a null or a timeout.
+fn is_nothing(reply: &[u8]) -> bool {
+    matches!(reply, [b':' | b'_', ..] | [b'*' | b'$', b'-', ..])
+}
+
+fn ended_with(reply: Option<Vec<u8>>) -> Ended {
+    match reply.as_ref().and_then(|reply| parse_u64(reply.strip_prefix(b":")?.trim_ascii_end())) {
+        Some(timeout_ms) => Ended::Blocks(timeout_ms),
+        None => Ended::Committed(vec![reply]),
+    }
+}
+
+/// Joins the replies for single streams, each an array or a map with one element. Other commands have one reply.
+fn join(mut replies: Vec<Vec<u8>>) -> Vec<u8> {
+    const HEAD_BYTES: usize = "*1\r\n".len();
+    let found: Vec<usize> = (0..replies.len()).filter(|index| !is_nothing(&replies[*index])).collect();
+    match (replies.iter().position(|reply| is_error(reply)), &found[..]) {
+        (Some(index), _) | (None, &[index]) => replies.swap_remove(index),
+        (None, []) => replies.swap_remove(0),
+        (None, [first, ..]) => {
+            let head = format!("{}{}\r\n", char::from(replies[*first][0]), found.len());
+            head.bytes()
+                .chain(found.iter().flat_map(|index| replies[*index].iter().copied().skip(HEAD_BYTES)))
+                .collect()
+        }
+    }
+}
+
+/// Decides by the replies to the probes which commands run. Also returns the reply, unless it is theirs.
+fn choose<'s>(
+    dispatch: Dispatch,
+    args: &Args<'s>,
+    probes: Vec<Single<'s>>,
+    mut replies: Vec<Vec<u8>>,
+    element: Option<&'s [u8]>,
+) -> (Vec<Single<'s>>, Option<Vec<u8>>) {
+    let error = replies.iter().position(|reply| is_error(reply));
+    let (writes, index) = match (dispatch, error, element) {
+        (Dispatch::ListMove, _, None) => (Vec::new(), 0),
+        (Dispatch::ListMove, None, Some(element)) => {
+            let is_left =
+                |at: usize| if args.count() < 5 { at == 4 } else { args.at(at).eq_ignore_ascii_case(b"LEFT") };
+            let push = single(if is_left(4) { "lpush" } else { "rpush" }, &[args.at(2), element]);
+            (vec![push, single(if is_left(3) { "lpop" } else { "rpop" }, &[args.at(1)])], 0)
+        }
+        (Dispatch::SetMove, ..) if replies[0] == b":0\r\n" => (Vec::new(), 0),
+        (Dispatch::SetMove, None, _) if replies[2] == b":0\r\n" => (Vec::new(), 2),
+        (Dispatch::SetMove, None, _) => {
+            (vec![single("srem", &[args.at(1), args.at(3)]), single("sadd", &[args.at(2), args.at(3)])], 2)
+        }
+        (Dispatch::FirstReady, ..) => match replies.iter().position(|reply| !is_nothing(reply)) {
+            Some(index) if Some(index) != error => return (vec![probes[index].clone()], None),
+            index => (Vec::new(), index.unwrap_or(0)),
+        },
+        (_, Some(index), _) => (Vec::new(), index),
+        (Dispatch::GroupRead, ..) if !replies.iter().all(|reply| is_nothing(reply)) => {
+            return (
+                probes
+                    .into_iter()
+                    .zip(replies)
+                    .filter(|(_, reply)| !is_nothing(reply))
+                    .map(|(probe, _)| probe)
+                    .collect(),
+                None,
+            );
+        }
+        _ => return (Vec::new(), Some(join(replies))),
+    };
+    (writes, Some(replies.swap_remove(index)))
+}
+
+impl Attempt<'_> {
+    fn add_singles(&mut self, singles: &[Single<'_>], flags: Flags) -> Vec<Place> {
+        let add = |single: &Single<'_>| {
+            let shard = self.add_slot(slot_of(single.key));
+            self.add_command(shard, (single.name, flags), single.args.iter().copied())
+        };
+        singles.iter().map(add).collect()
+    }
+
+    fn take_replies(&mut self, places: Vec<Place>) -> Option<Vec<Vec<u8>>> {
+        places.into_iter().map(|place| self.take_reply(place)).collect()
+    }
+
+    pub(super) async fn run_probes(
+        &mut self,
+        (resolved, args): &(Resolved, Args<'_>),
+        is_first: bool,
+    ) -> Result<Ended, Failed> {
+        if !commands::acl::may_run(&self.executor.session, *resolved, args) {
+            return Ok(Ended::Refused(Error::text("NOPERM ACLs rules changed while the command was blocked")));
+        }
+        let (dispatch, probes) = (resolved.spec.route.dispatch, probes_of(resolved, args));
+        (self.is_rewritten, self.locks_with_work) = (true, true);
+        let places = self.add_singles(&probes, Flags::NONE);
+        if dispatch == Dispatch::StreamRead && is_first {
+            self.read_snapshot().await?;
+            return Ok(ended_with(self.take_replies(places).map(join)));
+        }
+        let mut coordinator = self.begin();
+        coordinator.lock_all(self).await.map_err(|outcome| self.failure(outcome))?;
+        let replies = self.take_replies(places).ok_or(Failed::Unknown)?;
+        let element = Some(&replies[0]).filter(|reply| reply.starts_with(b"$")).and_then(|reply| decode(reply).ok());
+        let (writes, reply) =
+            choose(dispatch, args, probes, replies, element.as_ref().and_then(|value| value.as_bytes()));
+        self.clear_work();
+        let places = self.add_singles(&writes, Flags::WRITE);
+        self.commit(coordinator).await?;
+        Ok(match dispatch {
+            Dispatch::SetMove => Ended::Committed(vec![reply]),
+            _ => ended_with(reply.or_else(|| self.take_replies(places).map(join))),
+        })
+    }
+}
+
+/// Waits until the clients of this node that have blocked on the same keys earlier are served. Otherwise each element would
+/// make all of them take the locks.
+async fn await_turn(server: &Server, db: DbId, probes: &[Single<'_>]) -> OwnedMutexGuard<()> {
+    let mut keys: Vec<Vec<u8>> = probes.iter().map(|probe| probe.key.to_vec()).collect();
+    keys.sort_unstable();
+    let queue = {
+        let mut queues = server.shards().blocked.lock();
+        if queues.len() == queues.capacity() {
+            queues.retain(|_, queue| 1 < Arc::strong_count(queue));
+        }
+        Arc::clone(queues.entry((db, probes[0].name, keys)).or_default())
+    };
+    queue.lock_owned().await
+}
+
+impl Executor {
+    /// Runs a command until it has found something, or its time is over.
+    pub(super) async fn run_blocking(
+        &mut self,
+        db: DbId,
+        resolved: &Resolved,
+        args: &Args<'_>,
+        transport: &mut dyn Transport,
+    ) -> Result<Ended, End> {
+        let (begun, mut last_ids, mut retries) = (Instant::now(), LastIds::of(resolved, args), Retries::new(self));
+        while let Err(shard) = self.resolve_last_ids(&mut last_ids, args, transport).await? {
+            if let Err(error) = retries.wait(self, shard).await? {
+                return Ok(Ended::Refused(error));
+            }
+        }
+        let ranges = ranges_of(&last_ids.replace(args).collect::<Vec<_>>());
+        let (commands, dispatch, mut turn) = ([(*resolved, ranges.args(&[]))], resolved.spec.route.dispatch, None);
+        let (server, client) = (Arc::clone(&self.server), Arc::clone(&self.client));
+        loop {
+            let job = Job { db, method: Method::Probes, commands: &commands, watch: None };
+            let time_max = match self.run_job(job, transport).await? {
+                Ended::Blocks(0) => Duration::MAX,
+                Ended::Blocks(timeout_ms) => Duration::from_millis(timeout_ms).saturating_sub(begun.elapsed()),
+                ended => return Ok(ended),
+            };
+            let mut probes = probes_of(resolved, &commands[0].1);
+            probes.truncate(if dispatch == Dispatch::ListMove { 1 } else { usize::MAX });
+            let calls = self.probe_calls(db, resolved, &probes);
+            let ready = async {
+                if turn.is_none() && matches!(dispatch, Dispatch::FirstReady | Dispatch::ListMove) {
+                    turn = Some(await_turn(&server, db, &probes).await);
+                }
+                let blocked: Vec<_> =
+                    calls.iter().map(|call| server.router().call(call, Box::pin(pending()))).collect();
+                let called = select_all(blocked).await.0;
+                if !called.is_ok_and(|(_, answer)| answer.outcome == Outcome::Ran && !is_error(&answer.replies)) {
+                    sleep(RETRY_AFTER).await;
+                }
+            };
+            transport.flush(self).await?;
+            client.set_shard(NO_SHARD);
+            let waited = self.unless_killed(transport, client.blocked(timeout(time_max, ready))).await;
+            client.set_shard(0);
+            self.mark_settled();
+            match waited? {
+                Ok(Ok(())) if !time_max.is_zero() => {}
+                Ok(_) => return Ok(Ended::Blocks(0)),
+                Err(how) => return Ok(Ended::Committed(vec![Some(self.unblocked_reply(how))])),
+            }
+        }
+    }
+
+    fn probe_calls(&self, db: DbId, resolved: &Resolved, probes: &[Single<'_>]) -> Vec<Call> {
+        let map = self.server.shards().map();
+        let call = |probe: &Single<'_>| {
+            let call = self.call_with(map.locate(db, slot_of(probe.key)), resolved, probe.args.iter().copied());
+            Call { probes: true, reads_anywhere: false, ignores_memory_limit: true, user: Vec::new(), ..call }
+        };
+        probes.iter().map(call).collect()
+    }
+}

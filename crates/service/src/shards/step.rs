@@ -1,0 +1,197 @@
+//! What a call and its answer carry for a transaction over several shards, and what an intent stores.
+//!
+//! ```text
+//! step      request time number payload          after the head of its call
+//! receipt   0:u8 statuses time number payload    the last reply of the answer, unless that is an error
+//! work      db flags client user rules refusal scripts changes commands
+//! changes   time effects notice*
+//! notice    class name key | 0 channel message | 1 shard_channel message
+//! ```
+//! Numbers are varints, and strings have their length in front.
+//!
+//! | request | its payload | that of the receipt | the number |
+//! |---|---|---|---|
+//! | `Lock` | keys | `refusal keys copies` | the bytes copied so far |
+//! | `Compute` | the payloads of those receipts | changes, or the missing keys if the status is `Pending` | |
+//! | `Prepare`, `Run`, `Apply` | changes, if any | the error of the consistency level, if any | |
+//! | `Read`, `Validate` | | | changes with the keys |
+
+use base::codec::{put_bytes, put_varint, put_varint_signed};
+use base::{DbId, Reader, TimeMs, Truncated};
+use keyspace::Event;
+use keyspace::events::{KeyEvent, Message, Notice};
+use keyspace::tx::read_keyed_effect;
+use parking_lot::Mutex;
+use sharding::transactions::{Request, Status};
+use std::collections::BTreeSet;
+
+/// The names of events and the texts of refusals are far fewer and shorter than this.
+const INTERNED_MAX: usize = 1024;
+
+/// One step of a transaction.
+#[derive(Clone, Debug)]
+pub(crate) struct Step {
+    pub(crate) request: Request,
+    /// The sender's time. Each node raises its clock to the times that it receives, so a restore up to any time has every step
+    /// that a restored one depends on.
+    pub(crate) time: TimeMs,
+    pub(crate) number: u64,
+    pub(crate) payload: Vec<u8>,
+}
+
+/// The result of a step.
+pub(crate) struct Receipt {
+    pub(crate) statuses: Vec<Status>,
+    pub(crate) time: TimeMs,
+    pub(crate) number: u64,
+    pub(crate) payload: Vec<u8>,
+}
+
+/// What a shard does for a transaction, with all that the result depends on besides the keys.
+#[derive(Default)]
+pub(crate) struct Work<'w> {
+    pub(crate) db: DbId,
+    /// RESP3, CLIENT NO-TOUCH, and CLIENT IMPORT-SOURCE.
+    pub(crate) flags: [bool; 3],
+    pub(crate) client: u64,
+    pub(crate) user: &'w [u8],
+    /// The user's permissions; empty for all.
+    pub(crate) rules: &'w [u8],
+    /// The error for the commands of scripts that need more memory; empty if there is none.
+    pub(crate) refusal: &'w [u8],
+    /// The name and the text of each script that is called by its name.
+    pub(crate) scripts: &'w [u8],
+    pub(crate) changes: &'w [u8],
+    pub(crate) commands: &'w [u8],
+}
+
+/// What commands have done to copies.
+pub(crate) struct Changes<'c> {
+    /// The time that they saw.
+    pub(crate) time: TimeMs,
+    /// Each effect with its key.
+    pub(crate) effects: Vec<(&'c [u8], &'c [u8])>,
+    pub(crate) notices: Vec<Notice>,
+}
+
+/// Returns a constant text of another node as a constant.
+pub(crate) fn intern(text: &[u8]) -> Result<&'static str, Truncated> {
+    static KNOWN: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
+    let (text, mut known) = (str::from_utf8(text).map_err(|_| Truncated)?, KNOWN.lock());
+    if !known.contains(text) && known.len().max(text.len()) < INTERNED_MAX {
+        known.insert(text.to_owned().leak());
+    }
+    known.get(text).copied().ok_or(Truncated)
+}
+
+/// Reads strings until the end.
+pub(crate) fn read_strings(bytes: &[u8]) -> Result<Vec<&[u8]>, Truncated> {
+    let mut reader = Reader::new(bytes);
+    std::iter::from_fn(|| (!reader.is_empty()).then(|| reader.bytes())).collect()
+}
+
+impl Step {
+    pub(super) fn put(&self, out: &mut Vec<u8>) {
+        self.request.put(out);
+        put_varint_signed(out, self.time.0);
+        put_varint(out, self.number);
+        put_bytes(out, &self.payload);
+    }
+
+    pub(super) fn read(reader: &mut Reader<'_>) -> Result<Step, Truncated> {
+        let (request, time) = (Request::read(reader)?, TimeMs(reader.varint_signed()?));
+        Ok(Step { request, time, number: reader.varint()?, payload: reader.bytes()?.to_vec() })
+    }
+}
+
+impl Receipt {
+    pub(crate) fn new(status: Status) -> Receipt {
+        Receipt { statuses: vec![status], time: TimeMs(0), number: 0, payload: Vec::new() }
+    }
+
+    pub(crate) fn put(&self, out: &mut Vec<u8>) {
+        out.push(0);
+        put_varint(out, self.statuses.len() as u64);
+        out.extend(self.statuses.iter().map(|status| *status as u8));
+        put_varint_signed(out, self.time.0);
+        put_varint(out, self.number);
+        out.extend_from_slice(&self.payload);
+    }
+
+    /// Reads the receipt of a request with `id_count` IDs.
+    pub(crate) fn decode(bytes: &[u8], id_count: usize) -> Option<Receipt> {
+        let mut reader = Reader::new(bytes.strip_prefix(&[0])?);
+        let statuses = reader.bytes().ok().filter(|statuses| statuses.len() == id_count)?;
+        let statuses = statuses.iter().map(|number| Status::decode(*number)).collect::<Option<_>>()?;
+        let (time, number) = (TimeMs(reader.varint_signed().ok()?), reader.varint().ok()?);
+        Some(Receipt { statuses, time, number, payload: reader.rest().to_vec() })
+    }
+}
+
+impl<'w> Work<'w> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut out = vec![self.db.0, self.flags.iter().rev().fold(0, |bits, flag| bits << 1 | u8::from(*flag))];
+        put_varint(&mut out, self.client);
+        for bytes in [self.user, self.rules, self.refusal, self.scripts, self.changes, self.commands] {
+            put_bytes(&mut out, bytes);
+        }
+        out
+    }
+
+    pub(crate) fn decode(bytes: &'w [u8]) -> Result<Work<'w>, Truncated> {
+        let mut reader = Reader::new(bytes);
+        let (db, bits, client) = (super::call::read_db(&mut reader)?, reader.u8()?, reader.varint()?);
+        let [user, rules, refusal, scripts, changes, commands] = read_strings(reader.rest())?[..] else {
+            return Err(Truncated);
+        };
+        let flags = std::array::from_fn(|bit| bits >> bit & 1 == 1);
+        Ok(Work { db, flags, client, user, rules, refusal, scripts, changes, commands })
+    }
+}
+
+impl<'c> Changes<'c> {
+    pub(crate) fn encode(time: TimeMs, effects: &[u8], notices: &[Notice]) -> Vec<u8> {
+        let mut out = Vec::new();
+        put_varint_signed(&mut out, time.0);
+        put_bytes(&mut out, effects);
+        for notice in notices {
+            let (class, name, subject) = match notice {
+                // Applying the effects reports it.
+                Notice::Event(KeyEvent { event: Event::New, .. }) => continue,
+                Notice::Event(event) => (event.event as u64, event.name.as_bytes(), &event.key),
+                Notice::Message(message) => (message.is_shard.into(), &*message.channel, &message.message),
+            };
+            put_varint(&mut out, class);
+            put_bytes(&mut out, name);
+            put_bytes(&mut out, subject);
+        }
+        out
+    }
+
+    /// No bytes are no changes.
+    pub(crate) fn decode(bytes: &'c [u8], db: DbId) -> Result<Changes<'c>, Truncated> {
+        use Event::{Expired, Generic, Hash, List, Miss, Set, SortedSet, Stream};
+        let mut changes = Changes { time: TimeMs(0), effects: Vec::new(), notices: Vec::new() };
+        if bytes.is_empty() {
+            return Ok(changes);
+        }
+        let mut reader = Reader::new(bytes);
+        changes.time = TimeMs(reader.varint_signed()?);
+        let mut effects = Reader::new(reader.bytes()?);
+        while !effects.is_empty() {
+            changes.effects.push(read_keyed_effect(&mut effects)?);
+        }
+        while !reader.is_empty() {
+            let (class, name, subject) = (reader.varint()?, reader.bytes()?, reader.bytes()?.into());
+            let events = [Generic, Event::String, List, Set, Hash, SortedSet, Expired, Stream, Miss];
+            changes.notices.push(match events.into_iter().find(|event| *event as u64 == class) {
+                Some(event) => Notice::Event(KeyEvent { event, name: intern(name)?, db, key: subject }),
+                None if class <= 1 => {
+                    Notice::Message(Message { is_shard: class == 1, channel: name.into(), message: subject })
+                }
+                None => return Err(Truncated),
+            });
+        }
+        Ok(changes)
+    }
+}

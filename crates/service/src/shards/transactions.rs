@@ -1,0 +1,178 @@
+//! The state that a shard's leader keeps of transactions over several shards, and their recovery.
+//!
+//! Deliberately not here: the protocol (`sharding::transactions`), and its steps (`executor/participant.rs`).
+//!
+//! Invariant: while the partitions are open, the participant changes only under the lock of the catalog's partition.
+
+use super::LEADER_WAIT_MAX;
+use super::call::Call;
+use super::step::{Receipt, Step};
+use crate::Server;
+use base::TimeMs;
+use base::slot::slot_of;
+use commands::Error;
+use commands::engine::run::Scratch;
+use env::Clock;
+use futures_util::future::join_all;
+use keyspace::locks::{Mode, Ticket};
+use keyspace::waiting::Ready;
+use keyspace::{CATALOG_PARTITION, Share};
+use node::cluster::LeaderEpoch;
+use node::manifest::Features;
+use parking_lot::Mutex;
+use sharding::transactions::{Id, Kind, Network, Participant, Request, Status};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// The wait for a lock, while one has been held for longer than any election takes.
+const STALLED_WAIT_MAX: Duration = Duration::from_millis(500);
+/// How long recovery waits for an answer, and pauses afterwards.
+const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
+const RECOVERY_PAUSE: Duration = Duration::from_millis(200);
+/// How long the replies of a transaction that recovery has applied are kept for its coordinator.
+const REPLIES_KEPT_MS: i64 = 15_000;
+
+const LOCKED: Error = Error::text(
+    "CLUSTERDOWN the keys are locked by a transaction over several shards, which cannot end until they all have a leader",
+);
+
+/// The transactions of one replica.
+#[derive(Default)]
+pub(crate) struct Transactions {
+    pub(crate) participant: Mutex<Participant>,
+    pub(crate) kept_replies: Mutex<BTreeMap<Id, KeptReplies>>,
+    /// The epoch for which the participant was read.
+    epoch: Mutex<LeaderEpoch>,
+    is_recovering: AtomicBool,
+}
+
+/// The replies of a transaction that recovery has applied before its coordinator did.
+pub(crate) struct KeptReplies {
+    pub(crate) time: TimeMs,
+    pub(crate) replies: Vec<u8>,
+    pub(crate) ends: Vec<usize>,
+}
+
+/// Sends the requests of recovery.
+struct Recoverer<'s>(&'s Server);
+
+impl Network for Recoverer<'_> {
+    async fn send(&mut self, requests: Vec<(u32, Request)>) -> Vec<Status> {
+        let server = self.0;
+        let send = |(shard, request): (u32, Request)| async move {
+            let (id_count, is_question) = (request.ids.len(), request.kind == Kind::Ask);
+            let step = Step { request, time: server.now(), number: 0, payload: Vec::new() };
+            let call = Call { shard, db: server.share().db(), step: Some(Box::new(step)), ..Call::default() };
+            let called = server.router().call(&call, Box::pin(std::future::pending()));
+            let called = if is_question { timeout(ANSWER_TIME_MAX, called).await.ok() } else { Some(called.await) };
+            let receipt = called.and_then(|called| Receipt::decode(called.ok()?.1.last()?, id_count));
+            let receipt = receipt.inspect(|receipt| server.node.clock.raise(receipt.time));
+            receipt.map_or_else(|| vec![Status::Unknown; id_count], |receipt| receipt.statuses)
+        };
+        join_all(requests.into_iter().map(send)).await.concat()
+    }
+
+    async fn pause(&mut self, _: u32) -> bool {
+        false
+    }
+}
+
+impl Server {
+    /// Whether the feature `transactions` is enabled.
+    pub fn has_transactions(&self) -> bool {
+        self.main().node.features.is_enabled(Features::TRANSACTIONS)
+    }
+
+    /// Locks the slots of the intents if this node has begun to lead, and drops all locks if it has stopped. The partitions
+    /// must be closed.
+    pub fn follow_leadership(&self) {
+        let (node, transactions, epoch) = (&self.node, &self.transactions, self.node.leader_epoch());
+        if std::mem::replace(&mut *transactions.epoch.lock(), epoch) == epoch {
+            return;
+        }
+        transactions.kept_replies.lock().clear();
+        *transactions.participant.lock() = Participant::default();
+        if !epoch.leads() {
+            return;
+        }
+        let rows = keyspace::catalog::rows(&node.keyspace.lock(CATALOG_PARTITION), &node.journal);
+        let read =
+            |rows| Participant::recover(&rows, &node.keyspace.slot_locks).map_err(|_| "an intent is malformed".into());
+        match rows.map_err(Into::into).and_then(read) {
+            Ok(participant) => *transactions.participant.lock() = participant,
+            // Without their locks, clients would see parts of transactions.
+            Err(source) => drop(node.journal.stop(journal::Error::Visitor { at: journal::Position::ZERO, source })),
+        }
+    }
+
+    /// Begins to end the transactions that their coordinators have left, if that is due. Call it several times a second.
+    pub fn recover_transactions(self: &Arc<Self>) {
+        let (transactions, now) = (&self.transactions, self.node.clock.wall_ms());
+        transactions.kept_replies.lock().retain(|_, kept| now.0 < kept.time.0 + REPLIES_KEPT_MS);
+        if transactions.is_recovering.load(Ordering::Acquire) {
+            return;
+        }
+        let Some(recovery) = transactions.participant.lock().recovery(self.shard(), now) else { return };
+        transactions.is_recovering.store(true, Ordering::Release);
+        let server = Arc::clone(self);
+        tokio::spawn(async move {
+            for (id, other, label) in recovery.run(&mut Recoverer(&server)).await {
+                server.shards().partial_count.fetch_add(1, Ordering::Relaxed);
+                let (shard, key) = (server.shard(), config::redact::UserData(label.escape_ascii()));
+                tracing::error!(shard, time_ms = id.time_ms, %key, "a transaction is partial: shard {other} has lost its part");
+            }
+            sleep(RECOVERY_PAUSE).await;
+            server.transactions.is_recovering.store(false, Ordering::Release);
+        });
+    }
+
+    /// The transactions that have locks in the shards that this node leads.
+    pub(crate) fn locking_count(&self) -> usize {
+        let servers = self.shards().other_servers();
+        servers.iter().map(|server| server.transactions.participant.lock().lock_times().len()).sum()
+    }
+
+    /// Waits for a lock or a pass.
+    ///
+    /// # Errors
+    /// That took too long.
+    pub(crate) async fn acquire_slots(&self, slots: BTreeSet<u16>, mode: Mode) -> Result<Ticket, Error> {
+        let mut acquired = std::pin::pin!(self.node.keyspace.slot_locks.acquire(slots, mode));
+        loop {
+            if let Ok(ticket) = timeout(STALLED_WAIT_MAX, &mut acquired).await {
+                return Ok(ticket);
+            }
+            let oldest = self.transactions.participant.lock().lock_times().min();
+            if oldest.is_some_and(|oldest| oldest.0 + (LEADER_WAIT_MAX.as_millis() as i64) < self.now().0) {
+                return Err(LOCKED);
+            }
+        }
+    }
+
+    /// Waits until the transactions over several shards in `share` have ended, and keeps new ones out until the result is
+    /// dropped. Returns `None` after `time_max`.
+    pub async fn drain_transactions(&self, share: Share, time_max: Duration) -> Option<Ticket> {
+        timeout(time_max, self.node.keyspace.slot_locks.acquire((share.first..share.end).collect(), Mode::Pass))
+            .await
+            .ok()
+    }
+
+    /// Drops a lock. Commands that are blocked on its keys could not run meanwhile, so they go before the next transaction.
+    pub(crate) async fn release_slots(&self, ticket: Ticket, scratch: &mut Scratch) {
+        let (keyspace, db) = (&self.node.keyspace, self.share().db());
+        ticket.downgrade();
+        let mut ids: Vec<_> = ticket.slots().iter().map(|slot| keyspace.partition_of_slot(*slot)).collect();
+        ids.dedup();
+        for partition in ids {
+            let locked = keyspace.lock(partition);
+            let keys = locked.waiting.keys(db).filter(|key| ticket.slots().contains(&slot_of(key)));
+            scratch.ready.extend(keys.map(|key| Ready { partition, db, key: key.to_vec() }));
+        }
+        if !scratch.ready.is_empty() {
+            self.serve_waiters(&self.node.moment(), scratch).await;
+        }
+    }
+}

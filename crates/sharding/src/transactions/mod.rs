@@ -1,0 +1,189 @@
+//! Two-phase commit between the shards of a spread database (ADR 0058).
+//!
+//! The client's node is the *coordinator*, and stores nothing. The first shard that writes is the *primary*.
+//!
+//! ```text
+//! Lock      primary        locks its slots, in memory
+//! Prepare   each other     locks its slots, and commits an intent: its work, which it may no longer refuse
+//! Run       primary        does its work and commits a record in one batch, if it still has its lock. This decides
+//! Apply     each other     does its work, and replaces its intent with a record in one batch
+//! ```
+//! A shard with an old intent asks the primary, and a shard with an old record asks all others before it deletes that.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `coordinator.rs` | the order of the requests of one transaction |
+//! | `participant.rs` | the locks, intents and records of one shard's leader |
+//! | `recovery.rs` | ends the transactions that their coordinators have left, and deletes records |
+//!
+//! Deliberately not here: what the work is (`service::executor::participant`), and reads without locks.
+//!
+//! # Invariants
+//! - The primary is locked before any intent exists. So if it has neither the lock nor a record, the transaction is aborted for good.
+//! - A lock without an intent ends with its lease or its leader. An intent ends only when the outcome is known.
+//! - `Lock`, `Prepare` and `Run` are sent once. A retry is a new transaction with a new ID.
+//! - Except for `Lock`, an answer leaves only after what it reveals is committed, and only from a leader.
+//! - A coordinator waits for locks only in the order of the shards' numbers.
+
+mod coordinator;
+mod participant;
+mod recovery;
+#[cfg(test)]
+mod tests;
+
+pub use coordinator::{Coordinator, Outcome};
+pub use participant::{Participant, Step, is_intent_row};
+pub use recovery::Recovery;
+
+use crate::reports::{put_list, put_numbers, read_list};
+use base::codec::put_varint;
+use base::slot::SLOT_COUNT;
+use base::{Reader, TimeMs, Truncated};
+use std::collections::BTreeSet;
+
+/// Identifies a transaction.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Id {
+    /// When it began, by the coordinator's clock.
+    pub time_ms: u64,
+    /// A number that no other transaction of that time has.
+    pub token: u64,
+}
+
+/// What a request asks for. The numbers are sent between nodes: never reuse one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Kind {
+    /// Keeps the lock, and does work that changes nothing.
+    Lock = 1,
+    /// Stores the work as an intent.
+    Prepare = 2,
+    /// Does the work and unlocks. With other shards, it also stores a record.
+    Run = 3,
+    /// Does the work of the intent, and unlocks.
+    Apply = 4,
+    /// Unlocks, and deletes the intent.
+    Abort = 5,
+    /// Unlocks, unless there is an intent.
+    Expire = 6,
+    /// Asks what has become of the transactions.
+    #[default]
+    Ask = 7,
+    /// Deletes their records.
+    Forget = 8,
+    /// Does work that only reads, without a lock.
+    Read = 9,
+    /// Checks that the keys of a `Read` are unchanged.
+    Validate = 10,
+    /// Runs commands on copies of their keys.
+    Compute = 11,
+}
+
+/// The answer about one transaction. The numbers are sent between nodes: never reuse one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Status {
+    /// The request was carried out.
+    Done = 1,
+    /// The transaction has a lock here.
+    Pending = 2,
+    /// It has a record here.
+    Committed = 3,
+    /// It has neither, and never had a record.
+    Absent = 4,
+    /// It has neither, but records as old as it were deleted.
+    Forgotten = 5,
+    /// The request was not carried out, and never will be.
+    Refused = 6,
+    /// The answer was lost.
+    Unknown = 7,
+}
+
+/// A request to the leader of a shard.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Request {
+    /// What it asks for.
+    pub kind: Kind,
+    /// The transaction. Only `Ask` and `Forget` have several.
+    pub ids: Vec<Id>,
+    /// The slots to lock first. Empty if they are locked already.
+    pub slots: BTreeSet<u16>,
+    /// Whether it waits for them. Otherwise it is refused if one is in use.
+    pub waits: bool,
+    /// How long they stay locked without an intent.
+    pub lease_ms: u64,
+    /// The shards that write, with the primary first. Empty unless there are several.
+    pub shards: Vec<u32>,
+}
+
+/// Sends requests to the leaders of shards.
+pub trait Network {
+    /// Sends the requests at the same time, each with its shard's work. Returns one status for each ID of each request.
+    fn send(&mut self, requests: Vec<(u32, Request)>) -> impl Future<Output = Vec<Status>> + Send;
+
+    /// Waits before a request to `shard` is repeated. Returns false if it should not be.
+    fn pause(&mut self, shard: u32) -> impl Future<Output = bool> + Send;
+}
+
+impl Status {
+    /// Returns `None` for a number that this release does not know.
+    pub fn decode(number: u8) -> Option<Status> {
+        use Status::{Absent, Committed, Done, Forgotten, Pending, Refused, Unknown};
+        [Done, Pending, Committed, Absent, Forgotten, Refused, Unknown].into_iter().find(|one| *one as u8 == number)
+    }
+}
+
+fn put_slots(out: &mut Vec<u8>, slots: &BTreeSet<u16>) {
+    put_varint(out, slots.len() as u64);
+    put_numbers(out, slots.iter().map(|slot| u64::from(*slot)));
+}
+
+fn read_slots(reader: &mut Reader<'_>) -> Result<BTreeSet<u16>, Truncated> {
+    let slot = |number| u16::try_from(number).ok().filter(|slot| *slot < SLOT_COUNT).ok_or(Truncated);
+    (0..reader.varint()?).map(|_| slot(reader.varint()?)).collect()
+}
+
+fn put_shards(out: &mut Vec<u8>, shards: &[u32]) {
+    put_list(out, shards, |out, shard| put_varint(out, (*shard).into()));
+}
+
+fn read_shards(reader: &mut Reader<'_>) -> Result<Vec<u32>, Truncated> {
+    read_list(reader, |reader| Ok(reader.varint()? as u32))
+}
+
+fn read_time(reader: &mut Reader<'_>) -> Result<TimeMs, Truncated> {
+    reader.varint_signed().map(TimeMs)
+}
+
+impl Request {
+    /// A request about one transaction that locks nothing.
+    pub fn new(kind: Kind, id: Id) -> Request {
+        Request { kind, ids: vec![id], ..Request::default() }
+    }
+
+    /// The first transaction.
+    pub fn id(&self) -> Id {
+        self.ids.first().copied().unwrap_or_default()
+    }
+
+    /// Appends `kind waits lease ids slots shards`. Numbers are varints, and lists have their length in front.
+    pub fn put(&self, out: &mut Vec<u8>) {
+        put_numbers(out, [self.kind as u64, self.waits.into(), self.lease_ms]);
+        put_list(out, &self.ids, |out, id| put_numbers(out, [id.time_ms, id.token]));
+        put_slots(out, &self.slots);
+        put_shards(out, &self.shards);
+    }
+
+    /// Reads what [`Request::put`] wrote.
+    pub fn read(reader: &mut Reader<'_>) -> Result<Request, Truncated> {
+        use Kind::{Abort, Apply, Ask, Compute, Expire, Forget, Lock, Prepare, Read, Run, Validate};
+        let (kinds, number) =
+            ([Lock, Prepare, Run, Apply, Abort, Expire, Ask, Forget, Read, Validate, Compute], reader.varint()?);
+        Ok(Request {
+            kind: kinds.into_iter().find(|kind| *kind as u64 == number).ok_or(Truncated)?,
+            waits: reader.varint()? != 0,
+            lease_ms: reader.varint()?,
+            ids: read_list(reader, |reader| Ok(Id { time_ms: reader.varint()?, token: reader.varint()? }))?,
+            slots: read_slots(reader)?,
+            shards: read_shards(reader)?,
+        })
+    }
+}
