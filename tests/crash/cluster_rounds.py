@@ -246,13 +246,10 @@ def wait_for_writes(clients: list[Client], threads: list[Background]):
     wait_until(is_reached, "writes are acknowledged")
 
 
-def play(cluster: Cluster, name: str, faults: tuple, rng: random.Random, *, has_tags: bool = False) -> list[Client]:
-    """Clients work while something fails and recovers. Returns them with their histories.
-
-    With `has_tags`, the keys of a pair are in the same slot.
-    """
+def play(cluster: Cluster, name: str, faults: tuple, rng: random.Random) -> list[Client]:
+    """Clients work while something fails and recovers. Returns them with their histories."""
     keys = [f"{name}-register-{index}" for index in range(REGISTER_COUNT)]
-    keys += [f"{{{name}-pair-{index}}}" if has_tags else f"{name}-pair-{index}" for index in range(PAIR_COUNT)]
+    keys += [f"{name}-pair-{index}" for index in range(PAIR_COUNT)]
     clients = [Client(f"c{index}", cluster.nodes, name, random.Random(rng.random())) for index in range(CLIENT_COUNT)]
     over = threading.Event()
     threads = [Background(client.run, keys, over.is_set) for client in clients]

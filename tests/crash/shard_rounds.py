@@ -1,7 +1,8 @@
 """Injects faults while shards are split and moved, and checks what the clients saw.
 
 The clients, the faults and the checks are those of `cluster_rounds.py`. Each round first splits database 0 once more, or changes the
-weights of the nodes so that replicas move. Two further clients check that a pipeline runs in order, and that SCAN misses no key.
+weights of the nodes so that replicas move. Two further clients check that a pipeline runs in order, and that SCAN misses no key. Those
+of `transaction_clients.py` run transactions over random slots.
 
 With `--old`, each cluster is created by an earlier release, and upgraded node by node in its first round.
 
@@ -21,6 +22,7 @@ from collections.abc import Callable
 
 from tests.crash import cluster_rounds
 from tests.crash.cluster_client import TIMEOUT_S
+from tests.crash.transaction_clients import Transactions, open_bank
 from tests.harness import LARDER, Background, Cluster, Connection, Node, Refused, ServerDied, encode, wait_until
 from tests.harness.catalog import change
 from tests.harness.features import upgrade
@@ -146,17 +148,19 @@ def run_round(cluster: ShardedCluster, name: str, faults: tuple, shard_count: in
     """Returns the problems."""
     rng, over = random.Random(name), threading.Event()
     observer = Observer(cluster.nodes, name, random.Random(rng.random()))
-    thread = Background(observer.run, over)
+    thread, transactions = Background(observer.run, over), Transactions(cluster.nodes, name)
     try:
-        clients = cluster_rounds.play(cluster, name, faults, rng, has_tags=True)
-        wait_for_shards(cluster, 0, shard_count)
+        with transactions.running(pause_s=0.01):
+            clients = cluster_rounds.play(cluster, name, faults, rng)
+            wait_for_shards(cluster, 0, shard_count)
     finally:
         over.set()
         thread.result()
+    transactions.check()
     held = cluster_rounds.settled(cluster)
     operations = [one for client in clients for some in client.history.values() for one in some]
     counts.update(answers=sum(one.answered != float("inf") for one in operations), scans=observer.scan_count)
-    counts.update(appends=sum(map(len, observer.acknowledged.values())))
+    counts.update(appends=sum(map(len, observer.acknowledged.values())), transactions=transactions.answer_count)
     return cluster_rounds.check_round(clients, held) + observer.problems(held)
 
 
@@ -167,6 +171,7 @@ def run_cluster(indexes: range, seed: int, old: str | None, counts: Counter) -> 
         names = f"{FAULTS} {CUTS if first.network else ''} {DISK_FAULTS if first.disk else ''}".split()
         cluster.write("first")
         change(first, "MSET", *(part for key in FIXED_KEYS for part in (key, 1)))
+        open_bank(cluster.nodes[0])
         for turn, index in enumerate(indexes):
             name, moves, begun = random.Random(f"{seed}-{index}").choice(names), turn % 3 == 2, time.monotonic()
             shard_count += not moves
@@ -190,6 +195,7 @@ def run_resized_cluster(indexes: range, seed: int, counts: Counter) -> bool:
     """As `run_cluster`, for `--resize`."""
     with ShardedCluster(cluster_rounds.FLAGS) as cluster:
         change(cluster.nodes[0], "MSET", *(part for key in FIXED_KEYS for part in (key, 1)))
+        open_bank(cluster.nodes[0])
         spread(cluster, 0, RESIZED_SHARD_COUNT)
         for index, fault in zip(indexes, itertools.cycle([grow] * 3 + [shrink] * 3)):
             problems = run_round(cluster, f"s{seed}r{index}", (fault,), RESIZED_SHARD_COUNT, counts)

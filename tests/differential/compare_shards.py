@@ -1,16 +1,17 @@
-"""Sends random commands to a single node and to a sharded cluster, and compares the replies and the keys.
+"""Sends random commands to a single node, or with `--redis` to Redis, and to a sharded cluster, and compares the replies and the keys.
 
-Database 0 of the cluster is spread or detached. A command may be refused there with CROSSSLOT or CROSSSHARD; the single node then
+Database 0 of the cluster is spread or detached. A command may be refused there as the manual says; the single node then
 does not get it. So a refused command that has changed something shows as a difference.
 """
 
 import collections
 import random
+import re
 import sys
 
 from tests.differential.commands import Drawer, described
 from tests.differential.compare_redis import Differs, Episode
-from tests.harness import Cluster, Connection, Refused, Server
+from tests.harness import Cluster, Connection, RedisServer, Refused, Server
 from tests.harness.modules import argument_parser
 from tests.harness.shards import detach, spread
 
@@ -19,10 +20,15 @@ LEFT_OUT_GROUPS = {"queue", "blob"}
 LEFT_OUT = {"getver", "delifver", "object|version", "object|revision", "level", "sentinel", "hotkeys"}
 # The two servers get a command at different times.
 LEFT_OUT |= {"httl", "hpttl", "hexpiretime", "hpexpiretime"}
+REFUSALS = {
+    "several databases": "CROSSSHARD",
+    "cursor or pattern": "CROSSSLOT .* may use any of its keys",
+    "not on copies": "CROSSSLOT .* cannot be part of",
+}
 
 
 class Crossed(Exception):
-    """The cluster has refused a command for its keys. The argument is the error code."""
+    """The cluster has refused a command for its keys. The argument is the reason."""
 
 
 class ClusterConnection(Connection):
@@ -33,9 +39,9 @@ class ClusterConnection(Connection):
 
     def pipeline(self, commands: list) -> list:
         replies = super().pipeline(commands)
-        for code in ("CROSSSLOT", "CROSSSHARD"):
-            if any(str(reply).startswith(code) for reply in replies):
-                raise Crossed(code)
+        for reason, pattern in REFUSALS.items():
+            if any(re.match(pattern, str(reply)) for reply in replies):
+                raise Crossed(reason)
         return replies
 
 
@@ -51,11 +57,11 @@ class ShardEpisode(Episode):
 
 def run_episode(node: Server, single: Server, seed: int, step_count: int, counts: collections.Counter) -> None:
     """Raises `Differs` at the first difference."""
-    commands = described(single.connect())
+    commands, known = described(single.connect()), described(node.connect())
     commands = {
         name: one
         for name, one in commands.items()
-        if one.group not in LEFT_OUT_GROUPS and not LEFT_OUT & {name, name.partition("|")[0]}
+        if name in known and one.group not in LEFT_OUT_GROUPS and not LEFT_OUT & {name, name.partition("|")[0]}
     }
     drawer, episode = Drawer(random.Random(seed), commands), ShardEpisode(node, single, 2 + seed % 2)
     episode.larder.__class__ = ClusterConnection
@@ -80,8 +86,10 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32))
     parser.add_argument("--episodes", type=int, default=6, help="for each kind of database")
     parser.add_argument("--steps", type=int, default=1500)
+    parser.add_argument("--redis", action="store_true")
     options, failed_count = parser.parse_args(), 0
-    with Server() as single, Cluster("--stream-node-max-entries 3 --stream-node-max-bytes 0") as cluster:
+    single = RedisServer("--hz 500") if options.redis else Server()
+    with single, Cluster("--stream-node-max-entries 3 --stream-node-max-bytes 0") as cluster:
         single.start()
         for kind, change in (("detached", lambda: detach(cluster, 0)), ("spread", lambda: spread(cluster, 0, 4))):
             change()

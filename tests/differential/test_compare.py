@@ -40,4 +40,4 @@ def test_the_suites_of_amqp_libraries_pass_as_with_rabbitmq():
 
 @pytest.mark.serial
 def test_detached_and_spread_databases_reply_as_a_single_node_does():
-    assert "CROSSSLOT" in run_module("tests.differential.compare_shards", "--seed", 2, "--episodes", 2)
+    assert "spread: {" in run_module("tests.differential.compare_shards", "--seed", 2, "--episodes", 2)

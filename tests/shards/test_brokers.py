@@ -257,7 +257,7 @@ def test_job_queues_work_in_every_shard(sharded, db):
     assert [client.call("QREPEAT", f"{tag}cron", "tick", "OFF") for tag in tags] == [1] * len(tags)
     if db == SPREAD:
         assert "CROSSSLOT" in str(client.call("QSET", f"{tags[0]}work", "DEADTO", f"{tags[1]}dead"))
-        assert "CROSSSLOT" in str(client.call("GETJOB", "NOHANG", "FROM", f"{tags[0]}work", f"{tags[1]}work"))
+        assert client.call("GETJOB", "NOHANG", "FROM", f"{tags[0]}none", f"{tags[1]}none") is None
 
 
 def test_gearman_follows_database_0_until_it_is_spread(sharded):

@@ -328,7 +328,9 @@ def test_the_resources_work_through_every_node(sharded, db):
 @repeated_after_elections
 def test_conflicts_between_slots_and_shards_are_bad_requests(sharded):
     for node in sharded.nodes:
-        slots = send(node, "POST", "/v1/batch", {"atomic": True, "commands": [["SET", "a", "1"], ["SET", "b", "1"]]})
+        both = send(node, "POST", "/v1/batch", {"atomic": True, "commands": [["SET", "a", "1"], ["RENAME", "a", "b"], ["DEL", "b"]]})
+        assert both.json()["results"] == [{"result": "OK"}, {"result": "OK"}, {"result": 1}]
+        slots = send(node, "POST", "/v1/batch", {"atomic": True, "commands": [["SET", "a", "1"], ["SCAN", "0"]]})
         assert (slots.status, slots.json()["code"]) == (400, "CROSSSLOT")
         shards = send(node, "POST", f"/v1/command?db={DETACHED}", ["MOVE", "a", str(MAIN)])
         assert shards.status == 400 and shards.json()["error"].startswith("CROSSSHARD")

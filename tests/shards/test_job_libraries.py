@@ -26,7 +26,7 @@ from rq.registry import StartedJobRegistry
 from tests.harness import Background, Cluster, wait_until
 from tests.harness.broker import open_channel
 from tests.harness.nodejs import node_program
-from tests.harness.shards import TRANSIENT, groups, request, shards_of, wait_until_settled
+from tests.harness.shards import TRANSIENT, groups, request, shards_of, spread, wait_until_settled
 
 pytestmark = pytest.mark.crash
 
@@ -338,6 +338,22 @@ def test_a_detach_loses_no_job_and_pauses_briefly(sharded):
 @pytest.mark.skipif(not shutil.which("sidekiq"), reason="ruby-sidekiq is not installed")
 def test_a_detach_loses_no_job_of_sidekiq(sharded):
     detach_under_load(sharded, 15, [Sidekiq], lambda: None)
+
+
+@pytest.mark.parametrize("kinds", [[CeleryOnRedis, Rq], [Sidekiq]], ids=["Celery and RQ", "Sidekiq"])
+def test_libraries_run_in_a_spread_database(start_cluster, kinds):
+    if Sidekiq in kinds and not shutil.which("sidekiq"):
+        pytest.skip("ruby-sidekiq is not installed")
+    cluster = start_cluster("--partitions 4", size=1)
+    (node,) = cluster.nodes
+    spread(cluster, 0, 4)
+    with contextlib.ExitStack() as stack:
+        for load in [kind(node, node, 0, stack) for kind in kinds]:
+            load.wait_for(1)
+            load.is_warm.set()
+            load.wait_for(JOBS_MIN)
+            load.finish()
+    assert "errorstat_CROSSSLOT" not in node.info("errorstats")
 
 
 def new_shards(leader, db):

@@ -92,12 +92,12 @@ def test_large_pipelines_and_values_keep_their_order(sharded):
 def test_errors_name_the_keys_or_databases_and_the_remedy(sharded):
     with connect(sharded.nodes[2], SPREAD) as client:
         client.call("SET", "a", 1)
-        assert is_error(client.call("RENAME", "a", "b"), "CROSSSLOT", "'a'", "'b'", "hash tag")
+        assert is_error(client.call("QSET", "a", "DEADTO", "b"), "CROSSSLOT", "'a'", "'b'", "hash tag")
         assert client.pipeline([("RENAME", "a", "{a}b"), ("GET", "{a}b")]) == [b"OK", b"1"]
         assert is_error(client.call("MOVE", "{a}b", DETACHED), "CROSSSHARD", "3", "4")
         assert is_error(client.call("SWAPDB", MAIN, DETACHED), "CROSSSHARD", "0", "3")
         assert is_error(client.call("EVAL", "return redis.call('SET', 'b', 1)", 1, "a"), "CROSSSLOT")
-        replies = client.pipeline([("MULTI",), ("SET", "a", 2), ("SET", "b", 2), ("EXEC",), ("MGET", "a", "b")])
+        replies = client.pipeline([("MULTI",), ("MSET", "a", 2, "b", 2), ("SCAN", 0), ("EXEC",), ("MGET", "a", "b")])
         assert "CROSSSLOT" in str(replies[:4])
         assert replies[4] == [None, None]
     with connect(sharded.nodes[2], MAIN) as client:
