@@ -38,7 +38,7 @@ class ClusterConnection(Connection):
         return self.pipeline([args])[0]
 
     def pipeline(self, commands: list) -> list:
-        replies = super().pipeline(commands)
+        replies = super().pipeline([with_declared_keys(list(words)) for words in commands])
         for reason, pattern in REFUSALS.items():
             if any(re.match(pattern, str(reply)) for reply in replies):
                 raise Crossed(reason)
@@ -49,10 +49,17 @@ class ShardEpisode(Episode):
     """Ignores case in errors: one that repeats the name of its command has it in lowercase after a call."""
 
     def _compare(self, commands: list, larder: list, redis: list) -> None:
-        def folded(replies: list) -> list:
-            return [Refused(str(reply).lower()) if isinstance(reply, Refused) else reply for reply in replies]
+        def folded(ours: object, theirs: object) -> object:
+            return theirs if isinstance(ours, Refused) and str(ours).lower() == str(theirs).lower() else ours
 
-        super()._compare(commands, folded(larder), folded(redis))
+        super()._compare(commands, list(map(folded, larder, redis)), redis)
+
+
+def with_declared_keys(words: list) -> list:
+    """Has a script declare each of its arguments as a key. They are then in several slots."""
+    if words[0] != b"EVAL" or words[2:3] != [b"0"]:
+        return words
+    return [*words[:2], b"%d" % len(words[3:]), *words[3:], *words[3:]]
 
 
 def run_episode(node: Server, single: Server, seed: int, step_count: int, counts: collections.Counter) -> None:

@@ -372,7 +372,7 @@ mod tests {
     fn a_report_reads_back_and_every_cut_is_refused() {
         let bytes = leading(5, 2).encode();
         assert_eq!(Report::decode(&mut Reader::new(&bytes)), Ok(leading(5, 2)));
-        let earlier = &bytes[..bytes.len() - 4];
+        let earlier = &bytes[..bytes.len() - 5];
         assert_eq!(
             Report::decode(&mut Reader::new(earlier)),
             Ok(Report { is_full: false, overloaded: vec![], ..leading(5, 2) })
@@ -384,7 +384,7 @@ mod tests {
     fn the_encoding_of_a_report_is_fixed_and_later_fields_are_ignored() {
         let lead: &[u8] = &[2, 2, 5, 1, 7, 0, 8, 1, 7, 0xf4, 3, 1, 3, 9, 2, 0xac, 2, 1, 64];
         let bytes =
-            [&[5, 1, 1, 5, 9, 1], lead, &[1, 1, 3, 0, 0, 0, 1, 4, 0, 1, 1, 6], b"moving", &[1, 1, 1, 64]].concat();
+            [&[5, 1, 1, 5, 9, 1], lead, &[1, 1, 3, 0, 0, 0, 1, 4, 0, 1, 1, 6], b"moving", &[1, 1, 1, 64, 0]].concat();
         assert_eq!(leading(5, 2).encode(), bytes);
         assert_eq!(Report::decode(&mut Reader::new(&[&bytes[..], b"more"].concat())), Ok(leading(5, 2)));
     }
