@@ -3,7 +3,7 @@
 //! ```text
 //! server > api-compat > api-http > api-amqp, api-gearman, api-s3, tools > service
 //! server > ops > cluster > service > clients, datadir > net > config > node
-//! node > sharding > commands > replication > keyspace, rdb, script > blobs, gossip, journal, placement > wire > env > base
+//! node, routing > sharding > commands > replication > keyspace, rdb, script > blobs, gossip, journal, placement > wire > env > base
 //! sim, bench, xtask: may use any crate; none uses them, except tests, which may use sim
 //! ```
 //!
@@ -27,7 +27,7 @@ const ROWS: &[&[&str]] = &[
     &["clients", "datadir"],
     &["net"],
     &["config"],
-    &["node"],
+    &["node", "routing"],
     &["sharding"],
     &["commands"],
     &["replication"],
@@ -48,6 +48,7 @@ const UNKNOWN: &[(&str, &[&str])] = &[
     ("api-amqp", STORAGE),
     ("api-gearman", STORAGE),
     ("api-s3", STORAGE),
+    ("routing", &["env", "tokio", "hyper", "socket2", "rustix"]),
     ("sharding", &["env", "tokio", "hyper", "socket2", "rustix"]),
     ("commands", &["env", "tokio", "hyper", "socket2", "rustix"]),
     ("replication", &["env", "tokio", "hyper", "socket2", "rustix"]),

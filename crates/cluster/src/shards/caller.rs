@@ -6,7 +6,7 @@ use super::ShardManager;
 use net::future::BoxFuture;
 use net::rpc::Kind;
 use placement::NodeId;
-use service::shards::call::{Answer, Call, Failure};
+use routing::call::{Answer, Call, Failure};
 use service::{Server, executor};
 use std::sync::Arc;
 use std::time::Duration;

@@ -8,10 +8,10 @@ use config::Port;
 use keyspace::stats::{DbStats, KeyspaceStats};
 use net::future::BoxFuture;
 use placement::NodeId;
+use routing::call::{Answer, Call, Failure};
 use service::executor::Executor;
 use service::forwarding::ForwardResult;
 use service::hooks::Router;
-use service::shards::call::{Answer, Call, Failure};
 use service::shards::databases::Topic;
 use service::socket::Socket;
 

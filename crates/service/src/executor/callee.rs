@@ -6,7 +6,7 @@
 use super::route::accept_scripts;
 use super::{Executor, Origin, Progress, Transport, root};
 use crate::Server;
-use crate::shards::call::{Answer, Call, Outcome, S3Context, Watch, Watched};
+use crate::shards::Watched;
 use crate::socket::End;
 use base::Reader;
 use commands::Session;
@@ -16,6 +16,7 @@ use commands::engine::run::resolve_internal;
 use commands::groups::table;
 use keyspace::read_ahead::ReadAhead;
 use net::future::BoxFuture;
+use routing::call::{Answer, Call, Outcome, S3Context, Watch};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use wire::args::Ranges;

@@ -11,8 +11,6 @@ use super::observe::NestedObserver;
 use super::scratch::{compute, copy_keys};
 use super::{Executor, Transport, root};
 use crate::Server;
-use crate::shards::call::{Call, Outcome};
-use crate::shards::step::{Changes, Receipt, Step, Work, intern, read_strings};
 use crate::shards::transactions::KeptReplies;
 use base::codec::put_bytes;
 use base::slot::slot_of;
@@ -33,6 +31,8 @@ use futures_util::FutureExt;
 use keyspace::events::Notice;
 use keyspace::locks::{Mode, Ticket};
 use keyspace::{Begin, BeginError, CATALOG_PARTITION, Needs, STRING_BYTES_MAX, Spilled, Tx};
+use routing::call::{Call, Outcome};
+use routing::step::{Changes, Receipt, Step, Work, intern, read_strings};
 use sharding::transactions::{Kind, Status};
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -466,7 +466,10 @@ impl<'t> Task<'t> {
         for notice in &self.changes.notices {
             match notice {
                 Notice::Event(event) => call.tx.notify(event.event, event.name, &event.key),
-                Notice::Message(message) => call.tx.publish(message.clone()),
+                Notice::Message(message) => {
+                    call.tx.publish(message.clone());
+                    call.session.has_unsent_messages = true;
+                }
             }
         }
         let start = call.reply.mark();

@@ -8,23 +8,20 @@
 //!                      └► a conflict         CROSSSLOT or CROSSSHARD
 //! ```
 //!
+//! The crate [`routing`] makes the decisions.
+//!
 //! | file | contents |
 //! |---|---|
-//! | `route/plan.rs` | decides which shards run a command |
 //! | `route/calls.rs` | makes calls, and repeats those that were refused |
 //! | `route/pipeline.rs` | sends the commands of a pipeline together |
 //! | `route/scripts.rs` | sends a shard the scripts that it lacks |
 //! | `route/several.rs` | commands for several shards |
 //! | `route/across/` | transactions over several slots |
-//! | `route/division.rs` | divides the keys of a command among shards |
-//! | `route/cursor.rs` | follows a cursor through the shards |
-//! | `route/merge.rs` | merges the replies of several shards |
 //! | `route/streams.rs` | resolves the `$` of XREAD once |
 //! | `route/messages.rs` | sharded Pub/Sub and broadcast tracking |
 //! | `route/hustdb.rs` | hustdb's listings of several shards |
 //! | `route/requests.rs` | what HTTP and S3 decide about routing |
 //! | `route/transaction.rs` | WATCH and EXEC |
-//! | `route/written.rs` | the shards that WAIT covers |
 //!
 //! # Invariants
 //! - The row of a command decides, never its name. See [`commands::engine::route`].
@@ -34,14 +31,10 @@
 
 mod across;
 mod calls;
-mod cursor;
-mod division;
 use self::calls::{Attempt, Retries, UNCERTAIN};
 use self::pipeline::Pipeline;
-use self::plan::{Caller, Plan, plan};
 use self::streams::LastIds;
 use self::transaction::RemoteWatch;
-use self::written::WrittenShards;
 use super::{Executor, Origin, Progress, Transport};
 use crate::readiness;
 use crate::socket::End;
@@ -51,22 +44,19 @@ use commands::engine::route::{Data, Dispatch, State};
 use commands::engine::run::{self, Moment, Resolved};
 use commands::engine::session::{PipelineWrites, ReplyMode};
 use commands::{Error, Flags, Flow, Group, Scope};
+use routing::plan::{Caller, Plan, plan};
+use routing::written::WrittenShards;
 use wire::args::Args;
 use wire::reply::Reply;
 
-#[cfg(test)]
-mod fixtures;
 mod hustdb;
-mod merge;
 mod messages;
 mod pipeline;
-mod plan;
 mod requests;
 mod scripts;
 mod several;
 mod streams;
 mod transaction;
-mod written;
 
 pub(super) use self::calls::NO_SHARD;
 pub(super) use self::scripts::accept_scripts;

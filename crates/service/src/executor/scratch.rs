@@ -5,7 +5,6 @@
 use super::Executor;
 use super::observe::NestedObserver;
 use super::participant::{Stop, check_commands};
-use crate::shards::step::{Changes, Receipt, intern, read_strings};
 use base::codec::put_bytes;
 use commands::engine::across::measure_copies;
 use commands::engine::nested::{Inner, Observer, Origin};
@@ -13,6 +12,7 @@ use commands::engine::transaction::Transaction;
 use commands::groups::table;
 use commands::{Call, Error};
 use keyspace::{Begin, CATALOG_PARTITION, Keyspace, Share, Tx};
+use routing::step::{Changes, Receipt, intern, read_strings};
 use sharding::transactions::Status;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;

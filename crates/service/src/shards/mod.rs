@@ -2,23 +2,21 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | `call.rs` | the commands that one node has another run, and their answer |
 //! | `databases.rs` | what protocols know about the shards of databases |
 //! | `figures.rs` | memory and counters over all replicas of this node |
-//! | `step.rs`, `transactions.rs` | the messages and the state of transactions over several shards |
+//! | `transactions.rs` | the state of transactions over several shards |
 //!
 //! Deliberately not here: leaders, splits and moves (`cluster::shards`). [`Router`](crate::hooks::Router) reaches them.
 
-pub mod call;
 pub mod databases;
 mod figures;
-pub(crate) mod step;
 pub(crate) mod transactions;
 
-use self::call::Watched;
 use crate::Server;
 use commands::acl::catalog::Rows;
 use commands::engine::footprint::Kinds;
+use commands::engine::transaction::Transaction;
+use node::cluster::LeaderEpoch;
 use parking_lot::{Mutex, RwLock};
 use sharding::ShardMap;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -29,6 +27,16 @@ use tokio::sync::{Notify, watch};
 
 /// How long a command or a forwarded connection waits for a leader. An election usually takes 1 to 3 seconds.
 pub const LEADER_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// The keys that a client of any node watches in a shard that this node leads.
+pub struct Watched {
+    pub(crate) transaction: Box<Transaction>,
+    /// Changes are seen only by this replica, and only in this epoch.
+    pub(crate) server: Weak<Server>,
+    pub(crate) epoch: LeaderEpoch,
+    /// The number of the connection on which the watch began. It ends with that connection.
+    pub link: u64,
+}
 
 /// A database, a command, and its keys in ascending order.
 type BlockedOn = (base::DbId, &'static str, Vec<Vec<u8>>);

@@ -5,8 +5,6 @@
 //! Invariant: while the partitions are open, the participant changes only under the lock of the catalog's partition.
 
 use super::LEADER_WAIT_MAX;
-use super::call::Call;
-use super::step::{Receipt, Step};
 use crate::Server;
 use base::TimeMs;
 use base::slot::slot_of;
@@ -20,6 +18,8 @@ use keyspace::{CATALOG_PARTITION, Share};
 use node::cluster::LeaderEpoch;
 use node::manifest::Features;
 use parking_lot::Mutex;
+use routing::call::Call;
+use routing::step::{Receipt, Step};
 use sharding::transactions::{Id, Kind, Network, Participant, Request, Status};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -3,7 +3,6 @@
 use super::scripts::call_with_scripts;
 use crate::executor::{Executor, Origin, Transport, root};
 use crate::shards::LEADER_WAIT_MAX;
-use crate::shards::call::{Answer, Call, Failure, Outcome, S3Context};
 use crate::socket::End;
 use commands::acl::Account;
 use commands::engine::host::Unblock;
@@ -13,6 +12,7 @@ use commands::{Error, Flags};
 use futures_util::future::join_all;
 use keyspace::Needs;
 use placement::NodeId;
+use routing::call::{Answer, Call, Failure, Outcome, S3Context};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;

@@ -3,16 +3,16 @@
 //! Invariant: items are in the order of their partitions, as in a database that is not spread.
 
 use super::calls::{Attempt, Retries};
-use super::merge::{HUSTDB_DONE, into_elements};
 use super::several::decode;
 use crate::executor::{Executor, Transport};
-use crate::shards::call::Call;
 use crate::socket::End;
 use base::DbId;
 use base::number::parse_u64;
 use base::slot::SLOT_COUNT;
 use commands::engine::run::Resolved;
 use commands::hustdb::walk::PAGE_BYTES_MAX;
+use routing::call::Call;
+use routing::merge::{HUSTDB_DONE, into_elements};
 use wire::args::Args;
 use wire::value::Value;
 

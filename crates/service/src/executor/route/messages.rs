@@ -8,7 +8,6 @@
 use crate::Server;
 use crate::executor::calls::ranges_of;
 use crate::executor::{Executor, Origin, Transport};
-use crate::shards::call::{Call, Outcome};
 use crate::socket::End;
 use base::DbId;
 use base::slot::slot_of;
@@ -22,6 +21,7 @@ use commands::{Error, Flags, Flow};
 use futures_util::future::join_all;
 use node::manifest::Features;
 use placement::NodeId;
+use routing::call::{Call, Outcome};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};

@@ -5,7 +5,6 @@
 
 use super::calls::{Called, Retries, UNCERTAIN, only_reads};
 use crate::executor::{Executor, Origin, Transport};
-use crate::shards::call::{Call, Failure, Outcome};
 use crate::socket::End;
 use base::{DbId, Reader};
 use bytes::Bytes;
@@ -13,6 +12,7 @@ use commands::engine::footprint::{Footprint, Kinds};
 use commands::engine::route::Dispatch;
 use commands::engine::run::Resolved;
 use commands::{Flags, Scope, Spec};
+use routing::call::{Call, Failure, Outcome};
 use sharding::ShardMap;
 use std::ops::Range;
 use wire::args::{Args, Ranges};
@@ -212,8 +212,8 @@ impl Executor {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::executor::route::fixtures::{Command, DETACHED, SPREAD, map};
-    use crate::shards::call::Answer;
+    use routing::call::Answer;
+    use routing::fixtures::{Command, DETACHED, SPREAD, map};
 
     fn items_of(lines: &[&str]) -> Vec<Item> {
         let item = |command: Command| Item {

@@ -10,12 +10,12 @@
 use super::calls::Called;
 use crate::Server;
 use crate::executor::Executor;
-use crate::shards::call::{Answer, Call, Outcome};
 use base::Reader;
 use commands::engine::route::State;
 use commands::engine::run::Resolved;
 use commands::groups::table;
 use commands::scripts::eval::{NAME_BYTES, is_missing, is_named, preload};
+use routing::call::{Answer, Call, Outcome};
 use std::collections::BTreeSet;
 use std::future::pending;
 use wire::args::{Args, Ranges};
@@ -113,7 +113,7 @@ pub(in crate::executor) fn accept_scripts<'c>(server: &Server, call: &'c Call) -
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::executor::route::fixtures::{Command, line_of};
+    use routing::fixtures::{Command, line_of};
 
     fn noted(lines: impl IntoIterator<Item = impl AsRef<str>>) -> Vec<Vec<u8>> {
         let mut scripts = Vec::new();

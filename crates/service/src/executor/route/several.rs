@@ -4,11 +4,7 @@
 //! covered exactly once.
 
 use super::calls::{Attempt, Retries, attempt_of};
-use super::cursor::Scan;
-use super::division::Division;
-use super::merge::{into_elements, merge_replies, shown_prefix_count};
 use crate::executor::{Executor, Transport};
-use crate::shards::call::{Call, Outcome};
 use crate::socket::End;
 use base::DbId;
 use base::number::parse_u64;
@@ -18,6 +14,10 @@ use commands::engine::route::{Cursor, Dispatch, Merge};
 use commands::engine::run::Resolved;
 use commands::{Flags, Group};
 use keyspace::{Needs, STRING_BYTES_MAX, Share};
+use routing::call::{Call, Outcome};
+use routing::cursor::Scan;
+use routing::division::Division;
+use routing::merge::{into_elements, merge_replies, shown_prefix_count};
 use std::time::Duration;
 use wire::args::Args;
 use wire::reply::Reply;

@@ -6,11 +6,11 @@
 use super::calls::{Attempt, attempt_of};
 use super::several::decode;
 use crate::executor::{Executor, Transport};
-use crate::shards::call::Call;
 use crate::socket::End;
 use commands::Flags;
 use commands::engine::route::Dispatch;
 use commands::engine::run::Resolved;
+use routing::call::Call;
 use wire::args::Args;
 use wire::value::Value;
 
@@ -87,7 +87,7 @@ impl Executor {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::executor::route::fixtures::{Command, bulk, error, line_of};
+    use routing::fixtures::{Command, bulk, error, line_of};
 
     fn open_of(line: &str) -> Vec<(usize, usize)> {
         let command = Command::new(line);

@@ -5,7 +5,6 @@
 use super::calls::{Attempt, Retries, attempt_of};
 use crate::executor::{Executor, Transport};
 use crate::hooks::Router;
-use crate::shards::call::{Answer, Call, Failure, Outcome, Watch};
 use crate::socket::End;
 use base::slot::slot_of;
 use commands::engine::footprint::{Conflict, Footprint, keys_of};
@@ -16,6 +15,7 @@ use commands::engine::run::Resolved;
 use commands::engine::transaction::Transaction;
 use commands::{Error, Flags};
 use placement::NodeId;
+use routing::call::{Answer, Call, Failure, Outcome, Watch};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use wire::args::Args;
@@ -239,7 +239,7 @@ fn conflict_error(conflict: Conflict, transaction: &Transaction, watch: Option<&
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::executor::route::fixtures::{Command, DETACHED, SPREAD, map};
+    use routing::fixtures::{Command, DETACHED, SPREAD, map};
 
     #[test]
     fn commands_on_this_node_or_connection_cannot_run_in_another_shard() {

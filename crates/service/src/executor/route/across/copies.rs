@@ -9,13 +9,13 @@
 use super::Ended;
 use super::attempt::{Attempt, Failed};
 use super::parts::Source;
-use crate::shards::step::{Changes, read_strings};
 use base::codec::put_bytes;
 use base::slot::slot_of;
 use commands::engine::footprint::{Footprint, keys_of};
 use commands::engine::run::Resolved;
 use commands::refuse;
 use keyspace::events::Notice;
+use routing::step::{Changes, read_strings};
 use sharding::transactions::{Coordinator, Id, Kind, Network, Outcome, Request, Status};
 use std::collections::{BTreeMap, BTreeSet};
 use wire::args::Args;

@@ -3,8 +3,6 @@
 use super::Ended;
 use super::attempt::{Attempt, Failed, Place};
 use crate::executor::calls::ranges_of;
-use crate::executor::route::division::Division;
-use crate::executor::route::merge::merge_replies;
 use crate::executor::route::several::decode;
 use base::slot::{SLOT_COUNT, slot_of};
 use commands::engine::footprint::Footprint;
@@ -12,6 +10,8 @@ use commands::engine::route::{Dispatch, Merge, State};
 use commands::engine::run::{Resolved, resolve_internal};
 use commands::engine::transaction::selected_by;
 use commands::groups::table;
+use routing::division::Division;
+use routing::merge::merge_replies;
 use wire::args::Args;
 
 /// Where the reply to a command comes from.

@@ -5,7 +5,7 @@
 //!         ▲                └► nothing is ready ─► block a probe of each key, without locks ─┐
 //!         └─────────────────────────────────────────────────────────────────────────────────┘
 //! ```
-//! A probe is the command itself with one key, and takes nothing ([`Session::probes`](commands::Session::probes)).
+//! [`routing::probes`] makes the probes, and chooses the commands.
 //!
 //! Invariant: a blocked probe can be dropped at any time.
 
@@ -17,7 +17,6 @@ use crate::executor::route::calls::{NO_SHARD, Retries};
 use crate::executor::route::several::decode;
 use crate::executor::route::streams::LastIds;
 use crate::executor::{Executor, Transport};
-use crate::shards::call::{Call, Outcome};
 use crate::socket::End;
 use base::DbId;
 use base::number::parse_u64;
@@ -25,8 +24,10 @@ use base::slot::slot_of;
 use commands::engine::across::Method;
 use commands::engine::route::Dispatch;
 use commands::engine::run::Resolved;
-use commands::{Error, Flags, Keys};
+use commands::{Error, Flags};
 use futures_util::future::select_all;
+use routing::call::{Call, Outcome};
+use routing::probes::{Single, choose, is_error, join, probes_of};
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,123 +38,11 @@ use wire::args::Args;
 /// The pause after a blocked probe has failed.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 
-/// A command with one key.
-#[derive(Clone)]
-struct Single<'s> {
-    name: &'static str,
-    key: &'s [u8],
-    /// The arguments after the name.
-    args: Vec<&'s [u8]>,
-}
-
-fn single<'s>(name: &'static str, args: &[&'s [u8]]) -> Single<'s> {
-    Single { name, key: args[0], args: args.to_vec() }
-}
-
-/// The probes of a command. A move has one that can block, which is the first.
-fn probes_of<'s>(resolved: &Resolved, args: &Args<'s>) -> Vec<Single<'s>> {
-    let (spec, words, mut positions) = (resolved.spec, args.iter().collect::<Vec<_>>(), Vec::new());
-    let id_count = match spec.route.dispatch {
-        Dispatch::ListMove => {
-            return vec![
-                single(spec.name, &[&[words[1], words[1]], &words[3..]].concat()),
-                single("llen", &words[2..3]),
-            ];
-        }
-        Dispatch::SetMove => {
-            return vec![
-                single("scard", &words[1..2]),
-                single("scard", &words[2..3]),
-                single("sismember", &[words[1], words[3]]),
-            ];
-        }
-        dispatch => usize::from(dispatch != Dispatch::FirstReady),
-    };
-    spec.keys.each(args, |position| positions.push(position));
-    let (mut head, tail) = (words[1..positions[0]].to_vec(), &words[positions[0] + (1 + id_count) * positions.len()..]);
-    if let Keys::Counted { count_at, .. } = spec.keys {
-        head[usize::from(count_at) - 1] = b"1";
-    }
-    let probe = |at: &usize| {
-        let id = if id_count == 1 { &words[at + positions.len()..][..1] } else { &[] };
-        Single { name: spec.name, key: words[*at], args: [&head[..], &[words[*at]], id, tail].concat() }
-    };
-    positions.iter().map(probe).collect()
-}
-
-fn is_error(reply: &[u8]) -> bool {
-    reply.starts_with(b"-")
-}
-
-/// Whether the reply to a probe is a null or a timeout.
-fn is_nothing(reply: &[u8]) -> bool {
-    matches!(reply, [b':' | b'_', ..] | [b'*' | b'$', b'-', ..])
-}
-
 fn ended_with(reply: Option<Vec<u8>>) -> Ended {
     match reply.as_ref().and_then(|reply| parse_u64(reply.strip_prefix(b":")?.trim_ascii_end())) {
         Some(timeout_ms) => Ended::Blocks(timeout_ms),
         None => Ended::Committed(vec![reply]),
     }
-}
-
-/// Joins the replies for single streams, each an array or a map with one element. Other commands have one reply.
-fn join(mut replies: Vec<Vec<u8>>) -> Vec<u8> {
-    const HEAD_BYTES: usize = "*1\r\n".len();
-    let found: Vec<usize> = (0..replies.len()).filter(|index| !is_nothing(&replies[*index])).collect();
-    match (replies.iter().position(|reply| is_error(reply)), &found[..]) {
-        (Some(index), _) | (None, &[index]) => replies.swap_remove(index),
-        (None, []) => replies.swap_remove(0),
-        (None, [first, ..]) => {
-            let head = format!("{}{}\r\n", char::from(replies[*first][0]), found.len());
-            head.bytes()
-                .chain(found.iter().flat_map(|index| replies[*index].iter().copied().skip(HEAD_BYTES)))
-                .collect()
-        }
-    }
-}
-
-/// Decides by the replies to the probes which commands run. Also returns the reply, unless it is theirs.
-fn choose<'s>(
-    dispatch: Dispatch,
-    args: &Args<'s>,
-    probes: Vec<Single<'s>>,
-    mut replies: Vec<Vec<u8>>,
-    element: Option<&'s [u8]>,
-) -> (Vec<Single<'s>>, Option<Vec<u8>>) {
-    let error = replies.iter().position(|reply| is_error(reply));
-    let (writes, index) = match (dispatch, error, element) {
-        (Dispatch::ListMove, _, None) => (Vec::new(), 0),
-        (Dispatch::ListMove, None, Some(element)) => {
-            let is_left =
-                |at: usize| if args.count() < 5 { at == 4 } else { args.at(at).eq_ignore_ascii_case(b"LEFT") };
-            let push = single(if is_left(4) { "lpush" } else { "rpush" }, &[args.at(2), element]);
-            (vec![push, single(if is_left(3) { "lpop" } else { "rpop" }, &[args.at(1)])], 0)
-        }
-        (Dispatch::SetMove, ..) if replies[0] == b":0\r\n" => (Vec::new(), 0),
-        (Dispatch::SetMove, None, _) if replies[2] == b":0\r\n" => (Vec::new(), 2),
-        (Dispatch::SetMove, None, _) => {
-            (vec![single("srem", &[args.at(1), args.at(3)]), single("sadd", &[args.at(2), args.at(3)])], 2)
-        }
-        (Dispatch::FirstReady, ..) => match replies.iter().position(|reply| !is_nothing(reply)) {
-            Some(index) if Some(index) != error => return (vec![probes[index].clone()], None),
-            index => (Vec::new(), index.unwrap_or(0)),
-        },
-        (_, Some(index), _) => (Vec::new(), index),
-        (Dispatch::GroupRead, ..) if !replies.iter().all(|reply| is_nothing(reply)) => {
-            return (
-                probes
-                    .into_iter()
-                    .zip(replies)
-                    .filter(|(_, reply)| !is_nothing(reply))
-                    .map(|(probe, _)| probe)
-                    .collect(),
-                None,
-            );
-        }
-        _ => return (Vec::new(), Some(join(replies))),
-    };
-    (writes, Some(replies.swap_remove(index)))
 }
 
 impl Attempt<'_> {
@@ -178,6 +67,13 @@ impl Attempt<'_> {
             return Ok(Ended::Refused(Error::text("NOPERM ACLs rules changed while the command was blocked")));
         }
         let (dispatch, probes) = (resolved.spec.route.dispatch, probes_of(resolved, args));
+        // Its number of keys has included the options.
+        if probes
+            .iter()
+            .any(|probe| probe.name == resolved.spec.name && !resolved.spec.arity.allows(probe.args.len() + 1))
+        {
+            return Ok(Ended::Refused(Error::Syntax));
+        }
         (self.is_rewritten, self.locks_with_work) = (true, true);
         let places = self.add_singles(&probes, Flags::NONE);
         if dispatch == Dispatch::StreamRead && is_first {

@@ -15,26 +15,26 @@ const NOT_DEBUGGED: Error = Error::text("ERR scripts can be debugged only in dat
 
 /// The state of a connection that affects its routing.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Caller {
+pub struct Caller {
     /// The selected database.
-    pub(super) db: DbId,
+    pub db: DbId,
     /// It watches keys in another shard, so it cannot be forwarded to the leader of shard 0.
-    pub(super) watches_remotely: bool,
+    pub watches_remotely: bool,
     /// It sends commands for shard 0 as calls, too.
-    pub(super) calls_main: bool,
+    pub calls_main: bool,
     /// Shards have written for it in calls, or may have before it was forwarded.
-    pub(super) has_written_in_calls: bool,
+    pub has_written_in_calls: bool,
     /// It debugs scripts.
-    pub(super) debugs: bool,
+    pub debugs: bool,
     /// It is a cluster client, which divides its commands by slot itself.
-    pub(super) follows_slots: bool,
+    pub follows_slots: bool,
     /// Its commands may use several slots.
-    pub(super) spans_slots: bool,
+    pub spans_slots: bool,
 }
 
 /// How a command runs.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Plan {
+pub enum Plan {
     /// As in a cluster with one shard.
     Main,
     /// In a call to this shard.
@@ -49,17 +49,12 @@ pub(super) enum Plan {
     Scan(DbId, Cursor),
     /// On one shard of this database after the other.
     Items(DbId),
+    /// Not at all; this is the reply.
     Refused(Error),
 }
 
 /// Plans a command outside a transaction. `footprint` is that of its arguments in the caller's database.
-pub(super) fn plan(
-    resolved: &Resolved,
-    args: &Args<'_>,
-    footprint: &Footprint,
-    caller: Caller,
-    map: &ShardMap,
-) -> Plan {
+pub fn plan(resolved: &Resolved, args: &Args<'_>, footprint: &Footprint, caller: Caller, map: &ShardMap) -> Plan {
     if footprint.is_everywhere {
         return Plan::Each(None, Merge::Same);
     }
@@ -101,7 +96,7 @@ fn plan_without_data(resolved: &Resolved, caller: Caller, map: &ShardMap) -> Pla
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::executor::route::fixtures::{Command, DETACHED, IN_MAIN, SPREAD, map};
+    use crate::fixtures::{Command, DETACHED, IN_MAIN, SPREAD, map};
     use commands::engine::route::{Data, State};
     use commands::groups::table;
     use commands::{Group, Keys};

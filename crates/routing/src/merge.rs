@@ -12,12 +12,12 @@ use wire::args::Args;
 use wire::value::Value;
 
 /// The status of a reply to HUSTDB that has results.
-pub(super) const HUSTDB_DONE: Value = Value::Integer(200);
+pub const HUSTDB_DONE: Value = Value::Integer(200);
 /// The status and the totals, which precede the tables in the reply to HUSTDB TABLES.
 const TOTALS_COUNT: usize = 5;
 
 /// Merges replies. `random` chooses among those that are equally good.
-pub(super) fn merge_replies(merge: Merge, mut values: Vec<Value>, random: u64) -> Value {
+pub fn merge_replies(merge: Merge, mut values: Vec<Value>, random: u64) -> Value {
     let is_error = |value: &Value| matches!(value, Value::Error(_) | Value::BulkError(_));
     let chosen = match merge {
         // SCRIPT KILL says NOTBUSY on all shards but one.
@@ -42,7 +42,8 @@ pub(super) fn merge_replies(merge: Merge, mut values: Vec<Value>, random: u64) -
     }
 }
 
-pub(super) fn into_elements(value: Value) -> Vec<Value> {
+/// The elements of an array. Other values have none.
+pub fn into_elements(value: Value) -> Vec<Value> {
     if let Value::Array(elements) = value { elements } else { Vec::new() }
 }
 
@@ -64,7 +65,7 @@ fn sum_prefixes(values: Vec<Value>) -> Value {
 }
 
 /// The COUNT of MEMORY PREFIXES.
-pub(super) fn shown_prefix_count(args: &Args<'_>) -> usize {
+pub fn shown_prefix_count(args: &Args<'_>) -> usize {
     let at = (2..args.count()).step_by(2).rfind(|at| args.at(*at).eq_ignore_ascii_case(b"COUNT"));
     at.and_then(|at| parse_u64(args.nth(at + 1)?)).map_or(PREFIXES_SHOWN, |count| count as usize)
 }
@@ -96,7 +97,7 @@ fn add_tables(replies: Vec<Value>) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::executor::route::fixtures::{Command, bulk, bulks, error};
+    use crate::fixtures::{Command, bulk, bulks, error};
     use wire::value::Value::{Array, Integer, Null};
 
     fn merged<const N: usize>(merge: Merge, replies: [Value; N]) -> Value {

@@ -9,19 +9,15 @@
 //! Numbers are varints, and strings have their length in front. `commands` and `replies` take the rest. The term
 //! is sent only if the call asks for it. Release fa9fc56 neither asks nor sends it.
 //!
-//! Deliberately not here: which commands go where (`executor/route.rs`), and running them (`executor/callee.rs`).
+//! Deliberately not here: which commands go where (`plan.rs`), and running them (`service::executor::callee`).
 //!
 //! Invariant: a shard runs the commands of a call in order, and none after one that it has refused.
 
 use super::step::Step;
-use crate::Server;
 use base::codec::{put_bytes, put_varint};
 use base::{DB_COUNT, DbId, Reader, Truncated, Version};
 use commands::engine::level::Level;
-use commands::engine::transaction::Transaction;
 use keyspace::Share;
-use node::cluster::LeaderEpoch;
-use std::sync::Weak;
 use wire::args::Ranges;
 
 /// The flag of a call that has an [`S3Context`].
@@ -36,8 +32,9 @@ const WANTS_TERM: u64 = 1 << 7;
 
 /// What a call does with the keys that its client watches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Watch {
+pub enum Watch {
     #[default]
+    /// Nothing.
     None,
     /// It begins to watch keys, under this token.
     Begin(u64),
@@ -45,23 +42,15 @@ pub(crate) enum Watch {
     Continue(u64),
 }
 
-/// The keys that a client of any node watches in a shard that this node leads.
-pub struct Watched {
-    pub(crate) transaction: Box<Transaction>,
-    /// Changes are seen only by this replica, and only in this epoch.
-    pub(crate) server: Weak<Server>,
-    pub(crate) epoch: LeaderEpoch,
-    /// The number of the connection on which the watch began. It ends with that connection.
-    pub link: u64,
-}
-
 /// The S3 request that a call belongs to.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct S3Context {
-    pub(crate) operation: String,
-    pub(crate) id: String,
+pub struct S3Context {
+    /// The name of its operation.
+    pub operation: String,
+    /// Its request ID.
+    pub id: String,
     /// `None` if it is anonymous, and empty for the root key.
-    pub(crate) user: Option<Vec<u8>>,
+    pub user: Option<Vec<u8>>,
 }
 
 impl S3Context {
@@ -85,38 +74,50 @@ impl S3Context {
 pub struct Call {
     /// The shard that must run them.
     pub shard: u32,
-    pub(crate) client: u64,
-    pub(crate) address: String,
+    /// The ID of the client's connection.
+    pub client: u64,
+    /// The client's address.
+    pub address: String,
     /// Empty for the server itself, and a space for the user with the empty name. The client's node has authenticated it.
-    pub(crate) user: Vec<u8>,
-    pub(crate) db: DbId,
-    pub(crate) level: Level,
-    pub(crate) is_resp3: bool,
-    pub(crate) no_touch: bool,
-    pub(crate) imports: bool,
-    pub(crate) ignores_memory_limit: bool,
+    pub user: Vec<u8>,
+    /// The selected database.
+    pub db: DbId,
+    /// The consistency level.
+    pub level: Level,
+    /// Replies are in RESP3.
+    pub is_resp3: bool,
+    /// CLIENT NO-TOUCH is on.
+    pub no_touch: bool,
+    /// CLIENT IMPORT-SOURCE is on.
+    pub imports: bool,
+    /// The commands may write although `maxmemory` is reached.
+    pub ignores_memory_limit: bool,
     /// All commands are reads that any replica may serve.
     pub reads_anywhere: bool,
     /// The client needs invalidations for what it reads.
-    pub(crate) is_tracked: bool,
+    pub is_tracked: bool,
     /// The commands begin with MULTI and end with EXEC.
-    pub(crate) is_transaction: bool,
+    pub is_transaction: bool,
     /// The answer is to have [`Answer::term`].
-    pub(crate) wants_term: bool,
-    pub(crate) expected_share: Option<Share>,
-    pub(crate) watch: Watch,
-    pub(crate) s3_request: Option<S3Context>,
+    pub wants_term: bool,
+    /// The share that a command on a whole shard expects it to have.
+    pub expected_share: Option<Share>,
+    /// What it does with watched keys.
+    pub watch: Watch,
+    /// The S3 request that it belongs to.
+    pub s3_request: Option<S3Context>,
     /// The commands belong to a transaction over several shards.
-    pub(crate) step: Option<Box<Step>>,
+    pub step: Option<Box<Step>>,
     /// See [`Session::probes`](commands::Session::probes).
-    pub(crate) probes: bool,
-    pub(crate) commands: Vec<u8>,
+    pub probes: bool,
+    /// The commands, as [`Call::put_command`] appends them.
+    pub commands: Vec<u8>,
 }
 
 /// How a call ended. The numbers are sent between nodes: never reuse one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(u8)]
-pub(crate) enum Outcome {
+pub enum Outcome {
     /// All commands have run, or as many as fit an answer.
     Ran = 1,
     /// The command after the last reply did not run: this node does not lead, or the shard does not have the keys.
@@ -135,16 +136,18 @@ pub(crate) enum Outcome {
 /// The replies to a call.
 #[derive(Clone, Debug, Default)]
 pub struct Answer {
-    pub(crate) outcome: Outcome,
+    /// How the call ended.
+    pub outcome: Outcome,
     /// The database that is selected afterwards.
-    pub(crate) db: DbId,
+    pub db: DbId,
     /// The version of the last write, if there was any.
-    pub(crate) version: Option<Version>,
+    pub version: Option<Version>,
     /// Where each reply ends.
-    pub(crate) ends: Vec<usize>,
-    pub(crate) replies: Vec<u8>,
+    pub ends: Vec<usize>,
+    /// The replies, one after the other.
+    pub replies: Vec<u8>,
     /// The term in which the leader has run the commands.
-    pub(crate) term: Option<u64>,
+    pub term: Option<u64>,
 }
 
 /// Why a call has no answer.
@@ -156,20 +159,20 @@ pub enum Failure {
     Unknown,
 }
 
-pub(super) fn read_db(reader: &mut Reader<'_>) -> Result<DbId, Truncated> {
+pub(crate) fn read_db(reader: &mut Reader<'_>) -> Result<DbId, Truncated> {
     Some(reader.u8()?).filter(|db| usize::from(*db) < DB_COUNT).map(DbId).ok_or(Truncated)
 }
 
 impl Call {
     /// Appends a command to `commands`.
-    pub(crate) fn put_command<'a>(commands: &mut Vec<u8>, name: &str, args: impl ExactSizeIterator<Item = &'a [u8]>) {
+    pub fn put_command<'a>(commands: &mut Vec<u8>, name: &str, args: impl ExactSizeIterator<Item = &'a [u8]>) {
         put_varint(commands, args.len() as u64 + 1);
         put_bytes(commands, name.as_bytes());
         args.for_each(|arg| put_bytes(commands, arg));
     }
 
     /// Reads the next command into `ranges`. Returns its bytes, to which the ranges refer.
-    pub(crate) fn read_command<'c>(reader: &mut Reader<'c>, ranges: &mut Ranges) -> Result<&'c [u8], Truncated> {
+    pub fn read_command<'c>(reader: &mut Reader<'c>, ranges: &mut Ranges) -> Result<&'c [u8], Truncated> {
         let command = reader.rest();
         ranges.begin_placed();
         for _ in 0..reader.varint()?.max(1) {
@@ -256,7 +259,7 @@ impl Call {
 
 impl Answer {
     /// The last reply.
-    pub(crate) fn last(&self) -> Option<&[u8]> {
+    pub fn last(&self) -> Option<&[u8]> {
         let (end, before) = self.ends.split_last()?;
         Some(&self.replies[before.last().copied().unwrap_or(0)..*end])
     }

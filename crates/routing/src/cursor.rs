@@ -13,7 +13,7 @@ use wire::args::Args;
 use wire::value::Value;
 
 /// The progress of one command with a cursor.
-pub(super) struct Scan<'a> {
+pub struct Scan<'a> {
     rule: Cursor,
     args: Args<'a>,
     partition_count: u16,
@@ -26,7 +26,8 @@ pub(super) struct Scan<'a> {
 }
 
 impl<'a> Scan<'a> {
-    pub(super) fn new(rule: Cursor, args: Args<'a>, partition_count: u16) -> Scan<'a> {
+    /// Begins at the cursor among the arguments.
+    pub fn new(rule: Cursor, args: Args<'a>, partition_count: u16) -> Scan<'a> {
         let given = args.nth(rule.at.into()).and_then(parse_u64);
         let has_keyword = |word: &str| args.iter().skip(1).any(|arg| arg.eq_ignore_ascii_case(word.as_bytes()));
         Scan {
@@ -45,18 +46,18 @@ impl<'a> Scan<'a> {
     }
 
     /// A slot of the shard that must be asked next.
-    pub(super) fn slot(&self) -> u16 {
+    pub fn slot(&self) -> u16 {
         let partition = (self.cursor >> CURSOR_BITS).min(u64::from(self.partition_count - 1)) as u16;
         partition * self.slots_per_partition()
     }
 
     /// Whether a cluster client's command may leave a shard out. An invalid cursor must reach one, for its error.
-    pub(super) fn may_skip(&self) -> bool {
+    pub fn may_skip(&self) -> bool {
         self.rule.is_per_master && self.has_cursor
     }
 
     /// The arguments for the next shard, without the command's name. An invalid cursor is kept, for its error.
-    pub(super) fn next_args(&self) -> Vec<Vec<u8>> {
+    pub fn next_args(&self) -> Vec<Vec<u8>> {
         let (at, args) = (usize::from(self.rule.at), self.args.iter().map(<[u8]>::to_vec));
         let cursor = (self.has_cursor || self.rule.is_optional).then(|| self.cursor.to_string().into_bytes());
         args.clone().take(at).skip(1).chain(cursor).chain(args.skip(at + usize::from(self.has_cursor))).collect()
@@ -64,7 +65,7 @@ impl<'a> Scan<'a> {
 
     /// Takes the cursor and the elements that the shard with this share has returned. Returns the client's reply, or `None` if
     /// the command continues.
-    pub(super) fn advance(&mut self, share: Share, returned: u64, found: Vec<Value>) -> Option<Value> {
+    pub fn advance(&mut self, share: Share, returned: u64, found: Vec<Value>) -> Option<Value> {
         self.found.extend(found);
         let end = u64::from(share.end / self.slots_per_partition());
         self.cursor = match returned {
@@ -84,7 +85,7 @@ impl<'a> Scan<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::executor::route::fixtures::{Command, bulk, bulks, halves, line_of};
+    use crate::fixtures::{Command, bulk, bulks, halves, line_of};
     use commands::engine::route::Dispatch;
 
     const PARTITION_COUNT: u16 = 64;

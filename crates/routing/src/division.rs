@@ -1,6 +1,6 @@
 //! Divides the keys of a command among their shards, and puts the replies together.
 //!
-//! Deliberately not here: the calls (`several.rs`).
+//! Deliberately not here: the calls (`service::executor::route::several`).
 //!
 //! Invariant: each shard gets its keys in the order of the command, also when they are sent again.
 
@@ -15,7 +15,7 @@ use wire::args::Args;
 use wire::value::Value;
 
 /// A command whose keys are in several shards. Keys are identified by their positions among the arguments.
-pub(super) struct Division<'a> {
+pub struct Division<'a> {
     keys: Keys,
     args: Args<'a>,
     /// The number of arguments that belong to each key, including the key.
@@ -36,7 +36,7 @@ impl<'a> Division<'a> {
     /// # Errors
     /// The arguments after the keys are malformed. The error is the command without its keys, which reports that itself and
     /// changes nothing.
-    pub(super) fn new(spec: &Spec, args: Args<'a>) -> Result<Division<'a>, Vec<&'a [u8]>> {
+    pub fn new(spec: &Spec, args: Args<'a>) -> Result<Division<'a>, Vec<&'a [u8]>> {
         let step = if let Keys::Range { step, .. } = spec.keys { usize::from(step) } else { 1 };
         let mut open = Vec::new();
         spec.keys.each(&args, |position| open.extend((position + step <= args.count()).then_some(position)));
@@ -54,12 +54,12 @@ impl<'a> Division<'a> {
     }
 
     /// Whether no key remains to be sent.
-    pub(super) fn is_done(&self) -> bool {
+    pub fn is_done(&self) -> bool {
         self.open.is_empty()
     }
 
     /// Takes the keys that must be sent, by shard.
-    pub(super) fn take_parts(&mut self, map: &ShardMap, db: DbId) -> BTreeMap<u32, Vec<usize>> {
+    pub fn take_parts(&mut self, map: &ShardMap, db: DbId) -> BTreeMap<u32, Vec<usize>> {
         // MSET keeps the last value of a key that it names twice.
         self.open.sort_unstable();
         let mut parts = BTreeMap::<u32, Vec<usize>>::new();
@@ -71,13 +71,13 @@ impl<'a> Division<'a> {
     }
 
     /// The arguments of the command for some of its keys, without its name.
-    pub(super) fn args_of(&self, part: &[usize]) -> Vec<&'a [u8]> {
+    pub fn args_of(&self, part: &[usize]) -> Vec<&'a [u8]> {
         let own = part.iter().flat_map(|at| *at..at + self.step);
         own.chain(self.rest..self.args.count()).map(|at| self.args.at(at)).collect()
     }
 
     /// Stores the reply of a shard.
-    pub(super) fn add_reply(&mut self, part: Vec<usize>, reply: Value) {
+    pub fn add_reply(&mut self, part: Vec<usize>, reply: Value) {
         match reply {
             Value::Array(found) => self.elements.extend(part.into_iter().zip(found)),
             value => self.values.push(value),
@@ -85,12 +85,12 @@ impl<'a> Division<'a> {
     }
 
     /// Takes back the keys that a shard has refused.
-    pub(super) fn retry(&mut self, part: Vec<usize>) {
+    pub fn retry(&mut self, part: Vec<usize>) {
         self.open.extend(part);
     }
 
     /// The reply to the whole command.
-    pub(super) fn into_reply(self) -> Value {
+    pub fn into_reply(self) -> Value {
         match self.values.first() {
             None => Value::Array(self.elements.into_values().collect()),
             Some(Value::Integer(_)) => merge_replies(Merge::Sum, self.values, 0),
@@ -102,7 +102,7 @@ impl<'a> Division<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::executor::route::fixtures::{Command, SPREAD, bulks, error, line_of, map, map_of};
+    use crate::fixtures::{Command, SPREAD, bulks, error, line_of, map, map_of};
     use keyspace::Share;
 
     const JOB_A: &str = "D-0000000000001-a";

@@ -11,7 +11,7 @@ type Leadership = (NodeId, Option<u64>);
 
 /// The shards in which the calls of one connection have written.
 #[derive(Default)]
-pub(super) struct WrittenShards {
+pub struct WrittenShards {
     /// The share of each at the first write.
     shares: BTreeMap<u32, Share>,
     /// The shards, with their leaders, that have acknowledged a write before its commit.
@@ -20,29 +20,30 @@ pub(super) struct WrittenShards {
 
 impl WrittenShards {
     /// Notes a write. `only_on` is the leader, if it has replied without waiting for a majority.
-    pub(super) fn add(&mut self, shard: u32, share: impl FnOnce() -> Option<Share>, only_on: Option<Leadership>) {
+    pub fn add(&mut self, shard: u32, share: impl FnOnce() -> Option<Share>, only_on: Option<Leadership>) {
         if !self.shares.contains_key(&shard) {
             self.shares.extend(share().map(|share| (shard, share)));
         }
         self.uncommitted.extend(only_on.map(|leader| (shard, leader)));
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    /// Whether no shard has written.
+    pub fn is_empty(&self) -> bool {
         self.shares.is_empty()
     }
 
     /// Whether the shard with this share may have a write of the connection.
-    pub(super) fn covers(&self, share: Share) -> bool {
+    pub fn covers(&self, share: Share) -> bool {
         self.shares.values().any(|written| written.contains(share))
     }
 
     /// Whether `leader` may lack a write that a former leader of the shard has acknowledged.
-    pub(super) fn may_be_lost(&self, shard: u32, leader: Leadership) -> bool {
+    pub fn may_be_lost(&self, shard: u32, leader: Leadership) -> bool {
         self.uncommitted.iter().any(|(written, former)| *written == shard && *former != leader)
     }
 
     /// Notes that a majority has all writes so far in a shard.
-    pub(super) fn confirm(&mut self, shard: u32) {
+    pub fn confirm(&mut self, shard: u32) {
         self.uncommitted.retain(|(written, _)| *written != shard);
     }
 }

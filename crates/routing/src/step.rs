@@ -30,52 +30,65 @@ const INTERNED_MAX: usize = 1024;
 
 /// One step of a transaction.
 #[derive(Clone, Debug)]
-pub(crate) struct Step {
-    pub(crate) request: Request,
+pub struct Step {
+    /// What the shard is asked to do.
+    pub request: Request,
     /// The sender's time. Each node raises its clock to the times that it receives, so a restore up to any time has every step
     /// that a restored one depends on.
-    pub(crate) time: TimeMs,
-    pub(crate) number: u64,
-    pub(crate) payload: Vec<u8>,
+    pub time: TimeMs,
+    /// The bytes that the transaction has copied so far.
+    pub number: u64,
+    /// Keys, copies or changes, by the kind of the request.
+    pub payload: Vec<u8>,
 }
 
 /// The result of a step.
-pub(crate) struct Receipt {
-    pub(crate) statuses: Vec<Status>,
-    pub(crate) time: TimeMs,
-    pub(crate) number: u64,
-    pub(crate) payload: Vec<u8>,
+pub struct Receipt {
+    /// One for each ID of the request.
+    pub statuses: Vec<Status>,
+    /// The shard's time after the step was committed.
+    pub time: TimeMs,
+    /// The bytes copied so far, or the state of the keys that were read.
+    pub number: u64,
+    /// Copies, changes, keys or an error, by the kind of the request.
+    pub payload: Vec<u8>,
 }
 
 /// What a shard does for a transaction, with all that the result depends on besides the keys.
 #[derive(Default)]
-pub(crate) struct Work<'w> {
-    pub(crate) db: DbId,
+pub struct Work<'w> {
+    /// The database.
+    pub db: DbId,
     /// RESP3, CLIENT NO-TOUCH, and CLIENT IMPORT-SOURCE.
-    pub(crate) flags: [bool; 3],
-    pub(crate) client: u64,
-    pub(crate) user: &'w [u8],
+    pub flags: [bool; 3],
+    /// The ID of the client's connection.
+    pub client: u64,
+    /// The name of its user.
+    pub user: &'w [u8],
     /// The user's permissions; empty for all.
-    pub(crate) rules: &'w [u8],
+    pub rules: &'w [u8],
     /// The error for the commands of scripts that need more memory; empty if there is none.
-    pub(crate) refusal: &'w [u8],
+    pub refusal: &'w [u8],
     /// The name and the text of each script that is called by its name.
-    pub(crate) scripts: &'w [u8],
-    pub(crate) changes: &'w [u8],
-    pub(crate) commands: &'w [u8],
+    pub scripts: &'w [u8],
+    /// Encoded [`Changes`], which are applied first.
+    pub changes: &'w [u8],
+    /// The commands, as in a call.
+    pub commands: &'w [u8],
 }
 
 /// What commands have done to copies.
-pub(crate) struct Changes<'c> {
+pub struct Changes<'c> {
     /// The time that they saw.
-    pub(crate) time: TimeMs,
+    pub time: TimeMs,
     /// Each effect with its key.
-    pub(crate) effects: Vec<(&'c [u8], &'c [u8])>,
-    pub(crate) notices: Vec<Notice>,
+    pub effects: Vec<(&'c [u8], &'c [u8])>,
+    /// The events and messages.
+    pub notices: Vec<Notice>,
 }
 
 /// Returns a constant text of another node as a constant.
-pub(crate) fn intern(text: &[u8]) -> Result<&'static str, Truncated> {
+pub fn intern(text: &[u8]) -> Result<&'static str, Truncated> {
     static KNOWN: Mutex<BTreeSet<&'static str>> = Mutex::new(BTreeSet::new());
     let (text, mut known) = (str::from_utf8(text).map_err(|_| Truncated)?, KNOWN.lock());
     if !known.contains(text) && known.len().max(text.len()) < INTERNED_MAX {
@@ -85,31 +98,35 @@ pub(crate) fn intern(text: &[u8]) -> Result<&'static str, Truncated> {
 }
 
 /// Reads strings until the end.
-pub(crate) fn read_strings(bytes: &[u8]) -> Result<Vec<&[u8]>, Truncated> {
+pub fn read_strings(bytes: &[u8]) -> Result<Vec<&[u8]>, Truncated> {
     let mut reader = Reader::new(bytes);
     std::iter::from_fn(|| (!reader.is_empty()).then(|| reader.bytes())).collect()
 }
 
 impl Step {
-    pub(super) fn put(&self, out: &mut Vec<u8>) {
+    /// Appends it to the head of a call.
+    pub fn put(&self, out: &mut Vec<u8>) {
         self.request.put(out);
         put_varint_signed(out, self.time.0);
         put_varint(out, self.number);
         put_bytes(out, &self.payload);
     }
 
-    pub(super) fn read(reader: &mut Reader<'_>) -> Result<Step, Truncated> {
+    /// Reads what [`Step::put`] wrote.
+    pub fn read(reader: &mut Reader<'_>) -> Result<Step, Truncated> {
         let (request, time) = (Request::read(reader)?, TimeMs(reader.varint_signed()?));
         Ok(Step { request, time, number: reader.varint()?, payload: reader.bytes()?.to_vec() })
     }
 }
 
 impl Receipt {
-    pub(crate) fn new(status: Status) -> Receipt {
+    /// A receipt with only a status.
+    pub fn new(status: Status) -> Receipt {
         Receipt { statuses: vec![status], time: TimeMs(0), number: 0, payload: Vec::new() }
     }
 
-    pub(crate) fn put(&self, out: &mut Vec<u8>) {
+    /// Appends it to the replies of an answer.
+    pub fn put(&self, out: &mut Vec<u8>) {
         out.push(0);
         put_varint(out, self.statuses.len() as u64);
         out.extend(self.statuses.iter().map(|status| *status as u8));
@@ -119,7 +136,7 @@ impl Receipt {
     }
 
     /// Reads the receipt of a request with `id_count` IDs.
-    pub(crate) fn decode(bytes: &[u8], id_count: usize) -> Option<Receipt> {
+    pub fn decode(bytes: &[u8], id_count: usize) -> Option<Receipt> {
         let mut reader = Reader::new(bytes.strip_prefix(&[0])?);
         let statuses = reader.bytes().ok().filter(|statuses| statuses.len() == id_count)?;
         let statuses = statuses.iter().map(|number| Status::decode(*number)).collect::<Option<_>>()?;
@@ -129,7 +146,8 @@ impl Receipt {
 }
 
 impl<'w> Work<'w> {
-    pub(crate) fn encode(&self) -> Vec<u8> {
+    /// The form that an intent stores.
+    pub fn encode(&self) -> Vec<u8> {
         let mut out = vec![self.db.0, self.flags.iter().rev().fold(0, |bits, flag| bits << 1 | u8::from(*flag))];
         put_varint(&mut out, self.client);
         for bytes in [self.user, self.rules, self.refusal, self.scripts, self.changes, self.commands] {
@@ -138,7 +156,8 @@ impl<'w> Work<'w> {
         out
     }
 
-    pub(crate) fn decode(bytes: &'w [u8]) -> Result<Work<'w>, Truncated> {
+    /// Reads what [`Work::encode`] returned.
+    pub fn decode(bytes: &'w [u8]) -> Result<Work<'w>, Truncated> {
         let mut reader = Reader::new(bytes);
         let (db, bits, client) = (super::call::read_db(&mut reader)?, reader.u8()?, reader.varint()?);
         let [user, rules, refusal, scripts, changes, commands] = read_strings(reader.rest())?[..] else {
@@ -150,7 +169,8 @@ impl<'w> Work<'w> {
 }
 
 impl<'c> Changes<'c> {
-    pub(crate) fn encode(time: TimeMs, effects: &[u8], notices: &[Notice]) -> Vec<u8> {
+    /// Encodes effects and notices that were made at `time`.
+    pub fn encode(time: TimeMs, effects: &[u8], notices: &[Notice]) -> Vec<u8> {
         let mut out = Vec::new();
         put_varint_signed(&mut out, time.0);
         put_bytes(&mut out, effects);
@@ -169,7 +189,7 @@ impl<'c> Changes<'c> {
     }
 
     /// No bytes are no changes.
-    pub(crate) fn decode(bytes: &'c [u8], db: DbId) -> Result<Changes<'c>, Truncated> {
+    pub fn decode(bytes: &'c [u8], db: DbId) -> Result<Changes<'c>, Truncated> {
         use Event::{Expired, Generic, Hash, List, Miss, Set, SortedSet, Stream};
         let mut changes = Changes { time: TimeMs(0), effects: Vec::new(), notices: Vec::new() };
         if bytes.is_empty() {

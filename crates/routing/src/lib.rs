@@ -1,0 +1,26 @@
+//! Decides which shards run a command, and puts their replies together (ADR 0042).
+//!
+//! | file | contents |
+//! |---|---|
+//! | `plan.rs` | which shards run a command |
+//! | `division.rs` | divides the keys of a command among shards |
+//! | `cursor.rs` | follows a cursor through the shards |
+//! | `merge.rs` | merges the replies of several shards |
+//! | `probes.rs` | rewrites pops, moves and reads of streams as commands with one key |
+//! | `written.rs` | the shards that WAIT covers |
+//! | `call.rs` | the commands that one node has another run, and their answer |
+//! | `step.rs` | what a call carries for a transaction over several shards |
+//! | `fixtures.rs` | a map and commands for tests |
+//!
+//! Deliberately not here: leaders, sockets and waiting (`service::executor::route`).
+
+pub mod call;
+pub mod cursor;
+pub mod division;
+#[doc(hidden)]
+pub mod fixtures;
+pub mod merge;
+pub mod plan;
+pub mod probes;
+pub mod step;
+pub mod written;
