@@ -87,6 +87,7 @@ def test_a_change_of_any_watched_key_aborts_all_shards(sharded):
             assert other.pipeline([("SET", changed, 1), ("DEL", changed)]) == [b"OK", 1]
             assert atomically(client, ("SET", keys[1], 1), ("SET", keys[2], 1)) is None
             assert client.call("EXISTS", *keys) == 0
+        assert is_error(client.pipeline([("MULTI",), ("WATCH", keys[0]), ("DISCARD",)])[1], "ERR WATCH inside")
         client.call("WATCH", *keys)
         assert atomically(client, ("INCR", keys[1]), ("INCR", keys[2])) == [1, 1]
 
@@ -101,6 +102,8 @@ def test_scripts_and_functions_use_the_slots_of_their_declared_keys(sharded):
         client.call("MSET", b"{%s}name" % a, "n", b"{%s}n" % b, 6)
         assert client.call("EVAL", chase, 2, a, b) == 7
         assert is_error(client.call("EVAL", "return redis.call('GET', ARGV[1])", 2, a, b, c), "CROSSSLOT", "detached")
+        wait = "redis.call('DEL', KEYS[2]) repeat until redis.call('GET', '{' .. KEYS[1] .. '}name') return 1"
+        assert client.call("EVAL", wait, 2, a, b) == 1
         assert client.call("EVAL", count, 1, a) == 1
         assert atomically(client, *(("EVALSHA", hashlib.sha1(count).hexdigest(), 1, key) for key in (a, b, c))) == [
             2,
@@ -125,12 +128,15 @@ def test_a_restricted_user_stays_restricted_in_every_shard(sharded):
 
 
 @repeated_after_elections
-def test_copies_keep_deadlines_and_events(sharded):
+def test_copies_keep_deadlines_events_and_media_types(sharded):
     a, b, *_ = fresh_keys(sharded, "event")
     with sharded.nodes[0].connect() as client, sharded.nodes[1].connect() as listener:
         listener.call("SUBSCRIBE", "__keyevent@0__:rename_to")
         assert client.pipeline([("SET", a, 1, "EXAT", 1 << 32), ("RENAME", a, b), ("EXPIRETIME", b)])[2] == 1 << 32
         assert listener.read()[2] == b
+        atomically(client, ("SET", a, "text", "MEDIATYPE", "text/csv"), ("COPY", a, b, "REPLACE"), ("SET", a, "plain"))
+        assert client.pipeline([("MGET", a, b), ("RENAME", b, a)]) == [[b"plain", b"text"], b"OK"]
+        assert b"text/csv" in client.call("GETVER", a, "MEDIATYPE")
 
 
 @repeated_after_elections
@@ -161,6 +167,7 @@ def test_blocked_commands_are_served_from_any_shard(sharded):
             atomically(writer, *writes)
             assert client.read() == expected, blocking
     assert node.call("DEL", *keys) and node.call("BRPOP", *keys, 0.05) is None
+    assert is_error(node.call("BLMPOP", 0, 3, a, b, "LEFT"), "ERR syntax")
     waiter = Background(node.call, "GETJOB", "FROM", *keys)
     wait_for_info(node, "blocked_clients", 1)
     job = node.call("ADDJOB", c, "body", 0)
@@ -177,9 +184,19 @@ def test_each_element_goes_to_one_of_many_blocked_clients(sharded):
     waiters = [Background(node.call, "BRPOP", *keys, 0) for node in sharded.nodes * 4]
     for node in sharded.nodes:
         wait_for_info(node, "blocked_clients", 4)
+    eventually(lambda: sum(int(node.info("clients")["total_blocking_keys"]) for node in sharded.nodes) == 4, "they wait")
     for number in range(12):
         sharded.nodes[0].call("LPUSH", keys[number % 4], number)
     assert sorted(int(waiter.result()[1]) for waiter in waiters) == list(range(12))
+
+
+@repeated_after_elections
+def test_a_setting_applies_to_the_next_command_in_any_shard(sharded):
+    key, node = keys_by_leader(sharded)[0]
+    for count in (1, 2, 3):
+        commands = [("DEL", key), ("CONFIG", "SET", "stream-node-max-entries", count), *[("XADD", key, "*", "f", "v")] * 4]
+        with node.connect() as client:
+            assert client.pipeline([*commands, ("XTRIM", key, "MAXLEN", "~", 0, "LIMIT", count)])[-1] == count
 
 
 def test_the_trial_predicts_the_limits_and_a_refusal_changes_nothing(start_cluster):
@@ -242,14 +259,14 @@ def keys_by_leader(cluster):
 @repeated_after_elections
 def test_a_locked_key_does_not_expire_between_the_steps(sharded):
     (a, primary), (b, other) = keys_by_leader(sharded)
-    late = "repeat local t = redis.call('TIME') until t[1] * 1000 + t[2] / 1000 > ARGV[1] + 200 return redis.call('SET', KEYS[1], 1)"
+    late = "repeat local t = redis.call('TIME') until t[1] * 1000 + t[2] / 1000 > ARGV[1] + 200 return 1"
     with other.connect() as client:
 
         def attempt():
             deadline = client.pipeline([("SET", b, 5, "PX", 400), ("WATCH", b), ("PEXPIRETIME", b)])[2]
-            return 0 < deadline and atomically(client, ("EVAL", late, 1, a, deadline), ("INCR", b))
+            return 0 < deadline and atomically(client, ("EVAL", late, 0, deadline), ("SET", a, 1), ("INCR", b))
 
-        assert wait_until(attempt, "the transaction begins in time") == [b"OK", 6]
+        assert wait_until(attempt, "the transaction begins in time") == [1, b"OK", 6]
     assert primary.call("GET", b) is None
 
 

@@ -3,7 +3,7 @@
 //! ```text
 //! step      request time number payload          after the head of its call
 //! receipt   0:u8 statuses time number payload    the last reply of the answer, unless that is an error
-//! work      db flags client user rules refusal scripts changes commands
+//! work      db flags client user rules changes commands
 //! changes   time effects notice*
 //! notice    class name key | 0 channel message | 1 shard_channel message
 //! ```
@@ -67,10 +67,6 @@ pub struct Work<'w> {
     pub user: &'w [u8],
     /// The user's permissions; empty for all.
     pub rules: &'w [u8],
-    /// The error for the commands of scripts that need more memory; empty if there is none.
-    pub refusal: &'w [u8],
-    /// The name and the text of each script that is called by its name.
-    pub scripts: &'w [u8],
     /// Encoded [`Changes`], which are applied first.
     pub changes: &'w [u8],
     /// The commands, as in a call.
@@ -150,7 +146,7 @@ impl<'w> Work<'w> {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = vec![self.db.0, self.flags.iter().rev().fold(0, |bits, flag| bits << 1 | u8::from(*flag))];
         put_varint(&mut out, self.client);
-        for bytes in [self.user, self.rules, self.refusal, self.scripts, self.changes, self.commands] {
+        for bytes in [self.user, self.rules, self.changes, self.commands] {
             put_bytes(&mut out, bytes);
         }
         out
@@ -160,11 +156,11 @@ impl<'w> Work<'w> {
     pub fn decode(bytes: &'w [u8]) -> Result<Work<'w>, Truncated> {
         let mut reader = Reader::new(bytes);
         let (db, bits, client) = (super::call::read_db(&mut reader)?, reader.u8()?, reader.varint()?);
-        let [user, rules, refusal, scripts, changes, commands] = read_strings(reader.rest())?[..] else {
+        let [user, rules, changes, commands] = read_strings(reader.rest())?[..] else {
             return Err(Truncated);
         };
         let flags = std::array::from_fn(|bit| bits >> bit & 1 == 1);
-        Ok(Work { db, flags, client, user, rules, refusal, scripts, changes, commands })
+        Ok(Work { db, flags, client, user, rules, changes, commands })
     }
 }
 

@@ -24,6 +24,10 @@ const DERIVED_PERCENT: u64 = 65;
 /// Writes are refused if this part cannot be spilled.
 const REFUSAL_PERCENT: u64 = 85;
 
+/// The settings of [`configure_replica`] on which the next command may depend. The others follow within a tick.
+const REPLICA_SETTINGS: [&str; 4] =
+    ["notify-keyspace-events", "import-mode", "stream-node-max-bytes", "stream-node-max-entries"];
+
 /// Settings that take effect while the server runs.
 pub fn follow_settings(server: &Arc<Server>) {
     let settings = &server.settings;
@@ -75,6 +79,15 @@ pub fn follow_settings(server: &Arc<Server>) {
         set_election_timeout(&node, value.number);
         Ok(())
     });
+    for name in REPLICA_SETTINGS {
+        let weak = Arc::downgrade(server);
+        settings.on_change(SettingId::of(name), move |_| {
+            if let Some(main) = weak.upgrade() {
+                main.shards().other_servers().iter().for_each(|replica| configure_replica(replica, &main));
+            }
+            Ok(())
+        });
+    }
     follow_ports(server);
 }
 

@@ -9,7 +9,7 @@ use crate::engine::error::Error;
 use crate::engine::footprint::{Conflict, Footprint, keys_of, quoted};
 use crate::engine::route::{Data, Dispatch};
 use crate::engine::run::Resolved;
-use crate::engine::spec::{Group, Spec};
+use crate::engine::spec::{Group, Scope, Spec};
 use crate::refuse;
 use base::DbId;
 use keyspace::{Kind, Tx};
@@ -66,7 +66,9 @@ impl Method {
             if footprint.is_whole_db && !matches!(dispatch, Dispatch::WholeDatabase(_)) {
                 return Err(Conflict::WholeDatabase(db).error(&[]));
             }
-            if footprint.has_several_slots() && !matches!(dispatch, Dispatch::Divided { .. }) {
+            // A script may be stopped, or never end. So it must run before the decision.
+            let is_script = resolved.spec.scope == Scope::Script && footprint.slots.is_some();
+            if is_script || (footprint.has_several_slots() && !matches!(dispatch, Dispatch::Divided { .. })) {
                 method = Method::Copies;
                 if !runs_on_copies(resolved.spec) {
                     return Err(Conflict::Slots(db).error(&keys_of(resolved, args)));

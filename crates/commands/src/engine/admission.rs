@@ -16,7 +16,7 @@ use crate::engine::spec::{Flags, Keys, Scope, Spec};
 use crate::engine::touches::Dbs;
 use crate::engine::transaction::Transaction;
 use crate::refuse;
-use base::slot::slot_of;
+use base::slot::{SLOT_COUNT, slot_of};
 use base::{DB_COUNT, DbId};
 use keyspace::share::Trials;
 use keyspace::{Keyspace, Tx};
@@ -115,7 +115,7 @@ pub(super) fn admits(
     let (keyspace, spec) = (tx.keyspace(), resolved.spec);
     session.footprint = Footprint::of(resolved, args, session.db);
     if spec.scope == Scope::Script {
-        session.declare_slots(&[(*resolved, *args)]);
+        session.declare_slots(resolved, args);
     }
     if keyspace.trials() != Trials::default() && session.waiter.is_none() {
         if !is_divisible(spec) {
@@ -136,7 +136,6 @@ pub(super) fn admits(
 pub(super) fn admits_transaction(host: &dyn Host, tx: &Tx<'_>, session: &mut Session, queued: &Transaction) -> bool {
     let (keyspace, commands) = (tx.keyspace(), queued.commands().collect::<Vec<_>>());
     session.footprint = Footprint::of_transaction(queued, session.db);
-    session.declare_slots(&commands);
     count_refused(host, tx, &session.footprint, &commands, |db| Method::of_transaction(&commands, db));
     let slots = || slots_of(&commands).into_iter().chain(queued.watched_keys().map(|(_, key)| slot_of(key))).collect();
     session.footprint.is_within(keyspace.share(), None)
@@ -144,24 +143,17 @@ pub(super) fn admits_transaction(host: &dyn Host, tx: &Tx<'_>, session: &mut Ses
 }
 
 impl Session {
-    /// Lets the scripts among these commands use the slots of their keys.
-    pub fn declare(&mut self, commands: &[(Resolved, Args<'_>)]) {
+    /// Tells the following scripts that they are part of a transaction over several slots.
+    pub fn span_slots(&mut self) {
         self.footprint = Footprint::default();
-        for (resolved, args) in commands {
-            self.footprint.add(resolved, args, self.db);
-        }
-        self.declare_slots(commands);
+        self.footprint.add_slot(self.db, 0);
+        self.footprint.add_slot(self.db, SLOT_COUNT - 1);
     }
 
-    fn declare_slots(&mut self, commands: &[(Resolved, Args<'_>)]) {
-        self.declared_slots.clear();
-        self.is_on_copies = false;
-        if self.footprint.has_several_slots()
-            && commands.iter().any(|(resolved, _)| resolved.spec.scope == Scope::Script)
-        {
-            self.declared_slots = slots_of(commands);
-            self.is_on_copies = Method::of_transaction(commands, self.db).is_ok_and(|method| method == Method::Copies);
-        }
+    /// If the footprint has several slots, a script runs on copies, and only of the slots of its own keys.
+    fn declare_slots(&mut self, script: &Resolved, args: &Args<'_>) {
+        let is_on_copies = self.footprint.has_several_slots();
+        self.declared_slots = if is_on_copies { slots_of(&[(*script, *args)]) } else { BTreeSet::new() };
     }
 }
 
@@ -175,9 +167,8 @@ impl Call<'_> {
     #[cold]
     fn check_nested(&mut self, resolved: &Resolved, origin: Origin) -> Result<(), Error> {
         if origin != Origin::Script {
-            // The other commands of its transaction may run on other shards.
-            if resolved.spec.scope == Scope::Script && self.session.footprint.has_several_slots() {
-                self.session.declared_slots = slots_of(&[(*resolved, self.args)]);
+            if resolved.spec.scope == Scope::Script {
+                self.session.declare_slots(resolved, &self.args);
             }
             return Ok(());
         }
@@ -206,7 +197,9 @@ impl Call<'_> {
                 quoted(key),
                 db.0
             )),
-            None if session.is_on_copies && !runs_on_copies(resolved.spec) => Err(not_on_copies(resolved, db)),
+            None if session.footprint.has_several_slots() && !runs_on_copies(resolved.spec) => {
+                Err(not_on_copies(resolved, db))
+            }
             None => Ok(()),
         }
     }

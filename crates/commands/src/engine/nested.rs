@@ -56,6 +56,11 @@ pub trait Observer {
     /// The first of several commands begins now. Time before this moment is not part of any of them.
     fn begins(&self) {}
 
+    /// Whether the result of the running script will be discarded, so that it should stop.
+    fn discards_script(&self) -> bool {
+        false
+    }
+
     /// A command has run.
     fn ran(&self, inner: &Inner<'_>);
 

@@ -207,8 +207,6 @@ pub struct Session {
     pub(crate) footprint: Footprint,
     /// The slots that the running script may use, if the footprint has several.
     pub(crate) declared_slots: BTreeSet<u16>,
-    /// In a spread database, that script runs on copies of its keys.
-    pub(crate) is_on_copies: bool,
     /// The slots of the last command, if it did not run because one is locked.
     pub awaited_slots: BTreeSet<u16>,
     /// Commands that take elements, jobs or entries only report whether they could. If so, they reply OK, or with the element
@@ -280,7 +278,6 @@ impl Session {
             expected_share: None,
             footprint: Footprint::default(),
             declared_slots: BTreeSet::new(),
-            is_on_copies: false,
             awaited_slots: BTreeSet::new(),
             probes: false,
             pipeline_writes: PipelineWrites::None,

@@ -189,12 +189,6 @@ pub fn is_missing(host: &dyn Host, name: &[u8]) -> bool {
     <Digest>::try_from(name).is_ok_and(|sha| !host.scripts().is_known(&sha.map(|digit| digit.to_ascii_lowercase())))
 }
 
-/// The text of the script with this name, if it is known.
-pub fn text_of(host: &dyn Host, name: &[u8]) -> Option<Vec<u8>> {
-    let sha = <Digest>::try_from(name).ok()?.map(|digit| digit.to_ascii_lowercase());
-    host.scripts().find(&sha).map(|script| script.body.to_vec())
-}
-
 /// Whether a script has this name, which is in lowercase.
 pub fn is_named(text: &[u8], name: &[u8]) -> bool {
     sha1_hex(text)[..] == *name

@@ -518,6 +518,9 @@ impl ScriptHost for Within<'_, '_> {
     }
 
     fn tick(&mut self) -> Option<Stop> {
+        if self.call.observer.discards_script() {
+            return Some(Stop::Killed);
+        }
         if self.running.is_none() {
             self.running = Some(self.call.host.scripts().watch(self.about()));
         }

@@ -86,7 +86,7 @@ impl Tx<'_> {
     }
 
     /// Enables annotation tracking, for this transaction and all later ones.
-    fn follow_annotations(&mut self) {
+    pub(super) fn follow_annotations(&mut self) {
         self.keyspace.follow_annotations();
         self.interests = self.interests.with_annotations();
     }

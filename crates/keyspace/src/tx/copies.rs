@@ -1,13 +1,14 @@
 //! Copies keys of several shards into a scratch keyspace, and applies the changes that commands have made there (ADR 0058).
 //!
 //! ```text
-//! copy     key kind:u8 expires version revision image
+//! copy     key kind:u8 expires version revision image media_type
 //! ```
-//! Deliberately not here: queues and annotations, which have entries in hidden databases.
+//! Deliberately not here: queues, and the annotations of elements. Applying an effect updates those annotations.
 //!
 //! Invariant: changes are applied to the keys as they were copied, and at the time at which they were made.
 
 use super::{BEGINNING, Stop, Tx};
+use crate::databases::{LIBRARY_DB, annotations_db};
 use crate::effect::{Effect, put_expires, read_expires};
 use crate::entry::{Home, Stored};
 use crate::events::Notice;
@@ -55,6 +56,7 @@ impl Tx<'_> {
         put_varint(out, meta.version.0);
         put_varint(out, meta.revision.into());
         put_bytes(out, &image);
+        put_bytes(out, self.media_type(key)?.unwrap_or_default());
         Ok(())
     }
 
@@ -63,6 +65,7 @@ impl Tx<'_> {
     /// # Errors
     /// The bytes are not copies.
     pub fn load_copies(&mut self, copies: &[u8]) -> Result<(), Truncated> {
+        self.follow_annotations();
         let (mut reader, partition) = (Reader::new(copies), &mut *self.parts[0].guard);
         let db = partition.physical(self.db);
         while !reader.is_empty() {
@@ -71,6 +74,9 @@ impl Tx<'_> {
             let stamp = Stamp { version, time: BEGINNING, home: Home::PENDING, access: self.clock.fresh() };
             partition.apply(db, &Effect::PutImage { key, kind, expires, image: reader.bytes()? }, &stamp)?;
             partition.apply(db, &Effect::Revise { key, revision }, &stamp)?;
+            if let value @ [_, ..] = reader.bytes()? {
+                partition.apply(annotations_db(db), &Effect::PutString { key, expires, value }, &stamp)?;
+            }
             partition.set_version(version.max(partition.version()));
         }
         Ok(())
@@ -86,6 +92,13 @@ impl Tx<'_> {
     /// already, so that a spilled value is read under its locks.
     pub fn apply_copied(&mut self, key: &[u8], effect: &[u8]) {
         assert!(self.has_changes(), "a prepared transaction cannot be refused");
+        if LIBRARY_DB <= effect[1] {
+            // All other effects on annotations follow from those on their keys.
+            if let Ok((_, Effect::PutString { value, .. })) = Effect::decode(&mut Reader::new(effect)) {
+                self.put_media_type(key, value);
+            }
+            return;
+        }
         self.peek_value(key).expect("after a change, a value that cannot be read stops the journal");
         self.change(key, |out, db| {
             out.extend([effect[0], db]);

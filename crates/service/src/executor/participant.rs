@@ -12,7 +12,6 @@ use super::scratch::{compute, copy_keys};
 use super::{Executor, Transport, root};
 use crate::Server;
 use crate::shards::transactions::KeptReplies;
-use base::codec::put_bytes;
 use base::slot::slot_of;
 use base::{PartitionId, Reader, TimeMs, Truncated};
 use commands::acl::Account;
@@ -20,11 +19,9 @@ use commands::engine::exec;
 use commands::engine::footprint::{keys_of, slots_of};
 use commands::engine::level::Level;
 use commands::engine::nested::Origin;
-use commands::engine::route::State;
 use commands::engine::run::{Scratch, resolve_internal};
 use commands::engine::transaction::Transaction;
 use commands::groups::table;
-use commands::scripts::eval::{is_missing, preload, text_of};
 use commands::{Error, Flags, refuse};
 use env::Clock;
 use futures_util::FutureExt;
@@ -32,7 +29,7 @@ use keyspace::events::Notice;
 use keyspace::locks::{Mode, Ticket};
 use keyspace::{Begin, BeginError, CATALOG_PARTITION, Needs, STRING_BYTES_MAX, Spilled, Tx};
 use routing::call::{Call, Outcome};
-use routing::step::{Changes, Receipt, Step, Work, intern, read_strings};
+use routing::step::{Changes, Receipt, Step, Work, read_strings};
 use sharding::transactions::{Kind, Status};
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -127,6 +124,7 @@ impl Executor {
     ) -> Outcome {
         let (server, watched) = (Arc::clone(&self.server), self.session.transaction.take());
         server.node.clock.raise(step.time);
+        self.session.span_slots();
         let mut progress = Progress { ticket: None, is_fetched: false, ends };
         let taken = self.take_step(step, commands, watched.as_deref(), &mut progress, transport).await;
         self.session.transaction = watched;
@@ -234,11 +232,6 @@ impl Executor {
             [] => Arc::clone(root()),
             rules => Account::with_rules(work.user, rules, table()).ok_or(Truncated)?,
         };
-        for [name, text] in read_strings(work.scripts)?.as_chunks().0 {
-            if is_missing(self.server.host(), name) {
-                preload(self.server.host(), text);
-            }
-        }
         Ok(work)
     }
 
@@ -360,7 +353,7 @@ impl<'t> Task<'t> {
             self.check(call)?;
             call.tx.set_time(now);
         } else if request.kind == Kind::Apply {
-            call.refuse_growth = Some(intern(self.work.refusal)?).filter(|text| !text.is_empty());
+            call.refuse_growth = None;
         }
         if let Some(ticket) = progress.ticket.take() {
             participant.hold(request, ticket, now);
@@ -430,22 +423,13 @@ impl<'t> Task<'t> {
     }
 
     fn intent(&self, call: &commands::Call<'_>) -> Vec<u8> {
-        let (session, mut scripts) = (&*call.session, Vec::new());
-        let called = self.commands.commands().filter(|(resolved, _)| resolved.spec.route.state == State::ScriptDigest);
-        for name in called.map(|(_, args)| args.at(1)).collect::<BTreeSet<_>>() {
-            if let Some(text) = text_of(call.host, name) {
-                put_bytes(&mut scripts, name);
-                put_bytes(&mut scripts, &text);
-            }
-        }
+        let session = &*call.session;
         Work {
             db: session.db,
             flags: [session.protocol == Protocol::Resp3, session.no_touch, session.imports],
             client: session.id,
             user: session.user.name(),
             rules: &session.user.encode_rules(),
-            refusal: call.refuse_growth.unwrap_or_default().as_bytes(),
-            scripts: &scripts,
             ..self.work
         }
         .encode()
@@ -474,9 +458,6 @@ impl<'t> Task<'t> {
         }
         let start = call.reply.mark();
         for (resolved, args) in self.commands.commands() {
-            if resolved.spec.scope == commands::Scope::Script {
-                call.session.declare(&[(resolved, args)]);
-            }
             call.step(resolved, args, Origin::Queue);
             ends.push(call.reply.since(start).len());
         }

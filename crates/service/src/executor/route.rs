@@ -70,8 +70,8 @@ pub(super) struct Routing {
     scripts: Vec<Vec<u8>>,
     /// How many calls have written.
     pub(super) write_count: u64,
-    /// That count when the client last waited for all its replies.
-    earlier_write_count: u64,
+    /// That count, and the last write in shard 0, when the client last waited for all its replies.
+    earlier_writes: (u64, u64),
     written: WrittenShards,
     /// The answer to a call of the current command was lost.
     is_uncertain: bool,
@@ -93,15 +93,19 @@ impl Executor {
     #[inline]
     pub(crate) fn begin_pipeline(&mut self) {
         self.session.pipeline_writes = PipelineWrites::None;
-        if let Some(routing) = &mut self.routing {
-            routing.earlier_write_count = routing.write_count;
+        if self.server.shards().is_sharded() {
+            let routing = self.routing.get_or_insert_default();
+            routing.earlier_writes = (routing.write_count, self.session.written.to_raw());
         }
     }
 
     /// Whether a shard has written for an earlier command of this RESP pipeline.
     fn follows_write(&self) -> bool {
         self.origin == Origin::Resp
-            && self.routing.as_ref().is_some_and(|routing| routing.earlier_write_count < routing.write_count)
+            && self
+                .routing
+                .as_ref()
+                .is_some_and(|routing| routing.earlier_writes != (routing.write_count, self.session.written.to_raw()))
     }
 
     /// Whether the connection watches keys in another shard.
@@ -204,6 +208,15 @@ impl Executor {
     /// Runs a command that is queued or refused, or that only changes the connection. It needs no leader.
     fn run_without_data(&mut self, resolved: &Resolved, args: &Args<'_>, moment: &Moment) -> Option<Flow> {
         let was_open = self.session.transaction.as_ref().is_some_and(|transaction| transaction.is_open());
+        // Its handler would need the keys.
+        if was_open
+            && resolved.spec.route.dispatch == Dispatch::Watch
+            && commands::acl::may_run(&self.session, *resolved, args)
+        {
+            let reply = self.error_reply(args, &Error::text("ERR WATCH inside MULTI is not allowed"));
+            self.out.extend_from_slice(&reply);
+            return Some(Flow::Done);
+        }
         // The shard that runs the transaction checks its own memory and disk.
         let flow = self.try_run(resolved, args, &Moment { refuse_growth: None, ..*moment }).ok();
         let is_open = self.session.transaction.as_ref().is_some_and(|transaction| transaction.is_open());

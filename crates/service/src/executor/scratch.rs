@@ -19,6 +19,9 @@ use std::collections::BTreeSet;
 use wire::args::Ranges;
 use wire::reply::Reply;
 
+/// A script sees a missing key as absent, and might then never end. It runs on for so many ticks, to find further ones.
+const BLIND_TICKS_MAX: u32 = 5;
+
 /// Returns the bytes that the transaction has copied with these keys, and `refusal names copies`.
 pub(super) fn copy_keys(call: &mut Call<'_>, keys: &[&[u8]], earlier_bytes: u64) -> Result<(u64, Vec<u8>), Error> {
     if keys.is_empty() {
@@ -44,9 +47,18 @@ struct KeyObserver<'k> {
     inner: NestedObserver<'k>,
     copied: BTreeSet<&'k [u8]>,
     missing: RefCell<BTreeSet<Vec<u8>>>,
+    /// How often the script was asked to go on since a key was missing.
+    blind_ticks: Cell<u32>,
+    is_deposed: Cell<bool>,
 }
 
 impl Observer for KeyObserver<'_> {
+    fn discards_script(&self) -> bool {
+        self.blind_ticks.update(|ticks| ticks + u32::from(!self.missing.borrow().is_empty()));
+        self.is_deposed.update(|was_deposed| was_deposed || self.inner.server.must_forward());
+        BLIND_TICKS_MAX < self.blind_ticks.get() || self.is_deposed.get()
+    }
+
     fn ran(&self, inner: &Inner<'_>) {
         let mut missing = self.missing.borrow_mut();
         if !inner.reply.starts_with(b"-CROSS") {
@@ -84,8 +96,16 @@ pub(super) fn compute(
         tx.load_copies(copies)?;
     }
     let inner = NestedObserver { server, client: &executor.client, timer: Cell::new(server.statistics.timer()) };
-    let (observer, no_args) = (KeyObserver { inner, copied, missing: RefCell::default() }, Ranges::new());
-    session.declare(&queued.commands().collect::<Vec<_>>());
+    let (observer, no_args) = (
+        KeyObserver {
+            inner,
+            copied,
+            missing: RefCell::default(),
+            blind_ticks: Cell::new(0),
+            is_deposed: Cell::new(false),
+        },
+        Ranges::new(),
+    );
     let mut call = Call {
         args: no_args.args(&[]),
         reply: Reply::new(&mut executor.out, session.protocol),
@@ -105,7 +125,7 @@ pub(super) fn compute(
         ends.push(call.reply.since(start).len());
     }
     // The end of the leadership stops scripts halfway.
-    if server.must_forward() {
+    if observer.is_deposed.get() || server.must_forward() {
         return Err(Stop::Elsewhere);
     }
     let ((effects, notices), missing) = (call.tx.into_changes(), observer.missing.take());

@@ -126,6 +126,17 @@ impl Shards {
         self.others.read().values().cloned().collect()
     }
 
+    /// As `Waiting::key_counts`, for the replicas other than 0 and `own`. A command must not wait for their partitions, so busy ones
+    /// are left out.
+    pub(crate) fn waited_key_counts(&self, own: u32) -> (usize, usize) {
+        let servers = self.other_servers();
+        let keyspaces = servers.iter().filter(|server| server.shard() != own).map(|server| &server.node.keyspace);
+        let partitions = keyspaces.flat_map(|keyspace| keyspace.held_ids().filter_map(|id| keyspace.try_lock(id)));
+        partitions
+            .map(|partition| partition.waiting.key_counts())
+            .fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1))
+    }
+
     /// Adds the server of a replica that was opened.
     pub fn insert_server(&self, server: Arc<Server>) {
         self.others.write().insert(server.shard(), server);

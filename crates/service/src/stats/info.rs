@@ -139,6 +139,7 @@ fn server(ctx: &InfoContext<'_>, out: &mut String) {
 }
 
 fn clients(ctx: &InfoContext<'_>, out: &mut String) {
+    let (waited_count, or_gone_count) = ctx.host.shards().waited_key_counts(ctx.host.shard());
     let (clients, pause) = (ctx.host.clients.totals(), ctx.host.clients.pause_now());
     let actions = pause.map_or("none", |pause| match pause.mode {
         PauseMode::Write => "write",
@@ -156,8 +157,8 @@ fn clients(ctx: &InfoContext<'_>, out: &mut String) {
         "watching_clients": clients.watching,
         "clients_in_timeout_table": 0,
         "total_watched_keys": clients.watched_count,
-        "total_blocking_keys": ctx.figures.waited_key_count,
-        "total_blocking_keys_on_nokey": ctx.figures.waited_or_gone_count,
+        "total_blocking_keys": ctx.figures.waited_key_count + waited_count,
+        "total_blocking_keys_on_nokey": ctx.figures.waited_or_gone_count + or_gone_count,
         "locking_transactions": ctx.host.locking_count(),
         "partial_transactions": ctx.host.shards().partial_count.load(std::sync::atomic::Ordering::Relaxed),
         "paused_reason": if pause.is_some() { "client_pause" } else { "none" },

@@ -32,7 +32,7 @@ mod recovery;
 mod tests;
 
 pub use coordinator::{Coordinator, Outcome};
-pub use participant::{Participant, Step, is_intent_row};
+pub use participant::{Participant, Step};
 pub use recovery::Recovery;
 
 use crate::reports::{put_list, put_numbers, read_list};

@@ -71,11 +71,6 @@ fn id_in(prefix: &[u8], name: &[u8]) -> Option<Id> {
     Some(Id { time_ms: (bits >> 64) as u64, token: bits as u64 })
 }
 
-/// Whether a row of a shard's catalog is an intent.
-pub fn is_intent_row(name: &[u8]) -> bool {
-    id_in(INTENT_PREFIX, name).is_some()
-}
-
 fn after(time: TimeMs, ms: u64) -> TimeMs {
     TimeMs(time.0.saturating_add_unsigned(ms))
 }

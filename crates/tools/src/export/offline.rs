@@ -22,6 +22,8 @@ const USER: &str = "larder-offline-export";
 /// A part of the error of a replica with an incomplete snapshot. Unlike other LOADING errors, it does not pass.
 const REPLICA_LOADING: &str = "has not loaded all keys of its primary";
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// A transaction never ends in a database of which the directory lacks a shard. That database is not exported.
+const TRANSACTION_POLLS_MAX: usize = 500;
 
 /// A server in a child process. Dropping this value stops it.
 pub(super) struct ChildServer {
@@ -82,7 +84,28 @@ impl ChildServer {
             }
             std::thread::sleep(POLL_INTERVAL);
         }
+        if rescued.is_some() {
+            drop(child_server.await_transactions()); // The export meets the same failure, and reports it.
+        }
         Ok(child_server)
+    }
+
+    /// Waits until the shards have completed the transactions that were under way. A scan would miss the keys that those create.
+    fn await_transactions(&self) -> Result<(), Failure> {
+        let mut connection = self.connect()?;
+        // Each shard finds its intents when it has elected its leader.
+        for db in (0..base::DB_COUNT as u8).filter(|db| self.gaps.iter().all(|gap| gap.db.0 != *db)) {
+            connection.execute(&[b"SELECT", db.to_string().as_bytes()])?;
+            connection.execute(&[b"DBSIZE"])?;
+        }
+        for _ in 0..TRANSACTION_POLLS_MAX {
+            let info = connection.execute(&[b"INFO", b"clients"])?.to_bytes();
+            if String::from_utf8_lossy(&info).contains("locking_transactions:0") {
+                break;
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        Ok(())
     }
 
     fn spawn(settings: &Settings, scratch: Scratch, is_member: bool) -> io::Result<ChildServer> {
