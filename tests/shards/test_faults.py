@@ -6,7 +6,7 @@ import pytest
 
 from tests.harness import wait_until
 from tests.harness.faults import flip_bit
-from tests.harness.shards import TRANSIENT, detach, node_of, shards_of, wait_until_settled
+from tests.harness.shards import TRANSIENT, detach, node_of, shards_of, spread, wait_until_settled
 
 # `damage_values` finds the values by their bytes.
 SPILLING = "--maxmemory 3mb --segment-bytes 1mb --compression none"
@@ -37,6 +37,17 @@ def damage_values(node, db, directory):
         return "is damaged at" in node.log() and "be replaced" in node.log()
 
     eventually(has_noticed, "the node finds the damage")
+
+
+def test_a_damaged_value_fails_a_transaction_over_several_shards(start_cluster):
+    cluster = start_cluster(SPILLING, "--partitions 2", size=1)
+    (node,) = cluster.nodes
+    spread(cluster, 1, 2)
+    write(node, 1, VALUES)
+    damage_values(node, 1, max(node.dir.glob("shards/*")))
+    assert "could not be read" in str(call_in(node, 1, ("MGET", *VALUES)))[:200]
+    appends = [("APPEND", key, "x") for key in VALUES]
+    assert str(call_in(node, 1, ("MULTI",), *appends, ("EXEC",))[-1]).startswith("EXECABORT")
 
 
 def test_a_sole_replica_keeps_serving_its_intact_keys(start_cluster):

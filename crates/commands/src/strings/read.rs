@@ -87,6 +87,7 @@ pub(crate) fn mget(call: &mut Call<'_>) -> Result<Flow, Error> {
         guard.check(reply, args.skip(1).iter())?;
         match tx.string_for_reply(key) {
             Err(Stop::Spilled) => is_missing = true,
+            Err(Stop::Unreadable) => return Err(Error::Unreadable),
             seen => put(reply, seen.unwrap_or(None)), // A key of another type gives null, not an error.
         }
     }

@@ -212,8 +212,12 @@ impl Executor {
         let (task, mut pass) = (Task { step, work, commands, changes, copied, watched, is_awaited }, None);
         loop {
             match self.run_task(&task, progress) {
-                // The command that needs a value reports that it is unreadable.
-                Err(Stop::Spilled(wanted)) => drop(server.node.fetch(wanted).await),
+                Err(Stop::Spilled(wanted)) => match server.node.fetch(wanted).await {
+                    Err(error) if request.kind != Kind::Apply => {
+                        return Err(refuse!("ERR a value could not be read back from the journal: {error}").into());
+                    }
+                    _ => {}
+                },
                 Err(Stop::Locked(slots)) => {
                     drop(pass.take());
                     pass = Some(server.acquire_slots(slots, Mode::Pass).await?);
