@@ -73,6 +73,8 @@ pub struct Scratch {
     pub apart: Apart,
     /// The receive buffer, if the connection can share it. Large values then refer to it instead of being copied.
     pub source: Option<Arc<Vec<u8>>>,
+    /// The next command reads spilled values under its locks, because they spill again before it has them all.
+    pub reads_in_place: bool,
 }
 
 /// Whether a command's reply is an error, and which command failed.
@@ -288,7 +290,7 @@ pub fn run<'e>(
         None => SmallVec::new(),
     };
     let begin = Begin { db: session.db, now: moment.now, clock: moment.clock, no_touch: session.no_touch };
-    let Scratch { effects, garbage, lookups, grown_bytes, ready, apart, source } = scratch;
+    let Scratch { effects, garbage, lookups, grown_bytes, ready, apart, source, reads_in_place } = scratch;
     let needs = || session.needs(spec.flags);
     let tx = match Tx::begin_command(engine.keyspace, engine.journal, &ids, needs, begin, effects) {
         Ok(tx) => tx,
@@ -310,6 +312,9 @@ pub fn run<'e>(
         Call { args, reply, tx, session, table, host, observer, may_wait: true, refuse_growth, reveals: None };
     if call.session.imports && call.tx.keeps_expired() {
         call.tx.see_expired();
+    }
+    if *reads_in_place {
+        call.tx.read_in_place();
     }
     call.tx.set_origin(call.session.id);
     call.tx.report_misses(spec.flags.has(Flags::READONLY));

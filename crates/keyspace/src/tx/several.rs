@@ -38,7 +38,7 @@ impl<'a> Tx<'a> {
 
     /// Requests a fetch of the value of `key`, if it is spilled; see [`Tx::into_spilled`].
     pub fn fetch_ahead(&mut self, key: &[u8]) {
-        if let Some(found @ FoundKey { is_spilled: true, .. }) = self.peek(key) {
+        if let Some(found @ FoundKey { is_spilled: true, .. }) = self.peek(key).filter(|_| !self.reads_in_place) {
             let wanted = self.spilled_at(found);
             self.rare().missing.push(wanted);
         }

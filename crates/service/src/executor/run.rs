@@ -33,6 +33,7 @@ use keyspace::Lookups;
 use keyspace::locks::Mode;
 use net::future::BoxFuture;
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use wire::args::Args;
@@ -41,6 +42,9 @@ use wire::value::Value;
 
 /// How often a detached executor checks whether a slow script has ended.
 const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// How often a command may find that values which were read for it have spilled again. It then reads them under its locks.
+const REFETCHES_MAX: usize = 4;
 
 /// How far a command has come without waiting.
 pub(crate) enum Progress {
@@ -409,11 +413,15 @@ impl Executor {
         transport: &mut dyn Transport,
     ) -> Result<Flow, End> {
         let (mut waits, mut held_since, mut pass) = (Waits::default(), None, None);
+        let (mut fetched, mut refetch_count) = (BTreeSet::new(), 0);
         loop {
             let begun_ns = env::monotonic_ns();
             let again = match ran {
                 Ran::Done { flow: Flow::Begun(begun), .. } => self.finish_slices(begun, moment).await?,
                 Ran::Spilled(wanted) => {
+                    refetch_count += usize::from(
+                        wanted.iter().filter(|one| !fetched.insert((one.db, one.key.clone()))).count() != 0,
+                    );
                     let node = Arc::clone(&self.server.node);
                     if let Err(error) = node.fetch(wanted).await {
                         tracing::error!(%error, "cannot read a spilled value from disk");
@@ -463,7 +471,9 @@ impl Executor {
             if let Some(last) = again {
                 ran = last;
             } else {
+                self.scratch.reads_in_place = REFETCHES_MAX <= refetch_count;
                 (start, ran) = self.run_once(*resolved, *args, moment);
+                self.scratch.reads_in_place = false;
             }
             let begun = self.timer;
             match self.record_completion(ran, start, resolved, args) {
