@@ -6,7 +6,7 @@
 //! Invariant: every leaf ends a pattern.
 
 use crate::topology::Name;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 const ROOT: usize = 0;
@@ -14,8 +14,8 @@ const ROOT: usize = 0;
 #[derive(Clone, Debug, Default)]
 struct Node {
     children: HashMap<Box<[u8]>, usize>,
-    /// The pattern that ends here.
-    pattern: Option<Name>,
+    /// The patterns that end here. They differ only in how often they repeat `#`.
+    patterns: BTreeSet<Name>,
     /// Its word is `#`.
     repeats: bool,
 }
@@ -32,6 +32,13 @@ fn words(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     text.split(|byte| *byte == b'.').filter(|_| !text.is_empty())
 }
 
+/// The words of a pattern, with one `#` for several in a row. Each of those would lead to all that follow it.
+fn path_of(pattern: &[u8]) -> Vec<&[u8]> {
+    let mut path: Vec<&[u8]> = words(pattern).collect();
+    path.dedup_by(|word, previous| word == b"#" && previous == b"#");
+    path
+}
+
 impl Default for TopicTrie {
     fn default() -> Self {
         TopicTrie { nodes: vec![Node::default()], unused: Vec::new() }
@@ -42,22 +49,22 @@ impl TopicTrie {
     /// Adds a pattern, unless it is present.
     pub fn insert(&mut self, pattern: &Name) {
         let mut at = ROOT;
-        for word in words(pattern) {
+        for word in path_of(pattern) {
             at = self.child(at, word).unwrap_or_else(|| self.add_child(at, word));
         }
-        self.nodes[at].pattern = Some(Arc::clone(pattern));
+        self.nodes[at].patterns.insert(Arc::clone(pattern));
     }
 
     /// Removes a pattern, if it is present.
     pub fn remove(&mut self, pattern: &[u8]) {
         let (mut at, mut path) = (ROOT, Vec::new());
-        for word in words(pattern) {
+        for word in path_of(pattern) {
             let Some(child) = self.child(at, word) else { return };
             path.push((at, word));
             at = child;
         }
-        self.nodes[at].pattern = None;
-        while self.nodes[at].pattern.is_none()
+        self.nodes[at].patterns.remove(pattern);
+        while self.nodes[at].patterns.is_empty()
             && self.nodes[at].children.is_empty()
             && let Some((parent, word)) = path.pop()
         {
@@ -83,7 +90,7 @@ impl TopicTrie {
             next.dedup();
             std::mem::swap(&mut current, &mut next);
         }
-        current.into_iter().filter_map(|at| self.nodes[at].pattern.as_ref()).collect()
+        current.into_iter().flat_map(|at| &self.nodes[at].patterns).collect()
     }
 
     /// Adds a node to `reached`, and the `#` nodes that follow it, because those can match no word at all.
@@ -134,6 +141,15 @@ mod tests {
             trie.insert(&pattern.as_bytes().into());
             assert_eq!(trie.matching(key.as_bytes()).len(), usize::from(expected), "{pattern} {key}");
         }
+    }
+
+    #[test]
+    fn repeated_wildcards_share_a_node() {
+        let mut trie = TopicTrie::default();
+        for count in 1..=100 {
+            trie.insert(&vec!["#"; count].join(".").as_bytes().into());
+        }
+        assert_eq!((trie.nodes.len(), trie.matching(b"a.b").len()), (2, 100));
     }
 
     /// All texts of up to four of these words.

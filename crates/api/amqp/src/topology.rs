@@ -30,8 +30,9 @@ use wire::amqp::{FieldValue, Properties, Table};
 /// The name of a queue or an exchange, or a routing key.
 pub type Name = Arc<[u8]>;
 
-/// Maximum cached routes of an exchange.
-const ROUTES_MAX: usize = 10_000;
+/// Memory for the cached routes of a virtual host, and what each takes besides its key and its queues.
+const ROUTES_BYTES_MAX: usize = 8 << 20;
+const ROUTE_FRAME_BYTES: usize = 96;
 /// Batch size for a consumer that shares its queue with others.
 pub(crate) const BATCH_MESSAGES_SHARED: u32 = 10;
 
@@ -322,6 +323,7 @@ pub struct Topology {
     /// A queue that is declared without a type is a quorum queue.
     pub is_quorum_by_default: bool,
     default_routes: HashMap<Box<[u8]>, Route>,
+    routes_bytes: usize,
     /// What precedes the name of a queue in its key.
     key_prefix: Box<[u8]>,
     /// The exclusive queues, by the client id of their connection.
@@ -365,8 +367,8 @@ impl Topology {
 
     /// Clears the route cache.
     pub fn clear_route_cache(&mut self) {
-        self.default_routes.clear();
-        self.exchanges.values_mut().for_each(|exchange| exchange.routes.clear());
+        (self.default_routes, self.routes_bytes) = (HashMap::new(), 0);
+        self.exchanges.values_mut().for_each(|exchange| exchange.routes = HashMap::new());
     }
 
     /// The queues that get a message. `None` if there is no such exchange.
@@ -381,13 +383,15 @@ impl Topology {
         }
         let (route, depends) = self.find_route(exchange, &[key], properties);
         if !depends {
+            if ROUTES_BYTES_MAX <= self.routes_bytes {
+                self.clear_route_cache();
+            }
+            let queues_bytes: usize = route.iter().map(|routed| size_of::<Routed>() + routed.key.len()).sum();
+            self.routes_bytes += ROUTE_FRAME_BYTES + key.len() + queues_bytes;
             let routes = match self.exchanges.get_mut(exchange) {
                 Some(exchange) => &mut exchange.routes,
                 None => &mut self.default_routes,
             };
-            if ROUTES_MAX <= routes.len() {
-                routes.clear();
-            }
             routes.insert(key.into(), Arc::clone(&route));
         }
         Some(route)
@@ -599,6 +603,15 @@ fn matches_headers(arguments: &[u8], headers: Option<&Table<'_>>) -> bool {
 mod tests {
     use super::*;
     use wire::amqp::fields::put_entry;
+
+    #[test]
+    fn the_route_cache_is_limited_by_its_bytes() {
+        let mut topology = Topology::default();
+        for number in 0..5000 {
+            topology.route(b"", format!("{number:04096}").as_bytes(), &Properties::default()).unwrap();
+        }
+        assert!((1..=ROUTES_BYTES_MAX / 4096).contains(&topology.default_routes.len()));
+    }
 
     #[test]
     fn headers_match_all_or_any() {

@@ -18,6 +18,16 @@ use base::Reader;
 /// Most bytes of all settings of a bucket together.
 const SETTINGS_BYTES_MAX: usize = 64 << 10;
 
+/// The size of the rows that do not belong to `config.rs`, which has its own limits.
+fn own_bytes(settings: &Fields) -> usize {
+    let own = settings.iter().filter(|(name, _)| !name.first().is_some_and(u8::is_ascii_uppercase));
+    own.map(|(name, value)| name.len() + value.len()).sum()
+}
+
+fn too_large() -> Error {
+    refuse!("ERR the settings of a bucket have at most {SETTINGS_BYTES_MAX} bytes together")
+}
+
 /// Reads pairs of name and value up to the end of the command.
 pub(super) fn read_pairs(call: &Call<'_>, from: usize) -> Result<Fields, Error> {
     if !(call.arg_count() - from).is_multiple_of(2) {
@@ -25,8 +35,8 @@ pub(super) fn read_pairs(call: &Call<'_>, from: usize) -> Result<Fields, Error> 
     }
     let pair = |at: usize| (call.arg(at).to_ascii_lowercase(), call.arg(at + 1).to_vec());
     let mut pairs: Fields = (from..call.arg_count()).step_by(2).map(pair).collect();
-    if SETTINGS_BYTES_MAX < pairs.iter().map(|(name, value)| name.len() + value.len()).sum() {
-        return Err(refuse!("ERR the settings of a bucket have at most {SETTINGS_BYTES_MAX} bytes together"));
+    if SETTINGS_BYTES_MAX < own_bytes(&pairs) {
+        return Err(too_large());
     }
     // A user does not inherit the buckets of an earlier user with its name, but it can be given them.
     let deletions = call.host.users().deletions();
@@ -66,8 +76,13 @@ pub(super) fn find<'s>(encoded: &'s [u8], name: &str) -> Option<&'s [u8]> {
 /// Sets rows, and removes those whose value is empty.
 pub(super) fn change(call: &mut Call<'_>, bucket: &[u8], changed: Fields) -> Result<(), Error> {
     let mut settings = of(call, bucket)?;
+    // An earlier release may have stored more. That can be changed, as long as it does not grow.
+    let bytes_max = own_bytes(&settings).max(SETTINGS_BYTES_MAX);
     settings.retain(|(name, _)| changed.iter().all(|(changed, _)| changed != name));
     settings.extend(changed.into_iter().filter(|(_, value)| !value.is_empty()));
+    if bytes_max < own_bytes(&settings) {
+        return Err(too_large());
+    }
     put(call, bucket, &settings);
     Ok(())
 }

@@ -17,7 +17,13 @@ pub fn arrange(request: &Request<'_>, mut items: Vec<Json>) -> Result<Json, Refu
     if let Some(name) = parameter(request, "name")? {
         let pattern = if flag(request, "use_regex")? { name } else { regex::escape(&name) };
         let pattern = Pattern::new(&pattern, true)?;
-        items.retain(|item| item["name"].as_str().is_none_or(|name| pattern.is_match(name.as_bytes())));
+        let mut filter =
+            || items.retain(|item| item["name"].as_str().is_none_or(|name| pattern.is_match(name.as_bytes())));
+        match &pattern {
+            Pattern::Linear(_) => filter(),
+            // Each name can take milliseconds, so other clients get another thread.
+            Pattern::Backtracking(_) => tokio::task::block_in_place(filter),
+        }
     }
     if let Some(field) = parameter(request, "sort")? {
         let pointer = format!("/{}", field.replace('.', "/"));

@@ -59,13 +59,16 @@ pub fn command(body: &[u8]) -> Result<ArgsQueue, BadRequest> {
 /// Commands from a body, or a part of one, such as `[["SET", "k", "v"], ["GET", "k"]]`.
 pub fn commands(body: &[u8]) -> Result<ArgsQueue, BadRequest> {
     let no_list = || shape_error(body, "commands are an array of arrays of words");
-    let list: Vec<Vec<&RawValue>> = serde_json::from_slice(body).map_err(|_| no_list())?;
-    if COMMANDS_COUNT_MAX < list.len() {
-        return Err(format!("a request has at most {COMMANDS_COUNT_MAX} commands"));
-    }
-    let mut queue = ArgsQueue::default();
-    for args in list {
-        push_command(&mut queue, args)?;
+    // One command at a time, so that the limit applies before the rest takes any memory.
+    let list: &RawValue = serde_json::from_slice(body).map_err(|error| syntax_error(&error))?;
+    let (mut rest, mut queue) = (list.get().strip_prefix('[').ok_or_else(no_list)?.trim_ascii(), ArgsQueue::default());
+    while rest != "]" {
+        if queue.count() == COMMANDS_COUNT_MAX {
+            return Err(format!("a request has at most {COMMANDS_COUNT_MAX} commands"));
+        }
+        let mut values = serde_json::Deserializer::from_str(rest).into_iter();
+        push_command(&mut queue, values.next().and_then(Result::ok).ok_or_else(no_list)?)?;
+        rest = rest[values.byte_offset()..].trim_ascii_start().trim_start_matches(',');
     }
     Ok(queue)
 }
