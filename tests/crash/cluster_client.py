@@ -21,7 +21,8 @@ from tests.harness import Connection, Http, Refused
 TIMEOUT_S = 2.5
 PAUSE_S_MAX = 0.02
 # A full disk, and a shard other than 0 without a leader.
-REFUSALS = ("MISCONF", "CLUSTERDOWN shard")
+REFUSALS = ("MISCONF", "CLUSTERDOWN shard", "CLUSTERDOWN the keys are locked")
+REPLY_LOST = "UNCERTAIN the transaction is committed"
 
 
 class Unknown(Exception):
@@ -65,7 +66,7 @@ class OverResp:
     def together(self, commands: list) -> list:
         """Runs commands in one transaction."""
         replies = self.connection.pipeline([("MULTI",), *commands, ("EXEC",)])
-        if any(str(one).startswith(REFUSALS) for one in replies):
+        if any(str(one).startswith(REFUSALS) for one in replies) or REPLY_LOST in str(replies):
             raise Unknown(str(replies))
         if not isinstance(replies[-1], list):
             raise Unexpected(f"MULTI {commands}: {replies}")
@@ -110,6 +111,8 @@ class OverHttp:
     def together(self, commands: list) -> list:
         """Runs commands in one transaction."""
         reply = self._request("POST", "/v1/multi-exec", json.dumps(commands), good=(200,))
+        if REPLY_LOST in reply.body.decode():
+            raise Unknown(REPLY_LOST)
         return [one["result"] for one in reply.json()]
 
     def append(self, key: str, value: int):

@@ -212,12 +212,13 @@ def test_the_trial_predicts_the_limits_and_a_refusal_changes_nothing(start_clust
     assert client.call("CLUSTER", "SPREAD", 0, "TRY") == b"OK"
     assert not any(isinstance(client.call(*command), Refused) for command in refused + accepted)
     atomically(client, ("SET", "x", 1), ("SET", "y", 1))
+    atomically(client, ("SET", "x", 1), ("CLIENT", "SETNAME", "x"))
     client.pipeline([("SET", "x", 1), ("GET", "y"), ("SET", "{x}1", 1)])
     client.pipeline([("SET", "x", 1), ("SET", "y", 1), ("SET", "z", 1)])
     trial = wait_until(
         lambda: [row for row in groups(cluster.nodes[0])["databases"] if row["would-reorder"]], "all is counted"
     )[0]
-    assert (trial["would-refuse"], trial["would-reorder"]) == (3, 1)
+    assert (trial["would-refuse"], trial["would-reorder"]) == (4, 1)
     assert "1 pipelines wrote to several slots" in cluster.nodes[0].cli("shards").stdout
     spread(cluster, 0, 2)
     assert all(is_error(client.call(*command), "CROSSSLOT") for command in refused)
@@ -227,6 +228,18 @@ def test_the_trial_predicts_the_limits_and_a_refusal_changes_nothing(start_clust
     eventually(lambda: all(is_error(client.call("SET", key, 1), "OOM") for key in "ac"), "memory is full")
     assert is_error(atomically(client, ("DEL", "b"), ("SET", "a", 2)), "EXECABORT", "OOM")
     assert client.call("DEL", "b", "x") == 2
+
+
+def test_a_killed_script_is_not_repeated_after_its_locks_have_expired(start_cluster):
+    cluster = start_cluster("--partitions 2", size=1)
+    (node,) = cluster.nodes
+    spread(cluster, 0, 2)
+    with node.connect() as client:
+        client.send(encode("EVAL", "while true do end", 2, "a", "b"))
+        wait_for_info(node, "locking_transactions", 2)
+        wait_for_info(node, "locking_transactions", 0)
+        assert node.call("SCRIPT", "KILL") == b"OK"
+        assert is_error(client.read(), "ERR Script killed")
 
 
 def test_backups_and_recoveries_have_whole_transactions(start_cluster, tmp_path):

@@ -118,6 +118,8 @@ pub struct Executor {
     /// What must be in the page cache before the replies are sent, but need not be committed: what replies at level ONE
     /// reveal, and job leases.
     written_first: Position,
+    /// [`Executor::writes`] when the client last had all its replies.
+    earlier_writes: (Position, u64),
     origin: Origin,
     ignores_memory_limit: bool,
     /// This executor works for the one that has paused all clients.
@@ -171,6 +173,7 @@ impl Executor {
             has_pushes: false,
             ran_ns: 0,
             written_first: Position::ZERO,
+            earlier_writes: (Position::ZERO, 0),
             origin,
             ignores_memory_limit: false,
             ignores_pause: false,

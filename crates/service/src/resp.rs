@@ -98,6 +98,7 @@ pub(crate) async fn serve(Accepted { server, mut socket, forwarded, .. }: Accept
         executor.update_registry();
         executor.resume_shard_channels();
     }
+    executor.begin_pipeline();
     let input = std::mem::take(&mut socket.read_ahead).into();
     Connection { executor, link: RespTransport(socket), input, done: 0, parser: RequestParser::new() }.serve().await;
 }

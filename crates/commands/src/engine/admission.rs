@@ -136,7 +136,14 @@ pub(super) fn admits(
 pub(super) fn admits_transaction(host: &dyn Host, tx: &Tx<'_>, session: &mut Session, queued: &Transaction) -> bool {
     let (keyspace, commands) = (tx.keyspace(), queued.commands().collect::<Vec<_>>());
     session.footprint = Footprint::of_transaction(queued, session.db);
-    count_refused(host, tx, &session.footprint, &commands, |db| Method::of_transaction(&commands, db));
+    if keyspace.trials() != Trials::default() {
+        match queued.ensure_movable() {
+            Ok(()) => {
+                count_refused(host, tx, &session.footprint, &commands, |db| Method::of_transaction(&commands, db));
+            }
+            refused => count_trials(host, keyspace.trials(), &session.footprint, |_| refused.clone()),
+        }
+    }
     let slots = || slots_of(&commands).into_iter().chain(queued.watched_keys().map(|(_, key)| slot_of(key))).collect();
     session.footprint.is_within(keyspace.share(), None)
         && (!keyspace.share().is_spread || passes_locks(keyspace, session, queued.flags(), slots))

@@ -239,8 +239,8 @@ impl Conflict {
                 Error::text("CROSSSHARD this command runs on every shard. Send it outside transactions and scripts")
             }
             Conflict::WholeDatabase(DbId(db)) => refuse!(
-                "CROSSSLOT database {db} is spread, and this may use any of its keys. Send commands on the whole database \
-                 outside transactions and scripts, and SORT without patterns"
+                "CROSSSLOT database {db} is spread, and this may use any of its keys. Send SCAN and other commands on the \
+                 whole database outside transactions and scripts, and SORT without patterns"
             ),
             Conflict::Broker(DbId(db)) => {
                 refuse!("CROSSSHARD database {db} is spread, so AMQP and gearman cannot use it. Use another database")

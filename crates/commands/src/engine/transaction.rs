@@ -12,6 +12,9 @@
 //!
 //! Invariant: an aborted transaction holds no commands.
 
+use crate::engine::error::Error;
+use crate::engine::placement::Placement;
+use crate::engine::route::State;
 use crate::engine::run::Resolved;
 use crate::engine::spec::{Flags, Group};
 use base::number::parse_i64;
@@ -132,6 +135,23 @@ impl Transaction {
     /// The queued commands.
     pub fn commands(&self) -> impl ExactSizeIterator<Item = (Resolved, Args<'_>)> {
         self.commands.iter().enumerate().map(|(index, resolved)| (*resolved, self.args.args(index)))
+    }
+
+    /// Whether another shard than 0 can run it.
+    ///
+    /// # Errors
+    /// A command acts on the client's node or connection.
+    pub fn ensure_movable(&self) -> Result<(), Error> {
+        let is_local = |resolved: &&Resolved| match resolved.spec.route.state {
+            State::Clients | State::Tracking => true,
+            State::Select | State::Unwatch => false,
+            _ => resolved.spec.flags.has(Flags::OF_CONNECTION) || Placement::of(resolved) == Placement::NodeChange,
+        };
+        let Some(resolved) = self.commands.iter().find(is_local) else { return Ok(()) };
+        Err(crate::refuse!(
+            "CROSSSHARD '{}' acts on this node or connection, but the transaction runs on the leader of a shard. Send it outside MULTI",
+            resolved.full_name()
+        ))
     }
 
     /// The watched keys.

@@ -127,6 +127,12 @@ impl Executor {
     /// Identifies this executor's last write. It changes with every write.
     #[inline]
     pub fn last_write(&self) -> impl PartialEq + use<> {
+        self.writes()
+    }
+
+    /// The end of the last write in this shard, and the number of calls that have written.
+    #[inline]
+    pub(super) fn writes(&self) -> (Position, u64) {
         (self.session.written, self.routing.as_ref().map_or(0, |routing| routing.write_count))
     }
 

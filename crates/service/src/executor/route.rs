@@ -70,8 +70,6 @@ pub(super) struct Routing {
     scripts: Vec<Vec<u8>>,
     /// How many calls have written.
     pub(super) write_count: u64,
-    /// That count, and the last write in shard 0, when the client last waited for all its replies.
-    earlier_writes: (u64, u64),
     written: WrittenShards,
     /// The answer to a call of the current command was lost.
     is_uncertain: bool,
@@ -93,19 +91,13 @@ impl Executor {
     #[inline]
     pub(crate) fn begin_pipeline(&mut self) {
         self.session.pipeline_writes = PipelineWrites::None;
-        if self.server.shards().is_sharded() {
-            let routing = self.routing.get_or_insert_default();
-            routing.earlier_writes = (routing.write_count, self.session.written.to_raw());
-        }
+        self.earlier_writes = self.writes();
     }
 
     /// Whether a shard has written for an earlier command of this RESP pipeline.
     fn follows_write(&self) -> bool {
-        self.origin == Origin::Resp
-            && self
-                .routing
-                .as_ref()
-                .is_some_and(|routing| routing.earlier_writes != (routing.write_count, self.session.written.to_raw()))
+        let ((earlier_end, earlier_count), (end, count)) = (self.earlier_writes, self.writes());
+        self.origin == Origin::Resp && (earlier_end < end || earlier_count < count)
     }
 
     /// Whether the connection watches keys in another shard.

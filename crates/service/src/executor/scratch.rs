@@ -52,11 +52,17 @@ struct KeyObserver<'k> {
     is_deposed: Cell<bool>,
 }
 
+impl KeyObserver<'_> {
+    fn has_stopped(&self) -> bool {
+        BLIND_TICKS_MAX < self.blind_ticks.get() || self.is_deposed.get()
+    }
+}
+
 impl Observer for KeyObserver<'_> {
     fn discards_script(&self) -> bool {
         self.blind_ticks.update(|ticks| ticks + u32::from(!self.missing.borrow().is_empty()));
         self.is_deposed.update(|was_deposed| was_deposed || self.inner.server.must_forward());
-        BLIND_TICKS_MAX < self.blind_ticks.get() || self.is_deposed.get()
+        self.has_stopped()
     }
 
     fn ran(&self, inner: &Inner<'_>) {
@@ -121,7 +127,15 @@ pub(super) fn compute(
     check_commands(&call, queued)?;
     let start = call.reply.mark();
     for (resolved, args) in queued.commands() {
+        let mark = call.reply.mark();
         call.step(resolved, args, Origin::Queue);
+        // Its locks have expired by now, and another attempt would run it again.
+        let reply = call.reply.since(mark);
+        if reply.starts_with(b"-ERR Script killed") && !observer.has_stopped() {
+            let error = commands::refuse!("{}", String::from_utf8_lossy(&reply[1..]).trim_end());
+            call.reply.rewind(mark);
+            return Err(error.into());
+        }
         ends.push(call.reply.since(start).len());
     }
     // The end of the leadership stops scripts halfway.

@@ -30,6 +30,7 @@ impl Connection {
                 return false;
             }
         }
+        self.executor.begin_pipeline();
         self.parser = RequestParser::new();
         batch.unfinished = 0;
         true

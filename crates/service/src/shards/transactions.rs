@@ -36,7 +36,7 @@ const RECOVERY_PAUSE: Duration = Duration::from_millis(200);
 const REPLIES_KEPT_MS: i64 = 15_000;
 
 const LOCKED: Error = Error::text(
-    "CLUSTERDOWN the keys are locked by a transaction over several shards, which cannot end until they all have a leader",
+    "CLUSTERDOWN the keys are locked by a transaction over several shards, which waits for a leader or a slow script",
 );
 
 /// The transactions of one replica.

@@ -159,7 +159,7 @@ impl Cluster {
         for (id, status) in request.ids.iter().zip(&mut statuses).filter(|(_, status)| **status == Status::Pending) {
             match (bug, self.world().shards[index].participant.work_of(*id)) {
                 (Some(Bug::IntentTimesOut), None) | (Some(Bug::RecordDeletedEarly), Some(_)) => {
-                    *status = Status::Forgotten
+                    *status = Status::Forgotten;
                 }
                 _ => {}
             }

@@ -9,8 +9,6 @@ use crate::socket::End;
 use base::slot::slot_of;
 use commands::engine::footprint::{Conflict, Footprint, keys_of};
 use commands::engine::host::Unblock;
-use commands::engine::placement::Placement;
-use commands::engine::route::State;
 use commands::engine::run::Resolved;
 use commands::engine::transaction::Transaction;
 use commands::{Error, Flags};
@@ -50,15 +48,6 @@ fn joined(mut footprint: Footprint, watched: &Footprint) -> Footprint {
         footprint.add_slot(db, high);
     }
     footprint
-}
-
-/// Whether a queued command acts on this node or on this connection, which another shard cannot do for it.
-fn is_local(resolved: &Resolved) -> bool {
-    match resolved.spec.route.state {
-        State::Clients => true,
-        State::Select | State::Unwatch => false,
-        _ => resolved.spec.flags.has(Flags::OF_CONNECTION) || Placement::of(resolved) == Placement::NodeChange,
-    }
 }
 
 impl Executor {
@@ -138,8 +127,7 @@ impl Executor {
         let is_main =
             footprint.conflict(kinds).is_none() && footprint.dbs & kinds.detached == 0 && !self.watches_remotely();
         // Without data, a transaction runs with the selected database unless it needs this node.
-        let is_here = is_main
-            && (uses_data || !self.is_away() || transaction.commands().any(|(resolved, _)| is_local(&resolved)));
+        let is_here = is_main && (uses_data || !self.is_away() || transaction.ensure_movable().is_err());
         if is_here && (!self.server.must_forward() || !self.is_away()) {
             self.session.transaction = Some(transaction);
             return Ok(None);
@@ -165,12 +153,8 @@ impl Executor {
         if transaction.is_aborted() {
             return Ok(Err(ABORTED));
         }
-        if let Some((resolved, _)) = transaction.commands().find(|(resolved, _)| is_local(resolved)) {
-            return Ok(Err(commands::refuse!(
-                "CROSSSHARD '{}' acts on this node or connection, but the transaction runs on the leader of a shard. Send it \
-                 outside MULTI",
-                resolved.full_name()
-            )));
+        if let Err(error) = transaction.ensure_movable() {
+            return Ok(Err(error));
         }
         let footprint = watch.as_ref().map_or(footprint, |watch| joined(footprint, &watch.footprint));
         let (failed, mut retries) = (self.unblocked_reply(Unblock::Timeout), Retries::new(self));
@@ -241,13 +225,19 @@ mod tests {
     use super::*;
     use routing::fixtures::{Command, DETACHED, SPREAD, map};
 
+    fn is_local(command: &Command) -> bool {
+        let mut transaction = Transaction::empty();
+        transaction.queue(command.resolved(), &command.args(), Flags::NONE);
+        transaction.ensure_movable().is_err()
+    }
+
     #[test]
     fn commands_on_this_node_or_connection_cannot_run_in_another_shard() {
         for line in ["CONFIG SET a b", "CLIENT ID", "CLIENT LIST", "CLIENT HELP", "SUBSCRIBE news", "READONLY"] {
-            assert!(is_local(&Command::new(line).resolved()), "{line}");
+            assert!(is_local(&Command::new(line)), "{line}");
         }
         for line in ["SET a 1", "SELECT 1", "UNWATCH", "INFO", "PING", "PUBLISH news text"] {
-            assert!(!is_local(&Command::new(line).resolved()), "{line}");
+            assert!(!is_local(&Command::new(line)), "{line}");
         }
     }
 

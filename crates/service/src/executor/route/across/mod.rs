@@ -129,6 +129,7 @@ impl Executor {
     async fn run_job(&mut self, job: Job<'_>, transport: &mut dyn Transport) -> Result<Ended, End> {
         let (mut retries, mut lease_ms, mut is_first) = (Retries::new(self), LEASE_MS_MIN, true);
         loop {
+            let begun = tokio::time::Instant::now();
             let mut attempt = Attempt::new(self, transport, job.db, lease_ms);
             let ran = match job.method {
                 _ if !attempt.add_watches(job.watch) => Ok(Ended::Changed),
@@ -143,7 +144,7 @@ impl Executor {
                 Err(Failed::Unknown) => return Err(self.uncertain()),
                 Err(Failed::Conflict) => None,
                 Err(Failed::Unlocked(shard)) => {
-                    lease_ms = (2 * lease_ms).min(LEASE_MS_MAX);
+                    lease_ms = (2 * begun.elapsed().as_millis() as u64).clamp(lease_ms, LEASE_MS_MAX);
                     Some(shard)
                 }
                 Err(Failed::Unavailable(shard)) => Some(shard),
