@@ -158,3 +158,19 @@ def test_a_backup_is_confirmed_with_its_folder(server: Server, console: Console)
         page.get_by_label("Directory").fill(str(server.home / "backups"))
         page.get_by_role("dialog").get_by_role("button", name="Back up").click()
         expect(page.get_by_text(f"The backup is complete: {server.home}/backups/")).to_be_visible()
+
+
+def test_a_document_keeps_its_numbers_and_an_invalid_edit_is_explained(server: Server, console: Console) -> None:
+    assert server.call("JSON.SET", "k", "$", '{"id":9007199254740993,"name":"Ada"}') == b"OK"
+    server.call("BF.MADD", "seen", "a", "b")
+    with console.page("keys//k") as page:
+        editor = edit(page)
+        text = editor.input_value()
+        editor.fill(text + "}")
+        page.get_by_role("button", name="Save").click()
+        expect(page.get_by_text("line 4 column 2")).to_be_visible()
+        editor.fill(text.replace("Ada", "Grace"))
+        save(page, editor)
+        assert server.call("JSON.GET", "k") == b'{"id":9007199254740993,"name":"Grace"}'
+        console.show(page, "keys//seen")
+        expect(page.locator(".detail")).to_contain_text("2 of 100 items")

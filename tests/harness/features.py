@@ -27,6 +27,7 @@ NAMES = [
     b"batching",
     b"messages",
     b"transactions",
+    b"json-bloom",
 ]
 # A build of release 2f690ea.
 OLD = os.environ.get("LARDER_OLD")

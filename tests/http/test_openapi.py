@@ -23,7 +23,7 @@ STREAMS = (
     "/v1/changes",
 )
 # What the examples call a key of each type.
-KEYS = ("greeting", "person", "fruit", "scores", "basket")
+KEYS = ("greeting", "person", "fruit", "scores", "basket", "profile")
 SETUPS = {
     "nothing is there": [],
     "a string": [("SET", key, "hello") for key in KEYS],
@@ -31,6 +31,7 @@ SETUPS = {
     "a set": [("SADD", key, "apples") for key in KEYS],
     "a sorted set": [("ZADD", key, "1", "ada") for key in KEYS],
     "a list": [("RPUSH", key, "ada") for key in KEYS],
+    "a document": [("JSON.SET", "profile", "$", "{}")],
     "a job": [("ADDJOB", "mail", "hello", 0)],
     "a job with a worker": [("ADDJOB", "mail", "hello", 0), ("GETJOB", "FROM", "mail")],
     "an empty bucket": [("BLOB", "CREATE", "photos")],
@@ -43,6 +44,7 @@ EXAMPLE_ID = "D-0000000002000-mail"
 EXAMPLE_DATA = [
     ("SET", "greeting", "hello"),
     ("HSET", "person", "name", "Ada", "born", 1815),
+    ("JSON.SET", "profile", "$", '{"name":"Ada"}'),
     ("SADD", "fruit", "apples", "pears"),
     ("ZADD", "scores", 3, "ada", 2.5, "grace"),
     ("RPUSH", "basket", "apples", "pears"),
@@ -206,7 +208,7 @@ def test_invalid_requests_fail_as_documented(api):
             reply = api.request(method, filled, b'{"a":')
             assert (method, path, reply.status) == (method, path, 400)
             validator.check(operation, reply)
-        reply = api.request("PATCH", filled)
+        reply = api.request("POST" if "patch" in api.document["paths"][path] else "PATCH", filled)
         assert (path, reply.status) == (path, 405)
         assert method in reply.headers["allow"]
 

@@ -75,7 +75,7 @@ def test_user_data_is_hidden_on_request(start_server, tmp_path):
         assert server.http().request("GET", f"/v1/blobs/{name}/{name}").status == 500
         with ScriptedPrimary() as primary:
             server.call("REPLICAOF", "127.0.0.1", primary.port, "REPLACE")
-            primary.full_sync(rdb.file(9, [])).sendall(encode("JSON.SET", f"{name}-key", "$", 1))
+            primary.full_sync(rdb.file(9, [])).sendall(encode("TS.ADD", f"{name}-key", 1, 1))
             assert f"{name}-key" in wait_for_state(server, "failed")["replicaof_error"]
             server.call("REPLICAOF", "NO", "ONE")
 

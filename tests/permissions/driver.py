@@ -34,6 +34,7 @@ DATA = f"""
 SET str {SECRET}; SET num 1; SET temp {SECRET} EX 9000; SET other x; RPUSH otherlist x
 HSET hash f {SECRET} n 1 t 1; HEXPIRE hash 9000 FIELDS 1 t; SADD set m {SECRET}; RPUSH list {SECRET} m {SECRET}
 ZADD zset 1 {SECRET} 2 m 3 {SECRET}2; GEOADD geo 1 1 m 1 1 {SECRET}; PFADD hll m; PFCOUNT hll
+JSON.SET doc . [1,true,["{SECRET}"],{{"{SECRET}":"x"}}]; BF.ADD filter m
 XADD stream 1-1 f {SECRET}; XADD stream 2-1 f {SECRET}; XGROUP CREATE stream g 0
 XREADGROUP GROUP g c COUNT 1 STREAMS stream >
 ADDJOB queue {SECRET} 0 ATTEMPTS 1; $dead = GETJOB FROM queue; NACK $dead

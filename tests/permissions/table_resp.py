@@ -56,10 +56,14 @@ TABLE = {
         ACCESSKEY|HELP; ACL|HELP; AMQP|HELP; BLOB|HELP; CLIENT|HELP; CLUSTER|HELP; COMMAND|HELP; COMMANDLOG|HELP
         CONFIG|HELP; FUNCTION|HELP; GEARMAN|HELP; HOTKEYS|HELP; HUSTDB|HELP; HUSTMQ|HELP; LATENCY|HELP
         MEMORY|HELP; MODULE|HELP; OBJECT|HELP; PUBSUB|HELP; SCRIPT|HELP; SLOWLOG|HELP; XGROUP|HELP; XINFO|HELP
+        JSON.DEBUG|HELP
     """,
     READ: """
         DIGEST str; GET str; GETRANGE str 0 -1; GETVER str; LCS str str; MGET other str; STRLEN str; SUBSTR str 0 -1
         BITCOUNT str; BITFIELD_RO str GET u8 0; BITPOS str 1; GETBIT str 0; PFCOUNT hll
+        JSON.GET doc; JSON.GETVER doc; JSON.MGET other doc .; JSON.RESP doc; JSON.TYPE doc; JSON.DEBUG|MEMORY doc
+        JSON.ARRINDEX doc . 1; JSON.ARRLEN doc; JSON.OBJKEYS doc [3]; JSON.OBJLEN doc [3]; JSON.STRLEN doc [2][0]
+        BF.CARD filter; BF.DEBUG filter; BF.EXISTS filter m; BF.INFO filter; BF.MEXISTS filter m; BF.SCANDUMP filter 0
         DUMP str; DUMPPART str 0; EXISTS str; EXPIRETIME str; PEXPIRETIME str; PTTL str; TOUCH str; TTL str; TYPE str
         SORT_RO list ALPHA; SORT_RO otherlist BY nosort GET st*; MEMORY|USAGE str
         OBJECT|ENCODING str; !OBJECT|FREQ str; OBJECT|IDLETIME str; OBJECT|REFCOUNT str; OBJECT|REVISION str
@@ -93,6 +97,11 @@ TABLE = {
         MSETNX others x new x; PSETEX str 9000000 x; SET str x; SET str x GET; SETEX str 9000 x; SETNX new x
         SETRANGE str 0 x; BITFIELD str SET u8 0 1; BITOP NOT other str; BITOP NOT str other; SETBIT str 0 1
         PFADD hll x; PFMERGE others hll; PFDEBUG|TODENSE hll
+        JSON.SET doc . 1; JSON.MSET others . 1 doc . 1; JSON.MERGE doc . 1; JSON.DEL doc; JSON.FORGET doc
+        JSON.ARRAPPEND doc . 1; JSON.ARRINSERT doc . 0 1; JSON.ARRPOP doc; JSON.ARRTRIM doc . 0 0; JSON.CLEAR doc
+        JSON.NUMINCRBY doc [0] 2; JSON.NUMMULTBY doc [0] 2; JSON.NUMPOWBY doc [0] 0.5; JSON.TOGGLE doc [1]
+        JSON.STRAPPEND doc [2][0] '"x"'
+        BF.ADD filter x; BF.INSERT filter ITEMS x; BF.LOADCHUNK filter 2 x; BF.MADD filter x; BF.RESERVE new 0.1 9
         COPY str others; COPY other new; DEL other str; EXPIRE str 9000; EXPIREAT str 9000000000; MOVE str 1
         PERSIST temp; PEXPIRE str 9000000; PEXPIREAT str 9000000000000; RENAME str other; RENAME other str
         RENAMENX str others; SORT list ALPHA STORE others; SORT otherlist ALPHA STORE list; UNLINK str

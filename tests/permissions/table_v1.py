@@ -23,6 +23,7 @@ TABLE = {
     LOGIN: 'GET /v1/openapi.json; GET /v1/docs; GET /v1/topology; POST /v1/allowed [["GET","str"]]',
     LISTING: "GET /v1/keys?count=1000; GET /v1/blobs; GET /v1/{words:QSCAN}",
     READ: """
+        GET /v1/json/{key:doc}
         GET /v1/kv/{key:str}; GET /v1/hashes/{key:hash}; GET /v1/hashes/{key:hash}/{field:f}
         GET /v1/sets/{key:set}; GET /v1/sets/{key:set}/{member:m}
         GET /v1/zsets/{key:zset}; GET /v1/zsets/{key:zset}/{member:m}
@@ -34,7 +35,7 @@ TABLE = {
         GET /v1/{words:GET/str}; POST /v1/command ["GET","str"]; POST /v1/pipeline [["GET","str"]]
     """,
     WRITE: """
-        PUT /v1/kv/{key:str} x; DELETE /v1/kv/{key:str}
+        PUT /v1/kv/{key:str} x; DELETE /v1/kv/{key:str}; PUT /v1/json/{key:doc} 1; PATCH /v1/json/{key:doc} 1
         POST /v1/hashes/{key:hash} {"f":"x"}; PUT /v1/hashes/{key:hash}/{field:f} x
         DELETE /v1/hashes/{key:hash}/{field:f}
         POST /v1/sets/{key:set} ["x"]; PUT /v1/sets/{key:set}/{member:x}; DELETE /v1/sets/{key:set}/{member:m}

@@ -35,8 +35,8 @@ def wait_for_offset(server, offset):
 @pytest.mark.parametrize(
     ("commands", "error"),
     [
-        ("JSON.SET doc $ 1", "the command JSON.SET 'doc' in database 0 cannot be applied: Larder does not have"),
-        ("MULTI; INCR counter; JSON.SET doc $ 1; EXEC", "JSON.SET"),
+        ("TS.ADD doc 1 1", "the command TS.ADD 'doc' in database 0 cannot be applied: Larder does not have"),
+        ("MULTI; INCR counter; TS.ADD doc 1 1; EXEC", "TS.ADD"),
         ("SET key value NEWOPTION", "the command SET 'key' in database 0 cannot be applied: ERR syntax error"),
         ("LPUSH theirs element", "WRONGTYPE"),
         ("SELECT 16; SET key value", "databases 0 to 15"),

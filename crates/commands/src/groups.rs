@@ -6,8 +6,8 @@
 use crate::engine::spec::Spec;
 use crate::engine::table::Table;
 use crate::{
-    blobs, connection, hashes, hll, hustdb, keys, lists, messages, queues, scripts, server, sets, sorted_sets, streams,
-    strings,
+    blobs, connection, documents, filters, hashes, hll, hustdb, keys, lists, messages, queues, scripts, server, sets,
+    sorted_sets, streams, strings,
 };
 use std::sync::OnceLock;
 
@@ -15,6 +15,8 @@ use std::sync::OnceLock;
 static GROUPS: &[&[&[Spec]]] = &[
     blobs::ROWS,
     connection::ROWS,
+    documents::ROWS,
+    filters::ROWS,
     hashes::ROWS,
     hll::ROWS,
     hustdb::ROWS,

@@ -8,7 +8,9 @@
 pub mod acl;
 pub mod blobs;
 pub mod connection;
+mod documents;
 pub mod engine;
+mod filters;
 pub mod groups;
 pub mod hashes;
 mod hll;

@@ -222,6 +222,26 @@ const TEMPLATES: &[(&str, &str)] = &[
     ),
     ("xack", "stream group 3 4 5|stream group 1700000000000 1700000000001 id id"),
     ("xautoclaim", "stream group consumer 0 0|stream group consumer ms 0 COUNT 1 JUSTID"),
+    ("bf.add", "filter member"),
+    ("bf.insert", "filter CAPACITY 1 ITEMS member member member|filter CAPACITY 1 NONSCALING ITEMS member member"),
+    ("bf.loadchunk", "filter 9 BITS|filter 1003 BITS"),
+    ("bf.madd", "filter member member"),
+    ("bf.reserve", "filter 0.01 2|key 0.01 5000"),
+    ("json.arrappend", "document path json"),
+    ("json.arrinsert", "document path 0 json json"),
+    ("json.arrpop", "document path int"),
+    ("json.arrtrim", "document path 1 int"),
+    ("json.clear", "document path"),
+    ("json.del", "document path"),
+    ("json.forget", "document path"),
+    ("json.merge", "document path json"),
+    ("json.mset", "document $ json document path json"),
+    ("json.numincrby", "document path int"),
+    ("json.nummultby", "document path float"),
+    ("json.numpowby", "document path 2"),
+    ("json.set", "document $ json|document path json"),
+    ("json.strappend", "document path \"x\""),
+    ("json.toggle", "document path"),
     (
         "xclaim",
         "stream group consumer 0 id id|stream group consumer ms id TIME ms_at JUSTID|\
@@ -259,6 +279,8 @@ const BEGINNING: &[&str] = &[
     "addjob q one 0",
     "addjob q two 0 attempts 1",
     "getjob count 2 lease 1 from q",
+    r#"json.set j $ '{"a":[1,true,"s"],"b":2}'"#,
+    "bf.reserve f 0.01 2000",
 ];
 
 /// The id of the upload that this begins.
@@ -282,7 +304,11 @@ fn token(word: &'static str) -> BoxedStrategy<Vec<u8>> {
         "key" => one_of(&["a", "b", "{a}c", "d", "h", "l", "z"]),
         "hash" => prop_oneof![6 => Just(b"h".to_vec()), 2 => Just(b"{h}i".to_vec()), 1 => token("key")].boxed(),
         "list" => prop_oneof![6 => Just(b"l".to_vec()), 3 => Just(b"{h}m".to_vec()), 1 => token("key")].boxed(),
-        "element" => one_of(&["x", "y", "1", "2", ""]),
+        "filter" => prop_oneof![4 => one_of(&["f", "{f}g"]), 1 => token("key")].boxed(),
+"document" => prop_oneof![4 => one_of(&["j"]), 1 => token("key")].boxed(),
+"path" => prop_oneof![one_of(&["$..*"]), one_of(&["$", ".a", "$.b", "$.a[0]"])].boxed(),
+"json" => (0usize..9_000).prop_map(|bytes| format!(r#"{{"a":[1,true,"{:bytes$}"]}}"#, "").into()).boxed(),
+"element" => one_of(&["x", "y", "1", "2", ""]),
         "pf" => prop_oneof![5 => Just(b"p".to_vec()), 2 => Just(b"{p}q".to_vec()), 1 => token("key")].boxed(),
         "set" => prop_oneof![6 => Just(b"s".to_vec()), 3 => Just(b"{s}t".to_vec()), 2 => Just(b"u".to_vec()), 1 => token("key")].boxed(),
         "member" => prop_oneof![4 => token("field"), 4 => token("int"), 1 => value()].boxed(),
@@ -358,10 +384,12 @@ fn payloads() -> Vec<Vec<u8>> {
         "xadd x 3-1 f 1",
         "xgroup create x g 0",
         "xreadgroup group g c streams x >",
+        "json.set j $ [1]",
+        "bf.add f x",
     ] {
         node.line(&mut session, line);
     }
-    ["a", "b", "h", "l", "s", "x", "z"]
+    ["a", "b", "f", "h", "j", "l", "s", "x", "z"]
         .iter()
         .map(|key| bulk(&node.line(&mut session, &format!("dump {key}")).reply))
         .collect()

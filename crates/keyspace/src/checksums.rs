@@ -257,6 +257,15 @@ impl ValueChecksum {
                 _ = rest.try_for_each(|(name, record)| self.add(&[], &[name, record]));
                 self.count == run.count()
             }
+            Value::Json(text) => self.add_string(text),
+            Value::Bloom(filter) => {
+                filter.walk(self.count, |block| self.add_indexed(&[block]));
+                let is_done = self.count == filter.block_count();
+                if is_done {
+                    _ = self.add(&[], &[&filter.shape().encode()]);
+                }
+                is_done
+            }
             Value::Stream(stream) => self.add_stream(stream),
             Value::Queue(queue) => {
                 let (cursor, mut piece) = (self.queue.get_or_insert_with(|| QueueCursor::new(queue)), Vec::new());

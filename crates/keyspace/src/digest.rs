@@ -108,6 +108,8 @@ fn put_value(out: &mut String, value: &Value) {
             }
         }
         Value::Stream(stream) => put(out, format_args!("{stream:?}")),
+        Value::Json(text) => put_quoted(out, text),
+        Value::Bloom(filter) => put(out, format_args!("{filter:?}")),
         Value::Queue(queue) => out.push_str(&queue.describe()),
         Value::Run(run) => {
             for (name, record) in (0..run.count()).map(|index| run.at(index)) {

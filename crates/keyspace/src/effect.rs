@@ -19,6 +19,8 @@
 //!
 //! Invariant: `decode` returns what `put_*` wrote. Malformed bytes from a disk or a peer cause an error, never a panic.
 
+mod document;
+mod filter;
 mod gathered;
 mod hash;
 mod list;
@@ -28,6 +30,8 @@ mod set;
 pub mod sorted_set;
 pub mod stream;
 
+pub use document::{Splices, put_splices};
+pub use filter::FilterChange;
 pub(crate) use gathered::Gathered;
 pub use hash::{HashChange, put_hash_delete, put_hash_expire, put_hash_set};
 pub use list::{ListChange, put_list_insert, put_list_push, put_list_remove, put_list_set, put_list_trim};
@@ -147,6 +151,20 @@ pub enum Effect<'a> {
         /// How.
         change: QueueChange<'a>,
     },
+    /// Parts of a JSON document are replaced.
+    Json {
+        /// Name.
+        key: &'a [u8],
+        /// Which parts.
+        splices: Splices<'a>,
+    },
+    /// A Bloom filter changes.
+    Bloom {
+        /// Name.
+        key: &'a [u8],
+        /// How.
+        change: FilterChange<'a>,
+    },
     /// Names in a run change.
     Run {
         /// The run's key.
@@ -220,6 +238,8 @@ impl<'a> Effect<'a> {
             | Effect::SortedSet { key, .. }
             | Effect::Stream { key, .. }
             | Effect::Queue { key, .. }
+            | Effect::Json { key, .. }
+            | Effect::Bloom { key, .. }
             | Effect::Run { key, .. } => Some(key),
             Effect::BlobFiles { .. } | Effect::FlushDb | Effect::SwapDbs { .. } => None,
         }
@@ -279,6 +299,10 @@ impl<'a> Effect<'a> {
             }
             t if stream::TAGS.contains(&t) => {
                 Effect::Stream { key: reader.bytes()?, change: StreamChange::decode(t, reader)? }
+            }
+            document::SPLICE => Effect::Json { key: reader.bytes()?, splices: Splices::decode(reader)? },
+            t if filter::TAGS.contains(&t) => {
+                Effect::Bloom { key: reader.bytes()?, change: FilterChange::decode(t, reader)? }
             }
             t if queue::TAGS.contains(&t) => {
                 Effect::Queue { key: reader.bytes()?, change: QueueChange::decode(t, reader)? }
@@ -444,7 +468,7 @@ mod tests {
     use crate::list::End;
 
     fn one_of_each() -> Vec<Vec<u8>> {
-        let mut all = vec![Vec::new(); 18];
+        let mut all = vec![Vec::new(); 22];
         put_string(&mut all[0], 3, b"key", Some(TimeMs(5)), b"value");
         put_delete(&mut all[1], 0, b"key");
         put_expire(&mut all[2], 15, b"key", None);
@@ -463,6 +487,10 @@ mod tests {
         put_list_insert(&mut all[15], 0, b"key", 5, b"d");
         put_list_remove(&mut all[16], 0, b"key", &[0, 1, 700]);
         put_revise(&mut all[17], 0, b"key", 300);
+        put_splices(&mut all[18], 0, b"key", 9, &[(1..2, b"ab".to_vec()), (4..9, Vec::new())]);
+        FilterChange::Shape(b"header").put(&mut all[19], 0, b"key");
+        FilterChange::Add(bloom::ItemHash([1, 2])).put(&mut all[20], 0, b"key");
+        FilterChange::Write(300, b"bits").put(&mut all[21], 0, b"key");
         all.extend(sorted_set::tests::one_of_each());
         all.extend(stream::one_of_each());
         all.extend(queue::one_of_each());
@@ -500,7 +528,7 @@ mod tests {
             let all = one_of_each();
             let known = all.iter().find(|bytes| bytes[0] == tag);
             let mut bytes = vec![tag, known.map_or(0, |bytes| bytes[1])];
-            bytes.extend_from_slice(&[0; 16]);
+            bytes.extend_from_slice(&[0; 17]);
             assert_eq!(Effect::decode(&mut Reader::new(&bytes)).is_ok(), known.is_some(), "tag {tag}");
         }
     }

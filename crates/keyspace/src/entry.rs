@@ -3,7 +3,7 @@
 //! ```text
 //! slot (in the table)   pointer:48 | access low:16
 //! block                 head:16 | expires:i64? | revision:u32? | key_bytes:u32? | value_bytes:u32? | key | payload
-//!   head word 0         version:48 | value_bytes:8 | form:2 | kind:3 | has expires:1 | has revision:1 | 0:1
+//!   head word 0         version:48 | value_bytes:8 | form:2 | kind:4 | has expires:1 | has revision:1
 //!   head word 1         home:53 | key_bytes:8 | access high:3
 //! payload               Inline: the bytes · Int: i64 · Spilled: nothing · Boxed: pointer to a `Value`
 //! ```
@@ -210,8 +210,8 @@ impl Entry {
         let head0 = (shape.value_bytes.min(LENGTH_EXTENDED) as u64) << 48
             | (shape.form as u64) << 56
             | (kind as u64) << 58
-            | u64::from(shape.expires) << 61
-            | u64::from(shape.revision) << 62;
+            | u64::from(shape.expires) << 62
+            | u64::from(shape.revision) << 63;
         entry.put_u64(0, head0);
         entry.put_u64(8, (shape.key_bytes.min(LENGTH_EXTENDED) as u64) << 53);
         if let Some(expires) = meta.expires {
@@ -285,8 +285,8 @@ impl Entry {
     fn shape(&self) -> Shape {
         let (head0, head1) = (self.u64_at(0), self.u64_at(8));
         let mut shape = Shape {
-            expires: (head0 >> 61) & 1 != 0,
-            revision: (head0 >> 62) & 1 != 0,
+            expires: (head0 >> 62) & 1 != 0,
+            revision: (head0 >> 63) & 1 != 0,
             key_bytes: (head1 >> 53) as usize & 0xff,
             value_bytes: (head0 >> 48) as usize & 0xff,
             form: self.form(),
@@ -312,7 +312,7 @@ impl Entry {
         let (key_bytes, value_bytes) = ((head1 >> 53) as usize & 0xff, (head0 >> 48) as usize & 0xff);
         if key_bytes.max(value_bytes) < LENGTH_EXTENDED {
             // Before the key there are the expiry (8 bytes) and the revision (4 bytes), if the head says so.
-            let optional_bytes = (head0 >> (61 - 3)) as usize & 8 | (head0 >> (62 - 2)) as usize & 4;
+            let optional_bytes = (head0 >> (62 - 3)) as usize & 8 | (head0 >> (63 - 2)) as usize & 4;
             return self.slice(HEAD_BYTES + optional_bytes, key_bytes);
         }
         let shape = self.shape();
@@ -322,7 +322,7 @@ impl Entry {
     /// The type of the value.
     #[inline]
     pub fn kind(&self) -> Kind {
-        Kind::from_bits((self.u64_at(0) >> 58) as u8 & 7)
+        Kind::from_bits((self.u64_at(0) >> 58) as u8 & 15)
     }
 
     /// The value.
@@ -476,7 +476,7 @@ impl Entry {
     /// When the key expires, if it does.
     #[inline]
     pub fn expires(&self) -> Option<TimeMs> {
-        ((self.u64_at(0) >> 61) & 1 != 0).then(|| TimeMs(self.u64_at(HEAD_BYTES) as i64))
+        ((self.u64_at(0) >> 62) & 1 != 0).then(|| TimeMs(self.u64_at(HEAD_BYTES) as i64))
     }
 
     /// Changes the expiry in place. Returns false if the key has none.
@@ -491,13 +491,13 @@ impl Entry {
     /// Number of writes to this key since it was created.
     #[inline]
     pub fn revision(&self) -> u32 {
-        if (self.u64_at(0) >> 62) & 1 == 0 { 1 } else { self.u32_at(self.shape().revision_at()) }
+        if (self.u64_at(0) >> 63) & 1 == 0 { 1 } else { self.u32_at(self.shape().revision_at()) }
     }
 
     /// Increments the revision. Returns false if the block has no revision field.
     #[inline]
     pub fn bump_revision(&mut self) -> bool {
-        if (self.u64_at(0) >> 62) & 1 == 0 {
+        if (self.u64_at(0) >> 63) & 1 == 0 {
             return false;
         }
         let at = self.shape().revision_at();

@@ -43,6 +43,8 @@ pub enum Event {
     Miss = 1 << 11,
     /// `n`: a key was created.
     New = 1 << 12,
+    /// `d`: commands for JSON documents and Bloom filters, which are modules in Redis.
+    Module = 1 << 13,
 }
 
 /// The kinds of notifications that the listener has subscribed to, as bit flags.
@@ -136,7 +138,8 @@ fn bits_of(letter: char) -> u32 {
         't' => Event::Stream as u32,
         'm' => Event::Miss as u32,
         'n' => Event::New as u32,
-        'A' => "g$lshzxet".chars().map(bits_of).sum(),
+        'd' => Event::Module as u32,
+        'A' => "g$lshzxetd".chars().map(bits_of).sum(),
         _ => 0,
     }
 }

@@ -8,7 +8,7 @@
 //! | how a change reaches live state | `partition`: `Partition::apply`, with a file for each data type |
 //! | what the journal holds | `batch` and `effect`: the layout of records and of changes |
 //! | how a record becomes state again | `replay` |
-//! | how a data type is kept in memory | `string`, `hash`, `list`, `set`, `sorted_set`, `stream`, `queue` |
+//! | how a data type is kept in memory | `string`, `hash`, `list`, `set`, `sorted_set`, `stream`, `queue`, `filter` |
 //! | how a collection can be larger than memory | `pages` |
 //! | how buckets and blob names are stored | `names`, `run` |
 //! | which keys a shard serves | `share` |
@@ -28,6 +28,7 @@ pub mod effect;
 pub mod entry;
 pub mod events;
 pub mod fetch;
+pub mod filter;
 pub mod hash;
 pub mod hasher;
 pub mod index;

@@ -2,9 +2,10 @@
 //!
 //! The *head* is what a collection has apart from its pages: `page_bytes_max:varint`, followed by the head of its type. A set
 //! has that of its map, and a list nothing. A stream has that of its entries, then `image:bytes` without what is in pages, then
-//! that of each group.
+//! that of each group. A Bloom filter has its header.
 
 use crate::fetch::{ReadError, Spilled};
+use crate::filter::BloomFilter;
 use crate::hash::{self, Hash};
 use crate::list::{self, List};
 use crate::pages::{Load, Lost, NameMap, PageId, PageMap, Reach, Rebuild, ranks_between};
@@ -55,7 +56,8 @@ impl Value {
             Value::SortedSet(set) => set.paged().map(|set| smallvec![&set.scores.pages, &set.order]),
             Value::List(list) => list.paged().map(|list| smallvec![&list.pages]),
             Value::Stream(stream) => Some(stream.maps().collect()),
-            Value::Bytes(_) | Value::Queue(_) | Value::Run(_) => None,
+            Value::Bytes(_) | Value::Queue(_) | Value::Run(_) | Value::Json(_) => None,
+            Value::Bloom(filter) => filter.pages.as_deref().map(|pages| smallvec![pages]),
         };
         maps.unwrap_or_default()
     }
@@ -70,11 +72,12 @@ impl Value {
             (Value::SortedSet(set), 1) => Some(&mut set.paged_mut()?.order),
             (Value::List(list), 0) => Some(&mut list.paged_mut()?.pages),
             (Value::Stream(stream), _) => stream.map_mut(index),
+            (Value::Bloom(filter), 0) => filter.pages.as_deref_mut(),
             _ => None,
         }
     }
 
-    /// Moves about `bytes_max` of a paged list or stream into its pages. Returns whether more is left.
+    /// Moves about `bytes_max` of a paged list, stream or Bloom filter into its pages. Returns whether more is left.
     pub(crate) fn move_to_pages(&mut self, bytes_max: usize) -> bool {
         match self {
             Value::List(list) => list.paged_mut().is_some_and(|list| {
@@ -82,6 +85,7 @@ impl Value {
                 !list.rest.is_empty()
             }),
             Value::Stream(stream) => stream.move_to_pages(bytes_max),
+            Value::Bloom(filter) => filter.move_to_pages(bytes_max),
             _ => false,
         }
     }
@@ -102,6 +106,7 @@ impl Value {
             Value::Set(set) => set.paged_mut().into_iter().for_each(NameMap::salvage),
             Value::SortedSet(set) => set.paged_mut().into_iter().for_each(|set| set.salvage(&lost)),
             Value::Stream(stream) => stream.salvage(&lost),
+            Value::Bloom(filter) => filter.salvage(),
             _ => {}
         }
         Ok(count)
@@ -115,6 +120,7 @@ impl Value {
             Value::Set(set) => set.paged().iter().for_each(|members| members.put_head(out)),
             Value::SortedSet(set) => set.paged().iter().for_each(|set| set.scores.put_head(out)),
             Value::Stream(stream) => stream.put_head(out),
+            Value::Bloom(filter) => out.extend(filter.shape().encode()),
             _ => {}
         }
     }
@@ -134,7 +140,8 @@ impl Value {
             }
             Kind::List => Value::List(List::of_pages(list::Paged { pages: next_map(), rest: List::new() })),
             Kind::Stream => Value::Stream(Box::new(Stream::from_head(head, next_map)?)),
-            Kind::String | Kind::Queue | Kind::Run => return Err(Truncated),
+            Kind::Bloom => Value::Bloom(Box::new(BloomFilter::from_head(head.rest(), next_map())?)),
+            Kind::String | Kind::Queue | Kind::Run | Kind::Json => return Err(Truncated),
         })
     }
 
@@ -166,6 +173,7 @@ impl Value {
                     .for_each(|list| list.pages.load_ranks(ranks_between(first, last, list.len()), load));
             }
             (Value::Stream(stream), _) => stream.load(reach, load),
+            (Value::Bloom(filter), _) => filter.load(reach, load),
             _ => {}
         }
     }

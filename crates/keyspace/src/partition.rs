@@ -25,6 +25,7 @@
 
 mod collection;
 mod deadlines;
+mod filter;
 mod hash;
 mod homes;
 mod list;
@@ -390,6 +391,13 @@ impl Partition {
             }
             Effect::Stream { key, change } => self.change_stream(db, key, change, stamp)?,
             Effect::Queue { key, change } => self.change_queue(db, key, change, stamp),
+            Effect::Json { key, splices } => self.with_collection(db, key, Kind::Json, false, stamp, |value| {
+                if let Value::Json(text) = value {
+                    splices.apply(text);
+                }
+                Applied::default()
+            }),
+            Effect::Bloom { key, change } => self.change_filter(db, key, *change, stamp)?,
             Effect::Run { key, change } => self.change_run(db, key, change, stamp),
             Effect::BlobFiles { kept, dropped } => {
                 self.blob_file_changes.kept.extend(kept.file_ids());

@@ -29,6 +29,8 @@
 //! when its piece was written. Replay adds later jobs, and later effects set the final state of the others. Counters
 //! are written as of the first piece, but last, because loading the jobs would increment them.
 //!
+//! *Bloom filters* are fuzzy, too. The header and its counters are written as of the first piece. Setting a bit again is harmless.
+//!
 //! **Lists: exact.** Effects on lists refer to indexes, not elements, so fuzzy pieces would be useless. Instead, the
 //! prefix that is already written is kept up to date: each change is clipped to that prefix and added to the next
 //! piece. When the writer reaches the end, the pieces rebuild the current list, and the entry has the key's current
@@ -43,8 +45,9 @@
 //! of the list; at most one value of a database is written in pieces at any time.
 
 use crate::effect::stream::{self as stream_effects, ConsumerName};
-use crate::effect::{self, Effect, Gathered, HashChange, ListChange};
+use crate::effect::{self, Effect, FilterChange, Gathered, HashChange, ListChange};
 use crate::entry::{EntryRef, Home, Meta, Stored};
+use crate::filter::{BLOCK_BYTES, BloomFilter};
 use crate::hash::Hash;
 use crate::hasher::hash_bytes;
 use crate::list::{End, List};
@@ -87,7 +90,7 @@ impl PieceLimits {
         match entry.stored() {
             Stored::Inline(_) | Stored::Int(_) | Stored::Spilled => false,
             // A run is split long before it becomes large.
-            Stored::Boxed(Value::Bytes(_) | Value::Run(_)) => false,
+            Stored::Boxed(Value::Bytes(_) | Value::Json(_) | Value::Run(_)) => false,
             Stored::Boxed(value) if value.is_paged() => true,
             Stored::Boxed(value) => {
                 let bytes = if let Value::List(list) = value { list.expanded_bytes() } else { value.bytes() };
@@ -143,6 +146,8 @@ enum Next {
     Stream { from: Option<StreamId>, is_first: bool, counters: Counters },
     /// At this cursor, in a queue.
     Queue(Box<QueueCursor>),
+    /// At this block, in a Bloom filter. The first piece takes the header.
+    Block(usize, Option<Vec<u8>>),
 }
 
 /// The prefix of a list that has been written.
@@ -172,8 +177,9 @@ impl Partition {
         }
         let kind = value.kind();
         let next = match value {
-            Value::Bytes(_) | Value::Run(_) => return None,
+            Value::Bytes(_) | Value::Json(_) | Value::Run(_) => return None,
             Value::Hash(_) | Value::Set(_) => Next::Cursor(0),
+            Value::Bloom(filter) => Next::Block(0, Some(filter.shape().encode())),
             Value::SortedSet(_) => Next::Member(None),
             Value::List(list) => Next::List(ListWritten { count: 0, length: list.len(), waiting: Vec::new() }),
             Value::Stream(stream) => {
@@ -209,6 +215,12 @@ impl Partition {
                     put_groups(stream, out);
                 }
                 put_stream(stream, from, *counters, limits, out)
+            }
+            (Value::Bloom(filter), Next::Block(index, header)) => {
+                if let Some(header) = header.take() {
+                    FilterChange::Shape(&header).put(out, 0, NAMELESS);
+                }
+                put_blocks(filter, index, limits, out)
             }
             (Value::Queue(queue), Next::Queue(cursor)) => cursor.put_piece(queue, limits.piece_bytes_max, out),
             _ => unreachable!("a value that is replaced takes its row along"),
@@ -317,6 +329,20 @@ fn put_set(set: &Set, cursor: &mut u64, limits: &PieceLimits, out: &mut Vec<u8>)
     *cursor == 0
 }
 
+fn put_blocks(filter: &BloomFilter, index: &mut usize, limits: &PieceLimits, out: &mut Vec<u8>) -> bool {
+    let start_bytes = out.len();
+    filter.walk(*index, |block| {
+        FilterChange::Write((*index * BLOCK_BYTES) as u64, block).put(out, 0, NAMELESS);
+        *index += 1;
+        if out.len() - start_bytes < limits.piece_bytes_max {
+            ControlFlow::Continue(())
+        } else {
+            ControlFlow::Break(())
+        }
+    });
+    *index == filter.block_count()
+}
+
 fn is_full(piece: &Gathered, limits: &PieceLimits) -> bool {
     limits.piece_bytes_max <= piece.bytes() || limits.element_count_max <= piece.count()
 }
@@ -409,7 +435,7 @@ impl Assembly {
     /// # Errors
     /// Values of this kind are not written in pieces.
     pub(crate) fn new(kind: Kind) -> Result<Assembly, Truncated> {
-        if matches!(kind, Kind::String | Kind::Run) {
+        if matches!(kind, Kind::String | Kind::Json | Kind::Run) {
             return Err(Truncated);
         }
         let mut assembly = Assembly { kind, scratch: Box::new(Partition::new(PartitionId(0))) };
@@ -437,6 +463,7 @@ impl Assembly {
                 Effect::SortedSet { .. } => self.kind == Kind::SortedSet,
                 Effect::List { .. } => self.kind == Kind::List,
                 Effect::Stream { .. } => self.kind == Kind::Stream,
+                Effect::Bloom { .. } => self.kind == Kind::Bloom,
                 Effect::Queue { .. } => self.kind == Kind::Queue,
                 _ => false,
             };

@@ -4,7 +4,7 @@
 
 use crate::batch;
 use crate::effect::sorted_set::SortedSetChange;
-use crate::effect::{Effect, HashChange, ListChange, SetChange};
+use crate::effect::{Effect, FilterChange, HashChange, ListChange, SetChange};
 use crate::entry::Stored;
 use crate::fetch::record_of;
 use crate::keyspace::Keyspace;
@@ -84,6 +84,7 @@ fn each_reach<'e>(effect: &Effect<'e>, each: impl FnMut(Reach<'e>)) {
         Effect::SortedSet { change: SortedSetChange::Put(members), .. } => {
             members.scored().flat_map(|(name, score)| [Reach::Ranked(name), Reach::Scored(score, name)]).for_each(each);
         }
+        Effect::Bloom { change: FilterChange::Add(item), .. } => std::iter::once(Reach::Hashed(*item)).for_each(each),
         Effect::List { change: ListChange::Set { index, .. }, .. } => {
             std::iter::once(Reach::Indexes(*index as i64, *index as i64)).for_each(each);
         }

@@ -385,6 +385,8 @@ impl Partition {
         | Effect::SortedSet { key, .. }
         | Effect::Stream { key, .. }
         | Effect::Queue { key, .. }
+        | Effect::Json { key, .. }
+        | Effect::Bloom { key, .. }
         | Effect::Run { key, .. }) = effect
         else {
             return Ok(());

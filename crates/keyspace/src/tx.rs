@@ -33,8 +33,10 @@ mod amqp;
 mod annotations;
 mod commit;
 mod copies;
+mod document;
 mod events;
 mod expired;
+mod filter;
 mod flush;
 mod hash;
 mod list;
@@ -70,7 +72,7 @@ use crate::hasher::hash_bytes;
 use crate::keyspace::Keyspace;
 use crate::partition::{Applied, Partition, Stamp, has_expired};
 use crate::table::Place;
-use crate::value::Kind;
+use crate::value::{Kind, Value};
 use crate::waiting::Ready;
 use base::number::format_i64;
 use base::{DbId, PartitionId, Reader, TimeMs, Version};
@@ -663,6 +665,17 @@ impl<'a> Tx<'a> {
         }
         self.ensure_resident(key, found)?;
         Ok(true)
+    }
+
+    /// The value at `key`, for a type that is always boxed.
+    fn boxed_of_kind(&mut self, key: &[u8], kind: Kind) -> Result<Option<&Value>, Stop> {
+        let Some(found) = self.find_again(key) else { return Ok(None) };
+        if found.kind != kind {
+            return Err(Stop::WrongType);
+        }
+        self.ensure_resident(key, found)?;
+        let Stored::Boxed(value) = self.entry(found).stored() else { unreachable!("only strings are inline") };
+        Ok(Some(value))
     }
 
     /// Replaces the value at `key` with the value that `image` encodes.

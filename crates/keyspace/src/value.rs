@@ -2,6 +2,7 @@
 //!
 //! This file also encodes their images, the serialized form of a value in the journal and in checkpoints.
 
+use crate::filter::BloomFilter;
 use crate::hash::Hash;
 use crate::list::List;
 use crate::pieces;
@@ -33,6 +34,10 @@ pub enum Kind {
     Queue = 6,
     /// Names of blobs. Clients never see a key of this type.
     Run = 7,
+    /// A JSON document.
+    Json = 8,
+    /// A Bloom filter.
+    Bloom = 9,
 }
 
 impl Kind {
@@ -47,6 +52,8 @@ impl Kind {
             Kind::Stream => "stream",
             Kind::Queue => "queue",
             Kind::Run => "run",
+            Kind::Json => "ReJSON-RL",
+            Kind::Bloom => "MBbloom--",
         }
     }
 
@@ -61,6 +68,8 @@ impl Kind {
             5 => Some(Kind::Stream),
             6 => Some(Kind::Queue),
             7 => Some(Kind::Run),
+            8 => Some(Kind::Json),
+            9 => Some(Kind::Bloom),
             _ => None,
         }
     }
@@ -89,6 +98,10 @@ pub enum Value {
     Queue(Box<Queue>),
     /// Names of blobs.
     Run(Box<Run>),
+    /// The text of a JSON document.
+    Json(Box<[u8]>),
+    /// A Bloom filter.
+    Bloom(Box<BloomFilter>),
 }
 
 const _: () = assert!(size_of::<Value>() <= 32, "every key of a collection pays for the largest type");
@@ -101,7 +114,13 @@ impl Value {
             Value::Hash(hash) => hash.within(),
             Value::Set(set) => set.within(),
             Value::SortedSet(set) => set.within(),
-            Value::Bytes(_) | Value::List(_) | Value::Stream(_) | Value::Queue(_) | Value::Run(_) => Within::Elsewhere,
+            Value::Bytes(_)
+            | Value::List(_)
+            | Value::Stream(_)
+            | Value::Queue(_)
+            | Value::Run(_)
+            | Value::Json(_)
+            | Value::Bloom(_) => Within::Elsewhere,
         }
     }
 
@@ -116,6 +135,8 @@ impl Value {
             Kind::Stream => Value::Stream(Box::default()),
             Kind::Queue => Value::Queue(Box::default()),
             Kind::Run => Value::Run(Box::default()),
+            Kind::Json => Value::Json(Box::default()),
+            Kind::Bloom => Value::Bloom(Box::default()),
         }
     }
 
@@ -130,6 +151,8 @@ impl Value {
             Value::Stream(_) => Kind::Stream,
             Value::Queue(_) => Kind::Queue,
             Value::Run(_) => Kind::Run,
+            Value::Json(_) => Kind::Json,
+            Value::Bloom(_) => Kind::Bloom,
         }
     }
 
@@ -146,13 +169,16 @@ impl Value {
                 Value::Stream(stream) => stream.bytes(),
                 Value::Queue(queue) => queue.heap_bytes(),
                 Value::Run(run) => run.heap_bytes(),
+                Value::Json(text) => text.len(),
+                Value::Bloom(filter) => filter.heap_bytes(),
             }
     }
 
     /// Number of parts that are freed one by one; 1 for a string.
     pub fn element_count(&self) -> usize {
         match self {
-            Value::Bytes(_) | Value::Run(_) => 1,
+            Value::Bytes(_) | Value::Run(_) | Value::Json(_) => 1,
+            Value::Bloom(filter) => filter.block_count(),
             Value::Hash(hash) => hash.len(),
             Value::List(list) => list.chunk_count(),
             Value::Set(set) => set.len(),
@@ -165,7 +191,8 @@ impl Value {
     /// Whether a collection has no elements. Such a key is deleted. A stream may be empty.
     pub fn is_empty_collection(&self) -> bool {
         match self {
-            Value::Bytes(_) | Value::Stream(_) => false,
+            Value::Bytes(_) | Value::Stream(_) | Value::Json(_) => false,
+            Value::Bloom(filter) => filter.block_count() == 0,
             Value::Queue(queue) => queue.is_blank(),
             Value::Run(run) => run.is_empty(),
             Value::Hash(hash) => hash.is_empty(),
@@ -186,6 +213,8 @@ impl Value {
             Value::Stream(stream) => stream.encode(out),
             Value::Queue(queue) => pieces::put_whole_queue(queue, out),
             Value::Run(run) => out.extend_from_slice(run.image()),
+            Value::Json(text) => out.extend_from_slice(text),
+            Value::Bloom(filter) => filter.encode(out),
         }
     }
 
@@ -203,6 +232,8 @@ impl Value {
             Kind::Stream => Value::Stream(Box::new(Stream::decode(image)?)),
             Kind::Queue => pieces::assemble(kind, image)?,
             Kind::Run => Value::Run(Box::new(Run::decode(image)?)),
+            Kind::Json => Value::Json(image.into()),
+            Kind::Bloom => Value::Bloom(Box::new(BloomFilter::decode(image)?)),
         })
     }
 }

@@ -75,6 +75,8 @@ negotiated_features! {
     MESSAGES = 19, "messages";
     /// Transactions may span the shards of a spread database, whose catalogs then have their intents and records.
     TRANSACTIONS = 20, "transactions";
+    /// Keys may hold JSON documents and Bloom filters.
+    JSON_BLOOM = 21, "json-bloom";
 }
 
 const _: () = assert!(

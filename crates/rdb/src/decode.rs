@@ -75,6 +75,7 @@ pub(crate) fn body(
 fn object(encoding: Encoding, body: &mut Body<'_>, templates: &Templates) -> Result<Object, DumpError> {
     Ok(match encoding {
         Encoding::String => Object::String(body.kept_string()?),
+        Encoding::Module => crate::module::decode(body)?,
         Encoding::Bitmap => Object::String(bitmap::bitmap(body)?),
         Encoding::List => Object::List(body.counted(Body::kept_string)?),
         Encoding::ListZiplist => Object::List(ziplist_items(body)?),
@@ -117,7 +118,7 @@ fn object(encoding: Encoding, body: &mut Body<'_>, templates: &Templates) -> Res
 /// What holds for every collection however it was encoded: nothing twice, scores in order.
 fn checked(mut object: Object) -> Result<Object, DumpError> {
     match &mut object {
-        Object::String(_) | Object::Stream(_) | Object::List(_) => {}
+        Object::String(_) | Object::Stream(_) | Object::List(_) | Object::Json(_) | Object::Bloom(_) => {}
         Object::Set(members) => refuse_duplicates(members.iter().map(Vec::as_slice))?,
         Object::Hash(fields) => refuse_duplicates(fields.iter().map(|(name, _, _)| name.as_slice()))?,
         Object::SortedSet(members) => {

@@ -34,6 +34,8 @@ const SCORE_INT_MAX: f64 = (1u64 << 52) as f64;
 pub fn encode_dump(object: &Object, out: &mut Vec<u8>) {
     match object {
         Object::String(bytes) => dump_string(out, bytes),
+        Object::Json(text) => crate::module::dump_json(out, text),
+        Object::Bloom(filter) => crate::module::dump_bloom(out, filter),
         Object::List(items) => dump_list(out, |put| items.iter().for_each(|item| put(item))),
         Object::Set(members) => dump_set(out, members.iter()),
         Object::Hash(fields) => dump_hash(out, fields.iter().map(|(name, value, at)| (name, value, *at))),

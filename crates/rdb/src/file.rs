@@ -30,6 +30,7 @@ mod source;
 use crate::body::Body;
 use crate::decode::{self, VALUE_BYTES_MAX};
 use crate::format::{Encoding, VERSIONS_REDIS, VERSIONS_VALKEY};
+use crate::module;
 use crate::object::Span;
 use crate::template::Templates;
 use crate::{DumpError, Extras, Object};
@@ -65,7 +66,6 @@ pub(crate) const OPCODE_EXPIRES_MS: u8 = 252;
 const OPCODE_EXPIRES_SECONDS: u8 = 253;
 pub(crate) const OPCODE_DATABASE: u8 = 254;
 pub(crate) const OPCODE_END: u8 = 255;
-const TYPE_MODULE: u8 = 7;
 
 const VERSION_TEMPLATES: u16 = 15;
 const VERSION_KEPT: u16 = 17;
@@ -210,6 +210,11 @@ pub struct Encoded<'f> {
 }
 
 impl Encoded<'_> {
+    /// Whether it is a JSON document or a Bloom filter.
+    pub fn is_of_module(&self) -> bool {
+        self.encoding == Encoding::Module
+    }
+
     /// Decodes the value, which may take [`VALUE_BYTES_MAX`] of memory.
     ///
     /// # Errors
@@ -258,14 +263,10 @@ impl Said {
 enum Kind {
     Encoded(Encoding),
     Foreign(Foreign),
-    Module,
 }
 
 impl Kind {
     fn decode(byte: u8, version: u16) -> Option<Self> {
-        if byte == TYPE_MODULE {
-            return Some(Kind::Module);
-        }
         let encoding = Encoding::decode(byte, version).map(Kind::Encoded);
         encoding.or_else(|| Foreign::decode(byte, version).map(Kind::Foreign))
     }
@@ -422,7 +423,7 @@ impl<R: Read> FileReader<R> {
         let id = self.source.length()?;
         self.lengths(2)?;
         extent::module(&mut self.source)?;
-        Ok(Item::ModuleNote(extent::module_name(id)))
+        Ok(Item::ModuleNote(module::module_name(id)))
     }
 
     fn end(&mut self) -> Result<Item<'_>, FileError> {
@@ -448,11 +449,6 @@ impl<R: Read> FileReader<R> {
     fn value(&mut self, kind: Kind) -> Result<Item<'_>, FileError> {
         let mut part = Part::WHOLE;
         let value = match kind {
-            Kind::Module => {
-                let id = self.source.length()?;
-                extent::module(&mut self.source)?;
-                Value::Module(extent::module_name(id))
-            }
             Kind::Foreign(foreign) => {
                 foreign.skip(&mut self.source)?;
                 Value::Foreign(foreign.text())
@@ -460,7 +456,11 @@ impl<R: Read> FileReader<R> {
             Kind::Encoded(encoding) => {
                 let encoded;
                 (encoded, part) = self.splitter.read(&mut self.source, encoding, &self.templates, self.part_bytes)?;
-                encoded.map_or(Value::TooLarge, Value::Encoded)
+                let of_module = encoded.filter(|_| encoding == Encoding::Module);
+                match of_module.and_then(|encoded| module::unreadable(encoded.body)) {
+                    Some(name) => Value::Module(name),
+                    None => encoded.map_or(Value::TooLarge, Value::Encoded),
+                }
             }
         };
         let attached = self.said.attached();

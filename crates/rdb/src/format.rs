@@ -48,6 +48,7 @@ pub(crate) enum Encoding {
     SortedSetText = 3,
     Hash = 4,
     SortedSet = 5,
+    Module = 7,
     HashZipmap = 9,
     ListZiplist = 10,
     SetIntset = 11,
@@ -114,13 +115,14 @@ impl Encoding {
     /// The encoding of type `byte` in a payload of `version`; `None` if this release does not know it.
     pub(crate) fn decode(byte: u8, version: u16) -> Option<Self> {
         use Encoding as E;
-        const COMMON: [Encoding; 19] = [
+        const COMMON: [Encoding; 20] = [
             E::String,
             E::List,
             E::Set,
             E::SortedSetText,
             E::Hash,
             E::SortedSet,
+            E::Module,
             E::HashZipmap,
             E::ListZiplist,
             E::SetIntset,

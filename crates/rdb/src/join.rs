@@ -36,7 +36,9 @@ impl Joined {
         let part = decode_dump(payload)?;
         self.count += self.put_elements(&mut Vec::new(), &part);
         self.encoding = Some(match part {
-            Object::String(_) => return Err(DumpError::BadFormat("a string has no parts")),
+            Object::String(_) | Object::Json(_) | Object::Bloom(_) => {
+                return Err(DumpError::BadFormat("only collections have parts"));
+            }
             Object::List(_) => Encoding::ListQuicklist2,
             Object::Set(_) => Encoding::Set,
             Object::SortedSet(_) => Encoding::SortedSet,
@@ -64,7 +66,7 @@ impl Joined {
     /// Appends the elements or nodes of a part, and returns their count.
     pub(crate) fn put_elements(&self, out: &mut Vec<u8>, part: &Object) -> u64 {
         match part {
-            Object::String(_) => 0,
+            Object::String(_) | Object::Json(_) | Object::Bloom(_) => 0,
             Object::List(items) => put_list_nodes(out, |put| items.iter().for_each(|item| put(item))),
             Object::Set(members) => {
                 for member in members {

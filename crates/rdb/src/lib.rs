@@ -3,7 +3,7 @@
 //!
 //! A payload is `type:u8 body version:u16 crc64:u64`, little-endian unless stated otherwise. `type` is the encoding of
 //! the body. Redis has had three dozen of them. This crate reads all that Redis 2.6 to 8.12 and Valkey 7 to 9.2 write
-//! into payloads, except values of modules. It writes those that Redis 7.0 reads, unless a value needs a later one.
+//! into payloads, except values of most modules. It writes those that Redis 7.0 reads, unless a value needs a later one.
 //! [`downgrade()`] rewrites such a value for an older reader.
 //!
 //! Deliberately not here: the index, commands and clocks. An expired field of a hash is decoded like any other; the
@@ -19,7 +19,7 @@
 //! - `decode(encode(value)) == value`, except for the order of a set whose members are all integers.
 //!
 //! Not done, and why: LZF is read but never written, because payloads are short-lived and every reader accepts both
-//! forms. Values of modules are refused, because only the module can read them. So are types that Larder does not have
+//! forms. Values of modules other than JSON and Bloom filters are refused. So are types that Larder does not have
 //! (`file/foreign.rs`).
 //!
 //! Source: `rdb.h` and `rdb.c` of Redis 7.4 and of Valkey 9.2; `parser.c` of librdb for what Redis added since;
@@ -41,6 +41,7 @@ mod intset;
 mod join;
 mod listpack;
 mod lzf;
+mod module;
 mod object;
 mod stream_decode;
 mod stream_encode;
@@ -59,6 +60,7 @@ pub use file_writer::{FileWriter, payload_version};
 pub use format::Versions;
 pub use functions::{decode_functions, dump_functions};
 pub use join::Joined;
+pub use module::{dump_bloom, dump_json};
 pub use object::{
     Extras, HashField, Object, Stream, StreamConsumer, StreamEntry, StreamGroup, StreamId, StreamPending, StreamState,
 };

@@ -24,13 +24,17 @@ pub enum Object {
     SortedSet(Vec<(Vec<u8>, f64)>),
     /// A stream with its consumer groups.
     Stream(Stream),
+    /// The text of a JSON document, which is not validated.
+    Json(Vec<u8>),
+    /// A Bloom filter.
+    Bloom(bloom::Filter),
 }
 
 impl Object {
     /// Whether it is a list, set, hash or sorted set without elements. Only a part of a value may be.
     pub fn is_empty_collection(&self) -> bool {
         match self {
-            Object::String(_) | Object::Stream(_) => false,
+            Object::String(_) | Object::Stream(_) | Object::Json(_) | Object::Bloom(_) => false,
             Object::List(items) | Object::Set(items) => items.is_empty(),
             Object::Hash(fields) => fields.is_empty(),
             Object::SortedSet(members) => members.is_empty(),

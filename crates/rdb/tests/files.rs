@@ -75,6 +75,7 @@ fn kind(object: &Object) -> String {
             format!("hash of {}, {ends} end", fields.len())
         }
         Object::SortedSet(members) => format!("sorted set of {}, first {}", members.len(), members[0].1),
+        Object::Json(_) | Object::Bloom(_) => format!("{object:?}"),
         Object::Stream(stream) => format!("stream of {}, {} groups", stream.entries.len(), stream.state.groups.len()),
     }
 }
@@ -150,7 +151,7 @@ fn every_payload_reads_alike_from_a_file() {
 
 #[test]
 fn what_stands_between_keys_is_passed_and_told() {
-    let module_id: u64 = [17u64, 30, 9, 18, 14, 13, 62, 17, 11].iter().fold(0, |id, letter| id << 6 | letter) << 10 | 3;
+    let module_id: u64 = [17u64, 30, 9, 18, 14, 13, 62, 17, 11].iter().fold(0, |id, letter| id << 6 | letter) << 10 | 4;
     let id = [&[0x81][..], &module_id.to_be_bytes()].concat();
     let parts = [&[2u8, 5, 1, 7, 3][..], &[0; 4], &[4], &[0; 8], &[5, 2, b'h', b'i', 0]].concat();
     let file = sealed(
@@ -176,7 +177,7 @@ fn what_stands_between_keys_is_passed_and_told() {
         [
             "database 2",
             "note of ReJSON-RL",
-            "key m ends -295000000000: Module(\"ReJSON-RL\")",
+            "key m ends -295000000000: Module(\"ReJSON-RL in encoding 4; Larder reads only encoding 3\")",
             "key s ends 1000 idle: string 7",
             "key b: malformed",
             "key t: string v",

@@ -209,7 +209,7 @@ fn normal(mut object: Object) -> Object {
                 consumer.active_at = consumer.active_at.map(|_| TimeMs(0));
             }
         }
-        Object::String(_) | Object::List(_) | Object::SortedSet(_) => {}
+        Object::String(_) | Object::List(_) | Object::SortedSet(_) | Object::Json(_) | Object::Bloom(_) => {}
     }
     object
 }

@@ -315,6 +315,10 @@ impl Host for Server {
         crate::live_settings::spare_bytes(&self.settings)
     }
 
+    fn has_json_bloom(&self) -> bool {
+        self.node.features.is_enabled(node::manifest::Features::JSON_BLOOM)
+    }
+
     fn has_shared_bodies(&self) -> bool {
         self.node.features.is_enabled(node::manifest::Features::SHARED_BODIES)
     }

@@ -132,6 +132,8 @@ fn calls_for_v1(server: &Server, request: &Request<'_>) -> Option<Calls> {
         Action::KvGet
         | Action::KvPut
         | Action::KvDelete
+        | Action::JsonGet
+        | Action::JsonWrite
         | Action::Keys
         | Action::ListPush
         | Action::JobAdd

@@ -4,7 +4,7 @@
 
 use crate::engine::spec::{Flags, Group, Spec};
 
-const NAMES: [&str; 23] = [
+const NAMES: [&str; 25] = [
     "keyspace",
     "read",
     "write",
@@ -28,6 +28,8 @@ const NAMES: [&str; 23] = [
     "scripting",
     "queue",
     "blob",
+    "json",
+    "bloom",
 ];
 
 /// A set of categories: one bit for each, in the order of the names.
@@ -110,6 +112,7 @@ fn of_group(group: Group) -> &'static str {
         Group::Server => "",
         Group::Transactions => "transaction",
         Group::SortedSet => "sortedset",
+        Group::Bloom => "bloom",
         group => group.name(),
     }
 }

@@ -54,7 +54,7 @@ const COMMANDS: &[&str] = &[
 ];
 /// Commands of which this release has only some subcommands.
 const CONTAINERS: [&str; 3] = ["cluster", "module", "sentinel"];
-const CATEGORIES: [&str; 9] = ["array", "bloom", "cms", "cuckoo", "json", "search", "tdigest", "timeseries", "topk"];
+const CATEGORIES: [&str; 7] = ["array", "cms", "cuckoo", "search", "tdigest", "timeseries", "topk"];
 
 /// Whether `name`, or `name|subcommand`, is a command of another server but not of this one.
 pub(super) fn is_foreign_command(table: &Table, name: &[u8]) -> bool {

@@ -28,7 +28,7 @@ pub enum Elements {
     Name(u8),
     /// The argument at this position is a member whose rank is needed.
     Rank(u8),
-    /// Every argument after the key is a member that leaves its rank.
+    /// Every argument after the key is a member that leaves its rank, or an item that is added to a Bloom filter.
     Ranks,
     /// The arguments end with pairs of a score and a member.
     Scored,

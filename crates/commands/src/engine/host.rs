@@ -188,6 +188,11 @@ pub trait Host: Send + Sync {
         u64::MAX
     }
 
+    /// Whether the feature `json-bloom` is enabled.
+    fn has_json_bloom(&self) -> bool {
+        true
+    }
+
     /// Whether the feature `shared-bodies` is enabled.
     fn has_shared_bodies(&self) -> bool {
         true

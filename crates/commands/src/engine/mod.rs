@@ -17,6 +17,7 @@
 //! | `health.rs`      | the findings of the health checks                       |
 //! | `role.rs`        | what a replica of Redis refuses                         |
 //! | `migration.rs`   | what MIGRATE asks the server to do                      |
+//! | `modules.rs`     | the Redis modules whose types are built in              |
 //! | `level.rs`       | what a reply promises in a cluster                      |
 //! | `placement.rs`   | which node of a cluster runs a command                  |
 //! | `footprint.rs`   | which shard can run a command                           |
@@ -50,6 +51,7 @@ pub mod hot_keys;
 pub mod level;
 pub(crate) mod loadable;
 pub mod migration;
+pub mod modules;
 pub mod nested;
 pub mod placement;
 pub(crate) mod random;

@@ -357,6 +357,10 @@ pub enum Group {
     Hyperloglog,
     /// Streams.
     Stream,
+    /// JSON documents.
+    Json,
+    /// Bloom filters.
+    Bloom,
     /// Queues of jobs.
     Queue,
     /// Blobs.
@@ -386,6 +390,8 @@ impl Group {
             Group::SortedSet => "sorted-set",
             Group::Hyperloglog => "hyperloglog",
             Group::Stream => "stream",
+            Group::Json => "json",
+            Group::Bloom => "bf",
             Group::Queue => "queue",
             Group::Blob => "blob",
             Group::Geo => "geo",

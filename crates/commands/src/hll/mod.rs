@@ -18,7 +18,6 @@
 pub(crate) mod commands;
 pub(crate) mod dense;
 mod estimate;
-mod hash;
 mod self_test;
 pub(crate) mod sparse;
 
@@ -72,7 +71,8 @@ pub(crate) struct Observation {
 impl Observation {
     /// The observation for `element`.
     pub(crate) fn of(element: &[u8]) -> Observation {
-        let hash = hash::murmur64(element);
+        // The seed is Redis's, so that registers of different servers can be merged.
+        let hash = bloom::murmur64(element, 0xadc8_3b19);
         let rest = hash >> INDEX_BITS | 1 << (u64::BITS - INDEX_BITS);
         Observation { index: hash as usize % REGISTER_COUNT, rank: rest.trailing_zeros() as u8 + 1 }
     }

@@ -11,6 +11,8 @@
 use crate::engine::call::{Call, Flow};
 use crate::engine::elements::Elements;
 use crate::engine::error::Error;
+use crate::engine::loadable::ensure_memory;
+use crate::engine::modules::ensure_enabled;
 use crate::engine::route::Route;
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use crate::engine::touches::{KeyUse, Touches};
@@ -18,6 +20,7 @@ use crate::refuse;
 use base::TimeMs;
 use base::number::format_i64;
 use keyspace::entry::Stored;
+use keyspace::filter::BloomFilter;
 use keyspace::hash::{Field, Hash};
 use keyspace::list::{End, List};
 use keyspace::partition::has_expired;
@@ -85,6 +88,9 @@ fn dump(call: &mut Call<'_>) -> Result<Flow, Error> {
     if let Some(Stored::Boxed(Value::Queue(_))) = value {
         return Err(QUEUE);
     }
+    if let Some(Stored::Boxed(Value::Bloom(filter))) = value {
+        ensure_memory(call.host, filter.shape().bytes() as usize)?;
+    }
     let payload = value.and_then(|value| payload(value, now));
     match payload {
         Some(payload) => call.reply.bulk(&payload),
@@ -119,6 +125,8 @@ pub(super) fn payload(value: Stored<'_>, now: TimeMs) -> Option<Vec<u8>> {
             rdb::dump_sorted_set(&mut out, members.iter().map(|scored| (scored.member, scored.score)));
         }
         Stored::Boxed(Value::Stream(stream)) => crate::streams::dump::dump(&mut out, stream),
+        Stored::Boxed(Value::Json(text)) => rdb::dump_json(&mut out, text),
+        Stored::Boxed(Value::Bloom(filter)) => rdb::dump_bloom(&mut out, &filter.to_filter()),
         Stored::Boxed(Value::Queue(_) | Value::Run(_)) => return None,
         Stored::Spilled => unreachable!("the transaction fetched the value"),
     }
@@ -191,7 +199,7 @@ fn frequency(call: &Call<'_>, index: usize) -> Result<u8, Error> {
 /// Type and image of a decoded value; `None` for a hash whose fields have all expired at `now`.
 ///
 /// # Errors
-/// Redis can store the value, but Larder cannot: a string that is too long, or a stream entry without fields.
+/// Redis can store the value, but Larder cannot: a string or document beyond its limits, or a stream entry without fields.
 pub fn image_of(object: Object, now: TimeMs) -> Result<Option<(Kind, Vec<u8>)>, Error> {
     const BAD: Error = Error::text("ERR Bad data format");
     match object {
@@ -234,6 +242,12 @@ pub fn image_of(object: Object, now: TimeMs) -> Result<Option<(Kind, Vec<u8>)>, 
             crate::streams::dump::restored(&stream).ok_or(BAD)?.encode(&mut image);
             Ok(Some((Kind::Stream, image)))
         }
+        Object::Json(text) => Ok(Some((Kind::Json, json::normalize(&text)?.text))),
+        Object::Bloom(filter) => {
+            let mut image = Vec::new();
+            BloomFilter::from_filter(filter).encode(&mut image);
+            Ok(Some((Kind::Bloom, image)))
+        }
         Object::String(_) => Err(BAD),
     }
 }
@@ -261,6 +275,7 @@ fn restore(call: &mut Call<'_>) -> Result<Flow, Error> {
         .filter(|_| !expires.is_some_and(|at| call.ends_at_once(at)));
     match value {
         Some((kind, image)) => {
+            ensure_enabled(call.host, kind)?;
             call.ensure_room(key.len() + image.len())?;
             call.tx.put_image(key, kind, &image, expires);
             restore_access(call, key, &options);

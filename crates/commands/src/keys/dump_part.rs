@@ -18,7 +18,7 @@ use keyspace::Value;
 use keyspace::entry::Stored;
 use keyspace::hasher::hash_bytes;
 use keyspace::list::End;
-use keyspace::pages::Reach;
+use keyspace::pages::{Reach, catch_unreadable};
 use keyspace::partition::has_expired;
 use keyspace::stream::{Counters, Stream, StreamId};
 use rdb::{Object, PART_BYTES};
@@ -59,15 +59,21 @@ pub(super) fn dump_part(call: &mut Call<'_>) -> Result<Flow, Error> {
     if is_spilled && cursor != b"0" {
         return Err(Error::text("ERR the value has left memory since its first part was read; use DUMP"));
     }
-    let paged_bytes = call.tx.paged_bytes(key, usize::MAX);
+    let mut paged_bytes = call.tx.paged_bytes(key, usize::MAX);
     let bytes = match call.tx.peek_value(key)? {
         Some(Stored::Boxed(Value::Queue(_))) => return Err(QUEUE),
+        Some(Stored::Boxed(Value::Bloom(filter))) => {
+            // Its payload cannot be divided.
+            ensure_memory(call.host, filter.shape().bytes() as usize)?;
+            paged_bytes = 0;
+            0
+        }
         Some(Stored::Boxed(Value::List(list))) => list.expanded_bytes(),
         Some(Stored::Boxed(Value::Stream(stream))) => {
             ensure_memory(call.host, stream.groups().map(|(_, group)| 2 * group.paged_bytes(usize::MAX)).sum())?;
             stream.bytes()
         }
-        Some(Stored::Boxed(value)) if !matches!(value, Value::Bytes(_)) => value.bytes(),
+        Some(Stored::Boxed(value)) if !matches!(value, Value::Bytes(_) | Value::Json(_)) => value.bytes(),
         _ => 0,
     };
     if 0 < paged_bytes && !has_read_ahead {
@@ -80,7 +86,7 @@ pub(super) fn dump_part(call: &mut Call<'_>) -> Result<Flow, Error> {
     }
     let (payload, is_last) = match call.tx.peek_value(key)? {
         Some(Stored::Boxed(value)) if cursor != b"0" || PART_BYTES < bytes + paged_bytes => walk.part(value, now)?,
-        value => (value.and_then(|value| payload(value, now)), true),
+        value => (catch_unreadable(|| value.and_then(|value| payload(value, now)))?, true),
     };
     let next = if is_last { "0".to_owned() } else { format!("{}/{}/{}", identity(call, key), walk.count, walk.place) };
     call.reply.array(2);

@@ -164,7 +164,7 @@ fn encoding(call: &mut Call<'_>) -> Result<Flow, Error> {
             (Kind::String, Stored::Inline(_) | Stored::Spilled) if entry.value_bytes() <= EMBEDDED_BYTES_MAX => {
                 "embstr"
             }
-            (Kind::String, _) => "raw",
+            (Kind::String | Kind::Json | Kind::Bloom, _) => "raw",
             (Kind::Hash, _) => hash_encoding(call)?,
             (Kind::List, _) => list_encoding(call)?,
             (Kind::Set, _) => set_encoding(call)?,

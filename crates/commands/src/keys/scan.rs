@@ -39,7 +39,7 @@ const STEPS_PER_ELEMENT_MAX: usize = 10;
 /// After this many draws, RANDOMKEY returns the first key that has not expired.
 const DRAWS_MAX: usize = 100;
 /// The types that clients can select.
-const TYPES: [&str; 7] = ["string", "list", "set", "zset", "hash", "stream", "queue"];
+const TYPES: [&str; 9] = ["string", "list", "set", "zset", "hash", "stream", "queue", "ReJSON-RL", "MBbloom--"];
 
 const _: () = assert!(CURSOR_BITS + u16::BITS < u64::BITS, "a cursor must be a positive number to every client");
 
@@ -166,7 +166,7 @@ fn count(word: &[u8]) -> Result<usize, Error> {
     usize::try_from(count).ok().filter(|count| 0 < *count).ok_or(Error::Syntax)
 }
 
-/// The name of a type. Unknown types, such as those of modules, select no key.
+/// The name of a type. Unknown types, such as those of other modules, select no key.
 fn kind(word: &[u8]) -> &'static str {
     TYPES.into_iter().find(|name| word.eq_ignore_ascii_case(name.as_bytes())).unwrap_or_default()
 }

@@ -105,7 +105,9 @@ impl<E> Store<'_, '_, E> {
     fn elements(&mut self, object: &Object) -> Result<(), StoreError<E>> {
         let key = self.key;
         match object {
-            Object::String(_) => Err(StoreError::Refused("a string has no parts")),
+            Object::String(_) | Object::Json(_) | Object::Bloom(_) => {
+                Err(StoreError::Refused("only collections have parts"))
+            }
             Object::List(items) => self.batches(items, Vec::len, |tx, batch| {
                 tx.list_push(key, End::Back, batch.iter().map(Vec::as_slice)).map(|_| true)
             }),

@@ -6,6 +6,7 @@ use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::help::{HELP, help};
 use crate::engine::host::Host;
+use crate::engine::modules::put_modules;
 use crate::engine::route::{Dispatch, Merge, Route, State};
 use crate::engine::spec::{ADMIN, Arity, Flags, Group, Keys, ROW, Scope, Spec};
 use crate::scripts::debug::DebugMode;
@@ -156,7 +157,7 @@ pub const MODULE: Spec = Spec {
     arity: Arity::AtLeast(2),
     since: "4.0.0",
     complexity: "Depends on subcommand.",
-    summary: "A container for commands about modules, of which there are none.",
+    summary: "A container for commands about modules.",
     syntax: "subcommand [arg [arg ...]]",
     handler: help,
     subcommands: &[
@@ -166,8 +167,8 @@ pub const MODULE: Spec = Spec {
             arity: Arity::Exactly(2),
             flags: ADMIN,
             since: "4.0.0",
-            summary: "Lists the modules.",
-            handler: list_nothing,
+            summary: "Lists the Redis modules whose commands are built in.",
+            handler: list_modules,
             route: Route::NODE_REPORT,
             ..ROW
         },
@@ -176,8 +177,8 @@ pub const MODULE: Spec = Spec {
     ..ROW
 };
 
-fn list_nothing(call: &mut Call<'_>) -> Result<Flow, Error> {
-    call.reply.array(0);
+fn list_modules(call: &mut Call<'_>) -> Result<Flow, Error> {
+    put_modules(&mut call.reply);
     Ok(Flow::Done)
 }
 

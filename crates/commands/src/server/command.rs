@@ -6,6 +6,7 @@ use crate::acl::Categories;
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::help::HELP;
+use crate::engine::modules::MODULES;
 use crate::engine::route::Route;
 use crate::engine::spec::{Arity, Flags, Keys, ROW, Share, Spec};
 use crate::engine::table::Table;
@@ -363,6 +364,7 @@ fn list_filter<'c>(call: &Call<'c>) -> Result<Box<dyn Fn(u16) -> bool + 'c>, Err
         let wanted = Categories::named(wanted).unwrap_or_default();
         return Ok(Box::new(move |number| Categories::of(table.by_number(number)).overlap(wanted)));
     }
-    // There are no modules, so no command comes from one.
-    if call.is_word(3, "MODULE") { Ok(Box::new(|_| false)) } else { Err(Error::Syntax) }
+    let group = MODULES.iter().find(|(name, _)| name.as_bytes() == wanted).map(|(_, group)| *group);
+    let is_of_module = move |number| Some(table.by_number(number).group) == group;
+    if call.is_word(3, "MODULE") { Ok(Box::new(is_of_module)) } else { Err(Error::Syntax) }
 }

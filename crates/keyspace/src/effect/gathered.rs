@@ -62,7 +62,9 @@ impl Gathered {
                 put_head_of(out, list::PUSH, db, key);
                 out.push(End::Back as u8);
             }
-            Kind::String | Kind::Stream | Kind::Queue | Kind::Run => unreachable!("none is made of such elements"),
+            Kind::String | Kind::Stream | Kind::Queue | Kind::Run | Kind::Json | Kind::Bloom => {
+                unreachable!("none is made of such elements")
+            }
         }
         put_varint(out, self.count);
         out.extend_from_slice(&self.items);

@@ -134,7 +134,7 @@ impl PageMap {
     }
 
     /// The page of the element with this rank, which must exist, and the element's index there.
-    pub(super) fn locate(&self, rank: usize) -> (At, usize) {
+    pub fn locate(&self, rank: usize) -> (At, usize) {
         assert!(rank < self.count, "only an element that exists has a page");
         let (branch, rank) = find_rank(self.branches.iter().map(|branch| branch.count), self.count, rank);
         let Branch { slots, count, .. } = &self.branches[branch];

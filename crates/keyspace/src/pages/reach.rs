@@ -13,10 +13,12 @@ const RANGE_PAGES_MAX: usize = 128;
 /// Elements that a command reads or changes.
 #[derive(Clone, Copy, Debug)]
 pub enum Reach<'a> {
-    /// A field or a member.
+    /// A field, a member, or an item of a Bloom filter.
     Name(&'a [u8]),
-    /// A member of a sorted set, and its rank.
+    /// A member of a sorted set, and its rank; or an item that is added to a Bloom filter unless it is there.
     Ranked(&'a [u8]),
+    /// The bits of an item in the last layer of a Bloom filter.
+    Hashed(bloom::ItemHash),
     /// The place of a member of a sorted set, if it had this score.
     Scored(f64, &'a [u8]),
     /// The elements from one index through another. Negative indexes count from the end.

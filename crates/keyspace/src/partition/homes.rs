@@ -120,6 +120,7 @@ impl Partition {
         let image = match entry.stored() {
             Stored::Inline(bytes) => Cow::Borrowed(bytes),
             Stored::Boxed(Value::Bytes(bytes)) => Cow::Borrowed(&**bytes),
+            Stored::Boxed(Value::Json(text)) => Cow::Borrowed(&**text),
             Stored::Int(number) => Cow::Owned(base::number::format_i64(number).as_bytes().to_vec()),
             Stored::Boxed(value) => {
                 let mut image = Vec::new();

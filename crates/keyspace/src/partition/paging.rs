@@ -1,6 +1,6 @@
 //! Converts collections into pages, in bounded steps. Commands read and change the collection between two steps.
 //!
-//! **A list or a stream** changes its form at once, and its elements then move into pages from the front.
+//! **A list, a stream or a Bloom filter** changes its form at once, and its elements then move into pages from the front.
 //!
 //! **A hash, a set or a sorted set** is copied into a *draft*, which replaces it after the last step. Until then, commands use
 //! the original, and their changes are repeated in the draft. So a conversion can be dropped at any time. The pages have another
@@ -75,10 +75,10 @@ enum Progress {
 /// The bytes of an unpaged collection that pages would take out of memory.
 fn pageable_bytes(value: &Value) -> Option<usize> {
     let bytes = match value {
-        Value::Hash(_) | Value::Set(_) | Value::SortedSet(_) => value.bytes(),
+        Value::Hash(_) | Value::Set(_) | Value::SortedSet(_) | Value::Bloom(_) => value.bytes(),
         Value::List(list) => list.expanded_bytes(),
         Value::Stream(stream) => stream.entry_bytes(),
-        Value::Bytes(_) | Value::Queue(_) | Value::Run(_) => return None,
+        Value::Bytes(_) | Value::Queue(_) | Value::Run(_) | Value::Json(_) => return None,
     };
     (!value.is_paged()).then_some(bytes)
 }
@@ -237,6 +237,7 @@ impl Partition {
             self.change_form(db, place, |value| match value {
                 Value::List(list) => *list = List::of_pages(list::Paged { pages, rest: std::mem::take(list) }),
                 Value::Stream(stream) => stream.set_pages(stream::Paged::new(pages)),
+                Value::Bloom(filter) => filter.pages = Some(Box::new(pages)),
                 _ => unreachable!("the other collections have drafts"),
             });
         }

@@ -14,7 +14,7 @@ use base::DB_COUNT;
 use journal::Position;
 
 const KEY: &[u8] = b"large";
-const KINDS: [Kind; 6] = [Kind::Hash, Kind::Set, Kind::SortedSet, Kind::List, Kind::Stream, Kind::Queue];
+const KINDS: [Kind; 7] = [Kind::Hash, Kind::Set, Kind::SortedSet, Kind::List, Kind::Stream, Kind::Queue, Kind::Bloom];
 /// Number of different elements.
 const NAMES_COUNT: u64 = 4_000;
 const SMALL: PieceLimits = PieceLimits { value_bytes_min: 0, piece_bytes_max: 400, element_count_max: 12 };
@@ -73,6 +73,19 @@ impl Live {
         }
     }
 
+    fn add_items(&mut self, count: u64, out: &mut Vec<u8>) {
+        let shape = match self.value() {
+            Some(Value::Bloom(filter)) => filter.shape().grown().filter(|_| filter.shape().is_full()),
+            _ => bloom::Shape::new(NAMES_COUNT + 500, 1e-40, Some(1)),
+        };
+        if let Some(shape) = shape {
+            crate::effect::FilterChange::Shape(&shape.encode()).put(out, 0, KEY);
+        }
+        for _ in 0..count {
+            crate::effect::FilterChange::Add(bloom::ItemHash::of(&name(self.random.below(1 << 30)))).put(out, 0, KEY);
+        }
+    }
+
     /// Thousands of elements.
     fn fill(&mut self, kind: Kind) {
         for start in (0..NAMES_COUNT).step_by(100) {
@@ -88,6 +101,7 @@ impl Live {
             match kind {
                 Kind::Stream => self.add_entries(100, &mut out),
                 Kind::Queue => self.add_jobs(100, &mut out),
+                Kind::Bloom => self.add_items(100, &mut out),
                 kind => gathered.put(&mut out, kind, 0, KEY),
             }
             self.commit(out);
@@ -116,7 +130,8 @@ impl Live {
                 Kind::List => self.change_list(&mut out),
                 Kind::Stream => self.change_stream(&mut out),
                 Kind::Queue => self.change_queue(&mut out),
-                Kind::String | Kind::Run => unreachable!("not in pieces"),
+                Kind::Bloom => self.add_items(20, &mut out),
+                Kind::String | Kind::Json | Kind::Run => unreachable!("not in pieces"),
             },
         }
         if !out.is_empty() {

@@ -229,6 +229,8 @@ fn put_following(
         | Effect::List { .. }
         | Effect::Stream { .. }
         | Effect::Queue { .. }
+        | Effect::Json { .. }
+        | Effect::Bloom { .. }
         | Effect::Run { .. } => effect::put_delete(more, db, annotation),
         Effect::Expire { expires, .. } => effect::put_expire(more, db, annotation, *expires),
         Effect::Hash { change: HashChange::Set(fields), .. } => {

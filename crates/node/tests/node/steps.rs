@@ -100,6 +100,11 @@ const COLLECTION_TEMPLATES: &[&str] = &[
     "ACKJOB job job job",
     "NACK job job",
     "DELJOB job job",
+    "BF.INSERT filter CAPACITY 3000 ITEMS member member member",
+    "BF.INSERT filter CAPACITY 2 EXPANSION 900 ITEMS member member",
+    "JSON.SET document $ array",
+    "JSON.ARRINSERT document $ 0 int",
+    "JSON.NUMINCRBY document $[*] int",
     "DEL queue",
     "DEL any",
     "RENAME any any",
@@ -139,6 +144,9 @@ fn word(name: &'static str) -> BoxedStrategy<Vec<u8>> {
         "kept_hash" => number(20..24),
         "field" => one_of(&["f", "g", "h", "1"]),
         "set" => one_of(&["s", "{h}s"]),
+        "filter" => one_of(&["{h}f"]),
+        "document" => one_of(&["{h}d"]),
+        "array" => filled(3_000..6_000).prop_map(|text| [b"[1,\"", &text[..], b"\",2]"].concat()).boxed(),
         "zset" => one_of(&["z", "{h}z"]),
         "list" => one_of(&["l", "{h}l"]),
         "stream" => one_of(&["x", "{h}x"]),
@@ -146,7 +154,7 @@ fn word(name: &'static str) -> BoxedStrategy<Vec<u8>> {
         "job" => (1u64..90, one_of(&["{h}q", "{h}r"]))
             .prop_map(|(version, queue)| keyspace::queue::JobNumber(version << 16).id(&queue))
             .boxed(),
-        "any" => one_of(&["h", "{h}i", "s", "{h}s", "z", "{h}z", "l", "{h}l", "x", "{h}x"]),
+        "any" => one_of(&["h", "{h}i", "s", "{h}s", "z", "{h}z", "l", "{h}l", "x", "{h}x", "{h}f", "{h}d"]),
         // Some are too long for the compact form of a collection.
         "member" => (0usize..60).prop_map(|number| format!("{number:0>0$}", 2 + number % 3 * 35).into_bytes()).boxed(),
         "place" => number(-9..30),

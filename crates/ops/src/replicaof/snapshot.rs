@@ -20,7 +20,7 @@ use base::{DB_COUNT, DbId, PartitionId, TimeMs};
 use commands::keys::dump::image_of;
 use commands::keys::store_parts::{StoreError, store_part};
 use datadir::replicaof::StreamPosition;
-use keyspace::{CATALOG_PARTITION, Keyspace, Kind};
+use keyspace::{CATALOG_PARTITION, Kind};
 use node::manifest::Features;
 use rdb::{Encoded, FileError, FileReader, Item, Key, Object, Part, Value};
 use std::fs::File;
@@ -173,10 +173,15 @@ fn database(number: u64) -> Option<DbId> {
 }
 
 /// The database and the value of a key, unless Larder lacks its type or one of its attributes.
-fn supported<'k>(number: u64, key: &Key<'k>) -> Result<(DbId, Encoded<'k>), Stop> {
+fn supported<'k>(link: &PrimaryConnection<'_>, number: u64, key: &Key<'k>) -> Result<(DbId, Encoded<'k>), Stop> {
     let why = match (&key.value, database(number), key.attached.first()) {
         (_, None, _) => format!("Larder has databases 0 to {}", DB_COUNT - 1),
         (_, _, Some(what)) => format!("Larder would lose {what}"),
+        (Value::Encoded(encoded), ..)
+            if encoded.is_of_module() && !link.server.node.features.is_enabled(Features::JSON_BLOOM) =>
+        {
+            "its type is available after `larder cluster upgrade`".to_owned()
+        }
         (Value::Encoded(encoded), Some(db), None) => return Ok((db, *encoded)),
         (Value::Module(module), ..) => format!("it is a value of the module {module}"),
         (Value::Foreign(what), ..) => format!("it is {what}"),
@@ -187,12 +192,11 @@ fn supported<'k>(number: u64, key: &Key<'k>) -> Result<(DbId, Encoded<'k>), Stop
 
 /// Refuses data beside keys that Larder would lose.
 fn ensure_supported(item: &Item<'_>) -> Result<(), Stop> {
-    let what = match item {
-        Item::ModuleNote(module) => format!("data of the module {module}"),
-        Item::Note { name: b"keydb-subexpire-key", .. } => "members that expire (KeyDB)".to_owned(),
-        _ => return Ok(()),
-    };
-    Err(Stop::Failed(format!("the primary's snapshot has {what}, which Larder cannot store")))
+    if let Item::Note { name: b"keydb-subexpire-key", .. } = item {
+        let why = "the primary's snapshot has members that expire (KeyDB), which Larder cannot store";
+        return Err(Stop::Failed(why.to_owned()));
+    }
+    Ok(())
 }
 
 /// Reads a snapshot to its end without storing anything.
@@ -203,7 +207,7 @@ fn check(link: &PrimaryConnection<'_>, reader: &mut FileReader<impl Read>) -> Re
         link.ensure_current()?;
         match reader.read_next()? {
             Item::Database(number) => db = number,
-            Item::Key(key) => _ = supported(db, &key)?,
+            Item::Key(key) => _ = supported(link, db, &key)?,
             Item::End { .. } => return Ok(()),
             other => ensure_supported(&other)?,
         }
@@ -245,11 +249,12 @@ fn decode(
         match reader.read_next()? {
             Item::Database(number) => db = number,
             Item::Key(key) => {
-                chunk.add(&link.server.node.keyspace, db, &key)?;
+                chunk.add(link, db, &key)?;
                 if chunk.part.is_some() || CHUNK_BYTES <= chunk.bytes.len() + chunk.keys.len() * KEY_FRAME_BYTES {
                     send(&mut chunk)?;
                 }
             }
+            Item::ModuleNote(module) => tracing::warn!(module, "skipped a module's auxiliary data in the snapshot"),
             Item::Library(code) => run_own(link, &[&[b"FUNCTION", b"LOAD", code]], |_| {})?,
             Item::Note { name: b"repl-stream-db", text } => {
                 if let Some(number) = base::number::parse_u64(text) {
@@ -259,7 +264,7 @@ fn decode(
                 }
             }
             Item::End { .. } => return send(&mut chunk).map(|()| stream_db),
-            other => ensure_supported(&other)?,
+            note @ Item::Note { .. } => ensure_supported(&note)?,
         }
     }
 }
@@ -322,8 +327,8 @@ impl ChunkKey {
 
 impl Chunk {
     /// Adds a key, even if it has expired: a later command of the primary may still change it.
-    fn add(&mut self, keyspace: &Keyspace, number: u64, key: &Key<'_>) -> Result<(), Stop> {
-        let (db, encoded) = supported(number, key)?;
+    fn add(&mut self, link: &PrimaryConnection<'_>, number: u64, key: &Key<'_>) -> Result<(), Stop> {
+        let (db, encoded) = supported(link, number, key)?;
         let refuse = |why: &str| refused(number, key.name, why);
         let (object, extras) = encoded.object_and_extras().map_err(|error| refuse(&error.to_string()))?;
         if !extras.member_expiries.is_empty() {
@@ -345,7 +350,7 @@ impl Chunk {
         let name = self.bytes.len()..self.bytes.len() + key.name.len();
         self.bytes.extend_from_slice(key.name);
         self.bytes.extend_from_slice(&image);
-        let partition = keyspace.partition_of(key.name);
+        let partition = link.server.node.keyspace.partition_of(key.name);
         self.keys.push(ChunkKey { partition, db, kind, expires, name, end: self.bytes.len() });
         Ok(())
     }

@@ -9,16 +9,9 @@
 use super::FileError;
 use super::source::Source;
 use crate::format::Encoding;
+use crate::module::{MODULE_DOUBLE, MODULE_END, MODULE_FLOAT, MODULE_SIGNED, MODULE_STRING, MODULE_UNSIGNED};
 use crate::template::{self, Templates};
 use std::io::Read;
-
-/// Ends, integers, floats, doubles and strings: of what values of modules are made.
-const MODULE_END: u64 = 0;
-const MODULE_SIGNED: u64 = 1;
-const MODULE_UNSIGNED: u64 = 2;
-const MODULE_FLOAT: u64 = 3;
-const MODULE_DOUBLE: u64 = 4;
-const MODULE_STRING: u64 = 5;
 
 /// Bytes of a stream entry's id, and of a time.
 const ID_BYTES: u64 = 16;
@@ -100,6 +93,10 @@ pub(crate) fn rest<R: Read>(source: &mut Source<R>, encoding: Encoding, template
         Encoding::HashTemplateArray => {
             let name_count = own_names(source)?;
             (0..name_count).try_for_each(|_| source.skip_string())
+        }
+        Encoding::Module => {
+            source.length()?;
+            module(source)
         }
         Encoding::Bitmap => {
             source.length()?;
@@ -206,24 +203,5 @@ pub(crate) fn module<R: Read>(source: &mut Source<R>) -> Walked {
             MODULE_STRING => source.skip_string()?,
             _ => return Err(source.broken("a module's value has a part of an unknown form")),
         }
-    }
-}
-
-/// The name in a module's id: nine letters of six bits each, and ten bits of version.
-pub(crate) fn module_name(id: u64) -> String {
-    const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-    (0..9).map(|at| char::from(LETTERS[(id >> (58 - 6 * at)) as usize & 0x3f])).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_modules_name_is_in_its_id() {
-        // "ReJSON-RL" with version 3, letter by letter.
-        let letters = [17u64, 30, 9, 18, 14, 13, 62, 17, 11];
-        let id = letters.iter().fold(0, |id, letter| id << 6 | letter) << 10 | 3;
-        assert_eq!(module_name(id), "ReJSON-RL");
     }
 }

@@ -43,7 +43,7 @@ pub(crate) fn classes<R: Read>(source: &mut Source<R>) -> Result<Vec<Class>, Fil
 fn class<R: Read>(source: &mut Source<R>) -> Result<Class, FileError> {
     let class = u32::from_le_bytes(source.array()?);
     extent::module(source)?;
-    let mut name = extent::module_name(u64::from(class) << 32);
+    let mut name = crate::module::module_name(u64::from(class) << 32);
     name.truncate(LETTER_COUNT);
     Ok(Class { name, may_be_left_out: class & 1 == 1 })
 }

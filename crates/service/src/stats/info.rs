@@ -15,6 +15,7 @@ use clients::statistics::{Counter, Totals};
 use commands::connection::hello::{REDIS_VERSION, SERVER_NAME, VERSION};
 use commands::engine::cluster::{ClusterView, MemberView};
 use commands::engine::host::{Host, Memory, PauseMode};
+use commands::engine::modules::{MODULE_VERSION, MODULES};
 use commands::engine::role::Role;
 use commands::groups::table;
 use commands::messages::channels::ChannelKind;
@@ -41,7 +42,7 @@ static SECTIONS: [Section; 14] = [
     Section { name: "Stats", is_default: true, write: stats },
     Section { name: "Replication", is_default: true, write: replication },
     Section { name: "CPU", is_default: true, write: cpu },
-    Section { name: "Modules", is_default: true, write: |_, _| {} },
+    Section { name: "Modules", is_default: true, write: modules },
     Section { name: "Commandstats", is_default: false, write: commandstats },
     Section { name: "Errorstats", is_default: true, write: errorstats },
     Section { name: "Latencystats", is_default: false, write: latencystats },
@@ -431,6 +432,13 @@ fn replica(server: &Server, view: &ClusterView, out: &mut String) {
         "slave_read_only": 1,
         "replica_announced": 1,
         "connected_slaves": 0,
+    }
+}
+
+fn modules(_: &InfoContext<'_>, out: &mut String) {
+    for (name, _) in MODULES {
+        let _ =
+            write!(out, "module:name={name},ver={MODULE_VERSION},api=1,filters=0,usedby=[],using=[],options=[]\r\n");
     }
 }
 

@@ -5,7 +5,8 @@
 //! ```
 //! Strings that are not UTF-8 are `{"base64":"…"}`. A hash is a list of fields, `[name, value]` or `[name, value,
 //! expires_ms]`; a sorted set is a list of `[member, score]`. A stream also has a member `state`, with its counters,
-//! consumers and pending entries. `import/json_lines.rs` reads this format.
+//! consumers and pending entries. A JSON document is a string with its text, so that no reader rounds its numbers. A Bloom filter
+//! is `{"header":…,"bits":…}`. `import/json_lines.rs` reads this format.
 
 use base::TimeMs;
 use base::base64;
@@ -23,6 +24,8 @@ pub(super) fn line(db: u64, name: &[u8], object: &Object, part: Part, expires: O
         Object::Hash(_) => "hash",
         Object::SortedSet(_) => "zset",
         Object::Stream(_) => "stream",
+        Object::Json(_) => "json",
+        Object::Bloom(_) => "bloom",
     };
     let mut out = String::new();
     if part.is_first {
@@ -55,7 +58,14 @@ pub(super) fn line(db: u64, name: &[u8], object: &Object, part: Part, expires: O
 /// Writes a string, or the array of a collection's elements.
 fn put_value(out: &mut String, object: &Object) {
     match object {
-        Object::String(bytes) => put_text(out, bytes),
+        Object::String(bytes) | Object::Json(bytes) => put_text(out, bytes),
+        Object::Bloom(filter) => {
+            out.push_str("{\"header\":");
+            put_text(out, &filter.shape.encode());
+            out.push_str(",\"bits\":");
+            put_text(out, &filter.bits);
+            out.push('}');
+        }
         Object::List(elements) | Object::Set(elements) => put_all(out, elements, |out, element| put_text(out, element)),
         Object::Hash(fields) => put_all(out, fields, |out, (name, value, expires)| {
             put_pair(out, name, |out| {

@@ -105,6 +105,8 @@ fn key(line: &[u8]) -> Result<JsonKey, Problem> {
             ensure_unique(members.iter())?;
             Object::Set(members)
         }
+        Some("json") => Object::Json(text(&member("value")?)?),
+        Some("bloom") => filter(&member("value")?)?,
         Some("hash") => hash(&member("value")?)?,
         Some("zset") => sorted_set(raw("value"))?,
         Some("stream") => Object::Stream(stream(&member("value")?, &member("state")?)?),
@@ -169,6 +171,12 @@ fn ensure_new_names(part: &Object, earlier: &mut BTreeSet<u64>) -> Result<(), Pr
         _ => true,
     };
     if are_new { Ok(()) } else { Err("a duplicate element") }
+}
+
+fn filter(value: &Value) -> Result<Object, Problem> {
+    let (header, bits) = (text(&value["header"])?, text(&value["bits"])?);
+    let shape = bloom::Shape::decode(&header).ok().filter(|shape| shape.bytes() == bits.len() as u64);
+    Ok(Object::Bloom(bloom::Filter { shape: shape.ok_or("an invalid Bloom filter")?, bits }))
 }
 
 fn hash(value: &Value) -> Result<Object, Problem> {

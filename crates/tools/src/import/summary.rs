@@ -92,7 +92,8 @@ pub(super) fn printable(bytes: &[u8]) -> String {
 #[derive(Debug, Default)]
 pub(super) struct KeyCounts([[u64; KINDS.len()]; DB_COUNT]);
 
-const KINDS: [&str; 7] = ["strings", "lists", "sets", "sorted sets", "hashes", "streams", "queues"];
+const KINDS: [&str; 9] =
+    ["strings", "lists", "sets", "sorted sets", "hashes", "streams", "queues", "JSON documents", "Bloom filters"];
 
 /// The position in [`KINDS`].
 fn kind_index(kind: Kind) -> usize {
@@ -104,6 +105,8 @@ fn kind_index(kind: Kind) -> usize {
         Kind::Hash => 4,
         Kind::Stream => 5,
         Kind::Queue => 6,
+        Kind::Json => 7,
+        Kind::Bloom => 8,
         Kind::Run => unreachable!("it is in no database of keys"),
     }
 }

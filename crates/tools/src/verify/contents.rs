@@ -155,6 +155,12 @@ impl Digest {
                 }
                 self.extend("string", std::iter::once(bytes));
             }
+            // Servers differ in the order of members and in the spelling of numbers.
+            Object::Json(text) => {
+                let parsed = serde_json::from_slice::<serde_json::Value>(&text);
+                self.extend("json", std::iter::once(parsed.map_err(|_| text)));
+            }
+            Object::Bloom(filter) => self.extend("bloom", std::iter::once((filter.shape.item_count(), filter.bits))),
             Object::List(items) => self.extend("list", (self.count..).zip(items)),
             Object::Set(members) => self.extend("set", members.iter()),
             Object::Hash(fields) => {

@@ -19,6 +19,7 @@ const TYPES = {
   set: { label: "Set", inputs: ["Member"], command: (key, member) => ["SADD", key, member] },
   zset: { label: "Sorted set", inputs: ["Member", "Score"], command: (key, member, score) => ["ZADD", key, score, member] },
   stream: { label: "Stream", inputs: ["Field", "Value"], command: (key, field, value) => ["XADD", key, "*", field, value] },
+  json: { label: "JSON", inputs: ["Document"], command: (key, text) => ["JSON.SET", key, "$", text] },
   queue: { label: "Queue", inputs: ["First job"], command: (key, job) => ["ADDJOB", key, job, 0] },
 };
 const EXISTS = "A key with this name already exists.";

@@ -12,7 +12,7 @@ import { editableName, parseName, prefixPattern, searchPattern } from "./names.j
 import { all, DATABASES, fieldsOf, may, partsOf, run, select, selected } from "./server.js";
 import { value } from "./value.js";
 
-const TYPES = [["", "All types"], ["string", "Strings"], ["hash", "Hashes"], ["list", "Lists"], ["set", "Sets"], ["zset", "Sorted sets"], ["stream", "Streams"], ["queue", "Queues"]];
+const TYPES = [["", "All types"], ["string", "Strings"], ["hash", "Hashes"], ["list", "Lists"], ["set", "Sets"], ["zset", "Sorted sets"], ["stream", "Streams"], ["ReJSON-RL", "JSON"], ["MBbloom--", "Bloom filters"], ["queue", "Queues"]];
 /** Rows that are shown at first, and with each "Show more". */
 const ROWS = 100;
 /** Milliseconds after which the page is shown, however long a search takes. */

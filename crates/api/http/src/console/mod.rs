@@ -50,7 +50,7 @@ static FILES: &[File] = files! {
         "blob_metadata.js" "blob_names.js" "blob_selection.js" "blob_share.js" "blob_transfer.js"
         "main.js" "server.js" "dom.js" "format.js" "chart.js" "figures.js" "login.js" "overview.js" "finder.js" "keys.js"
         "names.js" "form.js" "keycreate.js" "keydelete.js" "keydownload.js" "elementsearch.js" "longtext.js"
-        "groups.js" "pubsub.js" "users.js" "userform.js"
+        "groups.js" "pubsub.js" "users.js" "userform.js" "documents.js"
         "value.js" "text.js" "terminal.js" "queues.js" "blobs.js" "nodes.js" "activity.js" "slow.js" "used.js"
         "shards.js";
     "text/javascript; charset=utf-8": "findings.js" "health.js";

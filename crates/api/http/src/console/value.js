@@ -3,6 +3,7 @@
 // Large values come in pages. Each change names the version that was shown, so a concurrent change is never overwritten.
 // An editor holds the stored text, not its formatted view, and writes nothing if the user changed nothing.
 
+import { bloomFilter, jsonDocument } from "./documents.js";
 import { showDialog, button, confirmAction, empty, every, fill, h, notice } from "./dom.js";
 import { searchElements } from "./elementsearch.js";
 import { actionButton, explain, messageOf, textInput } from "./form.js";
@@ -128,6 +129,8 @@ export async function value(element, key, { back, signal: opened, changed, view 
     if (type === "string") await text(content, reopen);
     else if (type === "queue") fill(content, h("p", {}, "This is a queue. ", h("a", { href: `#/queues/${pathOf(key)}` }, "Show its jobs")));
     else if (type === "stream") await stream(content, reopen);
+    else if (type === "ReJSON-RL") await jsonDocument(content, reopen);
+    else if (type === "MBbloom--") await bloomFilter(content, reopen);
     else if (TYPES[type]) await collection(content, TYPES[type], reopen);
     else fill(content, h("p", {}, `The console does not show values of the type ${type}.`));
   } catch (error) {

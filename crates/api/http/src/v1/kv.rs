@@ -32,7 +32,7 @@ use wire::value::Value;
 
 /// The value of `If-Match` or `If-None-Match`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Tag {
+pub(super) enum Tag {
     /// `*`.
     Any,
     /// A version.
@@ -48,7 +48,7 @@ enum Tag {
 const JSON_SUFFIX: &str = "-json";
 
 /// Parses one tag. Weak tags count as strong ones, since equal versions mean equal bytes.
-fn tag(value: &[u8]) -> Tag {
+pub(super) fn tag(value: &[u8]) -> Tag {
     let value = value.trim_ascii();
     if value == b"*" {
         return Tag::Any;

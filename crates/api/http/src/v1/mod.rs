@@ -10,6 +10,7 @@
 //! | `digests.rs`      | checks bodies against their checksums            |
 //! | `run.rs`          | routes that run one command                      |
 //! | `kv.rs`           | strings as raw bytes                             |
+//! | `documents.rs`    | JSON documents                                   |
 //! | `jobs.rs`         | adding and taking jobs                           |
 //! | `job_stream.rs`   | jobs as a stream                                 |
 //! | `broker.rs`       | AMQP declarations, publishing and properties     |
@@ -39,6 +40,7 @@ mod command;
 pub mod conditions;
 mod cors;
 mod digests;
+mod documents;
 pub(crate) mod events;
 mod job_stream;
 mod jobs;
@@ -222,6 +224,8 @@ pub async fn handle(found: RouteMatch, ctx: &mut RequestContext<'_>) -> Result<(
         Action::KvPut => pin!(kv::put(found, ctx)).await,
         Action::KvDelete => pin!(kv::delete(found, ctx)).await,
         // These futures are larger. Boxed, they cost the others nothing.
+        Action::JsonGet => Box::pin(documents::get(found, ctx)).await,
+        Action::JsonWrite => Box::pin(documents::write(found, ctx)).await,
         Action::Keys => Box::pin(run::keys(ctx)).await,
         Action::ListPush => Box::pin(run::list_push(found, ctx)).await,
         Action::ListPop => Box::pin(run::list_pop(found, ctx)).await,

@@ -305,8 +305,8 @@ fn reference_to(kind: &str, name: &str) -> String {
 fn response_headers(route: &Route, status: u16) -> impl Iterator<Item = &'static str> {
     let is_done = (200..300).contains(&status);
     let has_tag = match route.action {
-        Action::KvGet => is_done || status == 304,
-        Action::KvPut => is_done,
+        Action::KvGet | Action::JsonGet => is_done || status == 304,
+        Action::KvPut | Action::JsonWrite => is_done,
         Action::BlobGet => matches!(status, 200 | 206 | 304),
         Action::Document | Action::Reference => is_done || status == 304,
         _ => false,
@@ -352,6 +352,7 @@ fn content(route: &Route) -> Json {
         Action::Command | Action::PathCommand => {
             json!({ "type": "object", "required": ["result"], "properties": { "result": value } })
         }
+        Action::JsonGet => json!({}),
         Action::Cluster => super::cluster::schema(),
         Action::Pipeline | Action::MultiExec => results,
         Action::Batch => json!({ "type": "object", "required": ["results"], "properties": { "results": results } }),
@@ -401,6 +402,7 @@ fn body_of(route: &Route) -> (Json, Json) {
             json!({ "type": "object", "required": ["routing_key", "payload", "payload_encoding"] }),
             json!({ "routing_key": "mail", "payload": "hello", "payload_encoding": "string" }),
         ),
+        Action::JsonWrite => (json!({}), json!({ "name": "Ada" })),
         Action::ListPush => elements(&argument),
         Action::Run(..) if route.body == Some("text/plain") => (json!({ "type": "number" }), json!(2.5)),
         Action::Run(args, _) => args.iter().find_map(|part| body_of_arg(*part, &argument)).unwrap_or_else(bytes),
@@ -538,6 +540,7 @@ fn example_of(route: &Route, name: &str) -> Json {
         (_, "queues") => json!("mail"),
         ("bucket", _) => json!("photos"),
         (_, "blobs") => json!("2026/cat.txt"),
+        (_, "json") => json!("profile"),
         (_, "hashes") => json!("person"),
         (_, "sets") => json!("fruit"),
         (_, "zsets") => json!("scores"),

@@ -2,6 +2,17 @@
 
 use super::route::{Location, Parameter, parameter};
 
+/// Parameters of all routes.
+pub const COMMON_PARAMETERS: &[Parameter] = &[
+    parameter("db", Location::Query, "integer", "Number of the database; by default 0."),
+    parameter(
+        "Larder-Level",
+        Location::Header,
+        "string",
+        "The consistency level in a cluster; see docs/cluster.md. A single node ignores it.",
+    ),
+];
+
 pub(super) const KEY: Parameter = parameter("key", Location::Path, "string", "The key. Percent-encode reserved bytes.");
 pub(super) const FIELD: Parameter =
     parameter("field", Location::Path, "string", "The field. Percent-encode reserved bytes.");
@@ -39,3 +50,28 @@ pub(super) const IF_MATCH: Parameter = parameter(
     "string",
     "Only if the key has this ETag, which includes its quotes. `*`: only if the key exists.",
 );
+pub(super) const BASE64: Parameter = parameter(
+    "Upstash-Encoding",
+    Location::Header,
+    "string",
+    "With `base64`, strings in the response are base64-encoded.",
+);
+pub(super) const CHANNELS: Parameter = parameter("channel", Location::Query, "array", "A channel; may be repeated.");
+pub(super) const PATTERNS: Parameter =
+    parameter("pattern", Location::Query, "array", "A pattern of channels, such as `news.*`; may be repeated.");
+pub(super) const CHANNEL: Parameter =
+    parameter("channel", Location::Path, "string", "The channel, or several separated by commas.");
+pub(super) const PATH_ARGS: Parameter = parameter(
+    "words",
+    Location::Path,
+    "string",
+    "The command and its arguments, separated by slashes. Parameters other than `db` are arguments, too: `?EX=60`.",
+);
+pub(super) const IF_SAME: Parameter =
+    parameter("If-Match", Location::Header, "string", "Returns 412 if the resource no longer has this ETag.");
+pub(super) const IF_CHANGED: Parameter =
+    parameter("If-None-Match", Location::Header, "string", "Returns 304 if the resource still has this ETag.");
+pub(super) const JSON_PATH: Parameter =
+    parameter("path", Location::Query, "string", "A JSONPath, such as `$.name`; by default the whole document.");
+pub(super) const IF_NEW_PATH: Parameter =
+    parameter("If-None-Match", Location::Header, "string", "`*`: only if the path does not exist.");

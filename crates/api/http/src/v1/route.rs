@@ -13,6 +13,10 @@ pub enum Action {
     KvPut,
     /// Removes a key.
     KvDelete,
+    /// Returns a JSON document or a part of it.
+    JsonGet,
+    /// Sets or patches a JSON document.
+    JsonWrite,
     /// Lists keys by prefix.
     Keys,
     /// Adds to a list.

@@ -8,8 +8,10 @@
 //! [`Action::Run`], and no other code is needed. Otherwise add a variant to [`Action`], an arm to
 //! [`handle`](super::handle), and a handler in a file of this folder.
 
+pub use super::parameters::COMMON_PARAMETERS;
 use super::parameters::{
-    BLOB, BUCKET, FIELD, IF_MATCH, INDEX, JOB, KEY, MEMBER, QUEUE, SIDE, START, STOP, SYNC, UPLOAD,
+    BASE64, BLOB, BUCKET, CHANNEL, CHANNELS, FIELD, IF_CHANGED, IF_MATCH, IF_NEW_PATH, IF_SAME, INDEX, JOB, JSON_PATH,
+    KEY, MEMBER, PATH_ARGS, PATTERNS, QUEUE, SIDE, START, STOP, SYNC, UPLOAD,
 };
 use super::route::parameter;
 pub use super::route::{Action, ArgSource, Location, Parameter, ReplyFormat, Route};
@@ -17,17 +19,6 @@ use crate::request::Method;
 
 const JSON: Option<&str> = Some("application/json");
 const BYTES: Option<&str> = Some("application/octet-stream");
-
-/// Parameters of all routes.
-pub const COMMON_PARAMETERS: &[Parameter] = &[
-    parameter("db", Location::Query, "integer", "Number of the database; by default 0."),
-    parameter(
-        "Larder-Level",
-        Location::Header,
-        "string",
-        "The consistency level in a cluster; see docs/cluster.md. A single node ignores it.",
-    ),
-];
 
 /// Statuses that all routes can return.
 pub const COMMON_STATUSES: &[(u16, &str)] = &[
@@ -58,15 +49,11 @@ pub(super) const ROW: Route = Route {
 const OK_JSON: &[(u16, &str)] = &[(200, "JSON; bytes that are not text are `{\"base64\": …}`.")];
 const OK_BYTES: &[(u16, &str)] = &[(200, "The bytes, or JSON if `Accept` asks for it.")];
 const DONE: &[(u16, &str)] = &[(204, "The request succeeded.")];
+const FAILED: (u16, &str) = (412, "The precondition failed.");
+const CHANGED: &[(u16, &str)] = &[(204, "The document was changed. The ETag is its version."), FAILED];
 const RESULT: &[(u16, &str)] = &[(200, "`{\"result\": …}`; errors are `{\"error\": …}`.")];
 const RESULTS: &[(u16, &str)] = &[(200, "A list of `{\"result\": …}` and `{\"error\": …}`, one for each command.")];
 
-const BASE64: Parameter = parameter(
-    "Upstash-Encoding",
-    Location::Header,
-    "string",
-    "With `base64`, strings in the response are base64-encoded.",
-);
 const EVENTS: &[(u16, &str)] =
     &[(200, "A stream of server-sent events, with a heartbeat comment after 15 seconds without events.")];
 const DOCUMENTS: &[(u16, &str)] = &[
@@ -74,21 +61,6 @@ const DOCUMENTS: &[(u16, &str)] = &[
     (304, "Not modified."),
     (412, "The If-Match precondition failed."),
 ];
-const CHANNELS: Parameter = parameter("channel", Location::Query, "array", "A channel; may be repeated.");
-const PATTERNS: Parameter =
-    parameter("pattern", Location::Query, "array", "A pattern of channels, such as `news.*`; may be repeated.");
-const CHANNEL: Parameter =
-    parameter("channel", Location::Path, "string", "The channel, or several separated by commas.");
-const PATH_ARGS: Parameter = parameter(
-    "words",
-    Location::Path,
-    "string",
-    "The command and its arguments, separated by slashes. Parameters other than `db` are arguments, too: `?EX=60`.",
-);
-const IF_SAME: Parameter =
-    parameter("If-Match", Location::Header, "string", "Returns 412 if the resource no longer has this ETag.");
-const IF_CHANGED: Parameter =
-    parameter("If-None-Match", Location::Header, "string", "Returns 304 if the resource still has this ETag.");
 
 use ArgSource::{Body, Elements, Is, Pairs, PairsReversed, Path, Query};
 
@@ -189,6 +161,34 @@ pub static ROUTES: &[Route] = &[
             (400, "This node does not belong to a cluster."),
         ],
         may_wait: true,
+        ..ROW
+    },
+    Route {
+        path: "/v1/json/{key}",
+        action: Action::JsonGet,
+        summary: "Returns a JSON document or a part of it, with the key's version as ETag.",
+        parameters: &[KEY, JSON_PATH, IF_SAME, IF_CHANGED],
+        statuses: &[(200, "The value; an array if the path can select several."), (304, "Not modified."), FAILED],
+        ..ROW
+    },
+    Route {
+        method: Method::Put,
+        path: "/v1/json/{key}",
+        action: Action::JsonWrite,
+        summary: "Sets a JSON document or a part of it.",
+        parameters: &[KEY, JSON_PATH, IF_MATCH, IF_NEW_PATH, SYNC],
+        body: JSON,
+        statuses: CHANGED,
+        ..ROW
+    },
+    Route {
+        method: Method::Patch,
+        path: "/v1/json/{key}",
+        action: Action::JsonWrite,
+        summary: "Applies a JSON Merge Patch (RFC 7396) to a document or a part of it.",
+        parameters: &[KEY, JSON_PATH, IF_MATCH, SYNC],
+        body: Some("application/merge-patch+json"),
+        statuses: CHANGED,
         ..ROW
     },
     Route {

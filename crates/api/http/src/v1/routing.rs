@@ -98,7 +98,9 @@ fn names_command(args: &[u8]) -> bool {
 
 /// Whether a request only reads keys, at once.
 pub fn only_reads(method: Method, path: &str) -> bool {
-    let is_read = |found: RouteMatch| matches!(found.route().action, Action::KvGet | Action::Keys | Action::Run(..));
+    let is_read = |found: RouteMatch| {
+        matches!(found.route().action, Action::KvGet | Action::JsonGet | Action::Keys | Action::Run(..))
+    };
     matches!(method, Method::Get | Method::Head) && matches!(find(method, path), Match::Found(found) if is_read(found))
 }
 

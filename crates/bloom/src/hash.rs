@@ -1,8 +1,7 @@
-//! MurmurHash64A with the seed of Redis's HyperLogLog, so that registers of different servers can be merged.
+//! MurmurHash64A, which Redis uses for Bloom filters and for HyperLogLog.
 //!
 //! Source: Austin Appleby, MurmurHash2, 64-bit version (2008, public domain).
 
-const SEED: u64 = 0xadc8_3b19;
 const MULTIPLIER: u64 = 0xc6a4_a793_5bd1_e995;
 const SHIFT: u32 = 47;
 
@@ -11,9 +10,9 @@ fn mixed(word: u64) -> u64 {
     (word ^ word >> SHIFT).wrapping_mul(MULTIPLIER)
 }
 
-/// The hash of an element.
-pub(super) fn murmur64(bytes: &[u8]) -> u64 {
-    let mut hash = SEED ^ (bytes.len() as u64).wrapping_mul(MULTIPLIER);
+/// The hash of `bytes`.
+pub fn murmur64(bytes: &[u8], seed: u64) -> u64 {
+    let mut hash = seed ^ (bytes.len() as u64).wrapping_mul(MULTIPLIER);
     let (words, rest) = bytes.as_chunks::<8>();
     for word in words {
         hash = (hash ^ mixed(u64::from_le_bytes(*word))).wrapping_mul(MULTIPLIER);
@@ -25,4 +24,16 @@ pub(super) fn murmur64(bytes: &[u8]) -> u64 {
     }
     hash = (hash ^ hash >> SHIFT).wrapping_mul(MULTIPLIER);
     hash ^ hash >> SHIFT
+}
+
+/// The two hashes from which the positions of an item's bits follow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ItemHash(pub [u64; 2]);
+
+impl ItemHash {
+    /// Hashes an item.
+    pub fn of(item: &[u8]) -> ItemHash {
+        let first = murmur64(item, MULTIPLIER);
+        ItemHash([first, murmur64(item, first)])
+    }
 }

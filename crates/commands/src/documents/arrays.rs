@@ -1,0 +1,90 @@
+//! Commands on arrays in JSON documents.
+
+use super::access::{MayLack, change_each, optional_path, read_each};
+use crate::engine::call::{Call, Flow};
+use crate::engine::error::Error;
+use json::{Node, Type, is_identical, normalize};
+
+fn length(array: Node<'_>) -> i64 {
+    array.children().count() as i64
+}
+
+/// A negative index counts from the end.
+fn absolute(index: i64, count: i64) -> i64 {
+    if index < 0 { index + count } else { index }
+}
+
+fn integer_or(call: &Call<'_>, index: usize, default: i64) -> Result<i64, Error> {
+    if index < call.arg_count() { call.integer(index) } else { Ok(default) }
+}
+
+/// Inserts the remaining arguments before `index`, or at the end.
+fn insert(call: &mut Call<'_>, index: Option<i64>, event: &'static str) -> Result<Flow, Error> {
+    let values =
+        call.args.iter().skip(3 + usize::from(index.is_some())).map(normalize).collect::<Result<Vec<_>, _>>()?;
+    let lengths = change_each(call, call.arg(2), Type::Array, event, |edits, array| {
+        let count = length(array);
+        let index = index.map_or(count, |index| absolute(index, count));
+        if !(0..=count).contains(&index) {
+            return Err(json::Error::NoSuchIndex);
+        }
+        edits.insert(array, index as usize, &values).map(|()| count as usize + values.len())
+    })?;
+    lengths.reply(call, |reply, length| reply.count(*length))
+}
+
+/// JSON.ARRAPPEND
+pub(super) fn arrappend(call: &mut Call<'_>) -> Result<Flow, Error> {
+    insert(call, None, "json.arrappend")
+}
+
+/// JSON.ARRINSERT
+pub(super) fn arrinsert(call: &mut Call<'_>) -> Result<Flow, Error> {
+    insert(call, Some(call.integer(3)?), "json.arrinsert")
+}
+
+/// JSON.ARRINDEX. `stop` is exclusive, and 0 means the end.
+pub(super) fn arrindex(call: &mut Call<'_>) -> Result<Flow, Error> {
+    let (wanted, start, stop) = (normalize(call.arg(3))?, integer_or(call, 4, 0)?, integer_or(call, 5, 0)?);
+    read_each(call, optional_path(call, 6)?, Type::Array, MayLack::Nothing, |reply, array| {
+        let count = length(array);
+        let (start, stop) =
+            (absolute(start, count).min(count - 1), if stop == 0 { count } else { absolute(stop, count) });
+        for (index, element) in (0..stop).zip(array.children()) {
+            if start <= index && is_identical(element, &wanted.text)? {
+                reply.integer(index);
+                return Ok(());
+            }
+        }
+        reply.integer(-1);
+        Ok(())
+    })
+}
+
+/// JSON.ARRPOP
+pub(super) fn arrpop(call: &mut Call<'_>) -> Result<Flow, Error> {
+    let index = integer_or(call, 3, -1)?;
+    let popped = change_each(call, optional_path(call, 4)?, Type::Array, "json.arrpop", |edits, array| {
+        let count = length(array);
+        let element = array.children().nth(absolute(index, count).min(count - 1).max(0) as usize);
+        edits.remove(element);
+        Ok(element.map(|element| element.text().to_vec()))
+    })?;
+    popped.reply(call, |reply, text| match text {
+        Some(text) => reply.bulk(text),
+        None => reply.null(),
+    })
+}
+
+/// JSON.ARRTRIM
+pub(super) fn arrtrim(call: &mut Call<'_>) -> Result<Flow, Error> {
+    let (start, stop) = (call.integer(3)?, call.integer(4)?);
+    let lengths = change_each(call, call.arg(2), Type::Array, "json.arrtrim", |edits, array| {
+        let count = length(array);
+        let kept = absolute(start, count).max(0)..=absolute(stop, count).max(0).min(count - 1);
+        edits
+            .remove((0..).zip(array.children()).filter(|(index, _)| !kept.contains(index)).map(|(_, element)| element));
+        Ok(kept.count())
+    })?;
+    lengths.reply(call, |reply, length| reply.count(*length))
+}

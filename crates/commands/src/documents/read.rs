@@ -1,0 +1,210 @@
+//! Commands that read JSON documents.
+
+use super::access::{MayLack, fetch_all, no_path, optional_path, put_number, read_each, type_name};
+use crate::engine::call::{Call, Flow};
+use crate::engine::error::Error;
+use crate::repetition::RepetitionGuard;
+use json::{Document, Layout, Node, Number, Path, RESULT_BYTES_MAX, Type, unquote};
+use keyspace::Stop;
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+use wire::reply::{Protocol, Reply};
+
+/// The text of the first selected value, or of an array of all.
+fn selected<'a>(document: &'a Document<'a>, path: &Path, is_first_only: bool) -> Result<Option<Cow<'a, [u8]>>, Error> {
+    let nodes = path.select(document)?;
+    if is_first_only {
+        return Ok(nodes.first().map(|node| node.text().into()));
+    }
+    let mut parts: Vec<&[u8]> = vec![b"["];
+    parts.extend(nodes.iter().flat_map(|node| [b",", node.text()]).skip(1));
+    parts.push(b"]");
+    Ok(Some(parts.concat().into()))
+}
+
+/// An object with a member for each path. If one path is JSONPath, all members are arrays.
+fn selected_by_path(document: &Document<'_>, paths: &[(&[u8], Path)]) -> Result<Vec<u8>, Error> {
+    let (mut out, mut seen, is_legacy) = (Vec::new(), BTreeSet::new(), paths.iter().all(|(_, path)| path.is_legacy()));
+    for (text, path) in paths.iter().filter(|(text, _)| seen.insert(*text)) {
+        out.push(if out.is_empty() { b'{' } else { b',' });
+        out.extend(json::quote(&String::from_utf8_lossy(text)));
+        out.push(b':');
+        out.extend_from_slice(&selected(document, path, is_legacy)?.ok_or_else(|| no_path(text))?);
+        if RESULT_BYTES_MAX < out.len() {
+            return Err(json::Error::TooCostly.into());
+        }
+    }
+    out.push(b'}');
+    Ok(out)
+}
+
+/// JSON.GET
+pub(super) fn get(call: &mut Call<'_>) -> Result<Flow, Error> {
+    /// A parsed path is many times larger than its text.
+    const PATHS_BYTES_MAX: usize = 1 << 20;
+    let (mut layout, mut paths, mut paths_bytes) = (Layout::default(), Vec::new(), 0);
+    let mut args = call.args.iter().skip(2);
+    while let Some(arg) = args.next() {
+        let options = [("INDENT", &mut layout.indent), ("NEWLINE", &mut layout.newline), ("SPACE", &mut layout.space)];
+        match options.into_iter().find(|(name, _)| arg.eq_ignore_ascii_case(name.as_bytes())) {
+            Some((_, option)) => *option = args.next().ok_or(Error::Syntax)?,
+            None if arg.eq_ignore_ascii_case(b"NOESCAPE") => {}
+            None if PATHS_BYTES_MAX < paths_bytes => return Err(json::Error::TooCostly.into()),
+            None => {
+                paths_bytes += arg.len();
+                paths.push((arg, Path::parse(arg)?));
+            }
+        }
+    }
+    let Some(document) = call.tx.document(call.args.at(1))?.map(Document::new) else {
+        call.reply.null();
+        return Ok(Flow::Done);
+    };
+    let text = match &paths[..] {
+        [] => document.root().text().into(),
+        [(text, path)] => selected(&document, path, path.is_legacy())?.ok_or_else(|| no_path(text))?,
+        paths => selected_by_path(&document, paths)?.into(),
+    };
+    call.reply.bulk(&layout.print(&text)?);
+    Ok(Flow::Done)
+}
+
+/// JSON.GETVER
+pub(super) fn getver(call: &mut Call<'_>) -> Result<Flow, Error> {
+    let (key, path) = (call.arg(1), Path::parse(optional_path(call, 3)?)?);
+    let version = call.tx.peek(key).map_or(0, |found| call.tx.entry(found).version().0);
+    let document = call.tx.document(key)?.map(Document::new);
+    match document.as_ref().map_or(Ok(None), |document| selected(document, &path, path.is_singular()))? {
+        Some(text) => {
+            call.reply.array(2);
+            call.reply.bulk(&text);
+            call.reply.integer(version as i64);
+        }
+        None => call.reply.null(),
+    }
+    Ok(Flow::Done)
+}
+
+/// JSON.MGET
+pub(super) fn mget(call: &mut Call<'_>) -> Result<Flow, Error> {
+    let (args, last) = (call.args, call.arg_count() - 1);
+    let (keys, path) = (|| (1..last).map(|index| args.at(index)), Path::parse(args.at(last))?);
+    fetch_all(call, keys())?;
+    call.reply.array(last - 1);
+    let mut guard = RepetitionGuard::new(&call.reply);
+    for key in keys() {
+        guard.check(&call.reply, keys())?;
+        let document = match call.tx.document(key) {
+            Err(Stop::WrongType) => None,
+            text => text?.map(Document::new),
+        };
+        match document.as_ref().map_or(Ok(None), |document| selected(document, &path, path.is_legacy()))? {
+            Some(text) => call.reply.bulk(&text),
+            None => call.reply.null(),
+        }
+    }
+    Ok(Flow::Done)
+}
+
+/// Replies with what `put` writes for values of any type. Returns false, without a reply, if a legacy path selects nothing.
+fn describe(reply: &mut Reply<'_>, text: &[u8], path: &Path, put: fn(&mut Reply<'_>, Node<'_>)) -> Result<bool, Error> {
+    let document = Document::new(text);
+    let mut nodes = path.select(&document)?;
+    if path.is_legacy() {
+        nodes.truncate(1);
+    } else {
+        reply.array(nodes.len());
+    }
+    for node in &nodes {
+        put(reply, *node);
+    }
+    Ok(!path.is_legacy() || !nodes.is_empty())
+}
+
+/// JSON.TYPE
+pub(super) fn type_of(call: &mut Call<'_>) -> Result<Flow, Error> {
+    let (path, reply) = (Path::parse(optional_path(call, 3)?)?, &mut call.reply);
+    if reply.protocol() == Protocol::Resp3 {
+        reply.array(1);
+    }
+    let put = |text| describe(reply, text, &path, |reply, node| reply.bulk(type_name(node).as_bytes()));
+    if !call.tx.document(call.args.at(1))?.map_or(Ok(false), put)? {
+        reply.null();
+    }
+    Ok(Flow::Done)
+}
+
+/// JSON.RESP
+pub(super) fn resp(call: &mut Call<'_>) -> Result<Flow, Error> {
+    let path = optional_path(call, 3)?;
+    match call.tx.document(call.args.at(1))? {
+        Some(text) if describe(&mut call.reply, text, &Path::parse(path)?, put_resp)? => {}
+        Some(_) => return Err(no_path(path)),
+        None => call.reply.null(),
+    }
+    Ok(Flow::Done)
+}
+
+fn put_resp(reply: &mut Reply<'_>, node: Node<'_>) {
+    match node.kind() {
+        Type::Null => reply.null(),
+        Type::Boolean => reply.simple_bytes(node.text()),
+        Type::Number => put_number(reply, node.number().unwrap_or(Number::Integer(0))),
+        Type::String => reply.bulk(&unquote(node.text())),
+        Type::Array => {
+            reply.array(1 + node.children().count());
+            reply.simple("[");
+            node.children().for_each(|element| put_resp(reply, element));
+        }
+        Type::Object => {
+            reply.array(1 + 2 * node.children().count());
+            reply.simple("{");
+            for member in node.children() {
+                reply.bulk(&unquote(member.name()));
+                put_resp(reply, member);
+            }
+        }
+    }
+}
+
+/// JSON.DEBUG MEMORY
+pub(super) fn memory(call: &mut Call<'_>) -> Result<Flow, Error> {
+    let path_text = call.args.nth(3).unwrap_or(b".");
+    let (path, reply) = (Path::parse(path_text)?, &mut call.reply);
+    match call.tx.document(call.args.at(2))? {
+        Some(text) if describe(reply, text, &path, |reply, node| reply.count(node.text().len()))? => {}
+        Some(_) => return Err(no_path(path_text)),
+        None if path.is_legacy() => reply.integer(0),
+        None => reply.array(0),
+    }
+    Ok(Flow::Done)
+}
+
+fn put_length(reply: &mut Reply<'_>, node: Node<'_>) -> Result<(), Error> {
+    reply.count(if node.is_container() { node.children().count() } else { unquote(node.text()).len() });
+    Ok(())
+}
+
+/// JSON.STRLEN
+pub(super) fn strlen(call: &mut Call<'_>) -> Result<Flow, Error> {
+    read_each(call, optional_path(call, 3)?, Type::String, MayLack::Key, put_length)
+}
+
+/// JSON.ARRLEN
+pub(super) fn arrlen(call: &mut Call<'_>) -> Result<Flow, Error> {
+    read_each(call, optional_path(call, 3)?, Type::Array, MayLack::Key, put_length)
+}
+
+/// JSON.OBJLEN
+pub(super) fn objlen(call: &mut Call<'_>) -> Result<Flow, Error> {
+    read_each(call, optional_path(call, 3)?, Type::Object, MayLack::KeyOrPath, put_length)
+}
+
+/// JSON.OBJKEYS
+pub(super) fn objkeys(call: &mut Call<'_>) -> Result<Flow, Error> {
+    read_each(call, optional_path(call, 3)?, Type::Object, MayLack::KeyOrPath, |reply, object| {
+        reply.array(object.children().count());
+        object.children().for_each(|member| reply.bulk(&unquote(member.name())));
+        Ok(())
+    })
+}

@@ -1,0 +1,202 @@
+//! Commands that create Bloom filters, add items and look them up.
+
+use crate::engine::call::{Call, Flow};
+use crate::engine::error::Error;
+use crate::engine::modules::ensure_enabled;
+use base::number::{parse_f64, parse_i64};
+use bloom::{ItemHash, Shape};
+use keyspace::effect::FilterChange;
+use keyspace::{Event, Kind, Stop};
+
+const EXPANSION_MAX: i64 = 32768;
+/// What an item takes in the journal, apart from the key.
+const ITEM_BYTES: usize = 24;
+
+pub(super) const NOT_FOUND: Error = Error::text("ERR not found");
+const FULL: Error = Error::text("ERR non scaling filter is full");
+const TOO_LARGE: Error = Error::text("ERR the filter would exceed 512 MiB or the smallest error rate");
+
+/// How an absent filter is created.
+#[derive(Clone, Copy)]
+struct Options {
+    capacity: u64,
+    error_rate: f64,
+    expansion: Option<u32>,
+    is_scaling: bool,
+    may_create: bool,
+}
+
+const DEFAULTS: Options =
+    Options { capacity: 100, error_rate: 0.01, expansion: None, is_scaling: true, may_create: true };
+
+fn capacity(arg: &[u8]) -> Result<u64, Error> {
+    let capacity = parse_i64(arg).ok_or(Error::text("ERR bad capacity"))?;
+    if 0 < capacity { Ok(capacity as u64) } else { Err(Error::text("ERR (capacity should be larger than 0)")) }
+}
+
+fn error_rate(arg: &[u8]) -> Result<f64, Error> {
+    let rate = parse_f64(arg).ok_or(Error::text("ERR bad error rate"))?;
+    if 0.0 < rate && rate < 1.0 { Ok(rate) } else { Err(Error::text("ERR (0 < error rate range < 1)")) }
+}
+
+fn expansion(arg: &[u8]) -> Result<u32, Error> {
+    let factor = parse_i64(arg).filter(|factor| (0..=EXPANSION_MAX).contains(factor));
+    Ok(factor.ok_or(Error::text("ERR bad expansion"))? as u32)
+}
+
+impl Options {
+    /// Reads options from argument `at` on. Returns the position of ITEMS, or the number of arguments.
+    fn parse(&mut self, call: &Call<'_>, mut at: usize) -> Result<usize, Error> {
+        while let Some(option) = call.args.nth(at) {
+            let mut operand = || {
+                at += 1;
+                call.args.nth(at).ok_or(Error::Syntax)
+            };
+            match &option.to_ascii_uppercase()[..] {
+                b"CAPACITY" => self.capacity = capacity(operand()?)?,
+                b"ERROR" => self.error_rate = error_rate(operand()?)?,
+                b"EXPANSION" => self.expansion = Some(expansion(operand()?)?),
+                b"NONSCALING" => self.is_scaling = false,
+                b"NOCREATE" => self.may_create = false,
+                b"ITEMS" => break,
+                _ => return Err(Error::Syntax),
+            }
+            at += 1;
+        }
+        Ok(at)
+    }
+
+    fn create(self, call: &mut Call<'_>) -> Result<(), Error> {
+        if !self.may_create {
+            return Err(NOT_FOUND);
+        }
+        let expansion = Some(self.expansion.unwrap_or(2)).filter(|factor| self.is_scaling && 0 < *factor);
+        put_shape(call, &Shape::new(self.capacity, self.error_rate, expansion).ok_or(TOO_LARGE)?)
+    }
+}
+
+/// Creates the filter at the command's key, or lets it grow.
+pub(super) fn put_shape(call: &mut Call<'_>, shape: &Shape) -> Result<(), Error> {
+    ensure_enabled(call.host, Kind::Bloom)?;
+    call.tx.change_filter(call.args.at(1), FilterChange::Shape(&shape.encode()));
+    Ok(())
+}
+
+/// BF.RESERVE
+pub(super) fn reserve(call: &mut Call<'_>) -> Result<Flow, Error> {
+    let mut options = Options { error_rate: error_rate(call.arg(2))?, capacity: capacity(call.arg(3))?, ..DEFAULTS };
+    if options.parse(call, 4)? < call.arg_count() {
+        return Err(Error::Syntax);
+    }
+    if !options.is_scaling && options.expansion.is_some_and(|factor| 0 < factor) {
+        return Err(Error::text("ERR nonscaling filters cannot expand"));
+    }
+    if call.tx.filter(call.args.at(1))?.is_some() {
+        return Err(Error::text("ERR item exists"));
+    }
+    options.create(call)?;
+    call.notify(Event::Module, "bf.reserve", call.arg(1));
+    call.reply.ok();
+    Ok(Flow::Done)
+}
+
+/// Refuses a command whose items would read more pages than there is memory for. Returns whether the filter exists.
+fn ensure_readable(call: &mut Call<'_>) -> Result<bool, Error> {
+    let Some(filter) = call.tx.filter(call.args.at(1))? else { return Ok(false) };
+    let bit_count: usize = filter.shape().layers.iter().map(|layer| layer.hash_count as usize).sum();
+    call.ensure_loadable(call.arg(1), bit_count * (call.arg_count() - 2)).map(|()| true)
+}
+
+/// Adds an item to a filter that exists. Returns whether it is new.
+fn add_item(call: &mut Call<'_>, item: &[u8]) -> Result<bool, Error> {
+    let (key, item) = (call.arg(1), ItemHash::of(item));
+    let filter = call.tx.filter(key)?.ok_or(NOT_FOUND)?;
+    if filter.contains(item) {
+        return Ok(false);
+    }
+    if filter.shape().is_full() {
+        match filter.shape().grown() {
+            Some(grown) => put_shape(call, &grown)?,
+            None if filter.shape().is_scaling() => return Err(TOO_LARGE),
+            // The primary has refused the item, too. That is no reason to stop following it.
+            None if call.session.is_primary => return Ok(false),
+            None => return Err(FULL),
+        }
+    }
+    call.tx.change_filter(key, FilterChange::Add(item));
+    Ok(true)
+}
+
+/// BF.ADD
+pub(super) fn add(call: &mut Call<'_>) -> Result<Flow, Error> {
+    if !ensure_readable(call)? {
+        DEFAULTS.create(call)?;
+    }
+    let is_new = add_item(call, call.arg(2))?;
+    if is_new {
+        call.notify(Event::Module, "bf.add", call.arg(1));
+    }
+    call.reply.boolean(is_new);
+    Ok(Flow::Done)
+}
+
+/// Adds the arguments from `first` on. If one does not fit, its error ends the reply.
+fn add_all(call: &mut Call<'_>, options: Options, first: usize) -> Result<Flow, Error> {
+    // Each item may need a layer, too.
+    call.ensure_room((2 * call.arg(1).len() + ITEM_BYTES).saturating_mul(call.arg_count()))?;
+    if !ensure_readable(call)? {
+        options.create(call)?;
+    }
+    let (start, mut count, mut has_added) = (call.reply.mark(), 0, false);
+    for at in first..call.arg_count() {
+        count += 1;
+        match add_item(call, call.arg(at)) {
+            Ok(is_new) => {
+                has_added |= is_new;
+                call.reply.boolean(is_new);
+            }
+            Err(error) => {
+                call.reply.error(error.reply());
+                break;
+            }
+        }
+    }
+    call.reply.array_since(start, count);
+    if has_added {
+        call.notify(Event::Module, "bf.add", call.arg(1));
+    }
+    Ok(Flow::Done)
+}
+
+/// BF.MADD
+pub(super) fn madd(call: &mut Call<'_>) -> Result<Flow, Error> {
+    add_all(call, DEFAULTS, 2)
+}
+
+/// BF.INSERT
+pub(super) fn insert(call: &mut Call<'_>) -> Result<Flow, Error> {
+    let mut options = DEFAULTS;
+    let first = options.parse(call, 2)? + 1;
+    if first < call.arg_count() { add_all(call, options, first) } else { Err(Error::Syntax) }
+}
+
+/// BF.EXISTS. As in Redis, a key of another type contains nothing.
+pub(super) fn exists(call: &mut Call<'_>) -> Result<Flow, Error> {
+    if call.tx.has_pages() {
+        ensure_readable(call).or_else(|error| if error == Error::WrongType { Ok(false) } else { Err(error) })?;
+    }
+    let filter = match call.tx.filter(call.args.at(1)) {
+        Err(Stop::WrongType) => None,
+        filter => filter?,
+    };
+    for item in call.args.iter().skip(2) {
+        call.reply.boolean(filter.is_some_and(|filter| filter.contains(ItemHash::of(item))));
+    }
+    Ok(Flow::Done)
+}
+
+/// BF.MEXISTS
+pub(super) fn mexists(call: &mut Call<'_>) -> Result<Flow, Error> {
+    call.reply.array(call.args.count() - 2);
+    exists(call)
+}
