@@ -17,7 +17,7 @@ from tests.harness.shards import detach, spread
 
 # Their replies have job IDs or versions, which differ between any two servers, or describe the node.
 LEFT_OUT_GROUPS = {"queue", "blob"}
-LEFT_OUT = {"getver", "delifver", "object|version", "object|revision", "level", "sentinel", "hotkeys"}
+LEFT_OUT = {"getver", "json.getver", "delifver", "object|version", "object|revision", "level", "sentinel", "hotkeys"}
 # The two servers get a command at different times.
 LEFT_OUT |= {"httl", "hpttl", "hexpiretime", "hpexpiretime"}
 REFUSALS = {

@@ -28,6 +28,7 @@ GROUPS = {
     "string": "string number float empty", "bitmap": "string empty", "list": "list list+", "set": "set set+ ints",
     "hash": "hash hash+ fields", "sorted-set": "zset zset+", "geo": "geo zset", "hyperloglog": "hll hll+",
     "stream": "stream stream+", "queue": "queue queue+", "blob": "bucket", "generic": "",
+    "json": "document", "bf": "filter",
 }  # fmt: skip
 KEYS = sorted({key.encode() for keys in GROUPS.values() for key in keys.split()} | {b"absent"})
 OTHERS = {"memory", "swapdb", "lolwut", "publish", "pubsub"}
@@ -52,6 +53,7 @@ BY_NAME = {
     "min": b"- [a (a -inf (1 0".split(), "max": b"+ [z (b +inf (2 9".split(), "pattern": b"* # hash->a *->a".split(),
     "line": [b"* * * * *", b"0 0 30 2 *", b"*/0 * * * *", b"*/255 1-255 * * *"], "zone": [b"UTC", b"Pacific/Apia"],
     "media-type": [b"text/plain"], "etag": [b"ab" * 16], "cursor": [b"0"],
+    "path": b"$ . $..* [0] $[::-9007199254740991]".split(), "error-rate": [b"0.5", b"1e-300"],
 }  # fmt: skip
 NAMES = [b"a", b"b", b"1"]
 
@@ -69,6 +71,7 @@ def setup() -> Iterator[Words]:
         XREADGROUP GROUP g a COUNT 2 STREAMS stream >; XDEL stream 1-2
         XADD stream+ 1-0 a 1; XADD stream+ 18446744073709551615-18446744073709551614 a 1; XGROUP CREATE stream+ g 0
         BLOB CREATE bucket; BLOB PUT bucket a 1; BLOB PUT bucket a/b 2; HUSTMQ PUT queue+ 1 a
+        JSON.SET document $ [[],9223372036854775807,1e308,"a",true,{{"a":[1]}}]; BF.INSERT filter CAPACITY 1 ITEMS a b
     """
     for line in lines.strip().replace("\n", ";").split(";"):
         yield line.encode().split()

@@ -24,6 +24,7 @@ USES = {
     "fields": "HTTL k FIELDS 1 a; HEXPIRETIME k FIELDS 2 a b; HRANDFIELD k -3; HINCRBY k a 1; HEXPIRE k 9 GT FIELDS 1 b",
     "zset": "ZRANGE k 0 -1 WITHSCORES; ZINCRBY k 1 a; ZUNION 2 k k; GEOPOS k a b 1; GEORADIUSBYMEMBER k a 1 km",
     "hll": "PFCOUNT k hll; PFDEBUG DECODE k; PFADD k c d; PFCOUNT k; PFMERGE k hll; PFDEBUG GETREG k",
+    "filter": "BF.MADD k c d e; BF.MEXISTS k a z; BF.INFO k; BF.DEBUG k; BF.SCANDUMP k 1; COPY k copy REPLACE",
     "ints": "SMEMBERS k; SADD k 5; SORT k; SPOP k",
 }
 

@@ -1,6 +1,6 @@
 //! Regular expressions in filters. They never backtrack, so the work of a match is known before it begins.
 //!
-//! The program has no Unicode tables. So a pattern with `\w`, `\d`, `\s` or `(?i)` works on bytes, and `\p` is refused.
+//! A pattern that does not compile with Unicode classes, because it is too large or has `\b`, works on bytes.
 
 use super::query::Matching;
 use crate::error::Error;

@@ -64,7 +64,7 @@ Keys keep their type, database, time to live (TTL) and last access time, or thei
 is an LFU policy. Expired keys are skipped. \
 Memory use stays within --maxmemory; beyond it, values spill to the data directory. \
 When the import finishes, all data is on disk and checkpointed. A summary lists, by name and key, what was not imported: \
-module values, databases above 15, and commands that this release does not support.";
+databases above 15, and module values and commands that this release lacks.";
 
 const IMPORT_EXAMPLES: &str = "\
 Examples:

@@ -46,6 +46,6 @@ export async function jsonDocument(element, { key, version, again }) {
  * @param {Shown} shown
  */
 export async function bloomFilter(element, { key }) {
-  const [items, [capacity]] = await Promise.all([run("BF.CARD", key), run("BF.INFO", key, "CAPACITY")]);
+  const { "Number of items inserted": items, Capacity: capacity } = await run("BF.INFO", key);
   fill(element, h("p", {}, `This Bloom filter has ${count(items)} of ${count(capacity)} items. A filter cannot list them.`));
 }
