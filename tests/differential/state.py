@@ -59,6 +59,8 @@ def named(flat: list) -> dict:
 
 
 READERS = {
+    b"ReJSON-RL": lambda client, key: client.call("JSON.GET", key),
+    b"MBbloom--": lambda client, key: client.call("DUMP", key),
     b"string": lambda client, key: client.call("GET", key),
     b"hash": read_hash,
     b"list": lambda client, key: client.call("LRANGE", key, 0, -1),
