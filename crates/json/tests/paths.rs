@@ -38,9 +38,12 @@ fn paths_select_their_values() {
 fn unbounded_work_is_refused() {
     let deep = format!("{}\"{}\"{}", "[".repeat(100), "a".repeat(100_000), "]".repeat(100));
     let nested = format!("{}{}", "..[?@".repeat(20), "]".repeat(20));
-    for path in ["..*".repeat(20), "[0,0]".repeat(60), nested, "..[?@ =~ '(a?){999}b']".to_owned()] {
+    for path in ["..*".repeat(20), "[0,0]".repeat(60), nested] {
         assert_eq!(selected(&deep, &format!("${path}")), Err(Error::TooCostly), "{path}");
     }
+    let flat = &deep[99..deep.len() - 99];
+    assert_eq!(selected(flat, "$[?@ =~ '(a?){9}b']").as_deref(), Ok(""));
+    assert_eq!(selected(flat, "$[?@ =~ '(a?){999}b']"), Err(Error::TooCostly));
     assert!(matches!(selected("1", &format!("$[?{}", "(".repeat(50_000))), Err(Error::Path { .. })));
 }
 
