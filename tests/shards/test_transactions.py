@@ -140,6 +140,18 @@ def test_copies_keep_deadlines_events_and_media_types(sharded):
 
 
 @repeated_after_elections
+def test_documents_and_filters_cross_shards(sharded):
+    a, b, c, d = fresh_keys(sharded, "modules")
+    document = '{"n":1,"text":"%s"}' % ("x" * 5000)
+    with sharded.nodes[0].connect() as client:
+        assert client.call("JSON.MSET", a, "$", document, b, "$", document) == b"OK"
+        assert client.call("JSON.MSET", a, "$.n", 20, b, "$.n", 30) == b"OK"
+        assert client.call("JSON.MGET", a, b, "$.n") == [b"[20]", b"[30]"]
+        assert atomically(client, ("BF.ADD", c, "x"), ("RENAME", c, d), ("BF.ADD", d, "y")) == [1, b"OK", 1]
+        assert client.call("BF.MEXISTS", d, "x", "y", "z") == [1, 1, 0]
+
+
+@repeated_after_elections
 def test_blocked_commands_are_served_from_any_shard(sharded):
     node, keys = sharded.nodes[0], fresh_keys(sharded, "blocked")
     a, b, c, _ = keys

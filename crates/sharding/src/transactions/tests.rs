@@ -344,3 +344,23 @@ fn each_planted_bug_is_found() {
         assert!((0..1000).any(|seed| simulate(seed, Some(bug)).is_err()), "{bug:?}");
     }
 }
+
+#[test]
+fn a_transaction_of_which_a_shard_has_lost_its_part_is_reported_once() {
+    let mut cluster = Cluster(Arc::new(Mutex::new(World { is_healed: true, ..World::default() })));
+    cluster.world().transactions.push(Transaction { slots: [(0, true), (1, true)].into(), begun: 0, ended: None });
+    let observer = cluster.clone();
+    let mut tasks: Vec<Task> = vec![Box::pin(async move {
+        let coordinator = Coordinator::new(Id::default(), [(0, [0].into()), (1, [1].into())].into(), 2000);
+        assert_eq!(coordinator.commit(&mut cluster, &[0, 1]).await, Outcome::Committed);
+        // As after a rescue from a shorter log.
+        cluster.world().shards[0] = Shard::default();
+        cluster.world().now_ms = 1_000_000;
+        cluster.recover(1).await;
+    })];
+    for _ in 0..200 {
+        tasks.retain_mut(|task| task.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        tasks.append(&mut observer.world().spawned);
+    }
+    assert_eq!(observer.world().lost_count, 1);
+}

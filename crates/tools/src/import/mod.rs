@@ -296,7 +296,7 @@ mod tests {
             assert!(output.contains(&format!("transaction at the end: bytes {}", end.len())), "{what}: {output}");
             assert!(output.contains("database 0: keys 2 (strings 2)"), "{what}: {output}");
         }
-        let end = recorded("MULTI; JSON.SET d $ {}; SET c 3");
+        let end = recorded("MULTI; TS.ADD d 1 1; SET c 3");
         let (exit, output) = bench.import(bench.put("torn", &[&whole[..], &end].concat()), Target::Replace, "0");
         assert!(exit == Exit::Incomplete && output.contains("keys 2 (strings 2)"), "a module's command: {output}");
     }
