@@ -93,6 +93,25 @@ pub fn intern(text: &[u8]) -> Result<&'static str, Truncated> {
     known.get(text).copied().ok_or(Truncated)
 }
 
+/// The class of events with this number.
+fn event_of(class: u64) -> Option<Event> {
+    // A match, so that no new class can be left out.
+    let next = |event: &Event| match event {
+        Event::Generic => Some(Event::String),
+        Event::String => Some(Event::List),
+        Event::List => Some(Event::Set),
+        Event::Set => Some(Event::Hash),
+        Event::Hash => Some(Event::SortedSet),
+        Event::SortedSet => Some(Event::Expired),
+        Event::Expired => Some(Event::Stream),
+        Event::Stream => Some(Event::Miss),
+        Event::Miss => Some(Event::Module),
+        // Work on copies sends neither `Evicted` nor `New`.
+        Event::Module | Event::Evicted | Event::New => None,
+    };
+    std::iter::successors(Some(Event::Generic), next).find(|event| *event as u64 == class)
+}
+
 /// Reads strings until the end.
 pub fn read_strings(bytes: &[u8]) -> Result<Vec<&[u8]>, Truncated> {
     let mut reader = Reader::new(bytes);
@@ -186,7 +205,6 @@ impl<'c> Changes<'c> {
 
     /// No bytes are no changes.
     pub fn decode(bytes: &'c [u8], db: DbId) -> Result<Changes<'c>, Truncated> {
-        use Event::{Expired, Generic, Hash, List, Miss, Set, SortedSet, Stream};
         let mut changes = Changes { time: TimeMs(0), effects: Vec::new(), notices: Vec::new() };
         if bytes.is_empty() {
             return Ok(changes);
@@ -199,8 +217,7 @@ impl<'c> Changes<'c> {
         }
         while !reader.is_empty() {
             let (class, name, subject) = (reader.varint()?, reader.bytes()?, reader.bytes()?.into());
-            let events = [Generic, Event::String, List, Set, Hash, SortedSet, Expired, Stream, Miss];
-            changes.notices.push(match events.into_iter().find(|event| *event as u64 == class) {
+            changes.notices.push(match event_of(class) {
                 Some(event) => Notice::Event(KeyEvent { event, name: intern(name)?, db, key: subject }),
                 None if class <= 1 => {
                     Notice::Message(Message { is_shard: class == 1, channel: name.into(), message: subject })
