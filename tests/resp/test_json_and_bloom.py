@@ -56,6 +56,8 @@ def test_limits_are_refused_and_change_nothing(server):
     fill(server)
     deepest = "[" * 128 + "]" * 128
     assert server.call("JSON.SET", "deep", "$", deepest) == b"OK"
+    costly = '$[?("ab" =~ "(?i)[a][b]")]'
+    assert server.call("JSON.MGET", "deep", costly) == [deepest.encode()]
     for error, *command in [
         ("128 levels", "JSON.SET", "doc", "$", "[" * 100_000),
         ("128 levels", "JSON.SET", "doc", "$.new", deepest),
@@ -64,6 +66,9 @@ def test_limits_are_refused_and_change_nothing(server):
         ("64 MiB", "JSON.SET", "doc", "$", json.dumps("x" * (64 << 20))),
         ("64 MiB", "JSON.STRAPPEND", "doc", "$.list[*]", json.dumps("x" * 65500)),
         ("too much work", "JSON.DEL", "deep", "$" + "..*" * 30),
+        ("too much work", "JSON.GET", "doc", '$[?("a" =~ "(?i)' + "[ -\U0010ffff]" * 20 + '")]'),
+        ("too much work", "JSON.MGET", *["deep"] * 40, costly),
+        ("too much work", "JSON.MSET", *["deep", costly, deepest[1:-1]] * 40),
         ("too large", "JSON.GET", "doc", "INDENT", " " * (1 << 20)),
     ]:
         assert error in str(server.call(*command)), command[:3]

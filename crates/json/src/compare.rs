@@ -34,16 +34,17 @@ fn is_equal_by(
     if !roots[0].is_container() {
         return Ok(roots[0].number().zip(roots[1].number()).map_or(one == other, |(one, other)| same(one, other)));
     }
-    let [ones, others] = roots.map(|root| {
-        let mut children: Vec<_> = root.children().collect();
-        // The sort is stable, and elements have no names.
-        children.sort_by_key(|child| child.name());
-        children
-    });
-    if ones.len() != others.len() {
+    if roots[0].children().count() != roots[1].children().count() {
         return Ok(false);
     }
-    for (one, other) in ones.iter().zip(&others) {
+    let [ones, others] = roots.map(|root| {
+        // Only members are collected, to be sorted. Elements are compared in place.
+        let mut children = root.children().fuse();
+        let mut members: Vec<_> = if root.kind() == Type::Object { children.by_ref().collect() } else { Vec::new() };
+        members.sort_by_key(|member| member.name());
+        members.into_iter().chain(children)
+    });
+    for (one, other) in ones.zip(others) {
         if one.name() != other.name() || !is_equal_by(charged, one.text(), other.text(), same)? {
             return Ok(false);
         }

@@ -12,6 +12,8 @@ use std::ops::Range;
 const WORK_MIN: usize = 32 << 20;
 /// The further work for each of its bytes.
 const WORK_PER_BYTE: usize = 32;
+/// The part of `WORK_MIN` that each further document of a command gets anew. It suffices to compile a few patterns.
+const UNSHARED_WORK: usize = 1 << 20;
 /// The work of one step, apart from its bytes.
 const STEP_WORK: usize = 8;
 
@@ -49,6 +51,16 @@ impl<'a> Document<'a> {
     /// Wraps stored text.
     pub fn new(text: &'a [u8]) -> Self {
         Document { text, work: Cell::new(0) }
+    }
+
+    /// Wraps one of several documents of a command. `excess` is [`Self::excess_work`] of the previous one.
+    pub fn following(text: &'a [u8], excess: usize) -> Self {
+        Document { text, work: Cell::new(excess) }
+    }
+
+    /// The work that counts against the command's next document.
+    pub fn excess_work(&self) -> usize {
+        self.work.get().saturating_sub(UNSHARED_WORK + WORK_PER_BYTE * self.text.len())
     }
 
     /// The outermost value.

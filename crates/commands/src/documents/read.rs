@@ -91,17 +91,18 @@ pub(super) fn mget(call: &mut Call<'_>) -> Result<Flow, Error> {
     let (keys, path) = (|| (1..last).map(|index| args.at(index)), Path::parse(args.at(last))?);
     fetch_all(call, keys())?;
     call.reply.array(last - 1);
-    let mut guard = RepetitionGuard::new(&call.reply);
+    let (mut guard, mut excess) = (RepetitionGuard::new(&call.reply), 0);
     for key in keys() {
         guard.check(&call.reply, keys())?;
         let document = match call.tx.document(key) {
             Err(Stop::WrongType) => None,
-            text => text?.map(Document::new),
+            text => text?.map(|text| Document::following(text, excess)),
         };
         match document.as_ref().map_or(Ok(None), |document| selected(document, &path, path.is_legacy()))? {
             Some(text) => call.reply.bulk(&text),
             None => call.reply.null(),
         }
+        excess = document.as_ref().map_or(excess, Document::excess_work);
     }
     Ok(Flow::Done)
 }

@@ -51,14 +51,13 @@ impl Conditions {
 
 /// The splices that put `value` at `path`. There are none if a condition fails, or if the path has no parent.
 fn placed(
-    text: &[u8],
+    document: &Document<'_>,
     path: &Path,
     value: &Normalized,
     mode: Mode,
     conditions: Conditions,
 ) -> Result<Vec<Splice>, Error> {
-    let document = Document::new(text);
-    let (nodes, mut edits) = (path.select(&document)?, Edits::new(&document));
+    let (nodes, mut edits) = (path.select(document)?, Edits::new(document));
     if !conditions.allow(!nodes.is_empty()) {
         return Ok(Vec::new());
     }
@@ -92,7 +91,7 @@ fn try_put(call: &mut Call<'_>, mode: Mode, event: &'static str) -> Result<bool,
         }
         return if path.is_root() { store(call, key, &value.text, event).map(|()| true) } else { Err(NOT_ROOT) };
     }
-    let splices = placed(call.tx.document(key)?.ok_or(NO_KEY)?, &path, &value, mode, conditions)?;
+    let splices = placed(&Document::new(call.tx.document(key)?.ok_or(NO_KEY)?), &path, &value, mode, conditions)?;
     store_splices(call, key, &splices, event).map(|()| !splices.is_empty())
 }
 
@@ -122,11 +121,17 @@ pub(super) fn mset(call: &mut Call<'_>) -> Result<Flow, Error> {
     }
     let (args, mut copies, mut bytes) = (call.args, BTreeMap::<&[u8], Vec<u8>>::new(), 0);
     fetch_all(call, args.iter().skip(1).step_by(3))?;
+    let mut excess = 0;
     for at in (1..args.count()).step_by(3) {
         let (key, path, value) = (args.at(at), Path::parse(args.at(at + 1))?, normalize(args.at(at + 2))?);
         let new = match copies.get(key).map(Vec::as_slice).or(call.tx.document(key)?) {
             _ if path.is_root() => value.text,
-            Some(old) => json::apply(old, &placed(old, &path, &value, Mode::Replace, Conditions::default())?),
+            Some(old) => {
+                let document = Document::following(old, excess);
+                let splices = placed(&document, &path, &value, Mode::Replace, Conditions::default())?;
+                excess = document.excess_work();
+                json::apply(old, &splices)
+            }
             None => return Err(NOT_ROOT),
         };
         // Every copy counts, which also limits the time of the command.

@@ -12,7 +12,9 @@ const PATTERN_BYTES_MAX: usize = 4 << 10;
 const COMPILED_BYTES_MAX: usize = 256 << 10;
 const NESTING_MAX: u32 = 32;
 /// The work of compiling a pattern.
-pub(super) const COMPILE_WORK: usize = COMPILED_BYTES_MAX;
+const COMPILE_WORK: usize = COMPILED_BYTES_MAX;
+/// The work of folding the case of a class, which can span all of Unicode.
+const FOLD_WORK: usize = 2 << 20;
 
 pub(super) struct Pattern {
     pub regex: Regex,
@@ -35,6 +37,14 @@ impl Pattern {
         };
         compile(true).or_else(|| compile(false)).ok_or(Error::Pattern)
     }
+}
+
+/// The most work that compiling `source` takes.
+pub(super) fn compile_work(source: &[u8]) -> usize {
+    let has_flag = |rest: &[u8]| rest.iter().take_while(|byte| byte.is_ascii_alphabetic()).any(|byte| *byte == b'i');
+    let ignores_case = source.split(|byte| *byte == b'(').filter_map(|group| group.strip_prefix(b"?")).any(has_flag);
+    let classes = source.windows(2).filter(|pair| matches!(pair, [b'[', _] | [b'\\', b'p' | b'P']));
+    COMPILE_WORK + if ignores_case { classes.count() * FOLD_WORK } else { 0 }
 }
 
 /// About how many states can be active at once.

@@ -2,7 +2,7 @@
 //!
 //! Invariant: between two checks of the document's work, there are at most a few passes over its text.
 
-use super::pattern::{COMPILE_WORK, Pattern};
+use super::pattern::{Pattern, compile_work};
 use super::query::{Matching, Operand, Operator, Query, Segment, Selector, Test};
 use crate::compare::{is_equal, is_less};
 use crate::document::{Document, Node, Type};
@@ -170,8 +170,9 @@ impl<'a> Evaluation<'a> {
         let pattern = match self.patterns.entry((matching, source.to_vec())) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(new) => {
-                self.document.charge(COMPILE_WORK)?;
-                new.insert(Pattern::compile(&unquote(source), matching)?)
+                let source = unquote(source);
+                self.document.charge(compile_work(&source))?;
+                new.insert(Pattern::compile(&source, matching)?)
             }
         };
         self.document.charge(subject.len().saturating_mul(pattern.work_per_byte))?;
