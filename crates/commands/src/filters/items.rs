@@ -155,6 +155,8 @@ fn add_all(call: &mut Call<'_>, options: Options, first: usize) -> Result<Flow, 
                 has_added |= is_new;
                 call.reply.boolean(is_new);
             }
+            // The primary has stored the item, and nobody reads the reply.
+            Err(error) if call.session.is_primary => return Err(error),
             Err(error) => {
                 call.reply.error(error.reply());
                 break;
