@@ -37,7 +37,7 @@ impl Tx<'_> {
     /// About how large a copy of `key` is. It reads nothing from disk.
     pub fn copy_bytes(&self, key: &[u8]) -> usize {
         self.peek(key).map(|found| self.entry(found)).map_or(0, |entry| match entry.stored() {
-            Stored::Boxed(value) if value.is_paged() => self.paged_bytes(key, usize::MAX),
+            Stored::Boxed(value) if value.is_paged() => value.bytes() + self.paged_bytes(key, usize::MAX),
             Stored::Boxed(value) => value.bytes(),
             _ => entry.text_bytes(),
         })
