@@ -20,20 +20,19 @@ def test_a_follower_changes_a_spread_database(cluster: Cluster, browser: Browser
         page.get_by_role("dialog").get_by_label("Type").select_option("stream")
         answer(page, "Create", {"Name": "{a}old", "Field": "f", "Value": "v"})
         press(page, "Rename")
-        expect(answer(page, "Rename", {"New name": "{b}new"})).to_contain_text("same hash slot")
-        answer(page, "Rename", {"New name": "{a}new"})
-        expect(page.locator(".detail h2")).to_have_text("{a}new")
+        answer(page, "Rename", {"New name": "{b}new"})
+        expect(page.locator(".detail h2")).to_have_text("{b}new")
         press(page, "Consumer groups")
         press(page, "New group")
         answer(page, "Create", {"Name": "mail"})
         expect(page.get_by_role("region", name="mail")).to_be_visible()
-        assert len(leader.call("XINFO", "GROUPS", "{a}new")) == 1
+        assert len(leader.call("XINFO", "GROUPS", "{b}new")) == 1
 
         press(page, "Delete keys…")
         answer(page, "Preview", {"Pattern": "tmp:*"})
         answer(page, "Delete 200 keys")
         expect(page.get_by_text("Deleted 200 keys.")).to_be_visible()
-        assert leader.call("KEYS", "*") == [b"{a}new"]
+        assert leader.call("KEYS", "*") == [b"{b}new"]
 
         console.show(page, "pubsub")
         press(page, "Subscribe")

@@ -15,7 +15,10 @@ const names = Array.from({ length: 200 }, (_, index) => `ioredis:${index}`);
 const leaders = () => client.slots.map(([master]) => master).join();
 
 async function writeAndRead(value) {
-  await Promise.all(names.map((name) => client.set(name, value)));
+  const writes = names.map((name) => client.set(name, value));
+  // If one fails, the others must end too, or a retry overwrites the next value.
+  await Promise.allSettled(writes);
+  await Promise.all(writes);
   assert.deepEqual(await Promise.all(names.map((name) => client.get(name))), names.map(() => value));
 }
 

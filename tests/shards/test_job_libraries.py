@@ -347,6 +347,7 @@ def test_libraries_run_in_a_spread_database(start_cluster, kinds):
     cluster = start_cluster("--partitions 4", size=1)
     (node,) = cluster.nodes
     spread(cluster, 0, 4)
+    assert node.call("MSET", "a", 1, "b", 2) == b"OK"
     with contextlib.ExitStack() as stack:
         for load in [kind(node, node, 0, stack) for kind in kinds]:
             load.wait_for(1)

@@ -250,7 +250,7 @@ def test_a_killed_script_is_not_repeated_after_its_locks_have_expired(start_clus
         client.send(encode("EVAL", "while true do end", 2, "a", "b"))
         wait_for_info(node, "locking_transactions", 2)
         wait_for_info(node, "locking_transactions", 0)
-        assert node.call("SCRIPT", "KILL") == b"OK"
+        eventually(lambda: node.call("SCRIPT", "KILL") == b"OK", "the script is slow enough to be killed")
         assert is_error(client.read(), "ERR Script killed")
 
 

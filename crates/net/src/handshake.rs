@@ -660,7 +660,7 @@ mod tests {
         for byte in 0..=u8::MAX {
             assert_eq!(
                 Purpose::decode(byte).map(|purpose| purpose as u8),
-                matches!(byte, 1..=14 | 16..=19 | 24..=26).then_some(byte)
+                matches!(byte, 1..=14 | 16..=19 | 24..=27).then_some(byte)
             );
         }
     }

@@ -239,7 +239,7 @@ mod tests {
         ];
         for (version, own) in versions {
             for byte in 0..=u8::MAX {
-                let known = byte < 22 && !matches!(byte, 6..=8) || own.contains(&byte);
+                let known = byte < 22 && !matches!(byte, 6 | 8) || own.contains(&byte);
                 assert_eq!(Encoding::decode(byte, version).map(Encoding::byte), known.then_some(byte));
             }
         }

@@ -529,6 +529,8 @@ mod tests {
             assert!(line.is_empty() || line.starts_with("# ") || line.contains(':'), "{line:?}");
         }
         let mut names: Vec<&str> = all.lines().filter_map(|line| line.split_once(':')).map(|(name, _)| name).collect();
+        // As in Redis, each module has a line with this name.
+        names.retain(|name| *name != "module");
         let count = names.len();
         names.sort_unstable();
         names.dedup();

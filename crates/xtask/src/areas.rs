@@ -19,7 +19,11 @@ struct Area {
 /// Every crate, and every folder with tests, is in at least one area.
 const AREAS: &[Area] = &[
     Area { name: "storage", crates: &["base", "env", "journal", "keyspace", "node", "sim"], folders: &[] },
-    Area { name: "commands", crates: &["clients", "commands", "rdb", "script", "service", "wire"], folders: &["resp"] },
+    Area {
+        name: "commands",
+        crates: &["bloom", "clients", "commands", "json", "rdb", "script", "service", "wire"],
+        folders: &["resp"],
+    },
     Area { name: "queues", crates: &["api-gearman"], folders: &["queues"] },
     Area { name: "blobs", crates: &["blobs"], folders: &["blobs"] },
     Area { name: "http", crates: &["api-http"], folders: &["http"] },
@@ -29,7 +33,11 @@ const AREAS: &[Area] = &[
     Area { name: "s3", crates: &["api-s3"], folders: &["s3"] },
     Area { name: "permissions", crates: &[], folders: &["permissions"] },
     Area { name: "cluster", crates: &["cluster", "gossip", "net", "placement", "replication"], folders: &["cluster"] },
-    Area { name: "shards", crates: &["cluster", "node", "placement", "service", "sharding"], folders: &["shards"] },
+    Area {
+        name: "shards",
+        crates: &["cluster", "node", "placement", "routing", "service", "sharding"],
+        folders: &["shards"],
+    },
     Area {
         name: "operations",
         crates: &["config", "datadir", "ops", "server", "tools"],
