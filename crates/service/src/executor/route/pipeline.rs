@@ -176,6 +176,8 @@ impl Executor {
             call
         };
         let calls: Vec<Call> = parts.iter().map(call).collect();
+        // A call whose outcome is unknown can count as a write, too.
+        let follows_write = self.follows_write();
         let (mut refused, mut uncertain, part_count) = (Vec::new(), Vec::new(), parts.len());
         for (called, (shard, part)) in self.call_each(&calls, transport).await?.into_iter().zip(parts) {
             if !store_replies(items, &part, called) {
@@ -184,7 +186,7 @@ impl Executor {
                 refused.push((shard, part));
             }
         }
-        if uncertain.len() == part_count && !self.follows_write() {
+        if uncertain.len() == part_count && !follows_write {
             return Ok(false);
         }
         for part in uncertain {
