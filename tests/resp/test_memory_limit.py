@@ -1,10 +1,9 @@
 """The memory limit that applies without `maxmemory`."""
 
-import subprocess
-
 import pytest
 
-from tests.harness import Server, wait_until
+from tests.harness import wait_until
+from tests.harness.confined import HAS_NAMESPACES, Confined
 from tests.harness.health import findings
 
 GROUP_BYTES = 64 << 20
@@ -14,23 +13,11 @@ TOO_LARGE = (
     "XINFO STREAM stream FULL COUNT 0, GEOSEARCH large FROMLONLAT -180 -85 BYRADIUS 999 km, "
     "XREADGROUP GROUP g c STREAMS stream >, HRANDFIELD hash 6000, EVAL return(redis.call('HGETALL',KEYS[1])) 1 hash"
 )
-has_namespaces = subprocess.run(["unshare", "--map-root-user", "--mount", "true"], check=False).returncode == 0
 
 
-class Confined(Server):
-    """Sees a control group with a memory limit. Nothing enforces it."""
-
-    def command(self):
-        script = (
-            "mount -t tmpfs none /sys/fs/cgroup && cd /sys/fs/cgroup && mkdir memory && "
-            f'echo {GROUP_BYTES} | tee memory.max > memory/memory.limit_in_bytes && cd - > /dev/null && exec "$@"'
-        )
-        return ["unshare", "--map-root-user", "--mount", "sh", "-c", script, "sh", *super().command()]
-
-
-@pytest.mark.skipif(not has_namespaces, reason="needs a mount namespace")
+@pytest.mark.skipif(not HAS_NAMESPACES, reason="needs a mount namespace")
 def test_the_limit_is_derived_from_the_control_group(start_server):
-    server = start_server("--partitions 4", kind=Confined, http=True)
+    server = start_server("--partitions 4", kind=Confined, group_bytes=GROUP_BYTES, http=True)
     limit = int(server.info("memory")["larder_maxmemory"])
     assert GROUP_BYTES // 4 < limit < GROUP_BYTES // 2
     assert f"limit_mib={limit >> 20}" in server.log()
@@ -53,9 +40,9 @@ def test_the_limit_is_derived_from_the_control_group(start_server):
     assert server.info("memory")["larder_maxmemory"] == "0", "no key is evicted without a configured limit"
 
 
-@pytest.mark.skipif(not has_namespaces, reason="needs a mount namespace")
+@pytest.mark.skipif(not HAS_NAMESPACES, reason="needs a mount namespace")
 def test_a_command_that_would_exhaust_memory_is_refused(start_server):
-    server = start_server("--partitions 4 --maxmemory 1mb", kind=Confined)
+    server = start_server("--partitions 4 --maxmemory 1mb", kind=Confined, group_bytes=GROUP_BYTES)
     with server.connect() as client:
         for add in ("ZADD large {}", "RPUSH list", "XADD stream 1-{} field", "HSET hash {}"):
             client.pipeline([(*add.format(number).split(), f"{number:02000}") for number in range(6000)])

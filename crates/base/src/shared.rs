@@ -66,6 +66,11 @@ impl SharedBytes {
         (self.start, self.end) = (0, buffer.len());
     }
 
+    /// The number of owners of the buffer.
+    pub fn owner_count(&self) -> usize {
+        Arc::strong_count(&self.buffer)
+    }
+
     /// Heap bytes of the buffer, whether it has other owners or not.
     pub fn heap_bytes(&self) -> usize {
         /// Two counters and a `Vec`.

@@ -7,9 +7,11 @@
 
 mod pushes;
 pub(crate) mod registry;
+pub(crate) mod slots;
 
 use crate::feed::{Bounds, Feed, Pushed, SharedBounds};
 use base::DbId;
+use budget::{Holder, Pool, Reservation};
 use commands::Session;
 use commands::engine::host::{ClientView, Unblock};
 use commands::engine::transaction::Transaction;
@@ -27,7 +29,9 @@ use wire::reply::Protocol;
 /// The client has not sent a command yet.
 const COMMAND_NONE: u16 = u16::MAX;
 /// Memory of a client without its buffers, for `tot-mem`.
-const CLIENT_BYTES: usize = size_of::<Client>();
+const CLIENT_BYTES: usize = size_of::<Client>() + TASK_BYTES;
+/// About the state of its task.
+const TASK_BYTES: usize = 4 << 10;
 
 /// Microseconds since the Unix epoch by the system clock, which can jump. Deadlines use the server time.
 pub fn wall_us() -> i64 {
@@ -81,6 +85,11 @@ impl Modes {
             redirects: false,
             monitors: false,
         }
+    }
+
+    /// The memory of the names, here and in the session.
+    fn bytes(&self) -> isize {
+        2 * (self.name.len() + self.lib_name.len() + self.lib_version.len()).cast_signed()
     }
 
     fn of(session: &Session) -> Self {
@@ -149,6 +158,14 @@ pub struct Client {
     limits: Arc<FeedLimits>,
     /// Received bytes that are not in the query buffer yet. They are reported as part of it.
     read_ahead_bytes: AtomicUsize,
+    memory: Arc<Holder>,
+    /// The memory of its names and subscriptions, and its reservation.
+    state_memory: Mutex<(usize, Reservation)>,
+    /// It has been authenticated at some time.
+    has_user: AtomicBool,
+    is_provisional: AtomicBool,
+    /// It has one of the administrators' slots.
+    is_reserved: AtomicBool,
 }
 
 const _: () = assert!(std::mem::offset_of!(Client, waker) == 64, "what every command writes is one cache line");
@@ -159,6 +176,8 @@ pub struct FeedLimits {
     pub normal: SharedBounds,
     /// Clients that have subscribed to something.
     pub pubsub: SharedBounds,
+    /// All buffers of all connections.
+    pub memory: Arc<Pool>,
 }
 
 /// Ends the mark of [`Client::hold`].
@@ -178,7 +197,7 @@ fn add(counter: &AtomicU64, more: u64) {
 
 impl Client {
     fn accepted(id: u64, peer: impl Display, local: impl Display, fd: i32, limits: &Arc<FeedLimits>) -> Client {
-        let now_ns = env::monotonic_ns();
+        let (now_ns, memory) = (env::monotonic_ns(), limits.memory.holder());
         Client {
             id,
             address: peer.to_string(),
@@ -212,7 +231,12 @@ impl Client {
             shard: AtomicU32::new(0),
             is_closing: AtomicBool::new(false),
             draining_since_ns: AtomicU64::new(0),
-            feed: Feed::default(),
+            feed: Feed::new(memory.reservation()),
+            state_memory: Mutex::new((0, memory.reservation())),
+            memory,
+            has_user: AtomicBool::new(false),
+            is_provisional: AtomicBool::new(false),
+            is_reserved: AtomicBool::new(false),
             limits: Arc::clone(limits),
         }
     }
@@ -230,6 +254,28 @@ impl Client {
     /// The address at which it reaches this server.
     pub fn local_address(&self) -> &str {
         &self.local_address
+    }
+
+    /// Its share of `maxmemory-clients`.
+    #[inline]
+    pub fn memory(&self) -> &Arc<Holder> {
+        &self.memory
+    }
+
+    /// Counts a change of its names or subscriptions. If there is no memory for it, the connection is closed.
+    fn count_state(&self, added_bytes: isize) {
+        let (bytes, reservation) = &mut *self.state_memory.lock();
+        *bytes = bytes.saturating_add_signed(added_bytes);
+        reservation.resize_or_evict(*bytes);
+    }
+
+    /// Sets the user to which its slot and its memory belong; `None` if it is not authenticated.
+    pub fn set_user(&self, user: Option<&[u8]>) {
+        self.memory.set_user(user);
+        if let Some(user) = user {
+            self.has_user.store(true, Ordering::Relaxed);
+            user.clone_into(&mut self.modes.lock().user);
+        }
     }
 
     /// CLIENT SETNAME.
@@ -334,8 +380,9 @@ impl Client {
         self.killed.load(Ordering::Acquire)
     }
 
-    /// The client is the server itself, so it is not closed for being idle.
+    /// The client is the server itself, so no limit closes it.
     pub fn set_own(&self) {
+        self.memory.set_exempt(true);
         self.is_own.store(true, Ordering::Relaxed);
     }
 
@@ -475,9 +522,12 @@ impl Client {
     }
 
     fn memory_bytes(&self) -> usize {
-        let buffers =
-            [&self.query_bytes, &self.read_ahead_bytes, &self.query_free_bytes, &self.output_bytes, &self.queued_bytes];
-        CLIENT_BYTES + self.feed.bytes() + buffers.iter().map(|bytes| bytes.load(Ordering::Relaxed)).sum::<usize>()
+        let buffers = [&self.query_bytes, &self.read_ahead_bytes, &self.output_bytes, &self.queued_bytes];
+        // The rest of a large buffer has not been touched.
+        let free_bytes = self.query_free_bytes.load(Ordering::Relaxed).min(2 * budget::UNCOUNTED_BYTES_MAX);
+        let reported =
+            free_bytes + self.feed.bytes() + buffers.iter().map(|bytes| bytes.load(Ordering::Relaxed)).sum::<usize>();
+        CLIENT_BYTES + reported.max(self.memory.bytes())
     }
 
     fn flags(&self, modes: &Modes, subscriptions: SubscriptionCounts, tracking: Option<TrackingView>) -> String {

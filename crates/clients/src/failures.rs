@@ -32,6 +32,8 @@ pub enum Failure {
     Download,
     /// Its connection was not accepted.
     Connection,
+    /// A limit outside `maxmemory` refused it, or closed its connection.
+    Memory,
 }
 
 /// The beginnings of the error replies that are failures. BUSY is none, because a client's script causes it.

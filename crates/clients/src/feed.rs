@@ -12,6 +12,7 @@
 //! Invariants: bytes leave in the order in which they were added. None leaves before the journal holds what it reveals.
 //! A feed that exceeded its limits is empty and stays empty.
 
+use budget::Reservation;
 use journal::Position;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -91,6 +92,7 @@ pub enum Pushed {
 #[derive(Debug)]
 struct FeedState {
     waiting: Vec<u8>,
+    waiting_memory: Reservation,
     /// Bytes that the task has taken but not written yet.
     taken_bytes: usize,
     /// `waiting` may be sent once the journal holds everything up to here.
@@ -104,6 +106,7 @@ impl Default for FeedState {
     fn default() -> Self {
         FeedState {
             waiting: Vec::new(),
+            waiting_memory: Reservation::default(),
             taken_bytes: 0,
             revealed: Position::ZERO,
             over_since_ns: None,
@@ -131,6 +134,7 @@ impl FeedState {
     fn overrun(&mut self) {
         self.has_overrun = true;
         self.waiting = Vec::new();
+        self.waiting_memory.force(0);
     }
 }
 
@@ -144,6 +148,14 @@ pub struct Feed {
 }
 
 impl Feed {
+    /// An empty feed.
+    pub fn new(waiting_memory: Reservation) -> Feed {
+        Feed {
+            is_waiting: AtomicBool::new(false),
+            state: Mutex::new(FeedState { waiting_memory, ..FeedState::default() }),
+        }
+    }
+
     /// Adds the bytes that `write` appends. They reveal the journal up to `revealed`. `now_ns` is monotonic.
     pub fn push(&self, bounds: Bounds, now_ns: u64, revealed: Position, write: impl FnOnce(&mut Vec<u8>)) -> Pushed {
         let state = &mut *self.state.lock();
@@ -153,7 +165,7 @@ impl Feed {
         let was_empty = state.waiting.is_empty();
         write(&mut state.waiting);
         state.revealed = state.revealed.max(revealed);
-        if state.exceeds(bounds, now_ns) {
+        if state.exceeds(bounds, now_ns) || !state.waiting_memory.resize_or_evict(state.waiting.len()) {
             state.overrun();
             return Pushed::Overran;
         }
@@ -191,6 +203,10 @@ impl Feed {
             std::mem::swap(out, &mut state.waiting);
         } else {
             out.append(&mut state.waiting);
+        }
+        if state.waiting_memory.bytes() != 0 {
+            state.waiting.shrink_to(2 * budget::UNCOUNTED_BYTES_MAX);
+            state.waiting_memory.force(0);
         }
         state.revealed
     }

@@ -5,6 +5,8 @@
 //! | `client` | one connection as all others see it |
 //! | `client/registry` | lists every open connection |
 //! | [`feed`], `client/pushes` | the messages and invalidations that wait for a connection |
+//! | `client/slots` | `maxclients` |
+//! | [`fair_slots`], [`throttle`], `pacing` | share uploads, threads and memory between connections |
 //! | [`pause`] | CLIENT PAUSE |
 //! | [`statistics`], [`distribution`] | counts and times commands |
 //! | [`failures`] | recent failures of requests, for the health checks |
@@ -15,12 +17,17 @@
 mod client;
 pub mod distribution;
 pub mod failures;
+pub mod fair_slots;
 pub mod feed;
 pub mod latency_monitor;
 pub mod monitor;
+mod pacing;
 pub mod pause;
 pub mod slow_log;
 pub mod statistics;
+pub mod throttle;
 
 pub use self::client::registry::{ClientRegistry, ClientTotals};
+pub use self::client::slots::{Claim, RESERVED_COUNT};
 pub use self::client::{Client, FeedLimits, wall_us};
+pub use self::pacing::{Timeslice, reserve};

@@ -107,7 +107,6 @@ pub static ACCEPTED: &[Setting] = &[
     plain("lazyfree-lazy-server-del", YES_NO, "no", Live),
     plain("lazyfree-lazy-user-del", YES_NO, "no", Live),
     plain("lazyfree-lazy-user-flush", YES_NO, "no", Live),
-    plain("maxmemory-clients", Kind::BytesOrPercent, "0", Live),
     plain("maxmemory-eviction-tenacity", upto(100), "10", Live),
     plain("active-expire-effort", Kind::Integer { min: 1, max: 10 }, "1", Live),
     plain("oom-score-adj", OOM_SCORE_ADJ, "no", Live),

@@ -95,6 +95,11 @@ impl Port {
         matches!(self, Port::Tls | Port::HttpTls | Port::S3Tls | Port::AmqpTls)
     }
 
+    /// Whether its clients log in as users of the server before their first request.
+    pub const fn has_login(self) -> bool {
+        self.is_tls() || matches!(self, Port::Resp | Port::Http | Port::Amqp | Port::AmqpHttp | Port::S3)
+    }
+
     /// Whether it uses HTTP without TLS.
     pub const fn is_plain_http(self) -> bool {
         !matches!(self, Port::Resp | Port::Tls | Port::HttpTls | Port::Gearman | Port::Amqp | Port::AmqpTls)

@@ -86,10 +86,6 @@ const ADVICE: &[(&str, &[&str])] = &[
         &["enable-debug-*", "enable-protected-configs", "lua-replicate-commands", "extended-redis-compatibility"],
     ),
     (
-        "client memory is limited per connection, by `client-output-buffer-limit` and `client-query-buffer-limit`",
-        &["maxmemory-clients"],
-    ),
-    (
         "nothing to do: larder manages threads, encodings and background maintenance automatically",
         &[
             "hash-*",

@@ -582,6 +582,16 @@ const NODE_SETTINGS: &[Setting] = &[
         summary: "Memory limit for keys and values; with 0, the policy `spill` derives one from the cgroup or the machine, and the others have none",
     },
     Setting {
+        name: "maxmemory-clients",
+        also: &[],
+        kind: Kind::BytesOrPercent,
+        default: "0",
+        reload: Live,
+        effect: Real,
+        group: Memory,
+        summary: "Memory limit for the requests and replies of all connections, or a percentage of `maxmemory`; with 0, it follows the free memory of the process",
+    },
+    Setting {
         name: "maxmemory-policy",
         also: &[],
         kind: Kind::Choice(POLICIES),

@@ -10,6 +10,7 @@
 //! or a checkpoint needs, and its comment says what callers may rely on.
 
 mod blocks;
+pub mod cgroup;
 mod clock;
 mod counter;
 mod descriptors;
@@ -18,6 +19,7 @@ mod entropy;
 mod file_size;
 mod pace;
 mod pages;
+pub mod process;
 mod real;
 mod slices;
 mod waits;

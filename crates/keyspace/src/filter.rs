@@ -17,7 +17,7 @@ use std::collections::VecDeque;
 use std::ops::{ControlFlow, Range};
 
 /// Part of the disk format. Six blocks fill a page.
-pub(crate) const BLOCK_BYTES: usize = 1000;
+pub const BLOCK_BYTES: usize = 1000;
 const INDEX_BYTES: usize = size_of::<u32>();
 
 /// A Bloom filter.
@@ -50,7 +50,8 @@ impl BloomFilter {
     }
 
     /// Heap bytes, without resident pages.
-    pub(crate) fn heap_bytes(&self) -> usize {
+    /// The memory of its blocks.
+    pub fn heap_bytes(&self) -> usize {
         let directory_bytes = self.pages.as_ref().map_or(0, |pages| size_of::<PageMap>() + pages.bytes());
         let rest_bytes = self.rest.capacity() * size_of::<Box<[u8]>>() + self.rest_bytes;
         size_of::<Self>() + size_of_val(&self.shape.layers[..]) + directory_bytes + rest_bytes

@@ -171,6 +171,9 @@ pub struct Tx<'a> {
 struct Rare {
     /// Values to be fetched.
     missing: Vec<Spilled>,
+    /// The values that were read under the locks, oldest first, and their size.
+    read: std::collections::VecDeque<Spilled>,
+    read_bytes: usize,
     /// Events and messages for the listener.
     notices: Vec<Notice>,
     /// Changed keys on which commands are blocked.
@@ -497,6 +500,9 @@ impl<'a> Tx<'a> {
         };
         let partition = &mut self.parts[usize::from(found.part)].guard;
         partition.promote(found.db, key, wanted.version, image).expect("its record's checksums held");
+        let rare = self.rare();
+        rare.read_bytes += wanted.record_bytes;
+        rare.read.push_back(wanted);
         Ok(())
     }
 

@@ -22,7 +22,7 @@ const CREDIT_BYTES: usize = WINDOW_BYTES / 4;
 /// The bytes of a client that another node forwards in frames.
 #[derive(Debug)]
 pub struct ForwardedStream {
-    link: Link,
+    pub(crate) link: Link,
     /// Bytes of the client that have not been read yet.
     input: VecDeque<u8>,
     uncredited_bytes: usize,

@@ -72,12 +72,32 @@ pub struct Link {
     payload: Range<usize>,
     unsent: Vec<u8>,
     sent_bytes: usize,
+    memory: budget::Reservation,
 }
 
 impl Link {
     /// A link with nothing queued.
     pub fn new(stream: Stream) -> Link {
-        Link { stream, received: Vec::new(), payload: 0..0, unsent: Vec::new(), sent_bytes: 0 }
+        Link {
+            stream,
+            received: Vec::new(),
+            payload: 0..0,
+            unsent: Vec::new(),
+            sent_bytes: 0,
+            memory: budget::Reservation::default(),
+        }
+    }
+
+    /// Counts its buffers toward the memory of a client.
+    pub fn charge_to(&mut self, memory: budget::Reservation) {
+        self.stream.charge_to(memory.sibling());
+        self.memory = memory;
+    }
+
+    /// Counts the buffers that are in use.
+    fn count_memory(&mut self) {
+        let buffers = [&self.received, &self.unsent].into_iter().filter(|buffer| READ_BYTES < buffer.len());
+        self.memory.force(buffers.map(Vec::capacity).sum());
     }
 
     /// Adds a frame to those that [`Link::poll_send`] sends.
@@ -111,6 +131,7 @@ impl Link {
         if self.unsent.is_empty() {
             return Poll::Ready(Ok(()));
         }
+        self.count_memory();
         while self.sent_bytes < self.unsent.len() {
             match ready!(Pin::new(&mut self.stream).poll_write(ctx, &self.unsent[self.sent_bytes..]))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
@@ -121,6 +142,7 @@ impl Link {
         self.sent_bytes = 0;
         self.unsent.clear();
         self.unsent.shrink_to(KEPT_BYTES_MAX);
+        self.count_memory();
         Poll::Ready(Ok(()))
     }
 
@@ -133,6 +155,7 @@ impl Link {
                 if bytes <= rest.len() {
                     let start = self.payload.end + HEADER_BYTES;
                     self.payload = start..start + bytes;
+                    self.count_memory();
                     return Poll::Ready(Kind::decode(kind).ok_or_else(invalid).map(Some));
                 }
                 missing_bytes = bytes - rest.len();
@@ -141,6 +164,7 @@ impl Link {
             if self.received.is_empty() {
                 self.received.shrink_to(KEPT_BYTES_MAX);
             }
+            self.count_memory();
             self.received.reserve(missing_bytes.clamp(READ_BYTES, AHEAD_BYTES_MAX));
             if ready!(poll_read_into(Pin::new(&mut self.stream), ctx, &mut self.received))? == 0 {
                 return Poll::Ready(Ok(None));

@@ -70,6 +70,7 @@ struct State {
 /// The state of one channel.
 struct Slot {
     input: VecDeque<u8>,
+    input_memory: budget::Reservation,
     /// Bytes that may be sent.
     credit_bytes: usize,
     is_accepted: bool,
@@ -107,7 +108,12 @@ impl State {
     fn deliver(&mut self, id: u64, kind: Kind, payload: &[u8]) -> io::Result<Option<Waker>> {
         let Some(slot) = self.channels.get_mut(&id) else { return Ok(None) };
         match (kind, <[u8; 4]>::try_from(payload)) {
-            (Kind::Data, _) if slot.input.len() + payload.len() <= WINDOW_BYTES => slot.input.extend(payload),
+            (Kind::Data, _) if slot.input.len() + payload.len() <= WINDOW_BYTES => {
+                // The payload cannot be refused. An evicted client drops its channel.
+                slot.input.extend(payload);
+                // The allocator keeps the smaller buffers from which this one has grown for a while.
+                slot.input_memory.resize_or_evict(slot.input.capacity() / 2 * 3);
+            }
             (Kind::Credit, Ok(bytes)) => {
                 slot.credit_bytes = slot.credit_bytes.saturating_add(u32::from_be_bytes(bytes) as usize);
             }
@@ -174,7 +180,15 @@ impl Multiplexer {
 
     fn add(self: &Arc<Self>, state: &mut State, id: u64, kind: Kind) -> Channel {
         let (input, credit_bytes, is_accepted) = (VecDeque::new(), WINDOW_BYTES, kind == Kind::Accept);
-        let slot = Slot { input, credit_bytes, is_accepted, has_ended: false, is_closed: false, waker: None };
+        let slot = Slot {
+            input,
+            input_memory: budget::Reservation::default(),
+            credit_bytes,
+            is_accepted,
+            has_ended: false,
+            is_closed: false,
+            waker: None,
+        };
         state.channels.insert(id, slot);
         state.queue(id, kind, &[]);
         Channel { multiplexer: Arc::clone(self), id, uncredited_bytes: 0, queued_write: 0, last_write: None }
@@ -259,6 +273,13 @@ pub struct Channel {
     last_write: Option<u64>,
 }
 
+impl Channel {
+    /// Counts the unread bytes toward the memory of a client.
+    pub(crate) fn charge_to(&self, memory: budget::Reservation) {
+        self.multiplexer.0.lock().slot(self.id).input_memory = memory;
+    }
+}
+
 impl fmt::Debug for Channel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "channel {}", self.id)
@@ -295,6 +316,7 @@ impl AsyncRead for Channel {
             // The next frame then starts at the front.
             slot.input.clear();
             slot.input.shrink_to(KEPT_BYTES_MAX);
+            slot.input_memory.force(0);
         }
         channel.uncredited_bytes += bytes;
         if WINDOW_BYTES / 4 <= channel.uncredited_bytes {

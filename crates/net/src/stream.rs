@@ -62,6 +62,15 @@ impl Drop for RoutedStream {
 }
 
 impl Stream {
+    /// Counts the buffers of a stream between nodes toward the memory of a client.
+    pub fn charge_to(&mut self, memory: budget::Reservation) {
+        match self {
+            Stream::Channel(channel) => channel.charge_to(memory),
+            Stream::Forwarded(forwarded) => forwarded.link.charge_to(memory),
+            _ => {}
+        }
+    }
+
     pub(crate) fn with_breaker(self, breaker: Arc<Breaker>) -> Stream {
         Stream::Routed(Box::new(RoutedStream { stream: self, breaker }))
     }

@@ -16,13 +16,13 @@ use commands::engine::cluster::MemberState;
 use commands::engine::host::JobEvent;
 use commands::engine::shards::ShardView;
 use commands::groups::table;
+use env::process;
 use journal::{SYNC_OCTAVES, SyncTimes};
 use keyspace::Partition;
 use keyspace::stats::DbStats;
 use node::Node;
 use service::Server;
 use service::readiness::Health;
-use service::stats::process;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -44,6 +44,19 @@ impl NodeMetrics {
     fn sum(&self, figure: impl Fn(&Partition) -> u64) -> f64 {
         let of_node = |node: &Arc<Node>| node.keyspace.ids().map(|id| figure(&node.keyspace.lock(id))).sum::<u64>();
         self.server.shards().local_nodes(&self.server.node).iter().map(of_node).sum::<u64>() as f64
+    }
+
+    fn read_memory(&self, readings: &mut Readings, metric: Metric) {
+        for part in service::memory::parts(&self.server) {
+            let number = match metric {
+                Metric::MemoryPartBytes => Some(part.bytes),
+                Metric::MemoryPartLimitBytes => part.bytes_max,
+                _ => part.refused_count,
+            };
+            if let Some(number) = number {
+                readings.labelled(part.name, number as f64);
+            }
+        }
     }
 
     /// Every member describes all shards that serve.
@@ -205,6 +218,10 @@ impl MetricsSource for NodeMetrics {
             }
             Metric::MemoryLimitBytes => readings.number(self.server.settings.memory_bytes_max() as f64),
             Metric::MemoryProcessBytes => readings.number(process::resident_bytes() as f64),
+            Metric::MemoryPartBytes | Metric::MemoryPartLimitBytes | Metric::MemoryRefusals => {
+                self.read_memory(readings, metric);
+            }
+            Metric::ConnectionsEvicted => readings.number(self.server.clients.memory().evicted_count() as f64),
             Metric::JournalBytes => readings.number(journal_bytes()),
             Metric::JournalSegments => readings.number(self.server.shards().segment_sizes(node).len() as f64),
             Metric::Checkpoints => readings.number(counter(&counters.checkpoints)),

@@ -9,6 +9,7 @@
 use crate::calls::{CallSite, call_sites};
 use crate::convert::{Names, Replies, write_reply};
 use crate::debugger::{Debugger, frames};
+use crate::heap::Heap;
 use crate::library::{Declared, declared};
 use crate::limits::with_stack;
 use crate::native;
@@ -27,6 +28,8 @@ use wire::reply::{Protocol, Reply};
 pub(crate) const TICK_INSTRUCTIONS: u32 = 100_000;
 /// After this many runs the garbage collector takes a step, and the sandbox is checked for leftovers of scripts.
 const CLEANING_RUNS: u32 = 50;
+/// About the time to compile one byte.
+const COMPILED_BYTE_NS: usize = 15;
 /// Compiled scripts that a state keeps. If there are more, it drops all of them.
 pub const CHUNKS_COUNT_MAX: usize = 4096;
 
@@ -157,6 +160,7 @@ pub(crate) struct Shared {
     pub(crate) is_in_native: Cell<bool>,
     /// The debugger, if there is one.
     pub(crate) debugger: OnceCell<Rc<Debugger>>,
+    heap: Heap,
 }
 
 impl Shared {
@@ -166,6 +170,7 @@ impl Shared {
 
     fn tick(&self, lua: &Lua, shared: &Rc<Shared>) -> LuaResult<VmState> {
         if self.stop.get().is_none() {
+            self.heap.tick(lua)?;
             let stop = self.reach.with(|caller| caller.tick()).flatten();
             if let Some(stop) = stop {
                 // From here on every line raises an error, so that a `pcall` cannot keep the script running.
@@ -199,6 +204,8 @@ pub struct Engine {
     load_library: Function,
     scrub: Function,
     chunk_count: usize,
+    /// The size of the texts of the compiled scripts.
+    chunk_bytes: usize,
     runs: u32,
     libraries: HashMap<Vec<u8>, u64>,
 }
@@ -225,6 +232,7 @@ impl Engine {
             is_raised: Cell::new(false),
             is_in_native: Cell::new(false),
             debugger: OnceCell::new(),
+            heap: Heap::new(),
         });
         let functions = native::functions(&lua, &shared, options)?;
         let kind = match options.kind {
@@ -238,7 +246,7 @@ impl Engine {
         let entrance = raw::entrance(&lua, run_script, run_function)?;
         hook(&lua, &shared, EVERY_TICK)?;
         lua.gc_collect()?;
-        lua.set_memory_limit(crate::HEAP_BYTES_MAX)?;
+        shared.heap.begin(&lua)?;
         let names = Names::new(&lua)?;
         Ok(Engine {
             lua,
@@ -249,6 +257,7 @@ impl Engine {
             load_library,
             scrub,
             chunk_count: 0,
+            chunk_bytes: 0,
             runs: 0,
             libraries: HashMap::new(),
         })
@@ -269,7 +278,19 @@ impl Engine {
     /// # Errors
     /// `Refused`: it does not compile.
     pub fn compile(&mut self, sha: &Digest, body: &[u8]) -> Result<Option<Vec<CallSite>>, Failure> {
-        with_stack(|| Ok(call_sites(&self.keep_chunk(sha, body)?, Kind::Script)))
+        self.with_heap(|engine| Ok(call_sites(&engine.keep_chunk(sha, body)?, Kind::Script)))
+    }
+
+    /// Runs Lua code with enough stack, and within the limit of the heap.
+    #[inline]
+    fn with_heap<R>(&mut self, work: impl FnOnce(&mut Self) -> Result<R, Failure>) -> Result<R, Failure> {
+        with_stack(|| {
+            self.shared.heap.begin(&self.lua).map_err(|error| Failure::Refused(native::text_of(&error)))?;
+            let result = work(self);
+            // The error of a finalizer does not concern this run.
+            _ = self.shared.heap.end(&self.lua);
+            result
+        })
     }
 
     fn keep_chunk(&mut self, sha: &Digest, body: &[u8]) -> Result<Function, Failure> {
@@ -277,15 +298,17 @@ impl Engine {
         let refuse = |error: &Error| {
             Failure::Refused(format!("Error compiling script (new function): {}", native::text_of(error)))
         };
-        if self.chunk_count >= CHUNKS_COUNT_MAX {
+        budget::expect_work(body.len(), COMPILED_BYTE_NS);
+        if self.chunk_count >= CHUNKS_COUNT_MAX || budget::Part::Scripts.bytes_max() / 8 < self.chunk_bytes {
             self.keep.call::<()>(()).map_err(|error| refuse(&error))?;
-            self.chunk_count = 0;
+            (self.chunk_count, self.chunk_bytes) = (0, 0);
         }
         let chunk = self.lua.load(&body[header.bytes..]).set_name("@user_script").set_mode(ChunkMode::Text);
         let chunk = chunk.into_function().map_err(|error| refuse(&error))?;
         let name = self.lua.create_string(sha).map_err(|error| refuse(&error))?;
         self.keep.call::<()>((name, &chunk)).map_err(|error| refuse(&error))?;
         self.chunk_count += 1;
+        self.chunk_bytes += body.len();
         Ok(chunk)
     }
 
@@ -300,7 +323,7 @@ impl Engine {
         code: &[u8],
         caller: &mut dyn ScriptHost,
     ) -> Result<Declared, Failure> {
-        with_stack(|| self.load_here(name, stamp, code, caller))
+        self.with_heap(|engine| engine.load_here(name, stamp, code, caller))
     }
 
     fn load_here(
@@ -312,6 +335,7 @@ impl Engine {
     ) -> Result<Declared, Failure> {
         let end = code.iter().position(|byte| *byte == b'\n').unwrap_or(code.len());
         let refuse = |what: &str, error: &Error| Failure::Refused(format!("{what}: {}", native::text_of(error)));
+        budget::expect_work(code.len(), COMPILED_BYTE_NS);
         let chunk = self.lua.load(&code[end..]).set_name("@user_function").set_mode(ChunkMode::Text);
         let chunk = chunk.into_function().map_err(|error| refuse("Error compiling function", &error))?;
         self.begin();
@@ -378,7 +402,7 @@ impl Engine {
         caller: &mut dyn ScriptHost,
         reply: &mut Reply<'_>,
     ) -> Result<Outcome, Failure> {
-        with_stack(|| self.run_here(run, caller, reply))
+        self.with_heap(|engine| engine.run_here(run, caller, reply))
     }
 
     fn run_here(

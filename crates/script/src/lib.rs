@@ -11,7 +11,7 @@
 //! Invariants:
 //! - No script sees what another one has left behind, except in a state that the caller discards afterwards.
 //! - A script that was stopped runs no further command. It ends at the next check of the clock, whatever it catches.
-//! - The memory of each state stays below [`HEAP_BYTES_MAX`], and `limits.rs` bounds its stack.
+//! - The memory of each state stays below [`HEAP_BYTES_MAX`] and the limit of `heap.rs`, and `limits.rs` bounds its stack.
 
 mod bit;
 mod bytecode;
@@ -21,6 +21,7 @@ mod cmsgpack;
 mod convert;
 mod debugger;
 mod engine;
+mod heap;
 mod library;
 mod limits;
 mod native;

@@ -4,7 +4,7 @@
 //! pattern. On top of these, at most one native function runs, which descends at most [`DEPTH_MAX`] tables. All of it
 //! fits in [`STACK_BYTES_MIN`].
 
-use crate::HEAP_BYTES_MAX;
+use crate::heap::string_bytes_max;
 use mlua::Lua;
 
 /// Deepest nesting of tables in cjson, whatever its settings are.
@@ -38,7 +38,10 @@ pub(crate) struct Budget {
 impl Budget {
     /// A budget that suffices for any value of this state that contains no table and no string twice.
     pub fn new(lua: &Lua) -> Budget {
-        Budget { value_count: lua.used_memory() / ELEMENT_BYTES_MIN + REPEATED_COUNT_MAX, string_bytes: HEAP_BYTES_MAX }
+        Budget {
+            value_count: lua.used_memory() / ELEMENT_BYTES_MIN + REPEATED_COUNT_MAX,
+            string_bytes: string_bytes_max(),
+        }
     }
 
     /// Counts one value, whose string has so many bytes.

@@ -279,7 +279,7 @@ unsafe fn arguments(state: *mut lua_State, args: &mut Ranges) -> Result<(), &'st
                     let mut bytes = 0;
                     let start = ffi::lua_tolstring(state, index, &raw mut bytes);
                     total_bytes += bytes;
-                    if crate::HEAP_BYTES_MAX < total_bytes {
+                    if crate::heap::string_bytes_max() < total_bytes {
                         return Err(b"-ERR Lua redis lib command arguments are too large\r\n");
                     }
                     args.add(std::slice::from_raw_parts(start.cast(), bytes));

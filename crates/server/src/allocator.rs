@@ -16,6 +16,18 @@ const LARGE_BYTES_MIN: usize = 4 << 20;
 /// An allocator that takes small blocks from mimalloc and large blocks from the operating system.
 pub struct Allocator;
 
+/// Returns free memory to the system. mimalloc does that by itself only while it is in use.
+pub fn release_free_memory() {
+    // SAFETY: this is the signature in `mimalloc.h`, and the function has no precondition.
+    unsafe extern "C" {
+        safe fn mi_collect(force: bool);
+    }
+    // The call does nothing on a thread that has never allocated.
+    // SAFETY: the layout has a size, and the block is freed with it. Freeing null does nothing.
+    unsafe { MiMalloc.dealloc(MiMalloc.alloc(Layout::new::<u64>()), Layout::new::<u64>()) };
+    mi_collect(true);
+}
+
 #[inline]
 fn is_large(bytes: usize, align: usize) -> bool {
     LARGE_BYTES_MIN <= bytes && align <= BLOCK_ALIGN

@@ -302,6 +302,7 @@ async fn serve_node(
     backups.start(&server);
     ops::replicaof::start(&server);
     net::tasks::spawn_needed(listener::sweep(Arc::clone(&server)));
+    net::tasks::spawn_needed(service::memory::follow_data(Arc::clone(&server), crate::allocator::release_free_memory));
     net::tasks::spawn_needed(history::record(Arc::clone(&server)));
     net::tasks::spawn_needed(descriptors::follow_replicas(Arc::clone(&server)));
     if node.cluster.is_none() {

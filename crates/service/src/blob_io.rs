@@ -7,7 +7,6 @@
 //! | `blob_io/blob_info.rs` | the reply of BLOB OPEN |
 //! | `blob_io/remote.rs` | what the other members do for this one |
 //! | `blob_io/direct.rs`, `volume.rs` | lets the member that stores a blob send it |
-//! | `blob_io/throttle.rs` | keeps transfers from delaying commands |
 //! | `blob_io/watch.rs` | reports transfers that fail or hang |
 //!
 //! On a member that does not lead, the leader protects the files with leases (`cluster::blobs::lease`).
@@ -18,7 +17,6 @@ pub mod blob_info;
 pub mod direct;
 pub mod download;
 pub mod remote;
-pub mod throttle;
 pub mod upload;
 pub mod volume;
 mod watch;

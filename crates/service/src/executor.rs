@@ -20,6 +20,7 @@
 //! | `executor/resolve.rs` | looks commands up for other protocols than RESP |
 //! | `executor/run.rs` | runs one command to completion |
 //! | `executor/waits.rs` | waits for keys, a pause, memory and the leader |
+//! | `executor/fetch.rs` | decides how a command gets its spilled values |
 //! | `executor/transfer.rs` | MIGRATE and SYNC |
 //! | `executor/level.rs` | consistency levels |
 //! | `executor/first_node.rs` | commands about a node, on a forwarded connection |
@@ -39,6 +40,7 @@ mod callee;
 mod calls;
 mod commit;
 mod error;
+mod fetch;
 mod first_node;
 mod level;
 mod observe;
@@ -78,6 +80,7 @@ pub use net::future::BoxFuture;
 use node::cluster::LeaderEpoch;
 use std::sync::{Arc, OnceLock};
 use wire::reply::Protocol;
+use wire::reply_memory::ReplyMemory;
 
 /// Memory that an idle connection keeps for each of its buffers.
 pub(crate) const IDLE_BUFFER_BYTES_MAX: usize = 64 << 10;
@@ -162,6 +165,12 @@ impl Executor {
         }
         let mut scratch = Scratch::default();
         scratch.apart.want(origin == Origin::Resp);
+        if matches!(origin, Origin::Resp | Origin::Protocol | Origin::Call) {
+            // The others decode a reply, or frame it, and then encode it again.
+            scratch.memory =
+                ReplyMemory::new(client.memory().reservation(), if origin == Origin::Resp { 0 } else { 2 });
+            scratch.memory.has_output_limit = origin != Origin::Call;
+        }
         Executor {
             timer: server.statistics.timer(),
             epoch: server.node.leader_epoch(),
@@ -192,6 +201,7 @@ impl Executor {
     /// An executor for a RESP connection.
     pub(crate) fn for_resp(server: Arc<Server>, client: Arc<Client>) -> Executor {
         let session = Session::new(client.id(), server.host().users());
+        client.set_user(session.is_authenticated.then(|| session.user.name()));
         Executor::with(server, client, session, Origin::Resp)
     }
 
@@ -279,6 +289,13 @@ impl Executor {
     /// Makes CLIENT LIST show the session as it is now.
     pub fn update_registry(&self) {
         self.server.clients.update(&self.session);
+    }
+
+    /// Whether the connection may stay, now that it has tried to log in; see [`Server::claim_slot`].
+    #[inline]
+    pub fn has_slot(&self) -> bool {
+        !self.client.is_provisional()
+            || self.server.claim_slot(&self.client, Some(&self.session.user).filter(|_| self.session.is_authenticated))
     }
 
     /// Restores the user that new connections have.

@@ -4,8 +4,8 @@
 
 use crate::Server;
 use crate::hooks::Hooks;
+use crate::stats::info;
 use crate::stats::node_counts::NodeCounts;
-use crate::stats::{info, process};
 use crate::users;
 use base::checksum::Crc64;
 use base::{DbId, TimeMs};
@@ -25,6 +25,7 @@ use commands::messages::bucket_listeners::Listeners;
 use commands::messages::channels::{Channels, Receiver};
 use commands::messages::tracking::Tracking;
 use config::{SettingId, replace_file};
+use env::process;
 use env::{Entropy, RealEntropy};
 use keyspace::stats::KeyspaceStats;
 use parking_lot::Mutex;

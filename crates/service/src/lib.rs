@@ -9,6 +9,7 @@
 //! | a connection | [`listener`], [`socket`], [`protocol`], `resp` |
 //! | the bytes of blobs | [`blob_io`] |
 //! | users and cluster settings | [`users`], [`catalog`], [`browser`] |
+//! | the limits on memory outside `maxmemory` | [`memory`] |
 //! | INFO and readiness | [`stats`], [`readiness`], [`alarms`] |
 //!
 //! Deliberately not here: data (`keyspace`), what commands do (`commands`), the node's own threads (`node`), the list of
@@ -25,6 +26,7 @@ pub mod hooks;
 pub mod host;
 pub mod listener;
 pub mod live_settings;
+pub mod memory;
 pub mod migrate;
 mod process;
 pub mod protocol;

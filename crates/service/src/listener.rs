@@ -7,6 +7,7 @@ use crate::socket;
 use clients::Client;
 use clients::failures::Failure;
 use clients::statistics::Counter;
+use commands::acl::Account;
 use config::{Port, Settings};
 use net::stream::Stream;
 use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
@@ -265,16 +266,53 @@ async fn accept(server: Arc<Server>, listener: Arc<TcpListener>, port: Port) {
     }
 }
 
+impl Server {
+    /// Registers a new connection, with its number on its first node. Returns `None` if `maxclients` refuses it.
+    pub fn register_client(
+        &self,
+        port: Port,
+        first_id: Option<u64>,
+        (peer, local): (impl fmt::Display, impl fmt::Display),
+        socket: &impl std::os::fd::AsRawFd,
+    ) -> Option<Arc<Client>> {
+        let users = self.host().users();
+        let may_log_in = || port.has_login() && (!users.default_is_open() || 1 < users.all().len());
+        let client = self.clients.register_as(first_id, peer, local, socket, self.settings.clients_max(), may_log_in);
+        if client.is_none() {
+            self.count_rejection();
+        }
+        client
+    }
+
+    /// Finds a slot for a provisional connection that has tried to log in. If this returns false, the connection must end.
+    #[cold]
+    pub fn claim_slot(&self, client: &Client, user: Option<&Arc<Account>>) -> bool {
+        let has_slot = user.is_some_and(|user| {
+            let claim = clients::Claim {
+                user: user.name(),
+                is_administrator: commands::acl::has_reserved_slot(user, self.host().users()),
+            };
+            self.clients.claim_slot(client, claim, self.settings.clients_max())
+        });
+        if !has_slot {
+            self.count_rejection();
+        }
+        has_slot
+    }
+
+    fn count_rejection(&self) {
+        self.statistics.count(Counter::ConnectionsRejected, 1);
+        self.statistics.failures.note(Failure::Connection, "maxclients is reached");
+    }
+}
+
 fn spawn_connection(server: &Arc<Server>, mut stream: TcpStream, peer: SocketAddr, port: Port) {
     if let Err(error) = set_socket_options(server, &stream) {
         tracing::debug!(%error, "a client disconnected before it was served");
         return;
     }
     let local = stream.local_addr().unwrap_or(peer);
-    let registered = server.clients.register(peer, local, &stream, server.settings.clients_max());
-    let Some(client) = registered else {
-        server.statistics.count(Counter::ConnectionsRejected, 1);
-        server.statistics.failures.note(Failure::Connection, "maxclients is reached");
+    let Some(client) = server.register_client(port, None, (peer, local), &stream) else {
         let refusal: &[u8] = match port {
             Port::Resp => TOO_MANY_CLIENTS,
             _ if port.is_plain_http() => HTTP_TOO_MANY_CLIENTS,

@@ -2,10 +2,10 @@
 
 use crate::Server;
 use crate::listener;
-use crate::stats::cgroup;
 use clients::ClientRegistry;
 use clients::feed::Bounds;
 use config::{ClientClass, MaxmemoryPolicy, OutputLimit, Port, SettingId, Settings};
+use env::cgroup;
 use keyspace::events::{CommitReport, Interests, Listener};
 use keyspace::stream::BlockLimits;
 use net::tls;
@@ -55,6 +55,7 @@ pub fn follow_settings(server: &Arc<Server>) {
         Ok(())
     });
     follow_pushes(server);
+    crate::memory::follow_settings(server);
     server.node.keyspace.set_stream_limits(stream_limits(settings));
     for name in ["stream-node-max-bytes", "stream-node-max-entries", "compression", "compression-write-threshold"] {
         let (node, weak) = (Arc::clone(&server.node), Arc::downgrade(&server.settings));
@@ -206,7 +207,7 @@ fn stream_limits(settings: &Settings) -> BlockLimits {
 }
 
 /// The memory that the process has for keys, values and commands; 0 if that is unknown.
-fn usable_bytes() -> u64 {
+pub(crate) fn usable_bytes() -> u64 {
     let process_bytes = cgroup::memory_bytes_max();
     process_bytes - OVERHEAD_BYTES.min(process_bytes / 2)
 }

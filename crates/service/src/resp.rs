@@ -12,6 +12,7 @@
 //! |---|---|
 //! | `resp/batch.rs` | parses several commands at once |
 //! | `resp/input.rs`, `resp/output.rs` | receives bytes, sends replies |
+//! | `resp/login.rs` | admits a connection beyond `maxclients` |
 //! | `resp/forward.rs` | forwards the connection to the leader, or hands it back |
 //! | `resp/debugger.rs` | connects the client to the script debugger |
 //!
@@ -23,6 +24,7 @@ mod batch;
 mod debugger;
 mod forward;
 mod input;
+mod login;
 mod output;
 
 use self::batch::Batch;
@@ -46,6 +48,8 @@ struct Connection {
     executor: Executor,
     link: RespTransport,
     input: Vec<u8>,
+    /// The memory of `input`, of the positions of its arguments, and of the transaction.
+    input_memory: budget::Reservation,
     /// Bytes of `input` that are processed.
     done: usize,
     parser: RequestParser,
@@ -100,11 +104,17 @@ pub(crate) async fn serve(Accepted { server, mut socket, forwarded, .. }: Accept
     }
     executor.begin_pipeline();
     let input = std::mem::take(&mut socket.read_ahead).into();
-    Connection { executor, link: RespTransport(socket), input, done: 0, parser: RequestParser::new() }.serve().await;
+    let input_memory = executor.client.memory().reservation();
+    Connection { executor, link: RespTransport(socket), input, input_memory, done: 0, parser: RequestParser::new() }
+        .serve()
+        .await;
 }
 
 impl Connection {
     async fn serve(mut self) {
+        if self.executor.client.is_provisional() && !Box::pin(self.claim_slot()).await {
+            return self.link.0.close().await;
+        }
         let mut batch = Batch::default();
         let end = loop {
             match self.run_and_reply(&mut batch).await {
@@ -126,13 +136,16 @@ impl Connection {
         self.executor.report_modes(&mut self.link);
         output::flush(&mut self.executor, &mut self.link.0).await?;
         match next {
-            Next::Flush => Ok(()),
+            Next::Flush => {
+                tokio::task::yield_now().await;
+                Ok(())
+            }
             Next::Close(end) => Err(end),
             Next::NeedsInput { bytes_missing } => {
                 if self.input.is_empty() {
                     self.executor.begin_pipeline();
                 }
-                self.read(bytes_missing).await
+                self.read(bytes_missing, batch).await
             }
         }
     }
@@ -155,6 +168,7 @@ impl Connection {
         if self.executor.out.is_empty() {
             self.executor.begin_turn();
         }
+        let mut timeslice = clients::Timeslice::default();
         loop {
             let stopped_by = self.parse_batch(input, batch);
             self.prefetch(input, batch);
@@ -200,6 +214,10 @@ impl Connection {
                 Box::pin(self.executor.run_pipelined(&mut self.link)).await?;
             }
             match stopped_by {
+                None if self.done < input.len() && timeslice.is_over(self.executor.clock_ns()) => {
+                    tokio::task::yield_now().await;
+                    moment = self.executor.server.node.moment();
+                }
                 None => {}
                 Some(Ok(Parsed::Incomplete { bytes_missing })) => return Ok(Next::NeedsInput { bytes_missing }),
                 Some(Ok(Parsed::Command { .. } | Parsed::Empty { .. })) => unreachable!("these do not end a batch"),

@@ -12,6 +12,7 @@ pub(crate) fn for_node(node: &Arc<Node>, settings: &Arc<Settings>) -> Arc<Script
     let scripts = Arc::new(Scripts::default());
     scripts.surround(Box::new(Environment { node: Arc::clone(node), settings: Arc::clone(settings) }));
     node.keyspace.set_long_wait(wait_aside);
+    budget::set_step_aside(step_aside);
     node.journal.set_long_wait(wait_aside);
     scripts
 }
@@ -24,6 +25,15 @@ fn is_in_multi_thread_runtime() -> bool {
 /// thread does not notice that sockets and timers are no longer polled.
 fn wait_aside(wait: &mut dyn FnMut()) {
     if is_in_multi_thread_runtime() { tokio::task::block_in_place(wait) } else { wait() }
+}
+
+/// Lets another thread of the runtime take over this thread's tasks. If none has done so when the sleep is over,
+/// because the machine is busy, nothing is different. After that it is only a sleep.
+fn step_aside() {
+    const TAKE_OVER: Duration = Duration::from_millis(1);
+    if is_in_multi_thread_runtime() {
+        tokio::task::block_in_place(|| std::thread::sleep(TAKE_OVER));
+    }
 }
 
 /// What scripts need from the process.
@@ -41,13 +51,8 @@ impl Surroundings for Environment {
         self.settings.script_slow_after_ms()
     }
 
-    /// Lets another thread of the runtime take over this thread's tasks. If none has done so when the sleep is over,
-    /// because the machine is busy, nothing is different. After that it is only a sleep.
     fn step_aside(&self) {
-        const TAKE_OVER: Duration = Duration::from_millis(1);
-        if is_in_multi_thread_runtime() {
-            tokio::task::block_in_place(|| std::thread::sleep(TAKE_OVER));
-        }
+        step_aside();
     }
 
     fn turn_away(&self, turns_away: bool) {

@@ -21,14 +21,14 @@ use commands::engine::waiting;
 use commands::groups::table;
 use commands::{Host, Scripts};
 use config::redact::UserData;
-use config::{ClientClass, Port, Settings};
+use config::{Port, Settings};
 use keyspace::Share;
 use net::handshake::Credentials;
 use node::Node;
 use node::cluster::LeaderEpoch;
 use parking_lot::Mutex;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering, fence};
+use std::sync::atomic::{Ordering, fence};
 use tokio::sync::watch;
 
 /// A script that has been running for this long may run on for much longer.
@@ -58,29 +58,10 @@ pub struct Server {
     /// The server of shard 0, unless this is that server.
     main: Option<Arc<Server>>,
     protocols: Mutex<Vec<Arc<dyn Protocol>>>,
-    output_bytes_max: CachedSetting,
     /// Changes with the share. True once the replica is closed.
     share_changes: watch::Sender<bool>,
     /// When a tracking client last read from this shard, by [`env::monotonic_ns`].
     tracked_ns: Mutex<Option<u64>>,
-}
-
-/// A number that is computed from settings, and computed again when a setting changes.
-#[derive(Default)]
-struct CachedSetting {
-    generation_next: AtomicU64,
-    value: AtomicU64,
-}
-
-impl CachedSetting {
-    fn get(&self, settings: &Settings, compute: impl FnOnce() -> u64) -> u64 {
-        let wanted = settings.generation() + 1;
-        if self.generation_next.load(Ordering::Acquire) != wanted {
-            self.value.store(compute(), Ordering::Relaxed);
-            self.generation_next.store(wanted, Ordering::Release);
-        }
-        self.value.load(Ordering::Relaxed)
-    }
 }
 
 impl Server {
@@ -119,7 +100,6 @@ impl Server {
             shard,
             main,
             protocols: Mutex::default(),
-            output_bytes_max: CachedSetting::default(),
             share_changes: watch::Sender::new(false),
             tracked_ns: Mutex::default(),
         })
@@ -322,13 +302,6 @@ impl Server {
     /// The node as commands see it.
     pub fn host(&self) -> &dyn Host {
         self
-    }
-
-    /// A normal connection is closed when this many bytes of replies wait for it; 0 is no limit.
-    #[inline]
-    pub fn output_bytes_max(&self) -> usize {
-        let compute = || self.settings.output_limit(ClientClass::Normal).hard_bytes;
-        self.output_bytes_max.get(&self.settings, compute) as usize
     }
 
     /// Serves the clients that wait for the keys in `scratch.ready`.

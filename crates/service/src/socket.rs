@@ -19,7 +19,7 @@ pub use self::send::{CLIENT_MIN_RATE, MinRate};
 pub use net::stream::Stream;
 
 use clients::Client;
-use net::stream::poll_read_into;
+use net::stream::{READ_BYTES, poll_read_into};
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
@@ -33,6 +33,10 @@ use tokio::time::Instant;
 
 /// How long a client may take to accept TLS's `close_notify`.
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// How long a client may continue to send after its last reply, and how long it may pause meanwhile.
+const LINGER_TIME_MAX: Duration = Duration::from_secs(30);
+const LINGER_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Why a connection ends. Only the log uses it.
 #[derive(Debug)]
@@ -76,14 +80,22 @@ pub struct Socket {
     pub client: Arc<Client>,
     /// Bytes that were received but not processed. The next read returns them first.
     pub read_ahead: VecDeque<u8>,
+    read_ahead_memory: budget::Reservation,
     /// Something was read, and nothing was written since. Only [`Socket::exchange`] uses it.
     owes_ack: bool,
 }
 
 impl Socket {
     /// The socket of a registered client.
-    pub fn new(stream: Stream, client: Arc<Client>) -> Socket {
-        Socket { stream, client, read_ahead: VecDeque::new(), owes_ack: false }
+    pub fn new(mut stream: Stream, client: Arc<Client>) -> Socket {
+        stream.charge_to(client.memory().reservation());
+        Socket {
+            read_ahead_memory: client.memory().reservation(),
+            stream,
+            client,
+            read_ahead: VecDeque::new(),
+            owes_ack: false,
+        }
     }
 
     /// The connection as other connections see it.
@@ -176,6 +188,22 @@ impl Socket {
     pub async fn shut(&mut self) -> Result<(), End> {
         let stream = &mut self.stream;
         poll_fn(|ctx| Pin::new(&mut *stream).poll_shutdown(ctx)).await.map_err(End::from)
+    }
+
+    /// Closes the sending side, and discards what the client still sends. Otherwise the system would reset the connection, and the
+    /// client could lose the last reply, such as the refusal of an upload.
+    pub async fn linger(&mut self) -> Result<(), End> {
+        let (last, mut input) = (Instant::now() + LINGER_TIME_MAX, Vec::new());
+        self.read_ahead = VecDeque::new();
+        self.read_ahead_memory.force(0);
+        tokio::time::timeout(LINGER_PAUSE_MAX, self.shut()).await.map_err(|_| End::TooSlow)??;
+        while Instant::now() < last
+            && self.read_more(&mut input, READ_BYTES, Some(Instant::now() + LINGER_PAUSE_MAX)).await?
+                != Received::TimedOut
+        {
+            input.clear();
+        }
+        Ok(())
     }
 
     /// Sends bytes of a response, after `Executor::wait_committed`.

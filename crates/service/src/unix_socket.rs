@@ -9,7 +9,6 @@ use crate::Server;
 use crate::listener::{ACCEPT_PAUSE, BACKLOG, TOO_MANY_CLIENTS};
 use crate::protocol::Accepted;
 use crate::socket;
-use clients::failures::Failure;
 use clients::statistics::Counter;
 use config::{Port, SettingId, Settings};
 use net::stream::Stream;
@@ -105,9 +104,7 @@ async fn accept(server: Arc<Server>, listener: UnixListener, path: PathBuf) {
 }
 
 fn spawn_connection(server: &Arc<Server>, mut stream: UnixStream, address: &str) {
-    let Some(client) = server.clients.register(address, address, &stream, server.settings.clients_max()) else {
-        server.statistics.count(Counter::ConnectionsRejected, 1);
-        server.statistics.failures.note(Failure::Connection, "maxclients is reached");
+    let Some(client) = server.register_client(Port::Resp, None, (address, address), &stream) else {
         tokio::spawn(async move { stream.write_all(TOO_MANY_CLIENTS).await });
         return;
     };

@@ -21,6 +21,7 @@ pub mod gearman;
 pub mod http;
 pub mod inline;
 pub mod reply;
+pub mod reply_memory;
 pub mod request;
 pub mod value;
 

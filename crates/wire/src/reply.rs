@@ -21,6 +21,7 @@
 //!
 //! Source: <https://redis.io/docs/latest/develop/reference/protocol-spec/>, behaviour of Redis 7.2 `addReply*`.
 
+use crate::reply_memory::ReplyMemory;
 use base::SharedBytes;
 use base::number::{NumberText, format_f64};
 
@@ -96,19 +97,84 @@ pub struct Reply<'a> {
     out: &'a mut Vec<u8>,
     protocol: Protocol,
     apart: Option<&'a mut Apart>,
+    memory: Option<&'a mut ReplyMemory>,
+    /// The current command only reads.
+    may_refuse: bool,
+    is_refused: bool,
+    /// A script reads the replies, so they are not output.
+    is_for_script: bool,
 }
 
 impl<'a> Reply<'a> {
     /// Appends to `out`.
     #[inline]
     pub fn new(out: &'a mut Vec<u8>, protocol: Protocol) -> Self {
-        Reply { out, protocol, apart: None }
+        Reply { out, protocol, apart: None, memory: None, may_refuse: false, is_refused: false, is_for_script: false }
     }
 
     /// As [`Reply::new`], but large strings are put into `apart` instead of being copied.
     #[inline]
     pub fn with_apart(out: &'a mut Vec<u8>, protocol: Protocol, apart: &'a mut Apart) -> Self {
-        Reply { out, protocol, apart: Some(apart) }
+        Reply { apart: Some(apart), ..Reply::new(out, protocol) }
+    }
+
+    /// This writer with a limit on its memory. With `may_refuse`, strings beyond the limit are left out, and the caller must
+    /// check [`Reply::is_refused`].
+    #[inline]
+    #[must_use]
+    pub fn limited(self, memory: &'a mut ReplyMemory, may_refuse: bool) -> Self {
+        Reply { memory: Some(memory), may_refuse, ..self }
+    }
+
+    /// Begins the reply to a nested command; see [`Reply::limited`].
+    #[inline]
+    pub fn begin_nested(&mut self, may_refuse: bool) {
+        (self.may_refuse, self.is_refused) = (may_refuse, false);
+    }
+
+    /// Writes to `out` from now on, for a script, within the same limit. Returns what [`Reply::restore`] needs.
+    #[inline]
+    #[must_use]
+    pub fn redirect(&mut self, out: &'a mut Vec<u8>, protocol: Protocol) -> Self {
+        let memory = self.memory.take();
+        std::mem::replace(self, Reply { memory, is_for_script: true, ..Reply::new(out, protocol) })
+    }
+
+    /// Undoes [`Reply::redirect`].
+    #[inline]
+    pub fn restore(&mut self, earlier: Self) {
+        *self = Reply { memory: self.memory.take(), ..earlier };
+    }
+
+    /// Whether the reply is incomplete for lack of memory. It must be replaced by an error.
+    #[inline]
+    pub fn is_refused(&self) -> bool {
+        self.is_refused
+    }
+
+    /// Whether the connection could reserve this much more memory for the work of a command.
+    pub fn has_room(&self, bytes: usize) -> bool {
+        self.memory.as_ref().is_none_or(|memory| memory.reservation().resize(bytes))
+    }
+
+    /// Whether this much would fit if no other connection had any memory.
+    pub fn could_fit(&self, bytes: usize) -> bool {
+        self.memory.as_ref().is_none_or(|memory| memory.reservation.could_fit(bytes))
+    }
+
+    /// Announces strings of `bytes`, of which `copied_bytes` go into the buffer. Returns false if the reply is refused.
+    pub fn announce(&mut self, bytes: usize, copied_bytes: usize) -> bool {
+        self.reserve(bytes, copied_bytes, 0)
+    }
+
+    #[cold]
+    fn reserve(&mut self, bytes: usize, copied_bytes: usize, outside_bytes: usize) -> bool {
+        let Some(memory) = &mut self.memory else { return true };
+        let output_bytes = self.out.len() + self.apart.as_ref().map_or(0, |apart| apart.bytes) + bytes;
+        self.is_refused = self.is_refused
+            || (self.may_refuse && !self.is_for_script && !memory.allows_output(output_bytes))
+            || !memory.cover(self.out.len() + copied_bytes, outside_bytes, self.may_refuse);
+        !self.is_refused
     }
 
     /// The version replies are written in.
@@ -165,6 +231,13 @@ impl<'a> Reply<'a> {
     /// A bulk string of any bytes.
     #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {
+        let end = self.out.len() + bytes.len();
+        if budget::UNCOUNTED_BYTES_MAX < end
+            && self.memory.as_ref().is_some_and(|memory| memory.covered_bytes < end)
+            && !self.reserve(bytes.len(), bytes.len(), 0)
+        {
+            return;
+        }
         self.out.reserve(HEADER_BYTES_MAX + bytes.len() + 2);
         self.header(b'$', bytes.len() as u64);
         self.out.extend_from_slice(bytes);
@@ -176,6 +249,11 @@ impl<'a> Reply<'a> {
     pub fn bulk_shared(&mut self, bytes: &SharedBytes) {
         if !self.apart.as_ref().is_some_and(|apart| apart.is_wanted) {
             return self.bulk(bytes);
+        }
+        // The reply keeps the value in memory, even if its key spills or changes.
+        let share = self.memory.as_ref().map_or(0, |memory| memory.share_of(bytes.len(), bytes.owner_count().pow(2)));
+        if !self.reserve(bytes.len(), 0, share) {
+            return;
         }
         self.header(b'$', bytes.len() as u64);
         if let Some(apart) = &mut self.apart {
@@ -194,6 +272,7 @@ impl<'a> Reply<'a> {
         let Some(end) = self.out.len().checked_sub(1).filter(|end| mark.0 < *end) else { return };
         apart.push(mark.0, &SharedBytes::from(self.out[mark.0..end].to_vec()));
         self.out.drain(mark.0..end);
+        self.reserve(0, 0, end - mark.0);
     }
 
     /// An integer as a bulk string, as GET returns a value that is stored as an integer.

@@ -3,7 +3,7 @@
 //! ```text
 //! server > api-compat > api-http > api-amqp, api-gearman, api-s3, tools > service
 //! server > ops > cluster > service > clients, datadir > net > config > node
-//! node, routing > sharding > commands > replication > keyspace, rdb, script > blobs, gossip, journal, placement > bloom, json, wire > env > base
+//! node, routing > sharding > commands > replication > keyspace, rdb, script > blobs, gossip, journal, placement > bloom, json, wire > env > base, budget
 //! sim, bench, xtask: may use any crate; none uses them, except tests, which may use sim
 //! ```
 //!
@@ -35,7 +35,7 @@ const ROWS: &[&[&str]] = &[
     &["blobs", "gossip", "journal", "placement"],
     &["bloom", "json", "wire"],
     &["env"],
-    &["base"],
+    &["base", "budget"],
 ];
 /// Crates for development. They may use any crate, and none uses them.
 const TOOLS: &[&str] = &["sim", "bench", "xtask"];
@@ -62,6 +62,7 @@ const UNKNOWN: &[(&str, &[&str])] = &[
     ("bloom", &["env", "tokio", "hyper", "socket2", "rustix"]),
     ("json", &["env", "tokio", "hyper", "socket2", "rustix"]),
     ("wire", &["env", "tokio", "hyper", "socket2", "rustix"]),
+    ("budget", &["tokio", "hyper", "socket2", "rustix"]),
     ("base", &["tokio", "hyper", "socket2", "rustix"]),
 ];
 

@@ -29,6 +29,12 @@ pub struct Binding {
 }
 
 impl Binding {
+    /// About its memory. It is in two trees, whose nodes are partly empty.
+    pub fn bytes(&self) -> usize {
+        let (Target::Queue(name) | Target::Exchange(name)) = &self.target;
+        4 * size_of::<Binding>() + self.key.len() + name.len() + self.arguments.len()
+    }
+
     fn has_same_arguments(&self, other: &Binding) -> bool {
         let (own, other) = (sorted_entries(&self.arguments), sorted_entries(&other.arguments));
         own.len() == other.len()
@@ -50,12 +56,23 @@ pub struct Bindings {
     by_target: BTreeSet<(Target, Name)>,
     /// The keys of all bindings, if they are topic patterns.
     topics: Option<TopicTrie>,
+    bytes: usize,
 }
 
 impl Bindings {
     /// An empty set. With `has_topics`, the keys are topic patterns.
     pub fn new(has_topics: bool) -> Bindings {
-        Bindings { all: BTreeSet::new(), by_target: BTreeSet::new(), topics: has_topics.then(TopicTrie::default) }
+        Bindings {
+            all: BTreeSet::new(),
+            by_target: BTreeSet::new(),
+            topics: has_topics.then(TopicTrie::default),
+            bytes: 0,
+        }
+    }
+
+    /// About their memory.
+    pub fn bytes(&self) -> usize {
+        self.bytes + self.topics.as_ref().map_or(0, TopicTrie::bytes)
     }
 
     /// The bindings whose topic patterns match a routing key.
@@ -104,12 +121,17 @@ impl Bindings {
             topics.insert(&binding.key);
         }
         self.by_target.insert((binding.target.clone(), binding.key.clone()));
-        self.all.insert(binding);
+        let bytes = binding.bytes();
+        if self.all.insert(binding) {
+            self.bytes += bytes;
+        }
     }
 
     /// Removes exactly this binding.
     pub fn remove(&mut self, binding: &Binding) {
-        self.all.remove(binding);
+        if self.all.remove(binding) {
+            self.bytes -= binding.bytes();
+        }
         if self.parallel(&binding.key, &binding.target).next().is_none() {
             self.by_target.remove(&(binding.target.clone(), binding.key.clone()));
         }

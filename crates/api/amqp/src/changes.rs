@@ -17,6 +17,8 @@ use tokio::sync::MutexGuard;
 /// Maximum rows in one command.
 const ROWS_MAX: usize = 1000;
 
+const TOPOLOGY_FULL: &str = "OOM the memory for the AMQP topology is full; delete queues, exchanges or bindings";
+
 /// Holds the lock for topology changes of a virtual host. If a method fails, memory still equals the journal.
 pub struct Changes<'c> {
     broker: &'c Arc<Broker>,
@@ -92,6 +94,10 @@ impl Changes<'_> {
     async fn write_with_queue(&mut self, adds: bool, rows: &[Row], queue: &[u8]) -> Result<(), CallError> {
         if self.vhost.is_deleted() {
             return Err(CallError::Reply(ErrorReply::new("ERR the virtual host no longer exists")));
+        }
+        let bytes = rows.iter().map(|(field, value)| field.len() + value.len()).sum();
+        if adds && !self.vhost.topology.lock().admits(bytes) {
+            return Err(CallError::Reply(ErrorReply::new(TOPOLOGY_FULL)));
         }
         let queue = if queue == rows::KEY { queue.into() } else { self.vhost.key(queue) };
         let count = rows.len().div_ceil(ROWS_MAX);

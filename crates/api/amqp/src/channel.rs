@@ -216,6 +216,16 @@ pub struct Channel {
 }
 
 impl Channel {
+    /// Its memory, with that of the messages that are not stored yet. The arguments of their command are a second copy.
+    pub fn needed_bytes(&self) -> usize {
+        let incoming = self.incoming.as_ref().map_or(0, |message| message.properties.len() + message.body.len());
+        let transaction = self
+            .transaction
+            .as_ref()
+            .map_or(0, |open| open.messages.len() + open.reply_bytes + size_of_val(&open.targets[..]));
+        size_of::<Channel>() + 2 * (incoming + transaction)
+    }
+
     /// A channel that waits for channel.close-ok.
     pub fn closing() -> Channel {
         Channel { is_closing: true, ..Channel::default() }

@@ -20,6 +20,7 @@ use crate::changes;
 use crate::channel::{Channel, Incoming};
 use crate::refusal::{Refusal, logged};
 use base::DbId;
+use budget::Reservation;
 use commands::engine::credit::Allowance;
 use config::Port;
 use parking_lot::Mutex;
@@ -120,6 +121,9 @@ pub struct AmqpConnection {
     stage_since: Instant,
     /// Output that is committed but not sent yet.
     unsent: Unsent,
+    /// The memory of that output, and that of the channels with their incomplete messages and open transactions.
+    output_memory: Reservation,
+    input_memory: Reservation,
     /// A message, with its channel, that waits for memory or disk space. No further frames are handled until it is
     /// stored.
     blocked_publish: Option<(u16, Incoming)>,
@@ -148,6 +152,8 @@ impl AmqpConnection {
         AmqpConnection {
             broker,
             executor: accepted.executor("amqp").pinned(),
+            output_memory: accepted.socket.client().memory().reservation(),
+            input_memory: accepted.socket.client().memory().reservation(),
             socket: accepted.socket,
             mailbox: Arc::default(),
             activity: Arc::default(),
@@ -307,6 +313,7 @@ impl AmqpConnection {
             Box::pin(self.publish_again(number, message)).await?;
         }
         let has_frames = self.handle_frames(input).await?;
+        self.reserve_input().await?;
         // A background executor that waits would stop heartbeats, and would notice neither CLIENT KILL nor a disconnect.
         self.is_deferring = if self.stage == Stage::Ready {
             self.flush_settled_unless_paused().await?
@@ -322,6 +329,17 @@ impl AmqpConnection {
         self.flush().await?;
         let is_due = (has_messages && !self.reads_slowly()) || (has_frames && self.may_read());
         self.wait_for_event(input, is_due).await
+    }
+
+    /// Reserves the memory of the messages that have not been stored. If there is none, it closes the connection.
+    async fn reserve_input(&mut self) -> Result<(), End> {
+        let blocked_bytes = self.blocked_publish.as_ref().map_or(0, |(_, message)| message.body.len());
+        let bytes = blocked_bytes + self.channels.values().map(Channel::needed_bytes).sum::<usize>();
+        if clients::reserve(&mut self.input_memory, bytes).await || self.stage != Stage::Ready {
+            return Ok(());
+        }
+        self.blocked_publish = None;
+        Box::pin(self.refuse(0, &Refusal::resource_error(budget::NO_MEMORY), (60, 40))).await
     }
 
     /// Updates what the management API shows of this connection.
@@ -340,7 +358,9 @@ impl AmqpConnection {
             let Some(bytes) = self.handle_header(input).await? else { return Ok(false) };
             done = bytes;
         }
+        let mut timeslice = clients::Timeslice::default();
         let has_more = loop {
+            timeslice.yield_if_over().await;
             if !self.may_read() {
                 break true;
             }
@@ -499,6 +519,7 @@ impl AmqpConnection {
             self.executor.begin_turn();
         }
         self.socket.send_some(&mut self.unsent).await?;
+        self.output_memory.force(self.unsent.len());
         self.update_output_allowance();
         Ok(())
     }

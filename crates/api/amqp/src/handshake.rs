@@ -97,6 +97,9 @@ impl AmqpConnection {
                 self.supports_blocked = understands(b"connection.blocked");
                 self.supports_cancel = understands(b"consumer_cancel_notify");
                 self.user = login::log_in(&mut self.executor, mechanism, response.0).await?;
+                if !self.executor.has_slot() {
+                    return Err(Refusal::not_allowed("connection refused: max number of clients reached").into());
+                }
                 let server = self.executor.server();
                 // With several shards, only connection.open tells which leader is needed.
                 if server.must_forward() && !server.has_other_shards() && !self.is_replayed {

@@ -54,6 +54,7 @@ mod frames;
 mod handshake;
 pub mod login;
 pub mod management;
+mod memory;
 mod message;
 mod methods;
 mod migration;

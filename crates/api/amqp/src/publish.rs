@@ -303,7 +303,11 @@ impl AmqpConnection {
         }
         match self.store_messages(&args).await {
             Ok(()) => {}
-            Err(CallError::Reply(error)) if error.is_out_of_space() => return Ok(PublishResult::Blocked),
+            Err(CallError::Reply(error))
+                if error.is_out_of_space() && error.message() != budget::NO_MEMORY.as_bytes() =>
+            {
+                return Ok(PublishResult::Blocked);
+            }
             Err(CallError::Reply(error)) if matches!(error.code(), ErrorCode::MaxLen | ErrorCode::Paused) => {
                 let envelope = Envelope { exchange, key, properties: bytes };
                 let message = QueuedMessage { id: b"", attempts: 0, envelope, body };

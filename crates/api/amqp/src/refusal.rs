@@ -35,6 +35,7 @@ refusals! {
     command_invalid = 503 "COMMAND_INVALID" "The method is invalid at this point.";
     channel_error = 504 "CHANNEL_ERROR" "The channel is not in the state for this.";
     unexpected_frame = 505 "UNEXPECTED_FRAME" "The frame is out of sequence.";
+    resource_error = 506 "RESOURCE_ERROR" "The server lacks the memory for this.";
     not_allowed = 530 "NOT_ALLOWED" "The connection may not do this.";
     not_implemented = 540 "NOT_IMPLEMENTED" "The feature is not supported.";
     internal_error = 541 "INTERNAL_ERROR" "The server has failed.";

@@ -10,6 +10,9 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 const ROOT: usize = 0;
+/// About the time to follow one node, and its memory with its map or set.
+const VISIT_NS: usize = 400;
+const NODE_BYTES: usize = size_of::<Node>() + 160;
 
 #[derive(Clone, Debug, Default)]
 struct Node {
@@ -46,6 +49,11 @@ impl Default for TopicTrie {
 }
 
 impl TopicTrie {
+    /// About its memory.
+    pub fn bytes(&self) -> usize {
+        (self.nodes.len() - self.unused.len()) * NODE_BYTES
+    }
+
     /// Adds a pattern, unless it is present.
     pub fn insert(&mut self, pattern: &Name) {
         let mut at = ROOT;
@@ -79,7 +87,12 @@ impl TopicTrie {
     pub fn matching(&self, key: &[u8]) -> Vec<&Name> {
         let (mut current, mut next) = (Vec::new(), Vec::new());
         self.enter(ROOT, &mut current);
+        let mut visited_count = 0usize;
         for word in words(key) {
+            if visited_count.checked_ilog2() < (visited_count + current.len()).checked_ilog2() {
+                budget::expect_work(visited_count + current.len(), VISIT_NS);
+            }
+            visited_count += current.len();
             for at in current.drain(..) {
                 let same = self.nodes[at].repeats.then_some(at);
                 for node in [same, self.child(at, word), self.child(at, b"*")].into_iter().flatten() {

@@ -16,6 +16,7 @@ pub use crate::bindings::{Binding, Target};
 use crate::broker::Mailbox;
 use crate::consistent_hash::{HashSource, choose};
 use crate::delayed;
+use crate::memory::TopologyMemory;
 use crate::named_policies::NamedPolicies;
 use crate::policy::Policy;
 use crate::rows::StoredQueue;
@@ -30,9 +31,6 @@ use wire::amqp::{FieldValue, Properties, Table};
 /// The name of a queue or an exchange, or a routing key.
 pub type Name = Arc<[u8]>;
 
-/// Memory for the cached routes of a virtual host, and what each takes besides its key and its queues.
-const ROUTES_BYTES_MAX: usize = 8 << 20;
-const ROUTE_FRAME_BYTES: usize = 96;
 /// Batch size for a consumer that shares its queue with others.
 pub(crate) const BATCH_MESSAGES_SHARED: u32 = 10;
 
@@ -323,7 +321,7 @@ pub struct Topology {
     /// A queue that is declared without a type is a quorum queue.
     pub is_quorum_by_default: bool,
     default_routes: HashMap<Box<[u8]>, Route>,
-    routes_bytes: usize,
+    memory: TopologyMemory,
     /// What precedes the name of a queue in its key.
     key_prefix: Box<[u8]>,
     /// The exclusive queues, by the client id of their connection.
@@ -365,9 +363,15 @@ impl Topology {
             || self.exchanges.values().any(|exchange| !exchange.bindings.is_empty())
     }
 
-    /// Clears the route cache.
+    /// Whether there is memory to declare something of this size.
+    pub(crate) fn admits(&self, bytes: usize) -> bool {
+        self.memory.admits(bytes)
+    }
+
+    /// Clears the route cache, and counts the memory again. Call it after every change.
     pub fn clear_route_cache(&mut self) {
-        (self.default_routes, self.routes_bytes) = (HashMap::new(), 0);
+        self.default_routes = HashMap::new();
+        self.memory.recount(&self.exchanges);
         self.exchanges.values_mut().for_each(|exchange| exchange.routes = HashMap::new());
     }
 
@@ -383,11 +387,10 @@ impl Topology {
         }
         let (route, depends) = self.find_route(exchange, &[key], properties);
         if !depends {
-            if ROUTES_BYTES_MAX <= self.routes_bytes {
+            if self.memory.are_routes_full() {
                 self.clear_route_cache();
             }
-            let queues_bytes: usize = route.iter().map(|routed| size_of::<Routed>() + routed.key.len()).sum();
-            self.routes_bytes += ROUTE_FRAME_BYTES + key.len() + queues_bytes;
+            self.memory.add_route(key, &route);
             let routes = match self.exchanges.get_mut(exchange) {
                 Some(exchange) => &mut exchange.routes,
                 None => &mut self.default_routes,
@@ -446,6 +449,7 @@ impl Topology {
                     keys.iter().flat_map(|key| exchange.bindings.matching_topic(key)).for_each(&mut follow);
                 }
                 ExchangeKind::Headers => {
+                    budget::expect_work(exchange.bindings.bytes(), 1);
                     let matching = exchange.bindings.iter().filter(|one| matches_headers(&one.arguments, headers));
                     matching.for_each(&mut follow);
                     depends = true;
@@ -511,7 +515,10 @@ impl Topology {
         if let Some(owner) = queue.owner {
             self.owned.entry(owner).or_default().insert(Arc::clone(name));
         }
-        self.queues.insert(Arc::clone(name), queue);
+        self.memory.add_queue(name, &queue);
+        if let Some(replaced) = self.queues.insert(Arc::clone(name), queue) {
+            self.memory.remove_queue(name, &replaced);
+        }
         self.clear_route_cache();
     }
 
@@ -529,6 +536,7 @@ impl Topology {
                 changed.push(Arc::clone(name));
             }
         }
+        self.memory.set_policies(&self.policies);
         self.clear_route_cache();
         changed
     }
@@ -541,6 +549,7 @@ impl Topology {
     /// Removes a queue and the bindings to it.
     pub fn remove_queue(&mut self, name: &[u8]) -> Option<Queue> {
         let queue = self.queues.remove(name)?;
+        self.memory.remove_queue(name, &queue);
         if let Some(owner) = queue.owner
             && let Some(owned) = self.owned.get_mut(&owner)
         {

@@ -39,6 +39,7 @@ pub struct GearmanConnection {
     pub(super) hub: Arc<Gearman>,
     pub(super) executor: Executor,
     socket: Socket,
+    input_memory: budget::Reservation,
     pub(super) mailbox: Arc<Mailbox>,
     /// The client wants WORK_EXCEPTION.
     pub(super) wants_exceptions: bool,
@@ -72,7 +73,17 @@ impl GearmanConnection {
     pub fn new(hub: Arc<Gearman>, accepted: Accepted) -> Self {
         let (executor, socket) = (accepted.executor("gearman").pinned(), accepted.socket);
         let (mailbox, worker, out) = (Mailbox::new(socket.client()), WorkerState::default(), Vec::new());
-        GearmanConnection { hub, executor, socket, mailbox, wants_exceptions: false, worker, out, tie: None }
+        GearmanConnection {
+            input_memory: socket.client().memory().reservation(),
+            hub,
+            executor,
+            socket,
+            mailbox,
+            wants_exceptions: false,
+            worker,
+            out,
+            tie: None,
+        }
     }
 
     /// Serves until the connection ends.
@@ -146,7 +157,9 @@ impl GearmanConnection {
             self.flush().await?;
             return Err(End::Protocol);
         }
+        let mut timeslice = clients::Timeslice::default();
         loop {
+            timeslice.yield_if_over().await;
             let (request, bytes) = match gearman::read(&input[done..], bytes_max) {
                 Ok(Some(read)) => read,
                 Ok(None) => break,
@@ -172,6 +185,14 @@ impl GearmanConnection {
         input.drain(..done);
         if input.is_empty() && IDLE_BUFFER_BYTES_MAX < input.capacity() {
             *input = Vec::new();
+        }
+        // The arguments of the command are a second copy.
+        if !clients::reserve(&mut self.input_memory, 2 * input.len()).await {
+            *input = Vec::new();
+            self.input_memory.force(0);
+            self.refuse("SERVER_ERROR", budget::NO_MEMORY);
+            self.flush().await?;
+            return self.socket.linger().await.and(Err(End::OverLimit));
         }
         self.flush().await?;
         self.wait_for_event(input).await

@@ -20,7 +20,7 @@
 use crate::arguments::ARGUMENTS_BYTES;
 use crate::auth::Login;
 use crate::context::{Admission, RequestContext};
-use crate::dispatch::Dispatcher;
+use crate::dispatch::{Api, Dispatcher};
 use crate::incoming::Incoming;
 use crate::placement::{self, Calls};
 use crate::problem::{refuse, refuse_error};
@@ -29,6 +29,8 @@ use crate::request_buffers::RequestBuffers;
 use crate::response::{Date, Response};
 use crate::v1::events;
 use api_amqp::Broker;
+use budget::Reservation;
+use clients::{Timeslice, reserve};
 use config::Port;
 use service::executor::{CommitError, ErrorReply, Executor, NO_LEADER};
 use service::forwarding::{ForwardResult, forward};
@@ -48,6 +50,8 @@ const READ_BYTES: [usize; 2] = [2 << 10, 16 << 10];
 const BODY_AHEAD_BYTES_MAX: usize = 1 << 20;
 /// Once responses have this many bytes, they are sent, even if further requests are already in the buffer.
 const RESPONSES_BYTES_MAX: usize = 256 << 10;
+/// About the time to parse one byte of JSON.
+const JSON_BYTE_NS: usize = 10;
 /// Larger bodies are sent without being copied.
 const BODY_COPIED_BYTES_MAX: usize = 64 << 10;
 /// Memory that an idle connection keeps for each of its two buffers.
@@ -67,6 +71,9 @@ pub struct HttpConnection {
     login: Login,
     date: Date,
     out: Vec<u8>,
+    /// The memory of the current request's body, and that of `out` while it is sent.
+    body_memory: Reservation,
+    out_memory: Reservation,
     /// By when the head that has partly arrived must be complete.
     head_deadline: Option<Instant>,
     /// [`HttpConnection::route`] has decided on an earlier request.
@@ -117,6 +124,8 @@ impl HttpConnection {
             broker,
             executor: accepted.executor("http"),
             is_forwarded: accepted.forwarded.is_some(),
+            body_memory: accepted.socket.client().memory().reservation(),
+            out_memory: accepted.socket.client().memory().reservation(),
             socket: accepted.socket,
             port: accepted.port,
             login: Login::default(),
@@ -181,6 +190,7 @@ impl HttpConnection {
         let RequestsRun { bytes, closes, needs_forwarding } = self.run_requests(&mut buffers, input, heads).await?;
         self.executor.exchange_replies(&mut buffers.replies);
         buffers.give_back();
+        self.body_memory.force(0);
         if bytes == input.len() {
             input.clear();
         } else {
@@ -204,9 +214,12 @@ impl HttpConnection {
         input: &[u8],
         heads: &mut HeadReader,
     ) -> Result<RequestsRun, End> {
-        let mut start = 0;
+        let (mut start, mut timeslice) = (0, Timeslice::default());
         self.executor.begin_turn();
         while start < input.len() {
+            if 0 < start && timeslice.is_over(self.executor.clock_ns()) {
+                tokio::task::yield_now().await;
+            }
             let (head, headers) = match heads.read(&input[start..]) {
                 Ok(Some(parsed)) => parsed,
                 Ok(None) => return Ok(RequestsRun { bytes: start, closes: false, needs_forwarding: false }),
@@ -219,6 +232,11 @@ impl HttpConnection {
                 }
             };
             let request = Request::new(&head, headers);
+            if self.socket.client().is_provisional()
+                && !Box::pin(self.claim_slot(&request, &mut buffers.response)).await?
+            {
+                return Ok(RequestsRun { bytes: input.len(), closes: true, needs_forwarding: false });
+            }
             let after_head = start + head.bytes;
             self.executor.set_calls_leader(false);
             let is_routed =
@@ -265,6 +283,24 @@ impl HttpConnection {
         Ok(RequestsRun { bytes: start, closes: false, needs_forwarding: false })
     }
 
+    /// Admits a connection beyond `maxclients`, by the user of its first request. Otherwise it responds, and returns false.
+    async fn claim_slot(&mut self, request: &Request<'_>, response: &mut Response) -> Result<bool, End> {
+        let server = self.executor.server();
+        let has_slot = match request.header("authorization").and_then(crate::auth::credentials) {
+            Some((user, password)) => {
+                server.claim_slot(self.socket.client(), server.host().users().log_in(&user, &password).as_ref())
+            }
+            None => self.executor.has_slot(),
+        };
+        if !has_slot {
+            response.begin(request.method == Method::Head);
+            refuse(response, 503, "max number of clients reached");
+            self.needs_no_commit = true;
+            self.finish(response, true, true).await?;
+        }
+        Ok(has_slot)
+    }
+
     /// Handles a request. Returns how many bytes after its head belong to it, and whether its whole body was received.
     ///
     /// # Errors
@@ -298,6 +334,13 @@ impl HttpConnection {
             match self.body(buffers, head, after_head, body_bytes_max).await? {
                 Some(received) => body = received,
                 None => return Ok((0, false)),
+            }
+            if budget::UNCOUNTED_BYTES_MAX < buffers.arguments.body().len() && api.parses_json() {
+                budget::expect_work(buffers.arguments.body().len(), JSON_BYTE_NS);
+                if !reserve(&mut self.body_memory, parsed_bytes(buffers.arguments.body(), api)).await {
+                    refuse_for_memory(buffers);
+                    return Ok((body.taken, true));
+                }
             }
         }
         let replies_bytes = self.executor.replies().len();
@@ -419,6 +462,9 @@ impl HttpConnection {
         if bytes_max < announced {
             return Ok(refuse_body(buffers, 413, &too_large(bytes_max)));
         }
+        if !self.body_memory.could_fit(announced) && !self.body_memory.resize(announced) {
+            return Ok(refuse_for_memory(buffers));
+        }
         if head.expects_continue && after_head.is_empty() {
             self.out.extend_from_slice(b"HTTP/1.1 100 Continue\r\n\r\n");
             self.flush().await?;
@@ -449,6 +495,11 @@ impl HttpConnection {
                 // Once an eighth has arrived, all the memory is reserved: growing step by step would copy more.
                 let ahead = if bytes / 8 <= space.len() { missing } else { space.len().max(BODY_AHEAD_BYTES_MAX) };
                 let room = missing.min(ahead) + ARGUMENTS_BYTES;
+                // Memory that no byte has reached takes no room yet.
+                let needed = if bytes / 8 <= space.len() { bytes } else { 2 * space.len() };
+                if !reserve(&mut self.body_memory, needed).await {
+                    return Ok(refuse_for_memory(buffers));
+                }
                 space.reserve_exact(room);
                 let deadline = CLIENT_MIN_RATE.deadline(begun, space.len());
                 if self.socket.read_more(space, room, Some(deadline)).await? == Received::TimedOut {
@@ -483,6 +534,9 @@ impl HttpConnection {
             let mut encoded = after_head[taken..].to_vec();
             taken = after_head.len();
             while !chunks.is_done() {
+                if !reserve(&mut self.body_memory, buffers.arguments.body_space().len()).await {
+                    return Ok(refuse_for_memory(buffers));
+                }
                 let deadline = CLIENT_MIN_RATE.deadline(begun, buffers.arguments.body_space().len());
                 if self.socket.read_more(&mut encoded, READ_BYTES[1], Some(deadline)).await? == Received::TimedOut {
                     return Ok(refuse_body(buffers, 408, TOO_SLOW));
@@ -555,7 +609,9 @@ impl HttpConnection {
             self.socket.send(&self.out, CLIENT_MIN_RATE).await?;
             return Err(End::Io);
         }
+        self.out_memory.force(self.out.len());
         self.socket.send(&self.out, CLIENT_MIN_RATE).await?;
+        self.out_memory.force(0);
         self.out.clear();
         self.executor.begin_turn();
         if IDLE_BUFFER_BYTES_MAX < self.out.capacity() {
@@ -624,6 +680,27 @@ fn refuse_unknown(buffers: &mut RequestBuffers, request: &Request<'_>) -> (usize
 fn refuse_body(buffers: &mut RequestBuffers, status: u16, detail: &str) -> Option<Body> {
     refuse(&mut buffers.response, status, detail);
     None
+}
+
+fn refuse_for_memory(buffers: &mut RequestBuffers) -> Option<Body> {
+    refuse_error(&mut buffers.response, &ErrorReply::new(budget::NO_MEMORY));
+    None
+}
+
+/// About the memory of a JSON body and of what is parsed from it.
+fn parsed_bytes(body: &[u8], api: Api) -> usize {
+    // The management API builds a tree of all values.
+    let value_bytes = if matches!(api, Api::Management) { 160 } else { 48 };
+    let (mut value_count, mut is_in_string, mut bytes) = (0, false, body.iter());
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'\\' => _ = bytes.next(),
+            b'"' => is_in_string = !is_in_string,
+            b',' | b'{' if !is_in_string => value_count += 1,
+            _ => {}
+        }
+    }
+    2 * body.len() + value_count * value_bytes
 }
 
 fn refuse_chunk(buffers: &mut RequestBuffers, error: ChunkError, bytes_max: usize) -> Option<Body> {

@@ -31,6 +31,17 @@ pub enum Api {
     Extension,
 }
 
+impl Api {
+    /// Whether the body is JSON that is converted to arguments.
+    pub fn parses_json(self) -> bool {
+        match self {
+            Api::V1(found) => found.route().body == Some("application/json"),
+            Api::Management => true,
+            Api::Extension => false,
+        }
+    }
+}
+
 /// Passes the requests of one connection to their APIs.
 pub struct Dispatcher {
     extension: Arc<dyn Extension>,

@@ -9,9 +9,9 @@
 //!
 //! Invariant: bytes after the body belong to the next request, and are given back to the connection.
 
+use clients::throttle::throttled;
 use md5::{Digest, Md5};
 use service::blob_io::PART_BYTES_MAX;
-use service::blob_io::throttle::throttled;
 use service::socket::{CLIENT_MIN_RATE, End, Received, Socket};
 use tokio::time::Instant;
 use wire::http::{BodyLength, Chunks};

@@ -29,6 +29,7 @@ impl Admission {
         if request.credentials().is_none() && withheld.as_ref().is_none_or(|withheld| withheld.credentials.is_none()) {
             api.check_page(operation, request.method(), headers).await?;
         }
+        api.ensure_slot()?;
         api.begin_operation(operation).await;
         let signing =
             withheld.map_or_else(|| Signing::of(headers, &query, form.is_some()), |withheld| withheld.signing);

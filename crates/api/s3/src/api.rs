@@ -19,6 +19,7 @@ use wire::value::Value;
 /// The state of one S3 connection, which handles one request at a time.
 pub struct Api {
     pub(super) server: Arc<Server>,
+    pub(super) client: Arc<clients::Client>,
     pub(super) executor: tokio::sync::Mutex<Executor>,
     /// The sender of the current request.
     pub(super) requester: Mutex<Requester>,
@@ -46,6 +47,7 @@ impl Api {
         let (server, needs_password) = (Arc::clone(executor.server()), executor.session().needs_password);
         Api {
             server,
+            client: Arc::clone(executor.client()),
             executor: tokio::sync::Mutex::new(executor),
             requester: Mutex::default(),
             address: Mutex::default(),
@@ -57,6 +59,23 @@ impl Api {
             calls_leader,
             is_pipelined: AtomicBool::new(false),
         }
+    }
+
+    /// The name of the requester's user; empty if it has none. The connection's memory and slot belong to it from now on, so its
+    /// signature must have been verified.
+    pub(super) fn verified_user(&self) -> Vec<u8> {
+        let name = self.requester.lock().account().map(|account| account.name().to_vec());
+        self.client.set_user(name.as_deref());
+        name.unwrap_or_default()
+    }
+
+    /// Attributes the connection to the requester. Refuses it if `maxclients` leaves no slot for that user.
+    pub(super) fn ensure_slot(&self) -> S3Result<()> {
+        self.verified_user();
+        if !self.client.is_provisional() || self.server.claim_slot(&self.client, self.requester().account()) {
+            return Ok(());
+        }
+        Err(s3_error!(ServiceUnavailable, "max number of clients reached"))
     }
 
     /// Adds the request id to an error, and a hint if the host name was taken for a bucket.

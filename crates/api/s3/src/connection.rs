@@ -13,6 +13,7 @@ use crate::access::AccessKeys;
 use crate::address::{Address, Hosts};
 use crate::admission::Admission;
 use crate::api::{Api, bad_request};
+use crate::buffered::BodyMemory;
 use crate::cors::CorsRequest;
 use crate::forms::Form;
 use crate::guard::{self, Chunked};
@@ -44,7 +45,6 @@ use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::sync::SemaphorePermit;
 use tokio::time::{Sleep, sleep, timeout};
 
 /// Maximum size of a request head.
@@ -263,6 +263,9 @@ async fn respond(
         }
     };
     browsers::sandbox(&mut response);
+    if api.client.is_provisional() {
+        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+    }
     let id = HeaderValue::try_from(api.request_id.lock().clone()).expect("it has letters and digits");
     response.headers_mut().insert(HeaderName::from_static("x-amz-request-id"), id);
     let bucket = api.address.lock().bucket.clone();
@@ -279,14 +282,14 @@ async fn may_serve_as_follower(api: &Api, parts: &Parts) -> bool {
     api.calls_leader && api.server.blob_io().may_serve(upload_bytes, LEADER_WAIT_MAX).await
 }
 
-/// Checks the head of a request, and completes it for `s3s`. Also returns the permit for a body that is now in memory.
+/// Checks the head of a request, and completes it for `s3s`.
 async fn prepare(
     api: &Arc<Api>,
     parts: &mut Parts,
-    body: &mut Body,
+    body: (&mut Body, &Arc<BodyMemory>),
     address: &Address,
     is_form: bool,
-) -> S3Result<(Query, Option<SemaphorePermit<'static>>)> {
+) -> S3Result<Query> {
     if !is_form {
         forms::ensure_no_form(parts)?;
     }
@@ -296,8 +299,8 @@ async fn prepare(
     guard::check(&parts.headers, signing)?;
     workarounds::request(parts);
     signature_v2::normalize(api, parts, &query, signing, address).await?;
-    let permit = signature_v4::normalize(api, parts, body, &query, signing).await?;
-    Ok((query, permit))
+    signature_v4::normalize(api, parts, body, &query, signing).await?;
+    Ok(query)
 }
 
 /// Lets `s3s` answer a request.
@@ -309,9 +312,12 @@ async fn call(
     address: &Address,
 ) -> Result<Response<Body>, HttpError> {
     let boundary = forms::boundary_of(&parts);
-    let (query, mut _permit) = match prepare(api, &mut parts, &mut body, address, boundary.is_some()).await {
+    let (memory, owner) = (BodyMemory::new(api.client.memory().reservation()), Arc::clone(api));
+    // `s3s` reads these bodies after it has verified the signature.
+    let user = move || owner.verified_user();
+    let query = match prepare(api, &mut parts, (&mut body, &memory), address, boundary.is_some()).await {
         Ok(prepared) => prepared,
-        Err(error) => return error_response(api.annotate_error(error)),
+        Err(error) => return error_response(api.annotate_error(memory.take_refusal().unwrap_or(error))),
     };
     if listen::is_request(&parts.method, address, &query) {
         if api.server.must_forward() {
@@ -326,21 +332,26 @@ async fn call(
         service = first_pass.build();
     }
     let body = if guard::is_chunked(&parts.headers) {
-        Body::http_body(Chunked::new(body))
+        let mut chunked = Chunked::new(body);
+        chunked.memory = api.client.memory().reservation();
+        Body::http_body(chunked)
     } else if let Some(boundary) = boundary {
-        _permit = Some(forms::acquire_permit().await);
         service = builder_of(api, &FORM_CONFIG).build();
-        match forms::receive(&mut parts, body, &boundary, &address.bucket).await {
+        match forms::receive(&mut parts, body, &boundary, &address.bucket, |body| memory.count(body, 1, user)).await {
             Ok(body) => body,
             Err(error) => return error_response(error),
         }
     } else {
-        xml_body::record(&mut parts, body, address, &query)
+        // The copy, the bytes that `s3s` collects, and what it parses from them.
+        xml_body::record(&mut parts, body, address, &query, |body| memory.count(body, 3, user))
     };
     let asks_for_attributes = parts.method == Method::GET && query.has("attributes");
     let form = parts.extensions.get::<Form>();
     let location = form.map(|form| api.object_url(&parts.headers, &address.bucket, form.field("key")));
     let mut response = service.call(Request::from_parts(parts, body)).await?;
+    if let Some(refusal) = memory.take_refusal() {
+        return error_response(api.annotate_error(refusal));
+    }
     if let Some(location) = location {
         workarounds::form_location(&mut response, &location);
     }

@@ -210,7 +210,7 @@ fn range_of(text: &str, length: u64) -> S3Result<Range<u64>> {
 /// Copies bytes into a new file.
 async fn copied(api: &Api, blob: &BlobInfo, range: Range<u64>, algorithm: Option<Algorithm>) -> S3Result<Option<Part>> {
     let wanted = ExpectedChecksums { algorithm, ..ExpectedChecksums::default() };
-    let _permit = upload::acquire_upload_permit().await;
+    let _permit = upload::acquire_upload_permit(&api.verified_user()).await;
     let write_error = |error| write_error(&error);
     let mut receiving = BlobWriter::new(&api.server, BodyHasher::new(&wanted));
     receiving.begin(Some(range.end - range.start)).await.map_err(write_error)?;

@@ -11,7 +11,7 @@
 //! - answers 403 if the fields are not what the policy demands,
 //! - uses the fields `acl` and `tagging`, and writes the ETag with its quotes.
 //!
-//! `s3s` keeps the file in memory, so the number of concurrent forms and their transfer time are limited.
+//! `s3s` keeps the file in memory, so it needs a reservation (`buffered.rs`).
 //!
 //! Invariant: `s3s` sees exactly the fields that are used here. So the policy covers them.
 
@@ -26,29 +26,18 @@ use s3s::dto::{ETag, ObjectCannedACL, PutObjectInput, PutObjectOutput, Tagging};
 use s3s::post_policy::{PostPolicy, PostPolicyCondition};
 use s3s::xml::{Deserialize, Deserializer};
 use s3s::{Body, S3Request, S3Response, S3Result, StdError, s3_error};
-use service::socket::CLIENT_MIN_RATE;
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::sync::{Semaphore, SemaphorePermit};
-use tokio::time::{Instant, Sleep, sleep_until, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 /// Maximum size of the file.
 pub const FILE_BYTES_MAX: u64 = 64 << 20;
-/// Maximum forms that are received concurrently. Others wait.
-const CONCURRENT_FORMS_MAX: usize = 8;
 /// Maximum size of the fields before the file, as in S3.
 const FIELDS_BYTES_MAX: usize = 20 << 10;
 /// Timeout for receiving these fields.
 const FIELDS_SECONDS_MAX: u64 = 60;
-
-static FORMS: Semaphore = Semaphore::const_new(CONCURRENT_FORMS_MAX);
-
-/// Waits until a form may be received. It counts until the guard is dropped.
-pub async fn acquire_permit() -> SemaphorePermit<'static> {
-    FORMS.acquire().await.expect("it is never closed")
-}
 
 /// The fields before the file, with lowercase names.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -171,10 +160,6 @@ impl Form {
 struct FormBody {
     start: Option<Bytes>,
     rest: Body,
-    since: Instant,
-    bytes: usize,
-    /// The deadline for the next bytes.
-    timeout: Pin<Box<Sleep>>,
 }
 
 impl hyper::body::Body for FormBody {
@@ -184,30 +169,24 @@ impl hyper::body::Body for FormBody {
     fn poll_frame(mut self: Pin<&mut Self>, ctx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, StdError>>> {
         match self.start.take() {
             Some(start) => Poll::Ready(Some(Ok(Frame::data(start)))),
-            None => match Pin::new(&mut self.rest).poll_frame(ctx) {
-                Poll::Pending if self.timeout.as_mut().poll(ctx).is_ready() => {
-                    Poll::Ready(Some(Err("the form did not come in time".into())))
-                }
-                Poll::Ready(Some(Ok(frame))) => {
-                    self.bytes += frame.data_ref().map_or(0, Bytes::len);
-                    let deadline = CLIENT_MIN_RATE.deadline(self.since, self.bytes);
-                    self.timeout.as_mut().reset(deadline);
-                    Poll::Ready(Some(Ok(frame)))
-                }
-                polled => polled,
-            },
+            None => Pin::new(&mut self.rest).poll_frame(ctx),
         }
     }
 }
 
-/// Receives the fields of a form, and returns its body for `s3s`.
-pub async fn receive(parts: &mut Parts, mut body: Body, boundary: &str, bucket: &str) -> S3Result<Body> {
+/// Receives the fields of a form, and returns its body for `s3s`. The file passes through `count`.
+pub async fn receive(
+    parts: &mut Parts,
+    mut body: Body,
+    boundary: &str,
+    bucket: &str,
+    count: impl FnOnce(Body) -> Body,
+) -> S3Result<Body> {
     let length = parts.headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
     if length.is_some_and(|length| FILE_BYTES_MAX + FIELDS_BYTES_MAX as u64 <= length) {
         return Err(s3_error!(EntityTooLarge, "a form can send a file of at most {} MiB", FILE_BYTES_MAX >> 20));
     }
-    let begun = Instant::now();
-    let (mut text, deadline) = (Vec::new(), begun + Duration::from_secs(FIELDS_SECONDS_MAX));
+    let (mut text, deadline) = (Vec::new(), Instant::now() + Duration::from_secs(FIELDS_SECONDS_MAX));
     let (form, file_at) = loop {
         if let Some(read) = Form::read(&text, boundary)? {
             break read;
@@ -228,8 +207,7 @@ pub async fn receive(parts: &mut Parts, mut body: Body, boundary: &str, bucket: 
     let content_type = HeaderValue::try_from(format!("multipart/form-data; boundary=\"{boundary}\""));
     parts.headers.insert(CONTENT_TYPE, content_type.map_err(|_| s3_error!(MalformedPOSTRequest))?);
     parts.extensions.insert(form);
-    let timeout = Box::pin(sleep_until(CLIENT_MIN_RATE.deadline(begun, 0)));
-    Ok(Body::http_body(FormBody { start: Some(start.into()), rest: body, since: begun, bytes: 0, timeout }))
+    Ok(Body::http_body(FormBody { start: Some(start.into()), rest: count(body) }))
 }
 
 /// Stores the object of a PUT, or of a form that `s3s` has converted to a PUT.

@@ -50,6 +50,8 @@ pub struct Chunked<B> {
     left_bytes: u64,
     size: u64,
     state: State,
+    /// The memory of the current chunk.
+    pub memory: budget::Reservation,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -62,7 +64,7 @@ enum State {
 
 impl<B> Chunked<B> {
     pub fn new(body: B) -> Chunked<B> {
-        Chunked { body, left_bytes: 0, size: 0, state: State::Size }
+        Chunked { body, left_bytes: 0, size: 0, state: State::Size, memory: budget::Reservation::default() }
     }
 
     /// Returns false if a chunk is too long.
@@ -79,7 +81,7 @@ impl<B> Chunked<B> {
             match (self.state, char::from(byte).to_digit(16)) {
                 (State::Size, Some(digit)) => self.size = self.size.saturating_mul(16).saturating_add(digit.into()),
                 (_, _) if byte == b'\n' => {
-                    if CHUNK_BYTES_MAX < self.size {
+                    if CHUNK_BYTES_MAX < self.size || !self.memory.resize_or_evict(self.size as usize) {
                         return false;
                     }
                     self.state = if self.size == 0 { State::Trailer } else { State::Size };

@@ -46,6 +46,7 @@ mod api;
 mod archive;
 mod browsers;
 mod buckets;
+mod buffered;
 mod checksums;
 mod connection;
 mod copy;

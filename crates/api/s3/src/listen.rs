@@ -204,6 +204,7 @@ impl Listen {
         }
         let (expiry, prefix) = (self.expiry, prefix.to_owned());
         let subscription = Subscription { api: Arc::clone(api), credentials, user, expiry, bucket, prefix };
+        api.ensure_slot()?;
         subscription.authorize().await?;
         let Some(listener) = api.server.host().bucket_listeners().and_then(|all| all.listen(filter)) else {
             return Err(s3_error!(SlowDown, "at most {LISTENERS_MAX} clients can listen to events"));

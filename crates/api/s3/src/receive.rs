@@ -171,7 +171,7 @@ impl IncomingBody {
         let (stored, sums) = if may_be_small && length.is_some_and(|bytes| bytes <= INLINE_BYTES_MAX as u64) {
             small(&mut reader, sums).await?
         } else {
-            let _permit = upload::acquire_upload_permit().await;
+            let _permit = upload::acquire_upload_permit(&api.verified_user()).await;
             let mut receiving = BlobWriter::new(&api.server, sums);
             match into_files(&mut reader, &mut receiving, length).await {
                 Ok(()) => {

@@ -11,6 +11,7 @@
 use crate::access::AccessKeys;
 use crate::api::Api;
 use crate::buckets::REGION;
+use crate::buffered::BodyMemory;
 use crate::forms;
 use crate::query::Query;
 use crate::receive::Reader;
@@ -26,7 +27,6 @@ use s3s::auth::S3Auth;
 use s3s::region::Region;
 use s3s::{Body, S3Result, s3_error};
 use std::sync::Arc;
-use tokio::sync::SemaphorePermit;
 use wire::http::ESCAPED;
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
@@ -139,19 +139,18 @@ async fn buffer(body: &mut Body) -> S3Result<String> {
     Ok(hex::encode(hash.finish().as_ref()))
 }
 
-/// Replaces a signature that `s3s` might refuse. Leaves all other requests unchanged. If the body is in memory afterwards,
-/// returns a permit that must be kept as long.
+/// Replaces a signature that `s3s` might refuse. Leaves all other requests unchanged.
 ///
 /// # Errors
 /// The access key is unknown, the signature is wrong, or the body has signed chunks.
 pub async fn normalize(
     api: &Arc<Api>,
     parts: &mut Parts,
-    body: &mut Body,
+    (body, memory): (&mut Body, &Arc<BodyMemory>),
     query: &Query,
     signing: Signing,
-) -> S3Result<Option<SemaphorePermit<'static>>> {
-    let Some(mut sent) = Signed::of(parts, query, signing) else { return Ok(None) };
+) -> S3Result<()> {
+    let Some(mut sent) = Signed::of(parts, query, signing) else { return Ok(()) };
     let (region, has_signed_chunks) = (sent.scope[1], sent.payload.starts_with("STREAMING-AWS4-"));
     let has_odd_region = !region.is_empty() && Region::new(region.into()).is_err();
     if has_odd_region && has_signed_chunks {
@@ -161,10 +160,10 @@ pub async fn normalize(
     let has_payload = !sent.payload.is_empty();
     let may_be_unsorted = is_curl && signing == Signing::HeaderV4 && !has_signed_chunks;
     if has_payload && !has_odd_region && !may_be_unsorted {
-        return Ok(None);
+        return Ok(());
     }
     let secret = AccessKeys(Arc::clone(api)).get_secret_key(sent.key_id).await?;
-    let (secret, mut query, mut permit) = (secret.expose(), query.clone(), None);
+    let (secret, mut query) = (secret.expose(), query.clone());
     query.remove(SIGNATURE);
     let mut new = Signed { payload: if has_payload { sent.payload } else { UNSIGNED }, ..sent };
     let empty_hash = hex::encode(digest::digest(&digest::SHA256, b"").as_ref());
@@ -173,7 +172,8 @@ pub async fn normalize(
         sent.payload = &empty_hash;
         let is_unsigned = parts.method == Method::PUT && sent.is_valid(secret, parts, &query);
         if !is_unsigned && !body.is_end_stream() {
-            permit = Some(forms::acquire_permit().await);
+            // The signature can be verified only afterwards, so the request has no user yet.
+            *body = memory.count(std::mem::take(body), 1, Vec::new);
             body_hash = buffer(body).await?;
             sent.payload = &body_hash;
         }
@@ -191,12 +191,12 @@ pub async fn normalize(
     if signing == Signing::UrlV4 {
         query.set(SIGNATURE, &signature);
         parts.uri = query.uri(&parts.uri)?;
-        return Ok(None);
+        return Ok(());
     }
     let header = format!("{ALGORITHM} Credential={credential}, SignedHeaders={}, Signature={signature}", new.headers);
     parts.headers.insert(AUTHORIZATION, HeaderValue::try_from(header).expect("its parts come from a header"));
     if !has_payload {
         parts.headers.insert(PAYLOAD, HeaderValue::from_static(UNSIGNED));
     }
-    Ok(permit)
+    Ok(())
 }

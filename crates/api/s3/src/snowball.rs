@@ -18,11 +18,11 @@ use crate::checksums::ExpectedChecksums;
 use crate::options;
 use crate::properties::Properties;
 use crate::receive::{IncomingBody, Received, Stored};
+use clients::fair_slots::FairSlots;
 use hyper::header::{HeaderName, HeaderValue};
 use s3s::dto::Metadata;
 use s3s::{S3Error, S3Result, s3_error};
 use service::blob_io::Unnamed;
-use tokio::sync::Semaphore;
 
 /// The name of the metadata that asks for unpacking.
 const EXTRACT: &str = "snowball-auto-extract";
@@ -33,7 +33,7 @@ const BATCH_COUNT_MAX: usize = 100;
 /// Archives that are unpacked at a time. Each takes a thread. Others wait.
 const CONCURRENT_MAX: usize = 8;
 
-static UNPACKING: Semaphore = Semaphore::const_new(CONCURRENT_MAX);
+static UNPACKING: FairSlots = FairSlots::new(CONCURRENT_MAX);
 
 fn is_set(metadata: Option<&Metadata>, name: &str) -> bool {
     metadata.and_then(|metadata| metadata.get(name)).is_some_and(|value| value.eq_ignore_ascii_case("true"))
@@ -223,7 +223,7 @@ impl<'r> Snowball<'r> {
     /// Stores the objects of the archive in these files, which was sent as `key`.
     pub async fn unpack(&self, key: &str, files: &[Unnamed]) -> S3Result<()> {
         let needs_end = !is_from_minio_go(key);
-        let _permit = UNPACKING.acquire().await.expect("it is never closed");
+        let _permit = UNPACKING.acquire(&self.api.verified_user()).await;
         self.api.pipelined(self.check_all(files, needs_end)).await?;
         self.store_all(files, needs_end).await
     }

@@ -22,8 +22,14 @@ use std::sync::Arc;
 #[derive(Clone, Default)]
 struct Recorded(Arc<Mutex<Vec<u8>>>);
 
-/// Returns the body for `s3s`, and records it if it is XML.
-pub fn record(parts: &mut Parts, body: Body, address: &Address, query: &Query) -> Body {
+/// Returns the body for `s3s`, and records it if it is XML. It then passes through `count`.
+pub fn record(
+    parts: &mut Parts,
+    body: Body,
+    address: &Address,
+    query: &Query,
+    count: impl FnOnce(Body) -> Body,
+) -> Body {
     let is_xml = match parts.method {
         Method::PUT => !address.has_key || query.has("acl") || query.has("tagging"),
         Method::POST => query.has("delete") || query.has("uploadId"),
@@ -38,7 +44,7 @@ pub fn record(parts: &mut Parts, body: Body, address: &Address, query: &Query) -
     if body.is_end_stream() {
         return body;
     }
-    Body::http_body(body.map_frame(move |frame| {
+    Body::http_body(count(body).map_frame(move |frame| {
         if let Some(data) = frame.data_ref() {
             recorded.0.lock().extend_from_slice(data);
         }

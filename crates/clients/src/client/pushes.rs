@@ -80,6 +80,10 @@ impl Receiver for Client {
         }
     }
 
+    fn count_subscription(&self, bytes: isize) {
+        self.count_state(bytes);
+    }
+
     fn is_closing(&self) -> bool {
         self.is_closing.load(Ordering::Relaxed)
     }

@@ -3,6 +3,7 @@
 //! Invariants: a connection's number is never used for another one. In a cluster, it is the same on every node. A connection that was unregistered or killed receives no further
 //! pushes.
 
+use super::slots::{self, Claim};
 use super::{Client, FeedLimits, Modes, Waiting};
 use crate::feed::{Bounds, SharedBounds};
 use crate::monitor::Monitors;
@@ -110,6 +111,7 @@ impl ClientRegistry {
             limits: Arc::new(FeedLimits {
                 normal: SharedBounds::new(Bounds::of_limit(0, 0, 0)),
                 pubsub: SharedBounds::new(Bounds::of_limit(0, 0, 0)),
+                memory: budget::Pool::new(),
             }),
         }
     }
@@ -129,11 +131,11 @@ impl ClientRegistry {
         socket: &impl AsRawFd,
         clients_max: usize,
     ) -> Option<Arc<Client>> {
-        self.register_as(None, peer, local, socket, clients_max)
+        self.register_as(None, peer, local, socket, clients_max, || false)
     }
 
     /// As [`ClientRegistry::register`]. A forwarded connection keeps `first_id`, its number on its first node, unless that is
-    /// still in use here.
+    /// still in use here. If there is no slot, but `may_log_in` returns true, the connection is provisional.
     pub fn register_as(
         &self,
         first_id: Option<u64>,
@@ -141,9 +143,13 @@ impl ClientRegistry {
         local: impl Display,
         socket: &impl AsRawFd,
         clients_max: usize,
+        may_log_in: impl FnOnce() -> bool,
     ) -> Option<Arc<Client>> {
+        // Not under the lock, which a change of the users takes.
+        let may_log_in = clients_max <= self.count() + slots::RESERVED_COUNT && may_log_in();
         let mut connected = self.connected.lock();
-        if clients_max <= connected.clients.len() {
+        let has_slot = slots::make_room(&connected.clients, clients_max);
+        if !has_slot && !may_log_in {
             return None;
         }
         let own_range = connected.id_last / IDS_PER_MEMBER;
@@ -153,12 +159,25 @@ impl ClientRegistry {
             connected.id_last
         });
         let client = Arc::new(Client::accepted(id, peer, local, socket.as_raw_fd(), &self.limits));
+        client.is_provisional.store(!has_slot, Ordering::Relaxed);
+        let weak = Arc::downgrade(&client);
+        client.memory.on_eviction(move || _ = weak.upgrade().map(|client| client.kill()));
         if connected.is_stopping {
             client.drain();
         }
         let before = connected.clients.insert(id, Arc::clone(&client));
         assert!(before.is_none(), "a connection's number is never used twice");
         Some(client)
+    }
+
+    /// Finds a slot for a provisional connection that has logged in. Returns whether there is one.
+    pub fn claim_slot(&self, client: &Client, claim: Claim<'_>, clients_max: usize) -> bool {
+        slots::claim(&self.connected.lock().clients, client, claim, clients_max)
+    }
+
+    /// The memory of all buffers.
+    pub fn memory(&self) -> &budget::Pool {
+        &self.limits.memory
     }
 
     /// A client for commands that run apart from the connection with this number, or for the server itself (0). It is not
@@ -241,13 +260,15 @@ impl ClientRegistry {
         self.connected.lock().clients.values().filter(is_old).count()
     }
 
-    /// Closes connections for which too many bytes have waited for too long, and those that have been draining for too long.
+    /// Closes connections for which too many bytes have waited for too long, and those that have been draining or provisional for
+    /// too long.
     pub fn close_slow(&self) {
         let now_ns = env::monotonic_ns();
         for client in self.connected.lock().clients.values() {
             let since_ns = client.draining_since_ns.load(Ordering::Acquire);
             let is_overdue = since_ns != 0 && DRAIN_TIME_MAX < Duration::from_nanos(now_ns.saturating_sub(since_ns));
-            if is_overdue || client.feed.overruns(client.bounds(), now_ns) {
+            let is_late = client.is_provisional() && client.accepted_ns + 2 * slots::LOGIN_NS_MAX < now_ns;
+            if is_overdue || is_late || client.feed.overruns(client.bounds(), now_ns) {
                 client.kill();
             }
         }
@@ -388,7 +409,11 @@ impl host::Clients for ClientRegistry {
 
     fn update(&self, session: &Session) {
         if let Some(client) = self.find(session.id) {
-            *client.modes.lock() = Modes::of(session);
+            let modes = Modes::of(session);
+            let added_bytes = modes.bytes() - std::mem::replace(&mut *client.modes.lock(), modes).bytes();
+            client.set_user(session.is_authenticated.then(|| session.user.name()));
+            client.memory.set_exempt(session.no_evict || client.is_own.load(Ordering::Relaxed));
+            client.count_state(added_bytes);
             client.is_resp3.store(session.protocol == Protocol::Resp3, Ordering::Relaxed);
             client.is_subscriber.store(session.subscription_count > 0, Ordering::Relaxed);
             client.follows_slots.store(!session.has_selected && session.db.0 == 0, Ordering::Relaxed);

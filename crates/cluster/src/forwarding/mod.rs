@@ -94,6 +94,10 @@ pub async fn forward(executor: &mut Executor, socket: &mut Socket, port: Port, i
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
+    // No other node can admit a connection beyond this node's `maxclients`.
+    if !executor.has_slot() {
+        return ForwardResult::Served;
+    }
     let state = match protocol {
         ClientProtocol::Resp | ClientProtocol::Amqp => ForwardedClient::new(&server, &executor.session, &client, input),
         _ => ForwardedClient::before_login(&server, &executor.session, &client, input),
@@ -253,8 +257,10 @@ pub(crate) async fn serve_client(
     let peer = forwarded.address().unwrap_or(upstream.peer);
     // HTTP APIs build URLs of this node from the local address.
     let (id, local) = forwarded.origin().filter(|_| port == Port::Resp).unzip();
-    let (local, clients_max) = (local.unwrap_or(upstream.local), server.settings.clients_max());
-    let Some(client) = server.clients.register_as(id, peer, local, &upstream.descriptor, clients_max) else { return };
+    let Some(client) = server.register_client(port, id, (peer, local.unwrap_or(upstream.local)), &upstream.descriptor)
+    else {
+        return;
+    };
     let (clients, id) = (Arc::clone(&server.clients), client.id());
     let mut socket = Socket::new(stream, client);
     socket.read_ahead = forwarded.take_input().into();

@@ -5,22 +5,17 @@
 
 use super::SILENCE_MAX;
 use net::link::{DATA_BYTES_MAX, Kind, Link, WINDOW_BYTES, invalid};
-use net::stream::{READ_BYTES, Stream};
+use net::stream::Stream;
 use service::executor::Executor;
 use service::forwarding::call::{Answer, Call};
 use service::forwarding::client::ForwardedClient;
-use service::socket::{End, Received, Socket, Stall};
+use service::socket::{End, Socket, Stall};
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 use tokio::io::AsyncWrite;
-use tokio::time::{Instant, sleep};
-
-/// How long a client may continue to send after the leader has closed the connection, and how long it may pause meanwhile.
-const LINGER_TIME_MAX: Duration = Duration::from_secs(30);
-const LINGER_PAUSE_MAX: Duration = Duration::from_secs(1);
+use tokio::time::sleep;
 
 /// What the first node still sends to the leader.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -54,7 +49,8 @@ pub(super) async fn relay(
     upstream: Stream,
     reads_ahead: bool,
 ) -> Result<Option<ForwardedClient>, End> {
-    let (link, sending) = (Link::new(upstream), Sending::Everything);
+    let (mut link, sending) = (Link::new(upstream), Sending::Everything);
+    link.charge_to(socket.client.memory().reservation());
     let mut relay = Relay {
         link,
         sending,
@@ -108,7 +104,7 @@ pub(super) async fn relay(
             Some(_) => return Err(invalid().into()),
             None => {
                 drop(relay);
-                return linger(socket).await.map(|()| None);
+                return socket.linger().await.map(|()| None);
             }
         }
     }
@@ -196,18 +192,4 @@ impl Relay {
         self.is_writing = false;
         Poll::Ready(Ok(()))
     }
-}
-
-/// Closes the sending side, and discards what the client still sends. Otherwise the system would reset the connection, and the
-/// client could lose the last reply, such as the refusal of an upload.
-async fn linger(socket: &mut Socket) -> Result<(), End> {
-    let (last, mut input) = (Instant::now() + LINGER_TIME_MAX, Vec::new());
-    tokio::time::timeout(LINGER_PAUSE_MAX, socket.shut()).await.map_err(|_| End::TooSlow)??;
-    while Instant::now() < last
-        && socket.read_more(&mut input, READ_BYTES, Some(Instant::now() + LINGER_PAUSE_MAX)).await?
-            != Received::TimedOut
-    {
-        input.clear();
-    }
-    Ok(())
 }

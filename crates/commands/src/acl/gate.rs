@@ -234,6 +234,17 @@ pub fn may_run_with_other_keys(session: &Session, resolved: Resolved, args: &Arg
     check(&session.user.user(), resolved, args, session.db).err().is_none_or(|denied| denied.reason == Reason::Key)
 }
 
+/// Whether a user may connect beyond `maxclients`: it has a password, and may raise the limit or close connections.
+pub fn has_reserved_slot(account: &Account, users: &super::Users) -> bool {
+    let (user, mut commands) = (account.user(), wire::args::ArgsQueue::default());
+    commands.push([&b"CONFIG"[..], b"SET", b"maxclients", b"1"]);
+    commands.push([&b"CLIENT"[..], b"KILL", b"ID", b"1"]);
+    let may = |args: Args<'_>| {
+        run::resolve_internal(users.table(), &args).is_ok_and(|resolved| check(&user, resolved, &args, DbId(0)).is_ok())
+    };
+    !user.is_open() && (may(commands.args(0)) || may(commands.args(1)))
+}
+
 /// Whether the session's user may run this command. Logs nothing.
 pub fn may_run(session: &Session, resolved: Resolved, args: &Args<'_>) -> bool {
     !session.user.is_limited() || check(&session.user.user(), resolved, args, session.db).is_ok()

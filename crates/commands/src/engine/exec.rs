@@ -121,10 +121,11 @@ fn exec<'e>(
         Reply::new(out, session.protocol).error(discarded(&Error::text(run::no_room(engine.journal))).reply());
         return Ran::refused();
     }
+    budget::expect_work(transaction.queued_bytes(), 8);
     let needs_all = std::mem::take(&mut session.needs_all_partitions);
     let ids = if needs_all { engine.keyspace.ids().collect() } else { locks(engine.keyspace, &transaction) };
     let begin = Begin { db: session.db, now: moment.now, clock: moment.clock, no_touch: session.no_touch };
-    let Scratch { effects, garbage, lookups, grown_bytes, ready, .. } = scratch;
+    let Scratch { effects, garbage, lookups, grown_bytes, ready, memory, .. } = scratch;
     let needs = session.needs(transaction.flags());
     let mut tx = match Tx::begin_command(engine.keyspace, engine.journal, &ids, || needs, begin, effects) {
         Ok(tx) => tx,
@@ -146,7 +147,7 @@ fn exec<'e>(
     if session.imports && tx.keeps_expired() {
         tx.see_expired();
     }
-    let mut reply = Reply::new(out, session.protocol);
+    let mut reply = Reply::new(out, session.protocol).limited(memory, false);
     if has_changed(&transaction, &mut tx) {
         reply.null_array();
         let revealed = tx.commit(garbage).revealed;

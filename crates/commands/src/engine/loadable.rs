@@ -6,6 +6,7 @@ use crate::engine::call::{Call, Flow};
 use crate::engine::elements::{self, Elements};
 use crate::engine::error::Error;
 use crate::engine::host::Host;
+use crate::engine::room::{ELEMENT_NS, UNCHECKED_BYTES_MAX};
 use crate::engine::spec::{Flags, Spec};
 use crate::refuse;
 use keyspace::Value;
@@ -17,8 +18,6 @@ use std::ops::Range;
 /// A command holds what it reads as pages, as its result, and in the reply or the journal record. Pages count twice, because
 /// they may be half empty.
 const COPY_COUNT: u64 = 4;
-/// Every process has memory for this much.
-const UNCHECKED_BYTES_MAX: usize = 1 << 20;
 /// Pages can be evicted as fast as they are read. After this many attempts, a command reads the rest under its locks.
 pub(super) const READ_AHEAD_ATTEMPTS_MAX: u8 = 16;
 
@@ -132,15 +131,16 @@ impl Call<'_> {
         keys: impl Iterator<Item = &'k [u8]> + Clone,
         operation: SetOperation,
     ) -> Result<(), Error> {
-        if !self.tx.has_pages() {
-            return Ok(());
-        }
         let mut counts = keys.clone().map(|key| self.tx.member_count(key));
         let count = match operation {
             SetOperation::Union => counts.max(),
             SetOperation::Inter => counts.min(),
             SetOperation::Diff => counts.next(),
         };
+        budget::expect_work(count.unwrap_or(0), keys.clone().count() * ELEMENT_NS);
+        if !self.tx.has_pages() {
+            return Ok(());
+        }
         ensure_memory(self.host, keys.map(|key| self.tx.paged_bytes(key, count.unwrap_or(0))).sum())
     }
 }

@@ -58,6 +58,7 @@ pub(crate) mod random;
 pub(crate) mod record_size;
 pub mod redact;
 pub mod role;
+pub mod room;
 pub mod route;
 pub mod run;
 pub mod session;

@@ -18,11 +18,12 @@ use crate::acl::{self, Context};
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::record_size::ensure_args_fit;
+use crate::engine::room::{NO_MEMORY, limit_read_values};
 use crate::engine::run::{Resolved, Verdict, remember};
 use crate::engine::spec::Flags;
 use base::{DbId, TimeMs};
 use wire::args::Args;
-use wire::reply::{Protocol, Reply};
+use wire::reply::Protocol;
 
 /// What caused a command to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,6 +105,8 @@ impl<'c> Call<'c> {
         self.args = args;
         self.may_wait = false;
         self.tx.read_in_place();
+        limit_read_values(&mut self.tx);
+        self.reply.begin_nested(spec.flags.has(Flags::READONLY));
         self.tx.set_db(self.session.db);
         self.tx.set_no_touch(self.session.no_touch);
         self.tx.report_misses(spec.flags.has(Flags::READONLY));
@@ -114,7 +117,9 @@ impl<'c> Call<'c> {
             .and_then(|()| self.check_role(spec))
             .and_then(|()| self.check_share(&resolved, origin))
             .and_then(|()| self.protect_declared(resolved))
-            .and_then(|()| self.handle_nested(spec));
+            .and_then(|()| self.handle_nested(spec))
+            .and_then(|flow| if self.reply.is_refused() { Err(NO_MEMORY) } else { Ok(flow) });
+        self.reply.begin_nested(false);
         let (flow, verdict) = match outcome {
             Ok(Flow::Close) => (Flow::Close, Verdict::Answered),
             Ok(Flow::Done | Flow::Subscribed | Flow::Unsubscribed) => (Flow::Done, Verdict::Answered),
@@ -168,10 +173,11 @@ impl<'c> Call<'c> {
         // lifetime 'x that they hold comes from the call itself. Of its fields, only `args` and `reply` hold anything
         // of 's, and both are restored below. A panic ends the process.
         let call = unsafe { &mut *std::ptr::from_mut(self).cast::<Call<'s>>() };
-        let own_reply = std::mem::replace(&mut call.reply, Reply::new(out, protocol));
+        let own_reply = call.reply.redirect(out, protocol);
         let (own_args, may_wait) = (call.args, call.may_wait);
         let result = work(call, args);
-        (call.args, call.reply, call.may_wait) = (own_args, own_reply, may_wait);
+        call.reply.restore(own_reply);
+        (call.args, call.may_wait) = (own_args, may_wait);
         result
     }
 }

@@ -16,6 +16,7 @@ use crate::engine::footprint::Footprint;
 use crate::engine::host::Host;
 use crate::engine::nested::Observer;
 use crate::engine::record_size;
+use crate::engine::room::{NO_MEMORY, ensure_copies_fit};
 use crate::engine::session::{Caching, Session, Unfinished};
 use crate::engine::spec::{Flags, Group, Keys, Scope, Spec};
 use crate::engine::table::{Row, Table, full_name};
@@ -30,6 +31,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 use wire::args::Args;
 use wire::reply::{Apart, Reply};
+use wire::reply_memory::ReplyMemory;
 
 pub use keyspace::moment::{Moment, NO_SPACE, no_room};
 
@@ -71,6 +73,8 @@ pub struct Scratch {
     pub ready: Vec<Ready>,
     /// Large strings that belong to replies but were not copied into them, if the connection can send them separately.
     pub apart: Apart,
+    /// The memory of the replies. The connection releases it when it has sent them.
+    pub memory: ReplyMemory,
     /// The receive buffer, if the connection can share it. Large values then refer to it instead of being copied.
     pub source: Option<Arc<Vec<u8>>>,
     /// The next command reads spilled values under its locks, because they spill again before it has them all.
@@ -273,7 +277,7 @@ pub fn run<'e>(
         return Ran::refused();
     }
     let is_large = LARGE_ARGS_BYTES < args.source_bytes();
-    if is_large && let Err(error) = ensure_room(engine.journal, spec, &args) {
+    if is_large && let Err(error) = ensure_room(engine.journal, &scratch.memory, spec, &args) {
         Reply::new(out, protocol).error(error.reply());
         return Ran::refused();
     }
@@ -290,7 +294,7 @@ pub fn run<'e>(
         None => SmallVec::new(),
     };
     let begin = Begin { db: session.db, now: moment.now, clock: moment.clock, no_touch: session.no_touch };
-    let Scratch { effects, garbage, lookups, grown_bytes, ready, apart, source, reads_in_place } = scratch;
+    let Scratch { effects, garbage, lookups, grown_bytes, ready, apart, memory, source, reads_in_place } = scratch;
     let needs = || session.needs(spec.flags);
     let tx = match Tx::begin_command(engine.keyspace, engine.journal, &ids, needs, begin, effects) {
         Ok(tx) => tx,
@@ -303,7 +307,7 @@ pub fn run<'e>(
     if engine.keyspace.checks_share() && !admission::admits(engine.host, &tx, session, &resolved, &args) {
         return Ran::Elsewhere;
     }
-    let reply = Reply::with_apart(out, protocol, apart);
+    let reply = Reply::with_apart(out, protocol, apart).limited(memory, spec.flags.has(Flags::READONLY));
     let start = reply.mark();
     let Engine { table, host, observer, .. } = engine;
     // The transaction is created in place, because it is the largest value here and moving it is slow.
@@ -342,12 +346,13 @@ pub fn run<'e>(
         remember(engine.host, call.session, spec, &call.args);
     }
     let (flow, verdict) = match outcome {
-        Ok(flow) => (flow, Verdict::Answered),
+        Ok(flow) if !call.reply.is_refused() => (flow, Verdict::Answered),
         Err(Error::Spilled) if !call.tx.has_changes() => {
             call.reply.rewind(start);
             return Ran::Spilled(call.tx.into_spilled());
         }
-        Err(error) => {
+        failed => {
+            let error = failed.err().unwrap_or(NO_MEMORY);
             call.reply.rewind(start);
             call.reply.error(error.reply());
             (Flow::Done, Verdict::of(&error))
@@ -399,8 +404,9 @@ fn not_permitted(session: &mut Session, spec: &Spec, error: Error, out: &mut Vec
 /// Whether the journal has space for a record with these arguments. Without this check, a large value that does not fit
 /// would be refused only after it is in memory.
 #[cold]
-fn ensure_room(journal: &Journal, spec: &Spec, args: &Args<'_>) -> Result<(), Error> {
+fn ensure_room(journal: &Journal, memory: &ReplyMemory, spec: &Spec, args: &Args<'_>) -> Result<(), Error> {
     record_size::ensure_args_fit(spec, args, 0)?;
+    ensure_copies_fit(memory, spec, args)?;
     let bytes = args.iter().map(<[u8]>::len).sum::<usize>() + RECORD_FRAME_BYTES;
     let has_room = || u32::try_from(bytes).is_ok_and(|bytes| journal.ensure_room(bytes).is_ok());
     if spec.flags.has(Flags::DENYOOM) && !has_room() { Err(Error::text(no_room(journal))) } else { Ok(()) }
@@ -410,7 +416,12 @@ fn ensure_room(journal: &Journal, spec: &Spec, args: &Args<'_>) -> Result<(), Er
 /// and an open transaction is aborted.
 #[cold]
 pub fn unfetched(session: &mut Session, resolved: Resolved, reason: &dyn Display) -> Error {
-    let error = refuse!("ERR a value could not be read back from the journal: {reason}");
+    abandoned(session, resolved, refuse!("ERR a value could not be read back from the journal: {reason}"))
+}
+
+/// The reply to a command that has stopped for spilled values, and does not run again because of `error`.
+#[cold]
+pub fn abandoned(session: &mut Session, resolved: Resolved, error: Error) -> Error {
     (session.unfinished, session.read_ahead_count) = (Unfinished::default(), 0);
     if resolved.spec.scope != Scope::Queued {
         return error;

@@ -169,8 +169,8 @@ impl Begun {
         out: &mut Vec<u8>,
         scratch: &mut Scratch,
     ) -> Slice {
-        let Scratch { effects, garbage, apart, .. } = scratch;
-        let mut reply = Reply::with_apart(out, self.protocol, apart);
+        let Scratch { effects, garbage, apart, memory, .. } = scratch;
+        let mut reply = Reply::with_apart(out, self.protocol, apart).limited(memory, true);
         let partition = engine.keyspace.partition_of(&self.key);
         let begin = Begin { db: self.db, now: moment.now, clock: moment.clock, no_touch: true };
         let tx = Tx::begin_command(engine.keyspace, engine.journal, &[partition], || self.needs, begin, effects);
@@ -179,18 +179,21 @@ impl Begun {
             let is_last = catch_unreadable(|| self.write(&tx, &mut reply)).ok()??;
             Some((is_last, tx.commit(garbage).revealed))
         });
+        if matches!(written, Some((false, _))) && ASIDE_BYTES_MIN <= reply.since(self.start).len() {
+            reply.put_aside(self.start);
+        }
         match written {
+            Some((_, revealed)) if reply.is_refused() => {
+                reply.rewind(self.start);
+                reply.error(budget::NO_MEMORY);
+                Slice::Last { revealed }
+            }
             None => {
                 reply.rewind(self.start);
                 Slice::Changed
             }
             Some((true, revealed)) => Slice::Last { revealed },
-            Some((false, _)) => {
-                if ASIDE_BYTES_MIN <= reply.since(self.start).len() {
-                    reply.put_aside(self.start);
-                }
-                Slice::More
-            }
+            Some((false, _)) => Slice::More,
         }
     }
 

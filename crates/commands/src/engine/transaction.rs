@@ -63,6 +63,7 @@ pub struct Transaction {
     /// The database that the last queued SELECT names.
     selected: Option<DbId>,
     watched: HashMap<(DbId, Vec<u8>), Watched>,
+    watched_bytes: usize,
     /// The spilled values that its keys need were read once already.
     pub(crate) is_fetched: bool,
 }
@@ -76,6 +77,7 @@ impl Transaction {
             flags: Flags::NONE,
             selected: None,
             watched: HashMap::new(),
+            watched_bytes: 0,
             is_fetched: false,
         }
     }
@@ -95,6 +97,8 @@ impl Transaction {
     pub(crate) fn watch(transaction: &mut Option<Box<Transaction>>, tx: &mut Tx<'_>, key: &[u8]) {
         let transaction = transaction.get_or_insert_with(|| Box::new(Transaction::new(TransactionPhase::Watching)));
         transaction.watched.entry((tx.db(), key.to_vec())).or_insert_with(|| {
+            // The key is also in the table of witnesses.
+            transaction.watched_bytes += 2 * (key.len() + size_of::<((DbId, Vec<u8>), Watched)>());
             let state = tx.key_state(key);
             Watched { state, witness: state.is_absent().then(|| tx.witness(key)) }
         });
@@ -187,6 +191,11 @@ impl Transaction {
     /// Bytes of memory that the queued commands take.
     pub fn queued_bytes(&self) -> usize {
         self.args.bytes() + self.commands.len() * size_of::<Resolved>()
+    }
+
+    /// The memory that it needs: EXEC copies the arguments of writes into their keys and into the journal.
+    pub fn needed_bytes(&self) -> usize {
+        self.watched_bytes + self.queued_bytes() * if self.flags.has(Flags::DENYOOM) { 3 } else { 1 }
     }
 
     /// UNWATCH.

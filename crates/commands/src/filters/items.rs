@@ -3,6 +3,7 @@
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::modules::ensure_enabled;
+use crate::engine::room::ensure_elements_fit;
 use base::number::{parse_f64, parse_i64};
 use bloom::{ItemHash, Shape};
 use keyspace::effect::FilterChange;
@@ -107,6 +108,20 @@ fn ensure_readable(call: &mut Call<'_>) -> Result<bool, Error> {
     call.ensure_loadable(call.arg(1), bit_count * (call.arg_count() - 2)).map(|()| true)
 }
 
+/// Refuses items that would allocate more of a sparse filter than there is memory for. Each bit can take a new block.
+fn ensure_blocks_fit(call: &mut Call<'_>, options: Options) -> Result<(), Error> {
+    let item_count = call.arg_count();
+    let bytes_of = |shape: &Shape, allocated: usize| {
+        let bit_count = shape.layers.last().map_or(0, |layer| layer.hash_count as usize) * item_count;
+        (bit_count * keyspace::filter::BLOCK_BYTES).min((shape.bytes() as usize).saturating_sub(allocated))
+    };
+    let bytes = match call.tx.filter(call.args.at(1))? {
+        Some(filter) => bytes_of(filter.shape(), filter.heap_bytes()),
+        None => Shape::new(options.capacity, options.error_rate, None).map_or(0, |shape| bytes_of(&shape, 0)),
+    };
+    ensure_elements_fit(&call.reply, 1, bytes)
+}
+
 /// Adds an item to a filter that exists. Returns whether it is new.
 fn add_item(call: &mut Call<'_>, item: &[u8]) -> Result<bool, Error> {
     let (key, item) = (call.arg(1), ItemHash::of(item));
@@ -144,7 +159,9 @@ pub(super) fn add(call: &mut Call<'_>) -> Result<Flow, Error> {
 fn add_all(call: &mut Call<'_>, options: Options, first: usize) -> Result<Flow, Error> {
     // Each item may need a layer, too.
     call.ensure_room((2 * call.arg(1).len() + ITEM_BYTES).saturating_mul(call.arg_count()))?;
-    if !ensure_readable(call)? {
+    let exists = ensure_readable(call)?;
+    ensure_blocks_fit(call, options)?;
+    if !exists {
         options.create(call)?;
     }
     let (start, mut count, mut has_added) = (call.reply.mark(), 0, false);

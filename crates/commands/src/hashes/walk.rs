@@ -8,6 +8,7 @@ use crate::engine::call::{Call, Flow};
 use crate::engine::elements::Elements;
 use crate::engine::error::Error;
 use crate::engine::random::{LISTED_RATIO_MAX, Random, shuffle_first};
+use crate::engine::room::ensure_elements_fit;
 use crate::engine::route::Route;
 use crate::engine::slices::{self, PutField, SliceCursor};
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
@@ -203,6 +204,7 @@ fn random(call: &mut Call<'_>) -> Result<Flow, Error> {
             return Ok(Flow::Done);
         }
         RandomRequest::Repeated(count) => {
+            ensure_elements_fit(&call.reply, count, size_of::<Field<'_>>())?;
             let fields = repeated(hash, live_count, count, now, &mut random);
             let bytes = |field: &Field<'_>| field.name.len() + if with_values { field.value.len() } else { 0 };
             ensure_fits(fields.iter().map(bytes).sum())?;

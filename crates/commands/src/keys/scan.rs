@@ -158,7 +158,10 @@ fn pattern(word: &[u8]) -> Option<&[u8]> {
 }
 
 fn fits(pattern: Option<&[u8]>, name: &[u8]) -> bool {
-    pattern.is_none_or(|pattern| glob_matches(pattern, name, Case::Sensitive))
+    pattern.is_none_or(|pattern| {
+        budget::expect_work(name.len(), pattern.len());
+        glob_matches(pattern, name, Case::Sensitive)
+    })
 }
 
 fn count(word: &[u8]) -> Result<usize, Error> {
@@ -302,6 +305,7 @@ pub(crate) fn scan_keys(
 
 fn keys(call: &mut Call<'_>) -> Result<Flow, Error> {
     let (pattern, now) = (pattern(call.arg(1)), call.expiry_cutoff());
+    budget::expect_work(key_counts(call).iter().sum(), 100 + call.arg(1).len().pow(2));
     let Call { tx, reply, .. } = call;
     let (mark, mut count) = (reply.mark(), 0);
     let _ = tx.each_partition(PartitionId(0), |partition, db| {

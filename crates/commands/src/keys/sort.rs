@@ -12,6 +12,7 @@ use crate::acl::{Categories, may_read_any_key};
 use crate::engine::call::{Call, Flow};
 use crate::engine::elements::Elements;
 use crate::engine::error::Error;
+use crate::engine::room::{NO_MEMORY, UNCHECKED_BYTES_MAX, ensure_elements_fit};
 use crate::engine::route::{Data, Route};
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use crate::engine::touches::{KeyUse, Touches};
@@ -262,6 +263,7 @@ fn and_on<T>(found: Result<T, Error>, spilled: &mut bool) -> Result<Option<T>, E
 }
 
 fn sorted(call: &mut Call<'_>, options: &SortOptions<'_>, elements: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>, Error> {
+    ensure_elements_fit(&call.reply, elements.len(), 2 * size_of::<(Weight, Vec<u8>)>())?;
     let (mut weighed, mut spilled) = (Vec::with_capacity(elements.len()), false);
     for element in elements {
         let found = match options.by {
@@ -298,12 +300,18 @@ fn results(
     let count = elements.len().saturating_mul(options.get.len());
     let mut bytes = count.saturating_mul(size_of::<Option<Vec<u8>>>());
     ensure_fits(bytes)?;
+    ensure_elements_fit(&call.reply, count, size_of::<Option<Vec<u8>>>())?;
+    let mut checked_bytes = bytes;
     let (mut results, mut spilled) = (Vec::with_capacity(count), false);
     for element in &elements {
         for pattern in &options.get {
             let found = and_on(pattern.look_up(call, element), &mut spilled)?;
             bytes += found.iter().flatten().map(Vec::len).sum::<usize>();
             ensure_fits(bytes)?;
+            if checked_bytes + UNCHECKED_BYTES_MAX < bytes {
+                // The reply, or the stored list, is a second copy.
+                checked_bytes = if call.reply.has_room(2 * bytes) { bytes } else { return Err(NO_MEMORY) };
+            }
             results.extend(found);
         }
     }

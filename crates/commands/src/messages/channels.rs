@@ -69,6 +69,9 @@ pub trait Receiver: Send + Sync {
     /// Reports that connection `id`, which received the invalidations for this one, has closed.
     fn redirection_broke(&self, id: u64);
 
+    /// Reports that a subscription with this much memory has begun, or has ended if it is negative. Must not block.
+    fn count_subscription(&self, _bytes: isize) {}
+
     /// Whether the connection has closed or is closing.
     fn is_closing(&self) -> bool;
 }
@@ -125,6 +128,11 @@ pub struct Channels {
     relay: OnceLock<Arc<dyn Listener>>,
 }
 
+/// The memory of a subscription. Most of it is the first node of its map of subscribers.
+fn subscription_bytes(name: &[u8]) -> isize {
+    (400 + name.len()).cast_signed()
+}
+
 impl Subscriptions {
     fn note_change(&mut self, kind: ChannelKind, name: &[u8]) {
         let Some(on_change) = &self.on_change else { return };
@@ -139,7 +147,9 @@ impl Subscriptions {
         self.note_change(kind, name);
         let names = &mut self.names[kind as usize];
         let subscribers = names.get_mut(name).expect("a connection's own names have subscribers");
-        subscribers.remove(&id);
+        if let Some(receiver) = subscribers.remove(&id) {
+            receiver.count_subscription(-subscription_bytes(name));
+        }
         if subscribers.is_empty() {
             names.remove(name);
         }
@@ -174,6 +184,7 @@ impl Channels {
         let state = &mut *self.state.lock();
         let own = state.own.entry(id).or_default();
         if !own[kind as usize].contains(name) {
+            receiver.count_subscription(subscription_bytes(name));
             let name: Name = name.into();
             own[kind as usize].insert(Arc::clone(&name));
             state.note_change(kind, &name);

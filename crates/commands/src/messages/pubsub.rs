@@ -207,6 +207,9 @@ fn ssubscribe(call: &mut Call<'_>) -> Result<Flow, Error> {
 fn subscribe_all(call: &mut Call<'_>, kind: ChannelKind, word: &[u8]) -> Result<Flow, Error> {
     let Some(receiver) = call.host.receiver(call.session.id) else { return Ok(Flow::Close) };
     for name in call.args.skip(1).iter() {
+        if receiver.is_closing() {
+            return Ok(Flow::Close);
+        }
         let counts = call.host.channels().subscribe(call.session.id, kind, name, &receiver);
         answer(call, word, Some(name), kind, counts);
     }

@@ -9,6 +9,7 @@
 use crate::engine::error::Error;
 use crate::scripts::declared_keys::Locks;
 use crate::scripts::libraries::Libraries;
+use budget::{Charge, Part};
 use script::{Digest, Kind, ScriptFlags, Stop};
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
@@ -17,6 +18,8 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 /// Most scripts of EVAL. Beyond it, the least recently used one is removed. Scripts of SCRIPT LOAD stay.
 pub const EVAL_SCRIPTS_COUNT_MAX: usize = 500;
 
+/// The scripts of EVAL may take an eighth of the limit for scripts, and this much if it is reached.
+const EVAL_BYTES_MIN: usize = 256 << 10;
 /// Most debugging sessions at a time. Each has its own thread.
 pub const DEBUGGED_COUNT_MAX: usize = 8;
 
@@ -25,6 +28,8 @@ pub const DEBUGGED_COUNT_MAX: usize = 8;
 const ASIDE_EVERY_MS: u64 = 100;
 const BUSY_EVAL: &str = "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE.";
 const BUSY_FUNCTION: &str = "BUSY Redis is busy running a script. You can only call FUNCTION KILL or SHUTDOWN NOSAVE.";
+/// The error for a script that does not fit the cache.
+pub(crate) const CACHE_FULL: &str = "OOM the script cache has no room for this script; SCRIPT FLUSH empties it";
 const NOT_BUSY: &str = "NOTBUSY No scripts in execution right now.";
 const UNKILLABLE: &str = "UNKILLABLE Sorry the script already executed write commands against the dataset. You can \
     either wait the script termination or kill the server in a hard way using the SHUTDOWN NOSAVE command.";
@@ -65,12 +70,21 @@ pub struct Script {
     of: u64,
 }
 
-#[derive(Default)]
 struct Known {
     scripts: HashMap<Digest, Arc<Script>, foldhash::fast::RandomState>,
     eval_count: usize,
     evicted_count: u64,
-    bytes: usize,
+    eval_bytes: usize,
+    /// What SCRIPT LOAD has added for each user.
+    loaded_bytes: HashMap<Vec<u8>, usize>,
+    memory: Charge,
+}
+
+impl Default for Known {
+    fn default() -> Known {
+        let (scripts, loaded_bytes, memory) = (HashMap::default(), HashMap::new(), Charge::new(Part::Scripts, 0));
+        Known { scripts, eval_count: 0, evicted_count: 0, eval_bytes: 0, loaded_bytes, memory }
+    }
 }
 
 /// A node's script cache, and the scripts that are running.
@@ -201,11 +215,15 @@ impl Scripts {
         if let Some(script) = known.scripts.get(sha) {
             if is_loaded && !script.is_loaded.swap(true, Ordering::Relaxed) {
                 known.eval_count -= 1;
+                known.eval_bytes -= script_bytes(body);
             }
             return Arc::clone(script);
         }
         if !is_loaded {
-            if known.eval_count >= EVAL_SCRIPTS_COUNT_MAX {
+            known.eval_bytes += script_bytes(body);
+            let bytes_max =
+                if Part::Scripts.free_bytes() == 0 { EVAL_BYTES_MIN } else { Part::Scripts.bytes_max() / 8 };
+            while EVAL_SCRIPTS_COUNT_MAX <= known.eval_count || (0 < known.eval_count && bytes_max < known.eval_bytes) {
                 known.evict();
             }
             known.eval_count += 1;
@@ -221,16 +239,37 @@ impl Scripts {
             of: self.number,
         });
         self.note_use(&script);
-        known.bytes += script_bytes(&script);
+        known.memory.set(known.memory.bytes() + script_bytes(body));
         known.scripts.insert(*sha, Arc::clone(&script));
         script
+    }
+
+    /// Runs `load`, which adds a script for SCRIPT LOAD, if `user` has room for it or it is loaded already.
+    pub(crate) fn load_for(
+        &self,
+        user: &[u8],
+        (sha, body): (&Digest, &[u8]),
+        load: impl FnOnce() -> Result<Arc<Script>, Error>,
+    ) -> Result<(), Error> {
+        {
+            let known = held(&self.known);
+            if known.scripts.get(sha).is_some_and(|script| script.is_loaded.load(Ordering::Relaxed)) {
+                return Ok(());
+            }
+            if !Part::Scripts.admits(known.loaded_bytes.get(user).copied().unwrap_or(0), script_bytes(body)) {
+                return Err(Error::text(CACHE_FULL));
+            }
+        }
+        load()?;
+        *held(&self.known).loaded_bytes.entry(user.to_vec()).or_default() += script_bytes(body);
+        Ok(())
     }
 
     /// Removes all scripts (SCRIPT FLUSH) and the Lua states in which they ran.
     pub fn flush(&self) {
         let known = &mut *held(&self.known);
         known.scripts.drain().for_each(|(_, script)| script.is_gone.store(true, Ordering::Relaxed));
-        (known.eval_count, known.bytes) = (0, 0);
+        *known = Known { evicted_count: known.evicted_count, ..Known::default() };
         self.generation.store(next_stamp(), Ordering::Release);
     }
 
@@ -256,7 +295,7 @@ impl Scripts {
         };
         let (lua_bytes, functions_lua_bytes) = (bytes_of(Kind::Script), bytes_of(Kind::Function));
         let known = held(&self.known);
-        let (count, bytes, evicted_count) = (known.scripts.len(), known.bytes, known.evicted_count);
+        let (count, bytes, evicted_count) = (known.scripts.len(), known.memory.bytes(), known.evicted_count);
         ScriptStats { count, bytes, evicted_count, lua_bytes, functions_lua_bytes }
     }
 
@@ -373,15 +412,16 @@ impl Known {
         let oldest = evictable.min_by_key(|script| script.used.load(Ordering::Relaxed)).map(|script| script.sha);
         if let Some(script) = oldest.and_then(|sha| self.scripts.remove(&sha)) {
             script.is_gone.store(true, Ordering::Relaxed);
-            self.bytes -= script_bytes(&script);
+            self.memory.set(self.memory.bytes() - script_bytes(&script.body));
+            self.eval_bytes -= script_bytes(&script.body);
             self.eval_count -= 1;
             self.evicted_count += 1;
         }
     }
 }
 
-fn script_bytes(script: &Script) -> usize {
-    script.body.len() + size_of::<Script>() + size_of::<(Digest, Arc<Script>)>()
+fn script_bytes(body: &[u8]) -> usize {
+    body.len() + size_of::<Script>() + size_of::<(Digest, Arc<Script>)>()
 }
 
 /// Facts about a run when it is registered.

@@ -245,7 +245,8 @@ fn script_kill(call: &mut Call<'_>) -> Result<Flow, Error> {
 
 fn script_load(call: &mut Call<'_>) -> Result<Flow, Error> {
     let sha = sha1_hex(call.arg(2));
-    register(call.host, &sha, call.arg(2), true)?;
+    let load = || register(call.host, &sha, call.arg(2), true);
+    call.host.scripts().load_for(call.session.user.name(), (&sha, call.arg(2)), load)?;
     call.reply.bulk(&sha);
     Ok(Flow::Done)
 }

@@ -222,6 +222,9 @@ pub(crate) fn script_header(body: &[u8]) -> Result<Header, Error> {
 /// Checks that a script compiles, and adds it to the cache.
 pub(crate) fn register(host: &dyn Host, sha: &Digest, body: &[u8], is_loaded: bool) -> Result<Arc<Script>, Error> {
     let header = script_header(body)?;
+    if budget::Part::Scripts.bytes_max() < body.len() {
+        return Err(Error::text(crate::scripts::cache::CACHE_FULL));
+    }
     let mut of_thread = take_lua(host, Kind::Script);
     let compiled = of_thread.lua.compile(sha, body);
     give_back(of_thread);

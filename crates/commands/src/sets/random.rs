@@ -8,6 +8,7 @@
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::random::{LISTED_RATIO_MAX, Random, shuffle_first};
+use crate::engine::room::ensure_elements_fit;
 use crate::engine::spec::{Arity, Flags, Spec};
 use crate::engine::touches::{KeyUse, Touches};
 use crate::refuse;
@@ -153,6 +154,7 @@ fn random(call: &mut Call<'_>) -> Result<Flow, Error> {
     }
     let count = usize::try_from(count.unsigned_abs()).ok().filter(|count| *count <= REPEATED_COUNT_MAX);
     let count = count.ok_or(Error::OutOfRange)?;
+    ensure_elements_fit(&call.reply, count, b"$0\r\n\r\n".len())?;
     let start = call.reply.mark();
     call.reply.array(count);
     for _ in 0..count {

@@ -6,6 +6,7 @@ use crate::engine::call::{Call, Flow};
 use crate::engine::elements::Elements;
 use crate::engine::error::Error;
 use crate::engine::random::{LISTED_RATIO_MAX, Random, shuffle_first};
+use crate::engine::room::ensure_elements_fit;
 use crate::engine::spec::{Arity, Flags, Spec};
 use crate::hashes::walk::{RandomRequest, wanted};
 use crate::keys::scan::{ScanOptions, Walked, cursor, reply_scanned};
@@ -85,6 +86,7 @@ fn random(call: &mut Call<'_>) -> Result<Flow, Error> {
             return Ok(Flow::Done);
         }
         RandomRequest::Repeated(count) => {
+            ensure_elements_fit(&call.reply, count, size_of::<Scored<'_>>())?;
             let members: Vec<_> = drawn(set, count, &mut random).collect();
             ensure_fits(members.iter().map(|scored| scored.member.len()).sum())?;
             members

@@ -126,6 +126,10 @@ pub(crate) fn lcs(call: &mut Call<'_>) -> Result<Flow, Error> {
     if LcsTable::bytes(&a, &b).is_none_or(|bytes| limit_bytes(call.host) < bytes) {
         return Err(Error::text("ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len"));
     }
+    if !call.reply.has_room(LcsTable::bytes(&a, &b).unwrap_or(usize::MAX)) {
+        return Err(crate::engine::room::NO_MEMORY);
+    }
+    budget::expect_work(a.len() * b.len(), 5);
     let table = LcsTable::new(&a, &b);
     if wanted.ranges {
         reply_ranges(&mut call.reply, &table, wanted);

@@ -2,6 +2,7 @@
 
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
+use crate::engine::room::{NO_MEMORY, UNCHECKED_BYTES_MAX, limit_read_values};
 use crate::repetition::RepetitionGuard;
 use keyspace::{ReplyString, Stop, Str, Tx};
 use wire::reply::Reply;
@@ -78,12 +79,39 @@ pub(crate) fn getver(call: &mut Call<'_>) -> Result<Flow, Error> {
     Ok(Flow::Done)
 }
 
+/// Refuses a reply that is too large before its values are read or copied.
+#[cold]
+fn announce<'k>(reply: &mut Reply<'_>, tx: &Tx<'_>, keys: impl Iterator<Item = &'k [u8]>) -> Result<(), Error> {
+    /// The sums are checked after this many keys, so that a hopeless command releases its locks early.
+    const CHECKED_COUNT: usize = 256;
+    let entries = keys.filter_map(|key| tx.peek(key)).map(|found| tx.entry(found));
+    let (mut bytes, mut copied_bytes) = (0, 0);
+    for (index, entry) in entries.filter(|entry| entry.kind() == keyspace::Kind::String).enumerate() {
+        let value_bytes = entry.value_bytes();
+        bytes += value_bytes;
+        copied_bytes += if value_bytes < keyspace::SHARED_BYTES_MIN { value_bytes } else { 0 };
+        if index % CHECKED_COUNT == 0 && !reply.could_fit(copied_bytes) {
+            break;
+        }
+    }
+    if reply.announce(bytes, copied_bytes) { Ok(()) } else { Err(NO_MEMORY) }
+}
+
 /// MGET key [key ...]
 pub(crate) fn mget(call: &mut Call<'_>) -> Result<Flow, Error> {
     let Call { args, reply, tx, .. } = call;
     reply.array(args.count() - 1);
     let (mut is_missing, mut guard) = (false, RepetitionGuard::new(reply));
-    for key in args.skip(1).iter() {
+    let (start, mut is_announced) = (reply.mark(), false);
+    for (index, key) in args.iter().enumerate().skip(1) {
+        if !is_announced && (is_missing || UNCHECKED_BYTES_MAX < reply.since(start).len() + tx.read_bytes()) {
+            announce(reply, tx, args.skip(index).iter())?;
+            is_announced = true;
+        }
+        if reply.is_refused() {
+            return Err(NO_MEMORY);
+        }
+        limit_read_values(tx);
         guard.check(reply, args.skip(1).iter())?;
         match tx.string_for_reply(key) {
             Err(Stop::Spilled) => is_missing = true,

@@ -21,6 +21,8 @@ const RUN_BYTES_MIN: usize = 8 << 10;
 const JOINED_BYTES_MAX: usize = 24 << 10;
 /// Spilled runs that a walk asks for at once.
 const FETCHED_RUNS_MAX: usize = 16;
+/// Runs that stay in memory when a walk reads them under its locks.
+const WALKED_BYTES_MAX: usize = 8 << 20;
 
 /// How a walk through names continues.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -206,6 +208,7 @@ impl Tx<'_> {
         let mut from = from.to_vec();
         let mut next = self.run_from(part, list, &from);
         while let Some(key) = next {
+            self.spill_read_values(WALKED_BYTES_MAX);
             self.want_runs(part, list, &key);
             let Some(run) = self.run(part, &key)? else { return Ok(()) };
             let (mut index, mut walk) = (run.index_from(&from), Walk::On);

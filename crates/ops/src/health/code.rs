@@ -85,6 +85,8 @@ codes! {
         "See the server's log, and check the disks that store the blobs.";
     ConnectionsRefused, "connections-refused", Warning,
         "Close unused connections, or raise `maxclients` and the limit on open files.";
+    MemoryRefused, "memory-refused", Warning,
+        "Compare the parts of `INFO memory` with their limits, and `tot-mem` in `CLIENT LIST`. Add memory if the load is intended.";
     RequestsInterrupted, "requests-interrupted", Warning,
         "This is expected when a leader fails. If it continues, check the network and the disks.";
     ReplicationInterrupted, "replication-interrupted", Warning,

@@ -20,6 +20,9 @@ pub(super) fn check(server: &Server, report: &mut Report) {
             Failure::Hanging => (Code::RequestsHanging, "Requests hung".to_owned()),
             Failure::Upload => (Code::UploadsFailing, some("upload", "failed")),
             Failure::Download => (Code::DownloadsFailing, some("download", "failed")),
+            Failure::Memory => {
+                (Code::MemoryRefused, "Requests were refused or disconnected for lack of memory".to_owned())
+            }
             Failure::Connection => (Code::ConnectionsRefused, some("connection attempt", "failed")),
         };
         let time = duration((series.begun.elapsed().as_secs() + 1).max(2));

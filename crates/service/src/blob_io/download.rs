@@ -13,7 +13,6 @@
 
 use super::Pins;
 use super::remote::{RemoteBlobs, RemoteFile};
-use super::throttle::throttled;
 use super::upload::run_blocking;
 use super::watch::watched;
 use crate::Server;
@@ -22,6 +21,7 @@ use base::BlobFileId;
 use blobs::{BLOCK_BYTES, BlobFile, LOOK_EVERY, ReadError, Store};
 use bytes::Bytes;
 use clients::failures::{Failure, Failures};
+use clients::throttle::throttled;
 use env::ReadMode;
 use std::fmt;
 use std::ops::Range;

@@ -8,25 +8,28 @@
 //!
 //! Deliberately not here: names, and how bytes arrive.
 //!
-//! Limits: [`acquire_upload_permit`] limits concurrent uploads, so that their buffers take at most 64 MiB. Others wait.
+//! Limits: [`acquire_upload_permit`] limits concurrent uploads, so that their buffers stay within their limit. Others wait.
 
 use super::remote::FileLease;
 use super::watch::{note_upload, watched};
 use super::{PART_BYTES_MAX, ROOM_BYTES_MIN, random_id};
 use crate::Server;
 use blobs::{BUFFER_BYTES, Md5, Unnamed, Writer};
+use budget::{Charge, Part};
+use clients::fair_slots::FairSlots;
 use node::writers::Job;
 use std::io;
-use std::sync::Arc;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use std::sync::{Arc, LazyLock};
 
-/// Uploads that are received at a time.
-const UPLOADS_AT_ONCE_MAX: usize = (64 << 20) / (BUFFER_BYTES + PART_BYTES_MAX);
-static UPLOADS: Semaphore = Semaphore::const_new(UPLOADS_AT_ONCE_MAX);
+/// The buffers of one upload.
+const UPLOAD_BYTES: usize = BUFFER_BYTES + PART_BYTES_MAX;
 
-/// Waits until another upload may be received.
-pub async fn acquire_upload_permit() -> SemaphorePermit<'static> {
-    UPLOADS.acquire().await.expect("it is never closed")
+static UPLOADS: LazyLock<FairSlots> =
+    LazyLock::new(|| FairSlots::new((Part::Uploads.bytes_max() / UPLOAD_BYTES).max(16)));
+
+/// Waits until another upload of this user may be received. It counts until the result is dropped.
+pub async fn acquire_upload_permit(user: &[u8]) -> impl Send + use<> {
+    (UPLOADS.acquire(user).await, Charge::new(Part::Uploads, UPLOAD_BYTES))
 }
 
 /// Runs something that may wait for the disk, where no other client waits for it.

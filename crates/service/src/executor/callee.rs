@@ -60,6 +60,8 @@ pub fn run_call<'c>(
                 term: None,
             };
         };
+        executor.client.memory().set_user(Some(user.name()));
+        executor.client.memory().set_exempt(call.user.is_empty());
         (executor.session.user, executor.session.is_authenticated) = (user, true);
         if call.shard == 0 {
             executor.session.caller_address = Some(call.address.as_str().into());

@@ -39,6 +39,7 @@ impl Executor {
     pub fn begin(&mut self) {
         self.timer = Timer::default();
         self.out.clear();
+        self.scratch.memory.release();
         self.share_large_replies(false);
         self.scratch.source = None;
         self.session.level = Level::Quorum;
@@ -54,6 +55,7 @@ impl Executor {
     #[inline]
     pub fn exchange_replies(&mut self, replies: &mut Vec<u8>) {
         std::mem::swap(&mut self.out, replies);
+        self.scratch.memory.release();
     }
 
     /// The time, as [`env::monotonic_ns`] gives it, at which the last command of this request finished; or now, if none

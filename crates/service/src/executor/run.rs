@@ -13,6 +13,7 @@
 
 use super::Origin;
 use super::calls::ranges_of;
+use super::fetch::Fetches;
 use super::observe::{NestedObserver, record_keys};
 use super::{Executor, Transport};
 use crate::socket::End;
@@ -33,7 +34,6 @@ use keyspace::Lookups;
 use keyspace::locks::Mode;
 use net::future::BoxFuture;
 use std::cell::Cell;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use wire::args::Args;
@@ -42,9 +42,6 @@ use wire::value::Value;
 
 /// How often a detached executor checks whether a slow script has ended.
 const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(20);
-
-/// How often a command may find that values which were read for it have spilled again. It then reads them under its locks.
-const REFETCHES_MAX: usize = 4;
 
 /// How far a command has come without waiting.
 pub(crate) enum Progress {
@@ -324,7 +321,8 @@ impl Executor {
         let revealed = self.client.feed.take_into(&mut self.out);
         self.is_settled = false;
         self.session.revealed = self.session.revealed.max(revealed);
-        self.has_pushes = true;
+        // Pushes have limits of their own.
+        (self.has_pushes, self.scratch.memory.has_output_limit) = (true, false);
     }
 
     /// As [`Executor::take_feed`], but in front of the replies from `start` on.
@@ -413,15 +411,16 @@ impl Executor {
         transport: &mut dyn Transport,
     ) -> Result<Flow, End> {
         let (mut waits, mut held_since, mut pass) = (Waits::default(), None, None);
-        let (mut fetched, mut refetch_count) = (BTreeSet::new(), 0);
+        let mut fetches = Fetches::default();
         loop {
             let begun_ns = env::monotonic_ns();
             let again = match ran {
                 Ran::Done { flow: Flow::Begun(begun), .. } => self.finish_slices(begun, moment).await?,
-                Ran::Spilled(wanted) => {
-                    refetch_count += usize::from(
-                        wanted.iter().filter(|one| !fetched.insert((one.db, one.key.clone()))).count() != 0,
-                    );
+                Ran::Spilled(mut wanted) => {
+                    if !fetches.plan(&mut wanted, resolved.spec, &self.scratch.memory).await {
+                        let error = run::abandoned(&mut self.session, *resolved, commands::engine::room::NO_MEMORY);
+                        return Ok(self.fail(&error));
+                    }
                     let node = Arc::clone(&self.server.node);
                     if let Err(error) = node.fetch(wanted).await {
                         tracing::error!(%error, "cannot read a spilled value from disk");
@@ -471,7 +470,8 @@ impl Executor {
             if let Some(last) = again {
                 ran = last;
             } else {
-                self.scratch.reads_in_place = REFETCHES_MAX <= refetch_count;
+                fetches.release();
+                self.scratch.reads_in_place = fetches.reads_in_place;
                 (start, ran) = self.run_once(*resolved, *args, moment);
                 self.scratch.reads_in_place = false;
             }
@@ -607,9 +607,7 @@ impl Executor {
     /// Whether replies that were not sent yet are more than client-output-buffer-limit allows.
     #[inline]
     fn is_over_output_limit(&self) -> bool {
-        let limit = self.server.output_bytes_max();
-        // Pushes have limits of their own.
-        limit != 0 && limit < self.out.len() + self.scratch.apart.bytes() && !self.has_pushes && !self.is_detached()
+        self.scratch.memory.is_over_output_limit(|| self.out.len() + self.scratch.apart.bytes())
     }
 
     /// Appends an error to the replies.

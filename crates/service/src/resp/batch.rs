@@ -28,6 +28,20 @@ pub(super) struct Batch {
 }
 
 impl Batch {
+    /// The memory of the argument positions of the command that is arriving. Frees those of the commands that have run.
+    #[cold]
+    pub(super) fn positions_bytes(&mut self, is_arriving: bool) -> usize {
+        let mut count = 0;
+        for (index, command) in self.commands.iter_mut().enumerate() {
+            if is_arriving && index == self.unfinished {
+                count = command.ranges.count();
+            } else {
+                command.ranges.begin_placed();
+            }
+        }
+        count * 2 * size_of::<usize>()
+    }
+
     /// Whether this is only HEALTH, or the AUTH before it. Any node answers these from its own state.
     #[inline]
     pub(super) fn is_diagnosis(&self) -> bool {

@@ -8,7 +8,8 @@
 //!
 //! Invariant: bytes that a key refers to are never overwritten. Bytes that follow them go to a new buffer.
 
-use super::Connection;
+use super::batch::Batch;
+use super::{Connection, output};
 use crate::executor::IDLE_BUFFER_BYTES_MAX;
 use crate::socket::End;
 use clients::statistics::Counter;
@@ -44,6 +45,11 @@ impl Deref for SharedInput {
     }
 }
 
+/// For how many of the missing bytes there must be room.
+fn room_for(come: usize, bytes_missing: usize) -> usize {
+    if bytes_missing / PREALLOCATE_DIVISOR <= come { bytes_missing } else { bytes_missing.min(come.max(READ_BYTES)) }
+}
+
 impl Connection {
     /// Takes the input out before its commands run, and lets keys share it if it may hold a large argument.
     #[inline]
@@ -65,13 +71,20 @@ impl Connection {
             SharedInput::Own(input) => input,
             SharedInput::Shared(input) => {
                 self.executor.scratch.source = None;
-                Arc::try_unwrap(input).unwrap_or_else(|shared| shared[std::mem::take(&mut self.done)..].to_vec())
+                Arc::try_unwrap(input).unwrap_or_else(|shared| {
+                    self.input_memory.force(shared.len() - self.done);
+                    shared[std::mem::take(&mut self.done)..].to_vec()
+                })
             }
         }
     }
 
     /// Reads what has arrived, after making room for `bytes_missing`. Waiting pushes come first.
-    pub(super) async fn read(&mut self, bytes_missing: usize) -> Result<(), End> {
+    pub(super) async fn read(&mut self, bytes_missing: usize, batch: &mut Batch) -> Result<(), End> {
+        let may_be_large = budget::UNCOUNTED_BYTES_MAX < self.input.len() + bytes_missing + self.input_memory.bytes();
+        if may_be_large || self.executor.session.transaction.is_some() {
+            Box::pin(self.reserve_input(bytes_missing, batch)).await?;
+        }
         self.make_room(bytes_missing);
         let (query_bytes, free_bytes) = (self.input.len(), self.input.capacity() - self.input.len());
         self.executor.client.set_buffers(query_bytes, free_bytes, self.executor.out.len());
@@ -111,6 +124,32 @@ impl Connection {
         Ok(())
     }
 
+    /// Reserves the memory for the next read. If there is none, it sends an error and ends the connection.
+    #[cold]
+    async fn reserve_input(&mut self, bytes_missing: usize, batch: &mut Batch) -> Result<(), End> {
+        let come = self.input.len() - self.done;
+        let transaction_bytes = self.executor.session.transaction.as_ref().map_or(0, |open| open.needed_bytes());
+        let held = come + batch.positions_bytes(0 < come) + transaction_bytes;
+        // A command that can never fit is refused before it arrives.
+        let ahead = if self.input_memory.could_fit(held + bytes_missing) {
+            room_for(come, bytes_missing)
+        } else {
+            bytes_missing
+        };
+        if clients::reserve(&mut self.input_memory, held + ahead).await {
+            if IDLE_BUFFER_BYTES_MAX.max(come + ahead) < self.input.capacity() / 4 {
+                self.input = self.input[std::mem::take(&mut self.done)..].to_vec();
+            }
+            return Ok(());
+        }
+        (self.input, self.executor.session.transaction, *batch) = (Vec::new(), None, Batch::default());
+        self.input_memory.force(0);
+        self.executor.reply_error(budget::NO_MEMORY);
+        output::flush(&mut self.executor, &mut self.link.0).await?;
+        self.link.0.linger().await?;
+        Err(End::OverLimit)
+    }
+
     /// Moves an unfinished command to the front and grows the buffer. The buffer at most doubles until one eighth of
     /// the announced bytes has arrived, so that an announcement alone costs no memory. Then it grows to its final size
     /// at once, because each step copies.
@@ -125,8 +164,8 @@ impl Connection {
             self.input = Vec::new();
         }
         let come = self.input.len();
-        let ahead = if bytes_missing / PREALLOCATE_DIVISOR <= come { bytes_missing } else { come.max(READ_BYTES) };
-        let wanted = bytes_missing.min(ahead).max(READ_BYTES / 2);
+        // The last bytes of a large argument must not double its buffer.
+        let wanted = room_for(come, bytes_missing).max(if come < SHARED_BYTES_MIN { READ_BYTES / 2 } else { 1 });
         if self.input.capacity() - come < wanted {
             self.input.reserve(wanted.max(READ_BYTES));
         } else if is_full && capacity < READ_BYTES_MAX {

@@ -71,8 +71,11 @@ impl<'o> WriteBuffers<'o> {
 /// Waits for the gate, then sends the replies.
 pub(super) async fn flush(executor: &mut Executor, socket: &mut Socket) -> Result<(), End> {
     if executor.out.is_empty() {
+        // CLIENT REPLY may have discarded a reply.
+        release(executor);
         return Ok(());
     }
+    executor.scratch.memory.count(executor.out.len());
     if let Err(error) = executor.wait_committed().await {
         // These replies may claim writes that the journal does not hold. None of them may be sent.
         executor.out.clear();
@@ -102,11 +105,18 @@ async fn write(executor: &mut Executor, socket: &mut Socket) -> Result<(), End> 
     executor.out.clear();
     if std::mem::take(&mut executor.has_pushes) {
         executor.client.feed.written();
+        executor.scratch.memory.has_output_limit = true;
     }
+    release(executor);
+    Ok(())
+}
+
+#[inline]
+fn release(executor: &mut Executor) {
     if IDLE_BUFFER_BYTES_MAX < executor.out.capacity() {
         executor.out = Vec::new();
     }
-    Ok(())
+    executor.scratch.memory.release();
 }
 
 /// Writes until the stream has taken everything or the turn is over. Returns whether everything was sent. While it is blocked,

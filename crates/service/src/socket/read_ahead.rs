@@ -43,6 +43,10 @@ impl Socket {
     fn poll_read_ahead(&mut self, ctx: &mut Context<'_>, bytes_max: usize) -> Poll<End> {
         let mut space = [MaybeUninit::uninit(); READ_BYTES];
         while self.read_ahead.len() < bytes_max {
+            // Waiting would not help: the client reads only after it has sent everything.
+            if !self.read_ahead_memory.resize_or_evict(self.read_ahead_memory.bytes().max(self.read_ahead.len())) {
+                return Poll::Ready(End::OverLimit);
+            }
             let mut buffer = ReadBuf::uninit(&mut space);
             match ready!(Pin::new(&mut self.stream).poll_read(ctx, &mut buffer)) {
                 Ok(()) if buffer.filled().is_empty() => return Poll::Ready(End::Closed),
@@ -75,6 +79,7 @@ impl Socket {
         self.client.set_read_ahead_bytes(self.read_ahead.len());
         if self.read_ahead.is_empty() {
             self.read_ahead.shrink_to(READ_BYTES);
+            self.read_ahead_memory.force(0);
         }
         count
     }

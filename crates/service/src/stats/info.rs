@@ -9,7 +9,6 @@
 //! Source: `genRedisInfoString` of Valkey 9.1 for names and order.
 
 use crate::Server;
-use crate::stats::process;
 use clients::distribution::percentile_ns;
 use clients::statistics::{Counter, Totals};
 use commands::connection::hello::{REDIS_VERSION, SERVER_NAME, VERSION};
@@ -20,6 +19,7 @@ use commands::engine::role::Role;
 use commands::groups::table;
 use commands::messages::channels::ChannelKind;
 use commands::scripts::libraries::LibrarySet;
+use env::process;
 use keyspace::stats::{DbStats, KeyspaceStats};
 use parking_lot::Mutex;
 use std::fmt::Write;
@@ -232,6 +232,11 @@ fn memory(ctx: &InfoContext<'_>, out: &mut String) {
         "active_defrag_running": 0,
         "lazyfree_pending_objects": nodes.iter().map(|node| node.pending_discard_count()).sum::<usize>(),
     }
+    for part in crate::memory::parts(ctx.host) {
+        let limit = part.bytes_max.map_or_else(String::new, |bytes| format!(",limit={bytes}"));
+        let refused = part.refused_count.map_or_else(String::new, |count| format!(",refused={count}"));
+        _ = write!(out, "larder_memory_{}:used={}{limit}{refused}\r\n", part.name, part.bytes);
+    }
 }
 
 fn persistence(ctx: &InfoContext<'_>, out: &mut String) {
@@ -319,7 +324,7 @@ fn stats(ctx: &InfoContext<'_>, out: &mut String) {
         "evicted_scripts": ctx.host.scripts.stats().evicted_count,
         "spilled_values": node.spilled,
         "fetched_values": node.fetched,
-        "evicted_clients": 0,
+        "evicted_clients": ctx.host.clients.memory().evicted_count(),
         "total_eviction_exceeded_time": 0,
         "current_eviction_exceeded_time": 0,
         "keyspace_hits": totals.counter(Counter::Hits),

@@ -1,8 +1,6 @@
 //! INFO, and the statistics that only it needs. The counters of commands are in `clients::statistics`.
 
-pub mod cgroup;
 pub mod history;
 pub mod info;
 pub mod job;
 pub mod node_counts;
-pub mod process;

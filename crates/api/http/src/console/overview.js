@@ -22,6 +22,18 @@ const CHARTS = [
   { title: "Connections", lines: [{ of: (sample) => sample.clients }], format: count, least: 10 },
 ];
 
+const MEMORY_PARTS = {
+  data: "Keys and values",
+  clients: "Requests and replies",
+  scripts: "Cached scripts",
+  lua: "Lua states",
+  topology: "AMQP topology",
+  routes: "Cached AMQP routes",
+  uploads: "Upload buffers",
+  startup: "Server at startup",
+  other: "Other",
+};
+
 /** How long the page waits for its first figures, so that they do not move it. */
 const FIGURES_WAIT_MS = 500;
 
@@ -33,6 +45,7 @@ export async function overview(element, _, signal) {
   const [backups, node] = [h("p", { class: "details" }), h("p", { class: "details" })];
   const nodeName = h("h2");
   const busy = h("tbody");
+  const memory = h("tbody");
   const noneBusy = h("p", { class: "soft" }, "No commands are running.");
   const stored = h("div", { class: "shelf" });
   const fills = h("section", { hidden: true }, h("h2", {}, "Memory by prefix"), h("p", { class: "soft" }, "Keys grouped by name prefix."), stored);
@@ -44,7 +57,10 @@ export async function overview(element, _, signal) {
     h("section", {}, h("h2", {}, "Commands by CPU time"),
       h("table", { class: "busy" }, h("thead", {}, h("tr", {},
         h("th", {}, "Command"), h("th", { class: "number" }, "Per second"), h("th", { class: "number" }, "Average"), h("th", {}, "CPU (one core)"))), busy),
-      noneBusy));
+      noneBusy),
+    h("section", {}, h("h2", {}, "Memory by use"),
+      h("table", { class: "memory" }, h("thead", {}, h("tr", {},
+        h("th", {}, "Use"), h("th", { class: "number" }, "Size"), h("th", { class: "number" }, "Limit"), h("th", { class: "number" }, "Refused"))), memory)));
   fill(element, h("header", {}, summary, unknown, details, backups, findings.element), figures);
 
   let [report, hints] = [null, []];
@@ -71,6 +87,8 @@ export async function overview(element, _, signal) {
     setText(node, nodeSentence(fields));
     list(busy, commands.slice(0, 6), (command) => command.name, busyRow);
     noneBusy.hidden = commands.length > 0;
+    const parts = Object.keys(MEMORY_PARTS).filter((name) => fields[`larder_memory_${name}`]);
+    list(memory, parts.map((name) => ({ name, ...partsOf(fields[`larder_memory_${name}`]) })), (part) => part.name, memoryRow);
   });
   await onHealth((now) => {
     report = now;
@@ -98,6 +116,17 @@ function keysSentence(fields, isCluster) {
 function nodeSentence(fields) {
   const free = fields.disk_free_bytes ? ` The disk has ${size(Number(fields.disk_free_bytes))} free.` : "";
   return `Version ${fields.larder_version}, uptime ${time(Number(fields.uptime_in_seconds))}.${free}`;
+}
+
+function memoryRow({ name }) {
+  const [used, limit, refused] = [0, 1, 2].map(() => h("td", { class: "number" }));
+  const row = h("tr", {}, h("th", { scope: "row" }, MEMORY_PARTS[name]), used, limit, refused);
+  row.update = (part) => {
+    setText(used, size(Number(part.used)));
+    setText(limit, part.limit ? size(Number(part.limit)) : "");
+    setText(refused, part.refused ? count(Number(part.refused)) : "");
+  };
+  return row;
 }
 
 function busyRow({ name }) {

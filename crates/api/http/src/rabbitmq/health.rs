@@ -17,12 +17,12 @@ use super::{Answer, Context};
 use commands::engine::cluster::{ClusterView, MemberState, MemberView};
 use commands::engine::shards::ShardView;
 use config::{Port, SettingId};
+use env::process;
 use serde_json::{Value as Json, json};
 use service::Server;
 use service::alarms::{self, Resource};
 use service::executor::may;
 use service::shards::databases::databases_in;
-use service::stats::process;
 use std::collections::BTreeSet;
 
 const NO_QUORUM: &str = "this node is not in contact with a leader";

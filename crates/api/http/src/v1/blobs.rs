@@ -239,7 +239,7 @@ async fn receive(
     keeps: bool,
 ) -> Result<(Vec<Unnamed>, Option<BodyError>), Failed> {
     let digests = Digests::of(ctx.request).map_err(|problem| fail(ctx, 400, &problem))?;
-    let _permit = upload::acquire_upload_permit().await;
+    let _permit = upload::acquire_upload_permit(ctx.executor.session().user.name()).await;
     incoming.restart_timer();
     let mut receiving = BlobWriter::new(ctx.executor.server(), digests);
     if let Err(error) = receiving.begin(incoming.length()).await {

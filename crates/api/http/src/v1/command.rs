@@ -148,7 +148,9 @@ pub async fn batch(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
 async fn each(ctx: &mut RequestContext<'_>, commands: &ArgsQueue) -> Result<Value, CallError> {
     let bytes_max = ctx.executor.server().settings.bulk_bytes_max();
     let (mut replies, earlier_write) = (Vec::with_capacity(commands.count()), ctx.executor.last_write());
+    let mut timeslice = clients::Timeslice::default();
     for index in 0..commands.count() {
+        timeslice.yield_if_over().await;
         let reply = if ctx.executor.replies().len() <= bytes_max {
             let (follows_write, executed) = (
                 ctx.executor.last_write() != earlier_write,

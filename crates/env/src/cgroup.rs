@@ -1,4 +1,5 @@
-//! The memory that this process may use: the lowest limit of its control group and those above it, or else the machine's.
+//! The memory that this process may use: the lowest limit of its control group and those above it, `ulimit -d`, and the
+//! machine's memory.
 
 use std::fs;
 use std::path::Path;
@@ -9,7 +10,8 @@ pub fn memory_bytes_max() -> u64 {
     static BYTES: LazyLock<u64> = LazyLock::new(|| {
         let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
         let machine = Some(super::process::system_memory_bytes()).filter(|bytes| 0 < *bytes);
-        lowest_limit(&groups, Path::new("/sys/fs/cgroup")).into_iter().chain(machine).min().unwrap_or(0)
+        let data = rustix::process::getrlimit(rustix::process::Resource::Data).current;
+        lowest_limit(&groups, Path::new("/sys/fs/cgroup")).into_iter().chain(machine).chain(data).min().unwrap_or(0)
     });
     *BYTES
 }

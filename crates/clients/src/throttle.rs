@@ -5,7 +5,7 @@
 //! copy at a time, and each yields after every chunk.
 //!
 //! Not throttled: the first chunk of a download, which is the whole of most blobs; S3 uploads, whose bytes `hyper` copies;
-//! bodies that are command arguments; and upload checksums, which run on their own threads (`upload.rs`).
+//! bodies that are command arguments; and upload checksums, which run on their own threads (`service::blob_io::upload`).
 
 use std::future::poll_fn;
 use std::pin::pin;

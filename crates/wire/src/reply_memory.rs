@@ -1,0 +1,90 @@
+//! Reserves the memory of a connection's replies while they are written.
+//!
+//! Deliberately not here: what a refused command replies (`commands::engine::run`).
+//!
+//! Invariant: only the reply to a read is refused. That of a write is counted, because the write has happened.
+
+use budget::{Pool, Reservation};
+
+/// The memory of the replies that a connection has not sent. The default has no limit.
+#[derive(Debug, Default)]
+pub struct ReplyMemory {
+    pub(crate) reservation: Reservation,
+    /// The buffer may grow to this length without another check.
+    pub(crate) covered_bytes: usize,
+    /// Memory of replies outside the buffer.
+    outside_bytes: usize,
+    /// The copies that the protocol makes when it translates a reply.
+    copy_count: usize,
+    /// Whether `client-output-buffer-limit` applies.
+    pub has_output_limit: bool,
+    is_over_output_limit: bool,
+}
+
+impl ReplyMemory {
+    /// Memory from `reservation`, for replies that are copied `copy_count` times.
+    pub fn new(reservation: Reservation, copy_count: usize) -> ReplyMemory {
+        ReplyMemory { reservation, copy_count, ..ReplyMemory::default() }
+    }
+
+    /// An empty reservation of the same connection.
+    pub fn reservation(&self) -> Reservation {
+        self.reservation.sibling()
+    }
+
+    /// Whether replies of this size, or a refused one, exceed `client-output-buffer-limit`. The connection must then close.
+    #[inline]
+    pub fn is_over_output_limit(&self, bytes: impl FnOnce() -> usize) -> bool {
+        let bytes_max = self.output_bytes_max();
+        bytes_max != usize::MAX && (self.is_over_output_limit || bytes_max < bytes())
+    }
+
+    /// The replies have been sent.
+    #[inline]
+    pub fn release(&mut self) {
+        if self.covered_bytes != 0 {
+            (self.covered_bytes, self.outside_bytes) = (0, 0);
+            self.reservation.force(0);
+        }
+    }
+
+    /// Counts a buffer that is complete.
+    #[inline]
+    pub fn count(&mut self, buffer_bytes: usize) {
+        if budget::UNCOUNTED_BYTES_MAX < buffer_bytes {
+            self.cover(buffer_bytes, 0, false);
+        }
+    }
+
+    #[inline]
+    fn output_bytes_max(&self) -> usize {
+        self.reservation.pool().filter(|_| self.has_output_limit).map_or(usize::MAX, Pool::reply_bytes_max)
+    }
+
+    /// Whether replies of this size may wait for the client.
+    pub(crate) fn allows_output(&mut self, bytes: usize) -> bool {
+        self.is_over_output_limit |= self.output_bytes_max() < bytes;
+        !self.is_over_output_limit
+    }
+
+    /// Reserves memory for a buffer of this length, and for `added_bytes` more outside it. Returns false if that is refused.
+    pub(crate) fn cover(&mut self, buffer_bytes: usize, added_bytes: usize, may_refuse: bool) -> bool {
+        let covered_bytes = (buffer_bytes + 1).next_multiple_of(budget::UNCOUNTED_BYTES_MAX).max(self.covered_bytes);
+        let bytes = covered_bytes.saturating_mul(1 + self.copy_count).saturating_add(self.outside_bytes + added_bytes);
+        if !may_refuse {
+            self.reservation.force(bytes);
+        } else if !self.reservation.resize(bytes) {
+            return false;
+        }
+        if self.covered_bytes.checked_ilog2() < covered_bytes.checked_ilog2() {
+            budget::expect_work(covered_bytes, 2);
+        }
+        (self.covered_bytes, self.outside_bytes) = (covered_bytes, self.outside_bytes + added_bytes);
+        true
+    }
+
+    /// The part of a value that counts for one of its owners. Even the largest stored value can be read.
+    pub fn share_of(&self, value_bytes: usize, owner_count: usize) -> usize {
+        (value_bytes / owner_count).min(self.reservation.pool().map_or(usize::MAX, |pool| pool.bytes_max() / 3))
+    }
+}

@@ -1,0 +1,112 @@
+"""One user cannot stop another, or exhaust the memory of the process. `tests.measure.neighbours` runs larger loads."""
+
+import contextlib
+
+import pytest
+from pika.exceptions import AMQPError
+
+from tests.harness import Background, Closed, Connection, Refused, tenants, wait_until
+from tests.harness.broker import open_channel
+from tests.harness.confined import HAS_NAMESPACES, memory_parts
+from tests.harness.health import wait_for_finding
+from tests.harness.s3_requests import error_of
+from tests.harness.s3_server import s3_client
+from tests.harness.tenants import CAP_BYTES, LOADS, SECRET, modest_requests, shared_server
+
+pytestmark = pytest.mark.skipif(not HAS_NAMESPACES, reason="needs a mount namespace")
+
+TOO_MANY = Refused("ERR max number of clients reached")
+# A debug build routes too slowly.
+SLOW = [tenants.routing_keys]
+
+
+@pytest.fixture
+def server():
+    with shared_server() as [one]:
+        yield one
+
+
+@pytest.mark.parametrize("load", [pytest.param(one, marks=[pytest.mark.slow] * (one in SLOW)) for one in LOADS])
+def test_another_user_is_served(load):
+    with shared_server(is_follower=load is tenants.unread_through_follower) as servers, contextlib.ExitStack() as held:
+        request = modest_requests(servers[-1])
+        greedy = Background(load, servers[-1], 1, held)
+        wait_until(lambda: request() or greedy.done(), "the load has been sent", timeout=300)
+        request()
+        assert max(one.peak_bytes() for one in servers) < CAP_BYTES
+
+
+def test_the_parts_add_up_to_the_memory_of_the_process(server):
+    with contextlib.ExitStack() as held:
+        client = held.enter_context(server.connect("greedy"))
+        client.pipeline([("SET", number, b"v" * 1000) for number in range(30_000)])
+        client.pipeline([("SCRIPT", "LOAD", f"return {number} --{'x' * 10_000}") for number in range(2000)])
+        channel = held.enter_context(open_channel(server, login=f"greedy:{SECRET}"))
+        for number in range(500):
+            channel.exchange_bind("amq.fanout", "amq.headers", str(number), arguments={"v": "v" * 10_000})
+        client.send(b"*2\r\n$4\r\nECHO\r\n$40000000\r\n" + bytes(39_999_999))
+
+        def add_up():
+            known = sum(part["used"] for name, part in memory_parts(server).items() if name != "other")
+            return 0.85 < known / server.rss_bytes("RssAnon") < 1.15
+
+        wait_until(add_up, "the parts add up")
+        parts = memory_parts(server)
+        for name, megabytes in {"data": 30, "clients": 40, "scripts": 15, "topology": 5}.items():
+            assert megabytes <= parts[name]["used"] / 1e6 < 1.5 * megabytes, parts
+        metrics = server.http_as("default", "admin").request("GET", "/metrics").body.decode()
+        assert f'larder_memory_part_bytes{{part="scripts"}} {parts["scripts"]["used"]}' in metrics
+        assert wait_for_finding(server, "memory-refused")["detail"] == "the script cache is full"
+    assert server.call("SCRIPT", "FLUSH") == b"OK"
+    wait_until(lambda: sum(memory_parts(server)[name]["used"] for name in ("clients", "scripts")) < 1 << 20, "it is freed")
+
+
+def test_a_lower_limit_evicts_clients_except_with_no_evict(server):
+    with server.connect() as exempt, server.connect() as other:
+        assert exempt.call("CLIENT", "NO-EVICT", "ON") == b"OK"
+        assert [one.call("CLIENT", "SETNAME", "n" * 1_000_000) for one in (exempt, other)] == [b"OK"] * 2
+        assert server.call("CONFIG", "SET", "maxmemory-clients", "1%") == b"OK"
+        assert exempt.call("PING") == b"PONG"
+        with pytest.raises(Closed):
+            other.call("PING")
+        assert server.info("stats")["evicted_clients"] == "1"
+
+
+def test_a_script_keeps_its_writes_to_values_that_spill_again(server):
+    with server.connect() as client:
+        assert client.call("CONFIG", "SET", "maxmemory", "4mb") == b"OK"
+        for key in range(1500):
+            client.call("SET", key, b"v" * 200_000)
+        script = """for key = 0, 1499 do
+            if key % 50 == 0 then redis.call('APPEND', key, '!') else redis.call('GETRANGE', key, 0, 0) end
+        end"""
+        assert client.call("EVAL", script, 0) is None
+        ends = client.pipeline([("GETRANGE", key, -1, -1) for key in range(0, 1500, 25)])
+        assert ends == [b"!", b"v"] * 30
+    assert server.peak_bytes() < CAP_BYTES
+
+
+def test_users_share_the_connections_and_an_administrator_has_its_own(server):
+    with contextlib.ExitStack() as held:
+        assert server.call("CONFIG", "SET", "maxclients", 12) == b"OK"
+
+        def connect_all(user):
+            clients = []
+            while (reply := (client := held.enter_context(Connection(server.port))).call("AUTH", user, SECRET)) == b"OK":
+                clients.append(client)
+            assert reply == TOO_MANY
+            return clients
+
+        greedy = []
+        wait_until(lambda: greedy.extend(connect_all("greedy")) or len(greedy) == 12, "all slots are taken")
+        assert Connection(server.port).pipeline([("AUTH", "default", "wrong")]) == [TOO_MANY]
+        assert server.http_as("greedy").request("PUT", "/v1/kv/key", "v").status == 503
+        assert error_of(s3_client(server.s3_port, "greedy", SECRET).list_buckets) == "ServiceUnavailable"
+        with pytest.raises(AMQPError, match="max number"), open_channel(server, login=f"greedy:{SECRET}"):
+            pass
+
+        assert server.http_as("default").request("GET", "/v1/kv/key").status == 404
+        assert Connection(server.port).call("HELLO", 2, "AUTH", "default", SECRET)[0] == b"server"
+        assert [client.call("PING") for client in greedy] == [b"PONG"] * 12
+
+        assert len(connect_all("modest")) == 4
