@@ -193,6 +193,14 @@ def test_the_console_loads_during_a_long_script(start_server, browser):
             expect_healthy(page)
 
 
+def test_the_overview_shows_the_uses_of_memory(start_server, browser):
+    server = start_server(QUIET_DISK, "--maxmemory-clients 2mb", http=True)
+    assert str(server.call("SET", "key", bytes(3 << 20))).startswith("OOM")
+    with contextlib.closing(Console(server, browser)) as console, console.page() as page:
+        cells = page.get_by_role("row", name="Requests and replies").get_by_role("cell")
+        expect(cells).to_have_text([re.compile("B"), re.compile(r"^2.*M"), "1"])
+
+
 def test_a_follower_shows_the_backups_and_keys_of_the_cluster(start_cluster, browser, tmp_path):
     cluster = start_cluster(QUIET_DISK, "--partitions 4 --archive-interval 1 --archive", tmp_path / "archive", size=2)
     cluster.write("key")

@@ -72,6 +72,24 @@ def test_a_lower_limit_evicts_clients_except_with_no_evict(server):
         assert server.info("stats")["evicted_clients"] == "1"
 
 
+def test_no_element_is_lost_because_its_reply_is_too_large(server):
+    with server.connect() as client:
+        client.pipeline([("RPUSH", "list", tenants.VALUE)] * 30 + [("SET", "value", tenants.VALUE * 20)])
+        assert client.call("CONFIG", "SET", "maxmemory-clients", "1mb") == b"OK"
+        read, deleted = client.pipeline([("MULTI",), ("LRANGE", "list", 0, -1), ("DEL", "list"), ("EXEC",)])[-1]
+        assert str(read).startswith("OOM the request") and str(deleted).startswith("OOM not run")
+        assert client.call("LPOP", "list", 30) == [tenants.VALUE] * 30
+    assert server.http_as("modest").request("GET", "/v1/get/value").json() == {"result": tenants.VALUE.decode() * 20}
+
+
+def test_the_reply_of_a_blocked_client_does_not_count_for_the_writer(server):
+    assert server.call("CONFIG", "SET", "client-output-buffer-limit", "normal 50000 0 0") == b"OK"
+    with server.connect("greedy") as reader, server.connect("modest") as writer:
+        reader.send(b"XREAD BLOCK 0 STREAMS stream $\r\n")
+        wait_until(lambda: server.info("clients")["blocked_clients"] == "1", "the reader is blocked")
+        assert writer.call("XADD", "stream", "1-1", "field", tenants.VALUE) == b"1-1"
+
+
 def test_a_script_keeps_its_writes_to_values_that_spill_again(server):
     with server.connect() as client:
         assert client.call("CONFIG", "SET", "maxmemory", "4mb") == b"OK"
@@ -100,6 +118,7 @@ def test_users_share_the_connections_and_an_administrator_has_its_own(server):
         greedy = []
         wait_until(lambda: greedy.extend(connect_all("greedy")) or len(greedy) == 12, "all slots are taken")
         assert Connection(server.port).pipeline([("AUTH", "default", "wrong")]) == [TOO_MANY]
+        assert server.info("stats")["acl_access_denied_auth"] == "1"
         assert server.http_as("greedy").request("PUT", "/v1/kv/key", "v").status == 503
         assert error_of(s3_client(server.s3_port, "greedy", SECRET).list_buckets) == "ServiceUnavailable"
         with pytest.raises(AMQPError, match="max number"), open_channel(server, login=f"greedy:{SECRET}"):

@@ -46,6 +46,8 @@ pub struct Holder {
     user: AtomicU64,
     is_listed: AtomicBool,
     is_exempt: AtomicBool,
+    /// It has the reply to a write, which an eviction would lose.
+    is_protected: AtomicBool,
     is_evicted: AtomicBool,
     close: OnceLock<Box<dyn Fn() + Send + Sync>>,
 }
@@ -62,6 +64,8 @@ pub struct Reservation {
 enum Evicts {
     OtherUsers,
     Any,
+    /// The request cannot be refused.
+    AnyOther,
 }
 
 impl Pool {
@@ -85,6 +89,7 @@ impl Pool {
             user: AtomicU64::new(0),
             is_listed: AtomicBool::new(false),
             is_exempt: AtomicBool::new(false),
+            is_protected: AtomicBool::new(false),
             is_evicted: AtomicBool::new(false),
             close: OnceLock::new(),
         })
@@ -134,10 +139,13 @@ impl Pool {
         let holders: Vec<Arc<Holder>> = self.holders.lock().values().filter_map(Weak::upgrade).collect();
         let is_requester = |holder: &Arc<Holder>| requester.is_some_and(|requester| Arc::ptr_eq(requester, holder));
         let (mut users, mut total) = (BTreeMap::<u64, (usize, Vec<(usize, &Arc<Holder>)>)>::new(), 0);
+        let (mut exempt_bytes, mut spared_bytes) = (0, 0);
         for holder in holders.iter().filter(|holder| !holder.is_evicted.load(Relaxed)) {
             let bytes = holder.bytes();
-            total += bytes;
-            if 0 < bytes && !holder.is_exempt.load(Relaxed) {
+            if holder.is_exempt.load(Relaxed) {
+                exempt_bytes += bytes;
+            } else if 0 < bytes {
+                total += bytes;
                 let (sum, candidates) = users.entry(holder.user.load(Relaxed)).or_default();
                 *sum += bytes;
                 if holder.close.get().is_some() || is_requester(holder) {
@@ -145,6 +153,8 @@ impl Pool {
                 }
             }
         }
+        // No eviction frees this memory, so it must not displace all other connections.
+        total += exempt_bytes.min(self.bytes_max() / 2);
         for (_, candidates) in users.values_mut() {
             candidates.sort_unstable_by_key(|(bytes, holder)| (*bytes, is_requester(holder)));
         }
@@ -158,11 +168,20 @@ impl Pool {
                 users.remove(&user);
                 continue;
             };
+            (*sum, total) = (*sum - bytes, total - bytes);
+            let is_protected =
+                holder.is_protected.load(Relaxed) && (!is_requester(holder) || evicts == Evicts::AnyOther);
+            if is_protected && requester.is_some() && spared_bytes < self.bytes_max() / 4 {
+                spared_bytes += bytes;
+                continue;
+            }
+            if is_requester(holder) && evicts == Evicts::AnyOther {
+                continue;
+            }
             let is_same_user = requester.is_some_and(|requester| requester.user.load(Relaxed) == user);
             if is_requester(holder) || (is_same_user && evicts == Evicts::OtherUsers) {
                 return false;
             }
-            (*sum, total) = (*sum - bytes, total - bytes);
             victims.push(holder);
         }
         for victim in victims {
@@ -279,8 +298,25 @@ impl Reservation {
     /// Counts `bytes` even beyond the limit, as for the reply to a write that has happened.
     #[inline]
     pub fn force(&mut self, bytes: usize) {
-        if counted(bytes) != self.bytes && !self.change(bytes, Evicts::OtherUsers) {
-            self.count(counted(bytes));
+        if counted(bytes) != self.bytes {
+            self.change_by_force(counted(bytes));
+        }
+    }
+
+    fn change_by_force(&mut self, bytes: usize) {
+        let grows = self.bytes < bytes;
+        self.count(bytes);
+        if let Some(holder) =
+            self.holder.as_ref().filter(|holder| grows && holder.pool.bytes_max() < holder.pool.bytes())
+        {
+            holder.pool.make_room(Some(holder), Evicts::AnyOther);
+        }
+    }
+
+    /// Sets whether other requests spare its connection, as long as few are spared. [`Pool::enforce`] does not.
+    pub fn protect(&self, is_protected: bool) {
+        if let Some(holder) = &self.holder {
+            holder.is_protected.store(is_protected, Relaxed);
         }
     }
 
@@ -383,10 +419,20 @@ mod tests {
     }
 
     #[test]
+    fn the_reply_to_a_write_outlasts_other_requests() {
+        let (pool, mut all) = pool_with([("a", 0), ("b", 0)]);
+        all[0].protect(true);
+        all[0].force(12 * MIB);
+        assert!(all[1].resize(MIB) && evicted(&all).is_empty());
+        pool.enforce();
+        assert_eq!(evicted(&all), [0]);
+    }
+
+    #[test]
     fn a_lower_limit_evicts_all_but_the_exempt() {
         let (pool, all) = pool_with([("a", 5), ("a", 3), ("b", 1)]);
         all[0].holder.as_ref().unwrap().set_exempt(true);
-        pool.set_limits(6 * MIB, usize::MAX);
+        pool.set_limits(4 * MIB, usize::MAX);
         pool.enforce();
         assert_eq!(evicted(&all), [1]);
     }

@@ -8,7 +8,7 @@
 //! | `client/slots` | `maxclients` |
 //! | [`fair_slots`], [`throttle`], `pacing` | share uploads, threads and memory between connections |
 //! | [`pause`] | CLIENT PAUSE |
-//! | [`statistics`], [`distribution`] | counts and times commands |
+//! | [`statistics`], [`distribution`], [`rates`] | counts and times commands |
 //! | [`failures`] | recent failures of requests, for the health checks |
 //! | [`slow_log`], [`latency_monitor`], [`monitor`] | SLOWLOG, LATENCY and MONITOR |
 //!
@@ -23,11 +23,12 @@ pub mod latency_monitor;
 pub mod monitor;
 mod pacing;
 pub mod pause;
+pub mod rates;
 pub mod slow_log;
 pub mod statistics;
 pub mod throttle;
 
 pub use self::client::registry::{ClientRegistry, ClientTotals};
-pub use self::client::slots::{Claim, RESERVED_COUNT};
+pub use self::client::slots::Claim;
 pub use self::client::{Client, FeedLimits, wall_us};
 pub use self::pacing::{Timeslice, reserve};

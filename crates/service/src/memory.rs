@@ -22,8 +22,10 @@ const FIXED_PARTS: [(Part, u64); 4] = [(Part::Scripts, 6), (Part::Topology, 3), 
 const UPLOADS_BYTES_MAX: u64 = 96 << 20;
 /// The part of the process's overhead that is for memory which no limit counts.
 const UNCOUNTED_BYTES: u64 = 32 << 20;
-/// If that memory has grown by this much, the allocator is asked to return what is free.
+/// If that memory has grown by this much, the allocator is asked to return what is free. It is asked again a few times, because
+/// more may become free when the load ends.
 const RELEASED_BYTES_MIN: u64 = 4 << 20;
+const RELEASES_COUNT: u8 = 3;
 /// How often the limits follow the data: normally, and while connections have much of the memory.
 const INTERVALS: [Duration; 2] = [Duration::from_secs(1), Duration::from_millis(100)];
 /// How long the connections may exceed their limit, so that the reply to a write can be sent.
@@ -117,11 +119,17 @@ pub(crate) fn follow_settings(server: &Arc<Server>) {
 pub async fn follow_data(server: Arc<Server>, release_free_memory: fn()) {
     STARTUP_BYTES.get_or_init(|| env::process::anonymous_bytes().saturating_sub(data_bytes(&server)));
     let (pool, mut within_limit_at, mut reported) = (server.clients.memory(), Instant::now(), [0; 3]);
-    let mut uncounted_min = u64::MAX;
+    let (mut uncounted_min, mut releases_count) = (u64::MAX, 0);
     loop {
         let mut uncounted = uncounted_bytes(&server);
         if RELEASED_BYTES_MIN.max(data_bytes(&server) / 16) < uncounted.saturating_sub(uncounted_min) {
+            releases_count = RELEASES_COUNT;
+        }
+        if 0 < releases_count {
+            releases_count -= 1;
             run_blocking(release_free_memory).await;
+            // Only this thread can return the pages of its own heap.
+            release_free_memory();
             (uncounted, uncounted_min) = (uncounted_bytes(&server), u64::MAX);
         }
         uncounted_min = uncounted_min.min(uncounted);

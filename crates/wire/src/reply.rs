@@ -21,7 +21,7 @@
 //!
 //! Source: <https://redis.io/docs/latest/develop/reference/protocol-spec/>, behaviour of Redis 7.2 `addReply*`.
 
-use crate::reply_memory::ReplyMemory;
+use crate::reply_memory::{Refusable, ReplyMemory};
 use base::SharedBytes;
 use base::number::{NumberText, format_f64};
 
@@ -98,9 +98,11 @@ pub struct Reply<'a> {
     protocol: Protocol,
     apart: Option<&'a mut Apart>,
     memory: Option<&'a mut ReplyMemory>,
-    /// The current command only reads.
-    may_refuse: bool,
+    refusable: Refusable,
     is_refused: bool,
+    has_lost_nested: bool,
+    /// An earlier nested command was a write.
+    has_written: bool,
     /// A script reads the replies, so they are not output.
     is_for_script: bool,
 }
@@ -109,7 +111,17 @@ impl<'a> Reply<'a> {
     /// Appends to `out`.
     #[inline]
     pub fn new(out: &'a mut Vec<u8>, protocol: Protocol) -> Self {
-        Reply { out, protocol, apart: None, memory: None, may_refuse: false, is_refused: false, is_for_script: false }
+        Reply {
+            out,
+            protocol,
+            apart: None,
+            memory: None,
+            refusable: Refusable::Never,
+            has_lost_nested: false,
+            has_written: false,
+            is_refused: false,
+            is_for_script: false,
+        }
     }
 
     /// As [`Reply::new`], but large strings are put into `apart` instead of being copied.
@@ -123,27 +135,54 @@ impl<'a> Reply<'a> {
     #[inline]
     #[must_use]
     pub fn limited(self, memory: &'a mut ReplyMemory, may_refuse: bool) -> Self {
-        Reply { memory: Some(memory), may_refuse, ..self }
+        Reply {
+            memory: Some(memory),
+            refusable: if may_refuse { Refusable::WhenFull } else { Refusable::Never },
+            ..self
+        }
     }
 
     /// Begins the reply to a nested command; see [`Reply::limited`].
     #[inline]
     pub fn begin_nested(&mut self, may_refuse: bool) {
-        (self.may_refuse, self.is_refused) = (may_refuse, false);
+        self.refusable = match (may_refuse, self.has_written) {
+            (false, _) => Refusable::Never,
+            (true, false) => Refusable::WhenFull,
+            (true, true) => Refusable::WhenTooLarge,
+        };
+    }
+
+    /// Ends the reply to a nested command.
+    #[inline]
+    pub fn end_nested(&mut self, is_write: bool) {
+        (self.refusable, self.is_refused) = (Refusable::Never, false);
+        self.has_written |= is_write;
+    }
+
+    /// Notes that a nested command has failed for lack of memory. At `client-output-buffer-limit`, the client gets no reply
+    /// at all, so that does not count.
+    pub fn note_lost_reply(&mut self) {
+        self.has_lost_nested |= self.memory.as_ref().is_some_and(|memory| !memory.is_over_output_limit(|| 0));
+    }
+
+    /// Whether an earlier nested command has failed for lack of memory.
+    #[inline]
+    pub fn has_lost_reply(&self) -> bool {
+        self.has_lost_nested
     }
 
     /// Writes to `out` from now on, for a script, within the same limit. Returns what [`Reply::restore`] needs.
     #[inline]
     #[must_use]
     pub fn redirect(&mut self, out: &'a mut Vec<u8>, protocol: Protocol) -> Self {
-        let memory = self.memory.take();
-        std::mem::replace(self, Reply { memory, is_for_script: true, ..Reply::new(out, protocol) })
+        let (memory, has_written) = (self.memory.take(), self.has_written);
+        std::mem::replace(self, Reply { memory, has_written, is_for_script: true, ..Reply::new(out, protocol) })
     }
 
     /// Undoes [`Reply::redirect`].
     #[inline]
     pub fn restore(&mut self, earlier: Self) {
-        *self = Reply { memory: self.memory.take(), ..earlier };
+        *self = Reply { memory: self.memory.take(), has_written: self.has_written, ..earlier };
     }
 
     /// Whether the reply is incomplete for lack of memory. It must be replaced by an error.
@@ -168,12 +207,31 @@ impl<'a> Reply<'a> {
     }
 
     #[cold]
+    fn reserve_string(&mut self, bytes: usize) -> bool {
+        if let Some(memory) = &mut self.memory {
+            memory.largest_bytes = memory.largest_bytes.max(bytes);
+        }
+        self.reserve(bytes, bytes, 0)
+    }
+
+    /// As [`Reply::raw`], for the result of a script. It may be refused unless a write has run; see [`Reply::limited`].
+    #[inline]
+    pub fn script_result(&mut self, replies: &[u8]) {
+        self.begin_nested(!self.has_written);
+        if self.out.len() + replies.len() <= budget::UNCOUNTED_BYTES_MAX
+            || self.reserve(replies.len(), replies.len(), 0)
+        {
+            self.raw(replies);
+        }
+    }
+
+    #[cold]
     fn reserve(&mut self, bytes: usize, copied_bytes: usize, outside_bytes: usize) -> bool {
         let Some(memory) = &mut self.memory else { return true };
         let output_bytes = self.out.len() + self.apart.as_ref().map_or(0, |apart| apart.bytes) + bytes;
         self.is_refused = self.is_refused
-            || (self.may_refuse && !self.is_for_script && !memory.allows_output(output_bytes))
-            || !memory.cover(self.out.len() + copied_bytes, outside_bytes, self.may_refuse);
+            || (self.refusable != Refusable::Never && !self.is_for_script && !memory.allows_output(output_bytes))
+            || !memory.cover(self.out.len() + copied_bytes, outside_bytes, self.refusable);
         !self.is_refused
     }
 
@@ -234,7 +292,7 @@ impl<'a> Reply<'a> {
         let end = self.out.len() + bytes.len();
         if budget::UNCOUNTED_BYTES_MAX < end
             && self.memory.as_ref().is_some_and(|memory| memory.covered_bytes < end)
-            && !self.reserve(bytes.len(), bytes.len(), 0)
+            && !self.reserve_string(bytes.len())
         {
             return;
         }
@@ -412,6 +470,9 @@ impl<'a> Reply<'a> {
         self.out.truncate(mark.0);
         if let Some(apart) = &mut self.apart {
             apart.truncate(mark.0);
+            if let Some(memory) = &mut self.memory {
+                memory.outside_bytes = memory.outside_bytes.min(apart.bytes);
+            }
         }
     }
 

@@ -6,6 +6,17 @@
 
 use budget::{Pool, Reservation};
 
+/// When a reply may be refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Refusable {
+    /// It is the reply to a write.
+    Never,
+    /// It is the reply to a read.
+    WhenFull,
+    /// A read follows a write in one transaction. It is refused only if it exceeds the limit by itself.
+    WhenTooLarge,
+}
+
 /// The memory of the replies that a connection has not sent. The default has no limit.
 #[derive(Debug, Default)]
 pub struct ReplyMemory {
@@ -13,7 +24,9 @@ pub struct ReplyMemory {
     /// The buffer may grow to this length without another check.
     pub(crate) covered_bytes: usize,
     /// Memory of replies outside the buffer.
-    outside_bytes: usize,
+    pub(crate) outside_bytes: usize,
+    /// The largest string in the buffer. It counts for at most half the limit, so that any stored value can be read.
+    pub(crate) largest_bytes: usize,
     /// The copies that the protocol makes when it translates a reply.
     copy_count: usize,
     /// Whether `client-output-buffer-limit` applies.
@@ -43,8 +56,9 @@ impl ReplyMemory {
     #[inline]
     pub fn release(&mut self) {
         if self.covered_bytes != 0 {
-            (self.covered_bytes, self.outside_bytes) = (0, 0);
+            (self.covered_bytes, self.outside_bytes, self.largest_bytes) = (0, 0, 0);
             self.reservation.force(0);
+            self.reservation.protect(false);
         }
     }
 
@@ -52,7 +66,8 @@ impl ReplyMemory {
     #[inline]
     pub fn count(&mut self, buffer_bytes: usize) {
         if budget::UNCOUNTED_BYTES_MAX < buffer_bytes {
-            self.cover(buffer_bytes, 0, false);
+            self.covered_bytes = self.covered_bytes.max(buffer_bytes);
+            self.reservation.force(self.needed_bytes(self.covered_bytes));
         }
     }
 
@@ -68,10 +83,12 @@ impl ReplyMemory {
     }
 
     /// Reserves memory for a buffer of this length, and for `added_bytes` more outside it. Returns false if that is refused.
-    pub(crate) fn cover(&mut self, buffer_bytes: usize, added_bytes: usize, may_refuse: bool) -> bool {
+    pub(crate) fn cover(&mut self, buffer_bytes: usize, added_bytes: usize, refusable: Refusable) -> bool {
         let covered_bytes = (buffer_bytes + 1).next_multiple_of(budget::UNCOUNTED_BYTES_MAX).max(self.covered_bytes);
-        let bytes = covered_bytes.saturating_mul(1 + self.copy_count).saturating_add(self.outside_bytes + added_bytes);
-        if !may_refuse {
+        let bytes = self.needed_bytes(covered_bytes) + added_bytes;
+        if refusable == Refusable::Never || (refusable == Refusable::WhenTooLarge && self.reservation.could_fit(bytes))
+        {
+            self.reservation.protect(true);
             self.reservation.force(bytes);
         } else if !self.reservation.resize(bytes) {
             return false;
@@ -81,6 +98,12 @@ impl ReplyMemory {
         }
         (self.covered_bytes, self.outside_bytes) = (covered_bytes, self.outside_bytes + added_bytes);
         true
+    }
+
+    fn needed_bytes(&self, buffer_bytes: usize) -> usize {
+        let (largest, weight) = (self.largest_bytes.min(buffer_bytes), 1 + self.copy_count);
+        let largest_max = self.reservation.pool().map_or(usize::MAX, |pool| pool.bytes_max() / 2);
+        (largest * weight).min(largest_max) + (buffer_bytes - largest) * weight + self.outside_bytes
     }
 
     /// The part of a value that counts for one of its owners. Even the largest stored value can be read.

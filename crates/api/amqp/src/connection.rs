@@ -491,7 +491,9 @@ impl AmqpConnection {
     pub(super) async fn execute_unless_disconnected(&mut self, args: &[&[u8]]) -> Result<Vec<u8>, CallError> {
         self.executor.begin();
         let reply = self.executor.execute_own(args, &mut self.socket).await?;
-        Ok(self.executor.replies()[reply].to_vec())
+        let reply = self.executor.replies()[reply].to_vec();
+        self.executor.begin();
+        Ok(reply)
     }
 
     /// Appends a method frame to the output.

@@ -287,9 +287,10 @@ impl HttpConnection {
     async fn claim_slot(&mut self, request: &Request<'_>, response: &mut Response) -> Result<bool, End> {
         let server = self.executor.server();
         let has_slot = match request.header("authorization").and_then(crate::auth::credentials) {
-            Some((user, password)) => {
-                server.claim_slot(self.socket.client(), server.host().users().log_in(&user, &password).as_ref())
-            }
+            Some((user, password)) => server.claim_slot(
+                self.socket.client(),
+                commands::acl::check_login(server.host(), &self.executor.session, &user, &password).as_ref(),
+            ),
             None => self.executor.has_slot(),
         };
         if !has_slot {

@@ -14,8 +14,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// Connections of administrators beyond `maxclients`. As many may be logging in.
-pub const RESERVED_COUNT: usize = 8;
+/// Connections of administrators beyond `maxclients`.
+pub(super) const RESERVED_COUNT: usize = 8;
+/// With this many connections that have not logged in, the oldest yields at once.
+const PROVISIONAL_COUNT_MAX: usize = 32;
 /// How long a connection may take to log in while slots are scarce.
 pub(super) const LOGIN_NS_MAX: u64 = 2_000_000_000;
 /// After this time without a command, a connection in a reserved slot yields it to a new one.
@@ -69,7 +71,7 @@ pub(super) fn make_room(connections: &Connections, count_max: usize) -> bool {
         !client.has_logged_in()
             && (client.is_provisional() || client.sent_bytes.load(Relaxed) == 0 && client.command().is_none())
     });
-    let are_many = RESERVED_COUNT <= silent.clone().count();
+    let are_many = PROVISIONAL_COUNT_MAX <= silent.clone().count();
     close_oldest(silent.filter(|client| are_many || client.accepted_ns + LOGIN_NS_MAX < now_ns));
     open(connections).count() < count_max
 }

@@ -196,6 +196,15 @@ pub(crate) fn log_in_by_config_set(host: &dyn Host, session: &mut Session, resol
     }
 }
 
+/// The user with these credentials, without logging in. Counts and logs a failure.
+pub fn check_login(host: &dyn Host, session: &Session, user: &[u8], password: &[u8]) -> Option<Arc<Account>> {
+    let account = host.users().log_in(user, password);
+    if account.is_none() {
+        note(host, session, Reason::Auth, Context::Toplevel, b"AUTH".to_vec(), user);
+    }
+    account
+}
+
 /// Counts and logs a failed login.
 pub(crate) fn note_login(call: &Call<'_>, username: &[u8]) {
     let context = if call.may_wait { Context::of(call.session) } else { Context::Multi };

@@ -43,7 +43,7 @@ pub(crate) use gate::{
     Context, is_permitted, log_in_by_config_set, may_read_any_key, note_login, permit_again, permit_inner, permit_keys,
     refusal_of,
 };
-pub use gate::{has_reserved_slot, may_run, may_run_with_other_keys, note_policy_denial, permit};
+pub use gate::{check_login, has_reserved_slot, may_run, may_run_with_other_keys, note_policy_denial, permit};
 pub use log::{Entry, Log};
 pub use readable::ReadableKeys;
 pub(crate) use rows::{ACL, reply_saved, submit};

@@ -18,7 +18,7 @@ use crate::acl::{self, Context};
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::record_size::ensure_args_fit;
-use crate::engine::room::{NO_MEMORY, limit_read_values};
+use crate::engine::room::{NO_MEMORY, NOT_RUN, limit_read_values};
 use crate::engine::run::{Resolved, Verdict, remember};
 use crate::engine::spec::Flags;
 use base::{DbId, TimeMs};
@@ -106,20 +106,24 @@ impl<'c> Call<'c> {
         self.may_wait = false;
         self.tx.read_in_place();
         limit_read_values(&mut self.tx);
-        self.reply.begin_nested(spec.flags.has(Flags::READONLY));
+        let is_read = spec.flags.has(Flags::READONLY);
+        self.reply.begin_nested(is_read);
+        let is_skipped =
+            self.reply.has_lost_reply() && !is_read && (spec.flags.is_held() || spec.flags.has(Flags::RUNS_OTHERS));
         self.tx.set_db(self.session.db);
         self.tx.set_no_touch(self.session.no_touch);
         self.tx.report_misses(spec.flags.has(Flags::READONLY));
         let (start, lookups) = (self.reply.mark(), self.tx.lookups());
         let changed_bytes = if spec.flags.has(Flags::WRITE) { self.tx.changed_bytes() } else { 0 };
         let outcome = ensure_args_fit(spec, &args, changed_bytes)
+            .and(if is_skipped { Err(NOT_RUN) } else { Ok(()) })
             .and_then(|()| self.permit(resolved, origin))
             .and_then(|()| self.check_role(spec))
             .and_then(|()| self.check_share(&resolved, origin))
             .and_then(|()| self.protect_declared(resolved))
             .and_then(|()| self.handle_nested(spec))
             .and_then(|flow| if self.reply.is_refused() { Err(NO_MEMORY) } else { Ok(flow) });
-        self.reply.begin_nested(false);
+        self.reply.end_nested(spec.flags.has(Flags::WRITE));
         let (flow, verdict) = match outcome {
             Ok(Flow::Close) => (Flow::Close, Verdict::Answered),
             Ok(Flow::Done | Flow::Subscribed | Flow::Unsubscribed) => (Flow::Done, Verdict::Answered),
@@ -129,6 +133,9 @@ impl<'c> Call<'c> {
             }
             Ok(Flow::Begun(_)) => unreachable!("a reply within another one is whole"),
             Err(error) => {
+                if error == NO_MEMORY {
+                    self.reply.note_lost_reply();
+                }
                 self.reply.rewind(start);
                 self.reply.error(error.reply());
                 (Flow::Done, Verdict::of(&error))

@@ -414,10 +414,12 @@ fn rerun(engine: Engine<'_>, waiter: &Arc<Waiter>, moment: &Moment, scratch: &mu
     let read_ahead_count = super::loadable::READ_AHEAD_ATTEMPTS_MAX;
     let mut session = Session { waiter: Some(Arc::clone(waiter)), read_ahead_count, ..waiter.session.clone() };
     let mut reply = Vec::new();
-    // The reply goes to another connection, so it is written whole.
+    // The reply goes to another connection, so it is written whole, and that connection counts it.
     let wants_apart = scratch.apart.is_wanted();
     scratch.apart.want(false);
+    let memory = std::mem::take(&mut scratch.memory);
     let ran = run(engine, resolved, &mut session, args, moment, &mut reply, scratch);
+    scratch.memory = memory;
     scratch.apart.want(wants_apart);
     match ran {
         Ran::Spilled(wanted) => Rerun::Spilled(wanted),

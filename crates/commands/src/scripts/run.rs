@@ -409,7 +409,7 @@ fn run_program(call: &mut Call<'_>, spec: &Spec, program: &Program<'_>) -> Resul
     call.session.db = db;
     call.tx.set_db(db);
     let outcome = outcome_of(ended, kind, reply).map(|()| {
-        call.reply.raw(reply);
+        call.reply.script_result(reply);
         Flow::Done
     });
     give_back(of_thread);

@@ -80,8 +80,10 @@ impl<'a> Tx<'a> {
                 && let Some(place) = part.guard.find(read.db, &read.key)
             {
                 self.last = None;
+                // What an earlier command has removed may take long to free.
+                let had_garbage = part.guard.has_garbage();
                 part.guard.spill(read.db, place);
-                drop(part.guard.take_garbage());
+                drop((!had_garbage).then(|| part.guard.take_garbage()));
             }
         }
     }

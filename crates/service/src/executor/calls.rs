@@ -162,7 +162,9 @@ impl Executor {
 
     /// As [`Executor::call`], but decodes the reply.
     pub async fn query(&mut self, args: &[&[u8]]) -> Result<Value, CallError> {
-        self.call(args).await.map(Value::of_reply)
+        let reply = self.call(args).await.map(Value::of_reply);
+        self.scratch.memory.release();
+        reply
     }
 
     /// Runs commands as one transaction. Returns where the reply is: an array with one element for each command.

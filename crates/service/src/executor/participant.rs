@@ -243,7 +243,7 @@ impl Executor {
     fn run_task(&mut self, task: &Task<'_>, progress: &mut Progress<'_>) -> Result<Receipt, Stop> {
         let (moment, kind, server) = (self.moment(), task.step.request.kind, &*self.server);
         let (node, session) = (&server.node, &mut self.session);
-        let Scratch { garbage, grown_bytes, .. } = &mut self.scratch;
+        let Scratch { garbage, grown_bytes, memory, .. } = &mut self.scratch;
         let begin = Begin { db: session.db, now: moment.now, clock: moment.clock, no_touch: session.no_touch };
         let (ids, mut spare) = (task.partitions(server), Vec::new());
         let mut tx = match Tx::begin_command(&node.keyspace, &node.journal, &ids, || Needs::Leader, begin, &mut spare) {
@@ -262,9 +262,11 @@ impl Executor {
         }
         let observer = NestedObserver { server, client: &self.client, timer: Cell::new(server.statistics.timer()) };
         let no_args = Ranges::new();
+        let reply = Reply::new(&mut self.out, session.protocol);
         let mut call = commands::Call {
             args: no_args.args(&[]),
-            reply: Reply::new(&mut self.out, session.protocol),
+            // Other shards apply their writes whatever happens here.
+            reply: if kind == Kind::Read { reply.limited(memory, false) } else { reply },
             tx,
             session,
             table: table(),

@@ -114,7 +114,7 @@ pub(super) fn compute(
     );
     let mut call = Call {
         args: no_args.args(&[]),
-        reply: Reply::new(&mut executor.out, session.protocol),
+        reply: Reply::new(&mut executor.out, session.protocol).limited(&mut executor.scratch.memory, false),
         tx,
         session,
         table: table(),

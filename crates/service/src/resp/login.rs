@@ -3,7 +3,7 @@
 use super::Connection;
 use crate::listener::TOO_MANY_CLIENTS;
 use crate::socket::{CLIENT_MIN_RATE, Received};
-use commands::acl::Account;
+use commands::acl::{Account, check_login};
 use net::stream::READ_BYTES;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,15 +37,15 @@ impl Connection {
             let received = self.link.0.read_more(&mut self.input, READ_BYTES, Some(deadline)).await;
             received.ok().filter(|received| *received != Received::TimedOut)?;
         };
-        let (users, is) =
-            (self.executor.server.host().users(), |word: &[u8], name: &str| word.eq_ignore_ascii_case(name.as_bytes()));
+        let log_in = |user, password| check_login(self.executor.server.host(), session, user, password);
+        let is = |word: &[u8], name: &str| word.eq_ignore_ascii_case(name.as_bytes());
         match words[..] {
-            [auth, password] if is(auth, "auth") => users.log_in(b"default", password),
-            [auth, user, password] if is(auth, "auth") => users.log_in(user, password),
+            [auth, password] if is(auth, "auth") => log_in(&b"default"[..], password),
+            [auth, user, password] if is(auth, "auth") => log_in(user, password),
             [hello, _, auth, user, password, ..] | [hello, _, _, _, auth, user, password]
                 if is(hello, "hello") && is(auth, "auth") =>
             {
-                users.log_in(user, password)
+                log_in(user, password)
             }
             _ => session.is_authenticated.then(|| Arc::clone(&session.user)),
         }

@@ -10,6 +10,7 @@
 
 use crate::Server;
 use clients::distribution::percentile_ns;
+use clients::rates::Flow;
 use clients::statistics::{Counter, Totals};
 use commands::connection::hello::{REDIS_VERSION, SERVER_NAME, VERSION};
 use commands::engine::cluster::{ClusterView, MemberView};
@@ -21,7 +22,6 @@ use commands::messages::channels::ChannelKind;
 use commands::scripts::libraries::LibrarySet;
 use env::process;
 use keyspace::stats::{DbStats, KeyspaceStats};
-use parking_lot::Mutex;
 use std::fmt::Write;
 use std::time::{Duration, Instant};
 
@@ -531,49 +531,6 @@ fn keyspace(ctx: &InfoContext<'_>, out: &mut String) {
     }
 }
 
-/// Bytes and commands, in total or per second.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-struct Flow<N = u64> {
-    commands: N,
-    received: N,
-    sent: N,
-}
-
-struct TrafficSample {
-    at: Instant,
-    flow: Flow,
-    rates: Flow<f64>,
-}
-
-/// Rates per second, measured between two calls of INFO.
-#[derive(Default)]
-pub struct Rates(Mutex<Option<TrafficSample>>);
-
-impl Rates {
-    /// Over a shorter time, rates would vary too much.
-    const INTERVAL_MIN: Duration = Duration::from_secs(1);
-
-    fn at(&self, now: Instant, flow: Flow) -> Flow<f64> {
-        let mut last = self.0.lock();
-        let rates = match &*last {
-            Some(sample) if now.duration_since(sample.at) < Self::INTERVAL_MIN => return sample.rates,
-            Some(sample) => {
-                let seconds = now.duration_since(sample.at).as_secs_f64();
-                // The counters may have been reset in between.
-                let per_second = |now: u64, before: u64| now.saturating_sub(before) as f64 / seconds;
-                Flow {
-                    commands: per_second(flow.commands, sample.flow.commands),
-                    received: per_second(flow.received, sample.flow.received),
-                    sent: per_second(flow.sent, sample.flow.sent),
-                }
-            }
-            None => Flow::default(),
-        };
-        *last = Some(TrafficSample { at: now, flow, rates });
-        rates
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -595,16 +552,5 @@ mod tests {
     #[test]
     fn human_readable_sizes_have_two_decimals_and_a_unit() {
         assert_eq!([0, 1023, 1024, 1_572_864, 5 << 30].map(human), ["0B", "1023B", "1.00K", "1.50M", "5.00G"]);
-    }
-
-    #[test]
-    fn rates_are_measured_between_requests_a_second_apart() {
-        let rates = Rates::default();
-        let start = Instant::now();
-        let flow = |commands| Flow { commands, received: 0, sent: 0 };
-        assert_eq!(rates.at(start, flow(100)).commands, 0.0);
-        assert_eq!(rates.at(start + Duration::from_secs(2), flow(300)).commands, 100.0);
-        assert_eq!(rates.at(start + Duration::from_millis(2500), flow(900)).commands, 100.0);
-        assert_eq!(rates.at(start + Duration::from_secs(4), flow(0)).commands, 0.0);
     }
 }
