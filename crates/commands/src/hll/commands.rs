@@ -10,6 +10,7 @@
 use crate::engine::call::{Call, Flow};
 use crate::engine::elements::Elements;
 use crate::engine::error::Error;
+use crate::engine::host::Host;
 use crate::engine::route::Route;
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use crate::engine::touches::{KeyUse, Touches};
@@ -149,8 +150,8 @@ fn look<T>(
 }
 
 /// Size limit of a sparse value.
-fn sparse_bytes_max(call: &Call<'_>) -> usize {
-    let setting = call.host.setting("hll-sparse-max-bytes");
+fn sparse_bytes_max(host: &dyn Host) -> usize {
+    let setting = host.setting("hll-sparse-max-bytes");
     setting.and_then(|text| text.parse().ok()).unwrap_or(SPARSE_BYTES_MAX)
 }
 
@@ -171,15 +172,15 @@ enum Change {
 }
 
 fn add(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let (key, elements, limit) = (call.arg(1), call.args.skip(2), sparse_bytes_max(call));
+    let (key, elements, host) = (call.arg(1), call.args.skip(2), call.host);
     let seen = || elements.iter().map(Observation::of);
     let change = look(call, key, |bytes, encoding| match encoding {
-        Encoding::Sparse => raised(bytes.to_vec(), seen(), limit),
+        Encoding::Sparse => raised(bytes.to_vec(), seen(), sparse_bytes_max(host)),
         Encoding::Dense => Ok(raised_dense(bytes, seen(), key.len())),
     })?;
     let change = match change {
         Some(change) => change,
-        None => match raised(hll::empty(), seen(), limit)? {
+        None => match raised(hll::empty(), seen(), sparse_bytes_max(host))? {
             Change::None => Change::Whole(stale(hll::empty())),
             change => change,
         },
@@ -274,7 +275,7 @@ fn count_together(call: &mut Call<'_>) -> Result<u64, Error> {
 }
 
 fn merge(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let (target, limit) = (call.arg(1), sparse_bytes_max(call));
+    let (target, limit) = (call.arg(1), sparse_bytes_max(call.host));
     let (mut registers, mut is_dense) = (Registers::new(), false);
     for key in call.args.skip(1).iter() {
         look(call, key, |bytes, encoding| {
