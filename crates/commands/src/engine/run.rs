@@ -339,7 +339,7 @@ pub fn run<'e>(
         call.reply.rewind(start);
         return Ran::Elsewhere;
     }
-    if moment.accounts_memory {
+    if moment.accounts_memory && (call.tx.has_changes() || call.tx.has_pages()) {
         *grown_bytes += call.tx.account_memory();
     }
     if call.session.caching.is_some() {
