@@ -102,7 +102,14 @@ impl Appended {
 }
 
 /// The journal of one node.
+#[repr(C, align(64))] // The fields that every append changes come first, so that only one cache line moves between cores.
 pub struct Journal {
+    pub(crate) tail_at: AtomicU64,
+    /// End of the last record with content. Only records before this position trigger a sync.
+    pub(crate) content_end: AtomicU64,
+    /// End of the last record with effects.
+    pub(crate) effects_end: AtomicU64,
+    pub(crate) tail: Mutex<Tail>,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) clock: Arc<dyn Clock>,
     fatal: Box<dyn Fn(&Error) + Send + Sync>,
@@ -120,8 +127,6 @@ pub struct Journal {
     pub(crate) reported: FaultCell,
     /// Whether the deletion of a segment in use stops the journal. The flusher thread sets it.
     pub(crate) detects_deletion: AtomicBool,
-    pub(crate) tail_at: AtomicU64,
-    pub(crate) written_at: AtomicU64,
     pub(crate) durable_at: AtomicU64,
     /// The end of its bytes in the shared log, and the token that names them there; 0 if it is not attached.
     pub(crate) logged_at: AtomicU64,
@@ -130,17 +135,13 @@ pub struct Journal {
     grows_after: OnceLock<SegmentId>,
     /// See [`Journal::take_was_read`].
     pub(crate) was_read: AtomicBool,
-    /// End of the last record with content. Only records before this position trigger a sync.
-    pub(crate) content_end: AtomicU64,
-    /// End of the last record with effects.
-    pub(crate) effects_end: AtomicU64,
     /// The term that new batches carry.
     term: AtomicU64,
     pub(crate) prepare: DiskLock<()>,
     pub(crate) syncing: Mutex<()>,
     pub(crate) sync_clock: SyncClock,
     pub(crate) writer: DiskLock<Writer>,
-    pub(crate) tail: Mutex<Tail>,
+    pub(crate) written_at: AtomicU64,
     pub(crate) segment_table: SegmentTable,
     pub(crate) waiters: Waiters,
     pub(crate) schedule: Mutex<Schedule>,
