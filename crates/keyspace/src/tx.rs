@@ -270,8 +270,11 @@ impl<'a> Tx<'a> {
         if let [id] = ids {
             return Ok(Parts::One(Part::new(lock(*id)?)));
         }
-        let parts: Result<Vec<Part<'a>>, BeginError> = ids.iter().map(|id| lock(*id).map(Part::new)).collect();
-        parts.map(Parts::Several)
+        let mut parts = Vec::with_capacity(ids.len());
+        for id in ids {
+            parts.push(Part::new(lock(*id)?));
+        }
+        Ok(Parts::Several(parts))
     }
 
     #[inline(always)]
@@ -641,6 +644,7 @@ impl<'a> Tx<'a> {
         while !reader.is_empty() {
             part.begin_effect(self.spare);
             let (db, effect) = Effect::decode(&mut reader).expect("an effect made here decodes");
+            part.has_puts |= effect.is_put();
             part.guard.apply(db, &effect, &stamp).expect("an effect made here applies");
         }
         part.effects.extend_from_slice(body);

@@ -9,7 +9,7 @@
 //! releases stored the hash as an ordinary key, which stays in use until it is migrated. A client's own hash of that
 //! name is recognized by having no topology rows.
 
-use super::parts::Parts;
+use super::parts::{Part, Parts};
 use super::{Stop, Tx};
 use crate::databases::{TOPOLOGY_KEY, TOPOLOGY_SLOT, bodies_db};
 use crate::effect;
@@ -107,10 +107,15 @@ impl Tx<'_> {
     /// Returns false if [`Tx::belongs_to_amqp`] is certainly false for every key of this transaction. This reads no key.
     #[inline]
     pub fn may_have_amqp_keys(&self) -> bool {
-        let Parts::One(part) = &self.parts else { return true };
-        let partition = &part.guard;
-        partition.id() == self.keyspace.partition_of_slot(TOPOLOGY_SLOT)
-            || !partition.index(bodies_db(partition.physical(self.db))).is_empty()
+        let topology = self.keyspace.partition_of_slot(TOPOLOGY_SLOT);
+        let has_bodies = |part: &Part<'_>| !part.guard.index(bodies_db(part.guard.physical(self.db))).is_empty();
+        match &self.parts {
+            Parts::One(part) => part.id == topology || has_bodies(part),
+            // A script asks for each of its commands, and may have locked every partition.
+            Parts::Several(parts) => {
+                self.has_locked_all() || parts.iter().any(|part| part.id == topology || has_bodies(part))
+            }
+        }
     }
 
     /// Whether `key` is the name of a declared queue, or the topology before its migration. A key that had another type

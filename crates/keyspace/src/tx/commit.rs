@@ -6,7 +6,6 @@
 use super::parts::{Part, Parts};
 use super::{Committed, Tx};
 use crate::batch::{self, Batch};
-use crate::entry::Home;
 use crate::partition::Garbage;
 use base::Version;
 use journal::{Appended, Journal, RecordHead, RecordKind, Reserve};
@@ -145,12 +144,8 @@ impl Tx<'_> {
         }));
         let appended = append_or_stop(self.journal, &head, &body);
         for part in self.parts.iter_mut().filter(|part| part.effect_count > 0) {
-            let version = part.guard.version().next();
-            part.guard.set_version(version);
-            part.guard.revealed = appended.end;
             // Replay uses the same rule: a record over several partitions counts as one of several effects.
-            let home = batch::home_in(Home(appended.start.pack()), body.len(), 2);
-            part.guard.set_homes(&part.effects, home);
+            part.finish(appended, body.len(), 2);
         }
     }
 

@@ -10,14 +10,19 @@ use crate::effect::{self, Effect};
 use crate::entry::Home;
 use crate::partition::{Partition, Stamp};
 use crate::table::Place;
-use base::{SharedBytes, TimeMs};
-use journal::{Journal, RecordHead, RecordKind};
+use base::{PartitionId, SharedBytes, TimeMs};
+use journal::{Appended, Journal, RecordHead, RecordKind};
 use parking_lot::MutexGuard;
 use std::ops::{Deref, DerefMut};
+
+/// The capacity of a new effect buffer. It holds a typical put without growing.
+const EFFECTS_BYTES_MIN: usize = 256;
 
 /// One locked partition and its changes.
 pub(super) struct Part<'a> {
     pub(super) guard: MutexGuard<'a, Partition>,
+    /// The partition's number, so that a search does not read the partitions.
+    pub(super) id: PartitionId,
     pub(super) effects: Vec<u8>,
     pub(super) effect_count: u32,
     /// Set while the only effect is a put: its home can be set without finding the key again.
@@ -33,7 +38,8 @@ impl<'a> Part<'a> {
     /// A partition that was just locked.
     #[inline]
     pub(super) fn new(guard: MutexGuard<'a, Partition>) -> Self {
-        Part { guard, effects: Vec::new(), effect_count: 0, single_put: None, has_puts: false, detached: None }
+        let id = guard.id();
+        Part { guard, id, effects: Vec::new(), effect_count: 0, single_put: None, has_puts: false, detached: None }
     }
 
     /// Counts an effect that is about to be added. The first one of a transaction uses the memory in `spare`.
@@ -41,6 +47,7 @@ impl<'a> Part<'a> {
     pub(super) fn begin_effect(&mut self, spare: &mut Vec<u8>) {
         if self.effect_count == 0 {
             self.effects = std::mem::take(spare);
+            self.effects.reserve(EFFECTS_BYTES_MIN);
         } else {
             self.attach_value();
         }
@@ -81,17 +88,23 @@ impl<'a> Part<'a> {
     #[inline]
     pub(super) fn commit(&mut self, journal: &Journal, time: TimeMs) {
         let head = self.head(RecordKind::Batch, time, journal.term());
-        let Part { guard, effects, effect_count, single_put, has_puts, detached } = self;
-        let appended = match detached {
-            None => append_or_stop(journal, &head, effects),
-            Some(value) => append_detached_or_stop(journal, &head, effects, value),
+        let appended = match &self.detached {
+            None => append_or_stop(journal, &head, &self.effects),
+            Some(value) => append_detached_or_stop(journal, &head, &self.effects, value),
         };
-        guard.set_version(head.version);
-        guard.revealed = appended.end;
-        let home = Home(appended.start.pack());
-        match *single_put {
-            Some((db, place)) => guard.set_home(db, place, home),
-            None if *has_puts => guard.set_homes(effects, batch::home_in(home, effects.len(), *effect_count)),
+        self.finish(appended, self.effects.len(), self.effect_count);
+    }
+
+    /// Advances the version and sets the homes, after the changes were appended in a record of this size.
+    #[inline]
+    pub(super) fn finish(&mut self, appended: Appended, body_bytes: usize, effect_count: u32) {
+        let version = self.guard.version().next();
+        self.guard.set_version(version);
+        self.guard.revealed = appended.end;
+        let home = batch::home_in(Home(appended.start.pack()), body_bytes, effect_count);
+        match self.single_put {
+            Some((db, place)) => self.guard.set_home(db, place, home),
+            None if self.has_puts => self.guard.set_homes(&self.effects, home),
             None => {}
         }
     }

@@ -143,6 +143,6 @@ impl<'a> Tx<'a> {
     }
 
     pub(super) fn position_of(&self, id: PartitionId) -> Result<usize, usize> {
-        self.parts.binary_search_by_key(&id, |part| part.guard.id())
+        self.parts.binary_search_by_key(&id, |part| part.id)
     }
 }

@@ -134,7 +134,7 @@ impl Tx<'_> {
             self.interests.follows_annotations() && !self.parts[part].guard.index(annotations_db(db)).is_empty();
         let changed = &mut self.parts[part];
         changed.begin_effect(self.spare);
-        let Part { guard, effects, effect_count, single_put, has_puts, detached } = changed;
+        let Part { guard, effects, effect_count, single_put, has_puts, detached, .. } = changed;
         let start = effects.len();
         if *effect_count == 1 && !follows {
             effect::put_string_head(effects, db, key, expires, value.len());
