@@ -11,6 +11,9 @@
 //! The head says which optional fields there are. A length of 255 in the head means that the full length follows. A
 //! 16-byte key takes 96 bytes with a 64-byte value in memory, and 32 bytes when the value is spilled.
 //!
+//! An inline string or an integer needs no `kind`, so those bits hold its revision until that outgrows them. A string that
+//! is overwritten only a few times thus keeps its block.
+//!
 //! `access` is the access clock (`access.rs`). Its 19 bits wrap around after six days: enough to rank keys by idleness,
 //! and cheap enough to write at every read.
 //!
@@ -26,6 +29,8 @@ use std::ptr::NonNull;
 
 const HEAD_BYTES: usize = 16;
 const LENGTH_EXTENDED: usize = 255;
+/// The highest revision that fits the bits of the kind.
+const HEAD_REVISION_MAX: u32 = 15;
 const POINTER_BITS: u32 = 48;
 /// Bits kept of an entry's access clock.
 pub const ACCESS_BITS: u32 = 19;
@@ -107,6 +112,20 @@ enum Form {
     Boxed = 3,
 }
 
+impl Form {
+    /// Whether only strings have this form.
+    #[inline(always)]
+    fn is_string(self) -> bool {
+        matches!(self, Form::Inline | Form::Int)
+    }
+
+    /// The highest revision that needs no field.
+    #[inline(always)]
+    fn head_revision_max(self) -> u32 {
+        if self.is_string() { HEAD_REVISION_MAX } else { 1 }
+    }
+}
+
 /// An entry: the address of its block. Dropping it frees nothing; the index frees the block.
 pub struct Entry(NonNull<u8>);
 
@@ -181,7 +200,7 @@ fn shape_of(key: &[u8], payload: &Payload<'_>, meta: &Meta) -> Shape {
         Payload::Spilled { value_bytes, .. } => (Form::Spilled, *value_bytes as usize),
         Payload::Boxed { image_bytes, .. } => (Form::Boxed, *image_bytes as usize),
     };
-    let (expires, revision) = (meta.expires.is_some(), meta.revision > 1);
+    let (expires, revision) = (meta.expires.is_some(), form.head_revision_max() < meta.revision);
     Shape { expires, revision, key_bytes: key.len(), value_bytes, form }
 }
 
@@ -201,15 +220,15 @@ impl Entry {
         allocate: impl FnOnce(usize) -> NonNull<u8>,
     ) -> Entry {
         let shape = shape_of(key, &payload, meta);
-        let kind = match &payload {
-            Payload::Inline(_) | Payload::Int(_) => Kind::String,
-            Payload::Spilled { kind, .. } => *kind,
-            Payload::Boxed { value, .. } => value.kind(),
+        let kind_bits = match &payload {
+            Payload::Inline(_) | Payload::Int(_) => meta.revision.clamp(1, HEAD_REVISION_MAX),
+            Payload::Spilled { kind, .. } => *kind as u32,
+            Payload::Boxed { value, .. } => value.kind() as u32,
         };
         let mut entry = Entry(allocate(shape.block_bytes()));
         let head0 = (shape.value_bytes.min(LENGTH_EXTENDED) as u64) << 48
             | (shape.form as u64) << 56
-            | (kind as u64) << 58
+            | u64::from(kind_bits) << 58
             | u64::from(shape.expires) << 62
             | u64::from(shape.revision) << 63;
         entry.put_u64(0, head0);
@@ -322,7 +341,12 @@ impl Entry {
     /// The type of the value.
     #[inline]
     pub fn kind(&self) -> Kind {
-        Kind::from_bits((self.u64_at(0) >> 58) as u8 & 15)
+        if self.form().is_string() { Kind::String } else { Kind::from_bits(self.kind_bits()) }
+    }
+
+    #[inline(always)]
+    fn kind_bits(&self) -> u8 {
+        (self.u64_at(0) >> 58) as u8 & 15
     }
 
     /// The value.
@@ -393,26 +417,20 @@ impl Entry {
         shape.key_bytes + shape.value_bytes
     }
 
-    /// Overwrites an inline string or an integer in place if the new one needs exactly the same block. Returns whether
-    /// it did. The caller checks that both expire or neither does.
+    /// Overwrites an inline string or an integer in place. Also increments the revision, and sets the expiry, the version
+    /// and the home. Returns false, and changes nothing, if the result needs another block.
     #[inline]
-    pub fn overwrite(&mut self, payload: &Payload<'_>) -> bool {
+    pub fn rewrite(&mut self, payload: &Payload<'_>, expires: Option<TimeMs>, version: Version, home: Home) -> bool {
         let shape = self.shape();
-        self.overwrite_shaped(shape, payload)
-    }
-
-    /// As [`Entry::overwrite`], for a put to a key without expiry. Also increments the revision and sets the version
-    /// and the home. Returns false, and changes nothing, if the block cannot hold the result.
-    #[inline]
-    pub fn rewrite(&mut self, payload: &Payload<'_>, version: Version, home: Home) -> bool {
-        let shape = self.shape();
-        let at = shape.revision_at();
-        // After `u32::MAX` the revision wraps to 1, which is stored by omitting the field.
-        if shape.expires || !shape.revision || self.u32_at(at) == u32::MAX || !self.overwrite_shaped(shape, payload) {
+        let has_fields = shape.expires == expires.is_some() && self.can_bump_revision();
+        if !has_fields || !self.overwrite(shape, payload) {
             return false;
         }
+        if let Some(expires) = expires {
+            self.overwrite_expires(expires);
+        }
         if self.version() != version {
-            self.put_u32(at, self.u32_at(at) + 1);
+            self.bump_revision();
             self.set_version(version);
         }
         self.set_home(home);
@@ -420,7 +438,7 @@ impl Entry {
     }
 
     #[inline]
-    fn overwrite_shaped(&mut self, shape: Shape, payload: &Payload<'_>) -> bool {
+    fn overwrite(&mut self, shape: Shape, payload: &Payload<'_>) -> bool {
         match (shape.form, payload) {
             (Form::Inline, Payload::Inline(bytes)) => {
                 if bytes.len() == shape.value_bytes {
@@ -491,18 +509,33 @@ impl Entry {
     /// Number of writes to this key since it was created.
     #[inline]
     pub fn revision(&self) -> u32 {
-        if (self.u64_at(0) >> 63) & 1 == 0 { 1 } else { self.u32_at(self.shape().revision_at()) }
+        if self.has_revision_field() {
+            return self.u32_at(self.shape().revision_at());
+        }
+        if self.form().is_string() { self.kind_bits().into() } else { 1 }
     }
 
-    /// Increments the revision. Returns false if the block has no revision field.
+    #[inline(always)]
+    fn has_revision_field(&self) -> bool {
+        self.u64_at(0) >> 63 != 0
+    }
+
+    #[inline(always)]
+    fn can_bump_revision(&self) -> bool {
+        self.has_revision_field() || self.revision() < self.form().head_revision_max()
+    }
+
+    /// Increments the revision; after `u32::MAX` it is 1. Returns false if the block has no room for it.
     #[inline]
     pub fn bump_revision(&mut self) -> bool {
-        if (self.u64_at(0) >> 63) & 1 == 0 {
-            return false;
+        let has_room = self.can_bump_revision();
+        if self.has_revision_field() {
+            let at = self.shape().revision_at();
+            self.put_u32(at, self.u32_at(at).wrapping_add(1).max(1));
+        } else if has_room {
+            self.put_u64(0, self.u64_at(0) + (1 << 58));
         }
-        let at = self.shape().revision_at();
-        self.put_u32(at, self.u32_at(at).wrapping_add(1).max(1));
-        true
+        has_room
     }
 
     fn set_access_high(&mut self, access: u32) {
@@ -717,7 +750,7 @@ mod tests {
         for key_bytes in [0, 1, 16, 254, 255, 256, 70_000] {
             for value_bytes in [0, 1, 64, 254, 255, 256, 70_000] {
                 for expires in [None, Some(TimeMs(-1)), Some(TimeMs(i64::MAX))] {
-                    for revision in [1, 2, u32::MAX] {
+                    for revision in [1, 2, HEAD_REVISION_MAX, HEAD_REVISION_MAX + 1, u32::MAX] {
                         let (key, value) = (vec![b'k'; key_bytes], vec![b'v'; value_bytes]);
                         check(&key, &value, &Meta { expires, revision, ..meta() });
                     }
@@ -737,11 +770,11 @@ mod tests {
     #[test]
     fn overwriting_in_place_keeps_the_rest() {
         let Alone(mut entry, _block) = alone(b"key", Payload::Inline(b"abcd"), &meta());
-        assert!(entry.overwrite(&Payload::Inline(b"efgh")));
-        assert!(entry.overwrite(&Payload::Inline(b"xyz")));
+        assert!(entry.overwrite(entry.shape(), &Payload::Inline(b"efgh")));
+        assert!(entry.overwrite(entry.shape(), &Payload::Inline(b"xyz")));
         assert!(matches!(entry.stored(), Stored::Inline(b"xyz")));
-        assert!(!entry.overwrite(&Payload::Inline(&[0; 100])));
-        assert!(!entry.overwrite(&Payload::Int(5)));
+        assert!(!entry.overwrite(entry.shape(), &Payload::Inline(&[0; 100])));
+        assert!(!entry.overwrite(entry.shape(), &Payload::Int(5)));
         assert_eq!((entry.key(), entry.version()), (&b"key"[..], Version(7)));
     }
 
@@ -750,15 +783,24 @@ mod tests {
         let of = |revision, expires| alone(b"key", Payload::Inline(b"abcd"), &Meta { expires, revision, ..meta() });
         let Alone(mut entry, _block) = of(2, None);
         for home in [Home::PENDING, Home(99)] {
-            assert!(entry.rewrite(&Payload::Inline(b"efgh"), Version(8), home));
+            assert!(entry.rewrite(&Payload::Inline(b"efgh"), None, Version(8), home));
             assert_eq!((entry.revision(), entry.version(), entry.home()), (3, Version(8), home));
         }
-        assert!(!entry.rewrite(&Payload::Inline(&[0; 100]), Version(9), Home::PENDING));
-        for (revision, expires) in [(1, None), (u32::MAX, None), (2, Some(TimeMs(5)))] {
+        assert!(!entry.rewrite(&Payload::Inline(&[0; 100]), None, Version(9), Home::PENDING));
+        for (revision, expires) in [(HEAD_REVISION_MAX, None), (2, Some(TimeMs(5)))] {
             let Alone(mut entry, _block) = of(revision, expires);
-            assert!(!entry.rewrite(&Payload::Inline(b"efgh"), Version(8), Home::PENDING));
+            assert!(!entry.rewrite(&Payload::Inline(b"efgh"), None, Version(8), Home::PENDING));
             assert_eq!(entry.meta(meta().access as u16), Meta { expires, revision, ..meta() });
             assert!(matches!(entry.stored(), Stored::Inline(b"abcd")));
+        }
+    }
+
+    #[test]
+    fn the_first_revisions_of_a_string_need_no_field() {
+        for (revision, next, bytes) in [(1, 2, 32), (14, 15, 32), (16, 17, 40), (u32::MAX, 1, 40)] {
+            let Alone(mut entry, _block) = alone(b"8 bytes.", Payload::Int(1), &Meta { revision, ..meta() });
+            assert!(entry.rewrite(&Payload::Int(2), None, Version(8), Home::PENDING));
+            assert_eq!((entry.revision(), entry.kind(), entry.block_bytes()), (next, Kind::String, bytes));
         }
     }
 

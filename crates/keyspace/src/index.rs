@@ -24,10 +24,9 @@ use std::collections::BTreeMap;
 
 /// The hash index of one database in one partition. It owns the entries and the slabs that hold them.
 #[derive(Default)]
+#[repr(C)] // Every lookup writes `recent`, so it must not share a cache line with `table`, which all cores read.
 pub struct Index {
     table: Table,
-    /// A cache of the last lookup: a command looks up its key, and then its effect looks it up again.
-    recent: Cell<Recent>,
     slabs: Slabs,
     /// Keys that expire.
     expiring_count: usize,
@@ -43,6 +42,8 @@ pub struct Index {
         reason = "nearly all databases have no queue, and each partition has 51 databases"
     )]
     queues: Option<Box<BTreeMap<u64, u32>>>,
+    /// A cache of the last lookup: a command looks up its key, and then its effect looks it up again.
+    recent: Cell<Recent>,
 }
 
 /// An entry that was found: the hash of its key, its place, and the slot there.
@@ -163,6 +164,11 @@ impl Index {
             }
         }
         true
+    }
+
+    /// Where the last lookup is cached, for prefetching.
+    pub(crate) fn recent_address(&self) -> *const u8 {
+        self.recent.as_ptr().cast()
     }
 
     /// The table, for scans and prefetching.

@@ -277,6 +277,12 @@ impl Keyspace {
         self.rejects_when_busy.store(rejects_when_busy, Ordering::Relaxed);
     }
 
+    /// Where the lock of a partition is, for prefetching.
+    #[inline]
+    pub(crate) fn lock_address(&self, id: PartitionId) -> *const u8 {
+        std::ptr::from_ref(&self.partitions[id.index()]).cast()
+    }
+
     /// Locks one partition if it is free.
     #[inline]
     pub fn try_lock(&self, id: PartitionId) -> Option<MutexGuard<'_, Partition>> {

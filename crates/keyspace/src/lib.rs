@@ -55,6 +55,7 @@ pub mod run;
 pub mod set;
 pub mod share;
 mod slab;
+mod sorted_runs;
 pub mod sorted_set;
 pub mod stats;
 pub mod stream;

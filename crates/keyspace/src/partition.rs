@@ -53,6 +53,7 @@ use crate::names::BlobFileChanges;
 use crate::pages::Pager;
 use crate::pieces::InPieces;
 use crate::queue::{Added, JobNumber, SharedBodyId};
+use crate::sorted_runs::SortedRuns;
 use crate::table::Place;
 use crate::value::{Kind, Value};
 use crate::waiting::Waiting;
@@ -116,7 +117,7 @@ impl std::fmt::Debug for Flushed {
 #[derive(Default)]
 pub(crate) struct Db {
     pub(crate) index: Index,
-    deadlines: BTreeSet<Deadline>,
+    deadlines: SortedRuns<Deadline>,
     /// How many of the deadlines belong to hash fields or queues, not to keys.
     field_deadline_count: usize,
     /// The sum of all key deadlines, in milliseconds.
@@ -129,18 +130,19 @@ pub(crate) struct Db {
 }
 
 /// One range of slots with its keys in all databases. It is the unit of locking, versioning and checkpointing.
+#[repr(C)] // The fields that every write changes come first, in the cache line of the lock.
 pub struct Partition {
-    id: PartitionId,
     version: Version,
+    /// End of the last batch in the journal. A reply that read this partition must wait for it.
+    pub revealed: Position,
     pub(crate) dbs: Vec<Db>,
     db_map: [u8; DB_COUNT],
+    id: PartitionId,
     garbage: Vec<Garbage>,
     expired: ExpiredCounts,
     /// During recovery: the keys that were loaded from pieces, each with the version up to which it is kept even if it
     /// is empty. See `pieces.rs`.
     settling: BTreeMap<(u8, Vec<u8>), Version>,
-    /// End of the last batch in the journal. A reply that read this partition must wait for it.
-    pub revealed: Position,
     /// Blocked commands, and watched keys that do not exist.
     pub waiting: Waiting,
     /// What it contributes to [`Keyspace::accounted_bytes`](crate::Keyspace::accounted_bytes).
@@ -201,18 +203,29 @@ impl Db {
         }
     }
 
-    /// Overwrites a string in place, if the new value fits and nothing else about the key changes. Most writes to
+    /// Overwrites a string in place, if the key has not expired and its block keeps its shape. Most writes to
     /// existing keys qualify. Returns whether it did.
     #[inline]
-    fn rewrite(&mut self, place: Place, payload: &Payload<'_>, stamp: &Stamp) -> bool {
+    fn rewrite(
+        &mut self,
+        hash: u64,
+        place: Place,
+        payload: &Payload<'_>,
+        expires: Option<TimeMs>,
+        stamp: &Stamp,
+    ) -> bool {
         if self.in_pieces.is_some() {
             return false;
         }
         let rewritten = self.index.rewrite(place, stamp.access, |entry| {
-            let (old, bytes) = (entry.home(), home_bytes(entry));
-            entry.rewrite(payload, stamp.version, stamp.home).then(|| (old, bytes, home_bytes(entry)))
+            let old = (entry.home(), home_bytes(entry), entry.expires());
+            let is_current = !has_expired(entry.expires(), stamp.time);
+            (is_current && entry.rewrite(payload, expires, stamp.version, stamp.home)).then(|| (old, home_bytes(entry)))
         });
-        let Some((old, old_bytes, bytes)) = rewritten else { return false };
+        let Some(((old, old_bytes, old_expires), bytes)) = rewritten else { return false };
+        if expires.is_some() {
+            self.set_deadline(hash, Expiring::Key, old_expires, expires);
+        }
         self.live.remove(old, old_bytes);
         self.live.add(stamp.home, bytes);
         true
@@ -443,7 +456,7 @@ impl Partition {
                 }
                 place
             }
-            Some(place) if expires.is_none() && this.rewrite(place, &payload, stamp) => return place,
+            Some(place) if this.rewrite(hash, place, &payload, expires, stamp) => return place,
             Some(place) => {
                 let old = this.index.entry(place).meta();
                 this.forget(hash, place);
@@ -453,13 +466,9 @@ impl Partition {
                 } else {
                     old.revision.wrapping_add(u32::from(old.version != stamp.version)).max(1)
                 };
-                if overwrite(&mut this.index, place, &payload, &old, expires, revision, stamp.version) {
-                    this.index.touch(place, stamp.access);
-                } else {
-                    let old = this.index.replace(place, payload, &Meta { revision, ..meta });
-                    self.note_gone(db, key, old.as_deref());
-                    self.discard(old);
-                }
+                let old = this.index.replace(place, payload, &Meta { revision, ..meta });
+                self.note_gone(db, key, old.as_deref());
+                self.discard(old);
                 place
             }
         };
@@ -588,32 +597,4 @@ impl Partition {
         self.unneeded.clear();
         self.references.clear();
     }
-}
-
-/// Tries to overwrite a string in the entry's existing allocation.
-fn overwrite(
-    index: &mut Index,
-    place: Place,
-    payload: &Payload<'_>,
-    old: &Meta,
-    expires: Option<TimeMs>,
-    revision: u32,
-    version: Version,
-) -> bool {
-    if old.expires.is_some() != expires.is_some() || (revision > 1) != (old.revision > 1) {
-        return false;
-    }
-    index.stamp(place, |entry| {
-        if !entry.overwrite(payload) {
-            return false;
-        }
-        if let Some(at) = expires {
-            entry.overwrite_expires(at);
-        }
-        if revision > 1 && revision != old.revision {
-            entry.bump_revision();
-        }
-        entry.set_version(version);
-        true
-    })
 }

@@ -5,91 +5,44 @@
 //! prefetching lets them overlap. (The idea is Valkey's memory access amortization, 2024; here for each connection,
 //! without threads.)
 //!
+//! A lock instruction waits for the address translation of earlier prefetches. So each step first collects the addresses
+//! of all keys under their locks, and then prefetches them together.
+//!
 //! Prefetching is only an optimization: no reply depends on it.
 
 #![expect(unsafe_code, reason = "prefetch instructions are intrinsics; entries behind candidates are read")]
 
-use crate::entry::{Slot, Stored};
+use crate::entry::{EntryRef, Slot, Stored};
 use crate::hasher::hash_bytes;
+use crate::index::Index;
 use crate::keyspace::Keyspace;
 use crate::partition::Partition;
 use crate::table::Within;
 use crate::table::{ChainLevel, Table};
 use crate::value::Value;
 use base::{DbId, PartitionId};
+use smallvec::SmallVec;
+use std::ops::Range;
 
-/// Offsets in an entry of the cache lines with its head, its key and the start of its value.
-const ENTRY_LINES: [usize; 2] = [0, 64];
+/// Offsets of the cache lines that are prefetched of an entry, and of a compact collection. Neither is aligned to a line.
+const BLOCK_LINES: [usize; 3] = [0, 64, 112];
 
 /// Longer elements are not prefetched, because hashing them costs more than a cache miss.
 const ELEMENT_BYTES_MAX: usize = 1 << 10;
 
-/// A key that will be looked up soon.
-#[derive(Clone, Copy, Debug)]
-pub struct Ahead {
-    partition: PartitionId,
-    hash: u64,
-}
+/// Further keys of a batch are not prefetched, because they would push the first ones out of the cache.
+const KEYS_MAX: usize = 256;
 
-impl Keyspace {
-    /// Notes a key that will be looked up soon.
-    #[inline]
-    pub fn ahead(&self, key: &[u8]) -> Ahead {
-        Ahead { partition: self.partition_of(key), hash: hash_bytes(key) }
-    }
+/// The addresses that one step prefetches.
+type Lines = SmallVec<[*const u8; 64]>;
 
-    /// First step: the key's bucket.
-    #[inline]
-    pub fn prefetch_bucket(&self, ahead: Ahead, db: DbId) {
-        self.with_table(ahead, db, |table| table.line_of(ahead.hash, ChainLevel::First).into_iter().for_each(prefetch));
-    }
-
-    /// Second step, once the buckets are in the cache: prefetches the entries whose tags match the key. If the first
-    /// bucket has none, prefetches the second bucket of the chain instead. Returns whether a third step is needed.
-    #[inline]
-    pub fn prefetch_entry(&self, ahead: Ahead, db: DbId) -> bool {
-        self.with_table(ahead, db, |table| prefetch_candidates(table, ahead.hash, prefetch_entry_at)).unwrap_or(false)
-    }
-
-    /// Third step: prefetches the entries in the second bucket whose tags match the key.
-    #[inline]
-    pub fn prefetch_far_entry(&self, ahead: Ahead, db: DbId) {
-        self.with_table(ahead, db, |table| {
-            table.candidates(ahead.hash, ChainLevel::Second).for_each(prefetch_entry_at);
-        });
-    }
-
-    /// `None` if another thread has locked the partition.
-    #[inline]
-    fn with_table<R>(&self, ahead: Ahead, db: DbId, look: impl FnOnce(&Table) -> R) -> Option<R> {
-        let partition = self.try_lock(ahead.partition)?;
-        Some(look(partition.index(partition.physical(db)).table()))
-    }
-}
-
-/// Prefetches the slots of the first bucket that may match, or the second bucket if there are none. Returns whether it
-/// was the second bucket.
-#[inline]
-fn prefetch_candidates(table: &Table, hash: u64, prefetch_slot: impl Fn(u64)) -> bool {
-    let mut has_candidates = false;
-    for slot in table.candidates(hash, ChainLevel::First) {
-        has_candidates = true;
-        prefetch_slot(slot);
-    }
-    if has_candidates {
-        return false;
-    }
-    let second = table.line_of(hash, ChainLevel::Second);
-    second.into_iter().for_each(prefetch);
-    second.is_some()
-}
-
-/// Prefetches the start of an entry.
-#[inline]
-fn prefetch_entry_at(slot: u64) {
-    for offset in ENTRY_LINES {
-        prefetch(Slot(slot).address().wrapping_add(offset));
-    }
+/// What a command reads of a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Depth<'a> {
+    /// Its entry, which holds a short string.
+    Entry,
+    /// Also its collection, and this element of it.
+    Collection(Option<&'a [u8]>),
 }
 
 /// Keys, and elements of their values, that received commands will look up. Reused for the next batch of commands, to
@@ -99,112 +52,184 @@ pub struct LookAhead {
     runs: Vec<Run>,
     /// Hashes of elements, in the order of the runs.
     elements: Vec<u64>,
-    /// Keys that may be in the second bucket of their chain.
-    far: Vec<Ahead>,
 }
 
 /// Consecutive commands on one key.
 struct Run {
-    ahead: Ahead,
-    /// Where its elements end in `LookAhead::elements`.
-    elements_end: usize,
+    partition: PartitionId,
+    hash: u64,
+    has_collection: bool,
+    /// Its part of `LookAhead::elements`.
+    elements: Range<usize>,
+    /// The bucket in which the key is expected.
+    level: ChainLevel,
+    step: Step,
+}
+
+/// What is prefetched next for a key. Each step reads only memory that the previous ones have prefetched.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    Bucket,
+    Entry,
+    Value,
+    Contents,
+    Elements,
+    /// Elements in the second bucket of their chain.
+    FarElements,
+    Done,
 }
 
 impl LookAhead {
-    /// Forgets everything.
+    /// Notes a key for the next [`LookAhead::fetch`].
+    ///
+    /// # Cost
+    /// Hashing the key and the element. If the key equals the previous one, it gets no new run.
     #[inline]
-    pub fn clear(&mut self) {
+    pub fn note(&mut self, keyspace: &Keyspace, key: &[u8], depth: Depth<'_>) {
+        if self.runs.len() == KEYS_MAX {
+            return;
+        }
+        let hash = hash_bytes(key);
+        if self.runs.last().is_none_or(|run| run.hash != hash) {
+            let (partition, elements) = (keyspace.partition_of(key), self.elements.len()..self.elements.len());
+            // Another core may have used the lock last.
+            prefetch(keyspace.lock_address(partition));
+            let (level, step) = (ChainLevel::First, Step::Bucket);
+            self.runs.push(Run { partition, hash, has_collection: false, elements, level, step });
+        }
+        if let (Depth::Collection(element), Some(run)) = (depth, self.runs.last_mut()) {
+            run.has_collection = true;
+            self.elements.extend(element.filter(|element| element.len() <= ELEMENT_BYTES_MAX).map(hash_bytes));
+            run.elements.end = self.elements.len();
+        }
+    }
+
+    /// Prefetches and forgets everything that was noted, one step at a time for all keys. For a single key it prefetches
+    /// only the bucket, because waiting for further steps would take as long as the command itself.
+    pub fn fetch(&mut self, keyspace: &Keyspace, db: DbId) {
+        self.each_line(keyspace, db, prefetch);
+    }
+
+    #[inline]
+    fn each_line(&mut self, keyspace: &Keyspace, db: DbId, mut each: impl FnMut(*const u8)) {
+        let is_single = self.runs.len() < 2 && self.elements.len() < 2;
+        let (mut lines, mut is_done) = (Lines::new(), false);
+        while !is_done {
+            is_done = true;
+            for run in self.runs.iter_mut().filter(|run| run.step != Step::Done) {
+                run.step = match keyspace.try_lock(run.partition) {
+                    Some(partition) => run.advance(partition.index(partition.physical(db)), &self.elements, &mut lines),
+                    None => Step::Done,
+                };
+                is_done &= is_single || run.step == Step::Done;
+            }
+            lines.iter().copied().for_each(&mut each);
+            lines.clear();
+        }
         self.runs.clear();
         self.elements.clear();
     }
+}
 
-    /// Notes a key and, for a command on one element, that element.
-    ///
-    /// # Cost
-    /// Hashing both. If the key equals the previous one, it gets no new run.
+impl Run {
+    /// Adds the addresses of its step to `lines`. Returns the next step.
     #[inline]
-    pub fn note(&mut self, keyspace: &Keyspace, key: &[u8], element: Option<&[u8]>) {
-        let hash = hash_bytes(key);
-        if self.runs.last().is_none_or(|run| run.ahead.hash != hash) {
-            let ahead = Ahead { partition: keyspace.partition_of(key), hash };
-            self.runs.push(Run { ahead, elements_end: self.elements.len() });
+    fn advance(&mut self, index: &Index, elements: &[u64], lines: &mut Lines) -> Step {
+        let table = index.table();
+        if self.step == Step::Bucket {
+            return if add_bucket(table, self.hash, self.level, lines) { Step::Entry } else { Step::Done };
         }
-        let element = element.filter(|element| element.len() <= ELEMENT_BYTES_MAX);
-        if let (Some(element), Some(run)) = (element, self.runs.last_mut()) {
-            self.elements.push(hash_bytes(element));
-            run.elements_end += 1;
+        let mut candidates = table.candidates(self.hash, self.level);
+        let Some(slot) = candidates.next() else {
+            let was_first = std::mem::replace(&mut self.level, ChainLevel::Second) == ChainLevel::First;
+            return if was_first && add_bucket(table, self.hash, self.level, lines) { Step::Entry } else { Step::Done };
+        };
+        if self.step == Step::Entry {
+            add_block(Slot(slot).address(), lines);
+            candidates.for_each(|other| add_block(Slot(other).address(), lines));
+            lines.push(index.recent_address());
+            return if self.has_collection { Step::Value } else { Step::Done };
+        }
+        // SAFETY: the slot came from the index's table, which is still borrowed.
+        match unsafe { index.entry_of_slot(slot) }.stored() {
+            Stored::Boxed(value) => self.advance_within(value, &elements[self.elements.clone()], lines),
+            _ => Step::Done,
         }
     }
 
-    /// Prefetches everything that was noted, one step at a time for all keys. For a single key it prefetches only the
-    /// bucket, because waiting for further steps would take as long as the command itself.
-    #[inline]
-    pub fn fetch(&mut self, keyspace: &Keyspace, db: DbId) {
-        for run in &self.runs {
-            keyspace.prefetch_bucket(run.ahead, db);
+    fn advance_within(&self, value: &Value, elements: &[u64], lines: &mut Lines) -> Step {
+        if self.step == Step::Value {
+            let start = std::ptr::from_ref(value).cast::<u8>();
+            lines.extend([start, start.wrapping_add(size_of::<Value>() - 1)]);
+            return Step::Contents;
         }
-        if self.runs.len() < 2 && self.elements.len() < 2 {
-            return;
-        }
-        self.far.clear();
-        for run in &self.runs {
-            if keyspace.prefetch_entry(run.ahead, db) {
-                self.far.push(run.ahead);
-            }
-        }
-        for ahead in &self.far {
-            keyspace.prefetch_far_entry(*ahead, db);
-        }
-        if !self.elements.is_empty() {
-            self.fetch_elements(keyspace, db);
-        }
-    }
-
-    fn fetch_elements(&self, keyspace: &Keyspace, db: DbId) {
-        self.each_value(keyspace, db, |value, _| prefetch(std::ptr::from_ref(value).cast()));
-        self.each_value(keyspace, db, |value, elements| match value.within() {
-            Within::Bytes(bytes) => prefetch(bytes.as_ptr()),
+        let mut next = Step::Done;
+        match value.within() {
+            Within::Bytes(bytes) => add_block(bytes.as_ptr(), lines),
             Within::Table(table) => {
-                elements.iter().filter_map(|hash| table.line_of(*hash, ChainLevel::First)).for_each(prefetch);
+                for hash in elements.iter().copied() {
+                    if self.step == Step::Contents {
+                        add_bucket(table, hash, ChainLevel::First, lines);
+                        next = Step::Elements;
+                    } else if let Some(slot) = table.candidates(hash, ChainLevel::First).next() {
+                        lines.push(slot as *const u8);
+                    } else if self.step == Step::FarElements {
+                        lines.extend(table.candidates(hash, ChainLevel::Second).map(|slot| slot as *const u8));
+                    } else if add_bucket(table, hash, ChainLevel::Second, lines) {
+                        next = Step::FarElements;
+                    }
+                }
             }
             Within::Elsewhere => {}
-        });
-        let prefetch_slot = |slot| prefetch(slot as *const u8);
-        self.each_value(keyspace, db, |value, elements| {
-            if let Within::Table(table) = value.within() {
-                let mut far = 0_u64;
-                for (index, hash) in elements.iter().enumerate() {
-                    far |= u64::from(prefetch_candidates(table, *hash, prefetch_slot)) << (index % 64);
-                }
-                while far != 0 {
-                    let hash = elements[far.trailing_zeros() as usize];
-                    table.candidates(hash, ChainLevel::Second).for_each(prefetch_slot);
-                    far &= far - 1;
-                }
-            }
-        });
-    }
-
-    /// Calls `each` for collections that may belong to a run, with the hashes of its elements.
-    #[inline]
-    fn each_value(&self, keyspace: &Keyspace, db: DbId, each: impl Fn(&Value, &[u64])) {
-        let mut start = 0;
-        for Run { ahead, elements_end } in &self.runs {
-            let elements = &self.elements[std::mem::replace(&mut start, *elements_end)..*elements_end];
-            if elements.is_empty() {
-                continue;
-            }
-            let Some(partition) = keyspace.try_lock(ahead.partition) else { continue };
-            let index = partition.index(partition.physical(db));
-            let [first, second] =
-                [ChainLevel::First, ChainLevel::Second].map(|level| index.table().candidates(ahead.hash, level));
-            for slot in first.chain(second) {
-                // SAFETY: the slot came from the index's table, and the partition is locked.
-                if let Stored::Boxed(value) = unsafe { index.entry_of_slot(slot) }.stored() {
-                    each(value, elements);
-                }
-            }
         }
+        next
+    }
+}
+
+/// Returns whether the bucket exists.
+#[inline]
+fn add_bucket(table: &Table, hash: u64, level: ChainLevel, lines: &mut Lines) -> bool {
+    table.line_of(hash, level).map(|line| lines.push(line)).is_some()
+}
+
+#[inline]
+fn add_block(start: *const u8, lines: &mut Lines) {
+    for offset in BLOCK_LINES {
+        lines.push(start.wrapping_add(offset));
+    }
+}
+
+/// Prefetches the head and the key of an entry.
+#[inline]
+fn prefetch_entry_at(slot: u64) {
+    for offset in &BLOCK_LINES[..2] {
+        prefetch(Slot(slot).address().wrapping_add(*offset));
+    }
+}
+
+impl Keyspace {
+    /// Prefetches the bucket of a key that will be added soon.
+    pub fn prefetch_bucket(&self, key: &[u8], db: DbId) {
+        let Some(partition) = self.try_lock(self.partition_of(key)) else { return };
+        let table = partition.index(partition.physical(db)).table();
+        table.line_of(hash_bytes(key), ChainLevel::First).into_iter().for_each(prefetch);
+    }
+}
+
+impl Index {
+    /// The [`Index::sample`] of each random number. Their cache misses overlap.
+    pub fn samples(&self, randoms: &[u64]) -> impl Iterator<Item = EntryRef<'_>> {
+        let table = self.table();
+        for level in [ChainLevel::First, ChainLevel::Second] {
+            randoms
+                .iter()
+                .filter_map(|random| table.line_of(table.sampled_chain(*random)? as u64, level))
+                .for_each(prefetch);
+        }
+        let slots: SmallVec<[u64; 8]> = randoms.iter().filter_map(|random| table.sample(*random)).collect();
+        slots.iter().copied().for_each(prefetch_entry_at);
+        // SAFETY: the slots came from the table, which is still borrowed.
+        slots.into_iter().map(|slot| unsafe { self.entry_of_slot(slot) })
     }
 }
 
@@ -223,7 +248,7 @@ impl Partition {
 }
 
 #[inline(always)]
-fn prefetch(address: *const u8) {
+pub(crate) fn prefetch(address: *const u8) {
     #[cfg(target_arch = "x86_64")]
     // SAFETY: a prefetch has no effect but on caches, whatever the address.
     unsafe {
@@ -231,4 +256,34 @@ fn prefetch(address: *const u8) {
     }
     #[cfg(not(target_arch = "x86_64"))]
     let _ = address;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::entry::Home;
+    use crate::partition::Stamp;
+    use base::{TimeMs, Version};
+
+    #[test]
+    fn entries_in_both_buckets_of_a_chain_are_prefetched_up_to_the_limit() {
+        let (keyspace, mut ahead) = (Keyspace::new(1), LookAhead::default());
+        let stamp = Stamp { version: Version(1), time: TimeMs(0), home: Home::NONE, access: 0 };
+        let put = |number: usize| {
+            let (key, mut partition) = (number.to_le_bytes(), keyspace.lock(PartitionId(0)));
+            let place = partition.put_string(0, &key, None, &[b'v'; 200], &stamp);
+            // The last keys are the most likely ones to be in a second bucket.
+            if 2 * KEYS_MAX <= number {
+                ahead.note(&keyspace, &key, Depth::Collection(None));
+            }
+            partition.index(0).entry(place).block().as_ptr().cast_const()
+        };
+        let entries: Vec<_> = (0..3 * KEYS_MAX + 50).map(put).collect();
+        let mut lines = Vec::new();
+        ahead.each_line(&keyspace, DbId(0), |line| lines.push(line));
+        let count = entries[2 * KEYS_MAX..].iter().filter(|entry| lines.contains(entry)).count();
+        // A few keys have the same tag as an earlier one of their chain.
+        assert!((KEYS_MAX * 9 / 10..=KEYS_MAX).contains(&count), "{count}");
+        ahead.each_line(&keyspace, DbId(0), |_| panic!("the keys are forgotten"));
+    }
 }

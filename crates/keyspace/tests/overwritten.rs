@@ -22,7 +22,7 @@ fn seen(partition: &Partition) -> Seen {
 }
 
 /// Puts each value in a batch of its own, as a transaction does. Returns what is observed after each.
-fn overwrite(values: &[&[u8]], expires: Option<TimeMs>) -> Vec<Seen> {
+fn overwrite(values: &[&[u8]], expires: [Option<TimeMs>; 2]) -> Vec<Seen> {
     let mut partition = Partition::new(PartitionId(0));
     let mut states = Vec::new();
     for (index, value) in values.iter().enumerate() {
@@ -30,10 +30,12 @@ fn overwrite(values: &[&[u8]], expires: Option<TimeMs>) -> Vec<Seen> {
         let (version, access) = (Version(number.into()), number);
         let stamp = Stamp { version, time: TimeMs(0), home: Home::PENDING, access };
         // Two puts in one batch count as one write.
-        partition.put_string(0, KEY, expires, b"before", &stamp);
-        let place = partition.put_string(0, KEY, expires, value, &stamp);
+        partition.put_string(0, KEY, expires[0], b"before", &stamp);
+        let place = partition.put_string(0, KEY, expires[1], value, &stamp);
         let position = Position { segment: SegmentId(1 + number / 3), offset: number * 64 };
         partition.set_home(0, place, Home(position.pack()));
+        assert_eq!(partition.next_deadline(), expires[1]);
+        assert_eq!(partition.index(0).entry(place).expires(), expires[1]);
         states.push(seen(&partition));
     }
     states
@@ -44,10 +46,26 @@ fn where_a_string_is_overwritten_is_not_to_be_seen() {
     let long = [b'v'; 300];
     let values: [&[u8]; 12] =
         [b"one", b"two", b"three", b"four", b"five!", b"6", b"7", b"8", &long, &long, b"", b"the last"];
-    // A key that expires never takes the shortcut.
-    let (stays, ends) = (overwrite(&values, None), overwrite(&values, Some(TimeMs(1_000))));
-    assert_eq!(stays, ends);
-    for (index, (_, _, revision, ..)) in stays.iter().enumerate() {
+    // The revision outgrows the head of the entry.
+    let values = values.repeat(2);
+    let (early, late) = (Some(TimeMs(1_000)), Some(TimeMs(2_000)));
+    // A key that gains or loses its expiry always moves.
+    let moved = overwrite(&values, [early, None]);
+    for expires in [[None, None], [early, early], [early, late], [late, early]] {
+        assert_eq!(overwrite(&values, expires), moved);
+    }
+    for (index, (_, _, revision, ..)) in moved.iter().enumerate() {
         assert_eq!(*revision as usize, index + 1);
     }
+}
+
+#[test]
+fn an_expired_key_that_is_overwritten_starts_again() {
+    let mut partition = Partition::new(PartitionId(0));
+    for (time, revision) in [(1, 1), (2, 2), (3, 3), (13, 1)] {
+        let stamp = Stamp { version: Version(time as u64), time: TimeMs(time), home: Home::NONE, access: 0 };
+        partition.put_string(0, KEY, Some(TimeMs(time + 10)), b"value", &stamp);
+        assert_eq!(seen(&partition).2, revision);
+    }
+    assert_eq!(partition.expired_counts().key_count, 1);
 }

@@ -578,24 +578,23 @@ impl Node {
 
     /// The best victim among a few random keys of `partition`.
     fn victim(&self, partition: &Partition, limit: &MemoryLimit, clock: &AccessClock) -> Option<(u8, Vec<u8>)> {
-        let mut best: Option<(u64, u8, Vec<u8>)> = None;
+        let mut best: Option<(u64, u8, EntryRef<'_>)> = None;
         // Job bodies, annotations and blob names may be spilled, but never evicted.
         let hidden = (0..base::DB_COUNT as u8).flat_map(|db| [bodies_db(db), annotations_db(db)]).chain([NAMES_DB]);
         let hidden = hidden.filter(|_| limit.policy == MemoryPolicy::Spill);
         for db in (0..base::DB_COUNT as u8).chain(hidden).filter(|db| !partition.index(*db).is_empty()) {
-            for _ in 0..limit.samples.max(1) {
-                let random = self.random();
-                let Some(entry) = partition.index(db).sample(random) else { break };
+            let randoms: Vec<u64> = (0..limit.samples.max(1)).map(|_| self.random()).collect();
+            for (entry, &random) in partition.index(db).samples(&randoms).zip(&randoms) {
                 if limit.policy == MemoryPolicy::Spill && !self.can_spill(db, &entry, limit) && !has_heavy_jobs(&entry)
                 {
                     continue;
                 }
                 let Some(score) = score(limit.policy, &entry, clock, random) else { continue };
                 if best.as_ref().is_none_or(|(best, ..)| *best < score) {
-                    best = Some((score, db, entry.key().to_vec()));
+                    best = Some((score, db, entry));
                 }
             }
         }
-        best.map(|(_, db, key)| (db, key))
+        best.map(|(_, db, entry)| (db, entry.key().to_vec()))
     }
 }

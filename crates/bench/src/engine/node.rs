@@ -12,7 +12,7 @@ use base::DbId;
 use commands::engine::run::Moment;
 use env::{Disk, RealClock, RealDisk, RealEntropy};
 use journal::{Position, SEGMENT_BYTES_DEFAULT, SyncMode};
-use keyspace::prefetch::Ahead;
+use keyspace::prefetch::{Depth, LookAhead};
 use keyspace::{Begin, Garbage, Stop, Tx};
 use node::{MemoryLimit, MemoryPolicy, Node, Options, Running};
 use tempfile::TempDir;
@@ -39,7 +39,7 @@ enum Got {
 pub struct Hands {
     effects: Vec<u8>,
     garbage: Vec<Garbage>,
-    ahead: Vec<Ahead>,
+    ahead: LookAhead,
 }
 
 /// A node with a fresh directory, which is removed with it.
@@ -92,11 +92,8 @@ impl EngineNode {
     #[inline]
     pub fn look_ahead<'k>(&self, keys: impl Iterator<Item = &'k [u8; KEY_BYTES]>, hands: &mut Hands) {
         let keyspace = &self.node.keyspace;
-        hands.ahead.clear();
-        hands.ahead.extend(keys.map(|key| keyspace.ahead(key)));
-        hands.ahead.iter().for_each(|ahead| keyspace.prefetch_bucket(*ahead, DB));
-        hands.ahead.retain(|ahead| keyspace.prefetch_entry(*ahead, DB));
-        hands.ahead.iter().for_each(|ahead| keyspace.prefetch_far_entry(*ahead, DB));
+        keys.for_each(|key| hands.ahead.note(keyspace, key, Depth::Entry));
+        hands.ahead.fetch(keyspace, DB);
     }
 
     /// Copies the value of `key` to `out`. The value must be spilled. As in a connection, a transaction finds it
@@ -149,6 +146,11 @@ impl EngineNode {
     /// Finishes all writes, so that the disk has nothing left to do during the next measurement.
     pub fn settle(&self) -> Result<(), Error> {
         self.node.journal.sync().map_err(Error::engine("sync the journal"))
+    }
+
+    /// Writes a checkpoint now. Otherwise an idle node would write one while another node is measured.
+    pub fn checkpoint(&self) -> Result<(), Error> {
+        self.node.checkpoint_now().map_err(Error::engine("write a checkpoint"))
     }
 
     /// Drops the values of `keys` from memory, as the memory limit would.

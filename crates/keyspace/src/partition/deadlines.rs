@@ -18,11 +18,18 @@ pub enum Expiring {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[repr(C, packed)] // Padding would add 7 bytes to 17.
 pub(super) struct Deadline {
     at: TimeMs,
     /// Hash of the key.
     hash: u64,
     expiring: Expiring,
+}
+
+impl Deadline {
+    fn has_passed(self, now: TimeMs) -> bool {
+        has_expired(Some(self.at), now)
+    }
 }
 
 /// How many keys and fields expired and were removed.
@@ -92,7 +99,7 @@ impl Partition {
     /// Proportional to the expired keys that are not removed yet.
     pub fn key_count(&self, db: u8, now: TimeMs) -> usize {
         let db = &self.dbs[usize::from(db)];
-        let expired = db.deadlines.iter().take_while(|deadline| deadline.at <= now);
+        let expired = db.deadlines.iter().take_while(|deadline| deadline.has_passed(now));
         db.index.len() - expired.filter(|deadline| deadline.expiring == Expiring::Key).count()
     }
 
@@ -100,7 +107,7 @@ impl Partition {
     pub fn time_left_ms(&self, db: u8, now: TimeMs) -> i128 {
         let db = &self.dbs[usize::from(db)];
         let left_ms = |at: TimeMs| i128::from(at.0) - i128::from(now.0);
-        let expired = db.deadlines.iter().take_while(|deadline| deadline.at <= now);
+        let expired = db.deadlines.iter().take_while(|deadline| deadline.has_passed(now));
         let expired_ms: i128 = expired.filter(|one| one.expiring == Expiring::Key).map(|one| left_ms(one.at)).sum();
         let key_count = (db.deadlines.len() - db.field_deadline_count) as i128;
         db.key_deadlines_ms - key_count * i128::from(now.0) - expired_ms
@@ -124,7 +131,7 @@ impl Partition {
 
     /// The earliest deadline.
     pub fn next_deadline(&self) -> Option<TimeMs> {
-        self.dbs.iter().filter_map(|db| db.deadlines.first().map(|deadline| deadline.at)).min()
+        self.dbs.iter().filter_map(|db| db.deadlines.iter().next().map(|deadline| deadline.at)).min()
     }
 
     /// Calls `each(db, entry, expiring)` for up to `limit` deadlines that have passed at `now`, the earliest of each
@@ -138,7 +145,7 @@ impl Partition {
         let mut left = limit;
         for (number, db) in self.dbs.iter_mut().enumerate() {
             let mut stale: Vec<Deadline> = Vec::new();
-            for deadline in db.deadlines.iter().take_while(|deadline| deadline.at <= now) {
+            for deadline in db.deadlines.iter().take_while(|deadline| deadline.has_passed(now)) {
                 if left == 0 {
                     break;
                 }

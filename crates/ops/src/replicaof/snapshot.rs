@@ -393,7 +393,7 @@ fn store_record(
 ) -> Result<(), Stop> {
     let keyspace = &link.server.node.keyspace;
     for key in keys {
-        keyspace.prefetch_bucket(keyspace.ahead(&bytes[key.name.clone()]), key.db);
+        keyspace.prefetch_bucket(&bytes[key.name.clone()], key.db);
     }
     let mut write = link.write(Some(keys[0].partition), spare)?;
     write.tx.see_expired();

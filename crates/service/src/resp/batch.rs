@@ -7,7 +7,7 @@ use commands::engine::elements::add_reads;
 use commands::engine::run::{self, Resolved};
 use commands::groups::table;
 use commands::{Flags, Group, Keys};
-use keyspace::prefetch::LookAhead;
+use keyspace::prefetch::{Depth, LookAhead};
 use keyspace::read_ahead::ReadAhead;
 use wire::args::{Args, Ranges};
 use wire::request::{Parsed, ProtocolError};
@@ -145,20 +145,20 @@ impl Connection {
             return;
         }
         let keyspace = &self.executor.server.node.keyspace;
-        batch.ahead.clear();
         for command in &batch.commands[..batch.count] {
-            if let Ok(resolved) = &command.resolved
-                && let Keys::Range { first: 1, .. } = resolved.spec.keys
-            {
-                let args = command.ranges.args(&input[command.start..command.start + command.bytes]);
-                let element = match resolved.spec.group {
-                    _ if batch.count < 2 => None,
-                    Group::Hash | Group::Set => args.nth(2),
+            let Ok(Resolved { spec, .. }) = command.resolved else { continue };
+            let args = command.ranges.args(&input[command.start..command.start + command.bytes]);
+            if let Keys::Range { first: 1, last: 1, .. } = spec.keys {
+                let depth = match spec.group {
+                    _ if batch.count < 2 => Depth::Entry,
+                    Group::Hash | Group::Set => Depth::Collection(args.nth(2)),
                     // The member follows the score, if there is one.
-                    Group::SortedSet if 2 < args.count() => args.nth(args.count() - 1),
-                    _ => None,
+                    Group::SortedSet => Depth::Collection(args.nth(2.max(args.count() - 1))),
+                    _ => Depth::Entry,
                 };
-                batch.ahead.note(keyspace, args.at(1), element);
+                batch.ahead.note(keyspace, args.at(1), depth);
+            } else {
+                spec.keys.each_name(&args, |key| batch.ahead.note(keyspace, key, Depth::Entry));
             }
         }
         batch.ahead.fetch(keyspace, self.executor.session.db);
