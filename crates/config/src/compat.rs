@@ -114,7 +114,6 @@ pub static ACCEPTED: &[Setting] = &[
     // The event loop. Larder has a different one.
     plain("hz", INT, "10", Live),
     plain("dynamic-hz", YES_NO, "yes", Live),
-    plain("io-threads", Kind::Integer { min: 1, max: 128 }, "1", Start),
     plain("tcp-backlog", INT, "511", Start),
     plain("prefetch-batch-max-size", upto(128), "16", Live),
     plain("max-new-connections-per-cycle", Kind::Integer { min: 1, max: 1000 }, "10", Live),

@@ -101,7 +101,7 @@ const ADVICE: &[(&str, &[&str])] = &[
             "maxmemory-eviction-tenacity",
             "hz",
             "dynamic-hz",
-            "io-threads*",
+            "io-threads-*",
             "*cpulist",
             "events-per-io-thread",
             "*-avoid-copy-reply*",

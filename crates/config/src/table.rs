@@ -85,6 +85,16 @@ const NODE_SETTINGS: &[Setting] = &[
         summary: "TCP port for the Redis protocol over TLS, on the same addresses; 0 disables it",
     },
     Setting {
+        name: "io-threads",
+        also: &[],
+        kind: Kind::Integer { min: 0, max: 256 },
+        default: "0",
+        reload: Start,
+        effect: Real,
+        group: Network,
+        summary: "Number of worker threads, which serve connections and run commands; 0 starts one for each available core",
+    },
+    Setting {
         name: "unixsocket",
         kind: Kind::File,
         group: Network,

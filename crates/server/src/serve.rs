@@ -115,7 +115,11 @@ pub fn serve(loaded: Loaded) -> Exit {
         tracing::error!("{error}");
         return Exit::Usage;
     }
-    let threads = tokio::runtime::Builder::new_multi_thread()
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    if let count @ 1.. = settings.number(const { SettingId::of("io-threads") }) {
+        builder.worker_threads(count as usize);
+    }
+    let threads = builder
         .enable_all()
         .thread_stack_size(commands::THREAD_STACK_BYTES)
         // Idle threads take turns, so periodic work keeps as many alive as it has jobs in this time.

@@ -1,0 +1,23 @@
+"""`io-threads` sets the number of worker threads."""
+
+import contextlib
+from pathlib import Path
+
+import pytest
+
+from tests.harness import wait_until
+
+
+def worker_count(server):
+    """Also counts the threads for blocking work, which end when they are idle."""
+    with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+        return sum(path.read_text().startswith("tokio") for path in Path(f"/proc/{server.pid}/task").glob("*/comm"))
+    return None
+
+
+@pytest.mark.parametrize("count", [1, 13])
+def test_the_server_has_as_many_workers_as_configured(start_server, count):
+    server = start_server("--io-threads", count)
+    wait_until(lambda: worker_count(server) == count, f"the server has {count} workers")
+    assert server.call("CONFIG", "GET", "io-threads") == [b"io-threads", b"%d" % count]
+    assert "immutable" in str(server.call("CONFIG", "SET", "io-threads", 2))
