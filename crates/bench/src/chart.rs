@@ -11,6 +11,7 @@ use std::path::Path;
 
 use self::published::Published;
 use crate::error::Error;
+use crate::section;
 
 /// The chart's file, next to the pages.
 const FILE: &str = "overview.svg";
@@ -47,18 +48,20 @@ fn render(dir: &Path) -> Result<String, Error> {
 }
 
 fn keys(dir: &Path) -> Result<Comparison, Error> {
-    let page = Published::read(dir, "compare")?;
-    let (name, title) = if page.version("valkey").is_ok() { ("valkey", "Valkey") } else { ("redis", "Redis") };
-    page.expect(&format!("Larder `--sync everysec`, {title} `appendonly yes`, `appendfsync everysec`"))?;
-    let pair = |(load, request): (&str, &str)| {
-        let cpu = |server| page.figure("sync everysec, values of 64 bytes", &[request, server], "CPU µs/request");
-        Ok(Pair { load: load.into(), larder_us: cpu("larder")?, peer_us: cpu(name)? })
+    let page = Published::read(dir, section::COMMANDS)?;
+    page.expect("Larder runs with `--sync everysec`, and Valkey with `appendfsync everysec`")?;
+    let pair = |(load, workload): (&str, &str)| {
+        let cpu = |column| page.figure("Workloads", &[workload], column);
+        Ok(Pair { load: load.into(), larder_us: cpu("Larder, CPU µs")?, peer_us: cpu("Valkey, CPU µs")? })
     };
-    let loads =
-        [("SET, pipelines of 16", "SET P16"), ("GET, pipelines of 16", "GET P16"), ("GET, not pipelined", "GET P1")];
+    let loads = [
+        ("SET, pipelines of 16", "SET"),
+        ("GET, pipelines of 16", "GET"),
+        ("GET, not pipelined", "GET, not pipelined"),
+    ];
     Ok(Comparison {
         title: "Keys, 64-byte values",
-        peer: format!("{title} {}", page.version(name)?),
+        peer: format!("Valkey {}", page.version("valkey")?),
         larder: page.version("larder")?,
         durability: "--sync everysec; appendfsync everysec",
         pairs: loads.into_iter().map(pair).collect::<Result<_, Error>>()?,

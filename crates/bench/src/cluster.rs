@@ -7,6 +7,7 @@
 //! Members and load share all cores. If three members were pinned to one core, they would wait for that core, not for the
 //! disk. The load takes CPU time away from the members, so the page states how much it used.
 
+mod delay;
 mod etcd;
 mod members;
 mod page;
@@ -64,11 +65,18 @@ pub struct Flags {
     /// Random keys out of so many
     #[arg(long, default_value_t = 100_000)]
     keys: u64,
+    /// Add this round-trip time between the members, and write the section `cluster-delay`
+    #[arg(long, default_value_t = 0)]
+    round_trip_ms: u64,
     #[command(flatten)]
     baseline: Baseline,
 }
 
 impl Flags {
+    fn round_trip(&self) -> Duration {
+        Duration::from_millis(self.round_trip_ms)
+    }
+
     fn time(&self, setup: &Setup) -> Duration {
         Duration::from_secs_f64(self.seconds) / if setup.quick { 10 } else { 1 }
     }
@@ -170,6 +178,9 @@ pub fn run(setup: &Setup, flags: &Flags) -> Result<(), Error> {
         eprintln!("values of {value_bytes} bytes");
         writes.extend(measure_writes(setup, flags, value_bytes)?);
     }
+    if 0 < flags.round_trip_ms {
+        return page::write_delayed(setup, flags, &writes);
+    }
     eprintln!("reads");
     let reads = measure_reads(setup, flags)?;
     page::write(setup, flags, busy, &writes, &reads)
@@ -178,16 +189,16 @@ pub fn run(setup: &Setup, flags: &Flags) -> Result<(), Error> {
 /// Starts a single node, a cluster, and the baseline's cluster if there is a baseline.
 fn start_larders(setup: &Setup, flags: &Flags) -> Result<Vec<(Side, Members)>, Error> {
     // Members of a cluster always sync before they acknowledge, so they have the default setting.
-    let cluster = Members::larder(setup, &Launch::new(Contestant::Larder, Sync::Everysec))?;
+    let cluster = Members::larder(setup, &Launch::new(Contestant::Larder, Sync::Everysec), flags.round_trip())?;
     let mut sides = vec![(Side::Single, Members::single(setup)?), (Side::Leader, cluster)];
     if let Some(launch) = flags.baseline.launch(Sync::Everysec) {
-        sides.push((Side::BaselineLeader, Members::larder(setup, &launch)?));
+        sides.push((Side::BaselineLeader, Members::larder(setup, &launch, flags.round_trip())?));
     }
     Ok(sides)
 }
 
 fn measure_writes(setup: &Setup, flags: &Flags, value_bytes: usize) -> Result<Vec<Cell>, Error> {
-    let mut sides = vec![(Side::Etcd, Members::etcd(setup)?)];
+    let mut sides = vec![(Side::Etcd, Members::etcd(setup, flags.round_trip())?)];
     sides.extend(start_larders(setup, flags)?);
     let time = flags.time(setup);
     let write = |side: Side, members: &Members, clients: usize, pipeline: u64| {

@@ -3,6 +3,7 @@
 //!
 //! - [`node`]: a node without ports, and what a connection does with it
 //! - [`synced`]: synced puts, with the disk as it is and with a [`slow_disk`]
+//! - [`threads`]: a second thread, which is a command of its own
 //! - [`page`]: the results
 //!
 //! Deliberately without a server, which `compare` measures. One thread gets and puts in a loop: a single key again and
@@ -21,6 +22,7 @@ mod node;
 mod page;
 mod slow_disk;
 mod synced;
+pub mod threads;
 
 use std::thread;
 use std::time::{Duration, Instant};

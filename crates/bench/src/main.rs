@@ -10,7 +10,7 @@
 //! - `blobs`: a large file, beside nginx
 //! - `s3`: requests of the S3 API, compared with MinIO
 //! - `queues`: jobs, beside RabbitMQ and beanstalkd
-//! - `engine`: the engine without a server, in this process
+//! - `engine`, `threads`: the engine without a server, in this process
 //! - `stats`, `report`, `section`, `svg`: from samples to pages; `chart`: from pages to the chart in README
 //!
 //! Deliberately shares no code with the server, `engine` aside: a bench that used the server's own parser could not see
@@ -138,6 +138,11 @@ enum Task {
         #[command(flatten)]
         flags: engine::Flags,
     },
+    /// SET and GET of the engine alone, by one thread and by two
+    Threads {
+        #[command(flatten)]
+        setup: Setup,
+    },
     /// Requests over HTTP beside nginx answering a constant, and hustdb's API for five value sizes
     Http {
         #[command(flatten)]
@@ -180,7 +185,7 @@ enum Task {
         #[command(flatten)]
         flags: queues::Flags,
     },
-    /// Draw the chart of README from the measurements compare, cluster, queues and s3; measures nothing
+    /// Draw the chart of README from the measurements of commands, cluster, queues and s3; measures nothing
     Chart {
         /// Where the pages are, and where the chart goes
         #[arg(long, default_value = "docs/benchmarks", value_name = "DIR")]
@@ -218,6 +223,7 @@ fn run(task: Task) -> Result<(), Error> {
         Task::Spill { setup, flags } => spill::run(&setup, &flags),
         Task::Disk { setup, flags } => disk::run(&setup, &flags),
         Task::Engine { setup, flags } => engine::run(&setup, &flags),
+        Task::Threads { setup } => engine::threads::run(&setup),
         Task::Http { setup, flags } => http::run(&setup, &flags),
         Task::Cluster { setup, flags } => cluster::run(&setup, &flags),
         Task::Shards { setup, flags } => shards::run(&setup, &flags),
@@ -238,6 +244,7 @@ fn run_all(setup: &Setup) -> Result<(), Error> {
     spill::run(setup, &defaults())?;
     disk::run(setup, &defaults())?;
     engine::run(setup, &defaults())?;
+    engine::threads::run(setup)?;
     http::run(setup, &defaults())?;
     blobs::run(setup, &defaults())?;
     s3::run(setup, &defaults())?;

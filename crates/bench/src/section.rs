@@ -2,12 +2,15 @@
 
 use std::ops::Range;
 
+/// The measurement with `valkey-benchmark`, which this Python module writes.
+pub const COMMANDS: &str = "tests.measure.commands";
+
 /// Each page, and the measurements on it. Any other measurement gets a page with its own name.
 const PAGES: &[(&str, &[&str])] = &[
-    ("keys", &["compare", "sync", "types", "http", "engine"]),
+    ("keys", &[COMMANDS, "compare", "sync", "types", "http", "engine", "threads"]),
     ("memory", &["memory", "elements", "spill"]),
     ("latency", &["pauses", "restart"]),
-    ("cluster", &["cluster", "shards", "shards-cost"]),
+    ("cluster", &["cluster", "cluster-delay", "shards", "shards-cost"]),
     ("blobs", &["s3", "blobs"]),
 ];
 
@@ -20,7 +23,8 @@ pub fn file_of(name: &str) -> String {
 }
 
 fn start(name: &str) -> String {
-    format!("<!-- written by larder-bench: {name} -->\n")
+    let program = if name == COMMANDS { "" } else { "larder-bench: " };
+    format!("<!-- written by {program}{name} -->\n")
 }
 
 /// The bytes of `page` between the comments of the measurement `name`.

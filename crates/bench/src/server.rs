@@ -205,7 +205,6 @@ impl Launch {
             // The process joins before `exec`, because Larder reads its memory limit at startup.
             command.args(["-c", r#"echo $$ > "$0/cgroup.procs" && exec "$@""#]).arg(cgroup).arg(program);
         }
-        command.envs(self.workers.map(|count| ("TOKIO_WORKER_THREADS", count.to_string())));
         command.args(args).args(&self.flags);
         if self.contestant == Contestant::Minio {
             command.envs([("MINIO_ROOT_USER", S3_KEY_ID), ("MINIO_ROOT_PASSWORD", S3_SECRET)]);
@@ -219,6 +218,7 @@ impl Launch {
         args.extend(["--port".into(), port, "--admin-port".into(), "0".into()]);
         args.extend(["--http-port".into(), self.http_port.to_string()]);
         args.extend(["--sync".into(), self.sync.larder_flag().into()]);
+        args.extend(self.workers.iter().flat_map(|count| ["--io-threads".into(), count.to_string()]));
         args.extend(self.memory_max.iter().flat_map(|max| ["--maxmemory".into(), max.clone()]));
         args
     }

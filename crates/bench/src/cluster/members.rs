@@ -6,6 +6,7 @@ use std::fs;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use super::delay;
 use crate::client;
 use crate::error::Error;
 use crate::procfs;
@@ -34,18 +35,21 @@ impl Members {
     }
 
     /// Starts three nodes of Larder. Returns when all of them vote.
-    pub fn larder(setup: &Setup, launch: &Launch) -> Result<Self, Error> {
+    pub fn larder(setup: &Setup, launch: &Launch, round_trip: Duration) -> Result<Self, Error> {
         let mut servers: Vec<(Server, Place)> = Vec::new();
         let mut join = Vec::new();
         for _ in 0..MEMBERS {
-            let (place, cluster_port) = (Place::new(setup)?, free_port()?.to_string());
+            let (place, cluster_port) = (Place::new(setup)?, free_port()?);
+            let host = delay::host_for(cluster_port, round_trip)?;
             let mut launch = launch.clone();
-            launch.flags = [vec!["--cluster-port".into(), cluster_port.clone()], join.clone()].concat();
+            launch.flags =
+                ["--cluster-host", host, "--cluster-port", &cluster_port.to_string()].map(String::from).to_vec();
+            launch.flags.extend(join.clone());
             servers.push((Server::start(setup, &place, &launch, 0)?, place));
             if let [(_, first)] = &servers[..] {
                 let secret = fs::read_to_string(first.data_dir().join("CLUSTER-SECRET"));
                 let secret = secret.map_err(Error::io("read the cluster's secret"))?.trim().to_owned();
-                let first = format!("127.0.0.1:{cluster_port}");
+                let first = format!("{host}:{cluster_port}");
                 join = ["--join", &first, "--cluster-secret", &secret].map(String::from).to_vec();
             }
         }
@@ -53,16 +57,18 @@ impl Members {
     }
 
     /// Starts three members of etcd. Returns when one of them leads.
-    pub fn etcd(setup: &Setup) -> Result<Self, Error> {
+    pub fn etcd(setup: &Setup, round_trip: Duration) -> Result<Self, Error> {
         let places = (0..MEMBERS).map(|_| Place::new(setup)).collect::<Result<Vec<Place>, Error>>()?;
-        let urls = places.iter().map(|_| Ok(format!("http://127.0.0.1:{}", free_port()?)));
+        let ports = places.iter().map(|_| free_port()).collect::<Result<Vec<u16>, Error>>()?;
+        let urls = ports.iter().map(|port| Ok(format!("http://{}:{port}", delay::host_for(*port, round_trip)?)));
         let urls = urls.collect::<Result<Vec<String>, Error>>()?;
         let all: Vec<String> = urls.iter().enumerate().map(|(index, url)| format!("member{index}={url}")).collect();
         let mut servers = Vec::new();
         for (index, (place, url)) in places.into_iter().zip(&urls).enumerate() {
             let mut launch = Launch::new(Contestant::Etcd, Sync::Always);
             let (name, all) = (format!("member{index}"), all.join(","));
-            launch.flags = ["--name", &name, "--listen-peer-urls", url, "--initial-advertise-peer-urls", url]
+            let own = format!("http://127.0.0.1:{}", ports[index]);
+            launch.flags = ["--name", &name, "--listen-peer-urls", &own, "--initial-advertise-peer-urls", url]
                 .into_iter()
                 .chain(["--initial-cluster", &all])
                 .map(String::from)

@@ -58,6 +58,23 @@ pub fn write(setup: &Setup, flags: &Flags, busy: f64, writes: &[Cell], reads: &[
     page.write(setup)
 }
 
+/// Writes the section `cluster-delay`.
+pub fn write_delayed(setup: &Setup, flags: &Flags, writes: &[Cell]) -> Result<(), Error> {
+    let method = format!(
+        "The method is that of [replicated writes](#replicated-writes), but a proxy adds at least {} ms to each round trip \
+         between members. It shares their cores, and its CPU time is not counted. Clients connect without a delay.",
+        flags.round_trip_ms
+    );
+    let versions = [("etcd", report::version(&setup.etcd_command))];
+    let mut page =
+        Page::with_versions(setup, &versions, "cluster-delay", "Replicated writes with network latency", &method);
+    for of_size in writes.chunk_by(|one, next| one.value_bytes == next.value_bytes) {
+        let heading = format!("Delayed writes of {} bytes", of_size[0].value_bytes);
+        page.table(&heading, "Figures are medians with their range.", &writes_table(of_size));
+    }
+    page.write(setup)
+}
+
 fn name(request: &str, cell: &Cell) -> String {
     let clients = if cell.clients == 1 { "one client".into() } else { format!("{} clients", cell.clients) };
     let pipeline = if cell.pipeline == 1 { String::new() } else { format!(", pipeline {}", cell.pipeline) };

@@ -45,7 +45,7 @@ pub fn write(setup: &Setup, flags: &Flags, cells: &[Cell], scalings: &[Scaling])
     }
     if !scalings.is_empty() {
         let about = format!(
-            "Values of {} bytes, sync `everysec`. Runs alternate between two Larder servers with `TOKIO_WORKER_THREADS` \
+            "Values of {} bytes, sync `everysec`. Runs alternate between two Larder servers with `io-threads` \
              set to 1 and 2. Neither is pinned, so on a machine with two cores, the second worker shares a core with the \
              load generator.",
             workers::VALUE_BYTES

@@ -1,0 +1,228 @@
+"""Compares the CPU time of Larder and Valkey under `valkey-benchmark` 9, for single commands and for mixes.
+
+`METHOD` describes the runs. The output is a section of docs/benchmarks/keys.md, from which README's chart is drawn.
+"""
+
+import argparse
+import contextlib
+import hashlib
+import json
+import os
+import platform
+import re
+import shlex
+import statistics
+import subprocess
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+from tests.harness.cluster import Cluster
+from tests.harness.modules import argument_parser
+from tests.harness.nodejs import node_program
+from tests.harness.paths import LARDER, ROOT
+from tests.harness.server import RedisServer, Server
+
+PAGE = ROOT / "docs" / "benchmarks" / "keys.md"
+START, END = "<!-- written by tests.measure.commands -->", "<!-- end -->"
+METHOD = """\
+`valkey-benchmark`, which is Valkey's `redis-benchmark`, loads both servers in turns over 50 connections. By default, a
+[workload](../../tests/measure/commands.py) has pipelines of 16, a million keys, and values of 64 bytes.
+Larder runs with `--sync everysec`, and Valkey with `appendfsync everysec`.
+Larder's time includes its checkpoints and compaction, but Valkey does not rewrite its append-only file.
+CPU time is per command, or per job for BullMQ, which a Node.js program sends. It is the mean of the rounds, because
+only some rounds have a checkpoint. p99 is their median."""
+SERVER_CORE, LOAD_CORE = 0, 1
+LIMITER = """
+local count = redis.call('INCR', KEYS[1])
+if count == 1 then redis.call('PEXPIRE', KEYS[1], ARGV[1]) end
+return {count, redis.call('PTTL', KEYS[1])}
+"""
+# In commands, # is a random number, @ is a random number that repeats within a sequence, and $ is a value.
+PLACEHOLDERS = str.maketrans({"#": "__rand_int__", "@": "__rand_1st__", "$": "__data__"})
+
+
+@dataclass(frozen=True)
+class Workload:
+    commands: str
+    fill: str = ""  # A command that runs once for each key, before the rounds.
+    key_count: int = 1_000_000
+    request_count: int = 1_000_000
+    value_bytes: int = 64
+    pipeline: int = 16
+    flags: str = ""
+    ratio_max: float | None = 0.8  # The target.
+
+
+SET = "SET key:# $"
+HSET = "HSET session:# user 1234 seen 1700000000 data $"
+SADD, ZADD, XADD = "SADD set member:#", "ZADD scores # member:#", "XADD stream MAXLEN ~ 100000 * field $"
+BULLMQ = Workload("")
+WORKLOADS = {
+    "SET": Workload(SET, SET, ratio_max=0.55),
+    "GET": Workload("GET key:#", SET, ratio_max=0.65),
+    "GET, not pipelined": Workload("GET key:#", SET, request_count=100_000, pipeline=1, ratio_max=None),
+    "SET with EX": Workload(f"{SET} EX 3600", f"{SET} EX 3600"),
+    "SET of 4 KiB": Workload(SET, SET, key_count=50_000, request_count=100_000, value_bytes=4096, ratio_max=0.7),
+    "INCR": Workload("INCR count:#", "INCR count:#"),
+    "MSET of 10": Workload("MSET" + " key:# $" * 10, SET, request_count=150_000, ratio_max=0.7),
+    "MGET of 10": Workload("MGET" + " key:#" * 10, SET, request_count=200_000),
+    "MULTI": Workload("MULTI ; INCR count:@ ; EXPIRE count:@ 3600 ; EXEC", "INCR count:#"),
+    "HSET": Workload(HSET, HSET, request_count=600_000),
+    "HGETALL": Workload("HGETALL session:#", HSET, request_count=600_000),
+    "LPUSH and RPOP": Workload("LPUSH list $ ; RPOP list", "LPUSH list $", key_count=10_000),
+    "LRANGE of 100": Workload("LRANGE list 0 99", "LPUSH list $", key_count=10_000, request_count=150_000),
+    "SADD and SREM": Workload(f"{SADD} ; SREM set member:#", SADD),
+    "ZADD": Workload(ZADD, ZADD, request_count=200_000),
+    "ZRANGE of 10": Workload("ZRANGE scores # +inf BYSCORE LIMIT 0 10", ZADD, request_count=200_000),
+    "XADD": Workload(XADD, XADD, key_count=100_000),
+    "PFADD": Workload("PFADD visitors member:#", "PFADD visitors member:#"),
+    "cache at its limit": Workload(
+        f"3 GET key:# ; {SET} EX 3600",
+        f"{SET} EX 3600",
+        value_bytes=256,
+        flags="--maxmemory 128mb --maxmemory-policy allkeys-lru",
+    ),
+    "sessions": Workload("HGETALL session:@ ; HSET session:@ seen # ; EXPIRE session:@ 1800", HSET),
+    "rate limiter": Workload(
+        f"EVALSHA {hashlib.sha1(LIMITER.encode()).hexdigest()} 1 limit:# 60000",
+        key_count=100_000,
+        request_count=200_000,
+    ),
+    "BullMQ": BULLMQ,
+}
+
+
+def output_of(*arguments: object) -> str:
+    return subprocess.run(list(map(str, arguments)), check=True, capture_output=True, text=True).stdout.strip()
+
+
+def send(server: Server, workload: Workload, commands: str, flags: str) -> float:
+    """Runs `valkey-benchmark`, and returns its p99 in milliseconds."""
+    line = f"valkey-benchmark --csv -p {server.port} -c 50 -r {workload.key_count} -d {workload.value_bytes} {flags}"
+    output = output_of(*shlex.split(f"{line} -- {commands.translate(PLACEHOLDERS)}"))
+    return float(output.split(",")[-2].strip('"'))
+
+
+def fill(server: Server, workload: Workload) -> None:
+    if workload.fill:
+        send(server, workload, workload.fill, f"-P 16 --sequential -n {workload.key_count}")
+    if not isinstance(server, RedisServer):
+        # Otherwise the checkpoint of these writes would count towards the first round.
+        server.call("SAVE")
+
+
+def start(server: Server, workload: Workload) -> None:
+    os.sched_setaffinity(0, {SERVER_CORE})
+    server.start()
+    os.sched_setaffinity(0, {LOAD_CORE})
+    server.call("SCRIPT", "LOAD", LIMITER)
+    fill(server, workload)
+
+
+def load(server: Server, workload: Workload) -> tuple[int, float]:
+    """Runs one round. Returns the number of requests, and their p99 in milliseconds or 0."""
+    if workload is BULLMQ:
+        connections, in_flight, body_bytes, seconds = 4, 25, 256, 3
+        output = output_of(*node_program("load.js"), server.port, connections, in_flight, body_bytes, seconds)
+        return json.loads(output)["jobs"], 0
+    flags = f"-P {workload.pipeline} -n {workload.request_count}"
+    return workload.request_count, send(server, workload, workload.commands, flags)
+
+
+def new_valkey(flags: str = "") -> Server:
+    return RedisServer(flags, "--auto-aof-rewrite-percentage 0", program="valkey-server")
+
+
+def ratio_cells(values: list[float], divisors: list[float], ratio_max: float | None) -> str:
+    """Returns the ratio of the means with the range of the rounds, the target, and whether it is met."""
+    ratios = [value / divisor for value, divisor in zip(values, divisors, strict=True)]
+    ratio = sum(values) / sum(divisors)
+    spread = f" ({min(ratios):.2f}..{max(ratios):.2f})" if len(ratios) > 1 else ""
+    verdict = "- | -" if ratio_max is None else f"{ratio_max} | {'yes' if ratio <= ratio_max else '**no**'}"
+    return f"{ratio:.2f}{spread} | {verdict}"
+
+
+def workload_cells(workload: Workload, options: argparse.Namespace) -> Iterator[str]:
+    valkey = new_valkey(workload.flags)
+    servers = [valkey, *(Server(workload.flags, program=path) for path in [LARDER, *options.baseline])]
+    cpu_us: dict[Server, list[float]] = {server: [] for server in servers}
+    p99_ms: dict[Server, list[float]] = {server: [] for server in servers}
+    with contextlib.ExitStack() as stack:
+        for server in [stack.enter_context(server) for server in servers]:
+            start(server, workload)
+        for _ in range(options.rounds):
+            # The clocks are read between rounds, so work that a server defers until another one's turn is counted.
+            before = {server: server.cpu_seconds() for server in servers}
+            for server, (count, p99) in [(server, load(server, workload)) for server in servers]:
+                cpu_us[server].append((server.cpu_seconds() - before[server]) / count * 1e6)
+                p99_ms[server].append(p99)
+    for server in servers:
+        yield f"{statistics.mean(cpu_us[server]):.2f} | {round(statistics.median(p99_ms[server]), 1) or '-'}"
+        if server is not valkey:
+            yield ratio_cells(cpu_us[server], cpu_us[valkey], workload.ratio_max)
+
+
+def follower_row(round_count: int) -> str:
+    workload = Workload("GET key:#", SET, key_count=100_000, request_count=100_000, pipeline=1)
+    os.sched_setaffinity(0, {SERVER_CORE, LOAD_CORE})
+    with Cluster() as cluster:
+        fill(cluster.leader(), workload)
+        seconds = []
+        for target in [cluster.follower(), cluster.leader()] * round_count:
+            before = sum(node.cpu_seconds() for node in cluster.running())
+            load(target, workload)
+            seconds.append(sum(node.cpu_seconds() for node in cluster.running()) - before)
+    cells = ratio_cells(seconds[::2], seconds[1::2], 1.4)
+    return f"| CPU of three nodes for GET through a follower ÷ at the leader; not pipelined, not pinned | {cells} |"
+
+
+def memory_rows() -> Iterator[str]:
+    with Server() as larder, new_valkey() as valkey:
+        for server in (larder, valkey):
+            server.start()
+        empty = {server: server.rss_bytes("RssAnon") for server in (larder, valkey)}
+        for times in ("once", "twice"):
+            for server in empty:
+                fill(server, WORKLOADS["SET"])
+            ours, theirs = (server.rss_bytes("RssAnon") - size for server, size in empty.items())
+            yield f"| resident memory per key ÷ Valkey, written {times} | {ratio_cells([ours], [theirs], 0.9)} |"
+
+
+def section(options: argparse.Namespace) -> Iterator[str]:
+    models = re.findall(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text()) or [platform.machine()]
+    yield f"## Commands and mixes\n\n{METHOD}\n\n- date: {time.strftime('%Y-%m-%d')}"
+    yield f"- machine: {os.cpu_count()} cores of {models[0]}, servers on core {SERVER_CORE}, load on core {LOAD_CORE}"
+    yield f"- kernel: {platform.release().partition('-')[0]}\n- larder: {output_of(LARDER, '--version')}"
+    yield f"- valkey: {output_of('valkey-server', '--version')}\n- rounds: {options.rounds}\n"
+    yield "To repeat it:\n\n```sh\ncargo build --release && python -m tests.measure.commands --publish\n```\n"
+    heads = ["Valkey, CPU µs", "p99 ms"]
+    for name in ["Larder", *options.baseline]:
+        heads += [f"{name}, CPU µs", "p99 ms", "CPU ÷ Valkey", "at most", "met"]
+    yield f"### Workloads\n\n| workload | {' | '.join(heads)} |\n|---|{'---:|' * len(heads)}"
+    for name in options.workloads or WORKLOADS:
+        yield f"| {name} | {' | '.join(workload_cells(WORKLOADS[name], options))} |"
+    if not options.workloads:
+        yield "\n### Forwarding and memory\n\n| ratio | measured | at most | met |\n|---|---:|---:|---:|"
+        yield follower_row(options.rounds)
+        yield from memory_rows()
+
+
+def main() -> None:
+    parser = argument_parser(__doc__)
+    parser.add_argument("workloads", nargs="*", help="their names; by default, all")
+    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--baseline", type=Path, action="append", default=[], help="another build of Larder")
+    parser.add_argument("--publish", action="store_true", help="replace the section of the page")
+    options, text = parser.parse_args(), ""
+    for lines in section(options):
+        print(lines, flush=True)
+        text += f"{lines}\n"
+    if options.publish:
+        before, after = PAGE.read_text().split(START)
+        PAGE.write_text(f"{before}{START}\n\n{text}\n{after[after.index(END) :]}")
+
+
+if __name__ == "__main__":
+    main()
