@@ -15,6 +15,7 @@ pub mod media_type;
 pub mod name;
 pub mod number;
 pub mod shared;
+pub mod size;
 pub mod slot;
 pub mod waits;
 

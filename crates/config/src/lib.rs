@@ -37,7 +37,6 @@ pub mod s3;
 mod secret_file;
 mod settings;
 mod shell;
-pub mod size;
 mod special;
 mod table;
 pub mod text_file;
@@ -46,6 +45,7 @@ pub mod users;
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+pub use base::size;
 pub use kind::{Choice, Kind, Spelling, Value};
 pub use load::{ConfigError, ConfigFile, FILE_VARIABLE, Inputs, Loaded, load, variables_as_text};
 pub use port::Port;
