@@ -33,6 +33,8 @@ pub struct Index {
     expiring_count: usize,
     /// Keys whose value is only in the journal.
     spilled_count: usize,
+    /// The bytes of their values.
+    spilled_bytes: usize,
     /// Keys that own memory outside the slabs.
     external_count: usize,
     /// Heap bytes of the blocks and the boxed values behind them.
@@ -112,6 +114,11 @@ impl Index {
     /// Number of keys whose value is only in the journal.
     pub fn spilled_count(&self) -> usize {
         self.spilled_count
+    }
+
+    /// Bytes of the values that are only in the journal.
+    pub fn spilled_bytes(&self) -> usize {
+        self.spilled_bytes
     }
 
     /// Heap bytes of blocks and boxed values.
@@ -293,7 +300,10 @@ impl Index {
         // SAFETY: the block has the requested size, and the slabs do not hand it out again until it is freed.
         let entry = unsafe { Entry::build(key, payload, meta, |block_bytes| self.slabs.alloc(block_bytes)) };
         self.expiring_count += usize::from(meta.expires.is_some());
-        self.spilled_count += usize::from(is_spilled(&entry));
+        if is_spilled(&entry) {
+            self.spilled_count += 1;
+            self.spilled_bytes += entry.value_bytes();
+        }
         self.external_count += usize::from(owns_external_memory(&entry));
         self.value_bytes += heap_bytes_of(&entry);
         if entry.kind() == Kind::Queue {
@@ -322,7 +332,10 @@ impl Index {
     #[inline]
     fn discount(&mut self, entry: &Entry) {
         self.expiring_count -= usize::from(entry.expires().is_some());
-        self.spilled_count -= usize::from(is_spilled(entry));
+        if is_spilled(entry) {
+            self.spilled_count -= 1;
+            self.spilled_bytes -= entry.value_bytes();
+        }
         self.external_count -= usize::from(owns_external_memory(entry));
         self.value_bytes -= heap_bytes_of(entry);
         if entry.kind() == Kind::Queue {

@@ -6,6 +6,7 @@ use crate::names::BlobFileChanges;
 use crate::partition::Partition;
 use crate::share::ShareState;
 use crate::stream::BlockLimits;
+use crate::usage::Usage;
 use base::PartitionId;
 use base::Wait;
 use base::slot::{SLOT_COUNT, slot_of};
@@ -30,6 +31,8 @@ pub struct Keyspace {
     pub(crate) share: ShareState,
     /// The slots that transactions over several shards have locked.
     pub slot_locks: Arc<SlotLocks>,
+    /// The bytes of the databases that have a quota.
+    pub usage: Box<Usage>,
     /// See [`Keyspace::set_keeps_expired`].
     keeps_expired: AtomicBool,
     /// See [`Keyspace::set_rejects_when_busy`].
@@ -59,6 +62,7 @@ impl Keyspace {
             slot_shift: (SLOT_COUNT / partition_count).trailing_zeros(),
             share: ShareState::default(),
             slot_locks: Arc::default(),
+            usage: Box::default(),
             keeps_expired: AtomicBool::new(false),
             rejects_when_busy: AtomicBool::new(false),
             long_wait: OnceLock::new(),

@@ -61,6 +61,7 @@ pub mod stream;
 mod string;
 pub mod table;
 pub mod tx;
+pub mod usage;
 pub mod value;
 pub mod waiting;
 pub mod watching;

@@ -1,0 +1,122 @@
+//! Counts the bytes of the databases that have a quota: keys and values, in memory, spilled or paged.
+//!
+//! Each partition has a count, which its holder brings up to date. So reading the sum takes no lock.
+//!
+//! Deliberately not here: the limits (`commands::quotas`). Nothing is counted unless a caller asks for it.
+
+use crate::Keyspace;
+use crate::databases::{annotations_db, bodies_db};
+use crate::partition::Partition;
+use crate::tx::Tx;
+use base::{DB_COUNT, DbId};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicI64, AtomicU16, AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+/// A command counts the paged collections of a partition only if there are at most this many.
+const PAGED_KEYS_MAX: usize = 32;
+/// After this time, a command counts all partitions again, because expiry and replay do not count their changes.
+const AGE_MS_MAX: u64 = 100;
+
+/// What one partition holds of one database.
+#[derive(Default)]
+struct Count {
+    bytes: AtomicU64,
+    /// The part of `bytes` that is in pages.
+    paged_bytes: AtomicU64,
+}
+
+/// The bytes of each database, by the number that clients select.
+#[derive(Default)]
+pub struct Usage {
+    partitions: OnceLock<Vec<[Count; DB_COUNT]>>,
+    own_bytes: [AtomicU64; DB_COUNT],
+    other_bytes: [AtomicU64; DB_COUNT],
+    /// When a command last counted all partitions, and for which databases.
+    counted_ms: AtomicI64,
+    counted_dbs: AtomicU16,
+}
+
+impl Usage {
+    /// The bytes of a database in this shard.
+    pub fn own_bytes(&self, db: DbId) -> u64 {
+        self.own_bytes[db.index()].load(Relaxed)
+    }
+
+    /// The bytes of a database in all shards.
+    fn total_bytes(&self, db: DbId) -> u64 {
+        self.own_bytes(db).saturating_add(self.other_bytes[db.index()].load(Relaxed))
+    }
+
+    /// Records the bytes of a database in the other shards.
+    pub fn set_other_bytes(&self, db: DbId, bytes: u64) {
+        self.other_bytes[db.index()].store(bytes, Relaxed);
+    }
+}
+
+impl Keyspace {
+    /// Counts the databases whose bits are set in `dbs`. A partition that stays locked keeps its last count.
+    ///
+    /// # Cost
+    /// A lock for each partition, and a lookup for each paged collection.
+    pub fn count_usage(&self, dbs: u16) {
+        for partition in self.ids().filter_map(|id| self.lock_within(id, Duration::from_millis(1))) {
+            self.count_partition(&partition, dbs, usize::MAX);
+        }
+    }
+
+    fn count_partition(&self, partition: &Partition, dbs: u16, paged_keys_max: usize) {
+        let all = self.usage.partitions.get_or_init(|| self.ids().map(|_| Default::default()).collect());
+        for (number, count) in all[partition.id().index()].iter().enumerate().filter(|(db, _)| dbs >> db & 1 == 1) {
+            let db = partition.physical(DbId(number as u8));
+            if let Some(bytes) = partition.paged_data_bytes(db, paged_keys_max) {
+                count.paged_bytes.store(bytes, Relaxed);
+            }
+            let indexes = [db, annotations_db(db), bodies_db(db)].map(|db| partition.index(db));
+            let unpaged: usize = indexes.iter().map(|index| index.value_bytes() + index.spilled_bytes()).sum();
+            let bytes = unpaged as u64 + count.paged_bytes.load(Relaxed);
+            let grown_bytes = bytes.wrapping_sub(count.bytes.swap(bytes, Relaxed));
+            if grown_bytes != 0 {
+                self.usage.own_bytes[number].fetch_add(grown_bytes, Relaxed);
+            }
+        }
+    }
+}
+
+impl Tx<'_> {
+    /// Counts the databases whose bits are set in `dbs`, in the locked partitions.
+    pub fn count_usage(&self, dbs: u16) {
+        self.partitions().for_each(|partition| self.keyspace().count_partition(partition, dbs, PAGED_KEYS_MAX));
+    }
+
+    /// Whether a database has more than `limit` bytes in all shards. `dbs` has a bit for each database that is counted.
+    ///
+    /// # Cost
+    /// Counts all partitions that are not locked elsewhere before it returns true, and if their counts are old.
+    pub fn exceeds_usage(&self, dbs: u16, db: DbId, limit: u64) -> bool {
+        let (keyspace, now_ms) = (self.keyspace(), self.now().0);
+        let usage = &keyspace.usage;
+        let is_current =
+            usage.counted_dbs.load(Relaxed) == dbs && now_ms.abs_diff(usage.counted_ms.load(Relaxed)) < AGE_MS_MAX;
+        // A count may be too high: the bodies of jobs are removed by the commit, after their command was counted.
+        if is_current && usage.total_bytes(db) <= limit {
+            return false;
+        }
+        usage.counted_ms.store(now_ms, Relaxed);
+        usage.counted_dbs.store(dbs, Relaxed);
+        self.count_usage(dbs);
+        for partition in keyspace.ids().filter_map(|id| keyspace.try_lock(id)) {
+            keyspace.count_partition(&partition, dbs, PAGED_KEYS_MAX);
+        }
+        limit < usage.total_bytes(db)
+    }
+
+    /// For a keyspace with copies of some keys: gives the selected database the usage that it has in `original`.
+    pub fn adopt_usage(&self, original: &Keyspace) {
+        let (usage, db, bytes) = (&self.keyspace().usage, self.db(), original.usage.total_bytes(self.db()));
+        if bytes != 0 {
+            self.count_usage(1 << db.0);
+            usage.set_other_bytes(db, bytes.saturating_sub(usage.own_bytes(db)));
+        }
+    }
+}
