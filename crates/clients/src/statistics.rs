@@ -46,7 +46,7 @@ const ERROR_CODES_OVERFLOW: &str = "ERRORSTATS_OVERFLOW";
 /// Longest error code that is counted separately.
 const ERROR_CODE_BYTES_MAX: usize = 32;
 /// Error codes of commands that were refused before they ran.
-const REJECTIONS: [&str; 5] = ["NOAUTH", "NOPERM", "OOM", "MISCONF", "LOADING"];
+const REJECTIONS: [&str; 6] = ["NOAUTH", "NOPERM", "OOM", "MISCONF", "LOADING", "QUOTA"];
 
 /// Those of COMMANDLOG, and [`LogKind::Held`].
 const LOG_COUNT: usize = LogKind::ALL.len() + 1;

@@ -6,8 +6,8 @@
 use crate::engine::spec::Spec;
 use crate::engine::table::Table;
 use crate::{
-    blobs, connection, documents, filters, hashes, hll, hustdb, keys, lists, messages, queues, scripts, server, sets,
-    sorted_sets, streams, strings,
+    blobs, connection, documents, filters, hashes, hll, hustdb, keys, lists, messages, queues, quotas, scripts, server,
+    sets, sorted_sets, streams, strings,
 };
 use std::sync::OnceLock;
 
@@ -24,6 +24,7 @@ static GROUPS: &[&[&[Spec]]] = &[
     lists::ROWS,
     messages::ROWS,
     queues::ROWS,
+    quotas::ROWS,
     scripts::ROWS,
     server::ROWS,
     sets::ROWS,

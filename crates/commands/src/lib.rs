@@ -19,6 +19,7 @@ pub mod keys;
 pub mod lists;
 pub mod messages;
 pub mod queues;
+pub mod quotas;
 mod repetition;
 pub mod scripts;
 pub mod server;

@@ -243,6 +243,11 @@ impl Uploads {
         if uploads.get(id)?.is_current() { uploads.remove(id).map(|upload| upload.files) } else { None }
     }
 
+    /// The size of an upload; 0 if there is none with this id.
+    pub fn bytes_of(&self, id: &[u8]) -> u64 {
+        self.0.lock().get(id).map_or(0, |upload| upload.files.iter().map(Unnamed::bytes).sum())
+    }
+
     /// Takes an upload's files in order to remove them.
     pub fn take(&self, id: &[u8]) -> Option<Vec<Unnamed>> {
         self.0.lock().remove(id).map(|upload| upload.files)

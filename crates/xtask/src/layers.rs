@@ -5,7 +5,7 @@
 //! In `crates/commands/src`, the machinery imports no folder of commands, and no file imports the list of all rows.
 //!
 //! ```text
-//! groups.rs ─► strings, hashes, lists, …, server: the commands ─► engine, acl, connection, messages, scripts: the machinery
+//! groups.rs ─► strings, hashes, lists, …, server: the commands ─► engine, acl, connection, messages, quotas, scripts: the machinery
 //! ```
 //!
 //! Any folder of that crate that is not named here has commands. So a new folder needs no change of this file.
@@ -36,7 +36,7 @@ const CLUSTER_ROOT: &str = "crates/cluster/src";
 
 const COMMANDS_ROOT: &str = "crates/commands/src";
 /// Folders that every command needs.
-const MACHINERY: &[&str] = &["acl", "connection", "engine", "messages", "scripts"];
+const MACHINERY: &[&str] = &["acl", "connection", "engine", "messages", "quotas", "scripts"];
 /// The list of all rows.
 const LIST: &str = "groups";
 

@@ -7,6 +7,7 @@
 //! deleted/NAME, missing/NAME, replaced/NAME      Unix time in milliseconds; see `Cause`
 //! change/NAME           SHA-256 of the last ACL SETUSER and of its result; only in a cluster
 //! setting/NAME          the value of a cluster setting, unless it has never been set; only in a cluster
+//! quota/KIND/NAME       the limit of a quota
 //! applied/ROW           SHA-256 of the newest value of ROW in a configuration, then the member that recorded it (u64)
 //! ```
 //!
@@ -20,6 +21,7 @@ use super::user::{Defaults, User};
 use super::users::{Affected, DEFAULT, Users};
 use crate::engine::host::Host;
 use crate::engine::table::Table;
+use crate::quotas::{self, QuotaKind};
 use base::TimeMs;
 use base::number::{parse_i64, parse_u64};
 use sha2::{Digest, Sha256};
@@ -68,6 +70,13 @@ pub enum Edit {
         rows: Rows,
         /// The previous values of the settings that this node has already changed. They are restored if the edit fails.
         previous: Vec<(String, String)>,
+    },
+    /// QUOTA SET or QUOTA DEL.
+    Quota {
+        /// The name of its row.
+        row: Vec<u8>,
+        /// `None` removes it.
+        limit: Option<u64>,
     },
     /// ACL SAVE or CONFIG REWRITE has written these rows to a member's configuration.
     Saved(Changes),
@@ -189,6 +198,11 @@ pub fn enforce(host: &dyn Host, changes: &Changes, is_first: bool) -> Vec<u64> {
             None => affected.removed.extend(users.remove(name).then(|| name.to_vec())),
         }
     }
+    let changed_users =
+        changes.keys().filter_map(|row| row.strip_prefix(USER).or_else(|| Some(parse_gone_row(row)?.1)));
+    for name in changed_users.chain(users.quotas().enforce(changes)) {
+        quotas::users::follow(users, name);
+    }
     if has_deletions {
         host.purge_access_keys();
     }
@@ -258,6 +272,11 @@ impl Editor<'_> {
         }
         self.set(&row, None);
         self.set(&[LAST_CHANGE, name].concat(), None);
+        if cause == Cause::Deleted {
+            for kind in QuotaKind::OF_USER {
+                self.set(&kind.row(name), None);
+            }
+        }
         let earlier = rows.get(&gone_row(cause, name));
         if cause == Cause::Missing && earlier.is_some() {
             // This user has taken the name of a missing one, whose keys must stay suspended.
@@ -456,6 +475,7 @@ impl Edit {
                     editor.set(row, Some(value));
                 }
             }
+            Edit::Quota { row, limit } => editor.set(row, limit.map(|limit| limit.to_string().into_bytes()).as_ref()),
             Edit::Saved(contents) => editor.record_file(contents),
             Edit::Configure { before, now } => editor.configure(before.as_ref(), now),
         }
@@ -470,10 +490,12 @@ impl Edit {
             Edit::DeleteUsers(_) => "acl|deluser",
             Edit::Load(_) => "acl|load",
             Edit::Settings { .. } => "config|set",
+            Edit::Quota { limit: Some(_), .. } => "quota|set",
+            Edit::Quota { limit: None, .. } => "quota|del",
             Edit::Saved(_) | Edit::Configure { .. } => return true,
         };
         let number = table.number_of_name(command.as_bytes());
-        number.is_some_and(|number| user.selectors().any(|one| one.commands.allow(number, None)))
+        number.is_some_and(|number| user.allows_command(number))
     }
 }
 

@@ -156,6 +156,11 @@ impl User {
         before.is_enabled && !(self.is_enabled && (self.is_open || keeps_passwords))
     }
 
+    /// Whether any selector allows the command with this number.
+    pub(crate) fn allows_command(&self, number: u16) -> bool {
+        self.selectors().any(|one| one.commands.allow(number, None))
+    }
+
     /// Whether everything is allowed.
     pub fn is_unlimited(&self) -> bool {
         self.selectors().any(Selector::is_unlimited)

@@ -13,6 +13,8 @@ use super::log::Log;
 use super::text::NamedUser;
 use super::user::{ChangeError, Defaults, User};
 use crate::engine::table::Table;
+use crate::quotas::Quotas;
+use crate::quotas::users::Meter;
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,18 +41,31 @@ pub struct Account {
     is_limited: AtomicBool,
     user: RwLock<Arc<User>>,
     is_server: bool,
+    meter: Meter,
 }
 
 impl Account {
     fn new(name: &[u8], user: User) -> Arc<Self> {
         let is_limited = AtomicBool::new(!user.is_unlimited());
-        Arc::new(Account { name: name.to_vec(), is_limited, user: RwLock::new(Arc::new(user)), is_server: false })
+        Arc::new(Account {
+            name: name.to_vec(),
+            is_limited,
+            user: RwLock::new(Arc::new(user)),
+            is_server: false,
+            meter: Meter::default(),
+        })
     }
 
     /// An account with all permissions, for commands that the server runs on its own authority.
     pub fn of_server(table: &'static Table) -> Arc<Self> {
         let user = RwLock::new(Arc::new(User::unlimited(table, b"")));
-        Arc::new(Account { name: DEFAULT.to_vec(), is_limited: AtomicBool::new(false), user, is_server: true })
+        Arc::new(Account {
+            name: DEFAULT.to_vec(),
+            is_limited: AtomicBool::new(false),
+            user,
+            is_server: true,
+            meter: Meter::default(),
+        })
     }
 
     /// Its permissions, without its passwords. Empty if it may do everything.
@@ -85,6 +100,12 @@ impl Account {
     #[inline]
     pub fn is_limited(&self) -> bool {
         self.is_limited.load(Ordering::Relaxed)
+    }
+
+    /// Its quotas, and what it uses of them.
+    #[inline]
+    pub fn meter(&self) -> &Meter {
+        &self.meter
     }
 
     /// Its present rules.
@@ -144,6 +165,7 @@ pub struct Users {
     accounts: RwLock<BTreeMap<Vec<u8>, Arc<Account>>>,
     default: Arc<Account>,
     deletions: Deletions,
+    quotas: Quotas,
     log: Mutex<Log>,
     denied: [AtomicU64; Reason::COUNT],
 }
@@ -158,6 +180,7 @@ impl Users {
             accounts: RwLock::new(accounts),
             default,
             deletions: Deletions::default(),
+            quotas: Quotas::default(),
             log: Mutex::default(),
             denied: Default::default(),
         }
@@ -278,6 +301,11 @@ impl Users {
     /// As `replace`, before any client is connected.
     pub fn begin_with(&self, users: Vec<NamedUser>, default_password: &[u8]) {
         self.replace(users, default_password);
+    }
+
+    /// The quotas, which follow the catalog as the users do.
+    pub fn quotas(&self) -> &Quotas {
+        &self.quotas
     }
 
     /// When users were deleted.

@@ -10,6 +10,7 @@
 //! | `read.rs`    | BLOB GET, HEAD, OPEN                                             |
 //! | `list.rs`    | pages of blobs and uploads                                       |
 //! | `files.rs`   | pages of the files that a bucket needs                           |
+//! | `quota.rs`   | the quota of a bucket                                            |
 //! | `record.rs`  | what is stored about a blob                                      |
 //! | `bucket.rs`  | what is stored about a bucket                                    |
 //! | `access_keys.rs` | access keys of the S3 API                                    |
@@ -40,6 +41,7 @@ mod list;
 mod notifications;
 mod options;
 pub mod policy;
+pub mod quota;
 mod read;
 pub mod record;
 mod settings;
@@ -143,8 +145,8 @@ static COMMANDS: &[Spec] = &[Spec {
         Spec {
             name: "check",
             arity: Arity::AtLeast(4),
-            summary: "Checks the conditions of PUT and COMMIT without storing anything.",
-            syntax: "bucket name [TYPE media-type] [IFMATCH etag] [IFNONEMATCH etag] [META field value [META field value ...]]",
+            summary: "Checks the conditions of PUT and COMMIT without storing anything. OFFSET is where the body will end, for the quota.",
+            syntax: "bucket name [TYPE media-type] [IFMATCH etag] [IFNONEMATCH etag] [OFFSET size] [META field value [META field value ...]]",
             handler: write::check,
             ..WRITE
         },

@@ -18,7 +18,7 @@ pub(super) struct Options<'c> {
     /// The blob gets this ETag instead of the one that the command would compute.
     pub(super) sum: Option<Sum>,
     pub(super) fields: Fields,
-    /// Where in the upload a part begins.
+    /// Where in the upload a part begins. For BLOB CHECK, where the body will end.
     pub(super) offset: Option<u64>,
     /// Numbers and ETags of the parts that the blob gets; `None` for all.
     pub(super) parts: Option<Vec<(u32, Sum)>>,

@@ -13,7 +13,7 @@
 use super::list::Page;
 use super::options::{Options, Sum};
 use super::record::{Body, Record};
-use super::{bucket_of, name_of, put_fields};
+use super::{bucket_of, name_of, put_fields, quota};
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::refuse;
@@ -128,6 +128,7 @@ impl Begun {
 pub(super) fn begin(call: &mut Call<'_>) -> Result<Flow, Error> {
     let (bucket, _) = bucket_of(call)?;
     let (name, options) = (name_of(call)?, Options::read(call, 4)?);
+    quota::admit_upload(call, bucket)?;
     // Uploads of one name are in the order in which they began.
     let mut id = [0; ID_BYTES];
     call.host.fill_secret(&mut id);
@@ -166,6 +167,8 @@ pub(super) fn part(call: &mut Call<'_>) -> Result<Flow, Error> {
         return Err(refuse!("ERR the number of a part is 1 to {PART_NUMBER_MAX}"));
     }
     let old = call.tx.blob(begun.parts(), &number.to_be_bytes())?.map(|record| Record::decode(&record));
+    let old_bytes = old.as_ref().map_or(0, |old| old.bytes);
+    quota::admit(call, bucket, old_bytes, call.host.upload_bytes(call.arg(6)))?;
     // Read both lists before anything changes.
     let file = call.host.take_upload(call.arg(6)).ok_or(Error::text("NOFILE no such file was received"))?;
     let (sum, parts) = options.sum.unwrap_or((file.crc64.to_be_bytes().to_vec(), file.blob_files.len() as u64));
@@ -182,7 +185,6 @@ pub(super) fn part(call: &mut Call<'_>) -> Result<Flow, Error> {
         body: Body::Files(file.blob_files),
     };
     call.tx.put_blob(begun.parts(), &number.to_be_bytes(), &part.encode())?;
-    let old_bytes = old.as_ref().map_or(0, |old| old.bytes);
     begun.record.bytes = begun.record.bytes - old_bytes + part.bytes;
     (begun.record.parts, begun.record.modified) = (highest.max(number).into(), call.now());
     call.tx.put_blob(List::Uploads(bucket), &begun.entry, &begun.record.encode())?;

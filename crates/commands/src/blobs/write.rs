@@ -8,7 +8,7 @@ use super::notifications::EventType;
 use super::options::{Options, ensure_short};
 use super::record::{Body, RECORD_FILES_MAX, Record, put_files};
 use super::uploads::{self, Begun};
-use super::{Bucket, Files, bucket_of, files_of, name_of};
+use super::{Bucket, Files, bucket_of, files_of, name_of, quota};
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::refuse;
@@ -56,6 +56,11 @@ impl<'c> Place<'c> {
 
     fn record(&self) -> Option<&Record> {
         self.old.as_ref().map(|(record, _)| record)
+    }
+
+    /// Refuses a new blob of this size if the bucket's quota has no room for it.
+    fn check_quota(&self, call: &mut Call<'_>, bytes: u64) -> Result<(), Error> {
+        quota::admit(call, self.bucket_name, self.record().map_or(0, |old| old.bytes), bytes)
     }
 
     /// Counts the old blob out of its bucket, and removes its body. Returns its files.
@@ -133,7 +138,9 @@ fn store<'c>(
 /// For the HTTP API, before it receives a large body.
 pub(super) fn check(call: &mut Call<'_>) -> Result<Flow, Error> {
     let place = Place::find(call)?;
-    Options::read(call, 4)?.ensure_fit(place.record())?;
+    let options = Options::read(call, 4)?;
+    options.ensure_fit(place.record())?;
+    place.check_quota(call, options.offset.unwrap_or(0))?;
     call.reply.ok();
     Ok(Flow::Done)
 }
@@ -149,6 +156,7 @@ pub(super) fn put(call: &mut Call<'_>) -> Result<Flow, Error> {
         ));
     }
     options.ensure_fit(place.record())?;
+    place.check_quota(call, body.len() as u64)?;
     let event = place.reserve(call, creation_event(call))?;
     let number = call.tx.put_body(place.bucket_name, body).ok_or(TOO_MANY_BODIES)?;
     let (sum, parts) = options.sum.unwrap_or_else(|| {
@@ -180,6 +188,7 @@ fn body_of(call: &mut Call<'_>, bucket: &[u8], files: Files) -> Result<Body, Err
 
 /// Names files that the node has received, or links to those of another blob.
 fn commit_received<'c>(call: &mut Call<'c>, place: Place<'c>, options: Options<'c>) -> Result<Flow, Error> {
+    place.check_quota(call, call.host.upload_bytes(call.arg(4)))?;
     let event = place.reserve(call, creation_event(call))?;
     let upload = call.host.take_upload(call.arg(4)).ok_or(uploads::NO_UPLOAD)?;
     let (sum, parts) = options.sum.unwrap_or((upload.crc64.to_be_bytes().to_vec(), upload.blob_files.len() as u64));

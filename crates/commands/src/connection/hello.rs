@@ -265,6 +265,9 @@ fn log_in(call: &mut Call<'_>, user: &[u8], password: &[u8]) -> Result<(), Error
         acl::note_login(call, user);
         return Err(WRONG_PASSWORD);
     };
+    if call.session.takes_slot_at_login {
+        call.session.slot.take(&account).map_err(|quota| quota.refuse())?;
+    }
     call.session.user = account;
     call.session.is_authenticated = true;
     call.host.clients().update(call.session);

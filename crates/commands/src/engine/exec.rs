@@ -21,6 +21,7 @@ use crate::engine::run::{self, Engine, Moment, Ran, Resolved, Scratch, Verdict, 
 use crate::engine::session::Session;
 use crate::engine::spec::{Flags, Scope};
 use crate::engine::transaction::{Transaction, selected_by};
+use crate::quotas;
 use crate::refuse;
 use crate::scripts::run::flags_of;
 use base::{DbId, PartitionId};
@@ -142,6 +143,10 @@ fn exec<'e>(
         session.transaction = Some(transaction);
         return Ran::Elsewhere;
     }
+    if let Err(error) = quotas::databases::admit_transaction(engine.host, &tx, session, &transaction) {
+        Reply::new(out, session.protocol).error(discarded(&error).reply());
+        return Ran::refused();
+    }
     tx.set_origin(session.id);
     if session.imports && tx.keeps_expired() {
         tx.see_expired();
@@ -170,6 +175,7 @@ fn exec<'e>(
         Call { args, reply, tx, session, table, host, observer, may_wait: false, refuse_growth, reveals: None };
     call.observer.begins();
     let flow = run_all(&mut call, &transaction);
+    call.count_usage();
     let Call { mut tx, session, .. } = call;
     if moment.accounts_memory {
         *grown_bytes += tx.account_memory();

@@ -173,6 +173,11 @@ pub trait Host: Send + Sync {
         None
     }
 
+    /// The size of the upload that [`Host::take_upload`] would return; 0 if there is none.
+    fn upload_bytes(&self, _id: &[u8]) -> u64 {
+        0
+    }
+
     /// Whether the feature `amqp-storage` is enabled.
     fn has_amqp_storage(&self) -> bool {
         true

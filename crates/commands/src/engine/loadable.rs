@@ -33,7 +33,7 @@ pub(crate) enum SetOperation {
 impl Call<'_> {
     /// Calls the handler, once the pages that its row names are read.
     #[inline]
-    pub(super) fn handle(&mut self, spec: &Spec) -> Result<Flow, Error> {
+    pub(crate) fn handle(&mut self, spec: &Spec) -> Result<Flow, Error> {
         if self.may_need_pages(spec) { self.handle_paged(spec, Self::read_pages) } else { (spec.handler)(self) }
     }
 

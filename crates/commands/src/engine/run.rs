@@ -330,7 +330,10 @@ pub fn run<'e>(
     if is_large && let Some(source) = source {
         call.tx.lend(source);
     }
-    let outcome = call.check_role(spec).and_then(|()| call.protect_declared(resolved)).and_then(|()| call.handle(spec));
+    let outcome = call
+        .check_role(spec)
+        .and_then(|()| call.protect_declared(resolved))
+        .and_then(|()| call.handle_within_quota(spec));
     if ids.is_empty() && has_lost_keys(&call, resolved) {
         call.reply.rewind(start);
         return Ran::Elsewhere;

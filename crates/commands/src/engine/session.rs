@@ -11,6 +11,7 @@ use crate::engine::level::Level;
 use crate::engine::spec::{Flags, Scope, Spec};
 use crate::engine::transaction::Transaction;
 use crate::engine::waiting::Waiter;
+use crate::quotas::users::ConnectionSlot;
 use crate::scripts::debug::DebugMode;
 use crate::scripts::run::Located;
 use base::DbId;
@@ -145,6 +146,12 @@ pub struct Session {
     pub imports: bool,
     /// The commands come from the primary that this server follows.
     pub is_primary: bool,
+    /// Its writes are replicated, or move data that is already stored, so `database-bytes` does not refuse them.
+    pub ignores_database_quota: bool,
+    /// Counts the connection toward `user-connections`.
+    pub slot: ConnectionSlot,
+    /// Whether AUTH takes the slot. Protocols other than RESP take it themselves.
+    pub takes_slot_at_login: bool,
     /// CLIENT CAPA REDIRECT.
     pub redirects: bool,
     /// It has sent SELECT, which clients of Redis Cluster never do, or it is otherwise known not to be such a client.
@@ -247,6 +254,9 @@ impl Session {
             no_touch: false,
             imports: false,
             is_primary: false,
+            ignores_database_quota: false,
+            slot: ConnectionSlot::default(),
+            takes_slot_at_login: true,
             redirects: false,
             has_selected: false,
             has_moved: false,

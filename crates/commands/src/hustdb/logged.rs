@@ -88,6 +88,7 @@ fn logged(call: &mut Call<'_>) -> Result<Flow, Error> {
     {
         return Err(Error::text(why));
     }
+    call.check_quota(spec, &args)?;
     // The log is read first, because nothing may fail once something has changed.
     in_log(call, |call| call.tx.hash(log).map(drop))?;
     let own_args = std::mem::replace(&mut call.args, args);

@@ -544,7 +544,12 @@ impl Within<'_, '_> {
 
     fn resolve(&self, args: &Args<'_>) -> Result<Resolved, Error> {
         let may_grow = self.may_grow || self.has_written;
-        resolve_within(self.call.table, args, self.may_write, self.call.refuse_growth.filter(|_| !may_grow))
+        let resolved =
+            resolve_within(self.call.table, args, self.may_write, self.call.refuse_growth.filter(|_| !may_grow))?;
+        if !(self.has_written && self.call.tx.has_changes()) {
+            self.call.check_quota(resolved.spec, args)?;
+        }
+        Ok(resolved)
     }
 
     /// Remembers the keys that the script reads, for a connection with tracking. If the script reads a key that it has

@@ -1,0 +1,59 @@
+//! The quota `bucket-bytes`, which covers blobs and the parts of incomplete uploads. It is checked under the bucket's lock.
+//!
+//! The parts are added up for each check. A stored sum would be wrong after a node of an earlier release has led.
+
+use super::bucket::Bucket;
+use super::record::Record;
+use crate::engine::call::Call;
+use crate::engine::error::Error;
+use crate::quotas::QuotaKind;
+use crate::refuse;
+use keyspace::names::List;
+use keyspace::tx::Walk;
+use keyspace::{Stop, Tx};
+
+/// The most incomplete uploads in a bucket with a quota. It bounds the time of a check.
+const UPLOADS_MAX: u64 = 10_000;
+
+/// The number and the bytes of the incomplete uploads in a bucket.
+fn uploads_of(tx: &mut Tx<'_>, bucket: &[u8]) -> Result<(u64, u64), Stop> {
+    let (mut count, mut bytes) = (0, 0);
+    // The list may not fit into memory at once.
+    tx.read_in_place();
+    tx.walk_blobs(List::Uploads(bucket), b"", |_, record| {
+        (count, bytes) = (count + 1, bytes + Record::decode(record).bytes);
+        Walk::On
+    })?;
+    Ok((count, bytes))
+}
+
+/// The bytes that count toward the quota of a bucket, whose partition must be locked.
+///
+/// # Errors
+/// The journal cannot be read.
+pub fn used_bytes(tx: &mut Tx<'_>, bucket: &[u8]) -> Result<u64, Stop> {
+    let (_, upload_bytes) = uploads_of(tx, bucket)?;
+    Ok(upload_bytes + tx.bucket(bucket)?.map_or(0, |properties| Bucket::decode(&properties).blob_bytes))
+}
+
+/// Refuses to replace a blob or a part of `old_bytes` by a larger one that does not fit.
+pub(super) fn admit(call: &mut Call<'_>, bucket: &[u8], old_bytes: u64, new_bytes: u64) -> Result<(), Error> {
+    if old_bytes < new_bytes
+        && let Some(quota) = call.host.users().quotas().find(QuotaKind::BucketBytes, bucket)
+        && quota.limit() < used_bytes(&mut call.tx, bucket)?.saturating_add(new_bytes - old_bytes)
+    {
+        return Err(quota.refuse());
+    }
+    Ok(())
+}
+
+/// Refuses a new upload in a bucket that has a quota and [`UPLOADS_MAX`] uploads.
+pub(super) fn admit_upload(call: &mut Call<'_>, bucket: &[u8]) -> Result<(), Error> {
+    if let Some(quota) = call.host.users().quotas().find(QuotaKind::BucketBytes, bucket)
+        && UPLOADS_MAX <= uploads_of(&mut call.tx, bucket)?.0
+    {
+        quota.count_refusal();
+        return Err(refuse!("QUOTA a bucket with a bucket-bytes quota has at most {UPLOADS_MAX} incomplete uploads"));
+    }
+    Ok(())
+}

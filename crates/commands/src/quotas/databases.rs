@@ -1,0 +1,95 @@
+//! The quota `database-bytes`. A command that adds data is refused if the usage plus its arguments exceed the limit.
+//!
+//! Deliberately not here: counting the bytes ([`keyspace::usage`]).
+//!
+//! Invariant: a transaction or a script is refused only before its first change, because there is no rollback.
+
+use super::registry::{QuotaKind, has_database_quotas};
+use crate::engine::call::{Call, Flow};
+use crate::engine::error::Error;
+use crate::engine::host::Host;
+use crate::engine::session::Session;
+use crate::engine::spec::{Flags, Group, Keys, Spec};
+use crate::engine::transaction::{Transaction, selected_by};
+use base::{DB_COUNT, DbId};
+use keyspace::Tx;
+use wire::args::Args;
+
+/// An estimate of what a command adds to the selected database. It is 0 for the commands that always run.
+fn added_bytes(spec: &Spec, args: &Args<'_>) -> u64 {
+    let adds = match spec.name {
+        _ if !spec.flags.has(Flags::DENYOOM) || spec.group == Group::Blob || matches!(spec.keys, Keys::None) => false,
+        // Workers need these to drain a list.
+        "lmove" | "blmove" | "rpoplpush" | "brpoplpush" => false,
+        // An AMQP transaction without messages only acknowledges.
+        "commit" => !args.at(2).is_empty(),
+        "sort" => args.iter().skip(2).any(|arg| arg.eq_ignore_ascii_case(b"store")),
+        _ => true,
+    };
+    if adds { args.iter().map(|arg| arg.len() as u64).sum() } else { 0 }
+}
+
+/// Refuses to add `bytes` to a database that has no room for them.
+pub(crate) fn admit(host: &dyn Host, tx: &Tx<'_>, session: &Session, db: DbId, bytes: u64) -> Result<(), Error> {
+    let (quotas, is_exempt) = (host.users().quotas(), session.is_primary || session.ignores_database_quota);
+    let Some(limit) = quotas.database_limit(db).filter(|_| bytes != 0 && !is_exempt) else { return Ok(()) };
+    if bytes <= limit && !tx.exceeds_usage(quotas.database_bits(), db, limit - bytes) {
+        return Ok(());
+    }
+    quotas.find(QuotaKind::DatabaseBytes, db.0.to_string().as_bytes()).map_or(Ok(()), |quota| Err(quota.refuse()))
+}
+
+/// Checks the commands of a transaction together.
+///
+/// # Errors
+/// QUOTA.
+pub fn admit_transaction(host: &dyn Host, tx: &Tx<'_>, session: &Session, queued: &Transaction) -> Result<(), Error> {
+    if !has_database_quotas() {
+        return Ok(());
+    }
+    let (mut db, mut added) = (session.db, [0; DB_COUNT]);
+    for (resolved, args) in queued.commands() {
+        if resolved.spec.name == "select" {
+            db = selected_by(&args).unwrap_or(db);
+        }
+        added[db.index()] += added_bytes(resolved.spec, &args);
+    }
+    (0..).zip(added).try_for_each(|(db, bytes)| admit(host, tx, session, DbId(db), bytes))
+}
+
+impl Call<'_> {
+    /// As [`Call::handle`], if the quota of the database allows the command.
+    ///
+    /// # Cost
+    /// One relaxed load if no database has a quota.
+    #[inline]
+    pub(crate) fn handle_within_quota(&mut self, spec: &Spec) -> Result<Flow, Error> {
+        if has_database_quotas() { self.handle_and_count(spec) } else { self.handle(spec) }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn handle_and_count(&mut self, spec: &Spec) -> Result<Flow, Error> {
+        self.check_quota(spec, &self.args)?;
+        let outcome = self.handle(spec);
+        self.count_usage();
+        outcome
+    }
+
+    /// Refuses a command for which the selected database has no room.
+    #[inline]
+    pub(crate) fn check_quota(&self, spec: &Spec, args: &Args<'_>) -> Result<(), Error> {
+        if !has_database_quotas() {
+            return Ok(());
+        }
+        admit(self.host, &self.tx, self.session, self.session.db, added_bytes(spec, args))
+    }
+
+    /// Counts what this call has added or removed, so that the next check includes it.
+    #[inline]
+    pub fn count_usage(&self) {
+        if has_database_quotas() && self.tx.has_changes() {
+            self.tx.count_usage(self.host.users().quotas().database_bits());
+        }
+    }
+}

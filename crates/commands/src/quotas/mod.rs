@@ -1,0 +1,25 @@
+//! Quotas: limits for one database, bucket, user or virtual host (ADR 0062).
+//!
+//! | file | contents |
+//! |---|---|
+//! | `registry.rs` | the quotas in memory, and their rows in the catalog |
+//! | `rows.rs` | QUOTA |
+//! | `databases.rs` | bytes per database |
+//! | `users.rs` | connections and requests per user |
+//!
+//! Deliberately not here: the checks for buckets (`blobs/quota.rs`) and virtual hosts (`api/amqp`), and measuring the usage of
+//! all shards (`ops::quotas`).
+//!
+//! Invariant: a quota refuses a command before its first change. Effects are never checked, so replay ignores quotas.
+
+pub mod databases;
+mod registry;
+mod rows;
+pub mod users;
+
+pub use registry::{Quota, QuotaKind, Quotas};
+
+use crate::engine::spec::Spec;
+
+/// The rows of this folder.
+pub(crate) static ROWS: &[&[Spec]] = &[rows::COMMANDS];
