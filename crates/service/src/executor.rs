@@ -16,6 +16,7 @@
 //! | `executor/blocking.rs` | blocking commands that can be cancelled |
 //! | `executor/error.rs` | typed errors |
 //! | `executor/permissions.rs` | permission checks without running a command |
+//! | `executor/quotas.rs` | the quotas of users |
 //! | `executor/commit.rs` | commit tokens, and the wait before replies are sent |
 //! | `executor/resolve.rs` | looks commands up for other protocols than RESP |
 //! | `executor/run.rs` | runs one command to completion |
@@ -45,6 +46,7 @@ mod observe;
 mod participant;
 mod permissions;
 mod pushes;
+mod quotas;
 mod redirect;
 mod resolve;
 mod route;
@@ -142,6 +144,8 @@ pub struct Executor {
     is_settled: bool,
     /// Another shard has kept the promise of the level for the current command.
     has_reached_level: bool,
+    /// Set if a quota of the user refuses the current command.
+    throttled: Option<Box<quotas::Throttled>>,
 }
 
 /// A user with all permissions, for commands that the server runs on its own authority.
@@ -153,6 +157,7 @@ pub fn root() -> &'static Arc<Account> {
 impl Executor {
     fn with(server: Arc<Server>, client: Arc<Client>, mut session: Session, origin: Origin) -> Executor {
         session.takes_slices = true;
+        session.takes_slot_at_login = origin == Origin::Resp;
         if origin != Origin::Resp {
             (session.protocol, session.has_selected) = (Protocol::Resp3, true);
         }
@@ -186,6 +191,7 @@ impl Executor {
             calls_leader: false,
             is_settled: false,
             has_reached_level: false,
+            throttled: None,
         }
     }
 
@@ -228,13 +234,16 @@ impl Executor {
 
     /// As [`Executor::privileged`], for work that no client has caused. Statistics and MONITOR leave it out.
     pub fn maintenance(server: &Arc<Server>, db: DbId) -> Executor {
-        Executor { origin: Origin::Maintenance, ..Executor::privileged(server, db) }
+        let mut executor = Executor { origin: Origin::Maintenance, ..Executor::privileged(server, db) };
+        executor.session.ignores_database_quota = true;
+        executor
     }
 
-    /// Lets commands write although `maxmemory` is reached. Use it only for small writes that clients need in order to
-    /// free memory. A full disk still refuses them.
+    /// Lets commands write although `maxmemory` or `database-bytes` is reached. Use it only for small writes that clients need
+    /// in order to free memory. A full disk still refuses them.
     #[must_use]
-    pub fn ignoring_memory_limit(self) -> Executor {
+    pub fn ignoring_memory_limit(mut self) -> Executor {
+        self.session.ignores_database_quota = true;
         Executor { ignores_memory_limit: true, ..self }
     }
 

@@ -293,6 +293,10 @@ impl Host for Server {
         self.node.wake();
     }
 
+    fn upload_bytes(&self, id: &[u8]) -> u64 {
+        self.node.blobs.uploads.bytes_of(id)
+    }
+
     fn take_upload(&self, id: &[u8]) -> Option<Upload> {
         let files = self.node.blobs.uploads.take_current(id)?;
         // Joining takes as long as writing a small file, and most uploads have only one.

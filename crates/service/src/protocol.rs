@@ -35,6 +35,11 @@ pub trait Protocol: Send + Sync {
         Box::pin(std::future::ready(None))
     }
 
+    /// The number of queues that are declared in a virtual host of this shard.
+    fn queue_count(&self, _vhost: &[u8]) -> u64 {
+        0
+    }
+
     /// Called with a message that this protocol has sent from another node, with [`Server::tell_leader`].
     fn on_message(self: Arc<Self>, _message: Vec<u8>) -> BoxFuture<'static, ()> {
         Box::pin(std::future::ready(()))

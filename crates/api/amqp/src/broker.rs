@@ -248,6 +248,10 @@ impl Protocol for Broker {
         Box::pin(async move { self.answer_lookup(&name).await })
     }
 
+    fn queue_count(&self, vhost: &[u8]) -> u64 {
+        self.vhost(vhost).map_or(0, |vhost| crate::quotas::queue_count(&vhost))
+    }
+
     fn check_goal(self: Arc<Self>, db: DbId, goal: Goal) -> BoxFuture<'static, Result<(), String>> {
         Box::pin(async move { if goal == Goal::Detached { Ok(()) } else { self.ensure_unused(db).await } })
     }

@@ -4,7 +4,7 @@ use crate::broker::{Broker, Notification, Vhost};
 use crate::delayed;
 use crate::named_policies::NamedPolicy;
 use crate::names::is_reserved;
-use crate::refusal::{Refusal, logged};
+use crate::refusal::{MethodError, Refusal, logged};
 use crate::rows::{self, Row, StoredQueue};
 use crate::topology::{Binding, Exchange, ExchangeKind, Name, Queue, Target};
 use crate::vhosts::Metadata;
@@ -170,7 +170,8 @@ impl Changes<'_> {
     }
 
     /// Adds a queue.
-    pub async fn add_queue(&mut self, name: &Name, queue: Queue) -> Result<(), CallError> {
+    pub async fn add_queue(&mut self, name: &Name, queue: Queue) -> Result<(), MethodError> {
+        crate::quotas::admit_queue(&self.broker.server, self.vhost, name)?;
         let stored = StoredQueue {
             is_durable: queue.is_durable,
             is_auto_delete: queue.is_auto_delete,

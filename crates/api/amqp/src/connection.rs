@@ -392,14 +392,15 @@ impl AmqpConnection {
 
     /// Keeps a message until there is memory and disk space for it, and sends connection.blocked.
     pub(super) fn block_publish(&mut self, number: u16, message: Incoming) {
+        let refusal = self.executor.server().growth_refusal();
+        let is_memory = refusal.is_some_and(|why| ErrorCode::of(why.as_bytes()) == ErrorCode::Oom);
+        self.block_publish_for(number, message, if is_memory { b"low on memory" } else { b"low on disk" });
+    }
+
+    /// Keeps a message for another attempt, and sends connection.blocked with this reason.
+    pub(super) fn block_publish_for(&mut self, number: u16, message: Incoming, reason: &[u8]) {
         self.blocked_publish = Some((number, message));
         if self.supports_blocked && !self.has_sent_blocked {
-            let is_memory = self
-                .executor
-                .server()
-                .growth_refusal()
-                .is_some_and(|why| ErrorCode::of(why.as_bytes()) == ErrorCode::Oom);
-            let reason = if is_memory { &b"low on memory"[..] } else { b"low on disk" };
             self.write_frame(0, &Method::Blocked { reason });
             self.has_sent_blocked = true;
         }

@@ -160,6 +160,7 @@ impl AmqpConnection {
             let user = &self.user;
             return Err(Refusal::not_allowed(format_args!("access to vhost '{name}' refused for user '{user}'")).into());
         }
+        crate::quotas::admit_connection(self.executor.session())?;
         self.executor.session().db = vhost.db;
         self.executor.update_registry();
         self.reply_secret = RealEntropy.random_u64().map_err(End::from)?;

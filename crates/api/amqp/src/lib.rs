@@ -28,6 +28,7 @@
 //! | `changes.rs`, `rows.rs` | topology changes, and their stored format |
 //! | `broker.rs` | shared state: mailboxes and timers; loading the topology |
 //! | `vhosts.rs` | virtual hosts, and the keys of their queues |
+//! | `quotas.rs` | the quotas of users and virtual hosts |
 //! | `shards.rs` | finds the shard of a virtual host |
 //! | `message.rs`, `names.rs`, `refusal.rs` | the message envelope; generated names; errors |
 //!
@@ -62,6 +63,7 @@ mod names;
 pub mod pattern;
 pub mod policy;
 mod publish;
+mod quotas;
 pub mod refusal;
 mod rows;
 mod shards;

@@ -230,6 +230,10 @@ pub fn route(
 impl AmqpConnection {
     /// Publishes a complete message, and records its confirm.
     pub(super) async fn publish(&mut self, number: u16, message: Incoming) -> Result<(), MethodError> {
+        if crate::quotas::throttles(self.executor.session()) {
+            self.block_publish_for(number, message, crate::quotas::THROTTLED);
+            return Ok(());
+        }
         let result = self.send_message(number, &message).await?;
         if result == PublishResult::Blocked {
             self.block_publish(number, message);

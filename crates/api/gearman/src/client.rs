@@ -94,6 +94,11 @@ impl GearmanConnection {
         if let Some(at) = &job.at {
             args.extend([b"AT", at.as_bytes()]);
         }
+        let user = Arc::clone(&self.executor.session().user);
+        if let Err(error) = self.executor.admit_request(&user) {
+            self.refuse_error(&error);
+            return Ok(());
+        }
         let id = match self.execute(&args).await? {
             Ok(id) => id.to_bytes(),
             Err(error) => {
@@ -115,6 +120,7 @@ impl GearmanConnection {
     pub(super) fn refuse_error(&mut self, error: &ErrorReply) {
         match error.code() {
             ErrorCode::MaxLen => self.refuse("JOB_QUEUE_FULL", "Job queue is full"),
+            ErrorCode::Quota | ErrorCode::Throttled => self.refuse("QUEUE_ERROR", &error.to_string()),
             _ => self.refuse("SERVER_ERROR", &error.to_string()),
         }
     }

@@ -131,6 +131,12 @@ impl GearmanConnection {
         if server.must_forward() || !server.has_whole(DB) {
             return Err(End::Forwarded);
         }
+        let session = self.executor.session();
+        if let Err(quota) = session.slot.take(&session.user) {
+            let refusal = first_refusal(sends_packets, "SERVER_ERROR", quota.refuse().reply());
+            self.socket.send(&refusal, CLIENT_MIN_RATE).await?;
+            return Err(End::Protocol);
+        }
         self.hub.update_worker(self.executor.client().id(), |worker| worker.is_admitted = true);
         Ok(())
     }

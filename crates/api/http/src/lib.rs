@@ -66,6 +66,7 @@ pub mod media_type;
 pub mod options;
 mod placement;
 pub mod problem;
+mod quotas;
 pub mod rabbitmq;
 pub mod request;
 mod request_buffers;

@@ -20,6 +20,7 @@ pub fn status_of(error: &ErrorReply) -> u16 {
         Code::NoAuth | Code::WrongPass => 401,
         Code::NoPerm => 403,
         Code::NoBlob | Code::NoBucket | Code::NoGroup | Code::NoJob | Code::NoScript | Code::NoUpload => 404,
+        Code::ExecAbort if error.detail().starts_with(b"Transaction discarded because of: QUOTA ") => 507,
         Code::BucketExists
         | Code::BusyGroup
         | Code::BusyKey
@@ -34,6 +35,7 @@ pub fn status_of(error: &ErrorReply) -> u16 {
         | Code::WrongType => 409,
         Code::Precondition => 412,
         Code::TooLarge => 413,
+        Code::Throttled => 429,
         Code::Busy
         | Code::ClusterDown
         | Code::Loading
@@ -45,7 +47,7 @@ pub fn status_of(error: &ErrorReply) -> u16 {
         | Code::TryAgain
         | Code::Unblocked => 503,
         Code::Uncertain => 500,
-        Code::MaxLen | Code::Misconf | Code::Oom => 507,
+        Code::MaxLen | Code::Misconf | Code::Oom | Code::Quota => 507,
         Code::Err | Code::Other if matches!(error.detail(), b"no such key" | b"index out of range") => 404,
         // The same request never succeeds, wherever the slots are.
         Code::CrossShard | Code::CrossSlot | Code::Err | Code::Other => 400,
@@ -60,10 +62,12 @@ pub fn unless_absent<T>(result: Result<T, CallError>) -> Result<Option<T>, CallE
     }
 }
 
-/// Returns an error reply as a value, unless it is CLUSTERDOWN. An API that reports errors as 404 must not do so for that one.
+/// Returns an error reply as a value, unless it is CLUSTERDOWN or QUOTA. An API that reports errors as 404 must not do so for these.
 pub fn unless_down<T>(result: Result<T, CallError>) -> Result<Result<T, ErrorReply>, CallError> {
     match result {
-        Err(CallError::Reply(error)) if error.code() != ErrorCode::ClusterDown => Ok(Err(error)),
+        Err(CallError::Reply(error)) if !matches!(error.code(), ErrorCode::ClusterDown | ErrorCode::Quota) => {
+            Ok(Err(error))
+        }
         result => result.map(Ok),
     }
 }
@@ -75,7 +79,8 @@ pub fn refuse<'a>(response: &'a mut Response, status: u16, detail: &str) -> &'a 
 
 /// Responds with a problem document for a command's error.
 pub fn refuse_error<'a>(response: &'a mut Response, error: &ErrorReply) -> &'a mut Response {
-    put(response, status_of(error), Some(error.code_name()), error.detail())
+    put(response, status_of(error), Some(error.code_name()), error.detail());
+    if error.code() == ErrorCode::Throttled { response.header("retry-after", "1") } else { response }
 }
 
 fn put<'a>(response: &'a mut Response, status: u16, code: Option<&str>, detail: &[u8]) -> &'a mut Response {

@@ -2,7 +2,7 @@
 //!
 //! Deliberately not here: permissions, which are checked for each command (`access.rs`).
 
-use crate::api::Api;
+use crate::api::{Api, map_error};
 use crate::forms::Form;
 use crate::objects::ensure_version;
 use crate::options;
@@ -28,6 +28,10 @@ impl Admission {
         }
         if request.credentials().is_none() && withheld.as_ref().is_none_or(|withheld| withheld.credentials.is_none()) {
             api.check_page(operation, request.method(), headers).await?;
+        }
+        let only_deletes = operation.starts_with("Delete") || operation == "AbortMultipartUpload";
+        if let Some(user) = api.requester().account().filter(|_| !only_deletes) {
+            api.executor.lock().await.admit_request(user).map_err(|error| map_error(&error))?;
         }
         api.begin_operation(operation).await;
         let signing =

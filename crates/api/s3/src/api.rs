@@ -130,7 +130,7 @@ async fn wait_committed(executor: &mut Executor) -> S3Result<()> {
 }
 
 /// Maps the error reply of a command to an S3 error.
-fn map_error(error: &ErrorReply) -> S3Error {
+pub(super) fn map_error(error: &ErrorReply) -> S3Error {
     let code = match error.code() {
         ErrorCode::BucketExists => S3ErrorCode::BucketAlreadyExists,
         ErrorCode::NoBlob => S3ErrorCode::NoSuchKey,
@@ -140,6 +140,11 @@ fn map_error(error: &ErrorReply) -> S3Error {
         ErrorCode::NotEmpty => S3ErrorCode::BucketNotEmpty,
         ErrorCode::NoUpload => S3ErrorCode::NoSuchUpload,
         ErrorCode::Precondition => S3ErrorCode::PreconditionFailed,
+        ErrorCode::Throttled => S3ErrorCode::SlowDown,
+        ErrorCode::Quota => {
+            let detail = String::from_utf8_lossy(error.detail());
+            return bad_request("XMinioAdminBucketQuotaExceeded", format!("Bucket quota exceeded: {detail}"));
+        }
         ErrorCode::Err => S3ErrorCode::InvalidArgument,
         _ => S3ErrorCode::ServiceUnavailable,
     };

@@ -143,6 +143,9 @@ pub async fn put(api: &Api, request: S3Request<PutObjectInput>) -> S3Result<S3Re
     properties.put(&mut options)?;
     // Check permissions and conditions first, so that a refused client need not send the body.
     let mut check = ArgsBuilder::blob("CHECK", bucket, key);
+    if let Some(bytes) = input.content_length.filter(|_| !is_snowball) {
+        check.add("OFFSET").add(bytes.to_string());
+    }
     match api.run(RequiredAccess::Write(bucket), &check.append(&options).slices()).await {
         Err(error) if input.if_match.is_some() => return Err(api.precondition_error(bucket, key, error).await),
         checked => checked?,

@@ -111,6 +111,7 @@ pub(super) fn check_commands(call: &commands::Call<'_>, queued: &Transaction) ->
             "NOPERM ACLs rules changed, and this user may no longer run '{name}' with these arguments"
         ));
     }
+    commands::quotas::databases::admit_transaction(call.host, &call.tx, call.session, queued)?;
     call.refuse_growth.filter(|_| queued.flags().has(Flags::DENYOOM)).map_or(Ok(()), |why| Err(Error::text(why)))
 }
 
@@ -357,7 +358,7 @@ impl<'t> Task<'t> {
             self.check(call)?;
             call.tx.set_time(now);
         } else if request.kind == Kind::Apply {
-            call.refuse_growth = None;
+            (call.refuse_growth, call.session.ignores_database_quota) = (None, true);
         }
         if let Some(ticket) = progress.ticket.take() {
             participant.hold(request, ticket, now);
@@ -375,6 +376,7 @@ impl<'t> Task<'t> {
         let mut receipt = Receipt { statuses: step.statuses, ..Receipt::new(Status::Done) };
         if step.runs_at.is_some() {
             self.run(call, progress.ends);
+            call.count_usage();
             (receipt.number, receipt.payload) = copy_keys(call, &self.copied, self.step.number)?;
         }
         if let Some(ticket) = progress.ticket.as_ref().filter(|_| call.tx.has_changes()) {

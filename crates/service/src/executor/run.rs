@@ -81,6 +81,9 @@ impl Executor {
         moment: &mut Moment,
     ) -> Progress {
         let Ok(resolved) = resolved else { return Progress::NotBegun };
+        if self.session.user.meter().has_quota() && self.throttles(resolved.spec) {
+            return Progress::NotBegun;
+        }
         if self.routes()
             && let Some(progress) = self.try_route(resolved, args)
         {
@@ -262,9 +265,13 @@ impl Executor {
         moment: &mut Moment,
         transport: &mut dyn Transport,
     ) -> Result<(usize, Position, Flow), End> {
+        let throttled = self.throttled.take();
         if self.has_pipelined() {
             Box::pin(self.run_pipelined(transport)).await?;
             self.refresh_clock(moment);
+        }
+        if let Some(throttled) = throttled {
+            return Ok((self.out.len(), self.session.revealed, self.refuse_throttled(args, *throttled)));
         }
         if let Ok(resolved) = resolved
             && self.session.has_first_node

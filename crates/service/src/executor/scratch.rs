@@ -101,6 +101,7 @@ pub(super) fn compute(
         copied.extend(read_strings(names)?);
         tx.load_copies(copies)?;
     }
+    tx.adopt_usage(&server.node.keyspace);
     let inner = NestedObserver { server, client: &executor.client, timer: Cell::new(server.statistics.timer()) };
     let (observer, no_args) = (
         KeyObserver {

@@ -359,6 +359,8 @@ impl ForwardedClient {
         } else if user == ANONYMOUS {
             session.is_authenticated = may_skip_login;
         } else if let Some(account) = users.find(user).filter(|account| account.user().is_enabled()) {
+            // Without a slot, the next command is refused.
+            drop(session.slot.take(&account));
             (session.user, session.is_authenticated) = (account, true);
         } else {
             let user = String::from_utf8_lossy(user);

@@ -351,7 +351,7 @@ pub fn refuse_error(response: &mut Response, error: &ErrorReply) {
     match error.code() {
         ErrorCode::NoPerm | ErrorCode::NoAuth => unauthorized(response),
         ErrorCode::Oom | ErrorCode::Misconf => _ = response.status(403),
-        ErrorCode::ClusterDown | ErrorCode::CrossShard | ErrorCode::CrossSlot => {
+        ErrorCode::ClusterDown | ErrorCode::CrossShard | ErrorCode::CrossSlot | ErrorCode::Quota => {
             _ = api_http::problem::refuse_error(response, error);
         }
         _ => _ = response.status(500),

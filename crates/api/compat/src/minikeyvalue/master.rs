@@ -79,6 +79,10 @@ async fn find(key: &[u8], ctx: &mut RequestContext<'_>) -> Result<(), CallError>
 
 /// Leaves only the status of a response, and makes it that of minikeyvalue.
 fn map_status(ctx: &mut RequestContext<'_>) {
+    // The body names the quota, or says that the disk is full.
+    if ctx.response.has_status(507) {
+        return;
+    }
     let status = match ctx.response.current_status() {
         // It was stored. Nothing is ever replaced.
         204 => 201,

@@ -10,7 +10,7 @@
 //   login.js     user and password             activity.js  slow log, clients, backups
 //   pubsub.js    channels and messages         users.js     users and permissions
 //   slow.js      reasons of slow commands      used.js      hot keys, memory by prefix
-//   shards.js    shards on the Nodes page
+//   shards.js    shards on the Nodes page      quotas.js    quotas on the overview
 //
 // An address is #/page/part/part. Each page is a function that receives its element, the parts and a signal that ends
 // what it has begun.

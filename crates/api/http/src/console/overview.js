@@ -6,6 +6,7 @@ import { measure, recoverySentence, samples } from "./figures.js";
 import { about, count, duration, size, some, time } from "./format.js";
 import { scanPrefix, drawShares } from "./finder.js";
 import { currentHealth, findingList, grouped, headline, lacksQuorum, onHealth } from "./findings.js";
+import { quotaSection } from "./quotas.js";
 import { partsOf, ServerError } from "./server.js";
 import { findWarnings as commandWarnings } from "./slow.js";
 
@@ -41,6 +42,7 @@ export async function overview(element, _, signal) {
     h("section", {}, nodeName, node),
     h("div", { class: "charts" }, charts.map((one) => one.element)),
     fills,
+    quotaSection(signal),
     h("section", {}, h("h2", {}, "Commands by CPU time"),
       h("table", { class: "busy" }, h("thead", {}, h("tr", {},
         h("th", {}, "Command"), h("th", { class: "number" }, "Per second"), h("th", { class: "number" }, "Average"), h("th", {}, "CPU (one core)"))), busy),

@@ -21,6 +21,7 @@
 mod clients;
 mod definitions;
 mod health;
+mod limits;
 mod listing;
 mod messages;
 pub mod native;
@@ -58,8 +59,7 @@ use wire::value::Value;
 /// Largest body of a request.
 const BODY_BYTES_MAX: usize = 1 << 20;
 /// The resources of RabbitMQ that Larder does not have. Their listings are empty, and none can be created.
-const ABSENT: [&str; 6] =
-    ["global-parameters", "operator-policies", "parameters", "topic-permissions", "user-limits", "vhost-limits"];
+const ABSENT: [&str; 4] = ["global-parameters", "operator-policies", "parameters", "topic-permissions"];
 
 /// A request of a user that has logged in, in the shard that handles it.
 pub(crate) struct Context<'v> {
@@ -190,6 +190,7 @@ fn answer_here<'f>(ctx: &'f mut Context<'_>, segments: &'f [&str]) -> BoxFuture<
             ["users" | "permissions", ..] | ["vhosts", _, "permissions"] => {
                 answer_of(Box::pin(users::handle(ctx, segments)).await)
             }
+            ["user-limits" | "vhost-limits", ..] => answer_of(Box::pin(limits::handle(ctx, segments)).await),
             _ if only_reads(ctx.request) => read(ctx, segments).await,
             _ => change(ctx, segments).await,
         }

@@ -351,7 +351,7 @@ pub async fn put(
 
 async fn put_whole(blob_ref: BlobRef<'_>, ctx: &mut RequestContext<'_>, incoming: &mut Incoming) -> Result<(), Failed> {
     // Check permissions and preconditions first, so that a refused client need not send the body.
-    if !may_store(blob_ref, ctx).await? {
+    if !may_store(blob_ref, ctx, incoming.length()).await? {
         return Err(Failed::Responded);
     }
     let (mut first, mut part) = (Vec::new(), Vec::new());
@@ -420,11 +420,14 @@ async fn name(
     stored.map_err(Failed::Call)
 }
 
-async fn may_store(blob_ref: BlobRef<'_>, ctx: &mut RequestContext<'_>) -> Result<bool, Failed> {
+async fn may_store(blob_ref: BlobRef<'_>, ctx: &mut RequestContext<'_>, bytes: Option<u64>) -> Result<bool, Failed> {
     if !begin(blob_ref, ctx, b"CHECK") {
         return Ok(false);
     }
     put_options(blob_ref, ctx);
+    if let Some(bytes) = bytes.and_then(|bytes| i64::try_from(bytes).ok()) {
+        ctx.arguments.add(b"OFFSET").add_number(bytes);
+    }
     ctx.execute().await?;
     Ok(true)
 }

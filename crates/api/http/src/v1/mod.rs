@@ -38,7 +38,7 @@ mod broker;
 mod cluster;
 mod command;
 pub mod conditions;
-mod cors;
+pub(crate) mod cors;
 mod digests;
 mod documents;
 pub(crate) mod events;

@@ -30,8 +30,9 @@ pub const COMMON_STATUSES: &[(u16, &str)] = &[
     (409, "The key has another type, or the server's state does not allow the request."),
     (413, "The body is larger than proto-max-bulk-len; blobs have no such limit."),
     (415, "The body has a Content-Encoding."),
+    (429, "The user has exceeded a quota of connections or requests."),
     (503, "The server is temporarily unavailable."),
-    (507, "Memory or disk is full."),
+    (507, "Memory or disk is full, or a quota would be exceeded."),
 ];
 
 /// Default values for rows.

@@ -101,6 +101,7 @@ impl Replay {
     async fn run(&mut self) -> Result<Replayed, End> {
         let session = self.executor.session();
         (session.user, session.is_authenticated) = (Arc::clone(root()), true);
+        session.ignores_database_quota = true;
         self.executor.update_registry();
         let (mut cursor, mut replayed) = (b"0".to_vec(), Replayed::All);
         loop {

@@ -24,7 +24,7 @@ use commands::acl::may_run;
 use commands::engine::run::resolve;
 use commands::groups::table;
 use commands::hustdb::logged::LOG_DB;
-use service::executor::{CallError, OrEnded, root};
+use service::executor::{CallError, ErrorCode, OrEnded, root};
 use std::io::Write;
 use std::mem::take;
 use std::sync::Arc;
@@ -195,6 +195,10 @@ pub(super) async fn write(
         Ok(Some(outcome)) if outcome.status == 200 => outcome,
         Ok(_) => {
             refuse(ctx);
+            return Ok(WriteOutcome::Responded);
+        }
+        Err(error) if error.code() == ErrorCode::Quota => {
+            refuse_error(ctx.response, &error);
             return Ok(WriteOutcome::Responded);
         }
         Err(error) => {

@@ -171,7 +171,11 @@ async fn apply(pair: &Arc<Pair>, term: u64, ctx: &mut HustContext<'_>) -> Result
             ctx.response.status(400);
             return Ok(());
         }
-        let reply = ctx.executor.execute(args, ctx.socket).await.or_ended()?;
+        // The leader of the pair has accepted this write.
+        ctx.executor.session().ignores_database_quota = true;
+        let reply = ctx.executor.execute(args, ctx.socket).await;
+        ctx.executor.session().ignores_database_quota = false;
+        let reply = reply.or_ended()?;
         let outcome = reply.ok().and_then(|reply| super::super::Outcome::read(ctx.executor.replies(), reply));
         let status = outcome.map_or(500, |outcome| outcome.status);
         let out = ctx.response.body();
