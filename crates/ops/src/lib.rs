@@ -7,6 +7,7 @@
 //! | [`metrics`], [`node_metrics`] | the list of Prometheus metrics; their values |
 //! | [`replicaof`], [`snapshot`] | follows a Redis primary; writes an RDB file for SYNC |
 //! | [`lifecycle`], [`idle_uploads`] | expire blobs and abandoned uploads |
+//! | [`quotas`] | measures the usage of quotas |
 //! | [`operations`] | offers this crate to `service` and `cluster` |
 //!
 //! Deliberately not here: restoring and checking backups, which needs no server (`datadir::backup`).
@@ -18,5 +19,6 @@ pub mod lifecycle;
 pub mod metrics;
 pub mod node_metrics;
 pub mod operations;
+pub mod quotas;
 pub mod replicaof;
 pub mod snapshot;

@@ -4,6 +4,7 @@
 
 use crate::health::Monitor;
 use crate::metrics::{Histogram, Metric, MetricsSource, Readings};
+use crate::quotas;
 use clients::distribution::{BUCKET_COUNT, bucket_end_ns};
 use clients::statistics::queues::QueueView;
 use clients::statistics::{CommandTotals, Counter};
@@ -16,6 +17,7 @@ use commands::engine::cluster::MemberState;
 use commands::engine::host::JobEvent;
 use commands::engine::shards::ShardView;
 use commands::groups::table;
+use commands::quotas::Quota;
 use journal::{SYNC_OCTAVES, SyncTimes};
 use keyspace::Partition;
 use keyspace::stats::DbStats;
@@ -256,6 +258,9 @@ impl MetricsSource for NodeMetrics {
             Metric::QueueDelivered => self.read_jobs(readings, JobEvent::Delivered),
             Metric::QueueDone => self.read_jobs(readings, JobEvent::Done),
             Metric::QueueFailed => self.read_jobs(readings, JobEvent::Failed),
+            Metric::QuotaLimit => quotas::read_metric(&self.server, readings, Quota::limit),
+            Metric::QuotaUsed => quotas::read_metric(&self.server, readings, Quota::used),
+            Metric::QuotaRefusals => quotas::read_metric(&self.server, readings, Quota::refused_count),
             Metric::BlobFilesWanted => {
                 // Without a number, it does not know yet.
                 if let Some(count) = node.blobs.store.wanted_count().filter(|_| node.cluster.is_some()) {

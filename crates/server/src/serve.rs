@@ -308,6 +308,7 @@ async fn serve_node(
         server.notify_leader();
     }
     tokio::spawn(idle_uploads::follow(Arc::downgrade(&server)));
+    tokio::spawn(ops::quotas::follow(Arc::downgrade(&server)));
     tokio::spawn(ops::lifecycle::follow(Arc::downgrade(&server)));
     net::tasks::spawn_needed(Arc::clone(&server.process.tls).follow(Arc::clone(&server.settings)));
     opening.done(Arc::new(ops::node_metrics::NodeMetrics::new(&server)));

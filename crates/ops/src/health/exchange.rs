@@ -57,6 +57,7 @@ async fn fetch(server: Arc<Server>, member: u64) {
     if let Some(peer) = Monitor::of(&server).peers.0.lock().get_mut(&member) {
         peer.is_asked = false;
         if let Some(report) = report {
+            crate::quotas::accept(&server, &report.usage);
             peer.copy_mark.clone_from(&report.copy_mark);
             (peer.report, peer.expected_since) = (Some((report, Instant::now())), Instant::now());
         }

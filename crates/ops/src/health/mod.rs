@@ -105,7 +105,7 @@ async fn repeat(server: Weak<Server>, mut sample: impl FnMut(&Arc<Server>, &Moni
 
 /// The encoded report of this node, for another member.
 pub(crate) fn answer(server: &Arc<Server>) -> Vec<u8> {
-    Monitor::of(server).own_report(server).encode()
+    Report { usage: crate::quotas::own_usage(server), ..Monitor::of(server).own_report(server) }.encode()
 }
 
 /// The server of shard 0, followed by those of this node's other replicas.
@@ -124,7 +124,8 @@ impl Monitor {
     fn own_report(&self, server: &Arc<Server>) -> Report {
         let copy_mark = Status::of(server).copy_mark.get().map(|mark| mark.as_bytes().to_vec());
         let (problems, recovery) = (self.stalls.lock().clone(), *Status::of(server).recovery.lock());
-        let mut report = Report { problems, queues: self.queues.lock().clone(), copy_mark, recovery };
+        let mut report =
+            Report { problems, queues: self.queues.lock().clone(), copy_mark, recovery, ..Report::default() };
         let storage = *self.storage.lock();
         local::check(server, storage, &mut report);
         members::check_as_leader(server, &mut report);

@@ -1,15 +1,17 @@
 //! What one node has observed, and its format between members.
 //!
 //! ```text
-//! report   count problem…  count queue…  [copy_mark:bytes  [newest_backup archive_from  count blob…]]
+//! report   count problem…  count queue…  [copy_mark:bytes  [newest_backup archive_from  count blob…  [usage]]]
 //! problem  code:text member summary:text detail:text           0 is no member; an empty detail is none
 //! queue    code:text db:u8 has_name:u8 name:bytes job_count
 //! blob     code:text bucket:bytes name:bytes                   it belongs to the problem with that code
+//! usage    see `quotas.rs`
 //! ```
 //! Numbers are varints, and a text has its length in front. Unknown codes and further bytes are ignored, so that later releases
 //! can add both.
 
 use super::code::Code;
+use crate::quotas::Usage;
 use base::codec::{put_bytes, put_varint};
 use base::{DbId, Reader, Truncated};
 use commands::engine::health::{BlobName, Finding};
@@ -47,6 +49,8 @@ pub(super) struct Report {
     /// What the node marks its backups with, if its directory was moved (`datadir::backup::origin`).
     pub(super) copy_mark: Option<Vec<u8>>,
     pub(super) recovery: RecoveryTimes,
+    /// The usage of quotas in the shards that the node leads.
+    pub(super) usage: Usage,
 }
 
 impl Problem {
@@ -91,6 +95,7 @@ impl Report {
                 }
             }
         }
+        self.usage.put(&mut out);
         out
     }
 
@@ -122,6 +127,7 @@ impl Report {
                 problem.blobs.push(blob);
             }
         }
+        report.usage = Usage::read(&mut reader)?;
         Ok(report)
     }
 }

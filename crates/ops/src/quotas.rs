@@ -1,0 +1,166 @@
+//! Measures the usage of quotas, for QUOTA LIST, the metrics, and the shards of a spread database.
+//!
+//! Each node measures the shards that it leads. The other nodes receive the result with its health report.
+//!
+//! ```text
+//! usage    count shard…
+//! shard    number count (row:bytes used)…      `row` is the quota's row in the catalog; a usage of 0 is left out
+//! ```
+//!
+//! Deliberately not here: enforcing quotas (`commands::quotas`).
+//!
+//! Invariant: a shard without a leader keeps its last known usage.
+
+use crate::metrics::Readings;
+use base::codec::{put_bytes, put_varint};
+use base::{DbId, Reader, Truncated};
+use commands::quotas::{Quota, QuotaKind};
+use keyspace::{Begin, Needs, Tx};
+use parking_lot::Mutex;
+use service::Server;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+/// The shortest pause between two measurements.
+const INTERVAL: Duration = Duration::from_millis(250);
+/// The pause is at least this many times as long as the last measurement, up to [`INTERVAL_MAX`].
+const PAUSE_FACTOR: u32 = 20;
+const INTERVAL_MAX: Duration = Duration::from_secs(5);
+
+/// The usage in one shard, by the catalog row of the quota.
+type ShardUsage = BTreeMap<Vec<u8>, u64>;
+
+/// The usage in some shards, by their numbers.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Usage(BTreeMap<u32, ShardUsage>);
+
+impl Usage {
+    /// Appends its encoding, which is empty if it has no shards.
+    pub(crate) fn put(&self, out: &mut Vec<u8>) {
+        if !self.0.is_empty() {
+            put_varint(out, self.0.len() as u64);
+        }
+        for (shard, rows) in &self.0 {
+            put_varint(out, (*shard).into());
+            put_varint(out, rows.len() as u64);
+            for (row, used) in rows {
+                put_bytes(out, row);
+                put_varint(out, *used);
+            }
+        }
+    }
+
+    /// Reads what [`Usage::put`] has appended.
+    pub(crate) fn read(reader: &mut Reader<'_>) -> Result<Usage, Truncated> {
+        let (mut usage, count) = (Usage::default(), if reader.is_empty() { 0 } else { reader.varint()? });
+        for _ in 0..count {
+            let rows = usage.0.entry(u32::try_from(reader.varint()?).map_err(|_| Truncated)?).or_default();
+            for _ in 0..reader.varint()? {
+                rows.insert(reader.bytes()?.to_vec(), reader.varint()?);
+            }
+        }
+        Ok(usage)
+    }
+
+    /// The usage of a quota in all shards other than `except`.
+    fn sum(&self, quota: &Quota, except: Option<u32>) -> u64 {
+        let (row, shards) = (quota.kind.row(&quota.name), self.0.iter().filter(|(shard, _)| Some(**shard) != except));
+        shards.filter_map(|(_, rows)| rows.get(&row).copied()).fold(0, u64::saturating_add)
+    }
+}
+
+#[derive(Default)]
+struct Measured {
+    /// The shards that this node leads.
+    own: Usage,
+    all: Usage,
+}
+
+fn measured(server: &Server) -> &Mutex<Measured> {
+    server.process.extension(Mutex::<Measured>::default)
+}
+
+/// The usage in the shards that this node leads.
+pub(crate) fn own_usage(server: &Server) -> Usage {
+    measured(server).lock().own.clone()
+}
+
+/// Takes the usage that another node has reported.
+pub(crate) fn accept(server: &Server, usage: &Usage) {
+    measured(server).lock().all.0.extend(usage.0.clone());
+}
+
+/// Measures as long as the server runs.
+pub async fn follow(server: Weak<Server>) {
+    while let Some(server) = server.upgrade() {
+        let begun = Instant::now();
+        if server.process.users.quotas().count() == 0 {
+            *measured(&server).lock() = Measured::default();
+            drop(server);
+        } else if tokio::task::spawn_blocking(move || measure(&server)).await.is_err() {
+            return;
+        }
+        tokio::time::sleep((begun.elapsed() * PAUSE_FACTOR).clamp(INTERVAL, INTERVAL_MAX)).await;
+    }
+}
+
+fn measure(main: &Arc<Server>) {
+    let (users, mut servers, mut own) = (&main.process.users, main.shards().other_servers(), Usage::default());
+    let quotas = users.quotas().all();
+    servers.push(Arc::clone(main));
+    for server in &servers {
+        // A follower counts, too, because it may lead at any moment.
+        server.node.keyspace.count_usage(users.quotas().database_bits());
+        if !server.must_forward() {
+            own.0.extend(measure_shard(server, &quotas).map(|rows| (server.shard(), rows)));
+        }
+    }
+    let (map, mut measured) = (main.shards().map(), measured(main).lock());
+    measured.all.0.extend(own.0.clone());
+    measured.all.0.retain(|shard, _| map.active().any(|(active, _)| active == *shard));
+    measured.own = own;
+    for quota in &quotas {
+        if let Some(db) = quota.database() {
+            for server in &servers {
+                server.node.keyspace.usage.set_other_bytes(db, measured.all.sum(quota, Some(server.shard())));
+            }
+        }
+        quota.set_used(match (quota.kind, users.find(&quota.name)) {
+            (QuotaKind::UserConnections, Some(user)) => user.meter().connection_count(),
+            (QuotaKind::UserRequests, Some(user)) => user.meter().requests_per_second(env::monotonic_ns()),
+            _ => measured.all.sum(quota, None),
+        });
+    }
+}
+
+/// Returns `None` if a bucket cannot be read now.
+fn measure_shard(server: &Server, quotas: &[Arc<Quota>]) -> Option<ShardUsage> {
+    let (share, protocols, mut rows) = (server.share(), server.protocols(), ShardUsage::new());
+    for quota in quotas {
+        let used = match (quota.kind, quota.database()) {
+            (_, Some(db)) if share.has_db(db) => server.node.keyspace.usage.own_bytes(db),
+            (QuotaKind::BucketBytes, _) if share.is_main => measure_bucket(server, &quota.name)?,
+            (QuotaKind::VhostQueues, _) => protocols.iter().map(|protocol| protocol.queue_count(&quota.name)).sum(),
+            _ => 0,
+        };
+        rows.extend((used != 0).then(|| (quota.kind.row(&quota.name), used)));
+    }
+    Some(rows)
+}
+
+fn measure_bucket(server: &Server, bucket: &[u8]) -> Option<u64> {
+    let (node, moment, mut spare) = (&server.node, server.node.moment(), Vec::new());
+    let begin = Begin { db: DbId(0), now: moment.now, clock: moment.clock, no_touch: true };
+    let ids = [node.keyspace.partition_of(bucket)];
+    let mut tx = Tx::begin_command(&node.keyspace, &node.journal, &ids, || Needs::Leader, begin, &mut spare).ok()?;
+    commands::blobs::quota::used_bytes(&mut tx, bucket).ok()
+}
+
+/// Provides a metric with one number for each quota.
+pub(crate) fn read_metric(server: &Server, readings: &mut Readings, number: fn(&Quota) -> u64) {
+    for quota in server.process.users.quotas().all() {
+        let name = str::from_utf8(&quota.name).map_or_else(|_| quota.name.escape_ascii().to_string(), str::to_owned);
+        readings.labelled(&format!("{}:{name}", quota.kind.name()), number(&quota) as f64);
+    }
+}
