@@ -57,7 +57,9 @@ def test_a_broker_is_set_up_inspected_and_torn_down(start_server, tmp_path):
         with pytest.raises(AMQPConnectionError):
             wait_until(lambda: channel.connection.process_data_events(0.05), "the connection is closed")
 
-    refused = admin("declare", "vhost_limit", "vhost=shop", "name=max-queues", "value=1", status=1)
+    admin("declare", "vhost_limit", "vhost=shop", "name=max-queues", "value=100")
+    assert admin("list", "vhost_limits") == [["shop", '{"max-queues": 100}']]
+    refused = admin("declare", "vhost_limit", "vhost=shop", "name=max-connections", "value=1", status=1)
     assert "Larder has no vhost-limits" in refused
     admin("export", tmp_path / "shop.json")
     assert [queue["name"] for queue in json.loads((tmp_path / "shop.json").read_text())["queues"]] == ["orders"]

@@ -21,6 +21,7 @@ GROUPS = {
     "Journal": "journal|checkpoint|merged",
     "Keys and memory": "key|memory",
     "Queues": "queue",
+    "Quotas": "quota",
     "Shards": "shard",
     "Other metrics": "",
 }
