@@ -2,7 +2,7 @@
 //!
 //! Deliberately not here: permissions, which are checked for each command (`access.rs`).
 
-use crate::api::Api;
+use crate::api::{Api, map_error};
 use crate::forms::Form;
 use crate::objects::ensure_version;
 use crate::options;
@@ -30,6 +30,10 @@ impl Admission {
             api.check_page(operation, request.method(), headers).await?;
         }
         api.ensure_slot()?;
+        let only_deletes = operation.starts_with("Delete") || operation == "AbortMultipartUpload";
+        if let Some(user) = api.requester().account().filter(|_| !only_deletes) {
+            api.executor.lock().await.admit_request(user).map_err(|error| map_error(&error))?;
+        }
         api.begin_operation(operation).await;
         let signing =
             withheld.map_or_else(|| Signing::of(headers, &query, form.is_some()), |withheld| withheld.signing);
