@@ -272,3 +272,9 @@ groups:
         annotations:
           finding: connections-refused
           summary: "{{ $labels.instance }} refuses connections. `larder doctor` shows the likely cause"
+      - alert: LarderMemoryRefused
+        expr: larder_health_findings{code="memory-refused"} > 0
+        for: 1m
+        annotations:
+          finding: memory-refused
+          summary: "{{ $labels.instance }} refuses requests for lack of memory. `INFO memory` shows which limit is reached"

@@ -129,6 +129,7 @@ ROWS = {
     "repeated members": (CLIENTS, resp(lambda _: ("SADD", "s", VALUE), lambda n: ("SRANDMEMBER", "s", -n)), 115, 120, NO_MEMORY),
     "table of LCS": (CLIENTS, resp(lambda n: ("SET", "k", "a" * n), lambda _: ("LCS", "k", "k")), 1700, 1740, NO_MEMORY),
     "sparse filter": (CLIENTS, resp(lambda n: ("BF.INSERT", n, "CAPACITY", 10**8, "ITEMS", *range(n))), 1400, 1800, NO_MEMORY),
+    "gap in a string": (CLIENTS, resp(lambda n: ("SETBIT", n, 8 * n, 1)), 11_900_000, 12_100_000, NO_MEMORY),
     "script cache": ((), resp(lambda n: ("SCRIPT", "LOAD", b" " * n)), SCRIPTS_BYTES - 1000, 2000, "script cache has no room"),
     "Lua state": ((), resp(lambda n: ("EVAL", LUA_TABLE, 0, n, VALUE)), 1000, 1600, "not enough memory"),
     "JSON depth": ((), resp(lambda n: ("JSON.SET", "j", "$", nested(n))), 128, 129, "recursion|level|deep"),

@@ -72,6 +72,15 @@ def test_a_lower_limit_evicts_clients_except_with_no_evict(server):
         assert server.info("stats")["evicted_clients"] == "1"
 
 
+def test_many_idle_connections_keep_small_buffers(server):
+    value, before = bytes(30_000), server.rss_bytes("RssAnon")
+    with contextlib.ExitStack() as held:
+        for _ in range(900):
+            client = held.enter_context(server.connect("greedy"))
+            assert [client.call("SET", "key", value), client.call("GET", "key")] == [b"OK", value]
+        wait_until(lambda: server.rss_bytes("RssAnon") - before < 900 * 65_000, "the buffers are freed", timeout=20)
+
+
 def test_no_element_is_lost_because_its_reply_is_too_large(server):
     with server.connect() as client:
         client.pipeline([("RPUSH", "list", tenants.VALUE)] * 30 + [("SET", "value", tenants.VALUE * 20)])

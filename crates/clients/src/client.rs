@@ -164,6 +164,8 @@ pub struct Client {
     /// It has been authenticated at some time.
     has_user: AtomicBool,
     is_provisional: AtomicBool,
+    /// There were so many connections when it was accepted that it keeps only small buffers while it is idle.
+    is_frugal: AtomicBool,
     /// It has one of the administrators' slots.
     is_reserved: AtomicBool,
 }
@@ -235,6 +237,7 @@ impl Client {
             state_memory: Mutex::new((0, memory.reservation())),
             memory,
             has_user: AtomicBool::new(false),
+            is_frugal: AtomicBool::new(false),
             is_provisional: AtomicBool::new(false),
             is_reserved: AtomicBool::new(false),
             limits: Arc::clone(limits),
@@ -260,6 +263,11 @@ impl Client {
     #[inline]
     pub fn memory(&self) -> &Arc<Holder> {
         &self.memory
+    }
+
+    /// Whether it must free its buffers when it is idle.
+    pub fn is_frugal(&self) -> bool {
+        self.is_frugal.load(Ordering::Relaxed)
     }
 
     /// Counts a change of its names or subscriptions. If there is no memory for it, the connection is closed.

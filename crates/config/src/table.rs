@@ -24,6 +24,9 @@ const PORT_MAX: i64 = u16::MAX as i64;
 /// What the settings of users and TLS have in common.
 const SECURITY: Setting = Setting { group: Security, ..CLUSTER };
 
+/// What the limits on memory have in common.
+const MEMORY: Setting = Setting { also: &[], reload: Live, effect: Real, group: Memory, ..CLUSTER };
+
 /// What the settings of archiving and scheduled backups have in common.
 const BACKUP: Setting = Setting { kind: Kind::Text, reload: Start, group: Storage, ..CLUSTER };
 
@@ -241,13 +244,10 @@ const NODE_SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "hustcache-maxmemory",
-        also: &[],
         kind: Kind::Bytes { min: 0, max: i64::MAX },
         default: "64mb",
-        reload: Live,
-        effect: Real,
-        group: Memory,
         summary: "Memory limit for hustcache, whose values are not persisted; 0 disables hustcache",
+        ..MEMORY
     },
     Setting {
         name: "json-port",
@@ -583,63 +583,45 @@ const NODE_SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "maxmemory",
-        also: &[],
         kind: Kind::Bytes { min: 0, max: i64::MAX },
         default: "0",
-        reload: Live,
-        effect: Real,
-        group: Memory,
         summary: "Memory limit for keys and values; with 0, the policy `spill` derives one from the cgroup or the machine, and the others have none",
+        ..MEMORY
     },
     Setting {
         name: "maxmemory-clients",
-        also: &[],
         kind: Kind::BytesOrPercent,
         default: "0",
-        reload: Live,
-        effect: Real,
-        group: Memory,
         summary: "Memory limit for the requests and replies of all connections, or a percentage of `maxmemory`; with 0, it follows the free memory of the process",
+        ..MEMORY
     },
     Setting {
         name: "maxmemory-policy",
-        also: &[],
         kind: Kind::Choice(POLICIES),
         default: "spill",
-        reload: Live,
-        effect: Real,
-        group: Memory,
         summary: "Policy at the memory limit: `spill` moves values to disk without data loss; the others refuse writes or evict keys",
+        ..MEMORY
     },
     Setting {
         name: "maxmemory-samples",
-        also: &[],
         kind: Kind::Integer { min: 1, max: 64 },
         default: "5",
-        reload: Live,
-        effect: Real,
-        group: Memory,
         summary: "Number of keys sampled to choose one to spill or evict; a higher number is more accurate but slower",
+        ..MEMORY
     },
     Setting {
         name: "lfu-log-factor",
-        also: &[],
         kind: Kind::Integer { min: 0, max: INT_MAX },
         default: "10",
-        reload: Live,
-        effect: Real,
-        group: Memory,
         summary: "Logarithmic factor of the LFU access counter; with a higher factor, the counter grows more slowly",
+        ..MEMORY
     },
     Setting {
         name: "lfu-decay-time",
-        also: &[],
         kind: Kind::Integer { min: 0, max: INT_MAX },
         default: "1",
-        reload: Live,
-        effect: Real,
-        group: Memory,
         summary: "Minutes after which the LFU counter of an idle key is decremented; 0 disables the decay",
+        ..MEMORY
     },
     Setting {
         name: "rdb-version-check",
@@ -673,13 +655,10 @@ const NODE_SETTINGS: &[Setting] = &[
     },
     Setting {
         name: "import-mode",
-        also: &[],
         kind: Kind::Flag,
         default: "no",
-        reload: Live,
-        effect: Real,
-        group: Memory,
         summary: "Keep expired keys and fields, visible only to importing clients, and disable eviction",
+        ..MEMORY
     },
     Setting {
         name: "lua-enable-insecure-api",

@@ -8,6 +8,8 @@
 use env::{BLOCK_ALIGN, give_back_block, resize_block, take_block};
 use mimalloc::MiMalloc;
 use std::alloc::{GlobalAlloc, Layout};
+use std::cell::Cell;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Blocks of this size and larger come from the operating system. The page faults of a new block cost less than filling
 /// it, and freed memory returns to the system at once.
@@ -16,8 +18,22 @@ const LARGE_BYTES_MIN: usize = 4 << 20;
 /// An allocator that takes small blocks from mimalloc and large blocks from the operating system.
 pub struct Allocator;
 
-/// Returns free memory to the system. mimalloc does that by itself only while it is in use.
-pub fn release_free_memory() {
+/// How often all workers have been asked to release their free memory.
+static REQUESTS_COUNT: AtomicU64 = AtomicU64::new(0);
+
+/// Called when a worker becomes idle. Only its own thread can return the pages of its heap.
+pub fn release_if_requested() {
+    thread_local!(static SEEN_COUNT: Cell<u64> = const { Cell::new(0) });
+    let count = REQUESTS_COUNT.load(Ordering::Relaxed);
+    if SEEN_COUNT.replace(count) != count {
+        release_free_memory(false);
+    }
+}
+
+/// Returns free memory to the system. mimalloc does that by itself only while it is in use. If memory is scarce, the workers
+/// follow, which can delay their clients.
+pub fn release_free_memory(is_scarce: bool) {
+    REQUESTS_COUNT.fetch_add(u64::from(is_scarce), Ordering::Relaxed);
     // SAFETY: this is the signature in `mimalloc.h`, and the function has no precondition.
     unsafe extern "C" {
         safe fn mi_collect(force: bool);

@@ -124,6 +124,7 @@ pub fn serve(loaded: Loaded) -> Exit {
         .thread_stack_size(commands::THREAD_STACK_BYTES)
         // Idle threads take turns, so periodic work keeps as many alive as it has jobs in this time.
         .thread_keep_alive(std::time::Duration::from_millis(600))
+        .on_thread_park(crate::allocator::release_if_requested)
         .on_thread_start(|| env::take_slices(env::Slices::Short))
         .build();
     let runtime = match threads {

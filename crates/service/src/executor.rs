@@ -295,6 +295,12 @@ impl Executor {
         if self.session.is_authenticated { self.server.settings.query_bytes_max() } else { 0 }
     }
 
+    /// Whether an empty buffer is freed. One of at most `small_bytes` never is.
+    #[inline]
+    pub(crate) fn frees(&self, buffer: &Vec<u8>, small_bytes: usize) -> bool {
+        small_bytes < buffer.capacity() && (IDLE_BUFFER_BYTES_MAX < buffer.capacity() || self.client.is_frugal())
+    }
+
     /// Makes CLIENT LIST show the session as it is now.
     pub fn update_registry(&self) {
         self.server.clients.update(&self.session);

@@ -116,20 +116,19 @@ pub(crate) fn follow_settings(server: &Arc<Server>) {
 }
 
 /// Adjusts the limits to the size of the data, and reports refusals to the health checks. Runs until the server stops.
-pub async fn follow_data(server: Arc<Server>, release_free_memory: fn()) {
+pub async fn follow_data(server: Arc<Server>, release_free_memory: fn(bool)) {
     STARTUP_BYTES.get_or_init(|| env::process::anonymous_bytes().saturating_sub(data_bytes(&server)));
     let (pool, mut within_limit_at, mut reported) = (server.clients.memory(), Instant::now(), [0; 3]);
-    let (mut uncounted_min, mut releases_count) = (u64::MAX, 0);
+    let (mut uncounted_min, mut releases_count) = (u64::MAX, 0u8);
     loop {
         let mut uncounted = uncounted_bytes(&server);
         if RELEASED_BYTES_MIN.max(data_bytes(&server) / 16) < uncounted.saturating_sub(uncounted_min) {
             releases_count = RELEASES_COUNT;
         }
-        if 0 < releases_count {
-            releases_count -= 1;
-            run_blocking(release_free_memory).await;
-            // Only this thread can return the pages of its own heap.
-            release_free_memory();
+        let is_scarce = UNCOUNTED_BYTES.max(usable_bytes() / 8) < uncounted;
+        if 0 < releases_count || is_scarce {
+            releases_count = releases_count.saturating_sub(1);
+            run_blocking(move || release_free_memory(is_scarce)).await;
             (uncounted, uncounted_min) = (uncounted_bytes(&server), u64::MAX);
         }
         uncounted_min = uncounted_min.min(uncounted);

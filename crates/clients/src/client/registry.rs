@@ -26,6 +26,9 @@ use wire::reply::Protocol;
 /// How long a draining connection may take to send its last replies.
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(2);
 
+/// The buffers that an idle connection keeps, unless it is frugal.
+const IDLE_BYTES_MAX: usize = 128 << 10;
+
 /// How many connection numbers each member of a cluster has. With up to 900 members, JavaScript represents them exactly.
 pub(super) const IDS_PER_MEMBER: u64 = 10_000_000_000_000;
 
@@ -160,6 +163,8 @@ impl ClientRegistry {
         });
         let client = Arc::new(Client::accepted(id, peer, local, socket.as_raw_fd(), &self.limits));
         client.is_provisional.store(!has_slot, Ordering::Relaxed);
+        let is_frugal = self.memory().bytes_max() / 8 < connected.clients.len() * IDLE_BYTES_MAX;
+        client.is_frugal.store(is_frugal, Ordering::Relaxed);
         let weak = Arc::downgrade(&client);
         client.memory.on_eviction(move || _ = weak.upgrade().map(|client| client.kill()));
         if connected.is_stopping {

@@ -56,3 +56,13 @@ pub(crate) fn limit_read_values(tx: &mut Tx<'_>) {
         tx.spill_read_values(Part::Lua.bytes_max() / 4);
     }
 }
+
+/// Checks a write at `offset` of a string, which fills the gap before it with zeros.
+#[inline]
+pub(crate) fn ensure_gap_fits(reply: &Reply<'_>, tx: &mut Tx<'_>, key: &[u8], offset: usize) -> Result<(), Error> {
+    if offset <= UNCHECKED_BYTES_MAX {
+        return Ok(());
+    }
+    let bytes = offset.saturating_sub(tx.string(key)?.map_or(0, |string| string.bytes().len()));
+    ensure_elements_fit(reply, bytes >> 8, 1 << 8)
+}

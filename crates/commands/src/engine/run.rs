@@ -81,6 +81,13 @@ pub struct Scratch {
     pub reads_in_place: bool,
 }
 
+impl Scratch {
+    /// Frees what is kept only to be used again.
+    pub fn free_buffers(&mut self) {
+        self.effects = Vec::new();
+    }
+}
+
 /// Whether a command's reply is an error, and which command failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {

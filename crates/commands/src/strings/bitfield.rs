@@ -5,6 +5,7 @@
 
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
+use crate::engine::room::ensure_gap_fits;
 use crate::engine::touches::KeyUse;
 use crate::strings::bits::bit_offset;
 use base::number::parse_i64;
@@ -218,6 +219,7 @@ fn run(call: &mut Call<'_>, steps: &[Step]) -> Result<Flow, Error> {
     let bytes = call.tx.string(key)?.map_or(0, |string| string.bytes().len());
     let written = steps.iter().filter(|step| step.action != Action::Get).map(Step::byte_end).max();
     if let Some(end) = written.filter(|end| bytes < *end) {
+        ensure_gap_fits(&call.reply, &mut call.tx, key, end - 1)?;
         call.tx.patch_string(key, end - 1, &[0])?;
     }
     call.reply.array(steps.len());

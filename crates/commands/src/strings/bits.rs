@@ -4,6 +4,7 @@
 use crate::engine::call::{Call, Flow};
 use crate::engine::elements::Elements;
 use crate::engine::error::Error;
+use crate::engine::room::ensure_gap_fits;
 use crate::engine::route::Route;
 use crate::engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use crate::engine::touches::{KeyUse, Touches};
@@ -142,6 +143,7 @@ fn setbit(call: &mut Call<'_>) -> Result<Flow, Error> {
     if old != Some(bit) {
         let mask = 0x80 >> (at & 7);
         let byte = if bit { byte | mask } else { byte & !mask };
+        ensure_gap_fits(&call.reply, &mut call.tx, key, byte_at)?;
         call.tx.patch_string(key, byte_at, &[byte])?;
         call.notify(Event::String, "setbit", key);
     }

@@ -3,6 +3,7 @@
 use crate::engine::call::{Call, Flow};
 use crate::engine::error::Error;
 use crate::engine::host::Host;
+use crate::engine::room::ensure_gap_fits;
 use crate::refuse;
 use crate::strings::options::{Condition, ExpiryWord, KeyExpiry, SetOptions, Taker, deadline};
 use crate::strings::read;
@@ -298,6 +299,7 @@ pub(crate) fn setrange(call: &mut Call<'_>) -> Result<Flow, Error> {
     if !value.is_empty() {
         let end = offset.checked_add(value.len());
         ensure_length(call.host, end)?;
+        ensure_gap_fits(&call.reply, &mut call.tx, key, offset)?;
         call.tx.patch_string(key, offset, value)?;
         call.notify(Event::String, "setrange", key);
         bytes = bytes.max(offset + value.len());

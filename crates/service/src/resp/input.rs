@@ -160,8 +160,11 @@ impl Connection {
             self.input.drain(..self.done);
             self.done = 0;
         }
-        if self.input.is_empty() && IDLE_BUFFER_BYTES_MAX < self.input.capacity() {
+        if self.input.is_empty() && self.executor.frees(&self.input, READ_BYTES) {
             self.input = Vec::new();
+            if self.executor.client.is_frugal() {
+                self.executor.scratch.free_buffers();
+            }
         }
         let come = self.input.len();
         // The last bytes of a large argument must not double its buffer.

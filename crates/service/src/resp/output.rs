@@ -12,7 +12,7 @@
 //!
 //! Invariant: a value that is being sent does not change, whatever happens to its key.
 
-use crate::executor::{Executor, IDLE_BUFFER_BYTES_MAX};
+use crate::executor::Executor;
 use crate::socket::{End, Socket, Stall, TURN_BYTES_MAX};
 use base::SharedBytes;
 use clients::Client;
@@ -22,6 +22,9 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use tokio::io::AsyncWrite;
+
+/// Every connection may keep a buffer of this size.
+const SMALL_BYTES_MAX: usize = 4 << 10;
 
 /// Bytes to send, from several buffers.
 struct WriteBuffers<'o> {
@@ -113,7 +116,7 @@ async fn write(executor: &mut Executor, socket: &mut Socket) -> Result<(), End> 
 
 #[inline]
 fn release(executor: &mut Executor) {
-    if IDLE_BUFFER_BYTES_MAX < executor.out.capacity() {
+    if executor.frees(&executor.out, SMALL_BYTES_MAX) {
         executor.out = Vec::new();
     }
     executor.scratch.memory.release();
