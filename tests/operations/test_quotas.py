@@ -310,6 +310,7 @@ def test_transactions_and_scripts_are_refused_whole(server: Server):
         (full, ["EVAL", "#!lua flags=allow-oom\nredis.call('set', 'k', 'v')", 0]),
         (other, ["EVAL", "redis.call('select', 0); redis.call('set', 'k', 'v')", 0]),
         (other, ["MOVE", "k", 0]),
+        (other, ["MULTI"], ["COPY", "k", "k", "DB", 0], ["DEL", "k"], ["EXEC"]),
         (other, ["COPY", "k", "k", "DB", 0]),
     ]:
         assert "QUOTA database '0'" in error_of(client.pipeline(commands)[-1]), commands
@@ -317,6 +318,8 @@ def test_transactions_and_scripts_are_refused_whole(server: Server):
     assert server.http().request("POST", "/v1/multi-exec", [["SET", "k", "v"]]).status == 507
     assert full.pipeline([["MULTI"], ["DEL", "old"], ["RPOPLPUSH", "list", "taken"], ["EXEC"]])[-1] == [1, b"c"]
     assert full.call("EVAL", "return redis.call('sadd', 'done', redis.call('lpop', 'list'))", 0) == 1
+    script = ["EVAL", "return redis.call('sadd', 'done', 'b')", 0]
+    assert full.pipeline([["MULTI"], ["LPOP", "list"], script, ["EXEC"]])[-1] == [b"b", 1]
     assert error_of(full.call("BLOB", "PUT", "files", "a", "x")) == ""
     set_quota(server, "database-bytes", 0, 100)
     assert full.pipeline([["SET", "k", "v"], ["FLUSHDB"], ["SET", "k", "v"]])[1:] == [b"OK", b"OK"]

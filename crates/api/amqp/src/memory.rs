@@ -8,7 +8,7 @@ use budget::{Charge, Part};
 use std::collections::BTreeMap;
 
 /// Cached routes of one virtual host: at most, and while the caches of all together are full.
-const ROUTES_BYTES_MAX: usize = 8 << 20;
+pub(crate) const ROUTES_BYTES_MAX: usize = 8 << 20;
 const ROUTES_BYTES_MIN: usize = 8 << 10;
 /// What a route takes besides its key and its queues.
 const ROUTE_FRAME_BYTES: usize = 96;

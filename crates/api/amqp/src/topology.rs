@@ -619,7 +619,7 @@ mod tests {
         for number in 0..5000 {
             topology.route(b"", format!("{number:04096}").as_bytes(), &Properties::default()).unwrap();
         }
-        assert!((1..=ROUTES_BYTES_MAX / 4096).contains(&topology.default_routes.len()));
+        assert!((1..=crate::memory::ROUTES_BYTES_MAX / 4096).contains(&topology.default_routes.len()));
     }
 
     #[test]

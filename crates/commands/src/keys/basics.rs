@@ -203,7 +203,8 @@ fn copy_value(call: &mut Call<'_>, source: &[u8], target: &[u8], db: DbId) -> Re
     call.ensure_loadable(source, usize::MAX)?;
     let Some((kind, image)) = call.tx.image(source)? else { return Ok(false) };
     call.ensure_room(source.len() + target.len() + image.len())?;
-    if db != source_db {
+    // A transaction or a script was checked before its first change.
+    if db != source_db && call.may_wait {
         quotas::databases::admit(call.host, &call.tx, call.session, db, (target.len() + image.len()) as u64)?;
     }
     call.tx.set_db(db);

@@ -29,6 +29,23 @@ fn added_bytes(spec: &Spec, args: &Args<'_>) -> u64 {
     if adds { args.iter().map(|arg| arg.len() as u64).sum() } else { 0 }
 }
 
+/// The other database to which MOVE or COPY adds a key.
+fn target_of(spec: &Spec, args: &Args<'_>) -> Option<DbId> {
+    let at = match (spec.group, spec.name) {
+        (Group::Blob, _) => return None,
+        (_, "move") => 1,
+        (_, "copy") => (3..args.count()).rfind(|at| args.at(*at).eq_ignore_ascii_case(b"db"))?,
+        _ => return None,
+    };
+    selected_by(&args.skip(at))
+}
+
+/// Whether a quota may still refuse a command of this transaction.
+#[inline]
+pub(crate) fn may_refuse(tx: &Tx<'_>) -> bool {
+    has_database_quotas() && !tx.has_changes()
+}
+
 /// Refuses to add `bytes` to a database that has no room for them.
 pub(crate) fn admit(host: &dyn Host, tx: &Tx<'_>, session: &Session, db: DbId, bytes: u64) -> Result<(), Error> {
     let (quotas, is_exempt) = (host.users().quotas(), session.is_primary || session.ignores_database_quota);
@@ -53,6 +70,9 @@ pub fn admit_transaction(host: &dyn Host, tx: &Tx<'_>, session: &Session, queued
             db = selected_by(&args).unwrap_or(db);
         }
         added[db.index()] += added_bytes(resolved.spec, &args);
+        if let Some(target) = target_of(resolved.spec, &args) {
+            added[target.index()] += 1;
+        }
     }
     (0..).zip(added).try_for_each(|(db, bytes)| admit(host, tx, session, DbId(db), bytes))
 }
@@ -82,6 +102,7 @@ impl Call<'_> {
         if !has_database_quotas() {
             return Ok(());
         }
+        target_of(spec, args).map_or(Ok(()), |target| admit(self.host, &self.tx, self.session, target, 1))?;
         admit(self.host, &self.tx, self.session, self.session.db, added_bytes(spec, args))
     }
 

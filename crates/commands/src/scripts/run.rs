@@ -549,7 +549,7 @@ impl Within<'_, '_> {
         let may_grow = self.may_grow || self.has_written;
         let resolved =
             resolve_within(self.call.table, args, self.may_write, self.call.refuse_growth.filter(|_| !may_grow))?;
-        if !(self.has_written && self.call.tx.has_changes()) {
+        if crate::quotas::databases::may_refuse(&self.call.tx) {
             self.call.check_quota(resolved.spec, args)?;
         }
         Ok(resolved)
