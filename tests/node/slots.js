@@ -46,3 +46,5 @@ try {
 } finally {
   client.disconnect();
 }
+// ioredis can stay active after `disconnect` if a node has failed.
+process.exit(0);

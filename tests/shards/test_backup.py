@@ -80,7 +80,11 @@ def read(node, keys):
 
 
 def back_up(node, target):
-    result = run_larder("backup", target, "--port", node.port)
+    def attempt():
+        result = run_larder("backup", target, "--port", node.port)
+        return "another backup is being written" not in result.stderr and result
+
+    result = wait_until(attempt, "the archive's own base backup has ended")
     assert result.returncode == 0, result
     return Path(result.stdout.split(": ")[0])
 
