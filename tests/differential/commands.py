@@ -13,7 +13,7 @@ from tests.harness import Connection
 
 # Commands that are not drawn, each with the reason. A container stands for all its subcommands.
 LEFT_OUT = {
-    "acl auth hello reset quit client": "they change the connection or who may do what",
+    "acl auth hello reset quit client quota": "they change the connection or who may do what",
     "subscribe unsubscribe psubscribe punsubscribe ssubscribe sunsubscribe monitor": "they change what the connection receives",
     "multi exec discard": "drawn as whole transactions",
     "command": "the tables differ; COMMAND GETKEYS is drawn with the commands themselves",
