@@ -67,6 +67,8 @@ class Pair(NodeGroup):
                 if server in self.masters:
                     server.flags += ["--hustdb-ha-address", server.address]
                 server.start()
+            # Until then, a master only logs its writes for the other one.
+            wait_until(lambda: all("peer is in sync" in master.log() for master in self.masters), "the masters are in sync")
         except BaseException:
             self.close()
             raise
