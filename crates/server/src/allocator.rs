@@ -5,15 +5,29 @@
 
 #![expect(unsafe_code, reason = "an allocator is made of unsafe functions")]
 
-use env::{BLOCK_ALIGN, give_back_block, resize_block, take_block};
+use env::{BLOCK_ALIGN, give_back_block, give_back_pages, resize_block, take_block};
 use mimalloc::MiMalloc;
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::ptr::NonNull;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 /// Blocks of this size and larger come from the operating system. The page faults of a new block cost less than filling
 /// it, and freed memory returns to the system at once.
 const LARGE_BYTES_MIN: usize = 4 << 20;
+
+/// A free block above this size can return its pages, although mimalloc keeps the block for the next one of its class.
+const SMALL_BYTES_MAX: usize = 16 << 10;
+
+/// An estimate of the free memory in each class of the blocks between small and large, and its limit.
+static KEPT_BYTES: [AtomicUsize; class_of(LARGE_BYTES_MIN) + 1] = [const { AtomicUsize::new(0) }; _];
+static KEPT_BYTES_MAX: AtomicUsize = AtomicUsize::new(usize::MAX);
+
+// SAFETY: these are the signatures in `mimalloc.h`, and the functions have no precondition.
+unsafe extern "C" {
+    safe fn mi_collect(force: bool);
+    safe fn mi_malloc(bytes: usize) -> *mut u8;
+}
 
 /// An allocator that takes small blocks from mimalloc and large blocks from the operating system.
 pub struct Allocator;
@@ -30,23 +44,47 @@ pub fn release_if_requested() {
     }
 }
 
-/// Returns free memory to the system. mimalloc does that by itself only while it is in use. If memory is scarce, the workers
-/// follow, which can delay their clients.
-pub fn release_free_memory(is_scarce: bool) {
-    REQUESTS_COUNT.fetch_add(u64::from(is_scarce), Ordering::Relaxed);
-    // SAFETY: this is the signature in `mimalloc.h`, and the function has no precondition.
-    unsafe extern "C" {
-        safe fn mi_collect(force: bool);
-    }
+/// Returns free memory to the system. mimalloc does that by itself only while it is in use. With `includes_workers`, the
+/// workers follow, which can delay their clients.
+pub fn release_free_memory(includes_workers: bool) {
+    REQUESTS_COUNT.fetch_add(u64::from(includes_workers), Ordering::Relaxed);
     // The call does nothing on a thread that has never allocated.
     // SAFETY: the layout has a size, and the block is freed with it. Freeing null does nothing.
     unsafe { MiMalloc.dealloc(MiMalloc.alloc(Layout::new::<u64>()), Layout::new::<u64>()) };
     mi_collect(true);
 }
 
-#[inline]
-fn is_large(bytes: usize, align: usize) -> bool {
-    LARGE_BYTES_MIN <= bytes && align <= BLOCK_ALIGN
+/// Limits the free memory of each size class, for a process that may use `process_bytes`; 0 is unknown.
+pub fn limit_free_memory(process_bytes: u64) {
+    if process_bytes != 0 {
+        KEPT_BYTES_MAX.store((process_bytes / 256) as usize, Ordering::Relaxed);
+    }
+}
+
+/// The size class of a block that is not small. As in mimalloc, each power of two has four.
+const fn class_of(bytes: usize) -> usize {
+    let power = (bytes - 1).ilog2();
+    4 * (power - SMALL_BYTES_MAX.ilog2()) as usize + ((bytes - 1) >> (power - 2)) % 4
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Size {
+    Small,
+    Medium { class: usize },
+    Large,
+}
+
+impl Size {
+    #[inline]
+    fn of(bytes: usize, align: usize) -> Size {
+        if bytes <= SMALL_BYTES_MAX || BLOCK_ALIGN < align {
+            Size::Small
+        } else if bytes < LARGE_BYTES_MIN {
+            Size::Medium { class: class_of(bytes) }
+        } else {
+            Size::Large
+        }
+    }
 }
 
 // SAFETY: both allocators keep the contract of `GlobalAlloc`. mimalloc documents it. Blocks of the kernel are at least
@@ -54,45 +92,79 @@ fn is_large(bytes: usize, align: usize) -> bool {
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        if is_large(layout.size(), layout.align()) {
-            return take_block(layout.size());
+        // As any `malloc`, it aligns a block for each fundamental type that fits in it.
+        if layout.size() <= SMALL_BYTES_MAX && layout.align() <= layout.size().min(16) {
+            return mi_malloc(layout.size());
         }
         // SAFETY: the caller's layout.
-        unsafe { MiMalloc.alloc(layout) }
+        unsafe { allocate(layout, MiMalloc::alloc) }
     }
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        if is_large(layout.size(), layout.align()) {
-            return take_block(layout.size());
-        }
         // SAFETY: the caller's layout.
-        unsafe { MiMalloc.alloc_zeroed(layout) }
+        unsafe { allocate(layout, MiMalloc::alloc_zeroed) }
     }
 
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        if is_large(layout.size(), layout.align()) {
-            // SAFETY: the caller vouches that it was allocated with this layout, so it came from there.
-            return unsafe { give_back_block(block, layout.size()) };
-        }
-        // SAFETY: as above.
-        unsafe { MiMalloc.dealloc(block, layout) }
+        // SAFETY: the caller vouches that it was allocated with this layout.
+        unsafe { if layout.size() <= SMALL_BYTES_MAX { MiMalloc.dealloc(block, layout) } else { free(block, layout) } }
     }
 
-    #[inline]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, new_bytes: usize) -> *mut u8 {
-        let (was_large, is_large) = (is_large(layout.size(), layout.align()), is_large(new_bytes, layout.align()));
         // SAFETY: the caller vouches for the block and its layout, and that the new size is a valid one.
-        match (was_large, is_large) {
-            (false, false) => unsafe { MiMalloc.realloc(block, layout, new_bytes) },
-            (true, true) => unsafe { resize_block(block, layout.size(), new_bytes) },
+        match (Size::of(layout.size(), layout.align()), Size::of(new_bytes, layout.align())) {
+            (Size::Large, Size::Large) => unsafe { resize_block(block, layout.size(), new_bytes) },
+            (old, new) if old == new => unsafe { MiMalloc.realloc(block, layout, new_bytes) },
             _ => unsafe { move_to_other(block, layout, new_bytes) },
         }
     }
 }
 
-/// Reallocates from one allocator to the other.
+/// # Safety
+/// As [`GlobalAlloc::alloc`].
+#[inline(never)]
+unsafe fn allocate(layout: Layout, from_mimalloc: unsafe fn(&MiMalloc, Layout) -> *mut u8) -> *mut u8 {
+    match Size::of(layout.size(), layout.align()) {
+        Size::Large => return take_block(layout.size()),
+        Size::Medium { class } => {
+            let take = |kept: usize| Some(kept.saturating_sub(layout.size()));
+            _ = KEPT_BYTES[class].fetch_update(Ordering::Relaxed, Ordering::Relaxed, take);
+        }
+        Size::Small => {}
+    }
+    // SAFETY: the caller's layout.
+    unsafe { from_mimalloc(&MiMalloc, layout) }
+}
+
+/// # Safety
+/// As [`GlobalAlloc::dealloc`].
+#[inline(never)]
+unsafe fn free(block: *mut u8, layout: Layout) {
+    match Size::of(layout.size(), layout.align()) {
+        // SAFETY: the caller vouches that it was allocated with this layout, so it came from there.
+        Size::Large => return unsafe { give_back_block(block, layout.size()) },
+        Size::Medium { class }
+            if KEPT_BYTES[class].load(Ordering::Relaxed) < KEPT_BYTES_MAX.load(Ordering::Relaxed) =>
+        {
+            KEPT_BYTES[class].fetch_add(layout.size(), Ordering::Relaxed);
+        }
+        Size::Medium { .. } => {
+            let page_bytes = env::page_bytes();
+            let skipped = block.addr().next_multiple_of(page_bytes) - block.addr();
+            if let bytes @ 1.. = layout.size().saturating_sub(skipped) / page_bytes * page_bytes {
+                // SAFETY: these whole pages lie within the block, which is still the caller's.
+                unsafe { give_back_pages(NonNull::new_unchecked(block.add(skipped)), bytes) };
+            }
+        }
+        Size::Small => {}
+    }
+    // SAFETY: the caller vouches for the block.
+    unsafe { MiMalloc.dealloc(block, layout) }
+}
+
+/// Reallocates from one [`Size`] to another.
 ///
 /// # Safety
 /// As [`GlobalAlloc::realloc`].
@@ -129,6 +201,26 @@ mod tests {
                     assert_eq!(std::slice::from_raw_parts(block, 7), [9; 7]);
                 }
                 Allocator.dealloc(block, layout(100));
+            }
+        }
+    }
+
+    #[test]
+    fn blocks_are_aligned_and_keep_their_bytes_when_their_neighbours_return_pages() {
+        limit_free_memory(1);
+        for bytes in (1..200).chain([SMALL_BYTES_MAX, SMALL_BYTES_MAX + 1, 100_000]) {
+            let layout = Layout::from_size_align(bytes, 16).expect("a valid layout");
+            // SAFETY: as above.
+            unsafe {
+                let blocks = [(); 8].map(|()| Allocator.alloc(layout));
+                for block in blocks {
+                    block.write_bytes(9, bytes);
+                }
+                for block in [1, 3, 5, 7, 0, 2, 4, 6].map(|index| blocks[index]) {
+                    assert_eq!(block.addr() % 16, 0);
+                    assert!(std::slice::from_raw_parts(block, bytes).iter().all(|byte| *byte == 9));
+                    Allocator.dealloc(block, layout);
+                }
             }
         }
     }

@@ -115,6 +115,7 @@ pub fn serve(loaded: Loaded) -> Exit {
         tracing::error!("{error}");
         return Exit::Usage;
     }
+    crate::allocator::limit_free_memory(env::cgroup::memory_bytes_max());
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     if let count @ 1.. = settings.number(const { SettingId::of("io-threads") }) {
         builder.worker_threads(count as usize);
