@@ -21,3 +21,12 @@ def test_the_server_has_as_many_workers_as_configured(start_server, count):
     wait_until(lambda: worker_count(server) == count, f"the server has {count} workers")
     assert server.call("CONFIG", "GET", "io-threads") == [b"io-threads", b"%d" % count]
     assert "immutable" in str(server.call("CONFIG", "SET", "io-threads", 2))
+
+
+@pytest.mark.parametrize("value", ["auto", "257"])
+def test_values_that_earlier_releases_ignored_are_accepted(start_server, tmp_path, value):
+    (tmp_path / "redis.conf").write_text(f"io-threads {value}\n")
+    server = start_server("--config", tmp_path / "redis.conf")
+    assert "`io-threads` is ignored" in server.log()
+    assert server.call("CONFIG", "SET", "io-threads", 1) == b"OK"
+    assert server.call("CONFIG", "GET", "io-threads") == [b"io-threads", b"0"]

@@ -147,6 +147,11 @@ impl SettingsBuilder {
                 self.take(const { SettingId::of("maxmemory-policy") }, &nearest, source.clone())?;
                 return Ok(true);
             }
+            // Earlier releases ignored any value.
+            ("io-threads", count) if !matches!(base::number::parse_u64(count.as_bytes()), Some(..=256)) => {
+                self.warnings.push(format!("{source}: `io-threads` is ignored, because it is not a number up to 256"));
+                return Ok(true);
+            }
             ("socket-mark-id", "0") => return Ok(true),
             _ => {}
         }

@@ -261,7 +261,14 @@ impl Settings {
         pairs: &[(N, V)],
     ) -> Result<Vec<RequestedChange>, SetError> {
         let mut found: Vec<(SettingId, Spelling, String)> = Vec::with_capacity(pairs.len());
-        for (name, value) in pairs {
+        // Earlier releases showed the default of `io-threads` as 1, and clients may send that back.
+        let is_former_default = |(name, value): &(N, V)| {
+            name.as_ref().eq_ignore_ascii_case(b"io-threads")
+                && value.as_ref() == b"1"
+                && self.number(const { SettingId::of("io-threads") }) == 0
+        };
+        let pairs = pairs.iter().filter(|pair| !is_former_default(pair));
+        for (name, value) in pairs.clone() {
             let name = String::from_utf8_lossy(name.as_ref()).into_owned();
             let (id, spelling) = SettingId::find(&name).ok_or_else(|| SetError::Unknown { name: name.clone() })?;
             self.check_changeable(id, spelling, &name, value.as_ref())?;
