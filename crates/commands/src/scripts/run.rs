@@ -51,6 +51,9 @@ const SHOWN_ARG_BYTES_MAX: usize = 128;
 /// Memory for replies that a thread keeps.
 const REPLY_KEPT_BYTES_MAX: usize = 1 << 20;
 
+/// A new script above this size is compiled before locks are taken.
+const COMPILED_LOCKED_BYTES_MAX: usize = 16 << 10;
+
 pub(crate) const NO_SCRIPT: Error = Error::text("NOSCRIPT No matching script. Please use EVAL.");
 
 /// The script or function that a command names. It is looked up before locks are taken.
@@ -63,6 +66,8 @@ pub enum Located {
         /// The script, if it is known.
         script: Option<Arc<Script>>,
     },
+    /// A script that could not be compiled.
+    Invalid(Error),
     /// A function of a library.
     Function {
         /// The function, if it exists.
@@ -77,6 +82,7 @@ impl Located {
     fn uses_only_declared_keys(&self) -> bool {
         match self {
             Located::Script { script, .. } => script.as_ref().is_some_and(|script| script.locks == Locks::DeclaredKeys),
+            Located::Invalid(_) => true,
             Located::Function { found, revealed } => {
                 revealed.is_some() && found.as_ref().is_some_and(|found| found.function().locks == Locks::DeclaredKeys)
             }
@@ -139,7 +145,7 @@ pub fn flags_of(scripts: &Scripts, keyspace: &Keyspace, spec: &Spec, args: &Args
     } else if is_by_sha(spec) {
         locate(scripts, true, args.at(1)).and_then(|located| match located {
             Located::Script { script, .. } => script.map(|script| script.flags),
-            Located::Function { .. } => None,
+            Located::Function { .. } | Located::Invalid(_) => None,
         })
     } else {
         script::script_header(args.at(1)).ok().map(|header| header.flags)
@@ -160,6 +166,14 @@ pub(crate) fn locks(
     } else {
         locate(engine.host.scripts(), is_by_sha(spec), args.at(1))
     };
+    if let Some(Located::Script { sha, script: None }) = session.located
+        && COMPILED_LOCKED_BYTES_MAX < args.at(1).len()
+        && session.debugs.is_none()
+    {
+        let script = register(engine.host, &sha, args.at(1), false);
+        session.located =
+            Some(script.map_or_else(Located::Invalid, |script| Located::Script { sha, script: Some(script) }));
+    }
     let keyspace = engine.keyspace;
     if !session.located.as_ref().is_some_and(Located::uses_only_declared_keys) {
         return keyspace.ids().collect();
@@ -322,13 +336,18 @@ pub(crate) fn may_begin(refuse_growth: Option<&'static str>, flags: ScriptFlags,
     }
 }
 
+/// What [`locks`] has found for this command. Inside EXEC, the session can only have the script of an earlier, refused command.
+fn take_located(call: &mut Call<'_>) -> Option<Located> {
+    call.session.located.take().filter(|_| call.may_wait)
+}
+
 /// Runs EVAL, EVALSHA and their read-only variants.
 pub(crate) fn eval(call: &mut Call<'_>, spec: &Spec) -> Result<Flow, Error> {
     if let Some(mode) = call.session.debugs {
         call.session.located = None;
         return debug::begin(call, spec, mode);
     }
-    let located = match call.session.located.take() {
+    let located = match take_located(call) {
         Some(located) => Some(located),
         None => locate(call.host.scripts(), is_by_sha(spec), call.arg(1)),
     };
@@ -338,6 +357,7 @@ pub(crate) fn eval(call: &mut Call<'_>, spec: &Spec) -> Result<Flow, Error> {
         Some(Located::Script { sha, script: None }) if !is_by_sha(spec) => {
             register(call.host, &sha, call.arg(1), false)?
         }
+        Some(Located::Invalid(error)) => return Err(error),
         _ => return Err(NO_SCRIPT),
     };
     let target = Target::Script { sha: &script.sha, body: &script.body };
@@ -346,7 +366,7 @@ pub(crate) fn eval(call: &mut Call<'_>, spec: &Spec) -> Result<Flow, Error> {
 
 /// Runs FCALL and FCALL_RO.
 pub(crate) fn fcall(call: &mut Call<'_>, spec: &Spec) -> Result<Flow, Error> {
-    let found = match call.session.located.take() {
+    let found = match take_located(call) {
         Some(Located::Function { found, revealed }) => {
             call.tx.reveal(revealed.unwrap_or(Position::ZERO));
             found
