@@ -2,14 +2,20 @@
 
 import base64
 import contextlib
+import hashlib
 import itertools
 import os
+import subprocess
+import sys
 import time
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any
 
+import kombu
 import pytest
+import redis
+import rq
 from botocore.exceptions import ClientError  # type: ignore[import-untyped]
 from pika.exceptions import AMQPError
 
@@ -147,7 +153,7 @@ CLIENTS: dict[str, Callable[[Server], Client]] = {
     "minikeyvalue": partial(Web, "minikeyvalue", "PUT /{}", "DELETE /{}", bucket="minikeyvalue"),
 }
 HUST_AND_JSON = ("hustdb", "hustdb-ha", "hustmq", "hustmq-ha", "json")
-THROTTLED = {"resp": "THROTTLED ", "s3": "503 SlowDown "} | dict.fromkeys(
+THROTTLED = {"s3": "503 SlowDown "} | dict.fromkeys(
     ("http", "management", "kalavara", "minikeyvalue", *HUST_AND_JSON), "429 "
 )
 
@@ -213,7 +219,7 @@ def test_bucket_bytes(node: Server, admin: Connection, protocol: str, size: int,
 
 
 @pytest.mark.parametrize(
-    ("protocol", "start"), (THROTTLED | {"gearman": "SERVER_ERROR ", "amqp": "ProbableAccessDeniedError"}).items()
+    ("protocol", "start"), (THROTTLED | {"resp": "THROTTLED ", "gearman": "SERVER_ERROR ", "amqp": "ProbableAccessDeniedError"}).items()
 )
 def test_user_connections(node: Server, admin: Connection, protocol: str, start: str):
     def put_on_new_connection() -> str:
@@ -325,12 +331,54 @@ def test_transactions_and_scripts_are_refused_whole(server: Server):
     assert full.pipeline([["SET", "k", "v"], ["FLUSHDB"], ["SET", "k", "v"]])[1:] == [b"OK", b"OK"]
 
 
+def test_user_requests_delay_resp_commands_except_deletes(node: Server, admin: Connection):
+    set_quota(admin, "user-requests", "tenant", 20)
+    client, begun = node.connect("tenant", "pw"), time.monotonic()
+    assert client.pipeline([["MULTI"], *[["INCR", "n"]] * 30, ["EXEC"]])[-1] == [*range(1, 31)]
+    assert time.monotonic() - begun >= 0.5
+    assert sum(client.pipeline([["DEL", "n"]] * 10_000)) == 1
+
+
+def test_delayed_commands_leave_requests_to_other_protocols(node: Server, admin: Connection):
+    set_quota(admin, "user-requests", "tenant", 10)
+    with node.connect("tenant", "pw") as busy, CLIENTS["http"](node) as other:
+        busy.send(b"PING\r\n" * 1000)
+        assert [busy.read() for _ in range(12)] == [b"PONG"] * 12
+        wait_until(lambda: other.put("k", "v") == "", "HTTP gets its turn", timeout=20)
+
+
 def test_a_throttled_command_discards_its_transaction(node: Server, admin: Connection):
-    set_quota(admin, "user-requests", "tenant", 2)
-    client = node.connect("tenant", "pw")
-    replies = client.pipeline([*[["PING"]] * 9, ["SELECT", 1], ["MULTI"], *[["INCR", "n"]] * 9, ["EXEC"]])
-    assert replies[9:11] == [b"OK", b"OK"] and error_of(replies[-1]).startswith("EXECABORT")
-    wait_until(lambda: client.call("GET", "n") is None, "the next request is admitted")
+    set_quota(admin, "user-requests", "tenant", 1)
+    clients = [node.connect("tenant", "pw") for _ in range(20)]
+    for client in clients:
+        client.send(b"MULTI\r\nINCR n\r\nEXEC\r\n")
+    errors = [[error_of(client.read()) for _ in range(3)] for client in clients]
+    assert max(errors)[1] == "THROTTLED user 'tenant' would exceed its user-requests quota of 1 per second"
+    assert max(errors)[2].startswith("EXECABORT")
+    assert int(admin.call("GET", "n")) == errors.count([""] * 3) >= 2
+
+
+def test_rq_drains_a_queue_that_has_filled_the_quota(node: Server, admin: Connection):
+    set_quota(admin, "database-bytes", 0, "200k")
+    set_quota(admin, "user-requests", "tenant", 100)
+    queue = rq.Queue(connection=redis.Redis(port=node.port))
+    with pytest.raises(redis.ResponseError, match="of which pushes may fill 90%"):
+        for _ in range(100):
+            queue.enqueue(len, os.urandom(10_000))
+    jobs, url = queue.jobs, f"redis://tenant:pw@127.0.0.1:{node.port}"
+    subprocess.run([sys.executable, "-c", "from rq.cli import main; main()", "worker", "--burst", "-u", url], check=True)
+    assert len(jobs) > 10 and {job.return_value() for job in jobs} == {10_000}
+
+
+def test_celery_loses_no_message_above_the_quota(server: Server):
+    with kombu.Connection(f"redis://127.0.0.1:{server.port}") as connection, connection.SimpleQueue("tasks") as queue:
+        for number in range(20):
+            queue.put([number, "x" * 5000])
+        set_quota(server, "database-bytes", 0, "100k")
+        for number in range(20):
+            message = queue.get(timeout=20)
+            assert message.payload[0] == number
+            message.ack()
 
 
 def test_only_an_administrator_changes_quotas_and_always_can(node: Server, admin: Connection):
@@ -445,5 +493,8 @@ def test_a_spread_database_has_one_quota(start_cluster: StartCluster):
     assert client.call("DEL", one) == 1
     wait_until(lambda: client.call("APPEND", other, value) == 80_000, "the other shard knows of the free space")
     set_quota(cluster.leader(), "user-requests", "tenant", 4)
-    replies = client.pipeline([("STRLEN", one), ("STRLEN", other)] * 10)
-    assert replies[:4] == [0, 80_000] * 2 and any(error_of(reply).startswith("THROTTLED") for reply in replies)
+    begun = time.monotonic()
+    assert client.pipeline([("STRLEN", one), ("STRLEN", other)] * 6) == [0, 80_000] * 6
+    assert time.monotonic() - begun >= 1
+    name = hashlib.sha1(b"return 7").hexdigest()
+    assert client.pipeline([("EVAL", "return 7", 1, one), ("EVALSHA", name, 1, other)]) == [7, 7]

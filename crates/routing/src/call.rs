@@ -27,6 +27,9 @@ const HAS_S3_REQUEST: u64 = 1 << 13;
 const HAS_STEP: u64 = 1 << 14;
 const PROBES: u64 = 1 << 20;
 
+/// The flag of [`Call::ignores_quota`].
+const IGNORES_QUOTA: u64 = 1 << 8;
+
 /// The flag of a call whose answer is to have the term.
 const WANTS_TERM: u64 = 1 << 7;
 
@@ -92,6 +95,8 @@ pub struct Call {
     pub imports: bool,
     /// The commands may write although `maxmemory` is reached.
     pub ignores_memory_limit: bool,
+    /// The commands may write although `database-bytes` is reached.
+    pub ignores_quota: bool,
     /// All commands are reads that any replica may serve.
     pub reads_anywhere: bool,
     /// The client needs invalidations for what it reads.
@@ -195,7 +200,8 @@ impl Call {
         let flags = [is_resp3, no_touch, imports, ignores_memory_limit, reads_anywhere, is_tracked, is_transaction];
         out.extend([self.db.0, self.level as u8]);
         let flags = flags.into_iter().rev().fold(0, |bits, flag| bits << 1 | u64::from(flag));
-        let flags = flags | if self.wants_term { WANTS_TERM } else { 0 };
+        let flags =
+            flags | if self.wants_term { WANTS_TERM } else { 0 } | if self.ignores_quota { IGNORES_QUOTA } else { 0 };
         let flags = flags | if self.step.is_some() { HAS_STEP } else { 0 } | if self.probes { PROBES } else { 0 };
         put_varint(&mut out, flags | if self.s3_request.is_some() { HAS_S3_REQUEST } else { 0 });
         let (watch, token) = match self.watch {
@@ -251,6 +257,7 @@ impl Call {
             watch,
             s3_request,
             step,
+            ignores_quota: flags & IGNORES_QUOTA != 0,
             probes: flags & PROBES != 0,
             commands: bytes,
         })
@@ -304,7 +311,7 @@ mod tests {
     fn calls_and_answers_read_back_and_a_cut_answer_is_refused() {
         let mut call = Call { shard: 7, user: b"ann".to_vec(), db: DbId(3), is_tracked: true, ..Call::default() };
         (call.expected_share, call.watch) = (Some(Share::WHOLE), Watch::Continue(u64::MAX));
-        call.wants_term = true;
+        (call.wants_term, call.ignores_quota) = (true, true);
         call.s3_request = Some(S3Context { operation: "PutObject".into(), id: "7".into(), user: Some(Vec::new()) });
         Call::put_command(&mut call.commands, "set", [&b"key"[..], b""].into_iter());
         let read = Call::decode(call.encode()).unwrap();

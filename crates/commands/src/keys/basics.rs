@@ -205,7 +205,8 @@ fn copy_value(call: &mut Call<'_>, source: &[u8], target: &[u8], db: DbId) -> Re
     call.ensure_room(source.len() + target.len() + image.len())?;
     // A transaction or a script was checked before its first change.
     if db != source_db && call.may_wait {
-        quotas::databases::admit(call.host, &call.tx, call.session, db, (target.len() + image.len()) as u64)?;
+        let added = ((target.len() + image.len()) as u64, quotas::databases::Threshold::Ordinary);
+        quotas::databases::admit(call.host, &call.tx, call.session, db, added)?;
     }
     call.tx.set_db(db);
     call.tx.put_image(target, kind, &image, expires);

@@ -11,9 +11,32 @@ use crate::engine::host::Host;
 use crate::engine::session::Session;
 use crate::engine::spec::{Flags, Group, Keys, Spec};
 use crate::engine::transaction::{Transaction, selected_by};
+use crate::refuse;
 use base::{DB_COUNT, DbId};
 use keyspace::Tx;
 use wire::args::Args;
+
+/// How much of the quota a command may fill, in percent. The workers of job libraries write in order to take a job, so they need
+/// room when their producers are refused.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Threshold {
+    /// A push to a list.
+    Push = 90,
+    Ordinary = 100,
+    /// Celery stores a task that it has popped. A refusal loses the task.
+    PoppedTask = 200,
+}
+
+impl Threshold {
+    fn of(spec: &Spec, args: &Args<'_>) -> Threshold {
+        match spec.name {
+            "lpush" | "rpush" | "lpushx" | "rpushx" => Threshold::Push,
+            "hset" if args.at(1).ends_with(b"unacked") => Threshold::PoppedTask,
+            "zadd" if args.at(1).ends_with(b"unacked_index") => Threshold::PoppedTask,
+            _ => Threshold::Ordinary,
+        }
+    }
+}
 
 /// An estimate of what a command adds to the selected database. It is 0 for the commands that always run.
 fn added_bytes(spec: &Spec, args: &Args<'_>) -> u64 {
@@ -47,13 +70,22 @@ pub(crate) fn may_refuse(tx: &Tx<'_>) -> bool {
 }
 
 /// Refuses to add `bytes` to a database that has no room for them.
-pub(crate) fn admit(host: &dyn Host, tx: &Tx<'_>, session: &Session, db: DbId, bytes: u64) -> Result<(), Error> {
+pub(crate) fn admit(
+    host: &dyn Host,
+    tx: &Tx<'_>,
+    session: &Session,
+    db: DbId,
+    (bytes, threshold): (u64, Threshold),
+) -> Result<(), Error> {
     let (quotas, is_exempt) = (host.users().quotas(), session.is_primary || session.ignores_database_quota);
     let Some(limit) = quotas.database_limit(db).filter(|_| bytes != 0 && !is_exempt) else { return Ok(()) };
+    let limit = u64::try_from(u128::from(limit) * threshold as u128 / 100).unwrap_or(u64::MAX);
     if bytes <= limit && !tx.exceeds_usage(quotas.database_bits(), db, limit - bytes) {
         return Ok(());
     }
-    quotas.find(QuotaKind::DatabaseBytes, db.0.to_string().as_bytes()).map_or(Ok(()), |quota| Err(quota.refuse()))
+    let Some(quota) = quotas.find(QuotaKind::DatabaseBytes, db.0.to_string().as_bytes()) else { return Ok(()) };
+    let reserve = if threshold == Threshold::Push { ", of which pushes may fill 90%" } else { "" };
+    Err(refuse!("{}{reserve}", quota.refuse().reply()))
 }
 
 /// Checks the commands of a transaction together.
@@ -64,17 +96,23 @@ pub fn admit_transaction(host: &dyn Host, tx: &Tx<'_>, session: &Session, queued
     if !has_database_quotas() {
         return Ok(());
     }
-    let (mut db, mut added) = (session.db, [0; DB_COUNT]);
+    let (mut db, mut added) = (session.db, [(0, Threshold::PoppedTask); DB_COUNT]);
+    let mut add = |db: DbId, bytes, threshold: Threshold| {
+        let (sum, lowest) = added[db.index()];
+        added[db.index()] = (sum + bytes, lowest.min(threshold));
+    };
     for (resolved, args) in queued.commands() {
         if resolved.spec.name == "select" {
             db = selected_by(&args).unwrap_or(db);
         }
-        added[db.index()] += added_bytes(resolved.spec, &args);
+        if let bytes @ 1.. = added_bytes(resolved.spec, &args) {
+            add(db, bytes, Threshold::of(resolved.spec, &args));
+        }
         if let Some(target) = target_of(resolved.spec, &args) {
-            added[target.index()] += 1;
+            add(target, 1, Threshold::Ordinary);
         }
     }
-    (0..).zip(added).try_for_each(|(db, bytes)| admit(host, tx, session, DbId(db), bytes))
+    (0..).zip(added).try_for_each(|(db, added)| admit(host, tx, session, DbId(db), added))
 }
 
 impl Call<'_> {
@@ -102,8 +140,9 @@ impl Call<'_> {
         if !has_database_quotas() {
             return Ok(());
         }
-        target_of(spec, args).map_or(Ok(()), |target| admit(self.host, &self.tx, self.session, target, 1))?;
-        admit(self.host, &self.tx, self.session, self.session.db, added_bytes(spec, args))
+        target_of(spec, args)
+            .map_or(Ok(()), |target| admit(self.host, &self.tx, self.session, target, (1, Threshold::Ordinary)))?;
+        admit(self.host, &self.tx, self.session, self.session.db, (added_bytes(spec, args), Threshold::of(spec, args)))
     }
 
     /// Counts what this call has added or removed, so that the next check includes it.

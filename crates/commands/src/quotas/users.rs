@@ -57,6 +57,8 @@ struct State {
     connection_count: u64,
     /// When the token bucket will be full again.
     full_at_ns: u64,
+    /// The last request that got a token had to wait.
+    was_delayed: bool,
     /// The second of the last request, and the requests admitted in it and in the second before.
     second: u64,
     request_counts: [u64; 2],
@@ -95,18 +97,33 @@ impl Meter {
     /// Counts a request at this monotonic time.
     ///
     /// # Errors
-    /// THROTTLED. The next token arrives within a second.
+    /// THROTTLED.
     pub fn admit_request(&self, now_ns: u64) -> Result<(), Error> {
+        self.take_token(now_ns, false).map(drop)
+    }
+
+    /// As [`Meter::admit_request`], for a request that can wait. Returns the nanoseconds until it may run.
+    ///
+    /// # Errors
+    /// THROTTLED: it would wait longer than a second.
+    pub fn schedule_request(&self, now_ns: u64) -> Result<u64, Error> {
+        self.take_token(now_ns, true)
+    }
+
+    fn take_token(&self, now_ns: u64, can_wait: bool) -> Result<u64, Error> {
         let mut state = self.state.lock();
-        let Some(quota) = &state.requests else { return Ok(()) };
+        let Some(quota) = &state.requests else { return Ok(0) };
         let full_at_ns = state.full_at_ns.max(now_ns) + SECOND_NS / quota.limit().max(1);
-        if now_ns + SECOND_NS < full_at_ns {
+        let delay_ns = full_at_ns.saturating_sub(now_ns + SECOND_NS);
+        // Requests that wait would take every token, so one that cannot wait may borrow a token after each of them.
+        let delay_ns_max = if can_wait || state.was_delayed { SECOND_NS } else { 0 };
+        if delay_ns_max < delay_ns {
             return Err(quota.refuse());
         }
-        state.full_at_ns = full_at_ns;
+        (state.full_at_ns, state.was_delayed) = (full_at_ns, can_wait && delay_ns != 0);
         state.advance(now_ns);
         state.request_counts[0] += 1;
-        Ok(())
+        Ok(delay_ns)
     }
 }
 

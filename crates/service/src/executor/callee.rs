@@ -90,7 +90,7 @@ impl Executor {
         // The client's earlier writes end before this position, also those at level ONE. WAIT counts the copies of that.
         let written = server.node.journal.effects_end();
         (session.written, self.ignores_memory_limit) = (written, call.ignores_memory_limit);
-        session.ignores_database_quota = call.ignores_memory_limit;
+        session.ignores_database_quota = call.ignores_quota || call.ignores_memory_limit;
         if call.is_tracked {
             server.note_tracked();
         }

@@ -5,12 +5,13 @@ use commands::acl::Account;
 use commands::quotas::users::only_deletes;
 use commands::{Error, Flags, Flow, Spec};
 use std::sync::Arc;
-use wire::args::Args;
+use std::time::Duration;
 
-/// The refusal of a RESP command. It is kept until the commands before it have their replies.
-pub(super) struct Throttled {
-    error: Error,
-    flow: Flow,
+/// What a quota does to a RESP command. It is kept until the commands before it have their replies.
+pub(super) enum Throttled {
+    /// Redis clients do not retry after an error, so it waits if it can.
+    Delayed(Duration),
+    Refused(Error, Flow),
 }
 
 impl Executor {
@@ -22,7 +23,7 @@ impl Executor {
         connected.and_then(admit).map_err(|error| ErrorReply::new(error.reply()))
     }
 
-    /// Counts a RESP command. Returns whether it is refused.
+    /// Counts a RESP command. Returns whether it is delayed or refused.
     #[cold]
     #[inline(never)]
     pub(super) fn throttles(&mut self, spec: &Spec) -> bool {
@@ -30,23 +31,17 @@ impl Executor {
         if self.origin != Origin::Resp || !session.is_authenticated || spec.flags.has(Flags::NO_AUTH) {
             return false;
         }
-        let (error, flow) = match session.slot.take(&session.user) {
-            Err(quota) => (quota.refuse(), Flow::Close),
+        let throttled = match session.slot.take(&session.user) {
+            Err(quota) => Throttled::Refused(quota.refuse(), Flow::Close),
             // Refusing MULTI or SELECT would change the meaning of the rest of a pipeline.
             Ok(()) if spec.flags.has(Flags::OF_CONNECTION) || only_deletes(spec) => return false,
-            Ok(()) => match session.user.meter().admit_request(env::monotonic_ns()) {
-                Ok(()) => return false,
-                Err(error) => (error, Flow::Done),
+            Ok(()) => match session.user.meter().schedule_request(env::monotonic_ns()) {
+                Ok(0) => return false,
+                Ok(delay_ns) => Throttled::Delayed(Duration::from_nanos(delay_ns)),
+                Err(error) => Throttled::Refused(error, Flow::Done),
             },
         };
-        self.throttled = Some(Box::new(Throttled { error, flow }));
+        self.throttled = Some(Box::new(throttled));
         true
-    }
-
-    /// Replies to a command for which [`Executor::throttles`] has returned true.
-    pub(super) fn refuse_throttled(&mut self, args: &Args<'_>, throttled: Throttled) -> Flow {
-        self.session.begin_reply();
-        self.refuse(args, throttled.error.reply());
-        throttled.flow
     }
 }

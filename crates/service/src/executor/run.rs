@@ -15,6 +15,7 @@ use super::Origin;
 use super::calls::ranges_of;
 use super::fetch::Fetches;
 use super::observe::{NestedObserver, record_keys};
+use super::quotas::Throttled;
 use super::{Executor, Transport};
 use crate::socket::End;
 use base::{DbId, Wait, Waits};
@@ -267,8 +268,26 @@ impl Executor {
             Box::pin(self.run_pipelined(transport)).await?;
             self.refresh_clock(moment);
         }
-        if let Some(throttled) = throttled {
-            return Ok((self.out.len(), self.session.revealed, self.refuse_throttled(args, *throttled)));
+        match throttled.map(|throttled| *throttled) {
+            Some(Throttled::Delayed(delay)) => {
+                transport.flush(self).await?;
+                // A client that has closed its sending side still gets its replies.
+                tokio::time::sleep(delay).await;
+                if self.client.was_aborted() {
+                    return Err(End::Killed);
+                }
+                if let Some(resolved) = resolved.as_ref().ok().filter(|_| self.routes()) {
+                    self.note_script(resolved, args);
+                }
+                self.refresh_clock(moment);
+            }
+            Some(Throttled::Refused(error, flow)) => {
+                let start = self.out.len();
+                self.session.begin_reply();
+                self.refuse(args, error.reply());
+                return Ok((start, self.session.revealed, flow));
+            }
+            None => {}
         }
         if let Ok(resolved) = resolved
             && self.session.has_first_node

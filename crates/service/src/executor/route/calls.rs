@@ -131,6 +131,7 @@ impl Executor {
             no_touch: session.no_touch,
             imports: session.imports,
             ignores_memory_limit: self.ignores_memory_limit,
+            ignores_quota: session.ignores_database_quota,
             // Only leaders report changes.
             reads_anywhere: session.needs(flags) == Needs::AnyNode && session.caching.is_none(),
             is_tracked: session.caching.is_some(),

@@ -29,7 +29,7 @@ const TEXTS: &str = "";
 
 impl Executor {
     /// Remembers the script of EVAL or SCRIPT LOAD. SCRIPT FLUSH forgets all.
-    pub(super) fn note_script(&mut self, resolved: &Resolved, args: &Args<'_>) {
+    pub(in crate::executor) fn note_script(&mut self, resolved: &Resolved, args: &Args<'_>) {
         if !self.session.is_authenticated || !commands::acl::may_run(&self.session, *resolved, args) {
             return;
         }
