@@ -143,6 +143,9 @@ impl<'a> Tx<'a> {
     }
 
     pub(super) fn position_of(&self, id: PartitionId) -> Result<usize, usize> {
+        if self.has_locked_all() {
+            return Ok(id.index());
+        }
         self.parts.binary_search_by_key(&id, |part| part.id)
     }
 }

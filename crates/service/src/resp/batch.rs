@@ -15,6 +15,9 @@ use wire::request::{Parsed, ProtocolError};
 /// Commands parsed at once: enough for their cache misses to overlap, few enough to stay in cache.
 const BATCH_COMMANDS_MAX: usize = 16;
 
+/// A batch also ends with this many keys of commands such as MGET, so that their memory stays in the first-level cache.
+const BATCH_KEYS_MAX: usize = 32;
+
 /// Commands that were parsed and wait to be run. It is reused, so that its memory is allocated once.
 #[derive(Default)]
 pub(super) struct Batch {
@@ -88,8 +91,8 @@ impl Connection {
         let limits = self.limits();
         // Before AUTH each command may change what the next one may do.
         let count_max = if self.executor.session.is_authenticated { BATCH_COMMANDS_MAX } else { 1 };
-        let mut start = self.done;
-        while batch.count < count_max {
+        let (mut start, mut key_count) = (self.done, 0);
+        while batch.count < count_max && key_count < BATCH_KEYS_MAX {
             if start == input.len() && 0 < batch.count {
                 batch.end = start;
                 return Some(Ok(Parsed::Incomplete { bytes_missing: 1 }));
@@ -107,6 +110,12 @@ impl Connection {
                     match before.last().and_then(|previous| previous.row_for(input, &args)) {
                         Some(resolved) => command.resolved = Ok(*resolved),
                         None => command.resolved = run::resolve(table(), &args),
+                    }
+                    if 3 < args.count()
+                        && let Ok(Keys::Range { last: -1, step, .. }) =
+                            command.resolved.as_ref().map(|row| &row.spec.keys)
+                    {
+                        key_count += args.count() / usize::from(*step);
                     }
                     start += bytes;
                     batch.count += 1;
