@@ -278,8 +278,10 @@ fn cpu_model() -> String {
 
 /// The first line that the program prints about itself.
 pub fn version(program: &str) -> String {
-    let output = Command::new(program).arg("--version").output();
-    let line = output.ok().and_then(|output| String::from_utf8_lossy(&output.stdout).lines().next().map(String::from));
+    // nginx and beanstalkd know only `-v`, and nginx answers on its error output.
+    let run = |flag| Command::new(program).arg(flag).output().ok().filter(|output| output.status.success());
+    let text = ["--version", "-v"].into_iter().find_map(run).map(|output| [output.stdout, output.stderr].concat());
+    let line = text.and_then(|text| String::from_utf8_lossy(&text).lines().next().map(String::from));
     line.unwrap_or_else(|| program.to_string())
 }
 

@@ -53,10 +53,12 @@ fn versions(setup: &Setup, flags: &Flags) -> Vec<(&'static str, String)> {
     versions
 }
 
-/// RabbitMQ has no `--version`, but it is installed in a directory `rabbitmq_server-VERSION`.
+/// RabbitMQ has no `--version`, but it has a directory `plugins/rabbit-VERSION` beside `sbin`.
 fn rabbitmq_version(setup: &Setup) -> String {
     let path = fs::canonicalize(&setup.rabbitmq_command).unwrap_or_default();
-    path.iter().find_map(|part| part.to_str()?.strip_prefix("rabbitmq_server-")).unwrap_or("unknown").into()
+    let mut plugins = fs::read_dir(path.with_file_name("../plugins")).into_iter().flatten().flatten();
+    let version = plugins.find_map(|plugin| Some(plugin.file_name().to_str()?.strip_prefix("rabbit-")?.to_owned()));
+    version.unwrap_or_else(|| "unknown".into())
 }
 
 fn table(flags: &Flags, compared: &[&Compared]) -> Table {
