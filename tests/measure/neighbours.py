@@ -33,9 +33,11 @@ def time_requests(server: Shared, pipe: Pipe) -> None:
                 times = []
 
 
-def latencies(load: Load, scale: int) -> str:
+def latencies(load: Load, scale: int, is_apart: bool = False) -> str:
     """Returns the p99 without and with the load, their ratio, and the longest request."""
-    with shared_server(is_follower=load is tenants.unread_through_follower) as servers, contextlib.ExitStack() as held:
+    is_follower = load is tenants.unread_through_follower
+    with shared_server(is_follower=is_follower) as servers, contextlib.ExitStack() as held:
+        loaded = held.enter_context(shared_server(is_follower=is_follower)) if is_apart else servers
         ours, theirs = multiprocessing.Pipe()
         timer = multiprocessing.get_context("fork").Process(target=time_requests, args=(servers[-1], theirs))
         timer.start()
@@ -44,7 +46,7 @@ def latencies(load: Load, scale: int) -> str:
         time.sleep(2)
         ours.send(True)
         quiet = ours.recv()
-        load(servers[-1], scale, held)
+        load(loaded[-1], scale, held)
         time.sleep(1)
         ours.send(True)
         busy = ours.recv()
@@ -61,19 +63,22 @@ def memory(load: Load, scale: int) -> str:
             time.sleep(0.1)
         request()
         time.sleep(3)
-        known = sum(part["used"] for name, part in memory_parts(servers[-1]).items() if name != "other")
-        return f"{max(server.peak_bytes() for server in servers) >> 20} | {known / servers[-1].rss_bytes('RssAnon'):.2f}"
+        parts = {name: part["used"] for name, part in memory_parts(servers[-1]).items()}
+        other, peak = parts.pop("other"), max(server.peak_bytes() for server in servers)
+        return f"{peak >> 20} | {sum(parts.values()) / servers[-1].rss_bytes('RssAnon'):.2f} | {other / 2**20:.1f}"
 
 
 def main() -> None:
     parser = argument_parser(__doc__)
     parser.add_argument("loads", nargs="*", help="names of loads; by default, all")
     parser.add_argument("--scale", type=int, default=10)
+    parser.add_argument("--apart", action="store_true", help="time another server, which shares only the machine")
     options = parser.parse_args()
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
-    print("| load | quiet p99, ms | p99, ms | ratio | longest, ms | peak, MiB | explained |\n|---|" + "---:|" * 6)
+    print("| load | quiet p99, ms | p99, ms | ratio | longest, ms | peak, MiB | explained | other, MiB |\n|---|" + "---:|" * 7)
     for load in (one for one in LOADS if not options.loads or one.__name__ in options.loads):
-        print(f"| {load.__name__.replace('_', ' ')} | {latencies(load, options.scale)} | {memory(load, options.scale)} |", flush=True)
+        cells = [load.__name__.replace("_", " "), latencies(load, options.scale, options.apart), memory(load, options.scale)]
+        print(f"| {' | '.join(cells)} |", flush=True)
 
 
 if __name__ == "__main__":

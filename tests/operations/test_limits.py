@@ -103,6 +103,20 @@ def transaction(*command):
     return resp(lambda count: [("MULTI",), *[command] * count, ("EXEC",)])
 
 
+def upload_part(server, number):
+    upload = server.call("BLOB", "BEGIN", "greedy", "file").decode()
+    client = s3_client(server.s3_port, "greedy", SECRET)
+    try:
+        client.upload_part(Bucket="greedy", Key="file", UploadId=upload, PartNumber=number, Body=b"x")
+    except client.exceptions.ClientError as error:
+        return str(error)
+    return None
+
+
+def json_path(path):
+    return resp(lambda _: ("JSON.SET", "j", "$", "[1]"), lambda size: ("JSON.GET", "j", path(size)))
+
+
 LUA_TABLE = "local t, s = {}, ARGV[2] for i = 1, ARGV[1] do t[i] = s .. i end"
 LUA_MGET = "return #redis.call(unpack(ARGV))"
 SCRIPTS_BYTES, TOPOLOGY_BYTES = SPARE_BYTES // 6 * 3 // 4, SPARE_BYTES // 3 // 2
@@ -133,11 +147,18 @@ ROWS = {
     "script cache": ((), resp(lambda n: ("SCRIPT", "LOAD", b" " * n)), SCRIPTS_BYTES - 1000, 2000, "script cache has no room"),
     "Lua state": ((), resp(lambda n: ("EVAL", LUA_TABLE, 0, n, VALUE)), 1000, 1600, "not enough memory"),
     "JSON depth": ((), resp(lambda n: ("JSON.SET", "j", "$", nested(n))), 128, 129, "recursion|level|deep"),
+    "JSON path": ((), json_path(lambda n: "$." + "a" * (n - 2)), 65_536, 65_537, "path"),
+    "JSON filter": ((), json_path(lambda n: f"$[?{'(' * n}@>0{')' * n}]"), 30, 33, "level|deep"),
+    "string": ((), resp(lambda n: ("GETBIT", "k", 8 * n - 1)), 512 * MIB, 512 * MIB + 1, "out of range"),
+    "jobs of a transaction": ((), transaction("ADDJOB", "q", "x", 0), 65_536, 65_537, "at most"),
     "databases": ((), resp(lambda n: ("SELECT", n)), 15, 16, "out of range"),
     "bucket name": ((), resp(lambda n: ("BLOB", "CREATE", "b" * n)), 63, 64, "3 to 63"),
     "blob name": ((), resp(lambda n: ("BLOB", "BEGIN", "greedy", "n" * n)), 1024, 1025, "1024|1,024"),
+    "blob metadata": ((), resp(lambda n: ("BLOB", "BEGIN", "greedy", "n", "META", "m", "v" * n)), 2000, 2049, "at most"),
+    "parts of an upload": ((), upload_part, 10_000, 10_001, "10,?000"),
     "bucket settings": ((), resp(lambda n: ("BLOB", "SET", "greedy", n, "v" * n)), 65_000, 1000, "at most"),
     "HTTP head": ((), http("GET", "/v1/kv/value", headers=lambda n: {"x": "v" * n}), 32_000, 33_000, "^431"),
+    "HTTP headers": ((), http("GET", "/v1/kv/value", headers=lambda n: {f"x{i}": "v" for i in range(n)}), 60, 65, "^431"),
     "HTTP body": (CLIENTS, http("PUT", "/v1/kv/k", bytes), 11_900_000, 12_100_000, f"^507.*{NO_MEMORY}"),
     "HTTP chunks": (CLIENTS, http("PUT", "/v1/kv/k", lambda n: iter([VALUE] * n)), 118, 125, f"^507.*{NO_MEMORY}"),
     "HTTP arguments": (CLIENTS, http("POST", "/v1/command", lambda n: ["EXISTS", *[0] * n]), 210_000, 230_000, NO_MEMORY),

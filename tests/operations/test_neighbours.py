@@ -1,13 +1,16 @@
 """One user cannot stop another, or exhaust the memory of the process. `tests.measure.neighbours` runs larger loads."""
 
 import contextlib
+import hashlib
+import os
+import resource
 
 import pytest
 from pika.exceptions import AMQPError
 
-from tests.harness import Background, Closed, Connection, Refused, tenants, wait_until
+from tests.harness import Background, Closed, Connection, Refused, encode, tenants, wait_until
 from tests.harness.broker import open_channel
-from tests.harness.confined import HAS_NAMESPACES, memory_parts
+from tests.harness.confined import HAS_NAMESPACES, Confined, memory_parts
 from tests.harness.health import wait_for_finding
 from tests.harness.s3_requests import error_of
 from tests.harness.s3_server import s3_client
@@ -81,6 +84,27 @@ def test_many_idle_connections_keep_small_buffers(server):
         wait_until(lambda: server.rss_bytes("RssAnon") - before < 900 * 65_000, "the buffers are freed", timeout=20)
 
 
+def test_connections_are_refused_before_they_exhaust_the_memory(start_server):
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+    server = start_server(kind=Confined, group_bytes=64 << 20)
+    with contextlib.ExitStack() as held:
+        clients = []
+        with contextlib.suppress(Closed):
+            while (client := held.enter_context(Connection(server.port))).call("PING") == b"PONG":
+                clients.append(client)
+        assert len(clients) >= 900 and clients[0].call("PING") == b"PONG"
+        assert server.peak_bytes() < server.group_bytes
+
+
+def test_deleted_values_return_their_memory_between_others(server):
+    with server.connect() as client:
+        for key in range(500):
+            client.call("SET", key, os.urandom(100_000))
+        before = server.rss_bytes("RssAnon")
+        assert client.call("DEL", *(key for key in range(500) if key % 5)) == 400
+        wait_until(lambda: server.rss_bytes("RssAnon") < before - 30_000_000, "the memory is returned", timeout=20)
+
+
 def test_no_element_is_lost_because_its_reply_is_too_large(server):
     with server.connect() as client:
         client.pipeline([("RPUSH", "list", tenants.VALUE)] * 30 + [("SET", "value", tenants.VALUE * 20)])
@@ -89,6 +113,32 @@ def test_no_element_is_lost_because_its_reply_is_too_large(server):
         assert str(read).startswith("OOM the request") and str(deleted).startswith("OOM not run")
         assert client.call("LPOP", "list", 30) == [tenants.VALUE] * 30
     assert server.http_as("modest").request("GET", "/v1/get/value").json() == {"result": tenants.VALUE.decode() * 20}
+
+
+def test_a_follower_delivers_replies_above_its_limit():
+    with shared_server(is_follower=True) as [leader, follower], follower.connect("modest") as client:
+        assert leader.call("RPUSH", "list", *[tenants.VALUE] * 120) == 120
+        assert follower.call("CONFIG", "SET", "maxmemory-clients", "1mb") == b"OK"
+        client.send(b"LPOP list 120\r\n")
+        wait_until(lambda: memory_parts(follower)["clients"]["used"] > 2 << 20, "the reply waits on the follower", timeout=20)
+        assert client.read() == [tenants.VALUE] * 120
+
+
+def test_a_large_script_is_compiled_without_locks_and_a_refused_one_never_runs(server):
+    padding = " " * 20_000
+    with server.connect() as slow, server.connect() as waiting, server.connect() as other:
+        assert other.call("CONFIG", "SET", "busy-reply-threshold", 0) == b"OK"
+        endless = other.call("SCRIPT", "LOAD", "redis.log(redis.LOG_WARNING, 'looping') while true do end")
+        slow.send(encode("EVALSHA", endless, 1, "key"))
+        wait_until(lambda: "looping" in server.log(), "the script has locked its key")
+        waiting.send(encode("EVAL", "return 'refused'" + padding, 1, "key"))
+        name = hashlib.sha1(f"return 'refused'{padding}".encode()).hexdigest()
+        wait_until(lambda: other.call("SCRIPT", "EXISTS", name) == [1], "it is compiled", timeout=20)
+        assert "Error compiling" in str(other.call("EVAL", "return )" + padding, 0))
+        assert other.call("CONFIG", "SET", "busy-reply-threshold", 1) == b"OK"
+        assert str(waiting.read()).startswith("BUSY")
+        assert other.call("SCRIPT", "KILL") == b"OK" and "killed" in str(slow.read())
+        assert waiting.pipeline([("MULTI",), ("EVAL", "return 'queued'", 0), ("EXEC",)])[-1] == [b"queued"]
 
 
 def test_the_reply_of_a_blocked_client_does_not_count_for_the_writer(server):

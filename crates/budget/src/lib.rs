@@ -13,7 +13,7 @@ mod work;
 
 pub use parts::{Charge, Part};
 pub use pool::{Holder, NO_MEMORY, Pool, Reservation, UNCOUNTED_BYTES_MAX};
-pub use work::{expect_work, set_step_aside};
+pub use work::{expect_work, on_long_work};
 
 /// Whether a tenant may have `own` units of a resource, if `free` units remain then. One tenant can take three quarters of
 /// what the others have left, so a newcomer finds room however many tenants there will be.

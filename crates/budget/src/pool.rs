@@ -20,6 +20,9 @@ use std::sync::{Arc, OnceLock, Weak};
 /// A buffer of this size needs no reservation; `maxclients` limits their sum. Reservations are multiples of it.
 pub const UNCOUNTED_BYTES_MAX: usize = 32 << 10;
 
+/// Protected connections are spared until they have this much beyond the limit, or an eighth of a large limit.
+const SPARED_BYTES_MAX: usize = 16 << 20;
+
 /// The error reply to a request whose reservation is refused.
 pub const NO_MEMORY: &str = "OOM the request or its reply needs more memory than 'maxmemory-clients' has left";
 
@@ -66,6 +69,8 @@ enum Evicts {
     Any,
     /// The request cannot be refused.
     AnyOther,
+    /// Even those with the reply to a write.
+    Protected,
 }
 
 impl Pool {
@@ -127,9 +132,9 @@ impl Pool {
         self.refused_count.load(Relaxed)
     }
 
-    /// Evicts connections until the rest is within the limit.
-    pub fn enforce(&self) {
-        self.make_room(None, Evicts::Any);
+    /// Evicts connections until the rest is within the limit. With `spares_writes`, a few protected ones stay.
+    pub fn enforce(&self, spares_writes: bool) {
+        self.make_room(None, if spares_writes { Evicts::Any } else { Evicts::Protected });
     }
 
     /// Returns false if it is the turn of `requester`, whose request is already counted.
@@ -171,7 +176,8 @@ impl Pool {
             (*sum, total) = (*sum - bytes, total - bytes);
             let is_protected =
                 holder.is_protected.load(Relaxed) && (!is_requester(holder) || evicts == Evicts::AnyOther);
-            if is_protected && requester.is_some() && spared_bytes < self.bytes_max() / 4 {
+            if is_protected && evicts != Evicts::Protected && spared_bytes < SPARED_BYTES_MAX.max(self.bytes_max() / 8)
+            {
                 spared_bytes += bytes;
                 continue;
             }
@@ -223,6 +229,18 @@ impl Holder {
             self.pool.evicted_count.fetch_add(1, Relaxed);
             close();
         }
+    }
+
+    /// As [`Reservation::protect`], until the result is dropped.
+    pub fn protected(self: &Arc<Self>) -> impl Send + use<> {
+        struct Guard(Arc<Holder>);
+        impl Drop for Guard {
+            fn drop(&mut self) {
+                self.0.is_protected.store(false, Relaxed);
+            }
+        }
+        self.is_protected.store(true, Relaxed);
+        Guard(Arc::clone(self))
     }
 
     /// An empty reservation.
@@ -313,7 +331,7 @@ impl Reservation {
         }
     }
 
-    /// Sets whether other requests spare its connection, as long as few are spared. [`Pool::enforce`] does not.
+    /// Sets whether other requests spare its connection, as long as few are spared.
     pub fn protect(&self, is_protected: bool) {
         if let Some(holder) = &self.holder {
             holder.is_protected.store(is_protected, Relaxed);
@@ -423,8 +441,9 @@ mod tests {
         let (pool, mut all) = pool_with([("a", 0), ("b", 0)]);
         all[0].protect(true);
         all[0].force(12 * MIB);
+        pool.enforce(true);
         assert!(all[1].resize(MIB) && evicted(&all).is_empty());
-        pool.enforce();
+        pool.enforce(false);
         assert_eq!(evicted(&all), [0]);
     }
 
@@ -433,7 +452,7 @@ mod tests {
         let (pool, all) = pool_with([("a", 5), ("a", 3), ("b", 1)]);
         all[0].holder.as_ref().unwrap().set_exempt(true);
         pool.set_limits(4 * MIB, usize::MAX);
-        pool.enforce();
+        pool.enforce(false);
         assert_eq!(evicted(&all), [1]);
     }
 }

@@ -4,22 +4,22 @@
 
 use std::sync::OnceLock;
 
-/// Handing the thread's tasks over takes a millisecond, so shorter work stays where it is.
-const WORK_NS_MAX: usize = 20_000_000;
+/// Shorter work delays no other connection noticeably.
+const WORK_NS_MIN: usize = 200_000;
 
-static STEP_ASIDE: OnceLock<fn()> = OnceLock::new();
+static LISTENER: OnceLock<fn(usize)> = OnceLock::new();
 
-/// Sets the function that lets another thread take over the tasks of the calling one. Only the first call counts.
-pub fn set_step_aside(step_aside: fn()) {
-    STEP_ASIDE.get_or_init(|| step_aside);
+/// Sets the function that is told the nanoseconds of long work, on the thread that will do it. Only the first call counts.
+pub fn on_long_work(listener: fn(usize)) {
+    LISTENER.get_or_init(|| listener);
 }
 
-/// Announces `count` steps of about `step_ns` each. If that is long, another thread takes over this one's connections.
+/// Announces `count` steps of about `step_ns` each. If that is long, another thread serves this one's connections.
 #[inline]
 pub fn expect_work(count: usize, step_ns: usize) {
-    if WORK_NS_MAX <= count.saturating_mul(step_ns)
-        && let Some(step_aside) = STEP_ASIDE.get()
+    if let work_ns @ WORK_NS_MIN.. = count.saturating_mul(step_ns)
+        && let Some(listener) = LISTENER.get()
     {
-        step_aside();
+        listener(work_ns);
     }
 }

@@ -30,6 +30,8 @@ use wire::reply::Protocol;
 const COMMAND_NONE: u16 = u16::MAX;
 /// Memory of a client without its buffers, for `tot-mem`.
 const CLIENT_BYTES: usize = size_of::<Client>() + TASK_BYTES;
+/// Not every protocol reports its small buffers.
+const BUFFERS_BYTES_MIN: usize = 16 << 10;
 /// About the state of its task.
 const TASK_BYTES: usize = 4 << 10;
 
@@ -535,7 +537,7 @@ impl Client {
         let free_bytes = self.query_free_bytes.load(Ordering::Relaxed).min(2 * budget::UNCOUNTED_BYTES_MAX);
         let reported =
             free_bytes + self.feed.bytes() + buffers.iter().map(|bytes| bytes.load(Ordering::Relaxed)).sum::<usize>();
-        CLIENT_BYTES + reported.max(self.memory.bytes())
+        CLIENT_BYTES + reported.max(self.memory.bytes()).max(BUFFERS_BYTES_MIN)
     }
 
     fn flags(&self, modes: &Modes, subscriptions: SubscriptionCounts, tracking: Option<TrackingView>) -> String {

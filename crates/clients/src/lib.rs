@@ -6,7 +6,7 @@
 //! | `client/registry` | lists every open connection |
 //! | [`feed`], `client/pushes` | the messages and invalidations that wait for a connection |
 //! | `client/slots` | `maxclients` |
-//! | [`fair_slots`], [`throttle`], `pacing` | share uploads, threads and memory between connections |
+//! | [`fair_slots`], [`throttle`], [`workers`], `pacing` | share uploads, threads and memory between connections |
 //! | [`pause`] | CLIENT PAUSE |
 //! | [`statistics`], [`distribution`], [`rates`] | counts and times commands |
 //! | [`failures`] | recent failures of requests, for the health checks |
@@ -27,6 +27,7 @@ pub mod rates;
 pub mod slow_log;
 pub mod statistics;
 pub mod throttle;
+pub mod workers;
 
 pub use self::client::registry::{ClientRegistry, ClientTotals};
 pub use self::client::slots::Claim;

@@ -27,6 +27,9 @@ const WINDOW_BYTES: usize = 4 << 20;
 const UNSENT_BYTES_MAX: usize = 256 << 10;
 /// The same for the other channels. It is higher, so that a busy channel cannot take all the room each time.
 const UNSENT_BYTES_HARD_MAX: usize = 4 * UNSENT_BYTES_MAX;
+/// Each channel may add this much to any write, so that a small reply does not queue behind large ones.
+const SMALL_BYTES_MAX: usize = 2 << 10;
+
 /// Memory that the empty input of a channel keeps.
 const KEPT_BYTES_MAX: usize = 16 << 10;
 
@@ -60,8 +63,8 @@ struct State {
     writes_begun: u64,
     writes_ended: u64,
     writer: Option<Waker>,
-    /// Channels that wait for the end of a write.
-    blocked: HashMap<u64, Waker>,
+    /// Channels that wait for the end of a write, oldest first, with the bytes that they would add.
+    blocked: VecDeque<(u64, usize)>,
     /// The connection ends with its last channel.
     is_retired: bool,
     is_broken: bool,
@@ -78,6 +81,8 @@ struct Slot {
     has_ended: bool,
     /// The other side reads no more.
     is_closed: bool,
+    /// It is in [`State::blocked`].
+    is_blocked: bool,
     waker: Option<Waker>,
 }
 
@@ -104,15 +109,34 @@ impl State {
         self.channels.get_mut(&id).expect("a slot lives as long as its channel")
     }
 
+    fn block<T>(&mut self, id: u64, bytes: usize, ctx: &Context<'_>) -> Poll<T> {
+        if !std::mem::replace(&mut self.slot(id).is_blocked, true) {
+            self.blocked.push_back((id, bytes));
+        }
+        self.slot(id).wait(ctx)
+    }
+
+    /// Wakes as many channels as fill the next write.
+    fn unblock(&mut self) {
+        let mut woken_bytes = 0;
+        while woken_bytes < UNSENT_BYTES_MAX
+            && let Some((id, bytes)) = self.blocked.pop_front()
+        {
+            if let Some(slot) = self.channels.get_mut(&id) {
+                (slot.is_blocked, woken_bytes) = (false, woken_bytes + bytes);
+                slot.waker.take().into_iter().for_each(Waker::wake);
+            }
+        }
+    }
+
     /// Handles a frame for an existing channel. One for a channel that this side has closed is ignored. Returns whom to wake.
     fn deliver(&mut self, id: u64, kind: Kind, payload: &[u8]) -> io::Result<Option<Waker>> {
         let Some(slot) = self.channels.get_mut(&id) else { return Ok(None) };
         match (kind, <[u8; 4]>::try_from(payload)) {
             (Kind::Data, _) if slot.input.len() + payload.len() <= WINDOW_BYTES => {
-                // The payload cannot be refused. An evicted client drops its channel.
+                // The payload cannot be refused. Other clients may be evicted for it, and drop their channels.
                 slot.input.extend(payload);
-                // The allocator keeps the smaller buffers from which this one has grown for a while.
-                slot.input_memory.resize_or_evict(slot.input.capacity() / 2 * 3);
+                slot.input_memory.force(slot.input.capacity() / 8 * 9);
             }
             (Kind::Credit, Ok(bytes)) => {
                 slot.credit_bytes = slot.credit_bytes.saturating_add(u32::from_be_bytes(bytes) as usize);
@@ -137,8 +161,7 @@ impl Multiplexer {
         };
         let state = &mut *self.0.lock();
         (state.is_broken, state.unsent) = (true, Vec::new());
-        let waiting = state.channels.values_mut().filter_map(|slot| slot.waker.take());
-        waiting.chain(state.blocked.drain().map(|(_, waker)| waker)).for_each(Waker::wake);
+        state.channels.values_mut().filter_map(|slot| slot.waker.take()).for_each(Waker::wake);
         ended
     }
 
@@ -187,6 +210,7 @@ impl Multiplexer {
             is_accepted,
             has_ended: false,
             is_closed: false,
+            is_blocked: false,
             waker: None,
         };
         state.channels.insert(id, slot);
@@ -195,7 +219,7 @@ impl Multiplexer {
     }
 
     async fn receive(self: &Arc<Self>, mut reader: impl AsyncRead + Unpin, accept: impl Fn(Channel)) -> io::Result<()> {
-        let (mut input, mut opened, mut woken) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut input, mut opened, mut woken, mut turn_bytes) = (Vec::new(), Vec::new(), Vec::new(), 0);
         loop {
             input.reserve(DATA_BYTES_MAX);
             if poll_fn(|ctx| poll_read_into(Pin::new(&mut reader), ctx, &mut input)).await? == 0 {
@@ -204,8 +228,13 @@ impl Multiplexer {
             let done = self.deliver_all(&input, &mut opened, &mut woken);
             // Without the lock, which these tasks need next, and which a channel takes when it is dropped.
             woken.drain(..).for_each(Waker::wake);
-            input.drain(..done?);
+            turn_bytes += input.drain(..done?).len();
             opened.drain(..).for_each(&accept);
+            // The same task sends.
+            if UNSENT_BYTES_MAX <= turn_bytes {
+                turn_bytes = 0;
+                tokio::task::yield_now().await;
+            }
         }
     }
 
@@ -246,7 +275,7 @@ impl Multiplexer {
             out.clear();
             let mut state = self.0.lock();
             state.writes_ended += 1;
-            state.blocked.drain().for_each(|(_, waker)| waker.wake());
+            state.unblock();
         }
         Ok(())
     }
@@ -254,8 +283,10 @@ impl Multiplexer {
     /// Waits for frames to send. Returns false if there will be none.
     fn poll_unsent(&self, ctx: &Context<'_>) -> Poll<bool> {
         let mut state = self.0.lock();
-        if !state.unsent.is_empty() || (state.is_retired && state.channels.is_empty()) {
-            return Poll::Ready(!state.unsent.is_empty());
+        // The channels that were woken need not write, so even an empty write must wake the next ones.
+        let has_work = !state.unsent.is_empty() || !state.blocked.is_empty();
+        if has_work || (state.is_retired && state.channels.is_empty()) {
+            return Poll::Ready(has_work);
         }
         state.writer = Some(ctx.waker().clone());
         Poll::Pending
@@ -290,7 +321,6 @@ impl Drop for Channel {
     fn drop(&mut self) {
         let mut state = self.multiplexer.0.lock();
         state.channels.remove(&self.id);
-        state.blocked.remove(&self.id);
         state.queue(self.id, Kind::Close, &[]);
     }
 }
@@ -331,7 +361,11 @@ impl AsyncWrite for Channel {
     fn poll_write(mut self: Pin<&mut Self>, ctx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let mut state = self.multiplexer.0.lock();
         let next_write = state.writes_begun + 1;
-        let unsent_bytes_max = if self.queued_write == next_write { UNSENT_BYTES_MAX } else { UNSENT_BYTES_HARD_MAX };
+        let unsent_bytes_max = match bytes.len() {
+            _ if self.queued_write == next_write => UNSENT_BYTES_MAX,
+            ..=SMALL_BYTES_MAX => usize::MAX,
+            _ => UNSENT_BYTES_HARD_MAX,
+        };
         let (is_broken, is_full) = (state.is_broken, unsent_bytes_max <= state.unsent.len());
         let slot = state.slot(self.id);
         if is_broken || slot.is_closed {
@@ -340,11 +374,10 @@ impl AsyncWrite for Channel {
         if slot.credit_bytes == 0 {
             return slot.wait(ctx);
         }
-        if is_full {
-            state.blocked.insert(self.id, ctx.waker().clone());
-            return Poll::Pending;
-        }
         let count = bytes.len().min(slot.credit_bytes).min(DATA_BYTES_MAX);
+        if is_full {
+            return state.block(self.id, count, ctx);
+        }
         slot.credit_bytes -= count;
         state.queue(self.id, Kind::Data, &bytes[..count]);
         drop(state);
@@ -371,8 +404,7 @@ impl AsyncWrite for Channel {
         if state.is_broken {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
-        state.blocked.insert(channel.id, ctx.waker().clone());
-        Poll::Pending
+        state.block(channel.id, 0, ctx)
     }
 }
 
@@ -412,6 +444,20 @@ mod tests {
         };
         tokio::try_join!(write, large_end.read_to_end(&mut received)).unwrap();
         assert!(received == bytes);
+    }
+
+    #[tokio::test]
+    async fn a_small_write_passes_blocked_channels_and_those_that_gave_up_stop_no_other() {
+        let (dialed, _accepted, _task) = connect();
+        let (mut channels, bytes) = (Vec::new(), vec![0; DATA_BYTES_MAX]);
+        for _ in 0..50 {
+            channels.push(dialed.open().await.unwrap());
+        }
+        let mut ctx = Context::from_waker(Waker::noop());
+        let written: Vec<_> =
+            channels.iter_mut().map(|channel| Pin::new(channel).poll_write(&mut ctx, &bytes)).collect();
+        assert!(written[48].is_pending() && Pin::new(&mut channels[48]).poll_write(&mut ctx, b"x").is_ready());
+        channels[49].write_all(&bytes).await.unwrap();
     }
 
     #[tokio::test]

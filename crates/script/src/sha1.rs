@@ -10,6 +10,7 @@ pub type Digest = [u8; 40];
 /// # Cost
 /// A few nanoseconds per byte.
 pub fn sha1_hex(text: &[u8]) -> Digest {
+    budget::expect_work(text.len(), 1);
     base::hex::encode_array(&Sha1::digest(text))
 }
 

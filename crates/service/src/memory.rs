@@ -28,8 +28,11 @@ const RELEASED_BYTES_MIN: u64 = 4 << 20;
 const RELEASES_COUNT: u8 = 3;
 /// How often the limits follow the data: normally, and while connections have much of the memory.
 const INTERVALS: [Duration; 2] = [Duration::from_secs(1), Duration::from_millis(100)];
-/// How long the connections may exceed their limit, so that the reply to a write can be sent.
-const EXCESS_TIME_MAX: Duration = Duration::from_secs(1);
+/// How long the connections may exceed their limit: any of them, and those with the reply to a write.
+const EXCESS_TIMES_MAX: [Duration; 2] = [Duration::from_secs(2), Duration::from_mins(1)];
+
+/// With this little data, a worker returns its free memory without a noticeable delay.
+const SMALL_DATA_BYTES_MAX: u64 = 128 << 20;
 
 /// The memory of the process apart from its data, before it served clients.
 static STARTUP_BYTES: OnceLock<u64> = OnceLock::new();
@@ -108,7 +111,7 @@ pub(crate) fn follow_settings(server: &Arc<Server>) {
         server.settings.on_change(id, move |_| {
             if let Some(server) = weak.upgrade() {
                 set_limits(&server, 0);
-                server.clients.memory().enforce();
+                server.clients.memory().enforce(true);
             }
             Ok(())
         });
@@ -128,15 +131,19 @@ pub async fn follow_data(server: Arc<Server>, release_free_memory: fn(bool)) {
         let is_scarce = UNCOUNTED_BYTES.max(usable_bytes() / 8) < uncounted;
         if 0 < releases_count || is_scarce {
             releases_count = releases_count.saturating_sub(1);
-            run_blocking(move || release_free_memory(is_scarce)).await;
+            let includes_workers = is_scarce || data_bytes(&server) < SMALL_DATA_BYTES_MAX;
+            run_blocking(move || release_free_memory(includes_workers)).await;
             (uncounted, uncounted_min) = (uncounted_bytes(&server), u64::MAX);
         }
         uncounted_min = uncounted_min.min(uncounted);
         set_limits(&server, uncounted);
+        // Buffers yield to connections, because their limit falls.
+        let used_bytes = (env::process::anonymous_bytes() as usize).saturating_sub(pool.bytes());
+        server.clients.limit_by_memory(env::cgroup::memory_bytes_max() as usize, used_bytes);
         if pool.bytes() <= pool.bytes_max() {
             within_limit_at = Instant::now();
-        } else if INTERVALS[0] + EXCESS_TIME_MAX < within_limit_at.elapsed() {
-            pool.enforce();
+        } else if EXCESS_TIMES_MAX[0] < within_limit_at.elapsed() {
+            pool.enforce(within_limit_at.elapsed() < EXCESS_TIMES_MAX[1]);
         }
         let counts = [
             (pool.refused_count() + pool.evicted_count(), "maxmemory-clients is reached"),
@@ -148,6 +155,8 @@ pub async fn follow_data(server: Arc<Server>, release_free_memory: fn(bool)) {
                 server.statistics.failures.note(Failure::Memory, reason);
             }
         }
-        tokio::time::sleep(INTERVALS[usize::from(pool.bytes_max() / 4 < pool.bytes())]).await;
+        let is_busy =
+            pool.bytes_max() / 4 < pool.bytes() || server.clients.count_max(usize::MAX) / 4 < server.clients.count();
+        tokio::time::sleep(INTERVALS[usize::from(is_busy)]).await;
     }
 }

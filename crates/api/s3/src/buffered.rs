@@ -49,6 +49,9 @@ impl Source {
 
     async fn receive(&mut self) -> Result<Received, S3Error> {
         let deadline = CLIENT_MIN_RATE.deadline(self.since, self.bytes);
+        if budget::UNCOUNTED_BYTES_MAX < self.bytes {
+            tokio::task::yield_now().await;
+        }
         let received = timeout_at(deadline, poll_fn(|ctx| Pin::new(&mut self.body).poll_frame(ctx))).await;
         let received = received.map_err(|_| s3_error!(RequestTimeout, "the body did not come in time"))?;
         if let Some(Ok(frame)) = &received {

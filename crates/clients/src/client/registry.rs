@@ -19,7 +19,7 @@ use std::fmt::Display;
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
-use std::sync::atomic::{Ordering, fence};
+use std::sync::atomic::{AtomicUsize, Ordering, fence};
 use std::time::Duration;
 use wire::reply::Protocol;
 
@@ -28,6 +28,15 @@ const DRAIN_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The buffers that an idle connection keeps, unless it is frugal.
 const IDLE_BYTES_MAX: usize = 128 << 10;
+
+/// The most memory of an idle, frugal connection.
+const FRUGAL_BYTES_MAX: usize = 32 << 10;
+
+/// The memory that new connections leave to the open ones.
+const RESERVE_BYTES_MAX: usize = 32 << 20;
+
+/// Every process has memory for this many connections.
+const AFFORDABLE_COUNT_MIN: usize = 1000;
 
 /// How many connection numbers each member of a cluster has. With up to 900 members, JavaScript represents them exactly.
 pub(super) const IDS_PER_MEMBER: u64 = 10_000_000_000_000;
@@ -88,6 +97,8 @@ struct Connected {
 /// All open connections, and the state that they share: pauses, monitors, channels and tracking.
 pub struct ClientRegistry {
     connected: Mutex<Connected>,
+    /// How many connections fit in the memory of the process.
+    affordable_count: AtomicUsize,
     pauses: Pauses,
     monitors: Monitors,
     channels: Channels,
@@ -107,6 +118,7 @@ impl ClientRegistry {
                 adopted_ids: BTreeSet::new(),
                 is_stopping: false,
             }),
+            affordable_count: AtomicUsize::new(usize::MAX),
             pauses: Pauses::default(),
             monitors: Monitors::default(),
             channels: Channels::default(),
@@ -148,6 +160,7 @@ impl ClientRegistry {
         clients_max: usize,
         may_log_in: impl FnOnce() -> bool,
     ) -> Option<Arc<Client>> {
+        let clients_max = self.count_max(clients_max);
         // Not under the lock, which a change of the users takes.
         let may_log_in = clients_max <= self.count() + slots::RESERVED_COUNT && may_log_in();
         let mut connected = self.connected.lock();
@@ -177,7 +190,23 @@ impl ClientRegistry {
 
     /// Finds a slot for a provisional connection that has logged in. Returns whether there is one.
     pub fn claim_slot(&self, client: &Client, claim: Claim<'_>, clients_max: usize) -> bool {
-        slots::claim(&self.connected.lock().clients, client, claim, clients_max)
+        slots::claim(&self.connected.lock().clients, client, claim, self.count_max(clients_max))
+    }
+
+    /// Limits further connections to those that fit in a process of `process_bytes`; 0 is unknown.
+    pub fn limit_by_memory(&self, process_bytes: usize, used_bytes: usize) {
+        if process_bytes != 0 {
+            let free_bytes = process_bytes.saturating_sub(used_bytes + RESERVE_BYTES_MAX.min(process_bytes / 8));
+            // Connections beyond the limit must not raise it.
+            let count = self.count_max(self.count()) + free_bytes / FRUGAL_BYTES_MAX;
+            let count_min = AFFORDABLE_COUNT_MIN.max(process_bytes / 16 / FRUGAL_BYTES_MAX);
+            self.affordable_count.store(count.max(count_min), Ordering::Relaxed);
+        }
+    }
+
+    /// `clients_max`, or less if the memory holds fewer connections.
+    pub fn count_max(&self, clients_max: usize) -> usize {
+        clients_max.min(self.affordable_count.load(Ordering::Relaxed))
     }
 
     /// The memory of all buffers.
@@ -516,5 +545,15 @@ pub(crate) mod tests {
             tokio::task::yield_now().await;
         }
         assert_eq!(waiting.await.expect("it ends"), Err(Unblock::Error));
+    }
+
+    #[test]
+    fn only_a_small_process_lacks_the_memory_for_maxclients() {
+        for (process_mib, used_mib, count) in [(0, 9, 10_000), (256, 124, 3200), (256, 250, 1000), (8192, 8190, 10_000)]
+        {
+            let registry = ClientRegistry::new();
+            registry.limit_by_memory(process_mib << 20, used_mib << 20);
+            assert_eq!(registry.count_max(10_000), count);
+        }
     }
 }

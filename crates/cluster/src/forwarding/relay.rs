@@ -51,6 +51,8 @@ pub(super) async fn relay(
 ) -> Result<Option<ForwardedClient>, End> {
     let (mut link, sending) = (Link::new(upstream), Sending::Everything);
     link.charge_to(socket.client.memory().reservation());
+    // Any reply may be that of a write.
+    let _protected = socket.client.memory().protected();
     let mut relay = Relay {
         link,
         sending,

@@ -142,7 +142,7 @@ impl Checks<'_> {
 
     fn clients(&mut self) {
         let (clients, of_node) = (&self.server.clients, &self.of_node);
-        let (count, limit) = (clients.count() as u64, self.server.settings.clients_max() as u64);
+        let (count, limit) = (clients.count() as u64, clients.count_max(self.server.settings.clients_max()) as u64);
         if exceeds(count, limit, CLIENTS_PERCENT_MAX) {
             let summary = format!("The connection limit{of_node} is almost reached: {count} of {limit} are in use.");
             self.report.add(Code::ConnectionsHigh, self.member, summary);

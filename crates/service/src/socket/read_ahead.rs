@@ -3,11 +3,11 @@
 //! Many clients send a whole pipeline before they read a reply. If the server only waited for them to read, both sides would
 //! wait forever once the system's buffers are full.
 
-use super::{End, Socket};
+use super::{End, Socket, TURN_BYTES_MAX};
 use net::stream::{READ_BYTES, poll_read_into};
 use std::io;
 use std::mem::MaybeUninit;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, ReadBuf};
@@ -42,7 +42,13 @@ impl Socket {
 
     fn poll_read_ahead(&mut self, ctx: &mut Context<'_>, bytes_max: usize) -> Poll<End> {
         let mut space = [MaybeUninit::uninit(); READ_BYTES];
+        let turn_end = self.read_ahead.len() + TURN_BYTES_MAX / 2;
         while self.read_ahead.len() < bytes_max {
+            if turn_end <= self.read_ahead.len() {
+                // This wakes the task again after the other sockets have been polled.
+                _ = pin!(tokio::task::yield_now()).poll(ctx);
+                break;
+            }
             // Waiting would not help: the client reads only after it has sent everything.
             if !self.read_ahead_memory.resize_or_evict(self.read_ahead_memory.bytes().max(self.read_ahead.len())) {
                 return Poll::Ready(End::OverLimit);

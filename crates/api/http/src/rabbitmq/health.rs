@@ -105,7 +105,8 @@ pub fn aliveness(server: &Server) -> Answer {
 pub fn check(server: &Server, segments: &[&str]) -> Answer {
     let no_quorum = (!server.has_quorum()).then_some(NO_QUORUM);
     // The connection that asks is counted, too.
-    let no_room = (server.settings.clients_max() <= server.clients.count()).then_some("maxclients is reached");
+    let no_room = (server.clients.count_max(server.settings.clients_max()) <= server.clients.count())
+        .then_some("maxclients is reached");
     match *segments {
         ["alarms"] => alarms(server, false),
         ["local-alarms"] => alarms(server, true),
