@@ -12,7 +12,7 @@ use journal::{
     HEAD_BYTES, HEADER_BYTES, Journal, Options, Position, Record, SEGMENT_BYTES_MIN, SegmentId, SyncMode, record_bytes,
     repair, segment_path,
 };
-use keyspace::batch::{Batch, batches, home_in};
+use keyspace::batch::{Batch, batches};
 use keyspace::fetch::ReadError;
 use keyspace::partition::Stamp;
 use keyspace::{Home, Partition, Spilled};
@@ -93,7 +93,7 @@ fn open(disk: &SimDisk) -> Option<(Vec<Seen>, Partition)> {
 fn apply(partition: &mut Partition, at: Position, record: &Record<'_>) {
     for Batch { effects, .. } in batches(&record.head, record.body).unwrap_or_default() {
         let version = Version(partition.version().0 + 1);
-        let home = home_in(Home(at.pack()), record.body.len(), 2);
+        let home = Home(at.pack());
         let stamp = Stamp { version, time: record.head.time, home, access: ACCESS };
         let gone = |wanted: &Spilled| Err(ReadError::NotThere { position: wanted.position });
         let _refused = partition.replay(effects, &stamp, &mut { gone });

@@ -25,6 +25,7 @@ NAMES = [
     b"messages",
     b"transactions",
     b"json-bloom",
+    b"large-values",
 ]
 
 

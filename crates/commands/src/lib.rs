@@ -7,6 +7,7 @@
 
 pub mod blobs;
 mod documents;
+mod drawing;
 mod filters;
 pub mod groups;
 pub mod hashes;

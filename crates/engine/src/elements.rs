@@ -1,8 +1,8 @@
 //! Which elements of a collection a command uses, so that their pages are read before it runs.
 //!
-//! Invariant: this is only a hint. A wrong or missing one changes no reply, and arguments that do not parse are ignored.
+//! Invariant: a wrong or missing hint changes no reply, unless [`are_all_named`] accepts it. Arguments that do not parse are ignored.
 
-use crate::spec::{Flags, Scope, Spec};
+use crate::spec::{Flags, Group, Keys, Scope, Spec};
 use base::DbId;
 use base::number::{parse_f64, parse_i64, parse_u64};
 use keyspace::Tx;
@@ -10,6 +10,9 @@ use keyspace::pages::Reach;
 use keyspace::read_ahead::ReadAhead;
 use keyspace::stream::StreamId;
 use wire::args::Args;
+
+/// This many pages are read ahead even when memory is short.
+const FEW_COUNT_MAX: usize = 32;
 
 /// The elements that a command uses in the collections at its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,8 +55,6 @@ pub enum Elements {
     Streams,
     /// The argument after the key is a consumer group, and IDs of its pending entries follow.
     Pending,
-    /// Those that a search finds. None is read ahead, but a command that only reads fails at a damaged page.
-    Searched,
     /// All elements.
     All,
 }
@@ -66,7 +67,7 @@ impl Elements {
         let index = |at| rest().nth(at).and_then(parse_i64);
         let range = || index(0).zip(index(1));
         match self {
-            Elements::Unknown | Elements::Searched => {}
+            Elements::Unknown => {}
             Elements::Names => rest().map(Reach::Name).for_each(each),
             Elements::Pairs => rest().step_by(2).map(Reach::Name).for_each(each),
             Elements::Fields => fields().map(Reach::Name).for_each(each),
@@ -115,12 +116,34 @@ fn id_of(text: &[u8]) -> Option<StreamId> {
 /// Reads the pages that a command will need if they are in the page cache, and requests a fetch of the others.
 #[cold]
 pub fn read_ahead(tx: &mut Tx<'_>, spec: &Spec, args: &Args<'_>) {
-    each_reach(spec, args, |key, reach| tx.read_ahead(key, reach));
+    let mut count = 0;
+    each_reach(spec, args, |key, reach| {
+        count += 1;
+        if count <= FEW_COUNT_MAX || !tx.is_short_of_memory() {
+            tx.read_ahead(key, reach);
+        }
+    });
+}
+
+/// Whether a write needs only a few pages, which are all those that its row names. The deadlines of fields are not considered.
+pub(super) fn are_all_named(spec: &Spec, args: &Args<'_>) -> bool {
+    let has_one_key = matches!(spec.keys, Keys::Range { first: 1, last: 1, .. });
+    args.count() <= FEW_COUNT_MAX
+        && match (spec.group, spec.elements) {
+            (Group::Hash | Group::Set, Elements::Names | Elements::Pairs | Elements::Name(_))
+            | (Group::SortedSet, Elements::Ranks) => true,
+            // The option INCR changes the meaning of the scores.
+            (Group::SortedSet, Elements::Scored) => parse_f64(args.at(2)).is_some(),
+            (Group::List, Elements::First | Elements::Last | Elements::Index) => {
+                has_one_key && (spec.flags.has(Flags::DENYOOM) || args.count() == 2)
+            }
+            _ => false,
+        }
 }
 
 /// Adds the spilled values and the pages that a later command of a pipeline will probably need.
 pub fn add_reads(reads: &mut ReadAhead<'_>, db: DbId, spec: &Spec, args: &Args<'_>) {
-    if !matches!(spec.elements, Elements::Unknown | Elements::Searched) {
+    if spec.elements != Elements::Unknown {
         each_reach(spec, args, |key, reach| reads.add_key(db, key, Some(reach)));
     } else if spec.scope == Scope::Keys && !spec.flags.has(Flags::BLIND) {
         spec.keys.each_name(args, |key| reads.add_key(db, key, None));

@@ -1,6 +1,7 @@
-//! Reads the pages that a command names before it runs, and refuses it if the process has no memory for them.
+//! Runs a handler whose values may be in pages: reads the pages that its row names, and fails it at a damaged one (ADR 0066).
 //!
-//! No page leaves memory while a handler runs. Without this check, the system would kill the process.
+//! Pages leave memory while a handler runs. What it makes of them does not, so a result that must be held whole is checked here. That
+//! is the record of a write, or the work for a reply. Replies themselves have their own limit (`wire::reply_memory`).
 
 use crate::call::{Call, Flow};
 use crate::elements::{self, Elements};
@@ -8,22 +9,18 @@ use crate::error::{Error, Limit};
 use crate::host::Host;
 use crate::nested::Origin;
 use crate::room::{ELEMENT_NS, UNCHECKED_BYTES_MAX};
+use crate::runner::Mode;
 use crate::spec::{Flags, Group, Spec};
-use keyspace::Value;
-use keyspace::entry::Stored;
-use keyspace::pages::{Reach, catch_unreadable};
-use keyspace::sorted_set::{Direction, Scored};
-use std::ops::Range;
+use keyspace::pages::catch_unreadable;
 
-/// A command holds what it reads as pages, as its result, and in the reply or the journal record. Pages count twice, because
-/// they may be half empty.
+/// A result is held as elements, as an image or an effect, in the record, and in the reply or the new value.
 const COPY_COUNT: u64 = 4;
 /// Pages can be evicted as fast as they are read. After this many attempts, a command reads the rest under its locks.
 const READ_AHEAD_ATTEMPTS_MAX: u8 = 16;
 
-const TOO_MANY_PAGES: Error = Error::at(
+const TOO_LARGE: Error = Error::at(
     Limit::Memory,
-    "OOM the command would read more of a collection at once than the process has memory for; use a scan or smaller ranges",
+    "OOM the result of the command is larger than the process has memory for; use a scan or smaller ranges",
 );
 
 /// How sets are combined.
@@ -38,42 +35,53 @@ pub enum SetOperation {
 }
 
 impl<'c> Call<'c> {
-    /// The argument for [`ensure_memory`].
+    /// The limit for a result that is made of paged elements.
     #[inline]
-    pub fn page_limit(&self) -> PageLimit<'c> {
-        self.mode.checks().memory.then_some(self.host)
+    pub fn result_limit(&self) -> ResultLimit<'c> {
+        let host = (self.mode.checks().memory && self.tx.has_pages()).then_some(self.host);
+        ResultLimit { host, checked_bytes: UNCHECKED_BYTES_MAX }
     }
 
     /// Calls the handler, once the pages that its row names are read.
     #[inline(always)]
     pub(crate) fn handle(&mut self, spec: &Spec, origin: Origin) -> Result<Flow, Error> {
-        if !self.may_need_pages(spec) {
+        // The methods for strings read their own pages.
+        if spec.group == Group::String || !self.tx.has_pages() || spec.flags.has(Flags::RUNS_OTHERS) {
             return (spec.handler)(self);
         }
-        self.handle_paged(spec, if origin == Origin::Client { Self::read_pages } else { Self::read_pages_in_place })
-    }
-
-    #[inline]
-    fn may_need_pages(&self, spec: &Spec) -> bool {
-        spec.group != Group::String && self.tx.has_pages()
+        self.handle_paged(spec, origin)
     }
 
     #[cold]
-    fn handle_paged(&mut self, spec: &Spec, read: fn(&mut Self, &Spec) -> Result<(), Error>) -> Result<Flow, Error> {
+    fn handle_paged(&mut self, spec: &Spec, origin: Origin) -> Result<Flow, Error> {
         let _scope = budget::ClaimScope::begin(spec.flags.has(Flags::READONLY));
-        if spec.elements == Elements::Unknown {
+        if origin == Origin::Client && spec.elements != Elements::Unknown {
+            self.await_pages(spec)?;
+        }
+        if !spec.flags.has(Flags::WRITE) || self.is_undoable() {
+            return catch_unreadable(|| (spec.handler)(self))?;
+        }
+        if self.mode == Mode::Prepared {
+            // The other shards apply their parts in any case, and the trial has just read these pages.
             return (spec.handler)(self);
         }
-        read(self, spec)?;
-        if spec.flags.has(Flags::READONLY) { catch_unreadable(|| (spec.handler)(self))? } else { (spec.handler)(self) }
+        let savepoint = self.needs_savepoint(spec)?.then(|| self.tx.savepoint());
+        let changed_bytes = self.tx.changed_bytes();
+        let outcome = catch_unreadable(|| (spec.handler)(self)).ok().filter(|_| !self.tx.take_damage());
+        match &savepoint {
+            Some(savepoint) if outcome.is_none() => self.tx.roll_back(savepoint),
+            None if outcome.is_none() && changed_bytes != self.tx.changed_bytes() => self.tx.stop_for_damage(),
+            _ => {}
+        }
+        if savepoint.is_some() {
+            self.tx.release_savepoints();
+        }
+        outcome.unwrap_or(Err(Error::Unreadable))
     }
 
-    /// Stops the command until the pages are read.
-    fn read_pages(&mut self, spec: &Spec) -> Result<(), Error> {
+    /// Stops the command until the pages that its row names are read.
+    fn await_pages(&mut self, spec: &Spec) -> Result<(), Error> {
         let attempt = self.state.as_mut().map_or(0, |state| std::mem::take(&mut state.read_ahead_count));
-        if spec.elements == Elements::All {
-            self.ensure_loadable(self.args.at(1), usize::MAX)?;
-        }
         // A command that has waited starts afresh each time, so it could not count its attempts.
         if attempt < READ_AHEAD_ATTEMPTS_MAX && !self.has_waited() {
             elements::read_ahead(&mut self.tx, spec, &self.args);
@@ -85,93 +93,67 @@ impl<'c> Call<'c> {
         Err(Error::Spilled)
     }
 
-    /// Reads the pages that the row names under the locks, for a command in a script or a transaction. So a damaged page fails
-    /// only that command. If the earlier commands have read too many pages, it evicts some first.
-    fn read_pages_in_place(&mut self, spec: &Spec) -> Result<(), Error> {
-        let grown_bytes = self.tx.grown_page_bytes();
-        if !fits_spare_memory(self.host, grown_bytes) {
-            self.tx.evict_pages(grown_bytes);
+    /// Whether a write may meet a damaged page after its first change. The common ones cannot, because this reads all their pages.
+    /// A savepoint would copy a part of the directory.
+    fn needs_savepoint(&self, spec: &Spec) -> Result<bool, Error> {
+        let (tx, mut is_paged, mut has_deadlines) = (&self.tx, false, false);
+        spec.keys.each_name(&self.args, |key| {
+            is_paged |= tx.is_paged(key);
+            has_deadlines |= tx.has_paged_deadlines(key);
+        });
+        // SORT and annotations use keys that the command does not name.
+        if has_deadlines || spec.flags.has(Flags::MOVABLEKEYS) || tx.keyspace().interests().follows_annotations() {
+            return Ok(true);
         }
-        if spec.elements == Elements::All {
-            self.ensure_loadable(self.args.at(1), usize::MAX)?;
+        if !is_paged || !elements::are_all_named(spec, &self.args) {
+            return Ok(is_paged && !spec.flags.has(Flags::BLIND));
         }
         let mut read = Ok(());
-        elements::each_reach(spec, &self.args, |key, reach| read = read.and_then(|()| self.tx.read_pages(key, reach)));
-        Ok(read?)
+        elements::each_reach(spec, &self.args, |key, reach| read = read.and_then(|()| tx.read_pages(key, reach)));
+        Ok(read.map(|()| false)?)
     }
 
-    /// Whether the command may read `count` elements from anywhere in the collection at `key`.
+    /// Whether the command may hold `count` elements of the value at `key`.
     ///
     /// # Errors
     /// It may not; the text says why.
     pub fn ensure_loadable(&self, key: &[u8], count: usize) -> Result<(), Error> {
-        if self.tx.has_pages() { ensure_memory(self.page_limit(), self.tx.paged_bytes(key, count)) } else { Ok(()) }
+        if self.tx.has_pages() { self.result_limit().ensure(self.tx.paged_bytes(key, count)) } else { Ok(()) }
     }
 
-    /// Reads the page with this element of the list at `key`, before a change that needs it.
-    ///
-    /// # Errors
-    /// It is damaged.
-    #[inline]
-    pub fn read_element(&self, key: &[u8], index: i64) -> Result<(), Error> {
-        if self.tx.has_pages() { Ok(self.tx.read_pages(key, Reach::Indexes(index, index))?) } else { Ok(()) }
-    }
-
-    /// Reads the pages from which the members of the sorted set at `key` with these ranks will be removed.
-    ///
-    /// # Errors
-    /// They are too many, or one is damaged.
-    pub fn read_members(&self, key: &[u8], ranks: Range<usize>) -> Result<(), Error> {
-        if !self.tx.has_pages() || !self.tx.is_paged(key) {
-            return Ok(());
-        }
-        self.ensure_loadable(key, ranks.len())?;
-        let found = self.tx.peek(key).map(|found| self.tx.entry(found).stored());
-        let Some(Stored::Boxed(Value::SortedSet(set))) = found else { return Ok(()) };
-        // Removing all members deletes the key.
-        let is_all = ranks.len() == set.len();
-        let read =
-            |scored: Scored<'_>| if is_all { Ok(()) } else { self.tx.read_pages(key, Reach::Name(scored.member)) };
-        Ok(catch_unreadable(|| set.walk(ranks, Direction::Ascending).try_for_each(read))??)
-    }
-
-    /// Whether the command may combine the sets or sorted sets at `keys`.
-    ///
-    /// # Errors
-    /// It may not; the text says why.
-    pub fn ensure_combinable<'k>(
-        &self,
-        keys: impl Iterator<Item = &'k [u8]> + Clone,
-        operation: SetOperation,
-    ) -> Result<(), Error> {
+    /// Announces the work of combining the sets or sorted sets at `keys`.
+    pub fn expect_combination<'k>(&self, keys: impl Iterator<Item = &'k [u8]> + Clone, operation: SetOperation) {
         let mut counts = keys.clone().map(|key| self.tx.member_count(key));
         let count = match operation {
             SetOperation::Union => counts.max(),
             SetOperation::Inter => counts.min(),
             SetOperation::Diff => counts.next(),
         };
-        budget::expect_work(count.unwrap_or(0), keys.clone().count() * ELEMENT_NS);
-        if !self.tx.has_pages() {
-            return Ok(());
-        }
-        ensure_memory(self.page_limit(), keys.map(|key| self.tx.paged_bytes(key, count.unwrap_or(0))).sum())
+        budget::expect_work(count.unwrap_or(0), keys.count() * ELEMENT_NS);
     }
 }
 
-/// The host, if it limits the pages that a call reads.
-pub type PageLimit<'h> = Option<&'h dyn Host>;
-
-#[inline]
-fn fits_spare_memory(host: &dyn Host, paged_bytes: usize) -> bool {
-    paged_bytes <= UNCHECKED_BYTES_MAX || paged_bytes as u64 * COPY_COUNT <= host.spare_memory_bytes()
+/// Checks the size of a result, also while it grows.
+#[derive(Clone, Copy)]
+pub struct ResultLimit<'h> {
+    /// `None` if there is no limit.
+    host: Option<&'h dyn Host>,
+    checked_bytes: usize,
 }
 
-/// Whether a command may read this many bytes of pages. If they exceed the spare memory, other values spill.
-///
-/// # Errors
-/// It may not; the text says why.
-#[inline]
-pub fn ensure_memory(limit: PageLimit<'_>, paged_bytes: usize) -> Result<(), Error> {
-    let fits = |host| fits_spare_memory(host, paged_bytes) || budget::claim_pages(paged_bytes * COPY_COUNT as usize);
-    if limit.is_none_or(fits) { Ok(()) } else { Err(TOO_MANY_PAGES) }
+impl ResultLimit<'_> {
+    /// Whether the command may hold a result of `bytes`. If that exceeds the spare memory, other values spill.
+    ///
+    /// # Errors
+    /// It may not; the text says why.
+    #[inline]
+    pub fn ensure(&mut self, bytes: usize) -> Result<(), Error> {
+        let Some(host) = self.host.filter(|_| self.checked_bytes < bytes) else { return Ok(()) };
+        let held_bytes = bytes as u64 * COPY_COUNT;
+        if host.spare_memory_bytes() < held_bytes && !budget::claim_pages(held_bytes as usize) {
+            return Err(TOO_LARGE);
+        }
+        self.checked_bytes = bytes + UNCHECKED_BYTES_MAX / 4;
+        Ok(())
+    }
 }

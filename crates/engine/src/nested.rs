@@ -17,7 +17,7 @@
 use crate::abort::Ending;
 use crate::call::{Call, Flow};
 use crate::error::{Error, Limit};
-use crate::room::{NO_MEMORY, limit_read_values};
+use crate::room::NO_MEMORY;
 use crate::route::Dispatch;
 use crate::run::{Resolved, Verdict, remember};
 use crate::spec::Flags;
@@ -107,7 +107,7 @@ impl<'c> Call<'c> {
         self.args = args;
         self.may_wait = false;
         self.tx.read_in_place();
-        limit_read_values(&mut self.tx);
+        self.tx.make_room();
         let is_read = spec.flags.has(Flags::READONLY);
         self.reply.begin_nested(is_read && self.mode.checks().memory);
         self.tx.set_db(self.session.db);

@@ -10,6 +10,7 @@ use crate::refuse;
 use crate::reserve::LARGE_BYTES;
 use crate::spec::{Flags, Spec};
 use keyspace::STRING_BYTES_MAX;
+use keyspace::pages::has_met_unreadable;
 use keyspace::reserve::Claim;
 use wire::args::Args;
 
@@ -102,6 +103,10 @@ impl Call<'_> {
     /// # Errors
     /// As [`Call::ensure_room`].
     pub fn ensure_room_for(&self, claim: Claim, more_bytes: usize) -> Result<(), Error> {
+        // What was made of a damaged page must not become an effect.
+        if has_met_unreadable() {
+            return Err(Error::Unreadable);
+        }
         SIZE_LIMITS.ensure_sum(self.tx.changed_bytes(), more_bytes)?;
         // Changes that can be undone are judged by their record.
         if more_bytes <= LARGE_BYTES || self.is_undoable() || !self.mode.checks().disk {

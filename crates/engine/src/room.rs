@@ -1,10 +1,10 @@
 //! Checks that the connection has memory for a command's work, before the command begins it.
 //!
-//! Deliberately not here: replies (`wire::reply_memory`), and the pages of collections (`loadable.rs`).
+//! Deliberately not here: replies (`wire::reply_memory`), and results that are made of pages (`loadable.rs`).
 
 use crate::error::{Error, Limit};
 use crate::spec::{Flags, Group, Spec};
-use budget::{Part, expect_work};
+use budget::expect_work;
 use keyspace::Tx;
 use wire::args::Args;
 use wire::reply::Reply;
@@ -45,20 +45,12 @@ pub fn ensure_elements_fit(reply: &Reply<'_>, count: usize, element_bytes: usize
     Ok(())
 }
 
-/// Keeps a transaction or a script that reads many spilled values from having them all in memory.
-#[inline]
-pub fn limit_read_values(tx: &mut Tx<'_>) {
-    if UNCHECKED_BYTES_MAX < tx.read_bytes() {
-        tx.spill_read_values(Part::Lua.bytes_max() / 4);
-    }
-}
-
 /// Checks a write at `offset` of a string, which fills the gap before it with zeros.
 #[inline]
 pub fn ensure_gap_fits(reply: &Reply<'_>, tx: &mut Tx<'_>, key: &[u8], offset: usize) -> Result<(), Error> {
-    if offset <= UNCHECKED_BYTES_MAX {
+    if offset <= UNCHECKED_BYTES_MAX || tx.is_paged(key) {
         return Ok(());
     }
-    let bytes = offset.saturating_sub(tx.string(key)?.map_or(0, |string| string.bytes().len()));
+    let bytes = offset.saturating_sub(tx.string_length(key)?.unwrap_or(0));
     ensure_elements_fit(reply, bytes >> 8, 1 << 8)
 }

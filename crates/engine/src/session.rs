@@ -176,6 +176,8 @@ pub struct Session {
     /// Whether the caller can finish replies that come in slices ([`Flow::Begun`](crate::Flow::Begun)). Otherwise
     /// replies are written whole.
     pub takes_slices: bool,
+    /// Whether the caller passes replies on without parsing them. Only then may a string come in slices.
+    pub takes_string_slices: bool,
 }
 
 /// The slots to which a pipeline has written.
@@ -237,6 +239,7 @@ impl Session {
             probes: false,
             pipeline_writes: PipelineWrites::None,
             takes_slices: false,
+            takes_string_slices: false,
         }
     }
 
@@ -255,6 +258,7 @@ impl Session {
             written: self.written,
             revealed: self.revealed,
             takes_slices: self.takes_slices,
+            takes_string_slices: self.takes_string_slices,
             lib_name: std::mem::take(&mut self.lib_name),
             lib_version: std::mem::take(&mut self.lib_version),
             ..Session::new(self.id, users)

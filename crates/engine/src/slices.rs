@@ -12,6 +12,9 @@
 //! back, its members are in other places, and the cursor may meet some of them twice, but misses none. Members are
 //! therefore counted, and a wrong count is treated like a change.
 //!
+//! A paged collection is read from an [`Excerpt`] instead, which needs no lock, and does not change. Such a reply is never taken back
+//! for a change, so its slices may be sent while later ones are read.
+//!
 //! Deliberately not here: what runs between two slices (the server). Inside MULTI and scripts replies are written
 //! whole, since all of their commands show one moment.
 //!
@@ -23,12 +26,15 @@ use crate::spec::Flags;
 use base::{DbId, TimeMs, Version};
 use journal::Position;
 use keyspace::entry::Stored;
+use keyspace::excerpt::{Excerpt, Item};
+use keyspace::fetch::ReadError;
 use keyspace::hash::{Field, Hash};
 use keyspace::list::{End, List};
 use keyspace::pages::catch_unreadable;
 use keyspace::partition::has_expired;
 use keyspace::set::Set;
 use keyspace::sorted_set::{Direction, Scored, SortedSet};
+use keyspace::stream::StreamEntry;
 use keyspace::value::Value;
 use keyspace::{Begin, Needs, Str, Tx};
 use std::ops::{ControlFlow, Range};
@@ -37,11 +43,15 @@ use wire::reply::{Mark, Protocol, Reply};
 /// A collection is sliced if the part that is shown takes at least this much memory. Anything smaller is written within
 /// a millisecond.
 const SHOWN_BYTES_MIN: usize = 128 << 10;
+/// A shorter part of a paged string is copied, which keeps its pages in memory.
+const STRING_BYTES_MIN: usize = 4 << 20;
 /// Elements in a full slice. Each of them probably costs a cache miss.
 const SLICE_COUNT_MAX: usize = 512;
 /// Bytes of reply in a full slice. The last element may exceed this; for sets and hashes, the last chain of about six
 /// elements.
 const SLICE_BYTES_MAX: usize = 256 << 10;
+/// Pages in a full slice of an excerpt.
+const SLICE_PAGES_MAX: usize = 16;
 /// Once this many bytes are written, they are moved out of the reply buffer, which thus does not grow with the
 /// collection.
 const ASIDE_BYTES_MIN: usize = 256 << 10;
@@ -78,6 +88,22 @@ pub enum SliceCursor {
         /// Whether scores are included.
         with_scores: bool,
     },
+    /// Paged entries of a stream.
+    Stream {
+        /// Their ranks.
+        ranks: Range<usize>,
+        /// Whether the newest is first.
+        is_reverse: bool,
+        /// Writes an entry.
+        put: fn(&mut Reply<'_>, &StreamEntry<'_>),
+        /// The rest of the reply, after them.
+        rest: Vec<u8>,
+    },
+    /// A paged string.
+    String {
+        /// Which of its bytes.
+        bytes: Range<usize>,
+    },
 }
 
 /// A reply that has begun.
@@ -99,10 +125,14 @@ pub struct Begun {
     walk: SliceCursor,
     /// Elements that the header announced and that are not written yet.
     left: usize,
+    /// The elements of a paged collection, and the position that they reveal.
+    excerpt: Option<(Excerpt, Position)>,
+    /// Whether a part has been sent.
+    is_sent: bool,
 }
 
 /// The result of writing a slice.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub enum Slice {
     /// More slices follow.
     More,
@@ -115,6 +145,8 @@ pub enum Slice {
     /// run again without [`Session::takes_slices`](crate::Session::takes_slices), and must keep doing so until it has
     /// finished. Otherwise a value that does not fit memory would be read and begun again for ever.
     Changed,
+    /// A page cannot be read, and a part of the reply has been sent. The connection must be closed.
+    Broken(ReadError),
 }
 
 impl Call<'_> {
@@ -128,10 +160,17 @@ impl Call<'_> {
     /// [`forget_caching`](crate::Session::forget_caching).
     pub fn begin_slices(&mut self, key: &[u8], start: Mark, count: usize, walk: SliceCursor) -> Flow {
         let found = self.tx.peek(key).expect("what is shown was just found");
-        let physical = self.tx.partitions().next().expect("its partition is locked").physical(self.tx.db());
+        let partition = self.tx.partitions().next().expect("its partition is locked");
+        let (ranks, is_reverse) = match &walk {
+            SliceCursor::Set { .. } | SliceCursor::Hash { .. } => (0..usize::MAX, false),
+            SliceCursor::List { next } => (*next..next + count, false),
+            SliceCursor::SortedSet { ranks, direction, .. } => (ranks.clone(), *direction == Direction::Descending),
+            SliceCursor::Stream { ranks, is_reverse, .. } => (ranks.clone(), *is_reverse),
+            SliceCursor::String { bytes } => (bytes.clone(), false),
+        };
         Flow::Begun(Box::new(Begun {
             db: self.tx.db(),
-            physical,
+            physical: partition.physical(self.tx.db()),
             key: key.into(),
             version: self.tx.entry(found).version(),
             expiry_cutoff: self.tx.expiry_cutoff(),
@@ -140,7 +179,23 @@ impl Call<'_> {
             start,
             walk,
             left: count,
+            excerpt: self.tx.excerpt(key, ranks, is_reverse).map(|excerpt| (excerpt, partition.revealed)),
+            is_sent: false,
         }))
+    }
+
+    /// Begins to reply with some bytes of the string at `key` in slices, if it is paged and they are many. Bytes beyond its end are left
+    /// out.
+    #[inline(never)]
+    pub fn begin_string_slices(&mut self, key: &[u8], bytes: Range<usize>) -> Option<Flow> {
+        let length = (self.may_slice() && self.session.takes_string_slices).then(|| self.tx.paged_length(key))??;
+        let bytes = bytes.start..bytes.end.min(length);
+        if bytes.len() < STRING_BYTES_MIN {
+            return None;
+        }
+        let start = self.reply.mark();
+        self.reply.raw(format!("${}\r\n", bytes.len()).as_bytes());
+        Some(self.begin_slices(key, start, 1, SliceCursor::String { bytes }))
     }
 }
 
@@ -157,6 +212,16 @@ pub fn is_large_part(bytes: usize, count: usize, of_count: usize) -> bool {
 }
 
 impl Begun {
+    /// If the slices so far may be sent, returns the position that the journal must hold first.
+    pub fn sendable(&self) -> Option<Position> {
+        self.excerpt.as_ref().map(|(_, revealed)| *revealed)
+    }
+
+    /// Notes that the buffer has been sent, and is empty.
+    pub fn note_sent(&mut self) {
+        (self.start, self.is_sent) = (Reply::new(&mut Vec::new(), self.protocol).mark(), true);
+    }
+
     /// Appends the next slice to the reply in `out`. Nothing else may have been appended in between.
     ///
     /// # Cost
@@ -170,15 +235,22 @@ impl Begun {
         scratch: &mut Scratch,
     ) -> Slice {
         let Scratch { effects, garbage, apart, memory, .. } = scratch;
-        let mut reply = Reply::with_apart(out, self.protocol, apart).limited(memory, true);
-        let partition = engine.keyspace.partition_of(&self.key);
-        let begin = Begin { db: self.db, now: moment.now, clock: moment.clock, no_touch: true };
-        let tx = Tx::begin_command(engine.keyspace, engine.journal, &[partition], || self.needs, begin, effects);
-        let written = tx.ok().and_then(|tx| {
-            // After a damaged page, the command runs again, and replies with the error.
-            let is_last = catch_unreadable(|| self.write(&tx, &mut reply)).ok()??;
-            Some((is_last, tx.commit(garbage).revealed))
-        });
+        let mut reply = Reply::with_apart(out, self.protocol, apart).limited(memory, !self.is_sent);
+        // After a damaged page, the command runs again, and replies with the error.
+        let written = if let Some(revealed) = self.sendable() {
+            match self.write_excerpt(&mut reply) {
+                Err(error) if self.is_sent => return Slice::Broken(error),
+                written => written.ok().map(|is_last| (is_last, revealed)),
+            }
+        } else {
+            let partition = engine.keyspace.partition_of(&self.key);
+            let begin = Begin { db: self.db, now: moment.now, clock: moment.clock, no_touch: true };
+            let tx = Tx::begin_command(engine.keyspace, engine.journal, &[partition], || self.needs, begin, effects);
+            tx.ok().and_then(|tx| {
+                let is_last = catch_unreadable(|| self.write(&tx, &mut reply)).ok()??;
+                Some((is_last, tx.commit(garbage).revealed))
+            })
+        };
         if matches!(written, Some((false, _))) && ASIDE_BYTES_MIN <= reply.since(self.start).len() {
             reply.put_aside(self.start);
         }
@@ -195,6 +267,30 @@ impl Begun {
             Some((true, revealed)) => Slice::Last { revealed },
             Some((false, _)) => Slice::More,
         }
+    }
+
+    /// Returns whether that was the last slice.
+    fn write_excerpt(&mut self, reply: &mut Reply<'_>) -> Result<bool, ReadError> {
+        let (excerpt, _) = self.excerpt.as_mut().expect("the caller has checked it");
+        for _ in 0..SLICE_PAGES_MAX {
+            excerpt.read_next(|item| match (item, &self.walk) {
+                (Item::Field(field), _) if has_expired(field.expires, self.expiry_cutoff) => {}
+                (Item::Field(field), SliceCursor::Hash { put, .. }) => put(reply, &field),
+                (Item::Scored(scored), SliceCursor::SortedSet { with_scores, .. }) => {
+                    put_scored(reply, scored, *with_scores);
+                }
+                (Item::Entry(entry), SliceCursor::Stream { put, .. }) => put(reply, &entry),
+                (Item::Bytes(bytes), SliceCursor::String { .. }) => reply.raw(bytes),
+                (Item::Bytes(bytes), _) => reply.bulk(bytes),
+                _ => unreachable!("the cursor is one for the type of the key"),
+            })?;
+        }
+        match &self.walk {
+            SliceCursor::Stream { rest, .. } if excerpt.is_empty() => reply.raw(rest),
+            SliceCursor::String { .. } if excerpt.is_empty() => reply.raw(b"\r\n"),
+            _ => {}
+        }
+        Ok(excerpt.is_empty())
     }
 
     /// Returns whether that was the last slice; `None` when the key may have changed.

@@ -15,9 +15,8 @@ use base::{PartitionId, Reader, Truncated, Version};
 use journal::{RecordHead, RecordKind};
 use smallvec::SmallVec;
 
-/// A record of several effects that exceeds this size is not used as a home. Otherwise reading one value back could
-/// read a MULTI of megabytes.
-const SHARED_HOME_BYTES_MAX: usize = 64 << 10;
+/// A larger record is the home only of a value that is most of it, because reading a value reads its whole record.
+const SHARED_HOME_BYTES_MAX: usize = 8 << 10;
 
 /// What a record changes in one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,9 +67,10 @@ pub fn encode_several<'a>(batches: impl Iterator<Item = Batch<'a>> + Clone) -> V
     body
 }
 
-/// The home for the values in a record of this size: `home`, or `Home::NONE` if reading one back would cost too much.
-pub fn home_in(home: Home, body_bytes: usize, effect_count: u32) -> Home {
-    if effect_count > 1 && body_bytes > SHARED_HOME_BYTES_MAX { Home::NONE } else { home }
+/// The home for a value in a record of this size: `home`, or `Home::NONE` if reading it back would cost too much.
+#[inline]
+pub fn home_in(home: Home, body_bytes: usize, value_bytes: usize) -> Home {
+    if body_bytes <= SHARED_HOME_BYTES_MAX.max(2 * value_bytes) { home } else { Home::NONE }
 }
 
 /// One value written out whole, by a merge or before it is spilled.

@@ -8,6 +8,7 @@
 //!
 //! entry   db:u8 kind:u8 form:u8 key version:varint revision:varint expires access:varint value
 //! value   form 0: image     form 1: home:u64 value_bytes:varint     form 6: head:bytes
+//!         form 7: as form 1, then the expires of the hash's next field
 //! pages   db:u8 kind:u8 form:u8=5 key piece:bytes                             before the entry of a paged collection
 //! ```
 //! Little-endian; `key`, `image` and `expires` as in effects. Each crc is CRC-32C of the bytes before it in the same
@@ -24,7 +25,7 @@
 //!
 //! Deliberately not here: files. Blocks are written to byte buffers and read from them.
 
-use crate::databases::PHYSICAL_DB_COUNT;
+use crate::databases::{CATALOG_DB, LIBRARY_DB, PHYSICAL_DB_COUNT, annotated_db};
 use crate::effect::{put_expires, read_expires};
 use crate::entry::{EntryRef, Home, Meta, Payload, Stored};
 use crate::pages::{Rebuild, Snapshot};
@@ -58,6 +59,7 @@ const FORM_WHOLE: u8 = 3;
 const FORM_ABORTED: u8 = 4;
 const FORM_PAGES: u8 = 5;
 const FORM_PAGED: u8 = 6;
+const FORM_HOME_EXPIRING: u8 = 7;
 
 /// Where a checkpoint begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -206,7 +208,7 @@ impl BlockWriter {
                 let key = entry.key().to_vec();
                 self.large.push(Large { db, kind: entry.kind(), key, attempt_count: 0, piece_count: 0, paged: None });
             } else {
-                put_entry(&mut self.body, db, &entry);
+                put_entry(&mut self.body, partition, db, &entry);
                 self.entry_count += 1;
             }
         })
@@ -285,7 +287,7 @@ impl BlockWriter {
     /// Adds a key as it is now, if it exists.
     fn add_key(&mut self, partition: &Partition, db: u8, key: &[u8]) {
         if let Some(place) = partition.find(db, key) {
-            put_entry(&mut self.body, db, &partition.index(db).entry(place));
+            put_entry(&mut self.body, partition, db, &partition.index(db).entry(place));
             self.entry_count += 1;
         }
     }
@@ -351,14 +353,19 @@ fn put_properties(out: &mut Vec<u8>, meta: &Meta) {
     put_varint(out, u64::from(meta.access));
 }
 
-fn put_entry(out: &mut Vec<u8>, db: u8, entry: &EntryRef<'_>) {
+fn put_entry(out: &mut Vec<u8>, partition: &Partition, db: u8, entry: &EntryRef<'_>) {
     let meta = entry.meta();
     let by_home = meta.home.is_known() && !stays_resident(entry) && !matches!(entry.stored(), Stored::Int(_));
-    put_head(out, db, entry.kind(), if by_home { FORM_HOME } else { FORM_IMAGE }, entry.key());
+    let deadline = (by_home && entry.kind() == Kind::Hash).then(|| partition.fields_deadline(db, entry)).flatten();
+    let form = if by_home { deadline.map_or(FORM_HOME, |_| FORM_HOME_EXPIRING) } else { FORM_IMAGE };
+    put_head(out, db, entry.kind(), form, entry.key());
     put_properties(out, &meta);
     if by_home {
         out.extend_from_slice(&meta.home.0.to_le_bytes());
         put_varint(out, entry.value_bytes() as u64);
+        if deadline.is_some() {
+            put_expires(out, deadline);
+        }
         return;
     }
     match entry.stored() {
@@ -409,6 +416,9 @@ pub fn load(bytes: &[u8], partition: &mut Partition) -> Result<Loaded, Refusal> 
 
 /// As [`load`], but streams the file. `read` fills a buffer from the given offset and returns the number of bytes read,
 /// which is short only at the end of the file.
+///
+/// Once the [headroom](crate::headroom) is used up, values are spilled or paged. If the journal is not open yet, they are left out
+/// instead, and [`Partition::is_partial`] is set.
 ///
 /// # Errors
 /// As [`load`], and those of `read`.
@@ -543,7 +553,8 @@ struct PartialValue {
     db: u8,
     kind: Kind,
     key: Vec<u8>,
-    value: Assembly,
+    /// `None` if it is left out.
+    value: Option<Assembly>,
 }
 
 impl Loader<'_> {
@@ -575,12 +586,12 @@ impl Loader<'_> {
             FORM_PAGES => {
                 return self.pages.get_or_insert_with(|| Rebuild::new(&self.partition.pager)).add(reader.bytes()?);
             }
-            FORM_IMAGE | FORM_HOME | FORM_PAGED
+            FORM_IMAGE | FORM_HOME | FORM_HOME_EXPIRING | FORM_PAGED
                 if self.partial.is_none() && self.pages.is_some() == (form == FORM_PAGED) => {}
             _ => return Err(Truncated),
         }
         let mut meta = read_properties(reader)?;
-        let payload = if form == FORM_HOME {
+        let payload = if matches!(form, FORM_HOME | FORM_HOME_EXPIRING) {
             meta.home = Home(reader.u64()?);
             if !meta.home.is_known() || meta.home.0 >> journal::POSITION_BITS != 0 {
                 return Err(Truncated);
@@ -596,20 +607,62 @@ impl Loader<'_> {
                 kind => Payload::Boxed { value: Box::new(Value::decode_image(kind, image)?), image_bytes: 0 },
             }
         };
-        if self.partition.loaded_dbs >> db & 1 == 1 {
-            self.partition.restore(db, key, payload, &meta);
+        let deadline = if form == FORM_HOME_EXPIRING { read_expires(reader)? } else { None };
+        let bytes = match &payload {
+            Payload::Inline(bytes) => bytes.len(),
+            Payload::Boxed { value, .. } => value.bytes(),
+            Payload::Int(_) | Payload::Spilled { .. } => 0,
+        };
+        let is_wanted = self.is_selected(db) && (form != FORM_IMAGE || !self.leaves_out(db, kind));
+        if is_wanted && self.partition.restore(db, key, payload, &meta) {
+            if deadline.is_some() {
+                self.partition.set_spilled_deadline(db, key, deadline);
+            }
+            self.limit_memory(db, key, bytes);
         }
         self.entry_count += 1;
         Ok(())
     }
 
+    fn is_selected(&self, db: u8) -> bool {
+        self.partition.loaded_dbs >> db & 1 == 1
+    }
+
+    /// Whether a value is left out, because it neither fits the headroom nor can be written.
+    fn leaves_out(&mut self, db: u8, kind: Kind) -> bool {
+        let (pager, is_data) = (&self.partition.pager, db < LIBRARY_DB || annotated_db(db).is_some());
+        let leaves_out = is_data && kind != Kind::Queue && !pager.is_attached() && pager.headroom().is_used_up();
+        self.partition.is_partial |= leaves_out;
+        leaves_out
+    }
+
+    /// Counts a value of `bytes` against the headroom, and releases it if that is used up.
+    fn limit_memory(&mut self, db: u8, key: &[u8], bytes: usize) {
+        let pager = &self.partition.pager;
+        pager.headroom().take(bytes);
+        if pager.headroom().is_used_up() && pager.is_attached() && !matches!(db, LIBRARY_DB | CATALOG_DB) {
+            self.partition.release(db, key);
+        }
+    }
+
     fn piece(&mut self, db: u8, kind: Kind, key: &[u8], changes: &[u8]) -> Result<(), Truncated> {
+        let (is_wanted, pager) = (self.is_selected(db) && !self.leaves_out(db, kind), &self.partition.pager);
         let partial = match &mut self.partial {
             Some(partial) if partial.db == db && partial.kind == kind && partial.key == key => partial,
             Some(_) => return Err(Truncated),
-            none => none.insert(PartialValue { db, kind, key: key.to_vec(), value: Assembly::new(kind)? }),
+            none => none.insert(PartialValue {
+                db,
+                kind,
+                key: key.to_vec(),
+                value: Some(Assembly::new(kind)?.with_pager(pager)),
+            }),
         };
-        partial.value.add(changes)
+        partial.value.take_if(|_| !is_wanted);
+        if let Some(value) = &mut partial.value {
+            value.add(changes)?;
+            value.limit_memory();
+        }
+        Ok(())
     }
 
     fn whole(&mut self, db: u8, kind: Kind, key: &[u8], reader: &mut Reader<'_>) -> Result<(), Truncated> {
@@ -623,8 +676,9 @@ impl Loader<'_> {
         if Version::MAX < until {
             return Err(Truncated);
         }
-        if self.partition.loaded_dbs >> db & 1 == 1 {
-            self.partition.restore_pieces(db, key, partial.value.finish(), &meta, until);
+        if let Some(value) = partial.value {
+            self.partition.restore_pieces(db, key, value.finish(), &meta, until);
+            self.limit_memory(db, key, 0);
         }
         self.entry_count += 1;
         Ok(())

@@ -12,7 +12,7 @@
 //!
 //! Deliberately not here: locks, and reading spilled values.
 
-use crate::databases::PHYSICAL_DB_COUNT;
+use crate::databases::TRANSFERS_DB;
 use crate::entry::{EntryRef, Stored};
 use crate::hasher::hash_bytes;
 use crate::list::End;
@@ -30,7 +30,7 @@ use std::ops::{ControlFlow, Range};
 /// Increment this whenever the checksum of any value changes. Nodes of different formats are not compared.
 const FORMAT: u64 = 1;
 /// The position after all keys of a partition. A position is a physical database, followed by a scan cursor.
-pub const POSITION_END: u64 = (PHYSICAL_DB_COUNT as u64) << CURSOR_BITS;
+pub const POSITION_END: u64 = (TRANSFERS_DB as u64) << CURSOR_BITS;
 /// Longest string that is hashed while keys are listed.
 const SHORT_BYTES_MAX: usize = 256;
 /// The work of one step, in bytes.
@@ -191,6 +191,9 @@ impl ValueChecksum {
     /// The elements that the next step reads, at most.
     pub fn reach(&self, value: &Value) -> Reach<'static> {
         match (value, self.stream) {
+            (Value::PagedBytes(_), _) => {
+                Reach::Indexes((self.count * STEP_BYTES) as i64, ((self.count + 1) * STEP_BYTES) as i64)
+            }
             (Value::Stream(_), None) => Reach::FromId(StreamId::MIN),
             (_, Some(StreamCursor::Entries(from))) => Reach::FromId(from),
             _ => Reach::Indexes(self.count as i64, (self.count + STEP_BYTES / ELEMENT_BYTES + 1) as i64),
@@ -236,6 +239,12 @@ impl ValueChecksum {
     fn add_value(&mut self, value: &Value) -> bool {
         match value {
             Value::Bytes(bytes) => self.add_string(bytes),
+            Value::PagedBytes(string) => {
+                let (start, mut part) = (self.count * STEP_BYTES, Vec::new());
+                string.append_to(start..start + STEP_BYTES, &mut part);
+                _ = self.add_indexed(&[&part]);
+                string.length() <= start + STEP_BYTES
+            }
             Value::Hash(hash) => self.add_scanned(hash.len(), |this, cursor| {
                 hash.scan(cursor, 1, |field| _ = this.add(&[time_bits(field.expires)], &[field.name, field.value]))
             }),
@@ -372,7 +381,7 @@ mod tests {
     fn partition_of(keys: impl Iterator<Item = Vec<u8>>) -> Partition {
         let mut partition = Partition::new(PartitionId(0));
         let meta = Meta { version: Version(1), home: Home::NONE, expires: None, revision: 1, access: 0 };
-        keys.for_each(|key| partition.restore(key[key.len() - 1] % 3, &key, Payload::Inline(b"value"), &meta));
+        keys.for_each(|key| _ = partition.restore(key[key.len() - 1] % 3, &key, Payload::Inline(b"value"), &meta));
         partition
     }
 

@@ -9,6 +9,7 @@
 //! 49       names of blobs (`names.rs`)
 //! 50       bodies of small blobs
 //! 51       the catalog (`catalog.rs`)
+//! 52       transfers, which differ between the members of a cluster (`partition/transfer.rs`)
 //! ```
 //!
 //! Clients cannot SELECT 16 and above, so commands that scan, count, flush or evict keys never see those databases.
@@ -36,8 +37,11 @@ pub const BODIES_DB: u8 = NAMES_DB + 1;
 pub const CATALOG_DB: u8 = BODIES_DB + 1;
 /// The partition that has the whole catalog.
 pub const CATALOG_PARTITION: PartitionId = LIBRARY_PARTITION;
+/// The physical database of transfers. It must be the last one.
+pub const TRANSFERS_DB: u8 = CATALOG_DB + 1;
+
 /// How many physical databases there are.
-pub const PHYSICAL_DB_COUNT: u8 = CATALOG_DB + 1;
+pub const PHYSICAL_DB_COUNT: u8 = TRANSFERS_DB + 1;
 
 /// The physical database with the annotations of the keys in `db`. An annotation has the name of its key.
 ///

@@ -38,7 +38,7 @@ impl Partition {
             put(&mut out, format_args!(" {db}"));
         }
         out.push('\n');
-        for db in 0..self.dbs.len() as u8 {
+        for db in 0..crate::databases::TRANSFERS_DB {
             self.dump_db(db, fetch, &mut out)?;
         }
         Ok(out)
@@ -95,6 +95,11 @@ fn put_image(out: &mut String, kind: Kind, image: &[u8]) {
 fn put_value(out: &mut String, value: &Value) {
     match value {
         Value::Bytes(bytes) => put_quoted(out, bytes),
+        Value::PagedBytes(string) => {
+            let mut bytes = Vec::new();
+            string.append_to(0..string.length(), &mut bytes);
+            put_quoted(out, &bytes);
+        }
         Value::Hash(hash) => put_hash(out, hash),
         Value::List(list) => list.for_each(|element| {
             put_quoted(out, &element.bytes());

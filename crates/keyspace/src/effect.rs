@@ -15,7 +15,8 @@
 //! Effects on collections have a file for each type in the folder `effect`.
 //!
 //! An effect names a physical database (`databases.rs`). Its result depends only on its key's state, its own bytes and
-//! the batch's timestamp, which decides what has expired. It never depends on another key, a clock or a random number.
+//! the batch's timestamp, which decides what has expired. It never depends on a clock or a random number. Only those of a
+//! transfer read another key (`effect/transfer.rs`).
 //!
 //! Invariant: `decode` returns what `put_*` wrote. Malformed bytes from a disk or a peer cause an error, never a panic.
 
@@ -29,6 +30,7 @@ pub mod run;
 mod set;
 pub mod sorted_set;
 pub mod stream;
+mod transfer;
 
 pub use document::{Splices, put_splices};
 pub use filter::FilterChange;
@@ -36,6 +38,7 @@ pub(crate) use gathered::Gathered;
 pub use hash::{HashChange, put_hash_delete, put_hash_expire, put_hash_set};
 pub use list::{ListChange, put_list_insert, put_list_push, put_list_remove, put_list_set, put_list_trim};
 pub use set::{SetChange, put_set_add, put_set_remove};
+pub use transfer::{TransferId, put_transfer_in, put_transfer_out};
 
 use self::queue::QueueChange;
 use self::run::RunChange;
@@ -172,6 +175,24 @@ pub enum Effect<'a> {
         /// How.
         change: RunChange<'a>,
     },
+    /// The value of a key is stored as a transfer.
+    TransferOut {
+        /// The name of the transfer.
+        key: &'a [u8],
+        /// The physical database of the key that has the value.
+        source_db: u8,
+        /// That key.
+        source: &'a [u8],
+    },
+    /// The key gets the value of a transfer.
+    TransferIn {
+        /// Name.
+        key: &'a [u8],
+        /// When it expires, if it does.
+        expires: Option<TimeMs>,
+        /// The transfer.
+        id: TransferId<'a>,
+    },
     /// Blob files became referenced or unreferenced. No key changes.
     BlobFiles {
         /// The files that are now referenced.
@@ -240,6 +261,8 @@ impl<'a> Effect<'a> {
             | Effect::Queue { key, .. }
             | Effect::Json { key, .. }
             | Effect::Bloom { key, .. }
+            | Effect::TransferOut { key, .. }
+            | Effect::TransferIn { key, .. }
             | Effect::Run { key, .. } => Some(key),
             Effect::BlobFiles { .. } | Effect::FlushDb | Effect::SwapDbs { .. } => None,
         }
@@ -249,6 +272,21 @@ impl<'a> Effect<'a> {
     #[inline]
     pub fn is_put(&self) -> bool {
         matches!(self, Effect::PutString { .. } | Effect::PutImage { .. })
+    }
+
+    /// Whether it replaces or removes the key's value, whatever that was.
+    #[inline]
+    pub fn is_blind(&self) -> bool {
+        self.is_put() || matches!(self, Effect::Delete { .. } | Effect::TransferOut { .. } | Effect::TransferIn { .. })
+    }
+
+    /// The bytes of the value that it puts; 0 if it is no put.
+    #[inline]
+    pub fn put_bytes(&self) -> usize {
+        match self {
+            Effect::PutString { value: bytes, .. } | Effect::PutImage { image: bytes, .. } => bytes.len(),
+            _ => 0,
+        }
     }
 
     /// Reads the next effect and the physical database it is for.
@@ -304,6 +342,7 @@ impl<'a> Effect<'a> {
             t if filter::TAGS.contains(&t) => {
                 Effect::Bloom { key: reader.bytes()?, change: FilterChange::decode(t, reader)? }
             }
+            t if transfer::TAGS.contains(&t) => transfer::decode(t, db, reader)?,
             t if queue::TAGS.contains(&t) => {
                 Effect::Queue { key: reader.bytes()?, change: QueueChange::decode(t, reader)? }
             }
@@ -495,6 +534,7 @@ mod tests {
         all.extend(stream::one_of_each());
         all.extend(queue::one_of_each());
         all.extend(run::one_of_each());
+        all.extend(transfer::one_of_each());
         all
     }
 

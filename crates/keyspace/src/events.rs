@@ -90,7 +90,7 @@ impl Interests {
 
     /// Whether keys have annotations, which transactions must keep up to date (`annotations.rs`).
     #[inline]
-    pub(crate) fn follows_annotations(self) -> bool {
+    pub fn follows_annotations(self) -> bool {
         self.0 & Self::ANNOTATIONS != 0
     }
 

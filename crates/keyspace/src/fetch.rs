@@ -7,7 +7,7 @@
 use crate::batch::{self, Image};
 use crate::effect::Effect;
 use crate::entry::Entry;
-use crate::pages::{PageId, is_page_record};
+use crate::pages::{PageId, read_page};
 use base::{PartitionId, Reader, SharedBytes, Version, Wait};
 use env::ReadMode;
 use journal::{Journal, Offline, Position, ReadNow, RecordHead, RecordKind};
@@ -56,9 +56,6 @@ pub(crate) fn record_of(entry: &Entry) -> (Position, usize) {
 
 /// Finds the wanted value in the body of its home record.
 fn value_in<'a>(head: &RecordHead, body: &'a [u8], wanted: &Spilled) -> Result<Option<&'a [u8]>, base::Truncated> {
-    if wanted.page.is_some() {
-        return Ok((head.kind == RecordKind::Image && is_page_record(body)).then_some(body));
-    }
     if head.kind == RecordKind::Image {
         let mut reader = Reader::new(body);
         while !reader.is_empty() {
@@ -144,8 +141,7 @@ impl std::error::Error for ReadError {
 /// The record is damaged, or does not hold the value. `Journal(SegmentUnknown)`: merge has removed the segment
 /// meanwhile, and the key has another home or none.
 pub fn read(journal: &Journal, wanted: &Spilled, mode: ReadMode) -> Result<Option<SharedBytes>, ReadError> {
-    let read =
-        || read_with(wanted, |buffer| journal.read_expecting(wanted.position, wanted.record_bytes, mode, buffer));
+    let read = || read_with(wanted, |position, bytes, buffer| journal.read_expecting(position, bytes, mode, buffer));
     if mode == ReadMode::Wait { env::waiting(Wait::Disk, read) } else { read() }
 }
 
@@ -154,16 +150,19 @@ pub fn read(journal: &Journal, wanted: &Spilled, mode: ReadMode) -> Result<Optio
 /// # Errors
 /// As [`read`].
 pub fn read_offline(journal: &Offline, wanted: &Spilled) -> Result<SharedBytes, ReadError> {
-    let value = read_with(wanted, |buffer| journal.read(wanted.position, buffer))?;
+    let value = read_with(wanted, |position, _, buffer| journal.read(position, buffer))?;
     value.ok_or(ReadError::NotThere { position: wanted.position })
 }
 
 fn read_with(
     wanted: &Spilled,
-    read: impl FnOnce(&mut Vec<u8>) -> Result<ReadNow, journal::Error>,
+    mut read: impl FnMut(Position, usize, &mut Vec<u8>) -> Result<ReadNow, journal::Error>,
 ) -> Result<Option<SharedBytes>, ReadError> {
+    if wanted.page.is_some() {
+        return read_page(wanted.position, wanted.record_bytes, &mut read);
+    }
     let mut buffer = Vec::new();
-    let (head, body) = match read(&mut buffer).map_err(ReadError::Journal)? {
+    let (head, body) = match read(wanted.position, wanted.record_bytes, &mut buffer).map_err(ReadError::Journal)? {
         ReadNow::Record(head, body) => (head, body),
         ReadNow::WouldBlock => return Ok(None),
     };

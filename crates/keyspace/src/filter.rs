@@ -76,11 +76,18 @@ impl BloomFilter {
         (self.shape.bytes() as usize).div_ceil(BLOCK_BYTES)
     }
 
-    fn block(&self, index: usize) -> &[u8] {
-        match self.pages.as_ref().and_then(|pages| pages.at(index)) {
-            Some((_, element)) => block_of(element),
-            None => &self.rest[index - self.paged_count()],
+    fn with_block<R: Default>(&self, index: usize, read: impl FnOnce(&[u8]) -> R) -> R {
+        match self.pages.as_ref().filter(|pages| index < pages.len()) {
+            Some(pages) => pages.with_rank(index, |(_, element)| read(block_of(element))),
+            // A block is missing only if the page for it could not be read.
+            None => self.rest.get(index - self.paged_count()).map(|block| read(block)),
         }
+        .unwrap_or_default()
+    }
+
+    fn byte_at(&self, position: u64) -> u8 {
+        let (index, at, _) = locate(position);
+        self.with_block(index, |block| block.get(at).copied().unwrap_or(0))
     }
 
     /// Calls `visit` with each block from `first` on, until it breaks. Keeps only a few of the pages that it reads.
@@ -94,21 +101,20 @@ impl BloomFilter {
     }
 
     fn change_block(&mut self, index: usize, change: impl FnOnce(&mut [u8; BLOCK_BYTES])) {
-        let (old, mut whole, paged_count) = (self.block(index), [0; BLOCK_BYTES], self.paged_count());
-        whole.iter_mut().zip(old).for_each(|(byte, old)| *byte = *old);
+        let (mut whole, paged_count) = ([0; BLOCK_BYTES], self.paged_count());
+        self.with_block(index, |old| whole.iter_mut().zip(old).for_each(|(byte, old)| *byte = *old));
         change(&mut whole);
         let new = &whole[..whole.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)];
         if let Some(pages) = self.pages.as_mut().filter(|_| index < paged_count) {
             pages.replace_at(index, &[], [&(index as u32).to_le_bytes(), new]);
-        } else {
-            let old = std::mem::replace(&mut self.rest[index - paged_count], new.into());
+        } else if let Some(block) = self.rest.get_mut(index - paged_count) {
+            let old = std::mem::replace(block, new.into());
             self.rest_bytes = self.rest_bytes + new.len() - old.len();
         }
     }
 
     fn is_set(&self, position: u64) -> bool {
-        let (index, at, mask) = locate(position);
-        self.block(index).get(at).is_some_and(|byte| byte & mask != 0)
+        self.byte_at(position) & locate(position).2 != 0
     }
 
     /// Whether the item was probably added.
@@ -121,7 +127,9 @@ impl BloomFilter {
         let positions = self.shape.positions(item).next();
         for position in positions.into_iter().flatten() {
             let (index, at, mask) = locate(position);
-            if let Some(byte) = index.checked_sub(self.paged_count()).and_then(|index| self.rest[index].get_mut(at)) {
+            if let Some(byte) =
+                index.checked_sub(self.paged_count()).and_then(|index| self.rest.get_mut(index)?.get_mut(at))
+            {
                 *byte |= mask;
             } else if !self.is_set(position) {
                 self.change_block(index, |block| block[at] |= mask);
@@ -157,10 +165,7 @@ impl BloomFilter {
 
     /// Saves what `change` is about to change in an unpaged filter.
     pub(crate) fn save(&self, change: FilterChange<'_>) -> SavedBits {
-        let byte_at = |position: u64| {
-            let (index, at, _) = locate(position);
-            ((position / 8) as usize, smallvec![self.block(index).get(at).copied().unwrap_or(0)])
-        };
+        let byte_at = |position: u64| ((position / 8) as usize, smallvec![self.byte_at(position)]);
         let bytes = match change {
             FilterChange::Shape(_) => Vec::new(),
             FilterChange::Add(item) => self.shape.positions(item).next().into_iter().flatten().map(byte_at).collect(),

@@ -1,6 +1,7 @@
 //! All partitions of a node, each behind its own lock.
 
 use crate::events::{Interests, Listener};
+use crate::headroom::Headroom;
 use crate::locks::SlotLocks;
 use crate::names::BlobFileChanges;
 use crate::partition::Partition;
@@ -34,6 +35,10 @@ pub struct Keyspace {
     pub slot_locks: Arc<SlotLocks>,
     /// The bytes of the databases that have a quota.
     pub usage: Box<Usage>,
+    /// The memory that values and pages may still take.
+    pub headroom: Arc<Headroom>,
+    /// See [`Keyspace::forbid_transfers`].
+    transfer_bans: AtomicUsize,
     /// See [`Keyspace::set_keeps_expired`].
     keeps_expired: AtomicBool,
     /// See [`Keyspace::set_rejects_when_busy`].
@@ -60,8 +65,16 @@ impl Keyspace {
         assert!(partition_count.is_power_of_two(), "partitions must divide the slots evenly");
         assert!(partition_count <= base::ids::PARTITION_COUNT_MAX, "too many partitions");
         let standard = BlockLimits::STANDARD;
+        let headroom = Arc::<Headroom>::default();
+        let empty = |id| {
+            let partition = Partition::new(PartitionId(id));
+            partition.pager.set_headroom(&headroom);
+            Padded(Mutex::new(partition))
+        };
         Keyspace {
-            partitions: (0..partition_count).map(|id| Padded(Mutex::new(Partition::new(PartitionId(id))))).collect(),
+            partitions: (0..partition_count).map(empty).collect(),
+            headroom,
+            transfer_bans: AtomicUsize::new(0),
             slot_shift: (SLOT_COUNT / partition_count).trailing_zeros(),
             share: ShareState::default(),
             slot_locks: Arc::default(),
@@ -84,12 +97,28 @@ impl Keyspace {
     pub fn take_partitions_of(&self, source: &Keyspace) {
         for id in self.ids() {
             let loaded = source.lock(id).replace(Partition::new(id));
+            loaded.pager.set_headroom(&self.headroom);
             let mut partition = self.lock(id);
             let former = partition.replace(loaded);
             _ = self.account_memory(&mut partition);
             // The keys are freed without the lock.
             drop((partition, former));
         }
+    }
+
+    /// Whether any partition [is partial](Partition::is_partial).
+    pub fn is_partial(&self) -> bool {
+        self.ids().any(|id| self.lock(id).is_partial)
+    }
+
+    /// Keeps transactions from making transfers, until as many calls with `false` follow. A split needs that, because the new shard
+    /// gets only some of the keys.
+    pub fn forbid_transfers(&self, forbids: bool) {
+        self.transfer_bans.fetch_add(if forbids { 1 } else { usize::MAX }, Ordering::SeqCst);
+    }
+
+    pub(crate) fn allows_transfers(&self) -> bool {
+        self.headroom.formats().has_large_values && self.transfer_bans.load(Ordering::SeqCst) == 0
     }
 
     /// Records the blob file changes of the batch that ends at `end`. The batch's partition must still be locked.

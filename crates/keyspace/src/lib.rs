@@ -9,7 +9,7 @@
 //! | what the journal holds | `batch` and `effect`: the layout of records and of changes |
 //! | how a record becomes state again | `replay` |
 //! | how a data type is kept in memory | `string`, `hash`, `list`, `set`, `sorted_set`, `stream`, `queue`, `filter` |
-//! | how a collection can be larger than memory | `pages` |
+//! | how a collection can be larger than memory | `pages`, `headroom` |
 //! | how buckets and blob names are stored | `names`, `run` |
 //! | which keys a shard serves | `share` |
 //! | how replicas are compared | `checksums` |
@@ -27,10 +27,12 @@ pub mod digest;
 pub mod effect;
 pub mod entry;
 pub mod events;
+pub mod excerpt;
 pub mod fetch;
 pub mod filter;
 pub mod hash;
 pub mod hasher;
+pub mod headroom;
 pub mod index;
 pub mod keyspace;
 pub mod library;
@@ -42,6 +44,7 @@ pub mod moment;
 pub mod names;
 mod packed;
 mod paged;
+pub mod paged_bytes;
 pub mod pages;
 pub mod partition;
 pub mod pieces;

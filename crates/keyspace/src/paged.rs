@@ -2,12 +2,13 @@
 //!
 //! The *head* is what a collection has apart from its pages: `page_bytes_max:varint`, followed by the head of its type. A set
 //! has that of its map, and a list nothing. A stream has that of its entries, then `image:bytes` without what is in pages, then
-//! that of each group. A Bloom filter has its header.
+//! that of each group. A Bloom filter has its header, and a string its length.
 
 use crate::fetch::{ReadError, Spilled};
 use crate::filter::BloomFilter;
 use crate::hash::{self, Hash};
 use crate::list::{self, List};
+use crate::paged_bytes::PagedBytes;
 use crate::pages::{Load, Lost, NameMap, PageId, PageMap, Reach, Rebuild, ranks_between};
 use crate::set::Set;
 use crate::sorted_set::{self, SortedSet};
@@ -62,6 +63,7 @@ impl Value {
             Value::SortedSet(set) => set.paged().map(|set| smallvec![&set.scores.pages, &set.order]),
             Value::List(list) => list.paged().map(|list| smallvec![&list.pages]),
             Value::Stream(stream) => Some(stream.maps().collect()),
+            Value::PagedBytes(string) => Some(smallvec![&string.pages]),
             Value::Bytes(_) | Value::Queue(_) | Value::Run(_) | Value::Json(_) => None,
             Value::Bloom(filter) => filter.pages.as_deref().map(|pages| smallvec![pages]),
         };
@@ -78,6 +80,7 @@ impl Value {
             (Value::SortedSet(set), 1) => Some(&mut set.paged_mut()?.order),
             (Value::List(list), 0) => Some(&mut list.paged_mut()?.pages),
             (Value::Stream(stream), _) => stream.map_mut(index),
+            (Value::PagedBytes(string), 0) => Some(&mut string.pages),
             (Value::Bloom(filter), 0) => filter.pages.as_deref_mut(),
             _ => None,
         }
@@ -134,6 +137,7 @@ impl Value {
             Value::Set(set) => set.paged().iter().for_each(|members| members.put_head(out)),
             Value::SortedSet(set) => set.paged().iter().for_each(|set| set.scores.put_head(out)),
             Value::Stream(stream) => stream.put_head(out),
+            Value::PagedBytes(string) => put_varint(out, string.length() as u64),
             Value::Bloom(filter) => out.extend(filter.shape().encode()),
             _ => {}
         }
@@ -155,7 +159,11 @@ impl Value {
             Kind::List => Value::List(List::of_pages(list::Paged { pages: next_map(), rest: List::new() })),
             Kind::Stream => Value::Stream(Box::new(Stream::from_head(head, next_map)?)),
             Kind::Bloom => Value::Bloom(Box::new(BloomFilter::from_head(head.rest(), next_map())?)),
-            Kind::String | Kind::Queue | Kind::Run | Kind::Json => return Err(Truncated),
+            Kind::String => {
+                let length = Some(head.varint()? as usize).filter(|length| *length <= crate::STRING_BYTES_MAX);
+                Value::PagedBytes(Box::new(PagedBytes { pages: next_map(), length: length.ok_or(Truncated)? }))
+            }
+            Kind::Queue | Kind::Run | Kind::Json => return Err(Truncated),
         })
     }
 
@@ -187,6 +195,7 @@ impl Value {
                     .for_each(|list| list.pages.load_ranks(ranks_between(first, last, list.len()), load));
             }
             (Value::Stream(stream), _) => stream.load(reach, load),
+            (Value::PagedBytes(string), Reach::Indexes(first, last)) => string.load(first, last, load),
             (Value::Bloom(filter), _) => filter.load(reach, load),
             _ => {}
         }

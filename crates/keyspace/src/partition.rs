@@ -15,6 +15,8 @@
 //! | `names` | the ordered index of blob names |
 //! | `homes` | where the journal holds the values |
 //! | `paging`, `pages` | how collections get pages, and how these leave memory |
+//! | `release` | how the holder of the lock frees memory |
+//! | `transfer` | how a key gets the pages of another one |
 //! | `undo`, `inverse` | how the changes of a transaction are undone |
 //!
 //! Deliberately not here: locks and clocks. The caller holds the lock, journals the batch, and passes its time.
@@ -35,14 +37,15 @@ mod names;
 mod pages;
 mod paging;
 mod queue;
+mod release;
 mod set;
 mod sorted_set;
 mod stream;
 mod string;
+mod transfer;
 mod undo;
 
 pub use deadlines::{ExpiredCounts, Expiring, has_expired};
-pub use homes::is_spillable;
 pub use pages::{PageCursor, PageStep};
 pub use paging::bytes_to_page;
 pub(crate) use undo::UndoMark;
@@ -54,7 +57,7 @@ use crate::hasher::hash_bytes;
 use crate::index::Index;
 use crate::live::LiveBytes;
 use crate::names::BlobFileChanges;
-use crate::pages::Pager;
+use crate::pages::{Pager, SegmentPin};
 use crate::pieces::InPieces;
 use crate::queue::{Added, JobNumber, SharedBodyId};
 use crate::sorted_runs::SortedRuns;
@@ -62,7 +65,7 @@ use crate::stats::Sizes;
 use crate::table::Place;
 use crate::value::{Kind, Value};
 use crate::waiting::Waiting;
-use base::{DB_COUNT, PartitionId, TimeMs, Truncated, Version};
+use base::{DB_COUNT, PartitionId, SharedBytes, TimeMs, Truncated, Version};
 use deadlines::{Deadline, fields_deadline, next_field_expiry};
 use homes::home_bytes;
 use journal::Position;
@@ -126,6 +129,8 @@ pub(crate) struct Db {
     deadlines: SortedRuns<Deadline>,
     /// How many of the deadlines belong to hash fields or queues, not to keys.
     field_deadline_count: usize,
+    /// The deadlines of the fields of spilled hashes, by the hash of their keys.
+    spilled_deadlines: Option<Box<foldhash::HashMap<u64, TimeMs>>>,
     /// The sum of all key deadlines, in milliseconds.
     key_deadlines_ms: i128,
     pub(crate) live: LiveBytes,
@@ -179,14 +184,21 @@ pub struct Partition {
     /// The paged collections, by database and key.
     paged_keys: BTreeSet<(u8, Box<[u8]>)>,
     undo: UndoLog,
+    /// The content for the next `Effect::TransferIn`.
+    pub(crate) incoming: Option<SharedBytes>,
+    /// The segments that the transfers of each version need.
+    transfer_pins: Vec<(Version, SegmentPin)>,
+    /// Whether its checkpoint was loaded without some values, for lack of memory. It must be loaded again once the journal is open.
+    pub is_partial: bool,
 }
 
 impl Db {
     /// Removes the bookkeeping for an entry: its deadlines, its live bytes, and any checkpoint of it in pieces.
     fn forget(&mut self, hash: u64, place: Place) {
         self.abort_pieces(hash);
+        let spilled = self.take_spilled_deadline(hash);
         let entry = self.index.entry(place);
-        let (expires, fields) = (entry.expires(), fields_deadline(entry.stored()));
+        let (expires, fields) = (entry.expires(), fields_deadline(entry.stored()).or(spilled));
         let (home, bytes) = (entry.home(), home_bytes(&entry));
         self.set_deadline(hash, Expiring::Key, expires, None);
         self.set_deadline(hash, Expiring::Fields, fields, None);
@@ -269,12 +281,19 @@ impl Partition {
             paged_keys: BTreeSet::new(),
             is_undoable: false,
             undo: UndoLog::default(),
+            incoming: None,
+            transfer_pins: Vec::new(),
+            is_partial: false,
         }
     }
 
-    /// Empties the partition before it is reloaded. Keeps its waiters, its counters, its journal and `is_closed`.
+    /// Empties the partition before it is reloaded. Keeps its waiters, its counters, its journal, `loaded_dbs` and `is_closed`.
     pub fn reset(&mut self) {
-        self.replace(Partition { pager: Arc::clone(&self.pager), ..Partition::new(self.id) });
+        self.replace(Partition {
+            pager: Arc::clone(&self.pager),
+            loaded_dbs: self.loaded_dbs,
+            ..Partition::new(self.id)
+        });
     }
 
     /// As [`Partition::reset`], with the keys of `other`. Returns the former keys.
@@ -353,10 +372,11 @@ impl Partition {
         // Skip unused databases: most never hold a key, and this is called often.
         for db in self.dbs.iter().filter(|db| !db.index.is_unused()) {
             held_bytes += db.index.value_bytes() + db.index.table_bytes() + db.deadlines.len() * 40;
+            held_bytes += db.spilled_deadlines.as_ref().map_or(0, |deadlines| deadlines.capacity() * 20);
             spilled_bytes += db.index.spilled_bytes();
         }
-        let blob_bytes = self.index(BODIES_DB).spilled_bytes();
-        Sizes { used_bytes: held_bytes + self.page_bytes(), data_bytes: held_bytes + spilled_bytes - blob_bytes }
+        let uncounted_bytes = self.index(BODIES_DB).spilled_bytes() + self.transfer_bytes();
+        Sizes { used_bytes: held_bytes + self.page_bytes(), data_bytes: held_bytes + spilled_bytes - uncounted_bytes }
     }
 
     /// Compacts the slabs of one database in which more than an eighth of the space is unused; see [`Index::compact`].
@@ -408,14 +428,9 @@ impl Partition {
             Effect::PatchString { key, offset, bytes } => {
                 self.patch(db, key, usize::try_from(*offset).map_err(|_| Truncated)?, bytes, stamp)?
             }
-            Effect::PutImage { key, kind: Kind::String, expires, image } => {
-                self.put(db, key, payload_of(image), *expires, stamp)
-            }
-            Effect::PutImage { key, kind, expires, image } => {
-                let value = Box::new(Value::decode_image(*kind, image)?);
-                let image_bytes = u32::try_from(image.len()).map_err(|_| Truncated)?;
-                self.put(db, key, Payload::Boxed { value, image_bytes }, *expires, stamp)
-            }
+            Effect::PutImage { key, kind, expires, image } => self.put_image(db, key, *kind, image, *expires, stamp)?,
+            Effect::TransferOut { key, source_db, source } => self.transfer_out(key, *source_db, source, stamp),
+            Effect::TransferIn { key, expires, .. } => self.transfer_in(db, key, *expires, stamp)?,
             Effect::Hash { key, change } => {
                 let applied = self.hash_change(db, key, change, stamp)?;
                 self.follow_in_draft(db, effect, applied)
@@ -460,6 +475,27 @@ impl Partition {
             this.follow_in_draft(effect);
         }
         applied
+    }
+
+    fn put_image(
+        &mut self,
+        db: u8,
+        key: &[u8],
+        kind: Kind,
+        image: &[u8],
+        expires: Option<TimeMs>,
+        stamp: &Stamp,
+    ) -> Result<Applied, Truncated> {
+        if kind == Kind::String {
+            return Ok(self.put(db, key, payload_of(image), expires, stamp));
+        }
+        if let Some(value) = self.page_image(db, kind, image)? {
+            return Ok(self.put_paged(db, key, value, expires, stamp));
+        }
+        let value = Box::new(Value::decode_image(kind, image)?);
+        let image_bytes = u32::try_from(image.len()).map_err(|_| Truncated)?;
+        self.pager.headroom().take(value.bytes());
+        Ok(self.put(db, key, Payload::Boxed { value, image_bytes }, expires, stamp))
     }
 
     fn put(&mut self, db: u8, key: &[u8], payload: Payload<'_>, expires: Option<TimeMs>, stamp: &Stamp) -> Applied {
@@ -615,16 +651,17 @@ impl Partition {
         Applied { added: 0, removed: older.len() as u64 }
     }
 
-    /// Adds an entry from a checkpoint. If the key exists, the newer one is kept.
-    pub fn restore(&mut self, db: u8, key: &[u8], payload: Payload<'_>, meta: &Meta) {
+    /// Adds an entry from a checkpoint. If the key exists, the newer one is kept. Returns whether it was added.
+    pub fn restore(&mut self, db: u8, key: &[u8], payload: Payload<'_>, meta: &Meta) -> bool {
         if let Some(place) = self.find(db, key)
             && self.index(db).entry(place).version() >= meta.version
         {
-            return;
+            return false;
         }
         self.insert_entry(db, key, payload, meta);
         self.unneeded.clear();
         self.references.clear();
+        true
     }
 
     /// Sets a key to an entry with exactly this metadata.

@@ -100,8 +100,8 @@ impl PieceLimits {
     }
 }
 
-/// Whether a checkpoint must hold the value itself. Queues, and hashes with expiring fields, stay in memory because the
-/// expiry timer needs them.
+/// Whether a checkpoint must hold the value itself. Loading a queue or a hash with expiring fields
+/// restores their deadlines.
 pub(crate) fn stays_resident(entry: &EntryRef<'_>) -> bool {
     match entry.stored() {
         Stored::Boxed(Value::Hash(hash)) => hash.next_expiry().is_some(),
@@ -177,7 +177,7 @@ impl Partition {
         }
         let kind = value.kind();
         let next = match value {
-            Value::Bytes(_) | Value::Json(_) | Value::Run(_) => return None,
+            Value::Bytes(_) | Value::PagedBytes(_) | Value::Json(_) | Value::Run(_) => return None,
             Value::Hash(_) | Value::Set(_) => Next::Cursor(0),
             Value::Bloom(filter) => Next::Block(0, Some(filter.shape().encode())),
             Value::SortedSet(_) => Next::Member(None),
@@ -427,6 +427,7 @@ pub(crate) struct Assembly {
     kind: Kind,
     /// A scratch partition that holds only this value.
     scratch: Box<Partition>,
+    counted_bytes: usize,
 }
 
 impl Assembly {
@@ -438,11 +439,27 @@ impl Assembly {
         if matches!(kind, Kind::String | Kind::Json | Kind::Run) {
             return Err(Truncated);
         }
-        let mut assembly = Assembly { kind, scratch: Box::new(Partition::new(PartitionId(0))) };
+        let mut assembly = Assembly { kind, scratch: Box::new(Partition::new(PartitionId(0))), counted_bytes: 0 };
         assembly.scratch.put_value(0, NAMELESS, Value::empty(kind), &Assembly::stamp());
         // Keep the key while it is empty: a queue without jobs still has counters, and they come last.
         assembly.scratch.keep_empty(0, NAMELESS);
         Ok(assembly)
+    }
+
+    /// Pages the value once the headroom of `pager` is used up.
+    pub(crate) fn with_pager(mut self, pager: &std::sync::Arc<crate::pages::Pager>) -> Assembly {
+        self.scratch.pager = std::sync::Arc::clone(pager);
+        self
+    }
+
+    /// Counts the last piece against the headroom, and pages the value if that is used up.
+    pub(crate) fn limit_memory(&mut self) {
+        let bytes = self.scratch.index(0).value_bytes();
+        self.scratch.pager.headroom().take(bytes.saturating_sub(std::mem::replace(&mut self.counted_bytes, bytes)));
+        if self.scratch.pager.headroom().is_used_up() && self.scratch.page_now(0, NAMELESS) {
+            self.counted_bytes = self.scratch.index(0).value_bytes();
+            self.scratch.pager.headroom().give(bytes.saturating_sub(self.counted_bytes));
+        }
     }
 
     fn stamp() -> Stamp {

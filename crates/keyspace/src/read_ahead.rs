@@ -52,7 +52,10 @@ impl<'k> ReadAhead<'k> {
         match (entry.stored(), reach) {
             (Stored::Spilled, _) => self.records.push(record_of(&entry)),
             (Stored::Boxed(value), Some(reach)) => value.load(reach, &mut |pages, at| {
-                self.records.extend((!pages.is_resident(at)).then(|| pages.record_of(at)));
+                if !pages.is_resident(at) {
+                    self.records.push(pages.record_of(at));
+                    self.records.extend(pages.base_of(at));
+                }
                 pages.is_resident(at)
             }),
             _ => {}

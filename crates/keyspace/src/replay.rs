@@ -1,7 +1,7 @@
 //! Replays journal records. This is the only path from a record to live state, both in recovery and on a follower.
 //!
 //! ```text
-//! journal ► replay_record ► batch.rs: its batches ► Partition::replay ► Partition::apply
+//! journal ► replay_record ► batch.rs: its batches ► replay/effects.rs ► Partition::apply
 //! ```
 //!
 //! Every effect goes through `Partition::apply`, as it did when its command ran. This module decides which batches and
@@ -27,17 +27,18 @@
 //! - Before a follower becomes leader and runs commands, it calls [`Keyspace::follow_annotations`] if one of its
 //!   partitions [has annotations](Partition::has_annotations), as [`finish_restart`] does.
 
+mod effects;
+
+use self::effects::BatchReplay;
 use crate::batch::{self, Batch, Image};
-use crate::databases::{CATALOG_PARTITION, PHYSICAL_DB_COUNT};
-use crate::effect::Effect;
-use crate::entry::{ACCESS_BITS, Home, Stored};
-use crate::fetch::{Fetch, ReadError, Spilled};
-use crate::hasher::hash_bytes;
+use crate::databases::{CATALOG_PARTITION, PHYSICAL_DB_COUNT, TRANSFERS_DB};
+use crate::effect::{Effect, TransferId};
+use crate::entry::{ACCESS_BITS, Home};
+use crate::fetch::{Fetch, ReadError};
 use crate::keyspace::Keyspace;
 use crate::names::BlobFileChanges;
 use crate::pages::is_page_record;
 use crate::partition::{Garbage, Partition, Stamp};
-use crate::share::is_selected;
 use base::{PartitionId, Reader, Truncated, Version};
 use journal::{Journal, Position, Record, RecordHead, RecordKind, Reserve};
 use parking_lot::MutexGuard;
@@ -200,19 +201,42 @@ fn replay_locked(
     for (partition, batch) in locked.iter().zip(batches) {
         admitted.push(order.admits(partition, batch)?);
     }
-    // The number of effects is unknown until they are decoded, so assume several. The number matters only for a large
-    // record, which rarely has a single effect.
-    let home = batch::home_in(Home(at.pack()), record.body.len(), 2);
     let access = (record.head.time.0 / 1000) as u32 & ((1 << ACCESS_BITS) - 1);
     let end = Position { offset: at.offset + record.stored_bytes, ..at };
+    let mut waiting = Vec::new();
+    for (index, (partition, batch)) in locked.iter_mut().zip(batches).enumerate().filter(|(index, _)| admitted[*index])
+    {
+        let stamp = Stamp { version: batch.version, time: record.head.time, home: Home(at.pack()), access };
+        let mut replay = BatchReplay::new(batch.effects, stamp, record.body.len());
+        if let Some(id) = replay.run(partition, fetch)? {
+            waiting.push((index, replay, id));
+        }
+    }
+    // A batch that needs a transfer continues once another batch has stored it.
+    while !waiting.is_empty() {
+        let source_of = |id: TransferId<'_>| {
+            locked
+                .iter()
+                .position(|partition| partition.id() == id.partition && partition.find(TRANSFERS_DB, id.name).is_some())
+        };
+        let ready = waiting.iter().enumerate().find_map(|(turn, (.., id))| Some((turn, source_of(*id)?)));
+        let (index, mut replay, id) = waiting.remove(ready.map_or(0, |(turn, _)| turn));
+        if let Some((_, source)) = ready {
+            locked[source].fetch_spilled(TRANSFERS_DB, id.name, fetch)?;
+            locked[index].incoming = locked[source].transfer_content(id.name);
+        } else if !matches!(order, Order::Salvaged { .. }) {
+            return Err(ReplayError::Effects);
+        }
+        if let Some(id) = replay.run(&mut locked[index], fetch)? {
+            waiting.push((index, replay, id));
+        }
+    }
     for ((partition, batch), is_admitted) in locked.iter_mut().zip(batches).zip(admitted) {
         if !is_admitted {
             // A checkpoint includes this batch's changes to keys, but not its changes to blob files.
             keyspace.note_blob_file_changes(end, blob_file_changes_of(batch.effects)?);
             continue;
         }
-        let stamp = Stamp { version: batch.version, time: record.head.time, home, access };
-        partition.replay(batch.effects, &stamp, fetch)?;
         if batch.partition == CATALOG_PARTITION {
             keyspace.restore_share(partition);
         }
@@ -221,41 +245,6 @@ fn replay_locked(
         keyspace.note_blob_file_changes(end, partition.take_blob_file_changes());
         if partition.has_garbage() {
             garbage.append(&mut partition.take_garbage());
-        }
-    }
-    Ok(())
-}
-
-/// Spills the values that a record has put, since the journal holds them. Call it after [`replay_record`] when recovery
-/// is short of memory.
-///
-/// # Errors
-/// The record does not parse, so it cannot have been replayed.
-pub fn spill_record(keyspace: &Keyspace, record: &Record<'_>) -> Result<(), ReplayError> {
-    let spill = |partition: &mut Partition, db: u8, key: &[u8]| {
-        if let Some(place) = partition.find(db, key) {
-            partition.spill(db, place);
-            drop(partition.take_garbage());
-        }
-    };
-    let mut reader = Reader::new(record.body);
-    if is_page(record) {
-        return Ok(());
-    }
-    if record.head.kind == RecordKind::Image {
-        let mut partition = keyspace.lock(record.head.partition);
-        while !reader.is_empty() {
-            let image = Image::decode(&mut reader).map_err(|_| ReplayError::Record)?;
-            spill(&mut partition, image.db, image.key);
-        }
-        return Ok(());
-    }
-    for batch in batch::batches(&record.head, record.body).map_err(|_| ReplayError::Record)? {
-        let (mut partition, mut reader) = (keyspace.lock(batch.partition), Reader::new(batch.effects));
-        while !reader.is_empty() {
-            if let (db, Effect::PutString { key, .. } | Effect::PutImage { key, .. }) = Effect::decode(&mut reader)? {
-                spill(&mut partition, db, key);
-            }
         }
     }
     Ok(())
@@ -337,77 +326,12 @@ fn replay_images(keyspace: &Keyspace, at: Position, record: &Record<'_>) -> Resu
     Ok(())
 }
 
-impl Partition {
-    /// Applies a batch read from the journal. Skips effects on keys whose version is already that of this batch or
-    /// later: those keys came from a checkpoint that was written after the batch.
-    ///
-    /// `fetch` reads a value that is only in the journal and that an effect changes in place.
-    ///
-    /// # Errors
-    /// The bytes are not effects, or a value cannot be fetched. The batch is then partly applied.
-    pub fn replay(&mut self, body: &[u8], stamp: &Stamp, fetch: &mut Fetch<'_>) -> Result<(), ReplayError> {
-        let mut reader = Reader::new(body);
-        let mut touched: hashbrown::HashSet<(u8, u64), foldhash::fast::FixedState> = hashbrown::HashSet::default();
-        while !reader.is_empty() {
-            let (db, effect) = Effect::decode(&mut reader)?;
-            if !is_selected(self.loaded_dbs, db, &effect) {
-                continue;
-            }
-            let is_only = reader.is_empty() && touched.is_empty();
-            if let Some(key) = effect.key() {
-                let id = (db, hash_bytes(key));
-                if !touched.contains(&id) {
-                    let checkpointed =
-                        self.index(db).find(id.1, key).map(|place| self.index(db).entry(place).version());
-                    if checkpointed.is_some_and(|version| version >= stamp.version) {
-                        continue;
-                    }
-                    if !is_only {
-                        touched.insert(id);
-                    }
-                }
-            }
-            self.replay_fetch(db, &effect, fetch)?;
-            self.apply(db, &effect, stamp)?;
-        }
-        self.take_unneeded();
-        self.take_references();
-        self.set_version(stamp.version.max(self.version()));
-        Ok(())
-    }
-
-    /// If `effect` changes a spilled value in place, reads that value into memory.
-    fn replay_fetch(&mut self, db: u8, effect: &Effect<'_>, fetch: &mut Fetch<'_>) -> Result<(), ReplayError> {
-        let (Effect::PatchString { key, .. }
-        | Effect::Hash { key, .. }
-        | Effect::List { key, .. }
-        | Effect::Set { key, .. }
-        | Effect::SortedSet { key, .. }
-        | Effect::Stream { key, .. }
-        | Effect::Queue { key, .. }
-        | Effect::Json { key, .. }
-        | Effect::Bloom { key, .. }
-        | Effect::Run { key, .. }) = effect
-        else {
-            return Ok(());
-        };
-        let Some(place) = self.find(db, key) else { return Ok(()) };
-        let entry = self.index(db).entry(place);
-        if !matches!(entry.stored(), Stored::Spilled) {
-            return Ok(());
-        }
-        let wanted = Spilled::of(self.id(), db, &entry);
-        let image = fetch(&wanted).map_err(ReplayError::Fetch)?;
-        self.promote(db, key, wanted.version, image)?;
-        Ok(())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::batch::encode_several;
     use crate::effect::{put_patch, put_set_add, put_string};
+    use crate::fetch::Spilled;
     use base::{SharedBytes, TimeMs};
     use journal::{RecordHead, SegmentId};
 

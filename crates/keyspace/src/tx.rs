@@ -21,6 +21,8 @@
 //! | `share` | the databases and slots that a shard serves |
 //! | `copies` | running commands on copies of the keys of several shards |
 //! | `pages` | reading the pages of a collection ahead |
+//! | `room` | freeing memory under the locks |
+//! | `transfer` | giving a key the pages of another one |
 //! | `several` | what MULTI and scripts need beyond one command |
 //! | `waiting`, `events`, `annotations`, `expired` | blocked commands, notifications, key metadata, expiry |
 //!
@@ -45,6 +47,7 @@ mod names;
 mod pages;
 mod parts;
 mod queue;
+mod room;
 mod set;
 mod several;
 mod share;
@@ -52,6 +55,7 @@ mod shared_bodies;
 mod sorted_set;
 mod stream;
 mod string;
+mod transfer;
 mod waiting;
 
 pub use abort::Savepoint;
@@ -76,7 +80,6 @@ use crate::partition::{Applied, Partition, Stamp, has_expired};
 use crate::table::Place;
 use crate::value::{Kind, Value};
 use crate::waiting::Ready;
-use base::number::format_i64;
 use base::{DbId, PartitionId, Reader, TimeMs, Version};
 use journal::{Journal, Position, ReadMode};
 use parking_lot::MutexGuard;
@@ -178,7 +181,7 @@ struct Rare {
     /// Values to be fetched.
     missing: Vec<Spilled>,
     /// The values that were read under the locks, oldest first, and their size.
-    read: std::collections::VecDeque<Spilled>,
+    read: Vec<Spilled>,
     read_bytes: usize,
     /// Events and messages for the listener.
     notices: Vec<Notice>,
@@ -192,8 +195,9 @@ struct Rare {
     source: Option<Arc<Vec<u8>>>,
     /// How many shared bodies it has stored.
     shared_body_count: u64,
-    /// [`Tx::page_bytes`] before its first nested command.
-    first_page_bytes: Option<usize>,
+    eviction: room::Eviction,
+    /// The last paged string that was read whole.
+    assembled: Option<base::SharedBytes>,
 }
 
 /// Earlier than any expiry time.
@@ -525,7 +529,7 @@ impl<'a> Tx<'a> {
         partition.promote(found.db, key, wanted.version, image).expect("its record's checksums held");
         let rare = self.rare();
         rare.read_bytes += wanted.record_bytes;
-        rare.read.push_back(wanted);
+        rare.read.push(wanted);
         Ok(())
     }
 
@@ -563,12 +567,7 @@ impl<'a> Tx<'a> {
         self.ensure_resident(key, found)?;
         let entry = self.entry(found);
         let mut image = Vec::new();
-        match entry.stored() {
-            Stored::Inline(bytes) => image.extend_from_slice(bytes),
-            Stored::Int(number) => image.extend_from_slice(format_i64(number).as_bytes()),
-            Stored::Boxed(value) => crate::pages::catch_unreadable(|| value.encode_image(&mut image))?,
-            Stored::Spilled => unreachable!("the value was just made resident"),
-        }
+        crate::pages::catch_unreadable(|| entry.stored().encode_image(&mut image))?;
         Ok(Some((entry.kind(), image)))
     }
 

@@ -2,9 +2,11 @@
 //!
 //! This file also encodes their images, the serialized form of a value in the journal and in checkpoints.
 
+use crate::entry::Stored;
 use crate::filter::BloomFilter;
 use crate::hash::Hash;
 use crate::list::List;
+use crate::paged_bytes::PagedBytes;
 use crate::pieces;
 use crate::queue::Queue;
 use crate::run::Run;
@@ -84,6 +86,8 @@ impl Kind {
 pub enum Value {
     /// A string that is changed in place, or a large one.
     Bytes(SharedBytes),
+    /// A string in pages.
+    PagedBytes(Box<PagedBytes>),
     /// A hash.
     Hash(Hash),
     /// A list.
@@ -115,6 +119,7 @@ impl Value {
             Value::Set(set) => set.within(),
             Value::SortedSet(set) => set.within(),
             Value::Bytes(_)
+            | Value::PagedBytes(_)
             | Value::List(_)
             | Value::Stream(_)
             | Value::Queue(_)
@@ -150,6 +155,7 @@ impl Value {
             Value::List(list) => list.cheap_copy().map(Value::List),
             Value::Stream(stream) => self.is_paged().then(|| Value::Stream(stream.clone())),
             Value::Bloom(filter) => self.is_paged().then(|| Value::Bloom(filter.clone())),
+            Value::PagedBytes(string) => Some(Value::PagedBytes(string.clone())),
             Value::Run(run) => Some(Value::Run(run.clone())),
             Value::Json(text) => Some(Value::Json(text.clone())),
             Value::Bytes(_) | Value::Queue(_) => None,
@@ -159,7 +165,7 @@ impl Value {
     /// The value's type.
     pub fn kind(&self) -> Kind {
         match self {
-            Value::Bytes(_) => Kind::String,
+            Value::Bytes(_) | Value::PagedBytes(_) => Kind::String,
             Value::Hash(_) => Kind::Hash,
             Value::List(_) => Kind::List,
             Value::Set(_) => Kind::Set,
@@ -178,6 +184,7 @@ impl Value {
         size_of::<Value>()
             + match self {
                 Value::Bytes(bytes) => bytes.heap_bytes(),
+                Value::PagedBytes(string) => size_of::<PagedBytes>() + string.pages.bytes(),
                 Value::Hash(hash) => hash.bytes(),
                 Value::List(list) => list.bytes(),
                 Value::Set(set) => set.bytes(),
@@ -194,6 +201,7 @@ impl Value {
     pub fn element_count(&self) -> usize {
         match self {
             Value::Bytes(_) | Value::Run(_) | Value::Json(_) => 1,
+            Value::PagedBytes(string) => string.pages.page_count(),
             Value::Bloom(filter) => filter.block_count(),
             Value::Hash(hash) => hash.len(),
             Value::List(list) => list.chunk_count(),
@@ -207,7 +215,7 @@ impl Value {
     /// Whether a collection has no elements. Such a key is deleted. A stream may be empty.
     pub fn is_empty_collection(&self) -> bool {
         match self {
-            Value::Bytes(_) | Value::Stream(_) | Value::Json(_) => false,
+            Value::Bytes(_) | Value::PagedBytes(_) | Value::Stream(_) | Value::Json(_) => false,
             Value::Bloom(filter) => filter.block_count() == 0,
             Value::Queue(queue) => queue.is_blank(),
             Value::Run(run) => run.is_empty(),
@@ -222,6 +230,7 @@ impl Value {
     pub fn encode_image(&self, out: &mut Vec<u8>) {
         match self {
             Value::Bytes(bytes) => out.extend_from_slice(bytes),
+            Value::PagedBytes(string) => string.append_to(0..string.length(), out),
             Value::Hash(hash) => hash.encode(out),
             Value::List(list) => list.encode(out),
             Value::Set(set) => set.encode(out),
@@ -251,6 +260,21 @@ impl Value {
             Kind::Json => Value::Json(image.into()),
             Kind::Bloom => Value::Bloom(Box::new(BloomFilter::decode(image)?)),
         })
+    }
+}
+
+impl Stored<'_> {
+    /// As [`Value::encode_image`].
+    ///
+    /// # Panics
+    /// If the value is spilled.
+    pub(crate) fn encode_image(self, out: &mut Vec<u8>) {
+        match self {
+            Stored::Inline(bytes) => out.extend_from_slice(bytes),
+            Stored::Int(number) => out.extend_from_slice(&base::number::format_i64(number)),
+            Stored::Boxed(value) => value.encode_image(out),
+            Stored::Spilled => unreachable!("a value is read before it is encoded"),
+        }
     }
 }
 

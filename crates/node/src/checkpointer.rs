@@ -343,10 +343,10 @@ impl Node {
         self.checkpoints.tail_bytes_due.load(Ordering::Relaxed)
     }
 
-    /// Journal bytes that a restart would replay.
+    /// Journal bytes that a restart would replay, and those of the transfers that it would repeat.
     pub fn tail_bytes(&self) -> u64 {
         let start = self.checkpoints.state.lock().tail;
-        let mut bytes = 0;
+        let mut bytes = self.memory.transfer_bytes();
         for segment in self.journal.segments() {
             if segment.id > start.segment {
                 bytes += segment.bytes;
@@ -419,6 +419,7 @@ impl Node {
             return Err(CheckpointError::Aborted);
         }
         let mut shown = Position::ZERO;
+        let versions: Vec<Version> = self.keyspace.ids().map(|id| self.keyspace.lock(id).version()).collect();
         for id in self.keyspace.ids() {
             if !even_when_stopping && self.is_stopping() {
                 return Err(CheckpointError::Stopping);
@@ -446,6 +447,7 @@ impl Node {
         self.settle_blobs_before(shown)?;
         self.blobs.store.sync_moves().map_err(|error| self.sync_failed("blobs", error))?;
         self.install_checkpoints()?;
+        self.keyspace.ids().zip(versions).for_each(|(id, version)| self.keyspace.lock(id).drop_transfers(version));
         if self.is_salvaged.swap(false, Ordering::AcqRel) {
             self.disk.remove(crate::inspect::SALVAGED_PATH)?;
         }
@@ -624,7 +626,9 @@ impl Node {
             state.headers.iter().map(|header| header.map_or(SegmentId(0), |header| header.start.segment)).min()
         };
         for id in self.keyspace.ids() {
-            needed.extend(live_segments(&self.keyspace.lock(id)));
+            let partition = self.keyspace.lock(id);
+            needed.extend(live_segments(&partition));
+            partition.each_pinned(|segment| _ = needed.insert(segment));
         }
         for segment in self.journal.segments() {
             let before_all = first_needed.is_some_and(|first| segment.id < first)

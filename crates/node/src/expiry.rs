@@ -56,7 +56,7 @@ impl Node {
                 let Ok(mut tx) = tx else { return RETRY_AFTER };
                 let page_bytes = tx.page_bytes();
                 let expired = tx.remove_expired(EXPIRED_BATCH_MAX, EXPIRED_BYTES_MAX);
-                let has_read_pages = page_bytes < tx.page_bytes();
+                let has_read_pages = page_bytes < tx.page_bytes() || tx.is_short_of_memory();
                 let (mut garbage, is_unchanged) = (Vec::new(), tx.changed_bytes() == 0);
                 self.serve_blocked(tx.commit(&mut garbage).ready);
                 self.discard(garbage);

@@ -21,6 +21,7 @@ use crate::manifest::{Features, MANIFEST_PATH, Manifest};
 use crate::node::Node;
 use crate::open::{OpenError, corrupt, read_file};
 use env::Disk;
+use keyspace::headroom::Formats;
 use replication::{FEATURES_PATH, decode_features, encode_features};
 use std::io;
 use std::sync::Arc;
@@ -146,9 +147,12 @@ impl Node {
     /// Begins to page and to compress once that is enabled. The timer calls this, too, because shard 0 enables the features of all
     /// replicas, and each needs the feature in its own manifest first.
     pub(crate) fn follow_pages_feature(&self) {
-        let accept = || self.features.is_enabled(Features::PAGES) && self.add_to_manifest(Features::PAGES).is_ok();
-        if self.may_page.load(Ordering::Acquire) || accept() {
-            self.may_page.store(true, Ordering::Release);
+        let accept = |feature| self.features.is_enabled(feature) && self.add_to_manifest(feature).is_ok();
+        let (headroom, page_bytes_max) = (&self.keyspace.headroom, self.configured_memory_limit().page_bytes_max);
+        let before = headroom.formats();
+        if before.page_bytes_max.is_some() || accept(Features::PAGES) {
+            let has_large_values = before.has_large_values || accept(Features::LARGE_VALUES);
+            headroom.set_formats(Formats { page_bytes_max: Some(page_bytes_max), has_large_values });
             self.journal.set_compression(*self.compression.lock());
         }
     }

@@ -77,6 +77,8 @@ negotiated_features! {
     TRANSACTIONS = 20, "transactions";
     /// Keys may hold JSON documents and Bloom filters.
     JSON_BLOOM = 21, "json-bloom";
+    /// The journal and the checkpoints may contain transfers, deltas of pages, paged strings, and spilled hashes with expiring fields.
+    LARGE_VALUES = 22, "large-values";
 }
 
 const _: () = assert!(

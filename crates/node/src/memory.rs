@@ -21,10 +21,12 @@
 use crate::node::Node;
 use crate::sweep::Sweep;
 use base::{DbId, PartitionId, TimeMs};
+use env::Clock;
 use keyspace::access::Frequency;
-use keyspace::databases::{TOPOLOGY_KEY, annotations_db, bodies_db};
+use keyspace::databases::{TOPOLOGY_KEY, TRANSFERS_DB, annotations_db, bodies_db};
 use keyspace::entry::{EntryRef, Stored};
-use keyspace::partition::{PageCursor, is_spillable};
+use keyspace::headroom::Formats;
+use keyspace::partition::PageCursor;
 use keyspace::{AccessClock, Begin, Kind, NAMES_DB, Needs, Partition, Tx, Value};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
@@ -103,6 +105,19 @@ impl MemoryLimit {
         if self.policy == MemoryPolicy::Spill { 0 } else { self.bytes_max }
     }
 
+    /// By how much memory may exceed the limit until it is measured again; see [`keyspace::headroom`].
+    pub(crate) fn slack_bytes(&self) -> u64 {
+        (self.used_bytes_max() / 8).max(SLACK_PAGES_MIN * u64::from(self.page_bytes_max))
+    }
+
+    /// The headroom while `used` bytes are in use.
+    pub(crate) fn headroom_bytes(&self, used: u64) -> u64 {
+        match self.used_bytes_max() {
+            0 => u64::MAX,
+            bytes_max => bytes_max.saturating_sub(used).saturating_add(self.slack_bytes()),
+        }
+    }
+
     /// The limit by which values are spilled.
     fn spilling(&self) -> MemoryLimit {
         MemoryLimit { bytes_max: self.spill_bytes(), policy: MemoryPolicy::Spill, ..*self }
@@ -128,6 +143,11 @@ const INTERVAL_MIN: Duration = Duration::from_millis(5);
 const INTERVAL_MAX: Duration = Duration::from_millis(100);
 /// Memory grows by less than this in a millisecond.
 const GROWTH_BYTES_PER_MS_MAX: u64 = 2 << 20;
+/// The least slack, in full pages: 8 MiB. Cold reads bring in about that much between two checks.
+const SLACK_PAGES_MIN: u64 = 1365;
+/// Small collections are paged only while there are this many bytes of the limit for each paged one. Their directories then take
+/// less than half of it.
+const BYTES_PER_PAGED_MIN: u64 = 2 << 10;
 /// No further victim is spilled under one lock after this many bytes.
 const FREED_BYTES_PER_LOCK: u64 = 256 << 10;
 /// While much is freed at once, memory is measured after this many bytes, so that writers are throttled meanwhile.
@@ -161,6 +181,10 @@ pub(crate) struct Memory {
     peak_bytes: AtomicU64,
     /// The part of `used_bytes` that pages take, at the last measurement.
     page_bytes: AtomicU64,
+    /// The bytes of transfers, at the last measurement.
+    transfer_bytes: AtomicU64,
+    /// See [`Memory::pages_small_collections`].
+    has_few_paged: AtomicBool,
     /// What cannot be spilled: the lowest usage since the sweep last completed a round.
     unspillable_bytes: AtomicU64,
     /// See [`Node::set_spill_target`]; `u64::MAX` if there is none.
@@ -184,6 +208,8 @@ impl Memory {
             used_bytes: AtomicU64::new(0),
             peak_bytes: AtomicU64::new(0),
             page_bytes: AtomicU64::new(0),
+            transfer_bytes: AtomicU64::new(0),
+            has_few_paged: AtomicBool::new(true),
             unspillable_bytes: AtomicU64::new(0),
             target_bytes: AtomicU64::new(u64::MAX),
             lacks_victims: AtomicBool::new(false),
@@ -223,6 +249,16 @@ impl Memory {
     #[inline]
     pub(crate) fn is_refusing(&self) -> bool {
         self.refusing.load(Ordering::Relaxed)
+    }
+
+    /// Whether there is memory for the directories of further small collections.
+    pub(crate) fn pages_small_collections(&self) -> bool {
+        self.has_few_paged.load(Ordering::Relaxed)
+    }
+
+    /// The bytes of the transfers that the next checkpoint drops.
+    pub(crate) fn transfer_bytes(&self) -> u64 {
+        self.transfer_bytes.load(Ordering::Relaxed)
     }
 
     /// Why writes are refused, if they are.
@@ -271,6 +307,9 @@ impl Node {
     /// even by the caller (CONFIG SET in a MULTI), the last measurement is used.
     pub fn set_memory_limit(&self, limit: MemoryLimit) {
         self.memory.set(limit);
+        let formats = self.keyspace.headroom.formats();
+        let page_bytes_max = formats.page_bytes_max.and(Some(limit.page_bytes_max));
+        self.keyspace.headroom.set_formats(Formats { page_bytes_max, ..formats });
         for id in self.keyspace.held_ids() {
             if let Some(mut partition) = self.keyspace.try_lock(id) {
                 self.keyspace.account_memory(&mut partition);
@@ -373,17 +412,23 @@ impl Node {
     /// Measures the memory of keys, values and tables. Cost: locks each partition.
     pub fn measure_memory(&self) -> u64 {
         let (mut page_bytes, mut read_count, mut evicted_count) = (0, 0, 0);
+        let (mut transfer_bytes, mut paged_count) = (0, 0);
         for id in self.keyspace.held_ids() {
             let mut partition = self.keyspace.lock(id);
             self.keyspace.account_memory(&mut partition);
             page_bytes += partition.page_bytes() as u64;
+            transfer_bytes += partition.transfer_bytes() as u64;
+            paged_count += partition.paged_count() as u64;
             let (read, evicted) = partition.take_page_counts();
             (read_count, evicted_count) = (read_count + read, evicted_count + evicted);
         }
         self.memory.page_bytes.store(page_bytes, Ordering::Relaxed);
         self.counters.fetched.fetch_add(read_count, Ordering::Relaxed);
         self.counters.spilled.fetch_add(evicted_count, Ordering::Relaxed);
-        let used = self.keyspace.accounted().used_bytes as u64;
+        let (used, limit) = (self.keyspace.accounted().used_bytes as u64, self.memory_limit());
+        self.memory.transfer_bytes.store(transfer_bytes, Ordering::Relaxed);
+        self.memory.has_few_paged.store(paged_count * BYTES_PER_PAGED_MIN < limit.used_bytes_max(), Ordering::Relaxed);
+        self.keyspace.headroom.renew(limit.headroom_bytes(used), self.clock.wall_ms());
         self.note_used_bytes(used);
         used
     }
@@ -585,12 +630,12 @@ impl Node {
             return 0;
         }
         let freed = self.reclaim_by_samples(limit, excess);
-        freed + self.reclaim_by_sweep(&mut sweep, limit, excess.saturating_sub(freed), used.saturating_sub(freed))
+        freed + self.reclaim_by_sweep(&mut sweep, excess.saturating_sub(freed), used.saturating_sub(freed))
     }
 
     /// Whether a value of `db` can leave memory, whole or in pages.
-    fn can_spill(&self, db: u8, entry: &EntryRef<'_>, limit: &MemoryLimit) -> bool {
-        is_spillable(entry) || self.bytes_to_page(db, entry, limit.page_bytes_max).is_some()
+    fn can_spill(&self, partition: &Partition, db: u8, entry: &EntryRef<'_>) -> bool {
+        partition.is_spillable(entry) || self.bytes_to_page(db, entry).is_some()
     }
 
     /// Spills or evicts from each partition in turn, starting at a random one, until `excess` bytes are freed or no
@@ -625,10 +670,10 @@ impl Node {
 
     /// Spills the values that the sweep finds, for one turn at most. Without writes, `used` only shrinks. Returns the
     /// bytes freed.
-    fn reclaim_by_sweep(&self, sweep: &mut Sweep, limit: &MemoryLimit, excess: u64, used: u64) -> u64 {
+    fn reclaim_by_sweep(&self, sweep: &mut Sweep, excess: u64, used: u64) -> u64 {
         let (mut freed, mut chains) = (0, 0);
         while freed < excess && chains < SWEEP_CHAINS_PER_TURN && sweep.is_awake(used) && !self.is_stopping() {
-            let (cursor, walked, step) = self.sweep_some(sweep, limit, excess - freed);
+            let (cursor, walked, step) = self.sweep_some(sweep, excess - freed);
             chains += walked;
             freed += step;
             // A round skips the collections that wait for a conversion.
@@ -641,14 +686,14 @@ impl Node {
 
     /// Spills the values of some chains at the sweep's cursor, and the jobs of their queues until `excess` bytes are freed.
     /// Returns the next cursor, the number of chains visited, at least one, and the bytes freed.
-    fn sweep_some(&self, sweep: &Sweep, limit: &MemoryLimit, excess: u64) -> (u64, usize, u64) {
+    fn sweep_some(&self, sweep: &Sweep, excess: u64) -> (u64, usize, u64) {
         let moment = self.moment();
         let mut partition = self.keyspace.lock(PartitionId(sweep.partition()));
         let (mut cursor, mut walked, mut keys, mut queues) = (sweep.cursor(), 0, Vec::new(), Vec::new());
         let mut found_bytes = 0;
         while walked < SWEEP_CHAINS_PER_LOCK && found_bytes < FREED_BYTES_PER_LOCK && (walked == 0 || cursor != 0) {
             cursor = partition.index(sweep.db()).scan(cursor, |entry| {
-                if self.can_spill(sweep.db(), &entry, limit) {
+                if self.can_spill(&partition, sweep.db(), &entry) {
                     found_bytes += entry.heap_bytes() as u64;
                     keys.push(entry.key().to_vec());
                 } else if has_heavy_jobs(&entry) {
@@ -728,7 +773,7 @@ impl Node {
             return bytes;
         }
         let entry = partition.index(db).entry(place);
-        if !is_spillable(&entry) {
+        if !partition.is_spillable(&entry) {
             return 0;
         }
         if !entry.home().is_known() && partition.write_home(db, place, &self.journal, now).is_none() {
@@ -768,13 +813,17 @@ impl Node {
     /// The best victim among a few random keys of `partition`.
     fn victim(&self, partition: &Partition, limit: &MemoryLimit, clock: &AccessClock) -> Option<(u8, Vec<u8>)> {
         let mut best: Option<(u64, u8, EntryRef<'_>)> = None;
-        // Job bodies, annotations and blob names may be spilled, but never evicted.
-        let hidden = (0..base::DB_COUNT as u8).flat_map(|db| [bodies_db(db), annotations_db(db)]).chain([NAMES_DB]);
+        // Job bodies, annotations, blob names and transfers may be spilled, but never evicted.
+        let hidden = (0..base::DB_COUNT as u8)
+            .flat_map(|db| [bodies_db(db), annotations_db(db)])
+            .chain([NAMES_DB, TRANSFERS_DB]);
         let hidden = hidden.filter(|_| limit.policy == MemoryPolicy::Spill);
         for db in (0..base::DB_COUNT as u8).chain(hidden).filter(|db| !partition.index(*db).is_empty()) {
             let randoms: Vec<u64> = (0..limit.samples.max(1)).map(|_| self.random()).collect();
             for (entry, &random) in partition.index(db).samples(&randoms).zip(&randoms) {
-                if limit.policy == MemoryPolicy::Spill && !self.can_spill(db, &entry, limit) && !has_heavy_jobs(&entry)
+                if limit.policy == MemoryPolicy::Spill
+                    && !self.can_spill(partition, db, &entry)
+                    && !has_heavy_jobs(&entry)
                 {
                     continue;
                 }

@@ -132,8 +132,6 @@ pub struct Node {
     pub(crate) disk_reserve: Arc<DiskReserve>,
     pub(crate) memory: Memory,
     pub(crate) paging: Paging,
-    /// Whether the feature `pages` is enabled, and in this directory's manifest.
-    pub(crate) may_page: AtomicBool,
     /// As it was set. It takes effect with the feature `pages`.
     pub(crate) compression: Mutex<Compression>,
     pub(crate) checkpoints: Checkpoints,
@@ -267,7 +265,6 @@ impl Node {
             blobs: Blobs::new(blobs),
             memory: Memory::new(options.memory),
             paging: Paging::default(),
-            may_page: AtomicBool::new(false),
             compression: Mutex::new(Compression { codec: Codec::Lz4, batch_bytes_min: 0 }),
             checkpoints: Checkpoints::new(
                 headers,

@@ -26,6 +26,7 @@ use blobs::Store;
 use env::{Clock, DirLock, Disk, Entropy, LockError, ReadMode};
 use journal::{Journal, Offline, Position, Replay, SegmentId};
 use keyspace::checkpoint::{self, Header, Loaded};
+use keyspace::headroom::Formats;
 use keyspace::replay::finish_restart;
 use keyspace::share::Selection;
 use keyspace::{Keyspace, Partition};
@@ -275,6 +276,13 @@ pub(crate) fn read_data(
     if let Some(selection) = selection {
         keyspace.ids().for_each(|id| keyspace.lock(id).loaded_dbs = selection.copied(id));
     }
+    // The child of a split does not know here which features its cluster has.
+    let has = |feature| manifest.features.has(feature) && selection.is_none();
+    let page_bytes_max = has(Features::PAGES).then_some(memory.page_bytes_max);
+    // A member's manifest has a feature before its cluster has enabled it.
+    let formats = Formats { page_bytes_max, has_large_values: has(Features::LARGE_VALUES) };
+    keyspace.headroom.set_formats(if manifest.features.has(Features::CLUSTER) { Formats::default() } else { formats });
+    keyspace.headroom.renew(memory.headroom_bytes(0), TimeMs(0));
     let loaded = load_checkpoints(disk, &keyspace, progress)?;
     keyspace.restore_share(&keyspace.lock(keyspace::CATALOG_PARTITION));
     let headers: Vec<Option<Header>> = loaded.iter().map(|loaded| loaded.map(|loaded| loaded.header)).collect();
@@ -289,11 +297,9 @@ pub(crate) fn read_data(
     let mut member = manifest.features.has(Features::CLUSTER).then(|| read_member(&**disk)).transpose()?;
     let versions: Vec<_> =
         headers.iter().map(|header| header.map_or(Version(0), |header| header.start_version)).collect();
-    // The child of a split does not know here which features its cluster has.
-    let may_page = manifest.features.has(Features::PAGES) && selection.is_none();
     let mut replayer = Replayer {
         entries: member.as_mut().map(|member| &mut member.entries),
-        state: LiveState::new(&keyspace, &versions, is_salvaged, memory, may_page),
+        state: LiveState::new(&keyspace, &versions, is_salvaged, memory),
         offline: Offline::new(Arc::clone(disk)),
         durable_known: if is_salvaged { Position::ZERO } else { durable_known },
         deferred: None,
@@ -301,6 +307,11 @@ pub(crate) fn read_data(
     };
     let (journal, recovered) = open_journal(start, &mut replayer)?;
     keyspace.ids().for_each(|id| keyspace.lock(id).attach_journal(&journal));
+    // A member loads them again when it applies its log.
+    if replayer.entries.is_none() && keyspace.is_partial() {
+        keyspace.headroom.renew(memory.headroom_bytes(0), recovered.time_last);
+        reload_checkpoints(disk, &keyspace)?;
+    }
     if salvaged.is_some_and(|text| crate::inspect::has_discarded_records(&text)) {
         salvage_pages(&keyspace)?;
     }

@@ -14,9 +14,8 @@ use keyspace::entry::Entry;
 use keyspace::pages::PageWriter;
 use keyspace::partition::{PageCursor, bytes_to_page};
 use keyspace::table::Place;
-use keyspace::{Keyspace, Partition};
+use keyspace::{Keyspace, Kind, Partition};
 use parking_lot::Mutex;
-use std::sync::atomic::Ordering;
 
 /// A collection of up to this many full pages is converted under one lock.
 const PROMPT_PAGES_MAX: usize = 40;
@@ -41,14 +40,14 @@ struct Running {
 
 /// The hand of the clock that evicts pages.
 #[derive(Default)]
-pub(crate) struct PageClock {
+struct PageClock {
     partition: u16,
     cursor: PageCursor,
 }
 
 impl PageClock {
     /// Evicts pages until `bytes` are freed, or every page has had its second chance. Returns the bytes freed.
-    pub(crate) fn evict(&mut self, keyspace: &Keyspace, bytes: u64, now: TimeMs) -> u64 {
+    fn evict(&mut self, keyspace: &Keyspace, bytes: u64, now: TimeMs) -> u64 {
         let (mut freed, mut passed_count) = (0, 0);
         while freed < bytes && passed_count <= 2 * keyspace.partition_count() {
             let mut partition = keyspace.lock(PartitionId(self.partition));
@@ -73,18 +72,17 @@ impl Node {
     }
 
     /// If this entry is a collection that is paged instead of being spilled, returns its size.
-    pub(crate) fn bytes_to_page(&self, db: u8, entry: &Entry, page_bytes_max: u32) -> Option<usize> {
-        bytes_to_page(db, entry, page_bytes_max).filter(|_| self.may_page.load(Ordering::Acquire))
+    pub(crate) fn bytes_to_page(&self, db: u8, entry: &Entry) -> Option<usize> {
+        bytes_to_page(db, entry, self.keyspace.headroom.formats(), self.memory.pages_small_collections())
     }
 
     /// Pages a victim. Returns the bytes that this frees, now or when its conversion ends. Returns `None` if it is to be spilled
     /// whole instead.
     pub(crate) fn page_victim(&self, partition: &mut Partition, db: u8, key: &[u8], place: Place) -> Option<u64> {
         let (writer, entry) = (self.page_writer(), partition.index(db).entry(place));
-        let bytes =
-            self.bytes_to_page(db, &entry, writer.page_bytes_max).filter(|_| self.journal.refusal().is_none())?;
+        let bytes = self.bytes_to_page(db, &entry).filter(|_| self.journal.refusal().is_none())?;
         let (heap_bytes, has_home) = (entry.heap_bytes() as u64, entry.home().is_known());
-        if bytes <= PROMPT_PAGES_MAX * writer.page_bytes_max as usize {
+        if bytes <= PROMPT_PAGES_MAX * writer.page_bytes_max as usize || entry.kind() == Kind::String {
             let before = partition.used_bytes();
             if partition.begin_paging(db, place, &writer) {
                 while partition.continue_paging(db, &writer) {}

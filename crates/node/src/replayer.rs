@@ -1,30 +1,26 @@
 //! Replays the journal when a directory is opened, within the memory limit.
 //!
 //! ```text
-//! while the journal is opened   records are replayed, and values that are in the journal whole are spilled
-//! afterwards                    the deferred records are replayed, collections are paged, and changed pages are written
+//! while the journal is opened   records are replayed as long as that is sure to fit
+//! afterwards                    the deferred records are replayed, and values are spilled and paged
 //! ```
-//! Pages can be read and written only in an open journal. So all records are deferred if a checkpoint has pages, and otherwise
-//! those after the memory limit was first exceeded.
+//! Values and pages can be written only to an open journal, and pages can be read only from one.
 
-use crate::memory::{MemoryLimit, excess_over};
+use crate::memory::MemoryLimit;
 use crate::open::Progress;
-use crate::paging::PageClock;
-use base::{Reader, TimeMs, Version};
+use base::{PartitionId, Reader, TimeMs, Version};
 use journal::{BoxError, Journal, Offline, Position, ReadMode, Record, Replay};
 use keyspace::effect::Effect;
 use keyspace::fetch::{self, Fetch};
-use keyspace::pages::PageWriter;
-use keyspace::partition::bytes_to_page;
-use keyspace::replay::{Order, replay_record, spill_record};
-use keyspace::{Keyspace, Partition, Spilled, batch};
+use keyspace::replay::{Order, replay_record};
+use keyspace::{Keyspace, Spilled, batch};
 use replication::Entries;
-use std::sync::Arc;
 
 /// Bytes of replayed records after which memory usage is measured again.
-const WEIGH_EVERY_BYTES: usize = 1 << 20;
-/// The same while there are pages, because a small record can read one.
-const WEIGH_PAGES_EVERY_BYTES: usize = 16 << 10;
+const WEIGH_EVERY_BYTES: usize = 256 << 10;
+/// A record that is replayed before the journal is open has at most this many bytes, and changes at most this many values in place.
+const EARLY_RECORD_BYTES_MAX: usize = 1 << 20;
+const EARLY_CHANGE_COUNT_MAX: usize = 64;
 
 /// Receives the records while the journal is opened.
 pub(crate) struct Replayer<'r> {
@@ -44,12 +40,16 @@ pub(crate) struct LiveState<'r> {
     keyspace: &'r Keyspace,
     order: Order<'r>,
     limit: MemoryLimit,
-    /// The page size, if the directory may get pages.
-    page_bytes_max: Option<u32>,
-    has_pages: bool,
+    /// Whether the checkpoints have pages, or were loaded only in part.
+    needs_journal: bool,
     /// Bytes replayed since memory usage was measured, and that usage.
     unweighed_bytes: usize,
     used_bytes: u64,
+    /// The usage above which values are released. It exceeds the limit if the keys alone do.
+    used_bytes_max: u64,
+    /// The partition whose values are released next.
+    hand: u16,
+    now: TimeMs,
 }
 
 impl<'r> LiveState<'r> {
@@ -60,31 +60,36 @@ impl<'r> LiveState<'r> {
         checkpointed: &'r [Version],
         is_salvaged: bool,
         limit: MemoryLimit,
-        may_page: bool,
     ) -> LiveState<'r> {
         let order = if is_salvaged { Order::Salvaged { checkpointed } } else { Order::Complete { checkpointed } };
-        let has_pages = keyspace.ids().any(|id| keyspace.lock(id).has_pages());
-        let page_bytes_max = may_page.then_some(limit.page_bytes_max);
-        LiveState { keyspace, order, limit, page_bytes_max, has_pages, unweighed_bytes: 0, used_bytes: 0 }
+        let needs_journal = keyspace.is_partial() || keyspace.ids().any(|id| keyspace.lock(id).has_pages());
+        let used_bytes_max = Some(limit.used_bytes_max()).filter(|bytes| *bytes != 0).unwrap_or(u64::MAX);
+        let mut state = LiveState {
+            keyspace,
+            order,
+            limit,
+            needs_journal,
+            unweighed_bytes: 0,
+            used_bytes: 0,
+            used_bytes_max,
+            hand: 0,
+            now: TimeMs(0),
+        };
+        state.weigh();
+        state
     }
 
-    /// The bytes that should spill.
-    fn excess_bytes(&self) -> u64 {
-        excess_over(self.limit.spill_bytes(), self.used_bytes)
-    }
-
-    fn evict_pages(&self, clock: &mut PageClock, now: TimeMs) {
-        clock.evict(self.keyspace, excess_over(self.limit.used_bytes_max(), self.used_bytes), now);
+    fn is_over(&self) -> bool {
+        self.used_bytes_max < self.used_bytes
     }
 
     fn replay(&mut self, at: Position, record: &Record<'_>, fetch: &mut Fetch<'_>) -> Result<(), BoxError> {
         replay_record(self.keyspace, at, record, self.order, fetch, &mut Vec::new())?;
-        self.unweighed_bytes += record.body.len();
-        if self.unweighed_bytes >= if self.has_pages { WEIGH_PAGES_EVERY_BYTES } else { WEIGH_EVERY_BYTES } {
+        (self.unweighed_bytes, self.now) = (self.unweighed_bytes + record.body.len(), record.head.time);
+        if WEIGH_EVERY_BYTES <= self.unweighed_bytes
+            || (self.keyspace.headroom.bytes() as u64) < self.limit.slack_bytes() / 2
+        {
             self.weigh();
-        }
-        if 0 < self.excess_bytes() {
-            spill_record(self.keyspace, record)?;
         }
         Ok(())
     }
@@ -93,74 +98,64 @@ impl<'r> LiveState<'r> {
         self.keyspace.ids().for_each(|id| _ = self.keyspace.account_memory(&mut self.keyspace.lock(id)));
         self.used_bytes = self.keyspace.accounted().used_bytes as u64;
         self.unweighed_bytes = 0;
+        let room_bytes = self.used_bytes_max.saturating_sub(self.used_bytes);
+        self.keyspace.headroom.renew(room_bytes.saturating_add(self.limit.slack_bytes()), self.now);
     }
 
-    /// Pages the large collections that a record has changed. Returns whether there were any.
-    fn page_changed(&self, record: &Record<'_>, writer: &PageWriter<'_>) -> bool {
-        let mut has_paged = false;
-        for batch in batch::batches(&record.head, record.body).unwrap_or_default() {
-            let (mut partition, mut reader) = (self.keyspace.lock(batch.partition), Reader::new(batch.effects));
-            while let Ok((db, effect)) = Effect::decode(&mut reader) {
-                has_paged |= effect.key().is_some_and(|key| page_if_large(&mut partition, db, key, writer));
+    /// If memory is over the limit, releases the values of one partition after the other until an eighth of it is free.
+    fn release(&mut self) {
+        if !self.is_over() {
+            return;
+        }
+        let (keyspace, wanted_bytes) = (self.keyspace, self.used_bytes_max / 8 * 7);
+        for _ in keyspace.ids() {
+            let mut partition = keyspace.lock(PartitionId(self.hand));
+            self.hand = (self.hand + 1) % keyspace.partition_count();
+            partition.release_all();
+            keyspace.account_memory(&mut partition);
+            if keyspace.accounted().used_bytes as u64 <= wanted_bytes {
+                break;
             }
         }
-        has_paged
-    }
-
-    /// Pages all large collections. Returns whether there were any.
-    fn page_all(&self, writer: &PageWriter<'_>) -> bool {
-        let mut has_paged = false;
-        for (id, db) in self.keyspace.ids().flat_map(|id| (0..keyspace::PHYSICAL_DB_COUNT).map(move |db| (id, db))) {
-            let (mut partition, mut keys) = (self.keyspace.lock(id), Vec::new());
-            partition.index(db).each(|entry| {
-                keys.extend(bytes_to_page(db, &entry, writer.page_bytes_max).map(|_| entry.key().to_vec()));
-            });
-            for key in keys {
-                has_paged |= page_if_large(&mut partition, db, &key, writer);
-            }
+        let kept_bytes = keyspace.accounted().used_bytes as u64;
+        if wanted_bytes < kept_bytes {
+            self.used_bytes_max = self.used_bytes_max.max(kept_bytes + kept_bytes / 8 + self.limit.slack_bytes() / 2);
         }
-        has_paged
+        self.weigh();
     }
 }
 
-/// Returns whether it has paged the collection at `key`.
-fn page_if_large(partition: &mut Partition, db: u8, key: &[u8], writer: &PageWriter<'_>) -> bool {
-    let is_large = |place: &_| bytes_to_page(db, &partition.index(db).entry(*place), writer.page_bytes_max).is_some();
-    let has_begun =
-        partition.find(db, key).filter(is_large).is_some_and(|place| partition.begin_paging(db, place, writer));
-    while partition.continue_paging(db, writer) {}
-    drop(partition.take_garbage());
-    has_begun
+/// Whether replaying this one record may take much memory.
+fn is_heavy(record: &Record<'_>) -> bool {
+    if record.body.len() <= 8 * EARLY_CHANGE_COUNT_MAX {
+        return false;
+    }
+    let mut change_count = 0;
+    for batch in batch::batches(&record.head, record.body).unwrap_or_default() {
+        let mut reader = Reader::new(batch.effects);
+        while let Ok((_, effect)) = Effect::decode(&mut reader) {
+            change_count += usize::from(!effect.is_blind());
+        }
+    }
+    EARLY_RECORD_BYTES_MAX < record.body.len() || EARLY_CHANGE_COUNT_MAX < change_count
 }
 
 impl Replayer<'_> {
-    /// Replays the deferred records, which end at `end`. It may append pages after them.
-    pub(crate) fn finish(self, journal: &Arc<Journal>, end: Position) -> Result<(), journal::Error> {
-        let Replayer { mut state, deferred: Some(start), .. } = self else { return Ok(()) };
-        let (mut clock, mut has_paged_all, mut now) = (PageClock::default(), false, TimeMs(0));
+    /// Replays the deferred records, which end at `end`. It may append values and pages after them.
+    pub(crate) fn finish(self, journal: &Journal, end: Position) -> Result<(), journal::Error> {
+        let Replayer { mut state, deferred, entries: None, .. } = self else { return Ok(()) };
         let mut fetch = |wanted: &Spilled| {
             Ok(fetch::read(journal, wanted, ReadMode::Wait)?.expect("a waiting read does not give up"))
         };
-        journal.scan_range(start..end, &mut |at, record| {
-            state.replay(at, record, &mut fetch)?;
-            now = record.head.time;
-            if let Some(page_bytes_max) = state.page_bytes_max.filter(|_| 0 < state.excess_bytes()) {
-                let writer = PageWriter { journal, now, page_bytes_max };
-                // Before the restart, collections that no record changes may have made room.
-                let is_far_over = state.limit.spill_bytes() / 10 < state.excess_bytes();
-                let pages_all = is_far_over && !std::mem::replace(&mut has_paged_all, true);
-                if (pages_all && state.page_all(&writer)) || state.page_changed(record, &writer) {
-                    state.has_pages = true;
-                    state.weigh();
-                }
-            }
-            if state.unweighed_bytes == 0 && state.has_pages {
-                state.evict_pages(&mut clock, now);
-            }
-            Ok(())
-        })?;
         state.weigh();
-        state.evict_pages(&mut clock, now);
+        if let Some(start) = deferred {
+            journal.scan_range(start..end, &mut |at, record| {
+                state.release();
+                state.replay(at, record, &mut fetch)
+            })?;
+        }
+        state.weigh();
+        state.release();
         Ok(())
     }
 }
@@ -170,12 +165,11 @@ impl Replay for Replayer<'_> {
         if let Some(entries) = &mut self.entries {
             return Ok(entries.add_record(record)?);
         }
-        let state = &mut self.state;
-        if state.has_pages || (0 < state.excess_bytes() && state.page_bytes_max.is_some()) {
+        if self.deferred.is_some() || self.state.needs_journal || self.state.is_over() || is_heavy(record) {
             self.deferred.get_or_insert(at);
             return Ok(());
         }
-        state.replay(at, record, &mut |wanted: &Spilled| fetch::read_offline(&self.offline, wanted))
+        self.state.replay(at, record, &mut |wanted: &Spilled| fetch::read_offline(&self.offline, wanted))
     }
 
     fn durable_known(&self) -> Position {

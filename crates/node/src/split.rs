@@ -100,6 +100,7 @@ impl<H: SplitHost> Split<H> {
         }
         let last = parent.keyspace().ids().next_back().expect("a keyspace has partitions");
         ensure_divisible(&parent.keyspace().lock(last), share)?;
+        parent.keyspace().forbid_transfers(true);
         Ok(Split { parent, epoch, before, share, selection, copied: Position::ZERO, held: None })
     }
 
@@ -217,6 +218,7 @@ impl<H: SplitHost> Drop for Split<H> {
     fn drop(&mut self) {
         self.release();
         self.parent.keep_segments_from(u32::MAX);
+        self.parent.keyspace().forbid_transfers(false);
     }
 }
 

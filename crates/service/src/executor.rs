@@ -162,6 +162,7 @@ pub fn root() -> &'static Arc<Account> {
 impl Executor {
     fn with(server: Arc<Server>, client: Arc<Client>, mut session: Session, origin: Origin) -> Executor {
         session.takes_slices = true;
+        session.takes_string_slices = origin == Origin::Resp;
         session.takes_slot_at_login = origin == Origin::Resp;
         if origin != Origin::Resp {
             (session.protocol, session.has_selected) = (Protocol::Resp3, true);

@@ -133,6 +133,8 @@ pub(crate) struct Inner {
     /// The files and offsets that were read ahead.
     read_ahead: BTreeSet<(usize, u64)>,
     unannounced_count: usize,
+    /// The number of reads that `Fault::Read` spares.
+    spared_read_count: usize,
     locks: BTreeSet<String>,
 }
 
@@ -159,6 +161,7 @@ impl SimDisk {
             refused_open_count: 0,
             read_ahead: BTreeSet::new(),
             unannounced_count: 0,
+            spared_read_count: 0,
             locks: BTreeSet::new(),
         };
         SimDisk { shared: Arc::new(Mutex::new(inner)), root: PathBuf::from("sim") }
@@ -204,6 +207,12 @@ impl SimDisk {
     /// Simulates a fault from now on.
     pub fn inject(&self, fault: Fault) {
         self.shared.lock().faults.insert(fault);
+    }
+
+    /// Simulates [`Fault::Read`] after `count` further reads.
+    pub fn fail_reads_after(&self, count: usize) {
+        self.shared.lock().spared_read_count = count;
+        self.inject(Fault::Read);
     }
 
     /// Ends a fault.
@@ -381,7 +390,10 @@ struct SimFile {
 impl File for SimFile {
     fn read_at(&self, offset: u64, buf: &mut [u8], mode: ReadMode) -> io::Result<usize> {
         let mut inner = self.shared.lock();
-        inner.fail_on(Fault::Read)?;
+        match inner.spared_read_count.checked_sub(1) {
+            Some(count) => inner.spared_read_count = count,
+            None => inner.fail_on(Fault::Read)?,
+        }
         inner.unannounced_count +=
             usize::from(mode == ReadMode::Wait && !inner.read_ahead.remove(&(self.file, offset)));
         if mode == ReadMode::NoWait && inner.faults.contains(&Fault::Cold) {

@@ -101,13 +101,6 @@ pub(super) fn reserve(call: &mut Call<'_>) -> Result<Flow, Error> {
     Ok(Flow::Done)
 }
 
-/// Refuses a command whose items would read more pages than there is memory for. Returns whether the filter exists.
-fn ensure_readable(call: &mut Call<'_>) -> Result<bool, Error> {
-    let Some(filter) = call.tx.filter(call.args.at(1))? else { return Ok(false) };
-    let bit_count: usize = filter.shape().layers.iter().map(|layer| layer.hash_count as usize).sum();
-    call.ensure_loadable(call.arg(1), bit_count * (call.arg_count() - 2)).map(|()| true)
-}
-
 /// Refuses items that would allocate more of a sparse filter than there is memory for. Each bit can take a new block.
 fn ensure_blocks_fit(call: &mut Call<'_>, options: Options) -> Result<(), Error> {
     let item_count = call.arg_count();
@@ -144,7 +137,7 @@ fn add_item(call: &mut Call<'_>, item: &[u8]) -> Result<bool, Error> {
 
 /// BF.ADD
 pub(super) fn add(call: &mut Call<'_>) -> Result<Flow, Error> {
-    if !ensure_readable(call)? {
+    if call.tx.filter(call.args.at(1))?.is_none() {
         DEFAULTS.create(call)?;
     }
     let is_new = add_item(call, call.arg(2))?;
@@ -159,7 +152,7 @@ pub(super) fn add(call: &mut Call<'_>) -> Result<Flow, Error> {
 fn add_all(call: &mut Call<'_>, options: Options, first: usize) -> Result<Flow, Error> {
     // Each item may need a layer, too.
     call.ensure_room((2 * call.arg(1).len() + ITEM_BYTES).saturating_mul(call.arg_count()))?;
-    let exists = ensure_readable(call)?;
+    let exists = call.tx.filter(call.args.at(1))?.is_some();
     ensure_blocks_fit(call, options)?;
     if !exists {
         options.create(call)?;
@@ -201,9 +194,6 @@ pub(super) fn insert(call: &mut Call<'_>) -> Result<Flow, Error> {
 
 /// BF.EXISTS. As in Redis, a key of another type contains nothing.
 pub(super) fn exists(call: &mut Call<'_>) -> Result<Flow, Error> {
-    if call.tx.has_pages() {
-        ensure_readable(call).or_else(|error| if error == Error::WrongType { Ok(false) } else { Err(error) })?;
-    }
     let filter = match call.tx.filter(call.args.at(1)) {
         Err(Stop::WrongType) => None,
         filter => filter?,

@@ -107,7 +107,7 @@ pub(super) static COMMANDS: &[Spec] = &[
         syntax: "key cursor",
         handler: whole::scandump,
         flags: Flags::READONLY,
-        elements: Elements::Searched,
+        elements: Elements::Unknown,
         ..WRITES
     },
 ];

@@ -4,6 +4,7 @@
 //!
 //! Source: behaviour of Valkey 9.1 `t_hash.c`.
 
+use crate::drawing::different_ranks;
 use crate::hashes::fields::live_count;
 use crate::keys::scan::{ScanOptions, Walked, cursor, reply_scanned};
 use crate::repetition::ensure_fits;
@@ -242,8 +243,8 @@ fn reply_fields(reply: &mut Reply<'_>, fields: &[Field<'_>], with_values: bool) 
 /// Draws `count` fields. Each draw can return any field.
 fn repeated<'h>(hash: &'h Hash, live_count: usize, count: usize, now: TimeMs, random: &mut Random) -> Vec<Field<'h>> {
     if !is_worth_drawing(hash, live_count, count) {
-        let live: Vec<_> = live_fields(Some(hash), now).collect();
-        return (0..count).map(|_| live[random.below(live.len())]).collect();
+        let live = different(hash, live_count, live_count, now, random);
+        return (0..count).map_while(|_| live.get(random.below(live_count)).copied()).collect();
     }
     drawn(hash, now, random).take(count).collect()
 }
@@ -260,6 +261,14 @@ fn drawn<'h>(hash: &'h Hash, now: TimeMs, random: &mut Random) -> impl Iterator<
 
 /// `count` different fields, or all if there are no more.
 fn different<'h>(hash: &'h Hash, live_count: usize, count: usize, now: TimeMs, random: &mut Random) -> Vec<Field<'h>> {
+    if hash.is_paged() {
+        let ranks = different_ranks(hash.len(), count.saturating_add(hash.len() - live_count), random);
+        let drawn = ranks.into_iter().map_while(|rank| hash.nth(rank));
+        let mut fields: Vec<_> = drawn.filter(|field| !has_expired(field.expires, now)).collect();
+        shuffle_first(&mut fields, count, random);
+        fields.truncate(count);
+        return fields;
+    }
     if live_count <= count.saturating_mul(LISTED_RATIO_MAX) || hash.is_compact() {
         let mut fields: Vec<_> = live_fields(Some(hash), now).collect();
         shuffle_first(&mut fields, count, random);

@@ -534,6 +534,11 @@ impl Page {
             _ if !self.has_values || 0 < self.skip => None,
             Stored::Inline(bytes) => Some(bytes.to_vec()),
             Stored::Boxed(Value::Bytes(bytes)) => Some(bytes.to_vec()),
+            Stored::Boxed(Value::PagedBytes(string)) => {
+                let mut bytes = Vec::new();
+                string.append_to(0..string.length(), &mut bytes);
+                Some(bytes)
+            }
             Stored::Int(number) => Some(format_i64(number).as_bytes().to_vec()),
             Stored::Spilled | Stored::Boxed(_) => unreachable!("a string that was asked for is bytes"),
         };

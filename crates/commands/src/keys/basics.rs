@@ -47,7 +47,7 @@ pub static COMMANDS: &[Spec] = &[
         flags: Flags::WRITE.and(Flags::DENYOOM),
         keys: Keys::TWO,
         since: "6.2.0",
-        complexity: "O(N) for N bytes of value",
+        complexity: "O(N) for N bytes of value, or for N pages if it is paged",
         summary: "Copies the value of a key to another key.",
         syntax: "source destination [DB destination-db] [REPLACE]",
         handler: copy,
@@ -80,7 +80,7 @@ pub static COMMANDS: &[Spec] = &[
         flags: Flags::WRITE.and(Flags::FAST),
         keys: Keys::ONE,
         since: "1.0.0",
-        complexity: "O(N) for N bytes of value",
+        complexity: "O(N) for N bytes of value, or for N pages if it is paged",
         summary: "Moves a key to another database, if it does not exist there.",
         syntax: "key db",
         handler: move_to,
@@ -92,7 +92,7 @@ pub static COMMANDS: &[Spec] = &[
         arity: Arity::Exactly(3),
         keys: Keys::TWO,
         since: "1.0.0",
-        complexity: "O(N) for N bytes of value",
+        complexity: "O(N) for N bytes of value, or for N pages if it is paged",
         summary: "Renames a key. If the new name exists, its value is replaced.",
         syntax: "key newkey",
         handler: rename,
@@ -105,7 +105,7 @@ pub static COMMANDS: &[Spec] = &[
         flags: Flags::WRITE.and(Flags::FAST),
         keys: Keys::TWO,
         since: "1.0.0",
-        complexity: "O(N) for N bytes of value",
+        complexity: "O(N) for N bytes of value, or for N pages if it is paged",
         summary: "Renames a key, if the new name does not exist.",
         syntax: "key newkey",
         handler: rename_if_free,
@@ -199,16 +199,25 @@ fn copy_value(call: &mut Call<'_>, source: &[u8], target: &[u8], db: DbId) -> Re
     let undeclared = call.ensure_undeclared(target);
     call.tx.set_db(source_db);
     undeclared?;
-    call.ensure_loadable(source, usize::MAX)?;
-    let Some((kind, image)) = call.tx.image(source)? else { return Ok(false) };
-    call.ensure_room(source.len() + target.len() + image.len())?;
+    let is_transferred = call.tx.transfer(source, target, db);
+    let image = if is_transferred { None } else { image_of(call, source, target)? };
     call.tx.set_db(db);
-    call.tx.put_image(target, kind, &image, expires);
+    if let Some((kind, image)) = image {
+        call.tx.put_image(target, kind, &image, expires);
+    }
     if let Some(media_type) = media_type {
         call.tx.put_media_type(target, &media_type);
     }
     call.tx.set_db(source_db);
     Ok(true)
+}
+
+/// The image of the value at `source`, if it fits the record.
+fn image_of(call: &mut Call<'_>, source: &[u8], target: &[u8]) -> Result<Option<(Kind, Vec<u8>)>, Error> {
+    call.ensure_loadable(source, usize::MAX)?;
+    let image = call.tx.image(source)?;
+    call.ensure_room(source.len() + target.len() + image.as_ref().map_or(0, |(_, image)| image.len()))?;
+    Ok(image)
 }
 
 /// Publishes an event about `key` in database `db`.

@@ -13,7 +13,6 @@ use base::number::format_i64;
 use engine::call::{Call, Flow};
 use engine::elements::Elements;
 use engine::error::Error;
-use engine::loadable::ensure_memory;
 use engine::modules::ensure_enabled;
 use engine::refuse;
 use engine::route::Route;
@@ -23,6 +22,7 @@ use keyspace::entry::Stored;
 use keyspace::filter::BloomFilter;
 use keyspace::hash::{Field, Hash};
 use keyspace::list::{End, List};
+use keyspace::pages::has_met_unreadable;
 use keyspace::partition::has_expired;
 use keyspace::set::{Member, Set};
 use keyspace::sorted_set::{Scored, encode_image};
@@ -82,15 +82,16 @@ pub static COMMANDS: &[Spec] = &[
 ];
 
 fn dump(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let page_limit = call.page_limit();
+    let mut limit = call.result_limit();
     let (key, now) = (call.arg(1), call.expiry_cutoff());
     call.tx.find(key);
+    call.ensure_loadable(key, usize::MAX)?;
     let value = call.tx.peek_value(key)?;
     if let Some(Stored::Boxed(Value::Queue(_))) = value {
         return Err(QUEUE);
     }
     if let Some(Stored::Boxed(Value::Bloom(filter))) = value {
-        ensure_memory(page_limit, filter.shape().bytes() as usize)?;
+        limit.ensure(filter.shape().bytes() as usize)?;
     }
     let payload = value.and_then(|value| payload(value, now));
     match payload {
@@ -106,6 +107,11 @@ pub(super) fn payload(value: Stored<'_>, now: TimeMs) -> Option<Vec<u8>> {
     match value {
         Stored::Inline(bytes) => rdb::dump_string(&mut out, bytes),
         Stored::Boxed(Value::Bytes(bytes)) => rdb::dump_string(&mut out, bytes),
+        Stored::Boxed(Value::PagedBytes(string)) => {
+            let mut bytes = Vec::new();
+            string.append_to(0..string.length(), &mut bytes);
+            rdb::dump_string(&mut out, &bytes);
+        }
         Stored::Int(number) => rdb::dump_string(&mut out, &format_i64(number)),
         Stored::Boxed(Value::Hash(hash)) => {
             let fields: Vec<Field<'_>> = hash.iter().filter(|field| !has_expired(field.expires, now)).collect();
@@ -118,11 +124,11 @@ pub(super) fn payload(value: Stored<'_>, now: TimeMs) -> Option<Vec<u8>> {
             rdb::dump_list(&mut out, |put| list.for_each(|element| put(&element.bytes())));
         }
         Stored::Boxed(Value::Set(set)) => {
-            let members: Vec<Member<'_>> = set.iter().collect();
+            let members: Vec<Member<'_>> = Some(set.iter().collect()).filter(|_| !has_met_unreadable())?;
             rdb::dump_set(&mut out, members.iter().map(|member| &**member));
         }
         Stored::Boxed(Value::SortedSet(set)) => {
-            let members: Vec<Scored<'_>> = set.iter().collect();
+            let members: Vec<Scored<'_>> = Some(set.iter().collect()).filter(|_| !has_met_unreadable())?;
             rdb::dump_sorted_set(&mut out, members.iter().map(|scored| (scored.member, scored.score)));
         }
         Stored::Boxed(Value::Stream(stream)) => crate::streams::dump::dump(&mut out, stream),

@@ -13,12 +13,11 @@ use crate::streams::dump::{dump_group, given};
 use base::TimeMs;
 use engine::call::{Call, Flow};
 use engine::error::Error;
-use engine::loadable::ensure_memory;
 use keyspace::Value;
 use keyspace::entry::Stored;
 use keyspace::hasher::hash_bytes;
 use keyspace::list::End;
-use keyspace::pages::{Reach, catch_unreadable};
+use keyspace::pages::Reach;
 use keyspace::partition::has_expired;
 use keyspace::stream::{Counters, Stream, StreamId};
 use rdb::{Object, PART_BYTES};
@@ -51,7 +50,7 @@ pub(crate) fn order_tag() -> u16 {
 }
 
 pub(super) fn dump_part(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let page_limit = call.page_limit();
+    let mut limit = call.result_limit();
     let (key, cursor, now) = (call.arg(1), call.arg(2), call.expiry_cutoff());
     let has_read_ahead = call.state().take_kept::<HasReadAhead>().is_some();
     let mut walk = if cursor == b"0" { Walk::default() } else { Walk::parse(cursor, &identity(call, key))? };
@@ -65,13 +64,17 @@ pub(super) fn dump_part(call: &mut Call<'_>) -> Result<Flow, Error> {
         Some(Stored::Boxed(Value::Queue(_))) => return Err(QUEUE),
         Some(Stored::Boxed(Value::Bloom(filter))) => {
             // Its payload cannot be divided.
-            ensure_memory(page_limit, filter.shape().bytes() as usize)?;
+            limit.ensure(filter.shape().bytes() as usize)?;
+            paged_bytes = 0;
+            0
+        }
+        Some(Stored::Boxed(Value::PagedBytes(_))) => {
             paged_bytes = 0;
             0
         }
         Some(Stored::Boxed(Value::List(list))) => list.expanded_bytes(),
         Some(Stored::Boxed(Value::Stream(stream))) => {
-            ensure_memory(page_limit, stream.groups().map(|(_, group)| 2 * group.paged_bytes(usize::MAX)).sum())?;
+            limit.ensure(stream.groups().map(|(_, group)| 2 * group.paged_bytes(usize::MAX)).sum())?;
             stream.bytes()
         }
         Some(Stored::Boxed(value)) if !matches!(value, Value::Bytes(_) | Value::Json(_)) => value.bytes(),
@@ -87,7 +90,7 @@ pub(super) fn dump_part(call: &mut Call<'_>) -> Result<Flow, Error> {
     }
     let (payload, is_last) = match call.tx.peek_value(key)? {
         Some(Stored::Boxed(value)) if cursor != b"0" || PART_BYTES < bytes + paged_bytes => walk.part(value, now)?,
-        value => (catch_unreadable(|| value.and_then(|value| payload(value, now)))?, true),
+        value => (value.and_then(|value| payload(value, now)), true),
     };
     let next = if is_last { "0".to_owned() } else { format!("{}/{}/{}", identity(call, key), walk.count, walk.place) };
     call.reply.array(2);

@@ -18,12 +18,14 @@ use engine::room::{NO_MEMORY, UNCHECKED_BYTES_MAX, ensure_elements_fit};
 use engine::route::{Data, Route};
 use engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use engine::touches::{KeyUse, Touches};
+use keyspace::entry::Stored;
 use keyspace::list::{End, List};
-use keyspace::pages::catch_unreadable;
+use keyspace::pages::has_met_unreadable;
 use keyspace::set::Set;
 use keyspace::sorted_set::SortedSet;
 use keyspace::{Event, Kind, Str, Value};
 use std::cmp::Ordering;
+use std::ops::{ControlFlow, Range};
 
 const ROW: Spec = Spec {
     name: "sort",
@@ -104,6 +106,7 @@ impl<'a> Pattern<'a> {
     /// # Errors
     /// It must be read from disk first.
     fn look_up(self, call: &mut Call<'_>, element: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+        call.tx.make_room();
         let found = match self {
             Pattern::Element => return Ok(Some(element.to_vec())),
             Pattern::Constant => return Ok(None),
@@ -114,7 +117,7 @@ impl<'a> Pattern<'a> {
             Pattern::Field { before, after, name } => {
                 let now = call.expiry_cutoff();
                 let hash = call.tx.hash(&[before, element, after].concat());
-                hash.and_then(|hash| catch_unreadable(|| live_field(hash, name, now).map(|field| field.value.to_vec())))
+                hash.map(|hash| live_field(hash, name, now).map(|field| field.value.to_vec()))
             }
         };
         match found.map_err(Error::from) {
@@ -123,6 +126,9 @@ impl<'a> Pattern<'a> {
         }
     }
 }
+
+/// A paged collection is sorted in parts of at least this many elements.
+const PART_COUNT: usize = 8192;
 
 /// The options behind the key.
 struct SortOptions<'a> {
@@ -184,7 +190,7 @@ impl<'a> SortOptions<'a> {
     }
 
     /// The requested range of `count` elements.
-    fn range(&self, count: usize) -> std::ops::Range<usize> {
+    fn range(&self, count: usize) -> Range<usize> {
         let clamped = |number: i64| usize::try_from(number.max(0)).unwrap_or(usize::MAX).min(count);
         let start = clamped(self.offset);
         let end = if self.count < 0 { count } else { start.saturating_add(clamped(self.count)).min(count) };
@@ -192,37 +198,53 @@ impl<'a> SortOptions<'a> {
     }
 }
 
-/// The elements at the key in their own order or in reverse, and whether they have an order: sets do not.
-fn elements(call: &mut Call<'_>, descending: bool) -> Result<(Vec<Vec<u8>>, bool), Error> {
-    let key = call.arg(1);
-    let Some(found) = call.tx.find(key) else { return Ok((Vec::new(), true)) };
-    let kind = call.tx.entry(found).kind();
-    call.ensure_loadable(key, usize::MAX)?;
-    Ok(match kind {
-        Kind::List => (in_direction(elements_of_list(call.tx.list(key)?), descending), true),
-        Kind::Set => (call.tx.set(key)?.into_iter().flat_map(Set::iter).map(|member| member.to_vec()).collect(), false),
-        Kind::SortedSet => {
-            let set = call.tx.sorted_set(key)?;
-            let members = set.into_iter().flat_map(SortedSet::iter).map(|scored| scored.member.to_vec());
-            (in_direction(members.collect(), descending), true)
+/// The collection at the command's key.
+struct Source {
+    kind: Kind,
+    count: usize,
+}
+
+impl Source {
+    fn find(call: &mut Call<'_>) -> Result<Source, Error> {
+        let key = call.arg(1);
+        let Some(found) = call.tx.find(key) else { return Ok(Source { kind: Kind::List, count: 0 }) };
+        let kind = call.tx.entry(found).kind();
+        let count = match kind {
+            Kind::List => call.tx.list(key)?.map_or(0, List::len),
+            Kind::Set => call.tx.set(key)?.map_or(0, Set::len),
+            Kind::SortedSet => call.tx.sorted_set(key)?.map_or(0, SortedSet::len),
+            _ => return Err(Error::WrongType),
+        };
+        Ok(Source { kind, count })
+    }
+
+    /// Copies of the elements with these ranks.
+    fn read(call: &mut Call<'_>, ranks: Range<usize>) -> Result<Vec<Vec<u8>>, Error> {
+        call.ensure_loadable(call.arg(1), ranks.len())?;
+        let mut elements = Vec::with_capacity(ranks.len());
+        let count = ranks.len();
+        let mut add = |element: &[u8]| {
+            elements.push(element.to_vec());
+            if elements.len() < count { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        };
+        match call.tx.peek_value(call.args.at(1))?.filter(|_| 0 < count) {
+            Some(Stored::Boxed(Value::List(list))) => _ = list.walk(End::Front, ranks, |element| add(&element.bytes())),
+            Some(Stored::Boxed(Value::Set(set))) => _ = set.visit(ranks.start, add),
+            Some(Stored::Boxed(Value::SortedSet(set))) => _ = set.visit(ranks, |scored| add(scored.member)),
+            _ => {}
         }
-        _ => return Err(Error::WrongType),
-    })
-}
+        if has_met_unreadable() { Err(Error::Unreadable) } else { Ok(elements) }
+    }
 
-fn in_direction(mut elements: Vec<Vec<u8>>, descending: bool) -> Vec<Vec<u8>> {
-    if descending {
+    /// The elements of `range` in their own order, or in reverse.
+    fn unsorted(&self, call: &mut Call<'_>, range: Range<usize>, descending: bool) -> Result<Vec<Vec<u8>>, Error> {
+        if !descending || self.kind == Kind::Set {
+            return Source::read(call, range);
+        }
+        let mut elements = Source::read(call, self.count - range.end..self.count - range.start)?;
         elements.reverse();
+        Ok(elements)
     }
-    elements
-}
-
-fn elements_of_list(list: Option<&List>) -> Vec<Vec<u8>> {
-    let mut elements = Vec::with_capacity(list.map_or(0, List::len));
-    if let Some(list) = list {
-        list.for_each(|element| elements.push(element.bytes().to_vec()));
-    }
-    elements
 }
 
 /// The value by which an element is sorted.
@@ -262,30 +284,47 @@ fn and_on<T>(found: Result<T, Error>, spilled: &mut bool) -> Result<Option<T>, E
     }
 }
 
-fn sorted(call: &mut Call<'_>, options: &SortOptions<'_>, elements: Vec<Vec<u8>>) -> Result<Vec<Vec<u8>>, Error> {
-    ensure_elements_fit(&call.reply, elements.len(), 2 * size_of::<(Weight, Vec<u8>)>())?;
-    let (mut weighed, mut spilled) = (Vec::with_capacity(elements.len()), false);
-    for element in elements {
-        let found = match options.by {
-            Some(by) => and_on(by.look_up(call, &element), &mut spilled)?.flatten(),
-            None => Some(element.clone()),
-        };
-        if !spilled {
-            let weight = if options.as_text { Weight::Text(found) } else { Weight::of_number(found.as_deref())? };
-            weighed.push((weight, element));
+/// The elements of `range` in the requested order. Of a paged collection, only those before its end are held.
+fn sorted(
+    call: &mut Call<'_>,
+    options: &SortOptions<'_>,
+    source: &Source,
+    range: Range<usize>,
+) -> Result<Vec<Vec<u8>>, Error> {
+    let key = call.arg(1);
+    let part_count = if call.tx.is_paged(key) { PART_COUNT.max(range.end / 2) } else { source.count.max(1) };
+    let held_count = source.count.min(range.end.saturating_add(part_count));
+    call.ensure_loadable(key, held_count)?;
+    ensure_elements_fit(&call.reply, held_count, 2 * size_of::<(Weight, Vec<u8>)>())?;
+    let (mut weighed, mut spilled) = (Vec::with_capacity(held_count), false);
+    for start in (0..source.count).step_by(part_count) {
+        for element in Source::read(call, start..source.count.min(start + part_count))? {
+            let found = match options.by {
+                Some(by) => and_on(by.look_up(call, &element), &mut spilled)?.flatten(),
+                None => Some(element.clone()),
+            };
+            if !spilled {
+                let weight = if options.as_text { Weight::Text(found) } else { Weight::of_number(found.as_deref())? };
+                weighed.push((weight, element));
+            }
         }
+        if spilled {
+            return Err(Error::Spilled);
+        }
+        // Running again would repeat the earlier parts.
+        if source.count > part_count {
+            call.tx.read_in_place();
+        }
+        weighed.sort_by(|(one, one_element), (other, other_element)| {
+            // If the texts of other keys are equal, the elements keep their order.
+            let by_other_text = options.as_text && options.by.is_some();
+            let order = one.order(other);
+            let order = if by_other_text { order } else { order.then_with(|| one_element.cmp(other_element)) };
+            if options.descending { order.reverse() } else { order }
+        });
+        weighed.truncate(range.end);
     }
-    if spilled {
-        return Err(Error::Spilled);
-    }
-    weighed.sort_by(|(one, one_element), (other, other_element)| {
-        // If the texts of other keys are equal, the elements keep their order.
-        let by_other_text = options.as_text && options.by.is_some();
-        let order = one.order(other);
-        let order = if by_other_text { order } else { order.then_with(|| one_element.cmp(other_element)) };
-        if options.descending { order.reverse() } else { order }
-    });
-    Ok(weighed.into_iter().map(|(_, element)| element).collect())
+    Ok(weighed.into_iter().skip(range.start).map(|(_, element)| element).collect())
 }
 
 /// The results for the elements: themselves, or the values that were requested instead.
@@ -321,18 +360,19 @@ fn results(
 fn sort(call: &mut Call<'_>, access: Access) -> Result<Flow, Error> {
     let mut options = SortOptions::parse(call, access)?;
     let is_ordered = matches!(options.by, Some(Pattern::Constant | Pattern::Element));
-    let (mut elements, has_order) = catch_unreadable(|| elements(call, is_ordered && options.descending))??;
+    let source = Source::find(call)?;
     // A result that is stored, or used by a script or transaction, must not depend on the internal form of a set.
-    let orders_set = !has_order && (options.target.is_some() || !call.may_wait);
+    let orders_set = source.kind == Kind::Set && (options.target.is_some() || !call.may_wait);
     if is_ordered && orders_set {
         (options.by, options.as_text) = (None, true);
     }
-    if !is_ordered || orders_set {
-        elements = sorted(call, &options, elements)?;
-    }
-    let range = options.range(elements.len());
-    elements.truncate(range.end);
-    let results = results(call, &options, elements.split_off(range.start))?;
+    let range = options.range(source.count);
+    let elements = if is_ordered && !orders_set {
+        source.unsorted(call, range, options.descending)?
+    } else {
+        sorted(call, &options, &source, range)?
+    };
+    let results = results(call, &options, elements)?;
     if let Some(target) = options.target {
         store(call, target, results)?;
         return Ok(Flow::Done);

@@ -9,13 +9,11 @@ use base::number::parse_i64;
 use engine::call::{Call, Flow};
 use engine::elements::Elements;
 use engine::error::Error;
-use engine::loadable::ensure_memory;
 use engine::route::{Dispatch, Route};
 use engine::spec::{Arity, Flags, Keys, Spec};
 use engine::touches::{KeyUse, Touches};
 use keyspace::Event;
 use keyspace::list::End;
-use keyspace::pages::catch_unreadable;
 use std::ops::Range;
 
 /// The rows, sorted by name.
@@ -80,13 +78,10 @@ pub(crate) fn move_between(
     (source, from): (&[u8], End),
     (target, to): (&[u8], End),
 ) -> Result<bool, Error> {
-    for (key, end) in [(source, from), (target, to)] {
-        call.read_element(key, if end == End::Front { 0 } else { -1 })?;
-    }
     let Some(list) = call.tx.list(source)? else { return Ok(false) };
     let count = list.len();
     let index = if from == End::Front { 0 } else { count - 1 };
-    let element = list.get(index, |element| element.bytes().to_vec()).expect("an empty list does not exist");
+    let element = list.get(index, |element| element.bytes().to_vec()).ok_or(Error::Unreadable)?;
     if call.session.probes {
         // It only shows the element.
     } else if source == target && from == to {
@@ -149,7 +144,7 @@ impl PopMany {
 /// Removes elements from the first list that exists, and replies with its key and an array of them. If there is none,
 /// writes no reply and returns false.
 pub(crate) fn pop_from_first(call: &mut Call<'_>, wanted: &PopMany) -> Result<bool, Error> {
-    let page_limit = call.page_limit();
+    let mut limit = call.result_limit();
     for index in wanted.keys.clone() {
         let key = call.arg(index);
         if call.session.probes && call.tx.list(key)?.is_some() && call.ends_probe() {
@@ -158,11 +153,12 @@ pub(crate) fn pop_from_first(call: &mut Call<'_>, wanted: &PopMany) -> Result<bo
         let Some(list) = call.tx.list(key)? else { continue };
         let of = list.len();
         let count = wanted.count.min(of);
-        ensure_memory(page_limit, list.paged_bytes(count))?;
+        // Only the reply has the elements.
+        limit.ensure(list.paged_bytes(count) / 2)?;
         call.reply.array(2);
         call.reply.bulk(key);
         call.reply.array(count);
-        catch_unreadable(|| put_elements(&mut call.reply, list, wanted.end, count))?;
+        put_elements(&mut call.reply, list, wanted.end, count);
         take(call, key, wanted.end, count, of);
         return Ok(true);
     }

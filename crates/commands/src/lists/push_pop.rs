@@ -10,13 +10,11 @@ use base::number::parse_i64;
 use engine::call::{Call, Flow};
 use engine::elements::Elements;
 use engine::error::Error;
-use engine::loadable::ensure_memory;
 use engine::route::Route;
 use engine::slices::{self, SliceCursor, put_element};
 use engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use engine::touches::{KeyUse, Touches};
 use keyspace::list::{End, List};
-use keyspace::pages::catch_unreadable;
 use keyspace::{Event, Str};
 use std::ops::{ControlFlow, Range};
 use wire::reply::Reply;
@@ -244,7 +242,6 @@ fn at(call: &mut Call<'_>) -> Result<Flow, Error> {
 }
 
 fn range(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let page_limit = call.page_limit();
     let (from, to) = (call.integer(2)?, call.integer(3)?);
     let (key, start, may_slice) = (call.args.at(1), call.reply.mark(), call.may_slice());
     let Some(list) = call.tx.list(key)? else {
@@ -253,7 +250,6 @@ fn range(call: &mut Call<'_>) -> Result<Flow, Error> {
     };
     let (before, behind) = outside(from, to, list.len());
     let count = list.len() - before - behind;
-    ensure_memory(page_limit, list.paged_bytes(count))?;
     call.reply.array(count);
     if may_slice && slices::is_large_part(list.expanded_bytes(), count, list.len()) {
         return Ok(call.begin_slices(key, start, count, SliceCursor::List { next: before }));
@@ -312,7 +308,7 @@ fn pop(call: &mut Call<'_>, end: End) -> Result<Flow, Error> {
 }
 
 fn pop_many(call: &mut Call<'_>, key: &[u8], end: End) -> Result<Flow, Error> {
-    let page_limit = call.page_limit();
+    let mut limit = call.result_limit();
     const NEGATIVE: Error = Error::text("ERR value is out of range, must be positive");
     let count = call.integer(2).map_err(|_| NEGATIVE)?;
     let count = usize::try_from(count).map_err(|_| NEGATIVE)?;
@@ -322,9 +318,10 @@ fn pop_many(call: &mut Call<'_>, key: &[u8], end: End) -> Result<Flow, Error> {
     };
     let of = list.len();
     let count = count.min(of);
-    ensure_memory(page_limit, list.paged_bytes(count))?;
+    // Only the reply has the elements.
+    limit.ensure(list.paged_bytes(count) / 2)?;
     call.reply.array(count);
-    catch_unreadable(|| put_elements(&mut call.reply, list, end, count))?;
+    put_elements(&mut call.reply, list, end, count);
     take(call, key, end, count, of);
     Ok(Flow::Done)
 }
@@ -356,13 +353,12 @@ fn insert(call: &mut Call<'_>) -> Result<Flow, Error> {
     let (key, pivot) = (call.arg(1), Str::of(call.arg(3)));
     let found = call.tx.list(key)?.map(|list| {
         let search = Search { end: End::Front, compared_max: usize::MAX, skipped: 0, count_max: 1 };
-        matches(list, pivot, &search).map(|found| (list.len(), found.first().copied()))
+        (list.len(), matches(list, pivot, &search).first().copied())
     });
-    match found.transpose()? {
+    match found {
         None => call.reply.integer(0),
         Some((_, None)) => call.reply.integer(-1),
         Some((count, Some(index))) => {
-            call.read_element(key, (index + behind) as i64)?;
             call.tx.list_insert(key, index + behind, call.args.at(4))?;
             call.notify(Event::List, "linsert", key);
             call.reply.count(count + 1);
@@ -376,12 +372,6 @@ fn trim(call: &mut Call<'_>) -> Result<Flow, Error> {
     if let Some(list) = call.tx.list(key)? {
         let count = list.len();
         let (front, back) = outside(start, stop, count);
-        if call.tx.has_pages() && front + back < count {
-            let edges = [(front, front), (back, count - back - 1)].into_iter().filter(|(removed, _)| 0 < *removed);
-            for (_, index) in edges {
-                call.read_element(key, index as i64)?;
-            }
-        }
         call.tx.list_trim(key, count, front, back);
         call.notify(Event::List, "ltrim", key);
         call.notify_if_gone(key);

@@ -12,7 +12,6 @@ use engine::refuse;
 use engine::spec::{Arity, Flags, Spec};
 use engine::touches::{KeyUse, Touches};
 use keyspace::list::{End, List};
-use keyspace::pages::catch_unreadable;
 use keyspace::{Event, Str};
 use std::ops::ControlFlow;
 
@@ -54,10 +53,7 @@ pub(crate) struct Search {
 }
 
 /// The positions of elements equal to `wanted`, in the order in which they are found.
-///
-/// # Errors
-/// A page is damaged.
-pub(crate) fn matches(list: &List, wanted: Str<'_>, search: &Search) -> Result<Vec<usize>, Error> {
+pub(crate) fn matches(list: &List, wanted: Str<'_>, search: &Search) -> Vec<usize> {
     let count = list.len();
     let compared = search.compared_max.min(count);
     let range = if search.end == End::Front { 0..compared } else { count - compared..count };
@@ -72,8 +68,8 @@ pub(crate) fn matches(list: &List, wanted: Str<'_>, search: &Search) -> Result<V
         }
         if found.len() < search.count_max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     };
-    catch_unreadable(|| list.walk(search.end, range, compare))?;
-    Ok(found)
+    list.walk(search.end, range, compare);
+    found
 }
 
 /// An integer that can be negated, which excludes the lowest one.
@@ -138,7 +134,7 @@ fn positions(call: &mut Call<'_>) -> Result<Flow, Error> {
         skipped: rank.unsigned_abs() as usize - 1,
         count_max: all_if_0(count.unwrap_or(1)),
     };
-    let found = call.tx.list(call.args.at(1))?.map_or(Ok(Vec::new()), |list| matches(list, wanted, &search))?;
+    let found = call.tx.list(call.args.at(1))?.map_or_else(Vec::new, |list| matches(list, wanted, &search));
     match (count, found.first()) {
         (None, None) => call.reply.null(),
         (None, Some(first)) => call.reply.count(*first),
@@ -161,10 +157,9 @@ fn remove(call: &mut Call<'_>) -> Result<Flow, Error> {
         skipped: 0,
         count_max: all_if_0(count.unsigned_abs() as usize),
     };
-    let mut indexes = call.tx.list(key)?.map_or(Ok(Vec::new()), |list| matches(list, wanted, &search))?;
+    let mut indexes = call.tx.list(key)?.map_or_else(Vec::new, |list| matches(list, wanted, &search));
     indexes.sort_unstable();
     if !indexes.is_empty() {
-        call.ensure_loadable(key, indexes.len())?;
         call.tx.list_remove(key, &indexes)?;
         call.notify(Event::List, "lrem", key);
         call.notify_if_gone(key);

@@ -14,10 +14,14 @@ use engine::loadable::SetOperation;
 use engine::record_size::CHANGED_BYTES_MAX;
 use engine::spec::{Arity, Flags, Keys, Spec};
 use engine::touches::{KeyUse, Touches};
-use keyspace::pages::catch_unreadable;
-use keyspace::set::{Member, Set};
+use keyspace::set::Set;
 use keyspace::{Event, Kind};
 use std::ops::ControlFlow;
+
+/// A paged set above this size is searched instead of being copied.
+const COPIED_BYTES_MAX: usize = 1 << 20;
+
+const TOO_LARGE: Error = Error::at(Limit::Size, "ERR the result is too large to be stored");
 
 const MAKE: Spec = Spec {
     arity: Arity::AtLeast(2),
@@ -110,17 +114,33 @@ fn each_of_intersection(sets: &[Option<&Set>], each: &mut Each<'_>) -> ControlFl
     };
     sets.sort_by_key(|set| set.len());
     let Some((smallest, others)) = sets.split_first() else { return ControlFlow::Continue(()) };
-    let mut common = smallest.iter().filter(|member| others.iter().all(|set| set.contains(member)));
-    common.try_for_each(|member| each(&member))
+    smallest.visit(0, |member| {
+        if others.iter().all(|set| set.contains(member)) { each(member) } else { ControlFlow::Continue(()) }
+    })
 }
 
-/// Calls `each` with the members that are in any set.
+/// Whether a set is too large to be copied.
+fn is_large(set: &Set) -> bool {
+    set.is_paged() && COPIED_BYTES_MAX < set.expanded_bytes()
+}
+
+/// Calls `each` with the members of `set` that none of the `others` has.
+fn each_only_in(set: &Set, others: &[&Set], each: &mut Each<'_>) -> ControlFlow<()> {
+    set.visit(
+        0,
+        |member| if others.iter().any(|set| set.contains(member)) { ControlFlow::Continue(()) } else { each(member) },
+    )
+}
+
+/// Calls `each` with the members that are in any set. The small sets are merged, and the large ones searched.
 fn each_of_union(sets: &[Option<&Set>], each: &mut Each<'_>) -> ControlFlow<()> {
-    let mut union = Set::new();
-    for set in sets.iter().flatten() {
-        set.iter().for_each(|member| _ = union.add(&member));
+    let (mut sets, small): (Vec<&Set>, Vec<&Set>) = sets.iter().flatten().partition(|set| is_large(set));
+    let mut merged = Set::new();
+    for set in small {
+        set.each(|member| _ = merged.add(member));
     }
-    union.iter().try_for_each(|member| each(&member))
+    sets.insert(0, &merged);
+    (0..sets.len()).try_for_each(|index| each_only_in(sets[index], &sets[..index], each))
 }
 
 /// Calls `each` with the members that are only in the first set. Either looks up each of them in the other sets, or
@@ -130,17 +150,16 @@ fn each_of_difference(sets: &[Option<&Set>], each: &mut Each<'_>) -> ControlFlow
     let mut others: Vec<&Set> = others.iter().copied().flatten().collect();
     let look_ups_count = first.len().saturating_mul(others.len());
     let copied_count = first.len() + others.iter().map(|set| set.len()).sum::<usize>();
-    if look_ups_count / 2 <= copied_count {
+    if look_ups_count / 2 <= copied_count || is_large(first) {
         others.sort_by_key(|set| std::cmp::Reverse(set.len())); // The larger a set, the likelier it has a member.
-        let mut left = first.iter().filter(|member| !others.iter().any(|set| set.contains(member)));
-        return left.try_for_each(|member| each(&member));
+        return each_only_in(first, &others, each);
     }
     let mut left = Set::new();
-    first.iter().for_each(|member| _ = left.add(&member));
-    for member in others.into_iter().flat_map(Set::iter) {
-        left.remove(&member);
+    first.each(|member| _ = left.add(member));
+    for set in others {
+        set.each(|member| _ = left.remove(member));
     }
-    left.iter().try_for_each(|member: Member<'_>| each(&member))
+    left.visit(0, each)
 }
 
 /// Checks that each key is absent or has a set, and that the sets are in memory. All that are missing are requested
@@ -158,7 +177,7 @@ fn look_up<'k>(
             Err(error) => return Err(error),
         }
     }
-    spilled.and_then(|()| call.ensure_combinable(keys, operation))
+    spilled.map(|()| call.expect_combination(keys, operation))
 }
 
 fn reply_made(call: &mut Call<'_>, operation: SetOperation) -> Result<Flow, Error> {
@@ -166,13 +185,11 @@ fn reply_made(call: &mut Call<'_>, operation: SetOperation) -> Result<Flow, Erro
     look_up(call, keys.clone(), operation)?;
     let Call { tx, reply, .. } = call;
     let (mark, mut count) = (reply.mark(), 0);
-    let _ = catch_unreadable(|| {
-        each_of(operation, &tx.sets(keys), &mut |member| {
-            reply.bulk(member);
-            count += 1;
-            ControlFlow::Continue(())
-        })
-    })?;
+    let _ = each_of(operation, &tx.sets(keys), &mut |member| {
+        reply.bulk(member);
+        count += 1;
+        if reply.is_refused() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    });
     reply.set_since(mark, count);
     Ok(Flow::Done)
 }
@@ -180,31 +197,25 @@ fn reply_made(call: &mut Call<'_>, operation: SetOperation) -> Result<Flow, Erro
 fn store_made(call: &mut Call<'_>, operation: SetOperation, event: &'static str) -> Result<Flow, Error> {
     let (target, keys) = (call.arg(1), call.args.skip(2).iter());
     look_up(call, keys.clone(), operation)?;
-    let (mut members, mut count) = (Vec::new(), 0);
-    let made = catch_unreadable(|| {
-        each_of(operation, &call.tx.sets(keys), &mut |member| {
-            put_bytes(&mut members, member);
-            count += 1;
-            if target.len() + members.len() < CHANGED_BYTES_MAX {
-                ControlFlow::Continue(())
-            } else {
-                ControlFlow::Break(())
-            }
-        })
-    })?;
-    if made.is_break() {
-        return Err(Error::at(Limit::Size, "ERR the result is too large to be stored"));
-    }
+    let (mut members, mut count, mut limit, mut fits) = (Vec::new(), 0, call.result_limit(), Ok(()));
+    let _ = each_of(operation, &call.tx.sets(keys), &mut |member| {
+        put_bytes(&mut members, member);
+        count += 1;
+        let bytes = target.len() + members.len();
+        fits = if bytes < CHANGED_BYTES_MAX { limit.ensure(bytes) } else { Err(TOO_LARGE) };
+        if fits.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    });
+    fits?;
     call.ensure_room(target.len() + members.len())?;
     if count == 0 {
         if call.tx.delete(target) {
             call.notify(Event::Generic, "del", target);
         }
     } else {
-        let mut image = Vec::with_capacity(members.len() + base::codec::VARINT_BYTES_MAX);
-        put_varint(&mut image, count);
-        image.extend_from_slice(&members);
-        call.tx.put_image(target, Kind::Set, &image, None);
+        let mut head = Vec::new();
+        put_varint(&mut head, count);
+        members.splice(..0, head);
+        call.tx.put_image(target, Kind::Set, &members, None);
         call.notify(Event::Set, event, target);
     }
     call.reply.integer(count as i64);
@@ -235,12 +246,10 @@ fn count_intersection(call: &mut Call<'_>) -> Result<Flow, Error> {
     let keys = call.args.skip(2).iter().take(key_count);
     look_up(call, keys.clone(), SetOperation::Inter)?;
     let mut count = 0;
-    let _ = catch_unreadable(|| {
-        each_of_intersection(&call.tx.sets(keys), &mut |_| {
-            count += 1;
-            if count == limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-        })
-    })?;
+    let _ = each_of_intersection(&call.tx.sets(keys), &mut |_| {
+        count += 1;
+        if count == limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    });
     call.reply.count(count);
     Ok(Flow::Done)
 }

@@ -5,6 +5,7 @@
 //!
 //! Source: behaviour of Valkey 9.1 `t_set.c`.
 
+use crate::drawing::different_ranks;
 use crate::repetition::ensure_fits;
 use crate::sets::members::READ;
 use engine::call::{Call, Flow};
@@ -159,13 +160,16 @@ fn random(call: &mut Call<'_>) -> Result<Flow, Error> {
     call.reply.array(count);
     for _ in 0..count {
         ensure_fits(call.reply.since(start).len())?;
-        call.reply.bulk(&set.sample(random.draw()).expect("a set that is there has members"));
+        call.reply.bulk(&set.sample(random.draw()).ok_or(Error::Unreadable)?);
     }
     Ok(Flow::Done)
 }
 
 /// `count` different members in any order, or all if there are no more.
 fn different<'s>(set: &'s Set, count: usize, random: &mut Random) -> Vec<Member<'s>> {
+    if set.is_paged() {
+        return different_ranks(set.len(), count, random).into_iter().map_while(|rank| set.nth(rank)).collect();
+    }
     if set.len() <= count.saturating_mul(LISTED_RATIO_MAX) || set.form() != SetForm::Large {
         let mut members: Vec<_> = set.iter().collect();
         shuffle_first(&mut members, count, random);

@@ -5,22 +5,24 @@
 //!
 //! Source: behaviour of Valkey 9.1 `t_zset.c`.
 
+use crate::sorted_sets::gathered::Gathered;
 use crate::sorted_sets::range::{reply_members, store};
 use crate::sorted_sets::scores::READ;
 use base::number::{parse_f64, parse_i64};
 use engine::call::{Call, Flow};
 use engine::error::Error;
-use engine::loadable::SetOperation;
+use engine::loadable::{ResultLimit, SetOperation};
 use engine::refuse;
 use engine::spec::{Arity, Flags, Keys, Spec};
 use engine::touches::{KeyUse, Touches};
 use foldhash::fast::FixedState;
+use hashbrown::hash_table::{Entry, HashTable};
 use keyspace::entry::Stored;
-use keyspace::pages::catch_unreadable;
-use keyspace::set::{Member, Set};
+use keyspace::set::Set;
 use keyspace::sorted_set::{Scored, SortedSet, encode_image};
 use keyspace::{Stop, Value};
-use std::collections::HashMap;
+use std::hash::BuildHasher;
+use std::ops::ControlFlow;
 
 const COMBINE: Spec = Spec {
     arity: Arity::AtLeast(3),
@@ -152,8 +154,8 @@ impl Aggregate {
 enum Input<'s> {
     Absent,
     Sorted(&'s SortedSet),
-    /// A plain set, whose members have the score 1. The list of members is filled before they are iterated.
-    Plain(&'s Set, Vec<Member<'s>>),
+    /// A plain set, whose members have the score 1.
+    Plain(&'s Set),
 }
 
 struct Source<'s> {
@@ -161,12 +163,12 @@ struct Source<'s> {
     weight: f64,
 }
 
-impl<'s> Source<'s> {
+impl Source<'_> {
     fn len(&self) -> usize {
         match &self.input {
             Input::Absent => 0,
             Input::Sorted(set) => set.len(),
-            Input::Plain(set, _) => set.len(),
+            Input::Plain(set) => set.len(),
         }
     }
 
@@ -174,26 +176,17 @@ impl<'s> Source<'s> {
         match &self.input {
             Input::Absent => None,
             Input::Sorted(set) => set.score(member),
-            Input::Plain(set, _) => set.contains(member).then_some(1.0),
+            Input::Plain(set) => set.contains(member).then_some(1.0),
         }
     }
 
-    /// Lists the members of a plain set, so that they can be iterated.
-    fn list(&mut self) {
-        if let Input::Plain(set, listed) = &mut self.input {
-            *listed = set.iter().collect();
+    /// Calls `visit` with the members, until it breaks.
+    fn visit<B>(&self, mut visit: impl FnMut(Scored<'_>) -> ControlFlow<B>) -> ControlFlow<B> {
+        match self.input {
+            Input::Absent => ControlFlow::Continue(()),
+            Input::Sorted(set) => set.visit(0..set.len(), visit),
+            Input::Plain(set) => set.visit(0, |member| visit(Scored { member, score: 1.0 })),
         }
-    }
-
-    /// The members. For a plain set, call [`Source::list`] first.
-    fn members(&self) -> impl Iterator<Item = Scored<'_>> {
-        let (sorted, plain): (Option<&SortedSet>, &[Member<'s>]) = match &self.input {
-            Input::Absent => (None, &[]),
-            Input::Sorted(set) => (Some(*set), &[]),
-            Input::Plain(_, listed) => (None, listed),
-        };
-        let plain = plain.iter().map(|member| Scored { member, score: 1.0 });
-        sorted.into_iter().flat_map(SortedSet::iter).chain(plain)
     }
 }
 
@@ -234,7 +227,8 @@ fn ensure_sources(call: &mut Call<'_>, keys: std::ops::Range<usize>, operation: 
             other => _ = other?,
         }
     }
-    call.ensure_combinable(keys.map(|index| call.arg(index)), operation)
+    call.expect_combination(keys.map(|index| call.arg(index)), operation);
+    Ok(())
 }
 
 impl CombineRequest {
@@ -275,7 +269,7 @@ impl CombineRequest {
     }
 
     /// The sets at these keys, which [`ensure_sources`] has loaded, ready for the operation. If their order does not
-    /// matter, the smallest is first. Those that will be iterated are listed.
+    /// matter, the smallest is first.
     fn sources<'s>(
         &self,
         call: &'s Call<'_>,
@@ -286,7 +280,7 @@ impl CombineRequest {
             let found = call.tx.peek(call.arg(index)).map(|found| call.tx.entry(found).stored());
             let input = match found {
                 Some(Stored::Boxed(Value::SortedSet(set))) => Input::Sorted(set),
-                Some(Stored::Boxed(Value::Set(set))) => Input::Plain(set, Vec::new()),
+                Some(Stored::Boxed(Value::Set(set))) => Input::Plain(set),
                 _ => Input::Absent,
             };
             Source { input, weight: *weight }
@@ -295,61 +289,75 @@ impl CombineRequest {
         if operation != SetOperation::Diff {
             sources.sort_by_key(Source::len);
         }
-        let walked_count = if operation == SetOperation::Union { sources.len() } else { 1 };
-        sources.iter_mut().take(walked_count).for_each(Source::list);
         sources
     }
 }
 
 /// The members of the result, sorted.
-fn combined<'s>(sources: &'s [Source<'_>], operation: SetOperation, aggregate: Aggregate) -> Vec<Scored<'s>> {
-    let mut members: Vec<Scored<'s>> = match operation {
-        SetOperation::Union => union(sources, aggregate),
-        SetOperation::Inter => intersection(sources, aggregate).collect(),
-        SetOperation::Diff => difference(sources).collect(),
+fn combined(
+    sources: &[Source<'_>],
+    operation: SetOperation,
+    aggregate: Aggregate,
+    mut limit: ResultLimit<'_>,
+) -> Result<Gathered, Error> {
+    let mut result = Gathered::default();
+    let mut check =
+        |result: &Gathered| limit.ensure(result.effect_bytes()).map_or_else(ControlFlow::Break, ControlFlow::Continue);
+    let flow = if operation == SetOperation::Union {
+        let (mut indexes, hasher) = (HashTable::<usize>::new(), FixedState::default());
+        sources.iter().try_for_each(|source| {
+            source.visit(|Scored { member, score }| {
+                let score = number(aggregate.weighted(score, source.weight));
+                let is_same = |index: &usize| result.name(*index) == member;
+                match indexes.entry(hasher.hash_one(member), is_same, |index| hasher.hash_one(result.name(*index))) {
+                    Entry::Occupied(index) => {
+                        let so_far = result.score_mut(*index.get());
+                        *so_far = aggregate.of(*so_far, score);
+                    }
+                    Entry::Vacant(place) => _ = place.insert(result.push(Scored { member, score })),
+                }
+                check(&result)
+            })
+        })
+    } else {
+        visit_filtered(sources, operation, aggregate, |scored| {
+            result.push(scored);
+            check(&result)
+        })
     };
-    members.sort_unstable_by(Scored::order);
-    members
-}
-
-fn union<'s>(sources: &'s [Source<'_>], aggregate: Aggregate) -> Vec<Scored<'s>> {
-    let mut scores = HashMap::<&[u8], f64, FixedState>::default();
-    for source in sources {
-        for Scored { member, score } in source.members() {
-            let score = number(aggregate.weighted(score, source.weight));
-            scores.entry(member).and_modify(|so_far| *so_far = aggregate.of(*so_far, score)).or_insert(score);
-        }
+    if let ControlFlow::Break(error) = flow {
+        return Err(error);
     }
-    scores.into_iter().map(|(member, score)| Scored { member, score }).collect()
+    result.sort();
+    Ok(result)
 }
 
-/// The intersection of `sources`, which must be sorted by size, the smallest first.
-fn intersection<'s>(sources: &'s [Source<'_>], aggregate: Aggregate) -> impl Iterator<Item = Scored<'s>> {
+/// Visits the intersection or the difference, which are parts of the first source.
+fn visit_filtered<B>(
+    sources: &[Source<'_>],
+    operation: SetOperation,
+    aggregate: Aggregate,
+    mut visit: impl FnMut(Scored<'_>) -> ControlFlow<B>,
+) -> ControlFlow<B> {
     let (first, others) = sources.split_first().expect("there is at least one key");
-    first.members().filter_map(move |Scored { member, score }| {
-        let mut so_far = number(aggregate.weighted(score, first.weight));
-        for other in others {
-            so_far = aggregate.of(so_far, aggregate.weighted(other.score(member)?, other.weight));
-        }
-        Some(Scored { member, score: so_far })
+    first.visit(|Scored { member, score }| {
+        let score = if operation == SetOperation::Diff {
+            others.iter().all(|other| other.score(member).is_none()).then_some(score)
+        } else {
+            others.iter().try_fold(number(aggregate.weighted(score, first.weight)), |so_far, other| {
+                Some(aggregate.of(so_far, aggregate.weighted(other.score(member)?, other.weight)))
+            })
+        };
+        score.map_or(ControlFlow::Continue(()), |score| visit(Scored { member, score }))
     })
-}
-
-fn difference<'s>(sources: &'s [Source<'_>]) -> impl Iterator<Item = Scored<'s>> {
-    let (first, others) = sources.split_first().expect("there is at least one key");
-    first.members().filter(|scored| others.iter().all(|other| other.score(scored.member).is_none()))
 }
 
 fn reply_with(call: &mut Call<'_>, operation: SetOperation) -> Result<Flow, Error> {
     let keys = keys(call, 1)?;
     ensure_sources(call, keys.clone(), operation)?;
     let wanted = CombineRequest::parse(call, keys.end, keys.len(), operation, Purpose::Reply)?;
-    let mut out = Vec::new();
-    let mut reply = wire::reply::Reply::new(&mut out, call.reply.protocol());
-    let sources = catch_unreadable(|| wanted.sources(call, keys, operation))?;
-    let members = catch_unreadable(|| combined(&sources, operation, wanted.aggregate))?;
-    reply_members(&mut reply, members.len(), members.into_iter(), wanted.with_scores);
-    call.reply.raw(&out);
+    let result = combined(&wanted.sources(call, keys, operation), operation, wanted.aggregate, call.result_limit())?;
+    reply_members(&mut call.reply, result.iter().len(), result.iter(), wanted.with_scores);
     Ok(Flow::Done)
 }
 
@@ -357,10 +365,10 @@ fn store_result(call: &mut Call<'_>, operation: SetOperation, event: &'static st
     let keys = keys(call, 2)?;
     ensure_sources(call, keys.clone(), operation)?;
     let wanted = CombineRequest::parse(call, keys.end, keys.len(), operation, Purpose::Store)?;
-    let sources = catch_unreadable(|| wanted.sources(call, keys, operation))?;
-    let members = catch_unreadable(|| combined(&sources, operation, wanted.aggregate))?;
-    let (mut image, count) = (Vec::new(), members.len());
-    encode_image(&mut image, count, members.into_iter());
+    let result = combined(&wanted.sources(call, keys, operation), operation, wanted.aggregate, call.result_limit())?;
+    let (mut image, count) = (Vec::with_capacity(result.effect_bytes()), result.iter().len());
+    encode_image(&mut image, count, result.iter());
+    drop(result);
     store(call, call.arg(1), count, &image, event)
 }
 
@@ -368,9 +376,11 @@ fn count_inter(call: &mut Call<'_>) -> Result<Flow, Error> {
     let keys = keys(call, 1)?;
     ensure_sources(call, keys.clone(), SetOperation::Inter)?;
     let wanted = CombineRequest::parse(call, keys.end, keys.len(), SetOperation::Inter, Purpose::Count)?;
-    let limit = if wanted.limit == 0 { usize::MAX } else { wanted.limit };
-    let sources = catch_unreadable(|| wanted.sources(call, keys, SetOperation::Inter))?;
-    let count = catch_unreadable(|| intersection(&sources, wanted.aggregate).take(limit).count())?;
+    let (sources, mut count) = (wanted.sources(call, keys, SetOperation::Inter), 0);
+    let _ = visit_filtered(&sources, SetOperation::Inter, wanted.aggregate, |_| {
+        count += 1;
+        if count == wanted.limit { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    });
     call.reply.count(count);
     Ok(Flow::Done)
 }

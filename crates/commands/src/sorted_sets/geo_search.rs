@@ -18,11 +18,12 @@ use crate::sorted_sets::range::store;
 use base::number::parse_f64;
 use engine::call::{Call, Flow};
 use engine::error::Error;
-use engine::loadable::{PageLimit, ensure_memory};
+use engine::loadable::ResultLimit;
 use engine::refuse;
 use engine::spec::{Arity, Flags, Keys, Spec};
 use engine::touches::{KeyUse, Touches};
 use keyspace::sorted_set::{Direction, Scored, SortedSet, encode_image};
+use std::ops::ControlFlow;
 use wire::reply::Reply;
 
 const COST: &str = "O(N + M log M) for N members around the shape and M within";
@@ -323,7 +324,7 @@ impl<'a> SearchRequest<'a> {
     }
 
     /// The members within the shape, sorted and limited.
-    fn found<'s>(&self, set: &'s SortedSet, page_limit: PageLimit<'_>) -> Result<Vec<FoundMember<'s>>, Error> {
+    fn found<'s>(&self, set: &'s SortedSet, mut limit: ResultLimit<'_>) -> Result<Vec<FoundMember<'s>>, Error> {
         let (Some(center), Some(shape)) = (self.center, &self.shape) else { return Ok(Vec::new()) };
         let enough = self.count.filter(|_| self.takes_any).unwrap_or(usize::MAX);
         let mut ranges = shape.bounds(center).scores();
@@ -336,29 +337,40 @@ impl<'a> SearchRequest<'a> {
         let ranks = ranges.into_iter().map(|scores| {
             set.partition_by_score(|score| score < scores.start)..set.partition_by_score(|score| score < scores.end)
         });
-        let (mut read_count, mut outcome) = (0, Ok(()));
-        let members = ranks.flat_map(|ranks| set.walk(ranks, Direction::Ascending)).take_while(|_| {
-            read_count += 1;
-            outcome = ensure_memory(page_limit, set.paged_bytes(read_count));
-            outcome.is_ok()
-        });
-        let within = members.filter_map(|scored| {
-            let place = Location::of_score(scored.score);
-            let distance_m = shape.distance_within_m(center, place)?;
-            Some(FoundMember { scored, place, distance: distance_m / self.unit_m })
-        });
-        let mut found: Vec<FoundMember<'s>> = within.take(enough).collect();
         // With a count but no order, the nearest members are wanted, unless ANY was given.
         let order = self.order.or(self.count.filter(|_| !self.takes_any).map(|_| Direction::Ascending));
-        match order {
-            None => {}
-            Some(Direction::Ascending) => found.sort_by(|a, b| a.distance.total_cmp(&b.distance)),
-            Some(Direction::Descending) => found.sort_by(|a, b| b.distance.total_cmp(&a.distance)),
-        }
-        found.truncate(self.count.unwrap_or(usize::MAX));
-        outcome.map(|()| found)
+        let count = self.count.unwrap_or(usize::MAX);
+        let keep_best = |found: &mut Vec<(usize, Location, f64)>| {
+            match order {
+                None => {}
+                Some(Direction::Ascending) => found.sort_by(|a, b| a.2.total_cmp(&b.2)),
+                Some(Direction::Descending) => found.sort_by(|a, b| b.2.total_cmp(&a.2)),
+            }
+            found.truncate(count);
+        };
+        // The rank, the place and the distance of each.
+        let mut found = Vec::new();
+        let _ = ranks.into_iter().try_for_each(|ranks| {
+            let mut rank = ranks.start;
+            set.visit(ranks, |scored| {
+                let place = Location::of_score(scored.score);
+                found.extend(shape.distance_within_m(center, place).map(|metres| (rank, place, metres / self.unit_m)));
+                rank += 1;
+                if count.saturating_mul(2).max(CANDIDATE_COUNT_MIN) < found.len() {
+                    keep_best(&mut found);
+                }
+                if found.len() < enough { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            })
+        });
+        keep_best(&mut found);
+        limit.ensure(set.paged_bytes(found.len()))?;
+        let member = |(rank, place, distance)| Some(FoundMember { scored: set.at(rank)?, place, distance });
+        found.into_iter().map(member).collect::<Option<_>>().ok_or(Error::Unreadable)
     }
 }
+
+/// With COUNT, the members that are too far are dropped whenever there are this many, and twice as many as are wanted.
+const CANDIDATE_COUNT_MIN: usize = 4096;
 
 /// Sets a flag. Returns the number of its arguments, which is 0.
 fn set_flag(flag: &mut bool) -> usize {
@@ -379,7 +391,7 @@ fn search(call: &mut Call<'_>, form: Form) -> Result<Flow, Error> {
     call.tx.sorted_set(source)?;
     let set = call.tx.sorted_set_loaded(source);
     let wanted = SearchRequest::parse(call, form, set)?;
-    let found = set.map_or(Ok(Vec::new()), |set| wanted.found(set, call.page_limit()))?;
+    let found = set.map_or(Ok(Vec::new()), |set| wanted.found(set, call.result_limit()))?;
     let Some(target) = wanted.store_key else {
         reply_found(&mut call.reply, &wanted, &found);
         return Ok(Flow::Done);

@@ -17,7 +17,8 @@
 pub(crate) mod blocking;
 mod bounds;
 pub mod combine;
-pub mod geo;
+pub mod gathered;
+mod geo;
 mod geo_cells;
 pub mod geo_search;
 mod geo_shape;

@@ -4,7 +4,7 @@
 //!
 //! Source: behaviour of Valkey 9.1 `t_zset.c`.
 
-use crate::sorted_sets::range::Gathered;
+use crate::sorted_sets::gathered::Gathered;
 use crate::sorted_sets::scores::READ;
 use base::number::parse_i64;
 use engine::call::{Call, Flow};
@@ -86,25 +86,23 @@ pub(crate) fn take(
     in_pairs: bool,
 ) -> Result<(), Error> {
     let ranks_among = |len: usize| if direction == Direction::Ascending { 0..count } else { len - count..len };
-    if call.tx.has_pages() && call.tx.is_paged(key) {
-        call.read_members(key, ranks_among(call.tx.member_count(key)))?;
-    }
+    call.ensure_loadable(key, count)?;
     let Some(set) = call.tx.sorted_set(key)?.filter(|_| 0 < count) else { return Ok(()) };
     let ranks = ranks_among(set.len());
     let mut gathered = Gathered::default();
-    for Scored { member, score } in set.walk(ranks, direction) {
+    set.each(ranks, direction, |scored @ Scored { member, score }| {
         if in_pairs {
             call.reply.array(2);
         }
         call.reply.bulk(member);
         call.reply.double(score);
-        gathered.push(member);
-    }
+        gathered.push(scored);
+    });
     if count == set.len() {
         call.tx.delete(key);
     } else {
         call.ensure_room(gathered.effect_bytes())?;
-        call.tx.sorted_set_remove(key, gathered.iter())?;
+        call.tx.sorted_set_remove(key, gathered.names())?;
     }
     let name = if direction == Direction::Ascending { "zpopmin" } else { "zpopmax" };
     call.notify(Event::SortedSet, name, key);

@@ -5,16 +5,15 @@
 //! Source: behaviour of Valkey 9.1 `t_zset.c`.
 
 use crate::sorted_sets::bounds::{Bounds, By, Limit};
+use crate::sorted_sets::gathered::Gathered;
 use crate::sorted_sets::scores::READ;
 use engine::call::{Call, Flow};
 use engine::elements::Elements;
 use engine::error::Error;
-use engine::loadable::ensure_memory;
 use engine::slices::{self, SliceCursor, put_scored};
 use engine::spec::{Arity, Flags, Keys, Spec};
 use engine::touches::{KeyUse, Touches};
-use keyspace::pages::catch_unreadable;
-use keyspace::sorted_set::{Direction, Scored, encode_image};
+use keyspace::sorted_set::{Direction, Scored};
 use keyspace::{Event, Kind};
 use wire::reply::{Protocol, Reply};
 
@@ -46,7 +45,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "zlexcount",
-        elements: Elements::Searched,
+        elements: Elements::Unknown,
         since: "2.8.9",
         summary: "Returns how many members of a sorted set with equal scores are between two bounds.",
         handler: |call| count(call, By::Member),
@@ -62,7 +61,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "zrangebylex",
-        elements: Elements::Searched,
+        elements: Elements::Unknown,
         since: "2.8.9",
         summary: "Returns the members between two bounds, in a sorted set with equal scores.",
         syntax: "key min max [LIMIT offset count]",
@@ -125,7 +124,7 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "zrevrangebylex",
-        elements: Elements::Searched,
+        elements: Elements::Unknown,
         since: "2.8.9",
         summary: "Returns the members between two bounds, in a sorted set with equal scores, the last member first.",
         syntax: "key max min [LIMIT offset count]",
@@ -205,7 +204,6 @@ impl<'a> RangeRequest<'a> {
 }
 
 fn range(call: &mut Call<'_>, by: Option<By>, direction: Option<Direction>) -> Result<Flow, Error> {
-    let page_limit = call.page_limit();
     let RangeRequest { bounds, direction, limit, with_scores } = RangeRequest::parse(call, 2, by, direction, false)?;
     let (key, start, may_slice) = (call.args.at(1), call.reply.mark(), call.may_slice());
     let Some(set) = call.tx.sorted_set(key)? else {
@@ -214,12 +212,11 @@ fn range(call: &mut Call<'_>, by: Option<By>, direction: Option<Direction>) -> R
     };
     let ranks = limit.of(bounds.ranks(set, direction), direction);
     let count = ranks.len();
-    ensure_memory(page_limit, set.paged_bytes(count))?;
     put_header(&mut call.reply, count, with_scores);
     if may_slice && slices::is_large_part(set.expanded_bytes(), count, set.len()) {
         return Ok(call.begin_slices(key, start, count, SliceCursor::SortedSet { ranks, direction, with_scores }));
     }
-    set.walk(ranks, direction).for_each(|scored| put_scored(&mut call.reply, scored, with_scores));
+    set.each(ranks, direction, |scored| put_scored(&mut call.reply, scored, with_scores));
     Ok(Flow::Done)
 }
 
@@ -240,15 +237,15 @@ fn put_header(reply: &mut Reply<'_>, count: usize, with_scores: bool) {
 }
 
 fn range_store(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let page_limit = call.page_limit();
+    let mut result_limit = call.result_limit();
     let RangeRequest { bounds, direction, limit, .. } = RangeRequest::parse(call, 3, None, None, true)?;
     let (target, source) = (call.arg(1), call.arg(2));
     let (mut image, mut count) = (Vec::new(), 0);
     if let Some(set) = call.tx.sorted_set(source)? {
-        let ranks = limit.of(catch_unreadable(|| bounds.ranks(set, direction))?, direction);
+        let ranks = limit.of(bounds.ranks(set, direction), direction);
         count = ranks.len();
-        ensure_memory(page_limit, set.paged_bytes(count))?;
-        catch_unreadable(|| encode_image(&mut image, count, set.walk(ranks, Direction::Ascending)))?;
+        result_limit.ensure(set.paged_bytes(count))?;
+        set.encode_ranks(ranks, &mut image);
     }
     store(call, target, count, &image, "zrangestore")
 }
@@ -275,22 +272,21 @@ pub(crate) fn store(
 
 fn remove(call: &mut Call<'_>, by: By, event: &'static str) -> Result<Flow, Error> {
     let bounds = Bounds::parse(by, call.arg(2), call.arg(3))?;
-    let key = call.arg(1);
+    let (key, mut limit) = (call.arg(1), call.result_limit());
     let Some(set) = call.tx.sorted_set(key)? else {
         call.reply.integer(0);
         return Ok(Flow::Done);
     };
-    let ranks = catch_unreadable(|| bounds.ranks(set, Direction::Ascending))?;
+    let ranks = bounds.ranks(set, Direction::Ascending);
     let count = ranks.len();
     if count == set.len() {
         call.tx.delete(key);
     } else {
-        call.read_members(key, ranks.clone())?;
-        let set = call.tx.sorted_set(key)?.expect("it was just found");
+        limit.ensure(set.paged_bytes(count))?;
         let mut gathered = Gathered::default();
-        set.walk(ranks, Direction::Ascending).for_each(|scored| gathered.push(scored.member));
+        set.each(ranks, Direction::Ascending, |scored| _ = gathered.push(scored));
         call.ensure_room(gathered.effect_bytes())?;
-        call.tx.sorted_set_remove(key, gathered.iter())?;
+        call.tx.sorted_set_remove(key, gathered.names())?;
     }
     if 0 < count {
         call.notify(Event::SortedSet, event, key);
@@ -298,30 +294,4 @@ fn remove(call: &mut Call<'_>, by: By, event: &'static str) -> Result<Flow, Erro
     }
     call.reply.count(count);
     Ok(Flow::Done)
-}
-
-/// Copies of the names of members that will be removed, in two allocations.
-#[derive(Default)]
-pub(crate) struct Gathered {
-    bytes: Vec<u8>,
-    ends: Vec<usize>,
-}
-
-impl Gathered {
-    /// Adds a member.
-    pub(crate) fn push(&mut self, member: &[u8]) {
-        self.bytes.extend_from_slice(member);
-        self.ends.push(self.bytes.len());
-    }
-
-    /// The largest size of an effect that has all the names.
-    pub(crate) fn effect_bytes(&self) -> usize {
-        self.bytes.len() + self.ends.len() * base::codec::VARINT_BYTES_MAX
-    }
-
-    /// The members in the order in which they were added.
-    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = &[u8]> {
-        let mut start = 0;
-        self.ends.iter().map(move |end| &self.bytes[std::mem::replace(&mut start, *end)..*end])
-    }
 }

@@ -2,6 +2,7 @@
 //!
 //! Source: behaviour of Valkey 9.1 `t_zset.c`.
 
+use crate::drawing::different_ranks;
 use crate::hashes::walk::{RandomRequest, wanted};
 use crate::keys::scan::{ScanOptions, Walked, cursor, reply_scanned};
 use crate::repetition::ensure_fits;
@@ -104,6 +105,9 @@ fn drawn<'s>(set: &'s SortedSet, count: usize, random: &mut Random) -> impl Iter
 
 /// `count` different members, or all if there are no more.
 fn different<'s>(set: &'s SortedSet, count: usize, random: &mut Random) -> Vec<Scored<'s>> {
+    if 0 < set.paged_bytes(1) {
+        return different_ranks(set.len(), count, random).into_iter().map_while(|rank| set.at(rank)).collect();
+    }
     if set.len() <= count.saturating_mul(LISTED_RATIO_MAX) || set.is_compact() {
         let mut members: Vec<_> = set.iter().collect();
         shuffle_first(&mut members, count, random);

@@ -111,9 +111,9 @@ fn integer(call: &Call<'_>, index: usize, what: &str, command: &str) -> Result<i
 
 /// Writes an entry, or only its id.
 fn write_claimed(reply: &mut Reply<'_>, stream: &Stream, id: StreamId, just_id: bool) {
-    match stream.entry(id) {
-        Some(entry) if !just_id => write_entry(reply, &entry),
-        _ => write_id(reply, id),
+    match (!just_id).then(|| stream.entry(id)).flatten() {
+        Some(entry) => write_entry(reply, &entry),
+        None => write_id(reply, id),
     }
 }
 
@@ -178,7 +178,7 @@ fn claim(call: &mut Call<'_>) -> Result<Flow, Error> {
     for id in ids {
         let pending = group.pending_at(id).map(|pending| (pending.delivered_at, pending.delivery_count));
         let pending = taken.held.get(&id).copied().or(pending);
-        if stream.entry(id).is_none() {
+        if !stream.contains(id) {
             taken.gone.extend(pending.map(|_| id));
             continue;
         }
@@ -236,7 +236,7 @@ fn claim_idle(call: &mut Call<'_>) -> Result<Flow, Error> {
             break;
         }
         let Some(one) = pending.next() else { break };
-        if stream.entry(one.id).is_none() {
+        if !stream.contains(one.id) {
             taken.gone.push(one.id);
         } else if 0 < idle_ms_min && now.0.saturating_sub(one.delivered_at.0) < idle_ms_min {
             continue;

@@ -7,18 +7,21 @@
 //! Source: behaviour of Valkey 9.1 `t_stream.c`.
 
 use crate::streams::ids::write_id;
-use crate::streams::ids::{INVALID_ID, halves, parse_end, parse_half, parse_id, parse_ids, parse_start, write_entries};
+use crate::streams::ids::{
+    INVALID_ID, halves, parse_end, parse_half, parse_id, parse_ids, parse_start, write_entries, write_entry,
+};
 use crate::streams::references::{References, release_through, trim_acknowledged};
 use engine::call::{Call, Flow};
 use engine::elements::Elements;
 use engine::error::Error;
-use engine::loadable::ensure_memory;
 use engine::refuse;
 use engine::route::Route;
+use engine::slices::{self, SliceCursor};
 use engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use engine::touches::{KeyUse, Touches};
 use keyspace::events::Event;
 use keyspace::stream::{BlockLimits, Counters, ENTRY_BYTES_MAX, Stream, StreamId, Trim};
+use wire::reply::Reply;
 
 pub(crate) const READ: Spec = Spec {
     name: "",
@@ -327,7 +330,7 @@ fn delete(call: &mut Call<'_>) -> Result<Flow, Error> {
     ids.sort_unstable();
     ids.dedup();
     if let Some(stream) = call.tx.stream(key)? {
-        ids.retain(|id| stream.entry(*id).is_some());
+        ids.retain(|id| stream.contains(*id));
     }
     if !ids.is_empty() {
         call.tx.stream_delete(key, &ids);
@@ -356,35 +359,58 @@ fn range_count(call: &Call<'_>) -> Result<Option<usize>, Error> {
 }
 
 fn range(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let page_limit = call.page_limit();
-    let (start, end) = (parse_start(call.arg(2))?, parse_end(call.arg(3))?);
-    let count = range_count(call)?;
-    match call.tx.stream(call.args.at(1))? {
-        None => call.reply.array(0),
-        Some(_) if count == Some(0) => call.reply.null_array(),
-        Some(stream) => {
-            let count = count.unwrap_or(usize::MAX);
-            ensure_memory(page_limit, stream.paged_bytes(start, end, count))?;
-            write_entries(&mut call.reply, stream.range(start, end).take(count));
-        }
-    }
-    Ok(Flow::Done)
+    let range = (parse_start(call.arg(2))?, parse_end(call.arg(3))?);
+    reply_range(call, range, false)
 }
 
 fn range_back(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let page_limit = call.page_limit();
-    let (start, end) = (parse_start(call.arg(3))?, parse_end(call.arg(2))?);
-    let count = range_count(call)?;
-    match call.tx.stream(call.args.at(1))? {
-        None => call.reply.array(0),
-        Some(_) if count == Some(0) => call.reply.null_array(),
-        Some(stream) => {
-            let count = count.unwrap_or(usize::MAX);
-            ensure_memory(page_limit, stream.paged_bytes(start, end, count))?;
-            write_entries(&mut call.reply, stream.range_back(start, end).take(count));
-        }
+    let range = (parse_start(call.arg(3))?, parse_end(call.arg(2))?);
+    reply_range(call, range, true)
+}
+
+fn reply_range(call: &mut Call<'_>, range: (StreamId, StreamId), is_reverse: bool) -> Result<Flow, Error> {
+    let count = range_count(call)?.unwrap_or(usize::MAX);
+    let (key, start, may_slice) = (call.args.at(1), call.reply.mark(), call.may_slice());
+    let Some(stream) = call.tx.stream(key)? else {
+        call.reply.array(0);
+        return Ok(Flow::Done);
+    };
+    if count == 0 {
+        call.reply.null_array();
+        return Ok(Flow::Done);
     }
-    Ok(Flow::Done)
+    Ok(match put_range(&mut call.reply, stream, range, is_reverse, count, may_slice) {
+        Some(cursor) => call.begin_slices(key, start, count, cursor),
+        None => Flow::Done,
+    })
+}
+
+/// Writes an array of up to `count` entries. If many are in pages and `may_slice` is set, it only begins that, and returns the rest.
+pub(crate) fn put_range(
+    reply: &mut Reply<'_>,
+    stream: &Stream,
+    range: (StreamId, StreamId),
+    is_reverse: bool,
+    count: usize,
+    may_slice: bool,
+) -> Option<SliceCursor> {
+    let is_long = |count| may_slice && slices::is_large(stream.paged_bytes(count));
+    let divided = is_long(count).then(|| stream.divide(range)).flatten();
+    let Some((mut ranks, newer)) = divided.filter(|(ranks, _)| is_long(ranks.len())) else {
+        write_entries(reply, stream, range, is_reverse, count);
+        return None;
+    };
+    let (count, mut rest) = (count.min(ranks.len() + newer.len()), Vec::new());
+    reply.array(count);
+    if is_reverse {
+        newer.iter().rev().take(count).for_each(|entry| write_entry(reply, entry));
+        ranks.start = ranks.end - count.saturating_sub(newer.len());
+    } else {
+        let mut reply = Reply::new(&mut rest, reply.protocol());
+        newer.iter().take(count.saturating_sub(ranks.len())).for_each(|entry| write_entry(&mut reply, entry));
+        ranks.end = ranks.start + count.min(ranks.len());
+    }
+    Some(SliceCursor::Stream { ranks, is_reverse, put: write_entry, rest })
 }
 
 /// What XSETID sets in addition to the last id.

@@ -17,8 +17,8 @@ use base::TimeMs;
 use engine::call::{Await, Call, Flow};
 use engine::elements::Elements;
 use engine::error::Error;
-use engine::loadable::ensure_memory;
 use engine::refuse;
+use engine::room::UNCHECKED_BYTES_MAX;
 use engine::route::{Dispatch, Route};
 use engine::spec::{Arity, Flags, Keys, Share, Spec};
 use engine::touches::{KeyUse, Touches};
@@ -27,6 +27,8 @@ use keyspace::Kind;
 use keyspace::effect::stream::{ConsumerName, PendingEntry};
 use keyspace::events::Event;
 use keyspace::stream::{Consumer, Group, Pending, Stream, StreamId};
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 use wire::reply::Protocol;
 
 /// A waiting CLAIM runs again after at most this time, because XCLAIM can make an entry idle without waking it.
@@ -122,7 +124,7 @@ fn from(text: &[u8]) -> Result<ReadFrom, Error> {
 }
 
 fn read(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let page_limit = call.page_limit();
+    let mut limit = call.result_limit();
     let (read, wanted) = parse(call)?;
     let (mut sources, now) = (Vec::with_capacity(wanted.count), call.now());
     for index in 0..wanted.count {
@@ -138,8 +140,11 @@ fn read(call: &mut Call<'_>) -> Result<Flow, Error> {
             ReadFrom::New => (group.progress().last_id, usize::MAX),
             ReadFrom::Pending(after) => (after, group.consumer(read.who.consumer).map_or(0, Consumer::pending_count)),
         };
-        ensure_memory(page_limit, stream.paged_bytes(start, StreamId::MAX, count.min(read.options.most())))?;
-        ensure_memory(page_limit, read.idle_ms_min.map_or(0, |_| group.paged_bytes(usize::MAX)))?;
+        if UNCHECKED_BYTES_MAX < stream.paged_bytes(count.min(read.options.most())) {
+            let later_count = stream.divide((start, StreamId::MAX)).map_or(count, |(ranks, _)| ranks.len());
+            // Only the reply has the entries.
+            limit.ensure(stream.paged_bytes(count.min(later_count).min(read.options.most())) / 2)?;
+        }
         let is_ready = || {
             matches!(source, ReadFrom::Pending(_))
                 || stream.top_id().is_some_and(|top| start < top)
@@ -191,10 +196,14 @@ fn claim_retry_ms(call: &mut Call<'_>, read: &GroupRead<'_>, wanted: &KeysAndIds
     let (now, mut retry_ms) = (call.now(), idle_ms_min);
     for index in 0..wanted.count {
         let group = call.tx.stream(wanted.key(index))?.and_then(|stream| stream.group(read.who.group));
-        let pending = group.into_iter().flat_map(|group| group.pending(StreamId::MIN, StreamId::MAX));
-        // Entries that are due already were deleted from the stream.
-        let left = pending.map(|pending| idle_ms_min - idle_ms(&pending, now)).filter(|left_ms| 0 < *left_ms);
-        retry_ms = left.fold(retry_ms, i64::min);
+        let Some(group) = group else { continue };
+        let _ = group.visit_pending::<()>(None, (StreamId::MIN, StreamId::MAX), |pending| {
+            // Entries that are due already were deleted from the stream.
+            if let left_ms @ 1.. = idle_ms_min - idle_ms(&pending, now) {
+                retry_ms = retry_ms.min(left_ms);
+            }
+            ControlFlow::Continue(())
+        });
     }
     Ok(Some(retry_ms.clamp(CLAIM_RETRY_MS_MIN, CLAIM_RETRY_MS_MAX) as u64))
 }
@@ -204,12 +213,24 @@ fn idle_ms(pending: &Pending<'_>, now: TimeMs) -> i64 {
 }
 
 /// The pending entries that CLAIM delivers, longest idle first. Entries that were deleted from the stream stay pending.
-fn claimable<'s>(stream: &Stream, group: &'s Group, read: &GroupRead<'_>, now: TimeMs) -> Vec<Pending<'s>> {
+/// The names of their consumers are left out.
+fn claimable(stream: &Stream, group: &Group, read: &GroupRead<'_>, now: TimeMs) -> Vec<Pending<'static>> {
     let Some(idle_ms_min) = read.idle_ms_min else { return Vec::new() };
-    let pending = group.pending(StreamId::MIN, StreamId::MAX);
-    let mut idle: Vec<Pending<'s>> = pending.filter(|pending| idle_ms_min <= idle_ms(pending, now)).collect();
-    idle.sort_by_key(|pending| pending.delivered_at);
-    idle.into_iter().filter(|pending| stream.entry(pending.id).is_some()).take(read.options.most()).collect()
+    // The longest idle ones so far, with their delivery counts.
+    let mut idle = BTreeMap::new();
+    let _ = group.visit_pending::<()>(None, (StreamId::MIN, StreamId::MAX), |pending| {
+        let (place, is_full) = ((pending.delivered_at, pending.id), read.options.most() <= idle.len());
+        let is_among_them = !is_full || idle.last_key_value().is_some_and(|(last, _)| place < *last);
+        if idle_ms_min <= idle_ms(&pending, now) && is_among_them && stream.contains(pending.id) {
+            idle.insert(place, pending.delivery_count);
+            if is_full {
+                idle.pop_last();
+            }
+        }
+        ControlFlow::Continue(())
+    });
+    let pending = |((delivered_at, id), delivery_count)| Pending { id, consumer: b"", delivered_at, delivery_count };
+    idle.into_iter().map(pending).collect()
 }
 
 /// What the group knows about the consumer when it reads.
@@ -250,19 +271,19 @@ fn read_new(call: &mut Call<'_>, key: &[u8], read: &GroupRead<'_>) -> Result<boo
     let start = progress.last_id.next().filter(|start| stream.top_id().is_some_and(|top| *start <= top));
     let (mark, mut ids, mut claimed) = (call.reply.mark(), Vec::new(), Vec::<PendingEntry>::new());
     for pending in claimable(stream, group, read, now) {
-        let entry = stream.entry(pending.id).expect("only existing entries are claimed");
+        let entry = stream.entry(pending.id).ok_or(Error::Unreadable)?;
         write_entry_with_history(&mut call.reply, &entry, idle_ms(&pending, now), pending.delivery_count);
         claimed.push((pending.id, now, pending.delivery_count.saturating_add(1)));
     }
     if let Some(start) = start {
-        for entry in stream.range(start, StreamId::MAX).take(read.options.most() - claimed.len()) {
+        stream.each((start, StreamId::MAX), false, read.options.most() - claimed.len(), |entry| {
             match read.idle_ms_min {
-                Some(_) => write_entry_with_history(&mut call.reply, &entry, 0, 0),
-                None => write_entry(&mut call.reply, &entry),
+                Some(_) => write_entry_with_history(&mut call.reply, entry, 0, 0),
+                None => write_entry(&mut call.reply, entry),
             }
             progress = stream.progress_to(progress, entry.id);
             ids.push(entry.id);
-        }
+        });
     }
     call.reply.array_since(mark, claimed.len() + ids.len());
     if !claimed.is_empty() {
@@ -297,17 +318,17 @@ fn read_pending(call: &mut Call<'_>, key: &[u8], read: &GroupRead<'_>, after: St
     let mut held: Vec<PendingEntry> = Vec::new();
     let (mark, mut count) = (call.reply.mark(), 0);
     if let (Some(consumer), Some(start)) = (group.consumer(who.consumer), after.next()) {
-        for pending in group.pending_with(consumer, start, StreamId::MAX).take(read.options.most()) {
+        let _ = group.visit_pending(Some(consumer), (start, StreamId::MAX), |pending| {
             count += 1;
-            if let Some(entry) = stream.entry(pending.id) {
-                write_entry(&mut call.reply, &entry);
+            if 0 < stream.each((pending.id, pending.id), false, 1, |entry| write_entry(&mut call.reply, entry)) {
                 held.push((pending.id, now, pending.delivery_count.saturating_add(1)));
             } else {
                 call.reply.array(2);
                 write_id(&mut call.reply, pending.id);
                 call.reply.null_array();
             }
-        }
+            if count < read.options.most() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        });
     }
     call.reply.array_since(mark, count);
     if seen != ConsumerState::Already {

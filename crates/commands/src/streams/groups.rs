@@ -12,13 +12,13 @@ use engine::call::{Call, Flow};
 use engine::elements::Elements;
 use engine::error::Error;
 use engine::help::{HELP, help};
-use engine::loadable::ensure_memory;
 use engine::refuse;
 use engine::spec::{Arity, Flags, Keys, Scope, Spec};
 use engine::touches::{KeyUse, Touches};
 use keyspace::effect::stream::ConsumerName;
 use keyspace::events::Event;
-use keyspace::stream::{Group, Pending, Progress, Stream, StreamId};
+use keyspace::stream::{Consumer, Group, Progress, Stream, StreamId};
+use std::ops::ControlFlow;
 
 const SUBCOMMAND: Spec = Spec {
     arity: Arity::Exactly(5),
@@ -232,11 +232,7 @@ fn create_consumer(call: &mut Call<'_>) -> Result<Flow, Error> {
 
 fn delete_consumer(call: &mut Call<'_>) -> Result<Flow, Error> {
     let (key, who) = (call.arg(2), reading(call));
-    let (limit, group) = (call.page_limit(), required_group(call)?);
-    let held_count = group.consumer(who.consumer).map(keyspace::stream::Consumer::pending_count);
-    // Its entries alternate with those of the other consumers.
-    ensure_memory(limit, group.paged_bytes(held_count.unwrap_or(0).saturating_mul(group.consumers().len())))?;
-    let is_there = held_count.is_some();
+    let is_there = required_group(call)?.consumer(who.consumer).is_some();
     let pending_count = if is_there { call.tx.stream_remove_consumer(key, who) } else { 0 };
     if is_there {
         call.notify(Event::Stream, "xgroup-delconsumer", key);
@@ -255,7 +251,7 @@ fn acknowledge(call: &mut Call<'_>) -> Result<Flow, Error> {
     ids.sort_unstable();
     ids.dedup();
     if let Some(group) = call.tx.stream(key)?.and_then(|stream| stream.group(name)) {
-        ids.retain(|id| group.pending_at(*id).is_some());
+        ids.retain(|id| group.is_pending(*id));
     }
     let released_count = if ids.is_empty() { 0 } else { call.tx.stream_release(key, name, &ids) };
     call.reply.integer(released_count as i64);
@@ -295,7 +291,6 @@ impl<'a> Shown<'a> {
 }
 
 fn pending(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let page_limit = call.page_limit();
     let (key, name, now) = (call.arg(1), call.arg(2), call.now());
     let shown = Shown::parse(call)?;
     let group = call.tx.stream(key)?.and_then(|stream| stream.group(name)).ok_or_else(|| no_group(key, name))?;
@@ -304,22 +299,11 @@ fn pending(call: &mut Call<'_>) -> Result<Flow, Error> {
         write_pending_sum(reply, group);
         return Ok(Flow::Done);
     };
-    let consumer = shown.consumer.map(|name| group.consumer(name));
-    // With IDLE, the number of entries to read is not known in advance.
-    let (mut read_count, mut outcome) = (0, Ok(()));
-    let fits = |_: &Pending<'_>| {
-        read_count += 1;
-        outcome = ensure_memory(page_limit, group.paged_bytes(read_count));
-        outcome.is_ok()
-    };
-    match consumer {
+    match shown.consumer.map(|name| group.consumer(name)) {
         Some(None) => reply.array(0),
-        Some(Some(consumer)) => {
-            write_pending(reply, &shown, now, group.pending_with(consumer, shown.start, shown.end).take_while(fits));
-        }
-        None => write_pending(reply, &shown, now, group.pending(shown.start, shown.end).take_while(fits)),
+        consumer => write_pending(reply, &shown, now, group, consumer.flatten()),
     }
-    outcome.map(|()| Flow::Done)
+    Ok(Flow::Done)
 }
 
 fn write_pending_sum(reply: &mut wire::reply::Reply<'_>, group: &Group) {
@@ -343,22 +327,25 @@ fn write_pending_sum(reply: &mut wire::reply::Reply<'_>, group: &Group) {
     }
 }
 
-fn write_pending<'g>(
+fn write_pending(
     reply: &mut wire::reply::Reply<'_>,
     shown: &Shown<'_>,
     now: TimeMs,
-    pending: impl Iterator<Item = Pending<'g>>,
+    group: &Group,
+    consumer: Option<&Consumer>,
 ) {
-    let idle_ms = |pending: &Pending<'_>| now.0.saturating_sub(pending.delivered_at.0);
-    let is_idle = |pending: &Pending<'_>| shown.idle_ms_min == 0 || shown.idle_ms_min <= idle_ms(pending);
     let (mark, mut count) = (reply.mark(), 0);
-    for pending in pending.filter(is_idle).take(shown.count) {
-        reply.array(4);
-        write_id(reply, pending.id);
-        reply.bulk(pending.consumer);
-        reply.integer(idle_ms(&pending).max(0));
-        reply.integer(pending.delivery_count as i64);
-        count += 1;
-    }
+    let _ = group.visit_pending(consumer, (shown.start, shown.end), |pending| {
+        let idle_ms = now.0.saturating_sub(pending.delivered_at.0);
+        if count < shown.count && (shown.idle_ms_min == 0 || shown.idle_ms_min <= idle_ms) {
+            reply.array(4);
+            write_id(reply, pending.id);
+            reply.bulk(pending.consumer);
+            reply.integer(idle_ms.max(0));
+            reply.integer(pending.delivery_count as i64);
+            count += 1;
+        }
+        if count < shown.count { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    });
     reply.array_since(mark, count);
 }

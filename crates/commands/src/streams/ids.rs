@@ -11,7 +11,7 @@
 
 use engine::call::Call;
 use engine::error::Error;
-use keyspace::stream::{StreamEntry, StreamId};
+use keyspace::stream::{Stream, StreamEntry, StreamId};
 use wire::reply::Reply;
 
 /// Longest text of an id.
@@ -121,13 +121,16 @@ fn write_id_and_fields(reply: &mut Reply<'_>, entry: &StreamEntry<'_>) {
     }
 }
 
-/// Writes an array of entries.
-pub(crate) fn write_entries<'s>(reply: &mut Reply<'_>, entries: impl Iterator<Item = StreamEntry<'s>>) {
-    let (mark, mut count) = (reply.mark(), 0);
-    for entry in entries {
-        write_entry(reply, &entry);
-        count += 1;
-    }
+/// Writes an array of up to `count` entries of a range.
+pub(crate) fn write_entries(
+    reply: &mut Reply<'_>,
+    stream: &Stream,
+    range: (StreamId, StreamId),
+    is_reverse: bool,
+    count: usize,
+) {
+    let mark = reply.mark();
+    let count = stream.each(range, is_reverse, count, |entry| write_entry(reply, entry));
     reply.array_since(mark, count);
 }
 

@@ -10,7 +10,8 @@ use engine::call::{Call, Flow};
 use engine::error::Error;
 use engine::help::{HELP, help};
 use engine::spec::{Arity, Flags, Keys, Scope, Spec};
-use keyspace::stream::{Consumer, Group, Stream, StreamId};
+use keyspace::stream::{Consumer, Group, Pending, Stream, StreamId};
+use std::ops::ControlFlow;
 use wire::reply::Reply;
 
 /// Entries of each list that FULL shows without COUNT.
@@ -149,7 +150,6 @@ fn full_count(call: &Call<'_>) -> Result<Option<usize>, Error> {
 
 fn stream(call: &mut Call<'_>) -> Result<Flow, Error> {
     let full_count = full_count(call)?;
-    call.ensure_loadable(call.args.at(2), full_count.unwrap_or(0))?;
     let stream = call.tx.stream(call.args.at(2))?.ok_or(Error::NoSuchKey)?;
     let reply = &mut call.reply;
     reply.map(if full_count.is_some() { 9 } else { 10 });
@@ -183,7 +183,7 @@ fn write_brief(reply: &mut Reply<'_>, stream: &Stream) {
 }
 
 fn write_full(reply: &mut Reply<'_>, stream: &Stream, count: usize) {
-    write_entries(named(reply, "entries"), stream.range(StreamId::MIN, StreamId::MAX).take(count));
+    write_entries(named(reply, "entries"), stream, (StreamId::MIN, StreamId::MAX), false, count);
     named(reply, "groups").array(stream.groups().len());
     for (name, group) in stream.groups() {
         reply.map(7);
@@ -191,13 +191,13 @@ fn write_full(reply: &mut Reply<'_>, stream: &Stream, count: usize) {
         write_progress(reply, stream, group);
         named(reply, "pel-count").count(group.pending_count());
         named(reply, "pending").array(group.pending_count().min(count));
-        for pending in group.pending(StreamId::MIN, StreamId::MAX).take(count) {
+        each_pending(group, None, count, |pending| {
             reply.array(4);
             write_id(reply, pending.id);
             reply.bulk(pending.consumer);
             reply.integer(pending.delivered_at.0);
             reply.integer(pending.delivery_count as i64);
-        }
+        });
         named(reply, "consumers").array(group.consumers().len());
         for consumer in group.consumers() {
             write_full_consumer(reply, group, consumer, count);
@@ -212,10 +212,19 @@ fn write_full_consumer(reply: &mut Reply<'_>, group: &Group, consumer: &Consumer
     named(reply, "active-time").integer(time_or_never(consumer.active_at()));
     named(reply, "pel-count").count(consumer.pending_count());
     named(reply, "pending").array(consumer.pending_count().min(count));
-    for pending in group.pending_with(consumer, StreamId::MIN, StreamId::MAX).take(count) {
+    each_pending(group, Some(consumer), count, |pending| {
         reply.array(3);
         write_id(reply, pending.id);
         reply.integer(pending.delivered_at.0);
         reply.integer(pending.delivery_count as i64);
-    }
+    });
+}
+
+/// Calls `each` with the first `count` pending entries of a group, or of one consumer. `count` must not be 0.
+fn each_pending(group: &Group, consumer: Option<&Consumer>, mut count: usize, mut each: impl FnMut(Pending<'_>)) {
+    let _ = group.visit_pending(consumer, (StreamId::MIN, StreamId::MAX), |pending| {
+        each(pending);
+        count -= 1;
+        if 0 < count { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    });
 }

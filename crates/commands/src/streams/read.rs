@@ -3,12 +3,11 @@
 //! Source: behaviour of Valkey 9.1 `t_stream.c`.
 
 use crate::repetition::RepetitionGuard;
-use crate::streams::entries::READ;
-use crate::streams::ids::{parse_id, write_entries};
+use crate::streams::entries::{READ, put_range};
+use crate::streams::ids::parse_id;
 use engine::call::{Call, Flow};
 use engine::elements::Elements;
 use engine::error::Error;
-use engine::loadable::ensure_memory;
 use engine::refuse;
 use engine::route::{Dispatch, Route};
 use engine::spec::{Arity, Flags, Keys, Share, Spec};
@@ -135,7 +134,6 @@ fn after(text: &[u8], stream: Option<&Stream>) -> Result<StreamId, Error> {
 }
 
 fn read(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let page_limit = call.page_limit();
     let (options, wanted) = parse(call)?;
     let mut starts = Vec::with_capacity(wanted.count);
     for index in 0..wanted.count {
@@ -143,17 +141,19 @@ fn read(call: &mut Call<'_>) -> Result<Flow, Error> {
     }
     let (mark, mut served_count) = (call.reply.mark(), 0);
     let mut guard = RepetitionGuard::new(&call.reply);
+    // A command that has blocked is finished by another client, which takes no slices.
+    let may_slice = wanted.count == 1 && options.block_ms.is_none() && call.may_slice();
+    let mut rest = None;
     for (index, after) in starts.iter().copied().enumerate() {
         guard.check(&call.reply, (0..wanted.count).map(|index| wanted.key(index)))?;
         let key = wanted.key(index);
         let found = call.tx.stream(key)?.filter(|stream| stream.top_id().is_some_and(|top| after < top));
         let (Some(stream), Some(start)) = (found, after.next()) else { continue };
-        ensure_memory(page_limit, stream.paged_bytes(start, StreamId::MAX, options.most()))?;
         if call.reply.protocol() == Protocol::Resp2 {
             call.reply.array(2);
         }
         call.reply.bulk(key);
-        write_entries(&mut call.reply, stream.range(start, StreamId::MAX).take(options.most()));
+        rest = put_range(&mut call.reply, stream, (start, StreamId::MAX), false, options.most(), may_slice);
         served_count += 1;
     }
     if let (0, Some(timeout_ms)) = (served_count, options.block_ms) {
@@ -164,7 +164,7 @@ fn read(call: &mut Call<'_>) -> Result<Flow, Error> {
         (_, Protocol::Resp2) => call.reply.array_since(mark, served_count),
         (_, Protocol::Resp3) => call.reply.map_since(mark, served_count),
     }
-    Ok(Flow::Done)
+    Ok(rest.map_or(Flow::Done, |rest| call.begin_slices(wanted.key(0), mark, options.most(), rest)))
 }
 
 /// Waits for entries after these ids. `$` keeps the meaning that it had when the client sent the command.

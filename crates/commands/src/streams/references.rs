@@ -9,13 +9,12 @@ use crate::streams::entries::WRITE;
 use crate::streams::ids::parse_id;
 use engine::call::{Call, Flow};
 use engine::error::Error;
-use engine::loadable::ensure_memory;
 use engine::spec::{Arity, Spec};
 use engine::touches::{KeyUse, Touches};
 use keyspace::events::Event;
-use keyspace::stream::{Stream, StreamId, Trim};
+use keyspace::stream::{Pending, Stream, StreamId, Trim};
 use std::collections::BTreeSet;
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 
 /// The reply for an id that does not exist or, for XACKDEL, is not pending.
 const NOT_FOUND: i64 = -1;
@@ -71,9 +70,9 @@ impl References {
 
 /// Whether a group refers to `id`. The entry counts as acknowledged in the group `acknowledged_in`.
 fn is_referenced(stream: &Stream, id: StreamId, acknowledged_in: Option<&[u8]>) -> bool {
-    stream.groups().any(|(name, group)| {
-        group.progress().last_id < id || (Some(name) != acknowledged_in && group.pending_at(id).is_some())
-    })
+    stream
+        .groups()
+        .any(|(name, group)| group.progress().last_id < id || (Some(name) != acknowledged_in && group.is_pending(id)))
 }
 
 /// Ids to acknowledge, for each group that has any.
@@ -82,9 +81,9 @@ struct Releases(Vec<(Vec<u8>, Vec<StreamId>)>);
 impl Releases {
     /// Those of the ascending `ids` that are pending, in each group.
     fn of(stream: &Stream, ids: &(impl Iterator<Item = StreamId> + Clone)) -> Releases {
-        let groups = stream.groups().map(|(name, group)| {
-            (name.to_vec(), ids.clone().filter(|id| group.pending_at(*id).is_some()).collect::<Vec<_>>())
-        });
+        let groups = stream
+            .groups()
+            .map(|(name, group)| (name.to_vec(), ids.clone().filter(|id| group.is_pending(*id)).collect::<Vec<_>>()));
         Releases(groups.filter(|(_, ids)| !ids.is_empty()).collect())
     }
 
@@ -99,9 +98,13 @@ impl Releases {
 pub(crate) fn release_through(call: &mut Call<'_>, key: &[u8], end: StreamId) -> Result<(), Error> {
     if let Some(stream) = call.tx.stream(key)?.filter(|stream| stream.groups().len() != 0) {
         let first = stream.first_id().unwrap_or(StreamId::MAX);
-        let pending = stream.groups().flat_map(|(_, group)| group.pending(first, end)).map(|pending| pending.id);
-        let exists = |id: &StreamId| stream.counters().max_deleted_id < *id || stream.entry(*id).is_some();
-        let mut ids: Vec<StreamId> = pending.filter(exists).collect();
+        let mut ids = Vec::new();
+        for (_, group) in stream.groups() {
+            let _ = group.visit_pending::<()>(None, (first, end), |Pending { id, .. }| {
+                ids.extend((stream.counters().max_deleted_id < id || stream.contains(id)).then_some(id));
+                ControlFlow::Continue(())
+            });
+        }
         ids.sort_unstable();
         ids.dedup();
         Releases::of(stream, &ids.into_iter()).apply(call, key);
@@ -112,24 +115,21 @@ pub(crate) fn release_through(call: &mut Call<'_>, key: &[u8], end: StreamId) ->
 /// Trims with ACKED, which skips the entries that a group refers to. Removes at most `limit` entries, unless that is 0.
 /// Returns how many it removed.
 pub(crate) fn trim_acknowledged(call: &mut Call<'_>, key: &[u8], trim: Trim, limit: u64) -> Result<u64, Error> {
-    let page_limit = call.page_limit();
     let Some(stream) = call.tx.stream(key)? else { return Ok(0) };
     let read_by_all = stream.groups().map(|(_, group)| group.progress().last_id).min().unwrap_or(StreamId::MAX);
     // The entries before the first one that stays are trimmed together; later ones are deleted one by one.
     let (mut prefix_end, mut later, mut has_skipped, mut removed_count) = (None, Vec::new(), false, 0);
-    for (index, entry) in stream.range(StreamId::MIN, read_by_all).enumerate() {
+    let _ = stream.visit((StreamId::MIN, read_by_all), false, |entry| {
         let is_reached = match trim {
             Trim::Length(length) => stream.len() - removed_count <= length,
             Trim::Before(id) => id <= entry.id,
         };
-        // XADD cannot fail any more. So a trim ends early if the pages that it reads would exhaust the memory.
-        let is_exhausted = ensure_memory(page_limit, stream.paged_bytes(StreamId::MIN, StreamId::MAX, index)).is_err();
-        if is_reached || is_exhausted || (limit != 0 && removed_count == limit) {
-            break;
+        if is_reached || (limit != 0 && removed_count == limit) {
+            return ControlFlow::Break(());
         }
         if is_referenced(stream, entry.id, None) {
             has_skipped = true;
-            continue;
+            return ControlFlow::Continue(());
         }
         removed_count += 1;
         if has_skipped {
@@ -137,7 +137,8 @@ pub(crate) fn trim_acknowledged(call: &mut Call<'_>, key: &[u8], trim: Trim, lim
         } else {
             prefix_end = Some(entry.id);
         }
-    }
+        ControlFlow::Continue(())
+    });
     let counters = stream.counters();
     if let Some(end) = prefix_end {
         call.tx.stream_trim(key, end);
@@ -198,13 +199,13 @@ fn delete_ids(call: &mut Call<'_>, group: Option<&[u8]>) -> Result<Flow, Error> 
     let (mut handled, mut deleted) = (BTreeSet::new(), BTreeSet::new());
     call.reply.array(ids.len());
     for id in ids {
-        let result = if pending_in.is_some_and(|group| group.pending_at(id).is_none() || handled.contains(&id)) {
+        let result = if pending_in.is_some_and(|group| !group.is_pending(id) || handled.contains(&id)) {
             NOT_FOUND
         } else {
             handled.insert(id);
             if references == References::Respect && is_referenced(stream, id, group) {
                 STILL_REFERENCED
-            } else if (stream.entry(id).is_some() && deleted.insert(id)) || group.is_some() {
+            } else if (stream.contains(id) && deleted.insert(id)) || group.is_some() {
                 DELETED
             } else {
                 NOT_FOUND

@@ -216,7 +216,11 @@ fn parse_place(call: &Call<'_>, index: usize) -> Result<(Integer, u64), Error> {
 
 fn run(call: &mut Call<'_>, steps: &[Step]) -> Result<Flow, Error> {
     let key = call.arg(1);
-    let bytes = call.tx.string(key)?.map_or(0, |string| string.bytes().len());
+    let bytes = call.tx.string_length(key)?.unwrap_or(0);
+    for step in steps {
+        call.tx.prepare_patch(key, step.byte_at()..step.byte_at() + WINDOW_BYTES)?;
+    }
+    call.tx.read_in_place();
     let written = steps.iter().filter(|step| step.action != Action::Get).map(Step::byte_end).max();
     if let Some(end) = written.filter(|end| bytes < *end) {
         ensure_gap_fits(&call.reply, &mut call.tx, key, end - 1)?;
@@ -253,12 +257,8 @@ fn run_step(tx: &mut Tx<'_>, key: &[u8], step: &Step) -> Result<Option<i128>, St
 /// The bytes from `at` on. Those after the end of the string are zeros.
 fn window_at(tx: &mut Tx<'_>, key: &[u8], at: usize) -> Result<[u8; WINDOW_BYTES], Stop> {
     let mut window = [0; WINDOW_BYTES];
-    if let Some(string) = tx.string(key)? {
-        let bytes = string.bytes();
-        let there = bytes.get(at..).unwrap_or_default();
-        let count = there.len().min(WINDOW_BYTES);
-        window[..count].copy_from_slice(&there[..count]);
-    }
+    let there = tx.string_range(key, at..at + WINDOW_BYTES)?;
+    window[..there.len()].copy_from_slice(&there);
     Ok(window)
 }
 

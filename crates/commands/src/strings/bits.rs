@@ -108,6 +108,9 @@ pub static COMMANDS: &[Spec] = &[
     },
 ];
 
+/// A long range is read in parts of this size, because the string may be paged.
+const PART_BITS: u64 = 8 << 20;
+
 /// The number of a bit. It must be below eight times the length of the longest possible string.
 pub(crate) fn bit_offset(call: &Call<'_>, offset: Option<i64>) -> Result<u64, Error> {
     let is_within = |offset: &u64| is_length_allowed(call.host, (*offset >> 3) as usize + 1);
@@ -115,10 +118,37 @@ pub(crate) fn bit_offset(call: &Call<'_>, offset: Option<i64>) -> Result<u64, Er
     offset.ok_or(Error::text("ERR bit offset is not an integer or out of range"))
 }
 
+/// The byte with a bit of the command's string, if the string is long enough.
+fn byte_with(call: &mut Call<'_>, at: u64) -> Result<Option<u8>, Error> {
+    let (key, byte_at) = (call.args.at(1), (at >> 3) as usize);
+    let is_within = call.tx.string_length(key)?.is_some_and(|length| byte_at < length);
+    Ok(if is_within { call.tx.string_range(key, byte_at..byte_at + 1)?.first().copied() } else { None })
+}
+
+/// Calls `visit` with consecutive parts of `span` in the command's string, until it returns something. It gets the bytes of a part,
+/// the span within these, and the number of their first bit.
+fn visit_parts<T>(
+    call: &mut Call<'_>,
+    span: Span,
+    mut visit: impl FnMut(&[u8], Span, u64) -> Option<T>,
+) -> Result<Option<T>, Error> {
+    for start in (span.first & !7..=span.last).step_by(PART_BITS as usize) {
+        let last = span.last.min(start + PART_BITS - 1);
+        let bytes = call.tx.string_range(call.args.at(1), (start >> 3) as usize..(last >> 3) as usize + 1)?;
+        let found = visit(&bytes, Span { first: span.first.saturating_sub(start), last: last - start }, start);
+        if found.is_some() {
+            return Ok(found);
+        }
+        // Running again would repeat the earlier parts.
+        call.tx.read_in_place();
+    }
+    Ok(None)
+}
+
 /// GETBIT key offset
 fn getbit(call: &mut Call<'_>) -> Result<Flow, Error> {
     let at = bit_offset(call, parse_i64(call.arg(2)))?;
-    let bit = call.tx.string(call.args.at(1))?.is_some_and(|string| bit_at(&string.bytes(), at));
+    let bit = byte_with(call, at)?.is_some_and(|byte| bit_at(&[byte], at & 7));
     call.reply.integer(i64::from(bit));
     Ok(Flow::Done)
 }
@@ -133,13 +163,8 @@ fn setbit(call: &mut Call<'_>) -> Result<Flow, Error> {
         _ => return Err(Error::text("ERR bit is not an integer or out of range")),
     };
     let byte_at = (at >> 3) as usize;
-    let (old, byte) = match call.tx.string(key)? {
-        None => (None, 0),
-        Some(string) => {
-            let bytes = string.bytes();
-            (bytes.get(byte_at).map(|_| bit_at(&bytes, at)), bytes.get(byte_at).copied().unwrap_or(0))
-        }
-    };
+    let byte = byte_with(call, at)?;
+    let (old, byte) = (byte.map(|byte| bit_at(&[byte], at & 7)), byte.unwrap_or(0));
     if old != Some(bit) {
         let mask = 0x80 >> (at & 7);
         let byte = if bit { byte | mask } else { byte & !mask };
@@ -194,10 +219,13 @@ impl Asked {
 /// BITCOUNT key [start [end [BYTE | BIT]]]
 fn bitcount(call: &mut Call<'_>) -> Result<Flow, Error> {
     let asked = Asked::parse(call, 2)?;
-    let count = call.tx.string(call.args.at(1))?.map_or(0, |string| {
-        let bytes = string.bytes();
-        asked.within(bytes.len(), clamp_ordered).map_or(0, |span| count_ones(&bytes, span))
-    });
+    let mut count = 0;
+    if let Some(span) = call.tx.string_length(call.args.at(1))?.and_then(|length| asked.within(length, clamp_ordered)) {
+        visit_parts::<()>(call, span, |bytes, span, _| {
+            count += count_ones(bytes, span);
+            None
+        })?;
+    }
     call.reply.integer(count as i64);
     Ok(Flow::Done)
 }
@@ -210,18 +238,18 @@ fn bitpos(call: &mut Call<'_>) -> Result<Flow, Error> {
         _ => return Err(Error::text("ERR The bit argument must be 1 or 0.")),
     };
     let asked = Asked::parse(call, 3)?;
-    let found = match call.tx.string(call.args.at(1))? {
+    let found = match call.tx.string_length(call.args.at(1))? {
         // An absent key counts as zeros without end.
         None => (!wanted).then_some(0),
-        Some(string) => position(&string.bytes(), wanted, asked),
+        Some(length) => position(call, length, wanted, asked)?,
     };
     call.reply.integer(found.map_or(-1, |at| at as i64));
     Ok(Flow::Done)
 }
 
 /// The position of the first bit equal to `wanted`. Without an end, the string counts as followed by zeros.
-fn position(bytes: &[u8], wanted: bool, asked: Asked) -> Option<u64> {
-    let span = asked.within(bytes.len(), clamp)?;
+fn position(call: &mut Call<'_>, length: usize, wanted: bool, asked: Asked) -> Result<Option<u64>, Error> {
+    let Some(span) = asked.within(length, clamp) else { return Ok(None) };
     let beyond = (!wanted && asked.end.is_none()).then_some(span.last + 1);
-    find(bytes, wanted, span).or(beyond)
+    Ok(visit_parts(call, span, |bytes, span, start| Some(start + find(bytes, wanted, span)?))?.or(beyond))
 }

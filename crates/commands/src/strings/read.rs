@@ -3,7 +3,7 @@
 use crate::repetition::RepetitionGuard;
 use engine::call::{Call, Flow};
 use engine::error::Error;
-use engine::room::{NO_MEMORY, UNCHECKED_BYTES_MAX, limit_read_values};
+use engine::room::{NO_MEMORY, UNCHECKED_BYTES_MAX};
 use keyspace::{ReplyString, Stop, Str, Tx};
 use wire::reply::Reply;
 
@@ -52,7 +52,14 @@ pub(crate) fn clamp_ordered(start: i64, end: i64, total: usize) -> Option<(usize
 
 /// GET key
 pub(crate) fn get(call: &mut Call<'_>) -> Result<Flow, Error> {
-    put(&mut call.reply, call.tx.string_for_reply(call.args.at(1))?);
+    let key = call.args.at(1);
+    if call.tx.has_pages()
+        && let Some(flow) = call.begin_string_slices(key, 0..usize::MAX)
+    {
+        call.tx.string_length(key)?; // This counts the access.
+        return Ok(flow);
+    }
+    put(&mut call.reply, call.tx.string_for_reply(key)?);
     Ok(Flow::Done)
 }
 
@@ -111,7 +118,7 @@ pub(crate) fn mget(call: &mut Call<'_>) -> Result<Flow, Error> {
         if reply.is_refused() {
             return Err(NO_MEMORY);
         }
-        limit_read_values(tx);
+        tx.make_room();
         guard.check(reply, args.skip(1).iter())?;
         match tx.string_for_reply(key) {
             Err(Stop::Spilled) => is_missing = true,
@@ -125,20 +132,20 @@ pub(crate) fn mget(call: &mut Call<'_>) -> Result<Flow, Error> {
 /// GETRANGE key start end
 pub(crate) fn getrange(call: &mut Call<'_>) -> Result<Flow, Error> {
     let (start, end) = (call.integer(2)?, call.integer(3)?);
-    let Some(string) = call.tx.string(call.args.at(1))? else {
-        call.reply.bulk(b"");
-        return Ok(Flow::Done);
-    };
-    let bytes = string.bytes();
-    let range = clamp_ordered(start, end, bytes.len());
-    call.reply.bulk(range.map_or(&[], |(start, end)| &bytes[start..=end]));
+    let key = call.args.at(1);
+    match call.tx.string_length(key)?.and_then(|length| clamp_ordered(start, end, length)) {
+        Some((first, last)) => match call.begin_string_slices(key, first..last + 1) {
+            Some(flow) => return Ok(flow),
+            None => call.reply.bulk(&call.tx.string_range(key, first..last + 1)?),
+        },
+        None => call.reply.bulk(b""),
+    }
     Ok(Flow::Done)
 }
 
 /// STRLEN key
 pub(crate) fn strlen(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let string = call.tx.string(call.args.at(1))?;
-    call.reply.count(string.map_or(0, |string| string.bytes().len()));
+    call.reply.count(call.tx.string_length(call.args.at(1))?.unwrap_or(0));
     Ok(Flow::Done)
 }
 

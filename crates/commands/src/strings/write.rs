@@ -283,7 +283,7 @@ fn msetex_args<'c>(call: &Call<'c>) -> Result<(usize, Args<'c>), Error> {
 /// APPEND key value
 pub(crate) fn append(call: &mut Call<'_>) -> Result<Flow, Error> {
     let (key, value) = (call.arg(1), call.arg(2));
-    let old = call.tx.string(key)?.map(|string| string.bytes().len());
+    let old = call.tx.string_length(key)?;
     let bytes = old.unwrap_or(0) + value.len();
     match old {
         None => call.tx.put_string(key, value, None),
@@ -301,7 +301,7 @@ pub(crate) fn append(call: &mut Call<'_>) -> Result<Flow, Error> {
 pub(crate) fn setrange(call: &mut Call<'_>) -> Result<Flow, Error> {
     let (key, offset, value) = (call.arg(1), call.integer(2)?, call.arg(3));
     let offset = usize::try_from(offset).map_err(|_| Error::text("ERR offset is out of range"))?;
-    let mut bytes = call.tx.string(key)?.map_or(0, |string| string.bytes().len());
+    let mut bytes = call.tx.string_length(key)?.unwrap_or(0);
     if !value.is_empty() {
         let end = offset.checked_add(value.len());
         ensure_length(call.host, end)?;

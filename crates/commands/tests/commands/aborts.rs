@@ -7,11 +7,11 @@
 
 use crate::harness::Node;
 use crate::replay::{check, first_difference, jobs, step_on_jobs};
-use crate::steps::{Step, TEMPLATES, queue, run_with, steps};
+use crate::steps::{Step, TEMPLATES, queue, record_count, run_with, steps};
 use commands::groups::table;
-use engine::Session;
 use engine::abort::is_reversible;
 use engine::run::resolve;
+use engine::{Await, Flow, Session};
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 use std::cell::RefCell;
@@ -71,7 +71,7 @@ fn abort_each(node: &mut Node, session: &mut Session, step: &Step) {
         }
         let reply = node.line(session, "exec").reply;
         assert!(reply.starts_with(b"-EXECABORT"), "{}", reply.escape_ascii());
-        assert_eq!((node.told.take().as_str(), node.journal.tail()), ("", tail), "after {count} of {step:?}");
+        assert_eq!((node.told.take().as_str(), record_count(node, tail)), ("", 0), "after {count} of {step:?}");
         let (before, after) = match probed {
             Some(probed) => (probed, state(node, session)),
             None => (before, node.dump()),
@@ -147,22 +147,43 @@ fn an_abort_undoes_several_changes_of_a_key() {
     check_all(400, steps().prop_map(joined), &RefCell::default());
 }
 
-#[test]
-fn an_abort_undoes_changes_of_large_values() {
+/// Runs random steps on large values, and calls `before` with each.
+fn check_on_large_values(
+    cases: u32,
+    sequences: impl Strategy<Value = Vec<Step>>,
+    before: impl Fn(&mut Node, &mut Session, &Step),
+) {
     let setup = enlarge();
-    let mut runner = TestRunner::new(Config { cases: 150, ..Config::with_source_file(file!()) });
-    let outcome = runner.run(&steps().prop_map(joined), |steps| {
+    let mut runner = TestRunner::new(Config { cases, ..Config::with_source_file(file!()) });
+    let outcome = runner.run(&sequences, |steps| {
         let mut index = 0;
         check(&run_with(&[&setup[..], &steps].concat(), &mut BTreeSet::new(), |node, session, step| {
             index += 1;
             if setup.len() < index {
-                abort_each(node, session, step);
+                before(node, session, step);
             }
         }))
     });
     if let Err(failure) = outcome {
         panic!("{failure}");
     }
+}
+
+#[test]
+fn an_abort_undoes_changes_of_large_values() {
+    check_on_large_values(150, steps().prop_map(joined), abort_each);
+}
+
+#[test]
+fn a_command_that_meets_an_unreadable_page_changes_nothing() {
+    check_on_large_values(60, steps(), |node, session, step| {
+        if let (Step::Command(args), true) = (step, can_be_undone(step)) {
+            let answer = (0..4).find_map(|read_count| node.call_damaged(session, args, read_count));
+            if let Some(Flow::Await(Await::Keys(waiter))) = answer.map(|answer| answer.flow) {
+                waiter.withdraw(&node.keyspace);
+            }
+        }
+    });
 }
 
 #[test]

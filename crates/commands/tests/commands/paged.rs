@@ -1,12 +1,12 @@
 //! Two nodes get the same random commands. One keeps converting its collections into tiny pages, and evicting these. Their
-//! replies and their states must be equal.
+//! replies and their states must be equal. In some runs, it has no headroom, and each command first meets unreadable pages.
 
 use crate::harness::Node;
 use std::collections::BTreeSet;
 use wire::value::{Decoded, Value};
 
 /// Commands for one key of each type. The first ones add elements. A reply to a command with `*` has no order.
-const TEMPLATES: [&[&str]; 5] = [
+const TEMPLATES: [&[&str]; 6] = [
     &[
         "HSET k name value name value name value",
         "HSETEX k PX ms FIELDS 2 name value name value",
@@ -33,6 +33,10 @@ const TEMPLATES: [&[&str]; 5] = [
         "HUSTDB STAT k",
         "SINTERCARD 2 k {k}2",
         "*SDIFF k {k}2",
+        "*SUNION {k}2 k",
+        "*SRANDMEMBER k 10000",
+        "SUNIONSTORE {k}4 k {k}2",
+        "SORT k ALPHA DESC LIMIT count 5",
         "*SMEMBERS k",
     ],
     &[
@@ -53,6 +57,10 @@ const TEMPLATES: [&[&str]; 5] = [
         "ZRANGEBYLEX {k}2 bound bound",
         "ZLEXCOUNT {k}2 bound bound",
         "ZINTER 2 k {k}2 WITHSCORES",
+        "ZUNION 2 k {k}2 WITHSCORES",
+        "ZDIFFSTORE {k}4 2 k {k}2",
+        "ZRANGESTORE {k}4 k index index",
+        "ZREMRANGEBYSCORE k count count",
         "ZREMRANGEBYRANK k count count",
         "ZPOPMIN k",
         "ZPOPMAX k",
@@ -98,8 +106,25 @@ const TEMPLATES: [&[&str]; 5] = [
         "XPENDING k group IDLE ms id + 9 consumer",
         "XGROUP DELCONSUMER k g consumer",
     ],
+    &[
+        "SETRANGE k byte value",
+        "SETBIT k bit 1",
+        "SETBIT k bit 0",
+        "APPEND k name",
+        "GETBIT k bit",
+        "GETRANGE k byte byte",
+        "STRLEN k",
+        "BITCOUNT k byte index",
+        "BITPOS k 1 bit -1 BIT",
+        "BITPOS k 0 byte",
+        "BITFIELD k GET u13 bit INCRBY i9 bit index",
+        "BITOP XOR {k}2 k {k}2",
+        "GET k",
+        "INCR k",
+    ],
 ];
-const ANY_TYPE: &[&str] = &["COPY k {k}3 REPLACE", "RENAME {k}3 k", "PEXPIRE k 1000000", "TYPE k"];
+const ANY_TYPE: &[&str] =
+    &["COPY k {k}3 REPLACE", "RENAME {k}3 k", "COPY k other REPLACE", "RENAME other k", "PEXPIRE k 1000000", "TYPE k"];
 
 struct Dice {
     state: u64,
@@ -127,6 +152,8 @@ impl Dice {
             "score" => ((self.below(40) as f64 - 20.0) / 2.0).to_string(),
             "group" => self.pick(&["f", "g"]).to_owned(),
             "consumer" => self.pick(&["c", "cc", "d"]).to_owned(),
+            "byte" => self.below(3_000).to_string(),
+            "bit" => self.below(30_000).to_string(),
             "count" => self.below(6).to_string(),
             "length" => (120 + self.below(200)).to_string(),
             "ms" => (1 + self.below(400)).to_string(),
@@ -144,6 +171,11 @@ fn sorted(reply: &[u8]) -> Vec<String> {
     elements
 }
 
+/// The dump without versions, because a transfer also advances the version of its source's partition.
+fn content(node: &Node) -> String {
+    node.dump().split("version ").map(|part| part.trim_start_matches(|letter: char| letter.is_ascii_digit())).collect()
+}
+
 fn is_paged(node: &Node, key: &[u8]) -> bool {
     let partition = node.keyspace.lock(node.keyspace.partition_of(key));
     let entry = partition.find(0, key).map(|place| partition.index(0).entry(place));
@@ -152,7 +184,7 @@ fn is_paged(node: &Node, key: &[u8]) -> bool {
 
 #[test]
 fn paged_collections_reply_as_unpaged_ones_do() {
-    for (seed, templates) in (0..20).zip(TEMPLATES.iter().cycle()) {
+    for (seed, templates) in (0..24).zip(TEMPLATES.iter().cycle()) {
         let (mut nodes, mut sessions) = ([Node::new(), Node::new()], [Node::connect(1), Node::connect(1)]);
         let mut dice = Dice { state: seed, first_ms: nodes[0].moment().now.0 as u64, elapsed_ms: 0 };
         let limits = keyspace::stream::BlockLimits { entry_count_max: 5, bytes_max: 0 };
@@ -168,7 +200,11 @@ fn paged_collections_reply_as_unpaged_ones_do() {
                 _ => dice.pick(templates),
             };
             let args: Vec<String> = template.trim_start_matches('*').split(' ').map(|word| dice.word(word)).collect();
-            let [plain, paged] = [0, 1].map(|side| nodes[side].call(&mut sessions[side], &args).reply);
+            let is_damaged = 18 <= seed && 200 <= step && step % 4 == 0;
+            let despite_damage =
+                (0..9).filter(|_| is_damaged).find_map(|count| nodes[1].call_damaged(&mut sessions[1], &args, count));
+            let paged = despite_damage.unwrap_or_else(|| nodes[1].call(&mut sessions[1], &args)).reply;
+            let plain = nodes[0].call(&mut sessions[0], &args).reply;
             if template.starts_with('*') {
                 assert_eq!(sorted(&plain), sorted(&paged), "seed {seed}, step {step}: {args:?}");
             } else {
@@ -182,14 +218,18 @@ fn paged_collections_reply_as_unpaged_ones_do() {
             }
             if step % 250 == 0 {
                 nodes.iter_mut().for_each(Node::remove_expired);
-                assert_eq!(nodes[0].dump(), nodes[1].dump(), "seed {seed}, step {step}");
+                assert_eq!(content(&nodes[0]), content(&nodes[1]), "seed {seed}, step {step}");
             }
             if 200 <= step && dice.below(3) == 0 {
                 nodes[1].page_all(1);
             }
+            if 12 <= seed {
+                nodes[1].use_up_headroom();
+            }
             paged_count += usize::from(is_paged(&nodes[1], b"k"));
         }
-        assert_eq!(nodes[0].dump(), nodes[1].dump(), "seed {seed}");
+        assert_eq!(content(&nodes[0]), content(&nodes[1]), "seed {seed}");
+        assert_eq!(nodes[1].replayed().dump(), nodes[1].dump(), "seed {seed}");
         assert!(500 < paged_count, "seed {seed}: the key was paged in only {paged_count} steps");
     }
 }

@@ -511,7 +511,12 @@ pub fn run_with(
             Step::Wait(ms) => node.clock.advance_ms(*ms),
             Step::RemoveEnded => node.remove_expired(),
             Step::Spill => node.spill_all(),
-            Step::Page(count) => node.page_all(*count),
+            Step::Page(count) => {
+                node.page_all(*count);
+                if *count == 100 {
+                    node.use_up_headroom();
+                }
+            }
             Step::Import(mode, imports) => {
                 session.imports = *imports;
                 node.host.set_settings(&[(b"import-mode", mode.as_bytes())]).expect("the test's host takes anything");
@@ -531,7 +536,10 @@ pub fn queue(node: &mut Node, session: &mut Session, step: &Step) {
 }
 
 /// Batches in the journal from `start` on.
-fn record_count(node: &Node, start: Position) -> usize {
+pub fn record_count(node: &Node, start: Position) -> usize {
+    if node.journal.tail() == start {
+        return 0;
+    }
     node.journal.write_through(node.journal.tail()).expect("the simulated disk takes it");
     let mut count = 0;
     let mut visit = |at: Position, record: &Record<'_>| {

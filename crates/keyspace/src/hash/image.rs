@@ -12,6 +12,7 @@ use super::{Hash, block};
 use base::codec::{put_bytes, put_varint};
 use base::{Reader, TimeMs, Truncated};
 use std::fmt;
+use std::ops::ControlFlow;
 
 const EXPIRES_NOT: u8 = 0;
 const EXPIRES_AT: u8 = 1;
@@ -52,7 +53,7 @@ impl Hash {
     /// Appends the image of the hash.
     pub fn encode(&self, out: &mut Vec<u8>) {
         put_varint(out, self.len() as u64);
-        for field in self.iter() {
+        let _ = self.visit::<()>(0, |field| {
             put_bytes(out, field.name);
             put_bytes(out, field.value);
             match field.expires {
@@ -62,7 +63,8 @@ impl Hash {
                     out.extend_from_slice(&ms.to_le_bytes());
                 }
             }
-        }
+            ControlFlow::Continue(())
+        });
     }
 
     /// Rebuilds a hash from its image, which must fill `image` exactly.
@@ -72,16 +74,23 @@ impl Hash {
     /// # Errors
     /// The bytes are not the image of a hash.
     pub fn decode(image: &[u8]) -> Result<Hash, HashImageError> {
-        let mut reader = Reader::new(image);
-        let mut hash = Hash::new();
-        for _ in 0..reader.varint()? {
-            let name = decode_part(&mut reader)?;
-            let value = decode_part(&mut reader)?;
-            if !hash.set(name, value, decode_expiry(&mut reader)?) {
-                return Err(HashImageError::Duplicate);
-            }
+        Hash::new().filled(image)
+    }
+
+    /// Adds the fields of an image to an empty hash.
+    pub(crate) fn filled(mut self, image: &[u8]) -> Result<Hash, HashImageError> {
+        let (mut reader, mut postponed) = (Reader::new(image), Vec::new());
+        let count = reader.varint()?;
+        for _ in 0..count {
+            let field = (decode_part(&mut reader)?, decode_part(&mut reader)?, decode_expiry(&mut reader)?);
+            if self.is_paged() { postponed.push(field) } else { _ = self.set(field.0, field.1, field.2) }
         }
-        if reader.is_empty() { Ok(hash) } else { Err(HashImageError::Trailing) }
+        self.name_order().each(postponed.into_iter(), |field| field.0, |field| _ = self.set(field.0, field.1, field.2));
+        match () {
+            () if self.len() as u64 != count => Err(HashImageError::Duplicate),
+            () if reader.is_empty() => Ok(self),
+            () => Err(HashImageError::Trailing),
+        }
     }
 }
 

@@ -19,8 +19,9 @@ mod paged;
 mod tests;
 
 pub use image::HashImageError;
-pub(crate) use paged::Paged;
+pub(crate) use paged::{Paged, field_of};
 
+use crate::pages::NameOrder;
 use crate::table::Within;
 use base::TimeMs;
 use compact::Compact;
@@ -100,6 +101,20 @@ impl Hash {
 
     pub(crate) fn paged_mut(&mut self) -> Option<&mut Paged> {
         if let Form::Paged(paged) = &mut self.form { Some(paged) } else { None }
+    }
+
+    /// Whether it is in pages.
+    pub fn is_paged(&self) -> bool {
+        self.paged().is_some()
+    }
+
+    pub(crate) fn name_order(&self) -> NameOrder {
+        NameOrder::of(self.paged().map(|paged| &paged.fields))
+    }
+
+    /// The field with this index in [`Hash::iter`]. That takes constant time only in a paged hash.
+    pub fn nth(&self, index: usize) -> Option<Field<'_>> {
+        self.paged().map_or_else(|| self.iter().nth(index), |paged| paged.at(index))
     }
 
     /// The bytes that it would take if all its pages were resident: a measure of the work to read all of it.

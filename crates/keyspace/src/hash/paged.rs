@@ -10,7 +10,7 @@
 
 use super::Field;
 use crate::effect::{put_expires, read_expires};
-use crate::pages::{Lost, NameMap, PageMap, Pager};
+use crate::pages::{Lost, NameMap, PageMap, Pager, has_met_unreadable};
 use base::{Reader, TimeMs, Truncated};
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ fn split_time(bytes: &[u8]) -> (TimeMs, &[u8]) {
     (TimeMs((u64::from_be_bytes(*time) ^ SIGN) as i64), rest)
 }
 
-fn field_of<'p>((name, stored): (&'p [u8], &'p [u8])) -> Field<'p> {
+pub(crate) fn field_of<'p>((name, stored): (&'p [u8], &'p [u8])) -> Field<'p> {
     if stored[0] == 0 {
         return Field { name, value: &stored[1..], expires: None };
     }
@@ -112,7 +112,8 @@ impl Paged {
         }
         let key = |time| [&time_bytes(time), name].concat();
         if let Some(before) = before {
-            assert!(self.expiries.remove(&key(before)).is_some(), "a field's expiry must be scheduled");
+            let was_there = self.expiries.remove(&key(before)).is_some();
+            assert!(was_there || has_met_unreadable(), "a field's expiry must be scheduled");
             if self.next_expiry == Some(before) {
                 self.next_expiry = self.expiries.at(0).map(|(key, _)| split_time(key).0);
             }
@@ -175,6 +176,10 @@ impl Paged {
 
     pub fn scan(&self, cursor: u64, count: usize, each: &mut dyn FnMut(Field<'_>)) -> u64 {
         self.fields.scan(cursor, count, |element| each(field_of(element)))
+    }
+
+    pub fn at(&self, rank: usize) -> Option<Field<'_>> {
+        self.fields.at(rank).map(field_of)
     }
 
     pub fn sample(&self, random: u64) -> Option<Field<'_>> {

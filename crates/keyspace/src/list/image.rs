@@ -25,12 +25,16 @@ impl List {
     /// # Errors
     /// The bytes end inside an element, or go on after the last one.
     pub fn decode(image: &[u8]) -> Result<List, Truncated> {
+        List::new().filled(image)
+    }
+
+    /// Adds the elements of an image to an empty list.
+    pub(crate) fn filled(mut self, image: &[u8]) -> Result<List, Truncated> {
         let mut reader = Reader::new(image);
-        let mut list = List::new();
         for _ in 0..reader.varint()? {
-            list.push(End::Back, Str::of(reader.bytes()?)); // Consumes a byte, so a corrupt count fails quickly.
+            self.push(End::Back, Str::of(reader.bytes()?)); // Consumes a byte, so a corrupt count fails quickly.
         }
-        if reader.is_empty() { Ok(list) } else { Err(Truncated) }
+        if reader.is_empty() { Ok(self) } else { Err(Truncated) }
     }
 }
 

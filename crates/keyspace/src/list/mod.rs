@@ -157,7 +157,7 @@ impl List {
             None => (self, index),
             Some(paged) => match index.checked_sub(paged.pages.len()) {
                 Some(index) => (&paged.rest, index),
-                None => return paged.pages.at(index).map(|(_, element)| read(Str::of(element))),
+                None => return paged.pages.with_rank(index, |(_, element)| read(Str::of(element))),
             },
         };
         (index < list.len()).then(|| {

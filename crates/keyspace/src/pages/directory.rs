@@ -5,12 +5,15 @@
 //! ```
 //! Branches and pages are shared and copied on write. So a checkpoint takes a snapshot by copying one pointer for each branch.
 //!
-//! Invariants: no branch is empty. A slot has a home, a resident page, or both. With both, they are equal.
+//! Invariants: no branch is empty. A slot has a home, a resident page, or both. With both, they are equal. If a slot has a
+//! base, its home is a delta, and its resident page has the changes since that base.
 
 use super::footprint::{Retained, block_bytes};
 use super::page::Page;
 use super::pager::Pager;
 use crate::entry::Home;
+use crate::fetch::ReadError;
+use journal::Position;
 use std::cell::Cell;
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
@@ -77,21 +80,44 @@ pub(super) struct Slot {
     pub data_bytes: u32,
     /// The bytes of its record, if it has a home.
     pub record_bytes: u32,
+    /// The last whole record of the page, if it has changed little since; otherwise `Home::NONE`.
+    pub base: Home,
+    /// The `data_bytes` of that record.
+    pub base_bytes: u16,
     pub page: OnceLock<Arc<Page>>,
 }
 
-const _: () = assert!(size_of::<Slot>() == 56, "the manual has the memory of a directory");
+const _: () = assert!(size_of::<Slot>() == 64, "the manual has the memory of a directory");
 
 impl Slot {
     /// The slot of a page that is not written yet.
     pub fn of(low: Bound, page: Page) -> Slot {
         let (count, data_bytes) = (page.len() as u32, page.data_bytes() as u32);
-        Slot { low, home: Home::NONE, count, data_bytes, record_bytes: 0, page: OnceLock::from(Arc::new(page)) }
+        let page = OnceLock::from(Arc::new(page));
+        Slot { low, home: Home::NONE, count, data_bytes, record_bytes: 0, base: Home::NONE, base_bytes: 0, page }
     }
 
-    /// The bytes of its record without compression, as `LiveBytes` counts them.
-    pub fn live_bytes(&self) -> u64 {
-        u64::from(journal::HEAD_BYTES) + u64::from(self.data_bytes)
+    /// The records that it needs, with their bytes as `LiveBytes` counts them.
+    pub fn records(&self) -> impl Iterator<Item = (Home, u64)> + use<> {
+        let whole_bytes = |data_bytes: u32| u64::from(journal::HEAD_BYTES) + u64::from(data_bytes);
+        let home_bytes = if self.base.is_known() { self.record_bytes.into() } else { whole_bytes(self.data_bytes) };
+        let records = [(self.home, home_bytes), (self.base, whole_bytes(self.base_bytes.into()))];
+        records.into_iter().filter(|(home, _)| home.is_known())
+    }
+
+    /// Rebuilds its page from what was read at its home.
+    ///
+    /// # Errors
+    /// That is another page.
+    pub fn decode(&self, body: &[u8]) -> Result<Page, ReadError> {
+        let is_expected = |page: &Page| {
+            (page.len(), page.data_bytes()) == (self.count as usize, self.data_bytes as usize)
+                && page.changes().is_some() == self.base.is_known()
+        };
+        Page::decode(body)
+            .ok()
+            .filter(is_expected)
+            .ok_or(ReadError::NotThere { position: Position::unpack(self.home.0) })
     }
 
     pub fn resident_bytes(&self) -> usize {

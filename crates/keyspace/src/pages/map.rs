@@ -13,19 +13,20 @@
 //! Not done, and why: a rank is found by adding up the branches from the nearer end. A gigabyte has about 1,400 of them, so
 //! that takes less time than reading a page.
 
+use super::borrow::Copies;
 use super::directory::{At, BRANCH_SLOTS_MAX, Bound, Branch, Slot};
 use super::page::{Element, Page};
 use super::pager::Pager;
 use super::residence::Sequence;
 use crate::entry::Home;
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// A visit keeps this many of the pages that it reads.
 const VISIT_KEPT_PAGES_MAX: usize = 8;
-/// A branch grows by this many slots at a time.
+/// A branch grows by at most this many slots at a time.
 const SLOTS_RESERVED: usize = 16;
 
 static ARE_IN_USE: AtomicBool = AtomicBool::new(false);
@@ -42,6 +43,9 @@ pub(crate) struct PageMap {
     pub(super) branches: Vec<Branch>,
     pub(super) page_bytes_max: u32,
     pub(super) sequence: Cell<Sequence>,
+    pub(super) copies: OnceCell<Box<Copies>>,
+    /// Whether a conversion is filling it, and decides when its pages are evicted.
+    pub is_draft: bool,
     count: usize,
     page_count: usize,
     data_bytes: usize,
@@ -60,6 +64,8 @@ impl PageMap {
             branches: Vec::new(),
             page_bytes_max,
             sequence: Cell::default(),
+            copies: OnceCell::new(),
+            is_draft: false,
             count: 0,
             page_count: 0,
             data_bytes: 0,
@@ -98,7 +104,7 @@ impl PageMap {
 
     /// Heap bytes of the directory. The pager counts the resident pages, because a read can add some.
     pub fn bytes(&self) -> usize {
-        let branch_bytes = size_of::<Branch>() + SLOTS_RESERVED / 2 * size_of::<Slot>();
+        let branch_bytes = 2 * size_of::<Branch>() + (self.page_count / 8).min(SLOTS_RESERVED / 2) * size_of::<Slot>();
         // On average, the allocator rounds the block of a branch up by an eighth.
         self.page_count * (size_of::<Slot>() * 9 / 8) + self.bound_bytes + self.branches.len() * branch_bytes
     }
@@ -155,19 +161,36 @@ impl PageMap {
 
     /// The element with this key.
     pub fn find(&self, key: &[u8]) -> Option<Element<'_>> {
-        let page = self.try_page(self.page_of(key)?)?;
-        page.search(key).ok().map(|index| page.at(index))
+        self.element_in(self.page_of(key)?, |page| page.search(key).ok())
+    }
+
+    /// Calls `read` with the value of `key`. Unlike [`PageMap::find`], this never copies it.
+    pub fn with_value<R>(&self, key: &[u8], read: impl FnOnce(&[u8]) -> R) -> Option<R> {
+        self.with_page(self.page_of(key)?, |page| page.search(key).ok().map(|index| read(page.at(index).1)))?
     }
 
     /// The element with this rank.
     pub fn at(&self, rank: usize) -> Option<Element<'_>> {
         let (at, index) = (rank < self.count).then(|| self.locate(rank))?;
-        Some(self.page(at).at(index))
+        self.element_in(at, |_| Some(index))
+    }
+
+    /// Calls `read` with the element with this rank. Unlike [`PageMap::at`], this never copies it.
+    pub fn with_rank<R>(&self, rank: usize, read: impl FnOnce(Element<'_>) -> R) -> Option<R> {
+        let (at, index) = (rank < self.count).then(|| self.locate(rank))?;
+        self.with_page(at, |page| read(page.at(index)))
+    }
+
+    /// The ranks of all elements of the pages that may have keys from `first` through `last`. Reads no page.
+    pub fn ranks_of_pages(&self, first: &[u8], last: &[u8]) -> Range<usize> {
+        let start = self.page_of(first).map_or(0, |at| self.rank_of(at));
+        let last_page = self.page_of(last);
+        start..last_page.map_or(0, |at| self.rank_of(at) + self.slot(at).count as usize)
     }
 
     /// The number of leading elements whose keys satisfy `is_before`. It is also called with bounds, which are prefixes of keys.
     pub fn partition_point(&self, is_before: impl Fn(&[u8]) -> bool) -> usize {
-        let index_in = |at| self.try_page(at).map_or(0, |page| page.partition_point(&is_before));
+        let index_in = |at| self.with_page(at, |page| page.partition_point(&is_before)).unwrap_or(0);
         self.page_where(&is_before).map_or(0, |at| self.rank_of(at) + index_in(at))
     }
 
@@ -182,7 +205,7 @@ impl PageMap {
     pub fn walk_from(&self, key: &[u8], is_reverse: bool) -> Walk<'_> {
         let at = self.page_of(key);
         let is_before = |other: &[u8]| if is_reverse { other <= key } else { other < key };
-        let index = at.and_then(|at| self.try_page(at)).map_or(0, |page| page.partition_point(is_before));
+        let index = at.and_then(|at| self.page(at)).map_or(0, |page| page.partition_point(is_before));
         Walk { map: self, at, index, left: usize::MAX, is_reverse }
     }
 
@@ -197,9 +220,9 @@ impl PageMap {
         let mut page_count = 0;
         while let Some(here) = at.filter(|_| 0 < left) {
             page_count += 1;
-            let is_borrowed = VISIT_KEPT_PAGES_MAX < page_count && self.slot(here).page.get().is_none();
-            let borrowed = is_borrowed.then(|| self.try_read(here));
-            let Some(page) = borrowed.as_ref().map_or_else(|| self.try_page(here), Option::as_ref) else { break };
+            let is_kept = if page_count <= VISIT_KEPT_PAGES_MAX { self.may_keep(here) } else { self.is_resident(here) };
+            let borrowed = (!is_kept).then(|| self.borrow(here));
+            let Some(page) = borrowed.as_ref().map_or_else(|| self.page(here), Option::as_deref) else { break };
             let indexes = if is_reverse { 0..index.min(page.len()) } else { index..page.len() };
             let count = indexes.len().min(left);
             if is_reverse {
@@ -214,13 +237,24 @@ impl PageMap {
         ControlFlow::Continue(())
     }
 
+    /// As [`PageMap::visit`], for the elements that [`PageMap::walk_from`] returns.
+    pub fn visit_from<B>(
+        &self,
+        key: &[u8],
+        is_reverse: bool,
+        visit: impl FnMut(Element<'_>) -> ControlFlow<B>,
+    ) -> ControlFlow<B> {
+        let rank = self.partition_point(|other| if is_reverse { other <= key } else { other < key });
+        self.visit(if is_reverse { 0..rank } else { rank..self.count }, is_reverse, visit)
+    }
+
     /// Sets the value of `key` to the concatenation of two parts. Returns the length of its former value.
     pub fn set(&mut self, key: &[u8], value: [&[u8]; 2]) -> Option<usize> {
         let Some(at) = self.page_of(key) else {
             self.insert_at(0, key, value);
             return None;
         };
-        let page = self.page(at);
+        let page = self.page(at)?;
         let found = page.search(key);
         let former_bytes = found.ok().map(|index| page.at(index).1.len());
         match found {
@@ -233,10 +267,11 @@ impl PageMap {
     /// Removes `key`. Returns the length of its value.
     pub fn remove(&mut self, key: &[u8]) -> Option<usize> {
         let at = self.page_of(key)?;
-        let page = self.page(at);
+        let page = self.page(at)?;
         let index = page.search(key).ok()?;
         let value_bytes = page.at(index).1.len();
         self.remove_in(at, index..index + 1);
+        self.evict_if_short();
         Some(value_bytes)
     }
 
@@ -274,6 +309,7 @@ impl PageMap {
                 left -= count;
             }
         }
+        self.evict_if_short();
     }
 
     fn insert_in(&mut self, at: At, index: usize, key: &[u8], value: [&[u8]; 2]) {
@@ -310,15 +346,18 @@ impl PageMap {
         let is_readable = |first: &usize| (*first..first + 2).all(|slot| self.try_load(At { slot, ..at }));
         if let Some(slot) = at.slot.checked_sub(1).into_iter().chain([at.slot]).find(fits).filter(is_readable) {
             let next = At { slot: slot + 1, ..at };
-            let page = self.page(next).clone();
-            self.change(At { slot, ..at }, |first| first.append(&page));
-            self.remove_slots(next, 1);
+            if let Some(page) = self.page(next).cloned() {
+                self.change(At { slot, ..at }, |first| first.append(&page));
+                self.remove_slots(next, 1);
+            }
         }
     }
 
-    /// Changes a page, which then has no home.
+    /// Changes a page, which then has no home. Its former home becomes its base, as long as the changes are few.
     fn change(&mut self, at: At, change: impl FnOnce(&mut Page)) {
-        self.page(at);
+        if self.page(at).is_none() {
+            return;
+        }
         self.count_out(at);
         let slot = &mut self.branches[at.branch].slots_mut(&self.pager)[at.slot];
         let page = slot.page.get_mut().expect("the page was just read");
@@ -327,12 +366,21 @@ impl PageMap {
             std::mem::replace(page, copy).release(&self.pager.resident_bytes);
         }
         let page = Arc::make_mut(page);
+        if !slot.base.is_known() {
+            let has_deltas = || self.pager.headroom().formats().has_large_values;
+            let base_bytes = u16::try_from(slot.data_bytes).ok().filter(|_| slot.home.is_known() && has_deltas());
+            page.begin_changes(base_bytes.is_some());
+            (slot.base, slot.base_bytes) = (slot.home, base_bytes.unwrap_or(0));
+        }
         change(page);
+        if page.changes().is_none() {
+            slot.base = Home::NONE;
+        }
         (slot.home, slot.count, slot.data_bytes) = (Home::NONE, page.len() as u32, page.data_bytes() as u32);
         self.count_in(at);
     }
 
-    /// Splits a resident page until all parts are small enough.
+    /// Ends a change that may have enlarged a page: splits it until all parts are small enough.
     fn split(&mut self, at: At, preferred: Option<usize>) {
         self.split_page(at, preferred);
         while BRANCH_SLOTS_MAX < self.branches[at.branch].slots.len() {
@@ -341,6 +389,7 @@ impl PageMap {
             slots.shrink_to_fit();
             self.branches.splice(at.branch..=at.branch, [Branch::of(slots), Branch::of(upper)]);
         }
+        self.evict_if_short();
     }
 
     fn split_page(&mut self, at: At, preferred: Option<usize>) {
@@ -348,7 +397,7 @@ impl PageMap {
         if slot.data_bytes <= self.page_bytes_max || slot.count == 1 {
             return;
         }
-        let page = self.page(at);
+        let Some(page) = self.page(at) else { return };
         let index = preferred.unwrap_or_else(|| page.middle());
         let upper = Slot::of(Bound::between(page.at(index - 1).0, page.at(index).0), page.part(index..page.len()));
         self.change(at, |page| *page = page.part(0..index));
@@ -361,7 +410,7 @@ impl PageMap {
     fn insert_slot(&mut self, at: At, slot: Slot) {
         let slots = self.branches[at.branch].slots_mut(&self.pager);
         if slots.len() == slots.capacity() {
-            slots.reserve_exact(SLOTS_RESERVED);
+            slots.reserve_exact((slots.len() / 4).clamp(1, SLOTS_RESERVED));
         }
         slots.insert(at.slot, slot);
         self.count_in(at);
@@ -370,6 +419,7 @@ impl PageMap {
     /// Adds a page after all others.
     pub(super) fn push_slot(&mut self, slot: Slot) {
         if self.branches.last().is_none_or(|branch| BRANCH_SLOTS_MAX <= branch.slots.len()) {
+            self.branches.reserve_exact(usize::from(self.branches.is_empty()));
             self.branches.push(Branch::of(Vec::new()));
         }
         let branch = self.branches.len() - 1;
@@ -402,10 +452,8 @@ impl PageMap {
         self.page_count += 1;
         self.data_bytes += slot.data_bytes as usize;
         self.bound_bytes += slot.low.heap_bytes();
-        self.pager.resident_bytes.fetch_add(slot.resident_bytes(), Ordering::Relaxed);
-        if slot.home.is_known() {
-            self.pager.live.lock().add(slot.home, slot.live_bytes());
-        }
+        self.pager.add_resident(slot.resident_bytes());
+        slot.records().for_each(|(home, bytes)| self.pager.live.lock().add(home, bytes));
     }
 
     /// Subtracts a slot from all sums.
@@ -418,10 +466,8 @@ impl PageMap {
         self.page_count -= 1;
         self.data_bytes -= slot.data_bytes as usize;
         self.bound_bytes -= slot.low.heap_bytes();
-        self.pager.resident_bytes.fetch_sub(slot.resident_bytes(), Ordering::Relaxed);
-        if slot.home.is_known() {
-            self.pager.live.lock().remove(slot.home, slot.live_bytes());
-        }
+        self.pager.remove_resident(slot.resident_bytes());
+        slot.records().for_each(|(home, bytes)| self.pager.live.lock().remove(home, bytes));
     }
 }
 
@@ -429,7 +475,7 @@ impl PageMap {
 impl Clone for PageMap {
     fn clone(&self) -> PageMap {
         let (pager, branches) = (Arc::clone(&self.pager), self.branches.clone());
-        PageMap { pager, branches, sequence: Cell::default(), is_clone: true, ..*self }
+        PageMap { pager, branches, sequence: Cell::default(), copies: OnceCell::new(), is_clone: true, ..*self }
     }
 }
 
@@ -459,6 +505,7 @@ impl PageMap {
 
 impl Drop for PageMap {
     fn drop(&mut self) {
+        self.drop_copies();
         while let Some(branch) = self.branches.len().checked_sub(1).filter(|_| !self.is_clone) {
             for slot in 0..self.branches[branch].slots.len() {
                 crate::yielding::before_each();
@@ -513,12 +560,12 @@ impl<'m> Iterator for Walk<'m> {
             if self.is_reverse {
                 if let Some(index) = self.index.min(count).checked_sub(1) {
                     self.index = index;
-                    return Some(self.map.try_page(at)?.at(index));
+                    return Some(self.map.page(at)?.at(index));
                 }
                 (self.at, self.index) = (self.map.previous(at), usize::MAX);
             } else if self.index < count {
                 self.index += 1;
-                return Some(self.map.try_page(at)?.at(self.index - 1));
+                return Some(self.map.page(at)?.at(self.index - 1));
             } else {
                 (self.at, self.index) = (self.map.next(at), 0);
             }

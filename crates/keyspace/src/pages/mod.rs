@@ -8,12 +8,15 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | `page` | some kilobytes of elements, and their record in the journal |
+//! | `page` | some kilobytes of elements |
+//! | `record` | a page in the journal: whole, or as a delta |
 //! | `pager` | reads and writes the pages of a partition, and counts them |
 //! | `directory` | what stays in memory of each page |
 //! | `footprint` | the memory that pages and directories take |
 //! | `map` | a sequence of elements in pages: search, ranks, changes |
 //! | `residence` | loads, evicts and moves the pages of a map |
+//! | `borrow` | reads pages without keeping them |
+//! | `excerpt` | a range of pages that is read without a lock |
 //! | `names` | a map in the order of a stored hash, for hashes, sets and sorted sets |
 //! | `snapshot` | the directory in a checkpoint |
 //! | `salvage` | removes the pages that a repair has discarded |
@@ -23,16 +26,18 @@
 //! Each type has a file `paged.rs`, and `partition/paging.rs` converts collections.
 //!
 //! A page is read when it is first used, under the partition's lock. So no handler depends on the form. The common commands
-//! read ahead without the lock, and reply with an error if a page is damaged. Elsewhere, a damaged page stops the process
-//! unless it is read inside [`catch_unreadable`].
+//! read ahead without the lock. Commands run inside [`catch_unreadable`], and so fail at a damaged page; a replay stops the process.
 
+mod borrow;
 mod directory;
+mod excerpt;
 mod footprint;
 mod map;
 mod names;
 mod page;
 mod pager;
 mod reach;
+mod record;
 mod residence;
 mod salvage;
 mod snapshot;
@@ -42,19 +47,23 @@ mod unreadable;
 
 pub(crate) use directory::At;
 pub use directory::PageId;
+pub(crate) use excerpt::PageRange;
 pub(crate) use map::{PageMap, are_in_use};
-pub(crate) use names::{NameMap, is_paged_cursor};
-pub use page::is_page_record;
+pub(crate) use names::{NameMap, NameOrder, is_paged_cursor, named};
 pub use pager::PageWriter;
-pub(crate) use pager::Pager;
+pub(crate) use pager::{Pager, SegmentPin};
 pub use reach::Reach;
 pub(crate) use reach::{Load, ranks_between};
+pub use record::is_page_record;
+pub(crate) use record::read_page;
 pub(crate) use residence::Hand;
 pub(crate) use salvage::Lost;
 pub(crate) use snapshot::{Rebuild, Snapshot};
-pub use unreadable::catch_unreadable;
+pub use unreadable::{catch_unreadable, has_met_unreadable};
 
 /// A page is split when its elements take more than this. Pages then average 4 KiB.
 pub const PAGE_BYTES_MAX: u32 = 6 << 10;
 /// A collection that takes as much memory as this many full pages is paged instead of being spilled whole.
 pub(crate) const PAGE_COUNT_MIN: usize = 10;
+/// The same for one that would have to be written, while the directories take little memory.
+pub(crate) const CHANGED_PAGE_COUNT_MIN: usize = 2;

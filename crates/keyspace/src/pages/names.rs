@@ -25,6 +25,8 @@ use twox_hash::XxHash3_64;
 const POINT_BYTES: usize = CURSOR_BITS as usize / 8;
 /// One step of a scan reads about this much at most, whatever its count.
 const SCAN_BYTES_MAX: usize = 4 << 20;
+/// Fewer names are not worth sorting.
+const SORTED_COUNT_MIN: usize = 16;
 const PAGED_CURSOR: u64 = 1 << CURSOR_BITS;
 
 /// Whether a scan of a paged collection has returned this cursor.
@@ -41,6 +43,27 @@ pub(crate) struct NameMap {
     text_bytes: usize,
 }
 
+/// The order of the names in a map's pages, if it is paged.
+#[derive(Clone, Copy)]
+pub(crate) struct NameOrder(Option<u64>);
+
+impl NameOrder {
+    pub fn of(names: Option<&NameMap>) -> NameOrder {
+        NameOrder(names.map(|names| names.seed))
+    }
+
+    /// Calls `each` with the items. Many are sorted first, so that each page is read and written once. Equal names keep their order.
+    #[inline]
+    pub fn each<T>(self, items: impl Iterator<Item = T>, name_of: impl Fn(&T) -> &[u8], each: impl FnMut(T)) {
+        let Some(seed) = self.0.filter(|_| SORTED_COUNT_MIN <= items.size_hint().0) else {
+            return items.for_each(each);
+        };
+        let mut items: Vec<T> = items.collect();
+        items.sort_by_cached_key(|item| (XxHash3_64::oneshot_with_seed(seed, name_of(item)) >> u32::BITS) as u32);
+        items.into_iter().for_each(each);
+    }
+}
+
 fn point_bytes(point: u64) -> [u8; POINT_BYTES] {
     let [_, _, _, bytes @ ..] = point.to_be_bytes();
     bytes
@@ -50,7 +73,8 @@ fn start_of(cursor: u64) -> [u8; POINT_BYTES] {
     point_bytes(if is_paged_cursor(cursor) { cursor } else { 0 })
 }
 
-fn named((key, value): Element<'_>) -> Element<'_> {
+/// The name and the value of an element of the pages.
+pub(crate) fn named((key, value): Element<'_>) -> Element<'_> {
     (&key[POINT_BYTES..], value)
 }
 
@@ -116,6 +140,11 @@ impl NameMap {
         self.pages.find(&self.key_of(name)).map(named)
     }
 
+    /// Calls `read` with the value of `name`.
+    pub fn with_value<R>(&self, name: &[u8], read: impl FnOnce(&[u8]) -> R) -> Option<R> {
+        self.pages.with_value(&self.key_of(name), read)
+    }
+
     /// Returns whether the name is new.
     pub fn set(&mut self, name: &[u8], value: [&[u8]; 2]) -> bool {
         let former_bytes = self.pages.set(&self.key_of(name), value);
@@ -155,7 +184,12 @@ impl NameMap {
 
     /// A random name with its value, each equally likely.
     pub fn sample(&self, random: u64) -> Option<Element<'_>> {
-        self.pages.at((random >> 8).checked_rem(self.pages.len() as u64)? as usize).map(named)
+        self.at((random >> 8).checked_rem(self.pages.len() as u64)? as usize)
+    }
+
+    /// The name with this rank, and its value.
+    pub fn at(&self, rank: usize) -> Option<Element<'_>> {
+        self.pages.at(rank).map(named)
     }
 
     /// One step of a scan, as [`crate::hash::Hash::scan`].

@@ -1,30 +1,26 @@
 //! A page: consecutive elements of a map in one buffer. An element has a key and a value, and either may be empty.
 //!
 //! ```text
-//! record    255:u8 element*           the body of a record of kind `Image`
 //! element   key_bytes:varint value_bytes:varint key value
+//! change    index:varint 0:varint element, which is inserted; or index:varint count:varint, which are removed
 //! ```
 //! A record does not name its collection. Only a directory knows what a page belongs to.
 //!
 //! Deliberately not here: the order of the elements. The map chooses their indexes.
 
 use super::footprint::{Retained, block_bytes, page_capacity};
+use super::record::{DELTA_MARK, WHOLE_MARK};
 use base::codec::put_varint;
 use base::{Reader, Truncated};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-/// Takes the place of the database with which the image of a whole value begins.
-const PAGE_MARK: u8 = u8::MAX;
+/// A page is written whole once its changes exceed this part of it.
+const CHANGES_DIVISOR: usize = 4;
 
 /// A key and its value.
 pub(crate) type Element<'p> = (&'p [u8], &'p [u8]);
-
-/// Whether a record of kind `Image` holds a page.
-pub fn is_page_record(body: &[u8]) -> bool {
-    body.first() == Some(&PAGE_MARK)
-}
 
 /// Consecutive elements of a map.
 #[derive(Default)]
@@ -32,6 +28,8 @@ pub(crate) struct Page {
     data: Vec<u8>,
     /// The offset of each element in `data`.
     starts: Vec<u32>,
+    /// Its changes since it was written whole, while they are few.
+    changes: Option<Vec<u8>>,
     /// Whether it was used since the eviction last passed it.
     is_used: AtomicBool,
     retained: Retained,
@@ -39,7 +37,7 @@ pub(crate) struct Page {
 
 impl Clone for Page {
     fn clone(&self) -> Page {
-        self.part(0..self.len())
+        Page { changes: self.changes.clone(), ..self.part(0..self.len()) }
     }
 }
 
@@ -72,7 +70,8 @@ impl Page {
 
     /// Heap bytes, with those of the `Arc` around it. A sixteenth is added for the gaps that the allocator leaves.
     pub fn heap_bytes(&self) -> usize {
-        let data_bytes = self.data.capacity() + self.data.capacity() / 16;
+        let data_bytes =
+            self.data.capacity() + self.data.capacity() / 16 + self.changes.as_ref().map_or(0, Vec::capacity);
         2 * size_of::<usize>() + size_of::<Page>() + data_bytes + self.starts.capacity() * size_of::<u32>()
     }
 
@@ -144,6 +143,7 @@ impl Page {
         }
         let bytes = self.data.len() - end;
         self.data[offset..].rotate_right(bytes);
+        self.note_change(index, 0, offset..offset + bytes);
         self.starts[index..].iter_mut().for_each(|start| *start += bytes as u32);
         self.starts.insert(index, offset as u32);
     }
@@ -152,8 +152,49 @@ impl Page {
     pub fn remove(&mut self, indexes: Range<usize>) {
         let bytes = self.offset_of(indexes.start)..self.offset_of(indexes.end);
         self.starts[indexes.end..].iter_mut().for_each(|start| *start -= bytes.len() as u32);
-        self.starts.drain(indexes);
+        self.starts.drain(indexes.clone());
         self.data.drain(bytes);
+        if !indexes.is_empty() {
+            self.note_change(indexes.start, indexes.len(), 0..0);
+        }
+    }
+
+    /// Its changes since [`Page::begin_changes`], unless they have become too many.
+    pub fn changes(&self) -> Option<&[u8]> {
+        self.changes.as_deref()
+    }
+
+    /// Records its changes from now on, or else none.
+    pub fn begin_changes(&mut self, records: bool) {
+        self.changes = records.then(Vec::new);
+    }
+
+    fn note_change(&mut self, index: usize, removed_count: usize, inserted: Range<usize>) {
+        self.changes.take_if(|changes| self.data.len() / CHANGES_DIVISOR < changes.len() + inserted.len());
+        if let Some(changes) = &mut self.changes {
+            changes.reserve_exact(varint_bytes(index) + varint_bytes(removed_count) + inserted.len());
+            put_varint(changes, index as u64);
+            put_varint(changes, removed_count as u64);
+            changes.extend_from_slice(&self.data[inserted]);
+        }
+    }
+
+    fn apply_changes(&mut self, changes: &[u8]) -> Result<(), Truncated> {
+        let mut reader = Reader::new(changes);
+        while !reader.is_empty() {
+            let (index, removed_count) = (reader.varint()? as usize, reader.varint()? as usize);
+            if self.len() < index.saturating_add(removed_count) {
+                return Err(Truncated);
+            }
+            if removed_count == 0 {
+                let (key, value) = read_element(&mut reader)?;
+                self.insert(index, key, [value, &[]]);
+            } else {
+                self.remove(index..index + removed_count);
+            }
+        }
+        self.changes = Some(changes.to_vec());
+        Ok(())
     }
 
     /// A copy of the elements with these indexes.
@@ -161,7 +202,7 @@ impl Page {
         let first = self.offset_of(indexes.start);
         let data = copy_of(&self.data[first..self.offset_of(indexes.end)]);
         let starts = self.starts[indexes].iter().map(|start| start - first as u32).collect();
-        Page { data, starts, is_used: AtomicBool::new(true), retained: Retained::default() }
+        Page { data, starts, is_used: AtomicBool::new(true), ..Page::default() }
     }
 
     /// Adds the elements of `next` at the end.
@@ -170,6 +211,7 @@ impl Page {
         self.reserve(next.len(), next.data.len());
         self.starts.extend(next.starts.iter().map(|start| start + offset));
         self.data.extend_from_slice(&next.data);
+        self.changes = None;
     }
 
     /// The index that divides the bytes most evenly. Both sides have an element.
@@ -177,22 +219,31 @@ impl Page {
         self.starts.partition_point(|start| (*start as usize) < self.data.len() / 2).clamp(1, self.len() - 1)
     }
 
-    /// The body of its record.
+    /// The body of its whole record.
     pub fn encode(&self) -> Vec<u8> {
-        [&[PAGE_MARK], &self.data[..]].concat()
+        [&[WHOLE_MARK], &self.data[..]].concat()
     }
 
-    /// Rebuilds a page from the body of its record.
+    /// Rebuilds a page from its whole record, or from what [`super::read_page`] returns.
     ///
     /// # Errors
     /// The bytes are not a page.
     pub fn decode(body: &[u8]) -> Result<Page, Truncated> {
-        let data = body.strip_prefix(&[PAGE_MARK]).ok_or(Truncated)?;
+        let Some(delta) = body.strip_prefix(&[DELTA_MARK]) else { return Page::decode_whole(body) };
+        let mut reader = Reader::new(delta);
+        let changes = reader.bytes()?;
+        let mut page = Page::decode_whole(reader.rest())?;
+        page.apply_changes(changes)?;
+        Ok(page)
+    }
+
+    fn decode_whole(body: &[u8]) -> Result<Page, Truncated> {
+        let data = body.strip_prefix(&[WHOLE_MARK]).ok_or(Truncated)?;
         let (mut reader, mut starts) = (Reader::new(data), Vec::with_capacity(32));
         while !reader.is_empty() {
             starts.push(u32::try_from(data.len() - reader.rest().len()).map_err(|_| Truncated)?);
             read_element(&mut reader)?;
         }
-        Ok(Page { data: copy_of(data), starts, is_used: AtomicBool::new(true), retained: Retained::default() })
+        Ok(Page { data: copy_of(data), starts, is_used: AtomicBool::new(true), ..Page::default() })
     }
 }

@@ -6,14 +6,19 @@
 //! Invariant: `live` counts a page's record exactly while a directory points to it.
 
 use super::directory::Slot;
-use super::page::is_page_record;
+use super::page::Page;
+use super::record::{read_page, whole_record_bytes};
 use crate::fetch::ReadError;
-use crate::live::LiveBytes;
-use base::{PartitionId, SharedBytes, TimeMs, Version};
-use journal::{Appended, Journal, Position, ReadMode, ReadNow, RecordHead, RecordKind, Reserve};
-use parking_lot::Mutex;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
-use std::sync::{Arc, OnceLock};
+use crate::headroom::Headroom;
+use crate::live::{LiveBytes, segment_of};
+use base::{PartitionId, TimeMs, Version};
+use journal::{Appended, Journal, Position, ReadMode, RecordHead, RecordKind, Reserve};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+
+static NEXT_NUMBER: AtomicU64 = AtomicU64::new(0);
 
 /// What is needed to create and write pages.
 #[derive(Clone, Copy)]
@@ -26,10 +31,18 @@ pub struct PageWriter<'j> {
     pub page_bytes_max: u32,
 }
 
+/// Keeps some segments from being removed until it is dropped.
+pub(crate) type SegmentPin = Arc<BTreeSet<u32>>;
+
 /// The pages of one partition.
 pub(crate) struct Pager {
     partition: PartitionId,
+    /// Unique in the process.
+    pub number: u64,
     journal: OnceLock<Arc<Journal>>,
+    /// That of its keyspace, which changes when a snapshot is installed.
+    headroom: RwLock<Arc<Headroom>>,
+    pins: Mutex<Vec<Weak<BTreeSet<u32>>>>,
     /// With the pages and branches that only a snapshot still has.
     pub resident_bytes: Arc<AtomicUsize>,
     pub live: Mutex<LiveBytes>,
@@ -37,26 +50,14 @@ pub(crate) struct Pager {
     pub evicted_count: AtomicU64,
 }
 
-/// Reads the body of a page's record. `Ok(None)` only with `ReadMode::NoWait`, when it is not in the page cache.
-///
-/// # Errors
-/// The record is damaged, or holds no page.
-pub(super) fn read_record(journal: &Journal, slot: &Slot, mode: ReadMode) -> Result<Option<SharedBytes>, ReadError> {
-    let (position, mut buffer) = (Position::unpack(slot.home.0), Vec::new());
-    match journal.read_expecting(position, slot.record_bytes as usize, mode, &mut buffer).map_err(ReadError::Journal)? {
-        ReadNow::WouldBlock => Ok(None),
-        ReadNow::Record(head, body) if head.kind == RecordKind::Image && is_page_record(&buffer[body.clone()]) => {
-            Ok(Some(SharedBytes::part_of(buffer, body)))
-        }
-        ReadNow::Record(..) => Err(ReadError::NotThere { position }),
-    }
-}
-
 impl Pager {
     pub fn new(partition: PartitionId) -> Arc<Pager> {
         Arc::new(Pager {
             partition,
+            number: NEXT_NUMBER.fetch_add(1, Ordering::Relaxed),
             journal: OnceLock::new(),
+            headroom: RwLock::default(),
+            pins: Mutex::default(),
             resident_bytes: Arc::default(),
             live: Mutex::default(),
             read_count: AtomicU64::new(0),
@@ -73,10 +74,77 @@ impl Pager {
         self.journal.get().expect("the journal is open before a page is read")
     }
 
+    pub fn is_attached(&self) -> bool {
+        self.journal.get().is_some()
+    }
+
+    /// The journal, if it is open and has room.
+    pub fn writable_journal(&self) -> Option<&Arc<Journal>> {
+        self.journal.get().filter(|journal| journal.refusal().is_none())
+    }
+
+    pub fn headroom(&self) -> RwLockReadGuard<'_, Arc<Headroom>> {
+        self.headroom.read()
+    }
+
+    pub fn set_headroom(&self, headroom: &Arc<Headroom>) {
+        *self.headroom.write() = Arc::clone(headroom);
+    }
+
+    pub(super) fn add_resident(&self, bytes: usize) {
+        self.resident_bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.headroom().take(bytes);
+    }
+
+    pub(super) fn remove_resident(&self, bytes: usize) {
+        self.resident_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        self.headroom().give(bytes);
+    }
+
+    /// Reads a page from its home. `Ok(None)` only with `ReadMode::NoWait`, when it is not in the page cache.
+    ///
+    /// # Errors
+    /// A record is damaged, or holds another page.
+    pub(super) fn read(&self, slot: &Slot, mode: ReadMode) -> Result<Option<Page>, ReadError> {
+        let mut read =
+            |position, bytes, buffer: &mut Vec<u8>| self.journal().read_expecting(position, bytes, mode, buffer);
+        let body = read_page(Position::unpack(slot.home.0), slot.record_bytes as usize, &mut read)?;
+        body.map(|body| slot.decode(&body)).transpose()
+    }
+
+    /// Starts to read the records of a page into the page cache.
+    pub(super) fn read_ahead(&self, slot: &Slot) {
+        if slot.home.is_known() {
+            self.journal().read_ahead(Position::unpack(slot.home.0), slot.record_bytes as usize);
+            self.read_base_ahead(slot);
+        }
+    }
+
+    pub(super) fn read_base_ahead(&self, slot: &Slot) {
+        if slot.base.is_known() {
+            self.journal().read_ahead(Position::unpack(slot.base.0), whole_record_bytes(slot.base_bytes));
+        }
+    }
+
     /// Appends the record of a page. Returns `None` if the journal has no room.
     pub fn write(&self, body: &[u8], time: TimeMs) -> Option<Appended> {
         let head =
             RecordHead { kind: RecordKind::Image, partition: self.partition, version: Version(0), time, term: 0 };
         self.journal().append(&head, body, Reserve::Keep).ok()
+    }
+
+    /// Pins the segments with the records of these pages.
+    pub(super) fn pin<'s>(&self, slots: impl Iterator<Item = &'s Slot>) -> SegmentPin {
+        let mut segments = BTreeSet::new();
+        segments.extend(slots.flat_map(Slot::records).map(|(home, _)| segment_of(home)));
+        let (pin, mut pins) = (Arc::new(segments), self.pins.lock());
+        pins.retain(|pin| 0 < pin.strong_count());
+        pins.push(Arc::downgrade(&pin));
+        pin
+    }
+
+    pub fn each_pinned(&self, each: impl FnMut(u32)) {
+        let pins: Vec<SegmentPin> = self.pins.lock().iter().filter_map(Weak::upgrade).collect();
+        pins.iter().flat_map(|pin| pin.iter().copied()).for_each(each);
     }
 }

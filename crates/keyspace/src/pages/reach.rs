@@ -21,7 +21,7 @@ pub enum Reach<'a> {
     Hashed(bloom::ItemHash),
     /// The place of a member of a sorted set, if it had this score.
     Scored(f64, &'a [u8]),
-    /// The elements from one index through another. Negative indexes count from the end.
+    /// The elements, or the bytes of a string, from one index through another. Negative indexes count from the end.
     Indexes(i64, i64),
     /// The next elements of a scan.
     Cursor(u64),
@@ -63,6 +63,13 @@ impl PageMap {
     /// Requests the first pages from `first` on.
     pub fn load_from(&self, first: Option<At>, load: &mut Load<'_>) {
         std::iter::successors(first, |at| self.next(*at)).take(RANGE_PAGES_MAX).for_each(|at| _ = load(self, at));
+    }
+
+    /// Requests the first pages for the keys from `first` through `last`.
+    pub fn load_keys(&self, first: &[u8], last: &[u8], load: &mut Load<'_>) {
+        let end = self.page_of(last);
+        let pages = std::iter::successors(self.page_of(first), |at| self.next(*at).filter(|_| Some(*at) != end));
+        pages.take(RANGE_PAGES_MAX).for_each(|at| _ = load(self, at));
     }
 
     /// Requests a page, if there is one. Returns whether it is resident.

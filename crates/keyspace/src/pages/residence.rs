@@ -10,11 +10,13 @@
 use super::directory::At;
 use super::map::PageMap;
 use super::page::Page;
-use super::pager::read_record;
+use super::pager::SegmentPin;
+use super::record::{encode_delta, whole_record_bytes};
+use super::unreadable::catch_unreadable;
 use crate::entry::Home;
-use crate::fetch::{ReadError, stop_unless_read};
+use crate::fetch::ReadError;
 use crate::live::segment_of;
-use base::{TimeMs, Wait};
+use base::TimeMs;
 use journal::{Position, ReadMode};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -45,50 +47,33 @@ pub(crate) struct Hand {
 }
 
 impl PageMap {
-    /// The page at `at`. It is read if it is not resident.
-    ///
-    /// # Panics
-    /// As [`crate::fetch::read_or_stop`].
-    pub(super) fn page(&self, at: At) -> &Page {
-        let Some(page) = self.slot(at).page.get() else { return self.keep(at, self.read_or_stop(at)) };
+    /// The page at `at`, which becomes resident. Returns `None` as [`PageMap::try_read`] does.
+    pub(super) fn page(&self, at: At) -> Option<&Page> {
+        let Some(page) = self.slot(at).page.get() else { return Some(self.keep(at, self.try_read(at)?)) };
         page.mark_used();
-        page
+        Some(page)
     }
 
-    /// Makes a page resident, waiting for the disk. Returns `false` if it cannot be read.
+    /// Reads a page, waiting for the disk, and keeps it if there is headroom. Returns `false` if it cannot be read.
     pub fn try_load(&self, at: At) -> bool {
-        let read = || env::waiting(Wait::Disk, || self.read(at, ReadMode::Wait)).ok().flatten();
-        self.slot(at).page.get().is_some() || read().map(|page| self.keep(at, page)).is_some()
+        self.is_resident(at) || catch_unreadable(|| self.with_page(at, |_| {})).is_ok()
     }
 
-    pub(super) fn keep(&self, at: At, page: Page) -> &Page {
+    fn keep(&self, at: At, page: Page) -> &Page {
         self.slot(at).page.get_or_init(|| {
             self.branches[at.branch].resident_bytes.update(|bytes| bytes + page.heap_bytes());
-            self.pager.resident_bytes.fetch_add(page.heap_bytes(), Ordering::Relaxed);
+            self.pager.add_resident(page.heap_bytes());
             Arc::new(page)
         })
     }
 
-    #[cold]
-    pub(super) fn read_or_stop(&self, at: At) -> Page {
-        stop_unless_read(self.pager.journal(), || env::waiting(Wait::Disk, || self.read(at, ReadMode::Wait)))
-    }
-
     pub(super) fn read(&self, at: At, mode: ReadMode) -> Result<Option<Page>, ReadError> {
-        let body = read_record(self.pager.journal(), self.slot(at), mode)?;
-        body.map(|body| self.decode(at, &body)).transpose()
+        Ok(self.pager.read(self.slot(at), mode)?.inspect(|_| self.note_read(at)))
     }
 
-    fn decode(&self, at: At, body: &[u8]) -> Result<Page, ReadError> {
-        let slot = self.slot(at);
+    fn note_read(&self, at: At) {
         self.pager.read_count.fetch_add(1, Ordering::Relaxed);
         self.follow_sequence(at);
-        let is_expected =
-            |page: &Page| (page.len(), page.data_bytes()) == (slot.count as usize, slot.data_bytes as usize);
-        Page::decode(body)
-            .ok()
-            .filter(is_expected)
-            .ok_or(ReadError::NotThere { position: Position::unpack(slot.home.0) })
     }
 
     /// Reads ahead if the page at `at` continues a sequence. The longer that is, the more pages are read.
@@ -101,9 +86,7 @@ impl PageMap {
         if 2 <= count && (count.is_power_of_two() || count.is_multiple_of(AHEAD_PAGES_MAX / 2)) {
             let step = |here: &At| if at.slot < last.slot { self.previous(*here) } else { self.next(*here) };
             let ahead = std::iter::successors(step(&at), step).take(AHEAD_PAGES_MAX.min(2 * count));
-            for (position, bytes) in ahead.filter(|at| !self.is_resident(*at)).map(|at| self.record_of(at)) {
-                self.pager.journal().read_ahead(position, bytes);
-            }
+            ahead.filter(|at| !self.is_resident(*at)).for_each(|at| self.pager.read_ahead(self.slot(at)));
         }
     }
 
@@ -117,11 +100,22 @@ impl PageMap {
         (Position::unpack(self.slot(at).home.0), self.slot(at).record_bytes as usize)
     }
 
+    /// The same for the whole record to which the page's delta applies.
+    pub fn base_of(&self, at: At) -> Option<(Position, usize)> {
+        let slot = self.slot(at);
+        slot.base.is_known().then(|| (Position::unpack(slot.base.0), whole_record_bytes(slot.base_bytes)))
+    }
+
     /// Makes a page resident if that needs no wait for the disk. Returns whether it is resident.
     pub fn load_now(&self, at: At) -> bool {
         let read = || self.read(at, ReadMode::NoWait).ok().flatten();
-        self.slot(at).page.get().map(|page| page.mark_used()).is_some()
-            || read().map(|page| self.keep(at, page)).is_some()
+        let is_resident = self.slot(at).page.get().map(|page| page.mark_used()).is_some()
+            || read().map(|page| self.keep(at, page)).is_some();
+        if !is_resident {
+            // The caller knows only the home.
+            self.pager.read_base_ahead(self.slot(at));
+        }
+        is_resident
     }
 
     /// Whether the page at `at` exists, and has this home.
@@ -134,7 +128,8 @@ impl PageMap {
     /// # Errors
     /// The record holds another page.
     pub fn install(&self, at: At, body: &[u8]) -> Result<(), ReadError> {
-        self.keep(at, self.decode(at, body)?);
+        self.keep(at, self.slot(at).decode(body)?);
+        self.note_read(at);
         Ok(())
     }
 
@@ -154,11 +149,11 @@ impl PageMap {
     /// Evicts some pages from `from` on, and writes those that have changed. With `spares_used`, it is a step of the clock.
     /// Returns the bytes freed, and where to continue; `None` at the end. If the journal is full, changed pages stay.
     pub fn evict(&mut self, from: At, spares_used: bool, now: TimeMs) -> (usize, Option<At>) {
+        let mut freed_bytes = self.drop_copies();
         let is_resident = |branch: &usize| 0 < self.branches[*branch].resident_bytes.get();
-        let Some(branch) = (from.branch..self.branches.len()).find(is_resident) else { return (0, None) };
+        let Some(branch) = (from.branch..self.branches.len()).find(is_resident) else { return (freed_bytes, None) };
         // Otherwise a snapshot would also keep the pages that are read from now on.
         self.branches[branch].slots_mut(&self.pager);
-        let mut freed_bytes = 0;
         for slot in if branch == from.branch { from.slot } else { 0 }..self.branches[branch].slots.len() {
             let at = At { branch, slot };
             if STEP_BYTES <= freed_bytes {
@@ -171,33 +166,60 @@ impl PageMap {
         (freed_bytes, Some(At { branch: branch + 1, slot: 0 }))
     }
 
-    fn evict_page(&mut self, at: At, now: TimeMs) -> usize {
-        let slot = self.slot(at);
-        let freed_bytes = slot.resident_bytes();
-        if !slot.home.is_known() {
-            let page = slot.page.get().filter(|_| self.pager.journal().refusal().is_none());
-            if page.map(|page| page.encode()).and_then(|body| self.rehome(at, &body, now)).is_none() {
-                return 0;
+    /// Evicts all pages after a change, if the headroom is used up and that is worth it.
+    pub(super) fn evict_if_short(&mut self) {
+        self.drop_copies();
+        let (is_short, now, batch_bytes) = {
+            let headroom = self.pager.headroom();
+            (headroom.is_used_up(), headroom.now(), headroom.batch_bytes())
+        };
+        if is_short && !self.is_draft && batch_bytes <= self.resident_bytes() && self.pager.writable_journal().is_some()
+        {
+            let mut next = Some(At::default());
+            while let Some(at) = next {
+                next = self.evict(at, false, now).1;
             }
+        }
+    }
+
+    fn evict_page(&mut self, at: At, now: TimeMs) -> usize {
+        let freed_bytes = self.slot(at).resident_bytes();
+        if !self.slot(at).home.is_known() && self.write_changed(at, now).is_none() {
+            return 0;
         }
         self.slot_mut(at).page.take().expect("the page is resident").release(&self.pager.resident_bytes);
         self.pager.evicted_count.fetch_add(1, Ordering::Relaxed);
         *self.branches[at.branch].resident_bytes.get_mut() -= freed_bytes;
-        self.pager.resident_bytes.fetch_sub(freed_bytes, Ordering::Relaxed);
+        self.pager.remove_resident(freed_bytes);
         freed_bytes
     }
 
+    /// Gives a changed page a home: a delta if it has a base. Returns `None` if the journal has no room.
+    fn write_changed(&mut self, at: At, now: TimeMs) -> Option<()> {
+        let slot = self.pager.writable_journal().map(|_| self.slot(at))?;
+        let page = slot.page.get().expect("a page without a home is resident");
+        match page.changes().filter(|_| slot.base.is_known()) {
+            Some(changes) => self.rehome(at, &encode_delta(slot.base, slot.base_bytes, changes), slot.base, now),
+            None => self.rehome(at, &page.encode(), Home::NONE, now),
+        }
+    }
+
     /// Appends a page's record, which becomes its home. Returns `None` if the journal has no room.
-    fn rehome(&mut self, at: At, body: &[u8], now: TimeMs) -> Option<()> {
+    fn rehome(&mut self, at: At, body: &[u8], base: Home, now: TimeMs) -> Option<()> {
         let appended = self.pager.write(body, now)?;
         self.count_out(at);
         let slot = self.slot_mut(at);
-        (slot.home, slot.record_bytes) = (Home(appended.start.pack()), appended.stored_bytes());
+        (slot.home, slot.record_bytes, slot.base) = (Home(appended.start.pack()), appended.stored_bytes(), base);
         self.count_in(at);
         Some(())
     }
 
-    /// Copies some of the pages from `from` on whose homes are in `segment`. Returns the bytes copied, and where to continue;
+    /// Pins the segments with its pages.
+    pub fn pin(&self) -> SegmentPin {
+        self.pager.pin(self.branches.iter().flat_map(|branch| branch.slots.iter()))
+    }
+
+    /// Copies some of the pages from `from` on that have a record in `segment`, each whole. Returns the bytes copied, and where to continue;
     /// `None` at the end.
     ///
     /// # Errors
@@ -207,12 +229,14 @@ impl PageMap {
         let (mut next, mut copied_bytes) = (first_in(from.branch), 0);
         for _ in 0..STEP_SLOTS_MAX {
             let Some(at) = next.filter(|_| copied_bytes < STEP_BYTES) else { break };
-            let home = self.slot(at).home;
-            if home.is_known() && segment_of(home) == segment {
-                let body = read_record(self.pager.journal(), self.slot(at), ReadMode::Wait)?;
-                let body = body.expect("a waiting read does not give up");
+            let slot = self.slot(at);
+            if slot.records().any(|(home, _)| segment_of(home) == segment) {
+                let body = match slot.page.get() {
+                    Some(page) => page.encode(),
+                    None => self.pager.read(slot, ReadMode::Wait)?.expect("a waiting read does not give up").encode(),
+                };
                 let full = ReadError::Journal(journal::Error::Full(env::WriteFault::Space));
-                self.rehome(at, &body, now).ok_or(full)?;
+                self.rehome(at, &body, Home::NONE, now).ok_or(full)?;
                 copied_bytes += body.len();
             }
             next = self.next(at);

@@ -4,6 +4,7 @@
 //! piece   slot*                                                      in the order of the maps, and of their pages
 //! slot    map:varint bound:bytes home:u64 page
 //! page    count:varint data_bytes:varint record_bytes:varint         with a home
+//!         0:varint base:u64 base_bytes:varint, and then as above     with a home that is a delta
 //!         record:bytes                                               with home 0: it has changed since it was written
 //! ```
 //! A snapshot shows the collection at one version, however long it takes to write.
@@ -44,6 +45,11 @@ impl Snapshot {
             put_bytes(out, &slot.low);
             out.extend_from_slice(&slot.home.0.to_le_bytes());
             if slot.home.is_known() {
+                if slot.base.is_known() {
+                    out.push(0);
+                    out.extend_from_slice(&slot.base.0.to_le_bytes());
+                    put_varint(out, slot.base_bytes.into());
+                }
                 for number in [slot.count, slot.data_bytes, slot.record_bytes] {
                     put_varint(out, number.into());
                 }
@@ -82,6 +88,11 @@ impl Rebuild {
             let slot = if home == Home::NONE {
                 Slot::of(low, Page::decode(reader.bytes()?)?)
             } else {
+                let (mut base, mut base_bytes) = (Home::NONE, 0);
+                if reader.rest().first() == Some(&0) {
+                    reader.u8()?;
+                    (base, base_bytes) = (Home(reader.u64()?), reader.varint()?.try_into().map_err(|_| Truncated)?);
+                }
                 let mut number = || u32::try_from(reader.varint()?).map_err(|_| Truncated);
                 Slot {
                     low,
@@ -89,10 +100,13 @@ impl Rebuild {
                     count: number()?,
                     data_bytes: number()?,
                     record_bytes: number()?,
+                    base,
+                    base_bytes,
                     page: OnceLock::new(),
                 }
             };
-            if slot.count == 0 || home == Home::PENDING || home.0 >> journal::POSITION_BITS != 0 {
+            let is_invalid = |home: Home| home == Home::PENDING || home.0 >> journal::POSITION_BITS != 0;
+            if slot.count == 0 || is_invalid(home) || is_invalid(slot.base) {
                 return Err(Truncated);
             }
             map.push_slot(slot);

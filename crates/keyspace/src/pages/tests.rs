@@ -4,6 +4,7 @@
 
 use super::page::Page;
 use super::*;
+use crate::headroom::Formats;
 use crate::random::Random;
 use base::{PartitionId, TimeMs};
 use journal::{Journal, Options, Position, Record, SEGMENT_BYTES_MIN, SyncMode};
@@ -80,11 +81,19 @@ fn change(map: &mut PageMap, model: &mut Model, random: &mut Random) {
 
 #[test]
 fn a_map_behaves_as_its_model_wherever_its_pages_are() {
+    for (has_large_values, headroom_bytes) in [(false, u64::MAX), (true, u64::MAX), (true, 0)] {
+        compare_with_model(has_large_values, headroom_bytes);
+    }
+}
+
+fn compare_with_model(has_large_values: bool, headroom_bytes: u64) {
     let (pager, mut random) = (pager(), Random(1));
+    pager.headroom().set_formats(Formats { page_bytes_max: Some(PAGE_BYTES), has_large_values });
     let (mut map, mut model) = (PageMap::new(&pager, PAGE_BYTES), Model::new());
     for _ in 0..200 {
         let (snapshot, before) = (Snapshot::of(&[&map]), model.clone());
         for _ in 0..60 {
+            pager.headroom().renew(headroom_bytes, NOW);
             change(&mut map, &mut model, &mut random);
             if random.below(20) == 0 {
                 evict(&mut map);
@@ -187,7 +196,48 @@ fn all_pages_take_blocks_of_one_size_however_they_were_made() {
         }
     }
     let places = std::iter::successors(Some(At::default()), |at| map.next(*at));
-    for page in places.map(|at| map.page(at)).filter(|page| 2 < page.len()) {
+    for page in places.filter_map(|at| map.page(at)).filter(|page| 2 < page.len()) {
         assert!((6500..6900).contains(&page.heap_bytes()), "{}", page.heap_bytes());
     }
+}
+
+#[test]
+fn a_small_change_is_written_as_a_delta_that_keeps_its_base_alive() {
+    let (pager, mut random) = (pager(), Random(3));
+    pager.headroom().set_formats(Formats { page_bytes_max: Some(super::PAGE_BYTES_MAX), has_large_values: true });
+    let journal = pager.writable_journal().unwrap().clone();
+    let (mut map, mut other) = (PageMap::new(&pager, super::PAGE_BYTES_MAX), PageMap::new(&pager, PAGE_BYTES));
+    let mut noise = |bytes| (0..bytes).map(|_| random.below(256) as u8).collect::<Vec<u8>>();
+    (0..40).for_each(|rank| map.insert_at(rank, &[], [&noise(100), &[]]));
+    evict(&mut map);
+    while live_segments(&pager).len() < 2 {
+        other.insert_at(0, &[], [&noise(900), &[]]);
+        evict(&mut other);
+    }
+    drop(other);
+    let (base, before) = (live_segments(&pager)[0], journal.tail());
+    map.replace_at(7, &[], [b"changed", &[]]);
+    evict(&mut map);
+    assert!(journal.tail().offset - before.offset < 100);
+    assert_eq!(live_segments(&pager).len(), 2);
+    map.move_homes(At::default(), base, NOW).unwrap();
+    evict(&mut map);
+    assert!(!live_segments(&pager).contains(&base));
+    assert_eq!((map.len(), map.at(7).unwrap().1), (40, &b"changed"[..]));
+}
+
+#[test]
+fn without_headroom_reads_and_changes_keep_few_pages() {
+    let (pager, mut random) = (pager(), Random(4));
+    pager.headroom().set_formats(Formats { page_bytes_max: Some(PAGE_BYTES), has_large_values: true });
+    pager.headroom().renew(0, NOW);
+    let mut map = PageMap::new(&pager, PAGE_BYTES);
+    for _ in 0..20_000 {
+        map.set(&random.below(u64::MAX).to_be_bytes(), [b"value", &[]]);
+        assert!(map.resident_bytes() < 100_000, "{}", map.resident_bytes());
+    }
+    evict(&mut map);
+    pager.headroom().renew(0, NOW);
+    assert_eq!((0..map.len()).filter_map(|rank| map.at(rank)).count(), 20_000);
+    assert!(map.resident_bytes() < 100_000, "{}", map.resident_bytes());
 }

@@ -1,11 +1,12 @@
 //! Lets a command fail at a damaged page, instead of stopping the process.
 //!
-//! A walk or a search cannot return an error to its handler. Inside [`catch_unreadable`], it finds nothing more instead, and the
-//! result is discarded. A write can use that only before its first change.
+//! A search or a change cannot return an error to its handler. Inside [`catch_unreadable`], a search finds nothing instead, and a
+//! change does nothing. The caller discards the result, and rolls the changes back.
 
 use super::directory::At;
 use super::map::PageMap;
 use super::page::Page;
+use crate::fetch::{read_patiently, stop_unless_read};
 use crate::tx::Stop;
 use base::Wait;
 use journal::ReadMode;
@@ -16,31 +17,35 @@ thread_local! {
     static HAS_FAILED: Cell<Option<bool>> = const { Cell::new(None) };
 }
 
-/// Calls `read`, which must change nothing.
+/// Calls `work`, whose changes must be undoable.
 ///
 /// # Errors
-/// `Unreadable` if it needed a page that cannot be read.
-pub fn catch_unreadable<R>(read: impl FnOnce() -> R) -> Result<R, Stop> {
+/// `Unreadable` if it needed a page that cannot be read. Its changes are then incomplete.
+pub fn catch_unreadable<R>(work: impl FnOnce() -> R) -> Result<R, Stop> {
     let outer = HAS_FAILED.replace(Some(false));
-    let result = read();
+    let result = work();
     if HAS_FAILED.replace(outer) == Some(true) { Err(Stop::Unreadable) } else { Ok(result) }
+}
+
+/// Whether the innermost [`catch_unreadable`] will fail. The collections then break their own invariants.
+pub fn has_met_unreadable() -> bool {
+    HAS_FAILED.get() == Some(true)
 }
 
 impl PageMap {
     /// Reads a page. Returns `None` only inside [`catch_unreadable`].
+    ///
+    /// # Panics
+    /// As [`crate::fetch::read_or_stop`].
     #[cold]
     pub(super) fn try_read(&self, at: At) -> Option<Page> {
-        let Some(has_failed) = HAS_FAILED.get() else { return Some(self.read_or_stop(at)) };
+        let read = || env::waiting(Wait::Disk, || self.read(at, ReadMode::Wait));
+        let Some(has_failed) = HAS_FAILED.get() else { return Some(stop_unless_read(self.pager.journal(), read)) };
         if has_failed {
             return None;
         }
-        let page = env::waiting(Wait::Disk, || self.read(at, ReadMode::Wait)).ok().flatten();
+        let page = read_patiently(read).ok().flatten();
         HAS_FAILED.set(Some(page.is_none()));
         page
-    }
-
-    /// As [`PageMap::page`], but returns `None` for a damaged page inside [`catch_unreadable`].
-    pub(super) fn try_page(&self, at: At) -> Option<&Page> {
-        Some(if self.is_resident(at) { self.page(at) } else { self.keep(at, self.try_read(at)?) })
     }
 }

@@ -4,6 +4,7 @@
 
 use super::{Db, Partition};
 use crate::entry::{EntryRef, Stored};
+use crate::hasher::hash_bytes;
 use crate::value::Value;
 use base::TimeMs;
 use std::ops::ControlFlow;
@@ -82,6 +83,24 @@ impl Db {
         }
     }
 
+    /// The deadline of the fields of the spilled hash whose key has this hash.
+    pub(super) fn spilled_deadline(&self, hash: u64) -> Option<TimeMs> {
+        self.spilled_deadlines.as_ref()?.get(&hash).copied()
+    }
+
+    #[inline]
+    pub(super) fn take_spilled_deadline(&mut self, hash: u64) -> Option<TimeMs> {
+        let at = self.spilled_deadlines.as_mut()?.remove(&hash);
+        self.spilled_deadlines.take_if(|deadlines| deadlines.is_empty());
+        at
+    }
+
+    pub(super) fn keep_spilled_deadline(&mut self, hash: u64, at: Option<TimeMs>) {
+        if let Some(at) = at {
+            self.spilled_deadlines.get_or_insert_default().insert(hash, at);
+        }
+    }
+
     fn remove_deadline(&mut self, deadline: &Deadline) {
         let was_there = self.deadlines.remove(deadline);
         match deadline.expiring {
@@ -134,6 +153,25 @@ impl Partition {
         self.expired.field_count += more.field_count;
     }
 
+    /// When the next field of a hash expires, whether the hash is in memory or not.
+    pub(crate) fn fields_deadline(&self, db: u8, entry: &EntryRef<'_>) -> Option<TimeMs> {
+        let spilled = || self.dbs[usize::from(db)].spilled_deadlines.as_ref()?.get(&hash_bytes(entry.key())).copied();
+        fields_deadline(entry.stored()).or_else(spilled)
+    }
+
+    /// Sets that deadline for a spilled hash that was just inserted. With `None`, the timer leaves the hash alone until it is read.
+    pub(crate) fn set_spilled_deadline(&mut self, db: u8, key: &[u8], at: Option<TimeMs>) {
+        let (this, hash) = (&mut self.dbs[usize::from(db)], hash_bytes(key));
+        let old = this.take_spilled_deadline(hash);
+        this.set_deadline(hash, Expiring::Fields, old, at);
+        this.keep_spilled_deadline(hash, at);
+    }
+
+    /// Whether a spilled hash has fields that expire.
+    pub(crate) fn has_spilled_deadlines(&self) -> bool {
+        self.dbs.iter().any(|db| db.spilled_deadlines.is_some())
+    }
+
     /// The earliest deadline.
     pub fn next_deadline(&self) -> Option<TimeMs> {
         self.dbs.iter().filter_map(|db| db.deadlines.iter().next().map(|deadline| deadline.at)).min()
@@ -157,7 +195,10 @@ impl Partition {
                 left -= 1;
                 let place = db.index.find_where(deadline.hash, |entry| match deadline.expiring {
                     Expiring::Key => entry.expires() == Some(deadline.at),
-                    Expiring::Fields => fields_deadline(entry.stored()) == Some(deadline.at),
+                    Expiring::Fields => {
+                        fields_deadline(entry.stored()).or_else(|| db.spilled_deadline(deadline.hash))
+                            == Some(deadline.at)
+                    }
                 });
                 match place {
                     Some(place) => {

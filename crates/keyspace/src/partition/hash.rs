@@ -43,10 +43,14 @@ impl Partition {
         let mut ended_count = 0;
         let applied = self.with_hash(db, key, true, stamp, |hash| {
             let mut applied = Applied::default();
-            for (field, value, expires) in fields.triples() {
-                ended_count += u64::from(drop_expired(hash, field, stamp.time));
-                applied.added += u64::from(hash.set(field, value, expires));
-            }
+            hash.name_order().each(
+                fields.triples(),
+                |field| field.0,
+                |(field, value, expires)| {
+                    ended_count += u64::from(drop_expired(hash, field, stamp.time));
+                    applied.added += u64::from(hash.set(field, value, expires));
+                },
+            );
             applied
         });
         self.expired.field_count += ended_count;
@@ -57,10 +61,14 @@ impl Partition {
         let mut ended_count = 0;
         let applied = self.with_hash(db, key, false, stamp, |hash| {
             let mut applied = Applied::default();
-            for field in fields.names() {
-                ended_count += u64::from(drop_expired(hash, field, stamp.time));
-                applied.removed += u64::from(hash.remove(field));
-            }
+            hash.name_order().each(
+                fields.names(),
+                |field| field,
+                |field| {
+                    ended_count += u64::from(drop_expired(hash, field, stamp.time));
+                    applied.removed += u64::from(hash.remove(field));
+                },
+            );
             applied
         });
         self.expired.field_count += ended_count;
@@ -71,10 +79,14 @@ impl Partition {
         let mut ended_count = 0;
         let applied = self.with_hash(db, key, false, stamp, |hash| {
             let mut applied = Applied::default();
-            for (field, expires) in fields.deadlines() {
-                ended_count += u64::from(drop_expired(hash, field, stamp.time));
-                applied.added += u64::from(hash.set_expiry(field, expires));
-            }
+            hash.name_order().each(
+                fields.deadlines(),
+                |field| field.0,
+                |(field, expires)| {
+                    ended_count += u64::from(drop_expired(hash, field, stamp.time));
+                    applied.added += u64::from(hash.set_expiry(field, expires));
+                },
+            );
             applied
         });
         self.expired.field_count += ended_count;

@@ -12,8 +12,8 @@
 //! Invariant: `Db::live` counts a home exactly while an entry points to it.
 
 use super::string::shared_payload;
-use super::{Db, Partition, fields_deadline};
-use crate::batch::Image;
+use super::{Db, Expiring, Partition, fields_deadline};
+use crate::batch::{Image, home_in};
 use crate::databases::BODIES_DB;
 use crate::effect::Effect;
 use crate::entry::{Entry, Home, Payload, Stored};
@@ -70,8 +70,8 @@ impl Partition {
         self.pager.live.lock().each(&mut each);
     }
 
-    /// After the batch `body` was appended at `home`, sets the home of each entry whose value it holds.
-    pub fn set_homes(&mut self, body: &[u8], home: Home) {
+    /// After the batch `body` was appended at `home`, in a record of `record_bytes`, sets the home of each entry whose value it holds.
+    pub fn set_homes(&mut self, body: &[u8], home: Home, record_bytes: usize) {
         let mut reader = Reader::new(body);
         while !reader.is_empty() {
             let Ok((db, effect)) = Effect::decode(&mut reader) else {
@@ -79,7 +79,9 @@ impl Partition {
             };
             let (Effect::PutString { key, .. } | Effect::PutImage { key, .. }) = effect else { continue };
             let Some(place) = self.find(db, key) else { continue };
-            if self.index(db).entry(place).home() == Home::PENDING {
+            let entry = self.index(db).entry(place);
+            if entry.home() == Home::PENDING {
+                let home = home_in(home, record_bytes, entry.value_bytes());
                 self.dbs[usize::from(db)].set_home(place, home);
             }
         }
@@ -94,20 +96,34 @@ impl Partition {
     /// Removes the value of an entry from memory if its home is known. Returns the heap bytes freed, 0 if it cannot be
     /// spilled.
     pub fn spill(&mut self, db: u8, place: Place) -> usize {
-        let this = &mut self.dbs[usize::from(db)];
-        let entry = this.index.entry(place);
+        let entry = self.index(db).entry(place);
         let meta = entry.meta();
-        if !is_spillable(&entry) || !meta.home.is_known() {
+        if !self.is_spillable(&entry) || !meta.home.is_known() {
             return 0;
         }
         let payload = Payload::Spilled { kind: entry.kind(), value_bytes: entry.value_bytes() as u32 };
-        let hash = hash_bytes(entry.key());
+        let (hash, deadline) = (hash_bytes(entry.key()), fields_deadline(entry.stored()));
+        let this = &mut self.dbs[usize::from(db)];
         this.abort_pieces(hash);
+        this.keep_spilled_deadline(hash, deadline);
         let before = this.index.value_bytes();
         let old = this.index.replace(place, payload, &meta);
         let won = before - this.index.value_bytes();
         self.discard(old);
+        self.pager.headroom().give(won);
         won
+    }
+
+    /// Whether the value may be spilled, and spilling it would free memory.
+    pub fn is_spillable(&self, entry: &Entry) -> bool {
+        match entry.stored() {
+            Stored::Inline(bytes) => bytes.len() > 8,
+            // Workers may need a queue at any time, and spilling it would write all of it.
+            Stored::Boxed(Value::Queue(_)) | Stored::Int(_) | Stored::Spilled => false,
+            Stored::Boxed(value) if value.is_paged() => false,
+            Stored::Boxed(Value::Hash(hash)) if hash.has_expiries() => self.pager.headroom().formats().has_large_values,
+            Stored::Boxed(_) => true,
+        }
     }
 
     /// Appends the value at `place`, which must be in memory, to the journal, so that it has a home. Changes nothing
@@ -116,6 +132,18 @@ impl Partition {
     /// # Cost
     /// Proportional to the value. Everything but a string is copied in memory.
     pub fn write_home(&mut self, db: u8, place: Place, journal: &Journal, time: TimeMs) -> Option<u64> {
+        self.write_image(db, place, self.index(db).entry(place).version(), journal, time)
+    }
+
+    /// As [`Partition::write_home`]. A replay adopts the image only for a key that has this version.
+    pub(super) fn write_image(
+        &mut self,
+        db: u8,
+        place: Place,
+        version: Version,
+        journal: &Journal,
+        time: TimeMs,
+    ) -> Option<u64> {
         let entry = self.index(db).entry(place);
         let image = match entry.stored() {
             Stored::Inline(bytes) => Cow::Borrowed(bytes),
@@ -129,7 +157,7 @@ impl Partition {
             }
             Stored::Spilled => unreachable!("a spilled value already has a home"),
         };
-        let image = Image { db, key: entry.key(), version: entry.version(), kind: entry.kind(), image: &image };
+        let image = Image { db, key: entry.key(), version, kind: entry.kind(), image: &image };
         let image_bytes = image.image.len();
         let home = self.append_image(&image, journal, time)?;
         self.set_new_home(db, place, home, image_bytes);
@@ -183,37 +211,38 @@ impl Partition {
     /// # Errors
     /// The image does not parse.
     pub fn promote(&mut self, db: u8, key: &[u8], version: Version, image: SharedBytes) -> Result<bool, Truncated> {
-        let this = &mut self.dbs[usize::from(db)];
         let hash = hash_bytes(key);
-        let Some(place) = this.index.find(hash, key) else { return Ok(false) };
-        let entry = this.index.entry(place);
+        let Some(place) = self.index(db).find(hash, key) else { return Ok(false) };
+        let entry = self.index(db).entry(place);
         if entry.version() != version || !matches!(entry.stored(), Stored::Spilled) {
             return Ok(false);
         }
-        let (meta, image_bytes) = (entry.meta(), image.len());
-        let payload = match entry.kind() {
+        let (kind, image_bytes) = (entry.kind(), image.len());
+        let paged = if self.is_undoable { None } else { self.page_image(db, kind, &image)? };
+        let is_paged = paged.is_some();
+        let payload = match kind {
             Kind::String if SHARED_BYTES_MIN <= image.len() => shared_payload(image),
             Kind::String => Payload::Inline(&image),
             kind => Payload::Boxed {
-                value: Box::new(Value::decode_image(kind, &image)?),
+                value: Box::new(paged.map_or_else(|| Value::decode_image(kind, &image), Ok)?),
                 image_bytes: u32::try_from(image.len()).map_err(|_| Truncated)?,
             },
         };
+        let this = &mut self.dbs[usize::from(db)];
+        if is_paged {
+            this.forget_home(place);
+            self.paged_keys.insert((db, key.into()));
+        }
+        let (meta, deadline) = (this.index.entry(place).meta(), this.take_spilled_deadline(hash));
         this.index.replace(place, payload, &meta);
+        let entry = this.index.entry(place);
+        self.pager.headroom().take(entry.heap_bytes());
+        if kind == Kind::Hash {
+            this.set_deadline(hash, Expiring::Fields, deadline, fields_deadline(entry.stored()));
+        }
         if db == BODIES_DB {
             self.bodies.note(key, image_bytes);
         }
         Ok(true)
-    }
-}
-
-/// Whether the value may be spilled, and spilling it would free memory.
-pub fn is_spillable(entry: &Entry) -> bool {
-    match entry.stored() {
-        Stored::Inline(bytes) => bytes.len() > 8,
-        // Workers may need a queue at any time, and spilling it would write all of it.
-        Stored::Boxed(Value::Queue(_)) => false,
-        Stored::Boxed(value) => fields_deadline(entry.stored()).is_none() && !value.is_paged(),
-        Stored::Int(_) | Stored::Spilled => false,
     }
 }

@@ -46,6 +46,11 @@ impl Partition {
         !self.paged_keys.is_empty()
     }
 
+    /// About how many values are paged.
+    pub fn paged_count(&self) -> usize {
+        self.paged_keys.len()
+    }
+
     /// Heap bytes of the resident pages.
     pub fn page_bytes(&self) -> usize {
         self.pager.resident_bytes.load(Ordering::Relaxed)
@@ -162,7 +167,7 @@ impl Partition {
             let mut value = this.index.remove(place).expect("a paged collection is boxed");
             let count = value.salvage()?;
             (page_count, key_count) = (page_count + count, key_count + usize::from(0 < count));
-            if matches!(*value, Value::Stream(_)) || 0 < value.maps()[0].len() {
+            if matches!(*value, Value::Stream(_) | Value::PagedBytes(_)) || 0 < value.maps()[0].len() {
                 self.restore(db, &key, Payload::Boxed { value, image_bytes: 0 }, &meta);
             }
         }

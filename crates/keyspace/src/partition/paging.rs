@@ -7,6 +7,8 @@
 //! order than the original. To keep only a part of the draft in memory, the original is scanned in several passes, each for one
 //! range of the pages. A sorted set gets one more pass, for its order.
 //!
+//! **A string** is converted in one step, which takes as long as writing it.
+//!
 //! A conversion changes no version and journals no effect.
 //!
 //! Invariant: `Db::conversion` belongs to a key that was not deleted, replaced or spilled since.
@@ -18,9 +20,11 @@ use crate::effect::{Effect, HashChange, SetChange};
 use crate::entry::{Entry, Stored};
 use crate::hash::{self, Hash};
 use crate::hasher::hash_bytes;
+use crate::headroom::Formats;
 use crate::list::{self, List};
-use crate::pages::{At, Hand, NameMap, PAGE_BYTES_MAX, PAGE_COUNT_MIN, PageMap, PageWriter};
-use crate::set::Set;
+use crate::paged_bytes::PagedBytes;
+use crate::pages::{At, CHANGED_PAGE_COUNT_MIN, Hand, NameMap, PAGE_BYTES_MAX, PAGE_COUNT_MIN, PageMap, PageWriter};
+use crate::set::{Set, SetForm};
 use crate::sorted_set::{self, Direction, Scored, SortedSet};
 use crate::stream;
 use crate::table::Place;
@@ -34,6 +38,8 @@ const ELEMENT_BYTES: usize = 32;
 /// One pass is enough for this many full pages.
 const PASS_PAGES: usize = 2048;
 const PASS_COUNT_MAX: usize = 12;
+/// A string that is in the journal whole is paged only from this many full pages on, because that writes it again.
+const WHOLE_STRING_PAGES_MAX: usize = 2048;
 
 /// A collection that is being converted.
 pub(crate) struct Conversion {
@@ -72,22 +78,43 @@ enum Progress {
     Done,
 }
 
-/// The bytes of an unpaged collection that pages would take out of memory.
+/// The bytes of an unpaged value that pages would take out of memory.
 fn pageable_bytes(value: &Value) -> Option<usize> {
     let bytes = match value {
         Value::Hash(_) | Value::Set(_) | Value::SortedSet(_) | Value::Bloom(_) => value.bytes(),
         Value::List(list) => list.expanded_bytes(),
         Value::Stream(stream) => stream.entry_bytes(),
-        Value::Bytes(_) | Value::Queue(_) | Value::Run(_) | Value::Json(_) => return None,
+        Value::Bytes(bytes) => bytes.len(),
+        Value::PagedBytes(_) | Value::Queue(_) | Value::Run(_) | Value::Json(_) => return None,
     };
     (!value.is_paged()).then_some(bytes)
 }
 
-/// If an entry of `db` is a collection that should be paged instead of being spilled whole, returns its size.
-pub fn bytes_to_page(db: u8, entry: &Entry, page_bytes_max: u32) -> Option<usize> {
+/// Whether it keeps the order in which its elements were added, which pages would not.
+fn is_compact(value: &Value) -> bool {
+    match value {
+        Value::Hash(hash) => hash.is_compact(),
+        Value::Set(set) => set.form() != SetForm::Large,
+        Value::SortedSet(set) => set.is_compact(),
+        _ => false,
+    }
+}
+
+/// If an entry of `db` should be paged instead of being spilled whole, returns its size. With `takes_small`, that includes a small
+/// collection that has changed, so that its next change writes less.
+pub fn bytes_to_page(db: u8, entry: &Entry, formats: Formats, takes_small: bool) -> Option<usize> {
     let Stored::Boxed(value) = entry.stored() else { return None };
     let is_visible = (db < LIBRARY_DB || annotated_db(db).is_some()) && entry.key() != TOPOLOGY_KEY;
-    pageable_bytes(value).filter(|bytes| is_visible && PAGE_COUNT_MIN * page_bytes_max as usize <= *bytes)
+    let page_bytes = formats.page_bytes_max.filter(|_| is_visible)? as usize;
+    let has_changed = !entry.home().is_known();
+    let page_count_min = match value {
+        Value::Bytes(_) if !formats.has_large_values || LIBRARY_DB <= db => return None,
+        Value::Bytes(_) if has_changed => PAGE_COUNT_MIN,
+        Value::Bytes(_) => WHOLE_STRING_PAGES_MAX,
+        _ if takes_small && has_changed && !is_compact(value) => CHANGED_PAGE_COUNT_MIN,
+        _ => PAGE_COUNT_MIN,
+    };
+    pageable_bytes(value).filter(|bytes| page_count_min * page_bytes <= *bytes)
 }
 
 impl Draft {
@@ -220,7 +247,12 @@ impl Partition {
         let entry = this.index.entry(place);
         let Stored::Boxed(value) = entry.stored() else { return false };
         let Some(bytes) = pageable_bytes(value).filter(|_| this.conversion.is_none()) else { return false };
-        let copy = match value {
+        if let Value::Bytes(string) = value {
+            let mut paged = Value::PagedBytes(Box::new(PagedBytes::of(PageMap::new(pager, page_bytes), string)));
+            self.change_form(db, place, |original| std::mem::swap(original, &mut paged));
+            return true;
+        }
+        let mut copy = match value {
             Value::Hash(_) => Some(Value::Hash(Hash::of_pages(hash::Paged::new(pager, page_bytes)))),
             Value::Set(_) => Some(Value::Set(Set::of_pages(NameMap::new(pager, page_bytes)))),
             Value::SortedSet(_) => {
@@ -228,6 +260,9 @@ impl Partition {
             }
             _ => None,
         };
+        if let Some(value) = &mut copy {
+            value.each_map(|map| map.is_draft = true);
+        }
         let pass_pages = if cfg!(test) { STEP_PAGES } else { PASS_PAGES };
         let pass_count = bytes.div_ceil(pass_pages * page_bytes as usize).clamp(1, PASS_COUNT_MAX) as u64;
         let draft = copy.map(|value| Draft { value, pass: 0, pass_count, cursor: 0, last: None });
@@ -287,6 +322,7 @@ impl Partition {
             return true;
         }
         if let Some(Draft { mut value, .. }) = conversion.draft {
+            value.each_map(|map| map.is_draft = false);
             self.change_form(db, place, |original| std::mem::swap(original, &mut value));
             self.discard(Some(Box::new(value)));
         }
@@ -300,6 +336,13 @@ impl Partition {
             self.evict_pages_of(db, key, now);
         }
         self.dbs[usize::from(db)].conversion.take_if(|conversion| *conversion.key == *key);
+    }
+
+    /// As [`Partition::finish_paging`], if the list or stream at `key` is being converted.
+    pub(super) fn finish_paging_of(&mut self, db: u8, key: &[u8], now: TimeMs) {
+        if self.is_moving_to_pages(db) && self.is_paging(db, key) {
+            self.finish_paging(db, key, now);
+        }
     }
 
     /// Whether a list or a stream in `db` has yet to move elements into its pages. A checkpoint needs that done.

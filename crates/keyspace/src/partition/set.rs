@@ -2,6 +2,7 @@
 
 use super::{Applied, Partition, Stamp};
 use crate::effect::SetChange;
+use crate::pages::NameOrder;
 use crate::value::{Kind, Value};
 use base::Truncated;
 
@@ -23,12 +24,17 @@ impl Partition {
         Ok(self.with_collection(db, key, Kind::Set, creates, stamp, |value| {
             let mut applied = Applied::default();
             let Value::Set(set) = value else { return applied };
+            let order = NameOrder::of(set.paged());
             match change {
                 SetChange::Add(members) => {
-                    applied.added = members.names().map(|member| u64::from(set.add(member))).sum();
+                    order.each(members.names(), |member| member, |member| applied.added += u64::from(set.add(member)));
                 }
                 SetChange::Remove(members) => {
-                    applied.removed = members.names().map(|member| u64::from(set.remove(member))).sum();
+                    order.each(
+                        members.names(),
+                        |member| member,
+                        |member| applied.removed += u64::from(set.remove(member)),
+                    );
                 }
             }
             applied

@@ -17,11 +17,17 @@ impl Partition {
         match change {
             SortedSetChange::Put(members) if members.count() == 0 => Err(Truncated),
             SortedSetChange::Put(members) => Ok(self.with_sorted_set(db, key, true, stamp, |set| {
-                let added = members.scored().filter(|(member, score)| set.set(member, *score).is_none()).count();
-                Applied { added: added as u64, removed: 0 }
+                let existing_count = match set.paged_mut() {
+                    Some(paged) => paged.change_all(members.scored().map(|(member, score)| (member, Some(score)))),
+                    None => members.scored().filter(|(member, score)| set.set(member, *score).is_some()).count(),
+                };
+                Applied { added: members.count() - existing_count as u64, removed: 0 }
             })),
             SortedSetChange::Remove(members) => Ok(self.with_sorted_set(db, key, false, stamp, |set| {
-                let removed = members.names().filter(|member| set.remove(member).is_some()).count();
+                let removed = match set.paged_mut() {
+                    Some(paged) => paged.change_all(members.names().map(|member| (member, None))),
+                    None => members.names().filter(|member| set.remove(member).is_some()).count(),
+                };
                 Applied { added: 0, removed: removed as u64 }
             })),
         }

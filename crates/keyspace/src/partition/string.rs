@@ -95,19 +95,19 @@ impl Partition {
 
     fn patch_boxed(&mut self, db: u8, place: Place, offset: usize, end: usize, bytes: &[u8]) -> bool {
         let this = &mut self.dbs[usize::from(db)];
-        if !matches!(this.index.entry(place).stored(), Stored::Boxed(Value::Bytes(_))) {
+        if !matches!(this.index.entry(place).stored(), Stored::Boxed(Value::Bytes(_) | Value::PagedBytes(_))) {
             return false;
         }
         this.forget_home(place);
-        this.index.change_value(place, |value| {
-            if let Value::Bytes(value) = value {
-                value.change(|value| {
-                    if value.len() < end {
-                        value.resize(end, 0);
-                    }
-                    value[offset..end].copy_from_slice(bytes);
-                });
-            }
+        this.index.change_value(place, |value| match value {
+            Value::Bytes(value) => value.change(|value| {
+                if value.len() < end {
+                    value.resize(end, 0);
+                }
+                value[offset..end].copy_from_slice(bytes);
+            }),
+            Value::PagedBytes(string) => string.write(offset, bytes),
+            _ => {}
         });
         true
     }

@@ -3,7 +3,8 @@
 //! | change | saved |
 //! |---|---|
 //! | put, delete | the former entry, or its absence; a large value that has a home needs only that |
-//! | a small or a paged collection, a document, a run | a copy; that of a paged one shares its pages |
+//! | a large value that has a home | that home |
+//! | a small or a paged value, a document, a run | a copy; that of a paged one shares its pages |
 //! | a large collection, a patched string | the metadata, and the elements that change (`inverse.rs`) |
 //! | flush, swap | the database, the numbers |
 //!
@@ -14,7 +15,7 @@
 //! Invariants: a rollback reads nothing from disk. The log is empty while the partition is unlocked.
 
 use super::inverse::Inverse;
-use super::{Applied, Db, ExpiredCounts, Expiring, Flushed, Garbage, Partition, Stamp, has_expired, is_spillable};
+use super::{Applied, Db, ExpiredCounts, Expiring, Flushed, Garbage, Partition, Stamp, has_expired};
 use crate::effect::Effect;
 use crate::entry::{EntryRef, Home, Meta, Payload, Stored};
 use crate::hasher::hash_bytes;
@@ -73,7 +74,8 @@ enum Saved {
 enum Former {
     Inline(Range<usize>),
     Int(i64),
-    Spilled(Kind, u32),
+    /// With the deadline of its fields.
+    Spilled(Kind, u32, Option<TimeMs>),
     /// `None` until it has left the index.
     Moved(Option<Box<Value>>, u32),
     Copied(Box<Value>, u32),
@@ -86,12 +88,6 @@ fn name_of(db: u8, key: &[u8]) -> u64 {
 /// The stamp of changes that a rollback makes. Nothing has expired for them.
 fn stamp_of(version: Version) -> Stamp {
     Stamp { version, time: TimeMs(i64::MIN), home: Home::NONE, access: 0 }
-}
-
-/// The value of an entry by its home, if that is worth it.
-fn by_home(entry: &EntryRef<'_>) -> Option<Former> {
-    (entry.home().is_known() && KEPT_VALUE_BYTES_MAX < entry.value_bytes() && is_spillable(entry))
-        .then(|| Former::Spilled(entry.kind(), entry.value_bytes() as u32))
 }
 
 impl UndoLog {
@@ -184,6 +180,23 @@ impl Partition {
         }
     }
 
+    /// The value of an entry by its home, if it is spilled or that is worth it.
+    fn by_home(&self, db: u8, entry: &EntryRef<'_>) -> Option<Former> {
+        let is_worth = || KEPT_VALUE_BYTES_MAX < entry.value_bytes() && self.is_spillable(entry);
+        (entry.home().is_known() && (matches!(entry.stored(), Stored::Spilled) || is_worth()))
+            .then(|| Former::Spilled(entry.kind(), entry.value_bytes() as u32, self.fields_deadline(db, entry)))
+    }
+
+    /// Returns a function that tells whether a rollback would change the value of a key in place. Such a value must stay in memory.
+    pub(crate) fn needed_for_rollback(&self) -> impl Fn(u8, &[u8]) -> bool + use<> {
+        let is_in_place =
+            |step: &&Step| matches!(&step.saved, Saved::Changed(.., inverse) if !matches!(inverse, Inverse::Nothing));
+        let steps = self.undo.steps.iter().filter(is_in_place);
+        let names: foldhash::HashSet<u64> =
+            steps.map(|step| name_of(step.db, &self.undo.bytes[step.key.clone()])).collect();
+        move |db, key| names.contains(&name_of(db, key))
+    }
+
     /// Saves an entry that is about to be replaced or removed. Its boxed value must then go to [`UndoLog::keep`].
     #[inline(never)]
     pub(super) fn save_entry(&mut self, db: u8, key: &[u8]) {
@@ -193,10 +206,10 @@ impl Partition {
         let Some((_, entry)) = self.dbs[usize::from(db)].index.find_entry(hash_bytes(key), key) else {
             return self.undo.push(db, key, Saved::Absent);
         };
-        let former = by_home(&entry).unwrap_or_else(|| match entry.stored() {
+        let former = self.by_home(db, &entry).unwrap_or_else(|| match entry.stored() {
             Stored::Inline(bytes) => Former::Inline(self.undo.store(bytes)),
             Stored::Int(number) => Former::Int(number),
-            Stored::Spilled => Former::Spilled(entry.kind(), entry.value_bytes() as u32),
+            Stored::Spilled => unreachable!("a spilled value has a home"),
             Stored::Boxed(_) => Former::Moved(None, entry.value_bytes() as u32),
         });
         self.undo.push(db, key, Saved::Whole(entry.meta(), former));
@@ -208,8 +221,7 @@ impl Partition {
         if let Effect::SwapDbs { .. } = effect {
             self.undo.push(db, &[], Saved::Swapped(self.db_map));
         }
-        let is_in_place = !effect.is_put() && !matches!(effect, Effect::Delete { .. });
-        let Some(key) = effect.key().filter(|key| is_in_place && !self.undo.covers(db, key)) else {
+        let Some(key) = effect.key().filter(|key| !effect.is_blind() && !self.undo.covers(db, key)) else {
             return self.apply_final(db, effect, stamp);
         };
         let is_current = |place: &Place| !has_expired(self.index(db).entry(*place).expires(), stamp.time);
@@ -236,14 +248,11 @@ impl Partition {
 
     /// Saves a copy of a value that is about to change, unless an inverse is cheaper. Returns whether it did.
     fn save_copy(&mut self, db: u8, key: &[u8], place: Place, now: TimeMs) -> bool {
-        if self.is_moving_to_pages(db) && self.is_paging(db, key) {
-            self.finish_paging(db, key, now);
-        }
+        self.finish_paging_of(db, key, now);
         let entry = self.dbs[usize::from(db)].index.entry(place);
         let Stored::Boxed(value) = entry.stored() else { return false };
-        let by_home = matches!(value, Value::Json(_) | Value::Run(_)).then(|| by_home(&entry)).flatten();
         let copy = || Some(Former::Copied(Box::new(value.cheap_copy()?), entry.value_bytes() as u32));
-        let Some(former) = by_home.or_else(copy) else { return false };
+        let Some(former) = self.by_home(db, &entry).or_else(copy) else { return false };
         self.undo.push(db, key, Saved::Whole(entry.meta(), former));
         true
     }
@@ -282,7 +291,11 @@ impl Partition {
             Saved::Absent => _ = self.delete(db, key, &stamp_of(self.version)),
             Saved::Whole(meta, former) => {
                 self.delete(db, key, &stamp_of(meta.version));
+                let deadline = if let Former::Spilled(.., deadline) = former { deadline } else { None };
                 self.insert_entry(db, key, former.into_payload(bytes), &meta);
+                if deadline.is_some() {
+                    self.set_spilled_deadline(db, key, deadline);
+                }
                 // Removing the entry has ended its conversion.
                 self.finish_paging(db, key, now);
             }
@@ -309,7 +322,7 @@ impl Former {
         match self {
             Former::Inline(range) => Payload::Inline(&bytes[range]),
             Former::Int(number) => Payload::Int(number),
-            Former::Spilled(kind, value_bytes) => Payload::Spilled { kind, value_bytes },
+            Former::Spilled(kind, value_bytes, _) => Payload::Spilled { kind, value_bytes },
             Former::Moved(value, image_bytes) => {
                 Payload::Boxed { value: value.expect("a removed value is kept"), image_bytes }
             }

@@ -10,6 +10,7 @@
 
 use super::Set;
 use crate::hash::block::PART_BYTES_MAX;
+use crate::pages::NameOrder;
 use base::codec::{put_bytes, put_varint};
 use base::{Reader, Truncated};
 
@@ -17,9 +18,7 @@ impl Set {
     /// Appends the image of the set.
     pub fn encode(&self, out: &mut Vec<u8>) {
         put_varint(out, self.len() as u64);
-        for member in self.iter() {
-            put_bytes(out, &member);
-        }
+        self.each(|member| put_bytes(out, member));
     }
 
     /// Rebuilds a set from its image, which must fill `image` exactly.
@@ -29,14 +28,18 @@ impl Set {
     /// # Errors
     /// The bytes are not the image of a set: they are too short or too long, or a member is there twice.
     pub fn decode(image: &[u8]) -> Result<Set, Truncated> {
-        let mut reader = Reader::new(image);
-        let mut set = Set::new();
-        for _ in 0..reader.varint()? {
-            let member = reader.bytes()?;
-            if PART_BYTES_MAX < member.len() || !set.add(member) {
-                return Err(Truncated);
-            }
+        Set::new().filled(image)
+    }
+
+    /// Adds the members of an image to an empty set.
+    pub(crate) fn filled(mut self, image: &[u8]) -> Result<Set, Truncated> {
+        let (mut reader, mut postponed) = (Reader::new(image), Vec::new());
+        let count = reader.varint()?;
+        for _ in 0..count {
+            let member = Some(reader.bytes()?).filter(|member| member.len() <= PART_BYTES_MAX).ok_or(Truncated)?;
+            if self.is_paged() { postponed.push(member) } else { _ = self.add(member) }
         }
-        if reader.is_empty() { Ok(set) } else { Err(Truncated) }
+        NameOrder::of(self.paged()).each(postponed.into_iter(), |member| member, |member| _ = self.add(member));
+        if reader.is_empty() && self.len() as u64 == count { Ok(self) } else { Err(Truncated) }
     }
 }

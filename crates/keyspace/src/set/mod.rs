@@ -141,6 +141,19 @@ impl Set {
         if let Form::Paged(paged) = &mut self.form { Some(paged) } else { None }
     }
 
+    /// Whether it is in pages.
+    pub fn is_paged(&self) -> bool {
+        self.paged().is_some()
+    }
+
+    /// The member with this index in [`Set::iter`]. That takes constant time only in a paged set.
+    pub fn nth(&self, index: usize) -> Option<Member<'_>> {
+        match self.paged() {
+            Some(paged) => paged.at(index).map(|(member, _)| Member::Bytes(member)),
+            None => self.iter().nth(index),
+        }
+    }
+
     /// The bytes that it would take if all its pages were resident: a measure of the work to read all of it.
     pub fn expanded_bytes(&self) -> usize {
         self.bytes() + self.paged().map_or(0, |paged| paged.pages.data_bytes())
@@ -195,7 +208,7 @@ impl Set {
             View::Ints(ints) => parse_i64(member).is_some_and(|number| ints.rank(number).is_ok()),
             View::Packed(bytes) => packed::contains(bytes, member),
             View::Large(large) => large.contains(member),
-            View::Paged(paged) => paged.find(member).is_some(),
+            View::Paged(paged) => paged.with_value(member, |_| {}).is_some(),
         }
     }
 
@@ -281,16 +294,17 @@ impl Set {
         }
     }
 
-    /// Calls `each` with all members, in the order of a scan. A paged set keeps only a few pages.
-    pub fn scan_all(&self, mut each: impl FnMut(&[u8])) {
-        let Some(paged) = self.paged() else {
-            self.scan(0, usize::MAX, |member| each(&member));
-            return;
-        };
-        let _ = paged.visit::<()>(0, |(member, _)| {
+    /// As [`Set::visit`], for all members.
+    pub fn each(&self, mut each: impl FnMut(&[u8])) {
+        let _ = self.visit::<()>(0, |member| {
             each(member);
             ControlFlow::Continue(())
         });
+    }
+
+    /// Calls `each` with all members, in the order of a scan. A paged set keeps only a few pages.
+    pub fn scan_all(&self, mut each: impl FnMut(&[u8])) {
+        if self.is_paged() { self.each(each) } else { _ = self.scan(0, usize::MAX, |member| each(&member)) }
     }
 
     /// One step of a scan: calls `each` with about `count` members and returns the next cursor. 0 starts and ends a

@@ -8,10 +8,11 @@
 //! Both forms write the same image, in the order of the set, and the reader chooses the form again. An image has no
 //! version or checksum: the file around it has both.
 
-use super::{Scored, SortedSet};
+use super::{Direction, Scored, SortedSet};
 use base::codec::{put_bytes, put_varint};
 use base::{Reader, Truncated};
 use std::fmt;
+use std::ops::Range;
 
 /// Why bytes are not the image of a sorted set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,16 +49,24 @@ impl From<Truncated> for SortedSetImageError {
 /// Appends the image of a set of `count` different members. Reading it back is faster if they are in order.
 pub fn encode_image<'m>(out: &mut Vec<u8>, count: usize, members: impl Iterator<Item = Scored<'m>>) {
     put_varint(out, count as u64);
-    for scored in members {
-        put_bytes(out, scored.member);
-        out.extend_from_slice(&scored.score.to_le_bytes());
-    }
+    members.for_each(|scored| put_member(out, scored));
+}
+
+fn put_member(out: &mut Vec<u8>, scored: Scored<'_>) {
+    put_bytes(out, scored.member);
+    out.extend_from_slice(&scored.score.to_le_bytes());
 }
 
 impl SortedSet {
     /// Appends the image of the set.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        encode_image(out, self.len(), self.iter());
+        self.encode_ranks(0..self.len(), out);
+    }
+
+    /// Appends the image of a set of the members with these ranks, which must exist.
+    pub fn encode_ranks(&self, ranks: Range<usize>, out: &mut Vec<u8>) {
+        put_varint(out, ranks.len() as u64);
+        self.each(ranks, Direction::Ascending, |scored| put_member(out, scored));
     }
 
     /// Rebuilds a set from its image, which must fill `image` exactly.
@@ -67,9 +76,14 @@ impl SortedSet {
     /// # Errors
     /// The bytes are not the image of a sorted set.
     pub fn decode(image: &[u8]) -> Result<SortedSet, SortedSetImageError> {
-        let mut reader = Reader::new(image);
-        let mut set = SortedSet::new();
-        for _ in 0..reader.varint()? {
+        SortedSet::new().filled(image)
+    }
+
+    /// Adds the members of an image to an empty set.
+    pub(crate) fn filled(mut self, image: &[u8]) -> Result<SortedSet, SortedSetImageError> {
+        let (mut reader, mut postponed) = (Reader::new(image), Vec::new());
+        let count = reader.varint()?;
+        for _ in 0..count {
             let member = reader.bytes()?;
             let score = f64::from_le_bytes(reader.array()?);
             if u32::try_from(member.len()).is_err() {
@@ -78,10 +92,15 @@ impl SortedSet {
             if score.is_nan() {
                 return Err(SortedSetImageError::NotANumber);
             }
-            if set.set(member, score).is_some() {
-                return Err(SortedSetImageError::Duplicate);
-            }
+            if self.paged().is_some() { postponed.push(Scored { member, score }) } else { _ = self.set(member, score) }
         }
-        if reader.is_empty() { Ok(set) } else { Err(SortedSetImageError::Trailing) }
+        if let Some(paged) = self.paged_mut() {
+            paged.fill(postponed);
+        }
+        match () {
+            () if self.len() as u64 != count => Err(SortedSetImageError::Duplicate),
+            () if reader.is_empty() => Ok(self),
+            () => Err(SortedSetImageError::Trailing),
+        }
     }
 }

@@ -21,7 +21,7 @@ mod tests;
 mod tree;
 
 pub use image::{SortedSetImageError, encode_image};
-pub(crate) use paged::Paged;
+pub(crate) use paged::{Paged, scored_of};
 
 use crate::table::Within;
 use compact::Compact;
@@ -312,9 +312,19 @@ impl SortedSet {
     /// The members with these ranks, which must exist, until `visit` breaks. A paged set keeps only a few pages.
     pub fn visit<B>(&self, ranks: Range<usize>, visit: impl FnMut(Scored<'_>) -> ControlFlow<B>) -> ControlFlow<B> {
         match self.paged() {
-            Some(paged) => paged.visit(ranks, visit),
+            Some(paged) => paged.visit(ranks, Direction::Ascending, visit),
             None => self.walk(ranks, Direction::Ascending).try_for_each(visit),
         }
+    }
+
+    /// As [`SortedSet::visit`], in either direction and to the end.
+    #[inline]
+    pub fn each(&self, ranks: Range<usize>, direction: Direction, mut each: impl FnMut(Scored<'_>)) {
+        let Some(paged) = self.paged() else { return self.walk(ranks, direction).for_each(each) };
+        let _ = paged.visit::<()>(ranks, direction, |scored| {
+            each(scored);
+            ControlFlow::Continue(())
+        });
     }
 
     /// All members in order.

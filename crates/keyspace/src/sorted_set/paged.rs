@@ -9,7 +9,7 @@
 //! Invariant: `order` has each member of `scores`, with its score. While a conversion fills it, it may lack some.
 
 use super::{Direction, Scored};
-use crate::pages::{Load, Lost, NameMap, PageMap, Pager, Reach, ranks_between};
+use crate::pages::{Load, Lost, NameMap, NameOrder, PageMap, Pager, Reach, ranks_between};
 use base::{Reader, Truncated};
 use smallvec::SmallVec;
 use std::ops::{ControlFlow, Range};
@@ -39,7 +39,7 @@ fn read_key(key: &[u8]) -> Scored<'_> {
     Scored { member, score: f64::from_bits(if bits & SIGN == 0 { !bits } else { bits ^ SIGN }) }
 }
 
-fn scored_of<'p>((key, value): (&'p [u8], &'p [u8])) -> Scored<'p> {
+pub(crate) fn scored_of<'p>((key, value): (&'p [u8], &'p [u8])) -> Scored<'p> {
     if value.is_empty() { read_key(key) } else { Scored { score: -0.0, ..read_key(key) } }
 }
 
@@ -69,12 +69,17 @@ impl Paged {
         self.scores.text_bytes() - self.len() * size_of::<f64>()
     }
 
-    pub fn visit<B>(&self, ranks: Range<usize>, mut visit: impl FnMut(Scored<'_>) -> ControlFlow<B>) -> ControlFlow<B> {
-        self.order.visit(ranks, false, |element| visit(scored_of(element)))
+    pub fn visit<B>(
+        &self,
+        ranks: Range<usize>,
+        direction: Direction,
+        mut visit: impl FnMut(Scored<'_>) -> ControlFlow<B>,
+    ) -> ControlFlow<B> {
+        self.order.visit(ranks, direction == Direction::Descending, |element| visit(scored_of(element)))
     }
 
     pub fn score(&self, member: &[u8]) -> Option<f64> {
-        self.scores.find(member).map(|(_, value)| read_score(value))
+        self.scores.with_value(member, read_score)
     }
 
     /// Returns the old score.
@@ -83,6 +88,44 @@ impl Paged {
         self.put_score(Scored { member, score });
         self.put_in_order(Scored { member, score });
         old
+    }
+
+    /// Gives each member its score, or removes it if that is `None`. Returns how many of them existed.
+    ///
+    /// Each map is changed in its own order, so that each page is read and written once.
+    pub fn change_all<'m>(&mut self, members: impl Iterator<Item = (&'m [u8], Option<f64>)>) -> usize {
+        let (mut moves, mut existing_count) = (Vec::new(), 0);
+        let order = NameOrder::of(Some(&self.scores));
+        let change = |(member, score): (&'m [u8], Option<f64>)| {
+            if let Some(old) = self.score(member) {
+                moves.push((Scored { member, score: old }, false));
+                existing_count += 1;
+            }
+            moves.extend(score.map(|score| (Scored { member, score }, true)));
+            match score {
+                Some(score) => self.put_score(Scored { member, score }),
+                None => _ = self.scores.remove(member),
+            }
+        };
+        order.each(members, |(member, _)| member, change);
+        moves.sort_by(|(one, _), (other, _)| one.order(other));
+        for (scored, is_added) in moves {
+            if is_added { self.put_in_order(scored) } else { _ = self.order.remove(&key_of(&scored)) }
+        }
+        existing_count
+    }
+
+    /// Adds different members to an empty set.
+    pub fn fill(&mut self, mut members: Vec<Scored<'_>>) {
+        members.sort_unstable_by(Scored::order);
+        for scored in &members {
+            self.put_in_order(*scored);
+        }
+        NameOrder::of(Some(&self.scores)).each(
+            members.into_iter(),
+            |scored| scored.member,
+            |scored| self.put_score(scored),
+        );
     }
 
     /// The first half of adding a member.

@@ -14,6 +14,7 @@ use crate::pages::PageMap;
 use base::codec::put_varint;
 use base::{Reader, TimeMs, Truncated};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
 
 /// Heap bytes of a group without consumers.
 const GROUP_BYTES: usize = size_of::<Group>() + 2 * size_of::<Box<[u8]>>();
@@ -249,6 +250,28 @@ impl Group {
         let found = (start <= end).then(|| consumer.pending.range(start..=end));
         let older = self.paged_at(start).map(|paged| paged.range(Some(&consumer.name), start, end));
         older.into_iter().flatten().chain(found.into_iter().flatten().map(|id| self.shown(*id, &self.pending[id])))
+    }
+
+    /// As [`Group::pending`], or [`Group::pending_with`] if there is a `consumer`, until `visit` breaks. It keeps only a few pages.
+    pub fn visit_pending<B>(
+        &self,
+        consumer: Option<&Consumer>,
+        (start, end): (StreamId, StreamId),
+        mut visit: impl FnMut(Pending<'_>) -> ControlFlow<B>,
+    ) -> ControlFlow<B> {
+        if let Some(paged) = self.paged_at(start) {
+            paged.visit(consumer.map(Consumer::name), (start, end), &mut visit)?;
+        }
+        match consumer {
+            _ if end < start => ControlFlow::Continue(()),
+            Some(one) => one.pending.range(start..=end).try_for_each(|id| visit(self.shown(*id, &self.pending[id]))),
+            None => self.pending.range(start..=end).try_for_each(|(id, with)| visit(self.shown(*id, with))),
+        }
+    }
+
+    /// Whether the entry with this id is pending. Unlike [`Group::pending_at`], this keeps nothing in memory.
+    pub fn is_pending(&self, id: StreamId) -> bool {
+        self.pending.contains_key(&id) || self.paged_at(id).is_some_and(|paged| paged.contains(id))
     }
 
     /// Id of the last pending entry.

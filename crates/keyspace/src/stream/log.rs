@@ -20,6 +20,7 @@ use super::paged::Paged;
 use base::codec::put_varint;
 use base::{Reader, Truncated};
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 
 /// Heap bytes of a block in the ordered index: its id and the block, in nodes that are half full when blocks are added
 /// in order.
@@ -68,7 +69,7 @@ impl Log {
 
     /// The paged entries, unless there are none.
     #[inline]
-    fn older(&self) -> Option<&Paged> {
+    pub fn older(&self) -> Option<&Paged> {
         self.paged.as_deref().filter(|paged| 0 < paged.pages.len())
     }
 
@@ -142,16 +143,20 @@ impl Log {
         self.range_opening(start, end).map(|(_, entry)| entry)
     }
 
-    /// As [`Log::range`], and whether each entry is the first of its block.
-    pub fn range_opening(&self, start: StreamId, end: StreamId) -> impl Iterator<Item = (bool, StreamEntry<'_>)> {
+    /// As [`Log::range_opening`], without the paged entries.
+    pub fn unpaged(&self, start: StreamId, end: StreamId) -> impl Iterator<Item = (bool, StreamEntry<'_>)> {
         let sealed = self.sealed.range(self.key_before(start)..).map(|(_, block)| block);
         let tail = Some(&self.tail).filter(|tail| !tail.is_empty());
         let blocks = sealed.chain(tail).skip_while(move |block| block.last() < start);
         let entries = blocks
             .take_while(move |block| block.first() <= end)
             .flat_map(|block| block.entries().map(|entry| (entry.id == block.first(), entry)));
-        let mut entries =
-            entries.skip_while(move |(_, entry)| entry.id < start).take_while(move |(_, entry)| entry.id <= end);
+        entries.skip_while(move |(_, entry)| entry.id < start).take_while(move |(_, entry)| entry.id <= end)
+    }
+
+    /// As [`Log::range`], and whether each entry is the first of its block.
+    pub fn range_opening(&self, start: StreamId, end: StreamId) -> impl Iterator<Item = (bool, StreamEntry<'_>)> {
+        let mut entries = self.unpaged(start, end);
         let mut older = self.older().and_then(|paged| paged.range(start, end, false));
         std::iter::from_fn(move || {
             let paged = older.as_mut().and_then(Iterator::next);
@@ -162,18 +167,27 @@ impl Log {
         })
     }
 
-    /// As [`Log::range`], in reverse order.
+    /// The unpaged entries from `end` down to `start`.
     ///
     /// # Cost
     /// Walks a whole block before it returns the block's last entry.
-    pub fn range_back(&self, start: StreamId, end: StreamId) -> impl Iterator<Item = StreamEntry<'_>> {
+    pub fn unpaged_back(&self, start: StreamId, end: StreamId) -> impl Iterator<Item = StreamEntry<'_>> {
         let sealed = self.sealed.range(..=end).rev().map(|(_, block)| block);
         let tail = Some(&self.tail).filter(|tail| !tail.is_empty() && tail.first() <= end);
         let blocks = tail.into_iter().chain(sealed).take_while(move |block| start <= block.last());
         let entries = blocks.flat_map(|block| block.entries().collect::<Vec<_>>().into_iter().rev());
+        entries.skip_while(move |entry| end < entry.id).take_while(move |entry| start <= entry.id)
+    }
+
+    /// As [`Log::range`], in reverse order.
+    pub fn range_back(&self, start: StreamId, end: StreamId) -> impl Iterator<Item = StreamEntry<'_>> {
         let older = self.older().and_then(|paged| paged.range(start, end, true)).into_iter().flatten();
-        let entries = entries.skip_while(move |entry| end < entry.id).take_while(move |entry| start <= entry.id);
-        entries.chain(older.map(|(_, entry)| entry))
+        self.unpaged_back(start, end).chain(older.map(|(_, entry)| entry))
+    }
+
+    /// Whether only the last block is outside the pages.
+    pub fn is_all_paged(&self) -> bool {
+        self.paged.is_some() && self.sealed.is_empty()
     }
 
     /// The last id that a trim removes; `None` if it removes nothing. An `approximate` trim removes whole blocks only,
@@ -326,8 +340,12 @@ impl Log {
     /// Appends the image: `block_count:varint block*`. The paged entries are part of it only `with_pages`.
     pub fn encode(&self, with_pages: bool, out: &mut Vec<u8>) {
         let mut older = Log::default();
-        let entries = self.older().filter(|_| with_pages).and_then(|paged| paged.range(paged.first, paged.last, false));
-        entries.into_iter().flatten().for_each(|(opens, entry)| older.push(entry.id, opens, entry.fields()));
+        if let Some(paged) = self.older().filter(|_| with_pages) {
+            let _ = paged.visit::<()>((paged.first, paged.last), false, |opens, entry| {
+                older.push(entry.id, opens, entry.fields());
+                ControlFlow::Continue(())
+            });
+        }
         put_varint(out, (older.resident_block_count() + self.resident_block_count()) as u64);
         older.blocks().for_each(|block| block.encode(out));
         self.blocks().for_each(|block| block.encode(out));

@@ -19,6 +19,7 @@ mod paged_pending;
 #[cfg(test)]
 mod tests;
 mod undo;
+mod visit;
 
 pub use block::{Fields, StreamEntry};
 pub use group::{Consumer, Group, Pending, Progress};
@@ -26,7 +27,7 @@ pub use id::{IdText, StreamId};
 pub(crate) use id::{put_id, put_id_after, read_id, read_id_after};
 pub(crate) use image::{put_count_known, put_time_known, read_count_known, read_time_known};
 pub use log::Trim;
-pub(crate) use paged::Paged;
+pub(crate) use paged::{Paged, entry_of};
 pub(crate) use undo::SavedStream;
 
 use crate::pages::{Load, Lost, PageMap, Reach};
@@ -131,12 +132,6 @@ impl Stream {
         }
     }
 
-    /// About the bytes that the first `count` entries from `start` to `end` take in pages. Reads no page.
-    #[inline]
-    pub fn paged_bytes(&self, start: StreamId, end: StreamId, count: usize) -> usize {
-        self.paged().map_or(0, |entries| entries.bytes_between(start, end, count))
-    }
-
     /// Moves about `bytes_max` of the entries or the pending entries into pages, if the stream is paged. Returns whether more is
     /// left.
     pub(crate) fn move_to_pages(&mut self, bytes_max: usize) -> bool {
@@ -232,7 +227,18 @@ impl Stream {
 
     /// The entry with this id.
     pub fn entry(&self, id: StreamId) -> Option<StreamEntry<'_>> {
-        self.range(id, id).next()
+        match self.log.older().filter(|paged| id <= paged.last) {
+            Some(paged) => paged.find(id),
+            None => self.log.unpaged(id, id).next().map(|(_, entry)| entry),
+        }
+    }
+
+    /// Whether it has an entry with this id. Unlike [`Stream::entry`], this keeps nothing in memory.
+    pub fn contains(&self, id: StreamId) -> bool {
+        self.log
+            .older()
+            .filter(|paged| id <= paged.last)
+            .map_or_else(|| self.entry(id).is_some(), |paged| paged.contains(id))
     }
 
     /// Whether an entry of this many bytes should open a new block.

@@ -16,6 +16,7 @@ use crate::pages::{Load, PageMap};
 use base::codec::{put_bytes, put_varint};
 use base::{Reader, Truncated};
 use smallvec::SmallVec;
+use std::ops::{ControlFlow, Range};
 
 /// Entries of a stream in pages.
 #[derive(Clone)]
@@ -36,7 +37,7 @@ fn key_of(id: StreamId) -> SmallVec<[u8; 18]> {
 }
 
 /// An entry, and whether it opens a block.
-fn entry_of<'p>((key, value): (&'p [u8], &'p [u8])) -> (bool, StreamEntry<'p>) {
+pub(crate) fn entry_of<'p>((key, value): (&'p [u8], &'p [u8])) -> (bool, StreamEntry<'p>) {
     let number = |bytes: &[u8]| bytes[1..].iter().fold(0, |number, byte| number << 8 | u64::from(*byte));
     let (ms, seq) = key.split_at(1 + usize::from(key[0]));
     (value[0] == 1, StreamEntry::with_own_names(StreamId { ms: number(ms), seq: number(seq) }, &value[1..]))
@@ -88,20 +89,43 @@ impl Paged {
         Some(Box::new(entries.take_while(move |(_, entry)| (start..=end).contains(&entry.id))))
     }
 
-    fn at(&self, rank: usize) -> Option<(bool, StreamEntry<'_>)> {
-        self.pages.at(rank).map(entry_of)
+    /// The ranks of the entries from `start` to `end`.
+    pub(super) fn ranks(&self, start: StreamId, end: StreamId) -> Range<usize> {
+        let first = self.count_before(start);
+        first..end.next().map_or(self.pages.len(), |next| self.count_before(next)).max(first)
     }
 
-    /// As [`super::Stream::paged_bytes`].
-    pub(super) fn bytes_between(&self, start: StreamId, end: StreamId, count: usize) -> usize {
-        let bytes = self.pages.bytes_of(count);
-        let rank = |id| self.pages.page_of(&key_of(id)).map_or(0, |at| self.pages.rank_of(at));
-        // For the usual small count, the ranks are not worth their time.
-        if bytes <= super::BLOCK_BYTES_MAX {
-            bytes
-        } else {
-            self.pages.bytes_of(rank(end).saturating_sub(rank(start))).min(bytes)
+    /// Calls `visit` with the entries from `start` to `end`, as [`PageMap::visit`] does.
+    pub(super) fn visit<B>(
+        &self,
+        (start, end): (StreamId, StreamId),
+        is_reverse: bool,
+        mut visit: impl FnMut(bool, StreamEntry<'_>) -> ControlFlow<B>,
+    ) -> ControlFlow<B> {
+        if self.last < start || end < self.first {
+            return ControlFlow::Continue(());
         }
+        let flow = self.pages.visit_from(&key_of(if is_reverse { end } else { start }), is_reverse, |element| {
+            let (opens, entry) = entry_of(element);
+            if (start..=end).contains(&entry.id) {
+                visit(opens, entry).map_break(Some)
+            } else {
+                ControlFlow::Break(None)
+            }
+        });
+        flow.break_value().flatten().map_or(ControlFlow::Continue(()), ControlFlow::Break)
+    }
+
+    pub(super) fn find(&self, id: StreamId) -> Option<StreamEntry<'_>> {
+        self.pages.find(&key_of(id)).map(|element| entry_of(element).1)
+    }
+
+    pub(super) fn contains(&self, id: StreamId) -> bool {
+        self.pages.with_value(&key_of(id), |_| {}).is_some()
+    }
+
+    fn at(&self, rank: usize) -> Option<(bool, StreamEntry<'_>)> {
+        self.pages.at(rank).map(entry_of)
     }
 
     fn count_before(&self, id: StreamId) -> usize {

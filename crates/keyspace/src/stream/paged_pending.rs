@@ -9,9 +9,10 @@
 
 use super::group::Pending;
 use super::id::StreamId;
-use crate::pages::{Load, PageMap};
+use crate::pages::{Load, PageMap, has_met_unreadable};
 use base::codec::{put_bytes, put_varint, put_varint_signed};
 use base::{Reader, TimeMs, Truncated};
+use std::ops::ControlFlow;
 
 /// Pending entries in pages.
 #[derive(Clone)]
@@ -73,6 +74,29 @@ impl PagedPending {
         }
     }
 
+    /// As [`PagedPending::range`], until `visit` breaks. It keeps only a few pages.
+    pub fn visit<B>(
+        &self,
+        consumer: Option<&[u8]>,
+        (start, end): (StreamId, StreamId),
+        mut visit: impl FnMut(Pending<'_>) -> ControlFlow<B>,
+    ) -> ControlFlow<B> {
+        let last = key_of(consumer, end);
+        let flow = self.pages.visit_from(&key_of(consumer, start), false, |(key, value)| {
+            let mut show = |value: &[u8]| visit(pending_of((key, value))).map_break(Some);
+            match consumer {
+                _ if last[..] < *key => ControlFlow::Break(None),
+                None => show(value),
+                Some(_) => self.pages.with_value(&key_of(None, id_of(key)), show).unwrap_or(ControlFlow::Continue(())),
+            }
+        });
+        flow.break_value().flatten().map_or(ControlFlow::Continue(()), ControlFlow::Break)
+    }
+
+    pub fn contains(&self, id: StreamId) -> bool {
+        self.pages.with_value(&key_of(None, id), |_| {}).is_some()
+    }
+
     /// Adds an entry that is not here.
     pub fn insert(&mut self, pending: Pending<'_>) {
         let mut head = Vec::with_capacity(20);
@@ -99,7 +123,7 @@ impl PagedPending {
     /// Removes the entries of a consumer.
     pub fn remove_all(&mut self, consumer: &[u8]) {
         let first = |this: &Self| this.range(Some(consumer), StreamId::MIN, StreamId::MAX).next().map(|first| first.id);
-        while let Some(id) = first(self) {
+        while let Some(id) = first(self).filter(|_| !has_met_unreadable()) {
             self.remove(id);
         }
     }

@@ -232,6 +232,8 @@ fn put_following(
         | Effect::Queue { .. }
         | Effect::Json { .. }
         | Effect::Bloom { .. }
+        | Effect::TransferOut { .. }
+        | Effect::TransferIn { .. }
         | Effect::Run { .. } => effect::put_delete(more, db, annotation),
         Effect::Expire { expires, .. } => effect::put_expire(more, db, annotation, *expires),
         Effect::Hash { change: HashChange::Set(fields), .. } => {

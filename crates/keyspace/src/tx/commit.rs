@@ -154,8 +154,7 @@ impl Tx<'_> {
         }));
         let appended = append_or_stop(self.journal, &head, &body);
         for part in self.parts.iter_mut().filter(|part| part.effect_count > 0) {
-            // Replay uses the same rule: a record over several partitions counts as one of several effects.
-            part.finish(appended, body.len(), 2);
+            part.finish(appended, body.len());
         }
     }
 

@@ -4,19 +4,24 @@ use super::Tx;
 use super::parts::Part;
 use crate::effect;
 use crate::entry::Stored;
+use crate::fetch::{self, Spilled};
 use crate::partition::{ExpiredCounts, Expiring, has_expired};
 use crate::queue::JobNumber;
 use crate::value::Value;
+use journal::ReadMode;
 use std::ops::ControlFlow;
 
 /// The paged hashes of one batch. Each of their fields may need a page.
 const PAGED_COUNT_MAX: usize = 4;
+/// The spilled hashes that are read for one batch.
+const SPILLED_COUNT_MAX: usize = 32;
 
 impl Tx<'_> {
     /// Removes up to `limit` expired keys and hash fields from the one locked partition, and applies the queue changes
     /// that are due. Stops when the effects reach `bytes_max`, because they must fit in one record. Returns the number
     /// of keys and hashes affected. Also removes deadlines whose entry no longer exists.
     pub fn remove_expired(&mut self, limit: usize, bytes_max: usize) -> u64 {
+        self.read_expiring_hashes(limit);
         let (now, locks) = (self.now, &self.keyspace.slot_locks);
         let reports = self.interests.wants_events();
         self.parts[0].attach_value();
@@ -38,6 +43,12 @@ impl Tx<'_> {
             {
                 queue.put_overdue(now, limit, &mut next_number, db, entry.key(), &mut body);
                 return if body.len() < bytes_max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) };
+            }
+            if expiring == Expiring::Fields
+                && matches!(entry.stored(), Stored::Spilled)
+                && !has_expired(entry.expires(), now)
+            {
+                return ControlFlow::Continue(());
             }
             // Its expired fields stay hidden, and the key can still be deleted.
             let paged = if let Stored::Boxed(Value::Hash(hash)) = entry.stored() { hash.paged() } else { None };
@@ -77,6 +88,33 @@ impl Tx<'_> {
         }
         self.signal_expired(&body);
         count
+    }
+
+    /// Reads some of the spilled hashes with expired fields, among the first `limit` deadlines.
+    fn read_expiring_hashes(&mut self, limit: usize) {
+        let (partition, mut due) = (&mut *self.parts[0].guard, Vec::new());
+        if !partition.has_spilled_deadlines() {
+            return;
+        }
+        let id = partition.id();
+        partition.each_expired(self.now, limit, |db, entry, expiring| {
+            if expiring == Expiring::Fields && matches!(entry.stored(), Stored::Spilled) {
+                due.push(Spilled::of(id, db, entry));
+            }
+            if due.len() < SPILLED_COUNT_MAX { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        });
+        for wanted in &due {
+            self.journal.read_ahead(wanted.position, wanted.record_bytes);
+        }
+        for wanted in due {
+            let read = fetch::read(self.journal, &wanted, ReadMode::Wait);
+            let read = read
+                .and_then(|image| partition.make_resident(&wanted, image.expect("a waiting read does not give up")));
+            if read.is_err_and(|error| !error.is_temporary()) {
+                // Otherwise damaged hashes would keep all later ones waiting.
+                partition.set_spilled_deadline(wanted.db, &wanted.key, None);
+            }
+        }
     }
 
     /// Counts what a command removed in `key`'s partition by setting an expiry in the past. The statistics count these

@@ -4,6 +4,7 @@ use super::{Stop, Tx};
 use crate::effect;
 use crate::entry::Stored;
 use crate::list::{End, List};
+use crate::pages::has_met_unreadable;
 use crate::value::{Kind, Value};
 
 impl Tx<'_> {
@@ -44,12 +45,15 @@ impl Tx<'_> {
     /// Removes elements at the front and at the back of the list at `key`, and the key with its last element. `count`
     /// is the list's length from [`Tx::list`].
     pub fn list_trim(&mut self, key: &[u8], count: usize, front: usize, back: usize) {
-        debug_assert_eq!(self.list_len(key), count, "who trims a list has looked at it");
+        debug_assert!(self.list_len(key) == count || has_met_unreadable(), "who trims a list has looked at it");
         if count <= front.saturating_add(back) {
             self.delete(key);
         } else if 0 < front + back {
             let applied = self.change(key, |out, db| effect::put_list_trim(out, db, key, front, back));
-            assert_eq!(applied.removed, (front + back) as u64, "who trims a list has looked at it");
+            assert!(
+                applied.removed == (front + back) as u64 || has_met_unreadable(),
+                "who trims a list has looked at it"
+            );
         }
     }
 

@@ -208,7 +208,9 @@ impl Tx<'_> {
         let mut from = from.to_vec();
         let mut next = self.run_from(part, list, &from);
         while let Some(key) = next {
-            self.spill_read_values(WALKED_BYTES_MAX);
+            if WALKED_BYTES_MAX < self.read_bytes() {
+                self.spill_read_values();
+            }
             self.want_runs(part, list, &key);
             let Some(run) = self.run(part, &key)? else { return Ok(()) };
             let (mut index, mut walk) = (run.index_from(&from), Walk::On);

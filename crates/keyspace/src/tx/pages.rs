@@ -3,48 +3,25 @@
 use super::{FoundKey, Stop, Tx};
 use crate::entry::Stored;
 use crate::pages::Reach;
-use crate::partition::PageCursor;
 use crate::value::Value;
 
 /// The most pages that one transaction asks to be fetched.
 const MISSING_PAGES_MAX: usize = 128;
 
 impl Tx<'_> {
-    /// Whether a locked partition may have a paged collection.
+    /// Whether a locked partition may have a paged value. If none is locked, whether any partition may.
     #[inline]
     pub fn has_pages(&self) -> bool {
         match &*self.parts {
             [one] => one.guard.has_pages(),
             // A script may have locked all partitions, and asks for each of its commands.
-            parts => crate::pages::are_in_use() && parts.iter().any(|part| part.guard.has_pages()),
-        }
-    }
-
-    /// Heap bytes of the resident pages of the locked partitions.
-    pub fn page_bytes(&self) -> usize {
-        self.parts.iter().map(|part| part.guard.page_bytes()).sum()
-    }
-
-    /// By how much [`Tx::page_bytes`] has grown since the first call.
-    pub fn grown_page_bytes(&mut self) -> usize {
-        let bytes = self.page_bytes();
-        bytes.saturating_sub(*self.rare().first_page_bytes.get_or_insert(bytes))
-    }
-
-    /// Evicts about `bytes` of pages. No other thread can do that while this transaction has their locks.
-    pub fn evict_pages(&mut self, mut bytes: usize) {
-        self.parts.iter_mut().for_each(|part| part.guard.release_saved_pages());
-        // The first round of the clock only clears the marks of the used pages.
-        for part in (0..self.parts.len()).chain(0..self.parts.len()) {
-            let mut next = Some(PageCursor::default());
-            while let Some(cursor) = next.filter(|_| 0 < bytes) {
-                let step = self.parts[part].guard.evict_pages(cursor, self.now);
-                (bytes, next) = (bytes.saturating_sub(step.bytes), step.next);
+            parts => {
+                crate::pages::are_in_use() && (parts.is_empty() || parts.iter().any(|part| part.guard.has_pages()))
             }
         }
     }
 
-    /// Whether `key` has a paged collection.
+    /// Whether `key` has a paged value.
     pub fn is_paged(&self, key: &[u8]) -> bool {
         self.boxed(key).is_some_and(Value::is_paged)
     }
@@ -53,10 +30,28 @@ impl Tx<'_> {
         if let Stored::Boxed(value) = self.entry(self.peek(key)?).stored() { Some(value) } else { None }
     }
 
-    /// The most bytes of pages that `count` elements of the collection at `key` are in.
+    /// Whether `key` has a paged hash with fields that expire. Changing a field may then need any page of their deadlines.
+    pub fn has_paged_deadlines(&self, key: &[u8]) -> bool {
+        matches!(self.boxed(key), Some(Value::Hash(hash)) if hash.is_paged() && hash.has_expiries())
+    }
+
+    /// Stops the process after a page could not be read for changes that cannot be undone.
+    ///
+    /// # Panics
+    /// If the journal's fatal hook returns.
+    pub fn stop_for_damage(&self) -> ! {
+        let source = "a page became unreadable while a command was changing it".into();
+        let stopped = self.journal.stop(journal::Error::Visitor { at: self.journal.tail(), source });
+        panic!("a batch must not be left half done: {stopped}");
+    }
+
+    /// About the bytes that `count` elements of the value at `key` take in pages.
     pub fn paged_bytes(&self, key: &[u8], count: usize) -> usize {
+        if let Some(Value::SortedSet(set)) = self.boxed(key) {
+            return set.paged_bytes(count);
+        }
         let maps = self.boxed(key).into_iter().flat_map(Value::maps);
-        maps.map(|map| map.data_bytes().min(count.saturating_mul(map.page_bytes_max() as usize))).sum()
+        maps.map(|map| map.bytes_of(count)).sum()
     }
 
     /// The size of the set or sorted set at `key`, if it is not spilled; otherwise 0.
@@ -81,7 +76,7 @@ impl Tx<'_> {
         }
     }
 
-    /// Makes the pages for `reach` resident, waiting for the disk.
+    /// Reads the pages for `reach`, waiting for the disk. They stay resident if there is headroom.
     ///
     /// # Errors
     /// `Unreadable`.
@@ -96,7 +91,7 @@ impl Tx<'_> {
         if is_readable { Ok(()) } else { Err(Stop::Unreadable) }
     }
 
-    fn read_ahead_in(&mut self, found: FoundKey, reach: Reach<'_>) {
+    pub(super) fn read_ahead_in(&mut self, found: FoundKey, reach: Reach<'_>) {
         let Stored::Boxed(value) = self.entry(found).stored() else { return };
         for wanted in value.load_now(reach, self.journal, || self.spilled_at(found)) {
             let requested = &mut self.rare().missing;

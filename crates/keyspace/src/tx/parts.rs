@@ -92,19 +92,22 @@ impl<'a> Part<'a> {
             None => append_or_stop(journal, &head, &self.effects),
             Some(value) => append_detached_or_stop(journal, &head, &self.effects, value),
         };
-        self.finish(appended, self.effects.len(), self.effect_count);
+        self.finish(appended, self.effects.len());
     }
 
     /// Advances the version and sets the homes, after the changes were appended in a record of this size.
     #[inline]
-    pub(super) fn finish(&mut self, appended: Appended, body_bytes: usize, effect_count: u32) {
+    pub(super) fn finish(&mut self, appended: Appended, body_bytes: usize) {
         let version = self.guard.version().next();
         self.guard.set_version(version);
         self.guard.revealed = appended.end;
-        let home = batch::home_in(Home(appended.start.pack()), body_bytes, effect_count);
+        let home = Home(appended.start.pack());
         match self.single_put {
-            Some((db, place)) => self.guard.set_home(db, place, home),
-            None if self.has_puts => self.guard.set_homes(&self.effects, home),
+            Some((db, place)) => {
+                let value_bytes = self.detached.as_ref().map_or(self.effects.len(), |_| body_bytes);
+                self.guard.set_home(db, place, batch::home_in(home, body_bytes, value_bytes));
+            }
+            None if self.has_puts => self.guard.set_homes(&self.effects, home, body_bytes),
             None => {}
         }
     }

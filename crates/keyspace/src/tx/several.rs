@@ -60,34 +60,6 @@ impl<'a> Tx<'a> {
         self.reads_in_place = true;
     }
 
-    /// The size of the values that were read under the locks, and not spilled again.
-    #[inline]
-    pub fn read_bytes(&self) -> usize {
-        self.rare.as_ref().map_or(0, |rare| rare.read_bytes)
-    }
-
-    /// Spills the oldest of these values again, unless they have changed, until `bytes_max` or one value remain. No other thread can
-    /// do that while this transaction has their locks. Every [`FoundKey`] becomes invalid.
-    pub fn spill_read_values(&mut self, bytes_max: usize) {
-        let Some(rare) = &mut self.rare else { return };
-        while bytes_max < rare.read_bytes
-            && 1 < rare.read.len()
-            && let Some(read) = rare.read.pop_front()
-        {
-            rare.read_bytes -= read.record_bytes;
-            let Some(part) = self.parts.iter_mut().find(|part| part.guard.id() == read.partition) else { continue };
-            if part.guard.is_still_at(&read)
-                && let Some(place) = part.guard.find(read.db, &read.key)
-            {
-                self.last = None;
-                // What an earlier command has removed may take long to free.
-                let had_garbage = part.guard.has_garbage();
-                part.guard.spill(read.db, place);
-                drop((!had_garbage).then(|| part.guard.take_garbage()));
-            }
-        }
-    }
-
     /// Sets whether reads leave the access clock alone from now on.
     pub fn set_no_touch(&mut self, no_touch: bool) {
         self.no_touch = no_touch;

@@ -15,14 +15,18 @@
 //! Deliberately not here: numbers and bits in strings. Commands change them with patches.
 
 use super::parts::Part;
-use super::{Stop, Tx};
+use super::{FoundKey, Stop, Tx};
 use crate::databases::annotations_db;
 use crate::effect;
-use crate::entry::{EntryRef, Stored};
+use crate::entry::Stored;
 use crate::limits::SHARED_BYTES_MIN;
+use crate::paged_bytes::PagedBytes;
+use crate::pages::{Reach, are_in_use};
 use crate::string::Str;
 use crate::value::{Kind, Value};
 use base::{SharedBytes, TimeMs, Version};
+use std::borrow::Cow;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// A string for a reply.
@@ -34,57 +38,157 @@ pub enum ReplyString<'a> {
     Shared(&'a SharedBytes),
 }
 
-#[inline]
-fn str_of(stored: Stored<'_>) -> Str<'_> {
-    match stored {
-        Stored::Inline(bytes) => Str::Bytes(bytes),
-        Stored::Boxed(Value::Bytes(bytes)) => Str::Bytes(bytes),
-        Stored::Int(number) => Str::Int(number),
-        Stored::Spilled | Stored::Boxed(_) => unreachable!("a resident string has one of these forms"),
+/// A read of at most this many bytes of a paged string waits for the disk without a lock.
+const READ_AHEAD_BYTES_MAX: usize = 64 << 10;
+
+impl<'a> ReplyString<'a> {
+    #[inline]
+    fn as_str(self) -> Str<'a> {
+        match self {
+            ReplyString::Str(string) => string,
+            ReplyString::Shared(bytes) => Str::Bytes(bytes),
+        }
     }
 }
 
 #[inline]
-fn reply_of(entry: EntryRef<'_>) -> ReplyString<'_> {
-    match entry.stored() {
+fn reply_of(stored: Stored<'_>) -> ReplyString<'_> {
+    match stored {
+        Stored::Inline(bytes) => ReplyString::Str(Str::Bytes(bytes)),
+        Stored::Int(number) => ReplyString::Str(Str::Int(number)),
         Stored::Boxed(Value::Bytes(bytes)) if SHARED_BYTES_MIN <= bytes.len() => ReplyString::Shared(bytes),
-        stored => ReplyString::Str(str_of(stored)),
+        Stored::Boxed(Value::Bytes(bytes)) => ReplyString::Str(Str::Bytes(bytes)),
+        Stored::Spilled | Stored::Boxed(_) => unreachable!("a whole string has one of these forms"),
     }
+}
+
+fn reach_of(range: &Range<usize>) -> Reach<'static> {
+    Reach::Indexes(range.start as i64, range.end.max(range.start + 1) as i64 - 1)
 }
 
 impl Tx<'_> {
-    /// The string at `key`.
+    /// The whole string at `key`. A paged one is copied; see [`Tx::string_range`].
     ///
     /// # Errors
-    /// `WrongType` when the key holds something else; `Spilled`.
+    /// `WrongType` when the key holds something else; `Spilled`; `Unreadable`.
     #[inline]
     pub fn string(&mut self, key: &[u8]) -> Result<Option<Str<'_>>, Stop> {
-        Ok(self.string_entry(key)?.map(|entry| str_of(entry.stored())))
+        Ok(self.string_for_reply(key)?.map(ReplyString::as_str))
     }
 
     /// As [`Tx::string`], for a reply with the whole string.
     #[inline]
     pub fn string_for_reply(&mut self, key: &[u8]) -> Result<Option<ReplyString<'_>>, Stop> {
-        Ok(self.string_entry(key)?.map(reply_of))
+        let Some(found) = self.find_string(key)? else { return Ok(None) };
+        self.whole_string(found).map(Some)
     }
 
     /// As [`Tx::string_for_reply`], with the version that last changed the key.
     #[inline]
     pub fn string_and_version(&mut self, key: &[u8]) -> Result<Option<(ReplyString<'_>, Version)>, Stop> {
-        Ok(self.string_entry(key)?.map(|entry| {
-            let version = entry.version();
-            (reply_of(entry), version)
-        }))
+        let Some(found) = self.find_string(key)? else { return Ok(None) };
+        let version = self.entry(found).version();
+        Ok(Some((self.whole_string(found)?, version)))
     }
 
     #[inline]
-    fn string_entry(&mut self, key: &[u8]) -> Result<Option<EntryRef<'_>>, Stop> {
+    fn find_string(&mut self, key: &[u8]) -> Result<Option<FoundKey>, Stop> {
         let Some(found) = self.find(key) else { return Ok(None) };
         if found.kind != Kind::String {
             return Err(Stop::WrongType);
         }
         self.ensure_resident(key, found)?;
-        Ok(Some(self.entry(found)))
+        Ok(Some(found))
+    }
+
+    #[inline]
+    fn whole_string(&mut self, found: FoundKey) -> Result<ReplyString<'_>, Stop> {
+        if are_in_use() && self.assemble(found)? {
+            return Ok(ReplyString::Shared(self.rare().assembled.as_ref().expect("it was just read")));
+        }
+        Ok(reply_of(self.entry(found).stored()))
+    }
+
+    fn paged_string(&self, found: FoundKey) -> Option<&PagedBytes> {
+        if let Stored::Boxed(Value::PagedBytes(string)) = self.entry(found).stored() { Some(string) } else { None }
+    }
+
+    /// The length of the string at `key`, if it is paged. Counts no access.
+    pub fn paged_length(&self, key: &[u8]) -> Option<usize> {
+        self.paged_string(self.peek(key)?).map(PagedBytes::length)
+    }
+
+    /// Copies a string if it is paged, and returns whether it is.
+    #[inline(never)]
+    fn assemble(&mut self, found: FoundKey) -> Result<bool, Stop> {
+        let Some(length) = self.paged_string(found).map(PagedBytes::length) else { return Ok(false) };
+        self.rare().assembled = None;
+        let bytes = self.read_paged(found, 0..length)?;
+        self.rare().assembled = Some(SharedBytes::from(bytes));
+        Ok(true)
+    }
+
+    /// Stops the command until the pages for some bytes of a paged string are read, if it can still be stopped.
+    fn await_pages(&mut self, found: FoundKey, range: &Range<usize>) -> Result<(), Stop> {
+        if !self.reads_in_place && range.len() <= READ_AHEAD_BYTES_MAX && !self.has_changes() {
+            let missing_count = self.missing_count();
+            self.read_ahead_in(found, reach_of(range));
+            if missing_count < self.missing_count() {
+                return Err(Stop::Spilled);
+            }
+        }
+        Ok(())
+    }
+
+    fn read_paged(&mut self, found: FoundKey, range: Range<usize>) -> Result<Vec<u8>, Stop> {
+        self.await_pages(found, &range)?;
+        self.paged_string(found).expect("the caller has checked it").read(range)
+    }
+
+    /// The length of the string at `key`. Reads no page.
+    ///
+    /// # Errors
+    /// As [`Tx::string`].
+    #[inline]
+    pub fn string_length(&mut self, key: &[u8]) -> Result<Option<usize>, Stop> {
+        Ok(self.find_string(key)?.map(|found| match self.entry(found).stored() {
+            Stored::Boxed(Value::PagedBytes(string)) => string.length(),
+            stored => reply_of(stored).as_str().bytes().len(),
+        }))
+    }
+
+    /// The bytes in `range` of the string at `key`, as far as they exist. Call [`Tx::string_length`] first, which counts the access.
+    ///
+    /// # Errors
+    /// As [`Tx::string`].
+    pub fn string_range(&mut self, key: &[u8], range: Range<usize>) -> Result<Cow<'_, [u8]>, Stop> {
+        let Some(found) = self.peek(key) else { return Ok(Cow::Borrowed(&[])) };
+        if found.kind != Kind::String {
+            return Err(Stop::WrongType);
+        }
+        self.ensure_resident(key, found)?;
+        if self.paged_string(found).is_some() {
+            return self.read_paged(found, range).map(Cow::Owned);
+        }
+        let within = |length: usize| range.start.min(length)..range.end.min(length);
+        Ok(match reply_of(self.entry(found).stored()).as_str() {
+            Str::Bytes(bytes) => Cow::Borrowed(&bytes[within(bytes.len())]),
+            number @ Str::Int(_) => Cow::Owned(number.bytes()[within(number.bytes().len())].to_vec()),
+        })
+    }
+
+    /// Reads the pages that a change of these bytes of the string at `key` needs, so that the change cannot fail.
+    ///
+    /// # Errors
+    /// `Spilled`, `Unreadable`.
+    #[inline]
+    pub fn prepare_patch(&mut self, key: &[u8], range: Range<usize>) -> Result<(), Stop> {
+        let found = are_in_use().then(|| self.peek(key)).flatten();
+        let Some(found) = found.filter(|found| self.paged_string(*found).is_some()) else { return Ok(()) };
+        self.await_pages(found, &range)?;
+        let starts = (range.start..range.end.max(range.start + 1)).step_by(READ_AHEAD_BYTES_MAX / 4);
+        let mut parts = starts.map(|start| start..range.end.min(start + READ_AHEAD_BYTES_MAX / 4));
+        parts.try_for_each(|part| self.read_pages(key, reach_of(&part)))
     }
 
     /// Puts a string at `key`, whatever was there. It expires at `expires`.
@@ -157,6 +261,7 @@ impl Tx<'_> {
     /// As [`Tx::string`]; nothing was changed.
     pub fn patch_string(&mut self, key: &[u8], offset: usize, bytes: &[u8]) -> Result<(), Stop> {
         self.ensure_kind(key, Kind::String)?;
+        self.prepare_patch(key, offset..offset + bytes.len())?;
         self.change(key, |out, db| effect::put_patch(out, db, key, offset as u64, bytes));
         Ok(())
     }

@@ -100,8 +100,12 @@ impl Applier<'_> {
         let (node, cluster) = (self.node, self.cluster);
         let maintenance = cluster.lock_state();
         node.blobs.forget_unsettled(&node.keyspace);
-        if !std::mem::replace(&mut self.is_fresh, false) {
+        let is_fresh = std::mem::replace(&mut self.is_fresh, false);
+        if !is_fresh {
             tracing::info!("reloading the data: this node was the leader, and some of its writes were not committed");
+        }
+        if !is_fresh || node.keyspace.is_partial() {
+            node.follow_pages_feature();
             retry_during_fault(node, journal::Error::is_temporary, || {
                 open::reload_checkpoints(&node.disk, &node.keyspace).map_err(unloadable)
             })?;

@@ -78,7 +78,7 @@ impl Node {
         replace: &dyn Fn() -> io::Result<()>,
     ) -> Result<Data, OpenError> {
         replace().map_err(|error| open::io_error("replace", journal::JOURNAL_DIR, error))?;
-        let loading = Loading { memory: crate::MemoryLimit::NONE, selection: None };
+        let loading = Loading { memory: self.memory_limit(), selection: None };
         let data = open::read_data(&self.disk, &self.manifest, loading, &(), |start, replay| {
             Ok((Arc::clone(&self.journal), journal.recover(start, replay)?))
         })?;

@@ -34,6 +34,11 @@ pub fn spill_at(bytes_max: u64) -> MemoryLimit {
     MemoryLimit { bytes_max, policy: MemoryPolicy::Spill, samples: 3, ..MemoryLimit::NONE }
 }
 
+/// As [`spill_at`], with tiny pages.
+pub fn tiny_pages_at(bytes_max: u64) -> MemoryLimit {
+    MemoryLimit { page_bytes_max: 32, ..spill_at(bytes_max) }
+}
+
 /// Random numbers that are the same in each run.
 struct Dice(AtomicU64);
 
@@ -130,12 +135,14 @@ impl Rig {
         self.node.set_memory_limit(spill_at(0));
     }
 
-    /// As [`Rig::spill`], but all collections above a few hundred bytes get tiny pages.
+    /// As [`Rig::spill`], but all values above a few hundred bytes get tiny pages. Until memory is measured again, commands have no
+    /// headroom.
     pub fn page(&self) {
         self.node.upgrade_at_start().expect("the disk takes the manifest");
-        self.node.set_memory_limit(MemoryLimit { page_bytes_max: 32, ..spill_at(1) });
+        self.node.set_memory_limit(tiny_pages_at(1));
         self.node.memory_turn();
-        self.node.set_memory_limit(spill_at(0));
+        self.node.set_memory_limit(tiny_pages_at(0));
+        self.node.keyspace.headroom.renew(0, self.clock.wall_ms());
     }
 
     /// What the flusher does after some time without appends.

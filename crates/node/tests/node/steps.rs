@@ -4,9 +4,10 @@
 //! checkpoint copies, so that segments fill, become dead and are merged. The crate `commands` tests the replay of every
 //! write command; here each *effect* meets each form that a value can have: integer, inline, boxed, spilled.
 
-use crate::rig::{Answer, Rig, START_MS};
+use crate::rig::{Answer, Rig, START_MS, spill_at, tiny_pages_at};
 use base::DbId;
 use journal::Position;
+use node::MemoryLimit;
 use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::strategy::BoxedStrategy;
@@ -200,7 +201,7 @@ pub enum Step {
     Merge,
     /// A checkpoint of all partitions. Segments that are not needed are removed.
     Checkpoint,
-    /// The node is closed and opened again.
+    /// The node is closed and opened again. If it was short of memory, it is so while it opens.
     Reopen,
 }
 
@@ -345,9 +346,11 @@ pub fn take(rig: &mut Rig, step: &Step) -> Option<Position> {
             }
             rig.connection.call(&["ATOMIC"]);
             rig.connection.call(&["SELECT", "none"]);
-            let tail = rig.node.journal.tail();
+            let (tail, versions) = (rig.node.journal.tail(), rig.versions());
             assert!(rig.connection.call(&["EXEC"]).reply.starts_with(b"-EXECABORT"), "{step:?}");
-            assert_eq!(rig.node.journal.tail(), tail, "{step:?}");
+            assert_eq!(rig.versions(), versions, "{step:?}");
+            let may_write_pages = rig.node.keyspace.headroom.formats().page_bytes_max.is_some();
+            assert!(may_write_pages || rig.node.journal.tail() == tail, "{step:?}");
         }
         Step::Select(db) => rig.connection.session.db = DbId(*db),
         Step::Wait(ms) => rig.clock.advance_ms(*ms),
@@ -371,9 +374,11 @@ pub fn take(rig: &mut Rig, step: &Step) -> Option<Position> {
 fn reopen(rig: &mut Rig) {
     rig.node.journal.close().expect("the disk syncs");
     let (disk, clock, sync) = (rig.disk.clone(), rig.clock.clone(), rig.node.journal.sync_mode());
+    let limit = if rig.node.keyspace.headroom.bytes() < 1 << 30 { tiny_pages_at(1) } else { spill_at(0) };
     let elsewhere = Rig::new(sync);
     let session = std::mem::replace(rig, elsewhere).connection.session; // The lock goes with the old node.
-    *rig = Rig::open_at(&disk, sync, clock).expect("what was closed opens");
+    *rig = Rig::open_limited(&disk, sync, clock, limit).expect("what was closed opens");
+    rig.node.set_memory_limit(MemoryLimit { bytes_max: 0, ..limit });
     rig.connection.session = session;
     assert!(START_MS <= rig.node.moment().now.0 as u64, "time does not run backwards");
 }

@@ -26,6 +26,7 @@ use engine::level::Level;
 use engine::placement::Placement;
 use engine::route::Dispatch;
 use engine::run::{self, Engine, Moment, Ran, Resolved, Retry, Scratch, Verdict};
+use engine::session::ReplyMode;
 use engine::slices::{Begun, Slice};
 use engine::table;
 use engine::waiting::Waiter;
@@ -41,6 +42,9 @@ use wire::args::Args;
 use wire::reply::Reply;
 use wire::value::Value;
 
+/// A reply from pages is held up to this size, so that a damaged page can still make it an error. The rest is sent in smaller parts.
+const HELD_REPLY_BYTES_MAX: usize = 4 << 20;
+const SENT_REPLY_BYTES: usize = 128 << 10;
 /// How often a detached executor checks whether a slow script has ended.
 const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -147,9 +151,10 @@ impl Executor {
             Progress::Finished => return Ok(None),
             Progress::NotBegun => Box::pin(self.execute_when_admitted(args, resolved, moment, transport)).await?,
             Progress::Stopped { start, revealed, ran: Ok(flow) } => (start, revealed, flow),
-            Progress::Stopped { start, revealed, ran: Err(ran) } => {
+            Progress::Stopped { mut start, revealed, ran: Err(ran) } => {
                 let resolved = resolved.as_ref().expect("only a known command has run");
-                let flow = Box::pin(self.finish_after_waiting(ran, start, resolved, args, moment, transport)).await?;
+                let flow =
+                    Box::pin(self.finish_after_waiting(ran, &mut start, resolved, args, moment, transport)).await?;
                 (start, revealed, flow)
             }
         };
@@ -324,12 +329,12 @@ impl Executor {
         };
         self.recheck_memory(moment);
         self.session.begin_reply();
-        let (start, revealed) = (self.out.len(), self.session.revealed);
+        let (mut start, revealed) = (self.out.len(), self.session.revealed);
         let flow = match resolved {
             Ok(resolved) => match refused.or_else(|| self.busy_error(resolved)) {
                 None => match self.try_run(resolved, args, moment) {
                     Ok(flow) => flow,
-                    Err(ran) => self.finish_after_waiting(ran, start, resolved, args, moment, transport).await?,
+                    Err(ran) => self.finish_after_waiting(ran, &mut start, resolved, args, moment, transport).await?,
                 },
                 Some(error) => {
                     let error = self.session.turn_away(resolved.spec, error);
@@ -430,7 +435,7 @@ impl Executor {
     async fn finish_after_waiting(
         &mut self,
         mut ran: Ran,
-        mut start: usize,
+        start: &mut usize,
         resolved: &Resolved,
         args: &Args<'_>,
         moment: &mut Moment,
@@ -442,7 +447,9 @@ impl Executor {
             let begun_ns = env::monotonic_ns();
             let mut state = if let Ran::Retry(_, state) = &mut ran { state.take() } else { None };
             let again = match ran {
-                Ran::Done { flow: Flow::Begun(begun), .. } => self.finish_slices(begun, moment).await?,
+                Ran::Done { flow: Flow::Begun(begun), .. } => {
+                    self.finish_slices(begun, start, moment, transport).await?
+                }
                 Ran::Retry(Retry::LockAll, _) => None,
                 Ran::Retry(Retry::Stage, _) => {
                     match Box::pin(self.stage(*resolved, args)).await {
@@ -515,13 +522,13 @@ impl Executor {
                     state.get_or_insert_default().reads_in_place = true;
                 }
                 self.scratch.resumed = state;
-                (start, ran) = self.run_once(*resolved, *args, moment);
+                (*start, ran) = self.run_once(*resolved, *args, moment);
             }
             let begun = self.timer;
-            match self.record_completion(ran, start, resolved, args) {
+            match self.record_completion(ran, *start, resolved, args) {
                 Ok(flow) => {
                     if self.is_watched() {
-                        self.record_key_usage(resolved, args, self.session.db, begun, start);
+                        self.record_key_usage(resolved, args, self.session.db, begun, *start);
                     }
                     return Ok(flow);
                 }
@@ -584,11 +591,30 @@ impl Executor {
 
     /// Writes the rest of a reply slice by slice. Other tasks run before each slice, and that time does not count as
     /// the command's. Returns `None` if the key changed: then the command must run again, and takes no slices until it
-    /// has finished.
+    /// has finished. A long reply from pages is sent meanwhile, and `start` is then 0.
     #[cold]
-    async fn finish_slices(&mut self, mut begun: Box<Begun>, moment: &mut Moment) -> Result<Option<Ran>, End> {
+    async fn finish_slices(
+        &mut self,
+        mut begun: Box<Begun>,
+        start: &mut usize,
+        moment: &mut Moment,
+        transport: &mut dyn Transport,
+    ) -> Result<Option<Ran>, End> {
+        let session = &self.session;
+        let sends =
+            self.origin == Origin::Resp && session.reply_mode == ReplyMode::On && session.level == Level::Quorum;
+        let mut held_bytes_max = HELD_REPLY_BYTES_MAX.min(self.server.clients.memory().bytes_max() / 4);
         loop {
             let stopped = self.server.statistics.timer();
+            let held_bytes = self.out.len() + self.scratch.apart.bytes();
+            if let Some(revealed) = begun.sendable().filter(|_| sends && held_bytes_max <= held_bytes) {
+                self.session.revealed = self.session.revealed.max(revealed);
+                transport.flush(self).await?;
+                if self.out.is_empty() {
+                    begun.note_sent();
+                    (*start, held_bytes_max) = (0, held_bytes_max.min(SENT_REPLY_BYTES));
+                }
+            }
             tokio::task::yield_now().await;
             if self.client.was_aborted() {
                 return Err(End::Killed);
@@ -601,6 +627,11 @@ impl Executor {
                     self.session.forget_caching();
                     let (flow, verdict) = (Flow::Done, Verdict::Answered);
                     return Ok(Some(Ran::Done { flow, revealed, wrote: false, verdict }));
+                }
+                Slice::Broken(error) => {
+                    tracing::error!(%error, "cannot read a page for a reply that is being sent; connection closed");
+                    self.server.statistics.failures.note(Failure::Unavailable, "a spilled value cannot be read");
+                    return Err(End::Io);
                 }
                 Slice::Changed => {
                     self.scratch.lookups = Lookups::default();

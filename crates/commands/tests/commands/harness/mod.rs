@@ -16,14 +16,15 @@ use engine::slices::{Begun, Slice};
 use engine::waiting;
 use engine::{Flow, Host, Session};
 use env::Clock;
-use journal::{Journal, Options, Position, Record, RecordHead, SEGMENT_BYTES_MIN, SyncMode};
+use journal::{Journal, Options, Position, ReadMode, Record, RecordHead, SEGMENT_BYTES_MIN, SyncMode};
 use keyspace::access::AccessClock;
 use keyspace::databases::annotations_db;
 use keyspace::events::Interests;
+use keyspace::headroom::Formats;
 use keyspace::pages::PageWriter;
 use keyspace::replay::{Order, finish_restart, replay_record};
 use keyspace::{Begin, Keyspace, Partition, Tx, fetch};
-use sim::{SimClock, SimDisk};
+use sim::{Fault, SimClock, SimDisk};
 use std::sync::Arc;
 use wire::args::{Args, Ranges};
 use wire::request::{Limits, Login, Parsed, RequestParser};
@@ -41,6 +42,7 @@ const ENDED_KEYS_MAX: usize = 100;
 pub struct Node {
     pub keyspace: Keyspace,
     pub journal: Arc<Journal>,
+    disk: SimDisk,
     pub clock: Arc<SimClock>,
     pub host: TestHost,
     /// What was told, once somebody wants to hear of it.
@@ -107,19 +109,21 @@ impl Node {
             fatal: Box::new(|error| panic!("the simulated disk does not fail here: {error}")),
         };
         let mut nothing = |_: Position, _: &Record<'_>| Ok(());
-        let disk = Arc::new(SimDisk::new());
-        let (journal, _) = Journal::open(disk, options, None, &mut nothing).expect("an empty disk opens");
-        let node = Node::over(Keyspace::new(partition_count), journal, clock);
+        let disk = SimDisk::new();
+        let (journal, _) =
+            Journal::open(Arc::new(disk.clone()), options, None, &mut nothing).expect("an empty disk opens");
+        let node = Node::over(Keyspace::new(partition_count), journal, disk, clock);
         node.keyspace.set_listener(node.told.clone());
         node
     }
 
-    fn over(keyspace: Keyspace, journal: Arc<Journal>, clock: Arc<SimClock>) -> Node {
+    fn over(keyspace: Keyspace, journal: Arc<Journal>, disk: SimDisk, clock: Arc<SimClock>) -> Node {
         let host = TestHost::new(clock.clone());
         let told = host.log.clone();
         Node {
             keyspace,
             journal,
+            disk,
             clock,
             host,
             told,
@@ -160,6 +164,29 @@ impl Node {
             request.extend_from_slice(b"\r\n");
         }
         self.request(session, &request)
+    }
+
+    /// Pages all values, and runs a command for which only `read_count` reads succeed. Returns `None` if it fails for that reason,
+    /// after checking that it has changed nothing.
+    pub fn call_damaged<A: AsRef<[u8]>>(
+        &mut self,
+        session: &mut Session,
+        args: &[A],
+        read_count: usize,
+    ) -> Option<Answer> {
+        self.page_all(usize::MAX);
+        let before = self.dump();
+        self.page_all(usize::MAX);
+        self.journal.write_through(self.journal.tail()).expect("the simulated disk takes it");
+        self.disk.fail_reads_after(read_count);
+        let answer = self.call(session, args);
+        self.disk.heal(Fault::Read);
+        if !String::from_utf8_lossy(&answer.reply).contains("could not be read") {
+            return Some(answer);
+        }
+        let words: Vec<_> = args.iter().map(|word| word.as_ref().escape_ascii().to_string()).collect();
+        assert!(answer.reply.starts_with(b"-") && before == self.dump(), "{words:?} after {read_count} reads");
+        None
     }
 
     /// Runs one command given as `redis-cli` takes it, quotes and all.
@@ -240,8 +267,10 @@ impl Node {
                         Fetching::Never => return Answer { reply, flow: Flow::Done },
                     };
                     self.scratch.resumed = state;
-                    for wanted in missing.iter().take(fetched) {
-                        self.fetch(wanted);
+                    if let Err(error) = missing.iter().take(fetched).try_for_each(|wanted| self.fetch(wanted)) {
+                        self.scratch.resumed = None;
+                        let reply = format!("-{}\r\n", engine::run::unfetched(session, resolved, &error).reply());
+                        return Answer { reply: reply.into_bytes(), flow: Flow::Done };
                     }
                 }
             }
@@ -278,6 +307,7 @@ impl Node {
             self.sliced.slices += 1;
             match slice {
                 Slice::More => {}
+                Slice::Broken(_) => unreachable!("nothing was sent"),
                 Slice::Last { .. } => {
                     self.sliced.finished += 1;
                     return true;
@@ -302,15 +332,16 @@ impl Node {
             };
             let Some(missing) = waiting::serve(engine, moment, &mut self.scratch) else { break };
             for wanted in &missing {
-                self.fetch(wanted);
+                self.fetch(wanted).expect("the journal has it");
             }
         }
     }
 
-    fn fetch(&self, wanted: &keyspace::Spilled) {
-        let image = fetch::read_or_stop(&self.journal, wanted);
+    fn fetch(&self, wanted: &keyspace::Spilled) -> Result<(), fetch::ReadError> {
+        let image = fetch::read(&self.journal, wanted, ReadMode::Wait)?.expect("a waiting read does not give up");
         let mut partition = self.keyspace.lock(wanted.partition);
         partition.make_resident(wanted, image).expect("an image");
+        Ok(())
     }
 
     /// Wants to hear of the events that `letters` stand for.
@@ -345,8 +376,10 @@ impl Node {
     /// Does up to `step_count` steps of converting each collection into tiny pages, and evicts the pages.
     pub fn page_all(&self, step_count: usize) {
         let writer = PageWriter { journal: &self.journal, now: self.clock.wall_ms(), page_bytes_max: 48 };
+        self.keyspace.headroom.set_formats(Formats { page_bytes_max: Some(48), has_large_values: true });
         for id in self.keyspace.ids() {
             let mut partition = self.keyspace.lock(id);
+            partition.attach_journal(&self.journal);
             for db in (0..base::DB_COUNT as u8).flat_map(|db| [db, annotations_db(db)]) {
                 let mut keys = Vec::new();
                 partition.index(db).each(|entry| keys.push(entry.key().to_vec()));
@@ -358,6 +391,11 @@ impl Node {
                 }
             }
         }
+    }
+
+    /// Makes the next commands free memory themselves.
+    pub fn use_up_headroom(&self) {
+        self.keyspace.headroom.renew(0, self.clock.wall_ms());
     }
 
     /// The canonical text of everything.
@@ -387,7 +425,7 @@ impl Node {
             self.journal.scan_segment(segment.id, &mut replay).expect("the journal is sound");
         }
         finish_restart(&keyspace, self.journal.tail(), false);
-        Node::over(keyspace, self.journal.clone(), self.clock.clone())
+        Node::over(keyspace, self.journal.clone(), self.disk.clone(), self.clock.clone())
     }
 }
 

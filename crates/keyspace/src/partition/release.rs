@@ -1,0 +1,141 @@
+//! Frees memory under the partition's lock, for a transaction, a replay or a load that has used up the [headroom](crate::headroom).
+//!
+//! Deliberately not here: which values the node spills between commands.
+//!
+//! Invariant: the images that are written here have version 0, so a replay never adopts one. They may hold changes that are not
+//! committed yet.
+
+use super::{Applied, Partition, Stamp, bytes_to_page};
+use crate::databases::{CATALOG_DB, LIBRARY_DB, PHYSICAL_DB_COUNT};
+use crate::entry::{Home, Payload};
+use crate::hash::{self, Hash};
+use crate::list::{self, List};
+use crate::pages::{NameMap, PAGE_COUNT_MIN, PageMap, PageWriter};
+use crate::set::Set;
+use crate::sorted_set::{self, SortedSet};
+use crate::value::{Kind, Value};
+use base::{TimeMs, Truncated, Version};
+use std::sync::Arc;
+
+/// A collection takes up to this many times its image in memory.
+const EXPANSION: usize = 3;
+
+impl Partition {
+    /// Spills the value at `key`, unless the transaction has put it. Returns whether it has left memory.
+    pub(crate) fn spill_now(&mut self, db: u8, key: &[u8]) -> bool {
+        let Some(place) = self.find(db, key) else { return false };
+        let entry = self.index(db).entry(place);
+        if !self.is_spillable(&entry) || entry.home() == Home::PENDING {
+            return false;
+        }
+        if let Some(journal) = self.pager.writable_journal().filter(|_| entry.home() == Home::NONE).cloned() {
+            let now = self.pager.headroom().now();
+            self.write_image(db, place, Version(0), &journal, now);
+        }
+        // What earlier commands have removed may take long to free.
+        let garbage_count = self.garbage.len();
+        let has_left = 0 < self.spill(db, place);
+        self.garbage.truncate(garbage_count);
+        has_left
+    }
+
+    /// Converts the value at `key` into pages at once if it is large, and evicts them. Returns whether it did.
+    pub(crate) fn page_now(&mut self, db: u8, key: &[u8]) -> bool {
+        let (formats, now) = {
+            let headroom = self.pager.headroom();
+            (headroom.formats(), headroom.now())
+        };
+        let is_large = |place: &_| bytes_to_page(db, &self.index(db).entry(*place), formats, false).is_some();
+        let (Some(place), Some(journal), Some(page_bytes_max)) = (
+            self.find(db, key).filter(is_large),
+            self.pager.writable_journal().map(Arc::clone),
+            formats.page_bytes_max,
+        ) else {
+            return false;
+        };
+        let (writer, garbage_count) = (PageWriter { journal: &journal, now, page_bytes_max }, self.garbage.len());
+        let has_begun = self.begin_paging(db, place, &writer);
+        while has_begun && self.continue_paging(db, &writer) {}
+        self.evict_pages_of(db, key, now);
+        self.garbage.truncate(garbage_count);
+        has_begun
+    }
+
+    /// Pages or spills the value at `key`.
+    pub(crate) fn release(&mut self, db: u8, key: &[u8]) {
+        if !self.page_now(db, key) {
+            self.spill_or_evict(db, key);
+        }
+    }
+
+    /// Spills the value at `key`, or evicts its pages.
+    pub(crate) fn spill_or_evict(&mut self, db: u8, key: &[u8]) {
+        if !self.spill_now(db, key) {
+            let now = self.pager.headroom().now();
+            self.evict_pages_of(db, key, now);
+        }
+    }
+
+    /// Pages or spills all values, and evicts all pages. No transaction may be running.
+    pub fn release_all(&mut self) {
+        for db in (0..PHYSICAL_DB_COUNT).filter(|db| !matches!(*db, LIBRARY_DB | CATALOG_DB)) {
+            let mut cursor = 0;
+            loop {
+                let mut keys = Vec::new();
+                cursor = self.index(db).scan(cursor, |entry| {
+                    keys.extend((entry.is_boxed() || self.is_spillable(&entry)).then(|| entry.key().to_vec()));
+                });
+                for key in keys {
+                    self.release(db, &key);
+                }
+                if cursor == 0 {
+                    break;
+                }
+            }
+        }
+        while self.compact() {}
+    }
+
+    /// The collection with this image, in pages, if it would not fit the headroom otherwise.
+    pub(super) fn page_image(&self, db: u8, kind: Kind, image: &[u8]) -> Result<Option<Value>, Truncated> {
+        let page_bytes_max = {
+            let headroom = self.pager.headroom();
+            let is_large = |page_bytes: &u32| PAGE_COUNT_MIN * *page_bytes as usize <= image.len();
+            let is_short = headroom.bytes() < EXPANSION * image.len() && headroom.batch_bytes() <= image.len();
+            headroom.formats().page_bytes_max.filter(is_large).filter(|_| is_short && db < LIBRARY_DB)
+        };
+        let Some(page_bytes) = page_bytes_max.filter(|_| self.pager.writable_journal().is_some()) else {
+            return Ok(None);
+        };
+        let pager = &self.pager;
+        Ok(Some(match kind {
+            Kind::Hash => {
+                Value::Hash(Hash::of_pages(hash::Paged::new(pager, page_bytes)).filled(image).map_err(|_| Truncated)?)
+            }
+            Kind::Set => Value::Set(Set::of_pages(NameMap::new(pager, page_bytes)).filled(image)?),
+            Kind::SortedSet => {
+                let empty = SortedSet::of_pages(sorted_set::Paged::new(pager, page_bytes));
+                Value::SortedSet(empty.filled(image).map_err(|_| Truncated)?)
+            }
+            Kind::List => {
+                let empty = List::of_pages(list::Paged { pages: PageMap::new(pager, page_bytes), rest: List::new() });
+                Value::List(empty.filled(image)?)
+            }
+            _ => return Ok(None),
+        }))
+    }
+
+    /// Sets the key to a paged value.
+    pub(super) fn put_paged(
+        &mut self,
+        db: u8,
+        key: &[u8],
+        value: Value,
+        expires: Option<TimeMs>,
+        stamp: &Stamp,
+    ) -> Applied {
+        self.paged_keys.insert((db, key.into()));
+        let payload = Payload::Boxed { value: Box::new(value), image_bytes: 0 };
+        self.put(db, key, payload, expires, &Stamp { home: Home::NONE, ..*stamp })
+    }
+}

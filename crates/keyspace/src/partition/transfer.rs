@@ -1,0 +1,98 @@
+//! Transfers: how RENAME, MOVE and COPY give a key the pages of another one (ADR 0067).
+//!
+//! ```text
+//! source ── TransferOut ─► a string in the database of transfers ── TransferIn ─► target
+//!
+//! string   kind:u8 0:u8 image              on a node that has not paged the source
+//!          kind:u8 1:u8 head:bytes slot*   as in a checkpoint
+//! ```
+//! A checkpoint writes that database last. So if it has the source as it was after a transfer, it has the string, too, and a replay
+//! can still fill the target. The string is local to the node, and is dropped without a record.
+//!
+//! Invariant: the string and the segments of its pages stay until a cycle of checkpoints that began later is installed.
+
+use super::{Applied, Partition, Stamp};
+use crate::databases::TRANSFERS_DB;
+use crate::entry::{Home, Payload, Stored};
+use crate::pages::{Rebuild, Snapshot};
+use crate::value::{Value, read_kind};
+use base::codec::put_bytes;
+use base::{Reader, SharedBytes, TimeMs, Truncated, Version};
+
+impl Partition {
+    /// Stores the value of `source`, which must not be spilled, as the transfer `name`.
+    pub(super) fn transfer_out(&mut self, name: &[u8], db: u8, source: &[u8], stamp: &Stamp) -> Applied {
+        self.finish_paging_of(db, source, stamp.time);
+        self.evict_pages_of(db, source, stamp.time);
+        let Some(place) = self.find(db, source) else { return Applied::default() };
+        let entry = self.dbs[usize::from(db)].index.entry(place);
+        let mut content = vec![entry.kind() as u8];
+        match entry.stored() {
+            Stored::Spilled => return Applied::default(),
+            Stored::Boxed(value) if value.is_paged() => {
+                let (maps, mut head) = (value.maps(), Vec::new());
+                value.put_head(&mut head);
+                content.push(1);
+                put_bytes(&mut content, &head);
+                Snapshot::of(&maps).put_piece(usize::MAX, &mut content);
+                self.transfer_pins.extend(maps.iter().map(|map| (stamp.version, map.pin())));
+            }
+            stored => {
+                content.push(0);
+                stored.encode_image(&mut content);
+            }
+        }
+        let payload = Payload::Boxed { value: Box::new(Value::Bytes(SharedBytes::from(content))), image_bytes: 0 };
+        self.put(TRANSFERS_DB, name, payload, None, &Stamp { home: Home::NONE, ..*stamp })
+    }
+
+    /// The string of a transfer, if it exists and is not spilled.
+    pub(crate) fn transfer_content(&self, name: &[u8]) -> Option<SharedBytes> {
+        match self.index(TRANSFERS_DB).entry(self.find(TRANSFERS_DB, name)?).stored() {
+            Stored::Boxed(Value::Bytes(content)) => Some(content.clone()),
+            Stored::Inline(content) => Some(SharedBytes::from(content.to_vec())),
+            _ => None,
+        }
+    }
+
+    /// Gives `key` the value in `incoming`. Without one, as after a repair, the key is deleted.
+    pub(super) fn transfer_in(
+        &mut self,
+        db: u8,
+        key: &[u8],
+        expires: Option<TimeMs>,
+        stamp: &Stamp,
+    ) -> Result<Applied, Truncated> {
+        let Some(content) = self.incoming.take() else { return Ok(self.delete(db, key, stamp)) };
+        let (mut reader, stamp) = (Reader::new(&content), &Stamp { home: Home::NONE, ..*stamp });
+        let kind = read_kind(&mut reader)?;
+        if reader.u8()? == 0 {
+            return self.put_image(db, key, kind, reader.rest(), expires, stamp);
+        }
+        let (head, mut pages) = (reader.bytes()?, Rebuild::new(&self.pager));
+        pages.add(reader.rest())?;
+        Ok(self.put_paged(db, key, Value::from_head(kind, head, pages)?, expires, stamp))
+    }
+
+    /// The bytes of the transfers that are kept, in memory or not.
+    pub fn transfer_bytes(&self) -> usize {
+        let index = self.index(TRANSFERS_DB);
+        index.value_bytes() + index.spilled_bytes()
+    }
+
+    /// Drops the transfers up to a version. Call it when all installed checkpoints began after the partition had that version.
+    pub fn drop_transfers(&mut self, through: Version) {
+        let mut names = Vec::new();
+        self.index(TRANSFERS_DB).each(|entry| names.extend((entry.version() <= through).then(|| entry.key().to_vec())));
+        let stamp = Stamp { version: self.version, time: TimeMs(i64::MIN), home: Home::NONE, access: 0 };
+        for name in names {
+            self.delete(TRANSFERS_DB, &name, &stamp);
+        }
+        self.transfer_pins.retain(|(version, _)| through < *version);
+    }
+
+    /// Calls `each` with the segments that transfers and excerpts need, although no key may point into them.
+    pub fn each_pinned(&self, each: impl FnMut(u32)) {
+        self.pager.each_pinned(each);
+    }
+}

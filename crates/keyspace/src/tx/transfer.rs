@@ -1,0 +1,30 @@
+//! Gives a key the pages of another one; see `partition/transfer.rs`.
+
+use super::Tx;
+use crate::effect::{TransferId, put_transfer_in, put_transfer_out};
+use base::DbId;
+
+impl Tx<'_> {
+    /// Gives `target` in `target_db` the value and the expiry of `source`. Returns false, and changes nothing, unless that value is
+    /// paged and the keyspace allows transfers.
+    ///
+    /// # Cost
+    /// Proportional to the directory of the pages. Those that have changed are written.
+    pub fn transfer(&mut self, source: &[u8], target: &[u8], target_db: DbId) -> bool {
+        let Some(found) = self.peek(source).filter(|_| self.is_paged(source) && self.keyspace.allows_transfers())
+        else {
+            return false;
+        };
+        let (from, expires) = (usize::from(found.part), self.entry(found).expires());
+        let part = &self.parts[from];
+        let name = [&part.guard.version().next().0.to_be_bytes()[..], &part.effect_count.to_be_bytes()].concat();
+        let id = TransferId { partition: part.id, name: &name };
+        self.change_unannotated(from, |out| put_transfer_out(out, &name, found.db, source));
+        let (to, content) = (self.part_of(target), self.parts[from].guard.transfer_content(&name));
+        self.parts[to].guard.incoming = Some(content.expect("it was just stored"));
+        let selected = std::mem::replace(&mut self.db, target_db);
+        self.change(target, |out, db| put_transfer_in(out, db, target, expires, id));
+        self.db = selected;
+        true
+    }
+}
