@@ -31,3 +31,9 @@ def _find() -> str | None:
 def redis8() -> str:
     """Returns the path of Redis 8.4 or later. Skips the test if there is none."""
     return _find() or pytest.skip("LARDER_TEST_PEERS names no Redis 8.4 or later")
+
+
+def valkey() -> str:
+    """Returns the path of Valkey. Skips the test if there is none."""
+    found = [program for program in PEERS if Path(program).name == "valkey-server"]
+    return found[0] if found else pytest.skip("LARDER_TEST_PEERS names no Valkey")

@@ -46,7 +46,7 @@ NOT_RUN = (
     NotRun(
         "Redis 8, Valkey or MinIO, which are installed only with micromamba",
         "LARDER_TEST_PEERS|MinIO",
-        ("operations/*", "replica/*", "resp/test_redis8_commands.py::*", "s3/*"),
+        ("operations/*", "replica/*", "resp/test_redis8_commands.py::*", "resp/test_cold_commands.py::*", "s3/*"),
         applies=not shutil.which("micromamba"),
     ),
     NotRun(

@@ -1,0 +1,163 @@
+"""Every command has the same result on a value of ten times `maxmemory` as in Valkey, and stays within the limit.
+
+`LARDER_TEST_MAXMEMORY_MIB` sets `maxmemory`. With `-s`, the peak of each example is printed.
+"""
+
+import contextlib
+import hashlib
+import marshal
+import os
+import re
+import threading
+
+import pytest
+
+from tests.harness import Refused, wait_until
+from tests.harness.redis8 import valkey
+from tests.harness.server import RedisServer, ServerDied
+from tests.resp.cold_commands import ANY_TYPE, TYPES, WITHOUT_EXAMPLE
+
+MIB = 1 << 20
+LIMIT_BYTES = int(os.environ.get("LARDER_TEST_MAXMEMORY_MIB", "1")) * MIB
+VALUE_BYTES = 10 * LIMIT_BYTES
+ELEMENT_BYTES = 1000
+COUNT = VALUE_BYTES // ELEMENT_BYTES + 1
+MEMORY_BYTES_MAX = LIMIT_BYTES * 5 // 4 + 64 * MIB
+# A result that must be held exists as elements, as an effect, in the record and in the reply.
+HELD_BYTES_MAX = 4 * VALUE_BYTES
+DAMAGED = "could not be read"
+
+
+def element(number):
+    """Returns a text that does not compress, and sorts by its number."""
+    return b"%09d:" % number + hashlib.shake_128(b"%d" % number).digest(ELEMENT_BYTES - 10)
+
+
+def parse(example):
+    """Returns the marks and the arguments of each command."""
+
+    def argument(word):
+        if word.startswith("@"):
+            return element(COUNT * int(word[1:]) // 100)
+        return re.sub(r"#(\d+)", lambda found: str(COUNT * int(found[1]) // 100), word)
+
+    commands = [(text, text.lstrip("*?!+")) for text in example.split("; ")]
+    return [(text.removesuffix(bare), [*map(argument, bare.split())]) for text, bare in commands]
+
+
+def flat(reply):
+    return [leaf for part in reply for leaf in flat(part)] if isinstance(reply, list) else [reply]
+
+
+def comparable(marks, reply):
+    if isinstance(reply, Refused):
+        return str(reply).split()[0]
+    if "?" in marks:
+        return len(reply) if isinstance(reply, list) else reply is None
+    return hashlib.sha256(marshal.dumps(sorted(flat(reply)) if "*" in marks else reply, 2)).hexdigest()[:16]
+
+
+def run(server, example, *, in_transaction):
+    """Returns what is compared of each reply."""
+    marks, commands = zip(*parse(example), strict=True)
+    with server.connect() as client:
+        if in_transaction:
+            replies = client.pipeline([("MULTI",), *commands, ("EXEC",)])[-1]
+            assert isinstance(replies, list), f"{example}: {replies}"
+        else:
+            replies = [client.call(*command) for command in commands]
+    return list(map(comparable, marks, replies))
+
+
+def load(server, kind):
+    with server.connect() as client:
+        for first in range(0, COUNT, 500):
+            numbers = range(first, min(first + 500, COUNT))
+            replies = client.pipeline([kind.add(number, element(number)) for number in numbers])
+            assert not any(isinstance(reply, Refused) for reply in replies), replies[0]
+    return server
+
+
+@contextlib.contextmanager
+def memory_below(server, bytes_max, what):
+    """Samples the anonymous memory of the server, also while it starts."""
+    samples, is_done = [0], threading.Event()
+
+    def sample():
+        while not is_done.wait(0.005):
+            with contextlib.suppress(OSError, ServerDied):
+                samples.append(server.rss_bytes("RssAnon"))
+
+    sampler = threading.Thread(target=sample)
+    sampler.start()
+    try:
+        yield
+    finally:
+        is_done.set()
+        sampler.join()
+    print(f"{max(samples) // MIB:5} MiB  {what}")
+    assert max(samples) <= bytes_max or os.environ.get("SOFT"), what
+
+
+def check(server, reference, example, *, in_transaction):
+    expected = run(reference, example, in_transaction=in_transaction)
+    # A transaction holds its replies.
+    holds = "+" in "".join(marks for marks, _ in parse(example))
+    held_bytes = HELD_BYTES_MAX if holds else 2 * VALUE_BYTES * in_transaction
+    wait_until(lambda: server.rss_bytes("RssAnon") <= MEMORY_BYTES_MAX - 24 * MIB, "held results are freed")
+    with memory_below(server, MEMORY_BYTES_MAX + held_bytes, f"{'MULTI: ' * in_transaction}{example}"):
+        assert run(server, example, in_transaction=in_transaction) == expected, example
+
+
+def test_every_command_has_an_example(server):
+    groups = [(kind.categories, kind.examples) for kind in TYPES.values()]
+    for categories, examples in [*groups, ("keyspace", ANY_TYPE)]:
+        commands = [arguments for example in examples for _, arguments in parse(example)]
+        covered = {"|".join(map(str, command[:length])).lower() for command in commands for length in (1, 2)}
+        names = [name.decode() for category in categories.split() for name in server.call("ACL", "CAT", category)]
+        for name, row in zip(names, server.call("COMMAND", "INFO", *names), strict=True):
+            has_keys = row[8] and name.partition("|")[0] not in WITHOUT_EXAMPLE
+            assert name in covered or not has_keys or (categories, name[:4]) == ("keyspace", "sort"), name
+
+
+@pytest.mark.parametrize("name", TYPES)
+def test_results_and_memory_do_not_depend_on_where_the_value_is(start_server, name):
+    kind, program = TYPES[name], valkey()
+    server = start_server(f"--maxmemory {LIMIT_BYTES}")
+    with memory_below(server, MEMORY_BYTES_MAX, "load"):
+        load(server, kind)
+    peer = start_server("--appendonly no", kind=RedisServer, program=program)
+    # The examples that Valkey cannot run come first, and leave `k` unchanged.
+    for reference, is_own in [(start_server("--maxmemory 0"), True), (peer, False)]:
+        load(reference, kind)
+        examples = [example for example in [*kind.examples, *ANY_TYPE] if ("!" in example) == is_own]
+        for in_transaction in (False, True):
+            for example in examples:
+                check(server, reference, example, in_transaction=in_transaction)
+    assert server.call("SET", "last", 1) == b"OK"
+    server.kill()
+    # A replay holds one record at a time.
+    with memory_below(server, MEMORY_BYTES_MAX + VALUE_BYTES, "restart"):
+        server.start()
+    check(server, peer, kind.read, in_transaction=False)
+
+
+@pytest.mark.parametrize("name", TYPES)
+def test_no_command_stops_the_process_at_a_damaged_page(start_server, name):
+    kind = TYPES[name]
+    server = load(start_server(f"--maxmemory {LIMIT_BYTES} --compression none"), kind)
+    assert server.call("SAVE") == b"OK"
+    server.restart()
+    for path in (server.dir / "journal").iterdir():
+        with path.open("r+b") as segment:
+            for found in re.finditer(rb"0000\d\d\d[05]\d:", segment.read()):
+                segment.seek(found.start())
+                segment.write(b"damage")
+    refused_count = 0
+    for example in [*kind.examples, *ANY_TYPE]:
+        commands = [arguments for _, arguments in parse(example)]
+        for requests in [*([command] for command in commands), [("MULTI",), *commands, ("EXEC",)]]:
+            with server.connect() as client:
+                refused_count += DAMAGED in str(client.pipeline(requests)[-1])[:200]
+    assert refused_count >= len(kind.examples) // 2
+    assert server.call("SET", "other", 1) == b"OK"
