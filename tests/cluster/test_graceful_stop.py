@@ -79,3 +79,13 @@ def test_a_single_node_finishes_a_reply_that_it_has_begun(start_server):
         idle.read()
     assert len(connection.read()) == len(element)
     assert server.wait() == 0
+
+
+def test_the_last_voter_does_not_wait_for_a_successor_that_has_just_stopped(start_cluster):
+    cluster = start_cluster(size=2).prevent_elections()
+    leader = cluster.leader()
+    cluster.follower().kill()
+    assert leader.stop() == 0
+    log = leader.log().partition("stopping on SIGTERM")[2]
+    # On a busy machine, the follower may have been silent for so long that no transfer begins.
+    assert ("transferring leadership" in log) == ("no other voter is left" in log), log

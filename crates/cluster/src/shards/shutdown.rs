@@ -21,6 +21,8 @@ use std::time::Duration;
 /// How long a stopping node looks for successors of its leaders, and then for the commit of its logs.
 const TRANSFER_TIME_MAX: Duration = Duration::from_secs(5);
 const COMMITS_TIME_MAX: Duration = Duration::from_millis(500);
+/// How often it checks during a transfer that another voter still answers.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl ShardManager {
     /// The voters to which this node could transfer its leadership of a shard: they answer, and are not stopping.
@@ -36,8 +38,24 @@ impl ShardManager {
     /// Transfers the leadership of one shard, if this node has it and another one can take it.
     async fn resign(&self, cluster: &Cluster) {
         if let Some(successor) = self.successors(cluster).into_iter().max_by_key(View::fitness) {
-            // If it does not take over, the others elect a leader later.
-            drop(cluster.transfer_leadership(Some(successor.member.id), TRANSFER_TIME_MAX).await);
+            tokio::select! {
+                // If it does not take over, the others elect a leader later.
+                _ = cluster.transfer_leadership(Some(successor.member.id), TRANSFER_TIME_MAX) => {}
+                () = self.await_no_successor(cluster) => tracing::info!("no other voter is left to take the leadership"),
+            }
+        }
+    }
+
+    /// Returns when this node leads without a possible successor. A voter that has just stopped still counts for a second.
+    async fn await_no_successor(&self, cluster: &Cluster) {
+        let mut was_alone = false;
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let is_alone = self.successors(cluster).is_empty() && cluster.leader() == Some(cluster.me());
+            // It also looks so for the moment in which a successful transfer deposes this node.
+            if std::mem::replace(&mut was_alone, is_alone) && is_alone {
+                return;
+            }
         }
     }
 }
