@@ -107,6 +107,7 @@ def test_a_forwarded_client_is_disconnected_when_the_leader_vanishes():
 
 @pytest.mark.netns
 @pytest.mark.serial
+@pytest.mark.patient
 def test_a_link_is_used_soon_after_a_long_partition():
     """TCP's exponential backoff alone would wait about as long as the partition lasted."""
     with Cluster(FLAGS) as cluster:

@@ -10,6 +10,7 @@ from tests.crash.fault_table import TABLE, run_row
 
 @pytest.mark.netns
 @pytest.mark.serial
+@pytest.mark.patient
 @pytest.mark.skipif(not os.access("/dev/loop-control", os.W_OK), reason="disk faults need root")
 @pytest.mark.parametrize("row", random.Random(int(os.environ.get("LARDER_SEED", "1"))).sample(TABLE, 2))
 def test_the_cluster_reports_a_fault_and_recovers(row):

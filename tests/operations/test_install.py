@@ -80,7 +80,9 @@ HANGING_SCRIPT = "require('larder-server').start().then(() => setInterval(() => 
 @pytest.fixture(scope="module")
 def dist() -> pathlib.Path:
     """The directory into which `cargo xtask dist` has packaged the program under test."""
-    run_program("cargo", "xtask", "dist", LARDER.resolve(), cwd=ROOT)
+    # The format stays the same. The default level takes ten times as long.
+    env = os.environ | {"DPKG_DEB_COMPRESSOR_LEVEL": "0"}
+    run_program("cargo", "xtask", "dist", LARDER.resolve(), cwd=ROOT, env=env)
     return DIST
 
 

@@ -267,6 +267,7 @@ def test_port_switches_between_plain_and_tls(tls: TlsSetup):
 
 
 @pytest.mark.serial
+@pytest.mark.patient
 def test_handshake_can_be_killed_and_times_out(tls: TlsSetup):
     with (
         socket.create_connection(("127.0.0.1", tls.port)) as killed,

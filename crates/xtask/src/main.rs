@@ -18,7 +18,8 @@ mod tidy;
 mod tokens;
 
 use std::process::ExitCode;
-use step::{Failure, cargo, step};
+use std::thread;
+use step::{Failure, cargo, step, step_in_idle_time};
 
 const HELP: &str = "\
 usage: cargo xtask <chore>
@@ -41,22 +42,23 @@ const WITHOUT: &str = "--exclude=larder";
 /// Runs the unit and integration tests of all crates but `bench`. It includes `larder` for its features; see `areas.rs`.
 const RUST_TESTS: &[&str] = &["test", ALL, "--exclude=bench", "--tests"];
 
-/// Parts of the names of the simulations and randomized tests that take longest. `ci` runs them, and `test` all others.
+/// Parts of the names of the simulations and randomized tests that take longest. `ci` runs them, and `test` all others. These
+/// wait for no real time, so they can run at the lowest priority.
 const SIMULATIONS: &[&str] = &[
     "a_queue_whose_bodies_come_and_go",
     "a_replayed_journal_gives",
     "a_segment_goes_only_when",
     "aborts::",
-    "at_any_step",
     "clients_are_told_the_truth",
     "damage::after_a_kill",
     "every_planted_bug",
     "keeps_every_acknowledged_write",
-    "many_of_its_clients_wait",
     "splits_lose_nothing",
     "while_commands_change_them",
     "while_commands_run",
 ];
+/// The same for those that wait for real elections and leases.
+const TIMED_SIMULATIONS: &[&str] = &["at_any_step", "many_of_its_clients_wait"];
 
 /// What `test` will do and how long that takes. It is printed first, because much of that time passes without a word.
 fn test_plan(missing: &[&str]) -> String {
@@ -104,7 +106,7 @@ fn test() -> Result<(), Failure> {
     println!("{}", test_plan(&missing));
     step("build", cargo(RUST_TESTS).arg("--no-run"))?;
     areas::build_server()?;
-    let skipped = SIMULATIONS.iter().flat_map(|name| ["--skip", name]);
+    let skipped = SIMULATIONS.iter().chain(TIMED_SIMULATIONS).flat_map(|name| ["--skip", name]);
     step("tests of all crates", cargo(RUST_TESTS).arg("--").args(skipped))?;
     println!(
         "SKIPPED: the long simulations; `cargo xtask test` runs them in the areas storage, commands, cluster and shards"
@@ -119,12 +121,29 @@ fn test() -> Result<(), Failure> {
 }
 
 /// What only CI adds to `test`, which ran before and built the server and the tests.
+///
+/// ```text
+/// timed simulations ─► patient tests ─► parallel tests ─┬─► other serial tests
+/// lints ─► other simulations, at the lowest priority ───┘
+/// ```
+/// The first line mostly waits, and the second one only computes. A failure in one of these steps does not prevent the others,
+/// so that one run shows all failures.
 fn ci() -> Result<(), Failure> {
-    step("long simulations", cargo(RUST_TESTS).arg("--").args(SIMULATIONS))?;
     step("tests of bench", &mut cargo(&["test", areas::FEATURES, "--package=bench"]))?;
     step("examples in comments", &mut cargo(&["test", ALL, WITHOUT, "--doc"]))?;
     python::prepare()?;
-    python::ci_tests_and_lints()
+    let tests = python::CiTests::new()?;
+    let shared = thread::scope(|scope| {
+        let computed = scope.spawn(|| {
+            // The lints come first, because they lock the build directory, which the tests of the installation need later.
+            let linted = step_in_idle_time("lint", &cargo(&["xtask", "lint"]));
+            linted.and(step_in_idle_time("simulations", cargo(RUST_TESTS).arg("--").args(SIMULATIONS)))
+        });
+        let timed = step("timed simulations", cargo(RUST_TESTS).arg("--").args(TIMED_SIMULATIONS));
+        let waited = timed.and(tests.list_slow()).and(tests.run_patient()).and(tests.run_parallel());
+        waited.and(computed.join().expect("a step returns its failure"))
+    });
+    shared.and(tests.run_serial())
 }
 
 /// The checks that run no test.

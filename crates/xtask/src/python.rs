@@ -3,11 +3,10 @@
 //! The Python packages are pinned in `tests/requirements.txt` and installed in a virtual environment in Cargo's target
 //! directory, not on the machine.
 
-use crate::step::{Failure, at, cargo, root, step, target};
+use crate::step::{Failure, at, root, step, target};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::thread;
 
 /// Programs without which the client tests cannot run.
 pub const CLIENT_PROGRAMS: &[&str] = &["python3", "redis-cli", "redis-benchmark"];
@@ -15,8 +14,8 @@ pub const CLIENT_PROGRAMS: &[&str] = &["python3", "redis-cli", "redis-benchmark"
 /// The files in `tests/resp` that use real clients. `cargo xtask test` runs them, and `cargo xtask ci` all others.
 const CLIENT_TESTS: &str = "test_clients*.py";
 
-/// How many test files CI runs at a time. Tests of clusters mostly wait, so two would leave two cores half idle.
-const WORKERS: &str = "3";
+/// How many test files CI runs at a time. A test and its servers use a third of a core on average, so two cores have room.
+const WORKERS: &str = "4";
 
 /// Those of `programs` that cannot be started here.
 pub fn missing<'a>(programs: &[&'a str]) -> Vec<&'a str> {
@@ -54,6 +53,8 @@ pub fn prepare() -> Result<(), Failure> {
 fn module(name: &str) -> Command {
     let mut command = Command::new(python());
     command.args(["-m", name]).current_dir(root());
+    // Container images often set it. Each worker and each child process would then compile all tests again.
+    command.env_remove("PYTHONDONTWRITEBYTECODE");
     command
 }
 
@@ -100,39 +101,48 @@ pub fn folder_tests(folders: &[&str]) -> Result<(), Failure> {
     step(&paths.join(", "), pytest(&program_under_test()?, "not slow").args(&paths))
 }
 
-/// Runs `cargo xtask lint` at the lowest priority, and prints its output when it has ended.
-fn lint_in_idle_time() -> Result<(), Failure> {
-    let chore = cargo(&["xtask", "lint"]);
-    let mut nice = Command::new("nice");
-    nice.arg("--adjustment=19").arg(chore.get_program()).args(chore.get_args());
-    nice.current_dir(root()).env("CARGO_TARGET_DIR", target());
-    let path = target().join("lint.log");
-    let io = |source| Failure::Io { what: path.display().to_string(), source };
-    let log = fs::File::create(&path).map_err(io)?;
-    nice.stdout(log.try_clone().map_err(io)?).stderr(log);
-    let linted = step("lints beside the tests", &mut nice);
-    print!("{}", String::from_utf8_lossy(&fs::read(&path).map_err(io)?));
-    linted
+/// The options with which pytest runs so many files at a time.
+fn workers(count: &str) -> [&str; 5] {
+    // By default, the files with the fewest tests run last. Those are the crash tests, and one worker would idle meanwhile.
+    ["--numprocesses", count, "--dist", "loadfile", "--no-loadscope-reorder"]
 }
 
-/// Runs all tests except those of [`client_tests`] and the slow ones, which it lists. pytest lists skipped tests.
-///
-/// The parallel tests mostly wait, so `cargo xtask lint` runs beside them. The serial tests have the machine to themselves.
-pub fn ci_tests_and_lints() -> Result<(), Failure> {
-    let larder = program_under_test()?;
-    step("slow tests, NOT run", pytest(&larder, "slow").args(["--collect-only", "--quiet"]))?;
-    let ignore = format!("--ignore-glob=tests/resp/{CLIENT_TESTS}");
-    let options = [ignore.as_str(), "--durations=15"];
-    // By default, the files with the fewest tests run last. Those are the crash tests, and one worker would idle meanwhile.
-    let workers = ["--numprocesses", WORKERS, "--dist", "loadfile", "--no-loadscope-reorder"];
-    // A failure in one step does not prevent the others, so that one CI run shows all failures.
-    let (linted, parallel) = thread::scope(|scope| {
-        let linting = scope.spawn(lint_in_idle_time);
-        let parallel = step("parallel tests", pytest(&larder, "not slow and not serial").args(options).args(workers));
-        (linting.join().expect("a step returns its failure"), parallel)
-    });
-    let serial = step("serial tests", pytest(&larder, "not slow and serial").args(options));
-    linted.and(parallel).and(serial)
+/// All tests except those of [`client_tests`]. pytest lists the skipped ones.
+pub struct CiTests {
+    larder: PathBuf,
+}
+
+impl CiTests {
+    /// Finds the program to test.
+    pub fn new() -> Result<CiTests, Failure> {
+        program_under_test().map(|larder| CiTests { larder })
+    }
+
+    fn select(&self, markers: &str) -> Command {
+        let mut command = pytest(&self.larder, &format!("not slow and {markers}"));
+        command.arg(format!("--ignore-glob=tests/resp/{CLIENT_TESTS}")).arg("--durations=15");
+        command
+    }
+
+    /// Lists the tests that CI does not run.
+    pub fn list_slow(&self) -> Result<(), Failure> {
+        step("slow tests, NOT run", pytest(&self.larder, "slow").args(["--collect-only", "--quiet"]))
+    }
+
+    /// Runs the serial tests that tolerate one more of their kind, and work at the lowest priority.
+    pub fn run_patient(&self) -> Result<(), Failure> {
+        step("patient tests", self.select("serial and patient").args(workers("2")))
+    }
+
+    /// Runs the tests that tolerate others beside them.
+    pub fn run_parallel(&self) -> Result<(), Failure> {
+        step("parallel tests", self.select("not serial").args(workers(WORKERS)))
+    }
+
+    /// Runs the tests that need the machine to themselves.
+    pub fn run_serial(&self) -> Result<(), Failure> {
+        step("serial tests", &mut self.select("serial and not patient"))
+    }
 }
 
 #[cfg(test)]

@@ -1,8 +1,7 @@
 //! Runs another program as one step of a task, and has the errors of tasks.
-//!
-//! Deliberately not here: capturing output, which goes directly to the terminal.
 
 use std::fmt;
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 use std::time::Instant;
@@ -99,6 +98,20 @@ pub fn step(name: &str, command: &mut Command) -> Result<(), Failure> {
         begun.elapsed().as_secs_f64()
     );
     if status.success() { Ok(()) } else { Err(Failure::Step { name: name.to_owned(), status }) }
+}
+
+/// Runs one step at the lowest priority, beside others. Prints its output when it has ended, and leaves that in `target`.
+pub fn step_in_idle_time(name: &str, command: &Command) -> Result<(), Failure> {
+    let mut nice = Command::new("nice");
+    nice.arg("--adjustment=19").arg(command.get_program()).args(command.get_args()).current_dir(root());
+    nice.envs(command.get_envs().filter_map(|(variable, value)| Some((variable, value?))));
+    let path = target().join(format!("{name}.log"));
+    let io = |source| Failure::Io { what: path.display().to_string(), source };
+    let log = fs::File::create(&path).map_err(io)?;
+    nice.stdout(log.try_clone().map_err(io)?).stderr(log);
+    let done = step(&format!("{name}, beside the tests"), &mut nice);
+    print!("{}", String::from_utf8_lossy(&fs::read(&path).map_err(io)?));
+    done
 }
 
 #[cfg(test)]
