@@ -2,7 +2,7 @@
 
 import contextlib
 import json
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -38,6 +38,25 @@ def wait_for_base(server: Server) -> None:
     wait_until(lambda: server.info("persistence")["archive_until_time"] != "0", "the archive has begun")
     now = server.call("TIME")[0]
     wait_until(lambda: server.call("TIME")[0] != now, "the next second")
+
+
+def wait_for_full_retention(target: Path | Callable[[], Iterable[str]]) -> None:
+    """Waits until a cluster with a dense schedule has also expired what it has inherited. A new leader defers that.
+
+    `target` is the directory with the backups, or lists the keys of their bucket.
+    """
+
+    def claims() -> set[str]:
+        paths = target() if callable(target) else map(str, target.glob("claims/*"))
+        return {path for path in paths if "/claims/" in path and not path.endswith(".tmp")}
+
+    def wait_for_next() -> set[str]:
+        earlier = claims()
+        return wait_until(lambda: claims() - earlier, "the next claim")
+
+    first = wait_for_next()
+    wait_until(lambda: first.isdisjoint(claims()), "the leader removes its earlier claims")
+    wait_for_next()
 
 
 def put(server: Server, name: str, content: str | None = None, size: int = BLOB_BYTES) -> None:

@@ -9,10 +9,19 @@ from tests.harness import run_larder, wait_until
 from tests.harness.s3_server import KEY, SECRET, S3Server
 from tests.harness.shards import detach, shards_of
 from tests.operations.backups import SMALL, backups_in, restore, take_backup
-from tests.operations.recovery import EVERY_SECOND, Target, mark, restored, wait_for_base, wait_until_archived
+from tests.operations.recovery import (
+    EVERY_SECOND,
+    Target,
+    mark,
+    restored,
+    wait_for_base,
+    wait_for_full_retention,
+    wait_until_archived,
+)
 
 FLAGS = f"{SMALL} --archive-interval 1 --archive"
 LATEST = ("--until", "latest")
+RARELY = "--backup-schedule '0 0 29 2 *'"
 
 
 @pytest.fixture
@@ -38,7 +47,12 @@ def push(server, value, db=0):
 
 
 def writes_in(source, *flags, db=0, env=None):
-    with restored(source, *flags, env=env) as copy, copy.connect() as client:
+    with restored(source, *flags, env=env) as copy:
+        return writes_of(copy, db)
+
+
+def writes_of(server, db):
+    with server.connect() as client:
         assert client.call("SELECT", db) == b"OK"
         members = wait_until(lambda: isinstance(reply := client.call("SMEMBERS", "writes"), list) and reply, "a reply")
         return sorted(member.decode() for member in members)
@@ -170,6 +184,8 @@ def test_a_snapshot_that_takes_the_history_keeps_the_backups_of_the_original(
     twin.restart()
     own = wait_until(lambda: set(backups_in(target)) - earlier, "the snapshot writes a backup")
     wait_until(lambda: own.isdisjoint(backups_in(target)), "that backup expires")
+    if is_cluster:
+        wait_for_full_retention(target)
     assert earlier <= set(backups_in(target))
 
 
@@ -188,6 +204,8 @@ def test_a_cluster_and_its_snapshot_without_an_archive_expire_only_their_own_bac
         before = set(backups_in(target))
         own = wait_until(lambda: set(backups_in(target)) - before, "it writes a backup")
         wait_until(lambda: own.isdisjoint(backups_in(target)), "that backup expires")
+        if earlier:
+            wait_for_full_retention(target)
         assert server.stop() == 0
         return set(backups_in(target)) - earlier
 
@@ -199,8 +217,90 @@ def test_a_cluster_and_its_snapshot_without_an_archive_expire_only_their_own_bac
     assert sorted(writes_in(target, "--history", name) for name in histories(target)) == [["original"], ["twin"]]
 
 
+def take_snapshot(source, node):
+    """Gives the stopped `node` the files of the running `source`."""
+    source.pause()
+    replace_directory(node, source.dir, "snapshot")
+    source.resume()
+
+
+def run_retention(node, target):
+    """Starts `node` with a dense schedule, and waits until it has expired one of its own backups."""
+    node.flags = [*SMALL.split(), EVERY_SECOND[0], "* * * * * *", "--backup-keep", "1", "--backup-dir", str(target)]
+    earlier = set(backups_in(target))
+    node.start()
+    seen = set()
+
+    def has_expired():
+        present = set(backups_in(target))
+        seen.update(present - earlier)
+        return seen - present
+
+    wait_until(has_expired, "a new backup expires")
+
+
+@pytest.mark.parametrize("writer", ["leader", "follower"])
+def test_a_snapshot_does_not_expire_the_later_manual_backups_of_a_stopped_cluster(start_cluster, target, writer):
+    cluster = start_cluster(SMALL, RARELY, "--backup-dir", target, size=2).prevent_elections()
+    wait_until(lambda: backups_in(target), "the first backup")
+    for node in cluster.nodes:
+        node.pause()
+    for node in cluster.nodes:
+        shutil.copytree(node.dir, node.home / "snapshot")
+    for node in cluster.nodes:
+        node.resume()
+    manual = take_backup(getattr(cluster, writer)(), target)
+    assert not (manual / "BACKUP_KEEP").exists(), "its own cluster can expire it"
+    for node in cluster.nodes:
+        node.kill()
+        replace_directory(node, node.home / "snapshot", "snapshot")
+        node.flags[node.flags.index("--backup-schedule") + 1] = "* * * * * *"
+        node.flags += ["--backup-keep", "1", "--cluster-election-timeout", "500"]
+    cluster.heal()
+    wait_until(lambda: not manual.exists() or (manual / "BACKUP_KEEP").exists(), "the snapshot finds the backup")
+    assert manual.exists()
+
+
+def test_a_snapshot_does_not_expire_the_backups_that_it_shares_with_the_running_original(start_cluster, target):
+    original = start_cluster(SMALL, RARELY, "--backup-dir", target, size=1).leader()
+    twin = start_cluster(SMALL, size=1).leader()
+    twin.kill()
+    wait_until(lambda: backups_in(target), "the first backup")
+    take_backup(original, target)
+    shared = backups_in(target)
+    take_snapshot(original, twin)
+    run_retention(twin, target)
+    assert all(backup.exists() for backup in shared)
+    wait_until(lambda: all((backup / "BACKUP_KEEP").exists() for backup in shared), "the original keeps them")
+
+
+def test_the_manual_backup_of_a_snapshot_that_comes_second_is_kept(start_cluster, target):
+    original = start_cluster(SMALL, RARELY, "--backup-dir", target, size=1).leader()
+    twin = start_cluster(SMALL, size=1).leader()
+    twin.kill()
+    wait_until(lambda: backups_in(target), "the first backup")
+    take_snapshot(original, twin)
+    assert not (take_backup(original, target) / "BACKUP_KEEP").exists()
+    twin.start()
+    push(twin, "twin")
+    assert (take_backup(twin, target) / "BACKUP_KEEP").exists()
+
+
+def test_a_restarted_cluster_expires_its_manual_backups_without_another_scheduled_one(start_cluster, target):
+    node = start_cluster(SMALL, RARELY, "--backup-keep 1 --backup-dir", target, size=1).leader()
+    (first,) = wait_until(lambda: backups_in(target), "the first backup")
+    manual = take_backup(node, target)
+    assert node.stop() == 0
+    # The last scheduled time was missed.
+    first.rename(target / "2020-01-01T00-00-00Z")
+    manual.rename(target / "2020-01-02T00-00-00Z")
+    node.start()
+    wait_until(lambda: len(found := backups_in(target)) == 1 and manual <= found[0], "both expire")
+
+
+@pytest.mark.parametrize("accepted", ["while it archives", "before the original's write", "after the original's end"])
 def test_a_recovery_stops_before_a_cluster_and_its_snapshot_have_archived_different_shards(
-    start_cluster, target, tmp_path
+    start_cluster, target, tmp_path, accepted
 ):
     cluster = start_cluster(FLAGS, target, size=1)
     node = cluster.leader()
@@ -209,24 +309,35 @@ def test_a_recovery_stops_before_a_cluster_and_its_snapshot_have_archived_differ
         push(node, "common", db)
     wait_until(lambda: len(shard_chains(target)) == 2, "the shards are archived")
     wait_until_archived(node)
-    node.pause()
-    shutil.copytree(node.dir, tmp_path / "snapshot")
-    node.resume()
+    twin = start_cluster(SMALL, size=1).leader()
+    twin.kill()
+    take_snapshot(node, twin)
+
+    def run_without_the_archive():
+        twin.start()
+        push(twin, "snapshot", 2)
+        assert twin.stop() == 0
+
+    if accepted == "before the original's write":
+        run_without_the_archive()
     push(node, "original", 1)
+    until = mark(node)
     wait_until_archived(node)
     assert node.stop() == 0
     (first,) = chains(target)
+    if accepted == "after the original's end":
+        run_without_the_archive()
 
     # The snapshot cannot compare the first shard until it has archived the second.
-    replace_directory(node, tmp_path / "snapshot", "snapshot")
+    twin.flags = node.flags
     shard = target / "log" / "shards" / "0001"
     (tmp_path / "shard").mkdir()
     hidden = Target(tmp_path / "shard")
     shard.replace(hidden.dir)
     shard.symlink_to(hidden.link)
     hidden.fail()
-    node.start()
-    push(node, "snapshot", 2)
+    twin.start()
+    push(twin, "snapshot", 2)
 
     def has_archived():
         return any(b"snapshot" in chunk.read_bytes() for chunk in target.glob("log/shards/0002/*/*.log"))
@@ -234,9 +345,10 @@ def test_a_recovery_stops_before_a_cluster_and_its_snapshot_have_archived_differ
     wait_until(lambda: has_archived() or len(chains(target)) == 2, "the snapshot archives its write")
     hidden.repair()
     wait_until(lambda: len(shard_chains(target)) == 4, "a new history begins")
-    assert node.stop() == 0
-    found = [writes_in(target, *LATEST, "--history", first[:32], db=db) for db in (1, 2)]
-    assert found == [["common", "original"], ["common"]]
+    assert twin.stop() == 0
+    for time in ("latest", until):
+        with restored(target, "--until", time, "--history", first[:32]) as copy:
+            assert [writes_of(copy, db) for db in (1, 2)] == [["common", "original"], ["common"]], time
     assert writes_in(target, *LATEST, db=2) == ["common", "snapshot"]
 
 

@@ -20,6 +20,7 @@ from tests.operations.recovery import (
     put,
     restored,
     wait_for_base,
+    wait_for_full_retention,
     wait_until_archived,
 )
 
@@ -482,6 +483,8 @@ def test_a_copy_of_a_data_directory_keeps_the_backups_of_the_original(
     server.start()
     wait_until(lambda: server.call("SET", "owner", "copy") == b"OK", "the copy serves")
     wait_for_retention()
+    if kind == "cluster":
+        wait_for_full_retention((lambda: keys_in(vault)) if is_bucket else target)
     assert server.stop() == 0
     assert of_original < names()
     result = run_larder("restore", target, "--data-dir", tmp_path / "newest", env=env)

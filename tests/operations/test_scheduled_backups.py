@@ -19,6 +19,7 @@ from tests.operations.recovery import (
     put,
     restored,
     wait_for_base,
+    wait_for_full_retention,
 )
 
 
@@ -185,6 +186,7 @@ def test_a_cluster_does_not_take_the_backups_of_its_copy_for_its_own(start_clust
     node.start()
     own = wait_until(lambda: set(backups_in(target.dir)) - earlier - of_copy, "the original writes a backup")
     wait_until(lambda: own.isdisjoint(backups_in(target.dir)), "that backup expires")
+    wait_for_full_retention(target.dir)
     assert of_copy <= set(backups_in(target.dir))
     with restored(max(of_copy)) as copy:
         assert not (copy.dir / "BACKUP_COPY").exists()

@@ -47,6 +47,8 @@ const FETCH: u8 = 8;
 const LEADER_TIME_MAX: Duration = Duration::from_secs(10);
 /// Longest wait for a member's answer. A member that does not answer at all is no longer ALIVE by then.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(4);
+/// The same wait for a leader in [`change_rows`], whose callers can do without one.
+const CHANGE_TIME_MAX: Duration = Duration::from_secs(2);
 /// Pause before another attempt.
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 /// Pause between two checks for members with an old catalog.
@@ -137,6 +139,46 @@ pub(crate) async fn submit(server: &Arc<Server>, caller: Option<&Caller>, edit: 
         sleep(RETRY_AFTER).await;
     }
     Err(NO_LEADER.to_owned())
+}
+
+/// Has the leader commit what `edit` returns for its rows, and returns the result.
+pub(crate) async fn change_rows(server: Arc<Server>, edit: impl Fn(&Rows) -> Changes + Sync) -> io::Result<Arc<Rows>> {
+    let begun = Instant::now();
+    while begun.elapsed() < CHANGE_TIME_MAX {
+        match server.commit_rows(|rows| Ok(edit(rows))).await {
+            Ok((rows, _)) => return Ok(rows),
+            Err(Failure::Refused(error)) => return Err(io::Error::other(error)),
+            Err(Failure::NotLeader) => {}
+        }
+        if let Some(rows) = propose(&server, &edit).await? {
+            return Ok(rows);
+        }
+        sleep(RETRY_AFTER).await;
+    }
+    Err(io::Error::other(NO_LEADER))
+}
+
+/// One attempt of [`change_rows`] on a member that does not lead. Returns `None` if nothing was changed.
+async fn propose(server: &Server, edit: &(impl Fn(&Rows) -> Changes + Sync)) -> io::Result<Option<Arc<Rows>>> {
+    let leader = server.node.cluster.as_ref().and_then(|cluster| cluster.leader().filter(|id| *id != cluster.me()));
+    let Some(leader) = leader else { return Ok(None) };
+    let Ok(stream) = dial(server, leader).await else { return Ok(None) };
+    let known = server.committed_rows();
+    let changes = edit(&known);
+    // The leader answers the version 0 with its rows, and does not wait for the other members then.
+    let expected = if changes.is_empty() { 0 } else { version(&known) };
+    let mut message = [&[PROPOSE][..], &expected.to_be_bytes(), &NO_CLIENT.to_be_bytes()].concat();
+    put_changes(&mut message, &changes);
+    let (kind, body) = exchange(stream, &message, LEADER_TIME_MAX + ANSWER_TIME_MAX).await?;
+    let encoded = match kind {
+        STORED => body.get(1..).unwrap_or_default(),
+        ROWS => &body[..],
+        NOT_LEADER => return Ok(None),
+        _ => return Err(io::Error::other(String::from_utf8_lossy(&body))),
+    };
+    let rows = Arc::new(read_rows(&mut Reader::new(encoded)).map_err(malformed)?);
+    server.accept_rows(Arc::clone(&rows));
+    Ok((kind == STORED || edit(&rows).is_empty()).then_some(rows))
 }
 
 /// Answers another node.

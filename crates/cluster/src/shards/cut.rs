@@ -67,7 +67,10 @@ fn failure(shard: u32, why: impl std::fmt::Display) -> io::Error {
 }
 
 /// Runs `work` in the server's runtime, and blocks until it ends. Unlike `block_on`, this survives the end of that runtime.
-fn wait<T: Send + 'static>(runtime: &Handle, work: impl Future<Output = T> + Send + 'static) -> io::Result<T> {
+pub(super) fn wait<T: Send + 'static>(
+    runtime: &Handle,
+    work: impl Future<Output = T> + Send + 'static,
+) -> io::Result<T> {
     let (sender, result) = mpsc::channel();
     net::tasks::spawn_on(runtime, async move { drop(sender.send(work.await)) });
     result.recv().map_err(|_| io::Error::other("the server is stopping"))

@@ -27,6 +27,7 @@
 //! | `subscriptions` | each node sends its subscription counts to all others |
 //! | `figures` | keys over several shards, for INFO and the metrics |
 //! | `cut`, `pins` | the files of all shards at one moment, for a backup |
+//! | `rows` | a thread of any member changes the catalog, for a backup |
 //! | `protocols` | the messages of protocols to the leader |
 //! | `unblock` | CLIENT UNBLOCK for a client of another node |
 //! | `view` | CLUSTER GROUPS |
@@ -51,6 +52,7 @@ pub(crate) mod reports;
 pub mod requests;
 pub(crate) mod rescue;
 mod router;
+pub mod rows;
 pub mod shutdown;
 pub(crate) mod snapshot;
 mod split;

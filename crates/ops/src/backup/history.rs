@@ -5,7 +5,7 @@
 //!                                 └─ the leader finds none ─────► new history
 //! the archive has other writes than the journal (`log_writer.rs`) ─► new history
 //! the same in a shard other than 0 ─► its leader reports that to the leader of shard 0 ─► new history
-//! another cluster has claimed the scheduled backups (`claims.rs`) ─► new history
+//! another cluster has claimed the backups (`claims.rs`) ─► new history
 //! ```
 //! A cluster has the number of its history in the catalog, so that a failover keeps it. A single node has it in `BACKUPS`.
 //!
@@ -26,12 +26,11 @@ use datadir::backup::log::{Backup, server_id};
 use datadir::backup::origin::{ORIGIN_PATH, Origin, locations};
 use datadir::backup::storage::Storage;
 use datadir::backup::write_atomically;
-use engine::acl::catalog::{Changes, Rows};
+use engine::acl::catalog::Changes;
 use env::{Entropy, RealEntropy};
 use node::manifest::Features;
 use service::Server;
 use service::catalog::Failure;
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
@@ -167,14 +166,10 @@ pub(super) fn keep_backups(server: &Server, stream: u128) -> Result<(), Error> {
     Ok(())
 }
 
-/// Changes the catalog on the leader of shard 0, and returns its rows once they are committed.
-pub(super) fn commit_rows(
-    server: &Server,
-    runtime: &Handle,
-    edit: impl FnOnce(&Rows) -> Changes,
-) -> Result<Arc<Rows>, Error> {
-    match runtime.block_on(server.commit_rows(|rows| Ok(edit(rows)))) {
-        Ok((rows, _)) => Ok(rows),
+/// Commits the number of a history to the catalog, on the leader of shard 0.
+fn commit(server: &Server, runtime: &Handle, history: [u8; 16]) -> Result<(), Error> {
+    match runtime.block_on(server.commit_rows(|_| Ok(Changes::from([(ROW.to_vec(), Some(history.to_vec()))])))) {
+        Ok(_) => Ok(()),
         Err(Failure::NotLeader) => Err(Error::Refused("the leader has changed".to_owned())),
         Err(Failure::Refused(why)) => Err(Error::Refused(format!("cannot record the history in the catalog: {why}"))),
     }
@@ -185,7 +180,7 @@ pub(super) fn fork(server: &Server, runtime: &Handle, reason: &str) -> Result<()
     let mut history = [0; 16];
     RealEntropy.fill(&mut history).at(&server.settings.data_dir())?;
     if server.node.cluster.is_some() {
-        commit_rows(server, runtime, |_| Changes::from([(ROW.to_vec(), Some(history.to_vec()))]))?;
+        commit(server, runtime, history)?;
     } else {
         with_origin(server, |origin| {
             origin.history = u128::from_be_bytes(history);

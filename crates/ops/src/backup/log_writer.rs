@@ -18,12 +18,12 @@ use super::log_reader::{EntryReader, ensure_ends_with, features_of, read_journal
 use super::own_backups;
 use super::sharing::{self, Watch};
 use super::status::Status;
-use super::write::{BUSY, Written, write_to};
+use super::write::{BUSY, Purpose, Written, write_to};
 use cluster::member::view::await_applied;
 use datadir::backup::blob_archive::Named;
 use datadir::backup::error::{At, Error};
 use datadir::backup::log::chunk::{Chunk, Head, Mark};
-use datadir::backup::log::forks::Fork;
+use datadir::backup::log::forks::{Backlog, Fork};
 use datadir::backup::log::{Backup, Chain, POSITION_PATH, read_chunk, server_id, shards};
 use datadir::backup::storage::Storage;
 use datadir::backup::time::end_of;
@@ -66,8 +66,8 @@ pub struct LogArchive<'s> {
     agreed: u64,
     /// The last time at which the archive had exactly the writes of the journal, or else the start of the process.
     agreed_ms: i64,
-    /// The second in which the process started.
-    started: i64,
+    /// A time before the first write of the process.
+    started_ms: i64,
     /// The last round did nothing, because it is not known yet whose history this directory has.
     is_undecided: bool,
 }
@@ -130,7 +130,7 @@ impl<'s> LogArchive<'s> {
             compared: None,
             agreed: 0,
             agreed_ms: started_ms,
-            started: started_ms.div_euclid(1000),
+            started_ms,
             is_undecided: false,
         }
     }
@@ -234,6 +234,17 @@ impl<'s> LogArchive<'s> {
         Fork { stream, since_ms, found_ms: self.server.now().0 }.write(&self.storage)
     }
 
+    /// Notes if `chunk`, which continues `chain`, has writes of an earlier run, or of a time that the chain has already covered.
+    fn note_backlog(&self, chain: &Chain, chunk: &Chunk) -> Result<(), Error> {
+        let covered_ms = chain.tip.until_ms;
+        let is_backlog =
+            chunk.batches().next().is_some_and(|first| first.head.time.0 <= covered_ms.max(self.started_ms));
+        if !is_backlog || !self.server.shards().is_sharded() {
+            return Ok(());
+        }
+        Backlog { start: chunk.head.start, covered_ms, archived_ms: self.server.now().0 }.write(&self.storage, chain)
+    }
+
     /// Starts a chain of a shard from the oldest backup after `begun` that its journal continues, or else asks for a backup.
     fn begin_chain(&mut self, begun: Option<i64>, horizon: Horizon) -> Result<(), Error> {
         let (node, shard) = (&self.server.node, self.server.shard());
@@ -320,7 +331,8 @@ impl<'s> LogArchive<'s> {
         self.note_fork(chain.stream, since_ms)?;
         // These backups may have writes that the chains do not have, so those must not continue them.
         let is_doubtful = |backup: &&Backup| {
-            let is_recent = self.started <= backup.taken && own_backups::has(self.server, backup.taken);
+            let is_recent =
+                self.started_ms.div_euclid(1000) <= backup.taken && own_backups::has(self.server, backup.taken);
             let is_after_shard = diverged_since.is_some_and(|since_ms| since_ms <= backup.first_ms());
             is_recent && chain.position_of(backup).is_some_and(|position| is_after_shard || self.agreed < position)
         };
@@ -394,7 +406,7 @@ impl<'s> LogArchive<'s> {
     }
 
     fn write_base(&self) -> Result<(Written, Head), Error> {
-        let written = write_to(self.server, &self.storage, false)?;
+        let written = write_to(self.server, &self.storage, Purpose::Automatic)?;
         let path = format!("{}/{POSITION_PATH}", datadir::backup::time::name_of(written.second));
         let head = read_chunk(&self.storage, &path)?.head;
         if head.end.position == 0 {
@@ -463,7 +475,10 @@ impl<'s> LogArchive<'s> {
             }
             chunk.head.features = features_of(node, &data_dir)?;
             store_all(self.server, &named.kept, &self.storage, &chain.blobs_dir(start))?;
+            self.note_backlog(chain, &chunk)?;
             if self.storage.create(&chain.chunk_path(start), chunk.encode())? {
+                // The other cluster may have found the chain unchanged since the first note.
+                self.note_backlog(chain, &chunk)?;
                 (chain.tip, self.reader, self.compared) = (chunk.head, reader, Some(chunk.head.end));
             } else {
                 // Another member was faster.

@@ -8,6 +8,10 @@
 //! A backup with the file `BACKUP_KEEP` expires like any other, but stays as a standalone backup. So it does not make the archive
 //! grow without limit.
 //!
+//! A cluster cannot tell its restart or failover from the start of its snapshot, and the original may still run. So a new leader
+//! removes the backups that it has inherited only after it has held the claim for `OBJECTION_TIME`. The original looks for another
+//! claim more often than that, and then keeps them all.
+//!
 //! Invariants: backups are removed only after a complete new one was written, and only this server's own (`own_backups.rs`,
 //! `claims.rs`). An archive is shortened only after the backups that needed it are gone.
 
@@ -16,7 +20,7 @@ use super::history;
 use super::jobs::POLL_INTERVAL;
 use super::own_backups;
 use super::status::{BackupAge, Status};
-use super::write;
+use super::write::{self, Purpose};
 use config::{SettingId, Settings};
 use croner::Cron;
 use croner::parser::{CronParser, Seconds};
@@ -31,6 +35,7 @@ use jiff::tz::TimeZone;
 use service::Server;
 use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 
 /// The longest time until the next attempt after a backup has failed. It doubles with each incomplete backup in a row,
@@ -40,6 +45,10 @@ const DOUBLINGS_MAX: u32 = 20;
 /// The backups are overdue this long after the second missing one was due. A backup takes time, and the schedule may be dense.
 const OVERDUE_SECONDS: i64 = 3600;
 const SECONDS_PER_DAY: i64 = 86_400;
+/// How often the leader of a cluster looks for the claim of a snapshot.
+const WATCH_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a new leader lets the original look for that, in case this cluster is a snapshot.
+const OBJECTION_TIME: Duration = Duration::from_secs(10);
 
 /// When and where backups are written.
 pub struct Schedule {
@@ -47,27 +56,51 @@ pub struct Schedule {
     storage: Storage,
     /// The journal is archived in the same place. The archiver writes the first backup then.
     has_archive: bool,
+    /// `None` until this member has made a claim as the leader.
+    tenure: Option<Tenure>,
+}
+
+/// The time since the first claim of a leader.
+#[derive(Clone, Copy)]
+struct Tenure {
+    begun: Instant,
+    /// The same as a Unix time. No backup that this leader writes is older.
+    second: i64,
+    /// Inherited backups have expired, and wait for the end of `OBJECTION_TIME`.
+    has_deferred: bool,
+}
+
+impl Tenure {
+    fn is_undisputed(self) -> bool {
+        OBJECTION_TIME <= self.begun.elapsed()
+    }
+}
+
+/// The place of the scheduled backups, if there is a schedule. It is empty if the settings name none.
+pub(super) fn location(settings: &Settings) -> Option<PathBuf> {
+    let dir = settings.text(const { SettingId::of("backup-dir") });
+    let has_schedule = !settings.text(const { SettingId::of("backup-schedule") }).is_empty();
+    has_schedule.then(|| if dir.is_empty() { settings.archive() } else { PathBuf::from(dir) })
 }
 
 impl Schedule {
     /// Reads the settings. Returns `None` if there is no schedule.
     pub fn new(settings: &Settings) -> Result<Option<Schedule>, Error> {
         let line = settings.text(const { SettingId::of("backup-schedule") });
-        let dir = settings.text(const { SettingId::of("backup-dir") });
-        if line.is_empty() {
+        let Some(location) = location(settings) else {
+            let dir = settings.text(const { SettingId::of("backup-dir") });
             let refused = Error::Refused("`backup-dir` needs `backup-schedule`".to_owned());
             return if dir.is_empty() { Ok(None) } else { Err(refused) };
-        }
+        };
         let invalid = |why: String| Error::Refused(format!("`backup-schedule` must be a cron expression: {why}"));
         let parser = CronParser::builder().seconds(Seconds::Optional).build();
         let cron = parser.parse(&line).map_err(|error| invalid(error.to_string()))?;
-        let location = if dir.is_empty() { settings.archive() } else { PathBuf::from(dir) };
         if location.as_os_str().is_empty() {
             return Err(Error::Refused("`backup-schedule` needs `backup-dir` or `archive`".to_owned()));
         }
         write::ensure_outside(&settings.data_dir(), &location)?;
         let has_archive = location == settings.archive();
-        let schedule = Schedule { cron, storage: Storage::open(&location, settings)?, has_archive };
+        let schedule = Schedule { cron, storage: Storage::open(&location, settings)?, has_archive, tenure: None };
         if schedule.next_after(Timestamp::now().as_second()) == i64::MAX {
             return Err(invalid("this one matches no future time".to_owned()));
         }
@@ -85,6 +118,7 @@ impl Schedule {
     pub fn run(mut self, server: &Server, runtime: &Handle, stop: &Receiver<()>) {
         self.storage.observe_outages(super::status::observer(&server.process.scheduled_backups));
         let (status, mut due) = (&server.process.scheduled_backups, i64::MIN);
+        let mut watched = Instant::now();
         let mut incomplete_count: u32 = 0;
         let mut stream = history::stream_of(server);
         let (now, mut shards) = (|| server.now().0.div_euclid(1000), Vec::new());
@@ -94,12 +128,23 @@ impl Schedule {
             }
             if std::mem::replace(&mut stream, history::stream_of(server)) != stream {
                 due = i64::MIN;
+                self.tenure = None;
             }
             if server.must_forward() {
                 // The leader reports on the backups.
                 status.lock().error = None;
                 *Status::of(server).backup_age.lock() = None;
                 due = i64::MIN;
+                self.tenure = None;
+                continue;
+            }
+            let is_watch_due = WATCH_INTERVAL <= watched.elapsed();
+            if now() < due && is_watch_due {
+                if let Err(error) = self.watch(server, runtime) {
+                    // The next scheduled time repeats this work, and reports its failure.
+                    tracing::debug!(%error, "cannot check the claim to the backups");
+                }
+                watched = Instant::now();
             } else if due <= now() && !history::is_undecided(server) {
                 let done = self.write_if_due(server, runtime, now(), &mut incomplete_count);
                 status.lock().note(&done);
@@ -113,6 +158,19 @@ impl Schedule {
                 };
             }
         }
+    }
+
+    /// Between two backups of a cluster: leaves the history if a snapshot has claimed it, or else removes what was deferred.
+    fn watch(&mut self, server: &Server, runtime: &Handle) -> Result<(), Error> {
+        let Some(claims) = Claims::of(server, &self.storage) else { return Ok(()) };
+        if claims.has_successor()? && !claims.is_held()? {
+            return leave_history(server, runtime, claims.stream);
+        }
+        if let Some(tenure) = self.tenure.as_mut().filter(|tenure| tenure.has_deferred && tenure.is_undisputed()) {
+            tenure.has_deferred = false;
+            self.expire(server, runtime)?;
+        }
+        Ok(())
     }
 
     /// Publishes the time of the newest complete backup for the health checks.
@@ -137,7 +195,7 @@ impl Schedule {
 
     /// Returns the second of the newest complete backup. `incomplete_count` counts the incomplete backups in a row.
     fn write_if_due(
-        &self,
+        &mut self,
         server: &Server,
         runtime: &Handle,
         now: i64,
@@ -145,7 +203,7 @@ impl Schedule {
     ) -> Result<Option<i64>, Error> {
         let (backups, foreign) = own_backups::split(server, &self.storage)?;
         // After the list, whose newest backup may be that of a snapshot.
-        let claims = Claims::of(server, &self.storage, runtime);
+        let claims = Claims::of(server, &self.storage);
         let checked = claims.as_ref().map_or(Ok(true), Claims::is_held);
         if let (Some(claims), Ok(false)) = (&claims, &checked) {
             return leave_history(server, runtime, claims.stream).map(|()| None);
@@ -166,7 +224,10 @@ impl Schedule {
         if let (Some(claims), Ok(false)) = (&claims, &claimed) {
             return leave_history(server, runtime, claims.stream).map(|()| None);
         }
-        let written = write::write_to(server, &self.storage, false)?;
+        if claims.is_some() && claimed.is_ok() {
+            self.tenure.get_or_insert(Tenure { begun: Instant::now(), second: now, has_deferred: false });
+        }
+        let written = write::write_to(server, &self.storage, Purpose::Automatic)?;
         if written.lacks_data() {
             *incomplete_count = incomplete_count.saturating_add(1);
             let (dir, count) = (written.dir.display(), written.missing_count + written.damaged_count);
@@ -178,20 +239,38 @@ impl Schedule {
         self.note_age(server, Some(written.second), now);
         tracing::info!(backup = %written.dir.display(), "wrote a scheduled backup");
         claimed?;
-        if let Some(claims) = &claims {
+        self.expire(server, runtime)?;
+        Ok(Some(written.second))
+    }
+
+    /// Removes the expired backups, unless another cluster has claimed them.
+    fn expire(&mut self, server: &Server, runtime: &Handle) -> Result<(), Error> {
+        let disputed = self.tenure.filter(|tenure| !tenure.is_undisputed());
+        if let Some(claims) = Claims::of(server, &self.storage) {
             if !claims.is_held()? {
-                return leave_history(server, runtime, claims.stream).map(|()| None);
+                return leave_history(server, runtime, claims.stream);
             }
-            if let Err(error) = claims.remove_earlier() {
+            if server.must_forward() || self.tenure.is_none() {
+                return Ok(());
+            }
+            // The original looks for the first claim after its own.
+            if disputed.is_none()
+                && let Err(error) = claims.remove_earlier()
+            {
                 // Without retention, the server needs no permission to delete.
                 tracing::debug!(%error, "cannot remove the earlier claims");
             }
         }
-        self.remove_expired(server, server.now().0.div_euclid(1000))?;
-        Ok(Some(written.second))
+        let may_remove = |backup: &Backup| {
+            disputed.is_none_or(|tenure| tenure.second <= backup.taken && own_backups::has(server, backup.taken))
+        };
+        let has_deferred = self.remove_expired(server, server.now().0.div_euclid(1000), may_remove)?;
+        self.tenure = self.tenure.map(|tenure| Tenure { has_deferred, ..tenure });
+        Ok(())
     }
 
-    fn remove_expired(&self, server: &Server, now: i64) -> Result<(), Error> {
+    /// Returns whether expired backups are left because of `may_remove`.
+    fn remove_expired(&self, server: &Server, now: i64, may_remove: impl Fn(&Backup) -> bool) -> Result<bool, Error> {
         let (storage, settings) = (&self.storage, &server.settings);
         let _lock = if let Storage::Dir(dir) = storage { Some(write::lock(dir)?) } else { None };
         let (backups, foreign) = own_backups::split(server, storage)?;
@@ -203,7 +282,8 @@ impl Schedule {
         let oldest = oldest.filter(|oldest| complete.first().is_some_and(|first| first.taken < oldest.taken));
         let is_expired = |backup: &Backup| oldest.is_some_and(|oldest| backup.taken < oldest.taken);
         let (expired, kept) = backups.split_at(backups.partition_point(is_expired));
-        for backup in expired {
+        let (expired, deferred): (Vec<Backup>, Vec<Backup>) = expired.iter().cloned().partition(may_remove);
+        for backup in &expired {
             if backup.is_kept(storage)? {
                 backup.mark_standalone(storage)?;
                 continue;
@@ -226,9 +306,10 @@ impl Schedule {
                 }
             }
         }
-        let mut remaining = [kept, &foreign].concat();
+        let mut remaining = [kept, &foreign, &deferred].concat();
         remaining.sort_by_key(|backup| backup.taken);
-        log::remove_unneeded(storage, history::stream_of(server), &remaining)
+        log::remove_unneeded(storage, history::stream_of(server), &remaining)?;
+        Ok(!deferred.is_empty())
     }
 
     /// Removes a backup. Its first step makes it no backup, so that an interruption leaves no damaged one.
@@ -246,7 +327,7 @@ impl Schedule {
 
 /// Leaves the history with `stream` to the other cluster that has claimed it.
 fn leave_history(server: &Server, runtime: &Handle, stream: u128) -> Result<(), Error> {
-    const REASON: &str = "another copy of this cluster writes its scheduled backups into the same place";
+    const REASON: &str = "another copy of this cluster writes its backups into the same place";
     history::keep_backups(server, stream)?;
     if !server.settings.archive().as_os_str().is_empty() {
         // The archiver knows which backups its chains must not continue.

@@ -7,6 +7,7 @@
 //! A backup for a bucket is written and verified in the data directory, where it consists mostly of links. Each blob file
 //! leaves that draft as soon as it is uploaded.
 
+use super::claims::Claims;
 use super::status::Status;
 use super::{blob_files, history, log_reader};
 use super::{own_backups, shard_files};
@@ -45,6 +46,17 @@ use wire::reply::Reply;
 pub(super) const BUSY: &str = "another backup is being written to";
 /// Files that [`node::Node::pin_with_blobs`] leaves out because they are each node's own, besides the manifest.
 const OWN_FILES: [&str; 2] = [replication::VOTE_PATH, inspect::SALVAGED_PATH];
+
+/// What a backup is written for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    /// The schedule or the archive, which make sure themselves that the history is theirs.
+    Automatic,
+    /// A client has asked for it.
+    Manual,
+    /// The same, and retention never removes it.
+    Kept,
+}
 
 /// A backup that was written.
 #[derive(Debug)]
@@ -103,7 +115,8 @@ pub fn write(server: &Server, target: &Path, is_kept: bool) -> Result<Written, S
         return Err("the directory must be a path from the root, since the server resolves it".to_owned());
     }
     let storage = ensure_loaded(server).and_then(|()| Storage::open(target, &server.settings));
-    storage.and_then(|storage| write_to(server, &storage, is_kept)).map_err(|error| error.to_string())
+    let purpose = if is_kept { Purpose::Kept } else { Purpose::Manual };
+    storage.and_then(|storage| write_to(server, &storage, purpose)).map_err(|error| error.to_string())
 }
 
 /// Refuses a backup of a replica that has only a part of its primary's keys.
@@ -112,7 +125,7 @@ pub(super) fn ensure_loaded(server: &Server) -> Result<(), Error> {
 }
 
 /// As [`write()`], but also while a replica loads, because an archive needs a base. The path of a directory is absolute.
-pub(super) fn write_to(server: &Server, storage: &Storage, is_kept: bool) -> Result<Written, Error> {
+pub(super) fn write_to(server: &Server, storage: &Storage, purpose: Purpose) -> Result<Written, Error> {
     let (node, data_dir) = (&*server.node, server.settings.data_dir());
     let data_dir = std::path::absolute(&data_dir).at(&data_dir)?;
     if !node.has_keys() && !node.blobs.store.is_placed() {
@@ -122,8 +135,8 @@ pub(super) fn write_to(server: &Server, storage: &Storage, is_kept: bool) -> Res
     let remote = node.blobs.store.is_placed().then(|| RemoteFiles::hold(Placer::of(server)));
     let remote = remote.transpose().map_err(|error| Error::Refused(error.to_string()))?;
     let written = match storage {
-        Storage::Dir(_) => write_dir(server, remote.as_ref(), &data_dir, storage, is_kept),
-        Storage::Bucket(bucket) => write_bucket(server, remote.as_ref(), &data_dir, storage, bucket, is_kept),
+        Storage::Dir(_) => write_dir(server, remote.as_ref(), &data_dir, storage, purpose),
+        Storage::Bucket(bucket) => write_bucket(server, remote.as_ref(), &data_dir, storage, bucket, purpose),
     }?;
     Status::of(server).note_backup(written.second);
     Ok(written)
@@ -142,7 +155,7 @@ fn write_dir(
     remote: Option<&RemoteFiles>,
     data_dir: &Path,
     storage: &Storage,
-    is_kept: bool,
+    purpose: Purpose,
 ) -> Result<Written, Error> {
     let (node, target) = (&*server.node, storage.root());
     ensure_outside(data_dir, target)?;
@@ -155,7 +168,7 @@ fn write_dir(
     own_backups::add(server, second);
     let mut draft =
         Draft { previous, is_forked: !foreign.is_empty(), ..Draft::new(server, &draft_dir, data_dir, target, second) };
-    draft.fill(server, remote, is_kept).and_then(|()| draft.list.write(&draft_dir)).inspect_err(|_| {
+    draft.fill(server, remote, storage, purpose).and_then(|()| draft.list.write(&draft_dir)).inspect_err(|_| {
         // What is left is removed before the next backup.
         let _ = fs::remove_dir_all(&draft_dir);
         own_backups::remove(server, second);
@@ -171,7 +184,7 @@ fn write_bucket(
     data_dir: &Path,
     storage: &Storage,
     bucket: &Bucket,
-    is_kept: bool,
+    purpose: Purpose,
 ) -> Result<Written, Error> {
     let node = &*server.node;
     let foreign = foreign_backups(server, storage)?;
@@ -183,7 +196,7 @@ fn write_bucket(
         is_forked: !foreign.is_empty(),
         ..Draft::new(server, &staging.0, data_dir, &bucket.url, second)
     };
-    draft.fill(server, remote, is_kept).inspect_err(|_| own_backups::remove(server, second))?;
+    draft.fill(server, remote, storage, purpose).inspect_err(|_| own_backups::remove(server, second))?;
     let Draft { list, written, upload, .. } = draft;
     let mut upload = upload.expect("the draft keeps its upload");
     upload.finish(&staging.0, &list)?;
@@ -341,7 +354,13 @@ impl<'d> Draft<'d> {
         }
     }
 
-    fn fill(&mut self, server: &Server, remote: Option<&RemoteFiles>, is_kept: bool) -> Result<(), Error> {
+    fn fill(
+        &mut self,
+        server: &Server,
+        remote: Option<&RemoteFiles>,
+        storage: &Storage,
+        purpose: Purpose,
+    ) -> Result<(), Error> {
         let node = &*server.node;
         let dirs = node::cluster::files::COPIED_DIRS.map(|dir| self.dir.join(dir));
         dirs.iter().try_for_each(|dir| fs::create_dir_all(dir).at(dir))?;
@@ -374,6 +393,11 @@ impl<'d> Draft<'d> {
         if self.written.lacks_data() {
             self.add_bytes(INCOMPLETE_PATH, b"")?;
         }
+        let is_kept = match purpose {
+            Purpose::Automatic => false,
+            Purpose::Manual => Claims::of(server, storage).is_some_and(|claims| !claims.cover_manual_backup()),
+            Purpose::Kept => true,
+        };
         // The archive of the former history may go on with other writes, and its retention with another server.
         let has_left = history::number(server) != self.history;
         if has_left {

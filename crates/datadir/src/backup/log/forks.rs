@@ -1,15 +1,20 @@
 //! The notes of a cluster with several shards that has found the writes of its snapshot in its archive.
 //!
 //! ```text
-//! TARGET/log/forks/STREAM.SINCE     the time of the last such finding; both times are milliseconds in decimal digits
+//! TARGET/log/forks/STREAM.SINCE              the time of the last such finding
+//! CHAIN/START.COVERED.ARCHIVED.backlog       empty; the chunk START was archived long after its writes
 //! ```
-//! Each shard has its own chain, so a cluster and its snapshot may each continue some of them after `SINCE`. A recovery then
-//! stops at `SINCE`.
+//! Times are milliseconds in decimal digits. Each shard has its own chain, so a cluster and its snapshot may each continue some of
+//! them after `SINCE`. A recovery then stops at `SINCE`, or where the shortest chain ends.
+//!
+//! The snapshot may also bring writes from before `SINCE`, which it has accepted while it did not archive. Their times do not tell
+//! them from those of the original, so the recovery also stops before each backlog that was archived after `SINCE`. A backlog alone
+//! means nothing: every crash leaves one.
 //!
 //! Invariant: a note applies until all chains reach beyond its finding. Its writer cannot continue the chain in which it has
 //! found other writes. So the other cluster has then continued all chains, and has compared each with its own journal.
 
-use super::LOG_DIR;
+use super::{Chain, LOG_DIR};
 use crate::backup::error::Error;
 use crate::backup::storage::Storage;
 use std::cmp::Reverse;
@@ -55,6 +60,45 @@ impl Fork {
     }
 }
 
+/// A chunk with writes from before the start of its archiver, or from a time that its chain had already covered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Backlog {
+    /// Where the chunk starts.
+    pub start: u64,
+    /// The time up to which the chain was complete without it.
+    pub covered_ms: i64,
+    /// When it was archived.
+    pub archived_ms: i64,
+}
+
+impl Backlog {
+    /// Writes the note.
+    pub fn write(self, storage: &Storage, chain: &Chain) -> Result<(), Error> {
+        storage.replace(&self.path_in(chain), Vec::new())
+    }
+
+    pub(super) fn path_in(self, chain: &Chain) -> String {
+        format!("{}/{:016x}.{}.{}.backlog", chain.dir, self.start, self.covered_ms, self.archived_ms)
+    }
+
+    /// Parses the name of a file in the directory of a chain.
+    pub(super) fn parse(name: &str) -> Option<Backlog> {
+        let (start, times) = name.strip_suffix(".backlog")?.split_once('.')?;
+        let (covered, archived) = times.split_once('.')?;
+        let start = u64::from_str_radix(start, 16).ok()?;
+        Some(Backlog { start, covered_ms: covered.parse().ok()?, archived_ms: archived.parse().ok()? })
+    }
+}
+
+/// Moves `after_ms` back, so that no shard lacks writes up to then if the `backlogs` that were archived later are left out.
+pub(super) fn before_backlogs(mut backlogs: Vec<Backlog>, after_ms: i64) -> i64 {
+    backlogs.sort_by_key(|backlog| Reverse(backlog.archived_ms));
+    let move_back = |after: i64, backlog: &Backlog| {
+        if after <= backlog.archived_ms { after.min(backlog.covered_ms) } else { after }
+    };
+    backlogs.iter().fold(after_ms, move_back)
+}
+
 /// The time after which the chains of `stream`, which all reach `reach_ms`, may have the writes of two clusters. `forks` are
 /// the newest first.
 pub(super) fn mixed_after(forks: &[Fork], stream: u128, reach_ms: i64) -> Option<i64> {
@@ -79,5 +123,14 @@ mod tests {
         assert_eq!(mixed_after(&forks, 1, 65), Some(40));
         assert_eq!(mixed_after(&forks, 1, 15), Some(10));
         assert_eq!(mixed_after(&forks, 2, 15), None);
+    }
+
+    #[test]
+    fn only_the_backlogs_that_were_archived_after_the_limit_move_it() {
+        let backlogs = [(10, 20), (40, 55), (50, 70)]
+            .map(|(covered_ms, archived_ms)| Backlog { start: 1, covered_ms, archived_ms })
+            .to_vec();
+        assert_eq!(before_backlogs(backlogs.clone(), 71), 71);
+        assert_eq!(before_backlogs(backlogs, 60), 40);
     }
 }

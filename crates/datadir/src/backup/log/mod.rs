@@ -31,6 +31,7 @@ pub mod shards;
 pub mod verify;
 
 use self::chunk::{Chunk, Head};
+use self::forks::Backlog;
 use super::blob_archive::BLOBS_DIR;
 use super::error::{At, Error};
 use super::file_list::{INCOMPLETE_PATH, KEEP_PATH, LIST_PATH, STANDALONE_PATH};
@@ -178,6 +179,8 @@ pub struct Chain {
     pub begun: i64,
     /// Where its chunks start, ascending.
     pub starts: Vec<u64>,
+    /// The chunks that were archived long after their writes.
+    backlogs: Vec<Backlog>,
     /// Where and when it ends.
     pub tip: Head,
     /// Why its end is not known. `tip` is an earlier position then.
@@ -188,7 +191,7 @@ impl Chain {
     /// An empty chain that starts at the backup of the second `begun`.
     pub fn new(shard: u32, stream: u128, begun: i64) -> Chain {
         let dir = format!("{}/{stream:032x}.{}", shards::log_dir(shard), name_of(begun));
-        Chain { dir, stream, begun, starts: Vec::new(), tip: Head::default(), damage: None }
+        Chain { dir, stream, begun, starts: Vec::new(), backlogs: Vec::new(), tip: Head::default(), damage: None }
     }
 
     /// The chains of a shard, oldest first. They are not loaded yet.
@@ -212,7 +215,9 @@ impl Chain {
         // Before the list, so that the list has every chunk up to the tip.
         let tip = read_head(storage, &self.tip_path())?;
         let start = |name: &String| u64::from_str_radix(name.strip_suffix(".log")?, 16).ok();
-        self.starts = storage.list(&self.dir)?.iter().filter_map(start).collect();
+        let names = storage.list(&self.dir)?;
+        self.starts = names.iter().filter_map(start).collect();
+        self.backlogs = names.iter().filter_map(|name| Backlog::parse(name)).collect();
         (self.tip, self.damage) = (tip.unwrap_or_default(), None);
         // A writer may have stopped between a chunk and the tip, or a slow one may have written an old tip.
         for start in self.starts.iter().rev().take_while(|start| self.tip.end.position <= **start) {
@@ -261,6 +266,12 @@ impl Chain {
     fn related_position(&self, backup: &Backup) -> Option<u64> {
         let is_related = backup.head?.stream == self.stream && self.begun <= backup.taken;
         backup.position().filter(|_| is_related)
+    }
+
+    /// Where a recovery ends, if another cluster may have written into the archive after `mixed_after`.
+    fn end_position(&self, mixed_after: Option<i64>) -> u64 {
+        let is_doubtful = |backlog: &&Backlog| mixed_after.is_some_and(|after| after <= backlog.archived_ms);
+        self.backlogs.iter().filter(is_doubtful).map(|backlog| backlog.start).fold(self.tip.end.position, u64::min)
     }
 
     /// Where its first chunk starts.
@@ -320,6 +331,9 @@ fn remove_unneeded_of(storage: &Storage, shard: u32, stream: u128, kept: &[Backu
         // The chunks go first, so that an interruption leaves none without its blob files.
         for start in chain.starts.iter().take_while(|start| **start < first) {
             storage.remove(&chain.chunk_path(*start))?;
+        }
+        for backlog in chain.backlogs.iter().filter(|backlog| backlog.start < first) {
+            storage.remove(&backlog.path_in(&chain))?;
         }
         let names = storage.list(&format!("{}/{BLOBS_DIR}", chain.dir))?;
         for start in names.iter().filter_map(|name| u64::from_str_radix(name, 16).ok()).filter(|start| *start < first) {

@@ -74,7 +74,12 @@ impl<'s> LogInventory<'s> {
     /// The time after which the archives of the shards of `backup` may have the writes of two clusters.
     fn mixed_after(&self, backup: &Backup) -> Option<i64> {
         let stream = backup.head.filter(|_| !backup.shards.is_empty())?.stream;
-        forks::mixed_after(&self.forks, stream, self.archived_ms(backup))
+        let since_ms = forks::mixed_after(&self.forks, stream, self.archived_ms(backup))?;
+        let others = backup.shards.keys().filter_map(|shard| self.chain_of_shard(backup, *shard));
+        let chains: Vec<&Chain> = others.chain(self.chain_of(backup)).collect();
+        // The writer of the shortest chain may have stopped before the other cluster accepted its first write.
+        let after_ms = chains.iter().map(|chain| chain.tip.until_ms).fold(since_ms, i64::min);
+        Some(forks::before_backlogs(chains.iter().flat_map(|chain| &chain.backlogs).copied().collect(), after_ms))
     }
 
     /// The time up to which archives continue every shard of `backup` with the writes of one cluster.
@@ -228,7 +233,8 @@ impl<'s> LogInventory<'s> {
         }
         if let (Some(chain), Some(head), true) = (self.chain_of(base), base.head, is_replayed) {
             let is_member = manifest.features.has(Features::CLUSTER);
-            let mut replay = Replay { storage: self.storage, chain, is_member, found: Found::default() };
+            let end = chain.end_position(self.mixed_after(base));
+            let mut replay = Replay { storage: self.storage, chain, end, is_member, found: Found::default() };
             replay.append_to(head, time, &mut destination, Path::new(""))?;
             replay.add_blobs(&mut destination, &mut restored)?;
             let features = replay.found.features;
@@ -294,7 +300,8 @@ impl<'s> LogInventory<'s> {
         }
         let time = common_end.map_or(time, |end| end.min(time));
         let relative = dir_of(Path::new(""), shard);
-        let mut replay = Replay { storage: self.storage, chain, is_member: true, found: Found::default() };
+        let end = chain.end_position(self.mixed_after(base));
+        let mut replay = Replay { storage: self.storage, chain, end, is_member: true, found: Found::default() };
         replay.append_to(head, time, destination, &relative)?;
         let dir = destination.dir.join(relative);
         let mut manifest = read_manifest(&dir)?;
@@ -368,6 +375,8 @@ struct Found {
 struct Replay<'r> {
     storage: &'r Storage,
     chain: &'r Chain,
+    /// The position after which the chain is not used.
+    end: u64,
     is_member: bool,
     found: Found,
 }
@@ -388,14 +397,14 @@ impl Replay<'_> {
     /// Appends the batches after `base`, up to the first one that is later than `time`.
     fn append(&mut self, base: Head, time: TimeMs, dir: &Path) -> Result<(), Error> {
         let (chain, after) = (self.chain, base.end.position);
-        if chain.tip.end.position <= after {
+        if self.end <= after {
             return Ok(());
         }
         let log_end = self.is_member.then_some(LogEnd { index: after, term: base.end.check });
         let mut out = Appender::open(dir, log_end)?;
         let mut start = chain.starts.iter().copied().rfind(|start| *start <= after).unwrap_or(after);
         // A chunk is read only if it can have a batch up to `time`, so later damage does not matter.
-        'chunks: while start < chain.tip.end.position {
+        'chunks: while start < self.end {
             let chunk = chain.chunk(self.storage, start)?;
             if let Some(features) = chunk.head.features.unknown() {
                 return Err(OpenError::Features { features }.into());

@@ -1,0 +1,17 @@
+//! Lets a thread of any member read and change the rows of the catalog, which the leader of shard 0 has.
+
+use super::{ShardManager, cut};
+use crate::member::catalog;
+use engine::acl::catalog::{Changes, Rows};
+use service::Server;
+use std::io;
+use std::sync::Arc;
+
+/// Has the leader commit what `edit` returns for its rows, and returns the result. With no changes, this only reads. Blocks.
+///
+/// # Errors
+/// There is no leader, or it has not confirmed the changes. They may be stored nevertheless.
+pub fn change_rows(server: &Server, edit: impl Fn(&Rows) -> Changes + Send + Sync + 'static) -> io::Result<Arc<Rows>> {
+    let coordinator = ShardManager::of(server).coordinator()?;
+    cut::wait(&coordinator.runtime, catalog::change_rows(Arc::clone(&coordinator.server), edit))?
+}
