@@ -8,7 +8,7 @@ import pytest
 from tests.harness import run_larder, wait_until
 from tests.harness.s3_server import KEY, SECRET, S3Server
 from tests.harness.shards import detach, shards_of
-from tests.operations.backups import SMALL, backups_in, restore, take_backup
+from tests.operations.backups import DATA_CORRUPT, SMALL, VALUE, backups_in, restore, take_backup, write_keys
 from tests.operations.recovery import (
     EVERY_SECOND,
     Target,
@@ -351,6 +351,14 @@ def test_a_recovery_stops_before_a_cluster_and_its_snapshot_have_archived_differ
             assert [writes_of(copy, db) for db in (1, 2)] == [["common", "original"], ["common"]], time
     assert writes_in(target, *LATEST, db=2) == ["common", "snapshot"]
 
+    # So it is before either one has noticed the other.
+    shutil.rmtree(target / "log" / "forks")
+    history = ("--history", first[:32])
+    notices = restore(target, tmp_path / "restored", *LATEST, *history).stderr
+    advice = re.search(r"`--until (\S+)` has those of one", notices)
+    for time in (advice[1] if advice else "latest", until):
+        assert writes_in(target, "--until", time, *history, db=2) == ["common"], time
+
 
 def test_an_invalid_history_is_explained(target, tmp_path):
     result = restore(target, tmp_path / "restored", "--history", "nope")
@@ -424,14 +432,152 @@ def test_snapshots_of_a_cluster_with_the_same_terms_and_indexes_are_not_mixed(st
     assert writes_in(target, *LATEST) == SEPARATE[1]
 
 
+def start_bucket(start_server):
+    """Returns the URL of a new bucket, and the environment in which it can be used."""
+    vault = start_server(kind=S3Server)
+    vault.client().create_bucket(Bucket="vault")
+    env = {"AWS_ENDPOINT_URL_S3": f"http://127.0.0.1:{vault.s3_port}", "AWS_PROXY_URL": "", "AWS_SESSION_TOKEN": ""}
+    return "s3://vault", env | {"AWS_ACCESS_KEY_ID": KEY, "AWS_SECRET_ACCESS_KEY": SECRET}
+
+
+def run_as_snapshot(node, target, work):
+    """Runs a snapshot of the stopped `node` without an archive. It does its `work`, and writes a backup into `target`."""
+    flags, node.flags = node.flags, SMALL.split()
+    shutil.copytree(node.dir, node.home / "original")
+    node.start()
+    work()
+    run_larder("backup", target, "--port", node.port, check=True)
+    assert node.stop() == 0
+    replace_directory(node, node.home / "original", "snapshot")
+    node.flags = flags
+
+
+@pytest.mark.parametrize("kind", ["directory", "bucket", "cluster", "shard", "spilled"])
+def test_the_backup_of_a_snapshot_is_no_base_for_the_archive_of_the_original(
+    start_server, start_cluster, target, tmp_path, kind
+):
+    target, env = start_bucket(start_server) if kind == "bucket" else (target, {})
+    db = int(kind == "shard")
+    if kind in ("directory", "bucket"):
+        node = start_server(FLAGS, target, env=env)
+    else:
+        cluster = start_cluster(FLAGS, target, size=1)
+        node = cluster.leader()
+    if db:
+        detach(cluster, db)
+        wait_until(lambda: shard_chains(target), "the shard is archived")
+    wait_for_base(node)
+    push(node, "common", db)
+    assert node.stop() == 0
+
+    def work():
+        push(node, "snapshot", db)
+        if kind == "spilled":
+            spill(node)
+
+    run_as_snapshot(node, target, work)
+    # A server that archives in a directory would notice that backup at its start.
+    hidden = backups_in(target)[-1] if kind == "directory" else None
+    if hidden:
+        hidden.rename(tmp_path / "hidden")
+    node.start()
+    for turn in range(6):
+        push(node, f"original {turn}", db)
+    wait_for_base(node)
+    until = mark(node)
+    wait_until_archived(node)
+    assert node.stop() == 0
+    if hidden:
+        (tmp_path / "hidden").rename(hidden)
+    expected = ["common", *(f"original {turn}" for turn in range(6))]
+    for time in ("latest", until):
+        assert writes_in(target, "--until", time, db=db, env=env) == expected, time
+    if kind in ("bucket", "spilled"):
+        return
+
+    *earlier, foreign = backups_in(target)
+    assert f"{foreign} was not used" in restore(target, tmp_path / "restored", *LATEST).stderr
+    for backup in earlier:
+        shutil.rmtree(backup)
+    for time in ("latest", until):
+        result = restore(target, tmp_path / "restored", "--until", time)
+        assert (result.returncode, f"{foreign} has other writes" in result.stderr) == (DATA_CORRUPT, True), result
+    assert writes_in(foreign, db=db) == ["common", "snapshot"]
+
+
+def spill(node):
+    """Makes `node` fill several segments after its last write."""
+    assert node.call("CONFIG", "SET", "compression", "none") == b"OK"
+    for _ in range(2):
+        # Few entries, so that the original overtakes them.
+        node.call("EVAL", "for n = 1, 800 do redis.call('RPUSH', 'list:' .. n, ARGV[1]) end", 0, VALUE[:5000])
+    written = len(list(node.dir.glob("journal/*.seg")))
+    assert node.call("CONFIG", "SET", "maxmemory", "1mb") == b"OK"
+    wait_until(lambda: written + 6 <= len(list(node.dir.glob("journal/*.seg"))), "the lists are spilled")
+
+
+def test_the_segments_of_a_snapshot_do_not_replace_those_of_the_archive(start_server, target):
+    node = start_server(FLAGS, target)
+    wait_for_base(node)
+    push(node, "common")
+    assert node.stop() == 0
+    shutil.copytree(node.dir, node.home / "snapshot")
+    node.start()
+    push(node, "original")
+    until = mark(node)
+    wait_until_archived(node)
+    assert node.stop() == 0
+    replace_directory(node, node.home / "snapshot", "snapshot")
+    run_as_snapshot(node, target, lambda: (write_keys(node, "long", 2), push(node, "snapshot")))
+    assert writes_in(target, "--until", until) == ["common", "original"]
+
+
+@pytest.mark.parametrize("is_cluster", [False, True])
+def test_the_backup_of_a_snapshot_is_not_the_latest_state_of_an_idle_original(
+    start_server, start_cluster, target, tmp_path, is_cluster
+):
+    node = start_cluster(FLAGS, target, size=1).leader() if is_cluster else start_server(FLAGS, target)
+    wait_for_base(node)
+    push(node, "common")
+    assert node.stop() == 0
+    run_as_snapshot(node, target, lambda: [push(node, f"snapshot {turn}") for turn in range(6)])
+    hidden = backups_in(target)[-1]
+    hidden.rename(tmp_path / "hidden")
+    node.start()
+    wait_for_base(node)
+    wait_until_archived(node)
+    assert node.stop() == 0
+    (tmp_path / "hidden").rename(hidden)
+    assert writes_in(target, *LATEST) == ["common"]
+
+
+def test_the_archive_of_a_shard_does_not_begin_with_the_backup_of_a_snapshot(start_cluster, target):
+    cluster = start_cluster(FLAGS, target, size=1)
+    node = cluster.leader()
+    detach(cluster, 1)
+    push(node, "common", 1)
+    wait_until(lambda: shard_chains(target), "the shard is archived")
+    assert node.stop() == 0
+    earlier = backups_in(target)
+    run_as_snapshot(node, target, lambda: push(node, "snapshot", 1))
+    flags, node.flags = node.flags, SMALL.split()
+    node.start()
+    for turn in range(3):
+        push(node, turn, 1)
+    assert node.stop() == 0
+    for lost in [*earlier, target / "log" / "shards"]:
+        shutil.rmtree(lost)
+    node.flags = flags
+    node.start()
+    wait_until(lambda: shard_chains(target), "the shard is archived again")
+    wait_until_archived(node)
+    assert node.stop() == 0
+    assert writes_in(target, *LATEST, db=1) == ["0", "1", "2", "common"]
+
+
 @pytest.mark.parametrize("is_bucket", [False, True])
 def test_a_snapshot_of_a_single_node_has_its_own_archive(start_server, target, is_bucket):
-    env = {}
-    if is_bucket:
-        vault, target = start_server(kind=S3Server), "s3://vault"
-        vault.client().create_bucket(Bucket="vault")
-        env = {"AWS_ENDPOINT_URL_S3": f"http://127.0.0.1:{vault.s3_port}", "AWS_PROXY_URL": "", "AWS_SESSION_TOKEN": ""}
-        env |= {"AWS_ACCESS_KEY_ID": KEY, "AWS_SECRET_ACCESS_KEY": SECRET}
+    target, env = start_bucket(start_server) if is_bucket else (target, {})
     run_side_by_side(start_server(FLAGS, target, env=env), start_server(SMALL, env=env), "snapshot")
     found = [writes_in(target, *LATEST, "--history", name, env=env) for name in histories(target, env)]
     assert sorted(found) == SEPARATE

@@ -37,6 +37,15 @@ impl Error {
         Error::damaged(path, "the file is missing")
     }
 
+    /// No backup from which a recovery could start has the same writes as the files that would continue it, such as `backup`.
+    pub(super) fn foreign_base(backup: &Path) -> Error {
+        Error::Damaged(format!(
+            "{} has other writes than the archive or the backups that follow it, as if a snapshot of the server had written one of \
+             them. To restore that backup alone, name it and omit --until",
+            backup.display()
+        ))
+    }
+
     /// The same error for a caller that opens the data directory `dir`.
     pub(super) fn into_open_error(self, dir: &Path) -> OpenError {
         match self {

@@ -12,6 +12,7 @@
 //! Deliberately not here: reading the segments (`restore.rs`).
 
 use super::checksum::Checksum;
+use super::continuity::is_foreign;
 use super::error::{At, Error};
 use super::file_list::{FileList, Kind, STANDALONE_PATH};
 use super::log::POSITION_PATH;
@@ -247,11 +248,13 @@ pub struct Plan<'c> {
     pub last_segment: u32,
     /// The last second that these segments have completely.
     pub until: i64,
+    /// The newer backups that are not used, because the archive has other writes.
+    pub foreign: Vec<&'c Source>,
 }
 
 impl<'c> Plan<'c> {
     /// `None` if `base` is damaged.
-    fn new(base: &'c Source, later: Vec<&'c Source>) -> Option<Plan<'c>> {
+    pub(super) fn new(base: &'c Source, later: Vec<&'c Source>) -> Option<Plan<'c>> {
         let (mut until, (mut last_segment, _)) = (base.until?, base.end()?);
         loop {
             let from = last_segment;
@@ -263,7 +266,7 @@ impl<'c> Plan<'c> {
                 }
             }
             if last_segment == from {
-                return Some(Plan { base, later, last_segment, until });
+                return Some(Plan { base, later, last_segment, until, foreign: Vec::new() });
             }
         }
     }
@@ -322,9 +325,22 @@ impl Inventory {
     /// `Damaged` if a source that may be needed is damaged, and `Refused` if no source has that time.
     pub fn plan(&self, until: Until) -> Result<Plan<'_>, Error> {
         let Until::Millisecond(time_ms) = until else { return self.plan_latest() };
-        let mut plans = self.backups.iter().rev().filter_map(|base| self.plan_from(base));
-        if let Some(plan) = plans.find(|plan| plan.covers(time_ms)) {
+        let covers = |plan: &Plan<'_>| plan.covers(time_ms);
+        let of_one_history = |base| self.plan_from(base)?.of_one_history(time_ms.div_euclid(1000)).filter(covers);
+        let bases = self.backups.iter().rev().filter(|base| self.plan_from(base).is_some_and(|plan| covers(&plan)));
+        let mut foreign = Vec::new();
+        for base in bases.clone() {
+            if self.is_foreign(base) {
+                foreign.push(base);
+            } else if let Some(plan) = of_one_history(base) {
+                return Ok(Plan { foreign, ..plan });
+            }
+        }
+        if let Some(plan) = foreign.iter().copied().find_map(of_one_history) {
             return Ok(plan);
+        }
+        if let Some(base) = bases.clone().next() {
+            return Err(Error::foreign_base(&base.dir));
         }
         self.backups.iter().rev().chain(&self.archives).try_for_each(Source::ensure_usable)?;
         Err(Error::Refused(format!(
@@ -336,9 +352,13 @@ impl Inventory {
 
     fn plan_latest(&self) -> Result<Plan<'_>, Error> {
         let no_backup = || Error::Refused(format!("{} has no backup of Larder", self.dir.display()));
-        let base = self.backups.last().ok_or_else(no_backup)?;
-        base.ensure_usable()?;
-        let plan = self.plan_from(base).ok_or_else(no_backup)?;
+        let newest = self.backups.last().ok_or_else(no_backup)?;
+        newest.ensure_usable()?;
+        let plan = match archive_of(&self.archives, newest).filter(|archive| is_foreign(newest, archive)) {
+            Some(archive) => self.plan_before(newest, archive)?,
+            None => self.plan_from(newest).ok_or_else(no_backup)?,
+        };
+        let base = plan.base;
         plan.later.iter().try_for_each(|source| source.ensure_usable())?;
         if let Some(archive) = plan.furthest() {
             let first = base.end().map_or(0, |(first, _)| first);
@@ -348,6 +368,31 @@ impl Inventory {
             }
         }
         Ok(plan)
+    }
+
+    /// The plan from the newest backup that has the writes of `archive`, which `newest` has not.
+    fn plan_before<'c>(&'c self, newest: &'c Source, archive: &'c Source) -> Result<Plan<'c>, Error> {
+        let mut foreign = Vec::new();
+        for base in self.backups.iter().rev().filter(|base| self.is_archive_of(archive, base)) {
+            if is_foreign(base, archive) {
+                foreign.push(base);
+                continue;
+            }
+            base.ensure_usable()?;
+            if let Some(plan) = Plan::new(base, vec![archive]) {
+                return Ok(Plan { foreign, ..plan });
+            }
+        }
+        // Without such a backup, `newest` is of use only if nothing would be added to it.
+        self.plan_from(newest).filter(|plan| plan.furthest().is_none()).ok_or_else(|| Error::foreign_base(&newest.dir))
+    }
+
+    fn is_foreign(&self, base: &Source) -> bool {
+        archive_of(&self.archives, base).is_some_and(|archive| is_foreign(base, archive))
+    }
+
+    fn is_archive_of(&self, archive: &Source, base: &Source) -> bool {
+        archive_of(&self.archives, base).is_some_and(|found| found.dir == archive.dir)
     }
 
     fn plan_from<'c>(&'c self, base: &'c Source) -> Option<Plan<'c>> {
@@ -366,7 +411,7 @@ impl Inventory {
 
     /// Whether there is a backup from which recovery with `archive` can start.
     pub fn has_base(&self, archive: &Source) -> bool {
-        self.backups.iter().any(|base| archive_of(&self.archives, base).is_some_and(|found| found.dir == archive.dir))
+        self.backups.iter().any(|base| self.is_archive_of(archive, base))
     }
 
     /// Refuses to take `plan` for the latest state if the archive of another server reaches further.

@@ -18,6 +18,7 @@
 //! | `storage.rs`, `s3/`, `staging.rs` | a directory or a bucket as the target |
 //! | `file_list.rs`, `checksum.rs` | the lengths and checksums of the files |
 //! | `inventory.rs` | finds backups and archives, and the times that they can recover |
+//! | `continuity.rs` | leaves out those that have the writes of a snapshot |
 //! | `restore.rs` | `larder restore` |
 //! | `destination.rs` | the data directory that a restore fills, or removes if it fails |
 //! | `appender.rs` | appends to its journal |
@@ -34,6 +35,7 @@ mod adopt;
 mod appender;
 pub mod blob_archive;
 pub mod checksum;
+mod continuity;
 mod destination;
 pub mod error;
 pub mod file_list;

@@ -55,6 +55,16 @@ pub struct Restored {
     pub gaps: Vec<String>,
 }
 
+impl Restored {
+    /// Notes that the recovery has started from an earlier backup than `backup`.
+    pub(super) fn note_foreign(&mut self, backup: &Path) {
+        self.notices.push(format!(
+            "{} was not used: it has other writes than the archive, as if a snapshot of the server had written it",
+            backup.display()
+        ));
+    }
+}
+
 /// Restores into the data directory of `settings`, which must not hold data, and reports the result. `source` is a backup, or a
 /// directory with several, of which the newest is restored. With `until`, it must be such a directory. It may be an `s3://` URL.
 /// With `history`, the backups and archives of other servers in that directory are ignored.
@@ -225,6 +235,9 @@ fn recover(storage: &Storage, until: Until, history: Option<u128>, data_dir: &Pa
         inventory.ensure_latest(&plan)?;
     }
     let mut restored = recover_by(&plan, until, source, data_dir)?;
+    for backup in &plan.foreign {
+        restored.note_foreign(&backup.dir);
+    }
     if until == Until::Latest && plan.later.iter().all(|archive| archive.segments.is_empty()) {
         restored.gaps.push(format!("no archive continues {}, so later writes are missing", plan.base.dir.display()));
     }

@@ -15,7 +15,8 @@
 //! - A claim is committed before its file is created, so no failover makes a cluster take its own claim for another's.
 //! - A cluster removes backups only while it has the newest claim.
 //!
-//! Not done: a single node needs no claims, because it lists its backups (`own_backups.rs`).
+//! Not done: a single node needs no claims, because it lists its backups (`own_backups.rs`). The backups that an archiver writes
+//! have none either, so only a snapshot with the same `archive` notices them.
 
 use super::{history, schedule};
 use cluster::shards::rows::change_rows;

@@ -9,7 +9,8 @@ use cluster::member::view::await_applied;
 use datadir::backup::blob_archive::Named;
 use datadir::backup::checksum::Checksum;
 use datadir::backup::error::{At, Error};
-use datadir::backup::log::chunk::{Batch, Chunk, Head, Mark};
+use datadir::backup::log::chunk::{Chunk, Head, Mark};
+use datadir::backup::log::lineage::Fingerprint;
 use datadir::backup::log::server_id;
 use env::{Disk, RealDisk};
 use journal::{HEADER_BYTES, Journal, Position, Record, SegmentId, segment_path};
@@ -125,7 +126,7 @@ pub fn read_journal(
 pub fn ensure_ends_with(
     journal: &Journal,
     entries: RangeInclusive<u64>,
-    last: Option<&Batch<'_>>,
+    last: Option<Fingerprint>,
 ) -> Result<(), Error> {
     let mut reader = EntryReader::after(journal, Mark { position: entries.start().saturating_sub(1), check: 0 })?;
     reader.is_term_known = false;
@@ -133,9 +134,7 @@ pub fn ensure_ends_with(
     while reader.last.position < *entries.end() {
         let entry = reader.next(journal, *entries.end())?.ok_or_else(gap)?;
         let read = entry.each_record(journal, Position::ZERO, &mut |_, record| {
-            is_same = last.is_some_and(|last| {
-                entry.index == last.position && record.head.time == last.head.time && record.body == last.body
-            });
+            is_same = last == Some(Fingerprint::of(entry.index, &record.head, record.body));
             Ok(())
         });
         read.map_err(journal_error)?;

@@ -24,7 +24,9 @@ use datadir::backup::blob_archive::Named;
 use datadir::backup::error::{At, Error};
 use datadir::backup::log::chunk::{Chunk, Head, Mark};
 use datadir::backup::log::forks::{Backlog, Fork};
+use datadir::backup::log::lineage::{self, Fingerprint};
 use datadir::backup::log::{Backup, Chain, POSITION_PATH, read_chunk, server_id, shards};
+use datadir::backup::staging::Staging;
 use datadir::backup::storage::Storage;
 use datadir::backup::time::end_of;
 use datadir::layout::dir_of;
@@ -265,6 +267,9 @@ impl<'s> LogArchive<'s> {
                 Ok(()) | Err(Error::Damaged(_) | Error::Diverged) => {}
                 Err(error) => return Err(error),
             }
+            if self.has_other_writes(backup, base.end) {
+                continue;
+            }
             if begun.is_some() {
                 tracing::warn!(
                     "the archive cannot be continued, so point-in-time recovery has a gap; starting a new archive"
@@ -281,6 +286,17 @@ impl<'s> LogArchive<'s> {
             self.storage.replace(&shards::request_path(shard), Vec::new())?;
         }
         Ok(())
+    }
+
+    /// Whether `backup`, in which this shard goes up to `end`, is known to have other writes than the journal.
+    fn has_other_writes(&self, backup: &Backup, end: Mark) -> bool {
+        let compared = Staging::new(&self.server.settings.data_dir()).and_then(|scratch| {
+            let Some(last) = lineage::last_batch(&self.storage, backup, self.server.shard(), &scratch.0)? else {
+                return Ok(());
+            };
+            ensure_ends_with(&self.server.node.journal, last.position..=end.position, Some(last))
+        });
+        matches!(compared, Err(Error::Diverged))
     }
 
     fn horizon(&self, is_last: bool) -> Result<Horizon, Error> {
@@ -359,9 +375,9 @@ impl<'s> LogArchive<'s> {
         }
         for start in chain.starts.iter().rev().filter(|start| **start < tip.position).take(COMPARED_CHUNKS_MAX) {
             let compared = chain.chunk(&self.storage, *start).and_then(|chunk| {
-                let last = chunk.batches().last();
-                let first = last.as_ref().map_or(start + 1, |last| last.position);
-                ensure_ends_with(&node.journal, first..=chunk.head.end.position, last.as_ref()).map(|()| last.is_some())
+                let last = chunk.batches().last().map(|last| Fingerprint::of(last.position, &last.head, last.body));
+                let first = last.map_or(start + 1, |last| last.position);
+                ensure_ends_with(&node.journal, first..=chunk.head.end.position, last).map(|()| last.is_some())
             });
             match compared {
                 Ok(false) => {}

@@ -8,8 +8,8 @@
 //! them after `SINCE`. A recovery then stops at `SINCE`, or where the shortest chain ends.
 //!
 //! The snapshot may also bring writes from before `SINCE`, which it has accepted while it did not archive. Their times do not tell
-//! them from those of the original, so the recovery also stops before each backlog that was archived after `SINCE`. A backlog alone
-//! means nothing: every crash leaves one.
+//! them from those of the original, so the recovery also stops before each backlog that was archived after `SINCE`. Every crash
+//! leaves a backlog, too. So without a note, a recovery leaves one out only if the chain had its target time before.
 //!
 //! Invariant: a note applies until all chains reach beyond its finding. Its writer cannot continue the chain in which it has
 //! found other writes. So the other cluster has then continued all chains, and has compared each with its own journal.

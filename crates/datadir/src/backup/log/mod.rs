@@ -13,6 +13,7 @@
 //! |---|---|
 //! | `chunk.rs` | the format of the files |
 //! | `restore.rs` | chooses a backup, and replays the archive into it |
+//! | `lineage.rs` | whether a backup has the writes of a chain, or those of a snapshot |
 //! | `shards.rs` | what differs for the shards other than 0 |
 //! | `forks.rs` | where a cluster and its snapshot may both have written |
 //! | `markers.rs` | the members that do not share the archive |
@@ -25,12 +26,13 @@
 
 pub mod chunk;
 pub mod forks;
+pub mod lineage;
 pub mod markers;
 pub mod restore;
 pub mod shards;
 pub mod verify;
 
-use self::chunk::{Chunk, Head};
+use self::chunk::{Chunk, Head, Mark};
 use self::forks::Backlog;
 use super::blob_archive::BLOBS_DIR;
 use super::error::{At, Error};
@@ -268,10 +270,26 @@ impl Chain {
         backup.position().filter(|_| is_related)
     }
 
-    /// Where a recovery ends, if another cluster may have written into the archive after `mixed_after`.
-    fn end_position(&self, mixed_after: Option<i64>) -> u64 {
-        let is_doubtful = |backlog: &&Backlog| mixed_after.is_some_and(|after| after <= backlog.archived_ms);
+    /// Where a recovery up to `time_ms` ends at the latest. Another cluster may have written into the archive after `mixed_after`.
+    fn end_position(&self, time_ms: i64, mixed_after: Option<i64>) -> u64 {
+        // If the chain was complete without a backlog, its writes were either not acknowledged by then, or are of a snapshot.
+        let is_doubtful = |backlog: &&Backlog| {
+            time_ms <= backlog.covered_ms || mixed_after.is_some_and(|after| after <= backlog.archived_ms)
+        };
         self.backlogs.iter().filter(is_doubtful).map(|backlog| backlog.start).fold(self.tip.end.position, u64::min)
+    }
+
+    /// Whether its last writes are after `time_ms`, and of another term than those up to then. It is read back to `base`.
+    fn has_new_term_after(&self, storage: &Storage, base: Mark, time_ms: i64) -> bool {
+        let chunks = self.starts.iter().rev().map_while(|start| self.chunk(storage, *start).ok());
+        let mut has_later = false;
+        for chunk in chunks.take_while(|chunk| base.position < chunk.head.end.position) {
+            has_later |= chunk.batches().any(|batch| time_ms < batch.head.time.0);
+            if chunk.batches().next().is_some_and(|first| first.head.time.0 <= time_ms) {
+                return has_later && chunk.head.end.check != self.tip.end.check;
+            }
+        }
+        has_later && base.check != self.tip.end.check
     }
 
     /// Where its first chunk starts.
@@ -287,9 +305,12 @@ impl Chain {
 
     /// Whether it has the batches after `backup`.
     fn continues(&self, backup: &Backup) -> bool {
-        // A later backup may belong to another history, with the same positions.
-        let is_in_time = backup.taken * 1000 - 1 <= self.tip.until_ms;
-        is_in_time && self.position_of(backup).is_some_and(|position| position <= self.tip.end.position)
+        self.outlasts(backup) && self.position_of(backup).is_some_and(|position| position <= self.tip.end.position)
+    }
+
+    /// Whether it was still written when `backup` was taken. A later backup may belong to another history, as after a repair.
+    fn outlasts(&self, backup: &Backup) -> bool {
+        backup.taken * 1000 - 1 <= self.tip.until_ms
     }
 }
 

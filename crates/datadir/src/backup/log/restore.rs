@@ -1,13 +1,14 @@
 //! Point-in-time recovery from a log archive, and every restore from a bucket.
 //!
 //! ```text
-//! copy the backup ─► append the batches up to the target ─► add their blob files ─► verify, as every restore does
+//! choose a backup ─► copy it ─► append the batches up to the target ─► add their blob files ─► verify, as every restore does
 //! ```
 //! In the backup of a member, the batches become new entries after its last one. Changes of the membership are left out,
 //! because the result is the only member of a new cluster.
 
 use super::chunk::Head;
-use super::forks::{self, Fork};
+use super::forks::{self, Backlog, Fork};
+use super::lineage::{Comparison, Lineage};
 use super::{Backup, Chain, POSITION_PATH, shards};
 use crate::backup::appender::Appender;
 use crate::backup::blob_archive::{self, Named};
@@ -32,7 +33,18 @@ use std::sync::Arc;
 
 const EXPECTED: Expected = Expected { may_be_torn: false, may_lack_blobs: true };
 
+/// Where a recovery starts and ends.
+struct Choice {
+    base: Backup,
+    time: TimeMs,
+    /// As [`Restored::state`].
+    state: String,
+    /// Why later writes are missing.
+    gap: Option<String>,
+}
+
 /// The backups and log archives in a storage.
+#[derive(Clone)]
 pub struct LogInventory<'s> {
     pub(super) storage: &'s Storage,
     /// The backups, oldest first.
@@ -142,7 +154,76 @@ impl<'s> LogInventory<'s> {
 
     /// Point-in-time recovery. Returns `None`, and does nothing, if it is not for a log archive to recover that time.
     pub fn recover(&self, until: Until, data_dir: &Path) -> Result<Option<Restored>, Error> {
-        let Until::Millisecond(time_ms) = until else { return self.recover_latest(data_dir) };
+        let Some(first) = self.choose(until)? else { return Ok(None) };
+        let mut rest = self.clone();
+        let mut foreign = Vec::new();
+        while let Some(choice) = rest.choose(until)? {
+            let lineage = self.lineage(&choice.base, data_dir)?;
+            if lineage == Lineage::Different {
+                foreign.push(self.storage.locate(&choice.base.name));
+                rest = rest.only(choice.base.head.map(|head| head.stream));
+                rest.backups.retain(|backup| backup.name != choice.base.name);
+                continue;
+            }
+            if !foreign.is_empty() && choice.gap.is_some() {
+                break;
+            }
+            let earlier = (lineage == Lineage::Unknown).then(|| self.recover_from_earlier(&choice, data_dir)).flatten();
+            let mut restored = earlier.map_or_else(|| self.recover_from(&choice.base, &choice, data_dir), Ok)?;
+            for backup in &foreign {
+                restored.note_foreign(backup);
+            }
+            return Ok(Some(restored));
+        }
+        if self.chains_of(&first.base).iter().all(Option::is_none) {
+            // Nothing is added to this backup.
+            return self.recover_from(&first.base, &first, data_dir).map(Some);
+        }
+        Err(Error::foreign_base(&self.storage.locate(&first.base.name)))
+    }
+
+    /// The directories of the chains that continue the shards of `backup`.
+    fn chains_of(&self, backup: &Backup) -> Vec<Option<&str>> {
+        let others = backup.shards.keys().map(|shard| self.chain_of_shard(backup, *shard));
+        others.chain([self.chain_of(backup)]).map(|chain| Some(chain?.dir.as_str())).collect()
+    }
+
+    /// Compares every shard of `base` with the chain that was written at its time.
+    fn lineage(&self, base: &Backup, data_dir: &Path) -> Result<Lineage, Error> {
+        let others =
+            self.shards.iter().filter_map(|(shard, of_shard)| Some((*shard, of_shard, base.of_shard(*shard)?)));
+        let mut lineage = Lineage::Same;
+        for (shard, inventory, part) in others.chain([(0, self, base.clone())]) {
+            let newest = inventory.chains.iter().rfind(|chain| chain.position_of(&part).is_some());
+            if let Some(chain) = inventory.chain_of(&part).or(newest).filter(|chain| chain.outlasts(&part)) {
+                let backups = &inventory.backups;
+                lineage =
+                    lineage.max(Comparison { storage: self.storage, shard, chain, backups, data_dir }.run(&part)?);
+            }
+        }
+        Ok(lineage)
+    }
+
+    /// Replaces a base that cannot be compared with its chains by an earlier one that can, if that gives the same result.
+    fn recover_from_earlier(&self, choice: &Choice, data_dir: &Path) -> Option<Restored> {
+        let base = &choice.base;
+        if self.reach_ms(base) < base.first_ms() {
+            return None;
+        }
+        let chains = self.chains_of(base);
+        let is_usable = |earlier: &&Backup| {
+            earlier.taken < base.taken
+                && self.chains_of(earlier) == chains
+                && earlier.lacks_data(self.storage).is_ok_and(|lacks| !lacks)
+                && matches!(self.lineage(earlier, data_dir), Ok(Lineage::Same))
+        };
+        // Damage that the later backup does not depend on must not fail the restore.
+        self.recover_from(self.backups.iter().rfind(is_usable)?, choice, data_dir).ok()
+    }
+
+    /// Chooses the newest backup that recovers `until`, by positions and times.
+    fn choose(&self, until: Until) -> Result<Option<Choice>, Error> {
+        let Until::Millisecond(time_ms) = until else { return self.choose_latest() };
         let covers = |base: &&Backup| (base.first_ms()..=self.last_ms(base)).contains(&time_ms);
         let candidates = || self.backups.iter().rev().filter(|base| self.is_in_charge_of(base)).filter(covers);
         let is_complete = |base: &&Backup| time_ms <= self.reach_ms(base);
@@ -154,10 +235,11 @@ impl<'s> LogInventory<'s> {
             let damage = self.chains.last().and_then(|chain| chain.damage.clone());
             return damage.map_or(Ok(None), |damage| Err(Error::Damaged(damage)));
         };
-        self.recover_from(base, TimeMs(time_ms), format!("as the server was at {until}"), data_dir).map(Some)
+        let state = format!("as the server was at {until}");
+        Ok(Some(Choice { base: base.clone(), time: TimeMs(time_ms), state, gap: None }))
     }
 
-    fn recover_latest(&self, data_dir: &Path) -> Result<Option<Restored>, Error> {
+    fn choose_latest(&self) -> Result<Option<Choice>, Error> {
         let Some(newest) = self.backups.last() else { return Ok(None) };
         if newest.head.is_none() && self.storage.exists(&format!("{}/{POSITION_PATH}", newest.name))? {
             super::read_chunk(self.storage, &format!("{}/{POSITION_PATH}", newest.name))?;
@@ -190,16 +272,15 @@ impl<'s> LogInventory<'s> {
             )));
         }
         let state = format!("as the server was at the end of its archive, {second}");
-        let mut restored = self.recover_from(base, TimeMs(i64::MAX), state, data_dir)?;
-        if found.is_none() {
-            let dir = self.storage.locate(&base.name);
-            restored.gaps.push(format!("no archive continues {}, so later writes are missing", dir.display()));
-        }
-        Ok(Some(restored))
+        let dir = self.storage.locate(&base.name);
+        let gap =
+            found.is_none().then(|| format!("no archive continues {}, so later writes are missing", dir.display()));
+        Ok(Some(Choice { base: base.clone(), time: TimeMs(i64::MAX), state, gap }))
     }
 
-    fn recover_from(&self, base: &Backup, time: TimeMs, state: String, data_dir: &Path) -> Result<Restored, Error> {
-        let mut restored = Restored { state, ..Restored::default() };
+    fn recover_from(&self, base: &Backup, choice: &Choice, data_dir: &Path) -> Result<Restored, Error> {
+        let time = choice.time;
+        let mut restored = Restored { state: choice.state.clone(), ..Restored::default() };
         let (mut destination, mut manifest) = fetch_backup(self.storage, &base.name, data_dir, &mut restored)?;
         if !replica_dirs(&destination.dir).keys().eq(base.shards.keys()) {
             let path = self.storage.locate(&format!("{}/{}", base.name, shards::POSITIONS_PATH));
@@ -233,7 +314,7 @@ impl<'s> LogInventory<'s> {
         }
         if let (Some(chain), Some(head), true) = (self.chain_of(base), base.head, is_replayed) {
             let is_member = manifest.features.has(Features::CLUSTER);
-            let end = chain.end_position(self.mixed_after(base));
+            let end = chain.end_position(time.0, self.mixed_after(base));
             let mut replay = Replay { storage: self.storage, chain, end, is_member, found: Found::default() };
             replay.append_to(head, time, &mut destination, Path::new(""))?;
             replay.add_blobs(&mut destination, &mut restored)?;
@@ -243,6 +324,10 @@ impl<'s> LogInventory<'s> {
                 enable(features, &mut destination)?;
             }
         }
+        if mixed_after.is_none() && is_replayed {
+            restored.notices.extend(self.unconfirmed_notice(base, time));
+        }
+        restored.gaps.extend(choice.gap.clone());
         let stream = base.head.map(|head| head.stream);
         if self.chains.iter().any(|chain| stream.is_some_and(|stream| stream != chain.stream)) {
             let (root, name) = (self.storage.root().display(), &base.name);
@@ -251,6 +336,30 @@ impl<'s> LogInventory<'s> {
             ));
         }
         finish(destination, manifest, self.storage.root(), EXPECTED, restored)
+    }
+
+    /// The notice that a recovery up to `time` has writes of a leader that has begun after the end of another shard's chain.
+    ///
+    /// A snapshot that has not yet reached that chain leaves the same files as a failover, so these writes are not left out.
+    fn unconfirmed_notice(&self, base: &Backup, time: TimeMs) -> Option<String> {
+        let shortest_ms = self.archived_ms(base);
+        if base.shards.is_empty() || shortest_ms == i64::MIN {
+            return None;
+        }
+        let others = base.shards.iter().filter_map(|(shard, head)| self.chain_of_shard(base, *shard).zip(Some(*head)));
+        let chains: Vec<(&Chain, Head)> = others.chain(self.chain_of(base).zip(base.head)).collect();
+        let backlogs: Vec<Backlog> = chains.iter().flat_map(|(chain, _)| &chain.backlogs).copied().collect();
+        let has_backlog = backlogs.iter().any(|backlog| shortest_ms <= backlog.archived_ms);
+        let safe_ms = forks::before_backlogs(backlogs, shortest_ms);
+        let has_new_term =
+            |(chain, head): &(&Chain, Head)| chain.has_new_term_after(self.storage, head.end, shortest_ms);
+        (safe_ms < time.0 && (has_backlog || chains.iter().any(has_new_term))).then(|| {
+            format!(
+                "a new leader has archived one shard after the archive of another had ended. If a snapshot of the cluster has \
+                 used this archive, the result may have the writes of both; `--until {}` has those of one",
+                Until::Millisecond(safe_ms)
+            )
+        })
     }
 
     /// For each shard, the time that the archives of all shards of its database reach. Further writes could be parts of
@@ -300,7 +409,7 @@ impl<'s> LogInventory<'s> {
         }
         let time = common_end.map_or(time, |end| end.min(time));
         let relative = dir_of(Path::new(""), shard);
-        let end = chain.end_position(self.mixed_after(base));
+        let end = chain.end_position(time.0, self.mixed_after(base));
         let mut replay = Replay { storage: self.storage, chain, end, is_member: true, found: Found::default() };
         replay.append_to(head, time, destination, &relative)?;
         let dir = destination.dir.join(relative);
