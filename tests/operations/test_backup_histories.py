@@ -510,7 +510,7 @@ def spill(node):
     assert node.call("CONFIG", "SET", "compression", "none") == b"OK"
     for _ in range(2):
         # Few entries, so that the original overtakes them.
-        node.call("EVAL", "for n = 1, 800 do redis.call('RPUSH', 'list:' .. n, ARGV[1]) end", 0, VALUE[:5000])
+        node.call("EVAL", "for n = 1, 1000 do redis.call('RPUSH', 'list:' .. n, ARGV[1]) end", 0, VALUE[:5000])
     written = len(list(node.dir.glob("journal/*.seg")))
     assert node.call("CONFIG", "SET", "maxmemory", "1mb") == b"OK"
     wait_until(lambda: written + 6 <= len(list(node.dir.glob("journal/*.seg"))), "the lists are spilled")
