@@ -13,6 +13,7 @@
 //! |---|---|
 //! | `chunk.rs` | the format of the files |
 //! | `restore.rs` | chooses a backup, and replays the archive into it |
+//! | `lineage.rs` | whether a backup has the writes of a chain, or those of a snapshot |
 //! | `shards.rs` | what differs for the shards other than 0 |
 //! | `forks.rs` | where a cluster and its snapshot may both have written |
 //! | `markers.rs` | the members that do not share the archive |
@@ -25,12 +26,14 @@
 
 pub mod chunk;
 pub mod forks;
+pub mod lineage;
 pub mod markers;
 pub mod restore;
 pub mod shards;
 pub mod verify;
 
-use self::chunk::{Chunk, Head};
+use self::chunk::{Chunk, Head, Mark};
+use self::forks::Backlog;
 use super::blob_archive::BLOBS_DIR;
 use super::error::{At, Error};
 use super::file_list::{INCOMPLETE_PATH, KEEP_PATH, LIST_PATH, STANDALONE_PATH};
@@ -178,6 +181,8 @@ pub struct Chain {
     pub begun: i64,
     /// Where its chunks start, ascending.
     pub starts: Vec<u64>,
+    /// The chunks that were archived long after their writes.
+    backlogs: Vec<Backlog>,
     /// Where and when it ends.
     pub tip: Head,
     /// Why its end is not known. `tip` is an earlier position then.
@@ -188,7 +193,7 @@ impl Chain {
     /// An empty chain that starts at the backup of the second `begun`.
     pub fn new(shard: u32, stream: u128, begun: i64) -> Chain {
         let dir = format!("{}/{stream:032x}.{}", shards::log_dir(shard), name_of(begun));
-        Chain { dir, stream, begun, starts: Vec::new(), tip: Head::default(), damage: None }
+        Chain { dir, stream, begun, starts: Vec::new(), backlogs: Vec::new(), tip: Head::default(), damage: None }
     }
 
     /// The chains of a shard, oldest first. They are not loaded yet.
@@ -212,7 +217,9 @@ impl Chain {
         // Before the list, so that the list has every chunk up to the tip.
         let tip = read_head(storage, &self.tip_path())?;
         let start = |name: &String| u64::from_str_radix(name.strip_suffix(".log")?, 16).ok();
-        self.starts = storage.list(&self.dir)?.iter().filter_map(start).collect();
+        let names = storage.list(&self.dir)?;
+        self.starts = names.iter().filter_map(start).collect();
+        self.backlogs = names.iter().filter_map(|name| Backlog::parse(name)).collect();
         (self.tip, self.damage) = (tip.unwrap_or_default(), None);
         // A writer may have stopped between a chunk and the tip, or a slow one may have written an old tip.
         for start in self.starts.iter().rev().take_while(|start| self.tip.end.position <= **start) {
@@ -263,6 +270,28 @@ impl Chain {
         backup.position().filter(|_| is_related)
     }
 
+    /// Where a recovery up to `time_ms` ends at the latest. Another cluster may have written into the archive after `mixed_after`.
+    fn end_position(&self, time_ms: i64, mixed_after: Option<i64>) -> u64 {
+        // If the chain was complete without a backlog, its writes were either not acknowledged by then, or are of a snapshot.
+        let is_doubtful = |backlog: &&Backlog| {
+            time_ms <= backlog.covered_ms || mixed_after.is_some_and(|after| after <= backlog.archived_ms)
+        };
+        self.backlogs.iter().filter(is_doubtful).map(|backlog| backlog.start).fold(self.tip.end.position, u64::min)
+    }
+
+    /// Whether its last writes are after `time_ms`, and of another term than those up to then. It is read back to `base`.
+    fn has_new_term_after(&self, storage: &Storage, base: Mark, time_ms: i64) -> bool {
+        let chunks = self.starts.iter().rev().map_while(|start| self.chunk(storage, *start).ok());
+        let mut has_later = false;
+        for chunk in chunks.take_while(|chunk| base.position < chunk.head.end.position) {
+            has_later |= chunk.batches().any(|batch| time_ms < batch.head.time.0);
+            if chunk.batches().next().is_some_and(|first| first.head.time.0 <= time_ms) {
+                return has_later && chunk.head.end.check != self.tip.end.check;
+            }
+        }
+        has_later && base.check != self.tip.end.check
+    }
+
     /// Where its first chunk starts.
     fn first(&self) -> u64 {
         self.starts.first().copied().unwrap_or(self.tip.end.position)
@@ -276,9 +305,12 @@ impl Chain {
 
     /// Whether it has the batches after `backup`.
     fn continues(&self, backup: &Backup) -> bool {
-        // A later backup may belong to another history, with the same positions.
-        let is_in_time = backup.taken * 1000 - 1 <= self.tip.until_ms;
-        is_in_time && self.position_of(backup).is_some_and(|position| position <= self.tip.end.position)
+        self.outlasts(backup) && self.position_of(backup).is_some_and(|position| position <= self.tip.end.position)
+    }
+
+    /// Whether it was still written when `backup` was taken. A later backup may belong to another history, as after a repair.
+    fn outlasts(&self, backup: &Backup) -> bool {
+        backup.taken * 1000 - 1 <= self.tip.until_ms
     }
 }
 
@@ -320,6 +352,9 @@ fn remove_unneeded_of(storage: &Storage, shard: u32, stream: u128, kept: &[Backu
         // The chunks go first, so that an interruption leaves none without its blob files.
         for start in chain.starts.iter().take_while(|start| **start < first) {
             storage.remove(&chain.chunk_path(*start))?;
+        }
+        for backlog in chain.backlogs.iter().filter(|backlog| backlog.start < first) {
+            storage.remove(&backlog.path_in(&chain))?;
         }
         let names = storage.list(&format!("{}/{BLOBS_DIR}", chain.dir))?;
         for start in names.iter().filter_map(|name| u64::from_str_radix(name, 16).ok()).filter(|start| *start < first) {
