@@ -180,13 +180,14 @@ impl Call<'_> {
         self.undo()?.cause.clone()
     }
 
-    /// Turns a version condition that is not met into an error, if the innermost transaction or script is atomic.
+    /// Whether a version condition is met. That is a choice, because a write has another version in a trial than in its run.
     ///
     /// # Errors
-    /// It is.
-    pub fn miss_version(&mut self) -> Result<(), Error> {
+    /// It is not, and the innermost transaction or script is atomic.
+    pub fn meets_version(&mut self, is_equal: bool) -> Result<bool, Error> {
         let error = Error::text("PRECONDITION the key does not have this version");
-        if self.aborts_at(&error) { Err(error) } else { Ok(()) }
+        let is_met = self.choose(is_equal);
+        if !is_met && self.aborts_at(&error) { Err(error) } else { Ok(is_met) }
     }
 
     /// Whether this error must fail the present step, although its command would report it in an ordinary reply.

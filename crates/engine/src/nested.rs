@@ -97,6 +97,8 @@ pub struct Stepped {
     pub flow: Flow,
     /// Whether the reply is an error.
     pub is_refused: bool,
+    /// The limit that has refused it, if one has.
+    pub limit: Option<Limit>,
 }
 
 impl<'c> Call<'c> {
@@ -146,7 +148,7 @@ impl<'c> Call<'c> {
         }
         let (db, reply) = (self.session.db, self.reply.since(start));
         self.observer.ran(&Inner { resolved, args, db, reply, verdict, limit, origin });
-        Stepped { flow, is_refused: verdict.is_error() }
+        Stepped { flow, is_refused: verdict.is_error(), limit }
     }
 
     /// Tells the observer what the command has deleted, unless that is undone.

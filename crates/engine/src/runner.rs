@@ -165,20 +165,23 @@ impl<'e> Runner<'e> {
         Ok(last)
     }
 
-    /// Runs the commands of a transaction and undoes them, unobserved, to learn whether a limit would abort it.
+    /// Runs the commands of a transaction and undoes them, unobserved, to learn whether a limit would abort it. Returns their
+    /// choices, for [`Call::repeat_choices`].
     ///
     /// # Errors
     /// It would.
-    pub fn try_out(&mut self, transaction: &'e Transaction) -> Result<(), Error> {
+    pub fn try_out(&mut self, transaction: &'e Transaction) -> Result<Vec<u8>, Error> {
         let (start, lookups) = (self.call.reply.mark(), self.call.tx.lookups());
         let observer = std::mem::replace(&mut self.call.observer, &());
         self.call.begin_trial(transaction.is_atomic());
+        self.call.record_choices();
         let ran = self.run_all(transaction, true, |_| {});
+        let choices = self.call.take_recorded_choices();
         self.call.abort();
         self.call.observer = observer;
         self.call.reply.rewind(start);
         self.call.tx.set_lookups(lookups);
-        ran.map(drop)
+        ran.map(|_| choices)
     }
 
     /// Ends an attempt that has changed nothing, and needs spilled values or more locks.

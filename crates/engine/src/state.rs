@@ -4,10 +4,12 @@
 //! [`Scratch::resumed`](crate::run::Scratch::resumed). Most commands have none.
 
 use crate::abort::Undo;
+use crate::choices::Choices;
 use crate::run::Retry;
 use crate::scripts::run::Located;
 use crate::staging::StagedBodies;
 use std::any::Any;
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 
 /// The state of one command, or of one EXEC.
@@ -35,6 +37,8 @@ pub struct CommandState {
     pub(crate) full_dbs: u16,
     /// Set while its changes can be undone.
     pub(crate) undo: Option<Undo>,
+    /// Set in a trial, and in the run that repeats it.
+    pub(crate) choices: Option<RefCell<Choices>>,
 }
 
 impl CommandState {

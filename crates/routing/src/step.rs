@@ -7,7 +7,8 @@
 //! changes   time effects notice*
 //! notice    class name key | 0 channel message | 1 shard_channel message
 //! ```
-//! Numbers are varints, and strings have their length in front.
+//! Numbers are varints, and strings have their length in front. If bit 3 of `flags` is set, the last command is `ECHO choices`. A
+//! release that knows no choices runs it, and its coordinator ignores the further reply.
 //!
 //! | request | its payload | that of the receipt | the number |
 //! |---|---|---|---|
@@ -16,6 +17,7 @@
 //! | `Prepare`, `Run`, `Apply` | changes, if any | the error of the consistency level, if any | |
 //! | `Read`, `Validate` | | | changes with the keys |
 
+use crate::call::Call;
 use base::codec::{put_bytes, put_varint, put_varint_signed};
 use base::{DbId, Reader, TimeMs, Truncated};
 use keyspace::Event;
@@ -24,9 +26,12 @@ use keyspace::tx::read_keyed_effect;
 use parking_lot::Mutex;
 use sharding::transactions::{Request, Status};
 use std::collections::BTreeSet;
+use wire::args::Ranges;
 
 /// The names of events and the texts of refusals are far fewer and shorter than this.
 const INTERNED_MAX: usize = 1024;
+/// The flag of work whose last command carries the choices.
+const HAS_CHOICES: u8 = 1 << 3;
 
 /// One step of a transaction.
 #[derive(Clone, Debug)]
@@ -71,6 +76,8 @@ pub struct Work<'w> {
     pub changes: &'w [u8],
     /// The commands, as in a call.
     pub commands: &'w [u8],
+    /// What the commands have chosen in their trial, such as the members that SPOP takes.
+    pub choices: &'w [u8],
 }
 
 /// What commands have done to copies.
@@ -164,10 +171,18 @@ impl<'w> Work<'w> {
     /// The form that an intent stores.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = vec![self.db.0, self.flags.iter().rev().fold(0, |bits, flag| bits << 1 | u8::from(*flag))];
+        let mut echo = Vec::new();
+        if !self.choices.is_empty() {
+            out[1] |= HAS_CHOICES;
+            Call::put_command(&mut echo, "echo", [self.choices].into_iter());
+        }
         put_varint(&mut out, self.client);
-        for bytes in [self.user, self.rules, self.changes, self.commands] {
+        for bytes in [self.user, self.rules, self.changes] {
             put_bytes(&mut out, bytes);
         }
+        put_varint(&mut out, (self.commands.len() + echo.len()) as u64);
+        out.extend_from_slice(self.commands);
+        out.append(&mut echo);
         out
     }
 
@@ -179,7 +194,20 @@ impl<'w> Work<'w> {
             return Err(Truncated);
         };
         let flags = std::array::from_fn(|bit| bits >> bit & 1 == 1);
-        Ok(Work { db, flags, client, user, rules, changes, commands })
+        let (commands, choices) = if bits & HAS_CHOICES == 0 { (commands, &[][..]) } else { split_choices(commands)? };
+        Ok(Work { db, flags, client, user, rules, changes, commands, choices })
+    }
+}
+
+/// Returns all commands but the last, and the argument of that.
+fn split_choices(commands: &[u8]) -> Result<(&[u8], &[u8]), Truncated> {
+    let (mut reader, mut ranges) = (Reader::new(commands), Ranges::new());
+    loop {
+        let command = Call::read_command(&mut reader, &mut ranges)?;
+        if reader.is_empty() {
+            let choices_bytes = ranges.args(command).nth(1).ok_or(Truncated)?.len();
+            return Ok((&commands[..commands.len() - command.len()], &command[command.len() - choices_bytes..]));
+        }
     }
 }
 

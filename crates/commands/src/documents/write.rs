@@ -81,7 +81,9 @@ fn try_put(call: &mut Call<'_>, mode: Mode, event: &'static str) -> Result<bool,
         Some(entry) if entry.kind() != Kind::Json => return Err(Error::WrongType),
         entry => entry.map(|entry| entry.version().0),
     };
-    if conditions.version.is_some_and(|wanted| wanted != version.unwrap_or(0)) {
+    if let Some(wanted) = conditions.version
+        && !call.meets_version(wanted == version.unwrap_or(0))?
+    {
         return Ok(false);
     }
     // A spilled document is not read only to be replaced.

@@ -257,7 +257,7 @@ pub fn image_of(object: Object, now: TimeMs) -> Result<Option<(Kind, Vec<u8>)>, 
 fn decoded(call: &Call<'_>, payload: &[u8]) -> Result<Object, Error> {
     let is_relaxed = || call.host.setting("rdb-version-check").is_some_and(|check| check == "relaxed");
     let object = match rdb::decode_dump_within(payload, RESTORED_BYTES_MAX, Versions::Known) {
-        Err(DumpError::VersionOrChecksum) if is_relaxed() => {
+        Err(DumpError::VersionOrChecksum) if call.choose(is_relaxed()) => {
             rdb::decode_dump_within(payload, RESTORED_BYTES_MAX, Versions::Any)
         }
         object => object,

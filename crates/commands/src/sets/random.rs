@@ -18,6 +18,7 @@ use keyspace::Event;
 use keyspace::set::{Member, Set, SetForm};
 use smallvec::SmallVec;
 use std::collections::HashSet;
+use std::ops::Deref;
 
 /// Most members of one SRANDMEMBER with repetition. Without this limit, a small command could produce a huge reply.
 const REPEATED_COUNT_MAX: usize = 16 << 20;
@@ -61,7 +62,10 @@ fn pop_one(call: &mut Call<'_>) -> Result<Flow, Error> {
         call.reply.null();
         return Ok(Flow::Done);
     };
-    let member = SmallVec::<[u8; 64]>::from_slice(&member);
+    let mut member = SmallVec::<[u8; 64]>::from_slice(&member);
+    if let Some([chosen]) = call.choose_names(std::iter::once(&member[..])).as_deref() {
+        member = SmallVec::from_slice(chosen);
+    }
     call.tx.set_remove(key, std::iter::once(&member[..]))?;
     call.notify(Event::Set, "spop", key);
     call.notify_if_gone(key);
@@ -79,8 +83,11 @@ fn pop_many(call: &mut Call<'_>) -> Result<Flow, Error> {
         return Ok(Flow::Done);
     };
     let takes_all = set.len() <= count;
-    let names = Names::of(&different(set, count, &mut random));
+    let mut names = Names::of(&different(set, count, &mut random));
     if !takes_all {
+        if let Some(chosen) = call.choose_names(names.iter()) {
+            names = Names::of(&chosen);
+        }
         call.ensure_room(names.bytes.len() + names.ends.len() * base::codec::VARINT_BYTES_MAX)?;
     }
     call.reply.set(names.iter().len());
@@ -104,7 +111,7 @@ struct Names {
 }
 
 impl Names {
-    fn of(members: &[Member<'_>]) -> Names {
+    fn of(members: &[impl Deref<Target = [u8]>]) -> Names {
         let mut names = Names { bytes: Vec::new(), ends: Vec::with_capacity(members.len()) };
         for member in members {
             names.bytes.extend_from_slice(member);

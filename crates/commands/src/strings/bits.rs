@@ -110,7 +110,7 @@ pub static COMMANDS: &[Spec] = &[
 
 /// The number of a bit. It must be below eight times the length of the longest possible string.
 pub(crate) fn bit_offset(call: &Call<'_>, offset: Option<i64>) -> Result<u64, Error> {
-    let is_within = |offset: &u64| is_length_allowed(call.host, (*offset >> 3) as usize + 1);
+    let is_within = |offset: &u64| is_length_allowed(call, (*offset >> 3) as usize + 1);
     let offset = offset.and_then(|offset| u64::try_from(offset).ok()).filter(is_within);
     offset.ok_or(Error::text("ERR bit offset is not an integer or out of range"))
 }

@@ -23,14 +23,14 @@ pub(crate) fn limit_bytes(host: &dyn Host) -> usize {
 }
 
 /// Whether a command may create a string of `bytes` bytes. Reads the setting only if necessary.
-pub(crate) fn is_length_allowed(host: &dyn Host, bytes: usize) -> bool {
-    bytes <= LIMIT_BYTES_MIN || bytes <= limit_bytes(host)
+pub(crate) fn is_length_allowed(call: &Call<'_>, bytes: usize) -> bool {
+    bytes <= LIMIT_BYTES_MIN || call.choose(bytes <= limit_bytes(call.host))
 }
 
 /// Checks that a command may create a string of `bytes` bytes. `None` is a length that overflows.
-fn ensure_length(host: &dyn Host, bytes: Option<usize>) -> Result<(), Error> {
+fn ensure_length(call: &Call<'_>, bytes: Option<usize>) -> Result<(), Error> {
     match bytes {
-        Some(bytes) if is_length_allowed(host, bytes) => Ok(()),
+        Some(bytes) if is_length_allowed(call, bytes) => Ok(()),
         _ => Err(Error::text("ERR string exceeds maximum allowed size (proto-max-bulk-len)")),
     }
 }
@@ -63,9 +63,6 @@ fn set_with_options(call: &mut Call<'_>) -> Result<Flow, Error> {
     }
     let found = call.tx.find(key);
     let holds = condition_holds(call, key, found, options.condition)?;
-    if !holds && matches!(options.condition, Condition::Version(_)) {
-        call.miss_version()?;
-    }
     match (holds, options.get) {
         (_, true) => {}
         (true, false) => call.reply.ok(),
@@ -92,7 +89,9 @@ fn condition_holds(
         Condition::Absent => found.is_none(),
         Condition::Present => found.is_some(),
         Condition::Value(comparison, operand) => comparison.is_met(call, key, operand)?,
-        Condition::Version(wanted) => found.map_or(0, |found| call.tx.entry(found).version().0) == wanted,
+        Condition::Version(wanted) => {
+            call.meets_version(found.map_or(0, |found| call.tx.entry(found).version().0) == wanted)?
+        }
     })
 }
 
@@ -209,10 +208,7 @@ pub(crate) fn delifver(call: &mut Call<'_>) -> Result<Flow, Error> {
     let key = call.arg(1);
     let wanted = parse_u64(call.arg(2)).ok_or(Error::NotInteger)?;
     let is_equal = call.tx.find(key).is_some_and(|found| call.tx.entry(found).version().0 == wanted);
-    if !is_equal {
-        call.miss_version()?;
-    }
-    let is_deleted = is_equal && call.tx.delete(key);
+    let is_deleted = call.meets_version(is_equal)? && call.tx.delete(key);
     if is_deleted {
         call.notify(Event::Generic, "del", key);
     }
@@ -288,7 +284,7 @@ pub(crate) fn append(call: &mut Call<'_>) -> Result<Flow, Error> {
     match old {
         None => call.tx.put_string(key, value, None),
         Some(old) => {
-            ensure_length(call.host, Some(bytes))?;
+            ensure_length(call, Some(bytes))?;
             call.tx.patch_string(key, old, value)?;
         }
     }
@@ -304,7 +300,7 @@ pub(crate) fn setrange(call: &mut Call<'_>) -> Result<Flow, Error> {
     let mut bytes = call.tx.string(key)?.map_or(0, |string| string.bytes().len());
     if !value.is_empty() {
         let end = offset.checked_add(value.len());
-        ensure_length(call.host, end)?;
+        ensure_length(call, end)?;
         ensure_gap_fits(&call.reply, &mut call.tx, key, offset)?;
         call.tx.patch_string(key, offset, value)?;
         call.notify(Event::String, "setrange", key);

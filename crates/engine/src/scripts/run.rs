@@ -410,7 +410,7 @@ fn run_program(call: &mut Call<'_>, spec: &Spec, program: &Program<'_>) -> Resul
     let (protocol, db) = (call.reply.protocol(), call.session.db);
     let command = call.args;
     let (may_write, is_atomic) = (!read_only && !flags.has(ScriptFlags::NO_WRITES), flags.has(ScriptFlags::ATOMIC));
-    if may_write && (is_atomic || call.mode != Mode::Prepared) {
+    if may_write {
         call.begin_undo(false);
     }
     let start = (is_atomic && call.is_undoable()).then(|| call.savepoint());
@@ -441,9 +441,6 @@ fn run_program(call: &mut Call<'_>, spec: &Spec, program: &Program<'_>) -> Resul
         (Ok(()), _) => call.reply.script_result(reply),
         (Err(_), Some(start)) => call.roll_back(&start),
         (Err(_), None) => {}
-    }
-    if call.mode == Mode::Prepared {
-        call.end_undo();
     }
     give_back(of_thread);
     outcome.map(|()| Flow::Done)

@@ -91,19 +91,23 @@ impl Tx<'_> {
 
     /// Applies an effect that [`read_keyed_effect`] has returned, in the selected database. The transaction must have a change
     /// already, so that a spilled value is read under its locks.
-    pub fn apply_copied(&mut self, key: &[u8], effect: &[u8]) {
-        assert!(self.has_changes() && !self.is_undoable, "a prepared transaction cannot be refused");
+    ///
+    /// # Errors
+    /// There is a savepoint, and the value cannot be read. Without one, that stops the journal.
+    pub fn apply_copied(&mut self, key: &[u8], effect: &[u8]) -> Result<(), Stop> {
+        assert!(self.has_changes(), "a prepared transaction cannot be repeated");
         if LIBRARY_DB <= effect[1] {
             // All other effects on annotations follow from those on their keys.
             if let Ok((_, Effect::PutString { value, .. })) = Effect::decode(&mut Reader::new(effect)) {
                 self.put_media_type(key, value);
             }
-            return;
+            return Ok(());
         }
-        self.peek_value(key).expect("after a change, a value that cannot be read stops the journal");
+        self.peek_value(key)?;
         self.change(key, |out, db| {
             out.extend([effect[0], db]);
             out.extend_from_slice(&effect[2..]);
         });
+        Ok(())
     }
 }

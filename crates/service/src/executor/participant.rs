@@ -6,8 +6,10 @@
 //! Deliberately not here: the protocol (`sharding::transactions`), and commands on copies (`scratch.rs`).
 //!
 //! # Invariants
-//! - `Prepare` and `Run` try the commands out and undo them. So a limit aborts the transaction before the decision.
-//! - `Apply` checks nothing. Its result depends only on the intent and on the locked keys.
+//! - `Prepare` tries the commands out and undoes them, and `Run` undoes them if they fail. So a limit aborts the transaction before
+//!   the decision.
+//! - `Apply` checks nothing. Its changes depend only on the locked keys and on the intent, which has the choices of the trial.
+//! - Only `Run` and `Read` get commands without keys. So no intent has a script.
 //! - Every answer that depends on keys passes the gate, also a refusal. Other shards commit work that is based on it.
 
 use super::observe::NestedObserver;
@@ -27,7 +29,7 @@ use engine::run::{Resolved, resolve_internal};
 use engine::runner::{self, Runner};
 use engine::table;
 use engine::transaction::Transaction;
-use engine::{Error, Flags, refuse};
+use engine::{Error, Flags, Limit, refuse};
 use env::Clock;
 use futures_util::FutureExt;
 use keyspace::events::Notice;
@@ -394,39 +396,43 @@ impl<'t> Task<'t> {
         progress: &mut Progress<'_>,
     ) -> Result<Receipt, Stop> {
         let (request, now, start) = (&self.step.request, runner.call.tx.now(), runner.call.reply.mark());
-        let mut participant = server.transactions.participant.lock();
         ensure_served(&runner.call.tx, &request.slots)?;
+        let mut intent = Vec::new();
         if matches!(request.kind, Kind::Prepare | Kind::Run) {
-            let time = participant.lock_of(request.id()).map_or(now, |(_, time)| time).max(self.changes.time);
+            let locked_at = server.transactions.participant.lock().lock_of(request.id()).map(|(_, time)| time);
+            let time = locked_at.unwrap_or(now).max(self.changes.time);
             runner.call.tx.set_time(time);
             self.check(&mut runner.call)?;
-            if self.needs_trial() {
-                runner.call.follow_session();
-                runner.try_out(&self.commands)?;
+            if request.kind == Kind::Prepare {
+                intent = self.prepare(runner)?;
             }
             runner.call.tx.set_time(now);
+            if request.kind == Kind::Run && (locked_at.is_some() || progress.ticket.is_some()) {
+                self.go_back(&mut runner.call, time, !request.shards.is_empty());
+                self.run_or_abort(runner, progress.ends)?;
+            }
         }
-        if request.kind != Kind::Lock {
+        if request.kind == Kind::Apply {
             runner.decide();
         }
-        let call = &mut runner.call;
+        let (call, mut participant) = (&mut runner.call, server.transactions.participant.lock());
         if let Some(ticket) = progress.ticket.take() {
             participant.hold(request, ticket, now, progress.sender);
         }
-        let intent = if request.kind == Kind::Prepare { self.intent(call) } else { Vec::new() };
         let step = participant.handle(request, &intent, self.first_key());
         drop(participant);
         progress.ticket = step.released;
-        if let Some(time) = step.runs_at.map(|time| time.max(self.changes.time)) {
+        assert!(step.runs_at.is_some() || !call.tx.has_changes(), "only work that has its lock has run");
+        let runs_at = step.runs_at.filter(|_| request.kind != Kind::Run).map(|time| time.max(self.changes.time));
+        if let Some(time) = runs_at {
             self.go_back(call, time, !step.rows.is_empty());
         }
         for (name, value) in &step.rows {
             call.tx.set_catalog_row(name, value.as_deref());
         }
         let mut receipt = Receipt { statuses: step.statuses, ..Receipt::new(Status::Done) };
-        if step.runs_at.is_some() {
-            assert!(server.node.keyspace.slot_locks.is_used(), "work runs while its slots are locked");
-            self.run(call, progress.ends);
+        if runs_at.is_some() {
+            self.run(server, call, progress.ends)?;
             (receipt.number, receipt.payload) = copy_keys(call, &self.copied, self.step.number)?;
         }
         if let Some(ticket) = progress.ticket.as_ref().filter(|_| call.tx.has_changes()) {
@@ -465,7 +471,12 @@ impl<'t> Task<'t> {
         if self.watched.is_some_and(|watched| exec::has_changed(watched, &mut call.tx)) {
             return Err(Stop::Changed);
         }
-        let bytes = self.work.commands.len() + self.work.changes.len();
+        self.check_room(call, 0)
+    }
+
+    /// Checks the size of the work with its choices.
+    fn check_room(&self, call: &engine::Call<'_>, choices_bytes: usize) -> Result<(), Stop> {
+        let bytes = self.work.commands.len() + self.work.changes.len() + choices_bytes;
         if STRING_BYTES_MAX < bytes {
             return Err(
                 refuse!(Size: "ERR a transaction over several slots may write {STRING_BYTES_MAX} bytes at most").into(),
@@ -479,7 +490,7 @@ impl<'t> Task<'t> {
     }
 
     /// False for the parts of MSET and DEL, which only a quota can refuse once [`Task::check`] has passed.
-    fn needs_trial(&self) -> bool {
+    fn may_abort(&self) -> bool {
         let is_plain = |Resolved { spec, .. }| {
             spec.flags.has(Flags::BLIND)
                 && spec.flags.has(Flags::WRITE)
@@ -488,7 +499,18 @@ impl<'t> Task<'t> {
         self.commands.commands().any(|(resolved, _)| engine::quotas::has_database_quotas() || !is_plain(resolved))
     }
 
-    fn intent(&self, call: &engine::Call<'_>) -> Vec<u8> {
+    /// Tries the commands out, and returns the intent.
+    fn prepare(&'t self, runner: &mut Runner<'t>) -> Result<Vec<u8>, Stop> {
+        if !self.may_abort() {
+            return Ok(self.intent(&runner.call, &[]));
+        }
+        runner.call.follow_session();
+        let choices = runner.try_out(&self.commands)?;
+        self.check_room(&runner.call, choices.len())?;
+        Ok(self.intent(&runner.call, &choices))
+    }
+
+    fn intent(&self, call: &engine::Call<'_>, choices: &[u8]) -> Vec<u8> {
         let (session, mut atomic) = (&*call.session, Vec::new());
         // ATOMIC comes last and matters only to the trial. The next leader may be of a release that lacks it.
         if self.commands.is_atomic() {
@@ -501,6 +523,7 @@ impl<'t> Task<'t> {
             client: session.id,
             user: session.user.name(),
             rules: &session.user.encode_rules(),
+            choices,
             ..self.work
         }
         .encode()
@@ -511,12 +534,42 @@ impl<'t> Task<'t> {
         named.or(self.changes.effects.first().map(|(key, _)| *key)).unwrap_or_default()
     }
 
-    fn run(&'t self, call: &mut engine::Call<'t>, ends: &mut Vec<usize>) {
+    /// Does the work of a `Run`, which nothing has decided yet. So it needs no trial.
+    fn run_or_abort(&'t self, runner: &mut Runner<'t>, ends: &mut Vec<usize>) -> Result<(), Error> {
+        if self.may_abort() {
+            runner.call.begin_undo(self.commands.is_atomic());
+        }
+        self.apply_changes(&mut runner.call).inspect_err(|_| runner.call.abort())?;
+        runner.run_all(&self.commands, false, |end| ends.push(end)).inspect_err(|_| ends.clear())?;
+        runner.call.end_undo();
+        Ok(())
+    }
+
+    /// Does the work of a `Lock` or an `Apply`, which is never undone.
+    fn run(&'t self, server: &Server, call: &mut engine::Call<'t>, ends: &mut Vec<usize>) -> Result<(), Error> {
+        self.apply_changes(call)?;
+        call.repeat_choices(self.work.choices);
+        let start = call.reply.mark();
+        for (resolved, args) in self.commands.commands() {
+            let is_damaged = call.step(resolved, args, Origin::Queue).limit == Some(Limit::Damage);
+            if is_damaged && self.step.request.kind == Kind::Apply && resolved.spec.flags.has(Flags::WRITE) {
+                // The intent stays, so a member with intact pages applies all of it.
+                let source = "a decided transaction needs a page that cannot be read".into();
+                let stopped = server.node.journal.stop(journal::Error::Visitor { at: journal::Position::ZERO, source });
+                panic!("a decided transaction cannot be applied: {stopped}");
+            }
+            ends.push(call.reply.since(start).len());
+        }
+        Ok(())
+    }
+
+    fn apply_changes(&self, call: &mut engine::Call<'_>) -> Result<(), Error> {
+        assert!(call.tx.keyspace().slot_locks.is_used(), "work runs while its slots are locked");
         if !self.changes.effects.is_empty() && !call.tx.has_changes() {
             call.tx.set_catalog_row(MARK_ROW, Some(b"0"));
         }
         for (key, effect) in &self.changes.effects {
-            call.tx.apply_copied(key, effect);
+            call.tx.apply_copied(key, effect)?;
         }
         for notice in &self.changes.notices {
             match notice {
@@ -527,10 +580,6 @@ impl<'t> Task<'t> {
                 }
             }
         }
-        let start = call.reply.mark();
-        for (resolved, args) in self.commands.commands() {
-            call.step(resolved, args, Origin::Queue);
-            ends.push(call.reply.since(start).len());
-        }
+        Ok(())
     }
 }
