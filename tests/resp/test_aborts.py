@@ -96,9 +96,9 @@ class Place:
         self.ok("PUBLISH", "news", "late")
         assert self.listener.read()[-1] == b"late", cell
 
-    def check_amid_failovers(self, failing, code):
+    def check_amid_failovers(self, ways, failing, code):
         """A full disk and damage make a leader hand over. The counter stays 7 in every attempt, also in an interrupted one."""
-        for way in WAYS:
+        for way in ways:
 
             def is_checked(way=way):
                 self.connect()
@@ -168,15 +168,16 @@ def memory(place):
 
 
 def full_disk(places, disks):
-    """RENAME adds no data, so nothing refuses it in advance. But its record is larger than the room that the journal has."""
+    """RENAME adds no data, so nothing refuses it in advance. But its record is larger than all the space that a node can free."""
     for place in places:
-        place.ok("MSET", place.counter, 7, place.subject, MEGABYTE * 3)
-    for disk in disks:
-        disk.fill()
+        place.ok("SET", place.counter, 7)
+        place.ok("SETRANGE", place.subject, 16_000_000, "x")
     for place in places:
+        for disk in disks:
+            disk.fill()
         place.change, moved = "DEL", f"{{{place.subject}}}moved"
-        place.check_amid_failovers(["RENAME", place.subject, moved], "MISCONF.*no space left")
-        place.check_amid_failovers(["MSET", place.counter, "8", place.subject, "x" * 3_000_000], "MISCONF|previous errors")
+        place.check_amid_failovers(WAYS, ["RENAME", place.subject, moved], "MISCONF.*no space left")
+        place.check_amid_failovers([alone], ["COPY", place.subject, place.counter, "REPLACE"], "MISCONF")
 
 
 def database_quota(place):
@@ -231,7 +232,8 @@ def store_precious(places):
 
 
 def overwrite(path, offset, data):
-    with path.open("r+b") as segment:
+    """A checkpoint may have deleted the file."""
+    with contextlib.suppress(FileNotFoundError), path.open("r+b") as segment:
         segment.seek(offset)
         segment.write(data)
 
@@ -258,7 +260,7 @@ def spill(cluster, node):
 
 def damage(place):
     for failing in (["GET", place.subject], ["APPEND", place.subject, "x"], ["RENAME", place.subject, place.counter]):
-        place.check_amid_failovers(failing, "could not be read")
+        place.check_amid_failovers(WAYS, failing, "could not be read")
 
 
 def other_shard(place):
@@ -455,6 +457,7 @@ def test_a_new_leader_repeats_the_choices_of_the_trial(start_cluster):
         preparing.stop()
         signal.call("SUBSCRIBE", "go")
         assert client.read()[2] == 1
+    wait_until(lambda: place.ok("EXISTS", long), "the new leader serves", ignore=Interrupted)
     assert [place.ok("SMEMBERS", key) for key in sets] == [[b"1"]] * 4
     assert (place.ok("GET", place.subject), place.ok("STRLEN", long)) == (b"2", (2 << 20) + 1)
 
@@ -464,11 +467,16 @@ def test_a_page_that_is_damaged_after_the_trial_stops_the_member(start_cluster):
     flags = "--partitions 2 --busy-reply-threshold 10 --compression none --maxmemory 1 --collection-page-bytes 512"
     cluster = with_shards(start_cluster(flags, size=1))
     (node,), (first, second) = cluster.nodes, ordered_shards(cluster)
-    place, value = Place(lambda: node, 1, (key_in(first), key_in(second))), os.urandom(200)
-    place.ok("HSET", place.subject, "field", value, *(os.urandom(100) for _ in range(20_000)))
-    other = f"{{{place.subject}}}other"
-    with prepare(place, first, lambda: [("INCR", other), ("HSETNX", place.subject, "field", 1)]) as client:
-        wait_until(lambda: int(node.info("memory")["used_memory"]) < 1 << 20, "the pages have left memory")
+    place, value = Place(lambda: node, 1, (key_in(first), key_in(second))), os.urandom(2000)
+    other, copy = (f"{{{place.subject}}}{name}" for name in ("other", "copy"))
+
+    def has_spilled():
+        return int(node.info("memory")["used_memory"]) < 2 << 20
+
+    place.ok("HSET", place.subject, *(word for field in range(2000) for word in (field, value)))
+    wait_until(has_spilled, "half of the pages have left memory")
+    with prepare(place, first, lambda: [("INCR", other), ("COPY", place.subject, copy)]) as client:
+        wait_until(has_spilled, "they have left it again")
         damaged = damage_value(node, value)
         place.listener.send(encode("SUBSCRIBE", "go"))
         with pytest.raises(ConnectionError):
@@ -480,6 +488,7 @@ def test_a_page_that_is_damaged_after_the_trial_stops_the_member(start_cluster):
     wait_until_settled(cluster)
     place.connect()
     assert place.ok("MGET", place.counter, other) == [b"1", b"1"]
+    assert place.ok("HLEN", copy) == 2000
 
 
 def test_other_sizes_abort(server):
