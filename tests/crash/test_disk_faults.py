@@ -288,6 +288,22 @@ def test_every_node_stays_ready_when_all_disks_are_full(start_cluster):
 
 @needs_disk
 @pytest.mark.netns
+def test_a_leader_with_room_leaves_the_space_of_full_followers_to_deletions(start_cluster):
+    cluster = start_cluster(FLAGS, disk_bytes=DISK_BYTES).prevent_elections()
+    leader = cluster.leader()
+    assert request(leader, "PUT", "") < 300
+    assert {leader.call("SET", number, LARGE) for number in range(40)} == {b"OK"}
+    for follower in set(cluster.nodes) - {leader}:
+        follower.disk.fill()
+    for follower in set(cluster.nodes) - {leader}:
+        wait_until(lambda follower=follower: "no space left" in follower.log(), "the follower finds the fault")
+    wait_until(lambda: "no space left" in str(leader.call("SET", "small", 1)), "the leader refuses", timeout=HAND_OVER_SECONDS)
+    assert (leader.call("GET", 0), leader.call("DEL", 0), leader.call("FLUSHALL")) == (LARGE, 1, b"OK")
+    wait_for_writes(leader, RESUME_SECONDS)
+
+
+@needs_disk
+@pytest.mark.netns
 def test_deleting_a_blob_needs_no_inode(start_server):
     with on_own_disk(start_server) as server:
         assert request(server, "PUT", "/blob", LARGE) < 300

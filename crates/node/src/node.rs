@@ -371,7 +371,9 @@ impl Node {
             return Some(self.memory.refusal());
         }
         let is_relieved = || self.cluster.as_ref().is_some_and(|cluster| !cluster.refuses_growth());
-        (self.journal.refusal().is_some() && !is_relieved()).then(|| Shortage::of_journal(&self.journal))
+        let is_full = self.journal.refusal().is_some() && !is_relieved();
+        (is_full || self.cluster.as_ref().is_some_and(|cluster| cluster.needs_full_follower()))
+            .then(|| Shortage::of_journal(&self.journal))
     }
 
     /// A random number. Fast, but predictable: not for secrets.

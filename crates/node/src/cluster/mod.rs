@@ -166,6 +166,8 @@ pub struct Cluster {
     uncommitted_tail: UncommittedTail,
     /// Whether the disk is full and a leadership transfer would not help.
     refuses_growth: AtomicBool,
+    /// Whether this node leads, and no write commits without a follower whose disk is full.
+    needs_full_follower: AtomicBool,
     /// The journal position up to which the live state is applied. A checkpoint begins there, unless this node serves.
     applied_end: AtomicU64,
     /// The last entry that the applier has finished.
@@ -227,6 +229,7 @@ impl Cluster {
             loads_outdated: AtomicU64::new(0),
             uncommitted_tail: UncommittedTail::default(),
             refuses_growth: AtomicBool::new(false),
+            needs_full_follower: AtomicBool::new(false),
             applied_end: AtomicU64::new(Position::ZERO.to_raw()),
             applied_index: AtomicU64::new(0),
             maintenance: Mutex::default(),
@@ -444,6 +447,11 @@ impl Cluster {
     /// they use the remaining space.
     pub(crate) fn refuses_growth(&self) -> bool {
         self.refuses_growth.load(Ordering::Relaxed)
+    }
+
+    /// Whether commands that add data are refused, so that a follower keeps its remaining space for deletions.
+    pub(crate) fn needs_full_follower(&self) -> bool {
+        self.needs_full_follower.load(Ordering::Relaxed)
     }
 
     pub(crate) fn applied_end(&self) -> Position {
