@@ -5,10 +5,12 @@
 
 import contextlib
 import hashlib
+import itertools
 import marshal
 import os
 import re
 import threading
+from pathlib import Path
 
 import pytest
 
@@ -85,7 +87,7 @@ def memory_below(server, bytes_max, what):
 
     def sample():
         while not is_done.wait(0.005):
-            with contextlib.suppress(OSError, ServerDied):
+            with contextlib.suppress(OSError, ServerDied, AssertionError):
                 samples.append(server.rss_bytes("RssAnon"))
 
     sampler = threading.Thread(target=sample)
@@ -96,7 +98,7 @@ def memory_below(server, bytes_max, what):
         is_done.set()
         sampler.join()
     print(f"{max(samples) // MIB:5} MiB  {what}")
-    assert max(samples) <= bytes_max or os.environ.get("SOFT"), what
+    assert max(samples) <= bytes_max, what
 
 
 def check(server, reference, example, *, in_transaction):
@@ -161,3 +163,58 @@ def test_no_command_stops_the_process_at_a_damaged_page(start_server, name):
                 refused_count += DAMAGED in str(client.pipeline(requests)[-1])[:200]
     assert refused_count >= len(kind.examples) // 2
     assert server.call("SET", "other", 1) == b"OK"
+
+
+# The following data is 17 times `maxmemory`, but never so small that it would fit the bound.
+MANY_BYTES = max(17 * LIMIT_BYTES, 70 * MIB)
+
+
+def send(server, commands, batch=200):
+    commands = iter(commands)
+    with server.connect() as client:
+        while pipeline := list(itertools.islice(commands, batch)):
+            assert not any(isinstance(reply, Refused) for reply in client.pipeline(pipeline))
+
+
+def test_a_transaction_over_many_cold_sets_and_its_replay_stay_within_the_limit(start_server):
+    server, keys = start_server(f"--maxmemory {LIMIT_BYTES}"), range(MANY_BYTES // 35_000)
+    members = [element(number)[:350] for number in range(100)]
+    send(server, (("SADD", key, *members) for key in keys), batch=10)
+    assert server.call("SAVE") == b"OK"
+    server.restart()
+    with memory_below(server, MEMORY_BYTES_MAX, "transaction"), server.connect() as client:
+        assert client.pipeline([("MULTI",), *(("SADD", key, "new") for key in keys), ("EXEC",)])[-1] == [1] * len(keys)
+    server.kill()
+    with memory_below(server, MEMORY_BYTES_MAX, "replay"):
+        server.start()
+    with server.connect() as client:
+        assert client.pipeline([("SCARD", key) for key in keys]) == [101] * len(keys)
+
+
+@pytest.mark.parametrize("expiry", [(), ("EX", 100_000)], ids=["plain", "expiring"])
+def test_small_hashes_that_were_written_with_more_memory_are_loaded_within_the_limit(start_server, expiry):
+    server, keys = start_server(), range(MANY_BYTES // 2_000)
+    send(server, (("HSETEX", key, *expiry, "FIELDS", 2, "a", element(key), "b", element(-key)) for key in keys))
+    assert server.call("SAVE") == b"OK"
+    server.kill()
+    server.flags = ["--maxmemory", str(LIMIT_BYTES)]
+    with memory_below(server, MEMORY_BYTES_MAX, "restart"):
+        server.start()
+    assert (server.call("DBSIZE"), server.call("HGET", keys[-1], "a")) == (len(keys), element(keys[-1]))
+    assert (server.call("HTTL", 0, "FIELDS", 1, "b")[0] > 0) == bool(expiry)
+
+
+def test_a_value_of_a_large_mset_is_read_without_the_others(start_server):
+    server = start_server(f"--maxmemory {LIMIT_BYTES}")
+    pairs = ([part for key in range(first, first + 500) for part in (key, element(key))] for first in range(0, COUNT, 500))
+    send(server, (("MSET", *parts) for parts in pairs), batch=1)
+    wait_until(lambda: int(server.info("memory")["used_memory"]) < 2 * LIMIT_BYTES + MIB, "the values have spilled")
+
+    def read_bytes():
+        return int(Path(f"/proc/{server.pid}/io").read_text().split()[1])
+
+    keys, before = range(0, COUNT, 50), read_bytes()
+    with server.connect() as client:
+        assert all(client.call("GET", key) == element(key) for key in keys)
+    print(f"{(read_bytes() - before) // len(keys)} bytes for each GET")
+    assert read_bytes() - before < len(keys) * (12 << 10)

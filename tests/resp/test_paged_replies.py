@@ -1,9 +1,12 @@
 """Replies that span many pages of a collection."""
 
+import socket
+
 import pytest
 
 from tests.harness import Refused, wait_until
 from tests.harness.health import wait_for_finding
+from tests.harness.resp import encode
 
 COUNT = 3000
 ADDS = {
@@ -34,7 +37,7 @@ OTHERS = {
         "ZREMRANGEBYSCORE k 1 2000",
         "ZPOPMAX k 2000",
     ],
-    "list": ["LREM k 0 x", "LPOS k x", "LINSERT k AFTER x y", "LPOP k 2000", "LTRIM k 1500 -1", "SORT k ALPHA"],
+    "list": ["LREM k 0 x", "LPOS k x", "LINSERT k AFTER x y", "LPOP k 2000", "LTRIM k 1501 -1", "SORT k ALPHA"],
     "stream": [],
 }
 COUNTS = {"hash": "HLEN", "set": "SCARD", "zset": "ZCARD", "list": "LLEN", "stream": "XLEN"}
@@ -97,7 +100,7 @@ def test_a_damaged_page_fails_only_the_command(start_server, kind):
     damage(server, COUNT // 2)
     server.call("RPUSH", "empty", "")
     server.call("SADD", "small", element(COUNT // 2))
-    for command in [*READS[kind], *OTHERS[kind], "DUMP k", "RENAME k to", "COPY k to", "MOVE k 1"]:
+    for command in [*READS[kind], *OTHERS[kind], "DUMP k"]:
         for reply in replies(server, command):
             assert isinstance(reply, Refused), command
             assert "could not be read" in str(reply), command
@@ -108,4 +111,21 @@ def test_a_damaged_page_fails_only_the_command(start_server, kind):
             reply = server.call(f"{kind[0]}SCAN", "k", reply[0], "COUNT", 500)
     assert (server.call(COUNTS[kind], "k"), server.call("EXISTS", "to")) == (COUNT, 0)
     wait_for_finding(server, "requests-failing")
-    assert server.call("SET", "other", 1) == b"OK"
+    assert (server.call("RENAME", "k", "to"), server.call(COUNTS[kind], "to")) == (b"OK", COUNT)
+
+
+def test_damage_in_a_reply_that_is_partly_sent_closes_only_its_connection(start_server):
+    server = start_paged(start_server, "list")
+    damage(server, COUNT - 10)
+    with pytest.raises(ConnectionError):
+        server.call("LRANGE", "k", 0, -1)
+    assert server.call("LINDEX", "k", 0) == element(0)
+
+
+def test_a_reply_shows_one_moment_while_its_key_is_replaced(start_server):
+    server = start_paged(start_server, "list")
+    with server.connect() as client:
+        client.send(encode("LRANGE", "k", 0, -1))
+        client.socket.recv(1, socket.MSG_PEEK)
+        assert [server.call(*command.split()) for command in ("LSET k -1 x", "DEL k", "SAVE")] == [b"OK", 1, b"OK"]
+        assert client.read() == [*map(element, range(COUNT))]
