@@ -194,6 +194,11 @@ groups:
         annotations:
           finding: blobs-damaged
           summary: "Blobs on {{ $labels.instance }} are damaged. `larder doctor` names them"
+      - alert: LarderDataDamaged
+        expr: larder_health_findings{code="data-damaged"} > 0
+        annotations:
+          finding: data-damaged
+          summary: "Values on {{ $labels.instance }} are damaged and could not be repaired. Its log names the keys"
       - alert: LarderSplitBrain
         expr: larder_health_findings{code="split-brain"} > 0
         for: 1m

@@ -1,7 +1,7 @@
 //! Implements [`ClusterHooks`] for the node of shard 0.
 
 use crate::member::coordinator::Coordinator;
-use crate::member::copy;
+use crate::member::{copy, repair};
 use crate::membership::{removal, replacement};
 use crate::shards::{requests, snapshot};
 use net::peers::Peers;
@@ -74,6 +74,10 @@ impl ClusterHooks for NodeHooks {
 
     fn retired(&self, fault: LogFault) {
         replacement::retire(&self.coordinator, &fault.to_string());
+    }
+
+    fn ask(&self, member: MemberId, request: Vec<u8>) -> std::io::Result<Vec<u8>> {
+        repair::ask(&self.coordinator, self.coordinator.cluster(), member, request)
     }
 
     fn delete_log(&self, members: Members) {

@@ -21,7 +21,6 @@ use service::listener::{self, Unavailable};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use tokio::runtime::Handle;
-use tokio::sync::mpsc;
 
 /// The hooks of a process. A single node needs them, too.
 pub fn hooks(server: &Server, operations: Arc<dyn Operations>) -> Hooks {
@@ -36,7 +35,6 @@ pub fn hooks(server: &Server, operations: Arc<dyn Operations>) -> Hooks {
 pub fn start(server: &Arc<Server>, membership: Membership) -> Result<PeerRuntime, Unavailable> {
     let Membership { credentials, identity, sockets, seeds, peer_runtime } = membership;
     let Some(cluster) = &server.node.cluster else { return Ok(peer_runtime) };
-    let (damage, damage_reports) = mpsc::channel(1);
     let coordinator = Arc::new(Coordinator {
         server: Arc::clone(server),
         node: Arc::clone(&server.node),
@@ -50,7 +48,7 @@ pub fn start(server: &Arc<Server>, membership: Membership) -> Result<PeerRuntime
         is_superseded: split_brain::stored_successor(&server.settings.data_dir(), identity.cluster).is_some().into(),
         identity,
         seeds,
-        damage,
+        replacement: parking_lot::Mutex::default(),
         runtime: Handle::current(),
         peer_runtime: peer_runtime.handle().clone(),
         is_leaving: AtomicBool::new(false),
@@ -80,7 +78,7 @@ pub fn start(server: &Arc<Server>, membership: Membership) -> Result<PeerRuntime
     net::tasks::spawn_needed(own_address::maintain(Arc::clone(&coordinator)));
     net::tasks::spawn_needed(split_brain::watch(Arc::clone(&coordinator)));
     net::tasks::spawn(isolation::watch(Arc::clone(&coordinator)));
-    net::tasks::spawn(replacement::watch(Arc::clone(&coordinator), damage_reports));
+    net::tasks::spawn(replacement::watch(Arc::clone(&coordinator)));
     net::tasks::spawn_needed(crate::replicas::maintain(Arc::clone(&coordinator)));
     net::tasks::spawn_needed(crate::member::gossip::log_states(Arc::clone(server)));
     Ok(peer_runtime)

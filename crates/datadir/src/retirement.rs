@@ -15,6 +15,7 @@ use crate::files::link_files;
 use env::RealDisk;
 use net::address::{Address, Endpoint};
 use node::OpenError;
+use node::cluster::DAMAGED_PATH;
 use node::cluster::files::COPIED_DIRS;
 use node::inspect::SALVAGED_PATH;
 use node::manifest::{Features, MANIFEST_PATH, Manifest};
@@ -181,9 +182,24 @@ pub fn is_damage(error: &(dyn Error + 'static)) -> bool {
     })
 }
 
+/// Notes the damaged record at which a member has to stop, so that it repairs that after a restart. Returns false if there is no
+/// other replica, or if the member has stopped there before.
+pub fn note_damage(dir: &Path, error: &journal::Error) -> bool {
+    let Some(at) = error.damaged_at().filter(|_| is_damage(error)) else { return false };
+    let (path, line) = (dir.join(DAMAGED_PATH), at.to_raw().to_string());
+    let noted = fs::read_to_string(&path).unwrap_or_default();
+    MemberFiles::read(dir).is_some_and(|files| !files.is_sole_voter())
+        && noted.lines().all(|known| known != line)
+        && fs::write(&path, format!("{noted}{line}\n")).is_ok()
+}
+
 /// Call this before the process stops for a fatal error of the journal. If the error is damage that other members can make up
 /// for, this restarts the process and does not return.
 pub(crate) fn restart_if_replaceable(data_dir: &Path, error: &journal::Error) {
+    if note_damage(data_dir, error) {
+        tracing::error!("{error}; restarting in order to repair it");
+        crate::program::restart(None);
+    }
     if is_damage(error)
         && let Some(files) = MemberFiles::read(data_dir).filter(|files| !files.is_sole_voter())
         && files.retirement(&error.to_string()).write(data_dir).is_ok()

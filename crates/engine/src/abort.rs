@@ -217,6 +217,7 @@ impl Call<'_> {
     /// Notes the error of a step, which may abort the call. `args` must be those of that step.
     #[cold]
     pub(crate) fn note_failure(&mut self, resolved: Option<Resolved>, error: &Error, origin: Origin) {
+        self.note_damage(error);
         // At `client-output-buffer-limit`, Redis runs the whole transaction and then closes the connection.
         let is_limit = error.limit().is_some_and(|limit| limit != Limit::Memory || !self.reply.is_over_output_limit());
         let args = self.args;

@@ -164,10 +164,16 @@ fn exec_locked<'e>(runner: &mut Runner<'e>, transaction: &'e Transaction) -> Ran
         call.state().locks_all = true;
         return runner.retry();
     }
-    let start = call.reply.mark();
+    let (start, selected) = (call.reply.mark(), call.session.db);
     call.reply.array(transaction.commands().len());
     call.observer.begins();
-    let (flow, verdict) = match runner.run_all(transaction, transaction.flags().is_held(), |_| {}) {
+    let ran = runner.run_all(transaction, transaction.flags().is_held(), |_| {});
+    if runner.call.awaits_repair(|| transaction.commands().all(|(resolved, _)| is_reversible(resolved))) {
+        runner.call.reply.rewind(start);
+        runner.call.session.db = selected;
+        return runner.retry();
+    }
+    let (flow, verdict) = match ran {
         Ok(flow) => (flow, Verdict::Answered),
         Err(cause) => {
             runner.call.reply.rewind(start);

@@ -158,6 +158,17 @@ pub trait Host: Send + Sync {
     /// Asks for a checkpoint that starts from now on. If one is running, another follows it.
     fn schedule_checkpoint(&self);
 
+    /// Has every replica on this node free the disk space of deleted values, in the background.
+    fn request_compaction(&self) {}
+
+    /// Has every replica on this node verify its files, in the background.
+    fn request_scrub(&self) {}
+
+    /// Whether other nodes have copies of the values, from which damaged ones can be repaired.
+    fn has_replicas(&self) -> bool {
+        false
+    }
+
     /// When the last checkpoint of every partition finished.
     fn last_checkpoint(&self) -> TimeMs;
 

@@ -140,6 +140,8 @@ pub enum Ran {
 pub enum Retry {
     /// These values must be read first.
     Fetch(Vec<Spilled>),
+    /// A damaged value must be repaired first.
+    Repair,
     /// It needs all partitions. It can run at once.
     LockAll,
     /// Its large bodies must be written to files first.
@@ -388,6 +390,10 @@ fn run_locked(runner: &mut Runner<'_>, resolved: Resolved, is_unlocked: bool, so
         failed => {
             let error = failed.err().unwrap_or(NO_MEMORY);
             call.reply.rewind(start);
+            call.note_damage(&error);
+            if call.awaits_repair(|| true) {
+                return runner.retry();
+            }
             call.reply.error(error.reply());
             (Flow::Done, Verdict::of(&error))
         }

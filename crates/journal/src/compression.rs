@@ -46,7 +46,7 @@ impl Codec {
     pub const ALL: [Codec; 3] = [Codec::None, Codec::Lz4, Codec::Zstd];
 
     /// Returns `None` if compression saves too little.
-    fn compress(self, body: &[u8]) -> Option<Vec<u8>> {
+    pub(crate) fn compress(self, body: &[u8]) -> Option<Vec<u8>> {
         let mut stored = vec![0; LENGTH_BYTES + lz4_flex::block::get_maximum_output_size(body.len())];
         let (length, data) = stored.split_at_mut(LENGTH_BYTES);
         length.copy_from_slice(&(body.len() as u32).to_le_bytes());

@@ -11,6 +11,7 @@ use env::WriteFault;
 use crate::position::{Position, SegmentId};
 use crate::record::{BODY_BYTES_MAX, Damage};
 use crate::repair::Discard;
+use crate::segment::{JOURNAL_DIR, parse_name};
 
 /// An error of code that visits records.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -118,6 +119,13 @@ impl Error {
     /// Whether a [`WriteFault`] caused it, so that the operation can be retried. Such a fault can prevent reads, too.
     pub fn is_temporary(&self) -> bool {
         matches!(self, Error::Full(_)) || matches!(self, Error::Io { source, .. } if WriteFault::of(source).is_some())
+    }
+
+    /// For `Corrupt` in a segment, the position of the damage.
+    pub fn damaged_at(&self) -> Option<Position> {
+        let Error::Corrupt { file, offset, .. } = self else { return None };
+        let segment = parse_name(file.strip_prefix(JOURNAL_DIR)?.strip_prefix('/')?)?;
+        Some(Position { segment, offset: u32::try_from(*offset).ok()? })
     }
 
     /// Whether the process must stop, because the content of the device is unknown.

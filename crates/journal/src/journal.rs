@@ -18,6 +18,7 @@
 //!   kept and written later. Callers that wait for them get [`Error::Full`]; the outcome of their records is unknown
 //!   until there is space or the process exits.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -114,8 +115,8 @@ pub struct Journal {
     sync_mode: AtomicU8,
     compressor: Compressor,
     pub(crate) stopped: AtomicBool,
-    /// The segment of the last read that failed a checksum.
-    pub(crate) suspect: Mutex<Option<SegmentId>>,
+    /// Where reads have failed a checksum.
+    pub(crate) suspects: Mutex<BTreeSet<Position>>,
     /// Bytes in flight could not be written for lack of space.
     pub(crate) write_stalled: AtomicBool,
     /// Why the last allocation or write was refused. Appends do not retry it; the flusher does.
@@ -184,7 +185,7 @@ impl Journal {
             sync_mode: AtomicU8::new(options.sync as u8),
             compressor: Compressor::default(),
             stopped: AtomicBool::new(false),
-            suspect: Mutex::new(None),
+            suspects: Mutex::default(),
             write_stalled: AtomicBool::new(false),
             refused: FaultCell::default(),
             reported: FaultCell::default(),

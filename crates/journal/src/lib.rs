@@ -21,6 +21,7 @@
 //! | `read`, `segment_table` | reading records by position; open files |
 //! | `window` | sequential reading |
 //! | `recover`, `beyond` | crash recovery; telling a torn tail from corruption |
+//! | `damage` | finds and restores damaged records in an open journal |
 //! | `repair` | reports and repairs, while no server runs |
 //! | `rewind` | truncates a copy of a journal for point-in-time recovery |
 //!
@@ -33,6 +34,7 @@
 
 mod beyond;
 mod compression;
+mod damage;
 mod error;
 mod fault;
 mod flush;
@@ -59,6 +61,7 @@ mod window;
 mod tests;
 
 pub use compression::{Codec, Compression};
+pub use damage::{DamagedRange, Scanned};
 pub use env::{ReadMode, WriteFault};
 pub use error::{BoxError, Error};
 pub use flush::{MARK_MS, RETRY_MS, SYNC_INTERVAL_MS};

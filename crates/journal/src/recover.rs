@@ -52,6 +52,12 @@ pub trait Replay {
         Position::ZERO
     }
 
+    /// Whether to continue after the batch or image at `at`, whose body is damaged. The record stays in the journal, and
+    /// reading it fails until it is restored.
+    fn skips_damaged(&mut self, _at: Position) -> bool {
+        false
+    }
+
     /// Called periodically, and once at the end, with the bytes read and the total. The total includes preallocated
     /// space, so the journal may end earlier.
     fn progress(&mut self, _done_bytes: u64, _total_bytes: u64) {}
@@ -138,7 +144,6 @@ struct End {
 struct Recovery<'a> {
     disk: &'a dyn Disk,
     replay: &'a mut dyn Replay,
-    start: Position,
     frontier: Position,
     records: u64,
     bytes: u64,
@@ -167,7 +172,6 @@ pub(crate) fn open(
     let mut recovery = Recovery {
         disk,
         replay,
-        start,
         frontier: start,
         records: 0,
         bytes: 0,
@@ -176,8 +180,16 @@ pub(crate) fn open(
         time_last: TimeMs(0),
         last_is_mark: false,
     };
-    let end = recovery.walk()?;
-    let beyond = recovery.classify_end(&end, &ids)?;
+    let mut end = recovery.walk(start)?;
+    let beyond = loop {
+        match recovery.classify_end(&end, &ids) {
+            Err(error @ Error::Corrupt { .. }) => {
+                let next = recovery.skip_damaged(&end)?.ok_or(error)?;
+                end = recovery.walk(next)?;
+            }
+            classified => break classified?,
+        }
+    };
     let at = end.at;
     let active = recovery.truncate_and_sync(end, beyond.bytes_in_segment > 0, &ids, new)?;
     recovery.report();
@@ -233,9 +245,8 @@ fn corrupt(at: Position, damage: Damage) -> Error {
 }
 
 impl Recovery<'_> {
-    /// Replays every record from the start on. Returns where they end.
-    fn walk(&mut self) -> Result<End, Error> {
-        let mut at = self.start;
+    /// Replays every record from `at` on. Returns where they end.
+    fn walk(&mut self, mut at: Position) -> Result<End, Error> {
         loop {
             let segment = match open_or_blank(self.disk, at.segment) {
                 Ok(Some(segment)) => segment,
@@ -309,6 +320,21 @@ impl Recovery<'_> {
             return Err(corrupt(end.at, end.damage));
         }
         Ok(beyond)
+    }
+
+    /// If the replay can do without the damaged record at `end`, returns the position after it.
+    fn skip_damaged(&mut self, end: &End) -> Result<Option<Position>, Error> {
+        let Some(segment) = &end.segment else { return Ok(None) };
+        let Some(head) = Window::new(segment, u64::MAX)?.head_of_damaged(end.at.offset, end.damage)? else {
+            return Ok(None);
+        };
+        let has_values = head.head.kind.has_effects() || head.head.kind == RecordKind::Image;
+        if !(has_values && self.replay.skips_damaged(end.at)) {
+            return Ok(None);
+        }
+        self.last_is_mark = false;
+        self.bytes += u64::from(head.record_bytes());
+        Ok(Some(end.at.after(head.record_bytes())))
     }
 
     /// Truncates the torn tail and makes everything before it durable.

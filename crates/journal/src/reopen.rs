@@ -68,7 +68,7 @@ impl Suspended<'_> {
     /// Lets the journal be used again. Call it after [`Suspended::recover`] has succeeded.
     pub fn resume(mut self) {
         self.is_resumed = true;
-        self.journal.take_suspect_segment();
+        self.journal.take_suspects();
         self.journal.generation.fetch_add(1, Ordering::SeqCst);
     }
 }

@@ -110,7 +110,7 @@ pub(crate) fn list(disk: &dyn Disk) -> Result<Vec<SegmentId>, Error> {
     Ok(ids)
 }
 
-fn parse_name(name: &str) -> Option<SegmentId> {
+pub(crate) fn parse_name(name: &str) -> Option<SegmentId> {
     let id = SegmentId(name.strip_suffix(SUFFIX)?.parse().ok()?);
     let ours = id <= SegmentId::MAX && format!("{id}{SUFFIX}") == name;
     ours.then_some(id)

@@ -8,7 +8,7 @@ use env::ReadMode;
 
 use crate::error::Error;
 use crate::position::{ALIGN_BYTES, Position};
-use crate::record::{Damage, HEAD_BYTES, KIND_AT, RawRecord, Record, RecordKind};
+use crate::record::{Damage, HEAD_BYTES, KIND_AT, RawRecord, Record, RecordKind, VerifiedHead};
 use crate::segment::{Segment, segment_path};
 
 /// Bytes per read: large enough for sequential throughput, and small enough to be verified while still in the CPU
@@ -128,6 +128,18 @@ impl<'a> Window<'a> {
             offset += bytes.len() as u64;
         }
         Ok(true)
+    }
+
+    /// The head at `offset`, if it is intact.
+    pub(crate) fn head(&mut self, offset: u32) -> Result<Option<VerifiedHead>, Error> {
+        let at = Position { segment: self.segment.id, offset };
+        let salt = self.segment.salt;
+        Ok(RawRecord { bytes: self.from(u64::from(offset), HEAD_BYTES as usize)?, salt, at }.verify_head().ok())
+    }
+
+    /// If only the body of the record at `offset` has this damage, returns its head.
+    pub(crate) fn head_of_damaged(&mut self, offset: u32, damage: Damage) -> Result<Option<VerifiedHead>, Error> {
+        if matches!(damage, Damage::BodyCrc | Damage::Padding) { self.head(offset) } else { Ok(None) }
     }
 
     /// The record at `offset`, or its damage.

@@ -15,6 +15,7 @@
 //! | `names` | the ordered index of blob names |
 //! | `homes` | where the journal holds the values |
 //! | `paging`, `pages` | how collections get pages, and how these leave memory |
+//! | `repair` | how damaged values and pages are replaced |
 //! | `undo`, `inverse` | how the changes of a transaction are undone |
 //!
 //! Deliberately not here: locks and clocks. The caller holds the lock, journals the batch, and passes its time.
@@ -35,6 +36,7 @@ mod names;
 mod pages;
 mod paging;
 mod queue;
+mod repair;
 mod set;
 mod sorted_set;
 mod stream;
@@ -45,6 +47,7 @@ pub use deadlines::{ExpiredCounts, Expiring, has_expired};
 pub use homes::is_spillable;
 pub use pages::{PageCursor, PageStep};
 pub use paging::bytes_to_page;
+pub use repair::PagingStep;
 pub(crate) use undo::UndoMark;
 
 use crate::databases::{BODIES_DB, NAMES_DB, PHYSICAL_DB_COUNT, annotations_db};

@@ -13,6 +13,8 @@
 //! Invariants: a checkpoint is renamed only when everything it points to is durable; at most one cycle runs at a time.
 
 use crate::cluster::Cluster;
+use crate::compaction::{Compactor, Step};
+use crate::journal_scrub::JournalScrubber;
 use crate::node::Node;
 use crate::open::{CHECKPOINT_DIR, checkpoint_path, draft_path, live_segments};
 use crate::pool::Next;
@@ -39,6 +41,8 @@ const BLOCK_BYTES: usize = 64 << 10;
 const WRITE_BYTES: usize = 64 << 10;
 /// How often the housekeeper checks whether there is work.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The same between two steps of a compaction.
+const COMPACTION_INTERVAL: Duration = Duration::from_millis(10);
 /// The same for an idle replica of a shard other than 0.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A failed cycle is retried even if no checkpoint is due. The retry follows after this pause, or after `RETRY_FACTOR`
@@ -222,9 +226,11 @@ impl Cycles {
     }
 }
 
-/// The state of the housekeeper, which runs checkpoints, merges and the maintenance of blob files.
+/// The state of the housekeeper, which runs checkpoints, merges, repairs and the maintenance of blob files.
 #[derive(Default)]
 pub(crate) struct Housekeeper {
+    compactor: Compactor,
+    scrubber: JournalScrubber,
     quiet_polls: u32,
     tail_last: Option<Position>,
     retry_ns: Option<u64>,
@@ -244,7 +250,10 @@ impl Housekeeper {
         let is_more_than = |bytes: &AtomicU64| bytes.load(Ordering::Relaxed) < tail_bytes;
         let is_due = is_more_than(&node.checkpoints.tail_bytes_due)
             || (self.quiet_polls == QUIET_POLLS && is_more_than(&node.checkpoints.tail_bytes_due_quiet));
-        let merged = node.merge_turn(0 < self.quiet_polls);
+        let is_scrubbing = self.scrubber.turn(node);
+        node.repair_turn();
+        let step = self.compactor.turn(node);
+        let merged = step == Step::Checkpoint || (step == Step::Idle && node.merge_turn(0 < self.quiet_polls));
         node.blobs_turn();
         let is_retry_due = self.retry_ns.is_some_and(|retry_ns| retry_ns <= node.clock.monotonic_ns());
         let is_hopeless = self.retry_ns.is_some() && node.journal.is_full();
@@ -253,8 +262,10 @@ impl Housekeeper {
             self.reclaim_ns = node.next_attempt_ns(RECLAIM_FACTOR);
         } else if wanted || is_retry_due || ((is_due || merged) && !is_hopeless) {
             node.checkpoint_or_report();
+        } else if step != Step::Idle {
+            return Next::after(COMPACTION_INTERVAL);
         } else {
-            let is_idle = !node.is_main && QUIET_POLLS < self.quiet_polls;
+            let is_idle = !node.is_main && !is_scrubbing && QUIET_POLLS < self.quiet_polls;
             return Next::tick(if is_idle { IDLE_POLL_INTERVAL } else { POLL_INTERVAL });
         }
         self.retry_ns = node.checkpoint_failed().then(|| node.next_attempt_ns(RETRY_FACTOR));
@@ -415,10 +426,10 @@ impl Node {
         let (mut headers, mut pinned, mut written) = (Vec::new(), Vec::new(), Written::default());
         let loads = self.cluster.as_ref().map(Cluster::loads);
         // After `loads` was read: a load that is requested later aborts the cycle below.
-        if self.cluster.as_ref().is_some_and(|cluster| !cluster.is_loaded()) {
+        if !self.is_loaded() {
             return Err(CheckpointError::Aborted);
         }
-        let mut shown = Position::ZERO;
+        let (mut shown, index_bytes) = (Position::ZERO, self.index_bytes());
         for id in self.keyspace.ids() {
             if !even_when_stopping && self.is_stopping() {
                 return Err(CheckpointError::Stopping);
@@ -432,8 +443,13 @@ impl Node {
             shown = shown.max(self.keyspace.lock(id).revealed);
         }
         self.journal.sync()?;
+        // The commit may need the repair of an entry.
+        let repair_or_stop = || {
+            self.repair_turn();
+            self.is_stopping()
+        };
         if let (Some(cluster), Some(loads)) = (&self.cluster, loads)
-            && !cluster.await_checkpoint(loads, shown, || self.is_stopping())
+            && !cluster.await_checkpoint(loads, shown, repair_or_stop)
         {
             return Err(CheckpointError::Aborted);
         }
@@ -454,6 +470,7 @@ impl Node {
         self.checkpoints.tail_bytes_due.store(due, Ordering::Relaxed);
         self.checkpoints.tail_bytes_due_quiet.store(written.tail_bytes_due_quiet(), Ordering::Relaxed);
         self.checkpoints.finished.store(self.clock.wall_ms().0, Ordering::Release);
+        self.compaction.note_checkpoint(written.file_bytes, index_bytes);
         self.counters.checkpoints.fetch_add(1, Ordering::Relaxed);
         if let Some(cluster) = &self.cluster {
             cluster.checkpoint_installed(self.checkpoints_start(), self.log_keep());

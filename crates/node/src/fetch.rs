@@ -35,8 +35,16 @@ impl Node {
     /// One `pread` for each value in the page cache. Others are read several at a time, on threads that may block.
     ///
     /// # Errors
-    /// A value cannot be read: its record is damaged.
+    /// A value cannot be read: its record is damaged, and no other replica has repaired it.
     pub async fn fetch(self: &Arc<Self>, wanted: Vec<Spilled>) -> Result<(), ReadError> {
+        let repaired_count = self.repairs.count();
+        match self.fetch_all(wanted).await {
+            Err(error) if error.is_temporary() || !Box::pin(self.await_repair(repaired_count)).await => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    async fn fetch_all(self: &Arc<Self>, wanted: Vec<Spilled>) -> Result<(), ReadError> {
         // The command has just missed its pages in the page cache.
         let (mut cold, values): (Vec<_>, Vec<_>) = wanted.into_iter().partition(|spilled| spilled.page.is_some());
         cold.extend(self.fetch_cached(values)?);

@@ -13,11 +13,11 @@ use crate::open::{LOCK_PATH, OpenError, checkpoint_path, corrupt, holds_records,
 use base::PartitionId;
 use env::{DirLock, Disk, LockError};
 use journal::repair::{self, Discard};
-use journal::{Offline, Position, SegmentId};
+use journal::{Error, Offline, Position, SegmentId};
 use keyspace::checkpoint::{self, Refusal};
 use keyspace::entry::Stored;
-use keyspace::fetch;
-use keyspace::{Partition, Spilled};
+use keyspace::fetch::{self, ReadError};
+use keyspace::{Keyspace, Partition, Spilled};
 use replication::{MEMBERS_PATH, Members};
 use std::fmt::Write;
 use std::sync::Arc;
@@ -34,6 +34,8 @@ pub struct Report {
     pub problems: Vec<String>,
     /// The parts of the journal that a repair would discard.
     pub losses: Vec<Discard>,
+    /// The values and pages whose records an earlier repair has discarded, and that the keys still point to.
+    pub discarded_count: usize,
     /// Damaged checkpoints, and missing ones that are needed; and whether the journal can replace them.
     pub checkpoints: Vec<(PartitionId, bool)>,
     /// Where the journal ends, if the checkpoints contain later batches. The journal has lost those batches.
@@ -134,13 +136,15 @@ fn check_locked(disk: &Arc<dyn Disk>, is_known: &dyn Fn(SegmentId) -> bool) -> R
     };
     report.facts.push(format!("{MANIFEST_PATH}: {} partitions", manifest.partition_count));
     match journal::shared::replay(&**disk) {
-        Err(error @ journal::Error::Corrupt { .. }) => {
+        Err(error @ Error::Corrupt { .. }) => {
             report.problems.push(error.to_string());
             report.has_damaged_shared_log = true;
         }
         replayed => replayed?,
     }
-    let seen = check_checkpoints(disk, manifest.partition_count, is_known, &mut report)?;
+    let salvaged = read_file(&**disk, SALVAGED_PATH)?;
+    let awaits_start = salvaged.as_deref().is_some_and(has_discarded_records);
+    let seen = check_checkpoints(disk, manifest.partition_count, is_known, awaits_start, &mut report)?;
     let found = repair::report_new(&**disk, seen.start, is_known)?;
     report.facts.extend(found.segments.iter().map(|segment| {
         let end = if segment.sealed { "sealed" } else { "open" };
@@ -170,8 +174,7 @@ fn check_locked(disk: &Arc<dyn Disk>, is_known: &dyn Fn(SegmentId) -> bool) -> R
         report.problems.push(format!("{path}: missing, and the journal no longer reaches back to the beginning"));
         report.checkpoints.push((id, false));
     }
-    let is_salvaged = read_file(&**disk, SALVAGED_PATH)?.is_some();
-    if let Some(end) = found.end.filter(|end| !is_salvaged && *end < seen.end) {
+    if let Some(end) = found.end.filter(|end| salvaged.is_none() && *end < seen.end) {
         let (file, offset) = (journal::segment_path(end.segment), end.offset);
         report.problems.push(format!("{file}: ends at byte {offset}, but checkpoints refer to later records"));
         report.ends_early = Some(end);
@@ -189,10 +192,12 @@ struct Seen {
     missing: Vec<PartitionId>,
 }
 
+/// With `awaits_start`, the next start removes the values that a repair has discarded.
 fn check_checkpoints(
     disk: &Arc<dyn Disk>,
     partition_count: u16,
     is_known: &dyn Fn(SegmentId) -> bool,
+    awaits_start: bool,
     report: &mut Report,
 ) -> Result<Seen, OpenError> {
     let offline = Offline::new(Arc::clone(disk));
@@ -210,7 +215,7 @@ fn check_checkpoints(
                 entries += loaded.entry_count;
                 seen.start = Some(seen.start.map_or(loaded.header.start, |start| start.min(loaded.header.start)));
                 seen.end = seen.end.max(loaded.end);
-                values += check_values(&offline, &partition, is_known, report);
+                values += check_values(&offline, &partition, is_known, awaits_start, report);
             }
             Err(Refusal::Format(format)) => return Err(OpenError::Format { file: path, format }),
             Err(Refusal::Damaged(damage)) => {
@@ -228,6 +233,7 @@ fn check_values(
     offline: &Offline,
     partition: &Partition,
     is_known: &dyn Fn(SegmentId) -> bool,
+    awaits_start: bool,
     report: &mut Report,
 ) -> u64 {
     let mut count = 0;
@@ -239,6 +245,14 @@ fn check_values(
             Ok(_) => count += 1,
             Err(error) => {
                 let (key, db) = (String::from_utf8_lossy(&wanted.key), wanted.db);
+                if awaits_start && is_discarded(&error) {
+                    report
+                        .facts
+                        .push(format!("the next start removes what was discarded of key {key:?} in database {db}"));
+                    return;
+                }
+                report.discarded_count +=
+                    usize::from(matches!(error, ReadError::Journal(Error::PositionUnknown { .. })));
                 report.problems.push(format!("the value of key {key:?} in database {db} cannot be read: {error}"));
             }
         }
@@ -290,6 +304,9 @@ pub fn repair(disk: &Arc<dyn Disk>, salvage: Salvage, salt: u64) -> Result<Vec<S
         done.push(format!("{}: removed; the journal is replayed from its beginning instead", checkpoint_path(*id)));
     }
     done.extend(plan.iter().map(|discard| format!("{DISCARDED} {discard}")));
+    if plan.is_empty() && 0 < report.discarded_count {
+        done.push(format!("{DISCARDED} {} values whose records were discarded earlier", report.discarded_count));
+    }
     if done.is_empty() {
         return Ok(done);
     }
@@ -321,6 +338,39 @@ const DISCARDED: &str = "journal: discarded";
 /// Whether the text of `SALVAGED` says that records were discarded. A restore writes that file, too.
 pub(crate) fn has_discarded_records(salvaged: &[u8]) -> bool {
     salvaged.split(|byte| *byte == b'\n').any(|line| line.starts_with(DISCARDED.as_bytes()))
+}
+
+/// Whether a read fails as it does where a repair has discarded the record. A discarded range is one gap, so a position inside
+/// it has no valid head.
+fn is_discarded(error: &ReadError) -> bool {
+    matches!(
+        error,
+        ReadError::NotThere { .. }
+            | ReadError::Journal(Error::Corrupt { .. } | Error::PositionUnknown { .. } | Error::SegmentUnknown { .. })
+    )
+}
+
+/// Removes the keys whose values a repair has discarded. Call it between the checkpoints and the replay.
+///
+/// # Cost
+/// Reads every value that a checkpoint points to.
+pub(crate) fn salvage_values(disk: &Arc<dyn Disk>, keyspace: &Keyspace) -> Result<(), Error> {
+    let offline = Offline::new(Arc::clone(disk));
+    for (id, db) in keyspace.ids().flat_map(|id| (0..keyspace::PHYSICAL_DB_COUNT).map(move |db| (id, db))) {
+        let (mut partition, mut failed) = (keyspace.lock(id), Vec::new());
+        partition.index(db).each(|entry| {
+            let wanted = matches!(entry.stored(), Stored::Spilled).then(|| partition.wanted(db, &entry));
+            failed.extend(wanted.and_then(|wanted| Some((fetch::read_offline(&offline, &wanted).err()?, wanted.key))));
+        });
+        for (error, key) in failed {
+            if !is_discarded(&error) {
+                return Err(error.into());
+            }
+            tracing::warn!(key = %key.escape_ascii(), db, "removed a key whose value the repair has discarded");
+            partition.discard_value(db, &key);
+        }
+    }
+    Ok(())
 }
 
 /// Refuses to repair a member that has peers. They may have committed entries on the strength of its acknowledgements,

@@ -14,12 +14,16 @@
 //! | [`expiry`]       | removes expired keys and fields                                       |
 //! | [`checkpointer`] | writes checkpoints, and removes journal segments afterwards           |
 //! | [`merge`]        | moves live values out of mostly dead segments                         |
+//! | `compaction`     | frees the remaining dead space: when quiet, or with COMPACT           |
+//! | [`repair`]       | repairs damaged values, pages and batches                             |
 //! | [`blobs`]        | blob files, and uploads that have no blob name yet                    |
 //! | [`blob_files`]   | `larder check` verifies the blob files                                |
 //! | [`cluster`]      | runs a member of a cluster: Raft's threads, the gate, snapshots       |
 //! | [`inspect`]      | `larder check` and `larder repair`                                    |
 //! | [`memory`]       | the memory limit: spilling and eviction                               |
 //! | [`scrub`]        | verifies all blob files once in 30 days                               |
+//! | `journal_scrub`  | the same for segments and checkpoints                                 |
+//! | `rounds`         | counts the requests for a scrub or a compaction                       |
 //! | [`writers`]      | the threads that write uploads                                        |
 //! | [`split`]        | splits a new shard off this one                                       |
 //! | [`stored_share`] | reads a shard's share from a directory that is not in use             |
@@ -35,6 +39,7 @@ pub mod blobs;
 pub mod checkpointer;
 pub mod clock;
 pub mod cluster;
+mod compaction;
 mod dead_letters;
 pub mod disk_reserve;
 mod disk_watch;
@@ -43,6 +48,7 @@ pub mod features;
 pub mod fetch;
 pub mod gate;
 pub mod inspect;
+mod journal_scrub;
 pub mod manifest;
 pub mod memory;
 pub mod merge;
@@ -50,7 +56,9 @@ pub mod node;
 pub mod open;
 mod paging;
 mod pool;
+pub mod repair;
 mod replayer;
+mod rounds;
 pub mod scrub;
 pub mod split;
 pub mod staged;

@@ -4,7 +4,9 @@
 //! again, and the key then points to the new record. The segment is removed after the next checkpoint. A moved value
 //! keeps its key's version.
 //!
-//! Deliberately not here: when a segment may be removed (`checkpointer.rs`).
+//! Under load, merges copy as little as possible, and so tolerate much dead space. Damaged records are skipped.
+//!
+//! Deliberately not here: when a segment may be removed (`checkpointer.rs`), and freeing the rest (`compaction.rs`).
 
 use crate::cluster::Cluster;
 use crate::node::Node;
@@ -27,6 +29,9 @@ use std::time::Duration;
 /// uses more disk space. At 25 %, merges copy one byte for every three bytes written, and the journal is about twice
 /// the size of the live data.
 const LIVE_PERCENT_MAX: u64 = 25;
+/// The limit if the dead bytes exceed the live ones although no segment is that empty, as after keys were deleted evenly. A
+/// merge then still frees at least as much as it copies.
+const EVEN_LIVE_PERCENT_MAX: u64 = 50;
 /// Merges begin only when the dead bytes exceed the live bytes by this much. A merge looks up every key of a segment,
 /// and a segment that is not merged may become empty by itself.
 pub(crate) const DEAD_BYTES_MIN: u64 = 512 << 20;
@@ -52,7 +57,7 @@ fn last_puts(effects: &[u8]) -> LastPuts<'_> {
 }
 
 /// The size of a segment without compression, as its live bytes are counted.
-fn expanded_bytes(segment: &SegmentInfo) -> u64 {
+pub(crate) fn expanded_bytes(segment: &SegmentInfo) -> u64 {
     segment.bytes + segment.saved_bytes
 }
 
@@ -92,9 +97,8 @@ impl Node {
     /// enough.
     pub fn merge_turn(&self, is_quiet: bool) -> bool {
         // Most turns end here, and so wait for no lock.
-        let is_loading = self.cluster.as_ref().is_some_and(|cluster| !cluster.is_loaded());
         let bytes: u64 = self.journal.segments().iter().map(expanded_bytes).sum();
-        if is_loading || bytes < self.merge_dead_bytes_min.load(Ordering::Relaxed) {
+        if !self.is_loaded() || bytes < self.merge_dead_bytes_min.load(Ordering::Relaxed) {
             return false;
         }
         let _state = self.cluster.as_ref().map(Cluster::lock_state);
@@ -112,33 +116,59 @@ impl Node {
         if self.checkpoint_tail_bytes() <= empty.iter().map(|segment| segment.bytes).sum::<u64>() {
             return true;
         }
-        let unmergeable = self.unmergeable.lock().clone();
+        let old_bytes: u64 = others.iter().map(|segment| expanded_bytes(segment)).sum();
+        let old_live_bytes: u64 = others.iter().map(|segment| live_of(segment.id)).sum();
+        let is_even = 2 * old_live_bytes + self.merge_dead_bytes_min.load(Ordering::Relaxed) <= old_bytes;
+        let percent_max = if is_even { EVEN_LIVE_PERCENT_MAX } else { LIVE_PERCENT_MAX };
         let worth = |segment: &&SegmentInfo| {
-            live_of(segment.id) * 100 < expanded_bytes(segment) * LIVE_PERCENT_MAX && !unmergeable.contains(&segment.id)
+            live_of(segment.id) * 100 < expanded_bytes(segment) * percent_max && self.may_merge(segment.id)
         };
         let Some(segment) = others.into_iter().filter(worth).min_by_key(|segment| live_of(segment.id)) else {
             return is_quiet && !empty.is_empty();
         };
-        if let Err(error) = self.merge_segment(segment.id)
-            && !error.is_temporary()
-        {
-            tracing::warn!(%error, segment = segment.id.0, "compaction failed; the segment is skipped until the next restart");
-            self.unmergeable.lock().insert(segment.id);
-        }
+        self.merge_or_report(segment.id);
         false
+    }
+
+    /// Whether a merge can empty the segment.
+    pub(crate) fn may_merge(&self, id: SegmentId) -> bool {
+        !self.unmergeable.lock().contains(&id) && !self.has_lost_values(id)
+    }
+
+    /// Merges one sealed segment, unless a snapshot has replaced that `generation` of the journal.
+    pub(crate) fn merge_alone(&self, id: SegmentId, generation: u64) {
+        let _state = self.cluster.as_ref().map(Cluster::lock_state);
+        if self.is_loaded() && self.journal.generation() == generation && self.live_bytes().contains_key(&id.0) {
+            self.merge_or_report(id);
+        }
+    }
+
+    fn merge_or_report(&self, id: SegmentId) {
+        // The next round of repairs deals with damage.
+        if let Err(error) = self.merge_segment(id)
+            && !error.is_temporary()
+            && error.damaged_at().is_none()
+        {
+            tracing::warn!(%error, segment = id.0, "compaction failed; the segment is skipped until the next restart");
+            self.unmergeable.lock().insert(id);
+        }
     }
 
     /// Copies the live values of `id`.
     fn merge_segment(&self, id: SegmentId) -> Result<(), journal::Error> {
         let mut pace = Pace { copied_bytes: 0, since_pause_bytes: 0, is_aborted: false };
-        let scanned = self.journal.scan_segment(id, &mut |at, record| {
+        let start = Position { segment: id, offset: 0 };
+        let scanned = self.journal.scan_around_damage(start, u64::MAX, &mut |at, record| {
             if self.is_stopping() {
                 pace.is_aborted = true;
                 return Err("the node is stopping".into());
             }
             self.merge_record(at, record, &mut pace)
         });
-        let scanned = scanned.and_then(|()| self.merge_pages(id, &mut pace));
+        let scanned = scanned.and_then(|scanned| {
+            scanned.damaged.iter().for_each(|range| self.journal.add_suspect(range.start()));
+            self.merge_pages(id, &mut pace)
+        });
         self.counters.merged_bytes.fetch_add(pace.copied_bytes, Ordering::Relaxed);
         match scanned {
             Err(journal::Error::Visitor { .. }) if pace.is_aborted => Ok(()),

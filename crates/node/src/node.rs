@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! flusher      the journal's group commit
-//! housekeeper  checkpoints and merges
+//! housekeeper  checkpoints, merges, the scrub and repairs
 //! timer        expiry, the memory limit, and steps of the system clock
 //! reaper       frees large values
 //! disk-watch   finds out whether the data directory can be written
@@ -16,14 +16,17 @@ use crate::blobs::Blobs;
 use crate::checkpointer::{Checkpoints, Cycles, Housekeeper};
 use crate::clock::ServerClock;
 use crate::cluster::{self, Cluster};
+use crate::compaction::Compaction;
 use crate::disk_reserve::DiskReserve;
 use crate::disk_watch::DiskWatch;
 use crate::features::EnabledFeatures;
+use crate::journal_scrub::JournalScrub;
 use crate::manifest::Features;
 use crate::memory::{Memory, MemoryLimit};
 use crate::open::{self, Loading, OpenError, Opened, Progress};
 use crate::paging::Paging;
 use crate::pool::{Duty, Next, Pools, Task};
+use crate::repair::Repairs;
 use crate::timer::Timer;
 use base::{Reader, TimeMs};
 use env::{Clock, DirLock, Disk, Entropy};
@@ -87,6 +90,12 @@ pub struct Counters {
     pub segments_removed: AtomicU64,
     /// Bytes that merge copied.
     pub merged_bytes: AtomicU64,
+    /// Bytes of segments and checkpoints that the scrub has read.
+    pub scrubbed_bytes: AtomicU64,
+    /// Damaged ranges of segments, and damaged checkpoints.
+    pub damaged: AtomicU64,
+    /// Values, pages and batches that were repaired.
+    pub repaired: AtomicU64,
 }
 
 /// A callback that runs the commands blocked on keys that the node itself changed.
@@ -137,12 +146,15 @@ pub struct Node {
     /// As it was set. It takes effect with the feature `pages`.
     pub(crate) compression: Mutex<Compression>,
     pub(crate) checkpoints: Checkpoints,
+    pub(crate) compaction: Compaction,
+    pub(crate) journal_scrub: JournalScrub,
+    pub(crate) repairs: Repairs,
     pub(crate) is_salvaged: AtomicBool,
     pub(crate) housekeeping: Housekeeping,
     /// The pools of the shards other than 0.
     pub(crate) shared_pools: Arc<Pools>,
     pub(crate) tasks: Tasks,
-    /// Segments that could not be merged, because something in them cannot be read.
+    /// Segments that could not be merged, because the disk has returned an error.
     pub(crate) unmergeable: Mutex<BTreeSet<SegmentId>>,
     random_state: AtomicU64,
     reaper: Mutex<mpsc::Sender<Vec<Garbage>>>,
@@ -278,6 +290,9 @@ impl Node {
                 tail,
                 system_clock.wall_ms(),
             ),
+            compaction: Compaction::default(),
+            journal_scrub: shard.map_or_else(JournalScrub::default, |shard| shard.main.journal_scrub.sibling()),
+            repairs: Repairs::default(),
             is_salvaged: AtomicBool::new(is_salvaged),
             housekeeping: Housekeeping::default(),
             tasks: Tasks {
@@ -449,6 +464,11 @@ impl Node {
         if let Some(serve) = self.serve.get().filter(|_| !ready.is_empty()) {
             serve(ready);
         }
+    }
+
+    /// Whether the live state is complete. A member loads it after its start, and again after some changes of leadership.
+    pub(crate) fn is_loaded(&self) -> bool {
+        self.cluster.as_ref().is_none_or(Cluster::is_loaded)
     }
 
     pub(crate) fn is_stopping(&self) -> bool {

@@ -15,7 +15,7 @@
 //! checkpoint, so little remains to replay; after a crash the same steps replay more.
 //!
 //! Invariants: nothing is served before everything is verified. Damage is reported with its file and offset, and the
-//! directory is left unchanged.
+//! directory is left unchanged. The exception are a member's damaged batches and images, which it repairs while it runs.
 
 use crate::inspect::SALVAGED_PATH;
 use crate::manifest::{Features, MANIFEST_PATH, Manifest, Refusal};
@@ -286,12 +286,18 @@ pub(crate) fn read_data(
     let durable_known = loaded.iter().flatten().map(|loaded| loaded.end).max().unwrap_or(Position::ZERO);
     let salvaged = read_file(&**disk, SALVAGED_PATH)?;
     let is_salvaged = salvaged.is_some();
+    let has_discarded = salvaged.is_some_and(|text| crate::inspect::has_discarded_records(&text));
+    if has_discarded {
+        crate::inspect::salvage_values(disk, &keyspace)?;
+    }
     let mut member = manifest.features.has(Features::CLUSTER).then(|| read_member(&**disk)).transpose()?;
     let versions: Vec<_> =
         headers.iter().map(|header| header.map_or(Version(0), |header| header.start_version)).collect();
     // The child of a split does not know here which features its cluster has.
     let may_page = manifest.features.has(Features::PAGES) && selection.is_none();
+    let has_replicas = member.as_ref().is_some_and(|member| 1 < member.members.replicas().count());
     let mut replayer = Replayer {
+        skipped: (has_replicas && selection.is_none()).then(Vec::new),
         entries: member.as_mut().map(|member| &mut member.entries),
         state: LiveState::new(&keyspace, &versions, is_salvaged, memory, may_page),
         offline: Offline::new(Arc::clone(disk)),
@@ -301,7 +307,8 @@ pub(crate) fn read_data(
     };
     let (journal, recovered) = open_journal(start, &mut replayer)?;
     keyspace.ids().for_each(|id| keyspace.lock(id).attach_journal(&journal));
-    if salvaged.is_some_and(|text| crate::inspect::has_discarded_records(&text)) {
+    replayer.skipped.iter().flatten().for_each(|at| journal.add_suspect(*at));
+    if has_discarded {
         salvage_pages(&keyspace)?;
     }
     replayer.finish(&journal, recovered.tail)?;
@@ -426,7 +433,7 @@ fn load_checkpoints(
         loop {
             let index = next.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
             let Some(id) = ids.get(index) else { return };
-            match load_checkpoint(&**disk, keyspace, *id) {
+            match load_checkpoint_into(&**disk, &mut keyspace.lock(*id)) {
                 Ok(found) => loaded.lock()[index] = found,
                 Err(error) => {
                     failure.lock().get_or_insert(error);
@@ -448,15 +455,16 @@ fn load_checkpoints(
     }
 }
 
-fn load_checkpoint(disk: &dyn Disk, keyspace: &Keyspace, id: PartitionId) -> Result<Option<Loaded>, OpenError> {
-    let path = checkpoint_path(id);
+/// Loads the checkpoint of an empty partition, if it has one.
+pub(crate) fn load_checkpoint_into(disk: &dyn Disk, partition: &mut Partition) -> Result<Option<Loaded>, OpenError> {
+    let path = checkpoint_path(partition.id());
     let file = match disk.open(&path) {
         Ok(file) => file,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(io_error("open", &path, error)),
     };
     let read = |offset, out: &mut [u8]| file.read_at(offset, out, ReadMode::Wait).map_err(Unloaded::Io);
-    checkpoint::load_from(read, &mut keyspace.lock(id)).map(Some).map_err(|error| error.into_open_error(&path))
+    checkpoint::load_from(read, partition).map(Some).map_err(|error| error.into_open_error(&path))
 }
 
 /// Why a checkpoint was not loaded.

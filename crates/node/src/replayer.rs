@@ -36,6 +36,8 @@ pub(crate) struct Replayer<'r> {
     pub(crate) durable_known: Position,
     /// The first record that is not replayed yet.
     pub(crate) deferred: Option<Position>,
+    /// The damaged records that were skipped. `None` unless other replicas can repair them.
+    pub(crate) skipped: Option<Vec<Position>>,
     pub(crate) progress: &'r dyn Progress,
 }
 
@@ -180,6 +182,10 @@ impl Replay for Replayer<'_> {
 
     fn durable_known(&self) -> Position {
         self.durable_known
+    }
+
+    fn skips_damaged(&mut self, at: Position) -> bool {
+        self.skipped.as_mut().map(|skipped| skipped.push(at)).is_some()
     }
 
     fn progress(&mut self, done_bytes: u64, total_bytes: u64) {

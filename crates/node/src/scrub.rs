@@ -4,36 +4,38 @@
 //! 30 days = 256 turns, one for each directory:   blobs/00   blobs/01   …   blobs/ff   blobs/00   …
 //! ```
 //! The current time determines which directory is due, so no state must survive a restart. If the server is down when a
-//! directory is due, it reads that directory 30 days later.
+//! directory is due, it reads that directory 30 days later. SCRUB reads all directories at once, at the same rate.
 //!
 //! A damaged file moves to `blobs/bad`. A member of a cluster fetches it again. On a single node, every read of its blob
 //! then fails, and the operator decides what to do with the file.
 //!
-//! Deliberately not here: the journal, which is read whole when the server starts, and `larder check`, which reads
-//! everything at once.
+//! Deliberately not here: the journal (`journal_scrub.rs`), and `larder check`, which reads everything at once.
 
 use crate::node::Node;
+use crate::rounds::{Round, Rounds};
 use base::BlobFileId;
 use blobs::{BLOCK_BYTES, BlobFile, ReadError};
 use env::{Clock, ReadMode};
 use parking_lot::Mutex;
 use std::io;
+use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// The time for a round over all files. `DIR_MS` is the time for one directory.
 const ROUND_TIME: Duration = Duration::from_hours(30 * 24);
-const DIR_COUNT: u64 = 256;
+pub(crate) const DIR_COUNT: u64 = 256;
 const DIR_MS: u64 = ROUND_TIME.as_millis() as u64 / DIR_COUNT;
 /// Most bytes read per second. `TURN_BYTES_MAX` is the limit for one call of [`Node::scrub_turn`].
-const BYTES_PER_SECOND_MAX: u64 = 20_000_000;
+pub(crate) const BYTES_PER_SECOND_MAX: u64 = 20_000_000;
 const TURN_TIME: Duration = Duration::from_millis(100);
-const TURN_BYTES_MAX: u64 = BYTES_PER_SECOND_MAX * TURN_TIME.as_millis() as u64 / 1_000;
+pub(crate) const TURN_BYTES_MAX: u64 = BYTES_PER_SECOND_MAX * TURN_TIME.as_millis() as u64 / 1_000;
 
 /// The state of the scrubber, which verifies the checksums of all blob files periodically.
 #[derive(Default)]
 pub struct Scrub {
     state: Mutex<State>,
+    pub(crate) rounds: Rounds,
     /// Bytes that were read since the start.
     pub read_bytes: AtomicU64,
 }
@@ -42,6 +44,8 @@ pub struct Scrub {
 struct State {
     /// The next directory to read, as a count of `DIR_MS` periods since 1970. 0 before the first turn.
     due_next: u64,
+    /// The requested round, and its directories that are left.
+    round: Option<(Round, RangeInclusive<u8>)>,
     /// The unread files of the current directory, and the open file with its next block.
     ids: Vec<BlobFileId>,
     open: Option<(BlobFile, u64)>,
@@ -92,7 +96,10 @@ impl Node {
             }
             return Ok(true);
         }
-        let due = self.clock.wall_ms().0.max(0) as u64 / DIR_MS;
+        if self.list_requested(state)? {
+            return Ok(true);
+        }
+        let due = self.due_scrub_turn();
         if state.due_next == 0 {
             state.due_next = due;
         }
@@ -102,6 +109,27 @@ impl Node {
         state.ids = self.blobs.store.settled_ids((state.due_next % DIR_COUNT) as u8)?;
         state.due_next += 1;
         Ok(true)
+    }
+
+    /// Lists the next directory with files for a requested round. Returns false if there is none.
+    fn list_requested(&self, state: &mut State) -> io::Result<bool> {
+        let rounds = &self.blobs.scrub.rounds;
+        state.round = state.round.take().or_else(|| Some((rounds.next()?, 0..=u8::MAX)));
+        let Some((round, dirs)) = &mut state.round else { return Ok(false) };
+        for dir in dirs {
+            state.ids = self.blobs.store.settled_ids(dir)?;
+            if !state.ids.is_empty() {
+                return Ok(true);
+            }
+        }
+        rounds.end(*round);
+        state.round = None;
+        Ok(false)
+    }
+
+    /// The turn that is due now, counted from 1970.
+    pub(crate) fn due_scrub_turn(&self) -> u64 {
+        self.clock.wall_ms().0.max(0) as u64 / DIR_MS
     }
 
     /// Quarantines a damaged file, unless its blob was deleted meanwhile.

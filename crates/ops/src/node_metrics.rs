@@ -230,6 +230,15 @@ impl MetricsSource for NodeMetrics {
                 readings.number(self.server.shards().checkpoint_finished(node).0 as f64 / 1000.0);
             }
             Metric::MergedBytes => readings.number(counter(&counters.merged_bytes)),
+            Metric::ScrubbedBytes => {
+                readings.number(counter(&counters.scrubbed_bytes) + counter(&node.blobs.scrub.read_bytes));
+            }
+            Metric::DamageFound => readings.number(counter(&counters.damaged)),
+            Metric::DamageRepaired => readings.number(counter(&counters.repaired)),
+            Metric::DamagedValues => {
+                let nodes = self.server.shards().local_nodes(node);
+                readings.number(nodes.iter().map(|node| node.damage().lost_count).sum::<usize>() as f64);
+            }
             Metric::ArchiveFailing => {
                 readings.number(f64::from(u8::from(self.server.archive_status().error.is_some())));
             }

@@ -293,6 +293,7 @@ impl Driver {
                 assert!(job <= self.job, "only what was asked for is finished");
                 self.job_done = self.job_done.max(job);
             }
+            Event::Reload => self.must_load |= self.job_done < self.job,
             Event::DiskSpace { is_full } => self.device.is_full = is_full,
             Event::BlobFiles { lacks } => self.device.lacks_blob_files = lacks,
             Event::CheckpointWritten { shown } => self.checkpoint_written(shown),

@@ -52,6 +52,8 @@ pub enum Event {
         /// The ID of the job.
         job: u64,
     },
+    /// A job has failed, and later ones were not begun. The driver answers with [`crate::Action::Load`].
+    Reload,
     /// The disk has become full, or has space again. Frames report this to the other members
     /// ([`crate::MemberStatus::is_full`]).
     DiskSpace {

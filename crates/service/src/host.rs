@@ -272,6 +272,18 @@ impl Host for Server {
         self.shards().local_nodes(&self.node).iter().for_each(|node| node.schedule_checkpoint());
     }
 
+    fn request_compaction(&self) {
+        self.shards().local_nodes(&self.node).iter().for_each(|node| node.request_compaction());
+    }
+
+    fn request_scrub(&self) {
+        self.shards().local_nodes(&self.node).iter().for_each(|node| node.request_scrub());
+    }
+
+    fn has_replicas(&self) -> bool {
+        self.node.has_replicas()
+    }
+
     fn last_checkpoint(&self) -> TimeMs {
         self.shards().checkpoint_finished(&self.node)
     }

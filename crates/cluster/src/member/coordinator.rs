@@ -1,6 +1,7 @@
 //! The state that all cluster tasks of a member share, and its requests to other nodes.
 
 use super::copy;
+use super::turn::Turn;
 use datadir::exclusion;
 use datadir::rescue::History;
 use net::address::{Address, Seeds};
@@ -11,6 +12,7 @@ use net::rpc::{Connections, Kind, Request};
 use net::stream::Stream;
 use node::Node;
 use node::cluster::Cluster;
+use parking_lot::Mutex;
 use placement::NodeId;
 use replication::{Change, Member, MemberId};
 use service::Server;
@@ -20,7 +22,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::runtime::Handle;
-use tokio::sync::mpsc;
 
 /// A removed member forwards replies for this long before it stops. One may be the reply to its removal.
 const SHUTDOWN_DELAY: Duration = Duration::from_secs(1);
@@ -44,8 +45,8 @@ pub(crate) struct Coordinator {
     pub(crate) history: History,
     /// This node's cluster was rescued without it. Its replicas receive no frames.
     pub(crate) is_superseded: AtomicBool,
-    /// Reports damaged files to `replacement::watch`.
-    pub(crate) damage: mpsc::Sender<String>,
+    /// On the leader, the damaged member whose turn it is to be replaced.
+    pub(crate) replacement: Mutex<Option<Turn>>,
     pub(crate) connections: Connections,
     /// Answers the requests of this node to itself.
     pub(crate) answer: Answerer,
@@ -119,11 +120,6 @@ impl Coordinator {
             }
         }
     }
-}
-
-/// Has this member replaced because one of its files is damaged.
-pub(crate) fn report_damage(coordinator: &Coordinator, damage: &str) {
-    let _ = coordinator.damage.try_send(damage.to_owned()); // An earlier report has the same effect.
 }
 
 /// Connects to the member with this number.

@@ -10,7 +10,7 @@
 //! Invariants: only file names that belong to a copy are written. A member never accepts files from a node that has
 //! less data than itself.
 
-use super::coordinator::{self, Coordinator};
+use super::coordinator::Coordinator;
 use crate::member::copies::Copies;
 use base::BlobFileId;
 use datadir::incoming::{self, begin_copy, mark_complete, received_members};
@@ -63,22 +63,19 @@ pub(crate) async fn read_text(stream: &mut Stream) -> io::Result<String> {
 pub(crate) async fn send_files(coordinator: &Coordinator, stream: &mut Stream, to: MemberId) -> io::Result<()> {
     let files = tokio::task::block_in_place(|| coordinator.node.copy_files())?;
     let progress = Copies::of(&coordinator.server).track_copy(to, files.iter().map(|file| file.bytes).sum());
-    let report = |damage: &str| coordinator::report_damage(coordinator, damage);
-    send_copied(&coordinator.node, files, stream, &report, &|bytes| progress.add(bytes)).await
+    send_copied(&coordinator.node, files, stream, &|bytes| progress.add(bytes)).await
 }
 
-/// Sends these files of `node`. Calls `report` for a damaged one, and `count` for the bytes that were sent.
+/// Sends these files of `node`. Calls `count` for the bytes that were sent.
 pub(crate) async fn send_copied(
     node: &Node,
     files: Vec<CopiedFile>,
     stream: &mut Stream,
-    report: &(dyn Fn(&str) + Sync),
     count: &(dyn Fn(u64) + Sync),
 ) -> io::Result<()> {
     let mut chunk = vec![0; CHUNK_BYTES];
     for copied in files {
         if let Some(damage) = tokio::task::block_in_place(|| node.damage_in(&copied)) {
-            report(&damage);
             return Err(io::Error::new(io::ErrorKind::InvalidData, damage));
         }
         let CopiedFile { path, bytes, file } = copied;

@@ -5,6 +5,8 @@
 //! | `coordinator` | the state that all tasks share, and requests to other nodes |
 //! | `copy` | sends and receives a snapshot; changes the members |
 //! | `copies` | the progress of the snapshots that are being sent |
+//! | `repair` | carries requests for good copies of damaged data |
+//! | `turn` | when a damaged member may be replaced |
 //! | `catalog` | sends changes of users to the leader, and from there to all members |
 //! | `view` | the members as this node itself hears from them |
 //! | `gossip` | which members are alive, as all of them report it |
@@ -17,5 +19,7 @@ pub(crate) mod copies;
 pub(crate) mod copy;
 pub mod gossip;
 pub mod links;
+pub(crate) mod repair;
 pub(crate) mod shared_connection;
+pub(crate) mod turn;
 pub mod view;

@@ -4,6 +4,7 @@
 //! STATUS 1                                                 ─► bytes:u32 status
 //! REMOVE 2  cluster:16 member:u64 instance:16 requester:u8 ─► a text: empty for success, else the reason
 //! RESCUE 3  see `datadir::rescue`
+//! REPAIR 4  see `member::repair`
 //!
 //! status   instance:16 uptime_ms:u64 state
 //! state    0 settings address plan             empty; the plan is empty, or the file `MEMBERS` of a cluster to be formed
@@ -17,6 +18,7 @@
 use super::{replacement, rescue};
 use crate::member::coordinator::Coordinator;
 use crate::member::copy::{read_text, write_text};
+use crate::member::repair;
 use base::Reader;
 use base::codec::{put_bytes, put_varint};
 use datadir::rescue::REQUEST_TAG as RESCUE;
@@ -249,6 +251,7 @@ pub(crate) async fn serve(coordinator: &Coordinator, mut stream: Stream) -> io::
             write_status(&mut stream, &Status::new(&coordinator.credentials, State::Member(info))).await
         }
         RESCUE => rescue::serve(coordinator, stream).await,
+        repair::REQUEST_TAG => repair::serve(coordinator, stream).await,
         REMOVE => {
             let (mut cluster_id, mut instance) = ([0; 16], [0; 16]);
             stream.read_exact(&mut cluster_id).await?;

@@ -2,17 +2,22 @@
 //!
 //! ```text
 //! rolled back   stops voting at once ─► RETIRED ─► restart
-//! damaged       transfers leadership ─► waits until it can be spared ─► RETIRED ─► asks for its removal ─► restart
+//! unrepairable  transfers leadership ─► waits for its turn, and until it can be spared ─► RETIRED ─► is removed ─► restart
 //! ```
-//! A damaged member that still runs has forgotten nothing. So it keeps voting, and keeps serving its blob files, for as long as
-//! the others need that. After the restart, `enrollment` completes the replacement.
+//! Damage is normally repaired in the running node (`node::repair`), and this is the last resort. A damaged member that still
+//! runs has forgotten nothing. So it keeps voting, and keeps serving its blob files, until its removal is committed. After the
+//! restart, `enrollment` completes the replacement.
 //!
-//! Invariant: a member is never removed at the request of another process while it is connected to the leader.
+//! # Invariants
+//! - A member is never removed at the request of another process while it is connected to the leader.
+//! - A running member is removed only in its [`Turn`], and only if two voters remain.
 
 use super::discovery::{self, Removal, Requester};
+use super::removal;
 use crate::blobs::check;
 use crate::member::coordinator::Coordinator;
 use crate::member::copy;
+use crate::member::turn::{Turn, can_spare};
 use crate::member::view::{await_remaining_majority, view};
 use datadir::retirement::MemberFiles;
 use engine::cluster::{MemberState, MemberView};
@@ -24,13 +29,10 @@ use replication::{Change, MemberId, Role};
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::mpsc;
 use tokio::task::block_in_place;
 
 /// Pause between two looks for damage, and between two requests for removal.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// How long a retired member tries to be removed before it restarts.
-const LEAVE_TIME_MAX: Duration = Duration::from_secs(15);
 const TRANSFER_TIME_MAX: Duration = Duration::from_secs(5);
 /// Longest pause between two leadership transfers. Two damaged members would otherwise pass it back and forth.
 const TRANSFER_INTERVAL_MAX: Duration = Duration::from_secs(30);
@@ -70,25 +72,21 @@ pub(crate) fn check_contact(coordinator: &Arc<Coordinator>, peer: &Peer) {
     }
 }
 
-/// Waits for damage, and then has this member replaced.
-pub(crate) async fn watch(coordinator: Arc<Coordinator>, mut reports: mpsc::Receiver<String>) {
+/// Waits for damage that cannot be repaired, and then has this member replaced.
+pub(crate) async fn watch(coordinator: Arc<Coordinator>) {
     let Some(cluster) = &coordinator.node.cluster else { return };
-    let damage = loop {
-        let reported = tokio::time::timeout(POLL_INTERVAL, reports.recv()).await.ok().flatten();
-        let node = &coordinator.node;
-        let confirmed = || node.journal.has_suspect_segment().then(|| block_in_place(|| node.take_damage()))?;
-        if let Some(damage) = reported.or_else(confirmed) {
-            break damage;
-        }
-    };
-    let (logged, mut handover_interval, mut next_handover) = (RepeatFilter::default(), POLL_INTERVAL, Instant::now());
+    let (logged, mut handover) = (RepeatFilter::default(), Handover { interval: POLL_INTERVAL, next: Instant::now() });
     loop {
-        if cluster.serves() && next_handover <= Instant::now() {
-            let _ = cluster.transfer_leadership(None, TRANSFER_TIME_MAX).await; // The request below sees whether it has worked.
-            handover_interval = TRANSFER_INTERVAL_MAX.min(handover_interval * 2);
-            next_handover = Instant::now() + handover_interval;
-        }
-        let checked = ask_for_removal(&coordinator, cluster, Requester::CheckingMember).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let Some(damage) = coordinator.node.unrepairable_damage() else { continue };
+        // A leader of an earlier release does not check this.
+        let checked = match can_spare(&cluster.members(), cluster.me()) {
+            Ok(()) => {
+                handover.try_now(cluster).await;
+                ask_for_removal(&coordinator, cluster, Requester::CheckingMember).await
+            }
+            Err(reason) => Err(io::Error::other(reason)),
+        };
         match checked.and_then(|()| block_in_place(|| mark(&coordinator, &damage))) {
             Ok(()) => break,
             Err(error) if logged.is_new(&error.to_string()) => {
@@ -96,16 +94,32 @@ pub(crate) async fn watch(coordinator: Arc<Coordinator>, mut reports: mpsc::Rece
             }
             Err(_) => {}
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
     }
     coordinator.begin_leaving();
-    let leave = async {
-        while ask_for_removal(&coordinator, cluster, Requester::Member).await.is_err() {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    };
-    let _ = tokio::time::timeout(LEAVE_TIME_MAX, leave).await; // It asks again after the restart.
+    // After the restart it would not vote, and a new leader may have given the turn to another member.
+    while ask_for_removal(&coordinator, cluster, Requester::Member).await.is_err()
+        && !removal::is_known(cluster, &coordinator.credentials).await
+    {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        handover.try_now(cluster).await;
+    }
     coordinator.server.process.restart();
+}
+
+/// The attempts of a damaged member to transfer its leadership.
+struct Handover {
+    interval: Duration,
+    next: Instant,
+}
+
+impl Handover {
+    async fn try_now(&mut self, cluster: &Cluster) {
+        if cluster.leader() == Some(cluster.me()) && self.next <= Instant::now() {
+            let _ = cluster.transfer_leadership(None, TRANSFER_TIME_MAX).await; // The next request sees whether it has worked.
+            self.interval = TRANSFER_INTERVAL_MAX.min(self.interval * 2);
+            self.next = Instant::now() + self.interval;
+        }
+    }
 }
 
 async fn ask_for_removal(coordinator: &Coordinator, cluster: &Cluster, requester: Requester) -> io::Result<()> {
@@ -142,8 +156,14 @@ pub(crate) async fn remove(coordinator: &Coordinator, request: Removal) -> Resul
     if is_running || member.0 == view.me {
         return Err("it is still running".to_owned());
     }
+    let take_turn = |is_removed| {
+        Turn::take(&mut coordinator.replacement.lock(), &coordinator.cluster().members(), member, is_removed)
+    };
     if requester != Requester::Successor {
+        take_turn(false)?;
         check_dispensable(coordinator, member.0).await?;
+        // The checks take seconds, in which the members may have changed.
+        take_turn(requester == Requester::Member)?;
     }
     if requester != Requester::CheckingMember {
         copy::change(coordinator, Change::Remove(member)).await?;
@@ -158,10 +178,15 @@ pub(crate) async fn remove(coordinator: &Coordinator, request: Removal) -> Resul
 /// Checks that the other members need neither the votes nor the blob files of a running member.
 async fn check_dispensable(coordinator: &Coordinator, member: u64) -> Result<(), String> {
     let (node, settings) = (&coordinator.node, &coordinator.server.settings);
+    if 0 < node.damage().segment_count {
+        return Err("the leader has damaged files, and could not send a snapshot".to_owned());
+    }
     // A member that has just returned does not know yet which files it lacks.
     let members = view(node, settings).map_or_else(Vec::new, |view| view.members);
     for other in members.iter().filter(|other| other.id != member && other.state == MemberState::Alive) {
-        if !check::knows_its_files(coordinator, MemberId(other.id)).await {
+        // A stalled member never catches up. It waits for its own turn.
+        let is_stalled = || block_in_place(|| coordinator.cluster().is_member_stalled(MemberId(other.id)));
+        if !check::knows_its_files(coordinator, MemberId(other.id)).await && !is_stalled() {
             return Err("another member is still catching up".to_owned());
         }
     }

@@ -1,14 +1,18 @@
-//! A running replica with a damaged file keeps serving and voting until its group has removed it.
+//! A running replica with damage that cannot be repaired keeps serving and voting until its group has removed it.
 //!
 //! ```text
-//! wait until all other voters run ─► transfer leadership ─► leave the reports ─► the controller replaces it as lost
+//! wait until the group can spare it ─► transfer leadership ─► leave the reports ─► the controller replaces it as lost
 //! ```
 //! It has forgotten nothing, so its vote counts. The others may need that vote, even to remove it.
 //!
-//! Deliberately not here: replicas that cannot run any more ([`Replica::retire`]).
+//! Invariant: a replica is left out of the reports only while all other voters are in them. If two leave at once, both return
+//! long before the controller acts, and try again after random pauses.
+//!
+//! Deliberately not here: repairs (`node::repair`), and replicas that cannot run any more ([`Replica::retire`]).
 
 use super::ShardManager;
 use super::replica::Replica;
+use crate::member::turn::can_spare;
 use sharding::reports::Membership;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,40 +20,40 @@ use tokio::time::Instant;
 
 /// Longest transfer of the leadership, and the pause between two.
 const TRANSFER_TIME_MAX: Duration = Duration::from_secs(5);
+/// Longest pause after the group could not spare a replica.
+const PAUSE_MS_MAX: u64 = 3000;
 
 /// The progress of a damaged replica's replacement.
 pub(super) struct Damage {
-    /// All other voters have run at some moment since the damage was found.
-    is_dispensable: bool,
-    next_handover: Instant,
+    next_attempt: Instant,
 }
 
 impl Replica {
-    /// Has this replica replaced, as soon as the others can spare it.
-    pub(super) fn report_damage(&self, reason: &str) {
-        self.damage.lock().get_or_insert_with(|| {
-            tracing::error!(shard = self.shard, "{reason}; this replica will be replaced when the others can spare it");
-            Damage { is_dispensable: false, next_handover: Instant::now() }
-        });
-    }
-
-    /// Takes the next step if this replica is damaged. Returns whether its node leaves it out of the reports.
+    /// Takes the next step if this replica has to be replaced. Returns whether its node leaves it out of the reports.
     pub(super) fn give_way(self: &Arc<Self>) -> bool {
         let mut damage = self.damage.lock();
-        let Some(damage) = damage.as_mut() else { return false };
-        let others_run = self.other_voters_run();
-        damage.is_dispensable |= others_run;
-        if !self.cluster().serves() {
-            return damage.is_dispensable;
+        let Some(reason) = self.node().unrepairable_damage() else {
+            *damage = None;
+            return false;
+        };
+        let damage = damage.get_or_insert_with(|| {
+            tracing::error!(shard = self.shard, "{reason}; this replica will be replaced when the others can spare it");
+            Damage { next_attempt: Instant::now() }
+        });
+        if Instant::now() < damage.next_attempt {
+            return false;
         }
-        if others_run && damage.next_handover <= Instant::now() {
-            damage.next_handover = Instant::now() + TRANSFER_TIME_MAX;
-            let replica = Arc::clone(self);
-            // If it fails, it is repeated.
-            net::tasks::spawn(
-                async move { drop(replica.cluster().transfer_leadership(None, TRANSFER_TIME_MAX).await) },
-            );
+        if can_spare(&self.cluster().members(), self.member()).is_err() || !self.other_voters_run() {
+            damage.next_attempt = Instant::now() + Duration::from_millis(self.node().random() % PAUSE_MS_MAX);
+            return false;
         }
+        if self.cluster().leader() != Some(self.member()) {
+            return true;
+        }
+        damage.next_attempt = Instant::now() + TRANSFER_TIME_MAX;
+        let replica = Arc::clone(self);
+        // If it fails, it is repeated.
+        net::tasks::spawn(async move { drop(replica.cluster().transfer_leadership(None, TRANSFER_TIME_MAX).await) });
         false
     }
 

@@ -10,6 +10,7 @@ use super::damage::Damage;
 use super::events;
 use super::snapshot;
 use crate::member::coordinator::{Coordinator, dial_member};
+use crate::member::repair;
 use datadir::incoming;
 use datadir::layout::{RETIRED_PATH, replica_dirs};
 use datadir::open::options;
@@ -62,6 +63,10 @@ pub(super) fn retire_if_replaceable(dir: &Path, error: &(dyn std::error::Error +
 pub(super) fn open_node(coordinator: &Coordinator, dir: &Path, selection: Option<&Selection>) -> io::Result<Node> {
     let (settings, own_dir) = (&coordinator.server.settings, dir.to_owned());
     let fatal = Box::new(move |error: &journal::Error| {
+        if retirement::note_damage(&own_dir, error) {
+            tracing::error!("{}: {error}; restarting in order to repair it", own_dir.display());
+            datadir::program::restart(None);
+        }
         if retire_if_replaceable(&own_dir, error) {
             tracing::error!("{}: {error}; restarting without this replica", own_dir.display());
             datadir::program::restart(None);
@@ -312,6 +317,12 @@ impl ClusterHooks for Hooks {
 
     fn retired(&self, fault: LogFault) {
         self.with(|replica| replica.retire(&fault.to_string()));
+    }
+
+    fn ask(&self, member: MemberId, request: Vec<u8>) -> io::Result<Vec<u8>> {
+        let replica = self.replica.upgrade().ok_or(io::ErrorKind::NotConnected)?;
+        let coordinator = ShardManager::of(&replica.server).coordinator()?;
+        repair::ask(&coordinator, replica.cluster(), member, request)
     }
 
     fn delete_log(&self, _: Members) {

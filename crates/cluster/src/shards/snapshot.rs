@@ -67,9 +67,9 @@ async fn send(coordinator: &Coordinator, server: &Server, to: MemberId) -> io::R
         return copy::send_files(coordinator, &mut stream, to).await;
     }
     let replica = ShardManager::of(server).replica(shard).filter(|replica| Arc::ptr_eq(replica.node(), node));
-    let replica = replica.ok_or(io::ErrorKind::Interrupted)?;
+    replica.ok_or(io::ErrorKind::Interrupted)?;
     let files = tokio::task::block_in_place(|| node.copy_files())?;
-    copy::send_copied(node, files, &mut stream, &|damage| replica.report_damage(damage), &|_| {}).await
+    copy::send_copied(node, files, &mut stream, &|_| {}).await
 }
 
 /// Receives a snapshot from the leader of a shard. The supervisor opens it.

@@ -262,11 +262,6 @@ impl Supervisor {
     /// Does the periodic work of an open replica.
     fn watch(&self, replica: &Arc<Replica>) {
         replica.follow_upgrade();
-        if replica.node().journal.has_suspect_segment()
-            && let Some(damage) = tokio::task::block_in_place(|| replica.node().take_damage())
-        {
-            replica.report_damage(&damage);
-        }
         let reports = self.shards.reports.read();
         let subscribers = self.coordinator.cluster().leader().and_then(|leader| reports.of(leader.0));
         replica.server.follow_trackers(subscribers.is_some_and(|report| report.has_trackers));

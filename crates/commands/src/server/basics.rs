@@ -53,6 +53,7 @@ pub static COMMANDS: &[Spec] = &[
     crate::server::cluster::CLUSTER,
     crate::server::command::COMMAND,
     crate::server::command_log::COMMANDLOG,
+    crate::server::maintenance::COMPACT,
     crate::server::config::CONFIG,
     crate::server::debug::DEBUG,
     crate::server::health::HEALTH,
@@ -118,6 +119,7 @@ pub static COMMANDS: &[Spec] = &[
         handler: save,
         ..ROW
     },
+    crate::server::maintenance::SCRUB,
     crate::server::sentinel::SENTINEL,
     Spec {
         name: "shutdown",

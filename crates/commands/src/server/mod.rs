@@ -7,6 +7,7 @@
 //! | `command_docs.rs` | COMMAND DOCS                                                            |
 //! | `syntax.rs`       | from the syntax in a row to its arguments                               |
 //! | `config.rs`       | CONFIG                                                                  |
+//! | `maintenance.rs`  | COMPACT, SCRUB                                                          |
 //! | `memory.rs`       | MEMORY                                                                  |
 //! | `health.rs`       | HEALTH                                                                  |
 //! | `hotkeys.rs`      | HOTKEYS                                                                 |
@@ -30,6 +31,7 @@ pub mod debug;
 mod health;
 mod hotkeys;
 pub mod latency;
+mod maintenance;
 pub mod memory;
 mod replicaof;
 mod sentinel;

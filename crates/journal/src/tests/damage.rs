@@ -149,11 +149,41 @@ fn a_read_that_fails_a_checksum_names_its_segment_once() {
     rig.append_written(&[1; 100]);
     let scan = || rig.journal.scan_segment(SegmentId::FIRST, &mut |_, _| Ok(()));
     assert!(scan().is_ok());
-    assert_eq!(rig.journal.take_suspect_segment(), None);
+    assert_eq!(rig.journal.take_suspects(), []);
     rig.disk.flip_bit(&segment_path(SegmentId::FIRST), (crate::HEADER_BYTES as usize + 60) * 8);
     assert!(matches!(scan(), Err(Error::Corrupt { .. })));
-    assert_eq!(rig.journal.take_suspect_segment(), Some(SegmentId::FIRST));
-    assert_eq!(rig.journal.take_suspect_segment(), None);
+    assert_eq!(rig.journal.take_suspects().first().map(|at| at.segment), Some(SegmentId::FIRST));
+    assert_eq!(rig.journal.take_suspects(), []);
+}
+
+#[test]
+fn a_scan_skips_each_flipped_bit_and_only_the_original_body_restores_its_record() {
+    let bodies = [b"first ".repeat(30), b"second ".repeat(30), b"third ".repeat(30)];
+    for codec in crate::Codec::ALL {
+        let rig = Rig::new();
+        rig.journal.set_compression(crate::Compression { codec, batch_bytes_min: 1 });
+        let [_, middle, _] = bodies.each_ref().map(|body| rig.append_written(body));
+        let scan = || {
+            let (start, mut count) = (Position { segment: SegmentId::FIRST, offset: 0 }, 0);
+            let scanned = rig.journal.scan_around_damage(start, u64::MAX, &mut |_, _| {
+                count += 1;
+                Ok(())
+            });
+            (count, scanned.unwrap().damaged.into_iter().map(|range| range.offsets).collect::<Vec<_>>())
+        };
+        for offset in middle.start.offset..middle.end.offset {
+            let flip = || rig.disk.flip_bit(&segment_path(SegmentId::FIRST), offset as usize * 8);
+            flip();
+            assert_eq!(scan(), (2, Vec::from_iter(Some(middle.start.offset..middle.end.offset))));
+            assert!(!rig.journal.restore(middle.start, &b"sec0nd ".repeat(30)).unwrap());
+            let has_head = middle.start.offset + crate::HEAD_BYTES <= offset;
+            assert_eq!(rig.journal.restore(middle.start, &bodies[1]).unwrap(), has_head);
+            if !has_head {
+                flip();
+            }
+            assert_eq!(scan(), (3, Vec::new()));
+        }
+    }
 }
 
 #[test]

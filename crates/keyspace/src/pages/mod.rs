@@ -16,6 +16,7 @@
 //! | `residence` | loads, evicts and moves the pages of a map |
 //! | `names` | a map in the order of a stored hash, for hashes, sets and sorted sets |
 //! | `snapshot` | the directory in a checkpoint |
+//! | `copy` | copies a damaged page from another replica |
 //! | `salvage` | removes the pages that a repair has discarded |
 //! | `reach` | the pages that a command will probably need |
 //! | `unreadable` | fails a command at a damaged page |
@@ -26,6 +27,7 @@
 //! read ahead without the lock, and reply with an error if a page is damaged. Elsewhere, a damaged page stops the process
 //! unless it is read inside [`catch_unreadable`].
 
+mod copy;
 mod directory;
 mod footprint;
 mod map;
@@ -40,6 +42,7 @@ mod snapshot;
 mod tests;
 mod unreadable;
 
+pub use copy::PageRange;
 pub(crate) use directory::At;
 pub use directory::PageId;
 pub(crate) use map::{PageMap, are_in_use};

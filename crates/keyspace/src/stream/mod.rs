@@ -95,6 +95,15 @@ impl Stream {
         self.paged().into_iter().flat_map(move |entries| std::iter::once(&entries.pages).chain(pending()))
     }
 
+    /// The groups that have a map: the name, the map, and its highest ID as the keys end with it.
+    pub(crate) fn paged_groups(&self) -> impl Iterator<Item = (&[u8], &PageMap, [u8; 16])> {
+        self.groups.iter().filter_map(|(name, group)| {
+            let paged = group.paged.as_ref()?;
+            let through = u128::from(paged.through.ms) << 64 | u128::from(paged.through.seq);
+            Some((&**name, &paged.pages, through.to_be_bytes()))
+        })
+    }
+
     /// The map with this index in [`Stream::maps`].
     pub(crate) fn map_mut(&mut self, index: usize) -> Option<&mut PageMap> {
         let pending = self.groups.values_mut().filter_map(|group| Some(&mut group.paged.as_mut()?.pages));

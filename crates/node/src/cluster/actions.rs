@@ -76,6 +76,7 @@ impl<'n> Performer<'n> {
                 driver.appended(append.write(&node.journal, node.clock.wall_ms()).map_err(|error| self.stop(error))?);
             }
             Action::Sync { end } => cluster.request_sync(node, end),
+            Action::Send(_) if cluster.unsendable.is_silent() => {}
             Action::Send(frame) => cluster.hooks().send(frame),
             Action::StartServing { term, raise } => self.serve(term, raise)?,
             Action::PauseWrites if !self.try_close() => {
@@ -92,7 +93,12 @@ impl<'n> Performer<'n> {
                 self.stop_serving();
                 driver.stopped(node.journal.effects_end());
             }
-            Action::LeaderChanged { leader } => cluster.follow(leader),
+            Action::LeaderChanged { leader } => {
+                if leader.is_some_and(|leader| leader != cluster.me) {
+                    cluster.unsendable.end_silence();
+                }
+                cluster.follow(leader);
+            }
             Action::Load { job, entries } => {
                 cluster.loads_wanted.fetch_add(1, Ordering::AcqRel);
                 cluster.update_drafts(|drafts| drafts.loads += 1);

@@ -5,8 +5,11 @@
 //! Apply  the entries that were committed since
 //! ```
 //! Invariant: the live state that a follower serves contains only committed writes.
+//!
+//! Deliberately not here: what follows if damage cannot be repaired at once (`stall.rs`).
 
-use super::Cluster;
+use super::copies::{Moment, Peers};
+use super::{Cluster, DAMAGED_PATH};
 use crate::node::Node;
 use crate::open::{self, OpenError};
 use crate::pool::{Next, next_tick_ns};
@@ -18,7 +21,7 @@ use keyspace::{Garbage, Spilled};
 use replication::{Entry, Event};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Under load, the applier runs this often. Waking it for each entry would cost more than applying a small one.
 const PAUSE: Duration = Duration::from_millis(4);
@@ -49,7 +52,8 @@ pub(super) fn task(jobs: mpsc::Receiver<Job>) -> impl FnMut(&Arc<Node>) -> Next 
     let (mut start, mut is_fresh, mut unmeasured_bytes) = (Position::ZERO, true, 0);
     move |node| {
         let cluster = node.cluster.as_ref().expect("only members apply entries");
-        let mut applier = Applier { node, cluster, start, is_fresh, garbage: Vec::new(), unmeasured_bytes };
+        let mut applier =
+            Applier { node, cluster, start, is_fresh, garbage: Vec::new(), unmeasured_bytes, damage: None };
         let next = applier.turn(&jobs);
         (start, is_fresh, unmeasured_bytes) = (applier.start, applier.is_fresh, applier.unmeasured_bytes);
         next
@@ -65,6 +69,8 @@ struct Applier<'n> {
     is_fresh: bool,
     garbage: Vec<Garbage>,
     unmeasured_bytes: usize,
+    /// The damaged value at which the job has failed.
+    damage: Option<String>,
 }
 
 impl Applier<'_> {
@@ -73,9 +79,11 @@ impl Applier<'_> {
         let pause = if self.node.is_main { PAUSE } else { SHARD_PAUSE };
         cluster.applier_paused_ns.store(next_tick_ns(pause), Ordering::Relaxed);
         for job in jobs.try_iter() {
+            let begun = Instant::now();
             // Everything before the applied entries is committed, too. After a load, the whole live state is.
             let (done, entries, certain, result) = match &job {
                 Job::Load { job, entries } => (*job, entries, Position::from_raw(u64::MAX), self.load(entries)),
+                Job::Apply { .. } if cluster.is_stalled() => continue,
                 Job::Apply { job, entries } => {
                     (*job, entries, entries.last().map_or(Position::ZERO, |entry| entry.end), self.apply(entries))
                 }
@@ -83,6 +91,12 @@ impl Applier<'_> {
             };
             cluster.uncommitted_tail.resolve(certain);
             if let Err(error) = result {
+                let damage = self.damage.take().or_else(|| error.damaged_at().map(|_| error.to_string()));
+                if let Some(damage) = damage.filter(|_| self.node.has_replicas()) {
+                    cluster.stall(&damage, begun.elapsed());
+                    cluster.loads_done.fetch_add(u64::from(matches!(job, Job::Load { .. })), Ordering::AcqRel);
+                    continue;
+                }
                 // A member that skipped an entry would silently diverge from the others.
                 self.node.journal.stop(error);
                 return Next::Never;
@@ -93,7 +107,7 @@ impl Applier<'_> {
         if let Some(job) = last {
             cluster.notify(Event::Applied { job });
         }
-        Next::WhenWoken
+        cluster.retry_if_stalled()
     }
 
     fn load(&mut self, entries: &[Entry]) -> Result<(), journal::Error> {
@@ -101,15 +115,26 @@ impl Applier<'_> {
         let maintenance = cluster.lock_state();
         node.blobs.forget_unsettled(&node.keyspace);
         if !std::mem::replace(&mut self.is_fresh, false) {
-            tracing::info!("reloading the data: this node was the leader, and some of its writes were not committed");
+            if !cluster.is_stalled() {
+                tracing::info!(
+                    "reloading the data: this node was the leader, and some of its writes were not committed"
+                );
+            }
             retry_during_fault(node, journal::Error::is_temporary, || {
                 open::reload_checkpoints(&node.disk, &node.keyspace).map_err(unloadable)
             })?;
         }
         self.start = node.checkpoints_start();
         cluster.applied_end.store(self.start.to_raw(), Ordering::Release);
+        node.repair_noted().map_err(|at| {
+            self.damage = Some(format!("the page at {at} is damaged, and no other replica has sent a copy"));
+            journal::Error::PositionUnknown { at }
+        })?;
         self.apply(entries)?;
         finish_restart(&node.keyspace, cluster.applied_end(), false);
+        // Normally there is no such file. If it stays, the next load finds nothing to repair.
+        drop(node.disk.remove(DAMAGED_PATH));
+        cluster.end_stall();
         cluster.loads_done.fetch_add(1, Ordering::AcqRel);
         drop(maintenance);
         Ok(())
@@ -141,24 +166,35 @@ impl Applier<'_> {
     fn apply_entry(&mut self, entry: &Entry) -> Result<(), journal::Error> {
         let (node, start) = (self.node, self.start);
         let mut applied = None;
-        retry_during_fault(node, journal::Error::is_temporary, || {
-            entry.each_record(&node.journal, start, &mut |at, record| {
-                if applied < Some(at) {
-                    self.apply_record(at, record)?;
-                    applied = Some(at);
-                }
-                Ok(())
-            })
-        })
+        let mut restored = None;
+        loop {
+            let result = retry_during_fault(node, journal::Error::is_temporary, || {
+                entry.each_record(&node.journal, start, &mut |at, record| {
+                    if applied < Some(at) {
+                        self.apply_record(at, record)?;
+                        applied = Some(at);
+                    }
+                    Ok(())
+                })
+            });
+            let damaged = result.as_ref().err().and_then(journal::Error::damaged_at);
+            match damaged.filter(|_| restored < damaged) {
+                Some(at) if Peers::new(node, Moment::Past).restore_batch(at).is_ok() => restored = damaged,
+                _ => return result,
+            }
+        }
     }
 
     fn apply_record(&mut self, at: Position, record: &Record<'_>) -> Result<(), BoxError> {
-        let node = self.node;
-        let mut fetch = |wanted: &Spilled| -> Result<base::SharedBytes, ReadError> {
-            let read = retry_during_fault(node, ReadError::is_temporary, || {
-                fetch::read(&node.journal, wanted, ReadMode::Wait)
-            })?;
-            Ok(read.expect("a read that waits does not give up"))
+        let (node, cluster, damage) = (self.node, self.cluster, &mut self.damage);
+        let mut fetch = |wanted: &Spilled| {
+            read_or_copy(node, wanted).inspect_err(|error| {
+                if matches!(error, ReadError::Journal(error) if error.damaged_at().is_some()) {
+                    // The record is half applied, and its partitions are still locked.
+                    cluster.invalidate_state();
+                    *damage = Some(error.to_string());
+                }
+            })
         };
         replay_record(&node.keyspace, at, record, Order::Replicated, &mut fetch, &mut self.garbage)?;
         // If this node becomes the leader, its time must not be behind the journal's.
@@ -187,6 +223,24 @@ impl Applier<'_> {
             self.spill_if_far_over();
         }
     }
+}
+
+/// Reads a value that an effect changes in place. If its record is damaged, the other replicas are asked.
+fn read_or_copy(node: &Node, wanted: &Spilled) -> Result<base::SharedBytes, ReadError> {
+    let read = || {
+        let read =
+            retry_during_fault(node, ReadError::is_temporary, || fetch::read(&node.journal, wanted, ReadMode::Wait));
+        read.map(|image| image.expect("a read that waits does not give up"))
+    };
+    read().or_else(|error| {
+        let mut peers = Peers::new(node, Moment::Past);
+        let Ok(image) = peers.copy_value(wanted) else {
+            return peers.restore_batch(wanted.position).map_err(|_| error).and_then(|()| read());
+        };
+        tracing::warn!(key = %wanted.key.escape_ascii(), db = wanted.db, "repaired a damaged value");
+        node.count_repair();
+        Ok(image.into())
+    })
 }
 
 /// Retries `work` while files cannot be opened, as without file descriptors. If members stopped for that, the cluster

@@ -287,6 +287,8 @@ impl Turn<'_> {
         let changed =
             (std::mem::replace(&mut self.ticks.lacks_blob_files, lacks) != lacks).then_some(Event::BlobFiles { lacks });
         let event = changed.or_else(|| self.ticks.disk_full.poll(self.node, || view(self.cluster, &active.driver)));
+        let effects_end = self.node.journal.effects_end();
+        let event = event.or_else(|| self.cluster.give_way(effects_end, || view(self.cluster, &active.driver)));
         let event = event.unwrap_or(Event::Time);
         self.performer.record_transfer(&event);
         active.step(self.cluster, Input::Event(event));

@@ -19,7 +19,10 @@
 //! | `files` | forms a cluster, and lists the files of a snapshot |
 //! | `reopen` | installs a snapshot in a running member |
 //! | `checksums` | computes the checksums by which replicas are compared |
-//! | `damage` | verifies the files of a running member |
+//! | `damage` | verifies the files of a snapshot |
+//! | `copies` | gets good copies of damaged data from other replicas |
+//! | `stall` | a member that cannot apply an entry because of damage |
+//! | `unsendable` | a leader gives way if damage keeps it from sending its entries |
 //! | `disk_full` | a leader with a full disk transfers leadership |
 //! | `vote_file` | stores the vote, even while no file can be created |
 //! | `status` | publishes the state of the members, and counts the replicas of a write |
@@ -33,6 +36,7 @@
 mod actions;
 mod applier;
 pub mod checksums;
+pub(crate) mod copies;
 mod damage;
 mod disk_full;
 mod driver;
@@ -40,12 +44,14 @@ pub mod files;
 mod gate;
 mod group_commit;
 mod reopen;
+mod stall;
 mod status;
 mod syncer;
 #[cfg(test)]
 mod tests;
 mod turns;
 mod uncommitted_tail;
+mod unsendable;
 mod vote_file;
 
 use crate::cluster::gate::Gate;
@@ -61,6 +67,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use replication::{
     Change, Driver, Event, Frame, Lease, LogEnd, LogFault, MemberId, MemberStatus, Members, Refused, Settings,
 };
+use stall::Stall;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, mpsc};
@@ -68,9 +75,11 @@ use std::time::Duration;
 use syncer::Syncer;
 use tokio::sync::watch;
 use uncommitted_tail::UncommittedTail;
+use unsendable::Unsendable;
 use vote_file::VoteFile;
 
 pub use gate::{LeaderEpoch, LeadershipLost};
+pub use stall::DAMAGED_PATH;
 pub use turns::Turns;
 
 /// The default election timeout. Leaders of all releases compute their leases from it, so it must never change.
@@ -104,6 +113,13 @@ pub trait ClusterHooks: Send + Sync {
     fn retired(&self, fault: LogFault);
     /// This member has become a storage member, and no longer takes part. It must be reopened with these members and no keys.
     fn delete_log(&self, members: Members);
+    /// Has another member answer a request with [`Node::answer_replica`]. Unlike the others, this blocks until it has.
+    ///
+    /// # Errors
+    /// `Unsupported`: its release does not know such requests. Any other: it has not answered.
+    fn ask(&self, _member: MemberId, _request: Vec<u8>) -> std::io::Result<Vec<u8>> {
+        Err(std::io::ErrorKind::NotConnected.into())
+    }
 }
 
 /// The state of the cluster, as this node knows it.
@@ -162,6 +178,10 @@ pub struct Cluster {
     loads_done: AtomicU64,
     /// The number of loads whose files were replaced since.
     loads_outdated: AtomicU64,
+    /// Whether `stall` is set, or is about to be.
+    is_stalled: AtomicBool,
+    stall: Mutex<Option<Stall>>,
+    unsendable: Unsendable,
     /// The writes in a former leader's live state that may not be committed.
     uncommitted_tail: UncommittedTail,
     /// Whether the disk is full and a leadership transfer would not help.
@@ -225,6 +245,9 @@ impl Cluster {
             loads_wanted: AtomicU64::new(0),
             loads_done: AtomicU64::new(0),
             loads_outdated: AtomicU64::new(0),
+            is_stalled: AtomicBool::new(false),
+            stall: Mutex::default(),
+            unsendable: Unsendable::default(),
             uncommitted_tail: UncommittedTail::default(),
             refuses_growth: AtomicBool::new(false),
             applied_end: AtomicU64::new(Position::ZERO.to_raw()),
@@ -242,6 +265,8 @@ impl Cluster {
     fn prepare(&self, driver: Driver) {
         let ((message_sender, messages), (job_sender, jobs)) = (mpsc::channel(), mpsc::channel());
         self.is_ending.store(false, Ordering::Release);
+        self.end_stall();
+        self.set_unsendable(None);
         *self.messages.lock() = message_sender;
         *self.jobs.lock() = job_sender;
         *self.inputs.lock() = Some(VecDeque::new());
@@ -291,7 +316,8 @@ impl Cluster {
     /// Whether the applier has loaded the live state from the present files, and no other load is requested.
     pub(crate) fn is_loaded(&self) -> bool {
         let done = self.loads_done.load(Ordering::Acquire);
-        self.loads_outdated.load(Ordering::Acquire) < done && self.loads_wanted.load(Ordering::Acquire) == done
+        let is_current = self.loads_outdated.load(Ordering::Acquire) < done && !self.is_stalled();
+        is_current && self.loads_wanted.load(Ordering::Acquire) == done
     }
 
     /// The position before which blob file changes are committed. For a leader, or a former one with an uncommitted
@@ -466,14 +492,14 @@ impl Cluster {
 
     /// Waits until a written checkpoint may be installed. `loads` is the value of [`Cluster::loads`] when it began.
     /// Returns false if the live state was reloaded since, or if the node is stopping and no majority answers.
+    /// `is_stopping` is called every few seconds, and may block.
     pub(crate) fn await_checkpoint(&self, loads: u64, shown: Position, is_stopping: impl Fn() -> bool) -> bool {
         const QUIET_WAIT: Duration = Duration::from_millis(200);
         const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
         self.drafts.lock().may_install = false;
         self.notify(Event::CheckpointWritten { shown });
         let is_awaited = |drafts: &mut Drafts| !drafts.may_install && drafts.loads == loads;
-        let mut drafts = self.drafts.lock();
-        let mut waits = |time| self.drafts_changed.wait_while_for(&mut drafts, is_awaited, time).timed_out();
+        let waits = |time| self.drafts_changed.wait_while_for(&mut self.drafts.lock(), is_awaited, time).timed_out();
         if waits(QUIET_WAIT) && is_stopping() {
             tracing::info!("waiting up to 2 seconds for a majority of the members to acknowledge the last writes");
         }
@@ -482,7 +508,7 @@ impl Cluster {
                 return false;
             }
         }
-        drafts.loads == loads
+        self.loads() == loads
     }
 
     /// Reports that a checkpoint was installed, and waits until the driver has compacted the log.
@@ -550,8 +576,15 @@ impl Node {
         *is_running = true;
     }
 
-    /// The position from which the log is kept for members that are behind: about [`LOG_KEEP_BYTES`] before the end.
+    /// The position from which the log is kept for members that are behind: [`Node::recent_start`], unless a damaged
+    /// segment waits for its removal.
     pub(crate) fn log_keep(&self) -> Position {
+        let after = |id: journal::SegmentId| Position { segment: id.next(), offset: journal::HEADER_BYTES };
+        self.recent_start().max(self.abandoned_segments().pop().map_or(Position::ZERO, after))
+    }
+
+    /// The start of the segment that is about [`LOG_KEEP_BYTES`] before the end.
+    pub(crate) fn recent_start(&self) -> Position {
         let (mut bytes, mut keep) = (0, Position::ZERO);
         for segment in self.journal.segments().into_iter().rev() {
             bytes += segment.bytes;

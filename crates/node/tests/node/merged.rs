@@ -5,7 +5,7 @@ use journal::SyncMode;
 use std::sync::atomic::Ordering;
 
 #[test]
-fn a_damaged_segment_is_left_alone_and_the_others_are_merged() {
+fn a_merge_skips_a_damaged_record_and_reports_it() {
     let mut rig = Rig::new(SyncMode::EverySec);
     // Two short values are in the first segment, so it has the fewest live bytes and is tried first.
     for (number, bytes) in [40, 40, 2_000].into_iter().enumerate() {
@@ -19,12 +19,10 @@ fn a_damaged_segment_is_left_alone_and_the_others_are_merged() {
     assert!(before.starts_with(&[1, 2]), "{before:?}");
     rig.disk.flip_bit("journal/00000001.seg", 30_000 * 8);
     rig.node.merge_turn(false);
-    let tried: Vec<u32> = rig.node.live_bytes().into_keys().collect();
-    assert!(tried.starts_with(&[1, 2]), "the damaged one was tried: {tried:?}");
-    rig.node.merge_turn(false);
     let after: Vec<u32> = rig.node.live_bytes().into_keys().collect();
-    assert!(after.contains(&1), "{after:?}");
-    assert!(!after.contains(&2), "{after:?}");
+    assert!(!after.contains(&1), "the values before and after the damage were moved: {after:?}");
+    rig.node.repair_turn();
+    assert_eq!((rig.node.damage().segment_count, rig.node.damage().lost_count), (1, 0));
     assert!(0 < rig.node.counters.merged_bytes.load(Ordering::Relaxed));
 }
 
@@ -45,4 +43,23 @@ fn a_compressed_segment_is_merged_when_it_is_mostly_dead() {
     assert!(!rig.node.live_bytes().contains_key(&1));
     rig.spill();
     assert_eq!(rig.dump(), live);
+}
+
+#[test]
+fn under_load_a_segment_is_merged_if_all_are_more_than_half_dead() {
+    let merged_bytes = |kept_of_five| {
+        let mut rig = Rig::new(SyncMode::Os);
+        for number in 0..300 {
+            rig.connection.line(&format!("SET {number} {}", "v".repeat(2_000)));
+        }
+        for number in (0..300).filter(|number| kept_of_five <= number % 5) {
+            rig.connection.line(&format!("DEL {number}"));
+        }
+        rig.idle();
+        rig.node.checkpoint_all(false).expect("there is room");
+        rig.node.merge_turn(false);
+        rig.node.counters.merged_bytes.load(Ordering::Relaxed)
+    };
+    assert!(0 < merged_bytes(2));
+    assert_eq!(merged_bytes(3), 0, "a merge would copy more than it frees");
 }

@@ -41,7 +41,7 @@ fn causes_of(code: &str) -> (Place, &'static [Codes]) {
             (AnyNode, &[STORAGE, SILENCE, RESCUE])
         }
         "requests-failing" => {
-            (AnyNode, &[QUORUM, STORAGE, SILENCE, &["replication-failed", "replication-interrupted"]])
+            (AnyNode, &[QUORUM, STORAGE, SILENCE, &["replication-failed", "replication-interrupted", "data-damaged"]])
         }
         "requests-hanging" | "requests-interrupted" => (AnyNode, &[STORAGE, SILENCE, QUORUM, &["script-busy"]]),
         "uploads-failing" => (AnyNode, &[STORAGE, &["blob-space-full"], SILENCE, TLS, QUORUM, &["disk-low"]]),

@@ -69,6 +69,7 @@ pub(super) fn check(server: &Arc<Server>, storage: StorageSample, report: &mut R
     let of_node = member.map_or_else(String::new, |member| format!(" of node {member}"));
     let mut checks = Checks { server, replicas: local_servers(server), member, of_node, report };
     checks.disk(storage);
+    checks.damage();
     checks.memory();
     checks.clients();
     checks.passwords();
@@ -124,6 +125,19 @@ impl Checks<'_> {
             let summary = format!("The disk{of_node} lacks {}.", counted(count as u64, "blob file"));
             self.report.add(Code::BlobsUnderReplicated, self.member, summary);
         }
+    }
+
+    fn damage(&mut self) {
+        let reports: Vec<_> = self.replicas.iter().map(|replica| replica.node.damage()).collect();
+        let Some(error) = reports.iter().find_map(|report| report.error.clone()) else { return };
+        let of_node = &self.of_node;
+        let summary = if reports.iter().any(|report| report.is_stalled) {
+            format!("A replica{of_node} cannot apply its log, because its data is damaged.")
+        } else {
+            let count = reports.iter().map(|report| report.lost_count as u64).sum();
+            format!("The journal{of_node} has {} that could not be repaired.", counted(count, "damaged value"))
+        };
+        self.report.add(Code::DataDamaged, self.member, summary).detail = Some(error);
     }
 
     fn memory(&mut self) {

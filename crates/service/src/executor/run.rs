@@ -472,6 +472,13 @@ impl Executor {
                     *moment = self.moment();
                     None
                 }
+                Ran::Retry(Retry::Repair, _) => {
+                    let node = Arc::clone(&self.server.node);
+                    state.get_or_insert_default().is_unrepairable = !Box::pin(node.await_next_repair()).await;
+                    waits += Waits::of(Wait::Disk, env::monotonic_ns().saturating_sub(begun_ns));
+                    *moment = self.moment();
+                    None
+                }
                 Ran::Retry(Retry::AwaitSlots(slots), _) => {
                     let server = Arc::clone(&self.server);
                     drop(pass.take());

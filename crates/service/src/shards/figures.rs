@@ -58,6 +58,9 @@ impl Shards {
             (&source.fetched, &target.fetched),
             (&source.segments_removed, &target.segments_removed),
             (&source.merged_bytes, &target.merged_bytes),
+            (&source.scrubbed_bytes, &target.scrubbed_bytes),
+            (&source.damaged, &target.damaged),
+            (&source.repaired, &target.repaired),
         ] {
             target.fetch_add(source.swap(0, Ordering::Relaxed), Ordering::Relaxed);
         }

@@ -251,6 +251,10 @@ fn persistence(ctx: &InfoContext<'_>, out: &mut String) {
     let runs_for = seconds(nodes.iter().filter_map(|node| node.checkpoint_runs_for()).max());
     let segments = ctx.host.shards().segment_sizes(node);
     let load = |counter: &std::sync::atomic::AtomicU64| counter.load(std::sync::atomic::Ordering::Relaxed);
+    let total = |counter: fn(&node::node::Counters) -> &std::sync::atomic::AtomicU64| -> u64 {
+        nodes.iter().map(|node| load(counter(&node.counters))).sum()
+    };
+    let damage: Vec<_> = nodes.iter().map(|node| node.damage()).collect();
     let (archive, backup) = (ctx.host.archive_status(), ctx.host.process.scheduled_backups.lock().clone());
     let recovery = ctx.host.try_hooks().map(|hooks| hooks.operations.recovery_times(ctx.host)).unwrap_or_default();
     fields! { out,
@@ -284,6 +288,15 @@ fn persistence(ctx: &InfoContext<'_>, out: &mut String) {
         "journal_merged_bytes": load(&node.counters.merged_bytes),
         "journal_replayed_records": nodes.iter().map(|node| node.recovered.records).sum::<u64>(),
         "journal_replayed_bytes": nodes.iter().map(|node| node.recovered.bytes).sum::<u64>(),
+        "is_compacting": if nodes.iter().any(|node| node.is_compacting()) { "yes" } else { "no" },
+        "compaction_segments_done": nodes.iter().map(|node| node.compaction_progress().0).sum::<u64>(),
+        "compaction_segments_total": nodes.iter().map(|node| node.compaction_progress().1).sum::<u64>(),
+        "is_scrubbing": if nodes.iter().any(|node| node.is_scrubbing()) { "yes" } else { "no" },
+        "scrubbed_bytes": total(|counters| &counters.scrubbed_bytes) + load(&node.blobs.scrub.read_bytes),
+        "damage_found": total(|counters| &counters.damaged),
+        "damage_repaired": total(|counters| &counters.repaired),
+        "damaged_segments": damage.iter().map(|damage| damage.segment_count).sum::<usize>(),
+        "damaged_values": damage.iter().map(|damage| damage.lost_count).sum::<usize>(),
         "archive_status": archive.state(),
         "archive_from_time": recovery.archive_from,
         "archive_until_time": archive.time,

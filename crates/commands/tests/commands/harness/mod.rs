@@ -225,7 +225,7 @@ impl Node {
                 Ran::Queued => return Answer { reply, flow: Flow::Done },
                 Ran::Retry(Retry::Stage, _) => unreachable!("the node has no files"),
                 Ran::Retry(Retry::LockAll, state) => self.scratch.resumed = state,
-                Ran::Retry(Retry::NotLeader | Retry::OtherShard | Retry::AwaitSlots(_), _) => {
+                Ran::Retry(Retry::NotLeader | Retry::OtherShard | Retry::AwaitSlots(_) | Retry::Repair, _) => {
                     unreachable!("the node is alone")
                 }
                 Ran::Retry(Retry::Fetch(missing), state) => {
