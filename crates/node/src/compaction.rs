@@ -16,6 +16,7 @@
 use crate::merge::expanded_bytes;
 use crate::node::Node;
 use crate::open::checkpoint_path;
+use crate::repair::PATIENCE;
 use crate::rounds::{Round, Rounds};
 use env::Clock;
 use journal::{Position, SegmentId, SegmentInfo};
@@ -123,8 +124,9 @@ pub(crate) struct Compactor {
     quiet_since_ns: u64,
     quiet: Backoff,
     damage: Backoff,
-    /// The damaged segments for which the last pass has begun.
+    /// The damaged segments that wait for their removal, and since when.
     damaged: Vec<SegmentId>,
+    damaged_since_ns: u64,
 }
 
 impl Compactor {
@@ -170,7 +172,7 @@ impl Compactor {
         let now_ns = node.clock.monotonic_ns();
         let damaged = node.abandoned_segments();
         if damaged != self.damaged {
-            (self.damaged, self.damage) = (damaged, Backoff::default());
+            (self.damaged, self.damaged_since_ns, self.damage) = (damaged, now_ns, Backoff::default());
         }
         if node.journal.refusal().is_some() {
             return None;
@@ -202,6 +204,13 @@ impl Compactor {
             tracing::warn!(%error, "cannot begin a new journal segment for compaction");
         }
         node.advance_log();
+        // Another member may be repairing its own damage, from the checkpoint that this pass would replace.
+        let is_recent = node.clock.monotonic_ns() < self.damaged_since_ns + PATIENCE.as_nanos() as u64;
+        let may_be_needed = || node.cluster.as_ref().is_some_and(|cluster| !cluster.have_others_applied());
+        if matches!(goal, Goal::Damage) && is_recent && may_be_needed() {
+            self.damage.extend(node.clock.monotonic_ns());
+            return Step::Idle;
+        }
         self.pass = Some(Pass { goal, victims: None, emptied_bytes: 0, generation: node.journal.generation() });
         Step::Checkpoint
     }

@@ -5,6 +5,7 @@
 //!           2 partition:u16 db:u8 key:bytes version:u64 is_past:u8 [range]          a value; with a range, a page
 //!           3                                                                       new log entries
 //!           4                                                                       0 if the member is stalled
+//!           5                                                                       0 if it has applied its log
 //! answer    0 version:u64 body | 1 | 2 | 3                                          a copy, or changed, damaged, unable
 //! ```
 //! Little-endian. A node answers a request that it does not know with 3.
@@ -47,6 +48,7 @@ pub(super) enum Request {
     Part(Box<Part>),
     AdvanceLog,
     IsStalled,
+    HasApplied,
 }
 
 /// The body of a batch, an image or a page, and the version of its key: 0 if that is unknown.
@@ -79,6 +81,7 @@ impl Request {
             }
             Request::AdvanceLog => out.push(3),
             Request::IsStalled => out.push(4),
+            Request::HasApplied => out.push(5),
         }
         out
     }
@@ -102,6 +105,7 @@ impl Request {
             }))),
             3 => Ok(Request::AdvanceLog),
             4 => Ok(Request::IsStalled),
+            5 => Ok(Request::HasApplied),
             _ => Err(Truncated),
         }
     }

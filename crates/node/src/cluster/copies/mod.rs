@@ -218,6 +218,12 @@ fn poll(is_met: impl Fn() -> bool) -> bool {
 }
 
 impl Cluster {
+    /// Whether no other replica is down or behind. One that is may still need an old value from this node's checkpoint. Blocks.
+    pub(crate) fn have_others_applied(&self) -> bool {
+        let has_applied = |member| matches!(self.ask(member, &Request::HasApplied), Ok(_) | Err(NoCopy::Unable));
+        self.other_replicas().into_iter().all(has_applied)
+    }
+
     /// Whether another member answers that it cannot apply its log because of damage. Blocks.
     pub fn is_member_stalled(&self, member: MemberId) -> bool {
         self.ask(member, &Request::IsStalled).is_ok()

@@ -39,6 +39,11 @@ impl Node {
             (Some(cluster), Ok(Request::IsStalled)) => {
                 cluster.lasting_stall().map(|_| Copied::default()).ok_or(NoCopy::Changed)
             }
+            (Some(cluster), Ok(Request::HasApplied)) => {
+                let end = self.journal.effects_end();
+                let has_applied = poll(|| cluster.serves() || (cluster.is_loaded() && end <= cluster.applied_end()));
+                has_applied.then(Copied::default).ok_or(NoCopy::Changed)
+            }
             (Some(cluster), Ok(Request::AdvanceLog)) => {
                 self.append_empty_entries(cluster).then(Copied::default).ok_or(NoCopy::Changed)
             }
