@@ -8,8 +8,9 @@ import socket
 import pytest
 
 from tests.harness import Cluster, Node, run_larder, wait_until
-from tests.harness.catalog import change
+from tests.harness.damage import FINDABLE, compact, content, damage, marker, spill, wait_until_repaired
 from tests.harness.faults import copy_directory, flip_bit, flip_bit_in, restore_directory, wipe
+from tests.harness.replicated_values import Item, check, stall, write_and_apply
 
 BLOB = os.urandom(200_000)
 eventually = functools.partial(wait_until, ignore=(OSError, EOFError))
@@ -21,11 +22,6 @@ def write(node: Node, key: str, value: object = "value", level: str = "QUORUM") 
 
 def read_locally(node: Node, key: str) -> object:
     return node.call("LEVEL", "ONE", "GET", key)
-
-
-def read_all(node: Node, commands: list[list[str]]) -> None:
-    with node.connect() as connection:
-        connection.pipeline([["READONLY"], *commands])
 
 
 def fill(cluster: Cluster) -> None:
@@ -202,12 +198,13 @@ def test_each_damaged_file_is_replaced_at_startup(start_cluster):
     (node.dir / "CLUSTER-SECRET").write_bytes(b"\xff")
     for name in ("journal", "checkpoints/0001.ckpt", "VOTE", "MANIFEST", "FEATURES", "all records"):
         number = cluster.member_id(node)
-        write(node, "marker", "a damaged value", level="ALL")
+        write(node, "marker", marker("damaged") if name == "journal" else name, level="ALL")
         write(node, "after", level="ALL")
         write(node, "after", level="ALL")
         node.kill()
         if name == "journal":
-            flip_bit_in(node, b"a damaged value")
+            # A damaged body would be repaired.
+            assert damage(node.dir, ["damaged"], heads=True)
         elif name == "all records":
             shutil.rmtree(node.dir / "journal")
             for checkpoint in node.dir.glob("checkpoints/*"):
@@ -233,7 +230,7 @@ def test_a_damaged_sole_member_exits_with_status_6(start_cluster):
         assert files_of(node) == before and not (node.dir / "RETIRED").exists()
 
 
-def test_a_leader_that_cannot_read_its_log_hands_over_and_is_replaced(start_cluster):
+def test_a_leader_that_cannot_read_its_log_restores_it(start_cluster):
     cluster = start_cluster(peers=True)
     write(cluster.nodes[0], "key", level="ALL")
     behind = cluster.follower()
@@ -245,16 +242,13 @@ def test_a_leader_that_cannot_read_its_log_hands_over_and_is_replaced(start_clus
     flip_bit_in(leader, b"a damaged value")
     behind.start()
     eventually(lambda: read_locally(behind, "missed") == b"a damaged value", "the follower catches up")
-    # After an election, the other node may have sent the entry. Then only a restart finds the damage.
-    if "is damaged at" not in leader.log() and cluster.last_leader() is not leader:
-        leader.kill()
-        leader.spawn()
-    check_replaced(cluster, leader, number)
-    assert "is damaged at " in leader.log()
+    # After an election, the other node may have sent the entry. Then only the scrub finds the damage.
+    wait_until_repaired(leader)
+    assert "restored a damaged record" in leader.log() and cluster.member_id(leader) == number
 
 
 @pytest.mark.parametrize("damaged", ["journal", "checkpoint"])
-def test_a_snapshot_spreads_no_damage_and_one_of_two_voters_is_replaced(start_cluster, damaged):
+def test_a_snapshot_spreads_no_damage(start_cluster, damaged):
     cluster = start_cluster(peers=True)
     write(cluster.nodes[0], "key", level="ALL")
     write(cluster.nodes[0], "old", "a damaged value", level="ALL")
@@ -272,28 +266,6 @@ def test_a_snapshot_spreads_no_damage_and_one_of_two_voters_is_replaced(start_cl
     cluster.wait_until_whole()
     assert "damaged at " not in wiped.log()
     assert "damaged at " in leader.log() or cluster.last_leader() is not leader
-
-
-@pytest.mark.parametrize("prefix", [[], ["LEVEL", "ONE"]])
-def test_a_member_that_cannot_read_a_spilled_value_is_replaced(start_cluster, prefix):
-    """A nested command cannot fail halfway, so there the node restarts at once."""
-    cluster = start_cluster("--maxmemory 3mb --segment-bytes 1mb", peers=True)
-    write(cluster.nodes[0], "key", level="ALL")
-    values = {f"key:{number}": f"value {number:04} ".encode() * 10_000 for number in range(40)}
-    for key, value in values.items():
-        write(cluster.nodes[0], key, value, level="ALL")
-    node = cluster.follower()
-    number = cluster.member_id(node)
-    for value in values.values():
-        flip_bit_in(node, value[:11])
-
-    def has_noticed() -> bool:
-        read_all(node, [[*prefix, "GET", key] for key in values])
-        return "is damaged at" in node.log()
-
-    eventually(has_noticed, "it reads the damage")
-    check_replaced(cluster, node, number)
-    assert {key: read_locally(node, key) for key in values} == values
 
 
 def test_a_member_that_restarts_itself_does_not_tell_systemd_that_it_stops(start_cluster, tmp_path):
@@ -326,24 +298,20 @@ def test_a_retired_member_can_be_rescued_if_the_others_are_lost(start_cluster):
 
 
 def test_a_node_restarts_itself_after_its_program_file_was_replaced(start_cluster, tmp_path):
-    """A package upgrade does that."""
-    cluster = start_cluster(peers=True)
-    change(cluster.leader(), "CONFIG", "SET", "shard-copies", 4)
-    write(cluster.nodes[0], "key", level="ALL")
-    node = cluster.follower()
+    """A package upgrade does that. A follower restarts when it needs a damaged page."""
+    cluster = start_cluster(FINDABLE, peers=True).prevent_elections()
+    leader, node = cluster.leader(), cluster.follower()
     node.program = shutil.copy(node.program, tmp_path / "larder")
     node.restart()
     os.unlink(node.program)
-    cluster.wait_until_whole()
-    write(node, "old", "a damaged value", level="ALL")
-    write(node, "after", level="ALL")
-    number = cluster.member_id(node)
-    flip_bit_in(node, b"a damaged value")
-    joining = cluster.create_node(*node.flags)
-    joining.env = node.env
-    cluster.make_leader(node)
-    joining.spawn()
-    check_replaced(cluster, node, number)
+    items = [Item(0, "hash", number) for number in range(300)]
+    write_and_apply(cluster, leader, 0, [item.add() for item in items])
+    spill(leader, node)
+    compact(leader, node)
+    assert damage(node.dir, [items[0].name])
+    write_and_apply(cluster, leader, 0, [items[0].change()])
+    check(node, items)
+    assert "restarting in order to repair it" in node.log()
 
 
 def test_a_copy_from_when_the_node_was_the_only_member_forms_no_second_cluster(start_cluster, tmp_path):
@@ -361,30 +329,20 @@ def test_a_copy_from_when_the_node_was_the_only_member_forms_no_second_cluster(s
 
 
 def test_a_damaged_member_stays_while_the_others_need_its_vote_and_its_blob_files(start_cluster):
-    cluster = start_cluster("--maxmemory 3mb --segment-bytes 1mb", peers=True)
+    cluster = start_cluster(FINDABLE, peers=True).prevent_elections()
     fill(cluster)
     absent = cluster.follower()
     absent.kill()
-    node, other = cluster.running()
+    other, node = cluster.leader(), cluster.follower()
     names = [f"/v1/blobs/files/{number}" for number in range(20)]
     for name in names:
         eventually(lambda name=name: node.http().request("PUT", name, BLOB).status == 204, "the blob is stored")
-    values = {f"key:{number}": f"value {number:04} ".encode() * 10_000 for number in range(40)}
-    for key, value in values.items():
-        write(node, key, value)
-    write(node, "after")
-    for value in values.values():
-        flip_bit_in(node, value[:11])
+    stall(other, [node])
     # Now only the damaged member has these blobs.
     for path in other.blob_files():
         if not any((absent.dir / "blobs").glob(f"*/{path.name}")):
             path.unlink()
-
-    def has_noticed() -> bool:
-        read_all(node, [["GET", key] for key in values])
-        return "the other members would have no majority" in node.log()
-
-    eventually(has_noticed, "it reads the damage")
+    eventually(lambda: "the other members would have no majority" in node.log(), "it asks for its removal")
     write(node, "while damaged")
     assert not (node.dir / "RETIRED").exists()
     number = cluster.member_id(node)
@@ -396,12 +354,14 @@ def test_a_damaged_member_stays_while_the_others_need_its_vote_and_its_blob_file
 def test_a_node_that_cannot_get_a_copy_asks_less_and_less_often(start_cluster):
     cluster = start_cluster(size=1, peers=True)
     (first,) = cluster.nodes
-    flip_bit(first.dir / "checkpoints/0001.ckpt", 60)
+    write(first, "lost", content("lost", 8000))
+    first.restart()
+    assert damage(first.dir, ["lost"])
     second = cluster.create_node(*first.flags)
     second.env = first.env
     second.spawn()
     eventually(lambda: "trying again in 2s" in second.log(), "the pause grows")
-    assert "this member cannot be replaced yet" in first.log()
+    assert "cannot repair a damaged value" in first.log()
     write(first, "key")
 
 

@@ -28,6 +28,10 @@ def test_the_cluster_recovers_from_each_fault_of_an_operator():
     assert "6 rounds" in run_module("tests.crash.operator_rounds", "--rounds", 6)
 
 
+def test_flipped_bits_on_all_members_cost_no_value_and_no_member():
+    assert "3 rounds" in run_module("tests.crash.damage_rounds", "--rounds", 3, "--seed", 1)
+
+
 def test_no_blob_is_lost_or_leaked_when_members_are_killed_during_moves():
     assert "4 rounds" in run_module("tests.crash.placement_rounds", "--rounds", 4)
 

@@ -18,7 +18,7 @@ LEFT_OUT = {
     "multi exec discard": "drawn as whole transactions",
     "command": "the tables differ; COMMAND GETKEYS is drawn with the commands themselves",
     "health info config debug latency slowlog commandlog memory lolwut time lastsave role": "they tell of the server, not of data",
-    "backup save bgsave bgrewriteaof shutdown wait waitaof": "they are about the disk and the process",
+    "backup save bgsave bgrewriteaof compact scrub shutdown wait waitaof": "they are about the disk and the process",
     "cluster asking readonly readwrite failover psync replconf replicaof slaveof sync migrate module": "no cluster here",
     "restore restore-asking dump function|dump function|restore": "what is dumped is restored and compared when an episode ends",
     "getjob": "it waits for a job",

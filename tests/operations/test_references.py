@@ -18,7 +18,7 @@ GROUPS = {
     "Blobs": "blob",
     "Cluster": "cluster",
     "Commands and connections": "command|connections|network",
-    "Journal": "journal|checkpoint|merged",
+    "Journal": "journal|checkpoint|merged|scrubbed|damage",
     "Keys and memory": "key|memory",
     "Queues": "queue",
     "Quotas": "quota",

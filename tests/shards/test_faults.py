@@ -2,11 +2,11 @@
 
 import functools
 
-import pytest
-
 from tests.harness import wait_until
+from tests.harness.damage import FINDABLE
 from tests.harness.faults import flip_bit
-from tests.harness.shards import TRANSIENT, detach, node_of, shards_of, spread, wait_until_settled
+from tests.harness.replicated_values import check, leader_of, stall
+from tests.harness.shards import TRANSIENT, detach, node_of, shards_of, spread, stabilize, wait_until_settled
 
 # `damage_values` finds the values by their bytes.
 SPILLING = "--maxmemory 3mb --segment-bytes 1mb --compression none"
@@ -34,7 +34,7 @@ def damage_values(node, db, directory):
 
     def has_noticed():
         call_in(node, db, ("READONLY",), *(("GET", key) for key in VALUES))
-        return "is damaged at" in node.log() and "be replaced" in node.log()
+        return "is damaged at" in node.log() and "cannot repair" in node.log()
 
     eventually(has_noticed, "the node finds the damage")
 
@@ -61,19 +61,22 @@ def test_a_sole_replica_keeps_serving_its_intact_keys(start_cluster):
     assert not (directory / "RETIRED").exists()
 
 
-@pytest.mark.parametrize("db", [0, 1], ids=["in shard 0", "in another shard"])
-def test_one_of_two_voters_is_damaged_and_replaced(start_cluster, db):
-    cluster = start_cluster(SPILLING, size=2, peers=True)
+def test_two_replicas_without_a_good_copy_are_replaced_one_after_the_other(start_cluster):
+    cluster = start_cluster(FINDABLE, peers=True)
     detach(cluster, 1)
-    write(cluster.nodes[0], db, VALUES)
-    node = node_of(cluster, shards_of(cluster.nodes[0], 1)[0]["leader"]) if db else cluster.follower()
-    (replica,) = node.dir.glob("shards/*")
-    damage_values(node, db, replica if db else node.dir)
-    eventually(lambda: "deleted a replica" in node.log(), "the node's replica has left its shard")
-    cluster.wait_until_whole()
+    leader = leader_of(stabilize(cluster), 1)
+    followers = [node for node in cluster.nodes if node is not leader]
+    item, voter_counts = stall(leader, followers, 1), set()
+
+    def are_replaced():
+        voter_counts.add(sum(row["role"] != b"learner" for row in shards_of(leader, 1)[0]["replicas"]))
+        return all("deleted a replica" in node.log() for node in followers)
+
+    wait_until(are_replaced, "both replicas have left their shard", timeout=120)
+    assert min(voter_counts) >= 2
     wait_until_settled(cluster)
-    write(node, 1, {"later": 1})
-    eventually(lambda: call_in(node, db, ("MGET", *VALUES)) == [list(VALUES.values())], "all values are intact")
+    for node in cluster.nodes:
+        check(node, [item])
 
 
 def test_a_write_is_not_reported_as_copied_to_a_node_that_is_down(start_cluster):
