@@ -9,7 +9,6 @@
 //! Deliberately not here: the bodies (`node::cluster`).
 
 use super::coordinator::{Coordinator, dial_member};
-use crate::shards::ShardManager;
 use net::handshake::Purpose;
 use net::stream::Stream;
 use node::Node;
@@ -88,11 +87,10 @@ pub(crate) async fn serve(coordinator: &Coordinator, mut stream: Stream) -> io::
         io::Result::Ok((ClusterId(cluster), member, read_body(&mut stream, bytes).await?))
     };
     let (cluster, member, request) = timeout(REQUEST_TIME_MAX, received).await??;
-    let replicas = ShardManager::of(&coordinator.server).replicas();
-    let is_meant = |node: &&Arc<Node>| {
+    let is_meant = |node: &Arc<Node>| {
         node.cluster.as_ref().is_some_and(|own| (own.members().cluster, own.me()) == (cluster, member))
     };
-    let node = replicas.iter().map(|replica| replica.node()).chain([&coordinator.node]).find(is_meant).cloned();
+    let node = coordinator.server.shards().local_nodes(&coordinator.node).into_iter().find(is_meant);
     let answer = run_blocking(move || node.map_or_else(Vec::new, |node| node.answer_replica(&request))).await;
     timeout(REQUEST_TIME_MAX, write_body(&mut stream, &answer)).await?
 }
