@@ -4,7 +4,7 @@ use crate::entry::Stored;
 use crate::fetch::ReadError;
 use crate::hash::{Field, field_of};
 use crate::paged_bytes::ByteCursor;
-use crate::pages::{PageRange, named};
+use crate::pages::{MapExcerpt, named};
 use crate::sorted_set::{Scored, scored_of};
 use crate::stream::{StreamEntry, entry_of};
 use crate::tx::Tx;
@@ -26,7 +26,7 @@ pub enum Item<'p> {
 /// Elements that later changes do not affect. They are read without a lock.
 pub struct Excerpt {
     kind: Kind,
-    pages: PageRange,
+    pages: MapExcerpt,
     /// Only for a string.
     bytes: Option<ByteCursor>,
 }
@@ -85,6 +85,6 @@ impl Tx<'_> {
             _ => return None,
         };
         let ranks = ranks.start.min(map.len())..ranks.end.min(map.len());
-        Some(Excerpt { kind: value.kind(), pages: PageRange::of(map, ranks, is_reverse), bytes: None })
+        Some(Excerpt { kind: value.kind(), pages: MapExcerpt::of(map, ranks, is_reverse), bytes: None })
     }
 }

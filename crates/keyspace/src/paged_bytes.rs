@@ -7,7 +7,7 @@
 //! ```
 
 use crate::fetch::ReadError;
-use crate::pages::{Load, PageMap, PageRange, catch_unreadable, ranks_between};
+use crate::pages::{Load, MapExcerpt, PageMap, catch_unreadable, ranks_between};
 use crate::tx::Stop;
 use std::collections::VecDeque;
 use std::ops::{ControlFlow, Range};
@@ -91,9 +91,9 @@ impl PagedBytes {
     }
 
     /// The blocks for `range`, and the cursor that turns them into its bytes. Reads no page.
-    pub(crate) fn excerpt(&self, range: Range<usize>) -> (PageRange, ByteCursor) {
+    pub(crate) fn excerpt(&self, range: Range<usize>) -> (MapExcerpt, ByteCursor) {
         let ranks = self.pages.ranks_of_pages(&key_of(range.start), &key_of(range.end));
-        (PageRange::of(&self.pages, ranks, false), ByteCursor { range, blocks: VecDeque::new() })
+        (MapExcerpt::of(&self.pages, ranks, false), ByteCursor { range, blocks: VecDeque::new() })
     }
 
     /// Requests the pages for the bytes from `first` through `last`, which may be beyond the end.
@@ -118,7 +118,7 @@ impl ByteCursor {
     }
 
     /// Calls `each` with the bytes of the next page, or with some of the zeros before or in it.
-    pub fn read_next(&mut self, pages: &mut PageRange, mut each: impl FnMut(&[u8])) -> Result<(), ReadError> {
+    pub fn read_next(&mut self, pages: &mut MapExcerpt, mut each: impl FnMut(&[u8])) -> Result<(), ReadError> {
         if self.blocks.is_empty() && !pages.is_empty() {
             return pages.read_next(|(key, block)| self.blocks.push_back((offset_of(key), block.to_vec())));
         }

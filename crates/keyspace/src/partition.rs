@@ -17,6 +17,7 @@
 //! | `paging`, `pages` | how collections get pages, and how these leave memory |
 //! | `release` | how the holder of the lock frees memory |
 //! | `transfer` | how a key gets the pages of another one |
+//! | `repair` | how damaged values and pages are replaced |
 //! | `undo`, `inverse` | how the changes of a transaction are undone |
 //!
 //! Deliberately not here: locks and clocks. The caller holds the lock, journals the batch, and passes its time.
@@ -38,6 +39,7 @@ mod pages;
 mod paging;
 mod queue;
 mod release;
+mod repair;
 mod set;
 mod sorted_set;
 mod stream;
@@ -48,6 +50,7 @@ mod undo;
 pub use deadlines::{ExpiredCounts, Expiring, has_expired};
 pub use pages::{PageCursor, PageStep};
 pub use paging::bytes_to_page;
+pub use repair::PagingStep;
 pub(crate) use undo::UndoMark;
 
 use crate::databases::{BODIES_DB, NAMES_DB, PHYSICAL_DB_COUNT, annotations_db};

@@ -133,8 +133,9 @@ pub(crate) struct Inner {
     /// The files and offsets that were read ahead.
     read_ahead: BTreeSet<(usize, u64)>,
     unannounced_count: usize,
-    /// The number of reads that `Fault::Read` spares.
-    spared_read_count: usize,
+    /// The files and offsets that `Fault::Read` spares, and how many it may.
+    spared_reads: BTreeSet<(usize, u64)>,
+    spared_count_max: usize,
     locks: BTreeSet<String>,
 }
 
@@ -161,7 +162,8 @@ impl SimDisk {
             refused_open_count: 0,
             read_ahead: BTreeSet::new(),
             unannounced_count: 0,
-            spared_read_count: 0,
+            spared_reads: BTreeSet::new(),
+            spared_count_max: 0,
             locks: BTreeSet::new(),
         };
         SimDisk { shared: Arc::new(Mutex::new(inner)), root: PathBuf::from("sim") }
@@ -209,10 +211,12 @@ impl SimDisk {
         self.shared.lock().faults.insert(fault);
     }
 
-    /// Simulates [`Fault::Read`] after `count` further reads.
+    /// Simulates [`Fault::Read`] for all but the next `count` places that are read.
     pub fn fail_reads_after(&self, count: usize) {
-        self.shared.lock().spared_read_count = count;
-        self.inject(Fault::Read);
+        let mut inner = self.shared.lock();
+        inner.spared_reads.clear();
+        inner.spared_count_max = count;
+        inner.faults.insert(Fault::Read);
     }
 
     /// Ends a fault.
@@ -390,9 +394,11 @@ struct SimFile {
 impl File for SimFile {
     fn read_at(&self, offset: u64, buf: &mut [u8], mode: ReadMode) -> io::Result<usize> {
         let mut inner = self.shared.lock();
-        match inner.spared_read_count.checked_sub(1) {
-            Some(count) => inner.spared_read_count = count,
-            None => inner.fail_on(Fault::Read)?,
+        if inner.spared_reads.len() < inner.spared_count_max {
+            inner.spared_reads.insert((self.file, offset));
+        }
+        if !inner.spared_reads.contains(&(self.file, offset)) {
+            inner.fail_on(Fault::Read)?;
         }
         inner.unannounced_count +=
             usize::from(mode == ReadMode::Wait && !inner.read_ahead.remove(&(self.file, offset)));

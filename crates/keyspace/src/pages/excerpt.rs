@@ -17,7 +17,7 @@ use std::sync::Arc;
 const AHEAD_PAGES: usize = 32;
 
 /// A copy of a part of a directory.
-pub(crate) struct PageRange {
+pub(crate) struct MapExcerpt {
     pager: Arc<Pager>,
     generation: u64,
     _pin: SegmentPin,
@@ -31,12 +31,12 @@ pub(crate) struct PageRange {
     is_reverse: bool,
 }
 
-impl PageRange {
+impl MapExcerpt {
     /// The elements with these ranks, which must exist.
     ///
     /// # Cost
     /// A copy of one slot for each of their pages.
-    pub fn of(map: &PageMap, ranks: Range<usize>, is_reverse: bool) -> PageRange {
+    pub fn of(map: &PageMap, ranks: Range<usize>, is_reverse: bool) -> MapExcerpt {
         let first = (!ranks.is_empty()).then(|| map.locate(if is_reverse { ranks.end - 1 } else { ranks.start }));
         let skipped_count =
             first.map_or(0, |(at, index)| if is_reverse { map.slot(at).count as usize - 1 - index } else { index });
@@ -53,7 +53,7 @@ impl PageRange {
                 break;
             }
         }
-        PageRange {
+        MapExcerpt {
             pager: Arc::clone(&map.pager),
             generation: map.pager.journal().generation(),
             _pin: map.pager.pin(slots.iter()),

@@ -19,6 +19,7 @@
 //! | `excerpt` | a range of pages that is read without a lock |
 //! | `names` | a map in the order of a stored hash, for hashes, sets and sorted sets |
 //! | `snapshot` | the directory in a checkpoint |
+//! | `copy` | copies a damaged page from another replica |
 //! | `salvage` | removes the pages that a repair has discarded |
 //! | `reach` | the pages that a command will probably need |
 //! | `unreadable` | fails a command at a damaged page |
@@ -29,6 +30,7 @@
 //! read ahead without the lock. Commands run inside [`catch_unreadable`], and so fail at a damaged page; a replay stops the process.
 
 mod borrow;
+mod copy;
 mod directory;
 mod excerpt;
 mod footprint;
@@ -45,9 +47,10 @@ mod snapshot;
 mod tests;
 mod unreadable;
 
+pub use copy::PageRange;
 pub(crate) use directory::At;
 pub use directory::PageId;
-pub(crate) use excerpt::PageRange;
+pub(crate) use excerpt::MapExcerpt;
 pub(crate) use map::{PageMap, are_in_use};
 pub(crate) use names::{NameMap, NameOrder, is_paged_cursor, named};
 pub use pager::PageWriter;

@@ -11,7 +11,7 @@ use crate::hasher::hash_bytes;
 use crate::pages::{At, Hand, PageId, PageMap};
 use crate::value::Value;
 use base::TimeMs;
-use journal::Journal;
+use journal::{Journal, Position};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -174,14 +174,14 @@ impl Partition {
         Ok((page_count, key_count))
     }
 
-    /// Calls `each` for every page that is in the journal, to check that it can be read.
-    pub fn each_stored_page(&self, mut each: impl FnMut(Spilled)) {
+    /// Calls `each` for every page that is in the journal, and with the position of its base if it has a delta.
+    pub fn each_stored_page(&self, mut each: impl FnMut(Spilled, Option<Position>)) {
         for (db, key) in &self.paged_keys {
             for (map, pages) in self.paged(*db, key).map(Value::maps).unwrap_or_default().into_iter().enumerate() {
                 pages.each_home(|at| {
                     let (page, (position, record_bytes)) =
                         (Some(PageId { map, at, generation: 0 }), pages.record_of(at));
-                    each(Spilled {
+                    let stored = Spilled {
                         partition: self.id,
                         db: *db,
                         key: key.to_vec(),
@@ -189,7 +189,8 @@ impl Partition {
                         position,
                         record_bytes,
                         page,
-                    });
+                    };
+                    each(stored, pages.base_of(at).map(|(position, _)| position));
                 });
             }
         }

@@ -225,7 +225,10 @@ fn a_repair_discards_only_the_damaged_pages() {
         (0..2).for_each(|_| rig.node.spill_excess());
         rig.node.checkpoint_all(false).expect("the disk has room");
         let mut pages = Vec::new();
-        rig.node.keyspace.lock(rig.node.keyspace.partition_of(b"k")).each_stored_page(|page| pages.push(page.position));
+        rig.node
+            .keyspace
+            .lock(rig.node.keyspace.partition_of(b"k"))
+            .each_stored_page(|page, _| pages.push(page.position));
         // The replay needs the last page.
         rig.connection.line(&line(add, COUNT));
         let (clock, disk) = (rig.clock.clone(), rig.close());

@@ -166,7 +166,7 @@ impl Node {
         self.request(session, &request)
     }
 
-    /// Pages all values, and runs a command for which only `read_count` reads succeed. Returns `None` if it fails for that reason,
+    /// Pages all values, and runs a command for which only `read_count` records can be read. Returns `None` if it fails for that reason,
     /// after checking that it has changed nothing.
     pub fn call_damaged<A: AsRef<[u8]>>(
         &mut self,
@@ -252,7 +252,7 @@ impl Node {
                 Ran::Queued => return Answer { reply, flow: Flow::Done },
                 Ran::Retry(Retry::Stage, _) => unreachable!("the node has no files"),
                 Ran::Retry(Retry::LockAll, state) => self.scratch.resumed = state,
-                Ran::Retry(Retry::NotLeader | Retry::OtherShard | Retry::AwaitSlots(_), _) => {
+                Ran::Retry(Retry::NotLeader | Retry::OtherShard | Retry::AwaitSlots(_) | Retry::Repair, _) => {
                     unreachable!("the node is alone")
                 }
                 Ran::Retry(Retry::Fetch(missing), state) => {
