@@ -9,7 +9,6 @@ use crate::error::{Error, Limit};
 use crate::host::Host;
 use crate::nested::Origin;
 use crate::room::{ELEMENT_NS, UNCHECKED_BYTES_MAX};
-use crate::runner::Mode;
 use crate::spec::{Flags, Group, Spec};
 use keyspace::pages::catch_unreadable;
 
@@ -61,13 +60,10 @@ impl<'c> Call<'c> {
         if !spec.flags.has(Flags::WRITE) || self.is_undoable() {
             return catch_unreadable(|| (spec.handler)(self))?;
         }
-        if self.mode == Mode::Prepared {
-            // The other shards apply their parts in any case, and the trial has just read these pages.
-            return (spec.handler)(self);
-        }
         let savepoint = self.needs_savepoint(spec)?.then(|| self.tx.savepoint());
         let changed_bytes = self.tx.changed_bytes();
-        let outcome = catch_unreadable(|| (spec.handler)(self)).ok().filter(|_| !self.tx.take_damage());
+        let outcome = catch_unreadable(|| (spec.handler)(self)).ok();
+        let outcome = outcome.filter(|outcome| !self.tx.take_damage() && !matches!(outcome, Err(Error::Unreadable)));
         match &savepoint {
             Some(savepoint) if outcome.is_none() => self.tx.roll_back(savepoint),
             None if outcome.is_none() && changed_bytes != self.tx.changed_bytes() => self.tx.stop_for_damage(),
@@ -101,16 +97,23 @@ impl<'c> Call<'c> {
             is_paged |= tx.is_paged(key);
             has_deadlines |= tx.has_paged_deadlines(key);
         });
-        // SORT and annotations use keys that the command does not name.
-        if has_deadlines || spec.flags.has(Flags::MOVABLEKEYS) || tx.keyspace().interests().follows_annotations() {
+        // SORT, MOVE, HUSTDB and annotations use keys that are not named, or are in another database.
+        let reaches_further =
+            spec.flags.has(Flags::MOVABLEKEYS) || (spec.group == Group::Generic && !spec.flags.has(Flags::BLIND));
+        if has_deadlines || reaches_further || tx.keyspace().interests().follows_annotations() {
             return Ok(true);
         }
-        if !is_paged || !elements::are_all_named(spec, &self.args) {
+        // A removal can empty a page, after which the next element belongs to a neighbour. A new score removes the old one.
+        let is_simple = matches!(spec.group, Group::Hash | Group::Set | Group::List | Group::Stream | Group::Bloom);
+        if !is_paged || !is_simple || !elements::are_all_named(spec, &self.args) {
             return Ok(is_paged && !spec.flags.has(Flags::BLIND));
         }
-        let mut read = Ok(());
-        elements::each_reach(spec, &self.args, |key, reach| read = read.and_then(|()| tx.read_pages(key, reach)));
-        Ok(read.map(|()| false)?)
+        let (mut read, mut count) = (Ok(()), 0);
+        elements::each_reach(spec, &self.args, |key, reach| {
+            read = read.and_then(|()| tx.read_pages(key, reach));
+            count += 1;
+        });
+        Ok(read.map(|()| 1 < count && !spec.flags.has(Flags::DENYOOM))?)
     }
 
     /// Whether the command may hold `count` elements of the value at `key`.

@@ -15,10 +15,12 @@ use env::{DirLock, Disk, LockError};
 use journal::repair::{self, Discard};
 use journal::{Error, Offline, Position, SegmentId};
 use keyspace::checkpoint::{self, Refusal};
+use keyspace::effect::Effect;
 use keyspace::entry::Stored;
 use keyspace::fetch::{self, ReadError};
 use keyspace::{Keyspace, Partition, Spilled};
 use replication::{MEMBERS_PATH, Members};
+use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::sync::Arc;
 
@@ -300,7 +302,8 @@ pub fn repair(disk: &Arc<dyn Disk>, salvage: Salvage, salt: u64) -> Result<Vec<S
     if report.has_damaged_shared_log {
         done.push(format!("{DISCARDED} the damaged shared log, and the last writes that only it had"));
     }
-    for (id, _) in &report.checkpoints {
+    let replayed = with_sources_of_transfers(disk, report.checkpoints.iter().map(|(id, _)| *id).collect());
+    for id in &replayed {
         done.push(format!("{}: removed; the journal is replayed from its beginning instead", checkpoint_path(*id)));
     }
     done.extend(plan.iter().map(|discard| format!("{DISCARDED} {discard}")));
@@ -324,12 +327,39 @@ pub fn repair(disk: &Arc<dyn Disk>, salvage: Salvage, salt: u64) -> Result<Vec<S
         let start = salvage_start(disk)?;
         repair::salvage(&**disk, start, &plan, salt)?;
     }
-    for (id, _) in &report.checkpoints {
+    for id in &replayed {
         let path = checkpoint_path(*id);
         disk.remove(&path).map_err(|error| io("remove", &path, error))?;
     }
     disk.sync_dir(crate::open::CHECKPOINT_DIR).map_err(|error| io("sync", crate::open::CHECKPOINT_DIR, error))?;
     Ok(done)
+}
+
+/// Adds the partitions with a checkpoint from which these have got a value by a transfer. That can be replayed only together with its
+/// source.
+fn with_sources_of_transfers(disk: &Arc<dyn Disk>, mut ids: BTreeSet<PartitionId>) -> BTreeSet<PartitionId> {
+    if ids.is_empty() {
+        return ids;
+    }
+    let mut transfers = BTreeSet::new();
+    // The report names the damage that ends this scan early.
+    _ = Offline::new(Arc::clone(disk)).records(None, |record| {
+        for batch in keyspace::batch::batches(&record.head, record.body).unwrap_or_default() {
+            let mut reader = base::Reader::new(batch.effects);
+            while let Ok((_, effect)) = Effect::decode(&mut reader) {
+                if let Effect::TransferIn { id, .. } = effect {
+                    transfers.insert((id.partition, batch.partition));
+                }
+            }
+        }
+    });
+    transfers.retain(|(source, _)| disk.open(&checkpoint_path(*source)).is_ok());
+    while let Some((source, _)) =
+        transfers.iter().find(|(source, target)| ids.contains(target) && !ids.contains(source))
+    {
+        ids.insert(*source);
+    }
+    ids
 }
 
 /// Begins the line of `SALVAGED` for discarded records.

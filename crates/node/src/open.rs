@@ -531,9 +531,9 @@ pub(crate) fn live_segments(partition: &Partition) -> Vec<u32> {
 
 fn salvage_pages(keyspace: &Keyspace) -> Result<(), journal::Error> {
     for id in keyspace.ids() {
-        let (pages, collections) = keyspace.lock(id).salvage_pages()?;
-        if 0 < pages {
-            tracing::warn!(pages, collections, "removed the pages that the repair has discarded");
+        let losses = keyspace.lock(id).salvage_pages()?;
+        for (db, key, pages) in losses {
+            tracing::warn!(key = %key.escape_ascii(), db, pages, "removed the pages that the repair has discarded");
         }
     }
     Ok(())

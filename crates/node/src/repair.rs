@@ -303,6 +303,7 @@ impl Node {
         if !is_used {
             return Vec::new();
         }
+        partition.forget_bases(is_damaged);
         let mut found = partition.pages_at(is_damaged);
         for db in 0..PHYSICAL_DB_COUNT {
             let mut cursor = 0;

@@ -13,7 +13,7 @@ use journal::{BoxError, Journal, Offline, Position, ReadMode, Record, Replay};
 use keyspace::effect::Effect;
 use keyspace::fetch::{self, Fetch};
 use keyspace::replay::{Order, replay_record};
-use keyspace::{Keyspace, Spilled, batch};
+use keyspace::{Keyspace, Partition, Spilled, batch};
 use replication::Entries;
 
 /// Bytes of replayed records after which memory usage is measured again.
@@ -42,7 +42,7 @@ pub(crate) struct LiveState<'r> {
     keyspace: &'r Keyspace,
     order: Order<'r>,
     limit: MemoryLimit,
-    /// Whether the checkpoints have pages, or were loaded only in part.
+    /// Whether the checkpoints have pages, also in a transfer, or were loaded only in part.
     needs_journal: bool,
     /// Bytes replayed since memory usage was measured, and that usage.
     unweighed_bytes: usize,
@@ -64,7 +64,8 @@ impl<'r> LiveState<'r> {
         limit: MemoryLimit,
     ) -> LiveState<'r> {
         let order = if is_salvaged { Order::Salvaged { checkpointed } } else { Order::Complete { checkpointed } };
-        let needs_journal = keyspace.is_partial() || keyspace.ids().any(|id| keyspace.lock(id).has_pages());
+        let has_pages = |partition: &Partition| partition.has_pages() || 0 < partition.transfer_bytes();
+        let needs_journal = keyspace.is_partial() || keyspace.ids().any(|id| has_pages(&keyspace.lock(id)));
         let used_bytes_max = Some(limit.used_bytes_max()).filter(|bytes| *bytes != 0).unwrap_or(u64::MAX);
         let mut state = LiveState {
             keyspace,

@@ -136,6 +136,8 @@ pub(crate) struct Inner {
     /// The files and offsets that `Fault::Read` spares, and how many it may.
     spared_reads: BTreeSet<(usize, u64)>,
     spared_count_max: usize,
+    /// It also spares what was written from this operation of the trace on.
+    spared_from: Option<usize>,
     locks: BTreeSet<String>,
 }
 
@@ -164,6 +166,7 @@ impl SimDisk {
             unannounced_count: 0,
             spared_reads: BTreeSet::new(),
             spared_count_max: 0,
+            spared_from: None,
             locks: BTreeSet::new(),
         };
         SimDisk { shared: Arc::new(Mutex::new(inner)), root: PathBuf::from("sim") }
@@ -211,11 +214,12 @@ impl SimDisk {
         self.shared.lock().faults.insert(fault);
     }
 
-    /// Simulates [`Fault::Read`] for all but the next `count` places that are read.
+    /// Simulates [`Fault::Read`] for all but the next `count` places that are read, and for all but what is written from now on.
     pub fn fail_reads_after(&self, count: usize) {
         let mut inner = self.shared.lock();
         inner.spared_reads.clear();
         inner.spared_count_max = count;
+        inner.spared_from = Some(inner.trace.len());
         inner.faults.insert(Fault::Read);
     }
 
@@ -256,6 +260,17 @@ impl Inner {
             return Err(io::Error::other(format!("injected fault: {fault:?}")));
         }
         Ok(())
+    }
+
+    fn spares(&self, read_file: usize, at: u64) -> bool {
+        let has_it = |op: &Op| match op {
+            Op::Write { file, offset, bytes } => {
+                *file == read_file && (*offset..offset + bytes.len() as u64).contains(&at)
+            }
+            _ => false,
+        };
+        self.spared_reads.contains(&(read_file, at))
+            || self.spared_from.is_some_and(|from| self.trace[from..].iter().any(has_it))
     }
 
     fn fail_without_descriptors(&self) -> io::Result<()> {
@@ -397,7 +412,7 @@ impl File for SimFile {
         if inner.spared_reads.len() < inner.spared_count_max {
             inner.spared_reads.insert((self.file, offset));
         }
-        if !inner.spared_reads.contains(&(self.file, offset)) {
+        if inner.faults.contains(&Fault::Read) && !inner.spares(self.file, offset) {
             inner.fail_on(Fault::Read)?;
         }
         inner.unannounced_count +=

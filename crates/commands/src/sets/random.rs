@@ -221,6 +221,6 @@ mod tests {
     fn names_stay_apart_when_copied() {
         let members = [Member::Bytes(b"a"), Member::Bytes(b""), Member::Bytes(b"bc")];
         assert_eq!(Names::of(&members).iter().collect::<Vec<_>>(), [&b"a"[..], b"", b"bc"]);
-        assert_eq!(Names::of(&[]).iter().len(), 0);
+        assert_eq!(Names::of(&members[..0]).iter().len(), 0);
     }
 }

@@ -12,9 +12,11 @@
 use super::directory::{At, Slot};
 use super::map::PageMap;
 use super::page::Page;
+use crate::entry::Home;
 use crate::value::{Kind, Value};
 use base::codec::{put_bytes, put_varint};
 use base::{Reader, Truncated};
+use journal::Position;
 use std::ops::ControlFlow;
 
 /// Which elements of a collection are in one page.
@@ -132,6 +134,18 @@ impl PageRange {
 }
 
 impl PageMap {
+    /// See [`Partition::forget_bases`](crate::Partition::forget_bases).
+    pub(crate) fn forget_bases(&mut self, is_selected: impl Fn(Position) -> bool) {
+        let needs_it =
+            |slot: &Slot| !slot.home.is_known() && slot.base.is_known() && is_selected(Position::unpack(slot.base.0));
+        let all = std::iter::successors((0 < self.len()).then(At::default), |at| self.next(*at));
+        for at in all.filter(|at| needs_it(self.slot(*at))).collect::<Vec<_>>() {
+            self.count_out(at);
+            self.slot_mut(at).base = Home::NONE;
+            self.count_in(at);
+        }
+    }
+
     /// Replaces a page with `body`, or without one with its resident copy. It then has no home. Returns false if there is no
     /// such copy, or if the body has another size.
     pub(crate) fn replace_page(&mut self, at: At, body: Option<&[u8]>) -> bool {

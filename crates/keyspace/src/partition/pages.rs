@@ -151,13 +151,13 @@ impl Partition {
         }
     }
 
-    /// Removes the pages whose records a repair has discarded. Returns how many, and from how many collections. Call it before the
+    /// Removes the pages whose records a repair has discarded. Returns the database, the key and the count for each value that lost some. Call it before the
     /// journal is replayed.
     ///
     /// # Errors
     /// The disk cannot be read. The partition must not be used then.
-    pub fn salvage_pages(&mut self) -> Result<(usize, usize), ReadError> {
-        let (mut page_count, mut key_count) = (0, 0);
+    pub fn salvage_pages(&mut self) -> Result<Vec<(u8, Vec<u8>, usize)>, ReadError> {
+        let mut losses = Vec::new();
         for (db, key) in self.paged_keys.clone() {
             let Some(place) = self.paged(db, &key).and(self.find(db, &key)) else { continue };
             // The entry is made anew, because the deadline of its fields may change.
@@ -166,12 +166,12 @@ impl Partition {
             this.forget(hash_bytes(&key), place);
             let mut value = this.index.remove(place).expect("a paged collection is boxed");
             let count = value.salvage()?;
-            (page_count, key_count) = (page_count + count, key_count + usize::from(0 < count));
+            losses.extend((0 < count).then(|| (db, key.to_vec(), count)));
             if matches!(*value, Value::Stream(_) | Value::PagedBytes(_)) || 0 < value.maps()[0].len() {
                 self.restore(db, &key, Payload::Boxed { value, image_bytes: 0 }, &meta);
             }
         }
-        Ok((page_count, key_count))
+        Ok(losses)
     }
 
     /// Calls `each` for every page that is in the journal, and with the position of its base if it has a delta.

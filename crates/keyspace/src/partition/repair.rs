@@ -9,7 +9,7 @@ use crate::entry::{Home, Stored};
 use crate::fetch::Spilled;
 use crate::pages::{PageId, PageRange, PageWriter, catch_unreadable};
 use crate::tx::Stop;
-use crate::value::Value;
+use crate::value::{Kind, Value};
 use base::number::format_i64;
 use base::{TimeMs, Version};
 use journal::Position;
@@ -98,6 +98,7 @@ impl Partition {
 
     /// Does one step of moving the whole collection at `key` into pages. Another conversion in `db` is finished first.
     pub fn page_fully(&mut self, db: u8, key: &[u8], writer: &PageWriter<'_>) -> PagingStep {
+        self.box_string(db, key);
         let Some(is_paged) = self.boxed(db, key).map(Value::is_paged) else { return PagingStep::Impossible };
         if is_paged && !self.is_paging(db, key) {
             let is_left = self.change_paged(db, key, |value| value.move_to_pages(STEP_BYTES)) == Some(true);
@@ -109,6 +110,24 @@ impl Partition {
         }
         let has_begun = self.find(db, key).is_some_and(|place| self.begin_paging(db, place, writer));
         if has_begun { PagingStep::Begun } else { PagingStep::Impossible }
+    }
+
+    /// Gives an inline string the form that can be paged.
+    fn box_string(&mut self, db: u8, key: &[u8]) {
+        let Some(place) = self.find(db, key) else { return };
+        let index = &mut self.dbs[usize::from(db)].index;
+        let entry = index.entry(place);
+        if let (Stored::Inline(bytes), Kind::String) = (entry.stored(), entry.kind()) {
+            let (payload, meta) = (super::string::shared_payload(bytes.to_vec().into()), entry.meta());
+            index.replace(place, payload, &meta);
+        }
+    }
+
+    /// Has the changed pages whose base is at a selected position written whole.
+    pub fn forget_bases(&mut self, is_selected: impl Fn(Position) -> bool) {
+        for (db, key) in self.paged_keys.clone() {
+            self.change_paged(db, &key, |value| value.each_map(|map| map.forget_bases(&is_selected)));
+        }
     }
 
     /// Removes a key whose record `larder repair` has discarded. Call it before the journal is replayed.

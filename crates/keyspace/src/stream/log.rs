@@ -3,7 +3,7 @@
 //! ```text
 //! paged    the oldest entries               only after memory was short; a sealed block then moves there
 //! sealed   first id ► block … block        trimmed to their size
-//! tail     block                            grows; empty when all its entries were removed
+//! tail     block                            grows; empty when all its entries were removed, or its large entry is paged
 //! ```
 //!
 //! Deliberately not here: when a block is full. The caller says whether an entry opens a new block, and the journal
@@ -27,6 +27,13 @@ use std::ops::ControlFlow;
 const INDEXED_BYTES: usize = 2 * (size_of::<StreamId>() + size_of::<Block>());
 /// Up to this size, the tail's buffer is reused for the next block.
 const TAIL_KEPT_BYTES_MAX: usize = 16 << 10;
+/// An entry of this size stays alone in its block, so that the block can move into pages while it is the tail.
+const LARGE_ENTRY_BYTES: usize = 16 << 10;
+
+#[inline]
+fn is_one_large_entry(block: &Block) -> bool {
+    LARGE_ENTRY_BYTES <= block.len() && block.count() == 1
+}
 
 /// The entries of a stream: the sealed blocks, ordered by id, and the tail block that grows.
 #[derive(Clone, Default)]
@@ -83,7 +90,17 @@ impl Log {
             self.count -= u64::from(block.count());
             self.block_bytes -= block.heap_bytes();
         }
+        if self.sealed.is_empty() && is_one_large_entry(&self.tail) {
+            paged.push(&std::mem::take(&mut self.tail));
+            self.count -= 1;
+        }
         !self.sealed.is_empty()
+    }
+
+    /// Whether the next entry must open a block, because the last block may be in pages on another node.
+    #[inline]
+    pub fn is_tail_closed(&self) -> bool {
+        if self.tail.is_empty() { self.older().is_some() } else { is_one_large_entry(&self.tail) }
     }
 
     /// Heap bytes. The index is estimated by the number of blocks.
@@ -131,6 +148,9 @@ impl Log {
         }
         self.tail.push(id, fields);
         self.count += 1;
+        if self.sealed.is_empty() && is_one_large_entry(&self.tail) {
+            self.move_to_pages(usize::MAX);
+        }
     }
 
     /// Key of the sealed block that may hold `id`.

@@ -257,7 +257,7 @@ impl Stream {
         let sum = bytes.saturating_add(entry_bytes);
         let by_bytes = limits.bytes_max != 0 && limits.bytes_max <= sum as u64;
         let by_count = limits.entry_count_max != 0 && limits.entry_count_max <= u64::from(count);
-        by_bytes || by_count || BLOCK_BYTES_MAX < sum
+        by_bytes || by_count || BLOCK_BYTES_MAX < sum || self.log.is_tail_closed()
     }
 
     /// The last id that a trim removes; `None` if it removes nothing. An `approximate` trim removes whole blocks only,

@@ -178,3 +178,12 @@ fn a_collection_that_is_replaced_between_two_pieces_is_written_anew() {
     check(&before, &during, |_| {}).expect("the exact state");
     check(&before, &[Step::Idle, Step::Idle, Step::Spill], |_| {}).expect("the exact state");
 }
+
+/// The checkpoints have no paged key then: the target's bucket is written before the transfer, and the source's after it.
+#[test]
+fn a_key_that_is_renamed_during_a_checkpoint_can_be_changed_in_the_replay() {
+    let fields: Vec<String> = (0..60).map(|number| format!("{number} {number:070}")).collect();
+    let before = [Step::Select(2), command(&format!("HSET a {}", fields.join(" "))), Step::Page, Step::Page];
+    let during = [Step::Idle, command("MOVE a 0"), Step::Select(0), command("HSET a 7 changed")];
+    check(&before, &during, |_| {}).expect("the exact state");
+}

@@ -5,6 +5,7 @@ use crate::steps::{Step, check_all, on_collections, take};
 use journal::SyncMode;
 use keyspace::checksums::POSITION_END;
 use keyspace::entry::Stored;
+use keyspace::partition::PagingStep;
 use node::MemoryLimit;
 use proptest::prelude::*;
 use sim::Fault;
@@ -418,4 +419,49 @@ fn pages_survive_checkpoints_merges_and_restarts() {
         }
         Ok(())
     });
+}
+
+#[test]
+fn a_repair_of_its_checkpoint_keeps_a_renamed_collection() {
+    let mut rig = upgraded();
+    (0..20).for_each(|number| drop(rig.connection.line(&line(TYPES[0].0, number))));
+    (0..2).for_each(|_| rig.page());
+    assert!(is_paged(&rig));
+    let [source, target] = [&b"k"[..], b"a"].map(|key| rig.node.keyspace.partition_of(key));
+    assert!(source != target && rig.connection.line("RENAME k a") == "+OK\r\n");
+    (0..2).for_each(|_| rig.node.checkpoint_all(false).expect("the disk has room"));
+    let mut content = rig.close().content();
+    content.get_mut(&node::open::checkpoint_path(target)).expect("it was written")[60] ^= 1;
+    let disk = sim::SimDisk::holding(content);
+    let shared: std::sync::Arc<dyn env::Disk> = std::sync::Arc::new(disk.clone());
+    node::inspect::repair(&shared, node::inspect::Salvage::Records, 7).expect("it is repaired");
+    assert_eq!(Rig::open(&disk).expect("it reopens").connection.line("HLEN a"), ":20\r\n");
+}
+
+#[test]
+fn a_replica_can_page_a_short_string_for_another_one() {
+    let mut rig = upgraded();
+    rig.connection.line(&format!("SET k {}", "v".repeat(70_000)));
+    let live = rig.dump();
+    let writer =
+        keyspace::pages::PageWriter { journal: &rig.node.journal, now: base::TimeMs(1), page_bytes_max: 4_096 };
+    let step = || rig.node.keyspace.lock(rig.node.keyspace.partition_of(b"k")).page_fully(0, b"k", &writer);
+    assert_eq!([step(), step()], [PagingStep::Begun, PagingStep::Done]);
+    assert!(is_paged(&rig) && rig.dump() == live);
+}
+
+#[test]
+fn a_large_last_entry_of_a_stream_leaves_memory() {
+    let mut rig = upgraded();
+    let empty_bytes = rig.node.measure_memory();
+    for id in 1..4 {
+        rig.connection.line(&format!("XADD k {id} f {}", "v".repeat(500_000)));
+        let live = rig.dump();
+        (0..2).for_each(|_| rig.spill());
+        assert!(rig.node.measure_memory() < empty_bytes + 100_000 && rig.dump() == live, "entry {id}");
+    }
+    rig.connection.line("XADD k 4 f v");
+    assert_eq!(rig.connection.line("XTRIM k MAXLEN ~ 1"), ":3\r\n");
+    let live = rig.dump();
+    assert!(Rig::open(&rig.close()).expect("it reopens").dump() == live);
 }

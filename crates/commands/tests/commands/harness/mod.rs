@@ -25,6 +25,7 @@ use keyspace::pages::PageWriter;
 use keyspace::replay::{Order, finish_restart, replay_record};
 use keyspace::{Begin, Keyspace, Partition, Tx, fetch};
 use sim::{Fault, SimClock, SimDisk};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use wire::args::{Args, Ranges};
 use wire::request::{Limits, Login, Parsed, RequestParser};
@@ -179,12 +180,13 @@ impl Node {
         self.page_all(usize::MAX);
         self.journal.write_through(self.journal.tail()).expect("the simulated disk takes it");
         self.disk.fail_reads_after(read_count);
-        let answer = self.call(session, args);
+        let words: Vec<_> = args.iter().map(|word| word.as_ref().escape_ascii().to_string()).collect();
+        let answer = catch_unwind(AssertUnwindSafe(|| self.call(session, args)));
+        let answer = answer.unwrap_or_else(|_| panic!("{words:?} has stopped after {read_count} reads"));
         self.disk.heal(Fault::Read);
         if !String::from_utf8_lossy(&answer.reply).contains("could not be read") {
             return Some(answer);
         }
-        let words: Vec<_> = args.iter().map(|word| word.as_ref().escape_ascii().to_string()).collect();
         assert!(answer.reply.starts_with(b"-") && before == self.dump(), "{words:?} after {read_count} reads");
         None
     }
