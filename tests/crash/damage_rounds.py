@@ -31,7 +31,7 @@ from tests.harness.replicated_values import (
 from tests.harness.shards import detach, wait_until_settled
 
 FINDERS = ("read", "restart", "write", "scrub", "compact")
-CHANGEABLE = ("string", "small", "hash", "list")
+CHANGEABLE = ("string", "small", "hash", "list", "bitmap")
 ITEMS_PER_MEMBER = 2
 
 

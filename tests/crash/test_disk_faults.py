@@ -297,7 +297,9 @@ def test_a_leader_with_room_leaves_the_space_of_full_followers_to_deletions(star
         follower.disk.fill()
     for follower in set(cluster.nodes) - {leader}:
         wait_until(lambda follower=follower: "no space left" in follower.log(), "the follower finds the fault")
-    wait_until(lambda: "no space left" in str(leader.call("SET", "small", 1)), "the leader refuses", timeout=HAND_OVER_SECONDS)
+    wait_until(
+        lambda: "no space left" in str(leader.call("SET", "small", 1)), "the leader refuses", timeout=HAND_OVER_SECONDS
+    )
     assert (leader.call("GET", 0), leader.call("DEL", 0), leader.call("FLUSHALL")) == (LARGE, 1, b"OK")
     wait_for_writes(leader, RESUME_SECONDS)
 

@@ -13,8 +13,10 @@ from tests.harness.resp import Refused
 from tests.harness.shards import node_of, shards_of
 from tests.harness.waiting import wait_until
 
-PAGED = ("hash", "set", "zset", "list", "stream")
+PAGED = ("hash", "set", "zset", "list", "stream", "bitmap")
 STRING_BYTES, ELEMENT_BYTES = 8000, 1000
+# Each element begins in a block of its own, so that its marker is not split.
+BITMAP_STRIDE = 1024
 Command = tuple[object, ...]
 
 
@@ -49,6 +51,7 @@ class Item:
             "zset": ("ZADD", self.key, self.number, self.value),
             "list": ("RPUSH", self.key, self.value),
             "stream": ("XADD", self.key, f"1-{self.number}", "field", self.value),
+            "bitmap": ("SETRANGE", self.key, self.number * BITMAP_STRIDE, self.value),
         }
         return commands[self.kind]
 
@@ -58,6 +61,7 @@ class Item:
         commands: dict[str, Command] = {
             "string": ("SETRANGE", self.key, STRING_BYTES, self._suffix()),
             "list": ("LSET", self.key, self.number, self.value + self._suffix()),
+            "bitmap": ("SETRANGE", self.key, self.number * BITMAP_STRIDE + ELEMENT_BYTES, self._suffix()),
         }
         return commands.get(self.kind, ("HSET", self.key, self.number, self.value + self._suffix()))
 
@@ -67,6 +71,7 @@ class Item:
     def reads(self) -> list[tuple[Command, Any]]:
         """Returns commands that need each of its records, with their replies."""
         value, stream_id = self.value + self._suffix(), b"1-%d" % self.number
+        offset = self.number * BITMAP_STRIDE
         reads: dict[str, list[tuple[Command, Any]]] = {
             "string": [(("GET", self.key), value)],
             "set": [(("SISMEMBER", self.key, value), 1)],
@@ -76,6 +81,7 @@ class Item:
             ],
             "list": [(("LINDEX", self.key, self.number), value)],
             "stream": [(("XRANGE", self.key, stream_id, stream_id), [[stream_id, [b"field", value]]])],
+            "bitmap": [(("GETRANGE", self.key, offset, offset + len(value) - 1), value)],
         }
         return reads.get(self.kind, [(("HGET", self.key, self.number), value)])
 

@@ -25,7 +25,7 @@ CHANGE_COUNT = 40_000
 CHANGE_BYTES_MAX, LOAD_RATIO_MAX = 16 * KIB, 1.5
 QUIET_SECONDS = 3
 KVROCKS_FLAGS = (
-    "--rocksdb.block_cache_size 8 --rocksdb.write_buffer_size 4 --rocksdb.max_write_buffer_number 2 "
+    "--rocksdb.block_cache_size 8 --rocksdb.write_buffer_size 8 --rocksdb.max_write_buffer_number 2 "
     "--rocksdb.compression lz4 --rocksdb.wal_ttl_seconds 0 --rocksdb.wal_size_limit_mb 0"
 )
 
@@ -71,7 +71,7 @@ LOADS = {
 
 
 class Kvrocks(Server):
-    """A Kvrocks server with about 16 MiB for its caches."""
+    """A Kvrocks server with 8 MiB for its cache, and 16 MiB for its write buffers."""
 
     def command(self) -> list[str]:
         where = ["--dir", str(self.dir), "--bind", self.host, "--port", str(self.port)]

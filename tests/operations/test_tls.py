@@ -322,7 +322,9 @@ def test_documented_commands_create_working_certificates(tls: TlsSetup):
             context = ssl.create_default_context(cafile=f"{home}/ca.crt")
             context.verify_flags |= ssl.VERIFY_X509_STRICT  # The default since Python 3.13.
             context.load_cert_chain(f"{home}/client.crt", f"{home}/client.key")
-            with context.wrap_socket(socket.create_connection(("127.0.0.1", port)), server_hostname="localhost") as strict:
+            with context.wrap_socket(
+                socket.create_connection(("127.0.0.1", port)), server_hostname="localhost"
+            ) as strict:
                 strict.sendall(b"PING\r\n")
                 assert strict.recv(16) == b"+PONG\r\n"
 

@@ -9,6 +9,7 @@ An example is a list of commands, separated by `;`. Those that would destroy `k`
     +   it holds its result, which may be as large as the value
 """
 
+import json
 from collections.abc import Callable
 from typing import NamedTuple
 
@@ -22,10 +23,13 @@ class Type(NamedTuple):
     # The ACL categories whose commands need an example.
     categories: str
     # The command that adds an element, from its number and its text.
-    add: Callable[[int, bytes], tuple[object, ...]]
+    add: Callable[[int, bytes], tuple[object, ...]] | None
     # The command that returns everything.
     read: str
     examples: list[str]
+    # The command that creates the value, from its size.
+    create: Callable[[int], tuple[object, ...]] | None = None
+    is_in_valkey: bool = True
 
 
 STRING = Type(
@@ -181,6 +185,38 @@ STREAM = Type(
     ],
 )
 
+BLOOM = Type(
+    "bloom",
+    lambda _, text: ("BF.ADD", "k", text),
+    "BF.MEXISTS k @0 @20 @40 @60 @80 none",
+    [
+        "BF.EXISTS k @50; BF.MEXISTS k @1 none; BF.CARD k; BF.INFO k; BF.DEBUG k; BF.RESERVE k 0.1 9",
+        "BF.ADD k a; BF.MADD k b @7; BF.INSERT k ITEMS c d",
+        "BF.SCANDUMP k 1; BF.LOADCHUNK k 9 data",
+    ],
+    # An item takes 11 bits.
+    create=lambda size: ("BF.RESERVE", "k", 0.01, size * 8 // 11),
+    is_in_valkey=False,
+)
+
+# A document is one record, so each command holds it.
+JSON = Type(
+    "json",
+    None,
+    "+JSON.GET k",
+    [
+        "+JSON.GET k $.n; JSON.MGET k none $.n; ?JSON.GETVER k $.n; JSON.RESP k $.a; JSON.TYPE k $.text",
+        "+JSON.OBJKEYS k; JSON.OBJLEN k; JSON.STRLEN k $.text; JSON.DEBUG MEMORY k",
+        "+JSON.ARRAPPEND k $.a 1 2; JSON.ARRINSERT k $.a 0 3; JSON.ARRINDEX k $.a 2; JSON.ARRLEN k $.a",
+        "+JSON.ARRPOP k $.a; JSON.ARRTRIM k $.a 0 0; JSON.CLEAR k $.a",
+        "+JSON.NUMINCRBY k $.n 2; JSON.NUMMULTBY k $.n 2; JSON.NUMPOWBY k $.n 2",
+        '+JSON.SET k $.b true; JSON.TOGGLE k $.b; JSON.MSET k $.c "c"; JSON.STRAPPEND k $.c "d"',
+        '+JSON.MERGE k $ {"d":1}; JSON.DEL k $.b; JSON.FORGET k $.c',
+    ],
+    create=lambda size: ("JSON.SET", "k", "$", json.dumps({"a": [], "text": "x" * size, "n": 1})),
+    is_in_valkey=False,
+)
+
 TYPES = {
     "string": STRING,
     "hash": HASH,
@@ -189,6 +225,8 @@ TYPES = {
     "geo": GEO,
     "list": LIST,
     "stream": STREAM,
+    "bloom": BLOOM,
+    "json": JSON,
 }
 
 # For the category `keyspace`.

@@ -44,7 +44,10 @@ redis.register_function{{function_name='atomic', flags={{'atomic'}}, callback=fu
 """
 MEGABYTE = b"x" * 1_000_000
 MEMORY_FLAGS = "--maxmemory-clients 16mb"
-DISK_FLAGS, DISK_BYTES = f"{QUIET_DISK} --segment-bytes 1mb --partitions 4 --blob-free-min 0 --compression none", 128 << 20
+DISK_FLAGS, DISK_BYTES = (
+    f"{QUIET_DISK} --segment-bytes 1mb --partitions 4 --blob-free-min 0 --compression none",
+    128 << 20,
+)
 DAMAGE_FLAGS = "--compression none --partitions 4"
 needs_disk = pytest.mark.skipif(not os.access("/dev/loop-control", os.W_OK), reason="loop devices need root")
 
@@ -378,12 +381,10 @@ def test_damage_through_a_follower_and_across_shards(start_cluster):
     places = [*across_shards(cluster), through_a_follower(cluster)]
     values = store_precious(places)
     cluster.allow_elections()
-    # Without the third member, no damaged one is replaced.
-    *damaged, third = cluster.nodes
-    for node in damaged:
+    # A member with a good copy would repair the others.
+    for node in cluster.nodes:
         wait_until(lambda node=node: len(values) <= spill(cluster, node), "the values are only on disk")
-    third.stop()
-    assert all(damage_value(node, value) for node in damaged for value in values)
+    assert all(damage_value(node, value) for node in cluster.nodes for value in values)
     for place in places:
         damage(place)
 
@@ -435,7 +436,9 @@ def test_a_new_leader_repeats_the_choices_of_the_trial(start_cluster):
     """Meanwhile, its partition gets other versions, and a setting forbids one of the commands."""
     cluster = with_shards(start_cluster("--partitions 4 --busy-reply-threshold 10"), 3)
     first, *others = ordered_shards(cluster)
-    second = next(shard for shard in others if shard["leader"] not in (first["leader"], cluster.member_id(cluster.leader())))
+    second = next(
+        shard for shard in others if shard["leader"] not in (first["leader"], cluster.member_id(cluster.leader()))
+    )
     deciding, preparing = (node_of(cluster, shard["leader"]) for shard in (first, second))
     place = Place(lambda: deciding, 1, (key_in(first), key_in(second)))
     # A run that draws again has one chance in 16.
@@ -473,9 +476,9 @@ def test_a_page_that_is_damaged_after_the_trial_stops_the_member(start_cluster):
     def has_spilled():
         return int(node.info("memory")["used_memory"]) < 2 << 20
 
-    place.ok("HSET", place.subject, *(word for field in range(2000) for word in (field, value)))
+    place.ok("RPUSH", place.subject, *[value] * 2000)
     wait_until(has_spilled, "half of the pages have left memory")
-    with prepare(place, first, lambda: [("INCR", other), ("COPY", place.subject, copy)]) as client:
+    with prepare(place, first, lambda: [("INCR", other), ("SORT", place.subject, "ALPHA", "STORE", copy)]) as client:
         wait_until(has_spilled, "they have left it again")
         damaged = damage_value(node, value)
         place.listener.send(encode("SUBSCRIBE", "go"))
@@ -488,7 +491,7 @@ def test_a_page_that_is_damaged_after_the_trial_stops_the_member(start_cluster):
     wait_until_settled(cluster)
     place.connect()
     assert place.ok("MGET", place.counter, other) == [b"1", b"1"]
-    assert place.ok("HLEN", copy) == 2000
+    assert place.ok("LLEN", copy) == 2000
 
 
 def test_other_sizes_abort(server):

@@ -73,7 +73,8 @@ def run(server, example, *, in_transaction):
 
 def load(server, kind):
     with server.connect() as client:
-        for first in range(0, COUNT, 500):
+        assert not kind.create or client.call(*kind.create(VALUE_BYTES)) == b"OK"
+        for first in range(0, COUNT if kind.add else 0, 500):
             numbers = range(first, min(first + 500, COUNT))
             replies = client.pipeline([kind.add(number, element(number)) for number in numbers])
             assert not any(isinstance(reply, Refused) for reply in replies), replies[0]
@@ -126,13 +127,16 @@ def test_every_command_has_an_example(server):
 def test_results_and_memory_do_not_depend_on_where_the_value_is(start_server, name):
     kind, program = TYPES[name], valkey()
     server = start_server(f"--maxmemory {LIMIT_BYTES}")
-    with memory_below(server, MEMORY_BYTES_MAX, "load"):
+    with memory_below(server, MEMORY_BYTES_MAX + (0 if kind.add else HELD_BYTES_MAX), "load"):
         load(server, kind)
-    peer = start_server("--appendonly no", kind=RedisServer, program=program)
+    own = start_server()
+    peer = start_server("--appendonly no", kind=RedisServer, program=program) if kind.is_in_valkey else own
     # The examples that Valkey cannot run come first, and leave `k` unchanged.
-    for reference, is_own in [(start_server("--maxmemory 0"), True), (peer, False)]:
+    for reference in dict.fromkeys([own, peer]):
         load(reference, kind)
-        examples = [example for example in [*kind.examples, *ANY_TYPE] if ("!" in example) == is_own]
+        examples = [one for one in [*kind.examples, *ANY_TYPE] if reference is (own if "!" in one else peer)]
+        # Without pages, the commands for any type hold the value, too.
+        examples = examples if kind.add else ["+" + example for example in examples]
         for in_transaction in (False, True):
             for example in examples:
                 check(server, reference, example, in_transaction=in_transaction)
@@ -144,7 +148,8 @@ def test_results_and_memory_do_not_depend_on_where_the_value_is(start_server, na
     check(server, peer, kind.read, in_transaction=False)
 
 
-@pytest.mark.parametrize("name", TYPES)
+# The damage is found by the text of the elements.
+@pytest.mark.parametrize("name", [name for name, kind in TYPES.items() if not kind.create])
 def test_no_command_stops_the_process_at_a_damaged_page(start_server, name):
     kind = TYPES[name]
     server = load(start_server(f"--maxmemory {LIMIT_BYTES} --compression none"), kind)
@@ -206,7 +211,9 @@ def test_small_hashes_that_were_written_with_more_memory_are_loaded_within_the_l
 
 def test_a_value_of_a_large_mset_is_read_without_the_others(start_server):
     server = start_server(f"--maxmemory {LIMIT_BYTES}")
-    pairs = ([part for key in range(first, first + 500) for part in (key, element(key))] for first in range(0, COUNT, 500))
+    pairs = (
+        [part for key in range(first, first + 500) for part in (key, element(key))] for first in range(0, COUNT, 500)
+    )
     send(server, (("MSET", *parts) for parts in pairs), batch=1)
     wait_until(lambda: int(server.info("memory")["used_memory"]) < 2 * LIMIT_BYTES + MIB, "the values have spilled")
 

@@ -12,12 +12,9 @@ from tests.harness.health import findings
 from tests.harness.server import Server
 
 GROUP_BYTES = 64 << 20
-TOO_LARGE = (
-    "RENAME large b, DUMP large, SORT large, ZUNION 1 large, ZREMRANGEBYRANK large 1 -1, ZRANGE large 0 -1, "
-    "ZPOPMIN large 6000, LRANGE list 0 -1, LPOP list 6000, XRANGE stream - +, XREAD STREAMS stream 0, "
-    "XINFO STREAM stream FULL COUNT 0, GEOSEARCH large FROMLONLAT -180 -85 BYRADIUS 999 km, "
-    "XREADGROUP GROUP g c STREAMS stream >, HRANDFIELD hash 6000, EVAL return(redis.call('HGETALL',KEYS[1])) 1 hash"
-)
+TOO_LARGE = "DUMP large, SORT large ALPHA, ZUNION 1 large, ZPOPMIN large 6000, HRANDFIELD hash 6000"
+# Replies with 6,000 elements.
+STREAMED = "ZRANGE large 0 -1, LRANGE list 0 -1, XRANGE stream - +, HVALS hash"
 
 
 @pytest.mark.skipif(not HAS_NAMESPACES, reason="needs a mount namespace")
@@ -99,16 +96,18 @@ def test_a_script_without_memory_for_a_reply_does_not_leak_it(start_server):
 
 
 @pytest.mark.skipif(not HAS_NAMESPACES, reason="needs a mount namespace")
-def test_a_command_that_would_exhaust_memory_is_refused(start_server):
+def test_only_a_result_that_would_exhaust_memory_is_refused(start_server):
     server = start_server("--partitions 4 --maxmemory 1mb", kind=Confined, group_bytes=GROUP_BYTES)
     with server.connect() as client:
         for add in ("ZADD large {}", "RPUSH list", "XADD stream 1-{} field", "HSET hash {}"):
             client.pipeline([(*add.format(number).split(), f"{number:02000}") for number in range(6000)])
         client.call("ZADD", "small", 1, f"{7:02000}")
-        client.call("XGROUP", "CREATE", "stream", "g", 0)
         wait_until(lambda: int(server.info("memory")["used_memory"]) < 2 << 20, "the collections are paged")
         for command in TOO_LARGE.split(", "):
-            assert str(client.call(*command.split())).startswith("OOM the command would read"), command
+            assert str(client.call(*command.split())).startswith("OOM the result of the command"), command
+        for command in STREAMED.split(", "):
+            assert len(client.call(*command.split())) == 6000, command
+        assert [client.call("RENAME", *keys) for keys in [("large", "b"), ("b", "large")]] == [b"OK"] * 2
         assert len(client.call("XRANGE", "stream", "1-5900", "+")) == len(client.call("LRANGE", "list", 0, 99)) == 100
         assert len(client.call("HSCAN", "hash", 0, "COUNT", 10**6)[1]) < 6000
         script = "for i = 0, 5999 do redis.call('HGET', KEYS[1], i) end return redis.call('MEMORY', 'USAGE', KEYS[1])"

@@ -97,7 +97,9 @@ def test_a_list_is_not_changed_next_to_a_damaged_page(start_server):
 @pytest.mark.parametrize("kind", ADDS)
 def test_a_damaged_page_fails_only_the_command(start_server, kind):
     server = start_paged(start_server, kind)
-    damage(server, COUNT // 2)
+    # A hash or a set has any order, and a reply that meets damage after 4 MiB closes its connection.
+    for number in range(0, COUNT, 100) if kind in ("hash", "set") else [COUNT // 2]:
+        damage(server, number)
     server.call("RPUSH", "empty", "")
     server.call("SADD", "small", element(COUNT // 2))
     for command in [*READS[kind], *OTHERS[kind], "DUMP k"]:
