@@ -73,7 +73,7 @@ HASH = Type(
         "*HVALS k",
         "?HSCAN k 0 MATCH field:77* COUNT 100000000",
         "?HRANDFIELD k; ?HRANDFIELD k 2000; ?HRANDFIELD k -2000 WITHVALUES",
-        "*HRANDFIELD k 100000000",
+        "+*HRANDFIELD k 100000000",
         f"HEXPIRE k {FAR} FIELDS 1 field:#10; HPEXPIRE k {FAR} FIELDS 1 field:#11; HPERSIST k FIELDS 1 field:#10",
         f"HEXPIREAT k {FAR} FIELDS 1 field:#12; HPEXPIREAT k {FAR}000 FIELDS 1 field:#13",
         "HEXPIRETIME k FIELDS 1 field:#12; HPEXPIRETIME k FIELDS 1 field:#13",
@@ -121,7 +121,7 @@ SORTED_SET = Type(
         "?ZRANDMEMBER k; ?ZRANDMEMBER k 2000; ?ZRANDMEMBER k -2000 WITHSCORES",
         "ZPOPMIN k 3; ZPOPMAX k 3; ZMPOP 1 k MIN COUNT 3; BZPOPMIN k 0; BZPOPMAX k 0; BZMPOP 0 1 k MAX COUNT 3",
         COPY + "+ZPOPMIN c #90; ZCARD c",
-        COPY + "ZREMRANGEBYSCORE c #40 #45; ZREMRANGEBYRANK c #1 #5; ZRANGE c #40 #41",
+        COPY + "ZREMRANGEBYSCORE c #40 #41; ZREMRANGEBYRANK c #1 #2; ZRANGE c #39 #40",
         COPY + "+ZREMRANGEBYSCORE c #5 #95; ZCARD c",
         COPY + "+ZREMRANGEBYLEX c - +; EXISTS c",
         "ZINTER 2 k small WITHSCORES; ZDIFF 2 small k; ZINTERSTORE to 2 k small",
@@ -199,7 +199,7 @@ BLOOM = Type(
     is_in_valkey=False,
 )
 
-# A document is one record, so each command holds it.
+# A document is one record, so each command holds it. It has at most 64 MiB.
 JSON = Type(
     "json",
     None,
@@ -213,7 +213,7 @@ JSON = Type(
         '+JSON.SET k $.b true; JSON.TOGGLE k $.b; JSON.MSET k $.c "c"; JSON.STRAPPEND k $.c "d"',
         '+JSON.MERGE k $ {"d":1}; JSON.DEL k $.b; JSON.FORGET k $.c',
     ],
-    create=lambda size: ("JSON.SET", "k", "$", json.dumps({"a": [], "text": "x" * size, "n": 1})),
+    create=lambda size: ("JSON.SET", "k", "$", json.dumps({"a": [], "text": "x" * min(size, 60 << 20), "n": 1})),
     is_in_valkey=False,
 )
 

@@ -53,6 +53,7 @@ const SIMULATIONS: &[&str] = &[
     "damage::after_a_kill",
     "every_planted_bug",
     "keeps_every_acknowledged_write",
+    "paged_collections_reply",
     "splits_lose_nothing",
     "while_commands_change_them",
     "while_commands_run",

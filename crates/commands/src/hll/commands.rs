@@ -143,6 +143,10 @@ fn look<T>(
     key: &[u8],
     look: impl FnOnce(&[u8], Encoding) -> Result<T, Corrupt>,
 ) -> Result<Option<T>, Error> {
+    // The head of a long paged string shows that it is something else.
+    if call.tx.has_pages() && call.tx.paged_length(key).is_some_and(|length| hll::DENSE_BYTES < length) {
+        hll::encoding(&call.tx.string_range(key, 0..hll::HEAD_BYTES)?).ok_or(NOT_ONE)?;
+    }
     let Some(string) = call.tx.string(key)? else { return Ok(None) };
     let bytes = string.bytes();
     let encoding = hll::encoding(&bytes).ok_or(NOT_ONE)?;

@@ -38,6 +38,13 @@ impl Comparison {
 
     /// Whether the string at `key` meets the condition. A missing key differs from every value.
     pub fn is_met(self, call: &mut Call<'_>, key: &[u8], operand: &[u8]) -> Result<bool, Error> {
+        let compares_bytes = matches!(self, Comparison::Equal | Comparison::NotEqual);
+        if compares_bytes
+            && call.tx.has_pages()
+            && call.tx.paged_length(key).is_some_and(|length| length != operand.len())
+        {
+            return Ok(matches!(self, Comparison::NotEqual));
+        }
         let is_equal = match (call.tx.string(key)?, self) {
             (None, _) => false,
             (Some(string), Comparison::Equal | Comparison::NotEqual) => *string.bytes() == *operand,

@@ -49,6 +49,9 @@ fn integer_at(call: &mut Call<'_>, key: &[u8], found: FoundKey) -> Result<i64, E
     if let Stored::Int(number) = call.tx.entry(found).stored() {
         return Ok(number);
     }
+    if is_too_long(call, key) {
+        return Err(Error::NotInteger);
+    }
     match call.tx.string(key)? {
         Some(Str::Int(number)) => Ok(number),
         Some(Str::Bytes(bytes)) => parse_i64(bytes).ok_or(Error::NotInteger),
@@ -56,9 +59,18 @@ fn integer_at(call: &mut Call<'_>, key: &[u8], found: FoundKey) -> Result<i64, E
     }
 }
 
+/// Whether a string is paged, and so long that its pages need not be read to know that it is no number.
+fn is_too_long(call: &Call<'_>, key: &[u8]) -> bool {
+    const NUMBER_BYTES_MAX: usize = 64 << 10;
+    call.tx.has_pages() && call.tx.paged_length(key).is_some_and(|length| NUMBER_BYTES_MAX < length)
+}
+
 /// INCRBYFLOAT key increment
 pub(crate) fn incrbyfloat(call: &mut Call<'_>) -> Result<Flow, Error> {
     let (key, by) = (call.arg(1), call.arg(2));
+    if is_too_long(call, key) {
+        return Err(Error::NotFloat);
+    }
     let old = match call.tx.string(key)? {
         None => Decimal::parse(b"0"),
         Some(string) => Decimal::parse(&string.bytes()),

@@ -194,7 +194,7 @@ pub(crate) fn getex(call: &mut Call<'_>) -> Result<Flow, Error> {
 /// DELIFEQ key value
 pub(crate) fn delifeq(call: &mut Call<'_>) -> Result<Flow, Error> {
     let (key, wanted) = (call.arg(1), call.arg(2));
-    let is_equal = call.tx.string(key)?.is_some_and(|string| *string.bytes() == *wanted);
+    let is_equal = super::compare::Comparison::Equal.is_met(call, key, wanted)?;
     let is_deleted = is_equal && call.tx.delete(key);
     if is_deleted {
         call.notify(Event::Generic, "del", key);
