@@ -201,8 +201,8 @@ def test_a_difference_in_any_type_is_found(start_cluster):
     # The same in the journal only, and with the wrong data on the leader.
     cluster.make_leader(node)
     configure(cluster, "maxmemory", 1)
-    wait_until(lambda: (metric(node, "keys_spilled") or 0) >= 5, "values are spilled")
-    large = ("large hash", "set", "sorted set")
+    wait_until(lambda: (metric(node, "keys_spilled") or 0) >= 4, "values are spilled")
+    large = ("large hash", "set", "sorted set", "list")
     wait_until(lambda: all(node.call("MEMORY", "USAGE", key) < 10_000 for key in large), "collections are paged")
     assert results(verify(node)) == expected
 

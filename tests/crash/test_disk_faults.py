@@ -227,18 +227,19 @@ def test_scripts_and_transactions_leave_the_reserve_to_deletions(start_server, w
 @pytest.mark.netns
 def test_writes_that_exceed_their_arguments_leave_the_reserve(start_server):
     with on_own_disk(start_server) as server, server.connect() as client:
-        client.pipeline([("RPUSH", "list", LARGE)] * 10 + [("SET", "first", 1)])
+        # A string keeps its segment alive. Those of a list would be freed at some time, and then the commands would fit.
+        client.pipeline([("SET", "large", LARGE * 10), ("SET", "first", 1)])
         with no_space(server):
             write_until_refused(client)
             server.disk.fill()
-            source = "redis.call('del', 'first') redis.call('rename', 'list', 'moved')"
+            source = "redis.call('del', 'first') redis.call('rename', 'large', 'moved')"
             for commands in (
-                [("RENAME", "list", "moved")],
+                [("RENAME", "large", "moved")],
                 [("EVAL", source, 0)],
-                [("MULTI",), ("DEL", "first"), ("RENAME", "list", "moved"), ("EXEC",)],
+                [("MULTI",), ("DEL", "first"), ("RENAME", "large", "moved"), ("EXEC",)],
             ):
                 assert "no space left" in str(client.pipeline(commands)[-1]), commands
-                assert client.pipeline([("GET", "first"), ("LLEN", "list")]) == [b"1", 10]
+                assert client.pipeline([("GET", "first"), ("STRLEN", "large")]) == [b"1", 10 * len(LARGE)]
             assert client.call("FLUSHALL") == b"OK"
 
 

@@ -1,6 +1,6 @@
 //! Which elements of a collection a command uses, so that their pages are read before it runs.
 //!
-//! Invariant: a wrong or missing hint changes no reply, unless [`are_all_named`] accepts it. Arguments that do not parse are ignored.
+//! Invariant: a wrong or missing hint changes no reply, unless `are_all_named` accepts it. Arguments that do not parse are ignored.
 
 use crate::spec::{Flags, Group, Keys, Scope, Spec};
 use base::DbId;
