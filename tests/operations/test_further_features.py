@@ -4,6 +4,7 @@ The tests add the feature after the last known one to real files, as the next re
 builds of earlier releases that LARDER_OLD and LARDER_FA9FC56 name.
 """
 
+import re
 import subprocess
 from pathlib import Path
 
@@ -65,8 +66,9 @@ def add_next_feature_to_backup(backup: Path) -> int:
 
 
 def assert_names_feature(program, output, number):
-    feature = "0x0010" if program == RELEASE_FA9FC56 else f"number {number}"
-    assert f"requires features ({feature}) that only a later release" in output
+    # An earlier release also lacks features of this one, and may meet those first.
+    feature = {LARDER: f"number {number}", RELEASE_FA9FC56: "0x0010"}.get(program, r"number \d+(, number \d+)*")
+    assert re.search(rf"requires features \({feature}\) that only a later release", output), output
 
 
 def assert_refuses(program, number, *args):
