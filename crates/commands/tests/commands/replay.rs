@@ -54,7 +54,7 @@ fn stray_record(node: &Node) -> Option<String> {
             let mut stray = None;
             partition.index(annotations_db(db)).each(|record| {
                 let found = partition.find(db, record.key()).map(|place| partition.index(db).entry(place));
-                if !has_expired(record.expires(), now) && !is_of(&record, found.as_ref(), now) {
+                if !is_of(&record, found.as_ref(), now) {
                     let key = record.key().escape_ascii().to_string();
                     stray = Some(format!("db {db} {key:?} has a record of what is not there"));
                 }
@@ -138,6 +138,20 @@ fn a_replayed_journal_gives_the_state_that_commands_gave() {
         }
     }
     assert!(idle.is_empty(), "never wrote anything: {idle:?}");
+}
+
+#[test]
+fn a_new_value_does_not_inherit_the_annotation_of_an_expired_one() {
+    let command = |line: &str| Step::Command(line.split(' ').map(|word| word.as_bytes().to_vec()).collect());
+    for first in ["set z v px 50 mediatype text/plain", "hustdb hset z f v 0 0"] {
+        for second in ["zadd z 1 a", "set z w", "hset z f w"] {
+            let expired = [Step::Import("yes", false), command(first), command("pexpire z 50"), Step::Wait(100)];
+            let imported = [command(second), Step::Import("yes", true), command("move z 1")];
+            let mut wrote = BTreeSet::new();
+            check(&run(&[&expired[..], &imported].concat(), &mut wrote)).expect("the annotations fit their keys");
+            assert!(wrote.contains("pexpire") && wrote.contains("move"), "{wrote:?}");
+        }
+    }
 }
 
 /// Jobs in a list so long that chunks of it are compressed.

@@ -166,7 +166,13 @@ impl Tx<'_> {
             }
             return;
         };
-        let Some((found, _)) = self.peek_at(part, db, key) else { return };
+        let Some((found, _)) = self.peek_at(part, db, key) else {
+            // The source of an import sees expired keys, and would take the annotation for that of the new value.
+            if self.parts[part].guard.find(db, key).is_some() {
+                effect::put_delete(more, db, key);
+            }
+            return;
+        };
         if found.kind == Kind::String {
             put_following_string(effect, db, key, more);
             return;
