@@ -32,7 +32,9 @@ const DATA_FACTOR: u64 = 10;
 const WARM_UP_DIVISOR: u32 = 4;
 /// A server is idle if it writes nothing in this time, and uses less than a tenth of a core.
 const IDLE_TIME: Duration = Duration::from_millis(200);
-const IDLE_WAIT_MAX: Duration = Duration::from_secs(30);
+/// The same time for larder after writes. It compacts when it has been quiet for three seconds.
+const IDLE_TIME_AFTER_WRITES: Duration = Duration::from_secs(4);
+const IDLE_WAIT_MAX: Duration = Duration::from_secs(120);
 
 /// Flags of `disk`.
 #[derive(Args, Clone, Debug)]
@@ -151,7 +153,7 @@ impl Subject {
         let place = Place::new(setup)?;
         let mut server = Server::start(setup, &place, &launch, 0)?;
         let run = load::run_closed(server.port(), 1, &mut Fill::new(data)).map_err(|error| server.explain(error))?;
-        wait_idle(&server)?;
+        wait_idle(&server, true)?;
         let disk_mib = mib(procfs::disk_bytes(&place.data_dir()));
         setup::progress(&format!("{:?}, {name}: filled in {:.1?}, {disk_mib} MiB on disk", data.kind, run.elapsed));
         Ok(Self { server, place, cgroup })
@@ -166,7 +168,7 @@ impl Subject {
         };
         let run = if self.cgroup.is_some() { work() } else { cache::drop_during(&dir, work) };
         let run = run.map_err(|error| self.server.explain(error))?;
-        wait_idle(&self.server)?;
+        wait_idle(&self.server, io_before.written_bytes < procfs::io(pid)?.written_bytes)?;
         let (io, requests) = (procfs::io(pid)?, run.requests as f64);
         Ok(Sample {
             throughput: run.throughput(),
@@ -179,12 +181,16 @@ impl Subject {
     }
 }
 
-fn wait_idle(server: &Server) -> Result<(), Error> {
+fn wait_idle(server: &Server, has_written: bool) -> Result<(), Error> {
     let (pid, start) = (server.pid(), Instant::now());
+    let may_compact = has_written && server.contestant() != Contestant::Kvrocks;
+    let (idle_time, mut idle_since) = (if may_compact { IDLE_TIME_AFTER_WRITES } else { IDLE_TIME }, start);
     while start.elapsed() < IDLE_WAIT_MAX {
         let (cpu, written_bytes) = (procfs::cpu_time(pid)?, procfs::io(pid)?.written_bytes);
         thread::sleep(IDLE_TIME);
-        if procfs::cpu_time(pid)? < cpu + IDLE_TIME / 10 && procfs::io(pid)?.written_bytes == written_bytes {
+        if cpu + IDLE_TIME / 10 <= procfs::cpu_time(pid)? || procfs::io(pid)?.written_bytes != written_bytes {
+            idle_since = Instant::now();
+        } else if idle_time <= idle_since.elapsed() {
             return Ok(());
         }
     }
