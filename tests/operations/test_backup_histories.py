@@ -261,6 +261,50 @@ def test_a_snapshot_does_not_expire_the_later_manual_backups_of_a_stopped_cluste
     assert manual.exists()
 
 
+@pytest.mark.parametrize("writer", ["client", "archiver"])
+def test_a_snapshot_does_not_expire_the_later_backups_of_a_cluster_without_a_schedule(start_cluster, target, writer):
+    original = start_cluster(SMALL, size=1).leader()
+    twin = start_cluster(SMALL, size=1).leader()
+    twin.kill()
+    take_snapshot(original, twin)
+    if writer == "archiver":
+        assert original.stop() == 0
+        original.flags += ["--archive", str(target)]
+        original.start()
+        wait_for_base(original)
+    else:
+        take_backup(original, target)
+    assert original.stop() == 0
+    (later,) = backups_in(target)
+    run_retention(twin, target)
+    wait_for_full_retention(target)
+    assert later.exists()
+
+
+def test_the_oldest_backup_is_compared_with_the_archive_or_restore_says_so(start_server, target, tmp_path):
+    node = start_server(FLAGS, target, *EVERY_SECOND, "--backup-keep 2")
+    wait_for_base(node)
+
+    def chunks_with(value):
+        return [chunk for chunk in target.glob("log/*/*.log") if value in chunk.read_bytes()]
+
+    for value in ("early", "last"):
+        push(node, value)
+        wait_until_archived(node)
+    wait_until(lambda: not chunks_with(b"early"), "the start of the archive expires", ignore=OSError)
+    assert node.stop() == 0
+    node.flags = [*FLAGS.split(), str(target)]
+    node.start()
+    push(node, "after the backups")
+    wait_until_archived(node)
+    assert node.stop() == 0
+    assert "cannot be compared" not in restore(target, tmp_path / "compared", *LATEST).stderr
+    (last,) = chunks_with(b"last")
+    last.unlink()
+    result = restore(target, tmp_path / "uncompared", *LATEST)
+    assert (result.returncode, "cannot be compared" in result.stderr) == (0, True), result
+
+
 def test_a_snapshot_does_not_expire_the_backups_that_it_shares_with_the_running_original(start_cluster, target):
     original = start_cluster(SMALL, RARELY, "--backup-dir", target, size=1).leader()
     twin = start_cluster(SMALL, size=1).leader()

@@ -77,6 +77,9 @@ def test_a_kept_backup_outlasts_retention_and_does_not_hold_the_archive(
     take_backup(server, target.dir)
     first, kept, manual = backups_in(target.dir)
     (first / "BACKUP_KEEP").touch()
+    # A cluster keeps what it has written before the place had a schedule.
+    assert (manual / "BACKUP_KEEP").exists() == is_cluster
+    (manual / "BACKUP_KEEP").unlink(missing_ok=True)
     wait_for_base(server)
     write_keys(server, "more", 150)
     between = mark(server)

@@ -176,7 +176,7 @@ impl<'s> Archive<'s> {
     }
 
     fn write_backup(&self) -> Result<i64, Error> {
-        let written = write::write_to(self.server, &Storage::Dir(self.target.clone()), write::Purpose::Automatic)?;
+        let written = write::write_to(self.server, &Storage::Dir(self.target.clone()), write::Purpose::Unscheduled)?;
         tracing::info!(backup = %written.dir.display(), "wrote a backup to start the archive from");
         Ok(written.second)
     }

@@ -10,13 +10,11 @@
 //! a new one gives it time for that before it removes a backup that both may have inherited (`schedule.rs`).
 //!
 //! Invariants:
-//! - Every backup there, scheduled or manual, has a claim or is kept. A cluster with the newest claim has thus made or inherited
-//!   all that it may remove.
+//! - Every backup has a claim or is kept. A cluster with the newest claim has thus made or inherited all that it may remove.
 //! - A claim is committed before its file is created, so no failover makes a cluster take its own claim for another's.
 //! - A cluster removes backups only while it has the newest claim.
 //!
-//! Not done: a single node needs no claims, because it lists its backups (`own_backups.rs`). The backups that an archiver writes
-//! have none either, so only a snapshot with the same `archive` notices them.
+//! Not done: a single node needs no claims, because it lists its backups (`own_backups.rs`).
 
 use super::{history, schedule};
 use cluster::shards::rows::change_rows;
@@ -30,7 +28,7 @@ use std::sync::Arc;
 /// The row of the catalog with the last claim: `number:u64 token:16`, big-endian.
 const ROW: &[u8] = b"backup-claim";
 const CLAIMS_DIR: &str = "claims";
-/// A manual backup tries so often to make its claim. The leader may remove the file of an earlier one while it is read.
+/// An unscheduled backup tries so often to make its claim. The leader may remove the file of an earlier one while it is read.
 const ATTEMPTS_MAX: usize = 3;
 
 #[derive(Clone, Copy)]
@@ -124,15 +122,15 @@ impl<'c> Claims<'c> {
         self.storage.exists(&self.path(Claim::next_number(&self.server.committed_rows())))
     }
 
-    /// Makes the claim for a manual backup, if scheduled backups go into this place. Returns false if the backup must be kept,
-    /// because it has none.
-    pub fn cover_manual_backup(&self) -> bool {
+    /// Makes the claim for an unscheduled backup, if scheduled ones go into this place. Returns false if the backup must be kept,
+    /// because it has none. In any other place, only the schedule of a snapshot could remove it.
+    pub fn cover_unscheduled_backup(&self) -> bool {
         let settings = &self.server.settings;
         // Another member may have the schedule. Without the permission to list, a server removes no backups.
         let is_scheduled = schedule::location(settings).is_some_and(|location| location == self.storage.root())
             || self.published().is_ok_and(|numbers| !numbers.is_empty());
         if !is_scheduled {
-            return true;
+            return false;
         }
         let mut attempts = (0..ATTEMPTS_MAX).map(|_| Ok::<_, Error>(self.is_held()? && self.renew()?));
         let is_claimed = attempts.find_map(Result::ok) == Some(true);

@@ -422,7 +422,7 @@ impl<'s> LogArchive<'s> {
     }
 
     fn write_base(&self) -> Result<(Written, Head), Error> {
-        let written = write_to(self.server, &self.storage, Purpose::Automatic)?;
+        let written = write_to(self.server, &self.storage, Purpose::Unscheduled)?;
         let path = format!("{}/{POSITION_PATH}", datadir::backup::time::name_of(written.second));
         let head = read_chunk(&self.storage, &path)?.head;
         if head.end.position == 0 {

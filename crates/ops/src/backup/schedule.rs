@@ -227,7 +227,7 @@ impl Schedule {
         if claims.is_some() && claimed.is_ok() {
             self.tenure.get_or_insert(Tenure { begun: Instant::now(), second: now, has_deferred: false });
         }
-        let written = write::write_to(server, &self.storage, Purpose::Automatic)?;
+        let written = write::write_to(server, &self.storage, Purpose::Scheduled)?;
         if written.lacks_data() {
             *incomplete_count = incomplete_count.saturating_add(1);
             let (dir, count) = (written.dir.display(), written.missing_count + written.damaged_count);

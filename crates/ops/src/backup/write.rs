@@ -50,11 +50,11 @@ const OWN_FILES: [&str; 2] = [replication::VOTE_PATH, inspect::SALVAGED_PATH];
 /// What a backup is written for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Purpose {
-    /// The schedule or the archive, which make sure themselves that the history is theirs.
-    Automatic,
-    /// A client has asked for it.
-    Manual,
-    /// The same, and retention never removes it.
+    /// The schedule, which has made its claim.
+    Scheduled,
+    /// A client or an archiver needs it.
+    Unscheduled,
+    /// A client has asked for it, and retention never removes it.
     Kept,
 }
 
@@ -115,7 +115,7 @@ pub fn write(server: &Server, target: &Path, is_kept: bool) -> Result<Written, S
         return Err("the directory must be a path from the root, since the server resolves it".to_owned());
     }
     let storage = ensure_loaded(server).and_then(|()| Storage::open(target, &server.settings));
-    let purpose = if is_kept { Purpose::Kept } else { Purpose::Manual };
+    let purpose = if is_kept { Purpose::Kept } else { Purpose::Unscheduled };
     storage.and_then(|storage| write_to(server, &storage, purpose)).map_err(|error| error.to_string())
 }
 
@@ -394,8 +394,10 @@ impl<'d> Draft<'d> {
             self.add_bytes(INCOMPLETE_PATH, b"")?;
         }
         let is_kept = match purpose {
-            Purpose::Automatic => false,
-            Purpose::Manual => Claims::of(server, storage).is_some_and(|claims| !claims.cover_manual_backup()),
+            Purpose::Scheduled => false,
+            Purpose::Unscheduled => {
+                Claims::of(server, storage).is_some_and(|claims| !claims.cover_unscheduled_backup())
+            }
             Purpose::Kept => true,
         };
         // The archive of the former history may go on with other writes, and its retention with another server.

@@ -24,7 +24,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 /// So many chunks are searched for the last batch. Each election in an idle cluster adds one without batches.
-const CHUNKS_MAX: usize = 64;
+pub(super) const CHUNKS_MAX: usize = 64;
 /// The same for the segments of a backup.
 const SEGMENTS_MAX: usize = 4;
 
@@ -33,7 +33,7 @@ const SEGMENTS_MAX: usize = 4;
 pub(super) enum Lineage {
     /// The backup agrees with all that the intact files of the chain have.
     Same,
-    /// The backup lacks the records to compare, as after a compaction.
+    /// One of them lacks the records to compare, as after a compaction.
     Unknown,
     /// They have different writes.
     Different,
@@ -78,6 +78,7 @@ fn compare(in_chain: Last, in_backup: Last) -> Lineage {
     match (in_chain, in_backup) {
         (Last::Batch(one), Last::Batch(other)) if one != other => Lineage::Different,
         (Last::NoneAfter(position), Last::Batch(batch)) if position < batch.position => Lineage::Different,
+        (Last::NoneAfter(_), Last::Batch(_)) => Lineage::Unknown,
         (_, Last::NoneAfter(position)) if in_chain.first_known() <= position => Lineage::Unknown,
         (Last::Batch(_), Last::NoneAfter(_)) => Lineage::Different,
         _ => Lineage::Same,

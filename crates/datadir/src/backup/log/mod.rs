@@ -292,6 +292,20 @@ impl Chain {
         has_later && base.check != self.tip.end.check
     }
 
+    /// The first chunk that a recovery from `position` reads. It compares the last batch up to there with its backup.
+    fn first_needed(&self, storage: &Storage, position: u64) -> Result<Option<u64>, Error> {
+        let mut first = None;
+        for start in self.starts.iter().rev().filter(|start| **start <= position).take(lineage::CHUNKS_MAX) {
+            first = Some(*start);
+            match self.chunk(storage, *start) {
+                Ok(chunk) if chunk.batches().next().is_some_and(|batch| batch.position <= position) => break,
+                Ok(_) | Err(Error::Damaged(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(first)
+    }
+
     /// Where its first chunk starts.
     fn first(&self) -> u64 {
         self.starts.first().copied().unwrap_or(self.tip.end.position)
@@ -348,7 +362,7 @@ fn remove_unneeded_of(storage: &Storage, shard: u32, stream: u128, kept: &[Backu
         }
         let chain = chain.clone().load(storage)?;
         let Some(needed) = kept.iter().filter_map(|backup| chain.position_of(backup)).min() else { continue };
-        let Some(first) = chain.starts.iter().copied().rfind(|start| *start <= needed) else { continue };
+        let Some(first) = chain.first_needed(storage, needed)? else { continue };
         // The chunks go first, so that an interruption leaves none without its blob files.
         for start in chain.starts.iter().take_while(|start| **start < first) {
             storage.remove(&chain.chunk_path(*start))?;

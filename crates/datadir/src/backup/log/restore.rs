@@ -169,7 +169,15 @@ impl<'s> LogInventory<'s> {
                 break;
             }
             let earlier = (lineage == Lineage::Unknown).then(|| self.recover_from_earlier(&choice, data_dir)).flatten();
+            let is_uncompared = lineage == Lineage::Unknown && earlier.is_none();
             let mut restored = earlier.map_or_else(|| self.recover_from(&choice.base, &choice, data_dir), Ok)?;
+            if is_uncompared {
+                restored.notices.push(format!(
+                    "the last write of {} cannot be compared with the archive. If a snapshot of the server has written this \
+                     backup, the result may have the writes of both",
+                    self.storage.locate(&choice.base.name).display()
+                ));
+            }
             for backup in &foreign {
                 restored.note_foreign(backup);
             }
