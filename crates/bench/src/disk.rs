@@ -34,7 +34,7 @@ const WARM_UP_DIVISOR: u32 = 4;
 const IDLE_TIME: Duration = Duration::from_millis(200);
 /// The same time for larder after writes. It compacts when it has been quiet for three seconds.
 const IDLE_TIME_AFTER_WRITES: Duration = Duration::from_secs(4);
-const IDLE_WAIT_MAX: Duration = Duration::from_secs(120);
+const IDLE_WAIT_MAX: Duration = Duration::from_mins(2);
 
 /// Flags of `disk`.
 #[derive(Args, Clone, Debug)]
