@@ -12,7 +12,7 @@
 
 #![expect(unsafe_code, reason = "prefetch instructions are intrinsics; entries behind candidates are read")]
 
-use crate::entry::{EntryRef, Slot, Stored};
+use crate::entry::{Slot, Stored};
 use crate::hasher::hash_bytes;
 use crate::index::Index;
 use crate::keyspace::Keyspace;
@@ -213,23 +213,6 @@ impl Keyspace {
         let Some(partition) = self.try_lock(self.partition_of(key)) else { return };
         let table = partition.index(partition.physical(db)).table();
         table.line_of(hash_bytes(key), ChainLevel::First).into_iter().for_each(prefetch);
-    }
-}
-
-impl Index {
-    /// The [`Index::sample`] of each random number. Their cache misses overlap.
-    pub fn samples(&self, randoms: &[u64]) -> impl Iterator<Item = EntryRef<'_>> {
-        let table = self.table();
-        for level in [ChainLevel::First, ChainLevel::Second] {
-            randoms
-                .iter()
-                .filter_map(|random| table.line_of(table.sampled_chain(*random)? as u64, level))
-                .for_each(prefetch);
-        }
-        let slots: SmallVec<[u64; 8]> = randoms.iter().filter_map(|random| table.sample(*random)).collect();
-        slots.iter().copied().for_each(prefetch_entry_at);
-        // SAFETY: the slots came from the table, which is still borrowed.
-        slots.into_iter().map(|slot| unsafe { self.entry_of_slot(slot) })
     }
 }
 

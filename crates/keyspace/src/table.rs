@@ -504,17 +504,11 @@ impl Table {
         }
     }
 
-    /// The main bucket at which [`Table::sample`] starts. As a hash, that number addresses the same bucket.
-    #[inline]
-    pub(crate) fn sampled_chain(&self, random: u64) -> Option<usize> {
-        (self.count != 0).then(|| (random >> 16) as usize % self.main_count)
-    }
-
     /// A random entry, with every chain equally likely. `None` only if the table is empty.
     ///
     /// Entries of a crowded chain are less likely. Sampling for eviction and RANDOMKEY can accept that, as Redis's do.
     pub fn sample(&self, random: u64) -> Option<u64> {
-        let start = self.sampled_chain(random)?;
+        let start = (self.count != 0).then(|| (random >> 16) as usize % self.main_count)?;
         (0..self.main_count).find_map(|step| {
             let index = (start + step) % self.main_count;
             let mut chain = smallvec::SmallVec::<[u64; 16]>::new();

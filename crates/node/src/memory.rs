@@ -23,12 +23,13 @@ use crate::sweep::Sweep;
 use base::{DbId, PartitionId, TimeMs};
 use env::Clock;
 use keyspace::access::Frequency;
-use keyspace::databases::{TOPOLOGY_KEY, TRANSFERS_DB, annotations_db, bodies_db};
+use keyspace::databases::{BODIES_DB, CATALOG_DB, LIBRARY_DB, PHYSICAL_DB_COUNT, TOPOLOGY_KEY};
 use keyspace::entry::{EntryRef, Stored};
 use keyspace::headroom::Formats;
 use keyspace::partition::PageCursor;
-use keyspace::{AccessClock, Begin, Kind, NAMES_DB, Needs, Partition, Tx, Value};
+use keyspace::{AccessClock, Begin, Kind, Needs, Partition, Tx, Value};
 use parking_lot::{Mutex, MutexGuard, RwLock};
+use smallvec::SmallVec;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -154,6 +155,8 @@ const FREED_BYTES_PER_LOCK: u64 = 256 << 10;
 const MEASURE_EVERY_BYTES: u64 = 1 << 20;
 /// Most victims under one lock.
 const VICTIMS_PER_LOCK: usize = 16;
+/// The search for one victim reads up to this many times `samples` keys, while none of them can be one.
+const SAMPLES_FACTOR_MAX: usize = 4;
 /// After this many locks in a row without a victim, sampling stops. With more partitions, each is tried once.
 const FRUITLESS_MIN: u64 = 64;
 /// An attempt that frees less than this has found only what was just written.
@@ -275,6 +278,19 @@ impl Memory {
 /// Whether the entry is a queue with job bodies that can be spilled.
 fn has_heavy_jobs(entry: &EntryRef<'_>) -> bool {
     matches!(entry.stored(), Stored::Boxed(Value::Queue(queue)) if queue.spillable().is_some())
+}
+
+/// The databases of `partition` that may have a victim.
+fn victim_dbs(partition: &Partition, policy: MemoryPolicy) -> SmallVec<[u8; 8]> {
+    if policy != MemoryPolicy::Spill {
+        return (0..base::DB_COUNT as u8).filter(|db| !partition.index(*db).is_empty()).collect();
+    }
+    // Job bodies, annotations, blob names and transfers may be spilled, but never evicted.
+    let has_resident = |db: &u8| partition.index(*db).spilled_count() < partition.index(*db).len();
+    (0..PHYSICAL_DB_COUNT)
+        .filter(|db| !matches!(*db, LIBRARY_DB | BODIES_DB | CATALOG_DB))
+        .filter(has_resident)
+        .collect()
 }
 
 /// How good a victim an entry is; higher is better. `None`: it must stay. Under `Spill`, pass only entries that can spill.
@@ -729,8 +745,9 @@ impl Node {
     fn spill_victims(&self, partition: &mut Partition, limit: &MemoryLimit) -> (u64, Option<(u8, Vec<u8>)>) {
         let moment = self.moment();
         let (mut freed, mut queue) = (0, None);
+        let dbs = victim_dbs(partition, limit.policy);
         for _ in 0..VICTIMS_PER_LOCK {
-            let Some((db, key)) = self.victim(partition, limit, &moment.clock) else { break };
+            let Some((db, key)) = self.victim(partition, &dbs, limit, &moment.clock) else { break };
             if partition.find(db, &key).is_some_and(|place| partition.index(db).entry(place).kind() == Kind::Queue) {
                 queue = Some((db, key));
                 break;
@@ -792,9 +809,10 @@ impl Node {
         // Only the leader evicts.
         let Ok(mut tx) = tx else { return 0 };
         let before = tx.data_bytes();
-        let mut count = 0;
+        let (mut count, dbs) =
+            (0, tx.partition(id).map(|partition| victim_dbs(partition, limit.policy)).unwrap_or_default());
         for _ in 0..VICTIMS_PER_LOCK {
-            let victim = tx.partition(id).and_then(|partition| self.victim(partition, limit, &moment.clock));
+            let victim = tx.partition(id).and_then(|partition| self.victim(partition, &dbs, limit, &moment.clock));
             let Some((db, key)) = victim else { break };
             if self.keyspace.slot_locks.has_key(&key) {
                 continue;
@@ -810,26 +828,36 @@ impl Node {
         before.saturating_sub(after) as u64
     }
 
-    /// The best victim among a few random keys of `partition`.
-    fn victim(&self, partition: &Partition, limit: &MemoryLimit, clock: &AccessClock) -> Option<(u8, Vec<u8>)> {
+    /// The best victim among a few random keys of each of `dbs`.
+    fn victim(
+        &self,
+        partition: &Partition,
+        dbs: &[u8],
+        limit: &MemoryLimit,
+        clock: &AccessClock,
+    ) -> Option<(u8, Vec<u8>)> {
         let mut best: Option<(u64, u8, EntryRef<'_>)> = None;
-        // Job bodies, annotations, blob names and transfers may be spilled, but never evicted.
-        let hidden = (0..base::DB_COUNT as u8)
-            .flat_map(|db| [bodies_db(db), annotations_db(db)])
-            .chain([NAMES_DB, TRANSFERS_DB]);
-        let hidden = hidden.filter(|_| limit.policy == MemoryPolicy::Spill);
-        for db in (0..base::DB_COUNT as u8).chain(hidden).filter(|db| !partition.index(*db).is_empty()) {
-            let randoms: Vec<u64> = (0..limit.samples.max(1)).map(|_| self.random()).collect();
-            for (entry, &random) in partition.index(db).samples(&randoms).zip(&randoms) {
-                if limit.policy == MemoryPolicy::Spill
-                    && !self.can_spill(partition, db, &entry)
-                    && !has_heavy_jobs(&entry)
-                {
-                    continue;
-                }
-                let Some(score) = score(limit.policy, &entry, clock, random) else { continue };
-                if best.as_ref().is_none_or(|(best, ..)| *best < score) {
-                    best = Some((score, db, entry));
+        for &db in dbs {
+            let (index, mut seen_count, mut has_candidate) = (partition.index(db), 0, false);
+            let wanted_count = index.len().min(limit.samples.max(1) as usize);
+            // The keys of a bucket are as random as any, and cost one lookup together.
+            for _ in 0..SAMPLES_FACTOR_MAX * wanted_count {
+                let cursor = self.random();
+                partition.prefetch_buckets(db, cursor, 1);
+                index.scan(cursor, |entry| {
+                    seen_count += 1;
+                    let is_spill = limit.policy == MemoryPolicy::Spill;
+                    if is_spill && !self.can_spill(partition, db, &entry) && !has_heavy_jobs(&entry) {
+                        return;
+                    }
+                    let Some(score) = score(limit.policy, &entry, clock, self.random()) else { return };
+                    has_candidate = true;
+                    if best.as_ref().is_none_or(|(best, ..)| *best < score) {
+                        best = Some((score, db, entry));
+                    }
+                });
+                if wanted_count * if has_candidate { 1 } else { SAMPLES_FACTOR_MAX } <= seen_count {
+                    break;
                 }
             }
         }

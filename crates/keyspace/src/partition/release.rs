@@ -98,6 +98,9 @@ impl Partition {
 
     /// The collection with this image, in pages, if it would not fit the headroom otherwise.
     pub(super) fn page_image(&self, db: u8, kind: Kind, image: &[u8]) -> Result<Option<Value>, Truncated> {
+        if kind == Kind::String {
+            return Ok(None);
+        }
         let page_bytes_max = {
             let headroom = self.pager.headroom();
             let is_large = |page_bytes: &u32| PAGE_COUNT_MIN * *page_bytes as usize <= image.len();
