@@ -73,6 +73,20 @@ def test_jobs_spill_among_many_keys(start_server):
     assert peak_bytes(server) < GROUP_BYTES
 
 
+def test_a_backlog_of_jobs_with_ttls_stays_within_the_limit_and_expires(start_server):
+    server = start_server("--maxmemory 8mb")
+    with server.connect() as client:
+        for batch in range(150):
+            # The jobs of every tenth batch expire.
+            ttl = 1 if batch % 10 == 0 else 3600 + batch % 7
+            replies = client.pipeline([("ADDJOB", "orders", b"b" * 100, 0, "TTL", ttl)] * 1000)
+            assert not any(isinstance(reply, Exception) for reply in replies), replies
+    for _ in range(2):
+        wait_until(lambda: server.call("QLEN", "orders") == 135_000, "the jobs with a short TTL expire")
+        wait_until(lambda: int(server.info("memory")["used_memory"]) <= 8 << 20, "the backlog fits")
+        server.restart(kill=True)
+
+
 def test_followers_keep_within_their_memory(start_cluster, tmp_path):
     cluster = start_cluster(
         "--partitions 4 --maxmemory-policy noeviction", program=confined_program(tmp_path, 128 << 20)

@@ -6,7 +6,7 @@
 //!         bytes   marks:u8 options? body, job after job
 //! ```
 //!
-//! A waiting job takes 13 bytes in addition to its body. A finished job is only marked as gone. Its bytes are freed
+//! A waiting job takes 13 bytes in addition to its body and its options, and two more if it expires. A finished job is only marked as gone. Its bytes are freed
 //! with its block, or when most of the block's jobs are finished.
 //!
 //! The bodies of a block can move to a separate string (`bodies.rs`), so that they can be spilled. The rest of the
@@ -16,12 +16,13 @@
 //!
 //! Invariants: numbers ascend. `front` is the first block with an *untouched* job, one that has no `Record`, and
 //! `Block::next` is the first such job in it. `spillable` holds the blocks whose bodies are inline and large enough to
-//! be worth moving. Blocks whose bodies are in the same string are adjacent.
+//! be worth moving. Blocks whose bodies are in the same string are adjacent. `expiries` has the earliest expiry of each block
+//! with jobs that expire.
 
 use super::options::JobOptions;
 use super::{Body, JobNumber, NewJob};
 use base::{Reader, TimeMs};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::{Bound, Range};
 
 /// A full block has this many bytes; a larger job has a block of its own. Tests use short blocks, so that every case
@@ -31,6 +32,8 @@ const BLOCK_BYTES: usize = if cfg!(test) { 48 } else { 16 << 10 };
 const SPARSE_DIVISOR: usize = 8;
 /// The bodies of a smaller block stay inline, because a separate string costs a few hundred bytes.
 const SPILLABLE_BYTES_MIN: usize = if cfg!(test) { 24 } else { 2 << 10 };
+
+const _: () = assert!(BLOCK_BYTES < u16::MAX as usize, "each job takes a byte, and its index has 16 bits");
 
 /// The job is done or deleted.
 const GONE: u8 = 1;
@@ -64,6 +67,10 @@ struct Block {
     next: usize,
     /// The string with the bodies of its jobs, if they are not in `bytes`. Such a block takes no more jobs.
     string: Option<JobNumber>,
+    /// The indexes of the jobs that expire, the earliest first. That one is not gone.
+    expiring: VecDeque<u16>,
+    /// When it expires.
+    next_expiry: Option<TimeMs>,
 }
 
 /// A job as it is stored in a block.
@@ -77,9 +84,9 @@ pub(super) struct Packed<'a> {
 }
 
 impl Block {
-    fn new(job: &NewJob<'_>) -> Block {
-        let (slots, bytes) = (Vec::new(), Vec::new());
-        Block { base: job.number, added_at: job.added_at, slots, bytes, live: 0, next: 0, string: None }
+    fn new(base: JobNumber, added_at: TimeMs, string: Option<JobNumber>) -> Block {
+        let (slots, bytes, expiring) = Default::default();
+        Block { base, added_at, slots, bytes, live: 0, next: 0, string, expiring, next_expiry: None }
     }
 
     /// The slot of a job, if the block has room for it.
@@ -101,6 +108,38 @@ impl Block {
         let end = u32::try_from(self.bytes.len()).expect("a block of several jobs is short");
         self.slots.push(Slot { end, ..slot });
         self.live += 1;
+        self.add_expiry(self.slots.len() - 1);
+    }
+
+    fn expiry_of(&self, index: u16) -> Option<TimeMs> {
+        self.get(usize::from(index)).options.expires
+    }
+
+    /// Adds a new job to `expiring`, if it expires.
+    fn add_expiry(&mut self, index: usize) {
+        let has_options = self.marks(index) & HAS_OPTIONS != 0;
+        let Some(expires) = has_options.then(|| self.get(index).options.expires).flatten() else { return };
+        let is_earlier = |other: &u16| self.expiry_of(*other) <= Some(expires);
+        let is_last = self.expiring.back().is_none_or(is_earlier);
+        let place = if is_last { self.expiring.len() } else { self.expiring.partition_point(is_earlier) };
+        self.expiring.insert(place, index as u16);
+        if place == 0 {
+            self.next_expiry = Some(expires);
+        }
+    }
+
+    /// Advances `expiring` to its first job that is not gone.
+    fn find_next_expiry(&mut self) {
+        while self.expiring.front().is_some_and(|index| self.marks(usize::from(*index)) & GONE != 0) {
+            self.expiring.pop_front();
+        }
+        self.next_expiry = self.expiring.front().and_then(|index| self.expiry_of(*index));
+    }
+
+    fn shrink_to_fit(&mut self) {
+        self.slots.shrink_to_fit();
+        self.bytes.shrink_to_fit();
+        self.expiring.shrink_to_fit();
     }
 
     fn start(&self, index: usize) -> usize {
@@ -157,8 +196,8 @@ impl Block {
     /// Copies the live jobs in this index range into a new block; `None` if there are none. If `string` is given, their
     /// bodies are left out, because that string holds them.
     fn part(&self, jobs: Range<usize>, string: Option<JobNumber>) -> Option<Block> {
-        let (slots, bytes) = (Vec::with_capacity(jobs.len().min(self.live)), Vec::new());
-        let mut part = Block { base: self.base, added_at: self.added_at, slots, bytes, live: 0, next: 0, string };
+        let slots = Vec::with_capacity(jobs.len().min(self.live));
+        let mut part = Block { slots, ..Block::new(self.base, self.added_at, string) };
         for index in jobs {
             let job = &self.bytes[self.start(index)..self.slots[index].end as usize];
             if job[0] & GONE == 0 {
@@ -170,7 +209,7 @@ impl Block {
                 part.push(self.slots[index], job[0], |out| out.extend_from_slice(rest));
             }
         }
-        part.bytes.shrink_to_fit();
+        part.shrink_to_fit();
         part.find_next();
         (part.live != 0).then_some(part)
     }
@@ -182,8 +221,16 @@ impl Block {
             slot.end = slot.end - old.len() as u32 + bytes.len() as u32;
         }
         self.next = self.next.min(indexes.start);
-        self.slots.splice(indexes, job.map(|(slot, _)| Slot { end: (old.start + bytes.len()) as u32, ..slot }));
+        self.expiring.retain(|index| !indexes.contains(&usize::from(*index)));
+        for index in self.expiring.iter_mut().filter(|index| indexes.end <= usize::from(**index)) {
+            *index = *index - indexes.len() as u16 + u16::from(job.is_some());
+        }
+        self.slots.splice(indexes.clone(), job.map(|(slot, _)| Slot { end: (old.start + bytes.len()) as u32, ..slot }));
         self.bytes.splice(old, bytes.iter().copied());
+        if job.is_some() {
+            self.add_expiry(indexes.start);
+        }
+        self.find_next_expiry();
         self.find_next();
     }
 
@@ -192,7 +239,8 @@ impl Block {
     }
 
     fn heap_bytes(&self) -> usize {
-        size_of::<(JobNumber, Block)>() + self.slots.capacity() * size_of::<Slot>() + self.bytes.capacity()
+        let indexes_bytes = self.slots.capacity() * size_of::<Slot>() + self.expiring.capacity() * size_of::<u16>();
+        size_of::<(JobNumber, Block)>() + indexes_bytes + self.bytes.capacity()
     }
 }
 
@@ -227,6 +275,7 @@ pub(super) struct Lane {
     blocks: BTreeMap<JobNumber, Block>,
     front: JobNumber,
     spillable: BTreeSet<JobNumber>,
+    expiries: BTreeSet<(TimeMs, JobNumber)>,
     live: usize,
     untouched: usize,
     heap_bytes: usize,
@@ -237,8 +286,8 @@ const NO_FRONT: JobNumber = JobNumber(u64::MAX);
 
 impl Default for Lane {
     fn default() -> Lane {
-        let (blocks, spillable) = Default::default();
-        Lane { blocks, front: NO_FRONT, spillable, live: 0, untouched: 0, heap_bytes: 0 }
+        let (blocks, spillable, expiries) = Default::default();
+        Lane { blocks, front: NO_FRONT, spillable, expiries, live: 0, untouched: 0, heap_bytes: 0 }
     }
 }
 
@@ -257,7 +306,22 @@ impl Lane {
     }
 
     pub fn heap_bytes(&self) -> usize {
-        self.heap_bytes + self.spillable.len() * 2 * size_of::<JobNumber>()
+        self.heap_bytes + (self.spillable.len() + 2 * self.expiries.len()) * 2 * size_of::<JobNumber>()
+    }
+
+    /// When its next job expires.
+    pub fn next_expiry(&self) -> Option<TimeMs> {
+        self.expiries.first().map(|(expires, _)| *expires)
+    }
+
+    /// The jobs that have expired at `now`.
+    pub fn expired(&self, now: TimeMs) -> impl Iterator<Item = JobNumber> {
+        self.expiries.iter().take_while(move |(expires, _)| *expires <= now).flat_map(move |(_, first)| {
+            let block = &self.blocks[first];
+            let expired = block.expiring.iter().take_while(move |index| block.expiry_of(**index) <= Some(now));
+            let indexes = expired.map(|index| usize::from(*index));
+            indexes.filter(|index| block.marks(*index) & GONE == 0).map(|index| block.number(index))
+        })
     }
 
     /// The strings with bodies of its jobs.
@@ -289,12 +353,9 @@ impl Lane {
             first
         } else {
             if let Some(full) = last.map(|(first, _)| *first) {
-                self.change(full, |block| {
-                    block.slots.shrink_to_fit();
-                    block.bytes.shrink_to_fit();
-                });
+                self.change(full, Block::shrink_to_fit);
             }
-            let mut block = Block::new(job);
+            let mut block = Block::new(job.number, job.added_at, None);
             let slot = block.slot_for(job).expect("an empty block has room");
             block.push(slot, marks, put);
             block.find_next();
@@ -311,10 +372,16 @@ impl Lane {
     /// Changes a block, which must be there.
     fn change(&mut self, first: JobNumber, change: impl FnOnce(&mut Block)) {
         let block = self.blocks.get_mut(&first).expect("it was found here");
-        let was_spillable = block.is_spillable();
+        let (was_spillable, former_expiry) = (block.is_spillable(), block.next_expiry);
         self.heap_bytes -= block.heap_bytes();
         change(block);
         self.heap_bytes += block.heap_bytes();
+        if former_expiry != block.next_expiry {
+            if let Some(expires) = former_expiry {
+                self.expiries.remove(&(expires, first));
+            }
+            self.expiries.extend(block.next_expiry.map(|expires| (expires, first)));
+        }
         if was_spillable != block.is_spillable() {
             if was_spillable {
                 self.spillable.remove(&first)
@@ -333,6 +400,7 @@ impl Lane {
         if block.is_spillable() {
             self.spillable.insert(first);
         }
+        self.expiries.extend(block.next_expiry.map(|expires| (expires, first)));
         self.blocks.insert(first, block);
         first
     }
@@ -341,6 +409,9 @@ impl Lane {
         let block = self.blocks.remove(&first)?;
         self.heap_bytes -= block.heap_bytes();
         self.spillable.remove(&first);
+        if let Some(expires) = block.next_expiry {
+            self.expiries.remove(&(expires, first));
+        }
         Some(block)
     }
 
@@ -387,6 +458,8 @@ impl Lane {
             self.change(first, |block| {
                 *block = block.part(0..block.slots.len(), block.string).expect("some jobs are left");
             });
+        } else if block.expiring.front() == Some(&(index as u16)) {
+            self.change(first, Block::find_next_expiry);
         }
         self.find_front();
         unneeded
@@ -466,8 +539,7 @@ impl Lane {
 
     /// Puts a saved job, which is not there, back into its block.
     pub fn restore_slot(&mut self, SavedSlot { first, base, added_at, string, slot, bytes }: SavedSlot) {
-        let empty = || Block { base, added_at, slots: Vec::new(), bytes: Vec::new(), live: 0, next: 0, string };
-        let mut block = self.take(first).unwrap_or_else(empty);
+        let mut block = self.take(first).unwrap_or_else(|| Block::new(base, added_at, string));
         // Its slot may still be there, marked as gone.
         let found = block.slots.binary_search_by_key(&slot.number, |other| other.number);
         block.splice(found.map_or_else(|index| index..index, |index| index..index + 1), Some((slot, &bytes)));

@@ -25,7 +25,8 @@
 //! Deliberately not here: the decisions of commands. Every change records a result, such as a job's new number of
 //! attempts, so that a replay gives the same queue (`effect/queue.rs`).
 //!
-//! Invariants: a job is in exactly one state; `times` holds every pending timer of the queue.
+//! Invariants: a job is in exactly one state; `times` holds every pending timer of the queue, but the lanes have the expiries
+//! of the jobs.
 
 mod added;
 mod bodies;
@@ -205,8 +206,6 @@ struct Holder {
 enum Timer {
     /// The end of a job's delay or lease, or its move to a dead-letter queue.
     StateChange(JobNumber),
-    /// The expiry of a job.
-    Job(JobNumber),
     /// The expiry of a result.
     Result(JobNumber),
     /// The release of a deduplication key.
@@ -308,7 +307,7 @@ impl Queue {
 
     /// When its next timer is due.
     pub fn next_time(&self) -> Option<TimeMs> {
-        self.times.first().map(|(at, _)| *at)
+        self.lanes.values().filter_map(Lane::next_expiry).chain(self.times.first().map(|(at, _)| *at)).min()
     }
 
     /// The waiting jobs, in delivery order.
@@ -412,9 +411,6 @@ impl Queue {
             let record = Record { priority, line: priority, state, attempts: 0, nacks: 0, worker, error };
             self.put_record(job.number, record);
         }
-        if let Some(expires) = job.options.expires {
-            self.put_time(expires, Timer::Job(job.number));
-        }
         true
     }
 
@@ -454,13 +450,10 @@ impl Queue {
     /// Removes all that refers to a job, except its slot. Returns its priority and its shared body, if the job exists.
     fn count_out(&mut self, number: JobNumber) -> Option<(u8, Option<SharedBodyId>)> {
         let job = self.job(number)?;
-        let (priority, expires, shared_body) = (job.priority, job.options.expires, job.options.shared_body);
+        let (priority, shared_body) = (job.priority, job.options.shared_body);
         let key = job.options.key.filter(|key| self.keys.get(*key) == Some(&Holder { number, until: None }));
         if let Some(key) = key.map(<[u8]>::to_vec) {
             self.free_key(&key);
-        }
-        if let Some(expires) = expires {
-            self.drop_time(expires, Timer::Job(number));
         }
         if self.take_record(number).is_none() {
             self.waiting_bytes -= self.size_of(priority, number);

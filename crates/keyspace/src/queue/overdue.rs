@@ -42,7 +42,7 @@ impl Queue {
         jobs.filter(|job| matches!(job.state, JobState::Leaving(_))).take(limit)
     }
 
-    /// Writes at most `limit` changes that are due at `now`, as effects on the queue `key`. Returns how many are due.
+    /// Writes at most `limit` expiries of jobs and as many other changes that are due at `now`, as effects on the queue `key`. Returns how many are due.
     /// New runs of cron jobs get their numbers from `next_number`. Jobs in the state `Leaving` are skipped, because
     /// moving them needs the other queue ([`Tx::queue_forward`](crate::Tx::queue_forward)).
     pub fn put_overdue(
@@ -55,10 +55,11 @@ impl Queue {
         out: &mut Vec<u8>,
     ) -> usize {
         let due = || self.times.iter().take_while(|(at, _)| *at <= now).take(limit);
-        let (mut moved, mut gone): (Vec<Moved<'_>>, Vec<JobNumber>) = Default::default();
+        let mut gone: Vec<JobNumber> = self.lanes.values().flat_map(|lane| lane.expired(now)).take(limit).collect();
+        let (expired_count, mut moved) = (gone.len(), Vec::<Moved<'_>>::new());
         for (_, timer) in due() {
             match timer {
-                Timer::Job(number) | Timer::Result(number) => gone.push(*number),
+                Timer::Result(number) => gone.push(*number),
                 Timer::Key(taken) => effects::put_key(out, db, key, taken, None),
                 Timer::Repeat(name) => self.put_repeated(now, name, next_number, db, key, out),
                 Timer::StateChange(number) => {
@@ -84,8 +85,9 @@ impl Queue {
         if !gone.is_empty() {
             effects::put_remove(out, db, key, effects::RemovalReason::Expired, &gone);
         }
-        due().count()
+        expired_count + due().count()
     }
+
     /// Adds one run of the cron job `name`, however many were missed, and sets its next run. Adds no job while the
     /// queue is full or paused, or while the previous run still holds the deduplication key.
     fn put_repeated(

@@ -66,6 +66,8 @@ fn compare(queue: &Queue, model: &Model, seed: u64) {
     assert_eq!(queue.dead_count(), model.count(|state| matches!(state, JobState::Dead(_))), "seed {seed}");
     assert_eq!(queue.delayed_count(), model.count(|state| matches!(state, JobState::Delayed(_))), "seed {seed}");
     assert_eq!(queue.jobs(None).count(), model.0.len(), "seed {seed}");
+    let next_expiry = queue.lanes.values().filter_map(Lane::next_expiry).min();
+    assert_eq!(next_expiry, model.0.iter().filter_map(|job| job.expires).min(), "seed {seed}");
     for wanted in &model.0 {
         let job = queue.job(wanted.number).unwrap_or_else(|| panic!("seed {seed}: {wanted:?} is lost"));
         assert_eq!((job.state, job.priority), (wanted.state, wanted.priority));
@@ -90,9 +92,9 @@ fn random_changes_do_what_a_plain_list_does() {
             match (random.below(10), job) {
                 (0..4, _) | (_, None) => {
                     let due = (random.below(6) == 0).then(|| TimeMs(now.0 + random.below(9) as i64));
-                    let expires = (random.below(6) == 0).then(|| TimeMs(now.0 + random.below(30) as i64));
+                    let expires = (random.below(6) <= seed % 6).then(|| TimeMs(now.0 + random.below(30) as i64));
                     let (number, priority) = (JobNumber(step << 16), random.below(3) as u8);
-                    let body = vec![step as u8; random.below(60) as usize];
+                    let body = vec![step as u8; random.below(if seed % 2 == 0 { 60 } else { 3 }) as usize];
                     let body_bytes = is_sized(number).then_some(body.len() as u64);
                     let options = JobOptions { due, expires, body_bytes, ..JobOptions::default() };
                     assert!(queue.add(&NewJob { number, priority, added_at: now, options, body: &body }));
@@ -205,6 +207,33 @@ fn a_key_with_an_empty_queue_is_deleted() {
         crate::effect::queue::put_remove(out, 0, b"q", RemovalReason::Done, &[JobNumber(1)]);
     });
     assert!(partition.find(0, b"q").is_none());
+}
+
+#[test]
+fn a_rollback_restores_the_expiries_of_jobs() {
+    let expiring = |number: u64| {
+        let options = JobOptions { expires: Some(TimeMs(number as i64 * 7 % 31)), ..JobOptions::default() };
+        NewJob { options, ..job(number, b"") }
+    };
+    let expired = |queue: &Queue| (0..31).map(|now| queue.lanes[&0].expired(TimeMs(now)).collect()).collect();
+    let (mut queue, mut random) = (Queue::default(), Random(1));
+    (1..=30).for_each(|number| assert!(queue.add(&expiring(number))));
+    let before: Vec<BTreeSet<JobNumber>> = expired(&queue);
+    for _ in 0..100 {
+        let mut saved = Vec::new();
+        for added in 31..60 {
+            let removed = JobNumber(1 + random.below(added - 1));
+            let mut effect = Vec::new();
+            crate::effect::queue::put_remove(&mut effect, 0, b"q", RemovalReason::Done, &[removed]);
+            let Ok((_, Effect::Queue { change, .. })) = Effect::decode(&mut Reader::new(&effect)) else { panic!() };
+            saved.push(queue.save(&change));
+            queue.remove(removed);
+            saved.push(queue.save(&QueueChange::Add(expiring(added))));
+            assert!(queue.add(&expiring(added)));
+        }
+        saved.into_iter().rev().for_each(|saved| queue.restore(saved));
+        assert_eq!((expired(&queue), queue.next_time()), (before.clone(), Some(TimeMs(1))));
+    }
 }
 
 /// Millions of jobs may wait.

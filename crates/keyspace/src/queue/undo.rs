@@ -1,7 +1,7 @@
 //! Saves the part of a queue that one effect changes, and restores it when the transaction aborts.
 
 use super::lane::{SavedBlocks, SavedSlot};
-use super::{Counters, Holder, JobNumber, JobResult, Queue, Record, Repeat, Settings, Timer};
+use super::{Counters, Holder, JobNumber, JobResult, Queue, Record, Repeat, Settings};
 use crate::effect::queue::QueueChange;
 
 /// What a queue had before an effect.
@@ -103,11 +103,8 @@ impl Queue {
         let lane = self.lanes.entry(priority).or_default();
         lane.restore_slot(slot);
         let options = lane.get(number).expect("it was just restored").options;
-        let (expires, body_bytes) = (options.expires, options.body_bytes.unwrap_or(0));
+        let body_bytes = options.body_bytes.unwrap_or(0);
         self.shared_count += usize::from(options.shared_body.is_some());
-        if let Some(expires) = expires {
-            self.put_time(expires, Timer::Job(number));
-        }
         match record {
             Some(record) => self.put_record(number, *record),
             None => self.waiting_bytes += body_bytes,
