@@ -26,6 +26,7 @@ NAMES = [
     b"transactions",
     b"json-bloom",
     b"large-values",
+    b"key-files",
 ]
 
 

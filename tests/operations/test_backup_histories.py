@@ -281,23 +281,27 @@ def test_a_snapshot_does_not_expire_the_later_backups_of_a_cluster_without_a_sch
     assert later.exists()
 
 
-def test_the_oldest_backup_is_compared_with_the_archive_or_restore_says_so(start_server, target, tmp_path):
-    node = start_server(FLAGS, target, *EVERY_SECOND, "--backup-keep 2")
+def test_the_oldest_backup_is_compared_with_the_archive_or_restore_says_so(start_cluster, target, tmp_path):
+    node = start_cluster(FLAGS, target, size=1).leader()
     wait_for_base(node)
+    (first,) = backups_in(target)
 
     def chunks_with(value):
         return [chunk for chunk in target.glob("log/*/*.log") if value in chunk.read_bytes()]
 
     for value in ("early", "last"):
         push(node, value)
-        wait_until_archived(node)
+        wait_until(lambda value=value: chunks_with(value.encode()), "the write is archived")
+    oldest = take_backup(node, target)
+    push(node, "after the backup")
+    wait_until_archived(node)
+    shutil.rmtree(first)
+    node.flags += ["--backup-schedule", "* * * * * *", "--backup-keep", "1000"]
+    node.restart()
     wait_until(lambda: not chunks_with(b"early"), "the start of the archive expires", ignore=OSError)
     assert node.stop() == 0
-    node.flags = [*FLAGS.split(), str(target)]
-    node.start()
-    push(node, "after the backups")
-    wait_until_archived(node)
-    assert node.stop() == 0
+    for later in set(backups_in(target)) - {oldest}:
+        shutil.rmtree(later)
     assert "cannot be compared" not in restore(target, tmp_path / "compared", *LATEST).stderr
     (last,) = chunks_with(b"last")
     last.unlink()
@@ -442,6 +446,8 @@ def test_the_backups_of_a_member_that_was_moved_before_the_upgrade_expire(start_
     take_backup(moved, tmp_path / "old")
     assert moved.stop() == 0
     (backup,) = backups_in(tmp_path / "old")
+    # Release 0.2.0 writes the second file, but not the first.
+    (backup / "BACKUP_KEEP").unlink()
     (backup / "BACKUP_COPY").write_text(f"member {member}\n{record_as_moved(moved)}\n")
     moved.start()
     cluster.wait_until_serving()

@@ -3,6 +3,7 @@
 use crate::backup::inventory::segment_number;
 use env::{File, Pace, ReadMode};
 use node::cluster::files::CopiedFile;
+use node::key_files::is_key_file;
 use std::fs;
 use std::io::{self, Write};
 use std::path::Path;
@@ -36,13 +37,14 @@ pub(crate) fn link_files(source: &Path, target: &Path) -> io::Result<()> {
     env::sync_dir(target).map(drop)
 }
 
-/// Puts files of `data_dir` into `dir`, without syncing them. Sealed segments are linked, if possible.
+/// Puts files of `data_dir` into `dir`, without syncing them. Sealed segments and key files are linked, if possible.
 pub fn link_snapshot(files: &[CopiedFile], data_dir: &Path, dir: &Path) -> io::Result<()> {
     let active = files.iter().filter_map(|file| segment_number(&file.path)).max();
     for file in files {
         let (from, to) = (data_dir.join(&file.path), dir.join(&file.path));
         let is_sealed = segment_number(&file.path).is_some_and(|number| Some(number) != active);
-        if !(is_sealed && has_bytes(&from, file.bytes) && fs::hard_link(&from, &to).is_ok()) {
+        let is_immutable = is_sealed || is_key_file(&file.path);
+        if !(is_immutable && has_bytes(&from, file.bytes) && fs::hard_link(&from, &to).is_ok()) {
             copy_prefix(&*file.file, file.bytes, &mut fs::File::create_new(&to)?)?;
         }
     }

@@ -528,8 +528,13 @@ impl Journal {
         Error::Stopped
     }
 
+    /// Whether the journal has stopped.
+    pub fn is_stopped(&self) -> bool {
+        self.stopped.load(Ordering::Acquire)
+    }
+
     pub(crate) fn check_running(&self) -> Result<(), Error> {
-        if self.stopped.load(Ordering::Acquire) { Err(Error::Stopped) } else { Ok(()) }
+        if self.is_stopped() { Err(Error::Stopped) } else { Ok(()) }
     }
 
     #[inline]

@@ -1,4 +1,5 @@
-//! The checkpoint format: one file with a partition's index, so that recovery need not read the whole journal.
+//! The root of a checkpoint. A checkpoint has a partition's index, so that recovery need not read the whole journal. The root has
+//! all of it that is not in [key files](crate::key_file).
 //!
 //! ```text
 //! header  magic:8 format:u32 partition:u16 zero:u16 start_version:u64 start_segment:u32 start_offset:u32
@@ -10,6 +11,7 @@
 //! value   form 0: image     form 1: home:u64 value_bytes:varint     form 6: head:bytes
 //!         form 7: as form 1, then the expires of the hash's next field
 //! pages   db:u8 kind:u8 form:u8=5 key piece:bytes                             before the entry of a paged collection
+//! files   0:u8 0:u8 form:u8=9 0:u8 list                                      last, if there are key files
 //! ```
 //! Little-endian; `key`, `image` and `expires` as in effects. Each crc is CRC-32C of the bytes before it in the same
 //! part. A block's crc also covers the block's number, so swapped blocks are detected.
@@ -28,6 +30,7 @@
 use crate::databases::{CATALOG_DB, LIBRARY_DB, PHYSICAL_DB_COUNT, annotated_db};
 use crate::effect::{put_expires, read_expires};
 use crate::entry::{EntryRef, Home, Meta, Payload, Stored};
+use crate::key_file::KeyFiles;
 use crate::pages::{Rebuild, Snapshot};
 use crate::partition::Partition;
 use crate::pieces::{Assembly, Piece, PieceLimits, stays_resident};
@@ -37,6 +40,7 @@ use base::codec::{put_bytes, put_varint};
 use base::number::{format_i64, parse_i64};
 use base::{DB_COUNT, PartitionId, Reader, Truncated, Version};
 use journal::{Position, SegmentId};
+use std::ops::Range;
 
 const MAGIC: [u8; 8] = *b"LARDERCP";
 const FORMAT: u32 = 2;
@@ -60,6 +64,8 @@ const FORM_ABORTED: u8 = 4;
 const FORM_PAGES: u8 = 5;
 const FORM_PAGED: u8 = 6;
 const FORM_HOME_EXPIRING: u8 = 7;
+const FORM_MARKER: u8 = 8;
+const FORM_KEY_FILES: u8 = 9;
 
 /// Where a checkpoint begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -203,15 +209,31 @@ impl BlockWriter {
     /// One bucket chain: about six entries, whose values are copied up to [`INLINE_BYTES_MAX`] each. If the journal is
     /// full, larger values have no home and are copied too, up to the threshold for pieces.
     pub fn add_bucket(&mut self, partition: &Partition, db: u8, cursor: u64) -> u64 {
-        partition.index(db).scan(cursor, |entry| {
-            if self.limits.apply_to(&entry) {
-                let key = entry.key().to_vec();
-                self.large.push(Large { db, kind: entry.kind(), key, attempt_count: 0, piece_count: 0, paged: None });
-            } else {
-                put_entry(&mut self.body, partition, db, &entry);
-                self.entry_count += 1;
-            }
-        })
+        partition.index(db).scan(cursor, |entry| self.add_entry(partition, db, &entry))
+    }
+
+    pub(crate) fn add_entry(&mut self, partition: &Partition, db: u8, entry: &EntryRef<'_>) {
+        if self.limits.apply_to(entry) {
+            let key = entry.key().to_vec();
+            self.large.push(Large { db, kind: entry.kind(), key, attempt_count: 0, piece_count: 0, paged: None });
+        } else {
+            put_entry(&mut self.body, partition, db, entry);
+            self.entry_count += 1;
+        }
+    }
+
+    /// Whether a key file cannot have this entry.
+    #[inline]
+    pub(crate) fn must_hold(&self, entry: &EntryRef<'_>) -> bool {
+        entry.kind() == Kind::Queue || self.limits.apply_to(entry)
+    }
+
+    /// Adds the list of the key files, after all entries.
+    pub fn add_key_files(&mut self, key_files: &KeyFiles) {
+        if !key_files.files.is_empty() {
+            put_head(&mut self.body, 0, Kind::String, FORM_KEY_FILES, b"");
+            key_files.encode(&mut self.body);
+        }
     }
 
     /// Whether values are left that must be written in pieces.
@@ -353,7 +375,32 @@ fn put_properties(out: &mut Vec<u8>, meta: &Meta) {
     put_varint(out, u64::from(meta.access));
 }
 
-fn put_entry(out: &mut Vec<u8>, partition: &Partition, db: u8, entry: &EntryRef<'_>) {
+/// What an entry or a marker of a key file begins with.
+pub(crate) struct EntryHead {
+    pub db: u8,
+    pub is_marker: bool,
+    /// Where the key is in the entry.
+    pub key: Range<usize>,
+}
+
+impl EntryHead {
+    #[inline]
+    pub fn read(entry: &[u8]) -> Result<EntryHead, Truncated> {
+        let mut reader = Reader::new(entry);
+        let ([db, _, form], key) = (reader.array()?, reader.bytes()?);
+        if PHYSICAL_DB_COUNT <= db || !matches!(form, FORM_IMAGE | FORM_HOME | FORM_HOME_EXPIRING | FORM_MARKER) {
+            return Err(Truncated);
+        }
+        let end = entry.len() - reader.rest().len();
+        Ok(EntryHead { db, is_marker: form == FORM_MARKER, key: end - key.len()..end })
+    }
+}
+
+pub(crate) fn put_marker(out: &mut Vec<u8>, db: u8, key: &[u8]) {
+    put_head(out, db, Kind::String, FORM_MARKER, key);
+}
+
+pub(crate) fn put_entry(out: &mut Vec<u8>, partition: &Partition, db: u8, entry: &EntryRef<'_>) {
     let meta = entry.meta();
     let by_home = meta.home.is_known() && !stays_resident(entry) && !matches!(entry.stored(), Stored::Int(_));
     let deadline = (by_home && entry.kind() == Kind::Hash).then(|| partition.fields_deadline(db, entry)).flatten();
@@ -390,7 +437,7 @@ pub fn read_header(bytes: &[u8]) -> Result<Header, Refusal> {
 }
 
 /// What loading a checkpoint found.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Loaded {
     /// The header.
     pub header: Header,
@@ -398,9 +445,11 @@ pub struct Loaded {
     pub entry_count: u64,
     /// The journal must reach this position, or it has lost batches that the entries include.
     pub end: Position,
+    /// The files with the other entries.
+    pub key_files: KeyFiles,
 }
 
-/// Rebuilds `partition`, which must be new, from the bytes of its checkpoint.
+/// Rebuilds `partition`, which must be new, from the bytes of its root. [`crate::key_file::load`] adds the other entries.
 ///
 /// # Errors
 /// The file is damaged, or has an unknown format. Discard `partition` then.
@@ -433,7 +482,7 @@ pub fn load_from<E: From<Refusal>>(
     }
     partition.set_db_map(header.db_map);
     source.skip(HEADER_BYTES);
-    let mut loader = Loader { partition, entry_count: 0, partial: None, pages: None };
+    let mut loader = Loader::new(partition);
     let mut block_count = 0u32;
     let end = loop {
         let offset = source.offset;
@@ -450,9 +499,16 @@ pub fn load_from<E: From<Refusal>>(
         block_count += 1;
         source.skip(8 + body_bytes);
     };
-    let entry_count = loader.entry_count;
+    let Loader { entry_count, key_files, .. } = loader;
     partition.set_version(header.start_version);
-    Ok(Loaded { header, entry_count, end })
+    Ok(Loaded { header, entry_count, end, key_files })
+}
+
+/// Adds one entry of a key file to `partition`.
+pub(crate) fn load_entry(entry: &[u8], partition: &mut Partition) -> Result<(), Truncated> {
+    let mut reader = Reader::new(entry);
+    Loader::new(partition).entry(&mut reader)?;
+    if reader.is_empty() { Ok(()) } else { Err(Truncated) }
 }
 
 /// Verifies all checksums of a file without loading it. `read` is as for [`load_from`].
@@ -546,6 +602,7 @@ struct Loader<'p> {
     partial: Option<PartialValue>,
     /// The pages of the next entry.
     pages: Option<Rebuild>,
+    key_files: KeyFiles,
 }
 
 /// A value whose last piece has not been read yet.
@@ -558,6 +615,10 @@ struct PartialValue {
 }
 
 impl Loader<'_> {
+    fn new(partition: &mut Partition) -> Loader<'_> {
+        Loader { partition, entry_count: 0, partial: None, pages: None, key_files: KeyFiles::default() }
+    }
+
     fn block(&mut self, body: &[u8]) -> Result<(), Truncated> {
         let mut reader = Reader::new(body);
         while !reader.is_empty() {
@@ -583,6 +644,7 @@ impl Loader<'_> {
                     .map(drop)
                     .ok_or(Truncated);
             }
+            FORM_KEY_FILES => return KeyFiles::decode(reader).map(|key_files| self.key_files = key_files),
             FORM_PAGES => {
                 return self.pages.get_or_insert_with(|| Rebuild::new(&self.partition.pager)).add(reader.bytes()?);
             }

@@ -8,6 +8,7 @@
 //! | how a change reaches live state | `partition`: `Partition::apply`, with a file for each data type |
 //! | what the journal holds | `batch` and `effect`: the layout of records and of changes |
 //! | how a record becomes state again | `replay` |
+//! | what a checkpoint holds | `checkpoint`, `key_file` |
 //! | how a data type is kept in memory | `string`, `hash`, `list`, `set`, `sorted_set`, `stream`, `queue`, `filter` |
 //! | how a collection can be larger than memory | `pages`, `headroom` |
 //! | how buckets and blob names are stored | `names`, `run` |
@@ -34,6 +35,7 @@ pub mod hash;
 pub mod hasher;
 pub mod headroom;
 pub mod index;
+pub mod key_file;
 pub mod keyspace;
 pub mod library;
 mod limits;

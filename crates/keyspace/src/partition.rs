@@ -14,6 +14,7 @@
 //! | `deadlines` | when keys and fields expire |
 //! | `names` | the ordered index of blob names |
 //! | `homes` | where the journal holds the values |
+//! | `changes` | what the next checkpoint must write |
 //! | `paging`, `pages` | how collections get pages, and how these leave memory |
 //! | `release` | how the holder of the lock frees memory |
 //! | `transfer` | how a key gets the pages of another one |
@@ -27,6 +28,7 @@
 //! - A collection without elements does not exist; a stream may be empty.
 //! - There is one deadline for each key that expires, and one for each hash with fields that expire.
 
+mod changes;
 mod collection;
 mod deadlines;
 mod filter;
@@ -47,6 +49,7 @@ mod string;
 mod transfer;
 mod undo;
 
+pub(crate) use changes::{Keys, Mark};
 pub use deadlines::{ExpiredCounts, Expiring, has_expired};
 pub use pages::{PageCursor, PageStep};
 pub use paging::bytes_to_page;
@@ -69,6 +72,7 @@ use crate::table::Place;
 use crate::value::{Kind, Value};
 use crate::waiting::Waiting;
 use base::{DB_COUNT, PartitionId, SharedBytes, TimeMs, Truncated, Version};
+use changes::Changes;
 use deadlines::{Deadline, fields_deadline, next_field_expiry};
 use homes::home_bytes;
 use journal::Position;
@@ -141,6 +145,8 @@ pub(crate) struct Db {
     pub(crate) in_pieces: Option<Box<InPieces>>,
     /// The collection that is being converted into pages, if there is one.
     conversion: Option<Box<Conversion>>,
+    /// What its key files lack, if it has any.
+    changes: Option<Box<Changes>>,
 }
 
 /// One range of slots with its keys in all databases. It is the unit of locking, versioning and checkpointing.
@@ -372,14 +378,17 @@ impl Partition {
     /// Its size, with and without what has left memory.
     pub(crate) fn sizes(&self) -> Sizes {
         let (mut held_bytes, mut spilled_bytes) = (size_of::<Partition>() + self.dbs.len() * size_of::<Db>(), 0);
+        let mut noted_bytes = 0;
         // Skip unused databases: most never hold a key, and this is called often.
         for db in self.dbs.iter().filter(|db| !db.index.is_unused()) {
             held_bytes += db.index.value_bytes() + db.index.table_bytes() + db.deadlines.len() * 40;
             held_bytes += db.spilled_deadlines.as_ref().map_or(0, |deadlines| deadlines.capacity() * 20);
             spilled_bytes += db.index.spilled_bytes();
+            noted_bytes += db.changes.as_ref().map_or(0, |changes| changes.bytes());
         }
         let uncounted_bytes = self.index(BODIES_DB).spilled_bytes() + self.transfer_bytes();
-        Sizes { used_bytes: held_bytes + self.page_bytes(), data_bytes: held_bytes + spilled_bytes - uncounted_bytes }
+        let used_bytes = held_bytes + noted_bytes + self.page_bytes();
+        Sizes { used_bytes, data_bytes: held_bytes + spilled_bytes - uncounted_bytes }
     }
 
     /// Compacts the slabs of one database in which more than an eighth of the space is unused; see [`Index::compact`].
@@ -562,6 +571,7 @@ impl Partition {
         let this = &mut self.dbs[usize::from(db)];
         let expired = has_expired(this.index.entry(place).expires(), stamp.time);
         this.forget(hash, place);
+        this.note_removed(key);
         let value = this.index.remove(place);
         self.note_gone(db, key, value.as_deref());
         if db == NAMES_DB {

@@ -12,7 +12,7 @@
 
 use crate::inspect;
 use crate::manifest::{Features, MANIFEST_PATH, Manifest};
-use crate::open::{OpenError, checkpoint_path, corrupt_log, io_error, read_file};
+use crate::open::{OpenError, checkpoint_path, corrupt_log, io_error, load_checkpoint_into, read_file};
 use base::{BlobFileId, PartitionId, Reader};
 use blobs::{ReadError, Store};
 use env::{Disk, ReadMode};
@@ -167,9 +167,11 @@ struct Check {
 
 impl Check {
     fn checkpoint(&self, id: PartitionId) -> Result<Option<Partition>, OpenError> {
-        let Some(bytes) = read_file(&*self.disk, &checkpoint_path(id))? else { return Ok(None) };
         let mut partition = Partition::new(id);
-        Ok(checkpoint::load(&bytes, &mut partition).is_ok().then_some(partition))
+        match load_checkpoint_into(&*self.disk, &mut partition) {
+            Err(error @ OpenError::Io { .. }) => Err(error),
+            loaded => Ok(loaded.ok().flatten().map(|_| partition)),
+        }
     }
 
     fn read_tail(&mut self, partitions: &[PartitionId]) -> Result<(), OpenError> {

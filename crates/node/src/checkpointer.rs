@@ -2,8 +2,8 @@
 //! a *cycle*. The *tail* is the part of the journal after the start of the checkpoints, which a restart replays.
 //!
 //! ```text
-//! for each partition: note version and position ─► buckets, a few per lock, large values in pieces ─► file.tmp, synced
-//! journal synced ─► blob files moved and synced ─► all files renamed ─► directory synced ─► unneeded segments removed
+//! a draft for each partition (`checkpoint_draft.rs`) ─► journal synced ─► blob files moved and synced
+//! ─► all roots renamed ─► directory synced ─► unneeded segments and key files removed
 //! ```
 //!
 //! A segment is removed when it is before the start of every checkpoint, no checkpoint may point into it, and no key
@@ -12,33 +12,27 @@
 //!
 //! Invariants: a checkpoint is renamed only when everything it points to is durable; at most one cycle runs at a time.
 
+use crate::checkpoint_draft::{Draft, Plan};
 use crate::cluster::Cluster;
 use crate::compaction::{Compactor, Step};
 use crate::journal_scrub::JournalScrubber;
+use crate::key_files::Pins;
+use crate::manifest::Features;
 use crate::node::Node;
-use crate::open::{CHECKPOINT_DIR, checkpoint_path, draft_path, live_segments};
+use crate::open::{CHECKPOINT_DIR, Installed, checkpoint_path, draft_path, live_segments};
 use crate::pool::Next;
-use base::{PartitionId, TimeMs, Version};
-use env::{Clock, File, WriteFault};
+use base::{TimeMs, Version};
+use env::{Clock, WriteFault};
 use journal::{Position, SegmentId};
-use keyspace::PHYSICAL_DB_COUNT;
-use keyspace::checkpoint::{BlockWriter, Header};
+use keyspace::checkpoint::Header;
+use keyspace::key_file::{self, KeyFiles};
 use keyspace::pieces::PieceLimits;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::fmt;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// Buckets written under one lock: about two hundred entries, which take tens of microseconds.
-const BUCKETS_PER_LOCK: usize = 32;
-/// Bytes that are appended to the journal under one lock, for values that have no home there yet. A bucket is never
-/// split.
-const HOME_BYTES_PER_LOCK: u64 = 64 << 10;
-/// Size of a block, and of a write. Between checkpoints, the allocator keeps this much memory.
-const BLOCK_BYTES: usize = 64 << 10;
-const WRITE_BYTES: usize = 64 << 10;
 /// How often the housekeeper checks whether there is work.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The same between two steps of a compaction.
@@ -66,7 +60,12 @@ pub(crate) struct Checkpoints {
     tail_bytes_due: AtomicU64,
     tail_bytes_due_quiet: AtomicU64,
     tail_bytes_min: u64,
-    pieces: PieceLimits,
+    pub(crate) pieces: PieceLimits,
+    /// See [`Node::set_filed_bytes_min`].
+    filed_bytes_min: AtomicUsize,
+    /// The key files of each partition's installed checkpoint. They change only under `Node::files_lock`.
+    pub(crate) key_files: Mutex<Vec<KeyFiles>>,
+    pub(crate) pins: Pins,
     finished: AtomicI64,
     /// When the running cycle began, and how long the last one took; or [`NONE_NS`].
     begun_ns: AtomicU64,
@@ -91,18 +90,18 @@ impl State {
     }
 }
 
-/// Bytes that a cycle wrote.
+/// The size of a cycle's work.
 #[derive(Clone, Copy, Default)]
 struct Written {
-    /// Bytes written to checkpoint files.
+    /// The size of the checkpoints, with the key files that they have kept.
     file_bytes: u64,
     /// Bytes of values appended to the journal. They are after the cycle's start, so they are part of the tail.
     home_bytes: u64,
 }
 
 impl Written {
-    /// The size of the tail at which the next cycle starts. It is at least as much as this cycle wrote; otherwise
-    /// checkpoints would write more than the commands do. Bytes that this cycle added to the tail do not count.
+    /// The size of the tail at which the next cycle starts. It is at least the size of the checkpoints; otherwise
+    /// scanning the keys would cost more than the commands do. Bytes that this cycle added to the tail do not count.
     fn tail_bytes_due(self, tail_bytes_min: u64) -> u64 {
         self.home_bytes + tail_bytes_min.max(self.file_bytes + self.home_bytes)
     }
@@ -153,9 +152,7 @@ impl From<journal::Error> for CheckpointError {
 
 impl Checkpoints {
     pub(crate) fn new(
-        headers: Vec<Option<Header>>,
-        pinned: Vec<Vec<u32>>,
-        entries: u64,
+        Installed { headers, pinned, key_files, entry_count }: Installed,
         tail_bytes_min: u64,
         pieces: PieceLimits,
         tail: Position,
@@ -164,10 +161,13 @@ impl Checkpoints {
         const ENTRY_BYTES_TYPICAL: u64 = 48;
         Checkpoints {
             state: Mutex::new(State::opened(headers, pinned, tail)),
-            tail_bytes_due: AtomicU64::new(tail_bytes_min.max(entries * ENTRY_BYTES_TYPICAL)),
+            tail_bytes_due: AtomicU64::new(tail_bytes_min.max(entry_count * ENTRY_BYTES_TYPICAL)),
             tail_bytes_due_quiet: AtomicU64::new(QUIET_TAIL_BYTES),
             tail_bytes_min,
             pieces,
+            filed_bytes_min: AtomicUsize::new(key_file::DB_BYTES_MIN),
+            key_files: Mutex::new(key_files),
+            pins: Pins::default(),
             finished: AtomicI64::new(opened.0),
             begun_ns: AtomicU64::new(NONE_NS),
             took_ns: AtomicU64::new(NONE_NS),
@@ -175,8 +175,9 @@ impl Checkpoints {
     }
 
     /// Records that the files were replaced with these.
-    pub(crate) fn replace(&self, headers: Vec<Option<Header>>, pinned: Vec<Vec<u32>>, tail: Position) {
-        *self.state.lock() = State::opened(headers, pinned, tail);
+    pub(crate) fn replace(&self, installed: Installed, tail: Position) {
+        *self.state.lock() = State::opened(installed.headers, installed.pinned, tail);
+        *self.key_files.lock() = installed.key_files;
     }
 }
 
@@ -255,6 +256,7 @@ impl Housekeeper {
         let step = self.compactor.turn(node);
         let merged = step == Step::Checkpoint || (step == Step::Idle && node.merge_turn(0 < self.quiet_polls));
         node.blobs_turn();
+        node.key_files_turn();
         let is_retry_due = self.retry_ns.is_some_and(|retry_ns| retry_ns <= node.clock.monotonic_ns());
         let is_hopeless = self.retry_ns.is_some() && node.journal.is_full();
         if (wanted || self.reclaim_ns <= node.clock.monotonic_ns()) && node.can_reclaim() {
@@ -403,12 +405,29 @@ impl Node {
     /// See [`CheckpointError`]. The previous checkpoints stay valid. After a failed sync, the journal has called the
     /// fatal hook and has stopped.
     pub fn checkpoint_all(&self, even_when_stopping: bool) -> Result<(), CheckpointError> {
+        self.checkpoint_interleaved(even_when_stopping, &mut || {})
+    }
+
+    /// As [`Node::checkpoint_all`], and calls `between_locks` whenever commands could run. A simulation runs them there.
+    ///
+    /// # Errors
+    /// As [`Node::checkpoint_all`].
+    pub fn checkpoint_interleaved(
+        &self,
+        even_when_stopping: bool,
+        between_locks: &mut dyn FnMut(),
+    ) -> Result<(), CheckpointError> {
         self.housekeeping.state.lock().cycles.begin();
         let begun_ns = self.clock.monotonic_ns();
         self.checkpoints.begun_ns.store(begun_ns, Ordering::Relaxed);
         let result = {
             let _state = self.cluster.as_ref().map(Cluster::lock_state);
-            if self.has_keys() { self.checkpoint_cycle(even_when_stopping) } else { Ok(()) }
+            // A crash may have left some, and the cycle may need their space.
+            self.remove_unlisted_key_files();
+            let result =
+                if self.has_keys() { self.checkpoint_cycle(even_when_stopping, between_locks) } else { Ok(()) };
+            self.remove_unlisted_key_files();
+            result
         };
         self.checkpoints.took_ns.store(self.clock.monotonic_ns().saturating_sub(begun_ns), Ordering::Relaxed);
         self.checkpoints.begun_ns.store(NONE_NS, Ordering::Relaxed);
@@ -421,15 +440,37 @@ impl Node {
         result
     }
 
-    fn checkpoint_cycle(&self, even_when_stopping: bool) -> Result<(), CheckpointError> {
-        let tail = self.journal.tail();
-        let (mut headers, mut pinned, mut written) = (Vec::new(), Vec::new(), Written::default());
+    /// Sets the size from which a database of a partition gets key files.
+    pub fn set_filed_bytes_min(&self, bytes: usize) {
+        self.checkpoints.filed_bytes_min.store(bytes, Ordering::Relaxed);
+    }
+
+    fn plan(&self) -> Plan {
+        // The disk reserve has inodes only for the roots.
+        let has_inodes = self.journal.write_fault() != Some(WriteFault::Inodes);
+        let bytes_min = self.checkpoints.filed_bytes_min.load(Ordering::Relaxed);
+        Plan {
+            filed_bytes_min: (has_inodes && self.may_use(Features::KEY_FILES)).then_some(bytes_min),
+            may_merge: !self.journal.is_full() && !self.checkpoint_failed(),
+        }
+    }
+
+    fn checkpoint_cycle(
+        &self,
+        even_when_stopping: bool,
+        between_locks: &mut dyn FnMut(),
+    ) -> Result<(), CheckpointError> {
+        let (tail, mut drafts) = (self.journal.tail(), Vec::new());
         let loads = self.cluster.as_ref().map(Cluster::loads);
         // After `loads` was read: a load that is requested later aborts the cycle below.
         if !self.is_loaded() {
             return Err(CheckpointError::Aborted);
         }
-        let (mut shown, index_bytes) = (Position::ZERO, self.index_bytes());
+        // A repair may have cut the journal, so positions do not tell what is new.
+        if self.is_salvaged.load(Ordering::Acquire) {
+            self.keyspace.ids().for_each(|id| self.keyspace.lock(id).forget_changes());
+        }
+        let (mut shown, index_bytes, plan) = (Position::ZERO, self.index_bytes(), self.plan());
         let versions: Vec<Version> = self.keyspace.ids().map(|id| self.keyspace.lock(id).version()).collect();
         for id in self.keyspace.ids() {
             if !even_when_stopping && self.is_stopping() {
@@ -438,9 +479,7 @@ impl Node {
             if self.cluster.as_ref().map(Cluster::loads) != loads {
                 return Err(CheckpointError::Aborted);
             }
-            let (header, segments) = self.checkpoint_partition(id, &mut written)?;
-            headers.push(Some(header));
-            pinned.push(segments);
+            drafts.push(self.write_draft(id, plan, between_locks)?);
             shown = shown.max(self.keyspace.lock(id).revealed);
         }
         self.journal.sync()?;
@@ -462,11 +501,16 @@ impl Node {
         // now.
         self.settle_blobs_before(shown)?;
         self.blobs.store.sync_moves().map_err(|error| self.sync_failed("blobs", error))?;
-        self.install_checkpoints()?;
+        self.install_checkpoints(&mut drafts)?;
         self.keyspace.ids().zip(versions).for_each(|(id, version)| self.keyspace.lock(id).drop_transfers(version));
         if self.is_salvaged.swap(false, Ordering::AcqRel) {
             self.disk.remove(crate::inspect::SALVAGED_PATH)?;
         }
+        let written = Written {
+            file_bytes: drafts.iter().map(|draft| draft.root_bytes + draft.key_files.bytes()).sum(),
+            home_bytes: drafts.iter().map(|draft| draft.home_bytes).sum(),
+        };
+        let (headers, pinned) = drafts.into_iter().map(|draft| (Some(draft.header), draft.pinned)).unzip();
         *self.checkpoints.state.lock() = State { headers, pinned, tail };
         let due = written.tail_bytes_due(self.checkpoints.tail_bytes_min);
         self.checkpoints.tail_bytes_due.store(due, Ordering::Relaxed);
@@ -480,12 +524,24 @@ impl Node {
         self.remove_segments()
     }
 
-    /// Installs the checkpoints: renames their temporary files, and syncs the directory.
-    fn install_checkpoints(&self) -> Result<(), CheckpointError> {
-        let _files = self.files_lock.lock();
-        for id in self.keyspace.ids() {
-            self.disk.rename(&draft_path(id), &checkpoint_path(id))?;
+    /// Installs the checkpoints: renames their roots, and syncs the directory.
+    fn install_checkpoints(&self, drafts: &mut [Draft]) -> Result<(), CheckpointError> {
+        if drafts.iter().any(|draft| !draft.key_files.files.is_empty()) {
+            self.sync_checkpoint_dir()?;
         }
+        let _files = self.files_lock.lock();
+        for draft in drafts {
+            let id = draft.header.partition;
+            self.disk.rename(&draft_path(id), &checkpoint_path(id))?;
+            self.checkpoints.key_files.lock()[id.index()] = draft.key_files.clone();
+            for filing in draft.filings.drain(..) {
+                filing.install(&mut self.keyspace.lock(id), &draft.header);
+            }
+        }
+        self.sync_checkpoint_dir()
+    }
+
+    pub(crate) fn sync_checkpoint_dir(&self) -> Result<(), CheckpointError> {
         self.disk.sync_dir(CHECKPOINT_DIR).map_err(|error| self.sync_failed(CHECKPOINT_DIR, error))
     }
 
@@ -498,7 +554,7 @@ impl Node {
 
     /// The start position for the checkpoint of a partition whose lock is held. All batches up to the partition's
     /// version are before it. On a follower, everything after it is not applied yet, or not committed yet.
-    fn checkpoint_start(&self) -> Position {
+    pub(crate) fn checkpoint_start(&self) -> Position {
         match &self.cluster {
             Some(cluster) if !cluster.serves() => cluster.applied_end(),
             _ => self.journal.content_end(),
@@ -507,7 +563,7 @@ impl Node {
 
     /// Stops the node after a failed sync, as for the journal. A sync is never retried: the retry may report success
     /// although data is lost, and segments would then be removed.
-    fn sync_failed(&self, file: &str, source: std::io::Error) -> CheckpointError {
+    pub(crate) fn sync_failed(&self, file: &str, source: std::io::Error) -> CheckpointError {
         if env::is_out_of_descriptors(&source) {
             return source.into(); // The sync was not attempted.
         }
@@ -524,107 +580,6 @@ impl Node {
                 _ => {}
             }
         }
-    }
-
-    /// Writes one partition's checkpoint under a temporary name. Returns its header, and the segments that it may point
-    /// into.
-    fn checkpoint_partition(
-        &self,
-        id: PartitionId,
-        written: &mut Written,
-    ) -> Result<(Header, Vec<u32>), CheckpointError> {
-        let draft = draft_path(id);
-        match self.disk.remove(&draft) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error.into()),
-            _ => {}
-        }
-        let mut file = Sink {
-            file: self.disk.create_new(&draft)?,
-            offset: 0,
-            buffer: Vec::with_capacity(WRITE_BYTES + BLOCK_BYTES),
-        };
-        let (header, mut segments) = {
-            let partition = self.keyspace.lock(id);
-            // The position is read under the lock, so every batch up to this version is before it. It is not
-            // `Journal::tail`: a mark there may never become durable, and a restart could then find that the journal
-            // ends before the checkpoint starts.
-            let (start_version, start) = (partition.version(), self.checkpoint_start());
-            let header = Header { partition: id, start_version, start, db_map: partition.db_map() };
-            (header, live_segments(&partition))
-        };
-        header.encode(&mut file.buffer);
-        let mut blocks = BlockWriter::new(self.checkpoints.pieces);
-        for db in 0..PHYSICAL_DB_COUNT {
-            written.home_bytes += self.checkpoint_db(id, db, &mut blocks, &mut file)?;
-        }
-        blocks.finish(self.journal.content_end(), &mut file.buffer);
-        file.flush()?;
-        file.file.sync_data().map_err(|error| self.sync_failed(&draft, error))?;
-        // Homes set while the file was written are at or after its start.
-        segments.retain(|segment| *segment < header.start.segment.0);
-        written.file_bytes += file.offset;
-        Ok((header, segments))
-    }
-
-    /// Writes all entries of one database. Returns the bytes of values appended to the journal.
-    fn checkpoint_db(
-        &self,
-        id: PartitionId,
-        db: u8,
-        blocks: &mut BlockWriter,
-        file: &mut Sink,
-    ) -> Result<u64, CheckpointError> {
-        let (mut cursor, mut home_bytes) = (0, 0);
-        loop {
-            {
-                let mut partition = self.keyspace.lock(id);
-                partition.prefetch_buckets(db, cursor, BUCKETS_PER_LOCK);
-                let mut appended_bytes = 0;
-                for _ in 0..BUCKETS_PER_LOCK {
-                    appended_bytes += self.write_homes(&mut partition, blocks, db, cursor);
-                    cursor = blocks.add_bucket(&partition, db, cursor);
-                    let is_enough = HOME_BYTES_PER_LOCK <= appended_bytes || BLOCK_BYTES <= blocks.pending_bytes();
-                    if cursor == 0 || is_enough || blocks.has_large() {
-                        break;
-                    }
-                }
-                home_bytes += appended_bytes;
-            }
-            while blocks.has_large() {
-                if !blocks.add_pages() {
-                    let (writer, mut partition) = (self.page_writer(), self.keyspace.lock(id));
-                    if !(partition.is_moving_to_pages(db) && partition.continue_paging(db, &writer)) {
-                        blocks.add_piece(&mut partition);
-                    }
-                }
-                // Lets a waiting thread lock the partition between two pieces of a large value. The unlock is not a
-                // fair one, because then no other thread could lock the partition until the waiting one has woken up.
-                std::thread::yield_now();
-                file.take(blocks, BLOCK_BYTES)?;
-            }
-            file.take(blocks, if cursor == 0 { 0 } else { BLOCK_BYTES })?;
-            if cursor == 0 {
-                return Ok(home_bytes);
-            }
-        }
-    }
-
-    /// Appends the bucket's larger values to the journal, if they have no home there yet. If the journal is full, they
-    /// are written into the checkpoint instead. Returns the bytes appended.
-    fn write_homes(&self, partition: &mut keyspace::Partition, blocks: &BlockWriter, db: u8, cursor: u64) -> u64 {
-        let mut homeless: Vec<Vec<u8>> = Vec::new();
-        partition.index(db).scan(cursor, |entry| {
-            if blocks.needs_home(&entry) {
-                homeless.push(entry.key().to_vec());
-            }
-        });
-        let mut appended_bytes = 0;
-        for key in homeless {
-            if let Some(place) = partition.find(db, &key) {
-                appended_bytes += partition.write_home(db, place, &self.journal, self.clock.wall_ms()).unwrap_or(0);
-            }
-        }
-        appended_bytes
     }
 
     /// Keeps segments from `first` on, even if no restart needs them: they are still to be copied elsewhere.
@@ -664,30 +619,6 @@ impl Node {
     /// nothing before the next checkpoint.
     pub(crate) fn first_tail_segment(&self) -> SegmentId {
         self.checkpoints.state.lock().tail.segment
-    }
-}
-
-/// A buffered file that is written sequentially.
-struct Sink {
-    file: Arc<dyn File>,
-    offset: u64,
-    buffer: Vec<u8>,
-}
-
-impl Sink {
-    /// Writes the finished part of `blocks` once it has `bytes_min`.
-    fn take(&mut self, blocks: &mut BlockWriter, bytes_min: usize) -> std::io::Result<()> {
-        if bytes_min <= blocks.pending_bytes() {
-            blocks.seal(&mut self.buffer);
-        }
-        if WRITE_BYTES <= self.buffer.len() { self.flush() } else { Ok(()) }
-    }
-
-    fn flush(&mut self) -> std::io::Result<()> {
-        self.file.write_at(self.offset, &self.buffer)?;
-        self.offset += self.buffer.len() as u64;
-        self.buffer.clear();
-        Ok(())
     }
 }
 

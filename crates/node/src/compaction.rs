@@ -152,7 +152,8 @@ impl Compactor {
         let (tail, now_ns) = (node.journal.tail(), node.clock.monotonic_ns());
         let Some((last_tail, last_effects_end, last_ns)) = self.last else {
             let file_bytes = |id| node.disk.open(&checkpoint_path(id)).and_then(|file| file.size_bytes()).unwrap_or(0);
-            node.compaction.note_checkpoint(node.keyspace.ids().map(file_bytes).sum(), node.index_bytes());
+            let bytes = node.keyspace.ids().map(|id| file_bytes(id) + node.key_files_of(id).bytes()).sum();
+            node.compaction.note_checkpoint(bytes, node.index_bytes());
             self.quiet_since_ns = now_ns;
             return false;
         };

@@ -144,14 +144,18 @@ impl Node {
         self.follow_pages_feature();
     }
 
-    /// Begins to page and to compress once that is enabled. The timer calls this, too, because shard 0 enables the features of all
-    /// replicas, and each needs the feature in its own manifest first.
+    /// Whether this directory may get the formats of `feature`. Shard 0 enables the features of all replicas, and each needs them in
+    /// its own manifest first.
+    pub(crate) fn may_use(&self, feature: Features) -> bool {
+        self.features.is_enabled(feature) && self.add_to_manifest(feature).is_ok()
+    }
+
+    /// Begins to page and to compress once that is enabled. The timer calls this, too, for the replicas of other shards.
     pub(crate) fn follow_pages_feature(&self) {
-        let accept = |feature| self.features.is_enabled(feature) && self.add_to_manifest(feature).is_ok();
         let (headroom, page_bytes_max) = (&self.keyspace.headroom, self.configured_memory_limit().page_bytes_max);
         let before = headroom.formats();
-        if before.page_bytes_max.is_some() || accept(Features::PAGES) {
-            let has_large_values = before.has_large_values || accept(Features::LARGE_VALUES);
+        if before.page_bytes_max.is_some() || self.may_use(Features::PAGES) {
+            let has_large_values = before.has_large_values || self.may_use(Features::LARGE_VALUES);
             headroom.set_formats(Formats { page_bytes_max: Some(page_bytes_max), has_large_values });
             self.journal.set_compression(*self.compression.lock());
         }

@@ -9,12 +9,11 @@
 //! is.
 
 use crate::manifest::{self, MANIFEST_PATH, Manifest};
-use crate::open::{LOCK_PATH, OpenError, checkpoint_path, corrupt, holds_records, read_file};
+use crate::open::{LOCK_PATH, OpenError, checkpoint_path, corrupt, holds_records, load_checkpoint_into, read_file};
 use base::PartitionId;
 use env::{DirLock, Disk, LockError};
 use journal::repair::{self, Discard};
 use journal::{Error, Offline, Position, SegmentId};
-use keyspace::checkpoint::{self, Refusal};
 use keyspace::effect::Effect;
 use keyspace::entry::Stored;
 use keyspace::fetch::{self, ReadError};
@@ -206,24 +205,20 @@ fn check_checkpoints(
     let (mut entries, mut values) = (0, 0);
     let mut seen = Seen { start: None, end: Position::ZERO, missing: Vec::new() };
     for id in (0..partition_count).map(PartitionId) {
-        let path = checkpoint_path(id);
-        let Some(bytes) = read_file(&**disk, &path)? else {
-            seen.missing.push(id);
-            continue;
-        };
         let mut partition = Partition::new(id);
-        match checkpoint::load(&bytes, &mut partition) {
-            Ok(loaded) => {
+        match load_checkpoint_into(&**disk, &mut partition) {
+            Ok(None) => seen.missing.push(id),
+            Ok(Some(loaded)) => {
                 entries += loaded.entry_count;
                 seen.start = Some(seen.start.map_or(loaded.header.start, |start| start.min(loaded.header.start)));
                 seen.end = seen.end.max(loaded.end);
                 values += check_values(&offline, &partition, is_known, awaits_start, report);
             }
-            Err(Refusal::Format(format)) => return Err(OpenError::Format { file: path, format }),
-            Err(Refusal::Damaged(damage)) => {
-                report.problems.push(format!("{path}: damaged at byte {}: {}", damage.offset, damage.what));
+            Err(OpenError::Corrupt { file, offset, what }) => {
+                report.problems.push(format!("{file}: damaged at byte {offset}: {what}"));
                 report.checkpoints.push((id, false));
             }
+            Err(error) => return Err(error),
         }
     }
     report.facts.push(format!("checkpoints: {entries} entries, {values} values in the journal read back"));
@@ -418,11 +413,10 @@ fn refuse_if_relied_on(disk: &dyn Disk) -> Result<(), OpenError> {
 fn salvage_start(disk: &Arc<dyn Disk>) -> Result<Option<Position>, OpenError> {
     let mut start = None::<Position>;
     for id in (0..base::ids::PARTITION_COUNT_MAX).map(PartitionId) {
-        let Some(bytes) = read_file(&**disk, &checkpoint_path(id))? else { continue };
-        if checkpoint::load(&bytes, &mut Partition::new(id)).is_ok()
-            && let Ok(header) = checkpoint::read_header(&bytes)
-        {
-            start = Some(start.map_or(header.start, |start| start.min(header.start)));
+        match load_checkpoint_into(&**disk, &mut Partition::new(id)) {
+            Ok(Some(loaded)) => start = Some(start.map_or(loaded.header.start, |start| start.min(loaded.header.start))),
+            Err(error @ OpenError::Io { .. }) => return Err(error),
+            Ok(None) | Err(_) => {}
         }
     }
     Ok(start)

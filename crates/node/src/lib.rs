@@ -13,6 +13,8 @@
 //! | [`clock`]        | the server time, which ignores brief jumps of the system clock        |
 //! | [`expiry`]       | removes expired keys and fields                                       |
 //! | [`checkpointer`] | writes checkpoints, and removes journal segments afterwards           |
+//! | `checkpoint_draft` | writes the checkpoint of one partition                              |
+//! | [`key_files`]    | writes, merges and removes the key files of checkpoints               |
 //! | [`merge`]        | moves live values out of mostly dead segments                         |
 //! | `compaction`     | frees the remaining dead space: when quiet, or with COMPACT           |
 //! | [`repair`]       | repairs damaged values, pages and batches                             |
@@ -36,6 +38,7 @@
 
 pub mod blob_files;
 pub mod blobs;
+mod checkpoint_draft;
 pub mod checkpointer;
 pub mod clock;
 pub mod cluster;
@@ -49,6 +52,7 @@ pub mod fetch;
 pub mod gate;
 pub mod inspect;
 mod journal_scrub;
+pub mod key_files;
 pub mod manifest;
 pub mod memory;
 pub mod merge;

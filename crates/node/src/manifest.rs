@@ -79,6 +79,8 @@ negotiated_features! {
     JSON_BLOOM = 21, "json-bloom";
     /// The journal and the checkpoints may contain transfers, deltas of pages, paged strings, and spilled hashes with expiring fields.
     LARGE_VALUES = 22, "large-values";
+    /// Checkpoints may have key files.
+    KEY_FILES = 23, "key-files";
 }
 
 const _: () = assert!(

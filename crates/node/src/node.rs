@@ -245,8 +245,7 @@ impl Node {
         let count = options.partition_count;
         let opened = open::open(&disk, &*system_clock, entropy, count, journal_options, loading, progress)?;
         let Opened { lock, manifest, blobs, data } = opened;
-        let open::Data { is_salvaged, keyspace, journal, recovered, headers, pinned, checkpoint_entries, member } =
-            data;
+        let open::Data { is_salvaged, keyspace, journal, recovered, installed, member } = data;
         let features = member.as_ref().map_or(Features::NONE, |member| member.features);
         let pools = shard.map_or_else(Pools::new, |shard| Arc::clone(&shard.main.shared_pools));
         let cluster =
@@ -279,9 +278,7 @@ impl Node {
             paging: Paging::default(),
             compression: Mutex::new(Compression { codec: Codec::Lz4, batch_bytes_min: 0 }),
             checkpoints: Checkpoints::new(
-                headers,
-                pinned,
-                checkpoint_entries,
+                installed,
                 options.checkpoint_bytes,
                 options.pieces,
                 tail,

@@ -1,7 +1,7 @@
 //! Opens a data directory and builds the live state from it, at every start of a node.
 //!
 //! ```text
-//! LOCK  MANIFEST  checkpoints/0000.ckpt …  journal/00000001.seg …
+//! LOCK  MANIFEST  checkpoints/0000.ckpt …  checkpoints/0000.ID.keys …  journal/00000001.seg …
 //! ```
 //!
 //! 1. Lock the directory and read the manifest, or create it in a new directory.
@@ -18,6 +18,7 @@
 //! directory is left unchanged. The exception are a member's damaged batches and images, which it repairs while it runs.
 
 use crate::inspect::SALVAGED_PATH;
+use crate::key_files::{key_file_path, unreadable};
 use crate::manifest::{Features, MANIFEST_PATH, Manifest, Refusal};
 use crate::memory::MemoryLimit;
 use crate::replayer::{LiveState, Replayer};
@@ -27,6 +28,7 @@ use env::{Clock, DirLock, Disk, Entropy, LockError, ReadMode};
 use journal::{Journal, Offline, Position, Replay, SegmentId};
 use keyspace::checkpoint::{self, Header, Loaded};
 use keyspace::headroom::Formats;
+use keyspace::key_file::{self, Cause, KeyFiles};
 use keyspace::replay::finish_restart;
 use keyspace::share::Selection;
 use keyspace::{Keyspace, Partition};
@@ -40,12 +42,12 @@ pub const CHECKPOINT_DIR: &str = "checkpoints";
 /// The file that is locked while the directory is in use.
 pub const LOCK_PATH: &str = "LOCK";
 
-/// The file of a partition's checkpoint.
+/// The root of a partition's checkpoint.
 pub fn checkpoint_path(id: PartitionId) -> String {
     format!("{CHECKPOINT_DIR}/{:04}.ckpt", id.0)
 }
 
-/// The file that a partition's checkpoint is written to before it is complete.
+/// The file that a partition's root is written to before it is complete.
 pub(crate) fn draft_path(id: PartitionId) -> String {
     format!("{}.tmp", checkpoint_path(id))
 }
@@ -187,15 +189,23 @@ pub struct Data {
     pub journal: Arc<Journal>,
     /// The result of the journal's recovery.
     pub recovered: journal::Recovered,
-    /// The header of each partition's checkpoint, if it has one.
-    pub headers: Vec<Option<Header>>,
-    /// Segments that each partition's checkpoint may point into.
-    pub pinned: Vec<Vec<u32>>,
-    /// The number of entries in all checkpoints.
-    pub checkpoint_entries: u64,
+    /// The checkpoints.
+    pub installed: Installed,
     /// The Raft state, if the directory is a member's. The live state then contains only the checkpoints, until the
     /// driver has the committed entries applied.
     pub member: Option<OpenedMember>,
+}
+
+/// The checkpoints in a directory.
+pub struct Installed {
+    /// The header of each partition's checkpoint, if it has one.
+    pub headers: Vec<Option<Header>>,
+    /// Segments that each one may point into.
+    pub pinned: Vec<Vec<u32>>,
+    /// The key files of each one.
+    pub key_files: Vec<KeyFiles>,
+    /// The number of entries in all of them.
+    pub entry_count: u64,
 }
 
 /// The Raft state in a member's directory: its vote, the configuration, and the log's index.
@@ -285,8 +295,8 @@ pub(crate) fn read_data(
     keyspace.headroom.renew(memory.headroom_bytes(0), TimeMs(0));
     let loaded = load_checkpoints(disk, &keyspace, progress)?;
     keyspace.restore_share(&keyspace.lock(keyspace::CATALOG_PARTITION));
-    let headers: Vec<Option<Header>> = loaded.iter().map(|loaded| loaded.map(|loaded| loaded.header)).collect();
-    let checkpoint_entries = loaded.iter().flatten().map(|loaded| loaded.entry_count).sum();
+    let headers: Vec<Option<Header>> = loaded.iter().map(|loaded| Some(loaded.as_ref()?.header)).collect();
+    let entry_count = loaded.iter().flatten().map(|loaded| loaded.entry_count).sum();
     verify_checkpoints(&**disk, &headers)?;
     let pinned = keyspace.ids().map(|id| live_segments(&keyspace.lock(id))).collect();
     let start = headers.iter().map(|header| header.map_or(Position::ZERO, |header| header.start)).min();
@@ -335,7 +345,10 @@ pub(crate) fn read_data(
         Some(member) => member.entries.finish(start).map_err(|disorder| corrupt_log(&disorder))?,
     }
     verify_homes(&keyspace, &journal)?;
-    Ok(Data { is_salvaged, keyspace, journal, recovered, headers, pinned, checkpoint_entries, member })
+    let key_files =
+        loaded.into_iter().map(|loaded| loaded.map(|loaded| loaded.key_files).unwrap_or_default()).collect();
+    let installed = Installed { headers, pinned, key_files, entry_count };
+    Ok(Data { is_salvaged, keyspace, journal, recovered, installed, member })
 }
 
 /// Reads `VOTE`, `MEMBERS` and `FEATURES`. The log's index is empty until the journal is read.
@@ -471,37 +484,26 @@ fn load_checkpoints(
 
 /// Loads the checkpoint of an empty partition, if it has one.
 pub(crate) fn load_checkpoint_into(disk: &dyn Disk, partition: &mut Partition) -> Result<Option<Loaded>, OpenError> {
-    let path = checkpoint_path(partition.id());
+    let id = partition.id();
+    let path = checkpoint_path(id);
     let file = match disk.open(&path) {
         Ok(file) => file,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(io_error("open", &path, error)),
     };
-    let read = |offset, out: &mut [u8]| file.read_at(offset, out, ReadMode::Wait).map_err(Unloaded::Io);
-    checkpoint::load_from(read, partition).map(Some).map_err(|error| error.into_open_error(&path))
+    let read = |offset, out: &mut [u8]| file.read_at(offset, out, ReadMode::Wait).map_err(Cause::Io);
+    let mut loaded = checkpoint::load_from(read, partition).map_err(|cause| into_open_error(cause, &path))?;
+    let open = |file| disk.open(&key_file_path(id, file));
+    key_file::load(&mut loaded, &open, partition).map_err(|error| unreadable(id, error))?;
+    Ok(Some(loaded))
 }
 
-/// Why a checkpoint was not loaded.
-pub(crate) enum Unloaded {
-    Io(std::io::Error),
-    Refused(checkpoint::Refusal),
-}
-
-impl Unloaded {
-    pub(crate) fn into_open_error(self, path: &str) -> OpenError {
-        match self {
-            Unloaded::Io(error) => io_error("read", path, error),
-            Unloaded::Refused(checkpoint::Refusal::Damaged(damage)) => corrupt(path, damage.offset, damage.what),
-            Unloaded::Refused(checkpoint::Refusal::Format(format)) => {
-                OpenError::Format { file: path.to_owned(), format }
-            }
-        }
-    }
-}
-
-impl From<checkpoint::Refusal> for Unloaded {
-    fn from(refusal: checkpoint::Refusal) -> Unloaded {
-        Unloaded::Refused(refusal)
+/// The error for a root or a key file that was not read.
+pub(crate) fn into_open_error(cause: Cause, path: &str) -> OpenError {
+    match cause {
+        Cause::Io(error) => io_error("read", path, error),
+        Cause::Refused(checkpoint::Refusal::Damaged(damage)) => corrupt(path, damage.offset, damage.what),
+        Cause::Refused(checkpoint::Refusal::Format(format)) => OpenError::Format { file: path.to_owned(), format },
     }
 }
 

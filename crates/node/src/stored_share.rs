@@ -4,14 +4,14 @@
 
 use crate::blob_files::{read_log, replay_start};
 use crate::manifest::{Features, Manifest};
-use crate::open::{OpenError, Unloaded, checkpoint_path, read_file};
+use crate::open::{OpenError, load_checkpoint_into};
 use base::Reader;
 use env::Disk;
 use journal::{HEADER_BYTES, Offline, Position, RecordHead, RecordKind, SegmentId};
 use keyspace::databases::CATALOG_DB;
 use keyspace::effect::Effect;
 use keyspace::share::SHARE_ROW;
-use keyspace::{CATALOG_PARTITION, Partition, Share, batch, checkpoint};
+use keyspace::{CATALOG_PARTITION, Partition, Share, batch};
 use std::sync::Arc;
 
 /// Calls `visit` with the name and the value of each row of the catalog that a record sets.
@@ -37,10 +37,9 @@ pub fn read(disk: &Arc<dyn Disk>, manifest: &Manifest) -> Result<Share, OpenErro
     if !manifest.features.has(Features::CLUSTER.with(Features::SHARDS)) {
         return Ok(Share::WHOLE);
     }
-    let (path, mut partition) = (checkpoint_path(CATALOG_PARTITION), Partition::new(CATALOG_PARTITION));
-    if let Some(bytes) = read_file(&**disk, &path)? {
-        checkpoint::load(&bytes, &mut partition).map_err(|refusal| Unloaded::from(refusal).into_open_error(&path))?;
-    }
+    let mut partition = Partition::new(CATALOG_PARTITION);
+    partition.loaded_dbs = 1 << CATALOG_DB;
+    load_checkpoint_into(&**disk, &mut partition)?;
     let (offline, start) = (Offline::new(Arc::clone(disk)), replay_start(&**disk, manifest.partition_count)?);
     let (entries, mut share) = (read_log(&offline, start)?, partition.stored_share());
     let first_in = |segment| Position { segment, offset: HEADER_BYTES };

@@ -17,6 +17,7 @@ use datadir::layout::dir_of;
 use env::{Entropy, RealDisk, RealEntropy};
 use keyspace::{CATALOG_PARTITION, Share};
 use node::cluster::files::COPIED_DIRS;
+use node::key_files::is_key_file;
 use node::manifest::{Features, MANIFEST_PATH, Manifest};
 use node::split::{Split, conclude};
 use parking_lot::Mutex;
@@ -145,7 +146,8 @@ fn create_child(
         COPIED_DIRS.iter().try_for_each(|name| std::fs::create_dir_all(draft.join(name)))?;
         let files = split.files()?;
         datadir::files::link_snapshot(&files, parent_dir, &draft)?;
-        for file in files.iter().filter(|file| file.path.starts_with(journal::JOURNAL_DIR)) {
+        // The child writes new roots, and syncs their directory.
+        for file in files.iter().filter(|file| file.path.starts_with(journal::JOURNAL_DIR) || is_key_file(&file.path)) {
             std::fs::File::open(draft.join(&file.path))?.sync_all()?;
         }
         env::sync_dir(&draft.join(journal::JOURNAL_DIR))?;

@@ -201,6 +201,9 @@ impl Partition {
         let entry = self.index(image.db).entry(place);
         // A conversion into pages changes no version.
         if entry.version() == image.version && !matches!(entry.stored(), Stored::Boxed(value) if value.is_paged()) {
+            if entry.home() != home {
+                self.dbs[usize::from(image.db)].note_rehomed(image.key, home);
+            }
             self.set_new_home(image.db, place, home, image.image.len());
         }
     }

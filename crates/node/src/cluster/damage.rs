@@ -15,7 +15,7 @@ impl Node {
     /// Reads the whole file.
     pub fn damage_in(&self, copied: &CopiedFile) -> Option<String> {
         if copied.path.starts_with(CHECKPOINT_DIR) {
-            return self.verify_checkpoint(&copied.path, &*copied.file);
+            return self.verify_checkpoint(&copied.path, &copied.file);
         }
         let mut ids = self.journal.segments().into_iter().map(|segment| segment.id);
         let Some(id) = ids.find(|id| journal::segment_path(*id) == copied.path) else {

@@ -2,7 +2,7 @@
 //! the last surviving member.
 //!
 //! A snapshot is what a crash would leave: the checkpoints, and the journal as far as it is written. The receiver opens
-//! it with crash recovery. Sealed segments never change, and open files stay readable after they are unlinked, so
+//! it with crash recovery. Sealed segments and key files never change, and open files stay readable after they are unlinked, so
 //! sending a snapshot blocks nothing.
 //!
 //! Deliberately not here: sending it.
@@ -35,7 +35,7 @@ pub struct CopiedFile {
     pub path: String,
     /// The number of its bytes that belong to the snapshot.
     pub bytes: u64,
-    /// The open file.
+    /// The file, which stays readable.
     pub file: Arc<dyn File>,
 }
 
@@ -115,6 +115,11 @@ impl Node {
         let mut files = Vec::new();
         for id in self.keyspace.ids() {
             files.extend(self.copied(checkpoint_path(id), None)?);
+            files.extend(self.pin_key_files(id).into_iter().map(|(path, bytes, file)| CopiedFile {
+                path,
+                bytes,
+                file,
+            }));
         }
         files.extend(self.copied(MEMBERS_PATH.to_owned(), None)?);
         // After `MEMBERS`, so that it has the features of all changes up to there.

@@ -95,7 +95,7 @@ impl Node {
         let mut driver = open_driver(member, self.random(), tail)?;
         driver.continue_lease(cluster.lease.clone());
         self.clock.raise(open::time_floor(&data.recovered));
-        self.checkpoints.replace(data.headers, data.pinned, tail);
+        self.checkpoints.replace(data.installed, tail);
         self.unmergeable.lock().clear();
         if self.kept_from.load(Ordering::Relaxed) != u32::MAX {
             self.keep_segments_from(SegmentId::FIRST);

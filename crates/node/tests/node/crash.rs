@@ -2,7 +2,7 @@
 
 use crate::history::History;
 use crate::rig::Rig;
-use crate::steps::{Step, check_all, churn, steps};
+use crate::steps::{Step, check_all, churn, steps, with_key_files};
 use journal::SyncMode;
 use proptest::prelude::*;
 use sim::{Cut, Loss, Op, SimDisk};
@@ -116,6 +116,21 @@ fn a_segment_goes_only_when_no_restart_needs_it() {
     let seen = Seen::default();
     check_all(40, churn(160), |steps| survives(SyncMode::EverySec, &seen, steps, removals));
     assert!(seen.segments_removed.get() > 0, "no segment was ever removed");
+}
+
+/// Includes every moment around the rename of a root, and around the removal of a key file.
+#[test]
+fn a_checkpoint_with_key_files_keeps_every_acknowledged_write_over_kills_and_power_loss() {
+    let (seen, removed_count) = (Seen::default(), Cell::new(0));
+    let cuts = |disk: &SimDisk| {
+        let trace = disk.trace();
+        let is_removal = |op: &Op| matches!(op, Op::Remove { path } if node::key_files::is_key_file(path));
+        removed_count.update(|count| count + trace.iter().filter(|op| is_removal(op)).count());
+        let after = (0..trace.len()).filter(|ops| is_removal(&trace[*ops]) || matches!(trace[*ops], Op::Rename { .. }));
+        [moments(disk, CRASH_COUNT / 2), after.map(|ops| Cut { ops: ops + 1, bytes: 0 }).collect()].concat()
+    };
+    check_all(20, with_key_files(70), |steps| survives(SyncMode::Always, &seen, steps, cuts));
+    assert!(0 < removed_count.get(), "no key file was ever removed");
 }
 
 fn small_run(sync: SyncMode) -> (Rig, History) {

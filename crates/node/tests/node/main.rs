@@ -11,6 +11,7 @@
 //! | [`reopened`] | a reopened node has the state it was closed with, by checkpoints or by journal alone |
 //! | [`fatal`]    | a failed sync, or damage in the middle of a batch, stops the node, and is reported   |
 //! | [`inspected`] | `check` names what opening refuses, and opening accepts what `repair` leaves        |
+//! | [`key_files`] | a checkpoint writes only changes, and damage in it revives nothing                  |
 //! | [`merged`]   | a segment that cannot be read does not stop others from being merged                 |
 //! | [`fuzzy`]    | checkpoints written while commands run give, with the journal, the exact state       |
 //! | [`crash`]    | after a crash at any moment, nothing acknowledged is lost                            |
@@ -34,6 +35,7 @@ mod history;
 #[path = "../../../commands/tests/commands/harness/host.rs"]
 mod host;
 mod inspected;
+mod key_files;
 mod merged;
 mod paged;
 mod queues;

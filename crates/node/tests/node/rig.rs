@@ -118,6 +118,7 @@ impl Rig {
         let time: Arc<dyn Clock> = Arc::<SimClock>::clone(&clock);
         let node = Node::open(world, time, &Dice(AtomicU64::new(1)), options, &())?;
         node.merge_dead_bytes_min.store(0, Ordering::Relaxed);
+        node.set_filed_bytes_min(1);
         let node = Arc::new(node);
         let connection = Connection::new(&node, &clock);
         Ok(Rig { disk: disk.clone(), clock, node, connection, fatal })

@@ -8,6 +8,7 @@ use crate::rig::{Answer, Rig, START_MS, spill_at, tiny_pages_at};
 use base::DbId;
 use journal::Position;
 use node::MemoryLimit;
+use node::manifest::Features;
 use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::strategy::BoxedStrategy;
@@ -115,6 +116,8 @@ const COLLECTION_TEMPLATES: &[&str] = &[
     "FLUSHDB",
 ];
 
+const BALLAST_COUNT: usize = 80;
+
 fn one_of(texts: &[&str]) -> BoxedStrategy<Vec<u8>> {
     let texts: Vec<Vec<u8>> = texts.iter().map(|text| text.as_bytes().to_vec()).collect();
     select(texts).boxed()
@@ -137,6 +140,7 @@ fn library((name, remark): (Vec<u8>, Vec<u8>)) -> Vec<u8> {
 fn word(name: &'static str) -> BoxedStrategy<Vec<u8>> {
     match name {
         "key" => one_of(&["a", "b", "{a}c", "d", "e", "f"]),
+        "ballast" => (0..BALLAST_COUNT).prop_map(|number| format!("ballast:{number}").into_bytes()).boxed(),
         "hash" => one_of(&["h", "{h}i", "j"]),
         "one" => one_of(&["a", "d"]),
         "one_hash" => one_of(&["h", "{h}i"]),
@@ -197,6 +201,8 @@ pub enum Step {
     Spill,
     /// The same, and collections are paged. The conversion of a large one only begins.
     Page,
+    /// The node enables all features.
+    Upgrade,
     /// A segment is merged, if one is worth it.
     Merge,
     /// A checkpoint of all partitions. Segments that are not needed are removed.
@@ -227,6 +233,7 @@ impl std::fmt::Debug for Step {
             Step::Expire => f.write_str("\n# expire"),
             Step::Spill => f.write_str("\n# spill"),
             Step::Page => f.write_str("\n# page"),
+            Step::Upgrade => f.write_str("\n# upgrade"),
             Step::Merge => f.write_str("\n# merge"),
             Step::Checkpoint => f.write_str("\n# checkpoint"),
             Step::Reopen => f.write_str("\n# reopen"),
@@ -273,6 +280,36 @@ pub fn steps(count_max: usize) -> impl Strategy<Value = Vec<Step>> {
         1 => Just(Step::Reopen),
     ];
     proptest::collection::vec(step, 1..count_max)
+}
+
+/// Writes keys that no other step names, so that a checkpoint has mostly unchanged ones.
+pub fn ballast() -> Step {
+    let pairs = (0..BALLAST_COUNT).flat_map(|number| [format!("ballast:{number}"), format!("value {number}")]);
+    Step::Command(std::iter::once("MSET".to_owned()).chain(pairs).map(String::into_bytes).collect())
+}
+
+/// Begins a run of up to `count_max` steps with key files, which it changes a little between frequent checkpoints.
+pub fn with_key_files(count_max: usize) -> impl Strategy<Value = Vec<Step>> {
+    let step = prop_oneof![
+        20 => command(TEMPLATES),
+        20 => command(COLLECTION_TEMPLATES),
+        4 => transaction(TEMPLATES),
+        3 => aborted(TEMPLATES),
+        3 => aborted(COLLECTION_TEMPLATES),
+        8 => command(&["DEL ballast", "DEL ballast ballast ballast", "APPEND ballast value", "RENAME ballast key"]),
+        2 => Just(ballast()),
+        1 => (0u8..2).prop_map(Step::Select),
+        1 => (1u64..200).prop_map(Step::Wait),
+        2 => Just(Step::Sync),
+        1 => Just(Step::Expire),
+        2 => Just(Step::Spill),
+        2 => Just(Step::Page),
+        4 => Just(Step::Merge),
+        10 => Just(Step::Checkpoint),
+        2 => Just(Step::Reopen),
+    ];
+    let beginning = [Step::Upgrade, ballast(), Step::Checkpoint];
+    proptest::collection::vec(step, 1..count_max).prop_map(move |steps| [&beginning[..], &steps].concat())
 }
 
 /// Between `counts` steps on collections of all types.
@@ -362,6 +399,7 @@ pub fn take(rig: &mut Rig, step: &Step) -> Option<Position> {
         Step::Expire => drop(rig.node.expire_turn()),
         Step::Spill => rig.spill(),
         Step::Page => rig.page(),
+        Step::Upgrade => rig.node.upgrade_at_start().expect("the disk takes the manifest"),
         Step::Merge => {
             rig.node.merge_turn(true);
         }
@@ -378,6 +416,9 @@ fn reopen(rig: &mut Rig) {
     let elsewhere = Rig::new(sync);
     let session = std::mem::replace(rig, elsewhere).connection.session; // The lock goes with the old node.
     *rig = Rig::open_limited(&disk, sync, clock, limit).expect("what was closed opens");
+    if rig.node.manifest.features.has(Features::KEY_FILES) {
+        rig.node.upgrade_at_start().expect("the manifest has the features");
+    }
     rig.node.set_memory_limit(MemoryLimit { bytes_max: 0, ..limit });
     rig.connection.session = session;
     assert!(START_MS <= rig.node.moment().now.0 as u64, "time does not run backwards");

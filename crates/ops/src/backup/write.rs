@@ -1,6 +1,6 @@
 //! Writes a backup of a running node.
 //!
-//! Complete segments and blob files never change. They are linked where the file system allows it, from the previous
+//! Complete segments, key files and blob files never change. They are linked where the file system allows it, from the previous
 //! backup or else from the data directory, and copied otherwise. A file of the previous backup is linked only if it still
 //! matches its checksum, so damage does not spread to new backups.
 //!
@@ -32,6 +32,7 @@ use datadir::files::{copy_prefix, has_bytes, link_snapshot};
 use datadir::layout::dir_of;
 use env::{DirLock, Disk, LockError, Pace, RealDisk};
 use journal::{Position, SegmentId};
+use node::key_files::is_key_file;
 use node::{Node, inspect};
 use service::Server;
 use std::collections::BTreeSet;
@@ -438,11 +439,12 @@ impl<'d> Draft<'d> {
             }
             let (from, to) = (self.data_dir.join(&file.path), self.dir.join(&file.path));
             let sealed = segment_number(&file.path).filter(|number| Some(*number) != active);
-            if sealed.is_some() && self.link_previous(&file.path, &file.path, Some(file.bytes)) {
+            let is_immutable = sealed.is_some() || is_key_file(&file.path);
+            if is_immutable && self.link_previous(&file.path, &file.path, Some(file.bytes)) {
                 verified.extend(sealed);
                 continue;
             }
-            let is_linked = sealed.is_some() && has_bytes(&from, file.bytes) && fs::hard_link(&from, &to).is_ok();
+            let is_linked = is_immutable && has_bytes(&from, file.bytes) && fs::hard_link(&from, &to).is_ok();
             if !is_linked {
                 write_file(&to, |out| copy_prefix(&*file.file, file.bytes, out)).at(&to)?;
             }
@@ -496,7 +498,8 @@ impl<'d> Draft<'d> {
         Ok(())
     }
 
-    /// Adds a file of another shard to the file list. A segment that the previous backup has intact becomes a link to that.
+    /// Adds a file of another shard to the file list. A segment or key file that the previous backup has intact becomes a link
+    /// to that.
     fn add_downloaded(&mut self, path: &str) -> Result<(), Error> {
         self.add(path, false)?;
         let (checksum, to) = (self.list.files[path], self.dir.join(path));
@@ -509,7 +512,7 @@ impl<'d> Draft<'d> {
         };
         let (from, link) = (dir.join(path), to.with_extension("link"));
         if list.files.get(path) == Some(&checksum)
-            && is_sealed(list)
+            && (is_sealed(list) || is_key_file(path))
             && checksum.verify(&from, Extent::Whole, Some(&self.pace)).is_ok()
             && fs::hard_link(from, &link).is_ok()
         {

@@ -71,7 +71,9 @@ fn copy_shard(root: &Path, copy: &Path) -> io::Result<()> {
         fs::create_dir(copy.join(dir))?;
         // The server recreates temporary files under the same names.
         let mut names = env::RealDisk::open(root)?.list(dir)?;
-        names.retain(|name| Path::new(name).extension().is_some_and(|kind| kind == "seg" || kind == "ckpt"));
+        names.retain(|name| {
+            Path::new(name).extension().is_some_and(|kind| kind == "seg" || kind == "ckpt" || kind == "keys")
+        });
         let copied_count = if dir == journal::JOURNAL_DIR { OPEN_SEGMENTS_COUNT } else { 0 };
         for (index, name) in names.iter().rev().enumerate() {
             let (from, to) = (root.join(dir).join(name), copy.join(dir).join(name));
