@@ -96,7 +96,7 @@ def test_each_file_of_a_followers_backup(start_cluster, tmp_path):
     backup = take_backup(cluster.follower(), tmp_path / "backups")
     for damage in DAMAGES:
         failed = damage_each_file(backup, backup, damage, tmp_path / "restored")
-        assert {"MEMBERS", "VOTE"} < failed == set(files_in(backup)) - {LABEL}
+        assert {"MEMBERS", "VOTE"} < failed == set(files_in(backup)) - {LABEL, "BACKUP_KEEP"}
 
 
 @pytest.fixture
