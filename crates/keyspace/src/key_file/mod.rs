@@ -15,7 +15,7 @@
 //! | `pending` | sorts them |
 //! | `merge` | reads several files as one |
 //!
-//! Invariants: a file is sorted by database, then by the [`Order`] of its keys. A key of the root has no entry in the files, or a
+//! Invariants: a file is sorted by database, then by a keyed hash of its keys. A key of the root has no entry in the files, or a
 //! marker as its newest one.
 //!
 //! Deliberately not here: the names of the files, and their durability.
