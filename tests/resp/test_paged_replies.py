@@ -97,7 +97,7 @@ def test_a_list_is_not_changed_next_to_a_damaged_page(start_server):
 @pytest.mark.parametrize("kind", ADDS)
 def test_a_damaged_page_fails_only_the_command(start_server, kind):
     server = start_paged(start_server, kind)
-    # A hash or a set has any order, and a reply that meets damage after 4 MiB closes its connection.
+    # A hash or a set has any order.
     for number in range(0, COUNT, 100) if kind in ("hash", "set") else [COUNT // 2]:
         damage(server, number)
     server.call("RPUSH", "empty", "")
@@ -116,12 +116,12 @@ def test_a_damaged_page_fails_only_the_command(start_server, kind):
     assert (server.call("RENAME", "k", "to"), server.call(COUNTS[kind], "to")) == (b"OK", COUNT)
 
 
-def test_damage_in_a_reply_that_is_partly_sent_closes_only_its_connection(start_server):
-    server = start_paged(start_server, "list")
-    damage(server, COUNT - 10)
-    with pytest.raises(ConnectionError):
-        server.call("LRANGE", "k", 0, -1)
-    assert server.call("LINDEX", "k", 0) == element(0)
+def test_damage_late_in_a_long_reply_is_an_error(start_server):
+    server, number = start_paged(start_server, "list"), COUNT - 10
+    damage(server, number)
+    with server.connect() as client:
+        assert "could not be read" in str(client.call("LRANGE", "k", 0, -1))
+        assert client.call("LRANGE", "k", 0, number - 100) == [*map(element, range(number - 99))]
 
 
 def test_a_reply_shows_one_moment_while_its_key_is_replaced(start_server):

@@ -13,7 +13,8 @@
 //! therefore counted, and a wrong count is treated like a change.
 //!
 //! A paged collection is read from an [`Excerpt`] instead, which needs no lock, and does not change. Such a reply is never taken back
-//! for a change, so its slices may be sent while later ones are read.
+//! for a change, so its slices may be sent while later ones are read. Before the first is sent, the remaining pages are checked, because
+//! an error cannot replace a reply that has begun to leave.
 //!
 //! Deliberately not here: what runs between two slices (the server). Inside MULTI and scripts replies are written
 //! whole, since all of their commands show one moment.
@@ -127,6 +128,8 @@ pub struct Begun {
     left: usize,
     /// The elements of a paged collection, and the position that they reveal.
     excerpt: Option<(Excerpt, Position)>,
+    /// Whether the slices so far wait to be sent.
+    is_due: bool,
     /// Whether a part has been sent.
     is_sent: bool,
 }
@@ -145,7 +148,7 @@ pub enum Slice {
     /// run again without [`Session::takes_slices`](crate::Session::takes_slices), and must keep doing so until it has
     /// finished. Otherwise a value that does not fit memory would be read and begun again for ever.
     Changed,
-    /// A page cannot be read, and a part of the reply has been sent. The connection must be closed.
+    /// A page has become unreadable since a part of the reply was sent. The connection must be closed.
     Broken(ReadError),
 }
 
@@ -180,6 +183,7 @@ impl Call<'_> {
             walk,
             left: count,
             excerpt: self.tx.excerpt(key, ranks, is_reverse).map(|excerpt| (excerpt, partition.revealed)),
+            is_due: false,
             is_sent: false,
         }))
     }
@@ -212,9 +216,11 @@ pub fn is_large_part(bytes: usize, count: usize, of_count: usize) -> bool {
 }
 
 impl Begun {
-    /// If the slices so far may be sent, returns the position that the journal must hold first.
-    pub fn sendable(&self) -> Option<Position> {
-        self.excerpt.as_ref().map(|(_, revealed)| *revealed)
+    /// If the slices so far may be sent, returns the position that the journal must hold first. For an excerpt, the following calls of
+    /// [`Begun::next_slice`] otherwise check its pages, and write nothing.
+    pub fn ask_to_send(&mut self) -> Option<Position> {
+        self.is_due = true;
+        self.excerpt.as_ref().filter(|(excerpt, _)| excerpt.is_checked()).map(|(_, revealed)| *revealed)
     }
 
     /// Notes that the buffer has been sent, and is empty.
@@ -237,7 +243,7 @@ impl Begun {
         let Scratch { effects, garbage, apart, memory, .. } = scratch;
         let mut reply = Reply::with_apart(out, self.protocol, apart).limited(memory, !self.is_sent);
         // After a damaged page, the command runs again, and replies with the error.
-        let written = if let Some(revealed) = self.sendable() {
+        let written = if let Some((_, revealed)) = self.excerpt {
             match self.write_excerpt(&mut reply) {
                 Err(error) if self.is_sent => return Slice::Broken(error),
                 written => written.ok().map(|is_last| (is_last, revealed)),
@@ -272,6 +278,9 @@ impl Begun {
     /// Returns whether that was the last slice.
     fn write_excerpt(&mut self, reply: &mut Reply<'_>) -> Result<bool, ReadError> {
         let (excerpt, _) = self.excerpt.as_mut().expect("the caller has checked it");
+        if self.is_due && !excerpt.is_checked() {
+            return excerpt.check_some().map(|()| false);
+        }
         for _ in 0..SLICE_PAGES_MAX {
             excerpt.read_next(|item| match (item, &self.walk) {
                 (Item::Field(field), _) if has_expired(field.expires, self.expiry_cutoff) => {}

@@ -43,6 +43,19 @@ impl Excerpt {
         self.bytes.as_ref().map_or(self.pages.is_empty(), ByteCursor::is_empty)
     }
 
+    /// Whether [`Excerpt::check_some`] has read all remaining pages.
+    pub fn is_checked(&self) -> bool {
+        self.pages.is_checked()
+    }
+
+    /// Reads some of the remaining pages, only to find damage. Waits for the disk.
+    ///
+    /// # Errors
+    /// A page cannot be read.
+    pub fn check_some(&mut self) -> Result<(), ReadError> {
+        self.pages.check_some()
+    }
+
     /// Calls `each` with the elements of the next page. Waits for the disk.
     ///
     /// # Errors

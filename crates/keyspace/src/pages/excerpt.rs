@@ -25,6 +25,8 @@ pub(crate) struct MapExcerpt {
     slots: VecDeque<Slot>,
     /// The first ones of these have been read ahead.
     ahead_count: usize,
+    /// The last ones of these have not been checked.
+    unchecked_count: usize,
     /// The elements of the first page that are not part of it.
     skipped_count: usize,
     left_count: usize,
@@ -57,6 +59,7 @@ impl MapExcerpt {
             pager: Arc::clone(&map.pager),
             generation: map.pager.journal().generation(),
             _pin: map.pager.pin(slots.iter()),
+            unchecked_count: slots.len(),
             slots,
             ahead_count: 0,
             skipped_count,
@@ -67,6 +70,23 @@ impl MapExcerpt {
 
     pub fn is_empty(&self) -> bool {
         self.left_count == 0
+    }
+
+    pub fn is_checked(&self) -> bool {
+        self.unchecked_count.min(self.slots.len()) == 0
+    }
+
+    /// Reads some of the remaining pages, only to find damage. Waits for the disk.
+    ///
+    /// # Errors
+    /// As [`MapExcerpt::read_next`].
+    pub fn check_some(&mut self) -> Result<(), ReadError> {
+        let first = self.slots.len().saturating_sub(self.unchecked_count);
+        let stored = |count| self.slots.range(first..).take(count).filter(|slot| slot.page.get().is_none());
+        stored(2 * AHEAD_PAGES).for_each(|slot| self.pager.read_ahead(slot));
+        stored(AHEAD_PAGES).try_for_each(|slot| self.read(slot).map(drop))?;
+        self.unchecked_count = (self.slots.len() - first).saturating_sub(AHEAD_PAGES);
+        Ok(())
     }
 
     /// Calls `each` with the elements of the next page. Waits for the disk.

@@ -42,7 +42,7 @@ use wire::args::Args;
 use wire::reply::Reply;
 use wire::value::Value;
 
-/// A reply from pages is held up to this size, so that a damaged page can still make it an error. The rest is sent in smaller parts.
+/// A reply from pages is held up to this size. The rest is read twice: to find damage, and then to be sent in smaller parts.
 const HELD_REPLY_BYTES_MAX: usize = 4 << 20;
 const SENT_REPLY_BYTES: usize = 128 << 10;
 /// How often a detached executor checks whether a slow script has ended.
@@ -614,7 +614,10 @@ impl Executor {
         loop {
             let stopped = self.server.statistics.timer();
             let held_bytes = self.out.len() + self.scratch.apart.bytes();
-            if let Some(revealed) = begun.sendable().filter(|_| sends && held_bytes_max <= held_bytes) {
+            if sends
+                && held_bytes_max <= held_bytes
+                && let Some(revealed) = begun.ask_to_send()
+            {
                 self.session.revealed = self.session.revealed.max(revealed);
                 transport.flush(self).await?;
                 if self.out.is_empty() {
