@@ -284,3 +284,27 @@ def test_without_eviction_a_full_node_refuses_writes_in_every_shard(start_cluste
     wait_until(is_refused, "the small shard refuses writes")
     assert node.call("DEL", "large") == 1
     wait_until(lambda: call_in(node, 1, ("SET", "small", 2)) == [b"OK"], "the memory is free", ignore=(OSError, EOFError))
+
+
+@pytest.mark.parametrize("limit", ["allkeys-lru", "noeviction", "quota"])
+def test_a_split_counts_the_moving_keys_once(start_cluster, limit):
+    cluster = start_cluster("--partitions 4", size=1)
+    node, count, refusals = cluster.nodes[0], 4000, []
+    write(node, 1, *(("SET", number, bytes(1000)) for number in range(count)))
+    if limit == "quota":
+        change(node, "QUOTA", "SET", "database-bytes", 1, 5 << 20, "EVICT")
+    else:
+        assert node.call("CONFIG", "SET", "maxmemory-policy", limit, "maxmemory", "6mb") == b"OK"
+
+    def is_done():
+        # A quota evicts only when its database is written.
+        replies = call_in(node, 1, *(("SET", number, bytes(1000)) for number in range(20)))
+        refusals.extend(reply for reply in replies if "OOM" in str(reply) or "QUOTA" in str(reply))
+        return len(shards_of(node, 1)) == 2 and groups(node)["settled"]
+
+    request(cluster, "SPREAD", 1, "SHARDS", 2, "FORCE")
+    wait_until(is_done, "the database is spread", timeout=120, ignore=TRANSIENT)
+    assert (call_in(node, 1, ("DBSIZE",)), refusals) == ([count], [])
+    if limit != "noeviction":
+        write(node, 1, *(("SET", f"new:{number}", bytes(1000)) for number in range(count)))
+        wait_until(lambda: call_in(node, 1, ("SET", 0, 0), ("DBSIZE",))[1] < 1.7 * count, "the limit still applies")

@@ -87,6 +87,11 @@ impl Share {
             && (self.is_main || !other.is_main)
     }
 
+    /// Whether the shard with this share may be a child whose keys the shard with `other` still has. They must then count only once.
+    pub fn may_be_copied_from(self, other: Share) -> bool {
+        self == Share::NONE || other.contains(self)
+    }
+
     /// The upper half of its slots, as a part of a spread database.
     #[must_use]
     pub fn upper_half(self) -> Share {

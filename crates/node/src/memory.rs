@@ -27,7 +27,7 @@ use keyspace::databases::{BODIES_DB, CATALOG_DB, LIBRARY_DB, PHYSICAL_DB_COUNT, 
 use keyspace::entry::{EntryRef, Stored};
 use keyspace::headroom::Formats;
 use keyspace::partition::PageCursor;
-use keyspace::{AccessClock, Begin, Kind, Needs, Partition, Tx, Value};
+use keyspace::{AccessClock, Begin, CATALOG_PARTITION, Kind, Needs, Partition, Share, Tx, Value};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use smallvec::SmallVec;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
@@ -186,6 +186,8 @@ pub(crate) struct Memory {
     page_bytes: AtomicU64,
     /// The bytes of transfers, at the last measurement.
     transfer_bytes: AtomicU64,
+    /// The bits of [`Node::measured_share`].
+    share_bits: AtomicU64,
     /// See [`Memory::pages_small_collections`].
     has_few_paged: AtomicBool,
     /// What cannot be spilled: the lowest usage since the sweep last completed a round.
@@ -198,6 +200,8 @@ pub(crate) struct Memory {
     refusing: AtomicBool,
     throttling: AtomicBool,
     sweep: Mutex<Sweep>,
+    /// Keeps two threads from evicting for the same excess. It is taken after the partition's lock.
+    eviction: Mutex<()>,
 }
 
 impl Memory {
@@ -212,6 +216,7 @@ impl Memory {
             peak_bytes: AtomicU64::new(0),
             page_bytes: AtomicU64::new(0),
             transfer_bytes: AtomicU64::new(0),
+            share_bits: AtomicU64::new(Share::NONE.bits()),
             has_few_paged: AtomicBool::new(true),
             unspillable_bytes: AtomicU64::new(0),
             target_bytes: AtomicU64::new(u64::MAX),
@@ -220,6 +225,7 @@ impl Memory {
             refusing: AtomicBool::new(false),
             throttling: AtomicBool::new(false),
             sweep: Mutex::default(),
+            eviction: Mutex::default(),
         };
         memory.set(limit);
         memory
@@ -406,8 +412,8 @@ impl Node {
         self.throttles_writes() && !self.memory.is_refusing() && (is_near_end || limit.is_beyond_refusal(used))
     }
 
-    /// Whether memory is far above the limit of `Spill` while the spill sweep sleeps. The sweep may have missed values that were
-    /// written during its last round; [`Node::restart_spill_sweep`] finds them.
+    /// Whether memory is far above the limit of `Spill` while the spill sweep sleeps. It sleeps through a small growth, whose values
+    /// [`Node::restart_spill_sweep`] finds.
     pub fn has_stopped_spilling(&self) -> bool {
         let (used, _) = self.memory_used_bytes();
         let rests = || self.memory.sweep.try_lock().is_some_and(|mut sweep| !sweep.is_awake(used));
@@ -423,6 +429,22 @@ impl Node {
     /// Restarts the spill sweep, although memory has not grown.
     pub fn restart_spill_sweep(&self) {
         *self.memory.sweep.lock() = Sweep::default();
+    }
+
+    /// The stored share at the last measurement. Keys that a split has moved out of it are no longer counted.
+    pub fn measured_share(&self) -> Share {
+        Share::from_bits(self.memory.share_bits.load(Ordering::Acquire))
+    }
+
+    /// Measures all partitions if a split has changed the share.
+    fn follow_share(&self) {
+        let keyspace = &self.keyspace;
+        let share =
+            if keyspace.checks_share() { keyspace.lock(CATALOG_PARTITION).stored_share() } else { Share::WHOLE };
+        if share != self.measured_share() {
+            keyspace.ids().for_each(|id| _ = keyspace.account_memory(&mut keyspace.lock(id)));
+            self.memory.share_bits.store(share.bits(), Ordering::Release);
+        }
     }
 
     /// Measures the memory of keys, values and tables. Cost: locks each partition.
@@ -486,6 +508,7 @@ impl Node {
     pub fn memory_turn(&self) -> Duration {
         self.spill_blobs();
         self.continue_paging();
+        self.follow_share();
         let limit = self.memory_limit();
         let mut used = self.measure_memory();
         let excess = excess_over(limit.data_bytes_max(), self.data_bytes());
@@ -506,6 +529,9 @@ impl Node {
                 }
             }
             used = self.measure_memory();
+        }
+        if let Some(mut sweep) = self.memory.sweep.try_lock() {
+            sweep.note_usage(used);
         }
         self.compact_some();
         if self.converting_bytes().is_none() {
@@ -655,7 +681,7 @@ impl Node {
     }
 
     /// Spills or evicts from each partition in turn, starting at a random one, until `excess` bytes are freed or no
-    /// victim is found. Returns the bytes freed.
+    /// victim is found. Returns the bytes freed, or `excess` if the data has come to fit otherwise.
     fn reclaim_by_samples(&self, limit: &MemoryLimit, excess: u64) -> u64 {
         // Among all partitions, most starts would lead to the first one of a shard, which would then lose even its newest keys.
         let ids: Vec<PartitionId> = self.keyspace.held_ids().collect();
@@ -667,9 +693,10 @@ impl Node {
             let id = ids[index as usize];
             looks += 1;
             let step = match limit.policy {
-                MemoryPolicy::Spill => self.spill_some(id, limit),
+                MemoryPolicy::Spill => Some(self.spill_some(id, limit)),
                 _ => self.evict_some(id, limit),
             };
+            let Some(step) = step else { return excess };
             fruitless = if step == 0 { fruitless + 1 } else { 0 };
             self.add_freed(&mut freed, step);
         }
@@ -702,7 +729,7 @@ impl Node {
 
     /// Spills the values of some chains at the sweep's cursor, and the jobs of their queues until `excess` bytes are freed.
     /// Returns the next cursor, the number of chains visited, at least one, and the bytes freed.
-    fn sweep_some(&self, sweep: &Sweep, excess: u64) -> (u64, usize, u64) {
+    fn sweep_some(&self, sweep: &mut Sweep, excess: u64) -> (u64, usize, u64) {
         let moment = self.moment();
         let mut partition = self.keyspace.lock(PartitionId(sweep.partition()));
         let (mut cursor, mut walked, mut keys, mut queues) = (sweep.cursor(), 0, Vec::new(), Vec::new());
@@ -719,6 +746,7 @@ impl Node {
             walked += 1;
         }
         let mut freed: u64 = keys.iter().map(|key| self.spill_one(&mut partition, sweep.db(), key, moment.now)).sum();
+        sweep.note_partition(partition.used_bytes().saturating_sub(partition.page_bytes()) as u64);
         let (id, garbage) = (partition.id(), partition.take_garbage());
         drop(partition);
         self.discard(garbage);
@@ -801,31 +829,36 @@ impl Node {
         bytes
     }
 
-    fn evict_some(&self, id: PartitionId, limit: &MemoryLimit) -> u64 {
+    /// Evicts some sampled keys, but only while the data exceeds the limit. Returns the bytes evicted, or `None` if it already fits.
+    fn evict_some(&self, id: PartitionId, limit: &MemoryLimit) -> Option<u64> {
         let moment = self.moment();
         let mut spare = Vec::new();
         let begin = Begin { db: DbId(0), now: moment.now, clock: moment.clock, no_touch: true };
         let tx = Tx::begin_command(&self.keyspace, &self.journal, &[id], || Needs::Leader, begin, &mut spare);
         // Only the leader evicts.
-        let Ok(mut tx) = tx else { return 0 };
-        let before = tx.data_bytes();
+        let Ok(mut tx) = tx else { return Some(0) };
+        let turn = self.memory.eviction.lock();
+        let exceeds = || 0 < excess_over(limit.data_bytes_max(), self.data_bytes());
+        tx.account_memory();
+        let (exceeded, mut freed) = (exceeds(), 0);
         let (mut count, dbs) =
             (0, tx.partition(id).map(|partition| victim_dbs(partition, limit.policy)).unwrap_or_default());
-        for _ in 0..VICTIMS_PER_LOCK {
+        for _ in (0..VICTIMS_PER_LOCK).take_while(|_| exceeds()) {
             let victim = tx.partition(id).and_then(|partition| self.victim(partition, &dbs, limit, &moment.clock));
             let Some((db, key)) = victim else { break };
             if self.keyspace.slot_locks.has_key(&key) {
                 continue;
             }
             tx.delete_physical(db, &key);
+            freed -= tx.account_memory();
             count += 1;
         }
-        let after = tx.data_bytes();
+        drop(turn);
         let mut garbage = Vec::new();
         self.serve_blocked(tx.commit(&mut garbage).ready);
         self.discard(garbage);
         self.counters.evicted.fetch_add(count, Ordering::Relaxed);
-        before.saturating_sub(after) as u64
+        exceeded.then_some(freed.max(0) as u64)
     }
 
     /// The best victim among a few random keys of each of `dbs`.

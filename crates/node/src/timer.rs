@@ -28,7 +28,7 @@ pub(crate) struct Timer {
 }
 
 impl Timer {
-    /// Other measurements leave out the partitions that a split has emptied.
+    /// Other measurements leave out the partitions outside the share, which can have libraries and rows of the catalog.
     fn count_all_if_due(&mut self, node: &Node, now_ns: u64) {
         if !node.is_main && self.count_due_ns <= now_ns && now_ns < self.active_until_ns {
             self.count_due_ns = now_ns + COUNT_ALL_EVERY.as_nanos() as u64;

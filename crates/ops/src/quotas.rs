@@ -7,7 +7,7 @@
 //! usage    count shard…
 //! shard    number count (row:bytes used)…      `row` is the quota's row in the catalog; a usage of 0 is left out
 //! ```
-//! The room that workers have lent a database is a further row, whose name ends with " loan".
+//! The room that workers have lent a database is a further row, whose name ends with " loan". The row "share" has the share that was measured.
 //!
 //! Deliberately not here: enforcing quotas (`engine::quotas`).
 //!
@@ -18,7 +18,7 @@ use base::codec::{put_bytes, put_varint};
 use base::{DbId, Reader, Truncated};
 use clients::failures::Failure;
 use engine::quotas::{Quota, QuotaKind};
-use keyspace::{Begin, Needs, Tx};
+use keyspace::{Begin, Needs, Share, Tx};
 use parking_lot::Mutex;
 use service::Server;
 use std::collections::BTreeMap;
@@ -32,6 +32,8 @@ const PAUSE_FACTOR: u32 = 20;
 const INTERVAL_MAX: Duration = Duration::from_secs(5);
 
 const LOAN_SUFFIX: &[u8] = b" loan";
+/// The row with the bits of the share that was measured. Earlier releases do not report it.
+const SHARE_ROW: &[u8] = b"share";
 
 /// The usage in one shard, by the catalog row of the quota.
 type ShardUsage = BTreeMap<Vec<u8>, u64>;
@@ -68,9 +70,24 @@ impl Usage {
         Ok(usage)
     }
 
-    /// The usage of a quota in all shards other than `except`.
-    fn sum(&self, quota: &Quota, except: Option<u32>) -> u64 {
-        self.sum_row(&quota.kind.row(&quota.name), |shard| Some(shard) != except)
+    /// The usage of a quota in all shards, or in those beside one shard with its share.
+    fn sum(&self, quota: &Quota, beside: Option<(u32, Share)>) -> u64 {
+        let doubled = if quota.database().is_some() { self.doubled_shards(beside) } else { Vec::new() };
+        let counts = |shard| beside.is_none_or(|(own, _)| own != shard) && !doubled.contains(&shard);
+        self.sum_row(&quota.kind.row(&quota.name), counts)
+    }
+
+    /// The shards whose keys another report, or the shard `beside`, may count as well. A parent's report from before a split
+    /// includes the keys of the child.
+    fn doubled_shards(&self, beside: Option<(u32, Share)>) -> Vec<u32> {
+        let shares = self.0.iter().filter_map(|(shard, rows)| Some((*shard, Share::from_bits(*rows.get(SHARE_ROW)?))));
+        let shares: Vec<(u32, Share)> = shares.collect();
+        let is_child_of =
+            |(child, part): (u32, Share), (parent, whole)| child != parent && part.may_be_copied_from(whole);
+        let is_doubled = |one: &(u32, Share)| {
+            beside.is_some_and(|own| is_child_of(own, *one)) || shares.iter().any(|other| is_child_of(*one, *other))
+        };
+        shares.iter().copied().filter(is_doubled).map(|(shard, _)| shard).collect()
     }
 
     fn sum_row(&self, row: &[u8], counts: impl Fn(u32) -> bool) -> u64 {
@@ -140,10 +157,14 @@ fn measure(main: &Arc<Server>) {
     let quotas = users.quotas().all();
     servers.push(Arc::clone(main));
     for server in &servers {
+        let share = server.node.measured_share();
         // A follower counts, too, because it may lead at any moment.
         server.node.keyspace.count_usage(users.quotas().database_bits());
-        if !server.must_forward() {
-            own.0.extend(measure_shard(server, &quotas).map(|rows| (server.shard(), rows)));
+        if !server.must_forward()
+            && let Some(mut rows) = measure_shard(server, &quotas)
+        {
+            rows.insert(SHARE_ROW.to_vec(), share.bits());
+            own.0.insert(server.shard(), rows);
         }
     }
     // A node has one loan for all its shards, so only the first of them reports it.
@@ -159,7 +180,8 @@ fn measure(main: &Arc<Server>) {
     for quota in &quotas {
         if let Some(db) = quota.database() {
             for server in &servers {
-                server.node.keyspace.usage.set_other_bytes(db, measured.all.sum(quota, Some(server.shard())));
+                let beside = (server.shard(), server.node.measured_share());
+                server.node.keyspace.usage.set_other_bytes(db, measured.all.sum(quota, Some(beside)));
             }
             let lent_bytes = measured.all.sum_row(&loan_row(quota), |shard| !measured.own.0.contains_key(&shard));
             users.quotas().review_loans(db, measured.all.sum(quota, None), lent_bytes);
@@ -204,5 +226,25 @@ pub(crate) fn read_metric(server: &Server, readings: &mut Readings, number: fn(&
     for quota in server.process.users.quotas().all() {
         let name = str::from_utf8(&quota.name).map_or_else(|_| quota.name.escape_ascii().to_string(), str::to_owned);
         readings.labelled(&format!("{}:{name}", quota.kind.name()), number(&quota) as f64);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn reports(shares: &[Share]) -> Usage {
+        let rows = |share: &Share| ShardUsage::from([(SHARE_ROW.to_vec(), share.bits())]);
+        Usage((0..).zip(shares.iter().map(rows)).collect())
+    }
+
+    #[test]
+    fn a_report_from_before_a_split_is_not_added_to_the_child() {
+        let parent = Share::of_database(DbId(1), true);
+        let (main, child) = (Share::WHOLE.without(parent), parent.upper_half());
+        assert_eq!(reports(&[main, parent, child]).doubled_shards(None), [2]);
+        assert_eq!(reports(&[main, parent]).doubled_shards(Some((2, child))), [1]);
+        assert_eq!(reports(&[main, parent]).doubled_shards(Some((2, Share::NONE))), [0, 1]);
+        assert!(reports(&[main, parent.without(child), child]).doubled_shards(Some((2, child))).is_empty());
     }
 }

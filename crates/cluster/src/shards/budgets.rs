@@ -1,16 +1,21 @@
 //! Divides the memory limits of a node among its replicas.
+//!
+//! During a split, the parent and the child both have the moving keys. The copies take memory, so they can make values spill. But they
+//! are not more data, so no key is evicted and no write is refused for them.
 
+use keyspace::Share;
 use node::{MemoryLimit, MemoryPolicy, Node};
 
 /// The part of `limit` for each of these replicas.
 pub(super) fn divide(limit: MemoryLimit, replicas: &[&Node]) -> Vec<MemoryLimit> {
     let measure = |figure: fn(&Node) -> u64| replicas.iter().map(|node| figure(node)).collect::<Vec<_>>();
+    // This comes first, so that no size is older than its share.
+    let has_copies = find_copies(&replicas.iter().map(|node| node.measured_share()).collect::<Vec<_>>());
     let used = measure(|node| node.memory_used_bytes().0);
     let unspillable = measure(Node::unspillable_bytes);
     let shares = match limit.policy {
         MemoryPolicy::Spill => budgets_above(limit.bytes_max, &used, &unspillable),
-        MemoryPolicy::NoEviction => fixed_budgets(limit.bytes_max, &measure(Node::data_bytes)),
-        _ => budgets_above(limit.bytes_max, &measure(Node::data_bytes), &measure(Node::unevictable_bytes)),
+        _ => data_budgets(limit, replicas, &has_copies),
     };
     let resident = budgets_above(limit.resident_bytes_max, &used, &unspillable);
     let refusal = fixed_budgets(limit.refusal_bytes, &used);
@@ -21,6 +26,24 @@ pub(super) fn divide(limit: MemoryLimit, replicas: &[&Node]) -> Vec<MemoryLimit>
         ..limit
     };
     (0..replicas.len()).map(part).collect()
+}
+
+/// For each share, whether its keys may be copies of another one's.
+fn find_copies(shares: &[Share]) -> Vec<bool> {
+    let others = |index: usize| shares[..index].iter().chain(&shares[index + 1..]);
+    (0..shares.len()).map(|index| others(index).any(|other| shares[index].may_be_copied_from(*other))).collect()
+}
+
+/// Divides the limit of a policy that evicts or refuses. A replica with copies gets none.
+fn data_budgets(limit: MemoryLimit, replicas: &[&Node], has_copies: &[bool]) -> Vec<u64> {
+    let counted = || replicas.iter().zip(has_copies).filter(|(_, has_copies)| !**has_copies);
+    let measure = |figure: fn(&Node) -> u64| counted().map(|(node, _)| figure(node)).collect::<Vec<_>>();
+    let mut shares = match limit.policy {
+        MemoryPolicy::NoEviction => fixed_budgets(limit.bytes_max, &measure(Node::data_bytes)),
+        _ => budgets_above(limit.bytes_max, &measure(Node::data_bytes), &measure(Node::unevictable_bytes)),
+    }
+    .into_iter();
+    has_copies.iter().map(|has_copies| if *has_copies { 0 } else { shares.next().unwrap_or(0) }).collect()
 }
 
 /// Divides `limit` among replicas that use `used` bytes. Each may use what the others leave, and an equal part in any case. If
@@ -71,6 +94,16 @@ mod tests {
         assert_eq!(budgets(90, &[10, 50, 70]), [40, 40, 40]);
         assert_eq!(budgets(90, &[200]), [90]);
         assert!(budgets(90, &[]).is_empty());
+    }
+
+    #[test]
+    fn a_child_has_copies_until_its_parent_has_given_up_the_keys() {
+        let parent = Share::of_database(base::DbId(1), true);
+        let (main, child) = (Share::WHOLE.without(parent), parent.upper_half());
+        assert_eq!(find_copies(&[Share::WHOLE, parent]), [false, true]);
+        assert_eq!(find_copies(&[main, parent, Share::NONE]), [false, false, true]);
+        assert_eq!(find_copies(&[main, parent, child]), [false, false, true]);
+        assert_eq!(find_copies(&[main, parent.without(child), child]), [false; 3]);
     }
 
     #[test]

@@ -54,12 +54,6 @@ impl Tx<'_> {
         self.parts.iter().map(|part| part.guard.used_bytes()).sum()
     }
 
-    /// As [`Tx::used_bytes`], with spilled values and all pages.
-    #[cold]
-    pub fn data_bytes(&self) -> usize {
-        self.parts.iter().map(|part| part.guard.sizes().data_bytes).sum()
-    }
-
     /// Updates the memory accounting of the locked partitions; see
     /// [`Keyspace::account_memory`](crate::Keyspace::account_memory).
     #[cold]

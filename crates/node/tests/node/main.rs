@@ -12,6 +12,7 @@
 //! | [`fatal`]    | a failed sync, or damage in the middle of a batch, stops the node, and is reported   |
 //! | [`inspected`] | `check` names what opening refuses, and opening accepts what `repair` leaves        |
 //! | [`key_files`] | a checkpoint writes only changes, and damage in it revives nothing                  |
+//! | [`memory`]   | the limit evicts no more than the excess, and overlooks no value                     |
 //! | [`merged`]   | a segment that cannot be read does not stop others from being merged                 |
 //! | [`fuzzy`]    | checkpoints written while commands run give, with the journal, the exact state       |
 //! | [`crash`]    | after a crash at any moment, nothing acknowledged is lost                            |
@@ -36,6 +37,7 @@ mod history;
 mod host;
 mod inspected;
 mod key_files;
+mod memory;
 mod merged;
 mod paged;
 mod queues;
