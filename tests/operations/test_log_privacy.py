@@ -37,7 +37,7 @@ def test_quoted_password_may_have_spaces(start_server, tmp_path):
 
 def test_error_in_an_acl_file_shows_no_password(start_server, tmp_path):
     (tmp_path / "users.acl").write_text("user ann on hunter2\nuser bob on >hunter2 +nosuch\n")
-    with pytest.raises(ServerDied, match=r"users.acl:1.*users.acl:2.*\+nosuch") as died:
+    with pytest.raises(ServerDied, match=r"users.acl:1: rule 2 of user 'ann'.*users.acl:2.*\+nosuch") as died:
         start_server("--aclfile", tmp_path / "users.acl")
     assert "hunter2" not in str(died.value)
 

@@ -1,7 +1,6 @@
 //! The syntax of the setting `users`.
 
-use crate::redact::REDACTED;
-use engine::acl::{Defaults, NamedUser, parse_users};
+use engine::acl::{Defaults, parse_users_for_log};
 use engine::table;
 use sha2::{Digest, Sha256};
 
@@ -14,7 +13,7 @@ pub fn as_file(lines: &str) -> String {
 pub fn check(text: &str, _current: &str) -> Result<String, String> {
     let lines: Vec<&str> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
     let lines = lines.join("\n");
-    parse("users", &as_file(&lines), Defaults { table: table(), all_channels: false })?;
+    parse_users_for_log("users", &as_file(&lines), Defaults { table: table(), all_channels: false })?;
     Ok(lines)
 }
 
@@ -28,22 +27,4 @@ pub(crate) fn line_of(values: &[String]) -> String {
         _ => value.clone(),
     };
     values.iter().map(rule).collect::<Vec<_>>().join(" ")
-}
-
-/// Parses an ACL file at startup.
-///
-/// # Errors
-/// As [`parse_users`], but fit for the log: a wrong rule is shown only if it cannot be a password.
-pub fn parse(source: &str, text: &str, defaults: Defaults) -> Result<Vec<NamedUser>, String> {
-    const BEFORE_RULE: &str = "applying operation '";
-    parse_users(source, text, defaults).map_err(|problems| {
-        let mut parts = problems.split(BEFORE_RULE);
-        let mut shown = parts.next().unwrap_or_default().to_owned();
-        for part in parts {
-            let (rule, rest) = part.rsplit_once("': ").unwrap_or((part, ""));
-            let is_permission = rule.starts_with(['+', '-', '~', '%', '&']) || rule.starts_with("db=");
-            shown.extend([BEFORE_RULE, if is_permission { rule } else { REDACTED }, "': ", rest]);
-        }
-        shown
-    })
 }

@@ -325,7 +325,7 @@ fn flags_of(matches: &ArgMatches) -> Vec<(SettingId, String)> {
 fn command(actions: &Actions, help: Help) -> Command {
     let mut root = with_settings(Command::new("larder"), help)
         .version(VERSION)
-        .about("A durable, Redis-compatible database in a single binary")
+        .about("A durable database with Redis's data types, queues and blobs in a single binary")
         .long_about(ABOUT)
         .after_help(examples(help))
         .subcommand_help_heading("Commands")
@@ -395,7 +395,8 @@ fn with_settings(command: Command, help: Help) -> Command {
 const COMMON_ONLY: &str = "These are the common flags. --help-all lists all.";
 
 const ABOUT: &str = "\
-Larder is a durable, Redis-compatible key-value database in a single binary. \
+Larder is a durable key-value database with Redis's data types, a message queue and a blob store in a single binary. \
+It speaks RESP, HTTP, AMQP and S3. \
 Every acknowledged write survives a process crash; --sync controls whether it also survives a power failure. \
 At the memory limit, values spill to disk and no data is lost.
 

@@ -5,11 +5,11 @@
 //! the server does not start, because it would enforce fewer rules.
 
 use crate::Server;
-use config::users::{as_file, parse as parse_users};
+use config::users::as_file;
 use config::{SettingId, Settings, text_file};
 use datadir::data_dir;
 use engine::acl::catalog::{Rows, USER, password_row, user_row};
-use engine::acl::{Defaults, NamedUser, User, Users, foreign_rules};
+use engine::acl::{Defaults, NamedUser, User, Users, foreign_rules, parse_users_for_log};
 use engine::table;
 use std::io::ErrorKind;
 use std::os::unix::fs::OpenOptionsExt;
@@ -180,11 +180,11 @@ fn parse_configured(settings: &Settings, all_channels: bool) -> Result<Option<Ve
             if !data_dir::holds_data(&settings.data_dir()) {
                 create_if_missing(&file)?;
             }
-            parse_users(&file, &read(&file)?, defaults).map(Some)
+            parse_users_for_log(&file, &read(&file)?, defaults).map(Some)
         }
         (true, false) => {
             warn_of_unknown_commands("users", &lines);
-            parse_users("users", &as_file(&lines), defaults).map(Some)
+            parse_users_for_log("users", &as_file(&lines), defaults).map(Some)
         }
     }
 }
@@ -285,7 +285,7 @@ mod tests {
         let users = load(&settings).expect("good users");
         assert_eq!(changed_setting(&users, &settings), None);
         users.begin_with(
-            parse_users("users", "user bob on >other", Defaults { table: table(), all_channels: false })
+            parse_users_for_log("users", "user bob on >other", Defaults { table: table(), all_channels: false })
                 .expect("a user"),
             b"x",
         );

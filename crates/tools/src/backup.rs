@@ -3,7 +3,6 @@
 use crate::remote::{ConnectOptions, Failure};
 use config::Loaded;
 use config::exit::Exit;
-use config::size::format_bytes;
 use std::io::{self, Write};
 use std::path::Path;
 use wire::value::Value;
@@ -32,11 +31,11 @@ fn print_result(out: &mut dyn Write, reply: &Value) -> Exit {
     let Value::Array(parts) = reply else { return Exit::Failed };
     let text = |at: usize| parts.get(at).and_then(Value::as_bytes).map(String::from_utf8_lossy).unwrap_or_default();
     let bytes = |at: usize| match parts.get(at) {
-        Some(Value::Integer(bytes)) => format_bytes(*bytes as u64),
-        _ => String::new(),
+        Some(Value::Integer(bytes)) => *bytes,
+        _ => 0,
     };
     let result: io::Result<()> =
-        writeln!(out, "{}: {} copied, {} shared with earlier files", text(1), bytes(3), bytes(5));
+        writeln!(out, "{}: {} bytes copied, {} bytes shared with earlier files", text(1), bytes(3), bytes(5));
     if let Some(Value::Integer(count)) = parts.get(7) {
         eprintln!(
             "larder: the backup lacks {count} blob files, which are lost or on no member that answers; the server's log names them"

@@ -42,7 +42,7 @@ use std::sync::Arc;
 /// A data directory that was restored.
 #[derive(Debug, Default)]
 pub struct Restored {
-    /// The state that it has, to complete "The directory is …".
+    /// The state that it has, to complete "Restored the directory …".
     pub state: String,
     pub was_member: bool,
     /// The shards other than 0.
@@ -105,7 +105,7 @@ pub fn restore(
     }
     let except =
         if restored.lost_blobs.is_empty() { "" } else { ", except for these blobs, which were damaged before" };
-    let _ = writeln!(text, "{dir} is {}{except}.", restored.state);
+    let _ = writeln!(text, "Restored {dir} {}{except}.", restored.state);
     if restored.was_member {
         text.push_str("It was a member of a cluster, and is now the only one of a new cluster.\n");
     }
@@ -207,7 +207,7 @@ fn not_a_catalog(source: &Path) -> Error {
 }
 
 fn restore_alone(backup: &Path, data_dir: &Path) -> Result<Restored, Error> {
-    let mut restored = Restored { state: format!("as {} was", backup.display()), ..Restored::default() };
+    let mut restored = Restored { state: format!("from the backup {}", backup.display()), ..Restored::default() };
     let (destination, has_list) = copy_backup(backup, data_dir, &mut restored)?;
     let expected = Expected { may_be_torn: verify::may_be_torn(backup, has_list), may_lack_blobs: has_list };
     finish(destination, read_manifest(backup)?, backup, expected, restored)
@@ -260,10 +260,10 @@ fn recover_by(plan: &Plan<'_>, until: Until, source: &Path, data_dir: &Path) -> 
         return if is_backup { restore_named(&base.dir, data_dir) } else { Err(refusal) };
     }
     let (time, state) = match until {
-        Until::Millisecond(time_ms) => (TimeMs(time_ms), format!("as the server was at {until}")),
+        Until::Millisecond(time_ms) => (TimeMs(time_ms), format!("to the state at {until}")),
         Until::Latest => {
             let second = base.taken.map_or(plan.until, |taken| taken.max(plan.until));
-            (TimeMs(i64::MAX), format!("as the server was at the end of its archive, {}", name_of(second)))
+            (TimeMs(i64::MAX), format!("to the end of the archive, {}", name_of(second)))
         }
     };
     let mut restored = Restored { state, ..Restored::default() };

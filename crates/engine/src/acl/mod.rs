@@ -45,7 +45,7 @@ pub use gate::{may_read_any_key, permit_inner, permit_keys, refusal_of};
 pub use log::{Entry, Log};
 pub use readable::ReadableKeys;
 pub use rows::{ACL, reply_saved, submit};
-pub use text::{NamedUser, parse_users, print_users};
+pub use text::{NamedUser, parse_users, parse_users_for_log, print_users};
 pub use user::{Defaults, RuleError, User};
 pub use users::{Account, DeniedCounts, Users, users_generation};
 pub use vhosts::{VHOST_PREFIX, pattern_in_vhost, split_vhost};

@@ -53,13 +53,30 @@ pub(crate) fn join_parentheses<R: AsRef<[u8]>>(rules: &[R]) -> Result<Vec<Vec<u8
 /// # Errors
 /// All errors, each with its line number, counted from 1.
 pub fn parse_users(source: &str, text: &str, defaults: Defaults) -> Result<Vec<NamedUser>, String> {
+    parse_lines(source, text, defaults, |_| true)
+}
+
+/// As [`parse_users`], but its errors show a wrong rule only if that cannot be a password.
+///
+/// # Errors
+/// The same.
+pub fn parse_users_for_log(source: &str, text: &str, defaults: Defaults) -> Result<Vec<NamedUser>, String> {
+    parse_lines(source, text, defaults, |rule| {
+        matches!(rule, [b'+' | b'-' | b'~' | b'%' | b'&', ..] | [b'd', b'b', b'=', ..])
+    })
+}
+
+/// Whether an error may show a rule.
+type MayShow = fn(&[u8]) -> bool;
+
+fn parse_lines(source: &str, text: &str, defaults: Defaults, may_show: MayShow) -> Result<Vec<NamedUser>, String> {
     let (mut users, mut problems): (Vec<NamedUser>, Vec<String>) = (Vec::new(), Vec::new());
     let mut names = HashSet::new();
     for (index, line) in text.lines().enumerate() {
         if line.trim().is_empty() {
             continue;
         }
-        match parse_line(line, &mut names, defaults) {
+        match parse_line(line, &mut names, defaults, may_show) {
             Ok(user) => users.push(user),
             Err(problem) => problems.push(format!("{source}:{}: {problem}", index + 1)),
         }
@@ -67,7 +84,12 @@ pub fn parse_users(source: &str, text: &str, defaults: Defaults) -> Result<Vec<N
     if problems.is_empty() { Ok(users) } else { Err(problems.join(". ")) }
 }
 
-fn parse_line<'t>(line: &'t str, names: &mut HashSet<&'t [u8]>, defaults: Defaults) -> Result<NamedUser, String> {
+fn parse_line<'t>(
+    line: &'t str,
+    names: &mut HashSet<&'t [u8]>,
+    defaults: Defaults,
+    may_show: MayShow,
+) -> Result<NamedUser, String> {
     let mut words = words_of(line.as_bytes());
     let (Some(b"user"), Some(name)) = (words.next(), words.next()) else {
         return Err("should start with user keyword followed by the username".to_owned());
@@ -83,6 +105,17 @@ fn parse_line<'t>(line: &'t str, names: &mut HashSet<&'t [u8]>, defaults: Defaul
     match User::new(defaults).changed(&rules, defaults) {
         Ok(user) => Ok((name.to_vec(), user)),
         Err(ChangeError::Unmatched(_)) => Err("Unmatched parenthesis in selector definition".to_owned()),
+        Err(ChangeError::Rule(rule, error)) if !may_show(&rule) => {
+            // A selector is joined from several words.
+            let is_first_word = |word: &&[u8]| words_of(&rule).next() == Some(*word);
+            let place =
+                rules.iter().position(is_first_word).map_or("a rule".to_owned(), |at| format!("rule {}", at + 1));
+            Err(format!(
+                "{place} of user '{shown}' is wrong: {}. It is not shown, because it may be a password. \
+                 Check its spelling; a password must begin with '>'",
+                error.text()
+            ))
+        }
         Err(ChangeError::Rule(rule, error)) => {
             Err(format!("Error in applying operation '{}': {}", String::from_utf8_lossy(&rule), error.text()))
         }

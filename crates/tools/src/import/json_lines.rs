@@ -57,7 +57,8 @@ pub(super) fn each_line<E>(
     let (mut input, mut offset, mut number) = (BufReader::new(input), 0, 0u64);
     loop {
         number += 1;
-        let invalid = |problem: Problem| failure(format!("has {problem} in line {number}"));
+        let invalid =
+            |problem: Problem| failure(format!("has {problem} in line {number}; correct or remove that line"));
         let mut line = Vec::new();
         if (&mut input).take(PART_BYTES as u64).read_until(b'\n', &mut line).map_err(unreadable)? == 0 {
             return Ok(());
@@ -117,7 +118,7 @@ fn key(line: &[u8]) -> Result<JsonKey, Problem> {
 fn parse(line: &[u8]) -> Result<Line, Problem> {
     let members: BTreeMap<String, &RawValue> = serde_json::from_slice(line).map_err(|_| "no complete JSON object")?;
     if members.keys().any(|name| !["db", "key", "type", "value", "state", "expires_ms"].contains(&name.as_str())) {
-        return Err("an unknown member");
+        return Err("a JSON member other than `db`, `key`, `type`, `value`, `state` and `expires_ms`");
     }
     let raw = |name: &str| members.get(name).map_or("null", |raw| raw.get());
     let member = |name: &str| serde_json::from_str::<Value>(raw(name)).map_err(|_| "a value that is not valid JSON");
@@ -135,7 +136,7 @@ fn parse(line: &[u8]) -> Result<Line, Problem> {
         Some("zset") => sorted_set(raw("value"))?,
         Some("stream") => Object::Stream(stream(&member("value")?, &member("state")?)?),
         Some("job") => return job(count(&member("db")?)?, text(&member("key")?)?, &member("value")?).map(Line::Job),
-        _ => return Err("an unknown type"),
+        _ => return Err("a `type` other than string, list, set, hash, zset, stream, json, bloom and job"),
     };
     let (db, name) = (count(&member("db")?)?, text(&member("key")?)?);
     Ok(Line::Key(JsonKey { db, name, expires: optional(&member("expires_ms")?, time)?, object, part: Part::WHOLE }))
@@ -158,7 +159,7 @@ fn job(db: u64, queue: Vec<u8>, value: &Value) -> Result<JsonJob, Problem> {
     const OTHER_MEMBERS: [&str; 7] = ["body", "id", "state", "error", "attempts", "expires_ms", "max_backoff"];
     let is_known = |name: &str| OTHER_MEMBERS.contains(&name) || OPTIONS.iter().any(|(known, ..)| *known == name);
     if !value.as_object().ok_or("an invalid job")?.keys().all(|name| is_known(name)) {
-        return Err("an unknown member");
+        return Err("a job with a JSON member that `larder export` does not write");
     }
     let mut options = Vec::new();
     for (name, word, operand) in OPTIONS {

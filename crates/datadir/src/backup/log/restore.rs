@@ -243,7 +243,7 @@ impl<'s> LogInventory<'s> {
             let damage = self.chains.last().and_then(|chain| chain.damage.clone());
             return damage.map_or(Ok(None), |damage| Err(Error::Damaged(damage)));
         };
-        let state = format!("as the server was at {until}");
+        let state = format!("to the state at {until}");
         Ok(Some(Choice { base: base.clone(), time: TimeMs(time_ms), state, gap: None }))
     }
 
@@ -279,7 +279,7 @@ impl<'s> LogInventory<'s> {
                 other.stream,
             )));
         }
-        let state = format!("as the server was at the end of its archive, {second}");
+        let state = format!("to the end of the archive, {second}");
         let dir = self.storage.locate(&base.name);
         let gap =
             found.is_none().then(|| format!("no archive continues {}, so later writes are missing", dir.display()));
@@ -436,7 +436,7 @@ impl<'s> LogInventory<'s> {
 /// Restores the backup `name` in a bucket, without later writes. An empty name is the bucket's prefix itself.
 pub fn restore_alone(storage: &Storage, name: &str, data_dir: &Path) -> Result<Restored, Error> {
     let source = if name.is_empty() { storage.root().to_owned() } else { storage.locate(name) };
-    let mut restored = Restored { state: format!("as {} was", source.display()), ..Restored::default() };
+    let mut restored = Restored { state: format!("from the backup {}", source.display()), ..Restored::default() };
     let (destination, manifest) = fetch_backup(storage, name, data_dir, &mut restored)?;
     finish(destination, manifest, &source, EXPECTED, restored)
 }
