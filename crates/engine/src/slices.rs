@@ -148,6 +148,8 @@ pub enum Slice {
     /// run again without [`Session::takes_slices`](crate::Session::takes_slices), and must keep doing so until it has
     /// finished. Otherwise a value that does not fit memory would be read and begun again for ever.
     Changed,
+    /// A page cannot be read. The whole reply has been removed from the buffer. The command may run again after a repair.
+    Unreadable(ReadError),
     /// A page has become unreadable since a part of the reply was sent. The connection must be closed.
     Broken(ReadError),
 }
@@ -242,10 +244,14 @@ impl Begun {
     ) -> Slice {
         let Scratch { effects, garbage, apart, memory, .. } = scratch;
         let mut reply = Reply::with_apart(out, self.protocol, apart).limited(memory, !self.is_sent);
-        // After a damaged page, the command runs again, and replies with the error.
         let written = if let Some((_, revealed)) = self.excerpt {
             match self.write_excerpt(&mut reply) {
                 Err(error) if self.is_sent => return Slice::Broken(error),
+                Err(error @ ReadError::Journal(_)) => {
+                    reply.rewind(self.start);
+                    return Slice::Unreadable(error);
+                }
+                // A snapshot has replaced the journal.
                 written => written.ok().map(|is_last| (is_last, revealed)),
             }
         } else {

@@ -598,7 +598,7 @@ impl Executor {
 
     /// Writes the rest of a reply slice by slice. Other tasks run before each slice, and that time does not count as
     /// the command's. Returns `None` if the key changed: then the command must run again, and takes no slices until it
-    /// has finished. A long reply from pages is sent meanwhile, and `start` is then 0.
+    /// has finished. It also runs again after a damaged page was repaired. A long reply from pages is sent meanwhile, and `start` is then 0.
     #[cold]
     async fn finish_slices(
         &mut self,
@@ -637,6 +637,18 @@ impl Executor {
                     self.session.forget_caching();
                     let (flow, verdict) = (Flow::Done, Verdict::Answered);
                     return Ok(Some(Ran::Done { flow, revealed, wrote: false, verdict }));
+                }
+                Slice::Unreadable(error) => {
+                    self.scratch.lookups = Lookups::default();
+                    if Box::pin(Arc::clone(&self.server.node).await_next_repair()).await {
+                        *moment = self.moment();
+                        return Ok(None);
+                    }
+                    tracing::error!(%error, "cannot read a page from disk");
+                    self.session.forget_caching();
+                    self.reply_error(engine::Error::Unreadable.reply());
+                    let (flow, revealed) = (Flow::Done, self.session.revealed);
+                    return Ok(Some(Ran::Done { flow, revealed, wrote: false, verdict: Verdict::Refused }));
                 }
                 Slice::Broken(error) => {
                     tracing::error!(%error, "cannot read a page for a reply that is being sent; connection closed");

@@ -314,7 +314,7 @@ impl Node {
                     self.sliced.finished += 1;
                     return true;
                 }
-                Slice::Changed => {
+                Slice::Changed | Slice::Unreadable(_) => {
                     self.sliced.changed += 1;
                     return false;
                 }
