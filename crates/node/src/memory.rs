@@ -188,6 +188,8 @@ pub(crate) struct Memory {
     transfer_bytes: AtomicU64,
     /// The bits of [`Node::measured_share`].
     share_bits: AtomicU64,
+    /// When that last changed, by `env::monotonic_ns`.
+    share_changed_ns: AtomicU64,
     /// See [`Memory::pages_small_collections`].
     has_few_paged: AtomicBool,
     /// What cannot be spilled: the lowest usage since the sweep last completed a round.
@@ -217,6 +219,7 @@ impl Memory {
             page_bytes: AtomicU64::new(0),
             transfer_bytes: AtomicU64::new(0),
             share_bits: AtomicU64::new(Share::NONE.bits()),
+            share_changed_ns: AtomicU64::new(0),
             has_few_paged: AtomicBool::new(true),
             unspillable_bytes: AtomicU64::new(0),
             target_bytes: AtomicU64::new(u64::MAX),
@@ -436,6 +439,11 @@ impl Node {
         Share::from_bits(self.memory.share_bits.load(Ordering::Acquire))
     }
 
+    /// How long [`Node::measured_share`] has been the same.
+    pub fn share_age(&self) -> Duration {
+        Duration::from_nanos(env::monotonic_ns().saturating_sub(self.memory.share_changed_ns.load(Ordering::Relaxed)))
+    }
+
     /// Measures all partitions if a split has changed the share.
     fn follow_share(&self) {
         let keyspace = &self.keyspace;
@@ -443,6 +451,7 @@ impl Node {
             if keyspace.checks_share() { keyspace.lock(CATALOG_PARTITION).stored_share() } else { Share::WHOLE };
         if share != self.measured_share() {
             keyspace.ids().for_each(|id| _ = keyspace.account_memory(&mut keyspace.lock(id)));
+            self.memory.share_changed_ns.store(env::monotonic_ns(), Ordering::Relaxed);
             self.memory.share_bits.store(share.bits(), Ordering::Release);
         }
     }

@@ -5,12 +5,17 @@
 
 use keyspace::Share;
 use node::{MemoryLimit, MemoryPolicy, Node};
+use std::time::Duration;
+
+/// A parent's replica has this long to delete the keys of an activated child. After a rescue, two shares can overlap for good.
+const OVERLAP_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// The part of `limit` for each of these replicas.
 pub(super) fn divide(limit: MemoryLimit, replicas: &[&Node]) -> Vec<MemoryLimit> {
     let measure = |figure: fn(&Node) -> u64| replicas.iter().map(|node| figure(node)).collect::<Vec<_>>();
     // This comes first, so that no size is older than its share.
-    let has_copies = find_copies(&replicas.iter().map(|node| node.measured_share()).collect::<Vec<_>>());
+    let has_copies =
+        find_copies(&replicas.iter().map(|node| (node.measured_share(), node.share_age())).collect::<Vec<_>>());
     let used = measure(|node| node.memory_used_bytes().0);
     let unspillable = measure(Node::unspillable_bytes);
     let shares = match limit.policy {
@@ -28,10 +33,13 @@ pub(super) fn divide(limit: MemoryLimit, replicas: &[&Node]) -> Vec<MemoryLimit>
     (0..replicas.len()).map(part).collect()
 }
 
-/// For each share, whether its keys may be copies of another one's.
-fn find_copies(shares: &[Share]) -> Vec<bool> {
-    let others = |index: usize| shares[..index].iter().chain(&shares[index + 1..]);
-    (0..shares.len()).map(|index| others(index).any(|other| shares[index].may_be_copied_from(*other))).collect()
+/// For each share and its age, whether its keys may be copies of another one's.
+fn find_copies(shares: &[(Share, Duration)]) -> Vec<bool> {
+    let has_copies = |(index, &(share, age)): (usize, &(Share, Duration))| {
+        let mut others = shares[..index].iter().chain(&shares[index + 1..]);
+        (share == Share::NONE || age < OVERLAP_TIME_MAX) && others.any(|(other, _)| share.may_be_copied_from(*other))
+    };
+    shares.iter().enumerate().map(has_copies).collect()
 }
 
 /// Divides the limit of a policy that evicts or refuses. A replica with copies gets none.
@@ -100,10 +108,12 @@ mod tests {
     fn a_child_has_copies_until_its_parent_has_given_up_the_keys() {
         let parent = Share::of_database(base::DbId(1), true);
         let (main, child) = (Share::WHOLE.without(parent), parent.upper_half());
-        assert_eq!(find_copies(&[Share::WHOLE, parent]), [false, true]);
-        assert_eq!(find_copies(&[main, parent, Share::NONE]), [false, false, true]);
-        assert_eq!(find_copies(&[main, parent, child]), [false, false, true]);
-        assert_eq!(find_copies(&[main, parent.without(child), child]), [false; 3]);
+        let found = |shares: &[Share], age| find_copies(&shares.iter().map(|share| (*share, age)).collect::<Vec<_>>());
+        assert_eq!(found(&[Share::WHOLE, parent], Duration::ZERO), [false, true]);
+        assert_eq!(found(&[main, parent, Share::NONE], OVERLAP_TIME_MAX), [false, false, true]);
+        assert_eq!(found(&[main, parent, child], Duration::ZERO), [false, false, true]);
+        assert_eq!(found(&[main, parent.without(child), child], Duration::ZERO), [false; 3]);
+        assert_eq!(found(&[main, parent, parent], OVERLAP_TIME_MAX), [false; 3], "after a rescue");
     }
 
     #[test]
