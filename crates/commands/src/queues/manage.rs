@@ -52,7 +52,7 @@ pub static COMMANDS: &[Spec] = &[
         arity: Arity::AtLeast(4),
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST).and(Flags::MOVABLEKEYS),
         keys: Keys::OneAndBehind { words: &["DEADTO"], from: 2, options: SETTINGS },
-        summary: "Sets the default job options of a queue. 0 or an empty name unsets an option.",
+        summary: "Sets the default job options of a queue. 0 or an empty name unsets an option, but RETRY 0 delivers jobs at most once.",
         syntax: "queue [RETRY seconds] [TTL seconds] [MAXLEN count] [ATTEMPTS count] [BACKOFF seconds] \
                  [MAXBACKOFF seconds] [RESULT seconds] [DEADTO dead-queue]",
         handler: set,
