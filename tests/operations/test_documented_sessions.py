@@ -8,7 +8,6 @@ data must survive that.
 import os
 import re
 import shutil
-import subprocess
 import sys
 
 import pytest
@@ -16,6 +15,7 @@ import pytest
 from tests.harness import LARDER, ROOT, Server, StartServer, wait_until
 from tests.harness.compat import follow_redirects
 from tests.harness.dev import DevServer, dev
+from tests.harness.examples import BLOCK, repeat_prompt, repeat_shell
 from tests.harness.programs import run_program
 
 PAGES = (
@@ -27,41 +27,6 @@ PAGES = (
     "docs/blobs.md",
     "docs/hustdb.md",
 )
-PROMPT = re.compile(r"^127\.0\.0\.1:6379(?:\(TX\))?> ", re.MULTILINE)
-BLOCK = re.compile(r"```(?:text|console)\n((?:127\.0\.0\.1:6379> |\$ (?:redis-cli|larder cli|curl) ).*?)```", re.DOTALL)
-# What differs from run to run: ids of stream entries, and the date of a response.
-CHANGING = ((r"\d{13}-\d", "ID"), (r"(?m)^date: .*$", "date"))
-
-
-def plain(replies: str) -> list[str]:
-    """Returns the non-empty lines of the output, with run-dependent values replaced."""
-    for pattern, name in CHANGING:
-        replies = re.sub(pattern, name, replies)
-    return [line.rstrip() for line in replies.splitlines() if line.strip()]
-
-
-def output(command: list[str], typed: str = "", path: str = os.environ["PATH"]) -> str:
-    """What a program prints, given what is typed."""
-    return subprocess.run(
-        command, input=typed, capture_output=True, text=True, timeout=60, check=False, cwd=ROOT, env={"PATH": path}
-    ).stdout
-
-
-def repeat_prompt(block: str, port: int) -> None:
-    """Types the commands of one session at the prompt, and compares the answers."""
-    steps = [step.partition("\n") for step in PROMPT.split(block)[1:]]
-    typed = "".join(f"{command}\n" for command, _, _ in steps)
-    replies = output([str(LARDER.resolve()), "cli", "--no-raw", "-p", str(port)], typed)
-    assert plain(replies) == plain("".join(wanted for _, _, wanted in steps))
-
-
-def repeat_shell(block: str, ports: dict[str, str], path: str) -> None:
-    """Runs the commands of a shell one by one, and compares what each prints."""
-    for step in re.split(r"(?m)^\$ ", block)[1:]:
-        command, _, wanted = step.partition("\n")
-        assert any(printed in command for printed in ports), f"{command} does not use the server under test"
-        command = re.sub("|".join(ports), lambda printed: ports[printed[0]], command)
-        assert (command, plain(output(["/bin/bash", "-c", command], path=path))) == (command, plain(wanted))
 
 
 @pytest.mark.crash
