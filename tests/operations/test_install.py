@@ -14,6 +14,7 @@ import tempfile
 import pytest
 
 from tests.harness import LARDER, ROOT, Connection, free_port, wait_until
+from tests.harness.examples import write_files
 from tests.harness.nodejs import NODE, node_program
 from tests.harness.outsider import Outsider, outsider
 from tests.harness.programs import run_program
@@ -26,6 +27,7 @@ DIST = TARGET / "dist"
 NOBODY = 65534
 ADDRESS_UNAVAILABLE = 7
 READY_S_MAX = 60
+RECIPE = "docs/recipes/application-tests.md"
 # Runs a script in an overlay of this system whose changes stay in memory.
 SCRATCH = """
 set -e
@@ -70,8 +72,8 @@ def test_it_is_empty(larder, kind):
         assert channel.queue_declare("work").method.message_count == 0
         channel.basic_publish("", "work", b"job")
     s3 = boto3.client("s3")
-    assert s3.meta.endpoint_url == larder.s3_url and s3.list_objects_v2(Bucket="given")["KeyCount"] == 0
-    s3.put_object(Bucket="given", Key="a", Body=bytes(100_000))
+    assert s3.meta.endpoint_url == larder.s3_url and s3.list_objects_v2(Bucket="invoices")["KeyCount"] == 0
+    s3.put_object(Bucket="invoices", Key="a", Body=bytes(100_000))
 """
 HANGING_TEST = "import time\ndef test_it_hangs(larder):\n    open('started', 'w').close()\n    time.sleep(600)\n"
 HANGING_SCRIPT = "require('larder-server').start().then(() => setInterval(() => fs.writeFileSync('started', ''), 10))"
@@ -134,11 +136,6 @@ def test_debian_package_installs_and_purge_keeps_the_data(dist: pathlib.Path):
         run_program("unshare", "--mount", "--pid", "--fork", "--kill-child", "sh", "-c", whole, timeout=600)
 
 
-def example(language: str) -> str:
-    (text,) = re.findall(rf"(?s)```{language}\n(.*?)```", (ROOT / "docs/development.md").read_text())
-    return text
-
-
 def leftovers(user: Outsider) -> list[object]:
     return [*user.processes(), *user.temporary.glob("larder*")]
 
@@ -163,11 +160,11 @@ def test_the_wheel_gives_each_worker_of_pytest_a_server(dist: pathlib.Path):
         user.run(user.python(), "-m", "venv", "--without-pip", "venv")
         user.run("venv/bin/python", "-m", "pip", "install", "--no-index", "--disable-pip-version-check", wheel)
         assert user.run("venv/bin/larder", "version").startswith("larder ")
-        (user.home / "pytest.ini").write_text("[pytest]\ntestpaths = test_*.py\nlarder_flags = --s3-buckets given\n")
-        (user.home / "test_example.py").write_text(example("python"))
+        write_files(RECIPE, user.home)
         (user.home / "test_isolation.py").write_text(PYTHON_TESTS)
         (user.home / "hanging.py").write_text(HANGING_TEST)
-        assert "5 passed" in user.run("venv/bin/python", "-m", "pytest", "--numprocesses", 2)
+        tests = ("test_shop.py", "test_isolation.py")
+        assert "6 passed" in user.run("venv/bin/python", "-m", "pytest", "--numprocesses", 2, *tests)
         assert leftovers(user) == []
         assert_a_kill_leaves_nothing(user, "venv/bin/python", "-m", "pytest", "hanging.py")
 
@@ -189,7 +186,7 @@ def test_the_npm_package_gives_each_test_file_a_server(dist: pathlib.Path):
         assert user.run("node_modules/.bin/larder", "version").startswith("larder ")
         copy_node_packages(user.home / "node_modules", "redis", "amqplib", "aws4fetch")
         shutil.copy(tests, user.home / "packaged.test.mjs")
-        (user.home / "example.test.mjs").write_text(example("js"))
+        write_files(RECIPE, user.home)
         assert "# pass 4" in user.run(node, "--test", "--test-reporter=tap", "--test-concurrency=2")
         assert leftovers(user) == []
         # A server that nobody stops does not keep its process alive.
