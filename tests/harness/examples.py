@@ -1,16 +1,13 @@
 """Extracts the examples from the pages of the manual, and repeats their sessions."""
 
-import os
 import re
-import subprocess
 from pathlib import Path
 
-from tests.harness.paths import LARDER, ROOT
+from tests.harness.paths import ROOT
+from tests.harness.sessions import PROMPT, output, type_at_prompt
 
 # A code block whose first line is a comment with the name of a file.
 FILE = re.compile(r"```\w+\n((?:#|//) ([\w.]+\.\w+)\n.*?)```", re.DOTALL)
-PROMPT = re.compile(r"^127\.0\.0\.1:6379(?:\[\d+\])?(?:\(TX\))?> ", re.MULTILINE)
-BLOCK = re.compile(r"```(?:text|console)\n((?:127\.0\.0\.1:6379> |\$ (?:redis-cli|larder cli|curl) ).*?)```", re.DOTALL)
 # What differs from run to run: ids of stream entries, and the date of a response.
 CHANGING = ((r"\d{13}-\d", "ID"), (r"(?m)^date: .*$", "date"))
 
@@ -33,18 +30,10 @@ def plain(replies: str) -> list[str]:
     return [line.rstrip() for line in replies.splitlines() if line.strip()]
 
 
-def output(command: list[str], typed: str = "", path: str = os.environ["PATH"]) -> str:
-    """What a program prints, given what is typed."""
-    return subprocess.run(
-        command, input=typed, capture_output=True, text=True, timeout=60, check=False, cwd=ROOT, env={"PATH": path}
-    ).stdout
-
-
 def repeat_prompt(block: str, port: int) -> None:
     """Types the commands of one session at the prompt, and compares the answers."""
     steps = [step.partition("\n") for step in PROMPT.split(block)[1:]]
-    typed = "".join(f"{command}\n" for command, _, _ in steps)
-    replies = output([str(LARDER.resolve()), "cli", "--no-raw", "-p", str(port)], typed)
+    replies = type_at_prompt([command for command, _, _ in steps], port)
     assert plain(replies) == plain("".join(wanted for _, _, wanted in steps))
 
 

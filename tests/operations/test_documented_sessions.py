@@ -15,8 +15,9 @@ import pytest
 from tests.harness import LARDER, ROOT, Server, StartServer, wait_until
 from tests.harness.compat import follow_redirects
 from tests.harness.dev import DevServer, dev
-from tests.harness.examples import BLOCK, repeat_prompt, repeat_shell
+from tests.harness.examples import repeat_prompt, repeat_shell
 from tests.harness.programs import run_program
+from tests.harness.sessions import BLOCK
 
 PAGES = (
     "README.md docs/tour.md",
