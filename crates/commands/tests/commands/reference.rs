@@ -14,7 +14,7 @@ const HEAD: &str = "\
      UPDATE_GOLDEN=1 cargo test -p commands --test commands reference rewrites it. -->
 
 All commands of this release. *Since* is the release of Redis (or Valkey) that introduced a command. Commands marked
-**w** may write.
+**w** may write. [Larder's own commands](reference/README.md) have a reference with replies, errors and examples.
 ";
 
 fn reference() -> String {
