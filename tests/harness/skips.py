@@ -56,6 +56,12 @@ NOT_RUN = (
         applies=not shutil.which("micromamba"),
     ),
     NotRun(
+        "mdBook, which is installed only with micromamba",
+        "mdbook",
+        ("operations/test_book.py::*",),
+        applies=not shutil.which("micromamba"),
+    ),
+    NotRun(
         "root on a machine with loop devices and FUSE",
         r"\broot\b|loop devices|FUSE|namespace|open files|separate file system",
         ("*",),
