@@ -13,9 +13,14 @@ from tests.harness import Http, Server, wait_until
 from tests.harness.broker import open_channel
 from tests.harness.console import Console, answer, press
 from tests.harness.console_actions import expect_notice, show_all
+from tests.harness.resp import encode
 from tests.harness.shards import detach
 
 ODD = "a/b %2F?#&<img src=x onerror=hacked=1> ü"
+RUN_ONE_JOB = """
+redis.call('ADDJOB', KEYS[1], 'x', 0)
+return redis.call('ACKJOB', redis.call('GETJOB', 'NOHANG', 'FROM', KEYS[1])[1][2])
+"""
 
 
 @pytest.fixture(scope="module")
@@ -165,7 +170,43 @@ def test_the_health_report_decides_which_queues_are_stuck(console, request):
         for number in range(20):
             server.call("ADDJOB", f"more:{number}", "x", 0)
         expect(summary).to_have_text("22 queues. At least 20 are stuck.")
-        expect(states.last).to_have_text("Jobs are waiting")
+        expect(states.last).to_have_text("No active workers")
+
+
+def test_the_state_says_whether_a_queue_is_served(console, request):
+    server = console.server
+    request.addfinalizer(lambda: server.call("CONFIG", "SET", "health-queue-wait", 60))
+    server.call("CONFIG", "SET", "health-queue-wait", 3600)
+    server.call("ADDJOB", "unserved", "x", 0)
+    server.call("ADDJOB", "drained", "x", 0, "DELAY", 9000)
+    # The delayed job keeps the counters of a queue that has no waiting or running job at any reading.
+    server.call("ADDJOB", "quick", "x", 0, "DELAY", 9000)
+    with open_channel(server) as channel, server.connect() as worker:
+        for name in ("backlog", "consumed", "unused"):
+            channel.queue_declare(name, durable=True)
+        channel.basic_publish("", "backlog", b"x")
+        channel.basic_consume("consumed", lambda *_: None)
+        with console.page("queues") as page:
+
+            def cells(name):
+                return page.get_by_role("row").filter(has=page.get_by_role("link", name=name, exact=True)).locator("td")
+
+            def is_active_after_a_job() -> bool:
+                assert server.call("EVAL", RUN_ONE_JOB, 1, "quick") == 1
+                return cells("quick").first.text_content() == "Active"
+
+            states = {"unserved": "No active workers", "backlog": "No consumers", "quick": "1 delayed job"}
+            for name, state in (states | {"consumed": "Keeping up", "unused": "Empty"}).items():
+                expect(cells(name).first).to_have_text(state)
+            # The worker waits for the queue before its last job is removed, so the queue never leaves the list.
+            worker.send(encode("GETJOB", "FROM", "drained"))
+            wait_until(lambda: stat(server, "drained")["blocked"] == 1, "the worker waits")
+            server.call("QPURGE", "drained")
+            wait_until(is_active_after_a_job, "the queue is active")
+            expect(cells("drained").first).to_have_text("Keeping up")
+            # An empty queue has no counters, so its rates are unknown.
+            expect(cells("consumed").last).to_have_text("")
+            expect(cells("unserved").last).to_have_text("0")
 
 
 def test_a_queue_without_statistics_is_not_shown_as_idle(console):

@@ -1,4 +1,4 @@
-// The Queues page: the list of queues with their status, and one queue.
+// The Queues page: the list of queues with their state (queue_state.js), and one queue.
 //
 //   #/queues/NAME         one queue        queue_jobs.js, queue_publish.js
 //   #/queues//exchanges   the diagram      queue_exchanges.js, queue_topology.js
@@ -16,11 +16,12 @@ import { exchanges, routesOf } from "./queue_exchanges.js";
 import { jobList } from "./queue_jobs.js";
 import { addJob, publishCommand, publishMessage } from "./queue_publish.js";
 import { sectionHeader } from "./queue_sections.js";
+import { nextFlow, stateOf } from "./queue_state.js";
 import { fieldText, readTopology } from "./queue_topology.js";
 import { all, may, ServerError, run, selected } from "./server.js";
 
-/** The previous QSTAT reply of each queue, for computing rates. */
-const before = new Map();
+/** What the earlier readings of each queue have shown. */
+const flows = new Map();
 
 /** The names of all queues. */
 async function names() {
@@ -37,34 +38,23 @@ async function names() {
 /** An empty queue is deleted, and comes back with its next job. Until then, it is shown so. */
 const EMPTY = { len: 0, leased: 0, delayed: 0, dead: 0, age: 0, blocked: 0, "jobs-in": 0, "jobs-out": 0, "jobs-done": 0, "jobs-died": 0, pause: "none" };
 
-async function stats(found, signal) {
-  const [replies, health] = await Promise.all([all(found.map((name) => ["QSTAT", name]), signal), currentHealth()]);
-  const [now, stuck] = [Date.now(), stuckQueues(health, selected.db)];
+/** The statistics of these queues, the most urgent first. `declared` has the AMQP queues among them, by their paths. */
+async function stats(found, declared) {
+  const [replies, health] = await Promise.all([all(found.map((name) => ["QSTAT", name])), currentHealth()]);
+  const now = Date.now();
+  const stuck = stuckQueues(health, selected.db);
   const fieldsOf = (reply) => (reply instanceof ServerError ? { refusal: reply.message } : reply);
-  return found.map((name, index) => ({ ...EMPTY, ...fieldsOf(replies[index]), name })).map((stat) => {
-    const key = pathOf(stat.name);
-    const old = before.get(`${selected.db}/${key}`);
-    const seconds = old && (now - old.now) / 1000;
-    const rate = (field) => (old && seconds < 60 && stat[field] >= old[field] ? (stat[field] - old[field]) / seconds : null);
-    const rates = seconds > 1 || !old ? { in: rate("jobs-in"), out: rate("jobs-out"), failed: rate("jobs-died") } : old.rates;
-    if (!old || seconds > 1) before.set(`${selected.db}/${key}`, { ...stat, now, rates });
-    return { ...stat, key, rates, state: stateOf(stat, stuck.paths.has(key), stuck.isComplete) };
+  return found.map((name, index) => {
+    const key = pathOf(name);
+    const stat = { ...EMPTY, ...fieldsOf(replies[index]), name, key, declared: declared.get(key) };
+    const flow = nextFlow(flows.get(`${selected.db}/${key}`), stat, now);
+    flows.set(`${selected.db}/${key}`, flow);
+    return { ...stat, flow, state: stateOf(stat, flow, { isListed: stuck.paths.has(key), isComplete: stuck.isComplete }) };
   }).sort((one, other) => other.state.weight - one.state.weight || other.len - one.len || (one.key < other.key ? -1 : 1));
 }
 
-/** What is wrong with a queue, in words. The server's health report decides whether it is stuck. */
-function stateOf(stat, isReportedStuck, isReportComplete) {
-  if (stat.refusal) return { weight: 5, kind: "bad", text: `Unknown: ${stat.refusal}`, mayBeStuck: true };
-  const paused = { in: "Paused: not accepting jobs", out: "Paused: not delivering jobs", all: "Paused" }[stat.pause];
-  // The report is a few seconds older than the statistics.
-  const isWaiting = stat.len > 0 && stat.pause !== "out" && stat.pause !== "all";
-  if (isWaiting && isReportedStuck) return { weight: 4, kind: "bad", text: stat.blocked + stat.leased > 0 ? "Stuck" : "Stuck: no active workers", isStuck: true };
-  const mayBeStuck = isWaiting && !isReportComplete;
-  if (stat.dead > 0) return { weight: 3, kind: "bad", text: some(stat.dead, "dead job"), mayBeStuck };
-  if (paused) return { weight: 2, kind: "watch", text: paused, mayBeStuck };
-  if (mayBeStuck) return { weight: 1, kind: "", text: "Jobs are waiting", mayBeStuck };
-  return { weight: 0, kind: "good", text: stat.len + stat.leased > 0 ? "Active" : "Idle" };
-}
+/** The declared queues of these virtual hosts, by their paths. */
+const declaredIn = (vhosts) => new Map(vhosts.flatMap((vhost) => vhost.queues.map((one) => [pathOf(one.key), one])));
 
 /** A sentence about the stuck queues among these. It is empty if nothing is known. */
 function stuckSentence(found) {
@@ -92,14 +82,17 @@ async function tryTopology(...lists) {
   }
 }
 
-/** The statistics of all queues. A declared queue without messages has no key, so QSCAN does not find it. */
-async function allStats() {
+/**
+ * The statistics of all queues. An empty queue has no key, so QSCAN does not find it. It is listed if it is declared, or if it
+ * is among the `listed` ones and a worker waits for it.
+ */
+async function allStats(listed) {
   const [stored, { vhosts, problem }] = await Promise.all([names(), tryTopology("queues")]);
-  const declared = new Map(vhosts.flatMap((vhost) => vhost.queues.map((one) => [pathOf(one.key), one])));
+  const declared = declaredIn(vhosts);
   const keys = new Map([...stored, ...[...declared.values()].map((one) => one.key)].map((name) => [pathOf(name), name]));
-  const found = await stats([...keys.values()]);
-  for (const stat of found) stat.declared = declared.get(stat.key);
-  return { found, problem };
+  const emptied = listed.filter((stat) => !keys.has(stat.key)).map((stat) => stat.name);
+  const found = await stats([...keys.values(), ...emptied], declared);
+  return { found: found.filter((stat) => keys.has(stat.key) || stat.blocked > 0), problem };
 }
 
 async function queueList(element, _parts, signal, redraw) {
@@ -127,7 +120,7 @@ async function queueList(element, _parts, signal, redraw) {
 
   async function update() {
     try {
-      const latest = await allStats();
+      const latest = await allStats(found);
       found = latest.found;
       setText(problem, latest.problem);
       draw();
@@ -152,7 +145,7 @@ function queueRow({ name, key }) {
     setText(state, stat.state.text);
     state.className = `state ${stat.state.kind}`;
     tag.hidden = !stat.declared;
-    const texts = [count(stat.len), count(stat.leased), stat.declared ? count(stat.declared.consumers) : "", stat.len > 0 ? time(stat.age) : "", perSecond(stat.rates.in), perSecond(stat.rates.out)];
+    const texts = [count(stat.len), count(stat.leased), stat.declared ? count(stat.declared.consumers) : "", stat.len > 0 ? time(stat.age) : "", perSecond(stat.flow.in), perSecond(stat.flow.out)];
     numbers.forEach((cell, index) => setText(cell, stat.refusal ? "" : texts[index]));
   };
   return row;
@@ -171,10 +164,11 @@ function declarationOf(vhost, declared) {
 
 /** One queue: what it holds, its jobs by their state, and what is attached to it. */
 async function queue(element, name, signal) {
-  const [stored, [first], { vhosts }, [mayRevive, mayPause, mayPurge, mayAdd, mayPublish, mayListCron, mayAddCron]] = await Promise.all([
-    run("QSTAT", name), stats([name]), tryTopology("queues", "bindings", "consumers"),
+  const [stored, { vhosts }, [mayRevive, mayPause, mayPurge, mayAdd, mayPublish, mayListCron, mayAddCron]] = await Promise.all([
+    run("QSTAT", name), tryTopology("queues", "bindings", "consumers"),
     may([["QREVIVE", name], ["PAUSE", name, "state"], ["QPURGE", name], ["ADDJOB", name, "", 0], publishCommand(name), ["QREPEAT", name], ["QREPEAT", name, "a", "OFF"]]),
   ]);
+  const [first] = await stats([name], declaredIn(vhosts));
   const isIt = (one) => pathOf(one.key) === first.key;
   const vhost = vhosts.find((one) => one.queues.some(isIt));
   const declared = vhost?.queues.find(isIt);
@@ -235,7 +229,8 @@ async function queue(element, name, signal) {
   }
 
   async function update() {
-    const [[stat], latest] = await Promise.all([stats([name]), declared && readTopology("consumers")]);
+    const latest = declared && await readTopology("queues", "consumers");
+    const [stat] = await stats([name], declaredIn(latest ?? []));
     draw(stat);
     if (latest) drawConsumers(latest);
   }
