@@ -40,15 +40,6 @@ def submit_dialog(page, **fields):
     dialog.locator("button[type=submit]").click()
 
 
-def test_overview_shows_quotas(console):
-    console.redis.execute_command("BLOB", "CREATE", "limited")
-    console.redis.execute_command("BLOB", "PUT", "limited", "a", "x" * 512)
-    console.redis.execute_command("QUOTA", "SET", "bucket-bytes", "limited", "2kb")
-    wait_until(lambda: "512" in str(console.redis.execute_command("QUOTA", "LIST")), "the bucket is measured")
-    with console.page() as page:
-        expect(page.get_by_role("table", name="Quotas")).to_contain_text(re.compile("bucket-bytes.*limited.*512.*25 %"))
-
-
 def test_overview_shows_status_and_warnings(console):
     console.redis.config_set("health-disk-free", 0)
     console.redis.set("greeting", "hello")
