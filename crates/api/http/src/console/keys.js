@@ -10,6 +10,7 @@ import { createKey } from "./keycreate.js";
 import { deleteMatching } from "./keydelete.js";
 import { editableName, parseName, prefixPattern, searchPattern } from "./names.js";
 import { all, DATABASES, fieldsOf, may, partsOf, run, select, selected } from "./server.js";
+import { spilledSizes } from "./storage.js";
 import { value } from "./value.js";
 
 const TYPES = [["", "All types"], ["string", "Strings"], ["hash", "Hashes"], ["list", "Lists"], ["set", "Sets"], ["zset", "Sorted sets"], ["stream", "Streams"], ["ReJSON-RL", "JSON"], ["MBbloom--", "Bloom filters"], ["queue", "Queues"]];
@@ -89,14 +90,19 @@ export async function keys(element, parts, signal) {
       !found.ended && found.total > 0 && [h("span", { class: "soft" }, `Scanned ${about(found.seen)} of ${about(found.total)} keys.`), !found.isBusy && actionButton("Scan more", scanMore)]);
   }
 
-  /** Adds type and time to live to the rows that are visible. */
+  /** Adds the type, the time to live and the size on disk to the rows that are visible. */
   async function describe(items) {
     const unknown = items.filter((item) => item.type === undefined);
     for (const item of unknown) item.type = "";
-    const replies = await all(unknown.flatMap(({ name }) => [["TYPE", name], ["PTTL", name]]), signal).catch(() => []);
+    const names = unknown.map(({ name }) => name);
+    const [replies, spilled] = await Promise.all([
+      all(names.flatMap((name) => [["TYPE", name], ["PTTL", name]]), signal).catch(() => []),
+      spilledSizes(names, signal).catch(() => []),
+    ]);
     unknown.forEach((item, index) => {
       const [type, ttl] = replies.slice(index * 2, index * 2 + 2);
       [item.type, item.ttl] = [type?.code === "NOPERM" ? "no access" : typeof type === "string" ? type : "", ttl];
+      item.spilled = spilled[index];
     });
     for (const row of body.children) row.update?.(row.item);
   }
@@ -156,13 +162,15 @@ export async function keys(element, parts, signal) {
   }
 
   function keyRow(item) {
-    const [type, bytes, ttl] = [h("span", { class: "tag" }), h("td", { class: "number" }), h("td", { class: "number" })];
+    const [type, bytes, ttl] = [h("span", { class: "tag" }), h("span"), h("td", { class: "number" })];
+    const spilled = h("small", { class: "below" });
     const link = h("a", { class: "data" }, show(item.name));
-    const row = h("tr", {}, h("th", { scope: "row" }, link), h("td", {}, type), bytes, ttl);
+    const row = h("tr", {}, h("th", { scope: "row" }, link), h("td", {}, type), h("td", { class: "number" }, bytes, spilled), ttl);
     row.update = (now) => {
       link.href = `#/keys/${place}/${pathOf(now.name)}`;
       setText(type, now.type || "…");
       setText(bytes, now.bytes > 0 ? size(now.bytes) : "");
+      setText(spilled, now.spilled > 0 ? `${size(now.spilled)} on disk` : "");
       setText(ttl, now.ttl > 0 ? time(now.ttl / 1000) : "");
       link.toggleAttribute("aria-current", opened === pathOf(now.name));
     };

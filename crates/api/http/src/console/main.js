@@ -11,6 +11,7 @@
 //   pubsub.js    channels and messages         users.js     users and permissions
 //   slow.js      reasons of slow commands      used.js      hot keys, memory by prefix
 //   shards.js    shards on the Nodes page      quotas.js    quotas on the overview
+//   storage.js   memory and disk
 //
 // An address is #/page/part/part. Each page is a function that receives its element, the parts and a signal that ends
 // what it has begun.

@@ -9,6 +9,7 @@ import { currentHealth, findingList, grouped, headline, lacksQuorum, onHealth } 
 import { quotaSection } from "./quotas.js";
 import { partsOf, ServerError } from "./server.js";
 import { findWarnings as commandWarnings } from "./slow.js";
+import { storageSection } from "./storage.js";
 
 const CHARTS = [
   { title: "Commands per second", lines: [{ of: (sample) => sample.requests }], format: about, least: 10 },
@@ -41,6 +42,7 @@ const FIGURES_WAIT_MS = 500;
 
 export async function overview(element, _, signal) {
   const charts = CHARTS.map(chart);
+  const storage = storageSection();
   const summary = h("h1", {});
   const details = h("p", { class: "details" });
   const [unknown, findings] = [h("p", { class: "wrong" }), findingList()];
@@ -55,6 +57,7 @@ export async function overview(element, _, signal) {
   const figures = h("div", { class: "page" },
     h("section", {}, nodeName, node),
     h("div", { class: "charts" }, charts.map((one) => one.element)),
+    storage.element,
     fills,
     quotaSection(signal),
     h("section", {}, h("h2", {}, "Commands by CPU time"),
@@ -85,6 +88,7 @@ export async function overview(element, _, signal) {
     figures.hidden = samples.length === 0;
     if (!fields) return;
     for (const one of charts) one.draw(samples);
+    storage.draw(fields);
     setText(details, keysSentence(fields, (await currentHealth()).member !== null));
     setText(backups, recoverySentence(fields));
     setText(node, nodeSentence(fields));
@@ -117,8 +121,7 @@ function keysSentence(fields, isCluster) {
 }
 
 function nodeSentence(fields) {
-  const free = fields.disk_free_bytes ? ` The disk has ${size(Number(fields.disk_free_bytes))} free.` : "";
-  return `Version ${fields.larder_version}, uptime ${time(Number(fields.uptime_in_seconds))}.${free}`;
+  return `Version ${fields.larder_version}, uptime ${time(Number(fields.uptime_in_seconds))}.`;
 }
 
 function memoryRow({ name }) {
