@@ -81,6 +81,17 @@ def test_an_empty_database_can_be_chosen_and_shows_nothing_of_the_previous_one(s
     assert shared.redis.info("keyspace")["db9"]["keys"] == 1
 
 
+def test_keys_are_sorted_by_name_or_by_memory(shared: Console) -> None:
+    sizes = {"k10": 3000, "Zebra": 2000, "k9": 1, "apple": 1000, "b:1": 900, "b:2": 900, "a:1": 1, "a:2": 1}
+    shared.redis.mset({name: "v" * size for name, size in sizes.items()})
+    with shared.page("keys") as page:
+        links = page.locator(".keys-found tbody a")
+        expect(links).to_have_text(["a:…", "b:…", "apple", "k9", "k10", "Zebra"])
+        press(page, "Memory")
+        expect(links).to_have_text(["b:…", "a:…", "k10", "Zebra", "apple", "k9"])
+        expect(page.locator("th[aria-sort=descending]")).to_have_text("Memory")
+
+
 def test_long_lists_continue_and_the_largest_keys_are_found(shared: Console) -> None:
     shared.redis.mset({f"k{number}": "v" for number in range(3500)} | {"k7": "v" * 9000, "other": "v" * 90_000})
     with shared.page("keys") as page:
@@ -88,6 +99,7 @@ def test_long_lists_continue_and_the_largest_keys_are_found(shared: Console) -> 
         expect(page.locator(".keys-found tbody tr")).to_have_count(200)
         press(page, "Scan more")
         expect(page.locator(".list .foot")).not_to_contain_text("Scanned")
+        press(page, "Memory")
         expect(page.locator(".keys-found tbody a").nth(1)).to_have_text("k7")
         search(page, "k*")
         expect(page.locator(".trail")).to_contain_text("k*")

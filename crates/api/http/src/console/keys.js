@@ -19,6 +19,14 @@ const ROWS = 100;
 /** Milliseconds after which the page is shown, however long a search takes. */
 const SHOWN_AFTER = 100;
 
+const NAMES = new Intl.Collator("en", { numeric: true });
+/** The orders of the list, by the heading of their column. Numbers in names are compared by value: `k9` comes before `k10`. */
+const ORDERS = {
+  Name: { direction: "ascending", compare: (one, other) => NAMES.compare(show(one.name), show(other.name)) },
+  Memory: { direction: "descending", compare: (one, other) => other.bytes - one.bytes },
+};
+let order = ORDERS.Name;
+
 export async function keys(element, parts, signal) {
   let found = search("");
   let place = "";
@@ -40,7 +48,8 @@ export async function keys(element, parts, signal) {
   const trail = h("nav", { class: "trail", "aria-label": "Key prefix" });
   const shares = h("div", { class: "shelf" });
   const body = h("tbody");
-  const table = h("table", { class: "keys-found" }, h("thead", {}, h("tr", {}, h("th", {}, "Name"), h("th", {}, "Type"), h("th", { class: "number" }, "Memory"), h("th", { class: "number" }, "Expires in"))), body);
+  const [byName, byMemory] = Object.entries(ORDERS).map(([title, one]) => h("th", { class: one === ORDERS.Memory && "number" }, button(title, () => { order = one; draw(); }, "sort")));
+  const table = h("table", { class: "keys-found" }, h("thead", {}, h("tr", {}, byName, h("th", {}, "Type"), byMemory, h("th", { class: "number" }, "Expires in"))), body);
   const none = h("div");
   const foot = h("div", { class: "foot" });
   const detail = h("section", { class: "detail" });
@@ -77,7 +86,9 @@ export async function keys(element, parts, signal) {
     const { groups, single } = levelOf(found);
     const isSearch = found.pattern !== null;
     shares.hidden = isSearch || groups.length < 2 || !drawShares(shares, found);
-    const shown = [...groups, ...single].slice(0, rows);
+    const shown = [...groups.sort(order.compare), ...single.sort(order.compare)].slice(0, rows);
+    byName.ariaSort = order === ORDERS.Name ? order.direction : null;
+    byMemory.ariaSort = order === ORDERS.Memory ? order.direction : null;
     table.hidden = shown.length === 0;
     list(body, shown, (item) => (item.keys ? `group ${item.name}` : pathOf(item.name)), (item) => (item.keys ? groupRow(item) : keyRow(item)));
     describe(shown.filter((item) => !item.keys));
