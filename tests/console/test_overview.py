@@ -1,11 +1,52 @@
 """The overview's figures, and where the console says that data is."""
 
 import re
+import time
 
 from playwright.sync_api import expect
 
 from tests.harness import wait_until
 from tests.harness.console import Console
+
+# Records the text that the charts draw, because a canvas has no elements.
+RECORD_LABELS = """() => {
+    const { fillText } = CanvasRenderingContext2D.prototype;
+    globalThis.labels = [];
+    CanvasRenderingContext2D.prototype.fillText = function (text, ...rest) {
+        labels.push(text);
+        fillText.call(this, text, ...rest);
+    };
+}"""
+
+
+def test_charts_have_axes_and_show_the_sample_under_the_pointer(console: Console) -> None:
+    with console.page("commands", timezone_id="UTC") as page:
+        page.evaluate(RECORD_LABELS)
+        # Earlier samples, a minute apart from the server's own. The one in the middle of the chart differs from the rest.
+        middle = page.evaluate("""async () => {
+            const { samples } = await import('/console/figures.js');
+            const now = Date.now();
+            for (let age = 480; age >= 60; age -= 10) {
+                samples.push({ time: now - age * 1000, clients: age >= 120 && age <= 360 ? 77 : 3 });
+            }
+            return now - 240_000;
+        }""")
+        console.show(page, "")
+        chart = page.get_by_role("region", name="Connections")
+        chart.locator(".u-over").hover()
+        expect(chart.locator(".tooltip strong")).to_have_text("77")
+        times = [time.strftime("%H:%M", time.gmtime(middle // 1000 + offset)) for offset in range(-120, 121, 10)]
+        # A time of the previous day has a date, and no seconds.
+        assert re.search(r"\d\d:\d\d", chart.locator(".tooltip time").text_content())[0] in times
+        expect(chart.locator(".figure strong")).not_to_have_text("77")
+        labels = page.evaluate("labels")
+        assert {"0", "50", "100"} <= set(labels)
+        assert len({label for label in labels if re.fullmatch(r"\d\d:\d\d", label)}) >= 2
+        page.get_by_role("heading", level=1).hover()
+        expect(chart.locator(".tooltip")).to_be_hidden()
+
+        page.set_viewport_size({"width": 375, "height": 700})
+        wait_until(lambda: chart.locator("canvas").bounding_box()["width"] < 375, "the chart fits a phone")
 
 
 def test_spilled_values_are_shown_as_on_disk(console: Console) -> None:

@@ -1,102 +1,119 @@
-// Time series charts, drawn as SVG. The thick baseline is zero.
+// Time series charts, drawn by uPlot (vendor/), which page.html loads as a global. The thick baseline is zero.
 
 import { h, setText, fill } from "./dom.js";
-import { moment, unitOf } from "./format.js";
+import { moment, size, unitOf } from "./format.js";
 
 /** Seconds that a chart shows at first, and at most. */
 const WINDOW = { first: 60, last: 600 };
 /** Milliseconds without a sample that leave a gap in the line. */
 const GAP = 30000;
+/** Seconds between two labels of the time axis. */
+const TICKS = [10, 15, 30, 60, 120, 300, 600];
+const FONT = "12px Text, system-ui, sans-serif";
 
-/** The next of 1, 2, 5, 10, 20 … above a value, so that the scale changes seldom. */
-function roundUp(value, base) {
-  let step = base;
-  for (;;) {
-    for (const factor of [1, 2, 5]) if (value <= step * factor) return step * factor;
-    step *= 10;
+/** The next of 1, 2, 5, 10, 20 … above a value, so that the scale changes seldom. After 500 comes `thousand`. */
+function roundUp(value, base, thousand) {
+  for (let step = base; ; step *= thousand) {
+    for (const factor of [1, 2, 5, 10, 20, 50, 100, 200, 500]) if (value <= step * factor) return step * factor;
   }
 }
 
-/** The parts of a series in which every sample has a value, and none is missing. */
-function unbroken(samples, of) {
-  const parts = [];
-  let last = null;
-  for (const sample of samples) {
-    const value = of(sample);
-    if (value === null || value === undefined) last = null;
-    else if (last !== null && sample.time - last < GAP) parts.at(-1).push(sample);
-    else parts.push([sample]);
-    if (value !== null && value !== undefined) last = sample.time;
-  }
-  return parts;
+/** The columns that uPlot takes: times in seconds, and the values of each line. A row of nulls interrupts the lines. */
+function columnsOf(samples, lines) {
+  const rows = samples.flatMap((sample, index) => (index > 0 && sample.time - samples[index - 1].time >= GAP ? [{ time: sample.time - 1 }, sample] : [sample]));
+  return [rows.map((row) => row.time / 1000), ...lines.map((line) => rows.map((row) => line.of(row) ?? null))];
+}
+
+/** A function that returns a colour of style.css in the current theme. A canvas does not resolve `light-dark()`. */
+function colorOf(name, within) {
+  const probe = h("span", { hidden: true });
+  probe.style.color = `var(--${name})`;
+  within.append(probe);
+  return () => getComputedStyle(probe).color;
+}
+
+function timeLabels(_plot, ticks, _axis, _space, step) {
+  return ticks.map((seconds) => new Date(seconds * 1000).toLocaleTimeString("en-GB", { timeStyle: step < 60 ? "medium" : "short" }));
+}
+
+/** The options of uPlot for a chart in the element `frame`. */
+function optionsOf({ lines, format, least = 1 }, frame, onCursor) {
+  const [soft, rule, shelf, pale] = ["soft", "line", "shelf", "green-pale"].map((name) => colorOf(name, frame));
+  const axis = { font: FONT, stroke: soft };
+  return {
+    legend: { show: false },
+    padding: [8, 0, 0, 0],
+    cursor: { y: false, drag: { x: false, y: false } },
+    hooks: { setCursor: [onCursor] },
+    scales: {
+      x: { range: (_, first, last) => [last - Math.min(WINDOW.last, Math.max(WINDOW.first, last - first)), last] },
+      y: { range: (_, _least, most) => [0, roundUp(most ?? 0, least, format === size ? 1024 : 1000)] },
+    },
+    axes: [
+      { ...axis, size: 26, gap: 3, space: 70, incrs: TICKS, values: timeLabels, grid: { show: false }, ticks: { stroke: shelf, width: 1, size: 6 }, border: { show: true, stroke: shelf, width: 2 },
+        // A label at the right edge would be cut off.
+        filter: (plot, ticks) => ticks.filter((tick) => plot.valToPos(tick, "x") < plot.bbox.width / devicePixelRatio - 24) },
+      { ...axis, size: 64, splits: (_, _index, _least, most) => [0, most / 2, most], values: (_, ticks) => ticks.map((tick) => (tick === 0 ? "0" : format(tick))), grid: { stroke: rule, width: 1 }, ticks: { show: false } },
+    ],
+    series: [{}, ...lines.map((line, index) => ({ stroke: colorOf(index === 0 ? "green" : "honey", frame), fill: index === 0 ? pale : undefined, width: 2, points: { show: false } }))],
+  };
 }
 
 /**
- * A chart of `lines`, such as {name: "p99", of: (sample) => number}. `format` writes a value; `least` is the smallest
- * scale, so that noise near zero stays small.
+ * A chart of one or two `lines`, such as {name: "p99", of: (sample) => number}. `format` writes a value; `least` is the
+ * smallest scale, so that noise near zero stays small. `signal` releases it.
  */
-export function chart({ title, lines, format, least = 1 }) {
-  const figures = lines.map((line) => {
-    const [value, unit] = [h("strong", {}, "–"), h("span", { class: "unit" })];
-    return { ...line, value, unit, element: h("span", { class: "figure" }, value, unit, line.name && h("span", { class: `key ${line.kind ?? ""}` }, line.name)) };
-  });
-  const paths = lines.map((line) => h("path", { class: `line ${line.kind ?? ""}` }));
-  const area = h("path", { class: "area" });
-  const cursor = h("path", { class: "cursor" });
-  const scale = h("span", { class: "scale" });
-  const when = h("span", { class: "when" });
-  const picture = h("svg", { viewBox: "0 0 1000 100", preserveAspectRatio: "none", "aria-hidden": "true" }, area, paths, cursor);
-  const plot = h("div", { class: "plot" }, scale, picture);
-  const element = h("section", { class: "chart", "aria-label": title },
-    h("h2", {}, title, when), h("div", { class: "figures" }, figures.map((figure) => figure.element)), plot);
+export function chart(description, signal) {
+  const { title, lines, format } = description;
+  const keyOf = (line, index) => line.name && h("span", { class: index === 0 ? "key" : "key second" }, line.name);
+  const textOf = (value) => (value === null || value === undefined ? "–" : format(value));
+  const figures = lines.map(() => [h("strong", {}, "–"), h("span", { class: "unit" })]);
+  const tooltip = h("div", { class: "tooltip", hidden: true });
+  const frame = h("div", { class: "plot", "aria-hidden": "true" });
+  const element = h("section", { class: "chart", "aria-label": title }, h("h2", {}, title),
+    h("div", { class: "figures" }, lines.map((line, index) => h("span", { class: "figure" }, figures[index], keyOf(line, index)))), frame);
+  let columns = null;
+  let plot = null;
 
-  let samples = [];
-  let pointed = null;
-  let from = 0;
-  let span = 1;
+  function showTooltip({ cursor, data, over }) {
+    tooltip.hidden = cursor.left < 0 || typeof cursor.idx !== "number";
+    if (tooltip.hidden) return;
+    fill(tooltip, h("time", {}, moment(data[0][cursor.idx] * 1000)),
+      lines.map((line, index) => h("div", {}, h("strong", {}, textOf(data[index + 1][cursor.idx])), " ", keyOf(line, index))));
+    const isLeft = cursor.left > over.clientWidth / 2;
+    tooltip.classList.toggle("left", isLeft);
+    tooltip.style.left = `${cursor.left}px`;
+  }
 
-  function showValues() {
-    const sample = pointed === null ? samples.at(-1) : nearest(pointed);
-    setText(when, pointed === null || !sample ? "" : moment(sample.time));
-    for (const figure of figures) {
-      const value = sample && figure.of(sample);
-      const [text, unit] = value === null || value === undefined ? ["–", ""] : unitOf(format(value));
-      setText(figure.value, text);
-      setText(figure.unit, unit);
+  /** Creates or resizes the plot. It needs samples, and a frame that is on the page. */
+  function layOut() {
+    const box = { width: frame.clientWidth, height: frame.clientHeight };
+    if (columns === null || box.width === 0 || signal.aborted) return;
+    if (plot) {
+      plot.setSize(box);
+      return;
     }
-    cursor.setAttribute("d", pointed === null || !sample ? "" : `M${x(sample.time)} 0V100`);
+    plot = new globalThis.uPlot({ ...box, ...optionsOf(description, frame, showTooltip) }, columns, frame);
+    plot.over.append(tooltip);
   }
 
-  const x = (time) => (((time - from) / span) * 1000).toFixed(1);
-  const nearest = (time) => samples.reduce((best, sample) => (Math.abs(sample.time - time) < Math.abs(best.time - time) ? sample : best), samples[0]);
-
-  function draw(all) {
-    samples = all;
-    if (all.length === 0) return;
-    const now = all.at(-1).time;
-    span = 1000 * Math.min(WINDOW.last, Math.max(WINDOW.first, (now - all[0].time) / 1000));
-    from = now - span;
-    const shown = all.filter((sample) => sample.time >= from - 5000);
-    const top = roundUp(Math.max(...lines.flatMap((line) => shown.map((sample) => line.of(sample) ?? 0)), 0), least);
-    setText(scale, format(top));
-    lines.forEach((line, index) => {
-      const parts = unbroken(shown, line.of).map((part) => part.map((sample) => `${x(sample.time)} ${(100 - (line.of(sample) / top) * 96).toFixed(2)}`));
-      paths[index].setAttribute("d", parts.map((points) => `M${points.join("L")}`).join(""));
-      if (index === 0) {
-        area.setAttribute("d", parts.map((points) => `M${points[0].split(" ")[0]} 100L${points.join("L")}L${points.at(-1).split(" ")[0]} 100Z`).join(""));
-      }
-    });
-    showValues();
+  function draw(samples) {
+    if (samples.length === 0 || signal.aborted) return;
+    lines.forEach((line, index) => unitOf(textOf(line.of(samples.at(-1)))).forEach((text, part) => setText(figures[index][part], text)));
+    columns = columnsOf(samples, lines);
+    if (plot) plot.setData(columns);
+    else layOut();
   }
 
-  plot.addEventListener("pointermove", (event) => {
-    const box = picture.getBoundingClientRect();
-    pointed = from + ((event.clientX - box.left) / box.width) * span;
-    if (samples.length > 0) showValues();
-  });
-  plot.addEventListener("pointerleave", () => {
-    pointed = null;
-    showValues();
+  const observer = new ResizeObserver(layOut);
+  observer.observe(frame);
+  matchMedia("(prefers-color-scheme: dark)").addEventListener("change", () => plot?.redraw(), { signal });
+  signal.addEventListener("abort", () => {
+    observer.disconnect();
+    const picture = plot?.root;
+    plot?.destroy();
+    // The page stays visible until the next one has loaded.
+    if (picture) frame.append(picture);
   });
   return { element, draw };
 }

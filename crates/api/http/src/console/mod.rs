@@ -16,7 +16,8 @@
 //! Deliberately not here: a build step. The browser loads the scripts as they are in the repository.
 //!
 //! Source: CSP Level 3; Trusted Types (W3C). The fonts are Atkinson Hyperlegible Next and Mono, under the SIL Open Font
-//! License (`fonts.txt`).
+//! License (`fonts.txt`). The chart library is uPlot, under the MIT License (`vendor/uPlot.txt`). `tests/jslint` pins its
+//! version, and checks that the files in `vendor/` are unmodified.
 
 use crate::context::RequestContext;
 use crate::request::Method;
@@ -55,11 +56,11 @@ static FILES: &[File] = files! {
         "groups.js" "pubsub.js" "users.js" "userform.js" "documents.js"
         "value.js" "text.js" "terminal.js" "queues.js" "blobs.js" "nodes.js" "activity.js" "slow.js" "used.js"
         "shards.js" "quotas.js" "queue_state.js" "storage.js";
-    "text/javascript; charset=utf-8": "findings.js" "health.js";
-    "text/css; charset=utf-8": "style.css";
+    "text/javascript; charset=utf-8": "findings.js" "health.js" "vendor/uPlot.iife.min.js";
+    "text/css; charset=utf-8": "style.css" "vendor/uPlot.min.css";
     "image/svg+xml": "icon.svg";
     "font/woff2": "next.woff2" "mono.woff2";
-    "text/plain; charset=utf-8": "fonts.txt";
+    "text/plain; charset=utf-8": "fonts.txt" "vendor/uPlot.txt";
 };
 
 /// A browser asks again each time whether a file has changed, so a new version of the server never meets old scripts.
@@ -129,7 +130,8 @@ mod tests {
             {
                 assert!(!text.contains(arg), "{}: {arg}", file.path);
             }
-            let foreign = text.replace("http://www.w3.org/", "");
+            // The first line of uPlot is a comment with its home page.
+            let foreign = text.replace("http://www.w3.org/", "").replace("/*! https://github.com/leeoniya/uPlot", "");
             assert!(!foreign.contains("https://") && !foreign.contains("http://"), "{}", file.path);
         }
     }

@@ -15,7 +15,7 @@ const CHARTS = [
   { title: "Commands per second", lines: [{ of: (sample) => sample.requests }], format: about, least: 10 },
   {
     title: "Command latency",
-    lines: [{ name: "median", of: (sample) => sample.half }, { name: "99th percentile", kind: "second", of: (sample) => sample.most }],
+    lines: [{ name: "median", of: (sample) => sample.half }, { name: "99th percentile", of: (sample) => sample.most }],
     format: duration,
     least: 10,
   },
@@ -41,7 +41,7 @@ const MEMORY_PARTS = {
 const FIGURES_WAIT_MS = 500;
 
 export async function overview(element, _, signal) {
-  const charts = CHARTS.map(chart);
+  const charts = CHARTS.map((one) => chart(one, signal));
   const storage = storageSection();
   const summary = h("h1", {});
   const details = h("p", { class: "details" });
