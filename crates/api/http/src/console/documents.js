@@ -1,10 +1,11 @@
 // Shows and edits a JSON document, and describes a Bloom filter.
 //
-// The server indents the document. It is never parsed here, because JavaScript would round large numbers.
+// The server indents the document. It never passes through `JSON.parse`, which would round large numbers.
 
 import { button, fill, h, notice } from "./dom.js";
 import { actionButton } from "./form.js";
 import { count, size } from "./format.js";
+import { jsonTree } from "./json_tree.js";
 import { JSON_BYTES_MAX, setLongText } from "./longtext.js";
 import { may, run, ServerError } from "./server.js";
 
@@ -21,9 +22,19 @@ export async function jsonDocument(element, { key, version, again }) {
     return;
   }
   const text = await run("JSON.GET", key, "INDENT", "  ", "NEWLINE", "\n", "SPACE", " ") ?? "";
-  const view = h("pre", { tabindex: 0, "aria-label": "Value" });
-  setLongText(view, text);
-  fill(element, h("div", { class: "row" }, h("p", {}, `${size(bytes)} of JSON`), mayEdit && button("Edit", edit)), view);
+  const tabs = h("div", { class: "tabs", role: "group", "aria-label": "Show as" });
+  const view = h("div");
+  const tree = jsonTree(text);
+  draw("Tree");
+  fill(element, h("div", { class: "row" }, tabs, h("p", {}, `${size(bytes)} of JSON`), mayEdit && button("Edit", edit)), view);
+
+  /** @param {string} form */
+  function draw(form) {
+    fill(tabs, ["Tree", "Text"].map((name) => h("button", { type: "button", "aria-pressed": String(name === form), onclick: () => draw(name) }, name)));
+    const plain = h("pre", { tabindex: 0, "aria-label": "Value" });
+    if (form === "Text") setLongText(plain, text);
+    fill(view, form === "Text" ? plain : tree);
+  }
 
   function edit() {
     const input = h("textarea", { rows: Math.min(24, text.split("\n").length + 3), spellcheck: "false", "aria-label": "New value", value: text });

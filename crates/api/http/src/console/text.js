@@ -5,7 +5,7 @@ const DEPTH_MAX = 100;
 const INDENTED_CHARACTERS_MAX = 64 << 20;
 const LINE_ENDING = /\r\n|\r|\n/g;
 /** The tokens of valid JSON: a string, an empty container, punctuation, or a number or literal. */
-const JSON_TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|\{\s*\}|\[\s*\]|[{}[\],:]|[^\s"{}[\],:]+/g;
+export const JSON_TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|\{\s*\}|\[\s*\]|[{}[\],:]|[^\s"{}[\],:]+/g;
 
 /**
  * Indents a JSON object or array. Only white space changes, so numbers, escapes and the order of names stay as stored.

@@ -9,6 +9,7 @@ import { searchElements } from "./elementsearch.js";
 import { actionButton, explain, messageOf, textInput } from "./form.js";
 import { bytesOf, count, hex, pathOf, show, size, some, time, fromBytes } from "./format.js";
 import { consumerGroups } from "./groups.js";
+import { jsonTree } from "./json_tree.js";
 import { renameKey } from "./keycreate.js";
 import { canDownload, downloadKey } from "./keydownload.js";
 import { JSON_BYTES_MAX, setLongText } from "./longtext.js";
@@ -168,7 +169,7 @@ async function expire(key, ttl, again) {
   again();
 }
 
-/** A string: as text, as JSON, or as bytes. */
+/** A string: as text, as JSON, as a tree, or as bytes. */
 async function text(element, { key, version, again }) {
   const [bytesCount, start] = await Promise.all([run("STRLEN", key), run("GETRANGE", key, 0, PAGE.bytes - 1)]);
   const mayBeJson = bytesCount > PAGE.bytes && bytesCount <= JSON_BYTES_MAX && /^\s*[[{]/.test(new TextDecoder().decode(bytesOf(start)));
@@ -179,15 +180,18 @@ async function text(element, { key, version, again }) {
   const json = isWhole && typeof page === "string" ? indentJson(page) : undefined;
   const forms = [
     json !== undefined && ["JSON", () => json],
+    json !== undefined && ["Tree", () => json],
     (typeof page === "string" || !isWhole) && ["Text", () => (typeof raw === "string" ? raw : new TextDecoder().decode(bytesOf(raw)))],
     ["Bytes", () => hex(bytesOf(raw))],
   ].filter(Boolean);
   const shown = h("pre", { tabindex: 0, "aria-label": "Value" });
   const tabs = h("div", { class: "tabs", role: "group", "aria-label": "Show as" });
+  const view = h("div");
   let form = typeof page === "string" && UNSEEN.test(page) ? forms.at(-1) : forms[0];
   const draw = () => {
     fill(tabs, forms.map((one) => h("button", { type: "button", "aria-pressed": String(one === form), onclick: () => { form = one; draw(); } }, one[0])));
     setLongText(shown, form[1]());
+    fill(view, form[0] === "Tree" ? jsonTree(json) : shown);
   };
   draw();
   const more = h("div", { class: "foot" });
@@ -223,7 +227,7 @@ async function text(element, { key, version, again }) {
       }
     }
   });
-  fill(element, h("div", { class: "row" }, tabs, edit), shown, more);
+  fill(element, h("div", { class: "row" }, tabs, edit), view, more);
 }
 
 /** A stream: its entries, or its consumer groups. */
