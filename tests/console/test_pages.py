@@ -16,8 +16,15 @@ from tests.harness.console import Console
 from tests.harness.nodejs import node_program
 from tests.measure.console_speed import PLACES, measure_pages
 
-SECTIONS = ("queues//exchanges/%2F/amq", "queues//cron", "blobs//keys", "blobs/files//note")
-PAGES = ("", "health", "keys", "queues", "blobs", "pubsub", "commands", "activity", "users", "nodes")
+SECTIONS = (
+    "queues//exchanges/%2F/amq",
+    "queues//cron",
+    "blobs//keys",
+    "blobs/files//note",
+    "blobs//settings/files",
+    "keys//document",
+)
+PAGES = ("", "health", "keys", "queues", "blobs", "pubsub", "commands", "activity", "users", "quotas", "nodes")
 # Names and values that would run if they ever became HTML.
 XSS_PAYLOADS = (
     "<img src=x onerror=hacked=1>",
@@ -394,6 +401,12 @@ def fill(console):
     console.server.call("BLOB", "CREATE", "files")
     console.server.call("BLOB", "PUT", "files", "note", "text", "META", "owner", "ada")
     console.server.call("ACCESSKEY", "ADD", "default")
+    console.server.call("JSON.SET", "document", "$", '{"name": "Ada", "orders": [1, {"paid": true}]}')
+    console.server.call("QUOTA", "SET", "bucket-bytes", "files", 4)
+    statement = {"Effect": "Deny", "Principal": "*", "Action": "s3:DeleteObject", "Resource": "arn:aws:s3:::files/*"}
+    rule = {"Status": "Disabled", "Filter": {"Prefix": "tmp/"}, "Expiration": {"Days": 7}}
+    for kind, document in {"POLICY": {"Statement": [statement]}, "LIFECYCLE": {"Rules": [rule]}}.items():
+        assert console.server.call("BLOB", "SETCONFIG", "files", kind, json.dumps(document)) == b"OK"
 
 
 def test_every_page_shows_its_data_under_load(console):

@@ -5,7 +5,7 @@ import re
 from playwright.sync_api import Locator, Page, expect
 
 from tests.harness import wait_until
-from tests.harness.console import Console
+from tests.harness.console import Console, answer, press
 
 
 def quota_row(page: Page, name: str) -> Locator:
@@ -24,3 +24,43 @@ def test_the_overview_marks_full_quotas(console: Console) -> None:
         for bucket, state in {"roomy": "OK", "tight": "Nearly full", "refusing": "Full", "exact": "Full"}.items():
             expect(quota_row(page, bucket).locator(".state")).to_have_text(state)
         expect(quota_row(page, "roomy")).to_contain_text(re.compile("bucket-bytes.*25 %.*250 bytes"))
+
+
+def test_quotas_are_created_changed_and_deleted(console: Console) -> None:
+    def stored() -> list[tuple[bytes, bytes, int, bool]]:
+        return [(quota[1], quota[3], quota[5], b"evict" in quota) for quota in console.server.call("QUOTA", "LIST")]
+
+    with console.page("quotas") as page:
+        expect(page.get_by_text("There are no quotas.")).to_be_visible()
+        press(page, "New quota")
+        page.get_by_role("checkbox").check()
+        dialog = answer(page, "Save", {"Name": "3", "Limit": "plenty"})
+        expect(dialog.get_by_role("alert")).to_contain_text("the limit must be")
+        answer(page, "Save", {"Limit": "1536kb"})
+        row = quota_row(page, "database-bytes 3")
+        expect(row).to_contain_text("Evicts when full")
+        assert stored() == [(b"database-bytes", b"3", 1536 << 10, True)]
+
+        press(page, "New quota")
+        dialog = answer(page, "Save", {"Name": "3", "Limit": "1"})
+        expect(dialog.get_by_role("alert")).to_contain_text("This quota exists.")
+        dialog.get_by_label("Kind").select_option("vhost-queues")
+        answer(page, "Save", {"Name": "/", "Limit": "0"})
+        expect(quota_row(page, "vhost-queues /").locator(".state")).to_have_text("Full")
+
+        press(row, "Edit")
+        expect(page.get_by_label("Limit", exact=True)).to_have_value("1536kb")
+        answer(page, "Save", {"Limit": "2gb"})
+        expect(row).to_contain_text("2 GB")
+        press(quota_row(page, "vhost-queues /"), "Delete")
+        answer(page, "Delete")
+        expect(quota_row(page, "vhost-queues /")).to_have_count(0)
+        assert stored() == [(b"database-bytes", b"3", 2 << 30, True)]
+
+    console.server.call("ACL", "SETUSER", "viewer", "on", ">pw", "+quota|list")
+    with console.page_as("viewer", "pw", "quotas") as page:
+        expect(quota_row(page, "database-bytes 3")).to_be_visible()
+        expect(page.locator("main").get_by_role("button")).to_have_count(0)
+        console.server.call("ACL", "SETUSER", "viewer", "-quota|list")
+        page.reload()
+        expect(page.get_by_text("You have no permission to see the quotas.")).to_be_visible()

@@ -3,6 +3,7 @@
 //   #/blobs/BUCKET/PREFIX        a folder      blob_listing.js, blob_selection.js, blob_transfer.js
 //   #/blobs/BUCKET/PREFIX/NAME   one file      blob_metadata.js, blob_share.js
 //   #/blobs//keys                access keys   blob_access_keys.js
+//   #/blobs//settings/BUCKET     settings      bucket_settings.js
 
 import { accessKeys, blobsHeader } from "./blob_access_keys.js";
 import { listing } from "./blob_listing.js";
@@ -11,6 +12,7 @@ import { foldersOf, hasUrl, joinName, urlOf, withoutPrefix } from "./blob_names.
 import { selection } from "./blob_selection.js";
 import { share } from "./blob_share.js";
 import { save, upload, uploads } from "./blob_transfer.js";
+import { bucketSettings } from "./bucket_settings.js";
 import { button, confirmAction, empty, fill, h } from "./dom.js";
 import { attempt, submitForm, tableOf } from "./form.js";
 import { count, moment, pathOf, show, size, decodePath } from "./format.js";
@@ -25,6 +27,7 @@ const RASTER_IMAGE = /^image\/(avif|bmp|gif|jpeg|png|webp)$/;
 const TYPING_MS = 150;
 
 export async function blobs(element, [bucket, prefix, name], signal) {
+  if (!bucket && prefix === "settings" && name) return bucketSettings(element, decodePath(name));
   if (!bucket) return prefix === "keys" ? accessKeys(element) : buckets(element, signal);
   return files(element, decodePath(bucket), decodePath(prefix ?? ""), name && decodePath(name), signal);
 }
@@ -52,7 +55,7 @@ async function files(element, bucket, prefix, name, signal) {
   const here = `#/blobs/${pathOf(bucket)}`;
   const back = `${here}/${pathOf(prefix)}`;
   const sample = joinName(prefix, "a");
-  const [mayPut, mayDelete, mayDrop] = await may([["BLOB", "PUT", bucket, sample, ""], ["BLOB", "DEL", bucket, sample], ["BLOB", "DROP", bucket]]);
+  const [mayPut, mayDelete, mayDrop, mayReadConfig] = await may([["BLOB", "PUT", bucket, sample, ""], ["BLOB", "DEL", bucket, sample], ["BLOB", "DROP", bucket], ["BLOB", "GETCONFIG", bucket, "POLICY"]]);
   const found = h("div", { class: "content" });
   const detail = h("section", { class: "detail" });
   const input = h("input", { type: "file", multiple: true, hidden: true, onchange: () => {
@@ -69,6 +72,7 @@ async function files(element, bucket, prefix, name, signal) {
 
   fill(element,
     h("header", { class: "row" }, h("h1", { class: "data" }, show(bucket)), mayPut && [button("Upload files", () => input.click(), "main"), input],
+      mayReadConfig && h("a", { class: "button", href: `#/blobs//settings/${pathOf(bucket)}` }, "Policy and lifecycle"),
       mayDrop && button("Delete bucket", dropBucket, "careful")),
     h("div", { class: "panes" },
       h("section", { class: "list drop" }, h("nav", { class: "trail", "aria-label": "Folder" }, h("a", { href: "#/blobs" }, "All buckets"), h("a", { class: "data", href: here }, show(bucket)),

@@ -32,7 +32,7 @@ const TIMEOUT_MS = 6000;
 const QUEUES_LISTED_MAX = 20;
 const NUMBERS = ["No", "One", "Two", "Three", "Four", "Five", "Six", "Seven", "Eight", "Nine"];
 /** The page with more about a finding, by a word of its code. */
-const LINKS = [[/quorum|member|link|replica-|blobs-un|health/, "#/nodes", "View nodes"], [/memory|connections|slow/, "#/activity", "View activity"]];
+const LINKS = [[/quorum|member|link|replica-|blobs-un|health/, "#/nodes", "View nodes"], [/memory|connections|slow/, "#/activity", "View activity"], [/quota/, "#/quotas", "View quotas"]];
 
 /** @type {Set<(health: Health) => void>} */
 const listeners = new Set();

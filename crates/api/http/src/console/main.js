@@ -10,7 +10,7 @@
 //   login.js     user and password             activity.js  slow log, clients, backups
 //   pubsub.js    channels and messages         users.js     users and permissions
 //   slow.js      reasons of slow commands      used.js      hot keys, memory by prefix
-//   shards.js    shards on the Nodes page      quotas.js    quotas on the overview
+//   shards.js    shards on the Nodes page      quotas.js    quotas
 //   storage.js   memory and disk
 //
 // An address is #/page/part/part. Each page is a function that receives its element, the parts and a signal that ends
@@ -25,6 +25,7 @@ import { overview } from "./overview.js";
 import { keys } from "./keys.js";
 import { pubsub } from "./pubsub.js";
 import { users } from "./users.js";
+import { quotas } from "./quotas.js";
 import { terminal } from "./terminal.js";
 import { queues } from "./queues.js";
 import { blobs } from "./blobs.js";
@@ -41,6 +42,7 @@ const PAGES = [
   ["commands", "Command line", terminal],
   ["activity", "Activity", activity],
   ["users", "Users", users],
+  ["quotas", "Quotas", quotas],
   ["nodes", "Nodes", nodes],
 ];
 
