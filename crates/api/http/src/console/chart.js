@@ -9,6 +9,8 @@ const WINDOW = { first: 60, last: 600 };
 const GAP = 30000;
 /** Seconds between two labels of the time axis. */
 const TICKS = [10, 15, 30, 60, 120, 300, 600];
+/** Pixels between the pointer and the tooltip. */
+const TOOLTIP_GAP = 10;
 const FONT = "12px Text, system-ui, sans-serif";
 
 /** The next of 1, 2, 5, 10, 20 … above a value, so that the scale changes seldom. After 500 comes `thousand`. */
@@ -42,6 +44,7 @@ function optionsOf({ lines, format, least = 1 }, frame, onCursor) {
   const axis = { font: FONT, stroke: soft };
   return {
     legend: { show: false },
+    drawOrder: ["series", "axes"],
     padding: [8, 0, 0, 0],
     cursor: { y: false, drag: { x: false, y: false } },
     hooks: { setCursor: [onCursor] },
@@ -80,9 +83,9 @@ export function chart(description, signal) {
     if (tooltip.hidden) return;
     fill(tooltip, h("time", {}, moment(data[0][cursor.idx] * 1000)),
       lines.map((line, index) => h("div", {}, h("strong", {}, textOf(data[index + 1][cursor.idx])), " ", keyOf(line, index))));
-    const isLeft = cursor.left > over.clientWidth / 2;
-    tooltip.classList.toggle("left", isLeft);
-    tooltip.style.left = `${cursor.left}px`;
+    // The tooltip is on the side of the pointer that has more room, and inside the frame.
+    const left = cursor.left > over.clientWidth / 2 ? cursor.left - tooltip.offsetWidth - TOOLTIP_GAP : cursor.left + TOOLTIP_GAP;
+    tooltip.style.left = `${Math.max(-over.offsetLeft, Math.min(left, over.clientWidth - tooltip.offsetWidth))}px`;
   }
 
   /** Creates or resizes the plot. It needs samples, and a frame that is on the page. */
