@@ -48,10 +48,13 @@ def test_quotas_are_created_changed_and_deleted(console: Console) -> None:
         answer(page, "Save", {"Name": "/", "Limit": "0"})
         expect(quota_row(page, "vhost-queues /").locator(".state")).to_have_text("Full")
 
+        with console.server.connect() as resp:
+            assert "quota" in str(resp.pipeline([("SELECT", 3), ("SETRANGE", "large", 4 << 20, "x")]))
         press(row, "Edit")
         expect(page.get_by_label("Limit", exact=True)).to_have_value("1536kb")
         answer(page, "Save", {"Limit": "2gb"})
         expect(row).to_contain_text("2 GB")
+        expect(row.locator(".state")).to_have_text("Refusing")
         press(quota_row(page, "vhost-queues /"), "Delete")
         answer(page, "Delete")
         expect(quota_row(page, "vhost-queues /")).to_have_count(0)
