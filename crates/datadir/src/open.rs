@@ -76,7 +76,6 @@ pub fn open_node(settings: &Settings, memory: MemoryLimit) -> Result<Node, OpenE
     if let Err(error) = node.upgrade_at_start() {
         tracing::warn!(%error, "cannot upgrade the data directory; the next start tries again");
     }
-    node.raise_versions_after(env::boot_time())?;
     if let Some(torn) = &node.recovered.torn {
         tracing::warn!("the journal ends with a torn write, as after a crash: {torn} were truncated");
     }

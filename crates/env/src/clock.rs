@@ -51,11 +51,6 @@ impl Clock for RealClock {
     }
 }
 
-/// When the machine was started, by the wall clock as it is set now.
-pub fn boot_time() -> TimeMs {
-    TimeMs(counter::wall_ms() - (since_boot_ns() / 1_000_000) as i64)
-}
-
 fn since_boot_ns() -> u64 {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: the call writes only to `time`, which is valid for its duration.

@@ -26,7 +26,7 @@ mod waits;
 mod write_fault;
 
 pub use blocks::{BLOCK_ALIGN, give_back_block, resize_block, take_block};
-pub use clock::{Clock, RealClock, boot_time};
+pub use clock::{Clock, RealClock};
 pub use counter::monotonic_ns;
 pub use descriptors::{await_descriptor, is_out_of_descriptors, take_descriptors};
 pub use disk::{DirLock, Disk, File, LockError, ReadMode, replace, write_whole};

@@ -8,7 +8,6 @@
 //! | [`manifest`]     | the file that describes a data directory                              |
 //! | [`open`]         | builds the live state from a data directory                           |
 //! | [`node`]         | the node, its threads, and stopping                                   |
-//! | `reboot`         | raises the versions after the machine has restarted                   |
 //! | [`gate`]         | holds replies until the writes that they reveal are safe              |
 //! | [`fetch`]        | reads spilled values back into memory                                 |
 //! | [`clock`]        | the server time, which ignores brief jumps of the system clock        |
@@ -61,7 +60,6 @@ pub mod node;
 pub mod open;
 mod paging;
 mod pool;
-mod reboot;
 pub mod repair;
 mod replayer;
 mod rounds;
