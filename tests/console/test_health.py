@@ -291,7 +291,7 @@ def test_every_node_shows_its_own_view_without_a_quorum(cluster, browser):
 
         with logged_in(storage, browser) as (other_console, other):
             expect(finding(other, "no-quorum")).to_be_visible()
-            expect(other.get_by_role("region", name="Memory")).to_contain_text(re.compile(r"\d"))
+            expect(other.get_by_role("region", name="Memory", exact=True)).to_contain_text(re.compile(r"\d"))
             other_console.show(other, "nodes")
             expect(other.get_by_text(f"This is the view of node {report(storage)['member']}")).to_be_visible()
             for node in cluster.nodes:
