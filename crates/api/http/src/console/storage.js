@@ -6,6 +6,9 @@ import { all, may } from "./server.js";
 
 /** @import { Bytes } from "./names.js" */
 
+/** The server counts the memory with and without spilled values separately, so the two differ a little even if nothing has spilled. */
+const SPILLED_BYTES_MIN = 64 << 10;
+
 /** The section "Memory and disk". `draw` takes the fields of INFO. */
 export function storageSection() {
   const [inMemory, onDisk] = [h("span"), h("span", { class: "second" })];
@@ -19,7 +22,8 @@ export function storageSection() {
   /** @param {Record<string, string>} fields */
   function draw(fields) {
     const memory = Number(fields.used_memory);
-    const spilled = Math.max(0, Number(fields.larder_used_memory_with_spilled) - memory);
+    const difference = Number(fields.larder_used_memory_with_spilled) - memory;
+    const spilled = difference < SPILLED_BYTES_MIN ? 0 : difference;
     const threshold = Number(fields.larder_spill_threshold);
     inMemory.style.flexGrow = String(memory);
     onDisk.style.flexGrow = String(spilled);
