@@ -23,6 +23,7 @@
 //! | [`cluster`]      | runs a member of a cluster: Raft's threads, the gate, snapshots       |
 //! | [`inspect`]      | `larder check` and `larder repair`                                    |
 //! | [`memory`]       | the memory limit: spilling and eviction                               |
+//! | `memory_limit`   | its settings and thresholds                                           |
 //! | [`scrub`]        | verifies all blob files once in 30 days                               |
 //! | `journal_scrub`  | the same for segments and checkpoints                                 |
 //! | `rounds`         | counts the requests for a scrub or a compaction                       |
@@ -55,6 +56,7 @@ mod journal_scrub;
 pub mod key_files;
 pub mod manifest;
 pub mod memory;
+mod memory_limit;
 pub mod merge;
 pub mod node;
 pub mod open;
@@ -71,6 +73,6 @@ mod sweep;
 mod timer;
 pub mod writers;
 
-pub use memory::{MemoryLimit, MemoryPolicy};
+pub use memory_limit::{MemoryLimit, MemoryPolicy};
 pub use node::{Node, Options, Running, ShardOptions};
 pub use open::{OpenError, Opened, Progress};

@@ -18,6 +18,7 @@
 //! that allocates much triggers eviction at once. Writers are throttled when memory exceeds a limit by a tenth, but
 //! only while spilling or eviction can catch up.
 
+use crate::memory_limit::{MemoryLimit, MemoryPolicy};
 use crate::node::Node;
 use crate::sweep::Sweep;
 use base::{DbId, PartitionId, TimeMs};
@@ -32,102 +33,6 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use smallvec::SmallVec;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
-
-/// What happens when memory reaches its limit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u8)]
-pub enum MemoryPolicy {
-    /// Values leave memory and stay in the journal, the least recently used first. Keys stay.
-    Spill,
-    /// Commands that need memory are refused.
-    NoEviction,
-    /// Keys are evicted, the least recently used first.
-    AllKeysLru,
-    /// Keys that expire are evicted, the least recently used first.
-    VolatileLru,
-    /// Keys are evicted, the least frequently used first.
-    AllKeysLfu,
-    /// Keys that expire are evicted, the least frequently used first.
-    VolatileLfu,
-    /// Random keys are evicted.
-    AllKeysRandom,
-    /// Random keys that expire are evicted.
-    VolatileRandom,
-    /// Keys that expire are evicted, the earliest expiry first.
-    VolatileTtl,
-}
-
-/// The limit and its parameters.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct MemoryLimit {
-    /// Bytes; 0 is no limit. Under `Spill` it limits what is in memory. Under the other policies, spilled values count, too.
-    pub bytes_max: u64,
-    /// What happens when it is reached.
-    pub policy: MemoryPolicy,
-    /// Under every policy, values spill above this many bytes, so that the process keeps within its memory; 0 is no limit.
-    pub resident_bytes_max: u64,
-    /// How many keys are sampled for one victim.
-    pub samples: u32,
-    /// `lfu-log-factor`.
-    pub lfu_log_factor: u32,
-    /// `lfu-decay-time`, minutes.
-    pub lfu_decay_minutes: u32,
-    /// Under `Spill`, writes are refused while more than this, and than `bytes_max`, cannot be spilled; 0 if they never are.
-    pub refusal_bytes: u64,
-    /// The size at which the pages of a collection are split.
-    pub page_bytes_max: u32,
-}
-
-impl MemoryLimit {
-    /// No limit, with the default parameters.
-    pub const NONE: MemoryLimit = MemoryLimit {
-        bytes_max: 0,
-        policy: MemoryPolicy::Spill,
-        resident_bytes_max: 0,
-        samples: 5,
-        lfu_log_factor: 10,
-        lfu_decay_minutes: 1,
-        refusal_bytes: 0,
-        page_bytes_max: keyspace::pages::PAGE_BYTES_MAX,
-    };
-
-    /// The memory usage above which values spill; 0 if they never do.
-    pub fn spill_bytes(&self) -> u64 {
-        if self.policy == MemoryPolicy::Spill { self.used_bytes_max() } else { self.resident_bytes_max }
-    }
-
-    /// The lower of the two limits; 0 if there is none. Pages leave memory above it.
-    pub fn used_bytes_max(&self) -> u64 {
-        [self.bytes_max, self.resident_bytes_max].into_iter().filter(|bytes| *bytes != 0).min().unwrap_or(0)
-    }
-
-    /// The size of the data above which keys are evicted or writes refused; 0 if there is none.
-    pub fn data_bytes_max(&self) -> u64 {
-        if self.policy == MemoryPolicy::Spill { 0 } else { self.bytes_max }
-    }
-
-    /// By how much memory may exceed the limit until it is measured again; see [`keyspace::headroom`].
-    pub(crate) fn slack_bytes(&self) -> u64 {
-        (self.used_bytes_max() / 8).max(SLACK_PAGES_MIN * u64::from(self.page_bytes_max))
-    }
-
-    /// The headroom while `used` bytes are in use.
-    pub(crate) fn headroom_bytes(&self, used: u64) -> u64 {
-        match self.used_bytes_max() {
-            0 => u64::MAX,
-            bytes_max => bytes_max.saturating_sub(used).saturating_add(self.slack_bytes()),
-        }
-    }
-
-    /// The limit by which values are spilled.
-    fn spilling(&self) -> MemoryLimit {
-        MemoryLimit { bytes_max: self.spill_bytes(), policy: MemoryPolicy::Spill, ..*self }
-    }
-
-    fn is_beyond_refusal(&self, used: u64) -> bool {
-        self.policy == MemoryPolicy::Spill && 0 < self.refusal_bytes && self.refusal_bytes.max(self.bytes_max) < used
-    }
-}
 
 /// By how much `bytes` exceed a limit of which 0 is none.
 pub(crate) fn excess_over(bytes_max: u64, bytes: u64) -> u64 {
@@ -144,8 +49,6 @@ const INTERVAL_MIN: Duration = Duration::from_millis(5);
 const INTERVAL_MAX: Duration = Duration::from_millis(100);
 /// Memory grows by less than this in a millisecond.
 const GROWTH_BYTES_PER_MS_MAX: u64 = 2 << 20;
-/// The least slack, in full pages: 8 MiB. Cold reads bring in about that much between two checks.
-const SLACK_PAGES_MIN: u64 = 1365;
 /// Small collections are paged only while there are this many bytes of the limit for each paged one. Their directories then take
 /// less than half of it.
 const BYTES_PER_PAGED_MIN: u64 = 2 << 10;

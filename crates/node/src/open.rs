@@ -20,7 +20,7 @@
 use crate::inspect::SALVAGED_PATH;
 use crate::key_files::{key_file_path, unreadable};
 use crate::manifest::{Features, MANIFEST_PATH, Manifest, Refusal};
-use crate::memory::MemoryLimit;
+use crate::memory_limit::MemoryLimit;
 use crate::replayer::{LiveState, Replayer};
 use base::{PartitionId, TimeMs, Version};
 use blobs::Store;

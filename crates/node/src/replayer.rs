@@ -6,7 +6,7 @@
 //! ```
 //! Values and pages can be written only to an open journal, and pages can be read only from one.
 
-use crate::memory::MemoryLimit;
+use crate::memory_limit::MemoryLimit;
 use crate::open::Progress;
 use base::{PartitionId, Reader, TimeMs, Version};
 use journal::{BoxError, Journal, Offline, Position, ReadMode, Record, Replay};

@@ -8,7 +8,7 @@ use node::{MemoryLimit, MemoryPolicy, Node};
 use std::time::Duration;
 
 /// A parent's replica has this long to delete the keys of an activated child. After a rescue, two shares can overlap for good.
-const OVERLAP_TIME_MAX: Duration = Duration::from_secs(60);
+const OVERLAP_TIME_MAX: Duration = Duration::from_mins(1);
 
 /// The part of `limit` for each of these replicas.
 pub(super) fn divide(limit: MemoryLimit, replicas: &[&Node]) -> Vec<MemoryLimit> {
