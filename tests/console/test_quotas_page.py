@@ -33,10 +33,14 @@ def test_quotas_are_created_changed_and_deleted(console: Console) -> None:
     with console.page("quotas") as page:
         expect(page.get_by_text("There are no quotas.")).to_be_visible()
         press(page, "New quota")
-        page.get_by_role("checkbox").check()
         dialog = answer(page, "Save", {"Name": "3", "Limit": "plenty"})
         expect(dialog.get_by_role("alert")).to_contain_text("the limit must be")
+        page.get_by_role("checkbox").check()
+        answer(page, "Save", {"Limit": "1536"})
+        press(page.get_by_role("dialog", name="Delete keys of database 3 above 1536 bytes?"), "Cancel")
+        assert stored() == []
         answer(page, "Save", {"Limit": "1536kb"})
+        answer(page, "Set the limit")
         row = quota_row(page, "database-bytes 3")
         expect(row).to_contain_text("Evicts when full")
         assert stored() == [(b"database-bytes", b"3", 1536 << 10, True)]
@@ -47,12 +51,17 @@ def test_quotas_are_created_changed_and_deleted(console: Console) -> None:
         dialog.get_by_label("Kind").select_option("vhost-queues")
         answer(page, "Save", {"Name": "/", "Limit": "0"})
         expect(quota_row(page, "vhost-queues /").locator(".state")).to_have_text("Full")
+        press(page, "New quota")
+        page.get_by_label("Kind").select_option("vhost-queues")
+        expect(answer(page, "Save", {"Name": "/0", "Limit": "5"}).get_by_role("alert")).to_contain_text("This quota exists.")
+        answer(page, "Cancel")
 
         with console.server.connect() as resp:
             assert "quota" in str(resp.pipeline([("SELECT", 3), ("SETRANGE", "large", 4 << 20, "x")]))
         press(row, "Edit")
         expect(page.get_by_label("Limit", exact=True)).to_have_value("1536kb")
         answer(page, "Save", {"Limit": "2gb"})
+        answer(page, "Set the limit")
         expect(row).to_contain_text("2 GB")
         expect(row.locator(".state")).to_have_text("Refusing")
         press(quota_row(page, "vhost-queues /"), "Delete")

@@ -12,6 +12,7 @@ use engine::refuse;
 use engine::route::Route;
 use engine::spec::{ADMIN, Arity, Flags, Keys, ROW, Scope, Spec};
 use engine::touches::Touches;
+use keyspace::entry::Stored;
 use wire::reply::{Protocol, Reply};
 
 /// Longest DEBUG SLEEP.
@@ -124,7 +125,7 @@ fn object(call: &mut Call<'_>) -> Result<Flow, Error> {
     let access = entry.access();
     let text = format!(
         "Value at:{:#x} refcount:1 type:{:?} serializedlength:{} heap_bytes:{} version:{} revision:{} lru:{access} \
-         lru_seconds_idle:{}",
+         lru_seconds_idle:{} spilled:{}",
         entry.key().as_ptr() as usize,
         entry.kind(),
         entry.value_bytes(),
@@ -132,6 +133,7 @@ fn object(call: &mut Call<'_>) -> Result<Flow, Error> {
         entry.version().0,
         entry.revision(),
         call.tx.clock().idle_seconds(access),
+        u8::from(matches!(entry.stored(), Stored::Spilled)),
     );
     call.reply.simple(&text);
     Ok(Flow::Done)

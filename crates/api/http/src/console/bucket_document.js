@@ -74,12 +74,10 @@ export async function documentSection(bucket, kind, title, describe) {
  */
 export function editJson(stored, title, examples) {
   const input = h("textarea", { class: "document", rows: 16, required: true, spellcheck: "false", value: stored.text && (indentJson(stored.text) ?? stored.text) });
-  const initial = input.value;
   input.setSelectionRange(0, 0);
   const choice = h("select", { onchange: () => { input.value = JSON.stringify(examples[choice.value], null, 2) ?? ""; } },
     h("option", { value: "" }, "An empty document"), Object.keys(examples).map((label) => h("option", {}, label)));
   async function submit() {
-    if (input.value === initial) return;
     // Indentation would count towards the limit on the size. Invalid text is sent as typed, so that the error names its line.
     await stored.store(indentJson(input.value) === undefined ? input.value : (input.value.match(JSON_TOKEN) ?? []).join(""));
   }

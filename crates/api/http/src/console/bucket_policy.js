@@ -18,7 +18,6 @@ function examplesFor(bucket) {
   return {
     "Anyone can read the folder public/": policy(statement("Allow", "s3:GetObject", "/public/*")),
     "Anyone can list and read all files": policy(statement("Allow", "s3:ListBucket", ""), statement("Allow", "s3:GetObject", "/*")),
-    "Nobody can delete files": policy(statement("Deny", "s3:DeleteObject", "/*")),
   };
 }
 

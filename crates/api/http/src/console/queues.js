@@ -225,14 +225,16 @@ async function queue(element, name, signal) {
   }
 
   function drawConsumers(latest) {
-    noConsumers.hidden = subscribed.draw(latest) > 0;
+    const consumers = subscribed.draw(latest);
+    noConsumers.hidden = consumers > 0;
+    return consumers;
   }
 
   async function update() {
-    const latest = declared && await readTopology("queues", "consumers");
-    const [stat] = await stats([name], declaredIn(latest ?? []));
+    const current = new Map();
+    if (declared) current.set(first.key, { ...declared, consumers: drawConsumers(await readTopology("consumers")) });
+    const [stat] = await stats([name], current);
     draw(stat);
-    if (latest) drawConsumers(latest);
   }
 
   function drawJobs() {

@@ -1,6 +1,6 @@
 // The form that sets a quota.
 
-import { h, notice, setText } from "./dom.js";
+import { confirmAction, h, notice, setText } from "./dom.js";
 import { labeled, showForm, textInput } from "./form.js";
 import { editableName, parseName } from "./names.js";
 import { run, ServerError } from "./server.js";
@@ -31,6 +31,24 @@ function limitText({ kind, limit }) {
 }
 
 /**
+ * The name as the server stores it. A numbered database or virtual host has several spellings.
+ * @param {string} kind
+ * @param {string} name
+ */
+function storedName(kind, name) {
+  const number = kind === "vhost-queues" && /^\/?(\d|1[0-5])$/.exec(name)?.[1];
+  return number === "0" ? "/" : number || name;
+}
+
+/**
+ * Asks before a limit that deletes keys is saved, because a missing unit would empty the database.
+ * @param {string} db
+ * @param {string} limit
+ */
+const confirmEviction = (db, limit) => confirmAction(`Delete keys of database ${db} above ${limit}${/^\d+$/.test(limit) ? " bytes" : ""}?`,
+  "Set the limit", "The next write deletes keys until the database is within this limit.");
+
+/**
  * Changes a quota, or creates one. Resolves to whether it was saved.
  * @param {Quota | null} quota
  */
@@ -51,9 +69,12 @@ export function editQuota(quota) {
     const subject = quota?.name ?? parseName(name.value);
     /** @type {Quota[]} */
     const others = quota ? [] : await run("QUOTA", "LIST");
-    if (others.some((other) => other.kind === kind.value && editableName(other.name) === editableName(subject))) throw new ServerError("This quota exists. Edit it instead.");
-    await run("QUOTA", "SET", kind.value, subject, limit.value.trim(), ...(evict.checked && !evictRow.hidden ? ["EVICT"] : []));
+    if (others.some((other) => other.kind === kind.value && editableName(other.name) === storedName(kind.value, editableName(subject)))) throw new ServerError("This quota exists. Edit it instead.");
+    const evicts = evict.checked && !evictRow.hidden;
+    if (evicts && !await confirmEviction(editableName(subject), limit.value.trim())) return false;
+    await run("QUOTA", "SET", kind.value, subject, limit.value.trim(), ...(evicts ? ["EVICT"] : []));
     notice("Saved the quota.");
+    return true;
   }
 
   describe();

@@ -55,7 +55,7 @@ export async function spilledSizes(names, signal) {
   const allowed = names.length > 0 ? await may(commands) : [];
   const replies = await all(commands.filter((_, index) => allowed[index]), signal);
   return allowed.map((isAllowed) => {
-    const [, stored, heap] = (isAllowed && /serializedlength:(\d+) heap_bytes:(\d+)/.exec(replies.shift())) || [];
-    return Number(stored) > Number(heap) ? Number(stored) : 0;
+    const [, stored] = (isAllowed && /serializedlength:(\d+) .* spilled:1/.exec(replies.shift())) || [];
+    return Number(stored ?? 0);
   });
 }
