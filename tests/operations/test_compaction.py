@@ -3,7 +3,7 @@
 from tests.harness import wait_until
 from tests.harness.damage import compact, content, persistence
 from tests.harness.replicated_values import call_in, directory_of, write_to_all
-from tests.harness.shards import detach
+from tests.harness.shards import detach, stabilize
 
 FLAGS = "--maxmemory 4mb --segment-bytes 1mb --partitions 4"
 SEGMENT_BYTES, VALUE_BYTES, COUNT = 1 << 20, 8000, 1500
@@ -56,6 +56,7 @@ def test_a_node_with_few_writes_frees_the_space_of_deleted_keys(start_server):
 def test_every_replica_of_every_shard_frees_the_space(start_cluster):
     cluster = start_cluster(FLAGS, peers=True)
     detach(cluster, 1)
+    stabilize(cluster)
     for db in (0, 1):
         write_to_all(cluster.nodes[0], db, [*sets(), delete_two_thirds()])
     for node in cluster.nodes:

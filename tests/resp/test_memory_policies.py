@@ -90,7 +90,7 @@ def test_a_backlog_of_jobs_with_ttls_stays_within_the_limit_and_expires(start_se
 def test_followers_keep_within_their_memory(start_cluster, tmp_path):
     cluster = start_cluster(
         "--partitions 4 --maxmemory-policy noeviction", program=confined_program(tmp_path, 128 << 20)
-    )
+    ).prevent_elections()
     leader, late = cluster.leader(), cluster.follower()
     late.kill()
     assert add(leader, lambda batch: strings(batch) + jobs(batch), 70) == 70

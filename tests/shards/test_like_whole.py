@@ -6,6 +6,7 @@ import pytest
 
 from tests.harness import Cluster, Refused, wait_until
 from tests.harness.catalog import change
+from tests.harness.damage import compact
 from tests.harness.resp import encode
 from tests.harness.shards import key_in, shards_of, wait_for_shards
 
@@ -83,6 +84,8 @@ def test_a_cache_makes_room_for_keys_of_another_shard_that_cannot_be_evicted(sha
 def test_a_checkpoint_covers_every_replica_of_the_node(sharded, client, command):
     node, marker = sharded.leader(), f"marker-of-{command}"
     keys = [key_in(shard, marker) for shard in shards_of(node, SPREAD)]
+    # No checkpoint is due after this, so none resets the counter or refuses BGSAVE.
+    compact(node)
     wait_until(lambda: node.info()["rdb_bgsave_in_progress"] == "0", "no checkpoint is being written")
     changes_before = int(node.info()["rdb_changes_since_last_save"])
     fill(client, keys)
