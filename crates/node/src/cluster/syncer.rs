@@ -24,7 +24,8 @@ impl Cluster {
         }
     }
 
-    pub(super) fn sync_end(&self) -> Position {
+    /// The end of the entries that this member has appended, and has asked to be synced.
+    pub fn sync_end(&self) -> Position {
         Position::from_raw(self.sync_end.load(Ordering::Acquire))
     }
 }

@@ -15,6 +15,7 @@ use engine::run::{self, Moment};
 use engine::table;
 use journal::Position;
 use net::future::BoxFuture;
+use node::Node;
 use node::cluster::Cluster;
 use replication::{Member, Role};
 use std::future::poll_fn;
@@ -73,7 +74,11 @@ impl Executor {
             }
             Level::Strong => self.unless_closed(cluster.confirm_leadership()).await?.map_err(|_| End::Io)?,
             Level::All => {
-                let copied = wait_for_all_replicas(cluster, self.session.revealed);
+                let end = self.session.revealed;
+                let copied = async {
+                    wait_for_all_replicas(cluster, end).await?;
+                    wait_for_own_disk(&node, cluster).await
+                };
                 if let Err(missing) = self.unless_closed(copied).await? {
                     self.out.truncate(start);
                     self.scratch.apart.truncate(start);
@@ -97,7 +102,7 @@ impl Executor {
     }
 }
 
-/// Waits until all voting members have everything before `end` on disk. The error is the reply.
+/// Waits until the other voting members have everything before `end` on disk. The error is the reply.
 async fn wait_for_all_replicas(cluster: &Cluster, end: Position) -> Result<(), String> {
     let begun = Instant::now();
     loop {
@@ -117,4 +122,17 @@ async fn wait_for_all_replicas(cluster: &Cluster, end: Position) -> Result<(), S
             ));
         }
     }
+}
+
+/// Waits until the leader has synced the entries that it has sent. The others can commit them without it. The error is the reply.
+async fn wait_for_own_disk(node: &Node, cluster: &Cluster) -> Result<(), String> {
+    let (begun, end) = (Instant::now(), cluster.sync_end().min(node.journal.content_end()));
+    while node.journal.acknowledged() < end {
+        if ALL_WAIT_MAX <= begun.elapsed() {
+            return Err("NOREPLICAS the leader does not have this on disk yet. If the command wrote, the write stays"
+                .to_owned());
+        }
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    Ok(())
 }
