@@ -12,6 +12,7 @@ from .waiting import wait_until
 
 # Short times expire during the test, and long ones after it.
 SHORT_TTL_MS_MAX = 200
+KINDS = {b"string", b"list", b"set", b"hash", b"zset", b"stream"}
 
 # `$s` is a key for a string, `$l` for a list and so on; `$k` is any key. `_argument` has the other placeholders.
 COMMANDS = """
@@ -52,7 +53,7 @@ SCRIPT = "redis.call('RPUSH', KEYS[1], redis.call('TIME')[2]); return redis.call
 
 
 class RandomWrites:
-    """Writes in a thread until the block ends. Then waits until the short expiry times have passed.
+    """Writes in a thread until the block ends. Then waits until the short expiry times have passed, and leaves keys of all `KINDS`.
 
     Each round also appends its number to the list `rounds`, which shows a write that is lost or applied twice.
     """
@@ -93,10 +94,22 @@ class RandomWrites:
 
     def _write(self) -> None:
         with self._primary.connect() as connection:
-            while not self._is_over.is_set():
+            # Random removals can leave no key of some kind. Further rounds then add one.
+            while not self._is_over.is_set() or self._lasting_kinds() != KINDS:
                 replies = connection.pipeline(self._round())
                 assert not isinstance(replies[1], Refused), replies[1]
                 self.round_count += 1
+
+    def _lasting_kinds(self) -> set[bytes]:
+        """Returns the types of the keys that outlast the short expiry times."""
+        self._primary.call("SET", "last", "", "PX", SHORT_TTL_MS_MAX)
+        wait_until(lambda: not self._primary.call("EXISTS", "last"), "the short expiry times pass")
+        kinds: set[bytes] = set()
+        with self._primary.connect() as connection:
+            for db in range(3):
+                keys = connection.pipeline([("SELECT", db), ("KEYS", "*")])[1]
+                kinds.update(connection.pipeline([("TYPE", key) for key in keys]))
+        return kinds & KINDS
 
     def wait_for_rounds(self, count: int) -> None:
         """Waits until this many more rounds have been written."""
@@ -109,5 +122,3 @@ class RandomWrites:
     def __exit__(self, *_: object) -> None:
         self._is_over.set()
         self._thread.result()
-        self._primary.call("SET", "last", "", "PX", SHORT_TTL_MS_MAX)
-        wait_until(lambda: not self._primary.call("EXISTS", "last"), "the short expiry times pass")

@@ -10,7 +10,7 @@ import pytest
 
 from tests.harness import Refused, run_larder, wait_until
 from tests.harness.primary import Primary, catch_up, contents, follow
-from tests.harness.random_writes import RandomWrites
+from tests.harness.random_writes import KINDS, RandomWrites
 from tests.harness.redis8 import PROGRAMS
 
 ROUNDS = int(os.environ.get("LARDER_TEST_ROUNDS", "2"))
@@ -29,7 +29,7 @@ def promote_and_compare(replica, primary, round_count):
     found, expected = (contents(server, has_field_ttl=has_field_ttl) for server in (replica, primary))
     assert found[5, b"rounds"][1] == [b"%d" % number for number in range(round_count)]
     assert found == expected
-    assert {kind for kind, _, _ in found.values()} == {b"string", b"list", b"set", b"hash", b"zset", b"stream"}
+    assert {kind for kind, _, _ in found.values()} == KINDS
     assert verified.returncode == 0, verified.stdout + verified.stderr
     assert replica.call("SET", "mine", 1) == b"OK"
 
