@@ -16,15 +16,16 @@ use crate::member::coordinator::{Coordinator, dial_member};
 use crate::member::copy::{self, ACCEPTED, REFUSED, with_stall_timeout};
 use datadir::incoming::{self, INCOMING};
 use datadir::layout::{dir_of, member_in};
+use datadir::offline;
 use env::{Clock, RealClock, RealDisk, RealEntropy};
 use net::handshake::Purpose;
 use net::stream::Stream;
 use node::cluster::Cluster;
 use node::cluster::files::write_member_identity;
-use replication::{LogEnd, MemberId, Role};
+use replication::{LogEnd, MemberId, Role, VOTE_PATH};
 use service::Server;
 use service::blob_io::upload::run_blocking;
-use sharding::node_of;
+use sharding::{era_of, node_of};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -94,6 +95,10 @@ pub(crate) async fn receive(coordinator: &Arc<Coordinator>, mut stream: Stream) 
     stream.flush().await?;
     let received = async {
         if open.is_none() {
+            // A replica whose number is unreadable may have writes that the rescued one lacks.
+            if 0 < era_of(member.0) && dir.join(VOTE_PATH).exists() {
+                offline::set_aside(&coordinator.data_dir, &dir, shard)?;
+            }
             remove_dir(&dir)?;
             std::fs::create_dir_all(&dir)?;
         }
