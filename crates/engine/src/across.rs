@@ -87,7 +87,7 @@ impl Method {
 /// # Errors
 /// The sum exceeds `bytes_max`, or a key is a queue.
 pub fn measure_copies<'k>(
-    tx: &Tx<'_>,
+    tx: &mut Tx<'_>,
     keys: impl IntoIterator<Item = &'k [u8]>,
     mut bytes: u64,
     bytes_max: u64,

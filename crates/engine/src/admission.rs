@@ -30,7 +30,12 @@ fn is_divisible(spec: &Spec) -> bool {
 }
 
 /// Counts the error that `check` returns for each database of the footprint, as if it were detached or spread.
-fn count_trials(host: &dyn Host, trials: Trials, footprint: &Footprint, check: impl Fn(Kinds) -> Result<(), Error>) {
+fn count_trials(
+    host: &dyn Host,
+    trials: Trials,
+    footprint: &Footprint,
+    mut check: impl FnMut(Kinds) -> Result<(), Error>,
+) {
     let tried = if footprint.is_everywhere { u16::MAX } else { footprint.dbs };
     for db in (0..DB_COUNT as u8).filter(|db| (tried & (trials.detached | trials.spread)) >> db & 1 == 1) {
         if let Err(error) = check(Kinds { detached: 1 << db, spread: trials.spread & 1 << db }) {
@@ -42,7 +47,7 @@ fn count_trials(host: &dyn Host, trials: Trials, footprint: &Footprint, check: i
 /// Counts commands that the router would refuse.
 fn count_refused(
     host: &dyn Host,
-    tx: &Tx<'_>,
+    tx: &mut Tx<'_>,
     footprint: &Footprint,
     commands: &[(Resolved, Args<'_>)],
     method: impl Fn(DbId) -> Result<Method, Error>,
@@ -122,7 +127,7 @@ impl Call<'_> {
         if keyspace.trials() != Trials::default() && self.session.waiter.is_none() {
             if !is_divisible(spec) {
                 let method = |db| Method::of_command(resolved, &self.args, db);
-                count_refused(self.host, &self.tx, &self.footprint, &command, method);
+                count_refused(self.host, &mut self.tx, &self.footprint, &command, method);
             }
             if spec.flags.is_held() {
                 count_reordered(self.host, keyspace.trials(), self.session, self.footprint);
@@ -139,7 +144,7 @@ impl Call<'_> {
         if keyspace.trials() != Trials::default() {
             let method = |db| Method::of_transaction(&commands, db);
             match queued.ensure_movable() {
-                Ok(()) => count_refused(self.host, &self.tx, &self.footprint, &commands, method),
+                Ok(()) => count_refused(self.host, &mut self.tx, &self.footprint, &commands, method),
                 refused => count_trials(self.host, keyspace.trials(), &self.footprint, |_| refused.clone()),
             }
         }

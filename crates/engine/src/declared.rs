@@ -12,7 +12,7 @@ const DECLARED: Error = Error::text("WRONGTYPE Operation against a key that AMQP
 
 impl Call<'_> {
     /// Refuses a key that belongs to AMQP.
-    pub fn ensure_undeclared(&self, key: &[u8]) -> Result<(), Error> {
+    pub fn ensure_undeclared(&mut self, key: &[u8]) -> Result<(), Error> {
         if self.tx.belongs_to_amqp(key) { Err(DECLARED) } else { Ok(()) }
     }
 

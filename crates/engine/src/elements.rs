@@ -141,11 +141,13 @@ pub(super) fn are_all_named(spec: &Spec, args: &Args<'_>) -> bool {
         }
 }
 
-/// Adds the spilled values and the pages that a later command of a pipeline will probably need.
+/// Adds the cold keys, the spilled values and the pages that a later command of a pipeline will probably need.
 pub fn add_reads(reads: &mut ReadAhead<'_>, db: DbId, spec: &Spec, args: &Args<'_>) {
     if spec.elements != Elements::Unknown {
         each_reach(spec, args, |key, reach| reads.add_key(db, key, Some(reach)));
-    } else if spec.scope == Scope::Keys && !spec.flags.has(Flags::BLIND) {
+    } else if spec.scope == Scope::Keys && spec.flags.has(Flags::BLIND) {
+        spec.keys.each_name(args, |key| reads.add_name(db, key));
+    } else if spec.scope == Scope::Keys {
         spec.keys.each_name(args, |key| reads.add_key(db, key, None));
     }
 }

@@ -91,6 +91,12 @@ impl Error {
     }
 }
 
+impl From<keyspace::fetch::ReadError> for Error {
+    fn from(_: keyspace::fetch::ReadError) -> Error {
+        Error::Unreadable
+    }
+}
+
 impl From<Stop> for Error {
     fn from(stop: Stop) -> Error {
         match stop {

@@ -221,7 +221,9 @@ pub fn fetch_ahead(transaction: &Transaction, selected: DbId, tx: &mut Tx<'_>) {
         {
             tx.set_db(db);
         }
-        if spec.scope == Scope::Keys && !spec.flags.has(Flags::BLIND) && tx.missing_count() < FETCHED_AHEAD_MAX {
+        if spec.scope == Scope::Keys && spec.flags.has(Flags::BLIND) {
+            spec.keys.each_name(&args, |key| tx.load_ahead(key));
+        } else if spec.scope == Scope::Keys && tx.missing_count() < FETCHED_AHEAD_MAX {
             spec.keys.each_name(&args, |key| tx.fetch_ahead(key));
             if spec.elements != Elements::Unknown && tx.has_pages() {
                 elements::read_ahead(tx, spec, &args);

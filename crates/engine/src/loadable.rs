@@ -1,4 +1,5 @@
-//! Runs a handler whose values may be in pages: reads the pages that its row names, and fails it at a damaged one (ADR 0066).
+//! Runs a handler whose keys may be cold, or whose values may be in pages: reads those that its row names, and fails it at damage
+//! (ADR 0066).
 //!
 //! Pages leave memory while a handler runs. What it makes of them does not, so a result that must be held whole is checked here. That
 //! is the record of a write, or the work for a reply. Replies themselves have their own limit (`wire::reply_memory`).
@@ -9,7 +10,7 @@ use crate::error::{Error, Limit};
 use crate::host::Host;
 use crate::nested::Origin;
 use crate::room::{ELEMENT_NS, UNCHECKED_BYTES_MAX};
-use crate::spec::{Flags, Group, Spec};
+use crate::spec::{Flags, Group, Scope, Spec};
 use keyspace::pages::catch_unreadable;
 
 /// A result is held as elements, as an image or an effect, in the record, and in the reply or the new value.
@@ -21,6 +22,12 @@ const TOO_LARGE: Error = Error::at(
     Limit::Memory,
     "OOM the result of the command is larger than the process has memory for; use a scan or smaller ranges",
 );
+
+/// The methods for strings read their own pages, and so do the commands of a transaction or a script.
+#[inline(always)]
+fn reads_own_pages(spec: &Spec) -> bool {
+    spec.group == Group::String || spec.flags.has(Flags::RUNS_OTHERS)
+}
 
 /// How sets are combined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,14 +48,45 @@ impl<'c> Call<'c> {
         ResultLimit { host, checked_bytes: UNCHECKED_BYTES_MAX }
     }
 
-    /// Calls the handler, once the pages that its row names are read.
+    /// Calls the handler, once the keys and the pages that its row names are read.
     #[inline(always)]
     pub(crate) fn handle(&mut self, spec: &Spec, origin: Origin) -> Result<Flow, Error> {
-        // The methods for strings read their own pages.
-        if spec.group == Group::String || !self.tx.has_pages() || spec.flags.has(Flags::RUNS_OTHERS) {
+        if self.tx.keyspace().has_cold_keys() {
+            return self.handle_cold(spec, origin);
+        }
+        if reads_own_pages(spec) || !self.tx.has_pages() {
             return (spec.handler)(self);
         }
         self.handle_paged(spec, origin)
+    }
+
+    #[inline(never)]
+    fn handle_cold(&mut self, spec: &Spec, origin: Origin) -> Result<Flow, Error> {
+        if spec.scope == Scope::Keys {
+            self.load_keys(spec, origin)?;
+        }
+        let outcome = if reads_own_pages(spec) { (spec.handler)(self) } else { self.handle_paged(spec, origin) };
+        if !self.is_undoable() && !self.tx.has_changes() && self.tx.take_damage() {
+            Err(Error::Unreadable)
+        } else {
+            outcome
+        }
+    }
+
+    /// Loads the keys that the row names. A client's own command stops once for those that are not in the page cache.
+    fn load_keys(&mut self, spec: &Spec, origin: Origin) -> Result<(), Error> {
+        let has_stopped = self.state.as_ref().is_some_and(|state| state.is_fetched);
+        let (may_stop, tx) = (origin == Origin::Client && !has_stopped && !self.has_waited(), &mut self.tx);
+        let mut loaded = Ok(());
+        if may_stop {
+            spec.keys.each_name(&self.args, |key| tx.load_ahead(key));
+        }
+        if 0 < tx.missing_count() {
+            self.state().is_fetched = true;
+            return Err(Error::Spilled);
+        }
+        spec.keys.each_name(&self.args, |key| loaded = loaded.and_then(|()| tx.load_key(key)));
+        Ok(loaded?)
     }
 
     #[cold]

@@ -363,7 +363,7 @@ fn run_locked(runner: &mut Runner<'_>, resolved: Resolved, is_unlocked: bool, so
         call.tx.read_in_place();
     }
     call.tx.report_misses(spec.flags.has(Flags::READONLY));
-    if let Some(waiter) = call.session.waiter.as_ref().filter(|waiter| !waiter.is_met(&call.tx)) {
+    if let Some(waiter) = call.session.waiter.as_ref().filter(|waiter| !waiter.is_met(&mut call.tx)) {
         let flow = Flow::Await(Await::Keys(Arc::clone(waiter)));
         return Ran::Done { flow, revealed: runner.finish(false).revealed, wrote: false, verdict: Verdict::Answered };
     }

@@ -311,7 +311,7 @@ impl Begun {
     /// Returns whether that was the last slice; `None` when the key may have changed.
     fn write(&mut self, tx: &Tx<'_>, reply: &mut Reply<'_>) -> Option<bool> {
         let is_same_db = tx.partitions().all(|partition| partition.physical(self.db) == self.physical);
-        let entry = tx.entry(tx.peek(&self.key).filter(|_| is_same_db)?);
+        let entry = tx.entry(tx.peek_resident(&self.key).filter(|_| is_same_db)?);
         if entry.version() != self.version {
             return None;
         }

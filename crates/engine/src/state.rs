@@ -19,7 +19,7 @@ pub struct CommandState {
     pub reads_in_place: bool,
     /// It locks all partitions, because a key that its arguments do not name was in use.
     pub(crate) locks_all: bool,
-    /// The spilled values that the commands of an EXEC need were read once already.
+    /// Its cold keys, or the spilled values that the commands of an EXEC need, were read once already.
     pub(crate) is_fetched: bool,
     /// How often it has stopped for pages.
     pub(crate) read_ahead_count: u8,

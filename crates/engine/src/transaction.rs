@@ -47,7 +47,7 @@ pub(crate) struct Watched {
 impl Watched {
     /// Whether the key has changed since it was watched, even if it is the same again. The key is in the selected
     /// database.
-    pub(crate) fn has_changed(&self, tx: &Tx<'_>, key: &[u8]) -> bool {
+    pub(crate) fn has_changed(&self, tx: &mut Tx<'_>, key: &[u8]) -> bool {
         tx.key_state(key) != self.state || self.witness.as_ref().is_some_and(Witness::has_seen)
     }
 }

@@ -219,9 +219,11 @@ impl Waiter {
     }
 
     /// Whether any of its keys has what its command waits for.
-    pub(crate) fn is_met(&self, tx: &Tx<'_>) -> bool {
-        let offer = |key: &Vec<u8>| tx.peek(key).map_or_else(Offer::default, |found| Offer::of(&tx.entry(found)));
-        self.keys.iter().any(|key| self.wanted.is_met_by(&offer(key)))
+    pub(crate) fn is_met(&self, tx: &mut Tx<'_>) -> bool {
+        self.keys.iter().any(|key| {
+            let found = tx.peek(key);
+            self.wanted.is_met_by(&found.map_or_else(Offer::default, |found| Offer::of(&tx.entry(found))))
+        })
     }
 }
 
@@ -389,9 +391,11 @@ fn serve_queue(engine: Engine<'_>, ready: &Ready, moment: &Moment, scratch: &mut
 }
 
 fn next_waiter(keyspace: &Keyspace, ready: &Ready, order: u64, now: TimeMs) -> Option<(u64, Arc<Waiter>)> {
-    let partition = keyspace.lock(ready.partition);
+    let mut partition = keyspace.lock(ready.partition);
     let db = partition.physical(ready.db);
-    let entry = partition.find(db, &ready.key).map(|place| partition.index(db).entry(place));
+    // A key that cannot be read has nothing to offer.
+    _ = partition.load(db, &ready.key, journal::ReadMode::Wait);
+    let entry = partition.find_resident(db, &ready.key).map(|place| partition.index(db).entry(place));
     let entry = entry.filter(|entry| !has_expired(entry.expires(), now));
     let offer = entry.map_or_else(Offer::default, |entry| Offer::of(&entry));
     let (order, waiter) = partition.waiting.next(ready.db, &ready.key, order, &offer)?;

@@ -73,6 +73,15 @@ impl AccessClock {
         u64::from((self.seconds as u32).wrapping_sub(access) & SECONDS_MASK)
     }
 
+    /// How little a key is used, under any policy; higher is less.
+    pub fn coldness(&self, access: u32) -> u64 {
+        if self.frequency.is_some() {
+            u64::from(u8::MAX - self.frequency_of(access))
+        } else {
+            self.idle_seconds(access)
+        }
+    }
+
     /// The decayed use counter, under frequency-based policies.
     pub fn frequency_of(&self, access: u32) -> u8 {
         let counter = access as u8;

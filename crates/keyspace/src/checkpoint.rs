@@ -11,7 +11,7 @@
 //! value   form 0: image     form 1: home:u64 value_bytes:varint     form 6: head:bytes
 //!         form 7: as form 1, then the expires of the hash's next field
 //! pages   db:u8 kind:u8 form:u8=5 key piece:bytes                             before the entry of a paged collection
-//! files   0:u8 0:u8 form:u8=9 0:u8 list                                      last, if there are key files
+//! files   db:u8 0:u8 form:u8=8 0:u8 list                                     after the entries of a database with key files
 //! ```
 //! Little-endian; `key`, `image` and `expires` as in effects. Each crc is CRC-32C of the bytes before it in the same
 //! part. A block's crc also covers the block's number, so swapped blocks are detected.
@@ -30,7 +30,7 @@
 use crate::databases::{CATALOG_DB, LIBRARY_DB, PHYSICAL_DB_COUNT, annotated_db};
 use crate::effect::{put_expires, read_expires};
 use crate::entry::{EntryRef, Home, Meta, Payload, Stored};
-use crate::key_file::KeyFiles;
+use crate::key_file::FileList;
 use crate::pages::{Rebuild, Snapshot};
 use crate::partition::Partition;
 use crate::pieces::{Assembly, Piece, PieceLimits, stays_resident};
@@ -38,9 +38,8 @@ use crate::value::{Kind, Value, read_kind};
 use base::checksum::crc32c;
 use base::codec::{put_bytes, put_varint};
 use base::number::{format_i64, parse_i64};
-use base::{DB_COUNT, PartitionId, Reader, Truncated, Version};
+use base::{DB_COUNT, PartitionId, Reader, TimeMs, Truncated, Version};
 use journal::{Position, SegmentId};
-use std::ops::Range;
 
 const MAGIC: [u8; 8] = *b"LARDERCP";
 const FORMAT: u32 = 2;
@@ -64,8 +63,7 @@ const FORM_ABORTED: u8 = 4;
 const FORM_PAGES: u8 = 5;
 const FORM_PAGED: u8 = 6;
 const FORM_HOME_EXPIRING: u8 = 7;
-const FORM_MARKER: u8 = 8;
-const FORM_KEY_FILES: u8 = 9;
+const FORM_KEY_FILES: u8 = 8;
 
 /// Where a checkpoint begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -222,18 +220,10 @@ impl BlockWriter {
         }
     }
 
-    /// Whether a key file cannot have this entry.
-    #[inline]
-    pub(crate) fn must_hold(&self, entry: &EntryRef<'_>) -> bool {
-        entry.kind() == Kind::Queue || self.limits.apply_to(entry)
-    }
-
-    /// Adds the list of the key files, after all entries.
-    pub fn add_key_files(&mut self, key_files: &KeyFiles) {
-        if !key_files.files.is_empty() {
-            put_head(&mut self.body, 0, Kind::String, FORM_KEY_FILES, b"");
-            key_files.encode(&mut self.body);
-        }
+    /// Adds the list of the key files of a database.
+    pub fn add_key_files(&mut self, list: &FileList) {
+        put_head(&mut self.body, list.db, Kind::String, FORM_KEY_FILES, b"");
+        list.encode(&mut self.body);
     }
 
     /// Whether values are left that must be written in pieces.
@@ -316,13 +306,7 @@ impl BlockWriter {
 
     /// Whether this value must be appended to the journal first, because the checkpoint will store only its position.
     pub fn needs_home(&self, entry: &EntryRef<'_>) -> bool {
-        let value_bytes = match entry.stored() {
-            Stored::Boxed(_) if stays_resident(entry) => 0,
-            Stored::Boxed(value) => value.bytes(),
-            Stored::Inline(bytes) => bytes.len(),
-            Stored::Int(_) | Stored::Spilled => 0,
-        };
-        !entry.home().is_known() && value_bytes > INLINE_BYTES_MAX && !self.limits.apply_to(entry)
+        needs_home(&self.limits, entry)
     }
 
     /// Bytes that are not in a block yet.
@@ -375,32 +359,18 @@ fn put_properties(out: &mut Vec<u8>, meta: &Meta) {
     put_varint(out, u64::from(meta.access));
 }
 
-/// What an entry or a marker of a key file begins with.
-pub(crate) struct EntryHead {
-    pub db: u8,
-    pub is_marker: bool,
-    /// Where the key is in the entry.
-    pub key: Range<usize>,
+/// As [`BlockWriter::needs_home`].
+pub(crate) fn needs_home(limits: &PieceLimits, entry: &EntryRef<'_>) -> bool {
+    let value_bytes = match entry.stored() {
+        Stored::Boxed(_) if stays_resident(entry) => 0,
+        Stored::Boxed(value) => value.bytes(),
+        Stored::Inline(bytes) => bytes.len(),
+        Stored::Int(_) | Stored::Spilled => 0,
+    };
+    !entry.home().is_known() && value_bytes > INLINE_BYTES_MAX && !limits.apply_to(entry)
 }
 
-impl EntryHead {
-    #[inline]
-    pub fn read(entry: &[u8]) -> Result<EntryHead, Truncated> {
-        let mut reader = Reader::new(entry);
-        let ([db, _, form], key) = (reader.array()?, reader.bytes()?);
-        if PHYSICAL_DB_COUNT <= db || !matches!(form, FORM_IMAGE | FORM_HOME | FORM_HOME_EXPIRING | FORM_MARKER) {
-            return Err(Truncated);
-        }
-        let end = entry.len() - reader.rest().len();
-        Ok(EntryHead { db, is_marker: form == FORM_MARKER, key: end - key.len()..end })
-    }
-}
-
-pub(crate) fn put_marker(out: &mut Vec<u8>, db: u8, key: &[u8]) {
-    put_head(out, db, Kind::String, FORM_MARKER, key);
-}
-
-pub(crate) fn put_entry(out: &mut Vec<u8>, partition: &Partition, db: u8, entry: &EntryRef<'_>) {
+fn put_entry(out: &mut Vec<u8>, partition: &Partition, db: u8, entry: &EntryRef<'_>) {
     let meta = entry.meta();
     let by_home = meta.home.is_known() && !stays_resident(entry) && !matches!(entry.stored(), Stored::Int(_));
     let deadline = (by_home && entry.kind() == Kind::Hash).then(|| partition.fields_deadline(db, entry)).flatten();
@@ -445,8 +415,8 @@ pub struct Loaded {
     pub entry_count: u64,
     /// The journal must reach this position, or it has lost batches that the entries include.
     pub end: Position,
-    /// The files with the other entries.
-    pub key_files: KeyFiles,
+    /// The key files with the other entries.
+    pub lists: Vec<FileList>,
 }
 
 /// Rebuilds `partition`, which must be new, from the bytes of its root. [`crate::key_file::load`] adds the other entries.
@@ -499,16 +469,34 @@ pub fn load_from<E: From<Refusal>>(
         block_count += 1;
         source.skip(8 + body_bytes);
     };
-    let Loader { entry_count, key_files, .. } = loader;
+    let Loader { entry_count, lists, .. } = loader;
     partition.set_version(header.start_version);
-    Ok(Loaded { header, entry_count, end, key_files })
+    Ok(Loaded { header, entry_count, end, lists })
 }
 
-/// Adds one entry of a key file to `partition`.
-pub(crate) fn load_entry(entry: &[u8], partition: &mut Partition) -> Result<(), Truncated> {
-    let mut reader = Reader::new(entry);
-    Loader::new(partition).entry(&mut reader)?;
-    if reader.is_empty() { Ok(()) } else { Err(Truncated) }
+/// Adds an entry of a root or a key file to `partition`, within the headroom. `deadline` is that of the fields of a spilled hash.
+pub(crate) fn restore(
+    partition: &mut Partition,
+    db: u8,
+    key: &[u8],
+    payload: Payload<'_>,
+    meta: &Meta,
+    deadline: Option<TimeMs>,
+) {
+    let (bytes, kind) = match &payload {
+        Payload::Inline(bytes) => (bytes.len(), Some(Kind::String)),
+        Payload::Int(_) => (0, Some(Kind::String)),
+        Payload::Boxed { value, .. } => (value.bytes(), (!value.is_paged()).then(|| value.kind())),
+        Payload::Spilled { .. } => (0, None),
+    };
+    let mut loader = Loader::new(partition);
+    let is_wanted = loader.is_selected(db) && kind.is_none_or(|kind| !loader.leaves_out(db, kind));
+    if is_wanted && loader.partition.restore(db, key, payload, meta) {
+        if deadline.is_some() {
+            loader.partition.set_spilled_deadline(db, key, deadline);
+        }
+        loader.limit_memory(db, key, bytes);
+    }
 }
 
 /// Verifies all checksums of a file without loading it. `read` is as for [`load_from`].
@@ -602,7 +590,7 @@ struct Loader<'p> {
     partial: Option<PartialValue>,
     /// The pages of the next entry.
     pages: Option<Rebuild>,
-    key_files: KeyFiles,
+    lists: Vec<FileList>,
 }
 
 /// A value whose last piece has not been read yet.
@@ -616,7 +604,7 @@ struct PartialValue {
 
 impl Loader<'_> {
     fn new(partition: &mut Partition) -> Loader<'_> {
-        Loader { partition, entry_count: 0, partial: None, pages: None, key_files: KeyFiles::default() }
+        Loader { partition, entry_count: 0, partial: None, pages: None, lists: Vec::new() }
     }
 
     fn block(&mut self, body: &[u8]) -> Result<(), Truncated> {
@@ -644,7 +632,7 @@ impl Loader<'_> {
                     .map(drop)
                     .ok_or(Truncated);
             }
-            FORM_KEY_FILES => return KeyFiles::decode(reader).map(|key_files| self.key_files = key_files),
+            FORM_KEY_FILES => return FileList::decode(db, reader).map(|list| self.lists.push(list)),
             FORM_PAGES => {
                 return self.pages.get_or_insert_with(|| Rebuild::new(&self.partition.pager)).add(reader.bytes()?);
             }
@@ -670,18 +658,7 @@ impl Loader<'_> {
             }
         };
         let deadline = if form == FORM_HOME_EXPIRING { read_expires(reader)? } else { None };
-        let bytes = match &payload {
-            Payload::Inline(bytes) => bytes.len(),
-            Payload::Boxed { value, .. } => value.bytes(),
-            Payload::Int(_) | Payload::Spilled { .. } => 0,
-        };
-        let is_wanted = self.is_selected(db) && (form != FORM_IMAGE || !self.leaves_out(db, kind));
-        if is_wanted && self.partition.restore(db, key, payload, &meta) {
-            if deadline.is_some() {
-                self.partition.set_spilled_deadline(db, key, deadline);
-            }
-            self.limit_memory(db, key, bytes);
-        }
+        restore(self.partition, db, key, payload, &meta, deadline);
         self.entry_count += 1;
         Ok(())
     }

@@ -14,6 +14,7 @@
 
 use crate::databases::TRANSFERS_DB;
 use crate::entry::{EntryRef, Stored};
+use crate::fetch::ReadError;
 use crate::hasher::hash_bytes;
 use crate::list::End;
 use crate::pages::Reach;
@@ -33,6 +34,8 @@ const FORMAT: u64 = 1;
 pub const POSITION_END: u64 = (TRANSFERS_DB as u64) << CURSOR_BITS;
 /// Longest string that is hashed while keys are listed.
 const SHORT_BYTES_MAX: usize = 256;
+/// The cold keys that are read at a time while keys are listed.
+const COLD_COUNT_MAX: usize = 64;
 /// The work of one step, in bytes.
 const STEP_BYTES: usize = 64 << 10;
 /// The fixed cost of an element, in bytes of work, because each element is probably a cache miss.
@@ -111,7 +114,15 @@ impl Listed {
 impl Partition {
     /// Lists keys from the start of `range`, until their number reaches `count_max` or their size reaches `bytes_max`.
     /// Returns them and the position where the listing stopped, which is always after the start.
-    pub fn list_checksums(&self, range: Range<u64>, count_max: usize, bytes_max: usize) -> (Vec<Listed>, u64) {
+    ///
+    /// # Errors
+    /// A key file cannot be read.
+    pub fn list_checksums(
+        &self,
+        range: Range<u64>,
+        count_max: usize,
+        bytes_max: usize,
+    ) -> Result<(Vec<Listed>, u64), ReadError> {
         let mut keys = Vec::new();
         if range.start == 0 {
             keys.extend(self.find_checksum(KeyId::PARTITION));
@@ -120,24 +131,24 @@ impl Partition {
         while position < range.end.min(POSITION_END) {
             let db = (position >> CURSOR_BITS) as u8;
             let first = u64::from(db) << CURSOR_BITS;
-            let next = self.index(db).scan(position - first, |entry| {
+            let next = self.scan(db, position - first, count_max.min(COLD_COUNT_MAX), |entry| {
                 let id = KeyId { db, hash: hash_bytes(entry.key()) };
                 // The range may come from a table with smaller buckets.
                 if range.contains(&id.position()) {
                     bytes += entry.heap_bytes().max(entry.value_bytes());
                     keys.push(Listed::of(id, &entry));
                 }
-            });
+            })?;
             position = first + if next == 0 { 1 << CURSOR_BITS } else { next };
             bucket_count += 1;
             if count_max <= keys.len().max(bucket_count) || bytes_max <= bytes {
                 break;
             }
         }
-        (keys, position.min(range.end))
+        Ok((keys, position.min(range.end)))
     }
 
-    /// Lists one key, if it exists.
+    /// Lists one key, if it exists and is not [cold](Partition::load_by_hash).
     pub fn find_checksum(&self, id: KeyId) -> Option<Listed> {
         if id == KeyId::PARTITION {
             let key = KeyChecksum { id, version: self.version(), checksum: combine(&[], &[&self.db_map()]) };
@@ -146,7 +157,7 @@ impl Partition {
         self.find_by_id(id).map(|entry| Listed::of(id, &entry))
     }
 
-    /// The entry of a key, if it exists.
+    /// The entry of such a key.
     pub fn find_by_id(&self, id: KeyId) -> Option<EntryRef<'_>> {
         let index = &self.dbs.get(usize::from(id.db))?.index;
         index.find_where(id.hash, |_| true).map(|place| index.entry(place))
@@ -428,8 +439,8 @@ mod tests {
         let (large, small) = (partition_of(names(0..20_000)), partition_of(names(0..500)));
         let (mut start, mut counts) = (0, (0, 0));
         while start < POSITION_END {
-            let (keys, end) = large.list_checksums(start..POSITION_END, 100, usize::MAX);
-            let (fewer, fewer_end) = small.list_checksums(start..end, 1000, usize::MAX);
+            let (keys, end) = large.list_checksums(start..POSITION_END, 100, usize::MAX).unwrap();
+            let (fewer, fewer_end) = small.list_checksums(start..end, 1000, usize::MAX).unwrap();
             assert!(keys.len() < 150 && start < end && fewer_end == end);
             assert!(fewer.iter().all(|one| keys.iter().any(|other| other.key == one.key)));
             (start, counts) = (end, (counts.0 + keys.len(), counts.1 + fewer.len()));

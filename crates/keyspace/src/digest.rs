@@ -46,7 +46,8 @@ impl Partition {
 
     fn dump_db(&self, db: u8, fetch: &mut Fetch<'_>, out: &mut String) -> Result<(), ReadError> {
         let mut lines = Vec::with_capacity(self.index(db).len());
-        self.index(db).each(|entry| lines.push(self.dump_entry(db, &entry, fetch)));
+        self.each_entry(db, |entry| lines.push(self.dump_entry(db, &entry, fetch)))?;
+        assert_eq!(lines.len(), self.entry_count(db), "the cold keys are counted");
         let mut lines = lines.into_iter().collect::<Result<Vec<_>, _>>()?;
         lines.sort_unstable();
         for line in lines {

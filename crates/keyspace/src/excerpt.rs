@@ -84,7 +84,7 @@ impl Tx<'_> {
     /// # Cost
     /// Proportional to the directory of their pages.
     pub fn excerpt(&self, key: &[u8], ranks: Range<usize>, is_reverse: bool) -> Option<Excerpt> {
-        let Stored::Boxed(value) = self.entry(self.peek(key)?).stored() else { return None };
+        let Stored::Boxed(value) = self.entry(self.peek_resident(key)?).stored() else { return None };
         let map = match value {
             Value::Hash(hash) => &hash.paged()?.fields.pages,
             Value::Set(set) => &set.paged()?.pages,

@@ -32,6 +32,17 @@ pub struct Spilled {
 }
 
 impl Spilled {
+    /// A key that may be cold. It has no record in the journal; see [`Partition::load_for_retry`](crate::Partition::load_for_retry).
+    pub fn key(partition: PartitionId, db: u8, key: &[u8]) -> Spilled {
+        let (version, position) = (Version(0), Position::ZERO);
+        Spilled { partition, db, key: key.to_vec(), version, position, record_bytes: 0, page: None }
+    }
+
+    /// Whether it comes from [`Spilled::key`].
+    pub fn is_key(&self) -> bool {
+        self.position == Position::ZERO
+    }
+
     /// The whole value of an entry.
     pub fn of(partition: PartitionId, db: u8, entry: &Entry) -> Spilled {
         let (position, record_bytes) = record_of(entry);

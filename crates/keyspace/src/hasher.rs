@@ -1,8 +1,9 @@
 //! The hash of keys and fields inside one process.
 //!
 //! The seed is chosen at startup, and clients cannot guess it. This prevents hash flooding, in which a client sends
-//! thousands of names that share a bucket. Hashes must not be persisted or sent to a peer, because each process has its
-//! own seed.
+//! thousands of names that share a bucket. The members of a cluster share one seed, and a process adopts that of its key files.
+//!
+//! Key files are sorted by this hash, so its results must never change. The version of the library is fixed, and a test pins them.
 //!
 //! This is foldhash's quality variant: all 64 bits depend on all input bits. [`crate::table`] needs that, since it
 //! addresses buckets by the low bits and tells their slots apart by the highest.
@@ -18,23 +19,41 @@ const SEED_DEFAULT: u64 = 0x6C61_7264_6572;
 static KEYED: OnceLock<Keyed> = OnceLock::new();
 
 /// A hash function picked by a seed.
-struct Keyed {
-    seed: u64,
+pub(crate) struct Keyed {
+    pub seed: u64,
     start: u64,
     shared: SharedSeed,
 }
 
 impl Keyed {
-    fn new(seed: u64) -> Self {
+    pub fn new(seed: u64) -> Self {
         Keyed { seed, start: seed.rotate_left(32), shared: SharedSeed::from_u64(seed) }
     }
 
     #[inline]
-    fn hash(&self, bytes: &[u8]) -> u64 {
+    pub fn hash(&self, bytes: &[u8]) -> u64 {
         let mut hasher = FoldHasher::with_seed(self.start, &self.shared);
         hasher.write(bytes);
         hasher.finish()
     }
+
+    /// Differs if the function does, as on a processor with another byte order.
+    pub fn fingerprint(&self) -> u64 {
+        // The function has a separate path for each of these lengths.
+        let probe: [u8; 600] = std::array::from_fn(|index| index as u8);
+        [0, 3, 7, 15, 40, 200, 600].iter().fold(0, |sum: u64, length| sum.rotate_left(7) ^ self.hash(&probe[..*length]))
+    }
+}
+
+/// The function behind [`hash_bytes`].
+#[inline]
+pub(crate) fn keyed() -> &'static Keyed {
+    KEYED.get_or_init(|| Keyed::new(SEED_DEFAULT))
+}
+
+/// Whether the seed of the process is fixed.
+pub fn is_seeded() -> bool {
+    KEYED.get().is_some()
 }
 
 /// Seeds [`hash_bytes`] for the life of the process. Call it before the first hash is computed.
@@ -55,7 +74,7 @@ pub fn seed_once(seed: u64) -> u64 {
 /// A few nanoseconds for names of a few dozen bytes; no allocation.
 #[inline]
 pub fn hash_bytes(bytes: &[u8]) -> u64 {
-    KEYED.get_or_init(|| Keyed::new(SEED_DEFAULT)).hash(bytes)
+    keyed().hash(bytes)
 }
 
 #[cfg(test)]

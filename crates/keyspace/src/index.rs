@@ -1,6 +1,6 @@
-//! The keys of one database in one partition: a table that owns its entries.
+//! The keys of one database in one partition that are in memory: a table that owns its entries.
 //!
-//! Deliberately not here: effects, deadlines and versions of batches (`partition.rs`).
+//! Deliberately not here: effects, deadlines and versions of batches (`partition.rs`), and cold keys (`partition/cold.rs`).
 //!
 //! Invariants:
 //! - Every slot in the table was made by `build` and is freed exactly once, by `remove`, `replace` or drop.
@@ -11,6 +11,10 @@
 //!   so the counts are correct whether a command, a replay or a checkpoint created it.
 
 #![expect(unsafe_code, reason = "slots are owning pointers packed with an access clock")]
+
+mod copies;
+
+pub(crate) use copies::Copies;
 
 use crate::entry::{Entry, EntryMut, EntryRef, Meta, Payload, Slot, Stored};
 use crate::hasher::hash_bytes;
@@ -234,7 +238,7 @@ impl Index {
     /// `recent` themselves.
     #[inline]
     fn set_slot(&mut self, place: Place, slot: Slot) {
-        self.table.set(place, slot.0);
+        let place = self.table.set(place, slot.0);
         let recent = self.recent.get_mut();
         if recent.place == place {
             recent.slot = slot;
@@ -378,6 +382,34 @@ impl Index {
         let place = self.table.insert(hash, slot.0, hash_of_slot);
         self.recent.set(Recent { hash, place, slot });
         place
+    }
+
+    /// As [`Index::insert`], but all places stay valid; see [`Table::insert_unmoved`].
+    pub(crate) fn insert_unmoved(&mut self, hash: u64, key: &[u8], payload: Payload<'_>, meta: &Meta) -> Place {
+        let slot = self.build(key, payload, meta);
+        let place = self.table.insert_unmoved(hash, slot.0);
+        self.recent.set(Recent { hash, place, slot });
+        place
+    }
+
+    /// Adds up to `bucket_count` buckets, as far as `count` entries need them. Returns whether they may need more.
+    pub(crate) fn grow(&mut self, count: usize, bucket_count: usize) -> bool {
+        let added_count =
+            (0..bucket_count).take_while(|_| 0 < count && self.table.grow(count - 1, hash_of_slot)).count();
+        if 0 < added_count {
+            self.recent.set(Recent::NONE);
+        }
+        added_count == bucket_count
+    }
+
+    /// As [`Table::point_after`].
+    pub(crate) fn point_after(&self, point: u64, bucket_count: usize) -> u64 {
+        self.table.point_after(point, bucket_count)
+    }
+
+    /// As [`Table::places_in`].
+    pub(crate) fn places_in(&self, points: &std::ops::Range<u64>, each: impl FnMut(Place)) {
+        self.table.places_in(points, hash_of_slot, each);
     }
 
     /// Replaces the value and the metadata of the key at `place`. Returns the old value if it was boxed.

@@ -2,6 +2,7 @@
 
 use crate::events::{Interests, Listener};
 use crate::headroom::Headroom;
+use crate::key_file::KeyStore;
 use crate::locks::SlotLocks;
 use crate::names::BlobFileChanges;
 use crate::partition::Partition;
@@ -52,6 +53,14 @@ pub struct Keyspace {
     /// See [`Keyspace::accounted`].
     used_bytes: AtomicUsize,
     data_bytes: AtomicUsize,
+    summary_bytes: AtomicUsize,
+    cold_count: AtomicUsize,
+    cold_bytes: AtomicUsize,
+    /// See [`Keyspace::has_cold_keys`]. Unlike the count, it is seldom written.
+    has_cold_keys: AtomicBool,
+    key_store: OnceLock<Arc<KeyStore>>,
+    /// The partition from which keys are evicted next.
+    pub(crate) eviction_hand: AtomicUsize,
     /// See [`Keyspace::take_blob_file_changes`].
     blob_file_changes: Mutex<Vec<(Position, BlobFileChanges)>>,
 }
@@ -88,6 +97,12 @@ impl Keyspace {
             arrivals: AtomicU64::new(1),
             used_bytes: AtomicUsize::new(0),
             data_bytes: AtomicUsize::new(0),
+            summary_bytes: AtomicUsize::new(0),
+            cold_count: AtomicUsize::new(0),
+            cold_bytes: AtomicUsize::new(0),
+            has_cold_keys: AtomicBool::new(false),
+            key_store: OnceLock::new(),
+            eviction_hand: AtomicUsize::new(0),
             blob_file_changes: Mutex::default(),
         }
     }
@@ -140,7 +155,26 @@ impl Keyspace {
         Sizes {
             used_bytes: self.used_bytes.load(Ordering::Relaxed),
             data_bytes: self.data_bytes.load(Ordering::Relaxed),
+            summary_bytes: self.summary_bytes.load(Ordering::Relaxed),
+            cold_count: self.cold_count.load(Ordering::Relaxed),
+            cold_bytes: self.cold_bytes.load(Ordering::Relaxed),
         }
+    }
+
+    /// Whether any key was cold when its partition was last accounted.
+    #[inline]
+    pub fn has_cold_keys(&self) -> bool {
+        self.has_cold_keys.load(Ordering::Relaxed)
+    }
+
+    /// Sets where key files are kept. Without a store, all keys stay in memory. Only the first call has an effect.
+    pub fn set_key_store(&self, store: Arc<KeyStore>) {
+        self.key_store.get_or_init(|| store);
+    }
+
+    /// Where key files are kept.
+    pub fn key_store(&self) -> Option<&Arc<KeyStore>> {
+        self.key_store.get()
     }
 
     /// Updates [`Keyspace::accounted`] for one partition. Returns by how much its [`Sizes::data_bytes`] have grown.
@@ -150,6 +184,15 @@ impl Keyspace {
         let grown_bytes = sizes.data_bytes.wrapping_sub(before.data_bytes);
         self.used_bytes.fetch_add(sizes.used_bytes.wrapping_sub(before.used_bytes), Ordering::Relaxed);
         self.data_bytes.fetch_add(grown_bytes, Ordering::Relaxed);
+        if sizes.summary_bytes | sizes.cold_count | before.summary_bytes | before.cold_count != 0 {
+            self.cold_bytes.fetch_add(sizes.cold_bytes.wrapping_sub(before.cold_bytes), Ordering::Relaxed);
+            self.summary_bytes.fetch_add(sizes.summary_bytes.wrapping_sub(before.summary_bytes), Ordering::Relaxed);
+            self.cold_count.fetch_add(sizes.cold_count.wrapping_sub(before.cold_count), Ordering::Relaxed);
+        }
+        // If two threads race here, the next measurement corrects it.
+        if self.has_cold_keys() != (0 < self.cold_count.load(Ordering::Relaxed)) {
+            self.has_cold_keys.store(0 < self.cold_count.load(Ordering::Relaxed), Ordering::Relaxed);
+        }
         grown_bytes as isize
     }
 

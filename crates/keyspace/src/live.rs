@@ -5,7 +5,7 @@ use crate::entry::Home;
 use journal::Position;
 
 /// Live bytes by segment, ascending. A segment without live bytes is left out and takes no memory.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LiveBytes(Vec<(u32, u64)>);
 
 /// The segment of a home.
@@ -29,11 +29,12 @@ impl LiveBytes {
         match self.0.last_mut() {
             // New values are in the last segment.
             Some((last, live)) if *last == segment => *live += bytes,
-            _ => self.add_before(segment, bytes),
+            _ => self.add_to(segment, bytes),
         }
     }
 
-    fn add_before(&mut self, segment: u32, bytes: u64) {
+    /// Adds live bytes to a segment.
+    pub(crate) fn add_to(&mut self, segment: u32, bytes: u64) {
         match self.search(segment) {
             Ok(at) => self.0[at].1 += bytes,
             Err(at) => self.0.insert(at, (segment, bytes)),

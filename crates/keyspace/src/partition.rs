@@ -14,7 +14,8 @@
 //! | `deadlines` | when keys and fields expire |
 //! | `names` | the ordered index of blob names |
 //! | `homes` | where the journal holds the values |
-//! | `changes` | what the next checkpoint must write |
+//! | `changes`, `pass` | what the key files lack, and how that is written |
+//! | `cold`, `window` | keys that are only in the key files: lookups, and scans |
 //! | `paging`, `pages` | how collections get pages, and how these leave memory |
 //! | `release` | how the holder of the lock frees memory |
 //! | `transfer` | how a key gets the pages of another one |
@@ -26,9 +27,11 @@
 //! Invariants:
 //! - A key that expired at or before a batch's time is absent for that batch.
 //! - A collection without elements does not exist; a stream may be empty.
-//! - There is one deadline for each key that expires, and one for each hash with fields that expire.
+//! - There is one deadline for each key in memory that expires, and one for each such hash with fields that expire.
+//! - The key of an effect is not cold: the caller has [loaded](Partition::load) it.
 
 mod changes;
+mod cold;
 mod collection;
 mod deadlines;
 mod filter;
@@ -39,6 +42,7 @@ mod list;
 mod names;
 mod pages;
 mod paging;
+mod pass;
 mod queue;
 mod release;
 mod repair;
@@ -48,13 +52,18 @@ mod stream;
 mod string;
 mod transfer;
 mod undo;
+mod window;
 
-pub(crate) use changes::{Keys, Mark};
+pub(crate) use changes::Mark;
+pub use cold::Lookup;
 pub use deadlines::{ExpiredCounts, Expiring, has_expired};
+pub(crate) use homes::home_bytes;
 pub use pages::{PageCursor, PageStep};
 pub use paging::bytes_to_page;
+pub use pass::{FILED_BYTES_MIN, Pass};
 pub use repair::PagingStep;
 pub(crate) use undo::UndoMark;
+pub use window::Window;
 
 use crate::databases::{BODIES_DB, NAMES_DB, PHYSICAL_DB_COUNT, annotations_db};
 use crate::effect::Effect;
@@ -72,9 +81,8 @@ use crate::table::Place;
 use crate::value::{Kind, Value};
 use crate::waiting::Waiting;
 use base::{DB_COUNT, PartitionId, SharedBytes, TimeMs, Truncated, Version};
-use changes::Changes;
+use changes::Filed;
 use deadlines::{Deadline, fields_deadline, next_field_expiry};
-use homes::home_bytes;
 use journal::Position;
 use names::Bodies;
 use paging::Conversion;
@@ -88,6 +96,10 @@ const GARBAGE_ELEMENTS_MIN: usize = 64;
 
 /// Slabs are compacted when more than `1 / IDLE_DIVISOR` of their space is unused.
 const IDLE_DIVISOR: usize = 8;
+
+fn is_garbage(value: &Value) -> bool {
+    GARBAGE_ELEMENTS_MIN < value.element_count()
+}
 
 /// What all effects of a batch have in common.
 #[derive(Clone, Copy, Debug)]
@@ -145,8 +157,8 @@ pub(crate) struct Db {
     pub(crate) in_pieces: Option<Box<InPieces>>,
     /// The collection that is being converted into pages, if there is one.
     conversion: Option<Box<Conversion>>,
-    /// What its key files lack, if it has any.
-    changes: Option<Box<Changes>>,
+    /// Its key files, if it has any.
+    filed: Option<Box<Filed>>,
 }
 
 /// One range of slots with its keys in all databases. It is the unit of locking, versioning and checkpointing.
@@ -178,6 +190,8 @@ pub struct Partition {
     pub loaded_dbs: u64,
     /// Whether this partition has ever held a queue.
     pub has_queues: bool,
+    /// Whether it has ever had a cold key.
+    pub(crate) may_have_cold_keys: bool,
     /// The journal positions of recently added jobs.
     pub(crate) added: Added,
     /// See [`Partition::take_unneeded`].
@@ -280,6 +294,7 @@ impl Partition {
             is_reloading: false,
             loaded_dbs: u64::MAX,
             has_queues: false,
+            may_have_cold_keys: false,
             added: Added::default(),
             unneeded: Vec::new(),
             references: Vec::new(),
@@ -350,16 +365,23 @@ impl Partition {
         self.db_map = db_map;
     }
 
-    /// The keys of physical database `db`.
+    /// The keys of physical database `db` that are in memory. [`Partition::scan`] also sees the cold ones.
     #[inline]
     #[expect(clippy::should_implement_trait, reason = "an index of keys, not an element of a sequence")]
     pub fn index(&self, db: u8) -> &Index {
         &self.dbs[usize::from(db)].index
     }
 
-    /// The place of `key` in physical database `db`. The key may have expired.
+    /// The place of `key` in physical database `db`. The key may have expired, and must not be [cold](Partition::load).
     #[inline]
     pub fn find(&self, db: u8, key: &[u8]) -> Option<Place> {
+        debug_assert!(!self.is_cold(db, key), "a key is loaded before it is looked up");
+        self.find_resident(db, key)
+    }
+
+    /// As [`Partition::find`], for callers to which a cold key does not matter.
+    #[inline]
+    pub fn find_resident(&self, db: u8, key: &[u8]) -> Option<Place> {
         self.index(db).find(hash_bytes(key), key)
     }
 
@@ -378,17 +400,29 @@ impl Partition {
     /// Its size, with and without what has left memory.
     pub(crate) fn sizes(&self) -> Sizes {
         let (mut held_bytes, mut spilled_bytes) = (size_of::<Partition>() + self.dbs.len() * size_of::<Db>(), 0);
-        let mut noted_bytes = 0;
+        let (mut filed_bytes, mut summary_bytes, mut cold_count, mut cold_bytes) = (0, 0, 0, 0);
         // Skip unused databases: most never hold a key, and this is called often.
-        for db in self.dbs.iter().filter(|db| !db.index.is_unused()) {
+        for db in self.dbs.iter().filter(|db| !db.index.is_unused() || db.filed.is_some()) {
             held_bytes += db.index.value_bytes() + db.index.table_bytes() + db.deadlines.len() * 40;
             held_bytes += db.spilled_deadlines.as_ref().map_or(0, |deadlines| deadlines.capacity() * 20);
             spilled_bytes += db.index.spilled_bytes();
-            noted_bytes += db.changes.as_ref().map_or(0, |changes| changes.bytes());
+            if let Some(filed) = &db.filed {
+                filed_bytes += filed.bytes();
+                summary_bytes += filed.files.iter().map(|file| file.summary_bytes()).sum::<usize>();
+                spilled_bytes += filed.cold.data_bytes() as usize;
+                cold_bytes += filed.cold.loaded_bytes() as usize;
+                cold_count += filed.cold.key_count as usize;
+            }
         }
         let uncounted_bytes = self.index(BODIES_DB).spilled_bytes() + self.transfer_bytes();
-        let used_bytes = held_bytes + noted_bytes + self.page_bytes();
-        Sizes { used_bytes, data_bytes: held_bytes + spilled_bytes - uncounted_bytes }
+        let used_bytes = held_bytes + filed_bytes + self.page_bytes();
+        Sizes {
+            used_bytes,
+            data_bytes: held_bytes + spilled_bytes - uncounted_bytes,
+            summary_bytes,
+            cold_count,
+            cold_bytes,
+        }
     }
 
     /// Compacts the slabs of one database in which more than an eighth of the space is unused; see [`Index::compact`].
@@ -410,12 +444,12 @@ impl Partition {
 
     /// Whether any key here has an annotation (`annotations.rs`).
     pub fn has_annotations(&self) -> bool {
-        (0..DB_COUNT as u8).any(|db| !self.index(annotations_db(db)).is_empty())
+        (0..DB_COUNT as u8).any(|db| 0 < self.entry_count(annotations_db(db)))
     }
 
     fn discard(&mut self, value: Option<Box<Value>>) {
         let value = if self.is_undoable { self.undo.keep(value) } else { value };
-        if let Some(value) = value.filter(|value| value.element_count() > GARBAGE_ELEMENTS_MIN) {
+        if let Some(value) = value.filter(|value| is_garbage(value)) {
             self.garbage.push(Garbage::Value(value));
         }
     }
@@ -517,6 +551,7 @@ impl Partition {
     }
 
     fn put_at(&mut self, db: u8, key: &[u8], payload: Payload<'_>, expires: Option<TimeMs>, stamp: &Stamp) -> Place {
+        debug_assert!(!self.is_cold(db, key), "a key is loaded before it is changed");
         if self.is_undoable {
             self.save_entry(db, key);
         }
@@ -563,6 +598,7 @@ impl Partition {
     }
 
     fn delete(&mut self, db: u8, key: &[u8], stamp: &Stamp) -> Applied {
+        debug_assert!(!self.is_cold(db, key), "a key is loaded before it is changed");
         let hash = hash_bytes(key);
         let Some(place) = self.index(db).find(hash, key) else { return Applied::default() };
         if self.is_undoable {
@@ -571,7 +607,7 @@ impl Partition {
         let this = &mut self.dbs[usize::from(db)];
         let expired = has_expired(this.index.entry(place).expires(), stamp.time);
         this.forget(hash, place);
-        this.note_removed(key);
+        this.note_stale(hash, key);
         let value = this.index.remove(place);
         self.note_gone(db, key, value.as_deref());
         if db == NAMES_DB {
@@ -584,6 +620,7 @@ impl Partition {
 
     /// Finds a key. If it has expired at the batch's time, deletes it and returns `None`.
     fn find_current(&mut self, db: u8, key: &[u8], stamp: &Stamp) -> Option<Place> {
+        debug_assert!(!self.is_cold(db, key), "a key is loaded before it is changed");
         let (place, entry) = self.index(db).find_entry(hash_bytes(key), key)?;
         if has_expired(entry.expires(), stamp.time) {
             self.delete(db, key, stamp);
@@ -635,8 +672,8 @@ impl Partition {
             return self.flush_older(db, stamp);
         }
         self.note_flushed(db);
+        let removed = self.entry_count(db) as u64;
         let flushed = std::mem::take(&mut self.dbs[usize::from(db)]);
-        let removed = flushed.index.len() as u64;
         if self.is_undoable {
             self.undo.keep_flushed(db, flushed);
         } else {
@@ -646,12 +683,16 @@ impl Partition {
     }
 
     fn has_newer(&self, db: u8, stamp: &Stamp) -> bool {
-        let mut has_newer = false;
+        let mut has_newer = self.has_cold_keys_after(db, stamp.version);
         self.index(db).each(|entry| has_newer |= entry.version() > stamp.version);
         has_newer
     }
 
+    /// If the files have later keys, the replay has loaded the earlier ones.
     fn flush_older(&mut self, db: u8, stamp: &Stamp) -> Applied {
+        if !self.has_cold_keys_after(db, stamp.version) {
+            self.dbs[usize::from(db)].filed = None;
+        }
         let mut older: Vec<Vec<u8>> = Vec::new();
         self.index(db).each(|entry| {
             if entry.version() <= stamp.version {

@@ -9,7 +9,7 @@ use crate::entry::Stored;
 use crate::fetch::record_of;
 use crate::keyspace::Keyspace;
 use crate::pages::Reach;
-use crate::partition::Partition;
+use crate::partition::{Lookup, Partition};
 use base::{DbId, Reader};
 use journal::{Journal, Position, Record};
 
@@ -20,17 +20,33 @@ const READS_MAX: usize = 1024;
 pub struct ReadAhead<'k> {
     keyspace: &'k Keyspace,
     records: Vec<(Position, usize)>,
+    lookups: Vec<Lookup>,
 }
 
 impl<'k> ReadAhead<'k> {
     /// Has no records yet.
     pub fn new(keyspace: &'k Keyspace) -> ReadAhead<'k> {
-        ReadAhead { keyspace, records: Vec::new() }
+        ReadAhead { keyspace, records: Vec::new(), lookups: Vec::new() }
     }
 
-    /// Adds the value of `key` if it is spilled, or else its pages for `reach`.
+    /// Adds the search for `key` if it may be cold, for a command that does not read its value.
+    pub fn add_name(&mut self, db: DbId, key: &[u8]) {
+        let id = self.keyspace.has_cold_keys().then(|| self.keyspace.partition_of(key));
+        if let Some(partition) = id.and_then(|id| self.keyspace.try_lock(id)) {
+            self.add_lookup(&partition, partition.physical(db), key);
+        }
+    }
+
+    fn add_lookup(&mut self, partition: &Partition, db: u8, key: &[u8]) {
+        if self.lookups.len() < READS_MAX {
+            self.lookups.extend(partition.lookup(db, key));
+        }
+    }
+
+    /// Adds `key` if it may be cold, its value if that is spilled, or else its pages for `reach`.
     pub fn add_key(&mut self, db: DbId, key: &[u8], reach: Option<Reach<'_>>) {
         if let Some(partition) = self.keyspace.try_lock(self.keyspace.partition_of(key)) {
+            self.add_lookup(&partition, partition.physical(db), key);
             self.add(&partition, partition.physical(db), key, reach);
         }
     }
@@ -41,13 +57,16 @@ impl<'k> ReadAhead<'k> {
             let Some(partition) = self.keyspace.try_lock(batch.partition) else { continue };
             let mut reader = Reader::new(batch.effects);
             while let Ok((db, effect)) = Effect::decode(&mut reader) {
+                effect.key().inspect(|key| self.add_lookup(&partition, db, key));
                 each_reach(&effect, |reach| self.add(&partition, db, effect.key().unwrap_or_default(), Some(reach)));
             }
         }
     }
 
     fn add(&mut self, partition: &Partition, db: u8, key: &[u8], reach: Option<Reach<'_>>) {
-        let Some(place) = (self.records.len() < READS_MAX).then(|| partition.find(db, key)).flatten() else { return };
+        let Some(place) = (self.records.len() < READS_MAX).then(|| partition.find_resident(db, key)).flatten() else {
+            return;
+        };
         let entry = partition.index(db).entry(place);
         match (entry.stored(), reach) {
             (Stored::Spilled, _) => self.records.push(record_of(&entry)),
@@ -64,6 +83,7 @@ impl<'k> ReadAhead<'k> {
 
     /// Starts the reads.
     pub fn start(mut self, journal: &Journal) {
+        self.lookups.iter().for_each(Lookup::read_ahead);
         self.records.dedup();
         self.records.into_iter().for_each(|(position, bytes)| journal.read_ahead(position, bytes));
     }

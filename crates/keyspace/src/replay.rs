@@ -40,7 +40,7 @@ use crate::names::BlobFileChanges;
 use crate::pages::is_page_record;
 use crate::partition::{Garbage, Partition, Stamp};
 use base::{PartitionId, Reader, Truncated, Version};
-use journal::{Journal, Position, Record, RecordHead, RecordKind, Reserve};
+use journal::{Journal, Position, ReadMode, Record, RecordHead, RecordKind, Reserve};
 use parking_lot::MutexGuard;
 use smallvec::SmallVec;
 
@@ -99,6 +99,8 @@ pub enum ReplayError {
     Effects,
     /// A value that the batch changes in place could not be read.
     Fetch(ReadError),
+    /// A key file could not be read. Nothing was changed.
+    Keys(ReadError),
 }
 
 impl From<Truncated> for ReplayError {
@@ -117,7 +119,7 @@ impl std::fmt::Display for ReplayError {
                 partition.0, version.0, expected.0
             ),
             ReplayError::Effects => f.write_str("a record's checksums hold, but its body is not made of effects"),
-            ReplayError::Fetch(error) => error.fmt(f),
+            ReplayError::Fetch(error) | ReplayError::Keys(error) => error.fmt(f),
         }
     }
 }
@@ -201,6 +203,9 @@ fn replay_locked(
     for (partition, batch) in locked.iter().zip(batches) {
         admitted.push(order.admits(partition, batch)?);
     }
+    for ((partition, batch), _) in locked.iter_mut().zip(batches).zip(&admitted).filter(|(_, admitted)| **admitted) {
+        load_keys(partition, batch)?;
+    }
     let access = (record.head.time.0 / 1000) as u32 & ((1 << ACCESS_BITS) - 1);
     let end = Position { offset: at.offset + record.stored_bytes, ..at };
     let mut waiting = Vec::new();
@@ -250,6 +255,30 @@ fn replay_locked(
     Ok(())
 }
 
+/// Loads the cold keys that a batch needs. If that fails, nothing has changed yet.
+fn load_keys(partition: &mut Partition, batch: &Batch<'_>) -> Result<(), ReplayError> {
+    if !partition.may_have_cold_keys {
+        return Ok(());
+    }
+    let mut reader = Reader::new(batch.effects);
+    while !reader.is_empty() {
+        let loaded = match Effect::decode(&mut reader)? {
+            (db, Effect::FlushDb) => partition.load_flushed(db, batch.version),
+            (_, Effect::TransferOut { source_db, source, .. }) => {
+                partition.load(source_db, source, ReadMode::Wait).map(drop).map_err(Into::into)
+            }
+            (db, effect) => effect
+                .key()
+                .map_or(Ok(false), |key| partition.load(db, key, ReadMode::Wait))
+                .map(drop)
+                .map_err(Into::into),
+        };
+        loaded.map_err(ReplayError::Keys)?;
+    }
+    partition.settle_loads();
+    Ok(())
+}
+
 /// Whether a record holds a page of a collection.
 pub fn is_page(record: &Record<'_>) -> bool {
     record.head.kind == RecordKind::Image && is_page_record(record.body)
@@ -296,6 +325,7 @@ fn newest_version(partition: &Partition) -> Version {
     let mut newest = partition.version();
     for db in 0..PHYSICAL_DB_COUNT {
         partition.index(db).each(|entry| newest = newest.max(entry.version()));
+        newest = newest.max(partition.newest_filed(db));
     }
     newest
 }

@@ -13,8 +13,14 @@ use base::{DB_COUNT, DbId, TimeMs, Version};
 pub struct Sizes {
     /// What is in memory.
     pub used_bytes: usize,
-    /// The same with spilled values and all pages. The bodies of blobs belong on disk, and count only while they are in memory.
+    /// The same with cold keys, spilled values and all pages. The bodies of blobs belong on disk, and count only while they are in memory.
     pub data_bytes: usize,
+    /// The part of `used_bytes` that the filters and indexes of key files take.
+    pub summary_bytes: usize,
+    /// The keys that are only in key files, and about the memory that they would take with their small values.
+    pub cold_count: usize,
+    /// See `cold_count`.
+    pub cold_bytes: usize,
 }
 
 /// Keys of one database. Expired keys are not counted, even if they are not removed yet.
@@ -30,6 +36,21 @@ pub struct DbStats {
     pub expiring_fields_count: u64,
     /// Bytes of its tables.
     pub table_bytes: u64,
+}
+
+impl Partition {
+    /// The keys of physical database `db` as of `now`. Cost: proportional to the expired keys that are not removed yet.
+    pub fn db_stats(&self, db: u8, now: TimeMs) -> DbStats {
+        let (index, key_count) = (self.index(db), self.key_count(db, now));
+        let expiring_count = index.expiring_count() + self.cold(db).map_or(0, |cold| cold.expiring_count as usize);
+        DbStats {
+            key_count: key_count as u64,
+            expiring_count: (expiring_count + key_count - self.entry_count(db)) as u64,
+            time_left_ms: self.time_left_ms(db, now),
+            expiring_fields_count: self.expiring_fields_count(db) as u64,
+            table_bytes: index.table_bytes() as u64,
+        }
+    }
 }
 
 impl DbStats {
@@ -61,15 +82,12 @@ impl KeyspaceStats {
     /// Counts a partition as of `now`. Cost: proportional to the expired keys that are not removed yet.
     pub(crate) fn add(&mut self, partition: &Partition, now: TimeMs) {
         for (number, stats) in self.dbs.iter_mut().enumerate() {
-            let db = partition.physical(DbId(number as u8));
-            let index = partition.index(db);
-            let key_count = partition.key_count(db, now);
-            let expired_count = index.len() - key_count;
-            stats.key_count += key_count as u64;
-            stats.expiring_count += (index.expiring_count() - expired_count) as u64;
-            stats.time_left_ms += partition.time_left_ms(db, now);
-            stats.expiring_fields_count += partition.expiring_fields_count(db) as u64;
-            stats.table_bytes += index.table_bytes() as u64;
+            let part = partition.db_stats(partition.physical(DbId(number as u8)), now);
+            stats.key_count += part.key_count;
+            stats.expiring_count += part.expiring_count;
+            stats.time_left_ms += part.time_left_ms;
+            stats.expiring_fields_count += part.expiring_fields_count;
+            stats.table_bytes += part.table_bytes;
         }
         let expired = partition.expired_counts();
         self.expired.key_count += expired.key_count;

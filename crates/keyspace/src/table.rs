@@ -26,9 +26,12 @@ mod walk;
 pub use walk::{Slots, TableBytes};
 
 use crate::chunk::Chunk;
+use std::ops::Range;
 
 /// Hash bits that may address buckets, and so the width of a scan cursor.
 pub const CURSOR_BITS: u32 = 40;
+/// The point after all entries of a scan; see [`point_of`].
+pub(crate) const POINT_END: u64 = 1 << CURSOR_BITS;
 
 const BUCKET_SLOTS: usize = 7;
 const CHILD_SLOT: usize = 6;
@@ -118,7 +121,7 @@ pub enum ChainLevel {
     Second,
 }
 
-/// The place of an entry. Valid until the next `insert` or `remove`.
+/// The place of an entry. Valid until the next `insert`, `remove` or `grow`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place {
     bucket: BucketAt,
@@ -296,17 +299,30 @@ impl Table {
     /// When no entry is there any more.
     #[inline]
     pub fn get(&self, place: Place) -> u64 {
-        let bucket = self.bucket(place.bucket);
-        assert!(bucket.tags[usize::from(place.slot)] != 0, "a place must name a live entry");
-        bucket.slots[usize::from(place.slot)]
+        let place = self.resolve(place);
+        self.bucket(place.bucket).slots[usize::from(place.slot)]
     }
 
-    /// Replaces the slot at `place` by another handle to an entry with the same hash.
+    /// Where the entry is that was found at `place`.
+    #[inline(always)]
+    fn resolve(&self, place: Place) -> Place {
+        if self.bucket(place.bucket).tags[usize::from(place.slot)] != 0 { place } else { self.follow(place) }
+    }
+
+    /// The one entry that [`Table::insert_unmoved`] moves is the last of a bucket that gets a child.
+    #[cold]
+    fn follow(&self, place: Place) -> Place {
+        let child = self.bucket(place.bucket).child().filter(|_| usize::from(place.slot) == CHILD_SLOT);
+        let child = child.map(BucketAt::child).filter(|child| self.bucket(*child).tags[0] != 0);
+        Place { bucket: child.expect("a place must name a live entry"), slot: 0 }
+    }
+
+    /// Replaces the slot at `place` by another handle to an entry with the same hash. Returns the place that a search would.
     #[inline]
-    pub fn set(&mut self, place: Place, slot: u64) {
-        let bucket = self.bucket_mut(place.bucket);
-        assert!(bucket.tags[usize::from(place.slot)] != 0, "a place must name a live entry");
-        bucket.slots[usize::from(place.slot)] = slot;
+    pub fn set(&mut self, place: Place, slot: u64) -> Place {
+        let place = self.resolve(place);
+        self.bucket_mut(place.bucket).slots[usize::from(place.slot)] = slot;
+        place
     }
 
     /// The slots of one bucket of `hash`'s chain whose tags match, so that the caller can prefetch what they point to.
@@ -348,15 +364,33 @@ impl Table {
     /// # Cost
     /// One bucket on average. At most one bucket is split, which calls `hash_of` for about a dozen entries.
     pub fn insert(&mut self, hash: u64, slot: u64, hash_of: impl Fn(u64) -> u64) -> Place {
+        self.grow(self.count, hash_of);
+        self.count += 1;
+        self.place(hash, slot)
+    }
+
+    /// As [`Table::insert`], but all places stay valid. Chains get longer until [`Table::grow`] catches up.
+    pub fn insert_unmoved(&mut self, hash: u64, slot: u64) -> Place {
         if self.main_count == 0 {
-            self.main.push();
-            self.set_main_count(1);
-        }
-        if FILL_PAIR_MAX * self.main_count <= 2 * self.count {
-            self.split(hash_of);
+            self.grow(0, |_| unreachable!("there is no entry"));
         }
         self.count += 1;
         self.place(hash, slot)
+    }
+
+    /// Adds one bucket, if `count` entries need more. Returns whether it did.
+    #[inline]
+    pub fn grow(&mut self, count: usize, hash_of: impl Fn(u64) -> u64) -> bool {
+        if 2 * count < FILL_PAIR_MAX * self.main_count {
+            return false;
+        }
+        if self.main_count == 0 {
+            self.main.push();
+            self.set_main_count(1);
+        } else {
+            self.split(hash_of);
+        }
+        true
     }
 
     fn place(&mut self, hash: u64, slot: u64) -> Place {
@@ -449,9 +483,8 @@ impl Table {
 
     /// Removes the entry at `place` and returns its slot. `hash_of` returns the hash of a slot's entry.
     pub fn remove(&mut self, place: Place, hash_of: impl Fn(u64) -> u64) -> u64 {
-        let bucket = self.bucket_mut(place.bucket);
-        let index = usize::from(place.slot);
-        assert!(bucket.tags[index] != 0, "a place must name a live entry");
+        let place = self.resolve(place);
+        let (bucket, index) = (self.bucket_mut(place.bucket), usize::from(place.slot));
         let slot = bucket.slots[index];
         bucket.tags[index] = 0;
         bucket.slots[index] = 0;
@@ -474,14 +507,45 @@ impl Table {
         if self.main_count == 0 {
             return 0;
         }
-        let point = cursor & ((1 << CURSOR_BITS) - 1);
-        // A cursor is the bit-reversed hash prefix, left-aligned in CURSOR_BITS.
-        let suffix = point.reverse_bits() >> (u64::BITS - CURSOR_BITS);
-        let index = self.address(suffix);
+        let (index, points) = self.chain_at(cursor % POINT_END);
         self.each_in_chain(index, &mut each);
-        let step = 1u64 << (CURSOR_BITS - self.depth(index).min(CURSOR_BITS));
-        let next = (point / step + 1) * step;
-        if next >> CURSOR_BITS != 0 { 0 } else { next }
+        points.end % POINT_END
+    }
+
+    /// The main bucket with this point of a scan, and all its points.
+    #[inline]
+    fn chain_at(&self, point: u64) -> (usize, Range<u64>) {
+        // A point is the bit-reversed hash prefix, left-aligned in CURSOR_BITS.
+        let index = self.address(point.reverse_bits() >> (u64::BITS - CURSOR_BITS));
+        let width = 1u64 << (CURSOR_BITS - self.depth(index).min(CURSOR_BITS));
+        let start = point & !(width - 1);
+        (index, start..start + width)
+    }
+
+    /// The point at which the last of `count` buckets from `point` on ends.
+    pub(crate) fn point_after(&self, point: u64, count: usize) -> u64 {
+        let is_over = |point: u64| point == POINT_END || self.main_count == 0;
+        (0..count).fold(point, |point, _| if is_over(point) { POINT_END } else { self.chain_at(point).1.end })
+    }
+
+    /// Calls `each` with the place of each entry whose hash is among `points`.
+    pub(crate) fn places_in(&self, points: &Range<u64>, hash_of: impl Fn(u64) -> u64, mut each: impl FnMut(Place)) {
+        let mut point = points.start;
+        while point < points.end && self.main_count != 0 {
+            let (index, own) = self.chain_at(point);
+            let is_inside = points.start <= own.start && own.end <= points.end;
+            let mut next = Some(BucketAt::main(index));
+            while let Some(at) = next {
+                let bucket = self.bucket(at);
+                for slot in (0..bucket.slots_used_max()).filter(|slot| bucket.tags[*slot] != 0) {
+                    if is_inside || points.contains(&point_of(hash_of(bucket.slots[slot]))) {
+                        each(Place { bucket: at, slot: slot as u8 });
+                    }
+                }
+                next = bucket.child().map(BucketAt::child);
+            }
+            point = own.end;
+        }
     }
 
     fn each_in_chain(&self, index: usize, each: &mut impl FnMut(u64)) {

@@ -20,6 +20,7 @@
 //! | `shared_bodies` | bodies that several jobs share, and their reference counts |
 //! | `share` | the databases and slots that a shard serves |
 //! | `copies` | running commands on copies of the keys of several shards |
+//! | `cold` | loading keys that are only in key files |
 //! | `pages` | reading the pages of a collection ahead |
 //! | `room` | freeing memory under the locks |
 //! | `transfer` | giving a key the pages of another one |
@@ -34,6 +35,7 @@
 mod abort;
 mod amqp;
 mod annotations;
+mod cold;
 mod commit;
 mod copies;
 mod document;
@@ -68,7 +70,7 @@ pub use string::ReplyString;
 
 use self::parts::{Part, Parts};
 use crate::access::AccessClock;
-use crate::databases::LIBRARY_PARTITION;
+use crate::databases::{LIBRARY_PARTITION, annotations_db};
 use crate::effect;
 use crate::effect::Effect;
 use crate::entry::{EntryRef, Home, Stored};
@@ -191,6 +193,10 @@ struct Rare {
     created: Vec<(DbId, Vec<u8>)>,
     /// See [`Tx::take_damage`].
     has_met_damage: bool,
+    /// The same for a key that may be cold. The transaction has taken it for absent.
+    has_failed_lookup: bool,
+    /// The cold keys that were read under the locks.
+    loaded: Vec<Spilled>,
     /// The buffer with the command's large arguments, to be shared; see [`Tx::lend`].
     source: Option<Arc<Vec<u8>>>,
     /// How many shared bodies it has stored.
@@ -421,20 +427,34 @@ impl<'a> Tx<'a> {
 
     /// Finds `key`, unless it is absent or has expired. Leaves its access clock alone.
     #[inline]
-    pub fn peek(&self, key: &[u8]) -> Option<FoundKey> {
+    pub fn peek(&mut self, key: &[u8]) -> Option<FoundKey> {
         let part = self.part_of(key);
         self.peek_in(part, key).map(|(found, _)| found)
     }
 
+    /// As [`Tx::peek`], but does not find a cold key. A command's own keys are never cold, and neither is a paged value or a queue.
+    #[inline]
+    pub fn peek_resident(&self, key: &[u8]) -> Option<FoundKey> {
+        let part = self.part_of(key);
+        self.resident_at(part, self.parts[part].guard.physical(self.db), key).map(|(found, _)| found)
+    }
+
     /// As [`Tx::peek`], with the entry.
     #[inline(always)]
-    fn peek_in(&self, part: usize, key: &[u8]) -> Option<(FoundKey, EntryRef<'_>)> {
+    fn peek_in(&mut self, part: usize, key: &[u8]) -> Option<(FoundKey, EntryRef<'_>)> {
         self.peek_at(part, self.parts[part].guard.physical(self.db), key)
     }
 
     /// As [`Tx::peek_in`], in a physical database.
     #[inline(always)]
-    fn peek_at(&self, part: usize, db: u8, key: &[u8]) -> Option<(FoundKey, EntryRef<'_>)> {
+    fn peek_at(&mut self, part: usize, db: u8, key: &[u8]) -> Option<(FoundKey, EntryRef<'_>)> {
+        self.load(part, db, key);
+        self.resident_at(part, db, key)
+    }
+
+    /// As [`Tx::peek_at`], but does not find a cold key.
+    #[inline(always)]
+    fn resident_at(&self, part: usize, db: u8, key: &[u8]) -> Option<(FoundKey, EntryRef<'_>)> {
         let (place, entry) = self.parts[part].guard.index(db).find_entry(hash_bytes(key), key)?;
         if has_expired(entry.expires(), self.expiry_cutoff) {
             return None;
@@ -604,7 +624,7 @@ impl<'a> Tx<'a> {
         if let Some(found) = self.last.filter(|found| usize::from(found.part) == part) {
             return self.entry(found).access();
         }
-        match key.and_then(|key| self.peek(key)) {
+        match key.and_then(|key| self.peek_resident(key)) {
             Some(found) => self.clock.touched(self.entry(found).access()),
             None => self.clock.fresh(),
         }
@@ -655,6 +675,10 @@ impl<'a> Tx<'a> {
         let decoded = Effect::decode(&mut Reader::new(&effects[start..]));
         let (db, effect) = decoded.as_ref().expect("an effect made here decodes");
         *has_puts |= effect.is_put();
+        if guard.has_cold_keys(*db) && effect.key().is_some_and(|key| guard.load(*db, key, ReadMode::Wait).is_err()) {
+            self.rare.get_or_insert_default().has_failed_lookup = true;
+            return Applied::default();
+        }
         guard.apply(*db, effect, &stamp).expect("an effect made here applies")
     }
 
@@ -728,9 +752,13 @@ impl<'a> Tx<'a> {
         }
     }
 
-    /// Evicts a key of a physical database.
+    /// Evicts a key of a physical database, unless it or its annotation cannot be read.
     pub fn delete_physical(&mut self, db: u8, key: &[u8]) {
         let part = self.part_of(key);
+        let partition = &mut self.parts[part].guard;
+        if [db, annotations_db(db)].into_iter().any(|db| partition.load(db, key, ReadMode::Wait).is_err()) {
+            return;
+        }
         self.change_physical(part, db, |out, db| effect::put_delete(out, db, key));
         if self.interests.wants(Event::Evicted) {
             self.report(Event::Evicted, "evicted", self.parts[part].guard.logical(db), key);

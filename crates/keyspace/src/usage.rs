@@ -1,4 +1,4 @@
-//! Counts the bytes of the databases that have a quota: keys and values, in memory, spilled or paged.
+//! Counts the bytes of the databases that have a quota: keys and values, in memory or not.
 //!
 //! Each partition has a count, which its holder brings up to date. So reading the sum takes no lock.
 //!
@@ -46,8 +46,11 @@ impl Usage {
 
 fn bytes_of(partition: &Partition, db: DbId) -> u64 {
     let db = partition.physical(db);
-    let indexes = [db, annotations_db(db), bodies_db(db)].map(|db| partition.index(db));
-    indexes.iter().map(|index| (index.value_bytes() + index.spilled_bytes()) as u64).sum()
+    let bytes_in = |db: u8| {
+        let index = partition.index(db);
+        (index.value_bytes() + index.spilled_bytes()) as u64 + partition.cold(db).map_or(0, |cold| cold.bytes)
+    };
+    [db, annotations_db(db), bodies_db(db)].into_iter().map(bytes_in).sum()
 }
 
 impl Keyspace {

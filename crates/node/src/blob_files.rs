@@ -116,10 +116,7 @@ fn scan(disk: &Arc<dyn Disk>, files_of: FilesOf, reads_files: bool) -> Result<Op
     let Some(manifest) = manifest.filter(has_blobs) else {
         return Ok(None);
     };
-    // The first hash fixes the seed of the process, which may open this member next.
-    if let Some(seed) = crate::open::shared_hash_seed(&**disk) {
-        keyspace::hasher::seed_once(seed);
-    }
+    crate::open::adopt_hash_seed(&**disk);
     let mut found = Check {
         disk: Arc::clone(disk),
         offline: Offline::new(Arc::clone(disk)),
@@ -168,7 +165,8 @@ struct Check {
 impl Check {
     fn checkpoint(&self, id: PartitionId) -> Result<Option<Partition>, OpenError> {
         let mut partition = Partition::new(id);
-        match load_checkpoint_into(&*self.disk, &mut partition) {
+        partition.loaded_dbs = 1 << NAMES_DB | 1 << BODIES_DB;
+        match load_checkpoint_into(&self.disk, &mut partition) {
             Err(error @ OpenError::Io { .. }) => Err(error),
             loaded => Ok(loaded.ok().flatten().map(|_| partition)),
         }

@@ -1,33 +1,30 @@
 //! Writes the checkpoint of one partition while commands change it: its new key files, and its root under a temporary name.
 //!
 //! ```text
-//! note version and position ─► for each database: buckets, a few per lock ─► its removed keys ─► root, synced
-//!                                 changed entries ─► key file, synced ─► merges
+//! note version and position ─► for each database: buckets, a few per lock ─► root, synced
+//!                                 or a pass: its changes ─► a key file ─► merges ─► its files, synced
 //! ```
 //! Deliberately not here: when a checkpoint is written, and its installation (`checkpointer.rs`).
 
 use crate::checkpointer::CheckpointError;
 use crate::node::Node;
 use crate::open::{draft_path, live_segments};
-use base::{PartitionId, Reader};
+use base::PartitionId;
 use env::{Clock, File};
 use keyspace::checkpoint::{BlockWriter, Header};
-use keyspace::key_file::{Filing, KeyFiles, Pending};
+use keyspace::key_file::HeldFile;
+use keyspace::partition::Pass;
 use keyspace::{PHYSICAL_DB_COUNT, Partition};
 use std::sync::Arc;
 
 /// Buckets written under one lock: about two hundred entries, which take tens of microseconds.
 const BUCKETS_PER_LOCK: usize = 32;
-/// The same for removed keys.
-const KEYS_PER_LOCK: usize = 128;
 /// Bytes that are appended to the journal under one lock, for values that have no home there yet. A bucket is never
 /// split.
 const HOME_BYTES_PER_LOCK: u64 = 64 << 10;
 /// Size of a block, and of a write. Between checkpoints, the allocator keeps this much memory.
 const BLOCK_BYTES: usize = 64 << 10;
 const WRITE_BYTES: usize = 64 << 10;
-/// Changed entries are sorted in memory, and written as a key file when they reach this size.
-const PENDING_BYTES_MAX: usize = 4 << 20;
 
 /// What the checkpoints of one cycle may do.
 #[derive(Clone, Copy)]
@@ -43,8 +40,9 @@ pub(crate) struct Draft {
     pub header: Header,
     /// The segments that it may point into.
     pub pinned: Vec<u32>,
-    pub key_files: KeyFiles,
-    pub filings: Vec<Filing>,
+    pub key_files: Vec<Arc<HeldFile>>,
+    /// The part of these that has the keys in memory.
+    pub scanned_bytes: u64,
     /// The size of the root.
     pub root_bytes: u64,
     /// Bytes of values appended to the journal.
@@ -57,7 +55,6 @@ struct DraftWriter<'w> {
     draft: Draft,
     root: BlockWriter,
     sink: Sink,
-    pending: Pending,
     between_locks: &'w mut dyn FnMut(),
 }
 
@@ -76,38 +73,21 @@ impl Node {
         }
         let buffer = Vec::with_capacity(WRITE_BYTES + BLOCK_BYTES);
         let mut sink = Sink { file: self.disk.create_new(&path)?, offset: 0, buffer };
-        let draft = self.begin_draft(id, plan);
+        let draft = self.begin_draft(id);
         draft.header.encode(&mut sink.buffer);
-        let (root, pending) = (BlockWriter::new(self.checkpoints.pieces), Pending::default());
-        let mut writer = DraftWriter { node: self, plan, draft, root, sink, pending, between_locks };
+        let root = BlockWriter::new(self.checkpoints.pieces);
+        let mut writer = DraftWriter { node: self, plan, draft, root, sink, between_locks };
         (0..PHYSICAL_DB_COUNT).try_for_each(|db| writer.add_db(db))?;
-        writer.write_pending()?;
-        let DraftWriter { draft, mut root, mut sink, .. } = writer;
-        root.add_key_files(&draft.key_files);
+        let DraftWriter { draft, root, mut sink, .. } = writer;
         root.finish(self.journal.content_end(), &mut sink.buffer);
         sink.flush()?;
         sink.file.sync_data().map_err(|error| self.sync_failed(&path, error))?;
         Ok(Draft { root_bytes: sink.offset, ..draft })
     }
 
-    /// Notes where the checkpoint begins, and which key files it continues.
-    fn begin_draft(&self, id: PartitionId, plan: Plan) -> Draft {
-        let mut key_files = self.key_files_of(id);
-        let is_wasteful = {
-            let partition = self.keyspace.lock(id);
-            key_files.retain_dbs(partition.filed_dbs());
-            plan.may_merge && key_files.would_be_wasteful(&partition)
-        };
-        // All keys are in memory, so writing them again replaces a damaged file, and costs less than a merge of all files.
-        let is_whole = plan.filed_bytes_min.is_none() || is_wasteful || !self.verify_key_files(id, &key_files);
-        let mut partition = self.keyspace.lock(id);
-        if is_whole {
-            partition.forget_changes();
-            key_files.files.clear();
-        }
-        if key_files.files.is_empty() {
-            key_files.seed = self.hash_seed;
-        }
+    /// Notes where the checkpoint begins.
+    fn begin_draft(&self, id: PartitionId) -> Draft {
+        let partition = self.keyspace.lock(id);
         // The position is read under the lock, so every batch up to this version is before it. It is not
         // `Journal::tail`: a mark there may never become durable, and a restart could then find that the journal
         // ends before the checkpoint starts.
@@ -116,7 +96,7 @@ impl Node {
         let mut pinned = live_segments(&partition);
         // Homes set while the files are written are at or after the start.
         pinned.retain(|segment| *segment < start.segment.0);
-        Draft { header, pinned, key_files, filings: Vec::new(), root_bytes: 0, home_bytes: 0 }
+        Draft { header, pinned, key_files: Vec::new(), scanned_bytes: 0, root_bytes: 0, home_bytes: 0 }
     }
 }
 
@@ -126,37 +106,80 @@ impl<'w> DraftWriter<'w> {
     }
 
     fn add_db(&mut self, db: u8) -> Result<(), CheckpointError> {
-        let (filing, is_empty) = {
-            let mut partition = self.lock();
-            let filing = self.plan.filed_bytes_min.and_then(|bytes_min| Filing::begin(&mut partition, db, bytes_min));
-            (filing, partition.index(db).is_empty())
+        let node = self.node;
+        let _turn = node.key_store().lock_passes(self.draft.header.partition);
+        self.choose_whole(db);
+        let (pass, is_empty) = {
+            let (mut partition, pieces) = (self.lock(), node.checkpoints.pieces);
+            let pass =
+                Pass::for_checkpoint(&mut partition, db, self.plan.filed_bytes_min, pieces, node.clock.wall_ms());
+            (pass, partition.index(db).is_empty())
         };
-        let Some(mut filing) = filing else {
-            self.draft.key_files.retain_dbs(!(1 << db));
-            return if is_empty { Ok(()) } else { self.add_buckets(db, None) };
-        };
-        let keys = loop {
-            if filing.is_whole() {
-                self.draft.key_files.retain_dbs(!(1 << db));
-                self.pending.discard(db);
-            }
-            self.add_buckets(db, Some(&mut filing))?;
-            let mut partition = self.lock();
-            match filing.end_scan(&partition) {
-                Some(keys) => break keys,
-                None => filing = filing.restart(&mut partition),
-            }
-        };
-        self.add_keys(db, &mut filing, &keys)?;
-        self.draft.filings.push(filing);
-        Ok(())
+        // A flush during the pass leaves few keys, and no files.
+        let is_done = pass.map_or(Ok(is_empty), |pass| self.add_pass(db, pass))?;
+        if is_done { Ok(()) } else { self.add_buckets(db) }
     }
 
-    /// Writes the entries of one database: with a `filing` the changed ones, and otherwise all.
-    fn add_buckets(&mut self, db: u8, mut filing: Option<&mut Filing>) -> Result<(), CheckpointError> {
+    /// If no key of `db` is cold, writing all of them again replaces a damaged file, and costs less than a merge of all files.
+    fn choose_whole(&self, db: u8) {
+        let (files, is_wasteful) = {
+            let partition = self.lock();
+            let Some(files) = partition.optional_key_files(db) else { return };
+            let files: Vec<_> = files.iter().map(|file| Arc::clone(&file.held)).collect();
+            (files, self.plan.may_merge && partition.would_be_wasteful(db))
+        };
+        if is_wasteful || !self.node.verify_key_files(&files) {
+            self.lock().forget_changes(db);
+        }
+    }
+
+    /// Writes the changes of `db` into a key file, and lists its files in the root. Returns false if the database was flushed meanwhile.
+    fn add_pass(&mut self, db: u8, mut pass: Pass) -> Result<bool, CheckpointError> {
+        let written = self.run_pass(db, &mut pass);
+        self.draft.home_bytes += pass.home_bytes;
+        let (list, has_cold_keys) = {
+            let mut partition = self.lock();
+            (pass.end(&mut partition, written.is_ok()), partition.has_cold_keys(db))
+        };
+        let Some(mut list) = written.map(|()| list)? else { return Ok(false) };
+        // The housekeeper merges the files of cold keys between the cycles, because that can take long.
+        while self.plan.may_merge && !has_cold_keys && self.node.merge_key_files(self.draft.header.partition, db)? {}
+        let (files, resident_bytes) = {
+            let partition = self.lock();
+            (partition.key_files(db).cloned(), partition.index(db).value_bytes() as u64)
+        };
+        let Some(files) = files else { return Ok(false) };
+        for file in files.iter().map(|file| &file.held) {
+            file.sync()?.map_err(|error| self.node.sync_failed(&file.path(), error))?;
+            list.files.push(file.listed);
+            self.draft.key_files.push(Arc::clone(file));
+        }
+        let bytes = list.files.iter().map(|file| file.bytes).sum();
+        self.draft.scanned_bytes += if has_cold_keys { resident_bytes.min(bytes) } else { bytes };
+        self.root.add_key_files(&list);
+        Ok(true)
+    }
+
+    fn run_pass(&mut self, db: u8, pass: &mut Pass) -> Result<(), CheckpointError> {
+        loop {
+            let is_left = pass.step(&mut self.lock(), Some(&mut self.root));
+            pass.write(self.node.key_store(), is_left)?;
+            self.write_added(db)?;
+            if !is_left {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Writes all entries of a database without key files into the root.
+    fn add_buckets(&mut self, db: u8) -> Result<(), CheckpointError> {
         let mut cursor = 0;
         loop {
-            let (mut partition, before) = (self.lock(), self.progress());
+            let (mut partition, home_bytes) = (self.lock(), self.draft.home_bytes);
+            // Only a reload can have brought them, and that aborts the cycle.
+            if partition.has_cold_keys(db) {
+                return Err(CheckpointError::Aborted);
+            }
             partition.prefetch_buckets(db, cursor, BUCKETS_PER_LOCK);
             for _ in 0..BUCKETS_PER_LOCK {
                 let mut homeless: Vec<Vec<u8>> = Vec::new();
@@ -166,11 +189,9 @@ impl<'w> DraftWriter<'w> {
                 for key in homeless {
                     self.write_home(&mut partition, db, &key);
                 }
-                cursor = match &mut filing {
-                    Some(filing) => filing.add_bucket(&partition, cursor, &mut self.root, &mut self.pending),
-                    None => self.root.add_bucket(&partition, db, cursor),
-                };
-                if cursor == 0 || self.is_enough_since(before) {
+                cursor = self.root.add_bucket(&partition, db, cursor);
+                let is_full = BLOCK_BYTES <= self.root.pending_bytes() || self.root.has_large();
+                if cursor == 0 || is_full || home_bytes + HOME_BYTES_PER_LOCK <= self.draft.home_bytes {
                     break;
                 }
             }
@@ -180,37 +201,6 @@ impl<'w> DraftWriter<'w> {
                 return Ok(());
             }
         }
-    }
-
-    /// Writes the `keys` of [`Filing::end_scan`].
-    fn add_keys(&mut self, db: u8, filing: &mut Filing, keys: &[u8]) -> Result<(), CheckpointError> {
-        let mut reader = Reader::new(keys);
-        while !reader.is_empty() {
-            let (mut partition, before) = (self.lock(), self.progress());
-            for key in std::iter::from_fn(|| reader.bytes().ok()).take(KEYS_PER_LOCK) {
-                self.write_home(&mut partition, db, key);
-                filing.add_key(&partition, key, &mut self.root, &mut self.pending);
-                if self.is_enough_since(before) {
-                    break;
-                }
-            }
-            drop(partition);
-            self.write_added(db)?;
-        }
-        Ok(())
-    }
-
-    /// The bytes that were appended to the journal, and those that wait for a key file.
-    fn progress(&self) -> (u64, usize) {
-        (self.draft.home_bytes, self.pending.bytes())
-    }
-
-    /// Whether the partition should be unlocked.
-    fn is_enough_since(&self, (home_bytes, pending_bytes): (u64, usize)) -> bool {
-        home_bytes + HOME_BYTES_PER_LOCK <= self.draft.home_bytes
-            || pending_bytes + BLOCK_BYTES <= self.pending.bytes()
-            || BLOCK_BYTES <= self.root.pending_bytes()
-            || self.root.has_large()
     }
 
     /// Appends a larger value to the journal, if it has no home there yet. If the journal is full, the value is written into
@@ -237,21 +227,7 @@ impl<'w> DraftWriter<'w> {
             (self.between_locks)();
             self.sink.take(&mut self.root)?;
         }
-        self.sink.take(&mut self.root)?;
-        if PENDING_BYTES_MAX <= self.pending.bytes() { self.write_pending() } else { Ok(()) }
-    }
-
-    /// Writes the changed entries as a key file, and merges the files as far as that is due.
-    fn write_pending(&mut self) -> Result<(), CheckpointError> {
-        let (id, key_files) = (self.draft.header.partition, &mut self.draft.key_files);
-        if 0 < self.pending.bytes() {
-            let file = self.node.write_key_file(id, |writer| Ok(self.pending.write(key_files.seed, writer)?))?;
-            key_files.files.push(file);
-        }
-        while let Some(first) = key_files.due_merge().filter(|_| self.plan.may_merge) {
-            self.node.merge_key_files(id, key_files, first)?;
-        }
-        Ok(())
+        Ok(self.sink.take(&mut self.root)?)
     }
 }
 

@@ -16,7 +16,7 @@ use crate::checkpoint_draft::{Draft, Plan};
 use crate::cluster::Cluster;
 use crate::compaction::{Compactor, Step};
 use crate::journal_scrub::JournalScrubber;
-use crate::key_files::Pins;
+use crate::key_files::KeyFileKeeper;
 use crate::manifest::Features;
 use crate::node::Node;
 use crate::open::{CHECKPOINT_DIR, Installed, checkpoint_path, draft_path, live_segments};
@@ -25,11 +25,13 @@ use base::{TimeMs, Version};
 use env::{Clock, WriteFault};
 use journal::{Position, SegmentId};
 use keyspace::checkpoint::Header;
-use keyspace::key_file::{self, KeyFiles};
+use keyspace::key_file::HeldFile;
+use keyspace::partition::FILED_BYTES_MIN;
 use keyspace::pieces::PieceLimits;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -53,6 +55,9 @@ const QUIET_POLLS: u32 = 10;
 const QUIET_TAIL_BYTES: u64 = 4 << 20;
 const QUIET_WRITTEN_DIVISOR: u64 = 16;
 
+/// Under load, a cycle starts when merges have replaced this part of the key files.
+const REPLACED_DIVISOR: u64 = 4;
+
 /// The state of the checkpoints on disk, and when the next cycle is due.
 pub(crate) struct Checkpoints {
     state: Mutex<State>,
@@ -64,8 +69,7 @@ pub(crate) struct Checkpoints {
     /// See [`Node::set_filed_bytes_min`].
     filed_bytes_min: AtomicUsize,
     /// The key files of each partition's installed checkpoint. They change only under `Node::files_lock`.
-    pub(crate) key_files: Mutex<Vec<KeyFiles>>,
-    pub(crate) pins: Pins,
+    pub(crate) key_files: Mutex<Vec<Vec<Arc<HeldFile>>>>,
     finished: AtomicI64,
     /// When the running cycle began, and how long the last one took; or [`NONE_NS`].
     begun_ns: AtomicU64,
@@ -93,7 +97,7 @@ impl State {
 /// The size of a cycle's work.
 #[derive(Clone, Copy, Default)]
 struct Written {
-    /// The size of the checkpoints, with the key files that they have kept.
+    /// The size of the roots, and of the key files of the keys in memory, which a cycle scans.
     file_bytes: u64,
     /// Bytes of values appended to the journal. They are after the cycle's start, so they are part of the tail.
     home_bytes: u64,
@@ -165,9 +169,8 @@ impl Checkpoints {
             tail_bytes_due_quiet: AtomicU64::new(QUIET_TAIL_BYTES),
             tail_bytes_min,
             pieces,
-            filed_bytes_min: AtomicUsize::new(key_file::DB_BYTES_MIN),
+            filed_bytes_min: AtomicUsize::new(FILED_BYTES_MIN),
             key_files: Mutex::new(key_files),
-            pins: Pins::default(),
             finished: AtomicI64::new(opened.0),
             begun_ns: AtomicU64::new(NONE_NS),
             took_ns: AtomicU64::new(NONE_NS),
@@ -232,6 +235,7 @@ impl Cycles {
 pub(crate) struct Housekeeper {
     compactor: Compactor,
     scrubber: JournalScrubber,
+    key_files: KeyFileKeeper,
     quiet_polls: u32,
     tail_last: Option<Position>,
     retry_ns: Option<u64>,
@@ -256,7 +260,8 @@ impl Housekeeper {
         let step = self.compactor.turn(node);
         let merged = step == Step::Checkpoint || (step == Step::Idle && node.merge_turn(0 < self.quiet_polls));
         node.blobs_turn();
-        node.key_files_turn();
+        let has_key_work = self.key_files.turn(node);
+        let merged = merged || node.has_replaced_key_files(QUIET_POLLS <= self.quiet_polls);
         let is_retry_due = self.retry_ns.is_some_and(|retry_ns| retry_ns <= node.clock.monotonic_ns());
         let is_hopeless = self.retry_ns.is_some() && node.journal.is_full();
         if (wanted || self.reclaim_ns <= node.clock.monotonic_ns()) && node.can_reclaim() {
@@ -264,6 +269,8 @@ impl Housekeeper {
             self.reclaim_ns = node.next_attempt_ns(RECLAIM_FACTOR);
         } else if wanted || is_retry_due || ((is_due || merged) && !is_hopeless) {
             node.checkpoint_or_report();
+        } else if has_key_work {
+            return Next::after(Duration::ZERO);
         } else if step != Step::Idle {
             return Next::after(COMPACTION_INTERVAL);
         } else {
@@ -271,7 +278,7 @@ impl Housekeeper {
             return Next::tick(if is_idle { IDLE_POLL_INTERVAL } else { POLL_INTERVAL });
         }
         self.retry_ns = node.checkpoint_failed().then(|| node.next_attempt_ns(RETRY_FACTOR));
-        Next::after(POLL_INTERVAL)
+        Next::after(if has_key_work { Duration::ZERO } else { POLL_INTERVAL })
     }
 }
 
@@ -376,6 +383,17 @@ impl Node {
         self.clock.monotonic_ns() + pause.as_nanos() as u64
     }
 
+    /// Whether the key files that merges have replaced justify the checkpoint that lets them go.
+    fn has_replaced_key_files(&self, is_quiet: bool) -> bool {
+        let replaced_bytes = self.key_store().counters.replaced_bytes.load(Ordering::Relaxed);
+        let listed_bytes =
+            || self.checkpoints.key_files.lock().iter().flatten().map(|file| file.listed.bytes).sum::<u64>();
+        QUIET_TAIL_BYTES < replaced_bytes
+            && !self.checkpoint_failed()
+            && (is_quiet
+                || (listed_bytes() / REPLACED_DIVISOR).max(self.checkpoints.tail_bytes_min / 4) < replaced_bytes)
+    }
+
     /// Whether the disk is full, and a checkpoint may free a segment.
     fn can_reclaim(&self) -> bool {
         if !self.journal.write_fault().is_some_and(WriteFault::is_disk_full) {
@@ -423,10 +441,10 @@ impl Node {
         let result = {
             let _state = self.cluster.as_ref().map(Cluster::lock_state);
             // A crash may have left some, and the cycle may need their space.
-            self.remove_unlisted_key_files();
+            self.remove_unneeded_key_files();
             let result =
                 if self.has_keys() { self.checkpoint_cycle(even_when_stopping, between_locks) } else { Ok(()) };
-            self.remove_unlisted_key_files();
+            self.remove_unneeded_key_files();
             result
         };
         self.checkpoints.took_ns.store(self.clock.monotonic_ns().saturating_sub(begun_ns), Ordering::Relaxed);
@@ -466,10 +484,7 @@ impl Node {
         if !self.is_loaded() {
             return Err(CheckpointError::Aborted);
         }
-        // A repair may have cut the journal, so positions do not tell what is new.
-        if self.is_salvaged.load(Ordering::Acquire) {
-            self.keyspace.ids().for_each(|id| self.keyspace.lock(id).forget_changes());
-        }
+        self.key_store().counters.replaced_bytes.store(0, Ordering::Relaxed);
         let (mut shown, index_bytes, plan) = (Position::ZERO, self.index_bytes(), self.plan());
         let versions: Vec<Version> = self.keyspace.ids().map(|id| self.keyspace.lock(id).version()).collect();
         for id in self.keyspace.ids() {
@@ -501,22 +516,24 @@ impl Node {
         // now.
         self.settle_blobs_before(shown)?;
         self.blobs.store.sync_moves().map_err(|error| self.sync_failed("blobs", error))?;
-        self.install_checkpoints(&mut drafts)?;
+        self.install_checkpoints(&drafts)?;
         self.keyspace.ids().zip(versions).for_each(|(id, version)| self.keyspace.lock(id).drop_transfers(version));
         if self.is_salvaged.swap(false, Ordering::AcqRel) {
             self.disk.remove(crate::inspect::SALVAGED_PATH)?;
         }
         let written = Written {
-            file_bytes: drafts.iter().map(|draft| draft.root_bytes + draft.key_files.bytes()).sum(),
+            file_bytes: drafts.iter().map(|draft| draft.root_bytes + draft.scanned_bytes).sum(),
             home_bytes: drafts.iter().map(|draft| draft.home_bytes).sum(),
         };
+        let key_files = drafts.iter().flat_map(|draft| &draft.key_files).map(|file| file.listed.bytes);
+        let all_bytes = key_files.chain(drafts.iter().map(|draft| draft.root_bytes)).sum();
         let (headers, pinned) = drafts.into_iter().map(|draft| (Some(draft.header), draft.pinned)).unzip();
         *self.checkpoints.state.lock() = State { headers, pinned, tail };
         let due = written.tail_bytes_due(self.checkpoints.tail_bytes_min);
         self.checkpoints.tail_bytes_due.store(due, Ordering::Relaxed);
         self.checkpoints.tail_bytes_due_quiet.store(written.tail_bytes_due_quiet(), Ordering::Relaxed);
         self.checkpoints.finished.store(self.clock.wall_ms().0, Ordering::Release);
-        self.compaction.note_checkpoint(written.file_bytes, index_bytes);
+        self.compaction.note_checkpoint(all_bytes, index_bytes);
         self.counters.checkpoints.fetch_add(1, Ordering::Relaxed);
         if let Some(cluster) = &self.cluster {
             cluster.checkpoint_installed(self.checkpoints_start(), self.log_keep());
@@ -525,18 +542,15 @@ impl Node {
     }
 
     /// Installs the checkpoints: renames their roots, and syncs the directory.
-    fn install_checkpoints(&self, drafts: &mut [Draft]) -> Result<(), CheckpointError> {
-        if drafts.iter().any(|draft| !draft.key_files.files.is_empty()) {
+    fn install_checkpoints(&self, drafts: &[Draft]) -> Result<(), CheckpointError> {
+        if drafts.iter().any(|draft| !draft.key_files.is_empty()) {
             self.sync_checkpoint_dir()?;
         }
         let _files = self.files_lock.lock();
         for draft in drafts {
             let id = draft.header.partition;
             self.disk.rename(&draft_path(id), &checkpoint_path(id))?;
-            self.checkpoints.key_files.lock()[id.index()] = draft.key_files.clone();
-            for filing in draft.filings.drain(..) {
-                filing.install(&mut self.keyspace.lock(id), &draft.header);
-            }
+            self.checkpoints.key_files.lock()[id.index()].clone_from(&draft.key_files);
         }
         self.sync_checkpoint_dir()
     }

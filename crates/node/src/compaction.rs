@@ -152,7 +152,11 @@ impl Compactor {
         let (tail, now_ns) = (node.journal.tail(), node.clock.monotonic_ns());
         let Some((last_tail, last_effects_end, last_ns)) = self.last else {
             let file_bytes = |id| node.disk.open(&checkpoint_path(id)).and_then(|file| file.size_bytes()).unwrap_or(0);
-            let bytes = node.keyspace.ids().map(|id| file_bytes(id) + node.key_files_of(id).bytes()).sum();
+            let bytes = node
+                .keyspace
+                .ids()
+                .map(|id| file_bytes(id) + node.key_files_of(id).iter().map(|file| file.listed.bytes).sum::<u64>())
+                .sum();
             node.compaction.note_checkpoint(bytes, node.index_bytes());
             self.quiet_since_ns = now_ns;
             return false;
@@ -274,13 +278,13 @@ impl Node {
         (merged_count.load(Ordering::Relaxed), segment_count.load(Ordering::Relaxed))
     }
 
-    /// The memory without the pages. The size of a checkpoint follows it.
+    /// The memory without the pages, and with the cold keys. The size of a checkpoint follows it.
     pub(crate) fn index_bytes(&self) -> u64 {
         let bytes = |id| {
             let partition = self.keyspace.lock(id);
             partition.used_bytes().saturating_sub(partition.page_bytes()) as u64
         };
-        self.keyspace.ids().map(bytes).sum()
+        self.keyspace.ids().map(bytes).sum::<u64>() + self.keyspace.accounted().cold_bytes as u64
     }
 
     /// All segments, ascending. Live bytes are counted without compression, so they are scaled down like their segment.

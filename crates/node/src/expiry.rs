@@ -54,7 +54,7 @@ impl Node {
                 let tx = Tx::begin_command(&self.keyspace, &self.journal, &[id], || Needs::Leader, begin, &mut spare);
                 // Only the leader removes expired keys. Until it does, a follower treats them as absent.
                 let Ok(mut tx) = tx else { return RETRY_AFTER };
-                let page_bytes = tx.page_bytes();
+                let (page_bytes, has_loaded) = (tx.page_bytes(), tx.load_due());
                 let expired = tx.remove_expired(EXPIRED_BATCH_MAX, EXPIRED_BYTES_MAX);
                 let has_read_pages = page_bytes < tx.page_bytes() || tx.is_short_of_memory();
                 let (mut garbage, is_unchanged) = (Vec::new(), tx.changed_bytes() == 0);
@@ -69,7 +69,7 @@ impl Node {
                     return RETRY_AFTER;
                 }
                 // A locked key keeps its deadline, and so does a hash with an unreadable page.
-                if is_unchanged && self.keyspace.lock(id).next_deadline() == Some(due) {
+                if is_unchanged && !has_loaded && self.keyspace.lock(id).next_deadline() == Some(due) {
                     if self.keyspace.share().is_spread {
                         let retry = moment.now.0 + RETRY_AFTER.as_millis() as i64;
                         soonest = Some(soonest.map_or(retry, |soonest| soonest.min(retry)));

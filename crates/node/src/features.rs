@@ -150,7 +150,7 @@ impl Node {
         self.features.is_enabled(feature) && self.add_to_manifest(feature).is_ok()
     }
 
-    /// Begins to page and to compress once that is enabled. The timer calls this, too, for the replicas of other shards.
+    /// Begins to page, to compress and to evict keys once that is enabled. The timer calls this, too, for the replicas of other shards.
     pub(crate) fn follow_pages_feature(&self) {
         let (headroom, page_bytes_max) = (&self.keyspace.headroom, self.configured_memory_limit().page_bytes_max);
         let before = headroom.formats();
@@ -158,6 +158,9 @@ impl Node {
             let has_large_values = before.has_large_values || self.may_use(Features::LARGE_VALUES);
             headroom.set_formats(Formats { page_bytes_max: Some(page_bytes_max), has_large_values });
             self.journal.set_compression(*self.compression.lock());
+        }
+        if !self.key_store().is_enabled() && self.may_use(Features::KEY_FILES) {
+            self.key_store().enable();
         }
     }
 

@@ -1,4 +1,4 @@
-//! Reads spilled values back into memory. No lock is held, and no runtime thread is blocked, while the disk is read.
+//! Reads cold keys and spilled values back into memory. No lock is held, and no runtime thread is blocked, while the disk is read.
 //!
 //! ```text
 //! in the page cache? ─ no ─► start the read ─► let other clients run ─► there now? ─ no ─► wait on another thread
@@ -10,6 +10,8 @@ use base::SharedBytes;
 use journal::ReadMode;
 use keyspace::Spilled;
 use keyspace::fetch::{self, ReadError};
+use keyspace::key_file::FileError;
+use keyspace::partition::Lookup;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock};
 use tokio::runtime::{Builder, Runtime};
@@ -28,7 +30,7 @@ static READERS: LazyLock<Runtime> = LazyLock::new(|| {
 });
 
 impl Node {
-    /// Reads spilled values and pages, and puts them back into their keys, unless these have changed. The caller then runs the
+    /// Reads cold keys. Also reads spilled values and pages, and puts them back into their keys, unless these have changed. The caller then runs the
     /// command again.
     ///
     /// # Cost
@@ -45,11 +47,16 @@ impl Node {
     }
 
     async fn fetch_all(self: &Arc<Self>, wanted: Vec<Spilled>) -> Result<(), ReadError> {
-        // The command has just missed its pages in the page cache.
-        let (mut cold, values): (Vec<_>, Vec<_>) = wanted.into_iter().partition(|spilled| spilled.page.is_some());
+        // The command has just missed its keys and pages in the page cache.
+        let is_missed = |spilled: &Spilled| spilled.page.is_some() || spilled.is_key();
+        let (mut cold, values): (Vec<_>, Vec<_>) = wanted.into_iter().partition(is_missed);
         cold.extend(self.fetch_cached(values)?);
         for spilled in &cold {
-            self.journal.read_ahead(spilled.position, spilled.record_bytes);
+            if spilled.is_key() {
+                self.lookup(spilled).inspect(Lookup::read_ahead);
+            } else {
+                self.journal.read_ahead(spilled.position, spilled.record_bytes);
+            }
         }
         for _ in 0..YIELDS_MAX {
             if cold.is_empty() {
@@ -62,12 +69,20 @@ impl Node {
         loop {
             for spilled in cold.by_ref().take(READS_MAX - reads.len()) {
                 let node = Arc::clone(self);
-                let read = move || (fetch::read(&node.journal, &spilled, ReadMode::Wait).transpose(), spilled);
+                let lookup = spilled.is_key().then(|| self.lookup(&spilled)).flatten();
+                let read = move || {
+                    lookup.inspect(|lookup| lookup.wait(&spilled.key));
+                    ((!spilled.is_key()).then(|| fetch::read(&node.journal, &spilled, ReadMode::Wait)), spilled)
+                };
                 reads.spawn_blocking_on(read, READERS.handle());
             }
             let Some(joined) = reads.join_next().await else { return Ok(()) };
-            let (image, spilled) = joined.expect("reading does not panic");
-            self.take_in(&spilled, image.expect("a waiting read does not give up"))?;
+            match joined.expect("reading does not panic") {
+                (Some(image), spilled) => {
+                    self.take_in(&spilled, image.transpose().expect("a waiting read does not give up"))?;
+                }
+                (None, key) => self.load_key(&key, ReadMode::Wait)?,
+            }
         }
     }
 
@@ -75,6 +90,13 @@ impl Node {
     fn fetch_cached(&self, wanted: Vec<Spilled>) -> Result<Vec<Spilled>, ReadError> {
         let mut cold = Vec::new();
         for spilled in wanted {
+            if spilled.is_key() {
+                match self.load_key(&spilled, ReadMode::NoWait) {
+                    Err(error) if error.would_block() => cold.push(spilled),
+                    loaded => loaded?,
+                }
+                continue;
+            }
             match fetch::read(&self.journal, &spilled, ReadMode::NoWait).transpose() {
                 Some(image) => self.take_in(&spilled, image)?,
                 None => cold.push(spilled),
@@ -83,7 +105,15 @@ impl Node {
         Ok(cold)
     }
 
-    /// As [`Node::fetch`], on this thread.
+    fn lookup(&self, key: &Spilled) -> Option<Lookup> {
+        self.keyspace.lock(key.partition).lookup(key.db, &key.key)
+    }
+
+    fn load_key(&self, key: &Spilled, mode: ReadMode) -> Result<(), FileError> {
+        self.keyspace.lock(key.partition).load_for_retry(key.db, &key.key, mode)
+    }
+
+    /// As [`Node::fetch`], for a value or a page, on this thread.
     pub(crate) fn fetch_blocking(&self, spilled: &Spilled) -> Result<(), ReadError> {
         let image = fetch::read(&self.journal, spilled, ReadMode::Wait).transpose();
         self.take_in(spilled, image.expect("a waiting read does not give up"))
@@ -109,6 +139,8 @@ impl Node {
 
     /// Whether the key still has the version and the journal position of `spilled`.
     pub(crate) fn is_still_at(&self, spilled: &Spilled) -> bool {
-        self.keyspace.lock(spilled.partition).is_still_at(spilled)
+        let mut partition = self.keyspace.lock(spilled.partition);
+        // If the key cannot be read, the next attempt of the command says so.
+        partition.load(spilled.db, &spilled.key, ReadMode::Wait).is_ok() && partition.is_still_at(spilled)
     }
 }

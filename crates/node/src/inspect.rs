@@ -8,6 +8,7 @@
 //! Deliberately not here: guessing. Damage that cannot be repaired from the remaining files is reported and left as it
 //! is.
 
+use crate::key_files::unreadable;
 use crate::manifest::{self, MANIFEST_PATH, Manifest};
 use crate::open::{LOCK_PATH, OpenError, checkpoint_path, corrupt, holds_records, load_checkpoint_into, read_file};
 use base::PartitionId;
@@ -206,10 +207,16 @@ fn check_checkpoints(
     let mut seen = Seen { start: None, end: Position::ZERO, missing: Vec::new() };
     for id in (0..partition_count).map(PartitionId) {
         let mut partition = Partition::new(id);
-        match load_checkpoint_into(&**disk, &mut partition) {
+        match load_checkpoint_into(disk, &mut partition)
+            .and_then(|loaded| verify_key_files(&partition).map(|()| loaded))
+        {
             Ok(None) => seen.missing.push(id),
             Ok(Some(loaded)) => {
-                entries += loaded.entry_count;
+                entries += loaded.entry_count
+                    + (0..keyspace::PHYSICAL_DB_COUNT)
+                        .filter_map(|db| partition.cold(db))
+                        .map(|cold| cold.key_count)
+                        .sum::<u64>();
                 seen.start = Some(seen.start.map_or(loaded.header.start, |start| start.min(loaded.header.start)));
                 seen.end = seen.end.max(loaded.end);
                 values += check_values(&offline, &partition, is_known, awaits_start, report);
@@ -223,6 +230,15 @@ fn check_checkpoints(
     }
     report.facts.push(format!("checkpoints: {entries} entries, {values} values in the journal read back"));
     Ok(seen)
+}
+
+/// Reads the key files that loading a partition has left on disk.
+fn verify_key_files(partition: &Partition) -> Result<(), OpenError> {
+    let dbs = (0..keyspace::PHYSICAL_DB_COUNT).filter(|db| partition.has_cold_keys(*db));
+    let mut files = dbs.filter_map(|db| partition.key_files(db)).flat_map(|files| files.iter());
+    files.try_for_each(|file| {
+        keyspace::key_file::verify(&*file.held).map_err(|cause| unreadable(file.held.failed(cause)))
+    })
 }
 
 /// Reads every spilled value and page of the partition, except those in known segments. Returns how many were readable.
@@ -254,14 +270,15 @@ fn check_values(
             }
         }
     };
-    for db in 0..keyspace::PHYSICAL_DB_COUNT {
-        partition.index(db).each(|entry| {
+    let listed = (0..keyspace::PHYSICAL_DB_COUNT).try_for_each(|db| {
+        partition.each_entry(db, |entry| {
             if matches!(entry.stored(), Stored::Spilled) {
                 check(partition.wanted(db, &entry));
             }
-        });
-    }
+        })
+    });
     partition.each_stored_page(|page, _| check(page));
+    report.problems.extend(listed.err().map(|error| error.to_string()));
     count
 }
 
@@ -383,15 +400,16 @@ pub(crate) fn salvage_values(disk: &Arc<dyn Disk>, keyspace: &Keyspace) -> Resul
     let offline = Offline::new(Arc::clone(disk));
     for (id, db) in keyspace.ids().flat_map(|id| (0..keyspace::PHYSICAL_DB_COUNT).map(move |db| (id, db))) {
         let (mut partition, mut failed) = (keyspace.lock(id), Vec::new());
-        partition.index(db).each(|entry| {
+        partition.each_entry(db, |entry| {
             let wanted = matches!(entry.stored(), Stored::Spilled).then(|| partition.wanted(db, &entry));
             failed.extend(wanted.and_then(|wanted| Some((fetch::read_offline(&offline, &wanted).err()?, wanted.key))));
-        });
+        })?;
         for (error, key) in failed {
             if !is_discarded(&error) {
                 return Err(error.into());
             }
             tracing::warn!(key = %key.escape_ascii(), db, "removed a key whose value the repair has discarded");
+            partition.load(db, &key, journal::ReadMode::Wait).map_err(ReadError::from)?;
             partition.discard_value(db, &key);
         }
     }
@@ -413,7 +431,10 @@ fn refuse_if_relied_on(disk: &dyn Disk) -> Result<(), OpenError> {
 fn salvage_start(disk: &Arc<dyn Disk>) -> Result<Option<Position>, OpenError> {
     let mut start = None::<Position>;
     for id in (0..base::ids::PARTITION_COUNT_MAX).map(PartitionId) {
-        match load_checkpoint_into(&**disk, &mut Partition::new(id)) {
+        let mut partition = Partition::new(id);
+        match load_checkpoint_into(disk, &mut partition)
+            .and_then(|loaded| verify_key_files(&partition).map(|()| loaded))
+        {
             Ok(Some(loaded)) => start = Some(start.map_or(loaded.header.start, |start| start.min(loaded.header.start))),
             Err(error @ OpenError::Io { .. }) => return Err(error),
             Ok(None) | Err(_) => {}

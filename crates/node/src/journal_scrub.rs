@@ -7,7 +7,7 @@
 //!
 //! Deliberately not here: what happens to a damaged segment (`repair.rs`).
 
-use crate::key_files::partition_of_key_file;
+use crate::key_files::is_key_file;
 use crate::node::Node;
 use crate::open::{checkpoint_path, into_open_error};
 use crate::rounds::{Round, Rounds};
@@ -110,12 +110,12 @@ impl JournalScrubber {
             },
             Some(Unread::Checkpoint(id)) => {
                 let (path, key_files) = (checkpoint_path(id), node.key_files_of(id));
-                if !node.verify_key_files(id, &key_files) {
+                if !node.verify_key_files(&key_files) {
                     node.schedule_checkpoint();
                 }
                 let Ok(file) = node.disk.open(&path) else { return 0 };
                 node.verify_checkpoint(&path, &file);
-                file.size_bytes().unwrap_or(0) + key_files.bytes()
+                file.size_bytes().unwrap_or(0) + key_files.iter().map(|file| file.listed.bytes).sum::<u64>()
             }
             None => 0,
         }
@@ -145,22 +145,24 @@ impl Node {
         self.journal_scrub.rounds.is_pending() || self.blobs.scrub.rounds.is_pending()
     }
 
-    /// Describes the damage of a root or a key file, if it has any. A new checkpoint then replaces it, because the live state does
-    /// not depend on it.
+    /// Describes the damage of a root or a key file, if it has any. A new checkpoint then replaces it, unless cold keys depend on
+    /// it.
     pub(crate) fn verify_checkpoint(&self, path: &str, file: &Arc<dyn File>) -> Option<String> {
-        self.damage_of_checkpoint(path, file).inspect(|_| self.schedule_checkpoint())
+        self.damage_of_checkpoint(path, &**file).inspect(|_| self.schedule_checkpoint())
     }
 
     /// As [`Node::verify_checkpoint`], but leaves it to the caller to write the checkpoint.
-    pub(crate) fn damage_of_checkpoint(&self, path: &str, file: &Arc<dyn File>) -> Option<String> {
+    pub(crate) fn damage_of_checkpoint(&self, path: &str, file: &dyn File) -> Option<String> {
         let read = |offset, out: &mut [u8]| file.read_at(offset, out, ReadMode::Wait).map_err(Cause::Io);
-        let partition = partition_of_key_file(path);
-        let verified = if partition.is_some() { key_file::verify(Arc::clone(file)) } else { checkpoint::verify(read) };
+        let verified = if is_key_file(path) { key_file::verify(file) } else { checkpoint::verify(read) };
         let is_damage = |cause: &Cause| !matches!(cause, Cause::Io(error) if env::is_out_of_descriptors(error));
-        let error = into_open_error(verified.err().filter(is_damage)?, path);
-        tracing::error!("{error}; writing a new checkpoint");
-        self.counters.damaged.fetch_add(1, Ordering::Relaxed);
-        partition.inspect(|id| self.keyspace.lock(*id).forget_changes());
-        Some(error.to_string())
+        let damage = into_open_error(verified.err().filter(is_damage)?, path).to_string();
+        if is_key_file(path) {
+            self.note_damaged_key_file(path, &damage);
+        } else {
+            tracing::error!("{damage}; writing a new checkpoint");
+            self.counters.damaged.fetch_add(1, Ordering::Relaxed);
+        }
+        Some(damage)
     }
 }

@@ -1,198 +1,227 @@
-//! The [key files](keyspace::key_file) in a data directory: their names, and how they are written, merged, copied and removed.
+//! The [key files](keyspace::key_file) in a data directory: when they are merged, loaded, verified and removed.
 //!
 //! Invariants:
 //! - A key file and its name are durable before a root that lists it is renamed into place.
-//! - It is removed only when no root that could survive a power loss lists it, and no copy needs it.
-//! - No name is used twice, so a backup can share a file with an earlier one.
+//! - It is removed only when no root that could survive a power loss lists it, and no database or copy needs it.
+//!
+//! Deliberately not here: when keys leave memory (`cold_keys.rs`).
 
 use crate::checkpointer::CheckpointError;
 use crate::cluster::Cluster;
 use crate::node::Node;
 use crate::open::{CHECKPOINT_DIR, OpenError, into_open_error};
 use base::PartitionId;
-use env::{Disk, File, ReadMode};
-use keyspace::key_file::{FileError, KeyFile, KeyFiles, Merge, Writer};
-use parking_lot::Mutex;
-use std::collections::BTreeSet;
+use env::{Clock, Disk};
+use keyspace::PHYSICAL_DB_COUNT;
+use keyspace::key_file::{self, FileError, HeldFile, KeyStore, MergeError};
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
-/// The path of a key file.
-pub fn key_file_path(partition: PartitionId, id: u64) -> String {
-    format!("{CHECKPOINT_DIR}/{:04}.{id:016x}.keys", partition.0)
-}
+pub use keyspace::key_file::{partition_of as partition_of_key_file, set_open_count_max};
 
-/// The partition of the key file with this path, which may begin with the directory of a replica. `None` for any other file.
-pub fn partition_of_key_file(path: &str) -> Option<PartitionId> {
-    let (partition, _) = path.rsplit('/').next()?.strip_suffix(".keys")?.split_once('.')?;
-    partition.parse().ok().map(PartitionId)
-}
+/// The housekeeper merges and loads for about this long in one turn.
+const TURN_TIME: Duration = Duration::from_millis(50);
+/// The pause after a merge has failed.
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// Whether this is the path of a key file, which never changes.
 pub fn is_key_file(path: &str) -> bool {
     partition_of_key_file(path).is_some()
 }
 
-pub(crate) fn unreadable(partition: PartitionId, error: FileError) -> OpenError {
-    into_open_error(error.cause, &key_file_path(partition, error.id))
+pub(crate) fn unreadable(error: FileError) -> OpenError {
+    into_open_error(error.cause, &error.path)
 }
 
-/// A key file that is not removed while this value exists. A copy needs hundreds of them, so each is open only during a read.
-struct PinnedFile {
-    disk: Arc<dyn Disk>,
-    path: String,
+/// The seed of the hash by which the key files of a directory are sorted, if it has any.
+pub(crate) fn stored_hash_seed(disk: &dyn Disk) -> Option<u64> {
+    let paths = disk.list(CHECKPOINT_DIR).ok()?.into_iter().map(|name| format!("{CHECKPOINT_DIR}/{name}"));
+    paths.filter(|path| is_key_file(path)).find_map(|path| key_file::seed_of(&*disk.open(&path).ok()?))
 }
 
-impl File for PinnedFile {
-    fn read_at(&self, offset: u64, buf: &mut [u8], mode: ReadMode) -> io::Result<usize> {
-        self.disk.open(&self.path)?.read_at(offset, buf, mode)
-    }
-
-    fn size_bytes(&self) -> io::Result<u64> {
-        self.disk.open(&self.path)?.size_bytes()
-    }
-
-    fn write_at(&self, _offset: u64, _bytes: &[u8]) -> io::Result<()> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
-
-    fn allocate(&self, _bytes: u64) -> io::Result<()> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
-
-    fn truncate(&self, _bytes: u64) -> io::Result<()> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
-
-    fn sync_data(&self) -> io::Result<()> {
-        Ok(())
-    }
+/// The state of the key files of one replica.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct KeyFileStats {
+    /// The files of the live state, and their size.
+    pub file_count: u64,
+    /// See `file_count`.
+    pub bytes: u64,
+    /// The size of those that wait for a merge.
+    pub backlog_bytes: u64,
 }
 
-/// The key files that copies need.
+/// The housekeeper's state of key files.
 #[derive(Default)]
-pub(crate) struct Pins {
-    files: Mutex<Vec<Weak<PinnedFile>>>,
-    /// Whether a file is kept only for a copy.
-    has_unlisted: AtomicBool,
+pub(crate) struct KeyFileKeeper {
+    merge_ns: u64,
+    /// The database that is being loaded, and its cursor.
+    loading: Option<(PartitionId, u8, u64)>,
 }
 
-impl Pins {
-    fn paths(&self) -> BTreeSet<String> {
-        let mut files = self.files.lock();
-        files.retain(|file| 0 < file.strong_count());
-        files.iter().filter_map(|file| Some(file.upgrade()?.path.clone())).collect()
+impl KeyFileKeeper {
+    /// Verifies, merges, loads and removes key files. Returns whether more work is left.
+    pub(crate) fn turn(&mut self, node: &Node) -> bool {
+        node.verify_suspect_key_files();
+        let is_busy = node.keyspace.has_cold_keys() && node.is_loaded() && (self.merge(node) | self.load(node));
+        if node.key_store().has_unneeded() {
+            let _state = node.cluster.as_ref().map(Cluster::lock_state);
+            node.remove_unneeded_key_files();
+        }
+        is_busy
+    }
+
+    /// Merges the databases with the most files first.
+    fn merge(&mut self, node: &Node) -> bool {
+        if node.clock.monotonic_ns() < self.merge_ns {
+            return false;
+        }
+        let (begun, mut due) = (Instant::now(), Vec::new());
+        for id in node.keyspace.held_ids() {
+            let partition = node.keyspace.lock(id);
+            let is_due = |db: &u8| partition.has_cold_keys(*db) && 0 < partition.merge_backlog_bytes(*db);
+            let file_count = |db: u8| partition.key_files(db).map_or(0, |files| files.len());
+            due.extend((0..PHYSICAL_DB_COUNT).filter(is_due).map(|db| (file_count(db), id, db)));
+        }
+        due.sort_unstable();
+        let is_any_due = !due.is_empty();
+        while let Some((_, id, db)) = due.pop() {
+            if let Err(error) = node.merge_key_files(id, db) {
+                tracing::warn!(%error, "cannot merge key files; will retry");
+                self.merge_ns = node.clock.monotonic_ns() + RETRY_PAUSE.as_nanos() as u64;
+                return false;
+            }
+            if TURN_TIME <= begun.elapsed() {
+                break;
+            }
+        }
+        is_any_due
+    }
+
+    /// Loads cold keys while all of them fit.
+    fn load(&mut self, node: &Node) -> bool {
+        let begun = Instant::now();
+        while node.has_room_for_cold_keys() {
+            let Some((id, db, cursor)) = self.loading.take().or_else(|| node.next_cold_db()) else { break };
+            // After an error, the file is a suspect.
+            let Ok(next) = node.keyspace.load_keys(id, db, cursor) else { break };
+            self.loading = (next != 0).then_some((id, db, next));
+            if TURN_TIME <= begun.elapsed() {
+                return true;
+            }
+        }
+        false
     }
 }
 
 impl Node {
-    /// The key files of a partition's installed checkpoint.
-    pub(crate) fn key_files_of(&self, id: PartitionId) -> KeyFiles {
-        self.checkpoints.key_files.lock()[id.index()].clone()
+    /// Where its key files are kept.
+    pub fn key_store(&self) -> &Arc<KeyStore> {
+        self.keyspace.key_store().expect("opening a directory sets it")
     }
 
-    /// The same files with their paths and sizes. They stay readable after a later checkpoint has given them up.
-    pub(crate) fn pin_key_files(&self, id: PartitionId) -> Vec<(String, u64, Arc<dyn File>)> {
-        let (key_files, mut pins) = (self.key_files_of(id), self.checkpoints.pins.files.lock());
-        pins.retain(|file| 0 < file.strong_count());
-        let pin = |listed: &KeyFile| -> (String, u64, Arc<dyn File>) {
-            let file = Arc::new(PinnedFile { disk: Arc::clone(&self.disk), path: key_file_path(id, listed.id) });
-            pins.push(Arc::downgrade(&file));
-            (file.path.clone(), listed.bytes, file)
-        };
-        key_files.files.iter().map(pin).collect()
+    /// Does what the housekeeper would do for the key files, until nothing is left.
+    pub fn maintain_key_files(&self) {
+        let mut keeper = KeyFileKeeper::default();
+        while keeper.turn(self) {}
     }
 
-    /// Reads these key files. If one is damaged, the next checkpoint of the partition does without them. Returns whether all are
-    /// intact.
-    pub(crate) fn verify_key_files(&self, id: PartitionId, key_files: &KeyFiles) -> bool {
-        key_files.files.iter().all(|listed| {
-            let path = key_file_path(id, listed.id);
-            let file: Arc<dyn File> = Arc::new(PinnedFile { disk: Arc::clone(&self.disk), path: path.clone() });
-            self.damage_of_checkpoint(&path, &file).is_none()
+    /// Counts the key files. Cost: locks each partition.
+    pub fn key_file_stats(&self) -> KeyFileStats {
+        let mut stats = KeyFileStats::default();
+        for id in self.keyspace.held_ids() {
+            let partition = self.keyspace.lock(id);
+            for (db, files) in (0..PHYSICAL_DB_COUNT).filter_map(|db| Some((db, partition.key_files(db)?))) {
+                stats.file_count += files.len() as u64;
+                stats.bytes += files.iter().map(|file| file.held.listed.bytes).sum::<u64>();
+                stats.backlog_bytes += partition.merge_backlog_bytes(db);
+            }
+        }
+        stats
+    }
+
+    /// A database with cold keys whose files are intact, and the first cursor.
+    fn next_cold_db(&self) -> Option<(PartitionId, u8, u64)> {
+        self.keyspace.held_ids().find_map(|id| {
+            let partition = self.keyspace.lock(id);
+            let is_intact = |db: &u8| {
+                partition.key_files(*db).is_some_and(|files| !files.iter().any(|file| file.held.is_suspect()))
+            };
+            (0..PHYSICAL_DB_COUNT).filter(|db| partition.has_cold_keys(*db)).find(is_intact).map(|db| (id, db, 0))
         })
     }
 
-    /// Creates a key file with what `fill` adds, and syncs it.
-    pub(crate) fn write_key_file(
-        &self,
-        partition: PartitionId,
-        fill: impl FnOnce(&mut Writer) -> Result<(), CheckpointError>,
-    ) -> Result<KeyFile, CheckpointError> {
-        let (id, path, file) = loop {
-            let id = self.random();
-            let path = key_file_path(partition, id);
-            match self.disk.create_new(&path) {
-                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-                created => break (id, path, created?),
-            }
-        };
-        let mut writer = Writer::new(Arc::clone(&file), id);
-        fill(&mut writer)?;
-        let written = writer.finish()?;
-        file.sync_data().map_err(|error| self.sync_failed(&path, error))?;
-        Ok(written)
+    /// The key files of a partition's installed checkpoint. They stay readable after a later checkpoint has given them up.
+    pub(crate) fn key_files_of(&self, id: PartitionId) -> Vec<Arc<HeldFile>> {
+        self.checkpoints.key_files.lock()[id.index()].clone()
     }
 
-    /// Replaces the files of a new checkpoint from the index `first` on by one.
-    pub(crate) fn merge_key_files(
-        &self,
-        id: PartitionId,
-        key_files: &mut KeyFiles,
-        first: usize,
-    ) -> Result<(), CheckpointError> {
-        let merged = key_files.files.split_off(first);
-        let failed = |error| CheckpointError::Io(io::Error::other(unreadable(id, error)));
-        let open = |file| self.disk.open(&key_file_path(id, file));
-        let file = self.write_key_file(id, |writer| {
-            let mut merge = Merge::new(key_files.seed, &merged, &open).map_err(failed)?;
-            while let Some(entry) = merge.next_entry().map_err(failed)? {
-                // A marker is needed only while an older file may have its key.
-                if !entry.is_marker || 0 < first {
-                    writer.add(entry.bytes)?;
-                }
-            }
-            Ok(())
-        })?;
-        key_files.files.extend(Some(file).filter(|file| file.dbs != 0));
-        let installed = self.key_files_of(id).files;
-        for file in merged.iter().filter(|file| installed.iter().all(|listed| listed.id != file.id)) {
-            self.disk.remove(&key_file_path(id, file.id))?;
-        }
-        Ok(())
+    /// Reads these key files, and returns whether all are intact.
+    pub(crate) fn verify_key_files(&self, files: &[Arc<HeldFile>]) -> bool {
+        files.iter().filter(|file| self.damage_of_checkpoint(&file.path(), &***file).is_some()).count() == 0
     }
 
-    /// Removes the key files that were kept for copies, once these have ended.
-    pub(crate) fn key_files_turn(&self) {
-        let pins = &self.checkpoints.pins;
-        if pins.has_unlisted.load(Ordering::Relaxed) && pins.paths().is_empty() {
-            let _state = self.cluster.as_ref().map(Cluster::lock_state);
-            self.remove_unlisted_key_files();
+    fn verify_suspect_key_files(&self) {
+        for path in self.key_store().take_suspects() {
+            match self.disk.open(&path) {
+                Ok(file) => _ = self.verify_checkpoint(&path, &file),
+                Err(error) if env::is_out_of_descriptors(&error) => {}
+                Err(error) => self.note_damaged_key_file(&path, &format!("cannot open {path}: {error}")),
+            }
         }
     }
 
-    /// Removes the key files that no installed checkpoint lists. No checkpoint may be writing any, and a member's state must be locked.
-    pub(crate) fn remove_unlisted_key_files(&self) {
-        self.checkpoints.pins.has_unlisted.store(false, Ordering::Relaxed);
-        // Otherwise the lists may be those of files that a snapshot has replaced.
+    /// Logs the damage of a key file. If no key of its database is cold, the next checkpoint does without the file.
+    pub(crate) fn note_damaged_key_file(&self, path: &str, damage: &str) {
+        self.counters.damaged.fetch_add(1, Ordering::Relaxed);
+        self.key_store().note_damage(path, damage);
+        match self.database_of_key_file(path) {
+            Some((_, _, true)) => tracing::error!("{damage}; the keys in that part of the file cannot be read"),
+            found => {
+                tracing::error!("{damage}; writing a new checkpoint");
+                found.inspect(|(id, db, _)| self.keyspace.lock(*id).forget_changes(*db));
+            }
+        }
+    }
+
+    /// The database that has this file, and whether it has cold keys.
+    fn database_of_key_file(&self, path: &str) -> Option<(PartitionId, u8, bool)> {
+        let id = partition_of_key_file(path)?;
+        let partition = self.keyspace.lock(id);
+        let has_it =
+            |db: &u8| partition.key_files(*db).is_some_and(|files| files.iter().any(|file| file.held.path() == path));
+        (0..PHYSICAL_DB_COUNT).find(has_it).map(|db| (id, db, partition.has_cold_keys(db)))
+    }
+
+    /// Describes the damaged key files that cold keys depend on.
+    pub(crate) fn lost_key_files(&self) -> Vec<String> {
+        let is_needed = |(path, _): &(String, String)| matches!(self.database_of_key_file(path), Some((_, _, true)));
+        self.key_store().damage().into_iter().filter(is_needed).map(|(_, damage)| damage).collect()
+    }
+
+    /// Does the next merge that is due in a database. Returns whether it did.
+    pub(crate) fn merge_key_files(&self, id: PartitionId, db: u8) -> io::Result<bool> {
+        self.keyspace.merge_key_files(id, db, &|| self.is_stopping()).map_err(|error| match error {
+            MergeError::Read(error) => io::Error::other(unreadable(error)),
+            MergeError::Write(error) => error,
+        })
+    }
+
+    /// Removes the key files that nothing needs. No checkpoint may be being installed, and a member's state must be locked.
+    pub(crate) fn remove_unneeded_key_files(&self) {
+        // Otherwise the names may be those of files that a snapshot has replaced.
         if self.has_keys()
             && self.is_loaded()
-            && let Err(error) = self.remove_unlisted()
+            && let Err(error) = self.remove_unneeded()
         {
             tracing::warn!(%error, "cannot remove the key files that are no longer needed");
         }
     }
 
-    fn remove_unlisted(&self) -> Result<(), CheckpointError> {
+    fn remove_unneeded(&self) -> Result<(), CheckpointError> {
         let _files = self.files_lock.lock();
-        let paths_of = |id| self.key_files_of(id).files.into_iter().map(move |file| key_file_path(id, file.id));
-        let listed: BTreeSet<String> = self.keyspace.ids().flat_map(paths_of).collect();
-        let paths = self.disk.list(CHECKPOINT_DIR)?.into_iter().map(|name| format!("{CHECKPOINT_DIR}/{name}"));
-        let pinned = self.checkpoints.pins.paths();
-        let (kept, unneeded): (Vec<String>, Vec<String>) =
-            paths.filter(|path| is_key_file(path) && !listed.contains(path)).partition(|path| pinned.contains(path));
-        self.checkpoints.pins.has_unlisted.store(!kept.is_empty(), Ordering::Relaxed);
+        let unneeded = self.key_store().unneeded()?;
         // After a failed sync, nothing tells which roots are durable.
         if unneeded.is_empty() || self.journal.is_stopped() {
             return Ok(());

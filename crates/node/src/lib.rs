@@ -14,7 +14,8 @@
 //! | [`expiry`]       | removes expired keys and fields                                       |
 //! | [`checkpointer`] | writes checkpoints, and removes journal segments afterwards           |
 //! | `checkpoint_draft` | writes the checkpoint of one partition                              |
-//! | [`key_files`]    | writes, merges and removes the key files of checkpoints               |
+//! | [`key_files`]    | merges, loads, verifies and removes key files                         |
+//! | [`cold_keys`]    | decides when keys leave memory                                        |
 //! | [`merge`]        | moves live values out of mostly dead segments                         |
 //! | `compaction`     | frees the remaining dead space: when quiet, or with COMPACT           |
 //! | [`repair`]       | repairs damaged values, pages and batches                             |
@@ -43,6 +44,7 @@ mod checkpoint_draft;
 pub mod checkpointer;
 pub mod clock;
 pub mod cluster;
+pub mod cold_keys;
 mod compaction;
 mod dead_letters;
 pub mod disk_reserve;

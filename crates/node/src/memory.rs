@@ -1,6 +1,6 @@
 //! The memory limit: measuring memory, and spilling, evicting or refusing when it is exceeded.
 //!
-//! There are two limits. Under every policy, values leave memory above [`MemoryLimit::spill_bytes`], and keys stay. Nothing
+//! There are two limits. Under every policy, values leave memory above [`MemoryLimit::spill_bytes`], and if there are many keys, these do, too (`cold_keys.rs`). Nothing
 //! is lost, and reading a cold key costs a `pread`. The policies with Redis's names also evict keys or refuse writes above
 //! [`MemoryLimit::bytes_max`], towards which spilled values count. A victim is the best of a few
 //! random keys, as in Redis ("Using Redis as an LRU cache", approximated LRU). When sampling finds nothing more to
@@ -195,7 +195,7 @@ fn has_heavy_jobs(entry: &EntryRef<'_>) -> bool {
 /// The databases of `partition` that may have a victim.
 fn victim_dbs(partition: &Partition, policy: MemoryPolicy) -> SmallVec<[u8; 8]> {
     if policy != MemoryPolicy::Spill {
-        return (0..base::DB_COUNT as u8).filter(|db| !partition.index(*db).is_empty()).collect();
+        return (0..base::DB_COUNT as u8).filter(|db| 0 < partition.entry_count(*db)).collect();
     }
     // Job bodies, annotations, blob names and transfers may be spilled, but never evicted.
     let has_resident = |db: &u8| partition.index(*db).spilled_count() < partition.index(*db).len();
@@ -208,11 +208,9 @@ fn victim_dbs(partition: &Partition, policy: MemoryPolicy) -> SmallVec<[u8; 8]> 
 /// How good a victim an entry is; higher is better. `None`: it must stay. Under `Spill`, pass only entries that can spill.
 fn score(policy: MemoryPolicy, entry: &EntryRef<'_>, clock: &AccessClock, random: u64) -> Option<u64> {
     let is_volatile = entry.expires().is_some();
-    let rarity = || u64::from(u8::MAX - clock.frequency_of(entry.access()));
     match policy {
         MemoryPolicy::NoEviction => None,
-        MemoryPolicy::Spill if clock.frequency.is_some() => Some(rarity()),
-        MemoryPolicy::Spill => Some(clock.idle_seconds(entry.access())),
+        MemoryPolicy::Spill => Some(clock.coldness(entry.access())),
         // Queues are not a cache and are never evicted. Neither is the AMQP topology before its migration.
         _ if entry.kind() == Kind::Queue || entry.key() == TOPOLOGY_KEY => None,
         MemoryPolicy::VolatileLru
@@ -224,7 +222,9 @@ fn score(policy: MemoryPolicy, entry: &EntryRef<'_>, clock: &AccessClock, random
             None
         }
         MemoryPolicy::AllKeysLru | MemoryPolicy::VolatileLru => Some(clock.idle_seconds(entry.access())),
-        MemoryPolicy::AllKeysLfu | MemoryPolicy::VolatileLfu => Some(rarity()),
+        MemoryPolicy::AllKeysLfu | MemoryPolicy::VolatileLfu => {
+            Some(u64::from(u8::MAX - clock.frequency_of(entry.access())))
+        }
         MemoryPolicy::AllKeysRandom | MemoryPolicy::VolatileRandom => Some(random),
         MemoryPolicy::VolatileTtl => entry.expires().map(|at| u64::MAX - at.0.max(0) as u64),
     }
@@ -251,7 +251,7 @@ impl Node {
         self.memory.target_bytes.store(bytes.map_or(u64::MAX, |bytes| bytes.max(1)), Ordering::Relaxed);
     }
 
-    fn spill_target(&self) -> u64 {
+    pub(crate) fn spill_target(&self) -> u64 {
         self.memory.target_bytes.load(Ordering::Relaxed)
     }
 
@@ -324,7 +324,7 @@ impl Node {
         let (used, _) = self.memory_used_bytes();
         let rests = || self.memory.sweep.try_lock().is_some_and(|mut sweep| !sweep.is_awake(used));
         let is_paging = || self.has_resident_pages() || self.converting_bytes().is_some();
-        self.is_far_over_spill_policy() && !is_paging() && rests()
+        self.is_far_over_spill_policy() && !is_paging() && !self.cold_keys.is_evicting() && rests()
     }
 
     /// Whether any page was in memory at the last measurement.
@@ -406,8 +406,9 @@ impl Node {
             memory.unspillable_bytes.fetch_min(used, Ordering::Relaxed);
         }
         let unspillable = self.unspillable_bytes().min(used);
-        let has_backlog =
-            unspillable <= limit.spill_bytes() || (unspillable / 10).max(BACKLOG_BYTES_MIN) < used - unspillable;
+        let has_backlog = self.cold_keys.is_evicting()
+            || unspillable <= limit.spill_bytes()
+            || (unspillable / 10).max(BACKLOG_BYTES_MIN) < used - unspillable;
         let awaits_spilling = has_backlog && is_far_over(limit.spill_bytes(), used);
         let awaits_eviction = limit.policy != MemoryPolicy::NoEviction
             && is_far_over(limit.data_bytes_max(), data_bytes)
@@ -543,6 +544,7 @@ impl Node {
     fn compact_some(&self) {
         for id in self.keyspace.held_ids() {
             let mut partition = self.keyspace.lock(id);
+            partition.settle_loads();
             (0..COMPACTED_SLABS_PER_LOCK).all(|_| partition.compact());
         }
     }
@@ -562,17 +564,26 @@ impl Node {
         }
     }
 
-    /// Reduces memory usage from `used` bytes to a limit of `Spill`, if possible. Pages and other values give up memory in
-    /// proportion to what they take. Returns the excess that remains.
+    /// Reduces memory usage from `used` bytes to a limit of `Spill`, if possible. Pages, keys and other values give up memory
+    /// in proportion to what they take. Returns the excess that remains.
     fn spill(&self, limit: &MemoryLimit, used: u64) -> u64 {
         let mut excess = (used - limit.bytes_max).saturating_sub(self.converting_bytes().unwrap_or(0));
         let page_bytes = self.memory.page_bytes.load(Ordering::Relaxed).min(used);
         let evict_pages = |bytes: u64| if page_bytes == 0 { 0 } else { self.evict_pages(bytes) };
         let share = (u128::from(excess) * u128::from(page_bytes)).div_ceil(u128::from(used)) as u64;
         excess = excess.saturating_sub(evict_pages(share));
+        let key_bytes = if excess == 0 { 0 } else { self.evictable_bytes(limit.bytes_max) };
+        let evict_keys =
+            |bytes: u64| if key_bytes == 0 || bytes == 0 { 0 } else { self.evict_keys(bytes, limit.bytes_max) };
+        let other_bytes = (used - page_bytes).saturating_sub(self.keyspace.accounted().summary_bytes as u64);
+        // If nearly all memory is theirs, a search for other values is not worth its time.
+        let whole_bytes = (other_bytes - other_bytes / 4).max(key_bytes).max(1);
+        let share = (u128::from(excess) * u128::from(key_bytes)).div_ceil(u128::from(whole_bytes)) as u64;
+        excess = excess.saturating_sub(evict_keys(share));
         if 0 < excess {
             excess = excess.saturating_sub(self.spill_values(limit, excess, used - page_bytes));
             excess = excess.saturating_sub(evict_pages(excess));
+            excess = excess.saturating_sub(evict_keys(excess));
         }
         excess
     }
@@ -589,7 +600,8 @@ impl Node {
 
     /// Whether a value of `db` can leave memory, whole or in pages.
     fn can_spill(&self, partition: &Partition, db: u8, entry: &EntryRef<'_>) -> bool {
-        partition.is_spillable(entry) || self.bytes_to_page(db, entry).is_some()
+        (partition.is_spillable(entry) || self.bytes_to_page(db, entry).is_some())
+            && !partition.leaves_with_key(db, entry)
     }
 
     /// Spills or evicts from each partition in turn, starting at a random one, until `excess` bytes are freed or no
@@ -781,31 +793,39 @@ impl Node {
         limit: &MemoryLimit,
         clock: &AccessClock,
     ) -> Option<(u8, Vec<u8>)> {
-        let mut best: Option<(u64, u8, EntryRef<'_>)> = None;
+        let (is_spill, mut best) = (limit.policy == MemoryPolicy::Spill, None::<(u64, u8)>);
+        let mut key = Vec::new();
         for &db in dbs {
             let (index, mut seen_count, mut has_candidate) = (partition.index(db), 0, false);
-            let wanted_count = index.len().min(limit.samples.max(1) as usize);
+            let wanted_count =
+                if is_spill { index.len() } else { partition.entry_count(db) }.min(limit.samples.max(1) as usize);
             // The keys of a bucket are as random as any, and cost one lookup together.
             for _ in 0..SAMPLES_FACTOR_MAX * wanted_count {
                 let cursor = self.random();
                 partition.prefetch_buckets(db, cursor, 1);
-                index.scan(cursor, |entry| {
+                let mut examine = |entry: EntryRef<'_>| {
                     seen_count += 1;
-                    let is_spill = limit.policy == MemoryPolicy::Spill;
                     if is_spill && !self.can_spill(partition, db, &entry) && !has_heavy_jobs(&entry) {
                         return;
                     }
                     let Some(score) = score(limit.policy, &entry, clock, self.random()) else { return };
                     has_candidate = true;
-                    if best.as_ref().is_none_or(|(best, ..)| *best < score) {
-                        best = Some((score, db, entry));
+                    if best.is_none_or(|(best, _)| best < score) {
+                        best = Some((score, db));
+                        entry.key().clone_into(&mut key);
                     }
-                });
+                };
+                if is_spill {
+                    index.scan(cursor, examine);
+                } else {
+                    // The keys of a file that cannot be read cannot be deleted either.
+                    _ = partition.scan(db, cursor, wanted_count, &mut examine);
+                }
                 if wanted_count * if has_candidate { 1 } else { SAMPLES_FACTOR_MAX } <= seen_count {
                     break;
                 }
             }
         }
-        best.map(|(_, db, entry)| (db, entry.key().to_vec()))
+        best.map(|(_, db)| (db, key))
     }
 }

@@ -9,7 +9,7 @@ const SLACK_PAGES_MIN: u64 = 1365;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum MemoryPolicy {
-    /// Values leave memory and stay in the journal, the least recently used first. Keys stay.
+    /// Values and keys leave memory and stay on disk, the least recently used first.
     Spill,
     /// Commands that need memory are refused.
     NoEviction,

@@ -219,7 +219,10 @@ impl Node {
         home: Home,
         pace: &mut Pace,
     ) -> Result<(), journal::BoxError> {
-        let moved = self.keyspace.lock(id).move_home(image, home, &self.journal, self.clock.wall_ms());
+        let mut partition = self.keyspace.lock(id);
+        partition.load_if_at(image.db, image.key, home)?;
+        let moved = partition.move_home(image, home, &self.journal, self.clock.wall_ms());
+        drop(partition);
         let Some(bytes) = moved else {
             pace.is_aborted = true;
             return Err("no disk space for the journal".into());

@@ -16,6 +16,7 @@ use crate::blobs::Blobs;
 use crate::checkpointer::{Checkpoints, Cycles, Housekeeper};
 use crate::clock::ServerClock;
 use crate::cluster::{self, Cluster};
+use crate::cold_keys::ColdKeys;
 use crate::compaction::Compaction;
 use crate::disk_reserve::DiskReserve;
 use crate::disk_watch::DiskWatch;
@@ -142,6 +143,7 @@ pub struct Node {
     pub(crate) disk_reserve: Arc<DiskReserve>,
     pub(crate) memory: Memory,
     pub(crate) paging: Paging,
+    pub(crate) cold_keys: ColdKeys,
     /// As it was set. It takes effect with the feature `pages`.
     pub(crate) compression: Mutex<Compression>,
     pub(crate) checkpoints: Checkpoints,
@@ -231,7 +233,8 @@ impl Node {
         let mut word = || words.u64().unwrap_or(1);
         // All members use one hash seed, so that a SCAN cursor stays valid after a failover.
         let shared_seed = open::shared_hash_seed(&*disk);
-        let hash_seed = keyspace::hasher::seed_once(shared_seed.unwrap_or_else(&mut word));
+        let stored_seed = || crate::key_files::stored_hash_seed(&*disk);
+        let hash_seed = keyspace::hasher::seed_once(shared_seed.or_else(stored_seed).unwrap_or_else(&mut word));
         let own_clock = || Arc::new(ServerClock::new(Arc::clone(&system_clock)));
         let clock = shard.map_or_else(own_clock, |shard| Arc::clone(&shard.main.clock));
         let journal_options = journal::Options {
@@ -242,7 +245,7 @@ impl Node {
             fatal: options.fatal,
         };
         let selection = shard.and_then(|shard| shard.selection);
-        let loading = Loading { memory: options.memory, selection };
+        let loading = Loading { memory: options.memory, pieces: options.pieces, selection };
         let count = options.partition_count;
         let opened = open::open(&disk, &*system_clock, entropy, count, journal_options, loading, progress)?;
         let Opened { lock, manifest, blobs, data } = opened;
@@ -277,6 +280,7 @@ impl Node {
             blobs: Blobs::new(blobs),
             memory: Memory::new(options.memory),
             paging: Paging::default(),
+            cold_keys: ColdKeys::default(),
             compression: Mutex::new(Compression { codec: Codec::Lz4, batch_bytes_min: 0 }),
             checkpoints: Checkpoints::new(
                 installed,

@@ -5,20 +5,20 @@
 //! ```
 //!
 //! 1. Lock the directory and read the manifest, or create it in a new directory.
-//! 2. Load each partition from its checkpoint. Without one, it starts empty.
+//! 2. Load each partition from its checkpoint. Without one, it starts empty. The keys of large key files stay cold.
 //! 3. Replay the journal from where the earliest checkpoint began. `journal/src/recover.rs` finds the end of the
 //!    journal and cuts off a torn record; `replayer.rs` applies each record.
 //! 4. Check that the journal position of every value is in an existing segment.
 //! 5. Remove blob files that no blob refers to. A member of a cluster asks the leader about them later.
 //!
-//! So the cost depends on the number of keys and the length of that part of the journal. A clean stop writes a
+//! So the cost depends on the size of the roots and the length of that part of the journal. A clean stop writes a
 //! checkpoint, so little remains to replay; after a crash the same steps replay more.
 //!
-//! Invariants: nothing is served before everything is verified. Damage is reported with its file and offset, and the
+//! Invariants: nothing is served before its checksum is verified. Damage is reported with its file and offset, and the
 //! directory is left unchanged. The exception are a member's damaged batches and images, which it repairs while it runs.
 
 use crate::inspect::SALVAGED_PATH;
-use crate::key_files::{key_file_path, unreadable};
+use crate::key_files::{stored_hash_seed, unreadable};
 use crate::manifest::{Features, MANIFEST_PATH, Manifest, Refusal};
 use crate::memory_limit::MemoryLimit;
 use crate::replayer::{LiveState, Replayer};
@@ -28,17 +28,18 @@ use env::{Clock, DirLock, Disk, Entropy, LockError, ReadMode};
 use journal::{Journal, Offline, Position, Replay, SegmentId};
 use keyspace::checkpoint::{self, Header, Loaded};
 use keyspace::headroom::Formats;
-use keyspace::key_file::{self, Cause, KeyFiles};
+use keyspace::key_file::{self, Cause, HeldFile, KeyStore};
+use keyspace::pieces::PieceLimits;
 use keyspace::replay::finish_restart;
 use keyspace::share::Selection;
-use keyspace::{Keyspace, Partition};
+use keyspace::{Keyspace, PHYSICAL_DB_COUNT, Partition};
 use replication::{Damaged, Entries, InconsistentLog, MEMBERS_PATH, Members, Role, VOTE_PATH, Vote};
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 /// The directory of the checkpoints.
-pub const CHECKPOINT_DIR: &str = "checkpoints";
+pub const CHECKPOINT_DIR: &str = key_file::DIR;
 /// The file that is locked while the directory is in use.
 pub const LOCK_PATH: &str = "LOCK";
 
@@ -203,8 +204,8 @@ pub struct Installed {
     /// Segments that each one may point into.
     pub pinned: Vec<Vec<u32>>,
     /// The key files of each one.
-    pub key_files: Vec<KeyFiles>,
-    /// The number of entries in all of them.
+    pub key_files: Vec<Vec<Arc<HeldFile>>>,
+    /// The number of their entries that were loaded.
     pub entry_count: u64,
 }
 
@@ -236,6 +237,8 @@ pub(crate) fn io_error(op: &'static str, file: &str, source: std::io::Error) -> 
 pub struct Loading<'s> {
     /// The limit that the replay keeps to.
     pub memory: MemoryLimit,
+    /// Which values a key file cannot have.
+    pub pieces: PieceLimits,
     /// For a split, the only databases to load.
     pub selection: Option<&'s Selection>,
 }
@@ -260,7 +263,10 @@ pub fn open(
 ) -> Result<Opened, OpenError> {
     let lock = disk.lock(LOCK_PATH).map_err(OpenError::Lock)?;
     let manifest = read_or_create_manifest(&**disk, clock, entropy, partition_count)?;
-    let data = read_data(disk, &manifest, loading, progress, |start, replay| {
+    let mut random = [0; 8];
+    entropy.fill(&mut random).map_err(|error| io_error("name", CHECKPOINT_DIR, error))?;
+    let store = KeyStore::new(Arc::clone(disk), manifest.partition_count, u64::from_le_bytes(random));
+    let data = read_data(disk, &store, &manifest, loading, progress, |start, replay| {
         Journal::open(Arc::clone(disk), journal_options, start, replay)
     })?;
     let blobs = Store::new(Arc::clone(disk));
@@ -274,8 +280,9 @@ pub fn open(
 /// Loads the checkpoints, and replays the journal that `open_journal` opens.
 pub(crate) fn read_data(
     disk: &Arc<dyn Disk>,
+    store: &Arc<KeyStore>,
     manifest: &Manifest,
-    Loading { memory, selection }: Loading<'_>,
+    Loading { memory, pieces, selection }: Loading<'_>,
     progress: &dyn Progress,
     open_journal: impl FnOnce(
         Option<Position>,
@@ -283,6 +290,7 @@ pub(crate) fn read_data(
     ) -> Result<(Arc<Journal>, journal::Recovered), journal::Error>,
 ) -> Result<Data, OpenError> {
     let keyspace = Keyspace::new(manifest.partition_count);
+    keyspace.set_key_store(Arc::clone(store));
     if let Some(selection) = selection {
         keyspace.ids().for_each(|id| keyspace.lock(id).loaded_dbs = selection.copied(id));
     }
@@ -293,7 +301,13 @@ pub(crate) fn read_data(
     let formats = Formats { page_bytes_max, has_large_values: has(Features::LARGE_VALUES) };
     keyspace.headroom.set_formats(if manifest.features.has(Features::CLUSTER) { Formats::default() } else { formats });
     keyspace.headroom.renew(memory.headroom_bytes(0), TimeMs(0));
-    let loaded = load_checkpoints(disk, &keyspace, progress)?;
+    let (loaded, key_files): (Vec<_>, Vec<_>) =
+        load_checkpoints(disk, &keyspace, &memory, progress)?.into_iter().unzip();
+    if has(Features::KEY_FILES) && !manifest.features.has(Features::CLUSTER)
+        || key_files.iter().any(|files| !files.is_empty())
+    {
+        store.enable();
+    }
     keyspace.restore_share(&keyspace.lock(keyspace::CATALOG_PARTITION));
     let headers: Vec<Option<Header>> = loaded.iter().map(|loaded| Some(loaded.as_ref()?.header)).collect();
     let entry_count = loaded.iter().flatten().map(|loaded| loaded.entry_count).sum();
@@ -305,9 +319,16 @@ pub(crate) fn read_data(
     let salvaged = read_file(&**disk, SALVAGED_PATH)?;
     let is_salvaged = salvaged.is_some();
     let has_discarded = salvaged.is_some_and(|text| crate::inspect::has_discarded_records(&text));
-    if has_discarded {
-        crate::inspect::salvage_values(disk, &keyspace)?;
-    }
+    let salvage = || {
+        // A repair may have cut the journal, so positions do not tell what is new.
+        for (id, db) in
+            keyspace.ids().flat_map(|id| (0..PHYSICAL_DB_COUNT).map(move |db| (id, db))).filter(|_| is_salvaged)
+        {
+            keyspace.lock(id).forget_changes(db);
+        }
+        if has_discarded { crate::inspect::salvage_values(disk, &keyspace) } else { Ok(()) }
+    };
+    salvage()?;
     let mut member = manifest.features.has(Features::CLUSTER).then(|| read_member(&**disk)).transpose()?;
     let versions: Vec<_> =
         headers.iter().map(|header| header.map_or(Version(0), |header| header.start_version)).collect();
@@ -315,7 +336,7 @@ pub(crate) fn read_data(
     let mut replayer = Replayer {
         skipped: (has_replicas && selection.is_none()).then(Vec::new),
         entries: member.as_mut().map(|member| &mut member.entries),
-        state: LiveState::new(&keyspace, &versions, is_salvaged, memory),
+        state: LiveState::new(&keyspace, &versions, is_salvaged, memory, pieces),
         offline: Offline::new(Arc::clone(disk)),
         durable_known: if is_salvaged { Position::ZERO } else { durable_known },
         deferred: None,
@@ -326,10 +347,8 @@ pub(crate) fn read_data(
     // A member loads them again when it applies its log.
     if replayer.entries.is_none() && keyspace.is_partial() {
         keyspace.headroom.renew(memory.headroom_bytes(0), recovered.time_last);
-        reload_checkpoints(disk, &keyspace)?;
-        if has_discarded {
-            crate::inspect::salvage_values(disk, &keyspace)?;
-        }
+        reload_checkpoints(disk, &keyspace, &memory)?;
+        salvage()?;
     }
     replayer.skipped.iter().flatten().for_each(|at| journal.add_suspect(*at));
     if has_discarded {
@@ -345,8 +364,6 @@ pub(crate) fn read_data(
         Some(member) => member.entries.finish(start).map_err(|disorder| corrupt_log(&disorder))?,
     }
     verify_homes(&keyspace, &journal)?;
-    let key_files =
-        loaded.into_iter().map(|loaded| loaded.map(|loaded| loaded.key_files).unwrap_or_default()).collect();
     let installed = Installed { headers, pinned, key_files, entry_count };
     Ok(Data { is_salvaged, keyspace, journal, recovered, installed, member })
 }
@@ -375,9 +392,13 @@ pub(crate) fn corrupt_log(disorder: &InconsistentLog) -> OpenError {
 }
 
 /// Empties every partition and reloads its checkpoint, while the node keeps running.
-pub(crate) fn reload_checkpoints(disk: &Arc<dyn Disk>, keyspace: &Keyspace) -> Result<(), OpenError> {
+pub(crate) fn reload_checkpoints(
+    disk: &Arc<dyn Disk>,
+    keyspace: &Keyspace,
+    memory: &MemoryLimit,
+) -> Result<(), OpenError> {
     keyspace.ids().for_each(|id| keyspace.lock(id).reset());
-    load_checkpoints(disk, keyspace, &()).map(drop)
+    load_checkpoints(disk, keyspace, memory, &()).map(drop)
 }
 
 fn read_or_create_manifest(
@@ -445,22 +466,32 @@ pub(crate) fn corrupt(file: &str, offset: u64, what: &str) -> OpenError {
     OpenError::Corrupt { file: file.to_owned(), offset, what: what.to_owned() }
 }
 
+/// The root of a partition, if it has one, and the key files that it lists.
+type Checkpoint = (Option<Loaded>, Vec<Arc<HeldFile>>);
+
 /// Loads all checkpoints, with one thread for each processor.
 fn load_checkpoints(
     disk: &Arc<dyn Disk>,
     keyspace: &Keyspace,
+    memory: &MemoryLimit,
     progress: &dyn Progress,
-) -> Result<Vec<Option<Loaded>>, OpenError> {
+) -> Result<Vec<Checkpoint>, OpenError> {
+    let room_bytes = Some(memory.spill_bytes()).filter(|bytes| *bytes != 0).unwrap_or(u64::MAX)
+        / u64::from(keyspace.partition_count());
+    let store = keyspace.key_store().expect("opening a directory sets it");
     let ids: Vec<PartitionId> = keyspace.ids().collect();
     let total = ids.len() as u64;
     let next = std::sync::atomic::AtomicUsize::new(0);
-    let loaded = parking_lot::Mutex::new(vec![None; ids.len()]);
+    let loaded = parking_lot::Mutex::new(vec![Checkpoint::default(); ids.len()]);
     let failure = parking_lot::Mutex::new(None);
     let load = || {
         loop {
             let index = next.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
             let Some(id) = ids.get(index) else { return };
-            match load_checkpoint_into(&**disk, &mut keyspace.lock(*id)) {
+            let mut partition = keyspace.lock(*id);
+            let found = load_checkpoint(&**disk, store, &mut partition, room_bytes);
+            keyspace.account_memory(&mut partition);
+            match found {
                 Ok(found) => loaded.lock()[index] = found,
                 Err(error) => {
                     failure.lock().get_or_insert(error);
@@ -482,20 +513,40 @@ fn load_checkpoints(
     }
 }
 
-/// Loads the checkpoint of an empty partition, if it has one.
-pub(crate) fn load_checkpoint_into(disk: &dyn Disk, partition: &mut Partition) -> Result<Option<Loaded>, OpenError> {
-    let id = partition.id();
-    let path = checkpoint_path(id);
+/// Loads the checkpoint of an empty partition that belongs to no node, if it has one.
+pub(crate) fn load_checkpoint_into(
+    disk: &Arc<dyn Disk>,
+    partition: &mut Partition,
+) -> Result<Option<Loaded>, OpenError> {
+    adopt_hash_seed(&**disk);
+    Ok(load_checkpoint(&**disk, &KeyStore::new(Arc::clone(disk), 0, 0), partition, u64::MAX)?.0)
+}
+
+/// Lets the process hash as a directory needs it. The first hash fixes the seed, and the process may open this directory next.
+pub(crate) fn adopt_hash_seed(disk: &dyn Disk) {
+    if !keyspace::hasher::is_seeded()
+        && let Some(seed) = shared_hash_seed(disk).or_else(|| stored_hash_seed(disk))
+    {
+        keyspace::hasher::seed_once(seed);
+    }
+}
+
+fn load_checkpoint(
+    disk: &dyn Disk,
+    store: &Arc<KeyStore>,
+    partition: &mut Partition,
+    room_bytes: u64,
+) -> Result<Checkpoint, OpenError> {
+    let path = checkpoint_path(partition.id());
     let file = match disk.open(&path) {
         Ok(file) => file,
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Checkpoint::default()),
         Err(error) => return Err(io_error("open", &path, error)),
     };
     let read = |offset, out: &mut [u8]| file.read_at(offset, out, ReadMode::Wait).map_err(Cause::Io);
     let mut loaded = checkpoint::load_from(read, partition).map_err(|cause| into_open_error(cause, &path))?;
-    let open = |file| disk.open(&key_file_path(id, file));
-    key_file::load(&mut loaded, &open, partition).map_err(|error| unreadable(id, error))?;
-    Ok(Some(loaded))
+    let key_files = key_file::load(&mut loaded, store, partition, room_bytes).map_err(unreadable)?;
+    Ok((Some(loaded), key_files))
 }
 
 /// The error for a root or a key file that was not read.

@@ -18,7 +18,7 @@ use crate::node::Node;
 use base::PartitionId;
 use env::Clock;
 use journal::{Damage, DamagedRange, Position, ReadMode, RecordKind, SegmentId};
-use keyspace::entry::Stored;
+use keyspace::entry::{EntryRef, Stored};
 use keyspace::{PHYSICAL_DB_COUNT, Partition, Spilled, fetch};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -94,9 +94,9 @@ struct LostValue {
 /// The damage of one replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DamageReport {
-    /// Segments with damaged records.
+    /// Segments with damaged records, and damaged key files with cold keys.
     pub segment_count: usize,
-    /// Values and pages in these that could not be repaired.
+    /// Values and pages in these that could not be repaired. A key file counts as one.
     pub lost_count: usize,
     /// The first damage that is not repaired.
     pub error: Option<String>,
@@ -114,6 +114,10 @@ impl Node {
             report.lost_count += segment.lost.as_ref().map_or(0, Vec::len);
             report.error = report.error.or_else(|| segment.first_error());
         }
+        for damage in self.lost_key_files() {
+            (report.segment_count, report.lost_count) = (report.segment_count + 1, report.lost_count + 1);
+            report.error.get_or_insert(damage);
+        }
         report
     }
 
@@ -121,7 +125,7 @@ impl Node {
     pub fn unrepairable_damage(&self) -> Option<String> {
         let is_refused = |segment: &&DamagedSegment| segment.refused_since.is_some_and(|at| PATIENCE <= at.elapsed());
         let refused = self.repairs.segments.lock().values().find(is_refused).and_then(DamagedSegment::first_error);
-        refused.or_else(|| self.cluster.as_ref()?.hopeless_stall())
+        refused.or_else(|| self.lost_key_files().pop()).or_else(|| self.cluster.as_ref()?.hopeless_stall())
     }
 
     pub(crate) fn count_repair(&self) {
@@ -308,11 +312,15 @@ impl Node {
         for db in 0..PHYSICAL_DB_COUNT {
             let mut cursor = 0;
             for bucket_count in 1.. {
-                cursor = partition.index(db).scan(cursor, |entry| {
+                let mut examine = |entry: EntryRef<'_>| {
                     if entry.home().is_known() && is_damaged(Position::unpack(entry.home().0)) {
                         found.push((partition.wanted(db, &entry), Position::unpack(entry.home().0)));
                     }
-                });
+                };
+                // A key file that cannot be read is reported by itself, and its keys keep their segments.
+                let with_cold =
+                    partition.has_cold_values_in(db, segment.0).then(|| partition.scan(db, cursor, 0, &mut examine));
+                cursor = with_cold.and_then(Result::ok).unwrap_or_else(|| partition.index(db).scan(cursor, examine));
                 if cursor == 0 {
                     break;
                 }
@@ -324,11 +332,18 @@ impl Node {
         found
     }
 
+    /// Locks the partition of a value, and loads its key.
+    pub(crate) fn lock_with_key(&self, wanted: &Spilled) -> Result<MutexGuard<'_, Partition>, NoCopy> {
+        let mut partition = self.keyspace.lock(wanted.partition);
+        partition.load(wanted.db, &wanted.key, ReadMode::Wait).map_err(|_| NoCopy::Damaged)?;
+        Ok(partition)
+    }
+
     /// Makes a value or a page independent of its record.
     fn repair_value(&self, wanted: &Spilled, peers: &mut Peers<'_>) -> Result<(), NoCopy> {
         // An open file is still readable after its header was damaged, and a record may have been restored meanwhile.
         let image = fetch::read(&self.journal, wanted, ReadMode::Wait).ok().flatten();
-        let mut partition = self.keyspace.lock(wanted.partition);
+        let mut partition = self.lock_with_key(wanted)?;
         if let Some(image) = image.filter(|_| partition.is_still_at(wanted)) {
             // If it fails, the value is copied.
             _ = partition.make_resident(wanted, image);

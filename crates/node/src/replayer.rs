@@ -2,18 +2,21 @@
 //!
 //! ```text
 //! while the journal is opened   records are replayed as long as that is sure to fit
-//! afterwards                    the deferred records are replayed, and values are spilled and paged
+//! afterwards                    the deferred records are replayed, and keys and values leave memory
 //! ```
 //! Values and pages can be written only to an open journal, and pages can be read only from one.
 
+use crate::cold_keys::{self, KEY_COUNT_MIN};
 use crate::memory_limit::MemoryLimit;
 use crate::open::Progress;
 use base::{PartitionId, Reader, TimeMs, Version};
 use journal::{BoxError, Journal, Offline, Position, ReadMode, Record, Replay};
 use keyspace::effect::Effect;
 use keyspace::fetch::{self, Fetch};
+use keyspace::key_file::Eviction;
+use keyspace::pieces::PieceLimits;
 use keyspace::replay::{Order, replay_record};
-use keyspace::{Keyspace, Partition, Spilled, batch};
+use keyspace::{AccessClock, Keyspace, Partition, Spilled, batch};
 use replication::Entries;
 
 /// Bytes of replayed records after which memory usage is measured again.
@@ -42,6 +45,7 @@ pub(crate) struct LiveState<'r> {
     keyspace: &'r Keyspace,
     order: Order<'r>,
     limit: MemoryLimit,
+    pieces: PieceLimits,
     /// Whether the checkpoints have pages, also in a transfer, or were loaded only in part.
     needs_journal: bool,
     /// Bytes replayed since memory usage was measured, and that usage.
@@ -62,6 +66,7 @@ impl<'r> LiveState<'r> {
         checkpointed: &'r [Version],
         is_salvaged: bool,
         limit: MemoryLimit,
+        pieces: PieceLimits,
     ) -> LiveState<'r> {
         let order = if is_salvaged { Order::Salvaged { checkpointed } } else { Order::Complete { checkpointed } };
         let has_pages = |partition: &Partition| partition.has_pages() || 0 < partition.transfer_bytes();
@@ -71,6 +76,7 @@ impl<'r> LiveState<'r> {
             keyspace,
             order,
             limit,
+            pieces,
             needs_journal,
             unweighed_bytes: 0,
             used_bytes: 0,
@@ -105,20 +111,30 @@ impl<'r> LiveState<'r> {
         self.keyspace.headroom.renew(room_bytes.saturating_add(self.limit.slack_bytes()), self.now);
     }
 
-    /// If memory is over the limit, releases the values of one partition after the other until an eighth of it is free.
+    /// If memory is over the limit, evicts keys, and releases the values of one partition after the other, until an eighth of it is free.
     fn release(&mut self) {
         if !self.is_over() {
             return;
         }
         let (keyspace, wanted_bytes) = (self.keyspace, self.used_bytes_max / 8 * 7);
-        for _ in keyspace.ids() {
+        let excess = || (keyspace.accounted().used_bytes as u64).saturating_sub(wanted_bytes);
+        if 0 < cold_keys::evictable_bytes(keyspace, KEY_COUNT_MIN, wanted_bytes, 0) {
+            let clock = AccessClock { seconds: self.now.0 as u64 / 1000, frequency: None, random: excess() };
+            let eviction = Eviction {
+                key_count_min: KEY_COUNT_MIN,
+                pieces: self.pieces,
+                clock,
+                now: self.now,
+                must_stop: &|| false,
+            };
+            // If no file can be written, the keys stay. The running node reports why.
+            _ = cold_keys::evict(keyspace, excess(), wanted_bytes, &eviction);
+        }
+        for _ in keyspace.ids().take_while(|_| 0 < excess()) {
             let mut partition = keyspace.lock(PartitionId(self.hand));
             self.hand = (self.hand + 1) % keyspace.partition_count();
             partition.release_all();
             keyspace.account_memory(&mut partition);
-            if keyspace.accounted().used_bytes as u64 <= wanted_bytes {
-                break;
-            }
         }
         let kept_bytes = keyspace.accounted().used_bytes as u64;
         if wanted_bytes < kept_bytes {

@@ -39,7 +39,7 @@ pub fn read(disk: &Arc<dyn Disk>, manifest: &Manifest) -> Result<Share, OpenErro
     }
     let mut partition = Partition::new(CATALOG_PARTITION);
     partition.loaded_dbs = 1 << CATALOG_DB;
-    load_checkpoint_into(&**disk, &mut partition)?;
+    load_checkpoint_into(disk, &mut partition)?;
     let (offline, start) = (Offline::new(Arc::clone(disk)), replay_start(&**disk, manifest.partition_count)?);
     let (entries, mut share) = (read_log(&offline, start)?, partition.stored_share());
     let first_in = |segment| Position { segment, offset: HEADER_BYTES };

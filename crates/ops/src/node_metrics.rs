@@ -44,8 +44,15 @@ impl NodeMetrics {
 
     /// Adds up a figure of all partitions. Costs a lock for each.
     fn sum(&self, figure: impl Fn(&Partition) -> u64) -> f64 {
-        let of_node = |node: &Arc<Node>| node.keyspace.ids().map(|id| figure(&node.keyspace.lock(id))).sum::<u64>();
-        self.server.shards().local_nodes(&self.server.node).iter().map(of_node).sum::<u64>() as f64
+        self.sum_nodes(|node| node.keyspace.ids().map(|id| figure(&node.keyspace.lock(id))).sum())
+    }
+
+    fn sum_nodes(&self, figure: impl Fn(&Node) -> u64) -> f64 {
+        self.server.shards().local_nodes(&self.server.node).iter().map(|node| figure(node)).sum::<u64>() as f64
+    }
+
+    fn sum_key_counters(&self, counter: fn(&keyspace::key_file::Counters) -> &AtomicU64) -> f64 {
+        self.sum_nodes(|node| counter(&node.key_store().counters).load(Ordering::Relaxed))
     }
 
     fn read_memory(&self, readings: &mut Readings, metric: Metric) {
@@ -252,6 +259,13 @@ impl MetricsSource for NodeMetrics {
             }
             Metric::BackupTimestampSeconds => readings.number(self.server.process.scheduled_backups.lock().time as f64),
             Metric::KeysSpilled => readings.number(self.sum(|partition| partition.spilled_count() as u64)),
+            Metric::KeysCold => readings.number(self.sum_nodes(|node| node.keyspace.accounted().cold_count as u64)),
+            Metric::ColdKeyLoads => readings.number(self.sum_key_counters(|counters| &counters.loaded)),
+            Metric::KeyFiles => readings.number(self.sum_nodes(|node| node.key_file_stats().file_count)),
+            Metric::KeyFileBytes => readings.number(self.sum_nodes(|node| node.key_file_stats().bytes)),
+            Metric::KeyFileBacklogBytes => readings.number(self.sum_nodes(|node| node.key_file_stats().backlog_bytes)),
+            Metric::KeyFileReads => readings.number(self.sum_key_counters(|counters| &counters.block_reads)),
+            Metric::KeyFileWrittenBytes => readings.number(self.sum_key_counters(|counters| &counters.written_bytes)),
             Metric::JournalLiveBytes => readings.number(self.sum(live_bytes)),
             Metric::JournalSyncs => readings.number(node.journal.sync_times().count() as f64),
             Metric::JournalSyncSeconds => readings.histogram(None, sync_histogram(&node.journal.sync_times())),

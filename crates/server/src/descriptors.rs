@@ -11,6 +11,8 @@ use std::time::Duration;
 /// Segments that a journal keeps open for reading, if descriptors are plentiful and if they are scarce.
 const SEGMENTS_MAX: u64 = journal::SEGMENTS_OPEN_MAX as u64;
 const SEGMENTS_MIN: u64 = 4;
+/// Key files that the process keeps open, if descriptors are plentiful.
+const KEY_FILES_MAX: u64 = 4096;
 /// Descriptors for listeners, other nodes, the admin port, checkpoints and the runtime.
 const PROCESS_COUNT: u64 = net::port::PENDING_HANDSHAKES_MAX as u64 + 64;
 /// Descriptors of each further replica, without its open segments: its other files, and connections to its peers.
@@ -27,14 +29,22 @@ fn clients_possible(descriptors: u64, others: u64) -> u64 {
 
 /// How many segments each journal may keep open.
 fn segments_possible(descriptors: u64, clients: u64, others: u64) -> u64 {
+    (left_for_files(descriptors, clients, others) / (others + 1)).clamp(SEGMENTS_MIN, SEGMENTS_MAX)
+}
+
+/// How many key files the process may keep open. They get what the segments leave.
+fn key_files_possible(descriptors: u64, clients: u64, others: u64) -> u64 {
+    left_for_files(descriptors, clients, others).saturating_sub((others + 1) * SEGMENTS_MAX).min(KEY_FILES_MAX)
+}
+
+fn left_for_files(descriptors: u64, clients: u64, others: u64) -> u64 {
     let reserve_count = (descriptors / disk_reserve::DESCRIPTORS_DIVISOR).min(disk_reserve::FILE_COUNT_MAX);
-    let left = descriptors.saturating_sub(clients + PROCESS_COUNT + reserve_count + others * REPLICA_COUNT);
-    (left / (others + 1)).clamp(SEGMENTS_MIN, SEGMENTS_MAX)
+    descriptors.saturating_sub(clients + PROCESS_COUNT + reserve_count + others * REPLICA_COUNT)
 }
 
 /// Asks the system for all descriptors that may be useful. Returns how many it allows.
 fn take(clients: u64, others: u64) -> u64 {
-    let own = PROCESS_COUNT + disk_reserve::FILE_COUNT_MAX + SEGMENTS_MAX;
+    let own = PROCESS_COUNT + disk_reserve::FILE_COUNT_MAX + SEGMENTS_MAX + KEY_FILES_MAX;
     env::take_descriptors(clients + own + others * (REPLICA_COUNT + SEGMENTS_MAX))
 }
 
@@ -67,7 +77,9 @@ pub async fn follow_replicas(server: Arc<Server>) {
         if initial_descriptors <= env::take_descriptors(0) && OTHER_REPLICAS.swap(others, Ordering::Relaxed) < others {
             fit_clients(&server.settings);
         }
-        let count = segments_possible(env::take_descriptors(0), server.settings.clients_max() as u64, others);
+        let (descriptors, clients) = (env::take_descriptors(0), server.settings.clients_max() as u64);
+        node::key_files::set_open_count_max(key_files_possible(descriptors, clients, others) as usize);
+        let count = segments_possible(descriptors, clients, others);
         for replica in replicas.into_iter().chain([Arc::clone(&server)]) {
             replica.node.journal.limit_open_segments(count as usize);
         }

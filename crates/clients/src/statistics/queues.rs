@@ -180,7 +180,7 @@ fn view(keyspaces: &[&Keyspace], db: DbId, name: &[u8], now: TimeMs) -> Option<Q
         keyspaces.iter().find(|one| one.share().has_db(db) && one.share().has_slot(base::slot::slot_of(name)))?;
     let partition = keyspace.lock(keyspace.partition_of(name));
     let physical = partition.physical(db);
-    let entry = partition.index(physical).entry(partition.find(physical, name)?);
+    let entry = partition.index(physical).entry(partition.find_resident(physical, name)?);
     let Stored::Boxed(Value::Queue(queue)) = entry.stored() else { return None };
     let oldest_ms = queue.oldest().map_or(0, |at| (now.0 - at.0).max(0) as u64);
     Some(QueueView {

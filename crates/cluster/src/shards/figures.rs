@@ -27,16 +27,7 @@ pub(super) fn measure(node: &Node) -> Option<Sizes> {
     for id in node.keyspace.held_ids() {
         let partition = node.keyspace.lock_within(id, Duration::from_millis(1))?;
         for (db, sum) in &mut dbs {
-            let db = partition.physical(*db);
-            let (index, key_count) = (partition.index(db), partition.key_count(db, now));
-            let part = DbStats {
-                key_count: key_count as u64,
-                expiring_count: (index.expiring_count() + key_count - index.len()) as u64,
-                time_left_ms: partition.time_left_ms(db, now),
-                expiring_fields_count: partition.expiring_fields_count(db) as u64,
-                table_bytes: index.table_bytes() as u64,
-            };
-            add(sum, &part);
+            add(sum, &partition.db_stats(partition.physical(*db), now));
         }
     }
     dbs.retain(|(_, figures)| 0 < figures.key_count);

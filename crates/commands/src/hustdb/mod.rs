@@ -411,12 +411,12 @@ pub(crate) fn version_of_revision(revision: u32) -> u32 {
     (revision.max(1) - 1) % ELEMENT_VERSION_MAX + 1
 }
 
-fn pair_version(call: &Call<'_>, key: &[u8]) -> u32 {
+fn pair_version(call: &mut Call<'_>, key: &[u8]) -> u32 {
     call.tx.peek(key).map_or(0, |found| version_of_revision(call.tx.entry(found).revision()))
 }
 
 /// When the key expires, if it does.
-fn key_end(call: &Call<'_>, key: &[u8]) -> Option<TimeMs> {
+fn key_end(call: &mut Call<'_>, key: &[u8]) -> Option<TimeMs> {
     call.tx.peek(key).and_then(|found| call.tx.entry(found).expires())
 }
 

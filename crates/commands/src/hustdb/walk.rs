@@ -32,7 +32,8 @@ use engine::touches::{Dbs, Touches};
 use keyspace::annotations::decode_version;
 use keyspace::databases::annotations_db;
 use keyspace::entry::{EntryRef, Stored};
-use keyspace::partition::has_expired;
+use keyspace::fetch::ReadError;
+use keyspace::partition::{Window, has_expired};
 use keyspace::{Kind, Partition, Share, Spilled, Value};
 use std::ops::{ControlFlow, Range};
 use wire::reply::Reply;
@@ -45,6 +46,9 @@ pub const BUCKET_COUNT: u16 = 1024;
 pub const PAGE_ITEMS_MAX: usize = 1_000_000;
 /// Once spilled values of this size are requested, the walk waits for them before it continues.
 const FETCHED_BYTES: usize = 64 << 10;
+
+/// The cold keys that a walk reads at a time.
+const WINDOW_COUNT: usize = 64;
 
 /// The status for a cursor after which the listing cannot continue.
 pub const STALE: u16 = 409;
@@ -318,13 +322,15 @@ fn walk(call: &mut Call<'_>, found: Findings) -> Result<Findings, Error> {
         if at.partition != partition.id() {
             *at = WalkPosition::start_of(partition.id());
         }
-        if found.looks_into(partition.id()) {
-            walk_partition(partition, expiry_cutoff, &readable, at, found, &mut wanted);
+        let walked = found
+            .looks_into(partition.id())
+            .then(|| walk_partition(partition, expiry_cutoff, &readable, at, found, &mut wanted));
+        match walked.unwrap_or(Ok(())) {
+            Ok(()) if wanted.is_empty() && !found.is_full() => ControlFlow::Continue(()),
+            walked => ControlFlow::Break(walked),
         }
-        if wanted.is_empty() && !found.is_full() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     });
-    // It does not matter whether the walk ended early.
-    let _: ControlFlow<()> = walked;
+    walked.break_value().unwrap_or(Ok(()))?;
     if wanted.is_empty() {
         return Ok(walk.found);
     }
@@ -340,38 +346,41 @@ fn walk_partition(
     at: &mut WalkPosition,
     found: &mut Findings,
     wanted: &mut Vec<Spilled>,
-) {
-    while let Some(db) = DBS.get(at.db) {
-        let look = Look { partition, db: partition.physical(*db), expiry_cutoff };
+) -> Result<(), ReadError> {
+    while let Some(db) = DBS.get(at.db).map(|db| partition.physical(*db)) {
         loop {
             if found.is_full() {
-                return;
+                return Ok(());
             }
-            let next = walk_bucket(&look, readable, at, found, wanted);
+            let window = partition.window(db, at.cursor, WINDOW_COUNT)?;
+            let records = &partition.window_beside(annotations_db(db), &window)?;
+            walk_window(&Look { partition, db, records, expiry_cutoff }, &window, readable, at, found, wanted);
             if !wanted.is_empty() {
-                return;
+                return Ok(());
             }
             at.key.clear();
-            at.cursor = next;
-            if next == 0 {
+            at.cursor = window.next_cursor();
+            if at.cursor == 0 {
                 break;
             }
         }
         at.db += 1;
     }
+    Ok(())
 }
 
-/// Reads the entries of a bucket up to the first one that needs a spilled value. Requests the values of some later
-/// entries, too. Returns the cursor of the next bucket.
-fn walk_bucket(
+/// Reads the entries of a window up to the first one that needs a spilled value. Requests the values of some later
+/// entries, too.
+fn walk_window(
     look: &Look<'_>,
+    window: &Window<'_>,
     readable: &ReadableKeys,
     at: &mut WalkPosition,
     found: &mut Findings,
     wanted: &mut Vec<Spilled>,
-) -> u64 {
+) {
     let mut entries = Vec::new();
-    let next = look.partition.index(look.db).scan(at.cursor, |entry| {
+    window.each(|entry| {
         let order = order_of(entry.key());
         let is_visible = !has_expired(entry.expires(), look.expiry_cutoff) && readable.contains(entry.key());
         if is_visible && (at.cursor, &at.key[..]) <= order {
@@ -395,7 +404,6 @@ fn walk_bucket(
             }
         }
     }
-    next
 }
 
 fn put_item(reply: &mut Reply<'_>, item: &PageItem, cursor: Option<&[u8]>) {
@@ -430,7 +438,8 @@ fn with_table<R>(
     let physical = partition.physical(db);
     let entry = partition.index(physical).entry(partition.find(physical, tb).expect("it was just found"));
     let is_asked_for = kind.is_none_or(|kind| kind == letter(entry.kind()).as_bytes());
-    Ok(is_asked_for.then(|| look(&Look { partition, db: physical, expiry_cutoff }, &entry)))
+    let records = &partition.window_at(annotations_db(physical), order_of(tb).0)?;
+    Ok(is_asked_for.then(|| look(&Look { partition, db: physical, records, expiry_cutoff }, &entry)))
 }
 
 fn elements(call: &mut Call<'_>) -> Result<Flow, Error> {
@@ -479,6 +488,8 @@ fn items(call: &mut Call<'_>) -> Result<Flow, Error> {
 struct Look<'p> {
     partition: &'p Partition,
     db: u8,
+    /// The annotations of the keys that are looked at.
+    records: &'p Window<'p>,
     expiry_cutoff: TimeMs,
 }
 
@@ -502,8 +513,7 @@ impl<'p> Look<'p> {
     /// The record about a table's elements. An expired record belongs to an earlier table of the same name, which the
     /// timer has not removed yet.
     fn record(&self, key: &[u8]) -> Option<EntryRef<'p>> {
-        let place = self.partition.find(annotations_db(self.db), key)?;
-        let record = self.partition.index(annotations_db(self.db)).entry(place);
+        let record = self.records.find(key)?;
         (!has_expired(record.expires(), self.expiry_cutoff)).then_some(record)
     }
 }

@@ -103,6 +103,7 @@ fn db_numbered(number: i32) -> Result<DbId, Error> {
 }
 
 fn db_size(call: &mut Call<'_>) -> Result<Flow, Error> {
+    call.tx.load_all_due();
     let (now, mut count) = (call.horizon_of_counts(), 0);
     let _ = call.tx.each_partition(PartitionId(0), |partition, db| {
         count += partition.key_count(db, now);
@@ -121,7 +122,7 @@ fn check_flush_words(call: &Call<'_>) -> Result<(), Error> {
 }
 
 /// The keys that stay even in FLUSHALL: the topology of the selected database, if it has not been migrated.
-fn legacy_topology(call: &Call<'_>) -> BTreeSet<Vec<u8>> {
+fn legacy_topology(call: &mut Call<'_>) -> BTreeSet<Vec<u8>> {
     call.tx.has_legacy_topology().then(|| TOPOLOGY_KEY.to_vec()).into_iter().collect()
 }
 
@@ -159,7 +160,8 @@ fn flush_all(call: &mut Call<'_>) -> Result<Flow, Error> {
     let mut bytes = 0;
     for db in 0..DB_COUNT as u8 {
         call.tx.set_db(DbId(db));
-        bytes += call.tx.flush_bytes(&legacy_topology(call));
+        let kept = legacy_topology(call);
+        bytes += call.tx.flush_bytes(&kept);
     }
     call.tx.set_db(selected);
     ensure_flush_fits(call, bytes)?;

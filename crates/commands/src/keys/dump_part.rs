@@ -105,7 +105,7 @@ pub(super) fn dump_part(call: &mut Call<'_>) -> Result<Flow, Error> {
 /// What determines the elements at `key` and their order. After SWAPDB, another key may have the same version.
 fn identity(call: &Call<'_>, key: &[u8]) -> String {
     let tx = &call.tx;
-    let version = tx.peek(key).map_or(0, |found| tx.entry(found).version().0);
+    let version = tx.peek_resident(key).map_or(0, |found| tx.entry(found).version().0);
     let partition = tx.partition(tx.keyspace().partition_of(key)).expect("the row names the key");
     format!("{version}-{}-{}-{}", partition.physical(tx.db()), u8::from(tx.is_paged(key)), order_tag())
 }

@@ -231,17 +231,17 @@ impl<F: FnMut(&EntryRef<'_>)> KeyScan<F> {
     }
 
     /// Scans `partition`. Returns `Break` with the cursor for the next call if this one has seen enough.
-    pub(crate) fn step_through(&mut self, partition: &Partition, db: u8) -> ControlFlow<u64> {
+    pub(crate) fn step_through(&mut self, partition: &Partition, db: u8) -> ControlFlow<Result<u64, Error>> {
         let base = u64::from(partition.id().0) << CURSOR_BITS;
-        let index = partition.index(db);
-        if index.is_empty() {
+        if partition.entry_count(db) == 0 {
             self.point = 0;
             return ControlFlow::Continue(());
         }
         loop {
             if self.is_long_enough() {
-                return ControlFlow::Break(base | self.point);
+                return ControlFlow::Break(Ok(base | self.point));
             }
+            let left_count = self.count - self.seen_count;
             let examine = |entry: EntryRef<'_>| {
                 self.seen_count += 1;
                 if !has_expired(entry.expires(), self.now) {
@@ -249,8 +249,11 @@ impl<F: FnMut(&EntryRef<'_>)> KeyScan<F> {
                 }
             };
             self.point = match self.among {
-                Among::Keys => index.scan(self.point, examine),
-                Among::Queues => index.scan_queues(self.point, examine),
+                Among::Keys => match partition.scan(db, self.point, left_count, examine) {
+                    Ok(next) => next,
+                    Err(error) => return ControlFlow::Break(Err(error.into())),
+                },
+                Among::Queues => partition.index(db).scan_queues(self.point, examine),
             };
             self.step_count += 1;
             if self.point == 0 {
@@ -264,7 +267,7 @@ fn scan(call: &mut Call<'_>) -> Result<Flow, Error> {
     let cursor = cursor(call, 1)?;
     let options = ScanOptions::parse(call.args.skip(2), Walked::Keys)?;
     let among = if options.kind == Some("queue") { Among::Queues } else { Among::Keys };
-    scan_keys(call, cursor, among, options.count, |entry| options.selects(entry));
+    scan_keys(call, cursor, among, options.count, |entry| options.selects(entry))?;
     Ok(Flow::Done)
 }
 
@@ -275,13 +278,13 @@ pub(crate) fn walk_keys(
     among: Among,
     count: usize,
     each: impl FnMut(&EntryRef<'_>),
-) -> u64 {
+) -> Result<u64, Error> {
     let mut walk = KeyScan::new(cursor, among, count, call.expiry_cutoff(), each);
     let next = match u16::try_from(cursor >> CURSOR_BITS) {
         Ok(start) => call.tx.each_partition(PartitionId(start), |partition, db| walk.step_through(partition, db)),
         Err(_) => ControlFlow::Continue(()), // An invalid cursor ends the scan.
     };
-    next.break_value().unwrap_or(0)
+    next.break_value().unwrap_or(Ok(0))
 }
 
 /// As [`walk_keys`], and replies with the next cursor and the names of the keys that are wanted.
@@ -291,7 +294,7 @@ pub(crate) fn scan_keys(
     among: Among,
     count: usize,
     is_wanted: impl Fn(&EntryRef<'_>) -> bool,
-) {
+) -> Result<(), Error> {
     let (mut elements, mut found_count) = (Vec::new(), 0);
     let mut found = Reply::new(&mut elements, call.reply.protocol());
     let next = walk_keys(call, cursor, among, count, |entry| {
@@ -299,8 +302,9 @@ pub(crate) fn scan_keys(
             found.bulk(entry.key());
             found_count += 1;
         }
-    });
+    })?;
     reply_scanned(&mut call.reply, next, found_count, &elements);
+    Ok(())
 }
 
 fn keys(call: &mut Call<'_>) -> Result<Flow, Error> {
@@ -308,15 +312,16 @@ fn keys(call: &mut Call<'_>) -> Result<Flow, Error> {
     budget::expect_work(key_counts(call).iter().sum(), 100 + call.arg(1).len().pow(2));
     let Call { tx, reply, .. } = call;
     let (mark, mut count) = (reply.mark(), 0);
-    let _ = tx.each_partition(PartitionId(0), |partition, db| {
-        partition.index(db).each(|entry| {
+    let walked = tx.each_partition(PartitionId(0), |partition, db| {
+        let listed = partition.each_entry(db, |entry| {
             if !has_expired(entry.expires(), now) && fits(pattern, entry.key()) {
                 reply.bulk(entry.key());
                 count += 1;
             }
         });
-        ControlFlow::<()>::Continue(())
+        listed.map_or_else(ControlFlow::Break, ControlFlow::Continue)
     });
+    walked.break_value().map_or(Ok(()), Err)?;
     reply.array_since(mark, count);
     Ok(Flow::Done)
 }
@@ -325,7 +330,7 @@ fn keys(call: &mut Call<'_>) -> Result<Flow, Error> {
 pub(crate) fn key_counts(call: &mut Call<'_>) -> Vec<usize> {
     let mut counts = Vec::new();
     let _ = call.tx.each_partition(PartitionId(0), |partition, db| {
-        counts.push(partition.index(db).len());
+        counts.push(partition.entry_count(db));
         ControlFlow::<()>::Continue(())
     });
     counts
@@ -348,7 +353,7 @@ fn random_key(call: &mut Call<'_>) -> Result<Flow, Error> {
     let mut random = Random::new(call.host.random());
     let draws = if total == 0 { 0 } else { DRAWS_MAX };
     let drawn = (0..draws).find_map(|_| draw(call, &counts, total, &mut random));
-    match drawn.or_else(|| if total == 0 { None } else { first_key(call) }) {
+    match drawn.or_else(|| if total == 0 { None } else { first_key(call) }).transpose()? {
         Some(key) => call.reply.bulk(&key),
         None => call.reply.null(),
     }
@@ -356,35 +361,36 @@ fn random_key(call: &mut Call<'_>) -> Result<Flow, Error> {
 }
 
 /// A random key; `None` if it has expired or its partition was emptied in between.
-fn draw(call: &mut Call<'_>, counts: &[usize], total: usize, random: &mut Random) -> Option<Vec<u8>> {
+fn draw(call: &mut Call<'_>, counts: &[usize], total: usize, random: &mut Random) -> Option<Result<Vec<u8>, Error>> {
     let (now, id) = (call.expiry_cutoff(), partition_at(counts, random.below(total))?);
     let drawn = call.tx.each_partition(id, |partition, db| {
-        let entry = partition.index(db).sample(random.draw());
-        let entry = entry.filter(|entry| !has_expired(entry.expires(), now));
-        ControlFlow::Break(entry.map(|entry| entry.key().to_vec()))
+        let mut keys = Vec::new();
+        let sampled = partition.each_sample(
+            db,
+            1,
+            || random.draw(),
+            |entry| {
+                keys.push((!has_expired(entry.expires(), now)).then(|| entry.key().to_vec()));
+            },
+        );
+        let key = (!keys.is_empty()).then(|| keys.swap_remove(random.below(keys.len()))).flatten();
+        ControlFlow::Break(sampled.map(|()| key).map_err(Error::from).transpose())
     });
     drawn.break_value().flatten()
 }
 
 /// Any key that has not expired, for databases where nearly all have.
-fn first_key(call: &mut Call<'_>) -> Option<Vec<u8>> {
-    let now = call.expiry_cutoff();
-    let first = call.tx.each_partition(PartitionId(0), |partition, db| {
-        let (mut point, mut first) = (0, None);
-        loop {
-            point = partition.index(db).scan(point, |entry| {
-                if first.is_none() && !has_expired(entry.expires(), now) {
-                    first = Some(entry.key().to_vec());
-                }
-            });
-            match first.take() {
-                Some(key) => return ControlFlow::Break(key),
-                None if point == 0 => return ControlFlow::Continue(()),
-                None => {}
-            }
+fn first_key(call: &mut Call<'_>) -> Option<Result<Vec<u8>, Error>> {
+    let (mut cursor, mut first) = (0, None);
+    loop {
+        let walked = walk_keys(call, cursor, Among::Keys, COUNT_DEFAULT, |entry| {
+            first.get_or_insert_with(|| entry.key().to_vec());
+        });
+        match walked {
+            Ok(next @ 1..) if first.is_none() => cursor = next,
+            walked => return walked.map(|_| first).transpose(),
         }
-    });
-    first.break_value()
+    }
 }
 
 #[cfg(test)]
@@ -417,7 +423,7 @@ mod tests {
         let mut walk = KeyScan::new(cursor, Among::Keys, count, TimeMs(0), note);
         let start = (cursor >> CURSOR_BITS) as usize;
         let next = keyspace.ids().skip(start).try_for_each(|id| walk.step_through(&keyspace.lock(id), 0));
-        (next.break_value().unwrap_or(0), names)
+        (next.break_value().map_or(0, Result::unwrap), names)
     }
 
     #[test]

@@ -350,7 +350,7 @@ fn scan_queues(call: &mut Call<'_>) -> Result<Flow, Error> {
     scan_keys(call, cursor, Among::Queues, count, |entry| match entry.stored() {
         Stored::Boxed(Value::Queue(queue)) => lengths.contains(&(queue.len() as u64)) && readable.contains(entry.key()),
         _ => false,
-    });
+    })?;
     Ok(Flow::Done)
 }
 

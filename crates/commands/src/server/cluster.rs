@@ -306,20 +306,20 @@ fn slot(call: &Call<'_>) -> Result<u16, Error> {
 }
 
 /// Passes every key in `slot` to `show` until that returns false.
-fn each_key(call: &mut Call<'_>, slot: u16, mut show: impl FnMut(&[u8]) -> bool) {
+fn each_key(call: &mut Call<'_>, slot: u16, mut show: impl FnMut(&[u8]) -> bool) -> Result<(), Error> {
     let now = call.expiry_cutoff();
     let partition_count = call.tx.keyspace().partition_count();
     // As in `Keyspace::partition_of`: a partition is a range of slots.
     let id = PartitionId((u32::from(slot) * u32::from(partition_count) / u32::from(SLOT_COUNT)) as u16);
-    let _ = call.tx.each_partition(id, |partition, db| {
+    let listed = call.tx.each_partition(id, |partition, db| {
         let mut wants_more = true;
-        partition.index(db).each(|entry| {
+        ControlFlow::Break(partition.each_entry(db, |entry| {
             if wants_more && slot_of(entry.key()) == slot && !has_expired(entry.expires(), now) {
                 wants_more = show(entry.key());
             }
-        });
-        ControlFlow::Break(())
+        }))
     });
+    Ok(listed.break_value().unwrap_or(Ok(()))?)
 }
 
 fn countkeysinslot(call: &mut Call<'_>) -> Result<Flow, Error> {
@@ -327,7 +327,7 @@ fn countkeysinslot(call: &mut Call<'_>) -> Result<Flow, Error> {
     each_key(call, slot, |_| {
         count += 1;
         true
-    });
+    })?;
     call.reply.count(count);
     Ok(Flow::Done)
 }
@@ -341,7 +341,7 @@ fn getkeysinslot(call: &mut Call<'_>) -> Result<Flow, Error> {
             keys.push(key.to_vec());
         }
         keys.len() < wanted
-    });
+    })?;
     call.reply.array(keys.len());
     for key in &keys {
         call.reply.bulk(key);

@@ -167,7 +167,7 @@ fn largest(call: &mut Call<'_>) -> Result<Flow, Error> {
         if is_full {
             largest.pop_last();
         }
-    });
+    })?;
     call.reply.array(2);
     call.reply.bulk(next.to_string().as_bytes());
     call.reply.array(largest.len());
@@ -215,9 +215,9 @@ fn prefixes(call: &mut Call<'_>) -> Result<Flow, Error> {
     let (is_sample, readable) = (samples < key_count, ReadableKeys::of_call(call));
     let (mut sums, mut seen_count): (HashMap<Vec<u8>, Sum>, usize) = Default::default();
     let mut outliers = BinaryHeap::<Reverse<(usize, Vec<u8>)>>::new();
-    let _ = call.tx.each_partition(PartitionId(0), |partition, db| {
+    let walked = call.tx.each_partition(PartitionId(0), |partition, db| {
         // The same share of each partition: keys with a hash tag in common are in one.
-        let count = if is_sample { (partition.index(db).len() * samples).div_ceil(key_count) } else { usize::MAX };
+        let count = if is_sample { (partition.entry_count(db) * samples).div_ceil(key_count) } else { usize::MAX };
         let mut walk = KeyScan::new(0, Among::Keys, count, now, |entry| {
             if !readable.contains(entry.key()) {
                 return;
@@ -238,10 +238,11 @@ fn prefixes(call: &mut Call<'_>) -> Result<Flow, Error> {
                 outliers.push(Reverse((bytes, prefix.to_vec())));
             }
         });
-        let _ = walk.step_through(partition, db);
+        let stepped = walk.step_through(partition, db).break_value();
         seen_count += walk.seen_count;
-        ControlFlow::<()>::Continue(())
+        stepped.and_then(Result::err).map_or(ControlFlow::Continue(()), ControlFlow::Break)
     });
+    walked.break_value().map_or(Ok(()), Err)?;
     let estimated = |figure: usize| {
         if is_sample { (figure as u128 * key_count as u128 / seen_count.max(1) as u128) as usize } else { figure }
     };

@@ -277,7 +277,7 @@ impl CombineRequest {
         operation: SetOperation,
     ) -> Vec<Source<'s>> {
         let source = |(index, weight): (usize, &f64)| {
-            let found = call.tx.peek(call.arg(index)).map(|found| call.tx.entry(found).stored());
+            let found = call.tx.peek_resident(call.arg(index)).map(|found| call.tx.entry(found).stored());
             let input = match found {
                 Some(Stored::Boxed(Value::SortedSet(set))) => Input::Sorted(set),
                 Some(Stored::Boxed(Value::Set(set))) => Input::Plain(set),

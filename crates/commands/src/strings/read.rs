@@ -91,7 +91,7 @@ pub(crate) fn getver(call: &mut Call<'_>) -> Result<Flow, Error> {
 fn announce<'k>(reply: &mut Reply<'_>, tx: &Tx<'_>, keys: impl Iterator<Item = &'k [u8]>) -> Result<(), Error> {
     /// The sums are checked after this many keys, so that a hopeless command releases its locks early.
     const CHECKED_COUNT: usize = 256;
-    let entries = keys.filter_map(|key| tx.peek(key)).map(|found| tx.entry(found));
+    let entries = keys.filter_map(|key| tx.peek_resident(key)).map(|found| tx.entry(found));
     let (mut bytes, mut copied_bytes) = (0, 0);
     for (index, entry) in entries.filter(|entry| entry.kind() == keyspace::Kind::String).enumerate() {
         let value_bytes = entry.value_bytes();

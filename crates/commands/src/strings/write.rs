@@ -260,7 +260,8 @@ pub(crate) fn msetex(call: &mut Call<'_>) -> Result<Flow, Error> {
     call.reply.integer(i64::from(all_hold));
     if all_hold {
         for (key, value) in pairs(after).take(count) {
-            let kept = kept_expiry(call, call.tx.peek(key), options.life);
+            let found = call.tx.peek(key);
+            let kept = kept_expiry(call, found, options.life);
             store(call, key, value, expires, kept);
         }
     }

@@ -105,6 +105,8 @@ fn queues_are_found(node: &Node) -> bool {
 /// Compares a node with its replay.
 pub fn check(node: &Node) -> Result<(), TestCaseError> {
     let live = node.dump();
+    node.load_all();
+    prop_assert!(node.dump() == live, "loading changed what is there\n{}", first_difference(&live, &node.dump()));
     prop_assert_eq!(stray_record(node), None, "{}", live);
     node.spill_all();
     prop_assert!(node.dump() == live, "spilling changed what is there\n{}", first_difference(&live, &node.dump()));

@@ -401,6 +401,8 @@ pub enum Step {
     Wait(u64),
     RemoveEnded,
     Spill,
+    /// All keys leave memory.
+    Evict,
     /// Collections are converted into pages, for this many steps.
     Page(usize),
     /// `import-mode`, and whether the connection is the source.
@@ -419,6 +421,7 @@ impl std::fmt::Debug for Step {
             Step::Wait(ms) => write!(f, "\n# clock {ms}"),
             Step::RemoveEnded => write!(f, "\n# remove ended"),
             Step::Spill => write!(f, "\n# spill"),
+            Step::Evict => write!(f, "\n# evict"),
             Step::Page(count) => write!(f, "\n# page for {count} steps"),
             Step::Import(mode, imports) => write!(f, "\n# import-mode {mode}, source {imports}"),
         }
@@ -447,6 +450,7 @@ pub fn steps() -> impl Strategy<Value = Vec<Step>> {
         2 => (1u64..2_500).prop_map(Step::Wait),
         1 => Just(Step::RemoveEnded),
         2 => Just(Step::Spill),
+        2 => Just(Step::Evict),
         1 => select(vec![0, 1, 100]).prop_map(Step::Page),
         1 => (select(vec!["yes", "no"]), any::<bool>()).prop_map(|(mode, imports)| Step::Import(mode, imports)),
     ];
@@ -511,6 +515,7 @@ pub fn run_with(
             Step::Wait(ms) => node.clock.advance_ms(*ms),
             Step::RemoveEnded => node.remove_expired(),
             Step::Spill => node.spill_all(),
+            Step::Evict => node.evict_all(),
             Step::Page(count) => {
                 node.page_all(*count);
                 if *count == 100 {

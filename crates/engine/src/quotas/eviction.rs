@@ -57,19 +57,28 @@ fn evict_one(
     };
     let partition = tx.partition(id).expect("it was just locked");
     let physical = partition.physical(db);
-    let victim = (0..SAMPLE_COUNT)
-        .filter_map(|_| partition.index(physical).sample(random.draw()))
-        .filter(|entry| entry.kind() != Kind::Queue && entry.key() != TOPOLOGY_KEY)
-        .filter(|entry| !keyspace.slot_locks.has_key(entry.key()))
-        .max_by_key(|entry| moment.clock.idle_seconds(entry.access()))
-        .map(|entry| entry.key().to_vec());
-    if let Some(key) = &victim {
+    let mut victim: Option<(u64, Vec<u8>)> = None;
+    // The keys of a file that cannot be read cannot be deleted either.
+    _ = partition.each_sample(
+        physical,
+        SAMPLE_COUNT,
+        || random.draw(),
+        |entry| {
+            let (idle_seconds, key) = (moment.clock.idle_seconds(entry.access()), entry.key());
+            let may_go = entry.kind() != Kind::Queue && key != TOPOLOGY_KEY && !keyspace.slot_locks.has_key(key);
+            if may_go && victim.as_ref().is_none_or(|(longest, _)| *longest <= idle_seconds) {
+                victim = Some((idle_seconds, key.to_vec()));
+            }
+        },
+    );
+    if let Some((_, key)) = &victim {
         tx.delete_physical(physical, key);
     }
+    let has_evicted = tx.has_changes();
     keyspace.count_partition(tx.partition(id).expect("it is still locked"), 1 << db.0);
     if moment.accounts_memory {
         scratch.grown_bytes += tx.account_memory();
     }
     scratch.ready.extend(tx.commit(&mut scratch.garbage).ready);
-    victim.is_some()
+    has_evicted
 }

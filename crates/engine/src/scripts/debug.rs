@@ -461,14 +461,13 @@ impl KeySource<'_> {
         let begin = begin_at(self.moment, db, true);
         let mut tx = Tx::begin(self.engine.keyspace, self.engine.journal, &[], begin, &mut spare);
         let walked = tx.each_partition(PartitionId(0), |partition, physical| {
-            let index = partition.index(physical);
-            if COPIED_COUNT_MAX < keys.len() + index.len() {
-                return ControlFlow::Break(());
+            if COPIED_COUNT_MAX < keys.len() + partition.entry_count(physical) {
+                return ControlFlow::Break(TOO_MUCH);
             }
-            index.each(|entry| keys.push(entry.key().to_vec()));
-            ControlFlow::Continue(())
+            let listed = partition.each_entry(physical, |entry| keys.push(entry.key().to_vec()));
+            if listed.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(Error::Unreadable) }
         });
         self.seen.reveal(tx.commit(&mut Vec::new()).revealed);
-        if walked.is_break() { Err(TOO_MUCH) } else { Ok(keys) }
+        walked.break_value().map_or(Ok(keys), Err)
     }
 }

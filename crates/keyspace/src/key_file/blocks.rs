@@ -1,42 +1,41 @@
 //! The format of a key file.
 //!
 //! ```text
-//! header  magic:8 format:u32 id:u64 crc:u32                24 bytes
-//! block   data_bytes:u32 body_bytes:u32 crc:u32 data       any number; then an empty one, which ends the file
+//! file     header group* index end
+//! header   magic:8 format:u32 id:u64 seed:u64 crc:u32                          32 bytes
+//! block    data_bytes:u32 body_bytes:u32 crc:u32 data                          every further part is a block
 //!
-//! body    (entry_bytes:varint entry)*                      about 4 KiB
-//! entry   as in the root, of form 0, 1 or 7
-//! marker  db:u8 0:u8 form:u8=8 key
+//! group    entries{1,128} summary
+//! entries  (entry_bytes:varint entry)*                                         about 4 KiB; see `entry.rs`
+//! summary  count:varint (rank:u64 block_bytes:varint due:expires)* filter      a row for each block of the group
+//! index    (rank:u64 group_offset:varint summary_offset:varint due:expires)*   a row for each group
+//! end      an empty body
 //! ```
-//! Little-endian. The data is an LZ4 block if it is shorter than the body, and otherwise the body itself. A block's crc is CRC-32C of
+//! Little-endian. `rank` is that of the first key, and `due` is the earliest deadline of a key or a field. Keys of one rank are in
+//! one block. The data is an LZ4 block if it is shorter than the body, and otherwise the body itself. A block's crc is CRC-32C of
 //! the file's ID, the block's offset, its lengths and its data. So it holds only at its own place.
 
-use super::KeyFile;
 use crate::checkpoint::{Damage, Refusal};
+use crate::fetch::ReadError;
 use base::checksum::{crc32c, crc32c_of};
-use base::codec::put_bytes;
 use env::{File, ReadMode};
+use std::borrow::Cow;
 use std::io;
-use std::sync::Arc;
 
 const MAGIC: [u8; 8] = *b"LARDERKF";
-const FORMAT: u32 = 1;
-const HEADER_BYTES: usize = 24;
-const BLOCK_HEAD_BYTES: usize = 12;
-/// A block ends with the entry that reaches this size.
-const BLOCK_BYTES: usize = 4 << 10;
+const FORMAT: u32 = 2;
+pub(super) const HEADER_BYTES: usize = 32;
+pub(super) const BLOCK_HEAD_BYTES: usize = 12;
 /// Bytes that are read or written at once.
-const BUFFER_BYTES: usize = 64 << 10;
-/// A block is compressed only if its entries have this size on average. Smaller ones are mostly positions, which do not compress.
-const COMPRESSED_ENTRY_BYTES_MIN: usize = 96;
+pub(super) const BUFFER_BYTES: usize = 64 << 10;
 /// LZ4 expands its data by less than this factor.
 const EXPANSION_MAX: usize = 256;
 
 /// Why a key file cannot be read.
 #[derive(Debug)]
 pub struct FileError {
-    /// The ID of the file.
-    pub id: u64,
+    /// The file.
+    pub path: String,
     /// What has happened.
     pub cause: Cause,
 }
@@ -56,6 +55,38 @@ impl From<Refusal> for Cause {
     }
 }
 
+impl std::fmt::Display for Cause {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Cause::Io(error) => error.fmt(f),
+            Cause::Refused(Refusal::Damaged(Damage { offset, what })) => write!(f, "damaged at byte {offset}: {what}"),
+            Cause::Refused(Refusal::Format(format)) => write!(f, "it has the unknown format {format}"),
+        }
+    }
+}
+
+impl FileError {
+    /// Whether a read with `ReadMode::NoWait` has missed the page cache.
+    pub fn would_block(&self) -> bool {
+        matches!(&self.cause, Cause::Io(error) if error.kind() == io::ErrorKind::WouldBlock)
+    }
+
+    /// Whether the read may succeed later.
+    pub fn is_temporary(&self) -> bool {
+        self.would_block() || matches!(&self.cause, Cause::Io(error) if env::is_out_of_descriptors(error))
+    }
+}
+
+impl From<FileError> for ReadError {
+    fn from(FileError { path, cause }: FileError) -> ReadError {
+        let source = match cause {
+            Cause::Io(error) => error,
+            refused @ Cause::Refused(_) => io::Error::new(io::ErrorKind::InvalidData, refused.to_string()),
+        };
+        ReadError::Journal(journal::Error::Io { op: "read", file: path, source })
+    }
+}
+
 pub(super) fn damaged(offset: u64, what: &'static str) -> Cause {
     Cause::Refused(Damage { offset, what }.into())
 }
@@ -68,148 +99,89 @@ fn u32_at(bytes: &[u8], offset: usize) -> u32 {
     u32::from_le_bytes(*bytes[offset..].first_chunk().expect("the caller has read it"))
 }
 
-/// Writes a key file. It does not sync it.
-pub struct Writer {
-    file: Arc<dyn File>,
-    /// `bytes` leaves out the buffer.
-    written: KeyFile,
-    buffer: Vec<u8>,
-    body: Vec<u8>,
-    body_entry_count: usize,
+fn u64_at(bytes: &[u8], offset: usize) -> u64 {
+    u64::from_le_bytes(*bytes[offset..].first_chunk().expect("the caller has read it"))
 }
 
-impl Writer {
-    /// Begins the empty `file`.
-    pub fn new(file: Arc<dyn File>, id: u64) -> Writer {
-        let mut buffer = [&MAGIC[..], &FORMAT.to_le_bytes(), &id.to_le_bytes()].concat();
-        buffer.extend_from_slice(&crc32c(&buffer).to_le_bytes());
-        let written = KeyFile { id, dbs: 0, bytes: 0, entry_count: 0 };
-        Writer { file, written, buffer, body: Vec::new(), body_entry_count: 0 }
-    }
+pub(super) fn header(id: u64, seed: u64) -> Vec<u8> {
+    let mut header = [&MAGIC[..], &FORMAT.to_le_bytes(), &id.to_le_bytes(), &seed.to_le_bytes()].concat();
+    header.extend_from_slice(&crc32c(&header).to_le_bytes());
+    header
+}
 
-    /// Appends an entry or a marker, which must come after all earlier ones.
-    pub fn add(&mut self, entry: &[u8]) -> io::Result<()> {
-        put_bytes(&mut self.body, entry);
-        self.written.dbs |= 1 << entry[0];
-        self.written.entry_count += 1;
-        self.body_entry_count += 1;
-        if BLOCK_BYTES <= self.body.len() {
-            self.end_block();
-        }
-        if BUFFER_BYTES <= self.buffer.len() { self.flush() } else { Ok(()) }
+/// The ID and the seed in the header of a file.
+pub(super) fn read_header(file: &dyn File) -> Result<(u64, u64), Cause> {
+    let header = read_exactly(file, 0, HEADER_BYTES, ReadMode::Wait)?;
+    if u32_at(&header, 28) != crc32c(&header[..28]) || header[..8] != MAGIC {
+        return Err(damaged(0, "the header's checksum does not hold"));
     }
-
-    fn end_block(&mut self) {
-        let is_worth = std::mem::take(&mut self.body_entry_count) * COMPRESSED_ENTRY_BYTES_MIN < self.body.len();
-        let compressed = is_worth.then(|| lz4_flex::block::compress(&self.body));
-        let data = compressed.as_ref().filter(|data| data.len() < self.body.len()).unwrap_or(&self.body);
-        let lengths = [data.len() as u32, self.body.len() as u32].map(u32::to_le_bytes).concat();
-        let crc = block_crc(self.written.id, self.written.bytes + self.buffer.len() as u64, &lengths, data);
-        for part in [&lengths[..], &crc.to_le_bytes(), data] {
-            self.buffer.extend_from_slice(part);
-        }
-        self.body.clear();
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.file.write_at(self.written.bytes, &self.buffer)?;
-        self.written.bytes += self.buffer.len() as u64;
-        self.buffer.clear();
-        Ok(())
-    }
-
-    /// Writes the rest of the file.
-    pub fn finish(mut self) -> io::Result<KeyFile> {
-        if !self.body.is_empty() {
-            self.end_block();
-        }
-        self.end_block();
-        self.flush().map(|()| self.written)
+    match u32_at(&header, 8) {
+        FORMAT => Ok((u64_at(&header, 12), u64_at(&header, 20))),
+        format => Err(Refusal::Format(format).into()),
     }
 }
 
-/// Reads the blocks of a key file, from the first to the last.
-pub(super) struct BlockReader {
-    file: Arc<dyn File>,
-    file_bytes: u64,
-    pub id: u64,
-    /// Where the last block that was read begins, and where the next one does.
-    pub offset: u64,
-    next_offset: u64,
-    /// The bytes from `buffer_offset` on that were read ahead.
-    buffer: Vec<u8>,
-    buffer_offset: u64,
+/// The seed of the hash by which a key file is sorted, if its header is intact.
+pub fn seed_of(file: &dyn File) -> Option<u64> {
+    read_header(file).ok().map(|(_, seed)| seed)
 }
 
-impl BlockReader {
-    /// Reads the header.
-    pub fn open(file: Arc<dyn File>) -> Result<BlockReader, Cause> {
-        let (file_bytes, next_offset) = (file.size_bytes().map_err(Cause::Io)?, HEADER_BYTES as u64);
-        let mut reader =
-            BlockReader { file, file_bytes, id: 0, offset: 0, next_offset, buffer: Vec::new(), buffer_offset: 0 };
-        let header = reader.read(HEADER_BYTES)?;
-        if u32_at(header, 20) != crc32c(&header[..20]) || header[..8] != MAGIC {
-            return Err(damaged(0, "the header's checksum does not hold"));
-        }
-        if u32_at(header, 8) != FORMAT {
-            return Err(Refusal::Format(u32_at(header, 8)).into());
-        }
-        reader.id = u64::from(u32_at(header, 12)) | u64::from(u32_at(header, 16)) << 32;
-        Ok(reader)
-    }
+pub(super) fn read_exactly(file: &dyn File, offset: u64, count: usize, mode: ReadMode) -> Result<Vec<u8>, Cause> {
+    let mut bytes = vec![0; count];
+    let read_count = file.read_at(offset, &mut bytes, mode).map_err(Cause::Io)?;
+    if read_count == count { Ok(bytes) } else { Err(damaged(offset, "the file ends too early")) }
+}
 
-    /// `count` bytes at `offset`.
-    fn read(&mut self, count: usize) -> Result<&[u8], Cause> {
-        let (left_bytes, cut) = (self.file_bytes - self.offset, damaged(self.offset, "the file ends too early"));
-        if left_bytes < count as u64 {
-            return Err(cut);
-        }
-        if self.buffer_offset + (self.buffer.len() as u64) < self.offset + count as u64 {
-            self.buffer.resize(left_bytes.min(count.max(BUFFER_BYTES) as u64) as usize, 0);
-            self.buffer_offset = self.offset;
-            let read_bytes = self.file.read_at(self.offset, &mut self.buffer, ReadMode::Wait).map_err(Cause::Io)?;
-            self.buffer.truncate(read_bytes);
-        }
-        self.buffer[(self.offset - self.buffer_offset) as usize..].get(..count).ok_or(cut)
+/// Appends the block that begins at `offset` of a file. `data` is the body, or its compressed form.
+pub(super) fn put_block(id: u64, offset: u64, data: &[u8], body_bytes: usize, out: &mut Vec<u8>) {
+    let lengths = [data.len() as u32, body_bytes as u32].map(u32::to_le_bytes);
+    let crc = block_crc(id, offset, lengths.as_flattened(), data);
+    for part in [lengths.as_flattened(), &crc.to_le_bytes(), data] {
+        out.extend_from_slice(part);
     }
+}
 
-    /// Replaces `body` with that of the next block. An empty one is the last.
-    pub fn next_block(&mut self, body: &mut Vec<u8>) -> Result<(), Cause> {
-        self.offset = self.next_offset;
-        let (id, offset) = (self.id, self.offset);
-        let data_bytes = u32_at(self.read(BLOCK_HEAD_BYTES)?, 0) as usize;
-        let (head, data) = self.read(BLOCK_HEAD_BYTES + data_bytes)?.split_at(BLOCK_HEAD_BYTES);
-        if u32_at(head, 8) != block_crc(id, offset, &head[..8], data) {
-            return Err(damaged(offset, "a block's checksum does not hold"));
-        }
-        let body_bytes = u32_at(head, 4) as usize;
-        body.clear();
-        if body_bytes == data_bytes {
-            body.extend_from_slice(data);
-        } else {
-            body.resize(body_bytes.min(data_bytes * EXPANSION_MAX), 0);
-            if lz4_flex::block::decompress_into(data, body).ok() != Some(body_bytes) {
-                return Err(damaged(offset, "a block cannot be expanded"));
-            }
-        }
-        self.next_offset += (BLOCK_HEAD_BYTES + data_bytes) as u64;
-        if body.is_empty() && self.next_offset != self.file_bytes {
-            return Err(damaged(offset, "the file does not end where it says"));
-        }
-        Ok(())
+/// The body of the `block` at `offset` of a file.
+pub(super) fn body_of(id: u64, offset: u64, block: &[u8]) -> Result<Cow<'_, [u8]>, Cause> {
+    let is_intact = |(head, data): &(&[u8], &[u8])| u32_at(head, 8) == block_crc(id, offset, &head[..8], data);
+    let Some((head, data)) = block.split_at_checked(BLOCK_HEAD_BYTES).filter(is_intact) else {
+        return Err(damaged(offset, "a block's checksum does not hold"));
+    };
+    let body_bytes = u32_at(head, 4) as usize;
+    if body_bytes == data.len() {
+        return Ok(Cow::Borrowed(data));
     }
+    let mut body = vec![0; body_bytes.min(data.len() * EXPANSION_MAX)];
+    if lz4_flex::block::decompress_into(data, &mut body).ok() != Some(body_bytes) {
+        return Err(damaged(offset, "a block cannot be expanded"));
+    }
+    Ok(Cow::Owned(body))
 }
 
 /// Verifies all checksums of a key file.
 ///
 /// # Errors
 /// The file cannot be read, is damaged, or has an unknown format.
-pub fn verify(file: Arc<dyn File>) -> Result<(), Cause> {
-    let (mut reader, mut body) = (BlockReader::open(file)?, Vec::new());
+pub fn verify(file: &dyn File) -> Result<(), Cause> {
+    let ((id, _), file_bytes) = (read_header(file)?, file.size_bytes().map_err(Cause::Io)?);
+    let (mut offset, mut wanted_bytes) = (HEADER_BYTES as u64, BLOCK_HEAD_BYTES);
     loop {
-        reader.next_block(&mut body)?;
-        if body.is_empty() {
-            return Ok(());
+        let left_bytes = file_bytes.saturating_sub(offset);
+        if left_bytes < wanted_bytes as u64 {
+            return Err(damaged(offset, "the file ends too early"));
+        }
+        let count = left_bytes.min(wanted_bytes.max(BUFFER_BYTES) as u64) as usize;
+        let buffer = read_exactly(file, offset, count, ReadMode::Wait)?;
+        let mut rest = &buffer[..];
+        loop {
+            wanted_bytes = BLOCK_HEAD_BYTES + rest.first_chunk().map_or(0, |bytes| u32::from_le_bytes(*bytes) as usize);
+            let Some((block, after)) = rest.split_at_checked(wanted_bytes) else { break };
+            body_of(id, offset, block)?;
+            if wanted_bytes == BLOCK_HEAD_BYTES {
+                let is_last = offset + wanted_bytes as u64 == file_bytes;
+                return if is_last { Ok(()) } else { Err(damaged(offset, "the file does not end where it says")) };
+            }
+            (rest, offset) = (after, offset + wanted_bytes as u64);
         }
     }
 }

@@ -1,125 +1,179 @@
-//! Reads several key files as one: each key once, as the newest file has it.
+//! Reads several key files as one: each key once, as the newest file has it. A *merge* writes that as a new file.
+//!
+//! Four files of similar size are merged. All are merged when a quarter of their entries are dead, which also drops the markers.
 //!
 //! Invariant: after an error, no further entry is returned. It could be one that the damaged file has replaced or deleted.
 
-use super::blocks::{BlockReader, Cause, FileError, damaged};
-use super::{KeyFile, Order};
-use crate::checkpoint::EntryHead;
-use base::Reader;
-use env::File;
-use std::io;
-use std::ops::Range;
+use super::blocks::{BUFFER_BYTES, FileError, body_of, damaged};
+use super::entry::{FiledEntry, key_of};
+use super::{KeyFile, NEVER, Writer, rank_of};
+use crate::hasher::{Keyed, keyed};
+use crate::keyspace::Keyspace;
+use base::{PartitionId, Reader};
+use env::ReadMode;
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
-/// Opens the key file with an ID.
-pub type Open<'o> = dyn Fn(u64) -> io::Result<Arc<dyn File>> + 'o;
+/// So many files of one tier are merged.
+const MERGED_COUNT_MIN: usize = 4;
+/// The files of the lowest tier are smaller than this. The limit of each further tier is four times as high.
+const TIER_BYTES_MIN: u64 = 16 << 10;
+/// A merge asks after so many entries whether it should stop.
+const STOP_CHECK_COUNT: u64 = 1 << 14;
 
 /// The next entry of one file.
 struct Cursor {
-    blocks: BlockReader,
-    dbs: u64,
+    file: Arc<KeyFile>,
+    /// The groups that are left, and the blocks that are left of the current one, the next one last.
+    groups: Range<usize>,
+    blocks: Vec<Range<u64>>,
+    /// The bytes from `buffer_offset` on that were read ahead.
+    buffer: Vec<u8>,
+    buffer_offset: u64,
+    /// The current block.
+    offset: u64,
     body: Vec<u8>,
     /// The entry and its key, in `body`.
     entry: Range<usize>,
     key: Range<usize>,
-    /// Its database, and the rank of its key.
-    place: (u8, u64),
-    is_marker: bool,
+    rank: u64,
     /// Whether the key of the entry was returned.
     is_spent: bool,
 }
 
 impl Cursor {
-    fn open(listed: &KeyFile, open: &Open<'_>) -> Result<Cursor, Cause> {
-        let file = open(listed.id).map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => damaged(0, "the file is missing"),
-            _ => Cause::Io(error),
-        })?;
-        let blocks = BlockReader::open(file)?;
-        if blocks.id != listed.id {
-            return Err(damaged(0, "it belongs to another checkpoint"));
+    fn sort_key(&self) -> (u64, &[u8]) {
+        (self.rank, &self.body[self.key.clone()])
+    }
+
+    /// Returns whether there is another block.
+    fn next_block(&mut self, ranks: &RangeInclusive<u64>, keeps: bool) -> Result<bool, FileError> {
+        if self.blocks.is_empty() {
+            let Some(group) = self.groups.next() else { return Ok(false) };
+            self.blocks = self.file.blocks_of(group, ranks, keeps)?;
         }
-        let (dbs, body) = (listed.dbs, Vec::new());
-        Ok(Cursor { blocks, dbs, body, entry: 0..0, key: 0..0, place: (0, 0), is_marker: false, is_spent: true })
+        let last_end = self.blocks[0].end;
+        let block = self.blocks.pop().expect("a group has a block");
+        if self.buffer_offset + (self.buffer.len() as u64) < block.end {
+            let end = last_end.min(block.start + BUFFER_BYTES as u64).max(block.end);
+            (self.buffer, self.buffer_offset) = (self.file.read(&(block.start..end), ReadMode::Wait)?, block.start);
+        }
+        let within = block.start.wrapping_sub(self.buffer_offset) as usize..(block.end - self.buffer_offset) as usize;
+        let body = body_of(self.file.held.listed.id, block.start, self.buffer.get(within).unwrap_or_default());
+        self.body.clear();
+        self.body.extend_from_slice(&body.map_err(|cause| self.file.held.failed(cause))?);
+        (self.offset, self.entry) = (block.start, 0..0);
+        Ok(true)
     }
 
-    fn sort_key(&self) -> ((u8, u64), &[u8]) {
-        (self.place, &self.body[self.key.clone()])
-    }
-
-    /// Moves to the next entry that counts. Returns whether there is one.
-    fn advance(&mut self, order: &Order) -> Result<bool, Cause> {
+    /// Moves to the next entry in `ranks`. Returns whether there is one.
+    fn advance(&mut self, order: &Keyed, ranks: &RangeInclusive<u64>, keeps: bool) -> Result<bool, FileError> {
         loop {
-            if self.entry.end == self.body.len() {
-                self.blocks.next_block(&mut self.body)?;
-                self.entry = 0..0;
-                if self.body.is_empty() {
-                    return Ok(false);
-                }
+            if self.entry.end == self.body.len() && !self.next_block(ranks, keeps)? {
+                return Ok(false);
             }
             let mut reader = Reader::new(&self.body[self.entry.end..]);
-            let read = reader.bytes().and_then(|entry| Ok((entry.len(), EntryHead::read(entry)?)));
-            let Ok((entry_bytes, head)) = read else {
-                return Err(damaged(self.blocks.offset, "a block holds something else than entries"));
+            let Ok((entry, key)) = reader.bytes().and_then(|entry| Ok((entry, key_of(entry)?))) else {
+                return Err(self.file.malformed(self.offset));
             };
-            let end = self.body.len() - reader.rest().len();
-            self.entry = end - entry_bytes..end;
-            if self.dbs >> head.db & 1 == 0 {
-                continue;
+            let range_of = |part: &[u8]| {
+                let start = part.as_ptr().addr() - self.body.as_ptr().addr();
+                start..start + part.len()
+            };
+            let rank = rank_of(order.hash(key));
+            if rank < self.rank {
+                return Err(self.file.held.failed(damaged(self.offset, "its keys are not in order")));
             }
-            self.key = self.entry.start + head.key.start..self.entry.start + head.key.end;
-            let place = (head.db, order.rank(&self.body[self.key.clone()]));
-            if place < self.place {
-                return Err(damaged(self.blocks.offset, "its keys are not in order"));
+            (self.entry, self.key, self.rank, self.is_spent) = (range_of(entry), range_of(key), rank, false);
+            if *ranks.start() <= rank {
+                return Ok(rank <= *ranks.end());
             }
-            (self.place, self.is_marker, self.is_spent) = (place, head.is_marker, false);
-            return Ok(true);
         }
     }
 }
 
 /// The newest state of one key.
-pub struct Merged<'m> {
+pub(crate) struct Merged<'m> {
+    pub hash: u64,
     /// The entry or the marker.
     pub bytes: &'m [u8],
-    /// Whether the key was deleted.
-    pub is_marker: bool,
+    cursor: &'m Cursor,
+}
+
+impl<'m> Merged<'m> {
+    /// `None` if the key was deleted.
+    pub fn entry(&self) -> Result<Option<FiledEntry<'m>>, FileError> {
+        FiledEntry::read(self.bytes).map_err(|_| self.malformed())
+    }
+
+    pub fn malformed(&self) -> FileError {
+        self.cursor.file.malformed(self.cursor.offset)
+    }
 }
 
 /// The entries of several key files, in their order.
-pub struct Merge {
-    order: Order,
+pub(crate) struct Merge<'o> {
+    order: &'o Keyed,
+    ranks: RangeInclusive<u64>,
+    /// Whether the summaries that it reads stay in memory.
+    keeps: bool,
     /// Those of the files that have entries left, newest first.
     cursors: Vec<Cursor>,
-    /// The index of the cursor whose entry was returned last.
-    current: usize,
 }
 
-impl Merge {
-    /// Opens `files`, of which the oldest is first.
-    ///
-    /// # Errors
-    /// A file is missing, or its header is refused.
-    pub fn new(seed: u64, files: &[KeyFile], open: &Open<'_>) -> Result<Merge, FileError> {
-        let cursor = |file: &KeyFile| Cursor::open(file, open).map_err(|cause| FileError { id: file.id, cause });
-        let cursors = files.iter().rev().map(cursor).collect::<Result<_, _>>()?;
-        Ok(Merge { order: Order::new(seed), cursors, current: 0 })
+impl<'o> Merge<'o> {
+    /// All entries of `files`, of which the oldest is first.
+    pub fn of_all(order: &'o Keyed, files: &[Arc<KeyFile>]) -> Result<Merge<'o>, FileError> {
+        Merge::new(order, files, 0..=u64::MAX, false)
+    }
+
+    /// Those with these ranks. The first reads of all files overlap.
+    pub fn of_ranks(files: &[Arc<KeyFile>], ranks: RangeInclusive<u64>) -> Result<Merge<'static>, FileError> {
+        let mut merge = Merge::new(keyed(), files, ranks, true)?;
+        for cursor in merge.cursors.iter_mut().skip(1) {
+            let group = cursor.groups.next().expect("a file has a group");
+            cursor.blocks = cursor.file.blocks_of(group, &merge.ranks, true)?;
+            cursor.file.hint(&(cursor.blocks[cursor.blocks.len() - 1].start..cursor.blocks[0].end));
+        }
+        Ok(merge)
+    }
+
+    fn new(
+        order: &'o Keyed,
+        files: &[Arc<KeyFile>],
+        ranks: RangeInclusive<u64>,
+        keeps: bool,
+    ) -> Result<Merge<'o>, FileError> {
+        let cursor = |file: &Arc<KeyFile>| {
+            Ok(Cursor {
+                file: Arc::clone(file),
+                groups: file.groups_of(&ranks)?,
+                blocks: Vec::new(),
+                buffer: Vec::new(),
+                buffer_offset: 0,
+                offset: 0,
+                body: Vec::new(),
+                entry: 0..0,
+                key: 0..0,
+                rank: 0,
+                is_spent: true,
+            })
+        };
+        let cursors = files.iter().rev().map(cursor).collect::<Result<_, FileError>>()?;
+        Ok(Merge { order, ranks, keeps, cursors })
     }
 
     /// The entry or the marker of the next key.
-    ///
-    /// # Errors
-    /// A file is damaged, or cannot be read.
     pub fn next_entry(&mut self) -> Result<Option<Merged<'_>>, FileError> {
-        for index in (0..self.cursors.len()).rev() {
-            let cursor = &mut self.cursors[index];
-            match if cursor.is_spent { cursor.advance(&self.order) } else { Ok(true) } {
-                Ok(true) => {}
+        let mut index = 0;
+        while let Some(cursor) = self.cursors.get_mut(index) {
+            match if cursor.is_spent { cursor.advance(self.order, &self.ranks, self.keeps) } else { Ok(true) } {
+                Ok(true) => index += 1,
                 Ok(false) => drop(self.cursors.remove(index)),
-                Err(cause) => {
-                    let id = cursor.blocks.id;
+                Err(error) => {
                     self.cursors.clear();
-                    return Err(FileError { id, cause });
+                    return Err(error);
                 }
             }
         }
@@ -128,17 +182,112 @@ impl Merge {
         let Some((newest, older)) = least.and_then(|index| self.cursors[index..].split_first_mut()) else {
             return Ok(None);
         };
-        self.current = least.unwrap_or_default();
         newest.is_spent = true;
         for cursor in older {
             cursor.is_spent = cursor.sort_key() == newest.sort_key();
         }
-        Ok(Some(Merged { bytes: &newest.body[newest.entry.clone()], is_marker: newest.is_marker }))
+        Ok(Some(Merged { hash: newest.rank.reverse_bits(), bytes: &newest.body[newest.entry.clone()], cursor: newest }))
+    }
+}
+
+/// Why a merge has failed. The files stay as they are.
+#[derive(Debug)]
+pub enum MergeError {
+    /// A file cannot be read.
+    Read(FileError),
+    /// The new file cannot be written.
+    Write(std::io::Error),
+}
+
+pub(super) fn tier_of(bytes: u64) -> u32 {
+    (bytes / TIER_BYTES_MIN).checked_ilog(4).map_or(0, |tier| tier + 1)
+}
+
+/// The indexes of the files that should be merged next, by their sizes. Merging whenever this says so leaves at most three files for
+/// each tier.
+pub(super) fn due_tier(sizes: &[u64]) -> Option<Range<usize>> {
+    (1..=sizes.len()).rev().find_map(|end| {
+        let count = sizes[..end].iter().rev().take_while(|bytes| tier_of(**bytes) <= tier_of(sizes[end - 1])).count();
+        (MERGED_COUNT_MIN <= count).then(|| end - count..end)
+    })
+}
+
+/// The files of a database with `key_count` keys that should be merged next. It leaves out those that are being merged or are
+/// damaged, and all before them.
+fn due_merge(files: &[Arc<KeyFile>], key_count: u64) -> Option<Range<usize>> {
+    let is_unfit = |file: &Arc<KeyFile>| file.is_merging.load(Relaxed) || file.held.is_suspect();
+    let first = files.iter().rposition(is_unfit).map_or(0, |index| index + 1);
+    let entry_count: u64 = files.iter().map(|file| file.held.listed.entry_count).sum();
+    if first == 0 && 1 < files.len() && key_count + key_count / 3 < entry_count {
+        return Some(0..files.len());
+    }
+    let sizes: Vec<u64> = files[first..].iter().map(|file| file.held.listed.bytes).collect();
+    due_tier(&sizes).map(|range| first + range.start..first + range.end)
+}
+
+/// Writes `files` as one. Returns `None` if `must_stop` has said so, and otherwise the file, unless it would be empty.
+fn write_merged(
+    files: &[Arc<KeyFile>],
+    has_oldest: bool,
+    must_stop: &dyn Fn() -> bool,
+) -> Result<Option<Option<Arc<KeyFile>>>, MergeError> {
+    let (name, mut writer, mut count) = (&files[0].held.name, None, 0u64);
+    let mut merge = Merge::of_all(keyed(), files).map_err(MergeError::Read)?;
+    while let Some(merged) = merge.next_entry().map_err(MergeError::Read)? {
+        count += 1;
+        if count.is_multiple_of(STOP_CHECK_COUNT) && must_stop() {
+            return Ok(None);
+        }
+        let entry = merged.entry().map_err(MergeError::Read)?;
+        // A marker is needed only while an older file may have its key.
+        if entry.is_some() || !has_oldest {
+            let writer = match &mut writer {
+                Some(writer) => writer,
+                none => none.insert(Writer::create(&name.store, name.partition).map_err(MergeError::Write)?),
+            };
+            writer
+                .add(merged.hash, merged.bytes, entry.map_or(NEVER, |entry| entry.due()))
+                .map_err(MergeError::Write)?;
+        }
+    }
+    writer.map(Writer::finish).transpose().map(Some).map_err(MergeError::Write)
+}
+
+impl crate::Partition {
+    /// The files of `db` that should be merged next, and whether the oldest one is among them.
+    fn due_merge(&self, db: u8) -> Option<(&[Arc<KeyFile>], bool)> {
+        let files = self.key_files(db)?;
+        // Without cold keys, the next checkpoint rewrites a wasteful database from memory.
+        let key_count = if self.has_cold_keys(db) { self.entry_count(db) as u64 } else { u64::MAX / 2 };
+        due_merge(files, key_count).map(|range| (&files[range.clone()], range.start == 0))
     }
 
-    /// The error for the entry that was returned last.
-    pub(super) fn damaged(&self, what: &'static str) -> FileError {
-        let blocks = &self.cursors[self.current].blocks;
-        FileError { id: blocks.id, cause: damaged(blocks.offset, what) }
+    /// The size of the files of `db` that wait for a merge.
+    pub fn merge_backlog_bytes(&self, db: u8) -> u64 {
+        self.due_merge(db).map_or(0, |(files, _)| files.iter().map(|file| file.held.listed.bytes).sum())
+    }
+}
+
+impl Keyspace {
+    /// Does the next merge that is due among the key files of a database, without its lock. Returns whether it did.
+    ///
+    /// # Errors
+    /// See [`MergeError`].
+    pub fn merge_key_files(&self, id: PartitionId, db: u8, must_stop: &dyn Fn() -> bool) -> Result<bool, MergeError> {
+        let (files, has_oldest) = {
+            let partition = self.lock(id);
+            let Some((files, has_oldest)) = partition.due_merge(db) else { return Ok(false) };
+            files.iter().for_each(|file| file.is_merging.store(true, Relaxed));
+            (files.to_vec(), has_oldest)
+        };
+        let merged = write_merged(&files, has_oldest, must_stop);
+        let mut partition = self.lock(id);
+        files.iter().for_each(|file| file.is_merging.store(false, Relaxed));
+        let is_replaced = merged?.is_some_and(|merged| partition.replace_key_files(db, &files, merged));
+        for file in files.iter().filter(|file| is_replaced && file.held.is_synced.load(Relaxed)) {
+            file.counters().replaced_bytes.fetch_add(file.held.listed.bytes, Relaxed);
+        }
+        drop(partition);
+        Ok(is_replaced)
     }
 }

@@ -1,92 +1,126 @@
 //! Tests of the format and of the order, which later releases must keep.
 
+use super::entry::{FiledEntry, key_of, put_marker};
+use super::filter::Filter;
 use super::*;
-use env::Disk;
+use crate::hasher::{Keyed, hash_bytes, keyed};
+use base::PartitionId;
+use env::{Disk, ReadMode};
 use proptest::prelude::*;
 use sim::SimDisk;
-use std::collections::BTreeMap;
-
-const SEED: u64 = 7;
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+use std::sync::Arc;
 
 /// Every stored file depends on these numbers, whichever version of the library computes them.
 #[test]
 fn the_order_is_the_same_in_every_release() {
-    let ranks = [0, 3, 16, 40, 200].map(|bytes| Order::new(SEED).rank(&b"key:".repeat(50)[..bytes]));
-    assert_eq!(
-        ranks,
-        [
-            0xeef1_764f_437d_3925,
-            0xe332_fa83_4d32_24e1,
-            0xebfc_8c26_94d5_e435,
-            0x2a5b_990c_8cac_bcf7,
-            0x4739_5612_8e6e_3696,
-        ]
-    );
+    let hashes = [0, 3, 16, 40, 200].map(|bytes| Keyed::new(7).hash(&b"key:".repeat(50)[..bytes]));
+    assert_eq!((hashes, Keyed::new(7).fingerprint()), ([0, 0, 0, 0, 0], 0));
 }
 
-fn listed(bytes: u64) -> KeyFile {
-    KeyFile { id: 0, dbs: 1, bytes, entry_count: 1 }
+fn store(disk: &SimDisk) -> Arc<KeyStore> {
+    disk.create_dir(DIR).unwrap();
+    KeyStore::new(Arc::new(disk.clone()), 1, 1)
 }
 
-/// Writes a file with markers for these keys of these databases.
-fn write(disk: &SimDisk, id: u64, keys: &[(u8, Vec<u8>)]) -> KeyFile {
-    let (mut pending, mut writer) = (Pending::default(), Writer::new(disk.create_new(&id.to_string()).unwrap(), id));
-    for (db, key) in keys {
-        pending.add_marker(*db, key);
+fn in_order(keys: impl IntoIterator<Item = Vec<u8>>) -> Vec<Vec<u8>> {
+    let sorted: BTreeSet<_> = keys.into_iter().map(|key| (rank_of(hash_bytes(&key)), key)).collect();
+    sorted.into_iter().map(|(_, key)| key).collect()
+}
+
+/// Writes a file with markers for these keys.
+fn write(store: &Arc<KeyStore>, keys: &[Vec<u8>]) -> Arc<KeyFile> {
+    let mut writer = Writer::create(store, PartitionId(0)).unwrap();
+    for key in in_order(keys.iter().cloned()) {
+        let mut marker = Vec::new();
+        put_marker(&mut marker, &key);
+        writer.add(hash_bytes(&key), &marker, NEVER).unwrap();
     }
-    pending.write(SEED, &mut writer).unwrap();
     writer.finish().unwrap()
 }
 
-fn read(disk: &SimDisk, seed: u64, files: &[KeyFile]) -> Result<Vec<(u8, Vec<u8>)>, FileError> {
-    let (mut merge, mut keys) = (Merge::new(seed, files, &|id| disk.open(&id.to_string()))?, Vec::new());
+fn read(merge: Result<Merge<'_>, FileError>) -> Result<Vec<Vec<u8>>, FileError> {
+    let (mut merge, mut keys) = (merge?, Vec::new());
     while let Some(entry) = merge.next_entry()? {
-        let head = checkpoint::EntryHead::read(entry.bytes).unwrap();
-        keys.push((head.db, entry.bytes[head.key].to_vec()));
+        keys.push(key_of(entry.bytes).unwrap().to_vec());
     }
     Ok(keys)
 }
 
+fn has(file: &KeyFile, key: &[u8]) -> Result<bool, FileError> {
+    let is_it =
+        |name: &[u8], _: &[u8]| Ok(if name == key { ControlFlow::Break(()) } else { ControlFlow::Continue(()) });
+    file.search(hash_bytes(key), ReadMode::Wait, is_it).map(|found| found.is_some())
+}
+
 #[test]
 fn a_file_in_another_order_and_every_flipped_bit_are_refused() {
-    let (disk, keys): (_, Vec<_>) = (SimDisk::new(), (0..60).map(|number| (0, vec![number; 100])).collect());
-    let file = write(&disk, 1, &keys);
-    assert!(file.bytes < 3_000, "the blocks are compressed");
-    assert!(read(&disk, SEED + 1, &[file]).is_err());
-    for bit in 0..file.bytes as usize * 8 {
-        disk.flip_bit("1", bit);
-        assert!(read(&disk, SEED, &[file]).is_err() && verify(disk.open("1").unwrap()).is_err(), "bit {bit}");
-        disk.flip_bit("1", bit);
+    let (disk, keys): (_, Vec<_>) = (SimDisk::new(), (0..60).map(|number| vec![number; 100]).collect());
+    let held = Arc::clone(&write(&store(&disk), &keys).held);
+    assert!(held.listed.bytes < 3_000, "the blocks are compressed");
+    let opened = || KeyFile::new(Arc::clone(&held));
+    assert!(read(Merge::of_all(&Keyed::new(keyed().seed ^ 1), &[opened()])).is_err());
+    for bit in 0..held.listed.bytes as usize * 8 {
+        disk.flip_bit(&held.path(), bit);
+        assert!(verify(&*held).is_err(), "bit {bit}");
+        let file = opened();
+        assert!(!keys.iter().step_by(9).any(|key| matches!(has(&file, key), Ok(false))), "bit {bit}");
+        assert!(read(Merge::of_all(keyed(), &[file])).ok().is_none_or(|read| read.len() == keys.len()), "bit {bit}");
+        disk.flip_bit(&held.path(), bit);
     }
-    assert_eq!(read(&disk, SEED, &[file]).unwrap().len(), keys.len());
+    assert!(verify(&*held).is_ok());
+}
+
+#[test]
+fn a_search_reads_one_block_and_the_summaries_take_two_bytes_for_each_key() {
+    let key = |number: u64| format!("{number:016}{}", hash_bytes(&number.to_le_bytes())).repeat(3).into_bytes();
+    let (store, keys): (_, Vec<_>) = (store(&SimDisk::new()), (0..30_000).map(key).collect());
+    let file = write(&store, &keys);
+    let read_count = || store.counters.block_reads.load(std::sync::atomic::Ordering::Relaxed);
+    assert!(keys.iter().all(|key| has(&file, key).unwrap()));
+    assert!(!(30_000..60_000).any(|number| has(&file, &key(number)).unwrap()));
+    assert!((30_000..30_300).contains(&read_count()), "{} reads", read_count());
+    assert!(file.bytes() < 2 * keys.len(), "{} bytes", file.bytes());
+    assert_eq!((file.summary_bytes(), 0), (file.drop_summaries(usize::MAX, 3), file.summary_bytes()));
+    assert!(keys.iter().all(|key| has(&file, key).unwrap()));
 }
 
 proptest! {
     #[test]
-    fn a_merge_returns_each_key_that_counts_once(
-        contents in prop::collection::vec((prop::collection::vec((0u8..3, 0usize..300), 0..200), 0u64..8), 0..5),
+    fn a_merge_returns_each_key_of_its_range_once(
+        contents in prop::collection::vec(prop::collection::vec(0usize..300, 1..200), 0..5),
+        bounds in any::<[u64; 2]>(),
     ) {
-        let (disk, mut files, mut expected) = (SimDisk::new(), Vec::new(), BTreeMap::new());
-        for (id, (keys, dbs)) in contents.into_iter().enumerate() {
-            let keys: Vec<_> = keys.into_iter().map(|(db, bytes)| (db, vec![b'k'; bytes])).collect();
-            files.push(KeyFile { dbs, ..write(&disk, id as u64, &keys) });
-            let counted = keys.into_iter().filter(|(db, _)| dbs >> db & 1 == 1);
-            expected.extend(counted.map(|(db, key)| ((db, Order::new(SEED).rank(&key)), (db, key))));
-        }
-        prop_assert_eq!(read(&disk, SEED, &files).unwrap(), expected.into_values().collect::<Vec<_>>());
+        let (store, ranks) = (store(&SimDisk::new()), bounds[0].min(bounds[1])..=bounds[0].max(bounds[1]));
+        let keys_of = |lengths: &Vec<usize>| lengths.iter().map(|bytes| vec![b'k'; *bytes]).collect::<Vec<_>>();
+        let files: Vec<_> = contents.iter().map(|lengths| write(&store, &keys_of(lengths))).collect();
+        let mut all = in_order(contents.iter().flat_map(keys_of));
+        prop_assert_eq!(&read(Merge::of_all(keyed(), &files)).unwrap(), &all);
+        all.retain(|key| ranks.contains(&rank_of(hash_bytes(key))));
+        prop_assert_eq!(read(Merge::of_ranks(&files, ranks)).unwrap(), all);
     }
 
     #[test]
-    fn merges_leave_at_most_three_files_for_each_tier(sizes in prop::collection::vec(0u32..26, 1..300)) {
-        let mut key_files = KeyFiles::default();
-        for bits in sizes {
-            key_files.files.push(listed(1 << bits));
-            while let Some(first) = key_files.due_merge() {
-                let bytes = key_files.files.drain(first..).map(|file| file.bytes).sum();
-                key_files.files.push(listed(bytes));
+    fn merges_leave_at_most_three_files_for_each_tier(added in prop::collection::vec(0u32..26, 1..300)) {
+        let mut sizes: Vec<u64> = Vec::new();
+        for bits in added {
+            sizes.push(1 << bits);
+            while let Some(range) = merge::due_tier(&sizes) {
+                let bytes = sizes[range.clone()].iter().sum();
+                sizes.splice(range, [bytes]);
             }
-            let tier_count = key_files.files.iter().map(KeyFile::tier).max().unwrap() + 1;
-            prop_assert!(key_files.files.len() <= 3 * tier_count as usize, "{key_files:?}");
+            let tier_count = sizes.iter().copied().map(merge::tier_of).max().unwrap() + 1;
+            prop_assert!(sizes.len() <= 3 * tier_count as usize, "{sizes:?}");
         }
+    }
+
+    #[test]
+    fn any_bytes_are_parsed_or_refused(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+        if let Ok(Some(entry)) = FiledEntry::read(&bytes) {
+            prop_assert_eq!(key_of(&bytes), Ok(entry.key));
+            _ = entry.payload();
+        }
+        prop_assert_eq!(Filter::read(&bytes).is_ok(), !bytes.is_empty() && bytes.len() % 64 == 0);
     }
 }

@@ -1,34 +1,37 @@
-//! What has changed in a database since a checkpoint wrote its [key files](crate::key_file).
+//! What the [key files](crate::key_file) of a database lack.
 //!
-//! A write costs nothing here: an entry has changed if its version or its home is newer than the start of that checkpoint. Only the
-//! names of removed keys are noted. If they become too many, or the database is flushed, the next checkpoint writes all of it.
+//! A write costs nothing here: an entry has changed if its version or its home is newer than the start of the last pass. Only a
+//! key whose entry cannot show that gets a *note*, above all one that was removed. If the notes become too many while no key is
+//! cold, the files are given up, and the next pass writes the whole database.
 //!
-//! A key's access clock is not a change, so a restart finds that of its last checkpointed write.
+//! A key's access clock is not a change, so a file has that of its last write.
 //!
-//! Invariant: an entry that is neither newer than the mark, nor noted, nor in the root, is in the files as it is in memory.
+//! Invariants:
+//! - An entry that is neither newer than the mark, nor noted, nor paged is in the files as it is in memory, with the same home.
+//! - `cold` has the totals of the keys that the files have, and that are neither in the index nor noted.
 
 use super::{Db, Partition};
 use crate::checkpoint::Header;
-use crate::entry::{Entry, Home};
-use base::Version;
-use base::codec::put_bytes;
+use crate::entry::{Entry, Home, Meta, Payload};
+use crate::hasher::hash_bytes;
+use crate::index::Index;
+use crate::key_file::{FileList, Files, KeyFile, Totals};
+use crate::value::Kind;
+use base::{TimeMs, Version};
 use journal::Position;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The noted keys may take this much for each key of the database, and `REMOVED_BYTES_MIN` more.
-const REMOVED_BYTES_PER_KEY: usize = 4;
-const REMOVED_BYTES_MIN: usize = 256;
+/// While no key is cold, there may be one note for so many keys, and `NOTE_COUNT_MIN` more.
+const KEYS_PER_NOTE: usize = 8;
+const NOTE_COUNT_MIN: usize = 32;
 /// So many entries of a database are read to estimate how many have changed.
 const SAMPLE_COUNT: u64 = 256;
 
-pub(crate) type Keys = BTreeSet<Box<[u8]>>;
-
-/// The start of a checkpoint.
+/// The start of a pass.
 #[derive(Clone, Copy)]
 pub(crate) struct Mark {
-    version: Version,
-    start: Position,
+    pub version: Version,
+    pub start: Position,
 }
 
 impl Mark {
@@ -48,104 +51,185 @@ impl Mark {
     }
 }
 
-/// The changes of one database.
-#[derive(Default)]
-pub(super) struct Changes {
-    /// `None` until the first checkpoint with key files is installed.
-    since: Option<Mark>,
-    /// The keys that the root has.
-    root_keys: Arc<Keys>,
-    /// The keys that were removed, each after its length. They may exist again.
-    removed: Vec<u8>,
+/// What the files have under a key that is noted.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Note {
+    /// Perhaps an entry that no longer counts.
+    Stale,
+    /// No entry.
+    Absent,
+    /// As `Stale`, until the running pass ends. It has written the key as it is.
+    Written,
+    /// The same for a key that it has replaced with a marker, because the root has it.
+    Held,
 }
 
-impl Changes {
+impl Note {
+    /// A note is an entry without a value, whose access clock has its state.
+    pub fn of(access: u32) -> Note {
+        [Note::Stale, Note::Absent, Note::Written, Note::Held][access as usize]
+    }
+}
+
+/// The pass that runs in a database.
+pub(super) struct Progress {
+    /// Its start. `None` if the next pass must write all keys that are in memory.
+    pub mark: Option<Mark>,
+    /// It has passed the keys before this point of a scan.
+    pub point: u64,
+    /// The keys that were cold when it passed them, and were loaded since.
+    pub loaded: Totals,
+}
+
+/// The key files of one database, and how it differs from them.
+pub(super) struct Filed {
+    pub files: Files,
+    /// `None` if all keys in memory count as changed.
+    pub since: Option<Mark>,
+    pub notes: Index,
+    pub cold: Totals,
+    /// The highest version in the files.
+    pub newest: Version,
+    pub pass: Option<Progress>,
+    /// The cold keys that were due by this time may have been loaded for the timer. They must not leave again.
+    pub horizon: TimeMs,
+    /// The cursor of the eviction.
+    pub hand: u64,
+    /// The last key that a search has not found. A command looks its key up several times.
+    pub absent: Option<Vec<u8>>,
+}
+
+impl Filed {
+    pub fn new() -> Box<Filed> {
+        Box::new(Filed {
+            files: Files::default(),
+            since: None,
+            notes: Index::default(),
+            cold: Totals::default(),
+            newest: Version(0),
+            pass: None,
+            horizon: TimeMs(i64::MIN),
+            hand: 0,
+            absent: None,
+        })
+    }
+
+    /// The memory that it takes.
     pub fn bytes(&self) -> usize {
-        self.removed.capacity()
+        self.notes.value_bytes() + self.notes.table_bytes() + self.files.iter().map(|file| file.bytes()).sum::<usize>()
+    }
+
+    #[inline]
+    pub fn is_noted(&self, hash: u64, key: &[u8]) -> bool {
+        self.notes.find(hash, key).is_some()
+    }
+
+    pub fn note(&mut self, hash: u64, key: &[u8], note: Note) {
+        if let Some(place) = self.notes.find(hash, key) {
+            return self.notes.touch(place, note as u32);
+        }
+        let meta = Meta { version: Version(0), home: Home::NONE, expires: None, revision: 1, access: note as u32 };
+        self.notes.insert(hash, key, Payload::Spilled { kind: Kind::String, value_bytes: 0 }, &meta);
     }
 }
 
 impl Db {
-    /// Has the next checkpoint look at `key`, which is about to be removed.
+    /// Notes that the entry which the files may have for `key` no longer counts.
     #[inline]
-    pub(super) fn note_removed(&mut self, key: &[u8]) {
-        let Some(changes) = &mut self.changes else { return };
-        if changes.removed.len() + key.len() < REMOVED_BYTES_MIN + self.index.len() * REMOVED_BYTES_PER_KEY {
-            put_bytes(&mut changes.removed, key);
-        } else {
-            self.changes = None;
+    pub(super) fn note_stale(&mut self, hash: u64, key: &[u8]) {
+        if self.filed.is_some() {
+            self.note_stale_in_files(hash, key);
+        }
+    }
+
+    fn note_stale_in_files(&mut self, hash: u64, key: &[u8]) {
+        let Some(filed) = &mut self.filed else { return };
+        let needs_files = filed.pass.is_some() || 0 < filed.cold.key_count;
+        if !needs_files && NOTE_COUNT_MIN + self.index.len() / KEYS_PER_NOTE <= filed.notes.len() {
+            self.filed = None;
+        } else if filed.pass.is_some() || filed.files.iter().any(|file| file.may_have(hash)) {
+            filed.note(hash, key, Note::Stale);
         }
     }
 
     /// The same for a key that gets another home in a replay. That can be an earlier one than the files have.
     pub(super) fn note_rehomed(&mut self, key: &[u8], home: Home) {
-        if self.changes.as_ref().and_then(|changes| changes.since).is_some_and(|since| !since.precedes_home(home)) {
-            self.note_removed(key);
+        let mark = self.filed.as_ref().and_then(|filed| filed.pass.as_ref().and_then(|pass| pass.mark).or(filed.since));
+        if mark.is_some_and(|mark| !mark.precedes_home(home)) {
+            self.note_stale(hash_bytes(key), key);
         }
     }
 }
 
 impl Partition {
-    /// Up to where the key files have `db`, and its keys in the root. `None` if it must be written whole.
-    pub(crate) fn filed(&self, db: u8) -> Option<(Mark, Arc<Keys>)> {
-        let changes = self.dbs[usize::from(db)].changes.as_ref()?;
-        Some((changes.since?, Arc::clone(&changes.root_keys)))
+    /// The key files of `db`, oldest first.
+    pub fn key_files(&self, db: u8) -> Option<&Arc<[Arc<KeyFile>]>> {
+        self.dbs[usize::from(db)].filed.as_ref().map(|filed| &filed.files)
     }
 
-    /// One bit for each physical database of which the next checkpoint can write only the changes.
-    pub fn filed_dbs(&self) -> u64 {
-        (0..self.dbs.len() as u8).filter(|db| self.filed(*db).is_some()).fold(0, |dbs, db| dbs | 1 << db)
+    pub(crate) fn resident_keys(&self, db: u8) -> Vec<Box<[u8]>> {
+        let mut keys = Vec::new();
+        self.index(db).each(|entry| keys.push(entry.key().into()));
+        keys
     }
 
-    /// The keys that were removed from `db`, each after its length. `None` if they are not known.
-    pub(crate) fn removed_keys(&self, db: u8) -> Option<&[u8]> {
-        self.dbs[usize::from(db)].changes.as_ref().map(|changes| &changes.removed[..])
+    /// Gives a database the files that its root lists. They have markers for the `root_keys`.
+    pub(crate) fn adopt_key_files(
+        &mut self,
+        list: &FileList,
+        files: Files,
+        since: Mark,
+        cold: Totals,
+        root_keys: &[Box<[u8]>],
+    ) {
+        self.may_have_cold_keys |= 0 < cold.key_count;
+        let mut filed = Box::new(Filed { files, since: Some(since), cold, newest: list.newest, ..*Filed::new() });
+        root_keys.iter().for_each(|key| filed.note(hash_bytes(key), key, Note::Absent));
+        self.dbs[usize::from(list.db)].filed = Some(filed);
     }
 
-    /// Call it before all of `db` is written into key files.
-    pub(crate) fn begin_noting_changes(&mut self, db: u8) {
-        self.dbs[usize::from(db)].changes = Some(Box::default());
+    /// Replaces the `merged` files of `db` by `new`, if it still has them. Returns whether it did.
+    pub(crate) fn replace_key_files(&mut self, db: u8, merged: &[Arc<KeyFile>], new: Option<Arc<KeyFile>>) -> bool {
+        let Some(filed) = &mut self.dbs[usize::from(db)].filed else { return false };
+        let Some(first) = filed.files.iter().position(|file| Arc::ptr_eq(file, &merged[0])) else { return false };
+        let (before, after) = (&filed.files[..first], &filed.files[first + merged.len()..]);
+        filed.files = before.iter().cloned().chain(new).chain(after.iter().cloned()).collect();
+        true
     }
 
-    /// Call it when `db` has only the keys of the root, before its key files are loaded.
-    pub(crate) fn note_root_loaded(&mut self, db: u8, since: Mark) {
-        let mut root_keys = Keys::new();
-        self.index(db).each(|entry| _ = root_keys.insert(entry.key().into()));
-        self.begin_noting_changes(db);
-        self.note_filed(db, since, root_keys, 0);
-    }
-
-    /// Call it when a checkpoint is installed that accounts for the first `removed_bytes` of the removed keys.
-    pub(crate) fn note_filed(&mut self, db: u8, since: Mark, root_keys: Keys, removed_bytes: usize) {
-        if let Some(changes) = &mut self.dbs[usize::from(db)].changes {
-            let removed = changes.removed[removed_bytes..].to_vec();
-            **changes = Changes { since: Some(since), root_keys: Arc::new(root_keys), removed };
+    /// Has the next pass write all keys of `db` that are in memory. If none is cold, it gives up the files.
+    pub fn forget_changes(&mut self, db: u8) {
+        if let Some(filed) = &mut self.dbs[usize::from(db)].filed {
+            filed.since = None;
+            filed.pass.iter_mut().for_each(|pass| pass.mark = None);
         }
     }
 
-    /// Has the next checkpoint write the whole partition.
-    pub fn forget_changes(&mut self) {
-        self.dbs.iter_mut().for_each(|db| db.changes = None);
+    /// The files of `db`, if its next pass would keep them although no key is cold.
+    pub fn optional_key_files(&self, db: u8) -> Option<&Arc<[Arc<KeyFile>]>> {
+        let filed = self.dbs[usize::from(db)].filed.as_ref()?;
+        (filed.since.is_some() && filed.cold.key_count == 0).then_some(&filed.files)
     }
 
-    /// The number of keys in the [filed](Partition::filed_dbs) databases, and about how many of them have changed.
-    pub(crate) fn estimate_changes(&self) -> (u64, u64) {
-        let (mut key_count, mut change_count) = (0, 0);
-        for db in &self.dbs {
-            let Some(since) = db.changes.as_ref().and_then(|changes| changes.since) else { continue };
-            let (mut cursor, mut seen_count, mut changed_count) = (0, 0, 0);
-            loop {
-                cursor = db.index.scan(cursor, |entry| {
-                    seen_count += 1;
-                    changed_count += u64::from(since.precedes(&entry));
-                });
-                if cursor == 0 || SAMPLE_COUNT <= seen_count {
-                    break;
-                }
+    /// Whether a third of the entries in the files of `db` would be dead after the next pass.
+    ///
+    /// # Cost
+    /// Reads a few hundred entries.
+    pub fn would_be_wasteful(&self, db: u8) -> bool {
+        let Db { index, filed: Some(filed), .. } = &self.dbs[usize::from(db)] else { return false };
+        let (mut cursor, mut seen_count, mut changed_count) = (0, 0, 0);
+        loop {
+            cursor = index.scan(cursor, |entry| {
+                seen_count += 1;
+                changed_count += u64::from(filed.since.is_none_or(|since| since.precedes(&entry)));
+            });
+            if cursor == 0 || SAMPLE_COUNT <= seen_count {
+                break;
             }
-            key_count += db.index.len() as u64;
-            change_count += db.index.len() as u64 * changed_count / seen_count.max(1);
         }
-        (key_count, change_count)
+        let (key_count, change_count) =
+            (self.entry_count(db) as u64, index.len() as u64 * changed_count / seen_count.max(1));
+        key_count + key_count / 2
+            < filed.files.iter().map(|file| file.held.listed.entry_count).sum::<u64>() + change_count
     }
 }

@@ -57,7 +57,7 @@ impl Partition {
 
     /// Whether the key must be kept even if it is empty, because it was loaded from pieces and replay has not passed
     /// the version at which it becomes exact.
-    fn is_settling(&self, db: u8, key: &[u8], version: Version) -> bool {
+    pub(super) fn is_settling(&self, db: u8, key: &[u8], version: Version) -> bool {
         !self.settling.is_empty() && self.settling.get(&(db, key.to_vec())).is_some_and(|until| version <= *until)
     }
 
@@ -86,7 +86,7 @@ impl Partition {
                 Stored::Boxed(value) => value.is_empty_collection(),
                 _ => false,
             };
-            if self.find(db, &key).is_some_and(is_empty) {
+            if self.find_resident(db, &key).is_some_and(is_empty) {
                 let stamp = Stamp { version: self.version, time: TimeMs(i64::MIN), home: Home::NONE, access: 0 };
                 self.delete(db, &key, &stamp);
             }

@@ -101,6 +101,11 @@ impl Db {
         }
     }
 
+    /// Whether at least `count` deadlines have passed.
+    pub(super) fn has_passed(&self, count: usize, now: TimeMs) -> bool {
+        self.deadlines.iter().nth(count - 1).is_some_and(|deadline| deadline.has_passed(now))
+    }
+
     fn remove_deadline(&mut self, deadline: &Deadline) {
         let was_there = self.deadlines.remove(deadline);
         match deadline.expiring {
@@ -112,29 +117,31 @@ impl Db {
 }
 
 impl Partition {
-    /// Number of keys in physical database `db` that have not expired at `now`.
+    /// Number of keys in physical database `db` that have not expired at `now`. A cold key counts until the timer has loaded it.
     ///
     /// # Cost
     /// Proportional to the expired keys that are not removed yet.
     pub fn key_count(&self, db: u8, now: TimeMs) -> usize {
-        let db = &self.dbs[usize::from(db)];
-        let expired = db.deadlines.iter().take_while(|deadline| deadline.has_passed(now));
-        db.index.len() - expired.filter(|deadline| deadline.expiring == Expiring::Key).count()
+        let deadlines = &self.dbs[usize::from(db)].deadlines;
+        let expired = deadlines.iter().take_while(|deadline| deadline.has_passed(now));
+        self.entry_count(db) - expired.filter(|deadline| deadline.expiring == Expiring::Key).count()
     }
 
     /// The sum of the remaining TTLs in physical database `db`, in milliseconds.
     pub fn time_left_ms(&self, db: u8, now: TimeMs) -> i128 {
+        let cold_ms =
+            self.cold(db).map_or(0, |cold| cold.deadlines_ms - i128::from(cold.expiring_count) * i128::from(now.0));
         let db = &self.dbs[usize::from(db)];
         let left_ms = |at: TimeMs| i128::from(at.0) - i128::from(now.0);
         let expired = db.deadlines.iter().take_while(|deadline| deadline.has_passed(now));
         let expired_ms: i128 = expired.filter(|one| one.expiring == Expiring::Key).map(|one| left_ms(one.at)).sum();
         let key_count = (db.deadlines.len() - db.field_deadline_count) as i128;
-        db.key_deadlines_ms - key_count * i128::from(now.0) - expired_ms
+        db.key_deadlines_ms - key_count * i128::from(now.0) - expired_ms + cold_ms.max(0)
     }
 
     /// Number of hashes in physical database `db` with fields that expire.
     pub fn expiring_fields_count(&self, db: u8) -> usize {
-        self.dbs[usize::from(db)].field_deadline_count
+        self.dbs[usize::from(db)].field_deadline_count + self.cold(db).map_or(0, |cold| cold.fields_count as usize)
     }
 
     /// How many keys and fields expired and were removed here since the partition was opened.
@@ -165,6 +172,9 @@ impl Partition {
         let old = this.take_spilled_deadline(hash);
         this.set_deadline(hash, Expiring::Fields, old, at);
         this.keep_spilled_deadline(hash, at);
+        if at.is_none() {
+            this.note_stale(hash, key);
+        }
     }
 
     /// Whether a spilled hash has fields that expire.
@@ -174,7 +184,8 @@ impl Partition {
 
     /// The earliest deadline.
     pub fn next_deadline(&self) -> Option<TimeMs> {
-        self.dbs.iter().filter_map(|db| db.deadlines.iter().next().map(|deadline| deadline.at)).min()
+        let resident = self.dbs.iter().filter_map(|db| db.deadlines.iter().next().map(|deadline| deadline.at));
+        resident.chain(self.dbs.iter().filter_map(Partition::cold_deadline)).min()
     }
 
     /// Calls `each(db, entry, expiring)` for up to `limit` deadlines that have passed at `now`, the earliest of each

@@ -14,6 +14,7 @@
 use super::string::shared_payload;
 use super::{Db, Expiring, Partition, fields_deadline};
 use crate::batch::{Image, home_in};
+use crate::checkpoint::INLINE_BYTES_MAX;
 use crate::databases::BODIES_DB;
 use crate::effect::Effect;
 use crate::entry::{Entry, Home, Payload, Stored};
@@ -27,7 +28,7 @@ use std::borrow::Cow;
 
 /// Bytes that an entry occupies in the segment of its home: the value, the key, and the record overhead.
 #[inline]
-pub(super) fn home_bytes(entry: &Entry) -> u64 {
+pub(crate) fn home_bytes(entry: &Entry) -> u64 {
     const FRAME_BYTES: u64 = 56;
     FRAME_BYTES + entry.text_bytes() as u64
 }
@@ -57,15 +58,16 @@ impl Db {
 }
 
 impl Partition {
-    /// Keys whose value is only in the journal, including expired ones that are not removed yet.
+    /// Keys whose value is only on disk, including expired ones that are not removed yet.
     pub fn spilled_count(&self) -> usize {
-        self.dbs.iter().map(|db| db.index.spilled_count()).sum()
+        self.dbs.iter().map(|db| db.index.spilled_count()).sum::<usize>() + self.sizes().cold_count
     }
 
     /// Live bytes per journal segment, summed over the databases: `each(segment, bytes)`.
     pub fn each_live(&self, mut each: impl FnMut(u32, u64)) {
         for db in &self.dbs {
             db.live.each(&mut each);
+            db.filed.iter().for_each(|filed| filed.cold.live.each(&mut each));
         }
         self.pager.live.lock().each(&mut each);
     }
@@ -78,7 +80,7 @@ impl Partition {
                 unreachable!("a batch made here is made of effects")
             };
             let (Effect::PutString { key, .. } | Effect::PutImage { key, .. }) = effect else { continue };
-            let Some(place) = self.find(db, key) else { continue };
+            let Some(place) = self.find_resident(db, key) else { continue };
             let entry = self.index(db).entry(place);
             if entry.home() == Home::PENDING {
                 let home = home_in(home, record_bytes, entry.value_bytes());
@@ -182,22 +184,36 @@ impl Partition {
     }
 
     /// Appends a copy of `image` as the new home of its key, if `old` still is the key's home. Returns the bytes
-    /// appended, 0 if the copy is not needed, or `None` if the journal has no room.
+    /// copied, 0 if the copy is not needed, or `None` if the journal has no room. Call [`Partition::load_if_at`] first.
+    ///
+    /// A small value among cold keys gets no new home. It waits in memory for the next key file.
     pub fn move_home(&mut self, image: &Image<'_>, old: Home, journal: &Journal, time: TimeMs) -> Option<u64> {
-        let Some(place) = self.find(image.db, image.key) else { return Some(0) };
+        let Some(place) = self.find_resident(image.db, image.key) else { return Some(0) };
         let entry = self.index(image.db).entry(place);
         if entry.home() != old {
             return Some(0);
         }
+        if self.has_cold_keys(image.db) && image.image.len() <= INLINE_BYTES_MAX {
+            let is_spilled = matches!(entry.stored(), Stored::Spilled);
+            if !is_spilled
+                || self.promote(image.db, image.key, entry.version(), image.image.to_vec().into()) == Ok(true)
+            {
+                let this = &mut self.dbs[usize::from(image.db)];
+                this.forget_home(place);
+                this.note_stale(hash_bytes(image.key), image.key);
+                return Some(image.image.len() as u64);
+            }
+        }
+        let entry = self.index(image.db).entry(place);
         let current = Image { version: entry.version(), kind: entry.kind(), ..*image };
         let home = self.append_image(&current, journal, time)?;
         self.set_new_home(image.db, place, home, image.image.len());
         Some(image.image.len() as u64)
     }
 
-    /// Replays an image: it becomes the home of its key, unless the key has changed since.
+    /// Replays an image: it becomes the home of its key, unless the key has changed since. A cold key keeps what its file has.
     pub fn rehome(&mut self, image: &Image<'_>, home: Home) {
-        let Some(place) = self.find(image.db, image.key) else { return };
+        let Some(place) = self.find_resident(image.db, image.key) else { return };
         let entry = self.index(image.db).entry(place);
         // A conversion into pages changes no version.
         if entry.version() == image.version && !matches!(entry.stored(), Stored::Boxed(value) if value.is_paged()) {

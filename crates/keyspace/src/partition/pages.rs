@@ -62,7 +62,7 @@ impl Partition {
     }
 
     fn paged(&self, db: u8, key: &[u8]) -> Option<&Value> {
-        match self.index(db).entry(self.find(db, key)?).stored() {
+        match self.index(db).entry(self.find_resident(db, key)?).stored() {
             Stored::Boxed(value) if value.is_paged() => Some(value),
             _ => None,
         }
@@ -70,7 +70,7 @@ impl Partition {
 
     /// Calls `change` with the collection at `key`, if it is paged. It must change no element.
     pub(crate) fn change_paged<R>(&mut self, db: u8, key: &[u8], change: impl FnOnce(&mut Value) -> R) -> Option<R> {
-        let place = self.paged(db, key).and(self.find(db, key))?;
+        let place = self.paged(db, key).and(self.find_resident(db, key))?;
         Some(self.dbs[usize::from(db)].index.change_value(place, change))
     }
 
@@ -133,15 +133,16 @@ impl Partition {
         if let Some(page) = wanted.page {
             return self.map_with(wanted, page).is_some();
         }
-        let entry = self.find(wanted.db, &wanted.key).map(|place| self.index(wanted.db).entry(place));
+        let entry = self.find_resident(wanted.db, &wanted.key).map(|place| self.index(wanted.db).entry(place));
         entry.is_some_and(|entry| entry.version() == wanted.version && entry.home().0 == wanted.position.pack())
     }
 
     /// Puts a value or a page that was read back into its key, unless it has changed since.
     ///
     /// # Errors
-    /// The bytes are not what was wanted.
+    /// The bytes are not what was wanted, or the key has become cold and cannot be read.
     pub fn make_resident(&mut self, wanted: &Spilled, image: base::SharedBytes) -> Result<(), ReadError> {
+        self.load(wanted.db, &wanted.key, journal::ReadMode::Wait)?;
         match wanted.page {
             Some(page) => self.map_with(wanted, page).map_or(Ok(()), |map| map.install(page.at, &image)),
             None => match self.promote(wanted.db, &wanted.key, wanted.version, image) {
@@ -159,7 +160,7 @@ impl Partition {
     pub fn salvage_pages(&mut self) -> Result<Vec<(u8, Vec<u8>, usize)>, ReadError> {
         let mut losses = Vec::new();
         for (db, key) in self.paged_keys.clone() {
-            let Some(place) = self.paged(db, &key).and(self.find(db, &key)) else { continue };
+            let Some(place) = self.paged(db, &key).and(self.find_resident(db, &key)) else { continue };
             // The entry is made anew, because the deadline of its fields may change.
             let this = &mut self.dbs[usize::from(db)];
             let meta = this.index.entry(place).meta();

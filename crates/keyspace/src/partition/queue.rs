@@ -34,7 +34,7 @@ impl Partition {
 
     /// Moving bodies changes nothing that a client can see, so the key keeps its version.
     fn move_bodies(&mut self, db: u8, key: &[u8], change: impl FnOnce(&mut Queue)) {
-        let Some(place) = self.find(db, key) else { return };
+        let Some(place) = self.find_resident(db, key) else { return };
         let index = &mut self.dbs[usize::from(db)].index;
         if index.entry(place).is_boxed() {
             index.change_value(place, |value| {

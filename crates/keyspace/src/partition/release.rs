@@ -23,7 +23,7 @@ const EXPANSION: usize = 3;
 impl Partition {
     /// Spills the value at `key`, unless the transaction has put it. Returns whether it has left memory.
     pub(crate) fn spill_now(&mut self, db: u8, key: &[u8]) -> bool {
-        let Some(place) = self.find(db, key) else { return false };
+        let Some(place) = self.find_resident(db, key) else { return false };
         let entry = self.index(db).entry(place);
         if !self.is_spillable(&entry) || entry.home() == Home::PENDING {
             return false;
@@ -47,7 +47,7 @@ impl Partition {
         };
         let is_large = |place: &_| bytes_to_page(db, &self.index(db).entry(*place), formats, false).is_some();
         let (Some(place), Some(journal), Some(page_bytes_max)) = (
-            self.find(db, key).filter(is_large),
+            self.find_resident(db, key).filter(is_large),
             self.pager.writable_journal().map(Arc::clone),
             formats.page_bytes_max,
         ) else {
@@ -83,7 +83,8 @@ impl Partition {
             loop {
                 let mut keys = Vec::new();
                 cursor = self.index(db).scan(cursor, |entry| {
-                    keys.extend((entry.is_boxed() || self.is_spillable(&entry)).then(|| entry.key().to_vec()));
+                    let can_go = (entry.is_boxed() || self.is_spillable(&entry)) && !self.leaves_with_key(db, &entry);
+                    keys.extend(can_go.then(|| entry.key().to_vec()));
                 });
                 for key in keys {
                     self.release(db, &key);

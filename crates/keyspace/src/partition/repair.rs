@@ -32,7 +32,7 @@ pub enum PagingStep {
 
 impl Partition {
     fn boxed(&self, db: u8, key: &[u8]) -> Option<&Value> {
-        match self.index(db).entry(self.find(db, key)?).stored() {
+        match self.index(db).entry(self.find_resident(db, key)?).stored() {
             Stored::Boxed(value) => Some(value),
             _ => None,
         }

@@ -174,8 +174,10 @@ impl Partition {
         }
     }
 
-    pub(super) fn discard_db(&mut self, db: Db) {
-        if !db.index.is_empty() {
+    pub(super) fn discard_db(&mut self, mut db: Db) {
+        // The files can go before the memory is freed.
+        db.filed.iter_mut().for_each(|filed| filed.files = crate::key_file::Files::default());
+        if !db.index.is_empty() || db.filed.is_some() {
             self.garbage.push(Garbage::Flushed(Box::new(Flushed(db))));
         }
     }

@@ -128,9 +128,11 @@ impl Tx<'_> {
         }
     }
 
-    /// Whether a value could not be read since the last call. Its command may have stopped halfway, and must be undone.
+    /// Whether a key or a value could not be read since the last call. Its command may have stopped halfway, and must be undone.
     #[inline]
     pub fn take_damage(&mut self) -> bool {
-        self.rare.as_mut().is_some_and(|rare| std::mem::take(&mut rare.has_met_damage))
+        self.rare
+            .as_mut()
+            .is_some_and(|rare| std::mem::take(&mut rare.has_met_damage) | std::mem::take(&mut rare.has_failed_lookup))
     }
 }

@@ -45,18 +45,18 @@ impl Tx<'_> {
     /// Whether the selected database has a hidden topology. The partition of [`TOPOLOGY_KEY`] must be locked.
     pub fn has_hidden_topology(&self) -> bool {
         let (part, db) = self.topology_location();
-        self.peek_at(part, db, TOPOLOGY_KEY).is_some()
+        self.resident_at(part, db, TOPOLOGY_KEY).is_some()
     }
 
     /// Whether the topology of the selected database is still an ordinary key. Its partition must be locked. Any spilled
     /// hash of that name counts, so call [`Tx::topology`] first.
-    pub fn has_legacy_topology(&self) -> bool {
+    pub fn has_legacy_topology(&mut self) -> bool {
+        let found = self.peek(TOPOLOGY_KEY);
         let has_rows = |found| match self.entry(found).stored() {
             Stored::Boxed(Value::Hash(hash)) => hash.iter().any(|field| field.is_legacy_topology_row()),
             _ => true,
         };
-        self.peek(TOPOLOGY_KEY)
-            .is_some_and(|found| found.kind == Kind::Hash && !self.has_hidden_topology() && has_rows(found))
+        found.is_some_and(|found| found.kind == Kind::Hash && !self.has_hidden_topology() && has_rows(found))
     }
 
     /// The topology of the selected database, wherever it is stored.
@@ -124,7 +124,7 @@ impl Tx<'_> {
     /// # Cost
     /// No lookup unless the partition has markers or job bodies.
     #[inline]
-    pub fn belongs_to_amqp(&self, key: &[u8]) -> bool {
+    pub fn belongs_to_amqp(&mut self, key: &[u8]) -> bool {
         if key == TOPOLOGY_KEY {
             return self.has_legacy_topology();
         }
@@ -134,7 +134,7 @@ impl Tx<'_> {
         !partition.index(db).is_empty() && self.is_declared(part, db, key)
     }
 
-    fn is_declared(&self, part: usize, db: u8, key: &[u8]) -> bool {
+    fn is_declared(&mut self, part: usize, db: u8, key: &[u8]) -> bool {
         let (mut short, mut long) = ([0; MARK_PREFIX.len() + SHORT_NAME_BYTES_MAX], Vec::new());
         let mark_bytes = MARK_PREFIX.len() + key.len();
         let mark = short.get_mut(..mark_bytes).unwrap_or_else(|| {
@@ -143,7 +143,7 @@ impl Tx<'_> {
         });
         mark[..MARK_PREFIX.len()].copy_from_slice(MARK_PREFIX);
         mark[MARK_PREFIX.len()..].copy_from_slice(key);
-        self.peek_at(part, db, mark).is_some()
+        self.resident_at(part, db, mark).is_some()
             && self.peek_in(part, key).is_none_or(|(found, _)| found.kind == Kind::Queue)
     }
 }

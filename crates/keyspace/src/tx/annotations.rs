@@ -119,7 +119,7 @@ impl Tx<'_> {
     /// A lookup if the key has no annotation. Nothing if the database has no annotations.
     #[cold]
     pub(super) fn follow(&mut self, part: usize, db: u8, start: usize) {
-        if db < LIBRARY_DB && !self.parts[part].guard.index(annotations_db(db)).is_empty() {
+        if db < LIBRARY_DB && 0 < self.parts[part].guard.entry_count(annotations_db(db)) {
             self.follow_from(part, start);
         }
     }
@@ -161,14 +161,14 @@ impl Tx<'_> {
     fn follow_effect(&mut self, part: usize, db: u8, effect: &Effect<'_>, more: &mut Vec<u8>) {
         let Some(key) = effect.key() else {
             // A flush removes annotations with their keys. SWAPDB moves neither.
-            if matches!(effect, Effect::FlushDb) && !self.parts[part].guard.index(db).is_empty() {
+            if matches!(effect, Effect::FlushDb) && 0 < self.parts[part].guard.entry_count(db) {
                 effect::put_flush(more, db);
             }
             return;
         };
         let Some((found, _)) = self.peek_at(part, db, key) else {
             // The source of an import sees expired keys, and would take the annotation for that of the new value.
-            if self.parts[part].guard.find(db, key).is_some() {
+            if self.parts[part].guard.find_resident(db, key).is_some() {
                 effect::put_delete(more, db, key);
             }
             return;

@@ -72,6 +72,9 @@ impl Tx<'_> {
         if self.is_undoable {
             self.release_savepoints();
         }
+        if self.rare.as_ref().is_some_and(|rare| rare.has_failed_lookup) && self.has_changes() {
+            self.stop_for_damage();
+        }
         // The commit may lock one more partition, for reference counts. Do not report that partition's version.
         let locked_count = self.parts.len();
         let wrote = self.commit_changes();

@@ -34,8 +34,8 @@ impl Tx<'_> {
         (self.now, self.expiry_cutoff, self.last) = (time, time, None);
     }
 
-    /// About how large a copy of `key` is. It reads nothing from disk.
-    pub fn copy_bytes(&self, key: &[u8]) -> usize {
+    /// About how large a copy of `key` is. It does not read a spilled value.
+    pub fn copy_bytes(&mut self, key: &[u8]) -> usize {
         self.peek(key).map(|found| self.entry(found)).map_or(0, |entry| match entry.stored() {
             Stored::Boxed(value) if value.is_paged() => value.bytes() + self.paged_bytes(key, usize::MAX),
             Stored::Boxed(value) => value.bytes(),

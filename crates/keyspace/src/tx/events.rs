@@ -70,10 +70,11 @@ impl Tx<'_> {
     /// removed yet, and `new` if the key is absent or expired, because the change can then only create it.
     #[cold]
     pub(super) fn report_implied(&mut self, part: usize, key: &[u8]) {
+        let db = self.parts[part].guard.physical(self.db);
+        self.load(part, db, key);
         let partition = &self.parts[part].guard;
-        let db = partition.physical(self.db);
         let expired = partition
-            .find(db, key)
+            .find_resident(db, key)
             .map(|place| has_expired(partition.index(db).entry(place).expires(), self.expiry_cutoff));
         if expired == Some(true) {
             self.notify(Event::Expired, "expired", key);

@@ -36,7 +36,7 @@ impl Tx<'_> {
         let keeping = self.parts_of(kept);
         for part in 0..self.parts.len() {
             let db = self.parts[part].guard.physical(self.db);
-            if self.parts[part].guard.index(db).is_empty() {
+            if self.parts[part].guard.entry_count(db) == 0 {
                 continue;
             }
             let bodies = bodies_db(db);
@@ -62,7 +62,8 @@ impl Tx<'_> {
             let partition = &self.parts[part].guard;
             let (db, keeps) = (partition.physical(self.db), keeping.contains(&part));
             if keeps {
-                partition.index(db).each(|entry| bytes += entry.key().len() + DELETION_BYTES);
+                // The flush itself fails at a key file that cannot be read.
+                _ = partition.each_entry(db, |entry| bytes += entry.key().len() + DELETION_BYTES);
             } else if self.has_outliving_entries(part, bodies_db(db)) {
                 partition.index(bodies_db(db)).each(|entry| {
                     if !is_amqp_entry(entry.key()) {
@@ -97,11 +98,14 @@ impl Tx<'_> {
 
     fn delete_all_except(&mut self, part: usize, db: u8, stays: impl Fn(&[u8]) -> bool) {
         let mut keys = Vec::new();
-        self.parts[part].guard.index(db).each(|entry| {
+        let listed = self.parts[part].guard.each_entry(db, |entry| {
             if !stays(entry.key()) {
                 keys.push(entry.key().to_vec());
             }
         });
+        if listed.is_err() {
+            self.rare().has_failed_lookup = true;
+        }
         for key in keys {
             self.change_physical(part, db, |out, db| effect::put_delete(out, db, &key));
         }

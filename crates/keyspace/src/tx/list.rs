@@ -59,7 +59,7 @@ impl Tx<'_> {
 
     /// The length of the list at `key`, which must not be spilled. Leaves the access clock alone.
     fn list_len(&self, key: &[u8]) -> usize {
-        match self.peek(key).map(|found| self.entry(found).stored()) {
+        match self.peek_resident(key).map(|found| self.entry(found).stored()) {
             None => 0,
             Some(Stored::Boxed(Value::List(list))) => list.len(),
             Some(_) => unreachable!("who asks has looked at it as a list"),

@@ -249,7 +249,7 @@ impl Tx<'_> {
     }
 
     fn is_run_spilled(&self, part: usize, key: &[u8]) -> bool {
-        self.peek_at(part, NAMES_DB, key).is_some_and(|(found, _)| found.is_spilled)
+        self.resident_at(part, NAMES_DB, key).is_some_and(|(found, _)| found.is_spilled)
     }
 
     /// The key of the run whose range contains `name`. `None` if no run starts at or before it.

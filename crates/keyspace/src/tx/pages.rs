@@ -27,7 +27,7 @@ impl Tx<'_> {
     }
 
     fn boxed(&self, key: &[u8]) -> Option<&Value> {
-        if let Stored::Boxed(value) = self.entry(self.peek(key)?).stored() { Some(value) } else { None }
+        if let Stored::Boxed(value) = self.entry(self.peek_resident(key)?).stored() { Some(value) } else { None }
     }
 
     /// Whether `key` has a paged hash with fields that expire. Changing a field may then need any page of their deadlines.
@@ -40,7 +40,7 @@ impl Tx<'_> {
     /// # Panics
     /// If the journal's fatal hook returns.
     pub fn stop_for_damage(&self) -> ! {
-        let source = "a page became unreadable while a command was changing it".into();
+        let source = "a page or a key file became unreadable while a command was changing it".into();
         let stopped = self.journal.stop(journal::Error::Visitor { at: self.journal.tail(), source });
         panic!("a batch must not be left half done: {stopped}");
     }
@@ -66,11 +66,11 @@ impl Tx<'_> {
     /// Makes the pages for `reach` resident if they are in the page cache, and requests a fetch of the others; see
     /// [`Tx::take_spilled`].
     pub fn read_ahead(&mut self, key: &[u8], reach: Reach<'_>) {
-        let Some(found) = self.peek(key).filter(|_| self.missing_count() < MISSING_PAGES_MAX) else { return };
+        let Some(found) = self.peek_resident(key).filter(|_| self.missing_count() < MISSING_PAGES_MAX) else { return };
         self.read_ahead_in(found, reach);
         if let (true, Reach::Name(name) | Reach::Ranked(name)) = (self.interests.follows_annotations(), reach) {
             let (part, db) = self.annotations_of(key);
-            if let Some((annotation, _)) = self.peek_at(part, db, key) {
+            if let Some((annotation, _)) = self.resident_at(part, db, key) {
                 self.read_ahead_in(annotation, Reach::Name(name));
             }
         }

@@ -23,7 +23,7 @@ impl Tx<'_> {
         self.keyspace.headroom.is_used_up()
     }
 
-    /// If the headroom is used up, spills the values that the transaction has read, and evicts pages. Every
+    /// If the headroom is used up, releases the keys and values that the transaction has read, and evicts pages. Every
     /// [`FoundKey`](super::FoundKey) becomes invalid.
     #[inline]
     pub fn make_room(&mut self) {
@@ -36,6 +36,7 @@ impl Tx<'_> {
     fn release_memory(&mut self) {
         let batch_bytes = self.keyspace.headroom.batch_bytes();
         self.last = None;
+        self.evict_loaded_keys();
         if batch_bytes <= self.read_bytes() {
             self.spill_read_values();
         }

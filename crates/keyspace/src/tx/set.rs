@@ -26,7 +26,7 @@ impl Tx<'_> {
     /// The sets at several keys at once. Each key must have been looked up with [`Tx::set`] in this transaction.
     pub fn sets<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> Vec<Option<&Set>> {
         let set_at = |key| {
-            self.peek(key).map(|found| match self.entry(found).stored() {
+            self.peek_resident(key).map(|found| match self.entry(found).stored() {
                 Stored::Boxed(Value::Set(set)) => set,
                 _ => unreachable!("the key was looked up before"),
             })

@@ -32,13 +32,16 @@ impl<'a> Tx<'a> {
     ///
     /// # Cost
     /// One look-up; no value is needed.
-    pub fn key_state(&self, key: &[u8]) -> KeyState {
+    pub fn key_state(&mut self, key: &[u8]) -> KeyState {
         KeyState(self.peek(key).map(|found| (found.db, self.entry(found).version())))
     }
 
-    /// Requests a fetch of the value of `key`, if it is spilled; see [`Tx::take_spilled`].
+    /// Requests a fetch of `key` if it is cold, or of its value if that is spilled; see [`Tx::take_spilled`].
     pub fn fetch_ahead(&mut self, key: &[u8]) {
-        if let Some(found @ FoundKey { is_spilled: true, .. }) = self.peek(key).filter(|_| !self.reads_in_place) {
+        self.load_ahead(key);
+        if let Some(found @ FoundKey { is_spilled: true, .. }) =
+            self.peek_resident(key).filter(|_| !self.reads_in_place)
+        {
             let wanted = self.spilled_at(found);
             self.rare().missing.push(wanted);
         }

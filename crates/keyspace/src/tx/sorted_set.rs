@@ -25,7 +25,7 @@ impl Tx<'_> {
 
     /// The sorted set at `key`, after [`Tx::sorted_set`] found it in this transaction. Several can be borrowed at once.
     pub fn sorted_set_loaded(&self, key: &[u8]) -> Option<&SortedSet> {
-        match self.entry(self.peek(key)?).stored() {
+        match self.entry(self.peek_resident(key)?).stored() {
             Stored::Boxed(Value::SortedSet(set)) => Some(set),
             _ => None,
         }

@@ -50,7 +50,7 @@ impl Tx<'_> {
 
     fn ensure_looked_at(&self, key: &[u8]) {
         debug_assert!(
-            self.peek(key).is_none_or(|found| found.kind == Kind::Stream && !found.is_spilled),
+            self.peek_resident(key).is_none_or(|found| found.kind == Kind::Stream && !found.is_spilled),
             "a stream is looked at before it is changed"
         );
     }

@@ -115,7 +115,7 @@ impl Tx<'_> {
 
     /// The length of the string at `key`, if it is paged. Counts no access.
     pub fn paged_length(&self, key: &[u8]) -> Option<usize> {
-        self.paged_string(self.peek(key)?).map(PagedBytes::length)
+        self.paged_string(self.peek_resident(key)?).map(PagedBytes::length)
     }
 
     /// Copies a string if it is paged, and returns whether it is.
@@ -198,11 +198,14 @@ impl Tx<'_> {
             return self.put_large(key, value, expires);
         }
         let part = self.part_of(key);
+        let db = self.parts[part].guard.physical(self.db);
+        if !self.load(part, db, key) {
+            return;
+        }
         if self.interests.wants_events() {
             self.report_implied(part, key);
         }
         let stamp = self.stamp_of(part, key);
-        let db = self.parts[part].guard.physical(self.db);
         let changed = &mut self.parts[part];
         changed.begin_effect(self.spare);
         let Part { guard, effects, effect_count, single_put, has_puts, .. } = changed;
@@ -229,13 +232,16 @@ impl Tx<'_> {
         let shared = source.and_then(|source| SharedBytes::within(source, value));
         let shared = shared.unwrap_or_else(|| SharedBytes::from(value.to_vec()));
         let part = self.part_of(key);
+        let db = self.parts[part].guard.physical(self.db);
+        if !self.load(part, db, key) {
+            return;
+        }
         if self.interests.wants_events() {
             self.report_implied(part, key);
         }
         let stamp = self.stamp_of(part, key);
-        let db = self.parts[part].guard.physical(self.db);
         let follows =
-            self.interests.follows_annotations() && !self.parts[part].guard.index(annotations_db(db)).is_empty();
+            self.interests.follows_annotations() && 0 < self.parts[part].guard.entry_count(annotations_db(db));
         let changed = &mut self.parts[part];
         changed.begin_effect(self.spare);
         let Part { guard, effects, effect_count, single_put, has_puts, detached, .. } = changed;

@@ -4,7 +4,6 @@
 use super::Tx;
 use crate::databases::LIBRARY_DB;
 use crate::effect::Effect;
-use crate::partition::has_expired;
 use crate::waiting::{Ready, Waiter, WakeWhen};
 use crate::watching::Witness;
 use base::{DbId, Reader};
@@ -28,7 +27,7 @@ impl Tx<'_> {
 
     /// A witness for `key` in the selected database, which must be absent or expired.
     pub fn witness(&mut self, key: &[u8]) -> Witness {
-        debug_assert!(self.peek(key).is_none(), "versions tell of a key that is there");
+        debug_assert!(self.peek_resident(key).is_none(), "versions tell of a key that is there");
         let part = self.part_of(key);
         self.parts[part].guard.waiting.watching.witness(self.db, key)
     }
@@ -72,15 +71,14 @@ impl Tx<'_> {
             self.parts[part].guard.waiting.free_all_jobs(db, &key);
             self.signal_waited(part, db, &key);
         }
-        let guard = &self.parts[part].guard;
-        let physical = guard.physical(db);
-        let is_there = |key: &&[u8]| {
-            let place = guard.find(physical, key);
-            place.is_some_and(|place| !has_expired(guard.index(physical).entry(place).expires(), self.expiry_cutoff))
-        };
-        let there: Vec<Vec<u8>> = guard.waiting.watching.keys(db).filter(is_there).map(<[u8]>::to_vec).collect();
-        for key in there {
-            self.signal_watched(part, db, &key);
+        let physical = self.parts[part].guard.physical(db);
+        let watched: Vec<Vec<u8>> = self.parts[part].guard.waiting.watching.keys(db).map(<[u8]>::to_vec).collect();
+        for key in watched {
+            // A key that cannot be read may exist.
+            let is_unknown = self.parts[part].guard.load(physical, &key, env::ReadMode::Wait).is_err();
+            if is_unknown || self.resident_at(part, physical, &key).is_some() {
+                self.signal_watched(part, db, &key);
+            }
         }
     }
 

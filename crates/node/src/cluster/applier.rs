@@ -16,7 +16,7 @@ use crate::pool::{Next, next_tick_ns};
 use journal::{BoxError, Position, ReadMode, Record};
 use keyspace::fetch::{self, ReadError};
 use keyspace::read_ahead::ReadAhead;
-use keyspace::replay::{Order, finish_restart, replay_record};
+use keyspace::replay::{Order, ReplayError, finish_restart, replay_record};
 use keyspace::{Garbage, Spilled};
 use replication::{Entry, Event};
 use std::sync::atomic::Ordering;
@@ -121,7 +121,7 @@ impl Applier<'_> {
         if !is_fresh || node.keyspace.is_partial() {
             node.follow_pages_feature();
             retry_during_fault(node, journal::Error::is_temporary, || {
-                open::reload_checkpoints(&node.disk, &node.keyspace).map_err(unloadable)
+                open::reload_checkpoints(&node.disk, &node.keyspace, &node.memory_limit()).map_err(unloadable)
             })?;
         }
         self.start = node.checkpoints_start();
@@ -152,7 +152,7 @@ impl Applier<'_> {
 
     /// The leader has read the pages for many clients at once. A follower that read them one by one would fall behind.
     fn read_ahead(&self, entry: &Entry) {
-        if self.node.has_resident_pages() {
+        if self.node.has_resident_pages() || self.node.keyspace.has_cold_keys() {
             let mut reads = ReadAhead::new(&self.node.keyspace);
             // Applying the entry meets the same error.
             let _ = entry.each_record(&self.node.journal, self.start, &mut |_, record| {
@@ -196,7 +196,12 @@ impl Applier<'_> {
                 }
             })
         };
-        replay_record(&node.keyspace, at, record, Order::Replicated, &mut fetch, &mut self.garbage)?;
+        let replayed = replay_record(&node.keyspace, at, record, Order::Replicated, &mut fetch, &mut self.garbage);
+        if let Err(ReplayError::Keys(error)) = &replayed {
+            cluster.invalidate_state();
+            self.damage = Some(error.to_string());
+        }
+        replayed?;
         // If this node becomes the leader, its time must not be behind the journal's.
         node.clock.raise(record.head.time);
         if !self.garbage.is_empty() {

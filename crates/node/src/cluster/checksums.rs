@@ -1,6 +1,6 @@
 //! Computes the checksums of a range of keys while commands run, for the comparison of replicas.
 //!
-//! Invariants: a partition is locked only for a bounded amount of work, and not while the disk is read. A spilled
+//! Invariants: a partition is locked only for a bounded amount of work, and not while a value is read. A spilled
 //! value stays spilled, and no key's access clock moves. Pages are read ahead of each step, and evicted as usual.
 
 use super::Cluster;
@@ -43,7 +43,7 @@ impl Node {
         bytes_max: usize,
     ) -> Result<RangeChecksums, ReadError> {
         let partition = self.keyspace.lock(id);
-        let ((listed, end), listed_at) = (partition.list_checksums(range, count_max, bytes_max), partition.version());
+        let ((listed, end), listed_at) = (partition.list_checksums(range, count_max, bytes_max)?, partition.version());
         MutexGuard::unlock_fair(partition);
         let mut keys = Vec::with_capacity(listed.len());
         for listed in listed {
@@ -61,11 +61,17 @@ impl Node {
     /// # Errors
     /// A spilled value cannot be read.
     pub fn is_unchanged(&self, id: PartitionId, key: KeyChecksum) -> Result<bool, ReadError> {
-        let listed = self.keyspace.lock(id).find_checksum(key.id);
+        let listed = self.lock_with_id(id, key.id)?.find_checksum(key.id);
         match listed {
             Some(listed) if listed.key.version == key.version => Ok(self.with_value(id, listed)? == Some(key)),
             _ => Ok(false),
         }
+    }
+
+    /// Locks a partition, and loads a key if it is cold.
+    fn lock_with_id(&self, id: PartitionId, key: KeyId) -> Result<MutexGuard<'_, keyspace::Partition>, ReadError> {
+        let mut partition = self.keyspace.lock(id);
+        partition.load_by_hash(key.db, key.hash).map(|()| partition)
     }
 
     /// Completes the checksum of a listed key. Returns `None` if the key has changed.
@@ -78,7 +84,7 @@ impl Node {
     fn value_checksum(&self, id: PartitionId, key: KeyId, version: Version) -> Result<Option<u64>, ReadError> {
         let (mut checksum, mut has_fetched) = (ValueChecksum::default(), false);
         loop {
-            let partition = self.keyspace.lock(id);
+            let partition = self.lock_with_id(id, key)?;
             let Some(entry) = partition.find_by_id(key).filter(|entry| entry.version() == version) else {
                 return Ok(None);
             };

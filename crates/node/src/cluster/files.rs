@@ -115,11 +115,8 @@ impl Node {
         let mut files = Vec::new();
         for id in self.keyspace.ids() {
             files.extend(self.copied(checkpoint_path(id), None)?);
-            files.extend(self.pin_key_files(id).into_iter().map(|(path, bytes, file)| CopiedFile {
-                path,
-                bytes,
-                file,
-            }));
+            let key_files = self.key_files_of(id).into_iter();
+            files.extend(key_files.map(|file| CopiedFile { path: file.path(), bytes: file.listed.bytes, file }));
         }
         files.extend(self.copied(MEMBERS_PATH.to_owned(), None)?);
         // After `MEMBERS`, so that it has the features of all changes up to there.

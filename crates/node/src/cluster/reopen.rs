@@ -78,8 +78,8 @@ impl Node {
         replace: &dyn Fn() -> io::Result<()>,
     ) -> Result<Data, OpenError> {
         replace().map_err(|error| open::io_error("replace", journal::JOURNAL_DIR, error))?;
-        let loading = Loading { memory: self.memory_limit(), selection: None };
-        let data = open::read_data(&self.disk, &self.manifest, loading, &(), |start, replay| {
+        let loading = Loading { memory: self.memory_limit(), pieces: self.checkpoints.pieces, selection: None };
+        let data = open::read_data(&self.disk, self.key_store(), &self.manifest, loading, &(), |start, replay| {
             Ok((Arc::clone(&self.journal), journal.recover(start, replay)?))
         })?;
         if let Some(member) = data.member.as_ref().filter(|member| !self.features.is_enabled(member.features)) {

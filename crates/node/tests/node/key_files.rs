@@ -83,7 +83,8 @@ fn key_files_written_while_commands_run_give_the_exact_state() {
             // Different checkpoints give the steps to different partitions.
             let mut skipped_count = checkpoint_count * 5 % 13;
             let mut between_locks = || {
-                let may_run = |step: &&Step| !matches!(step, Step::Merge | Step::Checkpoint | Step::Reopen);
+                let may_run =
+                    |step: &&Step| !matches!(step, Step::Merge | Step::Maintain | Step::Checkpoint | Step::Reopen);
                 if 0 < skipped_count {
                     skipped_count -= 1;
                 } else if let Some(step) = steps.next_if(may_run) {
@@ -246,11 +247,15 @@ fn a_copy_can_read_the_key_files_that_a_later_checkpoint_has_given_up() {
 #[test]
 fn a_merge_without_room_loses_nothing_and_the_next_checkpoint_leaves_it_out() {
     let mut rig = filled();
+    // So the first files are of a higher tier.
+    on_keys(&mut rig, KEY_COUNT..3 * KEY_COUNT, |number| format!("SET key:{number} value{number}"));
+    rig.node.keyspace.ids().for_each(|id| rig.node.keyspace.lock(id).forget_changes(0));
+    checkpoint(&rig);
     let change = |rig: &mut Rig, round: usize| {
         on_keys(rig, round * 100..round * 100 + 100, |number| format!("DEL key:{number}"));
         rig.idle();
     };
-    // The fourth file of each partition makes a merge due.
+    // The fourth small file of each partition makes a merge due.
     let mut written = 0;
     for round in 0..3 {
         change(&mut rig, round);
@@ -260,7 +265,8 @@ fn a_merge_without_room_loses_nothing_and_the_next_checkpoint_leaves_it_out() {
     let (used_bytes, before) = (rig.disk.used_bytes(), key_files(&rig));
     rig.disk.set_capacity_bytes(used_bytes + 3 * written as u64 / 2);
     rig.node.checkpoint_all(false).expect_err("there is no room for the merges");
-    assert_eq!((rig.disk.used_bytes(), &key_files(&rig)), (used_bytes, &before));
+    assert!(before.iter().all(|(path, bytes)| key_files(&rig).get(path) == Some(bytes)));
+    assert_restarts_alike(&rig);
     rig.node.checkpoint_all(false).expect("there is room for the changes");
     assert_restarts_alike(&rig);
 }

@@ -11,6 +11,7 @@
 //! | [`reopened`] | a reopened node has the state it was closed with, by checkpoints or by journal alone |
 //! | [`fatal`]    | a failed sync, or damage in the middle of a batch, stops the node, and is reported   |
 //! | [`inspected`] | `check` names what opening refuses, and opening accepts what `repair` leaves        |
+//! | [`cold_keys`] | keys beyond the limit return, expire and survive restarts                            |
 //! | [`key_files`] | a checkpoint writes only changes, and damage in it revives nothing                  |
 //! | [`memory`]   | the limit evicts no more than the excess, and overlooks no value                     |
 //! | [`merged`]   | a segment that cannot be read does not stop others from being merged                 |
@@ -28,6 +29,7 @@
 
 mod asked;
 mod blobs;
+mod cold_keys;
 mod crash;
 mod damage;
 mod fatal;

@@ -357,8 +357,9 @@ fn an_unreadable_page_stops_neither_the_expiry_timer_nor_a_comparison() {
 }
 
 #[test]
-fn writes_are_refused_while_the_keys_alone_need_too_much() {
+fn writes_are_refused_while_keys_that_cannot_leave_memory_need_too_much() {
     let mut rig = upgraded();
+    rig.node.set_cold_key_count_min(usize::MAX);
     (0..COUNT).for_each(|number| drop(rig.connection.line(&line("SET N V", number))));
     let limit = MemoryLimit { refusal_bytes: LIMIT_BYTES * 3 / 2, ..spill_at(LIMIT_BYTES) };
     rig.node.set_memory_limit(limit);

@@ -201,6 +201,10 @@ pub enum Step {
     Spill,
     /// The same, and collections are paged. The conversion of a large one only begins.
     Page,
+    /// All keys leave memory, if the node has key files.
+    Evict,
+    /// The housekeeper merges and removes key files, and loads the cold keys.
+    Maintain,
     /// The node enables all features.
     Upgrade,
     /// A segment is merged, if one is worth it.
@@ -233,6 +237,8 @@ impl std::fmt::Debug for Step {
             Step::Expire => f.write_str("\n# expire"),
             Step::Spill => f.write_str("\n# spill"),
             Step::Page => f.write_str("\n# page"),
+            Step::Evict => f.write_str("\n# evict"),
+            Step::Maintain => f.write_str("\n# maintain"),
             Step::Upgrade => f.write_str("\n# upgrade"),
             Step::Merge => f.write_str("\n# merge"),
             Step::Checkpoint => f.write_str("\n# checkpoint"),
@@ -304,6 +310,8 @@ pub fn with_key_files(count_max: usize) -> impl Strategy<Value = Vec<Step>> {
         1 => Just(Step::Expire),
         2 => Just(Step::Spill),
         2 => Just(Step::Page),
+        8 => Just(Step::Evict),
+        2 => Just(Step::Maintain),
         4 => Just(Step::Merge),
         10 => Just(Step::Checkpoint),
         2 => Just(Step::Reopen),
@@ -340,6 +348,7 @@ pub fn churn(count_max: usize) -> impl Strategy<Value = Vec<Step>> {
         2 => command(&["DEL one", "DEL one_hash", "APPEND kept value"]),
         4 => Just(Step::Spill),
         2 => Just(Step::Page),
+        3 => Just(Step::Evict),
         6 => Just(Step::Merge),
         3 => Just(Step::Checkpoint),
         2 => Just(Step::Sync),
@@ -399,6 +408,8 @@ pub fn take(rig: &mut Rig, step: &Step) -> Option<Position> {
         Step::Expire => drop(rig.node.expire_turn()),
         Step::Spill => rig.spill(),
         Step::Page => rig.page(),
+        Step::Evict => rig.node.evict_all_keys().expect("the disk takes key files"),
+        Step::Maintain => rig.node.maintain_key_files(),
         Step::Upgrade => rig.node.upgrade_at_start().expect("the disk takes the manifest"),
         Step::Merge => {
             rig.node.merge_turn(true);

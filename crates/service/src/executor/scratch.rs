@@ -29,7 +29,7 @@ pub(super) fn copy_keys(call: &mut Call<'_>, keys: &[&[u8]], earlier_bytes: u64)
     }
     // This node may not know yet that the cluster is upgraded.
     let bytes_max = call.host.copy_bytes_max().unwrap_or(u64::MAX);
-    let bytes = measure_copies(&call.tx, keys.iter().copied(), earlier_bytes, bytes_max)?;
+    let bytes = measure_copies(&mut call.tx, keys.iter().copied(), earlier_bytes, bytes_max)?;
     let (mut names, mut copies, mut out) = (Vec::new(), Vec::new(), Vec::new());
     call.tx.read_in_place();
     for key in keys {

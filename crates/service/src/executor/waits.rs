@@ -97,7 +97,10 @@ impl Executor {
     /// Whether [`Executor::wait_for_admission`] must be called.
     #[inline]
     pub(super) fn may_have_to_wait(&self) -> bool {
-        self.server.clients.is_pausing() || self.server.node.throttles_writes() || self.server.node.must_forward()
+        self.server.clients.is_pausing()
+            || self.server.node.throttles_writes()
+            || self.server.node.must_forward()
+            || node::cold_keys::are_forced()
     }
 
     /// Waits while this node does not lead, while CLIENT PAUSE holds the command back, and briefly while memory is far
@@ -117,6 +120,10 @@ impl Executor {
             if !may_run && let Some(error) = self.wait_for_leader(resolved, args, transport).await? {
                 return Ok(Some(error));
             }
+        }
+        if node::cold_keys::are_forced() {
+            // On a full disk, the keys stay.
+            _ = self.server.node.evict_all_keys();
         }
         let flags = self.session.flags_of(resolved.spec);
         if self.server.clients.is_pausing() && !self.ignores_pause && !resolved.spec.flags.has(Flags::UNPAUSED) {

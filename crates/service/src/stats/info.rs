@@ -217,6 +217,8 @@ fn memory(ctx: &InfoContext<'_>, out: &mut String) {
         "larder_maxmemory": effective_limit_bytes,
         "larder_spill_threshold": crate::live_settings::memory_limit(&ctx.host.settings).spill_bytes(),
         "larder_used_memory_with_spilled": nodes.iter().map(|node| node.data_bytes()).sum::<u64>(),
+        "larder_cold_keys": nodes.iter().map(|node| node.keyspace.accounted().cold_count).sum::<usize>(),
+        "larder_key_filter_memory": nodes.iter().map(|node| node.keyspace.accounted().summary_bytes).sum::<usize>(),
         "allocator_frag_ratio": format!("{:.2}", memory.process_ratio()),
         "allocator_frag_bytes": process_bytes as i64 - used_bytes as i64,
         "allocator_rss_ratio": "1.00",

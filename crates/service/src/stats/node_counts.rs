@@ -13,7 +13,7 @@ pub struct NodeCounts {
     pub expired_fields: u64,
     /// Keys evicted.
     pub evicted: u64,
-    /// Values spilled.
+    /// Values spilled, alone or with their keys.
     pub spilled: u64,
     /// Spilled values read back.
     pub fetched: u64,
@@ -22,13 +22,13 @@ pub struct NodeCounts {
 impl NodeCounts {
     /// The counters since the start.
     pub(crate) fn of(node: &Node, figures: &KeyspaceStats) -> NodeCounts {
-        let counters = &node.counters;
+        let (counters, keys) = (&node.counters, &node.key_store().counters);
         NodeCounts {
             expired_keys: figures.expired.key_count,
             expired_fields: figures.expired.field_count,
             evicted: counters.evicted.load(Ordering::Relaxed),
-            spilled: counters.spilled.load(Ordering::Relaxed),
-            fetched: counters.fetched.load(Ordering::Relaxed),
+            spilled: counters.spilled.load(Ordering::Relaxed) + keys.evicted.load(Ordering::Relaxed),
+            fetched: counters.fetched.load(Ordering::Relaxed) + keys.loaded.load(Ordering::Relaxed),
         }
     }
 }

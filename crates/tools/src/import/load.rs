@@ -165,7 +165,9 @@ impl<'l> Loader<'l> {
 
     fn too_little_memory(&self) -> Failure {
         let limit = format_bytes(self.node.memory_limit().bytes_max);
-        Failure::Refused(format!("--maxmemory {limit} is too small: keys stay in memory, and the keys alone exceed it"))
+        Failure::Refused(format!(
+            "--maxmemory {limit} is too small for what must stay in memory, such as the directories of large collections"
+        ))
     }
 
     fn not_imported(&mut self, key: &[u8], why: &str) {
@@ -528,7 +530,11 @@ impl Visitor for Loader<'_> {
 
     fn command(&mut self, args: Args<'_>) -> Result<(), Failure> {
         if let Some(slots) = slots::emptied(&args) {
-            return slots::keys_in(self.node, self.session.db, &slots).iter().try_for_each(|key| self.remove(key));
+            let keys = slots::keys_in(self.node, self.session.db, &slots);
+            return keys
+                .map_err(|error| Failure::Refused(error.to_string()))?
+                .iter()
+                .try_for_each(|key| self.remove(key));
         }
         match translated(&args) {
             Some(commands) => (0..commands.count()).try_for_each(|at| self.recorded(commands.args(at))),

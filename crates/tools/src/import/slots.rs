@@ -29,16 +29,23 @@ pub(super) fn emptied(args: &Args<'_>) -> Option<Vec<RangeInclusive<u64>>> {
 ///
 /// # Cost
 /// Looks at each key of the database.
-pub(super) fn keys_in(node: &Node, db: DbId, slots: &[RangeInclusive<u64>]) -> Vec<Vec<u8>> {
+///
+/// # Errors
+/// A key file cannot be read.
+pub(super) fn keys_in(
+    node: &Node,
+    db: DbId,
+    slots: &[RangeInclusive<u64>],
+) -> Result<Vec<Vec<u8>>, keyspace::fetch::ReadError> {
     let mut keys = Vec::new();
     for id in node.keyspace.ids() {
         let partition = node.keyspace.lock(id);
-        partition.index(partition.physical(db)).each(|entry| {
+        partition.each_entry(partition.physical(db), |entry| {
             let slot = u64::from(slot_of(entry.key()));
             if slots.iter().any(|range| range.contains(&slot)) {
                 keys.push(entry.key().to_vec());
             }
-        });
+        })?;
     }
-    keys
+    Ok(keys)
 }

@@ -15,13 +15,15 @@ use engine::run::{Engine, Moment, Ran, Resolved, Retry, Scratch, resolve, run};
 use engine::slices::{Begun, Slice};
 use engine::waiting;
 use engine::{Flow, Host, Session};
-use env::Clock;
+use env::{Clock, Disk};
 use journal::{Journal, Options, Position, ReadMode, Record, RecordHead, SEGMENT_BYTES_MIN, SyncMode};
 use keyspace::access::AccessClock;
 use keyspace::databases::annotations_db;
 use keyspace::events::Interests;
 use keyspace::headroom::Formats;
+use keyspace::key_file::{self, Eviction, KeyStore};
 use keyspace::pages::PageWriter;
+use keyspace::pieces::PieceLimits;
 use keyspace::replay::{Order, finish_restart, replay_record};
 use keyspace::{Begin, Keyspace, Partition, Tx, fetch};
 use sim::{Fault, SimClock, SimDisk};
@@ -54,6 +56,10 @@ pub struct Node {
     pub between_slices: Option<Meanwhile>,
     /// How replies went that were written in slices.
     pub sliced: Sliced,
+    /// Whether all keys leave memory before each command.
+    pub evicts_keys: bool,
+    /// The replies so far, once somebody wants them.
+    pub replies: Option<Vec<Vec<u8>>>,
     scratch: Scratch,
     /// Large arguments are lent to the keys they are put at, and large strings kept apart from replies.
     shares: bool,
@@ -131,6 +137,8 @@ impl Node {
             fetching: Fetching::Every,
             between_slices: None,
             sliced: Sliced::default(),
+            evicts_keys: false,
+            replies: None,
             scratch: Scratch::default(),
             shares: false,
         }
@@ -176,8 +184,19 @@ impl Node {
         read_count: usize,
     ) -> Option<Answer> {
         self.page_all(usize::MAX);
+        self.call_unreadable(session, args, read_count)
+    }
+
+    fn call_unreadable<A: AsRef<[u8]>>(
+        &mut self,
+        session: &mut Session,
+        args: &[A],
+        read_count: usize,
+    ) -> Option<Answer> {
         let before = self.dump();
-        self.page_all(usize::MAX);
+        if self.keyspace.key_store().is_none() {
+            self.page_all(usize::MAX);
+        }
         self.journal.write_through(self.journal.tail()).expect("the simulated disk takes it");
         self.disk.fail_reads_after(read_count);
         let words: Vec<_> = args.iter().map(|word| word.as_ref().escape_ascii().to_string()).collect();
@@ -214,8 +233,15 @@ impl Node {
     fn run(&mut self, session: &mut Session, args: Args<'_>) -> Answer {
         self.keyspace.set_keeps_expired(self.host.setting("import-mode").is_some_and(|mode| mode == "yes"));
         self.keyspace.report_changes(self.host.log.tracking.totals().client_count > 0);
+        if self.evicts_keys {
+            self.evict_all();
+        }
         match resolve(table(), &args) {
-            Ok(resolved) => self.run_resolved(session, resolved, args),
+            Ok(resolved) => {
+                let answer = self.run_resolved(session, resolved, args);
+                self.replies.iter_mut().for_each(|replies| replies.push(answer.reply.clone()));
+                answer
+            }
             Err(error) => {
                 session.refused();
                 Answer { reply: format!("-{}\r\n", error.reply()).into_bytes(), flow: Flow::Done }
@@ -340,10 +366,12 @@ impl Node {
     }
 
     fn fetch(&self, wanted: &keyspace::Spilled) -> Result<(), fetch::ReadError> {
+        if wanted.is_key() {
+            return Ok(self.keyspace.lock(wanted.partition).load_for_retry(wanted.db, &wanted.key, ReadMode::Wait)?);
+        }
         let image = fetch::read(&self.journal, wanted, ReadMode::Wait)?.expect("a waiting read does not give up");
         let mut partition = self.keyspace.lock(wanted.partition);
-        partition.make_resident(wanted, image).expect("an image");
-        Ok(())
+        partition.make_resident(wanted, image)
     }
 
     /// Wants to hear of the events that `letters` stand for.
@@ -362,6 +390,7 @@ impl Node {
             let begin = Begin { db: DbId(0), now, clock, no_touch: false };
             let mut spare = Vec::new();
             let mut tx = Tx::begin(&self.keyspace, &self.journal, &[id], begin, &mut spare);
+            while tx.load_due() {}
             tx.remove_expired(ENDED_KEYS_MAX, 1 << 20);
             self.scratch.ready.extend(tx.commit(&mut self.scratch.garbage).ready);
         }
@@ -373,6 +402,48 @@ impl Node {
         for id in self.keyspace.ids() {
             spill_partition(&mut self.keyspace.lock(id));
         }
+    }
+
+    /// Moves every key that can leave memory into key files, and does the merges that are due.
+    pub fn evict_all(&self) {
+        if self.keyspace.key_store().is_none() {
+            let store = KeyStore::new(Arc::new(self.disk.clone()), self.keyspace.partition_count(), 1);
+            self.disk.create_dir(key_file::DIR).expect("the simulated disk takes it");
+            store.enable();
+            self.keyspace.set_key_store(store);
+            self.keyspace.ids().for_each(|id| self.keyspace.lock(id).attach_journal(&self.journal));
+        }
+        let Moment { now, clock, .. } = self.moment();
+        let eviction = Eviction { key_count_min: 0, pieces: PieceLimits::STANDARD, clock, now, must_stop: &|| false };
+        self.keyspace.evict_all_keys(&eviction).expect("the simulated disk takes it");
+        for id in self.keyspace.ids() {
+            for db in (0..3).flat_map(|db| [db, annotations_db(db)]) {
+                self.keyspace.merge_key_files(id, db, &|| false).expect("the simulated disk takes it");
+            }
+        }
+    }
+
+    /// Loads all cold keys.
+    pub fn load_all(&self) {
+        for (id, db) in self.keyspace.ids().flat_map(|id| (0..keyspace::PHYSICAL_DB_COUNT).map(move |db| (id, db))) {
+            let mut cursor = 0;
+            while let next @ 1.. = self.keyspace.load_keys(id, db, cursor).expect("the files are intact") {
+                cursor = next;
+            }
+            assert!(!self.keyspace.lock(id).has_cold_keys(db));
+        }
+    }
+
+    /// Evicts all keys, and runs a command for which only `read_count` blocks can be read. Returns `None` if it fails for that reason,
+    /// after checking that it has changed nothing.
+    pub fn call_cold_and_damaged<A: AsRef<[u8]>>(
+        &mut self,
+        session: &mut Session,
+        args: &[A],
+        read_count: usize,
+    ) -> Option<Answer> {
+        self.evict_all();
+        self.call_unreadable(session, args, read_count)
     }
 
     /// Does up to `step_count` steps of converting each collection into tiny pages, and evicts the pages.

@@ -132,7 +132,7 @@ impl<'n> Peers<'n> {
         retry_while_changed(|_| {
             let home = Home(wanted.position.pack());
             let (version, kind) = {
-                let partition = node.keyspace.lock(wanted.partition);
+                let partition = node.lock_with_key(&wanted)?;
                 let entry = partition.find(wanted.db, &wanted.key).map(|place| partition.index(wanted.db).entry(place));
                 let Some(entry) = entry.filter(|entry| entry.home() == home) else { return Ok(()) };
                 (entry.version(), entry.kind())
@@ -141,7 +141,7 @@ impl<'n> Peers<'n> {
             wanted.version = version;
             let body = self.copy_value(&wanted)?;
             let image = Image { db: wanted.db, key: &wanted.key, version, kind, image: &body };
-            let mut partition = node.keyspace.lock(wanted.partition);
+            let mut partition = node.lock_with_key(&wanted)?;
             if !partition.is_still_at(&wanted) {
                 return Err(NoCopy::Changed);
             }

@@ -92,7 +92,7 @@ impl Node {
         }
         let mut partition = Partition::new(part.partition);
         partition.loaded_dbs = 1 << part.db;
-        if !matches!(load_checkpoint_into(&*self.disk, &mut partition), Ok(Some(_))) {
+        if !matches!(load_checkpoint_into(&self.disk, &mut partition), Ok(Some(_))) {
             return live;
         }
         partition.attach_journal(&self.journal);
@@ -114,7 +114,8 @@ impl Node {
 
     /// `is_valid` is called under the lock, and says whether the partition's keys agree with their versions.
     fn copy_from(&self, lock: Lock<'_, '_>, part: &Part, is_valid: &dyn Fn() -> bool) -> Result<Copied, NoCopy> {
-        let partition = if part.page.is_some() { self.page_fully(lock, part)? } else { lock() };
+        let mut partition = if part.page.is_some() { self.page_fully(lock, part)? } else { lock() };
+        partition.load(part.db, &part.key, ReadMode::Wait).map_err(|_| NoCopy::Damaged)?;
         if !is_valid() {
             return Err(NoCopy::Changed);
         }
@@ -154,6 +155,7 @@ impl Node {
             if is_over || self.is_stopping() {
                 return Err(NoCopy::Changed);
             }
+            partition.load(part.db, &part.key, ReadMode::Wait).map_err(|_| NoCopy::Damaged)?;
             if let Some(wanted) = spilled(&partition, part) {
                 partition.make_resident(&wanted, self.read_copy(&wanted)?).map_err(|_| NoCopy::Damaged)?;
             }

@@ -1,0 +1,199 @@
+//! Moves keys out of memory, and back.
+//!
+//! A key that the files have as it is leaves memory without a write. A hand passes over each table, and evicts the half of these that
+//! has been idle longer. If it finds mostly changed keys, they are written as a new file first.
+//!
+//! Deliberately not here: the memory limit.
+
+use super::{Merge, can_be_cold};
+use crate::access::AccessClock;
+use crate::databases::PHYSICAL_DB_COUNT;
+use crate::fetch::ReadError;
+use crate::keyspace::Keyspace;
+use crate::partition::{Partition, Pass};
+use crate::pieces::PieceLimits;
+use base::{PartitionId, TimeMs};
+use std::io;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// A database of a partition with so many files has them merged by the thread that writes the next one. That slows writers down.
+const FILE_COUNT_MAX: usize = 24;
+/// The keys that are loaded under one lock.
+const LOADED_PER_LOCK: usize = 512;
+
+/// What an eviction needs to know.
+#[derive(Clone, Copy)]
+pub struct Eviction<'e> {
+    /// A database of a partition gets its first cold keys when it has so many keys. Its changes are written when they can take 64
+    /// bytes for each of these.
+    pub key_count_min: usize,
+    /// Which values stay in memory, because a root must have them.
+    pub pieces: PieceLimits,
+    /// For the idle times.
+    pub clock: AccessClock,
+    /// For the records of large values.
+    pub now: TimeMs,
+    /// Whether the node is stopping.
+    pub must_stop: &'e dyn Fn() -> bool,
+}
+
+impl Partition {
+    /// The databases whose keys may leave memory.
+    fn evictable_dbs(&self, key_count_min: usize) -> impl Iterator<Item = u8> {
+        let is_worth = move |db: &u8| self.has_cold_keys(*db) || key_count_min <= self.index(*db).len();
+        (0..PHYSICAL_DB_COUNT).filter(|db| !self.index(*db).is_empty() && can_be_cold(*db)).filter(is_worth)
+    }
+
+    /// The number of these keys that are in memory, and their bytes.
+    pub fn evictable(&self, key_count_min: usize) -> (u64, u64) {
+        let indexes = self.evictable_dbs(key_count_min).map(|db| self.index(db));
+        indexes.fold((0, 0), |(count, bytes), index| {
+            (count + index.len() as u64, bytes + (index.value_bytes() + index.table_bytes()) as u64)
+        })
+    }
+}
+
+impl Keyspace {
+    /// Evicts keys of about `bytes`. Returns the bytes freed, and the error that has kept it from writing a file, if there was one.
+    pub fn evict_keys(&self, bytes: u64, eviction: &Eviction<'_>) -> (u64, Option<io::Error>) {
+        let ids: Vec<PartitionId> = self.held_ids().collect();
+        let (mut freed, mut fruitless_count, mut failure) = (0, 0, None);
+        while freed < bytes && fruitless_count < ids.len() && !(eviction.must_stop)() {
+            let id = ids[self.eviction_hand.fetch_add(1, Relaxed) % ids.len()];
+            let step = self.evict_some(id, eviction, failure.is_none()).unwrap_or_else(|error| {
+                failure = Some(error);
+                0
+            });
+            fruitless_count = if step == 0 { fruitless_count + 1 } else { 0 };
+            freed += step;
+        }
+        (freed, failure)
+    }
+
+    /// Evicts some keys of the largest database of a partition. Returns the bytes freed.
+    fn evict_some(&self, id: PartitionId, eviction: &Eviction<'_>, may_write: bool) -> io::Result<u64> {
+        let mut partition = self.lock(id);
+        let mut dbs: Vec<u8> = partition.evictable_dbs(eviction.key_count_min).collect();
+        dbs.sort_by_key(|db| std::cmp::Reverse(partition.index(*db).value_bytes()));
+        let before = partition.used_bytes();
+        for db in dbs {
+            let is_mostly_changed = partition.evict_idle_keys(db, &eviction.clock);
+            if is_mostly_changed && may_write && 64 * eviction.key_count_min <= partition.index(db).value_bytes() {
+                self.account_memory(&mut partition);
+                drop(partition);
+                self.write_changes(id, db, eviction)?;
+                partition = self.lock(id);
+                partition.evict_idle_keys(db, &eviction.clock);
+            }
+            if partition.used_bytes() < before {
+                break;
+            }
+        }
+        self.account_memory(&mut partition);
+        let (freed, garbage) = (before.saturating_sub(partition.used_bytes()), partition.take_garbage());
+        drop((partition, garbage));
+        Ok(freed as u64)
+    }
+
+    /// Evicts every key that can leave memory, in the partitions that are not locked. Tests call it between commands.
+    ///
+    /// # Errors
+    /// As [`Keyspace::write_changes`].
+    pub fn evict_all_keys(&self, eviction: &Eviction<'_>) -> io::Result<()> {
+        for id in self.held_ids() {
+            let dbs: Vec<u8> =
+                self.try_lock(id).map(|partition| partition.evictable_dbs(0).collect()).unwrap_or_default();
+            // A large value gets its home in the first pass, and so counts as changed once more.
+            for db in dbs.into_iter().flat_map(|db| [db; 2]) {
+                if !self.evict_unchanged(id, db) {
+                    self.write_changes(id, db, eviction)?;
+                    self.evict_unchanged(id, db);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether no key of the database is left in memory.
+    fn evict_unchanged(&self, id: PartitionId, db: u8) -> bool {
+        let mut partition = self.lock(id);
+        partition.resident_keys(db).iter().for_each(|key| partition.evict_key(db, key));
+        self.account_memory(&mut partition);
+        partition.index(db).is_empty()
+    }
+
+    /// Writes the changed keys of a database as a new key file, unless a pass runs in its partition.
+    ///
+    /// # Errors
+    /// The file cannot be written. The keys stay changed.
+    pub fn write_changes(&self, id: PartitionId, db: u8, eviction: &Eviction<'_>) -> io::Result<()> {
+        let Some(store) = self.key_store().filter(|store| store.is_enabled()) else { return Ok(()) };
+        let Some(turn) = store.try_lock_passes(id) else { return Ok(()) };
+        let Some(mut pass) = Pass::for_eviction(&mut self.lock(id), db, eviction.pieces, eviction.now) else {
+            return Ok(());
+        };
+        let written = loop {
+            let is_left = pass.step(&mut self.lock(id), None);
+            match pass.write(store, is_left) {
+                Ok(()) if is_left => {}
+                done => break done,
+            }
+        };
+        let mut partition = self.lock(id);
+        pass.end(&mut partition, written.is_ok());
+        let is_behind = partition.key_files(db).is_some_and(|files| FILE_COUNT_MAX <= files.len());
+        drop((partition, turn));
+        if is_behind {
+            // The node reports what keeps merges from succeeding.
+            _ = self.merge_key_files(id, db, eviction.must_stop);
+        }
+        written
+    }
+
+    /// Frees about `bytes` of the filters and indexes of key files, those of the oldest files first.
+    pub fn drop_summaries(&self, bytes: u64, random: u64) -> u64 {
+        let ids: Vec<PartitionId> = self.held_ids().collect();
+        let drop_in = |id: &PartitionId| {
+            let (mut partition, wanted, mut freed) = (self.lock(*id), bytes.div_ceil(ids.len() as u64) as usize, 0);
+            for file in (0..PHYSICAL_DB_COUNT).filter_map(|db| partition.key_files(db)).flat_map(|files| files.iter()) {
+                freed += file.drop_summaries(wanted.saturating_sub(freed), random);
+            }
+            self.account_memory(&mut partition);
+            freed as u64
+        };
+        ids.iter().map(drop_in).sum()
+    }
+
+    /// Loads some cold keys of a database, from `cursor` on. It reads them without the lock. Returns the next cursor; 0 is the end.
+    ///
+    /// # Errors
+    /// A file cannot be read.
+    pub fn load_keys(&self, id: PartitionId, db: u8, cursor: u64) -> Result<u64, ReadError> {
+        let (files, points) = {
+            let mut partition = self.lock(id);
+            while let count = partition.entry_count(db)
+                && partition.reserve(db, count, LOADED_PER_LOCK)
+            {
+                parking_lot::MutexGuard::bump(&mut partition);
+            }
+            let Some(files) = partition.key_files(db).filter(|_| partition.has_cold_keys(db)) else { return Ok(0) };
+            (files.clone(), partition.points_at(db, cursor, LOADED_PER_LOCK))
+        };
+        let (mut merge, mut bytes, mut ends) = (Merge::of_ranks(&files, points.ranks())?, Vec::new(), Vec::new());
+        while let Some(merged) = merge.next_entry()? {
+            bytes.extend_from_slice(merged.bytes);
+            ends.push((merged.hash, bytes.len()));
+        }
+        let (mut partition, mut start) = (self.lock(id), 0);
+        if !partition.key_files(db).is_some_and(|now| std::sync::Arc::ptr_eq(now, &files)) {
+            drop(partition);
+            return self.load_keys(id, db, cursor);
+        }
+        for (hash, end) in ends {
+            partition.admit(db, hash, &bytes[start..end]).map_err(|_| files[0].malformed(0))?;
+            start = end;
+        }
+        self.account_memory(&mut partition);
+        Ok(points.next_cursor())
+    }
+}

@@ -1,0 +1,238 @@
+//! What a root says about the key files of one database, and how a restart uses that.
+//!
+//! ```text
+//! list     seed:u64 fingerprint:u64 newest_version:varint totals count:varint file*
+//! totals   key_count:varint expiring_count:varint deadlines_ms:i128 fields_count:varint bytes:varint
+//!          count:varint (segment:varint live_bytes:varint)*
+//! file     id:u64 bytes:varint entry_count:varint index_offset:varint due:expires
+//! ```
+//! With the totals, a database can serve before any of its files is read. Small files are loaded at once.
+
+use super::blocks::{BLOCK_HEAD_BYTES, FileError, body_of, damaged, read_exactly, read_header};
+use super::{HeldFile, KeyFile, KeyStore, Listed, Merge, NEVER, can_be_cold};
+use crate::checkpoint::{self, Loaded};
+use crate::effect::{put_expires, read_expires};
+use crate::entry::{Entry, Stored};
+use crate::hasher::{Keyed, keyed};
+use crate::live::LiveBytes;
+use crate::partition::{Mark, Partition, home_bytes};
+use base::codec::put_varint;
+use base::number::format_i64;
+use base::{Reader, Truncated, Version};
+use env::ReadMode;
+use std::sync::Arc;
+
+/// A start loads a database of a partition at once if its files have at most this size, and if it fits.
+const PROMPT_BYTES_MAX: u64 = 1 << 20;
+/// The memory that a key takes beside its entry: in the table, and if it expires, among the deadlines.
+const SLOT_BYTES: u64 = 14;
+const DEADLINE_BYTES: u64 = 40;
+/// About the memory of a short key whose value is spilled.
+const ENTRY_BYTES_TYPICAL: u64 = 56;
+
+/// The sums over some entries. They do not depend on whether an entry is read from memory or from a file.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Totals {
+    /// The keys.
+    pub key_count: u64,
+    /// Those that expire, and the sum of their deadlines.
+    pub(crate) expiring_count: u64,
+    pub(crate) deadlines_ms: i128,
+    /// The hashes with fields that expire.
+    pub(crate) fields_count: u64,
+    /// About what their entries take with the images of their values.
+    pub(crate) bytes: u64,
+    pub(crate) live: LiveBytes,
+}
+
+fn weight_of(entry: &Entry) -> u64 {
+    let digit_count = if let Stored::Int(number) = entry.stored() { format_i64(number).len() } else { 0 };
+    (16 + 8 * usize::from(entry.expires().is_some()) + entry.text_bytes() + digit_count).next_multiple_of(8) as u64
+}
+
+impl Totals {
+    pub(crate) fn add(&mut self, entry: &Entry, has_fields: bool) {
+        self.key_count += 1;
+        if let Some(at) = entry.expires() {
+            self.expiring_count += 1;
+            self.deadlines_ms += i128::from(at.0);
+        }
+        self.fields_count += u64::from(has_fields);
+        self.bytes += weight_of(entry);
+        self.live.add(entry.home(), home_bytes(entry));
+    }
+
+    pub(crate) fn remove(&mut self, entry: &Entry, has_fields: bool) {
+        self.key_count -= 1;
+        if let Some(at) = entry.expires() {
+            self.expiring_count -= 1;
+            self.deadlines_ms -= i128::from(at.0);
+        }
+        self.fields_count -= u64::from(has_fields);
+        self.bytes -= weight_of(entry);
+        self.live.remove(entry.home(), home_bytes(entry));
+    }
+
+    pub(crate) fn add_all(&mut self, other: &Totals) {
+        self.key_count += other.key_count;
+        self.expiring_count += other.expiring_count;
+        self.deadlines_ms += other.deadlines_ms;
+        self.fields_count += other.fields_count;
+        self.bytes += other.bytes;
+        other.live.each(&mut |segment, bytes| self.live.add_to(segment, bytes));
+    }
+
+    /// About the memory that the keys take with their values.
+    pub(crate) fn data_bytes(&self) -> u64 {
+        self.bytes + self.key_count * SLOT_BYTES + (self.expiring_count + self.fields_count) * DEADLINE_BYTES
+    }
+
+    /// The same without the values that are in the journal, which a load leaves there.
+    pub(crate) fn loaded_bytes(&self) -> u64 {
+        let mut live_bytes = 0;
+        self.live.each(&mut |_, bytes| live_bytes += bytes);
+        self.data_bytes().saturating_sub(live_bytes).max(self.key_count * ENTRY_BYTES_TYPICAL)
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        put_varint(out, self.key_count);
+        put_varint(out, self.expiring_count);
+        out.extend_from_slice(&self.deadlines_ms.to_le_bytes());
+        let mut numbers = vec![self.fields_count, self.bytes, 0];
+        self.live.each(&mut |segment, bytes| numbers.extend([segment.into(), bytes]));
+        numbers[2] = (numbers.len() as u64 - 3) / 2;
+        numbers.into_iter().for_each(|number| put_varint(out, number));
+    }
+
+    fn decode(reader: &mut Reader<'_>) -> Result<Totals, Truncated> {
+        let (key_count, expiring_count) = (reader.varint()?, reader.varint()?);
+        let deadlines_ms = i128::from_le_bytes(reader.array()?);
+        let (fields_count, bytes, mut live) = (reader.varint()?, reader.varint()?, LiveBytes::default());
+        for _ in 0..reader.varint()? {
+            live.add_to(u32::try_from(reader.varint()?).map_err(|_| Truncated)?, reader.varint()?);
+        }
+        Ok(Totals { key_count, expiring_count, deadlines_ms, fields_count, bytes, live })
+    }
+}
+
+/// The key files of one database, as a root lists them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FileList {
+    pub(crate) db: u8,
+    /// The hash by which they are sorted.
+    seed: u64,
+    fingerprint: u64,
+    /// The highest version of an entry.
+    pub(crate) newest: Version,
+    /// Of the keys that they have.
+    pub totals: Totals,
+    /// Oldest first.
+    pub files: Vec<Listed>,
+}
+
+impl FileList {
+    pub(crate) fn new(db: u8, newest: Version, totals: Totals) -> FileList {
+        FileList { db, seed: keyed().seed, fingerprint: keyed().fingerprint(), newest, totals, files: Vec::new() }
+    }
+
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice([self.seed, self.fingerprint].map(u64::to_le_bytes).as_flattened());
+        put_varint(out, self.newest.0);
+        self.totals.encode(out);
+        put_varint(out, self.files.len() as u64);
+        for file in &self.files {
+            out.extend_from_slice(&file.id.to_le_bytes());
+            [file.bytes, file.entry_count, file.index_offset].into_iter().for_each(|number| put_varint(out, number));
+            put_expires(out, Some(file.due).filter(|due| *due != NEVER));
+        }
+    }
+
+    pub(crate) fn decode(db: u8, reader: &mut Reader<'_>) -> Result<FileList, Truncated> {
+        let (seed, fingerprint, newest) = (reader.u64()?, reader.u64()?, Version(reader.varint()?));
+        let (totals, count) = (Totals::decode(reader)?, reader.varint()?);
+        let read_file = |_| {
+            let (id, bytes, entry_count, index_offset) =
+                (reader.u64()?, reader.varint()?, reader.varint()?, reader.varint()?);
+            Ok(Listed { id, bytes, entry_count, index_offset, due: read_expires(reader)?.unwrap_or(NEVER) })
+        };
+        let files = (0..count).map(read_file).collect::<Result<_, Truncated>>()?;
+        if Version::MAX < newest {
+            Err(Truncated)
+        } else {
+            Ok(FileList { db, seed, fingerprint, newest, totals, files })
+        }
+    }
+}
+
+/// Checks that a file is the one that the root lists.
+fn identify(held: &HeldFile) -> Result<(), super::Cause> {
+    let file = held.open().map_err(super::Cause::Io)?;
+    if read_header(&*file)?.0 != held.listed.id {
+        return Err(damaged(0, "it belongs to another checkpoint"));
+    }
+    let bytes = file.size_bytes().map_err(super::Cause::Io)?;
+    if bytes != held.listed.bytes {
+        return Err(damaged(bytes, "the file does not end where it should"));
+    }
+    let offset = bytes - BLOCK_HEAD_BYTES as u64;
+    body_of(held.listed.id, offset, &read_exactly(&*file, offset, BLOCK_HEAD_BYTES, ReadMode::Wait)?).map(drop)
+}
+
+/// Gives `partition`, which has just been loaded from `root`, its key files. Returns all that the root lists.
+///
+/// The keys stay cold, unless they are few and fit in `room_bytes`. Files that another seed has sorted are loaded in any case.
+///
+/// # Errors
+/// A file is missing, damaged or of a later release. Discard `partition` then.
+pub fn load(
+    root: &mut Loaded,
+    store: &Arc<KeyStore>,
+    partition: &mut Partition,
+    mut room_bytes: u64,
+) -> Result<Vec<Arc<HeldFile>>, FileError> {
+    let (id, mut all) = (partition.id(), Vec::new());
+    for list in &root.lists {
+        let hold = |listed: &Listed| store.name(id, listed.id).hold(*listed, true);
+        let files: Vec<Arc<KeyFile>> = list.files.iter().map(hold).map(KeyFile::new).collect();
+        all.extend(files.iter().map(|file| Arc::clone(&file.held)));
+        if partition.loaded_dbs >> list.db & 1 == 0 || files.is_empty() {
+            continue;
+        }
+        files.iter().try_for_each(|file| identify(&file.held).map_err(|cause| file.held.failed(cause)))?;
+        let order = Keyed::new(list.seed);
+        if order.fingerprint() != list.fingerprint {
+            return Err(files[0].held.failed(damaged(0, "it was sorted on a processor with another byte order")));
+        }
+        let bytes: u64 = list.files.iter().map(|file| file.bytes).sum();
+        let fits = list.totals.loaded_bytes() < room_bytes;
+        let (is_searchable, is_prompt) = (list.seed == keyed().seed, bytes <= PROMPT_BYTES_MAX && fits);
+        let root_keys = partition.resident_keys(list.db);
+        let is_cold = is_searchable && can_be_cold(list.db) && !is_prompt;
+        if !is_cold {
+            room_bytes = room_bytes.saturating_sub(list.totals.loaded_bytes());
+            partition.reserve(list.db, list.totals.key_count as usize, usize::MAX);
+            root.entry_count += load_all(&order, &files, list.db, partition)?;
+            partition.pager.headroom().take((list.totals.key_count * ENTRY_BYTES_TYPICAL) as usize);
+        }
+        if is_searchable {
+            let cold = if is_cold { list.totals.clone() } else { Totals::default() };
+            partition.adopt_key_files(list, files.into(), Mark::of(&root.header), cold, &root_keys);
+        }
+    }
+    Ok(all)
+}
+
+/// Adds the entries of `files` to the index. Returns their number.
+fn load_all(order: &Keyed, files: &[Arc<KeyFile>], db: u8, partition: &mut Partition) -> Result<u64, FileError> {
+    let (mut merge, mut count) = (Merge::of_all(order, files)?, 0);
+    while let Some(merged) = merge.next_entry()? {
+        if let Some(entry) = merged.entry()? {
+            let payload = entry.payload().map_err(|_| merged.malformed())?;
+            let deadline = entry.fields.filter(|_| entry.meta.home.is_known());
+            checkpoint::restore(partition, db, entry.key, payload, &entry.meta, deadline);
+            count += 1;
+        }
+    }
+    files.iter().for_each(|file| file.release());
+    Ok(count)
+}

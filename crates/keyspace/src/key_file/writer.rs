@@ -1,0 +1,151 @@
+//! Writes a key file, in the format of `blocks.rs`. It does not sync it.
+
+use super::blocks::{BUFFER_BYTES, header, put_block};
+use super::filter::Filter;
+use super::store::Name;
+use super::{KeyFile, KeyStore, Listed, NEVER, rank_of};
+use crate::effect::put_expires;
+use base::codec::{put_bytes, put_varint};
+use base::{PartitionId, TimeMs};
+use env::File;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// A block ends with the entry that reaches this size.
+const BLOCK_BYTES: usize = 4 << 10;
+/// The blocks of a group. Its summary then takes about 8 KiB.
+const GROUP_BLOCKS_MAX: usize = 128;
+/// After a block that compression has shortened by less than an eighth, so many are stored as they are.
+const UNCOMPRESSED_BLOCKS: usize = 15;
+
+/// The first rank and the earliest deadline of a block or a group that is being written.
+#[derive(Clone, Copy)]
+struct Part {
+    rank: u64,
+    due: TimeMs,
+}
+
+impl Part {
+    fn put_due(self, out: &mut Vec<u8>) {
+        put_expires(out, Some(self.due).filter(|due| *due != NEVER));
+    }
+}
+
+pub(crate) struct Writer {
+    name: Name,
+    file: Arc<dyn File>,
+    /// `bytes` leaves out the buffer.
+    listed: Listed,
+    buffer: Vec<u8>,
+    block: Option<Part>,
+    body: Vec<u8>,
+    skipped_count: usize,
+    group: Option<(Part, u64)>,
+    /// The rows of the group's summary, their number, and the hashes of its keys.
+    rows: Vec<u8>,
+    row_count: usize,
+    hashes: Vec<u64>,
+    index: Vec<u8>,
+}
+
+impl Writer {
+    /// Creates a file.
+    pub fn create(store: &Arc<KeyStore>, partition: PartitionId) -> io::Result<Writer> {
+        let (name, file) = store.create(partition)?;
+        Ok(Writer {
+            buffer: header(name.id, crate::hasher::keyed().seed),
+            listed: Listed { id: name.id, bytes: 0, entry_count: 0, index_offset: 0, due: NEVER },
+            name,
+            file,
+            block: None,
+            body: Vec::new(),
+            skipped_count: 0,
+            group: None,
+            rows: Vec::new(),
+            row_count: 0,
+            hashes: Vec::new(),
+            index: Vec::new(),
+        })
+    }
+
+    /// Appends an entry or a marker, which must come after all earlier ones.
+    pub fn add(&mut self, hash: u64, entry: &[u8], due: TimeMs) -> io::Result<()> {
+        if BLOCK_BYTES <= self.body.len() && self.hashes.last() != Some(&hash) {
+            self.end_block();
+            if self.row_count == GROUP_BLOCKS_MAX {
+                self.end_group();
+            }
+            if BUFFER_BYTES <= self.buffer.len() {
+                self.flush()?;
+            }
+        }
+        let block = self.block.get_or_insert(Part { rank: rank_of(hash), due });
+        block.due = block.due.min(due);
+        put_bytes(&mut self.body, entry);
+        self.hashes.push(hash);
+        self.listed.entry_count += 1;
+        Ok(())
+    }
+
+    fn offset(&self) -> u64 {
+        self.listed.bytes + self.buffer.len() as u64
+    }
+
+    fn put(&mut self, body: &[u8]) {
+        put_block(self.listed.id, self.offset(), body, body.len(), &mut self.buffer);
+    }
+
+    fn end_block(&mut self) {
+        let Some(block) = self.block.take() else { return };
+        let compressed = (self.skipped_count == 0).then(|| lz4_flex::block::compress(&self.body));
+        let compressed = compressed.filter(|data| data.len() < self.body.len() / 8 * 7);
+        self.skipped_count =
+            if compressed.is_some() { 0 } else { (self.skipped_count + 1) % (UNCOMPRESSED_BLOCKS + 1) };
+        let (offset, data) = (self.offset(), compressed.as_ref().unwrap_or(&self.body));
+        put_block(self.listed.id, offset, data, self.body.len(), &mut self.buffer);
+        self.body.clear();
+        let block_bytes = self.offset() - offset;
+        self.rows.extend_from_slice(&block.rank.to_le_bytes());
+        put_varint(&mut self.rows, block_bytes);
+        block.put_due(&mut self.rows);
+        self.row_count += 1;
+        let (group, _) = self.group.get_or_insert((block, offset));
+        group.due = group.due.min(block.due);
+    }
+
+    fn end_group(&mut self) {
+        let Some((group, start)) = self.group.take() else { return };
+        let (mut summary, offset) = (Vec::new(), self.offset());
+        put_varint(&mut summary, std::mem::take(&mut self.row_count) as u64);
+        summary.append(&mut self.rows);
+        Filter::put(&self.hashes, &mut summary);
+        self.hashes.clear();
+        self.put(&summary);
+        self.index.extend_from_slice(&group.rank.to_le_bytes());
+        put_varint(&mut self.index, start);
+        put_varint(&mut self.index, offset);
+        group.put_due(&mut self.index);
+        self.listed.due = self.listed.due.min(group.due);
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.write_at(self.listed.bytes, &self.buffer)?;
+        self.listed.bytes += self.buffer.len() as u64;
+        self.name.store.counters.written_bytes.fetch_add(self.buffer.len() as u64, Relaxed);
+        self.buffer.clear();
+        Ok(())
+    }
+
+    /// Writes the rest of the file, which must have an entry.
+    pub fn finish(mut self) -> io::Result<Arc<KeyFile>> {
+        self.end_block();
+        self.end_group();
+        self.listed.index_offset = self.offset();
+        let index = std::mem::take(&mut self.index);
+        self.put(&index);
+        self.put(&[]);
+        self.flush()?;
+        Ok(KeyFile::new(self.name.hold(self.listed, false)))
+    }
+}

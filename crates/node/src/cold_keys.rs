@@ -1,0 +1,133 @@
+//! When keys leave memory (ADR 0070).
+//!
+//! While the keys take less than half of the limit, only values leave. Beyond that, a key leaves together with its value, and small
+//! values are no longer spilled. The filters of the key files may take three quarters of the limit.
+//!
+//! Deliberately not here: which keys leave ([`keyspace::key_file`]), and the merges of the files (`key_files.rs`).
+
+use crate::node::Node;
+use env::Clock;
+use keyspace::key_file::Eviction;
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+
+/// About the memory of a short key whose value is spilled.
+const KEY_BYTES_TYPICAL: u64 = 64;
+/// A database of a partition with fewer keys keeps them in memory.
+pub(crate) const KEY_COUNT_MIN: usize = 256;
+
+/// Whether all keys leave memory before each command, and none is loaded in the background. Only a debug build offers that, if
+/// `LARDER_TEST_COLD_KEYS` is set.
+#[inline]
+pub fn are_forced() -> bool {
+    static IS_SET: LazyLock<bool> = LazyLock::new(|| std::env::var_os("LARDER_TEST_COLD_KEYS").is_some());
+    cfg!(debug_assertions) && *IS_SET
+}
+
+/// The state of a node's cold keys.
+pub(crate) struct ColdKeys {
+    /// See [`Node::set_cold_key_count_min`].
+    key_count_min: AtomicUsize,
+    /// Whether the last attempt has evicted keys.
+    is_evicting: AtomicBool,
+    has_logged_failure: AtomicBool,
+}
+
+impl Default for ColdKeys {
+    fn default() -> ColdKeys {
+        let (is_evicting, has_logged_failure) = Default::default();
+        ColdKeys { key_count_min: AtomicUsize::new(KEY_COUNT_MIN), is_evicting, has_logged_failure }
+    }
+}
+
+/// The memory of the keys that may leave it under a limit, if they should. `unspillable_bytes` is what spilling cannot free.
+pub(crate) fn evictable_bytes(
+    keyspace: &keyspace::Keyspace,
+    key_count_min: usize,
+    limit: u64,
+    unspillable_bytes: u64,
+) -> u64 {
+    if !keyspace.key_store().is_some_and(|store| store.is_enabled()) {
+        return 0;
+    }
+    let parts = keyspace.held_ids().map(|id| keyspace.lock(id).evictable(key_count_min));
+    let (count, bytes) = parts.fold((0, 0), |sum, part| (sum.0 + part.0, sum.1 + part.1));
+    let are_many = limit / 2 < count * KEY_BYTES_TYPICAL || limit < unspillable_bytes;
+    if are_many || keyspace.has_cold_keys() { bytes } else { 0 }
+}
+
+/// Frees about `bytes` in keys, and in the filters that exceed their part of `limit`. Returns the bytes freed, and what has kept it from
+/// writing a file.
+pub(crate) fn evict(
+    keyspace: &keyspace::Keyspace,
+    bytes: u64,
+    limit: u64,
+    eviction: &Eviction<'_>,
+) -> (u64, Option<std::io::Error>) {
+    let excess = (keyspace.accounted().summary_bytes as u64).saturating_sub(limit / 4 * 3).min(bytes);
+    let dropped = if excess == 0 { 0 } else { keyspace.drop_summaries(excess, eviction.clock.random) };
+    let (freed, failure) = keyspace.evict_keys(bytes.saturating_sub(dropped), eviction);
+    (dropped + freed, failure)
+}
+
+impl ColdKeys {
+    pub(crate) fn is_evicting(&self) -> bool {
+        self.is_evicting.load(Relaxed)
+    }
+}
+
+impl Node {
+    /// Sets how many keys a database of a partition must have before they leave memory.
+    pub fn set_cold_key_count_min(&self, count: usize) {
+        self.cold_keys.key_count_min.store(count, Relaxed);
+    }
+
+    /// The memory of the keys that should leave it under `limit`.
+    pub(crate) fn evictable_bytes(&self, limit: u64) -> u64 {
+        let bytes = evictable_bytes(
+            &self.keyspace,
+            self.cold_keys.key_count_min.load(Relaxed),
+            limit,
+            self.unspillable_bytes(),
+        );
+        self.cold_keys.is_evicting.fetch_and(0 < bytes, Relaxed);
+        bytes
+    }
+
+    fn with_eviction<T>(&self, work: impl FnOnce(&Eviction<'_>) -> T) -> T {
+        work(&Eviction {
+            key_count_min: self.cold_keys.key_count_min.load(Relaxed),
+            pieces: self.checkpoints.pieces,
+            clock: self.moment().clock,
+            now: self.clock.wall_ms(),
+            must_stop: &|| self.is_stopping(),
+        })
+    }
+
+    /// Moves every key out of memory that can leave it.
+    ///
+    /// # Errors
+    /// A key file cannot be written.
+    pub fn evict_all_keys(&self) -> std::io::Result<()> {
+        self.with_eviction(|eviction| self.keyspace.evict_all_keys(eviction))
+    }
+
+    /// Moves keys of about `bytes` out of memory. Returns the bytes freed.
+    pub(crate) fn evict_keys(&self, bytes: u64, limit: u64) -> u64 {
+        let (freed, failure) = self.with_eviction(|eviction| evict(&self.keyspace, bytes, limit, eviction));
+        // A checkpoint keeps the keys of one database in memory for a moment.
+        self.cold_keys.is_evicting.store(0 < freed || self.is_checkpointing(), Relaxed);
+        if let Some(error) = failure.filter(|_| !self.cold_keys.has_logged_failure.swap(true, Relaxed)) {
+            tracing::warn!(%error, "cannot write a key file; changed keys stay in memory until that succeeds");
+        }
+        freed
+    }
+
+    /// Whether all data would fit in four fifths of the limit.
+    pub(crate) fn has_room_for_cold_keys(&self) -> bool {
+        let (limit, sizes) = (self.memory_limit().spill_bytes().min(self.spill_target()), self.keyspace.accounted());
+        let needed_bytes = (sizes.used_bytes + sizes.cold_bytes) as u64;
+        let limit = if limit == 0 { self.spill_target() } else { limit };
+        0 < sizes.cold_count && needed_bytes <= limit / 5 * 4 && !self.is_stopping() && !are_forced()
+    }
+}

@@ -1,0 +1,277 @@
+//! Keys beyond the memory limit: they leave and return, expire, survive restarts, and are never replaced by older ones.
+//!
+//! `key_files.rs` and `crash.rs` evict all keys between random steps.
+
+use crate::rig::{PARTITION_COUNT, Rig, spill_at};
+use crate::steps::{Step, take};
+use journal::SyncMode;
+use node::key_files::is_key_file;
+use node::{MemoryLimit, MemoryPolicy, inspect};
+use sim::{Op, SimDisk};
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+const KEY_COUNT: usize = 30_000;
+/// The keys alone take three times as much.
+const LIMIT_BYTES: u64 = 500 << 10;
+
+fn value(number: usize, round: usize) -> String {
+    format!("{:016x}", (number as u64 + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15)).repeat(2) + &round.to_string()
+}
+
+fn limited() -> Rig {
+    let mut rig = Rig::new(SyncMode::Os);
+    take(&mut rig, &Step::Upgrade);
+    rig.node.set_memory_limit(spill_at(LIMIT_BYTES));
+    rig
+}
+
+/// Runs a command for each number, with the turns of the timer and of the housekeeper in between. Returns the highest usage.
+fn on_keys(rig: &mut Rig, numbers: Range<usize>, mut run: impl FnMut(&mut Rig, usize)) -> u64 {
+    let mut peak_bytes = 0;
+    for number in numbers {
+        run(rig, number);
+        if number % 200 == 199 {
+            rig.node.memory_turn();
+            rig.node.maintain_key_files();
+            peak_bytes = peak_bytes.max(rig.node.measure_memory());
+        }
+    }
+    peak_bytes
+}
+
+fn write(rig: &mut Rig, numbers: Range<usize>, round: usize, options: &str) -> u64 {
+    on_keys(rig, numbers, |rig, number| {
+        assert_eq!(rig.connection.line(&format!("SET key:{number} {} {options}", value(number, round))), "+OK\r\n");
+    })
+}
+
+fn assert_values(rig: &mut Rig, numbers: Range<usize>, round: usize) -> u64 {
+    on_keys(rig, numbers, |rig, number| {
+        let value = value(number, round);
+        assert_eq!(rig.connection.line(&format!("GET key:{number}")), format!("${}\r\n{value}\r\n", value.len()));
+    })
+}
+
+fn checkpoint(rig: &Rig) {
+    rig.idle();
+    rig.node.checkpoint_all(false).expect("the disk takes checkpoints");
+}
+
+fn restart(rig: &Rig, limit: MemoryLimit) -> Rig {
+    rig.node.journal.write_through(rig.node.journal.tail()).expect("the disk takes it");
+    let disk = SimDisk::holding(rig.disk.content());
+    let rig = Rig::open_limited(&disk, SyncMode::Os, Arc::clone(&rig.clock), limit).expect("it opens");
+    rig.node.upgrade_at_start().expect("the manifest has the features");
+    rig
+}
+
+fn cold_count(rig: &Rig) -> usize {
+    rig.node.measure_memory();
+    rig.node.keyspace.accounted().cold_count
+}
+
+fn key_count(rig: &mut Rig) -> usize {
+    rig.connection.line("DBSIZE")[1..].trim().parse().expect("a number")
+}
+
+#[test]
+fn keys_that_exceed_the_limit_are_written_overwritten_and_read_within_it() {
+    let mut rig = limited();
+    let written = write(&mut rig, 0..KEY_COUNT, 0, "").max(write(&mut rig, 0..KEY_COUNT / 2, 1, ""));
+    let counters = &Arc::clone(rig.node.key_store()).counters;
+    let counts = || [&counters.block_reads, &counters.loaded].map(|counter| counter.load(Ordering::Relaxed));
+    let before = counts();
+    let read = assert_values(&mut rig, 0..KEY_COUNT / 2, 1).max(assert_values(&mut rig, KEY_COUNT / 2..KEY_COUNT, 0));
+    assert!(written.max(read) < LIMIT_BYTES + LIMIT_BYTES / 10, "{written} and {read} bytes");
+    let [read_count, loaded_count] = [0, 1].map(|at| counts()[at] - before[at]);
+    assert!(
+        KEY_COUNT as u64 * 8 / 10 < loaded_count && read_count < loaded_count * 11 / 10,
+        "{read_count} reads for {loaded_count}"
+    );
+    assert_eq!(key_count(&mut rig), KEY_COUNT);
+    assert!(rig.node.key_file_stats().file_count <= 12 * u64::from(PARTITION_COUNT));
+}
+
+#[test]
+fn a_restart_serves_before_it_reads_the_keys_and_loads_them_once_they_fit() {
+    let mut rig = limited();
+    write(&mut rig, 0..KEY_COUNT, 0, "");
+    checkpoint(&rig);
+    let (live, mut rig) = (rig.dump(), restart(&rig, spill_at(LIMIT_BYTES)));
+    assert_eq!((cold_count(&rig), key_count(&mut rig)), (KEY_COUNT, KEY_COUNT));
+    assert_eq!(rig.node.keyspace.accounted().summary_bytes, 0, "no filter was read");
+    rig.node.maintain_key_files();
+    assert_eq!(cold_count(&rig), KEY_COUNT, "they do not fit");
+    rig.node.set_memory_limit(spill_at(0));
+    rig.node.maintain_key_files();
+    assert_eq!((cold_count(&rig), rig.node.keyspace.accounted().summary_bytes), (0, 0));
+    assert!(rig.dump() == live);
+    let before = rig.disk.trace_count();
+    checkpoint(&rig);
+    assert!(!rig.disk.trace()[before..].iter().any(|op| matches!(op, Op::Create { path, .. } if is_key_file(path))));
+}
+
+#[test]
+fn a_replay_of_more_keys_than_fit_writes_key_files() {
+    let mut rig = Rig::new(SyncMode::Os);
+    take(&mut rig, &Step::Upgrade);
+    write(&mut rig, 0..KEY_COUNT, 0, "");
+    write(&mut rig, 0..KEY_COUNT / 2, 1, "");
+    let found = restart(&rig, spill_at(LIMIT_BYTES));
+    assert!(found.node.measure_memory() < 2 * LIMIT_BYTES, "{} bytes", found.node.measure_memory());
+    assert!(found.dump() == rig.dump());
+}
+
+#[test]
+fn the_timer_removes_cold_keys_and_fields_also_after_a_restart() {
+    let mut rig = limited();
+    write(&mut rig, 0..KEY_COUNT / 3, 0, "PX 100000");
+    write(&mut rig, KEY_COUNT / 3..KEY_COUNT * 2 / 3, 0, "PX 200000");
+    on_keys(&mut rig, 0..600, |rig, number| {
+        rig.connection.line(&format!("HSETEX hash:{number} PX 150000 FIELDS 1 field value"));
+    });
+    // The older files still have their earlier deadlines.
+    write(&mut rig, 0..1_000, 1, "");
+    write(&mut rig, KEY_COUNT * 2 / 3..KEY_COUNT, 0, "");
+    checkpoint(&rig);
+    let restarted = restart(&rig, spill_at(LIMIT_BYTES));
+    let mut rigs = [rig, restarted];
+    for (ms, left_count) in
+        [(50_000, KEY_COUNT + 600), (60_000, KEY_COUNT * 2 / 3 + 1_600), (100_000, KEY_COUNT / 3 + 1_000)]
+    {
+        rigs[0].clock.advance_ms(ms);
+        for rig in &mut rigs {
+            rig.node.expire_turn();
+            rig.node.memory_turn();
+            assert_eq!(key_count(rig), left_count);
+            assert!(rig.node.measure_memory() < 2 * LIMIT_BYTES);
+        }
+    }
+    for rig in &mut rigs {
+        assert_eq!(rig.node.keyspace.stats(rig.node.moment().now).dbs[0].expiring_count, 0);
+        assert_values(rig, 0..1_000, 1);
+    }
+}
+
+#[test]
+fn deletes_free_the_space_of_cold_keys_and_of_their_segments() {
+    let mut rig = limited();
+    write(&mut rig, 0..KEY_COUNT, 0, "");
+    let settled_bytes = |rig: &Rig| {
+        for _ in 0..20 {
+            checkpoint(rig);
+            rig.node.merge_turn(true);
+            rig.node.maintain_key_files();
+        }
+        rig.disk.content().iter().filter(|(path, _)| is_key_file(path)).map(|(_, bytes)| bytes.len()).sum::<usize>()
+    };
+    let before = settled_bytes(&rig);
+    on_keys(&mut rig, 0..KEY_COUNT / 2, |rig, number| {
+        assert_eq!(rig.connection.line(&format!("DEL key:{}", 2 * number)), ":1\r\n")
+    });
+    let after = settled_bytes(&rig);
+    assert!(after < before * 7 / 10, "{after} of {before} bytes");
+    assert!(rig.node.journal.segments().len() < 8, "{} segments", rig.node.journal.segments().len());
+    assert!(restart(&rig, spill_at(LIMIT_BYTES)).dump() == rig.dump());
+}
+
+/// All keys are cold. The newest files hide older values of the first half, of which the odd keys are deleted.
+fn with_two_generations() -> (Rig, Vec<String>) {
+    let mut rig = limited();
+    rig.node.set_memory_limit(spill_at(0));
+    write(&mut rig, 0..8_000, 0, "");
+    rig.node.evict_all_keys().expect("the disk takes key files");
+    let first = rig.disk.content();
+    for number in 0..2_000 {
+        let line = if number % 2 == 0 {
+            format!("SET key:{number} {}", value(number, 1))
+        } else {
+            format!("DEL key:{number}")
+        };
+        rig.connection.line(&line);
+    }
+    rig.node.evict_all_keys().expect("the disk takes key files");
+    checkpoint(&rig);
+    let second = rig.disk.content().into_keys().filter(|path| is_key_file(path) && !first.contains_key(path)).collect();
+    (rig, second)
+}
+
+#[test]
+fn damage_fails_the_commands_that_need_it_and_revives_nothing() {
+    let (mut rig, second) = with_two_generations();
+    rig.node.set_memory_limit(spill_at(1));
+    let (live, bit) = (rig.dump(), 8 * 200);
+    rig.disk.flip_bit(&second[0], bit);
+    let mut failed = Vec::new();
+    for number in 0..8_000 {
+        let value = value(number, usize::from(number < 2_000));
+        let wanted = if number < 2_000 && number % 2 == 1 {
+            "$-1\r\n".to_owned()
+        } else {
+            format!("${}\r\n{value}\r\n", value.len())
+        };
+        match rig.connection.line(&format!("GET key:{number}")) {
+            reply if reply.starts_with("-ERR") => failed.push(number),
+            reply => assert_eq!(reply, wanted),
+        }
+    }
+    assert!((10..400).contains(&failed.len()), "{} keys are in one block", failed.len());
+    let key = format!("key:{}", failed[0]);
+    for line in [format!("SET {key} new"), format!("DEL {key}"), format!("MSET other 1 {key} 2"), "KEYS *".to_owned()] {
+        assert!(rig.connection.line(&line).starts_with("-ERR"), "{line}");
+    }
+    rig.node.maintain_key_files();
+    assert!(rig.node.damage().error.is_some_and(|error| error.starts_with(&second[0])));
+    checkpoint(&rig);
+    let disk: Arc<dyn env::Disk> = Arc::new(SimDisk::holding(rig.disk.content()));
+    let problems = inspect::check(&disk).expect("it can be read").problems;
+    assert!(matches!(&problems[..], [one] if one.starts_with(&second[0])), "{problems:?}");
+    rig.disk.flip_bit(&second[0], bit);
+    assert!(rig.dump() == live && rig.fatal.lock().is_empty());
+    rig.disk.flip_bit(&second[0], bit);
+    assert_eq!(rig.connection.line("FLUSHDB"), "+OK\r\n");
+    checkpoint(&rig);
+    assert_eq!(rig.node.damage().error, None);
+}
+
+#[test]
+fn a_full_disk_loses_no_changed_key_and_no_merged_one() {
+    let (mut rig, _) = with_two_generations();
+    rig.node.set_memory_limit(spill_at(1));
+    for number in 2_000..6_000 {
+        rig.connection.line(&format!("DEL key:{number}"));
+    }
+    let live = rig.dump();
+    rig.idle();
+    for spare_bytes in [0, 20_000, 70_000] {
+        rig.disk.set_capacity_bytes(rig.disk.used_bytes() + spare_bytes);
+        rig.node.memory_turn();
+        _ = rig.node.evict_all_keys();
+        rig.node.maintain_key_files();
+        assert!(rig.dump() == live && restart(&rig, spill_at(1)).dump() == live, "{spare_bytes}");
+    }
+    assert!(0 < rig.node.key_file_stats().backlog_bytes, "no merge has had room");
+    rig.disk.set_capacity_bytes(u64::MAX);
+    checkpoint(&rig);
+    rig.node.maintain_key_files();
+    assert_eq!(rig.node.key_file_stats().backlog_bytes, 0);
+    assert!(restart(&rig, spill_at(1)).dump() == live);
+}
+
+#[test]
+fn a_cache_evicts_cold_keys_before_its_newest_ones() {
+    let mut rig = limited();
+    let limit = MemoryLimit { bytes_max: 4 * LIMIT_BYTES, resident_bytes_max: LIMIT_BYTES, ..spill_at(0) };
+    rig.node.set_memory_limit(MemoryLimit { policy: MemoryPolicy::AllKeysLru, ..limit });
+    for start in (0..2 * KEY_COUNT).step_by(1_000) {
+        rig.clock.advance_ms(2_000);
+        write(&mut rig, start..start + 1_000, 0, "");
+    }
+    assert!(KEY_COUNT / 3 < cold_count(&rig) && key_count(&mut rig) < KEY_COUNT);
+    assert!(rig.node.data_bytes() < 5 * LIMIT_BYTES);
+    let is_kept = |number: &usize| rig.connection.line(&format!("EXISTS key:{number}")) == ":1\r\n";
+    let kept_count = (2 * KEY_COUNT - 2_000..2 * KEY_COUNT).filter(is_kept).count();
+    assert!(1_950 < kept_count, "{kept_count} of the newest keys");
+}
