@@ -16,7 +16,7 @@ groups:
         expr: larder_memory_limit_bytes > 0 and larder_memory_used_bytes > larder_memory_limit_bytes * 1.1
         for: 10m
         annotations:
-          summary: "Keys alone exceed maxmemory, which slows down writes"
+          summary: "Data that cannot spill exceeds maxmemory, which slows down writes"
       - alert: LarderCheckpointsStopped
         expr: time() - larder_checkpoint_timestamp_seconds > 86400 and rate(larder_journal_syncs_total[1h]) > 0
         for: 1h

@@ -23,11 +23,14 @@ use crate::procfs;
 use crate::report::{mib, number};
 use crate::server::{Contestant, Launch, Place, Server, Sync};
 use crate::setup::{self, Setup};
+use crate::workload::KEY_BYTES;
 
 /// Fewer rounds than usual, because there are 22 loads.
 const ROUNDS: u32 = 2;
 /// The size of the data ÷ the memory.
 const DATA_FACTOR: u64 = 10;
+/// The size of a value with `--small-keys`.
+const SMALL_VALUE_BYTES: u64 = 100;
 /// A warm-up takes this part of a run's time.
 const WARM_UP_DIVISOR: u32 = 4;
 /// A server is idle if it writes nothing in this time, and uses less than a tenth of a core.
@@ -55,13 +58,16 @@ pub struct Flags {
     /// Types to measure
     #[arg(long, value_delimiter = ',', default_value = "string,hash,set,zset,list,stream")]
     types: Vec<Kind>,
+    /// Measure many small keys instead: 16 + 100 bytes that do not compress, a third of them with a TTL
+    #[arg(long, conflicts_with = "types")]
+    small_keys: bool,
     /// Collections that share the elements of a type
     #[arg(long, default_value_t = 128, value_parser = value_parser!(u64).range(1..))]
     collections: u64,
     /// Bytes of each element of a collection
     #[arg(long, default_value_t = 800, value_parser = value_parser!(u64).range(64..))]
     element_bytes: u64,
-    /// Bytes of each string; larder needs memory for every key
+    /// Bytes of each string
     #[arg(long, default_value_t = 4096, value_parser = value_parser!(u64).range(64..))]
     string_bytes: u64,
     /// When writes reach the disk; Kvrocks has no `everysec`, and then runs as with `os`
@@ -198,7 +204,7 @@ fn wait_idle(server: &Server, has_written: bool) -> Result<(), Error> {
     Ok(())
 }
 
-/// Measures each type, and writes the section `disk`.
+/// Measures each type, and writes the section `disk` or `small-keys`.
 pub fn run(setup: &Setup, flags: &Flags) -> Result<(), Error> {
     let (setup, mut flags) = (setup.with_default_rounds(ROUNDS), flags.clone());
     if !flags.larder_only {
@@ -212,15 +218,19 @@ pub fn run(setup: &Setup, flags: &Flags) -> Result<(), Error> {
         flags.no_cgroup = true;
     }
     let mut rows = Vec::new();
-    for kind in &flags.types {
+    for kind in if flags.small_keys { &[Kind::SmallKey][..] } else { &flags.types } {
         rows.extend(measure(&setup, &flags, *kind)?);
     }
     page::write(&setup, &flags, &rows)
 }
 
 fn measure(setup: &Setup, flags: &Flags, kind: Kind) -> Result<Vec<Row>, Error> {
-    let element_bytes = if kind == Kind::String { flags.string_bytes } else { flags.element_bytes };
-    let length = flags.data_bytes(setup).div_ceil(element_bytes * flags.collections).max(1);
+    let (key_bytes, element_bytes) = match kind {
+        Kind::SmallKey => (KEY_BYTES as u64, SMALL_VALUE_BYTES),
+        Kind::String => (0, flags.string_bytes),
+        _ => (0, flags.element_bytes),
+    };
+    let length = flags.data_bytes(setup).div_ceil((key_bytes + element_bytes) * flags.collections).max(1);
     let data = Data { kind, collections: flags.collections, length, element_bytes: element_bytes as usize };
     let subjects = flags.contestants().iter().map(|contestant| Subject::start(setup, flags, *contestant, data));
     let mut subjects = subjects.collect::<Result<Vec<_>, _>>()?;

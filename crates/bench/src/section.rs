@@ -9,6 +9,7 @@ pub const COMMANDS: &str = "tests.measure.commands";
 const PAGES: &[(&str, &[&str])] = &[
     ("keys", &[COMMANDS, "compare", "sync", "types", "http", "engine", "threads"]),
     ("memory", &["memory", "elements", "spill"]),
+    ("disk", &["disk", "small-keys"]),
     ("latency", &["pauses", "restart"]),
     ("cluster", &["cluster", "cluster-delay", "shards", "shards-cost"]),
     ("blobs", &["s3", "blobs"]),

@@ -64,7 +64,7 @@ const SAMPLES_FACTOR_MAX: usize = 4;
 const FRUITLESS_MIN: u64 = 64;
 /// An attempt that frees less than this has found only what was just written.
 const FRUITFUL_BYTES_MIN: u64 = 16 << 10;
-/// While the keys alone exceed the limit, writers are throttled only if at least this much may wait to be spilled.
+/// While what cannot spill exceeds the limit, writers are throttled only if at least this much may wait to be spilled.
 const BACKLOG_BYTES_MIN: u64 = 1 << 20;
 /// Most bytes that are evicted at once for one command. The rest is left to the next check.
 const ROOM_BYTES_MAX: u64 = 1 << 20;
@@ -295,7 +295,7 @@ impl Node {
         if searches && self.memory.lacks_victims.load(Ordering::Relaxed) { self.data_bytes() } else { 0 }
     }
 
-    /// Whether a bulk load should wait. Unlike a client, it also waits while the keys alone exceed the limit of `Spill`.
+    /// Whether a bulk load should wait. Unlike a client, it also waits while what cannot spill exceeds the limit of `Spill`.
     pub fn throttles_loads(&self) -> bool {
         self.throttles_writes() || self.is_far_over_spill_policy()
     }

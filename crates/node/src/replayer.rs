@@ -51,7 +51,7 @@ pub(crate) struct LiveState<'r> {
     /// Bytes replayed since memory usage was measured, and that usage.
     unweighed_bytes: usize,
     used_bytes: u64,
-    /// The usage above which values are released. It exceeds the limit if the keys alone do.
+    /// The usage above which values are released. It exceeds the limit if what cannot leave memory does.
     used_bytes_max: u64,
     /// The partition whose values are released next.
     hand: u16,

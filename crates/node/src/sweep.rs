@@ -3,7 +3,7 @@
 //! Deliberately not here: locks, tables, spilling; see `memory.rs`.
 //!
 //! A round visits every database of keys, of job bodies and of annotations, in every partition. If a round freed nothing, only newer
-//! values can be spilled. So the sweep sleeps until memory has grown, and costs nothing while the keys alone exceed the
+//! values can be spilled. So the sweep sleeps until memory has grown, and costs nothing while what cannot spill exceeds the
 //! limit. Growth counts from what the round saw in each partition, because a value may have come in behind its cursor.
 
 use base::DB_COUNT;

@@ -2,11 +2,12 @@
 
 use super::cache::DROP_INTERVAL;
 use super::script::{CONNECTIONS, Op, RANGE_COUNT, ZIPF_EXPONENT};
-use super::{Flags, Row, Sample};
+use super::{Flags, Row, SMALL_VALUE_BYTES, Sample};
 use crate::error::Error;
 use crate::report::{self, Bound, Check, Page, Table, mib, number};
 use crate::setup::Setup;
 use crate::stats::Spread;
+use crate::workload::KEY_BYTES;
 
 /// Writes the section.
 pub(super) fn write(setup: &Setup, flags: &Flags, rows: &[Row]) -> Result<(), Error> {
@@ -18,9 +19,16 @@ pub(super) fn write(setup: &Setup, flags: &Flags, rows: &[Row]) -> Result<(), Er
         let settings = flags.settings(*contestant).join(" ");
         facts.push((name, if settings.is_empty() { "the defaults".into() } else { format!("`{settings}`") }));
     }
-    let mut page = Page::with_versions(setup, &facts, "disk", "Commands on data on disk", &method(setup, flags));
-    let throughputs = rows.iter().filter_map(throughput_check);
-    page.checks(&throughputs.chain(rows.iter().filter_map(|row| written_check(flags, row))).collect::<Vec<_>>());
+    let (name, title) =
+        if flags.small_keys { ("small-keys", "Many small keys") } else { ("disk", "Commands on data on disk") };
+    let mut page = Page::with_versions(setup, &facts, name, title, &method(setup, flags));
+    let mut checks: Vec<_> = rows.iter().filter_map(|row| throughput_check(flags, row)).collect();
+    if flags.small_keys {
+        checks.extend(space_check(rows));
+    } else {
+        checks.extend(rows.iter().filter_map(|row| written_check(flags, row)));
+    }
+    page.checks(&checks);
     let mut table =
         Table::new(&["load", "server", "thousand/s", "CPU µs", "p99 ms", "bytes read", "bytes written", "disk MiB"]);
     for row in rows {
@@ -55,24 +63,50 @@ fn method(setup: &Setup, flags: &Flags) -> String {
     } else {
         format!("runs in a cgroup of {memory_mib} MiB, which includes its page cache")
     };
+    let (data, ranges) = if flags.small_keys {
+        let data = format!(
+            "in strings of {KEY_BYTES} + {SMALL_VALUE_BYTES} bytes that do not compress, a third of them with a TTL"
+        );
+        (data, String::new())
+    } else {
+        let data = format!(
+            "of one type: strings of {string_bytes} bytes, or {collections} collections with elements of {element_bytes} \
+             bytes. The data compresses by half"
+        );
+        (data, format!(" XRANGE reads {RANGE_COUNT} entries from a random position."))
+    };
     format!(
-        "Each server {limit}. It holds {} MiB of one type: strings of {string_bytes} bytes, or {collections} collections \
-         with elements of {element_bytes} bytes. The data compresses by half. The servers alternate in runs of {:?}, with \
-         sync `{}`, and {CONNECTIONS} connections without pipelining unless a row says otherwise. The Zipfian exponent is \
-         {ZIPF_EXPONENT}. XRANGE reads {RANGE_COUNT} entries from a random position. Every reply is checked.",
+        "Each server {limit}. It holds {} MiB {data}. The servers alternate in runs of {:?}, with sync `{}`, and \
+         {CONNECTIONS} connections without pipelining unless a row says otherwise. The Zipfian exponent is \
+         {ZIPF_EXPONENT}.{ranges} Every reply is checked.",
         mib(flags.data_bytes(setup)),
         flags.run_time(setup),
         flags.sync.name()
     )
 }
 
-fn throughput_check(row: &Row) -> Option<Check> {
+/// The `figure` of Larder ÷ that of Kvrocks, in each round.
+fn ratio(row: &Row, figure: fn(&Sample) -> f64) -> Option<Spread> {
     let [larder, kvrocks] = &row.samples[..] else { return None };
+    Some(Spread::of(larder.iter().zip(kvrocks).map(|(ours, theirs)| figure(ours) / figure(theirs))))
+}
+
+fn throughput_check(flags: &Flags, row: &Row) -> Option<Check> {
     Some(Check {
         claim: format!("{}: throughput ÷ Kvrocks", row.load),
-        measured: Spread::of(larder.iter().zip(kvrocks).map(|(ours, theirs)| ours.throughput / theirs.throughput)),
-        bound: Bound::AtLeast(if matches!(row.load.op, Op::Set | Op::Hset | Op::Zadd) { 1.0 } else { 1.5 }),
+        measured: ratio(row, |sample| sample.throughput)?,
+        bound: Bound::AtLeast(match row.load.op {
+            Op::Set if flags.small_keys => 0.8,
+            Op::Set | Op::SetNew | Op::Hset | Op::Zadd => 1.0,
+            _ => 1.5,
+        }),
     })
+}
+
+/// Later loads add keys, and the faster server gets more of them.
+fn space_check(rows: &[Row]) -> Option<Check> {
+    let measured = ratio(rows.iter().rfind(|row| row.load.op == Op::Set)?, |sample| sample.disk_bytes as f64)?;
+    Some(Check { claim: "disk space after the overwrites ÷ Kvrocks".into(), measured, bound: Bound::AtMost(1.3) })
 }
 
 fn written_check(flags: &Flags, row: &Row) -> Option<Check> {
@@ -82,7 +116,7 @@ fn written_check(flags: &Flags, row: &Row) -> Option<Check> {
         Op::Zadd => ("KiB written for each of its three pages", 3.0 * 1024.0, 16.0),
         // Every second request appends.
         Op::RpushLpop | Op::XaddXrange => ("bytes written ÷ appended", flags.element_bytes as f64 / 2.0, 3.0),
-        Op::Get | Op::Hget | Op::Sismember | Op::Zscore | Op::Zrank => return None,
+        Op::SetNew | Op::Get | Op::Hget | Op::Sismember | Op::Zscore | Op::Zrank => return None,
     };
     let measured = Spread::of([mean(&row.samples[0], |sample| sample.written_bytes) / divisor]);
     Some(Check { claim: format!("{}: {claim}", row.load), measured, bound: Bound::AtMost(bound) })

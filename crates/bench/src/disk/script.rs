@@ -21,6 +21,8 @@ pub const RANGE_COUNT: u64 = 10;
 pub const ZIPF_EXPONENT: f64 = 0.99;
 /// A prime above any count of elements. Multiplying by it scatters the popular elements over the pages.
 const SCATTER: u128 = 11_400_714_819_323_198_549;
+/// New keys are drawn from so many. A name has twelve digits.
+const NEW_KEY_COUNT: u64 = 900_000_000_000;
 /// Elements in each batch that fills a server.
 const FILL_COUNT: u64 = 128;
 
@@ -33,6 +35,9 @@ pub enum Kind {
     Zset,
     List,
     Stream,
+    /// A string that does not compress. Every third one has a TTL.
+    #[value(skip)]
+    SmallKey,
 }
 
 /// A command, or two that each connection sends in turn.
@@ -40,6 +45,7 @@ pub enum Kind {
 pub enum Op {
     Get,
     Set,
+    SetNew,
     Hget,
     Hset,
     Sismember,
@@ -64,6 +70,7 @@ pub struct Load {
 impl fmt::Display for Load {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = match self.op {
+            Op::SetNew => "SET of new keys".into(),
             Op::RpushLpop => "RPUSH+LPOP".into(),
             Op::XaddXrange => "XADD+XRANGE".into(),
             op => format!("{op:?}").to_uppercase(),
@@ -94,6 +101,7 @@ impl Data {
     pub fn loads(self) -> Vec<Load> {
         let ops: &[Op] = match self.kind {
             Kind::String => &[Op::Get, Op::Set],
+            Kind::SmallKey => &[Op::Get, Op::Set, Op::SetNew],
             Kind::Hash => &[Op::Hget, Op::Hset],
             Kind::Set => &[Op::Sismember],
             Kind::Zset => &[Op::Zscore, Op::Zrank, Op::Zadd],
@@ -104,8 +112,9 @@ impl Data {
         for &op in ops {
             // Kvrocks scans a sorted set for ZRANK. With this bound, a run overruns its time by at most one scan of all data.
             let connections = if op == Op::Zrank { CONNECTIONS.min(self.collections as usize) } else { CONNECTIONS };
-            loads.extend([false, true].map(|is_zipfian| Load { op, connections, pipeline: 1, is_zipfian }));
-            if matches!(op, Op::Get | Op::Hget) {
+            loads.push(Load { op, connections, pipeline: 1, is_zipfian: false });
+            loads.extend((op != Op::SetNew).then_some(Load { op, connections, pipeline: 1, is_zipfian: true }));
+            if matches!(op, Op::Get | Op::Hget) || self.kind == Kind::SmallKey {
                 loads.push(Load { op, connections: 4, pipeline: 32, is_zipfian: false });
             }
         }
@@ -119,10 +128,21 @@ impl Data {
     /// Returns the key of `index`, then random bytes from `seed`, and all of that again. So it compresses by half.
     fn text(self, index: u64, seed: u64) -> Vec<u8> {
         let mut text = Vec::with_capacity(self.element_bytes);
+        if self.kind == Kind::SmallKey {
+            Values { bytes: self.element_bytes, generation: 0 }.append(seed, &mut text);
+            return text;
+        }
         text.extend(key(index));
         Values { bytes: self.element_bytes.div_ceil(2) - KEY_BYTES, generation: 0 }.append(seed, &mut text);
         text.extend_from_within(..self.element_bytes / 2);
         text
+    }
+
+    /// Appends the SET that gives the string `index` the text of `seed`.
+    fn set(self, index: u64, seed: u64, out: &mut Vec<u8>) -> Expected {
+        let args: [&[u8]; 5] = [b"SET", &key(index), &self.text(index, seed), b"EX", b"86400"];
+        resp::encode(&args[..if self.kind == Kind::SmallKey && index.is_multiple_of(3) { 5 } else { 3 }], out);
+        Expected::ok()
     }
 
     fn element(self, index: u64) -> Vec<u8> {
@@ -208,6 +228,10 @@ impl Script for Fill {
             Kind::Set => (&[b"SADD", &name], Expected::integer(count)),
             Kind::Zset => (&[b"ZADD", &name], Expected::integer(count)),
             Kind::List => (&[b"RPUSH", &name], Expected::integer(position + count)),
+            Kind::SmallKey => {
+                self.expected.extend((first..self.next).map(|index| data.set(index, index, out)));
+                return count;
+            }
             Kind::Stream => {
                 for index in first..self.next {
                     let id = data.stream_id(index);
@@ -222,7 +246,7 @@ impl Script for Fill {
             match data.kind {
                 Kind::String | Kind::Hash => args.push(key(index).to_vec()),
                 Kind::Zset => args.push((index % data.length).to_string().into_bytes()),
-                Kind::Set | Kind::List | Kind::Stream => {}
+                Kind::Set | Kind::List | Kind::Stream | Kind::SmallKey => {}
             }
             args.push(data.element(index));
         }
@@ -277,7 +301,8 @@ impl Requests {
         // Every write has a new value or score, because a server may skip a write that changes nothing.
         match self.load.op {
             Op::Get => send(&[b"GET", &field], Expected::Exactly(bulk(&element))),
-            Op::Set => send(&[b"SET", &field, &data.text(index, self.random.draw())], Expected::ok()),
+            Op::Set => data.set(index, self.random.draw(), out),
+            Op::SetNew => data.set(data.count() + self.random.below(NEW_KEY_COUNT), self.random.draw(), out),
             Op::Hget => send(&[b"HGET", &name, &field], Expected::Exactly(bulk(&element))),
             Op::Hset => send(&[b"HSET", &name, &field, &data.text(index, self.random.draw())], Expected::integer(0)),
             Op::Sismember => send(&[b"SISMEMBER", &name, &element], Expected::integer(1)),

@@ -82,7 +82,9 @@ impl Tx<'_> {
     /// behind does it miss some. All partitions must be locked, or none.
     pub fn load_all_due(&mut self) {
         let (keyspace, now, is_locked) = (self.keyspace, self.now, self.all_locked().is_some());
-        let load = |partition: &mut Partition| partition.may_have_cold_keys && (0..DUE_STEPS_MAX).all(|_| partition.load_due(now));
+        let load = |partition: &mut Partition| {
+            partition.may_have_cold_keys && (0..DUE_STEPS_MAX).all(|_| partition.load_due(now))
+        };
         for id in keyspace.ids().filter(|_| keyspace.has_cold_keys()) {
             _ = if is_locked { load(&mut self.parts[id.index()].guard) } else { load(&mut keyspace.lock(id)) };
         }

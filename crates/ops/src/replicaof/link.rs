@@ -262,7 +262,7 @@ impl PrimaryConnection<'_> {
                 None if !self.has_disk_space(bytes) => Some(pause_reason(Shortage::of_journal(&node.journal))),
                 None if !node.throttles_loads() => break,
                 None if node.has_stopped_spilling() => {
-                    // Nothing else writes now. So if another search frees nothing, the keys alone need too much.
+                    // Nothing else writes now. So if another search frees nothing, what cannot spill needs too much.
                     let (used, _) = node.memory_used_bytes();
                     node.restart_spill_sweep();
                     searched_at.replace(used).is_some_and(|before| before <= used).then_some(NO_MEMORY)

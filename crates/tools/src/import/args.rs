@@ -77,6 +77,6 @@ Examples:
 Exit statuses:
   0       everything was imported
   1       the source is unreadable or corrupt; nothing was changed, unless the message says otherwise
-  2       the data directory already contains keys, or --maxmemory is too small for the keys alone
+  2       the data directory already contains keys, or --maxmemory is too small for what cannot spill
   5 to 9  the data directory cannot be used, as for `larder serve`
   10      some data was not imported; see the summary";

@@ -138,8 +138,7 @@ impl<'l> Loader<'l> {
         self.report
     }
 
-    /// Waits until there is memory. Fails if the disk is full, or if the keys alone need too much memory after all
-    /// values were spilled.
+    /// Waits until there is memory. Fails if the disk is full, or if what cannot leave memory needs too much of it.
     fn wait_for_capacity(&self, bytes: usize) -> Result<(), Failure> {
         let has_room = || u32::try_from(bytes).is_ok_and(|bytes| self.node.journal.ensure_room(bytes).is_ok());
         let mut searched_at = None;

@@ -31,7 +31,6 @@ mod walk;
 pub use args::{ImportRequest, Target};
 use config::Loaded;
 use config::exit::Exit;
-use config::size::format_bytes;
 use datadir::data_dir;
 use datadir::open::{exit_of, open_node};
 use load::Loader;
@@ -130,20 +129,7 @@ fn run(request: &ImportRequest, loaded: Loaded) -> Result<Summary, Failure> {
     }
     let settings = Arc::new(loaded.settings);
     // An import must keep all keys, whatever the server's policy evicts later.
-    let mut limit = MemoryLimit { policy: MemoryPolicy::Spill, refusal_bytes: 0, ..memory_limit(&settings) };
-    if settings.memory_bytes_max() == 0 && 0 < limit.bytes_max {
-        // A derived limit never refuses an import.
-        limit.bytes_max = limit.bytes_max.max(2 * found.names_bytes);
-    }
-    if 0 < limit.bytes_max && limit.bytes_max < found.names_bytes {
-        return Err(Failure::Refused(format!(
-            "--maxmemory {} is too small: keys cannot spill to disk, and these {} keys need at least {} bytes; \
-             nothing was changed",
-            format_bytes(limit.bytes_max),
-            found.key_count,
-            found.names_bytes
-        )));
-    }
+    let limit = MemoryLimit { policy: MemoryPolicy::Spill, refusal_bytes: 0, ..memory_limit(&settings) };
     let refused = |error| Failure::Open { data_dir: settings.data_dir(), error };
     signals::ignore(&[signals::FILE_TOO_LONG]).map_err(|error| Failure::Target(format!("cannot start: {error}")))?;
     let node = Arc::new(open_node(&settings, limit).map_err(refused)?);

@@ -21,9 +21,6 @@ use wire::args::Args;
 /// Bytes at the start of a file that identify it. An error message shows them.
 const HEAD_BYTES: u64 = 16;
 
-/// The least memory that a key needs beside its name.
-const KEY_BYTES_MIN: u64 = 24;
-
 /// Receives the items of a source in order.
 pub(super) trait Visitor {
     /// A file begins. Its commands begin in database 0 and outside of MULTI.
@@ -200,8 +197,6 @@ pub(super) struct SourceFacts {
     pub is_json: bool,
     /// Keys in its RDB or JSON file.
     pub key_count: u64,
-    /// The least memory that its keys need, even if all values are spilled.
-    pub names_bytes: u64,
     /// Commands in its append-only files.
     pub command_count: u64,
     /// Jobs in JSON Lines.
@@ -240,12 +235,6 @@ impl Check {
     pub(super) fn found(self) -> SourceFacts {
         self.found
     }
-
-    fn count_key(&mut self, name: &[u8], expires: bool) {
-        self.found.key_count += 1;
-        // A key with an expiry time may have expired by the time it is imported.
-        self.found.names_bytes += if expires { 0 } else { name.len() as u64 + KEY_BYTES_MIN };
-    }
 }
 
 impl Visitor for Check {
@@ -269,7 +258,7 @@ impl Visitor for Check {
 
     fn key(&mut self, key: &Key<'_>) -> Result<(), Failure> {
         if key.part.is_first {
-            self.count_key(key.name, key.expires.is_some());
+            self.found.key_count += 1;
         }
         Ok(())
     }
@@ -277,7 +266,7 @@ impl Visitor for Check {
     fn json_key(&mut self, key: JsonKey) -> Result<(), Failure> {
         self.found.is_json = true;
         if key.part.is_first {
-            self.count_key(&key.name, key.expires.is_some());
+            self.found.key_count += 1;
         }
         Ok(())
     }
