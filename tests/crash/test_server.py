@@ -11,6 +11,11 @@ def test_no_acknowledged_write_is_lost():
     assert "12 rounds" in run_module("tests.crash.kill_rounds", "--rounds", 12)
 
 
+def test_no_acknowledged_write_is_lost_if_every_key_is_cold(monkeypatch):
+    monkeypatch.setenv("LARDER_TEST_COLD_KEYS", "1")
+    assert "4 rounds" in run_module("tests.crash.kill_rounds", "--rounds", 4)
+
+
 def test_collections_larger_than_memory_survive_a_crash_a_new_member_and_a_restore():
     printed = run_module("tests.crash.paged_rounds", "--maxmemory-mib", 2, "--factor", 3, "--together")
     assert "5 collections are equal" in printed

@@ -21,6 +21,13 @@ def test_paged_collections_give_the_same_replies_as_redis():
 
 
 @pytest.mark.serial
+@pytest.mark.timeout(900)
+def test_cold_keys_give_the_same_replies_as_redis(monkeypatch):
+    monkeypatch.setenv("LARDER_TEST_COLD_KEYS", "1")
+    assert "0 of 6 episodes differed" in run_module("tests.differential.compare_redis", "--seed", 3, "--episodes", 6)
+
+
+@pytest.mark.serial
 def test_a_planted_difference_is_found():
     output = run_module("tests.differential.compare_redis", "--seed", 1, "--seconds", 0, "--plant-difference")
     assert "1 of 1 episodes differed" in output

@@ -11,12 +11,15 @@ use crate::host::Host;
 use crate::nested::Origin;
 use crate::room::{ELEMENT_NS, UNCHECKED_BYTES_MAX};
 use crate::spec::{Flags, Group, Scope, Spec};
+use keyspace::Tx;
 use keyspace::pages::catch_unreadable;
 
 /// A result is held as elements, as an image or an effect, in the record, and in the reply or the new value.
 const COPY_COUNT: u64 = 4;
 /// Pages can be evicted as fast as they are read. After this many attempts, a command reads the rest under its locks.
 const READ_AHEAD_ATTEMPTS_MAX: u8 = 16;
+/// The keys of a command with more may leave memory again before its handler looks them up.
+const KEPT_KEYS_MAX: usize = 64;
 
 const TOO_LARGE: Error = Error::at(
     Limit::Memory,
@@ -77,15 +80,27 @@ impl<'c> Call<'c> {
     fn load_keys(&mut self, spec: &Spec, origin: Origin) -> Result<(), Error> {
         let has_stopped = self.state.as_ref().is_some_and(|state| state.is_fetched);
         let (may_stop, tx) = (origin == Origin::Client && !has_stopped && !self.has_waited(), &mut self.tx);
-        let mut loaded = Ok(());
+        let (mut loaded, mut key_count) = (Ok(()), 0);
+        spec.keys.each_name(&self.args, |_| key_count += 1);
+        let make_room = |tx: &mut Tx<'_>| {
+            if KEPT_KEYS_MAX < key_count {
+                tx.make_room();
+            }
+        };
         if may_stop {
-            spec.keys.each_name(&self.args, |key| tx.load_ahead(key));
+            spec.keys.each_name(&self.args, |key| {
+                make_room(tx);
+                tx.load_ahead(key);
+            });
         }
         if 0 < tx.missing_count() {
             self.state().is_fetched = true;
             return Err(Error::Spilled);
         }
-        spec.keys.each_name(&self.args, |key| loaded = loaded.and_then(|()| tx.load_key(key)));
+        spec.keys.each_name(&self.args, |key| {
+            make_room(tx);
+            loaded = loaded.and_then(|()| tx.load_key(key));
+        });
         Ok(loaded?)
     }
 

@@ -197,6 +197,8 @@ struct Rare {
     has_failed_lookup: bool,
     /// The cold keys that were read under the locks.
     loaded: Vec<Spilled>,
+    /// How many were read since the tables last grew.
+    unsettled_count: usize,
     /// The buffer with the command's large arguments, to be shared; see [`Tx::lend`].
     source: Option<Arc<Vec<u8>>>,
     /// How many shared bodies it has stored.
@@ -432,7 +434,8 @@ impl<'a> Tx<'a> {
         self.peek_in(part, key).map(|(found, _)| found)
     }
 
-    /// As [`Tx::peek`], but does not find a cold key. A command's own keys are never cold, and neither is a paged value or a queue.
+    /// As [`Tx::peek`], but does not find a cold key. A paged value or a queue is never cold, and neither is a key that was looked up since
+    /// the last [`Tx::make_room`].
     #[inline]
     pub fn peek_resident(&self, key: &[u8]) -> Option<FoundKey> {
         let part = self.part_of(key);

@@ -388,16 +388,19 @@ impl Node {
         let replaced_bytes = self.key_store().counters.replaced_bytes.load(Ordering::Relaxed);
         let listed_bytes =
             || self.checkpoints.key_files.lock().iter().flatten().map(|file| file.listed.bytes).sum::<u64>();
-        QUIET_TAIL_BYTES < replaced_bytes
-            && !self.checkpoint_failed()
-            && (is_quiet
-                || (listed_bytes() / REPLACED_DIVISOR).max(self.checkpoints.tail_bytes_min / 4) < replaced_bytes)
+        let are_many = || (listed_bytes() / REPLACED_DIVISOR).max(self.checkpoints.tail_bytes_min / 4) < replaced_bytes;
+        let is_due = QUIET_TAIL_BYTES < replaced_bytes && (is_quiet || are_many());
+        !self.checkpoint_failed() && (is_due || 0 < replaced_bytes && 0 < self.lacking_disk_bytes())
     }
 
-    /// Whether the disk is full, and a checkpoint may free a segment.
+    /// Whether the disk is full, and a checkpoint may free a segment, or lead to a merge of key files.
     fn can_reclaim(&self) -> bool {
         if !self.journal.write_fault().is_some_and(WriteFault::is_disk_full) {
             return false;
+        }
+        let has_replaced = 0 < self.key_store().counters.replaced_bytes.load(Ordering::Relaxed);
+        if self.keyspace.has_cold_keys() && (has_replaced || 0 < self.tail_bytes()) {
+            return true;
         }
         let live = self.live_bytes();
         let is_dead = |id: SegmentId| live.get(&id.0).is_none_or(|bytes| *bytes == 0);
@@ -484,7 +487,7 @@ impl Node {
         if !self.is_loaded() {
             return Err(CheckpointError::Aborted);
         }
-        self.key_store().counters.replaced_bytes.store(0, Ordering::Relaxed);
+        let replaced_bytes = self.key_store().counters.replaced_bytes.load(Ordering::Relaxed);
         let (mut shown, index_bytes, plan) = (Position::ZERO, self.index_bytes(), self.plan());
         let versions: Vec<Version> = self.keyspace.ids().map(|id| self.keyspace.lock(id).version()).collect();
         for id in self.keyspace.ids() {
@@ -517,6 +520,7 @@ impl Node {
         self.settle_blobs_before(shown)?;
         self.blobs.store.sync_moves().map_err(|error| self.sync_failed("blobs", error))?;
         self.install_checkpoints(&drafts)?;
+        self.key_store().counters.replaced_bytes.fetch_sub(replaced_bytes, Ordering::Relaxed);
         self.keyspace.ids().zip(versions).for_each(|(id, version)| self.keyspace.lock(id).drop_transfers(version));
         if self.is_salvaged.swap(false, Ordering::AcqRel) {
             self.disk.remove(crate::inspect::SALVAGED_PATH)?;

@@ -31,12 +31,14 @@ pub(crate) struct ColdKeys {
     /// Whether the last attempt has evicted keys.
     is_evicting: AtomicBool,
     has_logged_failure: AtomicBool,
+    /// See [`Node::watch_merge_room`].
+    pub(crate) lacks_disk: AtomicBool,
 }
 
 impl Default for ColdKeys {
     fn default() -> ColdKeys {
-        let (is_evicting, has_logged_failure) = Default::default();
-        ColdKeys { key_count_min: AtomicUsize::new(KEY_COUNT_MIN), is_evicting, has_logged_failure }
+        let (is_evicting, has_logged_failure, lacks_disk) = Default::default();
+        ColdKeys { key_count_min: AtomicUsize::new(KEY_COUNT_MIN), is_evicting, has_logged_failure, lacks_disk }
     }
 }
 

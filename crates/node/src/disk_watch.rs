@@ -2,7 +2,10 @@
 //!
 //! The journal writes into space that it allocated earlier, so it notices a fault late. Uploads and checkpoints fail at
 //! once. The watch reports the fault through [`journal::Journal::is_full`], so that a leader hands over and the health
-//! report names the cause. It refuses no write itself.
+//! report names the cause.
+//!
+//! Deleting cold keys frees space only through a merge, which needs room. So while the disk lacks that room, the watch reports it as
+//! full, and commands that add data are refused.
 //!
 //! Invariant: a reported fault ends only after [`CLEAR_PROBES`] good probes in a row, so leaderships do not move back
 //! and forth.
@@ -11,6 +14,7 @@ use crate::node::Node;
 use crate::pool::Next;
 use env::WriteFault;
 use std::io;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
@@ -49,7 +53,8 @@ impl DiskWatch {
             cluster.syncer.wake();
         }
         let (refusal, probed) = (node.journal.refusal(), node.probe_disk(self.reported));
-        let fault = refusal.or(probed);
+        let lacks_room = node.watch_merge_room();
+        let fault = refusal.or(probed).or(lacks_room.then_some(WriteFault::Space));
         self.differing_count = if fault == self.reported { 0 } else { self.differing_count + 1 };
         if fault.map_or(CLEAR_PROBES, |_| RAISE_PROBES) <= self.differing_count {
             (self.reported, self.differing_count) = (fault, 0);
@@ -68,6 +73,13 @@ impl DiskWatch {
 }
 
 impl Node {
+    /// Notes and returns whether the disk lacks the room for a merge of key files, also after the next checkpoint.
+    pub fn watch_merge_room(&self) -> bool {
+        let lacks_room = self.key_store().counters.replaced_bytes.load(Ordering::Relaxed) < self.lacking_disk_bytes();
+        self.cold_keys.lacks_disk.store(lacks_room, Ordering::Relaxed);
+        lacks_room
+    }
+
     /// What prevents new files now. While the reserve is lent, free space proves nothing, so the answer is `previous`.
     fn probe_disk(&self, previous: Option<WriteFault>) -> Option<WriteFault> {
         let probe = || {

@@ -23,6 +23,8 @@ pub use keyspace::key_file::{partition_of as partition_of_key_file, set_open_cou
 
 /// The housekeeper merges and loads for about this long in one turn.
 const TURN_TIME: Duration = Duration::from_millis(50);
+/// The journal and the key files grow by less than this between two turns of the disk watch.
+const UNWATCHED_BYTES_MAX: u64 = 256 << 20;
 /// The pause after a merge has failed.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
@@ -50,6 +52,8 @@ pub struct KeyFileStats {
     pub bytes: u64,
     /// The size of those that wait for a merge.
     pub backlog_bytes: u64,
+    /// The size of those of the largest database of a partition.
+    pub largest_bytes: u64,
 }
 
 /// The housekeeper's state of key files.
@@ -134,11 +138,24 @@ impl Node {
             let partition = self.keyspace.lock(id);
             for (db, files) in (0..PHYSICAL_DB_COUNT).filter_map(|db| Some((db, partition.key_files(db)?))) {
                 stats.file_count += files.len() as u64;
-                stats.bytes += files.iter().map(|file| file.held.listed.bytes).sum::<u64>();
+                let bytes = files.iter().map(|file| file.held.listed.bytes).sum();
+                (stats.bytes, stats.largest_bytes) = (stats.bytes + bytes, stats.largest_bytes.max(bytes));
                 stats.backlog_bytes += partition.merge_backlog_bytes(db);
             }
         }
         stats
+    }
+
+    /// By how much the free space of the disk falls short of what the key files need to shrink: a checkpoint writes the markers of
+    /// deleted keys, and a merge rewrites a whole database of a partition. It is 0 while all keys fit in memory.
+    pub(crate) fn lacking_disk_bytes(&self) -> u64 {
+        let sizes = self.keyspace.accounted();
+        if sizes.cold_count == 0 || self.has_room_for_cold_keys() {
+            return 0;
+        }
+        let stats = self.key_file_stats();
+        let changed_bytes = (stats.bytes / 4).min(sizes.used_bytes as u64 / 2 + UNWATCHED_BYTES_MAX);
+        (stats.largest_bytes + changed_bytes).saturating_sub(self.disk.free_bytes().unwrap_or(u64::MAX))
     }
 
     /// A database with cold keys whose files are intact, and the first cursor.
@@ -175,8 +192,9 @@ impl Node {
     /// Logs the damage of a key file. If no key of its database is cold, the next checkpoint does without the file.
     pub(crate) fn note_damaged_key_file(&self, path: &str, damage: &str) {
         self.counters.damaged.fetch_add(1, Ordering::Relaxed);
-        self.key_store().note_damage(path, damage);
-        match self.database_of_key_file(path) {
+        let database = self.database_of_key_file(path);
+        self.key_store().note_damage(path, damage, matches!(database, Some((_, _, true))));
+        match database {
             Some((_, _, true)) => tracing::error!("{damage}; the keys in that part of the file cannot be read"),
             found => {
                 tracing::error!("{damage}; writing a new checkpoint");
@@ -192,12 +210,6 @@ impl Node {
         let has_it =
             |db: &u8| partition.key_files(*db).is_some_and(|files| files.iter().any(|file| file.held.path() == path));
         (0..PHYSICAL_DB_COUNT).find(has_it).map(|db| (id, db, partition.has_cold_keys(db)))
-    }
-
-    /// Describes the damaged key files that cold keys depend on.
-    pub(crate) fn lost_key_files(&self) -> Vec<String> {
-        let is_needed = |(path, _): &(String, String)| matches!(self.database_of_key_file(path), Some((_, _, true)));
-        self.key_store().damage().into_iter().filter(is_needed).map(|(_, damage)| damage).collect()
     }
 
     /// Does the next merge that is due in a database. Returns whether it did.
@@ -228,6 +240,10 @@ impl Node {
         }
         // A failed installation or a crash may have left a root whose new name is not durable.
         self.sync_checkpoint_dir()?;
-        Ok(unneeded.iter().try_for_each(|path| self.disk.remove(path))?)
+        let remove = |path: &String| match self.disk.remove(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        };
+        Ok(unneeded.iter().try_for_each(remove)?)
     }
 }

@@ -385,7 +385,8 @@ impl Node {
             return Some(self.memory.refusal());
         }
         let is_relieved = || self.cluster.as_ref().is_some_and(|cluster| !cluster.refuses_growth());
-        let is_full = self.journal.refusal().is_some() && !is_relieved();
+        let lacks_disk = self.journal.refusal().is_some() || self.cold_keys.lacks_disk.load(Ordering::Relaxed);
+        let is_full = lacks_disk && !is_relieved();
         (is_full || self.cluster.as_ref().is_some_and(Cluster::needs_full_follower))
             .then(|| Shortage::of_journal(&self.journal))
     }

@@ -114,7 +114,7 @@ impl Node {
             report.lost_count += segment.lost.as_ref().map_or(0, Vec::len);
             report.error = report.error.or_else(|| segment.first_error());
         }
-        for damage in self.lost_key_files() {
+        for damage in self.key_store().lost() {
             (report.segment_count, report.lost_count) = (report.segment_count + 1, report.lost_count + 1);
             report.error.get_or_insert(damage);
         }
@@ -125,7 +125,7 @@ impl Node {
     pub fn unrepairable_damage(&self) -> Option<String> {
         let is_refused = |segment: &&DamagedSegment| segment.refused_since.is_some_and(|at| PATIENCE <= at.elapsed());
         let refused = self.repairs.segments.lock().values().find(is_refused).and_then(DamagedSegment::first_error);
-        refused.or_else(|| self.lost_key_files().pop()).or_else(|| self.cluster.as_ref()?.hopeless_stall())
+        refused.or_else(|| self.key_store().lost().pop()).or_else(|| self.cluster.as_ref()?.hopeless_stall())
     }
 
     pub(crate) fn count_repair(&self) {

@@ -147,7 +147,11 @@ pub static COMMANDS: &[Spec] = &[
 ];
 
 fn count_keys(call: &mut Call<'_>, mut counts: impl FnMut(&mut Call<'_>, &[u8]) -> bool) -> Result<Flow, Error> {
-    let count = call.args.skip(1).iter().filter(|key| counts(call, key)).count();
+    let mut count = 0;
+    for key in call.args.skip(1).iter() {
+        call.tx.make_room();
+        count += usize::from(counts(call, key));
+    }
     call.reply.count(count);
     Ok(Flow::Done)
 }
@@ -196,9 +200,9 @@ fn copy_value(call: &mut Call<'_>, source: &[u8], target: &[u8], db: DbId) -> Re
     }
     let source_db = call.tx.db();
     call.tx.set_db(db);
-    let undeclared = call.ensure_undeclared(target);
+    let is_usable = call.tx.load_key(target).map_err(Error::from).and_then(|()| call.ensure_undeclared(target));
     call.tx.set_db(source_db);
-    undeclared?;
+    is_usable?;
     let is_transferred = call.tx.transfer(source, target, db);
     let image = if is_transferred { None } else { image_of(call, source, target)? };
     call.tx.set_db(db);

@@ -38,17 +38,25 @@ pub struct Eviction<'e> {
 }
 
 impl Partition {
+    /// The memory of the entries of `db` and of its notes.
+    fn evictable_bytes(&self, db: u8) -> usize {
+        let entry_bytes = if self.index(db).is_empty() { 0 } else { self.index(db).value_bytes() };
+        entry_bytes + self.note_bytes(db)
+    }
+
     /// The databases whose keys may leave memory.
     fn evictable_dbs(&self, key_count_min: usize) -> impl Iterator<Item = u8> {
         let is_worth = move |db: &u8| self.has_cold_keys(*db) || key_count_min <= self.index(*db).len();
-        (0..PHYSICAL_DB_COUNT).filter(|db| !self.index(*db).is_empty() && can_be_cold(*db)).filter(is_worth)
+        (0..PHYSICAL_DB_COUNT).filter(|db| can_be_cold(*db) && 0 < self.evictable_bytes(*db)).filter(is_worth)
     }
 
     /// The number of these keys that are in memory, and their bytes.
     pub fn evictable(&self, key_count_min: usize) -> (u64, u64) {
-        let indexes = self.evictable_dbs(key_count_min).map(|db| self.index(db));
-        indexes.fold((0, 0), |(count, bytes), index| {
-            (count + index.len() as u64, bytes + (index.value_bytes() + index.table_bytes()) as u64)
+        self.evictable_dbs(key_count_min).fold((0, 0), |(count, bytes), db| {
+            (
+                count + self.index(db).len() as u64,
+                bytes + (self.evictable_bytes(db) + self.index(db).table_bytes()) as u64,
+            )
         })
     }
 }
@@ -74,11 +82,11 @@ impl Keyspace {
     fn evict_some(&self, id: PartitionId, eviction: &Eviction<'_>, may_write: bool) -> io::Result<u64> {
         let mut partition = self.lock(id);
         let mut dbs: Vec<u8> = partition.evictable_dbs(eviction.key_count_min).collect();
-        dbs.sort_by_key(|db| std::cmp::Reverse(partition.index(*db).value_bytes()));
+        dbs.sort_by_key(|db| std::cmp::Reverse(partition.evictable_bytes(*db)));
         let before = partition.used_bytes();
         for db in dbs {
             let is_mostly_changed = partition.evict_idle_keys(db, &eviction.clock);
-            if is_mostly_changed && may_write && 64 * eviction.key_count_min <= partition.index(db).value_bytes() {
+            if is_mostly_changed && may_write && 64 * eviction.key_count_min <= partition.evictable_bytes(db) {
                 self.account_memory(&mut partition);
                 drop(partition);
                 self.write_changes(id, db, eviction)?;
@@ -146,6 +154,7 @@ impl Keyspace {
         if is_behind {
             // The node reports what keeps merges from succeeding.
             _ = self.merge_key_files(id, db, eviction.must_stop);
+            store.remove_unlisted();
         }
         written
     }

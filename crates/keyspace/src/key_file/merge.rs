@@ -1,6 +1,7 @@
 //! Reads several key files as one: each key once, as the newest file has it. A *merge* writes that as a new file.
 //!
-//! Four files of similar size are merged. All are merged when a quarter of their entries are dead, which also drops the markers.
+//! Four files of similar size are merged. All are merged when a quarter of their entries are dead, which also drops the markers. On a
+//! full disk, far fewer dead entries are enough.
 //!
 //! Invariant: after an error, no further entry is returned. It could be one that the damaged file has replaced or deleted.
 
@@ -19,6 +20,9 @@ use std::sync::atomic::Ordering::Relaxed;
 const MERGED_COUNT_MIN: usize = 4;
 /// The files of the lowest tier are smaller than this. The limit of each further tier is four times as high.
 const TIER_BYTES_MIN: u64 = 16 << 10;
+/// The files of a database may have one dead entry or marker for so many keys.
+const DEAD_DIVISOR: u64 = 3;
+const DEAD_DIVISOR_IF_FULL: u64 = 32;
 /// A merge asks after so many entries whether it should stop.
 const STOP_CHECK_COUNT: u64 = 1 << 14;
 
@@ -212,13 +216,13 @@ pub(super) fn due_tier(sizes: &[u64]) -> Option<Range<usize>> {
     })
 }
 
-/// The files of a database with `key_count` keys that should be merged next. It leaves out those that are being merged or are
-/// damaged, and all before them.
-fn due_merge(files: &[Arc<KeyFile>], key_count: u64) -> Option<Range<usize>> {
+/// The files of a database that should be merged next: all, if they have more than `entry_count_max` entries. It leaves out those that
+/// are being merged or are damaged, and all before them.
+fn due_merge(files: &[Arc<KeyFile>], entry_count_max: u64) -> Option<Range<usize>> {
     let is_unfit = |file: &Arc<KeyFile>| file.is_merging.load(Relaxed) || file.held.is_suspect();
     let first = files.iter().rposition(is_unfit).map_or(0, |index| index + 1);
     let entry_count: u64 = files.iter().map(|file| file.held.listed.entry_count).sum();
-    if first == 0 && 1 < files.len() && key_count + key_count / 3 < entry_count {
+    if first == 0 && 1 < files.len() && entry_count_max < entry_count {
         return Some(0..files.len());
     }
     let sizes: Vec<u64> = files[first..].iter().map(|file| file.held.listed.bytes).collect();
@@ -259,7 +263,9 @@ impl crate::Partition {
         let files = self.key_files(db)?;
         // Without cold keys, the next checkpoint rewrites a wasteful database from memory.
         let key_count = if self.has_cold_keys(db) { self.entry_count(db) as u64 } else { u64::MAX / 2 };
-        due_merge(files, key_count).map(|range| (&files[range.clone()], range.start == 0))
+        let has_room = self.pager.writable_journal().is_some_and(|journal| !journal.is_full());
+        let dead_count_max = key_count / if has_room { DEAD_DIVISOR } else { DEAD_DIVISOR_IF_FULL };
+        due_merge(files, key_count + dead_count_max).map(|range| (&files[range.clone()], range.start == 0))
     }
 
     /// The size of the files of `db` that wait for a merge.

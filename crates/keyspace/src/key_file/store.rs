@@ -64,12 +64,21 @@ pub struct KeyStore {
     /// How often each name is held.
     names: Mutex<BTreeMap<(PartitionId, u64), usize>>,
     has_unneeded: AtomicBool,
+    /// The paths of the unneeded files that no root has ever listed.
+    dropped: Mutex<Vec<String>>,
     is_enabled: AtomicBool,
     /// The needed files in which a read has failed, by their paths. Each has its damage, once that is confirmed.
-    damage: Mutex<BTreeMap<String, Option<String>>>,
+    damage: Mutex<BTreeMap<String, Option<Confirmed>>>,
     passes: Box<[Mutex<()>]>,
     /// The counters.
     pub counters: Counters,
+}
+
+/// The damage of a key file.
+struct Confirmed {
+    description: String,
+    /// Whether cold keys depend on the file.
+    is_lost: bool,
 }
 
 /// Keeps a file from being removed.
@@ -95,6 +104,7 @@ impl KeyStore {
             last_id: AtomicU64::new(random),
             names: Mutex::default(),
             has_unneeded: AtomicBool::new(false),
+            dropped: Mutex::default(),
             is_enabled: AtomicBool::new(false),
             damage: Mutex::default(),
             passes: (0..partition_count).map(|_| Mutex::default()).collect(),
@@ -149,9 +159,17 @@ impl KeyStore {
     /// The directory cannot be listed.
     pub fn unneeded(&self) -> io::Result<Vec<String>> {
         self.has_unneeded.store(false, Ordering::Release);
+        self.remove_unlisted();
         let paths = self.disk.list(DIR)?.into_iter().map(|name| format!("{DIR}/{name}"));
         let held: BTreeSet<String> = self.names.lock().keys().map(|(partition, id)| path(*partition, *id)).collect();
         Ok(paths.filter(|path| partition_of(path).is_some() && !held.contains(path)).collect())
+    }
+
+    /// Removes the unneeded files that no root has ever listed. That is safe at any time, also during a replay.
+    pub(super) fn remove_unlisted(&self) {
+        // One that stays is among the unneeded ones.
+        let paths = std::mem::take(&mut *self.dropped.lock());
+        paths.iter().for_each(|path| _ = self.disk.remove(path));
     }
 
     /// The paths of the files in which a read has failed since the last call. The caller verifies them.
@@ -159,17 +177,20 @@ impl KeyStore {
         self.damage.lock().extract_if(.., |_, damage| damage.is_none()).map(|(path, _)| path).collect()
     }
 
-    /// Notes the damage of a file, until it is no longer needed.
-    pub fn note_damage(&self, damaged: &str, damage: &str) {
+    /// Notes the damage of a file, until it is no longer needed. It `is_lost` if cold keys depend on it.
+    pub fn note_damage(&self, damaged: &str, description: &str, is_lost: bool) {
         let names = self.names.lock();
         if names.keys().any(|(partition, id)| path(*partition, *id) == damaged) {
-            self.damage.lock().insert(damaged.to_owned(), Some(damage.to_owned()));
+            self.damage
+                .lock()
+                .insert(damaged.to_owned(), Some(Confirmed { description: description.to_owned(), is_lost }));
         }
     }
 
-    /// The path and the damage of each such file.
-    pub fn damage(&self) -> Vec<(String, String)> {
-        self.damage.lock().iter().filter_map(|(path, damage)| Some((path.clone(), damage.clone()?))).collect()
+    /// Describes the damage of the lost files.
+    pub fn lost(&self) -> Vec<String> {
+        let damage = self.damage.lock();
+        damage.values().flatten().filter(|damage| damage.is_lost).map(|damage| damage.description.clone()).collect()
     }
 }
 
@@ -192,6 +213,14 @@ impl Drop for Name {
             names.remove(&name);
             self.store.damage.lock().remove(&self.path());
             self.store.has_unneeded.store(true, Ordering::Release);
+        }
+    }
+}
+
+impl Drop for HeldFile {
+    fn drop(&mut self) {
+        if !*self.is_synced.get_mut() {
+            self.name.store.dropped.lock().push(self.path());
         }
     }
 }

@@ -167,6 +167,12 @@ impl Partition {
         self.dbs[usize::from(db)].filed.as_ref().map(|filed| &filed.files)
     }
 
+    /// The memory of the notes of `db`, which its next pass frees.
+    pub(crate) fn note_bytes(&self, db: u8) -> usize {
+        let notes = self.dbs[usize::from(db)].filed.as_ref().map(|filed| &filed.notes);
+        notes.filter(|notes| !notes.is_empty()).map_or(0, |notes| notes.value_bytes() + notes.table_bytes())
+    }
+
     pub(crate) fn resident_keys(&self, db: u8) -> Vec<Box<[u8]>> {
         let mut keys = Vec::new();
         self.index(db).each(|entry| keys.push(entry.key().into()));

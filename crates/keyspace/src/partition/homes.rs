@@ -193,7 +193,7 @@ impl Partition {
         if entry.home() != old {
             return Some(0);
         }
-        if self.has_cold_keys(image.db) && image.image.len() <= INLINE_BYTES_MAX {
+        if self.has_cold_keys(image.db) && image.image.len() <= INLINE_BYTES_MAX && journal.refusal().is_none() {
             let is_spilled = matches!(entry.stored(), Stored::Spilled);
             if !is_spilled
                 || self.promote(image.db, image.key, entry.version(), image.image.to_vec().into()) == Ok(true)

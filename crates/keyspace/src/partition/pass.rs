@@ -79,7 +79,8 @@ impl Pass {
             partition.dbs[usize::from(db)].filed = None;
             return None;
         }
-        Some(Pass { has_values: has_cold_keys, is_checkpoint: true, ..Pass::begin(partition, db, pieces, now) })
+        let has_values = has_cold_keys && partition.pager.writable_journal().is_some();
+        Some(Pass { has_values, is_checkpoint: true, ..Pass::begin(partition, db, pieces, now) })
     }
 
     /// Begins a pass that lets keys leave memory. Returns `None` unless the journal is open and has room.

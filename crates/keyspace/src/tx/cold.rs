@@ -5,13 +5,17 @@
 //! not be committed; see [`Tx::take_damage`].
 
 use super::{Stop, Tx};
-use crate::databases::annotations_db;
+use crate::databases::{annotated_db, annotations_db};
 use crate::fetch::Spilled;
+use crate::key_file::can_be_cold;
 use crate::partition::Partition;
 use env::ReadMode;
+use std::ops::ControlFlow;
 
 /// The most keys that one transaction asks to be fetched.
 const MISSING_KEYS_MAX: usize = 1024;
+/// A load lengthens a chain of its table. [`Tx::make_room`] lets the tables grow after so many.
+const UNSETTLED_COUNT_MAX: usize = 256;
 /// The most steps of [`Partition::load_due`] for one count.
 const DUE_STEPS_MAX: usize = 4;
 
@@ -24,12 +28,19 @@ impl Tx<'_> {
 
     #[inline(never)]
     fn load_cold(&mut self, part: usize, db: u8, key: &[u8]) -> bool {
-        let id = self.parts[part].id;
-        let loaded = self.parts[part].guard.load(db, key, ReadMode::Wait);
-        match loaded {
-            Ok(true) if self.reads_in_place => self.rare().loaded.push(Spilled::key(id, db, key)),
-            Ok(_) => {}
-            Err(_) => self.rare().has_failed_lookup = true,
+        let is_read = self.try_load(part, db, key, ReadMode::Wait);
+        if !is_read {
+            self.rare().has_failed_lookup = true;
+        }
+        is_read
+    }
+
+    fn try_load(&mut self, part: usize, db: u8, key: &[u8], mode: ReadMode) -> bool {
+        let (id, loaded) = (self.parts[part].id, self.parts[part].guard.load(db, key, mode));
+        if let Ok(true) = loaded {
+            let rare = self.rare();
+            rare.loaded.push(Spilled::key(id, db, key));
+            rare.unsettled_count += 1;
         }
         loaded.is_ok()
     }
@@ -48,7 +59,7 @@ impl Tx<'_> {
         let Some((part, dbs)) = may_stop.then(|| self.places_of(key)).flatten() else { return };
         let (id, missing_count) = (self.parts[part].id, self.missing_count());
         for db in dbs.into_iter().filter(|_| missing_count < MISSING_KEYS_MAX) {
-            if self.parts[part].guard.load(db, key, ReadMode::NoWait).is_err() {
+            if !self.try_load(part, db, key, ReadMode::NoWait) {
                 self.rare().missing.push(Spilled::key(id, db, key));
             }
         }
@@ -87,6 +98,36 @@ impl Tx<'_> {
         };
         for id in keyspace.ids().filter(|_| keyspace.has_cold_keys()) {
             _ = if is_locked { load(&mut self.parts[id.index()].guard) } else { load(&mut keyspace.lock(id)) };
+        }
+    }
+
+    /// Loads the annotations of the keys with the first `limit` deadlines, and the keys of such annotations, because an expiry changes
+    /// both. Returns the ones for which that fails.
+    pub(super) fn load_annotations_due(&mut self, limit: usize) -> Vec<(u8, Vec<u8>)> {
+        let (partition, mut due) = (&mut *self.parts[0].guard, Vec::new());
+        if partition.may_have_cold_keys && partition.has_annotations() {
+            partition.each_expired(self.now, limit, |db, entry, _| {
+                due.extend(can_be_cold(db).then(|| (db, entry.key().to_vec())));
+                ControlFlow::Continue(())
+            });
+        }
+        let other = |db: u8| annotated_db(db).unwrap_or_else(|| annotations_db(db));
+        due.retain(|(db, key)| partition.load(other(*db), key, ReadMode::Wait).is_err());
+        due
+    }
+
+    /// Whether the tables should grow for the keys that were loaded.
+    #[inline]
+    pub(super) fn has_unsettled_loads(&self) -> bool {
+        self.rare.as_ref().is_some_and(|rare| UNSETTLED_COUNT_MAX <= rare.unsettled_count)
+    }
+
+    #[cold]
+    pub(super) fn settle_loads(&mut self) {
+        (self.last, self.rare().unsettled_count) = (None, 0);
+        for part in self.parts.iter_mut() {
+            part.guard.settle_loads();
+            part.single_put = None;
         }
     }
 

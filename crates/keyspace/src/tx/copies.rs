@@ -46,8 +46,9 @@ impl Tx<'_> {
     /// Appends a copy of `key`, if it exists.
     ///
     /// # Errors
-    /// Its value cannot be read.
+    /// It cannot be read.
     pub fn put_copy(&mut self, key: &[u8], out: &mut Vec<u8>) -> Result<(), Stop> {
+        self.load_key(key)?;
         let meta = self.find(key).map(|found| self.entry(found).meta());
         let Some((meta, (kind, image))) = meta.zip(self.image(key)?) else { return Ok(()) };
         put_bytes(out, key);

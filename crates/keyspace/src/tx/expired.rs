@@ -23,6 +23,7 @@ impl Tx<'_> {
     pub fn remove_expired(&mut self, limit: usize, bytes_max: usize) -> u64 {
         self.read_expiring_hashes(limit);
         let (now, locks) = (self.now, &self.keyspace.slot_locks);
+        let unreadable = self.load_annotations_due(limit);
         let reports = self.interests.wants_events();
         self.parts[0].attach_value();
         let Part { guard, effects, .. } = &mut self.parts[0];
@@ -35,7 +36,7 @@ impl Tx<'_> {
         let mut next_number = || JobNumber::next_of(version, job_count);
         guard.each_expired(now, limit, |db, entry, expiring| {
             // The transaction that has locked it runs at an earlier time.
-            if locks.has_key(entry.key()) {
+            if locks.has_key(entry.key()) || unreadable.iter().any(|(of, key)| *of == db && key == entry.key()) {
                 return ControlFlow::Continue(());
             }
             if let (Expiring::Fields, Stored::Boxed(Value::Queue(queue))) = (expiring, entry.stored())

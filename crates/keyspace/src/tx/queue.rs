@@ -284,6 +284,7 @@ impl Tx<'_> {
         let error = job.record.map(|record| record.error.to_vec()).unwrap_or_default();
         let target = queue.dead_to(&job).to_vec();
         let mut ttl_ms = 0;
+        self.load_key(&target)?;
         let refusal = match self.queue(&target) {
             _ if target == key => Some("it is this queue"),
             Err(Stop::WrongType) => Some("the key has another type"),

@@ -30,6 +30,9 @@ impl Tx<'_> {
         if self.is_short_of_memory() {
             self.release_memory();
         }
+        if self.has_unsettled_loads() {
+            self.settle_loads();
+        }
     }
 
     #[cold]

@@ -196,7 +196,11 @@ impl Applier<'_> {
                 }
             })
         };
-        let replayed = replay_record(&node.keyspace, at, record, Order::Replicated, &mut fetch, &mut self.garbage);
+        // The keys are read before anything changes.
+        let is_temporary = |error: &ReplayError| matches!(error, ReplayError::Keys(error) if error.is_temporary());
+        let replayed = retry_during_fault(node, is_temporary, || {
+            replay_record(&node.keyspace, at, record, Order::Replicated, &mut fetch, &mut self.garbage)
+        });
         if let Err(ReplayError::Keys(error)) = &replayed {
             cluster.invalidate_state();
             self.damage = Some(error.to_string());

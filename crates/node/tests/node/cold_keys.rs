@@ -122,6 +122,40 @@ fn a_replay_of_more_keys_than_fit_writes_key_files() {
     let found = restart(&rig, spill_at(LIMIT_BYTES));
     assert!(found.node.measure_memory() < 2 * LIMIT_BYTES, "{} bytes", found.node.measure_memory());
     assert!(found.dump() == rig.dump());
+    let stored_count = found.disk.content().keys().filter(|path| is_key_file(path)).count();
+    assert_eq!(stored_count as u64, found.node.key_file_stats().file_count, "merged files are removed");
+}
+
+#[test]
+fn the_names_of_deleted_keys_leave_memory_without_a_checkpoint() {
+    let mut rig = limited();
+    write(&mut rig, 0..2 * KEY_COUNT, 0, "");
+    rig.node.evict_all_keys().expect("the disk takes key files");
+    let peak_bytes = on_keys(&mut rig, 0..KEY_COUNT * 3 / 2, |rig, number| {
+        assert_eq!(rig.connection.line(&format!("DEL key:{number}")), ":1\r\n");
+    });
+    assert!(peak_bytes < LIMIT_BYTES + LIMIT_BYTES / 10, "{peak_bytes} bytes");
+}
+
+#[test]
+fn one_command_reads_more_cold_keys_than_fit() {
+    let mut rig = limited();
+    let value = "v".repeat(1_000);
+    on_keys(&mut rig, 0..12_000, |rig, number| _ = rig.connection.line(&format!("SET key:{number} {value}")));
+    let numbers: Vec<String> = (0..12_000).map(|number| number.to_string()).collect();
+    rig.connection.line(&format!("RPUSH list {}", numbers.join(" ")));
+    let names = format!("key:{}", numbers.join(" key:"));
+    for (line, start) in [
+        (format!("EXISTS {names}"), ":12000\r\n"),
+        (format!("MGET {names}"), "*12000\r\n$1000\r\nv"),
+        ("SORT list BY nosort GET key:*".to_owned(), "*12000\r\n$1000\r\nv"),
+    ] {
+        rig.node.evict_all_keys().expect("the disk takes key files");
+        rig.node.measure_memory();
+        let reply = rig.connection.line(&line);
+        assert!(reply.starts_with(start) && !reply.contains("$-1"), "{line:.9}: {reply:.50}");
+        assert!(6_000 < cold_count(&rig), "{line:.9} has left {} keys cold", cold_count(&rig));
+    }
 }
 
 #[test]
@@ -223,7 +257,10 @@ fn damage_fails_the_commands_that_need_it_and_revives_nothing() {
         assert!(rig.connection.line(&line).starts_with("-ERR"), "{line}");
     }
     rig.node.maintain_key_files();
+    // As for INFO in a transaction.
+    let locks: Vec<_> = rig.node.keyspace.ids().map(|id| rig.node.keyspace.lock(id)).collect();
     assert!(rig.node.damage().error.is_some_and(|error| error.starts_with(&second[0])));
+    drop(locks);
     checkpoint(&rig);
     let disk: Arc<dyn env::Disk> = Arc::new(SimDisk::holding(rig.disk.content()));
     let problems = inspect::check(&disk).expect("it can be read").problems;
@@ -234,6 +271,30 @@ fn damage_fails_the_commands_that_need_it_and_revives_nothing() {
     assert_eq!(rig.connection.line("FLUSHDB"), "+OK\r\n");
     checkpoint(&rig);
     assert_eq!(rig.node.damage().error, None);
+}
+
+#[test]
+fn damage_stops_neither_the_timer_nor_a_move_and_changes_nothing() {
+    let mut rig = limited();
+    rig.node.set_memory_limit(spill_at(0));
+    let run = |rig: &mut Rig, lines: &[&str]| lines.iter().for_each(|line| _ = rig.connection.line(line));
+    run(&mut rig, &["SET dead x", "SET ending x PX 500 MEDIATYPE a/b", "SELECT 1", "SET moved x", "SELECT 0"]);
+    rig.node.evict_all_keys().expect("the disk takes key files");
+    let paths: Vec<String> = rig.disk.content().into_keys().filter(|path| is_key_file(path)).collect();
+    let partition = rig.node.keyspace.partition_of(b"ending");
+    let loaded = rig.node.keyspace.lock(partition).load(0, b"ending", env::ReadMode::Wait);
+    assert!(loaded.expect("it is intact"));
+    run(&mut rig, &["SET moved y MEDIATYPE a/b", "ADDJOB q body 0 ATTEMPTS 1 DEADTO dead", "GETJOB LEASE 1 FROM q"]);
+    let flip = |rig: &Rig| paths.iter().for_each(|path| rig.disk.flip_bit(path, 8 * 45));
+    flip(&rig);
+    assert!(rig.connection.line("MOVE moved 1").starts_with("-ERR"));
+    rig.clock.advance_ms(2_000);
+    rig.node.expire_turn();
+    assert_eq!(*rig.fatal.lock(), [""; 0]);
+    flip(&rig);
+    rig.node.expire_turn();
+    assert_eq!([rig.connection.line("GET moved"), rig.connection.line("GET dead")], ["$1\r\ny\r\n", "$1\r\nx\r\n"]);
+    assert_eq!(rig.node.keyspace.stats(rig.node.moment().now).dbs[0].expiring_count, 0);
 }
 
 #[test]

@@ -161,6 +161,7 @@ fn run(request: &ImportRequest, loaded: Loaded) -> Result<Summary, Failure> {
     let stopped = running.stop(true).map_err(|error| Failure::Target(format!("the checkpoint failed: {error}")));
     loaded.map_err(|failure| with_leftovers(failure, &node))?;
     stopped?;
+    let key_counts = key_counts.map_err(|error| Failure::Target(format!("cannot count the keys: {error}")))?;
     Ok(Summary {
         source: request.source.clone(),
         data_dir: settings.data_dir(),

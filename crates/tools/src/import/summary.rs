@@ -113,18 +113,18 @@ fn kind_index(kind: Kind) -> usize {
 
 impl KeyCounts {
     /// Counts the keys of `node` that have not expired. Cost: looks at every key.
-    pub(super) fn of(node: &Node) -> Self {
+    pub(super) fn of(node: &Node) -> Result<Self, keyspace::fetch::ReadError> {
         let now = node.moment().now;
         let mut key_counts = KeyCounts::default();
         for id in node.keyspace.ids() {
             let partition = node.keyspace.lock(id);
             for (number, counts) in key_counts.0.iter_mut().enumerate() {
-                partition.index(partition.physical(DbId(number as u8))).each(|entry| {
+                partition.each_entry(partition.physical(DbId(number as u8)), |entry| {
                     counts[kind_index(entry.kind())] += u64::from(!has_expired(entry.expires(), now));
-                });
+                })?;
             }
         }
-        key_counts
+        Ok(key_counts)
     }
 
     fn write(&self, out: &mut dyn Write) -> io::Result<()> {

@@ -1,0 +1,136 @@
+"""More keys than fit in memory: copies, splits, damage and a full disk. The tests of `node` cover a single replica."""
+
+import contextlib
+import os
+
+import pytest
+
+from tests.crash import key_rounds
+from tests.crash.test_disk_faults import needs_disk
+from tests.harness import RedisServer, Refused, wait_until
+from tests.harness.damage import scrub
+from tests.harness.disk import Disk
+from tests.harness.health import QUIET_DISK
+from tests.harness.primary import follow
+from tests.harness.replicated_values import call_in
+from tests.harness.shards import key_in, shards_of, spread
+from tests.operations.backups import flip_bit
+from tests.operations.test_key_files import save
+
+LIMIT_BYTES = 2 << 20
+FLAGS = f"--maxmemory {LIMIT_BYTES} --partitions 4"
+# The keys alone would take twice the limit.
+COUNT = 90_000
+
+
+def cold_count(server):
+    return int(server.info("memory")["larder_cold_keys"])
+
+
+def fill(server, count=COUNT):
+    key_rounds.write(server, range(count), is_changed=False)
+    key_rounds.write(server, range(0, count, 10), is_changed=True)
+
+
+def assert_complete(server, count=COUNT):
+    key_rounds.check(server, count)
+    wait_until(lambda: int(server.info("memory")["used_memory"]) < LIMIT_BYTES * 1.5, "the keys leave memory")
+    assert cold_count(server) > count * 0.8
+
+
+def largest_key_file(directory):
+    return max(directory.glob("**/checkpoints/*.keys"), key=lambda path: path.stat().st_size)
+
+
+def test_the_keys_survive_a_crash_a_new_member_a_restore_and_an_import():
+    key_rounds.run(COUNT, LIMIT_BYTES, "--partitions 4", exports=True)
+
+
+def test_a_replica_copies_a_primary_with_more_keys_than_it_can_hold(start_server):
+    primary, replica = start_server(kind=RedisServer), start_server(FLAGS)
+    fill(primary)
+    follow(replica, primary)
+    assert_complete(replica)
+
+
+def test_a_split_keeps_cold_keys_cold_and_a_damaged_one_fails_a_transaction_across_shards(start_cluster):
+    cluster = start_cluster(FLAGS, size=1)
+    node = cluster.leader()
+    fill(node)
+    assert node.call("SWAPDB", 0, 1) == b"OK"
+    spread(cluster, 1, 2)
+    names = [f"key:{number:012}" for number in range(COUNT)]
+    values = [key_rounds.value(number, is_changed=number % 10 == 0) for number in range(COUNT)]
+    reads = [("MGET", *names[first : first + 1000]) for first in range(0, COUNT, 1000)]
+    assert [value for reply in call_in(node, 1, reads) for value in reply] == values
+    assert call_in(node, 1, [("DBSIZE",)]) == [COUNT]
+    wait_until(lambda: cold_count(node) > COUNT * 0.7, "the keys leave memory")
+
+    save(node)
+    node.stop()
+    flip_bit(largest_key_file(node.dir / "shards"))
+    node.start()
+    cluster.wait_until_serving()
+    replies = call_in(node, 1, reads)
+    first = next(index for index, reply in enumerate(replies) if isinstance(reply, Refused)) * 1000
+    replies = call_in(node, 1, [("GET", name) for name in names[first : first + 1000]])
+    damaged = names[first + next(index for index, reply in enumerate(replies) if isinstance(reply, Refused))]
+    script = "redis.call('SET', KEYS[2], tostring(redis.call('EXISTS', KEYS[1])))"
+    for target in (key_in(shard, "target") for shard in shards_of(node, 1)):
+        reply, stored = call_in(node, 1, [("EVAL", script, 2, damaged, target), ("GET", target)])
+        assert isinstance(reply, Refused)
+        assert stored is None
+    assert b"damage" in call_in(node, 1, [("MULTI",), ("INFO",), ("EXEC",)])[-1][0]
+
+
+def test_a_member_with_a_damaged_key_file_is_replaced(start_cluster):
+    cluster = start_cluster(FLAGS)
+    fill(cluster.leader(), COUNT // 2)
+    member = cluster.follower()
+    wait_until(lambda: cold_count(member) > COUNT // 4, "the member has evicted its keys")
+    save(member)
+    member.stop()
+    flip_bit(damaged := largest_key_file(member.dir))
+    number = int(member.log().count("rejoins its cluster"))
+    member.start()
+    cluster.wait_until_serving()
+    scrub(member)
+    wait_until(lambda: member.log().count("rejoins its cluster") > number, "the member retires", timeout=60)
+    wait_until(lambda: not damaged.exists(), "its files are replaced", timeout=60)
+    cluster.wait_for_voters()
+    cluster.make_leader(member)
+    key_rounds.check(member, COUNT // 2)
+
+
+@needs_disk
+@pytest.mark.timeout(300)
+def test_deletes_free_a_disk_that_cold_keys_have_filled(start_server):
+    server = start_server(FLAGS, QUIET_DISK, "--segment-bytes 1mb --checkpoint-bytes 2mb", start=False)
+    with contextlib.closing(Disk(server.dir, server.home / "disk.img", 48 << 20)), contextlib.ExitStack() as stack:
+        server.start()
+        stack.callback(server.kill)
+        client, count, refused_count = stack.enter_context(server.connect()), 0, 0
+
+        def write():
+            nonlocal count
+            reply = client.call("MSET", *(word for n in range(count, count + 100) for word in (n, os.urandom(200))))
+            count += 100 * (reply == b"OK")
+            return reply
+
+        # A refusal can end by itself, when a checkpoint frees the journal.
+        while refused_count < 3:
+            reply = write()
+            refused_count = 0 if reply == b"OK" else refused_count + 1
+            if reply != b"OK":
+                assert "no space left" in str(reply)
+                save(server)
+        assert count > 60_000
+        deleted_count = count // 2
+        for first in range(0, deleted_count, 100):
+            names = range(first, min(first + 100, deleted_count))
+            wait_until(lambda names=names: client.call("DEL", *names) == len(names), "a delete is accepted")
+        end = count + deleted_count // 2
+        while count < end:
+            wait_until(lambda: write() == b"OK", "the deleted keys have made room", timeout=60)
+        server.restart(kill=True)
+        assert server.call("DBSIZE") == count - deleted_count
