@@ -192,6 +192,8 @@ pub struct Partition {
     pub has_queues: bool,
     /// Whether it has ever had a cold key.
     pub(crate) may_have_cold_keys: bool,
+    /// One bit for each physical database that has loaded keys since [`Partition::settle_loads`].
+    unsettled_dbs: u64,
     /// The journal positions of recently added jobs.
     pub(crate) added: Added,
     /// See [`Partition::take_unneeded`].
@@ -295,6 +297,7 @@ impl Partition {
             loaded_dbs: u64::MAX,
             has_queues: false,
             may_have_cold_keys: false,
+            unsettled_dbs: 0,
             added: Added::default(),
             unneeded: Vec::new(),
             references: Vec::new(),

@@ -318,7 +318,7 @@ impl Table {
     }
 
     /// Replaces the slot at `place` by another handle to an entry with the same hash. Returns the place that a search would.
-    #[inline]
+    #[inline(always)]
     pub fn set(&mut self, place: Place, slot: u64) -> Place {
         let place = self.resolve(place);
         self.bucket_mut(place.bucket).slots[usize::from(place.slot)] = slot;

@@ -26,6 +26,9 @@ const HOME_BYTES_PER_LOCK: u64 = 64 << 10;
 const BLOCK_BYTES: usize = 64 << 10;
 const WRITE_BYTES: usize = 64 << 10;
 
+/// Among cold keys, changes are written soon in any case, and their replay reads the disk. So cycles follow this much earlier.
+const COLD_SCAN_DIVISOR: u64 = 4;
+
 /// What the checkpoints of one cycle may do.
 #[derive(Clone, Copy)]
 pub(crate) struct Plan {
@@ -155,7 +158,7 @@ impl<'w> DraftWriter<'w> {
             self.draft.key_files.push(Arc::clone(file));
         }
         let bytes = list.files.iter().map(|file| file.bytes).sum();
-        self.draft.scanned_bytes += if has_cold_keys { resident_bytes.min(bytes) } else { bytes };
+        self.draft.scanned_bytes += if has_cold_keys { resident_bytes.min(bytes) / COLD_SCAN_DIVISOR } else { bytes };
         self.root.add_key_files(&list);
         Ok(true)
     }

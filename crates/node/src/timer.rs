@@ -23,6 +23,8 @@ pub(crate) struct Timer {
     /// The ends of the journal and of its applied part, at the last turn.
     ends: Option<(Position, Option<Position>)>,
     active_until_ns: u64,
+    /// When expired keys were last removed, and when the next ones are due.
+    expired_ns: u64,
     expiry_due_ns: u64,
     count_due_ns: u64,
 }
@@ -40,13 +42,17 @@ impl Timer {
         node.follow_pages_feature();
         let now_ns = env::monotonic_ns();
         let ends = (node.journal.content_end(), node.cluster.as_ref().map(Cluster::applied_end));
-        if node.is_main || self.ends.replace(ends) != Some(ends) || node.journal.take_was_read() || node.has_excess() {
+        let is_written = self.ends.replace(ends) != Some(ends);
+        if node.is_main || is_written || node.journal.take_was_read() || node.has_excess() {
             self.active_until_ns = now_ns + IDLE_AFTER.as_nanos() as u64;
         }
         if now_ns < self.active_until_ns || self.expiry_due_ns <= now_ns {
             self.count_all_if_due(node, now_ns);
-            let pause = node.expire_turn();
-            self.expiry_due_ns = env::monotonic_ns() + pause.as_nanos() as u64;
+            // Near the memory limit, turns are frequent.
+            if is_written || self.expiry_due_ns.min(self.expired_ns + PERIODS[0].as_nanos() as u64) <= now_ns {
+                let pause = node.expire_turn();
+                (self.expired_ns, self.expiry_due_ns) = (now_ns, env::monotonic_ns() + pause.as_nanos() as u64);
+            }
             node.memory_turn();
             node.note_features();
             node.clock_turn();

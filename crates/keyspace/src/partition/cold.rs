@@ -220,6 +220,7 @@ impl Partition {
             pass.loaded.add(&admitted, entry.fields.is_some());
         }
         self.pager.headroom().take(admitted.heap_bytes());
+        self.unsettled_dbs |= 1 << db;
         Ok(true)
     }
 
@@ -231,8 +232,10 @@ impl Partition {
 
     /// Lets the tables catch up with the keys that were loaded. Every [`Place`] becomes invalid.
     pub fn settle_loads(&mut self) {
-        for db in self.dbs.iter_mut().filter(|db| db.filed.is_some()) {
-            db.index.grow(db.index.len(), usize::MAX);
+        while self.unsettled_dbs != 0 {
+            let index = &mut self.dbs[self.unsettled_dbs.trailing_zeros() as usize].index;
+            index.grow(index.len(), usize::MAX);
+            self.unsettled_dbs &= self.unsettled_dbs - 1;
         }
     }
 

@@ -140,21 +140,21 @@ fn the_names_of_deleted_keys_leave_memory_without_a_checkpoint() {
 #[test]
 fn one_command_reads_more_cold_keys_than_fit() {
     let mut rig = limited();
-    let value = "v".repeat(1_000);
+    let value = "v".repeat(3_000);
     on_keys(&mut rig, 0..12_000, |rig, number| _ = rig.connection.line(&format!("SET key:{number} {value}")));
     let numbers: Vec<String> = (0..12_000).map(|number| number.to_string()).collect();
     rig.connection.line(&format!("RPUSH list {}", numbers.join(" ")));
     let names = format!("key:{}", numbers.join(" key:"));
     for (line, start) in [
         (format!("EXISTS {names}"), ":12000\r\n"),
-        (format!("MGET {names}"), "*12000\r\n$1000\r\nv"),
-        ("SORT list BY nosort GET key:*".to_owned(), "*12000\r\n$1000\r\nv"),
+        (format!("MGET {names}"), "*12000\r\n$3000\r\nv"),
+        ("SORT list BY nosort GET key:*".to_owned(), "*12000\r\n$3000\r\nv"),
     ] {
         rig.node.evict_all_keys().expect("the disk takes key files");
         rig.node.measure_memory();
         let reply = rig.connection.line(&line);
         assert!(reply.starts_with(start) && !reply.contains("$-1"), "{line:.9}: {reply:.50}");
-        assert!(6_000 < cold_count(&rig), "{line:.9} has left {} keys cold", cold_count(&rig));
+        assert!(8_000 < cold_count(&rig), "{line:.9} has left {} keys cold", cold_count(&rig));
     }
 }
 
