@@ -105,7 +105,7 @@ def test_a_member_with_a_damaged_key_file_is_replaced(start_cluster):
 @needs_disk
 @pytest.mark.timeout(300)
 def test_deletes_free_a_disk_that_cold_keys_have_filled(start_server):
-    server = start_server(FLAGS, QUIET_DISK, "--segment-bytes 1mb --checkpoint-bytes 2mb", start=False)
+    server = start_server(FLAGS, QUIET_DISK, "--segment-bytes 1mb", start=False)
     with contextlib.closing(Disk(server.dir, server.home / "disk.img", 48 << 20)), contextlib.ExitStack() as stack:
         server.start()
         stack.callback(server.kill)

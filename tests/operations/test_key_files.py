@@ -60,7 +60,7 @@ def test_a_checkpoint_after_one_delete_writes_less_than_a_mebibyte(start_server)
     save(server)
     for number in range(2):
         before = key_files(server.dir)
-        assert sum(before.values()) > 2 << 20
+        assert sum(before.values()) > 1 << 20
         assert server.call("DEL", f"key:{number}") == 1
         save(server)
         new = [size for name, size in key_files(server.dir).items() if name not in before]

@@ -25,7 +25,7 @@ use base::{TimeMs, Version};
 use env::{Clock, WriteFault};
 use journal::{Position, SegmentId};
 use keyspace::checkpoint::Header;
-use keyspace::key_file::HeldFile;
+use keyspace::key_file::{HeldFile, OnDamage};
 use keyspace::partition::FILED_BYTES_MIN;
 use keyspace::pieces::PieceLimits;
 use parking_lot::Mutex;
@@ -523,6 +523,7 @@ impl Node {
         self.key_store().counters.replaced_bytes.fetch_sub(replaced_bytes, Ordering::Relaxed);
         self.keyspace.ids().zip(versions).for_each(|(id, version)| self.keyspace.lock(id).drop_transfers(version));
         if self.is_salvaged.swap(false, Ordering::AcqRel) {
+            *self.key_store().on_damage.lock() = OnDamage::Refuse;
             self.disk.remove(crate::inspect::SALVAGED_PATH)?;
         }
         let written = Written {

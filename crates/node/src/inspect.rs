@@ -10,7 +10,10 @@
 
 use crate::key_files::unreadable;
 use crate::manifest::{self, MANIFEST_PATH, Manifest};
-use crate::open::{LOCK_PATH, OpenError, checkpoint_path, corrupt, holds_records, load_checkpoint_into, read_file};
+use crate::open::{
+    LOCK_PATH, OpenError, checkpoint_path, corrupt, holds_records, load_checkpoint_despite, load_checkpoint_into,
+    read_file,
+};
 use base::PartitionId;
 use env::{DirLock, Disk, LockError};
 use journal::repair::{self, Discard};
@@ -18,6 +21,7 @@ use journal::{Error, Offline, Position, SegmentId};
 use keyspace::effect::Effect;
 use keyspace::entry::Stored;
 use keyspace::fetch::{self, ReadError};
+use keyspace::key_file::OnDamage;
 use keyspace::{Keyspace, Partition, Spilled};
 use replication::{MEMBERS_PATH, Members};
 use std::collections::BTreeSet;
@@ -40,6 +44,8 @@ pub struct Report {
     pub discarded_count: usize,
     /// Damaged checkpoints, and missing ones that are needed; and whether the journal can replace them.
     pub checkpoints: Vec<(PartitionId, bool)>,
+    /// The partitions that the journal cannot replace, but whose damage is only in blocks of keys. A repair discards these blocks.
+    pub salvageable: Vec<PartitionId>,
     /// Where the journal ends, if the checkpoints contain later batches. The journal has lost those batches.
     pub ends_early: Option<Position>,
     /// Whether the shared log is missing or damaged.
@@ -168,6 +174,8 @@ fn check_locked(disk: &Arc<dyn Disk>, is_known: &dyn Fn(SegmentId) -> bool) -> R
     let is_whole = found.segments.iter().all(|segment| expected.next() == Some(segment.id.0));
     let is_new = found.segments.is_empty() && seen.start.is_none() && report.checkpoints.is_empty();
     let reaches_back = is_whole && (is_new || !found.segments.is_empty());
+    report.salvageable.retain(|_| !reaches_back);
+    report.checkpoints.retain(|(id, _)| !report.salvageable.contains(id));
     for (_, replaceable) in &mut report.checkpoints {
         *replaceable = reaches_back;
     }
@@ -224,6 +232,10 @@ fn check_checkpoints(
             Err(OpenError::Corrupt { file, offset, what }) => {
                 report.problems.push(format!("{file}: damaged at byte {offset}: {what}"));
                 report.checkpoints.push((id, false));
+                if let Ok(Some(loaded)) = load_checkpoint_despite(OnDamage::Skip, disk, &mut Partition::new(id)) {
+                    report.salvageable.push(id);
+                    seen.start = Some(seen.start.map_or(loaded.header.start, |start| start.min(loaded.header.start)));
+                }
             }
             Err(error) => return Err(error),
         }
@@ -318,6 +330,8 @@ pub fn repair(disk: &Arc<dyn Disk>, salvage: Salvage, salt: u64) -> Result<Vec<S
     for id in &replayed {
         done.push(format!("{}: removed; the journal is replayed from its beginning instead", checkpoint_path(*id)));
     }
+    let discard_keys = |id: &PartitionId| format!("{DISCARDED_KEYS} the damaged blocks of partition {}", id.0);
+    done.extend(report.salvageable.iter().map(discard_keys));
     done.extend(plan.iter().map(|discard| format!("{DISCARDED} {discard}")));
     if plan.is_empty() && 0 < report.discarded_count {
         done.push(format!("{DISCARDED} {} values whose records were discarded earlier", report.discarded_count));
@@ -326,7 +340,8 @@ pub fn repair(disk: &Arc<dyn Disk>, salvage: Salvage, salt: u64) -> Result<Vec<S
         return Ok(done);
     }
     let io = |op, file: &str, source| OpenError::Io { op, file: file.to_owned(), source };
-    let mut text = String::new();
+    // The next start must still do what an earlier repair has left to it.
+    let mut text = String::from_utf8_lossy(&read_file(&**disk, SALVAGED_PATH)?.unwrap_or_default()).into_owned();
     for line in &done {
         // Writing to a string cannot fail.
         let _ = writeln!(text, "{line}");
@@ -376,10 +391,21 @@ fn with_sources_of_transfers(disk: &Arc<dyn Disk>, mut ids: BTreeSet<PartitionId
 
 /// Begins the line of `SALVAGED` for discarded records.
 const DISCARDED: &str = "journal: discarded";
+/// The same for blocks of key files.
+const DISCARDED_KEYS: &str = "key files: discarded";
 
 /// Whether the text of `SALVAGED` says that records were discarded. A restore writes that file, too.
 pub(crate) fn has_discarded_records(salvaged: &[u8]) -> bool {
-    salvaged.split(|byte| *byte == b'\n').any(|line| line.starts_with(DISCARDED.as_bytes()))
+    has_line(salvaged, DISCARDED) || has_discarded_keys(salvaged)
+}
+
+/// Whether it says that the damaged blocks of key files were discarded. The next start drops them.
+pub(crate) fn has_discarded_keys(salvaged: &[u8]) -> bool {
+    has_line(salvaged, DISCARDED_KEYS)
+}
+
+fn has_line(text: &[u8], start: &str) -> bool {
+    text.split(|byte| *byte == b'\n').any(|line| line.starts_with(start.as_bytes()))
 }
 
 /// Whether a read fails as it does where a repair has discarded the record. A discarded range is one gap, so a position inside
@@ -431,10 +457,7 @@ fn refuse_if_relied_on(disk: &dyn Disk) -> Result<(), OpenError> {
 fn salvage_start(disk: &Arc<dyn Disk>) -> Result<Option<Position>, OpenError> {
     let mut start = None::<Position>;
     for id in (0..base::ids::PARTITION_COUNT_MAX).map(PartitionId) {
-        let mut partition = Partition::new(id);
-        match load_checkpoint_into(disk, &mut partition)
-            .and_then(|loaded| verify_key_files(&partition).map(|()| loaded))
-        {
+        match load_checkpoint_despite(OnDamage::Skip, disk, &mut Partition::new(id)) {
             Ok(Some(loaded)) => start = Some(start.map_or(loaded.header.start, |start| start.min(loaded.header.start))),
             Err(error @ OpenError::Io { .. }) => return Err(error),
             Ok(None) | Err(_) => {}

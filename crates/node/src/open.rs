@@ -17,7 +17,7 @@
 //! Invariants: nothing is served before its checksum is verified. Damage is reported with its file and offset, and the
 //! directory is left unchanged. The exception are a member's damaged batches and images, which it repairs while it runs.
 
-use crate::inspect::SALVAGED_PATH;
+use crate::inspect::{SALVAGED_PATH, has_discarded_keys, has_discarded_records};
 use crate::key_files::{stored_hash_seed, unreadable};
 use crate::manifest::{Features, MANIFEST_PATH, Manifest, Refusal};
 use crate::memory_limit::MemoryLimit;
@@ -28,7 +28,7 @@ use env::{Clock, DirLock, Disk, Entropy, LockError, ReadMode};
 use journal::{Journal, Offline, Position, Replay, SegmentId};
 use keyspace::checkpoint::{self, Header, Loaded};
 use keyspace::headroom::Formats;
-use keyspace::key_file::{self, Cause, HeldFile, KeyStore};
+use keyspace::key_file::{self, Cause, HeldFile, KeyStore, OnDamage};
 use keyspace::pieces::PieceLimits;
 use keyspace::replay::finish_restart;
 use keyspace::share::Selection;
@@ -301,8 +301,17 @@ pub(crate) fn read_data(
     let formats = Formats { page_bytes_max, has_large_values: has(Features::LARGE_VALUES) };
     keyspace.headroom.set_formats(if manifest.features.has(Features::CLUSTER) { Formats::default() } else { formats });
     keyspace.headroom.renew(memory.headroom_bytes(0), TimeMs(0));
+    let salvaged = read_file(&**disk, SALVAGED_PATH)?;
+    let (is_salvaged, salvaged) = (salvaged.is_some(), salvaged.unwrap_or_default());
+    let has_discarded = has_discarded_records(&salvaged);
+    if has_discarded_keys(&salvaged) {
+        *store.on_damage.lock() = OnDamage::Salvage;
+    }
     let (loaded, key_files): (Vec<_>, Vec<_>) =
         load_checkpoints(disk, &keyspace, &memory, progress)?.into_iter().unzip();
+    if let count @ 1.. = store.counters.discarded.load(std::sync::atomic::Ordering::Relaxed) {
+        tracing::warn!(count, "removed the keys in the damaged parts of key files");
+    }
     if has(Features::KEY_FILES) && !manifest.features.has(Features::CLUSTER)
         || key_files.iter().any(|files| !files.is_empty())
     {
@@ -316,9 +325,6 @@ pub(crate) fn read_data(
     let start = headers.iter().map(|header| header.map_or(Position::ZERO, |header| header.start)).min();
     let start = start.filter(|start| *start != Position::ZERO);
     let durable_known = loaded.iter().flatten().map(|loaded| loaded.end).max().unwrap_or(Position::ZERO);
-    let salvaged = read_file(&**disk, SALVAGED_PATH)?;
-    let is_salvaged = salvaged.is_some();
-    let has_discarded = salvaged.is_some_and(|text| crate::inspect::has_discarded_records(&text));
     let salvage = || {
         // A repair may have cut the journal, so positions do not tell what is new.
         for (id, db) in
@@ -518,8 +524,20 @@ pub(crate) fn load_checkpoint_into(
     disk: &Arc<dyn Disk>,
     partition: &mut Partition,
 ) -> Result<Option<Loaded>, OpenError> {
+    let is_repaired = read_file(&**disk, SALVAGED_PATH)?.is_some_and(|text| has_discarded_keys(&text));
+    load_checkpoint_despite(if is_repaired { OnDamage::Skip } else { OnDamage::Refuse }, disk, partition)
+}
+
+/// As [`load_checkpoint_into`], whatever a repair has allowed.
+pub(crate) fn load_checkpoint_despite(
+    on_damage: OnDamage,
+    disk: &Arc<dyn Disk>,
+    partition: &mut Partition,
+) -> Result<Option<Loaded>, OpenError> {
     adopt_hash_seed(&**disk);
-    Ok(load_checkpoint(&**disk, &KeyStore::new(Arc::clone(disk), 0, 0), partition, u64::MAX)?.0)
+    let store = KeyStore::new(Arc::clone(disk), 0, 0);
+    *store.on_damage.lock() = on_damage;
+    Ok(load_checkpoint(&**disk, &store, partition, u64::MAX)?.0)
 }
 
 /// Lets the process hash as a directory needs it. The first hash fixes the seed, and the process may open this directory next.

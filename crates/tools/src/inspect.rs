@@ -215,6 +215,12 @@ fn proposal(report: &Report) -> Vec<String> {
     if report.has_damaged_shared_log {
         lines.push("--salvage records would give up: the last writes, which only the shared log had".to_owned());
     }
+    lines.extend(
+        report
+            .salvageable
+            .iter()
+            .map(|id| format!("--salvage records would give up: the keys in the damaged blocks of partition {}", id.0)),
+    );
     if let Some(first) = report.losses.first() {
         lines.push(format!("--salvage tail would give up: everything from {} on", first.from()));
     }

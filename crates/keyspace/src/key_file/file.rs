@@ -8,6 +8,7 @@
 use super::blocks::{BLOCK_HEAD_BYTES, Cause, FileError, body_of, damaged, read_exactly};
 use super::entry::{FiledEntry, key_of};
 use super::filter::Filter;
+use super::salvage::intact;
 use super::{HeldFile, NEVER, rank_of};
 use crate::effect::read_expires;
 use base::{Reader, TimeMs, Truncated, Wait};
@@ -270,6 +271,28 @@ impl KeyFile {
             let indexes = summary.index_of(*ranks.start())..=summary.index_of(*ranks.end());
             indexes.rev().map(|index| summary.block(group, index)).collect()
         })
+    }
+
+    /// Reads the whole file. Returns the ranks that its damaged parts may have had.
+    pub(super) fn damaged_ranks(&self) -> Result<Vec<RangeInclusive<u64>>, FileError> {
+        let Some(groups) = intact(self.groups(ReadMode::Wait))? else { return Ok(vec![0..=u64::MAX]) };
+        let mut damaged = Vec::new();
+        for (index, group) in groups.iter().enumerate() {
+            let first = if index == 0 { 0 } else { group.rank };
+            let last = groups.get(index + 1).map_or(u64::MAX, |next| next.rank - 1);
+            let summary = self.parse(&group.summary, ReadMode::Wait, |body| Summary::read(body, group.start, |_| {}));
+            let Some(summary) = intact(summary)? else {
+                damaged.push(first..=last);
+                continue;
+            };
+            for (index, (rank, _)) in summary.blocks.iter().enumerate() {
+                if intact(self.parse(&summary.block(group, index), ReadMode::Wait, |_| Ok(())))?.is_none() {
+                    let end = summary.blocks.get(index + 1).map_or(last, |(next, _)| next - 1);
+                    damaged.push(if index == 0 { first } else { *rank }..=end);
+                }
+            }
+        }
+        Ok(damaged)
     }
 
     /// The earliest deadline that [`KeyFile::take_due`] has not passed.

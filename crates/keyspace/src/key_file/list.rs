@@ -8,7 +8,8 @@
 //! ```
 //! With the totals, a database can serve before any of its files is read. Small files are loaded at once.
 
-use super::blocks::{BLOCK_HEAD_BYTES, FileError, body_of, damaged, read_exactly, read_header};
+use super::blocks::{BLOCK_HEAD_BYTES, FileError, body_of, damaged, read_exactly, read_header, verify};
+use super::salvage::{OnDamage, intact, salvage};
 use super::{HeldFile, KeyFile, KeyStore, Listed, Merge, NEVER, can_be_cold};
 use crate::checkpoint::{self, Loaded};
 use crate::effect::{put_expires, read_expires};
@@ -19,8 +20,9 @@ use crate::partition::{Mark, Partition, home_bytes};
 use base::codec::put_varint;
 use base::number::format_i64;
 use base::{Reader, Truncated, Version};
-use env::ReadMode;
+use env::{File, ReadMode};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// A start loads a database of a partition at once if its files have at most this size, and if it fits.
 const PROMPT_BYTES_MAX: u64 = 1 << 20;
@@ -183,7 +185,7 @@ fn identify(held: &HeldFile) -> Result<(), super::Cause> {
 /// The keys stay cold, unless they are few and fit in `room_bytes`. Files that another seed has sorted are loaded in any case.
 ///
 /// # Errors
-/// A file is missing, damaged or of a later release. Discard `partition` then.
+/// A file is missing, damaged or of a later release; but see [`KeyStore::on_damage`]. Discard `partition` then.
 pub fn load(
     root: &mut Loaded,
     store: &Arc<KeyStore>,
@@ -193,29 +195,41 @@ pub fn load(
     let (id, mut all) = (partition.id(), Vec::new());
     for list in &root.lists {
         let hold = |listed: &Listed| store.name(id, listed.id).hold(*listed, true);
-        let files: Vec<Arc<KeyFile>> = list.files.iter().map(hold).map(KeyFile::new).collect();
+        let mut files: Vec<Arc<KeyFile>> = list.files.iter().map(hold).map(KeyFile::new).collect();
         all.extend(files.iter().map(|file| Arc::clone(&file.held)));
         if partition.loaded_dbs >> list.db & 1 == 0 || files.is_empty() {
             continue;
         }
-        files.iter().try_for_each(|file| identify(&file.held).map_err(|cause| file.held.failed(cause)))?;
+        let (mut totals, is_searchable) = (list.totals.clone(), list.seed == keyed().seed);
+        let on_damage = if is_searchable && can_be_cold(list.db) { *store.on_damage.lock() } else { OnDamage::Refuse };
+        let check = |also: fn(&dyn File) -> Result<(), super::Cause>| {
+            let check = |held: &HeldFile| identify(held).and_then(|()| also(held)).map_err(|cause| held.failed(cause));
+            files.iter().try_for_each(|file| check(&file.held))
+        };
+        if on_damage == OnDamage::Refuse {
+            check(|_| Ok(()))?;
+        } else if intact(check(verify))?.is_none() {
+            let left = if on_damage == OnDamage::Salvage { salvage(&files)? } else { Default::default() };
+            store.counters.discarded.fetch_add(totals.key_count.saturating_sub(left.1.key_count), Relaxed);
+            let (Some(file), left) = left else { continue };
+            (files, totals) = (vec![file], left);
+        }
         let order = Keyed::new(list.seed);
         if order.fingerprint() != list.fingerprint {
             return Err(files[0].held.failed(damaged(0, "it was sorted on a processor with another byte order")));
         }
         let bytes: u64 = list.files.iter().map(|file| file.bytes).sum();
-        let fits = list.totals.loaded_bytes() < room_bytes;
-        let (is_searchable, is_prompt) = (list.seed == keyed().seed, bytes <= PROMPT_BYTES_MAX && fits);
+        let is_prompt = bytes <= PROMPT_BYTES_MAX && totals.loaded_bytes() < room_bytes;
         let root_keys = partition.resident_keys(list.db);
         let is_cold = is_searchable && can_be_cold(list.db) && !is_prompt;
         if !is_cold {
-            room_bytes = room_bytes.saturating_sub(list.totals.loaded_bytes());
-            partition.reserve(list.db, list.totals.key_count as usize, usize::MAX);
+            room_bytes = room_bytes.saturating_sub(totals.loaded_bytes());
+            partition.reserve(list.db, totals.key_count as usize, usize::MAX);
             root.entry_count += load_all(&order, &files, list.db, partition)?;
-            partition.pager.headroom().take((list.totals.key_count * ENTRY_BYTES_TYPICAL) as usize);
+            partition.pager.headroom().take((totals.key_count * ENTRY_BYTES_TYPICAL) as usize);
         }
         if is_searchable {
-            let cold = if is_cold { list.totals.clone() } else { Totals::default() };
+            let cold = if is_cold { totals } else { Totals::default() };
             partition.adopt_key_files(list, files.into(), Mark::of(&root.header), cold, &root_keys);
         }
     }

@@ -16,6 +16,7 @@
 //! | `merge` | reads several files as one, and replaces them by one |
 //! | `store` | names the files, and knows which ones are needed |
 //! | `list` | what a root says about the files of a database |
+//! | `salvage` | keeps what damage has left |
 //! | `eviction` | moves keys out of memory, and back |
 //! | `../partition/{changes,pass,cold,window}.rs` | what the files lack; how it is written; lookups; scans |
 //!
@@ -28,6 +29,7 @@ mod file;
 mod filter;
 mod list;
 mod merge;
+mod salvage;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -40,6 +42,7 @@ pub use file::{KeyFile, set_open_count_max};
 pub use list::{FileList, Totals, load};
 pub(crate) use merge::Merge;
 pub use merge::MergeError;
+pub use salvage::OnDamage;
 pub use store::{Counters, DIR, HeldFile, KeyStore, Listed, partition_of, path};
 pub(crate) use writer::Writer;
 

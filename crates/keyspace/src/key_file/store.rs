@@ -4,6 +4,7 @@
 //!
 //! Invariant: no name is used twice, so a backup can share a file with an earlier one.
 
+use super::OnDamage;
 use super::blocks::{Cause, FileError};
 use base::{PartitionId, TimeMs};
 use env::{Disk, File, ReadMode};
@@ -50,6 +51,8 @@ pub struct Counters {
     pub loaded: AtomicU64,
     /// Blocks that lookups have read.
     pub block_reads: AtomicU64,
+    /// Keys that a salvage has dropped.
+    pub discarded: AtomicU64,
     /// Bytes written, also by merges.
     pub written_bytes: AtomicU64,
     /// The size of the files that merges have replaced, and that stay until the next checkpoint.
@@ -69,6 +72,8 @@ pub struct KeyStore {
     is_enabled: AtomicBool,
     /// The needed files in which a read has failed, by their paths. Each has its damage, once that is confirmed.
     damage: Mutex<BTreeMap<String, Option<Confirmed>>>,
+    /// What loading a checkpoint does about damage.
+    pub on_damage: Mutex<OnDamage>,
     passes: Box<[Mutex<()>]>,
     /// The counters.
     pub counters: Counters,
@@ -107,6 +112,7 @@ impl KeyStore {
             dropped: Mutex::default(),
             is_enabled: AtomicBool::new(false),
             damage: Mutex::default(),
+            on_damage: Mutex::default(),
             passes: (0..partition_count).map(|_| Mutex::default()).collect(),
             counters: Counters::default(),
         })

@@ -140,21 +140,23 @@ fn the_names_of_deleted_keys_leave_memory_without_a_checkpoint() {
 #[test]
 fn one_command_reads_more_cold_keys_than_fit() {
     let mut rig = limited();
-    let value = "v".repeat(3_000);
+    rig.node.set_memory_limit(spill_at(0));
+    let value = "v".repeat(1_000);
     on_keys(&mut rig, 0..12_000, |rig, number| _ = rig.connection.line(&format!("SET key:{number} {value}")));
     let numbers: Vec<String> = (0..12_000).map(|number| number.to_string()).collect();
     rig.connection.line(&format!("RPUSH list {}", numbers.join(" ")));
     let names = format!("key:{}", numbers.join(" key:"));
     for (line, start) in [
         (format!("EXISTS {names}"), ":12000\r\n"),
-        (format!("MGET {names}"), "*12000\r\n$3000\r\nv"),
-        ("SORT list BY nosort GET key:*".to_owned(), "*12000\r\n$3000\r\nv"),
+        (format!("MGET {names}"), "*12000\r\n$1000\r\nv"),
+        ("SORT list BY nosort GET key:*".to_owned(), "*12000\r\n$1000\r\nv"),
     ] {
         rig.node.evict_all_keys().expect("the disk takes key files");
+        rig.node.set_memory_limit(spill_at(LIMIT_BYTES));
         rig.node.measure_memory();
         let reply = rig.connection.line(&line);
         assert!(reply.starts_with(start) && !reply.contains("$-1"), "{line:.9}: {reply:.50}");
-        assert!(8_000 < cold_count(&rig), "{line:.9} has left {} keys cold", cold_count(&rig));
+        assert!(10_000 < cold_count(&rig), "{line:.9} has left {} keys cold", cold_count(&rig));
     }
 }
 
@@ -271,6 +273,42 @@ fn damage_fails_the_commands_that_need_it_and_revives_nothing() {
     assert_eq!(rig.connection.line("FLUSHDB"), "+OK\r\n");
     checkpoint(&rig);
     assert_eq!(rig.node.damage().error, None);
+}
+
+#[test]
+fn a_repair_drops_the_range_of_a_damaged_block_from_all_older_files() {
+    let (rig, second) = with_two_generations();
+    // Otherwise the journal could replace the checkpoint.
+    assert!(journal::SegmentId::FIRST < rig.node.journal.segments()[0].id);
+    let path = second.iter().find(|path| rig.disk.content().contains_key(*path)).expect("it was not merged");
+    let file_bytes = rig.disk.content()[path].len();
+    // The header, a block of entries, the summary and the index.
+    for (byte, lost) in
+        [(10, 0..1), (200, 10..1_000), (file_bytes - 100, 1_000..3_000), (file_bytes - 14, 1_000..3_000)]
+    {
+        let disk = SimDisk::holding(rig.disk.content());
+        disk.flip_bit(path, 8 * byte);
+        let world: Arc<dyn env::Disk> = Arc::new(disk.clone());
+        let done = inspect::repair(&world, inspect::Salvage::Records, 1).expect("the rest can be kept");
+        assert!(matches!(&done[..], [one] if one.starts_with("key files: discarded")), "{done:?}");
+        let mut found = Rig::open_limited(&disk, SyncMode::Os, Arc::clone(&rig.clock), spill_at(1)).expect("it opens");
+        let mut lost_count = 0;
+        for number in 0..8_000 {
+            let (value, is_deleted) = (value(number, usize::from(number < 2_000)), number < 2_000 && number % 2 == 1);
+            match found.connection.line(&format!("GET key:{number}")) {
+                reply if reply == "$-1\r\n" => lost_count += usize::from(!is_deleted),
+                reply => {
+                    assert!(!is_deleted && reply == format!("${}\r\n{value}\r\n", value.len()), "{number}: {reply}")
+                }
+            }
+        }
+        assert!(lost.contains(&lost_count), "byte {byte}: {lost_count} keys are lost");
+        assert_eq!(key_count(&mut found), 7_000 - lost_count);
+        checkpoint(&found);
+        let copy: Arc<dyn env::Disk> = Arc::new(SimDisk::holding(found.disk.content()));
+        assert_eq!(inspect::check(&copy).expect("it can be read").problems, [""; 0]);
+        assert!(!disk.content().contains_key(path) && restart(&found, spill_at(1)).dump() == found.dump());
+    }
 }
 
 #[test]

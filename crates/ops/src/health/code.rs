@@ -70,7 +70,7 @@ codes! {
     BlobsDamaged, "blobs-damaged", Critical,
         "Upload the blobs again from a backup, or delete them. Check the disk: `larder check` reads all files.";
     DataDamaged, "data-damaged", Critical,
-        "Check the disk. The log names the keys. In a cluster, start all members; otherwise restore a backup, or delete the keys.";
+        "Check the disk. The log names the keys. In a cluster, start all members; otherwise restore a backup, delete the keys, or run `larder repair`.";
     ThreadStalled, "thread-stalled", Critical,
         "Check the node's disk and CPU. If both are fine, save the log and restart the node.";
     ReplicationFailed, "replication-failed", Critical,
