@@ -192,6 +192,8 @@ pub struct Partition {
     pub has_queues: bool,
     /// Whether it has ever had a cold key.
     pub(crate) may_have_cold_keys: bool,
+    /// One bit for each physical database that has ever had an entry or a key file. Most never do, and the timer reads the others often.
+    used_dbs: u64,
     /// One bit for each physical database that has loaded keys since [`Partition::settle_loads`].
     unsettled_dbs: u64,
     /// The journal positions of recently added jobs.
@@ -297,6 +299,7 @@ impl Partition {
             loaded_dbs: u64::MAX,
             has_queues: false,
             may_have_cold_keys: false,
+            used_dbs: 0,
             unsettled_dbs: 0,
             added: Added::default(),
             unneeded: Vec::new(),
@@ -404,8 +407,7 @@ impl Partition {
     pub(crate) fn sizes(&self) -> Sizes {
         let (mut held_bytes, mut spilled_bytes) = (size_of::<Partition>() + self.dbs.len() * size_of::<Db>(), 0);
         let (mut filed_bytes, mut summary_bytes, mut cold_count, mut cold_bytes) = (0, 0, 0, 0);
-        // Skip unused databases: most never hold a key, and this is called often.
-        for db in self.dbs.iter().filter(|db| !db.index.is_unused() || db.filed.is_some()) {
+        for db in self.used_dbs().map(|db| &self.dbs[usize::from(db)]) {
             held_bytes += db.index.value_bytes() + db.index.table_bytes() + db.deadlines.len() * 40;
             held_bytes += db.spilled_deadlines.as_ref().map_or(0, |deadlines| deadlines.capacity() * 20);
             spilled_bytes += db.index.spilled_bytes();
@@ -432,7 +434,15 @@ impl Partition {
     /// Returns whether it did.
     pub fn compact(&mut self) -> bool {
         let is_sparse = |index: &Index| IDLE_DIVISOR * index.idle_bytes() > index.slab_bytes();
-        self.dbs.iter_mut().any(|db| !db.index.is_unused() && is_sparse(&db.index) && db.index.compact())
+        self.used_dbs().any(|db| is_sparse(self.index(db)) && self.dbs[usize::from(db)].index.compact())
+    }
+
+    /// The physical databases that may have an entry or a key file, ascending.
+    pub fn used_dbs(&self) -> impl Iterator<Item = u8> + use<> {
+        let bits = self.used_dbs;
+        let is_unused = |db: &Db| db.index.is_unused() && db.filed.is_none();
+        debug_assert!(self.dbs.iter().enumerate().all(|(number, db)| bits >> number & 1 == 1 || is_unused(db)));
+        (0..(u64::BITS - bits.leading_zeros()) as u8).filter(move |db| bits >> db & 1 == 1)
     }
 
     /// Removed values that another thread should free.
@@ -567,6 +577,7 @@ impl Partition {
                     self.name_keys.insert(key.into());
                 }
                 let place = this.index.insert(hash, key, payload, &meta);
+                self.used_dbs |= 1 << db;
                 if db == BODIES_DB && !matches!(this.index.entry(place).stored(), Stored::Spilled) {
                     self.bodies.note(key, this.index.entry(place).value_bytes());
                 }

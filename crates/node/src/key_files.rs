@@ -12,7 +12,6 @@ use crate::node::Node;
 use crate::open::{CHECKPOINT_DIR, OpenError, into_open_error};
 use base::PartitionId;
 use env::{Clock, Disk};
-use keyspace::PHYSICAL_DB_COUNT;
 use keyspace::key_file::{self, FileError, HeldFile, KeyStore, MergeError};
 use std::io;
 use std::sync::Arc;
@@ -86,7 +85,7 @@ impl KeyFileKeeper {
             let partition = node.keyspace.lock(id);
             let is_due = |db: &u8| partition.has_cold_keys(*db) && 0 < partition.merge_backlog_bytes(*db);
             let file_count = |db: u8| partition.key_files(db).map_or(0, |files| files.len());
-            due.extend((0..PHYSICAL_DB_COUNT).filter(is_due).map(|db| (file_count(db), id, db)));
+            due.extend(partition.used_dbs().filter(is_due).map(|db| (file_count(db), id, db)));
         }
         due.sort_unstable();
         let is_any_due = !due.is_empty();
@@ -136,7 +135,7 @@ impl Node {
         let mut stats = KeyFileStats::default();
         for id in self.keyspace.held_ids() {
             let partition = self.keyspace.lock(id);
-            for (db, files) in (0..PHYSICAL_DB_COUNT).filter_map(|db| Some((db, partition.key_files(db)?))) {
+            for (db, files) in partition.used_dbs().filter_map(|db| Some((db, partition.key_files(db)?))) {
                 stats.file_count += files.len() as u64;
                 let bytes = files.iter().map(|file| file.held.listed.bytes).sum();
                 (stats.bytes, stats.largest_bytes) = (stats.bytes + bytes, stats.largest_bytes.max(bytes));
@@ -165,7 +164,7 @@ impl Node {
             let is_intact = |db: &u8| {
                 partition.key_files(*db).is_some_and(|files| !files.iter().any(|file| file.held.is_suspect()))
             };
-            (0..PHYSICAL_DB_COUNT).filter(|db| partition.has_cold_keys(*db)).find(is_intact).map(|db| (id, db, 0))
+            partition.used_dbs().filter(|db| partition.has_cold_keys(*db)).find(is_intact).map(|db| (id, db, 0))
         })
     }
 
@@ -209,7 +208,7 @@ impl Node {
         let partition = self.keyspace.lock(id);
         let has_it =
             |db: &u8| partition.key_files(*db).is_some_and(|files| files.iter().any(|file| file.held.path() == path));
-        (0..PHYSICAL_DB_COUNT).find(has_it).map(|db| (id, db, partition.has_cold_keys(db)))
+        partition.used_dbs().find(has_it).map(|db| (id, db, partition.has_cold_keys(db)))
     }
 
     /// Does the next merge that is due in a database. Returns whether it did.

@@ -58,7 +58,9 @@ fn probe(node: &mut Node, session: &mut Session) {
     let items: BTreeSet<Vec<u8>> = (0..8).flat_map(&mut items).map(|item| format!("{item:?}").into_bytes()).collect();
     node.replies = replies.map(|replies| replies.into_iter().chain(items).chain(names.clone()).collect());
     for command in ["TYPE", "PTTL", "GETVER", "GET"] {
-        names.iter().for_each(|name| _ = node.call(session, &[command.as_bytes(), name]));
+        for name in &names {
+            _ = node.call(session, &[command.as_bytes(), name]);
+        }
     }
     node.line(session, "DBSIZE");
 }
@@ -79,11 +81,15 @@ fn run(steps: &[Step], evicts_keys: bool) -> Node {
 fn cold_keys_give_the_replies_and_the_state_of_keys_in_memory() {
     let loaded_count = Cell::new(0);
     check_all(400, |steps| {
-        let steps: Vec<Step> =
-            steps.iter().filter(|step| !matches!(step, Step::Evict | Step::Page(_))).cloned().collect();
+        // SPOP may return any member. Its choice depends on the history of the set's table.
+        let is_compared = |step: &&Step| match step {
+            Step::Command(args) => !args.iter().any(|arg| arg == b"spop"),
+            step => !matches!(step, Step::Evict | Step::Page(_)),
+        };
+        let steps: Vec<Step> = steps.iter().filter(is_compared).cloned().collect();
         let (resident, cold) = (run(&steps, false), run(&steps, true));
         let shown = |node: &Node| {
-            node.replies.iter().flatten().map(|reply| format!("{}\n", reply.escape_ascii())).collect::<String>()
+            node.replies.iter().flatten().map(|reply| reply.escape_ascii().to_string()).collect::<Vec<_>>().join("\n")
         };
         prop_assert!(shown(&resident) == shown(&cold), "{}", first_difference(&shown(&resident), &shown(&cold)));
         prop_assert!(resident.dump() == cold.dump(), "{}", first_difference(&resident.dump(), &cold.dump()));
@@ -117,7 +123,9 @@ fn a_command_that_cannot_read_a_key_file_changes_nothing() {
 fn a_scan_returns_each_key_that_stays_however_the_keys_move() {
     let (mut node, mut session, mut writer) = (Node::new(), Node::connect(1), Node::connect(2));
     let mut stable: Vec<Vec<u8>> = (0..1_500).map(|number| format!("stable:{number}").into_bytes()).collect();
-    stable.iter().for_each(|name| _ = node.call(&mut session, &[b"SET", &name[..], b"value"]));
+    for name in &stable {
+        _ = node.call(&mut session, &[b"SET", &name[..], b"value"]);
+    }
     stable.sort();
     let mut round = 0;
     let mut names = scanned(&mut node, &mut session, |node| {

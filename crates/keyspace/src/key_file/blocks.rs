@@ -12,7 +12,7 @@
 //! end      an empty body
 //! ```
 //! Little-endian. `rank` is that of the first key, and `due` is the earliest deadline of a key or a field. Keys of one rank are in
-//! one block. The data is an LZ4 block if it is shorter than the body, and otherwise the body itself. A block's crc is CRC-32C of
+//! one block. The data is an LZ4 block if it is shorter than the body, and otherwise the body itself and any padding. A block's crc is CRC-32C of
 //! the file's ID, the block's offset, its lengths and its data. So it holds only at its own place.
 
 use crate::checkpoint::{Damage, Refusal};
@@ -132,7 +132,7 @@ pub(super) fn read_exactly(file: &dyn File, offset: u64, count: usize, mode: Rea
     if read_count == count { Ok(bytes) } else { Err(damaged(offset, "the file ends too early")) }
 }
 
-/// Appends the block that begins at `offset` of a file. `data` is the body, or its compressed form.
+/// Appends the block that begins at `offset` of a file. `data` begins with the body, or is its compressed form.
 pub(super) fn put_block(id: u64, offset: u64, data: &[u8], body_bytes: usize, out: &mut Vec<u8>) {
     let lengths = [data.len() as u32, body_bytes as u32].map(u32::to_le_bytes);
     let crc = block_crc(id, offset, lengths.as_flattened(), data);
@@ -148,8 +148,8 @@ pub(super) fn body_of(id: u64, offset: u64, block: &[u8]) -> Result<Cow<'_, [u8]
         return Err(damaged(offset, "a block's checksum does not hold"));
     };
     let body_bytes = u32_at(head, 4) as usize;
-    if body_bytes == data.len() {
-        return Ok(Cow::Borrowed(data));
+    if let Some(body) = data.get(..body_bytes) {
+        return Ok(Cow::Borrowed(body));
     }
     let mut body = vec![0; body_bytes.min(data.len() * EXPANSION_MAX)];
     if lz4_flex::block::decompress_into(data, &mut body).ok() != Some(body_bytes) {

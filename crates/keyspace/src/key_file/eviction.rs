@@ -7,7 +7,6 @@
 
 use super::{Merge, can_be_cold};
 use crate::access::AccessClock;
-use crate::databases::PHYSICAL_DB_COUNT;
 use crate::fetch::ReadError;
 use crate::keyspace::Keyspace;
 use crate::partition::{Partition, Pass};
@@ -47,7 +46,7 @@ impl Partition {
     /// The databases whose keys may leave memory.
     fn evictable_dbs(&self, key_count_min: usize) -> impl Iterator<Item = u8> {
         let is_worth = move |db: &u8| self.has_cold_keys(*db) || key_count_min <= self.index(*db).len();
-        (0..PHYSICAL_DB_COUNT).filter(|db| can_be_cold(*db) && 0 < self.evictable_bytes(*db)).filter(is_worth)
+        self.used_dbs().filter(|db| can_be_cold(*db) && 0 < self.evictable_bytes(*db)).filter(is_worth)
     }
 
     /// The number of these keys that are in memory, and their bytes.
@@ -164,7 +163,7 @@ impl Keyspace {
         let ids: Vec<PartitionId> = self.held_ids().collect();
         let drop_in = |id: &PartitionId| {
             let (mut partition, wanted, mut freed) = (self.lock(*id), bytes.div_ceil(ids.len() as u64) as usize, 0);
-            for file in (0..PHYSICAL_DB_COUNT).filter_map(|db| partition.key_files(db)).flat_map(|files| files.iter()) {
+            for file in partition.used_dbs().filter_map(|db| partition.key_files(db)).flat_map(|files| files.iter()) {
                 freed += file.drop_summaries(wanted.saturating_sub(freed), random);
             }
             self.account_memory(&mut partition);

@@ -103,7 +103,9 @@ impl Totals {
         let mut numbers = vec![self.fields_count, self.bytes, 0];
         self.live.each(&mut |segment, bytes| numbers.extend([segment.into(), bytes]));
         numbers[2] = (numbers.len() as u64 - 3) / 2;
-        numbers.into_iter().for_each(|number| put_varint(out, number));
+        for number in numbers {
+            put_varint(out, number);
+        }
     }
 
     fn decode(reader: &mut Reader<'_>) -> Result<Totals, Truncated> {
@@ -144,7 +146,9 @@ impl FileList {
         put_varint(out, self.files.len() as u64);
         for file in &self.files {
             out.extend_from_slice(&file.id.to_le_bytes());
-            [file.bytes, file.entry_count, file.index_offset].into_iter().for_each(|number| put_varint(out, number));
+            for number in [file.bytes, file.entry_count, file.index_offset] {
+                put_varint(out, number);
+            }
             put_expires(out, Some(file.due).filter(|due| *due != NEVER));
         }
     }
@@ -247,6 +251,8 @@ fn load_all(order: &Keyed, files: &[Arc<KeyFile>], db: u8, partition: &mut Parti
             count += 1;
         }
     }
-    files.iter().for_each(|file| file.release());
+    for file in files {
+        file.release();
+    }
     Ok(count)
 }

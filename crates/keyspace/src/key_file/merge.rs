@@ -12,7 +12,7 @@ use crate::hasher::{Keyed, keyed};
 use crate::keyspace::Keyspace;
 use base::{PartitionId, Reader};
 use env::ReadMode;
-use std::ops::{Range, RangeInclusive};
+use std::ops::{ControlFlow, Range, RangeInclusive};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -229,18 +229,18 @@ fn due_merge(files: &[Arc<KeyFile>], entry_count_max: u64) -> Option<Range<usize
     due_tier(&sizes).map(|range| first + range.start..first + range.end)
 }
 
-/// Writes `files` as one. Returns `None` if `must_stop` has said so, and otherwise the file, unless it would be empty.
+/// Writes `files` as one. Returns the file, unless it would be empty. Breaks if `must_stop` says so.
 fn write_merged(
     files: &[Arc<KeyFile>],
     has_oldest: bool,
     must_stop: &dyn Fn() -> bool,
-) -> Result<Option<Option<Arc<KeyFile>>>, MergeError> {
+) -> Result<ControlFlow<(), Option<Arc<KeyFile>>>, MergeError> {
     let (name, mut writer, mut count) = (&files[0].held.name, None, 0u64);
     let mut merge = Merge::of_all(keyed(), files).map_err(MergeError::Read)?;
     while let Some(merged) = merge.next_entry().map_err(MergeError::Read)? {
         count += 1;
         if count.is_multiple_of(STOP_CHECK_COUNT) && must_stop() {
-            return Ok(None);
+            return Ok(ControlFlow::Break(()));
         }
         let entry = merged.entry().map_err(MergeError::Read)?;
         // A marker is needed only while an older file may have its key.
@@ -254,7 +254,7 @@ fn write_merged(
                 .map_err(MergeError::Write)?;
         }
     }
-    writer.map(Writer::finish).transpose().map(Some).map_err(MergeError::Write)
+    writer.map(Writer::finish).transpose().map(ControlFlow::Continue).map_err(MergeError::Write)
 }
 
 impl crate::Partition {
@@ -283,13 +283,18 @@ impl Keyspace {
         let (files, has_oldest) = {
             let partition = self.lock(id);
             let Some((files, has_oldest)) = partition.due_merge(db) else { return Ok(false) };
-            files.iter().for_each(|file| file.is_merging.store(true, Relaxed));
+            for file in files {
+                file.is_merging.store(true, Relaxed);
+            }
             (files.to_vec(), has_oldest)
         };
         let merged = write_merged(&files, has_oldest, must_stop);
         let mut partition = self.lock(id);
-        files.iter().for_each(|file| file.is_merging.store(false, Relaxed));
-        let is_replaced = merged?.is_some_and(|merged| partition.replace_key_files(db, &files, merged));
+        for file in &files {
+            file.is_merging.store(false, Relaxed);
+        }
+        let is_replaced =
+            merged?.continue_value().is_some_and(|merged| partition.replace_key_files(db, &files, merged));
         for file in files.iter().filter(|file| is_replaced && file.held.is_synced.load(Relaxed)) {
             file.counters().replaced_bytes.fetch_add(file.held.listed.bytes, Relaxed);
         }

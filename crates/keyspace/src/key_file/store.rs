@@ -175,7 +175,9 @@ impl KeyStore {
     pub(super) fn remove_unlisted(&self) {
         // One that stays is among the unneeded ones.
         let paths = std::mem::take(&mut *self.dropped.lock());
-        paths.iter().for_each(|path| _ = self.disk.remove(path));
+        for path in &paths {
+            _ = self.disk.remove(path);
+        }
     }
 
     /// The paths of the files in which a read has failed since the last call. The caller verifies them.

@@ -15,8 +15,10 @@ use std::sync::Arc;
 /// Every stored file depends on these numbers, whichever version of the library computes them.
 #[test]
 fn the_order_is_the_same_in_every_release() {
+    const HASHES: [u64; 5] =
+        [14421815857097028162, 17733255697229532104, 13538496910660283115, 16095743203254027181, 5969694381619582259];
     let hashes = [0, 3, 16, 40, 200].map(|bytes| Keyed::new(7).hash(&b"key:".repeat(50)[..bytes]));
-    assert_eq!((hashes, Keyed::new(7).fingerprint()), ([0, 0, 0, 0, 0], 0));
+    assert_eq!((hashes, Keyed::new(7).fingerprint()), (HASHES, 5099237891546121006));
 }
 
 fn store(disk: &SimDisk) -> Arc<KeyStore> {
@@ -84,6 +86,19 @@ fn a_search_reads_one_block_and_the_summaries_take_two_bytes_for_each_key() {
     assert!(file.bytes() < 2 * keys.len(), "{} bytes", file.bytes());
     assert_eq!((file.summary_bytes(), 0), (file.drop_summaries(usize::MAX, 3), file.summary_bytes()));
     assert!(keys.iter().all(|key| has(&file, key).unwrap()));
+}
+
+#[test]
+fn blocks_that_do_not_compress_end_with_a_page() {
+    let key = |number: u64| (0..15).flat_map(move |word| hash_bytes(&(15 * number + word).to_le_bytes()).to_le_bytes());
+    let keys: Vec<Vec<u8>> = (0..10_000).map(|number| key(number).collect()).collect();
+    let file = write(&store(&SimDisk::new()), &keys);
+    let all = 0..=u64::MAX;
+    let groups = file.groups_of(&all).unwrap();
+    let blocks: Vec<_> = groups.flat_map(|group| file.blocks_of(group, &all, false).unwrap()).collect();
+    let straddling_count = blocks.iter().filter(|block| block.start >> 12 != (block.end - 1) >> 12).count();
+    assert!(straddling_count <= blocks.len() / 50, "{straddling_count} of {}", blocks.len());
+    assert!(file.held.listed.bytes < 10_000 * 130 && keys.iter().all(|key| has(&file, key).unwrap()));
 }
 
 proptest! {

@@ -1,6 +1,6 @@
 //! Writes a key file, in the format of `blocks.rs`. It does not sync it.
 
-use super::blocks::{BUFFER_BYTES, header, put_block};
+use super::blocks::{BLOCK_HEAD_BYTES, BUFFER_BYTES, header, put_block};
 use super::filter::Filter;
 use super::store::Name;
 use super::{KeyFile, KeyStore, Listed, NEVER, rank_of};
@@ -12,8 +12,9 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// A block ends with the entry that reaches this size.
+/// The size of a page of the system's cache. A block ends at the latest with the entry that reaches it.
 const BLOCK_BYTES: usize = 4 << 10;
+const PADDING_BYTES_MAX: usize = BLOCK_BYTES / 16;
 /// The blocks of a group. Its summary then takes about 8 KiB.
 const GROUP_BLOCKS_MAX: usize = 128;
 /// After a block that compression has shortened by less than an eighth, so many are stored as they are.
@@ -41,6 +42,8 @@ pub(crate) struct Writer {
     block: Option<Part>,
     body: Vec<u8>,
     skipped_count: usize,
+    /// Whether the last block was.
+    is_compressible: bool,
     group: Option<(Part, u64)>,
     /// The rows of the group's summary, their number, and the hashes of its keys.
     rows: Vec<u8>,
@@ -61,6 +64,7 @@ impl Writer {
             block: None,
             body: Vec::new(),
             skipped_count: 0,
+            is_compressible: true,
             group: None,
             rows: Vec::new(),
             row_count: 0,
@@ -71,8 +75,9 @@ impl Writer {
 
     /// Appends an entry or a marker, which must come after all earlier ones.
     pub fn add(&mut self, hash: u64, entry: &[u8], due: TimeMs) -> io::Result<()> {
-        if BLOCK_BYTES <= self.body.len() && self.hashes.last() != Some(&hash) {
-            self.end_block();
+        let padding_bytes = self.padding_before(entry);
+        if (BLOCK_BYTES <= self.body.len() || padding_bytes.is_some()) && self.hashes.last() != Some(&hash) {
+            self.end_block(padding_bytes.unwrap_or(0));
             if self.row_count == GROUP_BLOCKS_MAX {
                 self.end_group();
             }
@@ -88,6 +93,15 @@ impl Writer {
         Ok(())
     }
 
+    /// What is left of the current page of the file, if the block should end there instead of taking this entry. A lookup then reads
+    /// one page instead of two. Where a compressed block ends is not known yet.
+    fn padding_before(&self, entry: &[u8]) -> Option<usize> {
+        let end = self.offset() + (BLOCK_HEAD_BYTES + self.body.len()) as u64;
+        let left_bytes = (end.next_multiple_of(BLOCK_BYTES as u64) - end) as usize;
+        let is_over = left_bytes < entry.len() + 2 && left_bytes <= PADDING_BYTES_MAX;
+        (is_over && !self.is_compressible && !self.body.is_empty()).then_some(left_bytes)
+    }
+
     fn offset(&self) -> u64 {
         self.listed.bytes + self.buffer.len() as u64
     }
@@ -96,14 +110,16 @@ impl Writer {
         put_block(self.listed.id, self.offset(), body, body.len(), &mut self.buffer);
     }
 
-    fn end_block(&mut self) {
+    fn end_block(&mut self, padding_bytes: usize) {
         let Some(block) = self.block.take() else { return };
         let compressed = (self.skipped_count == 0).then(|| lz4_flex::block::compress(&self.body));
         let compressed = compressed.filter(|data| data.len() < self.body.len() / 8 * 7);
         self.skipped_count =
             if compressed.is_some() { 0 } else { (self.skipped_count + 1) % (UNCOMPRESSED_BLOCKS + 1) };
-        let (offset, data) = (self.offset(), compressed.as_ref().unwrap_or(&self.body));
-        put_block(self.listed.id, offset, data, self.body.len(), &mut self.buffer);
+        self.is_compressible = compressed.is_some();
+        let (offset, body_bytes) = (self.offset(), self.body.len());
+        self.body.resize(body_bytes + padding_bytes, 0);
+        put_block(self.listed.id, offset, compressed.as_ref().unwrap_or(&self.body), body_bytes, &mut self.buffer);
         self.body.clear();
         let block_bytes = self.offset() - offset;
         self.rows.extend_from_slice(&block.rank.to_le_bytes());
@@ -139,7 +155,7 @@ impl Writer {
 
     /// Writes the rest of the file, which must have an entry.
     pub fn finish(mut self) -> io::Result<Arc<KeyFile>> {
-        self.end_block();
+        self.end_block(0);
         self.end_group();
         self.listed.index_offset = self.offset();
         let index = std::mem::take(&mut self.index);

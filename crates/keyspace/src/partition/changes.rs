@@ -189,8 +189,11 @@ impl Partition {
         root_keys: &[Box<[u8]>],
     ) {
         self.may_have_cold_keys |= 0 < cold.key_count;
+        self.used_dbs |= 1 << list.db;
         let mut filed = Box::new(Filed { files, since: Some(since), cold, newest: list.newest, ..*Filed::new() });
-        root_keys.iter().for_each(|key| filed.note(hash_bytes(key), key, Note::Absent));
+        for key in root_keys {
+            filed.note(hash_bytes(key), key, Note::Absent);
+        }
         self.dbs[usize::from(list.db)].filed = Some(filed);
     }
 

@@ -227,6 +227,7 @@ impl Partition {
     /// Adds up to `bucket_count` buckets for `count` keys to the table of `db`. Returns whether it may need more. Keys that come in the
     /// order of a scan would crowd the first buckets of a smaller table.
     pub(crate) fn reserve(&mut self, db: u8, count: usize, bucket_count: usize) -> bool {
+        self.used_dbs |= 1 << db;
         self.dbs[usize::from(db)].index.grow(count, bucket_count)
     }
 
@@ -303,7 +304,7 @@ impl Partition {
     /// Loads some cold keys whose deadlines have passed, so that the timer finds them. Returns whether it has read a block.
     pub fn load_due(&mut self, now: TimeMs) -> bool {
         let mut block_count = 0;
-        for db in 0..self.dbs.len() as u8 {
+        for db in self.used_dbs() {
             while block_count < DUE_BLOCKS_MAX
                 && let this = &mut self.dbs[usize::from(db)]
                 && Partition::cold_deadline(this).is_some_and(|due| due <= now)
@@ -314,7 +315,9 @@ impl Partition {
                 let file = filed.files.iter().min_by_key(|file| file.due()).expect("one of them is due");
                 // The store notes damage. A key that cannot be read counts as expired whenever it can be read again.
                 let Ok(keys) = file.take_due(now) else { return 0 < block_count };
-                keys.iter().for_each(|key| _ = self.load(db, key, ReadMode::Wait));
+                for key in &keys {
+                    _ = self.load(db, key, ReadMode::Wait);
+                }
                 block_count += 1;
             }
         }

@@ -184,9 +184,8 @@ impl Partition {
 
     /// The earliest deadline.
     pub fn next_deadline(&self) -> Option<TimeMs> {
-        let resident = self.dbs.iter().filter_map(|db| db.deadlines.iter().next().map(|deadline| deadline.at));
-        let cold = if self.may_have_cold_keys { &self.dbs[..] } else { &[] };
-        resident.chain(cold.iter().filter_map(Partition::cold_deadline)).min()
+        let earliest = |db: &Db| [db.deadlines.iter().next().map(|deadline| deadline.at), Partition::cold_deadline(db)];
+        self.used_dbs().flat_map(|db| earliest(&self.dbs[usize::from(db)])).flatten().min()
     }
 
     /// Calls `each(db, entry, expiring)` for up to `limit` deadlines that have passed at `now`, the earliest of each

@@ -90,6 +90,7 @@ impl Pass {
 
     fn begin(partition: &mut Partition, db: u8, pieces: PieceLimits, now: TimeMs) -> Pass {
         let mark = Mark { version: partition.version(), start: partition.pager.journal().content_end() };
+        partition.used_dbs |= 1 << db;
         let filed = &mut partition.dbs[usize::from(db)].filed;
         filed.take_if(|filed| filed.since.is_none() && filed.cold.key_count == 0);
         filed.get_or_insert_with(Filed::new).pass =
@@ -160,7 +161,9 @@ impl Pass {
             let note = noted.iter().find(|(resident, _)| *resident == place).map(|(_, note)| *note);
             let entry = partition.index(self.db).entry(place);
             if entry.is_boxed() && self.is_held(partition, &entry) {
-                root.iter_mut().for_each(|root| root.add_entry(partition, self.db, &entry));
+                if let Some(root) = &mut root {
+                    root.add_entry(partition, self.db, &entry);
+                }
                 if note != Some(Note::Absent) {
                     let key = entry.key().to_vec();
                     self.add_marker(hash_bytes(&key), &key);

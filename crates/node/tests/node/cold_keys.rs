@@ -205,7 +205,7 @@ fn deletes_free_the_space_of_cold_keys_and_of_their_segments() {
     };
     let before = settled_bytes(&rig);
     on_keys(&mut rig, 0..KEY_COUNT / 2, |rig, number| {
-        assert_eq!(rig.connection.line(&format!("DEL key:{}", 2 * number)), ":1\r\n")
+        assert_eq!(rig.connection.line(&format!("DEL key:{}", 2 * number)), ":1\r\n");
     });
     let after = settled_bytes(&rig);
     assert!(after < before * 7 / 10, "{after} of {before} bytes");
@@ -298,7 +298,7 @@ fn a_repair_drops_the_range_of_a_damaged_block_from_all_older_files() {
             match found.connection.line(&format!("GET key:{number}")) {
                 reply if reply == "$-1\r\n" => lost_count += usize::from(!is_deleted),
                 reply => {
-                    assert!(!is_deleted && reply == format!("${}\r\n{value}\r\n", value.len()), "{number}: {reply}")
+                    assert!(!is_deleted && reply == format!("${}\r\n{value}\r\n", value.len()), "{number}: {reply}");
                 }
             }
         }
