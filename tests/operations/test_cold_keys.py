@@ -10,12 +10,12 @@ from tests.crash.test_disk_faults import needs_disk
 from tests.harness import RedisServer, Refused, wait_until
 from tests.harness.damage import scrub
 from tests.harness.disk import Disk
-from tests.harness.health import QUIET_DISK
+from tests.harness.health import QUIET_DISK, findings
 from tests.harness.primary import follow
 from tests.harness.replicated_values import call_in
 from tests.harness.shards import key_in, shards_of, spread
 from tests.operations.backups import flip_bit
-from tests.operations.test_key_files import save
+from tests.operations.test_key_files import key_files, save
 
 LIMIT_BYTES = 2 << 20
 FLAGS = f"--maxmemory {LIMIT_BYTES} --partitions 4"
@@ -105,8 +105,8 @@ def test_a_member_with_a_damaged_key_file_is_replaced(start_cluster):
 @needs_disk
 @pytest.mark.timeout(300)
 def test_deletes_free_a_disk_that_cold_keys_have_filled(start_server):
-    server = start_server(FLAGS, QUIET_DISK, "--segment-bytes 1mb", start=False)
-    with contextlib.closing(Disk(server.dir, server.home / "disk.img", 48 << 20)), contextlib.ExitStack() as stack:
+    server = start_server(FLAGS, QUIET_DISK, "--segment-bytes 1mb", admin=True, start=False)
+    with contextlib.closing(Disk(server.dir, server.home / "disk.img", 48 << 20)) as disk, contextlib.ExitStack() as stack:
         server.start()
         stack.callback(server.kill)
         client, count, refused_count = stack.enter_context(server.connect()), 0, 0
@@ -134,3 +134,8 @@ def test_deletes_free_a_disk_that_cold_keys_have_filled(start_server):
             wait_until(lambda: write() == b"OK", "the deleted keys have made room", timeout=60)
         server.restart(kill=True)
         assert server.call("DBSIZE") == count - deleted_count
+        save(server)
+        disk.fill()
+        wait_until(lambda: "disk-full" in findings(server), "the server notices the other program's file")
+        assert server.call("FLUSHALL") == b"OK"
+        wait_until(lambda: not key_files(server.dir), "the key files are removed")

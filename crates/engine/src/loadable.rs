@@ -19,7 +19,7 @@ const COPY_COUNT: u64 = 4;
 /// Pages can be evicted as fast as they are read. After this many attempts, a command reads the rest under its locks.
 const READ_AHEAD_ATTEMPTS_MAX: u8 = 16;
 /// The keys of a command with more may leave memory again before its handler looks them up.
-const KEPT_KEYS_MAX: usize = 64;
+pub const KEPT_KEYS_MAX: usize = 64;
 
 const TOO_LARGE: Error = Error::at(
     Limit::Memory,

@@ -386,11 +386,16 @@ impl Node {
     /// Whether the key files that merges have replaced justify the checkpoint that lets them go.
     fn has_replaced_key_files(&self, is_quiet: bool) -> bool {
         let replaced_bytes = self.key_store().counters.replaced_bytes.load(Ordering::Relaxed);
-        let listed_bytes =
-            || self.checkpoints.key_files.lock().iter().flatten().map(|file| file.listed.bytes).sum::<u64>();
-        let are_many = || (listed_bytes() / REPLACED_DIVISOR).max(self.checkpoints.tail_bytes_min / 4) < replaced_bytes;
-        let is_due = QUIET_TAIL_BYTES < replaced_bytes && (is_quiet || are_many());
-        !self.checkpoint_failed() && (is_due || 0 < replaced_bytes && 0 < self.lacking_disk_bytes())
+        let are_many =
+            || (self.listed_key_bytes() / REPLACED_DIVISOR).max(self.checkpoints.tail_bytes_min / 4) < replaced_bytes;
+        QUIET_TAIL_BYTES < replaced_bytes
+            && !self.checkpoint_failed()
+            && (is_quiet || are_many() || 0 < self.lacking_disk_bytes())
+    }
+
+    /// The size of the key files of the installed checkpoints.
+    fn listed_key_bytes(&self) -> u64 {
+        self.checkpoints.key_files.lock().iter().flatten().map(|file| file.listed.bytes).sum()
     }
 
     /// Whether the disk is full, and a checkpoint may free a segment, or lead to a merge of key files.
@@ -399,7 +404,8 @@ impl Node {
             return false;
         }
         let has_replaced = 0 < self.key_store().counters.replaced_bytes.load(Ordering::Relaxed);
-        if self.keyspace.has_cold_keys() && (has_replaced || 0 < self.tail_bytes()) {
+        let has_flushed = || self.key_file_stats().bytes.max(self.index_bytes()) < self.listed_key_bytes();
+        if (has_replaced || 0 < self.tail_bytes()) && (self.keyspace.has_cold_keys() || has_flushed()) {
             return true;
         }
         let live = self.live_bytes();
@@ -470,9 +476,12 @@ impl Node {
         // The disk reserve has inodes only for the roots.
         let has_inodes = self.journal.write_fault() != Some(WriteFault::Inodes);
         let bytes_min = self.checkpoints.filed_bytes_min.load(Ordering::Relaxed);
+        let keeps_room = self.cold_keys.lacks_disk.load(Ordering::Relaxed) && self.journal.refusal().is_none();
+        let has_room =
+            !self.journal.is_full() || keeps_room && self.lacking_disk_bytes() < self.disk.free_bytes().unwrap_or(0);
         Plan {
             filed_bytes_min: (has_inodes && self.may_use(Features::KEY_FILES)).then_some(bytes_min),
-            may_merge: !self.journal.is_full() && !self.checkpoint_failed(),
+            may_merge: has_room && !self.checkpoint_failed(),
         }
     }
 

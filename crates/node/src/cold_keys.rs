@@ -31,7 +31,7 @@ pub(crate) struct ColdKeys {
     /// Whether the last attempt has evicted keys.
     is_evicting: AtomicBool,
     has_logged_failure: AtomicBool,
-    /// See [`Node::watch_merge_room`].
+    /// Whether the disk lacks the room for a merge (`disk_watch.rs`).
     pub(crate) lacks_disk: AtomicBool,
 }
 
@@ -86,12 +86,9 @@ impl Node {
 
     /// The memory of the keys that should leave it under `limit`.
     pub(crate) fn evictable_bytes(&self, limit: u64) -> u64 {
-        let bytes = evictable_bytes(
-            &self.keyspace,
-            self.cold_keys.key_count_min.load(Relaxed),
-            limit,
-            self.unspillable_bytes(),
-        );
+        let (count_min, unspillable_bytes) = (self.cold_keys.key_count_min.load(Relaxed), self.unspillable_bytes());
+        let is_loading = self.has_room_for_cold_keys();
+        let bytes = if is_loading { 0 } else { evictable_bytes(&self.keyspace, count_min, limit, unspillable_bytes) };
         self.cold_keys.is_evicting.fetch_and(0 < bytes, Relaxed);
         bytes
     }
@@ -125,11 +122,18 @@ impl Node {
         freed
     }
 
-    /// Whether all data would fit in four fifths of the limit.
+    /// Whether the cold keys should be loaded: all data would fit in four fifths of the limit, or the keys are few, and values can make
+    /// room for them.
     pub(crate) fn has_room_for_cold_keys(&self) -> bool {
         let (limit, sizes) = (self.memory_limit().spill_bytes().min(self.spill_target()), self.keyspace.accounted());
-        let needed_bytes = (sizes.used_bytes + sizes.cold_bytes) as u64;
         let limit = if limit == 0 { self.spill_target() } else { limit };
-        0 < sizes.cold_count && needed_bytes <= limit / 5 * 4 && !self.is_stopping() && !are_forced()
+        let fits = |bytes: u64, fifths: u64| bytes + sizes.cold_bytes as u64 <= limit / 5 * fifths;
+        let are_few = || {
+            let count: u64 = self.keyspace.held_ids().map(|id| self.keyspace.lock(id).evictable(0).0).sum();
+            fits(count * KEY_BYTES_TYPICAL, 2)
+        };
+        let has_room =
+            || fits(sizes.used_bytes as u64, 4) || fits(0, 2) && fits(self.unspillable_bytes(), 4) && are_few();
+        0 < sizes.cold_count && has_room() && !self.is_stopping() && !are_forced()
     }
 }

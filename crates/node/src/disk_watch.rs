@@ -74,9 +74,18 @@ impl DiskWatch {
 
 impl Node {
     /// Notes and returns whether the disk lacks the room for a merge of key files, also after the next checkpoint.
-    pub fn watch_merge_room(&self) -> bool {
-        let lacks_room = self.key_store().counters.replaced_bytes.load(Ordering::Relaxed) < self.lacking_disk_bytes();
-        self.cold_keys.lacks_disk.store(lacks_room, Ordering::Relaxed);
+    fn watch_merge_room(&self) -> bool {
+        let replaced_bytes = self.key_store().counters.replaced_bytes.load(Ordering::Relaxed);
+        let lacking_bytes = self.lacking_disk_bytes().saturating_sub(replaced_bytes);
+        let lacks_room = 0 < lacking_bytes;
+        if !self.cold_keys.lacks_disk.swap(lacks_room, Ordering::Relaxed) && lacks_room {
+            let free_bytes = self.disk.free_bytes().unwrap_or(0);
+            tracing::warn!(
+                free_bytes,
+                lacking_bytes,
+                "the disk counts as full: its free space is kept for merging key files"
+            );
+        }
         lacks_room
     }
 

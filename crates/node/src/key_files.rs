@@ -13,6 +13,7 @@ use crate::open::{CHECKPOINT_DIR, OpenError, into_open_error};
 use base::PartitionId;
 use env::{Clock, Disk};
 use keyspace::key_file::{self, FileError, HeldFile, KeyStore, MergeError};
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -25,7 +26,7 @@ const TURN_TIME: Duration = Duration::from_millis(50);
 /// The journal and the key files grow by less than this between two turns of the disk watch.
 const UNWATCHED_BYTES_MAX: u64 = 256 << 20;
 /// The pause after a merge has failed.
-const RETRY_PAUSE: Duration = Duration::from_secs(5);
+const RETRY_PAUSE: Duration = Duration::from_secs(30);
 
 /// Whether this is the path of a key file, which never changes.
 pub fn is_key_file(path: &str) -> bool {
@@ -58,7 +59,8 @@ pub struct KeyFileStats {
 /// The housekeeper's state of key files.
 #[derive(Default)]
 pub(crate) struct KeyFileKeeper {
-    merge_ns: u64,
+    /// The databases whose last merge has failed, and when it is retried.
+    failed: BTreeMap<(PartitionId, u8), u64>,
     /// The database that is being loaded, and its cursor.
     loading: Option<(PartitionId, u8, u64)>,
 }
@@ -75,31 +77,32 @@ impl KeyFileKeeper {
         is_busy
     }
 
-    /// Merges the databases with the most files first.
+    /// Merges the databases with the most files first. It leaves out those for which the disk has no room.
     fn merge(&mut self, node: &Node) -> bool {
-        if node.clock.monotonic_ns() < self.merge_ns {
-            return false;
-        }
-        let (begun, mut due) = (Instant::now(), Vec::new());
+        let (begun, mut due, now_ns) = (Instant::now(), Vec::new(), node.clock.monotonic_ns());
+        self.failed.retain(|_, retry_ns| now_ns < *retry_ns);
         for id in node.keyspace.held_ids() {
             let partition = node.keyspace.lock(id);
-            let is_due = |db: &u8| partition.has_cold_keys(*db) && 0 < partition.merge_backlog_bytes(*db);
-            let file_count = |db: u8| partition.key_files(db).map_or(0, |files| files.len());
-            due.extend(partition.used_dbs().filter(is_due).map(|db| (file_count(db), id, db)));
+            let may_merge = |db: &u8| partition.has_cold_keys(*db) && !self.failed.contains_key(&(id, *db));
+            let merge = |db: u8| Some((partition.key_files(db)?.len(), id, db, partition.merged_bytes(db)?));
+            due.extend(partition.used_dbs().filter(may_merge).filter_map(merge));
         }
         due.sort_unstable();
-        let is_any_due = !due.is_empty();
-        while let Some((_, id, db)) = due.pop() {
-            if let Err(error) = node.merge_key_files(id, db) {
-                tracing::warn!(%error, "cannot merge key files; will retry");
-                self.merge_ns = node.clock.monotonic_ns() + RETRY_PAUSE.as_nanos() as u64;
-                return false;
+        let mut has_merged = false;
+        while let Some((_, id, db, bytes)) = due.pop().filter(|_| !has_merged || begun.elapsed() < TURN_TIME) {
+            if node.disk.free_bytes().is_ok_and(|free_bytes| free_bytes < bytes) {
+                continue;
             }
-            if TURN_TIME <= begun.elapsed() {
-                break;
+            match node.merge_key_files(id, db) {
+                Ok(is_done) => has_merged |= is_done,
+                Err(error) => {
+                    tracing::warn!(%error, "cannot merge key files; will retry");
+                    self.failed.insert((id, db), now_ns + RETRY_PAUSE.as_nanos() as u64);
+                    break;
+                }
             }
         }
-        is_any_due
+        has_merged
     }
 
     /// Loads cold keys while all of them fit.

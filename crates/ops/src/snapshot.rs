@@ -3,8 +3,8 @@
 //! ```text
 //! checkpoints and journal ─► copy in DATA/snapshot.tmp ─► `larder export` in another process ─► dump.rdb
 //! ```
-//! The copy is what a crash would leave, so it is consistent, and clients are never paused. The other process keeps the
-//! key names in memory, but only few values.
+//! The copy is what a crash would leave, so it is consistent, and clients are never paused. The other process keeps
+//! only few keys and values in memory.
 //!
 //! Deliberately not here: sending the file (`service::executor`), and its format (`rdb`).
 //!

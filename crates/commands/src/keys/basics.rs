@@ -14,6 +14,7 @@ use base::DbId;
 use engine::call::{Call, Flow};
 use engine::elements::Elements;
 use engine::error::Error;
+use engine::loadable::KEPT_KEYS_MAX;
 use engine::route::Route;
 use engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use engine::touches::{Dbs, KeyUse, Touches};
@@ -149,7 +150,9 @@ pub static COMMANDS: &[Spec] = &[
 fn count_keys(call: &mut Call<'_>, mut counts: impl FnMut(&mut Call<'_>, &[u8]) -> bool) -> Result<Flow, Error> {
     let mut count = 0;
     for key in call.args.skip(1).iter() {
-        call.tx.make_room();
+        if KEPT_KEYS_MAX < call.arg_count() {
+            call.tx.make_room();
+        }
         count += usize::from(counts(call, key));
     }
     call.reply.count(count);

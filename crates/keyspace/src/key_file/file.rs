@@ -237,6 +237,14 @@ impl KeyFile {
         group.cached.lock().as_ref().map_or(Some(group.summary.clone()), |summary| summary.block_with(group, hash))
     }
 
+    /// Prefetches the part of its filter for this hash. The cache misses of several files then overlap.
+    pub(crate) fn prefetch(&self, hash: u64) {
+        let Some(groups) = self.groups.get() else { return };
+        if let Some(summary) = &*groups[group_index(groups, rank_of(hash))].cached.lock() {
+            summary.filter.prefetch(hash);
+        }
+    }
+
     /// Whether it may have a key with this hash. Reads nothing.
     pub(crate) fn may_have(&self, hash: u64) -> bool {
         self.next_read(hash).is_some()

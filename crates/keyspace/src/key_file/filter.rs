@@ -44,6 +44,10 @@ impl Filter {
         self.0[line].0.iter().zip(bits).all(|(word, bit)| word & bit != 0)
     }
 
+    pub fn prefetch(&self, hash: u64) {
+        crate::prefetch::prefetch(std::ptr::from_ref(&self.0[probe(hash, self.0.len()).0]).cast());
+    }
+
     pub fn bytes(&self) -> usize {
         self.0.len() * LINE_BYTES
     }

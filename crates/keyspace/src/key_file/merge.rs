@@ -268,6 +268,16 @@ impl crate::Partition {
         due_merge(files, key_count + dead_count_max).map(|range| (&files[range.clone()], range.start == 0))
     }
 
+    /// About the size of the file that the next merge of `db` writes, if one is due.
+    pub fn merged_bytes(&self, db: u8) -> Option<u64> {
+        let (files, _) = self.due_merge(db)?;
+        let entry_count: u64 = files.iter().map(|file| file.held.listed.entry_count).sum();
+        let entry_bytes =
+            files.iter().map(|file| file.held.listed.bytes.div_ceil(file.held.listed.entry_count.max(1))).max()?;
+        let live_bytes = entry_count.min(self.entry_count(db) as u64).saturating_mul(entry_bytes);
+        Some(live_bytes.min(self.merge_backlog_bytes(db)))
+    }
+
     /// The size of the files of `db` that wait for a merge.
     pub fn merge_backlog_bytes(&self, db: u8) -> u64 {
         self.due_merge(db).map_or(0, |(files, _)| files.iter().map(|file| file.held.listed.bytes).sum())

@@ -120,7 +120,11 @@ impl Partition {
     /// The search that a [load](Partition::load) of `key` would need, if any.
     pub fn lookup(&self, db: u8, key: &[u8]) -> Option<Lookup> {
         let hash = self.has_cold_keys(db).then(|| hash_bytes(key))?;
-        self.dbs[usize::from(db)].files_for(hash, key).map(|filed| Lookup { files: Arc::clone(&filed.files), hash })
+        let files = Arc::clone(&self.dbs[usize::from(db)].files_for(hash, key)?.files);
+        for file in files.iter() {
+            file.prefetch(hash);
+        }
+        Some(Lookup { files, hash })
     }
 
     /// Whether `key` is known to be cold. Only assertions ask, because it reads the files.

@@ -2,7 +2,7 @@
 //!
 //! `key_files.rs` and `crash.rs` evict all keys between random steps.
 
-use crate::rig::{PARTITION_COUNT, Rig, spill_at};
+use crate::rig::{PARTITION_COUNT, Rig, spill_at, tiny_pages_at};
 use crate::steps::{Step, take};
 use journal::SyncMode;
 use node::key_files::is_key_file;
@@ -114,6 +114,22 @@ fn a_restart_serves_before_it_reads_the_keys_and_loads_them_once_they_fit() {
 }
 
 #[test]
+fn few_keys_return_to_memory_although_their_values_fill_it() {
+    let (mut rig, value) = (limited(), "v".repeat(5_000));
+    rig.node.set_memory_limit(spill_at(0));
+    on_keys(&mut rig, 0..2_000, |rig, number| _ = rig.connection.line(&format!("SET key:{number} {value}")));
+    rig.node.evict_all_keys().expect("the disk takes key files");
+    rig.node.set_memory_limit(spill_at(LIMIT_BYTES));
+    for number in 0..200 {
+        assert!(rig.connection.line(&format!("GET key:{number}")).contains(&value));
+    }
+    assert_eq!(cold_count(&rig), 1_800);
+    rig.node.maintain_key_files();
+    rig.node.memory_turn();
+    assert!(cold_count(&rig) == 0 && rig.node.measure_memory() <= LIMIT_BYTES);
+}
+
+#[test]
 fn a_replay_of_more_keys_than_fit_writes_key_files() {
     let mut rig = Rig::new(SyncMode::Os);
     take(&mut rig, &Step::Upgrade);
@@ -152,7 +168,8 @@ fn one_command_reads_more_cold_keys_than_fit() {
         ("SORT list BY nosort GET key:*".to_owned(), "*12000\r\n$1000\r\nv"),
     ] {
         rig.node.evict_all_keys().expect("the disk takes key files");
-        rig.node.set_memory_limit(spill_at(LIMIT_BYTES));
+        // A command may exceed the limit by a fixed number of pages.
+        rig.node.set_memory_limit(tiny_pages_at(LIMIT_BYTES));
         rig.node.measure_memory();
         let reply = rig.connection.line(&line);
         assert!(reply.starts_with(start) && !reply.contains("$-1"), "{line:.9}: {reply:.50}");
