@@ -348,9 +348,18 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_alone_take_more_than_memory_may_are_refused() {
+    fn keys_that_exceed_the_memory_are_imported_and_counted() {
         let bench = Bench::new();
         let lines: Vec<String> = (0..40_000).map(|number| format!("SET key:{number:064} v")).collect();
+        let source = bench.put("aof", &recorded(&lines.join("; ")));
+        let (exit, output) = bench.import(source, Target::Empty, "1mb");
+        assert!(exit == Exit::Success && output.contains("keys 40000 (strings 40000)"), "{output}");
+    }
+
+    #[test]
+    fn queues_that_exceed_the_memory_are_refused() {
+        let bench = Bench::new();
+        let lines: Vec<String> = (0..10_000).map(|number| format!("ADDJOB queue:{number} body 0")).collect();
         let source = bench.put("aof", &recorded(&lines.join("; ")));
         let (exit, output) = bench.import(source, Target::Empty, "1mb");
         assert!(exit == Exit::Usage && output.contains("--maxmemory 1mb is too small"), "{output}");
