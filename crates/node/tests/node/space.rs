@@ -222,6 +222,7 @@ fn survives(steps: &[Step]) -> Result<(), TestCaseError> {
         match step {
             // They report that there is no room, as they should.
             Step::Checkpoint => drop(rig.node.checkpoint_all(false)),
+            Step::Evict => drop(rig.node.evict_all_keys()),
             Step::Sync | Step::Idle => later(&rig),
             Step::Reopen => {}
             step => history.step(&mut rig, step),
