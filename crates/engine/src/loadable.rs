@@ -142,8 +142,8 @@ impl<'c> Call<'c> {
         Err(Error::Spilled)
     }
 
-    /// Whether a write may meet a damaged page after its first change. The common ones cannot, because this reads all their pages.
-    /// A savepoint would copy a part of the directory.
+    /// Whether a write may meet a damaged page after its first change. A write of one element cannot, because this reads its page.
+    /// With more, a page can be evicted before its turn. A savepoint copies a part of the directory.
     fn needs_savepoint(&self, spec: &Spec) -> Result<bool, Error> {
         let (tx, mut is_paged, mut has_deadlines) = (&self.tx, false, false);
         spec.keys.each_name(&self.args, |key| {
@@ -166,7 +166,7 @@ impl<'c> Call<'c> {
             read = read.and_then(|()| tx.read_pages(key, reach));
             count += 1;
         });
-        Ok(read.map(|()| 1 < count && !spec.flags.has(Flags::DENYOOM))?)
+        Ok(read.map(|()| 1 < count)?)
     }
 
     /// Whether the command may hold `count` elements of the value at `key`.

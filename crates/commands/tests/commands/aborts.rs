@@ -174,16 +174,25 @@ fn an_abort_undoes_changes_of_large_values() {
     check_on_large_values(150, steps().prop_map(joined), abort_each);
 }
 
+/// Runs a command while each of its first reads fails.
+fn damage_each(node: &mut Node, session: &mut Session, step: &Step) {
+    if let (Step::Command(args), true) = (step, can_be_undone(step)) {
+        let answer = (0..4).find_map(|read_count| node.call_damaged(session, args, read_count));
+        if let Some(Flow::Await(Await::Keys(waiter))) = answer.map(|answer| answer.flow) {
+            waiter.withdraw(&node.keyspace);
+        }
+    }
+}
+
 #[test]
 fn a_command_that_meets_an_unreadable_page_changes_nothing() {
-    check_on_large_values(60, steps(), |node, session, step| {
-        if let (Step::Command(args), true) = (step, can_be_undone(step)) {
-            let answer = (0..4).find_map(|read_count| node.call_damaged(session, args, read_count));
-            if let Some(Flow::Await(Await::Keys(waiter))) = answer.map(|answer| answer.flow) {
-                waiter.withdraw(&node.keyspace);
-            }
-        }
-    });
+    check_on_large_values(60, steps(), damage_each);
+}
+
+#[test]
+fn a_write_that_evicts_a_page_and_cannot_read_it_again_changes_nothing() {
+    let steps = vec![Step::Page(100), Step::Wait(2_000), Step::Evict, Step::RemoveEnded, command("hset h f 0 f 0 g 0")];
+    check_on_large_values(1, Just(steps), damage_each);
 }
 
 #[test]
