@@ -177,7 +177,7 @@ fn exists(call: &mut Call<'_>) -> Result<Flow, Error> {
 /// Records the use of keys even for a client in no-touch mode, because this command has no other purpose.
 fn touch(call: &mut Call<'_>) -> Result<Flow, Error> {
     call.tx.set_no_touch(false);
-    count_keys(call, |call, key| call.tx.find(key).is_some())
+    count_keys(call, |call, key| call.tx.find(key).map(|found| call.tx.keep_access(found, key)).is_some())
 }
 
 fn kind(call: &mut Call<'_>) -> Result<Flow, Error> {

@@ -176,3 +176,15 @@ fn watch_notices_what_happens_to_a_cold_key_and_nothing_else() {
         assert_eq!(node.line(&mut watcher, "EXEC").reply == b"*-1\r\n", is_aborted, "{change}");
     }
 }
+
+#[test]
+fn a_touch_outlasts_an_eviction() {
+    let (mut node, mut session) = (Node::new(), Node::connect(1));
+    node.evicts_keys = true;
+    node.line(&mut session, "MSET touched 1 other 2");
+    node.clock.advance_ms(60_000);
+    assert_eq!(node.line(&mut session, "TOUCH touched").reply, b":1\r\n");
+    assert_eq!(node.line(&mut session, "OBJECT IDLETIME touched").reply, b":0\r\n");
+    assert_eq!(node.line(&mut session, "OBJECT IDLETIME other").reply, b":60\r\n");
+    assert_eq!(node.line(&mut session, "DBSIZE").reply, b":2\r\n");
+}

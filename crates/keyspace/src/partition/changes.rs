@@ -4,7 +4,7 @@
 //! key whose entry cannot show that gets a *note*, above all one that was removed. If the notes become too many while no key is
 //! cold, the files are given up, and the next pass writes the whole database.
 //!
-//! A key's access clock is not a change, so a file has that of its last write.
+//! A key's access clock is not a change, so a file has that of its last write or `TOUCH`.
 //!
 //! Invariants:
 //! - An entry that is neither newer than the mark, nor noted, nor paged is in the files as it is in memory, with the same home.
@@ -165,6 +165,13 @@ impl Partition {
     /// The key files of `db`, oldest first.
     pub fn key_files(&self, db: u8) -> Option<&Arc<[Arc<KeyFile>]>> {
         self.dbs[usize::from(db)].filed.as_ref().map(|filed| &filed.files)
+    }
+
+    /// Has the next pass write `key`, which is in memory, with its access clock.
+    pub(crate) fn note_touched(&mut self, db: u8, key: &[u8]) {
+        if self.may_have_cold_keys {
+            self.dbs[usize::from(db)].note_stale(hash_bytes(key), key);
+        }
     }
 
     /// The memory of the notes of `db`, which its next pass frees.

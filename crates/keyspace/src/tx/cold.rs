@@ -4,7 +4,7 @@
 //! under the locks when it is first looked up. If that fails, the key counts as absent and is not changed, and the transaction must
 //! not be committed; see [`Tx::take_damage`].
 
-use super::{Stop, Tx};
+use super::{FoundKey, Stop, Tx};
 use crate::databases::{annotated_db, annotations_db};
 use crate::fetch::Spilled;
 use crate::key_file::can_be_cold;
@@ -76,6 +76,14 @@ impl Tx<'_> {
         }
         self.rare().has_failed_lookup = false;
         Err(Stop::Unreadable)
+    }
+
+    /// Lets the access clock of `key` survive an eviction (TOUCH). The key then stays in memory until the next pass has written it,
+    /// so this does nothing while memory is short.
+    pub fn keep_access(&mut self, found: FoundKey, key: &[u8]) {
+        if self.keyspace.has_cold_keys() && !self.is_short_of_memory() {
+            self.parts[usize::from(found.part)].guard.note_touched(found.db, key);
+        }
     }
 
     /// Loads some cold keys of the one locked partition whose deadlines have passed, for [`Tx::remove_expired`]. Returns whether it
