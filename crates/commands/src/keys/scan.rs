@@ -38,6 +38,8 @@ const COUNT_DEFAULT: usize = 10;
 const STEPS_PER_ELEMENT_MAX: usize = 10;
 /// After this many draws, RANDOMKEY returns the first key that has not expired.
 const DRAWS_MAX: usize = 100;
+/// It searches so many keys at a time, because each step reads every key file.
+const SEARCHED_COUNT: usize = 1024;
 /// The types that clients can select.
 const TYPES: [&str; 9] = ["string", "list", "set", "zset", "hash", "stream", "queue", "ReJSON-RL", "MBbloom--"];
 
@@ -383,7 +385,7 @@ fn draw(call: &mut Call<'_>, counts: &[usize], total: usize, random: &mut Random
 fn first_key(call: &mut Call<'_>) -> Option<Result<Vec<u8>, Error>> {
     let (mut cursor, mut first) = (0, None);
     loop {
-        let walked = walk_keys(call, cursor, Among::Keys, COUNT_DEFAULT, |entry| {
+        let walked = walk_keys(call, cursor, Among::Keys, SEARCHED_COUNT, |entry| {
             first.get_or_insert_with(|| entry.key().to_vec());
         });
         match walked {
