@@ -6,6 +6,7 @@ import os
 import pytest
 
 from tests.crash import key_rounds
+from tests.crash.paged_rounds import step
 from tests.crash.test_disk_faults import needs_disk
 from tests.harness import RedisServer, Refused, wait_until
 from tests.harness.damage import scrub
@@ -44,6 +45,28 @@ def largest_key_file(directory):
 
 def test_the_keys_survive_a_crash_a_new_member_a_restore_and_an_import():
     key_rounds.run(COUNT, LIMIT_BYTES, "--partitions 4", exports=True)
+
+
+def test_a_transaction_and_its_replay_change_more_cold_keys_than_fit(start_server):
+    server, count, text = start_server(FLAGS), 40_000, os.urandom(3900)
+    with server.connect() as client:
+        for first in range(0, count, 100):
+            assert client.call("MSET", *(word for n in range(first, first + 100) for word in (n, text))) == b"OK"
+
+    def state():
+        return server.call("MGET", 0, count - 1), server.call("EXPIRETIME", count - 1), server.call("DBSIZE")
+
+    for command, result in [("'EXPIRE', n, 9000", 1), ("'APPEND', n, 'x'", len(text) + 1), ("'DEL', n", 1)]:
+        save(server)
+        wait_until(lambda: cold_count(server) > count * 0.8, "the keys leave memory")
+        script = f"local sum = 0 for n = 0, ARGV[1] - 1 do sum = sum + redis.call({command}) end return sum"
+        # The keys themselves and the undo log stay in memory. The values would take 150 MiB.
+        with step(command, [server], 24 << 20):
+            assert server.call("EVAL", script, 0, count) == count * result
+            live = state()
+            server.restart(kill=True)
+            assert state() == live
+    assert state() == ([None, None], -2, 0)
 
 
 def test_a_replica_copies_a_primary_with_more_keys_than_it_can_hold(start_server):
@@ -105,7 +128,7 @@ def test_a_member_with_a_damaged_key_file_is_replaced(start_cluster):
 @needs_disk
 @pytest.mark.timeout(300)
 def test_deletes_free_a_disk_that_cold_keys_have_filled(start_server):
-    server = start_server(FLAGS, QUIET_DISK, "--segment-bytes 1mb", admin=True, start=False)
+    server = start_server(FLAGS, QUIET_DISK, "--segment-bytes 1mb", http=True, start=False)
     with contextlib.closing(Disk(server.dir, server.home / "disk.img", 48 << 20)) as disk, contextlib.ExitStack() as stack:
         server.start()
         stack.callback(server.kill)

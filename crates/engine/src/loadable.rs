@@ -11,7 +11,6 @@ use crate::host::Host;
 use crate::nested::Origin;
 use crate::room::{ELEMENT_NS, UNCHECKED_BYTES_MAX};
 use crate::spec::{Flags, Group, Scope, Spec};
-use keyspace::Tx;
 use keyspace::pages::catch_unreadable;
 
 /// A result is held as elements, as an image or an effect, in the record, and in the reply or the new value.
@@ -65,6 +64,8 @@ impl<'c> Call<'c> {
 
     #[inline(never)]
     fn handle_cold(&mut self, spec: &Spec, origin: Origin) -> Result<Flow, Error> {
+        let may_read_late = origin != Origin::Client || spec.flags.has(Flags::BLIND);
+        self.tx.expect_changes(spec.flags.has(Flags::WRITE) && may_read_late);
         if spec.scope == Scope::Keys {
             self.load_keys(spec, origin)?;
         }
@@ -82,23 +83,21 @@ impl<'c> Call<'c> {
         let (may_stop, tx) = (origin == Origin::Client && !has_stopped && !self.has_waited(), &mut self.tx);
         let (mut loaded, mut key_count) = (Ok(()), 0);
         spec.keys.each_name(&self.args, |_| key_count += 1);
-        let make_room = |tx: &mut Tx<'_>| {
-            if KEPT_KEYS_MAX < key_count {
-                tx.make_room();
-            }
-        };
         if may_stop {
-            spec.keys.each_name(&self.args, |key| {
-                make_room(tx);
-                tx.load_ahead(key);
-            });
+            spec.keys.each_name(&self.args, |key| tx.load_ahead(key));
         }
         if 0 < tx.missing_count() {
             self.state().is_fetched = true;
             return Err(Error::Spilled);
         }
+        // EXISTS and TOUCH would read most of so many keys twice. They change nothing, so they can fail halfway.
+        if KEPT_KEYS_MAX < key_count && spec.flags.has(Flags::READONLY) && spec.flags.has(Flags::BLIND) {
+            return Ok(());
+        }
         spec.keys.each_name(&self.args, |key| {
-            make_room(tx);
+            if KEPT_KEYS_MAX < key_count {
+                tx.make_room();
+            }
             loaded = loaded.and_then(|()| tx.load_key(key));
         });
         Ok(loaded?)

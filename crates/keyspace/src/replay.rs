@@ -203,8 +203,9 @@ fn replay_locked(
     for (partition, batch) in locked.iter().zip(batches) {
         admitted.push(order.admits(partition, batch)?);
     }
+    let mut kept_bytes = 0;
     for ((partition, batch), _) in locked.iter_mut().zip(batches).zip(&admitted).filter(|(_, admitted)| **admitted) {
-        load_keys(partition, batch)?;
+        load_keys(partition, batch, &mut kept_bytes)?;
     }
     let access = (record.head.time.0 / 1000) as u32 & ((1 << ACCESS_BITS) - 1);
     let end = Position { offset: at.offset + record.stored_bytes, ..at };
@@ -256,7 +257,7 @@ fn replay_locked(
 }
 
 /// Loads the cold keys that a batch needs. If that fails, nothing has changed yet.
-fn load_keys(partition: &mut Partition, batch: &Batch<'_>) -> Result<(), ReplayError> {
+fn load_keys(partition: &mut Partition, batch: &Batch<'_>, kept_bytes: &mut usize) -> Result<(), ReplayError> {
     if !partition.may_have_cold_keys {
         return Ok(());
     }
@@ -267,15 +268,16 @@ fn load_keys(partition: &mut Partition, batch: &Batch<'_>) -> Result<(), ReplayE
             (_, Effect::TransferOut { source_db, source, .. }) => {
                 partition.load(source_db, source, ReadMode::Wait).map(drop).map_err(Into::into)
             }
-            (db, effect) => effect
-                .key()
-                .map_or(Ok(false), |key| partition.load(db, key, ReadMode::Wait))
-                .map(drop)
-                .map_err(Into::into),
+            (db, effect) => effect.key().map_or(Ok(()), |key| {
+                if partition.load(db, key, ReadMode::Wait)? {
+                    partition.spill_loaded(db, key, kept_bytes);
+                }
+                Ok(())
+            }),
         };
         loaded.map_err(ReplayError::Keys)?;
+        partition.settle_loads();
     }
-    partition.settle_loads();
     Ok(())
 }
 

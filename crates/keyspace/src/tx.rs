@@ -199,6 +199,10 @@ struct Rare {
     loaded: Vec<Spilled>,
     /// How many were read since the tables last grew.
     unsettled_count: usize,
+    /// See [`Tx::expect_changes`].
+    expects_changes: bool,
+    /// See [`Partition::spill_loaded`].
+    kept_bytes: usize,
     /// The buffer with the command's large arguments, to be shared; see [`Tx::lend`].
     source: Option<Arc<Vec<u8>>>,
     /// How many shared bodies it has stored.

@@ -9,6 +9,7 @@ use super::{Applied, Partition, Stamp, bytes_to_page};
 use crate::databases::{CATALOG_DB, LIBRARY_DB, PHYSICAL_DB_COUNT};
 use crate::entry::{Home, Payload};
 use crate::hash::{self, Hash};
+use crate::headroom::Headroom;
 use crate::list::{self, List};
 use crate::pages::{NameMap, PAGE_COUNT_MIN, PageMap, PageWriter};
 use crate::set::Set;
@@ -19,6 +20,10 @@ use std::sync::Arc;
 
 /// A collection takes up to this many times its image in memory.
 const EXPANSION: usize = 3;
+/// A transaction or a replayed batch keeps the values of the cold keys that it changes up to this many batches of the headroom.
+const KEPT_BATCHES: usize = 16;
+/// Spilling a smaller value frees less than its key takes.
+pub(super) const SPILLED_BYTES_MIN: usize = 64;
 
 impl Partition {
     /// Spills the value at `key`, unless the transaction has put it. Returns whether it has left memory.
@@ -34,9 +39,25 @@ impl Partition {
         }
         // What earlier commands have removed may take long to free.
         let garbage_count = self.garbage.len();
-        let has_left = 0 < self.spill(db, place);
+        let image_bytes = self.index(db).entry(place).value_bytes();
+        let freed_bytes = self.spill(db, place);
         self.garbage.truncate(garbage_count);
-        has_left
+        // A change may have doubled the value's buffer without taking headroom for that, so only its image counts as freed.
+        self.pager.headroom().take(freed_bytes.saturating_sub(image_bytes));
+        0 < freed_bytes
+    }
+
+    /// Spills the value of a key that was just loaded for a change, if the headroom is used up and `kept_bytes` of such values are
+    /// in memory already. A changed key cannot leave before the next pass, and an undo log would copy a value that has no home.
+    pub(crate) fn spill_loaded(&mut self, db: u8, key: &[u8], kept_bytes: &mut usize) {
+        let bytes = self.find_resident(db, key).map_or(0, |place| self.index(db).entry(place).heap_bytes());
+        let is_short =
+            |headroom: &Headroom| headroom.is_used_up() && KEPT_BATCHES * headroom.batch_bytes() <= *kept_bytes;
+        if !is_short(&self.pager.headroom()) {
+            *kept_bytes += bytes;
+        } else if key.len() + SPILLED_BYTES_MIN <= bytes {
+            self.spill_now(db, key);
+        }
     }
 
     /// Converts the value at `key` into pages at once if it is large, and evicts them. Returns whether it did.

@@ -15,6 +15,7 @@
 //! Invariants: a rollback reads nothing from disk. The log is empty while the partition is unlocked.
 
 use super::inverse::Inverse;
+use super::release::SPILLED_BYTES_MIN;
 use super::{Applied, Db, ExpiredCounts, Expiring, Flushed, Garbage, Partition, Stamp, has_expired};
 use crate::effect::Effect;
 use crate::entry::{EntryRef, Home, Meta, Payload, Stored};
@@ -182,17 +183,29 @@ impl Partition {
         }
     }
 
+    /// Whether the log is long and memory is short, so that it should keep as few values in memory as it can.
+    fn is_log_pressed(&self) -> bool {
+        SPARE_STEPS_MAX < self.undo.steps.len() && self.pager.headroom().is_used_up()
+    }
+
     /// The value of an entry by its home, if it is spilled or that is worth it.
     fn by_home(&self, db: u8, entry: &EntryRef<'_>) -> Option<Former> {
-        let is_worth = || KEPT_VALUE_BYTES_MAX < entry.value_bytes() && self.is_spillable(entry);
+        let is_large = || {
+            KEPT_VALUE_BYTES_MAX < entry.value_bytes()
+                || (self.is_log_pressed() && SPILLED_BYTES_MIN <= entry.value_bytes())
+        };
+        let is_worth = || is_large() && self.is_spillable(entry);
         (entry.home().is_known() && (matches!(entry.stored(), Stored::Spilled) || is_worth()))
             .then(|| Former::Spilled(entry.kind(), entry.value_bytes() as u32, self.fields_deadline(db, entry)))
     }
 
-    /// Returns a function that tells whether a rollback would change the value of a key in place. Such a value must stay in memory.
+    /// Returns a function that tells whether a rollback would change the value of a key in place, or leave it without a home.
+    /// Such a value must stay in memory.
     pub(crate) fn needed_for_rollback(&self) -> impl Fn(u8, &[u8]) -> bool + use<> {
-        let is_in_place =
-            |step: &&Step| matches!(&step.saved, Saved::Changed(.., inverse) if !matches!(inverse, Inverse::Nothing));
+        let is_in_place = |step: &&Step| match &step.saved {
+            Saved::Changed(meta, _, inverse) => !matches!(inverse, Inverse::Nothing) || !meta.home.is_known(),
+            _ => false,
+        };
         let steps = self.undo.steps.iter().filter(is_in_place);
         let names: foldhash::HashSet<u64> =
             steps.map(|step| name_of(step.db, &self.undo.bytes[step.key.clone()])).collect();
@@ -252,9 +265,15 @@ impl Partition {
     fn save_copy(&mut self, db: u8, key: &[u8], place: Place, now: TimeMs) -> bool {
         self.finish_paging_of(db, key, now);
         let entry = self.dbs[usize::from(db)].index.entry(place);
-        let Stored::Boxed(value) = entry.stored() else { return false };
-        let copy = || Some(Former::Copied(Box::new(value.cheap_copy()?), entry.value_bytes() as u32));
-        let Some(former) = self.by_home(db, &entry).or_else(copy) else { return false };
+        let former = match entry.stored() {
+            Stored::Boxed(value) => self
+                .by_home(db, &entry)
+                .or_else(|| Some(Former::Copied(Box::new(value.cheap_copy()?), entry.value_bytes() as u32))),
+            // An inverse would keep the changed string from spilling.
+            _ if self.is_log_pressed() => self.by_home(db, &entry),
+            _ => None,
+        };
+        let Some(former) = former else { return false };
         self.undo.push(db, key, Saved::Whole(entry.meta(), former));
         true
     }

@@ -12,8 +12,8 @@ use crate::partition::Partition;
 use env::ReadMode;
 use std::ops::ControlFlow;
 
-/// The most keys that one transaction asks to be fetched.
-const MISSING_KEYS_MAX: usize = 1024;
+/// The most keys that one transaction loads or asks to be fetched before it runs.
+const LOADED_AHEAD_MAX: usize = 1024;
 /// A load lengthens a chain of its table. [`Tx::make_room`] lets the tables grow after so many.
 const UNSETTLED_COUNT_MAX: usize = 256;
 /// The most steps of [`Partition::load_due`] for one count.
@@ -38,11 +38,23 @@ impl Tx<'_> {
     fn try_load(&mut self, part: usize, db: u8, key: &[u8], mode: ReadMode) -> bool {
         let (id, loaded) = (self.parts[part].id, self.parts[part].guard.load(db, key, mode));
         if let Ok(true) = loaded {
-            let rare = self.rare();
+            let rare = self.rare.get_or_insert_default();
             rare.loaded.push(Spilled::key(id, db, key));
             rare.unsettled_count += 1;
+            if rare.expects_changes && self.is_undoable {
+                self.parts[part].guard.spill_loaded(db, key, &mut rare.kept_bytes);
+            }
         }
         loaded.is_ok()
+    }
+
+    /// Says whether the next step of an undoable transaction will change the keys that it loads. Their values may then be spilled at
+    /// once, so it must [read in place](Tx::read_in_place) or need no value.
+    #[inline]
+    pub fn expect_changes(&mut self, is_expected: bool) {
+        if (is_expected && self.is_undoable) || self.rare.is_some() {
+            self.rare().expects_changes = is_expected;
+        }
     }
 
     /// The partition of `key` if it is locked, and the physical databases of the key and of its annotation.
@@ -57,8 +69,9 @@ impl Tx<'_> {
     pub fn load_ahead(&mut self, key: &[u8]) {
         let may_stop = self.keyspace.has_cold_keys() && !self.reads_in_place;
         let Some((part, dbs)) = may_stop.then(|| self.places_of(key)).flatten() else { return };
-        let (id, missing_count) = (self.parts[part].id, self.missing_count());
-        for db in dbs.into_iter().filter(|_| missing_count < MISSING_KEYS_MAX) {
+        let (id, count) =
+            (self.parts[part].id, self.rare.as_ref().map_or(0, |rare| rare.loaded.len() + rare.missing.len()));
+        for db in dbs.into_iter().filter(|_| count < LOADED_AHEAD_MAX) {
             if !self.try_load(part, db, key, ReadMode::NoWait) {
                 self.rare().missing.push(Spilled::key(id, db, key));
             }

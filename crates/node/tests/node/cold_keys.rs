@@ -178,6 +178,54 @@ fn one_command_reads_more_cold_keys_than_fit() {
 }
 
 #[test]
+fn a_transaction_that_changes_more_cold_keys_than_fit_commits_or_aborts_within_the_limit() {
+    const COUNT: usize = 6_000;
+    let (mut rig, value) = (limited(), "v".repeat(1_000));
+    rig.node.set_memory_limit(spill_at(0));
+    on_keys(&mut rig, 0..COUNT, |rig, number| _ = rig.connection.line(&format!("SET key:{number} {value}")));
+    for (command, argument) in [("EXPIRE", "9000"), ("APPEND", "x"), ("SET", "small"), ("DEL", "")] {
+        for is_aborted in [true, false] {
+            rig.node.evict_all_keys().expect("the disk takes key files");
+            let before = rig.dump();
+            rig.node.set_memory_limit(tiny_pages_at(LIMIT_BYTES));
+            rig.node.measure_memory();
+            rig.connection.line("MULTI");
+            (0..COUNT).for_each(|number| _ = rig.connection.line(&format!("{command} key:{number} {argument}")));
+            if is_aborted {
+                rig.connection.line("ATOMIC");
+                rig.connection.line("SELECT none");
+            }
+            assert_eq!(rig.connection.line("EXEC").starts_with("-EXECABORT"), is_aborted, "{command}");
+            let used_bytes = rig.node.measure_memory();
+            assert!(used_bytes < (COUNT * value.len() / 2) as u64, "{command} has left {used_bytes} bytes");
+            assert_eq!(rig.dump() == before, is_aborted, "{command}");
+            assert!(restart(&rig, tiny_pages_at(LIMIT_BYTES)).dump() == rig.dump(), "{command}");
+        }
+    }
+}
+
+#[test]
+fn a_script_that_aborts_inside_a_transaction_keeps_the_value_whose_ttl_it_has_set() {
+    let (mut rig, value) = (limited(), "v".repeat(2_000));
+    rig.node.set_memory_limit(spill_at(0));
+    on_keys(&mut rig, 0..3_000, |rig, number| _ = rig.connection.line(&format!("SET key:{number} {value}")));
+    rig.connection.line(&format!("HSET hash large {value}"));
+    rig.spill();
+    rig.node.set_memory_limit(tiny_pages_at(1));
+    rig.node.measure_memory();
+    let script = "#!lua flags=atomic\nredis.call('EXPIRE', 'hash', 9000) \
+        for n = 0, 2999 do redis.call('GET', 'key:' .. n) end return redis.call('INCR', 'hash')";
+    rig.connection.line("MULTI");
+    // Only the values of the first commands are fetched ahead.
+    (0..1_000).for_each(|number| _ = rig.connection.line(&format!("STRLEN key:{number}")));
+    rig.connection.line("HSET hash small 1");
+    rig.connection.call(&["EVAL", script, "0"]);
+    assert!(rig.connection.line("EXEC").contains("WRONGTYPE"));
+    assert_eq!(rig.connection.line("HMGET hash small large"), format!("*2\r\n$1\r\n1\r\n$2000\r\n{value}\r\n"));
+    assert_eq!(rig.connection.line("TTL hash"), ":-1\r\n");
+}
+
+#[test]
 fn the_timer_removes_cold_keys_and_fields_also_after_a_restart() {
     let mut rig = limited();
     write(&mut rig, 0..KEY_COUNT / 3, 0, "PX 100000");
