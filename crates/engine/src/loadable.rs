@@ -70,6 +70,10 @@ impl<'c> Call<'c> {
             self.load_keys(spec, origin)?;
         }
         let outcome = if reads_own_pages(spec) { (spec.handler)(self) } else { self.handle_paged(spec, origin) };
+        // Only writers are throttled, and readers can load keys faster than the node evicts them.
+        if spec.flags.has(Flags::READONLY) && self.tx.is_short_of_memory() && matches!(outcome, Ok(Flow::Done)) {
+            self.tx.evict_loaded_keys();
+        }
         if !self.is_undoable() && !self.tx.has_changes() && self.tx.take_damage() {
             Err(Error::Unreadable)
         } else {

@@ -80,14 +80,19 @@ impl MemoryLimit {
 
     /// By how much memory may exceed the limit until it is measured again; see [`keyspace::headroom`].
     pub(crate) fn slack_bytes(&self) -> u64 {
-        (self.used_bytes_max() / 8).max(SLACK_PAGES_MIN * u64::from(self.page_bytes_max))
+        (self.used_bytes_max() / 8).max(self.slack_bytes_min())
     }
 
-    /// The headroom while `used` bytes are in use.
+    fn slack_bytes_min(&self) -> u64 {
+        SLACK_PAGES_MIN * u64::from(self.page_bytes_max)
+    }
+
+    /// The headroom while `used` bytes are in use. An excess reduces the slack. Otherwise readers that are faster than the eviction would
+    /// get it anew with every measurement.
     pub(crate) fn headroom_bytes(&self, used: u64) -> u64 {
         match self.used_bytes_max() {
             0 => u64::MAX,
-            bytes_max => bytes_max.saturating_sub(used).saturating_add(self.slack_bytes()),
+            bytes_max => bytes_max.saturating_add(self.slack_bytes()).saturating_sub(used).max(self.slack_bytes_min()),
         }
     }
 

@@ -178,6 +178,24 @@ fn one_command_reads_more_cold_keys_than_fit() {
 }
 
 #[test]
+fn readers_that_outrun_the_eviction_do_not_keep_their_keys() {
+    const BYTES_MAX: u64 = 4 << 20;
+    let (mut rig, value) = (limited(), "v".repeat(1_000));
+    rig.node.set_memory_limit(spill_at(0));
+    on_keys(&mut rig, 0..12_000, |rig, number| _ = rig.connection.line(&format!("SET key:{number} {value}")));
+    rig.node.evict_all_keys().expect("the disk takes key files");
+    rig.node.set_memory_limit(tiny_pages_at(BYTES_MAX));
+    for number in 0..12_000 {
+        if number % 500 == 0 {
+            rig.node.measure_memory();
+        }
+        assert!(rig.connection.line(&format!("GET key:{number}")).contains(&value));
+    }
+    let used_bytes = rig.node.measure_memory();
+    assert!((BYTES_MAX..BYTES_MAX * 3 / 2).contains(&used_bytes), "{used_bytes} bytes");
+}
+
+#[test]
 fn a_transaction_that_changes_more_cold_keys_than_fit_commits_or_aborts_within_the_limit() {
     const COUNT: usize = 6_000;
     let (mut rig, value) = (limited(), "v".repeat(1_000));
