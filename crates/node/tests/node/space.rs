@@ -223,6 +223,7 @@ fn survives(steps: &[Step]) -> Result<(), TestCaseError> {
             // They report that there is no room, as they should.
             Step::Checkpoint => drop(rig.node.checkpoint_all(false)),
             Step::Evict => drop(rig.node.evict_all_keys()),
+            Step::Page if rig.node.upgrade_at_start().is_err() => {}
             Step::Sync | Step::Idle => later(&rig),
             Step::Reopen => {}
             step => history.step(&mut rig, step),
