@@ -156,7 +156,10 @@ impl<'c> Call<'c> {
         // SORT, MOVE, HUSTDB and annotations use keys that are not named, or are in another database.
         let reaches_further =
             spec.flags.has(Flags::MOVABLEKEYS) || (spec.group == Group::Generic && !spec.flags.has(Flags::BLIND));
-        if has_deadlines || reaches_further || tx.keyspace().interests().follows_annotations() {
+        // FLUSHDB, and the commands on jobs and blobs, look up further keys, which may be cold.
+        let finds_keys =
+            matches!(spec.group, Group::Server | Group::Queue | Group::Blob) && tx.keyspace().has_cold_keys();
+        if has_deadlines || reaches_further || finds_keys || tx.keyspace().interests().follows_annotations() {
             return Ok(true);
         }
         // A removal can empty a page, after which the next element belongs to a neighbour. A new score removes the old one.

@@ -120,6 +120,18 @@ fn a_command_that_cannot_read_a_key_file_changes_nothing() {
 }
 
 #[test]
+fn a_flush_that_keeps_a_queue_and_cannot_read_a_key_file_changes_nothing() {
+    let (mut node, mut session) = (Node::new(), Node::connect(1));
+    node.line(&mut session, "ADDJOB q body 0");
+    node.line(&mut session, "AMQP DECLARE amqp:topology q queue:q 0");
+    (0..100).for_each(|number| _ = node.line(&mut session, &format!("SET key:{number} value")));
+    let failed_count =
+        (0..).take_while(|count| node.call_cold_and_damaged(&mut session, &["FLUSHDB"], *count).is_none()).count();
+    assert!(0 < failed_count);
+    assert_eq!(node.line(&mut session, "KEYS key:*").reply, b"*0\r\n");
+}
+
+#[test]
 fn a_scan_returns_each_key_that_stays_however_the_keys_move() {
     let (mut node, mut session, mut writer) = (Node::new(), Node::connect(1), Node::connect(2));
     let mut stable: Vec<Vec<u8>> = (0..1_500).map(|number| format!("stable:{number}").into_bytes()).collect();
