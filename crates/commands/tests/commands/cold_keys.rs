@@ -77,16 +77,21 @@ fn run(steps: &[Step], evicts_keys: bool) -> Node {
     })
 }
 
+/// A step without SPOP, which may return any member. Its choice depends on the history of the set's table.
+fn comparable(step: &Step) -> Option<Step> {
+    match step {
+        Step::Command(args) if args.iter().any(|arg| arg == b"spop") => None,
+        Step::Transaction(steps) => Some(Step::Transaction(steps.iter().filter_map(comparable).collect())),
+        Step::Evict | Step::Page(_) => None,
+        step => Some(step.clone()),
+    }
+}
+
 #[test]
 fn cold_keys_give_the_replies_and_the_state_of_keys_in_memory() {
     let loaded_count = Cell::new(0);
     check_all(400, |steps| {
-        // SPOP may return any member. Its choice depends on the history of the set's table.
-        let is_compared = |step: &&Step| match step {
-            Step::Command(args) => !args.iter().any(|arg| arg == b"spop"),
-            step => !matches!(step, Step::Evict | Step::Page(_)),
-        };
-        let steps: Vec<Step> = steps.iter().filter(is_compared).cloned().collect();
+        let steps: Vec<Step> = steps.iter().filter_map(comparable).collect();
         let (resident, cold) = (run(&steps, false), run(&steps, true));
         let shown = |node: &Node| {
             node.replies.iter().flatten().map(|reply| reply.escape_ascii().to_string()).collect::<Vec<_>>().join("\n")
@@ -126,7 +131,7 @@ fn a_flush_that_keeps_a_queue_and_cannot_read_a_key_file_changes_nothing() {
     node.line(&mut session, "AMQP DECLARE amqp:topology q queue:q 0");
     (0..100).for_each(|number| _ = node.line(&mut session, &format!("SET key:{number} value")));
     let failed_count =
-        (0..).take_while(|count| node.call_cold_and_damaged(&mut session, &["FLUSHDB"], *count).is_none()).count();
+        (0..100).take_while(|count| node.call_cold_and_damaged(&mut session, &["FLUSHDB"], *count).is_none()).count();
     assert!(0 < failed_count);
     assert_eq!(node.line(&mut session, "KEYS key:*").reply, b"*0\r\n");
 }
