@@ -51,7 +51,8 @@ def test_writes_do_not_wait_while_nothing_can_be_freed(start_server):
     """A write that waits first sends the replies before it, so a pipeline is then answered in as many parts."""
     server = start_server("--partitions 4 --maxmemory 1mb")
     with server.connect() as client:
-        assert client.call("MSET", *(word for number in range(4000) for word in (f"{number:01000}", 1))) == b"OK"
+        # So few keys stay in memory, however long their names are.
+        assert client.call("MSET", *(word for number in range(400) for word in (f"{number:011000}", 1))) == b"OK"
 
         def is_answered_at_once(command):
             before = received_segments(client)
@@ -63,6 +64,7 @@ def test_writes_do_not_wait_while_nothing_can_be_freed(start_server):
             for command in (("SET", "key", "v" * 20), ("DEL", "key")):
                 wait_until(lambda command=command: is_answered_at_once(command), f"{policy}: {command}", timeout=15)
             assert 4 << 20 < int(server.info("memory")["used_memory"])
+            assert server.info("memory")["larder_cold_keys"] == "0"
 
 
 class Mapped(Server):
