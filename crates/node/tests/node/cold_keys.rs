@@ -224,8 +224,8 @@ fn a_transaction_that_changes_more_cold_keys_than_fit_commits_or_aborts_within_t
 
 #[test]
 fn a_script_that_aborts_inside_a_transaction_keeps_the_value_whose_ttl_it_has_set() {
-    let (mut rig, value) = (limited(), "v".repeat(2_000));
-    rig.node.set_memory_limit(spill_at(0));
+    // Without key files, the values spill and their keys stay.
+    let (mut rig, value) = (Rig::new(SyncMode::Os), "v".repeat(2_000));
     on_keys(&mut rig, 0..3_000, |rig, number| _ = rig.connection.line(&format!("SET key:{number} {value}")));
     rig.connection.line(&format!("HSET hash large {value}"));
     rig.spill();
@@ -235,7 +235,7 @@ fn a_script_that_aborts_inside_a_transaction_keeps_the_value_whose_ttl_it_has_se
         for n = 0, 2999 do redis.call('GET', 'key:' .. n) end return redis.call('INCR', 'hash')";
     rig.connection.line("MULTI");
     // Only the values of the first commands are fetched ahead.
-    (0..1_000).for_each(|number| _ = rig.connection.line(&format!("STRLEN key:{number}")));
+    (0..1_000).for_each(|number| _ = rig.connection.line(&format!("GETRANGE key:{number} 0 0")));
     rig.connection.line("HSET hash small 1");
     rig.connection.call(&["EVAL", script, "0"]);
     assert!(rig.connection.line("EXEC").contains("WRONGTYPE"));
