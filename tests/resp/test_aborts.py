@@ -498,8 +498,6 @@ def test_other_sizes_abort(server):
     place = Place(lambda: server)
     place.ok("SADD", place.subject, MEGABYTE * 2)
     place.check([multi, script], ["SRANDMEMBER", place.subject, "-600"], "larger than 1 GiB")
-    place.ok("ADDJOB", "large", MEGABYTE, 0)
-    place.check([multi, script], ["MOVE", "large", "1"], "cannot go to another database")
     place.ok("BF.RESERVE", "exact", "1e-300", 1, "EXPANSION", 1)
     place.check([multi, script], ["BF.MADD", "exact", *map(str, range(200))], "smallest error rate")
     place.ok("BF.RESERVE", "small", 0.01, 2, "NONSCALING")

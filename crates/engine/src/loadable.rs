@@ -183,6 +183,15 @@ impl<'c> Call<'c> {
         if self.tx.has_pages() { self.result_limit().ensure(self.tx.paged_bytes(key, count)) } else { Ok(()) }
     }
 
+    /// Whether the command may hold `bytes` of spilled values.
+    ///
+    /// # Errors
+    /// It may not; the text says why.
+    pub fn ensure_holdable(&self, bytes: usize) -> Result<(), Error> {
+        let host = self.mode.checks().memory.then_some(self.host);
+        ResultLimit { host, checked_bytes: UNCHECKED_BYTES_MAX }.ensure(bytes)
+    }
+
     /// Announces the work of combining the sets or sorted sets at `keys`.
     pub fn expect_combination<'k>(&self, keys: impl Iterator<Item = &'k [u8]> + Clone, operation: SetOperation) {
         let mut counts = keys.clone().map(|key| self.tx.member_count(key));

@@ -86,6 +86,7 @@ pub use partition::{Expiring, Garbage, Partition};
 pub use share::Share;
 pub use string::Str;
 pub use tx::{
-    Begin, BeginError, Bodies, Committed, FoundKey, KeyState, Lookups, Needs, ReplyString, Savepoint, Stop, Tx,
+    Begin, BeginError, Bodies, Committed, FoundKey, KeyState, Lookups, Needs, ReplyString, Savepoint, SeparateBodies,
+    Stop, Tx,
 };
 pub use value::{Kind, Value};

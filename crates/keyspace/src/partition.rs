@@ -198,8 +198,8 @@ pub struct Partition {
     unsettled_dbs: u64,
     /// The journal positions of recently added jobs.
     pub(crate) added: Added,
-    /// See [`Partition::take_unneeded`].
-    unneeded: Vec<(u8, JobNumber)>,
+    /// Body strings, each with whether it became unneeded or needed again; see [`Partition::take_unneeded`].
+    unneeded: Vec<((u8, JobNumber), bool)>,
     /// See [`Partition::take_references`].
     references: Vec<(u8, SharedBodyId, i64)>,
     /// The keys of [`NAMES_DB`] in sorted order, because blob names are listed in order.

@@ -17,6 +17,7 @@
 //! | `string`, `hash`, `list` … | reading and changing values of one type |
 //! | `commit`, `abort` | turning the changes into one journal record, or undoing them |
 //! | `flush`, `amqp` | flushing a database; the AMQP topology, which survives a flush |
+//! | `queue_copy` | the bodies of a queue that goes to another database |
 //! | `shared_bodies` | bodies that several jobs share, and their reference counts |
 //! | `share` | the databases and slots that a shard serves |
 //! | `copies` | running commands on copies of the keys of several shards |
@@ -49,6 +50,7 @@ mod names;
 mod pages;
 mod parts;
 mod queue;
+mod queue_copy;
 mod room;
 mod set;
 mod several;
@@ -64,6 +66,7 @@ pub use abort::Savepoint;
 pub use copies::read_keyed_effect;
 pub use names::Walk;
 pub use queue::Bodies;
+pub use queue_copy::SeparateBodies;
 pub use several::KeyState;
 pub use shared_bodies::has_shared_bodies;
 pub use string::ReplyString;

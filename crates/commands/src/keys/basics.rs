@@ -18,8 +18,7 @@ use engine::loadable::KEPT_KEYS_MAX;
 use engine::route::Route;
 use engine::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use engine::touches::{Dbs, KeyUse, Touches};
-use keyspace::queue::Queue;
-use keyspace::{Event, Kind};
+use keyspace::{Event, Kind, SeparateBodies};
 
 const ROW: Spec = Spec {
     name: "",
@@ -193,13 +192,9 @@ fn copy_value(call: &mut Call<'_>, source: &[u8], target: &[u8], db: DbId) -> Re
     let Some(found) = call.tx.find(source) else { return Ok(false) };
     let expires = call.tx.entry(found).expires();
     let media_type = call.tx.media_type(source)?.map(<[u8]>::to_vec);
-    if call.tx.entry(found).kind() == Kind::Queue {
-        if source != target {
-            return Err(Error::text("ERR a queue keeps its name, because the ids of its jobs have it"));
-        }
-        if call.tx.queue(source)?.is_some_and(Queue::has_separate_bodies) {
-            return Err(engine::refuse!(Size: "ERR a queue with large or spilled jobs cannot go to another database"));
-        }
+    let is_queue = call.tx.entry(found).kind() == Kind::Queue;
+    if is_queue && source != target {
+        return Err(Error::text("ERR a queue keeps its name, because the ids of its jobs have it"));
     }
     let source_db = call.tx.db();
     call.tx.set_db(db);
@@ -207,10 +202,12 @@ fn copy_value(call: &mut Call<'_>, source: &[u8], target: &[u8], db: DbId) -> Re
     call.tx.set_db(source_db);
     is_usable?;
     let is_transferred = call.tx.transfer(source, target, db);
-    let image = if is_transferred { None } else { image_of(call, source, target)? };
+    let bodies = if is_queue { bodies_of(call, source)? } else { SeparateBodies::default() };
+    let image = if is_transferred { None } else { image_of(call, source, target, bodies.record_bytes())? };
     call.tx.set_db(db);
     if let Some((kind, image)) = image {
         call.tx.put_image(target, kind, &image, expires);
+        call.tx.put_separate_bodies(target, db, bodies);
     }
     if let Some(media_type) = media_type {
         call.tx.put_media_type(target, &media_type);
@@ -219,11 +216,23 @@ fn copy_value(call: &mut Call<'_>, source: &[u8], target: &[u8], db: DbId) -> Re
     Ok(true)
 }
 
-/// The image of the value at `source`, if it fits the record.
-fn image_of(call: &mut Call<'_>, source: &[u8], target: &[u8]) -> Result<Option<(Kind, Vec<u8>)>, Error> {
+/// The bodies that the image of a queue lacks, if they fit in memory.
+fn bodies_of(call: &mut Call<'_>, queue: &[u8]) -> Result<SeparateBodies, Error> {
+    let bytes = call.tx.separate_body_bytes(queue)?;
+    call.ensure_holdable(bytes)?;
+    Ok(call.tx.separate_bodies(queue)?)
+}
+
+/// The image of the value at `source`, if it fits the record together with `other_bytes`.
+fn image_of(
+    call: &mut Call<'_>,
+    source: &[u8],
+    target: &[u8],
+    other_bytes: usize,
+) -> Result<Option<(Kind, Vec<u8>)>, Error> {
     call.ensure_loadable(source, usize::MAX)?;
     let image = call.tx.image(source)?;
-    call.ensure_room(source.len() + target.len() + image.as_ref().map_or(0, |(_, image)| image.len()))?;
+    call.ensure_room(source.len() + target.len() + other_bytes + image.as_ref().map_or(0, |(_, image)| image.len()))?;
     Ok(image)
 }
 

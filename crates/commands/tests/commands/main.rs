@@ -7,6 +7,7 @@ mod harness;
 mod hustdb;
 mod large;
 mod many_files;
+mod moved_queues;
 mod nested;
 mod paged;
 mod permissions;

@@ -6,6 +6,7 @@ use crate::effect::queue::{QueueChange, RemovalReason};
 use crate::entry::Stored;
 use crate::queue::{JobNumber, Outcome, Queue, SharedBodyId};
 use crate::value::{Kind, Value};
+use std::collections::BTreeMap;
 
 impl Partition {
     pub(super) fn change_queue(&mut self, db: u8, key: &[u8], change: &QueueChange<'_>, stamp: &Stamp) -> Applied {
@@ -95,8 +96,13 @@ impl Partition {
 
     fn note_unneeded(&mut self, db: u8, strings: Vec<JobNumber>) {
         if !strings.is_empty() {
-            self.unneeded.extend(strings.into_iter().map(|string| (bodies_db(db), string)));
+            self.unneeded.extend(strings.into_iter().map(|string| ((bodies_db(db), string), true)));
         }
+    }
+
+    /// Notes that a copy of a queue needs a body string, which the queue that it replaced may have had, too.
+    pub(crate) fn note_needed(&mut self, db: u8, string: JobNumber) {
+        self.unneeded.push(((bodies_db(db), string), false));
     }
 
     /// Notes that the last batch, which may have added jobs, ends at `revealed`.
@@ -106,7 +112,7 @@ impl Partition {
         }
     }
 
-    /// Whether [`Partition::take_unneeded`] would return anything.
+    /// Whether [`Partition::take_unneeded`] may return anything.
     #[inline]
     pub(crate) fn has_unneeded(&self) -> bool {
         !self.unneeded.is_empty()
@@ -115,7 +121,12 @@ impl Partition {
     /// The strings of bodies whose last job is gone, each with its database. A transaction deletes them. A replay finds
     /// these deletions in the journal.
     pub(crate) fn take_unneeded(&mut self) -> Vec<(u8, JobNumber)> {
-        std::mem::take(&mut self.unneeded)
+        if self.unneeded.is_empty() {
+            return Vec::new();
+        }
+        let mut latest = BTreeMap::new();
+        latest.extend(std::mem::take(&mut self.unneeded));
+        latest.into_iter().filter_map(|(string, is_unneeded)| is_unneeded.then_some(string)).collect()
     }
 }
 

@@ -484,11 +484,6 @@ impl Queue {
         std::mem::take(&mut self.unneeded)
     }
 
-    /// Whether the body of any job is stored outside the queue, and therefore missing from its image.
-    pub fn has_separate_bodies(&self) -> bool {
-        self.shared_count != 0 || self.strings().next().is_some()
-    }
-
     /// The shared body of each job that has one.
     pub(crate) fn shared_bodies(&self) -> impl Iterator<Item = SharedBodyId> {
         self.jobs(None).filter_map(|job| job.options.shared_body).take(self.shared_count)

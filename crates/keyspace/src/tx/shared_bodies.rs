@@ -30,6 +30,11 @@ fn name_of(prefix: &[u8], id: SharedBodyId) -> Vec<u8> {
     [prefix, &id.0.to_be_bytes()].concat()
 }
 
+/// The key of a shared body.
+pub(super) fn body_name(id: SharedBodyId) -> Vec<u8> {
+    name_of(BODY_PREFIX, id)
+}
+
 /// Whether an entry of a database of job bodies is a shared body or its reference count.
 pub(super) fn is_shared_entry(name: &[u8]) -> bool {
     name.starts_with(BODY_PREFIX) || name.starts_with(COUNT_PREFIX)
@@ -44,7 +49,7 @@ pub fn has_shared_bodies(last: &Partition, db: DbId) -> bool {
 
 /// Returns a shared body if it is in memory. `db` is a database of job bodies.
 pub(super) fn find_shared_body(last: &Partition, db: u8, id: SharedBodyId) -> Option<&[u8]> {
-    match last.index(db).entry(last.find(db, &name_of(BODY_PREFIX, id))?).stored() {
+    match last.index(db).entry(last.find(db, &body_name(id))?).stored() {
         Stored::Inline(bytes) => Some(bytes),
         Stored::Boxed(Value::Bytes(bytes)) => Some(bytes),
         _ => None,
@@ -61,7 +66,7 @@ impl Tx<'_> {
         let (db, version) = (partition.physical(self.db), partition.version().next());
         let id = SharedBodyId(JobNumber::next_of(version, &mut self.rare().shared_body_count)?.0);
         self.change_unannotated(part, |out| {
-            effect::put_string(out, bodies_db(db), &name_of(BODY_PREFIX, id), None, body);
+            effect::put_string(out, bodies_db(db), &body_name(id), None, body);
         });
         self.parts[part].guard.note_references(db, id, 0);
         Some(id)
@@ -69,7 +74,7 @@ impl Tx<'_> {
 
     /// Reads a shared body into memory if it is spilled, or stops so that the caller can fetch it.
     pub(super) fn ensure_shared_resident(&mut self, db: u8, id: SharedBodyId) -> Result<(), Stop> {
-        let (part, name) = (self.lock_last_partition(), name_of(BODY_PREFIX, id));
+        let (part, name) = (self.lock_last_partition(), body_name(id));
         let (found, _) = self.peek_at(part, db, &name).ok_or(Stop::Unreadable)?;
         if !self.no_touch {
             self.touch(found);
@@ -94,7 +99,7 @@ impl Tx<'_> {
             let count = before.saturating_add(change);
             if count <= 0 {
                 self.change_unannotated(part, |out| effect::put_delete(out, db, &name));
-                self.change_unannotated(part, |out| effect::put_delete(out, db, &name_of(BODY_PREFIX, id)));
+                self.change_unannotated(part, |out| effect::put_delete(out, db, &body_name(id)));
             } else if count != before {
                 self.change_unannotated(part, |out| {
                     effect::put_string(out, db, &name, None, format_i64(count).as_bytes());
@@ -107,7 +112,7 @@ impl Tx<'_> {
     ///
     /// It does not matter whether that partition is closed. Partitions are closed in ascending order, each under its lock,
     /// so a node cannot finish stepping down while this transaction holds an open one.
-    fn lock_last_partition(&mut self) -> usize {
+    pub(super) fn lock_last_partition(&mut self) -> usize {
         let id = self.keyspace.ids().next_back().expect("a keyspace has partitions");
         self.position_of(id).unwrap_or_else(|index| {
             self.parts.insert(index, Part::new(self.keyspace.lock(id)));
