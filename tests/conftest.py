@@ -17,6 +17,7 @@ from tests.harness.server import DENY_WRITES
 
 # Their files take longest. They come first, so that no worker of a parallel run is left alone with one at the end.
 LONGEST_FOLDERS = ("crash", "shards", "cluster", "operations")
+REASON_LENGTH_MAX = 600
 
 # An AWS client without credentials must fail instead of asking the instance metadata service.
 os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
@@ -28,6 +29,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         action="store_true",
         help="start all servers with writes denied by ACL; every test with the marker `crash` must then fail",
     )
+    parser.addoption("--list-failures", metavar="FILE", help="append the failed tests and their errors to this file")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -50,6 +52,12 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
             for title, text in report.sections:
                 terminalreporter.write_sep("-", f"{report.nodeid}: {title}")
                 terminalreporter.write_line(text)
+    if path := terminalreporter.config.getoption("--list-failures"):
+        with open(path, "a", encoding="utf-8") as listed:
+            for report in [*terminalreporter.getreports("failed"), *terminalreporter.getreports("error")]:
+                errors = [line for line in report.longreprtext.splitlines() if line.startswith("E ")]
+                reason = " ".join(" ".join(errors or [report.longreprtext]).split())
+                print(f"FAILED {report.nodeid} - {reason[:REASON_LENGTH_MAX]}", file=listed)
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -144,7 +144,9 @@ fn ci() -> Result<(), Failure> {
         let waited = timed.and(tests.list_slow()).and(tests.run_patient()).and(tests.run_parallel());
         waited.and(computed.join().expect("a step returns its failure"))
     });
-    shared.and(tests.run_serial())
+    let serial = tests.run_serial();
+    tests.print_failures();
+    shared.and(serial)
 }
 
 /// The checks that run no test.

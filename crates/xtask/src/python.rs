@@ -110,17 +110,27 @@ fn workers(count: &str) -> [&str; 5] {
 /// All tests except those of [`client_tests`]. pytest lists the skipped ones.
 pub struct CiTests {
     larder: PathBuf,
+    /// The file in which pytest lists the tests that fail.
+    failures: PathBuf,
 }
 
 impl CiTests {
     /// Finds the program to test.
     pub fn new() -> Result<CiTests, Failure> {
-        program_under_test().map(|larder| CiTests { larder })
+        let failures = target().join("failures.log");
+        fs::write(&failures, "").map_err(|source| Failure::Io { what: failures.display().to_string(), source })?;
+        program_under_test().map(|larder| CiTests { larder, failures })
+    }
+
+    /// Prints the failed tests of all steps so far, because the output of later steps buries them.
+    pub fn print_failures(&self) {
+        print!("{}", fs::read_to_string(&self.failures).unwrap_or_default());
     }
 
     fn select(&self, markers: &str) -> Command {
         let mut command = pytest(&self.larder, &format!("not slow and {markers}"));
         command.arg(format!("--ignore-glob=tests/resp/{CLIENT_TESTS}")).arg("--durations=15");
+        command.arg(format!("--list-failures={}", self.failures.display()));
         command
     }
 
