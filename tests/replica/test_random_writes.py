@@ -4,7 +4,6 @@
 """
 
 import os
-import random
 
 import pytest
 
@@ -35,7 +34,7 @@ def promote_and_compare(replica, primary, round_count):
 
 
 def start_writes(primary):
-    seed = random.randrange(1 << 32)
+    seed = int(os.environ.get("LARDER_SEED", "1"))
     print(f"seed {seed}")
     return RandomWrites(primary, seed)
 

@@ -84,8 +84,18 @@ fn check_aborts(steps: &[Step], wrote: &mut BTreeSet<String>) -> Result<(), Test
     check(&run_with(steps, wrote, abort_each))
 }
 
-fn check_all(cases: u32, sequences: impl Strategy<Value = Vec<Step>>, wrote: &RefCell<BTreeSet<String>>) {
-    let mut runner = TestRunner::new(Config { cases, ..Config::with_source_file(file!()) });
+fn check_all(cases: u32, sequences: impl Strategy<Value = Vec<Step>>) {
+    check_round(cases, sequences, &mut TestRunner::default(), &RefCell::default());
+}
+
+/// Each round with the same `seeds` has other cases.
+fn check_round(
+    cases: u32,
+    sequences: impl Strategy<Value = Vec<Step>>,
+    seeds: &mut TestRunner,
+    wrote: &RefCell<BTreeSet<String>>,
+) {
+    let mut runner = TestRunner::new_with_rng(Config { cases, ..Config::with_source_file(file!()) }, seeds.new_rng());
     if let Err(failure) = runner.run(&sequences, |steps| check_aborts(&steps, &mut wrote.borrow_mut())) {
         panic!("{failure}");
     }
@@ -130,10 +140,10 @@ fn enlarge() -> Vec<Step> {
 #[test]
 fn an_abort_after_any_command_restores_the_state() {
     const ROUNDS_MAX: usize = 40;
-    let wrote = RefCell::default();
+    let (wrote, mut seeds) = (RefCell::default(), TestRunner::default());
     let mut idle: Vec<&str> = TEMPLATES.iter().map(|(name, _)| *name).collect();
     for _ in 0..ROUNDS_MAX {
-        check_all(400, steps(), &wrote);
+        check_round(400, steps(), &mut seeds, &wrote);
         idle.retain(|name| !wrote.borrow().contains(*name));
         if idle.is_empty() {
             return;
@@ -144,7 +154,7 @@ fn an_abort_after_any_command_restores_the_state() {
 
 #[test]
 fn an_abort_undoes_several_changes_of_a_key() {
-    check_all(400, steps().prop_map(joined), &RefCell::default());
+    check_all(400, steps().prop_map(joined));
 }
 
 /// Runs random steps on large values, and calls `before` with each.
@@ -198,5 +208,5 @@ fn a_write_that_evicts_a_page_and_cannot_read_it_again_changes_nothing() {
 #[test]
 fn an_abort_undoes_changes_anywhere_in_a_long_list() {
     let steps = proptest::collection::vec(step_on_jobs(), 1..12);
-    check_all(12, steps.prop_map(|steps| [vec![jobs()], joined(steps)].concat()), &RefCell::default());
+    check_all(12, steps.prop_map(|steps| [vec![jobs()], joined(steps)].concat()));
 }

@@ -128,8 +128,10 @@ fn a_replayed_journal_gives_the_state_that_commands_gave() {
     let wrote = RefCell::new(BTreeSet::new());
     let mut idle: Vec<&str> = TEMPLATES.iter().map(|(name, _)| *name).chain(["exec"]).collect();
     // Chance may leave a command that seldom finds what it writes to without a turn: then there is more of the same.
+    let mut seeds = TestRunner::default();
     for _ in 0..ROUNDS_MAX {
-        let mut runner = TestRunner::new(Config { cases: 3_000, ..Config::with_source_file(file!()) });
+        let config = Config { cases: 3_000, ..Config::with_source_file(file!()) };
+        let mut runner = TestRunner::new_with_rng(config, seeds.new_rng());
         let outcome = runner.run(&steps(), |steps| check(&run(&steps, &mut wrote.borrow_mut())));
         if let Err(failure) = outcome {
             panic!("{failure}");
