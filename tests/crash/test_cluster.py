@@ -20,6 +20,10 @@ def test_no_acknowledged_job_is_lost_when_leaders_are_killed():
     assert "5 rounds" in run_module("tests.crash.queue_rounds", "--cluster", "--rounds", 5, "--seed", 1)
 
 
+def test_clients_of_a_spread_database_do_not_notice_the_failure_of_another_node():
+    assert "3 rounds" in run_module("tests.crash.failover_rounds", "--rounds", 3)
+
+
 def test_every_object_has_exactly_one_event_when_leaders_are_killed():
     assert "2 rounds" in run_module("tests.crash.event_rounds", "--cluster", "--rounds", 2)
 

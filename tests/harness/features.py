@@ -27,6 +27,7 @@ NAMES = [
     b"json-bloom",
     b"large-values",
     b"key-files",
+    b"receipts",
 ]
 
 

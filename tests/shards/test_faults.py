@@ -90,3 +90,16 @@ def test_a_write_is_not_reported_as_copied_to_a_node_that_is_down(start_cluster)
     assert eventually(lambda: call_in(node, 1, *commands), "the node replies")[2] < 2
     reply = eventually(lambda: call_in(node, 1, ("LEVEL", "ALL", "SET", "key", 2)), "the node replies")
     assert "NOREPLICAS" in str(reply)
+
+
+def test_a_leader_outlives_a_pipeline_that_misses_the_level_all(start_cluster):
+    cluster = start_cluster()
+    detach(cluster, 1)
+    stabilize(cluster)
+    leader = node_of(cluster, shards_of(cluster.leader(), 1)[0]["leader"])
+    next(node for node in cluster.nodes if node not in (leader, cluster.leader())).kill()
+    with leader.connect() as client:
+        assert client.pipeline([("SELECT", 1), ("SET", "key", "v" * 200), ("LEVEL", "ALL")]) == [b"OK"] * 3
+        # The error takes the place of a longer reply.
+        replies = client.pipeline([("GETSET", "key", "x"), ("INCR", "count")])
+        assert [str(reply).split()[0] for reply in replies] == ["NOREPLICAS"] * 2

@@ -8,7 +8,7 @@ use crate::forwarding::{self, shared};
 use crate::member::coordinator::Coordinator;
 use crate::member::copy;
 use crate::membership::{clock, discovery, fencing, join, own_address, removal, replacement, split_brain};
-use crate::shards::{caller, events, replica, reports, snapshot, steps, subscriptions, to_shard, unblock};
+use crate::shards::{caller, events, replica, reports, snapshot, steps, subscriptions, tickets, to_shard, unblock};
 use net::future::BoxFuture;
 use net::handshake::{Incoming, Purpose};
 use net::identity::Peer;
@@ -88,6 +88,7 @@ async fn serve(
         if let Some(neighbor) = peer.as_ref().filter(|peer| !peer.is_relayed()) {
             stream = stream.on_link_to(neighbor.member, &coordinator.identity.routes);
         }
+        let member = peer.as_ref().map(|peer| peer.member);
         match purpose {
             Purpose::Urgent | Purpose::Bulk => {
                 let deliver = |frame| {
@@ -101,11 +102,11 @@ async fn serve(
             Purpose::ShardFrames => replica::receive_frames(&coordinator, stream).await,
             Purpose::SharedFrames => replica::receive_shared_frames(&coordinator, stream).await,
             Purpose::ShardCopy => snapshot::receive(&coordinator, stream).await,
-            Purpose::Requests => serve_requests(&coordinator, stream, peer.map(|peer| peer.member.0)).await,
-            Purpose::ShardClient => to_shard::serve(&coordinator, stream).await,
+            Purpose::Requests => serve_requests(&coordinator, stream, member.map(|member| member.0)).await,
+            Purpose::ShardClient => to_shard::serve(&coordinator, stream, member).await,
             Purpose::Join => join::serve(&coordinator, stream).await,
             Purpose::Copy => copy::receive_snapshot(&coordinator, stream).await,
-            Purpose::Client => forwarding::serve(&coordinator, stream).await,
+            Purpose::Client => forwarding::serve(&coordinator, stream, member).await,
             Purpose::FramedClient => forwarding::serve_framed(&coordinator, stream).await,
             Purpose::SharedClients => shared::serve(&coordinator, stream).await,
             Purpose::Address => own_address::serve(&coordinator, stream).await,
@@ -147,7 +148,10 @@ pub(crate) fn answer(
             Kind::Broker => Ok(crate::shards::brokers::answer(&coordinator, &body).await),
             Kind::Pin | Kind::PinnedBytes => crate::shards::pins::answer(&coordinator, &body).await.map_err(malformed),
             Kind::Compare => crate::verify::shards::answer(&coordinator.server, &body).await.map_err(malformed),
-            Kind::Answer | Kind::Call | Kind::Cancel | Kind::Unwatch => Err(io::ErrorKind::InvalidData.into()),
+            Kind::Ticket => Ok(tickets::answer(&coordinator.server, &body).await),
+            Kind::Answer | Kind::Call | Kind::TicketedCall | Kind::Cancel | Kind::Unwatch => {
+                Err(io::ErrorKind::InvalidData.into())
+            }
         }
     })
 }
@@ -163,11 +167,11 @@ async fn serve_requests(coordinator: &Arc<Coordinator>, stream: Stream, node: Op
     let ended = rpc::serve(stream, |kind, body, responder| {
         let coordinator = Arc::clone(coordinator);
         match kind {
-            Kind::Call => {
+            Kind::Call | Kind::TicketedCall => {
                 let ((cancel, canceled), running) = (oneshot::channel(), Arc::clone(&running));
                 running.lock().insert(responder.id, cancel);
                 tokio::spawn(async move {
-                    let answer = caller::answer_remote(&coordinator.server, body, link, canceled).await;
+                    let answer = caller::answer_remote(&coordinator.server, (kind, body), link, canceled).await;
                     running.lock().remove(&responder.id);
                     responder.send(answer);
                 });

@@ -182,6 +182,7 @@ fn exec_locked<'e>(runner: &mut Runner<'e>, transaction: &'e Transaction) -> Ran
         }
     };
     runner.call.session.forget_caching();
+    runner.call.leave_receipt(&flow);
     let committed = runner.finish(true);
     Ran::Done { flow, revealed: committed.revealed, wrote: committed.wrote, verdict }
 }

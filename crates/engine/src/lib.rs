@@ -29,6 +29,7 @@
 //! | `transaction.rs` | what MULTI and WATCH collected                          |
 //! | `exec.rs`        | runs what MULTI collected                               |
 //! | `nested.rs`      | runs one command inside another one's transaction       |
+//! | `receipts.rs`    | journals the replies of a call with its writes          |
 //! | `record_size.rs` | refuses changes that do not fit a record of the journal |
 //! | `reserve.rs`     | which writes a full disk still takes                    |
 //! | `waiting.rs`     | commands that wait for keys                             |
@@ -85,6 +86,7 @@ pub mod nested;
 pub mod placement;
 pub mod quotas;
 pub mod random;
+pub mod receipts;
 pub mod record_size;
 pub mod redact;
 pub(crate) mod repair;

@@ -401,6 +401,7 @@ fn run_locked(runner: &mut Runner<'_>, resolved: Resolved, is_unlocked: bool, so
     if call.session.caching.is_some() && resolved.row.spec.name != "client" && !matches!(flow, Flow::Begun(_)) {
         call.session.forget_caching();
     }
+    call.leave_receipt(&flow);
     let committed = runner.finish(spec.flags.0 & (Flags::READONLY | Flags::RUNS_OTHERS).0 != 0);
     let revealed = runner.call.reveals.unwrap_or(committed.revealed);
     Ran::Done { flow, revealed, wrote: committed.wrote, verdict }

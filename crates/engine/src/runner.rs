@@ -116,6 +116,9 @@ impl<'e> Runner<'e> {
         } else {
             Tx::begin(keyspace, journal, partitions, begin, effects)
         };
+        if session.receipts.as_ref().is_some_and(|receipts| !receipts.admits(journal.term())) {
+            return Err(BeginError::NotLeader);
+        }
         let is_alone = !has_steps;
         let reply =
             if is_alone { Reply::with_apart(out, session.protocol, apart) } else { Reply::new(out, session.protocol) };

@@ -160,6 +160,8 @@ pub struct Session {
     pub transaction: Option<Box<Transaction>>,
     /// Set while a command that waited for a key runs again.
     pub waiter: Option<Arc<Waiter>>,
+    /// Set while a call runs whose writes leave receipts.
+    pub receipts: Option<Box<crate::receipts::Receipts>>,
     /// The limits of the AMQP consumer for which AMQP TAKE runs.
     pub credit: Option<Arc<Credit>>,
     /// Set by the S3 API, which evaluates bucket policies itself.
@@ -232,6 +234,7 @@ impl Session {
             revealed: journal::Position::ZERO,
             transaction: None,
             waiter: None,
+            receipts: None,
             credit: None,
             s3_request: None,
             caller_address: None,

@@ -10,6 +10,7 @@
 //!          FlushDb     –
 //!          SwapDbs     other:u8
 //!          Revise      key revision:varint, less 1
+//!          Receipt     bytes
 //! ```
 //!
 //! Effects on collections have a file for each type in the folder `effect`.
@@ -44,7 +45,7 @@ use self::queue::QueueChange;
 use self::run::RunChange;
 use self::sorted_set::SortedSetChange;
 use self::stream::StreamChange;
-use crate::databases::{LIBRARY_DB, NAMES_DB, PHYSICAL_DB_COUNT};
+use crate::databases::{CATALOG_DB, LIBRARY_DB, NAMES_DB, PHYSICAL_DB_COUNT};
 use crate::value::{Kind, read_kind};
 use base::codec::{put_bytes, put_varint};
 use base::{Reader, TimeMs, Truncated};
@@ -66,6 +67,7 @@ enum Tag {
     SetRemove = 21,
     SortedSetPut = 25,
     SortedSetRemove = 26,
+    Receipt = 70,
 }
 
 /// One change. Borrows the bytes that it was decoded from.
@@ -200,6 +202,8 @@ pub enum Effect<'a> {
         /// The files that are no longer referenced.
         dropped: Items<'a>,
     },
+    /// Says which call has caused the record, and with which replies (ADR 0071). No key changes.
+    Receipt(&'a [u8]),
     /// All keys of the database are deleted.
     FlushDb,
     /// The key gets this revision.
@@ -244,7 +248,7 @@ impl<'a> Items<'a> {
 }
 
 impl<'a> Effect<'a> {
-    /// The key that it changes. `None` for effects on a whole database or on blob files.
+    /// The key that it changes. `None` for effects on a whole database or on blob files, and for a receipt.
     pub fn key(&self) -> Option<&'a [u8]> {
         match self {
             Effect::PutString { key, .. }
@@ -264,7 +268,7 @@ impl<'a> Effect<'a> {
             | Effect::TransferOut { key, .. }
             | Effect::TransferIn { key, .. }
             | Effect::Run { key, .. } => Some(key),
-            Effect::BlobFiles { .. } | Effect::FlushDb | Effect::SwapDbs { .. } => None,
+            Effect::BlobFiles { .. } | Effect::Receipt(_) | Effect::FlushDb | Effect::SwapDbs { .. } => None,
         }
     }
 
@@ -353,6 +357,7 @@ impl<'a> Effect<'a> {
                 Effect::BlobFiles { kept: run::read_ids(reader)?, dropped: run::read_ids(reader)? }
             }
             t if t == Tag::Revise as u8 => Effect::Revise { key: reader.bytes()?, revision: read_revision(reader)? },
+            t if t == Tag::Receipt as u8 && db == CATALOG_DB => Effect::Receipt(reader.bytes()?),
             t if t == Tag::FlushDb as u8 => Effect::FlushDb,
             t if t == Tag::SwapDbs as u8 && db < LIBRARY_DB => Effect::SwapDbs { other: read_numbered(reader)? },
             _ => return Err(Truncated),
@@ -491,6 +496,16 @@ pub fn put_image(out: &mut Vec<u8>, db: u8, key: &[u8], kind: Kind, expires: Opt
     put_bytes(out, image);
 }
 
+/// Writes a `Receipt`. It names the database of the catalog, which no split copies and no listener sees.
+pub fn put_receipt(out: &mut Vec<u8>, receipt: &[u8]) {
+    put_head(out, Tag::Receipt, CATALOG_DB, receipt);
+}
+
+/// The receipt with which the effects of a batch begin, if they do.
+pub fn read_receipt(effects: &[u8]) -> Option<&[u8]> {
+    Reader::new(effects.strip_prefix(&[Tag::Receipt as u8, CATALOG_DB])?).bytes().ok()
+}
+
 /// Writes a `FlushDb`.
 pub fn put_flush(out: &mut Vec<u8>, db: u8) {
     out.extend_from_slice(&[Tag::FlushDb as u8, db]);
@@ -507,7 +522,7 @@ mod tests {
     use crate::list::End;
 
     fn one_of_each() -> Vec<Vec<u8>> {
-        let mut all = vec![Vec::new(); 22];
+        let mut all = vec![Vec::new(); 23];
         put_string(&mut all[0], 3, b"key", Some(TimeMs(5)), b"value");
         put_delete(&mut all[1], 0, b"key");
         put_expire(&mut all[2], 15, b"key", None);
@@ -530,6 +545,7 @@ mod tests {
         FilterChange::Shape(b"header").put(&mut all[19], 0, b"key");
         FilterChange::Add(bloom::ItemHash([1, 2])).put(&mut all[20], 0, b"key");
         FilterChange::Write(300, b"bits").put(&mut all[21], 0, b"key");
+        put_receipt(&mut all[22], b"receipt");
         all.extend(sorted_set::tests::one_of_each());
         all.extend(stream::one_of_each());
         all.extend(queue::one_of_each());

@@ -518,6 +518,7 @@ impl Partition {
                 self.blob_file_changes.dropped.extend(dropped.file_ids());
                 Applied::default()
             }
+            Effect::Receipt(_) => Applied::default(),
             Effect::FlushDb => self.flush(db, stamp),
             Effect::SwapDbs { other } => {
                 self.db_map.swap(usize::from(db), usize::from(*other));

@@ -29,6 +29,10 @@ crate::tags! {
         Answer = 1,
         /// Commands for a shard (`call`).
         Call = 2,
+        /// A call with a ticket (`tickets`).
+        TicketedCall = 8,
+        /// A question about such calls.
+        Ticket = 9,
         /// Ends the wait of the blocking call with this ID. That call is still answered.
         Cancel = 3,
         /// Forgets the watch whose token is the ID. It has no answer.
@@ -63,7 +67,7 @@ crate::tags! {
 impl Kind {
     /// Whether it is sent on the connection for bulk data.
     fn is_bulk(self) -> bool {
-        !matches!(self, Kind::Report | Kind::Step | Kind::Pin | Kind::Health)
+        !matches!(self, Kind::Report | Kind::Step | Kind::Pin | Kind::Health | Kind::Ticket)
     }
 }
 

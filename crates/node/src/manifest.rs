@@ -81,6 +81,8 @@ negotiated_features! {
     LARGE_VALUES = 22, "large-values";
     /// Checkpoints may have key files.
     KEY_FILES = 23, "key-files";
+    /// The journal may contain the receipts of calls, and nodes ask each other for them.
+    RECEIPTS = 24, "receipts";
 }
 
 const _: () = assert!(

@@ -93,6 +93,7 @@ impl Driver {
         let (needed, whole) = (needed.min(kept), whole.min(kept));
         // The last entry is always kept, because it gives the log's last term.
         let last = entries.last();
+        self.remember(entries.first_sendable()..whole.max(needed).min(last));
         self.raw.raft.mut_store().entries.compact(needed.min(last), whole.min(last));
         let entries = self.entries();
         let first = entries.get(entries.first()).map_or(start, |entry| entry.start);

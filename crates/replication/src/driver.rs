@@ -23,6 +23,7 @@ use crate::frame::{self, FrameError, MEMBER_LIST, MEMBER_LIST_RESPONSE, Metadata
 use crate::leading::{Transfer, WriteState};
 use crate::lease::{self, Lease};
 use crate::members::{ADDRESS_BYTES_MAX, Change, Member, MemberId, Members, Role};
+use crate::recent::Compacted;
 use crate::storage::Store;
 use crate::storage_members::MemberLists;
 use crate::timeout::Timeout;
@@ -135,6 +136,7 @@ pub struct Driver {
     pub(crate) transfer: Option<Transfer>,
     pub(crate) snapshot_offered_ns: BTreeMap<u64, u64>,
     pub(crate) draft: Option<Draft>,
+    pub(crate) compacted: Compacted,
     pub(crate) device: Device,
     pub(crate) has_log: bool,
     pub(crate) lists: MemberLists,
@@ -217,6 +219,7 @@ impl Driver {
             transfer: None,
             snapshot_offered_ns: BTreeMap::new(),
             draft: None,
+            compacted: Compacted::default(),
             device: Device::default(),
             has_log,
             lists: MemberLists::default(),
@@ -278,7 +281,7 @@ impl Driver {
 
     fn handle(&mut self, event: Event) -> Result<(), Refused> {
         match event {
-            Event::Time => {}
+            Event::Time => self.compacted.expire(self.now_ns),
             Event::Journaled { end } => self.journaled(end),
             Event::Synced { end } => self.synced(end),
             Event::Frame(bytes) => return self.receive(&bytes),

@@ -1,7 +1,7 @@
 //! Calls: commands that a client's node has the leader of a shard run.
 //!
 //! ```text
-//! call     shard client address user db level flags share watch token [s3] [step] commands
+//! call     shard client address user db level flags share watch token [s3] [step] [waited] commands
 //! s3       operation id has_user user
 //! command  count (argument)*
 //! answer   outcome db version count (end)* replies [term:u64]
@@ -14,6 +14,7 @@
 //! Invariant: a shard runs the commands of a call in order, and none after one that it has refused.
 
 use super::step::Step;
+use super::ticket::{Horizon, Ticket};
 use base::codec::{put_bytes, put_varint};
 use base::{DB_COUNT, DbId, Reader, Truncated, Version};
 use engine::level::Level;
@@ -26,6 +27,9 @@ const HAS_S3_REQUEST: u64 = 1 << 13;
 /// The flags of [`Call::step`] and [`Call::probes`].
 const HAS_STEP: u64 = 1 << 14;
 const PROBES: u64 = 1 << 20;
+
+/// The flag of [`Call::waited_ms`].
+const HAS_WAITED: u64 = 1 << 21;
 
 /// The flag of [`Call::ignores_quota`].
 const IGNORES_QUOTA: u64 = 1 << 8;
@@ -115,6 +119,10 @@ pub struct Call {
     pub step: Option<Box<Step>>,
     /// See [`Session::probes`](engine::Session::probes).
     pub probes: bool,
+    /// How long its blocking command has waited in earlier calls. Not zero only with the feature `receipts`.
+    pub waited_ms: u64,
+    /// It may write, and its receipts would show whether it has. This is not sent: the caller adds a [ticket](crate::ticket).
+    pub leaves_receipts: bool,
     /// The commands, as [`Call::put_command`] appends them.
     pub commands: Vec<u8>,
 }
@@ -194,8 +202,9 @@ impl Call {
     }
 
     /// The body of its request.
-    pub fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(self.commands.len() + 96);
+    pub fn encode(&self, ticket: Option<Ticket>) -> Vec<u8> {
+        let mut out = Vec::with_capacity(self.commands.len() + 128);
+        ticket.inspect(|ticket| ticket.put(&mut out));
         put_varint(&mut out, self.shard.into());
         put_varint(&mut out, self.client);
         put_bytes(&mut out, self.address.as_bytes());
@@ -209,6 +218,7 @@ impl Call {
         let flags =
             flags | if self.wants_term { WANTS_TERM } else { 0 } | if self.ignores_quota { IGNORES_QUOTA } else { 0 };
         let flags = flags | if self.step.is_some() { HAS_STEP } else { 0 } | if self.probes { PROBES } else { 0 };
+        let flags = flags | if self.waited_ms == 0 { 0 } else { HAS_WAITED };
         put_varint(&mut out, flags | if self.s3_request.is_some() { HAS_S3_REQUEST } else { 0 });
         let (watch, token) = match self.watch {
             Watch::None => (0, 0),
@@ -220,13 +230,17 @@ impl Call {
         }
         self.s3_request.iter().for_each(|request| request.put(&mut out));
         self.step.iter().for_each(|step| step.put(&mut out));
+        if self.waited_ms != 0 {
+            put_varint(&mut out, self.waited_ms);
+        }
         out.extend_from_slice(&self.commands);
         out
     }
 
     /// Reads the body of a request.
-    pub fn decode(mut bytes: Vec<u8>) -> Result<Call, Truncated> {
+    pub fn decode(mut bytes: Vec<u8>, has_ticket: bool) -> Result<(Option<Ticket>, Call), Truncated> {
         let mut reader = Reader::new(&bytes);
+        let ticket = has_ticket.then(|| Ticket::read(&mut reader)).transpose()?;
         let (shard, client) = (u32::try_from(reader.varint()?).map_err(|_| Truncated)?, reader.varint()?);
         let (address, user) = (String::from_utf8_lossy(reader.bytes()?).into_owned(), reader.bytes()?.to_vec());
         let (db, level) = (read_db(&mut reader)?, *Level::EVERY.get(usize::from(reader.u8()?)).ok_or(Truncated)?);
@@ -242,9 +256,10 @@ impl Call {
         };
         let s3_request = (flags & HAS_S3_REQUEST != 0).then(|| S3Context::read(&mut reader)).transpose()?;
         let step = (flags & HAS_STEP != 0).then(|| Step::read(&mut reader).map(Box::new)).transpose()?;
+        let waited_ms = if flags & HAS_WAITED == 0 { 0 } else { reader.varint()? };
         let head_bytes = bytes.len() - reader.rest().len();
         bytes.drain(..head_bytes);
-        Ok(Call {
+        let call = Call {
             shard,
             client,
             address,
@@ -265,8 +280,11 @@ impl Call {
             step,
             ignores_quota: flags & IGNORES_QUOTA != 0,
             probes: flags & PROBES != 0,
+            waited_ms,
+            leaves_receipts: false,
             commands: bytes,
-        })
+        };
+        Ok((ticket, call))
     }
 }
 
@@ -277,9 +295,10 @@ impl Answer {
         Some(&self.replies[before.last().copied().unwrap_or(0)..*end])
     }
 
-    /// The body of its answer.
-    pub fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(self.replies.len() + 2 * self.ends.len() + 16);
+    /// The body of its answer. That to a call with a ticket has the leader's horizon.
+    pub fn encode(&self, horizon: Option<Horizon>) -> Vec<u8> {
+        let mut out = Vec::with_capacity(self.replies.len() + 2 * self.ends.len() + 32);
+        horizon.inspect(|horizon| horizon.put(&mut out));
         out.extend([self.outcome as u8, self.db.0]);
         put_varint(&mut out, self.version.map_or(0, |version| version.0 + 1));
         put_varint(&mut out, self.ends.len() as u64);
@@ -289,10 +308,10 @@ impl Answer {
         out
     }
 
-    /// Reads the body of an answer.
-    pub fn decode(mut bytes: Vec<u8>) -> Result<Answer, Truncated> {
+    /// Reads the body of an answer, from `start` on.
+    pub fn decode(mut bytes: Vec<u8>, start: usize) -> Result<Answer, Truncated> {
         use Outcome::{Canceled, NoScript, Ran, Refused, Unknown, WatchLost};
-        let mut reader = Reader::new(&bytes);
+        let mut reader = Reader::new(&bytes[start..]);
         let number = reader.u8()?;
         let outcome =
             [Ran, Refused, Canceled, WatchLost, Unknown, NoScript].into_iter().find(|outcome| *outcome as u8 == number);
@@ -317,10 +336,10 @@ mod tests {
     fn calls_and_answers_read_back_and_a_cut_answer_is_refused() {
         let mut call = Call { shard: 7, user: b"ann".to_vec(), db: DbId(3), is_tracked: true, ..Call::default() };
         (call.expected_share, call.watch) = (Some(Share::WHOLE), Watch::Continue(u64::MAX));
-        (call.wants_term, call.ignores_quota) = (true, true);
+        (call.wants_term, call.ignores_quota, call.waited_ms) = (true, true, 300);
         call.s3_request = Some(S3Context { operation: "PutObject".into(), id: "7".into(), user: Some(Vec::new()) });
         Call::put_command(&mut call.commands, "set", [&b"key"[..], b""].into_iter());
-        let read = Call::decode(call.encode()).unwrap();
+        let (_, read) = Call::decode(call.encode(None), false).unwrap();
         assert_eq!(format!("{read:?}"), format!("{call:?}"));
         let mut ranges = Ranges::new();
         let command = Call::read_command(&mut Reader::new(&read.commands), &mut ranges).unwrap();
@@ -328,10 +347,10 @@ mod tests {
         let (ends, replies) = (vec![5, 9], b"+OK\r\n:1\r\n".to_vec());
         let answer =
             Answer { outcome: Outcome::Ran, db: DbId(3), version: Some(Version(0)), ends, replies, term: None };
-        let read = Answer::decode(Answer { term: Some(4), ..answer.clone() }.encode()).unwrap();
+        let read = Answer::decode(Answer { term: Some(4), ..answer.clone() }.encode(None), 0).unwrap();
         assert_eq!((read.term, &read.replies), (Some(4), &answer.replies));
-        let bytes = answer.encode();
-        assert_eq!(Answer::decode(bytes.clone()).unwrap().last(), Some(&b":1\r\n"[..]));
-        assert!((0..bytes.len()).all(|cut| Answer::decode(bytes[..cut].to_vec()).is_err()));
+        let bytes = answer.encode(None);
+        assert_eq!(Answer::decode(bytes.clone(), 0).unwrap().last(), Some(&b":1\r\n"[..]));
+        assert!((0..bytes.len()).all(|cut| Answer::decode(bytes[..cut].to_vec(), 0).is_err()));
     }
 }

@@ -10,6 +10,7 @@
 //! | `written.rs` | the shards that WAIT covers |
 //! | `call.rs` | the commands that one node has another run, and their answer |
 //! | `step.rs` | what a call carries for a transaction over several shards |
+//! | `ticket.rs` | what a call carries so that a lost answer can be recovered |
 //! | `fixtures.rs` | a map and commands for tests |
 //!
 //! Deliberately not here: leaders, sockets and waiting (`service::executor::route`).
@@ -23,6 +24,7 @@ pub mod merge;
 pub mod plan;
 pub mod probes;
 pub mod step;
+pub mod ticket;
 pub mod written;
 
 #[cfg(test)]

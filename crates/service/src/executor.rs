@@ -120,6 +120,8 @@ pub struct Executor {
     pub(crate) has_pushes: bool,
     /// How long the last blocking command ran before it began to wait, in nanoseconds.
     ran_ns: u64,
+    /// How long the blocking command of a call has waited in earlier calls.
+    waited_ms: u64,
     /// The epoch in which the commands began whose replies are not sent yet.
     epoch: LeaderEpoch,
     /// What must be in the page cache before the replies are sent, but need not be committed: what replies at level ONE
@@ -189,6 +191,7 @@ impl Executor {
             scratch,
             has_pushes: false,
             ran_ns: 0,
+            waited_ms: 0,
             written_first: Position::ZERO,
             earlier_writes: (Position::ZERO, 0),
             origin,
@@ -227,7 +230,7 @@ impl Executor {
     /// run on another task, or after the client has disconnected.
     pub fn for_session(server: &Arc<Server>, session: &Session) -> Executor {
         let mut session = session.clone();
-        (session.transaction, session.level) = (None, Level::Quorum);
+        (session.transaction, session.receipts, session.level) = (None, None, Level::Quorum);
         let client = server.clients.unregistered(session.id);
         Executor::with(Arc::clone(server), client, session, Origin::Detached)
     }

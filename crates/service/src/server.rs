@@ -10,6 +10,7 @@ use crate::process::Process;
 use crate::protocol::Protocol;
 use crate::scripts;
 use crate::shards::Shards;
+use crate::shards::tickets::Tickets;
 use crate::shards::transactions::Transactions;
 use crate::stats::job::JobStatus;
 use crate::stats::node_counts::NodeCounts;
@@ -53,6 +54,7 @@ pub struct Server {
     pub archiving: Arc<Mutex<JobStatus>>,
     pub(crate) scripts: Arc<Scripts>,
     pub(crate) transactions: Transactions,
+    pub(crate) tickets: Tickets,
     /// The node's counters at the last CONFIG RESETSTAT.
     pub(crate) baseline: Mutex<NodeCounts>,
     shard: u32,
@@ -93,6 +95,7 @@ impl Server {
             statistics: Arc::clone(&process.statistics),
             archiving: Arc::default(),
             transactions: Transactions::default(),
+            tickets: Tickets::default(),
             scripts: scripts::for_node(&node, &process.settings),
             // Opening the data directory counts keys that expired during the replay. They do not belong to this run.
             baseline: Mutex::new(NodeCounts::of(&node, &node.keyspace.stats(node.moment().now))),

@@ -472,6 +472,11 @@ impl<'a> Reply<'a> {
         &self.out[mark.0..]
     }
 
+    /// All bytes in the buffer, also those of earlier replies. `None` if large strings are kept apart.
+    pub fn written(&self) -> Option<&[u8]> {
+        self.apart.as_ref().is_none_or(|apart| apart.bytes == 0).then_some(self.out)
+    }
+
     /// Turns the `count` replies written since `mark` into an array.
     /// # Cost
     /// Moves the bytes since `mark` once. In nested arrays, bytes move once for each level.

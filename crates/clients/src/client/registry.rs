@@ -369,6 +369,16 @@ impl ClientRegistry {
         }
     }
 
+    /// Closes the connections that have subscriptions, once they have got their messages.
+    pub fn close_subscribers(&self) {
+        let connected = self.connected.lock();
+        connected
+            .clients
+            .values()
+            .filter(|client| client.is_subscriber.load(Ordering::Relaxed))
+            .for_each(|client| client.drain());
+    }
+
     /// Whether a connection is told what happens in channels or to keys.
     pub fn receives_pushes(&self, client: &Client) -> bool {
         client.is_subscriber.load(Ordering::Relaxed) || self.tracking.view(client.id).is_some()

@@ -28,6 +28,7 @@ use crate::member::coordinator::{Coordinator, dial_member};
 use crate::member::shared_connection::SharedConnection;
 use clients::Client;
 use config::Port;
+use engine::host::Clients;
 use net::forwarded::ForwardedStream;
 use net::handshake::{Credentials, Purpose};
 use net::stream::Stream;
@@ -41,13 +42,14 @@ use service::forwarding::client::{ClientProtocol, ForwardedClient};
 use service::protocol::Accepted;
 use service::shards::LEADER_WAIT_MAX;
 use service::socket::Socket;
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, RawFd};
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::io::AsyncWriteExt;
 
 /// How many times a client may be forwarded. The leader may change on the way.
@@ -218,11 +220,21 @@ impl Opening<'_> {
 }
 
 /// Serves a client that another node forwards without frames.
-pub(crate) async fn serve(coordinator: &Coordinator, mut stream: Stream) -> io::Result<()> {
+pub(crate) async fn serve(coordinator: &Coordinator, mut stream: Stream, source: Option<MemberId>) -> io::Result<()> {
     let (forwarded, port) = ForwardedClient::read(&mut stream).await?;
-    let upstream = Upstream::of(&stream)?;
-    serve_client(Arc::clone(&coordinator.server), stream, upstream, forwarded, port, false).await;
+    let (server, upstream) = (Arc::clone(&coordinator.server), Upstream::of(&stream)?);
+    serve_client(server, stream, upstream, forwarded, (port, false), await_death(coordinator, source)).await;
     Ok(())
+}
+
+/// Waits until the first node of a client is found dead. A node that is frozen or cut off closes no connection, so its AMQP
+/// consumers and gearman workers would keep their messages.
+pub(crate) async fn await_death(coordinator: &Coordinator, source: Option<MemberId>) {
+    let (Some(member), begun) = (source, Instant::now()) else { return pending().await };
+    // A member whose disk hangs counts as dead, too, but can forward new clients.
+    while coordinator.dead_for(member).is_none_or(|time| begun.elapsed() < time) {
+        tokio::time::sleep(SILENCE_MAX).await;
+    }
 }
 
 /// Serves a client that another node forwards in frames.
@@ -230,7 +242,7 @@ pub(crate) async fn serve_framed(coordinator: &Coordinator, mut stream: Stream) 
     let (forwarded, port) = ForwardedClient::read_framed(&mut stream).await?;
     let stream = Stream::Forwarded(Box::new(ForwardedStream::new(stream)));
     let upstream = Upstream::of(&stream)?;
-    serve_client(Arc::clone(&coordinator.server), stream, upstream, forwarded, port, false).await;
+    serve_client(Arc::clone(&coordinator.server), stream, upstream, forwarded, (port, false), pending()).await;
     Ok(())
 }
 
@@ -249,13 +261,14 @@ impl Upstream {
     }
 }
 
+/// Serves a forwarded client until its connection ends, or `gone` is ready.
 pub(crate) async fn serve_client(
     server: Arc<Server>,
     stream: Stream,
     upstream: Upstream,
     mut forwarded: ForwardedClient,
-    port: Port,
-    is_replayed: bool,
+    (port, is_replayed): (Port, bool),
+    gone: impl Future<Output = ()>,
 ) {
     let peer = forwarded.address().unwrap_or(upstream.peer);
     // HTTP APIs build URLs of this node from the local address.
@@ -267,6 +280,14 @@ pub(crate) async fn serve_client(
     let (clients, id) = (Arc::clone(&server.clients), client.id());
     let mut socket = Socket::new(stream, client);
     socket.read_ahead = forwarded.take_input().into();
-    Accepted { server, port, socket, forwarded: Some(forwarded), is_replayed }.serve().await;
+    let mut served = pin!(Accepted { server, port, socket, forwarded: Some(forwarded), is_replayed }.serve());
+    tokio::select! {
+        biased;
+        () = &mut served => {}
+        () = gone => {
+            clients.kill(id);
+            served.await;
+        }
+    }
     clients.unregister(id);
 }

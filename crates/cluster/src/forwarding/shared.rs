@@ -18,7 +18,7 @@ pub(crate) async fn serve(coordinator: &Coordinator, stream: Stream) -> io::Resu
         net::tasks::spawn(async move {
             if let Ok((forwarded, Port::Resp)) = ForwardedClient::read_framed(&mut channel).await {
                 let stream = Stream::Forwarded(Box::new(ForwardedStream::new(Stream::Channel(channel))));
-                serve_client(server, stream, upstream, forwarded, Port::Resp, false).await;
+                serve_client(server, stream, upstream, forwarded, (Port::Resp, false), std::future::pending()).await;
             }
         });
     };

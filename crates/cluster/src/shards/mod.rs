@@ -9,6 +9,7 @@
 //! |---|---|
 //! | `router` | offers the leaders of all shards to `service` |
 //! | `caller` | sends commands to the leader of a shard (`service::executor::route` decides which) |
+//! | `tickets` | recovers the answers of calls from their receipts |
 //! | `reports` | each node tells all others about its replicas |
 //! | `replica` | one open replica |
 //! | `damage` | a damaged replica stays until the others can spare it |
@@ -59,6 +60,7 @@ mod split;
 pub(crate) mod steps;
 pub(crate) mod subscriptions;
 mod supervisor;
+pub(crate) mod tickets;
 pub(crate) mod to_shard;
 pub(crate) mod unblock;
 mod view;
@@ -99,6 +101,7 @@ pub struct ShardManager {
     /// The connections for the frames of all replicas, by node and by whether the frames are urgent.
     frame_connections: Mutex<BTreeMap<(MemberId, bool), Arc<SharedConnection>>>,
     splits: split::Splits,
+    horizons: tickets::Horizons,
     pins: pins::Pins,
     trials: requests::TrialCounts,
     /// The databases of the setting `spread` that were empty when this node began to lead.

@@ -197,6 +197,7 @@ impl Supervisor {
         self.publish(report, request_count);
         subscriptions::expire(&main);
         main.close_misplaced_subscribers();
+        main.close_cut_off_subscribers();
         let is_idle = std::mem::replace(&mut self.used_bytes, used) == self.used_bytes;
         if is_idle && MANY_REPLICAS < replicas.len() { IDLE_TICK } else { TICK }
     }

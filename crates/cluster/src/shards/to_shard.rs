@@ -6,7 +6,7 @@
 
 use super::ShardManager;
 use super::brokers::{DIAL_TIME_MAX, Search};
-use crate::forwarding::{HOPS_MAX, Upstream, serve_client, unframed};
+use crate::forwarding::{HOPS_MAX, Upstream, await_death, serve_client, unframed};
 use crate::member::coordinator::{Coordinator, dial_member};
 use base::{DB_COUNT, DbId};
 use config::Port;
@@ -101,7 +101,7 @@ async fn await_recall(server: &Server, shard: u32, node: NodeId, protocol: Clien
 }
 
 /// Serves a client that another node forwards to a shard.
-pub(crate) async fn serve(coordinator: &Coordinator, mut stream: Stream) -> io::Result<()> {
+pub(crate) async fn serve(coordinator: &Coordinator, mut stream: Stream, source: Option<MemberId>) -> io::Result<()> {
     let db = stream.read_u8().await?;
     let server =
         (usize::from(db) < DB_COUNT).then(|| ShardManager::of(&coordinator.server).leading_server(DbId(db))).flatten();
@@ -113,6 +113,6 @@ pub(crate) async fn serve(coordinator: &Coordinator, mut stream: Stream) -> io::
         return Err(io::ErrorKind::InvalidData.into());
     }
     let upstream = Upstream::of(&stream)?;
-    serve_client(server, stream, upstream, forwarded, port, true).await;
+    serve_client(server, stream, upstream, forwarded, (port, true), await_death(coordinator, source)).await;
     Ok(())
 }

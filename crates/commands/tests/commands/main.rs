@@ -11,6 +11,7 @@ mod moved_queues;
 mod nested;
 mod paged;
 mod permissions;
+mod receipts;
 mod reference;
 mod replay;
 mod rows;

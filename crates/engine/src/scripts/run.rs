@@ -185,6 +185,10 @@ pub(crate) fn locks(
     }
     let mut ids = SmallVec::new();
     spec.keys.each_name(args, |key| ids.push(keyspace.partition_of(key)));
+    if ids.is_empty() && session.receipts.is_some() {
+        // It may publish, and the receipt of that needs a partition.
+        ids.push(PartitionId(0));
+    }
     ids.sort_unstable();
     ids.dedup();
     ids

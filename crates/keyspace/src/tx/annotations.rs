@@ -270,6 +270,7 @@ fn put_following(
         Effect::Set { change: SetChange::Add(_), .. }
         | Effect::Revise { .. }
         | Effect::BlobFiles { .. }
+        | Effect::Receipt(_)
         | Effect::FlushDb
         | Effect::SwapDbs { .. } => {}
     }

@@ -38,6 +38,26 @@ impl Tx<'_> {
         }
     }
 
+    /// Whether the journal takes only what its reserve is for.
+    pub fn is_disk_full(&self) -> bool {
+        self.journal.refusal().is_some()
+    }
+
+    /// Puts a receipt at the beginning of the record. Call it after the last change. If there is none, the record has only the
+    /// receipt, unless no partition is locked.
+    #[cold]
+    pub fn add_receipt(&mut self, receipt: &[u8]) {
+        let first = self.parts.iter().position(|part| part.effect_count > 0).unwrap_or(0);
+        let Some(part) = self.parts.get_mut(first) else { return };
+        if part.effect_count == 0 {
+            part.begin_effect(self.spare);
+        }
+        let end = part.effects.len();
+        crate::effect::put_receipt(&mut part.effects, receipt);
+        let added_bytes = part.effects.len() - end;
+        part.effects.rotate_right(added_bytes);
+    }
+
     /// Ends without journaling anything, for a temporary keyspace whose changes are discarded. Removed values go to
     /// `garbage`.
     pub fn forget(&mut self, garbage: &mut Vec<Garbage>) {

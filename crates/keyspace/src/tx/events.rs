@@ -40,6 +40,11 @@ impl Tx<'_> {
         self.rare().notices.push(Notice::Message(message));
     }
 
+    /// Whether the commit will send a message.
+    pub fn has_messages(&self) -> bool {
+        self.rare.as_ref().is_some_and(|rare| rare.notices.iter().any(|notice| matches!(notice, Notice::Message(_))))
+    }
+
     /// Makes this transaction's reply and notifications also wait for the journal's `position`.
     pub fn reveal(&mut self, position: Position) {
         self.seen = self.seen.max(position);

@@ -130,6 +130,7 @@ impl<'n> Performer<'n> {
         cluster.uncommitted_tail.begin(cluster.gate.committed(), node.journal.effects_end());
         node.blobs.store.end_era();
         cluster.gate.end_epoch();
+        cluster.leader.send_modify(|_| ());
         cluster.hooks().end_serving();
         tracing::info!("this node is no longer the leader");
     }

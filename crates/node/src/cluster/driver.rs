@@ -15,11 +15,12 @@ use super::{Cluster, ELECTION, View};
 use crate::node::Node;
 use crate::pool::{Next, next_tick_ns};
 use journal::Journal;
-use replication::{Action, Driver, Event, Frame, LogEnd, Refused};
+use replication::{Action, Driver, Event, Frame, LogEnd, Recent, Refused};
 use std::collections::VecDeque;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, RangeInclusive};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
+use tokio::sync::oneshot;
 
 /// Longer frames are left to the driver task, because other connections would wait while they are checked and appended.
 const QUICK_FRAME_BYTES_MAX: usize = 64 << 10;
@@ -41,6 +42,8 @@ pub(super) enum Message {
     View(mpsc::SyncSender<View>),
     /// A client waits until other members have a write.
     AwaitCopies(CopiesRequest),
+    /// Asks for the committed entries after an index that have one of these terms.
+    Recent(u64, RangeInclusive<u64>, oneshot::Sender<Recent>),
     /// Withdraws this member until it is opened again. The reply is the end of its log.
     Withdraw(mpsc::SyncSender<LogEnd>),
     Stop,
@@ -259,6 +262,7 @@ impl Turn<'_> {
                 performed?;
             }
             Some(Message::View(reply)) => drop(reply.send(view(cluster, &active.driver))),
+            Some(Message::Recent(after, terms, reply)) => drop(reply.send(active.driver.recent(after, &terms))),
             Some(Message::AwaitCopies(request)) => {
                 active.publisher.add_request(request, self.node.journal.effects_end());
             }

@@ -192,6 +192,7 @@ pub struct Cluster {
     applied_end: AtomicU64,
     /// The last entry that the applier has finished.
     applied_index: AtomicU64,
+    commit_index: AtomicU64,
     /// Held by a checkpoint cycle, a merge, or the applier while it loads the live state.
     maintenance: Mutex<()>,
     drafts: Mutex<Drafts>,
@@ -255,6 +256,7 @@ impl Cluster {
             needs_full_follower: AtomicBool::new(false),
             applied_end: AtomicU64::new(Position::ZERO.to_raw()),
             applied_index: AtomicU64::new(0),
+            commit_index: AtomicU64::new(0),
             maintenance: Mutex::default(),
             drafts: Mutex::default(),
             drafts_changed: Condvar::new(),
@@ -339,6 +341,13 @@ impl Cluster {
     /// Waits until a member other than `former` is the leader.
     pub async fn await_new_leader(&self, former: MemberId) -> MemberId {
         self.leader_where(|id| id != former).await
+    }
+
+    /// Waits until `epoch` has ended. A leader that is cut off steps down, although it learns of no other.
+    pub async fn await_epoch_end(&self, epoch: LeaderEpoch) {
+        let mut leaders = self.leader.subscribe();
+        let ended = leaders.wait_for(|_| self.gate.leader_epoch() != epoch).await;
+        ended.map(drop).expect("the sender is not dropped meanwhile");
     }
 
     async fn leader_where(&self, matches: impl Fn(MemberId) -> bool) -> MemberId {

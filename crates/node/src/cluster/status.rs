@@ -7,8 +7,10 @@
 
 use super::{Cluster, ELECTION, Message, View};
 use journal::Position;
-use replication::{Driver, MemberId, MemberStatus, Role};
+use replication::{Driver, MemberId, MemberStatus, Recent, Role};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use tokio::sync::oneshot;
 
 /// A client that waits until `wanted` members have a write.
@@ -33,6 +35,7 @@ impl StatusPublisher {
 
     /// To be called after each event.
     pub(super) fn update(&mut self, cluster: &Cluster, driver: &Driver, now_ns: u64) {
+        cluster.commit_index.store(driver.commit_index(), Ordering::Release);
         let leader = driver.leader();
         let is_changed = leader != self.leader;
         if is_changed {
@@ -105,6 +108,18 @@ impl Cluster {
     /// The end of the committed part of the journal, while this node leads.
     pub fn committed_end(&self) -> Position {
         self.gate.committed()
+    }
+
+    /// The index of a recently committed entry. Every write that begins from now on gets a later one.
+    pub fn commit_index(&self) -> u64 {
+        self.commit_index.load(Ordering::Acquire)
+    }
+
+    /// As [`Driver::recent`]. `None` while this member is withdrawn, or the node is stopping.
+    pub async fn recent(&self, after: u64, terms: RangeInclusive<u64>) -> Option<Recent> {
+        let (reply, listed) = oneshot::channel();
+        self.send(Message::Recent(after, terms, reply));
+        listed.await.ok()
     }
 
     /// Waits until `wanted` other voters have everything before `end` on disk. Returns how many have it. On a node that

@@ -74,6 +74,14 @@ fn any_node_may_pause_at_any_step() {
 }
 
 #[test]
+fn the_link_to_a_leader_may_break_at_any_step() {
+    run(
+        1,
+        [Role::FirstLeader, Role::SecondLeader].map(|victim| at_each_step(Fault::BreakLink, (Role::Bystander, victim))),
+    );
+}
+
+#[test]
 fn a_leader_may_stop_at_any_step_and_each_client_of_another_node_learns_the_outcome() {
     run(1, [Role::FirstLeader, Role::SecondLeader].map(|victim| at_each_step(Fault::Stop, (Role::Bystander, victim))));
 }

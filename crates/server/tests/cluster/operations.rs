@@ -58,6 +58,12 @@ pub const OPERATIONS: &[Operation] = &[
         model: |lists| vec![push(&mut lists.a, 1)],
     },
     Operation {
+        name: "a transaction in one shard",
+        db: 0,
+        commands: &[&["MULTI"], &["LLEN", "A"], &["RPUSH", "A", "1"], &["EXEC"]],
+        model: |lists| vec![length(&lists.a), push(&mut lists.a, 1)],
+    },
+    Operation {
         name: "a transaction that writes in both shards",
         db: 0,
         commands: &[&["MULTI"], &["RPUSH", "A", "1"], &["RPUSH", "B", "1"], &["EXEC"]],

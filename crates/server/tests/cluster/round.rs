@@ -27,6 +27,8 @@ const STABLE_ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// The other nodes serve all keys within seconds of a fault. This leaves room for a busy machine.
 const OUTAGE_MAX: Duration = Duration::from_secs(25);
+/// A node waits ten seconds for a leader that can resolve its calls. After a longer outage, outcomes may stay unknown.
+const RESOLVED_OUTAGE_MAX: Duration = Duration::from_secs(7);
 /// If each of these clients kept its keys locked for a lease of two seconds, the outage would be twice as long as is allowed.
 const CROWD_COUNT: usize = 25;
 /// Requests count as stuck after so many polls without a step.
@@ -56,6 +58,8 @@ pub enum Fault {
     LoseWrites,
     /// It is shut down.
     Stop,
+    /// Its connections to the clients' node break. It keeps leading, and its held requests continue only after the others.
+    BreakLink,
 }
 
 /// The requests of each operation.
@@ -199,9 +203,11 @@ impl Round {
             requests.push(Request::start(cluster, survivor, case, rivals.to_vec(), None).await);
         }
         await_quiet(cluster, &requests).await;
-        self.fail(cluster, victim, &requests).await;
+        self.fail(cluster, (entry, victim), &requests).await;
+        let failed_at = Instant::now();
         let served = timeout(OUTAGE_MAX, read_all(&cases, &cluster.dialer(survivor))).await;
         assert!(served.is_ok(), "{self}: the other nodes do not serve all keys after {OUTAGE_MAX:?}");
+        let is_resolved = entry != victim && failed_at.elapsed() < RESOLVED_OUTAGE_MAX;
         self.heal(cluster, victim).await;
         for request in requests {
             let ended = timeout(WAIT_MAX, request.task).await;
@@ -210,7 +216,7 @@ impl Round {
         let served = timeout(WAIT_MAX, read_all(&cases, &cluster.dialer(victim))).await;
         assert!(served.is_ok(), "{self}: the node does not serve all keys after the fault has ended");
         for case in &cases {
-            self.check(case);
+            self.check(case, is_resolved);
         }
         assert_eq!(node_panics(), [""; 0], "{self}");
     }
@@ -297,7 +303,7 @@ impl Round {
     }
 
     /// Lets the victim fail, and the requests continue.
-    async fn fail(&self, cluster: &mut Cluster, victim: usize, requests: &[Request]) {
+    async fn fail(&self, cluster: &mut Cluster, (entry, victim): (usize, usize), requests: &[Request]) {
         let world = Arc::clone(&cluster.world);
         match self.fault {
             Fault::Crash => {
@@ -313,7 +319,13 @@ impl Round {
                 await_quiet(cluster, requests).await;
                 cluster.crash(victim);
             }
-            // It needs no election.
+            // These need no election.
+            Fault::BreakLink => {
+                for state in [State::Dropped, State::Open] {
+                    world.links.set(entry, victim, Traffic::ALL, state);
+                }
+                return world.steps.release(Some(victim));
+            }
             Fault::Stop => {
                 world.steps.release(None);
                 return cluster.stop(victim).await;
@@ -324,7 +336,7 @@ impl Round {
 
     async fn heal(&self, cluster: &mut Cluster, victim: usize) {
         match self.fault {
-            Fault::Pause => {
+            Fault::Pause | Fault::BreakLink => {
                 cluster.world.links.set_around(victim, State::Open);
                 cluster.world.steps.release(None);
             }
@@ -336,11 +348,13 @@ impl Round {
         }
     }
 
-    fn check(&self, case: &Case) {
+    /// `is_resolved`: the clients' node has run throughout, and has found the new leaders in time.
+    fn check(&self, case: &Case, is_resolved: bool) {
         let history = case.history.lock();
         let described = || format!("{self}: {} was held at {:?}: {history:#?}", case.operation.name, case.stop);
         assert!(is_serializable(&history), "no serial order: {}", described());
-        if self.fault == Fault::Stop {
+        // A forwarded connection has no receipts.
+        if self.fault == Fault::Stop || (is_resolved && case.operation.db == 0) {
             let is_known = |entry: &Entry| entry.outcome != Outcome::Unknown;
             assert!(history.iter().all(is_known), "a client does not learn the outcome: {}", described());
         }

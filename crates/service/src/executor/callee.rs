@@ -11,6 +11,7 @@ use crate::socket::End;
 use base::Reader;
 use engine::Session;
 use engine::elements::add_reads;
+use engine::receipts::Receipts;
 use engine::run::resolve_internal;
 use engine::session::S3Request;
 use engine::table;
@@ -51,6 +52,7 @@ pub fn run_call<'c>(
     server: Arc<Server>,
     call: &'c Call,
     link: Link,
+    receipts: Option<Box<Receipts>>,
     cancel: BoxFuture<'c, ()>,
 ) -> BoxFuture<'c, Answer> {
     Box::pin(async move {
@@ -76,6 +78,7 @@ pub fn run_call<'c>(
         executor.client.memory().set_user(Some(user.name()));
         executor.client.memory().set_exempt(call.user.is_empty());
         (executor.session.user, executor.session.is_authenticated) = (user, true);
+        (executor.session.receipts, executor.waited_ms) = (receipts, call.waited_ms);
         if call.shard == 0 {
             executor.session.caller_address = Some(call.address.as_str().into());
         }
@@ -161,6 +164,10 @@ impl Executor {
             let Ok(command) = Call::read_command(&mut reader, &mut ranges) else { return Outcome::Unknown };
             let args = ranges.args(command);
             let resolved = resolve_internal(table(), &args);
+            let may_write = resolved.as_ref().is_ok_and(|resolved| resolved.spec.flags.is_held());
+            if may_write && self.session.receipts.as_deref().is_some_and(Receipts::is_crowded) {
+                break;
+            }
             let progress = self.try_execute(&args, &resolved, &mut moment);
             if !matches!(progress, Progress::Finished) {
                 if progress.needs_disk() && !std::mem::replace(&mut has_read_ahead, true) {
@@ -174,6 +181,11 @@ impl Executor {
                 }
             }
             ends.push(self.out.len());
+            match &mut self.session.receipts {
+                Some(receipts) if call.is_transaction => receipts.skip_replies(self.out.len()),
+                Some(receipts) => receipts.add_reply(self.out.len()),
+                None => {}
+            }
             // If MULTI was refused, the following commands would run one by one.
             if call.is_transaction
                 && !self.session.transaction.as_ref().is_some_and(|transaction| transaction.is_open())

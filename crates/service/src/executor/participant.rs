@@ -29,7 +29,7 @@ use engine::run::{Resolved, resolve_internal};
 use engine::runner::{self, Runner};
 use engine::table;
 use engine::transaction::Transaction;
-use engine::{Error, Flags, Limit, refuse};
+use engine::{Error, Flags, Flow, Limit, refuse};
 use env::Clock;
 use futures_util::FutureExt;
 use keyspace::events::Notice;
@@ -316,6 +316,12 @@ impl Executor {
             Kind::Read | Kind::Validate => task.read(server, &mut runner, progress.ends),
             _ => task.take_part(server, &mut runner, progress),
         };
+        if receipt.as_ref().is_ok_and(|receipt| receipt.statuses == [Status::Done]) {
+            if let Some(receipts) = &mut runner.call.session.receipts {
+                progress.ends.iter().for_each(|end| receipts.add_reply(*end));
+            }
+            runner.call.leave_receipt(&Flow::Done);
+        }
         let committed = runner.finish(false);
         drop(runner);
         // Blocked commands are served when the lock is released.

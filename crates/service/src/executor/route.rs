@@ -25,8 +25,8 @@
 //!
 //! # Invariants
 //! - The row of a command decides, never its name. See [`engine::route`].
-//! - A command is sent again only if it certainly did not run, or only reads. If its outcome is unknown, the connection ends,
-//!   or in a pipeline the reply is UNCERTAIN.
+//! - A command is sent again only if it certainly did not run, or only reads. If not even its receipt tells, the connection
+//!   ends, or in a pipeline the reply is UNCERTAIN.
 //! - Replies keep the order of their commands. Commands for one slot run in that order, too.
 
 mod across;
@@ -46,6 +46,7 @@ use engine::session::{PipelineWrites, ReplyMode};
 use engine::{Error, Flags, Flow, Group, Scope};
 use routing::plan::{Caller, Plan, plan};
 use routing::written::WrittenShards;
+use std::time::Instant;
 use wire::args::Args;
 use wire::reply::Reply;
 
@@ -228,6 +229,7 @@ impl Executor {
     ) -> Result<Option<Vec<u8>>, End> {
         let (footprint, mut retries) = (Footprint::of(resolved, args, self.session.db), Retries::new(self));
         let (route, mut last_ids) = (resolved.spec.route, LastIds::of(resolved, args));
+        let blocked_at = (resolved.spec.flags.has(Flags::BLOCKING) && self.server.has_receipts()).then(Instant::now);
         loop {
             let (map, attempt);
             map = self.server.shards().map();
@@ -251,7 +253,8 @@ impl Executor {
             }
             attempt = if self.resolve_last_ids(&mut last_ids, args, transport).await?.is_ok() {
                 self.remember_reads(resolved, args);
-                let call = self.call_with(shard, resolved, last_ids.replace(args).skip(1));
+                let mut call = self.call_with(shard, resolved, last_ids.replace(args).skip(1));
+                call.waited_ms = blocked_at.map_or(0, |at| at.elapsed().as_millis() as u64);
                 self.attempt(&call, resolved.spec.flags, transport).await?
             } else {
                 Attempt::Again

@@ -19,6 +19,7 @@ use engine::placement::Placement;
 use engine::run::{Moment, Resolved, Scratch};
 use engine::waiting::{Outcome, Waiter};
 use engine::{Await, Debugging, Flags, Scope};
+use futures_util::future::OptionFuture;
 use journal::Position;
 use keyspace::Needs;
 use net::forwarded::ForwardedStream;
@@ -513,16 +514,19 @@ impl Executor {
     /// `Forwarded`: keys change on another node, which must run the command.
     async fn wait_for_keys(&mut self, waiter: &Waiter, transport: &mut dyn Transport) -> Result<(), End> {
         let (client, server) = (Arc::clone(&self.client), Arc::clone(&self.server));
-        let is_detached = self.is_detached();
+        let (is_detached, epoch) = (self.is_detached(), self.epoch);
+        let cluster = server.node.cluster.as_ref().filter(|_| self.origin == Origin::Call);
+        let timeout_ms = waiter.timeout_ms().saturating_sub(self.waited_ms).max(waiter.timeout_ms().min(1));
         let waited = async {
             if !server.can_serve_waiters() {
                 return Err(End::Forwarded);
             }
             tokio::select! {
                 biased;
-                outcome = within(waiter.timeout_ms(), served(&server, waiter)) => Ok(outcome),
+                outcome = within(timeout_ms, served(&server, waiter)) => Ok(outcome),
                 // Registered connections are closed instead.
                 () = server.await_leadership_loss(), if is_detached => Err(End::Forwarded),
+                Some(()) = OptionFuture::from(cluster.map(|cluster| cluster.await_epoch_end(epoch))) => Err(End::Forwarded),
                 // The command runs again, in the shard that has its keys now.
                 () = server.await_departure(|share| waiter.is_within(share)), if server.is_cluster_member() => Err(End::Forwarded),
             }

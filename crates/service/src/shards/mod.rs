@@ -5,6 +5,8 @@
 //! | `contacts.rs` | when each other node was last heard from |
 //! | `databases.rs` | what protocols know about the shards of databases |
 //! | `figures.rs` | memory and counters over all replicas of this node |
+//! | `receipts.rs` | finds out what a call has done whose answer was lost |
+//! | `tickets.rs` | the state for that |
 //! | `transactions.rs` | the state of transactions over several shards |
 //!
 //! Deliberately not here: leaders, splits and moves (`cluster::shards`). [`Router`](crate::hooks::Router) reaches them.
@@ -12,6 +14,8 @@
 pub mod contacts;
 pub mod databases;
 mod figures;
+mod receipts;
+pub mod tickets;
 pub(crate) mod transactions;
 
 use self::contacts::Contacts;

@@ -7,6 +7,7 @@ use crate::socket::End;
 use engine::acl::Account;
 use engine::host::Unblock;
 use engine::level::Level;
+use engine::receipts::leaves_receipt;
 use engine::run::Resolved;
 use engine::{Error, Flags};
 use futures_util::future::join_all;
@@ -147,6 +148,7 @@ impl Executor {
         args: impl ExactSizeIterator<Item = &'a [u8]>,
     ) -> Call {
         let mut call = self.new_call(shard, resolved.spec.flags);
+        call.leaves_receipts = leaves_receipt(resolved.spec);
         Call::put_command(&mut call.commands, resolved.row.spec.name, args);
         call
     }

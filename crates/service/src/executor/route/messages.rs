@@ -46,6 +46,14 @@ impl Server {
         leader.filter(|leader| Some(*leader) != self.member())
     }
 
+    /// Closes the connections of subscribers if this node is cut off, because they would miss messages without noticing.
+    pub fn close_cut_off_subscribers(&self) {
+        let is_down = |(shard, _)| shard == 0 || self.router().is_down(shard);
+        if self.shards().is_sharded() && !self.has_quorum() && self.shards().map().active().all(is_down) {
+            self.clients.close_subscribers();
+        }
+    }
+
     /// Closes the connections that only the master of a slot may serve, if that is another node now.
     pub fn close_misplaced_subscribers(&self) {
         self.shards().master_bound.lock().retain(|id, slots| {

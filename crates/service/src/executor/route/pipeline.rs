@@ -9,6 +9,7 @@ use crate::socket::End;
 use base::{DbId, Reader};
 use bytes::Bytes;
 use engine::footprint::{Footprint, Kinds};
+use engine::receipts::leaves_receipt;
 use engine::route::Dispatch;
 use engine::run::Resolved;
 use engine::{Flags, Scope, Spec};
@@ -171,6 +172,7 @@ impl Executor {
             let mut call = self.new_call(*shard, items[part[0]].resolved.spec.flags);
             for item in part.iter().map(|index| &items[*index]) {
                 call.reads_anywhere &= self.session.needs(item.resolved.spec.flags) == keyspace::Needs::AnyNode;
+                call.leaves_receipts |= leaves_receipt(item.resolved.spec);
                 call.commands.extend_from_slice(&commands[item.bytes.clone()]);
             }
             call

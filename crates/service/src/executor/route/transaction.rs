@@ -10,6 +10,7 @@ use base::slot::slot_of;
 use engine::exec::discarded;
 use engine::footprint::{Conflict, Footprint, keys_of};
 use engine::host::Unblock;
+use engine::receipts::leaves_receipt;
 use engine::run::Resolved;
 use engine::transaction::Transaction;
 use engine::{Error, Flags};
@@ -166,6 +167,7 @@ impl Executor {
             Call::put_command(&mut commands, resolved.row.spec.name, args.iter().skip(1));
         }
         Call::put_command(&mut commands, "exec", [].into_iter());
+        let leaves_receipts = transaction.commands().any(|(resolved, _)| leaves_receipt(resolved.spec));
         loop {
             let map = self.server.shards().map();
             let spread = match footprint.conflict(map.kinds()) {
@@ -184,7 +186,8 @@ impl Executor {
             if watch.as_ref().is_some_and(|watch| !watch.shards.keys().eq([&shard])) {
                 return Ok(Ok(failed));
             }
-            let mut call = [Call { is_transaction: true, commands, ..self.new_call(shard, Flags::WRITE) }];
+            let mut call =
+                [Call { is_transaction: true, leaves_receipts, commands, ..self.new_call(shard, Flags::WRITE) }];
             call[0].watch = watch.as_ref().map_or(Watch::None, |watch| Watch::Continue(watch.shards[&shard].token));
             let called = self.call_each(&call, transport).await?.swap_remove(0);
             [Call { commands, .. }] = call;

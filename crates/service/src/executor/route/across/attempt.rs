@@ -227,7 +227,8 @@ impl<'a> Attempt<'a> {
         let step =
             Step { request, time: self.executor.server.node.clock.wall_ms(), number: self.copied_bytes, payload };
         let probes = self.replaced.is_some() && matches!(kind, Kind::Lock | Kind::Read);
-        Call { db: self.db, commands, probes, step: Some(Box::new(step)), ..call }
+        let leaves_receipts = part.writes && matches!(kind, Kind::Run | Kind::Apply);
+        Call { db: self.db, commands, probes, leaves_receipts, step: Some(Box::new(step)), ..call }
     }
 
     fn store(&mut self, shard: u32, kind: Kind, called: Called) -> Status {

@@ -167,6 +167,7 @@ impl Executor {
         let map = self.server.shards().map();
         let call = |probe: &Single<'_>| {
             let call = self.call_with(map.locate(db, slot_of(probe.key)), resolved, probe.args.iter().copied());
+            let call = Call { leaves_receipts: false, ..call };
             Call { probes: true, reads_anywhere: false, ignores_memory_limit: true, user: Vec::new(), ..call }
         };
         probes.iter().map(call).collect()

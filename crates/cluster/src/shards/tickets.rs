@@ -1,0 +1,145 @@
+//! The caller's part in resolving a call whose answer was lost (ADR 0071): it issues tickets, and asks the leader for receipts.
+//!
+//! Deliberately not here: the leader's part (`service::shards::receipts`), and sending the remaining commands again
+//! (`service::executor::route`).
+
+use super::ShardManager;
+use super::caller::{Callee, Lost, SEND_TIME_MAX};
+use crate::member::coordinator::Coordinator;
+use base::Reader;
+use engine::receipts::CallId;
+use net::future::BoxFuture;
+use net::rpc::Kind;
+use parking_lot::Mutex;
+use placement::NodeId;
+use routing::call::{Answer, Call, Failure, Outcome};
+use routing::ticket::{Horizon, Question, Ticket};
+use service::Server;
+use service::shards::LEADER_WAIT_MAX;
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+/// A horizon is renewed at this age, so that a resolution reads little of the log.
+const HORIZON_AGE_MAX: Duration = Duration::from_secs(5);
+/// The pause before a question is repeated.
+const RETRY_AFTER: Duration = Duration::from_millis(20);
+
+/// What this node needs in order to issue tickets.
+#[derive(Default)]
+pub(super) struct Horizons {
+    /// The last horizon of each shard, the node that has sent it, and when that was.
+    known: Mutex<BTreeMap<u32, (Horizon, NodeId, Instant)>>,
+    /// See [`CallId::run`].
+    run: OnceLock<u64>,
+    call_count: AtomicU64,
+}
+
+impl Horizons {
+    fn note(&self, shard: u32, node: NodeId, horizon: Horizon) {
+        self.known.lock().insert(shard, (horizon, node, Instant::now()));
+    }
+
+    /// Takes the horizon from the answer to a call with a ticket. Returns where the rest begins.
+    pub(super) fn take_from(&self, shard: u32, node: NodeId, answer: &[u8]) -> Result<usize, Lost> {
+        let mut reader = Reader::new(answer);
+        self.note(shard, node, Horizon::read(&mut reader).map_err(|_| Lost::Interrupted)?);
+        if reader.is_empty() { Err(Lost::NotSent) } else { Ok(answer.len() - reader.rest().len()) }
+    }
+}
+
+/// Answers a question of any node. The answer is empty unless this node leads the shard.
+pub(crate) async fn answer(main: &Server, body: &[u8]) -> Vec<u8> {
+    let Ok((shard, question)) = Question::decode(body) else { return Vec::new() };
+    let Some(server) = main.shards().server_of(shard) else { return Vec::new() };
+    server.answer_about_ticket(question).await.unwrap_or_default()
+}
+
+impl ShardManager {
+    /// Makes a call that leaves receipts, and recovers its answer if that is lost.
+    pub(super) async fn call_with_ticket(
+        &self,
+        coordinator: &Coordinator,
+        (node, callee): (NodeId, &Callee),
+        call: &Call,
+        cancel: BoxFuture<'_, ()>,
+    ) -> Result<(NodeId, Answer), Failure> {
+        let run = *self.horizons.run.get_or_init(|| coordinator.node.random());
+        let id = CallId { run, number: self.horizons.call_count.fetch_add(1, Ordering::Relaxed) };
+        let mut ticket = Ticket { call: id, horizon: self.horizon(callee, call.shard).await.ok_or(Failure::NotSent)? };
+        let sent = self.send(coordinator, callee, call, Some(ticket), cancel);
+        let answer = tokio::select! {
+            biased;
+            answer = sent => answer,
+            never = self.keep_renewing((node, callee), call.shard, &mut ticket) => match never {},
+        };
+        match answer {
+            Ok(Answer { outcome: Outcome::Unknown, .. }) | Err(Lost::Interrupted) => {
+                let resolved = timeout(LEADER_WAIT_MAX, Box::pin(self.resolve(call, ticket))).await;
+                resolved.ok().flatten().ok_or(Failure::Unknown)
+            }
+            answer => Ok((node, answer?)),
+        }
+    }
+
+    /// A recent horizon of the callee; `None` if it does not answer as the leader.
+    async fn horizon(&self, callee: &Callee, shard: u32) -> Option<Horizon> {
+        let node = match callee {
+            Callee::Local(server) => return Some(server.horizon()),
+            Callee::Remote(node) => *node,
+        };
+        let known = self.horizons.known.lock().get(&shard).copied();
+        if let Some((horizon, ..)) = known.filter(|(_, source, at)| *source == node && at.elapsed() < HORIZON_AGE_MAX) {
+            return Some(horizon);
+        }
+        let horizon = Box::pin(self.ask_for_horizon(node, shard, Question::Horizon)).await?;
+        self.horizons.note(shard, node, horizon);
+        Some(horizon)
+    }
+
+    async fn ask_for_horizon(&self, node: NodeId, shard: u32, question: Question) -> Option<Horizon> {
+        let answer = timeout(SEND_TIME_MAX, self.ask_while_leading(node, shard, question)).await.ok()??;
+        Horizon::read(&mut Reader::new(&answer)).ok()
+    }
+
+    /// The answer of `node`; `None` if it cannot be reached, or another node leads first.
+    async fn ask_while_leading(&self, node: NodeId, shard: u32, question: Question) -> Option<Vec<u8>> {
+        tokio::select! {
+            biased;
+            answer = self.ask(node, Kind::Ticket, question.encode(shard)) => answer.ok(),
+            () = self.await_successor(shard, node) => None,
+        }
+    }
+
+    /// Advances the horizon of a call that blocks, which could otherwise outlast the log.
+    async fn keep_renewing(&self, (node, callee): (NodeId, &Callee), shard: u32, ticket: &mut Ticket) -> Infallible {
+        loop {
+            sleep(HORIZON_AGE_MAX).await;
+            if self.horizon(callee, shard).await.is_some_and(|now| ticket.horizon.index < now.index)
+                && let Some(renewed) = Box::pin(self.ask_for_horizon(node, shard, Question::Renew(*ticket))).await
+                && renewed.term == ticket.horizon.term
+            {
+                ticket.horizon.index = renewed.index;
+            }
+        }
+    }
+
+    /// Asks until a leader answers, and returns that node, too. `None` if the outcome stays unknown.
+    async fn resolve(&self, call: &Call, ticket: Ticket) -> Option<(NodeId, Answer)> {
+        let question = if call.step.is_some() { Question::ResolveStep(ticket) } else { Question::Resolve(ticket) };
+        while call.shard == 0 || !self.is_down(call.shard) {
+            if let Some(node) = self.leader_of(call.shard)
+                && let Some(bytes) = self.ask_while_leading(node, call.shard, question).await
+                && let Ok(answer) = Answer::decode(bytes, 0)
+            {
+                tracing::debug!(client = call.client, shard = call.shard, outcome = ?answer.outcome, "resolved a call");
+                return Some((node, answer));
+            }
+            sleep(RETRY_AFTER).await;
+        }
+        None
+    }
+}

@@ -1,0 +1,154 @@
+//! The leader's part in resolving a call whose answer was lost (ADR 0071): it admits tickets, and finds receipts in the log.
+//!
+//! ```text
+//! fence the call ─► wait for commands that have their locks ─► commit all, as the confirmed leader ─► read the log from its horizon
+//! ```
+//! Deliberately not here: writing receipts (`engine::receipts`), and the caller's part (`cluster::shards::tickets`).
+//!
+//! Invariant: once a call is resolved, it writes nothing more. So a command without a receipt can be sent again.
+
+use super::tickets::Admission;
+use crate::Server;
+use crate::blob_io::upload::run_blocking;
+use base::Reader;
+use engine::receipts::{CallId, Fence, Receipt, Receipts};
+use env::Clock;
+use journal::{Journal, Position, Record};
+use keyspace::batch::batches;
+use keyspace::effect::read_receipt;
+use node::manifest::Features;
+use replication::Recent;
+use routing::call::{Answer, Outcome};
+use routing::step;
+use routing::ticket::{Horizon, Question, Ticket};
+use sharding::transactions::Status;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use tokio::sync::oneshot;
+
+impl Server {
+    /// Whether the feature `receipts` is enabled.
+    pub fn has_receipts(&self) -> bool {
+        self.main().node.features.is_enabled(Features::RECEIPTS)
+    }
+
+    /// The horizon for new calls. It is of use only while this node leads.
+    pub fn horizon(&self) -> Horizon {
+        let index = self.node.cluster.as_ref().map_or(0, node::cluster::Cluster::commit_index);
+        Horizon { term: self.node.journal.term(), fence: self.tickets.running.lock().fence, index }
+    }
+
+    /// Lets a call run, unless this node does not lead or the ticket is out of date.
+    pub fn admit_call(&self, Ticket { call, horizon }: Ticket) -> Option<(Admission<'_>, Box<Receipts>)> {
+        let (fence, mut running) = (Arc::<Fence>::default(), self.tickets.running.lock());
+        if self.must_forward() || (horizon.term, horizon.fence) != (self.node.journal.term(), running.fence) {
+            return None;
+        }
+        running.calls.insert(call, Arc::clone(&fence));
+        Some((Admission { tickets: &self.tickets, call }, Box::new(Receipts::new(call, horizon.term, fence))))
+    }
+
+    /// The answer to a question; `None` unless this node leads and can answer it.
+    pub async fn answer_about_ticket(self: &Arc<Self>, question: Question) -> Option<Vec<u8>> {
+        if self.must_forward() {
+            return None;
+        }
+        // Read first: a receipt that the fence does not show yet is in a later entry.
+        let (horizon, mut out) = (self.horizon(), Vec::new());
+        match question {
+            Question::Horizon => horizon.put(&mut out),
+            Question::Renew(ticket) => {
+                self.tickets.running.lock().calls.get(&ticket.call).filter(|fence| !fence.has_receipt())?;
+                horizon.put(&mut out);
+            }
+            Question::Resolve(ticket) => out = self.resolve(ticket).await?.encode(None),
+            Question::ResolveStep(ticket) => {
+                let mut answer = self.resolve(ticket).await?;
+                if answer.outcome == Outcome::Ran {
+                    let time = self.node.clock.wall_ms();
+                    step::Receipt { time, ..step::Receipt::new(Status::Done) }.put(&mut answer.replies);
+                    answer.ends.push(answer.replies.len());
+                }
+                out = answer.encode(None);
+            }
+        }
+        Some(out)
+    }
+
+    async fn resolve(self: &Arc<Self>, ticket: Ticket) -> Option<Answer> {
+        let (cluster, epoch) = (self.node.cluster.as_ref()?, self.leader_epoch());
+        let term = self.node.journal.term();
+        if !epoch.leads() || term < ticket.horizon.term {
+            return None;
+        }
+        if term == ticket.horizon.term {
+            self.fence(ticket).await;
+        }
+        cluster.settle(epoch, self.node.journal.effects_end()).await.ok()?;
+        let (sender, answer) = oneshot::channel();
+        self.tickets.unread.lock().push((ticket, sender));
+        let _reading = self.tickets.reading.lock().await;
+        let (tickets, senders): (Vec<_>, Vec<_>) = std::mem::take(&mut *self.tickets.unread.lock()).into_iter().unzip();
+        let horizons = || tickets.iter().map(|ticket| ticket.horizon);
+        if let Some(after) = horizons().map(|horizon| horizon.index).min() {
+            let terms = horizons().map(|horizon| horizon.term);
+            let (recent, server) =
+                (cluster.recent(after, terms.clone().min()?..=terms.max()?).await?, Arc::clone(self));
+            let answers = run_blocking(move || read_answers(&server.node.journal, &recent, &tickets)).await;
+            // A caller may have given up.
+            senders.into_iter().zip(answers).for_each(|(sender, answer)| drop(sender.send(answer)));
+        }
+        // A snapshot may have replaced the journal of a former leader.
+        answer.await.ok().filter(|_| self.leader_epoch() == epoch)
+    }
+
+    /// Returns when a call of this term can write no more, whether it is running or has yet to arrive.
+    async fn fence(self: &Arc<Self>, Ticket { call, horizon }: Ticket) {
+        {
+            let mut running = self.tickets.running.lock();
+            running.fence += u64::from(running.fence == horizon.fence);
+            let Some(fence) = running.calls.get(&call) else { return };
+            fence.close();
+        }
+        let node = Arc::clone(&self.node);
+        run_blocking(move || node.keyspace.ids().for_each(|id| drop(node.keyspace.lock(id)))).await;
+    }
+}
+
+/// The answer to each call, as its receipts in these entries give it. Blocks.
+fn read_answers(journal: &Journal, recent: &Recent, tickets: &[Ticket]) -> Vec<Answer> {
+    let mut answers: BTreeMap<CallId, Answer> = tickets.iter().map(|ticket| (ticket.call, Answer::default())).collect();
+    let mut read_after = recent.after;
+    for entry in &recent.entries {
+        let read = entry.each_record(journal, Position::ZERO, &mut |_, record| {
+            add_receipt(&mut answers, record).map_err(|_| "a receipt is malformed".into())
+        });
+        if read.is_err() {
+            read_after = entry.index;
+        }
+    }
+    let answer_of = |ticket: &Ticket| {
+        if ticket.horizon.index < read_after {
+            Answer { outcome: Outcome::Unknown, ..Answer::default() }
+        } else {
+            answers[&ticket.call].clone()
+        }
+    };
+    tickets.iter().map(answer_of).collect()
+}
+
+/// Adds the receipt of a record to the answer of its call, if that is among `answers`.
+fn add_receipt(answers: &mut BTreeMap<CallId, Answer>, record: &Record<'_>) -> Result<(), base::Truncated> {
+    let batches = batches(&record.head, record.body)?;
+    let Some(bytes) = batches.first().and_then(|batch| read_receipt(batch.effects)) else { return Ok(()) };
+    let answer = answers.get_mut(&CallId::read(&mut Reader::new(bytes))?);
+    let Some(answer) = answer.filter(|answer| answer.outcome != Outcome::Unknown) else { return Ok(()) };
+    let Receipt { db, replies, .. } = Receipt::decode(bytes)?;
+    (answer.db, answer.version) = (db, batches.first().map(|batch| batch.version));
+    answer.outcome = if replies.is_some() { Outcome::Ran } else { Outcome::Unknown };
+    for reply in replies.into_iter().flatten() {
+        answer.replies.extend_from_slice(reply);
+        answer.ends.push(answer.replies.len());
+    }
+    Ok(())
+}
