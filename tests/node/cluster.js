@@ -19,3 +19,5 @@ try {
 } finally {
   client.disconnect();
 }
+// A cluster client can keep a timer after `disconnect`.
+process.exit(0);

@@ -52,3 +52,5 @@ try {
   client.disconnect();
   plain.disconnect();
 }
+// A cluster client can keep a timer after `disconnect`.
+process.exit(0);

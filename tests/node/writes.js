@@ -46,3 +46,5 @@ const different = new Set(found);
 assert.deepEqual(acknowledged.filter((number) => !different.has(String(number))), []);
 console.log(`${acknowledged.length} writes, ${found.length - different.size} of them repeated, ${refused} refused`);
 client.disconnect();
+// A cluster client can keep a timer after `disconnect`.
+process.exit(0);
