@@ -25,7 +25,7 @@ const IRREVERSIBLE: [&str; 4] = ["accesskey", "cluster", "function", "hustdb"];
 const LIMIT: [&str; 4] = ["select 15", "qset full maxlen 1", "addjob full one 0", "addjob full two 0"];
 
 /// They show counters and orders that a dump does not.
-const PROBES: [&str; 8] = [
+const PROBES: [&str; 7] = [
     "dbsize",
     "qstat q",
     "qpeek q 100",
@@ -33,7 +33,6 @@ const PROBES: [&str; 8] = [
     "xinfo groups x",
     "xinfo consumers x g",
     "xpending x g - + 100",
-    "qscan 0 count 100",
 ];
 
 fn can_be_undone(step: &Step) -> bool {
@@ -47,7 +46,11 @@ fn can_be_undone(step: &Step) -> bool {
 
 fn state(node: &mut Node, session: &mut Session) -> String {
     let probed = PROBES.map(|line| node.line(session, line).reply.escape_ascii().to_string()).join("\n");
-    format!("{}{probed}\nin {:?}", node.dump(), session.db)
+    // As with SCAN, the order depends on the history of the tables.
+    let scanned = node.line(session, "qscan 0 count 100").reply;
+    let mut queues: Vec<&[u8]> = scanned.split(|byte| *byte == b'\n').collect();
+    queues.sort_unstable();
+    format!("{}{probed}\n{}\nin {:?}", node.dump(), queues.concat().escape_ascii(), session.db)
 }
 
 /// Runs each beginning of a step's commands in a transaction that then meets a limit.
