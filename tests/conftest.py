@@ -52,7 +52,8 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
             for title, text in report.sections:
                 terminalreporter.write_sep("-", f"{report.nodeid}: {title}")
                 terminalreporter.write_line(text)
-    if path := terminalreporter.config.getoption("--list-failures"):
+    # Each worker of a parallel run has a summary, too.
+    if (path := terminalreporter.config.getoption("--list-failures")) and not hasattr(terminalreporter.config, "workerinput"):
         with open(path, "a", encoding="utf-8") as listed:
             for report in [*terminalreporter.getreports("failed"), *terminalreporter.getreports("error")]:
                 errors = [line for line in report.longreprtext.splitlines() if line.startswith("E ")]

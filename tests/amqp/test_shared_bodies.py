@@ -245,18 +245,16 @@ def test_a_backup_has_the_body(server, start_server, tmp_path):
     wait_for_copies(restored, 1)
 
 
-@pytest.mark.parametrize("command", ["MOVE q0 1", "COPY q0 q0 DB 1", "DUMP q0"])
+@pytest.mark.parametrize("command", ["MOVE q0 1", "COPY q0 q0 DB 1"])
 @pytest.mark.parametrize("queues", [QUEUES, QUEUES[:1]], ids=["shared", "own"])
-def test_a_queue_is_not_copied_without_its_bodies(server, queues, command):
+def test_a_queue_takes_its_bodies_to_another_database(server, queues, command):
     publish_native(server, queues)
-    assert isinstance(server.call(*command.split()), Refused)
-    assert peek(server, "q0") == [BODY]
-
-
-def test_a_queue_with_small_jobs_can_move(server):
-    publish_native(server, body=b"small")
+    assert isinstance(server.call("DUMP", "q0"), Refused)
+    assert server.call(*command.split()) == 1
+    assert server.call("FLUSHDB") == b"OK"
+    server.restart()
     with server.connect() as resp:
-        assert resp.pipeline([["MOVE", "q0", 1], ["SELECT", 1], ["QPEEK", "q0", 1]])[-1][0][2] == b"small"
+        assert resp.pipeline([["SELECT", 1], ["QPEEK", "q0", 1]])[-1][0][2] == BODY
 
 
 @pytest.mark.crash
