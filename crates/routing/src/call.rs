@@ -123,6 +123,8 @@ pub struct Call {
     pub waited_ms: u64,
     /// It may write, and its receipts would show whether it has. This is not sent: the caller adds a [ticket](crate::ticket).
     pub leaves_receipts: bool,
+    /// Its caller can try again without knowing whether it has run. This is not sent either.
+    pub is_repeatable: bool,
     /// The commands, as [`Call::put_command`] appends them.
     pub commands: Vec<u8>,
 }
@@ -282,6 +284,7 @@ impl Call {
             probes: flags & PROBES != 0,
             waited_ms,
             leaves_receipts: false,
+            is_repeatable: false,
             commands: bytes,
         };
         Ok((ticket, call))

@@ -146,8 +146,10 @@ impl ShardManager {
                     is_canceled = true;
                     request.cancel();
                 }
-                // The new leader knows what the call has done.
-                () = self.await_successor(call.shard, node), if is_slow && ticket.is_some() => return Err(Lost::Interrupted),
+                // The new leader knows what the call has done, or that does not matter.
+                () = self.await_successor(call.shard, node), if is_slow && (ticket.is_some() || call.is_repeatable) => {
+                    return Err(Lost::Interrupted);
+                }
                 // A former leader that still runs answers at once.
                 () = sleep(CHECK_INTERVAL) => {
                     is_slow = true;

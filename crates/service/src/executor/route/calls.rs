@@ -136,6 +136,7 @@ impl Executor {
             // Only leaders report changes.
             reads_anywhere: session.needs(flags) == Needs::AnyNode && session.caching.is_none(),
             is_tracked: session.caching.is_some(),
+            is_repeatable: only_reads(flags),
             ..Call::default()
         }
     }

@@ -173,6 +173,7 @@ impl Executor {
             for item in part.iter().map(|index| &items[*index]) {
                 call.reads_anywhere &= self.session.needs(item.resolved.spec.flags) == keyspace::Needs::AnyNode;
                 call.leaves_receipts |= leaves_receipt(item.resolved.spec);
+                call.is_repeatable &= only_reads(item.resolved.spec.flags);
                 call.commands.extend_from_slice(&commands[item.bytes.clone()]);
             }
             call

@@ -228,7 +228,15 @@ impl<'a> Attempt<'a> {
             Step { request, time: self.executor.server.node.clock.wall_ms(), number: self.copied_bytes, payload };
         let probes = self.replaced.is_some() && matches!(kind, Kind::Lock | Kind::Read);
         let leaves_receipts = part.writes && matches!(kind, Kind::Run | Kind::Apply);
-        Call { db: self.db, commands, probes, leaves_receipts, step: Some(Box::new(step)), ..call }
+        Call {
+            db: self.db,
+            commands,
+            probes,
+            leaves_receipts,
+            is_repeatable: !leaves_receipts,
+            step: Some(Box::new(step)),
+            ..call
+        }
     }
 
     fn store(&mut self, shard: u32, kind: Kind, called: Called) -> Status {
