@@ -3,6 +3,7 @@
 import pytest
 
 from tests.harness.modules import run_module
+from tests.harness.nodejs import node_program
 
 pytestmark = pytest.mark.crash
 
@@ -20,8 +21,20 @@ def test_no_acknowledged_job_is_lost_when_leaders_are_killed():
     assert "5 rounds" in run_module("tests.crash.queue_rounds", "--cluster", "--rounds", 5, "--seed", 1)
 
 
+def run_failover_rounds(layout, faults):
+    node_program("failover.js")  # Skips the test without npm.
+    options = ["--layout", layout, "--only", faults, "--rounds", 3, "--pace-ms", 50, "--busy"]
+    return run_module("tests.crash.failover_rounds", *options)
+
+
+@pytest.mark.timeout(600)
+def test_clients_of_a_whole_database_do_not_notice_the_failure_of_another_node():
+    assert "3 rounds" in run_failover_rounds("whole", "transfer,short-freeze,kill")
+
+
+@pytest.mark.timeout(600)
 def test_clients_of_a_spread_database_do_not_notice_the_failure_of_another_node():
-    assert "3 rounds" in run_module("tests.crash.failover_rounds", "--rounds", 3)
+    assert "3 rounds" in run_failover_rounds("spread", "kill,freeze,stop")
 
 
 def test_every_object_has_exactly_one_event_when_leaders_are_killed():

@@ -54,7 +54,9 @@ LOGIN = long(b"") + CREDENTIALS
 class Wire:
     """A connection with an open channel, number 1."""
 
-    def __init__(self, port: int, timeout_s: float = 60, properties: bytes = b"", host: str = "127.0.0.1") -> None:
+    def __init__(
+        self, port: int, timeout_s: float = 60, properties: bytes = b"", host: str = "127.0.0.1", heartbeat_s: int = 0
+    ) -> None:
         """Logs in as `guest`. `properties` are the encoded entries of the client properties."""
         self.socket = socket.create_connection((host, port), timeout_s)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -63,8 +65,9 @@ class Wire:
         self.wait(START)
         self.socket.sendall(method(0, START_OK, long(properties) + CREDENTIALS))
         tune = self.wait(TUNE)
-        # What the server proposes, without heartbeats.
-        self.socket.sendall(method(0, TUNE_OK, tune[:6] + bytes(2)) + method(0, OPEN, short("/") + bytes(2)))
+        # What the server proposes, by default without heartbeats.
+        tuned = tune[:6] + struct.pack(">H", heartbeat_s)
+        self.socket.sendall(method(0, TUNE_OK, tuned) + method(0, OPEN, short("/") + bytes(2)))
         self.wait(OPEN_OK)
         self.call(CHANNEL_OPEN, short(""), CHANNEL_OPEN_OK)
 

@@ -393,9 +393,9 @@ class Cluster(NodeGroup):
         self.term()
         return self
 
-    def allow_elections(self) -> None:
+    def allow_elections(self, timeout_ms: int = ELECTION_MS_DEFAULT) -> None:
         """Undoes `prevent_elections`, for a test that waits for the successor of a failed leader."""
-        self._set_election_timeout(ELECTION_MS_DEFAULT)
+        self._set_election_timeout(timeout_ms)
 
     def _set_election_timeout(self, timeout_ms: int) -> None:
         # Before the upgrade of a cluster, each node has its own settings.

@@ -28,6 +28,7 @@ NAMES = [
     b"large-values",
     b"key-files",
     b"receipts",
+    b"failover",
 ]
 
 

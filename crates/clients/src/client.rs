@@ -5,6 +5,7 @@
 //!
 //! Invariant: closing a connection wakes its task, which sees it at its next poll.
 
+mod guest;
 mod pushes;
 pub(crate) mod registry;
 pub(crate) mod slots;
@@ -19,9 +20,8 @@ use engine::messages::tracking::TrackingView;
 use engine::transaction::Transaction;
 use journal::Position;
 use parking_lot::Mutex;
-use std::fmt::Display;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU32, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
 use std::time::{SystemTime, UNIX_EPOCH};
 use wire::reply::Protocol;
@@ -154,6 +154,10 @@ pub struct Client {
     is_forwarded: AtomicBool,
     /// The shard whose leadership its waits depend on.
     shard: AtomicU32,
+    /// It stays open when this node stops leading.
+    outlives_leader: AtomicBool,
+    /// Set if it stands for a connection of another node.
+    guest: OnceLock<Mutex<guest::GuestState>>,
     is_closing: AtomicBool,
     /// When [`Client::drain`] was called; 0 if it was not, or if the connection was killed since.
     draining_since_ns: AtomicU64,
@@ -185,12 +189,12 @@ pub struct FeedLimits {
 }
 
 /// Ends the mark of [`Client::hold`].
-struct Held<'c>(&'c AtomicU8);
+struct Held<'c>(Option<&'c AtomicU8>);
 
 impl Drop for Held<'_> {
     #[inline]
     fn drop(&mut self) {
-        self.0.store(0, Ordering::Relaxed);
+        self.0.inspect(|held| held.store(0, Ordering::Relaxed));
     }
 }
 
@@ -200,12 +204,12 @@ fn add(counter: &AtomicU64, more: u64) {
 }
 
 impl Client {
-    fn accepted(id: u64, peer: impl Display, local: impl Display, fd: i32, limits: &Arc<FeedLimits>) -> Client {
+    fn accepted(id: u64, peer: String, local: String, fd: i32, limits: &Arc<FeedLimits>) -> Client {
         let (now_ns, memory) = (env::monotonic_ns(), limits.memory.holder());
         Client {
             id,
-            address: peer.to_string(),
-            local_address: local.to_string(),
+            address: peer,
+            local_address: local,
             fd,
             accepted_ns: now_ns,
             last_ns: AtomicU64::new(now_ns),
@@ -233,6 +237,8 @@ impl Client {
             is_own: AtomicBool::new(false),
             is_forwarded: AtomicBool::new(false),
             shard: AtomicU32::new(0),
+            outlives_leader: AtomicBool::new(false),
+            guest: OnceLock::new(),
             is_closing: AtomicBool::new(false),
             draining_since_ns: AtomicU64::new(0),
             feed: Feed::new(memory.reservation()),
@@ -317,7 +323,13 @@ impl Client {
     /// A command has finished.
     #[inline]
     pub fn end_command(&self, now_ns: u64) {
-        add(&self.command_count, 1);
+        self.end_commands(1, now_ns);
+    }
+
+    /// Some commands have finished.
+    #[inline]
+    pub fn end_commands(&self, count: usize, now_ns: u64) {
+        add(&self.command_count, count as u64);
         self.last_ns.store(now_ns, Ordering::Relaxed);
     }
 
@@ -329,12 +341,16 @@ impl Client {
     /// Marks a request as waiting for the disk or another node, until the result is dropped.
     ///
     /// # Cost
-    /// Two plain stores. The health checks measure the time, so no clock is read here.
+    /// A load and two plain stores. The health checks measure the time, so no clock is read here.
     #[inline]
     #[must_use]
     pub fn hold(&self) -> impl Sized + Send {
-        self.held.store(1, Ordering::Relaxed);
-        Held(&self.held)
+        // An enclosing mark keeps its age.
+        Held(
+            Some(&self.held)
+                .filter(|held| held.load(Ordering::Relaxed) == 0)
+                .inspect(|held| held.store(1, Ordering::Relaxed)),
+        )
     }
 
     /// Sets the sizes of the buffers: received but not run, free space behind it, replies not sent yet.
@@ -407,6 +423,11 @@ impl Client {
         self.shard.store(shard, Ordering::Release);
     }
 
+    /// Sets whether its waits, subscriptions and tracking continue when this node stops leading.
+    pub fn set_outlives_leader(&self, outlives: bool) {
+        self.outlives_leader.store(outlives, Ordering::Release);
+    }
+
     /// Closes the connection. Returns false if it was closing already.
     pub fn kill(&self) -> bool {
         self.draining_since_ns.store(0, Ordering::Release);
@@ -446,6 +467,7 @@ impl Client {
         self.close();
         let is_first = !self.killed.swap(true, Ordering::AcqRel);
         self.wake();
+        self.report_kill();
         is_first
     }
 

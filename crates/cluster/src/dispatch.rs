@@ -8,17 +8,20 @@ use crate::forwarding::{self, shared};
 use crate::member::coordinator::Coordinator;
 use crate::member::copy;
 use crate::membership::{clock, discovery, fencing, join, own_address, removal, replacement, split_brain};
-use crate::shards::{caller, events, replica, reports, snapshot, steps, subscriptions, tickets, to_shard, unblock};
+use crate::shards::messages::{inbox, redirect};
+use crate::shards::{events, replica, reports, snapshot, steps, subscriptions, tickets, to_shard, unblock};
 use net::future::BoxFuture;
 use net::handshake::{Incoming, Purpose};
 use net::identity::Peer;
 use net::port::receive_frames;
-use net::rpc::{self, Kind};
+use net::rpc::{self, Kind, Responder};
 use net::stream::Stream;
-use parking_lot::Mutex;
 use placement::NodeId;
-use service::executor::Link;
-use std::collections::HashMap;
+use routing::call::{Answer, Call};
+use routing::guest::Profile;
+use service::executor::{Arrived, Link, run_batch};
+use service::shards::guests::Listing;
+use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -139,7 +142,12 @@ pub(crate) fn answer(
         match kind {
             Kind::Report => reports::receive(&coordinator.server, &body).map(|()| Vec::new()).map_err(malformed),
             Kind::Events => events::receive(&coordinator.server, &body).map_err(malformed),
-            Kind::Subscriptions => subscriptions::receive(&coordinator.server, &body).map_err(malformed),
+            Kind::Messages => inbox::receive(&coordinator.server, &body).map_err(malformed),
+            Kind::Invalidations => redirect::answer(&coordinator.server, &body).map_err(malformed),
+            Kind::Subscriptions | Kind::TrackingSubscriptions => {
+                subscriptions::receive(&coordinator.server, &body, kind == Kind::TrackingSubscriptions)
+                    .map_err(malformed)
+            }
             Kind::Lease => crate::blobs::lessor::answer(&coordinator, &body).await.map_err(malformed),
             Kind::Message => Ok(crate::shards::protocols::deliver(&coordinator.server, &body).await),
             Kind::Health => Ok(coordinator.server.operations().health_report(&coordinator.server)),
@@ -149,9 +157,13 @@ pub(crate) fn answer(
             Kind::Pin | Kind::PinnedBytes => crate::shards::pins::answer(&coordinator, &body).await.map_err(malformed),
             Kind::Compare => crate::verify::shards::answer(&coordinator.server, &body).await.map_err(malformed),
             Kind::Ticket => Ok(tickets::answer(&coordinator.server, &body).await),
-            Kind::Answer | Kind::Call | Kind::TicketedCall | Kind::Cancel | Kind::Unwatch => {
-                Err(io::ErrorKind::InvalidData.into())
-            }
+            Kind::Answer
+            | Kind::Call
+            | Kind::TicketedCall
+            | Kind::Cancel
+            | Kind::Unwatch
+            | Kind::Guest
+            | Kind::NextPart => Err(io::ErrorKind::InvalidData.into()),
         }
     })
 }
@@ -162,29 +174,94 @@ async fn serve_requests(coordinator: &Arc<Coordinator>, stream: Stream, node: Op
     let watches = &coordinator.server.process.shards.watches;
     let link = Link { number: LAST_NUMBER.fetch_add(1, Ordering::Relaxed) + 1, node };
     assert!(link.number != Link::default().number, "the end of a link must not end the watches of this node's clients");
-    // A call stops waiting when its sender is dropped.
-    let running: Arc<Mutex<HashMap<u64, oneshot::Sender<()>>>> = Arc::default();
-    let ended = rpc::serve(stream, |kind, body, responder| {
-        let coordinator = Arc::clone(coordinator);
-        match kind {
-            Kind::Call | Kind::TicketedCall => {
-                let ((cancel, canceled), running) = (oneshot::channel(), Arc::clone(&running));
-                running.lock().insert(responder.id, cancel);
-                tokio::spawn(async move {
-                    let answer = caller::answer_remote(&coordinator.server, (kind, body), link, canceled).await;
-                    running.lock().remove(&responder.id);
-                    responder.send(answer);
-                });
-            }
-            Kind::Cancel => drop(running.lock().remove(&responder.id)),
-            Kind::Unwatch => drop(watches.lock().remove(&responder.id)),
-            _ => drop(net::tasks::spawn(async move {
-                responder.send(answer(coordinator, kind, body).await.unwrap_or_default());
-            })),
-        }
-    })
-    .await;
-    running.lock().clear();
+    let mut requests = Requests {
+        coordinator,
+        link,
+        batches: BTreeMap::new(),
+        running: HashMap::new(),
+        running_count_max: 0,
+        guests: HashMap::new(),
+    };
+    let ended = rpc::serve(stream, &mut requests).await;
     watches.lock().retain(|_, watched| watched.link != link.number);
+    coordinator.server.clients.channels().remote().stop_counting(|other, _| Some(other) == node);
     ended
+}
+
+/// The state of a connection with requests. Dropping it cancels its calls, and removes its guests.
+struct Requests<'c> {
+    coordinator: &'c Arc<Coordinator>,
+    link: Link,
+    /// The quick calls that have just arrived, by shard.
+    batches: BTreeMap<u32, Vec<Arrived>>,
+    /// A call stops waiting when its sender is dropped.
+    running: HashMap<u64, oneshot::Sender<()>>,
+    /// With more senders, those of the calls that have ended are removed.
+    running_count_max: usize,
+    guests: HashMap<u64, Listing>,
+}
+
+impl Requests<'_> {
+    fn take_call(&mut self, body: Vec<u8>, has_ticket: bool, responder: Responder) {
+        let Ok((ticket, call)) = Call::decode(body, has_ticket) else { return responder.send(Vec::new()) };
+        if call.is_quick && !self.coordinator.server.clients.is_pausing() {
+            return self.batches.entry(call.shard).or_default().push(Arrived { call, ticket, responder, cancel: None });
+        }
+        if self.running_count_max < self.running.len() {
+            self.running.retain(|_, cancel| !cancel.is_closed());
+            self.running_count_max = 2 * self.running.len() + 64;
+        }
+        let (cancel, canceled) = oneshot::channel();
+        self.running.insert(responder.id, cancel);
+        self.start(
+            call.shard,
+            vec![Arrived { call, ticket, responder, cancel: Some(Box::pin(async { _ = canceled.await })) }],
+        );
+    }
+
+    fn start(&self, shard: u32, calls: Vec<Arrived>) {
+        if let Some(server) = self.coordinator.server.shards().server_of(shard) {
+            return drop(tokio::spawn(run_batch(server, self.link, calls)));
+        }
+        for Arrived { ticket, responder, .. } in calls {
+            responder.send_with(0, |out| match ticket {
+                Some(ticket) => ticket.horizon.put(out),
+                None => Answer::default().put(None, out),
+            });
+        }
+    }
+}
+
+impl rpc::Handler for Requests<'_> {
+    fn handle(&mut self, kind: Kind, body: Vec<u8>, responder: Responder) {
+        let server = &self.coordinator.server;
+        let id = responder.id;
+        match kind {
+            Kind::Call | Kind::TicketedCall => self.take_call(body, kind == Kind::TicketedCall, responder),
+            Kind::Cancel => drop((self.running.remove(&id), self.guests.remove(&id))),
+            Kind::Unwatch => drop(server.shards().watches.lock().remove(&id)),
+            Kind::Guest => {
+                let Ok((profile, session)) = Profile::decode(&body, server.host().users()) else {
+                    return responder.send(Vec::new());
+                };
+                let listing = server.shards().guests.list(&server.clients, &profile, session, responder);
+                self.guests.extend(listing.map(|listing| (id, listing)));
+            }
+            Kind::NextPart => {
+                server.shards().guests.request_part(body.try_into().map_or(0, u64::from_le_bytes), responder);
+            }
+            _ => {
+                let coordinator = Arc::clone(self.coordinator);
+                net::tasks::spawn(
+                    async move { responder.send(answer(coordinator, kind, body).await.unwrap_or_default()) },
+                );
+            }
+        }
+    }
+
+    fn end_batch(&mut self) {
+        while let Some((shard, calls)) = self.batches.pop_first() {
+            self.start(shard, calls);
+        }
+    }
 }

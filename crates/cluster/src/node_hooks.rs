@@ -45,6 +45,7 @@ impl ClusterHooks for NodeHooks {
             if let Some(cluster) = &server.node.cluster
                 && cluster.await_leader().await == cluster.me()
             {
+                server.shards().changes.send_replace(());
                 server.notify_leader();
             }
         });

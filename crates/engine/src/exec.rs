@@ -59,10 +59,7 @@ pub(crate) fn in_transaction(
     let outcome = if spec.flags.has(Flags::NO_MULTI) {
         Err(Error::text("ERR Command not allowed inside a transaction"))
     } else if session.has_first_node && Placement::of(&resolved) == Placement::NodeChange {
-        let name = resolved.full_name();
-        Err(refuse!(
-            "ERR '{name}' acts on the node that you connected to, but transactions run on the leader. Send it outside MULTI"
-        ))
+        Err(changes_first_node(&resolved))
     } else {
         allowed(spec.flags, session, moment).and_then(|()| ensure_role_allows(engine.host, session, spec))
     };
@@ -81,6 +78,14 @@ pub(crate) fn in_transaction(
             Ran::refused()
         }
     })
+}
+
+/// The error for a [change of a node](Placement::NodeChange) in a transaction that runs on another node.
+pub fn changes_first_node(resolved: &Resolved) -> Error {
+    let name = resolved.full_name();
+    refuse!(
+        "ERR '{name}' acts on the node that you connected to, but transactions run on the leader. Send it outside MULTI"
+    )
 }
 
 /// Whether EXEC may run what is queued.
@@ -121,7 +126,12 @@ fn exec(
     }
     budget::expect_work(transaction.queued_bytes(), 8);
     let locks_all = scratch.resumed.as_ref().is_some_and(|state| state.locks_all);
-    let ids = if locks_all { engine.keyspace.ids().collect() } else { locks(engine.keyspace, &transaction) };
+    let mut ids = if locks_all { engine.keyspace.ids().collect() } else { locks(engine.keyspace, &transaction) };
+    if ids.is_empty() && session.receipts.is_some() {
+        // It may publish, and the receipt of that needs a partition.
+        ids.push(PartitionId(0));
+    }
+    let selected = session.db;
     let work = Work { mode: Mode::Client, partitions: &ids, flags: transaction.flags(), args, has_steps: true };
     let begun = match &mut Runner::begin(engine, session, work, moment, out, scratch) {
         Ok(runner) => Ok(exec_locked(runner, &transaction)),
@@ -134,6 +144,8 @@ fn exec(
     };
     if let Ran::Retry(..) = ran {
         session.transaction = Some(transaction);
+    } else if scratch.keeps_executed {
+        scratch.executed = Some((transaction, selected));
     }
     ran
 }

@@ -128,6 +128,11 @@ pub trait Host: Send + Sync {
     /// The receiver of messages for a connection; `None` when the connection is closing.
     fn receiver(&self, id: u64) -> Option<Arc<dyn Receiver>>;
 
+    /// Tells the other nodes of a script that was loaded, or with `None` of SCRIPT FLUSH. Returns whether the reply must wait for that.
+    fn share_script(&self, _text: Option<&[u8]>) -> bool {
+        false
+    }
+
     /// The clients that listen to the events of buckets.
     fn bucket_listeners(&self) -> Option<&Arc<Listeners>> {
         None

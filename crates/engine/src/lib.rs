@@ -114,7 +114,7 @@ pub use host::Host;
 pub use script::THREAD_STACK_BYTES;
 pub use scripts::cache::{ScriptStats, Scripts, Surroundings};
 pub use scripts::debug::{DebugLine, DebugMode, Debugged, Debugging};
-pub use scripts::run::flags_of;
+pub use scripts::run::{flags_of, may_use_undeclared_keys};
 pub use session::Session;
 pub use spec::{Arity, Flags, Group, Keys, Scope, Spec};
 pub use table::table;

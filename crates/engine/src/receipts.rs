@@ -37,6 +37,9 @@ pub struct CallId {
 }
 
 impl CallId {
+    /// No call has this ID. A receipt with it has the messages and keyspace events of its record instead of replies (ADR 0073).
+    pub const NOTICES: CallId = CallId { run: 0, number: 0 };
+
     /// Appends it.
     pub fn put(self, out: &mut Vec<u8>) {
         out.extend(self.run.to_le_bytes());
@@ -80,12 +83,14 @@ pub struct Receipts {
     /// Where the replies begin that no receipt has yet, and where each of them ends.
     start: usize,
     ends: Vec<usize>,
+    /// The last receipt. Its memory is reused.
+    encoded: Vec<u8>,
 }
 
 impl Receipts {
     /// The state of a call that has no replies yet, and may write in `term`.
     pub fn new(call: CallId, term: u64, fence: Arc<Fence>) -> Receipts {
-        Receipts { call, term, fence, start: 0, ends: Vec::new() }
+        Receipts { call, term, fence, start: 0, ends: Vec::new(), encoded: Vec::with_capacity(64) }
     }
 
     /// Whether a command of the call may run in this term.
@@ -106,16 +111,26 @@ impl Receipts {
         self.ends.clear();
     }
 
-    /// Takes the replies that no receipt has yet, of which the last one ends `written`. `None` if they exceed `bytes_max`.
-    fn take<'w>(&mut self, written: &'w [u8], bytes_max: usize) -> Option<Vec<&'w [u8]>> {
-        if self.ends.last() != Some(&written.len()) {
-            self.add_reply(written.len());
+    /// The next receipt. It has the replies that no receipt has yet, of which the last one ends `written`, unless they exceed
+    /// `bytes_max`.
+    fn encode_next(&mut self, db: DbId, written: Option<&[u8]>, bytes_max: usize) -> &[u8] {
+        let fitting = written.filter(|written| written.len() <= self.start + bytes_max);
+        self.encoded.clear();
+        self.call.put(&mut self.encoded);
+        self.encoded.push(db.0 | if fitting.is_none() { LACKS_REPLIES } else { 0 });
+        if let Some(written) = fitting {
+            let mut start = self.start;
+            for end in self.ends.iter().copied().chain([written.len()]) {
+                if start < end {
+                    put_bytes(&mut self.encoded, &written[start..end]);
+                }
+                start = end;
+            }
         }
-        let mut start = self.start;
-        let reply = |end: &usize| &written[std::mem::replace(&mut start, *end)..*end];
-        let replies = (written.len() <= self.start + bytes_max).then(|| self.ends.iter().map(reply).collect());
-        self.skip_replies(written.len());
-        replies
+        if let Some(written) = written {
+            self.skip_replies(written.len());
+        }
+        &self.encoded
     }
 
     /// Whether the next receipt would have too many bytes of earlier replies.
@@ -136,16 +151,7 @@ pub struct Receipt<'r> {
 }
 
 impl<'r> Receipt<'r> {
-    /// Its bytes.
-    pub fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(64);
-        self.call.put(&mut out);
-        out.push(self.db.0 | if self.replies.is_none() { LACKS_REPLIES } else { 0 });
-        self.replies.iter().flatten().for_each(|reply| put_bytes(&mut out, reply));
-        out
-    }
-
-    /// Reads what [`Receipt::encode`] has written.
+    /// Decodes a receipt.
     ///
     /// # Errors
     /// The bytes are no receipt.
@@ -180,11 +186,13 @@ impl Call<'_> {
         // What a command changes before it blocks, it would also change if it ran again.
         let is_needed = (self.tx.has_changes() || has_messages) && !matches!(flow, Flow::Await(Await::Keys(_)));
         let Some(receipts) = self.session.receipts.as_mut().filter(|_| is_needed) else { return };
-        // The log cannot tell whether messages have reached the nodes of their subscribers, or a write all members.
-        let is_final = matches!(flow, Flow::Done) && !has_messages && self.session.level != Level::All;
+        // The log cannot tell whether a write has reached all members.
+        let is_final = matches!(flow, Flow::Done)
+            && self.session.level != Level::All
+            && (!has_messages || self.tx.journals_notices());
         let bytes_max = if self.tx.is_disk_full() { FULL_DISK_REPLIES_BYTES_MAX } else { REPLIES_BYTES_MAX };
-        let replies = self.reply.written().filter(|_| is_final).and_then(|written| receipts.take(written, bytes_max));
+        let written = self.reply.written().filter(|_| is_final);
         receipts.fence.has_receipt.store(true, Ordering::SeqCst);
-        self.tx.add_receipt(&Receipt { call: receipts.call, db: self.session.db, replies }.encode());
+        self.tx.add_receipt(receipts.encode_next(self.session.db, written, bytes_max));
     }
 }

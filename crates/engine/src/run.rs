@@ -24,7 +24,8 @@ use crate::session::{Caching, Session};
 use crate::spec::{Flags, Keys, Scope, Spec};
 use crate::state::CommandState;
 use crate::table::{Row, Table, full_name};
-use base::PartitionId;
+use crate::transaction::Transaction;
+use base::{DbId, PartitionId};
 use journal::{Journal, Position};
 use keyspace::waiting::Ready;
 use keyspace::{BeginError, Garbage, Keyspace, Lookups, Spilled};
@@ -77,6 +78,10 @@ pub struct Scratch {
     pub source: Option<Arc<Vec<u8>>>,
     /// The state of the command that runs next, from its [`Ran::Retry`]. That command takes it.
     pub resumed: Option<Box<CommandState>>,
+    /// Whether EXEC leaves its transaction in `executed`.
+    pub keeps_executed: bool,
+    /// The transaction that has just run, and the database that was selected before. The connection takes it.
+    pub executed: Option<(Box<Transaction>, DbId)>,
 }
 
 impl Scratch {
@@ -302,6 +307,8 @@ pub fn run(
         None if spec.scope == Scope::Script => {
             locks(engine, session, spec, &args, scratch.resumed.get_or_insert_default())
         }
+        // The receipt of a message needs a partition.
+        None if session.receipts.is_some() && spec.flags.has(Flags::PUBSUB) => SmallVec::from_slice(&[PartitionId(0)]),
         None => SmallVec::new(),
     };
     let source = if is_large { scratch.source.clone() } else { None };

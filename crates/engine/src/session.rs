@@ -140,6 +140,8 @@ pub struct Session {
     pub subscription_count: usize,
     /// It has published or changed subscriptions, and its replies must wait until other nodes know that.
     pub has_unsent_messages: bool,
+    /// The [number](keyspace::events::Message::number) of the message that the current command publishes.
+    pub message_number: u64,
     /// The shard channels to which it subscribes again once it has been forwarded.
     pub suspended_channels: Vec<Arc<[u8]>>,
     /// CLIENT TRACKING: for which reads it wants invalidation messages.
@@ -224,6 +226,7 @@ impl Session {
             monitors: false,
             subscription_count: 0,
             has_unsent_messages: false,
+            message_number: 0,
             suspended_channels: Vec::new(),
             caching: None,
             debugs: None,

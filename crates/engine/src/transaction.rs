@@ -166,13 +166,7 @@ impl Transaction {
     /// # Errors
     /// A command acts on the client's node or connection.
     pub fn ensure_movable(&self) -> Result<(), Error> {
-        let is_local = |resolved: &&Resolved| match resolved.spec.route.state {
-            State::Clients | State::Tracking => true,
-            State::Select | State::Unwatch => false,
-            _ if is_atomic_command(resolved) => false,
-            _ => resolved.spec.flags.has(Flags::OF_CONNECTION) || Placement::of(resolved) == Placement::NodeChange,
-        };
-        let Some(resolved) = self.commands.iter().find(is_local) else { return Ok(()) };
+        let Some(resolved) = self.commands.iter().find(|resolved| is_local(resolved)) else { return Ok(()) };
         Err(crate::refuse!(
             Slot: "CROSSSHARD '{}' acts on this node or connection, but the transaction runs on the leader of a shard. Send it outside MULTI",
             resolved.full_name()
@@ -225,6 +219,16 @@ impl Transaction {
             Some(open) if open.is_open() => open.watched.clear(),
             _ => *transaction = None,
         }
+    }
+}
+
+/// Whether a queued command acts on the client's node or connection.
+pub fn is_local(resolved: &Resolved) -> bool {
+    match resolved.spec.route.state {
+        State::Clients | State::Tracking => true,
+        State::Select | State::Unwatch => false,
+        _ if is_atomic_command(resolved) => false,
+        _ => resolved.spec.flags.has(Flags::OF_CONNECTION) || Placement::of(resolved) == Placement::NodeChange,
     }
 }
 

@@ -501,9 +501,14 @@ pub fn put_receipt(out: &mut Vec<u8>, receipt: &[u8]) {
     put_head(out, Tag::Receipt, CATALOG_DB, receipt);
 }
 
-/// The receipt with which the effects of a batch begin, if they do.
-pub fn read_receipt(effects: &[u8]) -> Option<&[u8]> {
-    Reader::new(effects.strip_prefix(&[Tag::Receipt as u8, CATALOG_DB])?).bytes().ok()
+/// The receipts with which the effects of a batch begin.
+pub fn read_receipts(mut effects: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        let mut reader = Reader::new(effects.strip_prefix(&[Tag::Receipt as u8, CATALOG_DB])?);
+        let receipt = reader.bytes().ok()?;
+        effects = reader.rest();
+        Some(receipt)
+    })
 }
 
 /// Writes a `FlushDb`.

@@ -14,7 +14,7 @@
 //! reported nothing in its earlier attempt.
 
 use crate::effect;
-use base::DbId;
+use base::{DbId, PartitionId, Version};
 use journal::Position;
 
 /// A class of events, as `notify-keyspace-events` names it.
@@ -162,6 +162,8 @@ pub struct Message {
     pub channel: Box<[u8]>,
     /// The message.
     pub message: Box<[u8]>,
+    /// Not zero if the client's node may repeat the command. It grows with each message of the client.
+    pub number: u64,
 }
 
 /// Something that happened to a key.
@@ -190,9 +192,20 @@ pub struct CommitReport<'t> {
     pub flushes: bool,
     /// The connection that changed the keys; 0 is the node itself.
     pub origin: u64,
+    /// Its record, if that has the notices. See [`Listener::note`].
+    pub record: Option<RecordId>,
     /// The report must not reach clients before the journal is as durable up to this position as the sync mode
     /// promises.
     pub revealed: Position,
+}
+
+/// Identifies a record on all replicas of a shard, by one of its batches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RecordId {
+    /// The partition of the batch.
+    pub partition: PartitionId,
+    /// Its version.
+    pub version: Version,
 }
 
 /// What a transaction changed.
@@ -220,6 +233,17 @@ impl<'t> CommitReport<'t> {
 pub trait Listener: Send + Sync {
     /// A transaction was committed. Called while its partitions are locked: must not block, and must not read keys.
     fn on_commit(&self, report: &CommitReport<'_>);
+
+    /// Whether the notices of a transaction that writes reach their subscribers even if this node fails.
+    fn journals_notices(&self) -> bool {
+        false
+    }
+
+    /// What the record of a transaction must contain for that, if anything. It is stored as a receipt. Called before the record
+    /// is appended, under the same conditions as [`Listener::on_commit`].
+    fn note(&self, _record: RecordId, _interests: Interests, _notices: &[Notice]) -> Option<Vec<u8>> {
+        None
+    }
 }
 
 #[cfg(test)]

@@ -9,18 +9,23 @@
 //!
 //! Invariant: a connection never repeats a request. If it breaks, the outcome of its open requests is unknown.
 
+mod frames;
+
+use self::frames::{FrameReader, Outgoing};
 use crate::stream::Stream;
+use foldhash::fast::FixedState;
 use parking_lot::Mutex;
 use placement::NodeId;
 use std::collections::{BTreeMap, HashMap};
+use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
-use tokio::sync::{mpsc, oneshot};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
-/// Bytes of one read, and of one write of several frames.
-const BUFFER_BYTES: usize = 64 << 10;
+/// A request is slow after it has been open at two ticks. One timer for the connection is cheaper than one for each request.
+const TICK: Duration = Duration::from_millis(250);
+const SLOW_TICKS: u8 = 2;
 
 crate::tags! {
     /// The kind of a frame. The numbers are sent between nodes: never reuse one.
@@ -61,6 +66,16 @@ crate::tags! {
         Health = 40,
         /// Ends the wait of a client of that node (`unblock`).
         Unblock = 41,
+        /// Lists a client on the leader until it is canceled (`guests`). It is answered if the client must be closed.
+        Guest = 42,
+        /// Asks for the next part of a large reply to such a client.
+        NextPart = 43,
+        /// Messages for subscribers, with the feature `failover` (`messages`).
+        Messages = 51,
+        /// As `Subscriptions`, from a node on which clients track keys.
+        TrackingSubscriptions = 52,
+        /// Invalidations that another client has redirected to a client of that node.
+        Invalidations = 53,
     }
 }
 
@@ -71,22 +86,42 @@ impl Kind {
     }
 }
 
-struct Frame {
-    id: u64,
-    kind: u8,
-    body: Vec<u8>,
+/// A request that awaits its answer.
+#[derive(Default)]
+struct Open {
+    answer: Option<Vec<u8>>,
+    waker: Option<Waker>,
+    age_ticks: u8,
+}
+
+impl Open {
+    fn wake(&mut self) {
+        if let Some(waker) = self.waker.take() {
+            waker.wake();
+        }
+    }
+}
+
+#[derive(Default)]
+struct Requests {
+    open: HashMap<u64, Open, FixedState>,
+    last_id: u64,
+    is_broken: bool,
 }
 
 /// The sending side of a connection. Its queue has at most one round of commands for each client.
-struct Connection {
-    frames: mpsc::UnboundedSender<Frame>,
-    /// The requests that await their answer. `None` once the connection is broken.
-    open: Mutex<Option<HashMap<u64, oneshot::Sender<Vec<u8>>>>>,
-    last_id: AtomicU64,
+#[derive(Default)]
+pub struct Connection {
+    frames: Outgoing,
+    requests: Mutex<Requests>,
 }
 
-/// A connection, or the place where it is being connected.
-type Slot = Arc<tokio::sync::Mutex<Option<Arc<Connection>>>>;
+#[derive(Default)]
+struct Slot {
+    connection: Option<Arc<Connection>>,
+    /// Held while it is being connected.
+    dialing: Arc<tokio::sync::Mutex<()>>,
+}
 
 /// The connections that this node has opened.
 #[derive(Default)]
@@ -98,102 +133,114 @@ pub struct Connections {
 pub struct Request {
     connection: Arc<Connection>,
     id: u64,
-    answer: oneshot::Receiver<Vec<u8>>,
+    is_answered: bool,
 }
 
 impl Request {
     /// Waits for the answer. It can be called again after it was interrupted, but not after it has returned.
     pub async fn answer(&mut self) -> io::Result<Vec<u8>> {
-        (&mut self.answer)
-            .await
-            .map_err(|_| io::Error::new(io::ErrorKind::ConnectionReset, "the connection to the node broke"))
+        poll_fn(|ctx| self.poll_answer(ctx, u8::MAX)).await.expect("no request gets that old")
+    }
+
+    /// As [`Request::answer`], but returns `None` after 250 to 500 milliseconds. It needs no timer of its own.
+    pub async fn prompt_answer(&mut self) -> Option<io::Result<Vec<u8>>> {
+        poll_fn(|ctx| self.poll_answer(ctx, SLOW_TICKS)).await
+    }
+
+    fn poll_answer(&mut self, ctx: &Context<'_>, age_ticks_max: u8) -> Poll<Option<io::Result<Vec<u8>>>> {
+        let requests = &mut *self.connection.requests.lock();
+        let open = requests.open.get_mut(&self.id).expect("a request is answered once");
+        if let Some(answer) = open.answer.take() {
+            requests.open.remove(&self.id);
+            self.is_answered = true;
+            Poll::Ready(Some(Ok(answer)))
+        } else if requests.is_broken {
+            Poll::Ready(Some(Err(io::Error::new(io::ErrorKind::ConnectionReset, "the connection to the node broke"))))
+        } else if age_ticks_max <= open.age_ticks {
+            Poll::Ready(None)
+        } else {
+            open.waker = Some(ctx.waker().clone());
+            Poll::Pending
+        }
     }
 
     /// Asks the other node to stop waiting.
     pub fn cancel(&self) {
-        self.connection.send(self.id, Kind::Cancel, Vec::new());
+        self.connection.frames.add(self.id, Kind::Cancel, 0, |_| {});
     }
 }
 
 impl Drop for Request {
     fn drop(&mut self) {
-        if self.connection.open.lock().as_mut().is_some_and(|open| open.remove(&self.id).is_some()) {
+        if !self.is_answered {
+            self.connection.requests.lock().open.remove(&self.id);
             self.cancel();
         }
     }
 }
 
 impl Connection {
-    fn send(&self, id: u64, kind: Kind, body: Vec<u8>) {
-        drop(self.frames.send(Frame { id, kind: kind as u8, body })); // The reader notices a broken connection.
+    /// Sends a request whose body of about `bytes` is appended by `put`.
+    ///
+    /// # Errors
+    /// It was not sent.
+    pub fn send(self: Arc<Self>, kind: Kind, bytes: usize, put: impl FnOnce(&mut Vec<u8>)) -> io::Result<Request> {
+        self.open().inspect(|request| request.connection.frames.add(request.id, kind, bytes, put))
     }
 
-    fn start(stream: Stream) -> Arc<Connection> {
-        let (frames, queued) = mpsc::unbounded_channel();
-        let connection =
-            Arc::new(Connection { frames, open: Mutex::new(Some(HashMap::new())), last_id: AtomicU64::new(0) });
-        let own = Arc::clone(&connection);
-        tokio::spawn(async move {
-            let (reader, writer) = tokio::io::split(stream);
-            let mut reader = BufReader::with_capacity(BUFFER_BYTES, reader);
-            let receive = async {
-                while let Ok(Frame { id, body, .. }) = read_frame(&mut reader).await {
-                    if let Some(waiter) = own.open.lock().as_mut().and_then(|open| open.remove(&id)) {
-                        drop(waiter.send(body));
-                    }
-                }
-            };
-            tokio::select! {
-                () = receive => {}
-                _ = write_frames(writer, queued) => {}
-            }
-            own.open.lock().take();
-        });
-        connection
-    }
-}
-
-async fn read_frame(reader: &mut (impl AsyncRead + Unpin)) -> io::Result<Frame> {
-    let (bytes, id, kind) = (reader.read_u64_le().await?, reader.read_u64_le().await?, reader.read_u8().await?);
-    let mut body = vec![0; bytes.min(BUFFER_BYTES as u64) as usize];
-    reader.read_exact(&mut body).await?;
-    let rest = bytes - body.len() as u64;
-    if 0 < rest && (reader.take(rest).read_to_end(&mut body).await? as u64) < rest {
-        return Err(io::ErrorKind::UnexpectedEof.into());
-    }
-    Ok(Frame { id, kind, body })
-}
-
-async fn write_frames(
-    mut writer: impl AsyncWrite + Unpin,
-    mut frames: mpsc::UnboundedReceiver<Frame>,
-) -> io::Result<()> {
-    let mut out = Vec::new();
-    while let Some(first) = frames.recv().await {
-        // Other tasks that are ready may have frames, too.
-        tokio::task::yield_now().await;
-        let mut next = Some(first);
-        while let Some(Frame { id, kind, body }) = next {
-            out.extend((body.len() as u64).to_le_bytes());
-            out.extend(id.to_le_bytes());
-            out.push(kind);
-            if BUFFER_BYTES < out.len() + body.len() {
-                writer.write_all(&out).await?;
-                writer.write_all(&body).await?;
-                out.clear();
-            } else {
-                out.extend_from_slice(&body);
-            }
-            next = frames.try_recv().ok();
+    fn open(self: Arc<Self>) -> io::Result<Request> {
+        let mut requests = self.requests.lock();
+        if requests.is_broken {
+            return Err(io::ErrorKind::NotConnected.into());
         }
-        writer.write_all(&out).await?;
-        writer.flush().await?;
-        out.clear();
+        requests.last_id += 1;
+        let id = requests.last_id;
+        requests.open.insert(id, Open::default());
+        drop(requests);
+        Ok(Request { connection: self, id, is_answered: false })
     }
-    Ok(())
+
+    async fn run(self: Arc<Self>, stream: Stream) {
+        let (reader, writer) = tokio::io::split(stream);
+        let mut reader = FrameReader::new(reader);
+        let mut deliver = |id, _, body| {
+            if let Some(open) = self.requests.lock().open.get_mut(&id) {
+                open.answer = Some(body);
+                open.wake();
+            }
+        };
+        tokio::select! {
+            () = async { while reader.read(&mut deliver).await.is_ok() {} } => {}
+            _ = self.frames.write_to(writer) => {}
+            () = self.age_requests() => {}
+        }
+        self.frames.close();
+        let mut requests = self.requests.lock();
+        requests.is_broken = true;
+        requests.open.values_mut().for_each(Open::wake);
+    }
+
+    /// Never returns.
+    async fn age_requests(&self) {
+        loop {
+            tokio::time::sleep(TICK).await;
+            for open in self.requests.lock().open.values_mut().filter(|open| open.age_ticks < SLOW_TICKS) {
+                open.age_ticks += 1;
+                if open.age_ticks == SLOW_TICKS {
+                    open.wake();
+                }
+            }
+        }
+    }
 }
 
 impl Connections {
+    /// The usable connection for requests of this kind to a node, if there is one.
+    pub fn find(&self, node: NodeId, kind: Kind) -> Option<Arc<Connection>> {
+        let connection = self.slots.lock().get(&(node, kind.is_bulk()))?.connection.clone();
+        connection.filter(|connection| !connection.frames.is_closed())
+    }
+
     /// Sends a request to another node. `dial` is awaited only if there is no usable connection.
     ///
     /// # Errors
@@ -205,27 +252,34 @@ impl Connections {
         body: Vec<u8>,
         dial: impl FnOnce() -> F,
     ) -> io::Result<Request> {
-        let slot = Arc::clone(self.slots.lock().entry((node, kind.is_bulk())).or_default());
-        let connection = {
-            let mut slot = slot.lock().await;
-            match slot.as_ref().filter(|connection| connection.open.lock().is_some()) {
-                Some(connection) => Arc::clone(connection),
-                None => Arc::clone(slot.insert(Connection::start(Box::pin(dial()).await?))),
-            }
+        let connection = match self.find(node, kind) {
+            Some(connection) => connection,
+            None => Box::pin(self.connect(node, kind, dial())).await?,
         };
-        let (id, (sender, answer)) = (connection.last_id.fetch_add(1, Ordering::Relaxed), oneshot::channel());
-        connection.open.lock().as_mut().ok_or(io::ErrorKind::NotConnected)?.insert(id, sender);
-        connection.send(id, kind, body);
-        Ok(Request { connection, id, answer })
+        connection.open().inspect(|request| request.connection.frames.add_owned(request.id, kind, body))
+    }
+
+    async fn connect(
+        &self,
+        node: NodeId,
+        kind: Kind,
+        dial: impl Future<Output = io::Result<Stream>>,
+    ) -> io::Result<Arc<Connection>> {
+        let dialing = Arc::clone(&self.slots.lock().entry((node, kind.is_bulk())).or_default().dialing);
+        let _dialing = dialing.lock().await;
+        if let Some(connection) = self.find(node, kind) {
+            return Ok(connection);
+        }
+        let connection = Arc::<Connection>::default();
+        tokio::spawn(Arc::clone(&connection).run(dial.await?));
+        self.slots.lock().entry((node, kind.is_bulk())).or_default().connection = Some(Arc::clone(&connection));
+        Ok(connection)
     }
 
     /// Sends a frame that has no body and no answer, if there is a connection.
     pub fn notify(&self, node: NodeId, kind: Kind, id: u64) {
-        let Some(slot) = self.slots.lock().get(&(node, kind.is_bulk())).cloned() else { return };
-        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn(async move {
-                slot.lock().await.iter().for_each(|connection| connection.send(id, kind, Vec::new()));
-            });
+        if let Some(connection) = self.find(node, kind) {
+            connection.frames.add(id, kind, 0, |_| {});
         }
     }
 }
@@ -234,33 +288,52 @@ impl Connections {
 pub struct Responder {
     /// The ID of the request.
     pub id: u64,
-    answers: mpsc::UnboundedSender<Frame>,
+    answers: Arc<Outgoing>,
 }
 
 impl Responder {
     /// Sends the answer, unless the connection is broken.
     pub fn send(self, body: Vec<u8>) {
-        drop(self.answers.send(Frame { id: self.id, kind: Kind::Answer as u8, body }));
+        self.answers.add_owned(self.id, Kind::Answer, body);
+    }
+
+    /// As [`Responder::send`], for a body of about `bytes` that `put` appends.
+    pub fn send_with(self, bytes: usize, put: impl FnOnce(&mut Vec<u8>)) {
+        self.answers.add(self.id, Kind::Answer, bytes, put);
     }
 }
 
-/// Passes the requests on a connection that another node has opened to `handle`, which must not wait. A request of an unknown
-/// kind gets an empty answer.
-pub async fn serve(stream: Stream, mut handle: impl FnMut(Kind, Vec<u8>, Responder)) -> io::Result<()> {
-    let ((reader, writer), (answers, queued)) = (tokio::io::split(stream), mpsc::unbounded_channel());
-    let mut reader = BufReader::with_capacity(BUFFER_BYTES, reader);
+/// Takes the requests on a connection that another node has opened. Its methods must not wait.
+pub trait Handler: Send {
+    /// Takes a request.
+    fn handle(&mut self, kind: Kind, body: Vec<u8>, responder: Responder);
+
+    /// No further request has arrived together with the last ones.
+    fn end_batch(&mut self);
+}
+
+/// Serves a connection that another node has opened. A request of an unknown kind gets an empty answer.
+pub async fn serve(stream: Stream, handler: &mut dyn Handler) -> io::Result<()> {
+    let (reader, writer) = tokio::io::split(stream);
+    let mut reader = FrameReader::new(reader);
+    let answers = Arc::<Outgoing>::default();
     let receive = async {
         loop {
-            let Frame { id, kind, body } = read_frame(&mut reader).await?;
-            let responder = Responder { id, answers: answers.clone() };
-            match Kind::decode(kind) {
-                Some(kind) => handle(kind, body, responder),
-                None => responder.send(Vec::new()),
-            }
+            let handle = |id, kind, body| {
+                let responder = Responder { id, answers: Arc::clone(&answers) };
+                match Kind::decode(kind) {
+                    Some(kind) => handler.handle(kind, body, responder),
+                    None => responder.send(Vec::new()),
+                }
+            };
+            reader.read(handle).await?;
+            handler.end_batch();
         }
     };
-    tokio::select! {
+    let ended = tokio::select! {
         ended = receive => ended,
-        ended = write_frames(writer, queued) => ended,
-    }
+        ended = answers.write_to(writer) => ended,
+    };
+    answers.close();
+    ended
 }

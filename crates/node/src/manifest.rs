@@ -83,6 +83,8 @@ negotiated_features! {
     KEY_FILES = 23, "key-files";
     /// The journal may contain the receipts of calls, and nodes ask each other for them.
     RECEIPTS = 24, "receipts";
+    /// Sessions stay on the node of their client, and outlive a change of leader.
+    FAILOVER = 25, "failover";
 }
 
 const _: () = assert!(

@@ -1,7 +1,7 @@
 //! Calls: commands that a client's node has the leader of a shard run.
 //!
 //! ```text
-//! call     shard client address user db level flags share watch token [s3] [step] [waited] commands
+//! call     shard client address user db level flags share watch token [s3] [step] [waited] [first_message] commands
 //! s3       operation id has_user user
 //! command  count (argument)*
 //! answer   outcome db version count (end)* replies [term:u64]
@@ -30,6 +30,15 @@ const PROBES: u64 = 1 << 20;
 
 /// The flag of [`Call::waited_ms`].
 const HAS_WAITED: u64 = 1 << 21;
+
+/// The flag of [`Call::first_message`].
+const HAS_MESSAGES: u64 = 1 << 22;
+
+/// The flags of the fields with these names. Only nodes with the feature `failover` set them.
+const IS_QUICK: u64 = 1 << 9;
+const IS_OF_GUEST: u64 = 1 << 10;
+const TAKES_PARTS: u64 = 1 << 11;
+const JOINS_TRANSACTIONS: u64 = 1 << 12;
 
 /// The flag of [`Call::ignores_quota`].
 const IGNORES_QUOTA: u64 = 1 << 8;
@@ -121,6 +130,18 @@ pub struct Call {
     pub probes: bool,
     /// How long its blocking command has waited in earlier calls. Not zero only with the feature `receipts`.
     pub waited_ms: u64,
+    /// If not zero, PUBLISH gives its message this [number](keyspace::events::Message::number), plus the index of its reply.
+    pub first_message: u64,
+    /// It neither blocks nor has a script, so it may run in a batch with other calls.
+    pub is_quick: bool,
+    /// The leader has been asked to list its client.
+    pub is_of_guest: bool,
+    /// The caller understands [`Outcome::Continues`].
+    pub takes_parts: bool,
+    /// The replies from each MULTI to its EXEC count as one.
+    pub joins_transactions: bool,
+    /// It may wait for a key. This is not sent.
+    pub may_block: bool,
     /// It may write, and its receipts would show whether it has. This is not sent: the caller adds a [ticket](crate::ticket).
     pub leaves_receipts: bool,
     /// Its caller can try again without knowing whether it has run. This is not sent either.
@@ -146,6 +167,10 @@ pub enum Outcome {
     Unknown = 5,
     /// Nothing ran, because scripts are missing. `replies` has their names.
     NoScript = 6,
+    /// The last reply is incomplete, and no command has run after it. The caller must ask the same node for the next part.
+    Continues = 7,
+    /// The client's connection must end after these replies.
+    Closes = 8,
 }
 
 /// The replies to a call.
@@ -172,6 +197,8 @@ pub enum Failure {
     NotSent,
     /// The commands may have run.
     Unknown,
+    /// The same, and no leader has been heard from for long.
+    Silent,
 }
 
 pub(crate) fn read_db(reader: &mut Reader<'_>) -> Result<DbId, Truncated> {
@@ -206,37 +233,59 @@ impl Call {
     /// The body of its request.
     pub fn encode(&self, ticket: Option<Ticket>) -> Vec<u8> {
         let mut out = Vec::with_capacity(self.commands.len() + 128);
-        ticket.inspect(|ticket| ticket.put(&mut out));
-        put_varint(&mut out, self.shard.into());
-        put_varint(&mut out, self.client);
-        put_bytes(&mut out, self.address.as_bytes());
-        put_bytes(&mut out, &self.user);
-        let Call {
-            is_resp3, no_touch, imports, ignores_memory_limit, reads_anywhere, is_tracked, is_transaction, ..
-        } = *self;
-        let flags = [is_resp3, no_touch, imports, ignores_memory_limit, reads_anywhere, is_tracked, is_transaction];
-        out.extend([self.db.0, self.level as u8]);
-        let flags = flags.into_iter().rev().fold(0, |bits, flag| bits << 1 | u64::from(flag));
-        let flags =
-            flags | if self.wants_term { WANTS_TERM } else { 0 } | if self.ignores_quota { IGNORES_QUOTA } else { 0 };
-        let flags = flags | if self.step.is_some() { HAS_STEP } else { 0 } | if self.probes { PROBES } else { 0 };
-        let flags = flags | if self.waited_ms == 0 { 0 } else { HAS_WAITED };
-        put_varint(&mut out, flags | if self.s3_request.is_some() { HAS_S3_REQUEST } else { 0 });
+        self.put(ticket, &mut out);
+        out
+    }
+
+    fn flags(&self) -> u64 {
+        let flags = [
+            (1, self.is_resp3),
+            (1 << 1, self.no_touch),
+            (1 << 2, self.imports),
+            (1 << 3, self.ignores_memory_limit),
+            (1 << 4, self.reads_anywhere),
+            (1 << 5, self.is_tracked),
+            (1 << 6, self.is_transaction),
+            (WANTS_TERM, self.wants_term),
+            (IGNORES_QUOTA, self.ignores_quota),
+            (IS_QUICK, self.is_quick),
+            (IS_OF_GUEST, self.is_of_guest),
+            (TAKES_PARTS, self.takes_parts),
+            (JOINS_TRANSACTIONS, self.joins_transactions),
+            (HAS_S3_REQUEST, self.s3_request.is_some()),
+            (HAS_STEP, self.step.is_some()),
+            (PROBES, self.probes),
+            (HAS_WAITED, self.waited_ms != 0),
+            (HAS_MESSAGES, self.first_message != 0),
+        ];
+        flags.iter().fold(0, |bits, (flag, is_set)| bits | if *is_set { *flag } else { 0 })
+    }
+
+    /// Appends the body of its request.
+    pub fn put(&self, ticket: Option<Ticket>, out: &mut Vec<u8>) {
+        ticket.inspect(|ticket| ticket.put(out));
+        put_varint(out, self.shard.into());
+        put_varint(out, self.client);
+        put_bytes(out, self.address.as_bytes());
+        put_bytes(out, &self.user);
+        out.extend_from_slice(&[self.db.0, self.level as u8]);
+        put_varint(out, self.flags());
         let (watch, token) = match self.watch {
             Watch::None => (0, 0),
             Watch::Begin(token) => (1, token),
             Watch::Continue(token) => (2, token),
         };
         for number in [self.expected_share.map_or(0, Share::bits), watch, token] {
-            put_varint(&mut out, number);
+            put_varint(out, number);
         }
-        self.s3_request.iter().for_each(|request| request.put(&mut out));
-        self.step.iter().for_each(|step| step.put(&mut out));
-        if self.waited_ms != 0 {
-            put_varint(&mut out, self.waited_ms);
+        self.s3_request.iter().for_each(|request| request.put(out));
+        self.step.iter().for_each(|step| step.put(out));
+        for number in [self.waited_ms, self.first_message] {
+            if number != 0 {
+                put_varint(out, number);
+            }
         }
         out.extend_from_slice(&self.commands);
-        out
     }
 
     /// Reads the body of a request.
@@ -244,7 +293,8 @@ impl Call {
         let mut reader = Reader::new(&bytes);
         let ticket = has_ticket.then(|| Ticket::read(&mut reader)).transpose()?;
         let (shard, client) = (u32::try_from(reader.varint()?).map_err(|_| Truncated)?, reader.varint()?);
-        let (address, user) = (String::from_utf8_lossy(reader.bytes()?).into_owned(), reader.bytes()?.to_vec());
+        let (address, user) =
+            (str::from_utf8(reader.bytes()?).map_err(|_| Truncated)?.to_owned(), reader.bytes()?.to_vec());
         let (db, level) = (read_db(&mut reader)?, *Level::EVERY.get(usize::from(reader.u8()?)).ok_or(Truncated)?);
         let flags = reader.varint()?;
         let [is_resp3, no_touch, imports, ignores_memory_limit, reads_anywhere, is_tracked, is_transaction] =
@@ -259,6 +309,7 @@ impl Call {
         let s3_request = (flags & HAS_S3_REQUEST != 0).then(|| S3Context::read(&mut reader)).transpose()?;
         let step = (flags & HAS_STEP != 0).then(|| Step::read(&mut reader).map(Box::new)).transpose()?;
         let waited_ms = if flags & HAS_WAITED == 0 { 0 } else { reader.varint()? };
+        let first_message = if flags & HAS_MESSAGES == 0 { 0 } else { reader.varint()? };
         let head_bytes = bytes.len() - reader.rest().len();
         bytes.drain(..head_bytes);
         let call = Call {
@@ -283,6 +334,12 @@ impl Call {
             ignores_quota: flags & IGNORES_QUOTA != 0,
             probes: flags & PROBES != 0,
             waited_ms,
+            first_message,
+            is_quick: flags & IS_QUICK != 0,
+            is_of_guest: flags & IS_OF_GUEST != 0,
+            takes_parts: flags & TAKES_PARTS != 0,
+            joins_transactions: flags & JOINS_TRANSACTIONS != 0,
+            may_block: false,
             leaves_receipts: false,
             is_repeatable: false,
             commands: bytes,
@@ -301,23 +358,31 @@ impl Answer {
     /// The body of its answer. That to a call with a ticket has the leader's horizon.
     pub fn encode(&self, horizon: Option<Horizon>) -> Vec<u8> {
         let mut out = Vec::with_capacity(self.replies.len() + 2 * self.ends.len() + 32);
-        horizon.inspect(|horizon| horizon.put(&mut out));
-        out.extend([self.outcome as u8, self.db.0]);
-        put_varint(&mut out, self.version.map_or(0, |version| version.0 + 1));
-        put_varint(&mut out, self.ends.len() as u64);
-        self.ends.iter().for_each(|end| put_varint(&mut out, *end as u64));
-        out.extend_from_slice(&self.replies);
-        out.extend(self.term.filter(|_| !self.ends.is_empty()).iter().flat_map(|term| term.to_le_bytes()));
+        self.put(horizon, &mut out);
         out
+    }
+
+    /// Appends what [`Answer::encode`] returns.
+    pub fn put(&self, horizon: Option<Horizon>, out: &mut Vec<u8>) {
+        horizon.inspect(|horizon| horizon.put(out));
+        out.extend_from_slice(&[self.outcome as u8, self.db.0]);
+        put_varint(out, self.version.map_or(0, |version| version.0 + 1));
+        put_varint(out, self.ends.len() as u64);
+        self.ends.iter().for_each(|end| put_varint(out, *end as u64));
+        out.extend_from_slice(&self.replies);
+        if let Some(term) = self.term.filter(|_| !self.ends.is_empty()) {
+            out.extend_from_slice(&term.to_le_bytes());
+        }
     }
 
     /// Reads the body of an answer, from `start` on.
     pub fn decode(mut bytes: Vec<u8>, start: usize) -> Result<Answer, Truncated> {
-        use Outcome::{Canceled, NoScript, Ran, Refused, Unknown, WatchLost};
+        use Outcome::{Canceled, Closes, Continues, NoScript, Ran, Refused, Unknown, WatchLost};
         let mut reader = Reader::new(&bytes[start..]);
         let number = reader.u8()?;
-        let outcome =
-            [Ran, Refused, Canceled, WatchLost, Unknown, NoScript].into_iter().find(|outcome| *outcome as u8 == number);
+        let outcome = [Ran, Refused, Canceled, WatchLost, Unknown, NoScript, Continues, Closes]
+            .into_iter()
+            .find(|outcome| *outcome as u8 == number);
         let (db, version) = (read_db(&mut reader)?, reader.varint()?.checked_sub(1).map(Version));
         let ends: Vec<usize> =
             (0..reader.varint()?).map(|_| Ok(reader.varint()? as usize)).collect::<Result<_, Truncated>>()?;
@@ -340,6 +405,7 @@ mod tests {
         let mut call = Call { shard: 7, user: b"ann".to_vec(), db: DbId(3), is_tracked: true, ..Call::default() };
         (call.expected_share, call.watch) = (Some(Share::WHOLE), Watch::Continue(u64::MAX));
         (call.wants_term, call.ignores_quota, call.waited_ms) = (true, true, 300);
+        call = Call { first_message: 9, is_quick: true, takes_parts: true, ..call };
         call.s3_request = Some(S3Context { operation: "PutObject".into(), id: "7".into(), user: Some(Vec::new()) });
         Call::put_command(&mut call.commands, "set", [&b"key"[..], b""].into_iter());
         let (_, read) = Call::decode(call.encode(None), false).unwrap();

@@ -2,6 +2,7 @@
 //!
 //! | file | contents |
 //! |---|---|
+//! | `site.rs` | whether the client's node or a leader runs a command |
 //! | `plan.rs` | which shards run a command |
 //! | `division.rs` | divides the keys of a command among shards |
 //! | `cursor.rs` | follows a cursor through the shards |
@@ -9,6 +10,7 @@
 //! | `probes.rs` | rewrites pops, moves and reads of streams as commands with one key |
 //! | `written.rs` | the shards that WAIT covers |
 //! | `call.rs` | the commands that one node has another run, and their answer |
+//! | `guest.rs` | what the leader lists about a client of another node |
 //! | `step.rs` | what a call carries for a transaction over several shards |
 //! | `ticket.rs` | what a call carries so that a lost answer can be recovered |
 //! | `fixtures.rs` | a map and commands for tests |
@@ -20,9 +22,11 @@ pub mod cursor;
 pub mod division;
 #[doc(hidden)]
 pub mod fixtures;
+pub mod guest;
 pub mod merge;
 pub mod plan;
 pub mod probes;
+pub mod site;
 pub mod step;
 pub mod ticket;
 pub mod written;

@@ -248,7 +248,7 @@ impl<'c> Changes<'c> {
             changes.notices.push(match event_of(class) {
                 Some(event) => Notice::Event(KeyEvent { event, name: intern(name)?, db, key: subject }),
                 None if class <= 1 => {
-                    Notice::Message(Message { is_shard: class == 1, channel: name.into(), message: subject })
+                    Notice::Message(Message { is_shard: class == 1, channel: name.into(), message: subject, number: 0 })
                 }
                 None => return Err(Truncated),
             });

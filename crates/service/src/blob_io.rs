@@ -40,6 +40,8 @@ use std::time::Duration;
 /// Most bytes of an upload that a protocol reads at a time.
 pub const PART_BYTES_MAX: usize = 128 << 10;
 
+/// Why a command may have failed if the leader has changed since [`BlobIo::offer`].
+pub const OFFER_LOST: &str = "the leader changed during the upload; send it again";
 /// A member that does not lead receives uploads only while it has room for the largest file.
 const ROOM_BYTES_MIN: u64 = 5 << 30;
 

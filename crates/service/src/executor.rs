@@ -17,7 +17,9 @@
 //! | `executor/error.rs` | typed errors |
 //! | `executor/permissions.rs` | permission checks without running a command |
 //! | `executor/quotas.rs` | the quotas of users |
+//! | `executor/root.rs` | the server's own user |
 //! | `executor/commit.rs` | commit tokens, and the wait before replies are sent |
+//! | `executor/redo.rs`, `recovery.rs` | remembers the commands that wait for the gate, and repeats those that a failover has undone |
 //! | `executor/resolve.rs` | looks commands up for other protocols than RESP |
 //! | `executor/run.rs` | runs one command to completion |
 //! | `executor/waits.rs` | waits for keys, a pause, memory and the leader |
@@ -50,8 +52,11 @@ mod participant;
 mod permissions;
 mod pushes;
 mod quotas;
+mod recovery;
 mod redirect;
+mod redo;
 mod resolve;
+mod root;
 mod route;
 mod run;
 mod scratch;
@@ -60,29 +65,29 @@ mod transfer;
 mod waits;
 
 pub use self::blocking::{Completed, Pending, Started};
-pub use self::callee::{Link, run_call};
+pub use self::callee::{Arrived, Link, run_batch, run_call};
 pub use self::commit::{CommitError, CommitToken};
 pub use self::error::{CallError, ErrorCode, ErrorReply, OrEnded};
 pub(crate) use self::observe::NestedObserver;
 pub use self::permissions::{may, may_with_other_keys, readable_keys};
 pub use self::resolve::renamed_refusal;
+pub use self::root::root;
 pub(crate) use self::run::Progress;
 pub use self::waits::{NO_LEADER, Transport};
 
 use crate::Server;
+use crate::shards::guests::Guest;
 use base::DbId;
 use clients::Client;
 use clients::statistics::Timer;
 use engine::Session;
-use engine::acl::Account;
 use engine::host::Clients;
 use engine::level::Level;
 use engine::run::{Moment, Scratch};
-use engine::table;
 use journal::Position;
 pub use net::future::BoxFuture;
 use node::cluster::LeaderEpoch;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use wire::reply::Protocol;
 use wire::reply_memory::ReplyMemory;
 
@@ -120,7 +125,7 @@ pub struct Executor {
     pub(crate) has_pushes: bool,
     /// How long the last blocking command ran before it began to wait, in nanoseconds.
     ran_ns: u64,
-    /// How long the blocking command of a call has waited in earlier calls.
+    /// How long the blocking command has waited before, in earlier calls or on this node. At least 1 if it has.
     waited_ms: u64,
     /// The epoch in which the commands began whose replies are not sent yet.
     epoch: LeaderEpoch,
@@ -147,18 +152,25 @@ pub struct Executor {
     is_pinned: bool,
     /// See [`Executor::set_calls_leader`].
     calls_leader: bool,
+    /// Whether the current command is sent as a call if it is for shard 0. It does not change while a command is routed.
+    calls_main: bool,
+    /// See [`Executor::set_stays`].
+    stays: bool,
+    /// The leader of shard 0 lists this client while it calls there.
+    is_listed: bool,
+    /// The caller runs [`Executor::run_pipelined`] before it uses the replies.
+    collects: bool,
+    /// See [`Executor::set_defers_gate`].
+    defers_gate: bool,
+    redo: redo::RedoList,
+    /// The client of a call, if this node lists it.
+    guest: Option<Arc<Guest>>,
     /// All replies in `out` have passed a gate already.
     is_settled: bool,
     /// Another shard has kept the promise of the level for the current command.
     has_reached_level: bool,
     /// Set if a quota of the user refuses the current command.
     throttled: Option<Box<quotas::Throttled>>,
-}
-
-/// A user with all permissions, for commands that the server runs on its own authority.
-pub fn root() -> &'static Arc<Account> {
-    static ROOT: OnceLock<Arc<Account>> = OnceLock::new();
-    ROOT.get_or_init(|| Account::of_server(table()))
 }
 
 impl Executor {
@@ -204,6 +216,13 @@ impl Executor {
             routing: None,
             is_pinned: false,
             calls_leader: false,
+            calls_main: false,
+            stays: false,
+            is_listed: origin == Origin::Resp,
+            collects: origin == Origin::Resp,
+            defers_gate: false,
+            redo: redo::RedoList::default(),
+            guest: None,
             is_settled: false,
             has_reached_level: false,
             throttled: None,
@@ -241,6 +260,14 @@ impl Executor {
         Executor { is_pinned: self.is_pinned, ..Executor::for_session(&self.server, &self.session) }
     }
 
+    /// As [`Executor::detached`], but it follows the leader if this one does.
+    #[must_use]
+    pub fn detached_with_leader(&self) -> Executor {
+        let mut executor = self.detached();
+        executor.set_stays(self.stays);
+        executor
+    }
+
     /// An executor with all permissions, for work that clients cause but need no permission for.
     pub fn privileged(server: &Arc<Server>, db: DbId) -> Executor {
         let mut session = Session::new(0, server.host().users());
@@ -273,6 +300,38 @@ impl Executor {
     #[must_use]
     pub fn pinned(self) -> Executor {
         Executor { is_pinned: true, ..self }
+    }
+
+    /// Sets whether the session stays on this node whichever node leads, if the cluster has the feature `failover` (ADR 0072).
+    /// Commands for shard 0 are then sent as calls, and a change of leader does not interrupt them.
+    #[inline]
+    pub fn set_stays(&mut self, stays: bool) {
+        let stays = stays && self.session.hops == 0 && self.server.has_failover();
+        if self.stays != stays {
+            self.stays = stays;
+            self.calls_main = false;
+            self.scratch.keeps_executed = stays;
+            self.client.set_outlives_leader(stays);
+        }
+    }
+
+    /// See [`Executor::set_stays`].
+    #[inline]
+    pub fn stays(&self) -> bool {
+        self.stays
+    }
+
+    /// Has the leader of shard 0 list this client while it calls there. Large replies then arrive in parts.
+    #[must_use]
+    pub fn listed_by_leader(self) -> Executor {
+        Executor { is_listed: true, ..self }
+    }
+
+    /// Sets whether [`Executor::execute`] leaves the gate to [`Executor::wait_committed`], so that several commands share a commit.
+    /// If this node is deposed meanwhile, their outcome is unknown.
+    #[inline]
+    pub fn set_defers_gate(&mut self, defers: bool) {
+        self.defers_gate = defers;
     }
 
     /// Sets whether a command that CLIENT PAUSE would delay fails with [`ErrorCode::TryAgain`] instead. A caller that must
@@ -331,9 +390,20 @@ impl Executor {
         }
     }
 
+    /// Whether commands are queued for EXEC.
+    #[inline]
+    fn is_in_transaction(&self) -> bool {
+        self.session.transaction.as_ref().is_some_and(|transaction| transaction.is_open())
+    }
+
     /// Whether no connection depends on this executor, so that nothing else notices a change of leader for it.
     fn is_detached(&self) -> bool {
         matches!(self.origin, Origin::Detached | Origin::Maintenance | Origin::Call)
+    }
+
+    /// Whether the executor itself ends a wait when this node stops leading. Otherwise its connection is closed then.
+    fn watches_epoch(&self) -> bool {
+        self.origin == Origin::Call || self.stays
     }
 
     /// The time and the limits for the next command.

@@ -10,6 +10,7 @@ use crate::catalog::Caller;
 use crate::executor::Executor;
 use crate::forwarding::ForwardResult;
 use crate::forwarding::client::ForwardedClient;
+use crate::protocol::Leader;
 use crate::shards::databases::Topic;
 use crate::socket::Socket;
 use crate::stats::job::RecoveryTimes;
@@ -19,6 +20,7 @@ use engine::acl::catalog::{Edit, Edited};
 use engine::cluster::{ClusterChange, ClusterView};
 use engine::health::{Finding, QueueFilter};
 use engine::host::Unblock;
+use engine::messages::channels::Receiver;
 use engine::role::{LinkView, RoleChange};
 use engine::shards::ShardsView;
 use keyspace::Tx;
@@ -30,6 +32,7 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use tokio::task::AbortHandle;
 use wire::reply::{Protocol, Reply};
 
 /// The implementations of the four traits.
@@ -61,7 +64,27 @@ pub trait Router: Send + Sync {
     fn unblock(&self, client: u64, how: Unblock) -> BoxFuture<'_, bool>;
 
     /// Waits until the responsive nodes have this node's subscriptions, and the messages that its replica of `shard` has published.
-    fn await_messages(&self, shard: u32) -> BoxFuture<'_, ()>;
+    /// Returns false if they may be lost, because this node is cut off.
+    fn await_messages(&self, shard: u32) -> BoxFuture<'_, bool>;
+
+    /// Has `node` list a client of this node, and closes the client if that node kills it. The returned task ends with the
+    /// listing, and aborting it ends the listing. A change of leader ends it, too, but not while `in_use` is locked.
+    fn list_guest(
+        &self,
+        node: NodeId,
+        client: u64,
+        profile: Vec<u8>,
+        in_use: Arc<tokio::sync::Mutex<()>>,
+    ) -> BoxFuture<'_, Option<AbortHandle>>;
+
+    /// Asks `node` for the next part of its reply to a client.
+    fn next_part(&self, node: NodeId, client: u64) -> BoxFuture<'_, Option<Answer>>;
+
+    /// A receiver that passes invalidations to a client of another node. `None` if there is no such client.
+    fn remote_receiver(&self, client: u64) -> BoxFuture<'_, Option<Arc<dyn Receiver>>>;
+
+    /// See [`engine::Host::share_script`].
+    fn share_script(&self, text: Option<&[u8]>);
 
     /// The node that leads a shard, as far as this one knows.
     fn leader_of(&self, shard: u32) -> Option<NodeId>;
@@ -89,6 +112,14 @@ pub trait Router: Send + Sync {
         target: (Port, DbId),
         input: Vec<u8>,
     ) -> BoxFuture<'f, Result<(), Box<(Socket, String)>>>;
+
+    /// Finds the leader of a database for the relay of an AMQP client. The error is a sentence for that client.
+    fn reach_leader<'f>(
+        &self,
+        main: &'f Arc<Server>,
+        db: DbId,
+        login: &'f ForwardedClient,
+    ) -> BoxFuture<'f, Result<Leader, String>>;
 
     /// Implements [`Server::ask_leader`].
     fn ask_leader<'f>(&'f self, db: DbId, topic: Topic, body: &'f [u8]) -> BoxFuture<'f, Result<Vec<u8>, String>>;

@@ -232,7 +232,15 @@ impl Host for Server {
     }
 
     fn receiver(&self, id: u64) -> Option<Arc<dyn Receiver>> {
-        self.clients.receiver(id)
+        self.clients.receiver(id).or_else(|| self.shards().redirect_targets.lock().get(&id)?.upgrade())
+    }
+
+    fn share_script(&self, text: Option<&[u8]>) -> bool {
+        let shares = self.shard() == 0 && self.has_failover();
+        if shares {
+            self.router().share_script(text);
+        }
+        shares
     }
 
     fn tracking(&self) -> &Tracking {

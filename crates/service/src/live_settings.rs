@@ -6,7 +6,7 @@ use clients::ClientRegistry;
 use clients::feed::Bounds;
 use config::{ClientClass, MaxmemoryPolicy, OutputLimit, Port, SettingId, Settings};
 use env::cgroup;
-use keyspace::events::{CommitReport, Interests, Listener};
+use keyspace::events::{CommitReport, Interests, Listener, Notice, RecordId};
 use keyspace::stream::BlockLimits;
 use net::tls;
 use node::{MemoryLimit, MemoryPolicy, Node};
@@ -173,8 +173,13 @@ fn follow_pushes(server: &Arc<Server>) {
         node.keyspace.set_interests(Interests::of_letters(&value.text));
         Ok(())
     });
-    let node = Arc::clone(&server.node);
-    server.clients.tracking().set_switch(move |reports| node.keyspace.report_changes(reports));
+    let weak = Arc::downgrade(server);
+    server.clients.tracking().set_switch(move |reports| match weak.upgrade() {
+        // Clients of other nodes may track keys, too. So `Server::follow_trackers` switches the reports off.
+        Some(server) if server.is_cluster_member() && reports => server.note_tracked(),
+        Some(server) if !server.is_cluster_member() => server.node.keyspace.report_changes(reports),
+        _ => {}
+    });
     let keys_max = SettingId::of("tracking-table-max-keys");
     set_tracked_keys(&server.clients, settings.number(keys_max));
     let clients = Arc::clone(&server.clients);
@@ -276,9 +281,21 @@ struct EventPublisher {
 
 impl Listener for EventPublisher {
     fn on_commit(&self, report: &CommitReport<'_>) {
-        self.clients.channels().announce(report);
+        let channels = self.clients.channels();
+        match channels.relay().filter(|relay| relay.journals_notices()) {
+            Some(relay) => relay.on_commit(report),
+            None => channels.announce(report),
+        }
         if report.interests.wants_changes() {
             self.clients.tracking().invalidate(report);
         }
+    }
+
+    fn journals_notices(&self) -> bool {
+        self.clients.channels().relay().is_some_and(Listener::journals_notices)
+    }
+
+    fn note(&self, record: RecordId, interests: Interests, notices: &[Notice]) -> Option<Vec<u8>> {
+        self.clients.channels().relay()?.note(record, interests, notices)
     }
 }

@@ -10,10 +10,12 @@ use crate::forwarding::client::ForwardedClient;
 use crate::resp;
 use crate::socket::Socket;
 use base::DbId;
+use clients::Client;
 use config::Port;
 use engine::shards::Goal;
 use net::future::BoxFuture;
 use std::sync::Arc;
+use tokio::io::{AsyncRead, AsyncWrite};
 
 pub use node::cluster::LeaderEpoch;
 
@@ -24,6 +26,11 @@ pub trait Protocol: Send + Sync {
 
     /// Serves a client until its connection ends.
     fn serve(self: Arc<Self>, accepted: Accepted) -> BoxFuture<'static, ()>;
+
+    /// Serves the session of a connection whose socket stays with a relay on the client's node.
+    fn serve_relayed(self: Arc<Self>, _relayed: Relayed) -> BoxFuture<'static, ()> {
+        Box::pin(std::future::ready(()))
+    }
 
     /// Called when this node begins to serve writes: at startup on a single node, and after each election that it wins.
     fn on_leader(self: Arc<Self>) -> BoxFuture<'static, ()> {
@@ -56,6 +63,38 @@ pub trait Protocol: Send + Sync {
     fn check_goal(self: Arc<Self>, _db: DbId, _goal: Goal) -> BoxFuture<'static, Result<(), String>> {
         Box::pin(std::future::ready(Ok(())))
     }
+}
+
+/// The stream between a relay and its session.
+pub trait LinkStream: AsyncRead + AsyncWrite + Send + Sync + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Sync + Unpin> LinkStream for S {}
+
+/// The leader of a database, as a relay has reached it.
+pub enum Leader {
+    /// A replica on this node.
+    Local(Arc<Server>),
+    /// Another node.
+    Remote {
+        /// The stream to [`Protocol::serve_relayed`] there.
+        link: Box<dyn LinkStream>,
+        /// Ready when that node has a successor.
+        replaced: BoxFuture<'static, ()>,
+    },
+}
+
+/// A new link from a relay.
+pub struct Relayed {
+    /// The replica that leads the client's database.
+    pub server: Arc<Server>,
+    /// Its epoch before the relay could send anything. In a later one, the relay's state may be out of date.
+    pub epoch: LeaderEpoch,
+    /// The client's entry in this node's list of connections.
+    pub client: Arc<Client>,
+    /// The client's user.
+    pub login: ForwardedClient,
+    /// The stream to the relay.
+    pub link: Box<dyn LinkStream>,
 }
 
 /// A new connection, after its TLS handshake.

@@ -134,6 +134,9 @@ impl Connection {
     async fn run_and_reply(&mut self, batch: &mut Batch) -> Result<(), End> {
         let next = self.run_buffered(batch).await?;
         self.executor.report_modes(&mut self.link);
+        if self.executor.has_outdated_listing() {
+            Box::pin(self.executor.update_listing()).await;
+        }
         output::flush(&mut self.executor, &mut self.link.0).await?;
         match next {
             Next::Flush => {
@@ -144,6 +147,9 @@ impl Connection {
             Next::NeedsInput { bytes_missing } => {
                 if self.input.is_empty() {
                     self.executor.begin_pipeline();
+                    if self.executor.session.has_first_node && self.may_return() {
+                        return Err(End::Forwarded);
+                    }
                 }
                 self.read(bytes_missing, batch).await
             }
@@ -167,6 +173,9 @@ impl Connection {
         let mut moment = self.executor.server.node.moment();
         if self.executor.out.is_empty() {
             self.executor.begin_turn();
+            if !self.executor.stays() {
+                self.executor.set_stays(true);
+            }
         }
         let mut timeslice = clients::Timeslice::default();
         loop {
@@ -211,7 +220,7 @@ impl Connection {
                 self.executor.skip_gate();
             }
             if stopped_by.is_some() && self.executor.has_pipelined() {
-                Box::pin(self.executor.run_pipelined(&mut self.link)).await?;
+                self.executor.run_pipelined(&mut self.link).await?;
             }
             match stopped_by {
                 None if self.done < input.len() && timeslice.is_over(self.executor.clock_ns()) => {

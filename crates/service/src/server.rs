@@ -191,7 +191,7 @@ impl Server {
     }
 
     /// Has this shard relay the names of changed keys, because a tracking client is about to read.
-    pub(crate) fn note_tracked(&self) {
+    pub fn note_tracked(&self) {
         *self.tracked_ns.lock() = Some(env::monotonic_ns());
         self.node.keyspace.report_changes(true);
     }
@@ -229,6 +229,12 @@ impl Server {
     /// Whether the AMQP topology may use the feature `amqp-extensions`.
     pub fn has_amqp_extensions(&self) -> bool {
         self.node.features.is_enabled(node::manifest::Features::AMQP_EXTENSIONS)
+    }
+
+    /// Whether this node is in a cluster that has the feature `failover`.
+    #[inline]
+    pub fn has_failover(&self) -> bool {
+        self.is_cluster_member() && self.main().node.features.is_enabled(node::manifest::Features::FAILOVER)
     }
 
     /// Whether the feature `amqp-storage` is enabled.
@@ -277,6 +283,11 @@ impl Server {
     /// Whether this node knows the leader of its cluster. A single node is its own leader.
     pub fn has_leader(&self) -> bool {
         self.node.cluster.as_ref().is_none_or(|cluster| cluster.leader().is_some())
+    }
+
+    /// The member that leads this shard, as far as this node knows.
+    pub fn leader(&self) -> Option<u64> {
+        self.node.cluster.as_ref()?.leader().map(|leader| leader.0)
     }
 
     /// Whether this node can serve reads at level ONE.

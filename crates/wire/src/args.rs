@@ -219,6 +219,23 @@ impl ArgsQueue {
         self.ends.push(self.places.len());
     }
 
+    /// As [`ArgsQueue::push`], but with one copy, which includes the bytes between the arguments.
+    #[inline]
+    pub fn push_with_source(&mut self, args: &Args<'_>) {
+        let start = self.bytes.len();
+        self.bytes.extend_from_slice(args.source);
+        self.places.extend(args.places.iter().map(|place| ArgRange { offset: start + place.offset, ..*place }));
+        self.ends.push(self.places.len());
+    }
+
+    /// Removes all commands, and keeps the memory.
+    #[inline]
+    pub fn reset(&mut self) {
+        self.bytes.clear();
+        self.places.clear();
+        self.ends.clear();
+    }
+
     /// Number of commands.
     pub fn count(&self) -> usize {
         self.ends.len()

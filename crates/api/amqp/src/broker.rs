@@ -7,12 +7,16 @@
 //!                        └─ unacknowledged messages are requeued
 //! ```
 //!
+//! If connections may have survived the previous leader, their queues and messages wait for them (`failover/seats.rs`).
+//!
 //! Invariant: no client opens a virtual host before it is loaded.
 
 use crate::changes;
 use crate::connection::AmqpConnection;
 use crate::dead_letters::{self, Reason};
 use crate::delayed;
+use crate::failover::seats::{self, Seats};
+use crate::failover::session;
 use crate::migration;
 use crate::policy::Policy;
 use crate::refusal::logged;
@@ -27,7 +31,7 @@ use engine::shards::Goal;
 use parking_lot::{Mutex, RwLock};
 use service::Server;
 use service::executor::{BoxFuture, Executor, OrEnded};
-use service::protocol::{Accepted, LeaderEpoch, Protocol};
+use service::protocol::{Accepted, LeaderEpoch, Protocol, Relayed};
 use service::socket::End;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
@@ -226,6 +230,7 @@ pub struct Broker {
     timers: Mutex<Timers>,
     timer_set: Notify,
     has_timer_task: AtomicBool,
+    pub(super) seats: Seats,
 
     /// The open connections, by client id.
     pub connections: Mutex<BTreeMap<u64, ConnectionInfo>>,
@@ -238,6 +243,10 @@ impl Protocol for Broker {
 
     fn serve(self: Arc<Self>, accepted: Accepted) -> BoxFuture<'static, ()> {
         Box::pin(AmqpConnection::new(self, accepted).serve())
+    }
+
+    fn serve_relayed(self: Arc<Self>, relayed: Relayed) -> BoxFuture<'static, ()> {
+        Box::pin(session::serve(self, relayed))
     }
 
     fn on_leader(self: Arc<Self>) -> BoxFuture<'static, ()> {
@@ -269,6 +278,7 @@ impl Broker {
             timers: Mutex::default(),
             timer_set: Notify::new(),
             has_timer_task: AtomicBool::new(false),
+            seats: Seats::default(),
 
             connections: Mutex::default(),
         })
@@ -335,13 +345,18 @@ impl Broker {
         self.registry.write().clear_named();
         self.registry.write().set_dbs(dbs);
         let numbered = self.registry.read().numbered();
+        let is_failover = self.server.expects_relays();
         for vhost in &numbered {
-            if self.load_database(vhost).await.is_err() {
+            if self.load_database(vhost, is_failover).await.is_err() {
                 return false;
             }
         }
         drop(registry_lock);
         migration::start(self, epoch).await;
+        self.seats.clear();
+        if is_failover && seats::load(self, epoch).await.is_err() {
+            return false;
+        }
         *loaded = Some(epoch);
         if !self.has_timer_task.swap(true, Ordering::Relaxed) {
             tokio::spawn(run_timers(Arc::clone(self)));
@@ -349,8 +364,8 @@ impl Broker {
         true
     }
 
-    /// Loads a numbered virtual host, and the named ones in its database.
-    async fn load_database(self: &Arc<Self>, numbered: &Vhost) -> Result<(), End> {
+    /// Loads a numbered virtual host, and the named ones in its database. With `is_failover`, connections may have survived.
+    async fn load_database(self: &Arc<Self>, numbered: &Vhost, is_failover: bool) -> Result<(), End> {
         let mut executor = Executor::maintenance(&self.server, numbered.db).pinned();
         let rows = match executor.query(&[b"AMQP", b"TOPOLOGY", rows::KEY]).await.or_ended()? {
             Ok(Value::Map(rows)) => rows,
@@ -381,9 +396,9 @@ impl Broker {
                 Some(vhost) => {
                     // First, because loading schedules timers.
                     self.registry.write().insert(&vhost);
-                    self.load_vhost(&mut executor, &vhost, rows).await?;
+                    self.load_vhost(&mut executor, &vhost, rows, is_failover).await?;
                 }
-                None if prefix.is_empty() => self.load_vhost(&mut executor, numbered, rows).await?,
+                None if prefix.is_empty() => self.load_vhost(&mut executor, numbered, rows, is_failover).await?,
                 None => {
                     let prefix = prefix.escape_ascii().to_string();
                     tracing::warn!(prefix = %UserData(&prefix), "ignoring rows of amqp:topology without a virtual host of their own");
@@ -398,6 +413,7 @@ impl Broker {
         executor: &mut Executor,
         vhost: &Vhost,
         rows: Vec<DecodedRow>,
+        is_failover: bool,
     ) -> Result<(), End> {
         let mut topology = Topology::new().with_key_prefix(&vhost.prefix);
         let (mut bindings, mut transient) = (Vec::new(), Vec::new());
@@ -409,12 +425,14 @@ impl Broker {
                 DecodedRow::Binding(source, binding) => bindings.push((source, binding)),
                 DecodedRow::NamedPolicy(name, named_policy) => _ = topology.policies.0.insert(name, named_policy),
                 DecodedRow::Queue(name, stored) => {
-                    if !stored.is_durable || stored.is_exclusive {
+                    let owner = stored.owner.filter(|_| is_failover);
+                    let stays = if stored.is_exclusive { owner.is_some() } else { stored.is_durable || is_failover };
+                    if !stays {
                         transient.push(Arc::clone(&name));
                     }
                     let table = Table::of(&stored.arguments).unwrap_or_default();
                     let policy = Policy::read(&table, "", "").unwrap_or_default();
-                    topology.add_queue(&name, Queue::new(stored, None, policy));
+                    topology.add_queue(&name, Queue::new(stored, owner, policy));
                 }
             }
         }
@@ -424,9 +442,13 @@ impl Broker {
             }
         }
         topology.apply_policies();
-        let transient_exchanges: Vec<Name> =
-            topology.exchanges.iter().filter(|(_, one)| !one.is_durable).map(|(name, _)| Arc::clone(name)).collect();
-        let durable: Vec<Name> = topology.queues.keys().filter(|name| !transient.contains(name)).cloned().collect();
+        let transient_exchanges: Vec<Name> = topology
+            .exchanges
+            .iter()
+            .filter(|(_, one)| !one.is_durable && !is_failover)
+            .map(|(name, _)| Arc::clone(name))
+            .collect();
+        let kept: Vec<Name> = topology.queues.keys().filter(|name| !transient.contains(name)).cloned().collect();
         *vhost.topology.lock() = topology;
         let mut changes = changes::begin(self, vhost).await;
         for queue in &transient {
@@ -436,8 +458,8 @@ impl Broker {
             logged(changes.delete_exchange(exchange).await, "delete a transient exchange")?;
         }
         drop(changes);
-        for queue in &durable {
-            self.recover_queue(executor, vhost, queue).await?;
+        for queue in &kept {
+            self.recover_queue(executor, vhost, queue, is_failover).await?;
         }
         let delayed: Vec<Name> = {
             let topology = vhost.topology.lock();
@@ -452,7 +474,13 @@ impl Broker {
     }
 
     /// Requeues the unacknowledged messages of earlier connections, except those that exceed the delivery limit.
-    async fn recover_queue(self: &Arc<Self>, executor: &mut Executor, vhost: &Vhost, name: &Name) -> Result<(), End> {
+    async fn recover_queue(
+        self: &Arc<Self>,
+        executor: &mut Executor,
+        vhost: &Vhost,
+        name: &Name,
+        is_failover: bool,
+    ) -> Result<(), End> {
         let Some(policy) = vhost.topology.lock().queues.get_mut(name).map(|queue| {
             // It may have held messages.
             queue.retry_held_at = queue.policy.dead_letter_exchange.as_ref().map(|_| Instant::now());
@@ -460,6 +488,11 @@ impl Broker {
         }) else {
             return Ok(());
         };
+        if is_failover {
+            // `seats::load` decides about each lease.
+            self.schedule(vhost, name, Instant::now());
+            return Ok(());
+        }
         let (work, mut is_done) = ("requeue unacknowledged messages", false);
         if let Some(limit) = policy.delivery_limit {
             let reply = executor.query(&[b"AMQP", b"RECOVER", &vhost.key(name), limit.to_string().as_bytes()]).await;
@@ -490,6 +523,11 @@ async fn maintain_queues(broker: &Arc<Broker>) {
         match broker.next_due() {
             Ok(_) if broker.server.must_forward() => {}
             Ok((id, queue)) => {
+                // The topology of an earlier epoch lacks the consumers that will return. Loading schedules every queue again.
+                let loaded = *broker.loaded.lock().await;
+                if loaded != Some(broker.server.leader_epoch()) {
+                    continue;
+                }
                 let vhost = broker.registry.read().with_id(id);
                 if let Some(vhost) = vhost {
                     maintain_queue(broker, &vhost, &queue).await;
@@ -503,6 +541,10 @@ async fn maintain_queues(broker: &Arc<Broker>) {
 
 /// Deletes a queue that has been unused for too long, or moves its expired, excess and delayed messages.
 async fn maintain_queue(broker: &Arc<Broker>, vhost: &Arc<Vhost>, name: &Name) {
+    let check_at = vhost.topology.lock().queues.get_mut(name).and_then(Queue::check_active_consumer);
+    if let Some(at) = check_at {
+        broker.schedule(vhost, name, at);
+    }
     let (declared, is_used) = {
         let topology = vhost.topology.lock();
         let declared = topology.queues.get(name).map(|queue| (Arc::clone(&queue.policy), queue.unused_until()));

@@ -2,6 +2,7 @@
 
 use crate::broker::{Broker, Notification, Vhost};
 use crate::delayed;
+use crate::failover::seats::RELAYED_ID;
 use crate::named_policies::NamedPolicy;
 use crate::names::is_reserved;
 use crate::refusal::{MethodError, Refusal, logged};
@@ -52,6 +53,18 @@ pub async fn delete_orphaned_keys<'q>(
 /// The queue in which an exchange keeps messages, or [`rows::KEY`] if it has none.
 fn key_of(name: &Name, exchange: &Exchange) -> Name {
     if exchange.kind == ExchangeKind::Delayed { delayed::queue_of(name) } else { rows::KEY.into() }
+}
+
+/// What the row of a queue has.
+fn stored(queue: &Queue) -> StoredQueue {
+    StoredQueue {
+        is_durable: queue.is_durable,
+        is_auto_delete: queue.is_auto_delete,
+        is_exclusive: queue.owner.is_some(),
+        owner: queue.owner.filter(|id| id & RELAYED_ID != 0),
+        was_consumed: queue.was_consumed,
+        arguments: queue.arguments.clone(),
+    }
 }
 
 fn require_feature(is_enabled: bool, what: &str) -> Result<(), Refusal> {
@@ -178,18 +191,22 @@ impl Changes<'_> {
     /// Adds a queue.
     pub async fn add_queue(&mut self, name: &Name, queue: Queue) -> Result<(), MethodError> {
         crate::quotas::admit_queue(&self.broker.server, self.vhost, name)?;
-        let stored = StoredQueue {
-            is_durable: queue.is_durable,
-            is_auto_delete: queue.is_auto_delete,
-            is_exclusive: queue.owner.is_some(),
-            arguments: queue.arguments.clone(),
-        };
-        self.write_with_queue(true, &[rows::of_queue(name, &stored)], name).await?;
+        self.write_with_queue(true, &[rows::of_queue(name, &stored(&queue))], name).await?;
         let mut topology = self.vhost.topology.lock();
         topology.add_queue(name, queue);
         // The limit may come from a named policy.
         if let Some(until) = topology.queues.get(name).and_then(Queue::unused_until) {
             self.broker.schedule(self.vhost, name, until);
+        }
+        Ok(())
+    }
+
+    /// Stores that a queue has had a consumer.
+    pub(crate) async fn mark_consumed(&mut self, name: &Name) -> Result<(), CallError> {
+        let Some(queue) = self.vhost.topology.lock().queues.get(name).map(stored) else { return Ok(()) };
+        self.write(true, &[rows::of_queue(name, &StoredQueue { was_consumed: true, ..queue })]).await?;
+        if let Some(queue) = self.vhost.topology.lock().queues.get_mut(name) {
+            queue.was_consumed = true;
         }
         Ok(())
     }

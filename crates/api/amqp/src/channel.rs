@@ -6,6 +6,7 @@
 
 use crate::access::Resource;
 use crate::broker::ChannelInfo;
+use crate::failover::mirror::Mirrored;
 use crate::publish::Destination;
 use crate::topology::Name;
 use base::TimeMs;
@@ -35,6 +36,8 @@ pub struct Incoming {
     pub body_bytes: Option<usize>,
     /// The part of the body that has arrived.
     pub body: Vec<u8>,
+    /// The offset in the client's input after its basic.publish.
+    pub offset: u64,
 }
 
 /// What a consumer waits for.
@@ -55,6 +58,10 @@ pub struct ChannelConsumer {
     pub queue: Name,
     /// Its messages need no acknowledgement.
     pub no_ack: bool,
+    /// No other consumer may use its queue.
+    pub is_exclusive: bool,
+    /// It is the single active consumer of its queue.
+    pub is_active: bool,
     /// Its prefetch limit; 0 is unlimited.
     pub prefetch: u32,
     /// Its argument `x-priority`.
@@ -103,6 +110,11 @@ pub struct SharedPrefetch {
 impl SharedPrefetch {
     const UNLIMITED: i64 = u32::MAX as i64;
 
+    /// The limit; 0 is unlimited.
+    pub fn limit(&self) -> u16 {
+        u16::try_from(self.limit).unwrap_or(0)
+    }
+
     /// Changes the limit; 0 is unlimited.
     pub fn set_limit(&mut self, limit: u16) {
         let limit = if limit == 0 { Self::UNLIMITED } else { i64::from(limit) };
@@ -120,8 +132,10 @@ impl Default for SharedPrefetch {
 
 /// A message that was delivered and is not acknowledged yet.
 pub struct Delivery {
-    /// The id of its job.
+    /// The id of its job. It is empty if an earlier session has ended the lease, so that settling it changes no job.
     pub id: Vec<u8>,
+    /// Its delivery tag.
+    pub tag: u64,
     /// The number of the consumer that got it; `None` for basic.get.
     pub consumer: Option<u64>,
     /// The number of earlier deliveries.
@@ -139,15 +153,15 @@ pub struct Confirms {
     pub confirmed: u64,
 }
 
-/// How a client settles a delivered message.
+/// How a client settles a delivered message. The numbers are sent between nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Settlement {
     /// Acknowledged.
-    Ack,
+    Ack = 0,
     /// Rejected with `requeue`.
-    Requeue,
+    Requeue = 1,
     /// Rejected without `requeue`.
-    Reject,
+    Reject = 2,
 }
 
 /// The work that is buffered until tx.commit.
@@ -169,6 +183,8 @@ pub struct Transaction {
     pub reply_bytes: usize,
     /// The number of queue deletions when the first message was routed.
     pub deletions: u64,
+    /// The [`Incoming::offset`] of the first message.
+    pub first_offset: Option<u64>,
     /// The buffered acknowledgements and rejections, with their delivery tags.
     pub settled: Vec<(u64, Delivery, Settlement)>,
 }
@@ -203,6 +219,8 @@ pub struct Channel {
     paused: Vec<u64>,
     /// The tag of the direct reply-to consumer.
     pub reply_consumer: Option<Name>,
+    /// How many more requests than direct replies it has had.
+    pub awaited_replies: u64,
     /// The prefetch limit for new consumers.
     pub prefetch: u32,
     /// The prefetch limit that all consumers share.
@@ -213,6 +231,8 @@ pub struct Channel {
     pub tag_last: u64,
     /// The queue that was declared last.
     pub queue_last: Option<Name>,
+    /// Set once a session has reported the channel to its relay.
+    pub mirrored: Option<Box<Mirrored>>,
 }
 
 impl Channel {
@@ -240,10 +260,17 @@ impl Channel {
             is_transactional: transaction.is_some(),
             consumer_count: self.consumers.len() + usize::from(self.reply_consumer.is_some()),
             prefetch: self.prefetch,
-            shared_prefetch: u16::try_from(self.shared_prefetch.limit).unwrap_or(0),
+            shared_prefetch: self.shared_prefetch.limit(),
             unacked_count: self.unacked.len(),
             uncommitted_message_count: transaction.map_or(0, |one| one.message_count + one.replies.len()),
             uncommitted_ack_count: transaction.map_or(0, |one| one.settled.len()),
+        }
+    }
+
+    /// Notes that the relay's copy of a consumer is out of date.
+    fn note_consumer(&mut self, number: u64) {
+        if let Some(mirrored) = &mut self.mirrored {
+            mirrored.consumers.push(number);
         }
     }
 
@@ -253,11 +280,13 @@ impl Channel {
         self.consumer_numbers.insert(Arc::clone(&consumer.tag), number);
         *self.consumer_counts.entry(Arc::clone(&consumer.queue)).or_default() += 1;
         self.consumers.insert(number, consumer);
+        self.note_consumer(number);
     }
 
     /// Removes a consumer.
     pub fn remove_consumer(&mut self, number: u64) -> Option<ChannelConsumer> {
         let consumer = self.consumers.remove(&number)?;
+        self.note_consumer(number);
         self.consumer_numbers.remove(&consumer.tag);
         match self.consumer_counts.get_mut(&consumer.queue) {
             Some(count) if 1 < *count => *count -= 1,
@@ -346,6 +375,9 @@ impl Channel {
 
     /// Returns the credit of a settled message.
     pub fn release(&mut self, delivery: &Delivery, now: TimeMs) {
+        if let Some(mirrored) = &mut self.mirrored {
+            mirrored.settled.push(delivery.tag);
+        }
         let Some(number) = delivery.consumer else { return };
         self.shared_prefetch.left.add(1);
         if let Some(consumer) = self.consumers.get_mut(&number) {
@@ -376,6 +408,8 @@ mod tests {
             queue: b"q"[..].into(),
             no_ack,
             prefetch,
+            is_exclusive: false,
+            is_active: false,
             priority: 0,
             unacked: 0,
             counts_deliveries: false,
@@ -393,7 +427,7 @@ mod tests {
         assert_eq!(channel.shared_prefetch.left.reserve(1), 1);
         channel.consumers.get_mut(&number).expect("a consumer").unacked += 1;
         channel.schedule(number, NOW);
-        Some(Delivery { id: Vec::new(), consumer: Some(number), attempts: 0 })
+        Some(Delivery { id: Vec::new(), tag: 0, consumer: Some(number), attempts: 0 })
     }
 
     #[test]

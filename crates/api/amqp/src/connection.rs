@@ -18,6 +18,9 @@ use crate::access::Access;
 use crate::broker::{Activity, Broker, Mailbox, Notification, Vhost};
 use crate::changes;
 use crate::channel::{Channel, Incoming};
+use crate::failover::link::{Farewell, Settings};
+use crate::failover::relay::Relay;
+use crate::peer::{HANDSHAKE_TIMEOUT, Peer, linger};
 use crate::refusal::{Refusal, logged};
 use base::DbId;
 use budget::Reservation;
@@ -25,10 +28,11 @@ use config::Port;
 use engine::credit::Allowance;
 use parking_lot::Mutex;
 use service::executor::{CallError, ErrorCode, Executor, root};
+use service::forwarding::client::ForwardedClient;
 use service::forwarding::{ForwardResult, forward, forward_to_shard};
 use service::protocol::{Accepted, LeaderEpoch};
 use service::shards::databases::DepartureGuard;
-use service::socket::{CLIENT_MIN_RATE, End, Socket, Unsent};
+use service::socket::{CLIENT_MIN_RATE, End, Unsent};
 use std::collections::BTreeMap;
 use std::future::{pending, poll_fn};
 use std::pin::pin;
@@ -49,8 +53,6 @@ const IDLE_BUFFER_BYTES_MAX: usize = 16 << 10;
 const UNREAD_BYTES: usize = 1 << 20;
 /// With this much unsent output, the server stops reading.
 const UNREAD_BYTES_MAX: usize = 16 << 20;
-/// Timeout for each step of the opening and closing handshakes.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay before a blocked publish, or work that CLIENT PAUSE has deferred, is tried again.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -78,7 +80,13 @@ pub(super) struct Background {
 pub struct AmqpConnection {
     pub(super) broker: Arc<Broker>,
     pub(super) executor: Executor,
-    socket: Socket,
+    pub(super) peer: Peer,
+    /// The owner of its exclusive queues: the client id, or the id that its relay has chosen.
+    pub(super) id: u64,
+    /// The worker in its leases.
+    pub(super) worker: Arc<str>,
+    /// The offset in the client's input after the frame that was read last.
+    pub(super) offset: u64,
     pub(super) mailbox: Arc<Mailbox>,
     pub(super) activity: Arc<Mutex<Activity>>,
     pub(super) out: Vec<u8>,
@@ -114,20 +122,20 @@ pub struct AmqpConnection {
     pub(super) is_replayed: bool,
     /// The database of the virtual host, if the leader of its shard must open it.
     pub(super) elsewhere: Option<DbId>,
+    /// Set if a relay must continue the connection.
+    pub(super) relay_settings: Option<Box<Settings>>,
     pub(super) tie: Option<DepartureGuard>,
     pub(super) channel_max: u16,
     pub(super) heartbeat: Duration,
     stage: Stage,
     stage_since: Instant,
-    /// Output that is committed but not sent yet.
-    unsent: Unsent,
-    /// The memory of that output, and that of the channels with their incomplete messages and open transactions.
+    /// The memory of unsent output, and that of the channels with their incomplete messages and open transactions.
     output_memory: Reservation,
     input_memory: Reservation,
     /// A message, with its channel, that waits for memory or disk space. No further frames are handled until it is
     /// stored.
-    blocked_publish: Option<(u16, Incoming)>,
-    has_sent_blocked: bool,
+    pub(super) blocked_publish: Option<(u16, Incoming)>,
+    pub(super) has_sent_blocked: bool,
     /// Acknowledgements and deliveries wait for the end of CLIENT PAUSE or of a slow script.
     is_deferring: bool,
     read_bytes: usize,
@@ -148,13 +156,23 @@ enum Event {
 impl AmqpConnection {
     /// A connection that was just accepted.
     pub fn new(broker: Arc<Broker>, accepted: Accepted) -> Self {
+        let executor = accepted.executor("amqp").pinned();
+        let peer = Peer::Client(Box::new(accepted.socket), Unsent::default());
+        AmqpConnection { is_replayed: accepted.is_replayed, ..AmqpConnection::with(broker, executor, peer) }
+    }
+
+    /// A connection before its handshake.
+    pub(super) fn with(broker: Arc<Broker>, executor: Executor, peer: Peer) -> Self {
         let now = Instant::now();
         AmqpConnection {
             broker,
-            executor: accepted.executor("amqp").pinned(),
-            output_memory: accepted.socket.client().memory().reservation(),
-            input_memory: accepted.socket.client().memory().reservation(),
-            socket: accepted.socket,
+            output_memory: executor.client().memory().reservation(),
+            input_memory: executor.client().memory().reservation(),
+            id: executor.client().id(),
+            worker: executor.client().address().into(),
+            offset: 0,
+            executor,
+            peer,
             mailbox: Arc::default(),
             activity: Arc::default(),
             out: Vec::new(),
@@ -175,14 +193,14 @@ impl AmqpConnection {
             background: None,
             epoch: LeaderEpoch::default(),
             handshake: Vec::new(),
-            is_replayed: accepted.is_replayed,
+            is_replayed: false,
+            relay_settings: None,
             elsewhere: None,
             tie: None,
             channel_max: 0,
             heartbeat: Duration::ZERO,
             stage: Stage::Header,
             stage_since: now,
-            unsent: Unsent::default(),
             blocked_publish: None,
             has_sent_blocked: false,
             is_deferring: false,
@@ -198,6 +216,9 @@ impl AmqpConnection {
         let end = loop {
             match self.turn(&mut input).await {
                 Ok(()) => {}
+                Err(End::Forwarded) if let Some(settings) = self.relay_settings.take() => {
+                    return Box::pin(self.continue_as_relay(*settings, input)).await;
+                }
                 Err(End::Forwarded) if let Some(db) = self.elsewhere => {
                     return Box::pin(self.continue_in_shard(db, input)).await;
                 }
@@ -210,12 +231,28 @@ impl AmqpConnection {
             }
         };
         tracing::debug!(?end, "AMQP connection closed");
-        if self.writes_wait() {
+        if self.writes_wait()
+            && let Peer::Client(socket, _) = &mut self.peer
+        {
             // The cleanup waits, too. The client must learn now that its connection has ended.
-            _ = timeout(HANDSHAKE_TIMEOUT, self.socket.shut()).await;
+            _ = timeout(HANDSHAKE_TIMEOUT, socket.shut()).await;
         }
         Box::pin(self.clean_up()).await;
-        self.socket.close().await;
+        if let Peer::Client(socket, _) = self.peer {
+            socket.close().await;
+        }
+    }
+
+    /// Has a relay serve a client that has sent connection.open, and after it `input`.
+    async fn continue_as_relay(mut self, settings: Settings, input: Vec<u8>) {
+        if self.flush().await.is_err() || self.peer.unread_bytes() != 0 {
+            return;
+        }
+        let Peer::Client(socket, _) = self.peer else { return };
+        let server = Arc::clone(self.executor.server());
+        let login = ForwardedClient::new(&server, self.executor.session(), socket.client(), &[]);
+        drop((self.executor, self.handshake));
+        Box::pin(Relay::new(server, *socket, login, settings, self.heartbeat, input).serve()).await;
     }
 
     /// Forwards a client that has logged in here. The leader replays the handshake, and checks the login again.
@@ -226,7 +263,8 @@ impl AmqpConnection {
         if !input.starts_with(amqp::PROTOCOL_HEADER) {
             input.splice(..0, amqp::PROTOCOL_HEADER.iter().copied());
         }
-        let outcome = forward(&mut self.executor, &mut self.socket, Port::Amqp, input).await;
+        let Peer::Client(socket, _) = &mut self.peer else { return ForwardResult::Served };
+        let outcome = forward(&mut self.executor, socket, Port::Amqp, input).await;
         // Otherwise the leader may have taken the input.
         if outcome == ForwardResult::BecameLeader {
             input.drain(..amqp::PROTOCOL_HEADER.len());
@@ -237,12 +275,12 @@ impl AmqpConnection {
     /// Has the leader of a database serve a client that has sent connection.open, and after it `input`. That leader replays the
     /// handshake, and checks the login again.
     async fn continue_in_shard(mut self, db: DbId, input: Vec<u8>) {
-        if self.flush().await.is_err() || !self.unsent.is_empty() {
+        if self.flush().await.is_err() || self.peer.unread_bytes() != 0 {
             return;
         }
         let replayed = [&amqp::PROTOCOL_HEADER[..], &self.handshake, &input].concat();
-        let AmqpConnection { mut executor, socket, .. } = self;
-        if let Err(refused) = forward_to_shard(&mut executor, socket, (Port::Amqp, db), replayed).await {
+        let AmqpConnection { mut executor, peer: Peer::Client(socket, _), .. } = self else { return };
+        if let Err(refused) = forward_to_shard(&mut executor, *socket, (Port::Amqp, db), replayed).await {
             let ((mut socket, reason), mut out) = (*refused, Vec::new());
             let Refusal { code, text } = Refusal::connection_forced(reason);
             amqp::write_method(&mut out, 0, &Method::Close { code, text: text.as_bytes(), class: 10, method: 40 });
@@ -254,12 +292,18 @@ impl AmqpConnection {
 
     /// Requeues unacknowledged messages, and deletes the connection's exclusive queues.
     pub(super) async fn clean_up(&mut self) {
-        let id = self.executor.client().id();
-        self.broker.connections.lock().remove(&id);
+        let id = self.id;
+        self.broker.connections.lock().remove(&self.executor.client().id());
         if !self.is_in_epoch() {
             return;
         }
         self.stop_deliveries();
+        if let Some(uplink) = self.peer.uplink() {
+            self.done.extend(uplink.take_arrived(true));
+            if self.flush_settled().await.is_err() {
+                return;
+            }
+        }
         let numbers: Vec<u16> = self.channels.keys().copied().collect();
         for number in numbers {
             if self.end_channel(number).await.is_err() {
@@ -280,7 +324,7 @@ impl AmqpConnection {
     }
 
     /// Whether this node has led since the virtual host was opened.
-    fn is_in_epoch(&self) -> bool {
+    pub(super) fn is_in_epoch(&self) -> bool {
         self.executor.server().leader_epoch() == self.epoch
     }
 
@@ -294,7 +338,8 @@ impl AmqpConnection {
         (self.stage, self.stage_since) = (stage, Instant::now());
     }
 
-    async fn turn(&mut self, input: &mut Vec<u8>) -> Result<(), End> {
+    /// Handles the input and the notifications, sends the output, and waits for the next event.
+    pub(super) async fn turn(&mut self, input: &mut Vec<u8>) -> Result<(), End> {
         if self.out.is_empty() {
             self.executor.begin_turn();
         }
@@ -311,6 +356,9 @@ impl AmqpConnection {
         }
         if let Some((number, message)) = self.blocked_publish.take() {
             Box::pin(self.publish_again(number, message)).await?;
+        }
+        if let Some(uplink) = self.peer.uplink() {
+            self.done.extend(uplink.take_arrived(false));
         }
         let has_frames = self.handle_frames(input).await?;
         self.reserve_input().await?;
@@ -373,8 +421,9 @@ impl AmqpConnection {
                 }
             };
             done += bytes;
+            self.offset += bytes as u64;
             if let Err(end) = self.handle_frame(frame).await {
-                if self.elsewhere.is_some() {
+                if self.elsewhere.is_some() || self.relay_settings.is_some() {
                     input.drain(..done);
                 }
                 return Err(end);
@@ -392,12 +441,12 @@ impl AmqpConnection {
 
     /// Whether so much output is unsent that deliveries stop.
     pub(super) fn reads_slowly(&self) -> bool {
-        UNREAD_BYTES <= self.unsent.len() + self.out.len()
+        UNREAD_BYTES <= self.peer.unread_bytes() + self.out.len()
     }
 
     /// Tells blocked commands how much more output there may be.
     pub(super) fn update_output_allowance(&self) {
-        self.output_allowance.set(UNREAD_BYTES as i64 - (self.unsent.len() + self.out.len()) as i64);
+        self.output_allowance.set(UNREAD_BYTES as i64 - (self.peer.unread_bytes() + self.out.len()) as i64);
     }
 
     /// Keeps the channels of a closing connection from taking each other's messages, which would count as deliveries.
@@ -407,7 +456,7 @@ impl AmqpConnection {
 
     /// Whether further frames may be handled now.
     fn may_read(&self) -> bool {
-        self.blocked_publish.is_none() && self.unsent.len() < UNREAD_BYTES_MAX
+        self.blocked_publish.is_none() && self.peer.unread_bytes() < UNREAD_BYTES_MAX
     }
 
     /// Keeps a message until there is memory and disk space for it, and sends connection.blocked.
@@ -462,7 +511,10 @@ impl AmqpConnection {
     pub(super) async fn store_messages(&mut self, args: &[&[u8]]) -> Result<(), CallError> {
         let session = self.executor.session();
         let user = session.user.is_limited().then(|| std::mem::replace(&mut session.user, Arc::clone(root())));
-        let reply = self.executor.call(args).await.map(|_| ());
+        let reply = match self.peer {
+            Peer::Client(..) => self.executor.call(args).await.map(drop),
+            Peer::Relay(_) => self.write_once(args).await.map(drop),
+        };
         if let Some(user) = user {
             self.executor.session().user = user;
         }
@@ -491,7 +543,7 @@ impl AmqpConnection {
     /// Runs a command that takes messages. If the client disconnects while the command waits, it does not run.
     pub(super) async fn execute_unless_disconnected(&mut self, args: &[&[u8]]) -> Result<Vec<u8>, CallError> {
         self.executor.begin();
-        let reply = self.executor.execute_own(args, &mut self.socket).await?;
+        let reply = self.executor.execute_own(args, self.peer.transport()).await?;
         let reply = self.executor.replies()[reply].to_vec();
         self.executor.begin();
         Ok(reply)
@@ -514,44 +566,39 @@ impl AmqpConnection {
         for number in numbers {
             self.confirm(number);
         }
-        if !self.out.is_empty() {
-            // The outcome is unknown, so the connection ends and the client reconnects.
-            self.executor.wait_committed().await.map_err(|_| End::Io)?;
-            self.unsent.add(&mut self.out);
-            self.sent_at = Instant::now();
-            self.executor.begin_turn();
-        }
-        self.socket.send_some(&mut self.unsent).await?;
-        self.output_memory.force(self.unsent.len());
+        let unsent_bytes = if let Peer::Client(socket, unsent) = &mut self.peer {
+            if !self.out.is_empty() {
+                // The outcome is unknown, so the connection ends and the client reconnects.
+                self.executor.wait_committed().await.map_err(|_| End::Io)?;
+                unsent.add(&mut self.out);
+                self.sent_at = Instant::now();
+                self.executor.begin_turn();
+            }
+            socket.send_some(unsent).await?;
+            unsent.len()
+        } else {
+            Box::pin(self.report()).await?;
+            self.uplink().send_some().await
+        };
+        self.output_memory.force(unsent_bytes);
         self.update_output_allowance();
         Ok(())
     }
 
-    /// Sends the remaining output, then discards input until the client disconnects, for at most [`HANDSHAKE_TIMEOUT`].
-    /// Returns `end`, or the reason for a failure.
-    ///
-    /// Some clients keep sending messages after connection.close. If the socket closed at once, the kernel would reset
-    /// the connection, and the client would see an error instead of connection.close-ok.
+    /// Ends the connection with [`linger`]. Returns `end`, or the reason for a failure.
     pub(super) async fn close_gracefully(&mut self, end: End) -> End {
+        self.enter(Stage::Closing);
         if let Err(end) = self.flush().await {
             return end;
         }
-        let (socket, unsent) = (&mut self.socket, &mut self.unsent);
-        let closing = async {
-            while !unsent.is_empty() {
-                socket.exchange(unsent, &mut Vec::new(), 0).await?;
+        let farewell = if matches!(end, End::Closed) { Farewell::ByClient } else { Farewell::ByServer };
+        match &mut self.peer {
+            Peer::Client(socket, unsent) => linger(socket, unsent, farewell).await.err().unwrap_or(end),
+            Peer::Relay(uplink) => {
+                uplink.farewell = farewell;
+                end
             }
-            if !matches!(end, End::Closed) {
-                // The client did not initiate the close, so it waits for the end of the stream.
-                socket.shut().await?;
-            }
-            let mut dropped = Vec::new();
-            while socket.exchange(unsent, &mut dropped, READ_BYTES_MAX).await.is_ok() {
-                dropped.clear();
-            }
-            Ok(end)
-        };
-        timeout(HANDSHAKE_TIMEOUT, closing).await.unwrap_or(Err(End::TooSlow)).unwrap_or_else(|end| end)
+        }
     }
 
     /// Checks the handshake timeout, and appends a heartbeat if one is due. Returns the next deadline.
@@ -566,7 +613,7 @@ impl AmqpConnection {
             return Ok(room_at);
         }
         if self.sent_at + self.heartbeat / 2 <= now {
-            if self.unsent.is_empty() {
+            if self.peer.unread_bytes() == 0 {
                 amqp::write_heartbeat(&mut self.out);
             }
             self.sent_at = now;
@@ -606,12 +653,12 @@ impl AmqpConnection {
         let is_new = self.vhost.is_none();
         let epoch = (self.stage == Stage::Ready).then_some(self.epoch);
         let mailbox = Arc::clone(&self.mailbox);
-        let (socket, unsent) = (&mut self.socket, &mut self.unsent);
+        let peer = &mut self.peer;
         if is_due {
             // Let other connections run.
             tokio::task::yield_now().await;
             let exchanged = {
-                let mut exchanging = pin!(socket.exchange(unsent, input, bytes_wanted));
+                let mut exchanging = pin!(peer.exchange(input, bytes_wanted));
                 poll_fn(|ctx| Poll::Ready(exchanging.as_mut().poll(ctx))).await
             };
             if let Poll::Ready(count) = exchanged {
@@ -631,7 +678,7 @@ impl AmqpConnection {
             };
             tokio::select! {
                 biased;
-                count = socket.exchange(unsent, input, bytes_wanted) => count.map(Event::Bytes),
+                count = peer.exchange(input, bytes_wanted) => count.map(Event::Bytes),
                 () = mailbox.filled() => Ok(Event::Notifications),
                 () = clock => Ok(Event::Time),
             }
@@ -677,6 +724,7 @@ impl AmqpConnection {
                 Notification::DirectReply { channel: number, key, properties, body } => {
                     let Some(channel) = self.channels.get_mut(&number) else { continue };
                     let Some(consumer) = channel.reply_consumer.clone() else { continue };
+                    channel.awaited_replies = channel.awaited_replies.saturating_sub(1);
                     channel.tag_last += 1;
                     let (tag, is_redelivered) = (channel.tag_last, false);
                     let method =

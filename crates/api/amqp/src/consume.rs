@@ -34,7 +34,7 @@ pub struct ConsumeOptions<'w> {
 }
 
 /// Groups message ids by their queue, and keeps their order.
-fn by_queue(ids: Vec<Vec<u8>>) -> BTreeMap<Name, Vec<Vec<u8>>> {
+pub fn by_queue(ids: Vec<Vec<u8>>) -> BTreeMap<Name, Vec<Vec<u8>>> {
     let mut groups: BTreeMap<Name, Vec<Vec<u8>>> = BTreeMap::new();
     for id in ids {
         if let Some(queue) = queue_of_id(&id) {
@@ -73,10 +73,31 @@ impl AmqpConnection {
             self.set_reply_consumer(number, Some(Arc::clone(&tag)));
             return Ok(tag);
         }
-        let (prefetch, shared) = (channel.prefetch, Arc::clone(&channel.shared_prefetch.left));
+        let prefetch = channel.prefetch;
         self.access().check(Permission::Consume, Resource::Queue, queue)?;
         self.consumer_last += 1;
         let id = self.consumer_id(number, self.consumer_last);
+        self.subscribe(id, queue, &ConsumeOptions { tag: &tag, ..*options }, prefetch, false)?;
+        Ok(tag)
+    }
+
+    /// Adds a consumer to its queue and its channel. With `was_active`, it was the single active consumer before a failover.
+    pub(super) fn subscribe(
+        &mut self,
+        id: ConsumerId,
+        queue: &[u8],
+        options: &ConsumeOptions<'_>,
+        prefetch: u32,
+        was_active: bool,
+    ) -> Result<(), Refusal> {
+        self.note_queue(queue);
+        let tag = Name::from(options.tag);
+        // A session also leases the messages that need no acknowledgement, but no prefetch limit counts them.
+        let shared = if options.no_ack {
+            Credit::unlimited().messages
+        } else {
+            Arc::clone(&self.channel(id.channel).shared_prefetch.left)
+        };
         let credit = Arc::new(Credit::new(&shared, &self.output_allowance));
         {
             let vhost = self.vhost();
@@ -89,8 +110,7 @@ impl AmqpConnection {
                 return Err(Refusal::access_refused(format_args!(
                     "queue '{queue}' in vhost '{}' in exclusive use",
                     vhost.name
-                ))
-                .into());
+                )));
             }
             declared.add_consumer(Consumer {
                 id,
@@ -103,6 +123,9 @@ impl AmqpConnection {
                 credit: Arc::clone(&credit),
                 mailbox: Arc::clone(&self.mailbox),
             });
+            if was_active {
+                declared.reinstate_last_consumer();
+            }
         }
         let consumer = ChannelConsumer {
             tag: Arc::clone(&tag),
@@ -110,15 +133,30 @@ impl AmqpConnection {
             no_ack: options.no_ack,
             prefetch,
             priority: options.priority,
+            is_exclusive: options.is_exclusive,
+            is_active: was_active,
             unacked: 0,
             counts_deliveries: false,
             credit,
             waker: self.mailbox.waker(id),
             state: ConsumerState::Parked,
         };
-        self.channel(number).add_consumer(id.number, consumer);
+        self.channel(id.channel).add_consumer(id.number, consumer);
         self.schedule(id);
-        Ok(tag)
+        Ok(())
+    }
+
+    /// Stores that an auto-delete queue has had a consumer, so that the next leader deletes it if none returns.
+    pub(super) async fn mark_consumed(&mut self, queue: &Name) -> Result<(), End> {
+        let vhost = self.vhost();
+        let is_unmarked =
+            || vhost.topology.lock().queues.get(queue).is_some_and(|one| one.is_auto_delete && !one.was_consumed);
+        if self.broker.server.has_relays() && is_unmarked() {
+            self.wait_for_unpause().await?;
+            let mut changes = changes::begin(&self.broker, &vhost).await;
+            logged(changes.mark_consumed(queue).await, "mark an auto-delete queue")?;
+        }
+        Ok(())
     }
 
     /// Removes a consumer. Its deliveries stay unacknowledged.
@@ -145,7 +183,8 @@ impl AmqpConnection {
             if let Some(until) = queue.unused_until() {
                 self.broker.schedule(&vhost, &consumer.queue, until);
             }
-            queue.is_auto_delete && was_last
+            // Otherwise its maintenance deletes it, unless a consumer returns.
+            queue.is_auto_delete && was_last && !queue.awaits_consumers()
         };
         if is_over {
             let broker = Arc::clone(&self.broker);
@@ -169,8 +208,9 @@ impl AmqpConnection {
             declared.used_at = Instant::now();
             Arc::clone(&declared.policy)
         };
-        let name = self.executor.client().address().to_owned();
-        let count = if no_ack { b"-1" } else { &b"1"[..] };
+        self.note_queue(queue);
+        let name = Arc::clone(&self.worker);
+        let count = if no_ack && self.peer.uplink().is_none() { b"-1" } else { &b"1"[..] };
         let args = [b"AMQP", b"TAKE", name.as_bytes(), b"0", BATCH_BYTES, &vhost.key(queue), count];
         let credit = Arc::new(Credit::unlimited());
         self.executor.session().credit = Some(Arc::clone(&credit));
@@ -192,7 +232,9 @@ impl AmqpConnection {
         channel.tag_last += 1;
         let tag = channel.tag_last;
         if !no_ack {
-            channel.unacked.insert(tag, Delivery { id: id.to_vec(), consumer: None, attempts });
+            channel.unacked.insert(tag, Delivery { id: id.to_vec(), tag, consumer: None, attempts });
+        } else if let Some(uplink) = self.peer.uplink() {
+            uplink.add_in_transit(id);
         }
         let method = Method::GetOk {
             tag,
@@ -340,6 +382,7 @@ impl AmqpConnection {
         if self.done.is_empty() && self.returned.is_empty() {
             return Ok(false);
         }
+        self.done.retain(|id| !id.is_empty());
         let mut is_paused = false;
         let queues: BTreeSet<&[u8]> = self.returned.iter().filter_map(|id| queue_of_id(id)).collect();
         let queues: Vec<Name> = queues.into_iter().map(Name::from).collect();

@@ -19,6 +19,7 @@ use crate::refusal::logged;
 use crate::topology::{Name, Queue};
 use keyspace::queue::parse_id;
 use service::executor::{BoxFuture, CallError, ErrorCode, Executor};
+use service::shards::sessions::{Ticket, write_with_receipt};
 use service::socket::End;
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -72,6 +73,14 @@ const REFUSED_COPIES_MAX: usize = 1000;
 pub struct Refusals {
     in_a_row: usize,
     total: usize,
+    receipt: Option<(Ticket, u64)>,
+}
+
+impl Refusals {
+    /// The count for a message that a client has published. A session gives the ticket and the number for its receipts.
+    pub fn with_receipt(receipt: Option<(Ticket, u64)>) -> Refusals {
+        Refusals { receipt, ..Refusals::default() }
+    }
 }
 
 /// Moves messages from one queue to its dead-letter exchange.
@@ -356,7 +365,15 @@ impl<'u> DeadLetterRouter<'u> {
                 full.push(one);
             }
         }
-        let result = move_message(&mut self.executor, &self.vhost.key(self.queue), &moved, &targets, skips_full).await;
+        let result = move_message(
+            &mut self.executor,
+            &self.vhost.key(self.queue),
+            &moved,
+            &targets,
+            skips_full,
+            refusals.receipt,
+        )
+        .await;
         if matches!(result, MoveResult::Moved) {
             after_move(self.broker, self.vhost, &targets, deletions).await;
             for one in full {
@@ -374,6 +391,7 @@ pub async fn move_message(
     message: &QueuedMessage<'_>,
     targets: &[Destination],
     skips_full: bool,
+    receipt: Option<(Ticket, u64)>,
 ) -> MoveResult {
     if targets.is_empty() {
         return MoveResult::Unroutable;
@@ -387,8 +405,12 @@ pub async fn move_message(
     if !message.id.is_empty() {
         args.extend([source, b"DROP", message.id]);
     }
-    match executor.call(&args).await {
-        Ok(_) => MoveResult::Moved,
+    let moved = match receipt {
+        Some((ticket, number)) => write_with_receipt(executor, ticket, number, &args).await.map(drop),
+        None => executor.call(&args).await.map(drop),
+    };
+    match moved {
+        Ok(()) => MoveResult::Moved,
         Err(CallError::Reply(error)) if error.code() == ErrorCode::MaxLen => MoveResult::Unroutable,
         Err(_) => MoveResult::RetryLater,
     }

@@ -27,7 +27,7 @@ impl AmqpConnection {
         name: &[u8],
     ) -> Result<&'t mut Queue, Refusal> {
         let queue = topology.queues.get_mut(name).ok_or_else(|| no_queue(name, vhost))?;
-        if queue.owner.is_some_and(|owner| owner != self.executor.client().id()) {
+        if queue.owner.is_some_and(|owner| owner != self.id) {
             return Err(locked_queue(name, vhost));
         }
         Ok(queue)
@@ -114,7 +114,10 @@ impl AmqpConnection {
                 let name = self.named(number, queue)?;
                 self.access().check(Permission::Delete, Resource::Queue, &name)?;
                 self.declared(&mut vhost.topology.lock(), &vhost, &name)?;
-                let count = self.executor.query(&[b"QPURGE", &vhost.key(&name)]).await?.integer();
+                let count = match self.earlier_reply() {
+                    Some(count) => count,
+                    None => self.write_once(&[b"QPURGE", &vhost.key(&name)]).await?,
+                };
                 let message_count = u32::try_from(count).unwrap_or(u32::MAX);
                 self.reply_unless(no_wait, number, &Method::QueuePurgeOk { message_count });
             }
@@ -231,6 +234,7 @@ impl AmqpConnection {
             b"" => generated(&broker.server, "amq.gen-"),
             queue => queue.into(),
         };
+        broker.seats.await_owner(&vhost, &name).await;
         if !passive && !vhost.topology.lock().queues.contains_key(&name) {
             self.wait_for_unpause().await?;
         }
@@ -246,7 +250,7 @@ impl AmqpConnection {
             if !queue.is_empty() {
                 refuse_reserved("queue", &name)?;
             }
-            let (access, owner) = (self.access(), exclusive.then(|| self.executor.client().id()));
+            let (access, owner) = (self.access(), exclusive.then_some(self.id));
             add_queue(access, &mut changes, &name, &declaration, owner).await?;
             consumer_count = Some(0);
         }

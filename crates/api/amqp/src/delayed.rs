@@ -112,7 +112,7 @@ async fn route(
     let targets: Vec<Destination> = route.iter().map(|one| address(one, &properties, expiration_ms)).collect();
     properties.encode(&mut bytes);
     let moved = QueuedMessage { envelope: Envelope { properties: &bytes, ..message.envelope }, ..*message };
-    let result = move_message(executor, &vhost.key(queue), &moved, &targets, true).await;
+    let result = move_message(executor, &vhost.key(queue), &moved, &targets, true, None).await;
     if matches!(result, MoveResult::Moved) {
         dead_letters::after_move(broker, vhost, &targets, deletions).await;
     }

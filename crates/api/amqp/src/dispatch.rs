@@ -119,22 +119,34 @@ impl AmqpConnection {
             return Ok(0);
         }
         let (vhost, now) = (self.vhost(), self.broker.server.now());
-        let consumer = self.channel(id.channel).consumers.get_mut(&id.number).expect("it was just found");
+        let is_session = self.peer.uplink().is_some();
+        let channel = self.channel(id.channel);
+        let consumer = channel.consumers.get_mut(&id.number).expect("it was just found");
         consumer.credit.set_available(now);
+        let was_active = consumer.is_active;
         let batch_max = vhost.topology.lock().queues.get_mut(&consumer.queue).map_or(0, |queue| {
             consumer.counts_deliveries = queue.policy.counts_deliveries();
             queue.set_credit(id, true);
-            queue.batch_max(id)
+            let batch_max = queue.batch_max(id);
+            consumer.is_active = queue.policy.has_single_consumer && batch_max != 0;
+            batch_max
         });
+        if consumer.is_active != was_active
+            && let Some(mirrored) = &mut channel.mirrored
+        {
+            mirrored.consumers.push(id.number);
+        }
         let count = consumer.room().min(batch_max).min(if has_siblings { 1 } else { u32::MAX });
         if count == 0 {
             // Another consumer has precedence, or the queue is deleted. The mailbox reports the next change.
             return Ok(0);
         }
-        let count = if consumer.no_ack { -i64::from(count) } else { i64::from(count.min(unacked_max)) }.to_string();
+        let count = i64::from(if consumer.no_ack { count } else { count.min(unacked_max) });
+        // A session removes a message only when its relay has it.
+        let count = if consumer.no_ack && !is_session { -count } else { count }.to_string();
         let (queue, credit, waker) =
             (Arc::clone(&consumer.queue), Arc::clone(&consumer.credit), consumer.waker.clone());
-        let name = self.executor.client().address().to_owned();
+        let name = Arc::clone(&self.worker);
         let args = [b"AMQP", b"TAKE", name.as_bytes(), b"1", BATCH_BYTES, &vhost.key(&queue), count.as_bytes()];
         self.update_output_allowance();
         let executor = &mut self.background().consumer;
@@ -194,7 +206,7 @@ impl AmqpConnection {
 
     /// Sends the messages that AMQP TAKE has returned for a consumer. Returns how many need an acknowledgement.
     pub(super) fn deliver(&mut self, id: ConsumerId, outcome: &Completed) -> u32 {
-        // These leases end with the server anyway.
+        // These leases end with the server anyway. A session waits for them when it reports.
         self.executor.depend_on(outcome.token.without_leases());
         let Some(messages) = outcome.reply.as_deref().ok().and_then(MessageReader::read) else { return 0 };
         let Some(channel) = self.channels.get_mut(&id.channel).filter(|one| one.consumers.contains_key(&id.number))
@@ -209,7 +221,9 @@ impl AmqpConnection {
             let tag = channel.tag_last;
             if !consumer.no_ack {
                 count += 1;
-                channel.unacked.insert(tag, Delivery { id: job.to_vec(), consumer: Some(id.number), attempts });
+                channel.unacked.insert(tag, Delivery { id: job.to_vec(), tag, consumer: Some(id.number), attempts });
+            } else if let Some(uplink) = self.peer.uplink() {
+                uplink.add_in_transit(job);
             }
             let method = Method::Deliver {
                 consumer: &consumer.tag,

@@ -94,7 +94,13 @@ impl AmqpConnection {
         match *method {
             Method::Publish { exchange, routing_key, mandatory, immediate: false, .. } => {
                 let (exchange, key) = (exchange.to_vec(), routing_key.to_vec());
-                channel.incoming = Some(Incoming { exchange, key, is_mandatory: mandatory, ..Incoming::default() });
+                channel.incoming = Some(Incoming {
+                    exchange,
+                    key,
+                    is_mandatory: mandatory,
+                    offset: self.offset,
+                    ..Incoming::default()
+                });
                 true
             }
             Method::Ack { tag, multiple: false } if channel.transaction.is_none() => {

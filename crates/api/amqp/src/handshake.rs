@@ -1,10 +1,13 @@
 //! The opening and closing handshakes: the methods of channel 0.
 
 use crate::access::Access;
-use crate::broker::ConnectionInfo;
+use crate::broker::{ConnectionInfo, Vhost};
 use crate::connection::{AmqpConnection, Background, Stage};
+use crate::failover::link::Settings;
+use crate::failover::seats::RELAYED_ID;
 use crate::login;
 use crate::refusal::{MethodError, Refusal};
+use base::DbId;
 use env::{Entropy, RealEntropy};
 use service::socket::End;
 use std::collections::BTreeSet;
@@ -97,12 +100,10 @@ impl AmqpConnection {
                 self.supports_blocked = understands(b"connection.blocked");
                 self.supports_cancel = understands(b"consumer_cancel_notify");
                 self.user = login::log_in(&mut self.executor, mechanism, response.0).await?;
-                if !self.executor.has_slot() {
-                    return Err(Refusal::not_allowed("connection refused: max number of clients reached").into());
-                }
+                self.ensure_slot()?;
                 let server = self.executor.server();
                 // With several shards, only connection.open tells which leader is needed.
-                if server.must_forward() && !server.has_other_shards() && !self.is_replayed {
+                if server.must_forward() && !server.has_other_shards() && !self.is_replayed && !self.needs_relay() {
                     return Err(End::Forwarded.into());
                 }
                 write_method(&mut self.handshake, 0, method);
@@ -126,6 +127,10 @@ impl AmqpConnection {
                 write_method(&mut self.handshake, 0, method);
                 self.enter(Stage::Open);
             }
+            (Method::Open { vhost, .. }, Stage::Open) if self.needs_relay() => {
+                self.relay_settings = Some(Box::new(self.settings_for(vhost).await?));
+                return Err(End::Forwarded.into());
+            }
             (Method::Open { vhost, .. }, Stage::Open) => {
                 write_method(&mut self.handshake, 0, method);
                 self.open(vhost).await?;
@@ -136,12 +141,51 @@ impl AmqpConnection {
         Ok(())
     }
 
+    /// Refuses a client that has logged in, but exceeds `maxclients`.
+    pub(super) fn ensure_slot(&self) -> Result<(), Refusal> {
+        if self.executor.has_slot() {
+            return Ok(());
+        }
+        Err(Refusal::not_allowed("connection refused: max number of clients reached"))
+    }
+
+    /// Refuses a virtual host whose database is spread, or is about to be.
+    pub(super) fn ensure_unspread(&self, name: &str, db: DbId) -> Result<(), Refusal> {
+        let reason = self.broker.server.broker_refusal(db);
+        reason.map_or(Ok(()), |reason| Err(Refusal::not_allowed(format_args!("vhost '{name}': {reason}"))))
+    }
+
+    /// Whether the client has connected to this node, and its connection can survive a change of leader.
+    fn needs_relay(&self) -> bool {
+        self.broker.server.has_relays() && self.executor.session.hops == 0
+    }
+
+    /// Finds a virtual host, and returns what a session needs in order to open it.
+    async fn settings_for(&mut self, vhost: &[u8]) -> Result<Settings, MethodError> {
+        let name = String::from_utf8_lossy(vhost);
+        let db = self.broker.locate(vhost).await.map_err(Refusal::connection_forced)?;
+        let db = db.ok_or_else(|| Refusal::no_vhost(&name))?;
+        self.ensure_unspread(&name, db)?;
+        Ok(Settings {
+            id: RealEntropy.random_u64().map_err(End::from)? | RELAYED_ID,
+            attempt: 0,
+            db,
+            frame_bytes_max: self.frame_bytes_max,
+            channel_max: self.channel_max,
+            supports_blocked: self.supports_blocked,
+            supports_cancel: self.supports_cancel,
+            user: self.user.clone(),
+            vhost: vhost.to_vec(),
+            properties: std::mem::take(&mut self.properties),
+        })
+    }
+
     async fn open(&mut self, name: &[u8]) -> Result<(), MethodError> {
         let broker = Arc::clone(&self.broker);
         self.epoch = broker.server.leader_epoch();
         let is_loaded = !broker.server.must_forward() && broker.load().await;
         let (vhost, given, name) = (broker.vhost(name).filter(|_| is_loaded), name, String::from_utf8_lossy(name));
-        let not_found = || Refusal::not_allowed(format_args!("vhost {name} not found"));
+        let not_found = || Refusal::no_vhost(&name);
         let db = match &vhost {
             Some(vhost) => vhost.db,
             None if broker.server.has_other_shards() => {
@@ -150,14 +194,20 @@ impl AmqpConnection {
             None if is_loaded => return Err(not_found().into()),
             None => return Err(End::Killed.into()),
         };
-        if let Some(reason) = broker.server.broker_refusal(db) {
-            return Err(Refusal::not_allowed(format_args!("vhost '{name}': {reason}")).into());
-        }
+        self.ensure_unspread(&name, db)?;
         let Some(vhost) = vhost else {
             self.elsewhere = Some(db);
             return Err(End::Forwarded.into());
         };
         self.handshake = Vec::new();
+        self.enter_vhost(vhost, &name)?;
+        self.write_frame(0, &Method::OpenOk { reserved: b"" });
+        Ok(())
+    }
+
+    /// Checks the user's permissions and quota, and lists the connection in a virtual host of this leader.
+    pub(super) fn enter_vhost(&mut self, vhost: Arc<Vhost>, name: &str) -> Result<(), MethodError> {
+        let broker = Arc::clone(&self.broker);
         let access = Access::new(&broker.server, self.executor.session(), &vhost);
         if !access.allows_vhost() {
             let user = &self.user;
@@ -181,13 +231,12 @@ impl AmqpConnection {
         broker.connections.lock().insert(self.executor.client().id(), info);
         // A deletion that has just ended did not see this connection.
         if vhost.is_deleted() {
-            return Err(not_found().into());
+            return Err(Refusal::no_vhost(name).into());
         }
-        self.tie = Some(broker.server.tie_client(self.executor.client(), db));
+        self.tie = Some(broker.server.tie_client(self.executor.client(), vhost.db));
         self.background = Some(Background { consumer: self.executor.detached(), system: broker.executor(&vhost) });
         (self.vhost, self.access) = (Some(vhost), Some(access));
         self.enter(Stage::Ready);
-        self.write_frame(0, &Method::OpenOk { reserved: b"" });
         Ok(())
     }
 }

@@ -11,6 +11,8 @@
 //! | file | what it does |
 //! |---|---|
 //! | `connection.rs` | the event loop of one connection |
+//! | `peer.rs` | its other end: a socket, or a relay |
+//! | `failover/` | relays and sessions, by which a connection survives a change of leader |
 //! | `handshake.rs` | the opening and closing handshakes |
 //! | `frames.rs` | frame dispatch and message assembly |
 //! | `methods.rs` | the basic, confirm and tx methods |
@@ -32,8 +34,8 @@
 //! | `shards.rs` | finds the shard of a virtual host |
 //! | `message.rs`, `names.rs`, `refusal.rs` | the message envelope; generated names; errors |
 //!
-//! In a cluster, only the leader of a virtual host's database serves its clients; other nodes forward them
-//! (`cluster/forwarding.rs`). When that leader changes, connections are closed and clients reconnect.
+//! In a cluster, only the leader of a virtual host's database serves its clients. Without the feature `failover`, other nodes
+//! forward them (`cluster/forwarding`), and their connections close when that leader changes.
 //!
 //! `docs/compatibility-rabbitmq.md` lists the deliberate differences from RabbitMQ.
 //!
@@ -51,6 +53,7 @@ mod dead_letters;
 mod declare;
 mod delayed;
 mod dispatch;
+mod failover;
 mod frames;
 mod handshake;
 pub mod login;
@@ -62,6 +65,7 @@ mod migration;
 pub mod named_policies;
 mod names;
 pub mod pattern;
+mod peer;
 pub mod policy;
 mod publish;
 mod quotas;

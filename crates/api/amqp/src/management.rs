@@ -89,7 +89,8 @@ pub async fn publish(
     match executor.call(&args).await {
         Ok(_) => {}
         Err(CallError::Reply(error)) if matches!(error.code(), ErrorCode::MaxLen | ErrorCode::Paused) => {
-            dead_letter_refused(broker, vhost, &targets, &QueuedMessage { id: b"", attempts: 0, envelope, body }).await;
+            dead_letter_refused(broker, vhost, &targets, &QueuedMessage { id: b"", attempts: 0, envelope, body }, None)
+                .await;
             return Err(Refusal::precondition_failed("Unable to publish message. Check queue limits.").into());
         }
         Err(error) => return Err(error.into()),

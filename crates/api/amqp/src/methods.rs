@@ -5,6 +5,7 @@ use crate::changes;
 use crate::channel::{Confirms, Settlement, Transaction};
 use crate::connection::AmqpConnection;
 use crate::consume::ConsumeOptions;
+use crate::failover::state::Loss;
 use crate::refusal::{MethodError, Refusal};
 use keyspace::queue::parse_id;
 use std::sync::Arc;
@@ -71,6 +72,7 @@ impl AmqpConnection {
                 let priority = priority_of(&arguments)?;
                 let tag =
                     self.consume(number, &queue, &ConsumeOptions { tag, no_ack, is_exclusive: exclusive, priority })?;
+                self.mark_consumed(&queue).await?;
                 if !no_wait {
                     self.write_frame(number, &Method::ConsumeOk { tag: &tag });
                 }
@@ -129,6 +131,10 @@ impl AmqpConnection {
             self.channel(number).transaction = Some(transaction);
             return Err(stop);
         }
+        if self.earlier_reply().is_some() && self.channel(number).awaited_replies != 0 {
+            self.channel(number).transaction = Some(transaction);
+            return Err(Loss::DirectReply.into());
+        }
         for reply in &transaction.replies {
             self.send_reply(number, reply);
         }
@@ -157,6 +163,9 @@ impl AmqpConnection {
 
     /// Runs the atomic part of a transaction.
     async fn run_transaction(&mut self, transaction: &Transaction) -> Result<(), MethodError> {
+        if self.earlier_reply().is_some() {
+            return Ok(());
+        }
         // The user's permissions may have changed since it published.
         for (resource, name) in &transaction.destinations {
             self.access().check(Permission::Write, *resource, name)?;
@@ -170,7 +179,7 @@ impl AmqpConnection {
         for ((_, one), terms) in targets.iter().zip(&terms) {
             args.extend([one.key(), b"ADD", terms.as_bytes()]);
         }
-        for (_, delivery, _) in settled.iter().filter(|(_, _, how)| *how == Settlement::Ack) {
+        for (_, delivery, _) in settled.iter().filter(|(_, one, how)| *how == Settlement::Ack && !one.id.is_empty()) {
             let (_, queue) = parse_id(&delivery.id).expect("a job gave it this id");
             args.extend([queue, b"DONE", &delivery.id]);
         }

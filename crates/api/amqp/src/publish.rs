@@ -13,6 +13,8 @@ use crate::changes;
 use crate::channel::{Incoming, Transaction};
 use crate::connection::AmqpConnection;
 use crate::dead_letters::{self, DeadLetterRouter, Refusals};
+use crate::failover::state::Loss;
+use crate::failover::uplink::refusal_number;
 use crate::message::{Envelope, QueuedMessage, cc_keys, visible_properties};
 use crate::refusal::{MethodError, Refusal};
 use crate::topology::{Name, Route, Routed};
@@ -21,6 +23,7 @@ use base::codec::put_bytes;
 use base::number::parse_u64;
 use keyspace::queue::BATCH_JOBS_MAX;
 use service::executor::{CallError, ErrorCode, Executor};
+use service::shards::sessions::Ticket;
 use smallvec::SmallVec;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -162,6 +165,7 @@ pub async fn dead_letter_refused(
     vhost: &Vhost,
     route: &[Destination],
     message: &QueuedMessage<'_>,
+    receipt: Option<(Ticket, u64)>,
 ) {
     let (mut executor, mut full) = (broker.executor(vhost), Vec::new());
     for one in route {
@@ -170,7 +174,7 @@ pub async fn dead_letter_refused(
         }
     }
     for one in full {
-        one.router(broker, vhost).copy_refused(message, &mut Refusals::default()).await;
+        one.router(broker, vhost).copy_refused(message, &mut Refusals::with_receipt(receipt)).await;
     }
 }
 
@@ -239,7 +243,13 @@ impl AmqpConnection {
             self.block_publish(number, message);
             return Ok(());
         }
-        let Some(confirms) = &mut self.channel(number).confirms else { return Ok(()) };
+        let channel = self.channel(number);
+        if let Some(transaction) = &mut channel.transaction
+            && (transaction.message_count != 0 || !transaction.replies.is_empty())
+        {
+            transaction.first_offset.get_or_insert(message.offset);
+        }
+        let Some(confirms) = &mut channel.confirms else { return Ok(()) };
         confirms.last += 1;
         let tag = confirms.last;
         if result == PublishResult::Refused {
@@ -265,9 +275,22 @@ impl AmqpConnection {
         }
     }
 
+    /// The outcome, if an earlier session has stored or dead-lettered the message that the current frame completes.
+    fn earlier_result(&mut self, number: u16) -> Option<PublishResult> {
+        let was_refused = self.peer.uplink()?.written.contains_key(&refusal_number(self.offset));
+        let result =
+            if was_refused { PublishResult::Refused } else { self.earlier_reply().map(|_| PublishResult::Accepted)? };
+        // The messages of a transaction arrive again at other offsets, and have no receipts of their own.
+        self.channel(number).transaction.is_none().then_some(result)
+    }
+
     async fn send_message(&mut self, number: u16, message: &Incoming) -> Result<PublishResult, MethodError> {
         let Incoming { exchange, key, properties: bytes, body, .. } = message;
         let properties = Properties::decode(bytes).unwrap_or_default();
+        if let Some(result) = self.earlier_result(number) {
+            // The stored message has the reply address of the earlier session.
+            return if properties.reply_to == Some(REPLY_TO) { Err(Loss::DirectReply.into()) } else { Ok(result) };
+        }
         let expiration_ms = validate_properties(&self.user, &properties)?;
         if exchange.is_empty() && key.starts_with(REPLY_TO) {
             self.reply_directly(number, message)?;
@@ -315,7 +338,8 @@ impl AmqpConnection {
             Err(CallError::Reply(error)) if matches!(error.code(), ErrorCode::MaxLen | ErrorCode::Paused) => {
                 let envelope = Envelope { exchange, key, properties: bytes };
                 let message = QueuedMessage { id: b"", attempts: 0, envelope, body };
-                dead_letter_refused(&self.broker, &self.vhost(), &targets, &message).await;
+                let receipt = self.peer.uplink().map(|uplink| (uplink.ticket, refusal_number(self.offset)));
+                dead_letter_refused(&self.broker, &self.vhost(), &targets, &message, receipt).await;
                 return Ok(PublishResult::Refused);
             }
             Err(error) => return Err(error.into()),
@@ -433,6 +457,7 @@ impl AmqpConnection {
         if self.channel(number).reply_consumer.is_none() {
             return Err(Refusal::precondition_failed("fast reply consumer does not exist"));
         }
+        self.channel(number).awaited_replies += 1;
         Ok([REPLY_TO, format!(".{client}.{number}.{}", self.reply_secret).as_bytes()].concat())
     }
 
@@ -441,6 +466,7 @@ impl AmqpConnection {
         if let Some(info) = self.broker.connections.lock().get_mut(&self.executor.client().id()) {
             _ = if tag.is_some() { info.reply_channels.insert(number) } else { info.reply_channels.remove(&number) };
         }
+        self.channel(number).awaited_replies = 0;
         self.channel(number).reply_consumer = tag;
     }
 }

@@ -43,6 +43,11 @@ refusals! {
 }
 
 impl Refusal {
+    /// The virtual host of connection.open does not exist.
+    pub(crate) fn no_vhost(name: &str) -> Refusal {
+        Refusal::not_allowed(format_args!("vhost {name} not found"))
+    }
+
     /// Whether the whole connection ends, and not only the channel.
     pub fn ends_connection(&self) -> bool {
         500 <= self.code || self.code == 320

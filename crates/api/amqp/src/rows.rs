@@ -4,7 +4,7 @@
 //! ```text
 //! field                                                         value
 //! exchange:NAME                                                 1 kind:u8 flags:u8 arguments
-//! queue:NAME                                                    1 flags:u8 arguments
+//! queue:NAME                                                    1 flags:u8 [owner:u64] arguments
 //! binding: source:bytes key:bytes kind:u8 target:bytes arguments    1
 //! rule:NAME                                                     1 applies_to:u8 priority:signed pattern:bytes definition
 //! vhost                                                         1 name:bytes description:bytes tag:bytes…
@@ -14,6 +14,8 @@
 //! With the feature `amqp-vhosts`, the hash also has the rows of the named virtual hosts in that database. Their fields begin
 //! with the host's key prefix, `amq.vhost:HOST:`. Only they have the row `vhost`. The row `quorum-by-default`
 //! needs that feature, too.
+//!
+//! With the feature `failover`, a queue can have the flags `OWNED`, which announces the owner, and `CONSUMED`.
 //!
 //! Arguments are an AMQP field table. A value with another first byte was written by a later release.
 //!
@@ -40,6 +42,8 @@ const DURABLE: u8 = 1;
 const AUTO_DELETE: u8 = 1 << 1;
 const INTERNAL: u8 = 1 << 2;
 const EXCLUSIVE: u8 = 1 << 3;
+const OWNED: u8 = 1 << 4;
+const CONSUMED: u8 = 1 << 5;
 
 /// A field and its value.
 pub type Row = (Vec<u8>, Vec<u8>);
@@ -62,7 +66,7 @@ pub enum DecodedRow {
 }
 
 /// The stored attributes of a queue.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoredQueue {
     /// It survives a restart.
     pub is_durable: bool,
@@ -70,6 +74,10 @@ pub struct StoredQueue {
     pub is_auto_delete: bool,
     /// It belongs to one connection.
     pub is_exclusive: bool,
+    /// The id of that connection, if it can survive a failover.
+    pub owner: Option<u64>,
+    /// It is an auto-delete queue that has had a consumer.
+    pub was_consumed: bool,
     /// Its arguments, as an encoded field table.
     pub arguments: Box<[u8]>,
 }
@@ -94,8 +102,17 @@ pub fn queue_field(name: &[u8]) -> Vec<u8> {
 
 /// The row of a queue.
 pub fn of_queue(name: &[u8], queue: &StoredQueue) -> Row {
-    let flags = [(DURABLE, queue.is_durable), (AUTO_DELETE, queue.is_auto_delete), (EXCLUSIVE, queue.is_exclusive)];
-    (queue_field(name), [&[VERSION, sum(&flags)], &queue.arguments[..]].concat())
+    let flags = [
+        (DURABLE, queue.is_durable),
+        (AUTO_DELETE, queue.is_auto_delete),
+        (EXCLUSIVE, queue.is_exclusive),
+        (OWNED, queue.owner.is_some()),
+        (CONSUMED, queue.was_consumed),
+    ];
+    let mut value = vec![VERSION, sum(&flags)];
+    value.extend(queue.owner.into_iter().flat_map(u64::to_le_bytes));
+    value.extend_from_slice(&queue.arguments);
+    (queue_field(name), value)
 }
 
 /// The row of a binding.
@@ -179,12 +196,15 @@ pub fn decode(field: &[u8], value: &[u8]) -> Option<DecodedRow> {
         return Some(DecodedRow::Exchange(name.into(), exchange));
     }
     if let Some(name) = field.strip_prefix(b"queue:") {
-        let (flags, arguments) = value.split_first()?;
+        let mut reader = Reader::new(value);
+        let flags = reader.u8().ok()?;
         let queue = StoredQueue {
             is_durable: flags & DURABLE != 0,
             is_auto_delete: flags & AUTO_DELETE != 0,
             is_exclusive: flags & EXCLUSIVE != 0,
-            arguments: table(arguments)?.into(),
+            owner: if flags & OWNED == 0 { None } else { Some(reader.u64().ok()?) },
+            was_consumed: flags & CONSUMED != 0,
+            arguments: table(reader.rest())?.into(),
         };
         return Some(DecodedRow::Queue(name.into(), queue));
     }
@@ -232,6 +252,8 @@ mod tests {
             is_durable: false,
             is_auto_delete: true,
             is_exclusive: true,
+            owner: Some(1 << 63 | 7),
+            was_consumed: true,
             arguments: arguments.clone().into(),
         };
         let (queue_field, queue_value) = of_queue(b"q", &queue);

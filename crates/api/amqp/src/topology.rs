@@ -190,12 +190,18 @@ pub struct Queue {
     pub retry_held_at: Option<Instant>,
     /// It has had a consumer with a priority.
     has_priorities: bool,
+    /// Its row says that it has had a consumer.
+    pub(crate) was_consumed: bool,
+    /// Until then, consumers may return after a failover.
+    awaited_until: Option<Instant>,
+    /// Its single active consumer may be among them, so no other gets messages.
+    awaits_active: bool,
 }
 
 impl Queue {
     /// A queue without consumers.
     pub fn new(stored: StoredQueue, owner: Option<u64>, policy: Policy) -> Queue {
-        let StoredQueue { is_durable, is_auto_delete, arguments, .. } = stored;
+        let StoredQueue { is_durable, is_auto_delete, was_consumed, arguments, .. } = stored;
         let (policy, consumers, used_at) = (Arc::new(policy), Vec::new(), Instant::now());
         Queue {
             is_durable,
@@ -207,12 +213,54 @@ impl Queue {
             used_at,
             retry_held_at: None,
             has_priorities: false,
+            was_consumed,
+            awaited_until: None,
+            awaits_active: false,
         }
     }
 
-    /// When the queue expires unless it is used. `None` if it has no `x-expires`, or has consumers.
+    /// When the queue is deleted unless it is used: by `x-expires`, or because it is an auto-delete queue to which no consumer has
+    /// returned. `None` if neither applies, or if it has consumers.
     pub fn unused_until(&self) -> Option<Instant> {
-        self.policy.expires.filter(|_| self.consumers.is_empty()).map(|limit| self.used_at + limit)
+        let expires_at = self.policy.expires.map(|limit| self.used_at + limit);
+        let until = match self.awaited_until {
+            Some(until) if self.is_abandoned() => Some(until),
+            Some(until) => expires_at.map(|at| at.max(until)),
+            None => expires_at,
+        };
+        until.filter(|_| self.consumers.is_empty())
+    }
+
+    /// Whether it is an auto-delete queue that remains only because a consumer may return.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.is_auto_delete && self.was_consumed && self.consumers.is_empty() && self.awaited_until.is_some()
+    }
+
+    /// Keeps the queue for consumers that may return by `until`. The caller schedules its maintenance.
+    pub(crate) fn await_consumers(&mut self, until: Instant, may_be_active: bool) {
+        self.awaited_until = Some(until);
+        self.awaits_active |= may_be_active && self.policy.has_single_consumer;
+    }
+
+    /// Whether consumers may still return.
+    pub(crate) fn awaits_consumers(&self) -> bool {
+        self.awaited_until.is_some_and(|until| Instant::now() < until)
+    }
+
+    /// Makes the newest consumer the single active one again, unless another has succeeded it.
+    pub(crate) fn reinstate_last_consumer(&mut self) {
+        if std::mem::take(&mut self.awaits_active) {
+            self.consumers.rotate_right(1);
+        }
+    }
+
+    /// Activates the next consumer if the active one has not returned in time. Returns when to check again.
+    pub(crate) fn check_active_consumer(&mut self) -> Option<Instant> {
+        if self.awaits_active && !self.awaits_consumers() {
+            self.awaits_active = false;
+            self.consumers.iter().take(1).for_each(Consumer::wake);
+        }
+        self.awaited_until.filter(|_| self.awaits_active)
     }
 
     /// Adds a consumer.
@@ -284,7 +332,8 @@ impl Queue {
     /// How many messages a consumer may take at a time.
     pub fn batch_max(&self, id: ConsumerId) -> u32 {
         if self.policy.has_single_consumer {
-            return if self.consumers.first().is_some_and(|one| one.id == id) { u32::MAX } else { 0 };
+            let is_first = self.consumers.first().is_some_and(|one| one.id == id);
+            return if is_first && !self.awaits_active { u32::MAX } else { 0 };
         }
         if self.has_priorities && self.consumers.iter().all(|one| one.id != id || one.credit.is_outranked()) {
             return 0;
@@ -324,7 +373,7 @@ pub struct Topology {
     memory: TopologyMemory,
     /// What precedes the name of a queue in its key.
     key_prefix: Box<[u8]>,
-    /// The exclusive queues, by the client id of their connection.
+    /// The exclusive queues, by the id of their connection.
     owned: HashMap<u64, HashSet<Name>>,
 }
 
@@ -541,6 +590,11 @@ impl Topology {
         changed
     }
 
+    /// Whether any queue belongs to a connection.
+    pub(crate) fn has_owner(&self, id: u64) -> bool {
+        self.owned.contains_key(&id)
+    }
+
     /// The queues that belong to a connection.
     pub fn owned_by(&self, client: u64) -> Vec<Name> {
         self.owned.get(&client).into_iter().flatten().cloned().collect()
@@ -651,7 +705,7 @@ mod tests {
 
     fn queue(owner: Option<u64>) -> Queue {
         let (is_durable, is_auto_delete, is_exclusive) = (true, false, owner.is_some());
-        let stored = StoredQueue { is_durable, is_auto_delete, is_exclusive, arguments: [].into() };
+        let stored = StoredQueue { is_durable, is_auto_delete, is_exclusive, ..StoredQueue::default() };
         Queue::new(stored, owner, Policy::default())
     }
 

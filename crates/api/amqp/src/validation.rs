@@ -351,6 +351,7 @@ pub async fn add_queue(
         is_auto_delete: declaration.is_auto_delete,
         is_exclusive: declaration.is_exclusive,
         arguments: declaration.arguments.as_bytes().into(),
+        ..StoredQueue::default()
     };
     changes.add_queue(name, Queue::new(stored, owner, policy)).await?;
     Ok(())

@@ -122,7 +122,7 @@ impl HttpConnection {
         HttpConnection {
             dispatcher,
             broker,
-            executor: accepted.executor("http"),
+            executor: accepted.executor("http").listed_by_leader(),
             is_forwarded: accepted.forwarded.is_some(),
             body_memory: accepted.socket.client().memory().reservation(),
             out_memory: accepted.socket.client().memory().reservation(),
@@ -147,6 +147,7 @@ impl HttpConnection {
                 Ok(()) => {}
                 Err(End::Forwarded) => {
                     (heads, self.has_called) = (HeadReader::default(), false);
+                    self.executor.set_stays(false);
                     self.executor.set_calls_leader(false);
                     match Box::pin(forward(&mut self.executor, &mut self.socket, self.port, &mut input)).await {
                         ForwardResult::BecameLeader => {}
@@ -239,9 +240,21 @@ impl HttpConnection {
             }
             let after_head = start + head.bytes;
             self.executor.set_calls_leader(false);
-            let is_routed =
-                self.executor.server().must_forward() || self.socket.has_first_node() || self.executor.makes_calls();
-            let mut routing = if is_routed { self.route(&head, &request, &input[after_head..]) } else { Routing::Here };
+            let is_member = self.executor.server().is_cluster_member();
+            let (mut routing, stays) =
+                if is_member { self.route(&head, &request, &input[after_head..]) } else { (Routing::Here, false) };
+            if stays != self.executor.stays() {
+                // The gate treats the two kinds of requests differently.
+                self.flush().await?;
+                self.executor.set_stays(stays);
+            }
+            // Pipelined requests share a commit.
+            let body_end = if let BodyLength::Bytes(bytes) = head.body {
+                bytes.saturating_add(after_head as u64)
+            } else {
+                u64::MAX
+            };
+            self.executor.set_defers_gate(body_end < input.len() as u64);
             if routing == Routing::Blob {
                 routing = Box::pin(self.route_blob(&head, &request)).await;
             }
@@ -361,7 +374,9 @@ impl HttpConnection {
                 refuse(&mut buffers.response, 503, detail);
                 Ok((0, false))
             }
-            Err(End::Io) if self.executor.makes_calls() => Ok(refuse_unknown(buffers, request)),
+            Err(End::Io) if self.executor.makes_calls() || self.executor.stays() => {
+                Ok(refuse_unknown(buffers, request))
+            }
             handled => handled.map(|()| (body.taken, true)),
         }
     }
@@ -384,20 +399,36 @@ impl HttpConnection {
                 refuse(&mut buffers.response, 503, "another node leads now; send the request again");
                 Ok((0, false))
             }
-            Err(End::Io) if self.executor.makes_calls() => Ok(refuse_unknown(buffers, request)),
+            Err(End::Io) if self.executor.makes_calls() || self.executor.stays() => {
+                Ok(refuse_unknown(buffers, request))
+            }
             handled => handled.map(|()| (incoming.taken(), incoming.is_done())),
         }
     }
 
-    /// Decides which node of the cluster serves a request.
-    fn route(&mut self, head: &Head<'_>, request: &Request<'_>, after_head: &[u8]) -> Routing {
+    /// Decides which node of the cluster serves a request, and whether it [stays](Executor::set_stays) on this one.
+    fn route(&mut self, head: &Head<'_>, request: &Request<'_>, after_head: &[u8]) -> (Routing, bool) {
+        let server = self.executor.server();
+        let calls = placement::calls_for(server, self.dispatcher.extension(), self.port, request);
+        let stays = calls.is_some() && !self.is_forwarded && server.has_failover();
+        let is_routed = server.must_forward() || self.socket.has_first_node() || self.executor.makes_calls();
+        let routing = match calls {
+            Some(Calls::Routed) if stays => Routing::Here,
+            _ if is_routed => self.place(head, request, after_head, calls),
+            _ => Routing::Here,
+        };
+        (routing, stays)
+    }
+
+    /// As [`HttpConnection::route`], for a request that another node may have to serve.
+    fn place(&mut self, head: &Head<'_>, request: &Request<'_>, after_head: &[u8], calls: Option<Calls>) -> Routing {
         let Some(is_about_node) = placement::is_about_node(self.port, head, request, after_head) else {
             return Routing::NeedsBody;
         };
         let (server, extension) = (self.executor.server(), self.dispatcher.extension());
         // The first node has just decided against serving the first request itself.
         let may_hand_back = std::mem::replace(&mut self.has_routed, true) && self.socket.has_first_node();
-        let (calls, is_first_node) = (placement::calls_for(server, extension, self.port, request), !self.is_forwarded);
+        let is_first_node = !self.is_forwarded;
         let (routing, calls_leader) = match calls {
             _ if is_about_node && may_hand_back => (Routing::Elsewhere, false),
             _ if is_about_node => (Routing::Here, false),

@@ -3,7 +3,8 @@
 //! A request that is only about a node does not depend on the leader. In a request with several commands, the leader sends
 //! those about a node to the first node (`service::executor`).
 //!
-//! Neither does a request for a detached or spread database, or for a blob: the first node serves it with calls ([`calls_for`]).
+//! Neither does a request that only runs commands: the first node serves it with calls ([`calls_for`]). Without the feature
+//! `failover`, that applies only to detached and spread databases, and to blobs.
 
 use crate::context::has_v1;
 use crate::extension::Extension;
@@ -90,7 +91,7 @@ pub fn needs_leader(server: &Server, extension: &dyn Extension, port: Port, requ
 /// Why the first node can serve a request with calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Calls {
-    /// Its database is detached or spread.
+    /// It only runs commands.
     Routed,
     /// It reads or writes the bytes of a blob. The leader must agree.
     Blob,
@@ -107,13 +108,13 @@ pub fn calls_for(server: &Server, extension: &dyn Extension, port: Port, request
         return calls_for_v1(server, request);
     }
     let is_stateless = port != Port::AmqpHttp && extension.is_stateless(port, request);
-    (is_stateless && server.is_routed(DbId(0))).then_some(Calls::Routed)
+    (is_stateless && (server.has_failover() || server.is_routed(DbId(0)))).then_some(Calls::Routed)
 }
 
 fn calls_for_v1(server: &Server, request: &Request<'_>) -> Option<Calls> {
     let Match::Found(found) = routing::find(request.method, request.path) else { return None };
     let db = request.parameter("db").map_or(Some(0), |text| parse_u64(&text.ok()?));
-    let is_routed = server.is_routed(DbId(db.filter(|db| *db < DB_COUNT as u64)? as u8));
+    let is_routed = server.has_failover() || server.is_routed(DbId(db.filter(|db| *db < DB_COUNT as u64)? as u8));
     match found.route().action {
         // The leader notices if two connections send the same part of a resumable upload.
         Action::BlobPut if request.parameter("upload").is_some() => None,
@@ -123,8 +124,11 @@ fn calls_for_v1(server: &Server, request: &Request<'_>) -> Option<Calls> {
         | Action::BlobPost
         | Action::BlobDelete
         | Action::BlobList
-        | Action::Run([ArgSource::Is("BLOB"), ..], _) => Some(Calls::Optional),
-        // Subscribers are on the leader of shard 0, to which the other shards relay their events.
+        | Action::Run([ArgSource::Is("BLOB"), ..], _) => {
+            Some(if server.has_failover() { Calls::Routed } else { Calls::Optional })
+        }
+        Action::Subscribe | Action::SubscribeHosted | Action::Changes if server.has_failover() => Some(Calls::Routed),
+        // Otherwise subscribers are on the leader of shard 0, to which the other shards relay their events.
         Action::Subscribe | Action::SubscribeHosted | Action::Changes | Action::Cluster => None,
         // The leader of shard 0 has the access keys, and asks the brokers of the other shards.
         Action::Topology | Action::MessagePublish | Action::BlobShare => None,

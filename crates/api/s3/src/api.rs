@@ -44,6 +44,7 @@ pub struct Api {
 impl Api {
     pub(super) fn new(mut executor: Executor, is_loopback: bool, port: Option<Port>, calls_leader: bool) -> Api {
         executor.set_calls_leader(calls_leader);
+        executor.set_stays(calls_leader);
         let (server, needs_password) = (Arc::clone(executor.server()), executor.session().needs_password);
         Api {
             server,
@@ -114,6 +115,7 @@ impl Api {
         if is_own_turn {
             executor.begin_turn();
         }
+        executor.set_defers_gate(!is_own_turn || !waits);
         let session = executor.session();
         (session.user, session.is_authenticated) = (Arc::clone(account), true);
         let ended = |_| s3_error!(ServiceUnavailable, "the connection or the server ends");

@@ -166,10 +166,12 @@ pub async fn serve(accepted: Accepted, buckets: Arc<StartupBuckets>) {
     if server.must_forward() {
         let Some(start) = first_bytes(&mut socket).await else { return };
         is_local_check = minio_paths::begins_health_check(&start);
+        // A connection that is opened during an election must outlive the next one, too.
+        let patience = if server.has_failover() { LEADER_WAIT_MAX / 2 } else { Duration::ZERO };
         calls_leader = !is_local_check
             && !listen::begins_request(&start)
             && forwarded.is_none()
-            && server.blob_io().may_serve(Some(0), Duration::ZERO).await;
+            && server.blob_io().may_serve(Some(0), patience).await;
         if calls_leader {
             server.tell_leader(config::Port::S3, &[], LEADER_WAIT_MAX).await;
         } else if !is_local_check
@@ -178,6 +180,7 @@ pub async fn serve(accepted: Accepted, buckets: Arc<StartupBuckets>) {
             return;
         }
     }
+    calls_leader |= forwarded.is_none() && !is_local_check && server.has_failover();
     let is_loopback = socket.peer().is_some_and(|peer| peer.is_loopback());
     let api = Arc::new(Api::new(executor, is_loopback, forwarded.is_none().then_some(port), calls_leader));
     let (client, stream) = (Arc::clone(socket.client()), socket.into_stream());

@@ -97,12 +97,16 @@ impl Api {
         args: &mut ArgsBuilder,
         at: usize,
     ) -> S3Result<Vec<u8>> {
+        let leader = self.server.leader();
         let Some(id) = self.server.blob_io().offer(files).await else {
             return Err(s3_error!(SlowDown, "there are too many uploads"));
         };
         args.insert(at, &id);
         let stored = self.run(RequiredAccess::Write(bucket), &args.slices()).await;
         self.server.blob_io().withdraw(&id).await;
+        if stored.is_err() && self.server.leader() != leader {
+            return Err(s3_error!(ServiceUnavailable, "{}", service::blob_io::OFFER_LOST));
+        }
         Ok(stored?.to_bytes())
     }
 

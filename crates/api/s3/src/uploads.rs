@@ -86,6 +86,7 @@ fn ensure_number(number: i32) -> S3Result<()> {
 
 /// Adds a part to an upload. Returns its ETag.
 pub async fn put_part(api: &Api, bucket: &str, key: &str, upload: &str, number: i32, part: Part) -> S3Result<String> {
+    let leader = api.server.leader();
     let Some(file) = api.server.blob_io().offer(part.files).await else {
         return Err(s3_error!(SlowDown, "there are too many uploads"));
     };
@@ -94,6 +95,9 @@ pub async fn put_part(api: &Api, bucket: &str, key: &str, upload: &str, number: 
     args.meta(":checksum", part.sum.as_ref().map(StoredChecksum::text));
     let stored = api.run(RequiredAccess::Write(bucket), &args.slices()).await;
     api.server.blob_io().withdraw(&file).await;
+    if stored.is_err() && api.server.leader() != leader {
+        return Err(s3_error!(ServiceUnavailable, "{}", service::blob_io::OFFER_LOST));
+    }
     Ok(text(&stored?.elements()[0]))
 }
 

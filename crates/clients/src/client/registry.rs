@@ -179,7 +179,8 @@ impl ClientRegistry {
             connected.id_last += 1;
             connected.id_last
         });
-        let client = Arc::new(Client::accepted(id, peer, local, socket.as_raw_fd(), &self.limits));
+        let client =
+            Arc::new(Client::accepted(id, peer.to_string(), local.to_string(), socket.as_raw_fd(), &self.limits));
         client.is_provisional.store(!has_slot, Ordering::Relaxed);
         let is_frugal = self.memory().bytes_max() / 8 < connected.clients.len() * IDLE_BYTES_MAX;
         client.is_frugal.store(is_frugal, Ordering::Relaxed);
@@ -232,12 +233,12 @@ impl ClientRegistry {
     /// listed, and cannot be killed.
     pub fn unregistered(&self, id: u64) -> Arc<Client> {
         let nowhere = SocketAddr::from(([127, 0, 0, 1], 0));
-        Arc::new(Client::accepted(id, nowhere, nowhere, -1, &self.limits))
+        Arc::new(Client::accepted(id, nowhere.to_string(), nowhere.to_string(), -1, &self.limits))
     }
 
     /// As [`ClientRegistry::unregistered`], for a client of any node that has a shard run its commands.
     pub fn unregistered_at(&self, id: u64, address: &str) -> Arc<Client> {
-        Arc::new(Client::accepted(id, address, "", -1, &self.limits))
+        Arc::new(Client::accepted(id, address.to_owned(), String::new(), -1, &self.limits))
     }
 
     /// Removes a connection that has ended.
@@ -283,7 +284,7 @@ impl ClientRegistry {
 
     /// The connection with this number, unless it is closing.
     pub fn receiver(&self, id: u64) -> Option<Arc<dyn Receiver>> {
-        self.find(id).map(|client| client as Arc<dyn Receiver>)
+        self.find(id).filter(|client| !client.is_guest()).map(|client| client as Arc<dyn Receiver>)
     }
 
     /// Figures about all connections.
@@ -328,8 +329,12 @@ impl ClientRegistry {
         let now_ns = env::monotonic_ns();
         let receives_pushes =
             |client: &Client| client.modes.lock().monitors || client.is_subscriber.load(Ordering::Relaxed);
-        let is_exempt =
-            |client: &Client| client.is_own.load(Ordering::Relaxed) || client.is_forwarded.load(Ordering::Acquire);
+        let is_exempt = |client: &Client| {
+            client.is_own.load(Ordering::Relaxed)
+                || client.is_forwarded.load(Ordering::Acquire)
+                || client.is_guest()
+                || client.held.load(Ordering::Relaxed) != 0
+        };
         let waits = |client: &Client| !client.is(Waiting::Not) || receives_pushes(client) || is_exempt(client);
         let is_idle = |client: &&Arc<Client>| !waits(client) && seconds_max < client.idle_seconds(now_ns);
         for client in self.connected.lock().clients.values().filter(is_idle) {
@@ -343,6 +348,8 @@ impl ClientRegistry {
         let open_ids: BTreeSet<u64> = {
             let mut connected = self.connected.lock();
             connected.is_stopping = true;
+            // Their own nodes continue to serve them.
+            connected.clients.retain(|_, client| !client.is_guest());
             connected.clients.values().for_each(|client| client.drain());
             connected.clients.keys().copied().collect()
         };
@@ -363,7 +370,8 @@ impl ClientRegistry {
         fence(Ordering::SeqCst);
         for client in self.connected.lock().clients.values() {
             let waits = !client.is(Waiting::Not) && client.shard.load(Ordering::Acquire) == shard;
-            if waits || (shard == 0 && self.receives_pushes(client)) {
+            let depends = waits || (shard == 0 && self.receives_pushes(client));
+            if depends && !client.outlives_leader.load(Ordering::Acquire) {
                 client.drain();
             }
         }
@@ -379,13 +387,24 @@ impl ClientRegistry {
             .for_each(|client| client.drain());
     }
 
+    /// Closes the connections that track keys, or have other subscriptions than those to shard channels.
+    pub fn close_listeners_of_main_shard(&self) {
+        for client in self.connected.lock().clients.values() {
+            let counts = self.channels.counts(client.id);
+            if counts.shards < counts.total() || self.tracking.view(client.id).is_some() {
+                client.drain();
+            }
+        }
+    }
+
     /// Whether a connection is told what happens in channels or to keys.
     pub fn receives_pushes(&self, client: &Client) -> bool {
         client.is_subscriber.load(Ordering::Relaxed) || self.tracking.view(client.id).is_some()
     }
 
     fn view_of(&self, client: &Client, now_ns: u64) -> ClientView {
-        client.view(now_ns, self.channels.counts(client.id), self.tracking.view(client.id))
+        let subscriptions = client.guest_subscriptions().unwrap_or_else(|| self.channels.counts(client.id));
+        client.view(now_ns, subscriptions, self.tracking.view(client.id))
     }
 
     fn find(&self, id: u64) -> Option<Arc<Client>> {

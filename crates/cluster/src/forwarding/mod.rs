@@ -1,5 +1,7 @@
 //! Request forwarding: the *first node*, to which a client connected, lets the leader serve the connection.
 //!
+//! With the feature `failover`, that is left to requests that use the leader's memory (ADR 0072). All others make calls.
+//!
 //! ```text
 //! client ◄─► first node ── the client's state and unread bytes ─► leader
 //!                       ◄─ requests and replies ────────────────►

@@ -1,4 +1,4 @@
-//! Sends a call to the leader of its shard, and runs the calls that arrive.
+//! Sends a call to the leader of its shard.
 //!
 //! Invariant: a call is never repeated here. If its answer is lost, only its receipts can tell what it has done (`tickets.rs`).
 
@@ -6,20 +6,21 @@ use super::ShardManager;
 use crate::member::coordinator::Coordinator;
 use engine::level::Level;
 use net::future::BoxFuture;
-use net::rpc::Kind;
+use net::rpc::{Kind, Request};
 use placement::NodeId;
 use replication::MemberId;
 use routing::call::{Answer, Call, Failure};
 use routing::ticket::Ticket;
 use service::Server;
-use service::executor::{self, Link};
+use service::executor;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 /// How often a caller checks whether the node that it waits for still leads.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// A former leader that still runs answers within this time.
+const FORMER_LEADER_TIME: Duration = Duration::from_millis(20);
 /// The time for connecting to a node.
 pub(super) const SEND_TIME_MAX: Duration = Duration::from_secs(2);
 /// A call is given up if its node has not reported for this long.
@@ -37,47 +38,21 @@ pub(super) enum Lost {
 
 impl From<Lost> for Failure {
     fn from(lost: Lost) -> Failure {
-        if matches!(lost, Lost::NotSent) { Failure::NotSent } else { Failure::Unknown }
-    }
-}
-
-/// Runs a call that has arrived on a link.
-pub(crate) async fn answer_remote(
-    main: &Server,
-    (kind, body): (Kind, Vec<u8>),
-    link: Link,
-    canceled: oneshot::Receiver<()>,
-) -> Vec<u8> {
-    let Ok((ticket, call)) = Call::decode(body, kind == Kind::TicketedCall) else { return Vec::new() };
-    let server = main.shards().server_of(call.shard);
-    let answer = match &server {
-        Some(server) => run(server, &call, ticket, link, Box::pin(async { _ = canceled.await })).await,
-        None => None,
-    };
-    let horizon = ticket.map(|ticket| server.map_or(ticket.horizon, |server| server.horizon()));
-    match (answer, horizon) {
-        (None, Some(horizon)) => {
-            let mut out = Vec::new();
-            horizon.put(&mut out);
-            out
+        match lost {
+            Lost::NotSent => Failure::NotSent,
+            Lost::Interrupted => Failure::Unknown,
+            Lost::Silent => Failure::Silent,
         }
-        (answer, horizon) => answer.unwrap_or_default().encode(horizon),
     }
 }
 
 /// Runs a call on this node. Returns `None` if its ticket is out of date.
-async fn run(
-    server: &Arc<Server>,
-    call: &Call,
-    ticket: Option<Ticket>,
-    link: Link,
-    cancel: BoxFuture<'_, ()>,
-) -> Option<Answer> {
+async fn run(server: &Arc<Server>, call: &Call, ticket: Option<Ticket>, cancel: BoxFuture<'_, ()>) -> Option<Answer> {
     let (_admission, receipts) = match ticket {
         Some(ticket) => Some(server.admit_call(ticket)?).unzip(),
         None => (None, None),
     };
-    Some(executor::run_call(Arc::clone(server), call, link, receipts, cancel).await)
+    Some(executor::run_call(Arc::clone(server), call, receipts, cancel).await)
 }
 
 /// The replica that is to run a call.
@@ -121,47 +96,84 @@ impl ShardManager {
         callee: &Callee,
         call: &Call,
         ticket: Option<Ticket>,
-        mut cancel: BoxFuture<'_, ()>,
+        cancel: BoxFuture<'_, ()>,
     ) -> Result<Answer, Lost> {
         let node = match callee {
             Callee::Local(server) => {
-                return run(server, call, ticket, Link::default(), cancel).await.ok_or(Lost::NotSent);
+                return run(server, call, ticket, cancel).await.ok_or(Lost::NotSent);
             }
             Callee::Remote(node) => *node,
         };
         let kind = if ticket.is_some() { Kind::TicketedCall } else { Kind::Call };
-        let sent = timeout(SEND_TIME_MAX, coordinator.send(node, kind, call.encode(ticket))).await;
-        let Ok(Ok(mut request)) = sent else { return Err(Lost::NotSent) };
+        let sent = match coordinator.connections.find(node, kind) {
+            Some(connection) => connection.send(kind, call.commands.len(), |out| call.put(ticket, out)).ok(),
+            None => Box::pin(self.send_while_leading(coordinator, (call.shard, node), kind, call.encode(ticket))).await,
+        };
+        let mut request = sent.ok_or(Lost::NotSent)?;
+        let prompt = if call.is_quick { request.prompt_answer().await } else { None };
+        let bytes = if let Some(answer) = prompt {
+            answer.map_err(|_| Lost::Interrupted)?
+        } else {
+            let may_leave = ticket.is_some() || call.is_repeatable;
+            Box::pin(self.await_answer(&coordinator.server, (call.shard, node), may_leave, request, cancel)).await?
+        };
+        let start = if ticket.is_some() { self.horizons.take_from(call.shard, node, &bytes)? } else { 0 };
+        Answer::decode(bytes, start).map_err(|_| Lost::Interrupted)
+    }
+
+    /// Sends a request to the leader of a shard. Returns `None` if it cannot be reached, or another node leads first.
+    pub(super) async fn send_while_leading(
+        &self,
+        coordinator: &Coordinator,
+        (shard, node): (u32, NodeId),
+        kind: Kind,
+        body: Vec<u8>,
+    ) -> Option<Request> {
+        tokio::select! {
+            biased;
+            sent = timeout(SEND_TIME_MAX, coordinator.send(node, kind, body)) => sent.ok()?.ok(),
+            () = self.await_successor(shard, node) => None,
+        }
+    }
+
+    /// Waits for an answer that may take long. With `may_leave`, a new leader knows what the call has done, or that does not matter.
+    async fn await_answer(
+        &self,
+        main: &Server,
+        (shard, node): (u32, NodeId),
+        may_leave: bool,
+        mut request: Request,
+        mut cancel: BoxFuture<'_, ()>,
+    ) -> Result<Vec<u8>, Lost> {
         let (mut is_canceled, mut is_slow, mut was_replaced) = (false, false, false);
         let mut led_at = tokio::time::Instant::now();
         loop {
+            let answer = async { if is_slow { Some(request.answer().await) } else { request.prompt_answer().await } };
+            let replaced = async {
+                self.await_successor(shard, node).await;
+                sleep(FORMER_LEADER_TIME).await;
+            };
             tokio::select! {
                 biased;
-                answer = request.answer() => {
-                    let bytes = answer.map_err(|_| Lost::Interrupted)?;
-                    let start = if ticket.is_some() { self.horizons.take_from(call.shard, node, &bytes)? } else { 0 };
-                    return Answer::decode(bytes, start).map_err(|_| Lost::Interrupted);
-                }
+                answer = answer => match answer {
+                    Some(answer) => return answer.map_err(|_| Lost::Interrupted),
+                    None => is_slow = true,
+                },
                 () = &mut cancel, if !is_canceled => {
                     is_canceled = true;
                     request.cancel();
                 }
-                // The new leader knows what the call has done, or that does not matter.
-                () = self.await_successor(call.shard, node), if is_slow && (ticket.is_some() || call.is_repeatable) => {
-                    return Err(Lost::Interrupted);
-                }
-                // A former leader that still runs answers at once.
-                () = sleep(CHECK_INTERVAL) => {
-                    is_slow = true;
-                    let is_replaced = self.leader_of(call.shard).is_some_and(|leader| leader != node);
+                () = replaced, if is_slow && may_leave => return Err(Lost::Interrupted),
+                () = async { sleep(CHECK_INTERVAL).await }, if is_slow => {
+                    let is_replaced = self.leader_of(shard).is_some_and(|leader| leader != node);
                     if std::mem::replace(&mut was_replaced, is_replaced) && is_replaced {
                         return Err(Lost::Interrupted);
                     }
-                    if self.leader_of(0).is_some() {
+                    if main.has_quorum() {
                         led_at = tokio::time::Instant::now();
                     }
                     // A cluster with one shard sends no reports.
-                    if SILENCE_MAX < if call.shard == 0 { led_at.elapsed() } else { self.silence_of(node) } {
+                    if SILENCE_MAX < if shard == 0 { led_at.elapsed() } else { self.silence_of(node) } {
                         return Err(Lost::Silent);
                     }
                 }

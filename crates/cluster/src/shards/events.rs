@@ -1,23 +1,22 @@
-//! Relays what a shard publishes. Messages of shard channels go to the nodes that have subscribers. Other messages, keyspace
-//! events and invalidations go to the leader of shard 0, which has their clients.
+//! Relays what a shard publishes. With the feature `failover`, [`messages`](super::messages) does that.
 //!
-//! ```text
-//! 1 channel message | 2 shard-channel message | 3 client key | 4 | 5 master channel message
-//! ```
-//! 4 invalidates all keys. 5 is a keyspace event of database 0 with `cluster-enabled`. Without the feature `messages`, there is
-//! no 5, and everything goes to the leader of shard 0.
+//! Without it, messages of shard channels go to the nodes that have subscribers. Other messages, keyspace events and
+//! invalidations go to the leader of shard 0, which has their clients. Without the feature `messages`, everything goes there.
+//! A request consists of [items](super::messages::packet).
 //!
 //! Invariants: nothing is relayed before it is committed. The messages of one shard for one target keep their order. If an
 //! invalidation is lost, all keys are invalidated. Each target has its own queue, so a slow node delays no other.
 
 use super::ShardManager;
+use super::messages::inbox::deliver;
+use super::messages::outbox::Outbox;
+use super::messages::packet::{ALL_CHANGED, put_changes, put_message};
 use super::subscriptions::REPLY_DELAY_MAX;
-use base::codec::{put_bytes, put_varint};
-use base::{DbId, Reader, Truncated};
+use base::{DbId, Truncated};
 use engine::messages::channels::{ChannelKind, each_message};
 use futures_util::future::join_all;
 use journal::Position;
-use keyspace::events::{Changed, CommitReport, Interests, Listener};
+use keyspace::events::{CommitReport, Interests, Listener, Notice, RecordId};
 use net::rpc::Kind;
 use node::cluster::LeaderEpoch;
 use parking_lot::Mutex;
@@ -31,12 +30,6 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
-// The numbers are sent between nodes: never reuse one.
-const MESSAGE: u8 = 1;
-const SHARD_MESSAGE: u8 = 2;
-const CHANGED: u8 = 3;
-const ALL_CHANGED: u8 = 4;
-const MASTER_EVENT: u8 = 5;
 /// With more waiting, further messages are dropped, as for a subscriber that does not read.
 const WAITING_BYTES_MAX: usize = 64 << 20;
 const SEND_TIME_MAX: Duration = Duration::from_secs(5);
@@ -135,6 +128,7 @@ pub(crate) struct Relay {
     server: Weak<Server>,
     runtime: Handle,
     queues: Mutex<BTreeMap<Target, Arc<Queue>>>,
+    pub(super) outbox: Arc<Outbox>,
 }
 
 impl Relay {
@@ -155,9 +149,11 @@ impl Relay {
     }
 
     /// Waits until the responsive nodes have delivered the messages so far, so that no later message overtakes them.
-    pub(super) async fn await_sent(&self) {
+    /// Returns false if this node is cut off.
+    pub(super) async fn await_sent(&self) -> bool {
         let queues: Vec<Arc<Queue>> = self.queues.lock().values().cloned().collect();
         join_all(queues.iter().map(|queue| queue.await_sent())).await;
+        self.outbox.await_sent().await
     }
 }
 
@@ -171,28 +167,33 @@ fn each_target(server: &Server, kind: ChannelKind, channel: &[u8], each: impl Fn
     let leader = ShardManager::of(server).leader_of(0);
     let unknown = leader.filter(|leader| Some(*leader) != server.main().member() && !channels.remote().knows(*leader));
     let own = server.main().member().filter(|_| !is_main && channels.receiver_count(kind, channel) != 0);
-    let known = channels.remote().nodes_of(channel).into_iter().filter(|node| Some(*node) != unknown);
+    let known = channels.remote().nodes_of(kind, channel).into_iter().filter(|node| Some(*node) != unknown);
     known.chain(unknown).chain(own).map(Target::Node).for_each(each);
 }
 
 impl Listener for Relay {
+    fn journals_notices(&self) -> bool {
+        self.server.upgrade().is_some_and(|server| server.has_failover())
+    }
+
+    fn note(&self, record: RecordId, interests: Interests, notices: &[Notice]) -> Option<Vec<u8>> {
+        let server = self.server.upgrade().filter(|server| server.has_failover())?;
+        self.outbox.note(&server, record, interests, notices)
+    }
+
     fn on_commit(&self, report: &CommitReport<'_>) {
         let Some(server) = self.server.upgrade() else { return };
+        if server.has_failover() {
+            return self.outbox.add(&server, report);
+        }
         let epoch = server.leader_epoch();
         let master =
             server.main().member().filter(|_| has_cluster_mode(&server.settings) && server.shares_subscriptions());
-        each_message(report, |kind, channel, message, event_db| {
+        each_message(report.interests, report.notices, |kind, channel, message, event_db| {
             each_target(&server, kind, channel, |target| {
                 let queue = self.queue(&server, target);
                 queue.add(epoch, report.revealed, |out| {
-                    if let Some(master) = master.filter(|_| event_db == Some(DbId(0))) {
-                        out.push(MASTER_EVENT);
-                        put_varint(out, master);
-                    } else {
-                        out.push(if kind == ChannelKind::Shard { SHARD_MESSAGE } else { MESSAGE });
-                    }
-                    put_bytes(out, channel);
-                    put_bytes(out, message);
+                    put_message(out, kind, master.filter(|_| event_db == Some(DbId(0))), channel, message);
                     // No waiter is woken, because none waits for this count.
                     queue.counts.send_if_modified(|counts| {
                         counts.added += u64::from(event_db.is_none());
@@ -204,23 +205,18 @@ impl Listener for Relay {
         if server.shard() == 0 || !report.interests.wants_changes() {
             return;
         }
-        self.queue(&server, Target::MainLeader).add(epoch, report.revealed, |out| {
-            report.each_changed(|changed| match changed {
-                Changed::All => out.push(ALL_CHANGED),
-                Changed::Key(key) => {
-                    out.push(CHANGED);
-                    put_varint(out, report.origin);
-                    put_bytes(out, key);
-                }
-            });
-        });
+        self.queue(&server, Target::MainLeader).add(epoch, report.revealed, |out| put_changes(out, report));
     }
 }
 
 /// Creates the relay of a replica.
 pub(super) fn start_relay(server: &Arc<Server>) -> Arc<Relay> {
-    let relay =
-        Arc::new(Relay { server: Arc::downgrade(server), runtime: Handle::current(), queues: Mutex::default() });
+    let relay = Arc::new(Relay {
+        server: Arc::downgrade(server),
+        runtime: Handle::current(),
+        queues: Mutex::default(),
+        outbox: Outbox::new(server),
+    });
     let listener = Arc::clone(&relay) as Arc<dyn Listener>;
     match server.shard() {
         0 => server.clients.channels().set_relay(listener),
@@ -241,39 +237,7 @@ async fn send(server: &Server, target: Target, bytes: Vec<u8>) -> bool {
     matches!(answer, Ok(Ok(answer)) if answer == [1] || target != Target::MainLeader)
 }
 
-fn invalidate(server: &Server, changes: &[&[u8]], flushes: bool, origin: u64) {
-    let report =
-        CommitReport { interests: Interests::NONE, notices: &[], changes, flushes, origin, revealed: Position::ZERO };
-    server.clients.tracking().invalidate(&report);
-}
-
-/// Tells the tracking clients of this node that any key may have changed.
-pub(super) fn invalidate_all(server: &Server) {
-    invalidate(server, &[], true, 0);
-}
-
 /// Takes relayed messages. The answer says whether this node still leads shard 0; if not, the new leader's clients have missed them.
 pub(crate) fn receive(server: &Server, bytes: &[u8]) -> Result<Vec<u8>, Truncated> {
     deliver(server, bytes).map(|()| vec![u8::from(!server.must_forward())])
-}
-
-/// Passes relayed messages to the clients of this node.
-fn deliver(server: &Server, bytes: &[u8]) -> Result<(), Truncated> {
-    let (mut reader, channels, mut effect) = (Reader::new(bytes), server.clients.channels(), Vec::new());
-    while !reader.is_empty() {
-        match reader.u8()? {
-            MESSAGE => channels.publish(ChannelKind::Channel, reader.bytes()?, reader.bytes()?, Position::ZERO),
-            SHARD_MESSAGE => channels.publish(ChannelKind::Shard, reader.bytes()?, reader.bytes()?, Position::ZERO),
-            MASTER_EVENT => channels.publish_event(reader.varint()?, reader.bytes()?, reader.bytes()?),
-            CHANGED => {
-                let origin = reader.varint()?;
-                effect.clear();
-                keyspace::effect::put_delete(&mut effect, 0, reader.bytes()?);
-                invalidate(server, &[&effect], false, origin);
-            }
-            ALL_CHANGED => invalidate_all(server),
-            _ => return Err(Truncated),
-        }
-    }
-    Ok(())
 }

@@ -24,7 +24,9 @@
 //! | `requests` | CLUSTER DETACH and CLUSTER SPREAD |
 //! | `notifications` | bucket notifications keep their database in shard 0 |
 //! | `brokers`, `to_shard` | find the leader of a database for AMQP and gearman, and forward their connections to it |
-//! | `events` | relays messages and invalidations to the subscribers |
+//! | `guests` | has the leader of shard 0 list the clients of this node |
+//! | `messages`, `events` | relay messages and invalidations to the subscribers |
+//! | `relays` | links the relay of an AMQP connection to that leader |
 //! | `subscriptions` | each node sends its subscription counts to all others |
 //! | `figures` | keys over several shards, for INFO and the metrics |
 //! | `cut`, `pins` | the files of all shards at one moment, for a backup |
@@ -45,9 +47,12 @@ pub mod cut;
 mod damage;
 pub(crate) mod events;
 mod figures;
+mod guests;
+pub(crate) mod messages;
 mod notifications;
 pub(crate) mod pins;
 pub(crate) mod protocols;
+mod relays;
 pub(crate) mod replica;
 pub(crate) mod reports;
 pub mod requests;
@@ -118,6 +123,8 @@ pub struct ShardManager {
 pub(crate) fn start(coordinator: &Arc<Coordinator>) {
     let shards = ShardManager::of(&coordinator.server);
     let _ = shards.coordinator.set(Arc::downgrade(coordinator)); // A server joins one cluster.
+    shards.main_relay.get_or_init(|| events::start_relay(&coordinator.server));
+    net::tasks::spawn_needed(subscriptions::run(Arc::clone(&coordinator.server)));
     net::tasks::spawn_needed(supervisor::run(Arc::clone(coordinator)));
     net::tasks::spawn_needed(controller::run(Arc::clone(coordinator)));
 }
@@ -155,6 +162,11 @@ impl ShardManager {
     /// This node's open replicas, without that of shard 0.
     pub fn replicas(&self) -> Vec<Arc<Replica>> {
         self.replicas.read().values().cloned().collect()
+    }
+
+    /// The relays of all replicas of this node.
+    fn relays(&self) -> Vec<Arc<events::Relay>> {
+        self.replicas.read().values().map(|replica| &replica.relay).chain(self.main_relay.get()).cloned().collect()
     }
 
     /// Makes an open replica known. Returns false if the node is stopping.

@@ -2,7 +2,8 @@
 //!
 //! Deliberately not here: their contents, and what follows from them ([`sharding::reports`]).
 
-use super::{ShardManager, events};
+use super::ShardManager;
+use super::messages::inbox;
 use base::{Reader, Truncated};
 use net::rpc::Kind;
 use placement::NodeId;
@@ -87,7 +88,7 @@ pub(super) fn accept(server: &Server, report: Report) {
     if shards.reports.write().add(report) {
         shards.changes.send_replace(());
         // The former leader may not have relayed its last changes.
-        events::invalidate_all(server);
+        inbox::invalidate_all(server);
     }
 }
 

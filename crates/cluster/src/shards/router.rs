@@ -1,20 +1,27 @@
 //! Implements [`Router`], through which `service` reaches the leaders of shards.
 
+use super::messages::redirect;
 use super::{ShardManager, protocols, to_shard, unblock};
 use crate::forwarding;
 use base::{DB_COUNT, DbId};
 use config::Port;
 use engine::host::Unblock;
+use engine::messages::channels::Receiver;
 use engine::shards::ShardsView;
 use keyspace::stats::{DbStats, KeyspaceStats};
 use net::future::BoxFuture;
 use placement::NodeId;
 use routing::call::{Answer, Call, Failure};
+use service::Server;
 use service::executor::Executor;
 use service::forwarding::ForwardResult;
+use service::forwarding::client::ForwardedClient;
 use service::hooks::Router;
+use service::protocol::Leader;
 use service::shards::databases::Topic;
 use service::socket::Socket;
+use std::sync::Arc;
+use tokio::task::AbortHandle;
 
 impl Router for ShardManager {
     fn call<'f>(
@@ -33,15 +40,41 @@ impl Router for ShardManager {
         Box::pin(unblock::send(self, client, how))
     }
 
-    fn await_messages(&self, shard: u32) -> BoxFuture<'_, ()> {
+    fn await_messages(&self, shard: u32) -> BoxFuture<'_, bool> {
         Box::pin(async move {
             if let Some(replica) = self.replica(shard) {
-                replica.relay.await_sent().await;
-            } else if let Some(relay) = self.main_relay.get().filter(|_| shard == 0) {
-                relay.await_sent().await;
-                self.subscriptions.await_confirmed().await;
+                return replica.relay.await_sent().await;
             }
+            let Some((relay, server)) = self.main_relay.get().zip(self.main()).filter(|_| shard == 0) else {
+                return true;
+            };
+            self.subscriptions.await_confirmed(&server).await;
+            relay.await_sent().await
         })
+    }
+
+    fn list_guest(
+        &self,
+        node: NodeId,
+        client: u64,
+        profile: Vec<u8>,
+        in_use: Arc<tokio::sync::Mutex<()>>,
+    ) -> BoxFuture<'_, Option<AbortHandle>> {
+        Box::pin(ShardManager::list_guest(self, node, client, profile, in_use))
+    }
+
+    fn next_part(&self, node: NodeId, client: u64) -> BoxFuture<'_, Option<Answer>> {
+        Box::pin(ShardManager::next_part(self, node, client))
+    }
+
+    fn remote_receiver(&self, client: u64) -> BoxFuture<'_, Option<Arc<dyn Receiver>>> {
+        Box::pin(async move { redirect::open(self.main()?, client).await })
+    }
+
+    fn share_script(&self, text: Option<&[u8]>) {
+        if let Some(relay) = self.main_relay.get() {
+            relay.outbox.add_script(text);
+        }
     }
 
     fn leader_of(&self, shard: u32) -> Option<NodeId> {
@@ -77,6 +110,15 @@ impl Router for ShardManager {
         input: Vec<u8>,
     ) -> BoxFuture<'f, Result<(), Box<(Socket, String)>>> {
         Box::pin(to_shard::forward_to_shard(executor, socket, target, input))
+    }
+
+    fn reach_leader<'f>(
+        &self,
+        main: &'f Arc<Server>,
+        db: DbId,
+        login: &'f ForwardedClient,
+    ) -> BoxFuture<'f, Result<Leader, String>> {
+        Box::pin(super::relays::reach_leader(main, db, login))
     }
 
     fn ask_leader<'f>(&'f self, db: DbId, topic: Topic, body: &'f [u8]) -> BoxFuture<'f, Result<Vec<u8>, String>> {

@@ -6,13 +6,12 @@ use super::ShardManager;
 use super::figures::{measure, measure_halves};
 use super::replica::{Replica, retire_if_replaceable};
 use super::reports;
-use super::{budgets, events, snapshot, subscriptions};
+use super::{budgets, snapshot};
 use crate::member::coordinator::Coordinator;
 use crate::replicas::caught_up;
 use datadir::incoming::INCOMING;
 use datadir::layout::{RETIRED_PATH, SHARDS_DIR, member_in, replica_dirs};
 use datadir::offline::{self, KEEP_PATH};
-use futures_util::future::join;
 use net::repeats::RepeatFilter;
 use node::{MemoryLimit, MemoryPolicy, Node};
 use placement::NodeId;
@@ -124,8 +123,6 @@ pub(super) async fn run(coordinator: Arc<Coordinator>) {
         }
     }
     shards.begin_reports();
-    shards.subscriptions.follow(&coordinator.server);
-    shards.main_relay.get_or_init(|| events::start_relay(&coordinator.server));
     let (report, last) = (watch::Sender::default(), (Report::default(), Instant::now()));
     let (senders, sizes, loads, used_bytes, logged) = Default::default();
     let mut supervisor = Supervisor { coordinator, shards, report, senders, last, sizes, loads, used_bytes, logged };
@@ -195,7 +192,6 @@ impl Supervisor {
         report.trials = self.shards.trials.report(&map, &servers);
         report.plan.clone_from(&self.shards.plan.lock());
         self.publish(report, request_count);
-        subscriptions::expire(&main);
         main.close_misplaced_subscribers();
         main.close_cut_off_subscribers();
         let is_idle = std::mem::replace(&mut self.used_bytes, used) == self.used_bytes;
@@ -265,7 +261,9 @@ impl Supervisor {
         replica.follow_upgrade();
         let reports = self.shards.reports.read();
         let subscribers = self.coordinator.cluster().leader().and_then(|leader| reports.of(leader.0));
-        replica.server.follow_trackers(subscribers.is_some_and(|report| report.has_trackers));
+        let has_own = self.coordinator.server.clients.tracking().totals().client_count != 0;
+        let has_others = !self.shards.subscriptions.tracking_nodes().is_empty();
+        replica.server.follow_trackers(has_own || has_others || subscribers.is_some_and(|report| report.has_trackers));
         if replica.cluster().serves() {
             replica.server.recover_transactions();
             for learner in replica.cluster().members().list().iter().filter(|member| member.role == Role::Learner) {
@@ -320,8 +318,7 @@ impl Supervisor {
         for node in members.list().iter().map(|member| member.id.0).filter(|node| *node != report.node) {
             let send = || {
                 let reported = reports::send_to(Arc::clone(&self.shards), node, self.report.subscribe());
-                tokio::spawn(join(reported, subscriptions::send_to(Arc::clone(&self.coordinator.server), node)))
-                    .abort_handle()
+                tokio::spawn(reported).abort_handle()
             };
             self.senders.entry(node).or_insert_with(send);
         }

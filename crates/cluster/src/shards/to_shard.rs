@@ -17,12 +17,15 @@ use replication::MemberId;
 use service::Server;
 use service::executor::Executor;
 use service::forwarding::client::{ClientProtocol, ForwardedClient};
-use service::protocol::Accepted;
+use service::protocol::{Accepted, LeaderEpoch, Relayed};
 use service::socket::Socket;
 use std::io;
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
+
+/// Added to the database if the stream is the link of a relay. It needs the feature `failover`.
+pub(super) const RELAYED: u8 = 1 << 7;
 
 /// Has the leader of a database serve a connection to its end. `input` is what that leader must read first.
 ///
@@ -56,7 +59,7 @@ pub async fn forward_to_shard(
         }
         let shard = search.shard();
         if let Some(node) = search.remote_leader()
-            && let Ok(Ok(upstream)) = timeout(DIAL_TIME_MAX, offer(&server, node, db, &state.encode(protocol))).await
+            && let Ok(Ok(upstream)) = timeout(DIAL_TIME_MAX, offer(&server, node, db.0, &state.encode(protocol))).await
         {
             drop((state, input));
             client.set_forwarded(true);
@@ -72,12 +75,12 @@ pub async fn forward_to_shard(
 }
 
 /// Connects to a node, and sends it the client if it leads the database.
-async fn offer(server: &Server, node: NodeId, db: DbId, state: &[u8]) -> io::Result<Stream> {
+pub(super) async fn offer(server: &Server, node: NodeId, flagged_db: u8, state: &[u8]) -> io::Result<Stream> {
     let main = server.main();
     let (cluster, credentials) =
         main.node.cluster.as_ref().zip(main.cluster_credentials()).ok_or(io::ErrorKind::NotConnected)?;
     let mut upstream = dial_member(cluster, MemberId(node), credentials, Purpose::ShardClient).await?;
-    upstream.write_u8(db.0).await?;
+    upstream.write_u8(flagged_db).await?;
     upstream.flush().await?;
     if upstream.read_u8().await? != 1 {
         return Err(io::ErrorKind::ConnectionRefused.into());
@@ -102,17 +105,41 @@ async fn await_recall(server: &Server, shard: u32, node: NodeId, protocol: Clien
 
 /// Serves a client that another node forwards to a shard.
 pub(crate) async fn serve(coordinator: &Coordinator, mut stream: Stream, source: Option<MemberId>) -> io::Result<()> {
-    let db = stream.read_u8().await?;
+    let flagged_db = stream.read_u8().await?;
+    let db = flagged_db & !RELAYED;
     let server =
         (usize::from(db) < DB_COUNT).then(|| ShardManager::of(&coordinator.server).leading_server(DbId(db))).flatten();
+    let epoch = server.as_ref().map(|server| server.leader_epoch());
     stream.write_u8(u8::from(server.is_some())).await?;
     stream.flush().await?;
-    let Some(server) = server else { return Ok(()) };
+    let Some((server, epoch)) = server.zip(epoch) else { return Ok(()) };
     let (forwarded, port) = ForwardedClient::read(&mut stream).await?;
     if !matches!(port, Port::Amqp | Port::Gearman) {
         return Err(io::ErrorKind::InvalidData.into());
     }
+    if flagged_db & RELAYED != 0 {
+        return serve_relayed(server, epoch, forwarded, stream).await;
+    }
     let upstream = Upstream::of(&stream)?;
     serve_client(server, stream, upstream, forwarded, (port, true), await_death(coordinator, source)).await;
+    Ok(())
+}
+
+/// Serves the link of a relay.
+async fn serve_relayed(
+    server: Arc<Server>,
+    epoch: LeaderEpoch,
+    login: ForwardedClient,
+    stream: Stream,
+) -> io::Result<()> {
+    let addresses = (login.address().unwrap_or(stream.tcp().peer_addr()?), stream.tcp().local_addr()?);
+    let Some(protocol) = server.protocol_of(Port::Amqp) else { return Ok(()) };
+    let Some(client) = server.register_client(Port::Amqp, None, addresses, stream.tcp()) else { return Ok(()) };
+    // The relay has seen it log in, and closes it if it is silent.
+    client.set_forwarded(true);
+    let clients = Arc::clone(&server.clients);
+    let id = client.id();
+    protocol.serve_relayed(Relayed { server, epoch, client, login, link: Box::new(stream) }).await;
+    clients.unregister(id);
     Ok(())
 }

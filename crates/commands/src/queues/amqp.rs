@@ -126,6 +126,19 @@ pub static COMMANDS: &[Spec] = &[Spec {
             ..SUBCOMMAND
         },
         Spec {
+            name: "leases",
+            since: "larder 0.3",
+            touches: Touches::keys(&[KeyUse::RO_ACCESS]),
+            arity: Arity::Exactly(3),
+            flags: Flags::READONLY,
+            keys: Keys::Range { first: 2, last: 2, step: 1 },
+            complexity: "O(N) for a queue with N messages",
+            summary: "Returns the ID, the number of deliveries and the consumer of each unacknowledged message.",
+            syntax: "queue",
+            handler: leases,
+            ..SUBCOMMAND
+        },
+        Spec {
             name: "publish",
             touches: Touches::keys(&[KeyUse::RW_INSERT]),
             arity: Arity::AtLeast(4),
@@ -154,8 +167,8 @@ pub static COMMANDS: &[Spec] = &[Spec {
             arity: Arity::AtLeast(3),
             keys: Keys::Range { first: 2, last: 2, step: 1 },
             complexity: "O(N) for a queue with N messages",
-            summary: "Requeues the messages of closed connections; returns their number. With a delivery limit, it skips the messages over it and returns their IDs.",
-            syntax: "queue [delivery-limit]",
+            summary: "Requeues the messages of closed connections; returns their number. With a delivery limit, it skips the messages over it and returns their IDs. UNSENT requeues the given messages without counting their last delivery.",
+            syntax: "queue [delivery-limit | UNSENT id [id ...]]",
             handler: recover,
             ..SUBCOMMAND
         },
@@ -749,11 +762,50 @@ fn cut(call: &mut Call<'_>) -> Result<Flow, Error> {
     Ok(Flow::Done)
 }
 
+fn leases(call: &mut Call<'_>) -> Result<Flow, Error> {
+    let key = call.arg(2);
+    let queue = match call.tx.queue(key) {
+        Err(Stop::WrongType) => None,
+        queue => queue?,
+    };
+    // Leased jobs are usually the first ones, so the scan ends early.
+    let leased = queue.into_iter().flat_map(|queue| {
+        queue.jobs(None).filter(|job| matches!(job.state, JobState::Leased(_))).take(queue.leased_count())
+    });
+    let jobs: Vec<Job<'_>> = leased.filter(|job| job.state == JobState::Leased(None)).collect();
+    call.reply.array(3 * jobs.len());
+    for job in jobs {
+        call.reply.bulk(&job.number.id(key));
+        call.reply.integer(job.attempts() as i64);
+        call.reply.bulk(job.record.map(|record| &*record.worker).unwrap_or_default());
+    }
+    Ok(Flow::Done)
+}
+
+/// Undoes the leases of messages that have not reached their consumer.
+fn recover_unsent(call: &mut Call<'_>) -> Result<Flow, Error> {
+    let key = call.arg(2);
+    let numbers: BTreeSet<JobNumber> = job_numbers(call, key, 4)?.into_iter().collect();
+    let queue = call.tx.queue(key)?;
+    let jobs = numbers.into_iter().filter_map(|number| queue?.job(number));
+    let mut moved: Vec<Moved<'_>> = Vec::new();
+    for job in jobs.filter(|job| job.state == JobState::Leased(None)) {
+        let failure = Failure { attempts: job.attempts().saturating_sub(1), nacks: job.nacks(), error: b"" };
+        moved.push((job.number, JobState::Waiting, failure));
+    }
+    if !moved.is_empty() {
+        call.tx.queue_move(key, &moved);
+    }
+    call.reply.count(moved.len());
+    Ok(Flow::Done)
+}
+
 fn recover(call: &mut Call<'_>) -> Result<Flow, Error> {
     let key = call.arg(2);
     let delivery_limit = match call.arg_count() {
         3 => None,
         4 => Some(call.count_of(3, "delivery-limit")?),
+        _ if call.is_word(3, "UNSENT") => return recover_unsent(call),
         _ => return Err(Error::Syntax),
     };
     let (mut moved, mut over_limit): (Vec<Moved<'_>>, Vec<JobNumber>) = Default::default();

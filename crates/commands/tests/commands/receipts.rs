@@ -8,7 +8,7 @@ use engine::run::resolve;
 use engine::{Await, Flow, Session};
 use journal::Position;
 use keyspace::batch::batches;
-use keyspace::effect::read_receipt;
+use keyspace::effect::read_receipts;
 use proptest::test_runner::{Config, TestRunner};
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -24,7 +24,7 @@ fn receipts_since(node: &Node, start: Position) -> Replies {
     let mut found = Vec::new();
     let scanned = node.journal.scan_range(start..node.journal.tail(), &mut |_, record| {
         let batches = batches(&record.head, record.body).expect("it was written here");
-        if let Some(bytes) = batches.first().and_then(|batch| read_receipt(batch.effects)) {
+        if let Some(bytes) = batches.first().and_then(|batch| read_receipts(batch.effects).next()) {
             let receipt = Receipt::decode(bytes).expect("it was written here");
             assert_eq!(receipt.call, CALL);
             found.push(receipt.replies.map(|replies| replies.concat()));

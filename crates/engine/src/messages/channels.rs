@@ -21,7 +21,7 @@ use base::DbId;
 use base::glob::{Case, glob_matches};
 use foldhash::fast::FixedState;
 use journal::Position;
-use keyspace::events::{CommitReport, KeyEvent, Listener, Message, Notice};
+use keyspace::events::{CommitReport, Interests, KeyEvent, Listener, Message, Notice};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -302,7 +302,7 @@ impl Channels {
 }
 
 impl Channels {
-    /// The subscriptions of the other nodes. There are none unless the cluster has several shards.
+    /// The subscriptions of the other nodes.
     pub fn remote(&self) -> &RemoteSubscriptions {
         &self.remote
     }
@@ -339,11 +339,18 @@ impl Channels {
         self.relay.get_or_init(|| relay);
     }
 
+    /// What [`Channels::set_relay`] has set.
+    pub fn relay(&self) -> Option<&dyn Listener> {
+        self.relay.get().map(|relay| &**relay)
+    }
+
     /// Publishes the results of a committed transaction: its messages, and the events that `notify-keyspace-events`
     /// selects. `__keyspace@db__:key` comes before `__keyevent@db__:event`.
     pub fn announce(&self, report: &CommitReport<'_>) {
         if !report.notices.is_empty() && self.subscriber_count() != 0 {
-            each_message(report, |kind, channel, message, _| self.publish(kind, channel, message, report.revealed));
+            each_message(report.interests, report.notices, |kind, channel, message, _| {
+                self.publish(kind, channel, message, report.revealed);
+            });
         }
         if let Some(relay) = self.relay.get()
             && report.notices.iter().any(|notice| matches!(notice, Notice::Message(message) if message.is_shard))
@@ -355,18 +362,22 @@ impl Channels {
 
 /// Calls `each` with the channel and the message of every event and message of a transaction, and with the database
 /// of an event.
-pub fn each_message(report: &CommitReport<'_>, mut each: impl FnMut(ChannelKind, &[u8], &[u8], Option<DbId>)) {
-    for notice in report.notices {
+pub fn each_message(
+    interests: Interests,
+    notices: &[Notice],
+    mut each: impl FnMut(ChannelKind, &[u8], &[u8], Option<DbId>),
+) {
+    for notice in notices {
         match notice {
-            Notice::Message(Message { is_shard, channel, message }) => {
+            Notice::Message(Message { is_shard, channel, message, .. }) => {
                 each(if *is_shard { ChannelKind::Shard } else { ChannelKind::Channel }, channel, message, None);
             }
             Notice::Event(KeyEvent { name, db, key, .. }) => {
-                if report.interests.by_key() {
+                if interests.by_key() {
                     let channel = [format!("__keyspace@{}__:", db.0).as_bytes(), key].concat();
                     each(ChannelKind::Channel, &channel, name.as_bytes(), Some(*db));
                 }
-                if report.interests.by_event() {
+                if interests.by_event() {
                     each(ChannelKind::Channel, format!("__keyevent@{}__:{name}", db.0).as_bytes(), key, Some(*db));
                 }
             }

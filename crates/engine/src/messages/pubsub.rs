@@ -17,6 +17,7 @@ use crate::route::{Dispatch, Route, State};
 use crate::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use crate::touches::{ChannelArgs, Touches};
 use base::DbId;
+use keyspace::Share;
 use keyspace::events::Message;
 use std::sync::Arc;
 
@@ -275,17 +276,18 @@ fn spublish(call: &mut Call<'_>) -> Result<Flow, Error> {
 fn publish_to(call: &mut Call<'_>, kind: ChannelKind) -> Result<Flow, Error> {
     let (channel, message) = (call.arg(1), call.arg(2));
     let (channels, is_main) = (call.host.channels(), call.tx.keyspace().share().is_main);
-    let remote_count = if has_remote(call, kind) { channels.remote().receiver_count(kind, channel) } else { 0 };
+    let remote_count = channels.remote().receiver_count(kind, channel);
     let receiver_count = channels.receiver_count(kind, channel) + remote_count;
     // Other shards relay a message in any case, because they may not know its subscribers.
-    if receiver_count > 0 || !is_main {
-        call.session.has_unsent_messages |= remote_count > 0 || !is_main;
+    if receiver_count > 0 || !is_main || channels.remote().has_uncounted() {
+        call.session.has_unsent_messages |= remote_count > 0 || !is_main || call.tx.journals_notices();
         // The message may depend on everything that this connection has read.
         call.tx.reveal(call.session.revealed);
         call.tx.publish(Message {
             is_shard: kind == ChannelKind::Shard,
             channel: channel.into(),
             message: message.into(),
+            number: call.session.message_number,
         });
     }
     call.reply.count(receiver_count);
@@ -304,12 +306,7 @@ fn names(call: &mut Call<'_>, kind: ChannelKind) -> Result<Flow, Error> {
     Ok(Flow::Done)
 }
 
-/// Whether other nodes than this one may have subscribers of this kind. The leader of shard 0 has all but those of shard channels.
-fn has_remote(call: &Call<'_>, kind: ChannelKind) -> bool {
-    kind == ChannelKind::Shard || !call.tx.keyspace().share().is_main
-}
-
-/// Whether PUBSUB covers the other nodes. A cluster client asks every node, and adds the replies.
+/// Whether PUBSUB covers the other nodes. A cluster client of a spread database asks every node, and adds the replies.
 fn shows_remote(call: &Call<'_>, kind: ChannelKind) -> bool {
     let is_cluster_client = || {
         !call.session.has_selected
@@ -317,7 +314,8 @@ fn shows_remote(call: &Call<'_>, kind: ChannelKind) -> bool {
             && call.session.hops == 0
             && call.host.cluster().is_some_and(|view| view.has_cluster_mode)
     };
-    has_remote(call, kind) && !is_cluster_client()
+    let share = call.tx.keyspace().share();
+    share == Share::WHOLE || (share.is_main && kind != ChannelKind::Shard) || !is_cluster_client()
 }
 
 fn subscribed_names(call: &Call<'_>, kind: ChannelKind, glob: Option<&[u8]>) -> Vec<Arc<[u8]>> {
@@ -335,7 +333,7 @@ fn wrong_subcommand(call: &Call<'_>) -> Error {
 
 fn number_of_patterns(call: &mut Call<'_>) -> Result<Flow, Error> {
     let kind = ChannelKind::Pattern;
-    let count = if has_remote(call, kind) {
+    let count = if call.host.channels().remote().has_nodes() {
         subscribed_names(call, kind, None).len()
     } else {
         call.host.channels().name_count(kind)

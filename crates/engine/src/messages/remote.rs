@@ -1,4 +1,4 @@
-//! The subscriptions of the other nodes of a sharded cluster, and the updates in which nodes send them (ADR 0059).
+//! The subscriptions of the other nodes of a cluster, and the updates in which nodes send them (ADR 0059).
 //!
 //! ```text
 //! update   node seq is_complete (kind name count)*
@@ -42,15 +42,35 @@ impl Update {
     }
 }
 
+/// How far the counts of a node can be trusted.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Contact {
+    #[default]
+    Current,
+    /// The node may have stopped. Its subscribers are not counted. It may have new ones, so all messages wait for it.
+    Silent,
+    /// It has sent no update yet, so any channel may have subscribers there.
+    Expected,
+}
+
 #[derive(Default)]
 struct NodeCounts {
     seq: u64,
     received_ns: u64,
+    contact: Contact,
     /// The number of subscribers, by kind and name.
     names: [HashMap<Arc<[u8]>, u32, FixedState>; 3],
 }
 
 impl NodeCounts {
+    fn is_counted(&self) -> bool {
+        self.contact == Contact::Current
+    }
+
+    fn may_deliver(&self, kind: ChannelKind, channel: &[u8]) -> bool {
+        !self.is_counted() || self.receiver_count(kind, channel) != 0
+    }
+
     fn receiver_count(&self, kind: ChannelKind, channel: &[u8]) -> usize {
         let patterns = (kind == ChannelKind::Channel).then_some(&self.names[ChannelKind::Pattern as usize]);
         let matching = patterns.into_iter().flatten().filter(|(glob, _)| glob_matches(glob, channel, Case::Sensitive));
@@ -78,7 +98,8 @@ impl RemoteSubscriptions {
         if is_complete {
             nodes.insert(node, NodeCounts::default());
         }
-        let Some(known) = nodes.get_mut(&node).filter(|known| is_complete || known.seq.wrapping_add(1) == seq) else {
+        let precedes = |known: &NodeCounts| known.contact != Contact::Expected && known.seq.wrapping_add(1) == seq;
+        let Some(known) = nodes.get_mut(&node).filter(|known| is_complete || precedes(known)) else {
             return Ok(false);
         };
         while !reader.is_empty() {
@@ -89,12 +110,28 @@ impl RemoteSubscriptions {
             };
         }
         (known.seq, known.received_ns) = (seq, now_ns);
+        known.contact = Contact::Current;
         Ok(true)
     }
 
-    /// Forgets the nodes whose last update arrived before `cutoff_ns`.
-    pub fn expire(&self, cutoff_ns: u64) {
-        self.0.write().retain(|_, known| cutoff_ns <= known.received_ns);
+    /// Assumes that every channel has subscribers on a node, until its first update arrives or it expires.
+    pub fn expect_node(&self, node: u64, now_ns: u64) {
+        let expected = || NodeCounts { received_ns: now_ns, contact: Contact::Expected, ..NodeCounts::default() };
+        self.0.write().entry(node).or_insert_with(expected);
+    }
+
+    /// Stops counting the subscribers of some nodes until their next update. `is_silent` takes a node and the time of its last one.
+    pub fn stop_counting(&self, is_silent: impl Fn(u64, u64) -> bool) {
+        for (node, known) in self.0.write().iter_mut() {
+            if known.is_counted() && is_silent(*node, known.received_ns) {
+                known.contact = Contact::Silent;
+            }
+        }
+    }
+
+    /// Forgets the nodes whose last update arrived before `cutoff_ns`, and returns them.
+    pub fn expire(&self, cutoff_ns: u64) -> Vec<u64> {
+        self.0.write().extract_if(.., |_, known| known.received_ns < cutoff_ns).map(|(node, _)| node).collect()
     }
 
     /// Whether the subscriptions of a node are known.
@@ -102,16 +139,23 @@ impl RemoteSubscriptions {
         self.0.read().contains_key(&node)
     }
 
-    /// The nodes on which a shard channel has subscribers.
-    pub fn nodes_of(&self, channel: &[u8]) -> Vec<u64> {
-        let nodes = self.0.read();
-        let subscribed = nodes.iter().filter(|(_, known)| known.receiver_count(ChannelKind::Shard, channel) != 0);
-        subscribed.map(|(node, _)| *node).collect()
+    pub(super) fn has_nodes(&self) -> bool {
+        !self.0.read().is_empty()
+    }
+
+    /// The nodes on which a channel may have subscribers.
+    pub fn nodes_of(&self, kind: ChannelKind, channel: &[u8]) -> Vec<u64> {
+        self.0.read().iter().filter(|(_, known)| known.may_deliver(kind, channel)).map(|(node, _)| *node).collect()
+    }
+
+    /// Whether there may be subscribers that are not counted.
+    pub(super) fn has_uncounted(&self) -> bool {
+        self.0.read().values().any(|known| !known.is_counted())
     }
 
     /// How many times the other nodes would deliver a message on `channel`.
     pub(super) fn receiver_count(&self, kind: ChannelKind, channel: &[u8]) -> usize {
-        self.0.read().values().map(|known| known.receiver_count(kind, channel)).sum()
+        self.0.read().values().filter(|known| known.is_counted()).map(|known| known.receiver_count(kind, channel)).sum()
     }
 
     /// How many connections of the other nodes have subscribed to a name.
@@ -119,6 +163,7 @@ impl RemoteSubscriptions {
         self.0
             .read()
             .values()
+            .filter(|known| known.is_counted())
             .filter_map(|known| known.names[kind as usize].get(name))
             .map(|count| *count as usize)
             .sum()
@@ -127,7 +172,7 @@ impl RemoteSubscriptions {
     /// Adds the subscribed names that `names` lacks. With `glob`, only those that match it.
     pub(super) fn add_names(&self, kind: ChannelKind, glob: Option<&[u8]>, names: &mut Vec<Arc<[u8]>>) {
         let (nodes, own_count) = (self.0.read(), names.len());
-        let all = nodes.values().flat_map(|known| known.names[kind as usize].keys());
+        let all = nodes.values().filter(|known| known.is_counted()).flat_map(|known| known.names[kind as usize].keys());
         names.extend(all.filter(|name| glob.is_none_or(|glob| glob_matches(glob, name, Case::Sensitive))).cloned());
         if own_count < names.len() {
             names.sort_unstable();

@@ -310,6 +310,13 @@ impl Tracking {
         }
     }
 
+    /// Informs one connection that any key may have changed.
+    pub fn invalidate_all_of(&self, id: u64) {
+        if let Some(tracker) = self.state.lock().trackers.get_mut(&id) {
+            tracker.tell(None, Position::ZERO);
+        }
+    }
+
     /// How a connection tracks; `None` if it does not.
     pub fn view(&self, id: u64) -> Option<TrackingView> {
         self.state.lock().trackers.get(&id).map(|tracker| TrackingView {

@@ -197,7 +197,15 @@ pub fn is_named(text: &[u8], name: &[u8]) -> bool {
 
 /// Adds a script as EVAL does, but does not run it. One that does not compile stays unknown.
 pub fn preload(host: &dyn Host, text: &[u8]) {
-    drop(register(host, &sha1_hex(text), text, false));
+    let sha = sha1_hex(text);
+    if host.scripts().find(&sha).is_none() {
+        drop(register(host, &sha, text, false));
+    }
+}
+
+/// The text of the script with this name, which is in lowercase.
+pub fn text_of(host: &dyn Host, name: &[u8]) -> Option<Vec<u8>> {
+    host.scripts().find(&Digest::try_from(name).ok()?).map(|script| script.body.to_vec())
 }
 
 fn script_debug(call: &mut Call<'_>) -> Result<Flow, Error> {
@@ -233,6 +241,7 @@ fn script_flush(call: &mut Call<'_>) -> Result<Flow, Error> {
         _ => return Err(Error::text("ERR SCRIPT FLUSH only support SYNC|ASYNC option")),
     }
     call.host.scripts().flush();
+    call.session.has_unsent_messages |= call.host.share_script(None);
     call.reply.ok();
     Ok(Flow::Done)
 }
@@ -247,6 +256,7 @@ fn script_load(call: &mut Call<'_>) -> Result<Flow, Error> {
     let sha = sha1_hex(call.arg(2));
     let load = || register(call.host, &sha, call.arg(2), true);
     call.host.scripts().load_for(call.session.user.name(), (&sha, call.arg(2)), load)?;
+    call.session.has_unsent_messages |= call.host.share_script(Some(call.arg(2)));
     call.reply.bulk(&sha);
     Ok(Flow::Done)
 }

@@ -94,6 +94,12 @@ impl Located {
     }
 }
 
+/// Whether a script or function may use other keys than those that its command declares.
+pub fn may_use_undeclared_keys(scripts: &Scripts, spec: &Spec, args: &Args<'_>) -> bool {
+    is_of_function(spec)
+        || !locate(scripts, is_by_sha(spec), args.at(1)).is_some_and(|found| found.uses_only_declared_keys())
+}
+
 fn is_by_sha(spec: &Spec) -> bool {
     spec.name.starts_with("evalsha")
 }

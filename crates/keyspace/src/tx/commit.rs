@@ -95,6 +95,7 @@ impl Tx<'_> {
         if self.rare.as_ref().is_some_and(|rare| rare.has_failed_lookup) && self.has_changes() {
             self.stop_for_damage();
         }
+        let record = if self.rare.is_some() { self.journal_notices() } else { None };
         // The commit may lock one more partition, for reference counts. Do not report that partition's version.
         let locked_count = self.parts.len();
         let wrote = self.commit_changes();
@@ -116,7 +117,7 @@ impl Tx<'_> {
             }
         }
         if self.rare.is_some() || ((wrote || self.flushes) && self.interests.wants_changes()) {
-            self.call_listener(revealed);
+            self.call_listener(revealed, record);
         }
         let ready = self.rare.take().map(|rare| rare.ready).unwrap_or_default();
         self.recycle_buffer();

@@ -4,7 +4,7 @@
 use super::{FoundKey, Tx};
 use crate::databases::LIBRARY_DB;
 use crate::effect::{Effect, HashChange};
-use crate::events::{CommitReport, Event, KeyEvent, Message, Notice};
+use crate::events::{CommitReport, Event, KeyEvent, Message, Notice, RecordId};
 use crate::partition::{Applied, has_expired};
 use base::{DbId, Reader};
 use journal::Position;
@@ -43,6 +43,22 @@ impl Tx<'_> {
     /// Whether the commit will send a message.
     pub fn has_messages(&self) -> bool {
         self.rare.as_ref().is_some_and(|rare| rare.notices.iter().any(|notice| matches!(notice, Notice::Message(_))))
+    }
+
+    /// See [`Listener::journals_notices`](crate::events::Listener::journals_notices).
+    pub fn journals_notices(&self) -> bool {
+        self.keyspace.listener().is_some_and(crate::events::Listener::journals_notices)
+    }
+
+    /// Adds the notices to the record, if there is one and the listener wants that. Returns the record then.
+    #[cold]
+    pub(super) fn journal_notices(&mut self) -> Option<RecordId> {
+        let notices = &self.rare.as_ref().filter(|rare| !rare.notices.is_empty())?.notices;
+        let first = self.parts.iter().find(|part| part.effect_count > 0)?;
+        let record = RecordId { partition: first.guard.id(), version: first.guard.version().next() };
+        let note = self.keyspace.listener()?.note(record, self.interests, notices)?;
+        self.add_receipt(&note);
+        Some(record)
     }
 
     /// Makes this transaction's reply and notifications also wait for the journal's `position`.
@@ -135,7 +151,7 @@ impl Tx<'_> {
 
     /// Passes events, messages and changes to the listener, after all of it is in the journal.
     #[cold]
-    pub(super) fn call_listener(&mut self, revealed: Position) {
+    pub(super) fn call_listener(&mut self, revealed: Position, record: Option<RecordId>) {
         let notices = self.rare.as_ref().map_or(&[][..], |rare| &rare.notices);
         let wants = self.interests.wants_changes();
         let changed = self.parts.iter().filter(|part| wants && part.effect_count > 0);
@@ -146,7 +162,15 @@ impl Tx<'_> {
         }
         if let Some(listener) = self.keyspace.listener() {
             let (interests, origin) = (self.interests, self.origin);
-            listener.on_commit(&CommitReport { interests, notices, changes: &changes, flushes, origin, revealed });
+            listener.on_commit(&CommitReport {
+                interests,
+                notices,
+                changes: &changes,
+                flushes,
+                origin,
+                record,
+                revealed,
+            });
         }
     }
 }

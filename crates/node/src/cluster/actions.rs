@@ -4,6 +4,7 @@
 
 use super::Cluster;
 use super::applier::Job;
+use super::last_term::LastTerm;
 use crate::manifest::Features;
 use crate::node::Node;
 use base::Version;
@@ -13,6 +14,7 @@ use keyspace::batch::{self, Batch};
 use keyspace::replay::{Order, replay_record};
 use replication::{Action, Driver, Event, FEATURES_PATH, MEMBERS_PATH, VOTE_PATH};
 use std::cell::Cell;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -128,6 +130,7 @@ impl<'n> Performer<'n> {
         // Uncommitted writes may never be committed. They are resolved when a later entry is applied, or the live state
         // is reloaded.
         cluster.uncommitted_tail.begin(cluster.gate.committed(), node.journal.effects_end());
+        *cluster.last_term.lock() = Some(Arc::new(LastTerm::of(cluster, &node.journal)));
         node.blobs.store.end_era();
         cluster.gate.end_epoch();
         cluster.leader.send_modify(|_| ());

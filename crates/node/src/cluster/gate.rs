@@ -33,6 +33,13 @@ impl LeaderEpoch {
         LeaderEpoch(change_count)
     }
 
+    /// The last epoch up to this one in which the node has led, if it ever has.
+    #[inline]
+    #[must_use]
+    pub fn last_led(self) -> LeaderEpoch {
+        if self.leads() { self } else { LeaderEpoch(self.0.saturating_sub(1)) }
+    }
+
     /// Whether this node is the leader in this epoch.
     #[inline]
     pub fn leads(self) -> bool {

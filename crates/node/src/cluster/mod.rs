@@ -15,6 +15,7 @@
 //! | `actions` | performs the driver's actions |
 //! | `applier`, `syncer` | these two tasks |
 //! | `turns` | the replicas of a node propose and sync together |
+//! | `last_term` | which writes of a former leader were committed |
 //! | `uncommitted_tail` | the writes of a former leader that may never be committed |
 //! | `files` | forms a cluster, and lists the files of a snapshot |
 //! | `reopen` | installs a snapshot in a running member |
@@ -43,6 +44,7 @@ mod driver;
 pub mod files;
 mod gate;
 mod group_commit;
+mod last_term;
 mod reopen;
 mod stall;
 mod status;
@@ -184,6 +186,7 @@ pub struct Cluster {
     unsendable: Unsendable,
     /// The writes in a former leader's live state that may not be committed.
     uncommitted_tail: UncommittedTail,
+    last_term: Mutex<Option<Arc<last_term::LastTerm>>>,
     /// Whether the disk is full and a leadership transfer would not help.
     refuses_growth: AtomicBool,
     /// Whether this node leads, and no write commits without a follower whose disk is full.
@@ -252,6 +255,7 @@ impl Cluster {
             stall: Mutex::default(),
             unsendable: Unsendable::default(),
             uncommitted_tail: UncommittedTail::default(),
+            last_term: Mutex::default(),
             refuses_growth: AtomicBool::new(false),
             needs_full_follower: AtomicBool::new(false),
             applied_end: AtomicU64::new(Position::ZERO.to_raw()),

@@ -27,7 +27,7 @@ mod steps;
 mod world;
 
 use cluster::Cluster;
-use operations::OPERATIONS;
+use operations::{OPERATIONS, WHOLE_OPERATIONS};
 use parking_lot::Mutex;
 use round::{Clients, Fault, Role, Round};
 use std::sync::Arc;
@@ -100,4 +100,19 @@ fn a_leader_may_lose_its_last_writes_at_any_step() {
 fn a_node_may_fail_while_many_of_its_clients_wait_for_the_same_keys() {
     let crowded = |fault| Round { clients: Clients::Crowd, ..at_each_step(fault, (Role::Bystander, Role::Bystander)) };
     run(1, [Fault::Crash, Fault::Pause].map(crowded));
+}
+
+fn in_whole_database(fault: Fault, entry: Role) -> Round {
+    Round { operations: WHOLE_OPERATIONS, ..at_each_step(fault, (entry, Role::MainLeader)) }
+}
+
+#[test]
+fn the_leader_of_a_whole_database_may_fail_at_any_step_and_its_successor_too() {
+    let faults = [Fault::Pause, Fault::BreakLink, Fault::CrashTwice, Fault::CrashTwice];
+    run(2, faults.map(|fault| in_whole_database(fault, Role::Bystander)));
+}
+
+#[test]
+fn a_leader_may_be_deposed_at_any_step_of_its_own_clients() {
+    run(1, [Fault::Pause, Fault::Depose].map(|fault| in_whole_database(fault, Role::MainLeader)));
 }

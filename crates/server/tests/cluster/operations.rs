@@ -44,13 +44,38 @@ const COUNT_SCRIPT: &str = "return redis.call('RPUSH', KEYS[2], redis.call('LLEN
 const EXCHANGE_SCRIPT: &str = "redis.call('RPUSH', KEYS[1], redis.call('LLEN', KEYS[2])) \
                                return redis.call('RPUSH', KEYS[2], redis.call('LLEN', KEYS[1]))";
 
-pub const OPERATIONS: &[Operation] = &[
+/// Each is one call to shard 0, or runs on its leader.
+pub const WHOLE_OPERATIONS: &[Operation] = &[
+    WHOLE_WRITE,
     Operation {
-        name: "a forwarded write",
+        name: "a transaction in a whole database",
         db: 1,
-        commands: &[&["RPUSH", "A", "1"]],
-        model: |lists| vec![push(&mut lists.a, 1)],
+        commands: &[&["MULTI"], &["LLEN", "A"], &["RPUSH", "B", "1"], &["EXEC"]],
+        model: |lists| vec![length(&lists.a), push(&mut lists.b, 1)],
     },
+    Operation {
+        name: "a script in a whole database",
+        db: 1,
+        commands: &[&["EVAL", COUNT_SCRIPT, "2", "A", "B"]],
+        model: |lists| vec![push(&mut lists.b, length(&lists.a))],
+    },
+    Operation {
+        name: "a blocking pop in a whole database",
+        db: 1,
+        commands: &[&["BLPOP", "A", "0"]],
+        model: |lists| Vec::from_iter(pop(&mut lists.a)),
+    },
+];
+
+const WHOLE_WRITE: Operation = Operation {
+    name: "a write in a whole database",
+    db: 1,
+    commands: &[&["RPUSH", "A", "1"]],
+    model: |lists| vec![push(&mut lists.a, 1)],
+};
+
+pub const OPERATIONS: &[Operation] = &[
+    WHOLE_WRITE,
     Operation {
         name: "a routed call",
         db: 0,

@@ -45,6 +45,8 @@ pub enum Role {
     SecondLeader,
     /// Leads neither.
     Bystander,
+    /// As `FirstLeader`, but it leads shard 0 even if it has the clients.
+    MainLeader,
 }
 
 /// How a node fails.
@@ -56,6 +58,10 @@ pub enum Fault {
     Pause,
     /// Its entries reach no follower, although it keeps its lease and answers calls. Then it loses power.
     LoseWrites,
+    /// As `LoseWrites`. When the others serve again, it restarts, and the other node without clients loses power.
+    CrashTwice,
+    /// As `Pause`, but none of the requests' writes has reached a follower.
+    Depose,
     /// It is shut down.
     Stop,
     /// Its connections to the clients' node break. It keeps leading, and its held requests continue only after the others.
@@ -191,11 +197,17 @@ impl Round {
         let nodes = self.assign_roles(cluster).await;
         let entry = nodes[self.entry as usize];
         let victim = nodes[self.victim as usize];
-        let survivor = (victim + 1) % NODE_COUNT;
+        let survivor = if self.fault == Fault::CrashTwice { entry } else { (victim + 1) % NODE_COUNT };
         let cases = self.prepare_cases(cluster, entry).await;
-        let mut requests = self.hold_requests(cluster, entry, &cases).await;
-        if self.fault == Fault::LoseWrites {
+        let hold_entries = |cluster: &Cluster| {
             (0..NODE_COUNT).for_each(|other| cluster.world.links.set(victim, other, &[Traffic::Entries], State::Held));
+        };
+        if self.fault == Fault::Depose {
+            hold_entries(cluster);
+        }
+        let mut requests = self.hold_requests(cluster, entry, &cases).await;
+        if matches!(self.fault, Fault::LoseWrites | Fault::CrashTwice) {
+            hold_entries(cluster);
         }
         // The write to the victim comes last, because it may not end.
         let rivals = if self.victim == Role::FirstLeader { [&RIVALS[1], &RIVALS[0]] } else { [&RIVALS[0], &RIVALS[1]] };
@@ -204,11 +216,21 @@ impl Round {
         }
         await_quiet(cluster, &requests).await;
         self.fail(cluster, (entry, victim), &requests).await;
-        let failed_at = Instant::now();
-        let served = timeout(OUTAGE_MAX, read_all(&cases, &cluster.dialer(survivor))).await;
-        assert!(served.is_ok(), "{self}: the other nodes do not serve all keys after {OUTAGE_MAX:?}");
-        let is_resolved = entry != victim && failed_at.elapsed() < RESOLVED_OUTAGE_MAX;
+        let mut outage = self.await_service(&cases, &cluster.dialer(survivor)).await;
+        let healed_at = Instant::now();
         self.heal(cluster, victim).await;
+        if self.fault == Fault::CrashTwice {
+            let second = nodes[Role::SecondLeader as usize];
+            cluster.dialer(victim).client(0).await;
+            cluster.crash(second);
+            cluster.world.steps.release(None);
+            outage = outage.max(self.await_service(&cases, &cluster.dialer(survivor)).await);
+            self.heal(cluster, second).await;
+        } else if self.entry == Role::MainLeader {
+            self.await_service(&cases, &cluster.dialer(victim)).await;
+            outage = outage.max(healed_at.elapsed());
+        }
+        let is_resolved = (entry != victim || self.entry == Role::MainLeader) && outage < RESOLVED_OUTAGE_MAX;
         for request in requests {
             let ended = timeout(WAIT_MAX, request.task).await;
             ended.unwrap_or_else(|_| panic!("{self}: a request hangs")).expect("a client gets no unexpected error");
@@ -221,8 +243,16 @@ impl Round {
         assert_eq!(node_panics(), [""; 0], "{self}");
     }
 
-    /// Returns the node of each role, once the leaders no longer change. The clients' node does not lead shard 0.
-    async fn assign_roles(&self, cluster: &mut Cluster) -> [usize; 3] {
+    /// Reads all keys through a node, and returns how long that has taken.
+    async fn await_service(&self, cases: &[Arc<Case>], dialer: &Dialer) -> Duration {
+        let begun = Instant::now();
+        let served = timeout(OUTAGE_MAX, read_all(cases, dialer)).await;
+        assert!(served.is_ok(), "{self}: the other nodes do not serve all keys after {OUTAGE_MAX:?}");
+        begun.elapsed()
+    }
+
+    /// Returns the node of each role, once the leaders no longer change.
+    async fn assign_roles(&self, cluster: &mut Cluster) -> [usize; 4] {
         cluster.world.steps.clear();
         loop {
             cluster.set_election_timeout(ELECTION_TIMEOUT);
@@ -247,7 +277,7 @@ impl Round {
             cluster.await_settled().await;
             // A new leader of shard 0 has returned to the timeout in the catalog.
             cluster.set_election_timeout(STABLE_ELECTION_TIMEOUT);
-            return [first, second, bystander];
+            return [first, second, bystander, first];
         }
     }
 
@@ -257,7 +287,9 @@ impl Round {
         for operation in self.operations {
             let steps = trace(cluster, entry, operation).await.expect("an operation succeeds without a fault");
             let mut stops: Vec<Place> = steps.into_iter().map(|(place, _)| place).collect();
-            assert!(2 < stops.len(), "{self}: {} takes only the steps {stops:?}", operation.name);
+            let count_min = if self.entry == Role::MainLeader { 2 } else { 3 };
+            assert!(count_min <= stops.len(), "{self}: {} takes only the steps {stops:?}", operation.name);
+            stops.retain(|stop| self.fault != Fault::Depose || stop.step == Step::EnterGate);
             if self.clients == Clients::Crowd {
                 let arrival = stops.iter().position(|place| matches!(place.step, Step::Receive(_))).unwrap_or(0);
                 stops = vec![stops.swap_remove(arrival + 1)];
@@ -310,7 +342,12 @@ impl Round {
                 cluster.crash(victim);
                 world.steps.release(None);
             }
-            Fault::Pause => {
+            Fault::CrashTwice => {
+                world.steps.release_until_repeated();
+                await_quiet(cluster, requests).await;
+                cluster.crash(victim);
+            }
+            Fault::Pause | Fault::Depose => {
                 world.links.set_around(victim, State::Held);
                 world.steps.release(Some(victim));
             }
@@ -336,11 +373,11 @@ impl Round {
 
     async fn heal(&self, cluster: &mut Cluster, victim: usize) {
         match self.fault {
-            Fault::Pause | Fault::BreakLink => {
+            Fault::Pause | Fault::Depose | Fault::BreakLink => {
                 cluster.world.links.set_around(victim, State::Open);
                 cluster.world.steps.release(None);
             }
-            Fault::Crash | Fault::LoseWrites => {
+            Fault::Crash | Fault::LoseWrites | Fault::CrashTwice => {
                 cluster.stop(victim).await;
                 cluster.start_node(victim);
             }
@@ -353,8 +390,7 @@ impl Round {
         let history = case.history.lock();
         let described = || format!("{self}: {} was held at {:?}: {history:#?}", case.operation.name, case.stop);
         assert!(is_serializable(&history), "no serial order: {}", described());
-        // A forwarded connection has no receipts.
-        if self.fault == Fault::Stop || (is_resolved && case.operation.db == 0) {
+        if self.fault == Fault::Stop || is_resolved {
             let is_known = |entry: &Entry| entry.outcome != Outcome::Unknown;
             assert!(history.iter().all(is_known), "a client does not learn the outcome: {}", described());
         }

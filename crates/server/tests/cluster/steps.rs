@@ -69,6 +69,14 @@ impl Steps {
         }
     }
 
+    /// Lets all requests continue, and holds each again if its repetition reaches the same step.
+    pub fn release_until_repeated(&self) {
+        for trace in self.0.lock().values_mut() {
+            trace.stop.iter_mut().for_each(|stop| stop.earlier_count += 1);
+            trace.held = None;
+        }
+    }
+
     /// Implements [`net::faults::Injector::reach`].
     pub fn reach(&self, node: usize, client: u64, shard: u32, step: Step) -> BoxFuture<'static, ()> {
         let (sender, released) = oneshot::channel();

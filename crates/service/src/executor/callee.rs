@@ -1,28 +1,42 @@
 //! Runs a call: commands that a client's node has sent to this replica of a shard.
 //!
-//! Invariants: the commands run as the client's user, with the permissions that this node knows. No reply is returned before it
-//! has passed this shard's gate.
+//! | file | contents |
+//! |---|---|
+//! | `callee/batch.rs` | the calls that another node has sent together share a task and a wait at the gate |
+//! | `callee/caller.rs` | sends the answer, or a large one in parts |
+//!
+//! # Invariants
+//! - The commands run as the client's user, with the permissions that this node knows. Each call begins with a new session.
+//! - No reply is returned before it has passed this shard's gate.
 
+mod batch;
+mod caller;
+
+pub use self::batch::{Arrived, run_batch};
+
+use self::caller::Caller;
 use super::route::accept_scripts;
-use super::{Executor, Origin, Progress, Transport, root};
+use super::{Executor, Origin, Progress, root};
 use crate::Server;
 use crate::shards::Watched;
 use crate::socket::End;
 use base::Reader;
-use engine::Session;
+use engine::acl::{Account, Users};
 use engine::elements::add_reads;
 use engine::receipts::Receipts;
-use engine::run::resolve_internal;
+use engine::route::State;
+use engine::run::{Resolved, resolve_internal};
 use engine::session::S3Request;
-use engine::table;
+use engine::{Scope, Session, table};
 use keyspace::read_ahead::ReadAhead;
 use net::future::BoxFuture;
 use placement::NodeId;
 use routing::call::{Answer, Call, Outcome, S3Context, Watch};
+use routing::site::publishes;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use wire::args::Ranges;
 use wire::reply::Protocol;
+use wire::reply_memory::ReplyMemory;
 
 /// Once the replies have this many bytes, the remaining commands are left for another call.
 const REPLIES_BYTES_MAX: usize = 256 << 10;
@@ -37,163 +51,240 @@ pub struct Link {
     pub node: Option<NodeId>,
 }
 
-/// Ends a wait when the caller cancels its call.
-struct Cancellation<'c>(Option<BoxFuture<'c, ()>>);
-
-impl Transport for Cancellation<'_> {
-    fn poll_disconnect(&mut self, ctx: &mut Context<'_>) -> Poll<End> {
-        self.0.take_if(|canceled| canceled.as_mut().poll(ctx).is_ready());
-        if self.0.is_none() { Poll::Ready(End::Closed) } else { Poll::Pending }
-    }
-}
-
-/// Runs a call that has arrived on `link`. It stops waiting for keys or locks when `cancel` is ready.
+/// Runs a call of this node. It stops waiting for keys or locks when `cancel` is ready.
 pub fn run_call<'c>(
     server: Arc<Server>,
     call: &'c Call,
-    link: Link,
     receipts: Option<Box<Receipts>>,
     cancel: BoxFuture<'c, ()>,
 ) -> BoxFuture<'c, Answer> {
     Box::pin(async move {
-        assert!(server.shard() == call.shard, "a call runs in the shard that it names");
-        #[cfg(debug_assertions)]
-        server.reach(call.client, call.shard, || net::faults::Step::Receive(call.describe())).await;
-        let users = server.host().users();
-        let user = if call.user.is_empty() { Some(Arc::clone(root())) } else { users.find(call.user.trim_ascii()) };
-        let (session, client) =
-            (Session::new(call.client, users), server.clients.unregistered_at(call.client, &call.address));
-        let mut executor = Executor::with(server, client, session, Origin::Call);
-        let Some(user) = user else {
-            executor.reply_error(UNKNOWN_USER);
-            return Answer {
-                outcome: Outcome::Ran,
-                db: call.db,
-                version: None,
-                ends: vec![executor.out.len()],
-                replies: executor.out,
-                term: None,
-            };
-        };
-        executor.client.memory().set_user(Some(user.name()));
-        executor.client.memory().set_exempt(call.user.is_empty());
-        (executor.session.user, executor.session.is_authenticated) = (user, true);
-        (executor.session.receipts, executor.waited_ms) = (receipts, call.waited_ms);
-        if call.shard == 0 {
-            executor.session.caller_address = Some(call.address.as_str().into());
-        }
-        executor.session.s3_request = call.s3_request.clone().map(|S3Context { operation, id, user }| {
-            let user = user.and_then(|name| {
-                if name.is_empty() {
-                    Some(Arc::clone(root()))
-                } else {
-                    executor.server.host().users().find(name.trim_ascii())
-                }
-            });
-            Box::new(S3Request { user, operation, id })
-        });
-        executor.serve_call(call, link, Cancellation(Some(cancel))).await
+        let mut callee = Callee::new(server, call, Link::default(), Caller::local(cancel));
+        callee.run(call, receipts).await;
+        callee.pass_gate().await;
+        callee.caller.take_answer(&mut callee.executor)
     })
 }
 
-impl Executor {
-    async fn serve_call(mut self, call: &Call, link: Link, mut cancellation: Cancellation<'_>) -> Answer {
-        let (server, session) = (Arc::clone(&self.server), &mut self.session);
-        (session.db, session.level, session.readonly) = (call.db, call.level, call.reads_anywhere);
-        (session.no_touch, session.imports, session.expected_share) =
-            (call.no_touch, call.imports, call.expected_share);
-        session.protocol = if call.is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
-        // The client's earlier writes end before this position, also those at level ONE. WAIT counts the copies of that.
-        let written = server.node.journal.effects_end();
-        (session.written, self.ignores_memory_limit) = (written, call.ignores_memory_limit);
-        session.ignores_database_quota = call.ignores_quota || call.ignores_memory_limit;
-        if call.is_tracked {
-            server.note_tracked();
-        }
-        let commands = match accept_scripts(&server, call) {
-            Ok(commands) => commands,
-            Err(names) => {
-                return Answer { outcome: Outcome::NoScript, db: call.db, replies: names, ..Answer::default() };
+/// The user that [`Call::user`] names.
+fn find_user(users: &Users, name: &[u8]) -> Option<Arc<Account>> {
+    match name {
+        [] => Some(Arc::clone(root())),
+        name if name == users.default().name() => Some(Arc::clone(users.default())),
+        name => users.find(name.trim_ascii()),
+    }
+}
+
+/// A call that is being served.
+struct Callee<'c> {
+    executor: Executor,
+    caller: Caller<'c>,
+    link: Link,
+    ranges: Ranges,
+}
+
+impl<'c> Callee<'c> {
+    fn new(server: Arc<Server>, call: &Call, link: Link, caller: Caller<'c>) -> Callee<'c> {
+        assert!(server.shard() == call.shard, "a call runs in the shard that it names");
+        let guest = if call.is_of_guest && link.number != 0 { server.shards().guests.find(call.client) } else { None };
+        let client = match &guest {
+            Some(guest) => Arc::clone(&guest.client),
+            None => server.clients.unregistered_at(call.client, &call.address),
+        };
+        let session = Session::new(call.client, server.host().users());
+        let mut executor = Executor::with(server, client, session, Origin::Call);
+        executor.guest = guest;
+        Callee { executor, caller, link, ranges: Ranges::new() }
+    }
+
+    /// Gives the session the user and the modes of the call. Returns false if the user is unknown.
+    fn log_in(&mut self, call: &Call) -> bool {
+        let executor = &mut self.executor;
+        let (session, users) = (&mut executor.session, executor.server.host().users());
+        session.db = call.db;
+        let Some(user) = find_user(users, &call.user) else { return false };
+        match &executor.guest {
+            Some(guest) if guest.is_resp && call.takes_parts => {
+                session.takes_string_slices = true;
+                executor.scratch.memory = ReplyMemory::new(executor.client.memory().reservation(), 0);
             }
-        };
-        if let Watch::Continue(token) = call.watch {
-            let is_current =
-                |watched: &Watched| watched.epoch == self.epoch && watched.server.as_ptr() == Arc::as_ptr(&server);
-            let Some(watched) = server.shards().watches.lock().remove(&token).filter(is_current) else {
-                return Answer { outcome: Outcome::WatchLost, db: call.db, ..Answer::default() };
-            };
-            self.session.transaction = Some(watched.transaction);
+            Some(_) => {}
+            None => {
+                executor.client.memory().set_user(Some(user.name()));
+                executor.client.memory().set_exempt(call.user.is_empty());
+                session.caller_address = (call.shard == 0).then(|| call.address.as_str().into());
+            }
         }
-        let (mut ends, first_term) = (Vec::new(), server.node.journal.term());
-        self.session.probes = call.probes;
-        let mut outcome = match &call.step {
-            Some(step) => Box::pin(self.serve_step((step, commands), link.node, &mut ends, &mut cancellation)).await,
-            None => self.run_commands(call, commands, &mut ends, &mut cancellation).await,
+        session.user = user;
+        session.is_authenticated = true;
+        session.s3_request = call.s3_request.clone().map(|S3Context { operation, id, user }| {
+            Box::new(S3Request { user: user.and_then(|name| find_user(users, &name)), operation, id })
+        });
+        session.level = call.level;
+        session.readonly = call.reads_anywhere;
+        session.no_touch = call.no_touch;
+        session.imports = call.imports;
+        session.expected_share = call.expected_share;
+        session.probes = call.probes;
+        session.protocol = if call.is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
+        session.ignores_database_quota = call.ignores_quota || call.ignores_memory_limit;
+        executor.ignores_memory_limit = call.ignores_memory_limit;
+        executor.waited_ms = call.waited_ms;
+        true
+    }
+
+    /// Runs the commands. Their replies have not passed the gate yet.
+    async fn run(&mut self, call: &Call, receipts: Option<Box<Receipts>>) {
+        #[cfg(debug_assertions)]
+        self.executor.server.reach(call.client, call.shard, || net::faults::Step::Receive(call.describe())).await;
+        self.caller.begin(call, &mut self.executor);
+        self.executor.session.receipts = receipts;
+        let commands = match self.admit(call) {
+            Ok(commands) => commands,
+            Err(outcome) => return self.caller.outcome = outcome,
         };
+        self.caller.outcome = if let Some(step) = &call.step {
+            let mut ends = Vec::new();
+            let served = self.executor.serve_step((step, commands), self.link.node, &mut ends, &mut self.caller);
+            let outcome = Box::pin(served).await;
+            self.caller.ends = ends;
+            outcome
+        } else {
+            self.run_commands(call, commands).await
+        };
+        // A client that tracks keys gets the invalidations for its own writes together with their replies, from any shard.
+        let awaits_notifications = call.is_tracked || self.executor.awaits_notifications();
+        let Executor { server, session, epoch, .. } = &mut self.executor;
+        session.has_unsent_messages |= awaits_notifications && self.caller.has_written(session);
         if let (Watch::Begin(token) | Watch::Continue(token), Some(transaction)) =
-            (call.watch, self.session.transaction.take())
+            (call.watch, session.transaction.take())
             && !transaction.is_open()
         {
             let watched =
-                Watched { transaction, server: Arc::downgrade(&server), epoch: self.epoch, link: link.number };
+                Watched { transaction, server: Arc::downgrade(server), epoch: *epoch, link: self.link.number };
             server.shards().watches.lock().insert(token, watched);
         }
-        if !ends.is_empty() && self.wait_committed().await.is_err() {
-            outcome = Outcome::Unknown;
-        }
-        if outcome == Outcome::Unknown {
-            ends.clear();
-        }
-        self.out.truncate(ends.last().copied().unwrap_or(0));
-        let version = (self.session.written != written).then_some(self.session.written_version);
-        // If the term changes during the call, a write counts as the earlier term's, and a WAIT as the later one's.
-        let term = call.wants_term.then(|| if version.is_some() { first_term } else { server.node.journal.term() });
-        Answer { outcome, db: self.session.db, version, ends, replies: self.out, term }
     }
 
-    async fn run_commands(
-        &mut self,
-        call: &Call,
-        commands: &[u8],
-        ends: &mut Vec<usize>,
-        transport: &mut dyn Transport,
-    ) -> Outcome {
-        let (mut reader, mut ranges, mut moment) = (Reader::new(commands), Ranges::new(), self.moment());
+    /// Prepares the session, and returns the commands. The error is the outcome if none may run.
+    fn admit<'a>(&mut self, call: &'a Call) -> Result<&'a [u8], Outcome> {
+        if self.executor.client.was_killed() {
+            return Err(Outcome::Closes);
+        }
+        if !self.log_in(call) {
+            self.executor.reply_error(UNKNOWN_USER);
+            self.caller.ends.push(self.executor.out.len());
+            // A transaction needs more replies, and the client's node is about to close its connection anyway.
+            return Err(if call.joins_transactions { Outcome::Closes } else { Outcome::Ran });
+        }
+        let Executor { server, session, epoch, out, .. } = &mut self.executor;
+        if call.is_tracked {
+            server.note_tracked();
+        }
+        let accepted = if call.is_quick { Ok(&call.commands[..]) } else { accept_scripts(server, call) };
+        let commands = accepted.map_err(|names| {
+            *out = names;
+            Outcome::NoScript
+        })?;
+        if let Watch::Continue(token) = call.watch {
+            let is_current =
+                |watched: &Watched| watched.epoch == *epoch && watched.server.as_ptr() == Arc::as_ptr(server);
+            let watched = server.shards().watches.lock().remove(&token).filter(is_current).ok_or(Outcome::WatchLost)?;
+            session.transaction = Some(watched.transaction);
+        }
+        Ok(commands)
+    }
+
+    async fn run_commands(&mut self, call: &Call, commands: &[u8]) -> Outcome {
+        let Callee { executor, caller, ranges, .. } = self;
+        let mut reader = Reader::new(commands);
+        let mut moment = executor.moment();
         let mut has_read_ahead = false;
-        while !reader.is_empty() && (call.is_transaction || self.out.len() < REPLIES_BYTES_MAX) {
-            let Ok(command) = Call::read_command(&mut reader, &mut ranges) else { return Outcome::Unknown };
+        let mut previous: Option<Resolved> = None;
+        let takes_parts = call.takes_parts && executor.guest.is_some();
+        while !reader.is_empty() {
+            let Ok(command) = Call::read_command(&mut reader, ranges) else { return Outcome::Unknown };
             let args = ranges.args(command);
-            let resolved = resolve_internal(table(), &args);
-            let may_write = resolved.as_ref().is_ok_and(|resolved| resolved.spec.flags.is_held());
-            if may_write && self.session.receipts.as_deref().is_some_and(Receipts::is_crowded) {
+            let repeated = previous.filter(|row| row.row.spec.name.as_bytes() == args.at(0) && row.fits(&args));
+            let resolved = repeated.map_or_else(|| resolve_internal(table(), &args), Ok);
+            previous = resolved.as_ref().ok().copied();
+            let was_open = executor.is_in_transaction();
+            let opens = !was_open && previous.is_some_and(|row| row.spec.route.state == State::Transaction);
+            let may_write = opens || previous.is_some_and(|row| row.spec.flags.is_held());
+            if !was_open && (caller.has_sent_parts() || executor.is_full(may_write)) {
                 break;
             }
-            let progress = self.try_execute(&args, &resolved, &mut moment);
+            // A receipt cannot have a reply that is kept apart.
+            executor.scratch.apart.want(takes_parts && !may_write);
+            let is_numbered = call.first_message != 0 && previous.is_some_and(|row| publishes(row.spec));
+            executor.session.message_number =
+                if is_numbered { call.first_message + caller.ends.len() as u64 } else { 0 };
+            let progress = executor.try_execute(&args, &resolved, &mut moment);
             if !matches!(progress, Progress::Finished) {
                 if progress.needs_disk() && !std::mem::replace(&mut has_read_ahead, true) {
-                    self.read_ahead(reader.clone());
+                    executor.read_ahead(reader.clone());
                 }
-                match self.finish_boxed(progress, args, &resolved, &mut moment, transport).await {
+                match executor.finish_boxed(progress, args, &resolved, &mut moment, caller).await {
                     Ok(None) => {}
+                    Ok(Some(_)) if executor.guest.is_some() => {
+                        caller.ends.push(executor.out.len());
+                        return Outcome::Closes;
+                    }
                     Err(End::Forwarded) => return Outcome::Refused,
                     Err(End::Closed) => return Outcome::Canceled,
                     Ok(Some(_)) | Err(_) => return Outcome::Unknown,
                 }
             }
-            ends.push(self.out.len());
-            match &mut self.session.receipts {
-                Some(receipts) if call.is_transaction => receipts.skip_replies(self.out.len()),
-                Some(receipts) => receipts.add_reply(self.out.len()),
+            if call.joins_transactions {
+                if previous.is_some_and(|row| row.spec.scope == Scope::Queued) {
+                    executor.session.transaction = None;
+                } else if executor.is_in_transaction() {
+                    continue;
+                } else if opens {
+                    let start = caller.ends.last().copied().unwrap_or(0);
+                    refuse_transaction(&mut reader, ranges, &mut executor.out, start);
+                }
+            }
+            caller.ends.push(executor.out.len());
+            match &mut executor.session.receipts {
+                Some(receipts) if call.is_transaction => receipts.skip_replies(executor.out.len()),
+                Some(receipts) => receipts.add_reply(executor.out.len()),
                 None => {}
             }
             // If MULTI was refused, the following commands would run one by one.
-            if call.is_transaction
-                && !self.session.transaction.as_ref().is_some_and(|transaction| transaction.is_open())
-            {
+            if call.is_transaction && !executor.is_in_transaction() {
                 break;
             }
         }
         Outcome::Ran
+    }
+
+    /// Waits until the replies may be sent. If they never may, the outcome becomes unknown.
+    async fn pass_gate(&mut self) {
+        if !self.caller.ends.is_empty() && self.executor.pass_gate().await.is_err() {
+            self.caller.outcome = Outcome::Unknown;
+        }
+    }
+}
+
+/// Skips the commands up to EXEC, after their MULTI was refused. Each gets that error, which is in `out` from `start` on.
+fn refuse_transaction(commands: &mut Reader<'_>, ranges: &mut Ranges, out: &mut Vec<u8>, start: usize) {
+    let error = start..out.len();
+    while let Ok(command) = Call::read_command(commands, ranges) {
+        out.extend_from_within(error.clone());
+        if resolve_internal(table(), &ranges.args(command)).is_ok_and(|row| row.spec.scope == Scope::Queued) {
+            return;
+        }
+    }
+}
+
+impl Executor {
+    /// Whether the next command is left for another call.
+    fn is_full(&self, may_write: bool) -> bool {
+        REPLIES_BYTES_MAX <= self.out.len()
+            || self.scratch.apart.bytes() != 0
+            || (self.server.clients.is_pausing() && self.guest.is_some() && !self.out.is_empty() && may_write)
+            || (may_write && self.session.receipts.as_deref().is_some_and(Receipts::is_crowded))
     }
 
     /// Starts the disk reads for the remaining commands of a call.

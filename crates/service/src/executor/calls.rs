@@ -24,6 +24,9 @@ use std::sync::Arc;
 use wire::args::{Args, ArgsQueue, Ranges};
 use wire::value::Value;
 
+/// Most commands of a request that share a call and a commit.
+const TOGETHER_COUNT_MAX: usize = 1000;
+
 pub(super) fn ranges_of(args: &[&[u8]]) -> Ranges {
     let mut ranges = Ranges::new();
     ranges.begin_own();
@@ -38,6 +41,9 @@ impl Executor {
     #[inline]
     pub fn begin(&mut self) {
         self.timer = Timer::default();
+        if !self.redo.is_clean() {
+            self.redo.abandon();
+        }
         self.out.clear();
         self.scratch.memory.release();
         self.share_large_replies(false);
@@ -132,8 +138,62 @@ impl Executor {
         {
             return Err(end.into());
         }
+        if !self.redo.entries.is_empty() {
+            Box::pin(self.settle_request(transport)).await?;
+        }
         ErrorReply::check(&self.out[start..])?;
         Ok(start..self.out.len())
+    }
+
+    /// Passes the gate before the protocol translates the replies, because a failover can replace them.
+    async fn settle_request(&mut self, transport: &mut dyn Transport) -> Result<(), End> {
+        self.settle(transport).await.map_err(|_| End::Io)?;
+        self.mark_settled();
+        Ok(())
+    }
+
+    /// Runs the commands from `first` on for as long as they can share a call and a commit, and returns their replies, which may
+    /// be none. No further call is made once [`Executor::replies`] exceeds `bytes_max`.
+    pub async fn execute_together(
+        &mut self,
+        commands: &ArgsQueue,
+        first: usize,
+        bytes_max: usize,
+        transport: &mut dyn Transport,
+    ) -> Result<Vec<Value>, End> {
+        if !self.uses_whole_database() {
+            return Ok(Vec::new());
+        }
+        let start = self.out.len();
+        let mut moment = self.moment();
+        for args in (first..commands.count()).take(TOGETHER_COUNT_MAX).map(|index| commands.args(index)) {
+            let resolved = resolve_request(&args);
+            if bytes_max < self.out.len() || !resolved.as_ref().is_ok_and(super::route::shares_call) {
+                break;
+            }
+            self.timer = self.server.statistics.timer();
+            self.collects = true;
+            let progress = self.try_execute(&args, &resolved, &mut moment);
+            self.collects = false;
+            match progress {
+                Progress::Finished => {}
+                Progress::NotBegun if self.has_pipelined() => break,
+                _ => self.finish_boxed(progress, args, &resolved, &mut moment, transport).await?.map_or(Ok(()), Err)?,
+            }
+        }
+        if self.has_pipelined() {
+            Box::pin(self.dispatcher(transport).run_ordered(bytes_max)).await?;
+        } else if !self.redo.entries.is_empty() {
+            self.settle_request(transport).await?;
+        }
+        let mut rest = &self.out[start..];
+        let mut replies = Vec::new();
+        while !rest.is_empty() {
+            let bytes = super::route::reply_bytes(rest).ok_or(End::Io)?;
+            replies.push(Value::of_reply(&rest[..bytes]));
+            rest = &rest[bytes..];
+        }
+        Ok(replies)
     }
 
     /// As [`Executor::execute`], for a command that the server has put together. It may act on the connection, as AUTH

@@ -7,6 +7,7 @@ use super::{Executor, Origin, Transport};
 use crate::socket::End;
 use base::Wait;
 use clients::failures::Failure;
+use engine::level::Level;
 use journal::Position;
 use std::sync::Arc;
 
@@ -50,6 +51,7 @@ impl Executor {
     /// Begins a new group of requests. Call it only if no response waits for [`Executor::wait_committed`].
     #[inline]
     pub fn begin_turn(&mut self) {
+        self.redo.clear();
         let epoch = self.server.node.leader_epoch();
         if std::mem::replace(&mut self.epoch, epoch) != epoch {
             // A snapshot may have replaced the journal with a shorter one.
@@ -66,6 +68,7 @@ impl Executor {
     /// Makes [`Executor::wait_committed`] wait for `token`, too.
     pub fn depend_on(&mut self, token: CommitToken) {
         self.is_settled = false;
+        self.redo.abandon();
         self.session.revealed = self.session.revealed.max(token.revealed);
         self.written_first = self.written_first.max(token.written);
     }
@@ -81,20 +84,28 @@ impl Executor {
     /// The journal cannot be written, or another node leads by now. No reply may be sent, and the outcome of the writes is
     /// unknown.
     pub async fn wait_committed(&mut self) -> Result<(), CommitError> {
+        self.pass_gate().await.inspect_err(|error| self.note_interrupted(error))
+    }
+
+    /// Whether the replies so far may be sent now, in a cluster.
+    pub(super) fn passes_gate(&self) -> bool {
+        self.server.node.cluster.as_ref().is_some_and(|cluster| cluster.passes(self.epoch, self.session.revealed))
+    }
+
+    /// As [`Executor::wait_committed`], but a failure is not counted.
+    pub(crate) async fn pass_gate(&mut self) -> Result<(), CommitError> {
         if self.is_settled {
             return Ok(());
         }
         #[cfg(debug_assertions)]
         self.reach(net::faults::Step::EnterGate).await;
         let held = self.client.hold();
-        let (node, revealed) = (&self.server.node, self.session.revealed);
-        // Forwarded clients share a connection, whose task gathers their replies.
-        let is_ready = self.session.has_first_node
-            && node.cluster.as_ref().is_some_and(|cluster| cluster.passes(self.epoch, revealed));
-        let held_ns = if is_ready {
-            0
-        } else {
-            node.settle(self.epoch, revealed).await.inspect_err(|error| self.note_interrupted(error))?
+        // Clients of other nodes share a connection, whose task gathers their replies.
+        let is_ready = (self.origin == Origin::Call || self.session.has_first_node) && self.passes_gate();
+        let settled = if is_ready { Ok(0) } else { self.server.node.settle(self.epoch, self.session.revealed).await };
+        let held_ns = match settled {
+            Err(CommitError::Deposed) if self.stays && self.redo.is_clean() => 0,
+            settled => settled?,
         };
         if held_ns != 0 {
             let wait = if self.server.node.cluster.is_some() { Wait::Network } else { Wait::Sync };
@@ -104,21 +115,47 @@ impl Executor {
             let (journal, end) =
                 (&self.server.node.journal, std::mem::replace(&mut self.written_first, Position::ZERO));
             // If another node leads by now, the journal may have been truncated.
-            journal.write_through(end.min(journal.tail())).inspect_err(|error| self.note_interrupted(error))?;
+            journal.write_through(end.min(journal.tail()))?;
         }
         drop(held);
         #[cfg(debug_assertions)]
         self.reach(net::faults::Step::LeaveGate).await;
-        if self.session.has_unsent_messages {
-            Box::pin(self.wait_for_messages()).await;
+        if self.stays {
+            self.redo.has_unsent_messages |= self.redo.epoch.is_some() && self.awaits_notifications();
+            self.begin_turn();
+        }
+        if self.session.has_unsent_messages || self.redo.has_unsent_messages {
+            Box::pin(self.wait_for_messages()).await?;
         }
         Ok(())
     }
 
-    /// Lets a test hold a call or a forwarded command at a step.
+    /// Whether the reply to a write waits until all nodes have its keyspace events and invalidations.
+    #[inline]
+    pub(super) fn awaits_notifications(&self) -> bool {
+        let interests = self.server.node.keyspace.interests();
+        (interests.wants_events() || interests.wants_changes())
+            && self.server.shard() == 0
+            && self.session.level != Level::One
+    }
+
+    /// Waits until other nodes have the subscriptions and the messages of the commands so far.
+    #[cold]
+    pub(super) async fn wait_for_messages(&mut self) -> Result<(), CommitError> {
+        let has_unsent =
+            std::mem::take(&mut self.session.has_unsent_messages) | std::mem::take(&mut self.redo.has_unsent_messages);
+        let are_relayed = self.server.shards().is_sharded() || self.server.has_failover();
+        if has_unsent && are_relayed && !self.server.router().await_messages(self.server.shard()).await {
+            self.redo.abandon();
+            return Err(CommitError::Deposed);
+        }
+        Ok(())
+    }
+
+    /// Lets a test hold a command at a step.
     #[cfg(debug_assertions)]
     async fn reach(&mut self, step: net::faults::Step) {
-        if self.origin == Origin::Call || self.session.has_first_node {
+        if self.origin == Origin::Call || self.session.has_first_node || !self.redo.entries.is_empty() {
             self.server.reach(self.session.id, self.server.shard(), || step).await;
         }
     }

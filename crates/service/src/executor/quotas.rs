@@ -1,4 +1,6 @@
-//! Applies the quotas of users ([`engine::quotas::users`]) to connections. A call from another node was counted there.
+//! Applies the quotas of users ([`engine::quotas::users`]) to connections.
+//!
+//! A client counts on its own node. A RESP client of a whole database also counts on the leader, as its guest.
 
 use super::resolve::resolve_request;
 use super::{ErrorReply, Executor, Origin, Transport};
@@ -63,10 +65,18 @@ impl Executor {
     #[inline(never)]
     pub(super) fn throttles(&mut self, spec: &Spec) -> bool {
         let session = &mut self.session;
-        if self.origin != Origin::Resp || !session.is_authenticated || spec.flags.has(Flags::NO_AUTH) {
+        let guest = self.guest.as_ref().filter(|guest| guest.is_resp);
+        if (self.origin != Origin::Resp && guest.is_none())
+            || !session.is_authenticated
+            || spec.flags.has(Flags::NO_AUTH)
+        {
             return false;
         }
-        let throttled = match session.slot.take(&session.user) {
+        let connected = match guest {
+            Some(guest) => guest.slot.lock().take(&session.user),
+            None => session.slot.take(&session.user),
+        };
+        let throttled = match connected {
             Err(quota) => Throttled::Refused(quota.refuse(), Flow::Close),
             Ok(()) if !is_counted(spec) => return false,
             Ok(()) => match session.user.meter().schedule_request(env::monotonic_ns()) {

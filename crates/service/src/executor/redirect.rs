@@ -1,4 +1,4 @@
-//! Redirects cluster-aware clients to the leader of shard 0. Other clients are forwarded to it (`resp/forward.rs`).
+//! Redirects cluster-aware clients to the leader of shard 0. The commands of other clients are sent to it.
 //!
 //! ```text
 //! cluster-enabled yes      -MOVED slot host:port     for commands with keys

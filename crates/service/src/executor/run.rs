@@ -12,10 +12,11 @@
 //! Deliberately not here: what commands mean (`commands`), and how the connection waits (`waits.rs`).
 
 use super::Origin;
-use super::calls::ranges_of;
 use super::fetch::Fetches;
 use super::observe::{NestedObserver, record_keys};
 use super::quotas::Throttled;
+use super::recovery::{LocalRun, request_of};
+use super::waits::NoSocket;
 use super::{Executor, Transport};
 use crate::socket::End;
 use base::{DbId, Wait, Waits};
@@ -24,7 +25,7 @@ use clients::statistics::{Counter, Finished, Timer};
 use engine::hot_keys::Cost;
 use engine::level::Level;
 use engine::placement::Placement;
-use engine::route::Dispatch;
+use engine::route::{Dispatch, State};
 use engine::run::{self, Engine, Moment, Ran, Resolved, Retry, Scratch, Verdict};
 use engine::session::ReplyMode;
 use engine::slices::{Begun, Slice};
@@ -35,12 +36,12 @@ use journal::Position;
 use keyspace::Lookups;
 use keyspace::locks::Mode;
 use net::future::BoxFuture;
+use routing::site::removes_member;
 use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 use wire::args::Args;
 use wire::reply::Reply;
-use wire::value::Value;
 
 /// A reply from pages is held up to this size. The rest is read twice: to find damage, and then to be sent in smaller parts.
 const HELD_REPLY_BYTES_MAX: usize = 4 << 20;
@@ -83,11 +84,16 @@ impl Executor {
         moment: &mut Moment,
     ) -> Progress {
         let Ok(resolved) = resolved else { return Progress::NotBegun };
+        self.look_for_leader();
         if self.session.user.meter().has_quota() && self.throttles(resolved.spec) {
             return Progress::NotBegun;
         }
+        if resolved.spec.route.state == State::Tracking && self.stays {
+            // It is routed on the leader, too, because it may name a client of another node.
+            self.routing.get_or_insert_default();
+        }
         if self.routes()
-            && let Some(progress) = self.try_route(resolved, args)
+            && let Some(progress) = self.dispatcher(&mut NoSocket).try_route(resolved, args)
         {
             return progress;
         }
@@ -191,7 +197,8 @@ impl Executor {
             }
             Flow::Subscribed => {
                 is_push = true;
-                let is_served = self.server.can_serve_waiters()
+                let is_served = self.stays
+                    || self.server.can_serve_waiters()
                     || resolved.as_ref().is_ok_and(|resolved| self.serves_shard_channels(resolved));
                 // Otherwise the messages are published elsewhere.
                 (!is_served).then_some(End::Killed)
@@ -205,16 +212,24 @@ impl Executor {
             Flow::Await(what) => {
                 let waiter = if let Await::Keys(waiter) = &what { Some(Arc::clone(waiter)) } else { None };
                 let waited = waiter.is_some();
-                let end = match (Box::pin(self.perform_await(what, transport)).await, waiter) {
-                    (Err(End::Forwarded), Some(waiter)) if self.follows_stream(resolved, &waiter) => {
-                        let request = Value::of_reply(waiter.request());
-                        let words: Vec<&[u8]> = request.elements().iter().filter_map(Value::as_bytes).collect();
-                        let ranges = ranges_of(&words);
-                        return self
-                            .finish_boxed(Progress::NotBegun, ranges.args(&[]), resolved, moment, transport)
-                            .await;
+                let begun_ns = env::monotonic_ns();
+                let end = match (Box::pin(self.perform_await(what, transport)).await, waiter, resolved) {
+                    (Err(End::Forwarded), Some(waiter), _) if self.stays || self.follows_stream(resolved, &waiter) => {
+                        let ranges = request_of(&waiter);
+                        self.waited_ms += (env::monotonic_ns().saturating_sub(begun_ns) / 1_000_000).max(1);
+                        self.refresh_clock(moment);
+                        let ended =
+                            self.finish_boxed(Progress::NotBegun, ranges.args(&[]), resolved, moment, transport).await;
+                        self.waited_ms = 0;
+                        return ended;
                     }
-                    (ended, _) => ended?,
+                    (Err(End::Forwarded), None, Ok(resolved))
+                        if self.stays_for(resolved) && (!removes_member(resolved.spec) || self.is_pinned()) =>
+                    {
+                        Box::pin(self.dispatcher(transport).run_on_leader(resolved, &args, moment, begun_ns)).await?;
+                        None
+                    }
+                    (ended, ..) => ended?,
                 };
                 // A RESP connection has sent the replies that were in `out` before the wait.
                 if self.origin == Origin::Resp {
@@ -270,7 +285,7 @@ impl Executor {
     ) -> Result<(usize, Position, Flow), End> {
         let throttled = self.throttled.take();
         if self.has_pipelined() {
-            Box::pin(self.run_pipelined(transport)).await?;
+            self.run_pipelined(transport).await?;
             self.refresh_clock(moment);
         }
         match throttled.map(|throttled| *throttled) {
@@ -282,7 +297,7 @@ impl Executor {
                     return Err(End::Killed);
                 }
                 if let Some(resolved) = resolved.as_ref().ok().filter(|_| self.routes()) {
-                    self.note_script(resolved, args);
+                    self.dispatcher(transport).note_script(resolved, args);
                 }
                 self.refresh_clock(moment);
             }
@@ -300,32 +315,38 @@ impl Executor {
         {
             return Ok(ran);
         }
-        if let Ok(resolved) = resolved
-            && self.routes()
-        {
-            let (mode, start, revealed) = (self.session.reply_mode, self.out.len(), self.session.revealed);
-            self.session.begin_reply();
-            if let Some(flow) = Box::pin(self.route(resolved, args, moment, transport)).await? {
-                // Earlier replies may have been sent meanwhile.
-                return Ok((start.min(self.out.len()), revealed, flow));
+        let refused = loop {
+            self.look_for_leader();
+            if let Ok(resolved) = resolved
+                && self.routes()
+            {
+                let (mode, start, revealed) = (self.session.reply_mode, self.out.len(), self.session.revealed);
+                self.session.begin_reply();
+                if let Some(flow) = Box::pin(self.dispatcher(transport).route(resolved, args, moment)).await? {
+                    // Earlier replies may have been sent meanwhile.
+                    return Ok((start.min(self.out.len()), revealed, flow));
+                }
+                self.session.reply_mode = mode;
             }
-            self.session.reply_mode = mode;
-        }
-        // No client could retry after BUSY, so the command waits for the script.
-        while self.waits_for_scripts() && self.server.scripts().is_busy() {
-            tokio::time::sleep(BUSY_POLL_INTERVAL).await;
-            self.refresh_clock(moment);
-        }
-        let refused = match resolved {
-            Ok(resolved) if self.may_have_to_wait() => {
-                self.wait_for_admission(resolved, args, moment, transport).await?
+            // No client could retry after BUSY, so the command waits for the script.
+            while self.waits_for_scripts() && self.server.scripts().is_busy() {
+                tokio::time::sleep(BUSY_POLL_INTERVAL).await;
+                self.refresh_clock(moment);
             }
-            Ok(_) => None,
-            Err(_) if is_http(args.at(0)) => {
-                tracing::warn!(client = self.client.id(), "an HTTP request on the RESP port: connection closed");
-                return Err(End::Protocol);
+            match resolved {
+                Ok(resolved) if self.may_have_to_wait() => {
+                    let refused = self.wait_for_admission(resolved, args, moment, transport).await?;
+                    let is_deposed = self.stays_for(resolved) && !self.calls_main && self.server.must_forward();
+                    if refused.is_some() || !is_deposed {
+                        break refused;
+                    }
+                }
+                Err(_) if is_http(args.at(0)) => {
+                    tracing::warn!(client = self.client.id(), "an HTTP request on the RESP port: connection closed");
+                    return Err(End::Protocol);
+                }
+                _ => break None,
             }
-            Err(_) => None,
         };
         self.recheck_memory(moment);
         self.session.begin_reply();
@@ -501,8 +522,9 @@ impl Executor {
                     None
                 }
                 Ran::Retry(Retry::NotLeader | Retry::OtherShard, _) => {
+                    self.look_for_leader();
                     if self.routes()
-                        && let Some(flow) = Box::pin(self.route(resolved, args, moment, transport)).await?
+                        && let Some(flow) = Box::pin(self.dispatcher(transport).route(resolved, args, moment)).await?
                     {
                         return Ok(flow);
                     }
@@ -510,8 +532,13 @@ impl Executor {
                         let error = self.session.turn_away(resolved.spec, error);
                         return Ok(self.fail(&error));
                     }
-                    if let Some(error) = self.wait_for_leader(resolved, args, transport).await? {
-                        return Ok(self.fail(&error));
+                    if !self.stays_for(resolved) {
+                        if let Some(error) = self.wait_for_leader(resolved, args, transport).await? {
+                            return Ok(self.fail(&error));
+                        }
+                    } else if self.calls_main {
+                        return Box::pin(self.dispatcher(transport).run_on_leader(resolved, args, moment, begun_ns))
+                            .await;
                     }
                     waits += Waits::of(Wait::Network, env::monotonic_ns().saturating_sub(begun_ns));
                     *moment = self.moment();
@@ -558,12 +585,14 @@ impl Executor {
         if self.session.transaction.is_some() || self.client.has_transaction() {
             self.client.set_transaction(self.session.transaction.as_deref());
         }
-        let server = &self.server;
         let (flow, revealed, verdict) = match ran {
             Ran::Done { flow: Flow::Begun(_), .. } | Ran::Retry(..) => return Err(ran),
             Ran::Done { flow, revealed, wrote, verdict } => {
                 if wrote && revealed < self.session.written {
                     self.written_first = self.written_first.max(self.session.written);
+                }
+                if self.stays {
+                    self.remember_run(LocalRun { resolved, args, flow: &flow, start, revealed, wrote });
                 }
                 (flow, revealed, verdict)
             }
@@ -573,6 +602,7 @@ impl Executor {
             }
         };
         self.session.revealed = self.session.revealed.max(revealed);
+        let server = &self.server;
         if resolved.spec.scope == Scope::Queued && server.clients.monitors().is_watched() {
             self.show(*resolved, args);
         }
@@ -609,7 +639,7 @@ impl Executor {
     ) -> Result<Option<Ran>, End> {
         let session = &self.session;
         let sends =
-            self.origin == Origin::Resp && session.reply_mode == ReplyMode::On && session.level == Level::Quorum;
+            session.takes_string_slices && session.reply_mode == ReplyMode::On && session.level == Level::Quorum;
         let mut held_bytes_max = HELD_REPLY_BYTES_MAX.min(self.server.clients.memory().bytes_max() / 4);
         loop {
             let stopped = self.server.statistics.timer();
@@ -619,7 +649,10 @@ impl Executor {
                 && let Some(revealed) = begun.ask_to_send()
             {
                 self.session.revealed = self.session.revealed.max(revealed);
-                transport.flush(self).await?;
+                // A reply that has partly left cannot be replaced.
+                self.redo.abandon();
+                transport.send_part(self).await?;
+                self.redo.abandon();
                 if self.out.is_empty() {
                     begun.note_sent();
                     (*start, held_bytes_max) = (0, held_bytes_max.min(SENT_REPLY_BYTES));
@@ -689,7 +722,7 @@ impl Executor {
         work(server.engine(&observer), &mut self.session, &mut self.out, &mut self.scratch)
     }
 
-    fn check_output_limit(&self) -> Result<(), End> {
+    pub(super) fn check_output_limit(&self) -> Result<(), End> {
         if !self.is_over_output_limit() {
             return Ok(());
         }

@@ -26,6 +26,7 @@ use net::forwarded::ForwardedStream;
 use net::future::BoxFuture;
 use node::Node;
 use node::checkpointer::CheckpointError;
+use node::cluster::LeaderEpoch;
 use std::future::{poll_fn, ready};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -48,6 +49,7 @@ pub(super) const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOC
 
 const MONITOR_NOT_FORWARDED: &str =
     "ERR this command runs on the leader, and this connection monitors a follower. Send RESET first";
+const PINNED_NOT_FORWARDED: &str = "ERR this command runs on the leader, and this connection watches, subscribes or tracks on a follower. Use another one";
 
 /// What an executor needs from a connection while a command waits.
 pub trait Transport: Send {
@@ -62,6 +64,11 @@ pub trait Transport: Send {
     /// Sends the replies so far. By default the executor keeps them, for the protocol to translate.
     fn flush<'f>(&'f mut self, _: &'f mut Executor) -> BoxFuture<'f, Result<(), End>> {
         Box::pin(ready(Ok(())))
+    }
+
+    /// As [`Transport::flush`], in the middle of a large reply.
+    fn send_part<'f>(&'f mut self, executor: &'f mut Executor) -> BoxFuture<'f, Result<(), End>> {
+        self.flush(executor)
     }
 
     /// Runs a script under the debugger. Returns `Some` if the connection ends afterwards.
@@ -113,7 +120,9 @@ impl Executor {
         moment: &mut Moment,
         transport: &mut dyn Transport,
     ) -> Result<Option<engine::Error>, End> {
-        if let Some(cluster) = self.server.node.cluster.as_ref().filter(|cluster| !cluster.serves()) {
+        if let Some(cluster) =
+            self.server.node.cluster.as_ref().filter(|cluster| !cluster.serves() && !self.stays_for(resolved))
+        {
             let may_run = match self.session.needs(resolved.spec.flags) {
                 Needs::AnyNode => cluster.is_readable(),
                 Needs::Leader => Placement::of(resolved) != Placement::Leader && self.session.transaction.is_none(),
@@ -193,6 +202,9 @@ impl Executor {
             _ if self.session.transaction.is_some() && self.origin == Origin::Resp => Err(End::Killed),
             Some(redirect) => Ok(Some(redirect)),
             None if self.session.monitors => Ok(Some(engine::Error::text(MONITOR_NOT_FORWARDED))),
+            None if self.stays && !self.stays_for(resolved) && self.is_pinned() && self.session.debugs.is_none() => {
+                Ok(Some(engine::Error::text(PINNED_NOT_FORWARDED)))
+            }
             None => Err(End::Forwarded),
         }
     }
@@ -235,8 +247,10 @@ impl Executor {
         transport.flush(self).await?;
         let server = Arc::clone(&self.server);
         let client = Arc::clone(&self.client);
-        let is_detached = self.is_detached();
+        let is_detached = self.is_detached() && !self.stays;
         tokio::select! {
+            // The pause of a former leader does not hold commands back from the new one.
+            () = server.await_leadership_loss(), if self.stays && !self.calls_main => Ok(()),
             unpaused = self.unless_killed(transport, server.clients.unpaused(&client, is_write)) => unpaused,
             // Registered connections are closed instead.
             () = server.await_leadership_loss(), if is_detached => Err(End::Forwarded),
@@ -291,7 +305,8 @@ impl Executor {
         limit: Duration,
         what: impl Future<Output = T>,
     ) -> Result<Option<T>, End> {
-        let (client, server, is_anywhere) = (Arc::clone(&self.client), Arc::clone(&self.server), self.calls_leader);
+        let (client, server, is_anywhere) =
+            (Arc::clone(&self.client), Arc::clone(&self.server), self.calls_leader || self.stays);
         let waited = async {
             if is_anywhere || server.can_serve_waiters() {
                 Ok(tokio::time::timeout(limit, what).await.ok())
@@ -318,16 +333,24 @@ impl Executor {
         what: impl Future<Output = ()>,
     ) -> Result<bool, End> {
         let (client, server) = (Arc::clone(&self.client), Arc::clone(&self.server));
-        let is_call = self.origin == Origin::Call;
+        let timeout_ms = self.remaining_ms(timeout_ms);
+        let epoch = server.leader_epoch();
+        let cluster = server.node.cluster.as_ref().filter(|_| self.watches_epoch());
+        // A write at level ONE may be lost with this leader, and the next one would count the copies without it.
+        let written = if self.stays { self.session.written } else { Position::ZERO };
         let waited = async {
-            if timeout_ms == 0 && !server.can_serve_waiters() {
+            if cluster.is_some() && !epoch.leads() {
+                return Err(End::Forwarded);
+            } else if timeout_ms == 0 && !server.can_serve_waiters() {
                 return Err(End::Killed);
             }
             tokio::select! {
                 biased;
                 done = within(timeout_ms, what) => Ok(done),
-                // Registered connections are closed instead.
-                () = server.await_leadership_loss(), if is_call => Err(End::Forwarded),
+                Some(()) = OptionFuture::from(cluster.map(|cluster| cluster.await_epoch_end(epoch))) => {
+                    let is_committed = cluster.is_some_and(|cluster| written <= cluster.committed_end());
+                    Err(if is_committed { End::Forwarded } else { End::Io })
+                }
             }
         };
         match self.unless_killed(transport, client.blocked(waited)).await? {
@@ -340,11 +363,15 @@ impl Executor {
         }
     }
 
+    /// What is left of the timeout of a blocking command; 0 is forever.
+    fn remaining_ms(&self, timeout_ms: u64) -> u64 {
+        timeout_ms.saturating_sub(self.waited_ms).max(timeout_ms.min(1))
+    }
+
     /// Whether another node leads this shard. For a call it is enough that this node does not, because the caller retries.
     fn is_led_elsewhere(&self) -> bool {
         let Some(cluster) = &self.server.node.cluster else { return false };
-        cluster.leader().is_some_and(|leader| leader != cluster.me())
-            || (self.origin == Origin::Call && !cluster.serves())
+        cluster.leader().is_some_and(|leader| leader != cluster.me()) || (self.watches_epoch() && !cluster.serves())
     }
 
     /// Ends a blocking command with the error of CLIENT UNBLOCK, and counts it as failed.
@@ -368,6 +395,8 @@ impl Executor {
             _ => None,
         };
         let written = self.session.written;
+        // The flush may outlast this node's leadership, and a waiter may be served meanwhile.
+        let epoch = if self.stays { server.leader_epoch().last_led() } else { self.epoch };
         transport.flush(self).await?;
         match what {
             // Only the leader of this shard knows which members have a write.
@@ -397,7 +426,7 @@ impl Executor {
                     Reply::new(&mut self.out, self.session.protocol).integer(count);
                 }
             }
-            Await::Keys(ref waiter) => self.wait_for_keys(waiter, transport).await?,
+            Await::Keys(ref waiter) => self.wait_for_keys(waiter, epoch, transport).await?,
             Await::Checkpoint => {
                 let nodes = server.shards().local_nodes(&server.node);
                 let saved = tokio::task::spawn_blocking(move || checkpoint_all(&nodes)).await;
@@ -508,15 +537,21 @@ impl Executor {
         Ok(None)
     }
 
-    /// Waits until the client that changes a key has run the waiting command. Then takes over its reply.
+    /// Waits until the client that changes a key has run the waiting command. Then takes over its reply. It has
+    /// begun to wait in `epoch`.
     ///
     /// # Errors
     /// `Forwarded`: keys change on another node, which must run the command.
-    async fn wait_for_keys(&mut self, waiter: &Waiter, transport: &mut dyn Transport) -> Result<(), End> {
+    async fn wait_for_keys(
+        &mut self,
+        waiter: &Arc<Waiter>,
+        epoch: LeaderEpoch,
+        transport: &mut dyn Transport,
+    ) -> Result<(), End> {
         let (client, server) = (Arc::clone(&self.client), Arc::clone(&self.server));
-        let (is_detached, epoch) = (self.is_detached(), self.epoch);
-        let cluster = server.node.cluster.as_ref().filter(|_| self.origin == Origin::Call);
-        let timeout_ms = waiter.timeout_ms().saturating_sub(self.waited_ms).max(waiter.timeout_ms().min(1));
+        let is_detached = self.is_detached();
+        let cluster = server.node.cluster.as_ref().filter(|_| self.watches_epoch());
+        let timeout_ms = self.remaining_ms(waiter.timeout_ms());
         let waited = async {
             if !server.can_serve_waiters() {
                 return Err(End::Forwarded);
@@ -549,6 +584,9 @@ impl Executor {
                     self.server.statistics.failed_late(number, &reply);
                 }
                 self.out.extend_from_slice(&reply);
+                if self.stays {
+                    self.remember_served(waiter, epoch, self.out.len() - reply.len(), written);
+                }
                 self.session.revealed = self.session.revealed.max(revealed);
                 self.session.written = self.session.written.max(written);
                 if revealed < written {

@@ -150,7 +150,7 @@ impl Connection {
 
     /// Prefetches the memory that the commands of a batch will touch.
     pub(super) fn prefetch(&self, input: &[u8], batch: &mut Batch) {
-        if !self.executor.session.is_authenticated {
+        if !self.executor.session.is_authenticated || self.executor.has_called_main() {
             return;
         }
         let keyspace = &self.executor.server.node.keyspace;

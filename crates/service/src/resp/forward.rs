@@ -2,13 +2,28 @@
 
 use super::batch::Batch;
 use super::{Connection, output};
-use crate::executor::NO_LEADER;
+use crate::executor::{Executor, NO_LEADER};
 use crate::forwarding::{ForwardResult, forward};
+use clients::ClientRegistry;
 use config::Port;
 use engine::session::ReplyMode;
+use engine::table;
+use node::cluster::Cluster;
+use routing::site::removes_member;
 use wire::request::RequestParser;
 
 impl Connection {
+    /// Whether the first node of this forwarded connection could serve it with calls, as after `larder cluster upgrade`.
+    pub(super) fn may_return(&self) -> bool {
+        let Executor { server, session, client, .. } = &self.executor;
+        let is_member = |cluster: &Cluster| cluster.members().get(ClientRegistry::member_of(session.id)).is_some();
+        server.has_failover()
+            && !self.executor.is_pinned()
+            && !session.is_replica
+            && server.node.cluster.as_ref().is_some_and(is_member)
+            && client.command().is_none_or(|number| !removes_member(table().by_number(number)))
+    }
+
     /// Lets another node serve the client, from the command at `done` on. Returns true if this node must continue itself.
     pub(super) async fn forward(&mut self, batch: &mut Batch) -> bool {
         self.executor.suspend_shard_channels();

@@ -79,7 +79,9 @@ pub(super) async fn flush(executor: &mut Executor, socket: &mut Socket) -> Resul
         return Ok(());
     }
     executor.scratch.memory.count(executor.out.len());
-    if let Err(error) = executor.wait_committed().await {
+    if let Err(error) = executor.pass_gate().await
+        && let Err(error) = executor.recover(error, socket).await
+    {
         // These replies may claim writes that the journal does not hold. None of them may be sent.
         executor.out.clear();
         executor.scratch.apart.truncate(0);

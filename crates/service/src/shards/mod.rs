@@ -5,8 +5,10 @@
 //! | `contacts.rs` | when each other node was last heard from |
 //! | `databases.rs` | what protocols know about the shards of databases |
 //! | `figures.rs` | memory and counters over all replicas of this node |
+//! | `guests.rs` | the clients of other nodes that the leader lists |
 //! | `receipts.rs` | finds out what a call has done whose answer was lost |
 //! | `tickets.rs` | the state for that |
+//! | `sessions.rs` | logins and receipts for the sessions of relayed connections |
 //! | `transactions.rs` | the state of transactions over several shards |
 //!
 //! Deliberately not here: leaders, splits and moves (`cluster::shards`). [`Router`](crate::hooks::Router) reaches them.
@@ -14,7 +16,9 @@
 pub mod contacts;
 pub mod databases;
 mod figures;
+pub mod guests;
 mod receipts;
+pub mod sessions;
 pub mod tickets;
 pub(crate) mod transactions;
 
@@ -22,6 +26,7 @@ use self::contacts::Contacts;
 use crate::Server;
 use engine::acl::catalog::Rows;
 use engine::footprint::Kinds;
+use engine::messages::channels::Receiver;
 use engine::transaction::Transaction;
 use node::cluster::LeaderEpoch;
 use parking_lot::{Mutex, RwLock};
@@ -63,6 +68,10 @@ pub struct Shards {
     pub wake: Notify,
     /// The keys that clients of any node watch here, by their tokens.
     pub watches: Mutex<HashMap<u64, Watched>>,
+    /// The clients of other nodes that call this one.
+    pub guests: Arc<guests::Guests>,
+    /// The clients of other nodes to which clients of this one redirect their invalidations.
+    pub(crate) redirect_targets: Mutex<BTreeMap<u64, Weak<dyn Receiver>>>,
     /// Which nodes may still continue their transactions.
     pub contacts: Contacts,
     /// The subscribers that only the master of a slot may serve, with the slots of their channels.
@@ -72,6 +81,7 @@ pub struct Shards {
     /// The committed transactions of which another shard was found to have lost its part.
     pub(crate) partial_count: AtomicU64,
     last_token: AtomicU64,
+    message_count: AtomicU64,
     /// The most memory that all replicas of this node were seen to use together.
     peak_bytes: AtomicU64,
     /// The keys and the fields that have expired in this node's replicas of other shards than 0.
@@ -162,6 +172,11 @@ impl Shards {
         let mut numbers: Vec<u32> = map.active().skip(1).map(|(number, _)| number).collect();
         numbers.sort_unstable();
         map.pending.is_empty().then_some(numbers)
+    }
+
+    /// The first of `count` new [numbers for messages](routing::call::Call::first_message).
+    pub(crate) fn number_messages(&self, count: usize) -> u64 {
+        self.message_count.fetch_add(count as u64, Ordering::Relaxed) + 1
     }
 
     /// A number that no other watch in the cluster has.

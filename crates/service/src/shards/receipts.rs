@@ -15,7 +15,7 @@ use engine::receipts::{CallId, Fence, Receipt, Receipts};
 use env::Clock;
 use journal::{Journal, Position, Record};
 use keyspace::batch::batches;
-use keyspace::effect::read_receipt;
+use keyspace::effect::read_receipts;
 use node::manifest::Features;
 use replication::Recent;
 use routing::call::{Answer, Outcome};
@@ -140,11 +140,14 @@ fn read_answers(journal: &Journal, recent: &Recent, tickets: &[Ticket]) -> Vec<A
 /// Adds the receipt of a record to the answer of its call, if that is among `answers`.
 fn add_receipt(answers: &mut BTreeMap<CallId, Answer>, record: &Record<'_>) -> Result<(), base::Truncated> {
     let batches = batches(&record.head, record.body)?;
-    let Some(bytes) = batches.first().and_then(|batch| read_receipt(batch.effects)) else { return Ok(()) };
+    // The commit can change an earlier partition after the receipt was added.
+    let mut receipts = batches.iter().flat_map(|batch| read_receipts(batch.effects).map(move |bytes| (batch, bytes)));
+    let is_of_call = |bytes| CallId::read(&mut Reader::new(bytes)) != Ok(CallId::NOTICES);
+    let Some((batch, bytes)) = receipts.find(|(_, bytes)| is_of_call(bytes)) else { return Ok(()) };
     let answer = answers.get_mut(&CallId::read(&mut Reader::new(bytes))?);
     let Some(answer) = answer.filter(|answer| answer.outcome != Outcome::Unknown) else { return Ok(()) };
     let Receipt { db, replies, .. } = Receipt::decode(bytes)?;
-    (answer.db, answer.version) = (db, batches.first().map(|batch| batch.version));
+    (answer.db, answer.version) = (db, Some(batch.version));
     answer.outcome = if replies.is_some() { Outcome::Ran } else { Outcome::Unknown };
     for reply in replies.into_iter().flatten() {
         answer.replies.extend_from_slice(reply);

@@ -111,7 +111,9 @@ async fn serve(server: Arc<Server>, shared: Arc<HustState>, queue: Vec<u8>) {
     const ROUND_MS: &[u8] = b"10000";
     let queues = &shared.wait_queues;
     while let Some(session) = queues.first(&queue) {
-        let count = match Executor::for_session(&server, &session).query(&wait_args(&queue, ROUND_MS)).await {
+        let mut executor = Executor::for_session(&server, &session);
+        executor.set_stays(true);
+        let count = match executor.query(&wait_args(&queue, ROUND_MS)).await {
             Ok(reply) => reply.elements().get(1).and_then(Value::as_bytes).and_then(parse_i64).unwrap_or(0),
             // The clients wait on, until their own timeout.
             Err(CallError::Reply(error)) if error.code() == ErrorCode::ClusterDown => 0,

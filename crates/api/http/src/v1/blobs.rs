@@ -30,6 +30,7 @@ use base::number::parse_u64;
 use config::redact::UserData;
 use engine::blob_record::is_property;
 use engine::staging::INLINE_BYTES_MAX;
+use service::blob_io::OFFER_LOST;
 use service::blob_io::blob_info::BlobInfo;
 use service::blob_io::upload::{self, BlobWriter, run_blocking};
 use service::blob_io::{ReadError, Unnamed};
@@ -411,12 +412,16 @@ async fn name(
     blob_files: Vec<Unnamed>,
     source: Option<&BlobInfo>,
 ) -> Result<(), Failed> {
+    let leader = ctx.executor.server().leader();
     let Some(id) = ctx.executor.server().blob_io().offer(blob_files).await else {
         return Err(fail(ctx, 503, TOO_MANY));
     };
     let stored = commit(blob_ref, ctx, &id, source).await;
     // If the command has refused it, its files go.
     ctx.executor.server().blob_io().withdraw(&id).await;
+    if matches!(stored, Err(CallError::Reply(_))) && ctx.executor.server().leader() != leader {
+        return Err(fail(ctx, 503, OFFER_LOST));
+    }
     stored.map_err(Failed::Call)
 }
 
@@ -517,6 +522,7 @@ async fn add_part(
     offset: u64,
     blob_files: Vec<Unnamed>,
 ) -> Result<(), Failed> {
+    let leader = ctx.executor.server().leader();
     let Some(file) = ctx.executor.server().blob_io().offer(blob_files).await else {
         return Err(fail(ctx, 503, TOO_MANY));
     };
@@ -525,6 +531,9 @@ async fn add_part(
     let reply = ctx.execute().await;
     // If the command has refused it, its files go.
     ctx.executor.server().blob_io().withdraw(&file).await;
+    if matches!(reply, Err(CallError::Reply(_))) && ctx.executor.server().leader() != leader {
+        return Err(fail(ctx, 503, OFFER_LOST));
+    }
     if matches!(&reply, Err(CallError::Reply(error)) if error.code() == ErrorCode::Offset) {
         // Another client was faster.
         let bytes = upload_bytes(blob_ref, ctx, upload).await?.ok_or(Failed::Responded)?;

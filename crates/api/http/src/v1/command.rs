@@ -162,8 +162,13 @@ async fn each(ctx: &mut RequestContext<'_>, commands: &ArgsQueue) -> Result<Valu
     let bytes_max = ctx.executor.server().settings.bulk_bytes_max();
     let (mut replies, earlier_write) = (Vec::with_capacity(commands.count()), ctx.executor.last_write());
     let mut timeslice = clients::Timeslice::default();
-    for index in 0..commands.count() {
+    while replies.len() < commands.count() {
         timeslice.yield_if_over().await;
+        let index = replies.len();
+        replies.extend(Box::pin(ctx.executor.execute_together(commands, index, bytes_max, ctx.socket)).await?);
+        if index < replies.len() {
+            continue;
+        }
         let reply = if ctx.executor.replies().len() <= bytes_max {
             let (follows_write, executed) = (
                 ctx.executor.last_write() != earlier_write,

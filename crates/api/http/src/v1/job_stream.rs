@@ -186,7 +186,7 @@ impl LeasedJobs {
         if self.jobs.iter().any(|(held, _)| held == id) {
             return;
         }
-        let (mut watcher, awaited) = (executor.detached(), id.to_vec());
+        let (mut watcher, awaited) = (executor.detached_with_leader(), id.to_vec());
         let task = self.ended.spawn(async move {
             let has_ended = watcher.call(&[b"AWAITJOB", &awaited]).await.is_ok();
             has_ended.then_some(awaited)

@@ -1,7 +1,8 @@
 //! Makes the calls of a client, and decides how long those that were refused are repeated.
 
+use super::Dispatcher;
 use super::scripts::call_with_scripts;
-use crate::executor::{Executor, Origin, Transport, root};
+use crate::executor::{Executor, NO_LEADER, Origin, root};
 use crate::shards::LEADER_WAIT_MAX;
 use crate::socket::End;
 use engine::acl::Account;
@@ -12,8 +13,11 @@ use engine::run::Resolved;
 use engine::{Error, Flags};
 use futures_util::future::join_all;
 use keyspace::Needs;
+use net::future::BoxFuture;
 use placement::NodeId;
 use routing::call::{Answer, Call, Failure, Outcome, S3Context};
+use routing::site::{is_repeatable, publishes};
+use std::future::{pending, poll_fn};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,12 +64,15 @@ impl Retries {
 
     /// Whether the attempts have failed for at least this long.
     pub(super) fn has_failed_for(&self, time: Duration) -> bool {
-        self.failed.is_some_and(|(first, _)| time <= first.elapsed())
+        self.failed.is_some_and(|(first, last)| time <= first.elapsed() && last.elapsed() < BLOCKED_AFTER)
     }
 
     /// The error for a shard for which no more attempts are made.
     pub(super) fn exhausted(&self, executor: &Executor, shard: u32) -> Option<Error> {
         let shards = executor.server.shards();
+        if shard == 0 && executor.uses_whole_database() {
+            return self.has_failed_for(LEADER_WAIT_MAX).then_some(Error::text(NO_LEADER));
+        }
         if !self.has_failed_for(if executor.server.router().is_down(shard) { DOWN_WAIT_MAX } else { LEADER_WAIT_MAX }) {
             return None;
         }
@@ -103,42 +110,50 @@ pub(super) fn only_reads(flags: Flags) -> bool {
 }
 
 /// A user as [`Call::user`] names it.
-fn name_of(user: &Arc<Account>) -> Vec<u8> {
+fn name_of(user: &Arc<Account>) -> &[u8] {
     match user.name() {
-        _ if Arc::ptr_eq(user, root()) => Vec::new(),
-        [] => b" ".to_vec(),
-        name => name.to_vec(),
+        _ if Arc::ptr_eq(user, root()) => b"",
+        [] => b" ",
+        name => name,
     }
 }
 
-impl Executor {
+impl Dispatcher<'_> {
     /// Returns an empty call for this client. `flags` are those of the commands that will be added.
     pub(super) fn new_call(&self, shard: u32, flags: Flags) -> Call {
-        let session = &self.session;
-        Call {
-            shard,
-            client: session.id,
-            address: self.client.address().to_owned(),
-            user: name_of(&session.user),
-            s3_request: session.s3_request.as_ref().map(|request| S3Context {
-                operation: request.operation.clone(),
-                id: request.id.clone(),
-                user: request.user.as_ref().map(name_of),
-            }),
-            db: session.db,
-            level: session.level,
-            wants_term: session.level == Level::One,
-            is_resp3: session.protocol == Protocol::Resp3,
-            no_touch: session.no_touch,
-            imports: session.imports,
-            ignores_memory_limit: self.ignores_memory_limit,
-            ignores_quota: session.ignores_database_quota,
-            // Only leaders report changes.
-            reads_anywhere: session.needs(flags) == Needs::AnyNode && session.caching.is_none(),
-            is_tracked: session.caching.is_some(),
-            is_repeatable: only_reads(flags),
-            ..Call::default()
-        }
+        let mut call = Call { shard, ..Call::default() };
+        self.describe_session(&mut call, flags);
+        call
+    }
+
+    /// Sets the fields of a call that depend on the session, and on the flags of its commands.
+    pub(super) fn describe_session(&self, call: &mut Call, flags: Flags) {
+        let session = &self.executor.session;
+        call.client = session.id;
+        self.executor.client.address().clone_into(&mut call.address);
+        name_of(&session.user).clone_into(&mut call.user);
+        call.s3_request = session.s3_request.as_ref().map(|request| S3Context {
+            operation: request.operation.clone(),
+            id: request.id.clone(),
+            user: request.user.as_ref().map(|user| name_of(user).to_vec()),
+        });
+        call.db = session.db;
+        call.level = session.level;
+        call.wants_term = session.level == Level::One;
+        call.is_resp3 = session.protocol == Protocol::Resp3;
+        call.no_touch = session.no_touch;
+        call.imports = session.imports;
+        call.ignores_memory_limit = self.executor.ignores_memory_limit;
+        call.ignores_quota = session.ignores_database_quota;
+        call.is_of_guest = call.shard == 0 && self.executor.is_guest();
+        call.is_tracked = session.caching.is_some();
+        // Only leaders report changes.
+        call.reads_anywhere = session.needs(flags) == Needs::AnyNode
+            && !call.is_tracked
+            && !call.is_of_guest
+            && self.executor.waited_ms == 0;
+        call.is_repeatable = only_reads(flags);
+        call.may_block = flags.has(Flags::BLOCKING);
     }
 
     /// A call with one command. `args` are those after its name.
@@ -150,6 +165,7 @@ impl Executor {
     ) -> Call {
         let mut call = self.new_call(shard, resolved.spec.flags);
         call.leaves_receipts = leaves_receipt(resolved.spec);
+        call.is_repeatable |= self.executor.stays && is_repeatable(resolved.spec) && !publishes(resolved.spec);
         Call::put_command(&mut call.commands, resolved.row.spec.name, args);
         call
     }
@@ -160,16 +176,17 @@ impl Executor {
         &mut self,
         calls: &[Call],
         may_block: bool,
-        transport: &mut dyn Transport,
     ) -> Result<Result<Vec<Called>, Unblock>, End> {
+        if let (false, [call]) = (may_block, calls) {
+            return Ok(Ok(vec![self.call_one(call).await?]));
+        }
         if may_block {
-            transport.flush(self).await?;
+            self.flush().await?;
         }
-        // The replies so far must pass the gate of shard 0 in the epoch in which they were made.
-        if !self.out.is_empty() || self.origin != Origin::Resp {
-            self.wait_committed().await.map_err(|_| End::Io)?;
+        if self.has_unsettled_replies() {
+            self.executor.settle(self.transport).await.map_err(|_| End::Io)?;
         }
-        let (server, client) = (Arc::clone(&self.server), Arc::clone(&self.client));
+        let (server, client) = (Arc::clone(&self.executor.server), Arc::clone(&self.executor.client));
         let called = if may_block {
             let cancel = watch::Sender::new(false);
             let with_cancel = |call| {
@@ -180,7 +197,7 @@ impl Executor {
             };
             let mut called = pin!(join_all(calls.iter().map(with_cancel)));
             client.set_shard(NO_SHARD);
-            let waited = self.unless_killed(transport, client.blocked(&mut called)).await;
+            let waited = self.executor.unless_killed(self.transport, client.blocked(&mut called)).await;
             client.set_shard(0);
             match waited {
                 Ok(Ok(called)) => called,
@@ -189,7 +206,7 @@ impl Executor {
                     cancel.send_replace(true);
                     let called = client.unless_aborted(called).await.ok_or(End::Killed)?;
                     if !called.iter().all(|one| one.as_ref().is_ok_and(|(_, answer)| answer.outcome == Outcome::Ran)) {
-                        self.mark_settled();
+                        self.executor.mark_settled();
                         return waited.map(|unblocked| unblocked.map(|_| called));
                     }
                     called
@@ -197,67 +214,102 @@ impl Executor {
                 Err(end) => return Err(end),
             }
         } else {
-            let scripts = self.routing.as_ref().map_or(&[][..], |routing| &routing.scripts[..]);
-            let called = join_all(calls.iter().map(|call| call_with_scripts(&server, call, scripts)));
+            let scripts = self.executor.routing.as_ref().map_or(&[][..], |routing| &routing.scripts[..]);
+            let called =
+                join_all(calls.iter().map(|call| call_with_scripts(&server, call, scripts, Box::pin(pending()))));
             let _held = client.hold();
             client.unless_aborted(called).await.ok_or(End::Killed)?
         };
-        for (call, called) in calls.iter().zip(&called) {
-            if matches!(called, Err(Failure::Unknown) | Ok((_, Answer { outcome: Outcome::Unknown, .. }))) {
-                self.note_interrupted(&format_args!("the answer of shard {} was lost", call.shard));
-                self.uncertain();
-            }
-            let Ok((node, Answer { version: Some(version), term, .. })) = called else { continue };
-            self.session.written_version = *version;
-            let routing = self.routing.get_or_insert_default();
-            routing.write_count += 1;
-            // The requests of other protocols are independent, even on one connection.
-            if self.origin == Origin::Resp {
-                let share = || server.shards().map().share_of(call.shard);
-                routing.written.add(call.shard, share, (call.level == Level::One).then_some((*node, *term)));
+        self.executor.mark_settled();
+        calls.iter().zip(&called).try_for_each(|(call, called)| self.note_result(call, called))?;
+        Ok(Ok(called))
+    }
+
+    /// Makes a call that does not block.
+    pub(super) async fn call_one(&mut self, call: &Call) -> Result<Called, End> {
+        if self.has_unsettled_replies() {
+            Box::pin(self.executor.settle(self.transport)).await.map_err(|_| End::Io)?;
+        }
+        let scripts = self.executor.routing.as_ref().map_or(&[][..], |routing| &routing.scripts[..]);
+        let held = self.executor.client.hold();
+        // A command that the leader's CLIENT PAUSE holds back must not run after its client has given up.
+        let cancel: BoxFuture<'_, ()> = if call.is_of_guest {
+            Box::pin(poll_fn(|ctx| self.transport.poll_disconnect(ctx).map(drop)))
+        } else {
+            Box::pin(pending())
+        };
+        let called = call_with_scripts(&self.executor.server, call, scripts, cancel);
+        let called = self.executor.client.unless_aborted(called).await.ok_or(End::Killed)?;
+        drop(held);
+        self.executor.mark_settled();
+        self.note_result(call, &called).map(|()| called)
+    }
+
+    /// Whether earlier replies must pass the gate of shard 0 before a call, in the epoch in which they were made.
+    fn has_unsettled_replies(&self) -> bool {
+        !self.executor.is_settled && (!self.executor.out.is_empty() || self.executor.origin != Origin::Resp)
+    }
+
+    fn note_result(&mut self, call: &Call, called: &Called) -> Result<(), End> {
+        let is_cut_off = matches!(called, Err(Failure::Silent)) && call.shard == 0 && self.executor.stays;
+        let is_lost = matches!(
+            called,
+            Err(Failure::Unknown | Failure::Silent) | Ok((_, Answer { outcome: Outcome::Unknown, .. }))
+        );
+        if is_lost && (is_cut_off || !call.is_repeatable) {
+            self.executor.note_interrupted(&format_args!("the answer of shard {} was lost", call.shard));
+            let end = self.uncertain();
+            if is_cut_off {
+                return Err(end);
             }
         }
-        self.mark_settled();
-        Ok(Ok(called))
+        let Ok((node, Answer { version: Some(version), term, .. })) = called else { return Ok(()) };
+        self.executor.session.written_version = *version;
+        let routing = self.executor.routing.get_or_insert_default();
+        routing.write_count += 1;
+        // The requests of other protocols are independent, even on one connection.
+        if self.executor.origin == Origin::Resp {
+            let share = || self.executor.server.shards().map().share_of(call.shard);
+            routing.written.add(call.shard, share, (call.level == Level::One).then_some((*node, *term)));
+        }
+        Ok(())
     }
 
     /// Notes that the outcome of the current command is unknown. Returns how the connection ends, unless it is in a pipeline.
     pub(super) fn uncertain(&mut self) -> End {
-        self.routing.get_or_insert_default().is_uncertain = true;
+        self.executor.routing.get_or_insert_default().is_uncertain = true;
         End::Io
     }
 
-    /// As [`Executor::call_all`], for calls that do not block.
-    pub(super) async fn call_each(
-        &mut self,
-        calls: &[Call],
-        transport: &mut dyn Transport,
-    ) -> Result<Vec<Called>, End> {
-        Ok(self.call_all(calls, false, transport).await?.unwrap_or_default())
-    }
-
-    /// All replies in the buffer have passed their gates. So they do not depend on the leader of shard 0.
-    pub(super) fn mark_settled(&mut self) {
-        self.begin_turn();
-        self.is_settled = self.session.caching.is_none() && !self.has_pushes;
+    /// As [`Dispatcher::call_all`], for calls that do not block.
+    pub(super) async fn call_each(&mut self, calls: &[Call]) -> Result<Vec<Called>, End> {
+        Ok(self.call_all(calls, false).await?.unwrap_or_default())
     }
 
     /// Makes a call with one command or transaction, which has these flags.
-    pub(super) async fn attempt(
-        &mut self,
-        call: &Call,
-        flags: Flags,
-        transport: &mut dyn Transport,
-    ) -> Result<Attempt, End> {
-        match self.call_all(std::slice::from_ref(call), flags.has(Flags::BLOCKING), transport).await? {
-            Ok(mut called) => attempt_of(called.swap_remove(0), flags),
+    pub(super) async fn attempt(&mut self, call: &Call, flags: Flags) -> Result<Attempt, End> {
+        match self.call_all(std::slice::from_ref(call), flags.has(Flags::BLOCKING)).await? {
+            Ok(mut called) => self.conclude(call, called.swap_remove(0)).await,
             Err(how) => Ok(Attempt::Replied(self.unblocked_reply(how))),
         }
     }
 
+    /// As [`attempt_of`]. A reply that comes in parts is appended here, and the returned one is empty.
+    pub(super) async fn conclude(&mut self, call: &Call, called: Called) -> Result<Attempt, End> {
+        let Ok((node, answer @ Answer { outcome: Outcome::Continues | Outcome::Closes, .. })) = called else {
+            return attempt_of(called, if call.is_repeatable { Flags::READONLY } else { Flags::WRITE });
+        };
+        self.executor.out.extend_from_slice(answer.last().unwrap_or_default());
+        if answer.outcome == Outcome::Closes {
+            return self.flush().await.and(Err(End::Closed));
+        }
+        Box::pin(self.receive_parts(node)).await?;
+        Ok(Attempt::Replied(Vec::new()))
+    }
+
     pub(super) fn unblocked_reply(&self, how: Unblock) -> Vec<u8> {
         let mut out = Vec::new();
-        let mut reply = Reply::new(&mut out, self.session.protocol);
+        let mut reply = Reply::new(&mut out, self.executor.session.protocol);
         match how {
             Unblock::Timeout => reply.null_array(),
             Unblock::Error => reply.error(crate::executor::waits::UNBLOCKED),
@@ -277,6 +329,7 @@ pub(super) fn attempt_of(called: Called, flags: Flags) -> Result<Attempt, End> {
             answer.last().map(|reply| Attempt::Replied(reply.to_vec())).ok_or(End::Io)
         }
         Ok(Answer { outcome: Outcome::Refused | Outcome::WatchLost, .. }) | Err(Failure::NotSent) => Ok(Attempt::Again),
+        Ok(Answer { outcome: Outcome::Closes | Outcome::Canceled, .. }) => Err(End::Closed),
         _ if only_reads(flags) => Ok(Attempt::Again),
         _ => Err(End::Io),
     }

@@ -2,9 +2,9 @@
 //!
 //! Invariant: items are in the order of their partitions, as in a database that is not spread.
 
+use super::Dispatcher;
 use super::calls::{Attempt, Retries};
-use super::several::decode;
-use crate::executor::{Executor, Transport};
+use super::replies::decode;
 use crate::socket::End;
 use base::DbId;
 use base::number::parse_u64;
@@ -24,26 +24,21 @@ fn bytes_of(item: &Value) -> usize {
     item.elements().iter().take(2).filter_map(Value::as_bytes).map(<[u8]>::len).sum()
 }
 
-impl Executor {
+impl Dispatcher<'_> {
     /// Runs HUSTDB ITEMS on one shard after the other, until the page is full.
-    pub(super) async fn list_items(
-        &mut self,
-        db: DbId,
-        resolved: &Resolved,
-        args: &Args<'_>,
-        transport: &mut dyn Transport,
-    ) -> Result<Vec<u8>, End> {
-        let (mut words, mut retries) = (args.iter().map(<[u8]>::to_vec).collect::<Vec<_>>(), Retries::new(self));
-        let (mut slot, end) = self.limit().map_or((0, SLOT_COUNT), |share| (share.first, share.end));
+    pub(super) async fn list_items(&mut self, db: DbId, resolved: &Resolved, args: &Args<'_>) -> Result<Vec<u8>, End> {
+        let (mut words, mut retries) =
+            (args.iter().map(<[u8]>::to_vec).collect::<Vec<_>>(), Retries::new(self.executor));
+        let (mut slot, end) = self.executor.limit().map_or((0, SLOT_COUNT), |share| (share.first, share.end));
         let (mut page, mut bytes) = (vec![HUSTDB_DONE], 0);
         while slot < end && bytes < PAGE_BYTES_MAX {
-            let map = self.server.shards().map();
+            let map = self.executor.server.shards().map();
             let shard = map.locate(db, slot);
             let share = map.share_of(shard).ok_or(End::Io)?;
             let call = self.call_with(shard, resolved, words[1..].iter().map(Vec::as_slice));
             let call = Call { expected_share: Some(share), ..call };
-            let Attempt::Replied(reply) = self.attempt(&call, resolved.spec.flags, transport).await? else {
-                if let Err(error) = retries.wait(self, shard).await? {
+            let Attempt::Replied(reply) = self.attempt(&call, resolved.spec.flags).await? else {
+                if let Err(error) = retries.wait(self.executor, shard).await? {
                     return Ok(self.error_reply(args, &error));
                 }
                 continue;

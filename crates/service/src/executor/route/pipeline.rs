@@ -3,8 +3,9 @@
 //! Invariant: commands are sent again only after all calls of the last round have been answered. A shard runs a prefix of its
 //! call, so commands for one slot stay in order even while that slot moves.
 
+use super::Dispatcher;
 use super::calls::{Called, Retries, UNCERTAIN, only_reads};
-use crate::executor::{Executor, Origin, Transport};
+use crate::executor::Origin;
 use crate::socket::End;
 use base::{DbId, Reader};
 use bytes::Bytes;
@@ -30,6 +31,13 @@ const EARLY_BYTES_MAX: usize = 4 << 20;
 pub(super) struct Pipeline {
     commands: Vec<u8>,
     items: Vec<Item>,
+}
+
+impl Pipeline {
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.items.is_empty()
+    }
 }
 
 struct Item {
@@ -85,17 +93,11 @@ fn store_replies(items: &mut [Item], part: &[usize], called: Called) -> bool {
         || part[answered..].iter().all(|index| only_reads(items[*index].resolved.spec.flags))
 }
 
-impl Executor {
-    /// Whether commands wait for [`Executor::run_pipelined`].
-    #[inline]
-    pub(crate) fn has_pipelined(&self) -> bool {
-        self.routing.as_ref().is_some_and(|routing| !routing.pipeline.items.is_empty())
-    }
-
+impl Dispatcher<'_> {
     /// Adds a command to the pipeline, if it is for one shard other than 0 and depends on nothing else.
     pub(super) fn try_pipeline(&mut self, resolved: &Resolved, args: &Args<'_>) -> bool {
-        let (session, spec) = (&self.session, resolved.spec);
-        let is_plain = self.origin == Origin::Resp
+        let (session, spec) = (&self.executor.session, resolved.spec);
+        let is_plain = self.executor.origin == Origin::Resp
             && session.is_authenticated
             && session.transaction.is_none()
             && session.is_replied_to()
@@ -104,12 +106,13 @@ impl Executor {
             && session.subscription_count == 0
             && !session.monitors
             && may_share_call(spec)
-            && !self.server.clients.is_pausing()
-            && !self.watches_remotely();
+            && !self.executor.has_ordered()
+            && !self.executor.server.clients.is_pausing()
+            && !self.executor.watches_remotely();
         if !is_plain || (session.user.is_limited() && !engine::acl::may_run(session, *resolved, args)) {
             return false;
         }
-        let (footprint, shards) = (Footprint::of(resolved, args, session.db), self.server.shards());
+        let (footprint, shards) = (Footprint::of(resolved, args, session.db), self.executor.server.shards());
         if !is_for_one_shard(&footprint, session.db, shards.kinds()) {
             return false;
         }
@@ -117,31 +120,32 @@ impl Executor {
         {
             return false;
         }
-        let Pipeline { commands, items } = &mut self.routing.get_or_insert_default().pipeline;
+        let Pipeline { commands, items } = &mut self.executor.routing.get_or_insert_default().pipeline;
         if COMMANDS_BYTES_MAX < commands.len() + args.within_bytes() {
             return false;
         }
         let start = commands.len();
         Call::put_command(commands, resolved.row.spec.name, args.iter().skip(1));
         items.push(Item { resolved: *resolved, footprint, bytes: start..commands.len(), reply: None });
-        self.client.begin_command(resolved.number());
+        self.executor.client.begin_command(resolved.number());
         true
     }
 
     /// Runs the collected commands, and appends their replies.
-    pub(crate) async fn run_pipelined(&mut self, transport: &mut dyn Transport) -> Result<(), End> {
-        let Pipeline { commands, mut items } = std::mem::take(&mut self.routing.get_or_insert_default().pipeline);
-        let (mut retries, mut done) = (Retries::new(self), 0);
+    pub(super) async fn run_by_shard(&mut self) -> Result<(), End> {
+        let Pipeline { commands, mut items } =
+            std::mem::take(&mut self.executor.routing.get_or_insert_default().pipeline);
+        let (mut retries, mut done) = (Retries::new(self.executor), 0);
         while done < items.len() {
-            let is_known = self.run_round(&commands, &mut items[done..], &mut retries, transport).await?;
+            let is_known = self.run_round(&commands, &mut items[done..], &mut retries).await?;
             let now_ns = env::monotonic_ns();
             while let Some(reply) = items.get_mut(done).and_then(|item| item.reply.take()) {
-                self.out.extend_from_slice(&reply);
-                self.client.end_command(now_ns);
+                self.executor.out.extend_from_slice(&reply);
+                self.executor.client.end_command(now_ns);
                 done += 1;
             }
-            if !is_known || (done < items.len() && FLUSH_BYTES <= self.out.len()) {
-                transport.flush(self).await?;
+            if !is_known || (done < items.len() && FLUSH_BYTES <= self.executor.out.len()) {
+                self.flush().await?;
             }
             if !is_known {
                 return Err(End::Io);
@@ -152,26 +156,23 @@ impl Executor {
 
     /// Sends each shard its commands that have no reply, and stores the replies. Returns false if the outcome of a write is
     /// unknown, and the client would repeat no other write along with it.
-    async fn run_round(
-        &mut self,
-        commands: &[u8],
-        items: &mut [Item],
-        retries: &mut Retries,
-        transport: &mut dyn Transport,
-    ) -> Result<bool, End> {
-        let parts = next_round(items, &self.server.shards().map(), self.session.db);
+    async fn run_round(&mut self, commands: &[u8], items: &mut [Item], retries: &mut Retries) -> Result<bool, End> {
+        let parts = next_round(items, &self.executor.server.shards().map(), self.executor.session.db);
         if parts.is_empty() {
             let (item, mut ranges) = (&mut items[0], Ranges::new());
             let command = Call::read_command(&mut Reader::new(&commands[item.bytes.clone()]), &mut ranges)
                 .expect("it was written here");
-            let reply = Box::pin(self.dispatch(&item.resolved, &ranges.args(command), transport)).await?;
+            let reply = Box::pin(self.dispatch(&item.resolved, &ranges.args(command))).await?;
             item.reply = reply.map(Bytes::from);
             return Ok(item.reply.is_some());
         }
         let call = |(shard, part): &(u32, Vec<usize>)| {
             let mut call = self.new_call(*shard, items[part[0]].resolved.spec.flags);
+            call.is_quick = self.executor.stays;
             for item in part.iter().map(|index| &items[*index]) {
-                call.reads_anywhere &= self.session.needs(item.resolved.spec.flags) == keyspace::Needs::AnyNode;
+                call.reads_anywhere &=
+                    self.executor.session.needs(item.resolved.spec.flags) == keyspace::Needs::AnyNode;
+                call.is_quick &= super::ordered::is_quick(item.resolved.spec);
                 call.leaves_receipts |= leaves_receipt(item.resolved.spec);
                 call.is_repeatable &= only_reads(item.resolved.spec.flags);
                 call.commands.extend_from_slice(&commands[item.bytes.clone()]);
@@ -182,7 +183,7 @@ impl Executor {
         // A call whose outcome is unknown can count as a write, too.
         let follows_write = self.follows_write();
         let (mut refused, mut uncertain, part_count) = (Vec::new(), Vec::new(), parts.len());
-        for (called, (shard, part)) in self.call_each(&calls, transport).await?.into_iter().zip(parts) {
+        for (called, (shard, part)) in self.call_each(&calls).await?.into_iter().zip(parts) {
             if !store_replies(items, &part, called) {
                 uncertain.push(part);
             } else if items[part[0]].reply.is_none() {
@@ -196,10 +197,10 @@ impl Executor {
             self.fail_items(items, part, &UNCERTAIN);
         }
         if !refused.is_empty() {
-            retries.pause(self).await?;
+            retries.pause(self.executor).await?;
         }
         for (shard, part) in refused {
-            if let Some(error) = retries.exhausted(self, shard) {
+            if let Some(error) = retries.exhausted(self.executor, shard) {
                 self.fail_items(items, part, &error);
             }
         }

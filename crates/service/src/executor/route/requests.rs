@@ -12,17 +12,27 @@ impl Executor {
     #[inline]
     pub fn set_calls_leader(&mut self, calls: bool) {
         self.calls_leader = calls;
+        self.calls_main = false;
     }
 
-    /// Whether commands for shard 0 are sent as calls at the moment.
+    /// Decides whether the next command is sent as a call if it is for shard 0.
     #[inline]
-    pub(in crate::executor) fn calls_main(&self) -> bool {
-        self.calls_leader && self.server.must_forward()
+    pub(in crate::executor) fn look_for_leader(&mut self) {
+        if self.stays || self.calls_leader {
+            // No command overtakes the collected ones, even if this node leads by now.
+            self.calls_main = (self.server.must_forward() || self.has_ordered()) && !self.is_bound_to_node();
+        }
+    }
+
+    /// Whether the last command was sent as a call, or would have been if it was for shard 0.
+    #[inline]
+    pub(crate) fn has_called_main(&self) -> bool {
+        self.calls_main
     }
 
     /// Another executor for this request, if commands for shard 0 are sent as calls. Concurrent calls share their commits.
     pub fn for_concurrent_call(&self) -> Option<Executor> {
-        if !self.calls_main() {
+        if !(self.calls_leader && self.server.must_forward()) {
             return None;
         }
         let (server, id) = (Arc::clone(&self.server), self.session.id);
@@ -31,6 +41,7 @@ impl Executor {
         session.s3_request.clone_from(&self.session.s3_request);
         let mut executor = Executor::with(server, client, session, self.origin);
         executor.calls_leader = true;
+        executor.set_stays(self.stays);
         Some(executor)
     }
 
@@ -41,7 +52,7 @@ impl Executor {
 
     /// Whether commands may run on other nodes.
     pub fn makes_calls(&self) -> bool {
-        self.routes()
+        self.routes() || ((self.stays || self.calls_leader) && self.server.must_forward())
     }
 
     /// Limits this request's commands on a whole spread database to one of its shards, counted by slot from 0. Returns false if

@@ -2,19 +2,20 @@
 //! cannot repeat an EVALSHA that has failed inside a transaction.
 //!
 //! ```text
-//! call ─► Outcome::NoScript, with the names ─► texts from this connection, or from shard 0 ─► the call again, with the texts
+//! call ─► Outcome::NoScript, with the names ─► texts from this connection, this node or shard 0 ─► the call again, with the texts
 //! ```
 //!
-//! Invariant: a shard gets only scripts that shard 0 knows, or that this connection was permitted to send.
+//! Invariant: a shard gets only scripts that shard 0 knows, or that a client of this node was permitted to send.
 
+use super::Dispatcher;
 use super::calls::Called;
 use crate::Server;
-use crate::executor::Executor;
 use base::Reader;
 use engine::route::State;
 use engine::run::Resolved;
-use engine::scripts::eval::{NAME_BYTES, is_missing, is_named, preload};
+use engine::scripts::eval::{NAME_BYTES, is_missing, is_named, preload, text_of};
 use engine::table;
+use net::future::BoxFuture;
 use routing::call::{Answer, Call, Outcome};
 use std::collections::BTreeSet;
 use std::future::pending;
@@ -27,13 +28,23 @@ const SCRIPTS_BYTES_MAX: usize = 1 << 20;
 /// The name of the first command of a repeated call. Its arguments are the texts. No real command has this name.
 const TEXTS: &str = "";
 
-impl Executor {
+impl Dispatcher<'_> {
     /// Remembers the script of EVAL or SCRIPT LOAD. SCRIPT FLUSH forgets all.
     pub(in crate::executor) fn note_script(&mut self, resolved: &Resolved, args: &Args<'_>) {
-        if !self.session.is_authenticated || !engine::acl::may_run(&self.session, *resolved, args) {
+        if !self.executor.session.is_authenticated || !engine::acl::may_run(&self.executor.session, *resolved, args) {
             return;
         }
-        note(&mut self.routing.get_or_insert_default().scripts, resolved, args);
+        if self.executor.server.shards().is_sharded() {
+            note(&mut self.executor.routing.get_or_insert_default().scripts, resolved, args);
+        }
+        // The next leader gets it from this node, or is this node. The leader itself shares the scripts of SCRIPT LOAD.
+        if let State::ScriptText { at } = resolved.spec.route.state
+            && resolved.spec.scope == engine::Scope::Script
+            && self.executor.calls_main
+            && self.executor.uses_whole_database()
+        {
+            preload(self.executor.server.host(), args.at(at.into()));
+        }
     }
 }
 
@@ -53,8 +64,13 @@ fn note(scripts: &mut Vec<Vec<u8>>, resolved: &Resolved, args: &Args<'_>) {
 }
 
 /// Makes a call that does not block, and repeats it with the scripts that its shard lacks. `own` are those of the connection.
-pub(super) async fn call_with_scripts(server: &Server, call: &Call, own: &[Vec<u8>]) -> Called {
-    match server.router().call(call, Box::pin(pending())).await {
+pub(super) async fn call_with_scripts(
+    server: &Server,
+    call: &Call,
+    own: &[Vec<u8>],
+    cancel: BoxFuture<'_, ()>,
+) -> Called {
+    match server.router().call(call, cancel).await {
         Ok((_, Answer { outcome: Outcome::NoScript, replies, .. })) => {
             Box::pin(repeat(server, call, own, &replies)).await
         }
@@ -67,6 +83,7 @@ async fn repeat(server: &Server, call: &Call, own: &[Vec<u8>], names: &[u8]) -> 
     for name in names.chunks_exact(NAME_BYTES) {
         match own.iter().find(|text| is_named(text, name)) {
             Some(text) => texts.push(text.clone()),
+            None if call.shard == 0 => texts.extend(text_of(server.host(), name).filter(|_| server.has_failover())),
             None => texts.extend(text_in_main_shard(server, name).await),
         }
     }

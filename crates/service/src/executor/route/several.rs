@@ -3,8 +3,9 @@
 //! Invariant: a command for a whole shard names the share that it expects. So if a shard splits meanwhile, every key is still
 //! covered exactly once.
 
+use super::Dispatcher;
 use super::calls::{Attempt, Retries, attempt_of};
-use crate::executor::{Executor, Transport};
+use super::replies::decode;
 use crate::socket::End;
 use base::DbId;
 use base::number::parse_u64;
@@ -21,23 +22,15 @@ use routing::merge::{choose_random_key, into_elements, merge_replies, shown_pref
 use std::time::Duration;
 use wire::args::Args;
 use wire::reply::Reply;
-use wire::value::{Decoded, Value};
+use wire::value::Value;
 
 /// How long a command that needs only some shards waits for the others.
 const OPTIONAL_WAIT_MAX: Duration = Duration::from_millis(300);
 
-/// Decodes a reply of another node.
-pub(super) fn decode(reply: &[u8]) -> Result<Value, End> {
-    match Value::decode(reply) {
-        Ok(Decoded::Value { value, .. }) => Ok(value),
-        _ => Err(End::Io),
-    }
-}
-
-impl Executor {
+impl Dispatcher<'_> {
     pub(super) fn encode(&self, value: &Value) -> Vec<u8> {
         let mut out = Vec::new();
-        value.encode(&mut Reply::new(&mut out, self.session.protocol));
+        value.encode(&mut Reply::new(&mut out, self.executor.session.protocol));
         out
     }
 
@@ -48,10 +41,9 @@ impl Executor {
         merge: Merge,
         resolved: &Resolved,
         args: &Args<'_>,
-        transport: &mut dyn Transport,
     ) -> Result<Vec<u8>, End> {
-        let (mut retries, flags) = (Retries::new(self), resolved.spec.flags);
-        let (limit, is_wait) = (self.limit(), resolved.spec.route.dispatch == Dispatch::WrittenShards);
+        let (mut retries, flags) = (Retries::new(self.executor), resolved.spec.flags);
+        let (limit, is_wait) = (self.executor.limit(), resolved.spec.route.dispatch == Dispatch::WrittenShards);
         let is_optional = matches!(merge, Merge::Reachable | Merge::Any);
         let is_read = matches!(merge, Merge::Sum | Merge::Joined | Merge::Random);
         let mut words: Vec<&[u8]> = args.iter().skip(1).collect();
@@ -63,8 +55,9 @@ impl Executor {
         let repeats = if flags.has(Flags::WRITE) { flags } else { Flags::READONLY };
         let (mut covered, mut values, mut missing): (Vec<Share>, _, _) = (Vec::new(), Vec::new(), Vec::new());
         let mut sources = Vec::new();
+        let blocked_at = (is_wait && self.executor.stays).then(std::time::Instant::now);
         loop {
-            let map = self.server.shards().map();
+            let map = self.executor.server.shards().map();
             let is_open = |share: &Share| {
                 db.is_none_or(|db| share.has_db(db))
                     && limit.is_none_or(|limit| limit.contains(*share))
@@ -78,10 +71,11 @@ impl Executor {
             let call = |(shard, share): &(u32, Share)| Call {
                 expected_share: Some(*share),
                 wants_term: is_wait,
+                waited_ms: blocked_at.map_or(0, |at| at.elapsed().as_millis() as u64),
                 ..self.call_with(*shard, resolved, words.iter().copied())
             };
             let calls: Vec<Call> = open.iter().map(call).collect();
-            let called = match self.call_all(&calls, flags.has(Flags::BLOCKING), transport).await? {
+            let called = match self.call_all(&calls, flags.has(Flags::BLOCKING)).await? {
                 Ok(called) => called,
                 Err(Unblock::Timeout) if is_wait => {
                     // Asks for the counts so far.
@@ -107,7 +101,7 @@ impl Executor {
                         values.push(value);
                         sources.push(shard);
                     }
-                    Attempt::Again => match retries.exhausted(self, shard) {
+                    Attempt::Again => match retries.exhausted(self.executor, shard) {
                         _ if is_optional && !values.is_empty() && retries.has_failed_for(OPTIONAL_WAIT_MAX) => {}
                         Some(error) => missing.push((shard, error)),
                         None => {
@@ -121,7 +115,7 @@ impl Executor {
             if refused.is_empty() {
                 break;
             }
-            retries.pause(self).await?;
+            retries.pause(self.executor).await?;
         }
         if let Some((_, error)) = missing.first().filter(|_| !is_optional || values.is_empty()) {
             let others: Vec<String> = missing[1..].iter().map(|(shard, _)| shard.to_string()).collect();
@@ -135,13 +129,13 @@ impl Executor {
             return Ok(self.error_reply(args, &engine::refuse!("{}{others}{rest}", error.reply())));
         }
         if merge == Merge::Random && values.iter().all(|value| matches!(value, Value::Bulk(_) | Value::Null)) {
-            let shards = self.server.router().view().map_or_else(Vec::new, |view| view.shards);
+            let shards = self.executor.server.router().view().map_or_else(Vec::new, |view| view.shards);
             let key_count =
                 |number| shards.iter().find(|shard| shard.number == number).and_then(|shard| shard.key_count);
             let replies = values.into_iter().zip(sources.into_iter().map(|shard| key_count(shard).unwrap_or(0)));
-            return Ok(self.encode(&choose_random_key(replies.collect(), self.server.node.random())));
+            return Ok(self.encode(&choose_random_key(replies.collect(), self.executor.server.node.random())));
         }
-        let mut merged = merge_replies(merge, values, self.server.node.random());
+        let mut merged = merge_replies(merge, values, self.executor.server.node.random());
         if let (Merge::Prefixes, Value::Array(rows)) = (merge, &mut merged) {
             rows.truncate(shown_prefix_count(args));
         }
@@ -152,52 +146,46 @@ impl Executor {
     fn note_copies(&mut self, shard: u32, reply: &Value) {
         let count = if let Value::Array(counts) = reply { counts.last() } else { Some(reply) };
         if let Some(Value::Integer(count)) = count
-            && usize::try_from(*count).is_ok_and(|count| self.server.router().is_majority(shard, count))
-            && let Some(routing) = &mut self.routing
+            && usize::try_from(*count).is_ok_and(|count| self.executor.server.router().is_majority(shard, count))
+            && let Some(routing) = &mut self.executor.routing
         {
             routing.written.confirm(shard);
         }
     }
 
     /// Divides the keys of a command among their shards. They commit together, except at level ONE and for jobs.
-    pub(super) async fn divide(
-        &mut self,
-        db: DbId,
-        resolved: &Resolved,
-        args: &Args<'_>,
-        transport: &mut dyn Transport,
-    ) -> Result<Vec<u8>, End> {
-        let (spec, mut retries) = (resolved.spec, Retries::new(self));
+    pub(super) async fn divide(&mut self, db: DbId, resolved: &Resolved, args: &Args<'_>) -> Result<Vec<u8>, End> {
+        let (spec, mut retries) = (resolved.spec, Retries::new(self.executor));
         let mut division = match Division::new(spec, *args) {
             Ok(division) => division,
             Err(malformed) => {
                 let ranges = crate::executor::calls::ranges_of(&malformed);
                 let args = ranges.args(&[]);
                 return match engine::run::resolve(engine::table(), &args) {
-                    Ok(resolved) => Box::pin(self.dispatch(&resolved, &args, transport)).await?.ok_or(End::Io),
+                    Ok(resolved) => Box::pin(self.dispatch(&resolved, &args)).await?.ok_or(End::Io),
                     Err(error) => Ok(self.error_reply(&args, &error)),
                 };
             }
         };
         self.remember_reads(resolved, args);
         let is_atomic = self.spans_slots()
-            && self.session.level != Level::One
-            && self.session.needs(spec.flags) == Needs::Leader
+            && self.executor.session.level != Level::One
+            && self.executor.session.needs(spec.flags) == Needs::Leader
             && spec.group != Group::Queue
             && args.within_bytes() < STRING_BYTES_MAX;
         loop {
-            let parts = division.take_parts(&self.server.shards().map(), db);
+            let parts = division.take_parts(&self.executor.server.shards().map(), db);
             if is_atomic && 1 < parts.len() {
-                return Box::pin(self.run_across(db, resolved, args, transport)).await;
+                return Box::pin(self.run_across(db, resolved, args)).await;
             }
             let call = |(shard, part): (&u32, &Vec<usize>)| {
                 self.call_with(*shard, resolved, division.args_of(part).into_iter())
             };
             let calls: Vec<Call> = parts.iter().map(call).collect();
-            for (called, (shard, part)) in self.call_each(&calls, transport).await?.into_iter().zip(parts) {
+            for (called, (shard, part)) in self.call_each(&calls).await?.into_iter().zip(parts) {
                 match attempt_of(called, spec.flags)? {
                     Attempt::Replied(reply) => division.add_reply(part, decode(&reply)?),
-                    Attempt::Again => match retries.exhausted(self, shard) {
+                    Attempt::Again => match retries.exhausted(self.executor, shard) {
                         Some(error) => return Ok(self.error_reply(args, &error)),
                         None => division.retry(part),
                     },
@@ -206,7 +194,7 @@ impl Executor {
             if division.is_done() {
                 return Ok(self.encode(&division.into_reply()));
             }
-            retries.pause(self).await?;
+            retries.pause(self.executor).await?;
         }
     }
 
@@ -217,12 +205,11 @@ impl Executor {
         cursor: Cursor,
         resolved: &Resolved,
         args: &Args<'_>,
-        transport: &mut dyn Transport,
     ) -> Result<Vec<u8>, End> {
-        let mut scan = Scan::new(cursor, *args, self.server.node.keyspace.partition_count());
-        let mut retries = Retries::new(self);
+        let mut scan = Scan::new(cursor, *args, self.executor.server.node.keyspace.partition_count());
+        let mut retries = Retries::new(self.executor);
         loop {
-            let map = self.server.shards().map();
+            let map = self.executor.server.shards().map();
             let shard = map.locate(db, scan.slot());
             let share = map.share_of(shard).ok_or(End::Io)?;
             let (returned, found) = if scan.may_skip() && self.skips(shard) {
@@ -230,8 +217,8 @@ impl Executor {
             } else {
                 let call = self.call_with(shard, resolved, scan.next_args().iter().map(Vec::as_slice));
                 let call = Call { expected_share: Some(share), ..call };
-                let Attempt::Replied(reply) = self.attempt(&call, resolved.spec.flags, transport).await? else {
-                    if let Err(error) = retries.wait(self, shard).await? {
+                let Attempt::Replied(reply) = self.attempt(&call, resolved.spec.flags).await? else {
+                    if let Err(error) = retries.wait(self.executor, shard).await? {
                         return Ok(self.error_reply(args, &error));
                     }
                     continue;

@@ -3,9 +3,9 @@
 //! The call is repeated after a failover, a move or a split. If the shard resolved `$` each time, the client would miss the
 //! entries that were added in between.
 
+use super::Dispatcher;
 use super::calls::{Attempt, attempt_of};
-use super::several::decode;
-use crate::executor::{Executor, Transport};
+use super::replies::decode;
 use crate::socket::End;
 use engine::Flags;
 use engine::route::Dispatch;
@@ -53,29 +53,27 @@ fn last_id(info: &Value) -> Option<Vec<u8>> {
     }
 }
 
-impl Executor {
+impl Dispatcher<'_> {
     /// Asks for the IDs that are not known yet. The inner error is a shard that has refused.
     pub(super) async fn resolve_last_ids(
         &mut self,
         ids: &mut LastIds,
         args: &Args<'_>,
-        transport: &mut dyn Transport,
     ) -> Result<Result<(), u32>, End> {
         if ids.open.is_empty() {
             return Ok(Ok(()));
         }
-        let map = self.server.shards().map();
+        let map = self.executor.server.shards().map();
         let ask = |(key, _): &(usize, usize)| {
-            let shard = map.locate(self.session.db, base::slot::slot_of(args.at(*key)));
+            let shard = map.locate(self.executor.session.db, base::slot::slot_of(args.at(*key)));
             // As the server itself, because the client's user may lack the permission for XINFO.
-            let mut call = Call { user: Vec::new(), is_resp3: true, ..self.new_call(shard, Flags::READONLY) };
+            let mut call =
+                Call { user: Vec::new(), is_resp3: true, is_of_guest: false, ..self.new_call(shard, Flags::READONLY) };
             Call::put_command(&mut call.commands, "xinfo", [b"STREAM", args.at(*key)].into_iter());
             call
         };
         let (calls, mut known): (Vec<Call>, _) = (ids.open.iter().map(ask).collect(), Vec::new());
-        for ((called, call), (_, position)) in
-            self.call_each(&calls, transport).await?.into_iter().zip(&calls).zip(&ids.open)
-        {
+        for ((called, call), (_, position)) in self.call_each(&calls).await?.into_iter().zip(&calls).zip(&ids.open) {
             let Attempt::Replied(reply) = attempt_of(called, Flags::READONLY)? else { return Ok(Err(call.shard)) };
             known.extend(last_id(&decode(&reply)?).map(|id| (*position, id)));
         }

@@ -2,12 +2,13 @@
 //!
 //! Invariant: if that leader has lost the watched keys, as after a failover or a split, EXEC fails as if one had changed.
 
-use super::calls::{Attempt, Retries, attempt_of};
-use crate::executor::{Executor, Transport};
+use super::Dispatcher;
+use super::calls::{Attempt, Retries};
+use crate::executor::Origin;
 use crate::hooks::Router;
 use crate::socket::End;
 use base::slot::slot_of;
-use engine::exec::discarded;
+use engine::exec::{discarded, ensure_reversible};
 use engine::footprint::{Conflict, Footprint, keys_of};
 use engine::host::Unblock;
 use engine::receipts::leaves_receipt;
@@ -15,7 +16,8 @@ use engine::run::Resolved;
 use engine::transaction::Transaction;
 use engine::{Error, Flags};
 use placement::NodeId;
-use routing::call::{Answer, Call, Failure, Outcome, Watch};
+use routing::call::{Answer, Call, Outcome, Watch};
+use routing::site::runs_here;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use wire::args::Args;
@@ -52,30 +54,46 @@ fn joined(mut footprint: Footprint, watched: &Footprint) -> Footprint {
     footprint
 }
 
-impl Executor {
+/// Appends MULTI, the commands for the leader, and EXEC.
+pub(super) fn put_transaction(commands: &mut Vec<u8>, transaction: &Transaction) {
+    Call::put_command(commands, "multi", [].into_iter());
+    for (resolved, args) in transaction.commands().filter(|(resolved, _)| !runs_here(resolved)) {
+        Call::put_command(commands, resolved.row.spec.name, args.iter().skip(1));
+    }
+    Call::put_command(commands, "exec", [].into_iter());
+}
+
+/// The reason why the leader has refused to queue a command, to which this node has replied QUEUED.
+fn queueing_error(answer: &Answer) -> Option<Error> {
+    let ends = answer.ends.split_last()?.1;
+    let text = ends.windows(2).find_map(|pair| answer.replies[pair[0]..pair[1]].strip_prefix(b"-"))?;
+    Some(engine::refuse!("{}", String::from_utf8_lossy(text).trim_end()))
+}
+
+impl Dispatcher<'_> {
     /// The reply to WATCH.
     pub(super) async fn watch(
         &mut self,
         footprint: &Footprint,
         resolved: &Resolved,
         args: &Args<'_>,
-        transport: &mut dyn Transport,
     ) -> Result<Vec<u8>, End> {
-        let (router, earlier) = (Arc::clone(self.server.router()), self.routing.get_or_insert_default().watch.take());
+        let (router, earlier) =
+            (Arc::clone(self.executor.server.router()), self.executor.routing.get_or_insert_default().watch.take());
         let new = || RemoteWatch { router, shards: BTreeMap::new(), footprint: *footprint, key: args.at(1).to_vec() };
         let mut watch = earlier.unwrap_or_else(new);
         let all = joined(*footprint, &watch.footprint);
-        let reply = match all.conflict(self.server.shards().kinds()) {
+        let reply = match all.conflict(self.executor.server.shards().kinds()) {
             Some(conflict) if !(matches!(conflict, Conflict::Slots(_)) && self.spans_slots()) => {
                 let keys: Vec<&[u8]> = [&watch.key[..]].into_iter().chain(args.iter().skip(1)).collect();
                 self.error_reply(args, &conflict.error(&keys))
             }
             _ => {
                 watch.footprint = all;
-                self.watch_keys(&mut watch, resolved, args, transport).await?
+                self.watch_keys(&mut watch, resolved, args).await?
             }
         };
-        self.routing.get_or_insert_default().watch = (!watch.shards.is_empty()).then_some(watch);
+        self.executor.routing.get_or_insert_default().watch = (!watch.shards.is_empty()).then_some(watch);
         Ok(reply)
     }
 
@@ -84,20 +102,22 @@ impl Executor {
         watch: &mut RemoteWatch,
         resolved: &Resolved,
         args: &Args<'_>,
-        transport: &mut dyn Transport,
     ) -> Result<Vec<u8>, End> {
-        let (mut open, mut retries) = (args.iter().skip(1).collect::<Vec<_>>(), Retries::new(self));
+        let (mut open, mut retries) = (args.iter().skip(1).collect::<Vec<_>>(), Retries::new(self.executor));
         while let Some(first) = open.first() {
-            let (map, db) = (self.server.shards().map(), self.session.db);
+            let (map, db) = (self.executor.server.shards().map(), self.executor.session.db);
             let shard = map.locate(db, slot_of(first));
             let (keys, others): (Vec<&[u8]>, _) = open.iter().partition(|key| map.locate(db, slot_of(key)) == shard);
             let earlier = watch.shards.get(&shard).map(|earlier| earlier.token);
-            let token = earlier.unwrap_or_else(|| self.server.shards().next_token());
+            let token = earlier.unwrap_or_else(|| self.executor.server.shards().next_token());
             let call = self.call_with(shard, resolved, keys.iter().copied());
             let call = Call { watch: earlier.map_or(Watch::Begin(token), Watch::Continue), ..call };
-            match self.call_each(&[call], transport).await?.swap_remove(0) {
+            match self.call_one(&call).await? {
                 Ok((_, Answer { outcome: Outcome::Ran, replies, .. })) if !replies.starts_with(b"+") => {
                     return Ok(replies);
+                }
+                called @ Ok((_, Answer { outcome: Outcome::Closes, .. })) => {
+                    self.conclude(&call, called).await?;
                 }
                 // If the earlier keys are lost, the transaction will fail anyway.
                 Ok((node, Answer { outcome: Outcome::Ran | Outcome::WatchLost, .. })) => {
@@ -107,7 +127,7 @@ impl Executor {
                     open = others;
                 }
                 _ => {
-                    if let Err(error) = retries.wait(self, shard).await? {
+                    if let Err(error) = retries.wait(self.executor, shard).await? {
                         return Ok(self.error_reply(args, &error));
                     }
                 }
@@ -117,32 +137,32 @@ impl Executor {
     }
 
     /// The reply to EXEC. `None` if this node can run the transaction in shard 0.
-    pub(super) async fn route_exec(
-        &mut self,
-        exec: &Resolved,
-        transport: &mut dyn Transport,
-    ) -> Result<Option<Vec<u8>>, End> {
-        let Some(transaction) = self.session.transaction.take() else { return Ok(None) };
+    pub(super) async fn route_exec(&mut self, exec: &Resolved) -> Result<Option<Vec<u8>>, End> {
+        let Some(transaction) = self.executor.session.transaction.take() else { return Ok(None) };
         let (footprint, kinds) =
-            (Footprint::of_transaction(&transaction, self.session.db), self.server.shards().kinds());
+            (Footprint::of_transaction(&transaction, self.executor.session.db), self.executor.server.shards().kinds());
         let uses_data = footprint != Footprint::default();
-        let is_main =
-            footprint.conflict(kinds).is_none() && footprint.dbs & kinds.detached == 0 && !self.watches_remotely();
+        let is_main = footprint.conflict(kinds).is_none()
+            && footprint.dbs & kinds.detached == 0
+            && !self.executor.watches_remotely();
         // Without data, a transaction runs with the selected database unless it needs this node.
         let is_here = is_main && (uses_data || !self.is_away() || transaction.ensure_movable().is_err());
-        if is_here && (!self.server.must_forward() || !self.is_away()) {
-            self.session.transaction = Some(transaction);
+        if is_here && !self.executor.calls_main && (!self.executor.server.must_forward() || !self.is_away()) {
+            self.executor.session.transaction = Some(transaction);
             return Ok(None);
         }
-        let watch = self.routing.get_or_insert_default().watch.take();
-        self.client.set_transaction(None);
-        let reply = match self.send_transaction(&transaction, footprint, watch, transport).await? {
+        let watch = self.executor.routing.get_or_insert_default().watch.take();
+        self.executor.client.set_transaction(None);
+        let is_mixed =
+            self.executor.uses_whole_database() && transaction.commands().any(|(resolved, _)| runs_here(&resolved));
+        let early = if is_mixed { Some(self.subscribe_early(&transaction).await?) } else { None };
+        let reply = match self.send_transaction(&transaction, footprint, watch).await? {
             Ok(reply) => reply,
             Err(error) => {
                 self.error_reply(&crate::executor::calls::ranges_of(&[exec.spec.name.as_bytes()]).args(&[]), &error)
             }
         };
-        Ok(Some(reply))
+        Ok(Some(if let Some(early) = early { self.complete_here(&transaction, reply, early)? } else { reply }))
     }
 
     async fn send_transaction(
@@ -150,26 +170,30 @@ impl Executor {
         transaction: &Transaction,
         footprint: Footprint,
         mut watch: Option<RemoteWatch>,
-        transport: &mut dyn Transport,
     ) -> Result<Result<Vec<u8>, Error>, End> {
         if transaction.is_aborted() {
             return Ok(Err(transaction.abort_cause().map_or(ABORTED, discarded)));
         }
-        if let Err(error) = transaction.ensure_movable() {
-            return Ok(Err(error));
+        if let Err(error) = ensure_reversible(transaction) {
+            return Ok(Err(discarded(&error)));
         }
+        let is_mixed = transaction.commands().any(|(resolved, _)| runs_here(&resolved));
         let footprint = watch.as_ref().map_or(footprint, |watch| joined(footprint, &watch.footprint));
-        let (failed, mut retries) = (self.unblocked_reply(Unblock::Timeout), Retries::new(self));
+        let (failed, mut retries) = (self.unblocked_reply(Unblock::Timeout), Retries::new(self.executor));
         let mut commands = Vec::new();
-        Call::put_command(&mut commands, "multi", [].into_iter());
-        for (resolved, args) in transaction.commands() {
-            self.remember_reads(&resolved, &args);
-            Call::put_command(&mut commands, resolved.row.spec.name, args.iter().skip(1));
-        }
-        Call::put_command(&mut commands, "exec", [].into_iter());
-        let leaves_receipts = transaction.commands().any(|(resolved, _)| leaves_receipt(resolved.spec));
+        put_transaction(&mut commands, transaction);
+        transaction.commands().for_each(|(resolved, args)| self.remember_reads(&resolved, &args));
+        let needs_receipt = |resolved: Resolved| {
+            leaves_receipt(resolved.spec) || (self.executor.stays && resolved.spec.flags.is_held())
+        };
+        let leaves_receipts = transaction.commands().any(|(resolved, _)| needs_receipt(resolved));
         loop {
-            let map = self.server.shards().map();
+            let map = self.executor.server.shards().map();
+            if !(self.executor.uses_whole_database() && self.is_for_main(|| footprint))
+                && let Err(error) = transaction.ensure_movable()
+            {
+                return Ok(Err(error));
+            }
             let spread = match footprint.conflict(map.kinds()) {
                 Some(Conflict::Slots(db) | Conflict::WholeDatabase(db)) if self.spans_slots() => Some(db),
                 Some(conflict) => return Ok(Err(conflict_error(conflict, transaction, watch.as_ref()))),
@@ -180,35 +204,46 @@ impl Executor {
                 return Ok(Ok(failed));
             }
             if let Some(db) = spread {
-                return Box::pin(self.exec_across(db, transaction, watch.as_ref(), transport)).await;
+                return Box::pin(self.exec_across(db, transaction, watch.as_ref())).await;
             }
-            let shard = map.shard_of(&footprint, self.session.db);
+            let shard = map.shard_of(&footprint, self.executor.session.db);
             if watch.as_ref().is_some_and(|watch| !watch.shards.keys().eq([&shard])) {
                 return Ok(Ok(failed));
             }
+            if shard == 0 {
+                self.executor.update_listing().await;
+            }
             let mut call =
-                [Call { is_transaction: true, leaves_receipts, commands, ..self.new_call(shard, Flags::WRITE) }];
-            call[0].watch = watch.as_ref().map_or(Watch::None, |watch| Watch::Continue(watch.shards[&shard].token));
-            let called = self.call_each(&call, transport).await?.swap_remove(0);
-            [Call { commands, .. }] = call;
+                Call { is_transaction: true, leaves_receipts, commands, ..self.new_call(shard, Flags::WRITE) };
+            call.watch = watch.as_ref().map_or(Watch::None, |watch| Watch::Continue(watch.shards[&shard].token));
+            call.is_repeatable = !leaves_receipts && !transaction.flags().is_held();
+            call.takes_parts = call.is_of_guest && self.executor.session.is_replied_to() && !is_mixed;
+            let called = self.call_one(&call).await?;
+            commands = std::mem::take(&mut call.commands);
             match (&called, &mut watch) {
                 (Ok((_, Answer { outcome: Outcome::WatchLost | Outcome::Refused, .. })), Some(_)) => {
                     return Ok(Ok(failed));
                 }
-                (Ok((_, answer @ Answer { outcome: Outcome::Ran, .. })), watch) => {
+                (Ok((_, answer @ Answer { outcome: Outcome::Ran | Outcome::Continues, .. })), watch) => {
                     if let Some(watch) = watch {
                         watch.shards.clear();
                     }
-                    if std::mem::replace(&mut self.session.db, answer.db) != answer.db {
-                        self.update_registry();
+                    if transaction.selected().is_some() {
+                        self.executor.session.db = answer.db;
+                        self.executor.update_registry();
+                        self.outdate_listing();
+                    }
+                    if let Some(error) = queueing_error(answer).filter(|_| shard == 0) {
+                        // A request has one reply, which is that of the first refused command.
+                        return Ok(Err(if self.executor.origin == Origin::Resp { discarded(&error) } else { error }));
                     }
                 }
-                (Ok(_) | Err(Failure::NotSent | Failure::Unknown), _) => {}
+                _ => {}
             }
-            if let Attempt::Replied(reply) = attempt_of(called, transaction.flags())? {
+            if let Attempt::Replied(reply) = self.conclude(&call, called).await? {
                 return Ok(Ok(reply));
             }
-            if let Err(error) = retries.wait(self, shard).await? {
+            if let Err(error) = retries.wait(self.executor, shard).await? {
                 return Ok(Err(error));
             }
         }

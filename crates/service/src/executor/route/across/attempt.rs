@@ -1,9 +1,9 @@
 //! One attempt at a transaction: the work of each shard by one version of the map, and the calls that carry it.
 
 use super::Ended;
+use crate::executor::route::Dispatcher;
 use crate::executor::route::calls::{Called, Retries};
 use crate::executor::route::transaction::RemoteWatch;
-use crate::executor::{Executor, Transport};
 use crate::socket::End;
 use base::DbId;
 use engine::level::Level;
@@ -53,8 +53,7 @@ pub(super) struct Part {
 pub(super) struct Place(u32, usize);
 
 pub(super) struct Attempt<'a> {
-    pub(super) executor: &'a mut Executor,
-    transport: &'a mut dyn Transport,
+    pub(super) dispatcher: Dispatcher<'a>,
     pub(super) db: DbId,
     pub(super) map: Arc<ShardMap>,
     pub(super) parts: BTreeMap<u32, Part>,
@@ -71,16 +70,10 @@ pub(super) struct Attempt<'a> {
 }
 
 impl<'a> Attempt<'a> {
-    pub(super) fn new(
-        executor: &'a mut Executor,
-        transport: &'a mut dyn Transport,
-        db: DbId,
-        lease_ms: u64,
-    ) -> Attempt<'a> {
+    pub(super) fn new(dispatcher: Dispatcher<'a>, db: DbId, lease_ms: u64) -> Attempt<'a> {
         Attempt {
-            map: executor.server.shards().map(),
-            executor,
-            transport,
+            map: dispatcher.executor.server.shards().map(),
+            dispatcher,
             db,
             parts: BTreeMap::new(),
             locks_with_work: false,
@@ -153,7 +146,7 @@ impl<'a> Attempt<'a> {
 
     /// Begins a transaction on the slots that were added.
     pub(super) fn begin(&mut self) -> Coordinator {
-        let server = &self.executor.server;
+        let server = &self.dispatcher.executor.server;
         let id = Id { time_ms: server.node.clock.wall_ms().0 as u64, token: server.shards().next_token() };
         let slots = self.parts.iter_mut().map(|(shard, part)| (*shard, std::mem::take(&mut part.slots)));
         Coordinator::new(id, slots.collect(), self.lease_ms)
@@ -206,7 +199,7 @@ impl<'a> Attempt<'a> {
     }
 
     fn call_for(&self, shard: u32, request: Request) -> Call {
-        let (part, kind, mut call) = (&self.parts[&shard], request.kind, self.executor.new_call(shard, Flags::WRITE));
+        let (part, kind, mut call) = (&self.parts[&shard], request.kind, self.dispatcher.new_call(shard, Flags::WRITE));
         let has_work = !matches!(kind, Kind::Apply | Kind::Abort) && (kind != Kind::Lock || self.locks_with_work);
         let (commands, payload) =
             if has_work { (part.commands.clone(), part.payload.clone()) } else { Default::default() };
@@ -224,8 +217,12 @@ impl<'a> Attempt<'a> {
         if call.level == Level::One {
             (call.level, call.wants_term) = (Level::Quorum, false);
         }
-        let step =
-            Step { request, time: self.executor.server.node.clock.wall_ms(), number: self.copied_bytes, payload };
+        let step = Step {
+            request,
+            time: self.dispatcher.executor.server.node.clock.wall_ms(),
+            number: self.copied_bytes,
+            payload,
+        };
         let probes = self.replaced.is_some() && matches!(kind, Kind::Lock | Kind::Read);
         let leaves_receipts = part.writes && matches!(kind, Kind::Run | Kind::Apply);
         Call {
@@ -243,7 +240,7 @@ impl<'a> Attempt<'a> {
         let answer = match called {
             Ok((_, answer)) => answer,
             Err(Failure::NotSent) => return Status::Refused,
-            Err(Failure::Unknown) => return Status::Unknown,
+            Err(Failure::Unknown | Failure::Silent) => return Status::Unknown,
         };
         let ended = match (answer.outcome, answer.last()) {
             (Outcome::Refused, _) => return Status::Refused,
@@ -266,7 +263,7 @@ impl<'a> Attempt<'a> {
     }
 
     fn store_receipt(&mut self, shard: u32, kind: Kind, receipt: Receipt) -> Status {
-        self.executor.server.node.clock.raise(receipt.time);
+        self.dispatcher.executor.server.node.clock.raise(receipt.time);
         self.part(shard).number = receipt.number;
         match kind {
             Kind::Lock => (self.copied_bytes, self.part(shard).output) = (receipt.number, receipt.payload),
@@ -285,7 +282,7 @@ impl Network for Attempt<'_> {
         }
         let asked: Vec<(u32, Kind)> = requests.iter().map(|(shard, request)| (*shard, request.kind)).collect();
         let calls: Vec<Call> = requests.into_iter().map(|(shard, request)| self.call_for(shard, request)).collect();
-        match Box::pin(self.executor.call_each(&calls, self.transport)).await {
+        match Box::pin(self.dispatcher.call_each(&calls)).await {
             Ok(called) => {
                 asked.into_iter().zip(called).map(|((shard, kind), one)| self.store(shard, kind, one)).collect()
             }
@@ -297,7 +294,7 @@ impl Network for Attempt<'_> {
     }
 
     async fn pause(&mut self, shard: u32) -> bool {
-        let retries = self.retries.get_or_insert_with(|| Retries::new(self.executor));
-        matches!(retries.wait(self.executor, shard).await, Ok(Ok(())))
+        let retries = self.retries.get_or_insert_with(|| Retries::new(self.dispatcher.executor));
+        matches!(retries.wait(self.dispatcher.executor, shard).await, Ok(Ok(())))
     }
 }

@@ -18,7 +18,7 @@ use self::attempt::{Attempt, Failed};
 use super::calls::Retries;
 use super::transaction::RemoteWatch;
 use crate::executor::ErrorCode;
-use crate::executor::{Executor, Transport};
+use crate::executor::route::Dispatcher;
 use crate::socket::End;
 use base::DbId;
 use engine::Error;
@@ -59,26 +59,18 @@ enum Ended {
     Refused(Error),
 }
 
-impl Executor {
+impl Dispatcher<'_> {
     /// Whether this client's commands may use several slots.
     pub(super) fn spans_slots(&self) -> bool {
-        self.server.has_transactions() && !self.redirects_to_slots()
+        self.executor.server.has_transactions() && !self.redirects_to_slots()
     }
 
     /// The reply to a command on several slots.
-    pub(super) async fn run_across(
-        &mut self,
-        db: DbId,
-        resolved: &Resolved,
-        args: &Args<'_>,
-        transport: &mut dyn Transport,
-    ) -> Result<Vec<u8>, End> {
+    pub(super) async fn run_across(&mut self, db: DbId, resolved: &Resolved, args: &Args<'_>) -> Result<Vec<u8>, End> {
         self.remember_reads(resolved, args);
         let ended = match Method::of_command(resolved, args, db) {
-            Ok(Method::Probes) => self.run_blocking(db, resolved, args, transport).await?,
-            Ok(method) => {
-                self.run_job(Job { db, method, commands: &[(*resolved, *args)], watch: None }, transport).await?
-            }
+            Ok(Method::Probes) => self.run_blocking(db, resolved, args).await?,
+            Ok(method) => self.run_job(Job { db, method, commands: &[(*resolved, *args)], watch: None }).await?,
             Err(error) => Ended::Refused(error),
         };
         match ended {
@@ -95,7 +87,6 @@ impl Executor {
         db: DbId,
         transaction: &Transaction,
         watch: Option<&RemoteWatch>,
-        transport: &mut dyn Transport,
     ) -> Result<Result<Vec<u8>, Error>, End> {
         if let Err(error) = ensure_reversible(transaction) {
             return Ok(Err(discarded(&error)));
@@ -109,9 +100,9 @@ impl Executor {
             matches!(ErrorCode::of(error.reply().as_bytes()), ErrorCode::CrossSlot | ErrorCode::ClusterDown)
         };
         let mut out = Vec::new();
-        match self.run_job(Job { db, method, commands: &commands, watch }, transport).await? {
+        match self.run_job(Job { db, method, commands: &commands, watch }).await? {
             Ended::Committed(replies) => {
-                let mut array = Reply::new(&mut out, self.session.protocol);
+                let mut array = Reply::new(&mut out, self.executor.session.protocol);
                 array.array(replies.len());
                 for reply in replies {
                     match reply {
@@ -125,17 +116,17 @@ impl Executor {
             Ended::Refused(error) => return Ok(Err(if is_of_routing(&error) { error } else { discarded(&error) })),
         }
         if let Some(selected) = transaction.selected() {
-            self.session.db = selected;
-            self.update_registry();
+            self.executor.session.db = selected;
+            self.executor.update_registry();
         }
         Ok(Ok(out))
     }
 
-    async fn run_job(&mut self, job: Job<'_>, transport: &mut dyn Transport) -> Result<Ended, End> {
-        let (mut retries, mut lease_ms, mut is_first) = (Retries::new(self), LEASE_MS_MIN, true);
+    async fn run_job(&mut self, job: Job<'_>) -> Result<Ended, End> {
+        let (mut retries, mut lease_ms, mut is_first) = (Retries::new(self.executor), LEASE_MS_MIN, true);
         loop {
             let begun = tokio::time::Instant::now();
-            let mut attempt = Attempt::new(self, transport, job.db, lease_ms);
+            let mut attempt = Attempt::new(self.reborrow(), job.db, lease_ms);
             let ran = match job.method {
                 _ if !attempt.add_watches(job.watch) => Ok(Ended::Changed),
                 Method::Parts => attempt.run_parts(job.commands, is_first).await,
@@ -156,7 +147,7 @@ impl Executor {
             };
             is_first = false;
             if let Some(shard) = shard
-                && let Err(error) = retries.wait(self, shard).await?
+                && let Err(error) = retries.wait(self.executor, shard).await?
             {
                 return Ok(Ended::Refused(error));
             }

@@ -3,7 +3,7 @@
 use super::Ended;
 use super::attempt::{Attempt, Failed, Place};
 use crate::executor::calls::ranges_of;
-use crate::executor::route::several::decode;
+use crate::executor::route::replies::decode;
 use base::slot::{SLOT_COUNT, slot_of};
 use engine::footprint::Footprint;
 use engine::refuse;
@@ -95,7 +95,7 @@ impl Attempt<'_> {
             }
             Err(malformed) => match resolve_internal(table(), &ranges_of(&malformed).args(&[])) {
                 Ok(_) => Source::One(self.add_command(self.first_shard(), row, malformed.into_iter().skip(1))),
-                Err(error) => Source::Known(self.executor.error_reply(args, &error)),
+                Err(error) => Source::Known(self.dispatcher.error_reply(args, &error)),
             },
         }
     }
@@ -118,9 +118,9 @@ impl Attempt<'_> {
             Source::Each(merge, places) => {
                 let values =
                     places.into_iter().map(|place| decode(&self.take_reply(place)?).ok()).collect::<Option<_>>()?;
-                merge_replies(merge, values, self.executor.server.node.random())
+                merge_replies(merge, values, self.dispatcher.executor.server.node.random())
             }
         };
-        Some(self.executor.encode(&value))
+        Some(self.dispatcher.encode(&value))
     }
 }

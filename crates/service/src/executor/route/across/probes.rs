@@ -13,10 +13,10 @@ use super::attempt::{Attempt, Failed, Place};
 use super::{Ended, Job};
 use crate::Server;
 use crate::executor::calls::ranges_of;
+use crate::executor::route::Dispatcher;
 use crate::executor::route::calls::{NO_SHARD, Retries};
-use crate::executor::route::several::decode;
+use crate::executor::route::replies::decode;
 use crate::executor::route::streams::LastIds;
-use crate::executor::{Executor, Transport};
 use crate::socket::End;
 use base::DbId;
 use base::number::parse_u64;
@@ -63,7 +63,7 @@ impl Attempt<'_> {
         (resolved, args): &(Resolved, Args<'_>),
         is_first: bool,
     ) -> Result<Ended, Failed> {
-        if !engine::acl::may_run(&self.executor.session, *resolved, args) {
+        if !engine::acl::may_run(&self.dispatcher.executor.session, *resolved, args) {
             return Ok(Ended::Refused(Error::text("NOPERM ACLs rules changed while the command was blocked")));
         }
         let (dispatch, probes) = (resolved.spec.route.dispatch, probes_of(resolved, args));
@@ -111,27 +111,22 @@ async fn await_turn(server: &Server, db: DbId, probes: &[Single<'_>]) -> OwnedMu
     queue.lock_owned().await
 }
 
-impl Executor {
+impl Dispatcher<'_> {
     /// Runs a command until it has found something, or its time is over.
-    pub(super) async fn run_blocking(
-        &mut self,
-        db: DbId,
-        resolved: &Resolved,
-        args: &Args<'_>,
-        transport: &mut dyn Transport,
-    ) -> Result<Ended, End> {
-        let (begun, mut last_ids, mut retries) = (Instant::now(), LastIds::of(resolved, args), Retries::new(self));
-        while let Err(shard) = self.resolve_last_ids(&mut last_ids, args, transport).await? {
-            if let Err(error) = retries.wait(self, shard).await? {
+    pub(super) async fn run_blocking(&mut self, db: DbId, resolved: &Resolved, args: &Args<'_>) -> Result<Ended, End> {
+        let (begun, mut last_ids, mut retries) =
+            (Instant::now(), LastIds::of(resolved, args), Retries::new(self.executor));
+        while let Err(shard) = self.resolve_last_ids(&mut last_ids, args).await? {
+            if let Err(error) = retries.wait(self.executor, shard).await? {
                 return Ok(Ended::Refused(error));
             }
         }
         let ranges = ranges_of(&last_ids.replace(args).collect::<Vec<_>>());
         let (commands, dispatch, mut turn) = ([(*resolved, ranges.args(&[]))], resolved.spec.route.dispatch, None);
-        let (server, client) = (Arc::clone(&self.server), Arc::clone(&self.client));
+        let (server, client) = (Arc::clone(&self.executor.server), Arc::clone(&self.executor.client));
         loop {
             let job = Job { db, method: Method::Probes, commands: &commands, watch: None };
-            let time_max = match self.run_job(job, transport).await? {
+            let time_max = match self.run_job(job).await? {
                 Ended::Blocks(0) => Duration::MAX,
                 Ended::Blocks(timeout_ms) => Duration::from_millis(timeout_ms).saturating_sub(begun.elapsed()),
                 ended => return Ok(ended),
@@ -150,11 +145,11 @@ impl Executor {
                     sleep(RETRY_AFTER).await;
                 }
             };
-            transport.flush(self).await?;
+            self.flush().await?;
             client.set_shard(NO_SHARD);
-            let waited = self.unless_killed(transport, client.blocked(timeout(time_max, ready))).await;
+            let waited = self.executor.unless_killed(self.transport, client.blocked(timeout(time_max, ready))).await;
             client.set_shard(0);
-            self.mark_settled();
+            self.executor.mark_settled();
             match waited? {
                 Ok(Ok(())) if !time_max.is_zero() => {}
                 Ok(_) => return Ok(Ended::Blocks(0)),
@@ -164,7 +159,7 @@ impl Executor {
     }
 
     fn probe_calls(&self, db: DbId, resolved: &Resolved, probes: &[Single<'_>]) -> Vec<Call> {
-        let map = self.server.shards().map();
+        let map = self.executor.server.shards().map();
         let call = |probe: &Single<'_>| {
             let call = self.call_with(map.locate(db, slot_of(probe.key)), resolved, probe.args.iter().copied());
             let call = Call { leaves_receipts: false, ..call };

@@ -1,0 +1,220 @@
+//! The input that a new session would need, and how much of it the present session may have.
+//!
+//! ```text
+//! kept frames │ sent, but not reported as handled │ not sent
+//!             ▲ offset
+//! ```
+//!
+//! *Kept frames* were handled, but their messages are not stored: they are incomplete, blocked, or in an open transaction.
+//!
+//! Invariant: a *barrier* is the only frame that is sent and not reported as handled. So a method that is repeated, such as
+//! queue.delete, never undoes a later one of its connection.
+
+use base::Truncated;
+use wire::amqp::{self, Frame, FrameKind};
+
+/// With this much unhandled input, the relay stops reading. It asks for a report at half of it.
+const INPUT_BYTES_MAX: usize = 512 << 10;
+/// Memory that an idle connection keeps for its input.
+const IDLE_BYTES_MAX: usize = 16 << 10;
+
+/// What a frame means for a repetition.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Role {
+    /// It is a part of a published message.
+    Content,
+    /// Its repetition is recognized, by a receipt or by the leases.
+    Repeatable,
+    Barrier,
+}
+
+fn role_of(frame: &Frame<'_>) -> Role {
+    match (frame.kind, frame.payload) {
+        (FrameKind::Header | FrameKind::Body, _) | (FrameKind::Method, [0, 60, 0, 40, ..]) => Role::Content,
+        // basic.get, ack, reject and nack, and tx.commit.
+        (FrameKind::Heartbeat, _) | (_, [0, 60, 0, 70 | 80 | 90 | 120, ..] | [0, 90, 0, 20]) => Role::Repeatable,
+        _ => Role::Barrier,
+    }
+}
+
+struct KeptFrame {
+    channel: u16,
+    /// The offset after it.
+    end: u64,
+    bytes: Vec<u8>,
+}
+
+/// The input of a relay.
+#[derive(Default)]
+pub struct Backlog {
+    /// The bytes from `offset` on. The relay appends to them.
+    pub input: Vec<u8>,
+    frame_bytes_max: usize,
+    offset: u64,
+    sent_bytes: usize,
+    has_sent_barrier: bool,
+    /// A barrier holds the next frame back.
+    is_held: bool,
+    /// The offset up to which a report was requested.
+    requested: u64,
+    kept: Vec<KeptFrame>,
+    kept_bytes: usize,
+    /// The channels of the kept frames, as last reported.
+    unstored: Vec<(u16, u64)>,
+}
+
+impl Backlog {
+    /// A backlog that begins with what the client has sent after connection.open.
+    pub fn new(input: Vec<u8>, frame_bytes_max: usize) -> Backlog {
+        Backlog { input, frame_bytes_max, ..Backlog::default() }
+    }
+
+    /// Its memory.
+    pub fn bytes(&self) -> usize {
+        self.input.len() + self.kept_bytes + size_of_val(&self.kept[..])
+    }
+
+    /// Whether more may be read from the client.
+    pub fn has_room(&self) -> bool {
+        self.input.len() < INPUT_BYTES_MAX
+    }
+
+    /// Whether the session has input for which it may leave a receipt: a message, tx.commit or queue.purge.
+    pub fn has_sent_writes(&self) -> bool {
+        let mut sent = &self.input[..self.sent_bytes];
+        while let Ok(Some((frame, bytes))) = amqp::read(sent, self.frame_bytes_max) {
+            if role_of(&frame) == Role::Content || matches!(frame.payload, [0, 90, 0, 20, ..] | [0, 50, 0, 30, ..]) {
+                return true;
+            }
+            sent = &sent[bytes..];
+        }
+        !self.kept.is_empty()
+    }
+
+    /// Returns the frames that may be sent now, and counts them as sent.
+    pub fn take_sendable(&mut self) -> &[u8] {
+        let start = self.sent_bytes;
+        self.is_held = false;
+        loop {
+            let rest = &self.input[self.sent_bytes..];
+            let (is_barrier, bytes) = match amqp::read(rest, self.frame_bytes_max) {
+                Ok(Some((frame, bytes))) => (role_of(&frame) == Role::Barrier, bytes),
+                Ok(None) => break,
+                // The session reports the error.
+                Err(_) => (true, rest.len()),
+            };
+            if self.sent_bytes != 0 && (is_barrier || self.has_sent_barrier) {
+                self.is_held = true;
+                break;
+            }
+            self.has_sent_barrier = is_barrier;
+            self.sent_bytes += bytes;
+        }
+        &self.input[start..self.sent_bytes]
+    }
+
+    /// The input that was not sent, for a connection that no other session will continue.
+    pub fn take_rest(&mut self) -> &[u8] {
+        let start = std::mem::replace(&mut self.sent_bytes, self.input.len());
+        &self.input[start..]
+    }
+
+    /// Returns whether a report must be requested now, and counts it as requested.
+    pub fn take_request(&mut self) -> bool {
+        let is_needed = self.is_held || INPUT_BYTES_MAX / 2 <= self.sent_bytes;
+        let is_due = is_needed && self.requested <= self.offset;
+        if is_due {
+            self.requested = self.offset + self.sent_bytes as u64;
+        }
+        is_due
+    }
+
+    /// Forgets the input before `handled`, except the frames of `unstored` messages.
+    pub fn advance(&mut self, handled: u64, unstored: Vec<(u16, u64)>) -> Result<(), Truncated> {
+        let count = handled.checked_sub(self.offset).filter(|count| *count <= self.sent_bytes as u64);
+        let count = count.ok_or(Truncated)? as usize;
+        let is_unstored = |channel: u16, end: u64| {
+            unstored.binary_search_by_key(&channel, |(number, _)| *number).is_ok_and(|at| unstored[at].1 <= end)
+        };
+        if unstored != self.unstored {
+            self.kept.retain(|frame| is_unstored(frame.channel, frame.end));
+            self.kept.shrink_to_fit();
+            self.kept_bytes = self.kept.iter().map(|frame| frame.bytes.len()).sum();
+        }
+        let mut at = 0;
+        while !unstored.is_empty()
+            && let Ok(Some((frame, bytes))) = amqp::read(&self.input[at..count], self.frame_bytes_max)
+        {
+            let end = self.offset + (at + bytes) as u64;
+            if role_of(&frame) == Role::Content && is_unstored(frame.channel, end) {
+                self.kept.push(KeptFrame { channel: frame.channel, end, bytes: self.input[at..at + bytes].to_vec() });
+                self.kept_bytes += bytes;
+            }
+            at += bytes;
+        }
+        self.unstored = unstored;
+        self.offset = handled;
+        self.sent_bytes -= count;
+        self.input.drain(..count);
+        if self.input.is_empty() {
+            self.input.shrink_to(IDLE_BYTES_MAX);
+        }
+        Ok(())
+    }
+
+    /// Makes everything unsent, with the kept frames in front. Returns the new offset.
+    ///
+    /// Receipts name a write by the offset after its last frame, and no such offset changes. Among the kept frames only a blocked
+    /// message writes, and that is the last of them.
+    pub fn rewind(&mut self) -> u64 {
+        let mut input = Vec::with_capacity(self.kept_bytes + self.input.len());
+        for frame in self.kept.drain(..) {
+            input.extend(frame.bytes);
+        }
+        let offset = self.offset - input.len() as u64;
+        input.append(&mut self.input);
+        *self = Backlog { offset, ..Backlog::new(input, self.frame_bytes_max) };
+        offset
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn method(channel: u8, class: u8, number: u8) -> Vec<u8> {
+        vec![1, 0, channel, 0, 0, 0, 4, 0, class, 0, number, 0xCE]
+    }
+
+    #[test]
+    fn a_barrier_is_sent_alone() {
+        let publishes = method(1, 60, 40).repeat(2);
+        let delete = method(1, 50, 40);
+        let mut backlog = Backlog::new([&publishes[..], &delete, &publishes].concat(), 4096);
+        for (expected, handled) in [(&publishes, 24), (&delete, 36)] {
+            assert_eq!(backlog.take_sendable(), expected);
+            assert!(backlog.take_request());
+            assert!(backlog.take_sendable().is_empty());
+            assert!(!backlog.take_request());
+            assert_eq!(backlog.advance(handled + 1, Vec::new()), Err(Truncated));
+            backlog.advance(handled, Vec::new()).unwrap();
+        }
+        assert_eq!(backlog.take_sendable(), publishes);
+    }
+
+    #[test]
+    fn a_rewind_repeats_unstored_messages_and_keeps_the_offsets_of_unhandled_frames() {
+        let publish = method(1, 60, 40);
+        let commit = method(1, 90, 20);
+        let input = [&publish[..], &publish, &method(2, 60, 40), &method(1, 60, 80), &commit].concat();
+        let mut backlog = Backlog::new(input, 4096);
+        assert_eq!(backlog.take_sendable().len(), 60);
+        for first_end in [24, 48] {
+            backlog.advance(48, vec![(1, first_end)]).unwrap();
+            assert_eq!(backlog.rewind(), 36);
+            assert_eq!(backlog.take_sendable(), [&publish[..], &commit].concat());
+        }
+        backlog.advance(60, Vec::new()).unwrap();
+        assert!(!backlog.has_sent_writes());
+    }
+}

@@ -1,0 +1,94 @@
+//! A relay's copy of its session's state: a map whose values only sessions understand (`state.rs`).
+//!
+//! ```text
+//! entry   channel kind number value:bytes      kind 0: the channel, or the connection in channel 0; 1: a consumer; 2: a delivery
+//! ```
+//!
+//! An empty value removes the item. Removing a channel also removes its consumers and deliveries.
+
+use super::link::{put_numbers, read_number};
+use base::codec::put_bytes;
+use base::{Reader, Truncated};
+use std::collections::BTreeMap;
+
+/// A part of a channel's state. The parts are restored in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Item {
+    /// The consumer with this number.
+    Consumer(u64),
+    /// The unsettled delivery with this tag.
+    Delivery(u64),
+    /// Everything else.
+    Modes,
+}
+
+/// Appends an entry.
+pub fn put_entry(out: &mut Vec<u8>, channel: u16, item: Item, value: &[u8]) {
+    let (kind, number) = match item {
+        Item::Modes => (0, 0),
+        Item::Consumer(number) => (1, number),
+        Item::Delivery(tag) => (2, tag),
+    };
+    put_numbers(out, [channel.into(), kind, number]);
+    put_bytes(out, value);
+}
+
+/// Reads what [`put_entry`] has written.
+pub fn read_entry<'e>(reader: &mut Reader<'e>) -> Result<(u16, Item, &'e [u8]), Truncated> {
+    let channel = read_number(reader)?;
+    let item = match (reader.varint()?, reader.varint()?) {
+        (0, _) => Item::Modes,
+        (1, number) => Item::Consumer(number),
+        (2, tag) => Item::Delivery(tag),
+        _ => return Err(Truncated),
+    };
+    Ok((channel, item, reader.bytes()?))
+}
+
+/// The items of each channel.
+#[derive(Default)]
+pub struct Mirror(BTreeMap<u16, BTreeMap<Item, Vec<u8>>>);
+
+impl Mirror {
+    /// Whether no session has reported yet.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Applies the entries of a report.
+    pub fn apply(&mut self, entries: &[u8]) -> Result<(), Truncated> {
+        let mut reader = Reader::new(entries);
+        while !reader.is_empty() {
+            match read_entry(&mut reader)? {
+                (channel, Item::Modes, []) => _ = self.0.remove(&channel),
+                (channel, item, []) => _ = self.0.entry(channel).or_default().remove(&item),
+                (channel, item, value) => _ = self.0.entry(channel).or_default().insert(item, value.to_vec()),
+            }
+        }
+        Ok(())
+    }
+
+    /// An entry for each item, in order.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        for (channel, items) in &self.0 {
+            for (item, value) in items {
+                put_entry(&mut out, *channel, *item, value);
+            }
+        }
+        out
+    }
+}
+
+/// What the mirror has of a channel, and what has changed since.
+#[derive(Default)]
+pub struct Mirrored {
+    /// The value of [`Item::Modes`].
+    pub modes: Vec<u8>,
+    /// The mirror lacks the deliveries after this tag.
+    pub tag_last: u64,
+    /// The tags of the deliveries that were settled.
+    pub settled: Vec<u64>,
+    /// The numbers of the consumers that were added, changed or removed.
+    pub consumers: Vec<u64>,
+}

@@ -1,0 +1,34 @@
+//! Connections that survive a change of leader (ADR 0074).
+//!
+//! ```text
+//! client ◄─► relay, on the client's node ── input ───────────────────────────────► session, on the leader
+//!            keeps the unhandled input   ◄─ report: output, changes of the state ─ an `AmqpConnection`
+//!            and a mirror of the state
+//! ```
+//!
+//! If the link fails, the relay sends the mirror and the unhandled input to a new session.
+//!
+//! | file | what it does |
+//! |---|---|
+//! | `link.rs` | the messages between relay and session |
+//! | `relay.rs` | the client's socket, heartbeats, and the search for a leader |
+//! | `backlog.rs` | the input that a new session would need |
+//! | `mirror.rs` | the relay's copy of the state |
+//! | `uplink.rs` | the session's end of the link |
+//! | `session.rs` | starts and ends a session |
+//! | `state.rs` | reports the state, and restores it |
+//! | `seats.rs` | keeps the messages and queues of a connection that has no session |
+//!
+//! Invariants:
+//! - A report leaves only when all earlier writes of its leader are committed.
+//! - A client sees only the output of complete reports. So the mirror is the state that the client knows.
+//! - At most one session of a connection writes at a time.
+
+mod backlog;
+pub(crate) mod link;
+pub(crate) mod mirror;
+pub(crate) mod relay;
+pub(crate) mod seats;
+pub(crate) mod session;
+pub(crate) mod state;
+pub(crate) mod uplink;

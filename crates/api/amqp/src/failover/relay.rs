@@ -1,0 +1,340 @@
+//! The part of a connection that stays on the client's node: the socket, the heartbeats, and the search for a leader.
+//!
+//! ```text
+//! reach the leader ─► open ─► first report ─► input and reports … ─► end
+//!        ▲──────────── the link fails, or another node leads ────┘
+//! ```
+//!
+//! Invariant: a session gets no input before its first report. So the mirror has the ticket of every write.
+
+use super::backlog::Backlog;
+use super::link::{Farewell, Link, Message, Opening, PING_INTERVAL, Progress, Report, Settings};
+use super::mirror::Mirror;
+use crate::peer::linger;
+use crate::refusal::Refusal;
+use base::Truncated;
+use budget::Reservation;
+use clients::failures::Failure;
+use config::Port;
+use service::Server;
+use service::executor::BoxFuture;
+use service::forwarding::client::ForwardedClient;
+use service::protocol::{Leader, LinkStream, Relayed};
+use service::socket::{Socket, Unsent};
+use std::future::pending;
+use std::ops::ControlFlow;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, sleep, timeout};
+use wire::amqp::{self, Method};
+
+/// A connection is closed if it has had no report for this long, and no link to a known leader for [`LEADERLESS_TIME_MAX`].
+const UNREPORTED_TIME_MAX: Duration = Duration::from_secs(12);
+/// This is shorter, because a node needs up to five seconds to notice that a shard's leader is gone.
+const LEADERLESS_TIME_MAX: Duration = Duration::from_secs(7);
+/// The pause after a failed attempt to begin a session.
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+/// The longest time between two checks of the deadlines.
+const TICK_MAX: Duration = Duration::from_secs(1);
+/// The least room for a read.
+const READ_BYTES_MIN: usize = 4 << 10;
+/// The buffer of a link within this node.
+const LOCAL_LINK_BYTES: usize = 64 << 10;
+/// The session's estimate of the unread output may be wrong by this much.
+const PROGRESS_BYTES_MAX: u64 = 64 << 10;
+
+/// What a relay knows about its present link.
+#[derive(Default)]
+struct LinkState {
+    /// A report has arrived.
+    is_established: bool,
+    received_bytes: u64,
+    /// The progress that the session knows.
+    told: Progress,
+    owes_progress: bool,
+    /// The time since the last ping.
+    unpinged: Duration,
+    has_sent_close: bool,
+}
+
+/// Connects one client to its successive sessions.
+pub struct Relay {
+    /// The server of shard 0.
+    server: Arc<Server>,
+    socket: Socket,
+    login: ForwardedClient,
+    settings: Settings,
+    backlog: Backlog,
+    mirror: Mirror,
+    unsent: Unsent,
+    input_memory: Reservation,
+    output_memory: Reservation,
+    link: LinkState,
+    /// The session whose ticket is in the mirror may have written after its last report.
+    may_have_written: bool,
+    /// No other session may continue the connection.
+    is_closing: bool,
+    /// The client has disconnected, was killed, or has missed its heartbeats.
+    is_client_gone: bool,
+    heartbeat: Duration,
+    ticks: Interval,
+    /// The times without input and without output. They count ticks, so a freeze of this node is not the client's silence.
+    unheard: Duration,
+    unspoken: Duration,
+    give_up_at: Instant,
+}
+
+impl Relay {
+    /// A relay for a client that has sent connection.open, and after it `input`.
+    pub fn new(
+        server: Arc<Server>,
+        socket: Socket,
+        login: ForwardedClient,
+        settings: Settings,
+        heartbeat: Duration,
+        input: Vec<u8>,
+    ) -> Relay {
+        let tick = if heartbeat.is_zero() { TICK_MAX } else { TICK_MAX.min(heartbeat / 4) };
+        let mut ticks = interval_at(Instant::now() + tick, tick);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        Relay {
+            input_memory: socket.client().memory().reservation(),
+            output_memory: socket.client().memory().reservation(),
+            backlog: Backlog::new(input, settings.frame_bytes_max),
+            server,
+            socket,
+            login,
+            settings,
+            mirror: Mirror::default(),
+            unsent: Unsent::default(),
+            link: LinkState::default(),
+            may_have_written: false,
+            is_closing: false,
+            is_client_gone: false,
+            heartbeat,
+            ticks,
+            unheard: Duration::ZERO,
+            unspoken: Duration::ZERO,
+            give_up_at: Instant::now() + UNREPORTED_TIME_MAX,
+        }
+    }
+
+    /// Serves until the connection ends.
+    pub async fn serve(mut self) {
+        self.socket.client().set_forwarded(true);
+        loop {
+            let flow = match self.reach_leader().await {
+                Ok(Leader::Local(server)) => self.serve_locally(server).await,
+                Ok(Leader::Remote { link, replaced }) => self.serve_link(link, replaced).await,
+                Err(farewell) => self.close(farewell).await,
+            };
+            if flow.is_break() {
+                return;
+            }
+            if std::mem::take(&mut self.link).is_established {
+                self.may_have_written = self.backlog.has_sent_writes();
+            } else {
+                sleep(RETRY_DELAY).await;
+            }
+        }
+    }
+
+    async fn reach_leader(&mut self) -> Result<Leader, Farewell> {
+        let server = Arc::clone(&self.server);
+        let login = self.login.clone();
+        let db = self.settings.db;
+        let is_new = self.mirror.is_empty();
+        let mut search = pin!(async {
+            loop {
+                match server.router().reach_leader(&server, db, &login).await {
+                    Err(_) if !is_new && !server.database_kinds().is_spread(db) => sleep(RETRY_DELAY).await,
+                    reached => return reached,
+                }
+            }
+        });
+        loop {
+            tokio::select! {
+                reached = &mut search => return reached.map_err(|reason| self.give_up(&reason)),
+                tended = self.tend_client() => tended?,
+            }
+        }
+    }
+
+    /// Runs a session on this node. It shares the client's entry in the list of connections, which can wake only one task.
+    async fn serve_locally(&mut self, server: Arc<Server>) -> ControlFlow<()> {
+        let client = Arc::clone(self.socket.client());
+        if client.was_killed() {
+            return self.close(Farewell::Abrupt).await;
+        }
+        let Some(protocol) = server.protocol_of(Port::Amqp) else { return ControlFlow::Continue(()) };
+        let (near, far) = tokio::io::duplex(LOCAL_LINK_BYTES);
+        let epoch = server.leader_epoch();
+        let relayed = Relayed { server, epoch, client, login: self.login.clone(), link: Box::new(far) };
+        tokio::join!(self.serve_link(Box::new(near), Box::pin(pending())), protocol.serve_relayed(relayed)).0
+    }
+
+    /// Uses a link until it fails, or the connection is closed.
+    async fn serve_link(&mut self, stream: Box<dyn LinkStream>, replaced: BoxFuture<'static, ()>) -> ControlFlow<()> {
+        match self.exchange(Link::new(stream), replaced).await {
+            Ok(()) if self.is_closing => self.close(Farewell::ByServer).await,
+            Ok(()) => ControlFlow::Continue(()),
+            Err(farewell) => self.close(farewell).await,
+        }
+    }
+
+    /// Returns when the link is of no more use. The error ends the connection.
+    async fn exchange(&mut self, mut link: Link, mut replaced: BoxFuture<'static, ()>) -> Result<(), Farewell> {
+        self.settings.attempt += 1;
+        link.send(&Message::Open(Box::new(Opening {
+            settings: self.settings.clone(),
+            offset: self.backlog.rewind(),
+            may_have_written: self.may_have_written,
+            entries: self.mirror.encode(),
+        })));
+        loop {
+            tokio::select! {
+                exchanged = link.exchange() => if exchanged.is_err() {
+                    return Ok(());
+                },
+                tended = self.tend_client() => tended?,
+                () = &mut replaced => return Ok(()),
+            }
+            while let Some(message) = link.take().map_err(|_| Farewell::Abrupt)? {
+                match message {
+                    Message::Report(report) => self.apply(report).map_err(|_| Farewell::Abrupt)?,
+                    Message::End(farewell) => return Err(farewell),
+                    _ => return Err(Farewell::Abrupt),
+                }
+            }
+            self.is_client_gone |= self.socket.send_some(&mut self.unsent).await.is_err();
+            self.output_memory.force(self.unsent.len());
+            self.input_memory.resize_or_evict(self.backlog.bytes());
+            if self.link.is_established && !self.link.has_sent_close {
+                self.feed(&mut link);
+            }
+        }
+    }
+
+    fn apply(&mut self, report: Report<'_>) -> Result<(), Truncated> {
+        self.backlog.advance(report.handled, report.unstored)?;
+        self.mirror.apply(report.entries)?;
+        self.is_closing |= report.is_closing;
+        self.link.is_established = true;
+        self.link.owes_progress |= report.wants_progress;
+        self.link.received_bytes += report.output.len() as u64;
+        self.give_up_at = Instant::now() + UNREPORTED_TIME_MAX;
+        if !report.output.is_empty() {
+            self.unsent.add(&mut report.output.to_vec());
+            self.unspoken = Duration::ZERO;
+        }
+        Ok(())
+    }
+
+    /// Queues the input and the progress that are due.
+    fn feed(&mut self, link: &mut Link) {
+        let frames = self.backlog.take_sendable();
+        if !frames.is_empty() {
+            link.send(&Message::Input(frames));
+        }
+        let state = &mut self.link;
+        let is_ping_due = PING_INTERVAL <= state.unpinged && link.queued_bytes() == 0;
+        let wants_report = self.backlog.take_request() || is_ping_due;
+        let progress = Progress { received_bytes: state.received_bytes, unsent_bytes: self.unsent.len() as u64 };
+        let error_bytes = state.told.unread_bytes(state.received_bytes).abs_diff(progress.unsent_bytes);
+        if std::mem::take(&mut state.owes_progress) || wants_report || PROGRESS_BYTES_MAX <= error_bytes {
+            link.send(&Message::Progress(progress, wants_report));
+            state.told = progress;
+        }
+        if wants_report {
+            state.unpinged = Duration::ZERO;
+        }
+        if self.is_client_gone {
+            if !self.socket.client().was_aborted() {
+                link.send(&Message::Input(self.backlog.take_rest()));
+            }
+            link.send(&Message::Close);
+            state.has_sent_close = true;
+            self.is_closing = true;
+        }
+    }
+
+    /// Waits for the client's socket or the next tick, and handles that. It can be cancelled.
+    async fn tend_client(&mut self) -> Result<(), Farewell> {
+        let bytes_wanted = if self.backlog.has_room() { READ_BYTES_MIN } else { 0 };
+        let exchanging = self.socket.exchange(&mut self.unsent, &mut self.backlog.input, bytes_wanted);
+        let exchanged = tokio::select! {
+            exchanged = exchanging, if !self.is_client_gone => Some(exchanged),
+            _ = self.ticks.tick() => None,
+        };
+        match exchanged {
+            None => return self.tick(),
+            Some(Ok(0)) => {}
+            Some(Ok(_)) => self.unheard = Duration::ZERO,
+            Some(Err(_)) => self.is_client_gone = true,
+        }
+        Ok(())
+    }
+
+    fn tick(&mut self) -> Result<(), Farewell> {
+        self.link.unpinged += self.ticks.period();
+        let db = self.settings.db;
+        let shard = self.server.shards().map().locate(db, 0);
+        let has_leader =
+            if shard == 0 { self.server.has_quorum() } else { self.server.router().leader_of(shard).is_some() };
+        if self.is_client_gone {
+            // Otherwise a session should still handle the last input, and requeue the client's messages.
+            let client = self.socket.client();
+            let is_over = client.was_aborted() || (client.was_killed() && !has_leader);
+            return if is_over || self.give_up_at <= Instant::now() { Err(Farewell::Abrupt) } else { Ok(()) };
+        }
+        if has_leader && self.link.is_established {
+            // A session sends no reports while it waits, as for the end of CLIENT PAUSE.
+            self.give_up_at = self.give_up_at.max(Instant::now() + LEADERLESS_TIME_MAX);
+        } else if self.give_up_at <= Instant::now() {
+            return Err(self.give_up(&format!("shard {shard} (database {}) has no leader", db.0)));
+        }
+        if !self.heartbeat.is_zero() {
+            self.tick_heartbeats();
+        }
+        Ok(())
+    }
+
+    fn tick_heartbeats(&mut self) {
+        self.unspoken += self.ticks.period();
+        if self.heartbeat / 2 <= self.unspoken && self.unsent.is_empty() {
+            let mut out = Vec::new();
+            amqp::write_heartbeat(&mut out);
+            self.unsent.add(&mut out);
+            self.unspoken = Duration::ZERO;
+        }
+        // The client's heartbeats cannot arrive while the relay does not read. Some clients begin only after open-ok.
+        if self.backlog.has_room() && !self.mirror.is_empty() {
+            self.unheard += self.ticks.period();
+        }
+        if self.heartbeat * 2 < self.unheard {
+            tracing::info!(client = self.socket.client().address(), "an AMQP client has missed its heartbeats");
+            self.is_client_gone = true;
+        }
+    }
+
+    /// Queues connection.close, because no leader can be reached.
+    fn give_up(&mut self, reason: &str) -> Farewell {
+        self.server.statistics.failures.note(Failure::Unavailable, reason);
+        let Refusal { code, text } = Refusal::connection_forced(reason);
+        let mut out = Vec::new();
+        amqp::write_method(&mut out, 0, &Method::Close { code, text: text.as_bytes(), class: 0, method: 0 });
+        self.unsent.add(&mut out);
+        Farewell::ByServer
+    }
+
+    /// Ends the client's stream. Errors are ignored, because the connection ends in any case.
+    async fn close(&mut self, farewell: Farewell) -> ControlFlow<()> {
+        _ = self.socket.send_some(&mut self.unsent).await;
+        if farewell != Farewell::Abrupt {
+            _ = linger(&mut self.socket, &mut self.unsent, farewell).await;
+        }
+        _ = timeout(TICK_MAX, self.socket.shut()).await;
+        ControlFlow::Break(())
+    }
+}

@@ -1,0 +1,262 @@
+//! Keeps the messages and exclusive queues of a relayed connection while it has no session.
+//!
+//! ```text
+//! a new leader finds its leases or queues ─► vacant ── a session begins ─► taken
+//!                                            │   ▲────── the session ends ───┘
+//!                                            └── GRACE passes ─► messages requeued, queues deleted ─► removed
+//! ```
+//!
+//! A lease names its connection in the worker, `ADDRESS#ID`, and an exclusive queue in its row.
+//!
+//! Invariant: only the task that has locked a connection's [`Holdings`] changes its leases.
+
+use crate::broker::{Broker, Vhost};
+use crate::changes;
+use crate::dead_letters::{self, IDS_MAX, RETRY, Reason};
+use crate::refusal::logged;
+use crate::topology::Name;
+use base::number::parse_u64;
+use parking_lot::Mutex;
+use service::executor::{CallError, Executor};
+use service::protocol::LeaderEpoch;
+use service::shards::sessions::await_epoch_end;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::{OwnedMutexGuard, watch};
+use tokio::time::sleep;
+
+/// How long a leader waits for a connection to continue.
+pub const GRACE: Duration = Duration::from_secs(7);
+/// This bit distinguishes the id of a relayed connection from a client id.
+pub const RELAYED_ID: u64 = 1 << 63;
+/// How often a declaration checks whether the owner of its queue has returned.
+const OWNER_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// How often each leased message has been delivered, by its id.
+pub type Leases = BTreeMap<Vec<u8>, u64>;
+
+/// What a connection has left behind.
+#[derive(Default)]
+pub struct Holdings {
+    /// Its virtual host, if it may have anything there.
+    pub vhost: Option<Arc<Vhost>>,
+    /// The queues in which it may have leases, with those leases if they are known.
+    pub queues: BTreeMap<Name, Option<Leases>>,
+    /// This leader has released nothing of it.
+    pub is_intact: bool,
+}
+
+/// The place of one connection on the leader.
+struct Seat {
+    /// The number of its latest link. The session has the receiver.
+    attempt: watch::Sender<u64>,
+    holdings: Arc<tokio::sync::Mutex<Holdings>>,
+}
+
+impl Seat {
+    fn new(holdings: Holdings) -> Seat {
+        Seat { attempt: watch::Sender::new(0), holdings: Arc::new(holdings.into()) }
+    }
+}
+
+/// The seats of one leader epoch, by the id of their connection.
+#[derive(Default)]
+pub struct Seats {
+    all: Mutex<HashMap<u64, Seat>>,
+    /// Until then, a connection without a seat has had nothing to release.
+    awaited_until: Mutex<Option<Instant>>,
+}
+
+impl Seats {
+    /// Forgets the seats of an earlier epoch.
+    pub fn clear(&self) {
+        self.all.lock().clear();
+        *self.awaited_until.lock() = None;
+    }
+
+    /// Stops the earlier session of a connection, and returns what it has left. The receiver changes when a later one arrives.
+    /// `None` if that has happened already.
+    pub async fn take(&self, id: u64, attempt: u64) -> Option<(OwnedMutexGuard<Holdings>, watch::Receiver<u64>)> {
+        let is_intact = self.awaited_until.lock().is_some_and(|until| Instant::now() < until);
+        let (holdings, successor) = {
+            let mut all = self.all.lock();
+            let seat = all.entry(id).or_insert_with(|| Seat::new(Holdings { is_intact, ..Holdings::default() }));
+            if attempt <= *seat.attempt.borrow() {
+                return None;
+            }
+            seat.attempt.send_replace(attempt);
+            (Arc::clone(&seat.holdings), seat.attempt.subscribe())
+        };
+        let holdings = holdings.lock_owned().await;
+        let is_latest = *successor.borrow() == attempt;
+        is_latest.then_some((holdings, successor))
+    }
+
+    /// Removes a seat, unless a later session has arrived.
+    fn remove(&self, id: u64, attempt: u64) {
+        let mut all = self.all.lock();
+        if all.get(&id).is_some_and(|seat| *seat.attempt.borrow() == attempt) {
+            all.remove(&id);
+        }
+    }
+
+    /// Waits while it is open whether an exclusive or auto-delete queue stays. A client whose node has failed declares its queues
+    /// again at once. It must neither find them locked, nor lose them when the grace period ends.
+    pub async fn await_owner(&self, vhost: &Vhost, queue: &[u8]) {
+        let is_absent = |id| self.all.lock().get(&id).is_some_and(|seat| seat.attempt.is_closed());
+        let is_vacant = || {
+            let topology = vhost.topology.lock();
+            topology.queues.get(queue).is_some_and(|queue| queue.is_abandoned() || queue.owner.is_some_and(is_absent))
+        };
+        let begun = Instant::now();
+        while is_vacant() && begun.elapsed() < 2 * GRACE {
+            sleep(OWNER_POLL_INTERVAL).await;
+        }
+    }
+}
+
+/// The worker in the leases of a relayed connection.
+pub fn worker_of(address: &str, id: u64) -> String {
+    format!("{address}#{}", id & !RELAYED_ID)
+}
+
+/// The leases in a queue, by the relayed connection that has them.
+async fn list_leases(broker: &Broker, vhost: &Vhost, queue: &[u8]) -> Result<BTreeMap<Option<u64>, Leases>, CallError> {
+    let mut executor = Executor::maintenance(&broker.server, vhost.db).pinned();
+    let reply = executor.query(&[b"AMQP", b"LEASES", &vhost.key(queue)]).await?;
+    let mut leases = BTreeMap::<_, Leases>::new();
+    for [id, attempts, worker] in reply.elements().as_chunks::<3>().0 {
+        let number = worker.as_bytes().and_then(|worker| parse_u64(worker.split(|byte| *byte == b'#').nth(1)?));
+        let own = leases.entry(number.map(|number| number | RELAYED_ID)).or_default();
+        own.insert(id.as_bytes().unwrap_or_default().to_vec(), attempts.integer() as u64);
+    }
+    Ok(leases)
+}
+
+/// Requeues the messages of a connection that has ended, and dead-letters those that exceed the delivery limit.
+async fn requeue(broker: &Arc<Broker>, vhost: &Vhost, queue: &Name, leases: Leases) -> Result<(), CallError> {
+    let Some(policy) = vhost.topology.lock().queues.get(queue).map(|queue| Arc::clone(&queue.policy)) else {
+        return Ok(());
+    };
+    let is_over_limit = |id: &Vec<u8>| policy.delivery_limit.is_some_and(|limit| limit < leases[id]);
+    let (over_limit, mut returned): (Vec<_>, Vec<_>) = leases.keys().cloned().partition(is_over_limit);
+    returned.extend_from_slice(
+        dead_letters::discard(broker, vhost, queue, &policy, &over_limit, Reason::DeliveryLimit).await?,
+    );
+    run_for_ids(broker, vhost, &[b"ENQUEUE"], &returned).await?;
+    broker.schedule(vhost, queue, Instant::now());
+    Ok(())
+}
+
+/// Runs a command with `ids` as its last arguments, in batches.
+pub async fn run_for_ids(broker: &Broker, vhost: &Vhost, command: &[&[u8]], ids: &[Vec<u8>]) -> Result<(), CallError> {
+    for ids in ids.chunks(IDS_MAX) {
+        let mut args = command.to_vec();
+        args.extend(ids.iter().map(Vec::as_slice));
+        Executor::maintenance(&broker.server, vhost.db).pinned().call(&args).await?;
+    }
+    Ok(())
+}
+
+/// Gives a vacant seat to each relayed connection that has leases or queues, and requeues all other leases. Call it as the last
+/// step of loading the topology.
+pub async fn load(broker: &Arc<Broker>, epoch: LeaderEpoch) -> Result<(), CallError> {
+    let mut found = BTreeMap::<u64, Holdings>::new();
+    let vhosts = broker.vhosts();
+    for vhost in &vhosts {
+        let intact = || Holdings { vhost: Some(Arc::clone(vhost)), queues: BTreeMap::new(), is_intact: true };
+        let queues: Vec<_> =
+            vhost.topology.lock().queues.iter().map(|(name, one)| (Arc::clone(name), one.owner)).collect();
+        for (queue, owner) in queues {
+            if let Some(owner) = owner {
+                found.entry(owner).or_insert_with(intact);
+            }
+            let listed = logged(list_leases(broker, vhost, &queue).await, "list unacknowledged messages")?;
+            for (holder, leases) in listed.unwrap_or_default() {
+                match holder {
+                    Some(id) => {
+                        _ = found.entry(id).or_insert_with(intact).queues.insert(Arc::clone(&queue), Some(leases));
+                    }
+                    None => {
+                        _ = logged(requeue(broker, vhost, &queue, leases).await, "requeue unacknowledged messages")?;
+                    }
+                }
+            }
+        }
+    }
+    let until = Instant::now() + GRACE;
+    for vhost in &vhosts {
+        for queue in vhost.topology.lock().queues.values_mut() {
+            queue.await_consumers(until, true);
+        }
+    }
+    *broker.seats.awaited_until.lock() = Some(until);
+    let ids: Vec<u64> = found.keys().copied().collect();
+    *broker.seats.all.lock() = found.into_iter().map(|(id, holdings)| (id, Seat::new(holdings))).collect();
+    for id in ids {
+        release_later(broker, epoch, id, 0);
+    }
+    Ok(())
+}
+
+/// Releases what a connection holds, unless a session after `attempt` arrives within [`GRACE`].
+pub fn release_later(broker: &Arc<Broker>, epoch: LeaderEpoch, id: u64, attempt: u64) {
+    let broker = Arc::clone(broker);
+    tokio::spawn(async move {
+        let releasing = async {
+            sleep(GRACE).await;
+            // The disk may be full, or a transfer of the leadership may be aborted.
+            while broker.server.leader_epoch() == epoch && release(&broker, id, attempt).await.is_err() {
+                sleep(RETRY).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = await_epoch_end(&broker.server, epoch) => {}
+            () = broker.server.await_closed() => {}
+            () = releasing => {}
+        }
+    });
+}
+
+async fn release(broker: &Arc<Broker>, id: u64, attempt: u64) -> Result<(), CallError> {
+    // Locked under the lock of the seats, so that no later session comes in between.
+    let locked = broker
+        .seats
+        .all
+        .lock()
+        .get(&id)
+        .filter(|seat| *seat.attempt.borrow() == attempt)
+        .and_then(|seat| Arc::clone(&seat.holdings).try_lock_owned().ok());
+    let Some(mut holdings) = locked else { return Ok(()) };
+    holdings.is_intact = false;
+    if let Some(vhost) = holdings.vhost.clone().filter(|vhost| !vhost.is_deleted() && broker.server.has_whole(vhost.db))
+    {
+        for (queue, known) in &mut holdings.queues {
+            let leases = take_leases(broker, &vhost, queue, id, known).await?;
+            requeue(broker, &vhost, queue, leases).await?;
+        }
+        let mut changes = changes::begin(broker, &vhost).await;
+        let own = vhost.topology.lock().owned_by(id);
+        for queue in own {
+            changes.delete_queue(&queue).await?;
+        }
+    }
+    broker.seats.remove(id, attempt);
+    Ok(())
+}
+
+/// The leases of a connection in a queue. They are no longer `known` afterwards, because the caller changes them.
+pub async fn take_leases(
+    broker: &Broker,
+    vhost: &Vhost,
+    queue: &[u8],
+    id: u64,
+    known: &mut Option<Leases>,
+) -> Result<Leases, CallError> {
+    match known.take() {
+        Some(leases) => Ok(leases),
+        None => Ok(list_leases(broker, vhost, queue).await?.remove(&Some(id)).unwrap_or_default()),
+    }
+}

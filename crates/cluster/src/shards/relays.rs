@@ -1,0 +1,40 @@
+//! Links the relay of an AMQP connection to the leader of its database (ADR 0074).
+//!
+//! A link opens as in `to_shard.rs`, with [`RELAYED`] added to the database.
+//!
+//! Deliberately not here: what is sent on it (`api_amqp::failover`).
+
+use super::ShardManager;
+use super::brokers::{DIAL_TIME_MAX, Search};
+use super::to_shard::{RELAYED, offer};
+use base::DbId;
+use service::Server;
+use service::forwarding::client::{ClientProtocol, ForwardedClient};
+use service::protocol::Leader;
+use std::sync::Arc;
+use tokio::time::timeout;
+
+/// Implements [`Router::reach_leader`](service::hooks::Router::reach_leader).
+pub(super) async fn reach_leader(main: &Arc<Server>, db: DbId, login: &ForwardedClient) -> Result<Leader, String> {
+    let shards = ShardManager::of(main);
+    let state = login.encode(ClientProtocol::Amqp);
+    let mut search = Search::new(shards, db);
+    loop {
+        if let Some(server) = shards.leading_server(db) {
+            return Ok(Leader::Local(server));
+        }
+        if let Some(node) = search.remote_leader() {
+            let shard = search.shard();
+            let server = Arc::clone(main);
+            let mut replaced = Box::pin(async move { ShardManager::of(&server).await_successor(shard, node).await });
+            let stream = tokio::select! {
+                offered = timeout(DIAL_TIME_MAX, offer(main, node, db.0 | RELAYED, &state)) => offered.ok().and_then(Result::ok),
+                () = &mut replaced => None,
+            };
+            if let Some(stream) = stream {
+                return Ok(Leader::Remote { link: Box::new(stream), replaced });
+            }
+        }
+        search.pause().await?;
+    }
+}

@@ -1,0 +1,171 @@
+//! Reads and writes the frames of [requests](super), many at a time.
+//!
+//! Invariant: frames are written in the order in which they were added.
+
+use super::Kind;
+use base::{Reader, Truncated};
+use parking_lot::Mutex;
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
+use tokio::sync::Notify;
+
+/// Bytes of one read. A larger body is written from a buffer of its own.
+const BUFFER_BYTES: usize = 64 << 10;
+const HEAD_BYTES: usize = 17;
+
+fn put_head(out: &mut Vec<u8>, bytes: usize, id: u64, kind: Kind) {
+    out.extend_from_slice(&(bytes as u64).to_le_bytes());
+    out.extend_from_slice(&id.to_le_bytes());
+    out.push(kind as u8);
+}
+
+/// The size of the body, the ID and the kind.
+fn read_head(bytes: &[u8]) -> Result<(u64, u64, u8), Truncated> {
+    let mut reader = Reader::new(bytes);
+    Ok((reader.u64()?, reader.u64()?, reader.u8()?))
+}
+
+#[derive(Default)]
+struct Buffers {
+    /// These are written before `last`.
+    earlier: Vec<Vec<u8>>,
+    last: Vec<u8>,
+}
+
+/// The frames that wait to be written.
+#[derive(Default)]
+pub(super) struct Outgoing {
+    buffers: Mutex<Buffers>,
+    added: Notify,
+    is_closed: AtomicBool,
+}
+
+impl Outgoing {
+    /// Adds a frame whose body of about `bytes` is appended by `put`.
+    pub(super) fn add(&self, id: u64, kind: Kind, bytes: usize, put: impl FnOnce(&mut Vec<u8>)) {
+        if BUFFER_BYTES < bytes {
+            let mut body = Vec::with_capacity(bytes + BUFFER_BYTES / 16);
+            put(&mut body);
+            return self.add_owned(id, kind, body);
+        }
+        self.change(|Buffers { last, .. }| {
+            let start = last.len();
+            put_head(last, 0, id, kind);
+            put(last);
+            let bytes = (last.len() - start - HEAD_BYTES) as u64;
+            last[start..start + size_of::<u64>()].copy_from_slice(&bytes.to_le_bytes());
+        });
+    }
+
+    pub(super) fn add_owned(&self, id: u64, kind: Kind, body: Vec<u8>) {
+        self.change(|Buffers { earlier, last }| {
+            put_head(last, body.len(), id, kind);
+            if BUFFER_BYTES < body.len() {
+                earlier.extend([std::mem::take(last), body]);
+            } else {
+                last.extend_from_slice(&body);
+            }
+        });
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Buffers)) {
+        if self.is_closed() {
+            return;
+        }
+        let mut buffers = self.buffers.lock();
+        let is_first = buffers.last.is_empty();
+        change(&mut buffers);
+        drop(buffers);
+        if is_first {
+            self.added.notify_one();
+        }
+    }
+
+    /// Discards these frames and all later ones.
+    pub(super) fn close(&self) {
+        self.is_closed.store(true, Ordering::Relaxed);
+        *self.buffers.lock() = Buffers::default();
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::Relaxed)
+    }
+
+    /// Writes the frames as they are added, until that fails.
+    pub(super) async fn write_to(&self, mut writer: impl AsyncWrite + Unpin) -> io::Result<()> {
+        let mut taken = Buffers::default();
+        loop {
+            self.added.notified().await;
+            // Other tasks that are ready may have frames, too.
+            tokio::task::yield_now().await;
+            std::mem::swap(&mut taken, &mut *self.buffers.lock());
+            for buffer in taken.earlier.drain(..) {
+                writer.write_all(&buffer).await?;
+            }
+            writer.write_all(&taken.last).await?;
+            writer.flush().await?;
+            taken.last.clear();
+            taken.last.shrink_to(4 * BUFFER_BYTES);
+        }
+    }
+}
+
+pub(super) struct FrameReader<R>(BufReader<R>);
+
+impl<R: AsyncRead + Unpin> FrameReader<R> {
+    pub(super) fn new(reader: R) -> Self {
+        FrameReader(BufReader::with_capacity(BUFFER_BYTES, reader))
+    }
+
+    /// Waits for a frame. Calls `each` with its ID, kind and body, and with those of the frames that have arrived with it.
+    pub(super) async fn read(&mut self, mut each: impl FnMut(u64, u8, Vec<u8>)) -> io::Result<()> {
+        let mut head = [0; HEAD_BYTES];
+        self.0.read_exact(&mut head).await?;
+        let (bytes, id, kind) = read_head(&head).expect("the head is complete");
+        let mut body = vec![0; bytes.min(BUFFER_BYTES as u64) as usize];
+        self.0.read_exact(&mut body).await?;
+        let rest = bytes - body.len() as u64;
+        if 0 < rest && ((&mut self.0).take(rest).read_to_end(&mut body).await? as u64) < rest {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        each(id, kind, body);
+        while let Ok((bytes, id, kind)) = read_head(self.0.buffer())
+            && let Some(body) = self.0.buffer()[HEAD_BYTES..].get(..bytes as usize)
+        {
+            each(id, kind, body.to_vec());
+            self.0.consume(HEAD_BYTES + bytes as usize);
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn small_and_large_frames_arrive_in_order_however_they_are_cut() {
+        let sizes = [0, 5, BUFFER_BYTES + 1, 3 * BUFFER_BYTES, 1, BUFFER_BYTES, 0];
+        let sent: Vec<(u64, Vec<u8>)> = (0..).zip(sizes).map(|(id, bytes)| (id, vec![id as u8; bytes])).collect();
+        for pipe_bytes in [13, 1 << 20] {
+            let (writer, reader) = tokio::io::duplex(pipe_bytes);
+            let outgoing = Outgoing::default();
+            for (id, body) in &sent {
+                outgoing.add(*id, Kind::Call, body.len(), |out| out.extend_from_slice(body));
+            }
+            let mut reader = FrameReader::new(reader);
+            let mut received = Vec::new();
+            let receive = async {
+                while received.len() < sent.len() {
+                    reader.read(|id, _, body| received.push((id, body))).await.unwrap();
+                }
+            };
+            tokio::select! {
+                () = receive => {}
+                ended = outgoing.write_to(writer) => panic!("{ended:?}"),
+            }
+            assert!(received == sent);
+        }
+    }
+}

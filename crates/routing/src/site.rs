@@ -1,0 +1,92 @@
+//! Where a command runs if its session stays on the client's node (ADR 0072), and whether it may run twice.
+//!
+//! Deliberately not here: which shard has its data (`plan.rs`).
+
+use engine::placement::Placement;
+use engine::route::{Dispatch, State};
+use engine::run::Resolved;
+use engine::transaction::is_local;
+use engine::{Flags, Group, Spec};
+
+/// Where a command outside a transaction runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Site {
+    /// On the client's node. If it needs the leader after all, its handler says so.
+    Here,
+    /// On a leader, in a call.
+    Leader,
+    /// On the leader of shard 0, which takes the connection over: a snapshot or a debugging session follows.
+    Forwarded,
+}
+
+impl Site {
+    /// The site of a command.
+    #[inline]
+    pub fn of(resolved: &Resolved) -> Site {
+        let spec = resolved.spec;
+        if Placement::of(resolved) != Placement::Leader {
+            Site::Here
+        } else if !spec.flags.has(Flags::OF_CONNECTION) || spec.route.dispatch == Dispatch::Watch {
+            Site::Leader
+        } else if matches!(spec.group, Group::Pubsub | Group::Transactions) || spec.route.state == State::Tracking {
+            Site::Here
+        } else {
+            Site::Forwarded
+        }
+    }
+}
+
+/// Whether a queued command runs on the client's node. Reports describe the node that runs the transaction.
+pub fn runs_here(resolved: &Resolved) -> bool {
+    is_local(resolved) && Site::of(resolved) != Site::Leader && Placement::of(resolved) != Placement::NodeReport
+}
+
+/// Whether a command may remove the client's own node. Only the leader can describe the cluster afterwards, so the connection is
+/// forwarded.
+pub fn removes_member(spec: &Spec) -> bool {
+    spec.route.dispatch == Dispatch::ClusterLeader && spec.name == "forget"
+}
+
+/// Whether a command only publishes a message.
+#[inline]
+pub fn publishes(spec: &Spec) -> bool {
+    spec.group == Group::Pubsub && spec.flags.is_held()
+}
+
+/// Whether a second run of a command does no harm. A message must have a [number](crate::call::Call::first_message) for that.
+#[inline]
+pub fn is_repeatable(spec: &Spec) -> bool {
+    let changes_cluster = spec.route.dispatch == Dispatch::ClusterLeader && spec.flags.has(Flags::NO_MULTI);
+    !(spec.flags.is_held() || changes_cluster) || publishes(spec)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::Command;
+
+    #[test]
+    fn only_snapshots_and_the_debugger_take_a_connection_to_the_leader() {
+        let sites: [(Site, &[&str]); 3] = [
+            (Site::Here, &["PING", "SELECT 1", "MULTI", "EXEC", "SUBSCRIBE a", "CLIENT TRACKING ON", "INFO"]),
+            (Site::Leader, &["GET a", "WATCH a", "PUBLISH a b", "SCRIPT LOAD return", "CLIENT UNBLOCK 1", "DBSIZE"]),
+            (Site::Forwarded, &["SYNC", "SCRIPT DEBUG YES"]),
+        ];
+        for (site, lines) in sites {
+            for line in lines {
+                assert_eq!(Site::of(&Command::new(line).resolved()), site, "{line}");
+            }
+        }
+    }
+
+    #[test]
+    fn what_may_change_data_or_members_is_not_repeatable() {
+        let repeats = |line: &str| is_repeatable(Command::new(line).resolved().spec);
+        for line in ["GET a", "PUBLISH a b", "SCRIPT LOAD return", "WAIT 1 0"] {
+            assert!(repeats(line), "{line}");
+        }
+        for line in ["INCR a", "EVAL return 0", "FCALL f 0", "FUNCTION FLUSH", "FLUSHALL", "CLUSTER FORGET 1"] {
+            assert!(!repeats(line), "{line}");
+        }
+    }
+}

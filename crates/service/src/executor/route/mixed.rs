@@ -1,0 +1,119 @@
+//! A transaction of a whole database that also has commands on its connection, such as CLIENT SETNAME or SUBSCRIBE.
+//!
+//! The leader runs the other commands. If it commits them, the client's node runs these, and inserts their replies.
+//! Subscriptions begin before, so that no message after the commit is missed, and are undone if there is no commit.
+
+use super::Dispatcher;
+use super::replies::{after_head, reply_bytes};
+use crate::socket::End;
+use engine::Group;
+use engine::messages::channels::ChannelKind;
+use engine::run::Resolved;
+use engine::touches::ChannelArgs;
+use engine::transaction::Transaction;
+use routing::site::runs_here;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use wire::args::Args;
+use wire::reply::Reply;
+
+const KINDS: [ChannelKind; 3] = [ChannelKind::Channel, ChannelKind::Pattern, ChannelKind::Shard];
+
+/// The subscriptions that have begun before the transaction.
+pub(super) struct EarlySubscriptions {
+    replies: VecDeque<Vec<u8>>,
+    /// The names of each kind that the connection had before, sorted.
+    before: [Vec<Arc<[u8]>>; 3],
+}
+
+impl Dispatcher<'_> {
+    /// Runs the commands that subscribe, up to the first one that unsubscribes.
+    pub(super) async fn subscribe_early(&mut self, transaction: &Transaction) -> Result<EarlySubscriptions, End> {
+        self.executor.settle(self.transport).await.map_err(|_| End::Io)?;
+        let before = KINDS.map(|kind| self.executor.server.clients.channels().names_of(self.executor.session.id, kind));
+        let mut replies = VecDeque::new();
+        for (resolved, args) in transaction.commands() {
+            if resolved.spec.group == Group::Pubsub && runs_here(&resolved) {
+                if !matches!(resolved.spec.touches.channels, ChannelArgs::All | ChannelArgs::Patterns) {
+                    break;
+                }
+                replies.push_back(self.run_here(resolved, &args)?);
+            }
+        }
+        self.executor.wait_for_messages().await.map_err(|_| End::Io)?;
+        Ok(EarlySubscriptions { replies, before })
+    }
+
+    fn undo_subscriptions(&mut self, early: &EarlySubscriptions) {
+        let executor = &mut *self.executor;
+        let channels = executor.server.clients.channels();
+        let id = executor.session.id;
+        for (kind, before) in KINDS.into_iter().zip(&early.before) {
+            for name in channels.names_of(id, kind).iter().filter(|name| before.binary_search(name).is_err()) {
+                executor.session.subscription_count = channels.unsubscribe(id, kind, name).total();
+            }
+        }
+        executor.update_registry();
+        executor.session.has_unsent_messages = true;
+        executor.is_settled = false;
+        // In RESP2, the client would take a message for a reply.
+        if executor.session.protocol == wire::reply::Protocol::Resp2 && executor.session.subscription_count == 0 {
+            executor.client.feed.take_into(&mut Vec::new());
+            executor.client.feed.written();
+        }
+    }
+
+    /// Runs the remaining commands that the leader has not got, and returns the complete reply to EXEC. `reply` is the leader's.
+    pub(super) fn complete_here(
+        &mut self,
+        transaction: &Transaction,
+        reply: Vec<u8>,
+        mut early: EarlySubscriptions,
+    ) -> Result<Vec<u8>, End> {
+        if !matches!(reply[..], [b'*', b'0'..=b'9', ..]) {
+            self.undo_subscriptions(&early);
+            return Ok(reply);
+        }
+        let caching = self.executor.session.caching;
+        let mut elements = after_head(&reply);
+        let mut complete = Vec::new();
+        Reply::new(&mut complete, self.executor.session.protocol).array(transaction.commands().len());
+        let mut changes_tracking = false;
+        for (resolved, args) in transaction.commands() {
+            if !runs_here(&resolved) {
+                let (element, rest) = elements.split_at(reply_bytes(elements).ok_or(End::Io)?);
+                complete.extend_from_slice(element);
+                elements = rest;
+            } else if resolved.spec.group == Group::Pubsub
+                && let Some(reply) = early.replies.pop_front()
+            {
+                complete.extend(reply);
+            } else {
+                complete.extend(self.run_here(resolved, &args)?);
+                changes_tracking |= self.executor.session.caching != caching || resolved.spec.name == "caching";
+            }
+        }
+        // The keys were read before that.
+        if changes_tracking {
+            self.executor.server.clients.tracking().invalidate_all_of(self.executor.session.id);
+        }
+        self.outdate_listing();
+        Ok(complete)
+    }
+
+    /// Runs a command in a transaction of its own, so that it cannot wait, and returns its reply.
+    fn run_here(&mut self, resolved: Resolved, args: &Args<'_>) -> Result<Vec<u8>, End> {
+        let executor = &mut *self.executor;
+        let start = executor.out.len();
+        executor.session.transaction.insert(Box::new(Transaction::empty())).queue(resolved, args, resolved.spec.flags);
+        let exec = Resolved::of(engine::table(), "exec");
+        let ran = executor.try_run(&exec, &crate::executor::calls::ranges_of(&[b"EXEC"]).args(&[]), &executor.moment());
+        // The earlier replies have passed their gate, and this one reveals no data.
+        executor.redo.clear();
+        if matches!(ran.map_err(|_| End::Io)?, engine::Flow::Close) {
+            executor.client.drain();
+        }
+        let reply = executor.out.split_off(start);
+        Ok(if reply.starts_with(b"*") { after_head(&reply).to_vec() } else { reply })
+    }
+}

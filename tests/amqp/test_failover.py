@@ -1,0 +1,328 @@
+"""An AMQP connection stays open while its node runs and reaches a majority. No client here reconnects."""
+
+import contextlib
+import socket
+import struct
+import threading
+import uuid
+
+import pika
+import pytest
+from pika.exceptions import AMQPConnectionError, ChannelClosedByBroker, ConnectionClosedByBroker
+
+from tests.amqp.support import DLK, DLX, consume, count, drain, get, manage, publish, receive_until
+from tests.amqp.test_applications import Celery
+from tests.harness import Cluster, amqp, wait_until
+from tests.harness.broker import open_channel
+from tests.harness.catalog import accepts, change
+from tests.harness.features import start_pending_cluster
+from tests.harness.shards import detach, node_of, shards_of, wait_until_settled
+from tests.harness.threads import Background
+
+REPLY_TO = "amq.rabbitmq.reply-to"
+SINGLE_ACTIVE = {"x-single-active-consumer": True}
+CONFIRM_SELECT, CONFIRM_SELECT_OK, ACK, NACK = (85, 10), (85, 11), (60, 80), (60, 120)
+
+
+@pytest.fixture(scope="module")
+def shared():
+    with Cluster("--partitions 4", amqp=True, ports=["amqp-http"]) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def cluster(shared):
+    shared.heal()
+    shared.term()
+    return shared
+
+
+def others(cluster, node):
+    return [other for other in cluster.nodes if other is not node]
+
+
+def transfer(cluster):
+    cluster.make_leader(cluster.follower())
+
+
+def declare(channel, **options):
+    """Declares a queue with a new name, and returns that."""
+    return channel.queue_declare(uuid.uuid4().hex, **options).method.queue
+
+
+def bodies(deliveries):
+    return [delivery.body for delivery in deliveries]
+
+
+class Traffic:
+    """A client that sends numbers to itself. Each must arrive once, in order, and not as a redelivery."""
+
+    MODES = ("confirm", "transaction", "auto_ack", "get")
+
+    def __init__(self, node, vhost, mode):
+        self.mode = mode
+        self.sent = self.received = 0
+        self.stopping = threading.Event()
+        self.thread = Background(self.run, pika.ConnectionParameters(node.host, node.amqp_port, vhost))
+
+    def on_message(self, channel, method, _properties, body):
+        assert (int(body), method.redelivered, method.delivery_tag) == (self.received, False, self.received + 1)
+        self.received += 1
+        if self.mode != "auto_ack":
+            channel.basic_ack(method.delivery_tag)
+
+    def run(self, parameters):
+        with pika.BlockingConnection(parameters) as connection:
+            channel = connection.channel()
+            queue = declare(channel, exclusive=True)
+            if self.mode == "confirm":
+                channel.confirm_delivery()
+                channel.basic_qos(prefetch_count=2)
+            elif self.mode == "transaction":
+                channel.tx_select()
+            if self.mode != "get":
+                channel.basic_consume(queue, self.on_message, auto_ack=self.mode == "auto_ack")
+            while not self.stopping.is_set():
+                self.send_and_receive(channel, queue)
+            if self.mode == "transaction":
+                channel.tx_commit()
+            # This requeues a message whose acknowledgement was lost.
+            channel.close()
+            assert count(connection.channel(), queue) == 0
+
+    def send_and_receive(self, channel, queue):
+        for _ in range(5):
+            channel.basic_publish("", queue, b"%d" % self.sent)
+            self.sent += 1
+        if self.mode == "transaction":
+            channel.tx_commit()
+        while self.received < self.sent:
+            if self.mode == "get":
+                self.on_message(channel, *channel.basic_get(queue))
+            else:
+                channel.connection.process_data_events(1)
+
+
+@contextlib.contextmanager
+def traffic(nodes, vhost="/"):
+    """Runs each kind of client on these nodes. Yields a function that waits until all have made progress."""
+    clients = [Traffic(node, vhost, mode) for node in nodes for mode in Traffic.MODES]
+
+    def wait_for_progress():
+        goals = {client: client.received + 15 for client in clients}
+        wait_until(lambda: all(not one.thread.done() and goals[one] <= one.received for one in clients), "progress")
+
+    try:
+        wait_for_progress()
+        yield wait_for_progress
+        wait_for_progress()
+    finally:
+        for client in clients:
+            client.stopping.set()
+    for client in clients:
+        client.thread.result(60)
+
+
+def test_traffic_on_every_node_survives_transfers_in_a_row(cluster):
+    with traffic(cluster.nodes) as wait_for_progress:
+        for _ in range(3):
+            transfer(cluster)
+            transfer(cluster)
+            wait_for_progress()
+
+
+@pytest.mark.parametrize("fault", ["kill", "stop"])
+def test_traffic_survives_the_end_of_the_leader(cluster, fault):
+    leader = cluster.leader()
+    with traffic(others(cluster, leader)):
+        getattr(leader, fault)()
+
+
+def test_traffic_on_every_node_survives_a_frozen_leader(cluster):
+    with traffic(cluster.nodes):
+        leader = cluster.leader()
+        leader.pause()
+        cluster.leader()
+        leader.resume()
+
+
+def test_traffic_survives_in_a_detached_database(start_cluster):
+    cluster = start_cluster("--partitions 4", amqp=True)
+    detach(cluster, 3)
+    wait_until_settled(cluster)
+    leader = node_of(cluster, shards_of(cluster.leader(), 3)[0]["leader"])
+    with traffic(others(cluster, leader), "3"):
+        leader.kill()
+
+
+@pytest.mark.netns
+def test_traffic_survives_a_partition_and_a_broken_link():
+    with Cluster("--partitions 4", amqp=True) as cluster, traffic(cluster.nodes) as wait_for_progress:
+        leader = cluster.leader()
+        for other in others(cluster, leader):
+            cluster.block(other, leader)
+            cluster.block(leader, other)
+        wait_until(lambda: cluster.last_leader() is not leader, "another node leads")
+        cluster.heal()
+        wait_for_progress()
+        cluster.term()
+        cluster.block(cluster.leader(), cluster.follower())
+
+
+def test_a_message_that_is_committed_without_a_confirm_is_stored_once(cluster):
+    """The leader steps down with the message in its log, and in the socket buffers of its followers."""
+    leader = cluster.leader()
+    with open_channel(leader) as channel, contextlib.closing(amqp.Wire(leader.amqp_port)) as wire:
+        queue = declare(channel)
+        full = declare(channel, arguments={"x-max-length": 0, "x-overflow": "reject-publish-dlx", DLX: "", DLK: queue})
+        wire.call(CONFIRM_SELECT, b"\0", CONFIRM_SELECT_OK)
+        large = amqp.message(queue, bytes(1 << 20))
+        wire.socket.sendall(large[:-100])
+        transfer(cluster)
+        cluster.make_leader(leader)
+        wire.socket.sendall(large[-100:])
+        assert wire.wait(ACK) == struct.pack(">QB", 1, 0)
+        for other in others(cluster, leader):
+            other.pause()
+        wire.socket.sendall(amqp.message(queue, b"once") + amqp.message(full, b"dead"))
+        wait_until(lambda: leader.call("ROLE")[0] != b"master", "the leader steps down", ignore=OSError)
+        cluster.heal()
+        assert wire.wait(ACK) == struct.pack(">QB", 2, 0)
+        assert wire.wait(NACK) == struct.pack(">QB", 3, 0)
+        assert drain(channel, queue) == [bytes(1 << 20), b"once", b"dead"]
+
+
+def test_channels_keep_their_state_and_a_dead_node_loses_its_own(cluster):
+    leader = cluster.leader()
+    first, second = others(cluster, leader)
+    with open_channel(first) as channel, open_channel(second) as other, open_channel(leader) as doomed:
+        work = declare(channel, arguments=SINGLE_ACTIVE)
+        own = declare(channel, exclusive=True)
+        unused = declare(channel, auto_delete=True)
+        used = declare(channel, auto_delete=True)
+        channel.exchange_declare("transient", "fanout")
+        channel.queue_bind(own, "transient")
+        sent = publish(channel, work, 4)
+        channel.basic_qos(prefetch_count=2)
+        held = consume(channel, work)
+        standby = consume(other, work)
+        consume(channel, used)
+        receive_until(channel, lambda: len(held) == 2)
+        transaction = channel.connection.channel()
+        transaction.tx_select()
+        publish(channel, unused, 1)
+        transaction.basic_ack(get(transaction, unused)[0].delivery_tag)
+        transaction.basic_publish("transient", "", b"uncommitted")
+        assert count(transaction, own) == 0
+
+        orphaned = declare(doomed, arguments=SINGLE_ACTIVE)
+        gone = [declare(doomed, exclusive=True), declare(doomed, auto_delete=True)]
+        consume(doomed, gone[1])
+        publish(doomed, orphaned, 1)
+        lost = consume(doomed, orphaned)
+        receive_until(doomed, lambda: lost)
+        inherited = consume(other, orphaned)
+        stranger = pika.BlockingConnection(pika.ConnectionParameters(second.host, second.amqp_port))
+        leader.kill()
+
+        for queue, refusal in [*((queue, "NOT_FOUND") for queue in gone), (own, "RESOURCE_LOCKED")]:
+            with pytest.raises(ChannelClosedByBroker, match=refusal):
+                count(stranger.channel(), queue)
+        stranger.close()
+        receive_until(other, lambda: inherited)
+        assert [count(channel, queue) for queue in (work, own, used, unused)] == [2, 0, 0, 0]
+        channel.basic_ack(2, multiple=True)
+        receive_until(channel, lambda: len(held) == 4)
+        assert ([one.tag for one in held], bodies(held), standby) == ([1, 2, 3, 4], sent, [])
+        transaction.tx_commit()
+        transaction.close()
+        assert (drain(channel, own), drain(channel, unused)) == ([b"uncommitted"], [])
+        channel.close()
+        receive_until(other, lambda: bodies(standby) == sent[2:])
+
+
+def test_a_connection_keeps_its_user_and_can_be_listed_and_closed(cluster):
+    node = cluster.follower()
+    change(node, "ACL", "SETUSER", "ann", "on", ">secret", "~ann*", "+@all", "-@admin")
+    wait_until(lambda: all(accepts(one, "ann", "secret") for one in cluster.nodes), "all nodes have the user")
+    with open_channel(node, login="ann:secret") as channel:
+        change(node, "ACL", "SETUSER", "ann", "resetpass", ">another")
+        transfer(cluster)
+        channel.queue_declare("ann-1", exclusive=True)
+        with pytest.raises(ChannelClosedByBroker, match="ACCESS_REFUSED"):
+            channel.queue_declare("bob-1")
+
+        def close():
+            names = [one["name"] for one in manage(node, "GET", "connections").json() if one["user"] == "ann"]
+            for name in names:
+                manage(node, "DELETE", f"connections/{name}")
+            channel.connection.process_data_events(0.05)
+
+        with pytest.raises(AMQPConnectionError):
+            wait_until(close, "the connection is closed", ignore=(OSError, TypeError, ChannelClosedByBroker))
+
+
+def test_only_a_connection_that_waits_for_a_direct_reply_is_closed(cluster):
+    node = cluster.follower()
+    with open_channel(node) as channel:
+        queue = declare(channel)
+        consume(channel, REPLY_TO, auto_ack=True)
+        transfer(cluster)
+        assert count(channel, queue) == 0
+
+        def request_and_fail_over():
+            channel.basic_publish("", queue, b"request", pika.BasicProperties(reply_to=REPLY_TO))
+            transfer(cluster)
+            count(channel, queue)
+
+        with pytest.raises(ConnectionClosedByBroker, match="a direct reply may have been lost"):
+            request_and_fail_over()
+
+
+def test_a_node_that_is_cut_off_sends_heartbeats_and_then_closes_its_connections(cluster):
+    node = cluster.leader()
+    with contextlib.closing(amqp.Wire(node.amqp_port, heartbeat_s=4)) as wire:
+        for other in others(cluster, node):
+            other.pause()
+        heartbeats = 0
+        while (frame := wire.frame())[0] == amqp.HEARTBEAT:
+            wire.socket.sendall(amqp.frame(amqp.HEARTBEAT, 0, b""))
+            heartbeats += 1
+            assert heartbeats < 12
+        assert heartbeats >= 2
+        assert b"has no leader" in frame[2]
+
+
+def test_a_client_that_has_stopped_sending_gets_its_replies(cluster):
+    for node in cluster.nodes:
+        with contextlib.closing(amqp.Wire(node.amqp_port)) as wire:
+            declaration = amqp.method(1, amqp.DECLARE, bytes(2) + amqp.short("half") + b"\x02" + amqp.long(b""))
+            wire.socket.sendall(declaration * 2 + amqp.method(0, amqp.CLOSE, bytes(7)))
+            wire.socket.shutdown(socket.SHUT_WR)
+            replies = [struct.unpack_from(">HH", wire.frame()[2]) for _ in range(3)]
+            assert replies == [amqp.DECLARE_OK, amqp.DECLARE_OK, amqp.CLOSE_OK]
+
+
+def test_celery_runs_each_task_once_and_never_reconnects(cluster, tmp_path):
+    leader = cluster.leader()
+    with Celery([others(cluster, leader)[0].amqp_port], tmp_path, "once") as celery:
+        results = "[one.get(timeout=100) for one in [note.delay(number) for number in range(60)]]"
+        producer = celery.run("-c", f"from tasks import *\nassert {results} == list(range(0, 120, 2))")
+        wait_until(lambda: len(celery.done()) > 5, "some tasks have run")
+        leader.kill()
+        assert producer.wait(120) == 0
+        assert sorted(map(int, celery.notes.read_text().split())) == list(range(60))
+        assert "Connection to broker lost" not in celery.log.read_text()
+
+
+def test_before_the_upgrade_a_new_leader_closes_connections_and_requeues(start_cluster):
+    cluster = start_pending_cluster(start_cluster, 2, amqp=True).prevent_elections()
+    with open_channel(cluster.follower()) as channel:
+        queue = declare(channel, durable=True)
+        publish(channel, queue, 1)
+        get(channel, queue)
+        transfer(cluster)
+        with pytest.raises(AMQPConnectionError):
+            receive_until(channel, lambda: False)
+    with open_channel(cluster.leader()) as channel:
+        assert count(channel, queue) == 1

@@ -1,0 +1,231 @@
+"""A session stays on its client's node. It works as on the leader, and outlives a change of leader."""
+
+import itertools
+from collections.abc import Iterator
+
+import pytest
+
+from tests.harness import Background, Cluster, Connection, Node, encode, wait_until
+from tests.harness.resp import Closed
+
+COUNT = "return redis.call('INCR', KEYS[1])"
+# A leader without a majority keeps running commands for this long.
+ELECTION_MS = 5000
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[Cluster]:
+    """The tests of this file share it. They must leave all nodes running."""
+    with Cluster() as cluster:
+        yield cluster.prevent_elections()
+
+
+def commands(text: str) -> list[list[str]]:
+    return [command.split() for command in text.split(";")]
+
+
+def send(connection: Connection, text: str) -> None:
+    connection.send(b"".join(encode(*command) for command in commands(text)))
+
+
+def subscriber(node: Node, *channels: str) -> Connection:
+    connection = node.connect()
+    connection.pipeline([("SUBSCRIBE", channel) for channel in channels])
+    return connection
+
+
+def tracker(node: Node, *options: str) -> Connection:
+    connection = node.connect()
+    connection.call("HELLO", 3)
+    assert connection.call("CLIENT", "TRACKING", "ON", *options) == b"OK"
+    return connection
+
+
+def await_command(node: Node, number: int, name: str) -> None:
+    """Waits until a node has begun a command of the client with this ID."""
+    wait_until(lambda: f"cmd={name} ".encode() in node.call("CLIENT", "LIST", "ID", number), f"{name} has arrived")
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "INCR a; PING; MULTI; INCR a; GET a; EXEC; MULTI; LPOP a; EXEC; MULTI; INCR a; DISCARD; EXEC; GET a",
+        "MULTI; INCR a; NOSUCH; EXEC; MULTI; MULTI; WATCH a; EXEC; GET a",
+        "MULTI; INCR a; CLIENT SETNAME x; SELECT 1; CLIENT GETNAME; INCR a; EXEC; DBSIZE; CLIENT GETNAME",
+        "MULTI; ATOMIC; INCR a; CLIENT SETNAME x; EXEC; GET a; CLIENT GETNAME",
+        "WATCH a; INCR a; MULTI; SUBSCRIBE c; EXEC; PUBLISH c x; GET a",
+        "LEVEL ONE; INCR a; GET a; LEVEL ALL INCR a; WAIT 2 0; KEYS *",
+    ],
+)
+def test_a_follower_replies_as_the_leader_does(cluster, text):
+    replies = []
+    for node in (cluster.leader(), cluster.follower()):
+        for is_pipelined in (True, False):
+            with node.connect() as client:
+                assert client.call("FLUSHALL") == b"OK"
+                sent = commands(text)
+                replies.append(repr(client.pipeline(sent) if is_pipelined else [client.call(*one) for one in sent]))
+    assert replies == [replies[0]] * 4
+
+
+def test_a_subscription_in_a_transaction_precedes_its_commit(cluster):
+    with cluster.follower().connect() as client:
+        replies = client.pipeline(commands("MULTI; SUBSCRIBE early; PUBLISH early x; EXEC"))
+        assert replies[-1] == [[b"subscribe", b"early", 1], 1]
+        assert client.read() == [b"message", b"early", b"x"]
+
+
+def test_large_replies_arrive_whole_and_in_order(cluster):
+    value = bytes(range(251)) * 30_000
+    with cluster.follower().connect() as client:
+        assert client.call("SET", "large", value) == b"OK"
+        replies = client.pipeline(commands("STRLEN large; MGET large none large; PING; MULTI; GET large; EXEC"))
+        assert replies == [len(value), [value, None, value], b"PONG", b"OK", b"QUEUED", [value]]
+        assert cluster.follower().http().request("GET", "/v1/kv/large").body == value
+        assert client.call("GETDEL", "large") == value
+
+
+def test_calls_in_one_batch_keep_their_own_users_and_databases(cluster):
+    follower = cluster.follower()
+    script = "return redis.call('GET', 'secret')"
+    assert follower.call("ACL", "SETUSER", "limited", "on", ">pw", "~own", "+@all") == b"OK"
+    clients = [follower.connect("limited", "pw") if db % 2 else follower.connect() for db in range(8)]
+    for db, client in enumerate(clients):
+        assert client.pipeline([("SELECT", db), ("SET", "own", db)]) == [b"OK", b"OK"]
+    for _ in range(20):
+        for client in clients:
+            send(client, "GET own")
+        assert [int(client.read()) for client in clients] == list(range(8))
+    assert [client.call("EVAL", script, 0) is None for client in clients] == [True, False] * 4
+
+
+def test_a_paused_write_is_dropped_with_its_connection(cluster):
+    leader = cluster.leader()
+    with cluster.follower().connect() as client:
+        number = client.call("CLIENT", "ID")
+        assert leader.call("CLIENT", "PAUSE", 100_000, "WRITE") == b"OK"
+        send(client, "GET paused; INCR paused")
+        assert client.read() is None
+    try:
+        wait_until(lambda: leader.call("CLIENT", "LIST", "ID", number) == b"", "the leader forgets the client")
+    finally:
+        leader.call("CLIENT", "UNPAUSE")
+    assert leader.call("INCR", "paused") == 1
+
+
+def test_a_read_after_an_own_write_is_tracked_with_noloop(cluster):
+    with tracker(cluster.follower(), "NOLOOP") as client:
+        assert client.pipeline(commands("SET mine 1; GET mine")) == [b"OK", b"1"]
+        cluster.leader().call("SET", "mine", 2)
+        assert client.read() == [b"invalidate", [b"mine"]]
+
+
+def test_the_event_and_the_invalidation_of_an_acknowledged_write_precede_later_replies(cluster):
+    cluster.leader().call("CONFIG", "SET", "notify-keyspace-events", "K$")
+    for writing, listening in itertools.product(cluster.nodes, repeat=2):
+        with writing.connect() as writer, subscriber(listening, "__keyspace@0__:seen") as events, tracker(listening) as cache:
+            for _ in range(20):
+                cache.call("GET", "seen")
+                writer.call("SET", "seen", 1)
+                assert (events.call("PING")[0], cache.call("PING")[0]) == (b"message", b"invalidate")
+                assert (events.read()[0], cache.read()) == (b"pong", b"PONG")
+    cluster.leader().call("CONFIG", "SET", "notify-keyspace-events", "")
+
+
+def test_a_script_leaves_no_undeclared_key_in_a_cache(cluster):
+    with tracker(cluster.follower()) as client:
+        assert client.call("EVAL", "return redis.call('GET', 'undeclared')", 0) is None
+        cluster.leader().call("SET", "undeclared", 1)
+        assert client.read()[0] == b"invalidate"
+
+
+def test_the_state_of_each_connection_outlives_a_transfer(cluster):
+    states = []
+    for node in cluster.nodes:
+        own = f"state:{node.number}"
+        queued, watching, blocked, reading = (node.connect() for _ in range(4))
+        name = queued.call("SCRIPT", "LOAD", f"{COUNT} -- {own}")
+        queued.pipeline([("MULTI",), ("EVALSHA", name, 1, own)])
+        watching.call("WATCH", "unchanged")
+        for connection, text in ((blocked, f"blpop {own}:list 0"), (reading, "xread BLOCK 0 STREAMS log $")):
+            number = connection.call("CLIENT", "ID")
+            send(connection, text)
+            await_command(cluster.leader(), number, text.split()[0])
+        states.append((own, queued, watching, blocked, reading, subscriber(node, "news"), tracker(node)))
+    # Its reply waits for all nodes, which have the scripts by then.
+    assert cluster.leader().call("PUBLISH", "news", "before") == 3
+    cluster.make_leader(cluster.follower())
+    assert cluster.leader().connect().pipeline(commands("XADD log 1-1 a b; PUBLISH news after")) == [b"1-1", 3]
+    for own, queued, watching, blocked, reading, listening, tracking in states:
+        assert queued.call("EXEC") == [1]
+        assert watching.pipeline(commands(f"MULTI; INCR {own}; EXEC; RPUSH {own}:list x"))[2:] == [None, 1]
+        assert blocked.read()[1] == b"x"
+        assert reading.read() == [[b"log", [[b"1-1", [b"a", b"b"]]]]]
+        assert [listening.read()[2] for _ in range(2)] == [b"before", b"after"]
+        assert tracking.read() == [b"invalidate", None]
+
+
+def test_sentinel_clients_learn_of_a_new_leader(cluster):
+    former, successor = cluster.leader(), cluster.follower()
+    with subscriber(former, "+switch-master") as client:
+        cluster.make_leader(successor)
+        expected = f"mymaster {former.host} {former.port} {successor.host} {successor.port}".encode()
+        wait_until(lambda: client.read()[2] == expected, "the change is announced")
+
+
+def test_wait_keeps_its_deadline_while_the_leader_changes(cluster):
+    with cluster.follower().connect() as client:
+        waiting = Background(client.pipeline, commands("INCR waited; WAIT 5 4000"))
+        wait_until(lambda: cluster.make_leader(cluster.follower()) or waiting.done(), "WAIT has timed out")
+        assert waiting.result()[1] in (0, 1, 2)
+
+
+def test_a_deposed_leader_repeats_what_was_not_committed(start_cluster):
+    cluster = start_cluster().prevent_elections()
+    former = cluster.leader()
+    followers = [node for node in cluster.nodes if node is not former]
+    popper, pusher, mixed, other = (former.connect() for _ in range(4))
+    http = former.http()
+
+    def send_uncommitted(connection: Connection, text: str, marker: bytes) -> None:
+        send(connection, text)
+        await_journaled(marker)
+
+    def await_journaled(marker: bytes) -> None:
+        files = former.dir / "journal"
+        wait_until(lambda: any(marker in path.read_bytes() for path in files.iterdir()), "the leader has written it")
+
+    assert other.call("SET", "read", "old") == b"OK"
+    cluster.allow_elections(ELECTION_MS)
+    for node in followers:
+        node.kill()
+    send_uncommitted(popper, "INCR first-marker; BLPOP list 0", b"first-marker")
+    send_uncommitted(pusher, "RPUSH list second-marker", b"second-marker")
+    send_uncommitted(mixed, "GET read; SELECT 1; MULTI; INCR third-marker; EXEC; INCR third-marker", b"third-marker")
+    request = Background(http.request, "GET", "/v1/incr/fourth-marker")
+    await_journaled(b"fourth-marker")
+    former.pause()
+    for node in followers:
+        node.start()
+    assert cluster.leader().call("SET", "read", "new") == b"OK"
+    former.resume()
+    assert [popper.read(), popper.read(), pusher.read()] == [1, [b"list", b"second-marker"], 1]
+    assert [mixed.read() for _ in range(6)] == [b"new", b"OK", b"OK", b"QUEUED", [1], 2]
+    assert request.result().json() == {"result": 1}
+    assert other.pipeline(commands("LLEN list; MGET first-marker fourth-marker")) == [0, [b"1", b"1"]]
+
+
+def test_a_subscriber_that_has_missed_a_message_is_disconnected(start_cluster):
+    cluster = start_cluster().prevent_elections()
+    leader, slow = cluster.leader(), cluster.follower()
+    listening = subscriber(slow, "news")
+    cluster.allow_elections(ELECTION_MS)
+    slow.pause()
+    # The second one waits in the leader's memory.
+    for message in ("sent", "kept"):
+        assert isinstance(leader.call("PUBLISH", "news", message), int)
+    leader.kill()
+    slow.resume()
+    with pytest.raises(Closed):
+        while listening.read()[2] != b"kept":
+            pass
