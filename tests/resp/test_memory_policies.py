@@ -71,6 +71,8 @@ def test_jobs_spill_among_many_keys(start_server):
     assert server.call("MSET", *(word for number in range(100_000) for word in (number, 1))) == b"OK"
     assert add(server, jobs) == BATCH_COUNT
     assert peak_bytes(server) < GROUP_BYTES
+    # Data may take a third of the group. The writer must also be throttled while the keys are written to a key file.
+    assert int(server.info("memory")["used_memory_peak"]) < GROUP_BYTES / 2
 
 
 def test_a_backlog_of_jobs_with_ttls_stays_within_the_limit_and_expires(start_server):

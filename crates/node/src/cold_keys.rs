@@ -5,9 +5,11 @@
 //!
 //! Deliberately not here: which keys leave ([`keyspace::key_file`]), and the merges of the files (`key_files.rs`).
 
+use crate::memory::INTERVAL_MIN;
 use crate::node::Node;
 use env::Clock;
 use keyspace::key_file::Eviction;
+use std::cell::Cell;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 
@@ -93,13 +95,14 @@ impl Node {
         bytes
     }
 
-    fn with_eviction<T>(&self, work: impl FnOnce(&Eviction<'_>) -> T) -> T {
+    fn with_eviction<T>(&self, between_steps: &dyn Fn(), work: impl FnOnce(&Eviction<'_>) -> T) -> T {
         work(&Eviction {
             key_count_min: self.cold_keys.key_count_min.load(Relaxed),
             pieces: self.checkpoints.pieces,
             clock: self.moment().clock,
             now: self.clock.wall_ms(),
             must_stop: &|| self.is_stopping(),
+            between_steps,
         })
     }
 
@@ -108,12 +111,21 @@ impl Node {
     /// # Errors
     /// A key file cannot be written.
     pub fn evict_all_keys(&self) -> std::io::Result<()> {
-        self.with_eviction(|eviction| self.keyspace.evict_all_keys(eviction))
+        self.with_eviction(&|| (), |eviction| self.keyspace.evict_all_keys(eviction))
     }
 
     /// Moves keys of about `bytes` out of memory. Returns the bytes freed.
     pub(crate) fn evict_keys(&self, bytes: u64, limit: u64) -> u64 {
-        let (freed, failure) = self.with_eviction(|eviction| evict(&self.keyspace, bytes, limit, eviction));
+        // This is the thread that measures memory. Without a measurement, writers would not be throttled until it returns.
+        let measured_ns = Cell::new(env::monotonic_ns());
+        let measure_if_due = || {
+            if measured_ns.get() + INTERVAL_MIN.as_nanos() as u64 <= env::monotonic_ns() {
+                self.measure_memory();
+                measured_ns.set(env::monotonic_ns());
+            }
+        };
+        let (freed, failure) =
+            self.with_eviction(&measure_if_due, |eviction| evict(&self.keyspace, bytes, limit, eviction));
         // A checkpoint keeps the keys of one database in memory for a moment.
         self.cold_keys.is_evicting.store(0 < freed || self.is_checkpointing(), Relaxed);
         if let Some(error) = failure.filter(|_| !self.cold_keys.has_logged_failure.swap(true, Relaxed)) {

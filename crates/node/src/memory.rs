@@ -45,7 +45,7 @@ fn is_far_over(bytes_max: u64, bytes: u64) -> bool {
 }
 
 /// How often memory is checked near the limit, and far from it.
-const INTERVAL_MIN: Duration = Duration::from_millis(5);
+pub(crate) const INTERVAL_MIN: Duration = Duration::from_millis(5);
 const INTERVAL_MAX: Duration = Duration::from_millis(100);
 /// Memory grows by less than this in a millisecond.
 const GROWTH_BYTES_PER_MS_MAX: u64 = 2 << 20;

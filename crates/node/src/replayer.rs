@@ -126,6 +126,7 @@ impl<'r> LiveState<'r> {
                 clock,
                 now: self.now,
                 must_stop: &|| false,
+                between_steps: &|| (),
             };
             // If no file can be written, the keys stay. The running node reports why.
             _ = cold_keys::evict(keyspace, excess(), wanted_bytes, &eviction);

@@ -34,6 +34,8 @@ pub struct Eviction<'e> {
     pub now: TimeMs,
     /// Whether the node is stopping.
     pub must_stop: &'e dyn Fn() -> bool,
+    /// Called between the steps of an eviction, which can take seconds. The eviction has no partition locked then.
+    pub between_steps: &'e dyn Fn(),
 }
 
 impl Partition {
@@ -73,6 +75,7 @@ impl Keyspace {
             });
             fruitless_count = if step == 0 { fruitless_count + 1 } else { 0 };
             freed += step;
+            (eviction.between_steps)();
         }
         (freed, failure)
     }
@@ -142,7 +145,7 @@ impl Keyspace {
         let written = loop {
             let is_left = pass.step(&mut self.lock(id), None);
             match pass.write(store, is_left) {
-                Ok(()) if is_left => {}
+                Ok(()) if is_left => (eviction.between_steps)(),
                 done => break done,
             }
         };
@@ -151,8 +154,12 @@ impl Keyspace {
         let is_behind = partition.key_files(db).is_some_and(|files| FILE_COUNT_MAX <= files.len());
         drop((partition, turn));
         if is_behind {
+            let must_stop = || {
+                (eviction.between_steps)();
+                (eviction.must_stop)()
+            };
             // The node reports what keeps merges from succeeding.
-            _ = self.merge_key_files(id, db, eviction.must_stop);
+            _ = self.merge_key_files(id, db, &must_stop);
             store.remove_unlisted();
         }
         written

@@ -414,7 +414,14 @@ impl Node {
             self.keyspace.ids().for_each(|id| self.keyspace.lock(id).attach_journal(&self.journal));
         }
         let Moment { now, clock, .. } = self.moment();
-        let eviction = Eviction { key_count_min: 0, pieces: PieceLimits::STANDARD, clock, now, must_stop: &|| false };
+        let eviction = Eviction {
+            key_count_min: 0,
+            pieces: PieceLimits::STANDARD,
+            clock,
+            now,
+            must_stop: &|| false,
+            between_steps: &|| (),
+        };
         self.keyspace.evict_all_keys(&eviction).expect("the simulated disk takes it");
         for id in self.keyspace.ids() {
             for db in (0..3).flat_map(|db| [db, annotations_db(db)]) {
