@@ -9,7 +9,7 @@ use engine::role::{LinkView, RoleChange};
 use keyspace::Tx;
 use net::future::BoxFuture;
 use service::Server;
-use service::hooks::{Operations, RdbFile};
+use service::hooks::{LinkInfo, Operations, RdbFile};
 use service::stats::job::RecoveryTimes;
 use std::io;
 use std::path::Path;
@@ -48,12 +48,8 @@ impl Operations for Ops {
         ReplicaOf::of(server).view(&server.node)
     }
 
-    fn write_role_info(&self, server: &Server, out: &mut String) -> Option<(String, u64)> {
-        ReplicaOf::of(server).write_role_info(&server.node, out)
-    }
-
-    fn write_link_info(&self, server: &Server, out: &mut String) {
-        ReplicaOf::of(server).write_link_info(&server.node, out);
+    fn link_info(&self, server: &Server) -> LinkInfo {
+        ReplicaOf::of(server).info(&server.node)
     }
 
     fn recovery_times(&self, server: &Server) -> RecoveryTimes {

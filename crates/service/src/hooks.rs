@@ -205,6 +205,17 @@ pub trait ClusterAdmin: Send + Sync {
 /// An RDB file, after a guard that removes it when it is dropped.
 pub type RdbFile = (Box<dyn Send>, File);
 
+/// What INFO REPLICATION shows of the link to a primary, at one instant.
+#[derive(Default)]
+pub struct LinkInfo {
+    /// The replication ID and offset, if this node runs a link.
+    pub position: Option<(String, u64)>,
+    /// The lines of a Redis replica, which then begin the section.
+    pub role_fields: String,
+    /// The lines that Redis does not have.
+    pub own_fields: String,
+}
+
 /// Backups, REPLICAOF and the health checks. `server` is that of shard 0.
 pub trait Operations: Send + Sync {
     /// Writes a backup into `target`, and then the reply of BACKUP. Blocks. The error is a sentence for the client.
@@ -228,11 +239,8 @@ pub trait Operations: Send + Sync {
     /// The state of the connection to that primary, for ROLE.
     fn replication_link(&self, server: &Server) -> Option<LinkView>;
 
-    /// Appends the first fields of INFO REPLICATION if the data follows a primary. Returns its replication ID and offset then.
-    fn write_role_info(&self, server: &Server, out: &mut String) -> Option<(String, u64)>;
-
-    /// Appends the fields of INFO REPLICATION that Redis does not have.
-    fn write_link_info(&self, server: &Server, out: &mut String);
+    /// The link to a primary, for INFO REPLICATION.
+    fn link_info(&self, server: &Server) -> LinkInfo;
 
     /// What can be restored, according to all members that this node reaches.
     fn recovery_times(&self, server: &Server) -> RecoveryTimes;

@@ -8,6 +8,7 @@ use datadir::replicaof::Upstream;
 use engine::role::LinkView;
 use net::address::joined;
 use node::Node;
+use service::hooks::LinkInfo;
 use std::fmt::{Display, Write};
 use std::time::Instant;
 
@@ -91,61 +92,66 @@ impl ReplicaOf {
         Some((state.progress.error.clone()?, state.progress.phase == Phase::Failed))
     }
 
-    /// Writes Redis's fields of a replica, if this node runs a link. Returns the replication ID and offset.
-    pub(crate) fn write_role_info(&self, node: &Node, out: &mut String) -> Option<(String, u64)> {
+    /// The link for INFO. All fields are read under one lock, so they agree with each other.
+    pub(crate) fn info(&self, node: &Node) -> LinkInfo {
         let state = self.state.lock();
-        let (upstream, progress) = (state.row.upstream.as_ref().filter(|_| !node.must_forward())?, &state.progress);
-        let seconds_since = |at: Option<Instant>| at.map_or(-1, |at| at.elapsed().as_secs() as i64);
-        let is_up = progress.phase == Phase::Connected;
-        let position = upstream.position.as_ref();
-        let (id, offset) = position.map_or_else(|| ("0".repeat(40), 0), |at| (at.id.clone(), at.offset));
-        field(out, "role", "slave");
-        field(out, "master_host", &upstream.host);
-        field(out, "master_port", upstream.port);
-        field(out, "master_link_status", if is_up { "up" } else { "down" });
-        field(out, "master_last_io_seconds_ago", seconds_since(progress.received_at.filter(|_| is_up)));
-        field(out, "master_sync_in_progress", u8::from(progress.phase == Phase::Sync));
-        field(out, "slave_read_repl_offset", offset);
-        field(out, "slave_repl_offset", offset);
-        if progress.phase == Phase::Sync {
-            let (total, read) = (progress.snapshot_bytes.unwrap_or(0), progress.snapshot_read_bytes);
-            let percent = if total == 0 { 0.0 } else { 100.0 * read as f64 / total as f64 };
-            field(out, "master_sync_total_bytes", total);
-            field(out, "master_sync_read_bytes", read);
-            field(out, "master_sync_left_bytes", total.saturating_sub(read));
-            field(out, "master_sync_perc", format_args!("{percent:.2}"));
-            field(out, "master_sync_last_io_seconds_ago", seconds_since(progress.received_at));
-        }
-        if !is_up {
-            field(out, "master_link_down_since_seconds", seconds_since(progress.down_since));
-        }
-        // With this priority, the primary's Sentinels never promote this server: Redis could not follow it.
-        field(out, "slave_priority", 0);
-        field(out, "slave_read_only", 1);
-        field(out, "replica_announced", 1);
-        field(out, "connected_slaves", 0);
-        Some((id, offset))
+        let mut info = LinkInfo::default();
+        let Some(upstream) = &state.row.upstream else { return info };
+        let progress = (!node.must_forward()).then_some(&state.progress);
+        info.position = progress.map(|progress| write_role_fields(upstream, progress, &mut info.role_fields));
+        write_own_fields(upstream, progress, &mut info.own_fields);
+        info
     }
+}
 
-    /// Writes Larder's own fields, which every member of a cluster has while it follows a primary.
-    pub(crate) fn write_link_info(&self, node: &Node, out: &mut String) {
-        let state = self.state.lock();
-        let (Some(upstream), progress) = (&state.row.upstream, &state.progress) else { return };
-        field(out, "replicaof_primary", joined(&upstream.host, upstream.port));
-        field(out, "replicaof_offset", offset_of(upstream));
-        if node.must_forward() {
-            return field(out, "replicaof_state", "on-leader");
-        }
-        let name = match progress.phase {
-            Phase::Connecting => "connecting",
-            Phase::Sync => "sync",
-            Phase::Connected => "connected",
-            Phase::Failed => "failed",
-        };
-        field(out, "replicaof_state", name);
-        field(out, "replicaof_error", progress.error.as_deref().unwrap_or_default());
-        field(out, "replicaof_loaded_keys", progress.loaded_key_count);
-        field(out, "replicaof_full_syncs", progress.full_sync_count);
-        field(out, "replicaof_partial_syncs", progress.partial_sync_count);
+/// Writes Redis's fields of a replica. Returns the replication ID and offset.
+fn write_role_fields(upstream: &Upstream, progress: &Progress, out: &mut String) -> (String, u64) {
+    let seconds_since = |at: Option<Instant>| at.map_or(-1, |at| at.elapsed().as_secs() as i64);
+    let is_up = progress.phase == Phase::Connected;
+    let position = upstream.position.as_ref();
+    let (id, offset) = position.map_or_else(|| ("0".repeat(40), 0), |at| (at.id.clone(), at.offset));
+    field(out, "role", "slave");
+    field(out, "master_host", &upstream.host);
+    field(out, "master_port", upstream.port);
+    field(out, "master_link_status", if is_up { "up" } else { "down" });
+    field(out, "master_last_io_seconds_ago", seconds_since(progress.received_at.filter(|_| is_up)));
+    field(out, "master_sync_in_progress", u8::from(progress.phase == Phase::Sync));
+    field(out, "slave_read_repl_offset", offset);
+    field(out, "slave_repl_offset", offset);
+    if progress.phase == Phase::Sync {
+        let (total, read) = (progress.snapshot_bytes.unwrap_or(0), progress.snapshot_read_bytes);
+        let percent = if total == 0 { 0.0 } else { 100.0 * read as f64 / total as f64 };
+        field(out, "master_sync_total_bytes", total);
+        field(out, "master_sync_read_bytes", read);
+        field(out, "master_sync_left_bytes", total.saturating_sub(read));
+        field(out, "master_sync_perc", format_args!("{percent:.2}"));
+        field(out, "master_sync_last_io_seconds_ago", seconds_since(progress.received_at));
     }
+    if !is_up {
+        field(out, "master_link_down_since_seconds", seconds_since(progress.down_since));
+    }
+    // With this priority, the primary's Sentinels never promote this server: Redis could not follow it.
+    field(out, "slave_priority", 0);
+    field(out, "slave_read_only", 1);
+    field(out, "replica_announced", 1);
+    field(out, "connected_slaves", 0);
+    (id, offset)
+}
+
+/// Writes Larder's own fields, which every member of a cluster has while it follows a primary. Only the leader has `progress`.
+fn write_own_fields(upstream: &Upstream, progress: Option<&Progress>, out: &mut String) {
+    field(out, "replicaof_primary", joined(&upstream.host, upstream.port));
+    field(out, "replicaof_offset", offset_of(upstream));
+    let Some(progress) = progress else { return field(out, "replicaof_state", "on-leader") };
+    let name = match progress.phase {
+        Phase::Connecting => "connecting",
+        Phase::Sync => "sync",
+        Phase::Connected => "connected",
+        Phase::Failed => "failed",
+    };
+    field(out, "replicaof_state", name);
+    field(out, "replicaof_error", progress.error.as_deref().unwrap_or_default());
+    field(out, "replicaof_loaded_keys", progress.loaded_key_count);
+    field(out, "replicaof_full_syncs", progress.full_sync_count);
+    field(out, "replicaof_partial_syncs", progress.partial_sync_count);
 }

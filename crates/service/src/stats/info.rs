@@ -380,16 +380,16 @@ fn replication(ctx: &InfoContext<'_>, out: &mut String) {
     let (main, operations) = (ctx.host.main(), ctx.host.try_hooks().map(|hooks| &hooks.operations));
     let node_id = u128::from_be_bytes(main.node.manifest.node_id);
     let view = ctx.host.cluster();
-    let followed = operations.and_then(|operations| operations.write_role_info(main, out));
+    let link = operations.map(|operations| operations.link_info(main)).unwrap_or_default();
     match &view {
-        _ if followed.is_some() => {}
+        _ if link.position.is_some() => out.push_str(&link.role_fields),
         Some(view) if !view.leads() => replica(main, view, out),
         Some(view) => leader(view, out),
         None => {
             fields! { out, "role": "master", "connected_slaves": 0, }
         }
     }
-    let (id, offset) = followed.unwrap_or_else(|| match &view {
+    let (id, offset) = link.position.unwrap_or_else(|| match &view {
         Some(view) => (view.name_of(0), view.last),
         None => (format!("{node_id:032x}{:08}", 0), 0),
     });
@@ -404,7 +404,7 @@ fn replication(ctx: &InfoContext<'_>, out: &mut String) {
         "repl_backlog_first_byte_offset": 0,
         "repl_backlog_histlen": 0,
     }
-    operations.inspect(|operations| operations.write_link_info(main, out));
+    out.push_str(&link.own_fields);
     shard_replicas(ctx, out);
 }
 
