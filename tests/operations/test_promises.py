@@ -20,7 +20,7 @@ def run_promise(release: str, program: str) -> None:
 
 
 @pytest.mark.parametrize("program", ["check.py", "program.py"])
-@pytest.mark.parametrize("release", [FIRST, "2f690ea", "fa9fc56", "eeda40f"])
+@pytest.mark.parametrize("release", [FIRST, "2f690ea", "fa9fc56", "eeda40f", "360ad26"])
 def test_the_promise_checks_pass(release, program):
     run_promise(release, program)
 
