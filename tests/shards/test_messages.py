@@ -174,6 +174,20 @@ def test_shard_channels_work_while_the_leader_of_shard_0_hangs(sharded):
             leader.resume()
 
 
+def test_a_new_leader_does_not_count_the_subscribers_of_its_frozen_predecessor(start_cluster):
+    cluster = start_cluster("--partitions 4")
+    detach(cluster, DETACHED)
+    leader = cluster.prevent_elections().leader()
+    with leader.connect() as subscriber:
+        subscriber.pipeline([("SUBSCRIBE", "news"), ("PSUBSCRIBE", "n*")])
+        assert leader.call("PUBLISH", "news", "first") == 2
+        cluster.allow_elections()
+        leader.pause()
+        with cluster.leader().connect() as client:
+            commands = [("PUBSUB", "CHANNELS"), ("PUBSUB", "NUMPAT"), ("PUBLISH", "news", "second")]
+            assert client.pipeline(commands) == [[], 0, 0]
+
+
 def test_ioredis_gets_each_sharded_message_once_after_the_masters_have_changed(sharded):
     def masters():
         return {node_of(sharded, shard["leader"]) for shard in shards_of(leader, SPREAD) if shard["leader"]}

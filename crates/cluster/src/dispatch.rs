@@ -184,7 +184,9 @@ async fn serve_requests(coordinator: &Arc<Coordinator>, stream: Stream, node: Op
     };
     let ended = rpc::serve(stream, &mut requests).await;
     watches.lock().retain(|_, watched| watched.link != link.number);
-    coordinator.server.clients.channels().remote().stop_counting(|other, _| Some(other) == node);
+    if coordinator.server.has_failover() {
+        coordinator.server.clients.channels().remote().stop_counting(|other, _| Some(other) == node);
+    }
     ended
 }
 

@@ -71,14 +71,10 @@ impl ShardManager {
         let id = CallId { run, number: self.horizons.call_count.fetch_add(1, Ordering::Relaxed) + 1 };
         let mut ticket = Ticket { call: id, horizon: self.horizon(callee, call.shard).await.ok_or(Failure::NotSent)? };
         let sent = self.send(coordinator, callee, call, Some(ticket), cancel);
-        let answer = if call.may_block {
-            tokio::select! {
-                biased;
-                answer = sent => answer,
-                never = Box::pin(self.keep_renewing((node, callee), call.shard, &mut ticket)) => match never {},
-            }
-        } else {
-            sent.await
+        let answer = tokio::select! {
+            biased;
+            answer = sent => answer,
+            never = self.keep_renewing((node, callee), call.shard, &mut ticket) => match never {},
         };
         match answer {
             Ok(Answer { outcome: Outcome::Unknown, .. }) | Err(Lost::Interrupted) => {

@@ -276,7 +276,7 @@ fn spublish(call: &mut Call<'_>) -> Result<Flow, Error> {
 fn publish_to(call: &mut Call<'_>, kind: ChannelKind) -> Result<Flow, Error> {
     let (channel, message) = (call.arg(1), call.arg(2));
     let (channels, is_main) = (call.host.channels(), call.tx.keyspace().share().is_main);
-    let remote_count = channels.remote().receiver_count(kind, channel);
+    let remote_count = if has_remote(call, kind) { channels.remote().receiver_count(kind, channel) } else { 0 };
     let receiver_count = channels.receiver_count(kind, channel) + remote_count;
     // Other shards relay a message in any case, because they may not know its subscribers.
     if receiver_count > 0 || !is_main || channels.remote().has_uncounted() {
@@ -306,6 +306,12 @@ fn names(call: &mut Call<'_>, kind: ChannelKind) -> Result<Flow, Error> {
     Ok(Flow::Done)
 }
 
+/// Whether other nodes than this one may have subscribers of this kind. Without the feature `failover`, which journals notices,
+/// the leader of shard 0 has all but those of shard channels.
+fn has_remote(call: &Call<'_>, kind: ChannelKind) -> bool {
+    kind == ChannelKind::Shard || !call.tx.keyspace().share().is_main || call.tx.journals_notices()
+}
+
 /// Whether PUBSUB covers the other nodes. A cluster client of a spread database asks every node, and adds the replies.
 fn shows_remote(call: &Call<'_>, kind: ChannelKind) -> bool {
     let is_cluster_client = || {
@@ -315,7 +321,8 @@ fn shows_remote(call: &Call<'_>, kind: ChannelKind) -> bool {
             && call.host.cluster().is_some_and(|view| view.has_cluster_mode)
     };
     let share = call.tx.keyspace().share();
-    share == Share::WHOLE || (share.is_main && kind != ChannelKind::Shard) || !is_cluster_client()
+    let answers_for_all = share == Share::WHOLE || (share.is_main && kind != ChannelKind::Shard);
+    has_remote(call, kind) && ((answers_for_all && call.tx.journals_notices()) || !is_cluster_client())
 }
 
 fn subscribed_names(call: &Call<'_>, kind: ChannelKind, glob: Option<&[u8]>) -> Vec<Arc<[u8]>> {
@@ -333,7 +340,7 @@ fn wrong_subcommand(call: &Call<'_>) -> Error {
 
 fn number_of_patterns(call: &mut Call<'_>) -> Result<Flow, Error> {
     let kind = ChannelKind::Pattern;
-    let count = if call.host.channels().remote().has_nodes() {
+    let count = if has_remote(call, kind) && call.host.channels().remote().has_nodes() {
         subscribed_names(call, kind, None).len()
     } else {
         call.host.channels().name_count(kind)
