@@ -6,12 +6,14 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from typing import Any
+from unittest import mock
 
 import pytest
 
 pytest.register_assert_rewrite("tests.harness")
 
 from tests.harness import ROOT, Cluster, Server, StartCluster, StartServer, skips
+from tests.harness.features import WITH_FAILOVER
 from tests.harness.network import in_namespace, namespace_prefix
 from tests.harness.server import DENY_WRITES
 
@@ -140,3 +142,10 @@ def cluster(start_cluster: StartCluster) -> Cluster:
 def stable_leader(cluster: Cluster) -> None:
     """Gives the fixture `cluster` an election timeout that is long enough for a busy machine."""
     cluster.prevent_elections()
+
+
+@pytest.fixture(scope="module")
+def failover() -> Iterator[None]:
+    """Gives all servers of a file the feature `failover`. Name it in `pytestmark`, so that it precedes shared clusters."""
+    with mock.patch.dict(os.environ, WITH_FAILOVER):
+        yield

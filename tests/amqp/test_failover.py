@@ -19,6 +19,8 @@ from tests.harness.features import start_pending_cluster
 from tests.harness.shards import detach, node_of, shards_of, wait_until_settled
 from tests.harness.threads import Background
 
+pytestmark = pytest.mark.usefixtures("failover")
+
 REPLY_TO = "amq.rabbitmq.reply-to"
 SINGLE_ACTIVE = {"x-single-active-consumer": True}
 CONFIRM_SELECT, CONFIRM_SELECT_OK, ACK, NACK = (85, 10), (85, 11), (60, 80), (60, 120)

@@ -86,7 +86,7 @@ def test_a_rolling_restart_refuses_and_loses_nothing(start_cluster):
 
 
 @pytest.mark.netns
-def test_a_client_of_a_follower_continues_when_the_leader_vanishes():
+def test_a_forwarded_client_is_disconnected_when_the_leader_vanishes():
     """The client has no timeout, so it would otherwise wait forever for its reply."""
     with Cluster(FLAGS) as cluster:
         leader = None
@@ -95,8 +95,14 @@ def test_a_client_of_a_follower_continues_when_the_leader_vanishes():
             connection = Connection(follower.port, follower.host)
             assert connection.call("SET", "waits", 1) == b"OK"
 
+        def increment_until_disconnected():
+            with contextlib.suppress(OSError):
+                while True:
+                    connection.call("INCR", "waits")
+
+        client = Background(increment_until_disconnected)
         cluster.unplug(leader)
-        assert [connection.call("INCR", "waits") for _ in range(3)] == [2, 3, 4]
+        wait_until(client.done, "the connection is closed", timeout=FAILOVER_SECONDS_MAX)
 
 
 @pytest.mark.netns

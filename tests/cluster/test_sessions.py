@@ -1,12 +1,17 @@
 """A session stays on its client's node. It works as on the leader, and outlives a change of leader."""
 
+import contextlib
+import functools
 import itertools
 from collections.abc import Iterator
 
 import pytest
 
-from tests.harness import Background, Cluster, Connection, Node, encode, wait_until
+from tests.harness import Background, Cluster, Connection, Node, encode, run_threads, tenants, wait_until
+from tests.harness.confined import HAS_NAMESPACES, memory_parts
 from tests.harness.resp import Closed
+
+pytestmark = pytest.mark.usefixtures("failover")
 
 COUNT = "return redis.call('INCR', KEYS[1])"
 # A leader without a majority keeps running commands for this long.
@@ -229,3 +234,71 @@ def test_a_subscriber_that_has_missed_a_message_is_disconnected(start_cluster):
     with pytest.raises(Closed):
         while listening.read()[2] != b"kept":
             pass
+
+
+def test_a_busy_connection_stays_open_while_the_leader_changes(cluster):
+    def count(node):
+        key, last = f"count:{node.port}", 0
+        with node.connect() as connection:
+            while not transfers.done():
+                replies = connection.pipeline([("INCR", key), ("CONFIG", "GET", "port")] * 5)
+                assert replies[1::2] == [[b"port", b"%d" % node.port]] * 5
+                assert replies[::2] == list(range(last + 1, last + 6))
+                last += 5
+
+    transfers = Background(lambda: [cluster.follower().cli("transfer") for _ in range(6)])
+    run_threads(*(functools.partial(count, node) for node in cluster.nodes))
+
+
+@pytest.mark.netns
+def test_a_client_of_a_follower_continues_when_the_leader_vanishes():
+    with Cluster() as cluster:
+        leader = cluster.prevent_elections().leader()
+        connection = cluster.follower().connect()
+        assert connection.call("SET", "waits", 1) == b"OK"
+        cluster.allow_elections()
+        cluster.unplug(leader)
+        assert [connection.call("INCR", "waits") for _ in range(3)] == [2, 3, 4]
+
+
+def test_a_follower_without_a_quorum_closes_the_connections_that_wait_for_the_leader(start_cluster):
+    cluster = start_cluster()
+    follower = cluster.follower()
+    connections = [follower.connect(), subscriber(follower, "news"), follower.connect()]
+    connections[2].call("CLIENT", "TRACKING", "ON")
+    send(connections[0], "BLPOP missing 0")
+    wait_until(lambda: b"cmd=blpop" in cluster.leader().call("CLIENT", "LIST"), "the leader has the pop")
+    for node in set(cluster.nodes) - {follower}:
+        node.pause()
+    for connection in connections:
+        with pytest.raises(Closed):
+            connection.read()
+
+
+@pytest.mark.skipif(not HAS_NAMESPACES, reason="needs a mount namespace")
+def test_a_follower_delivers_replies_above_its_limit_in_parts():
+    with tenants.shared_server(is_follower=True) as [leader, follower], follower.connect("modest") as client:
+        assert leader.call("RPUSH", "list", *[tenants.VALUE] * 120) == 120
+        assert follower.call("CONFIG", "SET", "maxmemory-clients", "1mb") == b"OK"
+        send(client, "LPOP list 120")
+        wait_until(lambda: memory_parts(follower)["clients"]["used"] > 1 << 20, "a part waits on the follower", timeout=20)
+        assert client.read() == [tenants.VALUE] * 120
+        # This reply arrives in one part.
+        assert leader.call("RPUSH", "list", *[tenants.VALUE] * 40) == 40
+        assert client.call("LPOP", "list", 40) == [tenants.VALUE] * 40
+
+
+@pytest.mark.skipif(not HAS_NAMESPACES, reason="needs a mount namespace")
+def test_unread_replies_leave_a_follower_room_for_another_user():
+    with tenants.shared_server(is_follower=True) as [leader, follower], contextlib.ExitStack() as held:
+        request = tenants.modest_requests(follower)
+        assert follower.call("SET", "key", tenants.VALUE) == b"OK"
+        for _ in range(50):
+            held.enter_context(follower.connect("greedy")).send(encode("GET", "key") * 200)
+        # The follower calls the leader again only when a client has read its earlier replies.
+        wait_until(
+            lambda: request() or memory_parts(follower)["clients"]["used"] > 100 * len(tenants.VALUE),
+            "the replies wait on the follower",
+        )
+        request()
+        assert max(leader.peak_bytes(), follower.peak_bytes()) < tenants.CAP_BYTES

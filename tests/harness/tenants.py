@@ -13,7 +13,7 @@ from typing import Any
 from pika.exceptions import AMQPError
 
 from tests.harness.broker import basic, open_channel
-from tests.harness.confined import Confined, memory_parts
+from tests.harness.confined import Confined
 from tests.harness.http import Http
 from tests.harness.resp import Closed, Connection, encode
 from tests.harness.s3_server import s3_client
@@ -170,8 +170,7 @@ def unread_through_follower(server: Shared, scale: int, held: ExitStack) -> None
     assert server.call("SET", "key", VALUE) == b"OK"
     for _ in range(50 * scale):
         _greedy(server, held).send(encode("GET", "key") * 200)
-    # The follower calls the leader again only when a client has read its earlier replies.
-    wait_until(lambda: memory_parts(server)["clients"]["used"] > 100 * len(VALUE), "the replies wait on the follower")
+    wait_until(lambda: server.info("stats")["evicted_clients"] != "0", "a client is evicted")
 
 
 def costly_patterns(server: Shared, scale: int, held: ExitStack) -> None:

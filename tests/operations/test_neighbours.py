@@ -120,11 +120,8 @@ def test_a_follower_delivers_replies_above_its_limit():
         assert leader.call("RPUSH", "list", *[tenants.VALUE] * 120) == 120
         assert follower.call("CONFIG", "SET", "maxmemory-clients", "1mb") == b"OK"
         client.send(b"LPOP list 120\r\n")
-        wait_until(lambda: memory_parts(follower)["clients"]["used"] > 1 << 20, "a part waits on the follower", timeout=20)
+        wait_until(lambda: memory_parts(follower)["clients"]["used"] > 2 << 20, "the reply waits on the follower", timeout=20)
         assert client.read() == [tenants.VALUE] * 120
-        # This reply arrives in one part.
-        assert leader.call("RPUSH", "list", *[tenants.VALUE] * 40) == 40
-        assert client.call("LPOP", "list", 40) == [tenants.VALUE] * 40
 
 
 def test_a_large_script_is_compiled_without_locks_and_a_refused_one_never_runs(server):

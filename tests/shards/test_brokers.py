@@ -286,11 +286,11 @@ def test_gearman_follows_database_0_until_it_is_spread(sharded):
 
 
 @pytest.mark.crash
-def test_a_new_leader_of_the_shard_requeues_the_messages_of_the_dead_node(sharded):
+def test_a_new_leader_of_the_shard_requeues_messages(sharded):
     sharded.allow_elections()
     leader = leader_of(sharded, SHOP)
     node = next(node for node in sharded.nodes if node is not leader)
-    with open_channel(leader, "shop") as channel:
+    with open_channel(node, "shop") as channel:
         channel.queue_declare("failover", durable=True)
         channel.basic_publish("", "failover", b"confirmed")
         assert channel.basic_get("failover")[2] == b"confirmed"
