@@ -117,7 +117,8 @@ class Server:
                 stdout=log,
                 stderr=log,
                 env=os.environ | self.env,
-                start_new_session=True,
+                # Ctrl-C must reach only the test. A new session would also get its own share of the CPU from Linux.
+                process_group=0,
             )
 
     def start(self) -> float:
