@@ -145,6 +145,7 @@ class Celery:
         print(self.log.read_text()[-3000:])
 
 
+@pytest.mark.long
 @pytest.mark.crash
 def test_celery_loses_no_task_when_the_server_is_killed(broker: Broker, tmp_path: pathlib.Path):
     """The worker uses `task_acks_late`. Results, countdowns and inspection work too."""
@@ -180,6 +181,7 @@ def test_management_api_reports_queue_counts(broker: Broker):
         assert http.request("GET", "/api/queues/%2F/none", headers=login).status == 404
 
 
+@pytest.mark.long
 @pytest.mark.crash
 def test_celery_loses_no_task_when_the_leader_is_killed(cluster: Cluster, tmp_path: pathlib.Path):
     """Three nodes and a quorum queue. Followers forward their clients to the leader."""

@@ -20,6 +20,7 @@ def wait_for_expiry(channel, ttl_ms):
     get(channel, "rung", auto_ack=True)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("how", ["nack", "close"])
 def test_a_message_that_expires_while_unacknowledged_is_dead_lettered_when_requeued(broker, channel, how):
     channel.queue_declare("dead")
@@ -136,6 +137,7 @@ def test_a_full_target_does_not_affect_the_others(channel):
     assert (drain(channel, "healthy"), drain(channel, "small"), drain(channel, "q")) == (bodies, [b"0"], [])
 
 
+@pytest.mark.long
 @pytest.mark.crash
 def test_at_least_once_holds_messages_until_every_target_has_room(broker):
     with broker.channel() as channel:

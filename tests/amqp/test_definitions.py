@@ -156,6 +156,7 @@ def test_an_expression_does_not_reach_a_special_key(broker, api, regex, key):
     assert b"no permissions" in broker.call("ACL", "DRYRUN", "ann", "QSTAT", key)
 
 
+@pytest.mark.long
 def test_patterns_equal_their_expression_or_are_listed_as_narrower(broker, api):
     rng = random.Random(1)
     atoms = [
@@ -288,6 +289,7 @@ def test_the_import_names_the_member_that_has_the_users(start_cluster):
     assert all(b"ann" in node.call("ACL", "USERS") for node in cluster.nodes)
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not shutil.which("rabbitmqadmin"), reason="rabbitmqadmin is not installed")
 def test_rabbitmqadmin_imports_and_exports(broker, tmp_path):
     for args in (["import", PATH], ["declare", "vhost", "name=new"], ["export", tmp_path / "out.json"]):

@@ -125,6 +125,7 @@ def traffic(nodes, vhost="/"):
         client.thread.result(60)
 
 
+@pytest.mark.long
 def test_traffic_on_every_node_survives_transfers_in_a_row(cluster):
     with traffic(cluster.nodes) as wait_for_progress:
         for _ in range(3):
@@ -133,6 +134,7 @@ def test_traffic_on_every_node_survives_transfers_in_a_row(cluster):
             wait_for_progress()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fault", ["kill", "stop"])
 def test_traffic_survives_the_end_of_the_leader(cluster, fault):
     leader = cluster.leader()
@@ -140,6 +142,7 @@ def test_traffic_survives_the_end_of_the_leader(cluster, fault):
         getattr(leader, fault)()
 
 
+@pytest.mark.long
 def test_traffic_on_every_node_survives_a_frozen_leader(cluster):
     with traffic(cluster.nodes):
         leader = cluster.leader()
@@ -148,6 +151,7 @@ def test_traffic_on_every_node_survives_a_frozen_leader(cluster):
         leader.resume()
 
 
+@pytest.mark.long
 def test_traffic_survives_in_a_detached_database(start_cluster):
     cluster = start_cluster("--partitions 4", amqp=True)
     detach(cluster, 3)
@@ -157,6 +161,7 @@ def test_traffic_survives_in_a_detached_database(start_cluster):
         leader.kill()
 
 
+@pytest.mark.long
 @pytest.mark.netns
 def test_traffic_survives_a_partition_and_a_broken_link():
     with Cluster("--partitions 4", amqp=True) as cluster, traffic(cluster.nodes) as wait_for_progress:
@@ -171,6 +176,7 @@ def test_traffic_survives_a_partition_and_a_broken_link():
         cluster.block(cluster.leader(), cluster.follower())
 
 
+@pytest.mark.long
 def test_a_message_that_is_committed_without_a_confirm_is_stored_once(cluster):
     """The leader steps down with the message in its log, and in the socket buffers of its followers."""
     leader = cluster.leader()
@@ -194,6 +200,7 @@ def test_a_message_that_is_committed_without_a_confirm_is_stored_once(cluster):
         assert drain(channel, queue) == [bytes(1 << 20), b"once", b"dead"]
 
 
+@pytest.mark.long
 def test_channels_keep_their_state_and_a_dead_node_loses_its_own(cluster):
     leader = cluster.leader()
     first, second = others(cluster, leader)
@@ -243,6 +250,7 @@ def test_channels_keep_their_state_and_a_dead_node_loses_its_own(cluster):
         receive_until(other, lambda: bodies(standby) == sent[2:])
 
 
+@pytest.mark.long
 def test_a_connection_keeps_its_user_and_can_be_listed_and_closed(cluster):
     node = cluster.follower()
     change(node, "ACL", "SETUSER", "ann", "on", ">secret", "~ann*", "+@all", "-@admin")
@@ -264,6 +272,7 @@ def test_a_connection_keeps_its_user_and_can_be_listed_and_closed(cluster):
             wait_until(close, "the connection is closed", ignore=(OSError, TypeError, ChannelClosedByBroker))
 
 
+@pytest.mark.long
 def test_only_a_connection_that_waits_for_a_direct_reply_is_closed(cluster):
     node = cluster.follower()
     with open_channel(node) as channel:
@@ -281,6 +290,7 @@ def test_only_a_connection_that_waits_for_a_direct_reply_is_closed(cluster):
             request_and_fail_over()
 
 
+@pytest.mark.long
 def test_a_node_that_is_cut_off_sends_heartbeats_and_then_closes_its_connections(cluster):
     node = cluster.leader()
     with contextlib.closing(amqp.Wire(node.amqp_port, heartbeat_s=4)) as wire:
@@ -295,6 +305,7 @@ def test_a_node_that_is_cut_off_sends_heartbeats_and_then_closes_its_connections
         assert b"has no leader" in frame[2]
 
 
+@pytest.mark.long
 def test_a_client_that_has_stopped_sending_gets_its_replies(cluster):
     for node in cluster.nodes:
         with contextlib.closing(amqp.Wire(node.amqp_port)) as wire:
@@ -305,6 +316,7 @@ def test_a_client_that_has_stopped_sending_gets_its_replies(cluster):
             assert replies == [amqp.DECLARE_OK, amqp.DECLARE_OK, amqp.CLOSE_OK]
 
 
+@pytest.mark.long
 def test_celery_runs_each_task_once_and_never_reconnects(cluster, tmp_path):
     leader = cluster.leader()
     with Celery([others(cluster, leader)[0].amqp_port], tmp_path, "once") as celery:

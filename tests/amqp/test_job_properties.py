@@ -114,6 +114,7 @@ def test_a_restricted_user_sets_properties_only_in_its_own_name(broker):
     assert broker.length("orders") == 1
 
 
+@pytest.mark.long
 def test_a_default_celery_worker_runs_the_task_that_the_manual_commits_with_a_row_and_a_file(broker, tmp_path):
     invoice = random.Random(1).randbytes(5_000_000)
     (tmp_path / "invoice.pdf").write_bytes(invoice)

@@ -68,6 +68,7 @@ def test_checks_fail_while_publishers_are_blocked(broker):
         assert manage(broker, "GET", "aliveness-test/%2F").json() == OK
 
 
+@pytest.mark.long
 @pytest.mark.netns
 def test_a_full_disk_is_an_alarm():
     with Cluster(size=1, ports=["amqp-http"]) as cluster:
@@ -99,6 +100,7 @@ def test_a_paused_queue_is_not_running(broker):
     assert manage(broker, "GET", "queues/%2F/q").json()["state"] == "stopped"
 
 
+@pytest.mark.long
 def test_each_member_of_a_cluster_answers_for_itself(start_cluster):
     cluster = start_cluster(amqp=True, ports=["amqp-http"])
     cluster.wait_for_voters()

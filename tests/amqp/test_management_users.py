@@ -129,6 +129,7 @@ def test_permissions_end_with_their_virtual_host(broker):
     assert [may_declare(broker, "q", vhost) for vhost in ("shop", "mail")] == [False, True]
 
 
+@pytest.mark.long
 def test_concurrent_changes_through_a_follower_reach_all_members(start_cluster):
     cluster = start_cluster(size=2, amqp=True, ports=["amqp-http"])
     node, vhosts = cluster.follower(), [str(number) for number in range(1, 9)]

@@ -355,6 +355,7 @@ def test_management_api_changes_the_topology(broker: Broker):
         request("DELETE", path, 404)
 
 
+@pytest.mark.long
 def test_client_that_does_not_log_in_is_disconnected(broker: Broker):
     """Heartbeats do not extend the time allowed for the login."""
     with socket.create_connection((broker.host, broker.amqp_port)) as peer:

@@ -169,6 +169,7 @@ def test_a_user_without_a_password_gets_no_permissions(broker):
     assert broker.call("ACL", "LIST") == before
 
 
+@pytest.mark.long
 def test_a_host_with_many_bindings_is_deleted(broker):
     assert request(broker, "PUT", "vhosts/shop").status == 201
     binding = {"vhost": "shop", "source": "amq.direct", "destination_type": "queue"}

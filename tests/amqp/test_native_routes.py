@@ -82,6 +82,7 @@ def test_properties_are_read_without_a_delivery_and_without_bcc(shared):
     assert [shared.http().request("GET", one).status for one in (path, "/v1/jobs/x/properties")] == [404, 400]
 
 
+@pytest.mark.long
 def test_every_member_serves_plain_detached_and_spread_databases(start_cluster):
     cluster = start_cluster(amqp=True)
     detach(cluster, 1)

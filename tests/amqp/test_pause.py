@@ -52,6 +52,7 @@ def test_an_acknowledgement_does_not_stall_the_connection(broker, wire):
     wait_until(lambda: not broker.call("JSCAN", 0, "QUEUE", "work")[1], "the acknowledgement is applied")
 
 
+@pytest.mark.long
 def test_a_pause_that_begins_during_deliveries_stalls_nothing_and_loses_nothing(broker, wire):
     """Consumers that share a queue take one message at a time, so most of these pauses begin between two of them."""
     count, everything = 200, bytes(8) + b"\x01"

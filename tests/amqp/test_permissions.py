@@ -204,6 +204,7 @@ def test_an_exclusive_queue_belongs_to_its_connection(broker):
         assert manage(broker, "DELETE", f"queues/%2F/{queue}/contents", login="guest:guest").status == 400
 
 
+@pytest.mark.long
 def test_celery_works_with_its_own_patterns(broker, tmp_path):
     grant(broker, "+@queue ~celery* ~*.pidbox")
     grant(broker, "+@queue %W~celery", "producer")

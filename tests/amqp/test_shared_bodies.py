@@ -49,6 +49,7 @@ def journal_bytes(server):
     return sum(len(path.read_bytes().rstrip(b"\0")) for path in (server.dir / "journal").glob("*.seg"))
 
 
+@pytest.mark.long
 def test_four_mib_for_300_queues_are_stored_once(start_server):
     broker, queues = start_server(kind=Broker), [f"q{number}" for number in range(300)]
     with broker.channel() as channel:
@@ -257,6 +258,7 @@ def test_a_queue_takes_its_bodies_to_another_database(server, queues, command):
         assert resp.pipeline([["SELECT", 1], ["QPEEK", "q0", 1]])[-1][0][2] == BODY
 
 
+@pytest.mark.long
 @pytest.mark.crash
 def test_followers_store_the_body_once_and_free_it_after_a_failover(cluster):
     cluster.write("key")
@@ -278,6 +280,7 @@ def test_followers_store_the_body_once_and_free_it_after_a_failover(cluster):
         wait_for_copies(node, 0)
 
 
+@pytest.mark.long
 def test_bodies_are_shared_only_after_the_upgrade(start_cluster):
     node = start_cluster(size=1).nodes[0]
     node.stop()

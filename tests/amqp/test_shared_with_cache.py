@@ -239,6 +239,7 @@ def retry(action):
     wait_until(lambda: action() or True, "the cluster answers", ignore=(OSError, AMQPError))
 
 
+@pytest.mark.long
 @pytest.mark.crash
 def test_a_flush_through_a_follower_and_a_failover_keep_the_queue(cluster):
     cluster.write("cached")
@@ -261,6 +262,7 @@ def test_a_flush_through_a_follower_and_a_failover_keep_the_queue(cluster):
     retry(publish)
 
 
+@pytest.mark.long
 def test_the_old_format_is_kept_safe_until_the_upgrade_and_then_migrated(start_cluster):
     node = start_cluster(size=1).nodes[0]
     node.stop()
@@ -287,6 +289,7 @@ def test_the_old_format_is_kept_safe_until_the_upgrade_and_then_migrated(start_c
     assert_intact(node, port=open_amqp_port(node))
 
 
+@pytest.mark.long
 @needs_2f690ea
 def test_the_directory_of_an_earlier_release_is_migrated(start_server):
     broker = start_server(kind=Broker, program=RELEASE_2F690EA)

@@ -215,6 +215,7 @@ def test_a_cache_leaves_a_host_alone(broker, api):
         assert (broker.call("FLUSHALL"), count(channel, queue)) == (b"OK", 0)
 
 
+@pytest.mark.long
 @pytest.mark.crash
 def test_a_thousand_hosts_survive_a_crash_and_a_backup(broker, api, start_server, tmp_path):
     for number in range(1000):
@@ -257,6 +258,7 @@ def use(node, vhost, action):
     return wait_until(attempt, "the cluster answers", ignore=(OSError, AMQPError))
 
 
+@pytest.mark.long
 def test_a_former_leader_learns_of_changes(start_cluster):
     cluster = start_cluster(amqp=True, ports=["amqp-http"])
     first, second = cluster.leader(), cluster.follower()

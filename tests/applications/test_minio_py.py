@@ -2,8 +2,12 @@
 
 import subprocess
 
+import pytest
+
 from tests.harness import python_with
 from tests.harness.s3_server import KEY, SECRET, S3Server
+
+pytestmark = pytest.mark.long
 
 PACKAGES = (
     "minio==7.2.20",

@@ -3,8 +3,12 @@
 import os
 import subprocess
 
+import pytest
+
 from tests.harness import python_with
 from tests.harness.s3_server import KEY, SECRET, S3Server
+
+pytestmark = pytest.mark.long
 
 PACKAGES = ("pyarrow==27.0.0", "pandas==3.1.2", "numpy==2.4.6", "python-dateutil==4.0.0")
 PROGRAM = """

@@ -10,7 +10,10 @@ from tests.harness import wait_until
 from tests.harness.broker import Broker, open_channel
 from tests.harness.programs import run_program
 
-pytestmark = pytest.mark.skipif(not shutil.which("rabbitmqadmin"), reason="rabbitmqadmin is not installed")
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.skipif(not shutil.which("rabbitmqadmin"), reason="rabbitmqadmin is not installed"),
+]
 
 
 def test_a_broker_is_set_up_inspected_and_torn_down(start_server, tmp_path):

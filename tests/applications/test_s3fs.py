@@ -13,9 +13,12 @@ from tests.harness import wait_until
 from tests.harness.s3_requests import contents, url_of
 from tests.harness.s3_server import KEY, SECRET, S3Server
 
-pytestmark = pytest.mark.skipif(
-    not shutil.which("s3fs") or not os.access("/dev/fuse", os.R_OK | os.W_OK), reason="s3fs or FUSE is not available"
-)
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.skipif(
+        not shutil.which("s3fs") or not os.access("/dev/fuse", os.R_OK | os.W_OK), reason="s3fs or FUSE is not available"
+    ),
+]
 
 
 @contextlib.contextmanager

@@ -47,6 +47,7 @@ def large_parts(digest: "hashlib._Hash") -> Iterator[bytes]:
         yield changed
 
 
+@pytest.mark.long
 def test_large_blob_is_streamed(server: Server):
     """Memory use does not depend on the size, with Content-Length or with chunked encoding."""
     api = create_bucket(server)
@@ -215,6 +216,7 @@ def kill_during_uploads(server: Server, known: dict, rng: random.Random):
         uploader.result()
 
 
+@pytest.mark.long
 @pytest.mark.crash
 def test_acknowledged_uploads_survive_a_kill(server: Server):
     """An unacknowledged blob is complete or absent, and no file is left over."""

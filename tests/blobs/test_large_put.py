@@ -123,6 +123,7 @@ def test_a_restricted_user_stores_only_its_own_blobs(server, client):
     wait_for_files(server, 1)
 
 
+@pytest.mark.long
 def test_every_member_takes_a_large_put_over_resp_and_http(start_cluster):
     cluster = start_cluster(size=2)
     detach(cluster, 1)

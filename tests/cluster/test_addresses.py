@@ -12,6 +12,8 @@ from tests.harness import Cluster, run_larder, wait_until
 from tests.harness.faults import copy_directory, move, restore_directory
 from tests.harness.network import in_namespace
 
+pytestmark = pytest.mark.long
+
 eventually = functools.partial(wait_until, ignore=(OSError, EOFError, AssertionError))
 
 

@@ -7,6 +7,8 @@ import re
 import shutil
 import statistics
 
+import pytest
+
 from tests.harness import Server, run_larder, wait_until
 from tests.harness.catalog import change
 from tests.harness.features import clear_features, upgrade
@@ -31,6 +33,7 @@ def set_everywhere(cluster, name, value):
         change(node, "CONFIG", "SET", name, value)
 
 
+@pytest.mark.long
 def test_a_cluster_grows_loses_a_node_and_shrinks(start_cluster):
     cluster = start_cluster()
     first = cluster.nodes[0]
@@ -72,6 +75,7 @@ def test_a_cluster_grows_loses_a_node_and_shrinks(start_cluster):
     wait_for_copies(cluster, 0)
 
 
+@pytest.mark.long
 def test_the_copies_of_a_file_are_in_different_zones(start_cluster):
     cluster = start_cluster(size=5)
     zones = dict(zip(cluster.nodes, "aaabc", strict=True))
@@ -86,6 +90,7 @@ def test_the_copies_of_a_file_are_in_different_zones(start_cluster):
     wait_until(is_spread, "each zone has one copy")
 
 
+@pytest.mark.long
 def test_a_full_node_gets_no_files_and_too_many_refuse_uploads(start_cluster):
     cluster = start_cluster(size=4)
     upload(cluster.leader(), NAMES[:10])
@@ -110,6 +115,7 @@ def test_a_full_node_gets_no_files_and_too_many_refuse_uploads(start_cluster):
     wait_for_copies(cluster, 20)
 
 
+@pytest.mark.long
 def test_damaged_missing_and_orphaned_files_are_repaired(start_cluster):
     """All members vote, so that each holder of a file can lead and read its own copy."""
     cluster = start_cluster("--shard-copies 4", size=4)
@@ -145,6 +151,7 @@ def test_damaged_missing_and_orphaned_files_are_repaired(start_cluster):
     wait_until(is_repaired, "the damaged copies are replaced", ignore=FileNotFoundError)
 
 
+@pytest.mark.long
 def test_a_download_outlasts_the_deletion_of_its_blob(start_cluster):
     cluster = start_cluster(size=5)
     size, parts = 4 << 20, [f"part-{number}" for number in range(8)]
@@ -172,6 +179,7 @@ def test_a_download_outlasts_the_deletion_of_its_blob(start_cluster):
     wait_for_copies(cluster, 0)
 
 
+@pytest.mark.long
 def test_a_copy_shares_the_files_of_its_source(start_cluster):
     cluster = start_cluster(size=5)
     upload(cluster.leader(), NAMES[:12])
@@ -188,6 +196,7 @@ def test_a_copy_shares_the_files_of_its_source(start_cluster):
         assert retried(cluster.leader(), "GET", f"/{name}.copy") == (200, body_of(name))
 
 
+@pytest.mark.long
 def test_a_backup_of_any_member_has_all_blobs(start_cluster, tmp_path):
     cluster = start_cluster(size=5)
     upload(cluster.leader(), NAMES)
@@ -204,6 +213,7 @@ def test_a_backup_of_any_member_has_all_blobs(start_cluster, tmp_path):
     assert "no problem" in checked and "are on other members" in checked, checked
 
 
+@pytest.mark.long
 def test_a_rescued_cluster_gets_its_files_from_the_former_members(start_cluster, tmp_path):
     cluster = start_cluster(size=5)
     upload(cluster.leader(), NAMES)
@@ -234,6 +244,7 @@ def test_a_rescued_cluster_gets_its_files_from_the_former_members(start_cluster,
     assert len(list((third.dir / "set-aside").iterdir())) == 1, "the flag has no effect on a member of this cluster"
 
 
+@pytest.mark.long
 def test_a_dead_member_with_the_only_copies_needs_lose_blobs(start_cluster):
     cluster = start_cluster(size=4)
     upload(cluster.leader(), NAMES)
@@ -256,6 +267,7 @@ def test_a_dead_member_with_the_only_copies_needs_lose_blobs(start_cluster):
     wait_for_report(cluster, state="degraded", unavailable=1, under_replicated=0)
 
 
+@pytest.mark.long
 def test_a_member_that_cannot_list_its_files_counts_as_down(start_cluster):
     cluster = start_cluster("--cluster-repair-delay 0", size=4)
     upload(cluster.leader(), NAMES)
@@ -274,6 +286,7 @@ def test_a_member_that_cannot_list_its_files_counts_as_down(start_cluster):
     assert [len(nodes) for nodes in holders(others).values()] == [3] * 40
 
 
+@pytest.mark.long
 def test_a_read_reports_a_lost_file(start_cluster):
     cluster = start_cluster(size=4)
     upload(cluster.leader(), ["lost"])
@@ -285,6 +298,7 @@ def test_a_read_reports_a_lost_file(start_cluster):
     wait_for_report(cluster, state="degraded", unavailable=1)
 
 
+@pytest.mark.long
 def test_a_full_leader_transfers_the_leadership(start_cluster):
     cluster = start_cluster(size=4)
     full = cluster.leader()
@@ -303,6 +317,7 @@ def test_setting_the_copies_does_not_count_as_using_blobs(start_cluster):
     assert not (node.dir / "MANIFEST").read_bytes()[14] & FEATURE_BLOBS
 
 
+@pytest.mark.long
 def test_moves_are_throttled_and_shown(start_cluster):
     cluster = start_cluster("--move-rate 1kb", size=4)
     upload(cluster.leader(), NAMES)
@@ -314,6 +329,7 @@ def test_moves_are_throttled_and_shown(start_cluster):
     assert added.blob_files()
 
 
+@pytest.mark.long
 def test_an_upgraded_cluster_keeps_all_copies_until_they_are_set(start_cluster):
     cluster = start_cluster(size=1)
     first = cluster.nodes[0]

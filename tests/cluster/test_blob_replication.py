@@ -17,6 +17,8 @@ from tests.harness import Http, Node, Server, free_port, run_larder, wait_until
 from tests.harness.compat import follow_redirects
 from tests.harness.waiting import WAIT_SECONDS
 
+pytestmark = pytest.mark.long
+
 # More than fits into the journal.
 BODY_BYTES, PART_BYTES = 300_000, 5 << 20
 READ_BYTES = 1 << 20

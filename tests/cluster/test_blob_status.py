@@ -14,6 +14,8 @@ from tests.harness.catalog import change
 from tests.harness.placement import holders, upload, wait_for_copies, wait_for_report
 from tests.harness.shards import spread
 
+pytestmark = pytest.mark.long
+
 NAMES = [f"blob-{number}" for number in range(30)]
 
 

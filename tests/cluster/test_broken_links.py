@@ -17,7 +17,7 @@ from tests.harness.s3_server import KEY, SECRET, s3_client
 from tests.harness.shards import TRANSIENT, key_in, shards_of, spread
 from tests.harness.waiting import wait_until
 
-pytestmark = pytest.mark.netns
+pytestmark = [pytest.mark.long, pytest.mark.netns]
 SPREAD = 5
 BODY = bytes(range(256)) * 1200
 RECOVERY_S = 15

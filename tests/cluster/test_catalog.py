@@ -22,6 +22,7 @@ def is_closed(connection) -> bool:
     return False
 
 
+@pytest.mark.long
 def test_a_deleted_user_is_refused_by_all_nodes_after_a_failover_and_a_restart(start_cluster, tmp_path):
     users = tmp_path / "users.acl"
     users.write_text(f"user ann on >pw {' '.join(ALL)}\n")
@@ -48,6 +49,7 @@ def test_a_deleted_user_is_refused_by_all_nodes_after_a_failover_and_a_restart(s
     assert not accepts(cluster.add(), "ann", "pw")
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("stable_leader")
 def test_the_reply_waits_for_all_nodes_and_a_change_can_be_sent_to_each(cluster):
     assert cluster.follower().call("ACL", "SETUSER", "eve", "reset", "on", ">old", *ALL) == b"OK"
@@ -63,6 +65,7 @@ def test_the_reply_waits_for_all_nodes_and_a_change_can_be_sent_to_each(cluster)
     assert is_closed(connection)
 
 
+@pytest.mark.long
 def test_a_member_that_was_down_catches_up_and_a_changed_password_wins(start_cluster):
     cluster = start_cluster()
     change(cluster.leader(), "ACL", "SETUSER", "ann", "on", ">pw", *ALL)
@@ -85,6 +88,7 @@ def test_a_member_that_was_down_catches_up_and_a_changed_password_wins(start_clu
     assert not any(accepts(node, "default", "other") for node in cluster.nodes)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "revocations",
     [
@@ -119,6 +123,7 @@ def test_a_login_at_a_member_that_missed_its_revocation_changes_nothing(start_cl
     assert not is_closed(unaffected)
 
 
+@pytest.mark.long
 def test_the_upgrade_refuses_different_users_unless_a_member_is_chosen(start_cluster):
     cluster = start_pending_cluster(start_cluster, 2)
     first, second = cluster.nodes
@@ -181,6 +186,7 @@ def test_users_change_in_a_transaction_but_not_by_a_refused_config_set(server):
     assert accepts(server, "default", "other")
 
 
+@pytest.mark.long
 @pytest.mark.netns
 def test_a_user_is_deleted_on_a_full_disk():
     with Cluster(size=1) as cluster:

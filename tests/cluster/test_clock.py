@@ -134,6 +134,7 @@ def test_a_single_node_adopts_a_step_after_a_minute(single):
     assert (server.call("GET", "hour"), days_ahead(server), skew_days(server)) == (None, 1, 0)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kill", [False, True])
 @pytest.mark.parametrize("writer", [LARDER, pytest.param(RELEASE_2F690EA, marks=needs_2f690ea)], ids=["new", "old"])
 def test_time_runs_on_from_a_journal_that_is_ahead(start_server, writer, kill):
@@ -157,6 +158,7 @@ def test_time_runs_on_from_a_journal_that_is_ahead(start_server, writer, kill):
     assert_hour_is_intact(server)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("days", [1, -1])
 def test_a_leader_whose_clock_jumps_transfers_leadership(cluster, days):
     clocks = add_clocks(cluster)
@@ -176,6 +178,7 @@ def test_a_leader_whose_clock_jumps_transfers_leadership(cluster, days):
     assert_hour_is_intact(jumped)
 
 
+@pytest.mark.long
 def test_a_step_of_the_majority_is_adopted_and_time_runs_on_after_it_is_undone(cluster):
     clocks = add_clocks(cluster)
     *majority, other = cluster.nodes
@@ -195,6 +198,7 @@ def test_a_step_of_the_majority_is_adopted_and_time_runs_on_after_it_is_undone(c
     assert (call(survivor, "GET", "expired"), days_ahead(survivor)) == (None, 1)
 
 
+@pytest.mark.long
 def test_a_member_that_starts_with_a_wrong_clock_can_be_elected_and_keeps_the_right_time(cluster):
     clocks = add_clocks(cluster)
     wrong, right, dead = cluster.nodes
@@ -221,6 +225,7 @@ def test_a_member_that_starts_with_a_wrong_clock_can_be_elected_and_keeps_the_ri
     wait_until(lambda: skew_days(wrong) == 0, "the node has the right time")
 
 
+@pytest.mark.long
 @needs_2f690ea
 def test_a_leader_ignores_a_jump_before_the_upgrade(start_cluster):
     cluster = start_cluster(program=RELEASE_2F690EA)
@@ -238,6 +243,7 @@ def test_a_leader_ignores_a_jump_before_the_upgrade(start_cluster):
     assert not any("refused a connection" in node.log() for node in cluster.nodes)
 
 
+@pytest.mark.long
 def test_a_first_member_with_a_wrong_clock_does_not_set_the_time(start_cluster):
     cluster = start_cluster(size=0)
     wrong, *right = cluster.create_peers(3)
@@ -254,6 +260,7 @@ def test_a_first_member_with_a_wrong_clock_does_not_set_the_time(start_cluster):
     assert days_ahead(wrong) == 0
 
 
+@pytest.mark.long
 def test_a_key_that_expired_during_an_outage_is_gone_before_there_is_a_quorum(cluster):
     node = cluster.nodes[0]
     write_hour(node)

@@ -19,6 +19,7 @@ def wait_for(cluster: Cluster, name: str, wanted: str) -> None:
     wait_until(lambda: {value(node, name) for node in cluster.running()} == {wanted}, f"{name} is {wanted}")
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("stable_leader")
 def test_config_set_changes_cluster_settings_everywhere_and_node_settings_here(cluster):
     leader, follower = cluster.leader(), cluster.follower()
@@ -38,6 +39,7 @@ def test_config_set_changes_cluster_settings_everywhere_and_node_settings_here(c
     wait_for(cluster, "busy-reply-threshold", "7000")
 
 
+@pytest.mark.long
 def test_a_setting_survives_restarts_until_a_configuration_changes_it(start_cluster):
     cluster = start_cluster(f"--{DELAY} 100", size=2)
     first, second = cluster.nodes
@@ -80,6 +82,7 @@ def test_a_single_node_does_not_store_settings(server):
     assert value(server, DELAY) == "600"
 
 
+@pytest.mark.long
 def test_the_upgrade_refuses_different_settings_and_keeps_all_voters(start_cluster):
     cluster = start_pending_cluster(start_cluster, 4)
     first, second = cluster.nodes[:2]
@@ -97,6 +100,7 @@ def test_the_upgrade_refuses_different_settings_and_keeps_all_voters(start_clust
         wait_for(cluster, name, wanted)
 
 
+@pytest.mark.long
 @needs_2f690ea
 def test_members_of_mixed_releases_keep_their_own_users_and_settings(start_cluster):
     cluster = start_cluster(size=2, program=RELEASE_2F690EA)
@@ -117,6 +121,7 @@ def test_members_of_mixed_releases_keep_their_own_users_and_settings(start_clust
     assert [value(second, name) for name in (EVENTS, "shard-copies")] == ["gE", "2"]
 
 
+@pytest.mark.long
 def test_a_function_library_is_available_at_every_node_after_a_failover(start_cluster):
     cluster = start_cluster()
     library = """#!lua name=lib

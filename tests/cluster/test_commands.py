@@ -73,6 +73,7 @@ def test_a_single_node_explains_how_to_form_a_cluster(start_server):
         assert "single node" in ran.stdout + ran.stderr and "--cluster-port" in ran.stdout + ran.stderr, ran
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("stable_leader")
 def test_every_node_lists_the_same_members(cluster):
     """Over RESP, HTTP and the command line."""
@@ -124,6 +125,7 @@ def test_redis_cluster_commands_report_one_slot_range(cluster):
     assert isinstance(leader.call("CLUSTER", "ADDSLOTS", 1), Refused)
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("stable_leader")
 def test_wait_counts_members_with_the_write_on_disk(cluster):
     for node in (cluster.leader(), cluster.follower()):
@@ -176,6 +178,7 @@ def test_consistency_level_of_a_connection_a_command_and_a_request(cluster):
         assert client.request("GET", "/v1/kv/level", larder_level="most").status == 400
 
 
+@pytest.mark.long
 @pytest.mark.crash
 @pytest.mark.usefixtures("stable_leader")
 def test_only_level_all_reports_a_missing_member(cluster):
@@ -208,6 +211,7 @@ def test_a_forwarded_client_keeps_its_reply_mode(cluster):
     assert connection.call("GET", "silent") == b"y"
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("stable_leader")
 def test_xread_block_after_readonly_waits_at_the_leader(cluster):
     follower, leader = cluster.follower(), cluster.leader()
@@ -220,6 +224,7 @@ def test_xread_block_after_readonly_waits_at_the_leader(cluster):
     assert connection.read() == [[b"awaited", [[b"1-1", [b"field", b"value"]]]]]
 
 
+@pytest.mark.long
 def test_pipelines_run_once_during_leadership_transfers(cluster):
     is_over = threading.Event()
 
@@ -254,6 +259,7 @@ def test_pipelines_run_once_during_leadership_transfers(cluster):
             one.result()
 
 
+@pytest.mark.long
 @pytest.mark.crash
 def test_a_member_that_is_too_far_behind_gets_a_snapshot(cluster):
     """The leader's log begins at its last checkpoint after a restart."""
@@ -297,6 +303,7 @@ def offer_snapshot(cluster: Cluster, node: Node) -> socket.socket:
     return link
 
 
+@pytest.mark.long
 def test_a_member_receives_one_snapshot_at_a_time(cluster):
     """A second snapshot would remove the first. If the sender disconnects, the next one is accepted."""
     behind = cluster.follower()
@@ -310,6 +317,7 @@ def test_a_member_receives_one_snapshot_at_a_time(cluster):
     eventually(is_taken, "the next copy")
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("stable_leader")
 def test_sentinel_clients_find_the_leader(cluster):
     sentinel = Sentinel([("127.0.0.1", node.port) for node in cluster.nodes], socket_timeout=10)
@@ -327,6 +335,7 @@ def test_sentinel_clients_find_the_leader(cluster):
         assert len(node.call("SENTINEL", "sentinels", "any")) == 2
 
 
+@pytest.mark.long
 @pytest.mark.serial
 def test_long_scripts_do_not_cause_an_election(cluster):
     """Endless scripts, and clients that wait for their keys, occupy all threads that serve clients."""
@@ -346,6 +355,7 @@ def test_long_scripts_do_not_cause_an_election(cluster):
     assert cluster.term() == term
 
 
+@pytest.mark.long
 @pytest.mark.serial
 def test_a_leadership_transfer_waits_for_a_running_script(cluster):
     """If the other nodes elected a leader while the script runs, its writes would be lost."""
@@ -366,6 +376,7 @@ def test_a_leadership_transfer_waits_for_a_running_script(cluster):
     assert answer == b"OK" or "running" in str(answer), answer
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("stable_leader")
 def test_leadership_is_transferred_on_request(cluster):
     follower = cluster.follower()
@@ -378,6 +389,7 @@ def test_leadership_is_transferred_on_request(cluster):
     assert "there is no member 77" in cluster.follower().cli("transfer", "77").stderr
 
 
+@pytest.mark.long
 def test_a_member_replies_to_its_own_removal(cluster):
     """A leader has to transfer leadership first."""
     for find in (cluster.leader, cluster.follower):
@@ -387,6 +399,7 @@ def test_a_member_replies_to_its_own_removal(cluster):
     assert len(cluster.leader().members()) == 3
 
 
+@pytest.mark.long
 def test_a_joining_node_waits_for_a_leader(cluster):
     """As when all machines of a cluster start at the same time."""
     others = cluster.nodes[1:]
@@ -402,6 +415,7 @@ def test_a_joining_node_waits_for_a_leader(cluster):
     remove_through_itself(cluster, node)
 
 
+@pytest.mark.long
 def test_a_dead_member_is_shown_and_removed(cluster):
     """ALIVE becomes SUSPECT, then DEAD. A member that the majority needs cannot be removed."""
     victim = cluster.leader()
@@ -426,6 +440,7 @@ def test_a_dead_member_is_shown_and_removed(cluster):
     assert refused.returncode == 1 and "was removed from its cluster" in refused.stderr, refused
 
 
+@pytest.mark.long
 @pytest.mark.crash
 def test_the_last_survivor_is_rescued(start_cluster):
     """`larder cluster rescue` on one of two members, after the other is lost."""
@@ -460,6 +475,7 @@ def test_the_last_survivor_is_rescued(start_cluster):
     assert len(survivor.members()) == 1
 
 
+@pytest.mark.long
 def test_nodes_use_tls_and_refuse_a_node_without_it(start_cluster, start_server, tmp_path):
     authority = Authority(tmp_path / "authority", "authority")
     certificate, key = authority.sign("node")
@@ -477,6 +493,7 @@ def test_nodes_use_tls_and_refuse_a_node_without_it(start_cluster, start_server,
     assert ran.returncode != 0 and "cluster-tls" in ran.stderr, ran
 
 
+@pytest.mark.long
 def test_redis_cluster_clients_are_redirected_to_the_leader(start_cluster):
     """MOVED, redis-py's RedisCluster and ioredis' Cluster, starting from a follower."""
     cluster = start_cluster("--cluster-enabled=yes").prevent_elections()
@@ -496,6 +513,7 @@ def test_redis_cluster_clients_are_redirected_to_the_leader(start_cluster):
     assert (ran.returncode, ran.stderr) == (0, "")
 
 
+@pytest.mark.long
 @pytest.mark.crash
 def test_redis_cluster_client_continues_after_the_leader_is_killed(start_cluster):
     cluster = start_cluster("--cluster-enabled=yes")

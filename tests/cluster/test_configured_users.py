@@ -17,6 +17,7 @@ def anonymous(server: Server, *command: object) -> object:
         return connection.call(*command)
 
 
+@pytest.mark.long
 def test_a_restart_with_a_shared_acl_file_undoes_no_command(start_cluster, tmp_path):
     users = tmp_path / "users.acl"
     users.write_text("user eve on >pw\n")
@@ -38,6 +39,7 @@ def test_a_restart_with_a_shared_acl_file_undoes_no_command(start_cluster, tmp_p
         assert [accepts(node, "ann", password) for password in ("pw", "new")] == [False, True]
 
 
+@pytest.mark.long
 def test_a_restart_does_not_enable_a_user_of_a_shared_acl_file(start_cluster, tmp_path):
     users = tmp_path / "users.acl"
     users.write_text("user bob on >first\n")
@@ -77,6 +79,7 @@ def test_config_rewrite_keeps_the_users_if_a_flag_overrides_the_file(start_serve
     assert [accepts(server, user, "pw") for user in ("ann", "bob")] == [False, True]
 
 
+@pytest.mark.long
 def test_a_rescued_member_keeps_an_omitted_password_and_users(start_cluster):
     cluster = start_cluster("--users", "'bob on >pw'", size=2, password="secret")
     node = cluster.nodes[1]
@@ -94,6 +97,7 @@ def test_a_rescued_member_keeps_an_omitted_password_and_users(start_cluster):
     assert accepts(node, "bob", "pw")
 
 
+@pytest.mark.long
 def test_sending_back_the_shown_password_keeps_the_stored_one(start_server):
     server = start_server()
     assert "placeholder" in str(server.call("CONFIG", "SET", "requirepass", "(set, not shown)"))
@@ -122,6 +126,7 @@ def test_the_message_about_a_damaged_catalog_says_what_its_removal_reverts(start
     assert [accepts(server, "default", word) for word in ("first", "second")] == [True, False]
 
 
+@pytest.mark.long
 def test_a_member_without_a_catalog_serves_nobody_until_another_sends_it(start_cluster):
     cluster = start_cluster("--shard-copies 4", size=4)
     first, second = cluster.nodes[:2]
@@ -163,6 +168,7 @@ def test_a_new_password_applies_after_acl_save(start_server, tmp_path):
         assert "NOPERM" in str(server.call("FLUSHALL"))
 
 
+@pytest.mark.long
 def test_renaming_the_amqp_administrator_removes_the_old_one(start_cluster):
     cluster = start_cluster("--amqp-default-user old --amqp-default-pass pw", size=2)
     node = cluster.nodes[1]
@@ -171,6 +177,7 @@ def test_renaming_the_amqp_administrator_removes_the_old_one(start_cluster):
     wait_until(lambda: all(other.call("ACL", "USERS") == [b"default", b"new"] for other in cluster.nodes))
 
 
+@pytest.mark.long
 def test_the_first_password_can_be_sent_to_each_node(start_cluster, tmp_path):
     config = tmp_path / "larder.toml"
     config.write_text("")
@@ -189,6 +196,7 @@ def test_the_first_password_can_be_sent_to_each_node(start_cluster, tmp_path):
     assert node.info("stats")["acl_access_denied_auth"] == "2"
 
 
+@pytest.mark.long
 def test_a_restored_backup_has_the_users_and_only_the_owner_reads_them(start_server, tmp_path):
     umask = os.umask(0o022)
     try:

@@ -6,11 +6,15 @@ import struct
 import threading
 from collections.abc import Iterator
 
+import pytest
+
 from tests.harness import Background, Cluster, Http, Node, Refused, run_larder, wait_until
 from tests.harness.catalog import change
 from tests.harness.cluster import has_succeeded
 from tests.harness.features import clear_features, upgrade
 from tests.harness.health import findings, wait_for_finding
+
+pytestmark = pytest.mark.long
 
 REPLICAS_DIFFER = 11
 ORIGINAL, TAMPERED = b"ORIGINAL", b"TAMPERED"

@@ -2,10 +2,14 @@
 
 import time
 
+import pytest
+
 from tests.harness import encode
 from tests.harness.health import wait_for_finding
 from tests.harness.shards import detach, node_of, shards_of
 from tests.harness.waiting import wait_until
+
+pytestmark = pytest.mark.long
 
 SETTING = "cluster-election-timeout"
 

@@ -65,6 +65,7 @@ class Application:
         assert not set(self.acknowledged) - found, f"{self.key}: acknowledged and lost"
 
 
+@pytest.mark.long
 @pytest.mark.serial
 def test_a_rolling_restart_refuses_and_loses_nothing(start_cluster):
     """redis-py's default retries, which last a limited time, must be enough."""
@@ -85,6 +86,7 @@ def test_a_rolling_restart_refuses_and_loses_nothing(start_cluster):
             assert application.refused == []
 
 
+@pytest.mark.long
 @pytest.mark.netns
 def test_a_forwarded_client_is_disconnected_when_the_leader_vanishes():
     """The client has no timeout, so it would otherwise wait forever for its reply."""
@@ -105,6 +107,7 @@ def test_a_forwarded_client_is_disconnected_when_the_leader_vanishes():
         wait_until(client.done, "the connection is closed", timeout=FAILOVER_SECONDS_MAX)
 
 
+@pytest.mark.long
 @pytest.mark.netns
 @pytest.mark.serial
 @pytest.mark.patient
@@ -125,6 +128,7 @@ def test_a_link_is_used_soon_after_a_long_partition():
         wait_until(has_mark, "the follower catches up", timeout=6)
 
 
+@pytest.mark.long
 @pytest.mark.netns
 @pytest.mark.serial
 def test_a_leader_with_a_full_disk_steps_down_before_it_refuses_a_write():
@@ -170,6 +174,7 @@ def test_redis_py_loses_nothing_when_the_leader_is_killed(start_cluster):
     check_survives_kills(cluster, redis.Redis(*addresses(cluster)[0]))
 
 
+@pytest.mark.long
 @pytest.mark.crash
 def test_redis_py_sentinel_loses_nothing_when_the_leader_is_killed(start_cluster):
     cluster = start_cluster(FLAGS)
@@ -178,12 +183,14 @@ def test_redis_py_sentinel_loses_nothing_when_the_leader_is_killed(start_cluster
     check_survives_kills(cluster, Sentinel(addresses(cluster)).master_for("larder", retry=retry))
 
 
+@pytest.mark.long
 @pytest.mark.crash
 def test_redis_py_cluster_loses_nothing_when_the_leader_is_killed(start_cluster):
     cluster = start_cluster(FLAGS, "--cluster-enabled=yes")
     check_survives_kills(cluster, RedisCluster(startup_nodes=[ClusterNode(*one) for one in addresses(cluster)]))
 
 
+@pytest.mark.long
 @pytest.mark.crash
 @pytest.mark.parametrize(
     ("program", "flags", "known_nodes"),

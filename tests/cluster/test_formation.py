@@ -28,6 +28,7 @@ def cluster_ids(nodes: list[Node]) -> set[bytes]:
     return {node.call("CLUSTER", "MYID")[:32] for node in nodes}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("last", [0, 2])
 def test_peers_form_one_cluster_when_the_last_has_started(start_cluster, last):
     cluster = start_cluster(size=0)
@@ -56,6 +57,7 @@ def test_peers_form_one_cluster_when_the_last_has_started(start_cluster, last):
     assert late.call("GET", "key") == b"value"
 
 
+@pytest.mark.long
 def test_formation_resumes_after_a_crash_with_the_same_cluster(start_cluster):
     """The third peer cannot write its agreement at first, so that the others wait with theirs."""
     cluster = start_cluster(size=0)
@@ -84,6 +86,7 @@ def test_formation_resumes_after_a_crash_with_the_same_cluster(start_cluster):
     assert not any((node.dir / "FORMING").exists() for node in cluster.nodes)
 
 
+@pytest.mark.long
 def test_peers_with_different_settings_or_leftover_files_form_no_cluster(start_cluster):
     cluster = start_cluster(size=0)
     first, second, odd = cluster.create_peers(3)
@@ -108,6 +111,7 @@ def test_peers_with_different_settings_or_leftover_files_form_no_cluster(start_c
     assert not any((node.dir / name).exists() for node in cluster.nodes for name in ("FORMING", "MEMBERS"))
 
 
+@pytest.mark.long
 def test_a_single_node_with_data_becomes_the_first_member_and_an_unlisted_node_joins(start_cluster, start_server):
     single = start_server()
     single.call("SET", "key", "value")
@@ -122,6 +126,7 @@ def test_a_single_node_with_data_becomes_the_first_member_and_an_unlisted_node_j
     assert [node.call("GET", "key") for node in cluster.nodes] == [b"value"] * 3
 
 
+@pytest.mark.long
 def test_a_single_node_with_data_does_not_join_a_cluster(start_cluster, start_server):
     cluster = start_cluster(size=1, peers=True)
     single = start_server()
@@ -147,6 +152,7 @@ def test_invalid_settings_are_explained(start_server, flags, message):
     assert ran.returncode == 2 and message in ran.stderr, ran
 
 
+@pytest.mark.long
 def test_join_waits_for_the_first_node_but_not_for_another_secret(start_cluster):
     cluster = start_cluster(size=0)
     first = cluster.create_node("--cluster-secret secret")
@@ -169,6 +175,7 @@ def start_with_fixed_secret(start_cluster):
     return cluster
 
 
+@pytest.mark.long
 def test_a_wiped_first_node_never_serves_the_clients_of_its_former_cluster(start_cluster):
     """It rejoins if a member connects within its first second. On a busy machine that may be too late; then it stops."""
     cluster = start_with_fixed_secret(start_cluster)
@@ -187,6 +194,7 @@ def test_a_wiped_first_node_never_serves_the_clients_of_its_former_cluster(start
         assert sorted(first.members()) == [2, 3, 4]
 
 
+@pytest.mark.long
 def test_a_second_cluster_stops_when_the_older_one_returns_but_a_rescued_one_does_not(start_cluster):
     cluster = start_with_fixed_secret(start_cluster)
     first, *others = cluster.nodes
@@ -218,6 +226,7 @@ def test_a_second_cluster_stops_when_the_older_one_returns_but_a_rescued_one_doe
     cluster.wait_until_whole()
 
 
+@pytest.mark.long
 def test_a_peer_ignores_another_cluster_that_had_a_member_at_its_address(start_cluster):
     """Both have the same secret, and the new peer is listed under a name."""
     older, newer = start_cluster(peers=True), start_cluster(size=0)
@@ -236,6 +245,7 @@ def test_a_peer_ignores_another_cluster_that_had_a_member_at_its_address(start_c
     assert sorted(older.leader().members()) == [1, 2, 3]
 
 
+@pytest.mark.long
 def test_peers_that_serve_different_clusters_say_so(start_cluster):
     """As after a restore on each node."""
     cluster = start_cluster(size=2, peers=True)

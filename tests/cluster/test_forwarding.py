@@ -69,6 +69,7 @@ def test_changes_apply_to_the_dialled_node(cluster, tmp_path):
         assert [name in node.info("commandstats") for node in (follower, leader)] == [True, False]
 
 
+@pytest.mark.long
 def test_a_pipeline_keeps_its_order(cluster):
     """The values exceed what the follower may send ahead."""
     follower, value = cluster.follower(), b"x" * (1 << 20)
@@ -220,6 +221,7 @@ def test_the_dialled_node_checks_http_credentials_itself(cluster):
     assert client.request("POST", "/v1/pipeline", commands, authorization="Bearer ann:wrong").status == 401
 
 
+@pytest.mark.long
 def test_only_the_leader_closes_a_forwarded_client_for_being_idle(cluster):
     follower = cluster.follower()
     blocked = forwarded(follower)
@@ -273,6 +275,7 @@ def test_a_transfer_to_a_named_member_works_through_a_follower(cluster):
         assert cluster.leader() is follower
 
 
+@pytest.mark.long
 def test_a_busy_connection_loses_nothing_when_the_leader_changes(cluster):
     """A connection may be closed. While it is open, each command runs exactly once."""
 
@@ -296,6 +299,7 @@ def test_a_busy_connection_loses_nothing_when_the_leader_changes(cluster):
             counting.result()
 
 
+@pytest.mark.long
 def test_a_password_is_set_on_each_node_and_shutdown_stops_the_dialled_one(start_cluster):
     cluster = start_cluster()
     for connection in [forwarded(node) for node in cluster.nodes]:
@@ -319,6 +323,7 @@ def test_shutdown_safe_spares_the_leader(start_cluster):
     assert leader.wait() == 0
 
 
+@pytest.mark.long
 @pytest.mark.crash
 def test_failover_force_promotes_a_follower_after_the_leader_has_failed(start_cluster):
     cluster = start_cluster()
@@ -370,6 +375,7 @@ def test_a_forwarded_client_cannot_become_the_open_default_user_of_the_leader(st
     check(is_upgraded=True)
 
 
+@pytest.mark.long
 def test_a_follower_without_a_quorum_closes_the_connections_to_a_frozen_leader(start_cluster):
     cluster = start_cluster()
     follower = cluster.follower()
@@ -381,6 +387,7 @@ def test_a_follower_without_a_quorum_closes_the_connections_to_a_frozen_leader(s
             client.read()
 
 
+@pytest.mark.long
 def test_a_follower_outlives_its_amqp_clients(start_cluster):
     cluster = start_cluster(amqp=True)
     follower = cluster.follower()

@@ -12,6 +12,8 @@ from tests.harness.http import Http
 from tests.harness.placement import check_readable, holders, report, upload, wait_for_copies
 from tests.harness.waiting import wait_until
 
+pytestmark = pytest.mark.long
+
 IGNORED = (OSError, EOFError, AssertionError)
 REMOTE_METRICS = "--admin-bind 0.0.0.0"
 DEAD_IN_LOG = "a member is not responding: it is DEAD"

@@ -28,6 +28,7 @@ def start_consumers(cluster, received, *command):
     return [Background(consume, connection, command, received) for connection in connections]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("role", ["leader", "follower"])
 def test_no_popped_element_is_lost(cluster, role):
     cluster.term()
@@ -43,6 +44,7 @@ def test_no_popped_element_is_lost(cluster, role):
     assert set(range(ELEMENT_COUNT - left)) - set(received) == set()
 
 
+@pytest.mark.long
 def test_no_element_for_a_blocked_client_is_lost(cluster):
     cluster.term()
     leader, received, pushed = cluster.leader(), [], []
@@ -81,6 +83,7 @@ def test_a_single_node_finishes_a_reply_that_it_has_begun(start_server):
     assert server.wait() == 0
 
 
+@pytest.mark.long
 def test_the_last_voter_does_not_wait_for_a_successor_that_has_just_stopped(start_cluster):
     cluster = start_cluster(size=2).prevent_elections()
     leader = cluster.leader()

@@ -8,7 +8,7 @@ import pytest
 
 from tests.harness import wait_until
 
-pytestmark = pytest.mark.skipif(not shutil.which("strace"), reason="needs strace")
+pytestmark = [pytest.mark.long, pytest.mark.skipif(not shutil.which("strace"), reason="needs strace")]
 
 STALL_SYNCS = "strace -f -qq -o /dev/null -e trace=fdatasync,fsync -e inject=fdatasync,fsync:delay_enter=600s -p"
 

@@ -1,6 +1,10 @@
 """CLUSTER FAILOVER makes the follower that receives it the leader."""
 
+import pytest
+
 from tests.harness.features import start_pending_cluster
+
+pytestmark = pytest.mark.long
 
 
 def test_failover_promotes_the_follower_that_was_asked(cluster):

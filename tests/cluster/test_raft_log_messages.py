@@ -1,6 +1,10 @@
 """The warnings of the Raft library appear in the server's log."""
 
+import pytest
+
 from tests.harness import wait_until
+
+pytestmark = pytest.mark.long
 
 
 def test_a_leader_logs_why_it_steps_down(start_cluster):

@@ -1,8 +1,12 @@
 """`/health/ready` tells whether a member can serve commands, which needs a quorum."""
 
+import pytest
+
 from tests.harness import Http, wait_until
 from tests.harness.catalog import change
 from tests.harness.faults import flip_bit
+
+pytestmark = pytest.mark.long
 
 
 def health(node, path):

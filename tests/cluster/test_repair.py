@@ -3,6 +3,8 @@
 import itertools
 import threading
 
+import pytest
+
 from tests.harness import Cluster, Refused, wait_until
 from tests.harness.damage import (
     FINDABLE,
@@ -31,6 +33,8 @@ from tests.harness.replicated_values import (
     write_to_all,
 )
 from tests.harness.threads import Background
+
+pytestmark = pytest.mark.long
 
 COUNT = 100
 

@@ -1,8 +1,12 @@
 """The cluster secret changes node by node."""
 
+import pytest
+
 from tests.harness import run_larder, wait_until
 from tests.harness.cluster import PEERS_SECRET
 from tests.harness.health import doctor
+
+pytestmark = pytest.mark.long
 
 
 def test_two_rolling_restarts_replace_the_secret(start_cluster, start_server):

@@ -178,6 +178,7 @@ def test_sentinel_clients_learn_of_a_new_leader(cluster):
         wait_until(lambda: client.read()[2] == expected, "the change is announced")
 
 
+@pytest.mark.long
 def test_wait_keeps_its_deadline_while_the_leader_changes(cluster):
     with cluster.follower().connect() as client:
         waiting = Background(client.pipeline, commands("INCR waited; WAIT 5 4000"))
@@ -185,6 +186,7 @@ def test_wait_keeps_its_deadline_while_the_leader_changes(cluster):
         assert waiting.result()[1] in (0, 1, 2)
 
 
+@pytest.mark.long
 def test_a_deposed_leader_repeats_what_was_not_committed(start_cluster):
     cluster = start_cluster().prevent_elections()
     former = cluster.leader()
@@ -220,6 +222,7 @@ def test_a_deposed_leader_repeats_what_was_not_committed(start_cluster):
     assert other.pipeline(commands("LLEN list; MGET first-marker fourth-marker")) == [0, [b"1", b"1"]]
 
 
+@pytest.mark.long
 def test_a_subscriber_that_has_missed_a_message_is_disconnected(start_cluster):
     cluster = start_cluster().prevent_elections()
     leader, slow = cluster.leader(), cluster.follower()
@@ -250,6 +253,7 @@ def test_a_busy_connection_stays_open_while_the_leader_changes(cluster):
     run_threads(*(functools.partial(count, node) for node in cluster.nodes))
 
 
+@pytest.mark.long
 @pytest.mark.netns
 def test_a_client_of_a_follower_continues_when_the_leader_vanishes():
     with Cluster() as cluster:
@@ -261,6 +265,7 @@ def test_a_client_of_a_follower_continues_when_the_leader_vanishes():
         assert [connection.call("INCR", "waits") for _ in range(3)] == [2, 3, 4]
 
 
+@pytest.mark.long
 def test_a_follower_without_a_quorum_closes_the_connections_that_wait_for_the_leader(start_cluster):
     cluster = start_cluster()
     follower = cluster.follower()
@@ -275,6 +280,7 @@ def test_a_follower_without_a_quorum_closes_the_connections_that_wait_for_the_le
             connection.read()
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not HAS_NAMESPACES, reason="needs a mount namespace")
 def test_a_follower_delivers_replies_above_its_limit_in_parts():
     with tenants.shared_server(is_follower=True) as [leader, follower], follower.connect("modest") as client:
@@ -288,6 +294,7 @@ def test_a_follower_delivers_replies_above_its_limit_in_parts():
         assert client.call("LPOP", "list", 40) == [tenants.VALUE] * 40
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not HAS_NAMESPACES, reason="needs a mount namespace")
 def test_unread_replies_leave_a_follower_room_for_another_user():
     with tenants.shared_server(is_follower=True) as [leader, follower], contextlib.ExitStack() as held:

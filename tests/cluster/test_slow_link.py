@@ -7,6 +7,8 @@ import pytest
 from tests.harness import wait_until
 from tests.harness.throttle import Throttle
 
+pytestmark = pytest.mark.long
+
 BYTES_PER_SECOND = 4 << 20
 WRITTEN_BYTES = 6 << 20
 OVERHEAD_MAX = 1.3

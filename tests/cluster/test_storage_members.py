@@ -76,6 +76,7 @@ def use_every_protocol(cluster):
         assert cluster.leader().call("QLEN", f"job-{name}") == 1
 
 
+@pytest.mark.long
 def test_three_of_six_nodes_have_the_keys_and_all_serve_every_protocol(start_cluster):
     cluster = start_cluster(size=6, peers=True, s3=True, amqp=True, gearman=True)
     voters = cluster.wait_for_voters(3)
@@ -92,6 +93,7 @@ def test_three_of_six_nodes_have_the_keys_and_all_serve_every_protocol(start_clu
     wait_until(lambda: cluster.nodes[0].cli("verify").returncode == 0, "the members with keys are compared")
 
 
+@pytest.mark.long
 def test_a_killed_voter_is_replaced_and_deletes_its_keys_when_it_returns(start_cluster):
     cluster = start_cluster("--cluster-repair-delay 0", size=4)
     fill(cluster)
@@ -113,6 +115,7 @@ def test_a_killed_voter_is_replaced_and_deletes_its_keys_when_it_returns(start_c
     check_filled(lost)
 
 
+@pytest.mark.long
 def test_shard_copies_adds_and_removes_voters(start_cluster):
     cluster = start_cluster(size=5)
     fill(cluster)
@@ -130,6 +133,7 @@ def test_shard_copies_adds_and_removes_voters(start_cluster):
     wait_until(lambda: cluster.nodes[0].cli("verify").returncode == 0, "the copies are equal")
 
 
+@pytest.mark.long
 def test_a_voter_is_removed_only_after_its_successor_votes(start_cluster):
     cluster = start_cluster(size=5)
     fill(cluster)
@@ -142,6 +146,7 @@ def test_a_voter_is_removed_only_after_its_successor_votes(start_cluster):
     check_filled(cluster.follower())
 
 
+@pytest.mark.long
 def test_the_voters_move_to_different_zones(start_cluster):
     cluster = start_cluster(size=5)
     zones = dict(zip(cluster.nodes, "aaabc", strict=True))
@@ -152,6 +157,7 @@ def test_the_voters_move_to_different_zones(start_cluster):
     assert wait_until(lambda: {node: zone_of(node) for node in zones}, ignore=TRANSIENT) == zones
 
 
+@pytest.mark.long
 def test_a_node_keeps_its_clients_while_it_loses_and_gains_the_keys(start_cluster):
     cluster = start_cluster("--segment-bytes 1mb --maxmemory 4mb", size=2)
     values = {f"key-{number}": random.randbytes(20_000) for number in range(300)}
@@ -191,6 +197,7 @@ def read_until(is_over, node, values):
         assert node.call("LEVEL", "ONE", "GET", key) == values[key]
 
 
+@pytest.mark.long
 def test_a_signal_ends_a_node_that_is_deleting_its_keys(start_cluster):
     cluster = start_cluster(size=2)
     demoted = cluster.follower()
@@ -217,6 +224,7 @@ def test_a_rescue_cancels_the_deletion_of_the_keys(start_cluster):
     assert node.call("GET", "key") == b"x"
 
 
+@pytest.mark.long
 def test_a_storage_member_with_a_later_term_than_the_leader_serves_again(start_cluster):
     """A voter that crashed as a candidate has such a term."""
     cluster = start_cluster("--shard-copies 1", size=2)
@@ -230,6 +238,7 @@ def test_a_storage_member_with_a_later_term_than_the_leader_serves_again(start_c
     wait_until(lambda: cluster.leader().last_term_led() > 1000, "the leader has a later term")
 
 
+@pytest.mark.long
 @pytest.mark.netns
 def test_a_voter_whose_disk_is_frozen_is_replaced_and_waits_for_room_to_delete_its_keys():
     with Cluster("--cluster-repair-delay 0 --blob-free-min 0 --segment-bytes 1mb", size=4) as cluster:
@@ -250,6 +259,7 @@ def test_a_voter_whose_disk_is_frozen_is_replaced_and_waits_for_room_to_delete_i
         assert frozen.log().count("data directory open") <= 4
 
 
+@pytest.mark.long
 def test_a_move_that_must_wait_says_why(start_cluster):
     cluster = start_cluster(size=4)
     (spare,) = storage_members(cluster)
@@ -268,6 +278,7 @@ def test_a_move_that_must_wait_says_why(start_cluster):
     cluster.wait_for_voters(4)
 
 
+@pytest.mark.long
 def test_files_are_repaired_but_not_balanced_if_that_is_turned_off(start_cluster):
     cluster = start_cluster("--cluster-balance off")
     fill(cluster)
@@ -285,6 +296,7 @@ def test_files_are_repaired_but_not_balanced_if_that_is_turned_off(start_cluster
     wait_until(lambda: len(added.blob_files()) > 1, "files move")
 
 
+@pytest.mark.long
 def test_a_storage_member_copies_the_keys_for_a_backup_and_its_directory_has_none(start_cluster, tmp_path):
     cluster = start_cluster(size=4)
     fill(cluster)
@@ -310,6 +322,7 @@ def test_a_storage_member_copies_the_keys_for_a_backup_and_its_directory_has_non
     assert files and spare.blob_files() == files
 
 
+@pytest.mark.long
 def test_a_storage_member_enforces_the_users_without_a_leader(start_cluster):
     cluster = start_cluster(size=4)
     (spare,) = storage_members(cluster)
@@ -329,6 +342,7 @@ def test_a_storage_member_enforces_the_users_without_a_leader(start_cluster):
     assert Http(spare.admin_port).request("GET", "/health/ready").status == 503
 
 
+@pytest.mark.long
 def test_a_voter_whose_directory_is_from_its_time_as_a_storage_member_is_replaced(start_cluster, tmp_path):
     cluster = start_cluster(size=4)
     (spare,) = storage_members(cluster)
@@ -346,6 +360,7 @@ def test_a_voter_whose_directory_is_from_its_time_as_a_storage_member_is_replace
     assert spare in cluster.wait_for_voters(4)
 
 
+@pytest.mark.long
 def test_an_upgraded_cluster_keeps_its_voters_and_the_place_of_a_removed_one(start_cluster):
     cluster = start_pending_cluster(start_cluster, 5)
     cluster.nodes[-1].kill()

@@ -79,11 +79,13 @@ def test_a_single_node_upgrades_when_it_starts(server):
     assert (ran.returncode, "upgrades by itself" in ran.stdout) == (0, True)
 
 
+@pytest.mark.long
 def test_a_new_cluster_starts_upgraded(cluster):
     assert all(map(is_upgraded, cluster.nodes))
     assert "upgrade" not in cluster.follower().cli("status").stdout
 
 
+@pytest.mark.long
 def test_an_upgrade_through_a_follower_survives_failover_restart_and_join(pending):
     assert not any(has_accepted(node) or (node.dir / "FEATURES").exists() for node in pending.nodes)
     follower = pending.follower()
@@ -109,6 +111,7 @@ def test_an_upgrade_through_a_follower_survives_failover_restart_and_join(pendin
     assert joined.call("GET", "after the failover") == b"x"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("remedy", ["start", "remove"])
 def test_a_dead_member_blocks_the_upgrade(pending, remedy):
     dead = pending.follower()
@@ -127,6 +130,7 @@ def test_a_dead_member_blocks_the_upgrade(pending, remedy):
     wait_until_upgraded(*pending.nodes)
 
 
+@pytest.mark.long
 def test_a_member_that_cannot_write_its_manifest_blocks_the_upgrade(pending):
     broken = pending.follower()
     (broken.dir / "MANIFEST.tmp").mkdir()
@@ -138,6 +142,7 @@ def test_a_member_that_cannot_write_its_manifest_blocks_the_upgrade(pending):
     wait_until_upgraded(*pending.nodes)
 
 
+@pytest.mark.long
 def test_a_member_that_missed_the_upgrade_learns_it_from_a_snapshot(pending, tmp_path):
     behind = pending.follower()
     rest = [node for node in pending.nodes if node is not behind]
@@ -161,6 +166,7 @@ def test_a_member_that_missed_the_upgrade_learns_it_from_a_snapshot(pending, tmp
     write(behind, "caught up", "ALL")
 
 
+@pytest.mark.long
 def test_a_backup_keeps_the_features_that_it_was_taken_with(pending, start_server, tmp_path):
     follower = pending.follower()
     write(follower, "key", "ALL")
@@ -177,6 +183,7 @@ def test_a_backup_keeps_the_features_that_it_was_taken_with(pending, start_serve
         assert features(restored)[b"enabled"] == enabled
 
 
+@pytest.mark.long
 def test_only_an_administrator_can_upgrade(pending):
     for node in pending.nodes:
         assert node.call("ACL", "SETUSER", "app", "on", ">secret", "~*", "+@all", "-@admin") == b"OK"
@@ -197,6 +204,7 @@ def test_a_damaged_or_newer_features_file_is_refused(start_cluster):
         assert node.wait() == status
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_enabled", [True, False])
 def test_followers_do_not_forward_clients_to_a_wiped_leader(pending, is_enabled):
     """The wiped node forms a new cluster with the same secret and address. Writes that reached it would be lost."""
@@ -224,6 +232,7 @@ def test_followers_do_not_forward_clients_to_a_wiped_leader(pending, is_enabled)
     assert "does not serve a second cluster" in first.log()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_enabled", [True, False])
 def test_a_slow_client_of_a_follower_gets_its_whole_reply_after_a_transfer(pending, is_enabled):
     if is_enabled:
@@ -242,6 +251,7 @@ def test_a_slow_client_of_a_follower_gets_its_whole_reply_after_a_transfer(pendi
         assert slow.read() == elements
 
 
+@pytest.mark.long
 @needs_2f690ea
 def test_an_old_member_blocks_the_upgrade_and_the_others_can_be_downgraded(start_cluster):
     cluster = start_cluster(program=RELEASE_2F690EA)
@@ -272,6 +282,7 @@ def test_an_old_member_blocks_the_upgrade_and_the_others_can_be_downgraded(start
     assert old.call("DBSIZE") == len(cluster.nodes)
 
 
+@pytest.mark.long
 @needs_2f690ea
 def test_an_old_release_refuses_an_upgraded_cluster_and_cannot_join_it(start_cluster):
     cluster = start_cluster(program=RELEASE_2F690EA)
@@ -289,6 +300,7 @@ def test_an_old_release_refuses_an_upgraded_cluster_and_cannot_join_it(start_clu
         assert_old_release_refuses(node)
 
 
+@pytest.mark.long
 @needs_2f690ea
 def test_an_old_release_refuses_an_upgraded_single_node(start_server):
     server = start_server(program=RELEASE_2F690EA)

@@ -344,6 +344,7 @@ def test_is_dup_keeps_the_version_of_a_replicated_write(db):
     db.check("hincrby?tb=dups:h&key=n&val=5&is_dup=1&ver=8", 200, Version="9", VerError="true")
 
 
+@pytest.mark.long
 @pytest.mark.crash
 def test_the_binlog_delivers_missed_writes_after_a_kill(db, server, start_server):
     peer = start_server(http=True, start=False)

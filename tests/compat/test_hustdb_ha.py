@@ -214,6 +214,7 @@ def test_only_the_health_check_needs_no_password(ha, server):
     ha.check("put?key=k&val=v", 200, headers=login)
 
 
+@pytest.mark.long
 def test_any_member_serves_the_ha_module(cluster):
     """A cluster acts as one server. `sync_status` lists its members."""
     apis = []

@@ -204,6 +204,7 @@ def test_queue_endpoints_of_the_ha_module(ha):
     ha.check("sub?queue=s&idx=3", 404, b"")
 
 
+@pytest.mark.long
 def test_evget_and_evsub_redirect_to_the_message(ha, server):
     """As many clients wake as there are messages. A subscriber that has read everything waits for the next."""
     query = "queue=ev&worker=worker1&ack=false"
@@ -259,6 +260,7 @@ def test_a_user_without_permission_is_refused_and_blocks_no_other_client(ha, ser
     assert caller.result()[2] == b"done"
 
 
+@pytest.mark.long
 def test_do_get_and_do_post_in_either_order(ha, server):
     figures = lambda: (json.loads(ha.check("do_get_status", 200)), json.loads(ha.check("do_post_status", 200)))
     idle = (
@@ -291,6 +293,7 @@ def test_do_get_and_do_post_in_either_order(ha, server):
     assert figures() == idle
 
 
+@pytest.mark.long
 def test_any_member_serves_the_ha_module(cluster):
     apis = []
     for node in cluster.nodes:

@@ -9,6 +9,8 @@ from playwright.sync_api import expect
 from tests.harness import Closed, Refused, Server, wait_until
 from tests.harness.console import Console, answer, press
 
+pytestmark = pytest.mark.long
+
 
 def rules(server: Server, user: str) -> str | None:
     """Returns the line of ACL LIST for a user."""

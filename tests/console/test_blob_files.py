@@ -3,12 +3,15 @@
 import contextlib
 import re
 
+import pytest
 from playwright.sync_api import expect
 
 from tests.harness import wait_until
 from tests.harness.catalog import change
 from tests.harness.console import Console
 from tests.harness.placement import upload, wait_for_copies
+
+pytestmark = pytest.mark.long
 
 
 def test_nodes_page_shows_disks_moves_and_missing_copies(start_cluster, browser):

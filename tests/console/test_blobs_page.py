@@ -15,6 +15,8 @@ from tests.harness.console import Console, answer, press
 from tests.harness.console_actions import expect_notice, show_all
 from tests.harness.s3_server import KEY, S3Server
 
+pytestmark = pytest.mark.long
+
 ODD = "a %2F?#&+<img src=x onerror=hacked=1> ü.txt"
 
 

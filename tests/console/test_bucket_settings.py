@@ -3,9 +3,12 @@
 import json
 from typing import Any
 
+import pytest
 from playwright.sync_api import expect
 
 from tests.harness.console import Console, answer, press
+
+pytestmark = pytest.mark.long
 
 TAGGED = {
     "ID": "tagged",

@@ -8,6 +8,8 @@ from playwright.sync_api import Locator, Page, expect
 from tests.harness import Server
 from tests.harness.console import Console
 
+pytestmark = pytest.mark.long
+
 LATER = 4_000_000_000_000
 JSON = '{"z":123456789012.123456789,"2":10.0,"1":1e400,"a":"\\u00e4\\/","a":9007199254740993, "e":[ ],"s":"{,:\\""}'
 TEXTS = {"json": JSON, "crlf": "one\r\ntwo\r\n", "mixed": "\none\r\ntwo\rthree\n", "marks": "\ufeffa\0b\u2028 "}

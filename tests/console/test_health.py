@@ -21,6 +21,8 @@ from tests.harness.placement import upload, wait_for_copies
 from tests.harness.ports import free_port
 from tests.harness.shards import detach, node_of, shards_of, wait_until_settled
 
+pytestmark = pytest.mark.long
+
 SECONDS_MAX = 15
 PASSWORD = "open-sesame"
 DETACHED = 3

@@ -9,6 +9,8 @@ from playwright.sync_api import Page, expect
 from tests.harness import Server, run_larder, wait_until
 from tests.harness.console import Console, answer, press
 
+pytestmark = pytest.mark.long
+
 
 def search(page: Page, text: str, label: str = "Find keys") -> None:
     page.get_by_label(label).fill(text)

@@ -2,11 +2,14 @@
 
 import contextlib
 
+import pytest
 from playwright.sync_api import Browser, expect
 
 from tests.harness import Cluster, wait_until
 from tests.harness.console import Console, answer, press
 from tests.harness.shards import spread
+
+pytestmark = pytest.mark.long
 
 
 def test_a_follower_changes_a_spread_database(cluster: Cluster, browser: Browser) -> None:

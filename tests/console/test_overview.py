@@ -3,10 +3,13 @@
 import re
 import time
 
+import pytest
 from playwright.sync_api import expect
 
 from tests.harness import wait_until
 from tests.harness.console import Console
+
+pytestmark = pytest.mark.long
 
 # Records the text that the charts draw, because a canvas has no elements.
 RECORD_LABELS = """() => {

@@ -16,6 +16,8 @@ from tests.harness.console import Console
 from tests.harness.nodejs import node_program
 from tests.measure.console_speed import PLACES, measure_pages
 
+pytestmark = pytest.mark.long
+
 SECTIONS = (
     "queues//exchanges/%2F/amq",
     "queues//cron",

@@ -8,10 +8,13 @@ import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
+import pytest
 from playwright.sync_api import expect
 
 from tests.harness import ROOT, free_port, wait_until
 from tests.harness.console import Console, press
+
+pytestmark = pytest.mark.long
 
 CONFIGURATION = """
 daemon off;

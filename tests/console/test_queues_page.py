@@ -16,6 +16,8 @@ from tests.harness.console_actions import expect_notice, show_all
 from tests.harness.resp import encode
 from tests.harness.shards import detach
 
+pytestmark = pytest.mark.long
+
 ODD = "a/b %2F?#&<img src=x onerror=hacked=1> ü"
 RUN_ONE_JOB = """
 redis.call('ADDJOB', KEYS[1], 'x', 0)

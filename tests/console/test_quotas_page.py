@@ -2,10 +2,13 @@
 
 import re
 
+import pytest
 from playwright.sync_api import Locator, Page, expect
 
 from tests.harness import wait_until
 from tests.harness.console import Console, answer, press
+
+pytestmark = pytest.mark.long
 
 
 def quota_row(page: Page, name: str) -> Locator:

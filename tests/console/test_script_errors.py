@@ -4,6 +4,8 @@ import pytest
 
 from tests.harness.console import Console
 
+pytestmark = pytest.mark.long
+
 
 def test_uncaught_errors_and_rejections_fail_a_test(console: Console) -> None:
     for script in ("setTimeout(() => { throw new Error('planted') })", "void Promise.reject(new Error('planted'))"):

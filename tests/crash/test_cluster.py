@@ -5,7 +5,7 @@ import pytest
 from tests.harness.modules import run_module
 from tests.harness.nodejs import node_program
 
-pytestmark = pytest.mark.crash
+pytestmark = [pytest.mark.long, pytest.mark.crash]
 
 
 @pytest.mark.timeout(600)

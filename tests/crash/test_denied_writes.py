@@ -8,6 +8,8 @@ import pytest
 
 from tests.harness import ROOT
 
+pytestmark = pytest.mark.long
+
 # A test must fail on the refusal. These messages come from `wait_until`, pytest-timeout and broken test modules.
 SLOW_FAILURES = ("timed out after", "Timeout (>", "collection failure")
 

@@ -128,6 +128,7 @@ def check_single_node(server, fault):
     return keys
 
 
+@pytest.mark.long
 @needs_disk
 @pytest.mark.netns
 def test_a_single_node_names_each_cause_and_resumes(start_server):
@@ -137,6 +138,7 @@ def test_a_single_node_names_each_cause_and_resumes(start_server):
         assert server.call("MGET", *keys) == [LARGE] * len(keys)
 
 
+@pytest.mark.long
 @needs_disk
 @pytest.mark.netns
 @pytest.mark.parametrize("fault", [no_space, pytest.param(no_inodes, marks=pytest.mark.slow)])
@@ -191,6 +193,7 @@ def repeat_until_refused(client, write):
     return count
 
 
+@pytest.mark.long
 @needs_disk
 @pytest.mark.netns
 @pytest.mark.parametrize(
@@ -223,6 +226,7 @@ def test_scripts_and_transactions_leave_the_reserve_to_deletions(start_server, w
             wait_for_writes(server, RESUME_SECONDS)
 
 
+@pytest.mark.long
 @needs_disk
 @pytest.mark.netns
 def test_writes_that_exceed_their_arguments_leave_the_reserve(start_server):
@@ -243,6 +247,7 @@ def test_writes_that_exceed_their_arguments_leave_the_reserve(start_server):
             assert client.call("FLUSHALL") == b"OK"
 
 
+@pytest.mark.long
 @needs_disk
 @pytest.mark.netns
 def test_flushall_works_after_other_commands_have_used_the_reserve(start_server):
@@ -256,6 +261,7 @@ def test_flushall_works_after_other_commands_have_used_the_reserve(start_server)
             assert client.call("FLUSHALL") == b"OK"
 
 
+@pytest.mark.long
 @needs_disk
 @pytest.mark.netns
 def test_any_script_runs_on_a_full_disk_while_the_journal_has_much_room(start_server):
@@ -272,6 +278,7 @@ def test_any_script_runs_on_a_full_disk_while_the_journal_has_much_room(start_se
         assert client.call("FLUSHALL") == b"OK"
 
 
+@pytest.mark.long
 @needs_disk
 @pytest.mark.netns
 def test_every_node_stays_ready_when_all_disks_are_full(start_cluster):
@@ -287,6 +294,7 @@ def test_every_node_stays_ready_when_all_disks_are_full(start_cluster):
     assert cluster.follower().call("FLUSHALL") == b"OK"
 
 
+@pytest.mark.long
 @needs_disk
 @pytest.mark.netns
 def test_a_leader_with_room_leaves_the_space_of_full_followers_to_deletions(start_cluster):
@@ -305,6 +313,7 @@ def test_a_leader_with_room_leaves_the_space_of_full_followers_to_deletions(star
     wait_for_writes(leader, RESUME_SECONDS)
 
 
+@pytest.mark.long
 @needs_disk
 @pytest.mark.netns
 def test_deleting_a_blob_needs_no_inode(start_server):
@@ -328,6 +337,7 @@ def test_a_deleted_journal_stops_the_server(start_server, sync):
     assert "journal/00000001.seg: the file was deleted" in server.log()
 
 
+@pytest.mark.long
 def test_followers_resume_after_they_could_not_write_large_values(start_cluster):
     cluster = start_cluster(FLAGS)
     leader = cluster.leader()
@@ -347,6 +357,7 @@ def refused_writes(server):
     return limited(server, resource.RLIMIT_FSIZE, 100)
 
 
+@pytest.mark.long
 @needs_disk
 @pytest.mark.netns
 @pytest.mark.parametrize(

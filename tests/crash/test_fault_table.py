@@ -7,6 +7,8 @@ import pytest
 
 from tests.crash.fault_table import TABLE, run_row
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.netns
 @pytest.mark.serial

@@ -4,7 +4,7 @@ import pytest
 
 from tests.harness.modules import run_module
 
-pytestmark = pytest.mark.crash
+pytestmark = [pytest.mark.long, pytest.mark.crash]
 
 
 @pytest.mark.timeout(600)

@@ -20,6 +20,8 @@ from tests.harness.disk import Disk
 from tests.harness.gearman import ERROR, JOB_CREATED, SUBMIT_JOB_BG, Gearman
 from tests.harness.s3_server import S3Server
 
+pytestmark = pytest.mark.long
+
 PORTS = ["amqp-http", "hustdb-ha", "hustmq-ha", "json", "kalavara", "kalavara-volume", "minikeyvalue"]
 LARGE = b"x" * (256 << 10)  # Stored in a file, not in the journal.
 PERSISTENT = pika.BasicProperties(delivery_mode=2)

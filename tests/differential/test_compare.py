@@ -4,6 +4,8 @@ import pytest
 
 from tests.harness.modules import run_module
 
+pytestmark = pytest.mark.long
+
 
 # Both servers must expire a key at nearly the same time.
 @pytest.mark.serial

@@ -9,6 +9,7 @@ from tests.differential.amqp_client import Client
 from tests.harness.modules import run_module
 
 
+@pytest.mark.long
 @pytest.mark.serial
 @pytest.mark.timeout(900)
 def test_random_sequences_have_the_same_outcomes_as_in_rabbitmq():

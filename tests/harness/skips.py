@@ -1,6 +1,6 @@
 """The tests that CI does not run, and a pytest plugin that fails every other skipped test.
 
-The plugin acts if `LARDER_STRICT_SKIPS` is set, as in `.ci/run`. An expected failure (`xfail`) counts as a skip.
+The plugin acts if `LARDER_STRICT_SKIPS` is set, as in `.ci/common`. An expected failure (`xfail`) counts as a skip.
 """
 
 import fnmatch
@@ -19,7 +19,7 @@ Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
 
 
 class NotRun(NamedTuple):
-    """Tests that may be skipped, because `.ci/run` cannot provide what they need."""
+    """Tests that may be skipped, because CI cannot provide what they need."""
 
     needs: str
     # A regular expression for the reason of the skip, and shell patterns for the IDs of the tests below `tests/`.

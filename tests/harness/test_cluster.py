@@ -9,6 +9,7 @@ from tests.harness.cluster import has_succeeded
 from tests.harness.server import DENY_WRITES
 
 
+@pytest.mark.long
 def test_deny_writes_applies_to_servers_and_clusters(monkeypatch, start_server, start_cluster):
     monkeypatch.setenv(DENY_WRITES, "1")
     for server in (start_server(), start_server(password="secret"), *start_cluster().nodes):
@@ -16,6 +17,7 @@ def test_deny_writes_applies_to_servers_and_clusters(monkeypatch, start_server, 
         assert server.call("GET", "key") is None
 
 
+@pytest.mark.long
 def test_a_cluster_with_a_password_replaces_its_leader(start_cluster):
     cluster = start_cluster(password="secret")
     lost = cluster.leader()
@@ -27,6 +29,7 @@ def test_a_cluster_with_a_password_replaces_its_leader(start_cluster):
     assert len(cluster.leader().members()) == 3
 
 
+@pytest.mark.long
 def test_a_stable_leader_outlasts_a_pause(cluster):
     term, leader = cluster.prevent_elections().term(), cluster.leader()
     follower = cluster.follower()
@@ -49,6 +52,7 @@ def test_only_the_errors_of_a_failover_count_as_interruptions():
         has_succeeded(Refused("TRYAGAIN later"), Refused("WRONGTYPE"))
 
 
+@pytest.mark.long
 @pytest.mark.netns
 def test_unplug_disconnects_a_node_until_heal():
     with Cluster(size=1) as cluster:

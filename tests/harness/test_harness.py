@@ -23,6 +23,7 @@ def test_wait_until_reports_the_last_result():
         wait_until(lambda: 1 / 0, "a quotient", timeout=0, ignore=ZeroDivisionError)
 
 
+@pytest.mark.long
 def test_a_port_is_not_given_to_two_processes():
     ours = {free_port() for _ in range(500)}
     program = "from tests.harness import free_port; print(*(free_port() for _ in range(500)))"

@@ -1,5 +1,7 @@
 """CORS, and protection against cross-site requests and DNS rebinding."""
 
+import pytest
+
 from tests.harness.native_api import assert_problem
 
 
@@ -71,6 +73,7 @@ def calls(api) -> dict:
     }
 
 
+@pytest.mark.long
 def test_cross_site_image_runs_no_command(api):
     api.command("SET", "k", "v")
     names, before = command_names(api), calls(api)

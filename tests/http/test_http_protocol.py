@@ -3,6 +3,8 @@
 import socket
 import time
 
+import pytest
+
 from tests.harness import StartServer
 from tests.harness.native_api import Api, assert_problem
 
@@ -101,6 +103,7 @@ def test_expect_continue_and_body_size_limit(api):
     assert api.request("GET", "/v1/kv/k", None).status == 200
 
 
+@pytest.mark.long
 def test_incomplete_header_times_out(api):
     """`test_slow_clients.py` checks the upper bound of the timeout."""
     begun = time.monotonic()

@@ -172,6 +172,7 @@ def example_body(operation):
     return None
 
 
+@pytest.mark.long
 def test_every_operation_responds_as_documented(api):
     validator, seen = Validator(api.document), {}
     for setup, commands in SETUPS.items():
@@ -247,6 +248,7 @@ def test_page_lists_every_operation_and_is_self_contained(api):
     assert re.findall(r"<script|src=|@import|url\(|href=\"http", page) == []
 
 
+@pytest.mark.long
 def test_examples_work_in_sequence(api):
     api.clear()
     for _, path, sample in finite_samples(api.document):
@@ -254,6 +256,7 @@ def test_examples_work_in_sequence(api):
         assert status < 300 or status == 404, f"{path}: {sample}: {status}"
 
 
+@pytest.mark.long
 def test_page_shows_actual_responses(api):
     """Set LARDER_UPDATE_ANSWERS=1 to rewrite the responses that the page shows."""
     answers = {}

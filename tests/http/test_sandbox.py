@@ -97,6 +97,7 @@ def test_stored_scripts_do_not_run(server, page, content_type, body):
     assert (page.title(), page.evaluate("origin")) == ("safe", "null")
 
 
+@pytest.mark.long
 def test_stored_page_cannot_run_commands_through_an_image(server, page):
     page.goto(store(server, b"<img src='/v1/flushall'><img src='/v1/set/k/v'>", "image/png;,text/html"))
     assert server.call("GET", "k") is None
@@ -115,6 +116,7 @@ def open_in_new_tab(page, url):
     return popup.value
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("host", ["127.0.0.1", "larder"])
 def test_preview_opened_in_a_tab_has_no_origin(server, page, host):
     origin = f"http://{host}:{server.http_port}"
@@ -130,6 +132,7 @@ def test_preview_opened_in_a_tab_has_no_origin(server, page, host):
     assert (tab.title(), tab.evaluate("origin")) == ("safe", "null")
 
 
+@pytest.mark.long
 def test_save_button_creates_no_document_on_the_origin_of_the_console(server, page):
     store(server, PAGE, "text/html")
     server.call("ACL", "SETUSER", "default", "resetpass", ">secret")
@@ -149,11 +152,13 @@ def test_image_is_shown(server, page):
     assert page.evaluate("document.images[0].naturalWidth") == 1
 
 
+@pytest.mark.long
 def test_video_plays(server, page):
     page.goto(store(server, bytes(page.evaluate(RECORD_VIDEO)), "video/webm"))
     wait_until(lambda: page.evaluate("document.querySelector('video').videoWidth") > 0, "the video is decoded")
 
 
+@pytest.mark.long
 def test_pdf_is_shown(server, page):
     page.goto(store(server, PDF, "application/pdf"))
     wait_until(
@@ -162,6 +167,7 @@ def test_pdf_is_shown(server, page):
     )
 
 
+@pytest.mark.long
 def test_file_without_a_type_is_downloaded(server, page):
     url = store(server, PAGE, "application/octet-stream")
     page.goto(f"http://127.0.0.1:{server.http_port}/v1/docs")
@@ -170,6 +176,7 @@ def test_file_without_a_type_is_downloaded(server, page):
     assert download.value.path().read_bytes() == PAGE
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("path", ["/", "/v1/docs"])
 def test_own_pages_keep_their_origin_after_a_reload(server, page, path):
     origin = f"http://127.0.0.1:{server.http_port}"

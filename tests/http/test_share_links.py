@@ -89,6 +89,7 @@ def test_server_without_s3_says_what_is_missing(server):
     assert (reply.status, "s3-port" in reply.json()["detail"]) == (409, True)
 
 
+@pytest.mark.long
 def test_every_member_shares_while_database_0_is_detached(start_cluster):
     cluster = start_cluster(s3=True)
     detach(cluster, 0)

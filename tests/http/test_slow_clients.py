@@ -14,7 +14,7 @@ import pytest
 
 from tests.harness import Background, Connection, Http, Server, StartServer
 
-pytestmark = [pytest.mark.serial, pytest.mark.patient]
+pytestmark = [pytest.mark.long, pytest.mark.serial, pytest.mark.patient]
 
 # The server's timeouts.
 HEAD_SECONDS_MAX = 10

@@ -27,6 +27,7 @@ def client(url: str, **options) -> upstash_redis.Redis:
     return upstash_redis.Redis(url, options.pop("token", TOKEN), rest_retries=0, **options)
 
 
+@pytest.mark.long
 def test_python_client(url: str):
     for address, encoding in ((url, "base64"), (url, None), (f"{url}/", "base64")):
         with client(address, rest_encoding=encoding) as redis:
@@ -51,6 +52,7 @@ def test_asyncio_client(url: str):
     assert asyncio.run(use()) == [True, "v", ["string"]]
 
 
+@pytest.mark.long
 def test_errors_reach_the_client(url: str):
     for address, token, message in (
         (url, TOKEN, "WRONGTYPE"),
@@ -63,5 +65,6 @@ def test_errors_reach_the_client(url: str):
                 refused.hget("text", "f")
 
 
+@pytest.mark.long
 def test_node_clients(url: str):
     run_program(*node_program("hosted.js"), url, TOKEN, ORIGIN)

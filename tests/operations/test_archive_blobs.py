@@ -46,6 +46,7 @@ def server(start_server, target):
     return server
 
 
+@pytest.mark.long
 def test_every_version_of_a_blob_can_be_recovered(server, target, tmp_path):
     put(server, "a", "first")
     first = mark(server)
@@ -66,6 +67,7 @@ def test_every_version_of_a_blob_can_be_recovered(server, target, tmp_path):
     assert [path for path in target.dir.rglob("*") if path.stat().st_mode & 0o077] == []
 
 
+@pytest.mark.long
 def test_a_failing_archive_is_visible_and_loses_nothing(server, target):
     target.fail()
     assert server.call("CONFIG", "SET", "archive-interval", 1) == b"OK"
@@ -90,6 +92,7 @@ def test_a_failing_archive_is_visible_and_loses_nothing(server, target):
     wait_until(lambda: not retained_files(server), "the deleted file is removed")
 
 
+@pytest.mark.long
 def test_deleted_files_are_not_kept_without_an_archive(server):
     put(server, "a")
     delete(server, "a")
@@ -100,6 +103,7 @@ def test_deleted_files_are_not_kept_without_an_archive(server):
     assert server.blob_files() == []
 
 
+@pytest.mark.long
 def test_a_damaged_file_in_the_archive_fails_only_restores_that_need_it(server, target, tmp_path):
     before = mark(server)
     put(server, "a")
@@ -127,6 +131,7 @@ def test_a_file_that_was_lost_before_archiving_costs_only_its_blob(server, targe
     assert (result.returncode, "/lost" in result.stdout) == (INCOMPLETE, True)
 
 
+@pytest.mark.long
 def test_blob_files_leave_the_archive_with_their_backup(server, target):
     put(server, "old")
     delete(server, "old")

@@ -37,6 +37,8 @@ from tests.operations.recovery import (
     wait_until_archived,
 )
 
+pytestmark = pytest.mark.long
+
 FLAGS = f"{SMALL} --archive-interval 1"
 LATEST = ("--until", "latest")
 # Stores row, job and blob, and removes those of an earlier order. If the upload is gone, it changes nothing.

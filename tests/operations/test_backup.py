@@ -82,6 +82,7 @@ class Writer:
         assert self.acknowledged >= target
 
 
+@pytest.mark.long
 @pytest.mark.crash
 @pytest.mark.parametrize("_round", range(2))
 def test_backup_under_load_is_a_consistent_snapshot(start_server: StartServer, tmp_path: pathlib.Path, _round: int):
@@ -146,6 +147,7 @@ def test_incremental_backup_shares_files_and_outlives_the_earlier_one(
         assert differences(read_all(copy.connect()), wanted) == []
 
 
+@pytest.mark.long
 def test_point_in_time_recovery_between_two_backups(start_server: StartServer, tmp_path: pathlib.Path):
     """For a time that no backup covers, the error lists the available range."""
     server = start_server(SMALL_SEGMENTS)
@@ -209,6 +211,7 @@ def blob_files(directory: pathlib.Path) -> list[pathlib.Path]:
     return [path for path in (directory / "blobs").rglob("*") if path.is_file()]
 
 
+@pytest.mark.long
 def test_backup_contains_the_blobs_of_its_time(server: Server, tmp_path: pathlib.Path):
     """Between two backups one blob is deleted and one is replaced. The backups share the file of the third."""
     bodies = [[name * 100_000 for name in names] for names in ((b"a", b"b", b"c"), (b"A", b"", b"c"))]
@@ -318,6 +321,7 @@ def test_invalid_requests_are_refused_and_leave_no_files(server: Server, tmp_pat
     assert "already" in larder("restore", server.dir, "--data-dir", server.dir, status=2).stderr
 
 
+@pytest.mark.long
 def test_a_backup_gets_its_share_of_a_busy_processor(server: Server, tmp_path: pathlib.Path):
     with server.connect() as client:
         client.pipeline([("SET", n, "v" * 200) for n in range(50_000)])

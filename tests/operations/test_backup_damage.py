@@ -63,6 +63,7 @@ def damage_each_file(source, directory, damage, data_dir, *flags):
     return failed
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("damage", DAMAGES)
 def test_each_file_of_a_backup(start_server, tmp_path, damage):
     server = start_server(SMALL, http=True)
@@ -90,6 +91,7 @@ def test_each_file_of_an_archive(start_server, tmp_path, damage):
     assert restored_keys(target, "--until", "latest") == 250
 
 
+@pytest.mark.long
 def test_each_file_of_a_followers_backup(start_cluster, tmp_path):
     cluster = start_cluster(SMALL, size=2)
     write_keys(cluster.leader(), "key", 20)

@@ -94,6 +94,7 @@ def run_side_by_side(original, twin, kind, db=0):
 SEPARATE = [["common", "original 0", "original 1"], ["common", "twin 0", "twin 1"]]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("kind", "db"), [("copy", 0), ("snapshot", 0), ("copy", 1), ("snapshot", 1)])
 def test_a_copy_of_a_cluster_has_its_own_archive(start_cluster, target, kind, db):
     cluster = start_cluster(FLAGS, target, size=1)
@@ -108,6 +109,7 @@ def test_a_copy_of_a_cluster_has_its_own_archive(start_cluster, target, kind, db
     assert kind == "snapshot" or found[first[:32]] == SEPARATE[0]
 
 
+@pytest.mark.long
 def test_a_shard_that_another_member_leads_makes_the_cluster_start_a_new_history(start_cluster, tmp_path):
     target = Target(tmp_path)
     cluster = start_cluster(FLAGS, target.link, size=2)
@@ -139,6 +141,7 @@ def test_a_shard_that_another_member_leads_makes_the_cluster_start_a_new_history
     assert writes_in(target.dir, *LATEST, db=1) == ["common", "twin"]
 
 
+@pytest.mark.long
 def test_a_rescued_shard_continues_the_history(start_cluster, target):
     cluster = start_cluster(FLAGS, target, size=1)
     node = cluster.leader()
@@ -155,6 +158,7 @@ def test_a_rescued_shard_continues_the_history(start_cluster, target):
     assert writes_in(target, *LATEST, db=1) == ["after", "before"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_cluster", [False, True])
 def test_a_snapshot_that_takes_the_history_keeps_the_backups_of_the_original(
     start_server, start_cluster, target, tmp_path, is_cluster
@@ -189,6 +193,7 @@ def test_a_snapshot_that_takes_the_history_keeps_the_backups_of_the_original(
     assert earlier <= set(backups_in(target))
 
 
+@pytest.mark.long
 def test_a_cluster_and_its_snapshot_without_an_archive_expire_only_their_own_backups(start_cluster, target):
     original = start_cluster(SMALL, *EVERY_SECOND, "--backup-keep 1 --backup-dir", target, size=1).leader()
     twin = start_cluster(SMALL, size=1).leader()
@@ -239,6 +244,7 @@ def run_retention(node, target):
     wait_until(has_expired, "a new backup expires")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("writer", ["leader", "follower"])
 def test_a_snapshot_does_not_expire_the_later_manual_backups_of_a_stopped_cluster(start_cluster, target, writer):
     cluster = start_cluster(SMALL, RARELY, "--backup-dir", target, size=2).prevent_elections()
@@ -261,6 +267,7 @@ def test_a_snapshot_does_not_expire_the_later_manual_backups_of_a_stopped_cluste
     assert manual.exists()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("writer", ["client", "archiver"])
 def test_a_snapshot_does_not_expire_the_later_backups_of_a_cluster_without_a_schedule(start_cluster, target, writer):
     original = start_cluster(SMALL, size=1).leader()
@@ -281,6 +288,7 @@ def test_a_snapshot_does_not_expire_the_later_backups_of_a_cluster_without_a_sch
     assert later.exists()
 
 
+@pytest.mark.long
 def test_the_oldest_backup_is_compared_with_the_archive_or_restore_says_so(start_cluster, target, tmp_path):
     node = start_cluster(FLAGS, target, size=1).leader()
     wait_for_base(node)
@@ -309,6 +317,7 @@ def test_the_oldest_backup_is_compared_with_the_archive_or_restore_says_so(start
     assert (result.returncode, "cannot be compared" in result.stderr) == (0, True), result
 
 
+@pytest.mark.long
 def test_a_snapshot_does_not_expire_the_backups_that_it_shares_with_the_running_original(start_cluster, target):
     original = start_cluster(SMALL, RARELY, "--backup-dir", target, size=1).leader()
     twin = start_cluster(SMALL, size=1).leader()
@@ -334,6 +343,7 @@ def test_the_manual_backup_of_a_snapshot_that_comes_second_is_kept(start_cluster
     assert (take_backup(twin, target) / "BACKUP_KEEP").exists()
 
 
+@pytest.mark.long
 def test_a_restarted_cluster_expires_its_manual_backups_without_another_scheduled_one(start_cluster, target):
     node = start_cluster(SMALL, RARELY, "--backup-keep 1 --backup-dir", target, size=1).leader()
     (first,) = wait_until(lambda: backups_in(target), "the first backup")
@@ -346,6 +356,7 @@ def test_a_restarted_cluster_expires_its_manual_backups_without_another_schedule
     wait_until(lambda: len(found := backups_in(target)) == 1 and manual <= found[0], "both expire")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("accepted", ["while it archives", "before the original's write", "after the original's end"])
 def test_a_recovery_stops_before_a_cluster_and_its_snapshot_have_archived_different_shards(
     start_cluster, target, tmp_path, accepted
@@ -420,6 +431,7 @@ def record_as_moved(node):
     return identity
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_one_moved_again", [False, True])
 def test_an_upgrade_continues_the_history_of_members_that_were_all_moved(start_cluster, target, is_one_moved_again):
     cluster = start_cluster(FLAGS, target, size=2)
@@ -439,6 +451,7 @@ def test_an_upgrade_continues_the_history_of_members_that_were_all_moved(start_c
     assert writes_in(target, *LATEST) == ["upgraded"]
 
 
+@pytest.mark.long
 def test_the_backups_of_a_member_that_was_moved_before_the_upgrade_expire(start_cluster, target, tmp_path):
     cluster = start_cluster(SMALL, *EVERY_SECOND, "--backup-keep 1 --backup-dir", target, size=2)
     leader, moved = cluster.leader(), cluster.follower()
@@ -456,6 +469,7 @@ def test_the_backups_of_a_member_that_was_moved_before_the_upgrade_expire(start_
     wait_until(lambda: not backup.exists(), "the marked backup expires")
 
 
+@pytest.mark.long
 def test_snapshots_of_a_cluster_with_the_same_terms_and_indexes_are_not_mixed(start_cluster, target, tmp_path):
     node = start_cluster(FLAGS, target, size=1).leader()
     wait_for_base(node)
@@ -502,6 +516,7 @@ def run_as_snapshot(node, target, work):
     node.flags = flags
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["directory", "bucket", "cluster", "shard", "spilled"])
 def test_the_backup_of_a_snapshot_is_no_base_for_the_archive_of_the_original(
     start_server, start_cluster, target, tmp_path, kind
@@ -582,6 +597,7 @@ def test_the_segments_of_a_snapshot_do_not_replace_those_of_the_archive(start_se
     assert writes_in(target, "--until", until) == ["common", "original"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_cluster", [False, True])
 def test_the_backup_of_a_snapshot_is_not_the_latest_state_of_an_idle_original(
     start_server, start_cluster, target, tmp_path, is_cluster
@@ -601,6 +617,7 @@ def test_the_backup_of_a_snapshot_is_not_the_latest_state_of_an_idle_original(
     assert writes_in(target, *LATEST) == ["common"]
 
 
+@pytest.mark.long
 def test_the_archive_of_a_shard_does_not_begin_with_the_backup_of_a_snapshot(start_cluster, target):
     cluster = start_cluster(FLAGS, target, size=1)
     node = cluster.leader()
@@ -625,6 +642,7 @@ def test_the_archive_of_a_shard_does_not_begin_with_the_backup_of_a_snapshot(sta
     assert writes_in(target, *LATEST, db=1) == ["0", "1", "2", "common"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_bucket", [False, True])
 def test_a_snapshot_of_a_single_node_has_its_own_archive(start_server, target, is_bucket):
     target, env = start_bucket(start_server) if is_bucket else (target, {})
@@ -633,6 +651,7 @@ def test_a_snapshot_of_a_single_node_has_its_own_archive(start_server, target, i
     assert sorted(found) == SEPARATE
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_cluster", [False, True])
 def test_a_manual_backup_of_a_copy_is_no_base_for_the_archive_of_the_original(
     start_server, start_cluster, target, tmp_path, is_cluster
@@ -659,6 +678,7 @@ def test_a_manual_backup_of_a_copy_is_no_base_for_the_archive_of_the_original(
     assert (result.returncode, "has no backup of the server" in result.stderr) == (2, True), result
 
 
+@pytest.mark.long
 def test_a_moved_member_continues_the_archive_and_a_copied_cluster_keeps_its_own(start_cluster, target):
     cluster = start_cluster(FLAGS, target, size=2)
     wait_for_base(cluster.leader())
@@ -691,6 +711,7 @@ def test_a_moved_member_continues_the_archive_and_a_copied_cluster_keeps_its_own
     assert writes_in(target, *LATEST) == ["copied 1", "copied 2", "moved 1", "moved 2"]
 
 
+@pytest.mark.long
 def test_a_restored_cluster_has_its_own_archive(start_cluster, target):
     original, twin = start_cluster(FLAGS, target, size=1).leader(), start_cluster(SMALL, size=1).leader()
     wait_for_base(original)

@@ -14,7 +14,7 @@ from tests.harness.s3_server import KEY, SECRET
 from tests.operations.backups import SMALL, write_keys
 from tests.operations.recovery import assert_blobs, put, restored
 
-pytestmark = pytest.mark.skipif(not shutil.which("minio"), reason="MinIO is not installed")
+pytestmark = [pytest.mark.long, pytest.mark.skipif(not shutil.which("minio"), reason="MinIO is not installed")]
 
 URL = "s3://vault/nightly/db 1"
 

@@ -82,6 +82,7 @@ def backup_names(vault):
     return sorted(key.split("/")[-2] for key in keys_in(vault) if key.endswith("/BACKUP_CHECKSUMS"))
 
 
+@pytest.mark.long
 def test_backups_are_incremental_and_independent(start_server, vault, env, tmp_path):
     server, size = start_server(SMALL, http=True, env=env), 17 << 20
     put(server, "large", size=size)
@@ -110,6 +111,7 @@ def test_backups_are_incremental_and_independent(start_server, vault, env, tmp_p
         assert not (tmp_path / "restored").exists()
 
 
+@pytest.mark.long
 def test_amazons_rules_allow_backups_that_download_no_reused_file(start_server, proxy, vault, env):
     # A host name is signed in lowercase.
     env["AWS_ENDPOINT_URL"] = proxy.url.replace("127.0.0.1", "LocalHost")
@@ -202,6 +204,7 @@ def test_only_aws_proxy_url_selects_a_proxy(start_server, mock, tmp_path):
         assert (message in result.stderr, "wrong" in result.stderr) == (True, False), result
 
 
+@pytest.mark.long
 def test_a_kept_backup_stays_in_a_bucket(start_server, proxy, vault, env):
     server = start_server(SMALL, *EVERY_SECOND, f"--backup-keep 1 --backup-dir '{URL}'", env=env)
     write_keys(server, "key", 1)
@@ -217,6 +220,7 @@ def test_a_kept_backup_stays_in_a_bucket(start_server, proxy, vault, env):
         assert copy.call("DBSIZE") == 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_cluster", [False, True])
 def test_an_archive_survives_an_outage_and_a_crash(start_server, start_cluster, vault, env, is_cluster):
     flags = (SMALL, f"--archive-interval 1 --archive '{URL}'")
@@ -242,6 +246,7 @@ def test_an_archive_survives_an_outage_and_a_crash(start_server, start_cluster, 
             assert copy.call("DBSIZE") == count
 
 
+@pytest.mark.long
 def test_an_archive_continues_if_the_service_hangs_up_on_a_chunk_that_exists(start_server, proxy, env):
     stored = set()
 
@@ -262,6 +267,7 @@ def test_an_archive_continues_if_the_service_hangs_up_on_a_chunk_that_exists(sta
         assert copy.call("DBSIZE") == 10
 
 
+@pytest.mark.long
 def test_retention_removes_backups_and_the_archive_before_them(start_server, vault, env):
     flags = (SMALL, *EVERY_SECOND, f"--backup-keep 1 --archive-interval 1 --archive '{URL}'")
     server = start_server(*flags, http=True, env=env)
@@ -317,6 +323,7 @@ def test_incomplete_settings_are_refused(start_server, tmp_path, env, url, unset
         start_server(f"--archive '{url}'", env=env)
 
 
+@pytest.mark.long
 def test_damage_is_found_by_check_and_does_not_spread_to_later_backups(start_server, vault, env):
     server = start_server(SMALL, http=True, env=env)
     put(server, "a")
@@ -354,6 +361,7 @@ def test_check_reads_an_archive_in_a_bucket(start_server, vault, env):
         assert (result.returncode, key in result.stdout) == (DATA_CORRUPT, True), result
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("code", ["AccessDenied", "InternalError"])
 def test_a_copy_that_answers_200_with_an_error_is_replaced_by_an_upload(start_server, proxy, env, code):
     server = start_server(SMALL, http=True, env=env)
@@ -367,6 +375,7 @@ def test_a_copy_that_answers_200_with_an_error_is_replaced_by_an_upload(start_se
         assert_blobs(copy, {"a": "a"})
 
 
+@pytest.mark.long
 def test_every_kind_of_request_is_repeated_and_has_a_checksum(start_server, proxy, env):
     server, size = start_server(SMALL, http=True, env=env), 17 << 20
     put(server, "large", size=size)
@@ -395,6 +404,7 @@ def test_every_kind_of_request_is_repeated_and_has_a_checksum(start_server, prox
     assert any("range" in request.headers for request in proxy.requests)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seconds", [3, pytest.param(130, marks=[pytest.mark.slow, pytest.mark.timeout(600)])])
 def test_the_first_backup_of_an_archive_and_a_restore_outlast_an_outage(start_server, proxy, vault, env, seconds):
     def fail_from(suffix):
@@ -425,6 +435,7 @@ def test_the_first_backup_of_an_archive_and_a_restore_outlast_an_outage(start_se
     assert server.call("DBSIZE") == 10
 
 
+@pytest.mark.long
 def test_a_silent_bucket_does_not_delay_a_stop(start_server, start_cluster, proxy, env):
     def flags(prefix):
         return SMALL, *EVERY_SECOND, f"--archive-interval 1 --archive s3://vault/{prefix}"
@@ -450,6 +461,7 @@ def test_a_silent_bucket_does_not_delay_a_stop(start_server, start_cluster, prox
         assert copy.call("DBSIZE") == 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("kind", "is_bucket"), [("copy", True), ("copy", False), ("snapshot", True), ("cluster", True)]
 )

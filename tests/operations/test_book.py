@@ -13,7 +13,7 @@ import pytest
 from tests.harness import ROOT
 from tests.harness.programs import run_program
 
-pytestmark = pytest.mark.skipif(not shutil.which("mdbook"), reason="mdbook is not installed")
+pytestmark = [pytest.mark.long, pytest.mark.skipif(not shutil.which("mdbook"), reason="mdbook is not installed")]
 
 
 @functools.cache

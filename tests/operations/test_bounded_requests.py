@@ -1,8 +1,11 @@
 """Requests of ordinary size end, and take a bounded amount of memory."""
 
+import pytest
+
 from tests.harness import wait_until
 
 
+@pytest.mark.long
 def test_too_many_commands_are_refused_before_they_take_memory(start_server):
     server, body = start_server(http=True), b"[" + b'["PING"],' * 2_000_000 + b'["PING"]]'
     before = server.rss_bytes("VmHWM")

@@ -148,6 +148,7 @@ def prompt(server: Server, home: Path) -> Iterator[Terminal]:
         run_program(*terminal.prefix, "kill-server")
 
 
+@pytest.mark.long
 def test_the_prompt_completes_hints_and_remembers(server: Server, tmp_path_factory):
     home, at = tmp_path_factory.mktemp("t"), f"127.0.0.1:{server.port}"
     with prompt(server, home) as terminal:
@@ -173,6 +174,7 @@ def test_the_prompt_completes_hints_and_remembers(server: Server, tmp_path_facto
         terminal.expect(f"{at}> hincrbyfloat prices tea 1.5", '"3"', f"{at}>")
 
 
+@pytest.mark.long
 def test_the_prompt_survives_ctrl_c_and_a_restart(start_server: StartServer, tmp_path_factory):
     server = start_server(password="secret")
     at = f"127.0.0.1:{server.port}[2]"

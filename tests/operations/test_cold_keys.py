@@ -18,6 +18,8 @@ from tests.harness.shards import key_in, shards_of, spread
 from tests.operations.backups import flip_bit
 from tests.operations.test_key_files import key_files, save
 
+pytestmark = pytest.mark.long
+
 LIMIT_BYTES = 2 << 20
 FLAGS = f"--maxmemory {LIMIT_BYTES} --partitions 4"
 # The keys alone would take twice the limit.

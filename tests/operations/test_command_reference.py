@@ -139,6 +139,7 @@ def test_the_examples(server: Server, page: str, tmp_path):
         Examples(page, server, local).run()
 
 
+@pytest.mark.long
 def test_the_examples_of_a_cluster(cluster: Cluster):
     cluster.wait_for_voters()
     stabilize(cluster)

@@ -1,5 +1,7 @@
 """Deleting keys frees disk space: by itself on a quiet node, and with COMPACT."""
 
+import pytest
+
 from tests.harness import wait_until
 from tests.harness.damage import compact, content, persistence
 from tests.harness.replicated_values import call_in, directory_of, write_to_all
@@ -39,6 +41,7 @@ def check_values(node, db):
     assert call_in(node, db, [("LEVEL", "ONE", "GET", number) for number in range(COUNT)]) == expected
 
 
+@pytest.mark.long
 def test_a_node_with_few_writes_frees_the_space_of_deleted_keys(start_server):
     server = start_server(FLAGS)
     call_in(server, 0, [*sets(), delete_two_thirds()])
@@ -53,6 +56,7 @@ def test_a_node_with_few_writes_frees_the_space_of_deleted_keys(start_server):
     check_values(server, 0)
 
 
+@pytest.mark.long
 def test_every_replica_of_every_shard_frees_the_space(start_cluster):
     cluster = start_cluster(FLAGS, peers=True)
     detach(cluster, 1)
@@ -65,6 +69,7 @@ def test_every_replica_of_every_shard_frees_the_space(start_cluster):
             check_values(node, db)
 
 
+@pytest.mark.long
 def test_a_checkpoint_shrinks_with_its_keys(start_server):
     server = start_server()
     # The values of a large MSET are in the checkpoint.
@@ -79,6 +84,7 @@ def test_a_checkpoint_shrinks_with_its_keys(start_server):
     )
 
 
+@pytest.mark.long
 def test_compact_frees_what_a_quiet_node_tolerates_also_on_a_follower(start_cluster):
     cluster = start_cluster(FLAGS, peers=True).prevent_elections()
     leader, follower = cluster.leader(), cluster.follower()

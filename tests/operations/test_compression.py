@@ -1,5 +1,7 @@
 """Compressed records in the journal, on a member with other settings, and in a backup."""
 
+import pytest
+
 from tests.harness import run_larder, wait_until
 from tests.operations.backups import restore, take_backup
 
@@ -27,6 +29,7 @@ def test_each_codec_can_be_chosen_while_the_server_runs(start_server, tmp_path):
         assert one.call("MGET", *range(4)) == [value(number) for number in range(4)]
 
 
+@pytest.mark.long
 def test_members_replicate_compressed_writes(start_cluster):
     cluster = start_cluster("--segment-bytes 1mb --compression-write-threshold 1")
     wait_until(lambda: cluster.nodes[0].try_call("SET", 1, value(1)) == b"OK", "the write succeeds")

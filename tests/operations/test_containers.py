@@ -177,6 +177,7 @@ def test_the_manifest_is_consistent():
     assert f"--uid {IMAGE.uid} " in IMAGE.instructions["RUN"] and f"--gid {IMAGE.gid} " in IMAGE.instructions["RUN"]
 
 
+@pytest.mark.long
 @pytest.mark.netns
 def test_the_image_runs_one_node(tmp_path):
     with start_engine(tmp_path) as engine:
@@ -191,6 +192,7 @@ def test_the_image_runs_one_node(tmp_path):
         assert engine.stop(node) == 0
 
 
+@pytest.mark.long
 @pytest.mark.netns
 def test_the_compose_file_forms_a_cluster(tmp_path):
     with start_engine(tmp_path) as engine:
@@ -217,6 +219,7 @@ def test_the_compose_file_forms_a_cluster(tmp_path):
         assert not any("does not match any setting" in engine.log(node) for node in nodes)
 
 
+@pytest.mark.long
 @pytest.mark.netns
 def test_the_stateful_set_forms_a_cluster_and_replaces_pods(tmp_path):
     with start_engine(tmp_path) as engine:

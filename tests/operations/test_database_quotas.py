@@ -79,6 +79,7 @@ def test_a_replica_evicts_nothing(server):
         assert client.call("DBSIZE") == 100
 
 
+@pytest.mark.long
 def test_rq_finishes_many_small_jobs_of_a_full_database(server):
     server.call("QUOTA", "SET", "database-bytes", 0, "200k")
     queue = rq.Queue(connection=redis.Redis(port=server.port))
@@ -92,6 +93,7 @@ def test_rq_finishes_many_small_jobs_of_a_full_database(server):
     assert [job.return_value() for job in jobs] == [3] * len(jobs)
 
 
+@pytest.mark.long
 def test_bullmq_drains_a_full_database(server):
     server.call("QUOTA", "SET", "database-bytes", 0, "500k")
     command = [*node_program("drain.js"), str(server.port)]

@@ -34,6 +34,7 @@ def s3(server: Dev, key: str = "minioadmin"):
     return s3_client(server.info["s3_port"], key, key)
 
 
+@pytest.mark.long
 def test_it_serves_every_protocol_and_leaves_nothing(tmp_path):
     # These are meant for another server.
     foreign = {"LARDER_REQUIREPASS": "secret", "LARDER_DATA_DIR": tmp_path / "real", "LARDER_BIND": "*"}
@@ -56,6 +57,7 @@ def test_it_serves_every_protocol_and_leaves_nothing(tmp_path):
     assert all(map(has_ended, server.pids())) and list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.long
 def test_only_dev_has_the_test_keys_and_only_without_a_password(start_server: StartServer):
     server = start_server(s3=True, start=False)
     with dev("--data-dir", server.dir) as development:
@@ -70,6 +72,7 @@ def test_only_dev_has_the_test_keys_and_only_without_a_password(start_server: St
         assert error_of(s3_client(server.s3_port, key, key).list_buckets) == "InvalidAccessKeyId"
 
 
+@pytest.mark.long
 def test_credentials_do_not_excuse_a_foreign_name_or_page():
     with dev("--s3-buckets", "box", "--s3-cors-origins", "http://localhost:3000") as server:
         for service, path, login in [("http", "/v1/keys", "default:any"), ("management", "/api/vhosts", "guest:guest")]:
@@ -144,6 +147,7 @@ def test_a_command_gets_the_variables_and_decides_the_status(tmp_path):
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.long
 @pytest.mark.netns
 def test_the_usual_ports_are_the_defaults():
     """The network namespace of this test has no other servers."""
@@ -166,6 +170,7 @@ def test_env_prints_a_dotenv_file():
     assert [name for name in variables if f"`{name}`" not in manual] == []
 
 
+@pytest.mark.long
 def test_it_ends_with_the_watched_process(tmp_path):
     with (
         subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE) as watched,
@@ -177,6 +182,7 @@ def test_it_ends_with_the_watched_process(tmp_path):
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.long
 def test_after_kill_9_the_node_ends_and_the_next_start_cleans_up(tmp_path):
     kept, env = tmp_path / "larder-dev-kept", {"TMPDIR": tmp_path}
     with dev("--data-dir", kept):
@@ -248,6 +254,7 @@ def test_serve_has_no_reset(server: Server):
     assert server.call("DBSIZE") == 1
 
 
+@pytest.mark.long
 def test_a_cluster_survives_a_node_and_starts_again(tmp_path):
     with dev("--nodes", 3, "--data-dir", tmp_path) as cluster:
         for node in range(3):
@@ -267,6 +274,7 @@ def test_a_cluster_survives_a_node_and_starts_again(tmp_path):
             wait_until(lambda: cluster.call("DBSIZE") == 0, ignore=OSError)
 
 
+@pytest.mark.long
 @pytest.mark.netns
 def test_the_script_starts_a_stopped_cluster(tmp_path):
     """In its network namespace, no other process takes the ports of the stopped nodes."""

@@ -30,6 +30,7 @@ PAGES = (
 )
 
 
+@pytest.mark.long
 @pytest.mark.crash
 @pytest.mark.parametrize("pages", PAGES)
 def test_documented_sessions(start_server: StartServer, pages: str, tmp_path):
@@ -60,6 +61,7 @@ def test_every_client_command_is_in_a_session(page: str):
     assert not [block for block in other_blocks if re.search(r"redis-cli|larder cli|curl|127\.0\.0\.1:6379", block)]
 
 
+@pytest.mark.long
 def test_the_cluster_of_the_readme():
     (flags,) = re.findall(r"(?m)^larder dev (--nodes .+)", (ROOT / "README.md").read_text())
     with dev(*flags.split()) as cluster:

@@ -3,6 +3,8 @@
 import json
 from pathlib import Path
 
+import pytest
+
 from tests.harness import Server, StartCluster, StartServer, run_larder
 
 # Several journal segments of 1 MB.
@@ -37,6 +39,7 @@ def export(directory: Path, output: Path, status: int = 0) -> dict[str, str]:
     return {line["key"]: line["value"] for line in map(json.loads, (output / "keys.json").read_text().splitlines())}
 
 
+@pytest.mark.long
 def test_a_clusters_backup_is_exported_before_and_after_a_restore(start_cluster: StartCluster, tmp_path: Path) -> None:
     cluster = start_cluster("--segment-bytes 1mb")
     leader = cluster.leader()

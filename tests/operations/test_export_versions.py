@@ -111,6 +111,7 @@ def load(start_server: StartServer, file: Path, program: str | None) -> Server:
     return target
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("version", [10, 11, 12, 80])
 def test_only_what_the_version_cannot_hold_is_left_out(server, start_server, tmp_path, version) -> None:
     fill(server)
@@ -164,6 +165,7 @@ def test_a_library_for_valkey_does_not_make_redis_refuse_the_file(server, start_
     assert load(start_server, tmp_path / "dump.rdb", "redis-server").call("FCALL", "portable", 0) == 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_dump_loses_nothing_and_uses_the_oldest_version_that_can(server, start_server, program) -> None:
     fill(server)

@@ -25,8 +25,8 @@ pytestmark = pytest.mark.parametrize(
     "program",
     [
         pytest.param(LARDER, id="this"),
-        pytest.param(OLD, id="old", marks=needs_old_release),
-        pytest.param(RELEASE_FA9FC56, id="fa9fc56", marks=needs_fa9fc56),
+        pytest.param(OLD, id="old", marks=[needs_old_release, pytest.mark.long]),
+        pytest.param(RELEASE_FA9FC56, id="fa9fc56", marks=[needs_fa9fc56, pytest.mark.long]),
     ],
 )
 
@@ -96,6 +96,7 @@ def test_a_data_directory_is_refused_and_left_unchanged(program, start_server):
     assert files_in(server.dir) == before
 
 
+@pytest.mark.long
 def test_a_member_is_neither_replaced_nor_rescued(program, start_cluster):
     node = start_cluster(SMALL, size=2).follower()
     node.stop()
@@ -136,6 +137,7 @@ def test_a_backup_is_refused(program, is_member, start_server, start_cluster, tm
         assert not (tmp_path / "restored").exists()
 
 
+@pytest.mark.long
 def test_an_archive_is_restored_only_up_to_the_upgrade(program, start_cluster, tmp_path):
     archive = tmp_path / "archive"
     node = start_cluster(SMALL, "--archive-interval 1 --archive", archive, size=1).leader()

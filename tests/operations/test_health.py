@@ -7,6 +7,8 @@ import contextlib
 import json
 import re
 
+import pytest
+
 from tests.harness import ROOT, Background, run_larder, wait_until
 from tests.harness.certificates import EXPIRED, Authority
 from tests.harness.features import start_pending_cluster, upgrade
@@ -24,6 +26,7 @@ from tests.harness.health import (
 from tests.harness.ports import free_port
 
 
+@pytest.mark.long
 def test_doctor_route_and_metrics_agree(start_server):
     server = start_server(QUIET_DISK, http=True, admin=True, password="secret")
     healthy = doctor(server)
@@ -116,6 +119,7 @@ def test_a_restricted_user_sees_no_foreign_queues_and_no_paths(start_server, tmp
     assert doctor(server, "--user", "limited", "--pass", "pw").returncode == 1
 
 
+@pytest.mark.long
 def test_only_queues_without_progress_are_stuck(start_server):
     server = start_server(QUIET_DISK, "--health-queue-wait 3", http=True, admin=True)
     idle = [f"idle-{number}" for number in range(1100)]
@@ -156,6 +160,7 @@ def test_every_finding_has_an_alert_rule_and_is_documented(start_server):
     assert set(re.findall(r'code="(.*?)"', rules)) <= codes
 
 
+@pytest.mark.long
 def test_a_cluster_is_not_called_healthy_before_its_upgrade(start_cluster):
     cluster = start_pending_cluster(start_cluster, 2)
     for node in cluster.nodes:

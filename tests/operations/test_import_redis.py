@@ -76,6 +76,7 @@ def test_redis_restores_payloads_of_larder(server: Server, start_redis: StartSer
         assert read_key(ours, b"packed") == read_key(theirs, b"packed")
 
 
+@pytest.mark.long
 def test_rdb_file(start_redis: StartServer, tmp_path: pathlib.Path):
     """A first import, `--merge`, `--replace`, and a damaged file."""
     redis = start_redis()

@@ -20,7 +20,7 @@ from tests.harness.outsider import Outsider, outsider
 from tests.harness.programs import run_program
 
 # These tests may have to compile.
-pytestmark = pytest.mark.timeout(1800)
+pytestmark = [pytest.mark.long, pytest.mark.timeout(1800)]
 
 TARGET = pathlib.Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
 DIST = TARGET / "dist"

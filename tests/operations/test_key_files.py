@@ -54,6 +54,7 @@ def with_two_generations(server, db=0):
     return server
 
 
+@pytest.mark.long
 def test_a_checkpoint_after_one_delete_writes_less_than_a_mebibyte(start_server):
     server = start_server()
     fill(server, count=100_000)
@@ -87,6 +88,7 @@ def test_backups_share_their_key_files(start_server, tmp_path):
         assert_changed(copy)
 
 
+@pytest.mark.long
 def test_a_directory_and_its_backup_are_exported(start_server, tmp_path):
     server = with_two_generations(start_server(FLAGS))
     backup = take_backup(server, tmp_path / "backups")
@@ -127,6 +129,7 @@ def test_a_damaged_key_file_is_rewritten_by_the_scrub_or_else_refused(start_serv
     assert_changed(server)
 
 
+@pytest.mark.long
 def test_a_new_member_and_the_shards_of_a_split_get_the_key_files(start_cluster, tmp_path):
     cluster = start_cluster(FLAGS, size=1)
     first = with_two_generations(cluster.leader(), db=1)
@@ -148,6 +151,7 @@ def test_a_new_member_and_the_shards_of_a_split_get_the_key_files(start_cluster,
         assert_changed(copy, db=1)
 
 
+@pytest.mark.long
 def test_a_cluster_writes_key_files_only_after_its_upgrade(start_cluster):
     node = start_pending_cluster(start_cluster, 1).leader()
     fill(node, count=64_000)

@@ -49,6 +49,7 @@ def was_read_in_parts(server):
     return "cmdstat_dump" not in server.info("commandstats")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("memory", "form"), [(FEW, "--rdb-version 80"), (PAGED, "--rdb-version 12"), (PAGED, "--format json")]
 )
@@ -64,6 +65,7 @@ def test_an_export_and_its_import_keep_everything(start_server, tmp_path, memory
     assert target.call("DUMP", "stream") == source.call("DUMP", "stream")
 
 
+@pytest.mark.long
 def test_from_redis_and_back(start_server, tmp_path):
     primary, replica = fill(start_server(kind=Primary)), start_server(PAGED)
     follow(replica, primary)
@@ -113,6 +115,7 @@ def test_a_member_in_two_parts_costs_only_its_key(tmp_path):
     assert "keys 1 (strings 1)" in done.stdout
 
 
+@pytest.mark.long
 def test_a_long_line_of_json_may_be_edited(start_server, tmp_path):
     entries = [[f"1-{number}", [["f", text(number)]]] for number in range(COUNT)]
     line = json.dumps({"value": {"groups": [], "entries": entries}, "type": "stream", "key": "stream", "db": 0})

@@ -15,7 +15,7 @@ from tests.harness.confined import HAS_NAMESPACES, memory_parts
 from tests.harness.s3_server import s3_client
 from tests.harness.tenants import CAP_BYTES, SECRET, VALUE, form, shared_server
 
-pytestmark = pytest.mark.skipif(not HAS_NAMESPACES, reason="needs a mount namespace")
+pytestmark = [pytest.mark.long, pytest.mark.skipif(not HAS_NAMESPACES, reason="needs a mount namespace")]
 
 MB, MIB = 10**6, 1 << 20
 CLIENTS, NO_MEMORY, CLOSED = ("maxmemory-clients", 12 * MB), "'maxmemory-clients' has left", "closed"

@@ -29,6 +29,7 @@ def server():
         yield one
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("load", [pytest.param(one, marks=[pytest.mark.slow] * (one in SLOW)) for one in LOADS])
 def test_another_user_is_served(load):
     with shared_server(is_follower=load is tenants.unread_through_follower) as servers, contextlib.ExitStack() as held:
@@ -39,6 +40,7 @@ def test_another_user_is_served(load):
         assert max(one.peak_bytes() for one in servers) < CAP_BYTES
 
 
+@pytest.mark.long
 def test_the_parts_add_up_to_the_memory_of_the_process(server):
     with contextlib.ExitStack() as held:
         client = held.enter_context(server.connect("greedy"))
@@ -75,6 +77,7 @@ def test_a_lower_limit_evicts_clients_except_with_no_evict(server):
         assert server.info("stats")["evicted_clients"] == "1"
 
 
+@pytest.mark.long
 def test_many_idle_connections_keep_small_buffers(server):
     value, before = bytes(30_000), server.rss_bytes("RssAnon")
     with contextlib.ExitStack() as held:
@@ -84,6 +87,7 @@ def test_many_idle_connections_keep_small_buffers(server):
         wait_until(lambda: server.rss_bytes("RssAnon") - before < 900 * 65_000, "the buffers are freed", timeout=20)
 
 
+@pytest.mark.long
 def test_connections_are_refused_before_they_exhaust_the_memory(start_server):
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     server = start_server(kind=Confined, group_bytes=64 << 20)
@@ -96,6 +100,7 @@ def test_connections_are_refused_before_they_exhaust_the_memory(start_server):
         assert server.peak_bytes() < server.group_bytes
 
 
+@pytest.mark.long
 def test_deleted_values_return_their_memory_between_others(server):
     with server.connect() as client:
         for key in range(500):
@@ -115,6 +120,7 @@ def test_no_element_is_lost_because_its_reply_is_too_large(server):
     assert server.http_as("modest").request("GET", "/v1/get/value").json() == {"result": tenants.VALUE.decode() * 20}
 
 
+@pytest.mark.long
 def test_a_follower_delivers_replies_above_its_limit():
     with shared_server(is_follower=True) as [leader, follower], follower.connect("modest") as client:
         assert leader.call("RPUSH", "list", *[tenants.VALUE] * 120) == 120
@@ -149,6 +155,7 @@ def test_the_reply_of_a_blocked_client_does_not_count_for_the_writer(server):
         assert writer.call("XADD", "stream", "1-1", "field", tenants.VALUE) == b"1-1"
 
 
+@pytest.mark.long
 def test_a_script_keeps_its_writes_to_values_that_spill_again(server):
     with server.connect() as client:
         assert client.call("CONFIG", "SET", "maxmemory", "4mb") == b"OK"

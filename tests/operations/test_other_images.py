@@ -75,6 +75,7 @@ def test_a_member_imports_definitions_and_announces_a_mapped_port(start_server: 
     wait_until(lambda: announced() == [second] * 2, "the new port is announced")
 
 
+@pytest.mark.long
 def test_the_health_checks_of_rabbitmq(start_server: StartServer):
     server = start_server(amqp=True, admin=True)
     variables = {"LARDER_ADMIN_PORT": str(server.admin_port), "LARDER_AMQP_PORT": str(server.amqp_port)}

@@ -247,6 +247,7 @@ def run_another_server(start_server, target):
     assert "has the history of another server" in other.log()
 
 
+@pytest.mark.long
 def test_latest_is_refused_if_another_servers_archive_reaches_further(server, start_server, target, tmp_path):
     run_another_server(start_server, target)
     second = server.call("TIME")[0]

@@ -25,6 +25,7 @@ def test_the_promise_checks_pass(release, program):
     run_promise(release, program)
 
 
+@pytest.mark.long
 @needs_old_release
 def test_a_cluster_of_the_previous_release_is_upgraded_under_load():
     run_promise("eeda40f", "rolling.py")

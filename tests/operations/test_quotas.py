@@ -439,6 +439,7 @@ def test_a_throttled_command_discards_its_transaction(node: Server, admin: Conne
     assert int(admin.call("GET", "n")) == errors.count([""] * 3) >= 2
 
 
+@pytest.mark.long
 def test_rq_drains_a_queue_that_has_filled_the_quota(node: Server, admin: Connection):
     set_quota(admin, "database-bytes", 0, "200k")
     set_quota(admin, "user-requests", "tenant", 100)
@@ -513,6 +514,7 @@ def test_quotas_survive_a_restart_and_have_metrics(node: Server, admin: Connecti
     assert r'larder_quota_limit{quota="vhost-queues:a\"b"} 3' in metrics
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("command", ["SET k{} {}", "HSET hash f{} {}", "RPUSH list {}{}", "ADDJOB queue {}{} 0"])
 def test_data_larger_than_memory_counts(start_server: StartServer, command: str):
     server, limit, stored = start_server("--maxmemory 4mb"), 12_000_000, 0
@@ -531,6 +533,7 @@ def test_data_larger_than_memory_counts(start_server: StartServer, command: str)
     wait_for_usage(server, "database-bytes:0", 0)
 
 
+@pytest.mark.long
 def test_a_cluster_replicates_quotas(start_cluster: StartCluster):
     cluster = start_cluster()
     follower = cluster.follower()
@@ -552,6 +555,7 @@ def test_a_cluster_replicates_quotas(start_cluster: StartCluster):
     assert cluster.follower().call("QUOTA", "DEL", "database-bytes", 0) == follower.call("SET", "b", "x") == b"OK"
 
 
+@pytest.mark.long
 def test_a_spread_database_has_one_quota(start_cluster: StartCluster):
     cluster = start_cluster()
     set_quota(cluster.leader(), "database-bytes", 1, 100_000)

@@ -154,6 +154,7 @@ def test_the_outbox_has_one_event_for_each_order(server: Server, tmp_path, monke
     assert job_counts(server, "outbox") == {"len": 1}
 
 
+@pytest.mark.long
 def test_the_relay_repeats_an_event_until_it_is_accepted(server: Server, tmp_path, monkeypatch):
     recipe = Recipe("outbox", tmp_path)
     recipe.use(server)
@@ -232,6 +233,7 @@ def assert_the_tenant_is_confined(server: Server) -> None:
         s3_client(server.s3_port, "acme-app", "acme-s3-secret").list_objects_v2(Bucket="other")
 
 
+@pytest.mark.long
 def test_a_tenant_is_created_confined_and_removed(start_server: StartServer, tmp_path):
     recipe = Recipe("tenant", tmp_path)
     server = start_server(kind=DocumentedServer, amqp=True, s3=True, start=False)
@@ -253,6 +255,7 @@ def test_a_tenant_is_created_confined_and_removed(start_server: StartServer, tmp
         assert administrator.call("QUOTA", "LIST") == administrator.call("ACCESSKEY", "LIST") == []
 
 
+@pytest.mark.long
 def test_a_test_command_runs_under_larder_dev(tmp_path):
     recipe = Recipe("application-tests", tmp_path)
     _, command = recipe.blocks("sh")
@@ -295,6 +298,7 @@ def proxy(start_server: StartServer, tmp_path, monkeypatch) -> Iterator[Recipe]:
         yield recipe
 
 
+@pytest.mark.long
 def test_the_proxy_serves_the_http_api(proxy: Recipe):
     trust = ssl.create_default_context(cafile=proxy.home / "example.com.crt")
     site, login = "https://larder.example.com", ("default", "secret")
@@ -309,6 +313,7 @@ def test_the_proxy_serves_the_http_api(proxy: Recipe):
             assert any('"message":"hello"' in line for line in events.iter_lines())
 
 
+@pytest.mark.long
 def test_the_proxy_serves_s3(proxy: Recipe):
     certificate = str(proxy.home / "example.com.crt")
     keys = {"aws_access_key_id": "app", "aws_secret_access_key": "app-secret", "region_name": "us-east-1"}

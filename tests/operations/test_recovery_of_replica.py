@@ -2,9 +2,13 @@
 
 from datetime import datetime, timedelta
 
+import pytest
+
 from tests.harness import run_larder, wait_until
 from tests.harness.primary import Primary, catch_up, follow
 from tests.operations.recovery import mark, restored, server_time, wait_for_base, wait_until_archived
+
+pytestmark = pytest.mark.long
 
 
 def test_recovery_to_a_time_promotes_the_replica(start_server, tmp_path):

@@ -165,6 +165,7 @@ def test_daemonize_with_a_log_file_and_a_pid_file(tmp_path):
     assert "listening for" in (tmp_path / "log").read_text()
 
 
+@pytest.mark.long
 @pytest.mark.netns
 def test_taken_default_ports_are_warnings(tmp_path):
     class OnDefaultPorts(Server):
@@ -181,6 +182,7 @@ def test_taken_default_ports_are_warnings(tmp_path):
             third.start()
 
 
+@pytest.mark.long
 @pytest.mark.netns
 @pytest.mark.parametrize("command", ["redis-server --appendonly yes", "sh -c 'exec larder --save 60 1'"])
 def test_the_image_takes_the_command_of_a_compose_file(tmp_path, command):
@@ -206,6 +208,7 @@ def test_the_image_takes_the_command_of_a_compose_file(tmp_path, command):
         engine.close()
 
 
+@pytest.mark.long
 def test_unix_socket(start_server):
     server = start_server("--unixsocketperm 660", password="pw", start=False)
     path = server.home / "redis.sock"
@@ -231,6 +234,7 @@ def test_unusable_socket_in_a_config_file_is_a_warning(start_server, tmp_path):
     assert "continuing without it" in start_server("--config", tmp_path / "redis.conf").log()
 
 
+@pytest.mark.long
 def test_unix_socket_of_a_follower(cluster):
     node = cluster.follower()
     path = node.home / "redis.sock"

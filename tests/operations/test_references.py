@@ -80,6 +80,7 @@ def lags(cluster: Cluster) -> dict[int, float]:
     return {int(member): float(seconds) for member, seconds in found}
 
 
+@pytest.mark.long
 def test_the_leader_reports_the_replication_lag(start_cluster: StartCluster):
     cluster = start_cluster(admin=True)
     cluster.wait_for_voters()
@@ -110,6 +111,7 @@ def sections(*words: str) -> str:
     return f"\n{heading}\n\n```text\n{text}```\n" + "".join(sections(*words, name) for name in names)
 
 
+@pytest.mark.long
 def test_the_page_of_the_command_line():
     check_generated("docs/command-line.md", sections())
 

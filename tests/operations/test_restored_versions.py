@@ -44,6 +44,7 @@ def continue_history(server: Server, saved: tuple[int, bytes], lost: list[tuple[
     assert server.call("ACKJOB", job) == 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("partitions", [1, 4])
 def test_two_restores_of_a_backup_and_a_server_on_it(start_server, tmp_path, partitions):
     server = start_server(f"--partitions {partitions}")
@@ -56,6 +57,7 @@ def test_two_restores_of_a_backup_and_a_server_on_it(start_server, tmp_path, par
     continue_history(start_server("--data-dir", backup, http=True), saved, lost)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("was_restored", [False, True])
 def test_a_later_restore_starts_above_that_of_another_backup(start_server, tmp_path, was_restored):
     server = start_server(SMALL)
@@ -139,6 +141,7 @@ def test_point_in_time_recovery(start_server, start_cluster, tmp_path, monkeypat
         continue_history(copy, saved, lost)
 
 
+@pytest.mark.long
 def test_a_rescued_backup_of_a_member(start_cluster, tmp_path):
     cluster = start_cluster(SMALL, size=2)
     leader = cluster.leader()

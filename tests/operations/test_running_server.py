@@ -23,6 +23,7 @@ PAUSE_SECONDS_MAX = 1.0
 STOP_SECONDS_MAX = 30
 
 
+@pytest.mark.long
 def test_freed_memory_is_available_within_a_pipeline(start_server: StartServer):
     server = start_server("--maxmemory 8mb --maxmemory-policy noeviction")
     client = server.connect()
@@ -45,6 +46,7 @@ def test_sighup_is_ignored(server: Server):
     assert server.stop() == 0
 
 
+@pytest.mark.long
 def test_sigterm_is_clean_as_soon_as_the_port_is_open(start_server: StartServer):
     server = start_server(start=False, http=True, s3=True, amqp=True, gearman=True)
     for _ in range(10):
@@ -57,6 +59,7 @@ def test_sigterm_is_clean_as_soon_as_the_port_is_open(start_server: StartServer)
         assert server.stop() == 0
 
 
+@pytest.mark.long
 def test_a_server_is_ready_by_its_first_reply(start_server: StartServer, tmp_path):
     server = start_server("--archive", tmp_path, start=False, admin=True, http=True, s3=True, amqp=True, gearman=True)
     for _ in range(20):
@@ -101,6 +104,7 @@ def test_low_file_size_limit_is_reported_at_startup(start_server: StartServer):
     assert "`ulimit -f` limits files to" in log and "--segment-bytes" in log, log
 
 
+@pytest.mark.long
 @pytest.mark.serial
 def test_acl_load_of_many_users_does_not_block_writers(start_server: StartServer):
     server = start_server(start=False)
@@ -186,6 +190,7 @@ def test_info_has_the_fields_that_clients_read(server: Server):
     assert info()["maxmemory_policy"] == info()["larder_maxmemory_policy"] == "allkeys-lru"
 
 
+@pytest.mark.long
 def test_hot_key_is_found_under_every_policy(server: Server):
     """By `redis-cli --hotkeys`, which Redis allows only under LFU, and by HOTKEYS."""
     client = server.connect()
@@ -254,6 +259,7 @@ def dict_of(flat: list) -> dict:
     return {name.decode(): value for name, value in zip(flat[::2], flat[1::2], strict=True)}
 
 
+@pytest.mark.long
 def test_alerts_and_dashboard_use_existing_metrics(start_cluster):
     """Checks the files in `contrib` against the leader of a cluster that distributes its blob files."""
     cluster = start_cluster(size=4)

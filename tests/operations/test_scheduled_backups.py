@@ -34,6 +34,7 @@ def wait_until_replaced(target):
     wait_until(lambda: max(present) < backups_in(target)[0].name, "the backups are removed", ignore=IndexError)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_cluster", [False, True])
 def test_retention_keeps_what_the_remaining_backups_need(start_server, start_cluster, target, is_cluster):
     flags = (SMALL, *EVERY_SECOND, "--backup-keep 2 --archive-interval 1 --archive", target.dir)
@@ -64,6 +65,7 @@ def test_retention_keeps_what_the_remaining_backups_need(start_server, start_clu
         assert copy.call("DBSIZE") == 151
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_cluster", [False, True])
 def test_a_kept_backup_outlasts_retention_and_does_not_hold_the_archive(
     start_server, start_cluster, target, tmp_path, is_cluster
@@ -108,6 +110,7 @@ def test_a_kept_backup_outlasts_retention_and_does_not_hold_the_archive(
     assert first.exists()
 
 
+@pytest.mark.long
 def test_retention_spares_other_servers_and_the_recovery_window(start_server, target):
     foreign = take_backup(start_server(SMALL), target.dir)
     server = start_server(SMALL, *EVERY_SECOND, "--backup-keep 1 --backup-keep-days 1 --backup-dir", target.dir)
@@ -118,6 +121,7 @@ def test_retention_spares_other_servers_and_the_recovery_window(start_server, ta
     assert foreign.exists()
 
 
+@pytest.mark.long
 def test_a_failing_backup_is_visible_and_removes_nothing(start_server, target):
     server = start_server(SMALL, *EVERY_SECOND, "--backup-keep 1 --backup-dir", target.link, admin=True)
     wait_until(lambda: metric(server, "backup_timestamp_seconds") > 0, "the first backup")
@@ -130,6 +134,7 @@ def test_a_failing_backup_is_visible_and_removes_nothing(start_server, target):
     wait_until(lambda: server.info("persistence")["backup_schedule_status"] == "ok", "backups work again")
 
 
+@pytest.mark.long
 def test_a_lost_blob_file_is_taken_from_the_previous_backup(start_server, target):
     server = start_server(SMALL, *EVERY_SECOND, "--backup-keep 1 --backup-dir", target.dir, http=True)
     put(server, "lost")
@@ -143,6 +148,7 @@ def test_a_lost_blob_file_is_taken_from_the_previous_backup(start_server, target
         assert_blobs(copy, {"lost": "lost"})
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("damage", [Path.unlink, flip_bit])
 def test_incomplete_backups_do_not_replace_complete_ones(start_server, target, damage):
     server = start_server(SMALL, http=True)
@@ -162,6 +168,7 @@ def test_incomplete_backups_do_not_replace_complete_ones(start_server, target, d
     wait_until_replaced(target.dir)
 
 
+@pytest.mark.long
 def test_retention_settings_apply_to_the_whole_cluster(start_cluster):
     cluster = start_cluster(size=2)
     change(cluster.leader(), "CONFIG", "SET", "backup-keep", 30, "backup-keep-days", 9)
@@ -176,6 +183,7 @@ def replace_with_copy(node):
     return original
 
 
+@pytest.mark.long
 def test_a_cluster_does_not_take_the_backups_of_its_copy_for_its_own(start_cluster, target):
     node = start_cluster(SMALL, *EVERY_SECOND, "--backup-keep 1 --backup-dir", target.dir, size=1).leader()
     assert node.stop() == 0
@@ -195,6 +203,7 @@ def test_a_cluster_does_not_take_the_backups_of_its_copy_for_its_own(start_clust
         assert not (copy.dir / "BACKUP_COPY").exists()
 
 
+@pytest.mark.long
 def test_members_that_were_moved_share_the_retention(start_cluster, target):
     cluster = start_cluster(SMALL, *EVERY_SECOND, "--backup-keep 1 --backup-dir", target.dir, size=2)
     wait_until(lambda: backups_in(target.dir), "the first backup")
@@ -212,6 +221,7 @@ def test_members_that_were_moved_share_the_retention(start_cluster, target):
     assert earlier <= set(backups_in(target.dir))
 
 
+@pytest.mark.long
 def test_a_new_leader_does_not_repeat_the_backup(start_cluster, target):
     cluster = start_cluster(SMALL, "--backup-schedule '0 0 29 2 *' --backup-dir", target.dir, size=2)
     (backup,) = wait_until(lambda: backups_in(target.dir), "the first backup")

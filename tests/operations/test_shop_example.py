@@ -102,6 +102,7 @@ def disrupt(shop):
     shop.server.restart(kill=True)
 
 
+@pytest.mark.long
 @pytest.mark.crash
 def test_no_task_and_no_file_is_lost(start_server, stack):
     server = start_server("--maxmemory 16mb --maxmemory-policy allkeys-lru", http=True, s3=True, amqp=True)

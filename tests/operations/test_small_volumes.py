@@ -28,6 +28,7 @@ def test_segments_begin_small_and_grow(server: Server):
     assert 8 << 20 <= max(segment_sizes(server)) <= 16 << 20
 
 
+@pytest.mark.long
 @needs_disk
 @pytest.mark.netns
 def test_a_volume_of_100_mb_can_be_filled_and_emptied(start_server: StartServer):

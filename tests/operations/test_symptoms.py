@@ -39,6 +39,7 @@ def in_box(*names: str) -> list[dict[str, str]]:
     return [{"bucket": "box", "name": name} for name in names]
 
 
+@pytest.mark.long
 def test_only_failures_of_the_server_are_findings_and_they_clear(start_server):
     server = start_server(QUIET_DISK, kind=S3Server)
     upload(server, ["kept"])
@@ -98,6 +99,7 @@ def test_slow_syncs_are_reported(start_server):
     wait_until_clear(server)
 
 
+@pytest.mark.long
 def test_damaged_blobs_of_a_single_node_are_named(start_server):
     server = start_server(QUIET_DISK, kind=S3Server)
     files = {}
@@ -146,6 +148,7 @@ def test_a_certificate_from_another_ca(start_server, start_cluster, tmp_path):
     assert "certificate-untrusted" not in findings(node)
 
 
+@pytest.mark.long
 def test_a_dead_node_comes_before_the_shards_that_it_stops(start_cluster):
     cluster = start_cluster(QUIET_DISK, "--partitions 4", size=2)
     spread(cluster, 0, 4)
@@ -239,6 +242,7 @@ def test_a_broken_link_is_named_and_needs_no_rescue(start_cluster):
     wait_until_clear(*cluster.nodes)
 
 
+@pytest.mark.long
 def test_the_log_has_the_time_to_restore_after_a_flush(start_server, tmp_path):
     archive = tmp_path / "archive"
     server = start_server("--archive-interval 1 --archive", archive)
@@ -259,6 +263,7 @@ def test_the_log_has_the_time_to_restore_after_a_flush(start_server, tmp_path):
     assert restored.call("GET", "key") == b"value"
 
 
+@pytest.mark.long
 def test_no_removal_is_advised_without_a_majority(start_cluster):
     cluster = start_cluster(size=2)
     survivor = cluster.leader()

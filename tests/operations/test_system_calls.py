@@ -7,7 +7,7 @@ import pytest
 
 from tests.harness import Server, wait_until
 
-pytestmark = pytest.mark.skipif(not shutil.which("strace"), reason="strace is not installed")
+pytestmark = [pytest.mark.long, pytest.mark.skipif(not shutil.which("strace"), reason="strace is not installed")]
 
 
 class Filtered(Server):

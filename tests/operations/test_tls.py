@@ -108,6 +108,7 @@ def assert_refused(tls: TlsSetup, pair, text: str):
     tls.logged(text)
 
 
+@pytest.mark.long
 def test_redis_py_with_resp2_and_resp3(tls: TlsSetup):
     for protocol in 2, 3:
         client = tls.client(tls.good, protocol=protocol)
@@ -167,6 +168,7 @@ def test_redis_cli(tls: TlsSetup):
     assert tls.plain().get("cli") == "yes"
 
 
+@pytest.mark.long
 def test_bad_client_certificates_are_refused_and_logged(tls: TlsSetup):
     assert_refused(tls, None, "the client sent no certificate, but tls-auth-clients requires one")
     assert_refused(tls, tls.expired, "the client's certificate is refused: certificate expired")
@@ -174,6 +176,7 @@ def test_bad_client_certificates_are_refused_and_logged(tls: TlsSetup):
     assert tls.client(tls.good).ping() is True
 
 
+@pytest.mark.long
 def test_ca_bundle_without_line_breaks_between_certificates(tls: TlsSetup):
     home, settings = tls.authority.parent.parent, tls.plain()
     texts = [path.read_text().strip() for path in (home / "others" / "others.crt", tls.authority)]
@@ -186,6 +189,7 @@ def test_ca_bundle_without_line_breaks_between_certificates(tls: TlsSetup):
     assert_refused(tls, tls.foreign, "the client's certificate is refused: ")
 
 
+@pytest.mark.long
 def test_tls_auth_clients_setting(tls: TlsSetup):
     settings = tls.plain()
     settings.config_set("tls-auth-clients", "optional")
@@ -197,6 +201,7 @@ def test_tls_auth_clients_setting(tls: TlsSetup):
     assert_refused(tls, None, "the client sent no certificate")
 
 
+@pytest.mark.long
 def test_failed_handshakes_are_logged(tls: TlsSetup):
     time.sleep(LOG_EVERY_SECONDS)
     with pytest.raises(ssl.SSLError):
@@ -210,6 +215,7 @@ def test_failed_handshakes_are_logged(tls: TlsSetup):
     tls.logged("the client does not speak TLS")
 
 
+@pytest.mark.long
 def test_certificate_reload_keeps_connections(tls: TlsSetup):
     old = tls.client(tls.good, single_connection_client=True)
     old.ping()
@@ -224,6 +230,7 @@ def test_certificate_reload_keeps_connections(tls: TlsSetup):
     assert old.client_id() == number
 
 
+@pytest.mark.long
 def test_invalid_files_leave_the_configuration_unchanged(tls: TlsSetup):
     settings = tls.plain()
     for name, path in [("tls-cert-file", tls.second[0]), ("tls-key-file", "/nowhere"), ("tls-ca-cert-file", "")]:
@@ -266,6 +273,7 @@ def test_port_switches_between_plain_and_tls(tls: TlsSetup):
     assert [tls.client(tls.good).ping(), tls.plain().ping()] == [True, True]
 
 
+@pytest.mark.long
 @pytest.mark.serial
 @pytest.mark.patient
 def test_handshake_can_be_killed_and_times_out(tls: TlsSetup):
@@ -387,6 +395,7 @@ def test_https_sends_close_notify(tls: TlsSetup):
     assert response[:13] == b"HTTP/1.1 404 "
 
 
+@pytest.mark.long
 def test_https_requires_client_certificates(tls: TlsSetup):
     for pair, text in (None, "the client sent no certificate"), (tls.expired, "certificate expired"):
         time.sleep(LOG_EVERY_SECONDS)
@@ -399,6 +408,7 @@ def test_https_requires_client_certificates(tls: TlsSetup):
     tls.logged("the client does not speak TLS")
 
 
+@pytest.mark.long
 def test_https_certificate_reload(tls: TlsSetup):
     old = tls.https(tls.good)
     assert status_and_body(old, "GET", "/v1/kv/none")[0] == 404

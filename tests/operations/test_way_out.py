@@ -60,6 +60,7 @@ def start_target(start_server, kind: str, **options: object) -> Server:
     return start_server("--appendonly no", kind=RedisServer, program=program, **options)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["larder", "redis", "redis8"])
 def test_migrate_moves_every_type(server, start_server, kind):
     target = start_target(start_server, kind, password="hunter2")
@@ -81,6 +82,7 @@ def test_migrate_moves_every_type(server, start_server, kind):
     assert "hunter2" not in str(server.call("SLOWLOG", "GET", 100))
 
 
+@pytest.mark.long
 def test_migrate_keeps_the_expiry_of_hash_fields(server, start_server):
     server.call("HSETEX", "hash", "PXAT", FAR, "FIELDS", 1, "f", "v")
     target = start_target(start_server, "redis8")
@@ -152,6 +154,7 @@ def download(server: Server, file: Path, *options: str) -> None:
     run_program("redis-cli", "-h", server.host, "-p", server.port, *options, "--rdb", file, timeout=120)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["redis", "redis8"])
 def test_redis_loads_a_consistent_snapshot(start_server, kind):
     server, target = start_server("--maxmemory-policy allkeys-lru"), start_target(start_server, kind, start=False)
@@ -187,6 +190,7 @@ def test_a_snapshot_needs_permission_to_read_everything(server, tmp_path):
     assert "6 keys read" in run_program("redis-check-rdb", tmp_path / "dump.rdb").stdout
 
 
+@pytest.mark.long
 def test_the_way_out_through_a_follower(cluster, start_server):
     follower, target = cluster.follower(), start_target(start_server, "redis", start=False)
     fill(follower)

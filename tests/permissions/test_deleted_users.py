@@ -76,6 +76,7 @@ def test_acl_load_revokes_keys(node: Server, users: Path):
     assert [works(node, key) for key in ("ANN", "BOB")] == [True, False]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("comes_back_by", ["restart", "ACL LOAD"])
 def test_a_missing_user_gets_its_keys_back_from_the_file(node: Server, users: Path, comes_back_by: str):
     write_users(users, "ann")
@@ -94,6 +95,7 @@ def test_a_missing_user_gets_its_keys_back_from_the_file(node: Server, users: Pa
     assert works(node, "BOB")
 
 
+@pytest.mark.long
 def test_a_new_user_does_not_inherit_the_keys_of_a_missing_one(node: Server, users: Path):
     write_users(users, "ann")
     node.restart()
@@ -129,6 +131,7 @@ def test_users_that_a_script_creates_after_each_start_keep_their_keys(node: Serv
     assert works(node, "EVE")
 
 
+@pytest.mark.long
 def test_a_follower_that_started_without_a_user_removes_no_keys_as_leader(start_cluster, users: Path):
     cluster: Cluster = start_cluster("--aclfile", users)
     follower = cluster.follower()
@@ -160,6 +163,7 @@ def test_a_damaged_record_is_reported(node: Server):
         node.start()
 
 
+@pytest.mark.long
 def test_a_deletion_on_any_member_revokes_keys_in_the_cluster(start_cluster, tmp_path: Path):
     cluster: Cluster = start_cluster("--aclfile", write_users(tmp_path / "users.acl", "ann", "bob", "eve"))
     leader, follower = cluster.leader(), cluster.follower()

@@ -8,6 +8,8 @@ import pytest
 from tests.harness import Http
 from tests.harness.features import start_pending_cluster
 
+pytestmark = pytest.mark.long
+
 READ_ONLY = ["on", ">pw", "~*", "+@read"]
 
 

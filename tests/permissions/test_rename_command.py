@@ -118,6 +118,7 @@ def test_amqp_refuses_only_the_operation_whose_command_is_disabled(start_with):
         assert connection.channel().basic_get("jobs", auto_ack=True)[2] == b"job"
 
 
+@pytest.mark.long
 def test_forwarded_connections_use_the_new_names(start_cluster):
     cluster = start_cluster("--rename-command", "'flushall\nincr bump'", size=2)
     with cluster.follower().connect() as connection:

@@ -36,6 +36,7 @@ def test_a_login_as_guest_does_not_pass_to_the_next_request(start_server):
     assert client.request("GET", "/api/overview").status == 401
 
 
+@pytest.mark.long
 def test_a_password_ends_on_http_connections_to_every_node(start_cluster):
     cluster = start_cluster(http=True)
     change(cluster.leader(), "ACL", "SETUSER", "ann", "on", ">old", "~*", "+@all")

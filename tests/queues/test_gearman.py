@@ -280,6 +280,7 @@ def test_invalid_requests_get_errors(server):
     assert client.file.read() == b""
 
 
+@pytest.mark.long
 def test_admin_commands_and_gearadmin_work(server):
     client, worker = server.client(), server.worker("admin")
     worker.send(SET_CLIENT_ID, "w1")
@@ -300,6 +301,7 @@ def test_admin_commands_and_gearadmin_work(server):
     assert handles[1].decode() in shown[1], shown[1]
 
 
+@pytest.mark.long
 def test_the_gearman_program_works_as_worker_and_client(server):
     program = ["gearman", "-h", "127.0.0.1", "-p", str(server.gearman_port), "-f", "shout"]
     worker = subprocess.Popen([*program, "-w", "-c", "4", "--", "tr", "a-z", "A-Z"])
@@ -315,6 +317,7 @@ def test_the_gearman_program_works_as_worker_and_client(server):
     wait_until(lambda: server.call("EXISTS", "shout") == 0, "nothing is left")
 
 
+@pytest.mark.long
 def test_pygearman_works(server):
     """Only its worker and admin client: its normal client gets no results from gearmand either."""
     program = [
@@ -352,6 +355,7 @@ def test_foreground_jobs_survive_a_shutdown(server):
     assert server.worker("waits").request(GRAB_JOB)[1] == handle
 
 
+@pytest.mark.long
 @pytest.mark.crash
 def test_every_member_of_a_cluster_serves_gearman(cluster):
     """Clients and workers use all members, before and after the leader is killed."""

@@ -173,6 +173,7 @@ def used_bytes(client: Connection) -> int:
     return int(next(line for line in lines if line.startswith("used_memory_dataset:")).partition(":")[2])
 
 
+@pytest.mark.long
 @pytest.mark.crash
 def test_a_queue_larger_than_memory_keeps_its_order(start_server):
     """Bodies leave memory, and stay out of it after a kill and a restart."""
@@ -222,6 +223,7 @@ def test_a_dead_job_moves_to_the_dead_letter_queue(server):
     assert shown[shown.index(b"state") + 1] == b"dead"
 
 
+@pytest.mark.long
 @pytest.mark.crash
 def test_cron_jobs_are_added_once_after_downtime(server):
     client = server.connect()
@@ -248,6 +250,7 @@ def test_a_waiting_worker_gets_a_job_whose_lease_expired(server):
     assert client.call("GETJOB", "TIMEOUT", 30000, "FROM", "q") == [[b"q", job, b"body"]]
 
 
+@pytest.mark.long
 def test_pydisque_works(server):
     python = python_with(*DISQUE_PACKAGES)
     program = pathlib.Path(__file__).with_name("pydisque_program.py")

@@ -50,6 +50,7 @@ def test_clients_may_use_the_forms(server):
         assert isinstance(server.call(*line.split()), Refused), line
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_replica_applies_the_forms_that_its_primary_accepts(start_server, server, program):
     primary = start_server(kind=Primary, program=program)

@@ -12,6 +12,8 @@ from tests.harness.primary import Primary, catch_up, contents, follow
 from tests.harness.random_writes import KINDS, RandomWrites
 from tests.harness.redis8 import PROGRAMS
 
+pytestmark = pytest.mark.long
+
 ROUNDS = int(os.environ.get("LARDER_TEST_ROUNDS", "2"))
 
 

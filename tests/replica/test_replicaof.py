@@ -215,6 +215,7 @@ def test_users_are_independent_of_the_link(server, primary):
         assert str(reader.call("REPLICAOF", "NO", "ONE")).startswith("NOPERM")
 
 
+@pytest.mark.long
 def test_a_full_sync_stays_at_maxmemory(start_server, primary):
     primary.call("EVAL", "for n = 1, 150000 do redis.call('SET', n, string.rep('x', 100)) end", 0)
     server = start_server("--maxmemory 16mb")
@@ -223,6 +224,7 @@ def test_a_full_sync_stays_at_maxmemory(start_server, primary):
     assert int(server.info("memory")["used_memory_peak"]) < 1.09 * (16 << 20)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("policy", ["spill", "allkeys-lru"])
 def test_link_respects_maxmemory_and_evicts_nothing(start_server, primary, policy):
     primary.call("EVAL", "for n = 1, 3000 do redis.call('SET', n, string.rep(n, 2500)) end", 0)

@@ -1,5 +1,6 @@
 """What a replica does with broken transfers, and with data that Larder cannot apply."""
 
+import socket
 import struct
 
 import pytest
@@ -58,18 +59,22 @@ def test_inapplicable_command_stops_the_link_before_it(server, primary, commands
     assert primary.accept()[1] == [REPLICATION_ID, b"%d" % (len(before) + 1)]
 
 
+@pytest.mark.long
 def test_info_describes_the_link_at_one_instant(server, primary):
     follow(server, primary)
     link = primary.full_sync(SNAPSHOT)
     wait_for_state(server, "connected")
-    command = encode("INCR", "counter")
+    command = encode("PING")
+    link.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     with server.connect() as client:
-        for _ in range(100):
-            link.sendall(command * 200)
-            for info in client.pipeline([("INFO", "replication")] * 50):
-                fields = dict(line.split(b":", 1) for line in info.splitlines() if b":" in line)
+        for _ in range(500):
+            # The offset advances while the server answers.
+            client.send(encode("INFO", "replication") * 10)
+            link.sendall(command)
+            for _ in range(10):
+                fields = dict(line.split(b":", 1) for line in client.read().splitlines() if b":" in line)
                 assert fields[b"slave_repl_offset"] == fields[b"replicaof_offset"]
-    wait_for_offset(server, 100 * 200 * len(command))
+    wait_for_offset(server, 500 * len(command))
 
 
 def test_transaction_that_fails_halfway_is_undone(server, primary):

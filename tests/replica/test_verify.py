@@ -95,6 +95,7 @@ def incrementing(primary):
             writer.kill()
 
 
+@pytest.mark.long
 def test_failed_link_is_reported_by_verify_and_doctor(start_server):
     primary, server = start_server("--databases 20", kind=Primary), start_server(QUIET_DISK, http=True)
     primary.call("SET", "hot", 0)
@@ -116,6 +117,7 @@ def test_failed_link_is_reported_by_verify_and_doctor(start_server):
     wait_for_finding(server, "replication-interrupted", severity="warning")
 
 
+@pytest.mark.long
 def test_follower_reports_the_failed_link_of_its_leader(start_server, cluster):
     primary, leader, follower = start_server("--databases 20", kind=Primary), cluster.leader(), cluster.follower()
     follow(leader, primary)
@@ -125,6 +127,7 @@ def test_follower_reports_the_failed_link_of_its_leader(start_server, cluster):
     assert (done.returncode, "has stopped" in done.stdout) == (DIFFERS, True), done.stdout + done.stderr
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_source_that_lacks_slots_is_refused(start_server, server, program):
     primary = start_server("--cluster-enabled yes --cluster-port", free_port(), kind=Primary, program=program)

@@ -350,6 +350,7 @@ def test_across_shards(shared, cause):
         place.ok("DEL", *place.keys)
 
 
+@pytest.mark.long
 @needs_disk
 @pytest.mark.netns
 def test_a_full_disk_on_one_node(start_server):
@@ -359,6 +360,7 @@ def test_a_full_disk_on_one_node(start_server):
         full_disk([Place(lambda: server)], [disk])
 
 
+@pytest.mark.long
 @needs_disk
 @pytest.mark.netns
 def test_full_disks_through_a_follower_and_across_shards(start_cluster):
@@ -376,6 +378,7 @@ def test_damage_on_one_node(start_server):
     damage(place)
 
 
+@pytest.mark.long
 def test_damage_through_a_follower_and_across_shards(start_cluster):
     cluster = with_shards(start_cluster(DAMAGE_FLAGS))
     places = [*across_shards(cluster), through_a_follower(cluster)]
@@ -403,6 +406,7 @@ def pop_and_sort(key, *count):
     return [("DEL", key), ("SADD", key, 1, "text"), ("SPOP", key, *count), ("SORT", key)]
 
 
+@pytest.mark.long
 def test_no_command_fails_after_the_decision(shared):
     toss = ("EVAL", "assert(math.random(0, 1) == redis.call('TIME')[2] % 2)", 0)
     for place in across_shards(shared):
@@ -432,6 +436,7 @@ def prepare(place, deciding_shard, make_commands):
     raise AssertionError("no trial has passed")
 
 
+@pytest.mark.long
 def test_a_new_leader_repeats_the_choices_of_the_trial(start_cluster):
     """Meanwhile, its partition gets other versions, and a setting forbids one of the commands."""
     cluster = with_shards(start_cluster("--partitions 4 --busy-reply-threshold 10"), 3)
@@ -465,6 +470,7 @@ def test_a_new_leader_repeats_the_choices_of_the_trial(start_cluster):
     assert (place.ok("GET", place.subject), place.ok("STRLEN", long)) == (b"2", (2 << 20) + 1)
 
 
+@pytest.mark.long
 def test_a_page_that_is_damaged_after_the_trial_stops_the_member(start_cluster):
     """The intent stays, so the transaction is applied whole once the page can be read."""
     flags = "--partitions 2 --busy-reply-threshold 10 --compression none --maxmemory 1 --collection-page-bytes 512"
@@ -494,6 +500,7 @@ def test_a_page_that_is_damaged_after_the_trial_stops_the_member(start_cluster):
     assert place.ok("LLEN", copy) == 2000
 
 
+@pytest.mark.long
 def test_other_sizes_abort(server):
     place = Place(lambda: server)
     place.ok("SADD", place.subject, MEGABYTE * 2)
@@ -507,6 +514,7 @@ def test_other_sizes_abort(server):
     place.check([lambda place, _: script(place, [], many)], ["BLOB"], "cannot store more blobs")
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not HAS_NAMESPACES, reason="needs a mount namespace")
 def test_a_script_at_the_memory_limit_of_lua_keeps_its_job(start_server):
     server = start_server(kind=Confined, group_bytes=256 << 20)

@@ -38,10 +38,12 @@ def run_node_program(server, name: str):
     assert node_with_kills(name, server.port, lambda: server.restart(kill=True)) == KILLS
 
 
+@pytest.mark.long
 def test_bullmq_completes_every_acknowledged_job(server):
     run_node_program(server, "jobs.js")
 
 
+@pytest.mark.long
 def test_express_sessions_survive_kills(server):
     run_node_program(server, "sessions.js")
 
@@ -95,6 +97,7 @@ def rq_sweep(queue):
         queue.intermediate_queue.remove(job_id)
 
 
+@pytest.mark.long
 def test_rq_finishes_every_acknowledged_job(server):
     """Every fifth job depends on the previous one."""
     connection = redis.Redis(**without_retry(server.port))

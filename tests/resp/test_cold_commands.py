@@ -123,6 +123,7 @@ def test_every_command_has_an_example(server):
             assert name in covered or not has_keys or (categories, name[:4]) == ("keyspace", "sort"), name
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", TYPES)
 def test_results_and_memory_do_not_depend_on_where_the_value_is(start_server, name):
     kind, program = TYPES[name], valkey()
@@ -149,6 +150,7 @@ def test_results_and_memory_do_not_depend_on_where_the_value_is(start_server, na
 
 
 # The damage is found by the text of the elements.
+@pytest.mark.long
 @pytest.mark.parametrize("name", [name for name, kind in TYPES.items() if not kind.create])
 def test_no_command_stops_the_process_at_a_damaged_page(start_server, name):
     kind = TYPES[name]
@@ -181,6 +183,7 @@ def send(server, commands, batch=200):
             assert not any(isinstance(reply, Refused) for reply in client.pipeline(pipeline))
 
 
+@pytest.mark.long
 def test_a_transaction_over_many_cold_sets_and_its_replay_stay_within_the_limit(start_server):
     server, keys = start_server(f"--maxmemory {LIMIT_BYTES}"), range(MANY_BYTES // 35_000)
     members = [element(number)[:350] for number in range(100)]
@@ -196,6 +199,7 @@ def test_a_transaction_over_many_cold_sets_and_its_replay_stay_within_the_limit(
         assert client.pipeline([("SCARD", key) for key in keys]) == [101] * len(keys)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("expiry", [(), ("EX", 100_000)], ids=["plain", "expiring"])
 def test_small_hashes_that_were_written_with_more_memory_are_loaded_within_the_limit(start_server, expiry):
     server, keys = start_server(), range(MANY_BYTES // 2_000)
@@ -209,6 +213,7 @@ def test_small_hashes_that_were_written_with_more_memory_are_loaded_within_the_l
     assert (server.call("HTTL", 0, "FIELDS", 1, "b")[0] > 0) == bool(expiry)
 
 
+@pytest.mark.long
 def test_a_value_of_a_large_mset_is_read_without_the_others(start_server):
     server = start_server(f"--maxmemory {LIMIT_BYTES}")
     pairs = (

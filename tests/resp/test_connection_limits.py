@@ -62,6 +62,7 @@ def read_to_end(connection) -> int:
     return received_bytes
 
 
+@pytest.mark.long
 @pytest.mark.serial
 def test_idle_connections(server, control):
     """10,000 idle connections use little memory, and are served when they wake up."""
@@ -94,6 +95,7 @@ def test_maxclients(server, control):
     wait_for_clients(control, 1)
 
 
+@pytest.mark.long
 def test_announced_lengths_allocate_no_memory(server, control):
     before_bytes = server.rss_bytes()
     crowd = [server.connect() for _ in range(ANNOUNCERS)]
@@ -125,6 +127,7 @@ def test_command_sent_byte_by_byte(server):
     one.close()
 
 
+@pytest.mark.long
 def test_unread_replies_use_bounded_memory(server, control):
     control.call("SET", "big", "x" * REPLY_BYTES)
     before_bytes = server.rss_bytes()
@@ -137,6 +140,7 @@ def test_unread_replies_use_bounded_memory(server, control):
     slow.close()
 
 
+@pytest.mark.long
 def test_slow_monitor_is_closed_at_its_output_limit(server, control):
     limits = control.call("CONFIG", "GET", "client-output-buffer-limit")[1]
     control.call("CONFIG", "SET", "client-output-buffer-limit", "normal 1mb 0 0")
@@ -175,6 +179,7 @@ def test_query_buffer_limit(server, control):
     control.call("CONFIG", "SET", "client-query-buffer-limit", was)
 
 
+@pytest.mark.long
 @pytest.mark.serial
 def test_idle_timeout(server, control):
     """With `timeout` set, a silent client is closed and a busy one is not."""
@@ -186,6 +191,7 @@ def test_idle_timeout(server, control):
     assert read_to_end(silent) == 0, "a client closed for idling is told nothing"
 
 
+@pytest.mark.long
 @pytest.mark.serial
 def test_element_passed_to_a_blocked_client_does_not_count_against_maxmemory(server, control):
     policy = control.call("CONFIG", "GET", "maxmemory-policy")[1]

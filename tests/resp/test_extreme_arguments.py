@@ -9,6 +9,8 @@ from tests.harness import Refused
 from tests.harness.rdb_writer import crc64
 from tests.resp import extreme_arguments
 
+pytestmark = pytest.mark.long
+
 # Settings that open or close ports, or concern other servers.
 NETWORK = re.compile("port|cluster|repl|slave|master|primary|archive|backup|hust|kalavara|tls|protected")
 WORK = """

@@ -52,6 +52,7 @@ def test_a_small_change_journals_a_few_bytes(start_server):
     assert len(DOCUMENT) < server.call("MEMORY", "USAGE", "doc") < 1.2 * len(DOCUMENT)
 
 
+@pytest.mark.long
 def test_limits_are_refused_and_change_nothing(server):
     fill(server)
     deepest = "[" * 128 + "]" * 128
@@ -144,6 +145,7 @@ def start_paged(start_server):
     return server
 
 
+@pytest.mark.long
 def test_a_spilled_filter_reads_only_the_pages_of_an_item(start_server, tmp_path):
     server = start_paged(start_server)
     assert (server.call("BF.EXISTS", "filter", ITEMS[0]), server.call("BF.ADD", "filter", "new")) == (1, 1)
@@ -170,6 +172,7 @@ def test_a_repaired_filter_has_no_false_negatives(start_server):
     assert_filled(server)
 
 
+@pytest.mark.long
 def test_a_cluster_has_both_after_its_upgrade(start_cluster, server):
     cluster = start_pending_cluster(start_cluster, 3)
     fill(server)

@@ -8,6 +8,8 @@ import pytest
 
 from tests.harness import Refused
 
+pytestmark = pytest.mark.long
+
 NAMES = ["a", "b", "c", 'q"]', "ä\n"]
 
 

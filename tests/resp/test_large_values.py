@@ -75,6 +75,7 @@ def get(port: int, key: str, value: bytes, part: slice = slice(None)):
     assert same(reply.body, value[part])
 
 
+@pytest.mark.long
 def test_reply_in_progress_is_unaffected_by_later_writes(server: Server):
     writer, value = server.connect(), value_of(16, 3)
     writer.call("SET", "slow", value)
@@ -140,6 +141,7 @@ def restart_with_values_on_disk(server: Server):
     warm_up(server)
 
 
+@pytest.mark.long
 @pytest.mark.crash
 def test_peak_memory_over_http(server: Server):
     port, value = server.http_port, value_of(VALUE_MIB, 1)
@@ -156,6 +158,7 @@ def test_peak_memory_over_http(server: Server):
         get(port, "key", value)
 
 
+@pytest.mark.long
 @pytest.mark.crash
 def test_peak_memory_over_resp_and_release_after_del(server: Server):
     value, other = value_of(VALUE_MIB, 2), value_of(VALUE_MIB, 1)

@@ -24,10 +24,12 @@ def check_pipeline(server):
         assert pipeline.execute() == [b"first", *VALUES[:-1], None, VALUES[-1]]
 
 
+@pytest.mark.long
 def test_a_single_node_answers_all_commands_in_order(server):
     check_pipeline(server)
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("stable_leader")
 def test_a_follower_answers_all_commands_in_order(cluster):
     check_pipeline(cluster.follower())
@@ -62,6 +64,7 @@ def test_the_script_debugger_gets_what_arrived_while_its_output_waited(server):
         assert [client.read() for _ in range(3)][1:] == [[b"<endsession>"], 42]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("flags", ["--client-query-buffer-limit 1mb", "--requirepass unknown"])
 def test_a_client_beyond_the_limit_or_without_a_login_must_read_first(start_server, flags):
     server = start_server(flags)

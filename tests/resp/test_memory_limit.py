@@ -72,6 +72,7 @@ class Mapped(Server):
         return ["prlimit", f"--data={512 << 20}", *super().command()]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("sizes", [(1000, 400_000), (400_000, 30_000, 1800)])
 def test_values_spill_within_ulimit(start_server, sizes):
     server = start_server("--partitions 4", kind=Mapped)
@@ -84,6 +85,7 @@ def test_values_spill_within_ulimit(start_server, sizes):
         assert [client.call("GET", f"{size}:0:0") for size in sizes] == [b"v" * size for size in sizes]
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not HAS_NAMESPACES, reason="needs a mount namespace")
 def test_a_script_without_memory_for_a_reply_does_not_leak_it(start_server):
     server = start_server("--partitions 4 --io-threads 1", kind=Confined, group_bytes=GROUP_BYTES)
@@ -97,6 +99,7 @@ def test_a_script_without_memory_for_a_reply_does_not_leak_it(start_server):
         assert client.call("EVAL", "return #redis.call('GET', KEYS[1])", 1, "large") == 3 << 20
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not HAS_NAMESPACES, reason="needs a mount namespace")
 def test_only_a_result_that_would_exhaust_memory_is_refused(start_server):
     server = start_server("--partitions 4 --maxmemory 1mb", kind=Confined, group_bytes=GROUP_BYTES)

@@ -6,7 +6,7 @@ from tests.harness import wait_until
 from tests.harness.confined import HAS_NAMESPACES, Confined, confined_program, peak_bytes
 from tests.harness.shards import spread
 
-pytestmark = pytest.mark.skipif(not HAS_NAMESPACES, reason="needs a mount namespace")
+pytestmark = [pytest.mark.long, pytest.mark.skipif(not HAS_NAMESPACES, reason="needs a mount namespace")]
 
 GROUP_BYTES, BATCH_COUNT = 96 << 20, 110
 VALUE, BODY = b"v" * 50_000, b"b" * 2000

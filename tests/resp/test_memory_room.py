@@ -34,6 +34,7 @@ def transaction(count):
     return [("MULTI",), *(("SET", f"new:{number}", VALUE) for number in range(count)), ("EXEC",)]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_full", [False, True])
 def test_a_transaction_takes_a_cold_list(server, is_full):
     with server.connect() as client:
@@ -50,6 +51,7 @@ def test_a_transaction_takes_a_cold_list(server, is_full):
 
 
 # The allocator returns the memory of large values at once, but keeps much of that of small ones.
+@pytest.mark.long
 @pytest.mark.parametrize("value_bytes", [4096, 100_000])
 def test_a_large_transaction_commits_beside_data(server, value_bytes):
     value = fill(server, value_bytes)
@@ -59,6 +61,7 @@ def test_a_large_transaction_commits_beside_data(server, value_bytes):
     assert server.peak_bytes() < GROUP_BYTES
 
 
+@pytest.mark.long
 def test_values_spill_for_a_reply_under_the_locks_of_its_command(server):
     fill(server)
     with server.connect() as client:
@@ -67,6 +70,7 @@ def test_values_spill_for_a_reply_under_the_locks_of_its_command(server):
     assert server.peak_bytes() < GROUP_BYTES
 
 
+@pytest.mark.long
 def test_values_spill_for_a_script(server):
     fill(server)
     name = server.call("SCRIPT", "LOAD", "local rows = {} for i = 1, 300000 do rows[i] = {i, i, i, i, i, i, i, i} end return #rows")
@@ -74,6 +78,7 @@ def test_values_spill_for_a_script(server):
     assert server.peak_bytes() < GROUP_BYTES
 
 
+@pytest.mark.long
 def test_new_data_does_not_take_the_memory_of_a_request(server):
     request = encode("EXISTS", bytes(90 * MB))
     with server.connect() as client, server.connect() as writer:

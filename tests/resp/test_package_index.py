@@ -21,6 +21,8 @@ from redis.retry import Retry
 from tests.harness import SYNC_MODES, Background, Server, StartServer, wait_until
 from tests.harness.programs import run_program
 
+pytestmark = pytest.mark.long
+
 FAR_FUTURE_S = 4_000_000_000
 PIPELINE_PACKAGES = 100
 DIFFERENCES_SHOWN = 10

@@ -67,6 +67,7 @@ def replies(server, command):
         return [client.call(*command.split()), executed if isinstance(executed, Refused) else executed[0]]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ADDS)
 def test_a_whole_collection_is_returned_with_every_element(start_server, kind):
     server = start_paged(start_server, kind)

@@ -44,6 +44,7 @@ def stream_state(server: Server) -> tuple[list[int], ...]:
     return tuple([int(row[0].split(b"-")[0]) for row in rows] for rows in lists)
 
 
+@pytest.mark.long
 def test_conditions_on_strings(either):
     check(
         either,
@@ -74,6 +75,7 @@ def test_conditions_on_strings(either):
     )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("line", "reply", "state"),
     [
@@ -103,6 +105,7 @@ def test_a_trim_skips_unacknowledged_entries_and_survives_a_crash(server):
     assert server.call("XINFO", "STREAM", "s", "FULL") == before
 
 
+@pytest.mark.long
 def test_errors_of_stream_commands(either):
     fill_stream(either)
     check(
@@ -125,6 +128,7 @@ def test_errors_of_stream_commands(either):
     assert stream_state(either) == ([1, 2, 3, 4, 5], [1, 2, 3, 4], [2])
 
 
+@pytest.mark.long
 def test_claim_delivers_the_longest_idle_first_then_new_entries(either):
     fill_stream(either)
     for entry, idle in [(1, 7_000_000), (2, 9_000_000), (3, 8_000_000)]:
@@ -140,6 +144,7 @@ def test_claim_delivers_the_longest_idle_first_then_new_entries(either):
     assert [(row[0], row[3]) for row in pending] == [(b"1-0", 2), (b"2-0", 2), (b"5-0", 1)]
 
 
+@pytest.mark.long
 def test_a_blocked_claim_wakes_when_an_entry_becomes_idle(either):
     either.call("XGROUP", "CREATE", "s", "g", 0, "MKSTREAM")
     with either.connect() as first, either.connect() as second:
@@ -160,11 +165,13 @@ def test_conditions_read_spilled_values(start_server):
         assert [connection.call("DELEX", n, "IFDEQ", digest) for n, digest in enumerate(digests)] == [1] * 24
 
 
+@pytest.mark.long
 def test_asking_in_a_cluster(cluster):
     with cluster.follower().connect() as connection:
         assert connection.pipeline([("ASKING",), ("SET", "k", "v", "IFNE", "v")]) == [b"OK", b"OK"]
 
 
+@pytest.mark.long
 def test_command_info_is_that_of_redis(server, start_server):
     def described(source: Server, name: str) -> list[object]:
         [[*head, categories, _, specs, _]] = source.call("COMMAND", "INFO", name)
@@ -215,6 +222,7 @@ def observe(connection: Connection, events: Connection, line: str) -> list[objec
     return [reply, connection.call("XRANGE", "s", "-", "+"), pending, counters, published]
 
 
+@pytest.mark.long
 def test_random_commands_match_redis(start_server):
     flags = "--notify-keyspace-events KA --stream-node-max-entries 0 --stream-node-max-bytes 0"
     servers = [start_server(flags), start_server(flags, kind=RedisServer, program=redis8())]

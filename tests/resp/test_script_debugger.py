@@ -507,6 +507,7 @@ SLOW = [
 DEEP = "local function f(n) if n == 0 then return {last} end return ('x'):gsub('x', function() return f(n - 1) end) end {do_it}"
 
 
+@pytest.mark.long
 def test_endless_scripts_are_stopped(port):
     """This applies after the client disconnects, and to code that the client evaluates."""
     seed(port)
@@ -539,6 +540,7 @@ def test_endless_scripts_are_stopped(port):
     session.connection.socket.close()
 
 
+@pytest.mark.long
 def test_large_values_produce_bounded_output(port):
     session = Session(
         port,
@@ -589,6 +591,7 @@ def test_invalid_uses_fail_as_in_redis(start_server: StartServer, kind: type[Ser
         assert call("eval", "return 1", 0) == 1
 
 
+@pytest.mark.long
 def test_session_that_copies_too_many_keys_fails(port):
     command(port, "flushall")
     command(port, "eval", "for n = 1, 100001 do redis.call('set', n, n) end", 0)

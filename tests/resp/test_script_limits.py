@@ -123,6 +123,7 @@ def without_binary(shown):
     return "binary" if isinstance(shown, dict) and "base64" in shown else shown
 
 
+@pytest.mark.long
 def test_generated_replies_are_the_same_in_every_protocol(reader):
     rng, http = random.Random(SEED), reader.http()
     resp2, resp3 = LenientConnection(reader.port), LenientConnection(reader.port)
@@ -152,6 +153,7 @@ def test_generated_replies_are_the_same_in_every_protocol(reader):
         assert separate == atomic and ("error" in separate) == isinstance(reply, Refused), script
 
 
+@pytest.mark.long
 def test_a_deep_reply_passes_through_every_node_of_a_cluster(start_cluster):
     cluster = start_cluster(http=True)
     for node in cluster.nodes:

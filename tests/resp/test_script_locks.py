@@ -43,6 +43,7 @@ def run_rounds(server: Server, rounds: int, forget: list[object], run: list[obje
         assert server.call("MGET", f"{{{number}}}own", f"{{{number}}}other") == [b"%d" % (2 * rounds), b"%d" % rounds]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("rounds", [300, pytest.param(20_000, marks=[pytest.mark.slow, pytest.mark.timeout(1800)])])
 def test_a_script_that_writes_and_then_uses_an_undeclared_key_never_fails(start_server, rounds):
     run_rounds(start_server(env={"TOKIO_WORKER_THREADS": "4"}), rounds, ["SCRIPT", "FLUSH"], ["EVAL", BODY])

@@ -101,6 +101,7 @@ def read_over_http(port: int, path: str) -> list[bytes]:
     return [element.encode() for element in Http(port).request("GET", path).json()]
 
 
+@pytest.mark.long
 def test_every_reply_is_a_consistent_snapshot(server: Server):
     """Writers add and remove pairs of elements in transactions. A reply has both elements of a pair or neither."""
     fill(server.connect())
@@ -151,6 +152,7 @@ def test_command_appears_once_in_monitor_slowlog_and_statistics(server: Server):
     assert info(connection, "stats")["keyspace_hits"] == "1"
 
 
+@pytest.mark.long
 def test_replies_stay_in_order(server: Server):
     connection = server.connect()
     fill(connection)
@@ -191,6 +193,7 @@ def test_resp3_header_has_the_type_and_length(server: Server):
         assert whole[whole.index(b"$5\r\nbegin\r\n") + 11 :].split(b"\r\n", 1)[0] == header
 
 
+@pytest.mark.long
 def test_client_tracking_sends_invalidations(server: Server):
     connection, subscriber, writer = (server.connect() for _ in range(3))
     fill(writer)
@@ -213,6 +216,7 @@ def test_output_buffer_limit_closes_the_client(server: Server):
     assert info(other, "stats")["client_output_buffer_limit_disconnections"] == "1"
 
 
+@pytest.mark.long
 def test_disconnect_during_a_reply_releases_the_key(server: Server):
     other = server.connect()
     fill(other)
@@ -232,6 +236,7 @@ def test_disconnect_during_a_reply_releases_the_key(server: Server):
     assert (len(other.call("SMEMBERS", "set")), other.call("SADD", "set", "x")) == (COUNT, 1)
 
 
+@pytest.mark.long
 @pytest.mark.serial
 def test_other_clients_are_served_between_slices(start_server: StartServer):
     """With one worker thread, another client can be served only between two slices."""
@@ -249,6 +254,7 @@ def test_other_clients_are_served_between_slices(start_server: StartServer):
     raise AssertionError("no other client was served between two slices")
 
 
+@pytest.mark.long
 def test_collection_larger_than_maxmemory_is_readable(server: Server):
     connection, other = server.connect(), server.connect()
     fill(connection, 4 * COUNT)
@@ -257,6 +263,7 @@ def test_collection_larger_than_maxmemory_is_readable(server: Server):
         assert (args, len(connection.call(*args)) // step) == (args, 4 * COUNT)
 
 
+@pytest.mark.long
 @pytest.mark.serial
 def test_slow_script_causes_busy(server: Server):
     connection, slow, other = (server.connect() for _ in range(3))

@@ -67,6 +67,7 @@ def test_deep_documents_are_refused(server):
     assert send(server, "GET", "/box?" + "&".join(f"x-amz-{number:x}" for number in range(5000))).status == 400
 
 
+@pytest.mark.long
 def test_extreme_values_get_an_answer(server):
     s3, rng = server.client(), random.Random(1)
     upload = f"uploadId={s3.create_multipart_upload(Bucket='box', Key='a')['UploadId']}"

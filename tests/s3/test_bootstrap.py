@@ -205,6 +205,7 @@ def test_health_checks_hide_no_object(shared):
     assert send(shared, "GET", url_of(shared, "/minio/health/live", "ruled.minio")).body == b"object"
 
 
+@pytest.mark.long
 def test_the_health_check_of_the_image(shared):
     script, url = ROOT / "packaging/mc-ready", f"http://user:secret@127.0.0.1:{shared.s3_port}/"
     variables = {"PATH": os.environ["PATH"], "MC_HOST_local": url}
@@ -240,6 +241,7 @@ def test_server_wide_cors_does_not_lend_the_default_user(start_server):
     assert send(server, "PUT", "/box/a", b"x").status == 200
 
 
+@pytest.mark.long
 def test_a_cluster_serves_the_root_key_and_reports_its_quorum(start_cluster, tmp_path):
     authority = Authority(tmp_path / "ca", "ca")
     certificate, key = authority.sign("server")

@@ -43,6 +43,7 @@ def assert_refused(code: str, call, **arguments):
     assert error.value.response["Error"]["Code"] == code
 
 
+@pytest.mark.long
 def test_object_operations(server: S3Server):
     """Headers, metadata, tags, ranges, conditions, copying and pagination."""
     s3 = server.client()
@@ -216,6 +217,7 @@ def test_keys_add_prints_the_s3_endpoint(server: S3Server, start_server: StartSe
     assert "AWS_ENDPOINT_URL is not set" in without_s3.stderr
 
 
+@pytest.mark.long
 @pytest.mark.crash
 def test_multipart_upload_survives_a_kill(server: S3Server):
     """Acknowledged parts exist after a restart, in both APIs, and the completed object is intact."""
@@ -345,6 +347,7 @@ def test_request_validation(server: S3Server):
     assert "secret" in error.value.response["Error"]["Message"]
 
 
+@pytest.mark.long
 @pytest.mark.crash
 def test_copy_of_a_blob_with_many_parts(server: S3Server):
     """The list of its files does not fit in its record."""
@@ -392,6 +395,7 @@ def kill_during_uploads(server: S3Server, known: dict, rng: random.Random):
         writer.result()
 
 
+@pytest.mark.long
 @pytest.mark.crash
 def test_acknowledged_objects_survive_a_kill(server: S3Server):
     """An unacknowledged object is complete or absent, and no file is left over."""
@@ -441,6 +445,7 @@ def run_through_a_kill(server: S3Server, command: list[str], environment: dict) 
     assert done.returncode == 0, done.stderr
 
 
+@pytest.mark.long
 @pytest.mark.crash
 def test_rclone_and_restic_recover_from_a_kill(server: S3Server):
     """The server is killed during an upload. Restored files are compared byte by byte."""

@@ -175,6 +175,7 @@ def test_a_stream_of_all_buckets_has_those_that_the_user_may_list(server, listen
     ]
 
 
+@pytest.mark.long
 def test_a_client_that_does_not_read_is_disconnected_and_delays_no_write(server, listen):
     stream, count = listen(server), 12_000
     script = "for i = 1, ARGV[2] do redis.call('blob', 'put', KEYS[1], ARGV[1] .. i, 'x') end"
@@ -189,6 +190,7 @@ def test_a_client_that_does_not_read_is_disconnected_and_delays_no_write(server,
     assert keys == [f"{number // 1000:1000}/{number % 1000 + 1}" for number in range(len(keys))]
 
 
+@pytest.mark.long
 def test_the_number_of_listeners_is_limited(server, listen):
     connection = http.client.HTTPConnection(server.host, server.s3_port, timeout=60)
     streams = [listen(server, connection=connection), *(listen(server) for _ in range(256))]
@@ -197,6 +199,7 @@ def test_the_number_of_listeners_is_limited(server, listen):
     wait_until(lambda: listen(server).status == 200)
 
 
+@pytest.mark.long
 def test_a_stream_from_a_follower_has_all_changes_and_ends_with_the_leader(start_cluster, listen):
     cluster = start_cluster("--s3-root-user", KEY, "--s3-root-password", SECRET, s3=True)
     leader, follower = cluster.leader(), cluster.follower()
@@ -211,6 +214,7 @@ def test_a_stream_from_a_follower_has_all_changes_and_ends_with_the_leader(start
             assert stream.read().strip() == b""
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not has_mc(), reason="MinIO's client mc is not installed")
 @pytest.mark.parametrize("bucket", ["/box", ""])
 def test_mc_mirror_follows_changes_through_a_follower(start_cluster, start_server, tmp_path, bucket):

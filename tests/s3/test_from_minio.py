@@ -18,6 +18,8 @@ from tests.harness.programs import has_mc, run_program
 from tests.harness.s3_requests import contents, send, send_chunked, send_signed, url_of
 from tests.harness.s3_server import KEY, SECRET, RootKeyServer
 
+pytestmark = pytest.mark.long
+
 PAGE = (ROOT / "docs/from-minio.md").read_text()
 HEADERS = {
     "CacheControl": "no-store",

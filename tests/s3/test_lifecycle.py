@@ -202,6 +202,7 @@ def test_responses_name_the_midnight_of_the_expiry(start_server):
     assert "Expiration" not in s3.put_object(Bucket="box", Key="b")
 
 
+@pytest.mark.long
 def test_a_pass_with_events_finishes_when_the_names_do_not_fit_in_memory(start_server):
     server = start_server("--blob-lifecycle-day 1 --maxmemory 2mb")
     count = 6000

@@ -342,6 +342,7 @@ def test_a_policy_survives_a_restart_and_flushall_but_not_its_bucket(server, box
     assert send(server, "GET", f"/{box}").status == 403
 
 
+@pytest.mark.long
 def test_a_cluster_takes_a_policy_after_its_upgrade_and_enforces_it_on_every_member(start_cluster):
     cluster = start_pending_cluster(start_cluster, 2)
     first = cluster.nodes[0]

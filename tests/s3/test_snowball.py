@@ -48,6 +48,7 @@ def upload(s3, body, metadata=None, key="snowball.tar", **options):
     return error_of(s3.put_object, Bucket="box", Key=key, Body=body, Metadata=metadata, **options)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("pack", "tar_format"), [(bytes, tarfile.PAX_FORMAT), (gzip.compress, tarfile.GNU_FORMAT)])
 def test_the_files_become_objects_with_events(server, s3, pack, tar_format):
     files = FILES | {f"many/{number}": b"x" for number in range(120)}
@@ -168,6 +169,7 @@ def test_each_object_needs_a_permission(server, s3):
     assert contents(s3, "box") == {"ann/a": b"1"}
 
 
+@pytest.mark.long
 def test_a_follower_unpacks_an_archive(start_cluster):
     cluster = start_cluster("--s3-root-user", KEY, "--s3-root-password", SECRET, s3=True)
     s3 = s3_client(cluster.follower().s3_port)

@@ -32,6 +32,7 @@ def get(server, connection, key, headers=None):
     return connection.getresponse()
 
 
+@pytest.mark.long
 def test_concurrent_uploads_have_their_own_checksums(server):
     s3 = server.client(config={"max_pool_connections": 20})
 
@@ -46,6 +47,7 @@ def test_concurrent_uploads_have_their_own_checksums(server):
         list(pool.map(upload, range(20)))
 
 
+@pytest.mark.long
 def test_a_client_that_stops_reading_delays_no_other_download(server):
     body = random.Random(0).randbytes(24 << 20)  # More than the buffers of a socket hold.
     server.client().put_object(Bucket="box", Key="large", Body=body)

@@ -10,6 +10,8 @@ from tests.harness.http import Http
 from tests.harness.shards import TRANSIENT, detach, groups, key_in, node_of, shards_of, spread, wait_until_settled
 from tests.harness.waiting import wait_until
 
+pytestmark = pytest.mark.long
+
 eventually = functools.partial(wait_until, ignore=TRANSIENT)
 
 

@@ -95,6 +95,7 @@ def exported(*source, status=0):
     return {(line["db"], line["key"]) for line in map(json.loads, result.stdout.splitlines())}, result.stderr
 
 
+@pytest.mark.long
 def test_every_backup_has_a_prefix_of_the_writes_to_alternating_shards(sharded, tmp_path):
     keys, stop, acknowledged = places(sharded, "count"), threading.Event(), [0]
 
@@ -119,6 +120,7 @@ def test_every_backup_has_a_prefix_of_the_writes_to_alternating_shards(sharded, 
         assert earlier <= numbers[-1]
 
 
+@pytest.mark.long
 def test_no_shard_repeats_a_version_after_a_restore(sharded, tmp_path):
     node, keys = sharded.leader(), places(sharded, "versioned")
 
@@ -136,6 +138,7 @@ def test_no_shard_repeats_a_version_after_a_restore(sharded, tmp_path):
         assert all(old + (1 << 32) < new for old, new in zip(lost, versions(copy), strict=True))
 
 
+@pytest.mark.long
 def test_a_restored_node_has_every_shard_and_other_nodes_join_it(sharded, backup):
     keys = places(sharded, "fixed")
     with Cluster(size=0) as cluster:
@@ -151,6 +154,7 @@ def test_a_restored_node_has_every_shard_and_other_nodes_join_it(sharded, backup
         assert read(first, keys) == [b"new"] * 4
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("path", ["shards/*/journal/*.seg", "shards/*/checkpoints/*.ckpt", "shards/POSITIONS"])
 def test_a_damaged_shard_fails_the_check_and_the_restore(backup, tmp_path, path):
     copy = shutil.copytree(backup, tmp_path / backup.name)
@@ -163,6 +167,7 @@ def test_a_damaged_shard_fails_the_check_and_the_restore(backup, tmp_path, path)
     assert not (tmp_path / "new").exists()
 
 
+@pytest.mark.long
 def test_tools_name_a_shard_that_a_directory_lacks_or_has_damaged(sharded, backup, tmp_path):
     keys, data = places(sharded, "fixed"), tmp_path / "data"
     run_larder("restore", backup, "--data-dir", data, check=True)
@@ -182,6 +187,7 @@ def test_tools_name_a_shard_that_a_directory_lacks_or_has_damaged(sharded, backu
     assert found >= set(keys[:2]) and re.search(f"NOT WRITTEN.*database {SPREAD}", summary), summary
 
 
+@pytest.mark.long
 def test_exports_have_the_keys_of_every_shard(sharded, backup, tmp_path):
     keys, port = places(sharded, "fixed"), sharded.follower().port
     assert exported("--port", port)[0] >= set(keys)
@@ -196,6 +202,7 @@ def test_exports_have_the_keys_of_every_shard(sharded, backup, tmp_path):
         assert result.returncode != 0 and keys[1][1] in result.stdout, result
 
 
+@pytest.mark.long
 def test_the_comparison_of_replicas_covers_every_shard(sharded):
     def compared_count():
         result = sharded.leader().cli("verify")
@@ -207,6 +214,7 @@ def test_the_comparison_of_replicas_covers_every_shard(sharded):
     assert wait_until(compared_count, "a comparison", ignore=TRANSIENT) == before + 4
 
 
+@pytest.mark.long
 def test_every_shard_is_recovered_to_a_time_across_a_failover(sharded, archive):
     keys, node = places(sharded, "time"), sharded.leader()
     wait_until_archived(node)
@@ -226,6 +234,7 @@ def test_every_shard_is_recovered_to_a_time_across_a_failover(sharded, archive):
     assert len(list(archive.glob("log/shards/*/*/TIP"))) == 3, "no shard has begun a second chain"
 
 
+@pytest.mark.long
 def test_recovery_does_not_cross_a_split_and_a_backup_follows_it(sharded, archive, tmp_path):
     node, db = sharded.leader(), 5
     wait_until_archived(node)
@@ -254,6 +263,7 @@ def unfinished(_directory, names):
     return [name for name in names if name.endswith((".tmp", ".part"))]
 
 
+@pytest.mark.long
 def test_a_split_causes_a_scheduled_backup_in_a_bucket(start_server, start_cluster, monkeypatch):
     # The test must reach only its own S3 service.
     for name in [name for name in os.environ if name.startswith(("AWS_", "LARDER_BACKUP_"))]:
@@ -277,6 +287,7 @@ def test_a_split_causes_a_scheduled_backup_in_a_bucket(start_server, start_clust
         assert call(server, DETACHED, "GET", "key") == b"moved"
 
 
+@pytest.mark.long
 def test_a_storage_member_backs_up_every_shard_and_the_blobs(start_cluster, tmp_path):
     archive, names = tmp_path / "archive", [f"blob-{number}" for number in range(8)]
     cluster = start_cluster(FEW_FILES, "--archive-interval 1 --archive", archive, size=4)
@@ -302,6 +313,7 @@ def test_a_storage_member_backs_up_every_shard_and_the_blobs(start_cluster, tmp_
         assert read(server, keys) == [b"later"] * len(keys)
 
 
+@pytest.mark.long
 def test_survivors_rescue_different_shards_and_keep_the_superseded_replicas(start_cluster):
     cluster = start_cluster(FEW_FILES)
     spread(cluster, SPREAD, 2)

@@ -3,10 +3,14 @@
 import os
 import subprocess
 
+import pytest
+
 from tests.harness import LARDER, encode
 from tests.harness.faults import flip_bit
 from tests.harness.shards import detach, key_in, shards_of, spread, wait_until_settled
 from tests.shards.test_faults import call_in, eventually, write
+
+pytestmark = pytest.mark.long
 
 VALUES = {f"key:{number}": b"%d" % number for number in range(200)}
 

@@ -94,6 +94,7 @@ def test_a_forwarded_client_keeps_its_permissions(sharded):
         assert [queue["name"] for queue in api(node, "GET", "queues", login="ann:secret").json()] == ["ann-1"]
 
 
+@pytest.mark.long
 def test_a_detach_closes_only_its_connections_and_the_new_shard_recovers_them(sharded):
     db, node = 4, sharded.follower()
     with open_channel(node, str(db)) as moved, open_channel(node, str(MAIN)) as staying:
@@ -251,6 +252,7 @@ def test_job_queues_work_in_every_shard(sharded, db):
         assert client.call("GETJOB", "NOHANG", "FROM", f"{tags[0]}none", f"{tags[1]}none") is None
 
 
+@pytest.mark.long
 def test_gearman_follows_database_0_until_it_is_spread(sharded):
     with contextlib.closing(gearman.Gearman(sharded.follower().gearman_port)) as early:
         handle = early.submit(gearman.SUBMIT_JOB_BG, "resize", "", "early")
@@ -285,6 +287,7 @@ def test_gearman_follows_database_0_until_it_is_spread(sharded):
     wait_until(lambda: "it is in another shard" in str(client.call("SHOW", older)), "the job stays dead, with the reason")
 
 
+@pytest.mark.long
 @pytest.mark.crash
 def test_a_new_leader_of_the_shard_requeues_messages(sharded):
     sharded.allow_elections()
@@ -305,6 +308,7 @@ def test_a_new_leader_of_the_shard_requeues_messages(sharded):
     leader.start()
 
 
+@pytest.mark.long
 def test_a_split_is_canceled_if_amqp_has_begun_to_use_the_database(sharded):
     """The split cannot end while a node is down, because the new shard needs three replicas."""
     sharded.allow_elections()
@@ -354,6 +358,7 @@ def test_a_node_without_a_replica_forwards_and_other_shards_outlive_one(start_cl
         wait_until_settled(cluster)
 
 
+@pytest.mark.long
 def test_a_node_without_a_quorum_closes_the_connections_to_frozen_leaders(start_cluster):
     cluster = start_cluster("--partitions 4", amqp=True)
     detach(cluster, SHOP)

@@ -42,6 +42,7 @@ def replica_numbers(node):
     return {int(path.name) for path in node.dir.glob("shards/[0-9][0-9][0-9][0-9]")}
 
 
+@pytest.mark.long
 def test_a_database_with_keys_needs_a_trial_without_refusals(start_cluster):
     node = start_cluster(size=1).nodes[0]
     call_in(node, 2, ("MSET", "a", 1, "b", 2))
@@ -60,6 +61,7 @@ def test_a_database_with_keys_needs_a_trial_without_refusals(start_cluster):
     assert "from 2 to" in str(node.call("CLUSTER", "SPREAD", 5, "SHARDS", 1))
 
 
+@pytest.mark.long
 def test_shards_need_a_cluster_that_is_upgraded(start_cluster, server):
     assert isinstance(server.call("CLUSTER", "DETACH", 1), Refused)
     cluster = start_pending_cluster(start_cluster, 1)
@@ -68,6 +70,7 @@ def test_shards_need_a_cluster_that_is_upgraded(start_cluster, server):
     detach(cluster, 1)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kill", [False, True], ids=["stopped", "killed"])
 def test_values_versions_and_expiry_survive_splits_and_restarts(start_cluster, kill):
     cluster = start_cluster("--maxmemory 24mb --segment-bytes 1mb", size=1)
@@ -115,6 +118,7 @@ def test_a_waiting_client_follows_its_key_and_a_watch_fails(start_cluster):
             ]
 
 
+@pytest.mark.long
 def test_a_blocked_xread_keeps_its_last_id_across_splits(start_cluster):
     cluster = start_cluster(size=1)
     node = cluster.nodes[0]
@@ -142,6 +146,7 @@ def test_a_blocked_xread_keeps_its_last_id_across_splits(start_cluster):
             assert reader.read()[0][1][0] == [b"2-0", [b"field", b"new"]]
 
 
+@pytest.mark.long
 def test_a_blocked_xread_misses_no_entry_in_a_failover(start_cluster):
     cluster = start_cluster()
     detach(cluster, 1)
@@ -169,6 +174,7 @@ def test_a_blocked_xread_misses_no_entry_in_a_failover(start_cluster):
         assert (key, entries[0]) == (b"news", [b"2-0", [b"field", b"new"]])
 
 
+@pytest.mark.long
 def test_shards_use_tls_between_nodes(start_cluster, tmp_path):
     authority = Authority(tmp_path / "authority", "authority")
     certificate, key = authority.sign("node")
@@ -185,6 +191,7 @@ def test_shards_use_tls_between_nodes(start_cluster, tmp_path):
         expect(node, 1, [("MGET", *keys), ("DBSIZE",)], [[value, value], 4])
 
 
+@pytest.mark.long
 def test_each_of_six_nodes_has_only_one_of_two_equal_databases(start_cluster):
     cluster = start_cluster("--partitions 4", size=6)
     for db in (1, 2):
@@ -206,6 +213,7 @@ def test_each_of_six_nodes_has_only_one_of_two_equal_databases(start_cluster):
         expect(cluster.nodes[-1], db, [("DBSIZE",)], [4000])
 
 
+@pytest.mark.long
 def test_shards_follow_the_nodes_and_fail_one_by_one(start_cluster):
     cluster = start_cluster("--spread 0 --partitions 8")
     keys = [f"key-{number}" for number in range(2000)]
@@ -240,6 +248,7 @@ def test_shards_follow_the_nodes_and_fail_one_by_one(start_cluster):
     expect(cluster.nodes[-1], 0, [("MGET", *keys), ("DBSIZE",)], [[key.encode() for key in keys], len(keys)])
 
 
+@pytest.mark.long
 def test_a_lost_node_is_replaced_in_every_shard(start_cluster):
     cluster = start_cluster("--cluster-repair-delay 1", size=4)
     request(cluster, "SPREAD", 1, "SHARDS", 4)
@@ -260,6 +269,7 @@ def test_a_lost_node_is_replaced_in_every_shard(start_cluster):
     expect(cluster.running()[0], 1, [("MGET", *keys)], [[b"x"] * 4])
 
 
+@pytest.mark.long
 def test_a_database_is_not_spread_while_its_jobs_share_bodies(start_cluster):
     cluster = start_cluster(size=1)
     node, body = cluster.nodes[0], b"x" * 100_000
@@ -272,6 +282,7 @@ def test_a_database_is_not_spread_while_its_jobs_share_bodies(start_cluster):
     wait_for_shards(cluster, 1, 2)
 
 
+@pytest.mark.long
 def test_without_eviction_a_full_node_refuses_writes_in_every_shard(start_cluster):
     cluster = start_cluster("--maxmemory 8mb --maxmemory-policy noeviction", size=1)
     node = cluster.nodes[0]
@@ -286,6 +297,7 @@ def test_without_eviction_a_full_node_refuses_writes_in_every_shard(start_cluste
     wait_until(lambda: call_in(node, 1, ("SET", "small", 2)) == [b"OK"], "the memory is free", ignore=(OSError, EOFError))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("limit", ["allkeys-lru", "noeviction", "quota"])
 def test_a_split_counts_the_moving_keys_once(start_cluster, limit):
     cluster = start_cluster("--partitions 4", size=1)

@@ -2,6 +2,8 @@
 
 import functools
 
+import pytest
+
 from tests.harness import wait_until
 from tests.harness.damage import FINDABLE
 from tests.harness.faults import flip_bit
@@ -50,6 +52,7 @@ def test_a_damaged_value_fails_a_transaction_over_several_shards(start_cluster):
     assert str(call_in(node, 1, ("MULTI",), *appends, ("EXEC",))[-1]).startswith("EXECABORT")
 
 
+@pytest.mark.long
 def test_a_sole_replica_keeps_serving_its_intact_keys(start_cluster):
     cluster = start_cluster(SPILLING, size=1)
     (node,) = cluster.nodes
@@ -61,6 +64,7 @@ def test_a_sole_replica_keeps_serving_its_intact_keys(start_cluster):
     assert not (directory / "RETIRED").exists()
 
 
+@pytest.mark.long
 def test_two_replicas_without_a_good_copy_are_replaced_one_after_the_other(start_cluster):
     cluster = start_cluster(FINDABLE, peers=True)
     detach(cluster, 1)
@@ -79,6 +83,7 @@ def test_two_replicas_without_a_good_copy_are_replaced_one_after_the_other(start
         check(node, [item])
 
 
+@pytest.mark.long
 def test_a_write_is_not_reported_as_copied_to_a_node_that_is_down(start_cluster):
     cluster = start_cluster()
     detach(cluster, 1)
@@ -92,6 +97,7 @@ def test_a_write_is_not_reported_as_copied_to_a_node_that_is_down(start_cluster)
     assert "NOREPLICAS" in str(reply)
 
 
+@pytest.mark.long
 def test_a_leader_outlives_a_pipeline_that_misses_the_level_all(start_cluster):
     cluster = start_cluster()
     detach(cluster, 1)

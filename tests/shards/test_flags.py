@@ -7,6 +7,7 @@ import pytest
 from tests.harness.server import run_larder
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("value", ["yes", "no"])
 def test_a_separate_value_means_the_same_as_an_attached_one(value):
     flags = re.findall(r"(--[\w-]+)\[=<yes\|no>\]", run_larder("--help-all").stdout)

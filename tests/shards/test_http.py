@@ -135,6 +135,7 @@ def new_bucket(cluster):
     return name
 
 
+@pytest.mark.long
 def test_blob_bytes_of_the_native_api_bypass_the_leader(cluster):
     delete_blobs(cluster)
     leader, bucket = cluster.leader(), new_bucket(cluster)
@@ -153,6 +154,7 @@ def test_blob_bytes_of_the_native_api_bypass_the_leader(cluster):
     wait_for_copies(cluster, 6)
 
 
+@pytest.mark.long
 def test_a_download_outlives_its_blob_and_a_refused_upload_leaves_no_file(cluster):
     delete_blobs(cluster)
     node, bucket = storage_member(cluster), new_bucket(cluster)
@@ -190,6 +192,7 @@ def test_a_forwarded_connection_comes_back_for_an_upload(cluster):
     assert client_bytes(cluster.leader()) - before < 4 * MIB
 
 
+@pytest.mark.long
 def test_s3_bytes_bypass_the_leader_and_events_name_the_request(cluster):
     leader, bucket = cluster.leader(), new_bucket(cluster)
     assert call_in(leader, MAIN, "QSET", bucket, "MAXLEN", 100) == b"OK"
@@ -216,6 +219,7 @@ def test_s3_bytes_bypass_the_leader_and_events_name_the_request(cluster):
     assert client_bytes(leader) - before < MIB // 4
 
 
+@pytest.mark.long
 def test_the_deletions_of_one_request_to_a_follower_share_their_commits(cluster):
     def sync_count():
         lines = Http(leader.admin_port).request("GET", "/metrics").body.splitlines()
@@ -231,6 +235,7 @@ def test_the_deletions_of_one_request_to_a_follower_share_their_commits(cluster)
     assert client.list_objects_v2(Bucket=bucket)["KeyCount"] == 0
 
 
+@pytest.mark.long
 def test_policies_and_passwords_apply_on_a_follower(cluster):
     leader, node, bucket = cluster.leader(), storage_member(cluster), new_bucket(cluster)
     client, body = s3_client(node.s3_port), body_of("x")
@@ -253,6 +258,7 @@ def test_policies_and_passwords_apply_on_a_follower(cluster):
         s3_client(node.s3_port, "READERKEY123").put_object(Bucket=bucket, Key="open", Body=body)
 
 
+@pytest.mark.long
 def test_an_upload_is_refused_if_the_leader_that_reserved_it_is_replaced(whole):
     node, bucket, body = storage_member(whole), new_bucket(whole), body_of("a", MIB)
     path = f"/v1/blobs/{bucket}/a"
@@ -280,6 +286,7 @@ def test_hustdb_keeps_its_databases_together(sharded):
     assert (reply.status, reply.headers["ErrorCode"]) == (400, "3") and b"larder cluster spread" in reply.body
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("db", [DETACHED, SPREAD], ids=["detached", "spread"])
 def test_the_resources_work_through_every_node(sharded, db):
     assert call_in(sharded.leader(), db, "FLUSHDB") == b"OK"
@@ -312,6 +319,7 @@ def test_the_resources_work_through_every_node(sharded, db):
         assert sorted(keys) == [f"s{number}" for number in range(1, n + 1)]
 
 
+@pytest.mark.long
 def test_conflicts_between_slots_and_shards_are_bad_requests(sharded):
     for node in sharded.nodes:
         both = send(node, "POST", "/v1/batch", {"atomic": True, "commands": [["SET", "a", "1"], ["RENAME", "a", "b"], ["DEL", "b"]]})
@@ -322,6 +330,7 @@ def test_conflicts_between_slots_and_shards_are_bad_requests(sharded):
         assert shards.status == 400 and shards.json()["error"].startswith("CROSSSHARD")
 
 
+@pytest.mark.long
 def test_one_connection_alternates_between_shards_in_a_pipeline(sharded):
     first, second = (f"{key_in(shard, 'turn')}?db={SPREAD}" for shard in shards_of(sharded.leader(), SPREAD)[:2])
     for node, paths, count in (
@@ -362,6 +371,7 @@ def test_streams_and_long_polls_are_woken_from_another_node(sharded):
         assert (popped.result().body, taken.result().body) == (b"x", b"hello")
 
 
+@pytest.mark.long
 def test_the_peers_of_hustdb_are_the_shards_and_list_each_item_once(sharded):
     node, other = followers(sharded)[:2]
     assert call_in(node, SPREAD, "FLUSHDB") == b"OK"
@@ -408,6 +418,7 @@ def test_hustmq_and_the_json_store_work_in_a_spread_database(sharded):
         wait_until(lambda path=path, wanted=wanted: [row["w"] for row in get(sharded.nodes[0], path).json()] == wanted, "it is listed")
 
 
+@pytest.mark.long
 def test_blobs_do_not_depend_on_database_0(sharded):
     bucket, body = new_bucket(sharded), body_of("a")
     for node in sharded.nodes:
@@ -416,6 +427,7 @@ def test_blobs_do_not_depend_on_database_0(sharded):
         assert get(node, f"/v1/blobs/{bucket}/copy").body == body
 
 
+@pytest.mark.long
 def test_etags_stay_valid_across_a_split(sharded):
     node = storage_member(sharded)
 

@@ -28,7 +28,7 @@ from tests.harness.broker import open_channel
 from tests.harness.nodejs import node_program
 from tests.harness.shards import TRANSIENT, groups, request, shards_of, spread, wait_until_settled
 
-pytestmark = pytest.mark.crash
+pytestmark = [pytest.mark.long, pytest.mark.crash]
 
 PAUSE_SECONDS_MAX = 3
 # Acknowledged jobs of each producer before and after the split.

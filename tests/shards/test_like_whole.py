@@ -61,6 +61,7 @@ def two_keys(cluster):
     return key_in(first), key_in(second)
 
 
+@pytest.mark.long
 def test_a_full_cache_keeps_its_newest_keys(sharded, client):
     # The earliest expiry is the oldest key. The clock of `allkeys-lru` would need seconds to tell them apart.
     with configured(sharded, {"maxmemory-policy": "volatile-ttl", "maxmemory": "14mb"}):
@@ -70,6 +71,7 @@ def test_a_full_cache_keeps_its_newest_keys(sharded, client):
         assert sum(client.pipeline([("EXISTS", name) for name in names[-500:]])) > 475
 
 
+@pytest.mark.long
 def test_a_cache_makes_room_for_keys_of_another_shard_that_cannot_be_evicted(sharded, client):
     with configured(sharded, {"maxmemory-policy": "volatile-lru", "maxmemory": "14mb"}), sharded.leader().connect() as other:
         assert other.call("SELECT", WHOLE) == b"OK"
@@ -80,6 +82,7 @@ def test_a_cache_makes_room_for_keys_of_another_shard_that_cannot_be_evicted(sha
         assert other.call("DBSIZE") == 5000
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("command", ["SAVE", "BGSAVE", "BGREWRITEAOF"])
 def test_a_checkpoint_covers_every_replica_of_the_node(sharded, client, command):
     node, marker = sharded.leader(), f"marker-of-{command}"
@@ -141,6 +144,7 @@ def test_a_move_to_a_new_key_is_no_miss(sharded, client):
         assert message[2] == b"__keyevent@0__:rpush"
 
 
+@pytest.mark.long
 def test_randomkey_prefers_no_shard_with_few_keys(sharded, client):
     lone, tag = two_keys(sharded)
     fill(client, [lone, *[f"{{{tag}}}{number}" for number in range(500)]])
@@ -149,6 +153,7 @@ def test_randomkey_prefers_no_shard_with_few_keys(sharded, client):
     assert client.pipeline([("RANDOMKEY",)] * 200).count(lone.encode()) < 20
 
 
+@pytest.mark.long
 def test_info_counts_the_expired_fields_and_the_scripts_of_all_shards(sharded, client):
     fields = ["expired_keys", "expired_fields", "number_of_cached_scripts"]
     before = [total(sharded, field) for field in fields]
@@ -161,6 +166,7 @@ def test_info_counts_the_expired_fields_and_the_scripts_of_all_shards(sharded, c
     assert total(sharded, "number_of_cached_scripts") == before[2] + 20
 
 
+@pytest.mark.long
 def test_function_stats_shows_a_function_that_runs_in_any_shard(sharded, client):
     library = "#!lua name=endless\nredis.register_function('spin', function() while true do end end)"
     assert client.call("FUNCTION", "LOAD", "REPLACE", library) == b"endless"

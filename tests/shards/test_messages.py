@@ -86,6 +86,7 @@ def test_scripts_of_any_shard_see_the_subscriptions_until_the_connection_ends(sh
         wait_until(lambda: ask("NUMPAT") == [0] * 4, "the subscriber is forgotten")
 
 
+@pytest.mark.long
 def test_no_later_message_overtakes_that_of_a_transaction_or_script(sharded):
     with connect(sharded.leader()) as subscriber, connect(sharded.leader()) as client:
         subscriber.call("SUBSCRIBE", "ordered")
@@ -97,6 +98,7 @@ def test_no_later_message_overtakes_that_of_a_transaction_or_script(sharded):
             assert [int(subscriber.read()[-1]) for _ in range(4)] == [0, 1, 2, 3]
 
 
+@pytest.mark.long
 def test_cluster_clients_get_events_from_the_master_and_plain_clients_from_all(sharded):
     channel = "__keyevent@0__:expired"
     shards = shards_of(sharded.nodes[0], SPREAD)
@@ -115,6 +117,7 @@ def test_cluster_clients_get_events_from_the_master_and_plain_clients_from_all(s
             assert sorted(received) == sorted(key for key, master in masters.items() if master is node)
 
 
+@pytest.mark.long
 def test_redis_py_subscribes_at_the_master_of_each_channel(sharded):
     channels = names_in(sharded, SPREAD, "python")
     with RedisCluster("127.0.0.1", sharded.nodes[0].port) as client, client.pubsub() as subscriber:
@@ -174,6 +177,7 @@ def test_shard_channels_work_while_the_leader_of_shard_0_hangs(sharded):
             leader.resume()
 
 
+@pytest.mark.long
 def test_a_new_leader_does_not_count_the_subscribers_of_its_frozen_predecessor(start_cluster):
     cluster = start_cluster("--partitions 4")
     detach(cluster, DETACHED)
@@ -188,6 +192,7 @@ def test_a_new_leader_does_not_count_the_subscribers_of_its_frozen_predecessor(s
             assert client.pipeline(commands) == [[], 0, 0]
 
 
+@pytest.mark.long
 def test_ioredis_gets_each_sharded_message_once_after_the_masters_have_changed(sharded):
     def masters():
         return {node_of(sharded, shard["leader"]) for shard in shards_of(leader, SPREAD) if shard["leader"]}

@@ -157,6 +157,7 @@ def test_a_forwarded_client_is_not_redirected_to_the_node_that_it_dialed(sharded
         assert client.pipeline([("GET", name) for name in NAMES]) == NAMES
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not shutil.which("redis-benchmark"), reason="redis-tools is not installed")
 def test_the_tools_of_redis_find_the_slots(sharded):
     def run(*command, text=""):
@@ -318,6 +319,7 @@ def test_metrics_and_the_http_api_describe_each_shard(sharded):
         }
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not shutil.which("chromium"), reason="chromium is not installed")
 def test_the_console_draws_shards_on_nodes_and_counts_databases(sharded):
     fill(sharded, SPREAD)
@@ -336,6 +338,7 @@ def test_the_console_draws_shards_on_nodes_and_counts_databases(sharded):
         expect(page.get_by_role("option", name="Database 0")).to_contain_text("200")
 
 
+@pytest.mark.long
 def test_a_shard_without_a_leader_is_named(sharded):
     sharded.allow_elections()
     shard = shards_of(sharded.nodes[0], DETACHED)[0]
@@ -354,6 +357,7 @@ def test_a_shard_without_a_leader_is_named(sharded):
             node.resume()
 
 
+@pytest.mark.long
 def test_cluster_clients_follow_a_change_of_leader(sharded):
     sharded.allow_elections()
     victim = leader_of(sharded, shards_of(sharded.nodes[0], SPREAD)[0])

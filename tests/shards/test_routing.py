@@ -63,6 +63,7 @@ def test_every_node_serves_every_key(sharded, db):
         assert client.call("KEYS", "*") == names[:1]
 
 
+@pytest.mark.long
 def test_one_pipeline_alternates_between_shards(sharded):
     dbs = (MAIN, DETACHED, SPREAD)
     reset = [command for db in dbs for command in (("SELECT", db), ("SET", "counter", db * 10_000))]
@@ -72,6 +73,7 @@ def test_one_pipeline_alternates_between_shards(sharded):
         assert client.pipeline(commands)[1::2] == [dbs[turn % 3] * 10_000 + turn // 3 + 1 for turn in range(1000)]
 
 
+@pytest.mark.long
 def test_large_pipelines_and_values_keep_their_order(sharded):
     keys = key_in_each_shard(sharded, "large")
     values = [bytes([65 + number]) * size for number, size in enumerate((3 << 20, 1, 300_000, 70_000))]

@@ -2,9 +2,13 @@
 
 import signal
 
+import pytest
+
 from tests.harness import wait_until
 from tests.harness.resp import encode
 from tests.harness.shards import key_in, shards_of, spread, stabilize
+
+pytestmark = pytest.mark.long
 
 
 def test_a_stopping_node_is_given_no_leadership(start_cluster):

@@ -38,6 +38,7 @@ def run_transactions(clients, count):
     wait_until(lambda: wanted <= clients.answer_count, "the clients make progress")
 
 
+@pytest.mark.long
 def test_concurrent_transactions_are_strictly_serializable(sharded):
     open_bank(sharded.nodes[0])
     clients = Transactions(sharded.nodes, "calm")
@@ -233,6 +234,7 @@ def test_the_trial_predicts_the_limits_and_a_refusal_changes_nothing(start_clust
     assert client.call("DEL", "b", "x") == 2
 
 
+@pytest.mark.long
 def test_a_killed_script_is_not_repeated_after_its_locks_have_expired(start_cluster):
     cluster = start_cluster("--partitions 2", size=1)
     (node,) = cluster.nodes
@@ -245,6 +247,7 @@ def test_a_killed_script_is_not_repeated_after_its_locks_have_expired(start_clus
         assert is_error(client.read(), "ERR Script killed")
 
 
+@pytest.mark.long
 def test_backups_and_recoveries_have_whole_transactions(start_cluster, tmp_path):
     archive = tmp_path / "archive"
     cluster = start_cluster("--partitions 4 --archive-interval 1 --archive", archive, size=2)
@@ -285,6 +288,7 @@ def test_a_locked_key_does_not_expire_between_the_steps(sharded):
     assert primary.call("GET", b) is None
 
 
+@pytest.mark.long
 def test_a_failing_node_does_not_make_a_pipeline_repeat_its_other_writes(sharded):
     pair = keys_by_leader(sharded)
     (a, failing), (b, healthy) = sorted(pair, key=lambda one: one[1] is sharded.leader())

@@ -7,6 +7,8 @@ from tests.harness.amqp import Wire
 from tests.harness.broker import open_channel
 from tests.harness.shards import detach, node_of, shards_of, wait_until_settled
 
+pytestmark = pytest.mark.long
+
 
 def is_blocked(node):
     return node.info("clients")["blocked_clients"] != "0"
