@@ -1,19 +1,18 @@
-//! `cargo xtask test AREA`: runs the Rust and Python tests of one area.
+//! The areas of `cargo xtask test AREA` and `cargo xtask long AREA`.
 //!
-//! Cargo chooses the features of a dependency by the packages that a command names. So each command here also names
+//! Cargo chooses the features of a dependency by the packages that a command names. So each command also names
 //! `larder`, which has no tests and asks for the features of the whole workspace. Then an area and the full run share all
 //! that they compile.
 
-use crate::python;
-use crate::step::{Failure, cargo, step};
+use crate::step::Failure;
 
 /// A part of the product, and its tests.
-struct Area {
+pub struct Area {
     name: &'static str,
     /// Names of packages.
-    crates: &'static [&'static str],
+    pub crates: &'static [&'static str],
     /// Folders in `tests/`.
-    folders: &'static [&'static str],
+    pub folders: &'static [&'static str],
 }
 
 /// Every crate, and every folder with tests, is in at least one area.
@@ -51,30 +50,13 @@ const AREAS: &[Area] = &[
 /// The package that selects the features.
 pub const FEATURES: &str = "--package=larder";
 
-/// Runs the tests of the area `name`, except the slow ones.
-pub fn test(name: &str) -> Result<(), Failure> {
-    let area = find(name)?;
-    if !area.crates.is_empty() {
-        let packages = area.crates.iter().map(|name| format!("--package={name}"));
-        step(&format!("tests of {}", area.crates.join(", ")), cargo(&["test", FEATURES]).args(packages))?;
-    }
-    if area.folders.is_empty() {
-        return Ok(());
-    }
-    if std::env::var_os("LARDER_BIN").is_none() {
-        build_server()?;
-    }
-    python::prepare()?;
-    python::folder_tests(area.folders)
+/// Returns the options with which cargo selects `crates`.
+pub fn packages(crates: &[&str]) -> Vec<String> {
+    crates.iter().map(|name| format!("--package={name}")).chain([FEATURES.to_owned()]).collect()
 }
 
-/// Builds `debug/larder` from the same compiled crates as the tests.
-pub fn build_server() -> Result<(), Failure> {
-    // There are no examples. Asking for them adds the features of the development dependencies.
-    step("server", &mut cargo(&["build", FEATURES, "--bins", "--examples"]))
-}
-
-fn find(name: &str) -> Result<&'static Area, Failure> {
+/// Returns the area `name`. The error lists all areas.
+pub fn find(name: &str) -> Result<&'static Area, Failure> {
     let describe = |area: &Area| {
         let crates = area.crates.iter().map(|name| (*name).to_owned());
         let parts: Vec<String> = crates.chain(area.folders.iter().map(|folder| format!("tests/{folder}"))).collect();
@@ -87,7 +69,7 @@ fn find(name: &str) -> Result<&'static Area, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::step::at;
+    use crate::step::{at, cargo};
     use std::collections::{BTreeMap, BTreeSet};
 
     fn listed(column: fn(&Area) -> &'static [&'static str]) -> BTreeSet<String> {
@@ -96,7 +78,8 @@ mod tests {
 
     /// The lines of `cargo tree`, each with a package and its features.
     fn tree(arguments: &[&str]) -> BTreeSet<String> {
-        let mut tree = cargo(&["tree", "--offline", "--prefix=none", "--format={p} [{f}]"]);
+        // Not `--offline`: the tree includes the dependencies of `bench`, which no build may have downloaded yet.
+        let mut tree = cargo(&["tree", "--locked", "--prefix=none", "--format={p} [{f}]"]);
         let output = tree.args(arguments).output().expect("cargo runs");
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         let lines = String::from_utf8_lossy(&output.stdout).replace(" (*)", "");

@@ -3,7 +3,7 @@
 //! The Python packages are pinned in `tests/requirements.txt` and installed in a virtual environment in Cargo's target
 //! directory, not on the machine.
 
-use crate::step::{Failure, at, root, step, target};
+use crate::step::{Failure, at, root, step, step_accepting, target};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -11,11 +11,36 @@ use std::process::{Command, Stdio};
 /// Programs without which the client tests cannot run.
 pub const CLIENT_PROGRAMS: &[&str] = &["python3", "redis-cli", "redis-benchmark"];
 
-/// The files in `tests/resp` that use real clients. `cargo xtask test` runs them, and `cargo xtask ci` all others.
+/// The files in `tests/resp` that use real clients. `cargo xtask test` runs their quick tests.
 const CLIENT_TESTS: &str = "test_clients*.py";
 
-/// How many test files CI runs at a time. A test and its servers use a third of a core on average, so two cores have room.
-const WORKERS: &str = "4";
+/// The steps of a suite: a name, a marker expression, and how many files run at a time. A test and its servers use a third of a
+/// core on average, so two cores have room for four.
+const STAGES: [(&str, &str, u8); 3] = [
+    ("parallel tests", "not serial", 4),
+    ("patient tests", "serial and patient", 2),
+    ("serial tests", "serial and not patient", 1),
+];
+/// The exit status of pytest if no test is selected.
+const NO_TESTS_STATUS: i32 = 5;
+
+/// A part of the tests that are not marked `slow`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Suite {
+    /// The tests of the merge check.
+    Quick,
+    /// All others.
+    Long,
+}
+
+impl Suite {
+    fn markers(self) -> &'static str {
+        match self {
+            Suite::Quick => "not slow and not long",
+            Suite::Long => "not slow and long",
+        }
+    }
+}
 
 /// Those of `programs` that cannot be started here.
 pub fn missing<'a>(programs: &[&'a str]) -> Vec<&'a str> {
@@ -92,7 +117,8 @@ fn pytest(larder: &Path, markers: &str) -> Command {
 /// Runs the tests with real clients.
 pub fn client_tests() -> Result<(), Failure> {
     let files = format!("python_files={CLIENT_TESTS}");
-    step("real clients", pytest(&program_under_test()?, "not slow").args(["tests/resp", "--override-ini", &files]))
+    let mut command = pytest(&program_under_test()?, Suite::Quick.markers());
+    step("real clients", command.args(["tests/resp", "--override-ini", &files]))
 }
 
 /// Runs the tests in some folders of `tests/`, one at a time, except the slow ones.
@@ -101,58 +127,39 @@ pub fn folder_tests(folders: &[&str]) -> Result<(), Failure> {
     step(&paths.join(", "), pytest(&program_under_test()?, "not slow").args(&paths))
 }
 
-/// The options with which pytest runs so many files at a time.
-fn workers(count: &str) -> [&str; 5] {
-    // By default, the files with the fewest tests run last. Those are the crash tests, and one worker would idle meanwhile.
-    ["--numprocesses", count, "--dist", "loadfile", "--no-loadscope-reorder"]
-}
-
-/// All tests except those of [`client_tests`]. pytest lists the skipped ones.
-pub struct CiTests {
-    larder: PathBuf,
-    /// The file in which pytest lists the tests that fail.
-    failures: PathBuf,
-}
-
-impl CiTests {
-    /// Finds the program to test.
-    pub fn new() -> Result<CiTests, Failure> {
-        let failures = target().join("failures.log");
-        fs::write(&failures, "").map_err(|source| Failure::Io { what: failures.display().to_string(), source })?;
-        program_under_test().map(|larder| CiTests { larder, failures })
-    }
-
-    /// Prints the failed tests of all steps so far, because the output of later steps buries them.
-    pub fn print_failures(&self) {
-        print!("{}", fs::read_to_string(&self.failures).unwrap_or_default());
-    }
-
-    fn select(&self, markers: &str) -> Command {
-        let mut command = pytest(&self.larder, &format!("not slow and {markers}"));
-        command.arg(format!("--ignore-glob=tests/resp/{CLIENT_TESTS}")).arg("--durations=15");
-        command.arg(format!("--list-failures={}", self.failures.display()));
+/// Runs the tests of a suite, except those of [`client_tests`]. With no `folders`, it runs them in all of `tests/`.
+pub fn suite_tests(suite: Suite, folders: &[&str]) -> Result<(), Failure> {
+    let larder = program_under_test()?;
+    let failures = target().join("failures.log");
+    fs::write(&failures, "").map_err(|source| Failure::Io { what: failures.display().to_string(), source })?;
+    let select = |markers: &str| {
+        let mut command = pytest(&larder, markers);
+        command.args(folders.iter().map(|folder| format!("tests/{folder}")));
         command
+    };
+    if suite == Suite::Long {
+        step_if_any("slow tests, NOT run", select("slow").args(["--collect-only", "--quiet"]))?;
     }
+    let results = STAGES.map(|(name, markers, worker_count)| {
+        let mut command = select(&format!("{} and {markers}", suite.markers()));
+        command.arg("--durations=15").arg(format!("--list-failures={}", failures.display()));
+        if suite == Suite::Quick {
+            command.arg(format!("--ignore-glob=tests/resp/{CLIENT_TESTS}"));
+        }
+        if 1 < worker_count {
+            // By default, the files with the fewest tests run last. Those are the crash tests, and one worker would idle meanwhile.
+            command.arg(format!("--numprocesses={worker_count}")).args(["--dist=loadfile", "--no-loadscope-reorder"]);
+        }
+        step_if_any(name, &mut command)
+    });
+    // The output of a later step buries the failures of an earlier one.
+    print!("{}", fs::read_to_string(&failures).unwrap_or_default());
+    results.into_iter().collect()
+}
 
-    /// Lists the tests that CI does not run.
-    pub fn list_slow(&self) -> Result<(), Failure> {
-        step("slow tests, NOT run", pytest(&self.larder, "slow").args(["--collect-only", "--quiet"]))
-    }
-
-    /// Runs the serial tests that tolerate one more of their kind, and work at the lowest priority.
-    pub fn run_patient(&self) -> Result<(), Failure> {
-        step("patient tests", self.select("serial and patient").args(workers("2")))
-    }
-
-    /// Runs the tests that tolerate others beside them.
-    pub fn run_parallel(&self) -> Result<(), Failure> {
-        step("parallel tests", self.select("not serial").args(workers(WORKERS)))
-    }
-
-    /// Runs the tests that need the machine to themselves.
-    pub fn run_serial(&self) -> Result<(), Failure> {
-        step("serial tests", &mut self.select("serial and not patient"))
-    }
+/// Runs pytest as a step that may have no tests. Most areas have no serial ones, for example.
+fn step_if_any(name: &str, pytest: &mut Command) -> Result<(), Failure> {
+    step_accepting(name, pytest, |status| status.success() || status.code() == Some(NO_TESTS_STATUS))
 }
 
 #[cfg(test)]

@@ -1,7 +1,6 @@
 //! Runs another program as one step of a task, and has the errors of tasks.
 
 use std::fmt;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 use std::time::Instant;
@@ -83,6 +82,11 @@ pub fn cargo(arguments: &[&str]) -> Command {
 
 /// Runs one step. Prints its name before, and its duration afterwards.
 pub fn step(name: &str, command: &mut Command) -> Result<(), Failure> {
+    step_accepting(name, command, |status| status.success())
+}
+
+/// As [`step`], for a program that has several statuses for success.
+pub fn step_accepting(name: &str, command: &mut Command, is_ok: fn(ExitStatus) -> bool) -> Result<(), Failure> {
     println!("== {name}");
     // `cargo run` has described this package in the environment. The build script of `ring` watches these variables, so
     // with them cargo would compile it and most of the server again after every build that was started by hand.
@@ -92,26 +96,8 @@ pub fn step(name: &str, command: &mut Command) -> Result<(), Failure> {
     }
     let begun = Instant::now();
     let status = command.status().map_err(|source| Failure::Io { what: format!("{name}: {command:?}"), source })?;
-    println!(
-        "== {name}: {} after {:.1} s",
-        if status.success() { "ok" } else { "FAILED" },
-        begun.elapsed().as_secs_f64()
-    );
-    if status.success() { Ok(()) } else { Err(Failure::Step { name: name.to_owned(), status }) }
-}
-
-/// Runs one step at the lowest priority, beside others. Prints its output when it has ended, and leaves that in `target`.
-pub fn step_in_idle_time(name: &str, command: &Command) -> Result<(), Failure> {
-    let mut nice = Command::new("nice");
-    nice.arg("--adjustment=19").arg(command.get_program()).args(command.get_args()).current_dir(root());
-    nice.envs(command.get_envs().filter_map(|(variable, value)| Some((variable, value?))));
-    let path = target().join(format!("{name}.log"));
-    let io = |source| Failure::Io { what: path.display().to_string(), source };
-    let log = fs::File::create(&path).map_err(io)?;
-    nice.stdout(log.try_clone().map_err(io)?).stderr(log);
-    let done = step(&format!("{name}, beside the tests"), &mut nice);
-    print!("{}", String::from_utf8_lossy(&fs::read(&path).map_err(io)?));
-    done
+    println!("== {name}: {} after {:.1} s", if is_ok(status) { "ok" } else { "FAILED" }, begun.elapsed().as_secs_f64());
+    if is_ok(status) { Ok(()) } else { Err(Failure::Step { name: name.to_owned(), status }) }
 }
 
 #[cfg(test)]

@@ -1,0 +1,41 @@
+//! The checks that run no test.
+
+use crate::step::{Failure, cargo, step};
+use crate::{ALL, WITHOUT, javascript, python, tidy};
+
+/// Runs the checks that compile nothing, and so fail within seconds.
+pub fn check_style() -> Result<(), Failure> {
+    step("format", &mut cargo(&["fmt", "--all", "--check"]))?;
+    check_tidiness()?;
+    python::prepare()?;
+    python::lint()
+}
+
+/// Runs the checks that need a compiler, or the dependencies.
+pub fn check_code() -> Result<(), Failure> {
+    step("lints", &mut cargo(&["clippy", ALL, WITHOUT, "--all-targets", "--", "-D", "warnings"]))?;
+    // What is shipped is built alone: with no features but those that it asks for itself.
+    step("server alone", &mut cargo(&["check", "--package", "larder"]))?;
+    check_fuzz_targets()?;
+    let mut doc = cargo(&["doc", ALL, WITHOUT, "--no-deps", "--document-private-items"]);
+    step("documentation", doc.env("RUSTDOCFLAGS", "-D warnings"))?;
+    // The advisories would need a database from elsewhere.
+    step("dependencies", &mut cargo(&["deny", "check", "bans", "licenses", "sources"]))?;
+    javascript::lint()
+}
+
+/// Type-checks `fuzz/`, which is a workspace of its own, with the stable compiler.
+fn check_fuzz_targets() -> Result<(), Failure> {
+    let mut check = cargo(&["check", "--manifest-path", "fuzz/Cargo.toml"]);
+    // A check links nothing. Naming a prebuilt libFuzzer saves compiling it, which would need a C++ compiler.
+    step("fuzz targets", check.env("CUSTOM_LIBFUZZER_PATH", "unused/libfuzzer.a"))
+}
+
+/// Prints each place that breaks a rule of the repository, and fails if there is one.
+pub fn check_tidiness() -> Result<(), Failure> {
+    let problems = tidy::problems()?;
+    for problem in &problems {
+        eprintln!("untidy: {problem}");
+    }
+    if problems.is_empty() { Ok(()) } else { Err(Failure::Untidy { count: problems.len() }) }
+}

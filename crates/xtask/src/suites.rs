@@ -1,0 +1,143 @@
+//! Divides the tests between the merge check and the long suite. `docs/testing.md` gives the rule.
+//!
+//! Invariants: a test that [`test()`] and [`quick`] leave out runs in [`long`], unless it is marked `slow`. The steps run one after the
+//! other, so the compiler takes no CPU time from a test.
+
+use crate::areas::{self, FEATURES};
+use crate::python::{self, Suite};
+use crate::step::{Failure, cargo, step};
+use crate::{ALL, WITHOUT};
+use std::process::Command;
+
+/// Parts of the names of the simulations and randomized tests that take longest.
+const SIMULATIONS: &[&str] = &[
+    "a_queue_whose_bodies_come_and_go",
+    "a_replayed_journal_gives",
+    "a_segment_goes_only_when",
+    "aborts::",
+    "clients_are_told_the_truth",
+    "damage::after_a_kill",
+    "every_planted_bug",
+    "keeps_every_acknowledged_write",
+    "paged_collections_reply",
+    "splits_lose_nothing",
+    "while_commands_change_them",
+    "while_commands_run",
+];
+/// Those of [`SIMULATIONS`] that read the number of their seeds from `LARDER_SEEDS`.
+const SEEDED_SIMULATIONS: &[&str] = &["clients_are_told_the_truth_while", "splits_lose_nothing"];
+/// That number in the merge check. The simulation of splits needs so many to meet each of its events.
+const QUICK_SEED_COUNT: &str = "30";
+/// The tests of the in-process cluster, which wait for real elections and leases.
+const CLUSTER_ROUNDS: &[&str] = &["at_any_step", "many_of_its_clients_wait"];
+/// Other tests that bound wall time.
+const TIMED_TESTS: &[&str] = &["is_read_in_no_time", "nobody_leads_does_not_wait"];
+
+/// Returns the command that runs the unit and integration tests of some crates, or else of all but `bench`.
+fn rust_tests(crates: Option<&[&str]>) -> Command {
+    let mut command = cargo(&["test", "--tests", "--no-fail-fast"]);
+    match crates {
+        Some(crates) => command.args(areas::packages(crates)),
+        None => command.args([ALL, "--exclude=bench"]),
+    };
+    command
+}
+
+/// Builds `debug/larder` from the same compiled crates as the tests, unless `LARDER_BIN` names another program.
+fn build_server() -> Result<(), Failure> {
+    if std::env::var_os("LARDER_BIN").is_some() {
+        return Ok(());
+    }
+    // There are no examples. Asking for them adds the features of the development dependencies.
+    step("server", &mut cargo(&["build", FEATURES, "--bins", "--examples"]))
+}
+
+/// What `test` will do and how long that takes. It is printed first, because much of that time passes without a word.
+fn test_plan(missing: &[&str]) -> String {
+    let clients = if missing.is_empty() {
+        "redis-cli, redis-benchmark, redis-py and node's `redis` use the server, as far as they are installed"
+            .to_owned()
+    } else {
+        format!("SKIPPED: real clients would use the server, but these programs are missing: {}", missing.join(", "))
+    };
+    format!(
+        "\
+This takes three steps. On two cores they need about ten minutes the first time, and about two from then on.
+  1. Cargo compiles the server and the tests. The first time, it downloads what they depend on.
+  2. The tests of all crates but `bench` run.
+  3. {clients}."
+    )
+}
+
+/// Runs the quick tests that need only cargo, and the clients whose programs exist.
+pub fn test() -> Result<(), Failure> {
+    let missing = python::missing(python::CLIENT_PROGRAMS);
+    println!("{}", test_plan(&missing));
+    step("build", rust_tests(None).arg("--no-run"))?;
+    build_server()?;
+    let skipped = [SIMULATIONS, CLUSTER_ROUNDS, TIMED_TESTS].into_iter().flatten().flat_map(|name| ["--skip", name]);
+    step("tests of all crates", rust_tests(None).arg("--").args(skipped))?;
+    println!("SKIPPED: the long simulations, the timed tests and the tests of `bench`; `cargo xtask long` runs them");
+    if !missing.is_empty() {
+        println!("SKIPPED: the tests with real clients, because these programs are missing: {}", missing.join(", "));
+        return Ok(());
+    }
+    python::prepare()?;
+    python::client_tests()
+}
+
+/// Runs the quick and the long tests of the area `name`.
+pub fn test_area(name: &str) -> Result<(), Failure> {
+    let area = areas::find(name)?;
+    if !area.crates.is_empty() {
+        step(&format!("tests of {}", area.crates.join(", ")), cargo(&["test"]).args(areas::packages(area.crates)))?;
+    }
+    if area.folders.is_empty() {
+        return Ok(());
+    }
+    build_server()?;
+    python::prepare()?;
+    python::folder_tests(area.folders)
+}
+
+/// Runs the tests that the merge check adds to [`test()`].
+pub fn quick() -> Result<(), Failure> {
+    step("examples in comments", &mut cargo(&["test", ALL, WITHOUT, "--exclude=bench", "--doc"]))?;
+    let mut seeded = rust_tests(None);
+    step("simulations", seeded.arg("--").args(SEEDED_SIMULATIONS).env("LARDER_SEEDS", QUICK_SEED_COUNT))?;
+    python_tests(Suite::Quick, &[])
+}
+
+/// Runs the long suite, or its part in one area. A failed step does not prevent the others, so one run shows all failures.
+pub fn long(area: Option<&str>) -> Result<(), Failure> {
+    let area = area.map(areas::find).transpose()?;
+    let rust = long_rust_tests(area.map(|area| area.crates));
+    match area.map(|area| area.folders) {
+        Some([]) => rust,
+        folders => rust.and(python_tests(Suite::Long, folders.unwrap_or_default())),
+    }
+}
+
+fn long_rust_tests(crates: Option<&[&str]>) -> Result<(), Failure> {
+    let includes = |name| crates.is_none_or(|crates| crates.contains(&name));
+    let mut results = Vec::new();
+    if includes("bench") {
+        results.push(step("tests of bench", cargo(&["test"]).args(areas::packages(&["bench"]))));
+    }
+    if crates.is_none_or(|crates| !crates.is_empty()) {
+        results.push(step("simulations", rust_tests(crates).arg("--").args(SIMULATIONS)));
+        results.push(step("timed tests", rust_tests(crates).arg("--").args(CLUSTER_ROUNDS).args(TIMED_TESTS)));
+    }
+    if includes("server") {
+        let mut rounds = rust_tests(crates);
+        rounds.arg("--").args(CLUSTER_ROUNDS).env("LARDER_TEST_FAILOVER", "1");
+        results.push(step("cluster rounds with the feature `failover`", &mut rounds));
+    }
+    results.into_iter().collect()
+}
+
+fn python_tests(suite: Suite, folders: &[&str]) -> Result<(), Failure> {
+    build_server()?;
+    python::prepare()?;
+    python::suite_tests(suite, folders)
+}
