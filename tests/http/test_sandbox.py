@@ -79,6 +79,7 @@ def test_every_api_sandboxes_stored_bytes(start_server, port, write, read):
     assert reply.headers["x-content-type-options"] == "nosniff"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("content_type", "body"),
     [
@@ -147,6 +148,7 @@ def test_save_button_creates_no_document_on_the_origin_of_the_console(server, pa
         tab.goto(saved.value.url)
 
 
+@pytest.mark.long
 def test_image_is_shown(server, page):
     page.goto(store(server, PIXEL, "image/png"))
     assert page.evaluate("document.images[0].naturalWidth") == 1
