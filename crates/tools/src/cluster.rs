@@ -217,7 +217,7 @@ fn leaderless(connection: &mut Connection) -> Result<String, Failure> {
 
 fn table(members: &[Member]) -> String {
     let mut text = format!("{:<8}{:<10}{:<9}{:<28}{:>8}\n", "member", "role", "state", "address", "behind");
-    for Member { id, role, state, host, port, entries_behind, lacks_blobs, has_old_catalog } in members {
+    for Member { id, role, state, host, port, entries_behind, lacks_blobs, has_old_catalog, .. } in members {
         let behind = or_dash(*entries_behind);
         let note = if *lacks_blobs { "  fetches blobs" } else { "" };
         // A member that is ALIVE confirms the catalog within moments.

@@ -1,15 +1,18 @@
 //! The parts of `larder cluster` that are about the placement of blob files: they show CLUSTER BLOBS, and wait for moves.
 
-use super::status::{Blobs, Disk, FileMove, Groups, or_dash, query};
+use super::status::{Blobs, Disk, FileMove, Groups, Member, or_dash, query};
 use super::{RETRY, change, is_leaderless, open, shards, status};
 use crate::remote::{ConnectOptions, Failure};
 use config::Loaded;
+use service::readiness::SUSPECT_AFTER;
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long shards must stay settled. The leader needs a moment to plan for a member that has just joined.
 const SETTLED_TIME_MIN: Duration = Duration::from_millis(600);
+/// How old the states in CLUSTER MEMBERS can be. The leader renews them ten times a second, unless its machine is busy.
+const MEMBERS_AGE_MAX: Duration = Duration::from_millis(400);
 
 /// CLUSTER BLOBS, and CLUSTER GROUPS if there are several shards.
 fn report(server: &ConnectOptions, loaded: &Loaded) -> Result<(Blobs, Option<Groups>), Failure> {
@@ -84,12 +87,31 @@ pub(super) fn moves(server: &ConnectOptions, loaded: &Loaded) -> Result<String, 
     Ok(text)
 }
 
+/// Waits until the leader has heard from every member after `begun`, or until a silent member is suspect. Before that, a member
+/// that has just exited still counts as alive.
+fn await_current_states(server: &ConnectOptions, loaded: &Loaded, begun: Instant) -> Result<(), Failure> {
+    while begun.elapsed() < SUSPECT_AFTER + MEMBERS_AGE_MAX {
+        let waited = begun.elapsed();
+        let is_heard = |member: &Member| {
+            member.silent_ms.is_some_and(|silent_ms| Duration::from_millis(silent_ms) + MEMBERS_AGE_MAX <= waited)
+        };
+        match query::<Vec<Member>>(&mut open(server, loaded)?, "MEMBERS") {
+            Ok(members) if members.iter().all(is_heard) => break,
+            Err(failure) if matches!(failure, Failure::Io(_)) || is_leaderless(&failure) => return Err(failure),
+            // A user without the permission for CLUSTER MEMBERS waits for the whole time.
+            _ => std::thread::sleep(POLL_INTERVAL),
+        }
+    }
+    Ok(())
+}
+
 /// `larder cluster wait`. A node that does not answer yet is waited for, too.
 pub(super) fn wait(server: &ConnectOptions, loaded: &Loaded, timeout: Option<Duration>) -> Result<String, Failure> {
     let (begun, mut shown, mut settled_since) = (Instant::now(), None, None);
     loop {
+        let current = await_current_states(server, loaded, begun);
         let since = settled_since.take().unwrap_or_else(Instant::now);
-        let state = match report(server, loaded) {
+        let state = match current.and_then(|()| report(server, loaded)) {
             Ok((report, groups)) => {
                 let state = groups.as_ref().map(shards::state).unwrap_or_default() + &redundancy(&report);
                 let is_balanced = report.state == "balanced" && report.replica_move.is_none();

@@ -93,6 +93,7 @@ replies! {
         entries_behind: Option<u64> = "entries-behind",
         lacks_blobs: bool = "lacks-blobs",
         has_old_catalog: bool = "old-catalog",
+        silent_ms: Option<u64> = "silent-ms",
     }
 
     /// CLUSTER FEATURES.
