@@ -29,7 +29,8 @@ mod world;
 use cluster::{Cluster, has_failover};
 use operations::{OPERATIONS, WHOLE_OPERATIONS};
 use parking_lot::Mutex;
-use round::{Clients, Fault, Role, Round};
+use round::{Clients, Fault, ReceiptCheck, Role, Round};
+use std::io::Write;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use tokio::task::JoinSet;
@@ -49,15 +50,37 @@ fn run(cluster_count: usize, rounds: impl IntoIterator<Item = Round>) {
     let work = |rounds: Arc<Mutex<Vec<Round>>>| async move {
         let mut cluster = Cluster::start().await;
         let next = || rounds.lock().pop();
+        let mut checks = Vec::new();
         while let Some(round) = next() {
-            round.run(&mut cluster).await;
+            checks.push(round.run(&mut cluster).await);
         }
         cluster.remove().await;
+        checks
     };
     let runtime = tokio::runtime::Runtime::new().expect("the system has threads");
-    runtime.block_on(async {
-        (0..cluster_count).map(|_| work(Arc::clone(&rounds))).collect::<JoinSet<()>>().join_all().await;
+    let checks = runtime.block_on(async {
+        (0..cluster_count).map(|_| work(Arc::clone(&rounds))).collect::<JoinSet<_>>().join_all().await.concat()
     });
+    assert_most_are_done(&checks);
+}
+
+/// A slow round cannot check the receipts. If most rounds are slow, a pass would say nothing about them.
+fn assert_most_are_done(checks: &[ReceiptCheck]) {
+    let count = |wanted| checks.iter().filter(|check| **check == wanted).count();
+    let done_count = count(ReceiptCheck::Done);
+    let skipped_count = count(ReceiptCheck::Skipped);
+    let counts = format!("{done_count} rounds have checked the receipts, and {skipped_count} were too slow for that");
+    assert!(skipped_count <= done_count, "{counts}");
+    // The test harness would hide the output of `eprintln!`.
+    writeln!(std::io::stderr(), "{counts}").expect("stderr is open");
+}
+
+#[test]
+#[should_panic(expected = "1 rounds have checked the receipts, and 2 were too slow")]
+fn a_test_fails_if_most_of_its_rounds_skip_the_receipts() {
+    use ReceiptCheck::{Done, NotApplicable, Skipped};
+    assert_most_are_done(&[Done, NotApplicable, Skipped]);
+    assert_most_are_done(&[Done, NotApplicable, NotApplicable, Skipped, Skipped]);
 }
 
 fn at_each_step(fault: Fault, (entry, victim): (Role, Role)) -> Round {

@@ -76,6 +76,16 @@ pub enum Clients {
     Crowd,
 }
 
+/// Whether a round has checked that the clients of a healthy node learn the outcomes of their calls.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReceiptCheck {
+    Done,
+    /// The outage was longer than [`RESOLVED_OUTAGE_MAX`].
+    Skipped,
+    /// The clients' own node has failed.
+    NotApplicable,
+}
+
 pub struct Round {
     pub operations: &'static [Operation],
     pub clients: Clients,
@@ -193,7 +203,7 @@ async fn read_all(cases: &[Arc<Case>], dialer: &Dialer) {
 }
 
 impl Round {
-    pub async fn run(&self, cluster: &mut Cluster) {
+    pub async fn run(&self, cluster: &mut Cluster) -> ReceiptCheck {
         let nodes = self.assign_roles(cluster).await;
         let entry = nodes[self.entry as usize];
         let victim = nodes[self.victim as usize];
@@ -230,7 +240,14 @@ impl Round {
             self.await_service(&cases, &cluster.dialer(victim)).await;
             outage = outage.max(healed_at.elapsed());
         }
-        let is_resolved = (entry != victim || self.entry == Role::MainLeader) && outage < RESOLVED_OUTAGE_MAX;
+        let receipt_check = if entry == victim && self.entry != Role::MainLeader {
+            ReceiptCheck::NotApplicable
+        } else if outage < RESOLVED_OUTAGE_MAX || self.fault == Fault::Stop {
+            ReceiptCheck::Done
+        } else {
+            println!("{self}: the receipts are not checked after an outage of {outage:.1?}");
+            ReceiptCheck::Skipped
+        };
         for request in requests {
             let ended = timeout(WAIT_MAX, request.task).await;
             ended.unwrap_or_else(|_| panic!("{self}: a request hangs")).expect("a client gets no unexpected error");
@@ -238,9 +255,10 @@ impl Round {
         let served = timeout(WAIT_MAX, read_all(&cases, &cluster.dialer(victim))).await;
         assert!(served.is_ok(), "{self}: the node does not serve all keys after the fault has ended");
         for case in &cases {
-            self.check(case, is_resolved);
+            self.check(case, receipt_check == ReceiptCheck::Done);
         }
         assert_eq!(node_panics(), [""; 0], "{self}");
+        receipt_check
     }
 
     /// Reads all keys through a node, and returns how long that has taken.
