@@ -20,7 +20,7 @@ from tests.harness.damage import (
 from tests.harness.faults import flip_bit
 from tests.harness.health import findings, wait_for_finding
 from tests.harness.paths import LARDER
-from tests.harness.releases import OLD, needs_old_release
+from tests.harness.releases import RELEASE_EEDA40F, needs_eeda40f
 from tests.harness.replicated_values import (
     PAGED,
     Item,
@@ -40,7 +40,7 @@ COUNT = 100
 
 
 def loaded(start_cluster, **options) -> Cluster:
-    cluster = start_cluster(FINDABLE, "--maxmemory 64mb", peers=True, **options).prevent_elections()
+    cluster = start_cluster(FINDABLE, "--maxmemory 64mb", peers=True, **options)
     load(cluster, 0, COUNT)
     return cluster
 
@@ -132,7 +132,7 @@ def test_each_member_repairs_another_page_of_collections_that_keep_changing(star
 
 
 def test_pending_entries_and_filters_are_repaired(start_cluster):
-    cluster = start_cluster(FINDABLE, "--maxmemory 64mb", peers=True).prevent_elections()
+    cluster = start_cluster(FINDABLE, "--maxmemory 64mb", peers=True)
     leader, consumer = cluster.leader(), content("consumer", 100)
     commands = [("XADD", "jobs", "*", "field", "x" * 100) for _ in range(1000)]
     commands += [("XGROUP", "CREATE", "jobs", group, 0) for group in ("idle", "working")]
@@ -174,6 +174,7 @@ def test_a_value_that_is_damaged_everywhere_costs_only_itself(start_cluster):
     check_none_replaced(cluster)
 
 
+@pytest.mark.elections
 def test_members_restore_the_ends_of_their_logs_from_each_other_after_a_crash(start_cluster):
     cluster = start_cluster(peers=True)
     items = [Item(0, "string", number) for number in range(3)]
@@ -223,7 +224,7 @@ def test_a_follower_repairs_what_it_needs_to_apply_a_write(start_cluster):
 
 
 def test_two_members_without_a_good_copy_are_replaced_one_after_the_other(start_cluster):
-    cluster = start_cluster(FINDABLE, peers=True).prevent_elections()
+    cluster = start_cluster(FINDABLE, peers=True)
     leader = cluster.leader()
     item = stall(leader, [node for node in cluster.nodes if node is not leader])
     voter_counts = set()
@@ -240,11 +241,11 @@ def test_two_members_without_a_good_copy_are_replaced_one_after_the_other(start_
         check(node, [item])
 
 
-@needs_old_release
+@needs_eeda40f
 def test_a_member_repairs_from_the_only_other_member_of_this_release(start_cluster):
-    cluster = start_cluster(FINDABLE, "--maxmemory 64mb", size=1, program=OLD)
+    cluster = start_cluster(FINDABLE, "--maxmemory 64mb", size=1, program=RELEASE_EEDA40F)
     first, second = cluster.add(LARDER), cluster.add(LARDER)
-    cluster.prevent_elections()
+    cluster.term()
     load(cluster, 0, COUNT)
     spill(first)
     damage_items(first, one_of_each(50), heads=True)

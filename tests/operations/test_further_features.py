@@ -12,7 +12,14 @@ import pytest
 
 from tests.harness import LARDER
 from tests.harness.features import FURTHER, with_checksum
-from tests.harness.releases import OLD, RELEASE_FA9FC56, needs_fa9fc56, needs_old_release
+from tests.harness.releases import (
+    OLD,
+    RELEASE_EEDA40F,
+    RELEASE_FA9FC56,
+    needs_eeda40f,
+    needs_fa9fc56,
+    needs_old_release,
+)
 from tests.harness.shards import detach
 from tests.operations.backups import LIST, SMALL, files_in, take_backup
 from tests.operations.recovery import mark, restored, wait_for_base, wait_until_archived
@@ -26,6 +33,7 @@ pytestmark = pytest.mark.parametrize(
     [
         pytest.param(LARDER, id="this"),
         pytest.param(OLD, id="old", marks=[needs_old_release, pytest.mark.long]),
+        pytest.param(RELEASE_EEDA40F, id="eeda40f", marks=[needs_eeda40f, pytest.mark.long]),
         pytest.param(RELEASE_FA9FC56, id="fa9fc56", marks=[needs_fa9fc56, pytest.mark.long]),
     ],
 )
@@ -97,6 +105,7 @@ def test_a_data_directory_is_refused_and_left_unchanged(program, start_server):
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_member_is_neither_replaced_nor_rescued(program, start_cluster):
     node = start_cluster(SMALL, size=2).follower()
     node.stop()

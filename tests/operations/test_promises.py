@@ -7,7 +7,7 @@ import pytest
 
 from tests.harness import LARDER, ROOT
 from tests.harness.programs import run_program
-from tests.harness.releases import needs_old_release
+from tests.harness.releases import OLD, RELEASE_EEDA40F, needs_eeda40f, needs_old_release
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -15,8 +15,9 @@ pytestmark = pytest.mark.timeout(900)
 FIRST = pytest.param("", id="1913f79", marks=pytest.mark.serial)
 
 
-def run_promise(release: str, program: str) -> None:
-    run_program(sys.executable, ROOT / "tests/promises" / release / program, env=os.environ | {"LARDER_BIN": str(LARDER)})
+def run_promise(release: str, program: str, **variables: str) -> None:
+    env = os.environ | {"LARDER_BIN": str(LARDER)} | variables
+    run_program(sys.executable, ROOT / "tests/promises" / release / program, env=env)
 
 
 @pytest.mark.parametrize("program", ["check.py", "program.py"])
@@ -26,6 +27,12 @@ def test_the_promise_checks_pass(release, program):
 
 
 @pytest.mark.long
-@needs_old_release
-def test_a_cluster_of_the_previous_release_is_upgraded_under_load():
-    run_promise("eeda40f", "rolling.py")
+@pytest.mark.parametrize(
+    "old",
+    [
+        pytest.param(OLD, id="360ad26", marks=needs_old_release),
+        pytest.param(RELEASE_EEDA40F, id="eeda40f", marks=needs_eeda40f),
+    ],
+)
+def test_a_cluster_of_an_earlier_release_is_upgraded_under_load(old):
+    run_promise("eeda40f", "rolling.py", LARDER_OLD=old)
