@@ -52,7 +52,7 @@ NOT_RUN = (
     NotRun(
         "actionlint, which is installed only with micromamba",
         "actionlint",
-        ("operations/test_install.py::test_the_release_workflow_*",),
+        ("operations/test_install.py::test_the_workflow_is_valid*",),
         applies=not shutil.which("micromamba"),
     ),
     NotRun(

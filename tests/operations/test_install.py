@@ -196,8 +196,9 @@ def test_the_npm_package_gives_each_test_file_a_server(dist: pathlib.Path):
 
 
 @pytest.mark.skipif(not shutil.which("actionlint"), reason="actionlint is not installed")
-def test_the_release_workflow_is_valid():
-    run_program("actionlint", ROOT / ".github/workflows/release.yml")
+@pytest.mark.parametrize("name", sorted(path.name for path in ROOT.glob(".github/workflows/*.yml")))
+def test_the_workflow_is_valid(name):
+    run_program("actionlint", ROOT / ".github/workflows" / name)
 
 
 def test_the_service_is_started_until_its_address_is_available():
