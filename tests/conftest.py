@@ -1,6 +1,7 @@
 """Fixtures for all tests."""
 
 import os
+import random
 import signal
 import subprocess
 import sys
@@ -12,14 +13,14 @@ import pytest
 
 pytest.register_assert_rewrite("tests.harness")
 
-from tests.harness import ROOT, Cluster, Server, StartCluster, StartServer, skips
+from tests.harness import ROOT, Cluster, Server, StartCluster, StartServer, failures, skips
 from tests.harness.features import WITH_FAILOVER
 from tests.harness.network import in_namespace, namespace_prefix
+from tests.harness.seed import SEED
 from tests.harness.server import DENY_WRITES
 
 # Their files take longest. They come first, so that no worker of a parallel run is left alone with one at the end.
 LONGEST_FOLDERS = ("crash", "shards", "cluster", "operations")
-REASON_LENGTH_MAX = 600
 
 # An AWS client without credentials must fail instead of asking the instance metadata service.
 os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
@@ -31,11 +32,16 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         action="store_true",
         help="start all servers with writes denied by ACL; every test with the marker `crash` must then fail",
     )
-    parser.addoption("--list-failures", metavar="FILE", help="append the failed tests and their errors to this file")
+    parser.addoption(
+        "--failures-dir",
+        metavar="DIR",
+        help="append the failed tests to DIR/failed.tsv, and keep the logs of their servers in DIR",
+    )
 
 
 def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(skips)
+    config.pluginmanager.register(failures)
     if config.getoption("--deny-writes"):
         os.environ[DENY_WRITES] = "1"
 
@@ -43,24 +49,6 @@ def pytest_configure(config: pytest.Config) -> None:
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     ranks = {folder: rank for rank, folder in enumerate(LONGEST_FOLDERS)}
     items.sort(key=lambda item: ranks.get(item.path.parent.name, len(ranks)))
-
-
-def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    """Prints the output of the failed tests after all tracebacks, so that long server logs do not hide a failure."""
-    failed = {report.nodeid for kind in ("failed", "error") for report in terminalreporter.getreports(kind)}
-    # The report of the teardown has the output of all phases.
-    for report in [*terminalreporter.getreports(""), *terminalreporter.getreports("error")]:
-        if report.nodeid in failed and report.when in ("teardown", "collect"):
-            for title, text in report.sections:
-                terminalreporter.write_sep("-", f"{report.nodeid}: {title}")
-                terminalreporter.write_line(text)
-    # Each worker of a parallel run has a summary, too.
-    if (path := terminalreporter.config.getoption("--list-failures")) and not hasattr(terminalreporter.config, "workerinput"):
-        with open(path, "a", encoding="utf-8") as listed:
-            for report in [*terminalreporter.getreports("failed"), *terminalreporter.getreports("error")]:
-                errors = [line for line in report.longreprtext.splitlines() if line.startswith("E ")]
-                reason = " ".join(" ".join(errors or [report.longreprtext]).split())
-                print(f"FAILED {report.nodeid} - {reason[:REASON_LENGTH_MAX]}", file=listed)
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -85,6 +73,12 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
     if skipped := [line for line in output.splitlines() if line.startswith("SKIPPED")]:
         pytest.skip(skipped[0].partition(": ")[2])
     return True
+
+
+@pytest.fixture(autouse=True)
+def seeded(request: pytest.FixtureRequest) -> None:
+    """Seeds the module `random`, so that a test draws the same numbers whichever tests have run before it."""
+    random.seed(f"{SEED} {request.node.nodeid}")
 
 
 @pytest.fixture
@@ -118,12 +112,16 @@ def server(start_server: StartServer) -> Server:
 
 
 @pytest.fixture
-def start_cluster() -> Iterator[StartCluster]:
-    """A function that takes the arguments of `Cluster` and returns a running cluster, which is removed after the test."""
+def start_cluster(request: pytest.FixtureRequest) -> Iterator[StartCluster]:
+    """A function that takes the arguments of `Cluster` and returns a running cluster, which is removed after the test.
+
+    Its leader is stable, unless the test has the marker `elections`.
+    """
     clusters: list[Cluster] = []
+    defaults = {"elections": request.node.get_closest_marker("elections") is not None}
 
     def start_one(*flags: object, **options: Any) -> Cluster:
-        clusters.append(Cluster(*flags, **options))
+        clusters.append(Cluster(*flags, **defaults | options))
         return clusters[-1]
 
     yield start_one
@@ -134,14 +132,8 @@ def start_cluster() -> Iterator[StartCluster]:
 
 @pytest.fixture
 def cluster(start_cluster: StartCluster) -> Cluster:
-    """A running cluster of three nodes with default settings."""
+    """A running cluster of three nodes, as `start_cluster` gives it."""
     return start_cluster()
-
-
-@pytest.fixture
-def stable_leader(cluster: Cluster) -> None:
-    """Gives the fixture `cluster` an election timeout that is long enough for a busy machine."""
-    cluster.prevent_elections()
 
 
 @pytest.fixture(scope="module")

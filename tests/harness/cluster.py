@@ -4,6 +4,7 @@ Nodes listen on 127.0.0.1. In a test with the marker `netns`, each node has its 
 and, for root, its own file system (`disk.py`).
 """
 
+import contextlib
 import os
 import re
 import shutil
@@ -11,11 +12,13 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable
+from http.client import HTTPException
 from pathlib import Path
 from typing import Any, Self
 
 from tests.harness.catalog import change
 from tests.harness.disk import DISK_BYTES, Disk
+from tests.harness.http import Http
 from tests.harness.network import Network, in_namespace
 from tests.harness.resp import Refused
 from tests.harness.server import Server, ServerDied, run_larder
@@ -23,6 +26,7 @@ from tests.harness.waiting import wait_until
 
 PEERS_SECRET = "the-secret-of-all-peers"
 ELECTION_MS_DEFAULT, ELECTION_MS_MAX = 1000, 10_000
+READY_PROBE_SECONDS = 5
 
 
 def has_succeeded(*replies: object) -> bool:
@@ -108,6 +112,24 @@ class Node(Server):
         if self.disk:
             self.disk.thaw()
         return super().stop()
+
+    def is_ready(self) -> bool:
+        """Returns whether `/health/ready` succeeds, for which a member must be in contact with a leader."""
+        try:
+            with contextlib.closing(Http(self.admin_port, host=self.host, timeout=READY_PROBE_SECONDS)) as client:
+                return client.request("GET", "/health/ready").status == 200
+        except (OSError, HTTPException):
+            return False
+
+    def restart(self, *, kill: bool = False) -> None:
+        """If the node was ready, this waits until it is ready again. It answers PING before it knows its leader.
+
+        That takes a request before the stop. To hit an exact moment, call `kill` and `start` instead.
+        """
+        was_ready = "admin" in self.ports and not self.is_paused and self.is_ready()
+        super().restart(kill=kill)
+        if was_ready:
+            wait_until(self.is_ready, f"node {self.number} is ready again")
 
     def check_running(self) -> None:
         """Raises `ServerDied` if the process has exited on its own."""
@@ -215,12 +237,22 @@ class Cluster(NodeGroup):
 
     `flags` and `options` are those of `Server` and apply to every node. Each node has an HTTP and an admin port. The
     nodes join one after the other. With `peers=True`, they start together with `--cluster-peers` instead.
+
+    The leader is stable: the nodes have the longest election timeout, so that a busy machine causes no election. With
+    `elections=True`, they have the server's default. That is for tests in which a leader may fail.
     """
 
     def __init__(
-        self, *flags: object, size: int = 3, peers: bool = False, disk_bytes: int = DISK_BYTES, **options: Any
+        self,
+        *flags: object,
+        size: int = 3,
+        peers: bool = False,
+        elections: bool = False,
+        disk_bytes: int = DISK_BYTES,
+        **options: Any,
     ) -> None:
         super().__init__()
+        self._defaults = {} if elections else {"cluster-election-timeout": ELECTION_MS_MAX}
         self._flags, self._disk_bytes, self._created = flags, disk_bytes, 0
         self._options = options | {"http": True, "admin": True, "ports": ["cluster", *options.get("ports", ())]}
         try:
@@ -232,6 +264,8 @@ class Cluster(NodeGroup):
                 # A node has its member ID when it has started, so the next one need not wait for its promotion.
                 for node in [self._start_next() for _ in range(size)]:
                     self.wait_until_joined(node)
+            if size > 1 and not elections:
+                self.term()
         except BaseException:
             self.print_logs()
             self.close()
@@ -241,6 +275,7 @@ class Cluster(NodeGroup):
         """Creates a node with the cluster's flags and these. It is not started."""
         self._created += 1
         node = Node(self._created, self.network, *self._flags, *flags, **self._options)
+        node.defaults |= self._defaults
         self.nodes.append(node)
         if self.network and os.access("/dev/loop-control", os.W_OK):
             node.disk = Disk(node.dir, node.home / "disk.img", self._disk_bytes)
@@ -388,13 +423,13 @@ class Cluster(NodeGroup):
         return wait_until(find, "all nodes follow one leader", ignore=(OSError, TypeError))
 
     def prevent_elections(self) -> Self:
-        """Sets the longest election timeout, so that a busy machine causes no election. Waits for a common leader."""
+        """Makes the leader stable from now on, and waits until all nodes follow it."""
         self._set_election_timeout(ELECTION_MS_MAX)
         self.term()
         return self
 
     def allow_elections(self, timeout_ms: int = ELECTION_MS_DEFAULT) -> None:
-        """Undoes `prevent_elections`, for a test that waits for the successor of a failed leader."""
+        """Ends the stability of the leader, for a test that waits for the successor of a failed one."""
         self._set_election_timeout(timeout_ms)
 
     def _set_election_timeout(self, timeout_ms: int) -> None:

@@ -6,6 +6,7 @@ import subprocess
 import sys
 
 from tests.harness.paths import ROOT
+from tests.harness.seed import SEED
 
 
 def argument_parser(description: str | None) -> argparse.ArgumentParser:
@@ -31,3 +32,8 @@ def run_module(name: str, *args: object) -> str:
     if status != 0:
         raise AssertionError(f"{name} exited with status {status}:\n{''.join(lines[-15:])}")
     return "".join(lines)
+
+
+def run_seeded(name: str, *args: object) -> str:
+    """As `run_module`, with the seed of this run."""
+    return run_module(name, *args, "--seed", SEED)

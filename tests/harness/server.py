@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Any, Self
 
+from tests.harness import logs
 from tests.harness.http import Http
 from tests.harness.paths import LARDER
 from tests.harness.ports import free_port
@@ -59,6 +60,8 @@ class Server:
         program: Path | str = LARDER,
     ) -> None:
         self.flags = [word for flag in flags for word in (shlex.split(flag) if isinstance(flag, str) else [str(flag)])]
+        # Further settings by name, which apply unless `flags` has them.
+        self.defaults: dict[str, object] = {}
         self.sync, self.password, self.env, self.program = sync, password, dict(env or {}), program
         wanted = {"http": http, "s3": s3, "amqp": amqp, "gearman": gearman, "admin": admin}
         self.ports = {name: free_port() for name in [*filter(wanted.get, wanted), *ports]}
@@ -68,6 +71,7 @@ class Server:
         self.dir.mkdir()
         self.log_path = self.home / "server.log"
         self.log_path.touch()
+        self._test = logs.current_test()
         self.process: subprocess.Popen[bytes] | None = None
         self.keep = False  # Whether `close` leaves the directory in place.
 
@@ -99,6 +103,7 @@ class Server:
         """Returns the command line that starts the server."""
         settings: dict[str, object] = {"data-dir": self.dir, "bind": self.host, "port": self.port, "sync": self.sync}
         settings |= {"admin-port": 0, "http-port": 0} | {f"{name}-port": port for name, port in self.ports.items()}
+        settings |= self.defaults
         if self.password is not None:
             settings["requirepass"] = self.password
         if DENY_WRITES in os.environ:
@@ -223,6 +228,7 @@ class Server:
         if self.process is not None:
             self.process.kill()
             self.wait()
+        logs.save(self.log_path, self._test, self.port)
         if self.keep and DENY_WRITES not in os.environ:
             print(f"data directory and log kept in {self.home}", file=sys.stderr)
         else:

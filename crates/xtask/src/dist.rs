@@ -11,6 +11,7 @@
 //! The files that are written by hand are in `packaging/`. Manual, completions and settings are what the program itself
 //! prints. `tests/operations/test_install.py` installs the result.
 
+use crate::failed::Failed;
 use crate::python;
 use crate::step::{Failure, at, cargo, step, target};
 use std::fmt::Write;
@@ -202,7 +203,7 @@ fn output(command: &mut Command) -> Result<String, Failure> {
     let what = format!("{command:?}");
     let ran = command.output().map_err(|source| Failure::Io { what: what.clone(), source })?;
     if !ran.status.success() {
-        return Err(Failure::Step { name: what, status: ran.status });
+        return Err(Failure::Steps(vec![Failed::step(&what, ran.status, command)]));
     }
     Ok(String::from_utf8_lossy(&ran.stdout).into_owned())
 }

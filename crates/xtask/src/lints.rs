@@ -1,5 +1,6 @@
 //! The checks that run no test.
 
+use crate::failed::Failed;
 use crate::step::{Failure, cargo, step};
 use crate::{ALL, WITHOUT, javascript, python, tidy};
 
@@ -37,5 +38,9 @@ pub fn check_tidiness() -> Result<(), Failure> {
     for problem in &problems {
         eprintln!("untidy: {problem}");
     }
-    if problems.is_empty() { Ok(()) } else { Err(Failure::Untidy { count: problems.len() }) }
+    if problems.is_empty() {
+        return Ok(());
+    }
+    let what = format!("step `tidy`: {} untidy places", problems.len());
+    Err(Failure::Steps(vec![Failed::new(what, &cargo(&["xtask", "tidy"]))]))
 }

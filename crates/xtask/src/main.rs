@@ -7,12 +7,15 @@ mod areas;
 mod cycles;
 mod dist;
 mod edges;
+mod failed;
 mod imports;
 mod javascript;
 mod layers;
 mod links;
 mod lints;
 mod python;
+mod run;
+mod rust;
 mod sources;
 mod step;
 mod suites;
@@ -31,7 +34,7 @@ usage: cargo xtask <chore>
   ci      what it runs after `test`: the other lints, a few seeds of the simulations, the checks of earlier releases,
           and the other tests under tests/ that are marked neither `long` nor `slow`
   long    the long suite: the whole simulations, the timed tests, the tests of `bench`, and the tests marked `long`;
-          `long AREA` runs those of one area
+          `long AREA` runs those of one area. It draws a seed, unless LARDER_SEED sets one
   lint    `style`, and the part of `ci` that runs no test
   dist    builds a release with LTO and writes what people install to target/dist: an archive, a Debian package, a
           wheel, an npm package and their checksums; `dist PROGRAM` packs that program instead
@@ -63,6 +66,11 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             eprintln!("cargo xtask {chore}: {failure}");
+            let logs = run::Run::failures_dir();
+            let runs_tests = ["test", "ci", "long"].contains(&chore.as_str());
+            if runs_tests && logs.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
+                eprintln!("The logs of the failed tests are in {}.", logs.display());
+            }
             ExitCode::FAILURE
         }
     }

@@ -1,5 +1,6 @@
 //! Runs another program as one step of a task, and has the errors of tasks.
 
+use crate::failed::{self, Failed};
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
@@ -15,17 +16,17 @@ pub enum Failure {
         /// The error of the operating system.
         source: std::io::Error,
     },
-    /// A step ran and failed.
-    Step {
-        /// The step's name.
-        name: String,
-        /// How its program ended.
-        status: ExitStatus,
-    },
+    /// These steps and tests have run and failed.
+    Steps(Vec<Failed>),
     /// The output of `cargo metadata` is not its documented JSON.
     Metadata {
         /// What was wrong with it.
         what: String,
+    },
+    /// `LARDER_SEED` is not a number of 32 bits.
+    Seed {
+        /// Its value.
+        text: String,
     },
     /// The command line names an area of tests that does not exist.
     UnknownArea {
@@ -34,23 +35,18 @@ pub enum Failure {
         /// A description of each area that exists.
         areas: Vec<String>,
     },
-    /// The repository breaks some of its own rules. Each one was printed.
-    Untidy {
-        /// How many.
-        count: usize,
-    },
 }
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Failure::Io { what, source } => write!(f, "{what}: {source}"),
-            Failure::Step { name, status } => write!(f, "{name} failed with {status}"),
+            Failure::Steps(failed) => f.write_str(&failed::report(failed)),
             Failure::Metadata { what } => write!(f, "cargo metadata is not understood: {what}"),
+            Failure::Seed { text } => write!(f, "LARDER_SEED must be a number from 0 to {}, not `{text}`", u32::MAX),
             Failure::UnknownArea { name, areas } => {
                 write!(f, "there is no area `{name}`. The areas are:\n{}", areas.join("\n"))
             }
-            Failure::Untidy { count } => write!(f, "{count} untidy places"),
         }
     }
 }
@@ -82,11 +78,29 @@ pub fn cargo(arguments: &[&str]) -> Command {
 
 /// Runs one step. Prints its name before, and its duration afterwards.
 pub fn step(name: &str, command: &mut Command) -> Result<(), Failure> {
-    step_accepting(name, command, |status| status.success())
+    step_with(name, command, |command| command.status().map(Ending::of))
 }
 
-/// As [`step`], for a program that has several statuses for success.
-pub fn step_accepting(name: &str, command: &mut Command, is_ok: fn(ExitStatus) -> bool) -> Result<(), Failure> {
+/// How the program of a step has ended.
+pub enum Ending {
+    Passed,
+    /// With this status, and with the failed tests that it has named.
+    Failed(ExitStatus, Vec<Failed>),
+}
+
+impl Ending {
+    /// The ending of a program that names no tests.
+    fn of(status: ExitStatus) -> Ending {
+        if status.success() { Ending::Passed } else { Ending::Failed(status, Vec::new()) }
+    }
+}
+
+/// As [`step`], but `run` runs the program.
+pub fn step_with(
+    name: &str,
+    command: &mut Command,
+    run: impl FnOnce(&mut Command) -> std::io::Result<Ending>,
+) -> Result<(), Failure> {
     println!("== {name}");
     // `cargo run` has described this package in the environment. The build script of `ring` watches these variables, so
     // with them cargo would compile it and most of the server again after every build that was started by hand.
@@ -95,9 +109,27 @@ pub fn step_accepting(name: &str, command: &mut Command, is_ok: fn(ExitStatus) -
         command.env_remove(variable);
     }
     let begun = Instant::now();
-    let status = command.status().map_err(|source| Failure::Io { what: format!("{name}: {command:?}"), source })?;
-    println!("== {name}: {} after {:.1} s", if is_ok(status) { "ok" } else { "FAILED" }, begun.elapsed().as_secs_f64());
-    if is_ok(status) { Ok(()) } else { Err(Failure::Step { name: name.to_owned(), status }) }
+    let ending = run(command).map_err(|source| Failure::Io { what: format!("{name}: {command:?}"), source })?;
+    let verdict = if matches!(ending, Ending::Passed) { "ok" } else { "FAILED" };
+    println!("== {name}: {verdict} after {:.1} s", begun.elapsed().as_secs_f64());
+    match ending {
+        Ending::Passed => Ok(()),
+        Ending::Failed(status, tests) => {
+            Err(Failure::Steps([Failed::step(name, status, command)].into_iter().chain(tests).collect()))
+        }
+    }
+}
+
+/// Joins the results of steps that have all run.
+pub fn all(results: impl IntoIterator<Item = Result<(), Failure>>) -> Result<(), Failure> {
+    let mut failed = Vec::new();
+    for failure in results.into_iter().filter_map(Result::err) {
+        match failure {
+            Failure::Steps(more) => failed.extend(more),
+            other => failed.push(Failed { what: other.to_string(), command: None }),
+        }
+    }
+    if failed.is_empty() { Ok(()) } else { Err(Failure::Steps(failed)) }
 }
 
 #[cfg(test)]
@@ -109,5 +141,15 @@ mod tests {
         assert!(std::env::var_os("CARGO_PKG_NAME").is_some(), "cargo sets it for a test, too");
         let script = r#"test -z "$CARGO_PKG_NAME$CARGO_PKG_VERSION_MAJOR$CARGO_MANIFEST_DIR" && test -n "$CARGO""#;
         step("environment", Command::new("sh").args(["-c", script])).expect("only the package's variables are removed");
+    }
+
+    #[test]
+    fn each_failed_step_is_reported_with_its_command() {
+        let exit = |name, status| step(name, Command::new("sh").args(["-c", status]).env("LARDER_SEED", "7"));
+        let report = all([exit("one", "exit 3"), exit("two", "true"), exit("three", "false")]).expect_err("two fail");
+        let report = report.to_string();
+        assert!(report.contains("FAILED step `one`: exit status: 3\n    LARDER_SEED=7 sh -c 'exit 3'\n"), "{report}");
+        assert!(report.ends_with("FAILED step `three`: exit status: 1\n    LARDER_SEED=7 sh -c false"), "{report}");
+        assert!(!report.contains("two"), "{report}");
     }
 }

@@ -5,8 +5,9 @@
 
 use crate::areas::{self, FEATURES};
 use crate::python::{self, Suite};
-use crate::step::{Failure, cargo, step};
-use crate::{ALL, WITHOUT};
+use crate::run::Run;
+use crate::step::{Failure, all, cargo, step};
+use crate::{ALL, rust};
 use std::process::Command;
 
 /// Parts of the names of the simulations and randomized tests that take longest.
@@ -32,10 +33,34 @@ const QUICK_SEED_COUNT: &str = "30";
 const CLUSTER_ROUNDS: &[&str] = &["at_any_step", "many_of_its_clients_wait"];
 /// Other tests that bound wall time.
 const TIMED_TESTS: &[&str] = &["is_read_in_no_time", "nobody_leads_does_not_wait"];
+/// Lets a test that bounds time run alone.
+const ALONE: &str = "--test-threads=1";
+
+/// A step of the long suite.
+struct LongStep {
+    name: &'static str,
+    /// Parts of the names of its tests.
+    tests: &'static [&'static [&'static str]],
+    /// Options for the programs of tests.
+    options: &'static [&'static str],
+}
+
+/// The merge check skips exactly the tests of these steps.
+const LONG_STEPS: &[LongStep] = &[
+    LongStep { name: "simulations", tests: &[SIMULATIONS], options: &[] },
+    LongStep { name: "timed tests", tests: &[CLUSTER_ROUNDS, TIMED_TESTS], options: &[ALONE] },
+];
 
 /// Returns the command that runs the unit and integration tests of some crates, or else of all but `bench`.
 fn rust_tests(crates: Option<&[&str]>) -> Command {
-    let mut command = cargo(&["test", "--tests", "--no-fail-fast"]);
+    let mut command = cargo_test(crates);
+    command.arg("--tests");
+    command
+}
+
+/// All steps select their crates here. Another selection could change the features, and compile the crates again.
+fn cargo_test(crates: Option<&[&str]>) -> Command {
+    let mut command = cargo(&["test", "--no-fail-fast"]);
     match crates {
         Some(crates) => command.args(areas::packages(crates)),
         None => command.args([ALL, "--exclude=bench"]),
@@ -71,73 +96,79 @@ This takes three steps. On two cores they need about ten minutes the first time,
 
 /// Runs the quick tests that need only cargo, and the clients whose programs exist.
 pub fn test() -> Result<(), Failure> {
+    let run = Run::with_fixed_seed()?;
     let missing = python::missing(python::CLIENT_PROGRAMS);
     println!("{}", test_plan(&missing));
     step("build", rust_tests(None).arg("--no-run"))?;
     build_server()?;
-    let skipped = [SIMULATIONS, CLUSTER_ROUNDS, TIMED_TESTS].into_iter().flatten().flat_map(|name| ["--skip", name]);
-    step("tests of all crates", rust_tests(None).arg("--").args(skipped))?;
+    let skipped = LONG_STEPS.iter().flat_map(|step| step.tests.concat()).flat_map(|name| ["--skip", name]);
+    rust::test_step(&run, "tests of all crates", rust_tests(None).arg("--").args(skipped))?;
     println!("SKIPPED: the long simulations, the timed tests and the tests of `bench`; `cargo xtask long` runs them");
     if !missing.is_empty() {
         println!("SKIPPED: the tests with real clients, because these programs are missing: {}", missing.join(", "));
         return Ok(());
     }
     python::prepare()?;
-    python::client_tests()
+    python::suite_tests(&run, Suite::Clients, &[])
 }
 
 /// Runs the quick and the long tests of the area `name`.
 pub fn test_area(name: &str) -> Result<(), Failure> {
     let area = areas::find(name)?;
+    let run = Run::with_fixed_seed()?;
     if !area.crates.is_empty() {
-        step(&format!("tests of {}", area.crates.join(", ")), cargo(&["test"]).args(areas::packages(area.crates)))?;
+        rust::test_step(&run, &format!("tests of {}", area.crates.join(", ")), &mut cargo_test(Some(area.crates)))?;
     }
     if area.folders.is_empty() {
         return Ok(());
     }
     build_server()?;
     python::prepare()?;
-    python::folder_tests(area.folders)
+    python::folder_tests(&run, area.folders)
 }
 
 /// Runs the tests that the merge check adds to [`test()`].
 pub fn quick() -> Result<(), Failure> {
-    step("examples in comments", &mut cargo(&["test", ALL, WITHOUT, "--exclude=bench", "--doc"]))?;
+    let run = Run::with_fixed_seed()?;
+    rust::test_step(&run, "examples in comments", cargo_test(None).arg("--doc"))?;
     let mut seeded = rust_tests(None);
-    step("simulations", seeded.arg("--").args(SEEDED_SIMULATIONS).env("LARDER_SEEDS", QUICK_SEED_COUNT))?;
-    python_tests(Suite::Quick, &[])
+    seeded.arg("--").args(SEEDED_SIMULATIONS).env("LARDER_SEEDS", QUICK_SEED_COUNT);
+    rust::test_step(&run, "simulations", &mut seeded)?;
+    python_tests(&run, Suite::Quick, &[])
 }
 
 /// Runs the long suite, or its part in one area. A failed step does not prevent the others, so one run shows all failures.
 pub fn long(area: Option<&str>) -> Result<(), Failure> {
     let area = area.map(areas::find).transpose()?;
-    let rust = long_rust_tests(area.map(|area| area.crates));
+    let run = Run::with_new_seed()?;
+    let rust = long_rust_tests(&run, area.map(|area| area.crates));
     match area.map(|area| area.folders) {
         Some([]) => rust,
-        folders => rust.and(python_tests(Suite::Long, folders.unwrap_or_default())),
+        folders => all([rust, python_tests(&run, Suite::Long, folders.unwrap_or_default())]),
     }
 }
 
-fn long_rust_tests(crates: Option<&[&str]>) -> Result<(), Failure> {
+fn long_rust_tests(run: &Run, crates: Option<&[&str]>) -> Result<(), Failure> {
     let includes = |name| crates.is_none_or(|crates| crates.contains(&name));
     let mut results = Vec::new();
     if includes("bench") {
-        results.push(step("tests of bench", cargo(&["test"]).args(areas::packages(&["bench"]))));
+        results.push(rust::test_step(run, "tests of bench", &mut cargo_test(Some(&["bench"]))));
     }
     if crates.is_none_or(|crates| !crates.is_empty()) {
-        results.push(step("simulations", rust_tests(crates).arg("--").args(SIMULATIONS)));
-        results.push(step("timed tests", rust_tests(crates).arg("--").args(CLUSTER_ROUNDS).args(TIMED_TESTS)));
+        for LongStep { name, tests, options } in LONG_STEPS {
+            results.push(rust::test_step(run, name, rust_tests(crates).arg("--").args(tests.concat()).args(*options)));
+        }
     }
     if includes("server") {
         let mut rounds = rust_tests(crates);
-        rounds.arg("--").args(CLUSTER_ROUNDS).env("LARDER_TEST_FAILOVER", "1");
-        results.push(step("cluster rounds with the feature `failover`", &mut rounds));
+        rounds.arg("--").args(CLUSTER_ROUNDS).arg(ALONE).env("LARDER_TEST_FAILOVER", "1");
+        results.push(rust::test_step(run, "cluster rounds with the feature `failover`", &mut rounds));
     }
-    results.into_iter().collect()
+    all(results)
 }
 
-fn python_tests(suite: Suite, folders: &[&str]) -> Result<(), Failure> {
+fn python_tests(run: &Run, suite: Suite, folders: &[&str]) -> Result<(), Failure> {
     build_server()?;
     python::prepare()?;
-    python::suite_tests(suite, folders)
+    python::suite_tests(run, suite, folders)
 }
