@@ -183,6 +183,7 @@ def test_management_api_reports_queue_counts(broker: Broker):
 
 @pytest.mark.long
 @pytest.mark.crash
+@pytest.mark.elections
 def test_celery_loses_no_task_when_the_leader_is_killed(cluster: Cluster, tmp_path: pathlib.Path):
     """Three nodes and a quorum queue. Followers forward their clients to the leader."""
     ports = [free_port() for _ in cluster.nodes]

@@ -282,7 +282,7 @@ def test_bad_input_is_refused_or_listed(api):
 
 
 def test_the_import_names_the_member_that_has_the_users(start_cluster):
-    cluster = start_cluster(size=2, ports=["amqp-http"]).prevent_elections()
+    cluster = start_cluster(size=2, ports=["amqp-http"])
     with contextlib.closing(Http(cluster.follower().ports["amqp-http"])) as api:
         stored = api.request("POST", "/api/definitions", user("ann")).json()["users"]
     assert stored["node"] == "all members"

@@ -19,7 +19,7 @@ from tests.harness.features import start_pending_cluster
 from tests.harness.shards import detach, node_of, shards_of, wait_until_settled
 from tests.harness.threads import Background
 
-pytestmark = pytest.mark.usefixtures("failover")
+pytestmark = [pytest.mark.usefixtures("failover"), pytest.mark.elections]
 
 REPLY_TO = "amq.rabbitmq.reply-to"
 SINGLE_ACTIVE = {"x-single-active-consumer": True}
@@ -28,7 +28,7 @@ CONFIRM_SELECT, CONFIRM_SELECT_OK, ACK, NACK = (85, 10), (85, 11), (60, 80), (60
 
 @pytest.fixture(scope="module")
 def shared():
-    with Cluster("--partitions 4", amqp=True, ports=["amqp-http"]) as cluster:
+    with Cluster("--partitions 4", amqp=True, ports=["amqp-http"], elections=True) as cluster:
         yield cluster
 
 
@@ -164,7 +164,7 @@ def test_traffic_survives_in_a_detached_database(start_cluster):
 @pytest.mark.long
 @pytest.mark.netns
 def test_traffic_survives_a_partition_and_a_broken_link():
-    with Cluster("--partitions 4", amqp=True) as cluster, traffic(cluster.nodes) as wait_for_progress:
+    with Cluster("--partitions 4", amqp=True, elections=True) as cluster, traffic(cluster.nodes) as wait_for_progress:
         leader = cluster.leader()
         for other in others(cluster, leader):
             cluster.block(other, leader)
@@ -329,6 +329,7 @@ def test_celery_runs_each_task_once_and_never_reconnects(cluster, tmp_path):
         assert "Connection to broker lost" not in celery.log.read_text()
 
 
+@pytest.mark.long
 def test_before_the_upgrade_a_new_leader_closes_connections_and_requeues(start_cluster):
     cluster = start_pending_cluster(start_cluster, 2, amqp=True).prevent_elections()
     with open_channel(cluster.follower()) as channel:

@@ -71,7 +71,7 @@ def test_checks_fail_while_publishers_are_blocked(broker):
 @pytest.mark.long
 @pytest.mark.netns
 def test_a_full_disk_is_an_alarm():
-    with Cluster(size=1, ports=["amqp-http"]) as cluster:
+    with Cluster(size=1, ports=["amqp-http"], elections=True) as cluster:
         (node,) = cluster.nodes
         if node.disk is None:
             pytest.skip("loop devices are not available")
@@ -101,6 +101,7 @@ def test_a_paused_queue_is_not_running(broker):
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_each_member_of_a_cluster_answers_for_itself(start_cluster):
     cluster = start_cluster(amqp=True, ports=["amqp-http"])
     cluster.wait_for_voters()

@@ -260,6 +260,7 @@ def test_a_queue_takes_its_bodies_to_another_database(server, queues, command):
 
 @pytest.mark.long
 @pytest.mark.crash
+@pytest.mark.elections
 def test_followers_store_the_body_once_and_free_it_after_a_failover(cluster):
     cluster.write("key")
     targets = [word for queue in QUEUES for word in (queue, "ADD", "0 - 1")]

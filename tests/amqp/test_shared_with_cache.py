@@ -241,6 +241,7 @@ def retry(action):
 
 @pytest.mark.long
 @pytest.mark.crash
+@pytest.mark.elections
 def test_a_flush_through_a_follower_and_a_failover_keep_the_queue(cluster):
     cluster.write("cached")
     ports = {node: open_amqp_port(node) for node in cluster.nodes}

@@ -48,6 +48,7 @@ def large_parts(digest: "hashlib._Hash") -> Iterator[bytes]:
 
 
 @pytest.mark.long
+@pytest.mark.serial
 def test_large_blob_is_streamed(server: Server):
     """Memory use does not depend on the size, with Content-Length or with chunked encoding."""
     api = create_bucket(server)

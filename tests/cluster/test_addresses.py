@@ -12,7 +12,7 @@ from tests.harness import Cluster, run_larder, wait_until
 from tests.harness.faults import copy_directory, move, restore_directory
 from tests.harness.network import in_namespace
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.elections]
 
 eventually = functools.partial(wait_until, ignore=(OSError, EOFError, AssertionError))
 
@@ -57,7 +57,7 @@ def test_all_addresses_change(start_cluster, peers):
 
 @pytest.mark.netns
 def test_a_node_that_listens_on_all_addresses_learns_its_new_ip_address():
-    with Cluster("--bind 0.0.0.0") as cluster:
+    with Cluster("--bind 0.0.0.0", elections=True) as cluster:
         node = cluster.nodes[2]
         node.kill()
         old, node.host = node.host, node.host.rpartition(".")[0] + ".77"
@@ -89,7 +89,7 @@ def test_a_clone_is_refused_for_good_and_keeps_no_member_alive(start_cluster, ro
 @pytest.mark.netns
 def test_a_member_that_does_not_hear_the_leader_is_not_alive():
     """It still sends requests for votes, over connections that it has opened."""
-    with Cluster() as cluster:
+    with Cluster(elections=True) as cluster:
         node = cluster.follower()
         number = cluster.member_id(node)
         node.kill()
@@ -113,7 +113,7 @@ def private_hosts_file(path: Path) -> Iterator[None]:
 @pytest.mark.netns
 def test_members_keep_their_names_while_dns_lags(tmp_path):
     """Two members swap their IP addresses, so that each one's name reaches the other."""
-    with private_hosts_file(tmp_path / "hosts"), Cluster(size=0) as cluster:
+    with private_hosts_file(tmp_path / "hosts"), Cluster(size=0, elections=True) as cluster:
         first, one, other = cluster.create_peers(3)
         (tmp_path / "hosts").write_text("".join(f"{node.host} db{node.number}\n" for node in cluster.nodes))
         for node in cluster.nodes:

@@ -34,6 +34,7 @@ def set_everywhere(cluster, name, value):
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_cluster_grows_loses_a_node_and_shrinks(start_cluster):
     cluster = start_cluster()
     first = cluster.nodes[0]
@@ -116,6 +117,7 @@ def test_a_full_node_gets_no_files_and_too_many_refuse_uploads(start_cluster):
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_damaged_missing_and_orphaned_files_are_repaired(start_cluster):
     """All members vote, so that each holder of a file can lead and read its own copy."""
     cluster = start_cluster("--shard-copies 4", size=4)
@@ -214,6 +216,7 @@ def test_a_backup_of_any_member_has_all_blobs(start_cluster, tmp_path):
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_rescued_cluster_gets_its_files_from_the_former_members(start_cluster, tmp_path):
     cluster = start_cluster(size=5)
     upload(cluster.leader(), NAMES)
@@ -245,6 +248,7 @@ def test_a_rescued_cluster_gets_its_files_from_the_former_members(start_cluster,
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_dead_member_with_the_only_copies_needs_lose_blobs(start_cluster):
     cluster = start_cluster(size=4)
     upload(cluster.leader(), NAMES)
@@ -268,6 +272,7 @@ def test_a_dead_member_with_the_only_copies_needs_lose_blobs(start_cluster):
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_member_that_cannot_list_its_files_counts_as_down(start_cluster):
     cluster = start_cluster("--cluster-repair-delay 0", size=4)
     upload(cluster.leader(), NAMES)
@@ -330,6 +335,7 @@ def test_moves_are_throttled_and_shown(start_cluster):
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_an_upgraded_cluster_keeps_all_copies_until_they_are_set(start_cluster):
     cluster = start_cluster(size=1)
     first = cluster.nodes[0]

@@ -78,6 +78,7 @@ def is_same(node: Node, blob: str, wanted: pathlib.Path) -> bool:
 @pytest.mark.parametrize(
     "size", [BODY_BYTES, pytest.param(1 << 30, marks=[pytest.mark.slow, pytest.mark.timeout(1800)])]
 )
+@pytest.mark.elections
 def test_a_blob_survives_the_loss_of_the_leaders_disk(cluster, tmp_path, size):
     """The disk is destroyed right after the reply. A new member gets the blob, too."""
     file = tmp_path / "large"
@@ -105,6 +106,7 @@ def test_a_blob_survives_the_loss_of_the_leaders_disk(cluster, tmp_path, size):
     assert cluster.leader().http().request("DELETE", "/v1/blobs/box/large").status == 204
 
 
+@pytest.mark.elections
 def test_a_member_that_was_down_catches_up_on_uploads_and_deletions(cluster):
     """The files of aborted uploads are removed on all members."""
     cluster.term()
@@ -125,7 +127,6 @@ def test_a_member_that_was_down_catches_up_on_uploads_and_deletions(cluster):
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
-@pytest.mark.usefixtures("stable_leader")
 def test_a_damaged_file_is_fetched_from_another_member(cluster, role):
     """The client gets all bytes, and the damaged file stays for the operator."""
     leader, body = cluster.leader(), os.urandom(BODY_BYTES)
@@ -163,6 +164,7 @@ def s3(node: Node):
 
 
 @pytest.mark.crash
+@pytest.mark.elections
 def test_a_multipart_upload_continues_with_the_next_leader(cluster):
     """The leader is killed after it has acknowledged the first part."""
     cluster.term()
@@ -191,6 +193,7 @@ def test_a_multipart_upload_continues_with_the_next_leader(cluster):
 
 
 @pytest.mark.crash
+@pytest.mark.elections
 def test_missing_files_are_found_by_scanning_blob_names(cluster):
     """No member knows which files it needs, as when each of them has received a snapshot."""
     cluster.term()
@@ -216,7 +219,6 @@ def test_missing_files_are_found_by_scanning_blob_names(cluster):
     assert client.request("DELETE", "/v1/blobs/box/known").status == 204
 
 
-@pytest.mark.usefixtures("stable_leader")
 def test_kalavara_and_minikeyvalue_clients_can_use_any_member(cluster):
     masters, body = {}, os.urandom(BODY_BYTES)
     for node in cluster.nodes:
@@ -233,6 +235,7 @@ def test_kalavara_and_minikeyvalue_clients_can_use_any_member(cluster):
         assert follow_redirects(others[0], "DELETE", path)[0] == 204
 
 
+@pytest.mark.elections
 def test_a_backup_of_a_follower_has_all_blobs(cluster, tmp_path):
     """The blobs were uploaded just before. The backup is restored as a single node."""
     bodies = [os.urandom(BODY_BYTES) for _ in range(10)]
@@ -256,6 +259,7 @@ def test_a_backup_of_a_follower_has_all_blobs(cluster, tmp_path):
 
 
 @pytest.mark.crash
+@pytest.mark.elections
 def test_a_lost_member_with_the_only_copy_of_a_file_can_be_removed(cluster):
     """The other members wait for the file until the operator passes --lose-blobs."""
     cluster.term()

@@ -79,6 +79,7 @@ def test_a_move_is_shown_with_its_progress(start_cluster):
     assert described_fields(first)["move"]["properties"].keys() == move.keys()
 
 
+@pytest.mark.elections
 def test_disks_and_missing_copies_are_shown(start_cluster):
     cluster = start_cluster("--cluster-weight 2", size=4)
     first, last = cluster.nodes[0], cluster.nodes[-1]
@@ -114,6 +115,7 @@ def test_disks_and_missing_copies_are_shown(start_cluster):
     wait_for_metrics(cluster, under_replicated=short_count, unavailable=1)
 
 
+@pytest.mark.elections
 def test_members_are_listed_without_permission_for_blobs_and_without_a_leader(cluster):
     def has_only_members(found):
         return len(found) == 3 and all(

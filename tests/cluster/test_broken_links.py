@@ -107,7 +107,7 @@ def test_clients_of_every_protocol_at_every_node_recover(cuts, has_tls, tmp_path
         flags += ["--cluster-tls --tls-ca-cert-file", authority.certificate]
         flags += ["--tls-cert-file", certificate, "--tls-key-file", key]
     with (
-        Cluster(*flags, s3=True, amqp=True, gearman=True, disk_bytes=1 << 30) as cluster,
+        Cluster(*flags, s3=True, amqp=True, gearman=True, disk_bytes=1 << 30, elections=True) as cluster,
         contextlib.ExitStack() as stack,
     ):
         spread(cluster, SPREAD, 3)
@@ -136,7 +136,7 @@ def test_clients_of_every_protocol_at_every_node_recover(cuts, has_tls, tmp_path
 
 @pytest.mark.slow
 def test_a_frozen_relay_is_replaced():
-    with Cluster("--shard-copies 1", size=4) as cluster:
+    with Cluster("--shard-copies 1", size=4, elections=True) as cluster:
         leader, target = cluster.nodes[:2]
         cluster.block(target, leader)
         wait_for_log([target], BROKEN)

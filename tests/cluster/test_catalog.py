@@ -23,6 +23,7 @@ def is_closed(connection) -> bool:
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_deleted_user_is_refused_by_all_nodes_after_a_failover_and_a_restart(start_cluster, tmp_path):
     users = tmp_path / "users.acl"
     users.write_text(f"user ann on >pw {' '.join(ALL)}\n")
@@ -50,7 +51,6 @@ def test_a_deleted_user_is_refused_by_all_nodes_after_a_failover_and_a_restart(s
 
 
 @pytest.mark.long
-@pytest.mark.usefixtures("stable_leader")
 def test_the_reply_waits_for_all_nodes_and_a_change_can_be_sent_to_each(cluster):
     assert cluster.follower().call("ACL", "SETUSER", "eve", "reset", "on", ">old", *ALL) == b"OK"
     assert all(accepts(node, "eve", "old") for node in cluster.nodes)
@@ -66,6 +66,7 @@ def test_the_reply_waits_for_all_nodes_and_a_change_can_be_sent_to_each(cluster)
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_member_that_was_down_catches_up_and_a_changed_password_wins(start_cluster):
     cluster = start_cluster()
     change(cluster.leader(), "ACL", "SETUSER", "ann", "on", ">pw", *ALL)
@@ -99,6 +100,7 @@ def test_a_member_that_was_down_catches_up_and_a_changed_password_wins(start_clu
     ],
     ids=["deleted", "recreated", "password", "permissions"],
 )
+@pytest.mark.elections
 def test_a_login_at_a_member_that_missed_its_revocation_changes_nothing(start_cluster, revocations):
     cluster = start_cluster()
     stale = cluster.follower()
@@ -189,7 +191,7 @@ def test_users_change_in_a_transaction_but_not_by_a_refused_config_set(server):
 @pytest.mark.long
 @pytest.mark.netns
 def test_a_user_is_deleted_on_a_full_disk():
-    with Cluster(size=1) as cluster:
+    with Cluster(size=1, elections=True) as cluster:
         (node,) = cluster.nodes
         if node.disk is None:
             pytest.skip("loop devices are not available")

@@ -160,6 +160,7 @@ def test_time_runs_on_from_a_journal_that_is_ahead(start_server, writer, kill):
 
 @pytest.mark.long
 @pytest.mark.parametrize("days", [1, -1])
+@pytest.mark.elections
 def test_a_leader_whose_clock_jumps_transfers_leadership(cluster, days):
     clocks = add_clocks(cluster)
     jumped = cluster.leader()
@@ -179,6 +180,7 @@ def test_a_leader_whose_clock_jumps_transfers_leadership(cluster, days):
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_step_of_the_majority_is_adopted_and_time_runs_on_after_it_is_undone(cluster):
     clocks = add_clocks(cluster)
     *majority, other = cluster.nodes
@@ -199,6 +201,7 @@ def test_a_step_of_the_majority_is_adopted_and_time_runs_on_after_it_is_undone(c
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_member_that_starts_with_a_wrong_clock_can_be_elected_and_keeps_the_right_time(cluster):
     clocks = add_clocks(cluster)
     wrong, right, dead = cluster.nodes
@@ -227,6 +230,7 @@ def test_a_member_that_starts_with_a_wrong_clock_can_be_elected_and_keeps_the_ri
 
 @pytest.mark.long
 @needs_2f690ea
+@pytest.mark.elections
 def test_a_leader_ignores_a_jump_before_the_upgrade(start_cluster):
     cluster = start_cluster(program=RELEASE_2F690EA)
     jumped = cluster.nodes[0]
@@ -261,6 +265,7 @@ def test_a_first_member_with_a_wrong_clock_does_not_set_the_time(start_cluster):
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_key_that_expired_during_an_outage_is_gone_before_there_is_a_quorum(cluster):
     node = cluster.nodes[0]
     write_hour(node)

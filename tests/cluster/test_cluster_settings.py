@@ -20,7 +20,6 @@ def wait_for(cluster: Cluster, name: str, wanted: str) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.usefixtures("stable_leader")
 def test_config_set_changes_cluster_settings_everywhere_and_node_settings_here(cluster):
     leader, follower = cluster.leader(), cluster.follower()
     assert follower.call("CONFIG", "SET", "cluster-balance", "off", EVENTS, "E$", "timeout", 500) == b"OK"
@@ -40,6 +39,7 @@ def test_config_set_changes_cluster_settings_everywhere_and_node_settings_here(c
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_setting_survives_restarts_until_a_configuration_changes_it(start_cluster):
     cluster = start_cluster(f"--{DELAY} 100", size=2)
     first, second = cluster.nodes
@@ -83,6 +83,7 @@ def test_a_single_node_does_not_store_settings(server):
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_the_upgrade_refuses_different_settings_and_keeps_all_voters(start_cluster):
     cluster = start_pending_cluster(start_cluster, 4)
     first, second = cluster.nodes[:2]
@@ -102,6 +103,7 @@ def test_the_upgrade_refuses_different_settings_and_keeps_all_voters(start_clust
 
 @pytest.mark.long
 @needs_2f690ea
+@pytest.mark.elections
 def test_members_of_mixed_releases_keep_their_own_users_and_settings(start_cluster):
     cluster = start_cluster(size=2, program=RELEASE_2F690EA)
     first, second = cluster.nodes
@@ -122,6 +124,7 @@ def test_members_of_mixed_releases_keep_their_own_users_and_settings(start_clust
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_function_library_is_available_at_every_node_after_a_failover(start_cluster):
     cluster = start_cluster()
     library = """#!lua name=lib

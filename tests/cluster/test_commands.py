@@ -74,7 +74,6 @@ def test_a_single_node_explains_how_to_form_a_cluster(start_server):
 
 
 @pytest.mark.long
-@pytest.mark.usefixtures("stable_leader")
 def test_every_node_lists_the_same_members(cluster):
     """Over RESP, HTTP and the command line."""
     for node in cluster.nodes:
@@ -94,7 +93,6 @@ def test_every_node_lists_the_same_members(cluster):
     assert "/v1/cluster" in document["paths"]
 
 
-@pytest.mark.usefixtures("stable_leader")
 def test_redis_cluster_commands_report_one_slot_range(cluster):
     leader = cluster.leader()
     leader.call("SET", "{user1000}.following", "x")
@@ -126,7 +124,6 @@ def test_redis_cluster_commands_report_one_slot_range(cluster):
 
 
 @pytest.mark.long
-@pytest.mark.usefixtures("stable_leader")
 def test_wait_counts_members_with_the_write_on_disk(cluster):
     for node in (cluster.leader(), cluster.follower()):
         connection = node.connect()
@@ -140,7 +137,6 @@ def test_wait_counts_members_with_the_write_on_disk(cluster):
         assert 0.3 <= time.monotonic() - begun
 
 
-@pytest.mark.usefixtures("stable_leader")
 def test_only_a_client_with_capa_redirect_is_redirected(cluster):
     follower, leader = cluster.follower(), cluster.leader()
     connection = follower.connect()
@@ -150,7 +146,6 @@ def test_only_a_client_with_capa_redirect_is_redirected(cluster):
     assert follower.call("SET", "redirected", 1) == b"OK"
 
 
-@pytest.mark.usefixtures("stable_leader")
 def test_consistency_level_of_a_connection_a_command_and_a_request(cluster):
     cluster.leader().call("DEL", "level:count")
     for node in (cluster.leader(), cluster.follower()):
@@ -180,7 +175,6 @@ def test_consistency_level_of_a_connection_a_command_and_a_request(cluster):
 
 @pytest.mark.long
 @pytest.mark.crash
-@pytest.mark.usefixtures("stable_leader")
 def test_only_level_all_reports_a_missing_member(cluster):
     """The write is applied in spite of the error."""
     follower, leader = cluster.follower(), cluster.leader()
@@ -199,7 +193,6 @@ def test_only_level_all_reports_a_missing_member(cluster):
     eventually(lambda: connection.call("LEVEL", "ALL", "SET", "missed", "z") == b"OK", "all have it")
 
 
-@pytest.mark.usefixtures("stable_leader")
 def test_a_forwarded_client_keeps_its_reply_mode(cluster):
     follower = cluster.follower()
     connection = follower.connect()
@@ -212,7 +205,6 @@ def test_a_forwarded_client_keeps_its_reply_mode(cluster):
 
 
 @pytest.mark.long
-@pytest.mark.usefixtures("stable_leader")
 def test_xread_block_after_readonly_waits_at_the_leader(cluster):
     follower, leader = cluster.follower(), cluster.leader()
     leader.call("DEL", "awaited")
@@ -261,6 +253,7 @@ def test_pipelines_run_once_during_leadership_transfers(cluster):
 
 @pytest.mark.long
 @pytest.mark.crash
+@pytest.mark.elections
 def test_a_member_that_is_too_far_behind_gets_a_snapshot(cluster):
     """The leader's log begins at its last checkpoint after a restart."""
     behind = cluster.follower()
@@ -318,7 +311,6 @@ def test_a_member_receives_one_snapshot_at_a_time(cluster):
 
 
 @pytest.mark.long
-@pytest.mark.usefixtures("stable_leader")
 def test_sentinel_clients_find_the_leader(cluster):
     sentinel = Sentinel([("127.0.0.1", node.port) for node in cluster.nodes], socket_timeout=10)
     assert sentinel.discover_master("larder") == ("127.0.0.1", cluster.leader().port)
@@ -337,6 +329,7 @@ def test_sentinel_clients_find_the_leader(cluster):
 
 @pytest.mark.long
 @pytest.mark.serial
+@pytest.mark.elections
 def test_long_scripts_do_not_cause_an_election(cluster):
     """Endless scripts, and clients that wait for their keys, occupy all threads that serve clients."""
     term, leader = cluster.term(), cluster.leader()
@@ -357,6 +350,7 @@ def test_long_scripts_do_not_cause_an_election(cluster):
 
 @pytest.mark.long
 @pytest.mark.serial
+@pytest.mark.elections
 def test_a_leadership_transfer_waits_for_a_running_script(cluster):
     """If the other nodes elected a leader while the script runs, its writes would be lost."""
     term, leader = cluster.term(), cluster.leader()
@@ -377,7 +371,6 @@ def test_a_leadership_transfer_waits_for_a_running_script(cluster):
 
 
 @pytest.mark.long
-@pytest.mark.usefixtures("stable_leader")
 def test_leadership_is_transferred_on_request(cluster):
     follower = cluster.follower()
     ran = cluster.leader().cli("transfer", str(cluster.member_id(follower)))
@@ -400,6 +393,7 @@ def test_a_member_replies_to_its_own_removal(cluster):
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_joining_node_waits_for_a_leader(cluster):
     """As when all machines of a cluster start at the same time."""
     others = cluster.nodes[1:]
@@ -416,6 +410,7 @@ def test_a_joining_node_waits_for_a_leader(cluster):
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_dead_member_is_shown_and_removed(cluster):
     """ALIVE becomes SUSPECT, then DEAD. A member that the majority needs cannot be removed."""
     victim = cluster.leader()
@@ -442,6 +437,7 @@ def test_a_dead_member_is_shown_and_removed(cluster):
 
 @pytest.mark.long
 @pytest.mark.crash
+@pytest.mark.elections
 def test_the_last_survivor_is_rescued(start_cluster):
     """`larder cluster rescue` on one of two members, after the other is lost."""
     cluster = start_cluster(size=2)
@@ -496,7 +492,7 @@ def test_nodes_use_tls_and_refuse_a_node_without_it(start_cluster, start_server,
 @pytest.mark.long
 def test_redis_cluster_clients_are_redirected_to_the_leader(start_cluster):
     """MOVED, redis-py's RedisCluster and ioredis' Cluster, starting from a follower."""
-    cluster = start_cluster("--cluster-enabled=yes").prevent_elections()
+    cluster = start_cluster("--cluster-enabled=yes")
     leader, follower = cluster.leader(), cluster.follower()
     assert str(follower.call("GET", "foo")) == f"MOVED 12182 127.0.0.1:{leader.port}"
     reading = follower.connect()
@@ -515,6 +511,7 @@ def test_redis_cluster_clients_are_redirected_to_the_leader(start_cluster):
 
 @pytest.mark.long
 @pytest.mark.crash
+@pytest.mark.elections
 def test_redis_cluster_client_continues_after_the_leader_is_killed(start_cluster):
     cluster = start_cluster("--cluster-enabled=yes")
     cluster.term()

@@ -18,6 +18,7 @@ def anonymous(server: Server, *command: object) -> object:
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_restart_with_a_shared_acl_file_undoes_no_command(start_cluster, tmp_path):
     users = tmp_path / "users.acl"
     users.write_text("user eve on >pw\n")
@@ -40,6 +41,7 @@ def test_a_restart_with_a_shared_acl_file_undoes_no_command(start_cluster, tmp_p
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_restart_does_not_enable_a_user_of_a_shared_acl_file(start_cluster, tmp_path):
     users = tmp_path / "users.acl"
     users.write_text("user bob on >first\n")
@@ -80,6 +82,7 @@ def test_config_rewrite_keeps_the_users_if_a_flag_overrides_the_file(start_serve
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_rescued_member_keeps_an_omitted_password_and_users(start_cluster):
     cluster = start_cluster("--users", "'bob on >pw'", size=2, password="secret")
     node = cluster.nodes[1]
@@ -127,6 +130,7 @@ def test_the_message_about_a_damaged_catalog_says_what_its_removal_reverts(start
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_member_without_a_catalog_serves_nobody_until_another_sends_it(start_cluster):
     cluster = start_cluster("--shard-copies 4", size=4)
     first, second = cluster.nodes[:2]
@@ -169,6 +173,7 @@ def test_a_new_password_applies_after_acl_save(start_server, tmp_path):
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_renaming_the_amqp_administrator_removes_the_old_one(start_cluster):
     cluster = start_cluster("--amqp-default-user old --amqp-default-pass pw", size=2)
     node = cluster.nodes[1]

@@ -36,7 +36,7 @@ class Volumes(Cluster):
 def volumes():
     with Volumes() as cluster:
         wait_until(lambda: all((node.dir / "blobs/PLACED").exists() for node in cluster.nodes), "files are placed")
-        cluster.prevent_elections().make_leader(cluster.nodes[0])
+        cluster.make_leader(cluster.nodes[0])
         cluster.term()
         yield cluster
 

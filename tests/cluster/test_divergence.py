@@ -172,6 +172,7 @@ def write_load(cluster: Cluster) -> Iterator[None]:
             writer.result()
 
 
+@pytest.mark.elections
 def test_a_difference_in_any_type_is_found(start_cluster):
     cluster = start_cluster(SMALL_SEGMENTS)
     many = [f"element:{number}" for number in range(3000)]
@@ -211,6 +212,7 @@ def test_a_difference_in_any_type_is_found(start_cluster):
     assert results(verify(node)) == expected
 
 
+@pytest.mark.elections
 def test_the_background_comparison_reports_a_diverged_member_until_it_is_replaced(start_cluster):
     cluster = start_cluster(SMALL_SEGMENTS, "--partitions 4")
     write(cluster, "SET", "key", ORIGINAL)
@@ -235,6 +237,7 @@ def test_the_background_comparison_reports_a_diverged_member_until_it_is_replace
     assert "differs" not in cluster.leader().cli("status").stdout
 
 
+@pytest.mark.elections
 def test_members_that_are_down(start_cluster):
     cluster = start_cluster(SMALL_SEGMENTS)
     write(cluster, "SET", "key", ORIGINAL)
@@ -263,6 +266,7 @@ def test_members_that_are_down(start_cluster):
     assert f"member {bad.number} was not compared: it cannot be reached" in run_verify(good, 1)
 
 
+@pytest.mark.elections
 def test_no_divergence_is_reported_under_load(start_cluster):
     cluster = start_cluster(SMALL_SEGMENTS, "--maxmemory 2mb --partitions 2")
 
@@ -302,6 +306,7 @@ def test_peers_that_formed_a_cluster_together_hash_keys_alike(start_cluster):
     assert set(results(verify(cluster.leader())).values()) == {("consistent", 0)}
 
 
+@pytest.mark.elections
 def test_nothing_is_compared_alone_or_before_the_upgrade(start_cluster, server):
     ran = run_larder("cluster", "verify", "--port", server.port)
     assert (ran.returncode, "is a single node" in ran.stderr) == (1, True)

@@ -14,6 +14,7 @@ pytestmark = pytest.mark.long
 SETTING = "cluster-election-timeout"
 
 
+@pytest.mark.elections
 def test_a_change_reaches_every_shard_and_survives_a_restart(start_cluster):
     cluster = start_cluster()
     detach(cluster, 1)
@@ -36,6 +37,7 @@ def test_a_change_reaches_every_shard_and_survives_a_restart(start_cluster):
     wait_until(lambda: election_count() >= before + 2, "both shards have one")
 
 
+@pytest.mark.elections
 def test_a_request_that_waits_for_a_long_election_is_reported(start_cluster):
     cluster = start_cluster()
     survivor = cluster.follower()

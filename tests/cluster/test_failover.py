@@ -67,6 +67,7 @@ class Application:
 
 @pytest.mark.long
 @pytest.mark.serial
+@pytest.mark.elections
 def test_a_rolling_restart_refuses_and_loses_nothing(start_cluster):
     """redis-py's default retries, which last a limited time, must be enough."""
     cluster = start_cluster(FLAGS)
@@ -88,9 +89,11 @@ def test_a_rolling_restart_refuses_and_loses_nothing(start_cluster):
 
 @pytest.mark.long
 @pytest.mark.netns
+@pytest.mark.serial
+@pytest.mark.patient
 def test_a_forwarded_client_is_disconnected_when_the_leader_vanishes():
     """The client has no timeout, so it would otherwise wait forever for its reply."""
-    with Cluster(FLAGS) as cluster:
+    with Cluster(FLAGS, elections=True) as cluster:
         leader = None
         while leader is not cluster.leader():  # An election may happen in between.
             leader, follower = cluster.leader(), cluster.follower()
@@ -113,7 +116,7 @@ def test_a_forwarded_client_is_disconnected_when_the_leader_vanishes():
 @pytest.mark.patient
 def test_a_link_is_used_soon_after_a_long_partition():
     """TCP's exponential backoff alone would wait about as long as the partition lasted."""
-    with Cluster(FLAGS) as cluster:
+    with Cluster(FLAGS, elections=True) as cluster:
         follower = cluster.follower()
         cluster.unplug(follower)
         time.sleep(30)
@@ -133,7 +136,7 @@ def test_a_link_is_used_soon_after_a_long_partition():
 @pytest.mark.serial
 def test_a_leader_with_a_full_disk_steps_down_before_it_refuses_a_write():
     """The client writes more than the leader has preallocated, at a moderate rate."""
-    with Cluster(FLAGS) as cluster:
+    with Cluster(FLAGS, elections=True) as cluster:
         leader = cluster.leader()
         if leader.disk is None:
             pytest.skip("loop devices are not available")
@@ -168,6 +171,7 @@ def check_survives_kills(cluster, client):
 
 
 @pytest.mark.crash
+@pytest.mark.elections
 def test_redis_py_loses_nothing_when_the_leader_is_killed(start_cluster):
     """The client knows only one node, which may be the one that is killed."""
     cluster = start_cluster(FLAGS)
@@ -176,6 +180,7 @@ def test_redis_py_loses_nothing_when_the_leader_is_killed(start_cluster):
 
 @pytest.mark.long
 @pytest.mark.crash
+@pytest.mark.elections
 def test_redis_py_sentinel_loses_nothing_when_the_leader_is_killed(start_cluster):
     cluster = start_cluster(FLAGS)
     # Unlike a plain client, this one does not retry by default.
@@ -185,6 +190,7 @@ def test_redis_py_sentinel_loses_nothing_when_the_leader_is_killed(start_cluster
 
 @pytest.mark.long
 @pytest.mark.crash
+@pytest.mark.elections
 def test_redis_py_cluster_loses_nothing_when_the_leader_is_killed(start_cluster):
     cluster = start_cluster(FLAGS, "--cluster-enabled=yes")
     check_survives_kills(cluster, RedisCluster(startup_nodes=[ClusterNode(*one) for one in addresses(cluster)]))
@@ -200,6 +206,7 @@ def test_redis_py_cluster_loses_nothing_when_the_leader_is_killed(start_cluster)
         pytest.param("jobs.js", "", 3, id="bullmq-sentinel"),
     ],
 )
+@pytest.mark.elections
 def test_node_clients_lose_nothing_when_the_leader_is_killed(start_cluster, program, flags, known_nodes):
     """Each program requests a kill only after a fixed number of acknowledged writes, and checks them at the end."""
     cluster = start_cluster(FLAGS, flags)

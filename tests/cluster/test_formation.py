@@ -30,6 +30,7 @@ def cluster_ids(nodes: list[Node]) -> set[bytes]:
 
 @pytest.mark.long
 @pytest.mark.parametrize("last", [0, 2])
+@pytest.mark.elections
 def test_peers_form_one_cluster_when_the_last_has_started(start_cluster, last):
     cluster = start_cluster(size=0)
     nodes = sorted(cluster.create_peers(3), key=lambda node: node.cluster_port)
@@ -58,6 +59,7 @@ def test_peers_form_one_cluster_when_the_last_has_started(start_cluster, last):
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_formation_resumes_after_a_crash_with_the_same_cluster(start_cluster):
     """The third peer cannot write its agreement at first, so that the others wait with theirs."""
     cluster = start_cluster(size=0)
@@ -87,6 +89,7 @@ def test_formation_resumes_after_a_crash_with_the_same_cluster(start_cluster):
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_peers_with_different_settings_or_leftover_files_form_no_cluster(start_cluster):
     cluster = start_cluster(size=0)
     first, second, odd = cluster.create_peers(3)
@@ -112,6 +115,7 @@ def test_peers_with_different_settings_or_leftover_files_form_no_cluster(start_c
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_single_node_with_data_becomes_the_first_member_and_an_unlisted_node_joins(start_cluster, start_server):
     single = start_server()
     single.call("SET", "key", "value")
@@ -176,6 +180,7 @@ def start_with_fixed_secret(start_cluster):
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_wiped_first_node_never_serves_the_clients_of_its_former_cluster(start_cluster):
     """It rejoins if a member connects within its first second. On a busy machine that may be too late; then it stops."""
     cluster = start_with_fixed_secret(start_cluster)
@@ -195,6 +200,7 @@ def test_a_wiped_first_node_never_serves_the_clients_of_its_former_cluster(start
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_second_cluster_stops_when_the_older_one_returns_but_a_rescued_one_does_not(start_cluster):
     cluster = start_with_fixed_secret(start_cluster)
     first, *others = cluster.nodes
@@ -227,6 +233,7 @@ def test_a_second_cluster_stops_when_the_older_one_returns_but_a_rescued_one_doe
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_peer_ignores_another_cluster_that_had_a_member_at_its_address(start_cluster):
     """Both have the same secret, and the new peer is listed under a name."""
     older, newer = start_cluster(peers=True), start_cluster(size=0)
@@ -246,6 +253,7 @@ def test_a_peer_ignores_another_cluster_that_had_a_member_at_its_address(start_c
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_peers_that_serve_different_clusters_say_so(start_cluster):
     """As after a restore on each node."""
     cluster = start_cluster(size=2, peers=True)

@@ -19,7 +19,7 @@ ZONE = "availability-zone"
 def cluster() -> Iterator[Cluster]:
     """The tests of this file share it. They must leave all nodes running and without a password."""
     with Cluster() as cluster:
-        yield cluster.prevent_elections()
+        yield cluster
 
 
 def forwarded(node: Node, *login: str) -> Connection:
@@ -300,6 +300,7 @@ def test_a_busy_connection_loses_nothing_when_the_leader_changes(cluster):
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_password_is_set_on_each_node_and_shutdown_stops_the_dialled_one(start_cluster):
     cluster = start_cluster()
     for connection in [forwarded(node) for node in cluster.nodes]:
@@ -325,6 +326,7 @@ def test_shutdown_safe_spares_the_leader(start_cluster):
 
 @pytest.mark.long
 @pytest.mark.crash
+@pytest.mark.elections
 def test_failover_force_promotes_a_follower_after_the_leader_has_failed(start_cluster):
     cluster = start_cluster()
     cluster.write("acknowledged")
@@ -376,6 +378,7 @@ def test_a_forwarded_client_cannot_become_the_open_default_user_of_the_leader(st
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_follower_without_a_quorum_closes_the_connections_to_a_frozen_leader(start_cluster):
     cluster = start_cluster()
     follower = cluster.follower()

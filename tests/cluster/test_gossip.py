@@ -34,6 +34,7 @@ def wait_for_counts(nodes: list[Node], **wanted: int) -> None:
     wait_until(lambda: all(counts(node) == wanted for node in nodes), f"all nodes count {wanted}", ignore=IGNORED)
 
 
+@pytest.mark.elections
 def test_all_nodes_see_stopped_members_die_and_return_without_a_leader(start_cluster):
     cluster = start_cluster(size=4)
     wait_for_counts(cluster.nodes, ALIVE=4)
@@ -64,7 +65,9 @@ def test_all_nodes_see_stopped_members_die_and_return_without_a_leader(start_clu
 @pytest.mark.netns
 def test_a_cut_between_two_nodes_moves_nothing():
     names = [f"blob-{number}" for number in range(12)]
-    with Cluster(REMOTE_METRICS, "--cluster-repair-delay 0 --blob-free-min 0", size=4, disk_bytes=1 << 30) as cluster:
+    with Cluster(
+        REMOTE_METRICS, "--cluster-repair-delay 0 --blob-free-min 0", size=4, disk_bytes=1 << 30, elections=True
+    ) as cluster:
         upload(cluster.leader(), names)
         before = wait_for_copies(cluster, len(names))
         # On a busy machine, a member can be DEAD while it joins.
@@ -82,7 +85,7 @@ def test_a_cut_between_two_nodes_moves_nothing():
 
 @pytest.mark.netns
 def test_a_member_that_the_leader_does_not_hear_is_alive_but_does_not_count_for_a_removal():
-    with Cluster(REMOTE_METRICS, size=4) as cluster:
+    with Cluster(REMOTE_METRICS, size=4, elections=True) as cluster:
         voters = cluster.wait_for_voters(3)
         (storage,) = set(cluster.nodes) - voters
 
@@ -115,7 +118,7 @@ def test_a_member_that_the_leader_does_not_hear_is_alive_but_does_not_count_for_
 
 @pytest.mark.netns
 def test_a_member_with_a_frozen_disk_is_dead():
-    with Cluster(REMOTE_METRICS) as cluster:
+    with Cluster(REMOTE_METRICS, elections=True) as cluster:
         frozen = cluster.follower()
         if frozen.disk is None:
             pytest.skip("this needs loop devices")

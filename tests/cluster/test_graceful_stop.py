@@ -30,6 +30,7 @@ def start_consumers(cluster, received, *command):
 
 @pytest.mark.long
 @pytest.mark.parametrize("role", ["leader", "follower"])
+@pytest.mark.elections
 def test_no_popped_element_is_lost(cluster, role):
     cluster.term()
     assert cluster.leader().call("RPUSH", "list", *range(ELEMENT_COUNT)) == ELEMENT_COUNT
@@ -45,6 +46,7 @@ def test_no_popped_element_is_lost(cluster, role):
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_no_element_for_a_blocked_client_is_lost(cluster):
     cluster.term()
     leader, received, pushed = cluster.leader(), [], []
@@ -85,7 +87,7 @@ def test_a_single_node_finishes_a_reply_that_it_has_begun(start_server):
 
 @pytest.mark.long
 def test_the_last_voter_does_not_wait_for_a_successor_that_has_just_stopped(start_cluster):
-    cluster = start_cluster(size=2).prevent_elections()
+    cluster = start_cluster(size=2)
     leader = cluster.leader()
     cluster.follower().kill()
     assert leader.stop() == 0

@@ -14,7 +14,7 @@ STALL_SYNCS = "strace -f -qq -o /dev/null -e trace=fdatasync,fsync -e inject=fda
 
 
 def test_level_all_waits_for_the_disk_of_the_leader(start_cluster):
-    leader = start_cluster().prevent_elections().leader()
+    leader = start_cluster().leader()
 
     def write():
         return leader.call("LEVEL", "ALL", "SET", "key", 1)

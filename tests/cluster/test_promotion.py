@@ -18,6 +18,7 @@ def test_failover_promotes_the_follower_that_was_asked(cluster):
             assert node.call("ROLE")[0] == b"master"
 
 
+@pytest.mark.elections
 def test_failover_works_with_a_password_and_a_renamed_command(start_cluster):
     cluster = start_cluster(size=2, password="secret")
     for node in cluster.nodes:
@@ -30,7 +31,7 @@ def test_failover_works_with_a_password_and_a_renamed_command(start_cluster):
 
 
 def test_failover_needs_the_permission_on_the_leader(start_cluster):
-    cluster = start_pending_cluster(start_cluster, 2).prevent_elections()
+    cluster = start_pending_cluster(start_cluster, 2)
     leader, follower = cluster.leader(), cluster.follower()
     assert follower.call("ACL", "SETUSER", "operator", "on", ">secret", "+@all") == b"OK"
     assert leader.call("ACL", "SETUSER", "operator", "on", ">secret", "+@all", "-cluster") == b"OK"

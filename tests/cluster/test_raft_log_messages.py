@@ -7,6 +7,7 @@ from tests.harness import wait_until
 pytestmark = pytest.mark.long
 
 
+@pytest.mark.elections
 def test_a_leader_logs_why_it_steps_down(start_cluster):
     cluster = start_cluster(size=2)
     cluster.term()

@@ -17,6 +17,7 @@ def wait_for_status(nodes, status):
     wait_until(lambda: all(health(node, "ready").status == status for node in nodes), f"status {status}", timeout=20)
 
 
+@pytest.mark.elections
 def test_a_member_is_ready_only_with_a_quorum(start_cluster):
     cluster = start_cluster(size=2)
     for find_victim in (cluster.follower, cluster.leader):
@@ -32,6 +33,7 @@ def test_a_member_is_ready_only_with_a_quorum(start_cluster):
     wait_for_status(cluster.nodes, 200)
 
 
+@pytest.mark.elections
 def test_a_new_member_is_ready_only_when_it_votes(start_cluster):
     """It stays a learner while it lacks a blob file, which only a stopped member has."""
     cluster = start_cluster(peers=True)

@@ -12,7 +12,7 @@ from tests.harness.damage import FINDABLE, compact, content, damage, marker, spi
 from tests.harness.faults import copy_directory, flip_bit, flip_bit_in, restore_directory, wipe
 from tests.harness.replicated_values import Item, check, stall, write_and_apply
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.elections]
 
 BLOB = os.urandom(200_000)
 eventually = functools.partial(wait_until, ignore=(OSError, EOFError))

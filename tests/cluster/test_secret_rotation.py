@@ -9,6 +9,7 @@ from tests.harness.health import doctor
 pytestmark = pytest.mark.long
 
 
+@pytest.mark.elections
 def test_two_rolling_restarts_replace_the_secret(start_cluster, start_server):
     cluster = start_cluster(size=2, peers=True)
     for previous in (PEERS_SECRET, ""):

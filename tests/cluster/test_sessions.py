@@ -22,7 +22,7 @@ ELECTION_MS = 5000
 def cluster() -> Iterator[Cluster]:
     """The tests of this file share it. They must leave all nodes running."""
     with Cluster() as cluster:
-        yield cluster.prevent_elections()
+        yield cluster
 
 
 def commands(text: str) -> list[list[str]]:
@@ -188,7 +188,7 @@ def test_wait_keeps_its_deadline_while_the_leader_changes(cluster):
 
 @pytest.mark.long
 def test_a_deposed_leader_repeats_what_was_not_committed(start_cluster):
-    cluster = start_cluster().prevent_elections()
+    cluster = start_cluster()
     former = cluster.leader()
     followers = [node for node in cluster.nodes if node is not former]
     popper, pusher, mixed, other = (former.connect() for _ in range(4))
@@ -224,7 +224,7 @@ def test_a_deposed_leader_repeats_what_was_not_committed(start_cluster):
 
 @pytest.mark.long
 def test_a_subscriber_that_has_missed_a_message_is_disconnected(start_cluster):
-    cluster = start_cluster().prevent_elections()
+    cluster = start_cluster()
     leader, slow = cluster.leader(), cluster.follower()
     listening = subscriber(slow, "news")
     cluster.allow_elections(ELECTION_MS)
@@ -257,7 +257,7 @@ def test_a_busy_connection_stays_open_while_the_leader_changes(cluster):
 @pytest.mark.netns
 def test_a_client_of_a_follower_continues_when_the_leader_vanishes():
     with Cluster() as cluster:
-        leader = cluster.prevent_elections().leader()
+        leader = cluster.leader()
         connection = cluster.follower().connect()
         assert connection.call("SET", "waits", 1) == b"OK"
         cluster.allow_elections()
@@ -266,6 +266,7 @@ def test_a_client_of_a_follower_continues_when_the_leader_vanishes():
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_follower_without_a_quorum_closes_the_connections_that_wait_for_the_leader(start_cluster):
     cluster = start_cluster()
     follower = cluster.follower()
@@ -296,6 +297,7 @@ def test_a_follower_delivers_replies_above_its_limit_in_parts():
 
 @pytest.mark.long
 @pytest.mark.skipif(not HAS_NAMESPACES, reason="needs a mount namespace")
+@pytest.mark.serial
 def test_unread_replies_leave_a_follower_room_for_another_user():
     with tenants.shared_server(is_follower=True) as [leader, follower], contextlib.ExitStack() as held:
         request = tenants.modest_requests(follower)

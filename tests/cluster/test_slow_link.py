@@ -37,6 +37,7 @@ def slow(cluster):
 
 
 @pytest.mark.parametrize(("value_count", "is_paused"), [(1, False), (24, False), (2, True)])
+@pytest.mark.elections
 def test_a_follower_receives_little_more_than_was_written(cluster, slow, value_count, is_paused):
     node, link = slow
     if cluster.leader() is node:

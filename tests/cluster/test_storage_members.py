@@ -81,7 +81,6 @@ def test_three_of_six_nodes_have_the_keys_and_all_serve_every_protocol(start_clu
     cluster = start_cluster(size=6, peers=True, s3=True, amqp=True, gearman=True)
     voters = cluster.wait_for_voters(3)
     change(cluster.leader(), "ACCESSKEY", "ADD", "default", KEY, SECRET)
-    cluster.prevent_elections()
     upload(cluster.leader(), [])
     use_every_protocol(cluster)
     for node in set(cluster.nodes) - voters:
@@ -94,6 +93,7 @@ def test_three_of_six_nodes_have_the_keys_and_all_serve_every_protocol(start_clu
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_killed_voter_is_replaced_and_deletes_its_keys_when_it_returns(start_cluster):
     cluster = start_cluster("--cluster-repair-delay 0", size=4)
     fill(cluster)
@@ -116,6 +116,7 @@ def test_a_killed_voter_is_replaced_and_deletes_its_keys_when_it_returns(start_c
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_shard_copies_adds_and_removes_voters(start_cluster):
     cluster = start_cluster(size=5)
     fill(cluster)
@@ -158,6 +159,7 @@ def test_the_voters_move_to_different_zones(start_cluster):
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_node_keeps_its_clients_while_it_loses_and_gains_the_keys(start_cluster):
     cluster = start_cluster("--segment-bytes 1mb --maxmemory 4mb", size=2)
     values = {f"key-{number}": random.randbytes(20_000) for number in range(300)}
@@ -198,6 +200,7 @@ def read_until(is_over, node, values):
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_signal_ends_a_node_that_is_deleting_its_keys(start_cluster):
     cluster = start_cluster(size=2)
     demoted = cluster.follower()
@@ -225,6 +228,7 @@ def test_a_rescue_cancels_the_deletion_of_the_keys(start_cluster):
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_storage_member_with_a_later_term_than_the_leader_serves_again(start_cluster):
     """A voter that crashed as a candidate has such a term."""
     cluster = start_cluster("--shard-copies 1", size=2)
@@ -241,7 +245,7 @@ def test_a_storage_member_with_a_later_term_than_the_leader_serves_again(start_c
 @pytest.mark.long
 @pytest.mark.netns
 def test_a_voter_whose_disk_is_frozen_is_replaced_and_waits_for_room_to_delete_its_keys():
-    with Cluster("--cluster-repair-delay 0 --blob-free-min 0 --segment-bytes 1mb", size=4) as cluster:
+    with Cluster("--cluster-repair-delay 0 --blob-free-min 0 --segment-bytes 1mb", size=4, elections=True) as cluster:
         leader, frozen = cluster.leader(), cluster.follower()
         if frozen.disk is None:
             pytest.skip("loop devices are not available")
@@ -260,6 +264,7 @@ def test_a_voter_whose_disk_is_frozen_is_replaced_and_waits_for_room_to_delete_i
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_move_that_must_wait_says_why(start_cluster):
     cluster = start_cluster(size=4)
     (spare,) = storage_members(cluster)
@@ -279,6 +284,7 @@ def test_a_move_that_must_wait_says_why(start_cluster):
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_files_are_repaired_but_not_balanced_if_that_is_turned_off(start_cluster):
     cluster = start_cluster("--cluster-balance off")
     fill(cluster)
@@ -323,6 +329,7 @@ def test_a_storage_member_copies_the_keys_for_a_backup_and_its_directory_has_non
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_storage_member_enforces_the_users_without_a_leader(start_cluster):
     cluster = start_cluster(size=4)
     (spare,) = storage_members(cluster)
@@ -361,6 +368,7 @@ def test_a_voter_whose_directory_is_from_its_time_as_a_storage_member_is_replace
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_an_upgraded_cluster_keeps_its_voters_and_the_place_of_a_removed_one(start_cluster):
     cluster = start_pending_cluster(start_cluster, 5)
     cluster.nodes[-1].kill()

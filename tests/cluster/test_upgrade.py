@@ -86,6 +86,7 @@ def test_a_new_cluster_starts_upgraded(cluster):
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_an_upgrade_through_a_follower_survives_failover_restart_and_join(pending):
     assert not any(has_accepted(node) or (node.dir / "FEATURES").exists() for node in pending.nodes)
     follower = pending.follower()
@@ -113,6 +114,7 @@ def test_an_upgrade_through_a_follower_survives_failover_restart_and_join(pendin
 
 @pytest.mark.long
 @pytest.mark.parametrize("remedy", ["start", "remove"])
+@pytest.mark.elections
 def test_a_dead_member_blocks_the_upgrade(pending, remedy):
     dead = pending.follower()
     dead.kill()
@@ -131,6 +133,7 @@ def test_a_dead_member_blocks_the_upgrade(pending, remedy):
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_member_that_cannot_write_its_manifest_blocks_the_upgrade(pending):
     broken = pending.follower()
     (broken.dir / "MANIFEST.tmp").mkdir()
@@ -143,6 +146,7 @@ def test_a_member_that_cannot_write_its_manifest_blocks_the_upgrade(pending):
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_member_that_missed_the_upgrade_learns_it_from_a_snapshot(pending, tmp_path):
     behind = pending.follower()
     rest = [node for node in pending.nodes if node is not behind]
@@ -167,6 +171,7 @@ def test_a_member_that_missed_the_upgrade_learns_it_from_a_snapshot(pending, tmp
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_backup_keeps_the_features_that_it_was_taken_with(pending, start_server, tmp_path):
     follower = pending.follower()
     write(follower, "key", "ALL")
@@ -184,6 +189,7 @@ def test_a_backup_keeps_the_features_that_it_was_taken_with(pending, start_serve
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_only_an_administrator_can_upgrade(pending):
     for node in pending.nodes:
         assert node.call("ACL", "SETUSER", "app", "on", ">secret", "~*", "+@all", "-@admin") == b"OK"
@@ -206,6 +212,7 @@ def test_a_damaged_or_newer_features_file_is_refused(start_cluster):
 
 @pytest.mark.long
 @pytest.mark.parametrize("is_enabled", [True, False])
+@pytest.mark.elections
 def test_followers_do_not_forward_clients_to_a_wiped_leader(pending, is_enabled):
     """The wiped node forms a new cluster with the same secret and address. Writes that reached it would be lost."""
     first, *rest = pending.nodes
@@ -234,6 +241,7 @@ def test_followers_do_not_forward_clients_to_a_wiped_leader(pending, is_enabled)
 
 @pytest.mark.long
 @pytest.mark.parametrize("is_enabled", [True, False])
+@pytest.mark.elections
 def test_a_slow_client_of_a_follower_gets_its_whole_reply_after_a_transfer(pending, is_enabled):
     if is_enabled:
         upgrade(pending.nodes[0])
@@ -253,6 +261,7 @@ def test_a_slow_client_of_a_follower_gets_its_whole_reply_after_a_transfer(pendi
 
 @pytest.mark.long
 @needs_2f690ea
+@pytest.mark.elections
 def test_an_old_member_blocks_the_upgrade_and_the_others_can_be_downgraded(start_cluster):
     cluster = start_cluster(program=RELEASE_2F690EA)
     old, *new = cluster.nodes
@@ -284,6 +293,7 @@ def test_an_old_member_blocks_the_upgrade_and_the_others_can_be_downgraded(start
 
 @pytest.mark.long
 @needs_2f690ea
+@pytest.mark.elections
 def test_an_old_release_refuses_an_upgraded_cluster_and_cannot_join_it(start_cluster):
     cluster = start_cluster(program=RELEASE_2F690EA)
     write(cluster.leader(), "key")

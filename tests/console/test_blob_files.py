@@ -14,6 +14,7 @@ from tests.harness.placement import upload, wait_for_copies
 pytestmark = pytest.mark.long
 
 
+@pytest.mark.elections
 def test_nodes_page_shows_disks_moves_and_missing_copies(start_cluster, browser):
     cluster = start_cluster()
     first = cluster.nodes[0]

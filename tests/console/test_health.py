@@ -21,7 +21,7 @@ from tests.harness.placement import upload, wait_for_copies
 from tests.harness.ports import free_port
 from tests.harness.shards import detach, node_of, shards_of, wait_until_settled
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.elections]
 
 SECONDS_MAX = 15
 PASSWORD = "open-sesame"
@@ -216,7 +216,9 @@ def test_a_follower_shows_the_backups_and_keys_of_the_cluster(start_cluster, bro
 @pytest.fixture(scope="module")
 def shared_cluster() -> Iterator[Cluster]:
     """Three voters and a storage member, with a second shard and some blob files."""
-    with Cluster(QUIET_DISK, "--partitions 4 --health-member-lag 2", size=4, password=PASSWORD) as cluster:
+    with Cluster(
+        QUIET_DISK, "--partitions 4 --health-member-lag 2", size=4, password=PASSWORD, elections=True
+    ) as cluster:
         cluster.wait_for_voters()
         detach(cluster, DETACHED)
         upload(cluster.leader(), [f"blob-{number}" for number in range(BLOB_COUNT)])

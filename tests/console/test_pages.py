@@ -242,6 +242,7 @@ def test_hot_keys_and_large_prefixes_are_listed(console):
 
 
 @pytest.mark.crash
+@pytest.mark.elections
 def test_nodes_page_transfers_leadership_and_shows_a_failed_node(cluster: Cluster, browser):
     seen_from, target, other = cluster.nodes
     assert seen_from.call("SET", "note", "first") == b"OK"

@@ -356,7 +356,7 @@ def faults_of(index: int, rng: random.Random, node: Node) -> tuple:
 def run_rounds(options) -> int:
     """All rounds on one cluster. Returns how many problems there were."""
     begun, answered = time.monotonic(), 0
-    with Cluster(FLAGS) as cluster:
+    with Cluster(FLAGS, elections=True) as cluster:
         for index in range(options.rounds):
             rng = random.Random(f"{options.seed}-{index}")
             faults = faults_of(index + options.first, rng, cluster.nodes[0])
@@ -389,7 +389,7 @@ def run_rounds(options) -> int:
 
 def plant(options) -> int:
     """Falsifies what clients saw. Returns how many kinds went unreported."""
-    with Cluster(FLAGS) as cluster:
+    with Cluster(FLAGS, elections=True) as cluster:
         clients = play(cluster, "planted", (), random.Random(options.seed))
         held = settled(cluster)
     unreported = 0

@@ -84,7 +84,7 @@ def play(cluster: Cluster, finder: str, items: list[Item], dice: random.Random) 
 def run(options: argparse.Namespace) -> None:
     """Plays the rounds."""
     dice = random.Random(options.seed)
-    with Cluster(FINDABLE, "--maxmemory 2mb", peers=True) as cluster:
+    with Cluster(FINDABLE, "--maxmemory 2mb", peers=True, elections=True) as cluster:
         cluster.write("first")
         detach(cluster, 1)
         cluster.prevent_elections()

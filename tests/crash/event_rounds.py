@@ -165,7 +165,7 @@ def main() -> None:
     parser.add_argument("--cluster", action="store_true", help="kill the leader of three nodes")
     options = parser.parse_args()
     if options.cluster:
-        with Cluster(FLAGS, s3=True) as cluster:
+        with Cluster(FLAGS, s3=True, elections=True) as cluster:
             run_rounds([*cluster.nodes], lambda: kill_leader(cluster), options.rounds, options.seed)
     else:
         with Server(FLAGS, s3=True) as server:

@@ -39,6 +39,7 @@ from tests.harness.modules import argument_parser
 from tests.harness.network import enter_namespace, in_namespace
 from tests.harness.s3_requests import send_signed
 from tests.harness.s3_server import KEY, SECRET
+from tests.harness.seed import SEED
 from tests.harness.shards import key_in, node_of, request, spread, wait_for_shards, wait_until_settled
 from tests.harness.waiting import WAIT_SECONDS
 
@@ -131,6 +132,7 @@ class Rounds:
 
     def __init__(self, options: argparse.Namespace) -> None:
         self.options = options
+        self.random = random.Random(SEED)
         self.faults = [fault for fault in options.only for _ in range(NODE_COUNT if fault == "rolling" else 1)]
         # By fault: the pause of a plain INCR, and the pause and the work of the slowest client.
         self.pauses: dict[str, list[tuple[float, float, str]]] = defaultdict(list)
@@ -141,7 +143,9 @@ class Rounds:
         """Plays these rounds on a new cluster."""
         flags = f"--partitions 4 --notify-keyspace-events {works.EVENT_CLASSES}"
         env = WITH_FAILOVER | {"MINIO_ROOT_USER": KEY, "MINIO_ROOT_PASSWORD": SECRET}
-        with Cluster(flags, size=NODE_COUNT, s3=True, amqp=True, env=env, disk_bytes=DISK_BYTES) as cluster:
+        with Cluster(
+            flags, size=NODE_COUNT, s3=True, amqp=True, env=env, disk_bytes=DISK_BYTES, elections=True
+        ) as cluster:
             cluster.write("first")
             wait_until(
                 lambda: send_signed(cluster.leader(), "PUT", f"/{works.BUCKET}").status in (200, 409),
@@ -197,7 +201,7 @@ class Rounds:
         if splits:
             request(cluster, "SPREAD", 0, "SHARDS", shard_count, "FORCE")
             # The fault hits a different step of each split.
-            time.sleep(random.uniform(0, 0.5))
+            time.sleep(self.random.uniform(0, 0.5))
         inject(cluster, fault, victim, clients)
         await_progress(clients)
         self._note_pauses(f"{fault} during a split" if splits else fault, counts)

@@ -50,7 +50,9 @@ class Scene:
             flags += f" --archive s3://backups/a --archive-interval 2 --backup-s3-access-key {KEY}"
             flags += f" --backup-s3-secret-key {SECRET} --backup-s3-endpoint http://{SUBNET}.254:{self.proxy.port}"
         size, ports = 0 if is_single else 3, ["s3", "amqp", "gearman"]
-        self.cluster = stack.enter_context(Cluster(flags, size=size, disk_bytes=512 << 20, sync="always", ports=ports))
+        self.cluster = stack.enter_context(
+            Cluster(flags, size=size, disk_bytes=512 << 20, sync="always", ports=ports, elections=True)
+        )
         if is_single:
             first = self.cluster.create_node("--cluster-port 0")
             first.start()

@@ -91,7 +91,11 @@ def load_and_restart(server: Server, count: int, limit_bytes: int) -> None:
 def run(count: int, limit_bytes: int, flags: str = "", *, exports: bool) -> None:
     """Takes the keys through all steps."""
     flags = f"--maxmemory {limit_bytes} {flags}"
-    with Cluster(flags, size=1) as cluster, Server(flags, ports=["cluster"]) as restored, Server(flags) as imported:
+    with (
+        Cluster(flags, size=1, elections=True) as cluster,
+        Server(flags, ports=["cluster"]) as restored,
+        Server(flags) as imported,
+    ):
         first = cluster.nodes[0]
         load_and_restart(first, count, limit_bytes)
         with step("new member", cluster.nodes, limit_bytes):

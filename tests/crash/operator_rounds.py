@@ -199,7 +199,7 @@ def file_starts(node: Node) -> set[bytes]:
 
 def run(options: argparse.Namespace) -> None:
     dice, counts = random.Random(options.seed), collections.Counter[str]()
-    with Cluster("--segment-bytes 1mb", size=0) as cluster:
+    with Cluster("--segment-bytes 1mb", size=0, elections=True) as cluster:
         clocks = {node: Clock(node) for node in cluster.create_peers(3)}
         for node in cluster.nodes:
             node.spawn()
@@ -251,6 +251,7 @@ def main() -> int:
     parser.add_argument("--plant", action="store_true", help="see whether a planted loss is noticed")
     options = parser.parse_args()
     print(f"seed {options.seed}")
+    random.seed(options.seed)
     try:
         run(options)
     except AssertionError as error:

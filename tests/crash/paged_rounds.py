@@ -147,7 +147,11 @@ def run(collections: list[Collection], limit_bytes: int, dice: random.Random, *,
         for one in collections:
             one.check(server)
 
-    with Cluster(flags, size=1) as cluster, Server(flags, ports=["cluster"]) as restored, Server(flags) as imported:
+    with (
+        Cluster(flags, size=1, elections=True) as cluster,
+        Server(flags, ports=["cluster"]) as restored,
+        Server(flags) as imported,
+    ):
         first = cluster.nodes[0]
         with step(f"{names}: load and change", cluster.nodes, limit_bytes):
             for one in collections:

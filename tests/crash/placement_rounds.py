@@ -85,7 +85,11 @@ def upgrade_members(cluster: Cluster, await_progress: Callable[[], None], old: s
 def run(rounds: int, seed: int, old: str | None) -> str:
     """Returns a summary."""
     dice, stop = random.Random(seed), threading.Event()
-    cluster = Cluster(size=SIZE - 1, program=old) if old else Cluster("--shard-copies 5", size=SIZE)
+    cluster = (
+        Cluster(size=SIZE - 1, program=old, elections=True)
+        if old
+        else Cluster("--shard-copies 5", size=SIZE, elections=True)
+    )
     with cluster, concurrent.futures.ThreadPoolExecutor() as pool:
         upload(cluster.leader(), [])
         writers = [Writer(cluster, number, seed) for number in range(WRITER_COUNT)]

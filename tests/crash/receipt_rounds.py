@@ -124,7 +124,7 @@ def main() -> int:
     parser.add_argument("--only", choices=FAULTS, help="the fault of every round")
     options = parser.parse_args()
     pauses, late_count = defaultdict(list), 0
-    with Cluster("--partitions 4") as cluster:
+    with Cluster("--partitions 4", elections=True) as cluster:
         spread(cluster, 0, 2)
         for number in range(options.rounds):
             fault = options.only or FAULTS[number % len(FAULTS)]

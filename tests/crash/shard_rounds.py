@@ -166,7 +166,7 @@ def run_round(cluster: ShardedCluster, name: str, faults: tuple, shard_count: in
 
 def run_cluster(indexes: range, seed: int, old: str | None, counts: Counter) -> bool:
     """Runs some rounds on a new cluster. Returns whether they found no problem."""
-    with ShardedCluster(cluster_rounds.FLAGS, size=4, program=old or LARDER) as cluster:
+    with ShardedCluster(cluster_rounds.FLAGS, size=4, program=old or LARDER, elections=True) as cluster:
         first, shard_count = cluster.nodes[0], 0
         names = f"{FAULTS} {CUTS if first.network else ''} {DISK_FAULTS if first.disk else ''}".split()
         cluster.write("first")
@@ -193,7 +193,7 @@ def run_cluster(indexes: range, seed: int, old: str | None, counts: Counter) -> 
 
 def run_resized_cluster(indexes: range, seed: int, counts: Counter) -> bool:
     """As `run_cluster`, for `--resize`."""
-    with ShardedCluster(cluster_rounds.FLAGS) as cluster:
+    with ShardedCluster(cluster_rounds.FLAGS, elections=True) as cluster:
         change(cluster.nodes[0], "MSET", *(part for key in FIXED_KEYS for part in (key, 1)))
         open_bank(cluster.nodes[0])
         spread(cluster, 0, RESIZED_SHARD_COUNT)

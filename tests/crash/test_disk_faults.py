@@ -281,6 +281,7 @@ def test_any_script_runs_on_a_full_disk_while_the_journal_has_much_room(start_se
 @pytest.mark.long
 @needs_disk
 @pytest.mark.netns
+@pytest.mark.elections
 def test_every_node_stays_ready_when_all_disks_are_full(start_cluster):
     cluster = start_cluster(FLAGS, "--admin-bind *", disk_bytes=DISK_BYTES)
     node = cluster.leader()
@@ -298,7 +299,7 @@ def test_every_node_stays_ready_when_all_disks_are_full(start_cluster):
 @needs_disk
 @pytest.mark.netns
 def test_a_leader_with_room_leaves_the_space_of_full_followers_to_deletions(start_cluster):
-    cluster = start_cluster(FLAGS, disk_bytes=DISK_BYTES).prevent_elections()
+    cluster = start_cluster(FLAGS, disk_bytes=DISK_BYTES)
     leader = cluster.leader()
     assert request(leader, "PUT", "") < 300
     assert {leader.call("SET", number, LARGE) for number in range(40)} == {b"OK"}
@@ -338,6 +339,7 @@ def test_a_deleted_journal_stops_the_server(start_server, sync):
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_followers_resume_after_they_could_not_write_large_values(start_cluster):
     cluster = start_cluster(FLAGS)
     leader = cluster.leader()
@@ -367,6 +369,7 @@ def refused_writes(server):
         *(pytest.param(fault, 2, marks=pytest.mark.slow) for fault in (*CAUSES, refused_writes)),
     ],
 )
+@pytest.mark.elections
 def test_a_leader_that_cannot_write_hands_over_and_resumes(start_cluster, fault, shard_count):
     cluster, keys = start_cluster(FLAGS, disk_bytes=4 * DISK_BYTES), ["key"]
     if shard_count:
@@ -392,6 +395,7 @@ def test_a_leader_that_cannot_write_hands_over_and_resumes(start_cluster, fault,
 @needs_disk
 @pytest.mark.netns
 @pytest.mark.slow
+@pytest.mark.elections
 def test_flushall_frees_the_full_disks_of_a_cluster(start_cluster):
     cluster = start_cluster(FLAGS, disk_bytes=DISK_BYTES)
     node = cluster.leader()
@@ -405,6 +409,7 @@ def test_flushall_frees_the_full_disks_of_a_cluster(start_cluster):
 
 
 @pytest.mark.slow
+@pytest.mark.elections
 def test_the_open_file_limit_grows_with_the_replicas(start_cluster):
     before = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (1024, before[1]))

@@ -6,6 +6,7 @@ import random
 import pytest
 
 from tests.crash.fault_table import TABLE, run_row
+from tests.harness.seed import SEED
 
 pytestmark = pytest.mark.long
 
@@ -14,6 +15,6 @@ pytestmark = pytest.mark.long
 @pytest.mark.serial
 @pytest.mark.patient
 @pytest.mark.skipif(not os.access("/dev/loop-control", os.W_OK), reason="disk faults need root")
-@pytest.mark.parametrize("row", random.Random(int(os.environ.get("LARDER_SEED", "1"))).sample(TABLE, 2))
+@pytest.mark.parametrize("row", random.Random(SEED).sample(TABLE, 2))
 def test_the_cluster_reports_a_fault_and_recovers(row):
     run_row(row)

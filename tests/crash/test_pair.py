@@ -2,15 +2,15 @@
 
 import pytest
 
-from tests.harness.modules import run_module
+from tests.harness.modules import run_seeded
 
 pytestmark = [pytest.mark.long, pytest.mark.crash]
 
 
 @pytest.mark.timeout(600)
 def test_no_acknowledged_write_is_lost():
-    assert "10 rounds" in run_module("tests.crash.pair_rounds", "--rounds", 10)
+    assert "10 rounds" in run_seeded("tests.crash.pair_rounds", "--rounds", 10)
 
 
 def test_planted_losses_are_reported():
-    assert "reported: " in run_module("tests.crash.pair_rounds", "--plant")
+    assert "reported: " in run_seeded("tests.crash.pair_rounds", "--plant")

@@ -18,6 +18,7 @@ def test_deny_writes_applies_to_servers_and_clusters(monkeypatch, start_server, 
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_cluster_with_a_password_replaces_its_leader(start_cluster):
     cluster = start_cluster(password="secret")
     lost = cluster.leader()
@@ -31,7 +32,7 @@ def test_a_cluster_with_a_password_replaces_its_leader(start_cluster):
 
 @pytest.mark.long
 def test_a_stable_leader_outlasts_a_pause(cluster):
-    term, leader = cluster.prevent_elections().term(), cluster.leader()
+    term, leader = cluster.term(), cluster.leader()
     follower = cluster.follower()
     leader.pause()
     # With the default timeout, an election begins within two seconds.
@@ -45,6 +46,20 @@ def test_a_stable_leader_outlasts_a_pause(cluster):
     assert {node.call("CONFIG", "GET", "cluster-election-timeout")[1] for node in cluster.nodes} == {b"1000"}
 
 
+@pytest.mark.long
+@pytest.mark.elections
+def test_the_marker_elections_restores_the_default_timeout(cluster):
+    assert {node.call("CONFIG", "GET", "cluster-election-timeout")[1] for node in cluster.nodes} == {b"1000"}
+
+
+@pytest.mark.long
+def test_a_restarted_follower_knows_its_leader(cluster):
+    leader, follower = cluster.leader(), cluster.follower()
+    for kill in (False, True, True):
+        follower.restart(kill=kill)
+        assert follower.call("ROLE")[2] == leader.port
+
+
 def test_only_the_errors_of_a_failover_count_as_interruptions():
     assert has_succeeded(b"OK", None)
     assert not has_succeeded(b"OK", Refused("CLUSTERDOWN no leader"))
@@ -55,7 +70,7 @@ def test_only_the_errors_of_a_failover_count_as_interruptions():
 @pytest.mark.long
 @pytest.mark.netns
 def test_unplug_disconnects_a_node_until_heal():
-    with Cluster(size=1) as cluster:
+    with Cluster(size=1, elections=True) as cluster:
         (node,) = cluster.nodes
         cluster.unplug(node)
         with pytest.raises(OSError):

@@ -109,7 +109,7 @@ def main() -> int:
     options.add_argument("--faults", default=",".join(FAULTS))
     options = options.parse_args()
     enter_namespace()
-    with Cluster(disk_bytes=(256 << 20) + options.keys * 400) as nodes:
+    with Cluster(disk_bytes=(256 << 20) + options.keys * 400, elections=True) as nodes:
         begun = time.monotonic()
         load(nodes, options.keys)
         print(f"{options.keys} keys loaded in {time.monotonic() - begun:.0f} s", flush=True)

@@ -167,7 +167,7 @@ def workload_cells(workload: Workload, options: argparse.Namespace) -> Iterator[
 def follower_row(round_count: int) -> str:
     workload = Workload("GET key:#", SET, key_count=100_000, request_count=100_000, pipeline=1)
     os.sched_setaffinity(0, {SERVER_CORE, LOAD_CORE})
-    with Cluster() as cluster:
+    with Cluster(elections=True) as cluster:
         fill(cluster.leader(), workload)
         seconds = []
         for target in [cluster.follower(), cluster.leader()] * round_count:

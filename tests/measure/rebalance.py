@@ -72,7 +72,7 @@ def p99_ms(latencies: list[float]) -> float:
 
 
 def measure_growth(blob_count: int, quiet_seconds: float, flags: str) -> None:
-    with Cluster(flags, size=5) as cluster:
+    with Cluster(flags, size=5, elections=True) as cluster:
         leader = cluster.leader()
         upload(leader, [])
         in_parallel(lambda number: upload(leader, [f"blob-{number}"]), blob_count)
@@ -125,7 +125,7 @@ def link_files(source: Node, target: Node) -> None:
 
 def measure_scan(file_count: int, flags: str) -> None:
     # The low rate keeps the new members from fetching the files.
-    with Cluster(flags, "--move-rate 1", size=1) as cluster:
+    with Cluster(flags, "--move-rate 1", size=1, elections=True) as cluster:
         first, begun = cluster.nodes[0], time.monotonic()
         create_files(first, file_count)
         new = first.dir / "blobs/new"

@@ -47,7 +47,8 @@ def main() -> None:
     options, figures = parser.parse_args(), defaultdict(list)
     with contextlib.ExitStack() as stack:
         new, old = (
-            stack.enter_context(Cluster("--segment-bytes 64mb", program=path)) for path in (LARDER, options.old)
+            stack.enter_context(Cluster("--segment-bytes 64mb", program=path, elections=True))
+            for path in (LARDER, options.old)
         )
         for cluster in new, old:
             spread(cluster, 0, 4)

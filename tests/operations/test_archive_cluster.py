@@ -13,6 +13,7 @@ import pytest
 
 from tests.harness import Background, ServerDied, run_larder, wait_until
 from tests.harness.placement import BUCKET, body_of, request, retried
+from tests.harness.seed import SEED
 from tests.operations.backups import (
     DAMAGES,
     DATA_CORRUPT,
@@ -37,7 +38,7 @@ from tests.operations.recovery import (
     wait_until_archived,
 )
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.elections]
 
 FLAGS = f"{SMALL} --archive-interval 1"
 LATEST = ("--until", "latest")
@@ -146,7 +147,7 @@ def test_row_job_and_blob_are_recovered_together_across_failovers(start_cluster,
     ranges = chunk_ranges(target.dir)
     assert [end for _, end in ranges[:-1]] == [start for start, _ in ranges[1:]]
     assert run_larder("check", "--data-dir", target.dir).returncode == 0
-    for second in random.sample(seconds, min(restores, len(seconds))):
+    for second in random.Random(SEED).sample(seconds, min(restores, len(seconds))):
         print("restoring", second, "of", seconds, "with", len(orders.acknowledged), "orders")
         with restored(target.dir, "--until", datetime.fromtimestamp(second, UTC).isoformat()) as copy:
             orders.check(copy, second)

@@ -322,6 +322,7 @@ def test_invalid_requests_are_refused_and_leave_no_files(server: Server, tmp_pat
 
 
 @pytest.mark.long
+@pytest.mark.serial
 def test_a_backup_gets_its_share_of_a_busy_processor(server: Server, tmp_path: pathlib.Path):
     with server.connect() as client:
         client.pipeline([("SET", n, "v" * 200) for n in range(50_000)])

@@ -110,6 +110,7 @@ def test_a_copy_of_a_cluster_has_its_own_archive(start_cluster, target, kind, db
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_shard_that_another_member_leads_makes_the_cluster_start_a_new_history(start_cluster, tmp_path):
     target = Target(tmp_path)
     cluster = start_cluster(FLAGS, target.link, size=2)
@@ -247,7 +248,7 @@ def run_retention(node, target):
 @pytest.mark.long
 @pytest.mark.parametrize("writer", ["leader", "follower"])
 def test_a_snapshot_does_not_expire_the_later_manual_backups_of_a_stopped_cluster(start_cluster, target, writer):
-    cluster = start_cluster(SMALL, RARELY, "--backup-dir", target, size=2).prevent_elections()
+    cluster = start_cluster(SMALL, RARELY, "--backup-dir", target, size=2)
     wait_until(lambda: backups_in(target), "the first backup")
     for node in cluster.nodes:
         node.pause()
@@ -433,6 +434,7 @@ def record_as_moved(node):
 
 @pytest.mark.long
 @pytest.mark.parametrize("is_one_moved_again", [False, True])
+@pytest.mark.elections
 def test_an_upgrade_continues_the_history_of_members_that_were_all_moved(start_cluster, target, is_one_moved_again):
     cluster = start_cluster(FLAGS, target, size=2)
     wait_for_base(cluster.leader())
@@ -452,6 +454,7 @@ def test_an_upgrade_continues_the_history_of_members_that_were_all_moved(start_c
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_the_backups_of_a_member_that_was_moved_before_the_upgrade_expire(start_cluster, target, tmp_path):
     cluster = start_cluster(SMALL, *EVERY_SECOND, "--backup-keep 1 --backup-dir", target, size=2)
     leader, moved = cluster.leader(), cluster.follower()
@@ -679,6 +682,7 @@ def test_a_manual_backup_of_a_copy_is_no_base_for_the_archive_of_the_original(
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_moved_member_continues_the_archive_and_a_copied_cluster_keeps_its_own(start_cluster, target):
     cluster = start_cluster(FLAGS, target, size=2)
     wait_for_base(cluster.leader())

@@ -436,6 +436,7 @@ def test_the_first_backup_of_an_archive_and_a_restore_outlast_an_outage(start_se
 
 
 @pytest.mark.long
+@pytest.mark.serial
 def test_a_silent_bucket_does_not_delay_a_stop(start_server, start_cluster, proxy, env):
     def flags(prefix):
         return SMALL, *EVERY_SECOND, f"--archive-interval 1 --archive s3://vault/{prefix}"

@@ -6,6 +6,7 @@ from tests.harness import wait_until
 
 
 @pytest.mark.long
+@pytest.mark.serial
 def test_too_many_commands_are_refused_before_they_take_memory(start_server):
     server, body = start_server(http=True), b"[" + b'["PING"],' * 2_000_000 + b'["PING"]]'
     before = server.rss_bytes("VmHWM")

@@ -45,10 +45,12 @@ def largest_key_file(directory):
     return max(directory.glob("**/checkpoints/*.keys"), key=lambda path: path.stat().st_size)
 
 
+@pytest.mark.serial
 def test_the_keys_survive_a_crash_a_new_member_a_restore_and_an_import():
     key_rounds.run(COUNT, LIMIT_BYTES, "--partitions 4", exports=True)
 
 
+@pytest.mark.serial
 def test_a_transaction_and_its_replay_change_more_cold_keys_than_fit(start_server):
     server, count, text = start_server(FLAGS), 40_000, os.urandom(3900)
     with server.connect() as client:
@@ -108,6 +110,7 @@ def test_a_split_keeps_cold_keys_cold_and_a_damaged_one_fails_a_transaction_acro
     assert b"damage" in call_in(node, 1, [("MULTI",), ("INFO",), ("EXEC",)])[-1][0]
 
 
+@pytest.mark.elections
 def test_a_member_with_a_damaged_key_file_is_replaced(start_cluster):
     cluster = start_cluster(FLAGS)
     fill(cluster.leader(), COUNT // 2)

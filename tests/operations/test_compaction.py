@@ -86,7 +86,7 @@ def test_a_checkpoint_shrinks_with_its_keys(start_server):
 
 @pytest.mark.long
 def test_compact_frees_what_a_quiet_node_tolerates_also_on_a_follower(start_cluster):
-    cluster = start_cluster(FLAGS, peers=True).prevent_elections()
+    cluster = start_cluster(FLAGS, peers=True)
     leader, follower = cluster.leader(), cluster.follower()
     write_to_all(leader, 0, [*sets()[:500], ("DEL", *range(0, 500, 5))])
     wait_until(lambda: follower.call("LEVEL", "ONE", "DBSIZE") == 401, "the follower has applied the writes")

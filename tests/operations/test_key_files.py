@@ -130,6 +130,7 @@ def test_a_damaged_key_file_is_rewritten_by_the_scrub_or_else_refused(start_serv
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_new_member_and_the_shards_of_a_split_get_the_key_files(start_cluster, tmp_path):
     cluster = start_cluster(FLAGS, size=1)
     first = with_two_generations(cluster.leader(), db=1)
@@ -152,6 +153,7 @@ def test_a_new_member_and_the_shards_of_a_split_get_the_key_files(start_cluster,
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_cluster_writes_key_files_only_after_its_upgrade(start_cluster):
     node = start_pending_cluster(start_cluster, 1).leader()
     fill(node, count=64_000)

@@ -171,6 +171,7 @@ ROWS = {
 
 
 @pytest.mark.parametrize("name", ROWS)
+@pytest.mark.serial
 def test_limit(name):
     settings, request, size, excessive_size, refusal = ROWS[name]
     with shared_server() as [server]:

@@ -41,6 +41,7 @@ def test_another_user_is_served(load):
 
 
 @pytest.mark.long
+@pytest.mark.serial
 def test_the_parts_add_up_to_the_memory_of_the_process(server):
     with contextlib.ExitStack() as held:
         client = held.enter_context(server.connect("greedy"))
@@ -78,6 +79,7 @@ def test_a_lower_limit_evicts_clients_except_with_no_evict(server):
 
 
 @pytest.mark.long
+@pytest.mark.serial
 def test_many_idle_connections_keep_small_buffers(server):
     value, before = bytes(30_000), server.rss_bytes("RssAnon")
     with contextlib.ExitStack() as held:
@@ -88,6 +90,7 @@ def test_many_idle_connections_keep_small_buffers(server):
 
 
 @pytest.mark.long
+@pytest.mark.serial
 def test_connections_are_refused_before_they_exhaust_the_memory(start_server):
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     server = start_server(kind=Confined, group_bytes=64 << 20)
@@ -101,6 +104,7 @@ def test_connections_are_refused_before_they_exhaust_the_memory(start_server):
 
 
 @pytest.mark.long
+@pytest.mark.serial
 def test_deleted_values_return_their_memory_between_others(server):
     with server.connect() as client:
         for key in range(500):
@@ -156,6 +160,7 @@ def test_the_reply_of_a_blocked_client_does_not_count_for_the_writer(server):
 
 
 @pytest.mark.long
+@pytest.mark.serial
 def test_a_script_keeps_its_writes_to_values_that_spill_again(server):
     with server.connect() as client:
         assert client.call("CONFIG", "SET", "maxmemory", "4mb") == b"OK"

@@ -534,6 +534,7 @@ def test_data_larger_than_memory_counts(start_server: StartServer, command: str)
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_cluster_replicates_quotas(start_cluster: StartCluster):
     cluster = start_cluster()
     follower = cluster.follower()

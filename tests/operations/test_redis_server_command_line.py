@@ -235,6 +235,7 @@ def test_unusable_socket_in_a_config_file_is_a_warning(start_server, tmp_path):
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_unix_socket_of_a_follower(cluster):
     node = cluster.follower()
     path = node.home / "redis.sock"

@@ -81,6 +81,7 @@ def lags(cluster: Cluster) -> dict[int, float]:
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_the_leader_reports_the_replication_lag(start_cluster: StartCluster):
     cluster = start_cluster(admin=True)
     cluster.wait_for_voters()

@@ -142,6 +142,7 @@ def test_point_in_time_recovery(start_server, start_cluster, tmp_path, monkeypat
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_rescued_backup_of_a_member(start_cluster, tmp_path):
     cluster = start_cluster(SMALL, size=2)
     leader = cluster.leader()

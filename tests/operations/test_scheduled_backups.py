@@ -204,6 +204,7 @@ def test_a_cluster_does_not_take_the_backups_of_its_copy_for_its_own(start_clust
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_members_that_were_moved_share_the_retention(start_cluster, target):
     cluster = start_cluster(SMALL, *EVERY_SECOND, "--backup-keep 1 --backup-dir", target.dir, size=2)
     wait_until(lambda: backups_in(target.dir), "the first backup")

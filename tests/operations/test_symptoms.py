@@ -78,6 +78,7 @@ def test_refused_connections_are_reported(start_server):
 
 
 @pytest.mark.slow
+@pytest.mark.elections
 def test_a_write_with_an_unknown_outcome_is_reported(start_cluster):
     cluster = start_cluster(QUIET_DISK, "--partitions 4", size=2)
     leader = cluster.leader()
@@ -149,6 +150,7 @@ def test_a_certificate_from_another_ca(start_server, start_cluster, tmp_path):
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_dead_node_comes_before_the_shards_that_it_stops(start_cluster):
     cluster = start_cluster(QUIET_DISK, "--partitions 4", size=2)
     spread(cluster, 0, 4)
@@ -165,6 +167,7 @@ def test_a_dead_node_comes_before_the_shards_that_it_stops(start_cluster):
 
 
 @pytest.mark.slow
+@pytest.mark.elections
 def test_every_node_names_the_unavailable_blobs(start_cluster):
     cluster, names = start_cluster(QUIET_DISK, "--partitions 4", size=4), [f"blob-{number}" for number in range(20)]
     (storage,) = set(cluster.nodes) - cluster.wait_for_voters()
@@ -210,6 +213,7 @@ def test_a_single_node_reports_that_its_disk_hangs(start_server, sync):
 @pytest.mark.slow
 @pytest.mark.netns
 @needs_loop_devices
+@pytest.mark.elections
 def test_a_leader_reports_that_its_disk_hangs(start_cluster):
     cluster = start_cluster(QUIET_DISK, "--partitions 4 --segment-bytes 4mb", password="secret")
     spread(cluster, 0, 4)
@@ -227,6 +231,7 @@ def test_a_leader_reports_that_its_disk_hangs(start_cluster):
 
 @pytest.mark.slow
 @pytest.mark.netns
+@pytest.mark.elections
 def test_a_broken_link_is_named_and_needs_no_rescue(start_cluster):
     cluster = start_cluster(QUIET_DISK, "--partitions 4 --segment-bytes 4mb")
     spread(cluster, 0, 4)
@@ -264,6 +269,7 @@ def test_the_log_has_the_time_to_restore_after_a_flush(start_server, tmp_path):
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_no_removal_is_advised_without_a_majority(start_cluster):
     cluster = start_cluster(size=2)
     survivor = cluster.leader()

@@ -357,6 +357,7 @@ def test_foreground_jobs_survive_a_shutdown(server):
 
 @pytest.mark.long
 @pytest.mark.crash
+@pytest.mark.elections
 def test_every_member_of_a_cluster_serves_gearman(cluster):
     """Clients and workers use all members, before and after the leader is killed."""
     ports = {node: free_port() for node in cluster.nodes}

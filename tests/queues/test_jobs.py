@@ -175,6 +175,7 @@ def used_bytes(client: Connection) -> int:
 
 @pytest.mark.long
 @pytest.mark.crash
+@pytest.mark.serial
 def test_a_queue_larger_than_memory_keeps_its_order(start_server):
     """Bodies leave memory, and stay out of it after a kill and a restart."""
     count, body_bytes, limit = 100_000, 256, 8 << 20

@@ -11,6 +11,7 @@ from tests.harness import Refused, run_larder, wait_until
 from tests.harness.primary import Primary, catch_up, contents, follow
 from tests.harness.random_writes import KINDS, RandomWrites
 from tests.harness.redis8 import PROGRAMS
+from tests.harness.seed import SEED
 
 pytestmark = pytest.mark.long
 
@@ -36,9 +37,8 @@ def promote_and_compare(replica, primary, round_count):
 
 
 def start_writes(primary):
-    seed = int(os.environ.get("LARDER_SEED", "1"))
-    print(f"seed {seed}")
-    return RandomWrites(primary, seed)
+    print(f"seed {SEED}")
+    return RandomWrites(primary, SEED)
 
 
 @pytest.mark.parametrize("diskless", ["yes", "no"])
@@ -65,6 +65,7 @@ def test_single_node_follows_through_broken_links_and_kills(start_server, progra
 
 
 @pytest.mark.parametrize("program", PROGRAMS)
+@pytest.mark.elections
 def test_cluster_continues_with_a_partial_resync_after_a_failover(start_server, cluster, program):
     primary = start_server(kind=Primary, program=program)
 

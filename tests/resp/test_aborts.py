@@ -363,6 +363,7 @@ def test_a_full_disk_on_one_node(start_server):
 @pytest.mark.long
 @needs_disk
 @pytest.mark.netns
+@pytest.mark.elections
 def test_full_disks_through_a_follower_and_across_shards(start_cluster):
     cluster = with_shards(start_cluster(DISK_FLAGS, disk_bytes=DISK_BYTES))
     full_disk([through_a_follower(cluster), *across_shards(cluster)], [node.disk for node in cluster.nodes])
@@ -379,6 +380,7 @@ def test_damage_on_one_node(start_server):
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_damage_through_a_follower_and_across_shards(start_cluster):
     cluster = with_shards(start_cluster(DAMAGE_FLAGS))
     places = [*across_shards(cluster), through_a_follower(cluster)]
@@ -437,6 +439,7 @@ def prepare(place, deciding_shard, make_commands):
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_new_leader_repeats_the_choices_of_the_trial(start_cluster):
     """Meanwhile, its partition gets other versions, and a setting forbids one of the commands."""
     cluster = with_shards(start_cluster("--partitions 4 --busy-reply-threshold 10"), 3)

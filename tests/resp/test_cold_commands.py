@@ -125,6 +125,7 @@ def test_every_command_has_an_example(server):
 
 @pytest.mark.long
 @pytest.mark.parametrize("name", TYPES)
+@pytest.mark.serial
 def test_results_and_memory_do_not_depend_on_where_the_value_is(start_server, name):
     kind, program = TYPES[name], valkey()
     server = start_server(f"--maxmemory {LIMIT_BYTES}")
@@ -184,6 +185,7 @@ def send(server, commands, batch=200):
 
 
 @pytest.mark.long
+@pytest.mark.serial
 def test_a_transaction_over_many_cold_sets_and_its_replay_stay_within_the_limit(start_server):
     server, keys = start_server(f"--maxmemory {LIMIT_BYTES}"), range(MANY_BYTES // 35_000)
     members = [element(number)[:350] for number in range(100)]
@@ -201,6 +203,7 @@ def test_a_transaction_over_many_cold_sets_and_its_replay_stay_within_the_limit(
 
 @pytest.mark.long
 @pytest.mark.parametrize("expiry", [(), ("EX", 100_000)], ids=["plain", "expiring"])
+@pytest.mark.serial
 def test_small_hashes_that_were_written_with_more_memory_are_loaded_within_the_limit(start_server, expiry):
     server, keys = start_server(), range(MANY_BYTES // 2_000)
     send(server, (("HSETEX", key, *expiry, "FIELDS", 2, "a", element(key), "b", element(-key)) for key in keys))

@@ -96,6 +96,7 @@ def test_maxclients(server, control):
 
 
 @pytest.mark.long
+@pytest.mark.serial
 def test_announced_lengths_allocate_no_memory(server, control):
     before_bytes = server.rss_bytes()
     crowd = [server.connect() for _ in range(ANNOUNCERS)]
@@ -128,6 +129,7 @@ def test_command_sent_byte_by_byte(server):
 
 
 @pytest.mark.long
+@pytest.mark.serial
 def test_unread_replies_use_bounded_memory(server, control):
     control.call("SET", "big", "x" * REPLY_BYTES)
     before_bytes = server.rss_bytes()
@@ -141,6 +143,7 @@ def test_unread_replies_use_bounded_memory(server, control):
 
 
 @pytest.mark.long
+@pytest.mark.serial
 def test_slow_monitor_is_closed_at_its_output_limit(server, control):
     limits = control.call("CONFIG", "GET", "client-output-buffer-limit")[1]
     control.call("CONFIG", "SET", "client-output-buffer-limit", "normal 1mb 0 0")

@@ -143,6 +143,7 @@ def restart_with_values_on_disk(server: Server):
 
 @pytest.mark.long
 @pytest.mark.crash
+@pytest.mark.serial
 def test_peak_memory_over_http(server: Server):
     port, value = server.http_port, value_of(VALUE_MIB, 1)
     warm_up(server)
@@ -160,6 +161,7 @@ def test_peak_memory_over_http(server: Server):
 
 @pytest.mark.long
 @pytest.mark.crash
+@pytest.mark.serial
 def test_peak_memory_over_resp_and_release_after_del(server: Server):
     value, other = value_of(VALUE_MIB, 2), value_of(VALUE_MIB, 1)
     warm_up(server)

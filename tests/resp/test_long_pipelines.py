@@ -30,7 +30,6 @@ def test_a_single_node_answers_all_commands_in_order(server):
 
 
 @pytest.mark.long
-@pytest.mark.usefixtures("stable_leader")
 def test_a_follower_answers_all_commands_in_order(cluster):
     check_pipeline(cluster.follower())
 

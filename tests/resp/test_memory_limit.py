@@ -87,6 +87,7 @@ def test_values_spill_within_ulimit(start_server, sizes):
 
 @pytest.mark.long
 @pytest.mark.skipif(not HAS_NAMESPACES, reason="needs a mount namespace")
+@pytest.mark.serial
 def test_a_script_without_memory_for_a_reply_does_not_leak_it(start_server):
     server = start_server("--partitions 4 --io-threads 1", kind=Confined, group_bytes=GROUP_BYTES)
     fill = "local kept = {} for i = 1, 100 do kept[i] = %s('SUBSTR', KEYS[1], i, -1) end return type(kept[100])"

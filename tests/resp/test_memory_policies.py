@@ -57,6 +57,7 @@ def assert_complete(server, batches):
         ("--maxmemory 24mb --maxmemory-policy allkeys-lru", jobs),
     ],
 )
+@pytest.mark.serial
 def test_the_process_keeps_within_its_memory(start_server, flags, batches):
     server = start_server("--partitions 4", flags, kind=Confined, group_bytes=GROUP_BYTES)
     assert add(server, batches) == BATCH_COUNT
@@ -66,6 +67,7 @@ def test_the_process_keeps_within_its_memory(start_server, flags, batches):
     assert peak_bytes(server) < GROUP_BYTES
 
 
+@pytest.mark.serial
 def test_jobs_spill_among_many_keys(start_server):
     server = start_server("--partitions 1 --maxmemory-policy noeviction", kind=Confined, group_bytes=GROUP_BYTES)
     assert server.call("MSET", *(word for number in range(100_000) for word in (number, 1))) == b"OK"
@@ -89,10 +91,11 @@ def test_a_backlog_of_jobs_with_ttls_stays_within_the_limit_and_expires(start_se
         server.restart(kill=True)
 
 
+@pytest.mark.serial
 def test_followers_keep_within_their_memory(start_cluster, tmp_path):
     cluster = start_cluster(
         "--partitions 4 --maxmemory-policy noeviction", program=confined_program(tmp_path, 128 << 20)
-    ).prevent_elections()
+    )
     leader, late = cluster.leader(), cluster.follower()
     late.kill()
     assert add(leader, lambda batch: strings(batch) + jobs(batch), 70) == 70
@@ -115,6 +118,7 @@ def test_spilled_data_counts_when_writes_are_refused(start_server, batches):
 
 
 @pytest.mark.parametrize("batches", [strings, elements])
+@pytest.mark.serial
 def test_spilled_data_counts_when_keys_are_evicted(start_server, batches):
     flags = "--partitions 64 --maxmemory 80mb --maxmemory-policy allkeys-lru"
     server = start_server(flags, kind=Confined, group_bytes=GROUP_BYTES)
@@ -125,6 +129,7 @@ def test_spilled_data_counts_when_keys_are_evicted(start_server, batches):
     assert 60 << 20 < int(server.info("memory")["larder_used_memory_with_spilled"]), "no more than the excess"
 
 
+@pytest.mark.serial
 def test_the_shards_of_a_node_share_its_memory(start_cluster, tmp_path):
     flags = "--partitions 4 --maxmemory 150mb --maxmemory-policy noeviction"
     cluster = start_cluster(flags, size=1, program=confined_program(tmp_path, 128 << 20))

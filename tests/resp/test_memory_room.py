@@ -36,6 +36,7 @@ def transaction(count):
 
 @pytest.mark.long
 @pytest.mark.parametrize("is_full", [False, True])
+@pytest.mark.serial
 def test_a_transaction_takes_a_cold_list(server, is_full):
     with server.connect() as client:
         for start in range(0, len(EVENTS), 1000):
@@ -53,6 +54,7 @@ def test_a_transaction_takes_a_cold_list(server, is_full):
 # The allocator returns the memory of large values at once, but keeps much of that of small ones.
 @pytest.mark.long
 @pytest.mark.parametrize("value_bytes", [4096, 100_000])
+@pytest.mark.serial
 def test_a_large_transaction_commits_beside_data(server, value_bytes):
     value = fill(server, value_bytes)
     with server.connect() as client:
@@ -62,6 +64,7 @@ def test_a_large_transaction_commits_beside_data(server, value_bytes):
 
 
 @pytest.mark.long
+@pytest.mark.serial
 def test_values_spill_for_a_reply_under_the_locks_of_its_command(server):
     fill(server)
     with server.connect() as client:
@@ -71,6 +74,7 @@ def test_values_spill_for_a_reply_under_the_locks_of_its_command(server):
 
 
 @pytest.mark.long
+@pytest.mark.serial
 def test_values_spill_for_a_script(server):
     fill(server)
     name = server.call("SCRIPT", "LOAD", "local rows = {} for i = 1, 300000 do rows[i] = {i, i, i, i, i, i, i, i} end return #rows")
@@ -79,6 +83,7 @@ def test_values_spill_for_a_script(server):
 
 
 @pytest.mark.long
+@pytest.mark.serial
 def test_new_data_does_not_take_the_memory_of_a_request(server):
     request = encode("EXISTS", bytes(90 * MB))
     with server.connect() as client, server.connect() as writer:

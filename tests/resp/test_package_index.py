@@ -20,6 +20,7 @@ from redis.retry import Retry
 
 from tests.harness import SYNC_MODES, Background, Server, StartServer, wait_until
 from tests.harness.programs import run_program
+from tests.harness.seed import SEED
 
 pytestmark = pytest.mark.long
 
@@ -194,7 +195,7 @@ def test_acknowledged_fields_survive_a_kill(start_server: StartServer, index: st
     server = start_server(sync=sync)
     loader = loader_for(server)
     loader.load(entries, 1)
-    load_and_kill(server, loader, entries, random.Random())
+    load_and_kill(server, loader, entries, random.Random(SEED))
     server.start()
     (keys, _, missing, different), shown = compare(loader.client, loader)
     assert keys >= len(entries)

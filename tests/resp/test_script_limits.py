@@ -8,8 +8,8 @@ from urllib.parse import quote
 import pytest
 
 from tests.harness import Connection, Refused
+from tests.harness.seed import SEED
 
-SEED = int(os.environ.get("LARDER_SEED", "1"))
 SCRIPT_COUNT = int(os.environ.get("LARDER_SCRIPTS", "150"))
 NEST = "local function nest(n, v) for _ = 1, n do v = {v} end return v end "
 DEEP_JSON = "cjson.decode_max_depth(1e6) cjson.encode_max_depth(1e6) "

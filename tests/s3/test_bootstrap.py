@@ -242,6 +242,7 @@ def test_server_wide_cors_does_not_lend_the_default_user(start_server):
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_cluster_serves_the_root_key_and_reports_its_quorum(start_cluster, tmp_path):
     authority = Authority(tmp_path / "ca", "ca")
     certificate, key = authority.sign("server")

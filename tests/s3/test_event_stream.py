@@ -217,6 +217,7 @@ def test_a_stream_from_a_follower_has_all_changes_and_ends_with_the_leader(start
 @pytest.mark.long
 @pytest.mark.skipif(not has_mc(), reason="MinIO's client mc is not installed")
 @pytest.mark.parametrize("bucket", ["/box", ""])
+@pytest.mark.elections
 def test_mc_mirror_follows_changes_through_a_follower(start_cluster, start_server, tmp_path, bucket):
     cluster = start_cluster("--s3-root-user", KEY, "--s3-root-password", SECRET, s3=True)
     follower, target = cluster.follower(), start_server(kind=S3Server)

@@ -29,6 +29,7 @@ def members_of(shard):
     return frozenset(replica["member"] for replica in shard["replicas"])
 
 
+@pytest.mark.elections
 def test_waits_count_the_copies_wherever_the_leaders_are(start_cluster):
     cluster = start_cluster("--partitions 4")
     spread(cluster, 1, 2)
@@ -61,6 +62,7 @@ def test_waits_count_the_copies_wherever_the_leaders_are(start_cluster):
             unsafe.call("WAIT", 1, 0)
 
 
+@pytest.mark.elections
 def test_six_nodes_form_two_cells_that_fail_separately(start_cluster):
     cluster = start_cluster("--partitions 4", s3=True)
     spread(cluster, 1, 4)
@@ -95,7 +97,7 @@ def test_six_nodes_form_two_cells_that_fail_separately(start_cluster):
 @pytest.mark.netns
 @pytest.mark.slow
 def test_a_node_with_a_full_disk_gets_no_leadership():
-    with Cluster("--partitions 4 --segment-bytes 1mb", disk_bytes=1 << 30) as cluster:
+    with Cluster("--partitions 4 --segment-bytes 1mb", disk_bytes=1 << 30, elections=True) as cluster:
         spread(cluster, 1, 4)
         node, full = cluster.leader(), cluster.follower()
         if full.disk is None:

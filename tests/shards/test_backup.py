@@ -24,6 +24,7 @@ from tests.harness.shards import (
     request,
     shards_of,
     spread,
+    stabilize,
     wait_until_settled,
 )
 from tests.operations.recovery import mark, restored, wait_for_base, wait_until_archived
@@ -222,11 +223,12 @@ def test_every_shard_is_recovered_to_a_time_across_a_failover(sharded, archive):
     write(node, keys, "first")
     first = mark(node)
     leader = node_of(sharded, shards_of(node, DETACHED)[0]["leader"])
+    sharded.allow_elections()
     leader.restart(kill=True)
     write(node, keys, "second")
     second = mark(node)
     write(node, keys, "third")
-    wait_until_settled(sharded)
+    stabilize(sharded)
     wait_until_archived(sharded.leader())
     for until, value in [(first, b"first"), (second, b"second"), ("latest", b"third")]:
         with restored(archive, "--until", until) as server:
@@ -314,6 +316,7 @@ def test_a_storage_member_backs_up_every_shard_and_the_blobs(start_cluster, tmp_
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_survivors_rescue_different_shards_and_keep_the_superseded_replicas(start_cluster):
     cluster = start_cluster(FEW_FILES)
     spread(cluster, SPREAD, 2)
@@ -351,6 +354,7 @@ def test_survivors_rescue_different_shards_and_keep_the_superseded_replicas(star
 
 
 @pytest.mark.slow
+@pytest.mark.elections
 def test_a_shard_without_a_majority_fails_the_tools_until_it_is_rescued(start_cluster, tmp_path):
     cluster = start_cluster(FEW_FILES)
     detach(cluster, DETACHED)

@@ -32,6 +32,7 @@ def socket_count(node):
         return sum(os.readlink(entry).startswith("socket:") for entry in entries)
 
 
+@pytest.mark.elections
 def test_more_shards_take_no_more_threads_or_connections_and_little_space(start_cluster):
     cluster = start_cluster("--partitions 16 --segment-bytes 64mb", size=2)
     node = cluster.nodes[0]
@@ -91,6 +92,7 @@ def test_a_shared_log_that_is_deleted_is_created_again(start_cluster):
     wait_for_values(node, VALUES)
 
 
+@pytest.mark.elections
 def test_a_replica_without_its_shared_log_is_replaced(start_cluster):
     cluster = start_cluster()
     detach(cluster, 1)

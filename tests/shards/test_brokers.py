@@ -325,6 +325,7 @@ def test_a_split_is_canceled_if_amqp_has_begun_to_use_the_database(sharded):
 
 
 @pytest.mark.slow
+@pytest.mark.elections
 def test_a_node_without_a_replica_forwards_and_other_shards_outlive_one(start_cluster):
     cluster = start_cluster(size=6, amqp=True, gearman=True, ports=["amqp-http"])
     assert api(cluster.leader(), "PUT", "vhosts/shop", {"database": SHOP}).status == 201
@@ -359,6 +360,7 @@ def test_a_node_without_a_replica_forwards_and_other_shards_outlive_one(start_cl
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_node_without_a_quorum_closes_the_connections_to_frozen_leaders(start_cluster):
     cluster = start_cluster("--partitions 4", amqp=True)
     detach(cluster, SHOP)

@@ -147,6 +147,7 @@ def test_a_blocked_xread_keeps_its_last_id_across_splits(start_cluster):
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_blocked_xread_misses_no_entry_in_a_failover(start_cluster):
     cluster = start_cluster()
     detach(cluster, 1)
@@ -175,6 +176,7 @@ def test_a_blocked_xread_misses_no_entry_in_a_failover(start_cluster):
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_shards_use_tls_between_nodes(start_cluster, tmp_path):
     authority = Authority(tmp_path / "authority", "authority")
     certificate, key = authority.sign("node")
@@ -214,6 +216,7 @@ def test_each_of_six_nodes_has_only_one_of_two_equal_databases(start_cluster):
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_shards_follow_the_nodes_and_fail_one_by_one(start_cluster):
     cluster = start_cluster("--spread 0 --partitions 8")
     keys = [f"key-{number}" for number in range(2000)]
@@ -249,6 +252,7 @@ def test_shards_follow_the_nodes_and_fail_one_by_one(start_cluster):
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_lost_node_is_replaced_in_every_shard(start_cluster):
     cluster = start_cluster("--cluster-repair-delay 1", size=4)
     request(cluster, "SPREAD", 1, "SHARDS", 4)

@@ -84,6 +84,7 @@ def test_two_replicas_without_a_good_copy_are_replaced_one_after_the_other(start
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_write_is_not_reported_as_copied_to_a_node_that_is_down(start_cluster):
     cluster = start_cluster()
     detach(cluster, 1)
@@ -98,6 +99,7 @@ def test_a_write_is_not_reported_as_copied_to_a_node_that_is_down(start_cluster)
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_a_leader_outlives_a_pipeline_that_misses_the_level_all(start_cluster):
     cluster = start_cluster()
     detach(cluster, 1)

@@ -114,8 +114,8 @@ def shared(whole):
 
 @pytest.fixture
 def cluster(whole):
-    """The shared cluster before it is sharded, with a stable leader."""
-    return whole.prevent_elections()
+    """The shared cluster before it is sharded."""
+    return whole
 
 
 def delete_blobs(cluster):
@@ -474,6 +474,7 @@ def test_a_shard_serves_requests_while_shard_0_has_no_leader(sharded):
 @pytest.mark.slow
 @pytest.mark.crash
 @pytest.mark.parametrize("size", [3, 5])
+@pytest.mark.elections
 def test_no_acknowledged_upload_is_lost_while_nodes_are_killed(start_cluster, size):
     cluster, stored, done = start_cluster(size=size), [], threading.Event()
     upload(cluster.leader(), [])

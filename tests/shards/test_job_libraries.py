@@ -297,7 +297,7 @@ class Sidekiq(Workload):
 
 @pytest.fixture(scope="module")
 def sharded():
-    with Cluster(amqp=True) as cluster:
+    with Cluster(amqp=True, elections=True) as cluster:
         yield cluster
 
 
@@ -385,6 +385,7 @@ def test_a_kill_during_a_detach_loses_no_job(sharded, moment, victim):
         # Without pauses, because some moments last only milliseconds.
         while not MOMENTS[moment](leader, db, leader.log()[start:]):
             assert time.monotonic() < deadline, f"the split is not {moment}"
-        node.restart(kill=True)
+        node.kill()
+        node.start()
 
     detach_under_load(sharded, db, [Jobs, FanOut, CeleryOnAmqp, Rq, BullMq], kill)

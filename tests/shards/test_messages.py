@@ -181,7 +181,7 @@ def test_shard_channels_work_while_the_leader_of_shard_0_hangs(sharded):
 def test_a_new_leader_does_not_count_the_subscribers_of_its_frozen_predecessor(start_cluster):
     cluster = start_cluster("--partitions 4")
     detach(cluster, DETACHED)
-    leader = cluster.prevent_elections().leader()
+    leader = cluster.leader()
     with leader.connect() as subscriber:
         subscriber.pipeline([("SUBSCRIBE", "news"), ("PSUBSCRIBE", "n*")])
         assert leader.call("PUBLISH", "news", "first") == 2

@@ -11,7 +11,7 @@ from tests.harness.health import QUIET_DISK, doctor, findings, wait_for_finding
 from tests.harness.placement import check_readable, upload, wait_for_copies
 from tests.harness.shards import TRANSIENT, detach, key_in, node_of, shards_of, spread, wait_until_settled
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.elections]
 
 FEW_FILES = "--partitions 8"
 NAMES = [f"blob-{number}" for number in range(10)]

@@ -11,6 +11,7 @@ from tests.harness.shards import key_in, shards_of, spread, stabilize
 pytestmark = pytest.mark.long
 
 
+@pytest.mark.elections
 def test_a_stopping_node_is_given_no_leadership(start_cluster):
     cluster = start_cluster("--segment-bytes 1mb")
     spread(cluster, 0, 8)

@@ -248,6 +248,7 @@ def test_a_killed_script_is_not_repeated_after_its_locks_have_expired(start_clus
 
 
 @pytest.mark.long
+@pytest.mark.elections
 def test_backups_and_recoveries_have_whole_transactions(start_cluster, tmp_path):
     archive = tmp_path / "archive"
     cluster = start_cluster("--partitions 4 --archive-interval 1 --archive", archive, size=2)

@@ -7,7 +7,7 @@ from tests.harness.amqp import Wire
 from tests.harness.broker import open_channel
 from tests.harness.shards import detach, node_of, shards_of, wait_until_settled
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.elections]
 
 
 def is_blocked(node):
