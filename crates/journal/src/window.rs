@@ -14,6 +14,8 @@ use crate::segment::{Segment, segment_path};
 /// Bytes per read: large enough for sequential throughput, and small enough to be verified while still in the CPU
 /// cache.
 const WINDOW_BYTES: usize = 1 << 20;
+/// What a buffer may keep of an earlier, larger record. A replay needs the memory for the values of the next one.
+const SPARE_BYTES_MAX: usize = 4 << 20;
 const WORD: usize = ALIGN_BYTES as usize;
 const _: () = assert!(WORD <= KIND_AT, "the kind lies in a head's second word");
 const _: () = assert!(KIND_AT < 2 * WORD, "the kind lies in a head's second word");
@@ -84,12 +86,19 @@ impl<'a> Window<'a> {
     fn fill(&mut self, offset: u64, bytes: usize) -> Result<(), Error> {
         let bytes = (self.end.saturating_sub(offset) as usize).min(bytes);
         if self.buffer.len() < bytes {
+            self.buffer.reserve_exact(bytes - self.buffer.len());
             self.buffer.resize(bytes, 0);
         }
         let read = self.segment.file.read_at(offset, &mut self.buffer[..bytes], ReadMode::Wait);
         self.filled = read.map_err(|error| Error::io("read", &segment_path(self.segment.id), error))?;
         self.start = offset;
         Ok(())
+    }
+
+    /// The memory of both buffers.
+    #[cfg(test)]
+    pub(crate) fn held_bytes(&self) -> usize {
+        self.buffer.capacity() + self.expanded.capacity()
     }
 
     /// Finds the first valid record at or after `from`, and the end of the non-zero bytes before it.
@@ -155,9 +164,20 @@ impl<'a> Window<'a> {
         if self.end < u64::from(offset) + record_bytes as u64 {
             return Ok(Err(Damage::Short));
         }
+        // Before either buffer grows. The filled part stays, because a copy cannot be read again.
+        trim(&mut self.buffer, self.filled.max(record_bytes));
+        trim(&mut self.expanded, 0);
         let available_bytes = self.from(u64::from(offset), record_bytes)?.len();
         let bytes = &self.buffer[self.filled - available_bytes..self.filled];
         Ok(RawRecord { bytes, salt, at }.verify_body(&head, &mut self.expanded))
+    }
+}
+
+/// Shrinks a buffer to `bytes`, if it has much more room than that.
+fn trim(buffer: &mut Vec<u8>, bytes: usize) {
+    if bytes + SPARE_BYTES_MAX < buffer.capacity() {
+        buffer.truncate(bytes);
+        buffer.shrink_to_fit();
     }
 }
 

@@ -1,7 +1,9 @@
 //! Compressed records: which ones are, and that every reader expands them.
 
 use super::{Rig, head};
-use crate::{Codec, Compression, ReadMode, ReadNow, RecordKind, Reserve, SEGMENT_BYTES_MIN, record_bytes};
+use crate::window::Window;
+use crate::{Codec, Compression, ReadMode, ReadNow, RecordKind, Reserve, SEGMENT_BYTES_MIN, SyncMode, record_bytes};
+use sim::SimDisk;
 
 fn compressing(codec: Codec, batch_bytes_min: usize) -> Rig {
     let rig = Rig::new();
@@ -66,4 +68,30 @@ fn the_savings_of_a_sealed_segment_are_known_after_a_restart() {
     let sealed = rig.journal.segments()[0];
     assert_eq!(sealed.saved_bytes / u64::from(SEGMENT_BYTES_MIN), 2);
     assert_eq!(Rig::open(&rig.disk).journal.segments()[0], sealed);
+}
+
+#[test]
+fn a_scan_does_not_keep_the_memory_of_earlier_records() {
+    const MIB: usize = 1 << 20;
+    let rig = Rig::open_sized(&SimDisk::new(), SyncMode::EverySec, None, 64 << 20).unwrap();
+    rig.journal.set_compression(Compression { codec: Codec::Lz4, batch_bytes_min: 1 });
+    let large = noise(12 << 20);
+    // The first segments are too small for all records.
+    while rig.journal.next_segment_bytes() < 64 << 20 {
+        rig.append_written(&large);
+    }
+    let last_small = rig.append_written(&large).start.segment;
+    while rig.append_written(&large).start.segment == last_small {}
+    let compressible = |bytes| vec![7; bytes];
+    let bodies = [compressible(8 * MIB), large.clone(), compressible(9 * MIB), compressible(MIB), large, noise(100)];
+    let starts: Vec<_> = bodies.iter().map(|body| rig.append_written(body).start).collect();
+    assert!(starts.iter().all(|start| start.segment == starts[0].segment));
+
+    let segment = rig.journal.segment_table.open(&rig.disk, starts[0].segment).unwrap();
+    let mut window = Window::new(&segment, u64::MAX).unwrap();
+    for (start, body) in starts.iter().zip(&bodies) {
+        assert!(window.record(start.offset).unwrap().unwrap().body == body);
+        let held_bytes = window.held_bytes();
+        assert!(held_bytes <= body.len() + 2 * MIB, "{held_bytes} bytes for a body of {}", body.len());
+    }
 }

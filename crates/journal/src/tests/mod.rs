@@ -43,11 +43,15 @@ fn head(kind: RecordKind, version: u64) -> RecordHead {
 
 impl Rig {
     fn open_at(disk: &SimDisk, sync: SyncMode, start: Option<Position>) -> Result<Rig, Error> {
+        Rig::open_sized(disk, sync, start, SEGMENT_BYTES_MIN)
+    }
+
+    fn open_sized(disk: &SimDisk, sync: SyncMode, start: Option<Position>, segment_bytes: u32) -> Result<Rig, Error> {
         let fatal = Arc::new(Mutex::new(Vec::new()));
         let clock = Arc::new(SimClock::new());
         let seen = Arc::clone(&fatal);
         let options = Options {
-            segment_bytes: SEGMENT_BYTES_MIN,
+            segment_bytes,
             sync,
             salt: 0x5eed,
             clock: Arc::<SimClock>::clone(&clock),
