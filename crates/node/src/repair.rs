@@ -63,6 +63,12 @@ impl Repairs {
         self.count.load(Ordering::Acquire)
     }
 
+    /// Acts as a round that has taken the suspects.
+    #[cfg(test)]
+    pub(crate) fn begin_round(&self) -> MutexGuard<'_, ()> {
+        self.round.lock()
+    }
+
     /// Whether the segment with this path, which no longer exists, was damaged.
     pub(crate) fn has_removed(&self, path: &str) -> bool {
         let is_it = |id: &SegmentId| journal::segment_path(*id) == path;
@@ -150,14 +156,14 @@ impl Node {
         self.repairs.segments.lock().get(&at.segment).is_some_and(|segment| segment.lost.iter().flatten().any(is_it))
     }
 
-    /// Waits until the node has repaired something, or has tried all that it can. Returns whether it has repaired something.
-    pub async fn await_next_repair(self: &Arc<Self>) -> bool {
-        self.await_repair(self.repairs.count()).await
+    /// The repairs so far, for [`Node::await_repair`]. If it is taken after a failed read, it may include that read's repair.
+    pub fn repaired_count(&self) -> u64 {
+        self.repairs.count()
     }
 
     /// Waits until the node has repaired more than `repaired_count` values, or has tried all that it can. Returns whether a
     /// command that met damage should run again.
-    pub(crate) async fn await_repair(self: &Arc<Self>, repaired_count: u64) -> bool {
+    pub async fn await_repair(self: &Arc<Self>, repaired_count: u64) -> bool {
         let (begun, mut own_round) = (Instant::now(), None::<JoinHandle<()>>);
         while self.has_replicas() && self.repairs.count() == repaired_count && begun.elapsed() < WAIT_MAX {
             match &own_round {
@@ -181,9 +187,10 @@ impl Node {
         repaired_count < self.repairs.count()
     }
 
-    /// Examines new damage, and repairs what is due. Blocks.
+    /// Examines new damage, and repairs what is due. Blocks, also until a round of another thread has ended.
     pub fn repair_turn(&self) {
-        if self.journal.has_suspects() || !self.repairs.segments.lock().is_empty() {
+        // In this order. A round takes the suspects first, and lists their segments only after it has scanned them.
+        if self.journal.has_suspects() || self.repairs.round.is_locked() || !self.repairs.segments.lock().is_empty() {
             self.repair_round(Moment::Present);
         }
     }

@@ -231,3 +231,20 @@ fn a_vote_is_stored_while_no_file_can_be_created() {
         assert_eq!(stored().member, MemberId(id));
     }
 }
+
+/// A command takes the end of its turn as proof that the damage cannot be repaired.
+#[test]
+fn a_turn_of_repair_waits_for_the_round_that_has_taken_its_suspect() {
+    let node = open(&SimDisk::new());
+    let (ended, has_ended) = std::sync::mpsc::channel();
+    std::thread::scope(|scope| {
+        let round = node.repairs.begin_round();
+        scope.spawn(|| {
+            node.repair_turn();
+            ended.send(()).expect("the test waits");
+        });
+        assert!(has_ended.recv_timeout(Duration::from_millis(200)).is_err(), "the round is still running");
+        drop(round);
+        has_ended.recv().expect("the turn ends after the round");
+    });
+}

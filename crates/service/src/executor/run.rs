@@ -502,7 +502,9 @@ impl Executor {
                 }
                 Ran::Retry(Retry::Repair, _) => {
                     let node = Arc::clone(&self.server.node);
-                    state.get_or_insert_default().is_unrepairable = !Box::pin(node.await_next_repair()).await;
+                    // The command runs again in any case, so it also gets a repair that has just ended.
+                    let is_repaired = Box::pin(node.await_repair(node.repaired_count())).await;
+                    state.get_or_insert_default().is_unrepairable = !is_repaired;
                     waits += Waits::of(Wait::Disk, env::monotonic_ns().saturating_sub(begun_ns));
                     *moment = self.moment();
                     None
@@ -664,6 +666,7 @@ impl Executor {
             }
             *moment = self.moment();
             self.timer = self.timer.without(stopped, self.server.statistics.timer());
+            let repaired_count = self.server.node.repaired_count();
             match self.with_engine(|engine, _, out, scratch| begun.next_slice(engine, moment, out, scratch)) {
                 Slice::More => self.check_output_limit()?,
                 Slice::Last { revealed } => {
@@ -673,7 +676,7 @@ impl Executor {
                 }
                 Slice::Unreadable(error) => {
                     self.scratch.lookups = Lookups::default();
-                    if Box::pin(Arc::clone(&self.server.node).await_next_repair()).await {
+                    if Box::pin(Arc::clone(&self.server.node).await_repair(repaired_count)).await {
                         *moment = self.moment();
                         return Ok(None);
                     }
