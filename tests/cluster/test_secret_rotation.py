@@ -26,7 +26,8 @@ def test_two_rolling_restarts_replace_the_secret(start_cluster, start_server):
     assert refused.returncode != 0 and "different cluster secret" in refused.stderr, refused
 
     first.flags = ["--cluster-secret", "a-mistyped-secret"]
-    first.restart()
+    assert first.stop() == 0
+    first.start()
     for node in cluster.nodes:
         wait_until(lambda node=node: "has a different cluster secret" in doctor(node).stdout, "the cause is named")
         assert "rescue" not in doctor(node).stdout

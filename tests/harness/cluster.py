@@ -44,6 +44,8 @@ class Node(Server):
         self.number, self.network = number, network
         self.disk: Disk | None = None
         self.is_paused = False
+        # All nodes of its cluster, including this one.
+        self.cluster_nodes: list[Node] = []
         if network:
             self.host = network.add(number)
 
@@ -122,11 +124,12 @@ class Node(Server):
             return False
 
     def restart(self, *, kill: bool = False) -> None:
-        """If the node was ready, this waits until it is ready again. It answers PING before it knows its leader.
+        """In a healthy cluster, this waits until the node is ready again. It answers PING before it knows its leader.
 
         That takes a request before the stop. To hit an exact moment, call `kill` and `start` instead.
         """
-        was_ready = "admin" in self.ports and not self.is_paused and self.is_ready()
+        awake = [node for node in self.cluster_nodes if node.process is not None and not node.is_paused]
+        was_ready = self in awake and awake == self.cluster_nodes and self.is_ready()
         super().restart(kill=kill)
         if was_ready:
             wait_until(self.is_ready, f"node {self.number} is ready again")
@@ -276,6 +279,7 @@ class Cluster(NodeGroup):
         self._created += 1
         node = Node(self._created, self.network, *self._flags, *flags, **self._options)
         node.defaults |= self._defaults
+        node.cluster_nodes = self.nodes
         self.nodes.append(node)
         if self.network and os.access("/dev/loop-control", os.W_OK):
             node.disk = Disk(node.dir, node.home / "disk.img", self._disk_bytes)
