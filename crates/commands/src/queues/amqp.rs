@@ -127,7 +127,7 @@ pub static COMMANDS: &[Spec] = &[Spec {
         },
         Spec {
             name: "leases",
-            since: "larder 0.3",
+            since: "larder 0.4",
             touches: Touches::keys(&[KeyUse::RO_ACCESS]),
             arity: Arity::Exactly(3),
             flags: Flags::READONLY,
