@@ -6,7 +6,7 @@ import subprocess
 import sys
 from types import SimpleNamespace
 
-from tests.harness import ROOT, failures
+from tests.harness import LARDER, ROOT, failures
 
 SAMPLE = """
 def test_passes(server):
@@ -22,7 +22,7 @@ def test_a_failed_test_is_listed_and_keeps_the_log_of_its_server(tmp_path):
     (tmp_path / "test_passing.py").write_text(SAMPLE.replace("PANG", "PONG"))
     kept = tmp_path / "kept"
     command = [sys.executable, "-m", "pytest", "-p", "tests.conftest", "-p", "no:cacheprovider", "--failures-dir", kept]
-    env = os.environ | {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    env = os.environ | {"PYTHONPATH": str(ROOT), "LARDER_BIN": str(LARDER), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     ran = subprocess.run(command, cwd=tmp_path, env=env, capture_output=True, text=True, check=False)
     assert "1 failed, 3 passed" in ran.stdout, ran.stdout + ran.stderr
 
