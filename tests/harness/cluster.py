@@ -25,6 +25,7 @@ from tests.harness.server import Server, ServerDied, run_larder
 from tests.harness.waiting import wait_until
 
 PEERS_SECRET = "the-secret-of-all-peers"
+ELECTION_SETTING = "cluster-election-timeout"
 ELECTION_MS_DEFAULT, ELECTION_MS_MAX = 1000, 10_000
 READY_PROBE_SECONDS = 5
 
@@ -255,7 +256,7 @@ class Cluster(NodeGroup):
         **options: Any,
     ) -> None:
         super().__init__()
-        self._defaults = {} if elections else {"cluster-election-timeout": ELECTION_MS_MAX}
+        self._defaults = {} if elections else {ELECTION_SETTING: ELECTION_MS_MAX}
         self._flags, self._disk_bytes, self._created = flags, disk_bytes, 0
         self._options = options | {"http": True, "admin": True, "ports": ["cluster", *options.get("ports", ())]}
         try:
@@ -263,6 +264,8 @@ class Cluster(NodeGroup):
                 for node in self.create_peers(size):
                     node.spawn()
                 self.wait_until_whole()
+                if not elections:
+                    self.prevent_elections()
             else:
                 # A node has its member ID when it has started, so the next one need not wait for its promotion.
                 for node in [self._start_next() for _ in range(size)]:
@@ -288,6 +291,9 @@ class Cluster(NodeGroup):
     def create_peers(self, count: int) -> list[Node]:
         """Creates nodes that have each other in `cluster-peers`. They are not started."""
         nodes = [self.create_node("--cluster-secret", PEERS_SECRET) for _ in range(count)]
+        for node in nodes:
+            # Peers elect their first leader, which would take a whole timeout.
+            node.defaults.pop(ELECTION_SETTING, None)
         self.list_peers()
         return nodes
 
@@ -439,7 +445,7 @@ class Cluster(NodeGroup):
     def _set_election_timeout(self, timeout_ms: int) -> None:
         # Before the upgrade of a cluster, each node has its own settings.
         for node in self.running():
-            change(node, "CONFIG", "SET", "cluster-election-timeout", timeout_ms)
+            change(node, "CONFIG", "SET", ELECTION_SETTING, timeout_ms)
 
 
 # The type of the fixture `start_cluster`.
