@@ -2,4 +2,4 @@
 
 import os
 
-SEED = int(os.environ.get("LARDER_SEED", "1"))
+SEED = int(os.environ.get("LARDER_SEED") or "1")
