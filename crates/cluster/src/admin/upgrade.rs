@@ -5,7 +5,8 @@
 //! another answers ─► a text: empty for yes, else the reason
 //! ```
 //! Numbers are big-endian. Step 1 only asks, so an upgrade that is blocked changes nothing. In step 2 the member syncs the
-//! features to its manifest before it answers. Release 2f690ea closes the connection during the handshake.
+//! features to its manifest before it answers. Step 3 is no part of an upgrade: it asks whether the member keeps ACL rules
+//! about commands that it lacks. Release 2f690ea closes the connection during the handshake.
 //!
 //! Deliberately not here: the table of features and their files ([`node::features`]).
 //!
@@ -24,6 +25,7 @@ use node::cluster::Cluster;
 use node::manifest::Features;
 use replication::{Change, ClusterId, Member, MemberId, Members};
 use service::Server;
+use service::catalog::new_rules::NewRule;
 use service::executor::Executor;
 use service::hooks::Changed;
 use std::io;
@@ -45,6 +47,8 @@ enum Step {
     Check = 1,
     /// Accept them.
     Accept = 2,
+    /// Do you keep ACL rules about commands that you lack?
+    KeepsRules = 3,
 }
 
 #[derive(Clone, Copy)]
@@ -138,6 +142,20 @@ pub(crate) async fn upgrade(
     Ok(Changed::Done)
 }
 
+/// A sentence for each member that may be unable to read `rule`.
+pub(crate) async fn unable_to_read(server: &Server, rule: &NewRule) -> Vec<String> {
+    let (Some(cluster), Some(credentials)) = (&server.node.cluster, server.cluster_credentials()) else {
+        return Vec::new();
+    };
+    if rule.feature != Features::FAILOVER {
+        return ask_others(cluster, &cluster.members(), credentials, Step::Check, rule.feature).await;
+    }
+    let mut blockers = ask_others(cluster, &cluster.members(), credentials, Step::KeepsRules, Features::NONE).await;
+    // Nothing suggests that a silent member is old, and users must stay changeable while one is down.
+    blockers.retain(|blocker| blocker.ends_with(OLD_RELEASE));
+    blockers
+}
+
 fn accept(node: &Node, features: Features) -> Result<(), String> {
     let accepted = tokio::task::block_in_place(|| node.accept_features(features));
     accepted.map_err(|error| format!("cannot write its manifest: {error}"))
@@ -201,7 +219,7 @@ pub(crate) async fn serve(node: &Node, mut stream: Stream) -> io::Result<()> {
         Err("cannot be reached: another node has its address".to_owned())
     } else if !Features::negotiated().has(features) {
         Err(OLD_RELEASE.to_owned())
-    } else if step == Step::Check as u8 {
+    } else if step == Step::Check as u8 || step == Step::KeepsRules as u8 {
         Ok(())
     } else if step == Step::Accept as u8 {
         accept(node, features)

@@ -12,7 +12,9 @@
 //! or fetched, so a member without a copy of the keys needs nothing else.
 
 use super::view::view;
+use crate::admin::upgrade::unable_to_read;
 use base::{Reader, Truncated};
+use config::redact::UserData;
 use engine::acl::catalog::{Changes, Edit, Edited, Rows, SETTING, USER, VERSION, difference, version};
 use engine::cluster::MemberState;
 use net::handshake::{self, Purpose};
@@ -27,7 +29,7 @@ use service::executor::NO_LEADER;
 use service::readiness::has_quorum;
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
@@ -94,11 +96,32 @@ async fn exchange(mut stream: Stream, message: &[u8], time_max: Duration) -> io:
     timeout(time_max, exchanged).await?
 }
 
+/// Refuses an edit that would lock a user out of a member with an earlier release. The error is a reply.
+async fn ensure_readable(server: &Server, edit: &Edit, rows: &Rows) -> Result<(), String> {
+    static WARNING: Once = Once::new();
+    // The caller reports an edit that fails.
+    let changes = server.changes_of(edit, rows).unwrap_or_default();
+    let Some(rule) = server.newest_rule(rows, &changes) else { return Ok(()) };
+    let blockers = unable_to_read(server, &rule).await.join("; ");
+    if blockers.is_empty() {
+        return Ok(());
+    }
+    let refusal = rule.refusal(&blockers);
+    if matches!(edit, Edit::Configure { .. }) {
+        WARNING.call_once(|| {
+            let error = UserData(&refusal);
+            tracing::warn!(%error, "the changes of this node's configured users apply only here for now");
+        });
+    }
+    Err(refusal)
+}
+
 /// Has the leader commit an edit, and returns when all ALIVE members enforce it. The error is a reply.
 pub(crate) async fn submit(server: &Arc<Server>, caller: Option<&Caller>, edit: &Edit) -> Result<Edited, String> {
     let begun = Instant::now();
     let (mut rows, client) = (server.committed_rows(), caller.map_or(NO_CLIENT, |caller| caller.id));
     while begun.elapsed() < LEADER_TIME_MAX {
+        ensure_readable(server, edit, &rows).await?;
         match server.commit_rows(|rows| server.recheck(caller, edit).and_then(|()| server.changes_of(edit, rows))).await
         {
             Ok((rows, changes)) => return spread(server, &rows).await.map(|()| Edited::of(&changes, false)),

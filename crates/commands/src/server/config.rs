@@ -94,6 +94,9 @@ fn set(call: &mut Call<'_>) -> Result<Flow, Error> {
 }
 
 fn rewrite(call: &mut Call<'_>) -> Result<Flow, Error> {
+    if call.host.setting("aclfile").unwrap_or_default().is_empty() {
+        call.host.users().ensure_savable().map_err(|reason| Error::Reply(format!("ERR {reason}").into()))?;
+    }
     call.host.rewrite_settings().map_err(|refusal| Error::Reply(refusal.into()))?;
     Ok(acl::reply_saved(call))
 }

@@ -171,7 +171,7 @@ pub fn revoked_logins(host: &dyn Host, changes: &Changes) -> Vec<u64> {
 /// Applies changes of rows to the users in memory. Returns the connections that must close. `is_first` says that the
 /// users did not come from a catalog before, so that a different time of a deletion is no new deletion.
 ///
-/// A user whose rules this release cannot parse is disabled.
+/// A user whose rules this release cannot parse is disabled. An unknown command or category is no reason for that.
 pub fn enforce(host: &dyn Host, changes: &Changes, is_first: bool) -> Vec<u64> {
     let (users, mut affected) = (host.users(), Affected::default());
     let mut has_deletions = false;
@@ -306,8 +306,11 @@ impl Editor<'_> {
             return Ok(());
         }
         let before = stored.map_or_else(|| User::new(defaults), |stored| decode_or_disable(self.table, stored));
-        let value = before.changed(rules, defaults).map_err(|error| rule_refusal(error).reply().to_string())?.encode();
-        if User::decode(&value, self.table).is_none_or(|user| user.encode() != value) {
+        let after = before.changed(rules, defaults).map_err(|error| rule_refusal(error).reply().to_string())?;
+        let value = after.encode();
+        if after.selectors().any(|selector| selector.commands.has_white_space())
+            || User::decode(&value, self.table).is_none_or(|user| user.encode() != value)
+        {
             return Err("ERR these rules cannot be stored; remove the white space inside them".to_owned());
         }
         if once && stored != Some(&value) {

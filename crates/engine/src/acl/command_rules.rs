@@ -125,13 +125,43 @@ impl CommandRules {
     fn reapply(&mut self) -> Result<(), RuleError> {
         let rules = std::mem::take(&mut self.rules);
         self.set_all(self.starts_with_all);
-        rules.iter().try_for_each(|rule| {
-            let (allowed, name) = (rule.starts_with('+'), &rule.as_bytes()[1..]);
-            match name.strip_prefix(b"@") {
-                Some(category) => self.change_category(category, allowed),
-                None => self.change_command(name, allowed),
-            }
-        })
+        rules.iter().try_for_each(|rule| self.change_as_stored(&rule.as_bytes()[1..], rule.starts_with('+')))
+    }
+
+    /// Applies a rule that a server has accepted, perhaps one of a later release. `name` has no sign.
+    ///
+    /// A rule about an unknown command is kept without effect. An unknown category may contain any command, so denying it
+    /// denies all that the earlier rules allow.
+    pub fn change_as_stored(&mut self, name: &[u8], allowed: bool) -> Result<(), RuleError> {
+        let category = name.strip_prefix(b"@");
+        let changed = match category {
+            Some(category) => self.change_category(category, allowed),
+            None => self.change_command(name, allowed),
+        };
+        if changed != Err(RuleError::CommandUnknown) {
+            return changed;
+        }
+        if category.is_some() && !allowed {
+            self.bits.fill(0);
+            self.first_args.clear();
+            self.is_all = false;
+        }
+        self.add_rule(&name.to_ascii_lowercase(), allowed);
+        Ok(())
+    }
+
+    /// The first rule about a command or category that only a later release has.
+    pub fn unknown_rule(&self) -> Option<&str> {
+        let is_unknown = |rule: &&str| match rule.as_bytes() {
+            [_, b'@', category @ ..] => Categories::named(category).is_none() && !is_foreign_category(category),
+            rule => CommandRules::none(self.table).change_command(&rule[1..], rule[0] == b'+').is_err(),
+        };
+        self.rules.iter().map(String::as_str).find(is_unknown)
+    }
+
+    /// Whether a rule would be read back as several.
+    pub fn has_white_space(&self) -> bool {
+        self.rules.iter().any(|rule| rule.bytes().any(|byte| byte.is_ascii_whitespace()))
     }
 
     /// A command and all of its subcommands.

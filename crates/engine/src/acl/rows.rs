@@ -482,6 +482,7 @@ fn load(call: &mut Call<'_>) -> Result<Flow, Error> {
 
 fn save(call: &mut Call<'_>) -> Result<Flow, Error> {
     file_name(call)?;
+    call.host.users().ensure_savable().map_err(|reason| refuse!("ERR {reason}"))?;
     let users = call.host.users().all();
     let text = print_users(users.iter().map(|(name, user)| (&name[..], &**user)));
     call.host.write_users_file(&text).map_err(|_| {

@@ -83,6 +83,14 @@ impl Selector {
         Ok(())
     }
 
+    /// Applies one rule of the catalog, which may name a command of a later release.
+    pub fn apply_stored(&mut self, rule: &[u8]) -> Result<(), RuleError> {
+        match rule {
+            [sign @ (b'+' | b'-'), name @ ..] => self.commands.change_as_stored(name, *sign == b'+'),
+            _ => self.apply(rule),
+        }
+    }
+
     fn apply_with_argument(&mut self, rule: &[u8], lower: &[u8]) -> Result<(), RuleError> {
         if let Some(list) = lower.strip_prefix(b"db=") {
             self.dbs = Allowed::Some(parse_dbs(list)?);

@@ -325,11 +325,22 @@ impl User {
         self.describe_with(b'\n')
     }
 
-    /// Reverses [`User::encode`]. Returns `None` if a rule is invalid.
+    /// Reverses [`User::encode`], and keeps rules about commands of a later release. Returns `None` if a rule is invalid.
     pub(crate) fn decode(value: &[u8], table: &'static Table) -> Option<User> {
         let (defaults, mut lines) = (Defaults { table, all_channels: false }, value.split(|byte| *byte == b'\n'));
         let mut user = User::new(defaults);
-        words_of(lines.next()?).chain(lines).try_for_each(|rule| user.apply(rule, defaults)).ok()?;
+        for rule in words_of(lines.next()?) {
+            match rule {
+                [b'+' | b'-', ..] => user.root.apply_stored(rule).ok()?,
+                _ => user.apply(rule, defaults).ok()?,
+            }
+        }
+        for line in lines {
+            let rules = line.strip_prefix(b"(")?.strip_suffix(b")")?;
+            let mut selector = Selector::new(defaults);
+            words_of(rules).try_for_each(|rule| selector.apply_stored(rule)).ok()?;
+            user.more.push(selector);
+        }
         Some(user)
     }
 

@@ -225,6 +225,22 @@ impl Users {
         self.accounts.read().iter().map(|(name, account)| (name.clone(), account.user())).collect()
     }
 
+    /// Checks that this release could read the users back from its configuration.
+    ///
+    /// # Errors
+    /// A sentence that names a rule of a later release.
+    pub fn ensure_savable(&self) -> Result<(), String> {
+        for (name, user) in self.all() {
+            if let Some(rule) = user.selectors().find_map(|selector| selector.commands.unknown_rule()) {
+                return Err(format!(
+                    "the user '{}' has the rule '{rule}', which needs a later release; upgrade this node first",
+                    name.escape_ascii()
+                ));
+            }
+        }
+        Ok(())
+    }
+
     /// Applies all of these rules to a user, or none. Creates the user if necessary.
     pub(crate) fn change<R: AsRef<[u8]>>(
         &self,

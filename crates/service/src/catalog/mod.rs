@@ -15,6 +15,7 @@
 //! - The partition of the catalog is locked before `State`.
 
 pub mod file;
+pub mod new_rules;
 pub mod settings;
 
 use crate::Server;
@@ -356,7 +357,13 @@ impl Server {
     /// Makes an edit inside MULTI. The other members receive it soon after the commit.
     pub(crate) fn edit_in_transaction(&self, tx: &mut Tx<'_>, client: u64, edit: &Edit) -> Result<Edited, String> {
         let editor = EditorGuard::new(self, client);
-        let written = self.write_rows(tx, |rows| self.changes_of(edit, rows));
+        let written = self.write_rows(tx, |rows| {
+            let changes = self.changes_of(edit, rows)?;
+            match self.newest_rule(rows, &changes) {
+                Some(rule) => Err(rule.refusal_in_transaction()),
+                None => Ok(changes),
+            }
+        });
         self.conclude(edit, written.is_ok());
         Ok(Edited::of(&written?.1, editor.finish()))
     }

@@ -1,0 +1,78 @@
+//! Finds the ACL rules that would lock a user out of a member with an earlier release.
+//!
+//! Releases before 0.4 disable a user whose row names a command that they lack. Later ones keep such a rule without effect.
+//!
+//! Deliberately not here: asking the members for their release (`cluster::member::catalog`).
+
+use crate::Server;
+use engine::acl::catalog::{Changes, Rows, USER};
+use engine::table;
+use node::manifest::Features;
+
+/// A rule that names a command which some members may lack.
+pub struct NewRule {
+    user: Vec<u8>,
+    rule: Vec<u8>,
+    /// The first release that can read it.
+    release: &'static str,
+    /// If this feature is enabled, every member can read it.
+    pub feature: Features,
+}
+
+impl NewRule {
+    /// The error reply. `obstacle` says why the rule cannot be stored now.
+    pub fn refusal(&self, obstacle: &str) -> String {
+        let (user, rule, release) = (self.user.escape_ascii(), self.rule.escape_ascii(), self.release);
+        format!(
+            "ERR the rule '{rule}' would lock the user '{user}' out of members with a release before {release}: {obstacle}"
+        )
+    }
+
+    /// The error reply inside a transaction, which cannot wait for the answers of the members.
+    pub(super) fn refusal_in_transaction(&self) -> String {
+        self.refusal("run the command outside MULTI, so that the members can be asked")
+    }
+}
+
+/// The rules about commands in the row of a user, with their signs.
+fn command_rules(value: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let words = value.split(u8::is_ascii_whitespace).filter(|word| matches!(word, [b'+' | b'-', ..]));
+    words.map(|word| word.strip_suffix(b")").unwrap_or(word))
+}
+
+/// The first release that can read a rule about the command `name`, and a feature that no earlier one has.
+fn first_reader(name: &[u8]) -> Option<(&'static str, Features)> {
+    // Every release accepts a name with a dot, as that of a module's command.
+    let number = table().number_of_name(name).filter(|_| !name.contains(&b'.'))?;
+    match table().by_number(number).since.strip_prefix("larder ")? {
+        "0.1" => None,
+        "0.2" => Some(("0.2", Features::JSON_BLOOM)),
+        "0.3" => Some(("0.3", Features::RECEIPTS)),
+        _ => Some(("0.4", Features::FAILOVER)),
+    }
+}
+
+impl Server {
+    /// Of the rules that `changes` add to the users in `rows`, the one that needs the latest release. Returns `None` if every
+    /// member is known to read them all.
+    pub fn newest_rule(&self, rows: &Rows, changes: &Changes) -> Option<NewRule> {
+        self.node.cluster.as_ref().filter(|cluster| 1 < cluster.members().list().len())?;
+        let mut found = Vec::new();
+        for (row, value) in changes {
+            let (Some(user), Some(value)) = (row.strip_prefix(USER), value) else { continue };
+            let before = rows.get(row).map_or(&[][..], Vec::as_slice);
+            for rule in command_rules(value) {
+                let name = &rule[1..];
+                let parent = name.split(|byte| *byte == b'|').next().unwrap_or(name);
+                let readers = [name, parent].into_iter().filter_map(first_reader);
+                for (release, feature) in readers.filter(|(_, feature)| !self.node.features.is_enabled(*feature)) {
+                    // Otherwise the change makes nothing worse, and it may revoke a permission.
+                    if command_rules(before).all(|old| old[1..] != *name) {
+                        found.push(NewRule { user: user.to_vec(), rule: rule.to_vec(), release, feature });
+                    }
+                }
+            }
+        }
+        found.into_iter().max_by_key(|rule| rule.feature.bits())
+    }
+}

@@ -1,0 +1,110 @@
+"""ACL rules that name a command which only some members have."""
+
+import pytest
+
+from tests.harness import LARDER, Refused, Server, wait_until
+from tests.harness.catalog import accepts, change
+from tests.harness.features import upgrade, wait_until_upgraded, with_checksum
+from tests.harness.releases import OLD, RELEASE_EEDA40F, needs_eeda40f, needs_old_release
+
+pytestmark = pytest.mark.long
+
+
+def rules_of(node: Server, user: str) -> bytes:
+    (line,) = [line for line in node.call("ACL", "LIST") if line.split()[1] == user.encode()]
+    return line
+
+
+def may_run(node: Server, user: str, *command: object) -> bool:
+    return node.call("ACL", "DRYRUN", user, *command) == b"OK"
+
+
+def test_rules_of_a_later_release_are_kept_and_lock_nobody_out(start_cluster, tmp_path):
+    users = tmp_path / "users.acl"
+    users.write_text("")
+    cluster = start_cluster()
+    node = cluster.follower()
+    change(node, "ACL", "SETUSER", "app", "on", ">pw", "~a*", "+get", "+getdel", "-config|get", "(~b* +set +getdel)")
+    change(node, "ACL", "SETUSER", "careful", "on", ">pw", "~*", "+@all", "-@stream", "+get")
+    node.stop()
+    # The copy of the users, as if a member of a later release had sent it.
+    copy = (node.dir / "CATALOG").read_bytes()[:-4]
+    for known, unknown in [(b"+getdel", b"+future"), (b"-config|get", b"-config|new"), (b"-@stream", b"-@future")]:
+        assert known in copy
+        copy = copy.replace(known, unknown)
+    (node.dir / "CATALOG").write_bytes(with_checksum(copy))
+    node.flags += ["--aclfile", str(users)]
+    node.start()
+    assert accepts(node, "app", "pw") and accepts(node, "careful", "pw")
+    # An unknown category may contain any command.
+    assert may_run(node, "careful", "GET", "k") and not may_run(node, "careful", "DEL", "k")
+
+    # A change at this node keeps those rules, and sends them to the others.
+    change(node, "ACL", "SETUSER", "app", "-@hash", "+@hash")
+    for member in cluster.nodes:
+        assert accepts(member, "app", "pw")
+        assert rules_of(member, "app").endswith(
+            b"+get +future -config|new +@hash (~b* resetchannels -@all +set +future)"
+        )
+        commands = [("GET", "a"), ("HLEN", "a"), ("SET", "b", 1), ("SET", "a", 1), ("GETDEL", "a")]
+        assert [may_run(member, "app", *command) for command in commands] == [True, True, True, False, False]
+
+    assert "Unknown command" in str(node.call("ACL", "SETUSER", "other", "+future"))
+    assert "white space" in str(node.call("ACL", "SETUSER", "other", "+select|0 +future"))
+    # The node could not start with that file.
+    assert "'+future', which needs a later release" in str(node.call("ACL", "SAVE"))
+    assert users.read_text() == ""
+    assert "needs a later release" in str(cluster.leader().call("CONFIG", "REWRITE"))
+
+
+@pytest.mark.parametrize(
+    ("old", "rule", "readable"),
+    [
+        pytest.param(RELEASE_EEDA40F, "+atomic", "+dumppart", marks=needs_eeda40f, id="eeda40f"),
+        pytest.param(OLD, "-amqp|leases", "+atomic", marks=needs_old_release, id="previous"),
+    ],
+)
+def test_a_rule_is_refused_while_a_member_could_not_read_it(start_cluster, tmp_path, old, rule, readable):
+    users = tmp_path / "users.acl"
+    users.write_text("user app on >pw +get\n")
+    cluster = start_cluster("--aclfile", users, program=old)
+    leader, follower, last = cluster.nodes
+    for node in (follower, leader):
+        cluster.make_leader(last)
+        node.program = LARDER
+        node.restart()
+    cluster.make_leader(leader)
+
+    def check_refused(reply: object, reason: str) -> None:
+        assert isinstance(reply, Refused) and f"'{rule}' would lock the user 'app' out" in str(reply), reply
+        assert reason in str(reply)
+        assert all(accepts(node, "app", "pw") for node in cluster.nodes)
+
+    is_old = f":{last.cluster_port}) runs an old release"
+    users.write_text(f"user app on >pw +get {rule}\n")
+    for node in (leader, follower):
+        check_refused(node.call("ACL", "SETUSER", "app", rule), is_old)
+        check_refused(node.call("ACL", "SETUSER", "app", f"(~k {rule})"), is_old)
+        check_refused(node.call("ACL", "LOAD"), is_old)
+    with leader.connect() as client:
+        check_refused(client.pipeline([("MULTI",), ("ACL", "SETUSER", "app", rule), ("EXEC",)])[-1][0], "outside MULTI")
+    change(follower, "ACL", "SETUSER", "app", readable, "+json.getver")
+    assert accepts(last, "app", "pw")
+
+    # An edited configuration waits for the last member.
+    follower.restart()
+    wait_until(lambda: "apply only here" in follower.log(), "the node warns")
+    assert all(accepts(node, "app", "pw") for node in cluster.nodes)
+    users.write_text("user app on >pw +get\n")
+    last.stop()
+    last.program = LARDER
+    last.start()
+    wait_until(lambda: rule.encode() in rules_of(last, "app"), "the edit reaches the cluster")
+    change(leader, "ACL", "SETUSER", "other", "on", ">pw", rule)
+    assert all(accepts(node, "other", "pw") for node in cluster.nodes)
+
+    # A member that is down is no obstacle in an upgraded cluster.
+    upgrade(leader)
+    wait_until_upgraded(*cluster.nodes)
+    last.stop()
+    change(leader, "ACL", "SETUSER", "third", rule)
