@@ -69,7 +69,9 @@ impl Shape {
             y += latitude.cos() * longitude.sin();
             z += latitude.sin();
         }
-        Location { longitude: degrees(y.atan2(x)), latitude: degrees(z.atan2(x.hypot(y))) }
+        // Not `hypot`, which would make the program need glibc 2.35. Sums of unit vectors cannot overflow.
+        let horizontal = f64::sqrt(x * x + y * y);
+        Location { longitude: degrees(y.atan2(x)), latitude: degrees(z.atan2(horizontal)) }
     }
 
     /// Metres from `center` to `place`, or `None` if the place is outside of the shape around `center`.
