@@ -147,3 +147,22 @@ def test_pipelines_continue_after_errors_and_transactions_are_atomic(api):
     assert_problem(api.request("POST", "/v1/batch", {**batch, "commands": [["INCR", "k"], ["GET"]]}), 400, "arguments")
     assert_problem(api.request("POST", "/v1/batch", {"comands": []}), 400, "comands")
     assert api.command("GET", "k") == "3"
+
+
+def test_any_error_undoes_a_batch_with_rollback(api):
+    def batch(commands, **fields):
+        return api.request("POST", "/v1/batch", {"commands": commands, **fields})
+
+    good, failing = [["HSET", "h", "a", "1"], ["HGETALL", "h"]], [["INCR", "n"], ["LPUSH", "h", "x"]]
+    assert batch(good, rollback=True).json() == {"results": [{"result": 1}, {"result": {"a": "1"}}]}
+    assert batch([], rollback=True).json() == {"results": []}
+    for fields in ({"rollback": True}, {"rollback": True, "atomic": True}):
+        assert_problem(batch(failing, **fields), 409, "(in 'lpush' on 'h')")
+    assert_problem(batch(failing, rollback=True, atomic=False), 400, "`atomic` is false")
+    for value in ("true", 1, None):
+        assert_problem(batch(failing, rollback=value), 400, "`rollback` is true or false")
+    assert api.command("GET", "n") is None
+
+    for count, fields in enumerate([{"atomic": True}, {"atomic": True, "rollback": False}, {"rollback": False}], 1):
+        first, second = batch(failing, **fields).json()["results"]
+        assert (first, second["error"].split()[0]) == ({"result": count}, "WRONGTYPE")

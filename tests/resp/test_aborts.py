@@ -153,6 +153,16 @@ def atomic_http(place, commands):
     return http(place, commands, "&atomic=true")
 
 
+def atomic_with_key(place, commands):
+    return multi(place, [("ATOMIC", "a key of another slot"), *commands])
+
+
+def atomic_batch(place, commands):
+    with contextlib.closing(place.node.http()) as api:
+        reply = api.request("POST", f"/v1/batch?db={place.db}", {"commands": commands, "rollback": True})
+    return reply.json() if reply.status == 200 else Refused(reply.json()["error"])
+
+
 def script_in_atomic_multi(place, commands):
     return atomic_multi(place, [commands[0], ("EVAL", RAISING, 2, *place.keys, json.dumps(commands[1:]))])
 
@@ -160,7 +170,7 @@ def script_in_atomic_multi(place, commands):
 TRANSACTIONS = [multi, http, atomic_multi]
 SCRIPTS = [script, script_in_multi, function]
 WAYS = [alone, *TRANSACTIONS, *SCRIPTS]
-ATOMIC = [atomic_multi, atomic_http, atomic_script, atomic_function]
+ATOMIC = [atomic_multi, atomic_with_key, atomic_http, atomic_batch, atomic_script, atomic_function]
 
 
 def memory(place):
@@ -287,7 +297,7 @@ def errors_of_commands(place):
         place.ok("DEL", place.counter)
         assert not isinstance(way(place, place.commands(["APPEND", place.subject, "!"])), Refused), way.__name__
         assert (place.ok("GET", place.counter), place.listener.read()[-1]) == (b"2", b"early")
-    assert place.ok("GET", place.subject) == b"text!!!!"
+    assert place.ok("GET", place.subject) == b"text" + b"!" * len(ATOMIC)
 
 
 CAUSES = [memory, database_quota, size, full_queue, errors_of_commands]
@@ -547,6 +557,16 @@ def test_an_abort_wakes_nobody(server):
     assert place.listener.read()[-1] == b"late"
     place.ok("RPUSH", "jobs", "late")
     assert blocked.read() == [b"jobs", b"late"]
+
+
+def test_the_key_of_atomic_is_only_for_the_routing_of_clients(server):
+    [[_, arity, _, *first_last_step, _, _, key_specs, _]] = server.call("COMMAND", "INFO", "ATOMIC")
+    assert (arity, first_last_step, key_specs) == (-1, [1, 1, 1], [])
+    assert server.call("ACL", "SETUSER", "ann", "on", ">secret", "+@transaction", "+incr", "~mine") == b"OK"
+    with server.connect("ann", "secret") as ann:
+        assert ann.pipeline([("MULTI",), ("ATOMIC", "other"), ("INCR", "mine"), ("EXEC",)])[-1] == [b"OK", 1]
+        _, refusal, outcome = ann.pipeline([("MULTI",), ("ATOMIC", "INCR", "mine"), ("EXEC",)])
+    assert "wrong number of arguments" in str(refusal) and "EXECABORT" in str(outcome)
 
 
 def test_atomic_refuses_what_cannot_be_undone(server):

@@ -17,6 +17,8 @@ pub enum Arity {
     Exactly(u8),
     /// This many or more.
     AtLeast(u8),
+    /// From the first number to the second.
+    Between(u8, u8),
 }
 
 impl Arity {
@@ -25,6 +27,7 @@ impl Arity {
         match self {
             Arity::Exactly(exact) => count == usize::from(exact),
             Arity::AtLeast(least) => usize::from(least) <= count,
+            Arity::Between(least, most) => (usize::from(least)..=usize::from(most)).contains(&count),
         }
     }
 
@@ -32,7 +35,7 @@ impl Arity {
     pub fn as_redis(self) -> i64 {
         match self {
             Arity::Exactly(exact) => i64::from(exact),
-            Arity::AtLeast(least) => -i64::from(least),
+            Arity::AtLeast(least) | Arity::Between(least, _) => -i64::from(least),
         }
     }
 }

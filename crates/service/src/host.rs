@@ -526,7 +526,7 @@ mod tests {
             let number = number as u16;
             let spec = table().by_number(number);
             let name = table().full_name(number).replace('|', " ");
-            let (Arity::Exactly(count) | Arity::AtLeast(count)) = spec.arity;
+            let (Arity::Exactly(count) | Arity::AtLeast(count) | Arity::Between(count, _)) = spec.arity;
             let filler = " k".repeat(usize::from(count).saturating_sub(name.split(' ').count()));
             let is_queued = !spec.flags.has(Flags::UNQUEUED) && !spec.flags.has(Flags::NO_MULTI);
             if !is_queued || !spec.subcommands.is_empty() || ["reset", "quit"].contains(&name.as_str()) {

@@ -45,7 +45,7 @@ pub fn is_about_node(port: Port, head: &Head<'_>, request: &Request<'_>, after_h
         }
         (Action::Batch, BodyLength::Bytes(bytes)) if bytes <= BODY_BYTES_MAX as u64 && !head.expects_continue => {
             body::batch(after_head.get(..bytes as usize)?)
-                .is_ok_and(|(queue, is_atomic)| !is_atomic && has_only_reports(&queue))
+                .is_ok_and(|(queue, mode)| mode == body::BatchMode::Pipeline && has_only_reports(&queue))
         }
         _ => false,
     })

@@ -11,7 +11,7 @@ use engine::error::Error;
 use engine::help::HELP;
 use engine::modules::MODULES;
 use engine::route::Route;
-use engine::spec::{Arity, Flags, Keys, ROW, Share, Spec};
+use engine::spec::{Arity, Flags, Group, Keys, ROW, Share, Spec};
 use engine::table::Table;
 use engine::touches::{KeyUse, KeyUses, Secrets, Touches};
 use wire::args::Args;
@@ -161,7 +161,7 @@ fn write_info(table: &Table, number: u16, reply: &mut Reply<'_>) {
     reply.integer(spec.arity.as_redis());
     reply.set(spec.flags.names().count());
     spec.flags.names().for_each(|name| reply.simple(name));
-    let (first, last, step) = key_range(spec.keys);
+    let (first, last, step) = key_range(spec);
     for number in [first, last, step] {
         reply.integer(number);
     }
@@ -176,8 +176,10 @@ fn write_info(table: &Table, number: u16, reply: &mut Reply<'_>) {
 }
 
 /// First key, last key and step, as far as these three can say where keys are.
-fn key_range(keys: Keys) -> (i64, i64, i64) {
-    match keys {
+fn key_range(spec: &Spec) -> (i64, i64, i64) {
+    match spec.keys {
+        // Clients route by this argument. It has no key specification, because the server neither locks nor checks it.
+        Keys::None if spec.group == Group::Transactions && spec.name == "atomic" => (1, 1, 1),
         Keys::Range { first, last, step } => (i64::from(first), i64::from(last), i64::from(step)),
         Keys::Counted { also: also @ 1.., .. } => (i64::from(also), i64::from(also), 1),
         Keys::OneAndBehind { .. } => (1, 1, 1),

@@ -34,9 +34,12 @@ const ROW: Spec = Spec {
 pub static COMMANDS: &[Spec] = &[
     Spec {
         name: "atomic",
+        // The key is for cluster clients, which refuse a command without one. The server ignores it.
+        arity: Arity::Between(1, 2),
         flags: ROW.flags.without(Flags::OF_CONNECTION),
         since: "larder 0.3",
         summary: "Anywhere after MULTI, makes every error of a queued command undo the whole transaction.",
+        syntax: "[key]",
         handler: atomic,
         ..ROW
     },

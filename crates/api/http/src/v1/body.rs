@@ -73,20 +73,36 @@ pub fn commands(body: &[u8]) -> Result<ArgsQueue, BadRequest> {
     Ok(queue)
 }
 
-/// The commands in `{"commands": […], "atomic": true}`, and whether they are one transaction.
-pub fn batch(body: &[u8]) -> Result<(ArgsQueue, bool), BadRequest> {
+/// How the commands of a batch run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BatchMode {
+    /// One after the other.
+    Pipeline,
+    /// `"atomic": true`: as one transaction. A command's own error leaves the others applied.
+    Transaction,
+    /// `"rollback": true`: as one transaction that any error undoes.
+    Rollback,
+}
+
+/// The commands in `{"commands": […], "rollback": true}`, and how they run.
+pub fn batch(body: &[u8]) -> Result<(ArgsQueue, BatchMode), BadRequest> {
     let no_batch = || shape_error(body, "the body is an object with `commands`");
     let fields: BTreeMap<String, &RawValue> = serde_json::from_slice(body).map_err(|_| no_batch())?;
-    if let Some(name) = fields.keys().find(|name| !["commands", "atomic"].contains(&name.as_str())) {
-        return Err(format!("a batch has `commands` and `atomic`, not `{name}`"));
+    if let Some(name) = fields.keys().find(|name| !["commands", "atomic", "rollback"].contains(&name.as_str())) {
+        return Err(format!("a batch has `commands`, `atomic` and `rollback`, not `{name}`"));
     }
-    let is_atomic = match fields.get("atomic").map(|atomic| atomic.get()) {
-        None | Some("false") => false,
-        Some("true") => true,
-        Some(_) => return Err("`atomic` is true or false".to_owned()),
+    let flag = |name: &str| {
+        let parsed = fields.get(name).map(|value| value.get().parse::<bool>()).transpose();
+        parsed.map_err(|_| format!("`{name}` is true or false"))
+    };
+    let mode = match (flag("atomic")?, flag("rollback")?) {
+        (Some(false), Some(true)) => return Err("`rollback` needs a transaction, but `atomic` is false".to_owned()),
+        (_, Some(true)) => BatchMode::Rollback,
+        (Some(true), _) => BatchMode::Transaction,
+        _ => BatchMode::Pipeline,
     };
     let list = fields.get("commands").ok_or("the body has no `commands`")?;
-    Ok((commands(list.get().as_bytes())?, is_atomic))
+    Ok((commands(list.get().as_bytes())?, mode))
 }
 
 /// The error for a body of the wrong form: it is not JSON, or JSON of another form.
@@ -236,9 +252,8 @@ mod tests {
 
     #[test]
     fn batches_are_what_they_say_and_nothing_else() {
-        let (commands, is_atomic) =
-            batch(br#"{"commands":[["SET","k",1],["GET","k"]],"atomic":true}"#).expect("a batch");
-        assert!(is_atomic);
+        let (commands, mode) = batch(br#"{"commands":[["SET","k",1],["GET","k"]],"atomic":true}"#).expect("a batch");
+        assert_eq!(mode, BatchMode::Transaction);
         assert_eq!(commands.count(), 2);
         assert_eq!(commands.args(0).iter().collect::<Vec<_>>(), [&b"SET"[..], b"k", b"1"]);
         for invalid in [

@@ -6,7 +6,7 @@
 //! `Upstash-Encoding: base64`, strings are in base64. `/v1/batch` responds with replies as in RESP3, where a hash is an
 //! object.
 
-use super::body::{self, BadRequest};
+use super::body::{self, BadRequest, BatchMode};
 use super::reply::{Bytes, put_json};
 use super::routing::RouteMatch;
 use crate::context::RequestContext;
@@ -123,36 +123,43 @@ pub async fn multi_exec(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
         }
     };
     let bytes = encoding(ctx);
-    let mut value = Value::of_reply(&ctx.executor.replies()[reply]);
-    if let Value::Array(replies) = &mut value {
-        replies.truncate(count);
-    }
+    let value = first_replies(&ctx.executor.replies()[reply], count);
     put_all(ctx.response.header("content-type", "application/json").body(), &value, bytes);
     Ok(())
 }
 
 /// POST /v1/batch
 pub async fn batch(ctx: &mut RequestContext<'_>) -> Result<(), CallError> {
-    let (commands, is_atomic) = match body::batch(ctx.arguments.body()) {
+    let (mut commands, mode) = match body::batch(ctx.arguments.body()) {
         Ok(batch) => batch,
         Err(message) => {
             refuse(ctx.response, 400, &message);
             return Ok(());
         }
     };
-    if is_atomic {
-        let reply = ctx.executor.execute_atomic(&commands, ctx.socket).await?;
-        let value = Value::of_reply(&ctx.executor.replies()[reply]);
-        let body = ctx.response.header("content-type", "application/json").body();
-        body.extend_from_slice(b"{\"results\":");
-        put_all(body, &value, Bytes::Marked);
+    let replies = if mode == BatchMode::Pipeline {
+        each(ctx, &commands).await?
     } else {
-        let replies = each(ctx, &commands).await?;
-        ctx.response.header("content-type", "application/json").body().extend_from_slice(b"{\"results\":");
-        put_all(ctx.response.body(), &replies, Bytes::Marked);
-    }
+        let count = commands.count();
+        if mode == BatchMode::Rollback {
+            commands.push([&b"ATOMIC"[..]]);
+        }
+        let reply = ctx.executor.execute_atomic(&commands, ctx.socket).await?;
+        first_replies(&ctx.executor.replies()[reply], count)
+    };
+    ctx.response.header("content-type", "application/json").body().extend_from_slice(b"{\"results\":");
+    put_all(ctx.response.body(), &replies, Bytes::Marked);
     ctx.response.body().push(b'}');
     Ok(())
+}
+
+/// The replies of a transaction's first `count` commands. This leaves out the reply of an ATOMIC that the server added.
+fn first_replies(reply: &[u8], count: usize) -> Value {
+    let mut value = Value::of_reply(reply);
+    if let Value::Array(replies) = &mut value {
+        replies.truncate(count);
+    }
+    value
 }
 
 /// Runs commands one after the other. Returns their replies, errors included. All replies are kept until the end: once they

@@ -393,10 +393,21 @@ fn body_of(route: &Route) -> (Json, Json) {
             json!({
                 "type": "object",
                 "required": ["commands"],
-                "properties": { "commands": commands, "atomic": { "type": "boolean", "default": false } },
+                "properties": {
+                    "commands": commands,
+                    "atomic": {
+                        "type": "boolean",
+                        "description": "Runs the commands as one transaction. If one fails, the others still apply.",
+                    },
+                    "rollback": {
+                        "type": "boolean",
+                        "default": false,
+                        "description": "Runs the commands as one transaction that any error undoes. Implies `atomic`.",
+                    },
+                },
                 "additionalProperties": false,
             }),
-            json!({ "commands": [["INCR", "visits"], ["GET", "visits"]], "atomic": true }),
+            json!({ "commands": [["INCR", "visits"], ["GET", "visits"]], "rollback": true }),
         ),
         Action::MessagePublish => (
             json!({ "type": "object", "required": ["routing_key", "payload", "payload_encoding"] }),

@@ -796,7 +796,7 @@ pub static ROUTES: &[Route] = &[
         method: Method::Post,
         path: "/v1/batch",
         action: Action::Batch,
-        summary: "Runs the commands in `{\"commands\": [[…], …], \"atomic\": true}` as one transaction, or without `atomic` one by one.",
+        summary: "Runs the commands in `{\"commands\": [[…], …], \"rollback\": true}` as one transaction that any error undoes. With `atomic` instead, an error leaves the other commands applied. With neither, they run one by one.",
         parameters: &[SYNC],
         body: JSON,
         statuses: &[(200, "`{\"results\": […]}`: a `{\"result\": …}` or `{\"error\": …}` for each command.")],
