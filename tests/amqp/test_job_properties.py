@@ -121,7 +121,6 @@ def test_a_default_celery_worker_runs_the_task_that_the_manual_commits_with_a_ro
     (tmp_path / "tasks.py").write_text(TASKS)
     blocks = re.findall(r"```python\n(.*?)```", (ROOT / "docs" / "amqp.md").read_text(), re.DOTALL)
     (example,) = (block for block in blocks if "PROPERTIES" in block)
-    assert broker.call("BLOB", "CREATE", "invoices") == b"OK"
     assert example.count("redis.Redis()") == 1
     example = example.replace("redis.Redis()", f"redis.Redis(port={broker.port})")
     subprocess.run([sys.executable, "-c", example], cwd=tmp_path, check=True)
