@@ -8,6 +8,7 @@ data must survive that.
 import os
 import re
 import shutil
+import socket
 import sys
 
 import pytest
@@ -79,7 +80,8 @@ def test_the_amqp_client_of_the_tour():
 
 def test_the_flags_of_the_readme_serve_the_replaced_systems(start_server: StartServer):
     rows = dict(re.findall(r"(?m)^\| ([^|]+) \| `(--[^`]+)` \|", (ROOT / "README.md").read_text()))
-    assert [name for name in ("huststore", "kalavara", "minikeyvalue", "Bitcask") if name not in str(list(rows))] == []
+    systems = ("huststore", "kalavara", "minikeyvalue", "Bitcask", "gearman")
+    assert [name for name in systems if name not in str(list(rows))] == []
     server = start_server(ports=re.findall(r"--(\S+)-port \d+", " ".join(rows.values())))
     for port, method, path, body, status in [
         ("hustdb", "GET", "/hustdb/put?key=k&val=v", None, 200),
@@ -94,3 +96,6 @@ def test_the_flags_of_the_readme_serve_the_replaced_systems(start_server: StartS
     with server.connect() as client:
         client.send(b"GET k\n")
         assert client.read() == b"v"
+    with socket.create_connection(("127.0.0.1", server.ports["gearman"])) as gearman:
+        gearman.sendall(b"version\n")
+        assert gearman.makefile("rb").readline().startswith(b"OK ")

@@ -150,3 +150,15 @@ def test_the_instructions_install_this_version():
     version = re.findall(r"\d+\.\d+\.\d+", run_larder("version").stdout)[0]
     for name in ("docs/installation.md", "docs/upgrading.md", "packaging/kubernetes.yaml"):
         assert set(re.findall(r"larder[_:](\d+\.\d+\.\d+)", (ROOT / name).read_text())) == {version}, name
+
+
+def test_the_page_on_upgrades_has_a_section_for_every_earlier_version():
+    _, *earlier = dict.fromkeys(re.findall(r"(?m)^## (\d+\.\d+\.\d+)", (ROOT / "CHANGELOG.md").read_text()))
+    assert re.findall(r"(?m)^### From (\S+)$", (ROOT / "docs/upgrading.md").read_text()) == earlier
+
+
+def test_the_page_of_formats_has_the_numbers_of_checkpoint_entries():
+    source = (ROOT / "crates/keyspace/src/checkpoint.rs").read_text()
+    forms = dict(re.findall(r"const FORM_(\w+): u8 = (\d+);", source))
+    named = set(re.findall(r"\bform (\d+)", (ROOT / "docs/format.md").read_text()))
+    assert forms["KEY_FILES"] in named and named <= set(forms.values())
