@@ -20,40 +20,59 @@ jobs:
   packages:
     strategy:
       matrix:
-        # The packages need the C library of the system that builds them, or a later one.
-        runner: [ubuntu-22.04, ubuntu-22.04-arm]
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
+    # A program that is built on Debian 12 runs with glibc 2.34. One that is built on the runner's system does not.
+    container: rust:1-bookworm
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
       - name: Install Rust
         run: |
+          git config --global --add safe.directory "$PWD"
           version=$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)
           rustup toolchain install --profile minimal "$version"
           rustup default "$version"
       - name: Build the packages
         run: cargo xtask dist
-      - name: Check the version, and start the server from the wheel
+      - name: Check the version
+        run: test -f "target/dist/larder-${GITHUB_REF_NAME#v}-$(uname -m)-linux.tar.gz"
+      - name: Remove the files that both processors write
         run: |
-          test -f "target/dist/larder-${GITHUB_REF_NAME#v}-$(uname -m)-linux.tar.gz"
-          python3 -m venv "$RUNNER_TEMP/venv"
-          "$RUNNER_TEMP/venv/bin/pip" install --no-index target/dist/*.whl
-          "$RUNNER_TEMP/venv/bin/python" -c 'import larder_server; larder_server.start("--demo").reset()'
           rm target/dist/SHA256SUMS
+          if [ "$(uname -m)" != x86_64 ]; then rm "target/dist/npm/larder-server-${GITHUB_REF_NAME#v}.tgz"; fi
       - uses: actions/upload-artifact@v4
         with:
           name: packages-${{ runner.arch }}
           path: target/dist
           if-no-files-found: error
 
-  image:
+  oldest-system:
     needs: packages
     strategy:
       matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    # It has the glibc and the Python of RHEL 9.
+    container: almalinux:9
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          name: packages-${{ runner.arch }}
+      - name: Start the server from the wheel
+        run: |
+          python3 -m venv venv
+          venv/bin/pip install --no-index ./*.whl
+          venv/bin/python -c 'import larder_server; larder_server.start("--demo").reset()'
+
+  image:
+    needs: oldest-system
+    strategy:
+      matrix:
         include:
-          - { runner: ubuntu-22.04, arch: amd64 }
-          - { runner: ubuntu-22.04-arm, arch: arm64 }
+          - { runner: ubuntu-24.04, arch: amd64 }
+          - { runner: ubuntu-24.04-arm, arch: arm64 }
     runs-on: ${{ matrix.runner }}
     permissions:
       contents: read
@@ -75,7 +94,7 @@ jobs:
 
   publish:
     needs: [packages, image]
-    runs-on: ubuntu-22.04
+    runs-on: ubuntu-24.04
     permissions:
       contents: write
       packages: write
@@ -93,6 +112,7 @@ jobs:
           docker buildx imagetools create --tag "$image" "$image-amd64" "$image-arm64"
       - name: Create a draft release
         run: |
+          mv npm/* .
           sha256sum -- larder* > SHA256SUMS
           gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --draft --verify-tag \
             --notes "See CHANGELOG.md." -- larder* SHA256SUMS

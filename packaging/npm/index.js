@@ -4,13 +4,26 @@
 
 const { spawn } = require("node:child_process");
 const { once } = require("node:events");
+const { existsSync } = require("node:fs");
 const { request } = require("node:http");
 const { join } = require("node:path");
 const { createInterface } = require("node:readline");
 const { text } = require("node:stream/consumers");
 
 const NO_CONTENT = 204;
-const program = join(__dirname, "bin", "larder");
+const program = findProgram();
+
+/** The package that is installed from a file contains the binary. That of a registry depends on a package that does. */
+function findProgram() {
+  const bundled = join(__dirname, "bin", "larder");
+  if (existsSync(bundled)) return bundled;
+  const name = `larder-server-linux-${process.arch}`;
+  try {
+    return require.resolve(`${name}/bin/larder`);
+  } catch (cause) {
+    throw new Error(`the package ${name} is missing; install larder-server with its optional dependencies`, { cause });
+  }
+}
 
 /** Renames `redis_url` to `redisUrl`, and so on. */
 function camelCased(fields) {

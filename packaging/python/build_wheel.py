@@ -1,6 +1,6 @@
 """Packs `larder_server` and a binary into a wheel, for `cargo xtask dist`. It needs only the standard library.
 
-usage: build_wheel.py BINARY WHEEL
+usage: build_wheel.py BINARY WHEEL LICENCE_FILE...
 
 The name of WHEEL has the version and the tag. Source: "Binary distribution format" of the Python packaging specifications.
 """
@@ -31,12 +31,12 @@ def record_line(path: str, contents: bytes) -> str:
     return f"{path},sha256={digest},{len(contents)}\n"
 
 
-def build(binary: Path, wheel: Path) -> None:
+def build(binary: Path, wheel: Path, licences: list[Path]) -> None:
     name, version, tag = wheel.stem.split("-", 2)
     info, script = f"{name}-{version}.dist-info", f"{name}-{version}.data/scripts/larder"
     files = {f"{name}/{path.name}": path.read_bytes() for path in sorted((HERE / name).iterdir()) if path.is_file()}
     files[script] = binary.read_bytes()
-    files |= {f"{info}/{notice}": (HERE.parents[1] / notice).read_bytes() for notice in ("LICENSE", "NOTICE")}
+    files |= {f"{info}/{path.name}": path.read_bytes() for path in licences}
     files[f"{info}/METADATA"] = METADATA.format(version=version).encode()
     files[f"{info}/WHEEL"] = WHEEL.format(tag=tag).encode()
     files[f"{info}/entry_points.txt"] = ENTRY_POINTS.encode()
@@ -49,4 +49,4 @@ def build(binary: Path, wheel: Path) -> None:
 
 
 if __name__ == "__main__":
-    build(Path(sys.argv[1]), Path(sys.argv[2]))
+    build(Path(sys.argv[1]), Path(sys.argv[2]), [Path(name) for name in sys.argv[3:]])

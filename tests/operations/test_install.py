@@ -90,7 +90,24 @@ def dist() -> pathlib.Path:
 
 def test_dist_writes_packages_and_checksums(dist: pathlib.Path):
     run_program("sha256sum", "--check", "SHA256SUMS", cwd=dist)
-    assert len(list(dist.iterdir())) == 5
+    packages = {str(path.relative_to(dist)) for path in dist.rglob("larder*")}
+    assert len(packages) == 6 and packages == set((dist / "SHA256SUMS").read_text().split()[1::2])
+
+
+def test_every_package_has_the_licences_of_the_libraries(dist: pathlib.Path, tmp_path):
+    for package in dist.rglob("larder*"):
+        folder = tmp_path / package.name
+        folder.mkdir()
+        if package.suffix == ".deb":
+            run_program("dpkg-deb", "--extract", package, folder)
+        elif package.suffix == ".whl":
+            shutil.unpack_archive(package, folder, "zip")
+        else:
+            run_program("tar", "-xzf", package, "-C", folder)
+        (notices,) = folder.rglob("THIRD-PARTY-NOTICES")
+        text = notices.read_text()
+        assert all(holder in text for holder in ("Lua.org", "Tokio Contributors", "Zstandard")), package.name
+        shutil.rmtree(folder)
 
 
 def test_archive_runs_as_an_ordinary_user(dist: pathlib.Path):
@@ -193,6 +210,20 @@ def test_the_npm_package_gives_each_test_file_a_server(dist: pathlib.Path):
         user.run(node, "--eval", "require('larder-server').start()")
         wait_until(lambda: not leftovers(user), "the server has cleaned up")
         assert_a_kill_leaves_nothing(user, node, "--eval", HANGING_SCRIPT)
+
+
+def test_the_npm_module_for_a_registry_finds_the_package_of_its_binary(dist: pathlib.Path):
+    node, _ = node_program("packaged.test.js")
+    with outsider() as user:
+        module, binary = sorted(shutil.copy(path, user.home) for path in dist.glob("npm/*.tgz"))
+        install = ("npm", "install", "--prefix", ".", "--offline", "--no-audit", "--no-fund")
+        user.run(*install, module)
+        script = "try { require('larder-server') } catch (error) { console.log(error.message) }"
+        assert re.search(r"larder-server-linux-\w+ is missing", user.run(node, "--eval", script))
+        user.run(*install, binary)
+        assert user.run("node_modules/.bin/larder", "version").startswith("larder ")
+        user.run(node, "--eval", "require('larder-server').start().then((server) => server.stop())")
+        assert leftovers(user) == []
 
 
 @pytest.mark.skipif(not shutil.which("actionlint"), reason="actionlint is not installed")

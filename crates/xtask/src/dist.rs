@@ -6,17 +6,23 @@
 //! | `larder_VERSION_ARCH.deb` | the same as a Debian package |
 //! | `larder_server-VERSION-py3-none-manylinux_2_N_ARCH.whl` | the program, with a Python module and a pytest fixture |
 //! | `larder-server-VERSION-linux-ARCH.tgz` | the program, with a module for Node.js |
+//! | `npm/*.tgz` | the same as two packages, for a registry |
 //! | `SHA256SUMS` | the checksums of all |
 //!
 //! The files that are written by hand are in `packaging/`. Manual, completions and settings are what the program itself
 //! prints. `tests/operations/test_install.py` installs the result.
 
-use crate::failed::Failed;
+mod files;
+mod libc;
+pub mod notices;
+mod npm;
+
 use crate::python;
 use crate::step::{Failure, at, cargo, step, target};
+use files::{clear, copy, create_parent, io, output, pack_folder, write};
 use std::fmt::Write;
 use std::fs;
-use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -50,17 +56,20 @@ pub fn dist(program: Option<PathBuf>) -> Result<(), Failure> {
     install_program(&built, &tree)?;
     let stripped = tree.join("usr/bin/larder");
     let bytes = fs::read(&stripped).map_err(io(&stripped))?;
-    let libc = newest_libc(&bytes);
+    let libc = libc::check(&bytes)?;
+    let notices = tree.join("usr/share/doc/larder").join(notices::FILE_NAME);
+    write(&notices, &notices::text()?)?;
+    let licences = [at("LICENSE"), at("NOTICE"), notices];
     let archive = pack_archive(&tree, &out, &format!("larder-{version}-{arch}-linux"))?;
     let package = format!("larder_{version}_{debian_arch}.deb");
     pack_debian(&tree, &out, &package, &control(version, debian_arch, libc, bytes.len()))?;
-    let mut names = vec![archive, package, pack_npm(&stripped, &out, version, npm_arch)?];
+    let mut names = vec![archive, package];
+    names.extend(npm::pack(&stripped, &licences, &out, version, npm_arch)?);
     if python::missing(&["python3"]).is_empty() {
         let wheel = format!("larder_server-{version}-py3-none-manylinux_2_{libc}_{arch}.whl");
-        step(
-            "wheel",
-            Command::new("python3").arg(at("packaging/python/build_wheel.py")).arg(&stripped).arg(out.join(&wheel)),
-        )?;
+        let mut build = Command::new("python3");
+        build.arg(at("packaging/python/build_wheel.py")).arg(&stripped).arg(out.join(&wheel)).args(&licences);
+        step("wheel", &mut build)?;
         names.push(wheel);
     } else {
         println!("SKIPPED: the wheel, because python3 is missing");
@@ -130,33 +139,6 @@ fn pack_archive(tree: &Path, out: &Path, name: &str) -> Result<String, Failure> 
     Ok(archive)
 }
 
-/// An npm package is an archive of a folder named `package`.
-fn pack_npm(program: &Path, out: &Path, version: &str, arch: &str) -> Result<String, Failure> {
-    let (folder, source) = (out.join("package"), at("packaging/npm/package.json"));
-    let read = fs::read(&source).and_then(|text| Ok(serde_json::from_slice::<serde_json::Value>(&text)?));
-    let mut manifest = read.map_err(io(&source))?;
-    (manifest["version"], manifest["cpu"]) = (version.into(), vec![arch].into());
-    write(&folder.join("package.json"), &format!("{manifest:#}\n"))?;
-    copy(program, &folder.join("bin/larder"))?;
-    for (from, name) in
-        [("packaging/npm", "index.js"), ("packaging/npm", "index.d.ts"), ("", "LICENSE"), ("", "NOTICE")]
-    {
-        copy(&at(from).join(name), &folder.join(name))?;
-    }
-    let archive = format!("larder-server-{version}-linux-{arch}.tgz");
-    pack_folder(out, "package", &archive)?;
-    Ok(archive)
-}
-
-/// Replaces the folder `name` in `out` with an archive of it.
-fn pack_folder(out: &Path, name: &str, archive: &str) -> Result<(), Failure> {
-    let mut tar = Command::new("tar");
-    tar.args(["--sort=name", "--owner=0", "--group=0", "--numeric-owner", "-czf", archive, name]);
-    step(archive, tar.current_dir(out))?;
-    let folder = out.join(name);
-    fs::remove_dir_all(&folder).map_err(io(&folder))
-}
-
 fn pack_debian(tree: &Path, out: &Path, package: &str, control: &str) -> Result<(), Failure> {
     let manual = tree.join("usr/share/man/man1/larder.1");
     step("manual", Command::new("gzip").args(["-9", "--no-name"]).arg(manual))?;
@@ -186,63 +168,4 @@ Description: durable database and job queue that speaks the Redis protocol
 ",
         program_bytes / 1024
     )
-}
-
-/// The newest version `2.N` of the C library whose functions a program names.
-fn newest_libc(program: &[u8]) -> u32 {
-    const MARK: &[u8] = b"GLIBC_2.";
-    let number = |rest: &[u8]| {
-        let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
-        std::str::from_utf8(&rest[..digits]).ok()?.parse().ok()
-    };
-    let marks = program.windows(MARK.len()).enumerate().filter(|(_, window)| *window == MARK);
-    marks.filter_map(|(at, _)| number(&program[at + MARK.len()..])).max().unwrap_or_default()
-}
-
-fn output(command: &mut Command) -> Result<String, Failure> {
-    let what = format!("{command:?}");
-    let ran = command.output().map_err(|source| Failure::Io { what: what.clone(), source })?;
-    if !ran.status.success() {
-        return Err(Failure::Steps(vec![Failed::step(&what, ran.status, command)]));
-    }
-    Ok(String::from_utf8_lossy(&ran.stdout).into_owned())
-}
-
-fn io(path: &Path) -> impl FnOnce(std::io::Error) -> Failure {
-    let what = path.display().to_string();
-    move |source| Failure::Io { what, source }
-}
-
-fn clear(folder: &PathBuf) -> Result<(), Failure> {
-    if folder.exists() {
-        fs::remove_dir_all(folder).map_err(io(folder))?;
-    }
-    fs::create_dir_all(folder).map_err(io(folder))
-}
-
-fn create_parent(path: &Path) -> Result<(), Failure> {
-    path.parent().map_or(Ok(()), |folder| fs::create_dir_all(folder).map_err(io(folder)))
-}
-
-fn write(path: &Path, text: &str) -> Result<(), Failure> {
-    create_parent(path)?;
-    fs::write(path, text).map_err(io(path))?;
-    // Whatever the umask here says: others must be able to read it where it is installed.
-    fs::set_permissions(path, fs::Permissions::from_mode(0o644)).map_err(io(path))
-}
-
-fn copy(from: &Path, to: &Path) -> Result<(), Failure> {
-    create_parent(to)?;
-    fs::copy(from, to).map(drop).map_err(io(from))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_package_needs_the_newest_c_library_that_its_program_names() {
-        assert_eq!(newest_libc(b"..GLIBC_2.4\0GLIBC_2.35\0GLIBC_2.17\0GLIBC_PRIVATE"), 35);
-        assert_eq!(newest_libc(b"no library"), 0);
-    }
 }

@@ -37,7 +37,8 @@ usage: cargo xtask <chore>
           `long AREA` runs those of one area. It draws a seed, unless LARDER_SEED sets one
   lint    `style`, and the part of `ci` that runs no test
   dist    builds a release with LTO and writes what people install to target/dist: an archive, a Debian package, a
-          wheel, an npm package and their checksums; `dist PROGRAM` packs that program instead
+          wheel, npm packages and their checksums; `dist PROGRAM` packs that program instead
+  notices prints the licence texts of the libraries in the program, which `dist` puts into every package
   tidy    crate edges, layers of folders, import cycles, headers, sizes, unfinished code, dead files, links of documents
   cycles  prints the largest import cycle of each crate that `tidy` limits; `cycles CRATE` adds the imports in it
 ";
@@ -57,6 +58,7 @@ fn main() -> ExitCode {
         "tidy" => lints::check_tidiness(),
         "cycles" => print_cycles(std::env::args().nth(2).as_deref()),
         "dist" => dist::dist(std::env::args_os().nth(2).map(Into::into)),
+        "notices" => dist::notices::text().map(|text| print!("{text}")),
         _ => {
             eprint!("{HELP}");
             return ExitCode::from(2);

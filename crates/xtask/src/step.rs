@@ -23,6 +23,13 @@ pub enum Failure {
         /// What was wrong with it.
         what: String,
     },
+    /// The program to pack needs a newer glibc than the supported systems have.
+    Libc {
+        /// The `N` of the version `2.N` that it needs.
+        needed: u32,
+        /// The same for the oldest supported system.
+        needed_max: u32,
+    },
     /// `LARDER_SEED` is not a number of 32 bits.
     Seed {
         /// Its value.
@@ -43,6 +50,11 @@ impl fmt::Display for Failure {
             Failure::Io { what, source } => write!(f, "{what}: {source}"),
             Failure::Steps(failed) => f.write_str(&failed::report(failed)),
             Failure::Metadata { what } => write!(f, "cargo metadata is not understood: {what}"),
+            Failure::Libc { needed, needed_max } => write!(
+                f,
+                "the program needs glibc 2.{needed}, but must run with 2.{needed_max}. \
+                 `objdump -T PROGRAM | grep GLIBC_2.{needed}` lists the functions to avoid"
+            ),
             Failure::Seed { text } => write!(f, "LARDER_SEED must be a number from 0 to {}, not `{text}`", u32::MAX),
             Failure::UnknownArea { name, areas } => {
                 write!(f, "there is no area `{name}`. The areas are:\n{}", areas.join("\n"))
