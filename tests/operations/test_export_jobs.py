@@ -1,11 +1,19 @@
-"""Jobs in exports, and the format of a file whose name suggests JSON."""
+"""Queues in exports, and the format of a file whose name suggests JSON."""
 
 import json
 import os
+import random
+from decimal import Decimal
+from pathlib import Path
+from typing import Any
 
-from tests.harness import Server, StartServer, run_larder
+import pika
+import pytest
+
+from tests.harness import Connection, Server, StartServer, run_larder, wait_until
 from tests.harness.broker import Broker
 from tests.harness.health import add_dead_job
+from tests.harness.releases import OLD, needs_old_release
 
 INCOMPLETE = 10
 LATER_MS = 4_000_000_000_000
@@ -58,7 +66,9 @@ def test_jobs_keep_their_order_and_options(server: Server, start_server: StartSe
         queues: dict = {}
         for line in jobs_in(text):
             job = line["value"]
-            kept = {name: job[name] for name in job if name not in ("id", "state", "attempts", "expires_ms")}
+            kept = {
+                name: job[name] for name in job if name not in ("id", "state", "attempts", "expires_ms", "inherited")
+            }
             queues.setdefault((line["db"], str(line["key"])), []).append(kept | {"expires": "expires_ms" in job})
         return queues
 
@@ -67,7 +77,7 @@ def test_jobs_keep_their_order_and_options(server: Server, start_server: StartSe
     shared = {"retry": 600, "max_attempts": 5, "backoff": 10, "max_backoff": 90, "deadto": "failed", "expires": False}
     assert sorted(after[0, "mail"], key=lambda job: job["body"]) == [
         shared | {"body": "later", "at_ms": LATER_MS},
-        shared | {"body": "running"},
+        shared | {"body": "running", "key": "once", "holds_key": False},
         shared | {"body": "same key", "key": "once"},
         shared | {"body": "urgent", "priority": 9, "retry": 0, "result": 30, "expires": True},
     ]
@@ -77,15 +87,230 @@ def test_jobs_keep_their_order_and_options(server: Server, start_server: StartSe
         assert [int(job[2]) for job in client.call("GETJOB", "NOHANG", "COUNT", 300, "FROM", "many")] == [*range(250)]
 
 
-def test_what_is_left_out_is_listed(start_server: StartServer, tmp_path):
-    broker, file = start_server(kind=Broker), tmp_path / "all.jsonl"
+def copy_of(server: Server, start_server: StartServer, file: Path, **options: Any) -> Any:
+    """Exports a server, and starts another one on the import."""
+    assert (done := export(server, file, "--format", "json", "--jobs")).returncode == 0, done
+    copy = start_server(start=False, **options)
+    assert (done := run_larder("import", file, "--data-dir", copy.dir)).returncode == 0, done
+    copy.start()
+    return copy
+
+
+def named(reply: list) -> dict:
+    return {name.decode(): value for name, value in zip(reply[::2], reply[1::2], strict=True)}
+
+
+def jobs_of(server: Server, queue: str | bytes, detail: str = "own") -> list[dict]:
+    return [named(job) for job in server.call("JSCAN", 0, "BUSYLOOP", "QUEUE", queue, "REPLY", detail)[1]]
+
+
+def test_an_imported_job_behaves_as_before(server: Server, start_server: StartServer, tmp_path):
+    server.call("ADDJOB", "lease", "body", 0, "RETRY", 0.5)
+    server.call("ADDJOB", "backoff", "body", 0, "BACKOFF", 0.9, 60)
+    first = server.call("ADDJOB", "once", "body", 0, "KEY", "k", "FOR", 3600)
+    assert server.call("ADDJOB", "once", "duplicate", 0, "KEY", "k") == first
+    copy = copy_of(server, start_server, tmp_path / "all.jsonl")
+
+    assert copy.call("GETJOB", "NOHANG", "FROM", "lease")[0][2] == b"body"
+    wait_until(lambda: copy.call("QLEN", "lease") == 1, "the job is delivered again")
+    with copy.connect() as client:
+        job = client.call("GETJOB", "NOHANG", "FROM", "backoff")[0][1]
+        shown = client.pipeline([("MULTI",), ("NACK", job), ("SHOW", job), ("EXEC",)])[-1][1]
+    assert named(shown)["next-requeue-within"] == 900
+    job = copy.call("GETJOB", "NOHANG", "FROM", "once")[0][1]
+    assert copy.call("ACKJOB", job) == 1
+    assert copy.call("ADDJOB", "once", "duplicate", 0, "KEY", "k") == job
+
+
+def some_ms() -> int:
+    return random.choice([0, 1, 500, 2007, 60_000, random.randrange(10**4), random.randrange(10**15)])
+
+
+def some_bytes() -> bytes:
+    return random.choice([b"", b"k", b"REPLACE", b'"\\\n', random.randbytes(8)])
+
+
+def seconds(ms: int) -> str:
+    return f"{ms // 1000}.{ms % 1000:03}"
+
+
+def some_options(*, is_of_queue: bool = False) -> tuple[list, dict]:
+    """Returns arguments for the options that jobs, cron jobs and queues share, and the fields that report them."""
+    words: list = []
+    fields: dict = {}
+    for word, name in [("RETRY", "retry-ms"), ("RESULT", "result-ms"), ("BACKOFF", "backoff-ms")]:
+        if random.random() < 0.5:
+            fields[name] = some_ms()
+            words += [word, seconds(fields[name])]
+    if is_of_queue or "backoff-ms" in fields:
+        fields["max-backoff-ms"] = some_ms()
+        words += ["MAXBACKOFF"] * is_of_queue + [seconds(fields["max-backoff-ms"])]
+    if random.random() < 0.5:
+        fields["max-attempts"] = random.choice([0, 1, 5, 2**63 - 1])
+        words += ["ATTEMPTS", fields["max-attempts"]]
+    if random.random() < 0.5:
+        fields["deadto"] = some_bytes()
+        words += ["DEADTO", fields["deadto"]]
+    return words, fields
+
+
+def add_some_job(client: Connection, queue: bytes) -> None:
+    words, fields = some_options()
+    words += ["PRIORITY", random.choice([0, 0, 7, 255])]
+    if random.random() < 0.3:
+        words += ["AT", LATER_MS + random.randrange(1000)]
+    if random.random() < 0.3:
+        words += ["TTL", seconds(10**7 + random.randrange(1000))]
+    if has_properties := random.random() < 0.3:
+        words += ["PROPERTIES", json.dumps({"type": "t", "headers": {"n": random.random()}})]
+    if random.random() < 0.6:
+        fields["key"] = some_bytes()
+        words += ["KEY", fields["key"]]
+        if random.random() < 0.3:
+            fields["key-for-ms"] = some_ms()
+            words += ["FOR", seconds(fields["key-for-ms"])]
+    body = random.randbytes(random.choice([9, 9, 5000]))
+    job = client.call("ADDJOB", queue, body, 0, *words)
+    listed = map(named, client.call("JSCAN", 0, "BUSYLOOP", "QUEUE", queue, "REPLY", "own")[1])
+    # Another job may have had the key.
+    for own in [named(one["own"]) for one in listed if one["body"] == body]:
+        assert bool(own.pop("properties", None)) == has_properties and own == fields, (job, words)
+
+
+def fill_some_queue(client: Connection, queue: bytes) -> None:
+    if random.random() < 0.2:
+        client.call("HUSTMQ", "PUT", queue, 0, "item")
+    for _ in range(random.randrange(12)):
+        add_some_job(client, queue)
+        if random.random() < 0.3:
+            client.call("GETJOB", "NOHANG", "LEASE", 3600, "FROM", queue)
+    for number in range(random.choice([0, 0, 1, 3])):
+        words = (
+            some_options()[0] + ["TTL", seconds(some_ms()), "PRIORITY", number] + ["KEY", some_bytes()] * (number % 2)
+        )
+        schedule = ["CRON", "30 2 29 2 *", "ZONE", random.choice(["UTC", "Europe/Berlin"])]
+        assert isinstance(client.call("QREPEAT", queue, some_bytes(), some_bytes(), *schedule, *words), int)
+    if random.random() < 0.7:
+        words, fields = some_options(is_of_queue=True)
+        assert client.call("QSET", queue, *words, "TTL", seconds(some_ms()), "MAXLEN", random.randrange(3)) == b"OK"
+        if statistics := client.call("QSTAT", queue, "OPTIONS"):
+            assert named(named(statistics)["options"]).items() >= fields.items()
+    client.call("PAUSE", queue, random.choice(["none", "none", "in", "out", "all"]))
+    if random.random() < 0.3:
+        client.call("PEXPIREAT", queue, LATER_MS + random.randrange(1000))
+
+
+def contents(server: Server, queue: bytes) -> object:
+    """All that an import keeps. A job that a worker held waits again."""
+    if (reply := server.call("QSTAT", queue, "OPTIONS")) is None:
+        return None
+    statistics, jobs = named(reply), jobs_of(server, queue)
+    for job in jobs:
+        for name in ("id", "ctime", "ttl", "attempts", "worker", "next-requeue-within"):
+            del job[name]
+        job["state"] = job["state"].replace(b"active", b"queued")
+    return statistics["options"], statistics["pause"], server.call("PEXPIRETIME", queue), jobs
+
+
+@pytest.mark.long
+def test_random_queues_are_the_same_after_an_import(server: Server, start_server: StartServer, tmp_path):
+    queues = [b"queue %d \xff" % number for number in range(40)]
+    with server.connect() as client:
+        for queue in queues:
+            fill_some_queue(client, queue)
+    copy = copy_of(server, start_server, tmp_path / "all.jsonl")
+    for queue in queues:
+        assert contents(copy, queue) == contents(server, queue)
+
+
+def test_messages_and_dead_jobs_are_kept(start_server: StartServer, tmp_path):
+    broker = start_server(kind=Broker)
+    assert isinstance(broker, Broker)
     add_dead_job(broker, "mail")
-    broker.call("QREPEAT", "reports", "daily", "report", "CRON", "0 0 1 1 *")
+    headers = {"text": "a", "bytes": b"\xff", "decimal": Decimal("1.5"), "nested": {"list": [1, None]}}
+    properties = pika.BasicProperties(content_type="text/plain", headers=headers, expiration="3600000", user_id="guest")
+    limits = {"x-max-length-bytes": 10, "x-overflow": "reject-publish", "x-dead-letter-exchange": "amq.fanout"}
     with broker.channel() as channel:
-        channel.queue_declare("events", durable=True)
-        channel.basic_publish("", "events", b"message")
-    done = export(broker, file, "--format", "json", "--jobs")
-    assert done.returncode == INCOMPLETE and "cron jobs): reports" in done.stdout and "their jobs): events" in done.stdout
-    assert {line["key"]: line["value"]["state"] for line in jobs_in(file.read_text())} == {"mail": "dead", "events": "queued"}
-    imported = run_larder("import", file, "--data-dir", tmp_path / "data")
-    assert imported.returncode == INCOMPLETE and "a dead job" in imported.stdout + imported.stderr
+        channel.confirm_delivery()
+        channel.queue_declare("events", durable=True, arguments=limits)
+        channel.queue_bind("events", "amq.topic", "order.*")
+        channel.basic_publish("amq.topic", "order.paid", b"message", properties)
+    copy = copy_of(broker, start_server, tmp_path / "all.jsonl", kind=Broker)
+
+    assert [(job["state"], job["attempts"]) for job in jobs_of(copy, "mail", "all")] == [(b"dead", 1)]
+    assert contents(copy, b"events") == contents(broker, b"events")
+    with copy.channel() as channel:
+        channel.confirm_delivery()
+        channel.queue_declare("events", durable=True, arguments=limits)
+        with pytest.raises(pika.exceptions.NackError):
+            channel.basic_publish("", "events", b"too much")
+        method, found, body = channel.basic_get("events")
+    assert (method.exchange, method.routing_key, found, body) == ("amq.topic", "order.paid", properties, b"message")
+
+
+def write_lines(file: Path, *lines: tuple[str, dict]) -> Path:
+    file.write_text(
+        "".join(json.dumps({"db": 0, "key": "q", "type": kind, "value": value}) + "\n" for kind, value in lines)
+    )
+    return file
+
+
+def test_a_merge_keeps_the_options_of_jobs_and_drops_duplicates(server: Server, tmp_path):
+    server.call("QSET", "q", "RETRY", 7, "ATTEMPTS", 2)
+    server.call("ADDJOB", "q", "present", 0, "KEY", "k")
+    server.stop()
+    inherited = {"retry": 300, "max_attempts": 2, "inherited": ["retry", "max_attempts"]}
+    jobs: list[dict] = [
+        {"body": "duplicate", "key": "k"},
+        {"body": "earlier", "key": "k", "holds_key": False} | inherited,
+    ]
+    file = write_lines(tmp_path / "q.jsonl", *[("job", job) for job in jobs])
+    assert (done := run_larder("import", file, "--merge", "--data-dir", server.dir)).returncode == 0, done
+    server.start()
+    assert [(job["body"], job["holds-key"], named(job["own"])) for job in jobs_of(server, "q")] == [
+        (b"present", 1, {"key": b"k"}),
+        (b"earlier", 0, {"key": b"k", "retry-ms": 300_000}),
+    ]
+
+    server.call("SET", "q", "text")
+    server.stop()
+    done = run_larder("import", file, "--merge", "--data-dir", server.dir)
+    assert done.returncode == INCOMPLETE and "not a queue" in done.stdout
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "problem"),
+    [
+        ("job", {"body": "b", "retry": -1}, "an invalid number of seconds"),
+        ("job", {"body": "b", "priority": 256}, "a priority above 255"),
+        ("job", {"body": "b", "inherited": ["key"]}, "an unknown option in `inherited`"),
+        ("queue", {"deadto": "q"}, "its own `deadto`"),
+        ("queue", {"pause": "some"}, "a `pause` other than"),
+        ("queue", {"body": "b"}, "does not write"),
+        ("cron", {"name": "n", "body": "b", "cron": "* * *"}, "an invalid `cron`"),
+    ],
+)
+def test_an_invalid_line_is_named(tmp_path, kind, value, problem):
+    file = write_lines(tmp_path / "q.jsonl", ("job", {"body": "valid"}), (kind, value))
+    done = run_larder("import", file, "--data-dir", tmp_path / "data")
+    assert done.returncode == 1 and problem in done.stderr and "line 2" in done.stderr, done
+
+
+def check_is_rounded(server: Server) -> None:
+    server.call("ADDJOB", "q", "body", 0, "RETRY", 1.5, "BACKOFF", 2, 60, "KEY", "k")
+    done = export(server, "-", "--format", "json", "--jobs")
+    assert done.returncode == INCOMPLETE and "fractions of seconds" in done.stderr, done
+    (job,) = [line["value"] for line in jobs_in(done.stdout)]
+    del job["id"]
+    assert job == {"body": "body", "state": "queued", "retry": 1, "backoff": 2, "max_backoff": 60, "key": "k"}
+
+
+def test_an_export_without_permission_for_the_settings_is_incomplete(server: Server):
+    server.call("ACL", "SETUSER", "default", "-qstat")
+    check_is_rounded(server)
+
+
+@pytest.mark.long
+@needs_old_release
+def test_an_export_of_an_earlier_release_is_incomplete(start_server: StartServer):
+    check_is_rounded(start_server(program=OLD))

@@ -9,13 +9,15 @@ use base::TimeMs;
 const SECONDS_MAX: f64 = 1e12;
 
 impl Call<'_> {
-    /// Argument `index` as a duration in seconds; returns milliseconds. `name` is the option that it belongs to.
+    /// Argument `index` as a duration in seconds; returns milliseconds, rounded up. `name` is the option that it belongs to.
     pub fn seconds_ms(&self, index: usize, name: &str) -> Result<u64, Error> {
         let seconds = self.float(index).map_err(|_| refuse!("ERR {name} takes a number of seconds"))?;
         if !(0.0..=SECONDS_MAX).contains(&seconds) {
             return Err(refuse!("ERR {name} takes a number of seconds from 0 on"));
         }
-        Ok((seconds * 1000.0).ceil() as u64)
+        // The product is inexact: rounding it up would make 2.007 seconds 2008 milliseconds.
+        let nearest_ms = (seconds * 1000.0).round();
+        Ok(nearest_ms as u64 + u64::from(nearest_ms / 1000.0 < seconds))
     }
 
     /// Argument `index` as a number from 0 on. `name` is the option that it belongs to.

@@ -1,7 +1,7 @@
 //! Looking at queues and jobs, and waiting for a job's result.
 
 use super::manage::pause_name;
-use super::{BAD_ID, ROW};
+use super::{BAD_ID, ROW, options};
 use crate::keys::scan::{Among, cursor, scan_keys};
 use base::TimeMs;
 use base::number::parse_u64;
@@ -49,7 +49,7 @@ pub static COMMANDS: &[Spec] = &[
         },
         complexity: "O(N) for N jobs looked at",
         summary: "Iterates over the jobs of a queue, in any state.",
-        syntax: "cursor [COUNT count] [BUSYLOOP] QUEUE queue [STATE state [STATE state ...]] [REPLY <all | id | options>]",
+        syntax: "cursor [COUNT count] [BUSYLOOP] QUEUE queue [STATE state [STATE state ...]] [REPLY <all | id | options | own>]",
         handler: scan,
         ..READ
     },
@@ -80,9 +80,10 @@ pub static COMMANDS: &[Spec] = &[
     },
     Spec {
         name: "qstat",
-        arity: Arity::Exactly(2),
-        summary: "Returns the statistics of a queue.",
-        syntax: "queue",
+        arity: Arity::Between(2, 3),
+        complexity: "O(1), or O(N) with OPTIONS for N cron jobs",
+        summary: "Returns the statistics of a queue. OPTIONS adds its settings and cron jobs.",
+        syntax: "queue [OPTIONS]",
         handler: statistics,
         ..READ
     },
@@ -107,6 +108,10 @@ fn seconds_since(at: TimeMs, now: TimeMs) -> i64 {
 
 fn statistics(call: &mut Call<'_>) -> Result<Flow, Error> {
     let (key, now) = (call.arg(1), call.now());
+    let has_options = call.arg_count() == 3;
+    if has_options && !call.is_word(2, "OPTIONS") {
+        return Err(Error::Syntax);
+    }
     let blocked = call.tx.waiter_count(key);
     // A key that workers wait for is a queue without jobs.
     let empty = Queue::default();
@@ -127,7 +132,7 @@ fn statistics(call: &mut Call<'_>) -> Result<Flow, Error> {
         ("jobs-done", counters.acknowledged as i64),
         ("jobs-died", counters.buried as i64),
     ];
-    call.reply.map(2 + numbers.len());
+    call.reply.map(2 + numbers.len() + usize::from(has_options));
     call.reply.bulk(b"name");
     call.reply.bulk(key);
     for (name, number) in numbers {
@@ -136,6 +141,10 @@ fn statistics(call: &mut Call<'_>) -> Result<Flow, Error> {
     }
     call.reply.bulk(b"pause");
     call.reply.bulk(pause_name(queue.settings()));
+    if has_options {
+        call.reply.bulk(b"options");
+        options::write_of_queue(&mut call.reply, queue);
+    }
     Ok(Flow::Done)
 }
 
@@ -153,8 +162,10 @@ fn state_name(state: JobState) -> &'static str {
 enum Detail {
     Id,
     All,
-    /// As `All`, with the options that ADDJOB needs to add it again.
+    /// As `All`, with the options that apply to it, in whole seconds.
     Options,
+    /// As `Options`, with the exact options that it does not inherit from its queue.
+    Own,
 }
 
 /// The options that apply to a job, whether they are its own or its queue's. 0 means none.
@@ -205,16 +216,25 @@ fn write_job(
         ("attempts", job.attempts() as i64),
         ("next-requeue-within", until(turn)),
     ];
-    let options = (detail == Detail::Options).then(|| effective_options(queue, job));
+    let options = matches!(detail, Detail::Options | Detail::Own).then(|| effective_options(queue, job));
     let dead_to = options.map(|_| ("deadto", queue.dead_to(job)));
-    reply.map(texts.len() + numbers.len() + options.map_or(0, |options| options.len() + 1));
-    for (name, number) in numbers.into_iter().chain(options.into_iter().flatten()) {
+    let holds_key = (detail == Detail::Own).then(|| {
+        let holder = job.options.key.and_then(|name| queue.holder(name, now));
+        ("holds-key", i64::from(holder == Some(job.number)))
+    });
+    let more_count = options.map_or(0, |options| options.len() + 1) + holds_key.map_or(0, |_| 2);
+    reply.map(texts.len() + numbers.len() + more_count);
+    for (name, number) in numbers.into_iter().chain(options.into_iter().flatten()).chain(holds_key) {
         reply.bulk(name.as_bytes());
         reply.integer(number);
     }
     for (name, text) in texts.into_iter().chain(dead_to) {
         reply.bulk(name.as_bytes());
         reply.bulk(text);
+    }
+    if detail == Detail::Own {
+        reply.bulk(b"own");
+        options::write_of_job(reply, &job.options);
     }
 }
 
@@ -271,7 +291,8 @@ impl<'a> Scan<'a> {
             } else if call.is_word(at, "STATE") {
                 scan.states.push(call.arg(at + 1));
             } else if call.is_word(at, "REPLY") {
-                let details = [("ID", Detail::Id), ("ALL", Detail::All), ("OPTIONS", Detail::Options)];
+                let details =
+                    [("ID", Detail::Id), ("ALL", Detail::All), ("OPTIONS", Detail::Options), ("OWN", Detail::Own)];
                 scan.detail = details.iter().find(|(word, _)| call.is_word(at + 1, word)).ok_or(Error::Syntax)?.1;
             } else {
                 return Err(Error::Syntax);

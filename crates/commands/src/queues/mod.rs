@@ -7,6 +7,7 @@
 //! | `finish.rs`    | ACKJOB, FASTACK, DELJOB, NACK, ENQUEUE, DEQUEUE, WORKING  |
 //! | `manage.rs`    | QSET, PAUSE, QPURGE, QREVIVE                              |
 //! | `look.rs`      | SHOW, QLEN, QSTAT, QSCAN, JSCAN, AWAITJOB                 |
+//! | `options.rs`   | the exact options of jobs and queues, in replies          |
 //! | `repeat.rs`    | QREPEAT                                                   |
 //! | `hustmq.rs`    | HUSTMQ, for clients of hustmq                             |
 //! | `gearman.rs`   | GEARMAN, for clients and workers of gearman               |
@@ -23,6 +24,7 @@ pub(crate) mod gearman;
 pub(crate) mod hustmq;
 pub(crate) mod look;
 pub(crate) mod manage;
+mod options;
 pub(crate) mod repeat;
 pub(crate) mod take;
 pub(crate) mod topology;

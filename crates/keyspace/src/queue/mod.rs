@@ -532,6 +532,11 @@ impl Queue {
         }
     }
 
+    /// The default dead-letter queue; empty for none.
+    pub fn default_dead_to(&self) -> &[u8] {
+        &self.dead_to
+    }
+
     /// Sets the default dead-letter queue; empty for none.
     pub fn set_dead_to(&mut self, target: &[u8]) {
         self.dead_to = target.into();

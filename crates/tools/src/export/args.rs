@@ -39,7 +39,7 @@ impl ExportRequest {
             .args([
                 file.help("The file to create, or `-` for standard output (JSON only)"),
                 format.default_value("rdb").help("Output format: `rdb`, or `json` with one line per key"),
-                switch("jobs").help("With --format json: also write the jobs of queues, one line each"),
+                switch("jobs").help("With --format json: also write queues, with a line for each job"),
                 version.help(
                     "Newest RDB version that the target supports (10 for Redis 7.0); attributes that need a newer \
                  version are omitted",

@@ -1,43 +1,123 @@
-//! Writes the jobs of a queue, each as one line of JSON. `import/json_lines.rs` reads this format.
+//! Writes a queue as lines of JSON: its settings, each job, and each cron job. `import/json_lines/queues.rs` reads this format.
 //!
 //! ```json
-//! {"db":0,"key":"mail","type":"job","value":{"body":"order:7","id":"D-0000000002000-mail","state":"queued","retry":300}}
+//! {"db":0,"key":"mail","type":"queue","value":{"retry":0.5,"maxlen":1000}}
+//! {"db":0,"key":"mail","type":"job","value":{"body":"order:7","id":"D-0000000002000-mail","state":"queued","retry":0.5,"inherited":["retry"]}}
+//! {"db":0,"key":"mail","type":"cron","value":{"name":"daily","body":"digest","cron":"0 6 * * *","zone":"UTC"}}
 //! ```
-//! A job has the options that apply to it, also those that come from its queue. The jobs of one priority are in the order
-//! in which they were added.
+//! A job has the options that apply to it, and `inherited` names those that come from its queue. The jobs of one priority
+//! are in the order in which they were added. Cron jobs come last, so that none runs before an import has added the jobs.
 
 use super::lines::put_text;
 use super::report::{Loss, Report};
 use super::unexpected;
 use crate::remote::{Connection, Failure};
+use keyspace::queue::Settings;
 use std::collections::HashSet;
-use std::fmt::Write as _;
-use std::io::Write;
+use std::fmt::{Display, Write as _};
+use std::io::{self, Write};
 use wire::value::Value;
 
 /// The error of DUMP for a queue.
 pub(super) const NOT_DUMPED: &str = "a queue cannot be dumped";
 const PAGE_COUNT: &[u8] = b"100";
-/// Fields of JSCAN that are written unless they are empty or 0, the numbers with their names in the file.
-const TEXTS: [&str; 5] = ["id", "state", "key", "deadto", "error"];
-const NUMBERS: [(&str, &str); 8] = [
+
+/// The name of a field in a reply, and of its member in the file. A field that ends in `-ms` is written in seconds,
+/// a point in time as it is.
+type Names = (&'static str, &'static str);
+
+/// The options that a job can inherit from its queue.
+const INHERITABLE: [Names; 6] = [
+    ("retry-ms", "retry"),
+    ("max-attempts", "max_attempts"),
+    ("backoff-ms", "backoff"),
+    ("max-backoff-ms", "max_backoff"),
+    ("result-ms", "result"),
+    ("deadto", "deadto"),
+];
+const ONLY_OWN: [Names; 3] = [("key", "key"), ("key-for-ms", "key_for"), ("properties", "properties")];
+const OF_JOB: [Names; 7] = [
+    ("id", "id"),
+    ("state", "state"),
+    ("error", "error"),
     ("priority", "priority"),
     ("at", "at_ms"),
     ("expires", "expires_ms"),
     ("attempts", "attempts"),
-    ("max-attempts", "max_attempts"),
-    ("backoff", "backoff"),
-    ("max-backoff", "max_backoff"),
-    ("result", "result"),
 ];
 
 /// A field of a map in RESP2.
-fn field<'j>(job: &'j Value, name: &str) -> &'j Value {
-    let found = job.elements().chunks_exact(2).find(|pair| pair[0].as_bytes() == Some(name.as_bytes()));
+fn field<'j>(map: &'j Value, name: &str) -> &'j Value {
+    let found = map.elements().chunks_exact(2).find(|pair| pair[0].as_bytes() == Some(name.as_bytes()));
     found.map_or(&Value::Null, |pair| &pair[1])
 }
 
-/// Writes all jobs of a queue, and reports what the lines lack.
+/// Whether a field is absent, 0 or empty.
+fn is_blank(value: &Value) -> bool {
+    value.integer() == 0 && value.as_bytes().is_none_or(<[u8]>::is_empty)
+}
+
+/// The members of a line's `value`, each after a comma.
+#[derive(Default)]
+struct Members(String);
+
+impl Members {
+    fn put_json(&mut self, member: &str, json: impl Display) {
+        let _ = write!(self.0, ",\"{member}\":{json}");
+    }
+
+    /// Writes a field of `map`, unless it is absent.
+    fn put(&mut self, map: &Value, (name, member): Names) {
+        match field(map, name) {
+            Value::Integer(ms) if name.ends_with("-ms") => {
+                let seconds = format!("{}.{:03}", ms / 1000, ms % 1000);
+                self.put_json(member, seconds.trim_end_matches('0').trim_end_matches('.'));
+            }
+            Value::Integer(number) => self.put_json(member, number),
+            Value::Bulk(text) => {
+                self.put_json(member, "");
+                put_text(&mut self.0, text);
+            }
+            _ => {}
+        }
+    }
+
+    /// As [`Members::put`] for each field that is not blank. `retry` is always written, because its default is not 0.
+    fn put_filled(&mut self, map: &Value, names: &[Names]) {
+        for names in names.iter().filter(|(name, member)| *member == "retry" || !is_blank(field(map, name))) {
+            self.put(map, *names);
+        }
+    }
+
+    /// Writes the options that a job or cron job has itself, also those that are 0.
+    fn put_own(&mut self, own: &Value) {
+        INHERITABLE.into_iter().chain(ONLY_OWN).for_each(|names| self.put(own, names));
+    }
+}
+
+/// Writes the lines of one queue.
+struct Lines<'l> {
+    out: &'l mut dyn Write,
+    db: u64,
+    queue: &'l [u8],
+    /// The reply of PEXPIRETIME.
+    expires_ms: i64,
+}
+
+impl Lines<'_> {
+    fn write(&mut self, kind: &str, members: &Members) -> io::Result<()> {
+        let mut line = format!("{{\"db\":{},\"key\":", self.db);
+        put_text(&mut line, self.queue);
+        let _ = write!(line, ",\"type\":\"{kind}\",\"value\":{{{}}}", members.0.trim_start_matches(','));
+        if 0 <= self.expires_ms {
+            let _ = write!(line, ",\"expires_ms\":{}", self.expires_ms);
+        }
+        line.push_str("}\n");
+        self.out.write_all(line.as_bytes())
+    }
+}
+
+/// Writes a queue, and reports what the lines lack.
 pub(super) fn write(
     connection: &mut Connection,
     db: u64,
@@ -45,53 +125,112 @@ pub(super) fn write(
     out: &mut dyn Write,
     report: &mut Report,
 ) -> Result<(), Failure> {
-    let (mut cursor, mut keys, mut has_properties) = (b"0".to_vec(), HashSet::new(), false);
+    let expires_ms = connection.execute(&[b"PEXPIRETIME", queue])?.integer();
+    let mut lines = Lines { out, db, queue, expires_ms };
+    let (statistics, is_exact) = match connection.execute(&[b"QSTAT", queue, b"OPTIONS"]) {
+        Ok(statistics) => (statistics, true),
+        Err(Failure::Refused(_)) => (Value::Null, false),
+        Err(failure) => return Err(failure),
+    };
+    let settings = field(&statistics, "options");
+    if let Some(members) = settings_members(settings, &statistics) {
+        lines.write("queue", &members)?;
+    }
+    let detail: &[u8] = if is_exact { b"own" } else { b"options" };
+    let (mut cursor, mut keys) = (b"0".to_vec(), HashSet::new());
     loop {
-        let page =
-            connection.execute(&[b"JSCAN", &cursor, b"COUNT", PAGE_COUNT, b"QUEUE", queue, b"REPLY", b"options"])?;
+        let page = connection.execute(&[b"JSCAN", &cursor, b"COUNT", PAGE_COUNT, b"QUEUE", queue, b"REPLY", detail])?;
         let [next, jobs] = page.elements() else { return Err(unexpected()) };
         for job in jobs.elements() {
-            has_properties |= field(job, "has-properties").integer() != 0;
-            // An import would drop the second waiting job with a key.
+            let rounded = (!is_exact).then(|| rounded_options(job));
+            let own = rounded.as_ref().unwrap_or_else(|| field(job, "own"));
             let is_waiting = matches!(field(job, "state").as_bytes(), Some(b"queued" | b"delayed"));
-            out.write_all(line(db, queue, job, is_waiting && keys.insert(field(job, "key").to_bytes())).as_bytes())?;
+            let is_holder = if is_exact { field(job, "holds-key").integer() == 1 } else { is_waiting };
+            // A key may pass to another job during the scan, and an import would drop the second holder.
+            let holds_key = field(own, "key").as_bytes().map(|key| is_holder && keys.insert(key.to_vec()));
+            lines.write("job", &job_members(job, own, settings, holds_key))?;
         }
         cursor = next.to_bytes();
         if cursor == b"0" {
             break;
         }
     }
-    report.add(Loss::Note, "queues as their jobs, without settings, results and AMQP declarations", queue);
-    if has_properties {
-        report.add(Loss::Attribute, "queues without the AMQP or gearman properties of their jobs", queue);
+    for cron_job in field(settings, "cron-jobs").elements() {
+        lines.write("cron", &cron_members(cron_job))?;
     }
-    match connection.execute(&[b"QREPEAT", queue]) {
-        Ok(repeats) if repeats.elements().is_empty() => {}
-        Ok(_) => report.add(Loss::Attribute, "queues without their cron jobs", queue),
-        Err(Failure::Refused(_)) => {
-            report.add(Loss::Note, "queues whose cron jobs are neither written nor listed", queue);
-        }
-        Err(failure) => return Err(failure),
+    report.add(Loss::Note, "queues without the results and keys of finished jobs, and AMQP declarations", queue);
+    if !is_exact {
+        let reason = "queues without settings, cron jobs, properties, FOR and fractions of seconds; these need \
+                      a server of release 0.4 or later, and permission for QSTAT";
+        report.add(Loss::Attribute, reason, queue);
     }
     Ok(())
 }
 
-fn line(db: u64, queue: &[u8], job: &Value, has_key: bool) -> String {
-    let mut out = format!("{{\"db\":{db},\"key\":");
-    put_text(&mut out, queue);
-    out.push_str(",\"type\":\"job\",\"value\":{\"body\":");
-    put_text(&mut out, field(job, "body").as_bytes().unwrap_or_default());
-    for name in TEXTS.into_iter().filter(|name| has_key || *name != "key") {
-        if let Some(text) = field(job, name).as_bytes().filter(|text| !text.is_empty()) {
-            let _ = write!(out, ",\"{name}\":");
-            put_text(&mut out, text);
+/// The options of a job in the form of its field `own`, from the whole seconds that earlier releases reply.
+fn rounded_options(job: &Value) -> Value {
+    let mut own = Vec::new();
+    for (name, _) in INHERITABLE.into_iter().chain(ONLY_OWN) {
+        let value = match name.strip_suffix("-ms") {
+            Some(seconds) => Value::Integer(field(job, seconds).integer().saturating_mul(1000)),
+            None => field(job, name).clone(),
+        };
+        if name == "retry-ms" || !is_blank(&value) {
+            own.extend([Value::Bulk(name.into()), value]);
         }
     }
-    for (name, written) in NUMBERS {
-        if let number @ 1.. = field(job, name).integer() {
-            let _ = write!(out, ",\"{written}\":{number}");
+    Value::Array(own)
+}
+
+/// Returns `None` if the queue has the default settings.
+fn settings_members(settings: &Value, statistics: &Value) -> Option<Members> {
+    let mut members = Members::default();
+    if u64::try_from(field(settings, "retry-ms").integer()) != Ok(Settings::default().retry_ms) {
+        members.put(settings, INHERITABLE[0]);
+    }
+    members.put_filled(settings, &INHERITABLE[1..]);
+    members.put_filled(settings, &[("ttl-ms", "ttl"), ("maxlen", "maxlen")]);
+    if field(statistics, "pause").as_bytes() != Some(b"none") {
+        members.put(statistics, ("pause", "pause"));
+    }
+    if !is_blank(field(settings, "requeue-first")) {
+        members.put_json("requeue_first", true);
+    }
+    (!members.0.is_empty()).then_some(members)
+}
+
+/// `holds_key` is `None` for a job without a key.
+fn job_members(job: &Value, own: &Value, settings: &Value, holds_key: Option<bool>) -> Members {
+    let mut members = Members::default();
+    members.put(job, ("body", "body"));
+    members.put_filled(job, &OF_JOB);
+    members.put_own(own);
+    if holds_key == Some(false) {
+        members.put_json("holds_key", false);
+    }
+    if *field(own, "body-bytes") != Value::Null {
+        members.put_json("counts_bytes", true);
+    }
+    let mut inherited = Vec::new();
+    for names in INHERITABLE.into_iter().filter(|(name, _)| *field(own, name) == Value::Null) {
+        let length = members.0.len();
+        members.put_filled(settings, &[names]);
+        if length < members.0.len() {
+            inherited.push(names.1);
         }
     }
-    let _ = writeln!(out, ",\"retry\":{}}}}}", field(job, "retry").integer());
-    out
+    if !inherited.is_empty() {
+        members.put_json("inherited", format_args!("[\"{}\"]", inherited.join("\",\"")));
+    }
+    members
+}
+
+fn cron_members(cron_job: &Value) -> Members {
+    let mut members = Members::default();
+    for names in [("name", "name"), ("job", "body"), ("cron", "cron"), ("zone", "zone")] {
+        members.put(cron_job, names);
+    }
+    members.put_filled(cron_job, &[("priority", "priority"), ("ttl-ms", "ttl")]);
+    members.put_own(field(cron_job, "own"));
+    members
 }

@@ -2,8 +2,11 @@
 //!
 //! People edit such files, so every value is checked: an [`Object`] from here is one that Redis could have.
 
+pub(super) mod queues;
+
 use super::long_line::LongLine;
 use base::{TimeMs, base64};
+use queues::{JsonQueue, QueueItem};
 use rdb::{
     Object, PART_BYTES, Part, Stream, StreamConsumer, StreamEntry, StreamGroup, StreamId, StreamPending, StreamState,
 };
@@ -29,21 +32,10 @@ pub(super) struct JsonKey {
     pub part: Part,
 }
 
-/// One job of a queue.
-pub(super) struct JsonJob {
-    pub db: u64,
-    pub queue: Vec<u8>,
-    pub body: Vec<u8>,
-    pub is_dead: bool,
-    pub expires: Option<TimeMs>,
-    /// Its other options, as arguments of ADDJOB.
-    pub options: Vec<Vec<u8>>,
-}
-
 /// What a line holds.
 pub(super) enum Line {
     Key(JsonKey),
-    Job(JsonJob),
+    Queue(JsonQueue),
 }
 
 /// Calls `visit` with the keys and jobs of `file`, which `input` reads from its start. `failure` gets a text that says what is wrong.
@@ -111,7 +103,7 @@ fn continue_stream(part: &mut Object, (count, last_id): &mut (u64, StreamId)) ->
 fn key(line: &[u8]) -> Result<JsonKey, Problem> {
     match parse(line)? {
         Line::Key(key) => Ok(key),
-        Line::Job(_) => Err("an array in a job"),
+        Line::Queue(_) => Err("an array in a job"),
     }
 }
 
@@ -135,39 +127,15 @@ fn parse(line: &[u8]) -> Result<Line, Problem> {
         Some("hash") => hash(&member("value")?)?,
         Some("zset") => sorted_set(raw("value"))?,
         Some("stream") => Object::Stream(stream(&member("value")?, &member("state")?)?),
-        Some("job") => return job(count(&member("db")?)?, text(&member("key")?)?, &member("value")?).map(Line::Job),
-        _ => return Err("a `type` other than string, list, set, hash, zset, stream, json, bloom and job"),
+        Some(kind @ ("queue" | "job" | "cron")) => {
+            let (db, name) = (count(&member("db")?)?, text(&member("key")?)?);
+            let item = QueueItem::parse(kind, &name, &member("value")?)?;
+            return Ok(Line::Queue(JsonQueue { db, name, expires: optional(&member("expires_ms")?, time)?, item }));
+        }
+        _ => return Err("a `type` other than string, list, set, hash, zset, stream, json, bloom, queue, job and cron"),
     };
     let (db, name) = (count(&member("db")?)?, text(&member("key")?)?);
     Ok(Line::Key(JsonKey { db, name, expires: optional(&member("expires_ms")?, time)?, object, part: Part::WHOLE }))
-}
-
-fn job(db: u64, queue: Vec<u8>, value: &Value) -> Result<JsonJob, Problem> {
-    type Operand = fn(&Value) -> Result<Vec<u8>, Problem>;
-    const NUMBER: Operand = |value| count(value).map(|number| number.to_string().into_bytes());
-    const OPTIONS: [(&str, &str, Operand); 8] = [
-        ("priority", "PRIORITY", NUMBER),
-        ("at_ms", "AT", NUMBER),
-        ("retry", "RETRY", NUMBER),
-        ("max_attempts", "ATTEMPTS", NUMBER),
-        ("result", "RESULT", NUMBER),
-        ("deadto", "DEADTO", text),
-        ("key", "KEY", text),
-        // Last, so that its maximum can follow.
-        ("backoff", "BACKOFF", NUMBER),
-    ];
-    const OTHER_MEMBERS: [&str; 7] = ["body", "id", "state", "error", "attempts", "expires_ms", "max_backoff"];
-    let is_known = |name: &str| OTHER_MEMBERS.contains(&name) || OPTIONS.iter().any(|(known, ..)| *known == name);
-    if !value.as_object().ok_or("an invalid job")?.keys().all(|name| is_known(name)) {
-        return Err("a job with a JSON member that `larder export` does not write");
-    }
-    let mut options = Vec::new();
-    for (name, word, operand) in OPTIONS {
-        options.extend(optional(&value[name], operand)?.into_iter().flat_map(|operand| [word.into(), operand]));
-    }
-    options.extend(optional(&value["max_backoff"], NUMBER)?.filter(|_| !value["backoff"].is_null()));
-    let (body, expires) = (text(&value["body"])?, optional(&value["expires_ms"], time)?);
-    Ok(JsonJob { db, queue, body, is_dead: value["state"] == "dead", expires, options })
 }
 
 fn text(value: &Value) -> Result<Vec<u8>, Problem> {

@@ -11,8 +11,11 @@
 //! Invariants: everything that is not imported is listed. Commands that only make sense on a server (CONFIG, SHUTDOWN)
 //! never run.
 
+mod queues;
+
 use super::extras::{LastKey, MemberExpiry};
-use super::json_lines::{JsonJob, JsonKey};
+use super::json_lines::JsonKey;
+use super::json_lines::queues::{JsonQueue, QueueItem};
 use super::summary::{Missing, Read, printable};
 use super::walk::{SourceFacts, Visitor};
 use super::{Failure, slots};
@@ -28,7 +31,7 @@ use engine::run::{self, Engine, Ran, Resolved, Retry, Scratch, resolve};
 use engine::session::Session;
 use engine::spec::{Flags, Scope};
 use keyspace::access::Frequency;
-use keyspace::{AccessClock, Begin, Kind, STRING_BYTES_MAX, Tx};
+use keyspace::{AccessClock, Begin, Kind, STRING_BYTES_MAX, Stop, Tx};
 use node::Node;
 use rdb::{Extras, Key, Object, Part, Value};
 use service::migrate::translate::translated;
@@ -291,6 +294,24 @@ impl<'l> Loader<'l> {
         Ok(())
     }
 
+    fn put_queue_line(&mut self, line: &JsonQueue, bytes: usize) -> Result<(), Failure> {
+        let db = DbId(line.db as u8);
+        if let QueueItem::CronJob(args) = &line.item {
+            self.session.db = db;
+            self.run_internal([&b"QREPEAT"[..], &line.name[..]].into_iter().chain(args.iter().map(Vec::as_slice)))?;
+        }
+        let mut stored = Ok(());
+        self.write(&line.name, db, bytes, &mut |tx| stored = queues::store(tx, line))?;
+        match stored {
+            Ok(()) => {}
+            // QREPEAT has failed, too, and is listed.
+            Err(_) if matches!(line.item, QueueItem::CronJob(_)) => {}
+            Err(Stop::WrongType) => self.not_imported(&line.name, "WRONGTYPE the key exists, and is not a queue"),
+            Err(Stop::Spilled | Stop::Unreadable) => self.not_imported(&line.name, "the existing key cannot be read"),
+        }
+        Ok(())
+    }
+
     fn count_key(&mut self, key: &Key<'_>) {
         self.report.read.uncounted += u64::from(key.frequency.is_some() && self.frequency.is_none());
         self.report.read.keys += 1;
@@ -498,22 +519,20 @@ impl Visitor for Loader<'_> {
         self.admit(&key).map_or(Ok(()), |db| self.put(&key, db, object))
     }
 
-    /// Adds it with the command ADDJOB.
-    fn json_job(&mut self, job: JsonJob) -> Result<(), Failure> {
-        self.db = job.db;
-        let left_ms = job.expires.map(|at| at.0 - self.node.moment().now.0);
-        if DB_COUNT as u64 <= job.db {
-            self.report.missing.add_of_database(job.db);
-        } else if left_ms.is_some_and(|ms| ms <= 0) {
+    fn json_queue(&mut self, line: JsonQueue) -> Result<(), Failure> {
+        self.db = line.db;
+        let now = self.node.moment().now;
+        let job = if let QueueItem::Job(job) = &line.item { Some(job) } else { None };
+        let bytes = line.name.len() + job.map_or(0, |job| job.bytes());
+        if DB_COUNT as u64 <= line.db {
+            self.report.missing.add_of_database(line.db);
+        } else if line.expires.into_iter().chain(job.and_then(|job| job.expires)).any(|at| at <= now) {
             self.report.read.ended += 1;
-        } else if job.is_dead {
-            self.not_imported(&job.queue, &format!("a dead job with the body {}", printable(&job.body)));
+        } else if IMAGE_BYTES_MAX < bytes {
+            self.not_imported(&line.name, "a job exceeds the record size limit of 1 GiB");
         } else {
-            let ttl = left_ms.map_or(0, |ms| ms.unsigned_abs().div_ceil(1000)).to_string();
-            let words: [&[u8]; 6] = [b"ADDJOB", &job.queue, &job.body, b"0", b"TTL", ttl.as_bytes()];
-            self.session.db = DbId(job.db as u8);
             self.report.read.commands += 1;
-            return self.run_internal(words.into_iter().chain(job.options.iter().map(Vec::as_slice)));
+            self.put_queue_line(&line, bytes)?;
         }
         Ok(())
     }

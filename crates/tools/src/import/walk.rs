@@ -4,7 +4,8 @@
 
 use super::Target;
 use super::commands_file::{CommandsReader, Next};
-use super::json_lines::{self, JsonJob, JsonKey, Line};
+use super::json_lines::queues::{JsonQueue, QueueItem};
+use super::json_lines::{self, JsonKey, Line};
 use super::parts::Part;
 use super::progress::{Counted, Progress};
 use super::slots;
@@ -37,8 +38,8 @@ pub(super) trait Visitor {
     fn key(&mut self, key: &Key<'_>) -> Result<(), Failure>;
     /// A key of a JSON export.
     fn json_key(&mut self, key: JsonKey) -> Result<(), Failure>;
-    /// A job of a JSON export.
-    fn json_job(&mut self, job: JsonJob) -> Result<(), Failure>;
+    /// A job, a cron job or the settings of a queue, in a JSON export.
+    fn json_queue(&mut self, line: JsonQueue) -> Result<(), Failure>;
     /// A library of functions.
     fn library(&mut self, _code: &[u8]) -> Result<(), Failure> {
         Ok(())
@@ -80,7 +81,7 @@ fn file(part: &Part, progress: &Progress, visitor: &mut dyn Visitor) -> Result<(
     if head.starts_with(b"{") {
         let visit = |line| match line {
             Line::Key(key) => visitor.json_key(key),
-            Line::Job(job) => visitor.json_job(job),
+            Line::Queue(line) => visitor.json_queue(line),
         };
         return json_lines::each_line(file, uncounted, |what| failure(part, what), visit);
     }
@@ -271,9 +272,9 @@ impl Visitor for Check {
         Ok(())
     }
 
-    fn json_job(&mut self, _job: JsonJob) -> Result<(), Failure> {
+    fn json_queue(&mut self, line: JsonQueue) -> Result<(), Failure> {
         self.found.is_json = true;
-        self.found.job_count += 1;
+        self.found.job_count += u64::from(matches!(line.item, QueueItem::Job(_)));
         Ok(())
     }
 

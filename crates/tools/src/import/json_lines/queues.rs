@@ -1,0 +1,206 @@
+//! Reads the lines of a JSON export that belong to a queue (`export/jobs.rs`): its settings, jobs and cron jobs.
+//!
+//! Deliberately not here: storing them (`load/queues.rs`).
+
+use super::{Problem, count, items, optional, text, time};
+use base::TimeMs;
+use keyspace::queue::{Settings, next_run};
+use serde_json::Value;
+
+/// The longest duration that commands accept.
+const SECONDS_MAX: f64 = 1e12;
+/// The options that jobs, cron jobs and queues have in common.
+const INHERITABLE: [&str; 6] = ["retry", "max_attempts", "backoff", "max_backoff", "result", "deadto"];
+
+/// One line of a queue.
+pub(crate) struct JsonQueue {
+    pub db: u64,
+    pub name: Vec<u8>,
+    /// The expiry time of the whole queue.
+    pub expires: Option<TimeMs>,
+    pub item: QueueItem,
+}
+
+/// What a line of a queue holds.
+pub(crate) enum QueueItem {
+    /// The settings, and the name of the dead-letter queue.
+    Settings(Settings, Vec<u8>),
+    Job(Box<JsonJob>),
+    /// The arguments of QREPEAT after the queue.
+    CronJob(Vec<Vec<u8>>),
+}
+
+/// One job of a queue.
+pub(crate) struct JsonJob {
+    pub body: Vec<u8>,
+    pub priority: u8,
+    pub due: Option<TimeMs>,
+    pub expires: Option<TimeMs>,
+    pub options: Inheritable,
+    /// The members that came from the settings of its queue.
+    pub inherited: Vec<&'static str>,
+    pub key: Option<Vec<u8>>,
+    pub hold_ms: Option<u64>,
+    /// False if a later job has taken its key.
+    pub holds_key: bool,
+    pub headers: Option<Vec<u8>>,
+    /// Its body counts towards the byte limit of an AMQP queue.
+    pub counts_bytes: bool,
+    /// The attempts and the error of a dead job.
+    pub death: Option<(u64, Vec<u8>)>,
+}
+
+impl JsonJob {
+    /// The size of its byte strings.
+    pub fn bytes(&self) -> usize {
+        let optional = [&self.key, &self.headers, &self.options.dead_to].into_iter().flatten();
+        let error = self.death.iter().map(|(_, error)| error);
+        self.body.len() + optional.chain(error).map(Vec::len).sum::<usize>()
+    }
+}
+
+/// The members in [`INHERITABLE`].
+pub(crate) struct Inheritable {
+    pub retry_ms: Option<u64>,
+    pub attempts_max: Option<u64>,
+    pub backoff_ms: Option<(u64, u64)>,
+    pub result_ms: Option<u64>,
+    pub dead_to: Option<Vec<u8>>,
+}
+
+impl QueueItem {
+    /// Reads the `value` of a line of the type `queue`, `job` or `cron`.
+    pub(super) fn parse(kind: &str, queue: &[u8], value: &Value) -> Result<QueueItem, Problem> {
+        let options = inheritable(queue, value)?;
+        match kind {
+            "queue" => settings(value, options),
+            "job" => job(value, options),
+            _ => cron_job(value, options),
+        }
+    }
+}
+
+fn ensure_members(value: &Value, others: &[&str]) -> Result<(), Problem> {
+    let is_known = |name: &String| INHERITABLE.contains(&name.as_str()) || others.contains(&name.as_str());
+    if value.as_object().ok_or("a `value` that is not an object")?.keys().all(is_known) {
+        Ok(())
+    } else {
+        Err("a job or queue with a JSON member that `larder export` does not write")
+    }
+}
+
+/// A number of seconds, in milliseconds. A tiny duration does not become 0, which has another meaning.
+fn duration_ms(value: &Value) -> Result<u64, Problem> {
+    let seconds = value.as_f64().filter(|seconds| (0.0..=SECONDS_MAX).contains(seconds));
+    let seconds = seconds.ok_or("an invalid number of seconds")?;
+    Ok(((seconds * 1000.0).round() as u64).max(u64::from(0.0 < seconds)))
+}
+
+/// A count that a reply can hold.
+fn limit(value: &Value) -> Result<u64, Problem> {
+    count(value).and_then(|count| i64::try_from(count).and(Ok(count)).or(Err("a number that is too large")))
+}
+
+fn switch(value: &Value) -> Result<bool, Problem> {
+    value.as_bool().ok_or("a value other than true and false")
+}
+
+fn priority(value: &Value) -> Result<u8, Problem> {
+    u8::try_from(optional(value, count)?.unwrap_or(0)).map_err(|_| "a priority above 255")
+}
+
+fn inheritable(queue: &[u8], value: &Value) -> Result<Inheritable, Problem> {
+    let backoff_max_ms = optional(&value["max_backoff"], duration_ms)?.unwrap_or(0);
+    let dead_to = optional(&value["deadto"], text)?;
+    if dead_to.as_deref() == Some(queue) {
+        return Err("a queue that is its own `deadto`");
+    }
+    Ok(Inheritable {
+        retry_ms: optional(&value["retry"], duration_ms)?,
+        attempts_max: optional(&value["max_attempts"], limit)?,
+        backoff_ms: optional(&value["backoff"], duration_ms)?.map(|first_ms| (first_ms, backoff_max_ms)),
+        result_ms: optional(&value["result"], duration_ms)?,
+        dead_to,
+    })
+}
+
+fn settings(value: &Value, options: Inheritable) -> Result<QueueItem, Problem> {
+    ensure_members(value, &["ttl", "maxlen", "pause", "requeue_first"])?;
+    let paused = match optional(&value["pause"], text)?.as_deref() {
+        None | Some(b"none") => 0,
+        Some(b"in") => Settings::PAUSED_IN,
+        Some(b"out") => Settings::PAUSED_OUT,
+        Some(b"all") => Settings::PAUSED_IN | Settings::PAUSED_OUT,
+        Some(_) => return Err("a `pause` other than in, out, all and none"),
+    };
+    let settings = Settings {
+        retry_ms: options.retry_ms.unwrap_or(Settings::default().retry_ms),
+        ttl_ms: optional(&value["ttl"], duration_ms)?.unwrap_or(0),
+        length_max: optional(&value["maxlen"], limit)?.unwrap_or(0),
+        attempts_max: options.attempts_max.unwrap_or(0),
+        backoff_ms: options.backoff_ms.map_or(0, |(first_ms, _)| first_ms),
+        // A queue can have a maximum without a backoff.
+        backoff_max_ms: optional(&value["max_backoff"], duration_ms)?.unwrap_or(0),
+        result_ms: options.result_ms.unwrap_or(0),
+        paused,
+        is_late_first: optional(&value["requeue_first"], switch)?.map_or(0, u64::from),
+    };
+    Ok(QueueItem::Settings(settings, options.dead_to.unwrap_or_default()))
+}
+
+fn job(value: &Value, options: Inheritable) -> Result<QueueItem, Problem> {
+    const STATE: [&str; 7] = ["body", "id", "state", "error", "attempts", "holds_key", "inherited"];
+    const OPTIONS: [&str; 7] = ["priority", "at_ms", "expires_ms", "key", "key_for", "properties", "counts_bytes"];
+    ensure_members(value, &[STATE, OPTIONS].concat())?;
+    let names = if value["inherited"].is_null() { &[] } else { items(&value["inherited"])? };
+    let known = |name: &Value| INHERITABLE.into_iter().find(|known| name.as_str() == Some(*known));
+    let inherited = names.iter().map(known).collect::<Option<_>>().ok_or("an unknown option in `inherited`")?;
+    let death = if value["state"] == "dead" {
+        let attempts = optional(&value["attempts"], limit)?.unwrap_or(0);
+        Some((attempts, optional(&value["error"], text)?.unwrap_or_default()))
+    } else {
+        None
+    };
+    Ok(QueueItem::Job(Box::new(JsonJob {
+        body: text(&value["body"])?,
+        priority: priority(&value["priority"])?,
+        due: optional(&value["at_ms"], time)?,
+        expires: optional(&value["expires_ms"], time)?,
+        options,
+        inherited,
+        key: optional(&value["key"], text)?,
+        hold_ms: optional(&value["key_for"], duration_ms)?,
+        holds_key: optional(&value["holds_key"], switch)?.unwrap_or(true),
+        headers: optional(&value["properties"], text)?,
+        counts_bytes: optional(&value["counts_bytes"], switch)?.unwrap_or(false),
+        death,
+    })))
+}
+
+fn cron_job(value: &Value, options: Inheritable) -> Result<QueueItem, Problem> {
+    ensure_members(value, &["name", "body", "cron", "zone", "priority", "ttl", "key"])?;
+    let line = text(&value["cron"])?;
+    let zone = optional(&value["zone"], text)?.unwrap_or_else(|| b"UTC".to_vec());
+    next_run(&line, &zone, TimeMs(0)).map_err(|_| "an invalid `cron` or an unknown `zone`")?;
+    let seconds = |ms: u64| format!("{}.{:03}", ms / 1000, ms % 1000).into_bytes();
+    let digits = |number: u64| number.to_string().into_bytes();
+    let operands = [
+        ("CRON", Some(line)),
+        ("ZONE", Some(zone)),
+        ("PRIORITY", Some(digits(priority(&value["priority"])?.into()))),
+        ("TTL", optional(&value["ttl"], duration_ms)?.map(seconds)),
+        ("KEY", optional(&value["key"], text)?),
+        ("RETRY", options.retry_ms.map(seconds)),
+        ("ATTEMPTS", options.attempts_max.map(digits)),
+        ("RESULT", options.result_ms.map(seconds)),
+        ("DEADTO", options.dead_to),
+    ];
+    let mut args = vec![text(&value["name"])?, text(&value["body"])?];
+    for (word, operand) in operands {
+        args.extend(operand.into_iter().flat_map(|operand| [word.into(), operand]));
+    }
+    if let Some((first_ms, max_ms)) = options.backoff_ms {
+        args.extend([b"BACKOFF".to_vec(), seconds(first_ms), seconds(max_ms)]);
+    }
+    Ok(QueueItem::CronJob(args))
+}
