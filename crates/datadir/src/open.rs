@@ -70,7 +70,11 @@ pub fn open_node(settings: &Settings, memory: MemoryLimit) -> Result<Node, OpenE
     let options = Options { fatal, ..options(settings, memory) };
     let started = Instant::now();
     let log = ProgressLog { last: Mutex::new(started) };
-    let node = Node::open(disk, Arc::new(RealClock::new()), &RealEntropy, options, &log)?;
+    let is_new = !data_dir::holds_data(&data_dir);
+    let mut node = Node::open(disk, Arc::new(RealClock::new()), &RealEntropy, options, &log)?;
+    if !is_new {
+        node.raise_after_unclean_stop()?;
+    }
     node.limit_disk_reserve(sizes::reserve_bytes_max(settings));
     node.set_compression(settings.compression());
     if let Err(error) = node.upgrade_at_start() {

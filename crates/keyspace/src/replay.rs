@@ -16,6 +16,7 @@
 //!   start at any record before the end of the checkpoints, and a follower may receive a record twice.
 //! - *Versions may skip ahead*, with [`Order::Replicated`]. A batch without effects only raises the version: a new
 //!   leader raises all partitions by replaying one `MultiBatch` of such batches ([`crate::batch::encode_several`]).
+//!   With [`Order::Complete`], such a batch may skip ahead by exactly [`RESTART_GAP`].
 //! - *Replies wait for the journal.* The record's end becomes `Partition::revealed`, so the reply to a later read waits
 //!   at the gate for this record.
 //! - *Determinism.* The same records in the same order give the same state on every node: nothing here reads a clock,
@@ -44,11 +45,18 @@ use journal::{Journal, Position, ReadMode, Record, RecordHead, RecordKind, Reser
 use parking_lot::MutexGuard;
 use smallvec::SmallVec;
 
+/// The versions that a single node skips after an unclean stop. It exceeds the number of batches that one partition can lose:
+/// the journal syncs after each segment, and three segments of the largest size have fewer records.
+pub const RESTART_GAP: u64 = 1 << 24;
+
+const _: () = assert!(3 * (journal::SEGMENT_BYTES_MAX / journal::HEAD_BYTES) as u64 <= RESTART_GAP);
+
 /// Which versions the batches of replayed records may have.
 #[derive(Clone, Copy, Debug)]
 pub enum Order<'v> {
     /// The journal of a standalone node. Batches up to the version in `checkpointed` are skipped. After that, versions
-    /// must be consecutive; anything else is an error.
+    /// must be consecutive, except that a batch without effects may add [`RESTART_GAP`]. Anything else is an error, so a
+    /// missing batch is noticed before such a gap, too.
     Complete {
         /// For each partition, its version at the start of its checkpoint.
         checkpointed: &'v [Version],
@@ -74,7 +82,8 @@ impl Order<'_> {
             return Ok(false);
         }
         let expected = partition.version().next();
-        if batch.version < expected || (expected < batch.version && !may_skip) {
+        let is_raise = batch.effects.is_empty() && batch.version.0 == partition.version().0 + RESTART_GAP;
+        if batch.version < expected || (expected < batch.version && !may_skip && !is_raise) {
             return Err(ReplayError::OutOfOrder { partition: batch.partition, version: batch.version, expected });
         }
         Ok(true)
@@ -457,6 +466,19 @@ mod tests {
         assert_eq!(refusal(Order::Salvaged { checkpointed: &checkpointed }, 3), None, "a repair left gaps");
         let repeated = replay(&keyspace, Order::Salvaged { checkpointed: &checkpointed }, &[batch(ONE, 1, &put)]);
         assert!(matches!(repeated, Err(ReplayError::OutOfOrder { .. })));
+    }
+
+    #[test]
+    fn a_node_alone_accepts_only_the_gap_of_a_restart() {
+        let put = effects(|out| put_string(out, 0, b"a", None, b"v"));
+        let (keyspace, order) = (Keyspace::new(1), Order::Complete { checkpointed: &[Version(0)] });
+        replay(&keyspace, order, &[batch(ONE, 1, &put)]).unwrap();
+        for wrong in [batch(ONE, 2 + RESTART_GAP, b""), batch(ONE, RESTART_GAP, b""), batch(ONE, 1 + RESTART_GAP, &put)]
+        {
+            assert!(matches!(replay(&keyspace, order, &[wrong]), Err(ReplayError::OutOfOrder { .. })));
+        }
+        replay(&keyspace, order, &[batch(ONE, 1 + RESTART_GAP, b"")]).unwrap();
+        replay(&keyspace, order, &[batch(ONE, 2 + RESTART_GAP, &put)]).unwrap();
     }
 
     #[test]

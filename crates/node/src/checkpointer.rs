@@ -28,6 +28,7 @@ use keyspace::checkpoint::Header;
 use keyspace::key_file::{HeldFile, OnDamage};
 use keyspace::partition::FILED_BYTES_MIN;
 use keyspace::pieces::PieceLimits;
+use keyspace::replay::RESTART_GAP;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::fmt;
@@ -355,7 +356,8 @@ impl Node {
     pub fn batches_since_checkpoint(&self, now: &[Version]) -> u64 {
         let version = |header: &Option<Header>| header.as_ref().map_or(0, |header| header.start_version.0);
         let checkpointed: Vec<u64> = self.checkpoints.state.lock().headers.iter().map(version).collect();
-        now.iter().zip(checkpointed).map(|(now, checkpointed)| now.0.saturating_sub(checkpointed)).sum()
+        // The versions that a restart or an election has skipped are not batches.
+        now.iter().zip(checkpointed).map(|(now, checkpointed)| now.0.saturating_sub(checkpointed) % RESTART_GAP).sum()
     }
 
     /// Journal bytes after which the next cycle starts.

@@ -52,13 +52,16 @@ impl Node {
         self.cluster.as_ref().is_some_and(|cluster| !cluster.serves())
     }
 
-    /// Whether a reply that reveals everything before `revealed` may be sent now. One or two atomic loads.
+    /// Whether a reply that reveals everything before `revealed` may be sent now. A few atomic loads.
     #[inline]
     pub fn is_settled(&self, revealed: Position) -> bool {
-        match self.journal.sync_mode() {
-            SyncMode::Always => revealed <= self.journal.durable(),
-            SyncMode::EverySec | SyncMode::Os => revealed <= self.journal.written(),
-        }
+        revealed <= if self.awaits_sync() { self.journal.durable() } else { self.journal.written() }
+    }
+
+    /// Whether replies wait for a sync. In any mode, they do so while a full disk delays the raise after an unclean stop.
+    #[inline]
+    fn awaits_sync(&self) -> bool {
+        self.journal.sync_mode() == SyncMode::Always || self.has_unsynced_raise()
     }
 
     /// Waits until a reply that reveals everything before `revealed` may be sent. `since` is the [`Node::leader_epoch`] in which
@@ -92,7 +95,7 @@ impl Node {
             run_other_tasks().await;
             return Ok(0);
         }
-        if self.journal.sync_mode() == SyncMode::Always {
+        if self.awaits_sync() {
             let begun_ns = env::monotonic_ns();
             self.durable(revealed).await?;
             return Ok(env::monotonic_ns().saturating_sub(begun_ns));

@@ -12,7 +12,8 @@
 //! 5. Remove blob files that no blob refers to. A member of a cluster asks the leader about them later.
 //!
 //! So the cost depends on the size of the roots and the length of that part of the journal. A clean stop writes a
-//! checkpoint, so little remains to replay; after a crash the same steps replay more.
+//! checkpoint, so little remains to replay; after a crash the same steps replay more. A single node then
+//! raises its versions (`unclean_stop.rs`).
 //!
 //! Invariants: nothing is served before its checksum is verified. Damage is reported with its file and offset, and the
 //! directory is left unchanged. The exception are a member's damaged batches and images, which it repairs while it runs.

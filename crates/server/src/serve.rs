@@ -193,6 +193,7 @@ pub fn run(settings: Arc<Settings>, redis_process: Option<&RedisProcess>) -> Exi
     if let Err(error) = running.stop(checkpoint) {
         tracing::error!(%error, "cannot write the final checkpoint; no data is lost, but the next startup will take longer");
     }
+    node.record_clean_stop();
     if node.journal.written() < node.journal.content_end() {
         tracing::error!(
             "the disk is full, so the last writes are discarded; none of them was acknowledged to a client"

@@ -159,6 +159,7 @@ fn run(request: &ImportRequest, loaded: Loaded) -> Result<Summary, Failure> {
     let report = loader.finish();
     let key_counts = summary::KeyCounts::of(&node);
     let stopped = running.stop(true).map_err(|error| Failure::Target(format!("the checkpoint failed: {error}")));
+    node.record_clean_stop();
     loaded.map_err(|failure| with_leftovers(failure, &node))?;
     stopped?;
     let key_counts = key_counts.map_err(|error| Failure::Target(format!("cannot count the keys: {error}")))?;
