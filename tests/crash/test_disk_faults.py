@@ -9,9 +9,10 @@ import shutil
 
 import pytest
 
-from tests.harness import Http, Refused, wait_until
+from tests.harness import LARDER, Http, Refused, wait_until
 from tests.harness.disk import Disk, run
 from tests.harness.health import QUIET_DISK, findings
+from tests.harness.releases import OLD, needs_old_release
 from tests.harness.shards import groups, key_in, shards_of, spread
 
 FLAGS = f"{QUIET_DISK} --segment-bytes 1mb --partitions 4 --blob-free-min 0"
@@ -312,6 +313,109 @@ def test_a_leader_with_room_leaves_the_space_of_full_followers_to_deletions(star
     )
     assert (leader.call("GET", 0), leader.call("DEL", 0), leader.call("FLUSHALL")) == (LARGE, 1, b"OK")
     wait_for_writes(leader, RESUME_SECONDS)
+
+
+def fill_followers(cluster, leader, key="small"):
+    """Returns when the leader, which serves `key`, refuses to add data."""
+    for follower in set(cluster.nodes) - {leader}:
+        follower.disk.fill()
+    wait_until(lambda: "no space left" in str(leader.call("SET", key, 1)), "the leader refuses", timeout=RESUME_SECONDS)
+
+
+def use_up_room(cluster, leader, write):
+    """Repeats a write until the followers have no room for it. What they free meanwhile is taken from them."""
+
+    def is_refused(client, number):
+        for follower in set(cluster.nodes) - {leader}:
+            follower.disk.fill()
+        return "no space left" in str(write(client, number))
+
+    with leader.connect() as client:
+        # A burst can be refused until the followers have reported their room again.
+        count = next(number for number in range(2000) if is_refused(client, number) and is_refused(client, number))
+    assert count, "what adds no data runs while there is room"
+
+
+def prolong_in_pipeline(client, number):
+    return client.pipeline([("PEXPIRE", "kept", 10**9 + 4000 * number + step) for step in range(4000)])[0]
+
+
+@pytest.mark.long
+@needs_disk
+@pytest.mark.netns
+@pytest.mark.parametrize("write", [prolong_in_pipeline, prolong_by_script, prolong_in_transaction])
+def test_a_leader_accepts_only_what_its_full_followers_can_store(start_cluster, write):
+    cluster = start_cluster(FLAGS, disk_bytes=DISK_BYTES)
+    leader = cluster.leader()
+    assert request(leader, "PUT", "") < 300
+    assert leader.call("MSET", "kept", "old", LONG_KEY, 1, "deleted", 1) == b"OK"
+    assert {leader.call("SET", number, LARGE) for number in range(40)} == {b"OK"}
+    fill_followers(cluster, leader)
+    use_up_room(cluster, leader, write)
+    assert [node.call("GET", "kept") for node in cluster.nodes] == [b"old"] * 3
+    if write is not prolong_in_pipeline:
+        assert leader.call("DEL", "deleted") == 1, "scripts and transactions leave half of the reserve"
+    assert leader.call("FLUSHALL") == b"OK"
+    wait_for_writes(leader, RESUME_SECONDS)
+
+
+@pytest.mark.long
+@needs_disk
+@pytest.mark.netns
+def test_a_shard_accepts_only_what_its_full_followers_can_store(start_cluster):
+    cluster = start_cluster(FLAGS, disk_bytes=DISK_BYTES)
+    spread(cluster, 0, 2)
+    shard = shards_of(cluster.leader(), 0)[-1]
+    leader, key = next(node for node in cluster.nodes if cluster.member_id(node) == shard["leader"]), key_in(shard)
+    long_key = "{" + key + "}" + LONG_KEY
+    assert leader.call("MSET", key, "old", long_key, 1) == b"OK"
+    fill_followers(cluster, leader, "{" + key + "}small")
+    use_up_room(cluster, leader, lambda client, number: client.call("EXPIRE", long_key, 10**6 + number))
+    assert [node.call("GET", key) for node in cluster.nodes] == [b"old"] * 3
+    for node in cluster.nodes:
+        node.disk.repair()
+    wait_until(lambda: leader.try_call("SET", key, "new") == b"OK", "writes resume", timeout=RESUME_SECONDS)
+
+
+@pytest.mark.long
+@needs_disk
+@pytest.mark.netns
+def test_expiry_leaves_the_space_of_full_followers_to_deletions(start_cluster):
+    cluster = start_cluster(FLAGS, disk_bytes=DISK_BYTES)
+    leader = cluster.leader()
+    assert leader.call("DEBUG", "SET-ACTIVE-EXPIRE", 0) == leader.call("MSET", "kept", "old", "deleted", 1) == b"OK"
+    with leader.connect() as client:
+        # The records that remove these keys exceed the two segments that a follower has.
+        keys = [os.urandom(2000) for _ in range(2000)]
+        assert set(client.pipeline([("SET", key, 1, "PX", 1) for key in keys])) == {b"OK"}
+    fill_followers(cluster, leader)
+    assert leader.call("DEBUG", "SET-ACTIVE-EXPIRE", 1) == b"OK"
+    wait_until(
+        lambda: int(leader.info("stats")["expired_keys"]), "expiry runs while the followers have a spare segment"
+    )
+    for number in range(20):
+        assert (leader.call("EXPIRE", "kept", 10**6 + number), leader.call("GET", "kept")) == (1, b"old")
+    assert leader.call("DEL", "deleted") == 1
+    for node in cluster.nodes:
+        node.disk.repair()
+    wait_until(lambda: int(leader.info("stats")["expired_keys"]) == len(keys), "expiry resumes", timeout=RESUME_SECONDS)
+
+
+@pytest.mark.long
+@needs_disk
+@needs_old_release
+@pytest.mark.netns
+@pytest.mark.parametrize("is_leader_old", [False, True])
+def test_full_followers_of_another_release_serve_reads_and_deletions(start_cluster, is_leader_old):
+    cluster = start_cluster(FLAGS, disk_bytes=DISK_BYTES, program=OLD)
+    leader = cluster.leader()
+    for node in set(cluster.nodes) - {leader} if is_leader_old else {leader}:
+        node.program = LARDER
+        node.restart()
+    cluster.make_leader(leader)
+    assert leader.call("MSET", "kept", "old", "deleted", 1) == b"OK"
+    fill_followers(cluster, leader)
+    assert (leader.call("GET", "kept"), leader.call("DEL", "deleted"), leader.call("FLUSHALL")) == (b"old", 1, b"OK")
 
 
 @pytest.mark.long

@@ -37,7 +37,9 @@ use crate::segment::{Segment, segment_path};
 use crate::segment_table::{SegmentInfo, SegmentTable};
 use crate::stall::DiskLock;
 use crate::sync_times::SyncClock;
-use crate::tail::{Place, RECORD_BUFFERED_BYTES_MAX, Reserve, Tail, Writer, capacity_for, internal_head, write_error};
+use crate::tail::{
+    Place, RECORD_BUFFERED_BYTES_MAX, Reserve, Tail, Writer, capacity_for, internal_head, room_after, write_error,
+};
 use crate::waiters::Waiters;
 
 /// When appended bytes are synced.
@@ -123,6 +125,8 @@ pub struct Journal {
     pub(crate) refused: FaultCell,
     /// See [`Journal::report_fault`].
     pub(crate) reported: FaultCell,
+    /// See [`Journal::needs_full_follower`].
+    pub(crate) has_follower_room: AtomicBool,
     /// Whether the deletion of a segment in use stops the journal. The flusher thread sets it.
     pub(crate) detects_deletion: AtomicBool,
     pub(crate) durable_at: AtomicU64,
@@ -189,6 +193,7 @@ impl Journal {
             write_stalled: AtomicBool::new(false),
             refused: FaultCell::default(),
             reported: FaultCell::default(),
+            has_follower_room: AtomicBool::new(false),
             detects_deletion: AtomicBool::new(false),
             tail_at: AtomicU64::new(at.to_raw()),
             written_at: AtomicU64::new(at.to_raw()),
@@ -471,8 +476,13 @@ impl Journal {
         self.segment_table.limit(count_max);
     }
 
-    /// Whether a record of `bytes` that frees space still has room, including the reserve.
+    /// Whether a record of `bytes` that frees space still has room, including the reserve: here, and on a follower that commits need.
     pub fn has_reserve(&self, bytes: u32) -> bool {
+        self.has_own_reserve(bytes) && self.follower_room().is_none_or(|room| bytes <= room.free_bytes)
+    }
+
+    /// As [`Journal::has_reserve`], whatever room the followers have.
+    pub fn has_own_reserve(&self, bytes: u32) -> bool {
         let tail = self.tail.lock();
         tail.next.is_some() || tail.place(bytes, RecordKind::Batch, Reserve::Use) != Place::NoRoom
     }
@@ -605,7 +615,7 @@ impl Journal {
                     continue;
                 }
             }
-            let start = tail.reserve_place(bytes);
+            let start = tail.reserve_place(kind, bytes);
             let end = start.after(bytes);
             let placed = prepared.place(tail.segment.salt, start);
             self.note_appended(kind, end);
@@ -656,7 +666,7 @@ impl Journal {
             self.write_buffered(&mut self.writer.lock())?;
         }
         let prepare = self.prepare.lock();
-        self.ensure_next(&prepare)?;
+        self.ensure_next(&prepare).inspect_err(|_| self.renew_reserve())?;
         // The lock keeps a write from failing between the check and the change.
         if self.refusal().is_some() {
             let _writer = self.writer.lock();
@@ -665,6 +675,20 @@ impl Journal {
             }
         }
         Ok(())
+    }
+
+    /// Allocates another reserve if records have overrun the active segment, as those do that a leader has accepted before it knew
+    /// of the full disk. Otherwise no delete would be admitted again, although the disk may have room for many.
+    fn renew_reserve(&self) {
+        let mut tail = self.tail.lock();
+        let is_overrun = tail.capacity.saturating_sub(tail.at().offset) <= room_after(RecordKind::Batch);
+        if is_overrun && tail.capacity < SEGMENT_BYTES_MAX && !self.is_stopped() {
+            // A failed allocation may keep what it got, so ask only for a part of the free space.
+            let spare_bytes = self.disk.free_bytes().unwrap_or(0) / 2;
+            let capacity = tail.capacity + spare_bytes.min(tail.reserve_bytes.into()) as u32;
+            // After a failure, the flusher tries again.
+            drop(extend(&*self.disk, &mut tail, capacity));
+        }
     }
 
     /// As [`Journal::ensure_next`], but does not retry the allocation while the device is known to be full.

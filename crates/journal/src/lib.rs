@@ -15,6 +15,7 @@
 //! | `shared` | one sync for several journals |
 //! | `reopen` | continuing with other files, such as those of a snapshot |
 //! | `fault` | whether the journal can be written, and why not |
+//! | `room` | the space that is left on a full disk, here and on a follower |
 //! | `sync_times` | how many syncs there were and how long they took |
 //! | `stall` | waiting for a disk that hangs, and noticing it |
 //! | `waiters` | tasks that wait for the durable frontier |
@@ -48,6 +49,7 @@ mod recover;
 mod reopen;
 pub mod repair;
 pub mod rewind;
+mod room;
 mod segment;
 mod segment_table;
 pub mod shared;
@@ -74,6 +76,7 @@ pub use read::ReadNow;
 pub use record::{BODY_BYTES_MAX, Damage, HEAD_BYTES, Record, RecordHead, RecordKind, record_bytes};
 pub use recover::{Recovered, Replay, Torn};
 pub use reopen::Suspended;
+pub use room::{Extent, Room};
 pub use segment::{FORMAT_VERSION, HEADER_BYTES, JOURNAL_DIR, segment_path};
 pub use segment_table::{SEGMENTS_OPEN_MAX, SegmentInfo};
 pub use stall::{LONG_WAIT_AFTER, LongWait};

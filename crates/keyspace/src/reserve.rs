@@ -6,6 +6,8 @@
 //! ```
 //! One command is admitted by an estimate, before its first change. A transaction or a script is judged by the size of its record.
 //!
+//! If no write commits without a full follower, the same rules apply to the room of that follower.
+//!
 //! Deliberately not here: commands that add data, which are all refused ([`crate::Moment::refuse_growth`]).
 
 use crate::moment::Shortage;
@@ -30,19 +32,25 @@ pub enum Claim {
 }
 
 impl Claim {
-    /// `Some` if the disk is full, and `journal` has no room for such a write of `bytes`.
+    /// `Some` if a disk is full, and `journal`, or that of a follower which commits need, has no room for such a write of `bytes`.
     #[cold]
     pub fn refusal(self, journal: &Journal, bytes: usize) -> Option<Shortage> {
-        journal.refusal()?;
-        let reserve_bytes = journal.reserve_bytes();
+        let fits_here = journal.refusal().is_none()
+            || (!(self == Claim::Growth && journal.is_exhausted())
+                && journal.has_own_reserve(self.needed_bytes(bytes, journal.reserve_bytes())));
+        let fits_follower =
+            journal.follower_room().is_none_or(|room| self.needed_bytes(bytes, room.reserve_bytes) <= room.free_bytes);
+        (!(fits_here && fits_follower)).then(|| Shortage::of_journal(journal))
+    }
+
+    /// The room for a write of `bytes`, and for what it must leave of a reserve.
+    fn needed_bytes(self, bytes: usize, reserve_bytes: u32) -> u32 {
         let kept_bytes = match self {
             Claim::Flush => 0,
             Claim::Deletion => FLUSH_BYTES.min(reserve_bytes / 4),
             Claim::Batch => reserve_bytes / 2,
-            Claim::Growth if journal.is_exhausted() => return Some(Shortage::of_journal(journal)),
             Claim::Growth => reserve_bytes,
         };
-        let needed_bytes = u32::try_from(bytes + RECORD_FRAME_BYTES + kept_bytes as usize);
-        (!needed_bytes.is_ok_and(|bytes| journal.has_reserve(bytes))).then(|| Shortage::of_journal(journal))
+        u32::try_from(bytes + RECORD_FRAME_BYTES + kept_bytes as usize).unwrap_or(u32::MAX)
     }
 }

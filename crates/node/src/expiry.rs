@@ -2,8 +2,8 @@
 //!
 //! Commands treat expired keys as absent anyway. So this only frees memory, and may be late.
 //!
-//! Invariant: nothing is removed while the journal is full, because its reserve is for clients' deletes. Nothing is
-//! removed while clients are paused (CLIENT PAUSE), because the data must not change then.
+//! Invariant: nothing is removed while the journal is full, here or on a follower that commits need, because its reserve is for
+//! clients' deletes. Nothing is removed while clients are paused (CLIENT PAUSE), because the data must not change then.
 
 use crate::node::Node;
 use crate::timer::IDLE_AFTER;
@@ -47,7 +47,7 @@ impl Node {
                     soonest = Some(soonest.map_or(due.0, |soonest| soonest.min(due.0)));
                     break;
                 }
-                if self.journal.refusal().is_some() {
+                if self.journal.is_short_of_room() {
                     return RETRY_AFTER;
                 }
                 let begin = Begin { db: DbId(0), now: moment.now, clock: moment.clock, no_touch: true };

@@ -553,7 +553,7 @@ impl Node {
     /// are paused, or while the journal is full, because its reserve is for clients' deletes.
     fn evict(&self, limit: &MemoryLimit, excess: u64) -> u64 {
         let evicts = 0 < excess && !matches!(limit.policy, MemoryPolicy::Spill | MemoryPolicy::NoEviction);
-        let must_wait = || self.journal.refusal().is_some() || self.is_paused() || self.is_being_filled();
+        let must_wait = || self.journal.is_short_of_room() || self.is_paused() || self.is_being_filled();
         if evicts && !must_wait() { self.reclaim_by_samples(limit, excess) } else { 0 }
     }
 
@@ -718,7 +718,7 @@ impl Node {
         if self.is_being_filled() {
             return 0;
         }
-        if self.journal.refusal().is_some() {
+        if self.journal.is_short_of_room() {
             return 0;
         }
         let (moment, mut spare) = (self.moment(), Vec::new());

@@ -387,8 +387,7 @@ impl Node {
         let is_relieved = || self.cluster.as_ref().is_some_and(|cluster| !cluster.refuses_growth());
         let lacks_disk = self.journal.refusal().is_some() || self.cold_keys.lacks_disk.load(Ordering::Relaxed);
         let is_full = lacks_disk && !is_relieved();
-        (is_full || self.cluster.as_ref().is_some_and(Cluster::needs_full_follower))
-            .then(|| Shortage::of_journal(&self.journal))
+        (is_full || self.journal.needs_full_follower()).then(|| Shortage::of_journal(&self.journal))
     }
 
     /// A random number. Fast, but predictable: not for secrets.

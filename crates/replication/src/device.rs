@@ -1,8 +1,9 @@
-//! What a member does when its own disk is full or hangs.
+//! What a member does when a disk is full or hangs.
 //!
 //! | disk | detected by | the leader |
 //! |---|---|---|
 //! | full | [`crate::Event::DiskSpace`] | learns it from every member's frames; if its own disk is full, the node transfers leadership to a voter with free space |
+//! | full, on a follower that commits need | [`Driver::set_room`] | learns the room from every response, and the node admits only what fits ([`Driver::follower_room`]) |
 //! | hangs | nothing is synced and nothing committed for [`STALL_TIMEOUTS`] | steps down, if the others can elect another leader |
 //!
 //! Heartbeats need no disk. So without this check, a leader whose disk hangs would remain the leader, and no write
@@ -13,9 +14,13 @@
 //! - A member whose disk hangs does not start an election, because it could not store its own vote.
 
 use crate::driver::Driver;
-use crate::frame::Metadata;
+use crate::frame::{Metadata, reports_room};
+use crate::leading::WriteState;
 use crate::members::Role;
-use std::collections::BTreeSet;
+use journal::{Position, Room};
+use raft::prelude::MessageType;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Election timeouts without progress after which a disk counts as hanging. The largest values take several seconds to
 /// write on a slow disk, and a shorter limit would make the leader step down for each of them.
@@ -23,6 +28,8 @@ const STALL_TIMEOUTS: u64 = 10;
 /// The same for a disk that is known to refuse writes. A leader cannot send the entries that it could not write, so it
 /// cannot complete a transfer.
 const FULL_STALL_TIMEOUTS: u64 = 3;
+/// The room of a full member of an earlier release, which reports none. Every delete fits.
+const UNKNOWN_ROOM: Room = Room { free_bytes: u32::MAX, reserve_bytes: 0, is_refusing: false };
 
 /// The state of this member's disk, and what the other members report about theirs.
 #[derive(Debug, Default)]
@@ -30,6 +37,10 @@ pub(crate) struct Device {
     pub(crate) is_full: bool,
     /// The members whose last frame reported a full disk.
     pub(crate) full_peers: BTreeSet<u64>,
+    /// See [`Driver::set_room`].
+    pub(crate) room: Option<Room>,
+    /// The members whose last response reported their room, each with the last entry that it had then.
+    peer_rooms: BTreeMap<u64, (Room, u64)>,
     /// Whether this member still has blob files to fetch.
     pub(crate) lacks_blob_files: bool,
     /// The members whose last frame reported missing blob files.
@@ -41,7 +52,12 @@ pub(crate) struct Device {
 
 impl Device {
     /// Records what a frame reports about its sender's disk.
-    pub(crate) fn update_peer(&mut self, from: u64, metadata: Metadata) {
+    pub(crate) fn update_peer(&mut self, from: u64, kind: MessageType, metadata: Metadata) {
+        if let Some(room) = metadata.room {
+            self.peer_rooms.insert(from, (room, metadata.last));
+        } else if reports_room(kind) {
+            self.peer_rooms.remove(&from);
+        }
         for (is_set, peers) in
             [(metadata.is_full, &mut self.full_peers), (metadata.lacks_blob_files, &mut self.lacking_peers)]
         {
@@ -55,6 +71,45 @@ impl Device {
 }
 
 impl Driver {
+    /// Sets the room that the journal has left now ([`journal::Journal::room`]). Call it before each event. Responses report it to
+    /// the leader.
+    pub fn set_room(&mut self, room: Option<Room>) {
+        self.device.room = room;
+    }
+
+    /// If this node leads, and the voters with free space are no majority, returns the room that a majority has left after all
+    /// batches in the journal. `bytes_after` returns an upper bound for what was journaled after a position.
+    pub fn follower_room(&self, bytes_after: impl Fn(Position) -> u64) -> Option<Room> {
+        let Device { full_peers, peer_rooms, .. } = &self.device;
+        if !self.leads() || (full_peers.is_empty() && peer_rooms.is_empty()) {
+            return None;
+        }
+        let voters = self.members.ids(Role::Voter);
+        let (mut needed_count, mut rooms) = (voters.len() / 2, Vec::new());
+        for voter in voters.iter().filter(|voter| **voter != self.me.0 && self.is_reachable(**voter)) {
+            if let Some((room, last)) = peer_rooms.get(voter) {
+                rooms.push(Some(room.after(self.start_after(*last).map_or(u64::MAX, &bytes_after))));
+            } else if full_peers.contains(voter) {
+                rooms.push(None);
+            } else if self.is_heard_within(*voter, self.timeout.base_ns) {
+                needed_count = needed_count.saturating_sub(1);
+            }
+        }
+        // An unknown room comes last, so that it counts only if the known ones are no majority.
+        rooms.sort_by_key(|room| Reverse(room.map(|room| room.free_bytes)));
+        rooms.truncate(needed_count);
+        let known = rooms.iter().flatten().next_back().copied();
+        known.or((!rooms.is_empty()).then_some(UNKNOWN_ROOM))
+    }
+
+    /// Where the batches after the entry `index` begin. `None` if the next entry was compacted away.
+    fn start_after(&self, index: u64) -> Option<Position> {
+        if index < self.entries().last() {
+            return self.entries().get(index + 1).map(|entry| entry.start);
+        }
+        Some(if self.write_state == WriteState::Closed { self.appended_end } else { self.proposed })
+    }
+
     /// Restarts the stall timer: something was synced or committed, or no sync was pending until now.
     pub(crate) fn record_progress(&mut self) {
         self.device.progress_ns = self.now_ns;
@@ -84,6 +139,10 @@ impl Driver {
     }
 
     fn is_reachable(&self, member: u64) -> bool {
-        self.last_heard_ns.get(&member).is_some_and(|heard_ns| self.now_ns < heard_ns + self.timeout.longer_ns())
+        self.is_heard_within(member, self.timeout.longer_ns())
+    }
+
+    fn is_heard_within(&self, member: u64, period_ns: u64) -> bool {
+        self.last_heard_ns.get(&member).is_some_and(|heard_ns| self.now_ns < heard_ns + period_ns)
     }
 }

@@ -472,7 +472,7 @@ impl Driver {
         if !(asks_vote && self.leads()) {
             self.last_heard_ns.insert(from, self.now_ns);
         }
-        self.device.update_peer(from, metadata);
+        self.device.update_peer(from, kind, metadata);
         match kind {
             _ if !self.has_log => return self.receive_without_log(&message),
             MEMBER_LIST => return self.receive_list(&message),

@@ -13,6 +13,9 @@
 //! have; from other members, it is their last log index. In a heartbeat and in `TimeoutNow`, `sent_ns` is the leader's
 //! monotonic time. A heartbeat response repeats it, because the lease counts from that time.
 //!
+//! Raft uses `commit_term` only in elections. In the response to a heartbeat or an append, it has the room that a full sender has left
+//! after the entry `last`: `free_bytes:u32 reserve_bytes:u31 is_refusing:u1`, or zero. Earlier releases send zero, and ignore it.
+//!
 //! Deliberately not here: a frame's length prefix and the cluster secret, which belong to the connection.
 //!
 //! Invariant: a frame of another cluster, shard or version, for another member, or with a bad checksum is refused, whatever
@@ -25,7 +28,7 @@ use crate::storage::Content;
 use base::checksum::crc32c;
 use base::{Reader, Truncated};
 use bytes::Bytes;
-use journal::{Journal, Position};
+use journal::{Journal, Position, Room};
 use raft::prelude::{Entry as RaftEntry, EntryType, Message, MessageType};
 use std::fmt;
 
@@ -119,6 +122,22 @@ pub(crate) struct Metadata {
     pub(crate) is_full: bool,
     /// The sender lacks blob files.
     pub(crate) lacks_blob_files: bool,
+    /// The room of a full sender. Only the kinds of [`reports_room`] carry it.
+    pub(crate) room: Option<Room>,
+}
+
+/// Whether frames of this kind carry [`Metadata::room`].
+pub(crate) fn reports_room(kind: MessageType) -> bool {
+    matches!(kind, MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse)
+}
+
+fn pack_room(room: Room) -> u64 {
+    u64::from(room.free_bytes) | (u64::from(room.reserve_bytes) << 32) | (u64::from(room.is_refusing) << 63)
+}
+
+fn unpack_room(word: u64) -> Option<Room> {
+    let reserve_bytes = (word >> 32) as u32 & (u32::MAX >> 1);
+    (word != 0).then_some(Room { free_bytes: word as u32, reserve_bytes, is_refusing: word >> 63 == 1 })
 }
 
 impl Frame {
@@ -134,7 +153,9 @@ impl Frame {
         head.extend_from_slice(&SHARD.to_le_bytes());
         head.extend([message.reject, metadata.is_full, metadata.lacks_blob_files, false].map(u8::from));
         head.extend_from_slice(&cluster.0);
-        let log = [message.term, message.log_term, message.index, message.commit, message.commit_term];
+        let commit_term =
+            if reports_room(message.get_msg_type()) { metadata.room.map_or(0, pack_room) } else { message.commit_term };
+        let log = [message.term, message.log_term, message.index, message.commit, commit_term];
         let ends = [message.reject_hint, metadata.last, metadata.sent_ns];
         for number in [message.from, message.to].into_iter().chain(log).chain(ends) {
             head.extend_from_slice(&number.to_le_bytes());
@@ -271,7 +292,8 @@ fn read(bytes: &Bytes, covered: &[u8]) -> Result<(Message, Metadata, Sender), Tr
     (message.commit, message.commit_term) = (reader.u64()?, reader.u64()?);
     message.reject_hint = reader.u64()?;
     let (is_full, lacks_blob_files) = (is_full != 0, lacks_blob_files != 0);
-    let metadata = Metadata { last: reader.u64()?, sent_ns: reader.u64()?, is_full, lacks_blob_files };
+    let room = if reports_room(*kind) { unpack_room(std::mem::take(&mut message.commit_term)) } else { None };
+    let metadata = Metadata { last: reader.u64()?, sent_ns: reader.u64()?, is_full, lacks_blob_files, room };
     let (context_bytes, entry_count) = (reader.u32()? as usize, reader.u32()?);
     if (CONTEXT_BYTES_MAX < context_bytes && *kind != MEMBER_LIST) || message.from == 0 || message.term == 0 {
         return Err(Truncated);
@@ -313,7 +335,9 @@ mod tests {
     use std::sync::Arc;
 
     const CLUSTER: ClusterId = ClusterId([3; 16]);
-    const METADATA: Metadata = Metadata { last: 40, sent_ns: 50, is_full: true, lacks_blob_files: true };
+    const ROOM: Room = Room { free_bytes: 60, reserve_bytes: 70, is_refusing: true };
+    const METADATA: Metadata =
+        Metadata { last: 40, sent_ns: 50, is_full: true, lacks_blob_files: true, room: Some(ROOM) };
 
     fn message(kind: MessageType) -> Message {
         let mut message = Message { from: 1, to: 2, term: 5, log_term: 4, index: 10, ..Message::default() };
@@ -367,8 +391,13 @@ mod tests {
     fn every_kind_of_message_reads_back() {
         let journal = journal();
         for (_, kind) in KINDS {
-            let sent = message(kind);
-            assert_eq!(decode(&written(&sent, &journal).into(), CLUSTER, MemberId(2)), Ok((sent, METADATA)));
+            let (mut sent, mut metadata) = (message(kind), METADATA);
+            if reports_room(kind) {
+                sent.commit_term = 0;
+            } else {
+                metadata.room = None;
+            }
+            assert_eq!(decode(&written(&sent, &journal).into(), CLUSTER, MemberId(2)), Ok((sent, metadata)));
         }
     }
 

@@ -212,8 +212,9 @@ impl Driver {
             MessageType::MsgHeartbeatResponse => self.timeout.backdate(self.heartbeat.sent_ns_of(message.to)),
             _ => 0,
         };
-        let Device { is_full, lacks_blob_files, .. } = self.device;
-        let frame = Frame::new(self.members.cluster, message, Metadata { last, sent_ns, is_full, lacks_blob_files });
+        let Device { is_full, lacks_blob_files, room, .. } = self.device;
+        let metadata = Metadata { last, sent_ns, is_full, lacks_blob_files, room };
+        let frame = Frame::new(self.members.cluster, message, metadata);
         self.queue.push_back(Action::Send(frame));
     }
 

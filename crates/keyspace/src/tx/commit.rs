@@ -40,7 +40,7 @@ impl Tx<'_> {
 
     /// Whether the journal takes only what its reserve is for.
     pub fn is_disk_full(&self) -> bool {
-        self.journal.refusal().is_some()
+        self.journal.is_short_of_room()
     }
 
     /// Puts a receipt at the beginning of the record. Call it after the last change. If there is none, the record has only the

@@ -81,7 +81,7 @@ impl Tx<'_> {
             Ok(Ok(()) | Err(journal::Error::Full(_))) if self.journal.refusal().is_some() => {
                 claim.refusal(self.journal, bytes)
             }
-            Ok(Ok(())) => None,
+            Ok(Ok(())) => claim.refusal(self.journal, bytes),
             _ => Some(Shortage::of_journal(self.journal)),
         }
     }

@@ -2,8 +2,9 @@
 //! free space. Every [`env::WriteFault`] counts as a full disk.
 //!
 //! The transfer starts as soon as no new file can be written. Writes still fit into the active segment, so none is
-//! refused meanwhile. If a transfer would not help, the leader refuses writes at once, as a single node does. So does a leader
-//! with room whose majority needs a full follower. Once that has used up its journal, not even a deletion would commit.
+//! refused meanwhile. If a transfer would not help, the leader refuses writes at once, as a single node does.
+//!
+//! Deliberately not here: a leader whose majority needs a full follower (`follower_room.rs`).
 
 use super::{ELECTION, View};
 use crate::node::Node;
@@ -61,11 +62,8 @@ impl DiskFullWatch {
         }
         let cluster = node.cluster.as_ref()?;
         let (serves, now) = (cluster.serves(), Instant::now());
-        let view = serves.then(view);
-        let needs_full_follower = view.as_ref().is_some_and(|view| view.needs_full_follower(cluster.me()));
-        cluster.needs_full_follower.store(needs_full_follower, Ordering::Relaxed);
-        let may_try = is_full && self.attempts.is_due(now) && !cluster.hooks().has_long_script();
-        let to = view.filter(|_| may_try).and_then(|view| view.successor_with_space(cluster.me()));
+        let may_try = serves && is_full && self.attempts.is_due(now) && !cluster.hooks().has_long_script();
+        let to = may_try.then(view).and_then(|view| view.successor_with_space(cluster.me()));
         // If a transfer fails, the writes that have waited for it run before the next tick.
         let is_transferring = !serves && cluster.leader() == Some(cluster.me()) && self.attempts.will_repeat();
         cluster.refuses_growth.store(is_full && to.is_none() && !is_transferring, Ordering::Relaxed);
@@ -93,13 +91,6 @@ impl View {
         let voter_count = self.members.iter().filter(|one| one.member.role == Role::Voter).count();
         let is_enough = voter_count / 2 < self.reachable_voters(me).filter(|one| !one.is_full).count();
         self.successor(me).filter(|_| is_enough).map(|successor| successor.member.id)
-    }
-
-    /// Whether a follower is full, and those with free space are no majority together with `me`.
-    fn needs_full_follower(&self, me: MemberId) -> bool {
-        let voter_count = self.members.iter().filter(|one| one.member.role == Role::Voter).count();
-        let free_count = self.reachable_voters(me).filter(|one| !one.is_full).count();
-        free_count < voter_count / 2 && self.reachable_voters(me).any(|one| one.is_full)
     }
 
     /// The voters other than `me` that the leader has heard from lately.

@@ -10,6 +10,7 @@
 
 use super::actions::{Performer, Stopped, is_quick};
 use super::disk_full::DiskFullWatch;
+use super::follower_room::FollowerRoom;
 use super::status::{CopiesRequest, StatusPublisher};
 use super::{Cluster, ELECTION, View};
 use crate::node::Node;
@@ -54,6 +55,7 @@ pub(super) struct Active {
     node: Arc<Node>,
     driver: Driver,
     publisher: StatusPublisher,
+    follower_room: FollowerRoom,
     /// What another thread has left for the driver task: an action that may block, or a fatal error.
     left: Option<Result<Action, Stopped>>,
 }
@@ -128,9 +130,11 @@ impl Active {
             Input::Event(event) => event,
             Input::Proposal => Event::Journaled { end: cluster.gate.begin_proposal(&self.node.journal) },
         };
+        self.driver.set_room(self.node.journal.room());
         if let Err(refused) = self.driver.step(env::monotonic_ns(), event) {
             tracing::warn!(%refused, "cluster");
         }
+        self.follower_room.update(&self.node.journal, &self.driver, self.driver.leader() == Some(cluster.me));
     }
 
     /// Handles an event up to the first action that may wait.
@@ -206,7 +210,8 @@ impl Turn<'_> {
         // Set this before the first frame is sent, because every frame reports it.
         self.ticks.lacks_blob_files = node.blobs.store.wanted_count() != Some(0);
         drop(driver.step(now_ns, Event::BlobFiles { lacks: self.ticks.lacks_blob_files }));
-        let mut active = Active { node, driver, publisher: StatusPublisher::new(now_ns), left: None };
+        let publisher = StatusPublisher::new(now_ns);
+        let mut active = Active { node, driver, publisher, follower_room: FollowerRoom::default(), left: None };
         active.perform_all(&self.performer)?;
         *self.cluster.active.lock() = Some(active);
         Ok(())

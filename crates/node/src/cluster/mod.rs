@@ -25,6 +25,7 @@
 //! | `stall` | a member that cannot apply an entry because of damage |
 //! | `unsendable` | a leader gives way if damage keeps it from sending its entries |
 //! | `disk_full` | a leader with a full disk transfers leadership |
+//! | `follower_room` | a leader admits only what its full followers can store |
 //! | `vote_file` | stores the vote, even while no file can be created |
 //! | `status` | publishes the state of the members, and counts the replicas of a write |
 //!
@@ -42,6 +43,7 @@ mod damage;
 mod disk_full;
 mod driver;
 pub mod files;
+mod follower_room;
 mod gate;
 mod group_commit;
 mod last_term;
@@ -189,8 +191,6 @@ pub struct Cluster {
     last_term: Mutex<Option<Arc<last_term::LastTerm>>>,
     /// Whether the disk is full and a leadership transfer would not help.
     refuses_growth: AtomicBool,
-    /// Whether this node leads, and no write commits without a follower whose disk is full.
-    needs_full_follower: AtomicBool,
     /// The journal position up to which the live state is applied. A checkpoint begins there, unless this node serves.
     applied_end: AtomicU64,
     /// The last entry that the applier has finished.
@@ -257,7 +257,6 @@ impl Cluster {
             uncommitted_tail: UncommittedTail::default(),
             last_term: Mutex::default(),
             refuses_growth: AtomicBool::new(false),
-            needs_full_follower: AtomicBool::new(false),
             applied_end: AtomicU64::new(Position::ZERO.to_raw()),
             applied_index: AtomicU64::new(0),
             commit_index: AtomicU64::new(0),
@@ -486,11 +485,6 @@ impl Cluster {
     /// they use the remaining space.
     pub(crate) fn refuses_growth(&self) -> bool {
         self.refuses_growth.load(Ordering::Relaxed)
-    }
-
-    /// Whether commands that add data are refused, so that a follower keeps its remaining space for deletions.
-    pub(crate) fn needs_full_follower(&self) -> bool {
-        self.needs_full_follower.load(Ordering::Relaxed)
     }
 
     pub(crate) fn applied_end(&self) -> Position {

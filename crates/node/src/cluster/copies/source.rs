@@ -14,6 +14,7 @@ use journal::{Position, ReadMode, RecordHead, RecordKind, Reserve};
 use keyspace::entry::Stored;
 use keyspace::pages::PageRange;
 use keyspace::partition::PagingStep;
+use keyspace::reserve::Claim;
 use keyspace::{PHYSICAL_DB_COUNT, Partition, Spilled, fetch};
 use parking_lot::{Mutex, MutexGuard};
 use std::time::Duration;
@@ -185,6 +186,9 @@ impl Node {
         let mut partition = self.keyspace.lock(PartitionId(0));
         // The versions of a shard that is being filled must follow the parent's.
         if partition.is_closed || self.is_being_filled() {
+            return None;
+        }
+        if Claim::Batch.refusal(&self.journal, 0).is_some() {
             return None;
         }
         let (version, time, term) = (partition.version().next(), self.clock.wall_ms(), self.journal.term());
