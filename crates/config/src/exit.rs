@@ -96,11 +96,11 @@ impl From<Exit> for ExitCode {
     }
 }
 
-/// Ends the process at once with `reason` and explains it on stderr.
+/// Ends the process with `reason` and explains it on stderr. A blocked stderr delays that by two seconds.
 ///
 /// It exits instead of panicking: no destructor runs, so nothing more can be written or acknowledged.
 pub fn stop(reason: Exit, detail: &str) -> ! {
-    eprintln!("larder: fatal: {detail} ({})", reason.meaning());
+    crate::stderr::write_last(format!("larder: fatal: {detail} ({})\n", reason.meaning()));
     std::process::exit(i32::from(reason.status()))
 }
 

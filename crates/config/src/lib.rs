@@ -38,6 +38,7 @@ mod secret_file;
 mod settings;
 mod shell;
 mod special;
+pub mod stderr;
 mod table;
 pub mod text_file;
 pub mod users;

@@ -25,6 +25,7 @@ pub fn command() -> Command {
 pub fn restart(settings: Option<&Settings>) {
     let mut command = command();
     command.args(std::env::args_os().skip(1)).envs(settings.map(|settings| (CARRIED_SETTINGS, carried(settings))));
+    config::stderr::flush();
     let error = command.exec();
     tracing::error!(%error, "cannot restart automatically; start the server manually");
 }

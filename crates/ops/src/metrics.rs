@@ -27,6 +27,7 @@ const PREFIX: &str = "larder";
 pub enum Metric {
     UptimeSeconds,
     HealthFindings,
+    LogLinesDropped,
     Connections,
     ConnectionsBlocked,
     ConnectionsAccepted,
@@ -154,6 +155,7 @@ const fn by(label: &'static str, family: Family) -> Family {
 pub static FAMILIES: &[Family] = &[
     gauge(Metric::UptimeSeconds, "uptime_seconds", "Seconds since the process started"),
     by("code", gauge(Metric::HealthFindings, "health_findings", "Problems that this node's health checks have found")),
+    counter(Metric::LogLinesDropped, "log_lines_dropped", "Log lines dropped because stderr did not accept them"),
     gauge(Metric::Connections, "connections", "Open client connections"),
     gauge(Metric::ConnectionsBlocked, "connections_blocked", "Clients waiting in a blocking command"),
     counter(Metric::ConnectionsAccepted, "connections_accepted", "Client connections accepted"),

@@ -205,6 +205,7 @@ impl MetricsSource for NodeMetrics {
                     readings.labelled(code, count as f64);
                 }
             }
+            Metric::LogLinesDropped => readings.number(config::stderr::dropped_count() as f64),
             Metric::Connections => readings.number(self.server.clients.totals().connected as f64),
             Metric::ConnectionsBlocked => readings.number(self.server.clients.totals().blocked as f64),
             Metric::ConnectionsAccepted => readings.number(counted(Counter::Connections)),

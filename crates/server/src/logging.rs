@@ -1,7 +1,7 @@
 //! Writes the log to stderr, with one line of text or one JSON object per event. The level can change while the server
 //! runs.
 //!
-//! Deliberately not here: files, rotation, syslog. Redirect stderr instead.
+//! Deliberately not here: the queue in front of stderr (`config::stderr`); files, rotation, syslog. Redirect stderr instead.
 //!
 //! Source: the twelve-factor rule for logs; `tracing-subscriber` does the work.
 
@@ -14,6 +14,8 @@ use tracing_subscriber::filter::{LevelFilter, filter_fn};
 use tracing_subscriber::fmt::{self, MakeWriter};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::{Layer, Registry, reload};
+
+pub use config::stderr::flush;
 
 /// Changes the log's level.
 #[derive(Clone, Debug)]
@@ -36,10 +38,25 @@ impl LogControl {
 pub fn start(format: LogFormat, level: LogLevel) -> LogControl {
     // https://no-color.org
     let wants_colours = std::env::var_os("NO_COLOR").is_none_or(|text| text.is_empty());
-    let (subscriber, control) = subscriber(format, level, stderr, stderr().is_terminal() && wants_colours);
+    config::stderr::start();
+    let (subscriber, control) = subscriber(format, level, || Queued, stderr().is_terminal() && wants_colours);
     let started = tracing::subscriber::set_global_default(subscriber);
     assert!(started.is_ok(), "logging is started once");
     control
+}
+
+/// Queues each write as one line for stderr.
+struct Queued;
+
+impl Write for Queued {
+    fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
+        config::stderr::write(String::from_utf8_lossy(line).into_owned());
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        Ok(())
+    }
 }
 
 fn subscriber<W>(

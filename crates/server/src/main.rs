@@ -26,5 +26,7 @@ fn main() -> ExitCode {
         dev: Some(dev::run),
         cli: Some(tools::cli::run),
     };
-    cli::run(std::env::args_os(), std::env::vars_os().collect(), actions, &mut std::io::stdout().lock()).into()
+    let exit = cli::run(std::env::args_os(), std::env::vars_os().collect(), actions, &mut std::io::stdout().lock());
+    server::logging::flush();
+    exit.into()
 }

@@ -4,20 +4,29 @@
 //! the task runs on until it next waits, and tokio panics if it waits for a timer. The task would have been canceled at that
 //! point, so its thread is parked instead, and the server finishes its shutdown.
 
+use std::backtrace::{Backtrace, BacktraceStatus};
 use std::panic::PanicHookInfo;
 
 /// Installs the panic hook. Without it, a debug build would only end the task, and tests would not notice.
 pub fn abort_on_panic() {
-    let report = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |panic| {
+    std::panic::set_hook(Box::new(|panic| {
         if has_outlived_runtime(panic) {
             loop {
                 std::thread::park();
             }
         }
-        report(panic);
+        // The default hook would wait for a blocked stderr, and overtake the queued lines.
+        config::stderr::write_last(report(panic));
         std::process::abort();
     }));
+}
+
+/// The thread, the place and the message of a panic, and a backtrace if `RUST_BACKTRACE` asks for one.
+fn report(panic: &PanicHookInfo<'_>) -> String {
+    let thread = std::thread::current();
+    let backtrace = Backtrace::capture();
+    let frames = if backtrace.status() == BacktraceStatus::Captured { backtrace.to_string() } else { String::new() };
+    format!("thread '{}' {panic}\n{frames}", thread.name().unwrap_or("<unnamed>"))
 }
 
 fn has_outlived_runtime(panic: &PanicHookInfo<'_>) -> bool {

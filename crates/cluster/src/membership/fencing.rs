@@ -73,6 +73,7 @@ fn fence(coordinator: &Coordinator, reason: &str) {
         tracing::error!(%error, "cannot mark the data directory");
     }
     tracing::error!("{reason}");
+    config::stderr::flush();
     // At once: a clean shutdown would go on acknowledging writes. Those acknowledged so far are on disk.
     std::process::exit(i32::from(Exit::Usage.status()));
 }

@@ -56,12 +56,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Runs until it is asked to stop. With a command, the process exits with that command's status.
 pub fn run(request: &DevRequest, out: &mut dyn Write) -> Exit {
+    config::stderr::start();
     let built = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let ended = built.map_err(Error::io("start")).and_then(|runtime| {
         let ended = runtime.block_on(run_nodes(request, out));
         runtime.shutdown_background();
         ended
     });
+    config::stderr::flush();
     match ended {
         Ok(None) => Exit::Success,
         // As in a shell.
@@ -73,9 +75,9 @@ pub fn run(request: &DevRequest, out: &mut dyn Write) -> Exit {
     }
 }
 
-/// Writes a line to stderr. Unlike `eprintln!`, it does not panic if the reader has ended.
+/// Writes a line to stderr. Unlike `eprintln!`, it does not panic if the reader has ended, or block if the nodes have filled the pipe.
 fn notice(text: impl std::fmt::Display) {
-    _ = writeln!(std::io::stderr(), "larder: {text}");
+    config::stderr::write(format!("larder: {text}\n"));
 }
 
 /// Returns the status of the command, if one has run.

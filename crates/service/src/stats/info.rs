@@ -362,6 +362,7 @@ fn stats(ctx: &InfoContext<'_>, out: &mut String) {
         "tracking_total_items": tracking.item_count,
         "tracking_total_prefixes": tracking.prefix_count,
         "unexpected_error_replies": 0,
+        "log_lines_dropped": config::stderr::dropped_count(),
         "io_threaded_reads_processed": 0,
         "io_threaded_writes_processed": 0,
         "total_error_replies": totals.counter(Counter::Errors),
