@@ -75,7 +75,7 @@ def test_a_presigned_url_can_have_any_region(server, box):
 def test_signed_chunks_with_an_unusual_region_are_told_the_usual_one(server, box):
     reply = send_chunked(server, f"/{box}/b", b"x", region="US")
     assert reply.status == 400
-    assert b"<Code>AuthorizationHeaderMalformed</Code><Region>us-east-1</Region>" in reply.body
+    assert b"<Code>AuthorizationHeaderMalformed</Code>" in reply.body and b"<Region>us-east-1</Region>" in reply.body
 
 
 def test_headers_that_are_not_ascii_or_not_dates_are_stored(server, box):

@@ -341,9 +341,7 @@ impl S3Auth for AccessKeys {
             return Ok(SecretKey::from(secret));
         }
         let found = self.0.call_as(root(), &[b"ACCESSKEY", b"GET", id.as_bytes()]).await?;
-        let unknown = || {
-            s3_error!(InvalidAccessKeyId, "this access key is unknown or suspended; `larder keys add USER` creates one")
-        };
+        let unknown = || s3_error!(InvalidAccessKeyId, "{}", test_keys::refusal(&self.0.server.settings, id));
         let [user, secret] = found.elements() else { return self.0.use_test_key(id).ok_or_else(unknown) };
         let account = self.0.server.host().users().find(&user.to_bytes()).filter(|account| account.user().is_enabled());
         let gone = || s3_error!(InvalidAccessKeyId, "the user of this access key is off or missing; see ACL SETUSER");

@@ -28,8 +28,8 @@ pub struct Address {
     pub is_virtual: bool,
     /// Whether the host name is in `localhost` or in a domain of `s3-domain`.
     pub is_own_host: bool,
-    /// Whether the request names an object.
-    pub has_key: bool,
+    /// Empty if the request names no object.
+    pub key: String,
 }
 
 fn host_of(headers: &HeaderMap) -> &str {
@@ -87,23 +87,23 @@ impl Api {
     pub(super) async fn address_of(&self, parts: &Parts) -> S3Result<Address> {
         let name = name_of(host_of(&parts.headers));
         let path = parts.uri.path().strip_prefix('/').unwrap_or_default();
-        let subdomain = self.subdomain(&name);
-        match subdomain {
-            Some(bucket) if check_bucket_name(bucket) => {
-                let (bucket, has_key) = (bucket.to_owned(), !path.is_empty());
-                return Ok(Address { bucket, is_virtual: true, is_own_host: true, has_key });
-            }
-            Some(_) => {}
-            None => self.ensure_no_bucket_in(&name).await?,
-        }
         let mut decoded = Vec::new();
         let path = match wire::http::percent_decode(path.as_bytes(), &mut decoded) {
             Some(()) => String::from_utf8_lossy(&decoded),
             None => path.into(),
         };
+        let subdomain = self.subdomain(&name);
+        match subdomain {
+            Some(bucket) if check_bucket_name(bucket) => {
+                let (bucket, key) = (bucket.to_owned(), path.into_owned());
+                return Ok(Address { bucket, is_virtual: true, is_own_host: true, key });
+            }
+            Some(_) => {}
+            None => self.ensure_no_bucket_in(&name).await?,
+        }
         let (bucket, key) = path.split_once('/').unwrap_or((&path, ""));
-        let (bucket, has_key) = (bucket.to_owned(), !key.is_empty());
-        Ok(Address { bucket, is_virtual: false, is_own_host: subdomain.is_some(), has_key })
+        let (bucket, key) = (bucket.to_owned(), key.to_owned());
+        Ok(Address { bucket, is_virtual: false, is_own_host: subdomain.is_some(), key })
     }
 
     async fn ensure_no_bucket_in(&self, name: &str) -> S3Result<()> {

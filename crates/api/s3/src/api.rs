@@ -4,6 +4,7 @@
 
 use crate::access::Requester;
 use crate::address::Address;
+use crate::errors::Details;
 use crate::policy::RequestState;
 use config::Port;
 use engine::acl::Account;
@@ -29,6 +30,8 @@ pub struct Api {
     pub(super) is_loopback: bool,
     /// The id of the current request, for `x-amz-request-id`.
     pub(super) request_id: Mutex<String>,
+    /// The details of the current request's error.
+    pub(super) error_details: Mutex<Details>,
     /// What the current request needs to evaluate policies.
     pub(super) request_state: Mutex<RequestState>,
     /// As [`engine::Session::needs_password`].
@@ -54,6 +57,7 @@ impl Api {
             address: Mutex::default(),
             is_loopback,
             request_id: Mutex::default(),
+            error_details: Mutex::default(),
             request_state: Mutex::default(),
             needs_password,
             port,
@@ -77,17 +81,6 @@ impl Api {
             return Ok(());
         }
         Err(s3_error!(ServiceUnavailable, "max number of clients reached"))
-    }
-
-    /// Adds the request id to an error, and a hint if the host name was taken for a bucket.
-    pub(super) fn annotate_error(&self, mut error: S3Error) -> S3Error {
-        if *error.code() == S3ErrorCode::NoSuchBucket && self.address.lock().is_virtual {
-            error.set_message(
-                "there is no such bucket; the host name was read as a bucket's, so add it to s3-domain if it is the server's",
-            );
-        }
-        error.set_request_id(self.request_id.lock().clone());
-        error
     }
 
     /// Runs a command as this user, and waits until the writes that its reply reveals are committed.

@@ -3,6 +3,7 @@
 //! The checksum is stored with the object as `CRC32 base64 FULL_OBJECT`, or with `COMPOSITE` for a multipart upload
 //! whose checksum covers the parts' checksums. These are stored, too, unless there are too many.
 
+use crate::errors::WithDetail;
 use base::checksum::Crc64;
 use base::hex;
 use s3s::checksum::ChecksumHasher;
@@ -153,9 +154,10 @@ impl BodyHasher {
     ) -> S3Result<(String, Option<StoredChecksum>)> {
         let md5 = self.md5.finish();
         if let Some(stated) = &wanted.md5 {
-            let stated = base::base64::decode(stated.trim().as_bytes()).filter(|sum| sum.len() == md5.len());
-            if stated.ok_or_else(|| s3_error!(InvalidDigest))? != md5 {
-                return Err(s3_error!(BadDigest, "the body is not the one that Content-MD5 describes"));
+            let decoded = base::base64::decode(stated.trim().as_bytes()).filter(|sum| sum.len() == md5.len());
+            if decoded.ok_or_else(|| s3_error!(InvalidDigest).with("Content-MD5", stated))? != md5 {
+                let error = s3_error!(BadDigest, "the body is not the one that Content-MD5 describes");
+                return Err(error.with("ExpectedDigest", stated).with("CalculatedDigest", base::base64::encode(&md5)));
             }
         }
         let checksum = self.chosen.map(|(algorithm, hasher)| {

@@ -15,6 +15,7 @@ use crate::admission::Admission;
 use crate::api::{Api, bad_request};
 use crate::buffered::BodyMemory;
 use crate::cors::CorsRequest;
+use crate::errors::RequestSummary;
 use crate::forms::Form;
 use crate::guard::{self, Chunked};
 use crate::interim::Interim;
@@ -224,9 +225,7 @@ fn builder_of(api: &Arc<Api>, config: &Arc<StaticConfigProvider>) -> S3ServiceBu
 }
 
 fn error_response(error: S3Error) -> Result<Response<Body>, HttpError> {
-    let mut response = error.to_http_response().map_err(|error| HttpError::new(Box::new(error)))?;
-    workarounds::region(&mut response);
-    Ok(response)
+    error.to_http_response().map_err(|error| HttpError::new(Box::new(error)))
 }
 
 /// The response to a request that this connection cannot serve, because another node leads.
@@ -244,6 +243,7 @@ async fn respond(
 ) -> Result<Response<Body>, HttpError> {
     let (parts, body) = request.into_parts();
     api.begin_request();
+    let summary = RequestSummary::of(&parts);
     let cors_request = CorsRequest::of(&parts.method, &parts.headers);
     let mut response = if let Some(response) = minio_paths::respond(&api, &buckets, &parts).await {
         response
@@ -265,6 +265,7 @@ async fn respond(
             }
         }
     };
+    api.complete_error(&summary, &mut response);
     browsers::sandbox(&mut response);
     if api.client.is_provisional() {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
@@ -342,7 +343,7 @@ async fn call(
         service = builder_of(api, &FORM_CONFIG).build();
         match forms::receive(&mut parts, body, &boundary, &address.bucket, |body| memory.count(body, 1, user)).await {
             Ok(body) => body,
-            Err(error) => return error_response(error),
+            Err(error) => return error_response(api.annotate_error(error)),
         }
     } else {
         // The copy, the bytes that `s3s` collects, and what it parses from them.
@@ -361,7 +362,6 @@ async fn call(
     if asks_for_attributes {
         workarounds::attributes(&mut response);
     }
-    workarounds::error(&mut response);
     Ok(response)
 }
 

@@ -6,6 +6,7 @@
 use crate::access::RequiredAccess;
 use crate::api::{Api, ArgsBuilder};
 use crate::checksums::{Algorithm, BodyHasher, ExpectedChecksums, StoredChecksum};
+use crate::errors::{WithDetail, precondition_failed};
 use crate::objects::{ATTEMPTS_MAX, ensure_version, parts_count, put_conditions, set_checksum, strong_etag, timestamp};
 use crate::properties::{Properties, checksum_of, properties};
 use crate::receive::{requested_algorithm, write_error};
@@ -30,6 +31,11 @@ fn source_of(source: &CopySource) -> S3Result<(&str, &str)> {
         }
         _ => Err(s3_error!(NotImplemented, "a source is a bucket and a key")),
     }
+}
+
+/// Opens the source. An error names it instead of the target.
+async fn open_source(api: &Api, bucket: &str, key: &str) -> S3Result<BlobInfo> {
+    api.open(bucket, key).await.map_err(|error| error.with("BucketName", bucket).with("Key", key))
 }
 
 /// Conditions on the source.
@@ -57,11 +63,13 @@ impl Conditions<'_> {
             wanted.is_any() || wanted.as_etag().is_some_and(|etag| etag.value() == blob.etag.trim_matches('"'))
         };
         let modified = timestamp(blob.modified_ms.div_euclid(1000) * 1000);
-        let fits = self.is.is_none_or(is)
-            && !self.is_not.is_some_and(is)
-            && self.modified_since.is_none_or(|since| *since < modified)
-            && self.unmodified_since.is_none_or(|since| modified <= *since);
-        if fits { Ok(()) } else { Err(s3_error!(PreconditionFailed)) }
+        let conditions = [
+            ("x-amz-copy-source-If-Match", self.is.is_none_or(is)),
+            ("x-amz-copy-source-If-None-Match", !self.is_not.is_some_and(is)),
+            ("x-amz-copy-source-If-Modified-Since", self.modified_since.is_none_or(|since| *since < modified)),
+            ("x-amz-copy-source-If-Unmodified-Since", self.unmodified_since.is_none_or(|since| modified <= *since)),
+        ];
+        conditions.iter().find(|(_, holds)| !holds).map_or(Ok(()), |(header, _)| Err(precondition_failed(header)))
     }
 }
 
@@ -145,7 +153,7 @@ pub async fn object(api: &Api, request: S3Request<CopyObjectInput>) -> S3Result<
     }
     api.ensure_owner(bucket, input.expected_source_bucket_owner.as_deref()).await?;
     for _ in 0..ATTEMPTS_MAX {
-        let blob = api.open(bucket, key).await?;
+        let blob = open_source(api, bucket, key).await?;
         conditions!(input).check_conditions(&blob)?;
         let (stated, mut kept) = (properties!(input, request.extensions), Properties::of(&blob));
         let tagging = if replaces_tags { stated.tagging.clone() } else { kept.tagging.take() };
@@ -202,7 +210,8 @@ fn range_of(text: &str, length: u64) -> S3Result<Range<u64>> {
         return Err(wrong());
     }
     if length <= last {
-        return Err(s3_error!(InvalidRange, "the source has {length} bytes"));
+        let error = s3_error!(InvalidRange, "the source has {length} bytes");
+        return Err(error.with("RangeRequested", text).with("ActualObjectSize", length));
     }
     Ok(first..last + 1)
 }
@@ -234,7 +243,7 @@ pub async fn part(api: &Api, request: S3Request<UploadPartCopyInput>) -> S3Resul
     let algorithm = api.check_part(&input.bucket, &input.key, &input.upload_id, input.part_number).await?;
     api.ensure_owner(bucket, input.expected_source_bucket_owner.as_deref()).await?;
     for _ in 0..ATTEMPTS_MAX {
-        let blob = api.open(bucket, key).await?;
+        let blob = open_source(api, bucket, key).await?;
         conditions!(input).check_conditions(&blob)?;
         let range = match &input.copy_source_range {
             Some(range) => range_of(range, blob.bytes)?,

@@ -16,6 +16,7 @@
 //! Invariant: `s3s` sees exactly the fields that are used here. So the policy covers them.
 
 use crate::api::Api;
+use crate::errors::WithDetail;
 use crate::properties::tags_text;
 use crate::{objects, options};
 use http_body_util::BodyExt;
@@ -184,7 +185,8 @@ pub async fn receive(
 ) -> S3Result<Body> {
     let length = parts.headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
     if length.is_some_and(|length| FILE_BYTES_MAX + FIELDS_BYTES_MAX as u64 <= length) {
-        return Err(s3_error!(EntityTooLarge, "a form can send a file of at most {} MiB", FILE_BYTES_MAX >> 20));
+        let error = s3_error!(EntityTooLarge, "a form can send a file of at most {} MiB", FILE_BYTES_MAX >> 20);
+        return Err(error.with("MaxSizeAllowed", FILE_BYTES_MAX));
     }
     let (mut text, deadline) = (Vec::new(), Instant::now() + Duration::from_secs(FIELDS_SECONDS_MAX));
     let (form, file_at) = loop {

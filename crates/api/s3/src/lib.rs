@@ -20,6 +20,7 @@
 //! | `signature_v2.rs`, `signature_v4.rs` | signatures that `s3s` refuses, or checks too little |
 //! | `withheld.rs` | header values that `s3s` refuses |
 //! | `api.rs` | runs commands, as the user whose access key has signed |
+//! | `errors.rs` | the elements of error responses |
 //! | `access.rs` | access keys and permissions |
 //! | `table.rs` | the handler of each operation |
 //! | `buckets.rs`, `cors.rs` | buckets, their settings, and CORS |
@@ -53,6 +54,7 @@ mod connection;
 mod copy;
 mod cors;
 mod documents;
+mod errors;
 mod forms;
 mod guard;
 mod interim;

@@ -43,7 +43,7 @@ const PING_SECONDS_MAX: u64 = 60;
 
 /// Whether a request asks for the stream.
 pub fn is_request(method: &Method, address: &Address, query: &Query) -> bool {
-    method == Method::GET && !address.has_key && query.has(EVENTS)
+    method == Method::GET && address.key.is_empty() && query.has(EVENTS)
 }
 
 /// Whether the first bytes of a connection look like such a request.

@@ -10,6 +10,7 @@
 use crate::access::RequiredAccess;
 use crate::api::{Api, ArgsBuilder};
 use crate::checksums::StoredChecksum;
+use crate::errors::{WithDetail, precondition_failed};
 use crate::properties::{self, Properties, checksum_of, part_checksum_of, properties};
 use crate::receive::{IncomingBody, Received, Stored, algorithm_of_trailer, expected_checksums};
 use crate::send;
@@ -221,13 +222,21 @@ fn not_modified(blob: &BlobInfo) -> S3Error {
     error
 }
 
+/// The error for a range outside an object. Clients take the object's size from it, in its body or its header (RFC 9110 §14.4).
+fn invalid_range(range: &str, object_bytes: u64) -> S3Error {
+    let mut error = s3_error!(InvalidRange, "the range has none of the object's {object_bytes} bytes");
+    let size = HeaderValue::try_from(format!("bytes */{object_bytes}")).expect("it is text");
+    error.set_headers(HeaderMap::from_iter([(hyper::header::CONTENT_RANGE, size)]));
+    error.with("RangeRequested", range).with("ActualObjectSize", object_bytes)
+}
+
 impl ReadOptions {
     /// Whether the conditions hold, in the order of RFC 9110 §13.2.2.
     fn check_conditions(&self, blob: &BlobInfo) -> S3Result<()> {
         let modified = timestamp(blob.modified_ms.div_euclid(1000) * 1000);
         match (&self.if_match, &self.if_unmodified_since) {
-            (Some(wanted), _) if !etag_matches(wanted, blob) => return Err(s3_error!(PreconditionFailed)),
-            (None, Some(since)) if *since < modified => return Err(s3_error!(PreconditionFailed)),
+            (Some(wanted), _) if !etag_matches(wanted, blob) => return Err(precondition_failed("If-Match")),
+            (None, Some(since)) if *since < modified => return Err(precondition_failed("If-Unmodified-Since")),
             _ => {}
         }
         match (&self.if_none_match, &self.if_modified_since) {
@@ -259,8 +268,10 @@ impl ReadOptions {
         };
         match self.range.as_ref().filter(|_| self.if_range.as_ref().is_none_or(is_current)) {
             None => Ok((0..blob.bytes, false)),
-            Some(_) if blob.bytes == 0 => Err(s3_error!(InvalidRange)),
-            Some(range) => Ok((range.check(blob.bytes)?, true)),
+            Some(range) => match range.check(blob.bytes) {
+                Ok(part) if !part.is_empty() => Ok((part, true)),
+                _ => Err(invalid_range(&range.to_header_string(), blob.bytes)),
+            },
         }
     }
 }

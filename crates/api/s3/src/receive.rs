@@ -7,6 +7,7 @@
 
 use crate::api::{Api, bad_request};
 use crate::checksums::{Algorithm, BodyHasher, ExpectedChecksums, StoredChecksum};
+use crate::errors::WithDetail;
 use engine::staging::INLINE_BYTES_MAX;
 use http_body_util::BodyExt;
 use hyper::HeaderMap;
@@ -139,7 +140,7 @@ impl Reader {
                     {
                         self.bytes += data.len() as u64;
                         if OBJECT_BYTES_MAX < self.bytes {
-                            return Err(s3_error!(EntityTooLarge, "upload more than 5 GiB in parts"));
+                            return Err(too_large(self.bytes));
                         }
                         return Ok(Some(data));
                     }
@@ -149,11 +150,16 @@ impl Reader {
     }
 }
 
+fn too_large(bytes: u64) -> S3Error {
+    let error = s3_error!(EntityTooLarge, "upload more than 5 GiB in parts");
+    error.with("ProposedSize", bytes).with("MaxSizeAllowed", OBJECT_BYTES_MAX)
+}
+
 impl IncomingBody {
     fn length(&self) -> S3Result<Option<u64>> {
         match self.bytes.map(u64::try_from) {
             Some(Ok(bytes)) if bytes <= OBJECT_BYTES_MAX => Ok(Some(bytes)),
-            Some(Ok(_)) => Err(s3_error!(EntityTooLarge, "upload more than 5 GiB in parts")),
+            Some(Ok(bytes)) => Err(too_large(bytes)),
             Some(Err(_)) => Err(s3_error!(InvalidArgument, "the length of a body is not negative")),
             None => Ok(None),
         }

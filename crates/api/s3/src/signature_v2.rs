@@ -26,7 +26,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// How far the signer's clock may be off.
-const SKEW_SECONDS_MAX: i64 = 15 * 60;
+pub const SKEW_SECONDS_MAX: i64 = 15 * 60;
 /// The supported subresources of a bucket that are part of the string to sign, sorted.
 const SUBRESOURCES: [&str; 11] = [
     "acl",
@@ -121,10 +121,10 @@ pub async fn normalize(
     }
     if signing == Signing::HeaderV2 {
         check_time(parts)?;
-    } else if !address.has_key {
+    } else if address.key.is_empty() {
         check_subresources(query)?;
     }
-    if address.has_key || parts.uri.path().ends_with('/') {
+    if !address.key.is_empty() || parts.uri.path().ends_with('/') {
         return Ok(());
     }
     let secret = AccessKeys(Arc::clone(api)).get_secret_key(key_id).await?;

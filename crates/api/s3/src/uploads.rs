@@ -11,6 +11,7 @@
 use crate::access::RequiredAccess;
 use crate::api::{Api, ArgsBuilder};
 use crate::checksums::{Algorithm, StoredChecksum, combine, multipart_etag, part_checksums_text};
+use crate::errors::WithDetail;
 use crate::listing::{Encoding, count_of, delimiter, owner_named, text};
 use crate::objects::{checksum_type, put_conditions, set_checksum, strong_etag, timestamp};
 use crate::properties::{checksum_of, properties};
@@ -218,17 +219,20 @@ fn chosen<'p>(parts: &'p [ListedPart], wanted: &[CompletedPart]) -> S3Result<Vec
         let number = number_of(part);
         let etag = part.e_tag.as_ref().map(ETag::value);
         let found = parts.iter().find(|found| found.number == number && etag.is_none_or(|etag| etag == found.etag));
-        let found = found.ok_or_else(|| s3_error!(InvalidPart, "there is no part {number} with this ETag"))?;
+        let named = |error: s3s::S3Error| error.with("PartNumber", number).with("ETag", etag.unwrap_or_default());
+        let found = found.ok_or_else(|| named(s3_error!(InvalidPart, "there is no part {number} with this ETag")))?;
         let stated = [&part.checksum_crc32, &part.checksum_crc32c, &part.checksum_crc64nvme, &part.checksum_sha1];
         let mut stated =
             stated.into_iter().chain([&part.checksum_sha256]).flatten().filter(|stated| !stated.is_empty());
         if stated.any(|stated| found.sum.as_ref().is_none_or(|sum| sum.value != *stated)) {
-            return Err(s3_error!(InvalidPart, "part {number} has another checksum"));
+            return Err(named(s3_error!(InvalidPart, "part {number} has another checksum")));
         }
         chosen.push(found);
     }
-    if chosen.iter().rev().skip(1).any(|part| part.bytes < PART_BYTES_MIN) {
-        return Err(s3_error!(EntityTooSmall, "only the last part may have less than 5 MiB"));
+    if let Some(part) = chosen.iter().rev().skip(1).rfind(|part| part.bytes < PART_BYTES_MIN) {
+        let error = s3_error!(EntityTooSmall, "only the last part may have less than 5 MiB");
+        let error = error.with("ProposedSize", part.bytes).with("MinSizeAllowed", PART_BYTES_MIN);
+        return Err(error.with("PartNumber", part.number).with("ETag", &part.etag));
     }
     Ok(chosen)
 }

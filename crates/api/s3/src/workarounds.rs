@@ -2,27 +2,16 @@
 //!
 //! - A signed request may have its time in `Date` instead of `X-Amz-Date`.
 //! - GetObjectAttributes writes the ETag without quotes, unlike all other responses.
-//! - Every client error has a message, and that for a wrong region names the right one.
 //! - The location of a form's object is a URL.
 //! - A name that a response only repeats has no characters that XML forbids.
 
-use crate::buckets::REGION;
-use hyper::header::{AUTHORIZATION, CONTENT_LENGTH, DATE, HeaderValue};
+use hyper::header::{AUTHORIZATION, DATE, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Response, StatusCode};
 use s3s::Body;
 use s3s::dto::{Timestamp, TimestampFormat};
 
 const TIME: &str = "x-amz-date";
-/// Messages for the error codes that `s3s` sends without one.
-const TEXTS: [(&str, &str); 6] = [
-    ("InvalidBucketName", "a bucket has 3 to 63 small letters, digits, dots and hyphens, with no dot beside a hyphen"),
-    ("InvalidRange", "the range begins behind the end of the object"),
-    ("KeyTooLongError", "the name of an object has at most 1024 bytes"),
-    ("MethodNotAllowed", "this cannot be done to a bucket or an object"),
-    ("RequestTimeTooSkewed", "the time of the request differs from the server's by more than 15 minutes"),
-    ("SignatureDoesNotMatch", "the signature is wrong: is the secret that of the access key?"),
-];
 
 /// Converts a `Date` header to the format of signatures: `20261224T063400Z`.
 fn time_of(date: &HeaderValue) -> Option<HeaderValue> {
@@ -65,15 +54,6 @@ pub fn form_location(response: &mut Response<Body>, url: &str) {
     }
 }
 
-/// Adds the region to the error for a wrong one. Clients repeat the request with it.
-pub fn region(response: &mut Response<Body>) {
-    const CODE: &str = "<Code>AuthorizationHeaderMalformed</Code>";
-    let Some(xml) = response.body().bytes() else { return };
-    if let Some((before, after)) = String::from_utf8_lossy(&xml).split_once(CODE) {
-        *response.body_mut() = Body::from(format!("{before}{CODE}<Region>{REGION}</Region>{after}"));
-    }
-}
-
 /// Whether XML 1.0 cannot contain a character, even escaped.
 pub fn is_forbidden_in_xml(letter: char) -> bool {
     matches!(letter, '\0'..='\x08' | '\x0b' | '\x0c' | '\x0e'..='\x1f' | '\u{fffe}' | '\u{ffff}')
@@ -82,20 +62,6 @@ pub fn is_forbidden_in_xml(letter: char) -> bool {
 /// A name from the request, for its response. Forbidden characters would keep the client from parsing the response.
 pub fn echoed(name: &str) -> String {
     name.replace(is_forbidden_in_xml, "\u{fffd}")
-}
-
-/// Adds a message to an error that has none.
-pub fn error(response: &mut Response<Body>) {
-    if !response.status().is_client_error() {
-        return;
-    }
-    let Some(xml) = response.body().bytes().map(|xml| String::from_utf8_lossy(&xml).into_owned()) else { return };
-    let code = TEXTS.iter().find(|(code, _)| xml.contains(&format!("<Code>{code}</Code>")));
-    if let Some((_, text)) = code.filter(|_| !xml.contains("<Message>")) {
-        let xml = xml.replacen("</Code>", &format!("</Code><Message>{text}</Message>"), 1);
-        response.headers_mut().remove(CONTENT_LENGTH);
-        *response.body_mut() = Body::from(xml);
-    }
 }
 
 #[cfg(test)]

@@ -31,7 +31,7 @@ pub fn record(
     count: impl FnOnce(Body) -> Body,
 ) -> Body {
     let is_xml = match parts.method {
-        Method::PUT => !address.has_key || query.has("acl") || query.has("tagging"),
+        Method::PUT => address.key.is_empty() || query.has("acl") || query.has("tagging"),
         Method::POST => query.has("delete") || query.has("uploadId"),
         _ => false,
     };
