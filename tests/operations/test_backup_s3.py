@@ -130,10 +130,11 @@ def test_amazons_rules_allow_backups_that_download_no_reused_file(start_server, 
         assert_blobs(copy, {"large": "large"}, size)
 
 
-def test_a_service_without_checksum_headers_gets_none(start_server, proxy, env):
-    def has_checksum(request):
-        return any(name.startswith("x-amz-checksum-") for name in request.headers)
+def has_checksum(request):
+    return any(name.startswith("x-amz-checksum-") for name in request.headers)
 
+
+def test_a_service_without_checksum_headers_gets_none(start_server, proxy, env):
     proxy.rules.has_object_lock = False
     proxy.fault = lambda request: (501, "NotImplemented") if has_checksum(request) else None
     server = start_server(SMALL, env=env)
@@ -143,6 +144,40 @@ def test_a_service_without_checksum_headers_gets_none(start_server, proxy, env):
     assert sum(map(has_checksum, proxy.requests)) == 1
     with restored(URL, env=env) as copy:
         assert copy.call("DBSIZE") == 10
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("refused_methods", [("PUT", "POST"), ("POST",)], ids=["all", "deletes"])
+def test_backups_expire_at_a_service_without_checksum_headers(start_server, proxy, vault, env, refused_methods):
+    def fault(request):
+        return (501, "NotImplemented") if request.method in refused_methods and has_checksum(request) else None
+
+    proxy.rules.has_object_lock, proxy.fault = False, fault
+    server = start_server(SMALL, *EVERY_SECOND, f"--backup-keep 2 --backup-dir '{URL}'", env=env)
+    write_keys(server, "key", 10)
+    first = wait_until(lambda: backup_names(vault), "a backup")[0]
+    wait_until(lambda: 2 <= server.log().count("removed an expired backup"), "two backups expire")
+    assert server.stop() == 0
+    assert [key for key in keys_in(vault) if first in key] == []
+    assert len(backup_names(vault)) in (2, 3)
+    with restored(URL, env=env) as copy:
+        assert copy.call("DBSIZE") == 10
+
+
+@pytest.mark.long
+def test_an_interrupted_removal_of_single_objects_is_finished(start_server, proxy, vault, env):
+    refused = []
+
+    def fault(request):
+        if request.method == "DELETE" and request.path.endswith("/MANIFEST") and not refused:
+            refused.append(request.path.split("/")[-2])
+            return 403, "AccessDenied"
+        return (501, "NotImplemented") if has_checksum(request) else None
+
+    proxy.rules.has_object_lock, proxy.fault = False, fault
+    start_server(SMALL, *EVERY_SECOND, f"--backup-keep 1 --backup-dir '{URL}'", env=env)
+    wait_until(lambda: refused, "a removal fails")
+    wait_until(lambda: not any(refused[0] in key for key in keys_in(vault)), "the rest of that backup is removed")
 
 
 def with_role(env, mock, kind, home):

@@ -301,7 +301,8 @@ impl Schedule {
                     && !storage.exists(&format!("{name}/{LIST_PATH}"))?
                     && storage.exists(&format!("{name}/{LABEL_PATH}"))?
                 {
-                    self.remove(&name)?;
+                    // The label is among the first to go. Without it, an upload that still runs does not complete.
+                    storage.remove_all(&name)?;
                     own_backups::remove(server, second);
                 }
             }
@@ -315,13 +316,14 @@ impl Schedule {
     /// Removes a backup. Its first step makes it no backup, so that an interruption leaves no damaged one.
     fn remove(&self, name: &str) -> Result<(), Error> {
         let storage = &self.storage;
-        if let Storage::Dir(dir) = storage {
-            let draft = format!("{name}{DRAFT}");
-            std::fs::rename(dir.join(name), dir.join(&draft)).and_then(|()| env::sync_dir(dir)).at(&dir.join(name))?;
-            return storage.remove_all(&draft);
+        match storage {
+            Storage::Dir(dir) => {
+                let (path, draft) = (dir.join(name), format!("{name}{DRAFT}"));
+                std::fs::rename(&path, dir.join(&draft)).and_then(|()| env::sync_dir(dir)).at(&path)?;
+                storage.remove_all(&draft)
+            }
+            Storage::Bucket(bucket) => bucket.remove_backup(name).at(&storage.locate(name)),
         }
-        storage.remove(&format!("{name}/{LIST_PATH}"))?;
-        storage.remove_all(name)
     }
 }
 

@@ -247,12 +247,9 @@ impl HttpService for Client {
         let body = body.collect().await.map_err(interrupted)?.to_bytes();
         let text = String::from_utf8_lossy(&body);
         // The next attempt has no checksum.
-        let is_first_refusal = has_checksum
-            && is_checksum_refusal(head.status, &text)
-            && !self.refuses_checksums.swap(true, Ordering::Relaxed);
-        if let Some(kind) =
-            failure_of(head.status, &text, is_copy).or(is_first_refusal.then_some(HttpErrorKind::Request))
-        {
+        let is_refusal = has_checksum && is_checksum_refusal(head.status, &text);
+        self.refuses_checksums.fetch_or(is_refusal, Ordering::Relaxed);
+        if let Some(kind) = failure_of(head.status, &text, is_copy).or(is_refusal.then_some(HttpErrorKind::Request)) {
             return Err(HttpError::new(kind, io::Error::other(format!("{}: {}", head.status, text.trim()))));
         }
         Ok(HttpResponse::from_parts(head, HttpResponseBody::new(Full::new(body).map_err(|never| match never {}))))

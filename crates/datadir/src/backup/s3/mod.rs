@@ -19,6 +19,7 @@ pub mod upload;
 use self::retry::{Failure, Retries};
 use super::checksum::{Checksum, Extent, Summer};
 use super::error::{At, Error};
+use super::file_list::{LABEL_PATH, LIST_PATH};
 use config::{SettingId, Settings};
 use futures_util::{StreamExt, TryStreamExt};
 use object_store::aws::{self, AmazonS3, AmazonS3Builder};
@@ -29,6 +30,7 @@ use object_store::{
 };
 use std::collections::BTreeMap;
 use std::fs::File;
+use std::future::ready;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -56,7 +58,8 @@ pub struct Bucket {
     client: http::Client,
     /// Sends `x-amz-checksum-sha256`, without which a bucket with Object Lock refuses uploads.
     checked_store: AmazonS3,
-    /// For a service that refuses that header. The signature has the SHA-256 of the body, too.
+    /// For a service that refuses that header. The signature has the SHA-256 of the body, too. It deletes objects one by one,
+    /// because the library adds the header to every DeleteObjects.
     plain_store: AmazonS3,
     /// Its own runtime, because the last writes are archived after that of the server has stopped.
     runtime: Runtime,
@@ -129,7 +132,7 @@ impl Bucket {
             builder.with_bucket_name(name).build().map_err(|error| refused(error.to_string()))
         };
         let checked_store = build(builder.clone().with_checksum_algorithm(aws::Checksum::SHA256))?;
-        let plain_store = build(builder)?;
+        let plain_store = build(builder.with_disable_bulk_delete(true))?;
         let url = PathBuf::from(url.trim_end_matches('/'));
         let runtime = Builder::new_current_thread().enable_all().build().at(&url)?;
         Ok(Bucket { url, retries: Retries::default(), prefix, client, checked_store, plain_store, runtime })
@@ -278,15 +281,37 @@ impl Bucket {
     /// Removes an object, if it exists.
     pub fn remove(&self, path: &str) -> io::Result<()> {
         let key = self.key(path);
-        self.run(REQUEST_TIMEOUT, || self.store().delete(&key))
+        match self.run(REQUEST_TIMEOUT, || self.store().delete(&key)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
     }
 
     /// Removes all objects below `dir`.
     pub fn remove_all(&self, dir: &str) -> io::Result<()> {
+        self.remove_all_except(dir, None)
+    }
+
+    /// Removes a complete backup. Its file list goes first, so that an interruption leaves no damaged backup. Its label goes
+    /// last, so that retention finds the rest.
+    pub fn remove_backup(&self, name: &str) -> io::Result<()> {
+        let label = format!("{name}/{LABEL_PATH}");
+        self.remove(&format!("{name}/{LIST_PATH}"))?;
+        self.remove_all_except(name, Some(&label))?;
+        self.remove(&label)
+    }
+
+    fn remove_all_except(&self, dir: &str, kept_path: Option<&str>) -> io::Result<()> {
         self.retries.run(|| {
+            let kept = kept_path.map(|path| self.key(path));
             let keys = self.store().list(Some(&self.key(dir))).map_ok(|object| object.location);
-            let mut removed = self.store().delete_stream(keys.boxed());
-            while self.attempt(LIST_TIMEOUT, removed.try_next())?.is_some() {}
+            let keys = keys.try_filter(move |key| ready(Some(key) != kept.as_ref()));
+            let removed = self.store().delete_stream(keys.boxed());
+            // Some services answer 404 for an object that an earlier attempt has removed.
+            let mut removed = removed.filter(|key| ready(!matches!(key, Err(object_store::Error::NotFound { .. }))));
+            while self.attempt(LIST_TIMEOUT, removed.try_next())?.is_some() {
+                self.retries.note_progress();
+            }
             Ok(())
         })
     }
