@@ -3,12 +3,20 @@
 //! All text files that an operator provides (configuration, users, certificates, manifests) are read here, so all of
 //! them accept the same encodings. Code pages are not guessed: other text is refused with its line number, because a
 //! misread password would lock all users out.
+//!
+//! Input that is large, or may have binary values, is read with [`stream`], which does not check that it is text.
 
-use std::io::{Error, ErrorKind, Result};
+use std::io::{Cursor, Error, ErrorKind, Read, Result};
 use std::path::Path;
 
 /// The byte-order mark.
-const MARK: char = '\u{feff}';
+pub const MARK: &str = "\u{feff}";
+const INVALID_UTF16: &str = "it begins as UTF-16 and is not; save it as UTF-8";
+/// Bytes of UTF-16 that are converted at a time.
+const CHUNK_BYTES: usize = 8 << 10;
+
+/// How two bytes form a unit of UTF-16.
+type Unit = fn([u8; 2]) -> u16;
 
 /// Reads the file at `path`, without its byte-order mark.
 ///
@@ -18,21 +26,51 @@ pub fn read(path: &Path) -> Result<String> {
     decode(&std::fs::read(path)?).map_err(|problem| Error::new(ErrorKind::InvalidData, problem))
 }
 
-/// Decodes `bytes`, without the byte-order mark. A line end of CR alone becomes LF; CR LF stays.
+/// Decodes `bytes`, without byte-order marks at the start of lines. A line end of CR alone becomes LF; CR LF stays.
 ///
 /// # Errors
 /// What is wrong, and in which line.
 pub fn decode(bytes: &[u8]) -> std::result::Result<String, String> {
-    let text = match utf16_unit(bytes) {
-        Some(unit) => from_utf16(bytes, unit)?,
-        None => from_utf8(bytes)?,
-    };
-    let text = text.strip_prefix(MARK).unwrap_or(&text);
-    Ok(if text.contains('\n') { text.to_owned() } else { text.replace('\r', "\n") })
+    let mut converted = Vec::new();
+    stream(bytes).and_then(|mut input| input.read_to_end(&mut converted)).map_err(|error| error.to_string())?;
+    let text = from_utf8(&converted)?;
+    let text = if text.contains('\n') { text } else { text.replace('\r', "\n") };
+    Ok(text.split_inclusive('\n').map(|line| line.trim_start_matches(MARK)).collect())
 }
 
-/// How two bytes form a unit, if `bytes` are UTF-16: known from a mark, or from the zero beside an ASCII character.
-fn utf16_unit(bytes: &[u8]) -> Option<fn([u8; 2]) -> u16> {
+/// A line without its byte-order marks. If files were joined, any line can begin with one.
+pub fn without_mark(mut line: &[u8]) -> &[u8] {
+    while let Some(rest) = line.strip_prefix(MARK.as_bytes()) {
+        line = rest;
+    }
+    line
+}
+
+/// Reads `input` without its first byte-order mark, and converts it to UTF-8 if it is UTF-16. Other bytes are not changed.
+///
+/// # Errors
+/// Those of `input`, whose first bytes are read at once. A later read fails with [`ErrorKind::InvalidData`] at invalid UTF-16.
+pub fn stream<'r>(mut input: impl Read + 'r) -> Result<Box<dyn Read + 'r>> {
+    let mut head = Vec::new();
+    input.by_ref().take(2).read_to_end(&mut head)?;
+    if let Some(unit) = utf16_unit(&head) {
+        let mark = 0xfeff;
+        let undecoded = if unit([head[0], head[1]]) == mark { Vec::new() } else { head };
+        return Ok(Box::new(Utf16 { input, unit, undecoded, decoded: Cursor::default() }));
+    }
+    if head == MARK.as_bytes()[..2] {
+        input.by_ref().take(1).read_to_end(&mut head)?;
+    }
+    Ok(Box::new(Cursor::new(without_mark(&head).to_vec()).chain(input)))
+}
+
+/// Whether a file that begins with `head` is read as UTF-16.
+pub fn is_utf16(head: &[u8]) -> bool {
+    utf16_unit(head).is_some()
+}
+
+/// The byte order, if `bytes` are UTF-16: known from a mark, or from the zero beside an ASCII character.
+fn utf16_unit(bytes: &[u8]) -> Option<Unit> {
     match bytes {
         [0xff, 0xfe, ..] => Some(u16::from_le_bytes),
         [0xfe, 0xff, ..] => Some(u16::from_be_bytes),
@@ -42,12 +80,37 @@ fn utf16_unit(bytes: &[u8]) -> Option<fn([u8; 2]) -> u16> {
     }
 }
 
-fn from_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> std::result::Result<String, String> {
-    let (pairs, rest) = bytes.as_chunks::<2>();
-    let units: Vec<u16> = pairs.iter().map(|pair| unit(*pair)).collect();
-    match String::from_utf16(&units) {
-        Ok(text) if rest.is_empty() => Ok(text),
-        _ => Err("it begins as UTF-16 and is not; save it as UTF-8".to_owned()),
+/// Converts UTF-16 to UTF-8 while it is read.
+struct Utf16<R> {
+    input: R,
+    unit: Unit,
+    /// Bytes of `input` that are not converted yet, such as the first half of a character.
+    undecoded: Vec<u8>,
+    decoded: Cursor<String>,
+}
+
+impl<R: Read> Read for Utf16<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> Result<usize> {
+        const CHARACTER_BYTES_MAX: usize = 4;
+        let invalid = || Error::new(ErrorKind::InvalidData, INVALID_UTF16);
+        while self.decoded.position() == self.decoded.get_ref().len() as u64 {
+            let units = self.undecoded.as_chunks::<2>().0.iter().copied().map(self.unit);
+            let text: String = char::decode_utf16(units).map_while(std::result::Result::ok).collect();
+            if !text.is_empty() {
+                self.undecoded.drain(..2 * text.encode_utf16().count());
+                self.decoded = Cursor::new(text);
+            } else if CHARACTER_BYTES_MAX <= self.undecoded.len() {
+                return Err(invalid());
+            } else {
+                let mut chunk = [0; CHUNK_BYTES];
+                match self.input.read(&mut chunk)? {
+                    0 if self.undecoded.is_empty() => return Ok(0),
+                    0 => return Err(invalid()),
+                    bytes => self.undecoded.extend_from_slice(&chunk[..bytes]),
+                }
+            }
+        }
+        self.decoded.read(buffer)
     }
 }
 
@@ -87,6 +150,23 @@ mod tests {
         }
         assert_eq!(decode(b"a\rb\r").as_deref(), Ok("a\nb\n"));
         assert_eq!(decode(b"").as_deref(), Ok(""));
+        assert_eq!(decode(marked.repeat(2).as_bytes()), Ok(text.repeat(2)));
+    }
+
+    #[test]
+    fn a_stream_reads_alike_wherever_it_is_cut() {
+        let text = "SET k \u{1f36f}ä\n";
+        let marked = format!("{MARK}{text}");
+        for bytes in [marked.clone().into_bytes(), utf16(&marked, u16::to_le_bytes), utf16(text, u16::to_be_bytes)] {
+            for cut in 0..=bytes.len() {
+                let (first, second) = bytes.split_at(cut);
+                assert_eq!(
+                    std::io::read_to_string(stream(first.chain(second)).unwrap()).unwrap(),
+                    text,
+                    "cut at {cut}"
+                );
+            }
+        }
     }
 
     #[test]

@@ -18,12 +18,10 @@ use memchr::memmem;
 
 const BEGIN: &[u8] = b"-----BEGIN ";
 const DASHES: &[u8] = b"-----";
-const BOM: &[u8] = "\u{feff}".as_bytes();
 
 /// Puts the first line of every section on a line of its own, and renames outdated labels.
 pub fn normalize(contents: &[u8]) -> Vec<u8> {
-    let is_utf16 = contents.iter().take(2).any(|byte| [0, 0xfe, 0xff].contains(byte));
-    let decoded = is_utf16.then(|| text_file::decode(contents).ok()).flatten();
+    let decoded = text_file::is_utf16(contents).then(|| text_file::decode(contents).ok()).flatten();
     let contents = decoded.as_deref().map_or(contents, str::as_bytes);
     let (mut out, mut copied) = (Vec::with_capacity(contents.len()), 0);
     for at in memmem::find_iter(contents, BEGIN) {
@@ -41,7 +39,7 @@ pub fn normalize(contents: &[u8]) -> Vec<u8> {
 
 fn strip_bom(text: &[u8]) -> &[u8] {
     let text = text.trim_ascii();
-    text.strip_suffix(BOM).unwrap_or(text).trim_ascii()
+    text.strip_suffix(text_file::MARK.as_bytes()).unwrap_or(text).trim_ascii()
 }
 
 fn renamed(text: &[u8], old: &[u8], new: &[u8]) -> Vec<u8> {

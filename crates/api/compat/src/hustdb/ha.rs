@@ -178,7 +178,7 @@ pub fn begin(server: &Arc<Server>, shared: &Arc<HustState>) -> Result<(), String
         return Err("a cluster places its data itself: leave out `hustdb-ha-table`".to_owned());
     }
     let refused = |reason: &dyn std::fmt::Display| format!("`hustdb-ha-table` {}: {reason}", path.display());
-    let text = std::fs::read_to_string(&path).map_err(|error| refused(&error))?;
+    let text = config::text_file::read(&path).map_err(|error| refused(&error))?;
     let placement = Placement::read(&text).map_err(|error| refused(&error))?;
     let me = own_address(server, &placement)?;
     shared.pairing.replace(Pairing::begin(server, shared, placement, me));

@@ -8,6 +8,7 @@
 //!
 //! Invariant: a listing is complete. If a shard that is not spread does not answer, the request fails and names it.
 
+use super::write::Body;
 use super::{Answer, Context, answer_here, native, segments_of, vhosts};
 use crate::problem::status_of;
 use crate::request::{Method, Request};
@@ -118,7 +119,7 @@ pub async fn answer(ctx: &mut Context<'_>, segments: &[&str]) -> Result<Answer, 
     match (method, segments) {
         (Method::Other, _) => {}
         (_, [resource, name, ..]) if OF_VHOST.contains(resource) => {
-            let requested = || vhosts::database_of(&serde_json::from_slice(body).ok()?).ok()?;
+            let requested = || vhosts::database_of(&Body::read(body).ok()?.json).ok()?;
             match place_of(broker, name, creates.then(|| requested().unwrap_or(DbId(0)))).await {
                 Ok(Place::Here) => {}
                 Ok(Place::Detached(db)) => return Ok(ask(ctx, db, body).await),

@@ -10,7 +10,7 @@ use super::{Answer, Context, answer};
 use crate::request::Request;
 use api_amqp::Broker;
 use base::DbId;
-use config::SettingId;
+use config::{SettingId, text_file};
 use service::executor::Executor;
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -51,6 +51,7 @@ fn read(path: &str) -> io::Result<Vec<u8>> {
     if BODY_BYTES_MAX < text.len() {
         return Err(io::ErrorKind::FileTooLarge.into());
     }
+    let text = text_file::decode(&text).map_err(io::Error::other)?.into_bytes();
     file::validate(&serde_json::from_slice(&text)?).map_err(io::Error::other)?;
     Ok(text)
 }

@@ -293,7 +293,7 @@ pub struct Body {
 impl Body {
     /// Parses a body. An empty one counts as an empty object.
     pub fn read(bytes: &[u8]) -> Result<Body, Refusal> {
-        let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
+        let bytes = config::text_file::without_mark(bytes);
         let bytes = if bytes.is_empty() { b"{}" } else { bytes };
         Body::of(serde_json::from_slice(bytes).map_err(|_| Refusal::precondition_failed("the body is not JSON"))?)
     }

@@ -19,12 +19,13 @@ use super::{NOT_FOUND, own_address, table_path};
 use crate::hust_context::{HustContext, HustState};
 use base::base64;
 use base::number::parse_u64;
-use config::{SettingId, replace_file};
+use config::{SettingId, replace_file, text_file};
 use num_bigint::BigUint;
 use parking_lot::Mutex;
 use ring::rand::{SecureRandom, SystemRandom};
 use service::Server;
 use service::executor::may;
+use std::io::Read;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -74,7 +75,12 @@ pub(super) fn handle(ctx: &mut HustContext<'_>) {
     let needs_id = !path.is_empty() || ctx.arguments.body().is_empty();
     let id = Parameters(ctx.request.query).raw("id");
     if id.is_none() && needs_id {
-        let key = std::fs::read(path).ok().and_then(|pem| PublicKey::read(&pem));
+        let mut pem = Vec::new();
+        let key = std::fs::File::open(path)
+            .and_then(text_file::stream)
+            .and_then(|mut file| file.read_to_end(&mut pem))
+            .ok()
+            .and_then(|_| PublicKey::read(&pem));
         match (key, shared.table_ids.issue()) {
             (None, _) => _ = ctx.response.status(405),
             (_, None) => _ = ctx.response.status(NOT_FOUND),
