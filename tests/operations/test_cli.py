@@ -11,6 +11,7 @@ import pytest
 
 from tests.harness import LARDER, Authority, Server, StartServer, free_port, run_larder, wait_until
 from tests.harness.programs import run_program
+from tests.harness.text_files import SAVED
 
 SESSION = r"""
 SET text "a \"quoted\" \xff\n"
@@ -80,6 +81,57 @@ def test_a_pipe_stops_if_it_cannot_select_its_database(server: Server):
     assert server.call("DBSIZE") == 1
 
 
+def keys_by_database(server: Server) -> dict[int, list[bytes]]:
+    with server.connect() as client:
+        return {db: sorted(client.pipeline([("SELECT", db), ("KEYS", "*")])[1]) for db in (0, 3)}
+
+
+@pytest.mark.parametrize("word", ["exit", "EXIT", " Exit now"])
+def test_exit_ends_a_pipe(server: Server, word: str):
+    done = cli(server, input=f"SET key 1\n{word}\nFLUSHDB\n")
+    assert (done.returncode, done.stdout, done.stderr, server.call("DBSIZE")) == (0, "OK\n", "", 1)
+    assert cli(server, input=f"NOSUCH\n{word}\n").returncode == 1
+
+
+@pytest.mark.parametrize("save", [*SAVED.values(), lambda text: text.replace("\n", "\r").encode()], ids=[*SAVED, "cr"])
+def test_a_pipe_reads_a_file_however_it_was_saved(server: Server, save):
+    assert server.call("SET", "kept", 1) == b"OK"
+    joined = save("SELECT 3\nFLUSHDB\nDEL none\nSET käse🍯 1\n") + save("# more\nSELECT 0\n") + save("SET b 2\n")
+    done = cli(server, input=joined, text=False)
+    assert (done.returncode, done.stderr) == (0, b"")
+    assert keys_by_database(server) == {0: [b"b", b"kept"], 3: ["käse🍯".encode()]}
+
+
+def test_a_pipe_keeps_the_bytes_of_its_values(server: Server):
+    assert cli(server, input=b'SET a "\xe4\r\xef\xbb\xbf"', text=False).returncode == 0
+    assert cli(server, "-x", "SET", "b", input=b"\xef\xbb\xbfx", text=False).returncode == 0
+    assert server.call("MGET", "a", "b") == [b"\xe4\r\xef\xbb\xbf", b"\xef\xbb\xbfx"]
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [
+        ["SELECT\u00a03"],
+        ["\u200bSELECT 3"],
+        ["MULTI", "SELECT 16", "EXEC"],
+        ["MULTI", "SELECT 3", "NOSUCH", "EXEC"],
+        ["WATCH key", "SET key 2", "MULTI", "SELECT 3", "EXEC"],
+        ["WATCH"],
+        ["connect 127.0.0.1 1"],
+    ],
+    ids=ascii,
+)
+def test_a_pipe_stops_if_later_commands_would_run_elsewhere(server: Server, lines: list[str]):
+    done = cli(server, input="\n".join(["SET key 1", *lines, "FLUSHDB"]))
+    assert (done.returncode, server.call("DBSIZE")) == (1, 1)
+    assert f"line {len(lines) + 1}: " in done.stderr and "the rest of the input was not run" in done.stderr
+
+
+def test_a_pipe_stops_at_invalid_utf16(server: Server):
+    done = cli(server, input="SET a 1\nDEL a".encode("utf-16") + b"\x00\xd8x\x00\n\x00", text=False)
+    assert (done.returncode, server.call("DBSIZE")) == (1, 1) and b"UTF-16" in done.stderr
+
+
 def test_tls_and_logins(start_server: StartServer, tmp_path):
     authority, port = Authority(tmp_path / "ca", "ca"), free_port()
     certificate, key = authority.sign("server")
@@ -118,6 +170,10 @@ class Terminal:
 
     def press(self, *keys: str) -> None:
         run_program(*self.prefix, "send-keys", *keys)
+
+    def paste(self, text: str) -> None:
+        """Pastes as a terminal with bracketed paste does."""
+        run_program(*self.prefix, "set-buffer", text, ";", "paste-buffer", "-p")
 
     def lines(self) -> list[str]:
         return run_program(*self.prefix, "capture-pane", "-p").stdout.rstrip().splitlines()
@@ -197,3 +253,27 @@ def test_the_prompt_survives_ctrl_c_and_a_restart(start_server: StartServer, tmp
         terminal.enter("DEL key", lost, f"{at}>")
         terminal.enter("GET key", '"value"', f"{at}>")
         terminal.enter("quit", "status 0")
+
+
+@pytest.mark.long
+def test_a_refused_select_discards_what_was_pasted_or_typed_ahead(server: Server, tmp_path_factory):
+    at, discarded = f"127.0.0.1:{server.port}>", "larder: the rest of the input was not run"
+    refused = "(error) ERR DB index is out of range"
+    assert server.call("SET", "key", 1) == b"OK"
+    with prompt(server, tmp_path_factory.mktemp("t")) as terminal:
+        terminal.paste("SELECT 16\nFLUSHDB")
+        terminal.press("Enter")
+        terminal.expect(refused, discarded, at)
+        terminal.enter("DBSIZE", "(integer) 1", at)
+
+        terminal.paste("BLPOP list 0\nSELECT 16")
+        terminal.press("Enter")
+        wait_until(lambda: server.info("clients")["blocked_clients"] == "1", "BLPOP waits")
+        terminal.enter("FLUSHDB", "FLUSHDB")
+        assert server.call("RPUSH", "list", "x") == 1
+        terminal.expect(refused, discarded, at)
+        terminal.enter("DBSIZE", "(integer) 1", at)
+
+        terminal.paste("NOSUCH\nFLUSHDB")
+        terminal.press("Enter")
+        terminal.expect("OK", at)

@@ -1,5 +1,6 @@
 //! Completion, hints and help at the prompt. All come from the command table of this program, not from the server.
 
+use super::input::split;
 use commands::groups::table;
 use engine::spec::Spec;
 use rustyline::completion::Completer;
@@ -87,7 +88,7 @@ impl Completer for Assistant {
 
     fn complete(&self, line: &str, position: usize, _: &Context<'_>) -> rustyline::Result<(usize, Vec<String>)> {
         let start = line[..position].rfind(' ').map_or(0, |space| space + 1);
-        let Ok(before) = super::split(&line.as_bytes()[..start]) else { return Ok((start, Vec::new())) };
+        let Ok(before) = split(&line.as_bytes()[..start]) else { return Ok((start, Vec::new())) };
         let typed = &line[start..position];
         let (prefix, is_lowercase) = (typed.to_ascii_uppercase(), typed.contains(char::is_lowercase));
         let all = candidates(&before.args(b"").iter().collect::<Vec<_>>());
@@ -100,7 +101,7 @@ impl Hinter for Assistant {
     type Hint = Syntax;
 
     fn hint(&self, line: &str, position: usize, _: &Context<'_>) -> Option<Syntax> {
-        let ranges = super::split(line.as_bytes()).ok().filter(|_| position == line.len())?;
+        let ranges = split(line.as_bytes()).ok().filter(|_| position == line.len())?;
         let rest = remaining_syntax(&ranges.args(b"").iter().collect::<Vec<_>>())?;
         Some(Syntax(format!("{}{rest}", if line.ends_with(' ') { "" } else { " " })))
     }

@@ -3,30 +3,32 @@
 //! | file | what it does |
 //! |---|---|
 //! | `args.rs` | the command line |
+//! | `input.rs` | reads the commands of the standard input |
 //! | `session.rs` | sends a command and prints its replies; restores the session on a new connection |
 //! | `print.rs` | the formats of replies |
 //! | `prompt.rs` | the prompt, its history, and Ctrl-C |
 //! | `assist.rs` | completion, hints and help, from the command table |
 //!
-//! Invariant: a command is never sent twice. If its connection breaks, its outcome is unknown.
+//! Invariants:
+//! - A command is never sent twice. If its connection breaks, its outcome is unknown.
+//! - No command runs in another database, login or transaction than the commands before it have asked for.
 
 mod args;
 mod assist;
+mod input;
 mod print;
 mod prompt;
 mod session;
 
 pub use args::CliRequest;
 
-use crate::remote::Failure;
 use config::Loaded;
 use config::exit::Exit;
+use input::Input;
 use session::{Error, Outcome, Session};
-use std::io::{self, BufRead, IsTerminal, Read, Write};
-use wire::args::Ranges;
-use wire::inline::Unbalanced;
+use std::io::{self, IsTerminal, Read, Write};
 
-const UNBALANCED: &str = "the quotes do not match";
+const SETUP_REFUSED: &str = "later commands may depend on this one, which has failed";
 
 /// Runs the commands, and writes their replies. Except at the prompt, it fails if any reply is an error.
 pub fn run(request: &CliRequest, loaded: &Loaded, out: &mut dyn Write) -> Exit {
@@ -38,7 +40,7 @@ pub fn run(request: &CliRequest, loaded: &Loaded, out: &mut dyn Write) -> Exit {
     });
     match outcome {
         Ok(Outcome::Done) => Exit::Success,
-        Ok(Outcome::Refused) => Exit::Failed,
+        Ok(Outcome::Refused | Outcome::SetupRefused) => Exit::Failed,
         // The reader has what it wanted, as `head` does.
         Err(Error::Terminal(error)) if error.kind() == io::ErrorKind::BrokenPipe => Exit::Success,
         Err(error) => {
@@ -63,31 +65,17 @@ fn run_one(
     session.execute(&words, out)
 }
 
-/// Continues after an error reply. An invalid line, a broken connection or a refused SELECT, login or MULTI ends it,
-/// because it could leave the next
-/// commands in another transaction or database than intended.
+/// Continues after an error reply, unless later commands may depend on the command.
 fn run_lines(session: &mut Session<'_>, out: &mut dyn Write) -> Result<Outcome, Error> {
-    let mut outcome = Outcome::Done;
-    for (number, line) in (1u64..).zip(io::stdin().lock().split(b'\n')) {
-        let line = line?;
-        let invalid = |_| Error::Server(Failure::Refused(format!("line {number}: {UNBALANCED}")));
-        let ranges = split(&line).map_err(invalid)?;
-        let words: Vec<&[u8]> = ranges.args(b"").iter().collect();
-        if !words.is_empty() && session.execute(&words, out)? == Outcome::Refused {
-            outcome = Outcome::Refused;
-            if ["auth", "hello", "multi", "select"].iter().any(|name| words[0].eq_ignore_ascii_case(name.as_bytes())) {
-                break;
-            }
-        }
-        if !session.is_connected() {
-            break;
+    let (mut input, mut outcome) = (Input::open(false)?, Outcome::Done);
+    while session.is_connected()
+        && let Some(words) = input.next_command()?
+    {
+        match session.execute(&words.as_slices(), out)? {
+            Outcome::Done => {}
+            Outcome::Refused => outcome = Outcome::Refused,
+            Outcome::SetupRefused => return Err(input.stopped(SETUP_REFUSED)),
         }
     }
     Ok(outcome)
-}
-
-/// Splits a line as `redis-cli` does. A line that begins with `#` has no words.
-fn split(line: &[u8]) -> Result<Ranges, Unbalanced> {
-    let (mut ranges, line) = (Ranges::new(), line.trim_ascii());
-    wire::inline::split(if line.starts_with(b"#") { b"" } else { line }, &mut ranges).map(|()| ranges)
 }

@@ -2,24 +2,32 @@
 //!
 //! Ctrl-C during a command closes the connection, which ends a subscription or a blocked command.
 //!
-//! Invariant: a line with a password is not added to the history.
+//! Invariants:
+//! - A line with a password is not added to the history.
+//! - A line that would end the commands of a file also discards the lines that were pasted or typed ahead.
 
 use super::assist::{self, Assistant};
+use super::input::split;
 use super::session::{Error, Outcome, Session, begins};
-use super::{UNBALANCED, split};
 use crate::remote::Interrupter;
 use commands::groups::table;
 use engine::redact::secrets_of;
 use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;
 use rustyline::{CompletionType, Config, Editor};
-use std::io::{self, Write};
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::os::fd::AsFd;
 use std::sync::mpsc;
+use std::time::Duration;
+use tokio::net::unix::pipe::Receiver;
 use tokio::signal::unix::{SignalKind, signal};
 use wire::args::Args;
 
 const HISTORY_FILE: &str = ".larder_history";
 const HISTORY_LINES_MAX: usize = 1000;
+/// A pause of this length ends a paste, which a terminal may deliver in pieces.
+const PASTE_PAUSE: Duration = Duration::from_millis(100);
 
 /// Reads and runs commands until the user leaves.
 pub(super) fn run(session: &mut Session<'_>, has_history: bool, out: &mut dyn Write) -> Result<Outcome, Error> {
@@ -29,17 +37,18 @@ pub(super) fn run(session: &mut Session<'_>, has_history: bool, out: &mut dyn Wr
     _ = history.as_ref().map(|path| editor.load_history(path));
     let interrupts = Interrupts::catch()?;
     loop {
-        let line = match editor.readline(&session.prompt()) {
+        let text = match editor.readline(&session.prompt()) {
             Ok(line) => line,
             Err(ReadlineError::Interrupted) => continue,
             Err(ReadlineError::Eof) => return Ok(Outcome::Done),
             Err(error) => return Err(io::Error::other(error).into()),
         };
         // Pasted text may have several lines.
-        for line in line.lines() {
-            let Ok(ranges) = split(line.as_bytes()) else {
-                eprintln!("larder: {UNBALANCED}");
-                break;
+        let (mut lines, mut is_stopped) = (text.lines(), false);
+        while !is_stopped && let Some(line) = lines.next() {
+            let Ok(ranges) = split(line.as_bytes()).inspect_err(|invalid| eprintln!("larder: {invalid}")) else {
+                is_stopped = true;
+                continue;
             };
             let args = ranges.args(b"");
             if args.count() != 0 && !has_secret(&args) {
@@ -53,9 +62,12 @@ pub(super) fn run(session: &mut Session<'_>, has_history: bool, out: &mut dyn Wr
                 editor.clear_screen().map_err(io::Error::other)?;
             } else if begins(&words, &["help"]) {
                 out.write_all(assist::help(&words[1..]).as_bytes())?;
-            } else if !words.is_empty() && !execute(session, &words, &interrupts, out)? {
-                break;
+            } else if !words.is_empty() {
+                is_stopped = !execute(session, &words, &interrupts, out)?;
             }
+        }
+        if is_stopped && (discard_typed_ahead()? || lines.any(|line| !line.trim().is_empty())) {
+            eprintln!("larder: the rest of the input was not run");
         }
     }
 }
@@ -67,12 +79,32 @@ fn editor() -> rustyline::Result<Editor<Assistant, FileHistory>> {
     Ok(editor)
 }
 
+/// Reads from the terminal until it pauses. Returns whether there was any text.
+fn discard_typed_ahead() -> io::Result<bool> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let terminal = File::from(io::stdin().as_fd().try_clone_to_owned()?);
+    let (mut buffer, mut has_text) = ([0; 4096], false);
+    runtime.block_on(async {
+        loop {
+            // A read may block, so only a new registration tells whether more has arrived.
+            let registered = Receiver::from_file_unchecked(terminal.try_clone()?)?;
+            if tokio::time::timeout(PASTE_PAUSE, registered.readable()).await.is_err() {
+                return Ok(has_text);
+            }
+            match (&terminal).read(&mut buffer)? {
+                0 => return Ok(has_text),
+                bytes => has_text |= !buffer[..bytes].trim_ascii().is_empty(),
+            }
+        }
+    })
+}
+
 fn has_secret(args: &Args<'_>) -> bool {
     let secrets = secrets_of(table(), args);
     (0..args.count()).any(|index| secrets.contains(index))
 }
 
-/// Runs a command. Returns false if it got no reply, which has been reported.
+/// Runs a command. Returns whether later commands may run. If not, the reason has been printed.
 fn execute(
     session: &mut Session<'_>,
     words: &[&[u8]],
@@ -85,7 +117,7 @@ fn execute(
     });
     let was_interrupted = interrupts.have_arrived();
     match outcome {
-        Ok(_) => return Ok(true),
+        Ok(outcome) => return Ok(outcome != Outcome::SetupRefused),
         Err(error @ Error::Terminal(_)) => return Err(error),
         Err(_) if was_interrupted => writeln!(out)?,
         Err(error) => eprintln!("larder: {}", session.describe(&error)),

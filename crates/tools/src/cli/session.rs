@@ -15,6 +15,8 @@ use wire::value::Value;
 const STREAMING: [&str; 4] = ["monitor", "psubscribe", "ssubscribe", "subscribe"];
 /// Commands with one reply for each argument, which is a push in RESP3.
 const UNSUBSCRIBING: [&str; 3] = ["punsubscribe", "sunsubscribe", "unsubscribe"];
+/// Commands that decide where and how later commands run. With CONNECT, `redis-cli` changes to another server.
+const SETUP: [&str; 6] = ["auth", "connect", "hello", "multi", "select", "watch"];
 /// Commands whose reply is text for people, although RESP2 does not say so.
 const REPORTS: [&[&str]; 9] = [
     &["client", "info"],
@@ -34,6 +36,8 @@ pub(super) enum Outcome {
     Done,
     /// Its reply is an error, or contains one.
     Refused,
+    /// It has failed, so later commands would run in another database, login or transaction than intended.
+    SetupRefused,
 }
 
 /// Why a reply cannot be shown.
@@ -43,6 +47,8 @@ pub(super) enum Error {
     Server(Failure),
     /// The connection broke after it was sent.
     Broken(Failure),
+    /// The commands cannot be read, or must not continue. This is the reason.
+    Input(String),
     /// The standard input or output has failed.
     Terminal(io::Error),
 }
@@ -62,8 +68,8 @@ pub(super) struct Session<'s> {
     uses_resp3: bool,
     is_in_transaction: bool,
     is_watching: bool,
-    /// For each queued command, the database that it selects.
-    queued: Vec<Option<u64>>,
+    /// For each queued command, its argument if it is a SELECT.
+    queued: Vec<Option<Vec<u8>>>,
 }
 
 /// Whether a command begins with these words.
@@ -111,6 +117,7 @@ impl<'s> Session<'s> {
         match error {
             Error::Server(failure) => failure.message(&address),
             Error::Broken(failure) => format!("the command may have run: {}", failure.message(&address)),
+            Error::Input(why) => why.clone(),
             Error::Terminal(error) => error.to_string(),
         }
     }
@@ -183,16 +190,12 @@ impl<'s> Session<'s> {
             }
         };
         self.print(&reply, out)?;
-        let is_queued = self.is_in_transaction && reply == Value::Simple(b"QUEUED".to_vec());
-        if is_queued {
-            self.queued.push(words.get(1).filter(|_| begins(words, &["select"])).and_then(|db| parse_u64(db)));
-            return Ok(Outcome::Done);
-        }
-        self.follow(words, &reply);
-        if is_error(&reply) || (begins(words, &["exec"]) && reply.elements().iter().any(is_error)) {
-            return Ok(Outcome::Refused);
+        let outcome = self.conclude(words, &reply);
+        if outcome != Outcome::Done {
+            return Ok(outcome);
         }
         let further_count = match (is_streaming, is_unsubscribing) {
+            _ if self.is_in_transaction => 0,
             (true, _) => usize::MAX,
             (_, true) => words.len().saturating_sub(2),
             _ => 0,
@@ -218,16 +221,35 @@ impl<'s> Session<'s> {
         out.flush()
     }
 
-    /// Notes what a command has changed about the connection.
-    fn follow(&mut self, words: &[&[u8]], reply: &Value) {
+    /// Judges the reply to a command, and updates the session.
+    fn conclude(&mut self, words: &[&[u8]], reply: &Value) -> Outcome {
+        if self.is_in_transaction && matches!(reply, Value::Simple(text) if text == b"QUEUED") {
+            self.queued.push(words.get(1).filter(|_| begins(words, &["select"])).map(|db| db.to_vec()));
+            return Outcome::Done;
+        }
+        let (is_exec, mut has_selected_all) = (begins(words, &["exec"]), true);
         if self.is_in_transaction && is_any(words, &["exec", "discard"]) {
-            let selected = self.queued.iter().zip(reply.elements()).filter(|(_, reply)| !is_error(reply));
-            self.db = selected.filter_map(|(db, _)| *db).next_back().unwrap_or(self.db);
+            for (index, db) in self.queued.iter().enumerate().filter(|_| is_exec) {
+                match (db, reply.elements().get(index)) {
+                    (None, _) => {}
+                    (Some(db), Some(reply)) if !is_error(reply) => self.db = parse_u64(db).unwrap_or(self.db),
+                    (Some(_), _) => has_selected_all = false,
+                }
+            }
             self.end_transaction();
         }
-        if is_error(reply) {
-            return;
+        if !has_selected_all || (is_error(reply) && is_any(words, &SETUP)) {
+            Outcome::SetupRefused
+        } else if is_error(reply) || (is_exec && reply.elements().iter().any(is_error)) {
+            Outcome::Refused
+        } else {
+            self.follow(words);
+            Outcome::Done
         }
+    }
+
+    /// Notes what a successful command has changed about the connection.
+    fn follow(&mut self, words: &[&[u8]]) {
         match (&words[0].to_ascii_lowercase()[..], &words[1..]) {
             (b"multi", _) => self.is_in_transaction = true,
             (b"watch", _) => self.is_watching = true,
