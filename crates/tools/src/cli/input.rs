@@ -92,6 +92,11 @@ impl Input {
         }
     }
 
+    /// Whether the next command has not begun to arrive, so that reading it may wait.
+    pub fn is_idle(&self) -> bool {
+        self.start == self.text.len() && self.reader.buffer().trim_ascii_start().is_empty()
+    }
+
     /// The error that ends the input at the line that was read last.
     pub fn stopped(&self, why: impl fmt::Display) -> Error {
         Error::Input(format!("line {}: {why}; the rest of the input was not run", self.line_number))

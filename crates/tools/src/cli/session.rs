@@ -9,6 +9,7 @@ use crate::remote::{ConnectOptions, Connection, Failure, Interrupter};
 use base::number::parse_u64;
 use config::Settings;
 use std::io::{self, Write};
+use std::time::Duration;
 use wire::value::Value;
 
 /// Commands after which the server sends messages until the connection ends.
@@ -63,6 +64,7 @@ pub(super) struct Session<'s> {
     server: ConnectOptions,
     settings: &'s Settings,
     format: Format,
+    reply_time_max: Option<Duration>,
     connection: Option<Connection>,
     db: u64,
     uses_resp3: bool,
@@ -81,6 +83,16 @@ fn is_any(words: &[&[u8]], names: &[&str]) -> bool {
     names.iter().any(|name| begins(words, &[name]))
 }
 
+/// Whether the server answers this command, and all later ones, with exactly one reply.
+pub(super) fn has_one_reply(words: &[&[u8]]) -> bool {
+    !is_any(words, &STREAMING) && !is_any(words, &UNSUBSCRIBING) && !begins(words, &["client", "reply"])
+}
+
+/// Whether the next command must wait for the reply to this one, because it may not be allowed to run.
+pub(super) fn may_end_input(words: &[&[u8]]) -> bool {
+    is_any(words, &SETUP) || is_any(words, &["exec", "quit"])
+}
+
 fn is_error(reply: &Value) -> bool {
     matches!(reply, Value::Error(_) | Value::BulkError(_))
 }
@@ -92,6 +104,7 @@ impl<'s> Session<'s> {
             server: request.server.clone(),
             settings,
             format: request.format,
+            reply_time_max: request.reply_time_max,
             connection: None,
             db: request.db.into(),
             uses_resp3: request.uses_resp3,
@@ -116,6 +129,9 @@ impl<'s> Session<'s> {
         let address = self.server.address(self.settings);
         match error {
             Error::Server(failure) => failure.message(&address),
+            Error::Broken(Failure::Io(error)) if error.kind() == io::ErrorKind::WouldBlock => {
+                format!("the command may have run: {address} did not reply within --pipe-timeout")
+            }
             Error::Broken(failure) => format!("the command may have run: {}", failure.message(&address)),
             Error::Input(why) => why.clone(),
             Error::Terminal(error) => error.to_string(),
@@ -136,7 +152,7 @@ impl<'s> Session<'s> {
             let why = "the connection has ended, and with it the transaction; the command was not sent";
             return Err(Failure::Refused(why.to_owned()));
         }
-        let mut connection = self.server.connect(self.settings, None)?;
+        let mut connection = self.server.connect(self.settings, self.reply_time_max)?;
         if self.uses_resp3 {
             connection.execute(&[b"HELLO", b"3"])?;
         }
@@ -178,7 +194,7 @@ impl<'s> Session<'s> {
     }
 
     fn exchange(&mut self, words: &[&[u8]], out: &mut dyn Write) -> Result<Outcome, Error> {
-        self.open().send(&[words]).map_err(|error| Error::Broken(error.into()))?;
+        self.send(&[words])?;
         let (is_streaming, is_unsubscribing) = (is_any(words, &STREAMING), is_any(words, &UNSUBSCRIBING));
         let reply = loop {
             match self.open().read().map_err(Error::Broken)? {
@@ -207,7 +223,25 @@ impl<'s> Session<'s> {
         Ok(Outcome::Done)
     }
 
-    fn open(&mut self) -> &mut Connection {
+    /// Sends commands without waiting for their replies.
+    pub fn send(&mut self, commands: &[&[&[u8]]]) -> Result<(), Error> {
+        self.open().send(commands).map_err(|error| Error::Broken(error.into()))
+    }
+
+    /// Reads the reply to a command that was sent. Returns its outcome, and its errors as lines of text.
+    pub fn receive_errors(&mut self, words: &[&[u8]]) -> Result<(Outcome, Vec<u8>), Error> {
+        loop {
+            let reply = self.open().read().map_err(Error::Broken)?;
+            if !matches!(reply, Value::Push(_)) {
+                let inner = if begins(words, &["exec"]) { reply.elements() } else { &[] };
+                let errors = inner.iter().chain([&reply]).filter(|reply| is_error(reply));
+                return Ok((self.conclude(words, &reply), errors.flat_map(|error| Format::Raw.of(error)).collect()));
+            }
+        }
+    }
+
+    /// The connection, which must be open.
+    pub fn open(&mut self) -> &mut Connection {
         self.connection.as_mut().expect("a session connects before it runs a command")
     }
 
