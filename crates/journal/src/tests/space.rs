@@ -5,7 +5,7 @@ use sim::{Fault, SimDisk};
 
 use super::{Rig, SyncMode, head, poll};
 use crate::record::record_bytes;
-use crate::{Appended, Error, RETRY_MS, RecordKind, Reserve, SEGMENT_BYTES_MIN};
+use crate::{Appended, Error, RETRY_MS, RecordKind, Reserve, Room, SEGMENT_BYTES_MIN};
 use std::task::Poll;
 
 const BODY: &[u8] = &[3; 500];
@@ -54,6 +54,39 @@ fn a_full_disk_refuses_ordinary_records_and_leaves_room_for_deletes() {
     assert_eq!(seen, ordinary + deletes);
     rig.journal.close().unwrap();
     assert_eq!(Rig::open(&rig.disk).bodies().len(), ordinary + deletes);
+}
+
+#[test]
+fn a_journal_that_records_have_overrun_gets_a_new_reserve() {
+    let rig = small();
+    append_until_full(&rig, Reserve::Keep);
+    append_until_full(&rig, Reserve::Use);
+    rig.disk.set_capacity_bytes(u64::from(SEGMENT_BYTES_MIN + SEGMENT_BYTES_MIN / 2));
+    let free_bytes = || {
+        assert!(matches!(rig.journal.prepare_ahead(), Err(Error::Full(_))), "no segment fits");
+        rig.journal.room().unwrap().free_bytes
+    };
+    assert!(free_bytes() < record_bytes(BODY.len() as u32), "deletes alone get no further reserve");
+    rig.journal.write_through(append(&rig, Reserve::Applied).unwrap().end).unwrap();
+    assert_eq!(free_bytes(), rig.journal.reserve_bytes());
+}
+
+#[test]
+fn records_use_the_room_of_a_follower_and_images_do_not() {
+    let (rig, room) = (Rig::new(), Room { free_bytes: 1 << 20, reserve_bytes: 1 << 10, is_refusing: false });
+    rig.journal.set_follower_room(Some((room, rig.journal.extent())));
+    let free_bytes = || rig.journal.follower_room().unwrap().free_bytes;
+    for body in [vec![1; 500], vec![2; 300_000]] {
+        let before = free_bytes();
+        rig.journal.append(&head(RecordKind::Image, 1), &body, Reserve::Keep).unwrap();
+        assert!(before - free_bytes() < 500, "only a seal and a header count");
+        let stored_bytes = rig.append(&body).stored_bytes();
+        assert!((stored_bytes..stored_bytes + 500).contains(&(before - free_bytes())));
+    }
+    rig.journal.prepare_ahead().unwrap();
+    assert!(rig.journal.has_reserve(free_bytes()) && !rig.journal.has_reserve(free_bytes() + 1));
+    rig.journal.set_follower_room(None);
+    assert!(!rig.journal.needs_full_follower() && rig.journal.has_reserve(500));
 }
 
 /// Applied effects cannot be taken back: their record keeps its place in memory and is written when there is space.
