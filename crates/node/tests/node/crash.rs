@@ -3,9 +3,12 @@
 use crate::history::History;
 use crate::rig::Rig;
 use crate::steps::{Step, check_all, churn, steps, with_key_files};
+use base::Version;
 use journal::SyncMode;
+use keyspace::replay::RESTART_GAP;
+use node::OpenError;
 use proptest::prelude::*;
-use sim::{Cut, Loss, Op, SimDisk};
+use sim::{Cut, Fault, Loss, Op, SimDisk};
 use std::cell::Cell;
 use std::sync::atomic::Ordering;
 
@@ -84,8 +87,17 @@ fn survives(
                 Err(fault) => prop_assert!(false, "{fault}"),
             }
         }
+        if sync != SyncMode::Always {
+            let started = Rig::start(&rig.disk.crash(cut, losses[2])).expect("it was opened above");
+            prop_assert!(continues_after(&started, &rig.versions()), "{cut:?}: a version of the run is used again");
+        }
     }
     Ok(())
+}
+
+/// Whether all new versions of `rig`, and so its job IDs, are greater than `used`.
+fn continues_after(rig: &Rig, used: &[u64]) -> bool {
+    rig.versions().iter().zip(used).all(|(version, used)| used <= version)
 }
 
 fn survives_all(sync: SyncMode) {
@@ -179,4 +191,95 @@ fn a_promise_without_a_sync_is_caught() {
     let (rig, history) = small_run(SyncMode::EverySec);
     let is_broken = |cut: &Cut| history.after_crash(&rig.disk, *cut, Loss::Unsynced, true).is_err();
     assert!(moments(&rig.disk, CRASH_COUNT).iter().any(is_broken), "the oracle saw nothing");
+}
+
+/// The disk after a power failure now.
+fn without_power(disk: &SimDisk) -> SimDisk {
+    disk.crash(Cut { ops: disk.trace_count(), bytes: 0 }, Loss::Unsynced)
+}
+
+/// The keys with their versions, without the versions of the partitions.
+fn keys_of(rig: &Rig) -> Vec<String> {
+    rig.dump().lines().filter(|line| !line.starts_with("partition ")).map(str::to_owned).collect()
+}
+
+/// Cuts the power at every operation of a start, its writes, a checkpoint and a clean stop, and does the same on each resulting disk,
+/// `depth` times. Clients have seen the versions up to `used`. Returns whether any start would use one of them again.
+fn reuses_versions(start: fn(&SimDisk) -> Result<Rig, OpenError>, disk: &SimDisk, used: &[u64], depth: u32) -> bool {
+    let mut rig = start(disk).expect("a crash is no damage");
+    let is_reused = !continues_after(&rig, used);
+    if is_reused || depth == 0 {
+        return is_reused;
+    }
+    let mut acknowledged = vec![(0, used.to_vec())];
+    for line in ["MSET a 1 b 2 c 3 d 4", "ADDJOB q job 0", "SET a 2"] {
+        assert!(!rig.connection.line(line).starts_with('-'), "{line}");
+        acknowledged.push((disk.trace_count(), rig.versions()));
+        if depth == 2 && line.starts_with("ADDJOB") {
+            rig.node.checkpoint_all(false).expect("the disk takes checkpoints");
+        }
+    }
+    drop(rig.stop());
+    (0..=disk.trace_count()).any(|ops| {
+        let (_, used) = acknowledged.iter().rfind(|(at, _)| *at <= ops).expect("the first is at 0");
+        let reuses = |loss| reuses_versions(start, &disk.crash(Cut { ops, bytes: 0 }, loss), used, depth - 1);
+        [Loss::Nothing, Loss::Unsynced, Loss::Some(ops as u64)].into_iter().any(reuses)
+    })
+}
+
+#[test]
+fn power_failures_in_a_row_reuse_no_version() {
+    let (rig, _) = small_run(SyncMode::EverySec);
+    let (used, crashed) = (rig.versions(), without_power(&rig.disk));
+    let stopped = SimDisk::holding(rig.stop().content());
+    assert!(!reuses_versions(Rig::start, &crashed, &used, 2));
+    // The clean stop must not count for the next run.
+    assert!(!reuses_versions(Rig::start, &stopped, &used, 2));
+}
+
+/// A planted bug that the test must find.
+#[test]
+fn a_start_without_a_raise_is_caught() {
+    let (rig, _) = small_run(SyncMode::EverySec);
+    assert!(reuses_versions(Rig::open, &without_power(&rig.disk), &rig.versions(), 1));
+}
+
+#[test]
+fn only_an_unclean_stop_raises_the_versions_and_keys_keep_theirs() {
+    let (rig, _) = small_run(SyncMode::EverySec);
+    let started = Rig::start(&without_power(&rig.disk)).expect("it opens");
+    let raised: Vec<u64> = rig.versions().iter().map(|version| version + RESTART_GAP).collect();
+    assert_eq!((started.versions(), keys_of(&started)), (raised.clone(), keys_of(&rig)));
+    let stopped = started.stop();
+    assert_eq!(Rig::start(&stopped).expect("it opens").versions(), raised);
+}
+
+#[test]
+fn a_raise_that_a_full_disk_delays_is_synced_before_a_write_is_acknowledged() {
+    let (rig, _) = small_run(SyncMode::EverySec);
+    let disk = without_power(&rig.disk);
+    disk.inject(Fault::WriteSpace);
+    let mut rig = Rig::start(&disk).expect("a full disk opens");
+    let read = rig.connection.call(&["GET", "c"]);
+    assert!(read.reply == b"$1\r\n1\r\n" && rig.node.is_settled(read.revealed));
+    disk.heal(Fault::WriteSpace);
+    let deleted = rig.connection.call(&["DEL", "c"]);
+    rig.node.journal.write_through(deleted.revealed).expect("there is space");
+    assert!(deleted.reply == b":1\r\n" && !rig.node.is_settled(deleted.revealed));
+    rig.idle();
+    assert!(rig.node.is_settled(deleted.revealed));
+    // Later writes need no sync.
+    assert_eq!(rig.connection.line("DEL a"), ":1\r\n");
+    assert!(continues_after(&Rig::start(&without_power(&disk)).expect("it opens"), &rig.versions()));
+}
+
+#[test]
+fn endless_crashes_leave_versions_within_fourteen_digits() {
+    let rig = Rig::new(SyncMode::EverySec);
+    let high = 9 * 10_u64.pow(13) - 2 * RESTART_GAP;
+    rig.node.keyspace.ids().for_each(|id| rig.node.keyspace.lock(id).set_version(Version(high)));
+    rig.node.checkpoint_all(false).expect("the disk takes checkpoints");
+    let mut rig = (0..5).fold(rig, |rig, _| Rig::start(&without_power(&rig.disk)).expect("it opens"));
+    assert!(rig.versions().iter().all(|version| *version == high + 2 * RESTART_GAP));
+    assert_eq!(rig.connection.line("SET a 1"), "+OK\r\n");
 }

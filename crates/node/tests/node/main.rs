@@ -16,7 +16,7 @@
 //! | [`memory`]   | the limit evicts no more than the excess, and overlooks no value                     |
 //! | [`merged`]   | a segment that cannot be read does not stop others from being merged                 |
 //! | [`fuzzy`]    | checkpoints written while commands run give, with the journal, the exact state       |
-//! | [`crash`]    | after a crash at any moment, nothing acknowledged is lost                            |
+//! | [`crash`]    | after a crash at any moment, nothing acknowledged is lost, and no version used again |
 //! | [`damage`]   | every flipped bit is refused, or makes no difference, or looks like a torn write     |
 //! | [`paged`]    | large collections stay within the memory limit, also in a restart                    |
 //! | [`queues`]   | queues answer like a plain list of jobs, wherever the bodies of the jobs are          |

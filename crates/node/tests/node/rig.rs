@@ -91,6 +91,11 @@ impl Rig {
         Rig::open_at(disk, SyncMode::Os, Arc::new(SimClock::new()))
     }
 
+    /// As [`Rig::open`], and as a server starts: after an unclean stop, the node raises its versions.
+    pub fn start(disk: &SimDisk) -> Result<Rig, OpenError> {
+        Rig::open_with(disk, SyncMode::EverySec, Arc::new(SimClock::new()), spill_at(0), Node::raise_after_unclean_stop)
+    }
+
     /// As [`Rig::open`], with all options.
     pub fn open_at(disk: &SimDisk, sync: SyncMode, clock: Arc<SimClock>) -> Result<Rig, OpenError> {
         Rig::open_limited(disk, sync, clock, spill_at(0))
@@ -102,6 +107,16 @@ impl Rig {
         sync: SyncMode,
         clock: Arc<SimClock>,
         memory: MemoryLimit,
+    ) -> Result<Rig, OpenError> {
+        Rig::open_with(disk, sync, clock, memory, |_| Ok(()))
+    }
+
+    fn open_with(
+        disk: &SimDisk,
+        sync: SyncMode,
+        clock: Arc<SimClock>,
+        memory: MemoryLimit,
+        prepare: fn(&mut Node) -> Result<(), OpenError>,
     ) -> Result<Rig, OpenError> {
         let fatal = Arc::new(Mutex::new(Vec::new()));
         let told = Arc::clone(&fatal);
@@ -116,7 +131,8 @@ impl Rig {
         };
         let world: Arc<dyn Disk> = Arc::new(disk.clone());
         let time: Arc<dyn Clock> = Arc::<SimClock>::clone(&clock);
-        let node = Node::open(world, time, &Dice(AtomicU64::new(1)), options, &())?;
+        let mut node = Node::open(world, time, &Dice(AtomicU64::new(1)), options, &())?;
+        prepare(&mut node)?;
         node.merge_dead_bytes_min.store(0, Ordering::Relaxed);
         node.set_filed_bytes_min(1);
         let node = Arc::new(node);
@@ -158,6 +174,14 @@ impl Rig {
     pub fn close(self) -> SimDisk {
         self.node.journal.close().expect("the disk syncs");
         self.disk
+    }
+
+    /// As [`Rig::close`], so that [`Rig::start`] finds a clean stop.
+    pub fn stop(self) -> SimDisk {
+        let node = Arc::clone(&self.node);
+        let disk = self.close();
+        node.record_clean_stop();
+        disk
     }
 
     /// The content of one partition, as text.
