@@ -6,6 +6,7 @@ pub(super) mod queues;
 
 use super::long_line::LongLine;
 use base::{TimeMs, base64};
+use config::text_file::without_mark;
 use queues::{JsonQueue, QueueItem};
 use rdb::{
     Object, PART_BYTES, Part, Stream, StreamConsumer, StreamEntry, StreamGroup, StreamId, StreamPending, StreamState,
@@ -77,7 +78,7 @@ pub(super) fn each_line<E>(
                 None => long.frame,
             };
         }
-        if !line.trim_ascii().is_empty() {
+        if !without_mark(&line).trim_ascii().is_empty() {
             visit(parse(&line).map_err(invalid)?)?;
         }
     }
@@ -108,7 +109,8 @@ fn key(line: &[u8]) -> Result<JsonKey, Problem> {
 }
 
 fn parse(line: &[u8]) -> Result<Line, Problem> {
-    let members: BTreeMap<String, &RawValue> = serde_json::from_slice(line).map_err(|_| "no complete JSON object")?;
+    let members: BTreeMap<String, &RawValue> =
+        serde_json::from_slice(without_mark(line)).map_err(|_| "no complete JSON object")?;
     if members.keys().any(|name| !["db", "key", "type", "value", "state", "expires_ms"].contains(&name.as_str())) {
         return Err("a JSON member other than `db`, `key`, `type`, `value`, `state` and `expires_ms`");
     }

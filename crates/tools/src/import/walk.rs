@@ -12,11 +12,12 @@ use super::slots;
 use super::summary::printable;
 use super::{Failure, hustdb_export};
 use commands::groups::table;
+use config::text_file;
 use engine::run::resolve;
 use rdb::{FileError, FileReader, Item, Key};
 use service::migrate::translate::translated;
 use std::fs::File;
-use std::io::{Read, Seek};
+use std::io::{self, Read, Seek};
 use wire::args::Args;
 
 /// Bytes at the start of a file that identify it. An error message shows them.
@@ -67,22 +68,30 @@ pub(super) fn walk(parts: &[Part], progress: &Progress, visitor: &mut dyn Visito
 }
 
 fn file(part: &Part, progress: &Progress, visitor: &mut dyn Visitor) -> Result<(), Failure> {
-    let unreadable = |error: std::io::Error| failure(part, format!("cannot be read: {error}"));
+    let unreadable = |error: io::Error| failure(part, format!("cannot be read: {error}"));
     let mut file = File::open(&part.path).map_err(unreadable)?;
     let mut head = Vec::new();
     (&mut file).take(HEAD_BYTES).read_to_end(&mut head).map_err(unreadable)?;
     file.rewind().map_err(unreadable)?;
     let (uncounted, file) = (&file, Counted::new(&file, progress));
     visitor.file();
-    if head.starts_with(hustdb_export::HEAD) {
-        return hustdb_export::commands(file)
+    let mut text_head = Vec::new();
+    // The head may end in the middle of a character, or be no text.
+    _ = text_file::stream(&head[..]).and_then(|mut text| text.read_to_end(&mut text_head));
+    if text_head.starts_with(hustdb_export::HEAD) {
+        return hustdb_export::commands(text_file::stream(file).map_err(unreadable)?)
             .try_for_each(|command| visitor.command(command.map_err(|what| failure(part, what))?.args(b"")));
     }
-    if head.starts_with(b"{") {
+    if text_head.trim_ascii_start().starts_with(b"{") {
         let visit = |line| match line {
             Line::Key(key) => visitor.json_key(key),
             Line::Queue(line) => visitor.json_queue(line),
         };
+        if text_file::is_utf16(&head) {
+            let copy =
+                utf8_copy(file).map_err(|error| failure(part, format!("cannot be converted to UTF-8: {error}")))?;
+            return json_lines::each_line(&copy, &copy, |what| failure(part, what), visit);
+        }
         return json_lines::each_line(file, uncounted, |what| failure(part, what), visit);
     }
     if !head.starts_with(b"REDIS") && !head.starts_with(b"VALKEY") {
@@ -100,6 +109,14 @@ fn file(part: &Part, progress: &Progress, visitor: &mut dyn Visitor) -> Result<(
     let offset_bytes = reader.position_bytes();
     let (ahead, rest) = reader.into_rest();
     commands(part, CommandsReader::new(ahead, rest, offset_bytes), visitor)
+}
+
+/// Converts text into a temporary file, because long lines of JSON are read again by their offsets.
+fn utf8_copy(text: impl Read) -> io::Result<File> {
+    let mut copy = tempfile::tempfile()?;
+    io::copy(&mut text_file::stream(text)?, &mut copy)?;
+    copy.rewind()?;
+    Ok(copy)
 }
 
 /// The error text for a file that is neither an RDB file nor has commands, judged by its first bytes.

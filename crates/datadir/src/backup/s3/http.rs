@@ -27,7 +27,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::crypto::ring;
-use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
@@ -196,8 +196,9 @@ async fn handshake(stream: Box<dyn Transport>) -> io::Result<Sender> {
 fn tls_config(ca_bundle: Option<String>) -> Result<ClientConfig, String> {
     let certificates = match &ca_bundle {
         None => rustls_native_certs::load_native_certs().certs,
-        Some(path) => CertificateDer::pem_file_iter(path)
-            .and_then(Iterator::collect)
+        Some(path) => std::fs::read(path)
+            .map_err(pem::Error::Io)
+            .and_then(|contents| CertificateDer::pem_slice_iter(&net::pem_file::normalize(&contents)).collect())
             .map_err(|error| format!("AWS_CA_BUNDLE: {path}: {error}"))?,
     };
     let mut roots = RootCertStore::empty();
