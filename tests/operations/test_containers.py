@@ -194,6 +194,22 @@ def test_the_image_runs_one_node(tmp_path):
 
 @pytest.mark.long
 @pytest.mark.netns
+def test_the_image_is_healthy_with_larder_dev(tmp_path):
+    with start_engine(tmp_path) as engine:
+        flags = ["dev", "--bind", "*", "--allow-unprotected", "--data-dir", "/data"]
+        node = Container("larder", IMAGE, {}, {"/data": docker_volume(tmp_path / "volume")}, "/data", flags)
+        engine.start(node)
+        wait_until_healthy(engine, node)
+        assert engine.stop(node) == 0
+        for further, port in [(["--admin-port", "9200"], "9200"), (["--free-ports"], "0")]:
+            node.args = [*flags, *further, "--", "larder", "cli", "CONFIG", "GET", "admin-port"]
+            engine.start(node)
+            assert node.process.wait(WAIT_SECONDS) == 0
+            assert engine.log(node).endswith(f"admin-port\n{port}\n")
+
+
+@pytest.mark.long
+@pytest.mark.netns
 def test_the_compose_file_forms_a_cluster(tmp_path):
     with start_engine(tmp_path) as engine:
         (tmp_path / "secrets").mkdir(mode=0o700)
@@ -260,4 +276,6 @@ def test_the_stateful_set_forms_a_cluster_and_replaces_pods(tmp_path):
         wait_until(lambda: engine.exec(pods[1], "larder", "cluster", "verify").returncode == 0, "the data is the same")
         assert not any("does not match any setting" in engine.log(one) for one in pods)
         bucket = s3_client(9000, host=vault.address)
-        wait_until(lambda: bucket.list_objects_v2(Bucket="backups", Prefix="larder/log/")["KeyCount"], "the log is archived")
+        wait_until(
+            lambda: bucket.list_objects_v2(Bucket="backups", Prefix="larder/log/")["KeyCount"], "the log is archived"
+        )
