@@ -22,6 +22,8 @@ export interface Server extends Node {
   region: string;
   /** Variables such as REDIS_URL and AWS_ENDPOINT_URL_S3. */
   env: Record<string, string>;
+  /** Variables such as AWS_PROFILE, which would override those of `env`. Remove them where you set those. */
+  unsetEnv: string[];
   nodes: Node[];
   /** The argument for `new S3Client()` of the AWS SDK. */
   s3Options: {

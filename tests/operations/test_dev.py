@@ -1,6 +1,7 @@
 """`larder dev`, and `scripts/cluster.sh`."""
 
 import contextlib
+import itertools
 import json
 import os
 import re
@@ -13,6 +14,7 @@ from pathlib import Path
 
 import pika
 import pytest
+from botocore.exceptions import ClientError
 
 from tests.harness import LARDER, ROOT, Connection, Http, Server, StartServer, free_port, run_larder, wait_until
 from tests.harness.broker import basic
@@ -145,6 +147,77 @@ def test_a_command_gets_the_variables_and_decides_the_status(tmp_path):
     done = run_larder("dev", "--free-ports", "--", "/bin/sh", "-c", script, LARDER, env={"TMPDIR": str(tmp_path)})
     assert (done.returncode, done.stdout, done.stderr) == (42, "OK\nvalue\nminioadmin\n", "")
     assert list(tmp_path.iterdir()) == []
+
+
+# A developer's own AWS setup. No key in it is real.
+OWN_AWS = {"AWS_PROFILE": "work", "AWS_SESSION_TOKEN": "own", "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS": "true"}
+# The module creates a client before the fixture runs, as an application's module may when it is imported.
+FIXTURE_TEST = """
+import os, boto3, pytest
+boto3.client("s3")
+
+def test_the_fixture(larder):
+    assert not {"AWS_PROFILE", "AWS_SESSION_TOKEN"} & set(os.environ)
+    client = boto3.client("s3")
+    assert client.meta.endpoint_url == larder.s3_url
+    assert client.list_buckets()["Buckets"] == []
+
+def test_afterwards():
+    assert os.environ["AWS_PROFILE"] == "work"
+    assert boto3.DEFAULT_SESSION.get_credentials().access_key == "own"
+"""
+
+
+def test_a_command_gets_no_variable_that_would_override_the_test_key():
+    def kept(*flags: object) -> set[str]:
+        done = run_larder("dev", "--free-ports", *flags, "--", "/usr/bin/env", env=OWN_AWS)
+        return {line.partition("=")[0] for line in done.stdout.splitlines()} & set(OWN_AWS)
+
+    assert (kept(), kept("--s3-port", 0)) == (set(), set(OWN_AWS))
+
+
+@pytest.mark.long
+def test_the_fixture_takes_precedence_over_a_profile(tmp_path):
+    (tmp_path / "credentials").write_text("[work]\naws_access_key_id = own\naws_secret_access_key = own\n")
+    (tmp_path / "test_it.py").write_text(FIXTURE_TEST)
+    conftest = f"import larder_server\nlarder_server.program = lambda: {str(LARDER.resolve())!r}\n"
+    (tmp_path / "conftest.py").write_text(conftest)
+    env = OWN_AWS | {"AWS_SHARED_CREDENTIALS_FILE": str(tmp_path / "credentials"), "AWS_EC2_METADATA_DISABLED": "true"}
+    env |= {"PYTHONPATH": str(ROOT / "packaging/python"), "PYTHONDONTWRITEBYTECODE": "1"}
+    done = run_program(sys.executable, "-m", "pytest", "-p", "larder_server.pytest_plugin", cwd=tmp_path, env=env)
+    assert "2 passed" in done.stdout
+
+
+def test_the_refusal_of_a_foreign_key_names_the_cause():
+    with dev() as server:
+        with pytest.raises(ClientError, match=r"InvalidAccessKeyId.*AWS_PROFILE.*minioadmin"):
+            s3(server, "own").list_buckets()
+        manual = (ROOT / "docs/development.md").read_text()
+        assert [name for name in server.info["unset_env"] if f"`{name}`" not in manual] == []
+
+
+@pytest.mark.long
+def test_nodes_have_the_numbers_of_cluster_status(tmp_path):
+    def printed_numbers() -> list[int]:
+        command = [LARDER, "dev", "--free-ports", "--nodes", "5", "--data-dir", tmp_path]
+        with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
+            try:
+                text = "".join(itertools.takewhile(lambda line: "Ready" not in line, process.stdout))
+                nodes = re.findall(r"Node (\d+), process (\d+)\n +Redis +\S+:(\d+)", text)
+                status = run_larder("cluster", "status", "-p", nodes[0][2]).stdout
+                members = re.findall(r"(?m)^(\d+) .*? 127\.0\.0\.1:(\d+)", status)
+                assert sorted(members) == sorted((number, port) for number, _, port in nodes)
+                os.kill(int(nodes[0][1]), signal.SIGKILL)
+                assert f"node {nodes[0][0]} has ended" in next(line for line in process.stderr if "has ended" in line)
+                return [int(number) for number, _, _ in nodes]
+            finally:
+                process.terminate()
+
+    assert printed_numbers() == [1, 2, 3, 4, 5]
+    # An earlier release has numbered the members in any order.
+    for source, target in [("1", "spare"), ("2", "1"), ("spare", "2")]:
+        (tmp_path / source).rename(tmp_path / target)
+    assert printed_numbers() == [2, 1, 3, 4, 5]
 
 
 @pytest.mark.long

@@ -1,7 +1,7 @@
 """Runs a temporary Larder, which stands in for Redis, RabbitMQ and S3.
 
-    with larder_server.start() as server:
-        redis.Redis.from_url(server.redis_url).set("key", "value")
+with larder_server.start() as server:
+    redis.Redis.from_url(server.redis_url).set("key", "value")
 """
 
 from __future__ import annotations
@@ -50,6 +50,8 @@ class Server:
     amqp_port: int = 0
     management_port: int = 0
     s3_port: int = 0
+    # Variables such as AWS_PROFILE, which would override those of `env`.
+    unset_env: list[str] = field(default_factory=list, repr=False)
 
     @property
     def s3_options(self) -> dict[str, str]:

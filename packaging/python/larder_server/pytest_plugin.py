@@ -1,5 +1,6 @@
 """The pytest fixtures `larder` and `larder_session`. With pytest-xdist, each worker has its own server."""
 
+import sys
 from collections.abc import Iterator
 
 import pytest
@@ -24,4 +25,9 @@ def larder(larder_session: Server, monkeypatch: pytest.MonkeyPatch) -> Server:
     larder_session.reset()
     for name, value in larder_session.env.items():
         monkeypatch.setenv(name, value)
+    for name in larder_session.unset_env:
+        monkeypatch.delenv(name, raising=False)
+    # boto3 keeps the key and the profile that its first client has found.
+    if "boto3" in sys.modules and larder_session.s3_port:
+        monkeypatch.setattr(sys.modules["boto3"], "DEFAULT_SESSION", None, raising=False)
     return larder_session

@@ -15,6 +15,16 @@ use std::net::SocketAddr;
 /// The ID and the secret of the access key that is printed.
 const ACCESS_KEY: &str = "minioadmin";
 const REGION: &str = "us-east-1";
+/// With these variables, some AWS clients would prefer a profile to the printed key, send the token of another key, or ignore
+/// the printed endpoint.
+const OVERRIDING_VARIABLES: [&str; 6] = [
+    "AWS_PROFILE",
+    "AWS_DEFAULT_PROFILE",
+    "AWS_SESSION_TOKEN",
+    "AWS_SECURITY_TOKEN",
+    "AWS_CREDENTIAL_EXPIRATION",
+    "AWS_IGNORE_CONFIGURED_ENDPOINT_URLS",
+];
 
 /// How a port is reported.
 struct Service {
@@ -76,6 +86,11 @@ impl<'a> Addresses<'a> {
         variables
     }
 
+    /// The variables that clients must not have, because they would override [`Self::variables`].
+    pub fn unset_variables(&self) -> &'static [&'static str] {
+        if self.plan.nodes[0].port(Port::S3).is_some() { &OVERRIDING_VARIABLES } else { &[] }
+    }
+
     pub fn print(&self, format: Format, out: &mut dyn Write) -> io::Result<()> {
         let text = match format {
             Format::Text => self.text(),
@@ -109,6 +124,7 @@ impl<'a> Addresses<'a> {
             ("secret_key", json!(ACCESS_KEY)),
             ("region", json!(REGION)),
             ("env", variables.into()),
+            ("unset_env", json!(self.unset_variables())),
             ("nodes", nodes.into()),
         ] {
             all[name] = value;
@@ -118,9 +134,9 @@ impl<'a> Addresses<'a> {
 
     fn text(&self) -> String {
         let mut text = String::new();
-        for ((number, node), process_id) in (1..).zip(&self.plan.nodes).zip(&self.process_ids) {
+        for (node, process_id) in self.plan.nodes.iter().zip(&self.process_ids) {
             if 1 < self.plan.nodes.len() {
-                _ = writeln!(text, "Node {number}, process {process_id}");
+                _ = writeln!(text, "Node {}, process {process_id}", node.number());
             }
             for (service, port, url) in self.services(node) {
                 let remark = match service.port {

@@ -12,8 +12,8 @@ use std::{fmt, io};
 /// A node whose process has ended.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct EndedNode {
-    /// Counted from 1.
-    pub number: usize,
+    /// Its number in the cluster.
+    pub number: u64,
     pub status: ExitStatus,
 }
 

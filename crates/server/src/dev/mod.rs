@@ -96,6 +96,9 @@ async fn run_nodes(request: &DevRequest, out: &mut dyn Write) -> Result<Option<E
         std::thread::spawn(directory::remove_abandoned);
         if let [program, arguments @ ..] = &request.command[..] {
             let mut command = Command::new(program);
+            for name in addresses.unset_variables() {
+                command.env_remove(name);
+            }
             return run_command(command.args(arguments).envs(addresses.variables()), &mut events).await.map(Some);
         }
         addresses.print(request.format, out).map_err(Error::io("print the addresses"))?;

@@ -20,8 +20,7 @@ use tokio::sync::watch;
 
 /// The running nodes. Dropping this value kills them.
 pub(super) struct Nodes {
-    /// Each with its number.
-    running: Vec<(usize, Child)>,
+    running: Vec<(NodePlan, Child)>,
     ready_count: watch::Receiver<usize>,
 }
 
@@ -30,8 +29,8 @@ impl Nodes {
     pub fn start(plan: &Plan) -> Result<Nodes, Error> {
         let (name, ready_count) = count_ready().map_err(Error::io("create a socket for the nodes"))?;
         let mut nodes = Nodes { running: Vec::new(), ready_count };
-        for (number, node) in (1..).zip(&plan.nodes) {
-            nodes.running.push((number, spawn(node, &name).map_err(Error::io("start a node"))?));
+        for node in &plan.nodes {
+            nodes.running.push((node.clone(), spawn(node, &name).map_err(Error::io("start a node"))?));
         }
         Ok(nodes)
     }
@@ -54,9 +53,9 @@ impl Nodes {
     /// Removes the nodes that have ended, and returns them.
     pub fn reap(&mut self) -> Vec<EndedNode> {
         let mut ended = Vec::new();
-        self.running.retain_mut(|(number, child)| {
+        self.running.retain_mut(|(node, child)| {
             let status = child.try_wait().ok().flatten();
-            ended.extend(status.map(|status| EndedNode { number: *number, status }));
+            ended.extend(status.map(|status| EndedNode { number: node.number(), status }));
             status.is_none()
         });
         ended

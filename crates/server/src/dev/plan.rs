@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 const CLUSTER_PORT: SettingId = SettingId::of("cluster-port");
+const DATA_DIR: SettingId = SettingId::of("data-dir");
 /// The defaults that differ from those of `serve`, besides the ports.
 const DEFAULTS: [(SettingId, &str); 1] = [(SettingId::of("log-level"), "warn")];
 
@@ -26,11 +27,20 @@ pub(super) struct Plan {
 }
 
 /// What one node is started with.
+#[derive(Clone)]
 pub(super) struct NodePlan {
     pub settings: BTreeMap<SettingId, String>,
+    /// Counted from 0.
+    index: u16,
 }
 
 impl NodePlan {
+    /// The number that `larder cluster status` shows. A kept directory may have another one than its position.
+    pub fn number(&self) -> u64 {
+        let member = datadir::layout::member_in(self.settings[&DATA_DIR].as_ref());
+        member.map_or(u64::from(self.index) + 1, |member| member.0)
+    }
+
     /// The number of a port. `None` if it is off.
     pub fn port(&self, port: Port) -> Option<u16> {
         self.settings.get(&port.setting())?.parse().ok().filter(|number| *number != 0)
@@ -69,8 +79,8 @@ impl Plan {
                     settings.insert(id, plan.reserve(id, wanted)?.to_string());
                 }
             }
-            settings.insert(SettingId::of("data-dir"), directory.of_node(index).to_string_lossy().into_owned());
-            plan.nodes.push(NodePlan { settings });
+            settings.insert(DATA_DIR, directory.of_node(index).to_string_lossy().into_owned());
+            plan.nodes.push(NodePlan { settings, index });
         }
         if 1 < plan.nodes.len() {
             plan.form_cluster()?;
@@ -91,7 +101,10 @@ impl Plan {
 
     /// The ports between the nodes and their secret are new at each start. Members learn new addresses from `cluster-peers`.
     fn form_cluster(&mut self) -> Result<(), Error> {
-        let ports: Vec<u16> = (0..self.nodes.len()).map(|_| self.reserve(CLUSTER_PORT, 0)).collect::<Result<_, _>>()?;
+        let mut ports: Vec<u16> =
+            (0..self.nodes.len()).map(|_| self.reserve(CLUSTER_PORT, 0)).collect::<Result<_, _>>()?;
+        // A new cluster numbers its members in the order of their addresses.
+        ports.sort_unstable();
         let peers: Vec<String> = ports.iter().map(|port| SocketAddr::new(self.host, *port).to_string()).collect();
         let mut secret = [0; 16];
         RealEntropy.fill(&mut secret).map_err(Error::io("generate the cluster's secret"))?;
