@@ -1,7 +1,7 @@
 """Runs a temporary Larder, which stands in for Redis, RabbitMQ and S3.
 
-with larder_server.start() as server:
-    redis.Redis.from_url(server.redis_url).set("key", "value")
+    with larder_server.start() as server:
+        redis.Redis.from_url(server.redis_url).set("key", "value")
 """
 
 from __future__ import annotations
