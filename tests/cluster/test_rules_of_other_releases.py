@@ -91,6 +91,13 @@ def test_a_rule_is_refused_while_a_member_could_not_read_it(start_cluster, tmp_p
     change(follower, "ACL", "SETUSER", "app", readable, "+json.getver")
     assert accepts(last, "app", "pw")
 
+    if rule == "+atomic":
+        # A rule that a silent member does not block must not hide one that it blocks.
+        last.stop()
+        assert "cannot be reached" in str(leader.call("ACL", "SETUSER", "app", rule, "+amqp|leases"))
+        last.start()
+        wait_until(lambda: accepts(last, "app", "pw"), "the member has returned")
+
     # An edited configuration waits for the last member.
     follower.restart()
     wait_until(lambda: "apply only here" in follower.log(), "the node warns")

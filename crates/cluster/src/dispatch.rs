@@ -2,11 +2,10 @@
 //!
 //! Frames are received on the accepting thread. Everything else runs on the server's threads.
 
-use crate::admin::upgrade;
 use crate::blobs::transfer;
 use crate::forwarding::{self, shared};
 use crate::member::coordinator::Coordinator;
-use crate::member::copy;
+use crate::member::{copy, features};
 use crate::membership::{clock, discovery, fencing, join, own_address, removal, replacement, split_brain};
 use crate::shards::messages::{inbox, redirect};
 use crate::shards::{events, replica, reports, snapshot, steps, subscriptions, tickets, to_shard, unblock};
@@ -114,7 +113,7 @@ async fn serve(
             Purpose::SharedClients => shared::serve(&coordinator, stream).await,
             Purpose::Address => own_address::serve(&coordinator, stream).await,
             Purpose::BlobFiles => transfer::serve(&coordinator, stream).await,
-            Purpose::Features => upgrade::serve(&coordinator.node, stream).await,
+            Purpose::Features => features::serve(&coordinator.node, stream).await,
             Purpose::Catalog => crate::member::catalog::serve(&coordinator.server, stream).await,
             Purpose::Digests => crate::verify::follower::serve(&coordinator.server, stream).await,
             Purpose::Discovery => discovery::serve(&coordinator, stream).await,

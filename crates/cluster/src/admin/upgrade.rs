@@ -1,63 +1,22 @@
 //! `larder cluster upgrade`: the members accept the features of a new release, and the leader commits them.
 //!
-//! ```text
-//! a node asks     ─► step:u8 cluster:16 member:u64 features:u16     the member that it expects, and a feature word
-//! another answers ─► a text: empty for yes, else the reason
-//! ```
-//! Numbers are big-endian. Step 1 only asks, so an upgrade that is blocked changes nothing. In step 2 the member syncs the
-//! features to its manifest before it answers. Step 3 is no part of an upgrade: it asks whether the member keeps ACL rules
-//! about commands that it lacks. Release 2f690ea closes the connection during the handshake.
-//!
-//! Deliberately not here: the table of features and their files ([`node::features`]).
+//! Deliberately not here: asking the members (`member::features`), and the table of features ([`node::features`]).
 //!
 //! Invariant: a feature is enabled only if every member, voting or not, has accepted it. The driver refuses the commit if a
 //! node has joined meanwhile, and `join` refuses later nodes that lack the feature.
 
-use crate::member::catalog;
-use crate::member::copy::{self, read_text, write_text};
+use crate::member::features::{Step, accept, ask_others};
+use crate::member::{catalog, copy};
 use base::DbId;
-use net::address::{Address, joined};
-use net::handshake::{self, Credentials, Purpose};
-use net::stream::Stream;
-use net::tasks::Results;
-use node::Node;
+use net::handshake::Credentials;
 use node::cluster::Cluster;
 use node::manifest::Features;
-use replication::{Change, ClusterId, Member, MemberId, Members};
+use replication::Change;
 use service::Server;
-use service::catalog::new_rules::NewRule;
 use service::executor::Executor;
 use service::hooks::Changed;
-use std::io;
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::task::JoinSet;
 use wire::reply::Reply;
-
-/// Longest wait for a member's answer.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(4);
-const OLD_RELEASE: &str = "runs an old release";
-
-/// The numbers are sent between nodes: never reuse one.
-#[derive(Clone, Copy)]
-#[repr(u8)]
-enum Step {
-    /// Do you support these features?
-    Check = 1,
-    /// Accept them.
-    Accept = 2,
-    /// Do you keep ACL rules about commands that you lack?
-    KeepsRules = 3,
-}
-
-#[derive(Clone, Copy)]
-struct Request {
-    step: Step,
-    cluster: ClusterId,
-    member: MemberId,
-    features: Features,
-}
 
 /// The reply to CLUSTER FEATURES.
 pub(crate) struct Status {
@@ -140,92 +99,4 @@ pub(crate) async fn upgrade(
         }
     }
     Ok(Changed::Done)
-}
-
-/// A sentence for each member that may be unable to read `rule`.
-pub(crate) async fn unable_to_read(server: &Server, rule: &NewRule) -> Vec<String> {
-    let (Some(cluster), Some(credentials)) = (&server.node.cluster, server.cluster_credentials()) else {
-        return Vec::new();
-    };
-    if rule.feature != Features::FAILOVER {
-        return ask_others(cluster, &cluster.members(), credentials, Step::Check, rule.feature).await;
-    }
-    let mut blockers = ask_others(cluster, &cluster.members(), credentials, Step::KeepsRules, Features::NONE).await;
-    // Nothing suggests that a silent member is old, and users must stay changeable while one is down.
-    blockers.retain(|blocker| blocker.ends_with(OLD_RELEASE));
-    blockers
-}
-
-fn accept(node: &Node, features: Features) -> Result<(), String> {
-    let accepted = tokio::task::block_in_place(|| node.accept_features(features));
-    accepted.map_err(|error| format!("cannot write its manifest: {error}"))
-}
-
-/// Asks all other members at once. Returns a sentence for each that does not say yes.
-async fn ask_others(
-    cluster: &Cluster,
-    members: &Members,
-    credentials: &Credentials,
-    step: Step,
-    features: Features,
-) -> Vec<String> {
-    let mut answers = JoinSet::new();
-    for member in members.list().iter().filter(|member| member.id != cluster.me()) {
-        let request = Request { step, cluster: members.cluster, member: member.id, features };
-        answers.spawn(blocker(member.clone(), credentials.clone(), request));
-    }
-    let mut blockers: Vec<_> = answers.results().await.into_iter().flatten().collect();
-    blockers.sort();
-    blockers
-}
-
-/// Why a member blocks the upgrade, if it does.
-async fn blocker(member: Member, credentials: Credentials, request: Request) -> Option<String> {
-    let Ok(address) = member.address.parse::<Address>() else {
-        return Some(format!("member {} has no valid address", member.id));
-    };
-    let reason = match tokio::time::timeout(ANSWER_TIME_MAX, ask(&address, &credentials, request)).await {
-        Ok(Ok(reason)) if reason.is_empty() => return None,
-        Ok(Ok(reason)) => reason,
-        Ok(Err(error)) => format!("cannot be reached: {error}"),
-        Err(_) => "cannot be reached: no answer in time".to_owned(),
-    };
-    Some(format!("member {} ({}) {reason}", member.id, joined(&address.host, address.port)))
-}
-
-async fn ask(address: &Address, credentials: &Credentials, request: Request) -> io::Result<String> {
-    let mut stream = match handshake::dial(&address.host, address.port, credentials, Purpose::Features).await {
-        // An old release refuses this purpose like a wrong secret. It accepts a purpose that it knows.
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-            handshake::dial(&address.host, address.port, credentials, Purpose::Removal).await?;
-            return Ok(OLD_RELEASE.to_owned());
-        }
-        dialed => dialed?,
-    };
-    let Request { step, cluster, member, features } = request;
-    let bytes = [&[step as u8][..], &cluster.0, &member.0.to_be_bytes(), &features.word().to_be_bytes()].concat();
-    stream.write_all(&bytes).await?;
-    stream.flush().await?;
-    read_text(&mut stream).await
-}
-
-/// Answers a member that asks.
-pub(crate) async fn serve(node: &Node, mut stream: Stream) -> io::Result<()> {
-    let Some(cluster) = &node.cluster else { return Ok(()) };
-    let (step, mut cluster_id) = (stream.read_u8().await?, [0; 16]);
-    stream.read_exact(&mut cluster_id).await?;
-    let (member, features) = (MemberId(stream.read_u64().await?), Features::from_word(stream.read_u16().await?));
-    let answer = if (ClusterId(cluster_id), member) != (cluster.members().cluster, cluster.me()) {
-        Err("cannot be reached: another node has its address".to_owned())
-    } else if !Features::negotiated().has(features) {
-        Err(OLD_RELEASE.to_owned())
-    } else if step == Step::Check as u8 || step == Step::KeepsRules as u8 {
-        Ok(())
-    } else if step == Step::Accept as u8 {
-        accept(node, features)
-    } else {
-        Err(OLD_RELEASE.to_owned())
-    };
-    write_text(&mut stream, &answer.err().unwrap_or_default()).await?;
-    stream.flush().await
 }

@@ -11,8 +11,8 @@
 //! Invariants: the leader applies changes only to the version for which they were computed. Only committed rows are pushed
 //! or fetched, so a member without a copy of the keys needs nothing else.
 
+use super::features::unable_to_read;
 use super::view::view;
-use crate::admin::upgrade::unable_to_read;
 use base::{Reader, Truncated};
 use config::redact::UserData;
 use engine::acl::catalog::{Changes, Edit, Edited, Rows, SETTING, USER, VERSION, difference, version};
@@ -101,19 +101,21 @@ async fn ensure_readable(server: &Server, edit: &Edit, rows: &Rows) -> Result<()
     static WARNING: Once = Once::new();
     // The caller reports an edit that fails.
     let changes = server.changes_of(edit, rows).unwrap_or_default();
-    let Some(rule) = server.newest_rule(rows, &changes) else { return Ok(()) };
-    let blockers = unable_to_read(server, &rule).await.join("; ");
-    if blockers.is_empty() {
-        return Ok(());
+    for rule in server.new_rules(rows, &changes) {
+        let blockers = unable_to_read(server, &rule).await.join("; ");
+        if blockers.is_empty() {
+            continue;
+        }
+        let refusal = rule.refusal(&blockers);
+        if matches!(edit, Edit::Configure { .. }) {
+            WARNING.call_once(|| {
+                let error = UserData(&refusal);
+                tracing::warn!(%error, "the changes of this node's configured users apply only here for now");
+            });
+        }
+        return Err(refusal);
     }
-    let refusal = rule.refusal(&blockers);
-    if matches!(edit, Edit::Configure { .. }) {
-        WARNING.call_once(|| {
-            let error = UserData(&refusal);
-            tracing::warn!(%error, "the changes of this node's configured users apply only here for now");
-        });
-    }
-    Err(refusal)
+    Ok(())
 }
 
 /// Has the leader commit an edit, and returns when all ALIVE members enforce it. The error is a reply.

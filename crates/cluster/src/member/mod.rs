@@ -8,6 +8,7 @@
 //! | `repair` | carries requests for good copies of damaged data |
 //! | `turn` | when a damaged member may be replaced |
 //! | `catalog` | sends changes of users to the leader, and from there to all members |
+//! | `features` | asks the other members which features they support |
 //! | `view` | the members as this node itself hears from them |
 //! | `gossip` | which members are alive, as all of them report it |
 //! | `links` | finds broken links to other members, and routes around them |
@@ -17,6 +18,7 @@ pub(crate) mod catalog;
 pub(crate) mod coordinator;
 pub(crate) mod copies;
 pub(crate) mod copy;
+pub(crate) mod features;
 pub mod gossip;
 pub mod links;
 pub(crate) mod repair;

@@ -359,7 +359,7 @@ impl Server {
         let editor = EditorGuard::new(self, client);
         let written = self.write_rows(tx, |rows| {
             let changes = self.changes_of(edit, rows)?;
-            match self.newest_rule(rows, &changes) {
+            match self.new_rules(rows, &changes).first() {
                 Some(rule) => Err(rule.refusal_in_transaction()),
                 None => Ok(changes),
             }

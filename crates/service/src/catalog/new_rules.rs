@@ -8,6 +8,7 @@ use crate::Server;
 use engine::acl::catalog::{Changes, Rows, USER};
 use engine::table;
 use node::manifest::Features;
+use std::cmp::Reverse;
 
 /// A rule that names a command which some members may lack.
 pub struct NewRule {
@@ -53,10 +54,12 @@ fn first_reader(name: &[u8]) -> Option<(&'static str, Features)> {
 }
 
 impl Server {
-    /// Of the rules that `changes` add to the users in `rows`, the one that needs the latest release. Returns `None` if every
-    /// member is known to read them all.
-    pub fn newest_rule(&self, rows: &Rows, changes: &Changes) -> Option<NewRule> {
-        self.node.cluster.as_ref().filter(|cluster| 1 < cluster.members().list().len())?;
+    /// Of the rules that `changes` add to the users in `rows`, one for each release that they need, the latest first. Rules that
+    /// every member is known to read are left out.
+    pub fn new_rules(&self, rows: &Rows, changes: &Changes) -> Vec<NewRule> {
+        if self.node.cluster.as_ref().is_none_or(|cluster| cluster.members().list().len() < 2) {
+            return Vec::new();
+        }
         let mut found = Vec::new();
         for (row, value) in changes {
             let (Some(user), Some(value)) = (row.strip_prefix(USER), value) else { continue };
@@ -73,6 +76,8 @@ impl Server {
                 }
             }
         }
-        found.into_iter().max_by_key(|rule| rule.feature.bits())
+        found.sort_by_key(|rule| Reverse(rule.feature.bits()));
+        found.dedup_by_key(|rule| rule.release);
+        found
     }
 }

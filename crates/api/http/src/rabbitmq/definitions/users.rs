@@ -77,6 +77,7 @@ fn save(ctx: &mut Context<'_>) -> Result<(), String> {
     // Otherwise a concurrent import could replace the file with an older list.
     static SAVING: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
     let (_one_at_a_time, server) = (SAVING.lock(), ctx.executor.server());
+    server.host().users().ensure_savable()?;
     let users = service::users::explicit_users(server.host().users(), &server.settings);
     let lines = print_users(users.iter().map(|(name, user)| (&name[..], user)));
     server.host().write_users_file(&lines).map_err(|_| "cannot write `aclfile`; see the server's log".to_owned())
