@@ -205,19 +205,18 @@ struct Requests<'c> {
 impl Requests<'_> {
     fn take_call(&mut self, body: Vec<u8>, has_ticket: bool, responder: Responder) {
         let Ok((ticket, call)) = Call::decode(body, has_ticket) else { return responder.send(Vec::new()) };
-        if call.is_quick && !self.coordinator.server.clients.is_pausing() {
-            return self.batches.entry(call.shard).or_default().push(Arrived { call, ticket, responder, cancel: None });
-        }
         if self.running_count_max < self.running.len() {
             self.running.retain(|_, cancel| !cancel.is_closed());
             self.running_count_max = 2 * self.running.len() + 64;
         }
         let (cancel, canceled) = oneshot::channel();
         self.running.insert(responder.id, cancel);
-        self.start(
-            call.shard,
-            vec![Arrived { call, ticket, responder, cancel: Some(Box::pin(async { _ = canceled.await })) }],
-        );
+        let arrived = Arrived { call, ticket, responder, cancel: Box::pin(async { _ = canceled.await }) };
+        if arrived.call.is_quick {
+            self.batches.entry(arrived.call.shard).or_default().push(arrived);
+        } else {
+            self.start(arrived.call.shard, vec![arrived]);
+        }
     }
 
     fn start(&self, shard: u32, calls: Vec<Arrived>) {

@@ -94,6 +94,18 @@ impl ForwardedStream {
         Poll::Ready(Ok(kind))
     }
 
+    /// Whether the end of the client's input has arrived. The window limits the input that is kept meanwhile.
+    pub(crate) fn has_client_closed(&mut self, ctx: &mut Context<'_>) -> bool {
+        while !self.has_ended {
+            match self.poll_receive(ctx) {
+                Poll::Ready(Ok(_)) => {}
+                Poll::Ready(Err(_)) => return true,
+                Poll::Pending => return false,
+            }
+        }
+        true
+    }
+
     /// Returns when there is input, or when it has ended.
     pub fn poll_readable(&mut self, ctx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.input.is_empty() && !self.has_ended {

@@ -38,7 +38,7 @@ crate::tags! {
         TicketedCall = 8,
         /// A question about such calls.
         Ticket = 9,
-        /// Ends the wait of the blocking call with this ID. That call is still answered.
+        /// Ends the wait of the call with this ID, or refuses it if it has not begun. That call is still answered.
         Cancel = 3,
         /// Forgets the watch whose token is the ID. It has no answer.
         Unwatch = 4,

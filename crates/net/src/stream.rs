@@ -7,11 +7,11 @@ use crate::multiplex::Channel;
 use crate::routes::{Breaker, Half, Routes};
 use replication::MemberId;
 use std::io;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
-use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, Interest, ReadBuf, Ready};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::TlsStream;
 
@@ -127,6 +127,19 @@ impl Stream {
         }
     }
 
+    /// Whether the other side has closed the connection or its sending side, even if bytes are still unread. It consumes none.
+    pub fn has_peer_closed(&mut self, ctx: &mut Context<'_>) -> bool {
+        match self {
+            Stream::Plain(stream) => is_read_closed(stream.ready(Interest::READABLE), ctx),
+            Stream::Tls(stream) => is_read_closed(stream.get_ref().0.ready(Interest::READABLE), ctx),
+            Stream::Unix(stream) => is_read_closed(stream.ready(Interest::READABLE), ctx),
+            Stream::Forwarded(stream) => stream.has_client_closed(ctx),
+            Stream::Routed(routed) => routed.stream.has_peer_closed(ctx),
+            // A client's bytes on a channel are in frames, which `Forwarded` reads.
+            Stream::Channel(_) => false,
+        }
+    }
+
     /// Has the current runtime watch the connection. With TLS, the runtime that accepted it continues to do that.
     pub fn move_to_current_runtime(self) -> io::Result<Stream> {
         match self {
@@ -136,6 +149,11 @@ impl Stream {
             }
         }
     }
+}
+
+/// Whether the readiness of a socket shows the end of its input, or an error.
+fn is_read_closed(ready: impl Future<Output = io::Result<Ready>>, ctx: &mut Context<'_>) -> bool {
+    matches!(pin!(ready).poll(ctx), Poll::Ready(ready) if ready.as_ref().map_or(true, |ready| ready.is_read_closed()))
 }
 
 impl AsyncRead for Stream {

@@ -23,6 +23,7 @@
 //! | `executor/resolve.rs` | looks commands up for other protocols than RESP |
 //! | `executor/run.rs` | runs one command to completion |
 //! | `executor/waits.rs` | waits for keys, a pause, memory and the leader |
+//! | `executor/abandonment.rs` | drops the commands of a client that has stopped waiting |
 //! | `executor/fetch.rs` | decides how a command gets its spilled values |
 //! | `executor/staging.rs` | writes the large bodies of BLOB PUT to files |
 //! | `executor/transfer.rs` | MIGRATE and SYNC |
@@ -39,6 +40,7 @@
 //!
 //! Invariant: a protocol sends nothing that depends on a reply before [`Executor::wait_committed`] has returned.
 
+mod abandonment;
 mod blocking;
 mod callee;
 mod calls;
@@ -171,6 +173,10 @@ pub struct Executor {
     has_reached_level: bool,
     /// Set if a quota of the user refuses the current command.
     throttled: Option<Box<quotas::Throttled>>,
+    /// The client has closed its connection during a long wait. No further command runs.
+    is_abandoned: bool,
+    /// The gate has held replies for so long that the client may have given up.
+    was_held_long: bool,
 }
 
 impl Executor {
@@ -226,6 +232,8 @@ impl Executor {
             is_settled: false,
             has_reached_level: false,
             throttled: None,
+            is_abandoned: false,
+            was_held_long: false,
         }
     }
 

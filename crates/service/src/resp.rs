@@ -63,6 +63,10 @@ impl Transport for RespTransport {
         self.0.poll_disconnect(ctx)
     }
 
+    fn has_closed(&mut self, ctx: &mut Context<'_>) -> bool {
+        self.0.stream.has_peer_closed(ctx)
+    }
+
     fn first_node(&mut self) -> Option<&mut ForwardedStream> {
         self.0.stream.forwarded()
     }

@@ -641,6 +641,7 @@ impl HttpConnection {
             self.socket.send(&self.out, CLIENT_MIN_RATE).await?;
             return Err(End::Io);
         }
+        self.executor.note_gate_wait(&mut self.socket).await;
         self.out_memory.force(self.out.len());
         self.socket.send(&self.out, CLIENT_MIN_RATE).await?;
         self.out_memory.force(0);

@@ -62,10 +62,12 @@ pub fn unless_absent<T>(result: Result<T, CallError>) -> Result<Option<T>, CallE
     }
 }
 
-/// Returns an error reply as a value, unless it is CLUSTERDOWN or QUOTA. An API that reports errors as 404 must not do so for these.
+/// Returns an error reply as a value, unless it is CLUSTERDOWN, TRYAGAIN or QUOTA. An API that reports errors as 404 must not do so for these.
 pub fn unless_down<T>(result: Result<T, CallError>) -> Result<Result<T, ErrorReply>, CallError> {
     match result {
-        Err(CallError::Reply(error)) if !matches!(error.code(), ErrorCode::ClusterDown | ErrorCode::Quota) => {
+        Err(CallError::Reply(error))
+            if !matches!(error.code(), ErrorCode::ClusterDown | ErrorCode::TryAgain | ErrorCode::Quota) =>
+        {
             Ok(Err(error))
         }
         result => result.map(Ok),

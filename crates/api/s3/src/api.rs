@@ -6,6 +6,7 @@ use crate::access::Requester;
 use crate::address::Address;
 use crate::errors::Details;
 use crate::policy::RequestState;
+use crate::presence::Presence;
 use config::Port;
 use engine::acl::Account;
 use parking_lot::Mutex;
@@ -22,6 +23,7 @@ pub struct Api {
     pub(super) server: Arc<Server>,
     pub(super) client: Arc<clients::Client>,
     pub(super) executor: tokio::sync::Mutex<Executor>,
+    presence: Arc<Presence>,
     /// The sender of the current request.
     pub(super) requester: Mutex<Requester>,
     /// The target of the current request.
@@ -45,7 +47,13 @@ pub struct Api {
 }
 
 impl Api {
-    pub(super) fn new(mut executor: Executor, is_loopback: bool, port: Option<Port>, calls_leader: bool) -> Api {
+    pub(super) fn new(
+        mut executor: Executor,
+        presence: Arc<Presence>,
+        is_loopback: bool,
+        port: Option<Port>,
+        calls_leader: bool,
+    ) -> Api {
         executor.set_calls_leader(calls_leader);
         executor.set_stays(calls_leader);
         let (server, needs_password) = (Arc::clone(executor.server()), executor.session().needs_password);
@@ -53,6 +61,7 @@ impl Api {
             server,
             client: Arc::clone(executor.client()),
             executor: tokio::sync::Mutex::new(executor),
+            presence,
             requester: Mutex::default(),
             address: Mutex::default(),
             is_loopback,
@@ -93,12 +102,13 @@ impl Api {
         let (mut executor, is_pipelined) = (self.executor.lock().await, self.is_pipelined.load(Ordering::Relaxed));
         if is_pipelined && let Some(mut own) = executor.for_concurrent_call() {
             drop(executor);
-            return Api::query_with(&mut own, account, args, true, waits).await;
+            return self.query_with(&mut own, account, args, true, waits).await;
         }
-        Api::query_with(&mut executor, account, args, !is_pipelined, waits).await
+        self.query_with(&mut executor, account, args, !is_pipelined, waits).await
     }
 
     async fn query_with(
+        &self,
         executor: &mut Executor,
         account: &Arc<Account>,
         args: &[&[u8]],
@@ -112,7 +122,9 @@ impl Api {
         let session = executor.session();
         (session.user, session.is_authenticated) = (Arc::clone(account), true);
         let ended = |_| s3_error!(ServiceUnavailable, "the connection or the server ends");
-        let reply = executor.query(args).await.or_ended().map_err(ended)?;
+        let mut transport = &*self.presence;
+        executor.note_wait_of(self.presence.silence(), &mut transport).await;
+        let reply = executor.query_for(args, &mut transport).await.or_ended().map_err(ended)?;
         if is_own_turn && (waits || reply.is_err()) {
             wait_committed(executor).await?;
         }

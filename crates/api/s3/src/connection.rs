@@ -1,6 +1,7 @@
 //! Serves one connection of the S3 API. `hyper` speaks HTTP/1.1.
 //!
-//! Each request runs in its own task. If the client disconnects, the request still finishes and leaves no file behind.
+//! Each request runs in its own task. If the client disconnects, the request still finishes and leaves no file behind. But if it has
+//! waited for over a second, its remaining commands are refused.
 //!
 //! A follower serves a connection itself, and sends only commands to the leader (ADR 0044). If the leader does not agree, the
 //! follower forwards the connection, unless it is a health check. It also forwards one that begins with a request for the event
@@ -20,6 +21,7 @@ use crate::forms::Form;
 use crate::guard::{self, Chunked};
 use crate::interim::Interim;
 use crate::listen::{self, Listen};
+use crate::presence::Presence;
 use crate::query::Query;
 use crate::signature::{self, Signing};
 use crate::startup::StartupBuckets;
@@ -39,7 +41,7 @@ use s3s::service::{S3Service, S3ServiceBuilder};
 use s3s::{Body, HttpError, S3Error, S3Result, s3_error};
 use service::forwarding::{ForwardResult, forward};
 use service::protocol::Accepted;
-use service::socket::{CLIENT_MIN_RATE, Socket, Stream};
+use service::socket::{CLIENT_MIN_RATE, Socket};
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
 use std::sync::{Arc, LazyLock};
@@ -72,11 +74,17 @@ fn config(skew_seconds_max: Option<u32>) -> Arc<StaticConfigProvider> {
 
 /// The client's socket: counts its bytes, and ends if the client is killed or reads too slowly.
 struct ClientStream {
-    stream: Stream,
+    presence: Arc<Presence>,
     client: Arc<Client>,
     /// The write timeout, which runs while the client does not read.
     timeout: Option<Pin<Box<Sleep>>>,
     interim: Arc<Interim>,
+}
+
+impl Drop for ClientStream {
+    fn drop(&mut self) {
+        self.presence.close();
+    }
 }
 
 fn killed() -> io::Error {
@@ -84,16 +92,20 @@ fn killed() -> io::Error {
 }
 
 impl AsyncRead for ClientStream {
-    fn poll_read(mut self: Pin<&mut Self>, ctx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(self: Pin<&mut Self>, ctx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if self.client.was_killed() {
             return Poll::Ready(Err(killed()));
         }
         let before = buffer.filled().len();
-        match Pin::new(&mut self.stream).poll_read(ctx, buffer) {
+        let read = Pin::new(&mut *self.presence.stream()).poll_read(ctx, buffer);
+        match read {
             // If it is killed from here on, this task is woken.
             Poll::Pending if self.client.is_killed(ctx) => Poll::Ready(Err(killed())),
             read => {
                 self.client.count_in(buffer.filled().len() - before);
+                if before < buffer.filled().len() {
+                    self.presence.note_received();
+                }
                 read
             }
         }
@@ -121,7 +133,7 @@ impl ClientStream {
 
 impl AsyncWrite for ClientStream {
     fn poll_write(mut self: Pin<&mut Self>, ctx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.stream).poll_write(ctx, bytes);
+        let written = Pin::new(&mut *self.presence.stream()).poll_write(ctx, bytes);
         self.after_write(ctx, written)
     }
 
@@ -130,22 +142,22 @@ impl AsyncWrite for ClientStream {
         ctx: &mut Context<'_>,
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.stream).poll_write_vectored(ctx, parts);
+        let written = Pin::new(&mut *self.presence.stream()).poll_write_vectored(ctx, parts);
         self.after_write(ctx, written)
     }
 
     /// Without vectored writes, `hyper` copies every body into its own buffer.
     fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
+        self.presence.stream().is_write_vectored()
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, ctx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(Arc::clone(&self.interim).poll_send(&mut *self, ctx))?;
-        Pin::new(&mut self.stream).poll_flush(ctx)
+        Pin::new(&mut *self.presence.stream()).poll_flush(ctx)
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, ctx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(ctx)
+    fn poll_shutdown(self: Pin<&mut Self>, ctx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.presence.stream()).poll_shutdown(ctx)
     }
 }
 
@@ -183,10 +195,12 @@ pub async fn serve(accepted: Accepted, buckets: Arc<StartupBuckets>) {
     }
     calls_leader |= forwarded.is_none() && !is_local_check && server.has_failover();
     let is_loopback = socket.peer().is_some_and(|peer| peer.is_loopback());
-    let api = Arc::new(Api::new(executor, is_loopback, forwarded.is_none().then_some(port), calls_leader));
-    let (client, stream) = (Arc::clone(socket.client()), socket.into_stream());
+    let client = Arc::clone(socket.client());
+    let presence = Arc::new(Presence::new(socket.into_stream()));
+    let port = forwarded.is_none().then_some(port);
+    let api = Arc::new(Api::new(executor, Arc::clone(&presence), is_loopback, port, calls_leader));
     let (service, interim) = (builder_of(&api, &CONFIG).build(), Arc::<Interim>::default());
-    let stream = TokioIo::new(ClientStream { stream, client, timeout: None, interim: Arc::clone(&interim) });
+    let stream = TokioIo::new(ClientStream { presence, client, timeout: None, interim: Arc::clone(&interim) });
     let handler = service_fn(move |request| {
         let continued = interim.schedule(&request);
         let task = tokio::spawn(respond(Arc::clone(&api), Arc::clone(&buckets), service.clone(), request));

@@ -8,6 +8,7 @@
 //! | file | what it does |
 //! |---|---|
 //! | `connection.rs` | serves a connection |
+//! | `presence.rs` | whether the client of a request has given up |
 //! | `interim.rs` | `100 Continue` for an empty body |
 //! | `root_key.rs`, `startup.rs`, `minio_paths.rs` | the root key, buckets created at startup, and MinIO's health checks |
 //! | `test_keys.rs` | the well-known access keys of `larder dev` |
@@ -66,6 +67,7 @@ mod notifications;
 mod objects;
 mod options;
 mod policy;
+mod presence;
 mod properties;
 mod query;
 mod receive;

@@ -91,6 +91,7 @@ pub async fn forward(executor: &mut Executor, socket: &mut Socket, port: Port, i
         tracing::debug!(client = client.id(), "a client was forwarded too many times; closing its connection");
         return ForwardResult::Served;
     }
+    let since_ns = env::monotonic_ns().saturating_sub((RETRY_INTERVAL * executor.bounces_count).as_nanos() as u64);
     if 1 < executor.bounces_count {
         // The nodes disagree about who leads.
         if LEADER_WAIT_MAX < RETRY_INTERVAL * executor.bounces_count {
@@ -110,12 +111,16 @@ pub async fn forward(executor: &mut Executor, socket: &mut Socket, port: Port, i
     #[cfg(debug_assertions)]
     server.reach(client.id(), 0, || net::faults::Step::Forward).await;
     let held = client.hold();
-    let (leader, upstream) =
-        match tokio::time::timeout(LEADER_WAIT_MAX, opening.send(cluster, credentials, &client)).await {
+    let (leader, upstream) = tokio::select! {
+        biased;
+        // The leader would run the requests at once, after what their client has written on another connection.
+        () = executor.await_abandonment(since_ns, socket) => return ForwardResult::NoLeader,
+        sent = tokio::time::timeout(LEADER_WAIT_MAX, opening.send(cluster, credentials, &client)) => match sent {
             Ok(Ok(reached)) => reached,
             Ok(Err(result)) => return result,
             Err(_) => return ForwardResult::NoLeader,
-        };
+        },
+    };
     drop(held);
     assert!(leader != cluster.me(), "a client is never forwarded to its own node");
     *input = Vec::new();

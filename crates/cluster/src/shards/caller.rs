@@ -5,6 +5,7 @@
 use super::ShardManager;
 use crate::member::coordinator::Coordinator;
 use engine::level::Level;
+use futures_util::FutureExt;
 use net::future::BoxFuture;
 use net::rpc::{Kind, Request};
 use placement::NodeId;
@@ -62,8 +63,8 @@ pub(super) enum Callee {
 }
 
 impl ShardManager {
-    /// Has a shard run commands: on this node if it can, or else on its leader. Returns that node, too. A blocking command stops
-    /// waiting when `cancel` is ready.
+    /// Has a shard run commands: on this node if it can, or else on its leader. Returns that node, too. When `cancel` is
+    /// ready, a blocking command stops waiting, and any other is refused unless it has begun.
     pub(crate) async fn call(&self, call: &Call, cancel: BoxFuture<'_, ()>) -> Result<(NodeId, Answer), Failure> {
         let coordinator = self.coordinator().map_err(|_| Failure::NotSent)?;
         #[cfg(debug_assertions)]
@@ -96,8 +97,11 @@ impl ShardManager {
         callee: &Callee,
         call: &Call,
         ticket: Option<Ticket>,
-        cancel: BoxFuture<'_, ()>,
+        mut cancel: BoxFuture<'_, ()>,
     ) -> Result<Answer, Lost> {
+        if !call.may_block && cancel.as_mut().now_or_never().is_some() {
+            return Err(Lost::NotSent);
+        }
         let node = match callee {
             Callee::Local(server) => {
                 return run(server, call, ticket, cancel).await.ok_or(Lost::NotSent);
@@ -107,7 +111,11 @@ impl ShardManager {
         let kind = if ticket.is_some() { Kind::TicketedCall } else { Kind::Call };
         let sent = match coordinator.connections.find(node, kind) {
             Some(connection) => connection.send(kind, call.commands.len(), |out| call.put(ticket, out)).ok(),
-            None => Box::pin(self.send_while_leading(coordinator, (call.shard, node), kind, call.encode(ticket))).await,
+            None => tokio::select! {
+                biased;
+                () = &mut cancel, if !call.may_block => None,
+                sent = Box::pin(self.send_while_leading(coordinator, (call.shard, node), kind, call.encode(ticket))) => sent,
+            },
         };
         let mut request = sent.ok_or(Lost::NotSent)?;
         let prompt = if call.is_quick { request.prompt_answer().await } else { None };

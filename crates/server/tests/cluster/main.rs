@@ -110,6 +110,11 @@ fn a_leader_may_stop_at_any_step_and_each_client_of_another_node_learns_the_outc
     run(1, [Role::FirstLeader, Role::SecondLeader].map(|victim| at_each_step(Fault::Stop, (Role::Bystander, victim))));
 }
 
+#[test]
+fn a_client_may_disconnect_at_any_step_and_write_again() {
+    run(1, [Role::Bystander, Role::FirstLeader].map(|entry| at_each_step(Fault::Disconnect, (entry, entry))));
+}
+
 /// Each operation has rounds of its own. The uncommitted rows of one transaction would make the steps of all others wait.
 #[test]
 fn a_leader_may_lose_its_last_writes_at_any_step() {

@@ -31,6 +31,8 @@ const OUTAGE_MAX: Duration = Duration::from_secs(25);
 const RESOLVED_OUTAGE_MAX: Duration = Duration::from_secs(7);
 /// If each of these clients kept its keys locked for a lease of two seconds, the outage would be twice as long as is allowed.
 const CROWD_COUNT: usize = 25;
+/// A node cancels a request one second after its client has gone. This leaves room for a busy machine.
+const CANCEL_WAIT: Duration = Duration::from_secs(4);
 /// Requests count as stuck after so many polls without a step.
 const QUIET_POLL_COUNT: usize = 20;
 /// Some requests never are, because they retry.
@@ -66,6 +68,8 @@ pub enum Fault {
     Stop,
     /// Its connections to the clients' node break. It keeps leading, and its held requests continue only after the others.
     BreakLink,
+    /// No node fails. The clients of the held requests disconnect, and write again on new connections.
+    Disconnect,
 }
 
 /// The requests of each operation.
@@ -82,7 +86,7 @@ pub enum ReceiptCheck {
     Done,
     /// The outage was longer than [`RESOLVED_OUTAGE_MAX`].
     Skipped,
-    /// The clients' own node has failed.
+    /// The clients' own node has failed, or they have disconnected.
     NotApplicable,
 }
 
@@ -209,6 +213,10 @@ impl Round {
         let victim = nodes[self.victim as usize];
         let survivor = if self.fault == Fault::CrashTwice { entry } else { (victim + 1) % NODE_COUNT };
         let cases = self.prepare_cases(cluster, entry).await;
+        if self.fault == Fault::Disconnect {
+            self.disconnect(cluster, entry, &cases).await;
+            return ReceiptCheck::NotApplicable;
+        }
         let hold_entries = |cluster: &Cluster| {
             (0..NODE_COUNT).for_each(|other| cluster.world.links.set(victim, other, &[Traffic::Entries], State::Held));
         };
@@ -259,6 +267,46 @@ impl Round {
         }
         assert_eq!(node_panics(), [""; 0], "{self}");
         receipt_check
+    }
+
+    /// Checks that a request whose client has gone takes effect before that client's next writes, or never.
+    async fn disconnect(&self, cluster: &Cluster, entry: usize, cases: &[Arc<Case>]) {
+        let begun = now();
+        let held = self.hold_requests(cluster, entry, cases).await;
+        held.iter().for_each(|request| request.task.abort());
+        sleep(CANCEL_WAIT).await;
+        let ended = now();
+        let mut rivals = Vec::new();
+        for case in cases {
+            rivals.push(Request::start(cluster, entry, case, RIVALS.iter().collect(), None).await);
+        }
+        await_quiet(cluster, &rivals).await;
+        cluster.world.steps.release(None);
+        for rival in rivals {
+            let ended = timeout(WAIT_MAX, rival.task).await;
+            ended.unwrap_or_else(|_| panic!("{self}: a request hangs")).expect("a client gets no unexpected error");
+        }
+        let dialer = cluster.dialer(entry);
+        for request in held {
+            wait_until("the node has ended the connection", || async {
+                let listed = dialer.client(0).await.must(&["CLIENT", "LIST", "ID", &request.client.to_string()]).await;
+                listed.as_bytes().is_some_and(<[u8]>::is_empty).then_some(())
+            })
+            .await;
+        }
+        self.await_service(cases, &dialer).await;
+        for case in cases {
+            let mut history = case.history.lock();
+            let is_dropped = is_serializable(&history);
+            history.push(Entry { operation: case.operation, begun, ended, outcome: Outcome::Applied });
+            assert!(
+                is_dropped || is_serializable(&history),
+                "{self}: {} has run late after it was held at {:?}: {history:#?}",
+                case.operation.name,
+                case.stop
+            );
+        }
+        assert_eq!(node_panics(), [""; 0], "{self}");
     }
 
     /// Reads all keys through a node, and returns how long that has taken.
@@ -385,6 +433,7 @@ impl Round {
                 world.steps.release(None);
                 return cluster.stop(victim).await;
             }
+            Fault::Disconnect => unreachable!("no node fails"),
         }
         cluster.set_election_timeout(ELECTION_TIMEOUT);
     }
@@ -400,6 +449,7 @@ impl Round {
                 cluster.start_node(victim);
             }
             Fault::Stop => cluster.start_node(victim),
+            Fault::Disconnect => unreachable!("no node fails"),
         }
     }
 

@@ -27,12 +27,13 @@ use engine::receipts::Receipts;
 use engine::route::State;
 use engine::run::{Resolved, resolve_internal};
 use engine::session::S3Request;
-use engine::{Scope, Session, table};
+use engine::{Flags, Scope, Session, table};
 use keyspace::read_ahead::ReadAhead;
 use net::future::BoxFuture;
 use placement::NodeId;
 use routing::call::{Answer, Call, Outcome, S3Context, Watch};
 use routing::site::publishes;
+use sharding::transactions::Kind;
 use std::sync::Arc;
 use wire::args::Ranges;
 use wire::reply::Protocol;
@@ -143,7 +144,11 @@ impl<'c> Callee<'c> {
             Ok(commands) => commands,
             Err(outcome) => return self.caller.outcome = outcome,
         };
-        self.caller.outcome = if let Some(step) = &call.step {
+        // The other steps change nothing, or end a transaction that is decided.
+        let is_decision = call.step.as_ref().is_some_and(|step| step.request.kind == Kind::Run);
+        self.caller.outcome = if is_decision && self.caller.is_canceled() {
+            Outcome::Refused
+        } else if let Some(step) = &call.step {
             let mut ends = Vec::new();
             let served = self.executor.serve_step((step, commands), self.link.node, &mut ends, &mut self.caller);
             let outcome = Box::pin(served).await;
@@ -209,6 +214,10 @@ impl<'c> Callee<'c> {
             let resolved = repeated.map_or_else(|| resolve_internal(table(), &args), Ok);
             previous = resolved.as_ref().ok().copied();
             let was_open = executor.is_in_transaction();
+            // A blocking command is canceled as soon as its client half-closes, but still takes what is there.
+            if !was_open && !previous.is_some_and(|row| row.spec.flags.has(Flags::BLOCKING)) && caller.is_canceled() {
+                return Outcome::Refused;
+            }
             let opens = !was_open && previous.is_some_and(|row| row.spec.route.state == State::Transaction);
             let may_write = opens || previous.is_some_and(|row| row.spec.flags.is_held());
             if !was_open && (caller.has_sent_parts() || executor.is_full(may_write)) {

@@ -222,7 +222,13 @@ impl Executor {
 
     /// As [`Executor::call`], but decodes the reply.
     pub async fn query(&mut self, args: &[&[u8]]) -> Result<Value, CallError> {
-        let reply = self.call(args).await.map(Value::of_reply);
+        self.query_for(args, &mut NoSocket).await
+    }
+
+    /// As [`Executor::query`], for the client of `transport`.
+    pub async fn query_for(&mut self, args: &[&[u8]], transport: &mut dyn Transport) -> Result<Value, CallError> {
+        self.begin();
+        let reply = self.execute_own(args, transport).await.map(|reply| Value::of_reply(&self.out[reply]));
         self.scratch.memory.release();
         reply
     }

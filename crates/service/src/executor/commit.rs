@@ -3,6 +3,7 @@
 //! A reply reveals writes, its own or those of other clients. It may be sent only when these are as durable as the sync
 //! mode and the consistency level promise. Protocols see only an opaque token for that, never a journal position.
 
+use super::waits::GRACE;
 use super::{Executor, Origin, Transport};
 use crate::socket::End;
 use base::Wait;
@@ -10,6 +11,7 @@ use clients::failures::Failure;
 use engine::level::Level;
 use journal::Position;
 use std::sync::Arc;
+use std::time::Duration;
 
 pub use node::gate::GateError as CommitError;
 
@@ -110,6 +112,7 @@ impl Executor {
         if held_ns != 0 {
             let wait = if self.server.node.cluster.is_some() { Wait::Network } else { Wait::Sync };
             self.server.statistics.record_commit_wait(wait, held_ns, &self.client);
+            self.was_held_long |= GRACE < Duration::from_nanos(held_ns);
         }
         if self.written_first != Position::ZERO {
             let (journal, end) =

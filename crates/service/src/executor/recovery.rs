@@ -34,6 +34,10 @@ impl Transport for Watching<'_> {
     fn poll_disconnect(&mut self, ctx: &mut Context<'_>) -> Poll<End> {
         self.0.poll_disconnect(ctx)
     }
+
+    fn has_closed(&mut self, ctx: &mut Context<'_>) -> bool {
+        self.0.has_closed(ctx)
+    }
 }
 
 /// The arguments with which a blocking command waits.
@@ -146,10 +150,11 @@ impl Executor {
 
     /// As [`Executor::wait_committed`]. If this node is deposed meanwhile, the replies may change.
     pub(crate) async fn settle(&mut self, transport: &mut dyn Transport) -> Result<(), CommitError> {
-        match self.pass_gate().await {
-            Ok(()) => Ok(()),
-            Err(error) => self.recover(error, transport).await,
+        if let Err(error) = self.pass_gate().await {
+            self.recover(error, transport).await?;
         }
+        self.note_gate_wait(transport).await;
+        Ok(())
     }
 
     /// Continues [`Executor::settle`] after the gate has failed.
@@ -175,6 +180,8 @@ impl Executor {
     async fn replace_replies(&mut self, list: &RedoList, transport: &mut dyn Transport) -> Option<()> {
         let surviving = self.server.node.surviving_end(list.epoch.unwrap_or_default(), list.end());
         let end = self.client.unless_aborted(tokio::time::timeout(LEADER_WAIT_MAX, surviving)).await?.ok()??;
+        // The replies have waited since the last command finished.
+        self.note_wait(self.clock_ns(), transport).await;
         let undone = list.undone(end)?;
         tracing::debug!(client = self.client.id(), count = undone.len(), "repeating the commands of a former leader");
         self.session.written = self.session.written.min(end);
@@ -221,6 +228,7 @@ impl<'t> Substitute<'t> {
             Executor::with(Arc::clone(&original.server), Arc::clone(&original.client), session, Origin::Protocol);
         executor.session.protocol = original.session.protocol;
         executor.collects = true;
+        executor.is_abandoned = original.is_abandoned;
         executor.set_stays(true);
         Substitute { executor: Box::new(executor), transport: Watching(transport) }
     }
@@ -286,6 +294,7 @@ impl<'t> Substitute<'t> {
         self.executor.settle(&mut self.transport).await.map_err(|_| End::Io)?;
         original.out.append(&mut self.executor.out);
         original.has_pushes |= self.executor.has_pushes;
+        original.is_abandoned |= self.executor.is_abandoned;
         original.session.written_version = self.executor.session.written_version;
         // WAIT must cover the shards in which the substitute has written.
         original.session.has_moved = true;

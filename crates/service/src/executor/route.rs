@@ -31,6 +31,7 @@
 //! - The row of a command decides, never its name. See [`engine::route`].
 //! - A command is sent again only if it certainly did not run, or only reads. If not even its receipt tells, the connection
 //!   ends, or in a pipeline the reply is UNCERTAIN.
+//! - A write is not sent, or is canceled, once its client has given up (`abandonment.rs`).
 //! - Replies keep the order of their commands. Commands for one slot run in that order, too.
 
 mod across;
@@ -100,13 +101,15 @@ pub(super) struct Routing {
 pub(super) struct Dispatcher<'e> {
     executor: &'e mut Executor,
     transport: &'e mut dyn Transport,
+    /// When the first call for the current command began, or for the first one of a pipeline that has no reply.
+    since_ns: Option<u64>,
 }
 
 impl Executor {
     /// The dispatcher for the connection that `transport` stands for.
     #[inline]
     pub(super) fn dispatcher<'e>(&'e mut self, transport: &'e mut dyn Transport) -> Dispatcher<'e> {
-        Dispatcher { executor: self, transport }
+        Dispatcher { executor: self, transport, since_ns: None }
     }
 
     /// Runs the collected commands, and appends their replies.
@@ -165,7 +168,13 @@ impl Executor {
 
 impl Dispatcher<'_> {
     fn reborrow(&mut self) -> Dispatcher<'_> {
-        self.executor.dispatcher(self.transport)
+        let since_ns = Some(self.waiting_since_ns());
+        Dispatcher { since_ns, ..self.executor.dispatcher(self.transport) }
+    }
+
+    /// When the current command began to wait for calls. The first use reads the clock.
+    fn waiting_since_ns(&mut self) -> u64 {
+        *self.since_ns.get_or_insert_with(env::monotonic_ns)
     }
 
     /// Sends the replies so far.
@@ -259,6 +268,8 @@ impl Dispatcher<'_> {
             && !spec.flags.has(Flags::UNPAUSED)
             && (is_away || is_exec || Footprint::of(resolved, args, self.executor.session.db).is_everywhere)
         {
+            // The pause counts as a wait for the calls.
+            self.waiting_since_ns();
             self.executor.wait_for_unpause(is_held, self.transport).await?;
         }
         let follows_write = self.follows_write();

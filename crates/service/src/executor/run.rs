@@ -16,7 +16,7 @@ use super::fetch::Fetches;
 use super::observe::{NestedObserver, record_keys};
 use super::quotas::Throttled;
 use super::recovery::{LocalRun, request_of};
-use super::waits::NoSocket;
+use super::waits::{ABANDONED, NoSocket};
 use super::{Executor, Transport};
 use crate::socket::End;
 use base::{DbId, Wait, Waits};
@@ -84,6 +84,9 @@ impl Executor {
         moment: &mut Moment,
     ) -> Progress {
         let Ok(resolved) = resolved else { return Progress::NotBegun };
+        if self.is_abandoned {
+            return Progress::NotBegun;
+        }
         self.look_for_leader();
         if self.session.user.meter().has_quota() && self.throttles(resolved.spec) {
             return Progress::NotBegun;
@@ -252,7 +255,9 @@ impl Executor {
             Flow::Begun(_) => unreachable!("a reply in slices was completed above"),
         };
         if !std::mem::take(&mut self.has_reached_level) && self.session.level != Level::Quorum {
+            let since_ns = env::monotonic_ns();
             Box::pin(self.reach_level(start, revealed)).await?;
+            self.note_wait(since_ns, transport).await;
         }
         if !self.session.end_reply() && !is_push {
             self.out.truncate(start);
@@ -310,12 +315,17 @@ impl Executor {
             None => {}
         }
         if let Ok(resolved) = resolved
+            && !self.is_abandoned
             && self.session.has_first_node
             && let Some(ran) = self.try_on_first_node(resolved, args, moment, transport).await?
         {
             return Ok(ran);
         }
+        let since_ns = env::monotonic_ns();
         let refused = loop {
+            if self.is_abandoned {
+                break None;
+            }
             self.look_for_leader();
             if let Ok(resolved) = resolved
                 && self.routes()
@@ -348,6 +358,8 @@ impl Executor {
                 _ => break None,
             }
         };
+        self.note_wait(since_ns, transport).await;
+        let refused = refused.or(self.is_abandoned.then_some(ABANDONED));
         self.recheck_memory(moment);
         self.session.begin_reply();
         let (mut start, revealed) = (self.out.len(), self.session.revealed);
@@ -467,6 +479,10 @@ impl Executor {
         loop {
             let begun_ns = env::monotonic_ns();
             let mut state = if let Ran::Retry(_, state) = &mut ran { state.take() } else { None };
+            // One that locks a partition at a time may have changed some.
+            let may_drop = matches!(ran, Ran::Retry(..))
+                && self.session.flags_of(resolved.spec).is_held()
+                && resolved.spec.scope != Scope::Each;
             let again = match ran {
                 Ran::Done { flow: Flow::Begun(begun), .. } => {
                     self.finish_slices(begun, start, moment, transport).await?
@@ -512,7 +528,8 @@ impl Executor {
                 Ran::Retry(Retry::AwaitSlots(slots), _) => {
                     let server = Arc::clone(&self.server);
                     drop(pass.take());
-                    match self.unless_killed(transport, server.acquire_slots(slots, Mode::Pass)).await? {
+                    let acquired = self.unless_killed(transport, server.acquire_slots(slots, Mode::Pass)).await;
+                    match acquired.map_err(|end| self.end_before_run(end))? {
                         Ok(ticket) => pass = Some(ticket),
                         Err(error) => {
                             let error = self.session.turn_away(resolved.spec, error);
@@ -548,6 +565,13 @@ impl Executor {
                 }
                 Ran::Done { .. } | Ran::Queued => unreachable!("nothing waits for what has ended"),
             };
+            if may_drop {
+                self.note_wait(held_since.unwrap_or(begun_ns), transport).await;
+                if self.is_abandoned {
+                    let error = self.session.turn_away(resolved.spec, ABANDONED);
+                    return Ok(self.fail(&error));
+                }
+            }
             // The task may go on another thread, where the slow log looks for them.
             env::carry_waits(waits);
             if let Some(last) = again {

@@ -43,6 +43,12 @@ const MEMORY_THROTTLE_COUNT_MAX: usize = 500;
 pub const NO_LEADER: &str =
     "CLUSTERDOWN no member leads: a majority of the voting members must run and reach each other";
 
+/// How long a command may wait although its client has closed the connection (`abandonment.rs`).
+pub(super) const GRACE: Duration = Duration::from_secs(1);
+/// The reply to a command that has waited longer.
+pub(super) const ABANDONED: engine::Error =
+    engine::Error::text("TRYAGAIN the client has closed its connection while a command was waiting for over a second");
+
 /// How often a command is tried while a split holds its keys.
 const SPLIT_POLL_NS: u64 = 5_000_000;
 pub(super) const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
@@ -55,6 +61,12 @@ const PINNED_NOT_FORWARDED: &str = "ERR this command runs on the leader, and thi
 pub trait Transport: Send {
     /// Returns when the client has disconnected.
     fn poll_disconnect(&mut self, ctx: &mut Context<'_>) -> Poll<End>;
+
+    /// Whether the client has closed the connection, or its sending side. Unlike [`Transport::poll_disconnect`], this looks past
+    /// unread requests, and need not wake the task.
+    fn has_closed(&mut self, _: &mut Context<'_>) -> bool {
+        false
+    }
 
     /// The connection to the client's first node, if that is another node and it uses frames.
     fn first_node(&mut self) -> Option<&mut ForwardedStream> {
@@ -85,6 +97,10 @@ pub trait Transport: Send {
 impl Transport for Socket {
     fn poll_disconnect(&mut self, ctx: &mut Context<'_>) -> Poll<End> {
         Socket::poll_disconnect(self, ctx)
+    }
+
+    fn has_closed(&mut self, ctx: &mut Context<'_>) -> bool {
+        self.stream.has_peer_closed(ctx)
     }
 
     fn first_node(&mut self) -> Option<&mut ForwardedStream> {
@@ -143,7 +159,7 @@ impl Executor {
                 _ => flags.is_held(),
             };
             if !self.fails_during_pause {
-                self.wait_for_unpause(is_held, transport).await?;
+                self.wait_for_unpause(is_held, transport).await.map_err(|end| self.end_before_run(end))?;
             } else if self.server.clients.is_paused(is_held) {
                 return Ok(Some(engine::Error::text("TRYAGAIN clients are paused")));
             }
@@ -191,12 +207,15 @@ impl Executor {
         transport.flush(self).await?;
         let client = Arc::clone(&self.client);
         let _held = client.hold();
+        let since_ns = env::monotonic_ns();
         let Ok(leader) =
             self.unless_killed(transport, tokio::time::timeout(LEADER_WAIT_MAX, cluster.await_leader())).await?
         else {
             return Ok(Some(engine::Error::text(NO_LEADER)));
         };
+        self.note_wait(since_ns, transport).await;
         match self.redirect(resolved, args) {
+            _ if self.is_abandoned => Ok(Some(ABANDONED)),
             _ if leader == cluster.me() => Ok(None),
             // A request of another protocol has the whole transaction in it.
             _ if self.session.transaction.is_some() && self.origin == Origin::Resp => Err(End::Killed),

@@ -97,6 +97,7 @@ pub(super) async fn flush(executor: &mut Executor, socket: &mut Socket) -> Resul
         write(executor, socket).await?;
         return Err(End::Io);
     }
+    executor.note_gate_wait(socket).await;
     write(executor, socket).await
 }
 

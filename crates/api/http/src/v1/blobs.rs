@@ -240,12 +240,14 @@ async fn receive(
     keeps: bool,
 ) -> Result<(Vec<Unnamed>, Option<BodyError>), Failed> {
     let digests = Digests::of(ctx.request).map_err(|problem| fail(ctx, 400, &problem))?;
+    let since_ns = env::monotonic_ns();
     let _permit = upload::acquire_upload_permit(ctx.executor.session().user.name()).await;
     incoming.restart_timer();
     let mut receiving = BlobWriter::new(ctx.executor.server(), digests);
     if let Err(error) = receiving.begin(incoming.length()).await {
         return Err(unwritable(ctx, &error));
     }
+    let waited_ns = env::monotonic_ns().saturating_sub(since_ns);
     let (mut part, mut end) = (Vec::new(), None);
     let mut written = receiving.take(first).await;
     while written.is_ok() && end.is_none() {
@@ -260,8 +262,13 @@ async fn receive(
             }
         }
     }
+    // The time in which the body arrives is no wait.
+    let since_ns = env::monotonic_ns().saturating_sub(waited_ns);
     if written.is_ok() {
         written = receiving.finish().await;
+    }
+    if !keeps {
+        ctx.executor.note_wait(since_ns, ctx.socket).await;
     }
     match written {
         Ok(()) => {
@@ -390,7 +397,9 @@ async fn copy(blob_ref: BlobRef<'_>, ctx: &mut RequestContext<'_>, source: BlobR
             put_options_of_copy(blob_ref, ctx, &blob);
             return execute_store(ctx).await.map_err(Failed::Call);
         }
+        let since_ns = env::monotonic_ns();
         let linked = ctx.executor.server().blob_io().link(&blob.blob_files).await;
+        ctx.executor.note_wait(since_ns, ctx.socket).await;
         match linked {
             Ok(blob_files) => return name(blob_ref, ctx, blob_files, Some(&blob)).await,
             // It was replaced at this moment.
@@ -413,9 +422,11 @@ async fn name(
     source: Option<&BlobInfo>,
 ) -> Result<(), Failed> {
     let leader = ctx.executor.server().leader();
+    let since_ns = env::monotonic_ns();
     let Some(id) = ctx.executor.server().blob_io().offer(blob_files).await else {
         return Err(fail(ctx, 503, TOO_MANY));
     };
+    ctx.executor.note_wait(since_ns, ctx.socket).await;
     let stored = commit(blob_ref, ctx, &id, source).await;
     // If the command has refused it, its files go.
     ctx.executor.server().blob_io().withdraw(&id).await;

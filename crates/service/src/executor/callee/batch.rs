@@ -28,7 +28,7 @@ pub struct Arrived {
     /// Takes its answer.
     pub responder: Responder,
     /// Ready when the caller has canceled it.
-    pub cancel: Option<BoxFuture<'static, ()>>,
+    pub cancel: BoxFuture<'static, ()>,
 }
 
 type Running = Box<Callee<'static>>;

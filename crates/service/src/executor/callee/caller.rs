@@ -13,8 +13,7 @@ use journal::Position;
 use net::future::BoxFuture;
 use net::rpc::Responder;
 use routing::call::{Answer, Call, Outcome};
-use std::future::pending;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 
 /// Replies up to this size are sent whole, so that a failover cannot interrupt them.
 const WHOLE_BYTES_MAX: usize = 4 << 20;
@@ -43,6 +42,10 @@ impl Transport for Caller<'_> {
         if self.cancel.is_none() { Poll::Ready(End::Closed) } else { Poll::Pending }
     }
 
+    fn has_closed(&mut self, ctx: &mut Context<'_>) -> bool {
+        self.poll_disconnect(ctx).is_ready()
+    }
+
     fn send_part<'f>(&'f mut self, executor: &'f mut Executor) -> BoxFuture<'f, Result<(), End>> {
         Box::pin(async move {
             executor.pass_gate().await.map_err(|_| End::Io)?;
@@ -69,8 +72,13 @@ impl<'c> Caller<'c> {
         }
     }
 
-    pub(super) fn remote(responder: Responder, wants_horizon: bool, cancel: Option<BoxFuture<'c, ()>>) -> Caller<'c> {
-        Caller { responder: Some(responder), wants_horizon, ..Caller::local(cancel.unwrap_or(Box::pin(pending()))) }
+    pub(super) fn remote(responder: Responder, wants_horizon: bool, cancel: BoxFuture<'c, ()>) -> Caller<'c> {
+        Caller { responder: Some(responder), wants_horizon, ..Caller::local(cancel) }
+    }
+
+    /// Whether the caller no longer wants the call to run.
+    pub(super) fn is_canceled(&mut self) -> bool {
+        self.has_closed(&mut Context::from_waker(Waker::noop()))
     }
 
     /// Notes the state before the first command.

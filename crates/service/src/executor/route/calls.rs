@@ -2,6 +2,7 @@
 
 use super::Dispatcher;
 use super::scripts::call_with_scripts;
+use crate::executor::waits::ABANDONED;
 use crate::executor::{Executor, NO_LEADER, Origin, root};
 use crate::shards::LEADER_WAIT_MAX;
 use crate::socket::End;
@@ -11,17 +12,20 @@ use engine::level::Level;
 use engine::receipts::leaves_receipt;
 use engine::run::Resolved;
 use engine::{Error, Flags};
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use keyspace::Needs;
 use net::future::BoxFuture;
 use placement::NodeId;
 use routing::call::{Answer, Call, Failure, Outcome, S3Context};
 use routing::site::{is_repeatable, publishes};
-use std::future::{pending, poll_fn};
+use sharding::transactions::Kind;
+use std::convert::Infallible;
+use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{SetOnce, watch};
 use tokio::time::{Instant, timeout};
 use wire::reply::{Protocol, Reply};
 
@@ -69,6 +73,11 @@ impl Retries {
 
     /// The error for a shard for which no more attempts are made.
     pub(super) fn exhausted(&self, executor: &Executor, shard: u32) -> Option<Error> {
+        if executor.is_abandoned { Some(ABANDONED) } else { self.timed_out(executor, shard) }
+    }
+
+    /// The error for a shard that has had no leader for too long.
+    pub(super) fn timed_out(&self, executor: &Executor, shard: u32) -> Option<Error> {
         let shards = executor.server.shards();
         if shard == 0 && executor.uses_whole_database() {
             return self.has_failed_for(LEADER_WAIT_MAX).then_some(Error::text(NO_LEADER));
@@ -107,6 +116,24 @@ impl Retries {
 /// Whether a command with these flags may run twice.
 pub(super) fn only_reads(flags: Flags) -> bool {
     flags.has(Flags::READONLY) && !flags.is_held()
+}
+
+/// Whether a call is canceled if its client gives up: one that may write, or for which the leader lists the client. `Apply` follows
+/// the decision of a transaction.
+fn is_cancelable(call: &Call) -> bool {
+    (call.leaves_receipts || call.is_of_guest) && call.step.as_ref().is_none_or(|step| step.request.kind != Kind::Apply)
+}
+
+/// Ready when a call that does not block is to be canceled. `abandoned` is set when its client has given up.
+pub(super) fn cancel_of<'a>(call: &Call, abandoned: &'a SetOnce<()>) -> BoxFuture<'a, ()> {
+    if is_cancelable(call) { Box::pin(abandoned.wait().map(|()| {})) } else { Box::pin(pending()) }
+}
+
+/// Sets `abandoned` when `abandonment` is ready. Never returns.
+async fn announce(abandonment: impl Future<Output = ()>, abandoned: &SetOnce<()>) -> Infallible {
+    abandonment.await;
+    abandoned.set(()).expect("only this function sets it");
+    pending().await
 }
 
 /// A user as [`Call::user`] names it.
@@ -180,6 +207,7 @@ impl Dispatcher<'_> {
         if let (false, [call]) = (may_block, calls) {
             return Ok(Ok(vec![self.call_one(call).await?]));
         }
+        let since_ns = self.waiting_since_ns();
         if may_block {
             self.flush().await?;
         }
@@ -215,11 +243,17 @@ impl Dispatcher<'_> {
             }
         } else {
             let scripts = self.executor.routing.as_ref().map_or(&[][..], |routing| &routing.scripts[..]);
-            let called =
-                join_all(calls.iter().map(|call| call_with_scripts(&server, call, scripts, Box::pin(pending()))));
+            let abandoned = SetOnce::new();
+            let abandonment = self.executor.await_abandonment(since_ns, self.transport);
+            let called = join_all(calls.iter().map(|call| call_with_scripts(&server, call, scripts, &abandoned)));
             let _held = client.hold();
-            client.unless_aborted(called).await.ok_or(End::Killed)?
+            tokio::select! {
+                biased;
+                never = announce(abandonment, &abandoned), if calls.iter().any(is_cancelable) => match never {},
+                called = client.unless_aborted(called) => called.ok_or(End::Killed)?,
+            }
         };
+        self.executor.note_wait(since_ns, self.transport).await;
         self.executor.mark_settled();
         calls.iter().zip(&called).try_for_each(|(call, called)| self.note_result(call, called))?;
         Ok(Ok(called))
@@ -227,20 +261,23 @@ impl Dispatcher<'_> {
 
     /// Makes a call that does not block.
     pub(super) async fn call_one(&mut self, call: &Call) -> Result<Called, End> {
+        let since_ns = self.waiting_since_ns();
         if self.has_unsettled_replies() {
             Box::pin(self.executor.settle(self.transport)).await.map_err(|_| End::Io)?;
         }
         let scripts = self.executor.routing.as_ref().map_or(&[][..], |routing| &routing.scripts[..]);
         let held = self.executor.client.hold();
-        // A command that the leader's CLIENT PAUSE holds back must not run after its client has given up.
-        let cancel: BoxFuture<'_, ()> = if call.is_of_guest {
-            Box::pin(poll_fn(|ctx| self.transport.poll_disconnect(ctx).map(drop)))
-        } else {
-            Box::pin(pending())
+        let abandoned = SetOnce::new();
+        let abandonment = self.executor.await_abandonment(since_ns, self.transport);
+        let called = call_with_scripts(&self.executor.server, call, scripts, &abandoned);
+        // The client is examined first, so a call that it has given up is not even sent.
+        let called = tokio::select! {
+            biased;
+            never = announce(abandonment, &abandoned), if is_cancelable(call) => match never {},
+            called = self.executor.client.unless_aborted(called) => called.ok_or(End::Killed)?,
         };
-        let called = call_with_scripts(&self.executor.server, call, scripts, cancel);
-        let called = self.executor.client.unless_aborted(called).await.ok_or(End::Killed)?;
         drop(held);
+        self.executor.note_wait(since_ns, self.transport).await;
         self.executor.mark_settled();
         self.note_result(call, &called).map(|()| called)
     }

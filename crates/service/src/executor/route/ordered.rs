@@ -270,6 +270,7 @@ impl Dispatcher<'_> {
             self.flush().await?;
             if first < done {
                 retries = None;
+                self.since_ns = None;
             } else if self.executor.server.shards().kinds() != ordered.kinds {
                 Box::pin(self.route_anew(&ordered, done, &call.commands)).await?;
                 break;

@@ -143,6 +143,7 @@ impl Dispatcher<'_> {
                 self.executor.out.extend_from_slice(&reply);
                 self.executor.client.end_command(now_ns);
                 done += 1;
+                self.since_ns = None;
             }
             if !is_known || (done < items.len() && FLUSH_BYTES <= self.executor.out.len()) {
                 self.flush().await?;

@@ -41,6 +41,7 @@ impl Executor {
         session.s3_request.clone_from(&self.session.s3_request);
         let mut executor = Executor::with(server, client, session, self.origin);
         executor.calls_leader = true;
+        executor.is_abandoned = self.is_abandoned;
         executor.set_stays(self.stays);
         Some(executor)
     }

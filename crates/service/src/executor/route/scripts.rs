@@ -8,17 +8,17 @@
 //! Invariant: a shard gets only scripts that shard 0 knows, or that a client of this node was permitted to send.
 
 use super::Dispatcher;
-use super::calls::Called;
+use super::calls::{Called, cancel_of};
 use crate::Server;
 use base::Reader;
 use engine::route::State;
 use engine::run::Resolved;
 use engine::scripts::eval::{NAME_BYTES, is_missing, is_named, preload, text_of};
 use engine::table;
-use net::future::BoxFuture;
 use routing::call::{Answer, Call, Outcome};
 use std::collections::BTreeSet;
 use std::future::pending;
+use tokio::sync::SetOnce;
 use wire::args::{Args, Ranges};
 use wire::value::{Decoded, Value};
 
@@ -64,21 +64,24 @@ fn note(scripts: &mut Vec<Vec<u8>>, resolved: &Resolved, args: &Args<'_>) {
 }
 
 /// Makes a call that does not block, and repeats it with the scripts that its shard lacks. `own` are those of the connection.
+/// `abandoned` is set when the client has given up.
 pub(super) async fn call_with_scripts(
     server: &Server,
     call: &Call,
     own: &[Vec<u8>],
-    cancel: BoxFuture<'_, ()>,
+    abandoned: &SetOnce<()>,
 ) -> Called {
-    match server.router().call(call, cancel).await {
+    match server.router().call(call, cancel_of(call, abandoned)).await {
         Ok((_, Answer { outcome: Outcome::NoScript, replies, .. })) => {
-            Box::pin(repeat(server, call, own, &replies)).await
+            let call = Box::pin(with_texts(server, call, own, &replies)).await;
+            server.router().call(&call, cancel_of(&call, abandoned)).await
         }
         called => called,
     }
 }
 
-async fn repeat(server: &Server, call: &Call, own: &[Vec<u8>], names: &[u8]) -> Called {
+/// The call, with the texts of these scripts.
+async fn with_texts(server: &Server, call: &Call, own: &[Vec<u8>], names: &[u8]) -> Box<Call> {
     let mut texts = Vec::new();
     for name in names.chunks_exact(NAME_BYTES) {
         match own.iter().find(|text| is_named(text, name)) {
@@ -90,8 +93,7 @@ async fn repeat(server: &Server, call: &Call, own: &[Vec<u8>], names: &[u8]) -> 
     let mut commands = Vec::new();
     Call::put_command(&mut commands, TEXTS, texts.iter().map(Vec::as_slice));
     commands.extend_from_slice(&call.commands);
-    let call = Call { commands, ..call.clone() };
-    server.router().call(&call, Box::pin(pending())).await
+    Box::new(Call { commands, ..call.clone() })
 }
 
 async fn text_in_main_shard(server: &Server, name: &[u8]) -> Option<Vec<u8>> {

@@ -295,6 +295,8 @@ impl Network for Attempt<'_> {
 
     async fn pause(&mut self, shard: u32) -> bool {
         let retries = self.retries.get_or_insert_with(|| Retries::new(self.dispatcher.executor));
-        matches!(retries.wait(self.dispatcher.executor, shard).await, Ok(Ok(())))
+        // The transaction may be decided, so it continues even if its client has given up.
+        retries.pause(self.dispatcher.executor).await.is_ok()
+            && retries.timed_out(self.dispatcher.executor, shard).is_none()
     }
 }

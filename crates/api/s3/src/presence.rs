@@ -1,0 +1,57 @@
+//! Tells the task of a request whether its client has given up.
+//!
+//! That task outlives its connection, and waits in many places. So all the time since the client's last byte counts as one wait.
+//! `hyper` does not notice a close behind an unread body, so the task examines the socket itself.
+//!
+//! Deliberately not here: what happens to the commands of such a request (`service::executor`).
+
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
+use service::executor::Transport;
+use service::socket::{End, Stream};
+use std::task::{Context, Poll};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The socket of a client, which its connection shares with the tasks of its requests.
+pub struct Presence {
+    /// `None` once the connection has ended.
+    stream: Mutex<Option<Stream>>,
+    received_at: Mutex<Instant>,
+}
+
+impl Presence {
+    pub fn new(stream: Stream) -> Presence {
+        Presence { stream: Mutex::new(Some(stream)), received_at: Mutex::new(Instant::now()) }
+    }
+
+    /// The socket, for the connection. It must not have called [`Presence::close`].
+    pub fn stream(&self) -> MappedMutexGuard<'_, Stream> {
+        MutexGuard::map(self.stream.lock(), |stream| stream.as_mut().expect("the connection has not ended"))
+    }
+
+    /// Closes the socket, although a request may still run.
+    pub fn close(&self) {
+        *self.stream.lock() = None;
+    }
+
+    /// Notes that bytes have arrived.
+    pub fn note_received(&self) {
+        *self.received_at.lock() = Instant::now();
+    }
+
+    /// The time since the last byte arrived.
+    pub fn silence(&self) -> Duration {
+        self.received_at.lock().elapsed()
+    }
+}
+
+impl Transport for &Presence {
+    /// No wait is interrupted. The command is dropped after it.
+    fn poll_disconnect(&mut self, _: &mut Context<'_>) -> Poll<End> {
+        Poll::Pending
+    }
+
+    fn has_closed(&mut self, ctx: &mut Context<'_>) -> bool {
+        self.stream.lock().as_mut().is_none_or(|stream| stream.has_peer_closed(ctx))
+    }
+}

@@ -1,0 +1,86 @@
+//! Drops the commands of a client that has stopped waiting for them.
+//!
+//! ```text
+//! first connection    SET k pending ─► waits for a leader ─► timeout, close ·························► dropped
+//! second connection                                          SET k pending ─► OK   SET k paid ─► OK
+//! ```
+//! Once a client has closed its connection, a command that has waited for over a second, and has certainly not run, gets an error.
+//! So does every command after it. Otherwise it could overwrite what the client has written since.
+//!
+//! A client such as `nc` closes only its sending side, and then waits for the replies. That looks the same, hence the second.
+//!
+//! Deliberately not here: CLIENT PAUSE and blocking commands on the client's own node, which end at once (`waits.rs`). Executors that
+//! are pinned to a shard, as for AMQP and gearman, whose clients need not wait for a reply.
+//!
+//! Invariant: a transaction over several shards that is decided is completed.
+
+use super::waits::GRACE;
+use super::{Executor, Origin, Transport};
+use crate::socket::End;
+use std::future::{pending, poll_fn};
+use std::task::Poll;
+use std::time::Duration;
+
+/// How often the connection is examined after [`GRACE`]. A close after unread requests wakes no task.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+fn elapsed(since_ns: u64) -> Duration {
+    Duration::from_nanos(env::monotonic_ns().saturating_sub(since_ns))
+}
+
+async fn has_closed(transport: &mut dyn Transport) -> bool {
+    poll_fn(|ctx| Poll::Ready(transport.has_closed(ctx))).await
+}
+
+impl Executor {
+    /// Notes that a request has waited since `since_ns`, by [`env::monotonic_ns`]. If its client has given up meanwhile, all commands
+    /// that have not begun get an error.
+    pub async fn note_wait(&mut self, since_ns: u64, transport: &mut dyn Transport) {
+        self.note_wait_of(elapsed(since_ns), transport).await;
+    }
+
+    /// As [`Executor::note_wait`], for a wait of this length.
+    pub async fn note_wait_of(&mut self, time: Duration, transport: &mut dyn Transport) {
+        if GRACE <= time && !self.is_pinned {
+            self.is_abandoned |= has_closed(transport).await;
+        }
+    }
+
+    /// As [`Executor::note_wait`], for the last wait at the gate. The rest of a long pipeline may still be unread.
+    #[inline]
+    pub async fn note_gate_wait(&mut self, transport: &mut dyn Transport) {
+        if std::mem::take(&mut self.was_held_long) {
+            self.note_wait_of(GRACE, transport).await;
+        }
+    }
+
+    /// Returns when the client has given up a wait that began at `since_ns`. It reads no requests.
+    pub fn await_abandonment<'t>(
+        &self,
+        since_ns: u64,
+        transport: &'t mut dyn Transport,
+    ) -> impl Future<Output = ()> + Send + use<'t> {
+        let is_abandoned = self.is_abandoned;
+        let is_pinned = self.is_pinned;
+        async move {
+            if is_pinned {
+                return pending().await;
+            }
+            loop {
+                let remaining = GRACE.saturating_sub(elapsed(since_ns));
+                if is_abandoned || (remaining.is_zero() && has_closed(transport).await) {
+                    return;
+                }
+                tokio::time::sleep(if remaining.is_zero() { POLL_INTERVAL } else { remaining }).await;
+            }
+        }
+    }
+
+    /// How a command ends whose wait was interrupted before it ran. A canceled call is refused, so its caller knows the outcome.
+    pub(super) fn end_before_run(&self, end: End) -> End {
+        match end {
+            End::Closed if self.origin == Origin::Call => End::Forwarded,
+            end => end,
+        }
+    }
+}
