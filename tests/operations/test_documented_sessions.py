@@ -1,8 +1,8 @@
 """The sessions printed in the README and the manual match the server's replies.
 
 README and the tour share one server, as they do for a new user. It is `larder dev`, and the only programs in their PATH
-are `larder` and `curl`. Every other page has its own server. The server is killed and restarted between blocks, so the
-data must survive that.
+are `larder` and `curl`. Every other page has its own server. The server is restarted between blocks, so the
+data must survive that. It is not killed, because it would then skip the versions and job IDs that the pages print.
 """
 
 import os
@@ -52,7 +52,7 @@ def test_documented_sessions(start_server: StartServer, pages: str, tmp_path):
             repeat_shell(block, ports, path)
         else:
             repeat_prompt(block, server.port)
-        server.kill()
+        assert server.stop() == 0
     assert blocks, "the page has no session to repeat"
 
 
