@@ -80,6 +80,13 @@ def test_a_rule_is_refused_while_a_member_could_not_read_it(start_cluster, tmp_p
         assert reason in str(reply)
         assert all(accepts(node, "app", "pw") for node in cluster.nodes)
 
+    if rule == "+atomic":
+        # A rule that a silent member does not block must not hide one that it blocks.
+        last.stop()
+        assert "cannot be reached" in str(leader.call("ACL", "SETUSER", "app", rule, "+amqp|leases"))
+        last.start()
+        wait_until(lambda: accepts(last, "app", "pw"), "the member has returned")
+
     is_old = f":{last.cluster_port}) runs an old release"
     users.write_text(f"user app on >pw +get {rule}\n")
     for node in (leader, follower):
@@ -90,13 +97,6 @@ def test_a_rule_is_refused_while_a_member_could_not_read_it(start_cluster, tmp_p
         check_refused(client.pipeline([("MULTI",), ("ACL", "SETUSER", "app", rule), ("EXEC",)])[-1][0], "outside MULTI")
     change(follower, "ACL", "SETUSER", "app", readable, "+json.getver")
     assert accepts(last, "app", "pw")
-
-    if rule == "+atomic":
-        # A rule that a silent member does not block must not hide one that it blocks.
-        last.stop()
-        assert "cannot be reached" in str(leader.call("ACL", "SETUSER", "app", rule, "+amqp|leases"))
-        last.start()
-        wait_until(lambda: accepts(last, "app", "pw"), "the member has returned")
 
     # An edited configuration waits for the last member.
     follower.restart()
