@@ -277,3 +277,14 @@ def test_a_refused_select_discards_what_was_pasted_or_typed_ahead(server: Server
         terminal.paste("NOSUCH\nFLUSHDB")
         terminal.press("Enter")
         terminal.expect("OK", at)
+
+
+@pytest.mark.long
+def test_the_prompt_runs_all_lines_that_arrive_at_once(server: Server, tmp_path_factory):
+    at = f"127.0.0.1:{server.port}>"
+    with prompt(server, tmp_path_factory.mktemp("t")) as terminal:
+        terminal.press("-l", "".join(f"RPUSH list {number}\r" for number in range(100)))
+        terminal.expect("(integer) 100", at)
+        terminal.press("-l", "SELECT 16\rFLUSHDB\r")
+        terminal.expect("(error) ERR DB index is out of range", at)
+        terminal.enter("LLEN list", "(integer) 100", at)

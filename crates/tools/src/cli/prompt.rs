@@ -31,7 +31,7 @@ const PASTE_PAUSE: Duration = Duration::from_millis(100);
 
 /// Reads and runs commands until the user leaves.
 pub(super) fn run(session: &mut Session<'_>, has_history: bool, out: &mut dyn Write) -> Result<Outcome, Error> {
-    let mut editor = editor().map_err(io::Error::other)?;
+    let mut editor = new_editor().map_err(io::Error::other)?;
     let history = std::env::home_dir().filter(|_| has_history).map(|home| home.join(HISTORY_FILE));
     // The prompt also works without a history, as with a read-only home directory.
     _ = history.as_ref().map(|path| editor.load_history(path));
@@ -66,13 +66,19 @@ pub(super) fn run(session: &mut Session<'_>, has_history: bool, out: &mut dyn Wr
                 is_stopped = !execute(session, &words, &interrupts, out)?;
             }
         }
+        if is_stopped {
+            // A new editor has none of the input that the old one has read ahead.
+            let entries = std::mem::take(editor.history_mut());
+            editor = new_editor().map_err(io::Error::other)?;
+            *editor.history_mut() = entries;
+        }
         if is_stopped && (discard_typed_ahead()? || lines.any(|line| !line.trim().is_empty())) {
             eprintln!("larder: the rest of the input was not run");
         }
     }
 }
 
-fn editor() -> rustyline::Result<Editor<Assistant, FileHistory>> {
+fn new_editor() -> rustyline::Result<Editor<Assistant, FileHistory>> {
     let config = Config::builder().completion_type(CompletionType::List).max_history_size(HISTORY_LINES_MAX)?.build();
     let mut editor = Editor::with_config(config)?;
     editor.set_helper(Some(Assistant));
