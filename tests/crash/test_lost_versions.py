@@ -109,8 +109,6 @@ def test_a_real_power_failure(start_server, is_full):
     server = start_server(FLAGS, sync="os", start=False)
     with contextlib.closing(Disk(server.dir, server.home / "disk.img", DISK_BYTES)) as disk:
         server.start()
-        with open(server.dir / "LOCK", "rb") as lock:
-            os.fsync(lock.fileno())
         assert server.call("SET", "other", "value") == b"OK"
         saved = write(server)
         with contextlib.closing(server.connect()) as client:

@@ -172,7 +172,8 @@ impl Disk for RealDisk {
             Err(errno) => return Err(refused(errno.into())),
         }
         file.set_len(0).map_err(refused)?;
-        writeln!(file, "{}", std::process::id()).map_err(refused)?;
+        // The process ID only serves messages, and a node must start on a full disk.
+        _ = writeln!(file, "{}", std::process::id());
         Ok(DirLock::new(Box::new(file)))
     }
 }
