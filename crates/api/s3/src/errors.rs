@@ -161,7 +161,7 @@ impl Api {
             // Clients repeat the request with this region.
             "AuthorizationHeaderMalformed" => details.add("Region", REGION),
             "InvalidPart" | "InvalidPartOrder" | "NoSuchUpload" => {
-                details.add("UploadId", request.parameter("uploadId"))
+                details.add("UploadId", request.parameter("uploadId"));
             }
             "KeyTooLongError" if KEY_BYTES_MAX < address.key.len() => {
                 details.add("Size", address.key.len());

@@ -109,13 +109,14 @@ impl ShardManager {
             Callee::Remote(node) => *node,
         };
         let kind = if ticket.is_some() { Kind::TicketedCall } else { Kind::Call };
-        let sent = match coordinator.connections.find(node, kind) {
-            Some(connection) => connection.send(kind, call.commands.len(), |out| call.put(ticket, out)).ok(),
-            None => tokio::select! {
+        let sent = if let Some(connection) = coordinator.connections.find(node, kind) {
+            connection.send(kind, call.commands.len(), |out| call.put(ticket, out)).ok()
+        } else {
+            tokio::select! {
                 biased;
                 () = &mut cancel, if !call.may_block => None,
                 sent = Box::pin(self.send_while_leading(coordinator, (call.shard, node), kind, call.encode(ticket))) => sent,
-            },
+            }
         };
         let mut request = sent.ok_or(Lost::NotSent)?;
         let prompt = if call.is_quick { request.prompt_answer().await } else { None };

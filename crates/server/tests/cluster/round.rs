@@ -273,7 +273,9 @@ impl Round {
     async fn disconnect(&self, cluster: &Cluster, entry: usize, cases: &[Arc<Case>]) {
         let begun = now();
         let held = self.hold_requests(cluster, entry, cases).await;
-        held.iter().for_each(|request| request.task.abort());
+        for request in &held {
+            request.task.abort();
+        }
         sleep(CANCEL_WAIT).await;
         let ended = now();
         let mut rivals = Vec::new();
