@@ -9,13 +9,15 @@
 //! Deliberately not a bounded channel: a full one drops the newest line, which may be the reason for an exit.
 //!
 //! Invariants:
-//! - After [`start`], nothing else in the process may use `std::io::stderr`, whose lock a blocked writer holds.
+//! - After [`start`], nothing else in the process may use `std::io::stderr`. The server aborts if such a write blocks.
 //! - The process calls [`flush`] or [`write_last`] before it exits, aborts or runs another program.
 //! - Each line is written in order, or counted as dropped.
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use std::collections::VecDeque;
+use std::fs::File;
 use std::io::{self, Write};
+use std::os::fd::AsFd;
 use std::time::Duration;
 
 /// While the writer is behind, the oldest lines above this size are dropped.
@@ -31,13 +33,16 @@ const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 static QUEUE: Queue = Queue::new();
 
-/// Starts the writer thread. Until then, or if no thread can be created, each caller writes its own lines.
-pub fn start() {
+/// Starts the writer thread, and returns whether it runs. Without it, each caller writes its own lines.
+pub fn start() -> bool {
     let mut state = QUEUE.state.lock();
     if !state.has_writer {
         let writer = std::thread::Builder::new().name("log".to_owned());
-        state.has_writer = writer.spawn(|| QUEUE.run(io::stderr())).is_ok();
+        // The descriptor distinguishes this thread, which may block, from one that must not.
+        let out = io::stderr().as_fd().try_clone_to_owned();
+        state.has_writer = out.and_then(|out| writer.spawn(|| QUEUE.run(File::from(out)))).is_ok();
     }
+    state.has_writer
 }
 
 /// Writes a line, which must end with a newline. Blocks for at most 0.1 seconds.

@@ -5,7 +5,7 @@
 //! | the command line | `main.rs`, [`cli`], [`redis_server`], [`kalavara`] |
 //! | how the server starts and stops, and registers its protocols | [`serve`] |
 //! | `larder dev` | [`dev`] |
-//! | the log, the admin port, systemd | [`logging`], [`admin`], [`supervisor`] |
+//! | the log, the admin port, systemd | [`logging`], `stderr_watchdog.rs`, [`admin`], [`supervisor`] |
 //! | what a package installs besides the program | [`packaging`] |
 //!
 //! Deliberately not here: settings (`config`), running commands (`service`), protocols (`api/`), and the other
@@ -22,6 +22,7 @@ pub mod packaging;
 pub mod panics;
 pub mod redis_server;
 pub mod serve;
+mod stderr_watchdog;
 pub mod supervisor;
 
 #[cfg(test)]

@@ -38,11 +38,18 @@ impl LogControl {
 pub fn start(format: LogFormat, level: LogLevel) -> LogControl {
     // https://no-color.org
     let wants_colours = std::env::var_os("NO_COLOR").is_none_or(|text| text.is_empty());
-    config::stderr::start();
+    start_queue();
     let (subscriber, control) = subscriber(format, level, || Queued, stderr().is_terminal() && wants_colours);
     let started = tracing::subscriber::set_global_default(subscriber);
     assert!(started.is_ok(), "logging is started once");
     control
+}
+
+/// Keeps a blocked stderr from blocking this process.
+pub(crate) fn start_queue() {
+    if config::stderr::start() {
+        crate::stderr_watchdog::start();
+    }
 }
 
 /// Queues each write as one line for stderr.

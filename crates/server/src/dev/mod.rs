@@ -56,7 +56,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Runs until it is asked to stop. With a command, the process exits with that command's status.
 pub fn run(request: &DevRequest, out: &mut dyn Write) -> Exit {
-    config::stderr::start();
+    crate::logging::start_queue();
     let built = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let ended = built.map_err(Error::io("start")).and_then(|runtime| {
         let ended = runtime.block_on(run_nodes(request, out));
