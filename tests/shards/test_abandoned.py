@@ -129,6 +129,64 @@ def test_the_rest_of_a_pipeline_is_dropped_after_a_long_wait_for_the_majority(cl
     assert all(is_dropped(reply) for reply in replies[run_count:])
 
 
+def test_a_write_that_waits_for_a_slot_lock_is_canceled(start_cluster):
+    cluster = start_cluster()
+    spread(cluster, 0, 2)
+    stabilize(cluster)
+    # A transaction locks the shards in this order.
+    shards = sorted(shards_of(cluster.leader(), 0), key=lambda shard: shard["shard"])
+    leader, paused = (node_of(cluster, shard["leader"]) for shard in shards)
+    (follower,) = (node for node in cluster.nodes if node not in (leader, paused))
+    key, other = (key_in(shard) for shard in shards)
+    cluster.make_leader(paused)
+    assert leader.call("MSET", key, "paid", other, "paid") == b"OK"
+    assert paused.call("CLIENT", "PAUSE", 100_000, "WRITE") == b"OK"
+    with contextlib.ExitStack() as stack:
+        # Each in turn locks the slot of `key` for a lease of two seconds, while it waits for the paused node.
+        holders = [stack.enter_context(leader.connect()) for _ in range(20)]
+        for holder in holders:
+            holder.send(encode("MSET", f"{{{key}}}held", 1, f"{{{other}}}held", 1))
+        wait_until(lambda: leader.info()["locking_transactions"] == "1", "the slot is locked")
+        assert follower.call("SET", key_in(shards[0], "free"), 1) == b"OK"
+        patient = stack.enter_context(follower.connect())
+        patient.send(encode("SET", f"{{{key}}}patient", 1))
+        writes = [("SET", key, "pending"), ("MSET", key, "pending", other, "pending")]
+        clients = [send_and_close(node, write, ("DEL", key)) for node in (leader, follower) for write in writes]
+        await_replies([client.socket for client in clients])
+        assert paused.call("CLIENT", "UNPAUSE") == b"OK"
+        replies = [replies_of(client) for client in clients]
+        assert {client.read() for client in [*holders, patient]} == {b"OK"}
+    assert leader.call("MGET", key, other) == [b"paid"] * 2
+    assert [[is_dropped(reply) for reply in one] for one in replies] == [[True, True]] * len(clients), replies
+
+
+@pytest.mark.parametrize("layout", ["whole", "spread"])
+def test_no_write_follows_a_long_wait_at_the_level_all(start_cluster, layout):
+    cluster = start_cluster()
+    tag = "order"
+    if layout == "spread":
+        spread(cluster, 0, 2)
+        stabilize(cluster)
+        shard = shards_of(cluster.leader(), 0)[0]
+        tag = key_in(shard)
+        cluster.make_leader(node_of(cluster, shard["leader"]))
+    cluster.wait_for_voters()
+    leader = cluster.leader()
+    follower, stopped = (node for node in cluster.nodes if node is not leader)
+    stopped.kill()
+    keys, clients = [], []
+    for node in (leader, follower):
+        # The level is that of one command, or of the connection.
+        one, every = f"{{{tag}}}one-{node.port}", f"{{{tag}}}every-{node.port}"
+        keys += [one, every]
+        clients.append(send_and_close(node, ("PING",), ("LEVEL", "ALL", "SET", one, "new"), ("SET", one, "pending")))
+        clients.append(send_and_close(node, ("LEVEL", "ALL"), ("SET", every, "new"), ("SET", every, "pending")))
+    # The first write has run, so it waits for the third voter until its timeout.
+    replies = [replies_of(client) for client in clients]
+    assert leader.call("MGET", *keys) == [b"new"] * len(keys), replies
+    assert all(str(first).startswith("NOREPLICAS") and is_dropped(second) for _, first, second in replies), replies
+
+
 @pytest.mark.serial
 def test_a_healthy_cluster_serves_clients_that_have_closed_their_sending_side(start_cluster):
     cluster = start_cluster()

@@ -169,7 +169,7 @@ pub struct Executor {
     guest: Option<Arc<Guest>>,
     /// All replies in `out` have passed a gate already.
     is_settled: bool,
-    /// Another shard has kept the promise of the level for the current command.
+    /// Another shard has kept the promise of the level for the current command, or the command was refused before it ran.
     has_reached_level: bool,
     /// Set if a quota of the user refuses the current command.
     throttled: Option<Box<quotas::Throttled>>,

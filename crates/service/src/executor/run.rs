@@ -370,6 +370,8 @@ impl Executor {
                     Err(ran) => self.finish_after_waiting(ran, &mut start, resolved, args, moment, transport).await?,
                 },
                 Some(error) => {
+                    // NOREPLICAS must not replace this error, because it says that the command has run.
+                    self.has_reached_level = true;
                     let error = self.session.turn_away(resolved.spec, error);
                     self.refuse(args, error.reply())
                 }
@@ -568,6 +570,7 @@ impl Executor {
             if may_drop {
                 self.note_wait(held_since.unwrap_or(begun_ns), transport).await;
                 if self.is_abandoned {
+                    self.has_reached_level = true;
                     let error = self.session.turn_away(resolved.spec, ABANDONED);
                     return Ok(self.fail(&error));
                 }
