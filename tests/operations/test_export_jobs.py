@@ -282,7 +282,6 @@ def test_a_merge_keeps_the_options_of_jobs_and_drops_duplicates(server: Server, 
     ("kind", "value", "problem"),
     [
         ("job", {"body": "b", "retry": -1}, "an invalid number of seconds"),
-        ("job", {"body": "b", "priority": 256}, "a priority above 255"),
         ("job", {"body": "b", "inherited": ["key"]}, "an unknown option in `inherited`"),
         ("queue", {"deadto": "q"}, "its own `deadto`"),
         ("queue", {"pause": "some"}, "a `pause` other than"),
@@ -296,21 +295,74 @@ def test_an_invalid_line_is_named(tmp_path, kind, value, problem):
     assert done.returncode == 1 and problem in done.stderr and "line 2" in done.stderr, done
 
 
-def check_is_rounded(server: Server) -> None:
-    server.call("ADDJOB", "q", "body", 0, "RETRY", 1.5, "BACKOFF", 2, 60, "KEY", "k")
+@pytest.mark.parametrize(
+    "option", [{"priority": 256}, {"retry": 10**13}, {"max_attempts": 2**63}, {"deadto": "q"}], ids=str
+)
+def test_a_job_that_addjob_would_refuse_is_skipped(start_server: StartServer, tmp_path, option):
+    file = write_lines(tmp_path / "q.jsonl", ("job", {"body": "b"} | option), ("job", {"body": "valid"}))
+    copy = start_server(start=False)
+    done = run_larder("import", file, "--data-dir", copy.dir)
+    assert done.returncode == INCOMPLETE, done
+    copy.start()
+    assert [job["body"] for job in jobs_of(copy, "q", "all")] == [b"valid"]
+
+
+def test_dead_letters_keep_their_errors_and_their_order(server: Server, start_server: StartServer, tmp_path):
+    server.call("ADDJOB", "failed", "first", 0)
+    server.call("ADDJOB", "mail", "second", 0, "ATTEMPTS", 1, "DEADTO", "failed")
+    server.call("NACK", server.call("GETJOB", "NOHANG", "FROM", "mail")[0][1], "ERROR", "no such address")
+    wait_until(lambda: server.call("QLEN", "failed") == 2, "the job has moved")
+    server.call("ADDJOB", "failed", "third", 0)
+    server.call("ADDJOB", "mail", "later", 0)
+    server.call("NACK", server.call("GETJOB", "NOHANG", "FROM", "mail")[0][1], "DELAY", 3600, "ERROR", "busy")
+    copy = copy_of(server, start_server, tmp_path / "all.jsonl")
+    assert [job["error"] for job in jobs_of(copy, "failed")] == [b"", b"no such address", b""]
+    assert [(job["state"], job["error"]) for job in jobs_of(copy, "mail")] == [(b"delayed", b"busy")]
+    taken = copy.call("GETJOB", "NOHANG", "COUNT", 9, "FROM", "failed")
+    assert [job[2] for job in taken] == [b"first", b"second", b"third"]
+
+
+def test_a_merge_does_not_make_existing_jobs_expire(server: Server, tmp_path):
+    file = tmp_path / "q.jsonl"
+    server.call("ADDJOB", "q", "body", 0)
+    server.call("PEXPIREAT", "q", LATER_MS)
+    assert export(server, file, "--format", "json", "--jobs").returncode == 0
+    server.call("PERSIST", "q")
+    server.stop()
+    assert (done := run_larder("import", file, "--merge", "--data-dir", server.dir)).returncode == 0, done
+    server.start()
+    assert (server.call("QLEN", "q"), server.call("PEXPIRETIME", "q")) == (2, -1)
+
+
+def check_export_without_settings(server: Server, own: dict) -> None:
+    server.call("QSET", "q", "BACKOFF", 2.5, "MAXBACKOFF", 60)
+    server.call("ADDJOB", "q", "body", 0, "RETRY", 1.5, "KEY", "k", "FOR", 9)
     done = export(server, "-", "--format", "json", "--jobs")
-    assert done.returncode == INCOMPLETE and "fractions of seconds" in done.stderr, done
+    assert done.returncode == 0 and "fractions of seconds" in done.stderr, done
     (job,) = [line["value"] for line in jobs_in(done.stdout)]
     del job["id"]
-    assert job == {"body": "body", "state": "queued", "retry": 1, "backoff": 2, "max_backoff": 60, "key": "k"}
+    assert job == {"body": "body", "state": "queued", "backoff": 2, "max_backoff": 60, "key": "k"} | own
+
+    server.call("QSET", "q", "RETRY", 0.5)
+    check_loss(server, ("ADDJOB", "q", "body", 0), "at most once")
+    check_loss(server, ("QREPEAT", "q", "daily", "body", "CRON", "0 0 29 2 *"), "without their cron jobs")
 
 
-def test_an_export_without_permission_for_the_settings_is_incomplete(server: Server):
+def check_loss(server: Server, command: tuple, reason: str) -> None:
+    server.call(*command)
+    done = export(server, "-", "--format", "json", "--jobs")
+    assert done.returncode == INCOMPLETE and reason in done.stderr, done
+    server.call("DEL", "q")
+
+
+def test_an_export_without_permission_for_the_settings_has_the_jobs(server: Server):
     server.call("ACL", "SETUSER", "default", "-qstat")
-    check_is_rounded(server)
+    check_export_without_settings(server, {"retry": 1.5, "key_for": 9})
 
 
 @pytest.mark.long
 @needs_old_release
-def test_an_export_of_an_earlier_release_is_incomplete(start_server: StartServer):
-    check_is_rounded(start_server(program=OLD))
+def test_an_export_of_an_earlier_release_has_the_jobs(start_server: StartServer):
+    server = start_server(program=OLD)
+    check_export_without_settings(server, {"retry": 1})
+    check_loss(server, ("ADDJOB", "q", "body", 0, "PROPERTIES", "{}"), "properties of their jobs")

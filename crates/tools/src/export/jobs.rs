@@ -13,7 +13,7 @@ use super::report::{Loss, Report};
 use super::unexpected;
 use crate::remote::{Connection, Failure};
 use keyspace::queue::Settings;
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::fmt::{Display, Write as _};
 use std::io::{self, Write};
 use wire::value::Value;
@@ -127,25 +127,24 @@ pub(super) fn write(
 ) -> Result<(), Failure> {
     let expires_ms = connection.execute(&[b"PEXPIRETIME", queue])?.integer();
     let mut lines = Lines { out, db, queue, expires_ms };
-    let (statistics, is_exact) = match connection.execute(&[b"QSTAT", queue, b"OPTIONS"]) {
-        Ok(statistics) => (statistics, true),
-        Err(Failure::Refused(_)) => (Value::Null, false),
-        Err(failure) => return Err(failure),
-    };
+    let statistics = if_available(connection.execute(&[b"QSTAT", queue, b"OPTIONS"]))?;
+    let is_exact = statistics.is_some();
+    let statistics = statistics.unwrap_or(Value::Null);
     let settings = field(&statistics, "options");
     if let Some(members) = settings_members(settings, &statistics) {
         lines.write("queue", &members)?;
     }
-    let detail: &[u8] = if is_exact { b"own" } else { b"options" };
-    let (mut cursor, mut keys) = (b"0".to_vec(), HashSet::new());
+    let has_own = is_exact || if_available(scan(connection, queue, b"0", b"own"))?.is_some();
+    let detail: &[u8] = if has_own { b"own" } else { b"options" };
+    let (mut cursor, mut keys, mut losses) = (b"0".to_vec(), HashSet::new(), BTreeSet::new());
     loop {
-        let page = connection.execute(&[b"JSCAN", &cursor, b"COUNT", PAGE_COUNT, b"QUEUE", queue, b"REPLY", detail])?;
+        let page = scan(connection, queue, &cursor, detail)?;
         let [next, jobs] = page.elements() else { return Err(unexpected()) };
         for job in jobs.elements() {
-            let rounded = (!is_exact).then(|| rounded_options(job));
+            let rounded = (!is_exact).then(|| rounded_options(job, &mut losses));
             let own = rounded.as_ref().unwrap_or_else(|| field(job, "own"));
             let is_waiting = matches!(field(job, "state").as_bytes(), Some(b"queued" | b"delayed"));
-            let is_holder = if is_exact { field(job, "holds-key").integer() == 1 } else { is_waiting };
+            let is_holder = if has_own { field(job, "holds-key").integer() == 1 } else { is_waiting };
             // A key may pass to another job during the scan, and an import would drop the second holder.
             let holds_key = field(own, "key").as_bytes().map(|key| is_holder && keys.insert(key.to_vec()));
             lines.write("job", &job_members(job, own, settings, holds_key))?;
@@ -159,18 +158,55 @@ pub(super) fn write(
         lines.write("cron", &cron_members(cron_job))?;
     }
     report.add(Loss::Note, "queues without the results and keys of finished jobs, and AMQP declarations", queue);
-    if !is_exact {
-        let reason = "queues without settings, cron jobs, properties, FOR and fractions of seconds; these need \
-                      a server of release 0.4 or later, and permission for QSTAT";
+    for reason in losses {
         report.add(Loss::Attribute, reason, queue);
+    }
+    if is_exact { Ok(()) } else { report_without_settings(connection, queue, report) }
+}
+
+fn scan(connection: &mut Connection, queue: &[u8], cursor: &[u8], detail: &[u8]) -> Result<Value, Failure> {
+    connection.execute(&[b"JSCAN", cursor, b"COUNT", PAGE_COUNT, b"QUEUE", queue, b"REPLY", detail])
+}
+
+/// Returns `None` if the user may not run a command, or the server lacks it or one of its options. A temporary refusal stays
+/// an error.
+fn if_available(reply: Result<Value, Failure>) -> Result<Option<Value>, Failure> {
+    const LASTING: [&str; 4] = ["NOPERM", "syntax error", "unknown command", "wrong number of arguments"];
+    match reply {
+        Err(Failure::Refused(why)) if LASTING.iter().any(|start| why.starts_with(start)) => Ok(None),
+        reply => reply.map(Some),
+    }
+}
+
+/// Reports what a queue lacks if QSTAT has not given its settings and cron jobs.
+fn report_without_settings(connection: &mut Connection, queue: &[u8], report: &mut Report) -> Result<(), Failure> {
+    let reason = "queues without settings, and perhaps without FOR and fractions of seconds; these need a server of \
+                  release 0.4 or later, and permission for QSTAT";
+    report.add(Loss::Note, reason, queue);
+    match connection.execute(&[b"QREPEAT", queue]) {
+        Ok(repeats) if repeats.elements().is_empty() => {}
+        Ok(_) => report.add(Loss::Attribute, "queues without their cron jobs", queue),
+        Err(Failure::Refused(_)) => {
+            report.add(Loss::Note, "queues whose cron jobs are neither written nor listed", queue);
+        }
+        Err(failure) => return Err(failure),
     }
     Ok(())
 }
 
-/// The options of a job in the form of its field `own`, from the whole seconds that earlier releases reply.
-fn rounded_options(job: &Value) -> Value {
-    let mut own = Vec::new();
-    for (name, _) in INHERITABLE.into_iter().chain(ONLY_OWN) {
+/// The field `own` of a job, if it has one, and its other options in whole seconds. `losses` gets the reasons for which that
+/// makes the export incomplete.
+fn rounded_options(job: &Value, losses: &mut BTreeSet<&'static str>) -> Value {
+    let exact = field(job, "own");
+    let lacks = |name: &str| *field(exact, name) == Value::Null;
+    if lacks("properties") && field(job, "has-properties").integer() != 0 {
+        losses.insert("queues without the AMQP or gearman properties of their jobs");
+    }
+    if lacks("retry-ms") && field(job, "retry").integer() == 0 {
+        losses.insert("queues with a RETRY below one second, written as 0, which delivers a job at most once");
+    }
+    let mut own = exact.elements().to_vec();
+    for (name, _) in INHERITABLE.into_iter().chain(ONLY_OWN).filter(|(name, _)| lacks(name)) {
         let value = match name.strip_suffix("-ms") {
             Some(seconds) => Value::Integer(field(job, seconds).integer().saturating_mul(1000)),
             None => field(job, name).clone(),

@@ -528,6 +528,8 @@ impl Visitor for Loader<'_> {
             self.report.missing.add_of_database(line.db);
         } else if line.expires.into_iter().chain(job.and_then(|job| job.expires)).any(|at| at <= now) {
             self.report.read.ended += 1;
+        } else if let QueueItem::RefusedJob(problem) = line.item {
+            self.not_imported(&line.name, &format!("a job has {problem}"));
         } else if IMAGE_BYTES_MAX < bytes {
             self.not_imported(&line.name, "a job exceeds the record size limit of 1 GiB");
         } else {

@@ -291,7 +291,7 @@ impl Visitor for Check {
 
     fn json_queue(&mut self, line: JsonQueue) -> Result<(), Failure> {
         self.found.is_json = true;
-        self.found.job_count += u64::from(matches!(line.item, QueueItem::Job(_)));
+        self.found.job_count += u64::from(matches!(line.item, QueueItem::Job(_) | QueueItem::RefusedJob(_)));
         Ok(())
     }
 

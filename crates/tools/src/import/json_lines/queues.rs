@@ -12,6 +12,11 @@ const SECONDS_MAX: f64 = 1e12;
 /// The options that jobs, cron jobs and queues have in common.
 const INHERITABLE: [&str; 6] = ["retry", "max_attempts", "backoff", "max_backoff", "result", "deadto"];
 
+const DURATION_TOO_LONG: Problem = "a duration that is too long";
+const NUMBER_TOO_LARGE: Problem = "a number that is too large";
+const OWN_DEAD_TO: Problem = "a queue that is its own `deadto`";
+const PRIORITY_TOO_HIGH: Problem = "a priority above 255";
+
 /// One line of a queue.
 pub(crate) struct JsonQueue {
     pub db: u64,
@@ -26,6 +31,8 @@ pub(crate) enum QueueItem {
     /// The settings, and the name of the dead-letter queue.
     Settings(Settings, Vec<u8>),
     Job(Box<JsonJob>),
+    /// A job with an option that ADDJOB would refuse. It is listed, and the other lines are imported.
+    RefusedJob(Problem),
     /// The arguments of QREPEAT after the queue.
     CronJob(Vec<Vec<u8>>),
 }
@@ -46,16 +53,17 @@ pub(crate) struct JsonJob {
     pub headers: Option<Vec<u8>>,
     /// Its body counts towards the byte limit of an AMQP queue.
     pub counts_bytes: bool,
-    /// The attempts and the error of a dead job.
-    pub death: Option<(u64, Vec<u8>)>,
+    /// The attempts of a dead job. `None` for other jobs.
+    pub death: Option<u64>,
+    /// Its last error. In a dead-letter queue, this is why it was moved there.
+    pub error: Vec<u8>,
 }
 
 impl JsonJob {
     /// The size of its byte strings.
     pub fn bytes(&self) -> usize {
         let optional = [&self.key, &self.headers, &self.options.dead_to].into_iter().flatten();
-        let error = self.death.iter().map(|(_, error)| error);
-        self.body.len() + optional.chain(error).map(Vec::len).sum::<usize>()
+        self.body.len() + self.error.len() + optional.map(Vec::len).sum::<usize>()
     }
 }
 
@@ -71,11 +79,16 @@ pub(crate) struct Inheritable {
 impl QueueItem {
     /// Reads the `value` of a line of the type `queue`, `job` or `cron`.
     pub(super) fn parse(kind: &str, queue: &[u8], value: &Value) -> Result<QueueItem, Problem> {
-        let options = inheritable(queue, value)?;
+        let options = inheritable(queue, value);
         match kind {
-            "queue" => settings(value, options),
-            "job" => job(value, options),
-            _ => cron_job(value, options),
+            "queue" => settings(value, options?),
+            "job" => match options.and_then(|options| job(value, options)) {
+                Err(problem @ (DURATION_TOO_LONG | NUMBER_TOO_LARGE | OWN_DEAD_TO | PRIORITY_TOO_HIGH)) => {
+                    Ok(QueueItem::RefusedJob(problem))
+                }
+                parsed => parsed,
+            },
+            _ => cron_job(value, options?),
         }
     }
 }
@@ -91,14 +104,16 @@ fn ensure_members(value: &Value, others: &[&str]) -> Result<(), Problem> {
 
 /// A number of seconds, in milliseconds. A tiny duration does not become 0, which has another meaning.
 fn duration_ms(value: &Value) -> Result<u64, Problem> {
-    let seconds = value.as_f64().filter(|seconds| (0.0..=SECONDS_MAX).contains(seconds));
-    let seconds = seconds.ok_or("an invalid number of seconds")?;
+    let seconds = value.as_f64().filter(|seconds| 0.0 <= *seconds).ok_or("an invalid number of seconds")?;
+    if SECONDS_MAX < seconds {
+        return Err(DURATION_TOO_LONG);
+    }
     Ok(((seconds * 1000.0).round() as u64).max(u64::from(0.0 < seconds)))
 }
 
 /// A count that a reply can hold.
 fn limit(value: &Value) -> Result<u64, Problem> {
-    count(value).and_then(|count| i64::try_from(count).and(Ok(count)).or(Err("a number that is too large")))
+    count(value).and_then(|count| i64::try_from(count).and(Ok(count)).or(Err(NUMBER_TOO_LARGE)))
 }
 
 fn switch(value: &Value) -> Result<bool, Problem> {
@@ -106,14 +121,14 @@ fn switch(value: &Value) -> Result<bool, Problem> {
 }
 
 fn priority(value: &Value) -> Result<u8, Problem> {
-    u8::try_from(optional(value, count)?.unwrap_or(0)).map_err(|_| "a priority above 255")
+    u8::try_from(optional(value, count)?.unwrap_or(0)).map_err(|_| PRIORITY_TOO_HIGH)
 }
 
 fn inheritable(queue: &[u8], value: &Value) -> Result<Inheritable, Problem> {
     let backoff_max_ms = optional(&value["max_backoff"], duration_ms)?.unwrap_or(0);
     let dead_to = optional(&value["deadto"], text)?;
     if dead_to.as_deref() == Some(queue) {
-        return Err("a queue that is its own `deadto`");
+        return Err(OWN_DEAD_TO);
     }
     Ok(Inheritable {
         retry_ms: optional(&value["retry"], duration_ms)?,
@@ -155,12 +170,7 @@ fn job(value: &Value, options: Inheritable) -> Result<QueueItem, Problem> {
     let names = if value["inherited"].is_null() { &[] } else { items(&value["inherited"])? };
     let known = |name: &Value| INHERITABLE.into_iter().find(|known| name.as_str() == Some(*known));
     let inherited = names.iter().map(known).collect::<Option<_>>().ok_or("an unknown option in `inherited`")?;
-    let death = if value["state"] == "dead" {
-        let attempts = optional(&value["attempts"], limit)?.unwrap_or(0);
-        Some((attempts, optional(&value["error"], text)?.unwrap_or_default()))
-    } else {
-        None
-    };
+    let death = if value["state"] == "dead" { Some(optional(&value["attempts"], limit)?.unwrap_or(0)) } else { None };
     Ok(QueueItem::Job(Box::new(JsonJob {
         body: text(&value["body"])?,
         priority: priority(&value["priority"])?,
@@ -174,6 +184,7 @@ fn job(value: &Value, options: Inheritable) -> Result<QueueItem, Problem> {
         headers: optional(&value["properties"], text)?,
         counts_bytes: optional(&value["counts_bytes"], switch)?.unwrap_or(false),
         death,
+        error: optional(&value["error"], text)?.unwrap_or_default(),
     })))
 }
 

@@ -16,6 +16,7 @@ pub(super) fn store(tx: &mut Tx<'_>, line: &JsonQueue) -> Result<(), Stop> {
     tx.read_in_place();
     tx.load_key(name)?;
     let existing = tx.queue(name)?.map(|queue| *queue.settings());
+    let had_jobs = tx.queue(name)?.is_some_and(|queue| queue.jobs(None).next().is_some());
     match &line.item {
         QueueItem::Settings(settings, dead_to) => {
             // The order of requeued jobs is fixed when a queue is created.
@@ -24,9 +25,10 @@ pub(super) fn store(tx: &mut Tx<'_>, line: &JsonQueue) -> Result<(), Stop> {
             tx.queue_set_dead_to(name, dead_to);
         }
         QueueItem::Job(job) => add(tx, name, job)?,
-        QueueItem::CronJob(_) => {}
+        QueueItem::CronJob(_) | QueueItem::RefusedJob(_) => {}
     }
-    if line.expires.is_some() && !tx.belongs_to_amqp(name) {
+    // In a merge, the expiry time would also delete the jobs that are not from the file.
+    if line.expires.is_some() && !had_jobs && !tx.belongs_to_amqp(name) {
         tx.expire(name, line.expires);
     }
     Ok(())
@@ -56,8 +58,11 @@ fn add(tx: &mut Tx<'_>, name: &[u8], job: &JsonJob) -> Result<(), Stop> {
     }
     let number = tx.next_job(name).expect("this transaction adds one job");
     tx.queue_add(name, &NewJob { number, priority: job.priority, added_at: now, options, body: &job.body });
-    if let Some((attempts, error)) = &job.death {
-        tx.queue_move(name, &[(number, JobState::Dead(now), Failure { attempts: *attempts, nacks: 0, error })]);
+    let failure = Failure { attempts: job.death.unwrap_or(0), nacks: 0, error: &job.error };
+    if job.death.is_some() {
+        tx.queue_move(name, &[(number, JobState::Dead(now), failure)]);
+    } else if !job.error.is_empty() {
+        tx.queue_move(name, &[(number, options.due.map_or(JobState::Waiting, JobState::Delayed), failure)]);
     }
     // Adding a job has given it its key.
     match (options.key, holder) {
