@@ -117,6 +117,7 @@ def test_a_pipe_keeps_the_bytes_of_its_values(server: Server):
         ["MULTI", "SELECT 3", "NOSUCH", "EXEC"],
         ["WATCH key", "SET key 2", "MULTI", "SELECT 3", "EXEC"],
         ["WATCH"],
+        ["exit\u00a0"],
         ["connect 127.0.0.1 1"],
     ],
     ids=ascii,
@@ -125,6 +126,11 @@ def test_a_pipe_stops_if_later_commands_would_run_elsewhere(server: Server, line
     done = cli(server, input="\n".join(["SET key 1", *lines, "FLUSHDB"]))
     assert (done.returncode, server.call("DBSIZE")) == (1, 1)
     assert f"line {len(lines) + 1}: " in done.stderr and "the rest of the input was not run" in done.stderr
+
+
+def test_a_pipe_continues_after_an_unknown_command_that_is_not_ascii(server: Server):
+    done = cli(server, input="Überschrift\nSET key 1\n")
+    assert (done.returncode, server.call("DBSIZE")) == (1, 1)
 
 
 def test_a_pipe_stops_at_invalid_utf16(server: Server):

@@ -2,7 +2,7 @@
 //!
 //! A line is never skipped or guessed at. If it is invalid, reading ends, because later commands may depend on it.
 
-use super::session::{Error, begins};
+use super::session::{Error, SETUP, begins};
 use config::text_file;
 use std::fmt;
 use std::io::{self, BufRead, BufReader, Read};
@@ -31,9 +31,19 @@ impl fmt::Display for Invalid {
 pub(super) fn split(line: &[u8]) -> Result<Ranges, Invalid> {
     let (mut ranges, line) = (Ranges::new(), text_file::without_mark(line).trim_ascii());
     wire::inline::split(if line.starts_with(b"#") { b"" } else { line }, &mut ranges).map_err(|_| Invalid::Quotes)?;
-    // The server would refuse such a SELECT as an unknown command, after which the input continues.
-    let is_readable = ranges.args(b"").nth(0).is_none_or(|name| name.iter().all(u8::is_ascii_graphic));
-    if is_readable { Ok(ranges) } else { Err(Invalid::Name) }
+    let is_invalid = ranges.args(b"").nth(0).is_some_and(is_garbled_setup);
+    if is_invalid { Err(Invalid::Name) } else { Ok(ranges) }
+}
+
+/// Whether `name` looks like SELECT, EXIT or a similar command, but has a character that is invisible or not ASCII.
+/// The server would refuse it as an unknown command, after which the input continues.
+fn is_garbled_setup(name: &[u8]) -> bool {
+    if name.iter().all(u8::is_ascii_graphic) {
+        return false;
+    }
+    let visible: Vec<u8> = name.iter().filter(|byte| byte.is_ascii_graphic()).map(u8::to_ascii_lowercase).collect();
+    let mut commands = SETUP.into_iter().chain(["exit", "quit", "reset"]);
+    commands.any(|command| memchr::memmem::find(&visible, command.as_bytes()).is_some())
 }
 
 /// The arguments of a command.

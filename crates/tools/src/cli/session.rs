@@ -17,7 +17,7 @@ const STREAMING: [&str; 4] = ["monitor", "psubscribe", "ssubscribe", "subscribe"
 /// Commands with one reply for each argument, which is a push in RESP3.
 const UNSUBSCRIBING: [&str; 3] = ["punsubscribe", "sunsubscribe", "unsubscribe"];
 /// Commands that decide where and how later commands run. With CONNECT, `redis-cli` changes to another server.
-const SETUP: [&str; 6] = ["auth", "connect", "hello", "multi", "select", "watch"];
+pub(super) const SETUP: [&str; 6] = ["auth", "connect", "hello", "multi", "select", "watch"];
 /// Commands whose reply is text for people, although RESP2 does not say so.
 const REPORTS: [&[&str]; 9] = [
     &["client", "info"],
