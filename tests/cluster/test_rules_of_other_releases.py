@@ -19,6 +19,12 @@ def may_run(node: Server, user: str, *command: object) -> bool:
     return node.call("ACL", "DRYRUN", user, *command) == b"OK"
 
 
+def test_known_rules_in_one_argument_are_stored_as_several(start_cluster):
+    node = start_cluster().leader()
+    change(node, "ACL", "SETUSER", "app", "on", "~*", "+select|0 +get")
+    assert may_run(node, "app", "SELECT", 0) and may_run(node, "app", "GET", "k")
+
+
 def test_rules_of_a_later_release_are_kept_and_lock_nobody_out(start_cluster, tmp_path):
     users = tmp_path / "users.acl"
     users.write_text("")

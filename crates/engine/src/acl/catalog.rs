@@ -308,8 +308,11 @@ impl Editor<'_> {
         let before = stored.map_or_else(|| User::new(defaults), |stored| decode_or_disable(self.table, stored));
         let after = before.changed(rules, defaults).map_err(|error| rule_refusal(error).reply().to_string())?;
         let value = after.encode();
-        if after.selectors().any(|selector| selector.commands.has_white_space())
-            || User::decode(&value, self.table).is_none_or(|user| user.encode() != value)
+        // A rule with white space is read back as several. None of them may pass for a rule of a later release.
+        let is_split = after.selectors().any(|selector| selector.commands.has_white_space());
+        let has_unknown = |user: &User| user.selectors().any(|selector| selector.commands.unknown_rule().is_some());
+        if User::decode(&value, self.table)
+            .is_none_or(|user| user.encode() != value || (is_split && has_unknown(&user)))
         {
             return Err("ERR these rules cannot be stored; remove the white space inside them".to_owned());
         }
