@@ -13,7 +13,7 @@ from tests.harness.examples import code_blocks
 from tests.harness.nodejs import NODE, node_program
 from tests.harness.programs import run_program
 
-# This session shows that a limit of the server undoes a transaction without ATOMIC.
+# This example shows that a limit of the server undoes a transaction without ATOMIC.
 ABORTS_AT_A_LIMIT = "QSET orders MAXLEN 1"
 TRANSACTION = re.compile(r"\.pipeline\(|\.multi\(|> MULTI$|/v1/batch|/v1/multi-exec", re.MULTILINE)
 ROLLBACK = re.compile(r'\bATOMIC\b|"rollback": ?true|\?atomic=true')

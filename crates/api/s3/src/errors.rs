@@ -102,7 +102,7 @@ fn message_of(code: &str) -> Option<&'static str> {
     Some(match code {
         "AccessDenied" => "the user may not do this",
         "InvalidBucketName" => {
-            "a bucket has 3 to 63 small letters, digits, dots and hyphens, with no dot beside a hyphen"
+            "a bucket has 3 to 63 lowercase letters, digits, dots and hyphens, with no dot beside a hyphen"
         }
         "InvalidDigest" => "Content-MD5 must be an MD5 digest in Base64",
         "InvalidURI" => "the URI cannot be parsed",
