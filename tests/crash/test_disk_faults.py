@@ -377,6 +377,59 @@ def test_a_shard_accepts_only_what_its_full_followers_can_store(start_cluster):
     wait_until(lambda: leader.try_call("SET", key, "new") == b"OK", "writes resume", timeout=RESUME_SECONDS)
 
 
+def leave_free(node, free_bytes):
+    spared = node.dir / ".spared"
+    with open(spared, "wb") as file:
+        os.posix_fallocate(file.fileno(), 0, free_bytes)
+    node.disk.fill()
+    spared.unlink()
+
+
+@pytest.mark.long
+@needs_disk
+@pytest.mark.netns
+@pytest.mark.elections
+@pytest.mark.parametrize("is_spread", [False, True])
+@pytest.mark.parametrize("value_count", [1, 2000])
+def test_a_write_that_no_majority_can_store_is_discarded(start_cluster, is_spread, value_count):
+    cluster = start_cluster(FLAGS, disk_bytes=DISK_BYTES)
+    leader, key = cluster.leader(), "kept"
+    if is_spread:
+        spread(cluster, 0, 2)
+        shard = shards_of(leader, 0)[-1]
+        leader, key = next(node for node in cluster.nodes if cluster.member_id(node) == shard["leader"]), key_in(shard)
+    assert leader.call("SET", key, "old") == b"OK"
+    # The followers are not full yet, so the leader accepts the write.
+    for follower in set(cluster.nodes) - {leader}:
+        leave_free(follower, 3 << 20)
+    values = {f"{{{key}}}{number}": os.urandom((20 << 20) // value_count) for number in range(value_count)}
+    with leader.connect() as client, contextlib.suppress(OSError):
+        assert isinstance(client.call("MSET", key, "new", *itertools.chain(*values.items())), Refused)
+    for node in cluster.nodes:
+        wait_until(lambda node=node: node.try_call("GET", key) == b"old", "reads go on", timeout=RESUME_SECONDS)
+    wait_until(lambda: leader.try_call("DEL", key) in (0, 1), "deletes go on", timeout=RESUME_SECONDS)
+    for node in cluster.nodes:
+        node.disk.repair()
+    wait_until(lambda: leader.try_call("SET", key, LARGE) == b"OK", "writes resume", timeout=RESUME_SECONDS)
+    assert leader.call("EXISTS", *values) == 0
+
+
+@pytest.mark.long
+@needs_disk
+@pytest.mark.netns
+def test_a_follower_takes_the_write_that_it_has_declined_when_it_has_space(start_cluster):
+    cluster = start_cluster(FLAGS, disk_bytes=DISK_BYTES)
+    leader, follower, term = cluster.leader(), cluster.follower(), cluster.term()
+    leave_free(follower, 3 << 20)
+    with leader.connect() as client:
+        assert client.call("SET", "large", os.urandom(20 << 20)) == b"OK"
+        wait_until(lambda: "no space left" in follower.log(), "the follower reports the fault")
+        assert 1 << 20 < shutil.disk_usage(follower.dir).free, "no part of the value takes space"
+        follower.disk.repair()
+        wait_until(lambda: client.call("WAIT", 2, 100) == 2, "the follower catches up", timeout=RESUME_SECONDS)
+    assert cluster.term() == term
+
+
 @pytest.mark.long
 @needs_disk
 @pytest.mark.netns

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | [`Journal::is_full`] | the node cannot create files, for any reason | move leaderships away, report health |
 //! | [`Journal::refusal`] | the journal has no next segment, or a write was refused | refuse commands that add data |
-//! | [`Journal::is_exhausted`] | further records would only pile up in memory | drop a leader's entries |
+//! | [`Journal::is_exhausted`] | further records would only pile up in memory, or some were declined | drop a leader's entries |
 //!
 //! Each row implies those above it. Deliberately not here: retrying, which the flusher does.
 
@@ -84,7 +84,9 @@ impl Journal {
     #[inline]
     pub fn is_exhausted(&self) -> bool {
         self.refusal().is_some()
-            && (self.write_stalled.load(Ordering::Acquire) || EXHAUSTED_OFFSET <= self.tail().offset)
+            && (self.write_stalled.load(Ordering::Acquire)
+                || self.has_declined()
+                || EXHAUSTED_OFFSET <= self.tail().offset)
     }
 
     /// Stops the journal if the file of its active segment was deleted. Every sync checks that, too.

@@ -115,7 +115,7 @@ pub struct Journal {
     fatal: Box<dyn Fn(&Error) + Send + Sync>,
     pub(crate) new_segments: NewSegments,
     sync_mode: AtomicU8,
-    compressor: Compressor,
+    pub(crate) compressor: Compressor,
     pub(crate) stopped: AtomicBool,
     /// Where reads have failed a checksum.
     pub(crate) suspects: Mutex<BTreeSet<Position>>,
@@ -125,6 +125,8 @@ pub struct Journal {
     pub(crate) refused: FaultCell,
     /// See [`Journal::report_fault`].
     pub(crate) reported: FaultCell,
+    /// The room, allocated or free, that the records need which [`Journal::admit`] has declined; 0 if there are none.
+    pub(crate) awaited_bytes: AtomicU64,
     /// See [`Journal::needs_full_follower`].
     pub(crate) has_follower_room: AtomicBool,
     /// Whether the deletion of a segment in use stops the journal. The flusher thread sets it.
@@ -193,6 +195,7 @@ impl Journal {
             write_stalled: AtomicBool::new(false),
             refused: FaultCell::default(),
             reported: FaultCell::default(),
+            awaited_bytes: AtomicU64::new(0),
             has_follower_room: AtomicBool::new(false),
             detects_deletion: AtomicBool::new(false),
             tail_at: AtomicU64::new(at.to_raw()),
@@ -666,9 +669,10 @@ impl Journal {
             self.write_buffered(&mut self.writer.lock())?;
         }
         let prepare = self.prepare.lock();
+        self.review_declined();
         self.ensure_next(&prepare).inspect_err(|_| self.renew_reserve())?;
         // The lock keeps a write from failing between the check and the change.
-        if self.refusal().is_some() {
+        if self.refusal().is_some() && !self.has_declined() {
             let _writer = self.writer.lock();
             if !self.write_stalled.load(Ordering::Acquire) {
                 self.refused.set(None);
@@ -692,7 +696,7 @@ impl Journal {
     }
 
     /// As [`Journal::ensure_next`], but does not retry the allocation while the device is known to be full.
-    fn prepare_next(&self, prepare: &MutexGuard<'_, ()>) -> Result<Arc<Segment>, Error> {
+    pub(crate) fn prepare_next(&self, prepare: &MutexGuard<'_, ()>) -> Result<Arc<Segment>, Error> {
         match self.refusal() {
             Some(fault) => self.tail.lock().next.clone().ok_or(Error::Full(fault)),
             None => self.ensure_next(prepare),
@@ -748,7 +752,7 @@ impl Journal {
         self.switch_to_next(&prepare)
     }
 
-    fn switch_to_next(&self, prepare: &MutexGuard<'_, ()>) -> Result<(), Error> {
+    pub(crate) fn switch_to_next(&self, prepare: &MutexGuard<'_, ()>) -> Result<(), Error> {
         let next = self.prepare_next(prepare)?;
         let mut writer = self.writer.lock();
         self.write_buffered(&mut writer)?;
@@ -788,7 +792,7 @@ impl Journal {
 }
 
 /// Allocates space up to `capacity` for the active segment.
-fn extend(disk: &dyn Disk, tail: &mut Tail, capacity: u32) -> Result<(), Error> {
+pub(crate) fn extend(disk: &dyn Disk, tail: &mut Tail, capacity: u32) -> Result<(), Error> {
     let allocated = tail.segment.file.allocate(u64::from(capacity));
     allocated.map_err(|error| Error::Full(WriteFault::of_allocation(disk, &error)))?;
     tail.capacity = tail.capacity.max(capacity);

@@ -16,6 +16,7 @@
 //! | `reopen` | continuing with other files, such as those of a snapshot |
 //! | `fault` | whether the journal can be written, and why not |
 //! | `room` | the space that is left on a full disk, here and on a follower |
+//! | `admission` | a follower declines the records for which it has no space |
 //! | `sync_times` | how many syncs there were and how long they took |
 //! | `stall` | waiting for a disk that hangs, and noticing it |
 //! | `waiters` | tasks that wait for the durable frontier |
@@ -33,6 +34,7 @@
 //! - No reuse of segment files. Removing a segment frees its space, and a new file cannot contain stale records.
 //! - No direct I/O: the page cache is what lets an acknowledged write survive `kill -9`.
 
+mod admission;
 mod beyond;
 mod compression;
 mod damage;

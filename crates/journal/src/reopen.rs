@@ -62,6 +62,7 @@ impl Suspended<'_> {
             frontier.store(at.to_raw(), Ordering::Release);
         }
         journal.write_stalled.store(false, Ordering::Release);
+        journal.forget_declined();
         Ok(opened.recovered)
     }
 

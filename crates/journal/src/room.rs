@@ -21,6 +21,8 @@ pub struct Room {
     pub reserve_bytes: u32,
     /// Whether the journal has a [`Journal::refusal`].
     pub is_refusing: bool,
+    /// Whether it has [declined](Journal::admit) its leader's next records, but could store smaller ones.
+    pub has_declined: bool,
 }
 
 impl Room {
@@ -51,6 +53,7 @@ impl Journal {
     pub fn room(&self) -> Option<Room> {
         self.write_fault()?;
         let (is_refusing, is_exhausted) = (self.refusal().is_some(), self.is_exhausted());
+        let has_declined = self.has_declined() && !self.write_stalled.load(Ordering::Acquire);
         let tail = self.tail.lock();
         // A record does not span segments, so the rest of the active one may be of no use.
         let (free_bytes, reserve_bytes) = if tail.next.is_some() {
@@ -59,7 +62,7 @@ impl Journal {
             let end = tail.capacity.min(SEGMENT_BYTES_MAX).saturating_sub(room_after(RecordKind::Batch));
             (end.saturating_sub(tail.at().offset), tail.reserve_bytes)
         };
-        Some(Room { free_bytes: if is_exhausted { 0 } else { free_bytes }, reserve_bytes, is_refusing })
+        Some(Room { free_bytes: if is_exhausted { 0 } else { free_bytes }, reserve_bytes, is_refusing, has_declined })
     }
 
     /// How far this journal has grown by now.

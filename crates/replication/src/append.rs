@@ -16,6 +16,8 @@ use journal::{Journal, Position, RecordHead, RecordKind, Reserve};
 
 const KIND_BATCHES: u8 = 0;
 const KIND_CHANGE: u8 = 1;
+/// The size of the body of an `Entry` record, without a configuration change.
+pub(crate) const ENTRY_BODY_BYTES: usize = 4 * size_of::<u64>() + 1;
 
 /// The records that an [`crate::Action::Append`] adds to the journal.
 #[derive(Clone, Debug)]
@@ -177,7 +179,7 @@ mod tests {
             let body = EntryBody { start: at(64), end: at(128), commit: 7, previous_term: 2, change };
             let bytes = body.encode();
             assert_eq!(EntryBody::decode(&bytes), Some(body));
-            assert!((0..33).all(|cut| EntryBody::decode(&bytes[..cut]).is_none()));
+            assert!((0..ENTRY_BODY_BYTES).all(|cut| EntryBody::decode(&bytes[..cut]).is_none()));
         }
         let reversed = EntryBody { start: at(128), end: at(64), commit: 7, previous_term: 2, change: None };
         assert_eq!(EntryBody::decode(&reversed.encode()), None);

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | full | [`crate::Event::DiskSpace`] | learns it from every member's frames; if its own disk is full, the node transfers leadership to a voter with free space |
 //! | full, on a follower that commits need | [`Driver::set_room`] | learns the room from every response, and the node admits only what fits ([`Driver::follower_room`]) |
+//! | too full for the next entry, on a majority | [`Room::has_declined`] | steps down. That majority elects a member without the entry, which discards it |
 //! | hangs | nothing is synced and nothing committed for [`STALL_TIMEOUTS`] | steps down, if the others can elect another leader |
 //!
 //! Heartbeats need no disk. So without this check, a leader whose disk hangs would remain the leader, and no write
@@ -13,11 +14,16 @@
 //! - A leader whose disk is merely slow does not step down: the other members store the entries, so they are committed.
 //! - A member whose disk hangs does not start an election, because it could not store its own vote.
 
+use crate::append::ENTRY_BODY_BYTES;
 use crate::driver::Driver;
-use crate::frame::{Metadata, reports_room};
+use crate::frame::{self, Metadata, reports_room};
 use crate::leading::WriteState;
 use crate::members::Role;
-use journal::{Position, Room};
+use crate::payload;
+use crate::storage::Content;
+use base::Reader;
+use bytes::Bytes;
+use journal::{Journal, Position, Room, record_bytes};
 use raft::prelude::MessageType;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,7 +35,7 @@ const STALL_TIMEOUTS: u64 = 10;
 /// cannot complete a transfer.
 const FULL_STALL_TIMEOUTS: u64 = 3;
 /// The room of a full member of an earlier release, which reports none. Every delete fits.
-const UNKNOWN_ROOM: Room = Room { free_bytes: u32::MAX, reserve_bytes: 0, is_refusing: false };
+const UNKNOWN_ROOM: Room = Room { free_bytes: u32::MAX, reserve_bytes: 0, is_refusing: false, has_declined: false };
 
 /// The state of this member's disk, and what the other members report about theirs.
 #[derive(Debug, Default)]
@@ -41,6 +47,10 @@ pub(crate) struct Device {
     pub(crate) room: Option<Room>,
     /// The members whose last response reported their room, each with the last entry that it had then.
     peer_rooms: BTreeMap<u64, (Room, u64)>,
+    /// Since when a majority has declined this leader's entries.
+    declined_ns: Option<u64>,
+    /// A leader that has stepped down for that starts no election before this time. With the longest log, it would win.
+    pub(crate) no_campaign_before_ns: u64,
     /// Whether this member still has blob files to fetch.
     pub(crate) lacks_blob_files: bool,
     /// The members whose last frame reported missing blob files.
@@ -108,6 +118,49 @@ impl Driver {
             return self.entries().get(index + 1).map(|entry| entry.start);
         }
         Some(if self.write_state == WriteState::Closed { self.appended_end } else { self.proposed })
+    }
+
+    /// The sizes of the records that a frame would add to `journal`, for [`Journal::admit`]. A stale or invalid frame adds none.
+    pub fn record_sizes(&self, frame: &Bytes, journal: &Journal) -> Vec<u64> {
+        let mut sizes = Vec::new();
+        let log = &self.raw.raft.raft_log;
+        let Ok((message, _)) = frame::decode(frame, self.members.cluster, self.me) else { return sizes };
+        if message.term < self.raw.raft.term || !log.match_term(message.index, message.log_term) {
+            return sizes;
+        }
+        for entry in message.entries.iter().skip_while(|entry| log.match_term(entry.index, entry.term)) {
+            let mut change_bytes = 0;
+            if let Content::Received(batches) = Content::of(entry) {
+                let mut reader = Reader::new(&batches);
+                while let Ok((head, body)) = payload::next(&mut reader, entry.term) {
+                    sizes.push(journal.stored_bytes(head.kind, body));
+                }
+            } else {
+                change_bytes = entry.context.len();
+            }
+            sizes.push(record_bytes((ENTRY_BODY_BYTES + change_bytes) as u32).into());
+        }
+        sizes
+    }
+
+    /// Steps down if a majority has declined this leader's entries for [`FULL_STALL_TIMEOUTS`]. They cannot commit, and reads wait
+    /// for them. The next leader may discard them, as after a crash of this one.
+    pub(crate) fn step_down_if_declined(&mut self) {
+        let is_declined = self.leads() && !self.device.peer_rooms.is_empty() && self.has_majority_declined();
+        self.device.declined_ns = is_declined.then_some(self.device.declined_ns.unwrap_or(self.now_ns));
+        let timeout_ns = self.timeout.longer_ns();
+        if self.device.declined_ns.is_some_and(|since_ns| since_ns + FULL_STALL_TIMEOUTS * timeout_ns <= self.now_ns) {
+            self.device.no_campaign_before_ns = self.now_ns + STALL_TIMEOUTS * timeout_ns;
+            self.step_down();
+        }
+    }
+
+    fn has_majority_declined(&self) -> bool {
+        let voters = self.members.ids(Role::Voter);
+        let has_declined = |voter: &&u64| {
+            self.is_reachable(**voter) && self.device.peer_rooms.get(voter).is_some_and(|(room, _)| room.has_declined)
+        };
+        voters.len() / 2 < voters.iter().filter(has_declined).count()
     }
 
     /// Restarts the stall timer: something was synced or committed, or no sync was pending until now.

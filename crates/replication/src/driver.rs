@@ -273,6 +273,7 @@ impl Driver {
         }
         self.advance_time(now_ns);
         self.step_down_if_stalled();
+        self.step_down_if_declined();
         let result = self.handle(event);
         self.randomize_timeout();
         self.fence();
@@ -329,7 +330,8 @@ impl Driver {
     fn tick(&mut self) {
         let elapsed = self.raw.raft.election_elapsed;
         // A candidate votes for itself.
-        let is_early = !self.leads() && election_ticks() <= elapsed + 1 && self.now_ns < self.no_vote_before_ns;
+        let campaign_ns = self.no_vote_before_ns.max(self.device.no_campaign_before_ns);
+        let is_early = !self.leads() && election_ticks() <= elapsed + 1 && self.now_ns < campaign_ns;
         if self.timeout.count_tick() && !is_early {
             self.raw.tick();
         } else {

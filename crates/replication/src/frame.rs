@@ -14,7 +14,8 @@
 //! monotonic time. A heartbeat response repeats it, because the lease counts from that time.
 //!
 //! Raft uses `commit_term` only in elections. In the response to a heartbeat or an append, it has the room that a full sender has left
-//! after the entry `last`: `free_bytes:u32 reserve_bytes:u31 is_refusing:u1`, or zero. Earlier releases send zero, and ignore it.
+//! after the entry `last`: `free_bytes:u32 reserve_bytes:u30 has_declined:u1 is_refusing:u1`, or zero.
+//! Earlier releases send zero, and ignore it.
 //!
 //! Deliberately not here: a frame's length prefix and the cluster secret, which belong to the connection.
 //!
@@ -132,12 +133,14 @@ pub(crate) fn reports_room(kind: MessageType) -> bool {
 }
 
 fn pack_room(room: Room) -> u64 {
-    u64::from(room.free_bytes) | (u64::from(room.reserve_bytes) << 32) | (u64::from(room.is_refusing) << 63)
+    let flags = (u64::from(room.has_declined) << 62) | (u64::from(room.is_refusing) << 63);
+    u64::from(room.free_bytes) | (u64::from(room.reserve_bytes) << 32) | flags
 }
 
 fn unpack_room(word: u64) -> Option<Room> {
-    let reserve_bytes = (word >> 32) as u32 & (u32::MAX >> 1);
-    (word != 0).then_some(Room { free_bytes: word as u32, reserve_bytes, is_refusing: word >> 63 == 1 })
+    let reserve_bytes = (word >> 32) as u32 & (u32::MAX >> 2);
+    let has_declined = (word >> 62) & 1 == 1;
+    (word != 0).then_some(Room { free_bytes: word as u32, reserve_bytes, is_refusing: word >> 63 == 1, has_declined })
 }
 
 impl Frame {
@@ -335,7 +338,7 @@ mod tests {
     use std::sync::Arc;
 
     const CLUSTER: ClusterId = ClusterId([3; 16]);
-    const ROOM: Room = Room { free_bytes: 60, reserve_bytes: 70, is_refusing: true };
+    const ROOM: Room = Room { free_bytes: 60, reserve_bytes: 70, is_refusing: true, has_declined: true };
     const METADATA: Metadata =
         Metadata { last: 40, sent_ns: 50, is_full: true, lacks_blob_files: true, room: Some(ROOM) };
 

@@ -72,8 +72,42 @@ fn a_journal_that_records_have_overrun_gets_a_new_reserve() {
 }
 
 #[test]
+fn admitted_records_can_be_written_and_leave_room_for_an_election() {
+    for half_segments in 2..8 {
+        for body_bytes in [500, 20_000, 70_000] {
+            let rig = Rig::new();
+            rig.disk.set_capacity_bytes(u64::from(SEGMENT_BYTES_MIN / 2 * half_segments));
+            let body = vec![1; body_bytes];
+            while rig.journal.admit(&[rig.journal.stored_bytes(RecordKind::Batch, &body); 2]) {
+                for _ in 0..2 {
+                    rig.journal.append(&head(RecordKind::Batch, 1), &body, Reserve::Applied).unwrap();
+                }
+                rig.journal.sync().unwrap();
+            }
+            assert!(rig.journal.is_exhausted() && rig.journal.room().unwrap().has_declined);
+            rig.journal.forget_declined();
+            assert!(!rig.journal.is_exhausted() && rig.journal.admit(&[200]), "{half_segments}, {body_bytes}");
+        }
+    }
+}
+
+#[test]
+fn a_journal_is_exhausted_until_the_declined_records_fit() {
+    let rig = small();
+    let segment_bytes = u64::from(SEGMENT_BYTES_MIN);
+    assert!(!rig.journal.admit(&[4 * segment_bytes]));
+    for (segment_count, is_exhausted) in [(3, true), (6, false)] {
+        rig.disk.set_capacity_bytes(segment_count * segment_bytes);
+        rig.journal.prepare_ahead().unwrap();
+        assert_eq!((rig.journal.is_exhausted(), rig.journal.is_full()), (is_exhausted, is_exhausted));
+    }
+    assert!(rig.journal.admit(&[4 * segment_bytes]));
+}
+
+#[test]
 fn records_use_the_room_of_a_follower_and_images_do_not() {
-    let (rig, room) = (Rig::new(), Room { free_bytes: 1 << 20, reserve_bytes: 1 << 10, is_refusing: false });
+    let rig = Rig::new();
+    let room = Room { free_bytes: 1 << 20, reserve_bytes: 1 << 10, is_refusing: false, has_declined: false };
     rig.journal.set_follower_room(Some((room, rig.journal.extent())));
     let free_bytes = || rig.journal.follower_room().unwrap().free_bytes;
     for body in [vec![1; 500], vec![2; 300_000]] {

@@ -15,6 +15,7 @@ use super::status::{CopiesRequest, StatusPublisher};
 use super::{Cluster, ELECTION, View};
 use crate::node::Node;
 use crate::pool::{Next, next_tick_ns};
+use bytes::Bytes;
 use journal::Journal;
 use replication::{Action, Driver, Event, Frame, LogEnd, Recent, Refused};
 use std::collections::VecDeque;
@@ -123,18 +124,28 @@ impl Cluster {
 impl Active {
     fn step(&mut self, cluster: &Cluster, input: Input) {
         let event = match input {
-            // The entries would pile up in memory. The leader sends them again.
-            Input::Event(Event::Frame(frame)) if self.node.journal.is_exhausted() && Frame::is_append(&frame) => {
-                Event::Time
-            }
+            // The leader sends the entries again, or steps down.
+            Input::Event(Event::Frame(frame)) if Frame::is_append(&frame) && !self.admit(&frame) => Event::Time,
             Input::Event(event) => event,
             Input::Proposal => Event::Journaled { end: cluster.gate.begin_proposal(&self.node.journal) },
         };
         self.driver.set_room(self.node.journal.room());
+        let leader = self.driver.leader();
         if let Err(refused) = self.driver.step(env::monotonic_ns(), event) {
             tracing::warn!(%refused, "cluster");
         }
+        if self.driver.leader() != leader {
+            self.node.journal.forget_declined();
+        }
         self.follower_room.update(&self.node.journal, &self.driver, self.driver.leader() == Some(cluster.me));
+    }
+
+    /// Makes room for the entries of a frame. Returns false if the journal cannot store them.
+    fn admit(&self, frame: &Bytes) -> bool {
+        let journal = &self.node.journal;
+        !journal.is_exhausted()
+            && (journal.has_ample_room((RECORD_BYTES_FACTOR * frame.len()) as u64)
+                || journal.admit(&self.driver.record_sizes(frame, journal)))
     }
 
     /// Handles an event up to the first action that may wait.
