@@ -2,6 +2,8 @@
 
 import contextlib
 import os
+import shutil
+import signal
 import subprocess
 
 import pytest
@@ -9,6 +11,7 @@ import pytest
 from tests.harness import Refused, Server, run_larder, wait_until
 from tests.harness.disk import Disk
 from tests.harness.releases import OLD, needs_old_release
+from tests.operations.backups import restore, take_backup
 from tests.operations.recovery import restored, wait_for_base, wait_until_archived
 
 FLAGS = "--segment-bytes 1mb --partitions 4"
@@ -25,12 +28,16 @@ def write(server: Server, value: str = "value") -> Write:
 
 
 def lose_a_write(server: Server) -> Write:
-    """Kills the server after a write, and takes that write out of the journal, as a power failure would."""
-    segment = server.dir / "journal/00000001.seg"
-    before = segment.read_bytes()
+    """Kills the server after a write, and takes that write out of its files, as a power failure would."""
+    # The process is stopped, so that no checkpoint changes the files during the copy.
+    os.kill(server.pid, signal.SIGSTOP)
+    os.waitpid(server.pid, os.WUNTRACED)
+    before = shutil.copytree(server.dir, server.home / "before")
+    os.kill(server.pid, signal.SIGCONT)
     lost = write(server, "lost")
     server.kill()
-    segment.write_bytes(before)
+    shutil.rmtree(server.dir)
+    before.rename(server.dir)
     return lost
 
 
@@ -68,6 +75,20 @@ def test_a_new_node_that_loses_all_its_writes(start_server):
     lost = lose_a_write(server)
     server.start()
     assert_not_reused(server, [lost])
+
+
+def test_failures_soon_after_a_restore(start_server, tmp_path):
+    original, server = start_server(FLAGS), start_server(FLAGS, start=False)
+    write(original)
+    backup = take_backup(original, tmp_path)
+    assert restore(backup, server.dir).returncode == 0
+    lost = []
+    for _ in range(3):
+        server.start()
+        assert_not_reused(server, lost)
+        lost.append(lose_a_write(server))
+    with restored(backup) as second:
+        assert_not_reused(second, lost)
 
 
 def test_a_clean_stop_skips_no_version(start_server):
@@ -135,14 +156,18 @@ def test_a_real_power_failure(start_server, is_full):
 
 @pytest.mark.long
 @needs_old_release
-@pytest.mark.parametrize("is_clean", [False, True])
-def test_the_previous_release_reads_raised_versions(start_server, is_clean):
+@pytest.mark.parametrize("end", ["stop", "early kill", "late kill"])
+def test_the_previous_release_reads_raised_versions(start_server, end):
     server, old = start_server(FLAGS), start_server(FLAGS, program=OLD, start=False)
     write(server)
     server.restart(kill=True)
     version, job = write(server)
-    if is_clean:
+    if end == "stop":
         assert server.stop() == 0
+        server.dir.replace(old.dir)
+    elif end == "late kill":
+        wait_until(lambda: int(server.info()["rdb_saves"]), "a checkpoint follows the raise")
+        server.kill()
         server.dir.replace(old.dir)
     else:
         server.kill()

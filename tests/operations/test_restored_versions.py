@@ -39,9 +39,8 @@ def continue_history(server: Server, saved: tuple[int, bytes], lost: list[tuple[
     assert server.call("EVAL", THROUGH_LUA, 1, "key") == b"OK"
     # The first start may end before any checkpoint.
     server.restart(kill=True)
-    lost.append((version, job))
-    # As an election does, the crash raises the versions beyond those of a restore in the next minutes.
-    assert version < write(server)[0]
+    lost += [(version, job), write(server)]
+    assert version < lost[-1][0]
     assert server.call("ACKJOB", job) == 1
 
 

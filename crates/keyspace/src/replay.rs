@@ -16,7 +16,7 @@
 //!   start at any record before the end of the checkpoints, and a follower may receive a record twice.
 //! - *Versions may skip ahead*, with [`Order::Replicated`]. A batch without effects only raises the version: a new
 //!   leader raises all partitions by replaying one `MultiBatch` of such batches ([`crate::batch::encode_several`]).
-//!   With [`Order::Complete`], such a batch may skip ahead by exactly [`RESTART_GAP`].
+//!   With [`Order::Complete`], such a batch may skip ahead only as a restart does.
 //! - *Replies wait for the journal.* The record's end becomes `Partition::revealed`, so the reply to a later read waits
 //!   at the gate for this record.
 //! - *Determinism.* The same records in the same order give the same state on every node: nothing here reads a clock,
@@ -49,14 +49,17 @@ use smallvec::SmallVec;
 /// the journal syncs after each segment, and three segments of the largest size have fewer records.
 pub const RESTART_GAP: u64 = 1 << 24;
 
+/// Soon after a restore, a node skips fewer versions, but a multiple of this number.
+pub const RESTART_GAP_STEP: u64 = 1 << 8;
+
 const _: () = assert!(3 * (journal::SEGMENT_BYTES_MAX / journal::HEAD_BYTES) as u64 <= RESTART_GAP);
 
 /// Which versions the batches of replayed records may have.
 #[derive(Clone, Copy, Debug)]
 pub enum Order<'v> {
     /// The journal of a standalone node. Batches up to the version in `checkpointed` are skipped. After that, versions
-    /// must be consecutive, except that a batch without effects may add [`RESTART_GAP`]. Anything else is an error, so a
-    /// missing batch is noticed before such a gap, too.
+    /// must be consecutive, except that a batch without effects may add a multiple of [`RESTART_GAP_STEP`], up to
+    /// [`RESTART_GAP`]. Anything else is an error, so a missing batch is noticed before such a gap, too.
     Complete {
         /// For each partition, its version at the start of its checkpoint.
         checkpointed: &'v [Version],
@@ -82,7 +85,8 @@ impl Order<'_> {
             return Ok(false);
         }
         let expected = partition.version().next();
-        let is_raise = batch.effects.is_empty() && batch.version.0 == partition.version().0 + RESTART_GAP;
+        let gap = batch.version.0.saturating_sub(partition.version().0);
+        let is_raise = batch.effects.is_empty() && gap <= RESTART_GAP && gap.is_multiple_of(RESTART_GAP_STEP);
         if batch.version < expected || (expected < batch.version && !may_skip && !is_raise) {
             return Err(ReplayError::OutOfOrder { partition: batch.partition, version: batch.version, expected });
         }
@@ -479,6 +483,9 @@ mod tests {
         }
         replay(&keyspace, order, &[batch(ONE, 1 + RESTART_GAP, b"")]).unwrap();
         replay(&keyspace, order, &[batch(ONE, 2 + RESTART_GAP, &put)]).unwrap();
+        let raise = |gap| replay(&keyspace, order, &[batch(ONE, 2 + RESTART_GAP + gap, b"")]);
+        assert!(raise(RESTART_GAP_STEP + 1).is_err() && raise(RESTART_GAP + RESTART_GAP_STEP).is_err());
+        raise(3 * RESTART_GAP_STEP).unwrap();
     }
 
     #[test]

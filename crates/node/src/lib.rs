@@ -8,6 +8,7 @@
 //! | [`manifest`]     | the file that describes a data directory                              |
 //! | [`open`]         | builds the live state from a data directory                           |
 //! | [`unclean_stop`] | raises the versions of a single node after a crash                    |
+//! | [`version_clock`] | the versions that follow from the time, for restores                 |
 //! | [`node`]         | the node, its threads, and stopping                                   |
 //! | [`gate`]         | holds replies until the writes that they reveal are safe              |
 //! | [`fetch`]        | reads spilled values back into memory                                 |
@@ -75,6 +76,7 @@ pub mod stored_share;
 mod sweep;
 mod timer;
 pub mod unclean_stop;
+pub mod version_clock;
 pub mod writers;
 
 pub use memory_limit::{MemoryLimit, MemoryPolicy};

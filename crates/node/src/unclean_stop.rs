@@ -5,7 +5,7 @@
 //! ```text
 //! clean stop   journal closed ─► `STOPPED` written, with the journal's end
 //! start        `STOPPED` has that end: it is removed, durably
-//!              otherwise: a record with an empty batch for each partition adds `RESTART_GAP`, and is synced
+//!              otherwise: a record with an empty batch for each partition adds the `restart_gap`, and is synced
 //! ```
 //! Keys and jobs do not change. The journal's end makes the file void if an earlier release or a tool has appended since.
 //!
@@ -15,16 +15,18 @@
 
 use crate::node::Node;
 use crate::open::{self, OpenError};
+use crate::version_clock::restart_gap;
 use base::Version;
 use env::Clock;
 use journal::{Position, RecordHead, RecordKind, Reserve};
 use keyspace::batch::{self, Batch};
-use keyspace::replay::RESTART_GAP;
 
 /// The file that a single node leaves at a clean stop.
 pub const STOPPED_PATH: &str = "STOPPED";
 /// No raise goes beyond this version, so that endless restarts leave versions for writes, within the 14 digits that Lua prints.
 const RAISED_VERSION_MAX: u64 = 90_000_000_000_000;
+/// A checkpoint follows a raise after this time, in which clients reconnect.
+const CHECKPOINT_DELAY_NS: u64 = 5_000_000_000;
 
 fn stopped_text(end: Position) -> Vec<u8> {
     format!("{end}\n").into_bytes()
@@ -45,12 +47,15 @@ impl Node {
         if is_member || self.take_clean_stop() {
             return Ok(());
         }
+        let highest = self.keyspace.ids().map(|id| self.keyspace.lock(id).version()).max().unwrap_or(Version(0));
+        let now = self.clock.report().system;
+        let gap = restart_gap(highest, self.recovered.time_last, now);
         let raised = |partition| {
-            let version = Version(self.keyspace.lock(partition).version().0 + RESTART_GAP);
+            let version = Version(self.keyspace.lock(partition).version().0 + gap);
             Batch { partition, version, effects: b"" }
         };
         let batches: Vec<Batch<'_>> = self.keyspace.ids().map(raised).collect();
-        if batches.iter().any(|batch| RAISED_VERSION_MAX < batch.version.0) {
+        if RAISED_VERSION_MAX < highest.0 + gap {
             tracing::warn!("the versions are too high to be raised, so those of lost writes may be used again");
             return Ok(());
         }
@@ -59,13 +64,15 @@ impl Node {
             1 => (RecordKind::Batch, Vec::new()),
             _ => (RecordKind::MultiBatch, batch::encode_several(batches.iter().copied())),
         };
-        let head = RecordHead { kind, partition, version, time: self.clock.wall_ms(), term: 0 };
+        let head = RecordHead { kind, partition, version, time: self.clock.wall_ms().max(now), term: 0 };
         // The raise is the last step of the recovery.
         self.recovered.tail = self.journal.append(&head, &body, Reserve::Applied)?.end;
         // A replay of the record would make reads wait for it, also on a full disk.
         for batch in batches {
             self.keyspace.lock(batch.partition).set_version(batch.version);
         }
+        // Until a checkpoint covers the raise, 0.3.0 takes it for damage.
+        self.checkpoints.first_due_ns = Some(self.clock.monotonic_ns() + CHECKPOINT_DELAY_NS);
         match self.journal.sync() {
             Ok(()) | Err(journal::Error::Full(_)) => Ok(()),
             Err(error) => Err(error.into()),

@@ -6,7 +6,7 @@
 //!
 //! The raise is a record with an empty batch for each partition, as after an election. Keys and jobs do not change.
 //!
-//! Invariant: versions have 48 bits, and Lua prints 14 digits. So the raises use them up at little more than `VERSIONS_PER_MS`,
+//! Invariant: versions have 48 bits, and Lua prints 14 digits. So the raises use them up little faster than that clock,
 //! however often a database is restored.
 
 use super::appender::Appender;
@@ -20,6 +20,7 @@ use keyspace::batch::{self, Batch};
 use keyspace::{Share, checkpoint};
 use node::inspect::{self, SALVAGED_PATH};
 use node::manifest::{Features, Manifest};
+use node::version_clock::{EPOCH_MS, version_at};
 use node::{OpenError, blob_files};
 use replication::{MEMBERS_PATH, Members, VERSION_GAP};
 use std::fs::{self, File};
@@ -27,12 +28,8 @@ use std::io::{self, Read};
 use std::path::Path;
 use std::sync::Arc;
 
-/// More batches than a partition writes on average. Counted from `EPOCH_MS`, this rate exceeds 14 digits in 2069.
-const VERSIONS_PER_MS: i128 = 64;
 /// The least raise, for the elections and splits of the lost history.
 const MARGIN: u64 = 32 * VERSION_GAP;
-/// The start of 2020.
-const EPOCH_MS: i64 = 1_577_836_800_000;
 /// The start of 2060. A later time must not use up the versions.
 const END_MS: i64 = 2_840_140_800_000;
 const MS_PER_DAY: i64 = 86_400_000;
@@ -43,7 +40,6 @@ const CHECKPOINT_HEAD_BYTES: u64 = 512;
 
 /// The version after which a directory continues, if `highest` is its greatest and was written at `written`.
 fn raised(highest: Version, written: TimeMs, now: TimeMs) -> Version {
-    let version_at = |time_ms: i64| (i128::from(time_ms) - i128::from(EPOCH_MS)) * VERSIONS_PER_MS;
     let written_ms = written.0.clamp(EPOCH_MS, END_MS);
     // Even a clock that is far ahead tells two restores apart.
     let now_ms = if now.0 <= END_MS { now.0 } else { written_ms + now.0 % MS_PER_DAY };
