@@ -17,7 +17,9 @@ use crate::further_keys::lock_further_keys;
 use crate::placement::Placement;
 use crate::refuse;
 use crate::role::ensure_role_allows;
-use crate::run::{Engine, Moment, Ran, Resolved, Retry, Scratch, Verdict, allowed, busy, partitions, refused};
+use crate::run::{
+    Engine, Moment, Ran, Resolved, Retry, Scratch, Verdict, allowed, busy, has_yielded, partitions, refused,
+};
 use crate::runner::{Mode, Runner, Work};
 use crate::scripts::run::flags_of;
 use crate::session::Session;
@@ -140,6 +142,7 @@ fn exec(
     let ran = match begun {
         Ok(ran) => ran,
         Err(BeginError::NotLeader) => Ran::Retry(Retry::NotLeader, None),
+        Err(BeginError::Busy) if has_yielded(engine, scratch) => Ran::Retry(Retry::Yielded, None),
         Err(BeginError::Busy) => refused(session, &discarded(&busy(engine)), out, scratch),
     };
     if let Ran::Retry(..) = ran {

@@ -78,6 +78,8 @@ pub struct Scratch {
     pub source: Option<Arc<Vec<u8>>>,
     /// The state of the command that runs next, from its [`Ran::Retry`]. That command takes it.
     pub resumed: Option<Box<CommandState>>,
+    /// Whether the command that runs now may end with [`Retry::Yielded`].
+    pub may_yield: bool,
     /// Whether EXEC leaves its transaction in `executed`.
     pub keeps_executed: bool,
     /// The transaction that has just run, and the database that was selected before. The connection takes it.
@@ -149,6 +151,8 @@ pub enum Retry {
     Repair,
     /// It needs all partitions. It can run at once.
     LockAll,
+    /// It has waited long for a partition. It can run at once, unless its client has given up.
+    Yielded,
     /// Its large bodies must be written to files first.
     Stage,
     /// A transaction over several shards has locked some of these slots.
@@ -320,6 +324,9 @@ pub fn run(
     if failed == BeginError::NotLeader {
         return Ran::Retry(Retry::NotLeader, None);
     }
+    if has_yielded(engine, scratch) {
+        return Ran::Retry(Retry::Yielded, None);
+    }
     Reply::new(out, protocol).error(busy(engine).reply());
     Ran::refused()
 }
@@ -456,6 +463,12 @@ fn not_permitted(session: &mut Session, spec: &Spec, error: Error, out: &mut Vec
 #[cold]
 pub fn unfetched(session: &mut Session, resolved: Resolved, reason: &dyn Display) -> Error {
     session.turn_away(resolved.spec, refuse!(Damage: "ERR a value could not be read back from the journal: {reason}"))
+}
+
+/// Whether a command that has met [`BeginError::Busy`] runs again, because no slow script is in its way now.
+#[cold]
+pub(crate) fn has_yielded(engine: Engine<'_>, scratch: &Scratch) -> bool {
+    scratch.may_yield && !engine.host.scripts().is_busy()
 }
 
 /// The error reply when a command would have to wait for a slow script.

@@ -108,11 +108,11 @@ impl<'e> Runner<'e> {
             quotas::eviction::make_room(engine, moment, scratch);
         }
         let Engine { keyspace, journal, table, host, observer } = engine;
-        let Scratch { effects, garbage, lookups, grown_bytes, ready, apart, memory, resumed, .. } = scratch;
+        let Scratch { effects, garbage, lookups, grown_bytes, ready, apart, memory, resumed, may_yield, .. } = scratch;
         let state = resumed.take();
         let begin = Begin { db: session.db, now: moment.now, clock: moment.clock, no_touch: session.no_touch };
         let tx = if mode.checks().is_turned_away {
-            Tx::begin_command(keyspace, journal, partitions, || session.needs(flags), begin, effects)?
+            Tx::begin_or_yield(keyspace, journal, partitions, || session.needs(flags), *may_yield, begin, effects)?
         } else {
             Tx::begin(keyspace, journal, partitions, begin, effects)
         };

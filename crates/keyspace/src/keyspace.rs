@@ -22,6 +22,8 @@ use std::time::Duration;
 
 /// How long a command waits for a partition before it checks whether it must abort.
 const BUSY_CHECK_INTERVAL: Duration = Duration::from_millis(10);
+/// After a wait of this length for a partition, a client may have given up its command.
+const YIELD_AFTER: Duration = Duration::from_secs(1);
 
 /// Keeps the locks of two partitions on different cache lines.
 #[repr(align(128))]
@@ -324,17 +326,18 @@ impl Keyspace {
         self.partitions[id.index()].0.try_lock_for(timeout)
     }
 
-    /// As [`Keyspace::lock`], but returns `None` if it has to wait while [`Keyspace::set_rejects_when_busy`] is on.
+    /// As [`Keyspace::lock`], but returns `None` if it has to wait while [`Keyspace::set_rejects_when_busy`] is on. With
+    /// `may_yield`, it also does so at the end of a wait of [`YIELD_AFTER`] or more.
     #[inline]
-    pub(crate) fn lock_unless_busy(&self, id: PartitionId) -> Option<MutexGuard<'_, Partition>> {
+    pub(crate) fn lock_unless_busy(&self, id: PartitionId, may_yield: bool) -> Option<MutexGuard<'_, Partition>> {
         match self.try_lock(id) {
             Some(guard) => Some(guard),
-            None => self.wait_unless_busy(id),
+            None => self.wait_unless_busy(id, may_yield),
         }
     }
 
     #[cold]
-    fn wait_unless_busy(&self, id: PartitionId) -> Option<MutexGuard<'_, Partition>> {
+    fn wait_unless_busy(&self, id: PartitionId, may_yield: bool) -> Option<MutexGuard<'_, Partition>> {
         let is_busy = || self.rejects_when_busy.load(Ordering::Relaxed);
         let wait = |time_max: Duration| {
             let mut waited = Duration::ZERO;
@@ -348,10 +351,13 @@ impl Keyspace {
         };
         env::waiting(Wait::Lock, || {
             let Some(long_wait) = self.long_wait.get() else { return wait(Duration::MAX) };
+            let since_ns = env::monotonic_ns();
             let mut guard = wait(LONG_WAIT_AFTER);
             // The holder may be stuck in a write to the disk.
             if guard.is_none() && !is_busy() {
                 long_wait(&mut || guard = wait(Duration::MAX));
+                let waited = Duration::from_nanos(env::monotonic_ns().saturating_sub(since_ns));
+                guard = guard.filter(|_| !may_yield || waited < YIELD_AFTER);
             }
             guard
         })

@@ -230,7 +230,7 @@ pub enum Needs {
 /// Why a transaction did not begin. Nothing happened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BeginError {
-    /// It would have to wait for a slow script.
+    /// It would have to wait for a slow script, or has yielded ([`Tx::begin_or_yield`]).
     Busy,
     /// This node is not the leader.
     NotLeader,
@@ -278,8 +278,23 @@ impl<'a> Tx<'a> {
         begin: Begin,
         spare: &'a mut Vec<u8>,
     ) -> Result<Tx<'a>, BeginError> {
+        Self::begin_or_yield(keyspace, journal, ids, needs, false, begin, spare)
+    }
+
+    /// As [`Tx::begin_command`]. With `may_yield`, it also fails if it has waited a second for a partition, so that the caller can
+    /// check on its client before it tries again.
+    #[inline(always)]
+    pub fn begin_or_yield(
+        keyspace: &'a Keyspace,
+        journal: &'a Journal,
+        ids: &[PartitionId],
+        needs: impl Fn() -> Needs,
+        may_yield: bool,
+        begin: Begin,
+        spare: &'a mut Vec<u8>,
+    ) -> Result<Tx<'a>, BeginError> {
         let lock = |id| {
-            let guard = keyspace.lock_unless_busy(id).ok_or(BeginError::Busy)?;
+            let guard = keyspace.lock_unless_busy(id, may_yield).ok_or(BeginError::Busy)?;
             if guard.is_closed && (guard.is_reloading || needs() == Needs::Leader) {
                 Err(BeginError::NotLeader)
             } else {

@@ -16,7 +16,7 @@ use super::fetch::Fetches;
 use super::observe::{NestedObserver, record_keys};
 use super::quotas::Throttled;
 use super::recovery::{LocalRun, request_of};
-use super::waits::{ABANDONED, NoSocket};
+use super::waits::{ABANDONED, GRACE, NoSocket};
 use super::{Executor, Transport};
 use crate::socket::End;
 use base::{DbId, Wait, Waits};
@@ -48,6 +48,8 @@ const HELD_REPLY_BYTES_MAX: usize = 4 << 20;
 const SENT_REPLY_BYTES: usize = 128 << 10;
 /// How often a detached executor checks whether a slow script has ended.
 const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// A command that yields releases its partitions. After so many times it keeps them, so that long scripts cannot starve it.
+const YIELDS_MAX: u32 = 8;
 
 /// How far a command has come without waiting.
 pub(crate) enum Progress {
@@ -108,7 +110,7 @@ impl Executor {
         }
         self.recheck_memory(moment);
         let (start, revealed) = (self.out.len(), self.session.revealed);
-        match self.try_run(resolved, args, moment) {
+        match self.try_run_or_yield(resolved, args, moment) {
             Ok(Flow::Done) if !self.has_more_to_do() => Progress::Finished,
             ran => Progress::Stopped { start, revealed, ran },
         }
@@ -365,7 +367,7 @@ impl Executor {
         let (mut start, revealed) = (self.out.len(), self.session.revealed);
         let flow = match resolved {
             Ok(resolved) => match refused.or_else(|| self.busy_error(resolved)) {
-                None => match self.try_run(resolved, args, moment) {
+                None => match self.try_run_or_yield(resolved, args, moment) {
                     Ok(flow) => flow,
                     Err(ran) => self.finish_after_waiting(ran, &mut start, resolved, args, moment, transport).await?,
                 },
@@ -434,6 +436,15 @@ impl Executor {
         self.record_completion(ran, start, resolved, args)
     }
 
+    /// As [`Executor::try_run`], and also returns `Err` after a long wait for a partition (`abandonment.rs`).
+    #[inline]
+    fn try_run_or_yield(&mut self, resolved: &Resolved, args: &Args<'_>, moment: &Moment) -> Result<Flow, Ran> {
+        self.scratch.may_yield = true;
+        let ran = self.try_run(resolved, args, moment);
+        self.scratch.may_yield = false;
+        ran
+    }
+
     /// Whether MONITOR, HOTKEYS or OBJECT FREQ wants to see this executor's commands.
     #[inline]
     fn is_watched(&self) -> bool {
@@ -478,6 +489,7 @@ impl Executor {
     ) -> Result<Flow, End> {
         let (mut waits, mut held_since, mut pass) = (Waits::default(), None, None);
         let mut fetches = Fetches::default();
+        let mut yield_count = 0;
         loop {
             let begun_ns = env::monotonic_ns();
             let mut state = if let Ran::Retry(_, state) = &mut ran { state.take() } else { None };
@@ -490,6 +502,12 @@ impl Executor {
                     self.finish_slices(begun, start, moment, transport).await?
                 }
                 Ran::Retry(Retry::LockAll, _) => None,
+                Ran::Retry(Retry::Yielded, _) => {
+                    yield_count += 1;
+                    self.note_wait_of(GRACE, transport).await;
+                    *moment = self.moment();
+                    None
+                }
                 Ran::Retry(Retry::Stage, _) => {
                     match Box::pin(self.stage(*resolved, args)).await {
                         Ok(files) => state.get_or_insert_default().staged = Some(Box::new(files)),
@@ -585,7 +603,9 @@ impl Executor {
                     state.get_or_insert_default().reads_in_place = true;
                 }
                 self.scratch.resumed = state;
+                self.scratch.may_yield = yield_count < YIELDS_MAX;
                 (*start, ran) = self.run_once(*resolved, *args, moment);
+                self.scratch.may_yield = false;
             }
             let begun = self.timer;
             match self.record_completion(ran, *start, resolved, args) {

@@ -1,0 +1,67 @@
+"""Clients that close their connection while a command waits for the keys of a long script."""
+
+import contextlib
+import socket
+
+import pytest
+
+from tests.harness import Closed, Refused, encode, wait_until
+from tests.harness.shards import key_in, node_of, shards_of, spread, stabilize
+
+pytestmark = pytest.mark.long
+
+FLAGS = "--busy-reply-threshold 0"
+# Above the second after which a node drops a command.
+SCRIPT_SECONDS = 4
+SLEEP = """
+redis.log(redis.LOG_WARNING, 'the script has begun')
+local stop = redis.call('TIME')[1] + ARGV[1]
+while tonumber(redis.call('TIME')[1]) <= stop do end
+return redis.call('GET', KEYS[1])
+"""
+
+
+def check_only_patient_clients_write(node, leader, key):
+    requests = [
+        [("INCR", key), ("INCR", key)],
+        [("GET", key), ("INCR", key)],
+        [("MULTI",), ("INCR", key), ("EXEC",)],
+        [("EVAL", "return redis.call('INCR', KEYS[1])", 1, key)],
+    ]
+    with contextlib.ExitStack() as stack:
+        script = stack.enter_context(leader.connect())
+        patient, *impatient = [stack.enter_context(node.connect()) for _ in range(1 + len(requests))]
+        assert {client.call("GET", key) for client in [patient, *impatient]} == {None}
+        script.send(encode("EVAL", SLEEP, 1, key, SCRIPT_SECONDS))
+        wait_until(lambda: "the script has begun" in leader.log())
+        patient.send(encode("INCRBY", key, 100))
+        for client, commands in zip(impatient, requests, strict=True):
+            client.send(b"".join(encode(*command) for command in commands))
+            client.socket.shutdown(socket.SHUT_WR)
+        assert script.read() is None
+        for client, commands in zip(impatient, requests, strict=True):
+            with contextlib.suppress(Closed):
+                replies = [client.read() for _ in commands]
+                assert isinstance(replies[-1], Refused), (commands, replies)
+        assert patient.read() == 100
+    assert node.call("GET", key) == b"100"
+
+
+def test_on_a_single_node(start_server):
+    server = start_server(FLAGS)
+    check_only_patient_clients_write(server, server, "key")
+
+
+def test_through_a_follower(start_cluster):
+    cluster = start_cluster(FLAGS)
+    check_only_patient_clients_write(cluster.follower(), cluster.leader(), "key")
+
+
+def test_in_a_spread_database(start_cluster):
+    cluster = start_cluster(FLAGS)
+    spread(cluster, 0, 2)
+    stabilize(cluster)
+    shard = shards_of(cluster.leader(), 0)[-1]
+    leader = node_of(cluster, shard["leader"])
+    node = next(node for node in cluster.nodes if node is not leader)
+    check_only_patient_clients_write(node, leader, key_in(shard))
