@@ -12,11 +12,15 @@ use crate::vhosts::Metadata;
 use service::executor::{CallError, CommitToken, ErrorCode, ErrorReply, Executor};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tokio::sync::MutexGuard;
 
 /// Maximum rows in one command.
 const ROWS_MAX: usize = 1000;
+
+/// Delay before the first maintenance of messages that precede their declaration, such as imported ones. The client
+/// needs this time to declare their targets, because an overdue message without a route is dropped.
+const DECLARATION_GRACE: Duration = Duration::from_secs(5);
 
 const TOPOLOGY_FULL: &str = "OOM the memory for the AMQP topology is full; delete queues, exchanges or bindings";
 
@@ -188,12 +192,18 @@ impl Changes<'_> {
         Ok(())
     }
 
-    /// Adds a queue.
+    /// Adds a queue, and schedules maintenance of the jobs that its key already has.
     pub async fn add_queue(&mut self, name: &Name, queue: Queue) -> Result<(), MethodError> {
         crate::quotas::admit_queue(&self.broker.server, self.vhost, name)?;
+        // `QLEN` would miss delayed and held jobs.
+        let existed = self.executor.query(&[b"EXISTS", &self.vhost.key(name)]).await?.integer() != 0;
         self.write_with_queue(true, &[rows::of_queue(name, &stored(&queue))], name).await?;
         let mut topology = self.vhost.topology.lock();
         topology.add_queue(name, queue);
+        if existed && let Some(queue) = topology.queues.get_mut(name) {
+            queue.retry_held_at = queue.policy.dead_letter_exchange.as_ref().map(|_| Instant::now());
+            self.broker.schedule(self.vhost, name, Instant::now() + DECLARATION_GRACE);
+        }
         // The limit may come from a named policy.
         if let Some(until) = topology.queues.get(name).and_then(Queue::unused_until) {
             self.broker.schedule(self.vhost, name, until);
@@ -325,6 +335,10 @@ impl Changes<'_> {
         let mut topology = self.vhost.topology.lock();
         if let Some(exchange) = topology.exchanges.get_mut(source) {
             exchange.bindings.insert(binding.clone());
+            // Its key may have older messages. They had no route yet when the exchange was declared.
+            if exchange.kind == ExchangeKind::Delayed {
+                self.broker.schedule(self.vhost, &delayed::queue_of(source), Instant::now() + DECLARATION_GRACE);
+            }
         }
         topology.clear_route_cache();
         Ok(binding)
