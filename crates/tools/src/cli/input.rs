@@ -22,7 +22,7 @@ impl fmt::Display for Invalid {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Invalid::Quotes => "the quotes do not match",
-            Invalid::Name => "the name of the command has a character that is invisible or not ASCII",
+            Invalid::Name => "the name of the command has an extra character, which may be invisible",
         })
     }
 }
@@ -35,15 +35,20 @@ pub(super) fn split(line: &[u8]) -> Result<Ranges, Invalid> {
     if is_invalid { Err(Invalid::Name) } else { Ok(ranges) }
 }
 
-/// Whether `name` looks like SELECT, EXIT or a similar command, but has a character that is invisible or not ASCII.
+/// Whether `name` looks like SELECT, EXIT or a similar command, but has a character that is not an ASCII letter, as `exit;` does.
 /// The server would refuse it as an unknown command, after which the input continues.
 fn is_garbled_setup(name: &[u8]) -> bool {
-    if name.iter().all(u8::is_ascii_graphic) {
+    if name.iter().all(u8::is_ascii_alphabetic) {
         return false;
     }
     let visible: Vec<u8> = name.iter().filter(|byte| byte.is_ascii_graphic()).map(u8::to_ascii_lowercase).collect();
     let mut commands = SETUP.into_iter().chain(["exit", "quit", "reset"]);
-    commands.any(|command| memchr::memmem::find(&visible, command.as_bytes()).is_some())
+    commands.any(|command| {
+        if visible.len() < name.len() {
+            return memchr::memmem::find(&visible, command.as_bytes()).is_some();
+        }
+        visible.strip_prefix(command.as_bytes()).is_some_and(|rest| !rest.iter().any(u8::is_ascii_alphabetic))
+    })
 }
 
 /// The arguments of a command.
