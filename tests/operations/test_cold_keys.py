@@ -9,7 +9,6 @@ from tests.crash import key_rounds
 from tests.crash.paged_rounds import step
 from tests.crash.test_disk_faults import needs_disk
 from tests.harness import RedisServer, Refused, wait_until
-from tests.harness.damage import scrub
 from tests.harness.disk import Disk
 from tests.harness.health import QUIET_DISK, findings
 from tests.harness.primary import follow
@@ -122,7 +121,8 @@ def test_a_member_with_a_damaged_key_file_is_replaced(start_cluster):
     number = int(member.log().count("rejoins its cluster"))
     member.start()
     cluster.wait_until_serving()
-    scrub(member)
+    # The member may restart before INFO shows the end of the scrub.
+    assert member.call("SCRUB") == b"OK"
     wait_until(lambda: member.log().count("rejoins its cluster") > number, "the member retires", timeout=60)
     wait_until(lambda: not damaged.exists(), "its files are replaced", timeout=60)
     cluster.wait_for_voters()
