@@ -47,6 +47,8 @@ pub(crate) struct Device {
     pub(crate) room: Option<Room>,
     /// The members whose last response reported their room, each with the last entry that it had then.
     peer_rooms: BTreeMap<u64, (Room, u64)>,
+    /// If this member leads, the time of its election.
+    pub(crate) elected_ns: u64,
     /// Since when a majority has declined this leader's entries.
     declined_ns: Option<u64>,
     /// A leader that has stepped down for that starts no election before this time. With the longest log, it would win.
@@ -96,12 +98,16 @@ impl Driver {
         }
         let voters = self.members.ids(Role::Voter);
         let (mut needed_count, mut rooms) = (voters.len() / 2, Vec::new());
-        for voter in voters.iter().filter(|voter| **voter != self.me.0 && self.is_reachable(**voter)) {
-            if let Some((room, last)) = peer_rooms.get(voter) {
+        // Followers do not hear from each other, so a new leader may not have heard from a healthy voter yet.
+        let is_new = self.now_ns < self.device.elected_ns + self.timeout.base_ns;
+        for voter in voters.iter().filter(|voter| **voter != self.me.0) {
+            if !self.is_reachable(*voter) {
+                needed_count = needed_count.saturating_sub(is_new.into());
+            } else if let Some((room, last)) = peer_rooms.get(voter) {
                 rooms.push(Some(room.after(self.start_after(*last).map_or(u64::MAX, &bytes_after))));
             } else if full_peers.contains(voter) {
                 rooms.push(None);
-            } else if self.is_heard_within(*voter, self.timeout.base_ns) {
+            } else if is_new || self.is_heard_within(*voter, self.timeout.base_ns) {
                 needed_count = needed_count.saturating_sub(1);
             }
         }

@@ -274,6 +274,9 @@ impl Driver {
         self.advance_time(now_ns);
         self.step_down_if_stalled();
         self.step_down_if_declined();
+        if !self.leads() {
+            self.device.elected_ns = self.now_ns;
+        }
         let result = self.handle(event);
         self.randomize_timeout();
         self.fence();

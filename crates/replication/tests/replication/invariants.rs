@@ -717,6 +717,21 @@ fn members_know_of_each_other_who_has_no_room() {
 }
 
 #[test]
+fn a_new_leader_does_not_rely_on_a_full_member_before_the_others_could_answer() {
+    let mut trio = Trio::new();
+    let full = trio.leader().unwrap();
+    let (next, slow) = ((full + 1) % 3, (full + 2) % 3);
+    trio.nodes[full].tell(Event::DiskSpace { is_full: true }).unwrap();
+    trio.run(4 * ELECTION_STEPS);
+    trio.isolated = Some(slow);
+    trio.nodes[full].tell(Event::Transfer { to: MemberId(next as u64 + 1) }).unwrap();
+    trio.run_until("the next member serves", |trio| trio.leader() == Some(next));
+    assert!(trio.nodes[next].driver.follower_room(|_| 0).is_none());
+    trio.run(ELECTION_STEPS);
+    assert!(trio.nodes[next].driver.follower_room(|_| 0).is_some(), "the slow member counts as down");
+}
+
+#[test]
 fn an_address_that_members_could_not_read_back_is_refused_before_it_is_in_the_log() {
     let mut trio = Trio::new();
     let leader = trio.leader().unwrap();
