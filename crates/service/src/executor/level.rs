@@ -73,6 +73,8 @@ impl Executor {
                 self.session.revealed = before;
             }
             Level::Strong => self.unless_closed(cluster.confirm_leadership()).await?.map_err(|_| End::Io)?,
+            // NOREPLICAS would say that the command was applied.
+            Level::All if self.session.written <= before && self.out.get(start) == Some(&b'-') => {}
             Level::All => {
                 let end = self.session.revealed;
                 let copied = async {
