@@ -1,5 +1,6 @@
 """How nodes find their cluster: `--cluster-peers`, `--join`, and a first node that starts on an empty directory."""
 
+import contextlib
 import os
 import socket
 import urllib.error
@@ -197,6 +198,30 @@ def test_a_wiped_first_node_never_serves_the_clients_of_its_former_cluster(start
     if first.process.poll() is None:
         cluster.wait_until_whole()
         assert sorted(first.members()) == [2, 3, 4]
+
+
+@pytest.mark.long
+@pytest.mark.elections
+def test_a_fenced_node_acknowledges_nothing_while_its_log_is_blocked(start_cluster, tmp_path):
+    cluster = start_with_fixed_secret(start_cluster)
+    first, *others = cluster.nodes
+    for node in cluster.nodes:
+        node.kill()
+    wipe(first)
+    log_path, first.log_path = first.log_path, tmp_path / "pipe"
+    os.mkfifo(first.log_path)
+    with open(first.log_path, "r+b", buffering=0):
+        first.spawn()
+        first.log_path = log_path
+        wait_until(lambda: first.call("SET", "key", "new") == b"OK", "it has formed a second cluster", ignore=OSError)
+        assert first.call("EVAL", "for n = 1, 5000 do redis.log(redis.LOG_WARNING, 'x') end", 0) is None
+        with first.connect() as client:
+            for node in others:
+                node.spawn()
+            wait_until((first.dir / "FENCED").exists, "the first node is fenced")
+            with contextlib.suppress(OSError):
+                assert client.call("SET", "key", "lost") != b"OK"
+        assert first.wait() == 2
 
 
 @pytest.mark.long

@@ -6,6 +6,9 @@
 //! Source: 2 for usage errors follows the convention of Unix tools.
 
 use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+static IS_IMMINENT: AtomicBool = AtomicBool::new(false);
 
 /// The exit statuses of `larder`, each with its number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,10 +99,22 @@ impl From<Exit> for ExitCode {
     }
 }
 
+/// Withholds all further replies. Call it before an abrupt exit, which a blocked stderr can delay.
+pub fn stop_replying() {
+    IS_IMMINENT.store(true, Ordering::Relaxed);
+}
+
+/// Whether [`stop_replying`] was called.
+#[inline]
+pub fn is_imminent() -> bool {
+    IS_IMMINENT.load(Ordering::Relaxed)
+}
+
 /// Ends the process with `reason` and explains it on stderr. A blocked stderr delays that by two seconds.
 ///
 /// It exits instead of panicking: no destructor runs, so nothing more can be written or acknowledged.
 pub fn stop(reason: Exit, detail: &str) -> ! {
+    stop_replying();
     crate::stderr::write_last(format!("larder: fatal: {detail} ({})\n", reason.meaning()));
     std::process::exit(i32::from(reason.status()))
 }

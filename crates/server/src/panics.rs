@@ -15,6 +15,7 @@ pub fn abort_on_panic() {
                 std::thread::park();
             }
         }
+        config::exit::stop_replying();
         // The default hook would wait for a blocked stderr, and overtake the queued lines.
         config::stderr::write_last(report(panic));
         std::process::abort();

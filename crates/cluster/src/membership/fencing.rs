@@ -68,6 +68,7 @@ fn fence(coordinator: &Coordinator, reason: &str) {
     if !coordinator.begin_leaving() {
         return;
     }
+    config::exit::stop_replying();
     let write = |disk: RealDisk| env::write_whole(&disk, FENCE_FILE, format!("{reason}\n").as_bytes());
     if let Err(error) = RealDisk::open(&coordinator.data_dir).and_then(write) {
         tracing::error!(%error, "cannot mark the data directory");

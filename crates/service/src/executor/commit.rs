@@ -120,6 +120,9 @@ impl Executor {
             // If another node leads by now, the journal may have been truncated.
             journal.write_through(end.min(journal.tail()))?;
         }
+        if config::exit::is_imminent() {
+            return std::future::pending().await;
+        }
         drop(held);
         #[cfg(debug_assertions)]
         self.reach(net::faults::Step::LeaveGate).await;
