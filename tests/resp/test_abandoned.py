@@ -2,6 +2,7 @@
 
 import contextlib
 import socket
+import time
 
 import pytest
 
@@ -18,6 +19,10 @@ redis.log(redis.LOG_WARNING, 'the script has begun')
 local stop = redis.call('TIME')[1] + ARGV[1]
 while tonumber(redis.call('TIME')[1]) <= stop do end
 return redis.call('GET', KEYS[1])
+"""
+SLEEP_UNTIL = """
+redis.log(redis.LOG_WARNING, 'the script has begun')
+repeat local now = redis.call('TIME') until now[1] + now[2] / 1e6 > tonumber(ARGV[1])
 """
 
 
@@ -50,6 +55,29 @@ def check_only_patient_clients_write(node, leader, key):
 def test_on_a_single_node(start_server):
     server = start_server(FLAGS)
     check_only_patient_clients_write(server, server, "key")
+
+
+@pytest.mark.serial
+@pytest.mark.parametrize("shape", ["one command", "pipeline"])
+def test_short_waits_for_several_scripts_add_up(start_server, shape):
+    server = start_server(FLAGS)
+    sha = server.call("SCRIPT", "LOAD", SLEEP_UNTIL)  # A known script locks only its keys.
+    keys, begun = ["b", "c", "d", "a"], time.time() + 2  # The keys are in the order of their slots.
+    commands = [("SET", key, "late") for key in keys]
+    if shape == "one command":
+        commands = [("MSET", *(arg for command in commands for arg in command[1:]))]
+    with contextlib.ExitStack() as stack:
+        client, *scripts = [stack.enter_context(server.connect()) for _ in range(1 + len(keys))]
+        for number, (script, key) in enumerate(zip(scripts, keys, strict=True), 1):
+            script.send(encode("EVALSHA", sha, 1, key, begun + 0.7 * number))
+        wait_until(lambda: server.log().count("the script has begun") == len(keys))
+        time.sleep(max(0, begun - time.time()))
+        client.send(b"".join(encode(*command) for command in commands))
+        client.socket.shutdown(socket.SHUT_WR)
+        replies = [client.read() for _ in commands]
+        assert str(replies[-1]).startswith("TRYAGAIN"), replies
+        assert [script.read() for script in scripts] == [None] * len(keys)
+    assert server.call("GET", keys[-1]) is None
 
 
 def test_through_a_follower(start_cluster):

@@ -17,7 +17,12 @@ fn is_in_multi_thread_runtime() -> bool {
 /// Blocks while another thread takes over this one's tasks. One blocked thread can otherwise stop the whole runtime: an idle
 /// thread does not notice that sockets and timers are no longer polled.
 pub fn wait_aside(wait: &mut dyn FnMut()) {
-    if is_in_multi_thread_runtime() { tokio::task::block_in_place(wait) } else { wait() }
+    run_aside(wait);
+}
+
+/// As [`wait_aside`], with a result.
+pub fn run_aside<R>(work: impl FnOnce() -> R) -> R {
+    if is_in_multi_thread_runtime() { tokio::task::block_in_place(work) } else { work() }
 }
 
 /// Lets another thread of the runtime take over this thread's tasks. If none has done so when the sleep is over,

@@ -64,6 +64,11 @@ pub trait Observer {
         false
     }
 
+    /// Whether a command that may yield continues. It is asked before and after each long wait for a partition.
+    fn keeps_waiting(&self) -> bool {
+        false
+    }
+
     /// A command has run.
     fn ran(&self, inner: &Inner<'_>);
 

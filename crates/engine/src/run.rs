@@ -151,7 +151,7 @@ pub enum Retry {
     Repair,
     /// It needs all partitions. It can run at once.
     LockAll,
-    /// It has waited long for a partition. It can run at once, unless its client has given up.
+    /// It must wait long for a partition. It can try again at once, unless its client has given up.
     Yielded,
     /// Its large bodies must be written to files first.
     Stage,

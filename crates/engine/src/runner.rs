@@ -112,7 +112,9 @@ impl<'e> Runner<'e> {
         let state = resumed.take();
         let begin = Begin { db: session.db, now: moment.now, clock: moment.clock, no_touch: session.no_touch };
         let tx = if mode.checks().is_turned_away {
-            Tx::begin_or_yield(keyspace, journal, partitions, || session.needs(flags), *may_yield, begin, effects)?
+            let may_yield = *may_yield;
+            let yields = move || may_yield && !observer.keeps_waiting();
+            Tx::begin_or_yield(keyspace, journal, partitions, || session.needs(flags), yields, begin, effects)?
         } else {
             Tx::begin(keyspace, journal, partitions, begin, effects)
         };

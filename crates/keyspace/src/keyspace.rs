@@ -22,8 +22,6 @@ use std::time::Duration;
 
 /// How long a command waits for a partition before it checks whether it must abort.
 const BUSY_CHECK_INTERVAL: Duration = Duration::from_millis(10);
-/// After a wait of this length for a partition, a client may have given up its command.
-const YIELD_AFTER: Duration = Duration::from_secs(1);
 
 /// Keeps the locks of two partitions on different cache lines.
 #[repr(align(128))]
@@ -326,18 +324,22 @@ impl Keyspace {
         self.partitions[id.index()].0.try_lock_for(timeout)
     }
 
-    /// As [`Keyspace::lock`], but returns `None` if it has to wait while [`Keyspace::set_rejects_when_busy`] is on. With
-    /// `may_yield`, it also does so at the end of a wait of [`YIELD_AFTER`] or more.
+    /// As [`Keyspace::lock`], but returns `None` if it has to wait while [`Keyspace::set_rejects_when_busy`] is on, or if
+    /// `yields` returns true. That is called when a wait exceeds [`LONG_WAIT_AFTER`], and again at its end, under the lock.
     #[inline]
-    pub(crate) fn lock_unless_busy(&self, id: PartitionId, may_yield: bool) -> Option<MutexGuard<'_, Partition>> {
+    pub(crate) fn lock_unless_busy(
+        &self,
+        id: PartitionId,
+        yields: impl Fn() -> bool + Copy,
+    ) -> Option<MutexGuard<'_, Partition>> {
         match self.try_lock(id) {
             Some(guard) => Some(guard),
-            None => self.wait_unless_busy(id, may_yield),
+            None => self.wait_unless_busy(id, &yields),
         }
     }
 
     #[cold]
-    fn wait_unless_busy(&self, id: PartitionId, may_yield: bool) -> Option<MutexGuard<'_, Partition>> {
+    fn wait_unless_busy(&self, id: PartitionId, yields: &dyn Fn() -> bool) -> Option<MutexGuard<'_, Partition>> {
         let is_busy = || self.rejects_when_busy.load(Ordering::Relaxed);
         let wait = |time_max: Duration| {
             let mut waited = Duration::ZERO;
@@ -351,13 +353,11 @@ impl Keyspace {
         };
         env::waiting(Wait::Lock, || {
             let Some(long_wait) = self.long_wait.get() else { return wait(Duration::MAX) };
-            let since_ns = env::monotonic_ns();
             let mut guard = wait(LONG_WAIT_AFTER);
             // The holder may be stuck in a write to the disk.
-            if guard.is_none() && !is_busy() {
+            if guard.is_none() && !is_busy() && !yields() {
                 long_wait(&mut || guard = wait(Duration::MAX));
-                let waited = Duration::from_nanos(env::monotonic_ns().saturating_sub(since_ns));
-                guard = guard.filter(|_| !may_yield || waited < YIELD_AFTER);
+                guard = guard.filter(|_| !yields());
             }
             guard
         })

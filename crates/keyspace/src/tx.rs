@@ -278,23 +278,23 @@ impl<'a> Tx<'a> {
         begin: Begin,
         spare: &'a mut Vec<u8>,
     ) -> Result<Tx<'a>, BeginError> {
-        Self::begin_or_yield(keyspace, journal, ids, needs, false, begin, spare)
+        Self::begin_or_yield(keyspace, journal, ids, needs, || false, begin, spare)
     }
 
-    /// As [`Tx::begin_command`]. With `may_yield`, it also fails if it has waited a second for a partition, so that the caller can
-    /// check on its client before it tries again.
+    /// As [`Tx::begin_command`]. It also fails if `yields` returns true, which it calls before and after each long wait
+    /// for a partition.
     #[inline(always)]
     pub fn begin_or_yield(
         keyspace: &'a Keyspace,
         journal: &'a Journal,
         ids: &[PartitionId],
         needs: impl Fn() -> Needs,
-        may_yield: bool,
+        yields: impl Fn() -> bool + Copy,
         begin: Begin,
         spare: &'a mut Vec<u8>,
     ) -> Result<Tx<'a>, BeginError> {
         let lock = |id| {
-            let guard = keyspace.lock_unless_busy(id, may_yield).ok_or(BeginError::Busy)?;
+            let guard = keyspace.lock_unless_busy(id, yields).ok_or(BeginError::Busy)?;
             if guard.is_closed && (guard.is_reloading || needs() == Needs::Leader) {
                 Err(BeginError::NotLeader)
             } else {

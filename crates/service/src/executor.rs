@@ -90,6 +90,7 @@ use journal::Position;
 pub use net::future::BoxFuture;
 use node::cluster::LeaderEpoch;
 use std::sync::Arc;
+use std::time::Duration;
 use wire::reply::Protocol;
 use wire::reply_memory::ReplyMemory;
 
@@ -177,6 +178,8 @@ pub struct Executor {
     is_abandoned: bool,
     /// The gate has held replies for so long that the client may have given up.
     was_held_long: bool,
+    /// The sum of the long waits for partitions since replies last passed the gate.
+    lock_wait: Duration,
 }
 
 impl Executor {
@@ -234,6 +237,7 @@ impl Executor {
             throttled: None,
             is_abandoned: false,
             was_held_long: false,
+            lock_wait: Duration::ZERO,
         }
     }
 

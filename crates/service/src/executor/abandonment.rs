@@ -14,12 +14,18 @@
 //!
 //! Invariant: a transaction over several shards that is decided is completed.
 
+use super::observe::NestedObserver;
 use super::waits::GRACE;
 use super::{Executor, Origin, Transport};
 use crate::socket::End;
+use base::TimeMs;
+use engine::nested::{Deleted, Inner, Observer};
+use engine::run::{self, Moment, Ran, Resolved};
+use std::cell::{Cell, RefCell};
 use std::future::{pending, poll_fn};
-use std::task::Poll;
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
+use wire::args::Args;
 
 /// How often the connection is examined after [`GRACE`]. A close after unread requests wakes no task.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -32,7 +38,66 @@ async fn has_closed(transport: &mut dyn Transport) -> bool {
     poll_fn(|ctx| Poll::Ready(transport.has_closed(ctx))).await
 }
 
+/// Lets a command examine its connection while it holds its locks.
+struct WaitObserver<'a> {
+    inner: NestedObserver<'a>,
+    keeps_waiting: &'a dyn Fn() -> bool,
+}
+
+impl Observer for WaitObserver<'_> {
+    fn keeps_waiting(&self) -> bool {
+        (self.keeps_waiting)()
+    }
+
+    fn begins(&self) {
+        self.inner.begins();
+    }
+
+    fn ran(&self, inner: &Inner<'_>) {
+        self.inner.ran(inner);
+    }
+
+    fn refused(&self, args: &Args<'_>, error: &str) {
+        self.inner.refused(args, error);
+    }
+
+    fn deleted(&self, what: &Deleted, user: &[u8], time: TimeMs) {
+        self.inner.deleted(what, user, time);
+    }
+}
+
 impl Executor {
+    /// Runs a command, and examines the connection after each long wait for a partition. With `may_drop`, the command yields if its
+    /// client has given up. Otherwise it keeps the lock, so no retry of that client can overtake it.
+    #[cold]
+    pub(super) fn run_unless_abandoned(
+        &mut self,
+        resolved: Resolved,
+        args: Args<'_>,
+        moment: &Moment,
+        may_drop: bool,
+        transport: &mut dyn Transport,
+    ) -> Ran {
+        let (before, since_ns, transport) = (self.lock_wait, env::monotonic_ns(), RefCell::new(transport));
+        let (waited, is_abandoned) = (Cell::from_mut(&mut self.lock_wait), Cell::from_mut(&mut self.is_abandoned));
+        let keeps_waiting = || {
+            waited.set(before + elapsed(since_ns));
+            let ctx = &mut Context::from_waker(Waker::noop());
+            if GRACE <= waited.get() && !self.is_pinned && transport.borrow_mut().has_closed(ctx) {
+                is_abandoned.set(true);
+            }
+            !(may_drop && is_abandoned.get())
+        };
+        let inner = NestedObserver { server: &self.server, client: &self.client, timer: Cell::new(self.timer) };
+        let observer = WaitObserver { inner, keeps_waiting: &keeps_waiting };
+        self.client.begin_command(resolved.number());
+        (self.is_settled, self.scratch.may_yield) = (false, true);
+        let engine = self.server.engine(&observer);
+        let ran = run::run(engine, resolved, &mut self.session, args, moment, &mut self.out, &mut self.scratch);
+        self.scratch.may_yield = false;
+        ran
+    }
+
     /// Notes that a request has waited since `since_ns`, by [`env::monotonic_ns`]. If its client has given up meanwhile, all commands
     /// that have not begun get an error.
     pub async fn note_wait(&mut self, since_ns: u64, transport: &mut dyn Transport) {

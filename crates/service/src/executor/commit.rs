@@ -124,6 +124,7 @@ impl Executor {
             return std::future::pending().await;
         }
         drop(held);
+        self.lock_wait = Duration::ZERO;
         #[cfg(debug_assertions)]
         self.reach(net::faults::Step::LeaveGate).await;
         if self.stays {

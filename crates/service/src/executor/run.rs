@@ -16,12 +16,13 @@ use super::fetch::Fetches;
 use super::observe::{NestedObserver, record_keys};
 use super::quotas::Throttled;
 use super::recovery::{LocalRun, request_of};
-use super::waits::{ABANDONED, GRACE, NoSocket};
+use super::waits::{ABANDONED, NoSocket};
 use super::{Executor, Transport};
 use crate::socket::End;
 use base::{DbId, Wait, Waits};
 use clients::failures::Failure;
 use clients::statistics::{Counter, Finished, Timer};
+use clients::workers::run_aside;
 use engine::hot_keys::Cost;
 use engine::level::Level;
 use engine::placement::Placement;
@@ -32,7 +33,7 @@ use engine::slices::{Begun, Slice};
 use engine::table;
 use engine::waiting::Waiter;
 use engine::{Await, Flags, Flow, Scope, Session};
-use journal::Position;
+use journal::{LONG_WAIT_AFTER, Position};
 use keyspace::Lookups;
 use keyspace::locks::Mode;
 use net::future::BoxFuture;
@@ -48,8 +49,6 @@ const HELD_REPLY_BYTES_MAX: usize = 4 << 20;
 const SENT_REPLY_BYTES: usize = 128 << 10;
 /// How often a detached executor checks whether a slow script has ended.
 const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// A command that yields releases its partitions. After so many times it keeps them, so that long scripts cannot starve it.
-const YIELDS_MAX: u32 = 8;
 
 /// How far a command has come without waiting.
 pub(crate) enum Progress {
@@ -436,7 +435,7 @@ impl Executor {
         self.record_completion(ran, start, resolved, args)
     }
 
-    /// As [`Executor::try_run`], and also returns `Err` after a long wait for a partition (`abandonment.rs`).
+    /// As [`Executor::try_run`], and also returns `Err` before a long wait for a partition (`abandonment.rs`).
     #[inline]
     fn try_run_or_yield(&mut self, resolved: &Resolved, args: &Args<'_>, moment: &Moment) -> Result<Flow, Ran> {
         self.scratch.may_yield = true;
@@ -489,7 +488,6 @@ impl Executor {
     ) -> Result<Flow, End> {
         let (mut waits, mut held_since, mut pass) = (Waits::default(), None, None);
         let mut fetches = Fetches::default();
-        let mut yield_count = 0;
         loop {
             let begun_ns = env::monotonic_ns();
             let mut state = if let Ran::Retry(_, state) = &mut ran { state.take() } else { None };
@@ -497,14 +495,15 @@ impl Executor {
             let may_drop = matches!(ran, Ran::Retry(..))
                 && self.session.flags_of(resolved.spec).is_held()
                 && resolved.spec.scope != Scope::Each;
+            let has_yielded = matches!(ran, Ran::Retry(Retry::Yielded, _));
             let again = match ran {
                 Ran::Done { flow: Flow::Begun(begun), .. } => {
                     self.finish_slices(begun, start, moment, transport).await?
                 }
                 Ran::Retry(Retry::LockAll, _) => None,
                 Ran::Retry(Retry::Yielded, _) => {
-                    yield_count += 1;
-                    self.note_wait_of(GRACE, transport).await;
+                    self.lock_wait += LONG_WAIT_AFTER;
+                    self.note_wait_of(self.lock_wait, transport).await;
                     *moment = self.moment();
                     None
                 }
@@ -603,9 +602,9 @@ impl Executor {
                     state.get_or_insert_default().reads_in_place = true;
                 }
                 self.scratch.resumed = state;
-                self.scratch.may_yield = yield_count < YIELDS_MAX;
-                (*start, ran) = self.run_once(*resolved, *args, moment);
-                self.scratch.may_yield = false;
+                *start = self.out.len();
+                let mut rerun = || self.run_unless_abandoned(*resolved, *args, moment, may_drop, transport);
+                ran = if has_yielded { run_aside(rerun) } else { rerun() };
             }
             let begun = self.timer;
             match self.record_completion(ran, *start, resolved, args) {
