@@ -100,7 +100,7 @@ def test_a_rule_is_refused_while_a_member_could_not_read_it(start_cluster, tmp_p
         check_refused(node.call("ACL", "SETUSER", "app", f"(~k {rule})"), is_old)
         check_refused(node.call("ACL", "LOAD"), is_old)
     with leader.connect() as client:
-        check_refused(client.pipeline([("MULTI",), ("ACL", "SETUSER", "app", rule), ("EXEC",)])[-1][0], "outside MULTI")
+        check_refused(client.pipeline([("MULTI",), ("ACL", "SETUSER", "app", rule), ("EXEC",)])[-1][0], is_old)
     change(follower, "ACL", "SETUSER", "app", readable, "+json.getver")
     assert accepts(last, "app", "pw")
 
@@ -115,6 +115,8 @@ def test_a_rule_is_refused_while_a_member_could_not_read_it(start_cluster, tmp_p
     wait_until(lambda: rule.encode() in rules_of(last, "app"), "the edit reaches the cluster")
     change(leader, "ACL", "SETUSER", "other", "on", ">pw", rule)
     assert all(accepts(node, "other", "pw") for node in cluster.nodes)
+    with leader.connect() as client:
+        assert client.pipeline([("MULTI",), ("ACL", "SETUSER", "queued", rule), ("EXEC",)])[-1] == [b"OK"]
 
     # A member that is down is no obstacle in an upgraded cluster.
     upgrade(leader)

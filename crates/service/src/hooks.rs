@@ -7,6 +7,7 @@
 use crate::Server;
 use crate::blob_io::remote::RemoteBlobs;
 use crate::catalog::Caller;
+use crate::catalog::new_rules::NewRule;
 use crate::executor::Executor;
 use crate::forwarding::ForwardResult;
 use crate::forwarding::client::ForwardedClient;
@@ -192,6 +193,9 @@ pub trait ClusterAdmin: Send + Sync {
         report: ClusterReport,
         protocol: Protocol,
     ) -> BoxFuture<'f, Result<Vec<u8>, String>>;
+
+    /// Asks the other members, and returns a sentence for each that may be unable to read `rule`.
+    fn unable_to_read<'f>(&self, server: &'f Server, rule: &'f NewRule) -> BoxFuture<'f, Vec<String>>;
 
     /// Has the leader commit an edit of the catalog, and returns when all ALIVE members enforce it.
     fn submit_catalog<'f>(

@@ -23,6 +23,7 @@ use engine::cluster::{ClusterChange, ClusterView};
 use net::future::BoxFuture;
 use service::Server;
 use service::catalog::Caller;
+use service::catalog::new_rules::NewRule;
 use service::forwarding::client::ForwardedClient;
 use service::hooks::{Changed, ClusterAdmin, ClusterReport};
 use std::sync::Arc;
@@ -74,6 +75,10 @@ impl ClusterAdmin for Admin {
             }
             Ok(out)
         })
+    }
+
+    fn unable_to_read<'f>(&self, server: &'f Server, rule: &'f NewRule) -> BoxFuture<'f, Vec<String>> {
+        Box::pin(crate::member::features::unable_to_read(server, rule))
     }
 
     fn submit_catalog<'f>(

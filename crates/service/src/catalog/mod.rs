@@ -359,10 +359,8 @@ impl Server {
         let editor = EditorGuard::new(self, client);
         let written = self.write_rows(tx, |rows| {
             let changes = self.changes_of(edit, rows)?;
-            match self.new_rules(rows, &changes).first() {
-                Some(rule) => Err(rule.refusal_in_transaction()),
-                None => Ok(changes),
-            }
+            self.new_rules(rows, &changes).iter().try_for_each(|rule| rule.ensure_readable_in_transaction(self))?;
+            Ok(changes)
         });
         self.conclude(edit, written.is_ok());
         Ok(Edited::of(&written?.1, editor.finish()))

@@ -2,13 +2,20 @@
 //!
 //! Releases before 0.4 disable a user whose row names a command that they lack. Later ones keep such a rule without effect.
 //!
-//! Deliberately not here: asking the members for their release (`cluster::member::catalog`).
+//! Deliberately not here: how the members are asked (`cluster::member::features`).
 
 use crate::Server;
+use clients::workers::run_aside;
 use engine::acl::catalog::{Changes, Rows, USER};
 use engine::table;
 use node::manifest::Features;
 use std::cmp::Reverse;
+use std::time::Duration;
+use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::time::timeout;
+
+/// How long a transaction, which holds its locks, waits for the answers of the members.
+const TRANSACTION_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// A rule that names a command which some members may lack.
 pub struct NewRule {
@@ -29,9 +36,15 @@ impl NewRule {
         )
     }
 
-    /// The error reply inside a transaction, which cannot wait for the answers of the members.
-    pub(super) fn refusal_in_transaction(&self) -> String {
-        self.refusal("run the command outside MULTI, so that the members can be asked")
+    /// Asks the members, and blocks meanwhile. The error is a reply.
+    pub(super) fn ensure_readable_in_transaction(&self, server: &Server) -> Result<(), String> {
+        let asked = async { timeout(TRANSACTION_WAIT_MAX, server.admin().unable_to_read(server, self)).await };
+        let runtime = Handle::try_current().ok().filter(|one| one.runtime_flavor() == RuntimeFlavor::MultiThread);
+        match runtime.and_then(|runtime| run_aside(|| runtime.block_on(asked)).ok()) {
+            Some(blockers) if blockers.is_empty() => Ok(()),
+            Some(blockers) => Err(self.refusal(&blockers.join("; "))),
+            None => Err(self.refusal("a member has not answered in time; run the command outside MULTI")),
+        }
     }
 }
 
