@@ -4,7 +4,7 @@ import pytest
 from pika import BasicProperties
 
 from tests.amqp.support import DLK, DLX, get
-from tests.harness import run_larder
+from tests.harness import run_larder, wait_until
 from tests.harness.broker import Broker
 from tests.harness.clock import Clock
 
@@ -34,3 +34,18 @@ def test_an_overdue_imported_message_moves_after_the_declaration(broker, channel
     with copy.channel() as worker:
         declare(worker)
         assert get(worker, "work")[2] == b"x"
+
+
+@pytest.mark.long
+def test_overdue_messages_move_by_imported_definitions(broker, channel, api, start_server, tmp_path):
+    declare(channel)
+    for exchange in ("", "later"):
+        channel.basic_publish(exchange, "wait", b"x", BasicProperties(headers={"x-delay": HOUR_MS}))
+    jobs, definitions = tmp_path / "jobs.jsonl", tmp_path / "definitions.json"
+    run_larder("export", jobs, "--format", "json", "--jobs", "--port", broker.port)
+    definitions.write_bytes(api.request("GET", "/api/definitions").body)
+    copy = start_server("--amqp-definitions", definitions, kind=Broker, start=False)
+    assert run_larder("import", jobs, "--data-dir", copy.dir).returncode == 0
+    Clock(copy).shift(2 * HOUR_MS / 1000)
+    copy.start()
+    wait_until(lambda: copy.length("work") == 2, "both messages have moved")

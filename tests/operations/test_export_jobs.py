@@ -255,6 +255,24 @@ def write_lines(file: Path, *lines: tuple[str, dict]) -> Path:
     return file
 
 
+def test_a_dead_job_that_was_about_to_move_does_so_after_the_import(server: Server, tmp_path):
+    job_id = server.call("ADDJOB", "q", "b", 0, "ATTEMPTS", 1, "DEADTO", "failed")
+    server.call("GETJOB", "FROM", "q")
+    with server.connect() as client:
+        scan = ("JSCAN", 0, "QUEUE", "q", "REPLY", "own")
+        _, (_, [job]) = client.pipeline([("MULTI",), ("NACK", job_id), scan, ("EXEC",)])[-1]
+    assert named(job)["moving"] == 1
+    server.call("FLUSHALL")
+    server.stop()
+    dead = {"state": "dead", "deadto": "failed"}
+    jobs = [("job", dead | {"body": "stays"}), ("job", dead | {"body": "moves", "moving": True})]
+    done = run_larder("import", write_lines(tmp_path / "q.jsonl", *jobs), "--merge", "--data-dir", server.dir)
+    assert done.returncode == 0, done
+    server.start()
+    wait_until(lambda: [job["body"] for job in jobs_of(server, "failed")] == [b"moves"], "the job moves")
+    assert [job["body"] for job in jobs_of(server, "q")] == [b"stays"]
+
+
 def test_a_merge_keeps_the_options_of_jobs_and_drops_duplicates(server: Server, tmp_path):
     server.call("QSET", "q", "RETRY", 7, "ATTEMPTS", 2)
     server.call("ADDJOB", "q", "present", 0, "KEY", "k")

@@ -218,13 +218,14 @@ fn write_job(
     ];
     let options = matches!(detail, Detail::Options | Detail::Own).then(|| effective_options(queue, job));
     let dead_to = options.map(|_| ("deadto", queue.dead_to(job)));
-    let holds_key = (detail == Detail::Own).then(|| {
+    let flags = (detail == Detail::Own).then(|| {
         let holder = job.options.key.and_then(|name| queue.holder(name, now));
-        ("holds-key", i64::from(holder == Some(job.number)))
+        let is_moving = matches!(job.state, JobState::Leaving(_));
+        [("holds-key", i64::from(holder == Some(job.number))), ("moving", is_moving.into())]
     });
-    let more_count = options.map_or(0, |options| options.len() + 1) + holds_key.map_or(0, |_| 2);
+    let more_count = options.map_or(0, |options| options.len() + 1) + flags.map_or(0, |flags| flags.len() + 1);
     reply.map(texts.len() + numbers.len() + more_count);
-    for (name, number) in numbers.into_iter().chain(options.into_iter().flatten()).chain(holds_key) {
+    for (name, number) in numbers.into_iter().chain(options.into_iter().flatten()).chain(flags.into_iter().flatten()) {
         reply.bulk(name.as_bytes());
         reply.integer(number);
     }

@@ -244,6 +244,9 @@ fn job_members(job: &Value, own: &Value, settings: &Value, holds_key: Option<boo
     if holds_key == Some(false) {
         members.put_json("holds_key", false);
     }
+    if field(job, "moving").integer() == 1 {
+        members.put_json("moving", true);
+    }
     if *field(own, "body-bytes") != Value::Null {
         members.put_json("counts_bytes", true);
     }

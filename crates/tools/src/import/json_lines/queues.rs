@@ -55,6 +55,8 @@ pub(crate) struct JsonJob {
     pub counts_bytes: bool,
     /// The attempts of a dead job. `None` for other jobs.
     pub death: Option<u64>,
+    /// It is dead, and has yet to move to its dead-letter queue.
+    pub is_moving: bool,
     /// Its last error. In a dead-letter queue, this is why it was moved there.
     pub error: Vec<u8>,
 }
@@ -164,9 +166,9 @@ fn settings(value: &Value, options: Inheritable) -> Result<QueueItem, Problem> {
 }
 
 fn job(value: &Value, options: Inheritable) -> Result<QueueItem, Problem> {
-    const STATE: [&str; 7] = ["body", "id", "state", "error", "attempts", "holds_key", "inherited"];
+    const STATE: [&str; 8] = ["body", "id", "state", "moving", "error", "attempts", "holds_key", "inherited"];
     const OPTIONS: [&str; 7] = ["priority", "at_ms", "expires_ms", "key", "key_for", "properties", "counts_bytes"];
-    ensure_members(value, &[STATE, OPTIONS].concat())?;
+    ensure_members(value, &[&STATE[..], &OPTIONS].concat())?;
     let names = if value["inherited"].is_null() { &[] } else { items(&value["inherited"])? };
     let known = |name: &Value| INHERITABLE.into_iter().find(|known| name.as_str() == Some(*known));
     let inherited = names.iter().map(known).collect::<Option<_>>().ok_or("an unknown option in `inherited`")?;
@@ -184,6 +186,7 @@ fn job(value: &Value, options: Inheritable) -> Result<QueueItem, Problem> {
         headers: optional(&value["properties"], text)?,
         counts_bytes: optional(&value["counts_bytes"], switch)?.unwrap_or(false),
         death,
+        is_moving: optional(&value["moving"], switch)?.unwrap_or(false),
         error: optional(&value["error"], text)?.unwrap_or_default(),
     })))
 }

@@ -60,7 +60,8 @@ fn add(tx: &mut Tx<'_>, name: &[u8], job: &JsonJob) -> Result<(), Stop> {
     tx.queue_add(name, &NewJob { number, priority: job.priority, added_at: now, options, body: &job.body });
     let failure = Failure { attempts: job.death.unwrap_or(0), nacks: 0, error: &job.error };
     if job.death.is_some() {
-        tx.queue_move(name, &[(number, JobState::Dead(now), failure)]);
+        let moves = job.is_moving && job.options.dead_to.as_ref().is_some_and(|target| !target.is_empty());
+        tx.queue_move(name, &[(number, if moves { JobState::Leaving(now) } else { JobState::Dead(now) }, failure)]);
     } else if !job.error.is_empty() {
         tx.queue_move(name, &[(number, options.due.map_or(JobState::Waiting, JobState::Delayed), failure)]);
     }
