@@ -87,7 +87,7 @@ fn test_plan(missing: &[&str]) -> String {
     };
     format!(
         "\
-This takes three steps. On two cores they need about ten minutes the first time, and about two from then on.
+This takes three steps. On two cores they need about 20 minutes the first time, and about six from then on.
   1. Cargo compiles the server and the tests. The first time, it downloads what they depend on.
   2. The tests of all crates but `bench` run.
   3. {clients}."
