@@ -155,7 +155,9 @@ def test_a_replaced_message_gets_its_own_body(server):
 
 
 @pytest.mark.parametrize("restart", [None, "stop", "kill"])
-def test_flushdb_releases_only_the_bodies_of_native_queues(broker, restart):
+@pytest.mark.parametrize("key_count", [1, 1000], ids=["deleting", "copying"])
+def test_flushdb_releases_only_the_bodies_of_native_queues(broker, restart, key_count):
+    assert broker.call("MSET", *(word for number in range(key_count) for word in (f"{{q0}}{number}", "x"))) == b"OK"
     with broker.channel() as channel:
         declare(channel, QUEUES[:2])
     # One native queue is in the partition of a declared one.

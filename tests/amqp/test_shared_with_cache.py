@@ -12,7 +12,8 @@ from tests.harness import LARDER, Refused, free_port, run_larder, wait_until
 from tests.harness.broker import Broker
 from tests.harness.features import clear_features, upgrade
 from tests.harness.gearman import GET_STATUS, STATUS_RES, SUBMIT_JOB, WORK_FAIL, Gearman
-from tests.harness.releases import RELEASE_2F690EA, needs_2f690ea
+from tests.harness.releases import OLD, RELEASE_2F690EA, needs_2f690ea, needs_old_release
+from tests.operations.recovery import metric
 
 # Large bodies are stored apart from their queue.
 BODIES = [b"small", bytes(20_000), b"last"]
@@ -65,6 +66,15 @@ def fill_cache(server):
         assert isinstance(server.call("ADDJOB", queue, bytes(20_000), 0), bytes)
 
 
+def crowd(server, count=1000):
+    """Adds so many keys to the partition of the queue that a flush copies the queue instead of deleting them."""
+    for first in range(0, count, 1000):
+        assert (
+            server.call("MSET", *(word for n in range(first, first + 1000) for word in (f"{{orders}}:{n}", "x")))
+            == b"OK"
+        )
+
+
 def overfill(server):
     assert server.call("CONFIG", "SET", "maxmemory-policy", "allkeys-lru", "maxmemory", 1) == b"OK"
     wait_until(lambda: server.call("EXISTS", *CACHE) == 0, "the cache is evicted")
@@ -93,8 +103,58 @@ def test_flushall_removes_messages_and_keeps_declarations(broker, restart):
     assert_intact(broker, [])
 
 
-def test_a_consumer_keeps_its_message_during_flushdb(broker, channel):
+@pytest.mark.long
+@pytest.mark.parametrize(("flush", "bodies"), [("FLUSHDB", BODIES), ("FLUSHALL", [])])
+def test_a_flush_and_its_replay_load_no_cold_key(start_server, flush, bodies):
+    broker = start_server("--maxmemory 1mb --partitions 2", kind=Broker, admin=True)
     declare(broker)
+    crowd(broker, 60_000)
+    wait_until(lambda: int(broker.info("memory")["larder_cold_keys"]) > 30_000, "the keys leave memory")
+    wait_until(lambda: broker.call("SAVE") == b"OK")
+    assert broker.call(flush) == b"OK"
+    assert metric(broker, "cold_key_loads_total") == 0
+    broker.restart(kill=True)
+    assert metric(broker, "cold_key_loads_total") == 0
+    assert broker.call("KEYS", "*") == ([b"orders"] if bodies else [])
+    assert_intact(broker, bodies)
+
+
+def test_a_script_can_abort_or_repeat_a_flush_that_copies_a_queue(broker):
+    declare(broker)
+    crowd(broker)
+    assert isinstance(broker.call("ADDJOB", "{orders}native", BODIES[1], 0), bytes)
+    script = """#!lua flags=atomic,allow-cross-slot-keys
+        for round = 1, 2 do
+            redis.call('ADDJOB', 'orders', 'job', 0)
+            for n = 1, 500 do redis.call('SET', '{orders}new' .. n, 'x') end
+            redis.call('FLUSHDB')
+        end
+        return ARGV[1] and error(ARGV[1]) or redis.call('DBSIZE')"""
+    assert "on purpose" in str(broker.call("EVAL", script, 0, "on purpose"))
+    assert (broker.call("DBSIZE"), broker.call("QPEEK", "{orders}native", 1)[0][2]) == (1002, BODIES[1])
+    assert broker.call("EVAL", script, 0) == 1
+    broker.restart(kill=True)
+    assert_intact(broker, [*BODIES, b"job", b"job"])
+
+
+@pytest.mark.long
+@needs_old_release
+def test_a_follower_of_the_previous_release_replays_a_flush_that_copies_a_queue(cluster):
+    leader, follower = cluster.leader(), cluster.follower()
+    follower.program = OLD
+    follower.restart()
+    declare(leader, port=open_amqp_port(leader))
+    crowd(leader)
+    wait_until(lambda: follower.call("LEVEL", "ONE", "DBSIZE") == 1001, "the follower has the keys")
+    assert leader.call("FLUSHDB") == b"OK"
+    wait_until(lambda: follower.call("LEVEL", "ONE", "DBSIZE") == 1, "the follower has applied the flush")
+    assert [job[2] for job in follower.call("LEVEL", "ONE", "QPEEK", "orders", 9)] == BODIES
+
+
+@pytest.mark.parametrize("key_count", [0, 1000], ids=["deleting", "copying"])
+def test_a_consumer_keeps_its_message_during_flushdb(broker, channel, key_count):
+    declare(broker)
+    crowd(broker, key_count)
     tag = channel.basic_get("orders")[0].delivery_tag
     assert broker.call("FLUSHDB") == b"OK"
     channel.basic_nack(tag)
@@ -180,12 +240,13 @@ def test_a_gearman_client_learns_that_its_job_was_flushed(start_server, flush):
             assert client.request(GET_STATUS, handle)[:3] == (STATUS_RES, handle, b"0")
 
 
-def test_flushdb_frees_the_bodies_of_native_queues_and_can_exceed_a_segment(start_server):
+@pytest.mark.parametrize(("key_count", "key_bytes"), [(100, 20_000), (20_000, 100)], ids=["deleting", "copying"])
+def test_flushdb_frees_the_bodies_of_native_queues_and_can_exceed_a_segment(start_server, key_count, key_bytes):
     broker = start_server("--segment-bytes", "1mb", kind=Broker)
     declare(broker)
     before = int(broker.info("memory")["used_memory_dataset"])
     broker.call("ADDJOB", "{orders}native", bytes(4 << 20), 0)
-    broker.call("MSET", *(word for number in range(20_000) for word in (f"{{orders}}{number:0100}", "x")))
+    broker.call("MSET", *(word for number in range(key_count) for word in (f"{{orders}}{number:0{key_bytes}}", "x")))
     assert broker.call("FLUSHDB") == b"OK"
     wait_until(lambda: int(broker.info("memory")["used_memory_dataset"]) < before + (3 << 20), "the body is freed")
     broker.restart(kill=True)
@@ -279,6 +340,10 @@ def test_the_old_format_is_kept_safe_until_the_upgrade_and_then_migrated(start_c
     assert node.call("FLUSHALL") == b"OK"
     assert node.call("KEYS", "*") == [b"amqp:topology"]
     declare(node, port=port)
+    assert node.call("FLUSHDB") == b"OK"
+    assert sorted(node.call("KEYS", "*")) == [b"amqp:topology", b"orders"]
+    crowd(node)
+    assert node.call("MSET", *(word for n in range(1000) for word in (f"{{amqp:topology}}{n}", "x"))) == b"OK"
     assert node.call("FLUSHDB") == b"OK"
     assert sorted(node.call("KEYS", "*")) == [b"amqp:topology", b"orders"]
     assert not is_protected(node)

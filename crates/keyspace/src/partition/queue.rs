@@ -57,18 +57,41 @@ impl Partition {
 
     /// Notes that all queues of a database are about to be flushed.
     pub(super) fn note_flushed(&mut self, db: u8) {
-        let (mut released, mut cursor) = (Vec::new(), 0);
+        let mut released = Vec::new();
+        self.each_queue(db, |_, queue| released.extend(queue.shared_bodies()));
+        self.note_released(db, released);
+    }
+
+    /// Notes that a database is about to be flushed without its job bodies, and that some queues will be put back.
+    pub(crate) fn note_flush_except(&mut self, db: u8, is_kept: impl Fn(&[u8]) -> bool) {
+        let mut shared = Vec::new();
+        let mut unneeded = Vec::new();
+        self.each_queue(db, |key, queue| {
+            if is_kept(key) {
+                shared.extend(queue.shared_bodies());
+            } else {
+                unneeded.extend(queue.strings());
+            }
+        });
+        self.note_unneeded(db, unneeded);
+        // The flush releases the shared bodies of all queues.
+        for id in shared {
+            self.note_references(db, id, 1);
+        }
+    }
+
+    fn each_queue(&self, db: u8, mut each: impl FnMut(&[u8], &Queue)) {
+        let mut cursor = 0;
         loop {
             cursor = self.index(db).scan_queues(cursor, |entry| {
                 if let Stored::Boxed(Value::Queue(queue)) = entry.stored() {
-                    released.extend(queue.shared_bodies());
+                    each(entry.key(), queue);
                 }
             });
             if cursor == 0 {
                 break;
             }
         }
-        self.note_released(db, released);
     }
 
     fn note_released(&mut self, db: u8, released: impl IntoIterator<Item = SharedBodyId>) {

@@ -1,4 +1,4 @@
-//! Transfers: how RENAME, MOVE and COPY give a key the pages of another one (ADR 0067).
+//! Transfers: how RENAME, MOVE and COPY give a key the pages of another one (ADR 0067), and how a flush keeps a queue.
 //!
 //! ```text
 //! source ── TransferOut ─► a string in the database of transfers ── TransferIn ─► target

@@ -1,19 +1,42 @@
 //! Empties a database, except for some keys and what AMQP stores (`amqp.rs`).
 //!
-//! If a table keeps no entry, one effect flushes it. Otherwise its entries are deleted one by one. So a replay does not
-//! need to know why a key was kept.
+//! If a table keeps no entry, one effect flushes it. A partition that keeps keys takes the cheaper of two ways:
+//!
+//! ```text
+//! few other keys    delete each of them
+//! many other keys   copy the kept keys ─► flush the table ─► put them back
+//! ```
+//! So a replay does not need to know why a key was kept. The copies are transfers (`partition/transfer.rs`), so the record has only
+//! their names. While the keyspace allows no transfers, it has their images.
 
 use super::Tx;
 use super::amqp::is_amqp_entry;
 use super::shared_bodies::is_shared_entry;
 use crate::databases::bodies_db;
 use crate::effect;
+use crate::entry::Stored;
 use crate::moment::Shortage;
 use crate::reserve::Claim;
-use std::collections::BTreeSet;
+use crate::value::Kind;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Upper bound for the bytes of a deletion in a record, without the key.
 const DELETION_BYTES: usize = 8;
+/// The same for the effects that copy a key and put it back, which name it three times.
+const COPY_BYTES: usize = 64;
+/// About the memory that the deletion of a key takes until the commit, apart from loading it.
+const DELETION_MEMORY_BYTES: usize = 128;
+/// A copy takes about this many times the memory of its value: for the image, and for the new value.
+const COPY_MEMORY_FACTOR: usize = 3;
+/// A partition deletes so many keys one by one in any case. Its kept keys then keep their versions.
+const FEW_KEYS_MAX: usize = 128;
+
+/// The value of a kept key while its table is flushed.
+enum KeptValue {
+    /// The name of a transfer.
+    Transfer(Vec<u8>),
+    Image(Kind, Vec<u8>),
+}
 
 /// Whether an entry in a database of job bodies survives a flush. The commit deletes shared bodies that no job needs.
 fn outlives_flush(name: &[u8]) -> bool {
@@ -26,10 +49,10 @@ impl Tx<'_> {
         self.flush_db_except(&BTreeSet::new());
     }
 
-    /// As [`Tx::flush_db`], but leaves the keys in `kept` as they are.
+    /// As [`Tx::flush_db`], but leaves the keys in `kept`, which must exist. They may get a new version.
     ///
     /// # Cost
-    /// O(N) for N keys in the partitions of the kept keys, and for N strings of job bodies.
+    /// At most proportional to the memory of the kept keys, and to the number of queues and of strings of job bodies.
     pub fn flush_db_except(&mut self, kept: &BTreeSet<Vec<u8>>) {
         self.ensure_all();
         self.flushes = true;
@@ -40,9 +63,14 @@ impl Tx<'_> {
                 continue;
             }
             let bodies = bodies_db(db);
-            if keeping.contains(&part) {
-                // The commit deletes the job bodies of deleted queues.
-                self.delete_all_except(part, db, |key| kept.contains(key));
+            if let Some(keys) = keeping.get(&part) {
+                // Either way, the commit deletes the job bodies of deleted queues.
+                if self.bytes_to_copy(part, db, keys).is_some() {
+                    self.parts[part].guard.note_flush_except(db, |key| kept.contains(key));
+                    self.flush_and_put_back(part, db, keys);
+                } else {
+                    self.delete_all_except(part, db, |key| kept.contains(key));
+                }
             } else {
                 self.change_in(part, effect::put_flush);
                 if self.has_outliving_entries(part, bodies) {
@@ -55,13 +83,18 @@ impl Tx<'_> {
         }
     }
 
-    /// Estimates the record bytes of the individual deletions that [`Tx::flush_db_except`] would write.
+    /// Estimates the record bytes of the deletions and copies that [`Tx::flush_db_except`] would write.
     pub fn flush_bytes(&self, kept: &BTreeSet<Vec<u8>>) -> usize {
         let (keeping, mut bytes) = (self.parts_of(kept), 0);
         for part in 0..self.parts.len() {
             let partition = &self.parts[part].guard;
-            let (db, keeps) = (partition.physical(self.db), keeping.contains(&part));
-            if keeps {
+            let db = partition.physical(self.db);
+            if let Some(keys) = keeping.get(&part)
+                && let Some(value_bytes) = self.bytes_to_copy(part, db, keys)
+            {
+                bytes += keys.iter().map(|key| 3 * key.len() + COPY_BYTES).sum::<usize>();
+                bytes += if self.keyspace.allows_transfers() { 0 } else { COPY_MEMORY_FACTOR * value_bytes };
+            } else if keeping.contains_key(&part) {
                 // The flush itself fails at a key file that cannot be read.
                 _ = partition.each_entry(db, |entry| bytes += entry.key().len() + DELETION_BYTES);
             } else if self.has_outliving_entries(part, bodies_db(db)) {
@@ -92,8 +125,62 @@ impl Tx<'_> {
         has_entries
     }
 
-    fn parts_of(&self, keys: &BTreeSet<Vec<u8>>) -> BTreeSet<usize> {
-        keys.iter().map(|key| self.part_of(key)).collect()
+    /// The keys by their locked partition.
+    fn parts_of<'k>(&self, keys: &'k BTreeSet<Vec<u8>>) -> BTreeMap<usize, Vec<&'k [u8]>> {
+        let mut parts = BTreeMap::<usize, Vec<&[u8]>>::new();
+        for key in keys {
+            parts.entry(self.part_of(key)).or_default().push(key);
+        }
+        parts
+    }
+
+    /// The memory of the `kept` values, if they are wholly in memory, and copying them costs less than deleting the other keys.
+    fn bytes_to_copy(&self, part: usize, db: u8, kept: &[&[u8]]) -> Option<usize> {
+        let partition = &self.parts[part].guard;
+        let bytes_of = |key: &&[u8]| match self.resident_at(part, db, key)?.1.stored() {
+            Stored::Boxed(value) if !value.is_paged() => Some(value.bytes()),
+            _ => None,
+        };
+        let value_bytes = kept.iter().map(bytes_of).sum::<Option<usize>>()?;
+        let dropped_count = partition.entry_count(db) - kept.len();
+        let cold_bytes = partition.cold(db).map_or(0, |cold| cold.loaded_bytes() as usize);
+        let deletion_bytes = dropped_count * DELETION_MEMORY_BYTES + cold_bytes;
+        // An image is also copied into the record, and from there into the journal's buffer.
+        let factor = COPY_MEMORY_FACTOR * if self.keyspace.allows_transfers() { 1 } else { 3 };
+        (FEW_KEYS_MAX < dropped_count && factor * value_bytes < deletion_bytes).then_some(value_bytes)
+    }
+
+    /// Flushes a table, and gives the `kept` keys their values, expiries and revisions again.
+    fn flush_and_put_back(&mut self, part: usize, db: u8, kept: &[&[u8]]) {
+        let transfers = self.keyspace.allows_transfers();
+        let mut copies = Vec::with_capacity(kept.len());
+        for key in kept {
+            let (_, entry) = self.resident_at(part, db, key).expect("its size was just read");
+            let kind = entry.kind();
+            let meta = entry.meta();
+            let copy = if transfers {
+                KeptValue::Transfer(self.transfer_out(part, db, key))
+            } else {
+                let mut image = Vec::new();
+                entry.stored().encode_image(&mut image);
+                KeptValue::Image(kind, image)
+            };
+            copies.push((key, meta, copy));
+        }
+        self.change_in(part, effect::put_flush);
+        self.last = None;
+        for (key, meta, copy) in copies {
+            match copy {
+                KeptValue::Transfer(name) => {
+                    let id = self.prepare_transfer_in(part, part, &name);
+                    self.change_unannotated(part, |out| effect::put_transfer_in(out, db, key, meta.expires, id));
+                }
+                KeptValue::Image(kind, image) => {
+                    self.change_unannotated(part, |out| effect::put_image(out, db, key, kind, meta.expires, &image));
+                }
+            }
+            self.change_unannotated(part, |out| effect::put_revise(out, db, key, meta.revision));
+        }
     }
 
     fn delete_all_except(&mut self, part: usize, db: u8, stays: impl Fn(&[u8]) -> bool) {

@@ -16,15 +16,26 @@ impl Tx<'_> {
             return false;
         };
         let (from, expires) = (usize::from(found.part), self.entry(found).expires());
-        let part = &self.parts[from];
-        let name = [&part.guard.version().next().0.to_be_bytes()[..], &part.effect_count.to_be_bytes()].concat();
-        let id = TransferId { partition: part.id, name: &name };
-        self.change_unannotated(from, |out| put_transfer_out(out, &name, found.db, source));
-        let (to, content) = (self.part_of(target), self.parts[from].guard.transfer_content(&name));
-        self.parts[to].guard.incoming = Some(content.expect("it was just stored"));
+        let name = self.transfer_out(from, found.db, source);
+        let id = self.prepare_transfer_in(from, self.part_of(target), &name);
         let selected = std::mem::replace(&mut self.db, target_db);
         self.change(target, |out, db| put_transfer_in(out, db, target, expires, id));
         self.db = selected;
         true
+    }
+
+    /// Stores the value of `source`, which must not be spilled, as a transfer of its partition. Returns the transfer's name.
+    pub(super) fn transfer_out(&mut self, from: usize, db: u8, source: &[u8]) -> Vec<u8> {
+        let part = &self.parts[from];
+        let name = [&part.guard.version().next().0.to_be_bytes()[..], &part.effect_count.to_be_bytes()].concat();
+        self.change_unannotated(from, |out| put_transfer_out(out, &name, db, source));
+        name
+    }
+
+    /// Passes a transfer that was just stored to the partition `to`, whose next effect must be its `TransferIn`.
+    pub(super) fn prepare_transfer_in<'n>(&mut self, from: usize, to: usize, name: &'n [u8]) -> TransferId<'n> {
+        let content = self.parts[from].guard.transfer_content(name);
+        self.parts[to].guard.incoming = Some(content.expect("it was just stored"));
+        TransferId { partition: self.parts[from].id, name }
     }
 }

@@ -270,3 +270,47 @@ fn a_merge_without_room_loses_nothing_and_the_next_checkpoint_leaves_it_out() {
     rig.node.checkpoint_all(false).expect("there is room for the changes");
     assert_restarts_alike(&rig);
 }
+
+/// A node with cold keys and a declared queue, which has a leased job.
+fn filled_beside_a_queue() -> Rig {
+    let mut rig = filled();
+    on_keys(&mut rig, 0..20, |number| format!("ADDJOB q body{number} 0"));
+    for line in ["AMQP DECLARE amqp:topology q queue:q 0", "GETJOB FROM q", "ADDJOB {q}native body 0"] {
+        assert!(!rig.connection.line(line).starts_with('-'), "{line}");
+    }
+    rig.node.evict_all_keys().expect("the disk takes key files");
+    rig
+}
+
+#[test]
+fn a_flush_beside_a_queue_loads_no_key_and_is_replayed_from_each_step_of_a_checkpoint() {
+    for (is_splitting, changes_later) in [(false, false), (false, true), (true, false)] {
+        for flush_step in 1.. {
+            let mut rig = filled_beside_a_queue();
+            let node = Arc::clone(&rig.node);
+            if is_splitting {
+                node.keyspace.forbid_transfers(true);
+            }
+            let loaded_count = || node.key_store().counters.loaded.load(Ordering::Relaxed);
+            let mut step = 0;
+            let mut between_locks = || {
+                step += 1;
+                if step == flush_step {
+                    let before = (rig.connection.line("QPEEK q 100"), loaded_count());
+                    assert_eq!(rig.connection.line("FLUSHDB"), "+OK\r\n");
+                    assert_eq!((rig.connection.line("QPEEK q 100"), loaded_count()), before);
+                    assert_eq!(rig.connection.line("DBSIZE"), ":1\r\n");
+                    on_keys(&mut rig, 0..usize::from(changes_later), |_| "ADDJOB q later 0".to_owned());
+                }
+            };
+            node.checkpoint_interleaved(false, &mut between_locks).expect("the disk takes checkpoints");
+            if step < flush_step {
+                assert!(PARTITION_COUNT < step);
+                break;
+            }
+            assert_restarts_alike(&rig);
+            checkpoint(&rig);
+            assert_restarts_alike(&rig);
+        }
+    }
+}
