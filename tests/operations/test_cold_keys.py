@@ -9,6 +9,7 @@ from tests.crash import key_rounds
 from tests.crash.paged_rounds import step
 from tests.crash.test_disk_faults import needs_disk
 from tests.harness import RedisServer, Refused, wait_until
+from tests.harness.damage import compact
 from tests.harness.disk import Disk
 from tests.harness.health import QUIET_DISK, findings
 from tests.harness.primary import follow
@@ -130,11 +131,76 @@ def test_a_member_with_a_damaged_key_file_is_replaced(start_cluster):
     key_rounds.check(member, COUNT // 2)
 
 
+def key_file_bytes(server):
+    return wait_until(lambda: sum(key_files(server.dir).values()), ignore=FileNotFoundError)
+
+
+def set_all(server, names, value):
+    with server.connect() as client:
+        for first in range(0, len(names), 100):
+            assert (
+                client.call("MSET", *(word for name in names[first : first + 100] for word in (name, value()))) == b"OK"
+            )
+
+
+def with_large_values(start_server, large_count):
+    """Starts a server with many tiny keys and a few large ones. Also returns their names, and the size of the files without them."""
+    server, names = start_server(FLAGS), [f"large:{number}" for number in range(large_count)]
+    set_all(server, range(COUNT), lambda: "x")
+    wait_until(lambda: cold_count(server) > COUNT / 2, "the keys leave memory")
+    compact(server)
+    tiny_bytes = key_file_bytes(server)
+    set_all(server, names, lambda: os.urandom(3500))
+    compact(server)
+    assert key_file_bytes(server) > tiny_bytes + large_count * 2500
+    return server, names, tiny_bytes
+
+
+@pytest.mark.parametrize("case", ["deleted", "overwritten", "restarted with room"])
+def test_a_few_large_values_free_their_space_among_many_tiny_keys(start_server, case):
+    server, names, tiny_bytes = with_large_values(start_server, 5000)
+    if case == "overwritten":
+        set_all(server, names, lambda: "x")
+    else:
+        assert server.call("DEL", *names) == len(names)
+    if case == "restarted with room":
+        server.flags[server.flags.index("--maxmemory") + 1] = "0"
+        server.restart()
+    # A quiet node tolerates 4 MiB.
+    wait_until(lambda: key_file_bytes(server) < tiny_bytes * 1.5 + (4 << 20), "the key files shrink")
+    server.restart(kill=True)
+    assert server.call("MGET", 0, names[0]) == [b"x", b"x" if case == "overwritten" else None]
+    assert server.call("DBSIZE") == COUNT + len(names) * (case == "overwritten")
+
+
+def test_compact_frees_the_dead_bytes_that_key_files_may_have(start_server):
+    server, names, _ = with_large_values(start_server, 2000)
+    values = server.call("MGET", *names[::10])
+
+    def stored_count():
+        """Compression leaves random bytes as they are."""
+        stored = wait_until(
+            lambda: b"".join(path.read_bytes() for path in server.dir.glob("checkpoints/*.keys")),
+            ignore=FileNotFoundError,
+        )
+        return sum(value[100:132] in stored for value in values)
+
+    assert stored_count() > 100
+    assert server.call("DEL", *names[::10]) == 200
+    compact(server)
+    assert stored_count() == 0
+    server.restart(kill=True)
+    assert server.call("DBSIZE") == COUNT + 1800
+
+
 @needs_disk
 @pytest.mark.timeout(300)
 def test_deletes_free_a_disk_that_cold_keys_have_filled(start_server):
     server = start_server(FLAGS, QUIET_DISK, "--segment-bytes 1mb", http=True, start=False)
-    with contextlib.closing(Disk(server.dir, server.home / "disk.img", 48 << 20)) as disk, contextlib.ExitStack() as stack:
+    with (
+        contextlib.closing(Disk(server.dir, server.home / "disk.img", 48 << 20)) as disk,
+        contextlib.ExitStack() as stack,
+    ):
         server.start()
         stack.callback(server.kill)
         client, count, refused_count = stack.enter_context(server.connect()), 0, 0

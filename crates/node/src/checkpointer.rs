@@ -266,7 +266,9 @@ impl Housekeeper {
         let merged = step == Step::Checkpoint || (step == Step::Idle && node.merge_turn(0 < self.quiet_polls));
         node.blobs_turn();
         let has_key_work = self.key_files.turn(node);
-        let merged = merged || node.has_replaced_key_files(QUIET_POLLS <= self.quiet_polls);
+        // While more merges follow, one checkpoint frees the files of several.
+        let is_quiet = QUIET_POLLS <= self.quiet_polls && step == Step::Idle && !has_key_work;
+        let merged = merged || node.has_replaced_key_files(is_quiet);
         let is_retry_due = self.retry_ns.is_some_and(|retry_ns| retry_ns <= node.clock.monotonic_ns());
         let is_hopeless = self.retry_ns.is_some() && node.journal.is_full();
         if (wanted || self.reclaim_ns <= node.clock.monotonic_ns()) && node.can_reclaim() {
@@ -407,7 +409,7 @@ impl Node {
     }
 
     /// The size of the key files of the installed checkpoints.
-    fn listed_key_bytes(&self) -> u64 {
+    pub(crate) fn listed_key_bytes(&self) -> u64 {
         self.checkpoints.key_files.lock().iter().flatten().map(|file| file.listed.bytes).sum()
     }
 

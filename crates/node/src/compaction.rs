@@ -6,7 +6,7 @@
 //! | a pass begins | it merges |
 //! |---|---|
 //! | when the node is quiet and wastes [`WASTE_PERCENT_MAX`] | the emptiest segments, until half of that is left |
-//! | with COMPACT | every segment of which an eighth is dead |
+//! | with COMPACT | every segment of which an eighth is dead; then the key files of each database, and checkpoints again |
 //! | when no value is left in the damaged records of a segment | that segment |
 //!
 //! The first checkpoint frees the dead segments and the tail, and shows which segments the cluster's log still needs.
@@ -18,8 +18,10 @@ use crate::node::Node;
 use crate::open::checkpoint_path;
 use crate::repair::PATIENCE;
 use crate::rounds::{Round, Rounds};
+use base::PartitionId;
 use env::Clock;
 use journal::{Position, SegmentId, SegmentInfo};
+use keyspace::key_file::Waste;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -78,7 +80,10 @@ struct Pass {
     goal: Goal,
     /// The segments that are left, the next one last. `None` until they are chosen.
     victims: Option<Vec<Usage>>,
-    /// The size of the segments that were merged since the last checkpoint.
+    /// The databases whose key files are left. `None` until a checkpoint has followed the segments, because a moved value leaves a dead
+    /// entry, too.
+    dbs: Option<Vec<(PartitionId, u8)>>,
+    /// The size of the segments and key files that were merged since the last checkpoint.
     emptied_bytes: u64,
     /// That of the journal.
     generation: u64,
@@ -216,11 +221,15 @@ impl Compactor {
             self.damage.extend(node.clock.monotonic_ns());
             return Step::Idle;
         }
-        self.pass = Some(Pass { goal, victims: None, emptied_bytes: 0, generation: node.journal.generation() });
+        self.pass =
+            Some(Pass { goal, victims: None, dbs: None, emptied_bytes: 0, generation: node.journal.generation() });
         Step::Checkpoint
     }
 
     fn continue_pass(&mut self, node: &Node, mut pass: Pass, is_quiet: bool) -> Step {
+        if pass.dbs.is_some() {
+            return self.continue_with_key_files(node, pass);
+        }
         let progress = &node.compaction;
         let victims = pass.victims.get_or_insert_with(|| {
             let victims = node.victims(pass.goal);
@@ -240,10 +249,31 @@ impl Compactor {
             pass.emptied_bytes += victim.segment.bytes;
             progress.merged_count.fetch_add(1, Ordering::Relaxed);
             Step::Continue
+        } else if matches!(pass.goal, Goal::Requested(_)) {
+            return self.continue_with_key_files(node, pass);
         } else {
             self.end_pass(node, pass.goal);
             return Step::Idle;
         };
+        self.pass = Some(pass);
+        step
+    }
+
+    /// Merges the key files of the next database. The housekeeper adds checkpoints when the replaced files become many.
+    fn continue_with_key_files(&mut self, node: &Node, mut pass: Pass) -> Step {
+        let step = if let Some((id, db)) = pass.dbs.get_or_insert_with(|| node.dbs_with_several_files()).pop() {
+            pass.emptied_bytes += node.compact_key_files(id, db).unwrap_or(0);
+            let is_short = node.disk_free_bytes().is_some_and(|free_bytes| free_bytes < 2 * pass.emptied_bytes);
+            if is_short { Step::Checkpoint } else { Step::Continue }
+        } else if 0 < pass.emptied_bytes {
+            Step::Checkpoint
+        } else {
+            self.end_pass(node, pass.goal);
+            return Step::Idle;
+        };
+        if step == Step::Checkpoint {
+            pass.emptied_bytes = 0;
+        }
         self.pass = Some(pass);
         step
     }
@@ -261,7 +291,7 @@ impl Compactor {
 }
 
 impl Node {
-    /// Requests a compaction of the whole journal that starts after this call.
+    /// Requests a compaction of the whole journal and of the key files that starts after this call.
     pub fn request_compaction(&self) {
         self.compaction.rounds.request();
         self.tasks.housekeeper.wake();
@@ -341,6 +371,16 @@ impl Node {
         let mut victims: Vec<Usage> = usage.into_iter().take_while(is_needed).collect();
         victims.reverse();
         victims
+    }
+
+    /// Merges all key files of a database, however few of their bytes are dead. Returns their size if it did.
+    fn compact_key_files(&self, id: PartitionId, db: u8) -> Option<u64> {
+        let files = self.keyspace.lock(id).mergeable_files(db).cloned()?;
+        // After an error, the file is a suspect.
+        let merged = self.merge_all_key_files(id, db, Waste::of(&files).ok()?);
+        let is_merged =
+            merged.inspect_err(|error| tracing::warn!(%error, "cannot merge key files for compaction")).ok()?;
+        is_merged.then(|| files.iter().map(|file| file.held.listed.bytes).sum())
     }
 
     /// Whether to free the merged segments before the next one is merged: they justify a checkpoint, or space is short.

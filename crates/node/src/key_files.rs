@@ -12,7 +12,7 @@ use crate::node::Node;
 use crate::open::{CHECKPOINT_DIR, OpenError, into_open_error};
 use base::PartitionId;
 use env::{Clock, Disk};
-use keyspace::key_file::{self, FileError, HeldFile, KeyStore, MergeError};
+use keyspace::key_file::{self, FileError, HeldFile, KeyStore, MergeError, Waste};
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -27,6 +27,10 @@ const TURN_TIME: Duration = Duration::from_millis(50);
 const UNWATCHED_BYTES_MAX: u64 = 256 << 20;
 /// The pause after a merge has failed.
 const RETRY_PAUSE: Duration = Duration::from_secs(30);
+/// The pause between two searches for dead bytes.
+const SEARCH_PAUSE: Duration = Duration::from_secs(10);
+/// A node whose key files take less does not search them, and so waits for no lock.
+const SEARCHED_BYTES_MIN: u64 = 4 << 20;
 
 /// Whether this is the path of a key file, which never changes.
 pub fn is_key_file(path: &str) -> bool {
@@ -35,6 +39,13 @@ pub fn is_key_file(path: &str) -> bool {
 
 pub(crate) fn unreadable(error: FileError) -> OpenError {
     into_open_error(error.cause, &error.path)
+}
+
+fn into_io_error(error: MergeError) -> io::Error {
+    match error {
+        MergeError::Read(error) => io::Error::other(unreadable(error)),
+        MergeError::Write(error) => error,
+    }
 }
 
 /// The seed of the hash by which the key files of a directory are sorted, if it has any.
@@ -63,6 +74,11 @@ pub(crate) struct KeyFileKeeper {
     failed: BTreeMap<(PartitionId, u8), u64>,
     /// The database that is being loaded, and its cursor.
     loading: Option<(PartitionId, u8, u64)>,
+    /// The databases that the running search for dead bytes has yet to visit, and when the next search begins.
+    unsearched: Vec<(PartitionId, u8)>,
+    search_ns: u64,
+    /// The last estimate for each database, with the IDs of its files. So an idle node reads nothing.
+    wastes: BTreeMap<(PartitionId, u8), (Vec<u64>, Waste)>,
 }
 
 impl KeyFileKeeper {
@@ -70,11 +86,12 @@ impl KeyFileKeeper {
     pub(crate) fn turn(&mut self, node: &Node) -> bool {
         node.verify_suspect_key_files();
         let is_busy = node.keyspace.has_cold_keys() && node.is_loaded() && (self.merge(node) | self.load(node));
+        let is_searching = node.is_loaded() && self.search(node);
         if node.key_store().has_unneeded() {
             let _state = node.cluster.as_ref().map(Cluster::lock_state);
             node.remove_unneeded_key_files();
         }
-        is_busy
+        is_busy || is_searching
     }
 
     /// Merges the databases with the most files first. It leaves out those for which the disk has no room.
@@ -103,6 +120,41 @@ impl KeyFileKeeper {
             }
         }
         has_merged
+    }
+
+    /// Continues the search for databases whose files have too many dead bytes, and merges these. Returns whether any are left to visit.
+    fn search(&mut self, node: &Node) -> bool {
+        let begun = Instant::now();
+        if self.unsearched.is_empty() {
+            if node.clock.monotonic_ns() < self.search_ns || node.listed_key_bytes() < SEARCHED_BYTES_MIN {
+                return false;
+            }
+            self.unsearched = node.dbs_with_several_files();
+        }
+        while begun.elapsed() < TURN_TIME
+            && let Some((id, db)) = self.unsearched.pop()
+        {
+            let is_excessive = |waste: &Waste| waste.is_excessive(&node.keyspace.lock(id), db);
+            if let Some(waste) = self.waste_of(node, id, db).filter(is_excessive)
+                && let Err(error) = node.merge_all_key_files(id, db, waste)
+            {
+                tracing::warn!(%error, "cannot merge key files; will retry");
+                self.unsearched.clear();
+            }
+        }
+        self.search_ns = node.clock.monotonic_ns() + SEARCH_PAUSE.as_nanos() as u64;
+        !self.unsearched.is_empty()
+    }
+
+    /// The estimate for a database whose files can be merged.
+    fn waste_of(&mut self, node: &Node, id: PartitionId, db: u8) -> Option<Waste> {
+        let files = Arc::clone(node.keyspace.lock(id).mergeable_files(db)?);
+        let file_ids: Vec<u64> = files.iter().map(|file| file.held.listed.id).collect();
+        let known = self.wastes.get(&(id, db)).filter(|(known_ids, _)| *known_ids == file_ids);
+        // After an error, the file is a suspect.
+        let waste = known.map(|(_, waste)| *waste).or_else(|| Waste::of(&files).ok())?;
+        self.wastes.insert((id, db), (file_ids, waste));
+        Some(waste)
     }
 
     /// Loads cold keys while all of them fit.
@@ -216,10 +268,26 @@ impl Node {
 
     /// Does the next merge that is due in a database. Returns whether it did.
     pub(crate) fn merge_key_files(&self, id: PartitionId, db: u8) -> io::Result<bool> {
-        self.keyspace.merge_key_files(id, db, &|| self.is_stopping()).map_err(|error| match error {
-            MergeError::Read(error) => io::Error::other(unreadable(error)),
-            MergeError::Write(error) => error,
-        })
+        self.keyspace.merge_key_files(id, db, &|| self.is_stopping()).map_err(into_io_error)
+    }
+
+    /// The databases whose key files can have dead entries.
+    pub(crate) fn dbs_with_several_files(&self) -> Vec<(PartitionId, u8)> {
+        let mut dbs = Vec::new();
+        for id in self.keyspace.held_ids() {
+            let partition = self.keyspace.lock(id);
+            let has_several = |db: &u8| partition.key_files(*db).is_some_and(|files| 1 < files.len());
+            dbs.extend(partition.used_dbs().filter(has_several).map(|db| (id, db)));
+        }
+        dbs
+    }
+
+    /// Merges all files of a database, if the disk has room for the estimated result and a quarter more. Returns whether it did.
+    pub(crate) fn merge_all_key_files(&self, id: PartitionId, db: u8, waste: Waste) -> io::Result<bool> {
+        if self.disk.free_bytes().is_ok_and(|free_bytes| free_bytes < waste.live_bytes + waste.live_bytes / 4) {
+            return Ok(false);
+        }
+        self.keyspace.merge_all_key_files(id, db, &|| self.is_stopping()).map_err(into_io_error)
     }
 
     /// Removes the key files that nothing needs. No checkpoint may be being installed, and a member's state must be locked.

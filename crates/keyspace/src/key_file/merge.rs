@@ -1,7 +1,7 @@
 //! Reads several key files as one: each key once, as the newest file has it. A *merge* writes that as a new file.
 //!
 //! Four files of similar size are merged. All are merged when a quarter of their entries are dead, which also drops the markers. On a
-//! full disk, far fewer dead entries are enough.
+//! full disk, far fewer dead entries are enough. The node also merges all files when that many of their bytes are dead (`waste.rs`).
 //!
 //! Invariant: after an error, no further entry is returned. It could be one that the damaged file has replaced or deleted.
 
@@ -10,6 +10,7 @@ use super::entry::{FiledEntry, key_of};
 use super::{KeyFile, NEVER, Writer, rank_of};
 use crate::hasher::{Keyed, keyed};
 use crate::keyspace::Keyspace;
+use crate::partition::Partition;
 use base::{PartitionId, Reader};
 use env::ReadMode;
 use std::ops::{ControlFlow, Range, RangeInclusive};
@@ -143,7 +144,7 @@ impl<'o> Merge<'o> {
         Ok(merge)
     }
 
-    fn new(
+    pub(super) fn new(
         order: &'o Keyed,
         files: &[Arc<KeyFile>],
         ranks: RangeInclusive<u64>,
@@ -216,10 +217,13 @@ pub(super) fn due_tier(sizes: &[u64]) -> Option<Range<usize>> {
     })
 }
 
+fn is_unfit(file: &Arc<KeyFile>) -> bool {
+    file.is_merging.load(Relaxed) || file.held.is_suspect()
+}
+
 /// The files of a database that should be merged next: all, if they have more than `entry_count_max` entries. It leaves out those that
 /// are being merged or are damaged, and all before them.
 fn due_merge(files: &[Arc<KeyFile>], entry_count_max: u64) -> Option<Range<usize>> {
-    let is_unfit = |file: &Arc<KeyFile>| file.is_merging.load(Relaxed) || file.held.is_suspect();
     let first = files.iter().rposition(is_unfit).map_or(0, |index| index + 1);
     let entry_count: u64 = files.iter().map(|file| file.held.listed.entry_count).sum();
     if first == 0 && 1 < files.len() && entry_count_max < entry_count {
@@ -257,14 +261,24 @@ fn write_merged(
     writer.map(Writer::finish).transpose().map(ControlFlow::Continue).map_err(MergeError::Write)
 }
 
-impl crate::Partition {
+impl Partition {
+    /// Key files may have one dead entry or byte for so many live ones.
+    pub(super) fn dead_divisor(&self) -> u64 {
+        let has_room = self.pager.writable_journal().is_some_and(|journal| !journal.is_full());
+        if has_room { DEAD_DIVISOR } else { DEAD_DIVISOR_IF_FULL }
+    }
+
+    /// All files of `db`, if there are several, and none is being merged or is damaged.
+    pub fn mergeable_files(&self, db: u8) -> Option<&Arc<[Arc<KeyFile>]>> {
+        self.key_files(db).filter(|files| 1 < files.len() && !files.iter().any(is_unfit))
+    }
+
     /// The files of `db` that should be merged next, and whether the oldest one is among them.
     fn due_merge(&self, db: u8) -> Option<(&[Arc<KeyFile>], bool)> {
         let files = self.key_files(db)?;
         // Without cold keys, the next checkpoint rewrites a wasteful database from memory.
         let key_count = if self.has_cold_keys(db) { self.entry_count(db) as u64 } else { u64::MAX / 2 };
-        let has_room = self.pager.writable_journal().is_some_and(|journal| !journal.is_full());
-        let dead_count_max = key_count / if has_room { DEAD_DIVISOR } else { DEAD_DIVISOR_IF_FULL };
+        let dead_count_max = key_count / self.dead_divisor();
         due_merge(files, key_count + dead_count_max).map(|range| (&files[range.clone()], range.start == 0))
     }
 
@@ -290,9 +304,33 @@ impl Keyspace {
     /// # Errors
     /// See [`MergeError`].
     pub fn merge_key_files(&self, id: PartitionId, db: u8, must_stop: &dyn Fn() -> bool) -> Result<bool, MergeError> {
+        self.merge_chosen(id, db, must_stop, |partition| partition.due_merge(db))
+    }
+
+    /// As [`Keyspace::merge_key_files`], for the [mergeable files](Partition::mergeable_files), whether that is due or not.
+    ///
+    /// # Errors
+    /// See [`MergeError`].
+    pub fn merge_all_key_files(
+        &self,
+        id: PartitionId,
+        db: u8,
+        must_stop: &dyn Fn() -> bool,
+    ) -> Result<bool, MergeError> {
+        self.merge_chosen(id, db, must_stop, |partition| partition.mergeable_files(db).map(|files| (&files[..], true)))
+    }
+
+    /// `choose` returns consecutive files, and whether the oldest one is among them.
+    fn merge_chosen(
+        &self,
+        id: PartitionId,
+        db: u8,
+        must_stop: &dyn Fn() -> bool,
+        choose: impl FnOnce(&Partition) -> Option<(&[Arc<KeyFile>], bool)>,
+    ) -> Result<bool, MergeError> {
         let (files, has_oldest) = {
             let partition = self.lock(id);
-            let Some((files, has_oldest)) = partition.due_merge(db) else { return Ok(false) };
+            let Some((files, has_oldest)) = choose(&partition) else { return Ok(false) };
             for file in files {
                 file.is_merging.store(true, Relaxed);
             }

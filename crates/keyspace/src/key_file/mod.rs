@@ -14,6 +14,7 @@
 //! | `blocks`, `entry`, `filter` | the format |
 //! | `writer`, `file` | write and search one file |
 //! | `merge` | reads several files as one, and replaces them by one |
+//! | `waste` | estimates what a merge would free |
 //! | `store` | names the files, and knows which ones are needed |
 //! | `list` | what a root says about the files of a database |
 //! | `salvage` | keeps what damage has left |
@@ -33,6 +34,7 @@ mod salvage;
 mod store;
 #[cfg(test)]
 mod tests;
+mod waste;
 mod writer;
 
 pub use blocks::{Cause, FileError, seed_of, verify};
@@ -44,6 +46,7 @@ pub(crate) use merge::Merge;
 pub use merge::MergeError;
 pub use salvage::OnDamage;
 pub use store::{Counters, DIR, HeldFile, KeyStore, Listed, partition_of, path};
+pub use waste::Waste;
 pub(crate) use writer::Writer;
 
 use crate::databases::annotated_db;

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 /// The size of a page of the system's cache. A block ends at the latest with the entry that reaches it.
-const BLOCK_BYTES: usize = 4 << 10;
+pub(super) const BLOCK_BYTES: usize = 4 << 10;
 const PADDING_BYTES_MAX: usize = BLOCK_BYTES / 16;
 /// The blocks of a group. Its summary then takes about 8 KiB.
 const GROUP_BLOCKS_MAX: usize = 128;
