@@ -20,12 +20,11 @@ use placement::NodeId;
 use routing::call::{Answer, Call, Failure, Outcome, S3Context};
 use routing::site::{is_repeatable, publishes};
 use sharding::transactions::Kind;
-use std::convert::Infallible;
 use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{SetOnce, watch};
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use wire::reply::{Protocol, Reply};
 
@@ -124,16 +123,10 @@ fn is_cancelable(call: &Call) -> bool {
     (call.leaves_receipts || call.is_of_guest) && call.step.as_ref().is_none_or(|step| step.request.kind != Kind::Apply)
 }
 
-/// Ready when a call that does not block is to be canceled. `abandoned` is set when its client has given up.
-pub(super) fn cancel_of<'a>(call: &Call, abandoned: &'a SetOnce<()>) -> BoxFuture<'a, ()> {
-    if is_cancelable(call) { Box::pin(abandoned.wait().map(|()| {})) } else { Box::pin(pending()) }
-}
-
-/// Sets `abandoned` when `abandonment` is ready. Never returns.
-async fn announce(abandonment: impl Future<Output = ()>, abandoned: &SetOnce<()>) -> Infallible {
-    abandonment.await;
-    abandoned.set(()).expect("only this function sets it");
-    pending().await
+/// Ready when a call that does not block is to be canceled. `abandoned` is ready when its client has given up. The
+/// call itself polls it, because a call to this node blocks the client's task while it waits for a partition.
+pub(super) fn cancel_of<'a>(call: &Call, abandoned: impl Future<Output = ()> + Send + 'a) -> BoxFuture<'a, ()> {
+    if is_cancelable(call) { Box::pin(abandoned) } else { Box::pin(pending()) }
 }
 
 /// A user as [`Call::user`] names it.
@@ -243,15 +236,11 @@ impl Dispatcher<'_> {
             }
         } else {
             let scripts = self.executor.routing.as_ref().map_or(&[][..], |routing| &routing.scripts[..]);
-            let abandoned = SetOnce::new();
-            let abandonment = self.executor.await_abandonment(since_ns, self.transport);
-            let called = join_all(calls.iter().map(|call| call_with_scripts(&server, call, scripts, &abandoned)));
+            let abandoned = self.executor.await_abandonment(since_ns, self.transport).shared();
+            let called =
+                join_all(calls.iter().map(|call| call_with_scripts(&server, call, scripts, abandoned.clone())));
             let _held = client.hold();
-            tokio::select! {
-                biased;
-                never = announce(abandonment, &abandoned), if calls.iter().any(is_cancelable) => match never {},
-                called = client.unless_aborted(called) => called.ok_or(End::Killed)?,
-            }
+            client.unless_aborted(called).await.ok_or(End::Killed)?
         };
         self.executor.note_wait(since_ns, self.transport).await;
         self.executor.mark_settled();
@@ -267,15 +256,9 @@ impl Dispatcher<'_> {
         }
         let scripts = self.executor.routing.as_ref().map_or(&[][..], |routing| &routing.scripts[..]);
         let held = self.executor.client.hold();
-        let abandoned = SetOnce::new();
-        let abandonment = self.executor.await_abandonment(since_ns, self.transport);
-        let called = call_with_scripts(&self.executor.server, call, scripts, &abandoned);
-        // The client is examined first, so a call that it has given up is not even sent.
-        let called = tokio::select! {
-            biased;
-            never = announce(abandonment, &abandoned), if is_cancelable(call) => match never {},
-            called = self.executor.client.unless_aborted(called) => called.ok_or(End::Killed)?,
-        };
+        let abandoned = self.executor.await_abandonment(since_ns, self.transport).shared();
+        let called = call_with_scripts(&self.executor.server, call, scripts, abandoned);
+        let called = self.executor.client.unless_aborted(called).await.ok_or(End::Killed)?;
         drop(held);
         self.executor.note_wait(since_ns, self.transport).await;
         self.executor.mark_settled();

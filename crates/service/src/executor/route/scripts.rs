@@ -18,7 +18,6 @@ use engine::table;
 use routing::call::{Answer, Call, Outcome};
 use std::collections::BTreeSet;
 use std::future::pending;
-use tokio::sync::SetOnce;
 use wire::args::{Args, Ranges};
 use wire::value::{Decoded, Value};
 
@@ -64,14 +63,14 @@ fn note(scripts: &mut Vec<Vec<u8>>, resolved: &Resolved, args: &Args<'_>) {
 }
 
 /// Makes a call that does not block, and repeats it with the scripts that its shard lacks. `own` are those of the connection.
-/// `abandoned` is set when the client has given up.
+/// `abandoned` is ready when the client has given up.
 pub(super) async fn call_with_scripts(
     server: &Server,
     call: &Call,
     own: &[Vec<u8>],
-    abandoned: &SetOnce<()>,
+    abandoned: impl Future<Output = ()> + Send + Clone,
 ) -> Called {
-    match server.router().call(call, cancel_of(call, abandoned)).await {
+    match server.router().call(call, cancel_of(call, abandoned.clone())).await {
         Ok((_, Answer { outcome: Outcome::NoScript, replies, .. })) => {
             let call = Box::pin(with_texts(server, call, own, &replies)).await;
             server.router().call(&call, cancel_of(&call, abandoned)).await
