@@ -63,6 +63,8 @@ pub struct CatalogState {
     editing: tokio::sync::Mutex<()>,
     /// The version that each member has confirmed to this node.
     pub confirmed: Mutex<BTreeMap<u64, u64>>,
+    /// When a transaction last waited in vain for the members (`new_rules.rs`).
+    unanswered_at: Mutex<Option<std::time::Instant>>,
 }
 
 #[derive(Default)]

@@ -10,12 +10,14 @@ use engine::acl::catalog::{Changes, Rows, USER};
 use engine::table;
 use node::manifest::Features;
 use std::cmp::Reverse;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::time::timeout;
 
 /// How long a transaction, which holds its locks, waits for the answers of the members.
 const TRANSACTION_WAIT_MAX: Duration = Duration::from_secs(2);
+/// After such a wait in vain, transactions do not ask for this long. Otherwise each of their commands would wait again.
+const RETRY_AFTER: Duration = Duration::from_secs(10);
 
 /// A rule that names a command which some members may lack.
 pub struct NewRule {
@@ -40,7 +42,12 @@ impl NewRule {
     pub(super) fn ensure_readable_in_transaction(&self, server: &Server) -> Result<(), String> {
         let asked = async { timeout(TRANSACTION_WAIT_MAX, server.admin().unable_to_read(server, self)).await };
         let runtime = Handle::try_current().ok().filter(|one| one.runtime_flavor() == RuntimeFlavor::MultiThread);
-        match runtime.and_then(|runtime| run_aside(|| runtime.block_on(asked)).ok()) {
+        let unanswered_at = &server.process.catalog.unanswered_at;
+        let may_ask = unanswered_at.lock().is_none_or(|at| RETRY_AFTER <= at.elapsed());
+        let ask = |runtime: Handle| {
+            run_aside(|| runtime.block_on(asked)).inspect_err(|_| *unanswered_at.lock() = Some(Instant::now())).ok()
+        };
+        match runtime.filter(|_| may_ask).and_then(ask) {
             Some(blockers) if blockers.is_empty() => Ok(()),
             Some(blockers) => Err(self.refusal(&blockers.join("; "))),
             None => Err(self.refusal("a member has not answered in time; run the command outside MULTI")),
