@@ -190,7 +190,8 @@ def test_only_level_all_reports_a_missing_member(cluster):
         assert connection.call("LEVEL", "STRONG", "GET", "missed") == b"y"
         # A command that has written nothing keeps its own error.
         assert "syntax error" in str(connection.call("LEVEL", "ALL", "SET", "missed", "v", "EX"))
-        assert "WRONGTYPE" in str(connection.call("LEVEL", "ALL", "LPUSH", "missed", "v"))
+        for node in cluster.running():
+            assert "WRONGTYPE" in str(node.call("LEVEL", "ALL", "LPUSH", "missed", "v"))
         fails_late = "redis.call('SET', KEYS[1], 'v') return redis.error_reply('late')"
         assert "NOREPLICAS" in str(connection.call("LEVEL", "ALL", "EVAL", fails_late, 1, "missed"))
     finally:

@@ -80,16 +80,27 @@ def test_short_waits_for_several_scripts_add_up(start_server, shape):
     assert server.call("GET", keys[-1]) is None
 
 
+def test_an_expiry_time_counts_from_the_end_of_the_wait(start_server):
+    server = start_server(FLAGS)
+    end = time.time() + 2
+    with server.connect() as script, server.connect() as client:
+        script.send(encode("EVAL", SLEEP_UNTIL, 1, "lock", end))
+        wait_until(lambda: "the script has begun" in server.log())
+        assert client.pipeline([("SET", key, "x", "EX", 100) for key in ("lock", "next")]) == [b"OK"] * 2
+    assert all(end + 99.9 < server.call("PEXPIRETIME", key) / 1000 for key in ("lock", "next"))
+
+
 def test_through_a_follower(start_cluster):
     cluster = start_cluster(FLAGS)
     check_only_patient_clients_write(cluster.follower(), cluster.leader(), "key")
 
 
-def test_in_a_spread_database(start_cluster):
+@pytest.mark.parametrize("is_local", [False, True], ids=["on another node", "on the leader"])
+def test_in_a_spread_database(start_cluster, is_local):
     cluster = start_cluster(FLAGS)
     spread(cluster, 0, 2)
     stabilize(cluster)
     shard = shards_of(cluster.leader(), 0)[-1]
     leader = node_of(cluster, shard["leader"])
-    node = next(node for node in cluster.nodes if node is not leader)
+    node = next(node for node in cluster.nodes if (node is leader) == is_local)
     check_only_patient_clients_write(node, leader, key_in(shard))

@@ -111,3 +111,4 @@ def test_a_leader_outlives_a_pipeline_that_misses_the_level_all(start_cluster):
         # The error takes the place of a longer reply.
         replies = client.pipeline([("GETSET", "key", "x"), ("INCR", "count")])
         assert [str(reply).split()[0] for reply in replies] == ["NOREPLICAS"] * 2
+        assert "WRONGTYPE" in str(client.call("LPUSH", "key", "x"))

@@ -19,7 +19,7 @@ use crate::call::{Call, Flow};
 use crate::error::{Error, Limit};
 use crate::room::NO_MEMORY;
 use crate::route::Dispatch;
-use crate::run::{Resolved, Verdict, remember};
+use crate::run::{Moment, Resolved, Verdict, remember};
 use crate::spec::Flags;
 use base::{DbId, TimeMs};
 use wire::args::Args;
@@ -64,9 +64,10 @@ pub trait Observer {
         false
     }
 
-    /// Whether a command that may yield continues. It is asked before and after each long wait for a partition.
-    fn keeps_waiting(&self) -> bool {
-        false
+    /// Called before and after each long wait for a partition, if the command may yield. Returns the current moment if the
+    /// command continues.
+    fn resume_after_wait(&self) -> Option<Moment> {
+        None
     }
 
     /// A command has run.

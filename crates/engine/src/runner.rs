@@ -22,6 +22,7 @@ use crate::transaction::Transaction;
 use base::PartitionId;
 use keyspace::waiting::Ready;
 use keyspace::{Begin, BeginError, Committed, Garbage, Lookups, Tx};
+use std::cell::Cell;
 use wire::args::Args;
 use wire::reply::Reply;
 
@@ -110,14 +111,20 @@ impl<'e> Runner<'e> {
         let Engine { keyspace, journal, table, host, observer } = engine;
         let Scratch { effects, garbage, lookups, grown_bytes, ready, apart, memory, resumed, may_yield, .. } = scratch;
         let state = resumed.take();
-        let begin = Begin { db: session.db, now: moment.now, clock: moment.clock, no_touch: session.no_touch };
+        let moment = &Cell::new(*moment);
+        let begin = || {
+            let Moment { now, clock, .. } = moment.get();
+            Begin { db: session.db, now, clock, no_touch: session.no_touch }
+        };
         let tx = if mode.checks().is_turned_away {
             let may_yield = *may_yield;
-            let yields = move || may_yield && !observer.keeps_waiting();
+            let yields =
+                move || may_yield && observer.resume_after_wait().inspect(|later| moment.set(*later)).is_none();
             Tx::begin_or_yield(keyspace, journal, partitions, || session.needs(flags), yields, begin, effects)?
         } else {
-            Tx::begin(keyspace, journal, partitions, begin, effects)
+            Tx::begin(keyspace, journal, partitions, begin(), effects)
         };
+        let moment = moment.get();
         if session.receipts.as_ref().is_some_and(|receipts| !receipts.admits(journal.term())) {
             return Err(BeginError::NotLeader);
         }

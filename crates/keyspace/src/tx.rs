@@ -278,11 +278,11 @@ impl<'a> Tx<'a> {
         begin: Begin,
         spare: &'a mut Vec<u8>,
     ) -> Result<Tx<'a>, BeginError> {
-        Self::begin_or_yield(keyspace, journal, ids, needs, || false, begin, spare)
+        Self::begin_or_yield(keyspace, journal, ids, needs, || false, || begin, spare)
     }
 
     /// As [`Tx::begin_command`]. It also fails if `yields` returns true, which it calls before and after each long wait
-    /// for a partition.
+    /// for a partition. It calls `begin` under the locks.
     #[inline(always)]
     pub fn begin_or_yield(
         keyspace: &'a Keyspace,
@@ -290,7 +290,7 @@ impl<'a> Tx<'a> {
         ids: &[PartitionId],
         needs: impl Fn() -> Needs,
         yields: impl Fn() -> bool + Copy,
-        begin: Begin,
+        begin: impl FnOnce() -> Begin,
         spare: &'a mut Vec<u8>,
     ) -> Result<Tx<'a>, BeginError> {
         let lock = |id| {
@@ -302,7 +302,7 @@ impl<'a> Tx<'a> {
             }
         };
         let parts = Self::lock(ids, lock)?;
-        Ok(Self::over(parts, keyspace, journal, begin, spare))
+        Ok(Self::over(parts, keyspace, journal, begin(), spare))
     }
 
     #[inline(always)]

@@ -172,13 +172,15 @@ pub struct Executor {
     is_settled: bool,
     /// Another shard has kept the promise of the level for the current command, or the command was refused before it ran.
     has_reached_level: bool,
+    /// The last command that ran here has written.
+    has_written: bool,
     /// Set if a quota of the user refuses the current command.
     throttled: Option<Box<quotas::Throttled>>,
     /// The client has closed its connection during a long wait. No further command runs.
     is_abandoned: bool,
     /// The gate has held replies for so long that the client may have given up.
     was_held_long: bool,
-    /// The sum of the long waits for partitions since replies last passed the gate.
+    /// The sum of the long waits for partitions since replies were last sent.
     lock_wait: Duration,
 }
 
@@ -234,6 +236,7 @@ impl Executor {
             guest: None,
             is_settled: false,
             has_reached_level: false,
+            has_written: false,
             throttled: None,
             is_abandoned: false,
             was_held_long: false,
@@ -421,8 +424,13 @@ impl Executor {
     /// The time and the limits for the next command.
     #[inline]
     fn moment(&self) -> Moment {
-        let mut moment = self.server.node.moment();
-        if self.ignores_memory_limit {
+        Self::moment_of(&self.server, self.ignores_memory_limit)
+    }
+
+    #[inline]
+    fn moment_of(server: &Server, ignores_memory_limit: bool) -> Moment {
+        let mut moment = server.node.moment();
+        if ignores_memory_limit {
             moment.accounts_memory = false;
             moment.refuse_growth.take_if(|shortage| shortage.is_of_memory());
         }

@@ -19,6 +19,7 @@ use super::waits::GRACE;
 use super::{Executor, Origin, Transport};
 use crate::socket::End;
 use base::TimeMs;
+use engine::Flags;
 use engine::nested::{Deleted, Inner, Observer};
 use engine::run::{self, Moment, Ran, Resolved};
 use std::cell::{Cell, RefCell};
@@ -41,12 +42,12 @@ async fn has_closed(transport: &mut dyn Transport) -> bool {
 /// Lets a command examine its connection while it holds its locks.
 struct WaitObserver<'a> {
     inner: NestedObserver<'a>,
-    keeps_waiting: &'a dyn Fn() -> bool,
+    resume: &'a dyn Fn() -> Option<Moment>,
 }
 
 impl Observer for WaitObserver<'_> {
-    fn keeps_waiting(&self) -> bool {
-        (self.keeps_waiting)()
+    fn resume_after_wait(&self) -> Option<Moment> {
+        (self.resume)()
     }
 
     fn begins(&self) {
@@ -74,28 +75,39 @@ impl Executor {
         &mut self,
         resolved: Resolved,
         args: Args<'_>,
-        moment: &Moment,
+        moment: &mut Moment,
         may_drop: bool,
         transport: &mut dyn Transport,
     ) -> Ran {
         let (before, since_ns, transport) = (self.lock_wait, env::monotonic_ns(), RefCell::new(transport));
         let (waited, is_abandoned) = (Cell::from_mut(&mut self.lock_wait), Cell::from_mut(&mut self.is_abandoned));
-        let keeps_waiting = || {
+        // The client's node cancels such a call only after it has allowed for that time.
+        let is_plain_call = self.origin == Origin::Call && !resolved.spec.flags.has(Flags::BLOCKING);
+        let (grace, moment) = (if is_plain_call { Duration::ZERO } else { GRACE }, Cell::from_mut(moment));
+        let resume = || {
             waited.set(before + elapsed(since_ns));
             let ctx = &mut Context::from_waker(Waker::noop());
-            if GRACE <= waited.get() && !self.is_pinned && transport.borrow_mut().has_closed(ctx) {
+            if grace <= waited.get() && !self.is_pinned && transport.borrow_mut().has_closed(ctx) {
                 is_abandoned.set(true);
             }
-            !(may_drop && is_abandoned.get())
+            // An expiry time counts from the end of the wait.
+            moment.set(Self::moment_of(&self.server, self.ignores_memory_limit));
+            (!may_drop || !is_abandoned.get()).then(|| moment.get())
         };
         let inner = NestedObserver { server: &self.server, client: &self.client, timer: Cell::new(self.timer) };
-        let observer = WaitObserver { inner, keeps_waiting: &keeps_waiting };
+        let observer = WaitObserver { inner, resume: &resume };
         self.client.begin_command(resolved.number());
         (self.is_settled, self.scratch.may_yield) = (false, true);
         let engine = self.server.engine(&observer);
-        let ran = run::run(engine, resolved, &mut self.session, args, moment, &mut self.out, &mut self.scratch);
+        let ran = run::run(engine, resolved, &mut self.session, args, &moment.get(), &mut self.out, &mut self.scratch);
         self.scratch.may_yield = false;
         ran
+    }
+
+    /// Notes that the client waits for no reply any more.
+    #[inline]
+    pub(crate) fn forget_lock_waits(&mut self) {
+        self.lock_wait = Duration::ZERO;
     }
 
     /// Notes that a request has waited since `since_ns`, by [`env::monotonic_ns`]. If its client has given up meanwhile, all commands

@@ -124,7 +124,7 @@ impl Executor {
             return std::future::pending().await;
         }
         drop(held);
-        self.lock_wait = Duration::ZERO;
+        self.forget_lock_waits();
         #[cfg(debug_assertions)]
         self.reach(net::faults::Step::LeaveGate).await;
         if self.stays {

@@ -54,6 +54,18 @@ impl Executor {
         })
     }
 
+    /// Whether the command whose reply begins at `start` needs [`Executor::reach_level`]. One that has failed without a write does
+    /// not wait for all members, because NOREPLICAS would say that it was applied.
+    pub(super) fn must_reach_level(&mut self, start: usize) -> bool {
+        let has_written = std::mem::take(&mut self.has_written);
+        !std::mem::take(&mut self.has_reached_level)
+            && match self.session.level {
+                Level::Quorum => false,
+                Level::One | Level::Strong => true,
+                Level::All => has_written || self.out.get(start) != Some(&b'-'),
+            }
+    }
+
     /// Keeps the promise of the session's level for the command whose reply begins at `start`. `before` is what earlier
     /// replies have revealed.
     #[cold]
@@ -73,8 +85,6 @@ impl Executor {
                 self.session.revealed = before;
             }
             Level::Strong => self.unless_closed(cluster.confirm_leadership()).await?.map_err(|_| End::Io)?,
-            // NOREPLICAS would say that the command was applied.
-            Level::All if self.session.written <= before && self.out.get(start) == Some(&b'-') => {}
             Level::All => {
                 let end = self.session.revealed;
                 let copied = async {

@@ -255,7 +255,7 @@ impl Executor {
             }
             Flow::Begun(_) => unreachable!("a reply in slices was completed above"),
         };
-        if !std::mem::take(&mut self.has_reached_level) && self.session.level != Level::Quorum {
+        if self.must_reach_level(start) {
             let since_ns = env::monotonic_ns();
             Box::pin(self.reach_level(start, revealed)).await?;
             self.note_wait(since_ns, transport).await;
@@ -636,6 +636,7 @@ impl Executor {
         let (flow, revealed, verdict) = match ran {
             Ran::Done { flow: Flow::Begun(_), .. } | Ran::Retry(..) => return Err(ran),
             Ran::Done { flow, revealed, wrote, verdict } => {
+                self.has_written = wrote;
                 if wrote && revealed < self.session.written {
                     self.written_first = self.written_first.max(self.session.written);
                 }

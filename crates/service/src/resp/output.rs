@@ -75,6 +75,7 @@ impl<'o> WriteBuffers<'o> {
 pub(super) async fn flush(executor: &mut Executor, socket: &mut Socket) -> Result<(), End> {
     if executor.out.is_empty() {
         // CLIENT REPLY may have discarded a reply.
+        executor.forget_lock_waits();
         release(executor);
         return Ok(());
     }
