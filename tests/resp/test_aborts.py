@@ -35,7 +35,7 @@ from tests.harness.disk import Disk
 from tests.harness.health import QUIET_DISK
 from tests.harness.shards import key_in, node_of, shards_of, slot_of, spread, stabilize, wait_until_settled
 
-# It catches errors, which must not keep a limit from aborting it.
+# It catches errors, which must not keep a limit from aborting it once it has written.
 CATCHING = "for _, command in ipairs(cjson.decode(ARGV[1])) do redis.pcall(unpack(command)) end return 'done'"
 RAISING = CATCHING.replace("pcall", "call")
 LIBRARY = f"""#!lua name=aborts
@@ -402,6 +402,32 @@ def test_damage_through_a_follower_and_across_shards(start_cluster):
     assert all(damage_value(node, value) for node in cluster.nodes for value in values)
     for place in places:
         damage(place)
+
+
+def test_a_script_catches_a_limit_before_its_first_write_in_a_spread_database(shared):
+    one_slot = Place(shared.follower, 1, ("{one}counter", "{one}subject"))
+    one_slot.ok("QUOTA", "SET", "database-bytes", 1, "1mb")
+    wait_until(lambda: all(node.call("QUOTA", "LIST") for node in shared.nodes), "all nodes know the quota")
+    for place in (one_slot, *across_shards(shared)):
+        place.ok("DEL", *place.keys)
+        large = ["SETRANGE", place.subject, "2000000", "x"]
+        for failing in (["SET", "undeclared", "1"], ["MOVE", place.subject, "0"], large):
+            commands = json.dumps([failing, ["INCR", place.counter]])
+            catching = ("EVAL", CATCHING, 2, *place.keys, commands)
+            assert place.ok(*catching) == b"done"
+            assert multi(place, [("GET", place.counter), catching, ("GETDEL", place.counter)]) == [b"1", b"done", b"2"]
+        assert place.ok("EXISTS", place.subject, "undeclared") == 0
+    one_slot.ok("QUOTA", "DEL", "database-bytes", 1)
+    wait_until(lambda: not any(node.call("QUOTA", "LIST") for node in shared.nodes), "the quota has ended")
+
+
+def test_a_script_without_keys_cannot_catch_a_limit_after_a_write_in_any_shard(shared):
+    keyless = ("EVAL", "redis.pcall('GET', 'undeclared')", 0)
+    for place in across_shards(shared):
+        place.ok("SET", place.counter, 7)
+        place.ok("DEL", place.subject)
+        assert "CROSSSLOT" in str(multi(place, [("DEL", *place.keys), keyless]))
+        assert place.ok("GET", place.counter) == b"7"
 
 
 def test_a_script_without_keys_undoes_its_own_messages_across_shards(shared):

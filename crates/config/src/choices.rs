@@ -45,5 +45,8 @@ pub const TLS_AUTH_CLIENTS: &[Choice] = &[Choice::same("no"), Choice::same("yes"
 /// Which payloads RESTORE accepts.
 pub const RDB_VERSION_CHECKS: &[Choice] = &[Choice::same("strict"), Choice::same("relaxed")];
 
+/// When a script may catch a limit of the server.
+pub const CATCH_LIMITS: &[Choice] = &[Choice::same("before-write"), Choice::same("always"), Choice::same("never")];
+
 /// A flag that also accepts `off` and `on`. Its number is 0 or 1.
 pub const SWITCH: &[Choice] = &[Choice { larder: "no", redis: "off" }, Choice { larder: "yes", redis: "on" }];

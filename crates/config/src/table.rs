@@ -8,7 +8,9 @@ use self::cluster::CLUSTER;
 use crate::Effect::{Real, Secret};
 use crate::Group::{Memory, Network, Observability, Security, Storage};
 use crate::Reload::{Live, Protected, Shared, Start};
-use crate::choices::{CHANNEL_DEFAULTS, LOG_FORMATS, LOG_LEVELS, POLICIES, RDB_VERSION_CHECKS, SYNC, TLS_AUTH_CLIENTS};
+use crate::choices::{
+    CATCH_LIMITS, CHANNEL_DEFAULTS, LOG_FORMATS, LOG_LEVELS, POLICIES, RDB_VERSION_CHECKS, SYNC, TLS_AUTH_CLIENTS,
+};
 use crate::kind::Kind;
 use crate::{Setting, special};
 
@@ -595,6 +597,15 @@ const NODE_SETTINGS: &[Setting] = &[
         kind: Kind::Integer { min: 0, max: INT_MAX },
         default: "1",
         summary: "Minutes after which the LFU counter of an idle key is decremented; 0 disables the decay",
+        ..MEMORY
+    },
+    Setting {
+        name: "lua-catch-limits",
+        kind: Kind::Choice(CATCH_LIMITS),
+        default: "before-write",
+        reload: Shared,
+        group: Storage,
+        summary: "When `redis.pcall` catches a full queue, a quota, a size limit or a key of another shard, which otherwise abort the script: before the first write of its transaction, always, or never",
         ..MEMORY
     },
     Setting {

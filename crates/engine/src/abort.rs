@@ -2,7 +2,7 @@
 //!
 //! | error of a step | aborts |
 //! |---|---|
-//! | [`Error::Limit`], [`Error::Unreadable`] | any transaction or script that may write; `pcall` cannot catch it |
+//! | [`Error::Limit`], [`Error::Unreadable`] | any transaction or script that may write, unless a script catches it (`catching.rs`) |
 //! | any other | a transaction with ATOMIC, and a script with the flag `atomic` that does not catch it |
 //!
 //! Deliberately not here: restoring keys ([`keyspace::Savepoint`]).
@@ -11,6 +11,7 @@
 //! not [reversible](is_reversible).
 
 use crate::call::Call;
+use crate::catching::Catching;
 use crate::error::{Error, Limit};
 use crate::footprint::{keys_of, quoted};
 use crate::host::{Host, JobEvent};
@@ -56,6 +57,7 @@ pub(crate) struct Undo {
     /// A step may have added data.
     has_added: bool,
     pub(crate) writes: Writes,
+    pub(crate) catching: Catching,
     actions: Vec<Action>,
 }
 
@@ -180,6 +182,18 @@ impl Call<'_> {
         self.undo()?.cause.clone()
     }
 
+    /// Calls off the abort if the running script may catch its cause, and returns that.
+    #[cold]
+    pub(crate) fn take_catchable_cause(&mut self) -> Option<Error> {
+        let cause = self.abort_cause()?;
+        if self.may_catch(&cause) { self.undo()?.cause.take() } else { None }
+    }
+
+    /// Whether a script is running, and neither it nor its transaction is atomic.
+    pub(crate) fn is_in_plain_script(&mut self) -> bool {
+        self.undo().is_some_and(|undo| !undo.is_atomic && undo.is_script_atomic == Some(false))
+    }
+
     /// Whether a version condition is met. That is a choice, because a write has another version in a trial than in its run.
     ///
     /// # Errors
@@ -192,7 +206,9 @@ impl Call<'_> {
 
     /// Whether this error must fail the present step, although its command would report it in an ordinary reply.
     pub fn aborts_at(&mut self, error: &Error) -> bool {
-        self.undo().is_some_and(|undo| error.limit().is_some() || undo.is_script_atomic.unwrap_or(undo.is_atomic))
+        // After the first write, nothing undoes a step whose error is caught. So its reply must show how far it has come.
+        let is_limit = error.limit().is_some() && (self.is_before_first_write() || !self.may_catch(error));
+        self.undo().is_some_and(|undo| is_limit || undo.is_script_atomic.unwrap_or(undo.is_atomic))
     }
 
     /// Notes that a script begins, with or without the flag `atomic`, or that it has ended.

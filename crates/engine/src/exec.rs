@@ -182,7 +182,7 @@ fn exec_locked<'e>(runner: &mut Runner<'e>, transaction: &'e Transaction) -> Ran
     let (start, selected) = (call.reply.mark(), call.session.db);
     call.reply.array(transaction.commands().len());
     call.observer.begins();
-    let ran = runner.run_all(transaction, transaction.flags().is_held(), |_| {});
+    let ran = runner.run_all(transaction, transaction.flags().is_held(), None);
     if runner.call.awaits_repair(|| transaction.commands().all(|(resolved, _)| is_reversible(resolved))) {
         runner.call.reply.rewind(start);
         runner.call.session.db = selected;

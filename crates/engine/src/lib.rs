@@ -10,6 +10,7 @@
 //! | `table.rs`       | from a command's name to its row                        |
 //! | `runner.rs`      | locks, checks and commits, however commands run         |
 //! | `abort.rs`       | undoes a transaction or a script                        |
+//! | `catching.rs`    | which limits a script may catch                         |
 //! | `choices.rs`     | lets a run repeat what its trial has chosen             |
 //! | `run.rs`         | runs one command of a client                            |
 //! | `state.rs`       | what is kept during one command                         |
@@ -59,6 +60,7 @@ mod admission;
 pub mod blob_record;
 pub mod bounds;
 pub mod call;
+mod catching;
 mod choices;
 pub mod cluster;
 pub mod connection;

@@ -124,7 +124,12 @@ impl<'c> Call<'c> {
         let is_probe = self.session.probes && spec.route.dispatch == Dispatch::OneShard;
         self.tx.report_misses(spec.flags.has(Flags::READONLY) && !is_probe);
         let (start, lookups) = (self.reply.mark(), self.tx.lookups());
-        let outcome = match self.check_and_handle(resolved, origin) {
+        let handled = if spec.flags.has(Flags::WRITE) && self.is_before_first_write() {
+            self.handle_first_write(resolved, origin)
+        } else {
+            self.check_and_handle(resolved, origin)
+        };
+        let outcome = match handled {
             _ if self.tx.take_damage() => Err(Error::Unreadable),
             Ok(_) if self.reply.is_refused() => Err(NO_MEMORY),
             outcome => outcome,

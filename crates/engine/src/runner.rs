@@ -149,7 +149,7 @@ impl<'e> Runner<'e> {
         Ok(Runner { call, accounts_memory: moment.accounts_memory, garbage, grown_bytes, ready, lookups })
     }
 
-    /// Runs the commands of a transaction, and tells `replied` where each reply ends. A limit aborts it if `is_undoable`.
+    /// Runs the commands of a transaction, and appends to `ends` where each reply ends. A limit aborts it if `is_undoable`.
     ///
     /// # Errors
     /// It has aborted, and has neither changes nor replies.
@@ -157,10 +157,11 @@ impl<'e> Runner<'e> {
         &mut self,
         transaction: &'e Transaction,
         is_undoable: bool,
-        mut replied: impl FnMut(usize),
+        mut ends: Option<&mut Vec<usize>>,
     ) -> Result<Flow, Error> {
         let (call, mut last) = (&mut self.call, Flow::Done);
         let start = call.reply.mark();
+        let end_count = ends.as_ref().map_or(0, |ends| ends.len());
         if is_undoable || transaction.is_atomic() {
             call.begin_undo(transaction.is_atomic());
         }
@@ -171,7 +172,16 @@ impl<'e> Runner<'e> {
             if call.is_aborting() {
                 break;
             }
-            replied(call.reply.since(start).len());
+            if let Some(ends) = &mut ends {
+                ends.push(call.reply.since(start).len());
+            }
+        }
+        if call.restarts_for_quota() {
+            call.reply.rewind(start);
+            if let Some(ends) = &mut ends {
+                ends.truncate(end_count);
+            }
+            return self.run_all(transaction, is_undoable, ends);
         }
         call.check_or_abort().inspect_err(|_| call.reply.rewind(start))?;
         Ok(last)
@@ -187,7 +197,7 @@ impl<'e> Runner<'e> {
         let observer = std::mem::replace(&mut self.call.observer, &());
         self.call.begin_trial(transaction.is_atomic());
         self.call.record_choices();
-        let ran = self.run_all(transaction, true, |_| {});
+        let ran = self.run_all(transaction, true, None);
         let choices = self.call.take_recorded_choices();
         self.call.abort();
         self.call.observer = observer;
@@ -267,6 +277,10 @@ impl Call<'_> {
         }
         self.check_role(spec)?;
         self.protect_declared(resolved)?;
-        if quotas::has_database_quotas() { self.handle_under_quota(spec, origin) } else { self.handle(spec, origin) }
+        if quotas::has_database_quotas() {
+            self.handle_under_quota(resolved, origin)
+        } else {
+            self.handle(spec, origin)
+        }
     }
 }

@@ -122,7 +122,7 @@ pub(crate) fn write_reply(
     protocol: Protocol,
     reply: &mut Reply<'_>,
 ) -> LuaResult<Outcome> {
-    let mut outcome = Outcome { is_error: false, was_counted: false, has_lacked_memory: false };
+    let mut outcome = Outcome { is_error: false, is_raised: false, was_counted: false, has_lacked_memory: false };
     if let Value::Table(table) = value
         && matches!(table.raw_get(&names.err)?, Value::String(_))
     {

@@ -133,6 +133,8 @@ pub struct Run<'r> {
 pub struct Outcome {
     /// Whether the reply is an error.
     pub is_error: bool,
+    /// Whether that error has ended the script, and is not its return value.
+    pub is_raised: bool,
     /// Whether that error came from a command that the script had called. It has been counted already.
     pub was_counted: bool,
     /// Whether Lua has run out of memory, or a value was too large to convert. The script may have caught that.
@@ -471,7 +473,7 @@ impl Engine {
                 reply.rewind(start);
                 reply.error(format!("ERR Error running script, {}", native::text_of(&error)));
                 let has_lacked_memory = self.shared.has_lacked_memory.get() || is_of_memory(&error);
-                Ok(Outcome { is_error: true, was_counted: false, has_lacked_memory })
+                Ok(Outcome { is_error: true, is_raised: true, was_counted: false, has_lacked_memory })
             }
         }
     }
@@ -509,7 +511,7 @@ impl Engine {
         self.shared.note_error(value);
         let Value::Table(error) = value else {
             reply.error(format!("ERR Error running script, {}", native::text_of_value(value)));
-            return Ok(Outcome { is_error: true, was_counted: false, has_lacked_memory: false });
+            return Ok(Outcome { is_error: true, is_raised: true, was_counted: false, has_lacked_memory: false });
         };
         let text: Value = error.raw_get(&self.names.err)?;
         self.shared.note_error(&text);
@@ -528,6 +530,6 @@ impl Engine {
         }
         reply.error(text);
         let was_counted = matches!(error.raw_get(&self.names.counted)?, Value::Boolean(true));
-        Ok(Outcome { is_error: true, was_counted, has_lacked_memory: false })
+        Ok(Outcome { is_error: true, is_raised: true, was_counted, has_lacked_memory: false })
     }
 }

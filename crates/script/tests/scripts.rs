@@ -225,9 +225,9 @@ fn errors_say_what_and_where() {
         "$75 user_script:1: Script attempted to access nonexistent global variable 'foo'"
     );
     let (outcome, _) = Bench::new().run("return redis.call('nosuch')", 0);
-    assert_eq!(outcome, Ok(Outcome { is_error: true, was_counted: true, has_lacked_memory: false }));
+    assert_eq!(outcome, Ok(Outcome { is_error: true, is_raised: true, was_counted: true, has_lacked_memory: false }));
     let (outcome, _) = Bench::new().run("return {err='MY own'}", 0);
-    assert_eq!(outcome, Ok(Outcome { is_error: true, was_counted: false, has_lacked_memory: false }));
+    assert_eq!(outcome, Ok(Outcome { is_error: true, is_raised: false, was_counted: false, has_lacked_memory: false }));
 }
 
 /// The call of a function that a script ends with is no less a line of the script.

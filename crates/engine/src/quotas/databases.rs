@@ -16,6 +16,7 @@ use crate::abort::Ending;
 use crate::call::{Call, Flow};
 use crate::error::{Error, Limit};
 use crate::nested::Origin;
+use crate::run::Resolved;
 use crate::spec::{Flags, Group, Keys, Spec};
 use crate::table::Table;
 use base::{DB_COUNT, DbId};
@@ -93,7 +94,11 @@ impl Call<'_> {
     /// As [`Call::handle`], if any database has a quota.
     #[cold]
     #[inline(never)]
-    pub(crate) fn handle_under_quota(&mut self, spec: &Spec, origin: Origin) -> Result<Flow, Error> {
+    pub(crate) fn handle_under_quota(&mut self, resolved: Resolved, origin: Origin) -> Result<Flow, Error> {
+        let spec = resolved.spec;
+        if origin != Origin::Client {
+            self.note_repeatability(resolved);
+        }
         if !spec.flags.has(Flags::WRITE) {
             return self.handle(spec, origin);
         }
@@ -131,6 +136,20 @@ impl Call<'_> {
 
     /// Refuses changes that have made a database grow beyond its ceiling.
     pub(crate) fn check_growth(&self, writes: Writes) -> Result<(), Error> {
+        let Some((db, quota)) = self.overgrown_db(writes) else { return Ok(()) };
+        let refusing = self.host.users().quotas().find(QuotaKind::DatabaseBytes, db.0.to_string().as_bytes());
+        let Some(refusing) = refusing else { return Ok(()) };
+        let reserve = if writes.are_of_producer() && !quota.evicts { ", of which pushes may fill 90%" } else { "" };
+        Err(Error::Limit(Limit::Quota, format!("{}{reserve}", refusing.refuse().reply()).into()))
+    }
+
+    /// Whether [`Call::check_growth`] would refuse. It counts no refusal.
+    pub(crate) fn is_overgrown(&self, writes: Writes) -> bool {
+        self.overgrown_db(writes).is_some()
+    }
+
+    /// The first database that the changes have made grow beyond its ceiling.
+    fn overgrown_db(&self, writes: Writes) -> Option<(DbId, DatabaseQuota)> {
         let dbs = if writes.adds { self.tx.measured_dbs() } else { 0 };
         for db in (0..DB_COUNT as u8).filter(|db| dbs >> db & 1 == 1).map(DbId) {
             let (quotas, grown_bytes) = (self.host.users().quotas(), self.tx.grown_bytes(db));
@@ -141,12 +160,10 @@ impl Call<'_> {
                 let has_nothing_to_evict = || self.state.as_ref().is_some_and(|state| state.full_dbs >> db.0 & 1 == 1);
                 if quota.evicts { has_nothing_to_evict() } else { self.tx.exceeds_usage(dbs, db, room) }
             });
-            if is_full && let Some(refusing) = quotas.find(QuotaKind::DatabaseBytes, db.0.to_string().as_bytes()) {
-                let reserve =
-                    if writes.are_of_producer() && !quota.evicts { ", of which pushes may fill 90%" } else { "" };
-                return Err(Error::Limit(Limit::Quota, format!("{}{reserve}", refusing.refuse().reply()).into()));
+            if is_full {
+                return Some((db, quota));
             }
         }
-        Ok(())
+        None
     }
 }

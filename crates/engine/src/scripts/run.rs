@@ -401,19 +401,34 @@ struct Program<'p> {
 }
 
 fn run_program(call: &mut Call<'_>, spec: &Spec, program: &Program<'_>) -> Result<Flow, Error> {
-    let Program { target, name, flags, key_count } = *program;
-    let kind = if is_of_function(spec) { Kind::Function } else { Kind::Script };
-    let read_only = spec.flags.has(Flags::READONLY);
-    may_begin(call.refuse_growth, flags, read_only)?;
+    may_begin(call.refuse_growth, program.flags, spec.flags.has(Flags::READONLY))?;
     let params = call.args.skip(3);
     if call.may_wait {
-        for index in 0..key_count {
+        for index in 0..program.key_count {
             call.tx.fetch_ahead(params.at(index));
         }
         if call.tx.missing_count() > 0 {
             return Err(Error::Spilled);
         }
     }
+    // A transaction restarts as a whole.
+    let is_alone = !call.is_undoable();
+    let start = call.reply.mark();
+    loop {
+        let outcome = run_once(call, spec, program);
+        let has_met_limit = outcome.as_ref().is_err_and(|error| error.limit().is_some());
+        if !is_alone || has_met_limit || !call.restarts_for_quota() {
+            return outcome;
+        }
+        call.reply.rewind(start);
+    }
+}
+
+fn run_once(call: &mut Call<'_>, spec: &Spec, program: &Program<'_>) -> Result<Flow, Error> {
+    let Program { target, name, flags, key_count } = *program;
+    let kind = if is_of_function(spec) { Kind::Function } else { Kind::Script };
+    let read_only = spec.flags.has(Flags::READONLY);
+    let params = call.args.skip(3);
     let mut of_thread = take_lua(call.host, kind);
     let OfThread { lua, reply, .. } = &mut of_thread;
     reply.clear();
@@ -422,6 +437,10 @@ fn run_program(call: &mut Call<'_>, spec: &Spec, program: &Program<'_>) -> Resul
     let (may_write, is_atomic) = (!read_only && !flags.has(ScriptFlags::NO_WRITES), flags.has(ScriptFlags::ATOMIC));
     if may_write {
         call.begin_undo(false);
+    }
+    if key_count == 0 && call.footprint.has_several_slots() && call.tx.keyspace().share().is_spread {
+        // It runs in one shard, and cannot know whether its transaction has written in another.
+        call.note_write();
     }
     let start = (is_atomic && call.is_undoable()).then(|| call.savepoint());
     call.set_script(Some(is_atomic));
@@ -432,6 +451,7 @@ fn run_program(call: &mut Call<'_>, spec: &Spec, program: &Program<'_>) -> Resul
         remembers_all: false,
         keys: HashSet::new(),
         has_written: false,
+        catchable: None,
         running: None,
         name,
         kind,
@@ -443,6 +463,11 @@ fn run_program(call: &mut Call<'_>, spec: &Spec, program: &Program<'_>) -> Resul
     let run = Run { target, params, key_count };
     let ended = lua.run(&run, &mut within, &mut Reply::new(reply, protocol));
     let has_written = within.has_written;
+    if let Some(limit) = within.catchable.take().filter(|limit| is_uncaught(limit, &ended, reply)) {
+        call.note_failure(None, &limit, Origin::Script);
+    }
+    let (Target::Script { body: code, .. } | Target::Function { code, .. }) = target;
+    call.note_script_end(code);
     call.session.db = db;
     call.tx.set_db(db);
     call.set_script(None);
@@ -454,6 +479,12 @@ fn run_program(call: &mut Call<'_>, spec: &Spec, program: &Program<'_>) -> Resul
     }
     give_back(of_thread);
     outcome.map(|()| Flow::Done)
+}
+
+/// Whether a script has ended by raising `limit`. One that returns it has caught it.
+fn is_uncaught(limit: &Error, ended: &Result<Outcome, Failure>, reply: &[u8]) -> bool {
+    ended.as_ref().is_ok_and(|outcome| outcome.is_raised)
+        && reply.strip_prefix(b"-").is_some_and(|text| text.starts_with(limit.reply().as_bytes()))
 }
 
 /// As [`outcome_of`]. It is a limit if the server has cut the script short, or has withheld a reply from one that has written.
@@ -507,6 +538,8 @@ struct Within<'w, 'c> {
     /// Set once it has been running for a while.
     running: Option<Arc<Running>>,
     has_written: bool,
+    /// The limit that has refused its last command, if the script may catch that.
+    catchable: Option<Error>,
     may_write: bool,
     /// It may use more memory even if the limit is reached.
     may_grow: bool,
@@ -549,6 +582,7 @@ pub(crate) fn resolve_within(
 
 impl ScriptHost for Within<'_, '_> {
     fn call(&mut self, args: Args<'_>, protocol: Protocol, reply: &mut Vec<u8>) -> Called {
+        self.catchable = None;
         let ready = self.resolve(&args).and_then(|resolved| {
             acl::permit_again(self.call.host, self.call.session, resolved, &args, Context::Script)?;
             self.ensure_locked(resolved, &args)?;
@@ -560,7 +594,7 @@ impl ScriptHost for Within<'_, '_> {
                 self.call.observer.refused(&args, error.reply());
                 Reply::new(reply, protocol).error(error.reply());
                 self.call.note_failure(None, &error, Origin::Script);
-                return if self.call.is_aborting() { Called::Aborted } else { Called::Declined };
+                return if self.must_abort() { Called::Aborted } else { Called::Declined };
             }
         };
         if resolved.spec.flags.has(Flags::WRITE) {
@@ -575,7 +609,7 @@ impl ScriptHost for Within<'_, '_> {
         }
         match stepped.is_refused {
             false => Called::Replied,
-            true if self.call.is_aborting() => Called::Aborted,
+            true if self.must_abort() => Called::Aborted,
             true => Called::Refused,
         }
     }
@@ -600,6 +634,13 @@ impl ScriptHost for Within<'_, '_> {
 }
 
 impl Within<'_, '_> {
+    /// Whether the failure of its last command ends the script at once.
+    #[cold]
+    fn must_abort(&mut self) -> bool {
+        self.catchable = self.call.take_catchable_cause();
+        self.call.is_aborting()
+    }
+
     #[cold]
     fn about(&self) -> About {
         let shown = self.command.iter().take(SHOWN_ARGS_COUNT_MAX);

@@ -390,7 +390,7 @@ impl<'t> Task<'t> {
         let number = u64::from(write_count).wrapping_mul(key_count + 1).wrapping_add(absent_count);
         if self.step.request.kind == Kind::Read {
             check_commands(call, &self.commands)?;
-            runner.run_all(&self.commands, false, |end| ends.push(end)).inspect_err(|_| ends.clear())?;
+            runner.run_all(&self.commands, false, Some(ends)).inspect_err(|_| ends.clear())?;
         }
         Ok(Receipt { number: number ^ server.node.journal.term().reverse_bits(), ..Receipt::new(Status::Done) })
     }
@@ -546,7 +546,7 @@ impl<'t> Task<'t> {
             runner.call.begin_undo(self.commands.is_atomic());
         }
         self.apply_changes(&mut runner.call).inspect_err(|_| runner.call.abort())?;
-        runner.run_all(&self.commands, false, |end| ends.push(end)).inspect_err(|_| ends.clear())?;
+        runner.run_all(&self.commands, false, Some(ends)).inspect_err(|_| ends.clear())?;
         runner.call.end_undo();
         Ok(())
     }

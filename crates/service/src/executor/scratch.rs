@@ -118,7 +118,7 @@ pub(super) fn compute(
     }
     call.tx.adopt_usage(&server.node.keyspace);
     check_commands(call, queued)?;
-    let ran = runner.run_all(queued, true, |end| ends.push(end)).inspect_err(|_| ends.clear());
+    let ran = runner.run_all(queued, true, Some(ends)).inspect_err(|_| ends.clear());
     runner.call.end_undo();
     // The end of the leadership stops scripts halfway.
     if observer.is_deposed.get() || server.must_forward() {
