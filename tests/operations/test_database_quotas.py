@@ -61,6 +61,81 @@ def test_a_cache_evicts_its_own_keys_and_spares_queues(server):
     assert isinstance(server.call("QUOTA", "SET", "bucket-bytes", "files", 1, "EVICT"), Refused)
 
 
+# In Lua: how job `n` is added to the key `jobs`, and how a worker takes it.
+ZADD, SADD, RPUSH = "'ZADD', 'jobs', n, n", "'SADD', 'jobs', n", "'RPUSH', 'jobs', n"
+HSET, XADD, ADDJOB = "'HSET', 'jobs', n, n", "'XADD', 'jobs', n, 'job', n", "'ADDJOB', 'jobs', n, 0"
+TAKES = [
+    (ZADD, "'ZREM', 'jobs', n"),
+    (ZADD, "'ZREMRANGEBYSCORE', 'jobs', 0, n"),
+    (ZADD, "'ZPOPMIN', 'jobs'"),
+    (SADD, "'SPOP', 'jobs'"),
+    (SADD, "'SPOP', 'jobs', 1"),
+    (SADD, "'SREM', 'jobs', n"),
+    (SADD, "'SMOVE', 'jobs', 'active', n"),
+    (RPUSH, "'LTRIM', 'jobs', 1, -1"),
+    (RPUSH, "'LREM', 'jobs', 1, n"),
+    (RPUSH, "'LMPOP', 1, 'jobs', 'LEFT'"),
+    (RPUSH, "'RPOPLPUSH', 'jobs', 'active'"),
+    (RPUSH, "'LMOVE', 'jobs', 'jobs', 'LEFT', 'RIGHT'"),
+    (HSET, "'HDEL', 'jobs', n"),
+    (HSET, "'HGETDEL', 'jobs', 'FIELDS', 1, n"),
+    (XADD, "'XDEL', 'jobs', n"),
+    (XADD, "'XTRIM', 'jobs', 'MINID', n + 1"),
+    (XADD, "'XREADGROUP', 'GROUP', 'new', 'me', 'COUNT', 1, 'STREAMS', 'jobs', '>'"),
+    (XADD, "'XREADGROUP', 'GROUP', 'new', 'me', 'COUNT', 1, 'NOACK', 'STREAMS', 'jobs', '>'"),
+    (XADD, "'XCLAIM', 'jobs', 'read', 'me', 0, n"),
+    (XADD, "'XACK', 'jobs', 'read', n"),
+    (ADDJOB, "'GETJOB', 'NOHANG', 'FROM', 'jobs'"),
+    (ADDJOB, "'ACKJOB', redis.call('QPEEK', 'jobs', 1)[1][2]"),
+    ("'JSON.SET', 'jobs', '$', '[1,2,3]'", "'JSON.ARRPOP', 'jobs'"),
+]
+
+
+def fill(server, add, count):
+    """Adds jobs, and leaves the database above its quota."""
+    assert server.call("EVAL", f"for n = 1, {count} do redis.call({add}) end", 0) is None
+    assert server.call("SET", "ballast", VALUE * 11) == b"OK"
+    if add == XADD:
+        assert [server.call("XGROUP", "CREATE", "jobs", group, 0) for group in ("new", "read")] == [b"OK"] * 2
+        assert server.call("XREADGROUP", "GROUP", "read", "other", "STREAMS", "jobs", ">")
+    assert server.call("QUOTA", "SET", "database-bytes", 0, "100k") == b"OK"
+
+
+@pytest.mark.parametrize(("add", "take"), TAKES)
+def test_a_worker_drains_a_full_database_with_any_command(server, add, take):
+    fill(server, add, 3)
+    steps = [f"redis.call({take})", "redis.call('RPUSH', 'done', ARGV[2])"]
+    for number in (1, 2, 3):
+        assert str(server.call("RPUSH", "done", VALUE)).startswith("QUOTA")
+        assert server.call("EVAL", f"local n = ARGV[1] {' '.join(steps)}", 0, number, VALUE) is None
+        steps.reverse()
+    assert server.call("LLEN", "done") == 3
+
+
+def test_a_worker_takes_and_stores_with_separate_commands(server):
+    fill(server, SADD, 20)
+    while job := server.call("SPOP", "jobs"):
+        assert server.call("SADD", "done", job + VALUE.encode()) == 1
+    assert server.call("SCARD", "done") == 20
+
+
+def test_each_element_of_a_batch_lends_room(server):
+    fill(server, ZADD, 30)
+    with server.connect() as client:
+        promote = [("MULTI",), ("ZREMRANGEBYRANK", "jobs", 0, -1), ("RPUSH", "ready", *[VALUE] * 30), ("EXEC",)]
+        assert client.pipeline(promote)[-1] == [30, 30]
+
+
+@pytest.mark.parametrize(
+    ("add", "command"),
+    [(ZADD, ("ZREM", "jobs", "none")), (ZADD, ("DEL", "jobs")), (XADD, ("XADD", "jobs", "MAXLEN", 1, "*", "a", "b"))],
+)
+def test_a_producer_that_takes_nothing_is_refused(server, add, command):
+    fill(server, add, 3)
+    with server.connect() as client:
+        assert "QUOTA" in str(client.pipeline([("MULTI",), command, ("SET", "more", VALUE), ("EXEC",)])[-1])
+
+
 def test_an_aborted_pop_lends_no_room(server):
     with server.connect() as client:
         client.call("RPUSH", "list", *[os.urandom(10_000) for _ in range(12)])

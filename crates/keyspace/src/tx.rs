@@ -24,6 +24,7 @@
 //! | `cold` | loading keys that are only in key files |
 //! | `pages` | reading the pages of a collection ahead |
 //! | `room` | freeing memory under the locks |
+//! | `taken` | counting the elements that were removed, leased or delivered |
 //! | `transfer` | giving a key the pages of another one |
 //! | `several` | what MULTI and scripts need beyond one command |
 //! | `waiting`, `events`, `annotations`, `expired` | blocked commands, notifications, key metadata, expiry |
@@ -59,6 +60,7 @@ mod shared_bodies;
 mod sorted_set;
 mod stream;
 mod string;
+mod taken;
 mod transfer;
 mod waiting;
 
@@ -170,6 +172,8 @@ pub struct Tx<'a> {
     is_undoable: bool,
     /// See [`Tx::measure_growth`].
     pub(crate) counted_dbs: u16,
+    /// See [`Tx::taken_count`].
+    taken_count: u64,
     /// The id of the connection that runs it; 0 for the node itself.
     origin: u64,
     /// How many jobs it has added to queues.
@@ -349,6 +353,7 @@ impl<'a> Tx<'a> {
             flushes: false,
             is_undoable: false,
             counted_dbs: 0,
+            taken_count: 0,
             origin: 0,
             job_count: 0,
             body_count: 0,

@@ -70,6 +70,7 @@ pub(super) fn arrpop(call: &mut Call<'_>) -> Result<Flow, Error> {
         edits.remove(element);
         Ok(element.map(|element| element.text().to_vec()))
     })?;
+    call.tx.count_taken(popped.all.iter().flatten().flatten().count() as u64);
     popped.reply(call, |reply, text| match text {
         Some(text) => reply.bulk(text),
         None => reply.null(),

@@ -246,6 +246,7 @@ fn delete(call: &mut Call<'_>) -> Result<Flow, Error> {
     let hash = call.tx.hash(key)?;
     let names: Vec<&[u8]> = call.args.skip(2).iter().filter(|name| live_field(hash, name, now).is_some()).collect();
     let removed_count = call.tx.hash_delete(key, names.into_iter())?;
+    call.tx.count_taken(removed_count);
     if removed_count > 0 {
         call.notify(Event::Hash, "hdel", key);
         call.notify_if_gone(key);

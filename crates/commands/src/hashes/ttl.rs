@@ -219,6 +219,7 @@ impl<'c> Changes<'c> {
                 0
             }
         };
+        call.tx.count_taken(removed_count);
         call.notify(Event::Hash, event, key);
         call.notify_if_gone(key);
         Ok(removed_count)

@@ -94,7 +94,7 @@ fn pop_many(call: &mut Call<'_>) -> Result<Flow, Error> {
     call.reply.set(names.iter().len());
     names.iter().for_each(|name| call.reply.bulk(name));
     if takes_all {
-        call.tx.delete(key);
+        call.tx.take_all(key, names.iter().len());
     } else {
         call.tx.set_remove(key, names.iter())?;
     }

@@ -99,7 +99,7 @@ pub(crate) fn take(
         gathered.push(scored);
     });
     if count == set.len() {
-        call.tx.delete(key);
+        call.tx.take_all(key, count);
     } else {
         call.ensure_room(gathered.effect_bytes())?;
         call.tx.sorted_set_remove(key, gathered.names())?;

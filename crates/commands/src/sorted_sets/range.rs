@@ -280,7 +280,7 @@ fn remove(call: &mut Call<'_>, by: By, event: &'static str) -> Result<Flow, Erro
     let ranks = bounds.ranks(set, Direction::Ascending);
     let count = ranks.len();
     if count == set.len() {
-        call.tx.delete(key);
+        call.tx.take_all(key, count);
     } else {
         limit.ensure(set.paged_bytes(count))?;
         let mut gathered = Gathered::default();

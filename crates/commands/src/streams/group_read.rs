@@ -298,6 +298,8 @@ fn read_new(call: &mut Call<'_>, key: &[u8], read: &GroupRead<'_>) -> Result<boo
         seen.tell(call, key);
         return Ok(true);
     }
+    // A consumer that finds nothing is a worker, too.
+    call.tx.count_taken(ids.len().max(1) as u64);
     let still_waits = ids.is_empty() && call.has_waited();
     if seen != ConsumerState::Already && !still_waits {
         call.tx.stream_see(key, who, now, None);
@@ -331,6 +333,7 @@ fn read_pending(call: &mut Call<'_>, key: &[u8], read: &GroupRead<'_>, after: St
         });
     }
     call.reply.array_since(mark, count);
+    call.tx.count_taken(u64::from(held.is_empty()));
     if seen != ConsumerState::Already {
         call.tx.stream_see(key, who, now, None);
         seen.tell(call, key);

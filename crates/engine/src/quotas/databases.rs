@@ -1,7 +1,7 @@
 //! The quota `database-bytes`. Commands that may add data run first, and are undone if the database has grown beyond its ceiling.
 //!
-//! Workers must write in order to drain a full database. So producers are stopped first, and each element that a worker takes
-//! from a nearly full database lends it some room:
+//! Workers must write in order to drain a full database. So producers are stopped first, and each element that a worker
+//! [takes](keyspace::Tx::taken_count) from a nearly full database lends it some room:
 //!
 //! | changes | ceiling |
 //! |---|---|
@@ -16,6 +16,7 @@ use crate::abort::Ending;
 use crate::call::{Call, Flow};
 use crate::error::{Error, Limit};
 use crate::nested::Origin;
+use crate::route::Dispatch;
 use crate::run::Resolved;
 use crate::spec::{Flags, Group, Keys, Spec};
 use crate::table::Table;
@@ -38,15 +39,11 @@ pub struct Writes {
 }
 
 impl Writes {
-    /// What a command does if it changes anything.
+    /// What a command does if it changes anything. Only its run shows whether it takes elements.
     fn of(table: &Table, spec: &Spec, args: &Args<'_>) -> Writes {
-        let takes = match spec.group {
-            Group::List => spec.name.contains("pop") || spec.name.ends_with("move") || spec.name == "lrem",
-            Group::SortedSet => spec.name.contains("pop"),
-            _ => matches!(spec.name, "getjob" | "take" | "xreadgroup"),
-        };
         let adds = match spec.name {
-            _ if takes || spec.group == Group::Blob || matches!(spec.keys, Keys::None) => false,
+            _ if spec.route.dispatch == Dispatch::ListMove => false,
+            _ if spec.group == Group::Blob || matches!(spec.keys, Keys::None) => false,
             // An AMQP transaction without messages only acknowledges.
             "commit" => !args.at(2).is_empty(),
             "move" => true,
@@ -59,7 +56,7 @@ impl Writes {
         Writes {
             adds,
             pushes: matches!(spec.name, "lpush" | "rpush" | "lpushx" | "rpushx"),
-            takes,
+            takes: false,
             are_steps: false,
             lent_bytes: 0,
         }
@@ -102,21 +99,27 @@ impl Call<'_> {
         if !spec.flags.has(Flags::WRITE) {
             return self.handle(spec, origin);
         }
-        let writes = Writes::of(self.table, spec, &self.args);
+        let mut writes = Writes::of(self.table, spec, &self.args);
         if writes.adds && origin == Origin::Client && self.is_under_quota() {
             self.begin_undo(false);
         }
         let (start, changed_bytes, db) = (self.reply.mark(), self.tx.changed_bytes(), self.session.db);
+        let taken_before = self.tx.taken_count();
         let flow = self.handle(spec, origin)?;
         if self.tx.changed_bytes() == changed_bytes {
             return Ok(flow);
         }
+        let taken_count = self.tx.taken_count() - taken_before;
+        // A command that drops old elements for a new one, as XADD with MAXLEN does, is still a producer's.
+        writes.takes = taken_count != 0 && !writes.adds;
         let quotas = self.host.users().quotas();
         if let Some(quota) = quotas.of_database(db).filter(|quota| writes.takes && !quota.evicts)
             && self.tx.exceeds_usage(quotas.database_bits(), db, nearly_full_bytes(quota.limit))
         {
-            let (used_bytes, bytes) =
-                (self.tx.keyspace().usage.total_bytes(db), LENT_BYTES + 2 * self.reply.since(start).len() as u64);
+            let used_bytes = self.tx.keyspace().usage.total_bytes(db);
+            // A pop has its elements in the reply, and a removal by name in the arguments.
+            let taken_bytes = self.reply.since(start).len().max(self.args.iter().map(<[u8]>::len).sum());
+            let bytes = taken_count * LENT_BYTES + 2 * taken_bytes as u64;
             if let Some(all) = self.undo().map(|undo| &mut undo.writes) {
                 all.lent_bytes = grown_loan(quota.lent_bytes.max(all.lent_bytes), quota.limit, used_bytes, bytes);
             }

@@ -47,8 +47,9 @@ impl Tx<'_> {
     pub fn list_trim(&mut self, key: &[u8], count: usize, front: usize, back: usize) {
         debug_assert!(self.list_len(key) == count || has_met_unreadable(), "who trims a list has looked at it");
         if count <= front.saturating_add(back) {
-            self.delete(key);
+            self.take_all(key, count);
         } else if 0 < front + back {
+            self.count_taken((front + back) as u64);
             let applied = self.change(key, |out, db| effect::put_list_trim(out, db, key, front, back));
             assert!(
                 applied.removed == (front + back) as u64 || has_met_unreadable(),
@@ -97,6 +98,7 @@ impl Tx<'_> {
     /// As [`Tx::string`]; nothing was changed.
     pub fn list_remove(&mut self, key: &[u8], indexes: &[usize]) -> Result<(), Stop> {
         if self.list(key)?.is_some() && !indexes.is_empty() {
+            self.count_taken(indexes.len() as u64);
             self.change(key, |out, db| effect::put_list_remove(out, db, key, indexes));
         }
         Ok(())

@@ -224,6 +224,9 @@ impl Tx<'_> {
         jobs: &[(JobNumber, u64)],
     ) {
         let part = self.part_of(key);
+        if is_new {
+            self.count_taken(jobs.len() as u64);
+        }
         self.change_silently(part, key, |out, db| effects::put_lease(out, db, key, is_new, worker, until, jobs));
     }
 
@@ -234,12 +237,16 @@ impl Tx<'_> {
 
     /// Removes jobs, and results of earlier ones. Returns how many jobs were there.
     pub fn queue_remove(&mut self, key: &[u8], why: RemovalReason, numbers: &[JobNumber]) -> u64 {
+        if matches!(why, RemovalReason::Done | RemovalReason::Deleted) {
+            self.count_taken(numbers.len() as u64);
+        }
         // This wakes waiters for the sake of AWAITJOB. GETJOB gains nothing from a removal.
         self.change(key, |out, db| effects::put_remove(out, db, key, why, numbers)).removed
     }
 
     /// Stores the result of a finished job.
     pub fn queue_result(&mut self, key: &[u8], number: JobNumber, outcome: Outcome, until: TimeMs, bytes: &[u8]) {
+        self.count_taken(1);
         self.change(key, |out, db| effects::put_result(out, db, key, number, outcome, until, bytes));
     }
 

@@ -56,6 +56,7 @@ impl Tx<'_> {
         if !self.ensure_kind(key, Kind::Set)? || members.len() == 0 {
             return Ok(0);
         }
-        Ok(self.change(key, |out, db| effect::put_set_remove(out, db, key, members)).removed)
+        let count = self.change(key, |out, db| effect::put_set_remove(out, db, key, members)).removed;
+        Ok(self.count_taken(count))
     }
 }

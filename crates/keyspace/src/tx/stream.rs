@@ -70,12 +70,14 @@ impl Tx<'_> {
 
     /// Removes all entries up to `through`. Returns how many.
     pub fn stream_trim(&mut self, key: &[u8], through: StreamId) -> u64 {
-        self.change_stream_silently(key, |out, db| effects::put_stream_trim(out, db, key, through))
+        let count = self.change_stream_silently(key, |out, db| effects::put_stream_trim(out, db, key, through));
+        self.count_taken(count)
     }
 
     /// Deletes the entries with these ascending ids. Returns how many existed.
     pub fn stream_delete(&mut self, key: &[u8], ids: &[StreamId]) -> u64 {
-        self.change_stream_silently(key, |out, db| effects::put_stream_delete(out, db, key, ids))
+        let count = self.change_stream_silently(key, |out, db| effects::put_stream_delete(out, db, key, ids));
+        self.count_taken(count)
     }
 
     /// Sets the stream's counters.
@@ -112,16 +114,19 @@ impl Tx<'_> {
         progress: Progress,
         ids: &[StreamId],
     ) {
+        self.count_taken(ids.len() as u64);
         self.change_stream_silently(key, |out, db| effects::put_stream_deliver(out, db, key, who, at, progress, ids));
     }
 
     /// Makes entries pending with an existing consumer.
     pub fn stream_claim(&mut self, key: &[u8], who: ConsumerName<'_>, pending: &[PendingEntry]) {
+        self.count_taken(pending.len() as u64);
         self.change_stream_silently(key, |out, db| effects::put_stream_claim(out, db, key, who, pending));
     }
 
     /// Acknowledges entries with ascending ids. Returns how many were pending.
     pub fn stream_release(&mut self, key: &[u8], group: &[u8], ids: &[StreamId]) -> u64 {
-        self.change_stream_silently(key, |out, db| effects::put_stream_release(out, db, key, group, ids))
+        let count = self.change_stream_silently(key, |out, db| effects::put_stream_release(out, db, key, group, ids));
+        self.count_taken(count)
     }
 }
