@@ -16,7 +16,7 @@ mod work;
 
 pub use parts::{Charge, Part};
 pub use pool::{Holder, NO_MEMORY, Pool, Reservation, UNCOUNTED_BYTES_MAX};
-pub use room::{ClaimScope, Shortage, claim_pages, on_shortage, set_reachable_bytes};
+pub use room::{ClaimScope, Shortage, claim_pages, make_room, on_shortage, set_reachable_bytes};
 pub use work::{expect_work, on_long_work};
 
 /// Whether a tenant may have `own` units of a resource, if `free` units remain then. One tenant can take three quarters of

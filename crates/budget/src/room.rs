@@ -40,8 +40,9 @@ pub(crate) fn reachable_bytes() -> usize {
     REACHABLE_BYTES.load(Relaxed)
 }
 
+/// Spills values while a shortage remains, as far as that is possible.
 #[cold]
-pub(crate) fn make_room(shortage: Shortage<'_>) {
+pub fn make_room(shortage: Shortage<'_>) {
     if let Some(listener) = LISTENER.get() {
         listener(shortage);
     }

@@ -47,7 +47,9 @@ type Action = Box<dyn FnOnce(Ending<'_>) + Send>;
 pub(crate) struct Undo {
     start: Point,
     /// Why it aborts, once a step has failed.
-    cause: Option<Error>,
+    pub(crate) cause: Option<Error>,
+    /// The size of the undo log and the changes when the process last had memory for them.
+    pub(crate) checked_bytes: usize,
     /// Every error of a queued command aborts it.
     is_atomic: bool,
     /// Whether a script is running, and has the flag `atomic`.
@@ -110,6 +112,11 @@ impl Call<'_> {
     pub(crate) fn savepoint(&mut self) -> Point {
         let action_count = self.undo().map_or(0, |undo| undo.actions.len());
         Point { keys: self.tx.savepoint(), db: self.session.db, action_count }
+    }
+
+    /// Gives up the latest savepoint, and frees its copies.
+    pub(crate) fn release_savepoint(&mut self, point: Point) {
+        self.tx.release_savepoint(point.keys);
     }
 
     /// Undoes all since `point`.

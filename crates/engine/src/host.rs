@@ -215,6 +215,12 @@ pub trait Host: Send + Sync {
         u64::MAX
     }
 
+    /// Whether the process has memory for a large undo log to grow, if need be after spilling values. The buffers of the transaction
+    /// may also reserve `capacity_bytes` without using them.
+    fn has_room_for_undo(&self, _capacity_bytes: usize) -> bool {
+        true
+    }
+
     /// Whether the feature `json-bloom` is enabled.
     fn has_json_bloom(&self) -> bool {
         true

@@ -108,6 +108,7 @@ pub mod state;
 pub mod table;
 pub mod touches;
 pub mod transaction;
+mod undo_memory;
 pub mod waiting;
 
 pub use call::{Await, Call, Flow};

@@ -50,16 +50,18 @@ pub struct Checks {
     pub disk: bool,
     /// The quotas of databases.
     pub quota: bool,
+    /// The memory for the undo log.
+    pub undo: bool,
 }
 
 impl Mode {
     #[inline(always)]
     pub(crate) fn checks(self) -> Checks {
         match self {
-            Mode::Client => Checks { is_turned_away: true, memory: true, disk: true, quota: true },
-            Mode::Prepared => Checks { is_turned_away: true, memory: false, disk: false, quota: false },
-            Mode::Replicated => Checks { is_turned_away: false, memory: true, disk: false, quota: false },
-            Mode::OnCopies => Checks { is_turned_away: false, memory: true, disk: false, quota: true },
+            Mode::Client => Checks { is_turned_away: true, memory: true, disk: true, quota: true, undo: true },
+            Mode::Prepared => Checks { is_turned_away: true, memory: false, disk: false, quota: false, undo: false },
+            Mode::Replicated => Checks { is_turned_away: false, memory: true, disk: false, quota: false, undo: false },
+            Mode::OnCopies => Checks { is_turned_away: false, memory: true, disk: false, quota: true, undo: true },
         }
     }
 }
@@ -269,6 +271,9 @@ impl Call<'_> {
         if origin != Origin::Client {
             let changed_bytes = if spec.flags.has(Flags::WRITE) { self.tx.changed_bytes() } else { 0 };
             ensure_args_fit(spec, &self.args, changed_bytes)?;
+            if changed_bytes != 0 {
+                self.ensure_undo_fits(changed_bytes)?;
+            }
             if origin == Origin::Queue {
                 acl::permit_again(self.host, self.session, resolved, &self.args, Context::Multi)?;
             }

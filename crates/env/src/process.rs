@@ -47,6 +47,11 @@ pub fn anonymous_bytes() -> u64 {
     fs::read_to_string("/proc/self/status").ok().and_then(|text| kib_of(&text, "RssAnon:")).unwrap_or(0) << 10
 }
 
+/// The private writable mappings of the process, used or not, which `ulimit -d` limits.
+pub fn mapped_bytes() -> u64 {
+    fs::read_to_string("/proc/self/status").ok().and_then(|text| kib_of(&text, "VmData:")).unwrap_or(0) << 10
+}
+
 /// Memory of the machine; 0 without `/proc`.
 pub fn system_memory_bytes() -> u64 {
     fs::read_to_string("/proc/meminfo").ok().and_then(|text| kib_of(&text, "MemTotal:")).unwrap_or(0) << 10

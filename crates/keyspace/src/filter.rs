@@ -37,6 +37,14 @@ pub(crate) struct SavedBits {
     bytes: Vec<(usize, SmallVec<[u8; 1]>)>,
 }
 
+impl SavedBits {
+    /// About the bytes that were allocated for it.
+    pub fn bytes(&self) -> usize {
+        let saved_bytes: usize = self.bytes.iter().map(|saved| size_of_val(saved) + saved.1.len()).sum();
+        size_of::<Self>() + size_of_val(&self.shape.layers[..]) + saved_bytes
+    }
+}
+
 /// The block, the byte in it, and the mask of a bit.
 fn locate(position: u64) -> (usize, usize, u8) {
     let offset = (position / 8) as usize;
@@ -170,7 +178,7 @@ impl BloomFilter {
             FilterChange::Shape(_) => Vec::new(),
             FilterChange::Add(item) => self.shape.positions(item).next().into_iter().flatten().map(byte_at).collect(),
             FilterChange::Write(offset, bytes) => {
-                vec![(offset as usize, self.read(offset as usize..offset as usize + bytes.len()).into())]
+                vec![(offset as usize, self.read(offset as usize..offset as usize + bytes.len())[..].into())]
             }
         };
         SavedBits { shape: self.shape.clone(), bytes }

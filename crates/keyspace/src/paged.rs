@@ -33,7 +33,12 @@ impl Value {
     /// The bytes of the elements in its pages, resident or not.
     #[inline]
     pub(crate) fn paged_bytes(&self) -> usize {
-        if crate::pages::are_in_use() { self.maps().iter().map(|map| map.data_bytes()).sum() } else { 0 }
+        match self {
+            _ if !crate::pages::are_in_use() => 0,
+            // Collecting the maps would allocate for each group.
+            Value::Stream(stream) => stream.maps().map(PageMap::data_bytes).sum(),
+            _ => self.maps().iter().map(|map| map.data_bytes()).sum(),
+        }
     }
 
     /// For a paged hash, set or sorted set: the number of its elements, and the lengths of their names and values. Reads no page.

@@ -16,6 +16,9 @@ use crate::stream::Stream;
 use crate::table::Within;
 use base::{Reader, SharedBytes, Truncated};
 
+/// Of a larger document, an undo log saves only the ranges that change.
+const COPIED_JSON_BYTES_MAX: usize = 4 << 10;
+
 /// The type of a value, as TYPE names it. The number is written to disk: never reuse one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(u8)]
@@ -153,12 +156,11 @@ impl Value {
             Value::Set(set) => set.cheap_copy().map(Value::Set),
             Value::SortedSet(set) => set.cheap_copy().map(Value::SortedSet),
             Value::List(list) => list.cheap_copy().map(Value::List),
-            Value::Stream(stream) => self.is_paged().then(|| Value::Stream(stream.clone())),
             Value::Bloom(filter) => self.is_paged().then(|| Value::Bloom(filter.clone())),
             Value::PagedBytes(string) => Some(Value::PagedBytes(string.clone())),
             Value::Run(run) => Some(Value::Run(run.clone())),
-            Value::Json(text) => Some(Value::Json(text.clone())),
-            Value::Bytes(_) | Value::Queue(_) => None,
+            Value::Json(text) => (text.len() <= COPIED_JSON_BYTES_MAX).then(|| Value::Json(text.clone())),
+            Value::Bytes(_) | Value::Stream(_) | Value::Queue(_) => None,
         }
     }
 

@@ -348,6 +348,10 @@ impl Host for Server {
         crate::memory::page_read_bytes_max(self)
     }
 
+    fn has_room_for_undo(&self, capacity_bytes: usize) -> bool {
+        crate::memory::has_room_for_undo(self, capacity_bytes as u64)
+    }
+
     fn has_json_bloom(&self) -> bool {
         self.node.features.is_enabled(node::manifest::Features::JSON_BLOOM)
     }

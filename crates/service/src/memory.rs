@@ -41,6 +41,9 @@ const SPILLED_BYTES_MIN: u64 = 1 << 20;
 /// How long the data keeps out of the memory for which a request has asked.
 const SHORTAGE_TIME: Duration = Duration::from_secs(1);
 
+/// Undo logs leave this part of the usable memory free, for their next step and for the rollback.
+const UNDO_MARGIN_DIVISOR: u64 = 16;
+
 /// With this little data, a worker returns its free memory without a noticeable delay.
 const SMALL_DATA_BYTES_MAX: u64 = 128 << 20;
 
@@ -74,6 +77,27 @@ pub(crate) fn page_read_bytes_max(server: &Server) -> u64 {
         usable if usable == 0 || all_data_bytes() <= usable => u64::MAX,
         usable => usable.saturating_sub(limit.spill_bytes()),
     }
+}
+
+/// See [`engine::Host::has_room_for_undo`].
+///
+/// This measures the process instead of giving the log a share. A share would abort transactions that fit, and a measurement covers
+/// those that run at the same time.
+pub(crate) fn has_room_for_undo(server: &Server, capacity_bytes: u64) -> bool {
+    let usable @ 1.. = usable_bytes() else { return true };
+    let bytes_max = usable - usable / UNDO_MARGIN_DIVISOR + UNCOUNTED_BYTES.min(usable / 2);
+    let shortage = || env::process::anonymous_bytes().saturating_sub(bytes_max) as usize;
+    let has_room_after_spilling = || {
+        budget::make_room(&shortage);
+        shortage() == 0
+    };
+    let can_map = |bytes_max| env::process::mapped_bytes() + capacity_bytes + UNCOUNTED_BYTES <= bytes_max;
+    let has_room =
+        env::cgroup::mapped_bytes_max().is_none_or(can_map) && (shortage() == 0 || has_room_after_spilling());
+    if !has_room {
+        server.statistics.failures.note(Failure::Memory, "the undo log of a transaction does not fit in memory");
+    }
+    has_room
 }
 
 /// The uses of the process's anonymous memory. The last one is the remainder.

@@ -22,6 +22,7 @@ const SIMULATIONS: &[&str] = &[
     "keeps_every_acknowledged_write",
     "paged_collections_reply",
     "splits_lose_nothing",
+    "undo_costs::long::",
     "while_commands_change_them",
     "while_commands_run",
 ];

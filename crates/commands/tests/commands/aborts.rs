@@ -133,6 +133,7 @@ fn enlarge() -> Vec<Step> {
         many("zadd z 1 f 2 g", |number| format!("{} {number:070} ", number % 9)),
         many("rpush l", |number| format!("{} {number:070} ", number % 3)),
         command(&format!("set a {}", "v".repeat(9_000))),
+        command(&format!(r#"json.set j $.c "{}""#, "v".repeat(9_000))),
     ];
     steps.extend((5..45).map(|number| command(&format!("xadd x {number}-0 f {number:0300}"))));
     steps.extend((0..40).map(|number| command(&format!("addjob q {number:0200} 0 priority {}", number % 2))));
@@ -212,4 +213,81 @@ fn a_write_that_evicts_a_page_and_cannot_read_it_again_changes_nothing() {
 fn an_abort_undoes_changes_anywhere_in_a_long_list() {
     let steps = proptest::collection::vec(step_on_jobs(), 1..12);
     check_all(12, steps.prop_map(|steps| [vec![jobs()], joined(steps)].concat()));
+}
+
+/// A change of the stream `x`, whose entries have the IDs from 1 on.
+fn change_of_stream() -> impl Strategy<Value = String> {
+    (0..26, 1..60usize, 1..60usize, 0..2, 0..4).prop_map(|(kind, id, other, group, consumer)| match kind {
+        0..4 => format!("xadd x * f{group} {}", "v".repeat(id * 30)),
+        4 => format!("xadd x * f {}", "v".repeat(17_000)),
+        5..8 => format!("xdel x {id} {other} {}-{consumer}", crate::harness::START_MS),
+        8 => format!("xtrim x minid {}", id.min(other)),
+        9 => format!("xtrim x maxlen ~ {id}"),
+        10..14 => format!("xreadgroup group g{group} c{consumer} count {} streams x >", 1 + id % 9),
+        14..16 => format!("xack x g{group} {id} {other} {}", id + 1),
+        16..18 => format!("xclaim x g{group} c{consumer} 0 {id} {other} force"),
+        18 => format!("xautoclaim x g{group} c{consumer} 0 {id} count 5"),
+        19..21 => format!("xgroup delconsumer x g{group} c{consumer}"),
+        21 => format!("xgroup destroy x g{group}"),
+        22..24 => format!("xgroup create x g{group} 0"),
+        24 => format!("xgroup setid x g{group} {id}"),
+        _ => ["copy x y replace", "rename y x", "rename x y", "flushdb"][consumer as usize].into(),
+    })
+}
+
+/// One node runs atomic scripts in transactions, and undoes some of either. The other one runs only what stays, and pages nothing.
+#[test]
+fn nested_rollbacks_restore_a_stream_in_any_form() {
+    const SCRIPT: &str = "#!lua flags=atomic\nfor i = 2, #ARGV do local words = {} \
+        for word in ARGV[i]:gmatch('%S+') do table.insert(words, word) end redis.pcall(unpack(words)) end \
+        if ARGV[1] == 'true' then return redis.error_reply('UNDONE') end";
+    let script = (proptest::collection::vec(change_of_stream(), 1..5), proptest::bool::weighted(0.3));
+    let transaction = (proptest::collection::vec(script, 1..5), any::<bool>(), 0..4usize);
+    // With the larger pages, a few pending entries stay in memory.
+    let page_sizes = proptest::sample::select(vec![None, Some(48), Some(400)]);
+    let cases = (proptest::collection::vec(transaction, 1..8), page_sizes, any::<bool>());
+    let mut runner = TestRunner::new(Config { cases: 300, ..Config::with_source_file(file!()) });
+    let outcome = runner.run(&cases, |(transactions, page_bytes, is_short)| {
+        let (mut node, mut model, session) = (Node::new(), Node::new(), &mut Node::connect(1));
+        let entries = (1..60).map(|id| format!("xadd x {id} f{} {id:0400}", id % 3 / 2));
+        let groups = ["xgroup create x g0 0", "xgroup create x g1 0", "xreadgroup group g0 c0 count 30 streams x >"];
+        for line in entries.chain(groups.map(String::from)) {
+            prop_assert_eq!(node.line(session, &line).reply, model.line(session, &line).reply);
+        }
+        for (scripts, aborts, step_count) in transactions {
+            if let Some(page_bytes) = page_bytes {
+                node.page_all_into(page_bytes, step_count.pow(4));
+            }
+            if is_short {
+                node.use_up_headroom();
+            }
+            for (node, undoes) in [(&mut node, true), (&mut model, false)] {
+                node.line(session, "multi");
+                for (lines, fails) in scripts.iter().filter(|(_, fails)| undoes || !(aborts || *fails)) {
+                    let start = ["eval", SCRIPT, "2", "x", "y", &fails.to_string()].map(String::from);
+                    node.call(session, &[&start[..], lines].concat());
+                }
+                for line in LIMIT.iter().filter(|_| undoes && aborts) {
+                    node.line(session, line);
+                }
+                prop_assert_eq!(node.line(session, "exec").reply.starts_with(b"-"), undoes && aborts);
+            }
+            for line in [
+                "xlen x",
+                "xrange x - +",
+                "xinfo groups x",
+                "xinfo consumers x g0",
+                "xinfo consumers x g1",
+                "xpending x g0 - + 99",
+                "xpending x g1 - + 99",
+                "xpending x g0 - + 99 c0",
+            ] {
+                prop_assert!(node.line(session, line).reply == model.line(session, line).reply, "{}", line);
+            }
+        }
+        check(&node)
+    });
+    if let Err(failure) = outcome {
+        panic!("{failure}");
+    }
 }

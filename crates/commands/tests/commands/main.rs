@@ -19,3 +19,4 @@ mod script_locks;
 mod scripts;
 mod slices;
 mod steps;
+mod undo_costs;

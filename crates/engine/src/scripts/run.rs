@@ -472,10 +472,13 @@ fn run_once(call: &mut Call<'_>, spec: &Spec, program: &Program<'_>) -> Result<F
     call.tx.set_db(db);
     call.set_script(None);
     let outcome = call.abort_cause().map_or_else(|| judge(call, ended, (kind, has_written), reply), Err);
-    match (&outcome, start) {
+    match (&outcome, &start) {
         (Ok(()), _) => call.reply.script_result(reply),
-        (Err(_), Some(start)) => call.roll_back(&start),
+        (Err(_), Some(start)) => call.roll_back(start),
         (Err(_), None) => {}
+    }
+    if let Some(start) = start {
+        call.release_savepoint(start);
     }
     give_back(of_thread);
     outcome.map(|()| Flow::Done)

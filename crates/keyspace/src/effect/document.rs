@@ -31,6 +31,29 @@ impl<'a> Splices<'a> {
         Ok(Splices { old_bytes, items })
     }
 
+    /// Writes the effect that restores `text` after [`Splices::apply`].
+    pub(crate) fn put_inverse(&self, out: &mut Vec<u8>, db: u8, key: &[u8], text: &[u8]) {
+        if text.len() as u64 != self.old_bytes {
+            return;
+        }
+        put_head_of(out, SPLICE, db, key);
+        put_varint(out, self.new_bytes() as u64);
+        put_varint(out, self.items.count());
+        let mut at = 0;
+        for (kept, removed, new) in self.items.each(read_splice) {
+            put_varint(out, kept as u64);
+            put_varint(out, new.len() as u64);
+            put_bytes(out, &text[at + kept..][..removed]);
+            at += kept + removed;
+        }
+    }
+
+    fn new_bytes(&self) -> usize {
+        self.items
+            .each(read_splice)
+            .fold(self.old_bytes as usize, |bytes, (_, removed, new)| bytes + new.len() - removed)
+    }
+
     /// Changes `text`. A text of another length stays as it is: a repair has discarded one of its changes.
     pub(crate) fn apply(&self, text: &mut Box<[u8]>) {
         if text.len() as u64 != self.old_bytes {
@@ -44,8 +67,7 @@ impl<'a> Splices<'a> {
             }
             return;
         }
-        let mut out =
-            Vec::with_capacity(splices().fold(text.len(), |bytes, (_, removed, new)| bytes + new.len() - removed));
+        let mut out = Vec::with_capacity(self.new_bytes());
         for (kept, removed, new) in splices() {
             out.extend_from_slice(&text[at..at + kept]);
             out.extend_from_slice(new);

@@ -1,14 +1,14 @@
 //! What undoes one change of a value that is too large to copy.
 //!
-//! For a hash, a set, a sorted set and a list, that is a sequence of effects. So a checkpoint or a conversion that is under way
+//! For a hash, a set, a sorted set, a list and a document, that is a sequence of effects. So a checkpoint or a conversion that is under way
 //! follows a rollback like any other change. The other types have no effect that restores them exactly, and save their own state.
 //!
 //! Invariant: inverse effects add before they remove, so the collection is never empty in between.
 
-use super::{Db, Partition, Stamp};
+use super::{Db, Partition, Stamp, has_expired};
 use crate::effect::sorted_set::{SortedSetChange, put_sorted_set_put, put_sorted_set_remove};
 use crate::effect::stream::StreamChange;
-use crate::effect::{self, Effect, Gathered, HashChange, ListChange, SetChange};
+use crate::effect::{self, Effect, Gathered, HashChange, Items, ListChange, SetChange};
 use crate::entry::Stored;
 use crate::filter::SavedBits;
 use crate::hash::{Field, Hash};
@@ -19,7 +19,7 @@ use crate::sorted_set::SortedSet;
 use crate::stream::SavedStream;
 use crate::table::Place;
 use crate::value::{Kind, Value};
-use base::Reader;
+use base::{Reader, TimeMs};
 use smallvec::SmallVec;
 use std::ops::{ControlFlow, Range};
 
@@ -42,13 +42,13 @@ pub(super) enum Inverse {
 
 impl Inverse {
     /// The inverse of an effect that is about to be applied to `value`. Appends the bytes that it needs to `out`.
-    pub(super) fn of(value: Stored<'_>, db: u8, effect: &Effect<'_>, out: &mut Vec<u8>) -> Inverse {
+    pub(super) fn of(value: Stored<'_>, db: u8, effect: &Effect<'_>, now: TimeMs, out: &mut Vec<u8>) -> Inverse {
         let (Stored::Boxed(value), start) = (value, out.len()) else { return Inverse::Nothing };
         match (value, effect) {
             (Value::Hash(hash), Effect::Hash { key, change }) => match change {
                 HashChange::Set(fields) => put_fields(out, db, key, hash, fields.triples().map(|field| field.0)),
                 HashChange::Delete(fields) => put_fields(out, db, key, hash, fields.names()),
-                HashChange::Expire(fields) => put_fields(out, db, key, hash, fields.deadlines().map(|field| field.0)),
+                HashChange::Expire(fields) => put_deadlines(out, db, key, hash, fields, now),
             },
             (Value::Set(set), Effect::Set { key, change }) => put_members(out, db, key, set, change),
             (Value::SortedSet(set), Effect::SortedSet { key, change }) => match change {
@@ -56,6 +56,7 @@ impl Inverse {
                 SortedSetChange::Remove(members) => put_scores(out, db, key, set, members.names()),
             },
             (Value::List(list), Effect::List { key, change }) => put_elements(out, db, key, list, change),
+            (Value::Json(text), Effect::Json { key, splices }) => splices.put_inverse(out, db, key, text),
             (Value::Bytes(string), Effect::PatchString { offset, bytes, .. }) => {
                 let offset = string.len().min(*offset as usize);
                 out.extend_from_slice(&string[offset..string.len().min(offset + bytes.len())]);
@@ -71,6 +72,28 @@ impl Inverse {
             _ => return Inverse::Nothing,
         }
         Inverse::Effects(start..out.len())
+    }
+
+    /// The bytes that were allocated for it, apart from those of the undo log.
+    pub(super) fn heap_bytes(&self) -> usize {
+        match self {
+            Inverse::Nothing | Inverse::Effects(_) | Inverse::Patch(..) | Inverse::ListEnds(_) => 0,
+            Inverse::Stream(saved) => saved.bytes(),
+            Inverse::Queue(saved) => saved.bytes(),
+            Inverse::Filter(saved) => saved.bytes(),
+        }
+    }
+}
+
+fn put_deadlines(out: &mut Vec<u8>, db: u8, key: &[u8], hash: &Hash, fields: &Items<'_>, now: TimeMs) {
+    let names = || fields.deadlines().map(|field| field.0);
+    let former: SmallVec<[_; 4]> = names().filter_map(|name| Some((name, hash.get(name)?.expires))).collect();
+    // The effect removes a field that has expired.
+    if former.iter().any(|field| has_expired(field.1, now)) || fields.deadlines().any(|field| has_expired(field.1, now))
+    {
+        put_fields(out, db, key, hash, names());
+    } else {
+        effect::put_hash_expire(out, db, key, former.into_iter());
     }
 }
 
@@ -151,9 +174,9 @@ fn put_elements(out: &mut Vec<u8>, db: u8, key: &[u8], list: &List, change: &Lis
 }
 
 impl Db {
-    /// Begins a large trim by moving whole chunks or blocks out of the value, so that they need not be copied. Returns what
+    /// Begins a large removal by moving whole chunks, blocks or groups out of the value, so that they need not be copied. Returns what
     /// restores them, how many elements they have, and the effect that removes the rest.
-    pub(super) fn detach_trimmed<'e>(
+    pub(super) fn detach_removed<'e>(
         &mut self,
         place: Place,
         effect: &Effect<'e>,
@@ -163,7 +186,10 @@ impl Db {
             (Value::List(list), Effect::List { change: ListChange::Trim { front, back }, .. }) => {
                 DETACHED_BYTES_MIN <= (list.expanded_bytes() / list.len()).max(1) * (front + back) as usize
             }
-            (Value::Stream(_), Effect::Stream { change: StreamChange::Trim { .. }, .. }) => true,
+            (
+                Value::Stream(_),
+                Effect::Stream { change: StreamChange::Trim { .. } | StreamChange::RemoveGroup { .. }, .. },
+            ) => true,
             _ => false,
         };
         if !is_large {
@@ -180,8 +206,8 @@ impl Db {
                 let change = ListChange::Trim { front: front - at_front, back: back - at_back };
                 Some((Inverse::ListEnds(Box::new(ends)), at_front + at_back, Effect::List { key, change }))
             }
-            (Value::Stream(stream), Effect::Stream { change: StreamChange::Trim { through }, .. }) => {
-                let (saved, count) = stream.detach(*through);
+            (Value::Stream(stream), Effect::Stream { change, .. }) => {
+                let (saved, count) = stream.detach(change)?;
                 Some((Inverse::Stream(Box::new(saved)), count, effect.clone()))
             }
             _ => None,

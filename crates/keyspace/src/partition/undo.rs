@@ -4,11 +4,13 @@
 //! |---|---|
 //! | put, delete | the former entry, or its absence; a large value that has a home needs only that |
 //! | a large value that has a home | that home |
-//! | a small or a paged value, a document, a run | a copy; that of a paged one shares its pages |
-//! | a large collection, a patched string | the metadata, and the elements that change (`inverse.rs`) |
+//! | a small or a paged value, a run | a copy; that of a paged one shares its pages |
+//! | a large collection or document, a stream, a queue, a patched string | the metadata, and the elements that change (`inverse.rs`) |
+//! | the pages of a stream | a copy of the one map that changes (`stream/undo.rs`) |
 //! | flush, swap | the database, the numbers |
 //!
-//! Once the whole entry of a key is saved, its later changes are not logged.
+//! Once the whole entry of a key is saved, its later changes are not logged. After a savepoint, it is saved again, but only until
+//! that savepoint is released.
 //!
 //! Deliberately not here: effects, events and wake-ups, which wait for the commit (`tx/abort.rs`).
 //!
@@ -20,6 +22,8 @@ use super::{Applied, Db, ExpiredCounts, Expiring, Flushed, Garbage, Partition, S
 use crate::effect::Effect;
 use crate::entry::{EntryRef, Home, Meta, Payload, Stored};
 use crate::hasher::hash_bytes;
+use crate::pages::PageMap;
+use crate::stream::{MapName, SavedMap};
 use crate::table::Place;
 use crate::value::{Kind, Value};
 use base::{DB_COUNT, TimeMs, Truncated, Version};
@@ -30,6 +34,8 @@ const KEPT_VALUE_BYTES_MAX: usize = 1 << 10;
 /// The memory that a log keeps for the next transaction.
 const SPARE_STEPS_MAX: usize = 64;
 const SPARE_BYTES_MAX: usize = 4 << 10;
+/// A larger buffer grows by an eighth instead of doubling, because `ulimit -d` counts unused capacity.
+const DOUBLED_BYTES_MAX: usize = 4 << 20;
 
 /// The changes of one transaction in one partition, the oldest first.
 #[derive(Default)]
@@ -37,7 +43,9 @@ pub(super) struct UndoLog {
     steps: Vec<Step>,
     /// The keys, strings and effects that the steps refer to.
     bytes: Vec<u8>,
-    /// The last step that has saved a whole entry, by [`name_of`] its key.
+    /// The bytes that were allocated for single steps.
+    heap_bytes: usize,
+    /// The steps that have saved a whole entry or a whole map, by [`UndoLog::id_of`].
     whole: foldhash::HashMap<u64, usize>,
     /// The number of steps before the latest savepoint. These do not restore what a rollback to it needs.
     floor: usize,
@@ -49,6 +57,9 @@ pub(super) struct UndoLog {
 pub(crate) struct UndoMark {
     step_count: usize,
     byte_count: usize,
+    heap_bytes: usize,
+    /// The floor before the savepoint.
+    floor: usize,
     expired: ExpiredCounts,
     unneeded_count: usize,
     reference_count: usize,
@@ -67,6 +78,9 @@ enum Saved {
     Whole(Meta, Former),
     /// With the length of the value's image.
     Changed(Meta, u32, Inverse),
+    StreamMap(SavedMap),
+    /// The value was being converted into pages. Removing it ends that.
+    Converting,
     Flushed(Box<Db>),
     Swapped([u8; DB_COUNT]),
 }
@@ -91,6 +105,36 @@ fn stamp_of(version: Version) -> Stamp {
     Stamp { version, time: TimeMs(i64::MIN), home: Home::NONE, access: 0 }
 }
 
+/// Keeps a large buffer from doubling.
+#[inline]
+fn reserve_gradually<T>(buffer: &mut Vec<T>) {
+    if DOUBLED_BYTES_MAX <= size_of_val(&buffer[..]) && buffer.capacity() - buffer.len() < buffer.len() / 32 {
+        buffer.reserve_exact(buffer.len() / 8);
+    }
+}
+
+impl Saved {
+    /// Whether it restores a whole entry or a whole map, whatever changes follow.
+    fn is_whole(&self) -> bool {
+        matches!(self, Saved::Absent | Saved::Whole(..) | Saved::StreamMap(_))
+    }
+
+    fn map(&self) -> Option<MapName<'_>> {
+        if let Saved::StreamMap(map) = self { Some(map.name()) } else { None }
+    }
+
+    /// The bytes that were allocated for it. A value that was only moved here takes no more than before, and the pager counts the
+    /// pages that a copy keeps.
+    fn heap_bytes(&self) -> usize {
+        match self {
+            Saved::Whole(_, Former::Copied(value, _)) if !value.is_paged() => value.bytes(),
+            Saved::Changed(.., inverse) => inverse.heap_bytes(),
+            Saved::Flushed(_) => size_of::<Db>(),
+            _ => 0,
+        }
+    }
+}
+
 impl UndoLog {
     fn store(&mut self, bytes: &[u8]) -> Range<usize> {
         let start = self.bytes.len();
@@ -99,21 +143,57 @@ impl UndoLog {
     }
 
     fn push(&mut self, db: u8, key: &[u8], saved: Saved) {
-        if matches!(saved, Saved::Absent | Saved::Whole(..)) {
-            self.whole.insert(name_of(db, key), self.steps.len());
-        }
         let key = self.store(key);
         self.steps.push(Step { db, key, saved });
+        self.count_step(self.steps.len() - 1);
+        reserve_gradually(&mut self.bytes);
+        reserve_gradually(&mut self.steps);
+    }
+
+    /// Adds a step to `whole` and `heap_bytes`.
+    #[inline]
+    fn count_step(&mut self, index: usize) {
+        let Step { db, key, saved } = &self.steps[index];
+        if saved.is_whole() {
+            self.whole.insert(self.id_of(*db, &self.bytes[key.clone()], saved.map()), index);
+        }
+        self.heap_bytes += saved.heap_bytes();
+    }
+
+    /// Removes the last step, if there are more than `count`.
+    #[inline]
+    fn pop_above(&mut self, count: usize) -> Option<Step> {
+        if count < self.steps.len() { self.steps.pop() } else { None }
+    }
+
+    /// A hash of an entry or of one of its maps, which differs for each savepoint.
+    #[inline]
+    fn id_of(&self, db: u8, key: &[u8], map: Option<MapName<'_>>) -> u64 {
+        let map_hash = match map {
+            None => 0,
+            Some(MapName::Entries) => u64::MAX,
+            Some(MapName::Pending(group)) => hash_bytes(group).rotate_left(1),
+        };
+        name_of(db, key) ^ map_hash ^ ((self.floor as u64) << u8::BITS)
     }
 
     /// Whether the whole entry of a key was saved since the latest savepoint.
     fn covers(&self, db: u8, key: &[u8]) -> bool {
-        let index = self.whole.get(&name_of(db, key)).filter(|index| self.floor <= **index);
-        index.and_then(|index| self.steps.get(*index)).is_some_and(|step| {
-            matches!(step.saved, Saved::Absent | Saved::Whole(..))
-                && step.db == db
-                && self.bytes[step.key.clone()] == *key
-        })
+        self.find_whole(db, key, None).is_some()
+    }
+
+    /// The step since the latest savepoint that has saved this `map` of a key; without a `map`, its whole entry.
+    #[inline]
+    fn find_whole(&self, db: u8, key: &[u8], map: Option<MapName<'_>>) -> Option<usize> {
+        let index = *self.whole.get(&self.id_of(db, key, map))?;
+        let step = self.steps.get(index).filter(|step| self.floor <= index && step.saved.is_whole())?;
+        (step.saved.map() == map && step.db == db && self.bytes[step.key.clone()] == *key).then_some(index)
+    }
+
+    /// Whether the first `count` steps restore all that `step` does.
+    fn supersedes(&self, step: &Step, count: usize) -> bool {
+        let has = |map| self.find_whole(step.db, &self.bytes[step.key.clone()], map).is_some_and(|index| index < count);
+        !matches!(step.saved, Saved::Flushed(_) | Saved::Swapped(_)) && (has(None) || has(step.saved.map()))
     }
 
     /// Takes a value that has just left the index, if the last step waits for it. Otherwise returns it.
@@ -145,8 +225,9 @@ impl Partition {
 
     /// The present state, for [`Partition::roll_back`].
     pub(crate) fn undo_mark(&mut self) -> UndoMark {
-        self.undo.floor = self.undo.steps.len();
         UndoMark {
+            floor: std::mem::replace(&mut self.undo.floor, self.undo.steps.len()),
+            heap_bytes: self.undo.heap_bytes,
             step_count: self.undo.steps.len(),
             byte_count: self.undo.bytes.len(),
             expired: self.expired,
@@ -157,17 +238,53 @@ impl Partition {
         }
     }
 
-    /// Makes all logged changes final.
-    pub(crate) fn end_undo(&mut self) {
+    /// About the memory that the log adds to that of the keys.
+    #[inline]
+    pub(crate) fn undo_bytes(&self) -> usize {
+        let UndoLog { steps, bytes, heap_bytes, whole, .. } = &self.undo;
+        size_of_val(&steps[..]) + bytes.len() + heap_bytes + 2 * whole.len() * size_of::<(u64, usize)>()
+    }
+
+    /// Gives up the latest mark, and drops what only a rollback to it needs.
+    pub(crate) fn release_mark(&mut self, mark: &UndoMark) {
+        let log = &mut self.undo;
+        (log.floor, log.heap_bytes) = (mark.step_count, mark.heap_bytes);
+        for step in &log.steps[mark.step_count..] {
+            log.whole.remove(&log.id_of(step.db, &log.bytes[step.key.clone()], step.saved.map()));
+        }
+        log.floor = mark.floor;
+        // In place, because a second buffer might not fit.
+        let mut kept_count = mark.step_count;
+        for index in mark.step_count..log.steps.len() {
+            if !log.supersedes(&log.steps[index], kept_count) {
+                log.steps.swap(kept_count, index);
+                log.count_step(kept_count);
+                kept_count += 1;
+            }
+        }
         self.is_undoable = false;
-        while let Some(step) = self.undo.steps.pop() {
+        self.discard_steps(kept_count);
+        self.is_undoable = true;
+    }
+
+    /// Drops all steps but the first `kept_count`.
+    #[inline]
+    fn discard_steps(&mut self, kept_count: usize) {
+        while let Some(step) = self.undo.pop_above(kept_count) {
             match step.saved {
                 Saved::Whole(_, Former::Moved(value, _)) => self.discard(value),
                 Saved::Flushed(db) => self.discard_db(*db),
                 _ => {}
             }
         }
-        let UndoLog { steps, bytes, whole, .. } = &mut self.undo;
+    }
+
+    /// Makes all logged changes final.
+    pub(crate) fn end_undo(&mut self) {
+        self.is_undoable = false;
+        self.discard_steps(0);
+        let UndoLog { steps, bytes, heap_bytes, whole, .. } = &mut self.undo;
+        *heap_bytes = 0;
         bytes.clear();
         whole.clear();
         if SPARE_STEPS_MAX < steps.capacity() || SPARE_BYTES_MAX < bytes.capacity() {
@@ -227,6 +344,9 @@ impl Partition {
             Stored::Spilled => unreachable!("a spilled value has a home"),
             Stored::Boxed(_) => Former::Moved(None, entry.value_bytes() as u32),
         });
+        if self.is_moving_to_pages(db) && self.is_paging(db, key) {
+            self.undo.push(db, key, Saved::Converting);
+        }
         self.undo.push(db, key, Saved::Whole(entry.meta(), former));
     }
 
@@ -247,18 +367,29 @@ impl Partition {
         }
         let entry = self.index(db).entry(place);
         let (meta, image_bytes) = (entry.meta(), entry.value_bytes() as u32);
-        let Some((inverse, removed, rest)) = self.dbs[usize::from(db)].detach_trimmed(place, effect) else {
-            let value = self.dbs[usize::from(db)].index.entry(place).stored();
-            let inverse = Inverse::of(value, db, effect, &mut self.undo.bytes);
+        let Some((inverse, removed, rest)) = self.dbs[usize::from(db)].detach_removed(place, effect) else {
+            let inverse = self.invert(db, key, place, effect, stamp.time);
             self.undo.push(db, key, Saved::Changed(meta, image_bytes, inverse));
             return self.apply_final(db, effect, stamp);
         };
         self.undo.push(db, key, Saved::Changed(meta, image_bytes, inverse));
-        let entry = self.dbs[usize::from(db)].index.entry(place);
-        let inverse = Inverse::of(entry.stored(), db, &rest, &mut self.undo.bytes);
-        self.undo.push(db, key, Saved::Changed(entry.meta(), image_bytes, inverse));
+        let (meta, inverse) = (self.index(db).entry(place).meta(), self.invert(db, key, place, &rest, stamp.time));
+        self.undo.push(db, key, Saved::Changed(meta, image_bytes, inverse));
         let applied = self.apply_final(db, &rest, stamp)?;
         Ok(Applied { removed: applied.removed + removed, ..applied })
+    }
+
+    /// The inverse of an effect on the value at `place`. Saves the map that it changes in a stream, unless the log has that.
+    fn invert(&mut self, db: u8, key: &[u8], place: Place, effect: &Effect<'_>, now: TimeMs) -> Inverse {
+        let value = self.dbs[usize::from(db)].index.entry(place).stored();
+        let inverse = Inverse::of(value, db, effect, now, &mut self.undo.bytes);
+        if let (Inverse::Stream(saved), Stored::Boxed(Value::Stream(stream))) = (&inverse, value)
+            && let Some(map) = saved.changed_map()
+            && self.undo.find_whole(db, key, Some(map)).is_none()
+        {
+            self.undo.push(db, key, Saved::StreamMap(stream.save_map(map)));
+        }
+        inverse
     }
 
     /// Saves a copy of a value that is about to change, unless an inverse is cheaper. Returns whether it did.
@@ -281,8 +412,10 @@ impl Partition {
     /// Lets the pages that saved copies share leave memory, if the journal has them.
     pub(crate) fn release_saved_pages(&mut self) {
         for step in &mut self.undo.steps {
-            if let Saved::Whole(_, Former::Copied(value, _)) = &mut step.saved {
-                value.each_map(crate::pages::PageMap::release_written_pages);
+            match &mut step.saved {
+                Saved::Whole(_, Former::Copied(value, _)) => value.each_map(PageMap::release_written_pages),
+                Saved::StreamMap(map) => map.pages_mut().into_iter().for_each(PageMap::release_written_pages),
+                _ => {}
             }
         }
     }
@@ -295,10 +428,11 @@ impl Partition {
         let target = mark.unwrap_or(self.undo.start);
         let mut bytes = std::mem::take(&mut self.undo.bytes);
         self.is_undoable = false;
-        for Step { db, key, saved } in self.undo.steps.split_off(target.step_count).into_iter().rev() {
+        while let Some(Step { db, key, saved }) = self.undo.pop_above(target.step_count) {
             self.undo_step(db, &bytes[key], saved, &bytes, now);
         }
         bytes.truncate(target.byte_count);
+        self.undo.heap_bytes = target.heap_bytes;
         (self.undo.bytes, self.undo.floor, self.expired) = (bytes, target.step_count, target.expired);
         self.unneeded.truncate(target.unneeded_count);
         self.references.truncate(target.reference_count);
@@ -317,8 +451,14 @@ impl Partition {
                 if deadline.is_some() {
                     self.set_spilled_deadline(db, key, deadline);
                 }
-                // Removing the entry has ended its conversion.
-                self.finish_paging(db, key, now);
+            }
+            Saved::Converting => self.finish_paging(db, key, now),
+            Saved::StreamMap(map) => {
+                let restored = self.change_paged(db, key, |value| match value {
+                    Value::Stream(stream) => stream.restore_map(map),
+                    _ => unreachable!("the later steps were undone"),
+                });
+                assert!(restored.is_some(), "a paged stream stays in the index");
             }
             Saved::Changed(meta, image_bytes, inverse) => {
                 self.apply_inverse(db, key, inverse, bytes, &stamp_of(meta.version));
@@ -348,7 +488,7 @@ impl Former {
                 Payload::Boxed { value: value.expect("a removed value is kept"), image_bytes }
             }
             Former::Copied(mut value, image_bytes) => {
-                value.each_map(crate::pages::PageMap::replace_original);
+                value.each_map(PageMap::replace_original);
                 Payload::Boxed { value, image_bytes }
             }
         }

@@ -262,10 +262,22 @@ pub(super) struct SavedSlot {
     bytes: Box<[u8]>,
 }
 
+impl SavedSlot {
+    pub fn heap_bytes(&self) -> usize {
+        self.bytes.len()
+    }
+}
+
 /// The blocks that had the keys in a range, for a rollback.
 pub(super) struct SavedBlocks {
     keys: Range<JobNumber>,
     blocks: Vec<(JobNumber, Block)>,
+}
+
+impl SavedBlocks {
+    pub fn heap_bytes(&self) -> usize {
+        self.blocks.iter().map(|(_, block)| block.heap_bytes()).sum()
+    }
 }
 
 /// The jobs of one priority, in ascending order of their numbers.
@@ -440,6 +452,17 @@ impl Lane {
             self.untouched -= 1;
             self.find_front();
         }
+    }
+
+    /// Undoes [`Lane::touch`].
+    pub fn untouch(&mut self, number: JobNumber) {
+        let Some((first, index)) = self.place(number) else { return };
+        let block = self.blocks.get_mut(&first).expect("it was just found");
+        let start = block.start(index);
+        block.bytes[start] &= !TOUCHED;
+        block.next = block.next.min(index);
+        self.untouched += 1;
+        self.front = self.front.min(first);
     }
 
     /// Removes a job, which must exist. If it was the last job that needed a body string, returns that string.

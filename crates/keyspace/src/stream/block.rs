@@ -244,6 +244,11 @@ impl Block {
         if self.is_empty() {
             self.open(id, fields.clone().map(|(name, _)| name));
         }
+        self.append(id, fields);
+    }
+
+    #[inline(always)]
+    fn append<'f>(&mut self, id: StreamId, fields: impl ExactSizeIterator<Item = (&'f [u8], &'f [u8])> + Clone) {
         assert!(self.is_empty() || self.last < id, "entries ascend by id");
         let own_names = !self.has_names(fields.clone().map(|(name, _)| name));
         put_head(&mut self.bytes, self.last, id, own_names);
@@ -334,6 +339,26 @@ impl Block {
         }
         self.count -= 1;
         true
+    }
+
+    /// Adds the entries of `other` that it lacks, and keeps its own names.
+    pub fn merge(&mut self, other: Block) {
+        if self.is_empty() {
+            *self = other;
+            return;
+        }
+        let mut entries: Vec<StreamEntry<'_>> = self.entries().chain(other.entries()).collect();
+        entries.sort_by_key(|entry| entry.id);
+        entries.dedup_by_key(|entry| entry.id);
+        let (first, names_bytes) = (entries[0].id, self.names_bytes);
+        let mut bytes = Vec::with_capacity(self.len() + other.len());
+        bytes.extend_from_slice(&self.bytes[..names_bytes as usize]);
+        let mut merged = Block { first, last: first, count: 0, names_bytes, start: names_bytes, bytes };
+        for entry in entries {
+            merged.append(entry.id, entry.fields);
+        }
+        merged.shrink();
+        *self = merged;
     }
 
     /// Moves the content into a new block that takes as few bytes as possible. This block is then empty and keeps a

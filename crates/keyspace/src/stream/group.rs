@@ -13,6 +13,7 @@ use super::paged_pending::PagedPending;
 use crate::pages::PageMap;
 use base::codec::put_varint;
 use base::{Reader, TimeMs, Truncated};
+use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
@@ -24,7 +25,7 @@ const CONSUMER_BYTES: usize = size_of::<Option<Consumer>>() + 2 * (size_of::<Box
 const PENDING_BYTES: usize = (2 * size_of::<StreamId>() + size_of::<PendingWith>()) * 3 / 2;
 
 /// A consumer group: its progress, its consumers and its pending entries.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct Group {
     last_id: StreamId,
     entries_read: Option<u64>,
@@ -44,7 +45,6 @@ struct PendingWith {
 }
 
 /// A consumer of a group.
-#[derive(Clone)]
 pub struct Consumer {
     name: Box<[u8]>,
     seen_at: TimeMs,
@@ -74,6 +74,11 @@ impl Consumer {
     pub fn pending_count(&self) -> usize {
         self.pending.len() + self.paged_count
     }
+
+    /// Its pending entries that are not in pages.
+    pub(super) fn unpaged_ids(&self) -> impl ExactSizeIterator<Item = StreamId> {
+        self.pending.iter().copied()
+    }
 }
 
 /// A pending entry: delivered and not acknowledged.
@@ -89,20 +94,29 @@ pub struct Pending<'a> {
     pub delivery_count: u64,
 }
 
-/// What an unpaged group had before an effect.
+/// What a group had in memory before an effect.
 pub(super) struct SavedReading {
     progress: Progress,
-    /// The name of a consumer, and its times if it existed.
-    consumer: Option<(Box<[u8]>, Option<ConsumerTimes>)>,
-    /// The name of the consumer is saved, because its number may change.
-    pending: Vec<(StreamId, Option<Held>)>,
+    /// The name of a consumer, and its state if it existed.
+    consumer: Option<(Box<[u8]>, Option<SavedConsumer>)>,
+    pending: SmallVec<[(StreamId, Option<PendingWith>); 1]>,
+    /// The numbers of consumers, each with its `paged_count`.
+    paged_counts: SmallVec<[(u32, usize); 1]>,
 }
 
-/// A pending entry with the name of its consumer.
-type Held = (Box<[u8]>, PendingWith);
+struct SavedConsumer {
+    number: u32,
+    seen_at: TimeMs,
+    active_at: Option<TimeMs>,
+}
 
-/// When a consumer was seen, and when it was active.
-type ConsumerTimes = (TimeMs, Option<TimeMs>);
+impl SavedReading {
+    /// About the bytes that were allocated for it.
+    pub fn bytes(&self) -> usize {
+        let name_bytes = self.consumer.as_ref().map_or(0, |(name, _)| name.len());
+        size_of::<Self>() + name_bytes + size_of_val(&*self.pending) + size_of_val(&*self.paged_counts)
+    }
+}
 
 /// How far a group has read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -171,11 +185,16 @@ impl Group {
         self.pending.len() * PENDING_BYTES
     }
 
+    /// How many pending entries should move into pages, once it has `added_count` more.
+    pub(super) fn excess_count(&self, entries: &PageMap, added_count: usize) -> usize {
+        (self.pending.len() + added_count).saturating_sub(entries.page_bytes_max() as usize / PENDING_BYTES)
+    }
+
     /// Moves about `bytes_max` of the oldest pending entries into pages like those of `entries`. The newest ones stay, because
     /// most are acknowledged soon. Returns whether more is left.
     #[cold]
     pub(super) fn move_to_pages(&mut self, entries: &PageMap, bytes_max: usize) -> bool {
-        let excess_count = self.pending.len().saturating_sub(entries.page_bytes_max() as usize / PENDING_BYTES);
+        let excess_count = self.excess_count(entries, 0);
         let count = excess_count.min(bytes_max.div_ceil(PENDING_BYTES));
         let empty = || Box::new(PagedPending { pages: entries.empty_like(), through: StreamId::MIN });
         for (id, with) in std::iter::from_fn(|| self.pending.pop_first()).take(count) {
@@ -298,15 +317,19 @@ impl Group {
             (consumer.seen_at, consumer.active_at) = (seen_at, active_at.or(consumer.active_at));
             return (number, false);
         }
+        let count = self.consumers.len();
+        let free = if self.by_name.len() < count { self.consumers.iter().position(Option::is_none) } else { None };
+        let number = free.unwrap_or(count) as u32;
+        self.insert_consumer(number, name, seen_at, active_at);
+        (number, true)
+    }
+
+    fn insert_consumer(&mut self, number: u32, name: &[u8], seen_at: TimeMs, active_at: Option<TimeMs>) {
         let consumer = Consumer { name: name.into(), seen_at, active_at, pending: BTreeSet::new(), paged_count: 0 };
-        if self.by_name.len() == self.consumers.len() {
-            self.consumers.push(None);
-        }
-        let number = self.consumers.iter().position(Option::is_none).expect("there is a free number");
-        self.consumers[number] = Some(consumer);
-        self.by_name.insert(name.into(), number as u32);
+        self.consumers.resize_with(self.consumers.len().max(number as usize + 1), || None);
+        self.consumers[number as usize] = Some(consumer);
+        self.by_name.insert(name.into(), number);
         self.name_bytes += name.len();
-        (number as u32, true)
     }
 
     /// Removes a consumer with its pending entries. Returns how many these were; `None` if there is no such consumer.
@@ -350,34 +373,66 @@ impl Group {
         self.at_mut(with.consumer).pending.remove(&id)
     }
 
-    /// Saves the progress, a consumer and some pending entries.
-    pub(super) fn save(&self, consumer: Option<&[u8]>, ids: impl Iterator<Item = StreamId>) -> SavedReading {
-        let times = |name| self.consumer(name).map(|consumer| (consumer.seen_at, consumer.active_at));
-        let held = |id| self.pending.get(&id).map(|with| (self.at(with.consumer).name.clone(), with.clone()));
-        SavedReading {
-            progress: self.progress(),
-            consumer: consumer.map(|name| (name.into(), times(name))),
-            pending: ids.map(|id| (id, held(id))).collect(),
+    /// Saves the progress, a consumer, the pending entries `ids`, and the `moved_count` oldest ones, which may move into pages. Also
+    /// returns whether changing these entries may change pages.
+    pub(super) fn save(
+        &self,
+        consumer: Option<&[u8]>,
+        ids: impl Iterator<Item = StreamId>,
+        moved_count: usize,
+    ) -> (SavedReading, bool) {
+        let (mut pending, mut paged_counts, mut changes_pages) = (SmallVec::new(), SmallVec::new(), 0 < moved_count);
+        let mut save_count = |number: u32| {
+            let count = (number, self.at(number).paged_count);
+            if paged_counts.last() != Some(&count) {
+                paged_counts.push(count);
+            }
+        };
+        for id in ids {
+            if let Some(paged) = self.paged_at(id) {
+                paged.with_consumer(id, |name| self.number_of(name).map(&mut save_count));
+                changes_pages = true;
+            } else {
+                pending.push((id, self.pending.get(&id).cloned()));
+            }
         }
+        for (id, with) in self.pending.iter().take(moved_count) {
+            save_count(with.consumer);
+            pending.push((*id, Some(with.clone())));
+        }
+        let state = |number| {
+            save_count(number);
+            SavedConsumer { number, seen_at: self.at(number).seen_at, active_at: self.at(number).active_at }
+        };
+        let consumer = consumer.map(|name| (name.into(), self.number_of(name).map(state)));
+        (SavedReading { progress: self.progress(), consumer, pending, paged_counts }, changes_pages)
     }
 
-    /// Undoes the effect for which `saved` was made.
+    /// Undoes the effect for which `saved` was made, except in pages.
     pub(super) fn restore(&mut self, saved: SavedReading) {
+        let paged = self.paged.take();
         self.set_progress(saved.progress);
         match saved.consumer {
-            Some((name, Some((seen_at, active_at)))) => {
-                let (number, _) = self.see(&name, seen_at, None);
-                self.at_mut(number).active_at = active_at;
+            Some((name, Some(SavedConsumer { number, seen_at, active_at }))) => {
+                if let Some(Some(consumer)) = self.consumers.get_mut(number as usize) {
+                    (consumer.seen_at, consumer.active_at) = (seen_at, active_at);
+                } else {
+                    self.insert_consumer(number, &name, seen_at, active_at);
+                }
             }
             Some((name, None)) => _ = self.remove_consumer(&name),
             None => {}
         }
         for (id, held) in saved.pending {
             match held {
-                Some((name, with)) => self.hold(id, self.by_name[&name], with.delivered_at, with.delivery_count),
+                Some(with) => self.hold(id, with.consumer, with.delivered_at, with.delivery_count),
                 None => _ = self.release(id),
             }
         }
+        for (number, count) in saved.paged_counts {
+            self.at_mut(number).paged_count = count;
+        }
+        self.paged = paged;
     }
 
     #[cold]

@@ -36,7 +36,7 @@ fn is_one_large_entry(block: &Block) -> bool {
 }
 
 /// The entries of a stream: the sealed blocks, ordered by id, and the tail block that grows.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub(super) struct Log {
     pub paged: Option<Box<Paged>>,
     sealed: BTreeMap<StreamId, Block>,
@@ -45,10 +45,13 @@ pub(super) struct Log {
     block_bytes: usize,
 }
 
-/// Blocks that an unpaged log had before an effect.
-pub(super) struct SavedBlocks {
-    sealed: BTreeMap<StreamId, Block>,
-    tail: Option<Block>,
+/// Entries that an effect removes from blocks, with the key of their sealed block, or `None` for the tail.
+pub(super) struct SavedEntries(Box<[(Option<StreamId>, Block)]>);
+
+impl SavedEntries {
+    pub fn heap_bytes(&self) -> usize {
+        size_of_val(&*self.0) + self.0.iter().map(|(_, block)| block.heap_bytes()).sum::<usize>()
+    }
 }
 
 /// How much a trim removes.
@@ -309,7 +312,7 @@ impl Log {
         removed
     }
 
-    /// Undoes the last [`Log::push`] to an unpaged log.
+    /// Undoes the last [`Log::push`], if that has moved nothing into pages.
     pub fn pop(&mut self, id: StreamId, has_sealed: bool) {
         self.remove(id);
         if has_sealed {
@@ -318,42 +321,56 @@ impl Log {
         }
     }
 
-    /// Copies the blocks that may have these entries.
-    pub fn save_blocks(&self, ids: impl Iterator<Item = StreamId>) -> SavedBlocks {
-        let mut saved = SavedBlocks { sealed: BTreeMap::new(), tail: None };
-        for id in ids {
-            if !self.tail.is_empty() && self.tail.first() <= id {
-                saved.tail.get_or_insert_with(|| self.tail.clone());
-            } else if let Some((key, block)) = self.sealed.range(..=id).next_back() {
-                saved.sealed.entry(*key).or_insert_with(|| block.clone());
-            }
-        }
-        saved
+    /// A copy of the last block.
+    pub fn save_tail(&self) -> Block {
+        self.tail.clone()
     }
 
-    /// Removes and returns the sealed blocks that end at or before `through`.
-    pub fn detach(&mut self, through: StreamId) -> SavedBlocks {
-        let mut sealed = BTreeMap::new();
+    /// Replaces the last block with its copy.
+    pub fn restore_tail(&mut self, tail: Block) {
+        self.count = self.count + u64::from(tail.count()) - u64::from(self.tail.count());
+        self.tail = tail;
+    }
+
+    /// Copies the entries from each start to its end, as far as they are in the block of that end.
+    pub fn save_entries(&self, ranges: impl Iterator<Item = (StreamId, StreamId)>) -> SavedEntries {
+        let mut saved: Vec<(Option<StreamId>, Block)> = Vec::with_capacity(1);
+        for (start, end) in ranges {
+            let tail = (!self.tail.is_empty() && self.tail.first() <= end).then_some((None, &self.tail));
+            let sealed = || self.sealed.range(..=end).next_back().map(|(key, block)| (Some(*key), block));
+            let Some((key, block)) = tail.or_else(sealed) else { continue };
+            for entry in block.entries().skip_while(|entry| entry.id < start).take_while(|entry| entry.id <= end) {
+                if saved.last().is_none_or(|(other, copy)| *other != key || entry.id <= copy.last()) {
+                    saved.push((key, Block::default()));
+                }
+                saved.last_mut().expect("it has a block for the entry").1.push(entry.id, entry.fields());
+            }
+        }
+        SavedEntries(saved.into())
+    }
+
+    /// Removes and returns the sealed blocks that end at or before `through`, if there are any.
+    pub fn detach(&mut self, through: StreamId) -> Option<SavedEntries> {
+        let mut sealed = Vec::new();
         while let Some(first) = self.sealed.first_entry().filter(|first| first.get().last() <= through) {
             let (key, block) = first.remove_entry();
             self.count -= u64::from(block.count());
             self.block_bytes -= block.heap_bytes();
-            sealed.insert(key, block);
+            sealed.push((Some(key), block));
         }
-        SavedBlocks { sealed, tail: None }
+        (!sealed.is_empty()).then(|| SavedEntries(sealed.into()))
     }
 
-    /// Puts saved blocks in the place of what is left of them.
-    pub fn restore_blocks(&mut self, SavedBlocks { sealed, tail }: SavedBlocks) {
-        for (key, block) in sealed {
-            let left = self.sealed.remove(&key).unwrap_or_default();
-            self.count += u64::from(block.count() - left.count());
-            self.block_bytes = self.block_bytes + block.heap_bytes() - left.heap_bytes();
-            self.sealed.insert(key, block);
-        }
-        if let Some(tail) = tail {
-            self.count += u64::from(tail.count() - self.tail.count());
-            self.tail = tail;
+    /// Puts saved entries back into their blocks.
+    pub fn restore_entries(&mut self, saved: SavedEntries) {
+        for (key, entries) in saved.0 {
+            let block = key.map_or(&mut self.tail, |key| self.sealed.entry(key).or_default());
+            let (count, bytes) = (block.count(), block.heap_bytes());
+            block.merge(entries);
+            self.count += u64::from(block.count() - count);
+            if key.is_some() {
+                self.block_bytes = self.block_bytes + block.heap_bytes() - bytes;
+            }
         }
     }
 

@@ -28,7 +28,7 @@ pub(crate) use id::{put_id, put_id_after, read_id, read_id_after};
 pub(crate) use image::{put_count_known, put_time_known, read_count_known, read_time_known};
 pub use log::Trim;
 pub(crate) use paged::{Paged, entry_of};
-pub(crate) use undo::SavedStream;
+pub(crate) use undo::{MapName, SavedMap, SavedStream};
 
 use crate::pages::{Load, Lost, PageMap, Reach};
 use base::TimeMs;
@@ -67,7 +67,7 @@ pub struct Counters {
 }
 
 /// A stream: a log of entries, with its counters and its consumer groups.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct Stream {
     log: Log,
     counters: Counters,
@@ -400,9 +400,11 @@ impl Stream {
 
     /// Removes a group. Returns whether it existed.
     pub(crate) fn remove_group(&mut self, name: &[u8]) -> bool {
-        let Some(group) = self.groups.remove(name) else { return false };
-        self.group_bytes -= group.bytes() + name.len();
-        true
+        self.take_group(name).is_some()
+    }
+
+    fn take_group(&mut self, name: &[u8]) -> Option<Group> {
+        self.groups.remove(name).inspect(|group| self.group_bytes -= group.bytes() + name.len())
     }
 
     /// Calls `change` with a group. Does nothing if there is no such group.

@@ -93,6 +93,12 @@ impl PagedPending {
         flow.break_value().flatten().map_or(ControlFlow::Continue(()), ControlFlow::Break)
     }
 
+    /// Calls `read` with the name of an entry's consumer. Unlike [`PagedPending::get`], this keeps nothing in memory.
+    pub fn with_consumer<R>(&self, id: StreamId, read: impl FnOnce(&[u8]) -> R) -> Option<R> {
+        let key = key_of(None, id);
+        self.pages.with_value(&key, |value| read(pending_of((&key, value)).consumer))
+    }
+
     pub fn contains(&self, id: StreamId) -> bool {
         self.pages.with_value(&key_of(None, id), |_| {}).is_some()
     }

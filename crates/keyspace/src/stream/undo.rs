@@ -1,81 +1,193 @@
 //! Saves the part of a stream that one effect changes, and restores it when the transaction aborts.
 //!
-//! Invariant: the blocks end where they did, because `XTRIM ~` must remove the same entries after a replay.
+//! | part | saved | how often |
+//! |---|---|---|
+//! | in memory: blocks, groups, consumers | the entries and the fields that change | for each effect |
+//! | in pages: older entries, or those pending in one group | a copy of that map, which shares its pages | once for each savepoint |
 //!
-//! Deliberately not here: paged streams, which are copied.
+//! Invariants:
+//! - The blocks end where they did, because `XTRIM ~` must remove the same entries after a replay.
+//! - The two parts are restored independently. Restoring the first neither reads nor changes a page.
 
+use super::block::Block;
 use super::group::SavedReading;
-use super::log::SavedBlocks;
-use super::{Counters, Group, Stream, StreamId};
+use super::log::SavedEntries;
+use super::paged_pending::PagedPending;
+use super::{Counters, Group, Paged, Stream, StreamId};
 use crate::effect::stream::StreamChange;
+use crate::pages::PageMap;
 
-/// What a stream had before an effect.
+/// What a stream had in memory before an effect.
 pub(crate) struct SavedStream {
     counters: Counters,
     part: Part,
+    changes_pages: bool,
 }
 
 enum Part {
     Nothing,
     /// The new entry, and whether it has sealed a block.
     Added(StreamId, bool),
-    Blocks(SavedBlocks),
+    /// The last block, before it has moved into pages.
+    Tail(Box<Block>),
+    Removed(SavedEntries),
+    /// Whole blocks, which were not copied.
+    Detached(SavedEntries),
     Group(Box<[u8]>, Option<Box<Group>>),
-    Reading(Box<[u8]>, SavedReading),
+    Reading(Box<[u8]>, Box<SavedReading>),
+}
+
+/// One of the maps of a paged stream.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum MapName<'n> {
+    Entries,
+    /// The pending entries of a group.
+    Pending(&'n [u8]),
+}
+
+/// A copy of one map.
+pub(crate) struct SavedMap(Map);
+
+enum Map {
+    Entries(Option<Box<Paged>>),
+    Pending(Box<[u8]>, Option<Box<PagedPending>>),
+}
+
+impl SavedStream {
+    /// The map that the effect may change, too.
+    pub fn changed_map(&self) -> Option<MapName<'_>> {
+        let name = if let Part::Reading(group, _) = &self.part { MapName::Pending(group) } else { MapName::Entries };
+        self.changes_pages.then_some(name)
+    }
+
+    /// The bytes that were allocated for it.
+    pub fn bytes(&self) -> usize {
+        size_of::<Self>()
+            + match &self.part {
+                Part::Nothing | Part::Added(..) | Part::Detached(_) => 0,
+                Part::Tail(block) => size_of::<Block>() + block.heap_bytes(),
+                Part::Removed(entries) => entries.heap_bytes(),
+                Part::Group(name, _) => name.len(),
+                Part::Reading(name, reading) => name.len() + reading.bytes(),
+            }
+    }
+}
+
+impl SavedMap {
+    pub fn name(&self) -> MapName<'_> {
+        if let Map::Pending(group, _) = &self.0 { MapName::Pending(group) } else { MapName::Entries }
+    }
+
+    /// `None` if the map did not exist yet.
+    pub fn pages_mut(&mut self) -> Option<&mut PageMap> {
+        match &mut self.0 {
+            Map::Entries(paged) => Some(&mut paged.as_mut()?.pages),
+            Map::Pending(_, paged) => Some(&mut paged.as_mut()?.pages),
+        }
+    }
 }
 
 impl Stream {
-    /// Saves what `change` is about to change. Before a trim, call [`Stream::detach`].
+    /// Saves what `change` is about to change in memory. Call [`Stream::detach`] first. A conversion into pages must be finished.
     pub(crate) fn save(&self, change: &StreamChange<'_>) -> SavedStream {
-        let reading = |name: &[u8], consumer, ids: &mut dyn Iterator<Item = StreamId>| match self.group(name) {
-            Some(group) => Part::Reading(name.into(), group.save(consumer, ids)),
-            None => Part::Group(name.into(), None),
+        let reading = |name: &[u8], consumer, ids: &mut dyn Iterator<Item = StreamId>, added_count| {
+            let Some(group) = self.group(name) else { return (Part::Group(name.into(), None), false) };
+            let moved_count =
+                self.paged().map_or(0, |entries| group.excess_count(&entries.pages, added_count as usize));
+            let (saved, changes_pages) = group.save(consumer, ids, moved_count);
+            (Part::Reading(name.into(), Box::new(saved)), changes_pages)
         };
-        let copy = |name: &[u8]| Part::Group(name.into(), self.group(name).cloned().map(Box::new));
-        let part = match change {
+        let (older, none) = (self.log.older(), &mut std::iter::empty());
+        let (part, changes_pages) = match change {
             StreamChange::Add { id, opens, .. } if self.counters.last_id < *id => {
-                Part::Added(*id, *opens && self.log.tail_fill().1 != 0)
-            }
-            StreamChange::Add { .. } | StreamChange::SetCounters(_) => Part::Nothing,
-            StreamChange::Trim { through } => Part::Blocks(self.log.save_blocks(std::iter::once(*through))),
-            StreamChange::Delete { ids } => Part::Blocks(self.log.save_blocks(ids.ids())),
-            StreamChange::PutGroup { group, .. } => reading(group, None, &mut std::iter::empty()),
-            StreamChange::RemoveGroup { group } => copy(group),
-            StreamChange::RemoveConsumer { who } => match self.group(who.group) {
-                Some(group) => {
-                    let held = |consumer| group.pending_with(consumer, StreamId::MIN, StreamId::MAX);
-                    let mut ids = group.consumer(who.consumer).into_iter().flat_map(held).map(|pending| pending.id);
-                    reading(who.group, Some(who.consumer), &mut ids)
+                let has_tail = self.log.tail_fill().1 != 0;
+                if self.log.is_all_paged() && (*opens || !has_tail) {
+                    (Part::Tail(Box::new(self.log.save_tail())), true)
+                } else {
+                    (Part::Added(*id, *opens && has_tail), false)
                 }
-                None => Part::Nothing,
-            },
-            StreamChange::See { who, .. } => reading(who.group, Some(who.consumer), &mut std::iter::empty()),
-            StreamChange::Deliver { who, ids, .. } => reading(who.group, Some(who.consumer), &mut ids.ids()),
-            StreamChange::Claim { who, pending } => reading(who.group, None, &mut pending.held().map(|held| held.0)),
-            StreamChange::Release { group, ids } => reading(group, None, &mut ids.ids()),
+            }
+            StreamChange::Add { .. } | StreamChange::SetCounters(_) | StreamChange::RemoveGroup { .. } => {
+                (Part::Nothing, false)
+            }
+            StreamChange::Trim { through } => {
+                (Part::Removed(self.log.save_entries(std::iter::once((StreamId::MIN, *through)))), older.is_some())
+            }
+            StreamChange::Delete { ids } => (
+                Part::Removed(self.log.save_entries(ids.ids().map(|id| (id, id)))),
+                older.is_some_and(|paged| ids.ids().any(|id| id <= paged.last)),
+            ),
+            StreamChange::PutGroup { group, .. } => reading(group, None, none, 0_u64),
+            StreamChange::RemoveConsumer { who } => {
+                let consumer = self.group(who.group).and_then(|group| group.consumer(who.consumer));
+                let mut ids = consumer.into_iter().flat_map(super::Consumer::unpaged_ids);
+                let (part, changes_pages) = reading(who.group, Some(who.consumer), &mut ids, 0);
+                (part, changes_pages || consumer.is_some_and(|one| one.unpaged_ids().len() < one.pending_count()))
+            }
+            StreamChange::See { who, .. } => reading(who.group, Some(who.consumer), none, 0),
+            StreamChange::Deliver { who, ids, .. } => {
+                reading(who.group, Some(who.consumer), &mut ids.ids(), ids.count())
+            }
+            StreamChange::Claim { who, pending } => {
+                reading(who.group, Some(who.consumer), &mut pending.held().map(|held| held.0), pending.count())
+            }
+            StreamChange::Release { group, ids } => reading(group, None, &mut ids.ids(), 0),
         };
-        SavedStream { counters: self.counters, part }
+        SavedStream { counters: self.counters, part, changes_pages }
     }
 
-    /// Removes the sealed blocks that end at or before `through`. Returns them, and how many entries they have.
-    pub(crate) fn detach(&mut self, through: StreamId) -> (SavedStream, u64) {
-        let (count, blocks) = (self.len(), self.log.detach(through));
-        (SavedStream { counters: self.counters, part: Part::Blocks(blocks) }, count - self.len())
+    /// Begins `change` by moving out the sealed blocks or the group that it removes, if there are any. Returns them, and the number
+    /// of entries or groups.
+    pub(crate) fn detach(&mut self, change: &StreamChange<'_>) -> Option<(SavedStream, u64)> {
+        let length = self.len();
+        let (part, count) = match *change {
+            StreamChange::Trim { through } => (Part::Detached(self.log.detach(through)?), length - self.len()),
+            StreamChange::RemoveGroup { group } => (Part::Group(group.into(), Some(self.take_group(group)?.into())), 1),
+            _ => return None,
+        };
+        Some((SavedStream { counters: self.counters, part, changes_pages: false }, count))
     }
 
-    /// Undoes the effect for which `saved` was made. All later ones must be undone.
+    /// Undoes the effect for which `saved` was made, except in pages. All later ones must be undone.
     pub(crate) fn restore(&mut self, saved: SavedStream) {
         self.counters = saved.counters;
+        let paged = self.log.paged.take();
         match saved.part {
             Part::Nothing => {}
             Part::Added(id, has_sealed) => self.log.pop(id, has_sealed),
-            Part::Blocks(blocks) => self.log.restore_blocks(blocks),
-            Part::Group(name, group) => {
-                self.remove_group(&name);
-                self.groups.extend(group.map(|group| (name, *group)));
-                self.count_group_bytes();
+            Part::Tail(block) => self.log.restore_tail(*block),
+            Part::Removed(entries) | Part::Detached(entries) => self.log.restore_entries(entries),
+            Part::Group(name, None) => _ = self.remove_group(&name),
+            Part::Group(name, Some(group)) => {
+                self.group_bytes += name.len() + group.bytes();
+                self.groups.insert(name, *group);
             }
-            Part::Reading(name, reading) => self.with_group(&name, |group| group.restore(reading)),
+            Part::Reading(name, reading) => self.with_group(&name, |group| group.restore(*reading)),
+        }
+        self.log.paged = paged;
+    }
+
+    /// Copies a map; see `PageMap::clone`.
+    pub(crate) fn save_map(&self, name: MapName<'_>) -> SavedMap {
+        SavedMap(match name {
+            MapName::Entries => Map::Entries(self.log.paged.clone()),
+            MapName::Pending(group) => Map::Pending(group.into(), self.groups[group].paged.clone()),
+        })
+    }
+
+    /// Replaces a map with its copy.
+    pub(crate) fn restore_map(&mut self, mut saved: SavedMap) {
+        if let Some(pages) = saved.pages_mut() {
+            pages.replace_original();
+        }
+        match saved.0 {
+            Map::Entries(paged) => self.log.paged = paged,
+            Map::Pending(name, paged) => {
+                let group = self.groups.get_mut(&name).expect("the later effects were undone");
+                self.group_bytes -= group.bytes();
+                group.paged = paged;
+                self.group_bytes += group.bytes();
+            }
         }
     }
 }

@@ -115,6 +115,20 @@ impl Tx<'_> {
         }
     }
 
+    /// Gives up the latest savepoint. A rollback to an earlier one still undoes the changes since then.
+    pub fn release_savepoint(&mut self, savepoint: Savepoint) {
+        for mark in savepoint.parts {
+            let part = self.position_of(mark.id).expect("a partition with changes stays locked");
+            self.parts[part].guard.release_mark(&mark.undo);
+        }
+    }
+
+    /// About the memory that the undo logs add to that of the keys.
+    #[inline]
+    pub fn undo_bytes(&self) -> usize {
+        self.parts.iter().filter(|part| part.effect_count != 0).map(|part| part.guard.undo_bytes()).sum()
+    }
+
     /// Makes all changes final. Every savepoint becomes invalid.
     #[inline(never)]
     pub fn release_savepoints(&mut self) {

@@ -36,6 +36,8 @@ pub struct TestHost {
     pub log: Arc<Log>,
     /// Whether commands see a cluster, which has no members.
     pub is_member: AtomicBool,
+    /// Whether a large undo log finds no room.
+    pub lacks_memory: AtomicBool,
     scripts: Arc<Scripts>,
     hot_keys: HotKeys,
     users: Users,
@@ -58,6 +60,7 @@ impl TestHost {
             clients: Mutex::default(),
             log: Arc::default(),
             is_member: AtomicBool::new(false),
+            lacks_memory: AtomicBool::new(false),
             scripts: Arc::default(),
             hot_keys: HotKeys::default(),
             users: Users::new(table(), b""),
@@ -76,6 +79,10 @@ impl TestHost {
 }
 
 impl Host for TestHost {
+    fn has_room_for_undo(&self, _capacity_bytes: usize) -> bool {
+        !self.lacks_memory.load(Ordering::Relaxed)
+    }
+
     fn cluster(&self) -> Option<ClusterView> {
         let view = ClusterView {
             id: [1; 16],

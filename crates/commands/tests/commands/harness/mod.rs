@@ -3,6 +3,7 @@
 //! Deliberately not the real node: nothing is synced, merged or checkpointed, nothing expires by itself, and the
 //! [`Host`] answers with as little as its contract allows. Time stands still unless a test moves it.
 
+pub mod allocated;
 mod host;
 pub mod render;
 
@@ -455,8 +456,13 @@ impl Node {
 
     /// Does up to `step_count` steps of converting each collection into tiny pages, and evicts the pages.
     pub fn page_all(&self, step_count: usize) {
-        let writer = PageWriter { journal: &self.journal, now: self.clock.wall_ms(), page_bytes_max: 48 };
-        self.keyspace.headroom.set_formats(Formats { page_bytes_max: Some(48), has_large_values: true });
+        self.page_all_into(48, step_count);
+    }
+
+    /// As [`Node::page_all`], for pages of any size.
+    pub fn page_all_into(&self, page_bytes_max: u32, step_count: usize) {
+        let writer = PageWriter { journal: &self.journal, now: self.clock.wall_ms(), page_bytes_max };
+        self.keyspace.headroom.set_formats(Formats { page_bytes_max: Some(page_bytes_max), has_large_values: true });
         for id in self.keyspace.ids() {
             let mut partition = self.keyspace.lock(id);
             partition.attach_journal(&self.journal);

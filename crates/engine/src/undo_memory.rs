@@ -1,0 +1,46 @@
+//! Aborts a transaction whose undo log would exhaust the memory of the process (ADR 0064).
+//!
+//! The log is checked before each write. After the last one, a commit frees it as soon as an abort would.
+//!
+//! Deliberately not here: how much memory is free (`Host::has_room_for_undo`).
+//!
+//! Invariant: `maxmemory` plays no part, and no key is evicted.
+
+use crate::call::Call;
+use crate::error::{Error, Limit};
+
+/// A smaller log is never refused.
+const UNCHECKED_BYTES_MAX: usize = 8 << 20;
+/// The log and the changes grow by this much between two checks, because each measures the memory of the process.
+const STEP_BYTES: usize = 1 << 20;
+
+const NO_MEMORY: Error = Error::at(
+    Limit::Memory,
+    "OOM the process has no memory left for the undo log of the transaction; use smaller transactions",
+);
+
+impl Call<'_> {
+    /// Checks a write that follows changes of `changed_bytes`.
+    ///
+    /// # Errors
+    /// The transaction aborts.
+    #[inline(never)]
+    pub(crate) fn ensure_undo_fits(&mut self, changed_bytes: usize) -> Result<(), Error> {
+        let (undo_bytes, host) = (self.tx.undo_bytes(), self.host);
+        if undo_bytes <= UNCHECKED_BYTES_MAX || !self.mode.checks().undo {
+            return Ok(());
+        }
+        let bytes = undo_bytes + changed_bytes;
+        let Some(undo) = self.undo().filter(|undo| STEP_BYTES <= undo.checked_bytes.abs_diff(bytes)) else {
+            return Ok(());
+        };
+        undo.checked_bytes = bytes;
+        // The buffer of the changes doubles when it is full. Those of the log grow in smaller steps.
+        if host.has_room_for_undo(changed_bytes + undo_bytes / 4) {
+            return Ok(());
+        }
+        // Otherwise a reply above `client-output-buffer-limit` would let the transaction go on without this write.
+        undo.cause = Some(NO_MEMORY);
+        Err(NO_MEMORY)
+    }
+}
