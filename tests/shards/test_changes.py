@@ -298,7 +298,9 @@ def test_without_eviction_a_full_node_refuses_writes_in_every_shard(start_cluste
 
     wait_until(is_refused, "the small shard refuses writes")
     assert node.call("DEL", "large") == 1
-    wait_until(lambda: call_in(node, 1, ("SET", "small", 2)) == [b"OK"], "the memory is free", ignore=(OSError, EOFError))
+    wait_until(
+        lambda: call_in(node, 1, ("SET", "small", 2)) == [b"OK"], "the memory is free", ignore=(OSError, EOFError)
+    )
 
 
 @pytest.mark.long
@@ -324,3 +326,27 @@ def test_a_split_counts_the_moving_keys_once(start_cluster, limit):
     if limit != "noeviction":
         write(node, 1, *(("SET", f"new:{number}", bytes(1000)) for number in range(count)))
         wait_until(lambda: call_in(node, 1, ("SET", 0, 0), ("DBSIZE",))[1] < 1.7 * count, "the limit still applies")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("job_count", [0, 100])
+def test_the_shards_of_a_cache_evict_its_excess_once(start_cluster, job_count):
+    cluster = start_cluster("--partitions 4", size=1)
+    (node,) = cluster.nodes
+    spread(cluster, 1, 4)
+    keys = [key_in(shard) for shard in shards_of(node, 1)]
+    value = bytes(10_000)
+    change(node, "QUOTA", "SET", "database-bytes", 1, "10mb", "EVICT")
+    write(node, 1, *(("SET", number, value) for number in range(400)), *[("ADDJOB", keys[0], value, 0)] * job_count)
+
+    def used_bytes():
+        (row,) = node.call("QUOTA", "LIST")
+        return row[row.index(b"used") + 1]
+
+    wait_until(lambda: used_bytes() > (400 + job_count) * len(value), "the shards know each other's usage")
+    change(node, "QUOTA", "SET", "database-bytes", 1, 2_400_000, "EVICT")
+    # One shard gets no write.
+    assert call_in(node, 1, *(("SET", key, 1) for key in keys[1:])) == [b"OK"] * 3
+    wait_until(lambda: used_bytes() <= 2_400_000, "the database is within its quota")
+    assert used_bytes() > 2_300_000
+    assert call_in(node, 1, ("QLEN", keys[0])) == [job_count]

@@ -9,6 +9,8 @@ use crate::entry::ACCESS_BITS;
 
 const SECONDS_MASK: u32 = (1 << ACCESS_BITS) - 1;
 const MINUTES_MASK: u32 = (1 << (ACCESS_BITS - 8)) - 1;
+/// A search for victims reads the time once, so it can meet keys that were used up to this much later.
+const AHEAD_MINUTES_MAX: u32 = 10;
 /// Counter of a new key, so that it is not evicted before it was used.
 pub const FREQUENCY_INITIAL: u8 = 5;
 
@@ -73,12 +75,14 @@ impl AccessClock {
         u64::from((self.seconds as u32).wrapping_sub(access) & SECONDS_MASK)
     }
 
-    /// How little a key is used, under any policy; higher is less.
+    /// How little a key is used, under any policy; higher is less. The results of different moments can be compared.
     pub fn coldness(&self, access: u32) -> u64 {
         if self.frequency.is_some() {
-            u64::from(u8::MAX - self.frequency_of(access))
+            let is_ahead = (access >> 8).wrapping_sub(self.minutes()) & MINUTES_MASK <= AHEAD_MINUTES_MAX;
+            u64::from(u8::MAX - if is_ahead { access as u8 } else { self.frequency_of(access) })
         } else {
-            self.idle_seconds(access)
+            let later = AccessClock { seconds: self.seconds + 60 * u64::from(AHEAD_MINUTES_MAX), ..*self };
+            u64::MAX / 2 - later.seconds + later.idle_seconds(access)
         }
     }
 
@@ -111,6 +115,14 @@ mod tests {
         let now = AccessClock { seconds: (1 << ACCESS_BITS) + 3, ..then };
         assert_eq!(now.idle_seconds(then.fresh()), 5);
         assert_eq!(now.idle_seconds(now.idle_since(1_000)), 1_000);
+    }
+
+    #[test]
+    fn a_key_that_was_used_after_the_clock_was_read_is_not_cold() {
+        for frequency in [None, Some(Frequency { log_factor: 10, decay_minutes: 1 })] {
+            let at = |seconds| AccessClock { seconds, frequency, random: 0 };
+            assert!(at(5_999).coldness(at(6_000).fresh()) < at(5_999).coldness(at(5_900).fresh()));
+        }
     }
 
     #[test]

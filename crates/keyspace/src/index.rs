@@ -125,6 +125,11 @@ impl Index {
         self.expiring_count
     }
 
+    /// Number of queues. Those that share a scan point count once.
+    pub(crate) fn queue_count_min(&self) -> usize {
+        self.queues.as_ref().map_or(0, |queues| queues.len())
+    }
+
     /// Number of keys whose value is only in the journal.
     pub fn spilled_count(&self) -> usize {
         self.spilled_count

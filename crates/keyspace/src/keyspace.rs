@@ -10,6 +10,7 @@ use crate::share::ShareState;
 use crate::stats::Sizes;
 use crate::stream::BlockLimits;
 use crate::usage::Usage;
+use crate::victims::Victims;
 use base::PartitionId;
 use base::Wait;
 use base::slot::{SLOT_COUNT, slot_of};
@@ -61,6 +62,7 @@ pub struct Keyspace {
     key_store: OnceLock<Arc<KeyStore>>,
     /// The partition from which keys are evicted next.
     pub(crate) eviction_hand: AtomicUsize,
+    pub(crate) victims: Box<Victims>,
     /// See [`Keyspace::take_blob_file_changes`].
     blob_file_changes: Mutex<Vec<(Position, BlobFileChanges)>>,
 }
@@ -103,6 +105,7 @@ impl Keyspace {
             has_cold_keys: AtomicBool::new(false),
             key_store: OnceLock::new(),
             eviction_hand: AtomicUsize::new(0),
+            victims: Box::default(),
             blob_file_changes: Mutex::default(),
         }
     }

@@ -12,6 +12,7 @@
 //! | how a data type is kept in memory | `string`, `hash`, `list`, `set`, `sorted_set`, `stream`, `queue`, `filter` |
 //! | how a collection can be larger than memory | `pages`, `headroom` |
 //! | how buckets and blob names are stored | `names`, `run` |
+//! | which keys are evicted, and which values spill | `victims` |
 //! | which keys a shard serves | `share` |
 //! | how replicas are compared | `checksums` |
 //! | how a key is found | `index`, `table`, `entry` |
@@ -70,6 +71,7 @@ pub mod table;
 pub mod tx;
 pub mod usage;
 pub mod value;
+pub mod victims;
 pub mod waiting;
 pub mod watching;
 pub mod yielding;

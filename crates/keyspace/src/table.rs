@@ -23,6 +23,7 @@
 
 mod walk;
 
+pub(crate) use walk::mixed;
 pub use walk::{Slots, TableBytes};
 
 use crate::chunk::Chunk;

@@ -2,8 +2,8 @@
 //!
 //! There are two limits. Under every policy, values leave memory above [`MemoryLimit::spill_bytes`], and if there are many keys, these do, too (`cold_keys.rs`). Nothing
 //! is lost, and reading a cold key costs a `pread`. The policies with Redis's names also evict keys or refuse writes above
-//! [`MemoryLimit::bytes_max`], towards which spilled values count. A victim is the best of a few
-//! random keys, as in Redis ("Using Redis as an LRU cache", approximated LRU). When sampling finds nothing more to
+//! [`MemoryLimit::bytes_max`], towards which spilled values count. Victims are sampled
+//! across all partitions ([`keyspace::victims`]). When sampling finds nothing more to
 //! spill, a sweep scans the tables for the remaining values, a bounded part in each turn. After a round that freed
 //! nothing, it sleeps until memory has grown (`sweep.rs`).
 //!
@@ -24,13 +24,14 @@ use crate::sweep::Sweep;
 use base::{DbId, PartitionId, TimeMs};
 use env::Clock;
 use keyspace::access::Frequency;
-use keyspace::databases::{BODIES_DB, CATALOG_DB, LIBRARY_DB, PHYSICAL_DB_COUNT, TOPOLOGY_KEY};
 use keyspace::entry::{EntryRef, Stored};
 use keyspace::headroom::Formats;
 use keyspace::partition::PageCursor;
-use keyspace::{AccessClock, Begin, CATALOG_PARTITION, Kind, Needs, Partition, Share, Tx, Value};
+use keyspace::victims::{Order, Rule, Scope, Search, SearchEnd, Victim};
+use keyspace::{Begin, CATALOG_PARTITION, Kind, Needs, Partition, Share, Tx, Value};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use smallvec::SmallVec;
+use std::cell::Cell;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -56,12 +57,10 @@ const BYTES_PER_PAGED_MIN: u64 = 2 << 10;
 const FREED_BYTES_PER_LOCK: u64 = 256 << 10;
 /// While much is freed at once, memory is measured after this many bytes, so that writers are throttled meanwhile.
 const MEASURE_EVERY_BYTES: u64 = 1 << 20;
-/// Most victims under one lock.
-const VICTIMS_PER_LOCK: usize = 16;
-/// The search for one victim reads up to this many times `samples` keys, while none of them can be one.
-const SAMPLES_FACTOR_MAX: usize = 4;
-/// After this many locks in a row without a victim, sampling stops. With more partitions, each is tried once.
-const FRUITLESS_MIN: u64 = 64;
+/// Most strings of job bodies that are spilled under one lock.
+const BODIES_PER_LOCK: usize = 16;
+/// The most time that one call of [`Node::evict_for_quota`] takes.
+const QUOTA_TURN_NS: u64 = 250_000_000;
 /// An attempt that frees less than this has found only what was just written.
 const FRUITFUL_BYTES_MIN: u64 = 16 << 10;
 /// While what cannot spill exceeds the limit, writers are throttled only if at least this much may wait to be spilled.
@@ -192,42 +191,18 @@ fn has_heavy_jobs(entry: &EntryRef<'_>) -> bool {
     matches!(entry.stored(), Stored::Boxed(Value::Queue(queue)) if queue.spillable().is_some())
 }
 
-/// The databases of `partition` that may have a victim.
-fn victim_dbs(partition: &Partition, policy: MemoryPolicy) -> SmallVec<[u8; 8]> {
-    if policy != MemoryPolicy::Spill {
-        return (0..base::DB_COUNT as u8).filter(|db| 0 < partition.entry_count(*db)).collect();
-    }
-    // Job bodies, annotations, blob names and transfers may be spilled, but never evicted.
-    let has_resident = |db: &u8| partition.index(*db).spilled_count() < partition.index(*db).len();
-    (0..PHYSICAL_DB_COUNT)
-        .filter(|db| !matches!(*db, LIBRARY_DB | BODIES_DB | CATALOG_DB))
-        .filter(has_resident)
-        .collect()
-}
-
-/// How good a victim an entry is; higher is better. `None`: it must stay. Under `Spill`, pass only entries that can spill.
-fn score(policy: MemoryPolicy, entry: &EntryRef<'_>, clock: &AccessClock, random: u64) -> Option<u64> {
-    let is_volatile = entry.expires().is_some();
-    match policy {
-        MemoryPolicy::NoEviction => None,
-        MemoryPolicy::Spill => Some(clock.coldness(entry.access())),
-        // Queues are not a cache and are never evicted. Neither is the AMQP topology before its migration.
-        _ if entry.kind() == Kind::Queue || entry.key() == TOPOLOGY_KEY => None,
-        MemoryPolicy::VolatileLru
-        | MemoryPolicy::VolatileLfu
-        | MemoryPolicy::VolatileRandom
-        | MemoryPolicy::VolatileTtl
-            if !is_volatile =>
-        {
-            None
-        }
-        MemoryPolicy::AllKeysLru | MemoryPolicy::VolatileLru => Some(clock.idle_seconds(entry.access())),
-        MemoryPolicy::AllKeysLfu | MemoryPolicy::VolatileLfu => {
-            Some(u64::from(u8::MAX - clock.frequency_of(entry.access())))
-        }
-        MemoryPolicy::AllKeysRandom | MemoryPolicy::VolatileRandom => Some(random),
-        MemoryPolicy::VolatileTtl => entry.expires().map(|at| u64::MAX - at.0.max(0) as u64),
-    }
+/// The victims of a policy, if it has any.
+fn rule_of(policy: MemoryPolicy) -> Option<Rule> {
+    let (scope, order) = match policy {
+        MemoryPolicy::NoEviction => return None,
+        MemoryPolicy::Spill => (Scope::Values, Order::LeastUsed),
+        MemoryPolicy::AllKeysLru | MemoryPolicy::AllKeysLfu => (Scope::Keys, Order::LeastUsed),
+        MemoryPolicy::AllKeysRandom => (Scope::Keys, Order::Random),
+        MemoryPolicy::VolatileLru | MemoryPolicy::VolatileLfu => (Scope::ExpiringKeys, Order::LeastUsed),
+        MemoryPolicy::VolatileRandom => (Scope::ExpiringKeys, Order::Random),
+        MemoryPolicy::VolatileTtl => (Scope::ExpiringKeys, Order::Expiry),
+    };
+    Some(Rule { scope, order })
 }
 
 impl Node {
@@ -498,11 +473,14 @@ impl Node {
         let mut hands: Vec<_> = self.keyspace.held_ids().map(|id| (id, PageCursor::default())).collect();
         let count = hands.len() as u64;
         let (mut index, mut freed, mut fruitless) = (self.random(), 0, 0);
+        let mut has_values = true;
         // The first round over the pages may only clear the marks of the used ones.
-        while freed < bytes && fruitless < (3 * count).max(FRUITLESS_MIN) && 0 < count {
+        while freed < bytes && fruitless < 3 * count {
+            let value_bytes = if has_values { self.spill_unlocked_values(&limit) } else { 0 };
+            has_values = 0 < value_bytes;
             index = index % count + 1;
             let (id, cursor) = &mut hands[index as usize - 1];
-            let step = self.keyspace.try_lock(*id).map_or(0, |partition| self.shrink(partition, cursor, &limit));
+            let step = value_bytes + self.keyspace.try_lock(*id).map_or(0, |partition| self.shrink(partition, cursor));
             fruitless = if step == 0 { fruitless + 1 } else { 0 };
             freed += step;
         }
@@ -510,10 +488,31 @@ impl Node {
         freed
     }
 
-    /// Spills some values and pages of a partition, and frees their memory at once. Returns the bytes freed.
-    fn shrink(&self, mut partition: MutexGuard<'_, Partition>, cursor: &mut PageCursor, limit: &MemoryLimit) -> u64 {
+    /// Spills some values of the partitions that are not locked, and frees their memory at once. Returns the bytes freed.
+    fn spill_unlocked_values(&self, limit: &MemoryLimit) -> u64 {
+        let can_spill = |partition: &Partition, db, entry: &EntryRef<'_>| self.can_spill(partition, db, entry);
+        let Some(search) = self.search(limit, &can_spill) else { return 0 };
+        let search = Search { skips_locked: true, ..search };
+        let freed = Cell::new(0);
+        let wanted_bytes = || FREED_BYTES_PER_LOCK.saturating_sub(freed.get());
+        search.run(wanted_bytes, |id, victims| {
+            let Some(mut partition) = self.keyspace.try_lock(id) else { return false };
+            let before = partition.used_bytes();
+            for victim in victims {
+                if let Some(key) = search.confirm(&partition, victim) {
+                    self.spill_one(&mut partition, victim.db, &key, self.moment().now);
+                }
+            }
+            let step = self.release(partition, before);
+            freed.set(freed.get() + step);
+            0 < step
+        });
+        freed.get()
+    }
+
+    /// Evicts some pages of a partition, and frees their memory at once. Returns the bytes freed.
+    fn shrink(&self, mut partition: MutexGuard<'_, Partition>, cursor: &mut PageCursor) -> u64 {
         let before = partition.used_bytes();
-        self.spill_victims(&mut partition, limit);
         let mut evicted_bytes = 0;
         while evicted_bytes < FREED_BYTES_PER_LOCK && 0 < partition.page_bytes() {
             let step = partition.evict_pages(std::mem::take(cursor), self.moment().now);
@@ -521,6 +520,11 @@ impl Node {
             let Some(next) = step.next else { break };
             *cursor = next;
         }
+        self.release(partition, before)
+    }
+
+    /// Unlocks a partition, and frees what has left it. Returns by how much it is below `before` bytes.
+    fn release(&self, mut partition: MutexGuard<'_, Partition>, before: usize) -> u64 {
         (0..COMPACTED_SLABS_PER_LOCK).all(|_| partition.compact());
         self.keyspace.account_memory(&mut partition);
         let freed = before.saturating_sub(partition.used_bytes());
@@ -549,12 +553,35 @@ impl Node {
         }
     }
 
-    /// Evicts keys with `excess` bytes of data, if the policy does that. Returns the bytes evicted. Evicts nothing while clients
-    /// are paused, or while the journal is full, because its reserve is for clients' deletes.
+    /// Whether keys may be evicted now. Not while the journal is full, because its reserve is for clients' deletes.
+    pub fn may_evict(&self) -> bool {
+        !(self.journal.is_short_of_room() || self.is_paused() || self.is_being_filled() || self.is_stopping())
+    }
+
+    /// Evicts keys with `excess` bytes of data, if the policy does that. Returns the bytes evicted, or `excess` if the data has come
+    /// to fit otherwise.
     fn evict(&self, limit: &MemoryLimit, excess: u64) -> u64 {
-        let evicts = 0 < excess && !matches!(limit.policy, MemoryPolicy::Spill | MemoryPolicy::NoEviction);
-        let must_wait = || self.journal.is_short_of_room() || self.is_paused() || self.is_being_filled();
-        if evicts && !must_wait() { self.reclaim_by_samples(limit, excess) } else { 0 }
+        if excess == 0 || limit.policy == MemoryPolicy::Spill || !self.may_evict() {
+            return 0;
+        }
+        let Some(search) = self.search(limit, &|_, _, _| true) else { return 0 };
+        let left_bytes = || excess_over(limit.data_bytes_max(), self.data_bytes());
+        self.reclaim(&search, excess, left_bytes, |id, victims| self.evict_some(&search, id, victims, limit))
+    }
+
+    /// Evicts keys of a database for a while, if this shard has more than its part of the quota `limit`.
+    pub fn evict_for_quota(&self, db: DbId, limit: u64) {
+        if !self.may_evict() || self.keyspace.keeps_expired() {
+            return;
+        }
+        let end_ns = env::monotonic_ns() + QUOTA_TURN_NS;
+        let commit = |tx: Tx<'_>, _| {
+            self.commit_eviction(tx);
+            env::monotonic_ns() < end_ns && self.may_evict()
+        };
+        let evicted =
+            self.keyspace.evict_for_quota(&self.journal, (db, limit), &self.moment(), &mut Vec::new(), commit);
+        self.counters.evicted.fetch_add(evicted.key_count, Ordering::Relaxed);
     }
 
     /// Evicts the pages by which memory exceeds `bytes_max`.
@@ -594,7 +621,11 @@ impl Node {
         if !sweep.is_awake(used) {
             return 0;
         }
-        let freed = self.reclaim_by_samples(limit, excess);
+        let can_shrink = |partition: &Partition, db, entry: &EntryRef<'_>| {
+            self.can_spill(partition, db, entry) || has_heavy_jobs(entry)
+        };
+        let Some(search) = self.search(limit, &can_shrink) else { return 0 };
+        let freed = self.reclaim(&search, excess, || excess, |id, victims| self.spill_some(&search, id, victims));
         freed + self.reclaim_by_sweep(&mut sweep, excess.saturating_sub(freed), used.saturating_sub(freed))
     }
 
@@ -604,27 +635,39 @@ impl Node {
             && !partition.leaves_with_key(db, entry)
     }
 
-    /// Spills or evicts from each partition in turn, starting at a random one, until `excess` bytes are freed or no
-    /// victim is found. Returns the bytes freed, or `excess` if the data has come to fit otherwise.
-    fn reclaim_by_samples(&self, limit: &MemoryLimit, excess: u64) -> u64 {
-        // Among all partitions, most starts would lead to the first one of a shard, which would then lose even its newest keys.
-        let ids: Vec<PartitionId> = self.keyspace.held_ids().collect();
-        let count = ids.len() as u64;
-        let start = self.random();
-        let (mut freed, mut looks, mut fruitless) = (0u64, 0u64, 0u64);
-        while freed < excess && fruitless < count.max(FRUITLESS_MIN) && !self.is_stopping() {
-            let Some(index) = start.wrapping_add(looks).checked_rem(count) else { break };
-            let id = ids[index as usize];
-            looks += 1;
-            let step = match limit.policy {
-                MemoryPolicy::Spill => Some(self.spill_some(id, limit)),
-                _ => self.evict_some(id, limit),
-            };
-            let Some(step) = step else { return excess };
-            fruitless = if step == 0 { fruitless + 1 } else { 0 };
-            self.add_freed(&mut freed, step);
-        }
-        freed
+    /// A search for the victims of a limit, if its policy has any.
+    fn search<'s>(
+        &'s self,
+        limit: &MemoryLimit,
+        accepts: &'s dyn Fn(&Partition, u8, &EntryRef<'_>) -> bool,
+    ) -> Option<Search<'s>> {
+        Some(Search {
+            keyspace: &self.keyspace,
+            rule: rule_of(limit.policy)?,
+            sample_count: limit.samples.max(1) as usize,
+            clock: self.moment().clock,
+            skips_locked: false,
+            accepts,
+        })
+    }
+
+    /// Passes victims to `remove` until it has freed `excess` bytes, or no victim is found. Returns the bytes freed, or `excess` if
+    /// `left_bytes` has fallen to 0 before.
+    fn reclaim(
+        &self,
+        search: &Search<'_>,
+        excess: u64,
+        left_bytes: impl Fn() -> u64,
+        remove: impl Fn(PartitionId, &[Victim]) -> u64,
+    ) -> u64 {
+        let freed = Cell::new(0);
+        let wanted_bytes = || if self.is_stopping() { 0 } else { excess.saturating_sub(freed.get()).min(left_bytes()) };
+        let end = search.run(wanted_bytes, |id, victims| {
+            let mut total = freed.get();
+            self.add_freed(&mut total, remove(id, victims));
+            freed.replace(total) < total
+        });
+        if end == SearchEnd::Done { freed.get().max(excess) } else { freed.get() }
     }
 
     /// Adds `step` to `freed`, and measures memory now and then. No partition may be locked.
@@ -684,33 +727,27 @@ impl Node {
         (cursor, walked, freed)
     }
 
-    fn spill_some(&self, id: PartitionId, limit: &MemoryLimit) -> u64 {
+    /// Spills victims of one partition. Returns the bytes freed.
+    fn spill_some(&self, search: &Search<'_>, id: PartitionId, victims: &[Victim]) -> u64 {
+        let now = self.moment().now;
         let mut partition = self.keyspace.lock(id);
-        let (freed, queue) = self.spill_victims(&mut partition, limit);
+        let mut queues = SmallVec::<[_; 1]>::new();
+        let mut freed = 0;
+        for victim @ &Victim { db, .. } in victims {
+            if FREED_BYTES_PER_LOCK <= freed {
+                MutexGuard::bump(&mut partition);
+            }
+            let Some(key) = search.confirm(&partition, victim) else { continue };
+            if partition.find(db, &key).is_some_and(|place| partition.index(db).entry(place).kind() == Kind::Queue) {
+                queues.push((db, key));
+            } else {
+                freed += self.spill_one(&mut partition, db, &key, now);
+            }
+        }
         let garbage = partition.take_garbage();
         drop(partition);
         self.discard(garbage);
-        freed + queue.map_or(0, |(db, key)| self.spill_bodies(id, db, &key))
-    }
-
-    /// Spills some sampled values. Returns the bytes freed, and the database and key of a victim that is a queue.
-    fn spill_victims(&self, partition: &mut Partition, limit: &MemoryLimit) -> (u64, Option<(u8, Vec<u8>)>) {
-        let moment = self.moment();
-        let (mut freed, mut queue) = (0, None);
-        let dbs = victim_dbs(partition, limit.policy);
-        for _ in 0..VICTIMS_PER_LOCK {
-            let Some((db, key)) = self.victim(partition, &dbs, limit, &moment.clock) else { break };
-            if partition.find(db, &key).is_some_and(|place| partition.index(db).entry(place).kind() == Kind::Queue) {
-                queue = Some((db, key));
-                break;
-            }
-            let bytes = self.spill_one(partition, db, &key, moment.now);
-            freed += bytes;
-            if bytes == 0 || FREED_BYTES_PER_LOCK <= freed {
-                break;
-            }
-        }
-        (freed, queue)
+        freed + queues.iter().map(|(db, key)| self.spill_bodies(id, *db, key)).sum::<u64>()
     }
 
     /// Spills the bodies of some jobs of a queue. Returns the bytes freed.
@@ -726,7 +763,7 @@ impl Node {
         let tx = Tx::begin_command(&self.keyspace, &self.journal, &[id], || Needs::Leader, begin, &mut spare);
         // Only the leader moves bodies into strings. Followers replicate that.
         let Ok(mut tx) = tx else { return 0 };
-        let (count, freed) = tx.queue_spill_bodies(db, key, VICTIMS_PER_LOCK);
+        let (count, freed) = tx.queue_spill_bodies(db, key, BODIES_PER_LOCK);
         let mut garbage = Vec::new();
         tx.commit(&mut garbage);
         self.discard(garbage);
@@ -753,79 +790,32 @@ impl Node {
         bytes
     }
 
-    /// Evicts some sampled keys, but only while the data exceeds the limit. Returns the bytes evicted, or `None` if it already fits.
-    fn evict_some(&self, id: PartitionId, limit: &MemoryLimit) -> Option<u64> {
+    /// Evicts victims of one partition, but only while the data exceeds the limit. Returns the bytes evicted.
+    fn evict_some(&self, search: &Search<'_>, id: PartitionId, victims: &[Victim], limit: &MemoryLimit) -> u64 {
         let moment = self.moment();
         let mut spare = Vec::new();
         let begin = Begin { db: DbId(0), now: moment.now, clock: moment.clock, no_touch: true };
         let tx = Tx::begin_command(&self.keyspace, &self.journal, &[id], || Needs::Leader, begin, &mut spare);
         // Only the leader evicts.
-        let Ok(mut tx) = tx else { return Some(0) };
+        let Ok(mut tx) = tx else { return 0 };
         let turn = self.memory.eviction.lock();
         let exceeds = || 0 < excess_over(limit.data_bytes_max(), self.data_bytes());
         tx.account_memory();
-        let (exceeded, mut freed) = (exceeds(), 0);
-        let (mut count, dbs) =
-            (0, tx.partition(id).map(|partition| victim_dbs(partition, limit.policy)).unwrap_or_default());
-        for _ in (0..VICTIMS_PER_LOCK).take_while(|_| exceeds()) {
-            let victim = tx.partition(id).and_then(|partition| self.victim(partition, &dbs, limit, &moment.clock));
-            let Some((db, key)) = victim else { break };
-            if self.keyspace.slot_locks.has_key(&key) {
-                continue;
-            }
-            tx.delete_physical(db, &key);
+        let mut freed = 0;
+        let mut count = 0;
+        for victim in victims.iter().take_while(|_| exceeds()) {
+            count += u64::from(search.evict(&mut tx, victim));
             freed -= tx.account_memory();
-            count += 1;
         }
         drop(turn);
+        self.commit_eviction(tx);
+        self.counters.evicted.fetch_add(count, Ordering::Relaxed);
+        freed.max(0) as u64
+    }
+
+    fn commit_eviction(&self, tx: Tx<'_>) {
         let mut garbage = Vec::new();
         self.serve_blocked(tx.commit(&mut garbage).ready);
         self.discard(garbage);
-        self.counters.evicted.fetch_add(count, Ordering::Relaxed);
-        exceeded.then_some(freed.max(0) as u64)
-    }
-
-    /// The best victim among a few random keys of each of `dbs`.
-    fn victim(
-        &self,
-        partition: &Partition,
-        dbs: &[u8],
-        limit: &MemoryLimit,
-        clock: &AccessClock,
-    ) -> Option<(u8, Vec<u8>)> {
-        let (is_spill, mut best) = (limit.policy == MemoryPolicy::Spill, None::<(u64, u8)>);
-        let mut key = Vec::new();
-        for &db in dbs {
-            let (index, mut seen_count, mut has_candidate) = (partition.index(db), 0, false);
-            let wanted_count =
-                if is_spill { index.len() } else { partition.entry_count(db) }.min(limit.samples.max(1) as usize);
-            // The keys of a bucket are as random as any, and cost one lookup together.
-            for _ in 0..SAMPLES_FACTOR_MAX * wanted_count {
-                let cursor = self.random();
-                partition.prefetch_buckets(db, cursor, 1);
-                let mut examine = |entry: EntryRef<'_>| {
-                    seen_count += 1;
-                    if is_spill && !self.can_spill(partition, db, &entry) && !has_heavy_jobs(&entry) {
-                        return;
-                    }
-                    let Some(score) = score(limit.policy, &entry, clock, self.random()) else { return };
-                    has_candidate = true;
-                    if best.is_none_or(|(best, _)| best < score) {
-                        best = Some((score, db));
-                        entry.key().clone_into(&mut key);
-                    }
-                };
-                if is_spill {
-                    index.scan(cursor, examine);
-                } else {
-                    // The keys of a file that cannot be read cannot be deleted either.
-                    _ = partition.scan(db, cursor, wanted_count, &mut examine);
-                }
-                if wanted_count * if has_candidate { 1 } else { SAMPLES_FACTOR_MAX } <= seen_count {
-                    break;
-                }
-            }
-        }
-        best.map(|(_, db)| (db, key))
     }
 }

@@ -8,8 +8,10 @@
 //! shard    number count (row:bytes used)…      `row` is the quota's row in the catalog; a usage of 0 is left out
 //! ```
 //! The room that workers have lent a database is a further row, whose name ends with " loan". The row "share" has the share that was measured.
+//! A row whose name ends with " unevictable" has the bytes that a quota with EVICT could not evict.
 //!
-//! Deliberately not here: enforcing quotas (`engine::quotas`).
+//! Deliberately not here: enforcing quotas (`engine::quotas`). Only the shards of a spread cache also evict after each measurement, because
+//! the writes may all go to other shards.
 //!
 //! Invariant: a shard without a leader keeps its last known usage.
 
@@ -18,6 +20,7 @@ use base::codec::{put_bytes, put_varint};
 use base::{DbId, Reader, Truncated};
 use clients::failures::Failure;
 use engine::quotas::{Quota, QuotaKind};
+use keyspace::victims::ShardBytes;
 use keyspace::{Begin, Needs, Share, Tx};
 use parking_lot::Mutex;
 use service::Server;
@@ -32,6 +35,7 @@ const PAUSE_FACTOR: u32 = 20;
 const INTERVAL_MAX: Duration = Duration::from_secs(5);
 
 const LOAN_SUFFIX: &[u8] = b" loan";
+const UNEVICTABLE_SUFFIX: &[u8] = b" unevictable";
 /// The row with the bits of the share that was measured. Earlier releases do not report it.
 const SHARE_ROW: &[u8] = b"share";
 
@@ -70,11 +74,22 @@ impl Usage {
         Ok(usage)
     }
 
-    /// The usage of a quota in all shards, or in those beside one shard with its share.
-    fn sum(&self, quota: &Quota, beside: Option<(u32, Share)>) -> u64 {
-        let doubled = if quota.database().is_some() { self.doubled_shards(beside) } else { Vec::new() };
-        let counts = |shard| beside.is_none_or(|(own, _)| own != shard) && !doubled.contains(&shard);
-        self.sum_row(&quota.kind.row(&quota.name), counts)
+    /// The usage of a quota in all shards.
+    fn sum(&self, quota: &Quota) -> u64 {
+        let doubled = if quota.database().is_some() { self.doubled_shards(None) } else { Vec::new() };
+        self.sum_row(&quota.kind.row(&quota.name), |shard| !doubled.contains(&shard))
+    }
+
+    /// The usage of a database's quota in each shard other than `own`, which has this share.
+    fn others(&self, quota: &Quota, own: u32, share: Share) -> Vec<ShardBytes> {
+        let doubled = self.doubled_shards(Some((own, share)));
+        let row = quota.kind.row(&quota.name);
+        let unevictable = unevictable_row(quota);
+        let bytes_in = |rows: &ShardUsage| {
+            Some(ShardBytes { used: *rows.get(&row)?, unevictable: rows.get(&unevictable).copied().unwrap_or(0) })
+        };
+        let shards = self.0.iter().filter(|(shard, _)| **shard != own && !doubled.contains(shard));
+        shards.filter_map(|(_, rows)| bytes_in(rows)).collect()
     }
 
     /// The shards whose keys another report, or the shard `beside`, may count as well. A parent's report from before a split
@@ -122,14 +137,22 @@ pub async fn follow(server: Weak<Server>) {
     let mut refused_counts = BTreeMap::new();
     while let Some(server) = server.upgrade() {
         let begun = Instant::now();
+        let mut pause = INTERVAL;
         refused_counts = report_refusals(&server, &refused_counts);
         if server.process.users.quotas().count() == 0 {
             *measured(&server).lock() = Measured::default();
             drop(server);
-        } else if tokio::task::spawn_blocking(move || measure(&server)).await.is_err() {
-            return;
+        } else {
+            let turn = move || {
+                measure(&server);
+                let took = begun.elapsed();
+                evict_in_spread_databases(&server);
+                took
+            };
+            let Ok(took) = tokio::task::spawn_blocking(turn).await else { return };
+            pause = (took * PAUSE_FACTOR).clamp(INTERVAL, INTERVAL_MAX);
         }
-        tokio::time::sleep((begun.elapsed() * PAUSE_FACTOR).clamp(INTERVAL, INTERVAL_MAX)).await;
+        tokio::time::sleep(pause).await;
     }
 }
 
@@ -180,18 +203,33 @@ fn measure(main: &Arc<Server>) {
     for quota in &quotas {
         if let Some(db) = quota.database() {
             for server in &servers {
-                let beside = (server.shard(), server.node.measured_share());
-                server.node.keyspace.usage.set_other_bytes(db, measured.all.sum(quota, Some(beside)));
+                let others = measured.all.others(quota, server.shard(), server.node.measured_share());
+                server.node.keyspace.set_other_shards(db, others);
             }
             let lent_bytes = measured.all.sum_row(&loan_row(quota), |shard| !measured.own.0.contains_key(&shard));
-            users.quotas().review_loans(db, measured.all.sum(quota, None), lent_bytes);
+            users.quotas().review_loans(db, measured.all.sum(quota), lent_bytes);
         }
         quota.set_used(match (quota.kind, users.find(&quota.name)) {
             (QuotaKind::UserConnections, Some(user)) => user.meter().connection_count(),
             (QuotaKind::UserRequests, Some(user)) => user.meter().requests_per_second(env::monotonic_ns()),
-            _ => measured.all.sum(quota, None),
+            _ => measured.all.sum(quota),
         });
     }
+}
+
+fn evict_in_spread_databases(main: &Server) {
+    for server in main.shards().other_servers().iter().filter(|server| !server.must_forward()) {
+        let usage = &server.node.keyspace.usage;
+        for (db, limit) in main.process.users.quotas().evicting_limits() {
+            if server.share().has_db(db) && usage.own_bytes(db) < usage.total_bytes(db) {
+                server.node.evict_for_quota(db, limit);
+            }
+        }
+    }
+}
+
+fn unevictable_row(quota: &Quota) -> Vec<u8> {
+    [&quota.kind.row(&quota.name), UNEVICTABLE_SUFFIX].concat()
 }
 
 fn loan_row(quota: &Quota) -> Vec<u8> {
@@ -209,6 +247,8 @@ fn measure_shard(server: &Server, quotas: &[Arc<Quota>]) -> Option<ShardUsage> {
             _ => 0,
         };
         rows.extend((used != 0).then(|| (quota.kind.row(&quota.name), used)));
+        let unevictable = quota.database().map_or(0, |db| server.node.keyspace.unevictable_bytes(db)).min(used);
+        rows.extend((unevictable != 0).then(|| (unevictable_row(quota), unevictable)));
     }
     Some(rows)
 }

@@ -3,6 +3,8 @@
 //! A key that the files have as it is leaves memory without a write. A hand passes over each table, and evicts the half of these that
 //! has been idle longer. If it finds mostly changed keys, they are written as a new file first.
 //!
+//! The partitions take turns. Those with less than half of the average wait, so that many keys with one hash tag do not displace all others.
+//!
 //! Deliberately not here: the memory limit.
 
 use super::{Merge, can_be_cold};
@@ -65,15 +67,31 @@ impl Partition {
 impl Keyspace {
     /// Evicts keys of about `bytes`. Returns the bytes freed, and the error that has kept it from writing a file, if there was one.
     pub fn evict_keys(&self, bytes: u64, eviction: &Eviction<'_>) -> (u64, Option<io::Error>) {
-        let ids: Vec<PartitionId> = self.held_ids().collect();
+        let with_bytes = |id| (id, self.lock(id).evictable(eviction.key_count_min).1);
+        let mut parts: Vec<(PartitionId, u64)> = self.held_ids().map(with_bytes).collect();
+        let count = parts.len();
+        let total_bytes: u64 = parts.iter().map(|(_, bytes)| bytes).sum();
         let (mut freed, mut fruitless_count, mut failure) = (0, 0, None);
-        while freed < bytes && fruitless_count < ids.len() && !(eviction.must_stop)() {
-            let id = ids[self.eviction_hand.fetch_add(1, Relaxed) % ids.len()];
-            let step = self.evict_some(id, eviction, failure.is_none()).unwrap_or_else(|error| {
+        let mut spares_small = true;
+        while freed < bytes && 0 < count && !(eviction.must_stop)() {
+            if fruitless_count == count {
+                if !std::mem::take(&mut spares_small) {
+                    break;
+                }
+                fruitless_count = 0;
+            }
+            let (id, left_bytes) = &mut parts[self.eviction_hand.fetch_add(1, Relaxed) % count];
+            if spares_small && *left_bytes < total_bytes.saturating_sub(freed) / (2 * count as u64) {
+                fruitless_count += 1;
+                continue;
+            }
+            let step = self.evict_some(*id, eviction, failure.is_none()).unwrap_or_else(|error| {
                 failure = Some(error);
                 0
             });
             fruitless_count = if step == 0 { fruitless_count + 1 } else { 0 };
+            spares_small |= 0 < step;
+            *left_bytes = left_bytes.saturating_sub(step);
             freed += step;
             (eviction.between_steps)();
         }

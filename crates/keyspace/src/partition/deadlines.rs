@@ -182,6 +182,19 @@ impl Partition {
         self.dbs.iter().any(|db| db.spilled_deadlines.is_some())
     }
 
+    /// Calls `each` for about `count` random keys of `db` that are in memory and expire. They are evenly spaced in the order of their
+    /// deadlines, because neighbours tend to have the same age.
+    pub(crate) fn sample_expiring(&self, db: u8, count: usize, random: u64, mut each: impl FnMut(EntryRef<'_>)) {
+        let Db { index, deadlines, .. } = &self.dbs[usize::from(db)];
+        let step = (index.expiring_count() / count).max(1);
+        let sampled = deadlines.iter().skip(random as usize % step).step_by(step);
+        for deadline in sampled.filter(|deadline| deadline.expiring == Expiring::Key) {
+            if let Some(place) = index.find_where(deadline.hash, |_| true) {
+                each(index.entry(place));
+            }
+        }
+    }
+
     /// The earliest deadline.
     pub fn next_deadline(&self) -> Option<TimeMs> {
         let earliest = |db: &Db| [db.deadlines.iter().next().map(|deadline| deadline.at), Partition::cold_deadline(db)];

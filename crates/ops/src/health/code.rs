@@ -89,6 +89,8 @@ codes! {
         "Close unused connections, or raise `maxclients` and the limit on open files.";
     MemoryRefused, "memory-refused", Warning,
         "Compare the parts of `INFO memory` with their limits, and `tot-mem` in `CLIENT LIST`. Add memory if the load is intended.";
+    NothingToEvict, "nothing-to-evict", Warning,
+        "Delete data, or raise the limit. Queues are never evicted, and a `volatile` policy evicts only keys with a TTL.";
     QuotaFull, "quota-full", Warning,
         "`QUOTA LIST` shows which quota refuses. Delete data, or raise the limit with `QUOTA SET`.";
     RequestsInterrupted, "requests-interrupted", Warning,

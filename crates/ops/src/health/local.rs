@@ -71,6 +71,7 @@ pub(super) fn check(server: &Arc<Server>, storage: StorageSample, report: &mut R
     checks.disk(storage);
     checks.damage();
     checks.memory();
+    checks.evicting_quotas();
     checks.clients();
     checks.passwords();
     checks.replication();
@@ -150,6 +151,9 @@ impl Checks<'_> {
         if self.replicas.iter().any(is_refusing) {
             let summary = format!("The memory{of_node} is full, so commands that need more are refused.");
             self.report.add(Code::MemoryFull, self.member, summary);
+        } else if self.lacks_victims(data_bytes, limit.data_bytes_max()) {
+            let summary = format!("The data{of_node} exceeds `maxmemory`, and no key can be evicted.");
+            self.report.add(Code::NothingToEvict, self.member, summary);
         } else if is_data_near || exceeds(used_bytes, limit.spill_bytes(), MEMORY_PERCENT_MAX) {
             let effect = match limit.policy {
                 _ if !is_data_near => "values spill to disk, and reading them takes longer",
@@ -158,6 +162,25 @@ impl Checks<'_> {
             };
             let summary = format!("The memory{of_node} is near its limit. At the limit, {effect}.");
             self.report.add(Code::MemoryLimit, self.member, summary);
+        }
+    }
+
+    /// Whether eviction cannot bring the node's `data_bytes` down to `bytes_max`.
+    fn lacks_victims(&self, data_bytes: u64, bytes_max: u64) -> bool {
+        let nodes = self.replicas.iter().map(|replica| &replica.node).filter(|node| node.may_evict());
+        let unevictable_bytes: u64 = nodes.map(|node| node.unevictable_bytes()).sum();
+        // If only some replicas have nothing to evict, the others normally make room for them.
+        exceeds(unevictable_bytes, bytes_max, 100) || 0 < unevictable_bytes && exceeds(data_bytes, bytes_max, 125)
+    }
+
+    fn evicting_quotas(&mut self) {
+        for (db, limit) in self.server.process.users.quotas().evicting_limits() {
+            let mut leaders =
+                self.replicas.iter().filter(|replica| replica.share().has_db(db) && !replica.must_forward());
+            if leaders.any(|replica| limit < replica.node.keyspace.total_unevictable_bytes(db)) {
+                let summary = format!("Database {} exceeds its quota, and no key can be evicted.", db.0);
+                self.report.add(Code::NothingToEvict, self.member, summary);
+            }
         }
     }
 
