@@ -16,6 +16,7 @@
 //! | `homes` | where the journal holds the values |
 //! | `changes`, `pass` | what the key files lack, and how that is written |
 //! | `cold`, `window` | keys that are only in the key files: lookups, and scans |
+//! | `saved_access` | the access clocks that a clean restart keeps |
 //! | `paging`, `pages` | how collections get pages, and how these leave memory |
 //! | `release` | how the holder of the lock frees memory |
 //! | `transfer` | how a key gets the pages of another one |
@@ -46,6 +47,7 @@ mod pass;
 mod queue;
 mod release;
 mod repair;
+mod saved_access;
 mod set;
 mod sorted_set;
 mod stream;
@@ -62,6 +64,7 @@ pub use pages::{PageCursor, PageStep};
 pub use paging::bytes_to_page;
 pub use pass::{FILED_BYTES_MIN, Pass};
 pub use repair::PagingStep;
+pub use saved_access::SavedAccess;
 pub(crate) use undo::UndoMark;
 pub use window::Window;
 

@@ -17,6 +17,7 @@
 //! | [`checkpointer`] | writes checkpoints, and removes journal segments afterwards           |
 //! | `checkpoint_draft` | writes the checkpoint of one partition                              |
 //! | [`key_files`]    | merges, loads, verifies and removes key files                         |
+//! | `access_file`    | keeps the idle times of keys over a clean restart                     |
 //! | [`cold_keys`]    | decides when keys leave memory                                        |
 //! | [`merge`]        | moves live values out of mostly dead segments                         |
 //! | `compaction`     | frees the remaining dead space: when quiet, or with COMPACT           |
@@ -40,6 +41,7 @@
 //! | `timer`          | schedules expiry and the checks of the memory limit                   |
 //! | `sweep`          | finds the last values to spill                                        |
 
+mod access_file;
 pub mod blob_files;
 pub mod blobs;
 mod checkpoint_draft;

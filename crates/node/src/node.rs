@@ -336,6 +336,10 @@ impl Node {
     /// When called twice, or when the system cannot start a thread.
     pub fn start(self: Arc<Self>) -> Running {
         let garbage_queue = self.garbage_queue.lock().take().expect("a node is started once");
+        // A member may load its checkpoints again, so its applier does this.
+        if self.cluster.is_none() {
+            self.restore_access();
+        }
         // The disk watch reports a failure, and tries again.
         drop(self.disk_reserve.fill());
         let flusher = self.start_flusher();
@@ -510,7 +514,9 @@ impl Running {
     /// As [`Node::checkpoint_all`].
     pub fn final_checkpoint(&mut self) -> Result<(), crate::checkpointer::CheckpointError> {
         self.end_tasks();
-        self.node.checkpoint_all(true)
+        self.node.checkpoint_all(true)?;
+        self.node.save_access();
+        Ok(())
     }
 
     /// Stops the threads and closes the journal, after a final checkpoint if `checkpoint` is set. No command may run

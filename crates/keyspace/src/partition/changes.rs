@@ -4,13 +4,14 @@
 //! key whose entry cannot show that gets a *note*, above all one that was removed. If the notes become too many while no key is
 //! cold, the files are given up, and the next pass writes the whole database.
 //!
-//! A key's access clock is not a change, so a file has that of its last write or `TOUCH`.
+//! A key's access clock is not a change, so a file has that of its last write or `TOUCH`. A clean stop saves the
+//! clocks separately (`saved_access.rs`).
 //!
 //! Invariants:
 //! - An entry that is neither newer than the mark, nor noted, nor paged is in the files as it is in memory, with the same home.
 //! - `cold` has the totals of the keys that the files have, and that are neither in the index nor noted.
 
-use super::{Db, Partition};
+use super::{Db, Partition, SavedAccess};
 use crate::checkpoint::Header;
 use crate::entry::{Entry, Home, Meta, Payload};
 use crate::hasher::hash_bytes;
@@ -95,6 +96,8 @@ pub(super) struct Filed {
     pub horizon: TimeMs,
     /// The cursor of the eviction.
     pub hand: u64,
+    /// The clocks that the cold keys had before a restart.
+    pub saved_access: Option<SavedAccess>,
     /// The last key that a search has not found. A command looks its key up several times.
     pub absent: Option<Vec<u8>>,
 }
@@ -110,13 +113,17 @@ impl Filed {
             pass: None,
             horizon: TimeMs(i64::MIN),
             hand: 0,
+            saved_access: None,
             absent: None,
         })
     }
 
     /// The memory that it takes.
     pub fn bytes(&self) -> usize {
-        self.notes.value_bytes() + self.notes.table_bytes() + self.files.iter().map(|file| file.bytes()).sum::<usize>()
+        self.notes.value_bytes()
+            + self.notes.table_bytes()
+            + self.files.iter().map(|file| file.bytes()).sum::<usize>()
+            + self.saved_access.as_ref().map_or(0, SavedAccess::bytes)
     }
 
     #[inline]

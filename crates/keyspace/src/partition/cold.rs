@@ -207,9 +207,12 @@ impl Partition {
     /// Adds the newest entry that the files have for a key to the index, if the key is cold. Returns whether it did.
     pub(crate) fn admit(&mut self, db: u8, hash: u64, entry: &[u8]) -> Result<bool, Truncated> {
         let this = &mut self.dbs[usize::from(db)];
-        let Some(entry) = FiledEntry::read(entry)?.filter(|entry| this.files_for(hash, entry.key).is_some()) else {
+        let Some(mut entry) = FiledEntry::read(entry)?.filter(|entry| this.files_for(hash, entry.key).is_some()) else {
             return Ok(false);
         };
+        if let Some(saved) = this.filed.as_mut().and_then(|filed| filed.saved_access.as_mut()) {
+            saved.load(hash, &mut entry.meta);
+        }
         let place = this.index.insert_unmoved(hash, entry.key, entry.payload()?, &entry.meta);
         this.set_deadline(hash, Expiring::Key, None, entry.meta.expires);
         this.set_deadline(hash, Expiring::Fields, None, entry.fields);
@@ -218,6 +221,7 @@ impl Partition {
         this.live.add(admitted.home(), home_bytes(&admitted));
         filed.cold.remove(&admitted, entry.fields.is_some());
         if filed.cold.key_count == 0 {
+            filed.saved_access = None;
             filed.files.iter().for_each(|file| file.release());
         }
         if let Some(pass) = filed.pass.as_mut().filter(|pass| point_of(hash) < pass.point) {
@@ -260,6 +264,9 @@ impl Partition {
         let filed = this.filed.as_mut().expect("the files have it");
         filed.cold.add(&entry, has_fields);
         filed.absent = None;
+        if let Some(saved) = &mut filed.saved_access {
+            saved.unload(hash, entry.access());
+        }
         filed.files[0].counters().evicted.fetch_add(1, Relaxed);
         this.forget(hash, place);
         let value = this.index.remove(place);
@@ -290,7 +297,11 @@ impl Partition {
             has_wrapped |= cursor == 0;
         }
         let is_mostly_changed = 2 * victims.len() < seen_count || this.index.len() < filed.notes.len();
-        self.dbs[usize::from(db)].filed.iter_mut().for_each(|filed| filed.hand = cursor);
+        if let Some(filed) = &mut self.dbs[usize::from(db)].filed {
+            filed.hand = cursor;
+            // The keys that are still cold would have left memory by now, and lost their clocks.
+            filed.saved_access = None;
+        }
         victims.sort_unstable_by_key(|(coldness, ..)| std::cmp::Reverse(*coldness));
         for (_, hash, block) in &victims[..victims.len().div_ceil(2)] {
             let place = self.index(db).table().find(*hash, |slot| crate::entry::Slot(slot).address() == block.as_ptr());

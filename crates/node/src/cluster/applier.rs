@@ -124,6 +124,9 @@ impl Applier<'_> {
                 open::reload_checkpoints(&node.disk, &node.keyspace, &node.memory_limit()).map_err(unloadable)
             })?;
         }
+        if is_fresh {
+            node.restore_access();
+        }
         self.start = node.checkpoints_start();
         cluster.applied_end.store(self.start.to_raw(), Ordering::Release);
         node.repair_noted().map_err(|at| {
