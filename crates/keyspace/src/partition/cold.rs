@@ -16,6 +16,7 @@ use crate::checkpoint::INLINE_BYTES_MAX;
 use crate::entry::{EntryRef, Home, Stored};
 use crate::fetch::ReadError;
 use crate::hasher::hash_bytes;
+use crate::index::Copies;
 use crate::key_file::entry::{FiledEntry, due_of};
 use crate::key_file::{FileError, KeyFile, NEVER, Totals};
 use crate::live::segment_of;
@@ -181,6 +182,27 @@ impl Partition {
         self.window_at(db, point_of(hash))?
             .each(|entry| keys.extend((hash_bytes(entry.key()) == hash).then(|| entry.key().to_vec())));
         Ok(keys.iter().try_for_each(|key| self.load(db, key, ReadMode::Wait).map(drop))?)
+    }
+
+    /// A copy of the cold key with this hash, if there is one and it can be read. It costs as much as a [load](Partition::load).
+    pub(crate) fn copy_cold(&self, db: u8, hash: u64) -> Option<Box<Copies>> {
+        let this = &self.dbs[usize::from(db)];
+        let filed = this.filed.as_ref().filter(|filed| 0 < filed.cold.key_count)?;
+        let mut copies = Box::<Copies>::default();
+        let mut each = |key: &[u8], entry: &[u8]| -> Result<ControlFlow<()>, Truncated> {
+            if hash_bytes(key) != hash {
+                return Ok(ControlFlow::Continue(()));
+            }
+            if let Some(mut entry) = FiledEntry::read(entry)?.filter(|_| this.files_for(hash, key).is_some()) {
+                if let Some(saved) = &filed.saved_access {
+                    saved.apply(hash, &mut entry.meta);
+                }
+                copies.push(key, entry.payload()?, &entry.meta);
+            }
+            Ok(ControlFlow::Break(()))
+        };
+        filed.files.iter().rev().find_map(|file| file.search(hash, ReadMode::Wait, &mut each).transpose())?.ok()?;
+        Some(copies)
     }
 
     /// Loads `key` only if its value is at `home`.

@@ -28,7 +28,7 @@ use crate::entry::EntryRef;
 use crate::hasher::hash_bytes;
 use crate::keyspace::Keyspace;
 use crate::partition::Partition;
-use crate::table::{mixed, point_of};
+use crate::table::mixed;
 use crate::tx::Tx;
 use base::{DB_COUNT, PartitionId};
 use parking_lot::{Mutex, MutexGuard};
@@ -214,15 +214,7 @@ impl Search<'_> {
         if let Some(place) = partition.index(db).find_where(hash, |_| true) {
             return confirm(partition.index(db).entry(place));
         }
-        let mut key = None;
-        if self.rule.deletes() {
-            partition.window_at(db, point_of(hash)).ok()?.each(|entry| {
-                if hash_bytes(entry.key()) == hash {
-                    key = confirm(entry);
-                }
-            });
-        }
-        key
+        if self.rule.deletes() { partition.copy_cold(db, hash)?.iter().find_map(confirm) } else { None }
     }
 
     /// Evicts a victim in a transaction that has its partition, if it is [confirmed](Search::confirm). Returns whether it did.
