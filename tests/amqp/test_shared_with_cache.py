@@ -119,6 +119,17 @@ def test_a_flush_and_its_replay_load_no_cold_key(start_server, flush, bodies):
     assert_intact(broker, bodies)
 
 
+def test_an_aborted_flush_that_is_the_first_write_keeps_all_bodies(broker):
+    declare(broker)
+    crowd(broker)
+    assert isinstance(broker.call("ADDJOB", "{orders}native", BODIES[1], 0), bytes)
+    assert "on purpose" in str(broker.call("EVAL", "#!lua flags=atomic\nredis.call('FLUSHDB') error('on purpose')", 0))
+    assert broker.call("SET", "{orders}next", "x") == b"OK"
+    broker.restart(kill=True)
+    assert broker.call("QPEEK", "{orders}native", 1)[0][2] == BODIES[1]
+    assert_intact(broker, BODIES)
+
+
 def test_a_script_can_abort_or_repeat_a_flush_that_copies_a_queue(broker):
     declare(broker)
     crowd(broker)

@@ -66,6 +66,10 @@ impl Tx<'_> {
             if let Some(keys) = keeping.get(&part) {
                 // Either way, the commit deletes the job bodies of deleted queues.
                 if self.bytes_to_copy(part, db, keys).is_some() {
+                    if self.is_undoable {
+                        // An abort keeps the notes from before the undo log.
+                        self.begin_undo(part);
+                    }
                     self.parts[part].guard.note_flush_except(db, |key| kept.contains(key));
                     self.flush_and_put_back(part, db, keys);
                 } else {
