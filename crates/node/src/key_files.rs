@@ -129,7 +129,9 @@ impl KeyFileKeeper {
             if node.clock.monotonic_ns() < self.search_ns || node.listed_key_bytes() < SEARCHED_BYTES_MIN {
                 return false;
             }
+            self.failed.retain(|_, retry_ns| node.clock.monotonic_ns() < *retry_ns);
             self.unsearched = node.dbs_with_several_files();
+            self.unsearched.retain(|db| !self.failed.contains_key(db));
         }
         while begun.elapsed() < TURN_TIME
             && let Some((id, db)) = self.unsearched.pop()
@@ -139,7 +141,7 @@ impl KeyFileKeeper {
                 && let Err(error) = node.merge_all_key_files(id, db, waste)
             {
                 tracing::warn!(%error, "cannot merge key files; will retry");
-                self.unsearched.clear();
+                self.failed.insert((id, db), node.clock.monotonic_ns() + RETRY_PAUSE.as_nanos() as u64);
             }
         }
         self.search_ns = node.clock.monotonic_ns() + SEARCH_PAUSE.as_nanos() as u64;
