@@ -141,3 +141,9 @@ def test_what_cannot_catch_or_be_undone_runs_once(server):
         server, multi(server, ("ECHO", 2), ("CLIENT", "SETNAME", "x"), ("EVAL", FALLBACK, 0, *failing)), code
     )
     assert server.info("commandstats")["cmdstat_echo"].startswith("calls=2,")
+
+
+def test_a_limit_that_is_raised_again_aborts(server):
+    code, failing = set_up(server, "full queue")
+    script = "local reply = redis.pcall(unpack(ARGV)) redis.call('GET', 'none') error(reply)"
+    assert_aborted(server, multi(server, ("EVAL", script, 0, *failing), ("INCR", "counter")), code)

@@ -541,7 +541,7 @@ struct Within<'w, 'c> {
     /// Set once it has been running for a while.
     running: Option<Arc<Running>>,
     has_written: bool,
-    /// The limit that has refused its last command, if the script may catch that.
+    /// The last limit that has refused one of its commands, and that it may catch.
     catchable: Option<Error>,
     may_write: bool,
     /// It may use more memory even if the limit is reached.
@@ -585,7 +585,6 @@ pub(crate) fn resolve_within(
 
 impl ScriptHost for Within<'_, '_> {
     fn call(&mut self, args: Args<'_>, protocol: Protocol, reply: &mut Vec<u8>) -> Called {
-        self.catchable = None;
         let ready = self.resolve(&args).and_then(|resolved| {
             acl::permit_again(self.call.host, self.call.session, resolved, &args, Context::Script)?;
             self.ensure_locked(resolved, &args)?;
@@ -640,7 +639,7 @@ impl Within<'_, '_> {
     /// Whether the failure of its last command ends the script at once.
     #[cold]
     fn must_abort(&mut self) -> bool {
-        self.catchable = self.call.take_catchable_cause();
+        self.catchable = self.call.take_catchable_cause().or(self.catchable.take());
         self.call.is_aborting()
     }
 
