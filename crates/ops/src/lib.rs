@@ -8,10 +8,12 @@
 //! | [`replicaof`], [`snapshot`] | follows a Redis primary; writes an RDB file for SYNC |
 //! | [`lifecycle`], [`idle_uploads`] | expire blobs and abandoned uploads |
 //! | [`quotas`] | measures the usage of quotas |
+//! | [`allowance`] | lets the data of an earlier release exceed its limits |
 //! | [`operations`] | offers this crate to `service` and `cluster` |
 //!
 //! Deliberately not here: restoring and checking backups, which needs no server (`datadir::backup`).
 
+pub mod allowance;
 pub mod backup;
 pub mod health;
 pub mod idle_uploads;

@@ -47,9 +47,9 @@ type ShardUsage = BTreeMap<Vec<u8>, u64>;
 pub(crate) struct Usage(BTreeMap<u32, ShardUsage>);
 
 impl Usage {
-    /// Appends its encoding, which is empty if it has no shards.
-    pub(crate) fn put(&self, out: &mut Vec<u8>) {
-        if !self.0.is_empty() {
+    /// Appends its encoding. At the end of a report, that is empty if it has no shards.
+    pub(crate) fn put(&self, is_last: bool, out: &mut Vec<u8>) {
+        if !(is_last && self.0.is_empty()) {
             put_varint(out, self.0.len() as u64);
         }
         for (shard, rows) in &self.0 {
@@ -130,6 +130,26 @@ pub(crate) fn own_usage(server: &Server) -> Usage {
 /// Takes the usage that another node has reported.
 pub(crate) fn accept(server: &Server, usage: &Usage) {
     measured(server).lock().all.0.extend(usage.0.clone());
+}
+
+/// The active shards of which this node has no replica.
+fn other_shards(main: &Server) -> Vec<u32> {
+    let mut local: Vec<u32> = main.shards().other_servers().iter().map(|server| server.shard()).collect();
+    local.extend(main.node.has_keys().then_some(0));
+    main.shards().map().active().map(|(shard, _)| shard).filter(|shard| !local.contains(shard)).collect()
+}
+
+/// Whether [`bytes_in_other_shards`] has the reports that it needs.
+pub(crate) fn knows_other_shards(main: &Server) -> bool {
+    main.process.users.quotas().database_bits() == 0
+        || other_shards(main).iter().all(|shard| measured(main).lock().all.0.contains_key(shard))
+}
+
+/// The reported usage of a database in the shards of which this node has no replica.
+pub(crate) fn bytes_in_other_shards(main: &Server, db: DbId) -> u64 {
+    let shards = other_shards(main);
+    let row = QuotaKind::DatabaseBytes.row(db.0.to_string().as_bytes());
+    measured(main).lock().all.sum_row(&row, |shard| shards.contains(&shard))
 }
 
 /// Measures as long as the server runs.

@@ -27,6 +27,7 @@ use engine::Scripts;
 use engine::acl::Users;
 use net::tls::Tls;
 use node::{Node, OpenError};
+use ops::allowance::Reviewer;
 use ops::backup::jobs::Jobs;
 use ops::idle_uploads;
 use ops::metrics::{MetricsSource, Opening};
@@ -151,6 +152,7 @@ pub fn run(settings: Arc<Settings>, redis_process: Option<&RedisProcess>) -> Exi
         Err(refused) => return addresses_refused(&refused, &settings),
     };
     let mut signals = StopSignals::default();
+    let had_data = data_dir::holds_data(&settings.data_dir());
     let (node, membership) = match cluster::open(&settings, &runtime, &tls, &mut signals) {
         Ok(cluster::OpenedNode { node, membership }) => (Arc::new(node), membership),
         Err(exit) => return exit,
@@ -166,9 +168,17 @@ pub fn run(settings: Arc<Settings>, redis_process: Option<&RedisProcess>) -> Exi
     backups.prepare(&node, &settings);
     // The expiry timer starts now, and must leave the keys of a replica alone.
     node.keyspace.set_keeps_expired(replicaof::follows_primary(&node));
+    let reviewer = Reviewer::open(&node, &settings, had_data);
     let running = Arc::clone(&node).start();
-    let inputs =
-        Inputs { reserved, unix_socket, is_redis_style, membership, signals: &mut signals, backups: &mut backups };
+    let inputs = Inputs {
+        reserved,
+        unix_socket,
+        is_redis_style,
+        membership,
+        reviewer,
+        signals: &mut signals,
+        backups: &mut backups,
+    };
     let Stopped { exit, checkpoint, scripts, restarts } =
         runtime.block_on(serve_node(Arc::clone(&node), Arc::clone(&settings), users, tls, &opening, inputs));
     runtime.shutdown_timeout(DRAIN);
@@ -237,6 +247,7 @@ struct Inputs<'i> {
     /// The command line has the style of `redis-server`.
     is_redis_style: bool,
     membership: Option<Membership>,
+    reviewer: Reviewer,
     signals: &'i mut StopSignals,
     backups: &'i mut Jobs,
 }
@@ -247,7 +258,7 @@ async fn serve_node(
     users: Users,
     tls: Arc<Tls>,
     opening: &Opening,
-    Inputs { reserved, unix_socket, is_redis_style, membership, signals, backups }: Inputs<'_>,
+    Inputs { reserved, unix_socket, is_redis_style, membership, reviewer, signals, backups }: Inputs<'_>,
 ) -> Stopped {
     let credentials = membership.as_ref().map(Membership::credentials);
     let server = Server::new(Process::new(settings, users, tls, credentials), Arc::clone(&node));
@@ -281,6 +292,7 @@ async fn serve_node(
         tracing::error!("{problem}");
         return failed(Exit::Usage, false);
     }
+    reviewer.prepare(&server);
     follow_settings(&server);
     ops::replicaof::follow_import_mode(&server);
     server.serve_removed_keys();
@@ -288,6 +300,8 @@ async fn serve_node(
         tracing::error!("{problem}");
         return failed(Exit::DataCorrupt, false);
     }
+    // The catalog has brought the quotas.
+    reviewer.prepare(&server);
     users::warn_at_startup(&server);
     if let Err(problem) = register_protocols(&server).await {
         tracing::error!("{problem}");
@@ -302,6 +316,7 @@ async fn serve_node(
             }
         }
     }
+    reviewer.start(&server);
     ops::health::start(&server);
     // This node keeps sending heartbeats until the end of this function.
     let (_lines, ports) = match begun.and_then(|lines| Ok((lines, listen(&server, reserved, is_redis_style)?))) {

@@ -10,12 +10,14 @@
 //! | the bytes of blobs | [`blob_io`] |
 //! | users and cluster settings | [`users`], [`catalog`], [`browser`] |
 //! | the limits on memory outside `maxmemory` | [`memory`] |
+//! | the room above the limits after an upgrade | [`allowance`] |
 //! | INFO and readiness | [`stats`], [`readiness`], [`alarms`] |
 //!
 //! Deliberately not here: data (`keyspace`), what commands do (`commands`), the node's own threads (`node`), the list of
 //! connections (`clients`), other nodes (`cluster`), and backups (`ops`).
 
 pub mod alarms;
+pub mod allowance;
 pub mod blob_io;
 pub mod browser;
 pub mod catalog;

@@ -44,9 +44,10 @@ pub fn follow_settings(server: &Arc<Server>) {
         PAGE_BYTES,
     ] {
         let (node, weak) = (Arc::clone(&server.node), Arc::downgrade(&server.settings));
+        let allowances = Arc::clone(&server.process.allowances);
         settings.on_change(name, move |_| {
             if let Some(settings) = weak.upgrade() {
-                node.set_memory_limit(memory_limit(&settings));
+                crate::allowance::set_memory_limit(&node, &settings, &allowances);
             }
             Ok(())
         });

@@ -3,6 +3,7 @@
 //! Deliberately not here: the data. Each replica of a shard has a [`Server`](crate::Server), and all of them share one
 //! [`Process`].
 
+use crate::allowance::Allowances;
 use crate::catalog::CatalogState;
 use crate::deleted_users::UserRecord;
 use crate::hooks::Hooks;
@@ -52,6 +53,8 @@ pub struct Process {
     pub role: Arc<SharedRole>,
     /// Scheduled backups. Their time is that of the newest backup.
     pub scheduled_backups: Arc<Mutex<JobStatus>>,
+    /// The room above `maxmemory` and the quotas after an upgrade.
+    pub allowances: Arc<Mutex<Allowances>>,
     pub(crate) user_record: UserRecord,
     pub(crate) hot_keys: HotKeys,
     pub(crate) bucket_listeners: Arc<Listeners>,
@@ -84,6 +87,7 @@ impl Process {
             catalog: CatalogState::default(),
             role: Arc::default(),
             scheduled_backups: Arc::default(),
+            allowances: Arc::default(),
             user_record: UserRecord::default(),
             hot_keys: HotKeys::default(),
             bucket_listeners: Arc::default(),

@@ -74,7 +74,7 @@ pub(super) fn open_node(coordinator: &Coordinator, dir: &Path, selection: Option
         datadir::open::stop_for(error);
     });
     let partition_count = coordinator.node.manifest.partition_count;
-    let mut memory = memory_limit(settings);
+    let mut memory = coordinator.server.process.allowances.lock().raise(memory_limit(settings));
     // All replicas may load at once, before the supervisor gives them their budgets.
     let replica_count = replica_dirs(&coordinator.data_dir).len() as u64 + 1;
     memory.resident_bytes_max = memory.spill_bytes().div_ceil(replica_count);

@@ -160,13 +160,15 @@ impl Supervisor {
         let servers: Vec<&Arc<Server>> =
             own.into_iter().chain(replicas.iter().map(|replica| &replica.server)).collect();
         let used: Vec<u64> = servers.iter().map(|server| server.node.memory_used_bytes().0).collect();
-        let limit = memory_limit(&main.settings);
+        let configured = memory_limit(&main.settings);
+        let limit = main.process.allowances.lock().raise(configured);
         let mut report = Report { node: self.coordinator.cluster().me().0, ..Report::default() };
         let nodes: Vec<&Node> = servers.iter().map(|server| &*server.node).collect();
         for (server, budget) in servers.iter().zip(budgets::divide(limit, &nodes)) {
             let (shard, cluster) = (server.shard(), server.node.cluster.as_ref().expect("every shard is a group"));
             let lead = cluster.serves().then(|| self.lead(shard, &server.node));
-            self.limit_memory(server, budget, lead.as_ref());
+            // The budgets of the other nodes may lack the allowance.
+            self.limit_memory(server, budget, lead.as_ref().filter(|_| limit == configured));
             if let Some(lead) = lead.as_ref().filter(|_| shard != 0) {
                 let (share, now) = (server.node.keyspace.share(), self.shards.reports.read().now());
                 if self.loads.entry(shard).or_default().poll(lead.term, share, now, || measure_halves(&server.node)) {

@@ -147,6 +147,9 @@ pub struct Quotas {
     database_bits: AtomicU16,
     evicting_bits: AtomicU16,
     database_limits: [AtomicU64; DB_COUNT],
+    /// The arguments of [`Quotas::allow`].
+    allowance_limits: [AtomicU64; DB_COUNT],
+    allowance_bytes: [AtomicU64; DB_COUNT],
     /// The room that workers have lent each database on this node, and on the others.
     own_loans: [AtomicU64; DB_COUNT],
     other_loans: [AtomicU64; DB_COUNT],
@@ -154,6 +157,7 @@ pub struct Quotas {
 
 /// The quota of a database at one moment.
 pub(super) struct DatabaseQuota {
+    /// With its allowance.
     pub limit: u64,
     pub evicts: bool,
     /// At most `limit`.
@@ -206,8 +210,17 @@ impl Quotas {
         self.evicting_bits.load(Relaxed)
     }
 
+    /// Lets a database exceed its quota by `bytes`, while that quota is `limit`.
+    pub fn allow(&self, db: DbId, limit: u64, bytes: u64) {
+        self.allowance_bytes[db.index()].store(bytes, Relaxed);
+        self.allowance_limits[db.index()].store(limit, Relaxed);
+    }
+
     pub(super) fn of_database(&self, db: DbId) -> Option<DatabaseQuota> {
-        let limit = self.database_limits[db.index()].load(Relaxed);
+        let mut limit = self.database_limits[db.index()].load(Relaxed);
+        if limit == self.allowance_limits[db.index()].load(Relaxed) {
+            limit = limit.saturating_add(self.allowance_bytes[db.index()].load(Relaxed));
+        }
         let lent_bytes = self.own_loan(db).saturating_add(self.other_loans[db.index()].load(Relaxed));
         let lent_bytes = lent_bytes.min(loan_bytes_max(limit));
         let evicts = self.evicting_bits() >> db.0 & 1 == 1;

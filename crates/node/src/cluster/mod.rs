@@ -322,7 +322,7 @@ impl Cluster {
     }
 
     /// Whether the applier has loaded the live state from the present files, and no other load is requested.
-    pub(crate) fn is_loaded(&self) -> bool {
+    pub fn is_loaded(&self) -> bool {
         let done = self.loads_done.load(Ordering::Acquire);
         let is_current = self.loads_outdated.load(Ordering::Acquire) < done && !self.is_stalled();
         is_current && self.loads_wanted.load(Ordering::Acquire) == done

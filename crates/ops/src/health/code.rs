@@ -141,6 +141,8 @@ codes! {
         "Run at least three nodes, with `shard-copies` of 3 or more.";
     QueuePaused, "queue-paused", Notice,
         "Jobs are not delivered until you resume the queue.";
+    UpgradeAllowance, "upgrade-allowance", Notice,
+        "Raise the limit to the size of the data, or delete data. Any change of the limit ends the allowance at once.";
     MemoryLimit, "memory-limit", Notice,
         "If this is not intended, raise `maxmemory`.";
     ClientsPaused, "clients-paused", Notice,

@@ -13,6 +13,7 @@ use cluster::shards::ShardManager;
 use node::manifest::Features;
 use parking_lot::Mutex;
 use service::Server;
+use service::allowance::Allowances;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -62,6 +63,14 @@ async fn fetch(server: Arc<Server>, member: u64) {
             (peer.report, peer.expected_since) = (Some((report, Instant::now())), Instant::now());
         }
     }
+}
+
+/// The allowances in the last report of each other member; `None` if its release counts data differently.
+pub(crate) fn reported_allowances(server: &Server) -> BTreeMap<u64, Option<Allowances>> {
+    let peers = Monitor::of(server).peers.0.lock();
+    let reports = peers.iter().filter_map(|(member, peer)| Some((member, peer.report.as_ref()?)));
+    let recent = reports.filter(|(_, (_, at))| at.elapsed() < AGE_MAX);
+    recent.map(|(member, (report, _))| (*member, report.allowances.clone())).collect()
 }
 
 impl Peers {

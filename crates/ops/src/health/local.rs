@@ -10,6 +10,7 @@ use clients::failures::Failure;
 use config::SettingId;
 use journal::WriteFault;
 use service::Server;
+use service::allowance::{Allowance, Subject};
 use service::live_settings::memory_limit;
 use std::sync::Arc;
 use std::time::Instant;
@@ -142,7 +143,21 @@ impl Checks<'_> {
     }
 
     fn memory(&mut self) {
-        let (limit, of_node) = (memory_limit(&self.server.settings), &self.of_node);
+        let allowances = self.server.process.allowances.lock().clone();
+        let of_node = &self.of_node;
+        for (subject, Allowance { limit, bytes }) in allowances.measured() {
+            let name = match subject {
+                Subject::Memory => "`maxmemory`".to_owned(),
+                Subject::Database(db) => format!("the quota of database {db}"),
+            };
+            let summary = format!(
+                "The data{of_node} has exceeded {name} since an upgrade or a restore. It may take {} instead of {}.",
+                size(limit.saturating_add(*bytes)),
+                size(*limit)
+            );
+            self.report.add(Code::UpgradeAllowance, self.member, summary);
+        }
+        let limit = allowances.raise(memory_limit(&self.server.settings));
         let data_bytes = self.replicas.iter().map(|replica| replica.node.data_bytes()).sum();
         let is_data_near = exceeds(data_bytes, limit.data_bytes_max(), MEMORY_PERCENT_MAX);
         let used_bytes = self.replicas.iter().map(|replica| replica.node.memory_used_bytes().0).sum();

@@ -37,6 +37,8 @@ mod requests;
 mod stalls;
 mod text;
 
+pub(crate) use exchange::reported_allowances;
+
 use self::code::Code;
 use self::report::{QueueProblem, Report};
 use crate::backup::status::Status;
@@ -105,7 +107,8 @@ async fn repeat(server: Weak<Server>, mut sample: impl FnMut(&Arc<Server>, &Moni
 
 /// The encoded report of this node, for another member.
 pub(crate) fn answer(server: &Arc<Server>) -> Vec<u8> {
-    Report { usage: crate::quotas::own_usage(server), ..Monitor::of(server).own_report(server) }.encode()
+    let allowances = Some(server.process.allowances.lock().clone());
+    Report { usage: crate::quotas::own_usage(server), allowances, ..Monitor::of(server).own_report(server) }.encode()
 }
 
 /// The server of shard 0, followed by those of this node's other replicas.

@@ -1,7 +1,7 @@
 //! What one node has observed, and its format between members.
 //!
 //! ```text
-//! report   count problem…  count queue…  [copy_mark:bytes  [newest_backup archive_from  count blob…  [usage]]]
+//! report   count problem…  count queue…  [copy_mark:bytes  [newest_backup archive_from  count blob…  [usage  [allowances:text]]]]
 //! problem  code:text member summary:text detail:text           0 is no member; an empty detail is none
 //! queue    code:text db:u8 has_name:u8 name:bytes job_count
 //! blob     code:text bucket:bytes name:bytes                   it belongs to the problem with that code
@@ -15,6 +15,7 @@ use crate::quotas::Usage;
 use base::codec::{put_bytes, put_varint};
 use base::{DbId, Reader, Truncated};
 use engine::health::{BlobName, Finding};
+use service::allowance::Allowances;
 use service::stats::job::RecoveryTimes;
 
 /// A problem other than that of a queue.
@@ -51,6 +52,8 @@ pub(super) struct Report {
     pub(super) recovery: RecoveryTimes,
     /// The usage of quotas in the shards that the node leads.
     pub(super) usage: Usage,
+    /// `None` if the node's release counts data differently.
+    pub(super) allowances: Option<Allowances>,
 }
 
 impl Problem {
@@ -95,7 +98,10 @@ impl Report {
                 }
             }
         }
-        self.usage.put(&mut out);
+        self.usage.put(self.allowances.is_none(), &mut out);
+        if let Some(allowances) = &self.allowances {
+            put_bytes(&mut out, allowances.encode().as_bytes());
+        }
         out
     }
 
@@ -128,6 +134,7 @@ impl Report {
             }
         }
         report.usage = Usage::read(&mut reader)?;
+        report.allowances = reader.bytes().ok().and_then(Allowances::decode);
         Ok(report)
     }
 }
