@@ -82,7 +82,7 @@ fn assert_same(partition: &Partition, other: &Partition) {
         partition.index(db).each(|entry| {
             let place = other.find(db, entry.key()).expect("every key is there");
             let twin = other.index(db).entry(place);
-            assert_eq!((entry.meta(), entry.kind()), (twin.meta(), twin.kind()));
+            assert_eq!((entry.meta_to_keep(), entry.kind()), (twin.meta_to_keep(), twin.kind()));
             let is_same = match (entry.stored(), twin.stored()) {
                 (Stored::Inline(bytes), Stored::Inline(twin)) => bytes == twin,
                 (Stored::Int(number), Stored::Int(twin)) => number == twin,

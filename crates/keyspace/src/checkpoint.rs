@@ -11,9 +11,9 @@
 //! value   form 0: image     form 1: home:u64 value_bytes:varint     form 6: head:bytes
 //!         form 7: as form 1, then the expires of the hash's next field
 //! pages   db:u8 kind:u8 form:u8=5 key piece:bytes                             before the entry of a paged collection
-//! files   db:u8 0:u8 form:u8=8 0:u8 list                                     after the entries of a database with key files
+//! files   db:u8 0:u8 form:u8=8 extension:bytes list                           after the entries of a database with key files
 //! ```
-//! Little-endian; `key`, `image` and `expires` as in effects. Each crc is CRC-32C of the bytes before it in the same
+//! Little-endian; `key`, `image` and `expires` as in effects, and `access` as in `size.rs`. Each crc is CRC-32C of the bytes before it in the same
 //! part. A block's crc also covers the block's number, so swapped blocks are detected.
 //!
 //! Checkpoints are fuzzy: entries are written bucket by bucket while commands change the partition, each entry with its
@@ -34,10 +34,11 @@ use crate::key_file::FileList;
 use crate::pages::{Rebuild, Snapshot};
 use crate::partition::Partition;
 use crate::pieces::{Assembly, Piece, PieceLimits, stays_resident};
+use crate::size::KeptSize;
 use crate::value::{Kind, Value, read_kind};
 use base::checksum::crc32c;
 use base::codec::{put_bytes, put_varint};
-use base::number::{format_i64, parse_i64};
+use base::number::format_i64;
 use base::{DB_COUNT, PartitionId, Reader, TimeMs, Truncated, Version};
 use journal::{Position, SegmentId};
 
@@ -188,7 +189,7 @@ impl Large {
         let Some(((snapshot, head), place)) = taken.zip(partition.find(self.db, &self.key)) else { return };
         let (entry, mut encoded) = (partition.index(self.db).entry(place), Vec::new());
         put_head(&mut encoded, self.db, entry.kind(), FORM_PAGED, &self.key);
-        put_properties(&mut encoded, &entry.meta());
+        put_properties(&mut encoded, &entry.meta_to_keep());
         put_bytes(&mut encoded, &head);
         (self.kind, self.paged) = (entry.kind(), Some((snapshot, encoded)));
     }
@@ -222,7 +223,7 @@ impl BlockWriter {
 
     /// Adds the list of the key files of a database.
     pub fn add_key_files(&mut self, list: &FileList) {
-        put_head(&mut self.body, list.db, Kind::String, FORM_KEY_FILES, b"");
+        put_head(&mut self.body, list.db, Kind::String, FORM_KEY_FILES, &list.extension());
         list.encode(&mut self.body);
     }
 
@@ -356,7 +357,7 @@ fn put_properties(out: &mut Vec<u8>, meta: &Meta) {
     put_varint(out, meta.version.0);
     put_varint(out, u64::from(meta.revision));
     put_expires(out, meta.expires);
-    put_varint(out, u64::from(meta.access));
+    put_varint(out, meta.size.pack(meta.access));
 }
 
 /// As [`BlockWriter::needs_home`].
@@ -371,7 +372,7 @@ pub(crate) fn needs_home(limits: &PieceLimits, entry: &EntryRef<'_>) -> bool {
 }
 
 fn put_entry(out: &mut Vec<u8>, partition: &Partition, db: u8, entry: &EntryRef<'_>) {
-    let meta = entry.meta();
+    let meta = entry.meta_to_keep();
     let by_home = meta.home.is_known() && !stays_resident(entry) && !matches!(entry.stored(), Stored::Int(_));
     let deadline = (by_home && entry.kind() == Kind::Hash).then(|| partition.fields_deadline(db, entry)).flatten();
     let form = if by_home { deadline.map_or(FORM_HOME, |_| FORM_HOME_EXPIRING) } else { FORM_IMAGE };
@@ -632,7 +633,7 @@ impl Loader<'_> {
                     .map(drop)
                     .ok_or(Truncated);
             }
-            FORM_KEY_FILES => return FileList::decode(db, reader).map(|list| self.lists.push(list)),
+            FORM_KEY_FILES => return FileList::decode(db, key, reader).map(|list| self.lists.push(list)),
             FORM_PAGES => {
                 return self.pages.get_or_insert_with(|| Rebuild::new(&self.partition.pager)).add(reader.bytes()?);
             }
@@ -653,7 +654,7 @@ impl Loader<'_> {
         } else {
             let image = reader.bytes()?;
             match kind {
-                Kind::String => parse_i64(image).map_or(Payload::Inline(image), Payload::Int),
+                Kind::String => meta.size.string_payload(image),
                 kind => Payload::Boxed { value: Box::new(Value::decode_image(kind, image)?), image_bytes: 0 },
             }
         };
@@ -729,11 +730,11 @@ fn read_properties(reader: &mut Reader<'_>) -> Result<Meta, Truncated> {
     let version = Version(reader.varint()?);
     let revision = u32::try_from(reader.varint()?).map_err(|_| Truncated)?;
     let expires = read_expires(reader)?;
-    let access = u32::try_from(reader.varint()?).map_err(|_| Truncated)?;
+    let (size, access) = KeptSize::unpack(reader.varint()?)?;
     if version > Version::MAX {
         return Err(Truncated);
     }
-    Ok(Meta { version, home: Home::NONE, expires, revision, access })
+    Ok(Meta { version, home: Home::NONE, expires, revision, access, size })
 }
 
 /// Appends the rest of a file whose one block holds these entries.

@@ -391,7 +391,14 @@ mod tests {
 
     fn partition_of(keys: impl Iterator<Item = Vec<u8>>) -> Partition {
         let mut partition = Partition::new(PartitionId(0));
-        let meta = Meta { version: Version(1), home: Home::NONE, expires: None, revision: 1, access: 0 };
+        let meta = Meta {
+            version: Version(1),
+            home: Home::NONE,
+            expires: None,
+            revision: 1,
+            access: 0,
+            size: crate::size::KeptSize::NONE,
+        };
         keys.for_each(|key| _ = partition.restore(key[key.len() - 1] % 3, &key, Payload::Inline(b"value"), &meta));
         partition
     }

@@ -82,6 +82,15 @@ impl<T: Copy> Chunk<T> {
         }
     }
 
+    /// The memory of the chunks that have grown to `count` items, which is not 0.
+    pub fn bytes_of(count: usize) -> usize {
+        if count <= Self::SMALL_ITEMS_MAX {
+            count.next_power_of_two() * size_of::<T>()
+        } else {
+            (count * size_of::<T>()).next_multiple_of(PAGE_BYTES)
+        }
+    }
+
     /// Memory that it takes. Of a slab, only pages up to the last item count.
     pub fn bytes(&self) -> usize {
         match self {

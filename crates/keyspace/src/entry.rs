@@ -5,7 +5,7 @@
 //! block                 head:16 | expires:i64? | revision:u32? | key_bytes:u32? | value_bytes:u32? | key | payload
 //!   head word 0         version:48 | value_bytes:8 | form:2 | kind:4 | has expires:1 | has revision:1
 //!   head word 1         home:53 | key_bytes:8 | access high:3
-//! payload               Inline: the bytes · Int: i64 · Spilled: nothing · Boxed: pointer to a `Value`
+//! payload               Inline: the bytes · Int: i64 · Spilled: size:u16? · Boxed: pointer to a `Value`:48 | size:16
 //! ```
 //!
 //! The head says which optional fields there are. A length of 255 in the head means that the full length follows. A
@@ -13,6 +13,8 @@
 //!
 //! An inline string or an integer needs no `kind`, so those bits hold its revision until that outgrows them. A string that
 //! is overwritten only a few times thus keeps its block.
+//!
+//! `size` is the kept size (`size.rs`). A spilled string of less than 255 bytes has none.
 //!
 //! `access` is the access clock (`access.rs`). Its 19 bits wrap around after six days: enough to rank keys by idleness,
 //! and cheap enough to write at every read.
@@ -23,6 +25,7 @@
 #![expect(unsafe_code, reason = "one thin block per key instead of a struct of boxes is half the memory")]
 
 use crate::limits::STRING_BYTES_MAX;
+use crate::size::KeptSize;
 use crate::value::{Kind, Value};
 use base::{TimeMs, Version};
 use std::ptr::NonNull;
@@ -32,6 +35,7 @@ const LENGTH_EXTENDED: usize = 255;
 /// The highest revision that fits the bits of the kind.
 const HEAD_REVISION_MAX: u32 = 15;
 const POINTER_BITS: u32 = 48;
+const POINTER_MASK: u64 = (1 << POINTER_BITS) - 1;
 /// Bits kept of an entry's access clock.
 pub const ACCESS_BITS: u32 = 19;
 
@@ -64,6 +68,8 @@ pub struct Meta {
     pub revision: u32,
     /// Access clock, `ACCESS_BITS` wide.
     pub access: u32,
+    /// The size with which its value counts.
+    pub size: KeptSize,
 }
 
 /// A value to be put into an entry.
@@ -138,6 +144,8 @@ struct Shape {
     key_bytes: usize,
     value_bytes: usize,
     form: Form,
+    /// Matters only if it is spilled.
+    is_collection: bool,
 }
 
 impl Shape {
@@ -181,7 +189,7 @@ impl Shape {
         match self.form {
             Form::Inline => self.value_bytes,
             Form::Int | Form::Boxed => 8,
-            Form::Spilled => 0,
+            Form::Spilled => 2 * usize::from(self.is_collection || self.value_extended()),
         }
     }
 
@@ -201,7 +209,8 @@ fn shape_of(key: &[u8], payload: &Payload<'_>, meta: &Meta) -> Shape {
         Payload::Boxed { image_bytes, .. } => (Form::Boxed, *image_bytes as usize),
     };
     let (expires, revision) = (meta.expires.is_some(), form.head_revision_max() < meta.revision);
-    Shape { expires, revision, key_bytes: key.len(), value_bytes, form }
+    let is_collection = matches!(payload, Payload::Spilled { kind, .. } if *kind != Kind::String);
+    Shape { expires, revision, key_bytes: key.len(), value_bytes, form, is_collection }
 }
 
 impl Entry {
@@ -249,8 +258,12 @@ impl Entry {
         match payload {
             Payload::Inline(bytes) => entry.put(shape.payload_at(), bytes),
             Payload::Int(number) => entry.put_u64(shape.payload_at(), number as u64),
-            Payload::Spilled { .. } => {}
-            Payload::Boxed { value, .. } => entry.put_u64(shape.payload_at(), Box::into_raw(value) as u64),
+            Payload::Spilled { .. } => entry.set_kept_size(meta.size),
+            Payload::Boxed { value, .. } => {
+                let address = Box::into_raw(value) as u64;
+                assert!(address <= POINTER_MASK, "user-space addresses have 47 bits");
+                entry.put_u64(shape.payload_at(), address | u64::from(meta.size.0) << POINTER_BITS);
+            }
         }
         entry.set_version(meta.version);
         entry.set_home(meta.home);
@@ -309,6 +322,7 @@ impl Entry {
             key_bytes: (head1 >> 53) as usize & 0xff,
             value_bytes: (head0 >> 48) as usize & 0xff,
             form: self.form(),
+            is_collection: self.kind_bits() != Kind::String as u8,
         };
         // The short lengths decide where the long ones are, so the key's must be read first.
         let (key_extended, value_extended) = (shape.key_extended(), shape.value_extended());
@@ -359,8 +373,52 @@ impl Entry {
             Form::Int => Stored::Int(self.u64_at(at) as i64),
             Form::Spilled => Stored::Spilled,
             // SAFETY: the pointer came from `Box::into_raw` in `build`, and `take_boxed` needs `&mut self`.
-            Form::Boxed => Stored::Boxed(unsafe { &*(self.u64_at(at) as *const Value) }),
+            Form::Boxed => Stored::Boxed(unsafe { &*self.pointer_at(at) }),
         }
+    }
+
+    #[inline(always)]
+    fn pointer_at(&self, at: usize) -> *mut Value {
+        (self.u64_at(at) & POINTER_MASK) as *mut Value
+    }
+
+    /// The size that it keeps for its value.
+    #[inline]
+    pub(crate) fn kept_size(&self) -> KeptSize {
+        let shape = self.shape();
+        match (shape.form, self.slice(shape.payload_at(), shape.payload_bytes())) {
+            (Form::Boxed, _) => KeptSize((self.u64_at(shape.payload_at()) >> POINTER_BITS) as u16),
+            (Form::Spilled, &[low, high]) => KeptSize(u16::from_le_bytes([low, high])),
+            _ => KeptSize::NONE,
+        }
+    }
+
+    /// Sets that size, if the block has room for one.
+    pub(crate) fn set_kept_size(&mut self, size: KeptSize) {
+        let shape = self.shape();
+        let at = shape.payload_at();
+        match shape.form {
+            Form::Boxed => self.put_u64(at, self.u64_at(at) & POINTER_MASK | u64::from(size.0) << POINTER_BITS),
+            Form::Spilled => self.put(at, &size.0.to_le_bytes()[..shape.payload_bytes()]),
+            Form::Inline | Form::Int => {}
+        }
+    }
+
+    /// The bytes of its block after a write, whose value is boxed or not.
+    pub(crate) fn resident_block_bytes(&self, is_boxed: bool) -> usize {
+        let shape = self.shape();
+        match shape.form {
+            _ if is_boxed => Shape { form: Form::Boxed, value_bytes: 0, ..shape },
+            Form::Spilled => Shape { form: Form::Inline, revision: HEAD_REVISION_MAX < self.revision(), ..shape },
+            _ => shape,
+        }
+        .block_bytes()
+    }
+
+    /// Whether the value is in the block.
+    #[inline]
+    pub(crate) fn is_inline(&self) -> bool {
+        self.form().is_string()
     }
 
     /// Whether the value is in memory, in an allocation of its own.
@@ -376,7 +434,7 @@ impl Entry {
         }
         let at = self.shape().payload_at();
         // SAFETY: as in `stored`, and `&mut self` makes it the only reference.
-        Some(unsafe { &mut *(self.u64_at(at) as *mut Value) })
+        Some(unsafe { &mut *self.pointer_at(at) })
     }
 
     /// Takes the boxed value out; `None` for the other forms.
@@ -389,7 +447,7 @@ impl Entry {
         }
         let at = self.shape().payload_at();
         // SAFETY: the pointer came from `Box::into_raw` in `build`; the caller guarantees that it is taken once.
-        Some(unsafe { Box::from_raw(self.u64_at(at) as *mut Value) })
+        Some(unsafe { Box::from_raw(self.pointer_at(at)) })
     }
 
     /// Where the block is.
@@ -551,6 +609,7 @@ impl Entry {
             expires: self.expires(),
             revision: self.revision(),
             access: self.access(access_low),
+            size: self.kept_size(),
         }
     }
 
@@ -720,7 +779,8 @@ mod tests {
     use base::SharedBytes;
 
     fn meta() -> Meta {
-        Meta { version: Version(7), home: Home(0x1f_ffff_ffff_fff8), expires: None, revision: 1, access: 0x5_4321 }
+        let home = Home(0x1f_ffff_ffff_fff8);
+        Meta { version: Version(7), home, expires: None, revision: 1, access: 0x5_4321, size: KeptSize::NONE }
     }
 
     /// An entry in a block of its own.

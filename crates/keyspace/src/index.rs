@@ -18,6 +18,7 @@ pub(crate) use copies::Copies;
 
 use crate::entry::{Entry, EntryMut, EntryRef, Meta, Payload, Slot, Stored};
 use crate::hasher::hash_bytes;
+use crate::size::KeptSize;
 use crate::slab::{self, Slabs};
 use crate::table::{Place, Table, point_of};
 use crate::value::{Kind, Value};
@@ -42,6 +43,8 @@ pub struct Index {
     external_count: usize,
     /// Heap bytes of the blocks and the boxed values behind them.
     value_bytes: usize,
+    /// What the entries count beyond `value_bytes` and `spilled_bytes`.
+    surplus_bytes: isize,
     /// The number of queues at each scan point; see [`point_of`].
     #[expect(
         clippy::box_collection,
@@ -86,6 +89,12 @@ fn spilled_bytes_of(entry: &Entry) -> usize {
         Stored::Boxed(value) => value.paged_bytes(),
         Stored::Inline(_) | Stored::Int(_) => 0,
     }
+}
+
+/// It is 0 for an inline value.
+#[inline(never)]
+fn surplus_bytes_of(entry: &Entry) -> isize {
+    entry.counted_bytes().cast_signed() - (heap_bytes_of(entry) + spilled_bytes_of(entry)).cast_signed()
 }
 
 fn is_spilled(entry: &Entry) -> bool {
@@ -138,6 +147,11 @@ impl Index {
     /// Bytes that [`Index::value_bytes`] leaves out: values that are only in the journal, and the elements in pages.
     pub fn spilled_bytes(&self) -> usize {
         self.spilled_bytes
+    }
+
+    /// The [sizes](crate::size) of its entries.
+    pub fn counted_bytes(&self) -> usize {
+        (self.value_bytes + self.spilled_bytes).saturating_add_signed(self.surplus_bytes)
     }
 
     /// Heap bytes of blocks and boxed values.
@@ -273,6 +287,9 @@ impl Index {
     /// When the value is not boxed.
     #[inline]
     pub fn change_value<R>(&mut self, place: Place, change: impl FnOnce(&mut Value) -> R) -> R {
+        if self.entry(place).kept_size() != KeptSize::NONE {
+            self.set_kept_size(place, KeptSize::NONE);
+        }
         // SAFETY: as in `look_up`, and `&mut self` makes it the only reference.
         let mut entry = unsafe { EntryMut::new(self.slot(place)) };
         let value = entry.value_mut().expect("a value is in memory before it is changed");
@@ -281,6 +298,28 @@ impl Index {
         self.value_bytes = self.value_bytes + value.bytes() - before;
         self.spilled_bytes = self.spilled_bytes + value.paged_bytes() - paged_before;
         result
+    }
+
+    /// As [`Index::change_value`], for a change that only moves elements. A kept size stays.
+    pub(crate) fn rearrange_value<R>(&mut self, place: Place, change: impl FnOnce(&mut Value) -> R) -> R {
+        let size = self.entry(place).kept_size();
+        let result = self.change_value(place, change);
+        self.set_kept_size(place, size);
+        result
+    }
+
+    /// Lets the entry at `place` keep its present size until its value changes.
+    pub(crate) fn keep_size(&mut self, place: Place) {
+        self.set_kept_size(place, self.entry(place).size_to_keep());
+    }
+
+    #[inline(never)]
+    pub(crate) fn set_kept_size(&mut self, place: Place, size: KeptSize) {
+        if self.entry(place).kept_size() != size {
+            self.surplus_bytes -= self.entry(place).counted_bytes().cast_signed();
+            self.stamp(place, |entry| entry.set_kept_size(size));
+            self.surplus_bytes += self.entry(place).counted_bytes().cast_signed();
+        }
     }
 
     /// Calls `change` on the entry at `place`. It must not change the entry's size: it may set the version and the
@@ -325,12 +364,15 @@ impl Index {
         // SAFETY: the block has the requested size, and the slabs do not hand it out again until it is freed.
         let entry = unsafe { Entry::build(key, payload, meta, |block_bytes| self.slabs.alloc(block_bytes)) };
         self.expiring_count += usize::from(meta.expires.is_some());
-        self.spilled_count += usize::from(is_spilled(&entry));
-        self.spilled_bytes += spilled_bytes_of(&entry);
         self.external_count += usize::from(owns_external_memory(&entry));
         self.value_bytes += heap_bytes_of(&entry);
-        if entry.kind() == Kind::Queue {
-            self.count_queue(key);
+        if !entry.is_inline() {
+            self.spilled_count += usize::from(is_spilled(&entry));
+            self.spilled_bytes += spilled_bytes_of(&entry);
+            self.surplus_bytes += surplus_bytes_of(&entry);
+            if entry.kind() == Kind::Queue {
+                self.count_queue(key);
+            }
         }
         Slot::own(entry, meta.access)
     }
@@ -355,12 +397,15 @@ impl Index {
     #[inline]
     fn discount(&mut self, entry: &Entry) {
         self.expiring_count -= usize::from(entry.expires().is_some());
-        self.spilled_count -= usize::from(is_spilled(entry));
-        self.spilled_bytes -= spilled_bytes_of(entry);
         self.external_count -= usize::from(owns_external_memory(entry));
         self.value_bytes -= heap_bytes_of(entry);
-        if entry.kind() == Kind::Queue {
-            self.discount_queue(entry.key());
+        if !entry.is_inline() {
+            self.spilled_count -= usize::from(is_spilled(entry));
+            self.spilled_bytes -= spilled_bytes_of(entry);
+            self.surplus_bytes -= surplus_bytes_of(entry);
+            if entry.kind() == Kind::Queue {
+                self.discount_queue(entry.key());
+            }
         }
     }
 
@@ -547,7 +592,7 @@ mod tests {
     use base::{SharedBytes, TimeMs, Version};
 
     fn meta(expires: Option<TimeMs>, access: u32) -> Meta {
-        Meta { version: Version(1), home: Home::NONE, expires, revision: 1, access }
+        Meta { version: Version(1), home: Home::NONE, expires, revision: 1, access, size: KeptSize::NONE }
     }
 
     fn boxed(bytes: usize) -> Payload<'static> {

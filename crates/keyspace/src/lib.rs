@@ -61,6 +61,7 @@ pub mod reserve;
 pub mod run;
 pub mod set;
 pub mod share;
+pub mod size;
 mod slab;
 mod sorted_runs;
 pub mod sorted_set;

@@ -68,16 +68,18 @@ pub use saved_access::SavedAccess;
 pub(crate) use undo::UndoMark;
 pub use window::Window;
 
-use crate::databases::{BODIES_DB, NAMES_DB, PHYSICAL_DB_COUNT, annotations_db};
+use crate::databases::{BODIES_DB, NAMES_DB, PHYSICAL_DB_COUNT, TRANSFERS_DB, annotations_db, bodies_db};
 use crate::effect::Effect;
 use crate::entry::{Home, Meta, Payload, Stored};
 use crate::hasher::hash_bytes;
 use crate::index::Index;
+use crate::key_file::Totals;
 use crate::live::LiveBytes;
 use crate::names::BlobFileChanges;
 use crate::pages::{Pager, SegmentPin};
 use crate::pieces::InPieces;
 use crate::queue::{Added, JobNumber, SharedBodyId};
+use crate::size::{self, DEADLINE_BYTES, KeptSize};
 use crate::sorted_runs::SortedRuns;
 use crate::stats::Sizes;
 use crate::table::Place;
@@ -406,31 +408,41 @@ impl Partition {
         self.sizes().used_bytes
     }
 
+    /// The [sizes](crate::size) of the keys of `db`, in memory or not.
+    pub(crate) fn counted_bytes(&self, db: u8) -> u64 {
+        let index = self.index(db);
+        if (bodies_db(0)..=bodies_db(DB_COUNT as u8 - 1)).contains(&db) {
+            // The bodies of jobs become strings in order to spill. The allocator would round those up, which their queue did not.
+            return (index.value_bytes() + index.spilled_bytes()) as u64;
+        }
+        index.counted_bytes() as u64 + self.cold(db).map_or(0, Totals::counted_bytes)
+    }
+
     /// Its size, with and without what has left memory.
     pub(crate) fn sizes(&self) -> Sizes {
-        let (mut held_bytes, mut spilled_bytes) = (size_of::<Partition>() + self.dbs.len() * size_of::<Db>(), 0);
+        let mut held_bytes = size_of::<Partition>() + self.dbs.len() * size_of::<Db>();
+        let mut data_bytes = held_bytes;
         let (mut filed_bytes, mut summary_bytes, mut cold_count, mut cold_bytes) = (0, 0, 0, 0);
-        for db in self.used_dbs().map(|db| &self.dbs[usize::from(db)]) {
-            held_bytes += db.index.value_bytes() + db.index.table_bytes() + db.deadlines.len() * 40;
+        for number in self.used_dbs() {
+            let db = &self.dbs[usize::from(number)];
+            held_bytes += db.index.value_bytes() + db.index.table_bytes() + db.deadlines.len() * DEADLINE_BYTES;
             held_bytes += db.spilled_deadlines.as_ref().map_or(0, |deadlines| deadlines.capacity() * 20);
-            spilled_bytes += db.index.spilled_bytes();
+            let cold_deadline_count = self.cold(number).map_or(0, Totals::deadline_count);
+            data_bytes += size::table_bytes(self.entry_count(number), db.deadlines.len() + cold_deadline_count);
+            data_bytes += match number {
+                BODIES_DB => db.index.value_bytes(),
+                TRANSFERS_DB => 0,
+                _ => self.counted_bytes(number) as usize,
+            };
             if let Some(filed) = &db.filed {
                 filed_bytes += filed.bytes();
                 summary_bytes += filed.files.iter().map(|file| file.summary_bytes()).sum::<usize>();
-                spilled_bytes += filed.cold.data_bytes() as usize;
                 cold_bytes += filed.cold.loaded_bytes() as usize;
                 cold_count += filed.cold.key_count as usize;
             }
         }
-        let uncounted_bytes = self.index(BODIES_DB).spilled_bytes() + self.transfer_bytes();
         let used_bytes = held_bytes + filed_bytes + self.page_bytes();
-        Sizes {
-            used_bytes,
-            data_bytes: held_bytes + spilled_bytes - uncounted_bytes,
-            summary_bytes,
-            cold_count,
-            cold_bytes,
-        }
+        Sizes { used_bytes, data_bytes, summary_bytes, cold_count, cold_bytes }
     }
 
     /// Compacts the slabs of one database in which more than an eighth of the space is unused; see [`Index::compact`].
@@ -574,7 +586,14 @@ impl Partition {
         }
         let hash = hash_bytes(key);
         let this = &mut self.dbs[usize::from(db)];
-        let meta = Meta { version: stamp.version, home: Home::NONE, expires, revision: 1, access: stamp.access };
+        let meta = Meta {
+            version: stamp.version,
+            home: Home::NONE,
+            expires,
+            revision: 1,
+            access: stamp.access,
+            size: KeptSize::NONE,
+        };
         let place = match this.index.find(hash, key) {
             None => {
                 if db == NAMES_DB {
@@ -589,13 +608,13 @@ impl Partition {
             }
             Some(place) if this.rewrite(hash, place, &payload, expires, stamp) => return place,
             Some(place) => {
-                let old = this.index.entry(place).meta();
                 this.forget(hash, place);
-                let revision = if has_expired(old.expires, stamp.time) {
+                let old = this.index.entry(place);
+                let revision = if has_expired(old.expires(), stamp.time) {
                     self.expired.key_count += 1;
                     1
                 } else {
-                    old.revision.wrapping_add(u32::from(old.version != stamp.version)).max(1)
+                    old.revision().wrapping_add(u32::from(old.version() != stamp.version)).max(1)
                 };
                 let old = this.index.replace(place, payload, &Meta { revision, ..meta });
                 self.note_gone(db, key, old.as_deref());
@@ -655,7 +674,8 @@ impl Partition {
                 return true;
             }
             entry.set_version(stamp.version);
-            entry.bump_revision()
+            // The size of a spilled string depends on its revision, so the index must count it again.
+            (entry.is_boxed() || entry.is_inline()) && entry.bump_revision()
         });
         if !marked {
             let meta = index.entry(place).meta();
@@ -745,5 +765,6 @@ impl Partition {
         }
         let place = self.put_at(db, key, payload, meta.expires, &stamp);
         self.dbs[usize::from(db)].set_revision(place, meta.revision);
+        self.dbs[usize::from(db)].index.set_kept_size(place, meta.size);
     }
 }

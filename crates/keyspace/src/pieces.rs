@@ -187,7 +187,7 @@ impl Partition {
             }
             Value::Queue(queue) => Next::Queue(Box::new(QueueCursor::new(queue))),
         };
-        let meta = Meta { home: Home::NONE, ..entry.meta() };
+        let meta = Meta { home: Home::NONE, ..entry.meta_to_keep() };
         let in_pieces = InPieces { key: key.into(), hash: hash_bytes(key), meta, next };
         self.dbs[usize::from(db)].in_pieces = Some(Box::new(in_pieces));
         Some(kind)
@@ -207,7 +207,7 @@ impl Partition {
             (Value::Set(set), Next::Cursor(cursor)) => put_set(set, cursor, limits, out),
             (Value::SortedSet(set), Next::Member(last)) => put_sorted_set(set, last, limits, out),
             (Value::List(list), Next::List(written)) => {
-                pending.meta = Meta { home: Home::NONE, ..entry.meta() };
+                pending.meta = Meta { home: Home::NONE, ..entry.meta_to_keep() };
                 put_list(list, written, limits, out)
             }
             (Value::Stream(stream), Next::Stream { from, is_first, counters }) => {

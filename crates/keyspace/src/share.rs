@@ -14,6 +14,7 @@ use crate::effect::Effect;
 use crate::entry::{Home, Meta, Payload, Stored};
 use crate::keyspace::Keyspace;
 use crate::partition::Partition;
+use crate::size::KeptSize;
 use base::slot::SLOT_COUNT;
 use base::{DB_COUNT, DbId, PartitionId, Reader, Truncated, Version};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -199,7 +200,8 @@ impl Partition {
 
     /// Stores [`Share::NONE`] without a batch, which would use up a version. A checkpoint must follow.
     pub fn store_empty_share(&mut self) {
-        let meta = Meta { version: Version(0), home: Home::NONE, expires: None, revision: 1, access: 0 };
+        let meta =
+            Meta { version: Version(0), home: Home::NONE, expires: None, revision: 1, access: 0, size: KeptSize::NONE };
         self.restore(CATALOG_DB, SHARE_ROW, Payload::Int(Share::NONE.bits() as i64), &meta);
     }
 }

@@ -78,6 +78,19 @@ impl Bucket {
 #[derive(Default)]
 struct Chunks(Vec<Chunk<Bucket>>);
 
+/// About [`Table::bytes`] of a table that has grown to `count` entries. It never decreases with `count`.
+pub(crate) fn typical_bytes(count: usize) -> usize {
+    // A `Vec` begins with room for four chunks.
+    let bytes_of = |bucket_count: usize| match bucket_count {
+        0 => 0,
+        _ => {
+            Chunk::<Bucket>::bytes_of(bucket_count) + (bucket_count / CHUNK_BUCKETS).max(4) * size_of::<Chunk<Bucket>>()
+        }
+    };
+    let main_count = count.div_ceil(FILL_PAIR_MAX / 2);
+    bytes_of(main_count) + bytes_of(main_count / 2)
+}
+
 impl Chunks {
     #[inline(always)]
     fn at(&self, index: usize) -> &Bucket {

@@ -16,10 +16,17 @@ use std::time::Duration;
 /// After this time, a command counts all partitions again, because expiry and replay do not count their changes.
 const AGE_MS_MAX: u64 = 100;
 
+/// The last results of [`bytes_of`] and [`stored_bytes_of`] for a database in a partition.
+#[derive(Default)]
+struct Count {
+    bytes: AtomicU64,
+    stored_bytes: AtomicU64,
+}
+
 /// The bytes of each database, by the number that clients select.
 #[derive(Default)]
 pub struct Usage {
-    partitions: OnceLock<Vec<[AtomicU64; DB_COUNT]>>,
+    partitions: OnceLock<Vec<[Count; DB_COUNT]>>,
     own_bytes: [AtomicU64; DB_COUNT],
     other_bytes: [AtomicU64; DB_COUNT],
     /// When a command last counted all partitions, and for which databases.
@@ -44,7 +51,14 @@ impl Usage {
     }
 }
 
+/// The [sizes](crate::size) of the keys of a database.
 fn bytes_of(partition: &Partition, db: DbId) -> u64 {
+    let db = partition.physical(db);
+    [db, annotations_db(db), bodies_db(db)].into_iter().map(|db| partition.counted_bytes(db)).sum()
+}
+
+/// What they take in their present form, in memory or on disk.
+fn stored_bytes_of(partition: &Partition, db: DbId) -> u64 {
     let db = partition.physical(db);
     let bytes_in = |db: u8| {
         let index = partition.index(db);
@@ -65,7 +79,7 @@ impl Keyspace {
     }
 
     /// The last counts of a partition.
-    fn counts_of(&self, partition: &Partition) -> &[AtomicU64; DB_COUNT] {
+    fn counts_of(&self, partition: &Partition) -> &[Count; DB_COUNT] {
         &self.usage.partitions.get_or_init(|| self.ids().map(|_| Default::default()).collect())[partition.id().index()]
     }
 
@@ -73,7 +87,8 @@ impl Keyspace {
     pub fn count_partition(&self, partition: &Partition, dbs: u16) {
         for (number, count) in self.counts_of(partition).iter().enumerate().filter(|(db, _)| dbs >> db & 1 == 1) {
             let bytes = bytes_of(partition, DbId(number as u8));
-            let grown_bytes = bytes.wrapping_sub(count.swap(bytes, Relaxed));
+            count.stored_bytes.store(stored_bytes_of(partition, DbId(number as u8)), Relaxed);
+            let grown_bytes = bytes.wrapping_sub(count.bytes.swap(bytes, Relaxed));
             if grown_bytes != 0 {
                 self.usage.own_bytes[number].fetch_add(grown_bytes, Relaxed);
             }
@@ -98,13 +113,18 @@ impl Tx<'_> {
     }
 
     /// By how much a database has grown since the first savepoint; 0 if it has shrunk.
+    ///
+    /// A write can increase the size of a key without adding data, because it drops the kept size. A read can do the same to the stored
+    /// bytes. So only what both have gained is growth.
     pub fn grown_bytes(&self, db: DbId) -> u64 {
-        let (mut before, mut after) = (0, 0);
+        let mut counted = 0;
+        let mut stored = 0;
         for partition in self.partitions().filter(|partition| partition.is_undoable()) {
-            before += self.keyspace().counts_of(partition)[db.index()].load(Relaxed);
-            after += bytes_of(partition, db);
+            let before = &self.keyspace().counts_of(partition)[db.index()];
+            counted += bytes_of(partition, db).cast_signed() - before.bytes.load(Relaxed).cast_signed();
+            stored += stored_bytes_of(partition, db).cast_signed() - before.stored_bytes.load(Relaxed).cast_signed();
         }
-        after.saturating_sub(before)
+        u64::try_from(i64::min(counted, stored)).unwrap_or(0)
     }
 
     /// Whether a database has more than `limit` bytes in all shards, without [`Tx::grown_bytes`]. `dbs` has a bit for each database

@@ -18,6 +18,16 @@ impl Copies {
         self.slots.push(self.index.build(key, payload, meta));
     }
 
+    /// Replaces the only entry. Unlike a new set of copies, that takes no slab from the pool if the sizes are alike.
+    pub fn replace(&mut self, key: &[u8], payload: Payload<'_>, meta: &Meta) {
+        let former = self.slots.pop();
+        self.push(key, payload, meta);
+        if let Some(slot) = former {
+            // SAFETY: the slot was built here, and is no longer listed.
+            drop(unsafe { self.index.free(slot.into_entry()) });
+        }
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = EntryRef<'_>> {
         // SAFETY: the slots are live until `self` is dropped.
         self.slots.iter().map(|slot| unsafe { slot.entry() })

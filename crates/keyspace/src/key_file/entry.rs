@@ -6,14 +6,14 @@
 //! tag      the kind, plus 32 if the value is in the journal, plus 64 if `fields` follows: when the next field of a hash expires
 //! value    the image, up to the end of the entry; or home:u64 value_bytes:varint
 //! ```
-//! `key`, `expires` and the image are as in effects.
+//! `key`, `expires` and the image are as in effects. `access` includes the [kept size](crate::size).
 
 use super::NEVER;
 use crate::effect::{put_expires, read_expires};
 use crate::entry::{EntryRef, Home, Meta, Payload};
+use crate::size::KeptSize;
 use crate::value::{Kind, Value, read_kind};
 use base::codec::{put_bytes, put_varint};
-use base::number::parse_i64;
 use base::{Reader, TimeMs, Truncated, Version};
 
 const BY_HOME: u8 = 32;
@@ -32,13 +32,13 @@ pub(crate) fn put_marker(out: &mut Vec<u8>, key: &[u8]) {
 
 /// Appends an entry, with its home or else with its value. Returns the length of the value's image.
 pub(crate) fn put_entry(out: &mut Vec<u8>, entry: &EntryRef<'_>, fields: Option<TimeMs>, by_home: bool) -> usize {
-    let meta = entry.meta();
+    let meta = entry.meta_to_keep();
     out.push(entry.kind() as u8 | if by_home { BY_HOME } else { 0 } | if fields.is_some() { HAS_FIELDS } else { 0 });
     put_bytes(out, entry.key());
     put_varint(out, meta.version.0);
     put_varint(out, u64::from(meta.revision));
     put_expires(out, meta.expires);
-    put_varint(out, u64::from(meta.access));
+    put_varint(out, meta.size.pack(meta.access));
     if fields.is_some() {
         put_expires(out, fields);
     }
@@ -81,7 +81,8 @@ impl<'e> FiledEntry<'e> {
         let kind = read_kind(&mut Reader::new(&[tag & !(BY_HOME | HAS_FIELDS)]))?;
         let narrow = |number: u64| u32::try_from(number).map_err(|_| Truncated);
         let (version, revision) = (Version(reader.varint()?), narrow(reader.varint()?)?);
-        let (expires, access) = (read_expires(&mut reader)?, narrow(reader.varint()?)?);
+        let expires = read_expires(&mut reader)?;
+        let (size, access) = KeptSize::unpack(reader.varint()?)?;
         let fields = if tag & HAS_FIELDS == 0 { None } else { read_expires(&mut reader)? };
         let (home, value_bytes) = if tag & BY_HOME == 0 {
             (Home::NONE, reader.rest().len() as u64)
@@ -92,7 +93,7 @@ impl<'e> FiledEntry<'e> {
         if Version::MAX < version {
             return Err(Truncated);
         }
-        let meta = Meta { version, home, expires, revision, access };
+        let meta = Meta { version, home, expires, revision, access, size };
         Ok(Some(FiledEntry { key, kind, meta, fields, image: reader.rest(), value_bytes: narrow(value_bytes)? }))
     }
 
@@ -105,7 +106,7 @@ impl<'e> FiledEntry<'e> {
         let FiledEntry { kind, image, value_bytes, .. } = *self;
         Ok(match kind {
             _ if self.meta.home.is_known() => Payload::Spilled { kind, value_bytes },
-            Kind::String => parse_i64(image).map_or(Payload::Inline(image), Payload::Int),
+            Kind::String => self.meta.size.string_payload(image),
             _ => Payload::Boxed { value: Box::new(Value::decode_image(kind, image)?), image_bytes: value_bytes },
         })
     }

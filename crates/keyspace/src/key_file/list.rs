@@ -6,6 +6,8 @@
 //!          count:varint (segment:varint live_bytes:varint)*
 //! file     id:u64 bytes:varint entry_count:varint index_offset:varint due:expires
 //! ```
+//! The *extension* before a list begins with `counted_bytes:varint`. Earlier releases ignore it, and leave it empty.
+//!
 //! With the totals, a database can serve before any of its files is read. Small files are loaded at once.
 
 use super::blocks::{BLOCK_HEAD_BYTES, FileError, body_of, damaged, read_exactly, read_header, verify};
@@ -15,8 +17,10 @@ use crate::checkpoint::{self, Loaded};
 use crate::effect::{put_expires, read_expires};
 use crate::entry::{Entry, Stored};
 use crate::hasher::{Keyed, keyed};
+use crate::index::Copies;
 use crate::live::LiveBytes;
 use crate::partition::{Mark, Partition, home_bytes};
+use crate::size::table_bytes;
 use base::codec::put_varint;
 use base::number::format_i64;
 use base::{Reader, Truncated, Version};
@@ -26,9 +30,9 @@ use std::sync::atomic::Ordering::Relaxed;
 
 /// A start loads a database of a partition at once if its files have at most this size, and if it fits.
 const PROMPT_BYTES_MAX: u64 = 1 << 20;
-/// The memory that a key takes beside its entry: in the table, and if it expires, among the deadlines.
-const SLOT_BYTES: u64 = 14;
-const DEADLINE_BYTES: u64 = 40;
+/// If a list lacks the sizes of its keys, a start adds them up, unless the files exceed both this size and this many times their room.
+const RECOUNT_BYTES_MAX: u64 = 64 << 20;
+const RECOUNT_FACTOR_MAX: u64 = 4;
 /// About the memory of a short key whose value is spilled.
 const ENTRY_BYTES_TYPICAL: u64 = 56;
 
@@ -44,9 +48,13 @@ pub struct Totals {
     pub(crate) fields_count: u64,
     /// About what their entries take with the images of their values.
     pub(crate) bytes: u64,
+    /// The sum of their [sizes](crate::size), unless `lacks_sizes`: the totals go back to an earlier release.
+    counted_bytes: u64,
+    lacks_sizes: bool,
     pub(crate) live: LiveBytes,
 }
 
+/// Earlier releases subtract this from the totals that they read, so it must not change.
 fn weight_of(entry: &Entry) -> u64 {
     let digit_count = if let Stored::Int(number) = entry.stored() { format_i64(number).len() } else { 0 };
     (16 + 8 * usize::from(entry.expires().is_some()) + entry.text_bytes() + digit_count).next_multiple_of(8) as u64
@@ -61,6 +69,7 @@ impl Totals {
         }
         self.fields_count += u64::from(has_fields);
         self.bytes += weight_of(entry);
+        self.counted_bytes += entry.kept_bytes() as u64;
         self.live.add(entry.home(), home_bytes(entry));
     }
 
@@ -72,6 +81,12 @@ impl Totals {
         }
         self.fields_count -= u64::from(has_fields);
         self.bytes -= weight_of(entry);
+        // An entry of an earlier release has no kept size, so it may have been added with another one.
+        self.counted_bytes = self.counted_bytes.saturating_sub(entry.kept_bytes() as u64);
+        if self.key_count == 0 {
+            self.counted_bytes = 0;
+            self.lacks_sizes = false;
+        }
         self.live.remove(entry.home(), home_bytes(entry));
     }
 
@@ -81,19 +96,26 @@ impl Totals {
         self.deadlines_ms += other.deadlines_ms;
         self.fields_count += other.fields_count;
         self.bytes += other.bytes;
+        self.counted_bytes += other.counted_bytes;
+        self.lacks_sizes |= other.lacks_sizes;
         other.live.each(&mut |segment, bytes| self.live.add_to(segment, bytes));
     }
 
-    /// About the memory that the keys take with their values.
-    pub(crate) fn data_bytes(&self) -> u64 {
-        self.bytes + self.key_count * SLOT_BYTES + (self.expiring_count + self.fields_count) * DEADLINE_BYTES
+    /// The sum of their sizes. If that is unknown, they count as in the release that wrote them.
+    pub(crate) fn counted_bytes(&self) -> u64 {
+        if self.lacks_sizes { self.bytes } else { self.counted_bytes }
     }
 
-    /// The same without the values that are in the journal, which a load leaves there.
+    pub(crate) fn deadline_count(&self) -> usize {
+        (self.expiring_count + self.fields_count) as usize
+    }
+
+    /// About the memory that the keys take, without the values that are in the journal, which a load leaves there.
     pub(crate) fn loaded_bytes(&self) -> u64 {
         let mut live_bytes = 0;
         self.live.each(&mut |_, bytes| live_bytes += bytes);
-        self.data_bytes().saturating_sub(live_bytes).max(self.key_count * ENTRY_BYTES_TYPICAL)
+        let bytes = self.bytes + table_bytes(self.key_count as usize, self.deadline_count()) as u64;
+        bytes.saturating_sub(live_bytes).max(self.key_count * ENTRY_BYTES_TYPICAL)
     }
 
     fn encode(&self, out: &mut Vec<u8>) {
@@ -108,14 +130,16 @@ impl Totals {
         }
     }
 
-    fn decode(reader: &mut Reader<'_>) -> Result<Totals, Truncated> {
+    fn decode(extension: &[u8], reader: &mut Reader<'_>) -> Result<Totals, Truncated> {
         let (key_count, expiring_count) = (reader.varint()?, reader.varint()?);
         let deadlines_ms = i128::from_le_bytes(reader.array()?);
         let (fields_count, bytes, mut live) = (reader.varint()?, reader.varint()?, LiveBytes::default());
         for _ in 0..reader.varint()? {
             live.add_to(u32::try_from(reader.varint()?).map_err(|_| Truncated)?, reader.varint()?);
         }
-        Ok(Totals { key_count, expiring_count, deadlines_ms, fields_count, bytes, live })
+        let lacks_sizes = extension.is_empty() && key_count != 0;
+        let counted_bytes = if extension.is_empty() { 0 } else { Reader::new(extension).varint()? };
+        Ok(Totals { key_count, expiring_count, deadlines_ms, fields_count, bytes, counted_bytes, lacks_sizes, live })
     }
 }
 
@@ -139,6 +163,14 @@ impl FileList {
         FileList { db, seed: keyed().seed, fingerprint: keyed().fingerprint(), newest, totals, files: Vec::new() }
     }
 
+    pub(crate) fn extension(&self) -> Vec<u8> {
+        let mut extension = Vec::new();
+        if !self.totals.lacks_sizes {
+            put_varint(&mut extension, self.totals.counted_bytes);
+        }
+        extension
+    }
+
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice([self.seed, self.fingerprint].map(u64::to_le_bytes).as_flattened());
         put_varint(out, self.newest.0);
@@ -153,9 +185,9 @@ impl FileList {
         }
     }
 
-    pub(crate) fn decode(db: u8, reader: &mut Reader<'_>) -> Result<FileList, Truncated> {
+    pub(crate) fn decode(db: u8, extension: &[u8], reader: &mut Reader<'_>) -> Result<FileList, Truncated> {
         let (seed, fingerprint, newest) = (reader.u64()?, reader.u64()?, Version(reader.varint()?));
-        let (totals, count) = (Totals::decode(reader)?, reader.varint()?);
+        let (totals, count) = (Totals::decode(extension, reader)?, reader.varint()?);
         let read_file = |_| {
             let (id, bytes, entry_count, index_offset) =
                 (reader.u64()?, reader.varint()?, reader.varint()?, reader.varint()?);
@@ -231,6 +263,11 @@ pub fn load(
             partition.reserve(list.db, totals.key_count as usize, usize::MAX);
             root.entry_count += load_all(&order, &files, list.db, partition)?;
             partition.pager.headroom().take((totals.key_count * ENTRY_BYTES_TYPICAL) as usize);
+        } else if totals.lacks_sizes && bytes <= RECOUNT_BYTES_MAX.max(room_bytes.saturating_mul(RECOUNT_FACTOR_MAX)) {
+            // Damage fails only the commands that meet it.
+            if let Ok(counted_bytes) = count_all(&order, &files) {
+                totals = Totals { counted_bytes, lacks_sizes: false, ..totals };
+            }
         }
         if is_searchable {
             let cold = if is_cold { totals } else { Totals::default() };
@@ -238,6 +275,23 @@ pub fn load(
         }
     }
     Ok(all)
+}
+
+/// Adds up the sizes of the entries of `files`.
+fn count_all(order: &Keyed, files: &[Arc<KeyFile>]) -> Result<u64, FileError> {
+    let mut merge = Merge::of_all(order, files)?;
+    let mut copy = Copies::default();
+    let mut bytes = 0;
+    while let Some(merged) = merge.next_entry()? {
+        if let Some(entry) = merged.entry()? {
+            copy.replace(entry.key, entry.payload().map_err(|_| merged.malformed())?, &entry.meta);
+            bytes += copy.iter().map(|copy| copy.kept_bytes() as u64).sum::<u64>();
+        }
+    }
+    for file in files {
+        file.release();
+    }
+    Ok(bytes)
 }
 
 /// Adds the entries of `files` to the index. Returns their number.

@@ -17,6 +17,7 @@ use crate::entry::{Entry, Home, Meta, Payload};
 use crate::hasher::hash_bytes;
 use crate::index::Index;
 use crate::key_file::{FileList, Files, KeyFile, Totals};
+use crate::size::KeptSize;
 use crate::value::Kind;
 use base::{TimeMs, Version};
 use journal::Position;
@@ -135,7 +136,14 @@ impl Filed {
         if let Some(place) = self.notes.find(hash, key) {
             return self.notes.touch(place, note as u32);
         }
-        let meta = Meta { version: Version(0), home: Home::NONE, expires: None, revision: 1, access: note as u32 };
+        let meta = Meta {
+            version: Version(0),
+            home: Home::NONE,
+            expires: None,
+            revision: 1,
+            access: note as u32,
+            size: KeptSize::NONE,
+        };
         self.notes.insert(hash, key, Payload::Spilled { kind: Kind::String, value_bytes: 0 }, &meta);
     }
 }

@@ -20,6 +20,7 @@ use crate::effect::Effect;
 use crate::entry::{Entry, Home, Payload, Stored};
 use crate::hasher::hash_bytes;
 use crate::limits::SHARED_BYTES_MIN;
+use crate::size::KeptSize;
 use crate::table::Place;
 use crate::value::{Kind, Value};
 use base::{Reader, SharedBytes, TimeMs, Truncated, Version};
@@ -99,7 +100,7 @@ impl Partition {
     /// spilled.
     pub fn spill(&mut self, db: u8, place: Place) -> usize {
         let entry = self.index(db).entry(place);
-        let meta = entry.meta();
+        let meta = entry.meta_to_keep();
         if !self.is_spillable(&entry) || !meta.home.is_known() {
             return 0;
         }
@@ -237,11 +238,13 @@ impl Partition {
             return Ok(false);
         }
         let (kind, image_bytes) = (entry.kind(), image.len());
+        let size = entry.size_to_keep();
         let paged = if self.is_undoable { None } else { self.page_image(db, kind, &image)? };
         let is_paged = paged.is_some();
         let payload = match kind {
             Kind::String if SHARED_BYTES_MIN <= image.len() => shared_payload(image),
-            Kind::String => Payload::Inline(&image),
+            Kind::String if size == KeptSize::NONE => Payload::Inline(&image),
+            Kind::String => size.string_payload(&image),
             kind => Payload::Boxed {
                 value: Box::new(paged.map_or_else(|| Value::decode_image(kind, &image), Ok)?),
                 image_bytes: u32::try_from(image.len()).map_err(|_| Truncated)?,
@@ -252,7 +255,7 @@ impl Partition {
             this.forget_home(place);
             self.paged_keys.insert((db, key.into()));
         }
-        let (meta, deadline) = (this.index.entry(place).meta(), this.take_spilled_deadline(hash));
+        let (meta, deadline) = (this.index.entry(place).meta_to_keep(), this.take_spilled_deadline(hash));
         this.index.replace(place, payload, &meta);
         let entry = this.index.entry(place);
         self.pager.headroom().take(entry.heap_bytes());

@@ -71,7 +71,7 @@ impl Partition {
     /// Calls `change` with the collection at `key`, if it is paged. It must change no element.
     pub(crate) fn change_paged<R>(&mut self, db: u8, key: &[u8], change: impl FnOnce(&mut Value) -> R) -> Option<R> {
         let place = self.paged(db, key).and(self.find_resident(db, key))?;
-        Some(self.dbs[usize::from(db)].index.change_value(place, change))
+        Some(self.dbs[usize::from(db)].index.rearrange_value(place, change))
     }
 
     /// One step of the clock that evicts pages. Changed pages are written to the journal first.

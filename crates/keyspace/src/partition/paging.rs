@@ -286,7 +286,8 @@ impl Partition {
         let key: Box<[u8]> = this.index.entry(place).key().into();
         this.abort_pieces(hash_bytes(&key));
         this.forget_home(place);
-        this.index.change_value(place, change);
+        this.index.keep_size(place);
+        this.index.rearrange_value(place, change);
         self.paged_keys.insert((db, key));
     }
 
@@ -303,7 +304,7 @@ impl Partition {
             (draft, Some(hand)) => {
                 conversion.eviction = match draft {
                     Some(draft) => evict_all(&mut draft.value, hand, writer.now),
-                    None => this.index.change_value(place, |value| evict_all(value, hand, writer.now)),
+                    None => this.index.rearrange_value(place, |value| evict_all(value, hand, writer.now)),
                 };
                 Progress::More
             }
@@ -312,7 +313,7 @@ impl Partition {
                 draft.step(source, step_bytes)
             }
             (None, None) => {
-                let is_left = this.index.change_value(place, |value| value.move_to_pages(step_bytes));
+                let is_left = this.index.rearrange_value(place, |value| value.move_to_pages(step_bytes));
                 if is_left { Progress::Settled } else { Progress::Done }
             }
         };

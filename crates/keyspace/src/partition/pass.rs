@@ -220,6 +220,7 @@ impl Pass {
         if let Some(filed) = this.filed.as_mut().filter(|_| notes) {
             filed.note(hash, this.index.entry(place).key(), Note::Written);
         }
+        this.index.keep_size(place);
         if !by_home {
             this.forget_home(place);
             if needs_length {

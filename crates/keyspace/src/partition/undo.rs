@@ -347,7 +347,7 @@ impl Partition {
         if self.is_moving_to_pages(db) && self.is_paging(db, key) {
             self.undo.push(db, key, Saved::Converting);
         }
-        self.undo.push(db, key, Saved::Whole(entry.meta(), former));
+        self.undo.push(db, key, Saved::Whole(entry.meta_to_keep(), former));
     }
 
     /// As [`Partition::apply`], after it has saved what the effect changes in place.
@@ -405,7 +405,7 @@ impl Partition {
             _ => None,
         };
         let Some(former) = former else { return false };
-        self.undo.push(db, key, Saved::Whole(entry.meta(), former));
+        self.undo.push(db, key, Saved::Whole(entry.meta_to_keep(), former));
         true
     }
 

@@ -14,6 +14,7 @@
 //! | [`cold_keys`] | keys beyond the limit return, expire and survive restarts                            |
 //! | [`key_files`] | a checkpoint writes only changes, and damage in it revives nothing                  |
 //! | [`memory`]   | the limit evicts no more than the excess, and overlooks no value                     |
+//! | [`sizes`]    | a key counts the same in memory, spilled, cold, paged and after a restart            |
 //! | [`merged`]   | a segment that cannot be read does not stop others from being merged                 |
 //! | [`fuzzy`]    | checkpoints written while commands run give, with the journal, the exact state       |
 //! | [`crash`]    | after a crash at any moment, nothing acknowledged is lost, and no version used again |
@@ -46,6 +47,7 @@ mod queues;
 mod reopened;
 mod repair;
 mod rig;
+mod sizes;
 mod space;
 mod splits;
 mod steps;

@@ -1,0 +1,109 @@
+"""A restart or another release changes no size. `crates/node/tests/node/sizes.rs` has all types and encodings."""
+
+import pytest
+
+from tests.harness import LARDER, wait_until
+from tests.harness.releases import OLD, needs_old_release
+
+KEY_COUNT = 8000
+
+
+def integer(number):
+    return ("SET", f"key:{number:08}", 10**18 + number)
+
+
+def small_hash(number):
+    return ("HSET", f"key:{number:08}", "field", number)
+
+
+def fill(server, command):
+    with server.connect() as client:
+        for start in range(0, KEY_COUNT, 1000):
+            assert set(client.pipeline([command(number) for number in range(start, start + 1000)])) <= {b"OK", 1}
+
+
+def size(server):
+    """A change of the limit's settings measures the data."""
+    for count in (6, 5):
+        assert server.call("CONFIG", "SET", "maxmemory-samples", count) == b"OK"
+    return int(server.info("memory")["larder_used_memory_with_spilled"])
+
+
+def cold_count(server):
+    return int(server.info("memory")["larder_cold_keys"])
+
+
+def load_cold_keys(server):
+    wait_until(lambda: KEY_COUNT / 2 < cold_count(server), "most keys are cold")
+    assert server.call("CONFIG", "SET", "maxmemory", 0) == b"OK"
+    wait_until(lambda: cold_count(server) == 0, "the keys are loaded")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("command", [integer, small_hash])
+@pytest.mark.parametrize(
+    "program", [pytest.param(LARDER, id="same"), pytest.param(OLD, id="old", marks=needs_old_release)]
+)
+def test_cold_keys_count_as_they_do_in_memory(start_server, program, command):
+    server = start_server("--partitions 1", program=program)
+    fill(server, command)
+    server.program = LARDER
+    server.flags += ["--maxmemory", "200kb"]
+    server.restart()
+    cold = size(server)
+    load_cold_keys(server)
+    assert size(server) == cold
+    assert int(server.info("memory")["used_memory"]) == pytest.approx(cold, rel=0.03)
+
+
+@needs_old_release
+@pytest.mark.long
+def test_the_previous_release_ignores_the_sizes_in_checkpoints(start_server):
+    server = start_server("--partitions 1")
+    fill(server, small_hash)
+    server.flags += ["--maxmemory", "200kb"]
+    server.restart()
+    written = size(server)
+    for server.program in (OLD, LARDER):
+        server.restart()
+        assert server.call("OBJECT", "IDLETIME", "key:00000007") < 3600
+        load_cold_keys(server)
+        assert server.call("HSET", "key:00000008", "field", 9) == 0
+        assert (server.call("DBSIZE"), server.call("HGET", "key:00000007", "field")) == (KEY_COUNT, b"7")
+    assert size(server) == pytest.approx(written, abs=8)
+
+
+@needs_old_release
+@pytest.mark.long
+@pytest.mark.parametrize("policy", ["allkeys-lru", "noeviction"])
+def test_cold_keys_that_the_previous_release_counted_as_smaller_still_fit(start_server, policy):
+    server = start_server("--partitions 1 --maxmemory 200kb", program=OLD)
+    fill(server, small_hash)
+    server.restart()
+    limit = size(server) + 10_000
+    server.program = LARDER
+    server.flags[-1:] = [str(limit), "--maxmemory-policy", policy]
+    for _ in range(2):
+        server.restart()
+        assert limit < size(server)
+        assert (server.call("SET", "probe", 1), server.call("DBSIZE")) == (b"OK", KEY_COUNT + 1)
+
+
+def test_a_job_counts_only_a_few_bytes_more_after_its_body_has_spilled(start_server):
+    server = start_server("--partitions 1")
+    with server.connect() as client:
+        client.pipeline([("ADDJOB", "orders", b"b" * 500, 0)] * 4000)
+    written = size(server)
+    assert server.call("CONFIG", "SET", "maxmemory", "300kb") == b"OK"
+    wait_until(lambda: int(server.info("memory")["used_memory"]) < written / 4, "the bodies have spilled")
+    assert 0 <= size(server) - written <= 16 * 4000
+
+
+def test_a_full_database_accepts_a_write_of_the_same_size_after_a_restart(start_server):
+    server = start_server("--partitions 1")
+    # The second write gives the key a field for its revision.
+    assert [server.call("HSET", "hash", "field", "a" * 30_001) for _ in range(2)] == [1, 0]
+    assert server.call("QUOTA", "SET", "database-bytes", 0, 1000) == b"OK"
+    server.restart()
+    assert str(server.call("HSET", "hash", "other", 1)).startswith("QUOTA")
+    assert server.call("HSET", "hash", "field", "b" * 30_001) == 0
