@@ -283,12 +283,6 @@ groups:
         annotations:
           finding: memory-refused
           summary: "{{ $labels.instance }} refuses requests for lack of memory. `INFO memory` shows which limit is reached"
-      - alert: LarderNothingToEvict
-        expr: larder_health_findings{code="nothing-to-evict"} > 0
-        for: 1m
-        annotations:
-          finding: nothing-to-evict
-          summary: "A cache on {{ $labels.instance }} exceeds its limit, and has no key that can be evicted"
       - alert: LarderQuotaFull
         expr: max_over_time(larder_health_findings{code="quota-full"}[5m]) > 0
         annotations:

@@ -116,7 +116,8 @@ def test_cold_keys_are_searched_only_if_some_can_be_evicted(start_server):
 def test_a_policy_without_victims_raises_a_finding_and_accepts_writes(start_server):
     server = start_server("--partitions 4 --maxmemory 1mb --maxmemory-policy volatile-lru", http=True)
     send(server, (("SET", number, VALUE) for number in range(1500)))
-    wait_for_finding(server, "nothing-to-evict")
+    assert wait_for_finding(server, "nothing-to-evict")["severity"] == "notice"
+    assert "memory-limit" in findings(server)
     assert server.call("SET", "more", VALUE) == b"OK"
     send(server, (("EXPIRE", number, 10_000) for number in range(1500)))
     wait_until(lambda: "nothing-to-evict" not in findings(server), "keys are evicted again")

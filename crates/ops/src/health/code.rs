@@ -89,8 +89,6 @@ codes! {
         "Close unused connections, or raise `maxclients` and the limit on open files.";
     MemoryRefused, "memory-refused", Warning,
         "Compare the parts of `INFO memory` with their limits, and `tot-mem` in `CLIENT LIST`. Add memory if the load is intended.";
-    NothingToEvict, "nothing-to-evict", Warning,
-        "Delete data, or raise the limit. Queues are never evicted, and a `volatile` policy evicts only keys with a TTL.";
     QuotaFull, "quota-full", Warning,
         "`QUOTA LIST` shows which quota refuses. Delete data, or raise the limit with `QUOTA SET`.";
     RequestsInterrupted, "requests-interrupted", Warning,
@@ -143,6 +141,8 @@ codes! {
         "Jobs are not delivered until you resume the queue.";
     UpgradeAllowance, "upgrade-allowance", Notice,
         "Raise the limit to the size of the data, or delete data. Any change of the limit ends the allowance at once.";
+    NothingToEvict, "nothing-to-evict", Notice,
+        "Delete data, or raise the limit. Queues are never evicted, and a `volatile` policy evicts only keys with a TTL.";
     MemoryLimit, "memory-limit", Notice,
         "If this is not intended, raise `maxmemory`.";
     ClientsPaused, "clients-paused", Notice,

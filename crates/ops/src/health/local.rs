@@ -163,12 +163,13 @@ impl Checks<'_> {
         let used_bytes = self.replicas.iter().map(|replica| replica.node.memory_used_bytes().0).sum();
         let is_refusing =
             |replica: &Arc<Server>| replica.node.refuse_growth().is_some_and(keyspace::Shortage::is_of_memory);
+        if self.lacks_victims(data_bytes, limit.data_bytes_max()) {
+            let summary = format!("The data{of_node} exceeds `maxmemory`, and no key can be evicted.");
+            self.report.add(Code::NothingToEvict, self.member, summary);
+        }
         if self.replicas.iter().any(is_refusing) {
             let summary = format!("The memory{of_node} is full, so commands that need more are refused.");
             self.report.add(Code::MemoryFull, self.member, summary);
-        } else if self.lacks_victims(data_bytes, limit.data_bytes_max()) {
-            let summary = format!("The data{of_node} exceeds `maxmemory`, and no key can be evicted.");
-            self.report.add(Code::NothingToEvict, self.member, summary);
         } else if is_data_near || exceeds(used_bytes, limit.spill_bytes(), MEMORY_PERCENT_MAX) {
             let effect = match limit.policy {
                 _ if !is_data_near => "values spill to disk, and reading them takes longer",
