@@ -97,16 +97,20 @@ impl Node {
             let version = Version(reader.u64()?);
             let count = reader.u64()?;
             let is_known = format == FORMAT && hash_seed == self.hash_seed && id.0 < self.keyspace.partition_count();
-            if !is_known || (file_bytes - offset).min(room_bytes) / ROW_BYTES < count {
+            if !is_known || (file_bytes - offset) / ROW_BYTES < count {
                 return Err(Truncated);
             }
+            let rows_offset = offset + HEAD_BYTES as u64;
+            offset = rows_offset + count * ROW_BYTES;
+            if room_bytes < count * ROW_BYTES {
+                continue;
+            }
             let mut rows = vec![[0; ROW_BYTES as usize]; count as usize];
-            read_exactly(file, offset + HEAD_BYTES as u64, rows.as_flattened_mut())?;
+            read_exactly(file, rows_offset, rows.as_flattened_mut())?;
             if crc != crc32c_of(&[fields, rows.as_flattened()]) {
                 return Err(Truncated);
             }
             room_bytes -= self.keyspace.lock(id).restore_access(db, SavedAccess { version, rows }) as u64;
-            offset += HEAD_BYTES as u64 + count * ROW_BYTES;
         }
         Ok(())
     }

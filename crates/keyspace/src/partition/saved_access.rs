@@ -78,7 +78,8 @@ impl Partition {
         let Db { index, filed: Some(filed), .. } = &self.dbs[usize::from(db)] else { return None };
         let earlier = filed.saved_access.iter().flat_map(|saved| &saved.rows);
         let cold = earlier.filter(|row| u64::from_le_bytes(**row) & LOADED == 0);
-        let mut rows = Vec::with_capacity(cold.clone().count() + index.len());
+        let mut rows = Vec::new();
+        rows.try_reserve_exact(cold.clone().count() + index.len()).ok()?;
         rows.extend(cold);
         let mut point = 0;
         while point < POINT_END {
@@ -97,7 +98,10 @@ impl Partition {
     /// Gives the keys of `db` their saved clocks. Returns the memory that it keeps for the cold ones.
     pub fn restore_access(&mut self, db: u8, mut saved: SavedAccess) -> usize {
         let Some(Db { index, filed, .. }) = self.dbs.get_mut(usize::from(db)) else { return 0 };
-        let mut places = Vec::with_capacity(index.len());
+        let mut places = Vec::new();
+        if places.try_reserve_exact(index.len()).is_err() {
+            return 0;
+        }
         index.places_in(&(0..POINT_END), |place| places.push(place));
         for place in places {
             let entry = index.entry(place);
