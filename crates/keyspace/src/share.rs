@@ -149,8 +149,13 @@ impl Keyspace {
 
     /// The partitions that can have keys. A child that is being filled has no share yet, so that is all of them.
     pub fn held_ids(&self) -> impl Iterator<Item = PartitionId> {
+        self.ids().filter(|id| self.holds(*id))
+    }
+
+    /// Whether a partition is among [`Keyspace::held_ids`].
+    pub(crate) fn holds(&self, id: PartitionId) -> bool {
         let share = self.share();
-        self.ids().filter(move |id| share == Share::NONE || share.has_slot(self.first_slot(*id)))
+        share == Share::NONE || share.has_slot(self.first_slot(id))
     }
 
     /// The trials.

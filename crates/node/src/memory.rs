@@ -575,12 +575,20 @@ impl Node {
             return;
         }
         let end_ns = env::monotonic_ns() + QUOTA_TURN_NS;
+        let is_overdue = Cell::new(false);
+        let may_go_on = || !is_overdue.get() && self.may_evict();
         let commit = |tx: Tx<'_>, _| {
             self.commit_eviction(tx);
-            env::monotonic_ns() < end_ns && self.may_evict()
+            is_overdue.set(end_ns <= env::monotonic_ns());
         };
-        let evicted =
-            self.keyspace.evict_for_quota(&self.journal, (db, limit), &self.moment(), &mut Vec::new(), commit);
+        let evicted = self.keyspace.evict_for_quota(
+            &self.journal,
+            (db, limit),
+            &self.moment(),
+            &mut Vec::new(),
+            may_go_on,
+            commit,
+        );
         self.counters.evicted.fetch_add(evicted.key_count, Ordering::Relaxed);
     }
 
@@ -621,8 +629,10 @@ impl Node {
         if !sweep.is_awake(used) {
             return 0;
         }
+        // Queues that cannot spill now would fill the pool.
+        let spills_jobs = !(self.must_forward() || self.is_being_filled() || self.journal.is_short_of_room());
         let can_shrink = |partition: &Partition, db, entry: &EntryRef<'_>| {
-            self.can_spill(partition, db, entry) || has_heavy_jobs(entry)
+            self.can_spill(partition, db, entry) || (spills_jobs && has_heavy_jobs(entry))
         };
         let Some(search) = self.search(limit, &can_shrink) else { return 0 };
         let freed = self.reclaim(&search, excess, || excess, |id, victims| self.spill_some(&search, id, victims));

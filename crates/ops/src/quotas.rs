@@ -155,24 +155,26 @@ pub(crate) fn bytes_in_other_shards(main: &Server, db: DbId) -> u64 {
 /// Measures as long as the server runs.
 pub async fn follow(server: Weak<Server>) {
     let mut refused_counts = BTreeMap::new();
+    let mut eviction = None;
     while let Some(server) = server.upgrade() {
         let begun = Instant::now();
-        let mut pause = INTERVAL;
         refused_counts = report_refusals(&server, &refused_counts);
         if server.process.users.quotas().count() == 0 {
             *measured(&server).lock() = Measured::default();
             drop(server);
         } else {
-            let turn = move || {
-                measure(&server);
-                let took = begun.elapsed();
-                evict_in_spread_databases(&server);
-                took
-            };
-            let Ok(took) = tokio::task::spawn_blocking(turn).await else { return };
-            pause = (took * PAUSE_FACTOR).clamp(INTERVAL, INTERVAL_MAX);
+            let measured = Arc::clone(&server);
+            if tokio::task::spawn_blocking(move || measure(&measured)).await.is_err() {
+                return;
+            }
+            // An eviction can wait for a script, which must not delay the next measurement.
+            if server.shards().is_sharded() && eviction.as_ref().is_none_or(tokio::task::JoinHandle::is_finished) {
+                eviction = Some(tokio::task::spawn_blocking(move || evict_in_spread_databases(&server)));
+            } else {
+                drop(server);
+            }
         }
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep((begun.elapsed() * PAUSE_FACTOR).clamp(INTERVAL, INTERVAL_MAX)).await;
     }
 }
 

@@ -34,8 +34,13 @@ pub(crate) fn make_room(engine: Engine<'_>, moment: &Moment, scratch: &mut Scrat
         // The commands of a pipeline can share a moment, and must not repeat each other's samples.
         let moment = Moment { clock: keyspace::AccessClock { random: host.random(), ..moment.clock }, ..*moment };
         let mut announced_count = 0;
-        let evicted =
-            keyspace.evict_for_quota(journal, (db, limit), &moment, &mut scratch.effects, |mut tx, key_count| {
+        let evicted = keyspace.evict_for_quota(
+            journal,
+            (db, limit),
+            &moment,
+            &mut scratch.effects,
+            || true,
+            |mut tx, key_count| {
                 if moment.accounts_memory {
                     scratch.grown_bytes += tx.account_memory();
                 }
@@ -44,8 +49,8 @@ pub(crate) fn make_room(engine: Engine<'_>, moment: &Moment, scratch: &mut Scrat
                     announced_count = key_count;
                     budget::expect_work(key_count as usize, EVICTION_NS);
                 }
-                true
-            });
+            },
+        );
         if 0 < evicted.key_count {
             host.count_evictions(evicted.key_count);
         }

@@ -219,6 +219,10 @@ impl Search<'_> {
 
     /// Evicts a victim in a transaction that has its partition, if it is [confirmed](Search::confirm). Returns whether it did.
     pub fn evict(&self, tx: &mut Tx<'_>, victim: &Victim) -> bool {
+        // A split may have taken the partition since the census.
+        if !self.keyspace.holds(victim.partition) {
+            return false;
+        }
         let changed_bytes = tx.changed_bytes();
         if let Some(key) = tx.partition(victim.partition).and_then(|partition| self.confirm(partition, victim)) {
             tx.delete_physical(victim.db, &key);
@@ -341,7 +345,9 @@ impl<'s> Sampler<'s> {
     fn sample(&mut self, index: usize) -> Sample {
         let search = self.search;
         let Source { partition: id, db, .. } = self.pool.sources[index];
-        let Some(partition) = self.lock(id).filter(|partition| search.rule.covers(partition, db)) else {
+        let Some(partition) =
+            self.lock(id).filter(|partition| search.keyspace.holds(id) && search.rule.covers(partition, db))
+        else {
             return Sample::default();
         };
         let random = self.next_random();

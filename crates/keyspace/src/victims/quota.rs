@@ -81,7 +81,7 @@ impl Keyspace {
 
     /// Evicts keys of a database until this shard is within its part of `limit`. No partition may be locked.
     ///
-    /// `commit` gets each transaction with the number of keys so far, and returns whether to go on.
+    /// `commit` gets each transaction with the number of keys so far. `may_go_on` is also called under the lock of each one.
     ///
     /// # Cost
     /// If nothing can be evicted, a search for each second and for each change of the database's size.
@@ -91,7 +91,8 @@ impl Keyspace {
         (db, limit): (DbId, u64),
         moment: &Moment,
         spare: &mut Vec<u8>,
-        mut commit: impl FnMut(Tx<'_>, u64) -> bool,
+        may_go_on: impl Fn() -> bool,
+        mut commit: impl FnMut(Tx<'_>, u64),
     ) -> QuotaEviction {
         let state = &self.victims.quotas[db.index()];
         let exceeds = || 0 < self.quota_excess(db, limit);
@@ -111,8 +112,7 @@ impl Keyspace {
             skips_locked: false,
             accepts: &|_, _, _| true,
         };
-        let goes_on = std::cell::Cell::new(true);
-        let wanted_bytes = || if goes_on.get() { self.quota_excess(db, limit) } else { 0 };
+        let wanted_bytes = || if may_go_on() { self.quota_excess(db, limit) } else { 0 };
         let mut key_count = 0;
         let end = search.run(wanted_bytes, |id, victims| {
             let begin = Begin { db, now: moment.now, clock: moment.clock, no_touch: true };
@@ -120,11 +120,11 @@ impl Keyspace {
                 return false;
             };
             let before = key_count;
-            for victim in victims.iter().take_while(|_| exceeds()) {
+            for victim in victims.iter().take_while(|_| may_go_on() && exceeds()) {
                 key_count += u64::from(search.evict(&mut tx, victim));
                 self.count_partition(tx.partition(id).expect("it was just locked"), 1 << db.0);
             }
-            goes_on.set(commit(tx, key_count));
+            commit(tx, key_count);
             before < key_count
         });
         if end == SearchEnd::Done {
