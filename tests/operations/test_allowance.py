@@ -122,9 +122,10 @@ def test_a_quota_has_an_allowance_until_it_changes(start_server, options):
     restart_as_upgraded(server)
     for _ in range(2):
         assert_whole(server, 200)
+        assert (server.call("RPUSH", "jobs", "job"), server.call("DEL", "jobs")) == (1, 1)
         assert "database 0" in wait_for_finding(server, FINDING)["summary"]
         server.restart(kill=True)
-    assert_limited(server, 220)
+    assert_limited(server, 220 if options else 240)
     assert server.call("DEL", *server.call("KEYS", "*")[:30]) == 30
     assert server.call("QUOTA", "SET", "database-bytes", 0, "3mb", *options) == b"OK"
     assert add(server, "last", 1) == len(options)

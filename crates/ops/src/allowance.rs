@@ -177,7 +177,9 @@ fn candidates(server: &Arc<Server>) -> Allowances {
 }
 
 fn is_loaded(node: &Node) -> bool {
-    !node.has_keys() || node.cluster.as_ref().is_none_or(|cluster| cluster.is_loaded() && cluster.leader().is_some())
+    let Some(cluster) = node.cluster.as_ref().filter(|_| node.has_keys()) else { return true };
+    // A leader serves once it has applied its whole log. A follower that measures too little takes the leader's allowance.
+    cluster.is_loaded() && cluster.leader().is_some_and(|leader| leader != cluster.me() || cluster.serves())
 }
 
 /// Whether all replicas of a member are loaded, and it knows the usage of the other shards.
@@ -189,7 +191,7 @@ fn is_complete(server: &Server) -> bool {
         && crate::quotas::knows_other_shards(server)
 }
 
-/// Measures the data under a limit. Cost: locks each partition of each replica.
+/// Measures the limit that the data needs. Cost: locks each partition of each replica.
 fn used_bytes(server: &Server, subject: Subject) -> u64 {
     let nodes = server.shards().local_nodes(&server.node);
     let Subject::Database(db) = subject else {
@@ -200,5 +202,7 @@ fn used_bytes(server: &Server, subject: Subject) -> u64 {
         keyspace.ids().for_each(|id| keyspace.count_partition(&keyspace.lock(id), 1 << db));
         bytes += keyspace.usage.own_bytes(DbId(db));
     }
-    bytes
+    let evicts = server.process.users.quotas().evicting_limits().any(|(evicting, _)| evicting.0 == db);
+    // Pushes may fill only nine tenths of a quota that refuses.
+    if evicts { bytes } else { bytes + bytes / 9 }
 }
