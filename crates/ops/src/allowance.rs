@@ -14,8 +14,8 @@ use config::Settings;
 use datadir::layout::replica_dirs;
 use node::Node;
 use service::Server;
-use service::allowance::{Allowance, Allowances, Subject, set_memory_limit};
-use service::live_settings::memory_limit;
+use service::allowance::{Allowance, Allowances, Subject};
+use service::live_settings::{memory_limit, set_memory_limit};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 

@@ -11,13 +11,10 @@
 //!
 //! Invariant: an allowance applies only while its limit has the value for which it was granted.
 
-use crate::live_settings::memory_limit;
 use base::DB_COUNT;
-use config::Settings;
 use datadir::data_dir;
 use env::ReadMode;
-use node::{MemoryLimit, Node};
-use parking_lot::Mutex;
+use node::MemoryLimit;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
@@ -115,11 +112,4 @@ impl Allowances {
     pub fn write(&self, dir: &Path) -> io::Result<()> {
         env::write_whole(&*data_dir::existing(dir).map_err(io::Error::other)?, PATH, self.encode().as_bytes())
     }
-}
-
-/// Gives `node` the memory limit of the settings, with its allowance.
-pub fn set_memory_limit(node: &Node, settings: &Settings, allowances: &Mutex<Allowances>) {
-    // The lock keeps an older limit from replacing a newer one.
-    let allowances = allowances.lock();
-    node.set_memory_limit(allowances.raise(memory_limit(settings)));
 }

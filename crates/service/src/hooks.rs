@@ -7,7 +7,6 @@
 use crate::Server;
 use crate::blob_io::remote::RemoteBlobs;
 use crate::catalog::Caller;
-use crate::catalog::new_rules::NewRule;
 use crate::executor::Executor;
 use crate::forwarding::ForwardResult;
 use crate::forwarding::client::ForwardedClient;
@@ -27,6 +26,7 @@ use engine::shards::ShardsView;
 use keyspace::Tx;
 use keyspace::stats::{DbStats, KeyspaceStats};
 use net::future::BoxFuture;
+use node::manifest::Features;
 use placement::NodeId;
 use routing::call::{Answer, Call, Failure};
 use std::fs::File;
@@ -194,8 +194,8 @@ pub trait ClusterAdmin: Send + Sync {
         protocol: Protocol,
     ) -> BoxFuture<'f, Result<Vec<u8>, String>>;
 
-    /// Asks the other members, and returns a sentence for each that may be unable to read `rule`.
-    fn unable_to_read<'f>(&self, server: &'f Server, rule: &'f NewRule) -> BoxFuture<'f, Vec<String>>;
+    /// Asks the other members, and returns a sentence for each that may be unable to read an ACL rule of the release with `feature`.
+    fn unable_to_read<'f>(&self, server: &'f Server, feature: Features) -> BoxFuture<'f, Vec<String>>;
 
     /// Has the leader commit an edit of the catalog, and returns when all ALIVE members enforce it.
     fn submit_catalog<'f>(

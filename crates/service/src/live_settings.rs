@@ -1,6 +1,7 @@
 //! Settings that take effect while the server runs. Each change is passed to the part that it concerns.
 
 use crate::Server;
+use crate::allowance::Allowances;
 use crate::listener;
 use clients::ClientRegistry;
 use clients::feed::Bounds;
@@ -10,6 +11,7 @@ use keyspace::events::{CommitReport, Interests, Listener, Notice, RecordId};
 use keyspace::stream::BlockLimits;
 use net::tls;
 use node::{MemoryLimit, MemoryPolicy, Node};
+use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -47,7 +49,7 @@ pub fn follow_settings(server: &Arc<Server>) {
         let allowances = Arc::clone(&server.process.allowances);
         settings.on_change(name, move |_| {
             if let Some(settings) = weak.upgrade() {
-                crate::allowance::set_memory_limit(&node, &settings, &allowances);
+                set_memory_limit(&node, &settings, &allowances);
             }
             Ok(())
         });
@@ -240,6 +242,13 @@ pub(crate) fn spare_bytes(settings: &Settings) -> u64 {
         0 => u64::MAX,
         usable => usable.saturating_sub(memory_limit(settings).bytes_max).max(usable / 4),
     }
+}
+
+/// Gives `node` the memory limit of the settings, with its allowance.
+pub fn set_memory_limit(node: &Node, settings: &Settings, allowances: &Mutex<Allowances>) {
+    // The lock keeps an older limit from replacing a newer one.
+    let allowances = allowances.lock();
+    node.set_memory_limit(allowances.raise(memory_limit(settings)));
 }
 
 /// The memory limit in `settings`. Whatever they say, values spill before the process runs out of memory.

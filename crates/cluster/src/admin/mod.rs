@@ -21,9 +21,9 @@ use crate::verify;
 use engine::acl::catalog::{Edit, Edited};
 use engine::cluster::{ClusterChange, ClusterView};
 use net::future::BoxFuture;
+use node::manifest::Features;
 use service::Server;
 use service::catalog::Caller;
-use service::catalog::new_rules::NewRule;
 use service::forwarding::client::ForwardedClient;
 use service::hooks::{Changed, ClusterAdmin, ClusterReport};
 use std::sync::Arc;
@@ -77,8 +77,8 @@ impl ClusterAdmin for Admin {
         })
     }
 
-    fn unable_to_read<'f>(&self, server: &'f Server, rule: &'f NewRule) -> BoxFuture<'f, Vec<String>> {
-        Box::pin(crate::member::features::unable_to_read(server, rule))
+    fn unable_to_read<'f>(&self, server: &'f Server, feature: Features) -> BoxFuture<'f, Vec<String>> {
+        Box::pin(crate::member::features::unable_to_read(server, feature))
     }
 
     fn submit_catalog<'f>(

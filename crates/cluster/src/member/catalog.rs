@@ -102,7 +102,7 @@ async fn ensure_readable(server: &Server, edit: &Edit, rows: &Rows) -> Result<()
     // The caller reports an edit that fails.
     let changes = server.changes_of(edit, rows).unwrap_or_default();
     for rule in server.new_rules(rows, &changes) {
-        let blockers = unable_to_read(server, &rule).await.join("; ");
+        let blockers = unable_to_read(server, rule.feature).await.join("; ");
         if blockers.is_empty() {
             continue;
         }

@@ -20,7 +20,6 @@ use node::cluster::Cluster;
 use node::manifest::Features;
 use replication::{ClusterId, Member, MemberId, Members};
 use service::Server;
-use service::catalog::new_rules::NewRule;
 use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -50,13 +49,13 @@ struct Request {
     features: Features,
 }
 
-/// A sentence for each member that may be unable to read `rule`.
-pub(crate) async fn unable_to_read(server: &Server, rule: &NewRule) -> Vec<String> {
+/// A sentence for each member that may be unable to read an ACL rule of the release with `feature`.
+pub(crate) async fn unable_to_read(server: &Server, feature: Features) -> Vec<String> {
     let (Some(cluster), Some(credentials)) = (&server.node.cluster, server.cluster_credentials()) else {
         return Vec::new();
     };
-    if rule.feature != Features::FAILOVER {
-        return ask_others(cluster, &cluster.members(), credentials, Step::Check, rule.feature).await;
+    if feature != Features::FAILOVER {
+        return ask_others(cluster, &cluster.members(), credentials, Step::Check, feature).await;
     }
     let mut blockers = ask_others(cluster, &cluster.members(), credentials, Step::KeepsRules, Features::NONE).await;
     // Nothing suggests that a silent member is old, and users must stay changeable while one is down.
