@@ -163,7 +163,7 @@ impl Checks<'_> {
         let used_bytes = self.replicas.iter().map(|replica| replica.node.memory_used_bytes().0).sum();
         let is_refusing =
             |replica: &Arc<Server>| replica.node.refuse_growth().is_some_and(keyspace::Shortage::is_of_memory);
-        if self.lacks_victims(data_bytes, limit.data_bytes_max()) {
+        if !self.replicas.iter().any(is_refusing) && self.lacks_victims(data_bytes, limit.data_bytes_max()) {
             let summary = format!("The data{of_node} exceeds `maxmemory`, and no key can be evicted.");
             self.report.add(Code::NothingToEvict, self.member, summary);
         }
