@@ -168,3 +168,12 @@ def test_the_shards_of_a_node_share_its_allowances(start_cluster):
         assert_whole(node, 200)
         node.restart()
     assert_limited(node, 220)
+
+
+@pytest.mark.long
+def test_writes_right_after_the_upgrade_of_a_member_get_no_allowance(start_cluster):
+    (node,) = start_cluster("--partitions 4 --maxmemory-policy allkeys-lru --maxmemory 2mb", size=1).nodes
+    assert add(node, "old", 10) == 10
+    restart_as_upgraded(node)
+    assert node.call("MSET", *(word for number in range(300) for word in (number, VALUE))) == b"OK"
+    assert_limited(node, 105)

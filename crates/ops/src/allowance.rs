@@ -13,6 +13,7 @@ use base::DbId;
 use config::Settings;
 use datadir::layout::replica_dirs;
 use node::Node;
+use node::cluster::stored_sizes::DataSizes;
 use service::Server;
 use service::allowance::{Allowance, Allowances, Subject};
 use service::live_settings::{memory_limit, set_memory_limit};
@@ -92,7 +93,7 @@ impl Reviewer {
             let Some(server) = server.upgrade() else { return };
             if self.stored.as_ref().is_some_and(|stored| stored.0.is_empty())
                 && server.process.allowances.lock().0.is_empty()
-                && candidates(&server).0.is_empty()
+                && candidates(&server, &Allowances::default()).0.is_empty()
             {
                 self.complete_since = None;
                 continue;
@@ -108,13 +109,19 @@ impl Reviewer {
 
     fn review(&mut self, server: &Arc<Server>) {
         let before = server.process.allowances.lock().clone();
-        let mut after = candidates(server);
+        let mut after = candidates(server, &before);
         if !after.0.is_empty() {
             if !self.can_measure(server, &before) {
                 return;
             }
+            let mut own = before.clone();
+            for (subject, allowance) in own.0.iter_mut().filter(|(_, one)| one.bytes == Allowance::UNMEASURED) {
+                allowance.bytes = needed_bytes(allowance.limit, used_bytes(server, *subject, stored_sizes));
+            }
+            after = candidates(server, &own);
             after.0.retain(|subject, allowance| {
-                allowance.bytes = allowance.bytes.min(needed_bytes(allowance.limit, used_bytes(server, *subject)));
+                allowance.bytes =
+                    allowance.bytes.min(needed_bytes(allowance.limit, used_bytes(server, *subject, present_sizes)));
                 allowance.bytes != 0
             });
             // A replica may have begun to load again meanwhile.
@@ -161,15 +168,14 @@ fn apply(server: &Server, allowances: &Allowances) {
 }
 
 /// The allowances that the node may have, if its data needs them.
-fn candidates(server: &Arc<Server>) -> Allowances {
-    let own = server.process.allowances.lock().clone();
+fn candidates(server: &Arc<Server>, own: &Allowances) -> Allowances {
     let reported = crate::health::reported_allowances(server);
     let follows_earlier_release = server.shards().local_nodes(&server.node).iter().all(|node| {
         let leader = node.cluster.as_ref().and_then(node::cluster::Cluster::leader);
         leader.is_some_and(|leader| reported.get(&sharding::node_of(leader)) == Some(&None))
     });
     let candidate = |(subject, limit)| {
-        let largest = reported.values().flatten().chain([&own]).map(|one| one.bytes(subject, limit)).max()?;
+        let largest = reported.values().flatten().chain([own]).map(|one| one.bytes(subject, limit)).max()?;
         let bytes = if follows_earlier_release { Allowance::UNMEASURED } else { largest };
         (bytes != 0).then_some((subject, Allowance { limit, bytes }))
     };
@@ -191,17 +197,22 @@ fn is_complete(server: &Server) -> bool {
         && crate::quotas::knows_other_shards(server)
 }
 
-/// Measures the limit that the data needs. Cost: locks each partition of each replica.
-fn used_bytes(server: &Server, subject: Subject) -> u64 {
+fn present_sizes(node: &Node) -> DataSizes {
+    DataSizes::of(&node.keyspace)
+}
+
+/// A member already serves before its first review. Those writes get no allowance.
+fn stored_sizes(node: &Node) -> DataSizes {
+    node.cluster.as_ref().and_then(node::cluster::Cluster::stored_sizes).unwrap_or_else(|| present_sizes(node))
+}
+
+/// The limit that the data needs, if the replicas have these sizes.
+fn used_bytes(server: &Server, subject: Subject, sizes_of: fn(&Node) -> DataSizes) -> u64 {
     let nodes = server.shards().local_nodes(&server.node);
-    let Subject::Database(db) = subject else {
-        return nodes.iter().inspect(|node| _ = node.measure_memory()).map(|node| node.data_bytes()).sum();
-    };
-    let mut bytes = crate::quotas::bytes_in_other_shards(server, DbId(db));
-    for keyspace in nodes.iter().map(|node| &node.keyspace) {
-        keyspace.ids().for_each(|id| keyspace.count_partition(&keyspace.lock(id), 1 << db));
-        bytes += keyspace.usage.own_bytes(DbId(db));
-    }
+    let sizes = nodes.iter().map(|node| sizes_of(node));
+    let Subject::Database(db) = subject else { return sizes.map(|sizes| sizes.total_bytes).sum() };
+    let own_bytes: u64 = sizes.map(|sizes| sizes.db_bytes[usize::from(db)]).sum();
+    let bytes = own_bytes + crate::quotas::bytes_in_other_shards(server, DbId(db));
     let evicts = server.process.users.quotas().evicting_limits().any(|(evicting, _)| evicting.0 == db);
     // Pushes may fill only nine tenths of a quota that refuses.
     if evicts { bytes } else { bytes + bytes / 9 }

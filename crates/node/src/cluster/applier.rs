@@ -9,6 +9,7 @@
 //! Deliberately not here: what follows if damage cannot be repaired at once (`stall.rs`).
 
 use super::copies::{Moment, Peers};
+use super::stored_sizes::DataSizes;
 use super::{Cluster, DAMAGED_PATH};
 use crate::node::Node;
 use crate::open::{self, OpenError};
@@ -50,12 +51,14 @@ impl Cluster {
 /// The applier's task: loads checkpoints and applies committed entries until the node stops.
 pub(super) fn task(jobs: mpsc::Receiver<Job>) -> impl FnMut(&Arc<Node>) -> Next {
     let (mut start, mut is_fresh, mut unmeasured_bytes) = (Position::ZERO, true, 0);
+    let mut stored_end = Position::ZERO;
     move |node| {
         let cluster = node.cluster.as_ref().expect("only members apply entries");
         let mut applier =
-            Applier { node, cluster, start, is_fresh, garbage: Vec::new(), unmeasured_bytes, damage: None };
+            Applier { node, cluster, start, stored_end, is_fresh, garbage: Vec::new(), unmeasured_bytes, damage: None };
         let next = applier.turn(&jobs);
         (start, is_fresh, unmeasured_bytes) = (applier.start, applier.is_fresh, applier.unmeasured_bytes);
+        stored_end = applier.stored_end;
         next
     }
 }
@@ -65,6 +68,8 @@ struct Applier<'n> {
     cluster: &'n Cluster,
     /// The start of the checkpoints that were loaded last. They contain all earlier records.
     start: Position,
+    /// The end of the journal at the last load.
+    stored_end: Position,
     /// Whether the live state is still as opening the directory left it, so that the checkpoints need no reload.
     is_fresh: bool,
     garbage: Vec<Garbage>,
@@ -101,6 +106,10 @@ impl Applier<'_> {
                 self.node.journal.stop(error);
                 return Next::Never;
             }
+            if matches!(job, Job::Load { .. }) || entries.first().is_some_and(|entry| entry.end <= self.stored_end) {
+                let sizes = DataSizes::of(&self.node.keyspace);
+                *cluster.stored_sizes.lock() = Some(sizes);
+            }
             cluster.applied_index.store(entries.last().map_or(0, |entry| entry.index), Ordering::Release);
             last = Some(done);
         }
@@ -128,6 +137,7 @@ impl Applier<'_> {
             node.restore_access();
         }
         self.start = node.checkpoints_start();
+        self.stored_end = node.journal.tail();
         cluster.applied_end.store(self.start.to_raw(), Ordering::Release);
         node.repair_noted().map_err(|at| {
             self.damage = Some(format!("the page at {at} is damaged, and no other replica has sent a copy"));

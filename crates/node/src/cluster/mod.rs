@@ -27,6 +27,7 @@
 //! | `disk_full` | a leader with a full disk transfers leadership |
 //! | `follower_room` | a leader admits only what its full followers can store |
 //! | `vote_file` | stores the vote, even while no file can be created |
+//! | `stored_sizes` | the size of the data as it was loaded |
 //! | `status` | publishes the state of the members, and counts the replicas of a write |
 //!
 //! # Invariants
@@ -50,6 +51,7 @@ mod last_term;
 mod reopen;
 mod stall;
 mod status;
+pub mod stored_sizes;
 mod syncer;
 #[cfg(test)]
 mod tests;
@@ -182,6 +184,7 @@ pub struct Cluster {
     loads_done: AtomicU64,
     /// The number of loads whose files were replaced since.
     loads_outdated: AtomicU64,
+    stored_sizes: Mutex<Option<stored_sizes::DataSizes>>,
     /// Whether `stall` is set, or is about to be.
     is_stalled: AtomicBool,
     stall: Mutex<Option<Stall>>,
@@ -251,6 +254,7 @@ impl Cluster {
             loads_wanted: AtomicU64::new(0),
             loads_done: AtomicU64::new(0),
             loads_outdated: AtomicU64::new(0),
+            stored_sizes: Mutex::default(),
             is_stalled: AtomicBool::new(false),
             stall: Mutex::default(),
             unsendable: Unsendable::default(),
