@@ -267,9 +267,13 @@ def test_flushall_works_after_other_commands_have_used_the_reserve(start_server)
 @pytest.mark.netns
 def test_any_script_runs_on_a_full_disk_while_the_journal_has_much_room(start_server):
     with on_own_disk(start_server, FLAGS.replace("1mb", "16mb")) as server, server.connect() as client:
-        # Segments grow. These fill those of 1, 1, 2, 4 and 8 MiB, and begin the first of full size.
-        client.pipeline([("SET", f"early:{number}", LARGE) for number in range(53)])
-        wait_until(lambda: [path.stat().st_size for path in server.dir.glob("journal/*.seg")].count(16 << 20) == 2)
+
+        def has_begun_a_full_size_segment():
+            # Segments grow. Their sizes depend on how much was written when each was allocated.
+            assert client.call("SET", f"early:{client.call('DBSIZE')}", LARGE) == b"OK"
+            return [path.stat().st_size for path in server.dir.glob("journal/*.seg")].count(16 << 20) == 2
+
+        wait_until(has_begun_a_full_size_segment)
         server.disk.fill()
         # These reach the beginning of the second segment.
         client.pipeline([("SET", number, LARGE) for number in range(60)])
