@@ -61,8 +61,9 @@ def test_a_transaction_and_its_replay_change_more_cold_keys_than_fit(start_serve
         return server.call("MGET", 0, count - 1), server.call("EXPIRETIME", count - 1), server.call("DBSIZE")
 
     for command, result in [("'EXPIRE', n, 9000", 1), ("'APPEND', n, 'x'", len(text) + 1), ("'DEL', n", 1)]:
-        save(server)
-        wait_until(lambda: cold_count(server) > count * 0.8, "the keys leave memory")
+        # After a replay, a third of the keys can stay in memory without their values.
+        server.restart()
+        assert cold_count(server) > count * 0.8
         script = f"local sum = 0 for n = 0, ARGV[1] - 1 do sum = sum + redis.call({command}) end return sum"
         # The keys themselves and the undo log stay in memory. The values would take 150 MiB.
         with step(command, [server], 24 << 20):
