@@ -149,6 +149,11 @@ def test_pipelines_continue_after_errors_and_transactions_are_atomic(api):
     assert api.command("GET", "k") == "3"
 
 
+def test_a_body_may_begin_with_a_byte_order_mark(api):
+    body = '{"commands": [["SET", "k", "\ufeffv"], ["GET", "k"]]}'.encode("utf-8-sig")
+    assert api.request("POST", "/v1/batch", body).json() == {"results": [{"result": "OK"}, {"result": "\ufeffv"}]}
+
+
 def test_any_error_undoes_a_batch_with_rollback(api):
     def batch(commands, **fields):
         return api.request("POST", "/v1/batch", {"commands": commands, **fields})

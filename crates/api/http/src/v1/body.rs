@@ -6,6 +6,7 @@
 //! Deliberately not `serde_json::Value`: it stores numbers as doubles and copies every string.
 
 use base::base64;
+use config::text_file::without_mark;
 use serde_json::value::RawValue;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -23,7 +24,7 @@ const INVALID_COMMAND: &str = "a command is an array of its words, its name firs
 /// The elements of a JSON array, as arguments of one command.
 pub fn elements(body: &[u8]) -> Result<ArgsQueue, BadRequest> {
     const FORM: &str = "the body is an array with at least one element";
-    let elements: Vec<&RawValue> = serde_json::from_slice(body).map_err(|_| shape_error(body, FORM))?;
+    let elements: Vec<&RawValue> = serde_json::from_slice(without_mark(body)).map_err(|_| shape_error(body, FORM))?;
     if elements.is_empty() {
         return Err(FORM.to_owned());
     }
@@ -35,7 +36,8 @@ pub fn elements(body: &[u8]) -> Result<ArgsQueue, BadRequest> {
 /// The names and values of a JSON object, as arguments of one command.
 pub fn pairs(body: &[u8], is_reversed: bool) -> Result<ArgsQueue, BadRequest> {
     const FORM: &str = "the body is an object with at least one name";
-    let pairs: BTreeMap<String, &RawValue> = serde_json::from_slice(body).map_err(|_| shape_error(body, FORM))?;
+    let pairs: BTreeMap<String, &RawValue> =
+        serde_json::from_slice(without_mark(body)).map_err(|_| shape_error(body, FORM))?;
     if pairs.is_empty() {
         return Err(FORM.to_owned());
     }
@@ -50,7 +52,8 @@ pub fn pairs(body: &[u8], is_reversed: bool) -> Result<ArgsQueue, BadRequest> {
 
 /// A command from a body such as `["SET", "k", "v"]`.
 pub fn command(body: &[u8]) -> Result<ArgsQueue, BadRequest> {
-    let args: Vec<&RawValue> = serde_json::from_slice(body).map_err(|_| shape_error(body, INVALID_COMMAND))?;
+    let args: Vec<&RawValue> =
+        serde_json::from_slice(without_mark(body)).map_err(|_| shape_error(body, INVALID_COMMAND))?;
     let mut queue = ArgsQueue::default();
     push_command(&mut queue, args)?;
     Ok(queue)
@@ -60,7 +63,7 @@ pub fn command(body: &[u8]) -> Result<ArgsQueue, BadRequest> {
 pub fn commands(body: &[u8]) -> Result<ArgsQueue, BadRequest> {
     let no_list = || shape_error(body, "commands are an array of arrays of words");
     // One command at a time, so that the limit applies before the rest takes any memory.
-    let list: &RawValue = serde_json::from_slice(body).map_err(|error| syntax_error(&error))?;
+    let list: &RawValue = serde_json::from_slice(without_mark(body)).map_err(|error| syntax_error(&error))?;
     let (mut rest, mut queue) = (list.get().strip_prefix('[').ok_or_else(no_list)?.trim_ascii(), ArgsQueue::default());
     while rest != "]" {
         if queue.count() == COMMANDS_COUNT_MAX {
@@ -87,7 +90,7 @@ pub enum BatchMode {
 /// The commands in `{"commands": […], "rollback": true}`, and how they run.
 pub fn batch(body: &[u8]) -> Result<(ArgsQueue, BatchMode), BadRequest> {
     let no_batch = || shape_error(body, "the body is an object with `commands`");
-    let fields: BTreeMap<String, &RawValue> = serde_json::from_slice(body).map_err(|_| no_batch())?;
+    let fields: BTreeMap<String, &RawValue> = serde_json::from_slice(without_mark(body)).map_err(|_| no_batch())?;
     if let Some(name) = fields.keys().find(|name| !["commands", "atomic", "rollback"].contains(&name.as_str())) {
         return Err(format!("a batch has `commands`, `atomic` and `rollback`, not `{name}`"));
     }
@@ -108,7 +111,7 @@ pub fn batch(body: &[u8]) -> Result<(ArgsQueue, BatchMode), BadRequest> {
 /// The error for a body of the wrong form: it is not JSON, or JSON of another form.
 #[cold]
 fn shape_error(body: &[u8], form: &str) -> BadRequest {
-    match serde_json::from_slice::<&RawValue>(body) {
+    match serde_json::from_slice::<&RawValue>(without_mark(body)) {
         Ok(_) => form.to_owned(),
         Err(error) => syntax_error(&error),
     }

@@ -155,6 +155,7 @@ pub fn check_body(route: &Route, request: &Request<'_>, body: &[u8]) -> Result<(
 
 #[cold]
 fn check_unused_body(route: &Route, request: &Request<'_>, body: &[u8]) -> Result<(), BadRequest> {
+    let body = config::text_file::without_mark(body);
     // Many clients send an empty JSON value with every request.
     let is_empty = matches!(body.trim_ascii(), b"" | b"{}" | b"[]" | b"null");
     if !is_empty && route.method == Method::Put && route.path == "/v1/blobs/{bucket}" {
