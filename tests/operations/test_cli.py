@@ -102,6 +102,13 @@ def test_a_pipe_reads_a_file_however_it_was_saved(server: Server, save):
     assert keys_by_database(server) == {0: [b"b", b"kept"], 3: ["käse🍯".encode()]}
 
 
+@pytest.mark.parametrize("flags", [[], ["--pipe"]])
+def test_input_that_ends_inside_a_transaction_is_reported(server: Server, flags: list[str]):
+    done = cli(server, *flags, input="MULTI\nSET key 1\n")
+    assert (done.returncode, "have not run" in done.stderr, server.call("DBSIZE")) == (0, True, 0)
+    assert cli(server, *flags, input="MULTI\nSET key 1\nEXEC\n").stderr == ""
+
+
 def test_a_pipe_keeps_the_bytes_of_its_values(server: Server):
     assert cli(server, input=b'SET a "\xe4\r\xef\xbb\xbf"', text=False).returncode == 0
     assert cli(server, "-x", "SET", "b", input=b"\xef\xbb\xbfx", text=False).returncode == 0

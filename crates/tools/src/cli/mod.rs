@@ -50,6 +50,10 @@ pub fn run(request: &CliRequest, loaded: &Loaded, out: &mut dyn Write) -> Exit {
         Mode::Scan(scan) => scan::run(&mut session, scan, request.format, out),
         Mode::BigKeys(scan) => big_keys::run(&mut session, scan, out),
     });
+    // The status stays 0, as in `redis-cli`.
+    if outcome.is_ok() && session.is_in_transaction() && matches!(request.mode, Mode::Lines | Mode::Pipe) {
+        eprintln!("larder: the input has ended before EXEC, so the commands after MULTI have not run");
+    }
     match outcome {
         Ok(Outcome::Done) => Exit::Success,
         Ok(Outcome::Refused | Outcome::SetupRefused) => Exit::Failed,

@@ -169,6 +169,10 @@ impl<'s> Session<'s> {
         self.end_transaction();
     }
 
+    pub(super) fn is_in_transaction(&self) -> bool {
+        self.is_in_transaction
+    }
+
     fn end_transaction(&mut self) {
         (self.is_in_transaction, self.is_watching) = (false, false);
         self.queued.clear();
