@@ -201,6 +201,10 @@ def test_the_image_is_healthy_with_larder_dev(tmp_path):
         engine.start(node)
         wait_until_healthy(engine, node)
         assert engine.stop(node) == 0
+        node.args = [*flags, "--free-ports", "--admin-port", "9121"]
+        engine.start(node)
+        wait_until_healthy(engine, node)
+        assert engine.stop(node) == 0
         for further, port in [(["--admin-port", "9200"], "9200"), (["--free-ports"], "0")]:
             node.args = [*flags, *further, "--", "larder", "cli", "CONFIG", "GET", "admin-port"]
             engine.start(node)
