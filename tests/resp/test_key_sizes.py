@@ -89,14 +89,34 @@ def test_cold_keys_that_the_previous_release_counted_as_smaller_still_fit(start_
         assert (server.call("SET", "probe", 1), server.call("DBSIZE")) == (b"OK", KEY_COUNT + 1)
 
 
-def test_a_job_counts_only_a_few_bytes_more_after_its_body_has_spilled(start_server):
+@pytest.mark.parametrize("body_bytes", [100, 500])
+def test_a_job_counts_the_same_after_its_body_has_spilled(start_server, body_bytes):
     server = start_server("--partitions 1")
     with server.connect() as client:
-        client.pipeline([("ADDJOB", "orders", b"b" * 500, 0)] * 4000)
+        client.pipeline([("ADDJOB", "orders", b"b" * body_bytes, 0)] * 6000)
     written = size(server)
-    assert server.call("CONFIG", "SET", "maxmemory", "300kb") == b"OK"
+    assert server.call("CONFIG", "SET", "maxmemory", "100kb") == b"OK"
     wait_until(lambda: int(server.info("memory")["used_memory"]) < written / 4, "the bodies have spilled")
-    assert 0 <= size(server) - written <= 16 * 4000
+    assert size(server) == pytest.approx(written, rel=0.01)
+    server.restart()
+    assert size(server) == pytest.approx(written, rel=0.01)
+
+
+@pytest.mark.parametrize(
+    "command", ["APPEND @ $", "HSET @ # $", "RPUSH @ $", "SADD @ #", "ZADD @ # $", "XADD @ * f $", "ADDJOB @ $ 0"]
+)
+def test_the_replay_of_writes_does_not_make_their_keys_larger(start_server, command):
+    def write(key, number):
+        return [{"@": key, "#": number, "$": f"{number:0100}"}.get(word, word) for word in command.split()]
+
+    server = start_server("--partitions 1")
+    with server.connect() as client:
+        client.pipeline([write(key, number) for key in range(10, 90) for number in range(key)])
+        assert client.call("SAVE") == b"OK"
+        client.pipeline([write(key, 1000) for key in range(10, 90)])
+    written = size(server)
+    server.restart(kill=True)
+    assert size(server) <= 1.02 * written
 
 
 def test_a_full_database_accepts_a_write_of_the_same_size_after_a_restart(start_server):

@@ -294,7 +294,9 @@ impl Index {
         let mut entry = unsafe { EntryMut::new(self.slot(place)) };
         let value = entry.value_mut().expect("a value is in memory before it is changed");
         let (before, paged_before) = (value.bytes(), value.paged_bytes());
+        let uncounted_before = value.uncounted_bytes();
         let result = change(value);
+        self.surplus_bytes += uncounted_before.cast_signed() - value.uncounted_bytes().cast_signed();
         self.value_bytes = self.value_bytes + value.bytes() - before;
         self.spilled_bytes = self.spilled_bytes + value.paged_bytes() - paged_before;
         result

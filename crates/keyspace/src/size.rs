@@ -71,11 +71,19 @@ impl KeptSize {
     }
 }
 
+impl Value {
+    /// The part of its memory that another entry counts. Otherwise a queue would grow when the bodies of its jobs spill.
+    #[inline]
+    pub(crate) fn uncounted_bytes(&self) -> usize {
+        if let Value::Queue(queue) = self { queue.repeated_bytes() } else { 0 }
+    }
+}
+
 impl Entry {
     /// What its value counts, if that is boxed while it is in memory.
     fn boxed_bytes(&self) -> Option<usize> {
         self.kept_size().bytes().or_else(|| match self.stored() {
-            Stored::Boxed(value) => Some(value.bytes() + value.paged_bytes()),
+            Stored::Boxed(value) => Some(value.bytes() + value.paged_bytes() - value.uncounted_bytes()),
             // An earlier release has spilled it, so only the length of its image is known.
             Stored::Spilled if self.kind() != Kind::String || SHARED_BYTES_MIN <= self.value_bytes() => {
                 Some(size_of::<Value>() + self.value_bytes())

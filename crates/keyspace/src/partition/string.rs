@@ -14,6 +14,12 @@ use base::{SharedBytes, TimeMs, Truncated};
 /// buffer, so that APPEND takes constant time on average.
 const PATCHED_INLINE_BYTES_MAX: usize = 512;
 
+/// The capacity of a string that has grown to `length`: the next of four sizes between two powers of two. It does not depend on the
+/// former capacity, so a replay arrives at the same [size](crate::size).
+fn capacity_for(length: usize) -> usize {
+    length.next_multiple_of(1 << length.ilog2().saturating_sub(2))
+}
+
 fn string_payload(value: &[u8]) -> Payload<'_> {
     match parse_i64(value) {
         Some(number) => Payload::Int(number),
@@ -81,6 +87,7 @@ impl Partition {
         });
         let expires = old.and_then(|entry| entry.expires());
         if value.len() < end {
+            value.reserve_exact(end - value.len());
             value.resize(end, 0);
         }
         value[offset..end].copy_from_slice(bytes);
@@ -102,6 +109,7 @@ impl Partition {
         this.index.change_value(place, |value| match value {
             Value::Bytes(value) => value.change(|value| {
                 if value.len() < end {
+                    value.reserve_exact(capacity_for(end) - value.len());
                     value.resize(end, 0);
                 }
                 value[offset..end].copy_from_slice(bytes);

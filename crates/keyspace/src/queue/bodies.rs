@@ -12,7 +12,7 @@
 use super::JobNumber;
 use base::Reader;
 
-const ROW_BYTES: usize = 12;
+pub(super) const ROW_BYTES: usize = 12;
 const COUNT_BYTES: usize = 4;
 
 impl JobNumber {

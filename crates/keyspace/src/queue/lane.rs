@@ -234,6 +234,10 @@ impl Block {
         self.find_next();
     }
 
+    fn moved_count(&self) -> usize {
+        if self.string.is_some() { self.slots.len() } else { 0 }
+    }
+
     fn is_spillable(&self) -> bool {
         self.string.is_none() && SPILLABLE_BYTES_MIN <= self.bytes.len()
     }
@@ -291,6 +295,7 @@ pub(super) struct Lane {
     live: usize,
     untouched: usize,
     heap_bytes: usize,
+    moved_count: usize,
 }
 
 /// The front of a lane in which every job was touched.
@@ -299,7 +304,7 @@ const NO_FRONT: JobNumber = JobNumber(u64::MAX);
 impl Default for Lane {
     fn default() -> Lane {
         let (blocks, spillable, expiries) = Default::default();
-        Lane { blocks, front: NO_FRONT, spillable, expiries, live: 0, untouched: 0, heap_bytes: 0 }
+        Lane { blocks, front: NO_FRONT, spillable, expiries, live: 0, untouched: 0, heap_bytes: 0, moved_count: 0 }
     }
 }
 
@@ -319,6 +324,11 @@ impl Lane {
 
     pub fn heap_bytes(&self) -> usize {
         self.heap_bytes + (self.spillable.len() + 2 * self.expiries.len()) * 2 * size_of::<JobNumber>()
+    }
+
+    /// The slots of jobs whose bodies are in strings.
+    pub fn moved_count(&self) -> usize {
+        self.moved_count
     }
 
     /// When its next job expires.
@@ -386,7 +396,9 @@ impl Lane {
         let block = self.blocks.get_mut(&first).expect("it was found here");
         let (was_spillable, former_expiry) = (block.is_spillable(), block.next_expiry);
         self.heap_bytes -= block.heap_bytes();
+        self.moved_count -= block.moved_count();
         change(block);
+        self.moved_count += block.moved_count();
         self.heap_bytes += block.heap_bytes();
         if former_expiry != block.next_expiry {
             if let Some(expires) = former_expiry {
@@ -409,6 +421,7 @@ impl Lane {
 
     fn insert_at(&mut self, first: JobNumber, block: Block) -> JobNumber {
         self.heap_bytes += block.heap_bytes();
+        self.moved_count += block.moved_count();
         if block.is_spillable() {
             self.spillable.insert(first);
         }
@@ -420,6 +433,7 @@ impl Lane {
     fn take(&mut self, first: JobNumber) -> Option<Block> {
         let block = self.blocks.remove(&first)?;
         self.heap_bytes -= block.heap_bytes();
+        self.moved_count -= block.moved_count();
         self.spillable.remove(&first);
         if let Some(expires) = block.next_expiry {
             self.expiries.remove(&(expires, first));

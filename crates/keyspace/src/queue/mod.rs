@@ -300,6 +300,11 @@ impl Queue {
         size_of::<Queue>() + self.other_bytes + self.lanes.values().map(Lane::heap_bytes).sum::<usize>()
     }
 
+    /// The bytes with which its body strings repeat what it has about their jobs.
+    pub(crate) fn repeated_bytes(&self) -> usize {
+        self.lanes.values().map(Lane::moved_count).sum::<usize>() * bodies::ROW_BYTES
+    }
+
     /// Number of parts that are freed one by one.
     pub fn part_count(&self) -> usize {
         self.records.len() + self.times.len() + self.lanes.values().map(Lane::block_count).sum::<usize>()
