@@ -7,7 +7,7 @@
 //! | [`metrics`], [`node_metrics`] | the list of Prometheus metrics; their values |
 //! | [`replicaof`], [`snapshot`] | follows a Redis primary; writes an RDB file for SYNC |
 //! | [`lifecycle`], [`idle_uploads`] | expire blobs and abandoned uploads |
-//! | [`quotas`] | measures the usage of quotas |
+//! | [`quotas`], `loans` | measures the usage of quotas; keeps their loans |
 //! | [`allowance`] | lets the data of an earlier release exceed its limits |
 //! | [`operations`] | offers this crate to `service` and `cluster` |
 //!
@@ -18,6 +18,7 @@ pub mod backup;
 pub mod health;
 pub mod idle_uploads;
 pub mod lifecycle;
+mod loans;
 pub mod metrics;
 pub mod node_metrics;
 pub mod operations;

@@ -15,6 +15,7 @@
 //!
 //! Invariant: a shard without a leader keeps its last known usage.
 
+use crate::loans::LoanKeeper;
 use crate::metrics::Readings;
 use base::codec::{put_bytes, put_varint};
 use base::{DbId, Reader, Truncated};
@@ -116,6 +117,8 @@ struct Measured {
     /// The shards that this node leads.
     own: Usage,
     all: Usage,
+    /// Whether this node has measured since it last had no quota.
+    has_quotas: bool,
 }
 
 fn measured(server: &Server) -> &Mutex<Measured> {
@@ -160,8 +163,12 @@ pub async fn follow(server: Weak<Server>) {
         let begun = Instant::now();
         refused_counts = report_refusals(&server, &refused_counts);
         if server.process.users.quotas().count() == 0 {
-            *measured(&server).lock() = Measured::default();
-            drop(server);
+            let former = std::mem::take(&mut *measured(&server).lock());
+            if former.has_quotas {
+                tokio::task::spawn_blocking(move || keep_loans(&server));
+            } else {
+                drop(server);
+            }
         } else {
             let measured = Arc::clone(&server);
             if tokio::task::spawn_blocking(move || measure(&measured)).await.is_err() {
@@ -222,6 +229,7 @@ fn measure(main: &Arc<Server>) {
     measured.all.0.extend(own.0.clone());
     measured.all.0.retain(|shard, _| map.active().any(|(active, _)| active == *shard));
     measured.own = own;
+    measured.has_quotas = true;
     for quota in &quotas {
         if let Some(db) = quota.database() {
             for server in &servers {
@@ -237,6 +245,16 @@ fn measure(main: &Arc<Server>) {
             _ => measured.all.sum(quota),
         });
     }
+    let knows_all = map.active().all(|(shard, _)| measured.all.0.contains_key(&shard));
+    drop(measured);
+    if knows_all {
+        keep_loans(main);
+    }
+}
+
+fn keep_loans(main: &Server) {
+    let keeper = main.process.extension(|| Mutex::new(LoanKeeper::open(main.settings.data_dir())));
+    keeper.lock().update(main.process.users.quotas());
 }
 
 fn evict_in_spread_databases(main: &Server) {

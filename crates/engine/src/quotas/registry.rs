@@ -153,6 +153,8 @@ pub struct Quotas {
     /// The room that workers have lent each database on this node, and on the others.
     own_loans: [AtomicU64; DB_COUNT],
     other_loans: [AtomicU64; DB_COUNT],
+    /// See [`Quotas::keep_loan`].
+    kept_loans: [AtomicU64; DB_COUNT],
 }
 
 /// The quota of a database at one moment.
@@ -222,7 +224,7 @@ impl Quotas {
             limit = limit.saturating_add(self.allowance_bytes[db.index()].load(Relaxed));
         }
         let lent_bytes = self.own_loan(db).saturating_add(self.other_loans[db.index()].load(Relaxed));
-        let lent_bytes = lent_bytes.min(loan_bytes_max(limit));
+        let lent_bytes = lent_bytes.max(self.kept_loan(db)).min(loan_bytes_max(limit));
         let evicts = self.evicting_bits() >> db.0 & 1 == 1;
         (self.database_bits() >> db.0 & 1 == 1).then_some(DatabaseQuota { limit, evicts, lent_bytes })
     }
@@ -238,12 +240,35 @@ impl Quotas {
         self.own_loans[db.index()].load(Relaxed)
     }
 
+    /// Keeps a loan from falling below `bytes` until it ends, even if the nodes that have granted it fail. Does nothing if it has ended
+    /// since [`Quotas::kept_loan`] returned `former_bytes`.
+    pub fn keep_loan(&self, db: DbId, former_bytes: u64, bytes: u64) {
+        _ = self.kept_loans[db.index()].compare_exchange(former_bytes, bytes, Relaxed, Relaxed);
+    }
+
+    /// What [`Quotas::keep_loan`] has kept; 0 once the loan has ended.
+    pub fn kept_loan(&self, db: DbId) -> u64 {
+        self.kept_loans[db.index()].load(Relaxed)
+    }
+
+    fn end_loan(&self, db: DbId) {
+        for loans in [&self.own_loans, &self.other_loans, &self.kept_loans] {
+            loans[db.index()].store(0, Relaxed);
+        }
+    }
+
+    /// The room that workers have lent a database on all nodes.
+    pub fn loan(&self, db: DbId) -> u64 {
+        self.of_database(db).map_or(0, |quota| quota.lent_bytes)
+    }
+
     /// Records the loans of the other nodes, and ends all loans of a database that is no longer nearly full.
     pub fn review_loans(&self, db: DbId, used_bytes: u64, other_bytes: u64) {
         let is_needed = self.of_database(db).is_some_and(|quota| nearly_full_bytes(quota.limit) < used_bytes);
-        self.other_loans[db.index()].store(if is_needed { other_bytes } else { 0 }, Relaxed);
-        if !is_needed {
-            self.own_loans[db.index()].store(0, Relaxed);
+        if is_needed {
+            self.other_loans[db.index()].store(other_bytes, Relaxed);
+        } else {
+            self.end_loan(db);
         }
     }
 
@@ -270,7 +295,7 @@ impl Quotas {
         quota.limit.store(limit, Relaxed);
         if let Some(db) = quota.database() {
             self.database_limits[db.index()].store(limit, Relaxed);
-            self.own_loans[db.index()].store(0, Relaxed);
+            self.end_loan(db);
             self.evicting_bits.store(self.evicting_bits() & !(1 << db.0) | u16::from(evicts) << db.0, Relaxed);
             self.database_bits.fetch_or(1 << db.0, Relaxed);
             DATABASE_QUOTA_COUNT.fetch_add(usize::from(is_new), Relaxed);
