@@ -87,10 +87,10 @@ def test_the_setting_moves_the_border(start_server, limit):
     assert_aborted(server, server.call("EVAL", FALLBACK, 0, *failing), code)
     assert server.call("CONFIG", "SET", "lua-catch-limits", "always") == b"OK"
     reply = server.call("EVAL", WRITE + FALLBACK, 0, *failing)
-    if limit == "database":
-        assert_aborted(server, reply, code)
-    else:
-        assert (reply, server.call("MGET", "counter", "fallback")) == (b"caught", [b"1", code.encode()])
+    assert (reply, server.call("MGET", "counter", "fallback", "large")) == (b"caught", [b"1", code.encode(), None])
+    assert multi(server, ("INCR", "counter"), ("EVAL", FALLBACK, 0, *failing), ("INCR", "counter")) == [2, b"caught", 3]
+    server.restart(kill=True)
+    assert server.call("MGET", "counter", "large") == [b"3", None]
 
 
 @pytest.mark.parametrize("setting", ["before-write", "always"])

@@ -1,5 +1,7 @@
 """An undo log takes memory for the changes only. If even that is too much, the transaction aborts, and the process lives."""
 
+import random
+
 import pytest
 
 from tests.harness.confined import HAS_NAMESPACES, Confined
@@ -12,6 +14,19 @@ GROUP_BYTES = 192 << 20
 CACHE = "--partitions 4 --io-threads 2 --maxmemory 8mb --maxmemory-policy allkeys-lru"
 # The data does not grow. The first command fills the log with bytes, and the second one with small allocations.
 WRITES = {"hash": "'HSET', KEYS[1], 'field', text .. i", "queue": "'QSET', KEYS[1], 'DEADTO', text .. i"}
+
+# How an element is added, how nearly all are removed, and how they are counted.
+ELEMENT_COUNT = 55_000
+REMOVALS = {
+    "hash": (lambda number, text: ("HSET", "key", number, text), ("HDEL", "key", *range(1, ELEMENT_COUNT)), "HLEN"),
+    "list": (lambda _, text: ("RPUSH", "key", text), ("LREM", "key", ELEMENT_COUNT - 1), "LLEN"),
+    "queue": (lambda _, text: ("ADDJOB", "key", text, 0), ("QPURGE", "key"), "QLEN"),
+    "stream": (
+        lambda number, text: ("XADD", "key", number + 1, "field", text),
+        ("XDEL", "key", *range(1, ELEMENT_COUNT)),
+        "XLEN",
+    ),
+}
 
 
 class Mapped(Server):
@@ -62,3 +77,21 @@ def test_a_script_aborts_before_its_undo_log_exhausts_the_memory(start_server, k
         assert state_of(client) != before
     assert server.info("stats")["evicted_keys"] == "0"
     wait_for_finding(server, "memory-refused")
+
+
+@pytest.mark.skipif(not HAS_NAMESPACES, reason="needs namespaces")
+@pytest.mark.parametrize("kind", REMOVALS)
+def test_one_removal_aborts_before_its_undo_log_exhausts_the_memory(start_server, kind):
+    add, remove, length = REMOVALS[kind]
+    server = start_server("--partitions 4 --io-threads 2", kind=Confined, group_bytes=256 << 20)
+    text = random.Random(1).randbytes(2000)
+    remove += (text,) * (kind == "list")
+    with server.connect() as client:
+        for start in range(0, ELEMENT_COUNT, 500):
+            client.pipeline([add(number, text) for number in range(start, start + 500)])
+        reply = client.pipeline([("MULTI",), ("SET", "other", 1), remove, ("EXEC",)])[-1]
+        assert "OOM the process has no memory left for the undo log" in str(reply)
+        assert server.peak_bytes() < 192 << 20
+    server.restart(kill=True)
+    assert (server.call(length, "key"), server.call("EXISTS", "other")) == (ELEMENT_COUNT, 0)
+    assert ELEMENT_COUNT - 1 <= server.call(*remove)

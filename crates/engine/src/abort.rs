@@ -51,11 +51,11 @@ pub(crate) struct Undo {
     /// The size of the undo log and the changes when the process last had memory for them.
     pub(crate) checked_bytes: usize,
     /// Every error of a queued command aborts it.
-    is_atomic: bool,
+    pub(crate) is_atomic: bool,
     /// Whether a script is running, and has the flag `atomic`.
     is_script_atomic: Option<bool>,
     /// It will be undone in any case.
-    is_trial: bool,
+    pub(crate) is_trial: bool,
     /// A step may have added data.
     has_added: bool,
     pub(crate) writes: Writes,

@@ -7,6 +7,7 @@
 use crate::call::Call;
 use crate::error::Error;
 use crate::footprint::{Conflict, Footprint, keys_of, quoted};
+use crate::quotas::databases::may_take;
 use crate::refuse;
 use crate::route::{Data, Dispatch};
 use crate::run::Resolved;
@@ -31,6 +32,16 @@ pub(super) fn runs_on_copies(spec: &Spec) -> bool {
     spec.group != Group::Queue
         && matches!(spec.route.data, Data::Keys | Data::KeysAndPatterns | Data::Nothing)
         && spec.route.dispatch != Dispatch::Alone
+}
+
+fn prevents_copies(spec: &Spec, footprint: &Footprint) -> bool {
+    footprint.is_whole_db || (footprint.slots.is_some() && !runs_on_copies(spec))
+}
+
+/// Whether a quota that has refused one part of a transaction may admit it on copies, where it sees what the other parts take.
+pub fn may_fit_on_copies(commands: &[(Resolved, Args<'_>)], db: DbId) -> bool {
+    commands.iter().any(|(resolved, _)| may_take(resolved.spec))
+        && !commands.iter().any(|(resolved, args)| prevents_copies(resolved.spec, &Footprint::of(resolved, args, db)))
 }
 
 pub(super) fn not_on_copies(resolved: &Resolved, DbId(db): DbId) -> Error {
@@ -74,7 +85,7 @@ impl Method {
                     return Err(Conflict::Slots(db).error(&keys_of(resolved, args)));
                 }
             }
-            if footprint.is_whole_db || (footprint.slots.is_some() && !runs_on_copies(resolved.spec)) {
+            if prevents_copies(resolved.spec, &footprint) {
                 obstacle = Some(resolved);
             }
         }

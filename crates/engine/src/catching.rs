@@ -10,15 +10,16 @@
 //! the first write does not fit ─► the rest runs ─► all of it fits: commit
 //!                                              └─► it does not: undo, run again, and refuse that write
 //! ```
+//! With `always`, that run judges each write as it comes.
+//!
 //! Deliberately not here: the abort itself (`abort.rs`).
 //!
 //! Invariant: a command whose limit is caught before the first write has changed nothing.
 
-use crate::abort::is_reversible;
+use crate::abort::{Undo, is_reversible};
 use crate::call::{Call, Flow};
 use crate::error::{Error, Limit};
 use crate::nested::Origin;
-use crate::quotas::databases::Writes;
 use crate::quotas::has_database_quotas;
 use crate::run::Resolved;
 
@@ -42,6 +43,8 @@ enum Excess {
     Catchable,
     /// This is the second run, which refuses it.
     Refused,
+    /// The same, and it also refuses each later write that does not fit.
+    AllRefused,
 }
 
 /// What a transaction or a script has done, as far as catching a limit depends on it.
@@ -96,33 +99,42 @@ impl Call<'_> {
         }
     }
 
-    /// As [`Call::check_and_handle`], for a step that may be the first write.
+    /// Whether a limit may refuse the next write, and undo only that.
+    #[inline]
+    pub(crate) fn judges_write_alone(&mut self) -> bool {
+        self.catching().is_some_and(|catching| !catching.has_written || catching.excess == Excess::AllRefused)
+    }
+
+    /// As [`Call::check_and_handle`], for such a write.
     #[inline(never)]
-    pub(crate) fn handle_first_write(&mut self, resolved: Resolved, origin: Origin) -> Result<Flow, Error> {
+    pub(crate) fn handle_write_alone(&mut self, resolved: Resolved, origin: Origin) -> Result<Flow, Error> {
         let changed_bytes = self.tx.changed_bytes();
         let start = self.is_in_plain_script().then(|| self.savepoint());
+        let writes = self.undo().map(|undo| undo.writes).unwrap_or_default();
         let mut outcome = self.check_and_handle(resolved, origin);
-        if self.tx.changed_bytes() == changed_bytes {
-            return outcome;
-        }
-        if start.is_some() && has_database_quotas() {
-            outcome = outcome.and_then(|flow| self.check_first_write().map(|()| flow));
-        }
-        match (&outcome, start) {
-            (Ok(_), _) => self.note_write(),
-            (Err(error), Some(start)) if error.limit().is_some() => {
-                self.roll_back(&start);
-                self.undo().expect("it has a savepoint").writes = Writes::default();
+        if self.tx.changed_bytes() != changed_bytes {
+            if start.is_some() && has_database_quotas() {
+                outcome = outcome.and_then(|flow| self.check_write().map(|()| flow));
             }
-            (Err(_), _) => {}
+            match (&outcome, &start) {
+                (Ok(_), _) => self.note_write(),
+                (Err(error), Some(start)) if error.limit().is_some() => {
+                    self.roll_back(start);
+                    self.undo().expect("it has a savepoint").writes = writes;
+                }
+                (Err(_), _) => {}
+            }
+        }
+        if let Some(start) = start {
+            self.release_savepoint(start);
         }
         outcome
     }
 
-    fn check_first_write(&mut self) -> Result<(), Error> {
+    fn check_write(&mut self) -> Result<(), Error> {
         let Some(undo) = self.undo() else { return Ok(()) };
         let writes = undo.writes;
-        if undo.catching.excess == Excess::Refused {
+        if matches!(undo.catching.excess, Excess::Refused | Excess::AllRefused) {
             return self.check_growth(writes);
         }
         if self.is_overgrown(writes)
@@ -146,9 +158,21 @@ impl Call<'_> {
     #[inline]
     pub(crate) fn note_script_end(&mut self, code: &[u8]) {
         const PCALL: &[u8] = b"pcall";
+        if has_database_quotas() {
+            self.find_later_excess();
+        }
         if let Some(catching) = self.catching().filter(|catching| catching.excess == Excess::Found) {
             let catches = code.windows(PCALL.len()).any(|word| word == PCALL);
             catching.excess = if catches { Excess::Catchable } else { Excess::None };
+        }
+    }
+
+    /// With `always`, a script can also catch the refusal of a later write.
+    fn find_later_excess(&mut self) {
+        let is_open = |undo: &&mut Undo| !undo.is_atomic && !undo.is_trial && undo.catching.excess == Excess::None;
+        let writes = self.undo().filter(is_open).map(|undo| undo.writes);
+        if writes.is_some_and(|writes| self.is_overgrown(writes)) && self.catch_limits() == CatchLimits::Always {
+            self.catching().expect("it has writes").excess = Excess::Found;
         }
     }
 
@@ -165,7 +189,8 @@ impl Call<'_> {
         if restarts {
             self.abort();
             self.begin_undo(false);
-            self.catching().expect("it has just begun").excess = Excess::Refused;
+            let excess = if self.catch_limits() == CatchLimits::Always { Excess::AllRefused } else { Excess::Refused };
+            self.catching().expect("it has just begun").excess = excess;
         }
         restarts
     }

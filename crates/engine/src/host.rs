@@ -15,6 +15,7 @@ use crate::scripts::cache::Scripts;
 use crate::session::Session;
 use base::Waits;
 use base::{BlobFileId, DbId, TimeMs};
+use keyspace::UndoMemory;
 use keyspace::stats::KeyspaceStats;
 use std::sync::Arc;
 use wire::reply::Protocol;
@@ -44,7 +45,7 @@ pub enum UsersChange {
 }
 
 /// What a command may ask of the node beyond keys.
-pub trait Host: Send + Sync {
+pub trait Host: UndoMemory + Send + Sync {
     /// All users.
     fn users(&self) -> &Users;
 
@@ -213,12 +214,6 @@ pub trait Host: Send + Sync {
     /// The memory that one command may take in order to read pages.
     fn spare_memory_bytes(&self) -> u64 {
         u64::MAX
-    }
-
-    /// Whether the process has memory for a large undo log to grow, if need be after spilling values. The buffers of the transaction
-    /// may also reserve `capacity_bytes` without using them.
-    fn has_room_for_undo(&self, _capacity_bytes: usize) -> bool {
-        true
     }
 
     /// Whether the feature `json-bloom` is enabled.

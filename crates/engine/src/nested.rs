@@ -124,11 +124,13 @@ impl<'c> Call<'c> {
         let is_probe = self.session.probes && spec.route.dispatch == Dispatch::OneShard;
         self.tx.report_misses(spec.flags.has(Flags::READONLY) && !is_probe);
         let (start, lookups) = (self.reply.mark(), self.tx.lookups());
-        let handled = if spec.flags.has(Flags::WRITE) && self.is_before_first_write() {
-            self.handle_first_write(resolved, origin)
-        } else {
-            self.check_and_handle(resolved, origin)
-        };
+        let handled = self.with_undo_limit(|call| {
+            if spec.flags.has(Flags::WRITE) && call.judges_write_alone() {
+                call.handle_write_alone(resolved, origin)
+            } else {
+                call.check_and_handle(resolved, origin)
+            }
+        });
         let outcome = match handled {
             _ if self.tx.take_damage() => Err(Error::Unreadable),
             Ok(_) if self.reply.is_refused() => Err(NO_MEMORY),

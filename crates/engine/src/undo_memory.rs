@@ -1,12 +1,13 @@
 //! Aborts a transaction whose undo log would exhaust the memory of the process (ADR 0064).
 //!
-//! The log is checked before each write. After the last one, a commit frees it as soon as an abort would.
+//! The log is checked before each write, and before each large change of a write. After the last one, a commit frees it as soon as an
+//! abort would.
 //!
-//! Deliberately not here: how much memory is free (`Host::has_room_for_undo`).
+//! Deliberately not here: how much memory is free ([`keyspace::UndoMemory`]).
 //!
 //! Invariant: `maxmemory` plays no part, and no key is evicted.
 
-use crate::call::Call;
+use crate::call::{Call, Flow};
 use crate::error::{Error, Limit};
 
 /// A smaller log is never refused.
@@ -20,6 +21,26 @@ const NO_MEMORY: Error = Error::at(
 );
 
 impl Call<'_> {
+    /// Runs a command, and checks each of its large changes.
+    ///
+    /// # Errors
+    /// Those of `run`, or the transaction aborts.
+    #[inline]
+    pub(crate) fn with_undo_limit(
+        &mut self,
+        run: impl FnOnce(&mut Self) -> Result<Flow, Error>,
+    ) -> Result<Flow, Error> {
+        if self.is_undoable() && self.mode.checks().undo {
+            self.tx.limit_undo(self.host);
+        }
+        let outcome = run(self);
+        if !self.tx.end_undo_limit() {
+            return outcome;
+        }
+        self.undo().expect("only then is the log limited").cause = Some(NO_MEMORY);
+        Err(NO_MEMORY)
+    }
+
     /// Checks a write that follows changes of `changed_bytes`.
     ///
     /// # Errors
@@ -36,7 +57,7 @@ impl Call<'_> {
         };
         undo.checked_bytes = bytes;
         // The buffer of the changes doubles when it is full. Those of the log grow in smaller steps.
-        if host.has_room_for_undo(changed_bytes + undo_bytes / 4) {
+        if host.has_room_for_undo(0, changed_bytes + undo_bytes / 4) {
             return Ok(());
         }
         // Otherwise a reply above `client-output-buffer-limit` would let the transaction go on without this write.

@@ -90,6 +90,6 @@ pub use share::Share;
 pub use string::Str;
 pub use tx::{
     Begin, BeginError, Bodies, Committed, FoundKey, KeyState, Lookups, Needs, ReplyString, Savepoint, SeparateBodies,
-    Stop, Tx,
+    Stop, Tx, UndoMemory,
 };
 pub use value::{Kind, Value};

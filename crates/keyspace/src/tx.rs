@@ -64,7 +64,7 @@ mod taken;
 mod transfer;
 mod waiting;
 
-pub use abort::Savepoint;
+pub use abort::{Savepoint, UndoMemory};
 pub use copies::read_keyed_effect;
 pub use names::Walk;
 pub use queue::Bodies;
@@ -170,6 +170,8 @@ pub struct Tx<'a> {
     flushes: bool,
     /// Whether there is a savepoint.
     is_undoable: bool,
+    /// See [`Tx::limit_undo`].
+    undo_memory: Option<&'a dyn UndoMemory>,
     /// See [`Tx::measure_growth`].
     pub(crate) counted_dbs: u16,
     /// See [`Tx::taken_count`].
@@ -202,6 +204,8 @@ struct Rare {
     has_met_damage: bool,
     /// The same for a key that may be cold. The transaction has taken it for absent.
     has_failed_lookup: bool,
+    /// See [`Tx::end_undo_limit`].
+    has_skipped_change: bool,
     /// The cold keys that were read under the locks.
     loaded: Vec<Spilled>,
     /// How many were read since the tables last grew.
@@ -352,6 +356,7 @@ impl<'a> Tx<'a> {
             reports_misses: false,
             flushes: false,
             is_undoable: false,
+            undo_memory: None,
             counted_dbs: 0,
             taken_count: 0,
             origin: 0,
@@ -707,6 +712,12 @@ impl<'a> Tx<'a> {
         *has_puts |= effect.is_put();
         if guard.has_cold_keys(*db) && effect.key().is_some_and(|key| guard.load(*db, key, ReadMode::Wait).is_err()) {
             self.rare.get_or_insert_default().has_failed_lookup = true;
+            return Applied::default();
+        }
+        if let Some(memory) = self.undo_memory
+            && guard.large_undo_bytes(*db, effect).is_some_and(|bytes| !memory.has_room_for_undo(bytes, bytes))
+        {
+            self.rare.get_or_insert_default().has_skipped_change = true;
             return Applied::default();
         }
         guard.apply(*db, effect, &stamp).expect("an effect made here applies")

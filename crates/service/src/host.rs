@@ -78,6 +78,12 @@ impl Server {
     }
 }
 
+impl keyspace::UndoMemory for Server {
+    fn has_room_for_undo(&self, bytes: usize, capacity_bytes: usize) -> bool {
+        crate::memory::has_room_for_undo(self, bytes as u64, capacity_bytes as u64)
+    }
+}
+
 impl Host for Server {
     fn users(&self) -> &Users {
         &self.process.users
@@ -346,10 +352,6 @@ impl Host for Server {
 
     fn spare_memory_bytes(&self) -> u64 {
         crate::memory::page_read_bytes_max(self)
-    }
-
-    fn has_room_for_undo(&self, capacity_bytes: usize) -> bool {
-        crate::memory::has_room_for_undo(self, capacity_bytes as u64)
     }
 
     fn has_json_bloom(&self) -> bool {

@@ -79,19 +79,19 @@ pub(crate) fn page_read_bytes_max(server: &Server) -> u64 {
     }
 }
 
-/// See [`engine::Host::has_room_for_undo`].
+/// See [`keyspace::UndoMemory`].
 ///
 /// This measures the process instead of giving the log a share. A share would abort transactions that fit, and a measurement covers
 /// those that run at the same time.
-pub(crate) fn has_room_for_undo(server: &Server, capacity_bytes: u64) -> bool {
+pub(crate) fn has_room_for_undo(server: &Server, bytes: u64, capacity_bytes: u64) -> bool {
     let usable @ 1.. = usable_bytes() else { return true };
     let bytes_max = usable - usable / UNDO_MARGIN_DIVISOR + UNCOUNTED_BYTES.min(usable / 2);
-    let shortage = || env::process::anonymous_bytes().saturating_sub(bytes_max) as usize;
+    let shortage = || (env::process::anonymous_bytes() + bytes).saturating_sub(bytes_max) as usize;
     let has_room_after_spilling = || {
         budget::make_room(&shortage);
         shortage() == 0
     };
-    let can_map = |bytes_max| env::process::mapped_bytes() + capacity_bytes + UNCOUNTED_BYTES <= bytes_max;
+    let can_map = |bytes_max| env::process::mapped_bytes() + bytes + capacity_bytes + UNCOUNTED_BYTES <= bytes_max;
     let has_room =
         env::cgroup::mapped_bytes_max().is_none_or(can_map) && (shortage() == 0 || has_room_after_spilling());
     if !has_room {

@@ -26,6 +26,12 @@ use wire::args::Args;
 /// The room that a taken element lends for the worker's own records, besides twice its size.
 const LENT_BYTES: u64 = 64 << 10;
 
+/// Whether a command can take elements.
+pub(crate) fn may_take(spec: &Spec) -> bool {
+    let adds = spec.flags.has(Flags::DENYOOM) && spec.route.dispatch != Dispatch::ListMove;
+    spec.flags.has(Flags::WRITE) && !adds && !matches!(spec.group, Group::Generic | Group::String)
+}
+
 /// What commands have done, as far as a quota cares.
 #[derive(Clone, Copy, Default)]
 pub struct Writes {
@@ -105,7 +111,7 @@ impl Call<'_> {
         }
         let (start, changed_bytes, db) = (self.reply.mark(), self.tx.changed_bytes(), self.session.db);
         let taken_before = self.tx.taken_count();
-        let flow = self.handle(spec, origin)?;
+        let flow = self.with_undo_limit(|call| call.handle(spec, origin))?;
         if self.tx.changed_bytes() == changed_bytes {
             return Ok(flow);
         }

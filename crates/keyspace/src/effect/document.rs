@@ -48,6 +48,11 @@ impl<'a> Splices<'a> {
         }
     }
 
+    /// The bytes of the text that they replace.
+    pub(crate) fn removed_bytes(&self) -> usize {
+        self.items.each(read_splice).map(|(_, removed, _)| removed).sum()
+    }
+
     fn new_bytes(&self) -> usize {
         self.items
             .each(read_splice)

@@ -25,6 +25,8 @@ use std::ops::{ControlFlow, Range};
 
 /// If a trim removes this many bytes of a list, the undo log takes whole chunks instead of copying the elements.
 const DETACHED_BYTES_MIN: usize = 256 << 10;
+/// About what an inverse needs for an element while it is built, besides its bytes.
+const ELEMENT_BYTES: usize = 32;
 
 /// Ranges refer to the bytes of the undo log.
 pub(super) enum Inverse {
@@ -72,6 +74,40 @@ impl Inverse {
             _ => return Inverse::Nothing,
         }
         Inverse::Effects(start..out.len())
+    }
+
+    /// About the memory that [`Inverse::of`] takes for the elements that an effect removes or overwrites.
+    pub(super) fn estimate(value: &Value, effect: &Effect<'_>) -> usize {
+        let member_bytes = |member: &[u8]| ELEMENT_BYTES + member.len();
+        match (value, effect) {
+            (Value::Hash(hash), Effect::Hash { change, .. }) => {
+                let field_bytes = |name| member_bytes(name) + hash.get(name).map_or(0, |field| field.value.len());
+                match change {
+                    HashChange::Set(fields) => fields.triples().map(|field| field_bytes(field.0)).sum(),
+                    HashChange::Delete(fields) => fields.names().map(field_bytes).sum(),
+                    HashChange::Expire(_) => 0,
+                }
+            }
+            (
+                _,
+                Effect::Set { change: SetChange::Remove(members), .. }
+                | Effect::SortedSet { change: SortedSetChange::Remove(members), .. },
+            ) => members.names().map(member_bytes).sum(),
+            (Value::List(list), Effect::List { key, change }) => {
+                // LREM removes equal elements.
+                let (first, count) = match change {
+                    ListChange::Set { index, .. } => (Some(*index as usize), 1),
+                    ListChange::Remove { indexes } => (indexes.indexes().next(), indexes.count() as usize),
+                    _ => (None, 0),
+                };
+                let element_bytes = first.and_then(|index| list.get(index, |element| element.bytes().len()));
+                count * (key.len() + size_of::<u64>() + element_bytes.unwrap_or(0))
+            }
+            (Value::Json(_), Effect::Json { splices, .. }) => splices.removed_bytes(),
+            (Value::Stream(stream), Effect::Stream { change, .. }) => stream.bytes_to_save(change),
+            (Value::Queue(queue), Effect::Queue { change, .. }) => queue.bytes_to_save(change),
+            _ => 0,
+        }
     }
 
     /// The bytes that were allocated for it, apart from those of the undo log.

@@ -36,6 +36,8 @@ const SPARE_STEPS_MAX: usize = 64;
 const SPARE_BYTES_MAX: usize = 4 << 10;
 /// A larger buffer grows by an eighth instead of doubling, because `ulimit -d` counts unused capacity.
 const DOUBLED_BYTES_MAX: usize = 4 << 20;
+/// The memory for a step of this size is checked before it is saved. Smaller ones are checked together, between the commands.
+const LARGE_STEP_BYTES_MIN: usize = 4 << 20;
 
 /// The changes of one transaction in one partition, the oldest first.
 #[derive(Default)]
@@ -348,6 +350,18 @@ impl Partition {
             self.undo.push(db, key, Saved::Converting);
         }
         self.undo.push(db, key, Saved::Whole(entry.meta_to_keep(), former));
+    }
+
+    /// About the memory that the log takes for an effect, if that is much.
+    pub(crate) fn large_undo_bytes(&self, db: u8, effect: &Effect<'_>) -> Option<usize> {
+        let key = effect.key().filter(|_| !effect.is_blind())?;
+        let entry = self.index(db).entry(self.find(db, key)?);
+        let Stored::Boxed(value) = entry.stored() else { return None };
+        let value_bytes = if let Value::List(list) = value { list.expanded_bytes() } else { value.bytes() };
+        let has_inverse = || !value.is_paged() && !self.undo.covers(db, key) && self.by_home(db, &entry).is_none();
+        let bytes =
+            if LARGE_STEP_BYTES_MIN <= value_bytes && has_inverse() { Inverse::estimate(value, effect) } else { 0 };
+        (LARGE_STEP_BYTES_MIN <= bytes).then_some(bytes)
     }
 
     /// As [`Partition::apply`], after it has saved what the effect changes in place.

@@ -3,7 +3,7 @@
 //! Invariant: the body of a job is copied only if the job is removed.
 
 use super::lane::{SavedBlocks, SavedSlot};
-use super::{Counters, Holder, JobNumber, JobResult, Queue, Record, Repeat, Settings};
+use super::{Body, Counters, Holder, Job, JobNumber, JobResult, Queue, Record, Repeat, Settings};
 use crate::effect::queue::QueueChange;
 use smallvec::SmallVec;
 
@@ -65,6 +65,16 @@ impl SavedQueue {
 }
 
 impl Queue {
+    /// About the memory that [`Queue::save`] takes for the jobs that `change` removes.
+    pub(crate) fn bytes_to_save(&self, change: &QueueChange<'_>) -> usize {
+        let QueueChange::Remove { jobs, .. } = change else { return 0 };
+        let job_bytes = |job: Job<'_>| {
+            let body_bytes = if let Body::Here(body) = job.body { body.len() } else { 0 };
+            size_of::<SavedJob>() + body_bytes + job.options.headers.map_or(0, <[u8]>::len)
+        };
+        jobs.numbers().filter_map(|number| self.job(number)).map(job_bytes).sum()
+    }
+
     /// Saves what `change` is about to change.
     pub(crate) fn save(&self, change: &QueueChange<'_>) -> SavedQueue {
         let (counters, settings) = (self.counters, self.settings);

@@ -17,6 +17,9 @@ use super::{Counters, Group, Paged, Stream, StreamId};
 use crate::effect::stream::StreamChange;
 use crate::pages::PageMap;
 
+/// About the memory of a saved pending entry.
+const SAVED_PENDING_BYTES: usize = 48;
+
 /// What a stream had in memory before an effect.
 pub(crate) struct SavedStream {
     counters: Counters,
@@ -88,6 +91,18 @@ impl SavedMap {
 }
 
 impl Stream {
+    /// About the memory that [`Stream::save`] takes for the entries that `change` removes.
+    pub(crate) fn bytes_to_save(&self, change: &StreamChange<'_>) -> usize {
+        match change {
+            StreamChange::Delete { ids } => ids.count() as usize * (self.bytes() / self.len().max(1) as usize),
+            StreamChange::RemoveConsumer { who } => {
+                let consumer = self.group(who.group).and_then(|group| group.consumer(who.consumer));
+                consumer.map_or(0, |consumer| consumer.unpaged_ids().len() * SAVED_PENDING_BYTES)
+            }
+            _ => 0,
+        }
+    }
+
     /// Saves what `change` is about to change in memory. Call [`Stream::detach`] first. A conversion into pages must be finished.
     pub(crate) fn save(&self, change: &StreamChange<'_>) -> SavedStream {
         let reading = |name: &[u8], consumer, ids: &mut dyn Iterator<Item = StreamId>, added_count| {

@@ -15,6 +15,13 @@ use crate::effect::Effect;
 use crate::partition::UndoMark;
 use base::{PartitionId, Reader};
 
+/// Knows how much memory the process has left.
+pub trait UndoMemory: Sync {
+    /// Whether a large undo log can grow by `bytes`, if need be after spilling values. The buffers of the transaction may also reserve
+    /// `capacity_bytes` without using them.
+    fn has_room_for_undo(&self, bytes: usize, capacity_bytes: usize) -> bool;
+}
+
 /// A state of a transaction to which it can return.
 #[derive(Default)]
 pub struct Savepoint {
@@ -47,7 +54,20 @@ fn lasting_effects(effects: &[u8]) -> Vec<u8> {
     lasting
 }
 
-impl Tx<'_> {
+impl<'a> Tx<'a> {
+    /// From now on, a change is skipped if `memory` has no room for its undo. There must be a savepoint.
+    #[inline]
+    pub fn limit_undo(&mut self, memory: &'a dyn UndoMemory) {
+        self.undo_memory = Some(memory);
+    }
+
+    /// Ends that. Returns whether a change was skipped, in which case the transaction must be rolled back.
+    #[inline]
+    pub fn end_undo_limit(&mut self) -> bool {
+        self.undo_memory = None;
+        self.rare.as_mut().is_some_and(|rare| std::mem::take(&mut rare.has_skipped_change))
+    }
+
     /// Makes all later changes undoable. From now on, a value that cannot be read is an error even after a change.
     ///
     /// # Cost

@@ -78,11 +78,13 @@ impl TestHost {
     }
 }
 
-impl Host for TestHost {
-    fn has_room_for_undo(&self, _capacity_bytes: usize) -> bool {
+impl keyspace::UndoMemory for TestHost {
+    fn has_room_for_undo(&self, _bytes: usize, _capacity_bytes: usize) -> bool {
         !self.lacks_memory.load(Ordering::Relaxed)
     }
+}
 
+impl Host for TestHost {
     fn cluster(&self) -> Option<ClusterView> {
         let view = ClusterView {
             id: [1; 16],
