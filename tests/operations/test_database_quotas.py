@@ -10,6 +10,7 @@ import rq
 
 from tests.harness import Refused, free_port, wait_until
 from tests.harness.nodejs import node_program
+from tests.harness.shards import spread
 
 VALUE = "x" * 10_000
 
@@ -77,6 +78,7 @@ TAKES = [
     (RPUSH, "'LMPOP', 1, 'jobs', 'LEFT'"),
     (RPUSH, "'RPOPLPUSH', 'jobs', 'active'"),
     (RPUSH, "'LMOVE', 'jobs', 'jobs', 'LEFT', 'RIGHT'"),
+    (RPUSH, "'LMOVE', 'jobs', 'jobs', 'LEFT', 'LEFT'"),
     (HSET, "'HDEL', 'jobs', n"),
     (HSET, "'HGETDEL', 'jobs', 'FIELDS', 1, n"),
     (XADD, "'XDEL', 'jobs', n"),
@@ -117,6 +119,68 @@ def test_a_worker_takes_and_stores_with_separate_commands(server):
     while job := server.call("SPOP", "jobs"):
         assert server.call("SADD", "done", job + VALUE.encode()) == 1
     assert server.call("SCARD", "done") == 20
+
+
+def registers(server, name):
+    """Whether a worker can write before it has taken a job."""
+    with server.connect() as client:
+        return client.pipeline([("MULTI",), ("SADD", "workers", name * 100), ("EXEC",)])[-1] == [1]
+
+
+def wait_for_stored_loan(server):
+    wait_until(lambda: (server.dir / "LOANS").read_text(), "the loan is stored", ignore=FileNotFoundError)
+
+
+@pytest.mark.long
+def test_a_loan_survives_a_restart_until_it_ends(server):
+    fill(server, SADD, 3)
+    assert not registers(server, "early")
+    assert server.call("SPOP", "jobs")
+    wait_for_stored_loan(server)
+    for kill in (False, True):
+        server.restart(kill=kill)
+        wait_until(lambda kill=kill: registers(server, str(kill)), "the loan continues")
+    assert server.call("QUOTA", "SET", "database-bytes", 0, "99k") == b"OK"
+    wait_until(lambda: not (server.dir / "LOANS").read_text(), "the loan ends")
+    server.restart()
+    wait_until(lambda: used_bytes(server), "the usage is measured")
+    assert not registers(server, "late")
+
+
+@pytest.mark.long
+@pytest.mark.elections
+def test_a_loan_survives_a_failover(cluster):
+    former = cluster.leader()
+    fill(former, SADD, 3)
+    assert former.call("SPOP", "jobs")
+    for node in cluster.nodes:
+        wait_for_stored_loan(node)
+    former.kill()
+    leader = cluster.leader()
+    before = used_bytes(leader)
+    assert leader.call("DEL", "jobs") == 1
+    wait_until(lambda: used_bytes(leader) < before, "the new leader has measured")
+    assert registers(leader, "new")
+
+
+@pytest.mark.long
+def test_a_transaction_takes_in_one_shard_and_pushes_in_another(start_cluster):
+    cluster = start_cluster("--partitions 4", size=1)
+    spread(cluster, 0, 2)
+    (node,) = cluster.nodes
+    assert node.call("CLUSTER", "KEYSLOT", "b") < 8192 <= node.call("CLUSTER", "KEYSLOT", "a")
+    assert (node.call("ZADD", "a", 1, 1, 2, 2), node.call("SET", "ballast", VALUE * 11)) == (2, b"OK")
+    assert node.call("QUOTA", "SET", "database-bytes", 0, "100k") == b"OK"
+    wait_until(lambda: 100_000 < used_bytes(node), "the usage is measured")
+    with node.connect() as client:
+
+        def promote(job):
+            return client.pipeline([("MULTI",), ("ZREM", "a", job), ("RPUSH", "b", VALUE), ("EXEC",)])[-1]
+
+        assert "QUOTA" in str(promote("none"))
+        assert promote(1) == [1, 1]
+        assert client.call("WATCH", "a", "b") == b"OK"
+        assert promote(2) == [1, 2]
 
 
 def test_each_element_of_a_batch_lends_room(server):

@@ -86,6 +86,7 @@ pub(crate) fn move_between(
         // It only shows the element.
     } else if source == target && from == to {
         call.tx.list_set(source, index, &element)?; // The element replaces itself, but the key counts as written.
+        call.tx.count_taken(1);
         call.notify(Event::List, if to == End::Front { "lpush" } else { "rpush" }, source);
         call.notify(Event::List, if from == End::Front { "lpop" } else { "rpop" }, source);
     } else {

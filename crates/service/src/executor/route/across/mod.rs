@@ -22,7 +22,7 @@ use crate::executor::route::Dispatcher;
 use crate::socket::End;
 use base::DbId;
 use engine::Error;
-use engine::across::Method;
+use engine::across::{Method, may_fit_on_copies};
 use engine::exec::{discarded, ensure_reversible};
 use engine::host::Unblock;
 use engine::run::Resolved;
@@ -100,7 +100,7 @@ impl Dispatcher<'_> {
             matches!(ErrorCode::of(error.reply().as_bytes()), ErrorCode::CrossSlot | ErrorCode::ClusterDown)
         };
         let mut out = Vec::new();
-        match self.run_job(Job { db, method, commands: &commands, watch }).await? {
+        match self.run_transaction(Job { db, method, commands: &commands, watch }).await? {
             Ended::Committed(replies) => {
                 let mut array = Reply::new(&mut out, self.executor.session.protocol);
                 array.array(replies.len());
@@ -120,6 +120,23 @@ impl Dispatcher<'_> {
             self.executor.update_registry();
         }
         Ok(Ok(out))
+    }
+
+    /// As [`Dispatcher::run_job`]. A worker may take an element in one shard and push it in another, so a quota judges it again as a whole.
+    async fn run_transaction(&mut self, job: Job<'_>) -> Result<Ended, End> {
+        let is_refused = |ended: &Ended, code| matches!(ended, Ended::Refused(error) if ErrorCode::of(error.reply().as_bytes()) == code);
+        let first = self.run_job(job).await?;
+        // A cache gets no loan.
+        let evicts = self.executor.server.process.users.quotas().evicting_bits() >> job.db.0 & 1 == 1;
+        if evicts
+            || job.method != Method::Parts
+            || !is_refused(&first, ErrorCode::Quota)
+            || !may_fit_on_copies(job.commands, job.db)
+        {
+            return Ok(first);
+        }
+        let second = self.run_job(Job { method: Method::Copies, ..job }).await?;
+        Ok(if is_refused(&second, ErrorCode::CrossSlot) { first } else { second })
     }
 
     async fn run_job(&mut self, job: Job<'_>) -> Result<Ended, End> {
