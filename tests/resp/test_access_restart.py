@@ -85,3 +85,20 @@ def test_an_old_or_damaged_file_does_no_harm(start_server):
         server.start()
         assert recently_used(server) == (sorted([1, *HOT]) if content == saved else [1])
         assert not path.exists()
+
+
+def test_a_replayed_key_has_the_initial_frequency(start_server):
+    server = start_server("--partitions 1 --maxmemory-policy allkeys-lfu --lfu-decay-time 0")
+    assert server.call("SET", "key", 1) == b"OK"
+    server.restart(kill=True)
+    assert server.call("OBJECT", "FREQ", "key") == 5
+
+
+@pytest.mark.long
+def test_a_replicated_key_has_the_initial_frequency(start_cluster):
+    cluster = start_cluster("--partitions 1 --lfu-decay-time 0", size=2)
+    follower = cluster.follower()
+    assert follower.call("CONFIG", "SET", "maxmemory-policy", "allkeys-lfu") == b"OK"
+    assert cluster.leader().call("SET", "key", 1) == b"OK"
+    cluster.make_leader(follower)
+    assert follower.call("OBJECT", "FREQ", "key") == 5

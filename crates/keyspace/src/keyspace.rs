@@ -43,6 +43,8 @@ pub struct Keyspace {
     transfer_bans: AtomicUsize,
     /// See [`Keyspace::set_keeps_expired`].
     keeps_expired: AtomicBool,
+    /// See [`Keyspace::set_counts_uses`].
+    pub(crate) counts_uses: AtomicBool,
     /// See [`Keyspace::set_rejects_when_busy`].
     rejects_when_busy: AtomicBool,
     long_wait: OnceLock<LongWait>,
@@ -91,6 +93,7 @@ impl Keyspace {
             slot_locks: Arc::default(),
             usage: Box::default(),
             keeps_expired: AtomicBool::new(false),
+            counts_uses: AtomicBool::new(false),
             rejects_when_busy: AtomicBool::new(false),
             long_wait: OnceLock::new(),
             interests: AtomicU32::new(Interests::NONE.bits()),
@@ -208,6 +211,11 @@ impl Keyspace {
     /// Sets whether expired keys are kept.
     pub fn set_keeps_expired(&self, keeps: bool) {
         self.keeps_expired.store(keeps, Ordering::Relaxed);
+    }
+
+    /// Sets whether the policy is an LFU one, so that a replay gives keys a frequency instead of a time.
+    pub fn set_counts_uses(&self, counts: bool) {
+        self.counts_uses.store(counts, Ordering::Relaxed);
     }
 
     /// The next sequence number for a command that blocks. It orders blocked commands by arrival.

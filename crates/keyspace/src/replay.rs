@@ -31,10 +31,11 @@
 mod effects;
 
 use self::effects::BatchReplay;
+use crate::access::{AccessClock, FREQUENCY_INITIAL};
 use crate::batch::{self, Batch, Image};
 use crate::databases::{CATALOG_PARTITION, PHYSICAL_DB_COUNT, TRANSFERS_DB};
 use crate::effect::{Effect, TransferId};
-use crate::entry::{ACCESS_BITS, Home};
+use crate::entry::Home;
 use crate::fetch::{Fetch, ReadError};
 use crate::keyspace::Keyspace;
 use crate::names::BlobFileChanges;
@@ -44,6 +45,7 @@ use base::{PartitionId, Reader, Truncated, Version};
 use journal::{Journal, Position, ReadMode, Record, RecordHead, RecordKind, Reserve};
 use parking_lot::MutexGuard;
 use smallvec::SmallVec;
+use std::sync::atomic::Ordering::Relaxed;
 
 /// The versions that a single node skips after an unclean stop. It exceeds the number of batches that one partition can lose:
 /// the journal syncs after each segment, and three segments of the largest size have fewer records.
@@ -220,7 +222,9 @@ fn replay_locked(
     for ((partition, batch), _) in locked.iter_mut().zip(batches).zip(&admitted).filter(|(_, admitted)| **admitted) {
         load_keys(partition, batch, &mut kept_bytes)?;
     }
-    let access = (record.head.time.0 / 1000) as u32 & ((1 << ACCESS_BITS) - 1);
+    let clock = AccessClock { seconds: (record.head.time.0 / 1000) as u64, frequency: None, random: 0 };
+    let access =
+        if keyspace.counts_uses.load(Relaxed) { clock.with_frequency(FREQUENCY_INITIAL) } else { clock.fresh() };
     let end = Position { offset: at.offset + record.stored_bytes, ..at };
     let mut waiting = Vec::new();
     for (index, (partition, batch)) in locked.iter_mut().zip(batches).enumerate().filter(|(index, _)| admitted[*index])

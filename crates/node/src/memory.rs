@@ -137,10 +137,9 @@ impl Memory {
     }
 
     fn set(&self, limit: MemoryLimit) {
-        let by_frequency = matches!(limit.policy, MemoryPolicy::AllKeysLfu | MemoryPolicy::VolatileLfu);
         self.log_factor.store(limit.lfu_log_factor, Ordering::Relaxed);
         self.decay_minutes.store(limit.lfu_decay_minutes, Ordering::Relaxed);
-        self.is_frequency.store(by_frequency, Ordering::Relaxed);
+        self.is_frequency.store(limit.frequency().is_some(), Ordering::Relaxed);
         self.policy.store(limit.policy as u8, Ordering::Relaxed);
         self.weighs.store(0 < limit.data_bytes_max(), Ordering::Relaxed);
         *self.limit.write() = limit;
@@ -210,6 +209,7 @@ impl Node {
     /// even by the caller (CONFIG SET in a MULTI), the last measurement is used.
     pub fn set_memory_limit(&self, limit: MemoryLimit) {
         self.memory.set(limit);
+        self.keyspace.set_counts_uses(limit.frequency().is_some());
         let formats = self.keyspace.headroom.formats();
         let page_bytes_max = formats.page_bytes_max.and(Some(limit.page_bytes_max));
         self.keyspace.headroom.set_formats(Formats { page_bytes_max, ..formats });

@@ -104,4 +104,11 @@ impl MemoryLimit {
     pub(crate) fn is_beyond_refusal(&self, used: u64) -> bool {
         self.policy == MemoryPolicy::Spill && 0 < self.refusal_bytes && self.refusal_bytes.max(self.bytes_max) < used
     }
+
+    /// The parameters of the use counter, under an LFU policy.
+    pub(crate) fn frequency(&self) -> Option<keyspace::access::Frequency> {
+        matches!(self.policy, MemoryPolicy::AllKeysLfu | MemoryPolicy::VolatileLfu).then_some(
+            keyspace::access::Frequency { log_factor: self.lfu_log_factor, decay_minutes: self.lfu_decay_minutes },
+        )
+    }
 }

@@ -292,6 +292,7 @@ pub(crate) fn read_data(
 ) -> Result<Data, OpenError> {
     let keyspace = Keyspace::new(manifest.partition_count);
     keyspace.set_key_store(Arc::clone(store));
+    keyspace.set_counts_uses(memory.frequency().is_some());
     if let Some(selection) = selection {
         keyspace.ids().for_each(|id| keyspace.lock(id).loaded_dbs = selection.copied(id));
     }
