@@ -247,6 +247,7 @@ fn replay_locked(
         if let Some((_, source)) = ready {
             locked[source].fetch_spilled(TRANSFERS_DB, id.name, fetch)?;
             locked[index].incoming = locked[source].transfer_content(id.name);
+            locked[source].release_transfer(id.name);
         } else if !matches!(order, Order::Salvaged { .. }) {
             return Err(ReplayError::Effects);
         }

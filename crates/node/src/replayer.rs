@@ -119,7 +119,8 @@ impl<'r> LiveState<'r> {
         let (keyspace, wanted_bytes) = (self.keyspace, self.used_bytes_max / 8 * 7);
         let excess = || (keyspace.accounted().used_bytes as u64).saturating_sub(wanted_bytes);
         if 0 < cold_keys::evictable_bytes(keyspace, KEY_COUNT_MIN, wanted_bytes, 0) {
-            let clock = AccessClock { seconds: self.now.0 as u64 / 1000, frequency: None, random: excess() };
+            let clock =
+                AccessClock { seconds: self.now.0 as u64 / 1000, frequency: self.limit.frequency(), random: excess() };
             let eviction = Eviction {
                 key_count_min: KEY_COUNT_MIN,
                 pieces: self.pieces,
@@ -147,6 +148,7 @@ impl<'r> LiveState<'r> {
 
 /// Whether replaying this one record may take much memory.
 fn is_heavy(record: &Record<'_>) -> bool {
+    // A shorter record has only a few changes or transfers.
     if record.body.len() <= 8 * EARLY_CHANGE_COUNT_MAX {
         return false;
     }
@@ -154,6 +156,9 @@ fn is_heavy(record: &Record<'_>) -> bool {
     for batch in batch::batches(&record.head, record.body).unwrap_or_default() {
         let mut reader = Reader::new(batch.effects);
         while let Ok((_, effect)) = Effect::decode(&mut reader) {
+            if matches!(effect, Effect::TransferOut { .. }) {
+                return true;
+            }
             change_count += usize::from(!effect.is_blind());
         }
     }

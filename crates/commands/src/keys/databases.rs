@@ -146,8 +146,9 @@ fn flush_db(call: &mut Call<'_>) -> Result<Flow, Error> {
     check_flush_words(call)?;
     let mut kept = BTreeSet::from_iter(topology::named_queues(call)?);
     kept.extend(legacy_topology(call));
-    ensure_flush_fits(call, call.tx.flush_bytes(&kept))?;
-    call.tx.flush_db_except(&kept);
+    let is_final = !call.is_undoable();
+    ensure_flush_fits(call, call.tx.flush_bytes(&kept, is_final))?;
+    call.tx.flush_db_except(&kept, is_final);
     call.report_deleted(Deleted::Database(call.tx.db()));
     call.reply.ok();
     Ok(Flow::Done)
@@ -161,14 +162,14 @@ fn flush_all(call: &mut Call<'_>) -> Result<Flow, Error> {
     for db in 0..DB_COUNT as u8 {
         call.tx.set_db(DbId(db));
         let kept = legacy_topology(call);
-        bytes += call.tx.flush_bytes(&kept);
+        bytes += call.tx.flush_bytes(&kept, false);
     }
     call.tx.set_db(selected);
     ensure_flush_fits(call, bytes)?;
     for db in 0..DB_COUNT as u8 {
         call.tx.set_db(DbId(db));
         let kept = legacy_topology(call);
-        call.tx.flush_db_except(&kept);
+        call.tx.flush_db_except(&kept, false);
     }
     call.tx.set_db(selected);
     call.report_deleted(Deleted::All);

@@ -11,11 +11,12 @@
 //!
 //! Invariant: the string and the segments of its pages stay until a cycle of checkpoints that began later is installed.
 
-use super::{Applied, Partition, Stamp};
+use super::{Applied, Garbage, Partition, Stamp};
 use crate::databases::TRANSFERS_DB;
 use crate::entry::{Home, Payload, Stored};
+use crate::hasher::hash_bytes;
 use crate::pages::{Rebuild, Snapshot};
-use crate::value::{Value, read_kind};
+use crate::value::{Kind, Value, read_kind};
 use base::codec::put_bytes;
 use base::{Reader, SharedBytes, TimeMs, Truncated, Version};
 
@@ -42,6 +43,8 @@ impl Partition {
                 stored.encode_image(&mut content);
             }
         }
+        content.shrink_to_fit();
+        self.pager.headroom().take(content.len());
         let payload = Payload::Boxed { value: Box::new(Value::Bytes(SharedBytes::from(content))), image_bytes: 0 };
         self.put(TRANSFERS_DB, name, payload, None, &Stamp { home: Home::NONE, ..*stamp })
     }
@@ -53,6 +56,27 @@ impl Partition {
             Stored::Inline(content) => Some(SharedBytes::from(content.to_vec())),
             _ => None,
         }
+    }
+
+    /// Spills the string of a transfer, if the headroom is used up. A flush would otherwise have all its queues in memory twice.
+    pub(crate) fn release_transfer(&mut self, name: &[u8]) {
+        if self.pager.headroom().is_used_up() {
+            self.spill_now(TRANSFERS_DB, name);
+        }
+    }
+
+    /// Takes the queue at `key` out of the table that was just flushed, if it has this image.
+    fn take_flushed_queue(&mut self, key: &[u8], image: &[u8]) -> Option<Box<Value>> {
+        // The table of its annotations may have been flushed after it.
+        self.garbage.iter_mut().rev().take(2).find_map(|garbage| {
+            let Garbage::Flushed(flushed) = garbage else { return None };
+            let index = &mut flushed.0.index;
+            let (place, entry) =
+                index.find_entry(hash_bytes(key), key).filter(|(_, entry)| entry.kind() == Kind::Queue)?;
+            let mut own_image = Vec::with_capacity(image.len());
+            entry.stored().encode_image(&mut own_image);
+            if own_image == image { index.remove(place) } else { None }
+        })
     }
 
     /// Gives `key` the value in `incoming`. Without one, as after a repair, the key is deleted.
@@ -67,7 +91,11 @@ impl Partition {
         let (mut reader, stamp) = (Reader::new(&content), &Stamp { home: Home::NONE, ..*stamp });
         let kind = read_kind(&mut reader)?;
         if reader.u8()? == 0 {
-            return self.put_image(db, key, kind, reader.rest(), expires, stamp);
+            let image = reader.rest();
+            return match (kind == Kind::Queue).then(|| self.take_flushed_queue(key, image)).flatten() {
+                Some(value) => Ok(self.put(db, key, Payload::Boxed { value, image_bytes: 0 }, expires, stamp)),
+                None => self.put_image(db, key, kind, image, expires, stamp),
+            };
         }
         let (head, mut pages) = (reader.bytes()?, Rebuild::new(&self.pager));
         pages.add(reader.rest())?;

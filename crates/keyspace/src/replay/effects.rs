@@ -98,6 +98,9 @@ impl<'b> BatchReplay<'b> {
         let page_bytes = partition.page_bytes();
         let fetched_bytes = partition.fetch_spilled(read_db, key, fetch)?;
         partition.apply(db, effect, &self.stamp)?;
+        if let Effect::TransferOut { key: name, .. } = effect {
+            partition.release_transfer(name);
+        }
         let bytes = fetched_bytes + partition.page_bytes().saturating_sub(page_bytes);
         if 0 < bytes {
             self.held.extend(Some((read_db, key)).filter(|held| self.held.last() != Some(held)));

@@ -8,6 +8,9 @@
 //! ```
 //! So a replay does not need to know why a key was kept. The copies are transfers (`partition/transfer.rs`), so the record has only
 //! their names. While the keyspace allows no transfers, it has their images.
+//!
+//! Deletions take their memory until the commit. A transfer can spill once its partition is done, and the queue itself moves into the new
+//! table, unless an undo log needs it.
 
 use super::Tx;
 use super::amqp::is_amqp_entry;
@@ -30,12 +33,22 @@ const DELETION_MEMORY_BYTES: usize = 128;
 const COPY_MEMORY_FACTOR: usize = 3;
 /// A partition deletes so many keys one by one in any case. Its kept keys then keep their versions.
 const FEW_KEYS_MAX: usize = 128;
+/// A flush that can be undone checks the memory of the process if it takes more than this.
+const UNCHECKED_BYTES_MAX: usize = 4 << 20;
 
 /// The value of a kept key while its table is flushed.
 enum KeptValue {
     /// The name of a transfer.
     Transfer(Vec<u8>),
     Image(Kind, Vec<u8>),
+}
+
+/// What it costs a partition to keep keys.
+struct Cost {
+    /// The memory of their values if they are copied, for which they must be wholly in memory. Otherwise the other keys are deleted.
+    copied_bytes: Option<usize>,
+    /// About the memory that this takes.
+    memory_bytes: usize,
 }
 
 /// Whether an entry in a database of job bodies survives a flush. The commit deletes shared bodies that no job needs.
@@ -46,55 +59,78 @@ fn outlives_flush(name: &[u8]) -> bool {
 impl Tx<'_> {
     /// Empties the selected database. Every partition must be locked.
     pub fn flush_db(&mut self) {
-        self.flush_db_except(&BTreeSet::new());
+        self.flush_db_except(&BTreeSet::new(), false);
     }
 
     /// As [`Tx::flush_db`], but leaves the keys in `kept`, which must exist. They may get a new version.
     ///
+    /// `is_final` says that only damage met so far, or in this flush, can cause a rollback. Without any, it releases the savepoints.
+    ///
     /// # Cost
     /// At most proportional to the memory of the kept keys, and to the number of queues and of strings of job bodies.
-    pub fn flush_db_except(&mut self, kept: &BTreeSet<Vec<u8>>) {
+    pub fn flush_db_except(&mut self, kept: &BTreeSet<Vec<u8>>, is_final: bool) {
         self.ensure_all();
         self.flushes = true;
         let keeping = self.parts_of(kept);
-        for part in 0..self.parts.len() {
+        let mut costs = self.costs_of_keeping(&keeping, is_final);
+        let memory_bytes = costs.values().map(|cost| cost.memory_bytes).sum();
+        if UNCHECKED_BYTES_MAX < memory_bytes
+            && self.undo_memory.is_some_and(|memory| !memory.has_room_for_undo(memory_bytes, 0))
+        {
+            self.rare().has_skipped_change = true;
+            return;
+        }
+        costs.retain(|_, cost| cost.copied_bytes.is_some());
+        for part in (0..self.parts.len()).filter(|part| !costs.contains_key(part)) {
             let db = self.parts[part].guard.physical(self.db);
             if self.parts[part].guard.entry_count(db) == 0 {
                 continue;
             }
-            let bodies = bodies_db(db);
-            if let Some(keys) = keeping.get(&part) {
-                // Either way, the commit deletes the job bodies of deleted queues.
-                if self.bytes_to_copy(part, db, keys).is_some() {
-                    if self.is_undoable {
-                        // An abort keeps the notes from before the undo log.
-                        self.begin_undo(part);
-                    }
-                    self.parts[part].guard.note_flush_except(db, |key| kept.contains(key));
-                    self.flush_and_put_back(part, db, keys);
-                } else {
-                    self.delete_all_except(part, db, |key| kept.contains(key));
-                }
+            if keeping.contains_key(&part) {
+                // Here and below, the commit deletes the job bodies of deleted queues.
+                self.delete_all_except(part, db, |key| kept.contains(key));
             } else {
-                self.change_in(part, effect::put_flush);
-                if self.has_outliving_entries(part, bodies) {
-                    self.delete_all_except(part, bodies, outlives_flush);
-                } else if !self.parts[part].guard.index(bodies).is_empty() {
-                    self.change_unannotated(part, |out| effect::put_flush(out, bodies));
-                }
+                self.flush_with_bodies(part, bodies_db(db));
             }
+            self.signal_all(part, self.db);
+        }
+        if self.rare.as_ref().is_some_and(|rare| rare.has_met_damage || rare.has_failed_lookup) {
+            return;
+        }
+        // The rest reads nothing from disk, and so cannot fail.
+        if is_final {
+            self.release_savepoints();
+        }
+        for part in costs.into_keys() {
+            let db = self.parts[part].guard.physical(self.db);
+            if self.is_undoable {
+                // An abort keeps the notes from before the undo log.
+                self.begin_undo(part);
+            }
+            self.parts[part].guard.note_flush_except(db, |key| kept.contains(key));
+            self.flush_and_put_back(part, db, &keeping[&part]);
             self.signal_all(part, self.db);
         }
     }
 
+    fn flush_with_bodies(&mut self, part: usize, bodies: u8) {
+        self.change_in(part, effect::put_flush);
+        if self.has_outliving_entries(part, bodies) {
+            self.delete_all_except(part, bodies, outlives_flush);
+        } else if !self.parts[part].guard.index(bodies).is_empty() {
+            self.change_unannotated(part, |out| effect::put_flush(out, bodies));
+        }
+    }
+
     /// Estimates the record bytes of the deletions and copies that [`Tx::flush_db_except`] would write.
-    pub fn flush_bytes(&self, kept: &BTreeSet<Vec<u8>>) -> usize {
+    pub fn flush_bytes(&self, kept: &BTreeSet<Vec<u8>>, is_final: bool) -> usize {
         let (keeping, mut bytes) = (self.parts_of(kept), 0);
+        let costs = self.costs_of_keeping(&keeping, is_final);
         for part in 0..self.parts.len() {
             let partition = &self.parts[part].guard;
             let db = partition.physical(self.db);
             if let Some(keys) = keeping.get(&part)
-                && let Some(value_bytes) = self.bytes_to_copy(part, db, keys)
+                && let Some(value_bytes) = costs[&part].copied_bytes
             {
                 bytes += keys.iter().map(|key| 3 * key.len() + COPY_BYTES).sum::<usize>();
                 bytes += if self.keyspace.allows_transfers() { 0 } else { COPY_MEMORY_FACTOR * value_bytes };
@@ -138,20 +174,28 @@ impl Tx<'_> {
         parts
     }
 
-    /// The memory of the `kept` values, if they are wholly in memory, and copying them costs less than deleting the other keys.
-    fn bytes_to_copy(&self, part: usize, db: u8, kept: &[&[u8]]) -> Option<usize> {
+    fn costs_of_keeping(&self, keeping: &BTreeMap<usize, Vec<&[u8]>>, is_final: bool) -> BTreeMap<usize, Cost> {
+        let turn_count = if self.keyspace.allows_transfers() && is_final { keeping.len() } else { 1 };
+        keeping.iter().map(|(part, kept)| (*part, self.cost_of_keeping(*part, kept, turn_count))).collect()
+    }
+
+    /// The cheaper way to keep keys in a partition. The copies of `turn_count` partitions use the same memory in turn.
+    fn cost_of_keeping(&self, part: usize, kept: &[&[u8]], turn_count: usize) -> Cost {
         let partition = &self.parts[part].guard;
+        let db = partition.physical(self.db);
         let bytes_of = |key: &&[u8]| match self.resident_at(part, db, key)?.1.stored() {
             Stored::Boxed(value) if !value.is_paged() => Some(value.bytes()),
             _ => None,
         };
-        let value_bytes = kept.iter().map(bytes_of).sum::<Option<usize>>()?;
+        let value_bytes = kept.iter().map(bytes_of).sum::<Option<usize>>();
         let dropped_count = partition.entry_count(db) - kept.len();
         let cold_bytes = partition.cold(db).map_or(0, |cold| cold.loaded_bytes() as usize);
         let deletion_bytes = dropped_count * DELETION_MEMORY_BYTES + cold_bytes;
         // An image is also copied into the record, and from there into the journal's buffer.
         let factor = COPY_MEMORY_FACTOR * if self.keyspace.allows_transfers() { 1 } else { 3 };
-        (FEW_KEYS_MAX < dropped_count && factor * value_bytes < deletion_bytes).then_some(value_bytes)
+        let is_cheaper = |bytes: &usize| FEW_KEYS_MAX < dropped_count && factor * bytes < turn_count * deletion_bytes;
+        let copied_bytes = value_bytes.filter(is_cheaper);
+        Cost { copied_bytes, memory_bytes: copied_bytes.map_or(deletion_bytes, |bytes| factor * bytes) }
     }
 
     /// Flushes a table, and gives the `kept` keys their values, expiries and revisions again.

@@ -35,6 +35,7 @@ impl Tx<'_> {
     /// Passes a transfer that was just stored to the partition `to`, whose next effect must be its `TransferIn`.
     pub(super) fn prepare_transfer_in<'n>(&mut self, from: usize, to: usize, name: &'n [u8]) -> TransferId<'n> {
         let content = self.parts[from].guard.transfer_content(name);
+        self.parts[from].guard.release_transfer(name);
         self.parts[to].guard.incoming = Some(content.expect("it was just stored"));
         TransferId { partition: self.parts[from].id, name }
     }
