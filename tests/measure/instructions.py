@@ -1,0 +1,64 @@
+"""The instructions that the workers of some servers need for a pipelined SET and GET, counted by callgrind.
+
+A server has one worker, and 10,000 keys with values of 64 bytes. The work of its other threads depends on the time, and is left out.
+"""
+
+import re
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+from tests.harness import Server
+from tests.harness.modules import argument_parser
+
+KEYS = [f"key:{number:012}" for number in range(10_000)]
+LOADS = {"SET": [("SET", key, "v" * 64) for key in KEYS], "GET": [("GET", key) for key in KEYS]}
+BATCH_COUNT = 100
+ROUND_COUNT = 5
+
+
+class Counted(Server):
+    """A server under callgrind, which writes its counts into `counts_dir`."""
+
+    counts_dir: Path
+
+    def command(self) -> list[str]:
+        options = ["--tool=callgrind", "--separate-threads=yes", f"--callgrind-out-file={self.counts_dir}/counts"]
+        return ["valgrind", *options, *super().command()]
+
+    def take_count(self) -> int:
+        """Returns the instructions of the busiest thread since the last call."""
+        subprocess.run(["callgrind_control", "--dump", str(self.pid)], check=True, capture_output=True)
+        counts: list[int] = []
+        for path in self.counts_dir.glob("counts.*"):
+            counts += map(int, re.findall(r"^totals: (\d+)", path.read_text(), re.MULTILINE))
+            path.unlink()
+        return max(counts)
+
+
+def count_round(server: Counted, load: str) -> float:
+    """Returns the instructions for one command."""
+    with server.connect() as client:
+        for start in range(0, len(KEYS), BATCH_COUNT):
+            client.pipeline(LOADS[load][start : start + BATCH_COUNT])
+    return server.take_count() / len(KEYS)
+
+
+def main() -> int:
+    parser = argument_parser(__doc__)
+    parser.add_argument("programs", nargs="+", type=Path, help="builds of larder")
+    print("| program | SET | GET |\n|---|---:|---:|")
+    for program in parser.parse_args().programs:
+        with tempfile.TemporaryDirectory() as path, Counted("--io-threads 1", sync="os", program=program) as server:
+            server.counts_dir = Path(path)
+            server.start()
+            count_round(server, "SET")
+            # Timers add to some rounds.
+            counts = [min(count_round(server, load) for _ in range(ROUND_COUNT)) for load in LOADS]
+        print(f"| {program} | {counts[0]:,.0f} | {counts[1]:,.0f} |", flush=True)
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
