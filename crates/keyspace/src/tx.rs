@@ -180,8 +180,6 @@ pub struct Tx<'a> {
     origin: u64,
     /// How many jobs it has added to queues.
     job_count: u64,
-    /// How many bodies of small blobs it has stored.
-    body_count: u64,
     /// Rarely needed state.
     rare: Option<Box<Rare>>,
 }
@@ -216,6 +214,8 @@ struct Rare {
     kept_bytes: usize,
     /// The buffer with the command's large arguments, to be shared; see [`Tx::lend`].
     source: Option<Arc<Vec<u8>>>,
+    /// How many bodies of small blobs it has stored.
+    body_count: u64,
     /// How many shared bodies it has stored.
     shared_body_count: u64,
     eviction: room::Eviction,
@@ -361,7 +361,6 @@ impl<'a> Tx<'a> {
             taken_count: 0,
             origin: 0,
             job_count: 0,
-            body_count: 0,
             rare: None,
         }
     }

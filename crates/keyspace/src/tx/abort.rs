@@ -88,7 +88,11 @@ impl<'a> Tx<'a> {
         Savepoint {
             parts,
             list_lengths: rare.map_or([0; 3], |rare| [rare.notices.len(), rare.ready.len(), rare.created.len()]),
-            counts: [self.job_count, self.body_count, rare.map_or(0, |rare| rare.shared_body_count)],
+            counts: [
+                self.job_count,
+                rare.map_or(0, |rare| rare.body_count),
+                rare.map_or(0, |rare| rare.shared_body_count),
+            ],
             flushes: self.flushes,
         }
     }
@@ -121,14 +125,14 @@ impl<'a> Tx<'a> {
             part.effects.truncate(effect_bytes);
             (part.effect_count, part.single_put) = (effect_count, None);
         }
-        [self.job_count, self.body_count] = [savepoint.counts[0], savepoint.counts[1]];
+        self.job_count = savepoint.counts[0];
         (self.flushes, self.last) = (savepoint.flushes, None);
         if let Some(rare) = &mut self.rare {
             let [notice_count, ready_count, created_count] = savepoint.list_lengths;
             rare.notices.truncate(notice_count);
             rare.ready.truncate(ready_count);
             rare.created.truncate(created_count);
-            rare.shared_body_count = savepoint.counts[2];
+            [_, rare.body_count, rare.shared_body_count] = savepoint.counts;
         }
         if let Ok(part) = self.position_of(LIBRARY_PARTITION) {
             self.change_encoded(part, &lasting);

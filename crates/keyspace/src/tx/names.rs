@@ -291,14 +291,15 @@ impl Tx<'_> {
     /// The number for the next small body. Numbers are never reused within a bucket.
     fn next_body(&mut self, part: usize) -> u64 {
         let version = self.parts[part].guard.version().next();
-        self.body_count += 1;
-        assert!(self.body_count < 1 << 16, "a batch has fewer bodies than that");
-        version.0 << 16 | self.body_count
+        let count = &mut self.rare().body_count;
+        *count += 1;
+        assert!(*count < 1 << 16, "a batch has fewer bodies than that");
+        version.0 << 16 | *count
     }
 
     /// Stores the body of a small blob, and returns its number. `None` if this transaction has stored too many.
     pub fn put_body(&mut self, bucket: &[u8], body: &[u8]) -> Option<u64> {
-        if self.body_count + 1 == 1 << 16 {
+        if self.rare.as_ref().is_some_and(|rare| rare.body_count + 1 == 1 << 16) {
             return None;
         }
         let part = self.part_of(bucket);
