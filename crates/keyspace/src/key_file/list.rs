@@ -30,9 +30,6 @@ use std::sync::atomic::Ordering::Relaxed;
 
 /// A start loads a database of a partition at once if its files have at most this size, and if it fits.
 const PROMPT_BYTES_MAX: u64 = 1 << 20;
-/// If a list lacks the sizes of its keys, a start adds them up, unless the files exceed both this size and this many times their room.
-const RECOUNT_BYTES_MAX: u64 = 64 << 20;
-const RECOUNT_FACTOR_MAX: u64 = 4;
 /// About the memory of a short key whose value is spilled.
 const ENTRY_BYTES_TYPICAL: u64 = 56;
 
@@ -263,7 +260,7 @@ pub fn load(
             partition.reserve(list.db, totals.key_count as usize, usize::MAX);
             root.entry_count += load_all(&order, &files, list.db, partition)?;
             partition.pager.headroom().take((totals.key_count * ENTRY_BYTES_TYPICAL) as usize);
-        } else if totals.lacks_sizes && bytes <= RECOUNT_BYTES_MAX.max(room_bytes.saturating_mul(RECOUNT_FACTOR_MAX)) {
+        } else if totals.lacks_sizes {
             // Damage fails only the commands that meet it.
             if let Ok(counted_bytes) = count_all(&order, &files) {
                 totals = Totals { counted_bytes, lacks_sizes: false, ..totals };
