@@ -326,6 +326,10 @@ def fill_followers(cluster, leader, key="small"):
     wait_until(lambda: "no space left" in str(leader.call("SET", key, 1)), "the leader refuses", timeout=RESUME_SECONDS)
 
 
+def has_spare_segment(node):
+    return max(node.dir.glob("journal/*.seg")).read_bytes()[64:] == bytes((1 << 20) - 64)
+
+
 def use_up_room(cluster, leader, write):
     """Repeats a write until the followers have no room for it. What they free meanwhile is taken from them."""
 
@@ -445,6 +449,9 @@ def test_expiry_leaves_the_space_of_full_followers_to_deletions(start_cluster):
         # The records that remove these keys exceed the two segments that a follower has.
         keys = [os.urandom(2000) for _ in range(2000)]
         assert set(client.pipeline([("SET", key, 1, "PX", 1) for key in keys])) == {b"OK"}
+        assert client.call("WAIT", 2, 0) == 2
+    # These writes have just begun a segment, and the next one is allocated in the background.
+    wait_until(lambda: all(map(has_spare_segment, cluster.nodes)), "each node has a spare segment")
     fill_followers(cluster, leader)
     assert leader.call("DEBUG", "SET-ACTIVE-EXPIRE", 1) == b"OK"
     wait_until(
