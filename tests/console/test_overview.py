@@ -66,7 +66,8 @@ def test_spilled_values_are_shown_as_on_disk(console: Console) -> None:
         expect(page.get_by_role("row", name="counter")).to_contain_text("string")
         expect(page.get_by_role("row", name="counter")).not_to_contain_text("on disk")
         console.show(page, "")
-        expect(on_disk.locator("strong")).to_have_text(re.compile(r"3\.\d+ MB"))
+        # Each value counts with the block of 48 KiB that it took in memory.
+        expect(on_disk.locator("strong")).to_have_text(re.compile(r"4\.2\d* MB"))
     with console.page_as("reader", "pw", "keys") as page:
         expect(page.get_by_role("row", name="k7 string")).to_contain_text("string")
         expect(page.locator(".keys-found")).not_to_contain_text("on disk")
