@@ -190,22 +190,22 @@ impl<'e> Runner<'e> {
     }
 
     /// Runs the commands of a transaction and undoes them, unobserved, to learn whether a limit would abort it. Returns their
-    /// choices, for [`Call::repeat_choices`].
+    /// choices, for [`Call::repeat_choices`], and the size of their changes.
     ///
     /// # Errors
     /// It would.
-    pub fn try_out(&mut self, transaction: &'e Transaction) -> Result<Vec<u8>, Error> {
+    pub fn try_out(&mut self, transaction: &'e Transaction) -> Result<(Vec<u8>, usize), Error> {
         let (start, lookups) = (self.call.reply.mark(), self.call.tx.lookups());
         let observer = std::mem::replace(&mut self.call.observer, &());
         self.call.begin_trial(transaction.is_atomic());
         self.call.record_choices();
         let ran = self.run_all(transaction, true, None);
-        let choices = self.call.take_recorded_choices();
+        let tried = (self.call.take_recorded_choices(), self.call.tx.changed_bytes());
         self.call.abort();
         self.call.observer = observer;
         self.call.reply.rewind(start);
         self.call.tx.set_lookups(lookups);
-        ran.map(|_| choices)
+        ran.map(|_| tried)
     }
 
     /// Ends an attempt that has changed nothing, and needs spilled values or more locks.

@@ -16,6 +16,8 @@ use crate::tail::{Tail, capacity_for, room_after};
 
 /// The most room that admitted records leave for an election and a `FLUSHALL`. The leader leaves more, if it knows of the full disk.
 const KEPT_BYTES_MAX: u32 = 8 << 10;
+/// Nothing is allocated ahead while the disk has this many times the space. Other shards need theirs for the same transaction.
+const AHEAD_FREE_FACTOR: u64 = 256;
 
 impl Tail {
     /// The room for records in the active segment.
@@ -61,8 +63,7 @@ impl Journal {
         let prepare = self.prepare.lock();
         let has_next = self.prepare_next(&prepare).is_ok();
         let total_bytes: u64 = sizes.iter().sum();
-        // A few bytes leave little room, because they may be that election or flush.
-        let kept_bytes = (total_bytes / 4).min(KEPT_BYTES_MAX.min(self.reserve_bytes() / 8).into());
+        let kept_bytes = self.kept_bytes(total_bytes);
         if self.tail.lock().fits(sizes.iter().copied().chain([kept_bytes])) {
             return true;
         }
@@ -84,6 +85,37 @@ impl Journal {
         self.awaited_bytes.store(tail.active_room() + tail.next_room() + missing_bytes, Ordering::Relaxed);
         self.refused.set(Some(WriteFault::Space));
         false
+    }
+
+    /// What records of `bytes` leave for an election and a flush. A few bytes leave little, because they may be one of those.
+    fn kept_bytes(&self, bytes: u64) -> u64 {
+        (bytes / 4).min(KEPT_BYTES_MAX.min(self.reserve_bytes() / 8).into())
+    }
+
+    /// Allocates the space for later records of `bytes`, unless the disk has plenty. Returns false if they do not fit, which has no
+    /// effect on other records.
+    pub fn allocate_ahead(&self, bytes: u32) -> bool {
+        let (bytes, free_bytes) = (u64::from(bytes), self.disk_free_bytes());
+        if AHEAD_FREE_FACTOR * bytes <= free_bytes {
+            return true;
+        }
+        let (prepare, bytes) = (self.prepare.lock(), bytes + self.kept_bytes(bytes));
+        if self.check_running().is_err() || self.is_exhausted() {
+            return false;
+        }
+        let mut tail = self.tail.lock();
+        if tail.fits([bytes]) {
+            return true;
+        }
+        // The next segment is begun only if the records need its room, because the rest of this one is lost.
+        let needs_next = free_bytes + tail.active_room() < bytes || SEGMENT_BYTES_MAX <= tail.at().offset;
+        if needs_next && bytes <= free_bytes + tail.next_room() && !tail.is_fresh() {
+            drop(tail);
+            drop(self.switch_to_next(&prepare));
+            tail = self.tail.lock();
+        }
+        let missing_bytes = bytes.saturating_sub(tail.active_room());
+        self.grow(&mut tail, missing_bytes)
     }
 
     /// Allocates `bytes` more for the active segment, and if possible a new reserve for deletes. Returns whether it has.

@@ -129,6 +129,8 @@ pub struct Journal {
     pub(crate) awaited_bytes: AtomicU64,
     /// See [`Journal::needs_full_follower`].
     pub(crate) has_follower_room: AtomicBool,
+    /// See [`Journal::promised_bytes`].
+    pub(crate) promised_bytes: AtomicU64,
     /// Whether the deletion of a segment in use stops the journal. The flusher thread sets it.
     pub(crate) detects_deletion: AtomicBool,
     pub(crate) durable_at: AtomicU64,
@@ -197,6 +199,7 @@ impl Journal {
             reported: FaultCell::default(),
             awaited_bytes: AtomicU64::new(0),
             has_follower_room: AtomicBool::new(false),
+            promised_bytes: AtomicU64::new(0),
             detects_deletion: AtomicBool::new(false),
             tail_at: AtomicU64::new(at.to_raw()),
             written_at: AtomicU64::new(at.to_raw()),

@@ -81,6 +81,16 @@ impl Journal {
         }
     }
 
+    /// The size of the records that prepared transactions will append. Other writes leave that room.
+    pub fn promised_bytes(&self) -> usize {
+        self.promised_bytes.load(Ordering::Relaxed) as usize
+    }
+
+    /// Sets [`Journal::promised_bytes`].
+    pub fn set_promised_bytes(&self, bytes: usize) {
+        self.promised_bytes.store(bytes as u64, Ordering::Relaxed);
+    }
+
     /// Whether no record commits without a follower whose disk is full.
     #[inline]
     pub fn needs_full_follower(&self) -> bool {

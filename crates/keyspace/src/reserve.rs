@@ -6,7 +6,8 @@
 //! ```
 //! One command is admitted by an estimate, before its first change. A transaction or a script is judged by the size of its record.
 //!
-//! If no write commits without a full follower, the same rules apply to the room of that follower.
+//! If no write commits without a full follower, the same rules apply to the room of that follower. The room that is
+//! [promised](Journal::promised_bytes) to prepared transactions counts as used.
 //!
 //! Deliberately not here: commands that add data, which are all refused ([`crate::Moment::refuse_growth`]).
 
@@ -35,12 +36,18 @@ impl Claim {
     /// `Some` if a disk is full, and `journal`, or that of a follower which commits need, has no room for such a write of `bytes`.
     #[cold]
     pub fn refusal(self, journal: &Journal, bytes: usize) -> Option<Shortage> {
+        // If the promised room is gone, these transactions wait for deletes to free some.
+        let promised_bytes = Some(journal.promised_bytes()).filter(|bytes| Claim::Flush.fits(journal, *bytes));
+        (!self.fits(journal, bytes + promised_bytes.unwrap_or(0))).then(|| Shortage::of_journal(journal))
+    }
+
+    fn fits(self, journal: &Journal, bytes: usize) -> bool {
         let fits_here = journal.refusal().is_none()
             || (!(self == Claim::Growth && journal.is_exhausted())
                 && journal.has_own_reserve(self.needed_bytes(bytes, journal.reserve_bytes())));
         let fits_follower =
             journal.follower_room().is_none_or(|room| self.needed_bytes(bytes, room.reserve_bytes) <= room.free_bytes);
-        (!(fits_here && fits_follower)).then(|| Shortage::of_journal(journal))
+        fits_here && fits_follower
     }
 
     /// The room for a write of `bytes`, and for what it must leave of a reserve.

@@ -8,7 +8,8 @@
 //! notice    class name key | 0 channel message | 1 shard_channel message
 //! ```
 //! Numbers are varints, and strings have their length in front. If bit 3 of `flags` is set, the last command is `ECHO choices`. A
-//! release that knows no choices runs it, and its coordinator ignores the further reply.
+//! release that knows no choices runs it, and its coordinator ignores the further reply. If bit 4 is set, too, the choices end
+//! with `record_bytes:u32`, little-endian, which no command reads.
 //!
 //! | request | its payload | that of the receipt | the number |
 //! |---|---|---|---|
@@ -32,6 +33,8 @@ use wire::args::Ranges;
 const INTERNED_MAX: usize = 1024;
 /// The flag of work whose last command carries the choices.
 const HAS_CHOICES: u8 = 1 << 3;
+/// The flag of work that has [`Work::record_bytes`].
+const HAS_RECORD_BYTES: u8 = 1 << 4;
 
 /// One step of a transaction.
 #[derive(Clone, Debug)]
@@ -78,6 +81,8 @@ pub struct Work<'w> {
     pub commands: &'w [u8],
     /// What the commands have chosen in their trial, such as the members that SPOP takes.
     pub choices: &'w [u8],
+    /// About the size of the record that will apply it, if that is large.
+    pub record_bytes: Option<u32>,
 }
 
 /// What commands have done to copies.
@@ -172,7 +177,10 @@ impl<'w> Work<'w> {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = vec![self.db.0, self.flags.iter().rev().fold(0, |bits, flag| bits << 1 | u8::from(*flag))];
         let mut echo = Vec::new();
-        if !self.choices.is_empty() {
+        if let Some(bytes) = self.record_bytes {
+            out[1] |= HAS_CHOICES | HAS_RECORD_BYTES;
+            Call::put_command(&mut echo, "echo", [&[self.choices, &bytes.to_le_bytes()].concat()[..]].into_iter());
+        } else if !self.choices.is_empty() {
             out[1] |= HAS_CHOICES;
             Call::put_command(&mut echo, "echo", [self.choices].into_iter());
         }
@@ -195,7 +203,11 @@ impl<'w> Work<'w> {
         };
         let flags = std::array::from_fn(|bit| bits >> bit & 1 == 1);
         let (commands, choices) = if bits & HAS_CHOICES == 0 { (commands, &[][..]) } else { split_choices(commands)? };
-        Ok(Work { db, flags, client, user, rules, changes, commands, choices })
+        let (choices, record_bytes) = match choices.split_last_chunk() {
+            Some((choices, bytes)) if bits & HAS_RECORD_BYTES != 0 => (choices, Some(u32::from_le_bytes(*bytes))),
+            _ => (choices, None),
+        };
+        Ok(Work { db, flags, client, user, rules, changes, commands, choices, record_bytes })
     }
 }
 

@@ -92,6 +92,16 @@ fn admitted_records_can_be_written_and_leave_room_for_an_election() {
 }
 
 #[test]
+fn space_that_was_allocated_ahead_outlasts_a_full_disk() {
+    let (rig, segment_bytes) = (small(), u64::from(SEGMENT_BYTES_MIN));
+    rig.disk.set_capacity_bytes(4 * segment_bytes);
+    assert!(!rig.journal.allocate_ahead(5 * SEGMENT_BYTES_MIN) && !rig.journal.is_full());
+    assert!(rig.journal.allocate_ahead(3 * SEGMENT_BYTES_MIN));
+    rig.disk.set_capacity_bytes(segment_bytes);
+    assert!(rig.journal.admit(&[3 * segment_bytes]));
+}
+
+#[test]
 fn a_journal_is_exhausted_until_the_declined_records_fit() {
     let rig = small();
     let segment_bytes = u64::from(SEGMENT_BYTES_MIN);

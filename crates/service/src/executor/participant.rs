@@ -8,7 +8,8 @@
 //! # Invariants
 //! - `Prepare` tries the commands out and undoes them, and `Run` undoes them if they fail. So a limit aborts the transaction before
 //!   the decision.
-//! - `Apply` checks nothing. Its changes depend only on the locked keys and on the intent, which has the choices of the trial.
+//! - `Prepare` succeeds only if a majority has the disk space for `Apply`. If that is gone nevertheless, `Apply` waits for it.
+//! - `Apply` checks nothing else. Its changes depend only on the locked keys and on the intent, which has the choices of the trial.
 //! - Only `Run` and `Read` get commands without keys. So no intent has a script.
 //! - Every answer that depends on keys passes the gate, also a refusal. Other shards commit work that is based on it.
 
@@ -16,7 +17,7 @@ use super::observe::NestedObserver;
 use super::scratch::{compute, copy_keys};
 use super::{Executor, Transport, root};
 use crate::Server;
-use crate::shards::transactions::KeptReplies;
+use crate::shards::transactions::{KeptReplies, SMALL_RECORD_BYTES};
 use base::slot::slot_of;
 use base::{PartitionId, Reader, TimeMs, Truncated};
 use engine::acl::Account;
@@ -34,7 +35,8 @@ use env::Clock;
 use futures_util::FutureExt;
 use keyspace::events::Notice;
 use keyspace::locks::{Mode, Ticket};
-use keyspace::{BeginError, CATALOG_PARTITION, STRING_BYTES_MAX, Spilled, Tx};
+use keyspace::reserve::Claim;
+use keyspace::{BeginError, CATALOG_PARTITION, STRING_BYTES_MAX, Shortage, Spilled, Tx};
 use placement::NodeId;
 use routing::call::{Call, Outcome};
 use routing::step::{Changes, Receipt, Step, Work, read_strings};
@@ -51,6 +53,8 @@ const MARK_ROW: &[u8] = b"tx:mark";
 const LARGE_WORK_BYTES: usize = 16 << 10;
 /// Bytes of the records of a transaction, besides its work.
 const FRAME_BYTES: usize = 1 << 10;
+/// Bytes that MSET or DEL adds to a record for an argument, besides the argument.
+const ARG_FRAME_BYTES: usize = 4;
 
 /// Why a step has changed nothing.
 pub(super) enum Stop {
@@ -152,8 +156,14 @@ impl Executor {
                 if self.confirm_step(step.request.kind, &mut receipt).await.is_none() {
                     return Outcome::Unknown;
                 }
-                receipt.time = server.node.clock.wall_ms();
-                receipt.put(&mut self.out);
+                let is_prepared = step.request.kind == Kind::Prepare && receipt.statuses == [Status::Done];
+                if is_prepared && !server.has_space_to_decide(step.request.id()).await {
+                    // The coordinator aborts, which deletes the intent.
+                    self.reply_error(Shortage::Space.reply());
+                } else {
+                    receipt.time = server.node.clock.wall_ms();
+                    receipt.put(&mut self.out);
+                }
             }
             Err(stop) => match self.confirm_stop(stop).await {
                 Stop::Error(error) => self.reply_error(error.reply()),
@@ -200,6 +210,9 @@ impl Executor {
     ) -> Result<Receipt, Stop> {
         let (server, request, is_awaited) = (Arc::clone(&self.server), &step.request, self.session.id != 0);
         if server.must_forward() || !server.share().is_spread {
+            return Err(Stop::Elsewhere);
+        }
+        if request.kind == Kind::Apply && !server.has_space_to_apply(request.id()).await {
             return Err(Stop::Elsewhere);
         }
         let intent =
@@ -323,6 +336,10 @@ impl Executor {
             runner.call.leave_receipt(&Flow::Done);
         }
         let committed = runner.finish(false);
+        if matches!(kind, Kind::Apply | Kind::Abort) {
+            let participant = server.transactions.participant.lock();
+            server.node.journal.set_promised_bytes(participant.promised_bytes());
+        }
         drop(runner);
         // Blocked commands are served when the lock is released.
         self.scratch.ready.clear();
@@ -403,14 +420,14 @@ impl<'t> Task<'t> {
     ) -> Result<Receipt, Stop> {
         let (request, now, start) = (&self.step.request, runner.call.tx.now(), runner.call.reply.mark());
         ensure_served(&runner.call.tx, &request.slots)?;
-        let mut intent = Vec::new();
+        let (mut intent, mut promised_bytes) = (Vec::new(), 0);
         if matches!(request.kind, Kind::Prepare | Kind::Run) {
             let locked_at = server.transactions.participant.lock().lock_of(request.id()).map(|(_, time)| time);
             let time = locked_at.unwrap_or(now).max(self.changes.time);
             runner.call.tx.set_time(time);
             self.check(&mut runner.call)?;
             if request.kind == Kind::Prepare {
-                intent = self.prepare(runner)?;
+                (intent, promised_bytes) = self.prepare(server, runner)?;
             }
             runner.call.tx.set_time(now);
             if request.kind == Kind::Run && (locked_at.is_some() || progress.ticket.is_some()) {
@@ -426,6 +443,10 @@ impl<'t> Task<'t> {
             participant.hold(request, ticket, now, progress.sender);
         }
         let step = participant.handle(request, &intent, self.first_key());
+        if request.kind == Kind::Prepare && step.statuses == [Status::Done] {
+            participant.promise(request.id(), promised_bytes);
+            server.node.journal.set_promised_bytes(participant.promised_bytes());
+        }
         drop(participant);
         progress.ticket = step.released;
         assert!(step.runs_at.is_some() || !call.tx.has_changes(), "only work that has its lock has run");
@@ -489,7 +510,7 @@ impl<'t> Task<'t> {
             );
         }
         if self.writes() && (LARGE_WORK_BYTES < bytes || call.refuse_growth.is_some()) {
-            let refusal = call.tx.refuse_changes(keyspace::reserve::Claim::Batch, bytes + FRAME_BYTES);
+            let refusal = call.tx.refuse_changes(Claim::Batch, bytes + FRAME_BYTES);
             return refusal.map_or(Ok(()), |shortage| Err(Error::from(shortage).into()));
         }
         Ok(())
@@ -505,18 +526,27 @@ impl<'t> Task<'t> {
         self.commands.commands().any(|(resolved, _)| engine::quotas::has_database_quotas() || !is_plain(resolved))
     }
 
-    /// Tries the commands out, and returns the intent.
-    fn prepare(&'t self, runner: &mut Runner<'t>) -> Result<Vec<u8>, Stop> {
-        if !self.may_abort() {
-            return Ok(self.intent(&runner.call, &[]));
+    /// Tries the commands out. Returns the intent, and about the size of the record that will apply it.
+    fn prepare(&'t self, server: &Server, runner: &mut Runner<'t>) -> Result<(Vec<u8>, usize), Stop> {
+        let (choices, changed_bytes) = if self.may_abort() {
+            runner.call.follow_session();
+            let (choices, changed_bytes) = runner.try_out(&self.commands)?;
+            self.check_room(&runner.call, choices.len())?;
+            (choices, changed_bytes)
+        } else {
+            let arg_count: usize = self.commands.commands().map(|(_, args)| args.count()).sum();
+            (Vec::new(), self.work.commands.len() + arg_count * ARG_FRAME_BYTES)
+        };
+        let record_bytes = changed_bytes + self.work.changes.len() + FRAME_BYTES;
+        let intent = self.intent(&runner.call, &choices, record_bytes);
+        let refusal = |_| Claim::Batch.refusal(&server.node.journal, intent.len() + record_bytes);
+        match runner.call.refuse_growth.and_then(refusal) {
+            Some(shortage) => Err(Error::from(shortage).into()),
+            None => Ok((intent, record_bytes)),
         }
-        runner.call.follow_session();
-        let choices = runner.try_out(&self.commands)?;
-        self.check_room(&runner.call, choices.len())?;
-        Ok(self.intent(&runner.call, &choices))
     }
 
-    fn intent(&self, call: &engine::Call<'_>, choices: &[u8]) -> Vec<u8> {
+    fn intent(&self, call: &engine::Call<'_>, choices: &[u8], record_bytes: usize) -> Vec<u8> {
         let (session, mut atomic) = (&*call.session, Vec::new());
         // ATOMIC comes last and matters only to the trial. The next leader may be of a release that lacks it.
         if self.commands.is_atomic() {
@@ -530,6 +560,7 @@ impl<'t> Task<'t> {
             user: session.user.name(),
             rules: &session.user.encode_rules(),
             choices,
+            record_bytes: u32::try_from(record_bytes).ok().filter(|bytes| SMALL_RECORD_BYTES < *bytes),
             ..self.work
         }
         .encode()

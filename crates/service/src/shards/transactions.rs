@@ -19,12 +19,13 @@ use node::cluster::LeaderEpoch;
 use node::manifest::Features;
 use parking_lot::Mutex;
 use routing::call::Call;
-use routing::step::{Receipt, Step};
+use routing::step::{Receipt, Step, Work};
 use sharding::transactions::{Id, Kind, Network, Participant, Request, Status};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 /// The wait for a lock, while one has been held for longer than any election takes.
@@ -34,9 +35,13 @@ const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
 const RECOVERY_PAUSE: Duration = Duration::from_millis(200);
 /// How long the replies of a transaction that recovery has applied are kept for its coordinator.
 const REPLIES_KEPT_MS: i64 = 15_000;
+/// A record up to this size fits what other writes leave of a full disk's reserve.
+pub(crate) const SMALL_RECORD_BYTES: u32 = 8 << 10;
+/// The longest wait for the followers to allocate space.
+const ALLOCATION_TIME_MAX: Duration = Duration::from_secs(3);
 
 const LOCKED: Error = Error::text(
-    "CLUSTERDOWN the keys are locked by a transaction over several shards, which waits for a leader or a slow script",
+    "CLUSTERDOWN the keys are locked by a transaction over several shards, which waits for a leader, a slow script or disk space",
 );
 
 /// The transactions of one replica.
@@ -47,6 +52,8 @@ pub(crate) struct Transactions {
     /// The epoch for which the participant was read.
     epoch: Mutex<LeaderEpoch>,
     is_recovering: AtomicBool,
+    /// The newest transaction whose wait for disk space was logged.
+    logged_wait: Mutex<Id>,
 }
 
 /// The replies of a transaction that recovery has applied before its coordinator did.
@@ -95,6 +102,7 @@ impl Server {
         }
         transactions.kept_replies.lock().clear();
         *transactions.participant.lock() = Participant::default();
+        node.journal.set_promised_bytes(0);
         if !epoch.leads() {
             return;
         }
@@ -102,7 +110,11 @@ impl Server {
         let read =
             |rows| Participant::recover(&rows, &node.keyspace.slot_locks).map_err(|_| "an intent is malformed".into());
         match rows.map_err(Into::into).and_then(read) {
-            Ok(participant) => *transactions.participant.lock() = participant,
+            Ok(mut participant) => {
+                participant.restore_promises(|work| Some(Work::decode(work).ok()?.record_bytes? as usize));
+                node.journal.set_promised_bytes(participant.promised_bytes());
+                *transactions.participant.lock() = participant;
+            }
             // Without their locks, clients would see parts of transactions.
             Err(source) => drop(node.journal.stop(journal::Error::Visitor { at: journal::Position::ZERO, source })),
         }
@@ -134,6 +146,41 @@ impl Server {
     pub(crate) fn locking_count(&self) -> usize {
         let servers = self.shards().other_servers();
         servers.iter().map(|server| server.transactions.participant.lock().lock_times().len()).sum()
+    }
+
+    /// Has a majority allocate the space for records that will apply intents. Returns whether it has, if it answers in time.
+    async fn allocate_promised(&self, bytes: usize) -> Option<bool> {
+        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
+        if bytes <= SMALL_RECORD_BYTES || !self.node.may_lack_space(bytes) {
+            return Some(true);
+        }
+        let node = Arc::clone(&self.node);
+        timeout(ALLOCATION_TIME_MAX, spawn_blocking(move || node.allocate_on_majority(bytes))).await.ok()?.ok()
+    }
+
+    /// Whether a prepared transaction has its space, beside that of the others. A small one may be the delete for which those wait.
+    pub(crate) async fn has_space_to_decide(&self, id: Id) -> bool {
+        let is_small = self.transactions.participant.lock().promised_bytes_of(id) <= SMALL_RECORD_BYTES as usize;
+        is_small || self.allocate_promised(self.node.journal.promised_bytes()).await != Some(false)
+    }
+
+    /// Whether a decided transaction still has its space. If not, it waits, because all reads would wait for its record.
+    pub(crate) async fn has_space_to_apply(&self, id: Id) -> bool {
+        let bytes = self.transactions.participant.lock().promised_bytes_of(id);
+        let has_space = self.allocate_promised(bytes).await;
+        if has_space != Some(false) {
+            return has_space.is_some();
+        }
+        let mut logged = self.transactions.logged_wait.lock();
+        if *logged < id {
+            *logged = id;
+            tracing::error!(
+                shard = self.shard(),
+                bytes,
+                "a decided transaction waits for disk space, and keeps its keys locked"
+            );
+        }
+        false
     }
 
     /// Waits for a lock or a pass.

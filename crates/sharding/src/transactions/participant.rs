@@ -50,6 +50,8 @@ struct Holder {
     coordinator: Option<NodeId>,
     /// The shards that write, and the work.
     intent: Option<(Vec<u32>, Arc<[u8]>)>,
+    /// About the size of the record that will apply the intent.
+    promised_bytes: usize,
 }
 
 /// What the caller must do for a request.
@@ -90,8 +92,8 @@ impl Participant {
             if let Some(id) = id_in(INTENT_PREFIX, name) {
                 let (time, shards) = (read_time(&mut reader)?, read_shards(&mut reader)?);
                 let (ticket, due) = (locks.seize(read_slots(&mut reader)?), after(time, INTENT_WAIT_MS));
-                let intent = Some((shards, reader.rest().into()));
-                participant.holders.insert(id, Holder { ticket, time, due, coordinator: None, intent });
+                let (intent, promised_bytes) = (Some((shards, reader.rest().into())), value.len());
+                participant.holders.insert(id, Holder { ticket, time, due, coordinator: None, intent, promised_bytes });
             } else if let Some(id) = id_in(RECORD_PREFIX, name) {
                 participant.records.insert(id, value.clone());
             } else if name == FORGOTTEN_ROW {
@@ -104,7 +106,14 @@ impl Participant {
     /// Takes over the lock that the caller has acquired for the slots of a request.
     pub fn hold(&mut self, request: &Request, ticket: Ticket, now: TimeMs, coordinator: Option<NodeId>) {
         assert!(*ticket.slots() == request.slots, "a transaction locks the slots that it names");
-        let holder = Holder { ticket, time: now, due: after(now, request.lease_ms), coordinator, intent: None };
+        let holder = Holder {
+            ticket,
+            time: now,
+            due: after(now, request.lease_ms),
+            coordinator,
+            intent: None,
+            promised_bytes: 0,
+        };
         self.holders.entry(request.id()).or_insert(holder);
     }
 
@@ -124,6 +133,29 @@ impl Participant {
     /// The work in the intent of a transaction.
     pub fn work_of(&self, id: Id) -> Option<Arc<[u8]>> {
         self.holders.get(&id)?.intent.as_ref().map(|(_, work)| Arc::clone(work))
+    }
+
+    /// Notes the size of the record that will apply the intent of a transaction.
+    pub fn promise(&mut self, id: Id, bytes: usize) {
+        self.holders.entry(id).and_modify(|holder| holder.promised_bytes = bytes);
+    }
+
+    /// Notes that size for each recovered intent whose work states it. For the others, it is the size of the intent.
+    pub fn restore_promises(&mut self, bytes_of: impl Fn(&[u8]) -> Option<usize>) {
+        for holder in self.holders.values_mut() {
+            let stated = holder.intent.as_ref().and_then(|(_, work)| bytes_of(work));
+            holder.promised_bytes = stated.unwrap_or(holder.promised_bytes);
+        }
+    }
+
+    /// That size, or 0.
+    pub fn promised_bytes_of(&self, id: Id) -> usize {
+        self.holders.get(&id).map_or(0, |holder| holder.promised_bytes)
+    }
+
+    /// The sum of these sizes.
+    pub fn promised_bytes(&self) -> usize {
+        self.holders.values().map(|holder| holder.promised_bytes).sum()
     }
 
     /// When each transaction that has a lock got it.

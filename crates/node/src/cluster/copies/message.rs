@@ -6,6 +6,7 @@
 //!           3                                                                       new log entries
 //!           4                                                                       0 if the member is stalled
 //!           5                                                                       0 if it has applied its log
+//!           6 index:u64 bytes:u32                                                   0 if it cannot allocate that after this entry
 //! answer    0 version:u64 body | 1 | 2 | 3                                          a copy, or changed, damaged, unable
 //! ```
 //! Little-endian. A node answers a request that it does not know with 3.
@@ -49,6 +50,7 @@ pub(super) enum Request {
     AdvanceLog,
     IsStalled,
     HasApplied,
+    Allocate { index: u64, bytes: u32 },
 }
 
 /// The body of a batch, an image or a page, and the version of its key: 0 if that is unknown.
@@ -82,6 +84,11 @@ impl Request {
             Request::AdvanceLog => out.push(3),
             Request::IsStalled => out.push(4),
             Request::HasApplied => out.push(5),
+            Request::Allocate { index, bytes } => {
+                out.push(6);
+                out.extend(index.to_le_bytes());
+                out.extend(bytes.to_le_bytes());
+            }
         }
         out
     }
@@ -106,6 +113,7 @@ impl Request {
             3 => Ok(Request::AdvanceLog),
             4 => Ok(Request::IsStalled),
             5 => Ok(Request::HasApplied),
+            6 => Ok(Request::Allocate { index: reader.u64()?, bytes: reader.u32()? }),
             _ => Err(Truncated),
         }
     }

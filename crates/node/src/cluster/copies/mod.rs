@@ -12,9 +12,11 @@
 //! |---|---|
 //! | `message` | the requests and their answers |
 //! | `source` | answers the requests |
+//! | `allocation` | the request for journal space, which travels in the same way |
 //!
 //! Deliberately not here: sockets ([`super::ClusterHooks::ask`]).
 
+mod allocation;
 mod message;
 mod source;
 

@@ -44,6 +44,9 @@ impl Node {
                 let has_applied = poll(|| cluster.serves() || (cluster.is_loaded() && end <= cluster.applied_end()));
                 has_applied.then(Copied::default).ok_or(NoCopy::Changed)
             }
+            (Some(cluster), Ok(Request::Allocate { index, bytes })) => {
+                (!self.allocate_after(cluster, index, bytes)).then(Copied::default).ok_or(NoCopy::Changed)
+            }
             (Some(cluster), Ok(Request::AdvanceLog)) => {
                 self.append_empty_entries(cluster).then(Copied::default).ok_or(NoCopy::Changed)
             }
