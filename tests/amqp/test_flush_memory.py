@@ -27,8 +27,10 @@ def assert_only_the_queues_are_left(server):
         assert [job[2] for job in server.call("QPEEK", queue, JOB_COUNT)] == bodies_of(queue)
 
 
-def test_a_flush_of_cold_keys_beside_deep_queues(start_server):
-    server = start_server("--partitions 16 --io-threads 2", kind=Confined, group_bytes=GROUP_BYTES, amqp=True)
+def start_with_keys_and_queues(start_server, partition_count):
+    server = start_server(
+        f"--partitions {partition_count} --io-threads 2", kind=Confined, group_bytes=GROUP_BYTES, amqp=True
+    )
     dice = random.Random(1)
     with server.connect() as client:
         for start in range(0, KEY_COUNT, 1000):
@@ -39,6 +41,24 @@ def test_a_flush_of_cold_keys_beside_deep_queues(start_server):
         for queue in QUEUES:
             channel.queue_declare(queue, durable=True)
             client.pipeline([("ADDJOB", queue, body, 0) for body in bodies_of(queue)])
+    return server
+
+
+def test_a_flush_that_does_not_fit_is_refused_until_the_queues_are_drained(start_server):
+    server = start_with_keys_and_queues(start_server, 1)
+    assert "no memory left to keep the declared queues" in str(server.call("FLUSHDB"))
+    assert server.call("DBSIZE") == KEY_COUNT + len(QUEUES)
+    with open_channel(server) as channel:
+        for queue in QUEUES[10:]:
+            channel.queue_purge(queue)
+    assert server.call("FLUSHDB") == b"OK"
+    assert (server.call("DBSIZE"), server.call("QLEN", QUEUES[0])) == (10, JOB_COUNT)
+    assert server.peak_bytes() < GROUP_BYTES
+
+
+def test_a_flush_of_cold_keys_beside_deep_queues(start_server):
+    server = start_with_keys_and_queues(start_server, 16)
+    with server.connect() as client:
         assert "no memory left for the undo log" in str(client.pipeline([("MULTI",), ("FLUSHDB",), ("EXEC",)])[-1])
         assert client.call("DBSIZE") == KEY_COUNT + len(QUEUES)
     assert server.call("FLUSHDB") == b"OK"

@@ -1,7 +1,7 @@
 //! Aborts a transaction whose undo log would exhaust the memory of the process (ADR 0064).
 //!
 //! The log is checked before each write, and before each large change of a write. After the last one, a commit frees it as soon as an
-//! abort would.
+//! abort would. `FLUSHDB` is checked outside a transaction, too, because it copies the queues that it keeps.
 //!
 //! Deliberately not here: how much memory is free ([`keyspace::UndoMemory`]).
 //!
@@ -20,7 +20,25 @@ const NO_MEMORY: Error = Error::at(
     "OOM the process has no memory left for the undo log of the transaction; use smaller transactions",
 );
 
+const NO_MEMORY_TO_FLUSH: Error = Error::at(
+    Limit::Memory,
+    "OOM the process has no memory left to keep the declared queues in a flush; drain them, or delete the keys with SCAN and UNLINK",
+);
+
 impl Call<'_> {
+    /// Checks a flush that takes `bytes` of memory, before its first change.
+    ///
+    /// # Errors
+    /// The process lacks them. A transaction aborts.
+    pub fn ensure_flush_memory(&mut self, bytes: usize) -> Result<(), Error> {
+        if bytes <= UNCHECKED_BYTES_MAX || !self.mode.checks().undo || self.host.has_room_for_undo(bytes, 0) {
+            return Ok(());
+        }
+        let Some(undo) = self.undo() else { return Err(NO_MEMORY_TO_FLUSH) };
+        undo.cause = Some(NO_MEMORY);
+        Err(NO_MEMORY)
+    }
+
     /// Runs a command, and checks each of its large changes.
     ///
     /// # Errors

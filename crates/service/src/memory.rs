@@ -95,7 +95,10 @@ pub(crate) fn has_room_for_undo(server: &Server, bytes: u64, capacity_bytes: u64
     let has_room =
         env::cgroup::mapped_bytes_max().is_none_or(can_map) && (shortage() == 0 || has_room_after_spilling());
     if !has_room {
-        server.statistics.failures.note(Failure::Memory, "the undo log of a transaction does not fit in memory");
+        server
+            .statistics
+            .failures
+            .note(Failure::Memory, "a flush or the undo log of a transaction does not fit in memory");
     }
     has_room
 }

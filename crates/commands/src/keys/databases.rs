@@ -147,6 +147,7 @@ fn flush_db(call: &mut Call<'_>) -> Result<Flow, Error> {
     let mut kept = BTreeSet::from_iter(topology::named_queues(call)?);
     kept.extend(legacy_topology(call));
     let is_final = !call.is_undoable();
+    call.ensure_flush_memory(call.tx.flush_memory_bytes(&kept, is_final))?;
     ensure_flush_fits(call, call.tx.flush_bytes(&kept, is_final))?;
     call.tx.flush_db_except(&kept, is_final);
     call.report_deleted(Deleted::Database(call.tx.db()));
@@ -158,13 +159,15 @@ fn flush_all(call: &mut Call<'_>) -> Result<Flow, Error> {
     check_flush_words(call)?;
     load_legacy_topologies(call)?;
     let selected = call.tx.db();
-    let mut bytes = 0;
+    let (mut bytes, mut memory_bytes) = (0, 0);
     for db in 0..DB_COUNT as u8 {
         call.tx.set_db(DbId(db));
         let kept = legacy_topology(call);
         bytes += call.tx.flush_bytes(&kept, false);
+        memory_bytes += call.tx.flush_memory_bytes(&kept, false);
     }
     call.tx.set_db(selected);
+    call.ensure_flush_memory(memory_bytes)?;
     ensure_flush_fits(call, bytes)?;
     for db in 0..DB_COUNT as u8 {
         call.tx.set_db(DbId(db));

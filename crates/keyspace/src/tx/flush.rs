@@ -33,8 +33,6 @@ const DELETION_MEMORY_BYTES: usize = 128;
 const COPY_MEMORY_FACTOR: usize = 3;
 /// A partition deletes so many keys one by one in any case. Its kept keys then keep their versions.
 const FEW_KEYS_MAX: usize = 128;
-/// A flush that can be undone checks the memory of the process if it takes more than this.
-const UNCHECKED_BYTES_MAX: usize = 4 << 20;
 
 /// The value of a kept key while its table is flushed.
 enum KeptValue {
@@ -73,13 +71,6 @@ impl Tx<'_> {
         self.flushes = true;
         let keeping = self.parts_of(kept);
         let mut costs = self.costs_of_keeping(&keeping, is_final);
-        let memory_bytes = costs.values().map(|cost| cost.memory_bytes).sum();
-        if UNCHECKED_BYTES_MAX < memory_bytes
-            && self.undo_memory.is_some_and(|memory| !memory.has_room_for_undo(memory_bytes, 0))
-        {
-            self.rare().has_skipped_change = true;
-            return;
-        }
         costs.retain(|_, cost| cost.copied_bytes.is_some());
         for part in (0..self.parts.len()).filter(|part| !costs.contains_key(part)) {
             let db = self.parts[part].guard.physical(self.db);
@@ -148,6 +139,24 @@ impl Tx<'_> {
         bytes
     }
 
+    /// Estimates the most memory that [`Tx::flush_db_except`] would take at once.
+    pub fn flush_memory_bytes(&self, kept: &BTreeSet<Vec<u8>>, is_final: bool) -> usize {
+        let (mut lasting_bytes, mut turn_bytes) = (0, 0);
+        for cost in self.costs_of_keeping(&self.parts_of(kept), is_final).into_values() {
+            if cost.copied_bytes.is_some() && self.copies_in_turn(is_final) {
+                turn_bytes = turn_bytes.max(cost.memory_bytes);
+            } else {
+                lasting_bytes += cost.memory_bytes;
+            }
+        }
+        lasting_bytes + turn_bytes
+    }
+
+    /// Whether the copies of one partition can leave memory before those of the next one are made.
+    fn copies_in_turn(&self, is_final: bool) -> bool {
+        self.keyspace.allows_transfers() && is_final
+    }
+
     /// `Some` if the journal has no room for `bytes` of changes with this claim to its reserve.
     pub fn refuse_changes(&self, claim: Claim, bytes: usize) -> Option<Shortage> {
         match u32::try_from(bytes).map(|bytes| self.journal.ensure_room(bytes)) {
@@ -175,7 +184,7 @@ impl Tx<'_> {
     }
 
     fn costs_of_keeping(&self, keeping: &BTreeMap<usize, Vec<&[u8]>>, is_final: bool) -> BTreeMap<usize, Cost> {
-        let turn_count = if self.keyspace.allows_transfers() && is_final { keeping.len() } else { 1 };
+        let turn_count = if self.copies_in_turn(is_final) { keeping.len() } else { 1 };
         keeping.iter().map(|(part, kept)| (*part, self.cost_of_keeping(*part, kept, turn_count))).collect()
     }
 
