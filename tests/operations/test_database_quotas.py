@@ -164,23 +164,28 @@ def test_a_loan_survives_a_failover(cluster):
 
 
 @pytest.mark.long
-def test_a_transaction_takes_in_one_shard_and_pushes_in_another(start_cluster):
+@pytest.mark.parametrize(("source", "target"), ["ab", "ba"])
+def test_a_transaction_takes_in_one_shard_and_pushes_in_another(start_cluster, source, target):
     cluster = start_cluster("--partitions 4", size=1)
     spread(cluster, 0, 2)
-    (node,) = cluster.nodes
+    (node,), queue = cluster.nodes, "{" + source + "}queue"
     assert node.call("CLUSTER", "KEYSLOT", "b") < 8192 <= node.call("CLUSTER", "KEYSLOT", "a")
-    assert (node.call("ZADD", "a", 1, 1, 2, 2), node.call("SET", "ballast", VALUE * 11)) == (2, b"OK")
+    assert (node.call("ZADD", source, 1, 1, 2, 2, 3, 3), node.call("SET", "{" + target + "}", VALUE * 11)) == (3, b"OK")
+    job = node.call("ADDJOB", queue, "body", 0)
     assert node.call("QUOTA", "SET", "database-bytes", 0, "100k") == b"OK"
     wait_until(lambda: 100_000 < used_bytes(node), "the usage is measured")
     with node.connect() as client:
 
-        def promote(job):
-            return client.pipeline([("MULTI",), ("ZREM", "a", job), ("RPUSH", "b", VALUE), ("EXEC",)])[-1]
+        def promote(*take, value=VALUE):
+            return client.pipeline([("MULTI",), take, ("RPUSH", target, value), ("EXEC",)])[-1]
 
-        assert "QUOTA" in str(promote("none"))
-        assert promote(1) == [1, 1]
+        assert "pushes may fill 90%" in str(promote("ZREM", source, "none"))
+        assert promote("ZREM", source, 1) == [1, 1]
         assert client.call("WATCH", "a", "b") == b"OK"
-        assert promote(2) == [1, 2]
+        assert promote("ZREM", source, 2) == [1, 2]
+        assert promote("GETJOB", "NOHANG", "FROM", queue) == [[[queue.encode(), job, b"body"]], 3]
+        assert "QUOTA" in str(promote("ZREM", source, 3, value=VALUE * 120)), "the loan has a limit"
+        assert (client.call("ZCARD", source), client.call("LLEN", target)) == (1, 3)
 
 
 def test_each_element_of_a_batch_lends_room(server):

@@ -7,7 +7,6 @@
 use crate::call::Call;
 use crate::error::Error;
 use crate::footprint::{Conflict, Footprint, keys_of, quoted};
-use crate::quotas::databases::may_take;
 use crate::refuse;
 use crate::route::{Data, Dispatch};
 use crate::run::Resolved;
@@ -36,12 +35,6 @@ pub(super) fn runs_on_copies(spec: &Spec) -> bool {
 
 fn prevents_copies(spec: &Spec, footprint: &Footprint) -> bool {
     footprint.is_whole_db || (footprint.slots.is_some() && !runs_on_copies(spec))
-}
-
-/// Whether a quota that has refused one part of a transaction may admit it on copies, where it sees what the other parts take.
-pub fn may_fit_on_copies(commands: &[(Resolved, Args<'_>)], db: DbId) -> bool {
-    commands.iter().any(|(resolved, _)| may_take(resolved.spec))
-        && !commands.iter().any(|(resolved, args)| prevents_copies(resolved.spec, &Footprint::of(resolved, args, db)))
 }
 
 pub(super) fn not_on_copies(resolved: &Resolved, DbId(db): DbId) -> Error {

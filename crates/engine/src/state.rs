@@ -35,6 +35,8 @@ pub struct CommandState {
     pub(crate) declared_slots: BTreeSet<u16>,
     /// One bit for each database that is above a quota with EVICT, and has nothing left to evict.
     pub(crate) full_dbs: u16,
+    /// See [`Call::judge_as_worker`](crate::Call::judge_as_worker).
+    pub(crate) worker: Option<crate::quotas::databases::WorkerPart>,
     /// This attempt has needed a damaged value.
     pub(crate) has_met_damage: bool,
     /// It does not wait for a repair again, because the last one has failed.

@@ -15,7 +15,7 @@
 //! |---|---|---|---|
 //! | `Lock` | keys | `refusal keys copies` | the bytes copied so far |
 //! | `Compute` | the payloads of those receipts | changes, or the missing keys if the status is `Pending` | |
-//! | `Prepare`, `Run`, `Apply` | changes, if any | the error of the consistency level, if any | |
+//! | `Prepare`, `Run`, `Apply` | changes, if any | the error of the consistency level, if any | may be [`AS_WORKER`] or [`IF_WORKER`]; the receipt then has 1 if elements were taken |
 //! | `Read`, `Validate` | | | changes with the keys |
 
 use crate::call::Call;
@@ -36,6 +36,11 @@ const HAS_CHOICES: u8 = 1 << 3;
 /// The flag of work that has [`Work::record_bytes`].
 const HAS_RECORD_BYTES: u8 = 1 << 4;
 
+/// The number of a step that a quota judges as part of a worker's transaction. Earlier releases ignore it.
+pub const AS_WORKER: u64 = u64::MAX;
+/// The same for the deciding step, if no other shard has taken an element. It fails unless it takes one.
+pub const IF_WORKER: u64 = u64::MAX - 1;
+
 /// One step of a transaction.
 #[derive(Clone, Debug)]
 pub struct Step {
@@ -44,7 +49,7 @@ pub struct Step {
     /// The sender's time. Each node raises its clock to the times that it receives, so a restore up to any time has every step
     /// that a restored one depends on.
     pub time: TimeMs,
-    /// The bytes that the transaction has copied so far.
+    /// The bytes that the transaction has copied so far, or how a quota judges it.
     pub number: u64,
     /// Keys, copies or changes, by the kind of the request.
     pub payload: Vec<u8>,

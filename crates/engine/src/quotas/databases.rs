@@ -8,10 +8,11 @@
 //! | with a push to a list, and no element taken | 90% of the quota |
 //! | of any other command | the quota, and half of the loan |
 //! | of any other transaction or script | the quota, and the loan |
+//! | of a transaction over several shards that takes an element in any of them | the quota, and the largest loan |
 //!
 //! Deliberately not here: counting the bytes ([`keyspace::usage`]), and ending a loan (`ops::quotas`).
 
-use super::registry::{DatabaseQuota, QuotaKind, grown_loan, nearly_full_bytes};
+use super::registry::{DatabaseQuota, QuotaKind, grown_loan, loan_bytes_max, nearly_full_bytes};
 use crate::abort::Ending;
 use crate::call::{Call, Flow};
 use crate::error::{Error, Limit};
@@ -27,9 +28,14 @@ use wire::args::Args;
 const LENT_BYTES: u64 = 64 << 10;
 
 /// Whether a command can take elements.
-pub(crate) fn may_take(spec: &Spec) -> bool {
+pub fn may_take(spec: &Spec) -> bool {
     let adds = spec.flags.has(Flags::DENYOOM) && spec.route.dispatch != Dispatch::ListMove;
     spec.flags.has(Flags::WRITE) && !adds && !matches!(spec.group, Group::Generic | Group::String)
+}
+
+/// One shard's part of a transaction that is judged as a worker's.
+pub(crate) struct WorkerPart {
+    has_taken: bool,
 }
 
 /// What commands have done, as far as a quota cares.
@@ -86,6 +92,21 @@ impl Call<'_> {
         self.mode.checks().quota && !self.session.ignores_database_quota
     }
 
+    /// Lets the following commands use the largest loan. The caller commits them only if their transaction takes an element, here or
+    /// in another shard.
+    pub fn judge_as_worker(&mut self) {
+        self.state().worker = Some(WorkerPart { has_taken: false });
+    }
+
+    /// Whether a command has taken an element since then, also in a trial.
+    pub fn has_taken(&self) -> bool {
+        self.worker_part().is_some_and(|part| part.has_taken)
+    }
+
+    fn worker_part(&self) -> Option<&WorkerPart> {
+        self.state.as_ref()?.worker.as_ref()
+    }
+
     /// Prepares [`Call::check_growth`].
     #[inline]
     pub(crate) fn measure_growth(&mut self) {
@@ -118,6 +139,9 @@ impl Call<'_> {
         let taken_count = self.tx.taken_count() - taken_before;
         // A command that drops old elements for a new one, as XADD with MAXLEN does, is still a producer's.
         writes.takes = taken_count != 0 && !writes.adds;
+        if let Some(part) = self.state.as_mut().and_then(|state| state.worker.as_mut()) {
+            part.has_taken |= writes.takes;
+        }
         let quotas = self.host.users().quotas();
         if let Some(quota) = quotas.of_database(db).filter(|quota| writes.takes && !quota.evicts)
             && self.tx.exceeds_usage(quotas.database_bits(), db, nearly_full_bytes(quota.limit))
@@ -163,7 +187,11 @@ impl Call<'_> {
         for db in (0..DB_COUNT as u8).filter(|db| dbs >> db & 1 == 1).map(DbId) {
             let (quotas, grown_bytes) = (self.host.users().quotas(), self.tx.grown_bytes(db));
             let Some(quota) = quotas.of_database(db).filter(|_| grown_bytes != 0) else { continue };
-            let ceiling = if quota.evicts { quota.limit } else { writes.ceiling(&quota) };
+            let ceiling = match self.worker_part() {
+                _ if quota.evicts => quota.limit,
+                Some(_) => quota.limit.saturating_add(loan_bytes_max(quota.limit)),
+                None => writes.ceiling(&quota),
+            };
             let is_full = ceiling.checked_sub(grown_bytes).is_none_or(|room| {
                 // The next write evicts the excess.
                 let has_nothing_to_evict = || self.state.as_ref().is_some_and(|state| state.full_dbs >> db.0 & 1 == 1);

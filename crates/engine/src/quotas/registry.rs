@@ -172,7 +172,7 @@ pub(crate) fn encode_limit(limit: u64, evicts: bool) -> Vec<u8> {
 }
 
 /// The largest loan. A small job of RQ takes 2.3 times its size once it has a result.
-fn loan_bytes_max(limit: u64) -> u64 {
+pub(super) fn loan_bytes_max(limit: u64) -> u64 {
     limit.saturating_mul(3).max(1 << 20)
 }
 

@@ -39,7 +39,7 @@ use keyspace::reserve::Claim;
 use keyspace::{BeginError, CATALOG_PARTITION, STRING_BYTES_MAX, Shortage, Spilled, Tx};
 use placement::NodeId;
 use routing::call::{Call, Outcome};
-use routing::step::{Changes, Receipt, Step, Work, read_strings};
+use routing::step::{AS_WORKER, Changes, IF_WORKER, Receipt, Step, Work, read_strings};
 use sharding::transactions::{Kind, Status};
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -426,6 +426,9 @@ impl<'t> Task<'t> {
             let time = locked_at.unwrap_or(now).max(self.changes.time);
             runner.call.tx.set_time(time);
             self.check(&mut runner.call)?;
+            if matches!(self.step.number, AS_WORKER | IF_WORKER) {
+                runner.call.judge_as_worker();
+            }
             if request.kind == Kind::Prepare {
                 (intent, promised_bytes) = self.prepare(server, runner)?;
             }
@@ -457,7 +460,8 @@ impl<'t> Task<'t> {
         for (name, value) in &step.rows {
             call.tx.set_catalog_row(name, value.as_deref());
         }
-        let mut receipt = Receipt { statuses: step.statuses, ..Receipt::new(Status::Done) };
+        let mut receipt =
+            Receipt { statuses: step.statuses, number: call.has_taken().into(), ..Receipt::new(Status::Done) };
         if runs_at.is_some() {
             self.run(server, call, progress.ends)?;
             (receipt.number, receipt.payload) = copy_keys(call, &self.copied, self.step.number)?;
@@ -573,11 +577,18 @@ impl<'t> Task<'t> {
 
     /// Does the work of a `Run`, which nothing has decided yet. So it needs no trial.
     fn run_or_abort(&'t self, runner: &mut Runner<'t>, ends: &mut Vec<usize>) -> Result<(), Error> {
-        if self.may_abort() {
+        let (start, must_take) = (runner.call.reply.mark(), self.step.number == IF_WORKER);
+        if self.may_abort() || must_take {
             runner.call.begin_undo(self.commands.is_atomic());
         }
         self.apply_changes(&mut runner.call).inspect_err(|_| runner.call.abort())?;
         runner.run_all(&self.commands, false, Some(ends)).inspect_err(|_| ends.clear())?;
+        if must_take && !runner.call.has_taken() {
+            runner.call.abort();
+            runner.call.reply.rewind(start);
+            ends.clear();
+            return Err(refuse!(Quota: "QUOTA the transaction takes no element"));
+        }
         runner.call.end_undo();
         Ok(())
     }

@@ -12,7 +12,7 @@ use engine::transaction::is_atomic_command;
 use engine::{Flags, refuse};
 use env::Clock;
 use routing::call::{Call, Failure, Outcome, Watch};
-use routing::step::{Receipt, Step};
+use routing::step::{AS_WORKER, IF_WORKER, Receipt, Step};
 use sharding::ShardMap;
 use sharding::transactions::{self, Coordinator, Id, Kind, Network, Request, Status};
 use std::collections::{BTreeMap, BTreeSet};
@@ -61,6 +61,10 @@ pub(super) struct Attempt<'a> {
     pub(super) locks_with_work: bool,
     /// The flags of the command that these commands replace, if they do. Its permissions were checked, and its limits apply.
     pub(super) replaced: Option<Flags>,
+    /// Whether a quota judges it as a worker's. It then commits only if it takes an element.
+    pub(super) is_of_worker: bool,
+    /// Whether a prepared shard takes one.
+    takes: bool,
     pub(super) level_error: Option<Vec<u8>>,
     lease_ms: u64,
     copied_bytes: u64,
@@ -78,6 +82,8 @@ impl<'a> Attempt<'a> {
             parts: BTreeMap::new(),
             locks_with_work: false,
             replaced: None,
+            is_of_worker: false,
+            takes: false,
             level_error: None,
             lease_ms,
             copied_bytes: 0,
@@ -220,7 +226,11 @@ impl<'a> Attempt<'a> {
         let step = Step {
             request,
             time: self.dispatcher.executor.server.node.clock.wall_ms(),
-            number: self.copied_bytes,
+            number: match kind {
+                Kind::Run if self.is_of_worker && part.writes && !self.takes => IF_WORKER,
+                Kind::Prepare | Kind::Run if self.is_of_worker => AS_WORKER,
+                _ => self.copied_bytes,
+            },
             payload,
         };
         let probes = self.replaced.is_some() && matches!(kind, Kind::Lock | Kind::Read);
@@ -265,6 +275,7 @@ impl<'a> Attempt<'a> {
     fn store_receipt(&mut self, shard: u32, kind: Kind, receipt: Receipt) -> Status {
         self.dispatcher.executor.server.node.clock.raise(receipt.time);
         self.part(shard).number = receipt.number;
+        self.takes |= kind == Kind::Prepare && receipt.number != 0;
         match kind {
             Kind::Lock => (self.copied_bytes, self.part(shard).output) = (receipt.number, receipt.payload),
             Kind::Compute => self.part(shard).output = receipt.payload,

@@ -22,9 +22,11 @@ use crate::executor::route::Dispatcher;
 use crate::socket::End;
 use base::DbId;
 use engine::Error;
-use engine::across::{Method, may_fit_on_copies};
+use engine::abort::is_reversible;
+use engine::across::Method;
 use engine::exec::{discarded, ensure_reversible};
 use engine::host::Unblock;
+use engine::quotas::databases::may_take;
 use engine::run::Resolved;
 use engine::transaction::Transaction;
 use wire::args::Args;
@@ -124,26 +126,31 @@ impl Dispatcher<'_> {
 
     /// As [`Dispatcher::run_job`]. A worker may take an element in one shard and push it in another, so a quota judges it again as a whole.
     async fn run_transaction(&mut self, job: Job<'_>) -> Result<Ended, End> {
-        let is_refused = |ended: &Ended, code| matches!(ended, Ended::Refused(error) if ErrorCode::of(error.reply().as_bytes()) == code);
+        let is_refused = |ended: &Ended| matches!(ended, Ended::Refused(error) if ErrorCode::of(error.reply().as_bytes()) == ErrorCode::Quota);
         let first = self.run_job(job).await?;
         // A cache gets no loan.
-        let evicts = self.executor.server.process.users.quotas().evicting_bits() >> job.db.0 & 1 == 1;
-        if evicts
-            || job.method != Method::Parts
-            || !is_refused(&first, ErrorCode::Quota)
-            || !may_fit_on_copies(job.commands, job.db)
-        {
+        let may_borrow = || {
+            self.executor.server.process.users.quotas().evicting_bits() >> job.db.0 & 1 == 0
+                && job.commands.iter().any(|(resolved, _)| may_take(resolved.spec))
+                && job.commands.iter().all(|(resolved, _)| is_reversible(*resolved))
+        };
+        if job.method != Method::Parts || !is_refused(&first) || !may_borrow() {
             return Ok(first);
         }
-        let second = self.run_job(Job { method: Method::Copies, ..job }).await?;
-        Ok(if is_refused(&second, ErrorCode::CrossSlot) { first } else { second })
+        let second = self.run_attempts(job, true).await?;
+        Ok(if is_refused(&second) { first } else { second })
     }
 
     async fn run_job(&mut self, job: Job<'_>) -> Result<Ended, End> {
+        self.run_attempts(job, false).await
+    }
+
+    async fn run_attempts(&mut self, job: Job<'_>, is_of_worker: bool) -> Result<Ended, End> {
         let (mut retries, mut lease_ms, mut is_first) = (Retries::new(self.executor), LEASE_MS_MIN, true);
         loop {
             let begun = tokio::time::Instant::now();
             let mut attempt = Attempt::new(self.reborrow(), job.db, lease_ms);
+            attempt.is_of_worker = is_of_worker;
             let ran = match job.method {
                 _ if !attempt.add_watches(job.watch) => Ok(Ended::Changed),
                 Method::Parts => attempt.run_parts(job.commands, is_first).await,
