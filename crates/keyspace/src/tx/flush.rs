@@ -31,6 +31,8 @@ const COPY_BYTES: usize = 64;
 const DELETION_MEMORY_BYTES: usize = 128;
 /// A copy takes about this many times the memory of its value: for the image, and for the new value.
 const COPY_MEMORY_FACTOR: usize = 3;
+/// Without transfers, it takes this many times as much. The image is also copied into the record, and into the journal's buffer.
+const IMAGE_MEMORY_FACTOR: usize = 3;
 /// A partition deletes so many keys one by one in any case. Its kept keys then keep their versions.
 const FEW_KEYS_MAX: usize = 128;
 
@@ -43,10 +45,23 @@ enum KeptValue {
 
 /// What it costs a partition to keep keys.
 struct Cost {
-    /// The memory of their values if they are copied, for which they must be wholly in memory. Otherwise the other keys are deleted.
-    copied_bytes: Option<usize>,
-    /// About the memory that this takes.
-    memory_bytes: usize,
+    /// The memory that copies take, for which the values must be wholly in memory. If `None`, the other keys are deleted.
+    copy_bytes: Option<usize>,
+    /// The memory that deleting the other keys takes.
+    deletion_bytes: usize,
+}
+
+/// The largest copy to make if all copies use the same memory in turn, so that it and the remaining deletions take the least.
+fn best_copy_bytes_max<'c>(costs: impl Iterator<Item = &'c Cost>) -> usize {
+    let mut choices: Vec<_> = costs.filter_map(|cost| Some((cost.copy_bytes?, cost.deletion_bytes))).collect();
+    choices.sort_unstable();
+    let mut left_bytes: usize = choices.iter().map(|(_, deletion_bytes)| deletion_bytes).sum();
+    let mut best = (left_bytes, 0);
+    for (copy_bytes, deletion_bytes) in choices {
+        left_bytes -= deletion_bytes;
+        best = best.min((copy_bytes + left_bytes, copy_bytes));
+    }
+    best.1
 }
 
 /// Whether an entry in a database of job bodies survives a flush. The commit deletes shared bodies that no job needs.
@@ -71,7 +86,7 @@ impl Tx<'_> {
         self.flushes = true;
         let keeping = self.parts_of(kept);
         let mut costs = self.costs_of_keeping(&keeping, is_final);
-        costs.retain(|_, cost| cost.copied_bytes.is_some());
+        costs.retain(|_, cost| cost.copy_bytes.is_some());
         for part in (0..self.parts.len()).filter(|part| !costs.contains_key(part)) {
             let db = self.parts[part].guard.physical(self.db);
             if self.parts[part].guard.entry_count(db) == 0 {
@@ -121,10 +136,10 @@ impl Tx<'_> {
             let partition = &self.parts[part].guard;
             let db = partition.physical(self.db);
             if let Some(keys) = keeping.get(&part)
-                && let Some(value_bytes) = costs[&part].copied_bytes
+                && let Some(copy_bytes) = costs[&part].copy_bytes
             {
                 bytes += keys.iter().map(|key| 3 * key.len() + COPY_BYTES).sum::<usize>();
-                bytes += if self.keyspace.allows_transfers() { 0 } else { COPY_MEMORY_FACTOR * value_bytes };
+                bytes += if self.keyspace.allows_transfers() { 0 } else { copy_bytes / IMAGE_MEMORY_FACTOR };
             } else if keeping.contains_key(&part) {
                 // The flush itself fails at a key file that cannot be read.
                 _ = partition.each_entry(db, |entry| bytes += entry.key().len() + DELETION_BYTES);
@@ -143,10 +158,9 @@ impl Tx<'_> {
     pub fn flush_memory_bytes(&self, kept: &BTreeSet<Vec<u8>>, is_final: bool) -> usize {
         let (mut lasting_bytes, mut turn_bytes) = (0, 0);
         for cost in self.costs_of_keeping(&self.parts_of(kept), is_final).into_values() {
-            if cost.copied_bytes.is_some() && self.copies_in_turn(is_final) {
-                turn_bytes = turn_bytes.max(cost.memory_bytes);
-            } else {
-                lasting_bytes += cost.memory_bytes;
+            match cost.copy_bytes {
+                Some(bytes) if self.copies_in_turn(is_final) => turn_bytes = turn_bytes.max(bytes),
+                bytes => lasting_bytes += bytes.unwrap_or(cost.deletion_bytes),
             }
         }
         lasting_bytes + turn_bytes
@@ -183,13 +197,18 @@ impl Tx<'_> {
         parts
     }
 
+    /// Chooses the way of each partition, so that the flush takes the least memory.
     fn costs_of_keeping(&self, keeping: &BTreeMap<usize, Vec<&[u8]>>, is_final: bool) -> BTreeMap<usize, Cost> {
-        let turn_count = if self.copies_in_turn(is_final) { keeping.len() } else { 1 };
-        keeping.iter().map(|(part, kept)| (*part, self.cost_of_keeping(*part, kept, turn_count))).collect()
+        let mut costs: BTreeMap<_, _> =
+            keeping.iter().map(|(part, kept)| (*part, self.cost_of_keeping(*part, kept))).collect();
+        let bytes_max = self.copies_in_turn(is_final).then(|| best_copy_bytes_max(costs.values()));
+        for cost in costs.values_mut() {
+            cost.copy_bytes = cost.copy_bytes.filter(|bytes| *bytes <= bytes_max.unwrap_or(cost.deletion_bytes));
+        }
+        costs
     }
 
-    /// The cheaper way to keep keys in a partition. The copies of `turn_count` partitions use the same memory in turn.
-    fn cost_of_keeping(&self, part: usize, kept: &[&[u8]], turn_count: usize) -> Cost {
+    fn cost_of_keeping(&self, part: usize, kept: &[&[u8]]) -> Cost {
         let partition = &self.parts[part].guard;
         let db = partition.physical(self.db);
         let bytes_of = |key: &&[u8]| match self.resident_at(part, db, key)?.1.stored() {
@@ -200,11 +219,11 @@ impl Tx<'_> {
         let dropped_count = partition.entry_count(db) - kept.len();
         let cold_bytes = partition.cold(db).map_or(0, |cold| cold.loaded_bytes() as usize);
         let deletion_bytes = dropped_count * DELETION_MEMORY_BYTES + cold_bytes;
-        // An image is also copied into the record, and from there into the journal's buffer.
-        let factor = COPY_MEMORY_FACTOR * if self.keyspace.allows_transfers() { 1 } else { 3 };
-        let is_cheaper = |bytes: &usize| FEW_KEYS_MAX < dropped_count && factor * bytes < turn_count * deletion_bytes;
-        let copied_bytes = value_bytes.filter(is_cheaper);
-        Cost { copied_bytes, memory_bytes: copied_bytes.map_or(deletion_bytes, |bytes| factor * bytes) }
+        let factor = COPY_MEMORY_FACTOR * if self.keyspace.allows_transfers() { 1 } else { IMAGE_MEMORY_FACTOR };
+        Cost {
+            copy_bytes: value_bytes.filter(|_| FEW_KEYS_MAX < dropped_count).map(|bytes| factor * bytes),
+            deletion_bytes,
+        }
     }
 
     /// Flushes a table, and gives the `kept` keys their values, expiries and revisions again.
@@ -253,5 +272,20 @@ impl Tx<'_> {
         for key in keys {
             self.change_physical(part, db, |out, db| effect::put_delete(out, db, &key));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_deep_queue_is_not_copied_because_many_short_ones_are() {
+        let best = |copies: [usize; 4]| {
+            best_copy_bytes_max(copies.map(|bytes| Cost { copy_bytes: Some(bytes), deletion_bytes: 10 }).iter())
+        };
+        assert_eq!(best([1, 30, 2, 1]), 2);
+        assert_eq!(best([30, 31, 29, 30]), 31);
+        assert_eq!(best([50, 50, 50, 50]), 0);
     }
 }
