@@ -89,11 +89,11 @@ def test_cold_keys_that_the_previous_release_counted_as_smaller_still_fit(start_
         assert (server.call("SET", "probe", 1), server.call("DBSIZE")) == (b"OK", KEY_COUNT + 1)
 
 
-@pytest.mark.parametrize("body_bytes", [100, 500])
+@pytest.mark.parametrize("body_bytes", [100, 500, 4200, 40_000, 300_000])
 def test_a_job_counts_the_same_after_its_body_has_spilled(start_server, body_bytes):
     server = start_server("--partitions 1")
     with server.connect() as client:
-        client.pipeline([("ADDJOB", "orders", b"b" * body_bytes, 0)] * 6000)
+        client.pipeline([("ADDJOB", "orders", b"b" * body_bytes, 0)] * min(6000, 3_000_000 // body_bytes))
     written = size(server)
     assert server.call("CONFIG", "SET", "maxmemory", "100kb") == b"OK"
     wait_until(lambda: int(server.info("memory")["used_memory"]) < written / 4, "the bodies have spilled")

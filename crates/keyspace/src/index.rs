@@ -175,6 +175,11 @@ impl Index {
         self.slabs.held_bytes()
     }
 
+    /// The size of the entries with their values, in memory or not, without what the allocator adds to large ones.
+    pub(crate) fn unrounded_bytes(&self) -> usize {
+        (self.value_bytes + self.spilled_bytes).saturating_sub(self.slabs.rounding_bytes())
+    }
+
     /// Memory of the slabs that no entry uses.
     pub fn idle_bytes(&self) -> usize {
         self.slabs.idle_bytes()

@@ -413,7 +413,7 @@ impl Partition {
         let index = self.index(db);
         if (bodies_db(0)..=bodies_db(DB_COUNT as u8 - 1)).contains(&db) {
             // The bodies of jobs become strings in order to spill. The allocator would round those up, which their queue did not.
-            return (index.value_bytes() + index.spilled_bytes()) as u64;
+            return index.unrounded_bytes() as u64;
         }
         index.counted_bytes() as u64 + self.cold(db).map_or(0, Totals::counted_bytes)
     }

@@ -281,6 +281,8 @@ pub struct Slabs {
     full: SlabLink,
     slab_count: usize,
     used_bytes: usize,
+    /// See [`Slabs::rounding_bytes`].
+    rounding_bytes: usize,
 }
 
 impl Default for Slabs {
@@ -291,7 +293,7 @@ impl Default for Slabs {
 
 impl Slabs {
     fn of(pool: &'static Mutex<Pool>) -> Self {
-        Slabs { pool, partial: Vec::new(), full: None, slab_count: 0, used_bytes: 0 }
+        Slabs { pool, partial: Vec::new(), full: None, slab_count: 0, used_bytes: 0, rounding_bytes: 0 }
     }
 
     /// A block of at least `block_bytes` bytes, aligned to 8, with undefined content.
@@ -300,7 +302,10 @@ impl Slabs {
     /// No lock, except when another slab is needed: for one block in dozens.
     #[inline]
     pub fn alloc(&mut self, block_bytes: usize) -> NonNull<u8> {
-        let Some(class) = class_of(block_bytes) else { return alloc_oversized(block_bytes) };
+        let Some(class) = class_of(block_bytes) else {
+            self.rounding_bytes += taken_bytes(block_bytes) - block_bytes;
+            return alloc_oversized(block_bytes);
+        };
         let slab = match self.partial.get(class) {
             Some(Some(slab)) => *slab,
             _ => self.grow(class),
@@ -336,6 +341,7 @@ impl Slabs {
     #[inline]
     pub unsafe fn free(&mut self, block: NonNull<u8>, block_bytes: usize) {
         let Some(class) = class_of(block_bytes) else {
+            self.rounding_bytes = self.rounding_bytes.saturating_sub(taken_bytes(block_bytes) - block_bytes);
             // SAFETY: larger blocks came from `alloc_oversized`, by the same test; the caller guarantees the rest.
             return unsafe { free_oversized(block, block_bytes) };
         };
@@ -363,6 +369,11 @@ impl Slabs {
     /// Memory of the slabs, used or not. Larger blocks are not counted.
     pub fn held_bytes(&self) -> usize {
         self.slab_count * SLAB_BYTES
+    }
+
+    /// What the larger blocks take beyond their size.
+    pub(crate) fn rounding_bytes(&self) -> usize {
+        self.rounding_bytes
     }
 
     /// Memory of the slabs that no block uses.
