@@ -7,14 +7,12 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from typing import Any
-from unittest import mock
 
 import pytest
 
 pytest.register_assert_rewrite("tests.harness")
 
 from tests.harness import ROOT, Cluster, Server, StartCluster, StartServer, failures, skips
-from tests.harness.features import WITH_FAILOVER
 from tests.harness.network import in_namespace, namespace_prefix
 from tests.harness.seed import SEED
 from tests.harness.server import DENY_WRITES
@@ -134,10 +132,3 @@ def start_cluster(request: pytest.FixtureRequest) -> Iterator[StartCluster]:
 def cluster(start_cluster: StartCluster) -> Cluster:
     """A running cluster of three nodes, as `start_cluster` gives it."""
     return start_cluster()
-
-
-@pytest.fixture(scope="module")
-def failover() -> Iterator[None]:
-    """Gives all servers of a file the feature `failover`. Name it in `pytestmark`, so that it precedes shared clusters."""
-    with mock.patch.dict(os.environ, WITH_FAILOVER):
-        yield

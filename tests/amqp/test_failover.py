@@ -19,7 +19,7 @@ from tests.harness.features import start_pending_cluster
 from tests.harness.shards import detach, node_of, shards_of, wait_until_settled
 from tests.harness.threads import Background
 
-pytestmark = [pytest.mark.usefixtures("failover"), pytest.mark.elections]
+pytestmark = pytest.mark.elections
 
 REPLY_TO = "amq.rabbitmq.reply-to"
 SINGLE_ACTIVE = {"x-single-active-consumer": True}

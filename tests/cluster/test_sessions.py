@@ -11,8 +11,6 @@ from tests.harness import Background, Cluster, Connection, Node, encode, run_thr
 from tests.harness.confined import HAS_NAMESPACES, memory_parts
 from tests.harness.resp import Closed
 
-pytestmark = pytest.mark.usefixtures("failover")
-
 COUNT = "return redis.call('INCR', KEYS[1])"
 # A leader without a majority keeps running commands for this long.
 ELECTION_MS = 5000

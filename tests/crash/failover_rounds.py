@@ -2,8 +2,6 @@
 
     python -m tests.crash.failover_rounds --rounds 200 --layout whole
 
-It turns on the feature `failover`, so it needs a debug build.
-
 Each client has its own keys, and knows every reply in advance. So a closed connection, an error, a lost write and a
 repeated one all fail the round. The clients go on until the node has returned. The program prints their pauses.
 
@@ -34,7 +32,6 @@ from tests.crash import failover_works as works
 from tests.crash.failover_client import Client, Pace, Work, WrongReply, detect_reconnects
 from tests.crash.failover_libraries import CeleryWorkers, NodeLibraries, pika_queue, redis_py
 from tests.harness import Cluster, Node, wait_until
-from tests.harness.features import WITH_FAILOVER
 from tests.harness.modules import argument_parser
 from tests.harness.network import enter_namespace, in_namespace
 from tests.harness.s3_requests import send_signed
@@ -142,7 +139,7 @@ class Rounds:
     def play_cluster(self, numbers: range) -> None:
         """Plays these rounds on a new cluster."""
         flags = f"--partitions 4 --notify-keyspace-events {works.EVENT_CLASSES}"
-        env = WITH_FAILOVER | {"MINIO_ROOT_USER": KEY, "MINIO_ROOT_PASSWORD": SECRET}
+        env = {"MINIO_ROOT_USER": KEY, "MINIO_ROOT_PASSWORD": SECRET}
         with Cluster(
             flags, size=NODE_COUNT, s3=True, amqp=True, env=env, disk_bytes=DISK_BYTES, elections=True
         ) as cluster:

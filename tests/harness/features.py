@@ -8,8 +8,6 @@ from tests.harness.waiting import wait_until
 
 # Bits in the low byte of a feature word. With FURTHER, the high byte is the count of the features after number 16.
 SHARDS, FURTHER, BLOB_PLACEMENT, CATALOG, RESERVED = 8, 16, 32, 64, 128
-# The environment in which a debug build has the feature `failover`.
-WITH_FAILOVER = {"LARDER_TEST_FAILOVER": "1"}
 NAMES = [
     b"shards",
     b"blob-placement",
@@ -30,6 +28,7 @@ NAMES = [
     b"large-values",
     b"key-files",
     b"receipts",
+    b"failover",
 ]
 
 

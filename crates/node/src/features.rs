@@ -3,7 +3,7 @@
 //! Queues and blobs are added to the manifest shortly after their first use. Until then, a release without the feature
 //! refuses the directory as damaged, not as newer. No data is lost by that.
 //!
-//! A [negotiated](Features::negotiated) feature changes what other nodes must understand, so it takes two steps:
+//! A [negotiated](Features::NEGOTIATED) feature changes what other nodes must understand, so it takes two steps:
 //!
 //! ```text
 //! accepted   MANIFEST has the feature: a release without it no longer opens this directory
@@ -51,7 +51,7 @@ impl EnabledFeatures {
 
     /// The features of this release that are not enabled yet.
     pub fn pending(&self) -> Features {
-        Features::negotiated().without(self.all())
+        Features::NEGOTIATED.without(self.all())
     }
 }
 
@@ -59,7 +59,7 @@ impl EnabledFeatures {
 pub fn read_enabled(disk: &dyn Disk, path: &str) -> Result<Features, OpenError> {
     let Some(bytes) = read_file(disk, path)? else { return Ok(Features::NONE) };
     let features = Features::from_bits(decode_features(&bytes).map_err(|damaged| corrupt(path, 0, damaged.0))?);
-    match features.without(Features::negotiated()) {
+    match features.without(Features::NEGOTIATED) {
         Features::NONE => Ok(features),
         features => Err(OpenError::Features { features }),
     }
@@ -112,7 +112,7 @@ impl Node {
     /// # Errors
     /// This release lacks one of them, or the manifest cannot be written.
     pub fn accept_features(&self, features: Features) -> io::Result<()> {
-        if !Features::negotiated().has(features) {
+        if !Features::NEGOTIATED.has(features) {
             return Err(io::Error::new(io::ErrorKind::Unsupported, "the cluster needs a later release of Larder"));
         }
         self.add_to_manifest(features)
@@ -123,7 +123,7 @@ impl Node {
     /// A new cluster starts upgraded. A new shard has only the features of its cluster, because members that still run an
     /// earlier release must be able to open its files.
     pub(crate) fn founding_features(&self) -> Features {
-        if self.is_main { Features::negotiated() } else { self.features.all() }
+        if self.is_main { Features::NEGOTIATED } else { self.features.all() }
     }
 
     /// Enables features durably. A member does this only when the cluster has committed them.
@@ -173,7 +173,7 @@ impl Node {
     /// The manifest cannot be written. The node can still serve.
     pub fn upgrade_at_start(&self) -> io::Result<()> {
         match self.cluster {
-            None => self.enable_features(Features::negotiated()),
+            None => self.enable_features(Features::NEGOTIATED),
             Some(_) => self.accept_features(self.features.all()),
         }
     }

@@ -16,7 +16,6 @@ use base::ids::PARTITION_COUNT_MAX;
 use base::{Reader, TimeMs, Truncated};
 use replication::{pack_features, unpack_features};
 use std::fmt;
-use std::sync::LazyLock;
 
 /// The file's name in the data directory.
 pub const MANIFEST_PATH: &str = "MANIFEST";
@@ -31,12 +30,13 @@ const MANIFEST_BYTES: usize = 44;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Features(u64);
 
-/// Defines a constant for each row, their union, and the names that operators see.
+/// Defines a constant for each row, [`Features::NEGOTIATED`], and the names that operators see.
 macro_rules! negotiated_features {
     ($($(#[$doc:meta])* $constant:ident = $number:literal, $name:literal;)*) => {
         impl Features {
             $($(#[$doc])* pub const $constant: Features = Features::numbered($number);)*
-            const LISTED: Features = Features(0 $(| Features::$constant.0)*);
+            /// The features that a cluster uses only after `larder cluster upgrade`; see [`crate::features`].
+            pub const NEGOTIATED: Features = Features(0 $(| Features::$constant.0)*);
             const NAMES: &[(Features, &str)] = &[$((Features::$constant, $name)),*];
         }
     };
@@ -83,12 +83,12 @@ negotiated_features! {
     KEY_FILES = 23, "key-files";
     /// The journal may contain the receipts of calls, and nodes ask each other for them.
     RECEIPTS = 24, "receipts";
-    /// Sessions stay on the node of their client, and outlive a change of leader. It is [off](Features::negotiated).
+    /// Sessions stay on the node of their client, and outlive a change of leader.
     FAILOVER = 25, "failover";
 }
 
 const _: () = assert!(
-    Features::from_word(Features::LISTED.word()).0 == Features::LISTED.0,
+    Features::from_word(Features::KNOWN.word()).0 == Features::KNOWN.0,
     "a feature word can only store consecutive numbers"
 );
 
@@ -101,20 +101,9 @@ impl Features {
     pub const QUEUES: Features = Features::numbered(2);
     /// The directory has or had buckets.
     pub const BLOBS: Features = Features::numbered(3);
-
-    /// The features that a cluster uses only after `larder cluster upgrade`; see [`crate::features`].
-    ///
-    /// They include [`Features::FAILOVER`] only in a debug build, if `LARDER_TEST_FAILOVER` is set (ADR 0072). Otherwise the node
-    /// refuses that feature like one of a later release, so its formats can still change.
-    pub fn negotiated() -> Features {
-        static IS_SET: LazyLock<bool> = LazyLock::new(|| std::env::var_os("LARDER_TEST_FAILOVER").is_some());
-        if cfg!(debug_assertions) && *IS_SET { Features::LISTED } else { Features::LISTED.without(Features::FAILOVER) }
-    }
-
     /// All features of this release.
-    fn known() -> Features {
-        Features::CLUSTER.with(Features::QUEUES).with(Features::BLOBS).with(Features::negotiated())
-    }
+    const KNOWN: Features =
+        Features(Features::CLUSTER.0 | Features::QUEUES.0 | Features::BLOBS.0 | Features::NEGOTIATED.0);
 
     const fn numbered(number: u32) -> Features {
         Features(1 << (number - 1))
@@ -147,7 +136,7 @@ impl Features {
 
     /// The features in the set that this release does not know, if there are any.
     pub fn unknown(self) -> Option<Features> {
-        Some(self.without(Features::known())).filter(|unknown| *unknown != Features::NONE)
+        Some(self.without(Features::KNOWN)).filter(|unknown| *unknown != Features::NONE)
     }
 
     /// The set without `others`.
@@ -281,7 +270,7 @@ mod tests {
 
     #[test]
     fn it_reads_back_and_every_flipped_bit_and_cut_is_refused() {
-        for features in [Features::NONE, Features::CLUSTER, Features::known()] {
+        for features in [Features::NONE, Features::CLUSTER, Features::KNOWN] {
             let manifest = Manifest { features, ..plain() };
             let bytes = manifest.encode();
             assert_eq!(Manifest::decode(&bytes), Ok(manifest));
@@ -312,7 +301,7 @@ mod tests {
             assert_eq!(feature.names(), [*name]);
             taken = taken.with(*feature);
         }
-        assert_eq!(taken, Features::known().with(Features::FAILOVER));
+        assert_eq!(taken, Features::KNOWN);
     }
 
     #[test]
@@ -324,7 +313,7 @@ mod tests {
 
     #[test]
     fn the_first_16_features_are_written_as_earlier_releases_did() {
-        let manifest = Manifest { features: Features(Features::known().0 & 0xffff), ..plain() };
+        let manifest = Manifest { features: Features(Features::KNOWN.0 & 0xffff), ..plain() };
         assert_eq!(manifest.encode(), with_words(2, 0xff6f));
         let bits: Vec<u64> = Features::NAMES.iter().map(|(feature, _)| feature.0).collect();
         assert_eq!(bits[..11], [8, 32, 64, 256, 512, 1024, 2048, 4096, 8192, 16384, 32768]);
@@ -332,9 +321,9 @@ mod tests {
 
     #[test]
     fn the_next_feature_keeps_the_length_and_is_refused_as_newer() {
-        let number = Features::known().0.ilog2() + 2;
+        let number = Features::KNOWN.0.ilog2() + 2;
         let next = Features::numbered(number);
-        let bytes = Manifest { features: Features::known().with(next), ..plain() }.encode();
+        let bytes = Manifest { features: Features::KNOWN.with(next), ..plain() }.encode();
         assert_eq!(bytes, with_words(2, u16::from_le_bytes([0x7f, number as u8 - 16])));
         assert_eq!(Manifest::decode(&bytes), Err(Refusal::Features(next)));
         assert!(matches!(Manifest::decode(&with_words(2, 0xff7f)), Err(Refusal::Features(_))));

@@ -160,11 +160,6 @@ fn long_rust_tests(run: &Run, crates: Option<&[&str]>) -> Result<(), Failure> {
             results.push(rust::test_step(run, name, rust_tests(crates).arg("--").args(tests.concat()).args(*options)));
         }
     }
-    if includes("server") {
-        let mut rounds = rust_tests(crates);
-        rounds.arg("--").args(CLUSTER_ROUNDS).arg(ALONE).env("LARDER_TEST_FAILOVER", "1");
-        results.push(rust::test_step(run, "cluster rounds with the feature `failover`", &mut rounds));
-    }
     all(results)
 }
 

@@ -125,7 +125,7 @@ pub(crate) async fn serve(node: &Node, mut stream: Stream) -> io::Result<()> {
     let (member, features) = (MemberId(stream.read_u64().await?), Features::from_word(stream.read_u16().await?));
     let answer = if (ClusterId(cluster_id), member) != (cluster.members().cluster, cluster.me()) {
         Err("cannot be reached: another node has its address".to_owned())
-    } else if !Features::negotiated().has(features) {
+    } else if !Features::NEGOTIATED.has(features) {
         Err(OLD_RELEASE.to_owned())
     } else if step == Step::Check as u8 || step == Step::KeepsRules as u8 {
         Ok(())

@@ -75,7 +75,7 @@ async fn request_join(credentials: &Credentials, asked: &Endpoint, own: &Address
         return Err(unsupported("the other nodes cannot reach this one: it listens only on this machine; set --bind"));
     }
     let address = Address { host: own_host, ..own.clone() };
-    write_text(&mut stream, &format!("{address} {}", describe_features(Features::negotiated()))).await?;
+    write_text(&mut stream, &format!("{address} {}", describe_features(Features::NEGOTIATED))).await?;
     write_text(&mut stream, &asked.host).await?;
     match stream.read_u8().await? {
         ACCEPTED => Ok(JoinReply::Accepted(stream)),

@@ -257,7 +257,7 @@ impl Startup<'_> {
 
     fn founder(&self, plan: Option<&Plan>) -> Founder {
         let peers: Vec<_> = self.seeds.peers.iter().map(Endpoint::to_string).collect();
-        let (partitions, features) = (self.settings.partition_count(), Features::negotiated().names().join(","));
+        let (partitions, features) = (self.settings.partition_count(), Features::NEGOTIATED.names().join(","));
         Founder {
             settings: format!("cluster-peers={} partitions={partitions} features={features}", peers.join(",")),
             address: Address { host: self.settings.text(HOST), ..self.own.clone() },

@@ -78,7 +78,7 @@ fn features_that_this_release_lacks_are_neither_accepted_nor_enabled() {
 #[test]
 fn a_single_node_enables_features_only_after_its_manifest_has_them() {
     let disk = SimDisk::new();
-    let (node, all) = (open(&disk), crate::manifest::Features::negotiated());
+    let (node, all) = (open(&disk), crate::manifest::Features::NEGOTIATED);
     disk.inject(Fault::Descriptors);
     assert!(node.upgrade_at_start().is_err());
     assert_eq!(node.features.pending(), all);

@@ -68,7 +68,7 @@ fn mark_at(dir: &Path, at: Position) -> Result<Mark, Error> {
 /// The features that the node's batches may use.
 pub fn features_of(node: &Node, data_dir: &Path) -> Result<Features, Error> {
     // A member may have accepted features that its cluster has not enabled.
-    let used = datadir::backup::read_manifest(data_dir)?.features.without(Features::negotiated());
+    let used = datadir::backup::read_manifest(data_dir)?.features.without(Features::NEGOTIATED);
     Ok(used.with(node.features.all()))
 }
 

@@ -11,7 +11,6 @@ use crate::world::World;
 use config::exit::Exit;
 use config::{Inputs, SettingId, Settings};
 use env::Disk;
-use node::manifest::Features;
 use sim::{Cut, Loss, SimDisk};
 use std::collections::BTreeMap;
 use std::io;
@@ -31,11 +30,6 @@ pub const PARTITION_COUNT: u16 = 16;
 pub const WAIT_MAX: Duration = Duration::from_mins(1);
 pub const POLL_INTERVAL: Duration = Duration::from_millis(5);
 const DISK_BYTES: u64 = 64 << 30;
-
-/// Whether the nodes of this process have the feature `failover`.
-pub fn has_failover() -> bool {
-    Features::negotiated().has(Features::FAILOVER)
-}
 
 /// Waits until `find` finds something.
 pub async fn wait_until<T, F: Future<Output = Option<T>>>(what: &str, mut find: impl FnMut() -> F) -> T {

@@ -26,12 +26,11 @@ mod round;
 mod steps;
 mod world;
 
-use cluster::{Cluster, has_failover};
+use cluster::Cluster;
 use operations::{OPERATIONS, WHOLE_OPERATIONS};
 use parking_lot::Mutex;
 use round::{Clients, Fault, ReceiptCheck, Role, Round};
 use std::io::Write;
-use std::process::{Command, Stdio};
 use std::sync::Arc;
 use tokio::task::JoinSet;
 
@@ -131,19 +130,6 @@ fn a_node_may_fail_while_many_of_its_clients_wait_for_the_same_keys() {
     run(1, [Fault::Crash, Fault::Pause].map(crowded));
 }
 
-/// As [`run`], with the feature `failover`. A process has that for all nodes or for none, so the test may need a process of its own.
-fn run_with_failover(cluster_count: usize, rounds: impl IntoIterator<Item = Round>) {
-    if has_failover() {
-        return run(cluster_count, rounds);
-    }
-    let thread = std::thread::current();
-    let mut child = Command::new(std::env::current_exe().expect("the system knows where this program is"));
-    child.args(["--exact", thread.name().expect("a test's thread has its name")]).env("LARDER_TEST_FAILOVER", "1");
-    let output = child.stderr(Stdio::inherit()).output().expect("this program starts");
-    let report = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success() && report.contains(" 1 passed"), "{report}");
-}
-
 fn in_whole_database(fault: Fault, entry: Role) -> Round {
     Round { operations: WHOLE_OPERATIONS, ..at_each_step(fault, (entry, Role::MainLeader)) }
 }
@@ -151,10 +137,10 @@ fn in_whole_database(fault: Fault, entry: Role) -> Round {
 #[test]
 fn the_leader_of_a_whole_database_may_fail_at_any_step_and_its_successor_too() {
     let faults = [Fault::Pause, Fault::BreakLink, Fault::CrashTwice, Fault::CrashTwice];
-    run_with_failover(2, faults.map(|fault| in_whole_database(fault, Role::Bystander)));
+    run(2, faults.map(|fault| in_whole_database(fault, Role::Bystander)));
 }
 
 #[test]
 fn a_leader_may_be_deposed_at_any_step_of_its_own_clients() {
-    run_with_failover(1, [Fault::Pause, Fault::Depose].map(|fault| in_whole_database(fault, Role::MainLeader)));
+    run(1, [Fault::Pause, Fault::Depose].map(|fault| in_whole_database(fault, Role::MainLeader)));
 }

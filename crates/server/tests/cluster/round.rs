@@ -6,7 +6,7 @@
 //! Each held request has keys of its own, so one fault tests all steps.
 
 use crate::client::Client;
-use crate::cluster::{Cluster, Dialer, NODE_COUNT, PARTITION_COUNT, POLL_INTERVAL, WAIT_MAX, has_failover, wait_until};
+use crate::cluster::{Cluster, Dialer, NODE_COUNT, PARTITION_COUNT, POLL_INTERVAL, WAIT_MAX, wait_until};
 use crate::history::{Entry, Outcome, is_serializable, now};
 use crate::links::{State, Traffic};
 use crate::operations::{FILL, Keys, Operation, READ, RIVALS};
@@ -460,9 +460,7 @@ impl Round {
         let history = case.history.lock();
         let described = || format!("{self}: {} was held at {:?}: {history:#?}", case.operation.name, case.stop);
         assert!(is_serializable(&history), "no serial order: {}", described());
-        // A forwarded connection has no receipts.
-        let has_receipts = case.operation.db == 0 || has_failover();
-        if self.fault == Fault::Stop || (is_resolved && has_receipts) {
+        if self.fault == Fault::Stop || is_resolved {
             let is_known = |entry: &Entry| entry.outcome != Outcome::Unknown;
             assert!(history.iter().all(is_known), "a client does not learn the outcome: {}", described());
         }

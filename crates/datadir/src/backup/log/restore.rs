@@ -471,7 +471,7 @@ fn fetch_backup(
 
 /// Enables the negotiated ones among `features` in a member's directory: the archive has no entries that do so.
 fn enable(features: Features, destination: &mut Destination) -> Result<(), Error> {
-    let bits = features.bits() & Features::negotiated().bits();
+    let bits = features.bits() & Features::NEGOTIATED.bits();
     if bits == 0 {
         return Ok(());
     }
