@@ -39,6 +39,7 @@ const IS_QUICK: u64 = 1 << 9;
 const IS_OF_GUEST: u64 = 1 << 10;
 const TAKES_PARTS: u64 = 1 << 11;
 const JOINS_TRANSACTIONS: u64 = 1 << 12;
+const DEBUGS: u64 = 1 << 27;
 
 /// The flag of [`Call::ignores_quota`].
 const IGNORES_QUOTA: u64 = 1 << 8;
@@ -140,6 +141,8 @@ pub struct Call {
     pub takes_parts: bool,
     /// The replies from each MULTI to its EXEC count as one.
     pub joins_transactions: bool,
+    /// Its client has sent SCRIPT DEBUG, so no script may run without the debugger.
+    pub debugs: bool,
     /// It may wait for a key. This is not sent.
     pub may_block: bool,
     /// It may write, and its receipts would show whether it has. This is not sent: the caller adds a [ticket](crate::ticket).
@@ -252,6 +255,7 @@ impl Call {
             (IS_OF_GUEST, self.is_of_guest),
             (TAKES_PARTS, self.takes_parts),
             (JOINS_TRANSACTIONS, self.joins_transactions),
+            (DEBUGS, self.debugs),
             (HAS_S3_REQUEST, self.s3_request.is_some()),
             (HAS_STEP, self.step.is_some()),
             (PROBES, self.probes),
@@ -339,6 +343,7 @@ impl Call {
             is_of_guest: flags & IS_OF_GUEST != 0,
             takes_parts: flags & TAKES_PARTS != 0,
             joins_transactions: flags & JOINS_TRANSACTIONS != 0,
+            debugs: flags & DEBUGS != 0,
             may_block: false,
             leaves_receipts: false,
             is_repeatable: false,
@@ -405,7 +410,7 @@ mod tests {
         let mut call = Call { shard: 7, user: b"ann".to_vec(), db: DbId(3), is_tracked: true, ..Call::default() };
         (call.expected_share, call.watch) = (Some(Share::WHOLE), Watch::Continue(u64::MAX));
         (call.wants_term, call.ignores_quota, call.waited_ms) = (true, true, 300);
-        call = Call { first_message: 9, is_quick: true, takes_parts: true, ..call };
+        call = Call { first_message: 9, debugs: true, is_quick: true, takes_parts: true, ..call };
         call.s3_request = Some(S3Context { operation: "PutObject".into(), id: "7".into(), user: Some(Vec::new()) });
         Call::put_command(&mut call.commands, "set", [&b"key"[..], b""].into_iter());
         let (_, read) = Call::decode(call.encode(None), false).unwrap();

@@ -3,7 +3,7 @@
 //! Deliberately not here: which shard has its data (`plan.rs`).
 
 use engine::placement::Placement;
-use engine::route::{Dispatch, State};
+use engine::route::Dispatch;
 use engine::run::Resolved;
 use engine::transaction::is_local;
 use engine::{Flags, Group, Spec};
@@ -15,8 +15,6 @@ pub enum Site {
     Here,
     /// On a leader, in a call.
     Leader,
-    /// On the leader of shard 0, which takes the connection over: a snapshot or a debugging session follows.
-    Forwarded,
 }
 
 impl Site {
@@ -24,15 +22,8 @@ impl Site {
     #[inline]
     pub fn of(resolved: &Resolved) -> Site {
         let spec = resolved.spec;
-        if Placement::of(resolved) != Placement::Leader {
-            Site::Here
-        } else if !spec.flags.has(Flags::OF_CONNECTION) || spec.route.dispatch == Dispatch::Watch {
-            Site::Leader
-        } else if matches!(spec.group, Group::Pubsub | Group::Transactions) || spec.route.state == State::Tracking {
-            Site::Here
-        } else {
-            Site::Forwarded
-        }
+        let is_of_connection = spec.flags.has(Flags::OF_CONNECTION) && spec.route.dispatch != Dispatch::Watch;
+        if Placement::of(resolved) != Placement::Leader || is_of_connection { Site::Here } else { Site::Leader }
     }
 }
 
@@ -66,11 +57,11 @@ mod tests {
     use crate::fixtures::Command;
 
     #[test]
-    fn only_snapshots_and_the_debugger_take_a_connection_to_the_leader() {
+    fn commands_on_the_connection_run_on_its_node() {
         let sites: [(Site, &[&str]); 3] = [
             (Site::Here, &["PING", "SELECT 1", "MULTI", "EXEC", "SUBSCRIBE a", "CLIENT TRACKING ON", "INFO"]),
             (Site::Leader, &["GET a", "WATCH a", "PUBLISH a b", "SCRIPT LOAD return", "CLIENT UNBLOCK 1", "DBSIZE"]),
-            (Site::Forwarded, &["SYNC", "SCRIPT DEBUG YES"]),
+            (Site::Here, &["SYNC", "SCRIPT DEBUG YES"]),
         ];
         for (site, lines) in sites {
             for line in lines {

@@ -200,6 +200,10 @@ impl Connection {
                         pin!(self.executor.finish(progress, args, &command.resolved, &mut moment, &mut self.link))
                             .await;
                     match ended {
+                        // The next command may depend on what the first node has kept, such as watched keys.
+                        Ok(None) if self.executor.session.has_first_node && self.may_return() => {
+                            return Ok(Next::Close(End::Forwarded));
+                        }
                         Ok(None) => {}
                         Ok(Some(end)) => return Ok(Next::Close(end)),
                         Err(End::Forwarded) => {

@@ -127,6 +127,7 @@ impl<'c> Callee<'c> {
         session.imports = call.imports;
         session.expected_share = call.expected_share;
         session.probes = call.probes;
+        session.debugs = call.debugs.then_some(engine::DebugMode::Apart);
         session.protocol = if call.is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
         session.ignores_database_quota = call.ignores_quota || call.ignores_memory_limit;
         executor.ignores_memory_limit = call.ignores_memory_limit;

@@ -37,7 +37,7 @@ impl Executor {
     pub(crate) fn is_pinned(&self) -> bool {
         self.session.transaction.is_some()
             || self.watches_remotely()
-            || self.session.debugs.is_some()
+            || (self.session.debugs.is_some() && !self.server.has_failover())
             || self.server.clients.receives_pushes(&self.client)
     }
 

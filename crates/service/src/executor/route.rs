@@ -223,7 +223,7 @@ impl Dispatcher<'_> {
         moment: &mut Moment,
     ) -> Result<Option<Flow>, End> {
         if self.executor.uses_whole_database()
-            && !self.executor.stays_for(resolved)
+            && !self.executor.follows_leader()
             && !self.executor.server.shards().is_sharded()
         {
             return Ok(None);
@@ -259,6 +259,9 @@ impl Dispatcher<'_> {
             let uses_data = footprint != Footprint::default() && !footprint.needs_main;
             let is_local = is_away && (!is_refused || is_open || uses_data);
             return Ok(if is_local { self.run_without_data(resolved, args, moment) } else { None });
+        }
+        if self.executor.begins_debugging(resolved) {
+            return if self.executor.calls_main { Err(End::Forwarded) } else { Ok(None) };
         }
         let is_held = self.executor.session.flags_of(spec).is_held();
         if self.executor.server.clients.is_pausing()
@@ -453,7 +456,7 @@ impl Dispatcher<'_> {
             watches_remotely: self.executor.watches_remotely(),
             calls_main: self.executor.calls_main,
             has_written_in_calls: self.written_shards().is_some() || self.executor.session.has_moved,
-            debugs: self.executor.session.debugs.is_some(),
+            debugs: self.executor.session.debugs.is_some() && !self.executor.uses_whole_database(),
             follows_slots: self.redirects_to_slots(),
             spans_slots: self.spans_slots(),
         }

@@ -215,7 +215,7 @@ impl Executor {
             Flow::Await(Await::AtLevel(level)) => return self.execute_at(level, args.skip(2), moment, transport).await,
             Flow::Await(what) => {
                 let waiter = if let Await::Keys(waiter) = &what { Some(Arc::clone(waiter)) } else { None };
-                let waited = waiter.is_some();
+                let (waited, is_snapshot) = (waiter.is_some(), matches!(what, Await::Snapshot));
                 let begun_ns = env::monotonic_ns();
                 let end = match (Box::pin(self.perform_await(what, transport)).await, waiter, resolved) {
                     (Err(End::Forwarded), Some(waiter), _) if self.stays || self.follows_stream(resolved, &waiter) => {
@@ -228,7 +228,9 @@ impl Executor {
                         return ended;
                     }
                     (Err(End::Forwarded), None, Ok(resolved))
-                        if self.stays_for(resolved) && (!removes_member(resolved.spec) || self.is_pinned()) =>
+                        if self.follows_leader()
+                            && !is_snapshot
+                            && (!removes_member(resolved.spec) || self.is_pinned()) =>
                     {
                         Box::pin(self.dispatcher(transport).run_on_leader(resolved, &args, moment, begun_ns)).await?;
                         None
@@ -347,7 +349,7 @@ impl Executor {
             match resolved {
                 Ok(resolved) if self.may_have_to_wait() => {
                     let refused = self.wait_for_admission(resolved, args, moment, transport).await?;
-                    let is_deposed = self.stays_for(resolved) && !self.calls_main && self.server.must_forward();
+                    let is_deposed = self.follows_leader() && !self.calls_main && self.server.must_forward();
                     if refused.is_some() || !is_deposed {
                         break refused;
                     }
@@ -570,7 +572,7 @@ impl Executor {
                         let error = self.session.turn_away(resolved.spec, error);
                         return Ok(self.fail(&error));
                     }
-                    if !self.stays_for(resolved) {
+                    if !self.follows_leader() {
                         if let Some(error) = self.wait_for_leader(resolved, args, transport).await? {
                             return Ok(self.fail(&error));
                         }

@@ -34,6 +34,9 @@ impl Executor {
 
     /// Carries out SYNC. Returns `Some` after the file was sent, because the connection then ends.
     pub(super) async fn send_snapshot(&mut self, transport: &mut dyn Transport) -> Result<Option<End>, End> {
+        if self.stays && self.server.must_forward() {
+            return Err(End::Forwarded);
+        }
         if self.server.process.role.is_loading() {
             self.reply_error(&format!("LOADING {}", crate::role::NOT_LOADED));
             return Ok(None);

@@ -55,7 +55,6 @@ pub(super) const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOC
 
 const MONITOR_NOT_FORWARDED: &str =
     "ERR this command runs on the leader, and this connection monitors a follower. Send RESET first";
-const PINNED_NOT_FORWARDED: &str = "ERR this command runs on the leader, and this connection watches, subscribes or tracks on a follower. Use another one";
 
 /// What an executor needs from a connection while a command waits.
 pub trait Transport: Send {
@@ -137,7 +136,7 @@ impl Executor {
         transport: &mut dyn Transport,
     ) -> Result<Option<engine::Error>, End> {
         if let Some(cluster) =
-            self.server.node.cluster.as_ref().filter(|cluster| !cluster.serves() && !self.stays_for(resolved))
+            self.server.node.cluster.as_ref().filter(|cluster| !cluster.serves() && !self.follows_leader())
         {
             let may_run = match self.session.needs(resolved.spec.flags) {
                 Needs::AnyNode => cluster.is_readable(),
@@ -221,9 +220,6 @@ impl Executor {
             _ if self.session.transaction.is_some() && self.origin == Origin::Resp => Err(End::Killed),
             Some(redirect) => Ok(Some(redirect)),
             None if self.session.monitors => Ok(Some(engine::Error::text(MONITOR_NOT_FORWARDED))),
-            None if self.stays && !self.stays_for(resolved) && self.is_pinned() && self.session.debugs.is_none() => {
-                Ok(Some(engine::Error::text(PINNED_NOT_FORWARDED)))
-            }
             None => Err(End::Forwarded),
         }
     }

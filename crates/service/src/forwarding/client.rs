@@ -18,9 +18,9 @@ use base::DbId;
 use clients::Client;
 use config::Port;
 use config::redact::UserData;
-use engine::Session;
 use engine::level::Level;
 use engine::session::ReplyMode;
+use engine::{DebugMode, Session};
 use net::link::put_part;
 use std::io;
 use std::net::SocketAddr;
@@ -50,6 +50,9 @@ const REDIRECTS: u8 = 1;
 /// The client has not sent SELECT.
 const FOLLOWS_SLOTS: u8 = 1 << 1;
 const HAS_CHANNELS: u8 = 1 << 2;
+/// The modes of SCRIPT DEBUG. They need the feature `failover`.
+const DEBUGS_APART: u8 = 1 << 3;
+const DEBUGS_SYNC: u8 = 1 << 4;
 
 /// The protocol of a client. The numbers are sent between nodes: never reuse one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -160,6 +163,7 @@ struct FramedFields {
     id: u64,
     redirects: bool,
     follows_slots: bool,
+    debugs: Option<DebugMode>,
     shard_channels: Vec<Arc<[u8]>>,
     local_address: Vec<u8>,
 }
@@ -195,6 +199,7 @@ impl ForwardedClient {
                 id: client.id(),
                 redirects: session.redirects,
                 follows_slots: !session.has_selected && server.shares_subscriptions(),
+                debugs: session.debugs.filter(|_| server.has_failover()),
                 shard_channels: session.suspended_channels.clone(),
                 local_address: client.local_address().as_bytes().to_vec(),
             },
@@ -234,6 +239,8 @@ impl ForwardedClient {
             (REDIRECTS, self.framed.redirects),
             (FOLLOWS_SLOTS, self.framed.follows_slots),
             (HAS_CHANNELS, !channels.is_empty()),
+            (DEBUGS_APART, self.framed.debugs == Some(DebugMode::Apart)),
+            (DEBUGS_SYNC, self.framed.debugs == Some(DebugMode::Sync)),
         ];
         out.push(flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag).sum());
         put_part(&mut out, &self.framed.local_address);
@@ -285,7 +292,9 @@ impl ForwardedClient {
                 shard_channels.push(read_part(stream).await?.into());
             }
         }
-        client.framed = FramedFields { id, redirects, follows_slots, shard_channels, local_address };
+        let modes = [(DEBUGS_APART, DebugMode::Apart), (DEBUGS_SYNC, DebugMode::Sync)];
+        let debugs = modes.into_iter().find(|(flag, _)| flags & flag != 0).map(|(_, mode)| mode);
+        client.framed = FramedFields { id, redirects, follows_slots, debugs, shard_channels, local_address };
         Ok((client, port))
     }
 
@@ -346,6 +355,7 @@ impl ForwardedClient {
         session.written = server.node.cluster.as_ref().map_or(session.written, node::cluster::Cluster::committed_end);
         session.has_moved = true;
         session.reply_mode = self.replies;
+        session.debugs = self.framed.debugs;
         self.apply_modes(session);
     }
 

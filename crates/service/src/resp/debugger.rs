@@ -144,7 +144,9 @@ pub(super) async fn debug(
     let client = Arc::clone(&executor.client);
     let _debugging = client.debugging();
     while let Some(ScriptOutput { bytes, revealed }) = relay(socket, &to_script, &waiting_bytes, &mut told).await? {
-        executor.session.revealed = executor.session.revealed.max(revealed);
+        let mut token = executor.commit_token();
+        token.revealed = revealed;
+        executor.depend_on(token);
         executor.out.extend_from_slice(&bytes);
         flush(executor, socket).await?;
     }

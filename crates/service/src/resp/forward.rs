@@ -26,8 +26,14 @@ impl Connection {
 
     /// Lets another node serve the client, from the command at `done` on. Returns true if this node must continue itself.
     pub(super) async fn forward(&mut self, batch: &mut Batch) -> bool {
-        self.executor.suspend_shard_channels();
-        if self.executor.is_pinned() || output::flush(&mut self.executor, &mut self.link.0).await.is_err() {
+        // A session that stays keeps its state here. The leader runs one command, and then closes or returns the connection.
+        let stays = self.executor.stays();
+        if stays {
+            self.executor.end_listing();
+        } else {
+            self.executor.suspend_shard_channels();
+        }
+        if (!stays && self.executor.is_pinned()) || output::flush(&mut self.executor, &mut self.link.0).await.is_err() {
             // The client notices the closed connection, and sets its state up again.
             return false;
         }

@@ -137,6 +137,7 @@ impl Dispatcher<'_> {
             && self.executor.calls_main
             && session.is_authenticated
             && !session.only_listens()
+            && session.debugs.is_none()
             && matches!(session.reply_mode, ReplyMode::On | ReplyMode::Off)
             && !self.may_be_redirected()
             && (!session.user.is_limited() || engine::acl::may_run(session, *resolved, args));

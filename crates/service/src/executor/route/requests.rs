@@ -20,7 +20,7 @@ impl Executor {
     pub(in crate::executor) fn look_for_leader(&mut self) {
         if self.stays || self.calls_leader {
             // No command overtakes the collected ones, even if this node leads by now.
-            self.calls_main = (self.server.must_forward() || self.has_ordered()) && !self.is_bound_to_node();
+            self.calls_main = (self.server.must_forward() || self.has_ordered()) && !self.session.monitors;
         }
     }
 

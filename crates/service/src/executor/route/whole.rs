@@ -11,13 +11,13 @@ use crate::socket::End;
 use engine::acl::Account;
 use engine::footprint::Footprint;
 use engine::placement::Placement;
+use engine::route::State;
 use engine::run::Resolved;
-use engine::{Error, Flags, Group};
+use engine::{Error, Flags, Group, Scope};
 use keyspace::Needs;
 use placement::NodeId;
 use routing::call::Outcome;
 use routing::guest::Profile;
-use routing::site::Site;
 use std::sync::Arc;
 use tokio::task::AbortHandle;
 use wire::args::Args;
@@ -44,15 +44,22 @@ impl Executor {
         self.stays && !self.server.shards().kinds().is_detached(self.session.db)
     }
 
-    /// Whether the connection monitors this node, or debugs scripts on it.
-    #[inline]
-    pub(super) fn is_bound_to_node(&self) -> bool {
-        self.session.monitors || self.session.debugs.is_some()
+    /// Whether the session stays on this node, and its commands reach whichever node leads.
+    pub(in crate::executor) fn follows_leader(&self) -> bool {
+        self.stays && !self.session.monitors
     }
 
-    /// Whether the session stays on this node for this command, whichever node leads.
-    pub(in crate::executor) fn stays_for(&self, resolved: &Resolved) -> bool {
-        self.stays && !self.is_bound_to_node() && (Site::of(resolved) != Site::Forwarded || self.is_in_transaction())
+    /// Whether a command begins a debugging session, for which the leader needs the connection itself.
+    pub(super) fn begins_debugging(&self, resolved: &Resolved) -> bool {
+        self.session.debugs.is_some()
+            && self.uses_whole_database()
+            && resolved.spec.scope == Scope::Script
+            && matches!(resolved.spec.route.state, State::ScriptText { .. })
+    }
+
+    /// Removes this client from the leader's list, until its next call.
+    pub(crate) fn end_listing(&mut self) {
+        self.routing.iter_mut().for_each(|routing| routing.listing = None);
     }
 
     #[inline]
@@ -131,6 +138,7 @@ impl Dispatcher<'_> {
         self.executor.session.needs(resolved.spec.flags) == Needs::AnyNode
             && self.executor.waited_ms == 0
             && self.executor.session.caching.is_none()
+            && self.executor.session.debugs.is_none()
             && self.executor.session.transaction.is_none()
             && !self.executor.is_guest()
             && !self.executor.has_ordered()
@@ -152,7 +160,7 @@ impl Dispatcher<'_> {
 
     /// Prepares a command of a client whose node does not lead. Returns the reply if the client must go to the leader itself.
     pub(super) async fn approach_leader(&mut self, resolved: &Resolved, args: &Args<'_>) -> Result<Option<Error>, End> {
-        if Placement::of(resolved) == Placement::Leader && self.executor.stays_for(resolved) {
+        if Placement::of(resolved) == Placement::Leader && self.executor.follows_leader() {
             if self.may_be_redirected() && self.is_for_main(|| Footprint::of(resolved, args, self.executor.session.db))
             {
                 match self.executor.wait_for_leader(resolved, args, self.transport).await {
