@@ -8,7 +8,7 @@
 //! ```
 //! Invariant: a reply at level ONE never lets another reply pass the gate earlier.
 
-use super::{Executor, Transport};
+use super::{CommitError, Executor, Transport};
 use crate::socket::End;
 use engine::level::Level;
 use engine::run::{self, Moment};
@@ -69,7 +69,12 @@ impl Executor {
     /// Keeps the promise of the session's level for the command whose reply begins at `start`. `before` is what earlier
     /// replies have revealed.
     #[cold]
-    pub(super) async fn reach_level(&mut self, start: usize, before: Position) -> Result<(), End> {
+    pub(super) async fn reach_level(
+        &mut self,
+        start: usize,
+        before: Position,
+        transport: &mut dyn Transport,
+    ) -> Result<(), End> {
         let node = Arc::clone(&self.server.node);
         // A follower only runs commands about itself, and reads at levels that promise nothing more.
         let Some(cluster) =
@@ -84,7 +89,11 @@ impl Executor {
                 self.written_first = self.written_first.max(self.session.revealed);
                 self.session.revealed = before;
             }
-            Level::Strong => self.unless_closed(cluster.confirm_leadership()).await?.map_err(|_| End::Io)?,
+            Level::Strong => {
+                if self.unless_closed(cluster.confirm_leadership()).await?.is_err() {
+                    self.recover(CommitError::Deposed, transport).await.map_err(|_| End::Io)?;
+                }
+            }
             Level::All => {
                 let end = self.session.revealed;
                 let copied = async {

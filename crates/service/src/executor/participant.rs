@@ -186,7 +186,7 @@ impl Executor {
             Kind::Ask | Kind::Abort => self.server.node.cluster.as_ref()?.confirm_leadership().await.ok()?,
             Kind::Run | Kind::Apply | Kind::Read if matches!(self.session.level, Level::All | Level::Strong) => {
                 let start = self.out.len();
-                self.reach_level(start, self.session.revealed).await.ok()?;
+                self.reach_level(start, self.session.revealed, &mut super::waits::NoSocket).await.ok()?;
                 receipt.payload = self.out.split_off(start);
             }
             _ => {}

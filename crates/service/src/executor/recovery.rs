@@ -9,6 +9,7 @@
 
 use super::calls::ranges_of;
 use super::redo::{Effect, Entry, RedoList, Source};
+use super::waits::GRACE;
 use super::{CommitError, Executor, Origin, Progress, Transport};
 use crate::shards::LEADER_WAIT_MAX;
 use crate::socket::End;
@@ -74,6 +75,7 @@ impl Executor {
             && session.is_authenticated
             && session.subscription_count == 0
             && !session.has_unsent_messages
+            && session.level == Level::Quorum
             && self.can_redo();
         if !is_plain {
             return self.remember_other_run(run);
@@ -86,7 +88,7 @@ impl Executor {
     /// Whether a reply can be replaced, and the log tells all that it promises.
     #[inline]
     fn can_redo(&self) -> bool {
-        self.session.level == Level::Quorum
+        matches!(self.session.level, Level::Quorum | Level::Strong)
             && self.session.is_replied_to()
             && !self.session.monitors
             && !self.defers_gate
@@ -123,6 +125,7 @@ impl Executor {
             Some((_, db)) => (Source::Missing, db),
             None => (self.redo.keep(resolved, args, self.scratch.source.as_ref()), self.session.db),
         };
+        self.redo.is_strong |= self.session.level == Level::Strong;
         self.add_entry(source, effect, start, db);
     }
 
@@ -130,7 +133,7 @@ impl Executor {
     pub(super) fn remember_served(
         &mut self,
         waiter: &Arc<Waiter>,
-        epoch: LeaderEpoch,
+        (epoch, begun_ns): (LeaderEpoch, u64),
         start: usize,
         written: Position,
     ) {
@@ -139,7 +142,8 @@ impl Executor {
             return self.redo.abandon();
         }
         let effect = if self.session.written < written { Effect::Write(written) } else { Effect::Read };
-        self.add_entry(Source::Waiter(Arc::clone(waiter)), effect, start, self.session.db);
+        self.redo.is_strong |= self.session.level == Level::Strong;
+        self.add_entry(Source::Waiter(Arc::clone(waiter), begun_ns), effect, start, self.session.db);
     }
 
     #[inline]
@@ -180,8 +184,6 @@ impl Executor {
     async fn replace_replies(&mut self, list: &RedoList, transport: &mut dyn Transport) -> Option<()> {
         let surviving = self.server.node.surviving_end(list.epoch.unwrap_or_default(), list.end());
         let end = self.client.unless_aborted(tokio::time::timeout(LEADER_WAIT_MAX, surviving)).await?.ok()??;
-        // The replies have waited since the last command finished.
-        self.note_wait(self.clock_ns(), transport).await;
         let undone = list.undone(end)?;
         tracing::debug!(client = self.client.id(), count = undone.len(), "repeating the commands of a former leader");
         self.session.written = self.session.written.min(end);
@@ -190,19 +192,45 @@ impl Executor {
         // The repeated commands must not overtake these messages.
         self.session.has_unsent_messages |= list.has_unsent_messages;
         self.wait_for_messages().await.ok()?;
-        let Some(start) = undone.first().map(|entry| entry.reply.start) else { return Some(()) };
+        // If this node has hung, the commands have waited in the socket for an unknown time.
+        self.note_wait_of(GRACE, transport).await;
+        self.repeat_all(&undone, list, transport).await.ok()
+    }
+
+    /// Runs commands again, and puts their replies in place of the former ones.
+    async fn repeat_all(
+        &mut self,
+        undone: &[&Entry],
+        list: &RedoList,
+        transport: &mut dyn Transport,
+    ) -> Result<(), End> {
+        let Some(mut done) = undone.first().map(|entry| entry.reply.start) else { return Ok(()) };
+        let replies = std::mem::take(&mut self.out);
+        self.out.extend_from_slice(&replies[..done]);
+        self.scratch.apart.truncate(done);
+        // The timeouts of further blocking commands begin when the first one has ended.
+        let mut first_begun_ns = Some(self.clock_ns());
         let mut substitute = Substitute::of(self, transport);
-        substitute.executor.session.user = list.user.clone()?;
-        let mut done = start;
         for entry in undone {
-            substitute.append(&self.out[done..entry.reply.start]).await.ok()?;
-            substitute.repeat(entry, list).await.ok()?;
+            substitute.append(&replies[done..entry.reply.start]).await?;
+            if entry.source.may_block() {
+                if self.origin == Origin::Resp {
+                    substitute.finish(self).await?;
+                    self.begin_turn();
+                    transport.flush(self).await?;
+                    substitute = Substitute::of(self, transport);
+                }
+                if let Some(ran_ns) = first_begun_ns.take() {
+                    let begun_ns = if let Source::Waiter(_, begun_ns) = entry.source { begun_ns } else { ran_ns };
+                    substitute.executor.waited_ms = env::monotonic_ns().saturating_sub(begun_ns) / 1_000_000;
+                }
+            }
+            substitute.repeat(entry, list).await?;
+            substitute.executor.waited_ms = 0;
             done = entry.reply.end;
         }
-        substitute.append(&self.out[done..]).await.ok()?;
-        self.out.truncate(start);
-        self.scratch.apart.truncate(start);
-        substitute.finish(self).await.ok()
+        substitute.append(&replies[done..]).await?;
+        substitute.finish(self).await
     }
 }
 
@@ -219,6 +247,8 @@ impl<'t> Substitute<'t> {
             reply_mode: ReplyMode::On,
             subscription_count: 0,
             monitors: false,
+            // The commands ran on a leader, and must see the writes before them.
+            readonly: false,
             is_authenticated: true,
             // CLIENT CACHING may have applied to any of the commands.
             caching: original.session.caching.map(|_| engine::session::Caching::All),
@@ -258,16 +288,18 @@ impl<'t> Substitute<'t> {
     }
 
     async fn repeat(&mut self, entry: &Entry, list: &RedoList) -> Result<(), End> {
-        if (self.executor.session.db, self.executor.session.protocol) != (entry.db, entry.protocol) {
+        let (session, user) = (&self.executor.session, list.user_of(entry));
+        if (session.db, session.protocol) != (entry.db, entry.protocol) || !Arc::ptr_eq(&session.user, user) {
             self.executor.run_pipelined(&mut self.transport).await?;
         }
         self.executor.session.db = entry.db;
         self.executor.session.protocol = entry.protocol;
-        self.executor.session.level = Level::Quorum;
+        self.executor.session.user = Arc::clone(user);
+        self.executor.session.level = if list.is_strong { Level::Strong } else { Level::Quorum };
         match &entry.source {
             Source::Copied(resolved, index) => self.run(*resolved, list.copies.args(*index)).await,
             Source::Shared(resolved, shared) => self.run(*resolved, shared.0.args(&shared.1)).await,
-            Source::Waiter(waiter) => {
+            Source::Waiter(waiter, _) => {
                 let ranges = request_of(waiter);
                 let args = ranges.args(&[]);
                 self.run(resolve_internal(table(), &args).map_err(|_| End::Io)?, args).await

@@ -7,11 +7,11 @@
 //! Invariant: unless the list is abandoned, it has every command whose reply in the buffer depends on uncommitted data.
 
 use base::DbId;
-use engine::Session;
 use engine::acl::Account;
 use engine::run::Resolved;
 use engine::transaction::Transaction;
 use engine::waiting::Waiter;
+use engine::{Flags, Session};
 use journal::Position;
 use keyspace::SHARED_BYTES_MIN;
 use node::cluster::LeaderEpoch;
@@ -53,9 +53,19 @@ pub(super) enum Source {
     /// Its large arguments are still in the receive buffer.
     Shared(Resolved, Box<(Ranges, Arc<Vec<u8>>)>),
     Transaction(Box<Transaction>),
-    /// A blocking command that was served.
-    Waiter(Arc<Waiter>),
+    /// A blocking command that was served, and when it began to wait, by [`env::monotonic_ns`].
+    Waiter(Arc<Waiter>, u64),
     Missing,
+}
+
+impl Source {
+    pub(super) fn may_block(&self) -> bool {
+        match self {
+            Source::Copied(resolved, _) | Source::Shared(resolved, _) => resolved.spec.flags.has(Flags::BLOCKING),
+            Source::Waiter(..) => true,
+            Source::Transaction(_) | Source::Missing => false,
+        }
+    }
 }
 
 pub(super) struct Entry {
@@ -70,8 +80,12 @@ pub(super) struct Entry {
 pub(super) struct RedoList {
     pub(super) entries: Vec<Entry>,
     pub(super) copies: ArgsQueue,
-    /// The user of all entries.
-    pub(super) user: Option<Arc<Account>>,
+    /// The user of the last entry.
+    user: Option<Arc<Account>>,
+    /// The users before that one, each with the end of its replies.
+    earlier_users: Vec<(Arc<Account>, usize)>,
+    /// A command has the level STRONG.
+    pub(super) is_strong: bool,
     /// The epoch of all entries that are no reads.
     pub(super) epoch: Option<LeaderEpoch>,
     /// A command has published or subscribed.
@@ -109,6 +123,8 @@ impl RedoList {
         }
         self.entries.clear();
         self.copies.reset();
+        self.earlier_users.clear();
+        self.is_strong = false;
         self.epoch = None;
     }
 
@@ -141,14 +157,25 @@ impl RedoList {
     #[inline]
     pub(super) fn add(&mut self, entry: Entry, session: &Session, epoch: impl FnOnce() -> LeaderEpoch) {
         if !self.user.as_ref().is_some_and(|user| Arc::ptr_eq(user, &session.user)) {
-            self.is_abandoned |= !self.entries.is_empty();
-            self.user = Some(Arc::clone(&session.user));
+            self.change_user(&session.user);
         }
         if !matches!(entry.effect, Effect::Read) {
             let led = epoch().last_led();
             self.is_abandoned |= self.epoch.replace(led).is_some_and(|earlier| earlier != led);
         }
         self.entries.push(entry);
+    }
+
+    #[cold]
+    fn change_user(&mut self, user: &Arc<Account>) {
+        let earlier = self.user.replace(Arc::clone(user));
+        self.earlier_users.extend(earlier.zip(self.entries.last().map(|last| last.reply.end)));
+    }
+
+    /// The user that has sent a command.
+    pub(super) fn user_of(&self, entry: &Entry) -> &Arc<Account> {
+        let index = self.earlier_users.partition_point(|(_, end)| *end < entry.reply.end);
+        self.earlier_users.get(index).map(|(user, _)| user).or(self.user.as_ref()).expect("each entry has a user")
     }
 
     /// The end of what the commands need committed.

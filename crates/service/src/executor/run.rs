@@ -259,7 +259,7 @@ impl Executor {
         };
         if self.must_reach_level(start) {
             let since_ns = env::monotonic_ns();
-            Box::pin(self.reach_level(start, revealed)).await?;
+            Box::pin(self.reach_level(start, revealed, transport)).await?;
             self.note_wait(since_ns, transport).await;
         }
         if !self.session.end_reply() && !is_push {

@@ -412,6 +412,7 @@ impl Executor {
         let written = self.session.written;
         // The flush may outlast this node's leadership, and a waiter may be served meanwhile.
         let epoch = if self.stays { server.leader_epoch().last_led() } else { self.epoch };
+        let begun_ns = env::monotonic_ns().saturating_sub(self.waited_ms.saturating_mul(1_000_000));
         transport.flush(self).await?;
         match what {
             // Only the leader of this shard knows which members have a write.
@@ -441,7 +442,7 @@ impl Executor {
                     Reply::new(&mut self.out, self.session.protocol).integer(count);
                 }
             }
-            Await::Keys(ref waiter) => self.wait_for_keys(waiter, epoch, transport).await?,
+            Await::Keys(ref waiter) => self.wait_for_keys(waiter, (epoch, begun_ns), transport).await?,
             Await::Checkpoint => {
                 let nodes = server.shards().local_nodes(&server.node);
                 let saved = tokio::task::spawn_blocking(move || checkpoint_all(&nodes)).await;
@@ -553,14 +554,14 @@ impl Executor {
     }
 
     /// Waits until the client that changes a key has run the waiting command. Then takes over its reply. It has
-    /// begun to wait in `epoch`.
+    /// begun to wait in `epoch`, at `begun_ns`.
     ///
     /// # Errors
     /// `Forwarded`: keys change on another node, which must run the command.
     async fn wait_for_keys(
         &mut self,
         waiter: &Arc<Waiter>,
-        epoch: LeaderEpoch,
+        (epoch, begun_ns): (LeaderEpoch, u64),
         transport: &mut dyn Transport,
     ) -> Result<(), End> {
         let (client, server) = (Arc::clone(&self.client), Arc::clone(&self.server));
@@ -600,7 +601,7 @@ impl Executor {
                 }
                 self.out.extend_from_slice(&reply);
                 if self.stays {
-                    self.remember_served(waiter, epoch, self.out.len() - reply.len(), written);
+                    self.remember_served(waiter, (epoch, begun_ns), self.out.len() - reply.len(), written);
                 }
                 self.session.revealed = self.session.revealed.max(revealed);
                 self.session.written = self.session.written.max(written);

@@ -12,7 +12,7 @@
 //!
 //! Invariant: a value that is being sent does not change, whatever happens to its key.
 
-use crate::executor::Executor;
+use crate::executor::{BoxFuture, Executor, Transport};
 use crate::socket::{End, Socket, Stall, TURN_BYTES_MAX};
 use base::SharedBytes;
 use clients::Client;
@@ -71,6 +71,23 @@ impl<'o> WriteBuffers<'o> {
     }
 }
 
+/// The socket during a flush. After a failover, some replies may have to leave before the others are ready.
+struct Flushing<'s>(&'s mut Socket);
+
+impl Transport for Flushing<'_> {
+    fn poll_disconnect(&mut self, ctx: &mut Context<'_>) -> Poll<End> {
+        self.0.poll_disconnect(ctx)
+    }
+
+    fn has_closed(&mut self, ctx: &mut Context<'_>) -> bool {
+        self.0.stream.has_peer_closed(ctx)
+    }
+
+    fn flush<'f>(&'f mut self, executor: &'f mut Executor) -> BoxFuture<'f, Result<(), End>> {
+        Box::pin(flush(executor, self.0))
+    }
+}
+
 /// Waits for the gate, then sends the replies.
 pub(super) async fn flush(executor: &mut Executor, socket: &mut Socket) -> Result<(), End> {
     if executor.out.is_empty() {
@@ -81,7 +98,7 @@ pub(super) async fn flush(executor: &mut Executor, socket: &mut Socket) -> Resul
     }
     executor.scratch.memory.count(executor.out.len());
     if let Err(error) = executor.pass_gate().await
-        && let Err(error) = executor.recover(error, socket).await
+        && let Err(error) = executor.recover(error, &mut Flushing(socket)).await
     {
         // These replies may claim writes that the journal does not hold. None of them may be sent.
         executor.out.clear();
