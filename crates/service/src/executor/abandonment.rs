@@ -123,6 +123,11 @@ impl Executor {
         }
     }
 
+    /// Leaves a wait since `since_ns` to the next [`Executor::note_gate_wait`].
+    pub(super) fn note_hold(&mut self, since_ns: u64) {
+        self.was_held_long |= GRACE <= elapsed(since_ns);
+    }
+
     /// As [`Executor::note_wait`], for the last wait at the gate. The rest of a long pipeline may still be unread.
     #[inline]
     pub async fn note_gate_wait(&mut self, transport: &mut dyn Transport) {

@@ -106,7 +106,10 @@ impl Executor {
         let is_ready = (self.origin == Origin::Call || self.session.has_first_node) && self.passes_gate();
         let settled = if is_ready { Ok(0) } else { self.server.node.settle(self.epoch, self.session.revealed).await };
         let held_ns = match settled {
-            Err(CommitError::Deposed) if self.stays && self.redo.is_clean() => 0,
+            Err(CommitError::Deposed) if self.stays && self.redo.is_clean() => {
+                self.was_held_long |= GRACE < Duration::from_nanos(env::monotonic_ns().saturating_sub(self.clock_ns()));
+                0
+            }
             settled => settled?,
         };
         if held_ns != 0 {
@@ -152,10 +155,12 @@ impl Executor {
         let has_unsent =
             std::mem::take(&mut self.session.has_unsent_messages) | std::mem::take(&mut self.redo.has_unsent_messages);
         let are_relayed = self.server.shards().is_sharded() || self.server.has_failover();
+        let since_ns = env::monotonic_ns();
         if has_unsent && are_relayed && !self.server.router().await_messages(self.server.shard()).await {
             self.redo.abandon();
             return Err(CommitError::Deposed);
         }
+        self.note_hold(since_ns);
         Ok(())
     }
 

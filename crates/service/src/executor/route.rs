@@ -319,7 +319,7 @@ impl Dispatcher<'_> {
         // Programs that manage a cluster use their connection for keys, too, and follow no redirection.
         self.executor.session.has_selected |= resolved.spec.route.dispatch != Dispatch::WrittenShards;
         let reply = loop {
-            self.executor.update_listing().await;
+            self.update_listing().await;
             let waited_ms = env::monotonic_ns().saturating_sub(begun_ns) / 1_000_000;
             let call = Call { reads_anywhere: false, waited_ms, ..self.call_with(0, resolved, args.iter().skip(1)) };
             if let Attempt::Replied(reply) = self.attempt(&call, resolved.spec.flags).await? {
@@ -398,7 +398,7 @@ impl Dispatcher<'_> {
             attempt = if self.resolve_last_ids(&mut last_ids, args).await?.is_ok() {
                 self.remember_reads(resolved, args);
                 if shard == 0 {
-                    self.executor.update_listing().await;
+                    self.update_listing().await;
                 }
                 let mut call = self.call_with(shard, resolved, last_ids.replace(args).skip(1));
                 call.waited_ms = blocked_at.map_or(0, |at| self.executor.waited_ms + at.elapsed().as_millis() as u64);

@@ -209,7 +209,9 @@ impl Dispatcher<'_> {
             self.executor.settle(self.transport).await.map_err(|_| End::Io)?;
         }
         let (server, client) = (Arc::clone(&self.executor.server), Arc::clone(&self.executor.client));
-        let called = if may_block {
+        let called = if may_block && self.executor.is_abandoned {
+            vec![Err(Failure::NotSent); calls.len()]
+        } else if may_block {
             let cancel = watch::Sender::new(false);
             let with_cancel = |call| {
                 let mut canceled = cancel.subscribe();

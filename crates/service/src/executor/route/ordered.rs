@@ -242,7 +242,7 @@ impl Dispatcher<'_> {
         let mut retries = None;
         let mut done = 0;
         while done < ordered.items.len() && self.executor.out.len() <= bytes_max {
-            self.executor.update_listing().await;
+            self.update_listing().await;
             self.describe_session(&mut call, Flags::NONE);
             // All calls of a pipeline are of one kind, so a message is repeated either by its number or by its receipt.
             call.leaves_receipts = writes;

@@ -211,7 +211,7 @@ impl Dispatcher<'_> {
                 return Ok(Ok(failed));
             }
             if shard == 0 {
-                self.executor.update_listing().await;
+                self.update_listing().await;
             }
             let mut call =
                 Call { is_transaction: true, leaves_receipts, commands, ..self.new_call(shard, Flags::WRITE) };

@@ -89,7 +89,7 @@ impl Executor {
         if self.is_guest() && self.listing().is_some_and(is_current) {
             return;
         }
-        let mut listing = None;
+        let (mut listing, since_ns) = (None, env::monotonic_ns());
         if let Some(node) = leader.filter(|_| self.server.has_quorum()) {
             let in_use = Arc::default();
             let profile = Profile {
@@ -112,10 +112,18 @@ impl Executor {
             });
         }
         self.routing.get_or_insert_default().listing = listing;
+        self.note_hold(since_ns);
     }
 }
 
 impl Dispatcher<'_> {
+    /// As [`Executor::update_listing`]. It counts as a wait of the current command, because connecting to a leader can take seconds.
+    pub(super) async fn update_listing(&mut self) {
+        self.waiting_since_ns();
+        self.executor.update_listing().await;
+        self.executor.note_gate_wait(self.transport).await;
+    }
+
     pub(super) fn outdate_listing(&mut self) {
         if let Some(listing) = self.executor.routing.as_mut().and_then(|routing| routing.listing.as_mut()) {
             listing.is_outdated = true;
@@ -168,7 +176,7 @@ impl Dispatcher<'_> {
                     refused => return refused,
                 }
             }
-            self.executor.update_listing().await;
+            self.update_listing().await;
         }
         if resolved.spec.flags.has(Flags::OF_CONNECTION) && resolved.spec.group != Group::Transactions {
             self.outdate_listing();
