@@ -278,6 +278,23 @@ impl<'t> Substitute<'t> {
             .map_or(Ok(()), Err)
     }
 
+    /// Has shard 0 publish a message that it may have published before, with the same number.
+    pub(super) async fn publish_again(&mut self, resolved: &Resolved, args: &Args<'_>, number: u64) -> Result<(), End> {
+        self.executor.run_pipelined(&mut self.transport).await?;
+        if self.executor.is_abandoned {
+            return self.run(*resolved, *args).await;
+        }
+        let mut moment = self.executor.moment();
+        self.executor.session.message_number = number;
+        self.executor
+            .dispatcher(&mut self.transport)
+            .run_on_leader(resolved, args, &mut moment, env::monotonic_ns())
+            .await?;
+        self.executor.session.message_number = 0;
+        self.executor.has_reached_level = false;
+        Ok(())
+    }
+
     /// Appends replies that need no repetition.
     pub(super) async fn append(&mut self, replies: &[u8]) -> Result<(), End> {
         if !replies.is_empty() {

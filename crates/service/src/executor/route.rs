@@ -321,7 +321,10 @@ impl Dispatcher<'_> {
         let reply = loop {
             self.update_listing().await;
             let waited_ms = env::monotonic_ns().saturating_sub(begun_ns) / 1_000_000;
-            let call = Call { reads_anywhere: false, waited_ms, ..self.call_with(0, resolved, args.iter().skip(1)) };
+            let mut call =
+                Call { reads_anywhere: false, waited_ms, ..self.call_with(0, resolved, args.iter().skip(1)) };
+            call.first_message = self.executor.session.message_number;
+            call.is_repeatable |= call.first_message != 0;
             if let Attempt::Replied(reply) = self.attempt(&call, resolved.spec.flags).await? {
                 break reply;
             }
@@ -373,6 +376,8 @@ impl Dispatcher<'_> {
         let is_numbered = self.executor.stays && self.executor.origin != Origin::Detached && publishes(resolved.spec);
         let first_message = if is_numbered { self.executor.server.shards().number_messages(1) } else { 0 };
         let client = std::sync::Arc::clone(&self.executor.client);
+        // Subscribers' nodes recognize a repeated message only if it comes from the same shard.
+        let first_shard = self.shard_of_channel(resolved, args).filter(|_| is_numbered);
         let mut held = None;
         loop {
             let (map, attempt);
@@ -384,7 +389,7 @@ impl Dispatcher<'_> {
                 Plan::Each(db, merge) => return self.ask_each(db, merge, resolved, args).await.map(Some),
                 Plan::Scan(db, cursor) => return self.scan(db, cursor, resolved, args).await.map(Some),
                 Plan::Items(db) => return self.list_items(db, resolved, args).await.map(Some),
-                Plan::One(shard) => self.shard_of_channel(resolved, args).unwrap_or(shard),
+                Plan::One(shard) => first_shard.or_else(|| self.shard_of_channel(resolved, args)).unwrap_or(shard),
                 Plan::Across(db) if route.dispatch == Dispatch::Watch => map.shard_of(&footprint, db),
                 Plan::Across(db) => return Box::pin(self.run_across(db, resolved, args)).await.map(Some),
             };

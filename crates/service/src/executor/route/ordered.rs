@@ -273,7 +273,7 @@ impl Dispatcher<'_> {
                 retries = None;
                 self.since_ns = None;
             } else if self.executor.server.shards().kinds() != ordered.kinds {
-                Box::pin(self.route_anew(&ordered, done, &call.commands)).await?;
+                Box::pin(self.route_anew(&ordered, done, &call)).await?;
                 break;
             } else if let Err(error) = Box::pin(
                 retries.get_or_insert_with(|| (Retries::new(self.executor), client.hold())).0.wait(self.executor, 0),
@@ -306,17 +306,22 @@ impl Dispatcher<'_> {
     }
 
     /// Runs the items from `first` on as new commands, because a database has left shard 0 meanwhile.
-    async fn route_anew(&mut self, ordered: &Ordered, first: usize, commands: &[u8]) -> Result<(), End> {
+    async fn route_anew(&mut self, ordered: &Ordered, first: usize, call: &Call) -> Result<(), End> {
         let start = self.executor.out.len();
         let mut substitute = Substitute::of(self.executor, self.transport);
-        let mut reader = Reader::new(commands);
+        let mut reader = Reader::new(&call.commands);
         let mut ranges = Ranges::new();
         for (index, item) in ordered.items.iter().enumerate().skip(first) {
             substitute.append(ordered.held_before(index)).await?;
             for _ in 0..item.command_count {
                 let command = Call::read_command(&mut reader, &mut ranges).expect("it was written here");
                 let args = ranges.args(command);
-                substitute.run(resolve_internal(table(), &args).expect("it was resolved before"), args).await?;
+                let resolved = resolve_internal(table(), &args).expect("it was resolved before");
+                if call.is_repeatable && publishes(resolved.spec) {
+                    substitute.publish_again(&resolved, &args, call.first_message + (index - first) as u64).await?;
+                } else {
+                    substitute.run(resolved, args).await?;
+                }
             }
         }
         substitute.finish(self.executor).await?;
