@@ -216,9 +216,13 @@ impl Call {
     }
 
     /// Appends a command to `commands`.
-    pub fn put_command<'a>(commands: &mut Vec<u8>, name: &str, args: impl ExactSizeIterator<Item = &'a [u8]>) {
+    pub fn put_command<'a>(
+        commands: &mut Vec<u8>,
+        name: impl AsRef<[u8]>,
+        args: impl ExactSizeIterator<Item = &'a [u8]>,
+    ) {
         put_varint(commands, args.len() as u64 + 1);
-        put_bytes(commands, name.as_bytes());
+        put_bytes(commands, name.as_ref());
         args.for_each(|arg| put_bytes(commands, arg));
     }
 

@@ -211,7 +211,8 @@ impl<'c> Callee<'c> {
         while !reader.is_empty() {
             let Ok(command) = Call::read_command(&mut reader, ranges) else { return Outcome::Unknown };
             let args = ranges.args(command);
-            let repeated = previous.filter(|row| row.row.spec.name.as_bytes() == args.at(0) && row.fits(&args));
+            let repeated =
+                previous.filter(|row| args.at(0).eq_ignore_ascii_case(row.row.spec.name.as_bytes()) && row.fits(&args));
             let resolved = repeated.map_or_else(|| resolve_internal(table(), &args), Ok);
             previous = resolved.as_ref().ok().copied();
             let was_open = executor.is_in_transaction();

@@ -36,7 +36,7 @@
 
 mod across;
 mod calls;
-use self::calls::{Attempt, Retries, UNCERTAIN};
+use self::calls::{Attempt, Retries, UNCERTAIN, spelling};
 use self::pipeline::Pipeline;
 use self::streams::LastIds;
 use self::transaction::RemoteWatch;
@@ -405,7 +405,8 @@ impl Dispatcher<'_> {
                 if shard == 0 {
                     self.update_listing().await;
                 }
-                let mut call = self.call_with(shard, resolved, last_ids.replace(args).skip(1));
+                let mut call = self.call_for(shard, resolved);
+                Call::put_command(&mut call.commands, spelling(resolved, args), last_ids.replace(args).skip(1));
                 call.waited_ms = blocked_at.map_or(0, |at| self.executor.waited_ms + at.elapsed().as_millis() as u64);
                 call.first_message = first_message;
                 call.is_repeatable |= is_numbered;

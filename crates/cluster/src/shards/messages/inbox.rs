@@ -152,6 +152,7 @@ pub(in crate::shards) fn deliver(server: &Server, items: &[u8]) -> Result<(), Tr
     let channels = server.clients.channels();
     let mut effect = Vec::new();
     while !reader.is_empty() {
+        let item = reader.rest();
         match reader.u8()? {
             MESSAGE => channels.publish(ChannelKind::Channel, reader.bytes()?, reader.bytes()?, Position::ZERO),
             SHARD_MESSAGE => channels.publish(ChannelKind::Shard, reader.bytes()?, reader.bytes()?, Position::ZERO),
@@ -159,9 +160,16 @@ pub(in crate::shards) fn deliver(server: &Server, items: &[u8]) -> Result<(), Tr
             CHANGED => {
                 let origin = reader.varint()?;
                 effect.clear();
+                let head = &item[..item.len() - reader.rest().len()];
                 keyspace::effect::put_delete(&mut effect, 0, reader.bytes()?);
+                // A client that tracks a prefix gets the keys of a transaction in one invalidation.
+                while let Some(rest) = reader.rest().strip_prefix(head) {
+                    reader = Reader::new(rest);
+                    keyspace::effect::put_delete(&mut effect, 0, reader.bytes()?);
+                }
                 invalidate(server, &[&effect], false, origin);
             }
+            ALL_CHANGED if reader.rest().starts_with(&[ALL_CHANGED]) => {}
             ALL_CHANGED => invalidate_all(server),
             _ => return Err(Truncated),
         }

@@ -26,6 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
+use wire::args::Args;
 use wire::reply::{Protocol, Reply};
 
 /// The wait for the leader of a shard that has been without one for a while.
@@ -129,6 +130,13 @@ pub(super) fn cancel_of<'a>(call: &Call, abandoned: impl Future<Output = ()> + S
     if is_cancelable(call) { Box::pin(abandoned) } else { Box::pin(pending()) }
 }
 
+/// The name of a command as its client has spelled it, for MONITOR and the slow log. A renamed one gets its original name.
+#[inline]
+pub(super) fn spelling<'a>(resolved: &Resolved, args: &Args<'a>) -> &'a [u8] {
+    let name = resolved.row.spec.name.as_bytes();
+    if args.at(0).eq_ignore_ascii_case(name) { args.at(0) } else { name }
+}
+
 /// A user as [`Call::user`] names it.
 fn name_of(user: &Arc<Account>) -> &[u8] {
     match user.name() {
@@ -184,10 +192,16 @@ impl Dispatcher<'_> {
         resolved: &Resolved,
         args: impl ExactSizeIterator<Item = &'a [u8]>,
     ) -> Call {
+        let mut call = self.call_for(shard, resolved);
+        Call::put_command(&mut call.commands, resolved.row.spec.name, args);
+        call
+    }
+
+    /// An empty call for one command.
+    pub(super) fn call_for(&self, shard: u32, resolved: &Resolved) -> Call {
         let mut call = self.new_call(shard, resolved.spec.flags);
         call.leaves_receipts = leaves_receipt(resolved.spec);
         call.is_repeatable |= self.executor.stays && is_repeatable(resolved.spec) && !publishes(resolved.spec);
-        Call::put_command(&mut call.commands, resolved.row.spec.name, args);
         call
     }
 

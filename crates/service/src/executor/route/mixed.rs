@@ -56,7 +56,12 @@ impl Dispatcher<'_> {
         executor.update_registry();
         executor.session.has_unsent_messages = true;
         executor.is_settled = false;
-        // In RESP2, the client would take a message for a reply.
+        self.drop_stray_messages();
+    }
+
+    /// In RESP2, a client without subscriptions would take a message for a reply.
+    fn drop_stray_messages(&self) {
+        let executor = &*self.executor;
         if executor.session.protocol == wire::reply::Protocol::Resp2 && executor.session.subscription_count == 0 {
             executor.client.feed.take_into(&mut Vec::new());
             executor.client.feed.written();
@@ -94,9 +99,10 @@ impl Dispatcher<'_> {
             }
         }
         // The keys were read before that.
-        if changes_tracking {
+        if changes_tracking && transaction.commands().any(|(resolved, _)| !runs_here(&resolved)) {
             self.executor.server.clients.tracking().invalidate_all_of(self.executor.session.id);
         }
+        self.drop_stray_messages();
         self.outdate_listing();
         Ok(complete)
     }

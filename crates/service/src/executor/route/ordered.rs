@@ -8,7 +8,7 @@
 //! Invariant: the user, the database and the modes of the session do not change while commands are collected.
 
 use super::Dispatcher;
-use super::calls::Retries;
+use super::calls::{Retries, spelling};
 use super::transaction::put_transaction;
 use crate::executor::calls::ranges_of;
 use crate::executor::recovery::Substitute;
@@ -165,7 +165,8 @@ impl Dispatcher<'_> {
         self.executor.client.begin_command(resolved.number());
         let name = resolved.row.spec.name;
         let ordered = self.ordered();
-        ordered.add(name, 1, kinds, |commands| Call::put_command(commands, name, args.skip(1).iter()));
+        ordered
+            .add(name, 1, kinds, |commands| Call::put_command(commands, spelling(resolved, args), args.skip(1).iter()));
         ordered.traits.writes |= leaves_receipt(resolved.spec);
         ordered.traits.publishes |= publishes(resolved.spec);
         ordered.traits.is_slow |= !is_quick(resolved.spec);

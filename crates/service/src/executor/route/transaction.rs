@@ -3,7 +3,7 @@
 //! Invariant: if that leader has lost the watched keys, as after a failover or a split, EXEC fails as if one had changed.
 
 use super::Dispatcher;
-use super::calls::{Attempt, Retries};
+use super::calls::{Attempt, Retries, spelling};
 use crate::executor::Origin;
 use crate::hooks::Router;
 use crate::socket::End;
@@ -56,11 +56,11 @@ fn joined(mut footprint: Footprint, watched: &Footprint) -> Footprint {
 
 /// Appends MULTI, the commands for the leader, and EXEC.
 pub(super) fn put_transaction(commands: &mut Vec<u8>, transaction: &Transaction) {
-    Call::put_command(commands, "multi", [].into_iter());
+    Call::put_command(commands, "MULTI", [].into_iter());
     for (resolved, args) in transaction.commands().filter(|(resolved, _)| !runs_here(resolved)) {
-        Call::put_command(commands, resolved.row.spec.name, args.iter().skip(1));
+        Call::put_command(commands, spelling(&resolved, &args), args.iter().skip(1));
     }
-    Call::put_command(commands, "exec", [].into_iter());
+    Call::put_command(commands, "EXEC", [].into_iter());
 }
 
 /// The reason why the leader has refused to queue a command, to which this node has replied QUEUED.
