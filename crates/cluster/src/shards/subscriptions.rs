@@ -200,6 +200,9 @@ pub(crate) fn receive(server: &Server, update: &[u8], is_tracking: bool) -> Resu
     if is_complete {
         // The node may have restarted, and needs a horizon then.
         shards.relays().iter().for_each(|relay| relay.outbox.touch(|other| other == node, false));
+        if let Some(relay) = shards.main_relay.get().filter(|_| server.has_failover()) {
+            relay.outbox.add_scripts_for(node);
+        }
     }
     server.clients.channels().remote().apply(update, env::monotonic_ns()).map(|is_applied| vec![is_applied.into()])
 }

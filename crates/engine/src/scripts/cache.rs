@@ -188,6 +188,16 @@ impl Scripts {
         Some(script)
     }
 
+    /// The most recently used scripts that fit into `bytes_max` and into another node's cache, the oldest first.
+    pub fn recent(&self, mut bytes_max: usize) -> Vec<Arc<Script>> {
+        let mut scripts: Vec<_> = held(&self.known).scripts.values().cloned().collect();
+        scripts.sort_by_cached_key(|script| std::cmp::Reverse(script.used.load(Ordering::Relaxed)));
+        scripts.truncate(EVAL_SCRIPTS_COUNT_MAX);
+        scripts.retain(|script| bytes_max.checked_sub(script.body.len()).inspect(|left| bytes_max = *left).is_some());
+        scripts.reverse();
+        scripts
+    }
+
     /// Records a use of a script. Returns false if the script was removed.
     pub(crate) fn is_used_again(&self, script: &Script) -> bool {
         let is_known = script.of == self.number && !script.is_gone.load(Ordering::Relaxed);

@@ -28,6 +28,8 @@ use tokio::time::timeout;
 
 /// A commit index becomes the horizon after this long, because a record is appended just before its messages are added.
 const HORIZON_DELAY: Duration = Duration::from_secs(1);
+/// Most bytes of scripts that a node gets after its start.
+const SCRIPTS_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Default)]
 struct State {
@@ -170,6 +172,18 @@ impl Outbox {
             for (_, (stream, _)) in state.streams.iter().filter(|(node, _)| Some(**node) != server.member()) {
                 // A node that is down must not delay every SCRIPT LOAD. One that lacks a script only has its client load it again.
                 stream.add(state.tenure, group, Position::ZERO, text.is_none());
+            }
+        });
+    }
+
+    /// Sends the scripts to a node that may have restarted, if this one leads.
+    pub(in crate::shards) fn add_scripts_for(self: &Arc<Self>, node: NodeId) {
+        let Some(server) = self.server.upgrade().filter(|server| server.leader_epoch().leads()) else { return };
+        // They are read under the lock, so none follows the SCRIPT FLUSH that has removed it.
+        self.with_state(&server, |state| {
+            let tenure = state.tenure;
+            for script in server.scripts().recent(SCRIPTS_BYTES_MAX) {
+                self.stream(&server, state, node).add(tenure, (Group::Script, &script.body), Position::ZERO, false);
             }
         });
     }
