@@ -3,6 +3,7 @@
 import contextlib
 import functools
 import itertools
+import socket
 from collections.abc import Iterator
 
 import pytest
@@ -10,6 +11,7 @@ import pytest
 from tests.harness import Background, Cluster, Connection, Node, encode, run_threads, tenants, wait_until
 from tests.harness.confined import HAS_NAMESPACES, memory_parts
 from tests.harness.resp import Closed
+from tests.harness.shards import detach, spread, stabilize
 
 COUNT = "return redis.call('INCR', KEYS[1])"
 # A leader without a majority keeps running commands for this long.
@@ -58,6 +60,10 @@ def await_command(node: Node, number: int, name: str) -> None:
         "MULTI; ATOMIC; INCR a; CLIENT SETNAME x; EXEC; GET a; CLIENT GETNAME",
         "WATCH a; INCR a; MULTI; SUBSCRIBE c; EXEC; PUBLISH c x; GET a",
         "LEVEL ONE; INCR a; GET a; LEVEL ALL INCR a; WAIT 2 0; KEYS *",
+        "WATCH a; REPLCONF capa eof; CLUSTER FORGET 99; REPLCONF listening-port 1; SYNC; INCR a; MULTI; EXEC",
+        "SUBSCRIBE c; SYNC; SCRIPT DEBUG NO; PING",
+        f"SCRIPT DEBUG YES; INCR a; EVALSHA {'0' * 40} 0; MULTI; EVAL redis.call('INCR','a') 0; EXEC; GET a",
+        "MULTI; SUBSCRIBE own; PUBLISH own x; UNSUBSCRIBE; EXEC; PING",
     ],
 )
 def test_a_follower_replies_as_the_leader_does(cluster, text):
@@ -69,6 +75,53 @@ def test_a_follower_replies_as_the_leader_does(cluster, text):
                 sent = commands(text)
                 replies.append(repr(client.pipeline(sent) if is_pipelined else [client.call(*one) for one in sent]))
     assert replies == [replies[0]] * 4
+
+
+@pytest.mark.parametrize("state", ["PING", "WATCH a", "SUBSCRIBE c", "CLIENT TRACKING ON"])
+def test_any_connection_of_a_follower_gets_a_snapshot_or_the_debugger(cluster, state):
+    def prepared() -> Connection:
+        connection = cluster.follower().connect()
+        connection.pipeline(commands(f"HELLO 3; DEL debugged; {state}"))
+        return connection
+
+    with prepared() as client:
+        send(client, "SYNC")
+        with client.socket.makefile("rb") as stream:
+            size = int(stream.readline()[1:])
+            assert len(stream.read()) == size
+    for mode, kept in (("YES", None), ("SYNC", b"1")):
+        with prepared() as client:
+            assert client.call("SCRIPT", "DEBUG", mode) == b"OK"
+            assert b"Stopped at 1" in client.call("EVAL", COUNT, 1, "debugged")[0]
+            assert (client.call("continue")[-1], client.read()) == (b"<endsession>", 1)
+        assert cluster.leader().call("GET", "debugged") == kept
+
+
+def test_a_connection_keeps_its_watched_keys_if_the_leader_has_no_room_for_its_debugger(cluster):
+    with contextlib.ExitStack() as held:
+        while True:
+            other = held.enter_context(cluster.leader().connect())
+            if "too many" in str(other.pipeline(commands("SCRIPT DEBUG YES; EVAL return 0"))):
+                break
+        client = held.enter_context(cluster.follower().connect())
+        client.pipeline(commands("WATCH kept; INCR kept"))
+        replies = client.pipeline(commands("SCRIPT DEBUG YES; EVAL return 0; MULTI; INCR kept; EXEC"))
+        assert "too many" in str(replies[1]) and replies[2:] == [b"OK", b"QUEUED", None]
+
+
+def test_a_follower_sends_one_invalidation_for_a_command(cluster):
+    with tracker(cluster.follower(), "BCAST") as client:
+        cluster.leader().connect().pipeline(commands("MSET a 1 b 2; FLUSHALL"))
+        assert [client.read(), client.read()] == [[b"invalidate", [b"a", b"b"]], [b"invalidate", None]]
+        assert client.call("PING") == b"PONG"
+
+
+def test_the_leader_monitors_commands_as_they_were_spelled(cluster):
+    with cluster.leader().connect() as monitor, cluster.follower().connect() as client:
+        assert monitor.call("MONITOR") == b"OK"
+        sent = commands("GET a; get a; DbSize; MULTI; Get a; EXEC")
+        client.pipeline(sent)
+        assert [monitor.read().decode().split('"')[1] for _ in sent] == [command[0] for command in sent]
 
 
 def test_a_subscription_in_a_transaction_precedes_its_commit(cluster):
@@ -126,7 +179,11 @@ def test_a_read_after_an_own_write_is_tracked_with_noloop(cluster):
 def test_the_event_and_the_invalidation_of_an_acknowledged_write_precede_later_replies(cluster):
     cluster.leader().call("CONFIG", "SET", "notify-keyspace-events", "K$")
     for writing, listening in itertools.product(cluster.nodes, repeat=2):
-        with writing.connect() as writer, subscriber(listening, "__keyspace@0__:seen") as events, tracker(listening) as cache:
+        with (
+            writing.connect() as writer,
+            subscriber(listening, "__keyspace@0__:seen") as events,
+            tracker(listening) as cache,
+        ):
             for _ in range(20):
                 cache.call("GET", "seen")
                 writer.call("SET", "seen", 1)
@@ -191,6 +248,7 @@ def test_a_deposed_leader_repeats_what_was_not_committed(start_cluster):
     followers = [node for node in cluster.nodes if node is not former]
     popper, pusher, mixed, other = (former.connect() for _ in range(4))
     http = former.http()
+    timed, early, strong, relogged, gone = (former.connect() for _ in range(5))
 
     def send_uncommitted(connection: Connection, text: str, marker: bytes) -> None:
         send(connection, text)
@@ -201,9 +259,18 @@ def test_a_deposed_leader_repeats_what_was_not_committed(start_cluster):
         wait_until(lambda: any(marker in path.read_bytes() for path in files.iterdir()), "the leader has written it")
 
     assert other.call("SET", "read", "old") == b"OK"
+    assert other.call("ACL", "SETUSER", "limited", "on", ">pw", "~own", "+@all") == b"OK"
+    number = timed.call("CLIENT", "ID")
     cluster.allow_elections(ELECTION_MS)
+    send(timed, f"BLPOP timed {ELECTION_MS // 1000}")
+    await_command(former, number, "blpop")
     for node in followers:
         node.kill()
+    send_uncommitted(gone, "RPUSH timed x; RPUSH early x; SET abandoned gone-marker", b"gone-marker")
+    gone.socket.shutdown(socket.SHUT_WR)
+    send_uncommitted(early, "INCR early-marker; BLPOP early 0; PING", b"early-marker")
+    send(strong, "LEVEL STRONG INCR strong-marker; GET read")
+    send_uncommitted(relogged, "INCR user-marker; AUTH limited pw; INCR own; INCR user-marker", b"user-marker")
     send_uncommitted(popper, "INCR first-marker; BLPOP list 0", b"first-marker")
     send_uncommitted(pusher, "RPUSH list second-marker", b"second-marker")
     send_uncommitted(mixed, "GET read; SELECT 1; MULTI; INCR third-marker; EXEC; INCR third-marker", b"third-marker")
@@ -214,10 +281,112 @@ def test_a_deposed_leader_repeats_what_was_not_committed(start_cluster):
         node.start()
     assert cluster.leader().call("SET", "read", "new") == b"OK"
     former.resume()
+    assert all(str(gone.read()).startswith("TRYAGAIN") for _ in range(3))
+    assert other.call("EXISTS", "abandoned") == 0
+    # Both pops have lost their elements. One has passed its deadline during the election, and the other waits again.
+    assert early.read() == 1
+    assert other.pipeline(commands("BLPOP missing 3; RPUSH timed late; RPUSH early y")) == [None, 1, 1]
+    assert [timed.read(), early.read(), early.read()] == [None, [b"early", b"y"], b"PONG"]
+    assert [strong.read() for _ in range(2)] == [1, b"new"]
+    assert [relogged.read() for _ in range(3)] == [1, b"OK", 1] and str(relogged.read()).startswith("NOPERM")
     assert [popper.read(), popper.read(), pusher.read()] == [1, [b"list", b"second-marker"], 1]
     assert [mixed.read() for _ in range(6)] == [b"new", b"OK", b"OK", b"QUEUED", [1], 2]
     assert request.result().json() == {"result": 1}
     assert other.pipeline(commands("LLEN list; MGET first-marker fourth-marker")) == [0, [b"1", b"1"]]
+
+
+@pytest.mark.long
+@pytest.mark.elections
+@pytest.mark.parametrize("layout", ["whole", "spread"])
+def test_a_connection_with_all_kinds_of_commands_outlives_its_leader(start_cluster, layout):
+    cluster = start_cluster()
+    if layout == "spread":
+        spread(cluster, 0, 2)
+    stabilize(cluster)
+    mixed = commands(
+        f"BLOB PUT files small x; BLOB PUT files large {'x' * 100_000}; BLOB GET files small; FUNCTION LIST; DBSIZE;"
+        "CLIENT TRACKING ON OPTIN; CLIENT SETNAME mixed; SUBSCRIBE news; SSUBSCRIBE part; PUBLISH other x; SCAN 0;"
+        "SCRIPT LOAD return; EVAL return 1 a; MSET a 1 b 2; WATCH a; REPLCONF capa eof; MULTI; DEL a b; EXEC; WAIT 1 0;"
+        "BLPOP none 0.01; CLUSTER MEMBERS; CONFIG GET port; ACL WHOAMI; INFO; CLIENT UNBLOCK 1; SCRIPT DEBUG NO"
+    )
+    with cluster.follower().connect() as client:
+
+        def call(*command: object) -> object:
+            reply = client.call(*command)
+            while reply == [b"invalidate", None]:
+                reply = client.read()
+            assert not isinstance(reply, Exception), (command[:2], reply)
+            return reply
+
+        for command in [["HELLO", 3], ["BLOB", "CREATE", "files"], *mixed]:
+            call(*command)
+        assert call("INCR", "count") == 1
+        leader = cluster.leader()
+        cluster.allow_elections()
+        leader.kill()
+        assert call("INCR", "count") == 2
+        assert [call("BLOB", "GET", "files", "small"), call("CLIENT", "GETNAME")] == [b"x", b"mixed"]
+        assert cluster.leader().call("PUBLISH", "news", "after") == 1
+        wait_until(lambda: client.read() == [b"message", b"news", b"after"], "the message arrives")
+
+
+@pytest.mark.long
+@pytest.mark.elections
+def test_a_message_that_is_repeated_across_a_split_arrives_once(start_cluster):
+    cluster = start_cluster().prevent_elections()
+    former = cluster.leader()
+    node, slow = (node for node in cluster.nodes if node is not former)
+    listening, delaying, publisher = node.connect(), slow.connect(), node.connect()
+    for connection in (listening, delaying):
+        connection.pipeline(commands("SSUBSCRIBE part; SUBSCRIBE news"))
+    cluster.allow_elections(ELECTION_MS // 2)
+    # The next leader holds the repetition back.
+    for follower in (node, slow):
+        assert follower.call("CLIENT", "PAUSE", 100_000, "WRITE") == b"OK"
+    # The answer waits for this node, and is lost with the leader.
+    slow.pause()
+    send(publisher, "SPUBLISH part once; PUBLISH news once")
+    assert [listening.read()[2] for _ in range(2)] == [b"once"] * 2
+    former.kill()
+    slow.resume()
+    cluster.leader()
+    former.start()
+    detach(cluster, 0)
+    cluster.make_leader(former)
+    for follower in (node, slow):
+        assert follower.call("CLIENT", "UNPAUSE") == b"OK"
+    send(publisher, "PUBLISH news last")
+    assert all(isinstance(publisher.read(), int) for _ in range(3))
+    assert listening.read()[2] == b"last"
+
+
+@pytest.mark.long
+@pytest.mark.elections
+def test_the_subscribers_of_a_frozen_leader_cease_to_count_and_miss_nothing_silently(start_cluster):
+    cluster = start_cluster()
+    former = cluster.leader()
+    with subscriber(former, "news") as listening:
+        former.pause()
+        leader = cluster.leader()
+        wait_until(lambda: leader.call("PUBSUB", "CHANNELS") == [], "the subscriber no longer counts")
+        assert leader.call("PUBLISH", "news", "meanwhile") == 0
+        former.resume()
+        with contextlib.suppress(Closed):
+            assert listening.read()[2] == b"meanwhile"
+
+
+@pytest.mark.long
+def test_a_restarted_node_gets_the_scripts(cluster):
+    name = cluster.leader().call("SCRIPT", "LOAD", "return 'kept'")
+    node = cluster.follower()
+    node.restart()
+    with subscriber(node, "restarted") as listening:
+        # It follows the scripts.
+        cluster.leader().call("PUBLISH", "restarted", "x")
+        assert listening.read()[2] == b"x"
+    cluster.make_leader(node)
+    assert node.call("EVALSHA", name, 0) == b"kept"
+    cluster.term()
 
 
 @pytest.mark.long
@@ -286,7 +455,9 @@ def test_a_follower_delivers_replies_above_its_limit_in_parts():
         assert leader.call("RPUSH", "list", *[tenants.VALUE] * 120) == 120
         assert follower.call("CONFIG", "SET", "maxmemory-clients", "1mb") == b"OK"
         send(client, "LPOP list 120")
-        wait_until(lambda: memory_parts(follower)["clients"]["used"] > 1 << 20, "a part waits on the follower", timeout=20)
+        wait_until(
+            lambda: memory_parts(follower)["clients"]["used"] > 1 << 20, "a part waits on the follower", timeout=20
+        )
         assert client.read() == [tenants.VALUE] * 120
         # This reply arrives in one part.
         assert leader.call("RPUSH", "list", *[tenants.VALUE] * 40) == 40

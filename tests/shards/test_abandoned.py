@@ -94,6 +94,27 @@ def test_no_write_waits_for_a_leader_after_its_client_has_gone(start_cluster):
         assert client.pipeline([("SELECT", 1), ("GET", key)]) == [b"OK", None]
 
 
+@pytest.mark.elections
+def test_no_write_to_a_whole_database_outlasts_a_frozen_leader(start_cluster):
+    cluster = start_cluster().prevent_elections()
+    leader, node = cluster.leader(), cluster.follower()
+    assert leader.call("RPUSH", "jobs", "job") == 1
+    cluster.allow_elections(OUTAGE_SECONDS * 1000)
+    leader.pause()
+    requests = [
+        [("GET", "a"), ("INCR", "a"), ("MULTI",), ("INCR", "a"), ("EXEC",)],
+        [("MULTI",), ("CLIENT", "SETNAME", "mixed"), ("INCR", "b"), ("EXEC",)],
+        [("MULTI",), ("SUBSCRIBE", "early"), ("INCR", "c"), ("EXEC",)],
+        [("HELLO", 3), ("SUBSCRIBE", "news"), ("BLPOP", "jobs", 0)],
+        [("CLIENT", "TRACKING", "ON"), ("INCR", "d")],
+        [("CLIENT", "REPLY", "OFF"), ("INCR", "e")],
+        [("WATCH", "f"), ("MULTI",), ("INCR", "f"), ("EXEC",)],
+        [("FLUSHALL",)],
+    ]
+    replies = [replies_of(client) for client in [send_and_close(node, *commands) for commands in requests]]
+    assert cluster.leader().call("KEYS", "*") == [b"jobs"], replies
+
+
 def test_a_write_that_waits_on_another_node_is_canceled(start_cluster):
     cluster = start_cluster()
     spread(cluster, 0, 2)

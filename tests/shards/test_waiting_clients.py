@@ -1,13 +1,18 @@
 """Clients that wait for keys or messages, while their own node or a leader fails."""
 
+import contextlib
+import time
+
 import pytest
 
-from tests.harness import Refused, encode, wait_until
+from tests.harness import Closed, Refused, encode, wait_until
 from tests.harness.amqp import Wire
 from tests.harness.broker import open_channel
-from tests.harness.shards import detach, node_of, shards_of, wait_until_settled
+from tests.harness.shards import detach, key_in, node_of, shards_of, spread, stabilize, wait_until_settled
 
 pytestmark = [pytest.mark.long, pytest.mark.elections]
+
+CUT_OFF_SECONDS_MAX = 15
 
 
 def is_blocked(node):
@@ -29,6 +34,38 @@ def test_a_node_that_is_cut_off_ends_its_subscriptions_and_blocked_commands(star
             subscriber.read()
         reply = reader.read()
         assert isinstance(reply, Refused) and str(reply).startswith("CLUSTERDOWN")
+
+
+@pytest.mark.serial
+@pytest.mark.patient
+@pytest.mark.parametrize("role", ["leader", "follower"])
+@pytest.mark.parametrize("layout", ["whole", "spread"])
+def test_no_client_waits_long_on_a_node_that_is_cut_off(start_cluster, layout, role):
+    cluster = start_cluster()
+    # Database 1 is whole in either layout.
+    places = [(1, "key")]
+    if layout == "spread":
+        spread(cluster, 0, 3)
+        places += [(0, key_in(shard)) for shard in shards_of(cluster.leader(), 0)]
+    stabilize(cluster)
+    node = cluster.leader() if role == "leader" else cluster.follower()
+    clients = {}
+    for db, key in places:
+        blocking = [f"BLPOP {key} 0", f"XREAD BLOCK 0 STREAMS {key} $"]
+        for text in (f"SUBSCRIBE {key}", f"SSUBSCRIBE {key}", f"CLIENT TRACKING ON BCAST PREFIX {key}", *blocking):
+            client = clients[db, text] = node.connect()
+            assert client.call("SELECT", db) == b"OK"
+            client.send(encode(*text.split()))
+            assert text in blocking or not isinstance(client.read(), Refused)
+    wait_until(lambda: node.info("clients")["blocked_clients"] == str(2 * len(places)), "the clients block")
+    cluster.allow_elections()
+    for other in set(cluster.nodes) - {node}:
+        other.pause()
+    deadline = time.monotonic() + CUT_OFF_SECONDS_MAX
+    for name, client in clients.items():
+        with client, contextlib.suppress(Closed):
+            assert str(client.read()).startswith("CLUSTERDOWN"), name
+        assert time.monotonic() < deadline, name
 
 
 def test_a_blocked_pop_keeps_its_deadline_when_its_leader_stops(start_cluster):
