@@ -24,6 +24,8 @@ pytestmark = pytest.mark.elections
 REPLY_TO = "amq.rabbitmq.reply-to"
 SINGLE_ACTIVE = {"x-single-active-consumer": True}
 CONFIRM_SELECT, CONFIRM_SELECT_OK, ACK, NACK = (85, 10), (85, 11), (60, 80), (60, 120)
+TX_SELECT, TX_SELECT_OK, TX_COMMIT, TX_COMMIT_OK = (90, 10), (90, 11), (90, 20), (90, 21)
+PURGE, DELETE, DELETE_OK = (50, 30), (50, 40), (50, 41)
 
 
 @pytest.fixture(scope="module")
@@ -248,6 +250,137 @@ def test_channels_keep_their_state_and_a_dead_node_loses_its_own(cluster):
         assert (drain(channel, own), drain(channel, unused)) == ([b"uncommitted"], [])
         channel.close()
         receive_until(other, lambda: bodies(standby) == sent[2:])
+
+
+@pytest.mark.long
+def test_an_open_transaction_keeps_its_routes(cluster):
+    with open_channel(cluster.follower()) as channel:
+        old, new, deleted = declare(channel), declare(channel), declare(channel)
+        channel.exchange_declare("brief", "fanout")
+        channel.queue_bind(old, "brief")
+        transaction = channel.connection.channel()
+        transaction.tx_select()
+        for _ in range(5):
+            transaction.basic_publish("", new, b"rolled back")
+        transaction.tx_rollback()
+        transaction.basic_publish("", deleted, b"dropped")
+        transaction.basic_publish("amq.direct", new, b"unroutable")
+        transaction.basic_publish("brief", "", b"first")
+        channel.queue_delete(deleted)
+        channel.queue_bind(new, "amq.direct")
+        channel.exchange_delete("brief")
+        for _ in range(2):
+            transfer(cluster)
+            transaction.basic_publish("", old, b"later")
+            assert count(channel, old) == 0
+        transaction.tx_commit()
+        assert (drain(channel, old), drain(channel, new)) == ([b"first", b"later", b"later"], [])
+        assert cluster.leader().call("EXISTS", deleted) == 0
+
+
+@pytest.mark.long
+@pytest.mark.netns
+def test_requests_whose_responses_are_lost_have_their_first_outcome():
+    """The leader receives the requests, but its packets no longer reach the clients' node."""
+    with Cluster("--partitions 4", amqp=True, elections=True) as cluster, contextlib.ExitStack() as stack:
+        leader = cluster.leader()
+        node, third = others(cluster, leader)
+        channel = stack.enter_context(open_channel(third))
+        wires = [stack.enter_context(contextlib.closing(amqp.Wire(node.amqp_port, host=node.host))) for _ in range(5)]
+        committer, publisher, deleter, declarer, replier = wires
+        committed, after, deleted, requests = (declare(channel) for _ in range(4))
+        full = declare(channel, arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
+        channel.exchange_declare("brief", "fanout")
+        channel.queue_bind(committed, "brief")
+        publish(channel, deleted, 3)
+        committer.call(TX_SELECT, b"", TX_SELECT_OK)
+        publisher.call(CONFIRM_SELECT, b"\0", CONFIRM_SELECT_OK)
+        publish(channel, full, 1)
+        replies = consume(channel, REPLY_TO, auto_ack=True)
+        channel.basic_publish("", requests, b"", pika.BasicProperties(reply_to=REPLY_TO))
+        address = get(channel, requests)[1].reply_to
+
+        def queues(prefix):
+            fields = third.call("AMQP", "TOPOLOGY", "amqp:topology")[::2]
+            return [field[6:].decode() for field in fields if field.startswith(f"queue:{prefix}".encode())]
+
+        cluster.block(leader, node)
+        committer.socket.sendall(amqp.message("", b"committed", "brief") + amqp.method(1, TX_COMMIT))
+        publisher.socket.sendall(amqp.message(full, b"refused") + amqp.message(after, b"stored"))
+        deleter.socket.sendall(amqp.method(1, DELETE, bytes(2) + amqp.short(deleted) + b"\0"))
+        declarer.socket.sendall(amqp.method(1, amqp.DECLARE, bytes(4) + amqp.long(b"")))
+        replier.socket.sendall(amqp.message(address, b"first"))
+        receive_until(channel, lambda: replies and count(channel, committed) and count(channel, after))
+        wait_until(lambda: queues("amq.gen-") and not queues(deleted), "the topology has changed")
+        channel.exchange_delete("brief")
+        channel.queue_purge(full)
+        channel.queue_declare(deleted)
+        leader.kill()
+
+        def response(wire):
+            payload = wire.frame()[2]
+            return struct.unpack_from(">HH", payload), payload[4:]
+
+        responses = [response(wire) for wire in (committer, publisher, deleter)]
+        assert responses == [(TX_COMMIT_OK, b""), (NACK, struct.pack(">QB", 1, 0)), (DELETE_OK, struct.pack(">I", 3))]
+        assert [declarer.wait(amqp.DECLARE_OK)[1:-8].decode()] == queues("amq.gen-")
+        assert [drain(channel, queue) for queue in (committed, after, full, deleted)] == [
+            [b"committed"],
+            [b"stored"],
+            [],
+            [],
+        ]
+        replier.socket.sendall(amqp.message(address, b"second"))
+        receive_until(channel, lambda: b"second" in bodies(replies))
+        assert bodies(replies) == [b"first", b"second"]
+
+
+@pytest.mark.long
+def test_standby_consumers_keep_their_order(cluster):
+    with open_channel(cluster.follower()) as channel:
+        queue = declare(channel, arguments=SINGLE_ACTIVE)
+        channels = [channel.connection.channel() for _ in range(4)][::-1]
+        received = [consume(one, queue) for one in channels]
+        transfer(cluster)
+        publish(channel, queue, 1)
+        for turn, one in enumerate(channels, 1):
+            receive_until(channel, lambda turn=turn: sum(map(len, received)) == turn)
+            assert all(received[:turn])
+            one.close()
+
+
+@pytest.mark.long
+def test_an_exclusive_consumer_keeps_its_queue(cluster):
+    node, successor = others(cluster, cluster.leader())
+    with open_channel(node) as channel, contextlib.closing(amqp.Wire(successor.amqp_port)) as rival:
+        queue = declare(channel)
+        received = consume(channel, queue, exclusive=True)
+        node.pause()
+        cluster.make_leader(successor)
+        rival.declare("resumed")
+        rival.socket.sendall(amqp.method(1, amqp.CONSUME, bytes(2) + amqp.short(queue) + b"\0\x04" + amqp.long(b"")))
+        node.resume()
+        assert b"in exclusive use" in rival.frame()[2]
+        publish(channel, queue, 1)
+        receive_until(channel, lambda: received)
+
+
+@pytest.mark.long
+def test_a_client_that_has_left_during_the_pause_purges_nothing(cluster):
+    leader = cluster.leader()
+    with open_channel(leader) as channel:
+        queue = declare(channel)
+        with contextlib.closing(amqp.Wire(leader.amqp_port)) as wire:
+            address = "{}:{} ".format(*wire.socket.getsockname()).encode()
+            for other in others(cluster, leader):
+                other.pause()
+            wait_until(lambda: leader.call("ROLE")[0] != b"master", "the leader steps down", ignore=OSError)
+            wire.socket.sendall(
+                amqp.message(queue, b"kept") + amqp.method(1, PURGE, bytes(2) + amqp.short(queue) + b"\0")
+            )
+        cluster.heal()
+        wait_until(lambda: address not in leader.call("CLIENT", "LIST"), "the connection has ended")
+        assert drain(channel, queue) == [b"kept"]
 
 
 @pytest.mark.long

@@ -101,6 +101,7 @@ def test_a_detach_closes_only_its_connections_and_the_new_shard_recovers_them(sh
         moved.queue_declare("dead", durable=True)
         moved.queue_declare("leased", durable=True)
         moved.queue_declare("own", exclusive=True)
+        moved.queue_declare("transient")
         moved.queue_declare("late", durable=True, arguments={"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"})
         moved.basic_publish("", "leased", b"unacknowledged")
         moved.basic_publish("", "own", b"lost with its queue")
@@ -118,7 +119,7 @@ def test_a_detach_closes_only_its_connections_and_the_new_shard_recovers_them(sh
         delivery, _, body = take(channel, "leased")
         assert (delivery.redelivered, body) == (True, b"unacknowledged")
         assert [death["count"] for death in take(channel, "dead")[1].headers["x-death"]] == [1]
-    assert sorted(queue["name"] for queue in api(node, "GET", f"queues/{db}").json()) == ["dead", "late", "leased"]
+    assert sorted(queue["name"] for queue in api(node, "GET", f"queues/{db}").json()) == ["dead", "late", "leased", "transient"]
 
 
 def test_the_management_api_covers_all_shards(sharded):
@@ -289,7 +290,7 @@ def test_gearman_follows_database_0_until_it_is_spread(sharded):
 
 @pytest.mark.long
 @pytest.mark.crash
-def test_a_new_leader_of_the_shard_requeues_messages(sharded):
+def test_a_new_leader_of_the_shard_keeps_a_message_until_its_connection_closes(sharded):
     sharded.allow_elections()
     leader = leader_of(sharded, SHOP)
     node = next(node for node in sharded.nodes if node is not leader)
@@ -298,7 +299,7 @@ def test_a_new_leader_of_the_shard_requeues_messages(sharded):
         channel.basic_publish("", "failover", b"confirmed")
         assert channel.basic_get("failover")[2] == b"confirmed"
         leader.kill()
-        wait_until_closed(channel)
+        assert channel.basic_get("failover")[2] is None
 
     def take_again():
         with open_channel(node, "shop") as channel:

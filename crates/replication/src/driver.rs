@@ -376,6 +376,11 @@ impl Driver {
         Some(MemberId(self.raw.raft.leader_id)).filter(|id| id.0 != 0)
     }
 
+    /// The current term.
+    pub fn term(&self) -> u64 {
+        self.raw.raft.term
+    }
+
     /// All members, as of the last applied change.
     pub fn members(&self) -> &Members {
         &self.members

@@ -29,6 +29,7 @@ use net::future::BoxFuture;
 use node::manifest::Features;
 use placement::NodeId;
 use routing::call::{Answer, Call, Failure};
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
 use std::path::Path;
@@ -121,6 +122,13 @@ pub trait Router: Send + Sync {
         db: DbId,
         login: &'f ForwardedClient,
     ) -> BoxFuture<'f, Result<Leader, String>>;
+
+    /// Asks all members for their AMQP relays to the shard of `server`. `None` if one may be running, but has not answered.
+    fn open_relays<'f>(&self, server: &'f Server) -> BoxFuture<'f, Option<BTreeSet<u64>>>;
+
+    /// Whether `server` is its shard's first leader since a restart of the cluster: a majority of its voters answers, and no member
+    /// that answers has known an earlier leader, or has a relay.
+    fn has_restarted<'f>(&self, server: &'f Server) -> BoxFuture<'f, bool>;
 
     /// Implements [`Server::ask_leader`].
     fn ask_leader<'f>(&'f self, db: DbId, topic: Topic, body: &'f [u8]) -> BoxFuture<'f, Result<Vec<u8>, String>>;

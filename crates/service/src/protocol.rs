@@ -91,6 +91,8 @@ pub struct Relayed {
     pub epoch: LeaderEpoch,
     /// The client's entry in this node's list of connections.
     pub client: Arc<Client>,
+    /// The relay is on another node. Otherwise it shares that entry.
+    pub is_remote: bool,
     /// The client's user.
     pub login: ForwardedClient,
     /// The stream to the relay.

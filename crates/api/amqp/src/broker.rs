@@ -7,7 +7,7 @@
 //!                        └─ unacknowledged messages are requeued
 //! ```
 //!
-//! If connections may have survived the previous leader, their queues and messages wait for them (`failover/seats.rs`).
+//! After a failover, all queues stay, and messages wait for their connections (`failover/seats.rs`).
 //!
 //! Invariant: no client opens a virtual host before it is loaded.
 
@@ -57,6 +57,8 @@ pub enum Notification {
     DirectReply {
         /// The channel that waits for it.
         channel: u16,
+        /// Set if a failover can repeat it.
+        origin: Option<ReplyOrigin>,
         /// Its routing key.
         key: Vec<u8>,
         /// Its properties.
@@ -64,6 +66,15 @@ pub enum Notification {
         /// Its body.
         body: Vec<u8>,
     },
+}
+
+/// Identifies a direct reply that a session has sent.
+#[derive(Clone, Copy, Debug)]
+pub struct ReplyOrigin {
+    /// The id of its connection.
+    pub connection: u64,
+    /// The offset after the frame that has sent it, and its index in a transaction.
+    pub position: (u64, u64),
 }
 
 /// Maximum bytes of direct replies in one mailbox.
@@ -345,7 +356,7 @@ impl Broker {
         self.registry.write().clear_named();
         self.registry.write().set_dbs(dbs);
         let numbered = self.registry.read().numbered();
-        let is_failover = self.server.expects_relays();
+        let is_failover = self.server.has_relays() && !self.server.router().has_restarted(&self.server).await;
         for vhost in &numbered {
             if self.load_database(vhost, is_failover).await.is_err() {
                 return false;
@@ -358,6 +369,9 @@ impl Broker {
             return false;
         }
         *loaded = Some(epoch);
+        if self.server.is_cluster_member() {
+            seats::watch_absences(self, epoch);
+        }
         if !self.has_timer_task.swap(true, Ordering::Relaxed) {
             tokio::spawn(run_timers(Arc::clone(self)));
         }
@@ -589,6 +603,7 @@ mod tests {
         let mailbox = Mailbox::default();
         let reply = || Notification::DirectReply {
             channel: 1,
+            origin: None,
             key: Vec::new(),
             properties: Vec::new(),
             body: vec![0; 1 << 20],

@@ -10,6 +10,7 @@ use crate::rows::{self, Row, StoredQueue};
 use crate::topology::{Binding, Exchange, ExchangeKind, Name, Queue, Target};
 use crate::vhosts::Metadata;
 use service::executor::{CallError, CommitToken, ErrorCode, ErrorReply, Executor};
+use service::shards::sessions::{Ticket, write_with_result};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -29,6 +30,8 @@ pub struct Changes<'c> {
     broker: &'c Arc<Broker>,
     vhost: &'c Vhost,
     executor: Executor,
+    /// The ticket, number and result of a receipt that the next change of rows leaves.
+    pub(crate) receipt: Option<(Ticket, (u64, i64))>,
     _change_lock: MutexGuard<'c, ()>,
 }
 
@@ -46,11 +49,8 @@ pub async fn delete_orphaned_keys<'q>(
     let is_gone = |queue: &Name| !vhost.topology.lock().uses_key(queue);
     for queue in queues.filter(|queue| is_gone(queue)) {
         let mut changes = begin(broker, vhost).await;
-        // A client may have declared the queue again.
-        if is_gone(queue) && changes.length(queue).await.is_ok_and(|length| length.is_some()) {
-            // If another node leads by now, the message was not confirmed.
-            _ = logged(changes.executor.call(&[b"DEL", &vhost.key(queue)]).await, "delete the key of a deleted queue");
-        }
+        // If another node leads by now, the message was not confirmed.
+        _ = logged(changes.delete_orphaned_key(queue).await, "delete the key of a deleted queue");
     }
 }
 
@@ -83,7 +83,7 @@ pub async fn begin<'c>(broker: &'c Arc<Broker>, vhost: &'c Vhost) -> Changes<'c>
     let change_lock = vhost.change_lock.lock().await;
     // At the memory limit, consumers must still be able to declare and bind, or no queue could be drained.
     let executor = broker.executor(vhost).ignoring_memory_limit();
-    Changes { broker, vhost, executor, _change_lock: change_lock }
+    Changes { broker, vhost, executor, receipt: None, _change_lock: change_lock }
 }
 
 impl Changes<'_> {
@@ -129,7 +129,10 @@ impl Changes<'_> {
                     args.push(value);
                 }
             }
-            self.executor.call(&args).await?;
+            match self.receipt.take_if(|_| index + 1 == count) {
+                Some((ticket, result)) => write_with_result(&mut self.executor, ticket, result, &args).await?,
+                None => _ = self.executor.call(&args).await?,
+            }
         }
         Ok(())
     }
@@ -242,6 +245,15 @@ impl Changes<'_> {
         }
         self.delete_unbound(bindings).await?;
         Ok(length.unwrap_or(0))
+    }
+
+    /// Deletes the key of a deleted queue, unless a client has declared the queue again.
+    pub(crate) async fn delete_orphaned_key(&mut self, queue: &[u8]) -> Result<(), CallError> {
+        let is_used = self.vhost.topology.lock().uses_key(queue);
+        if !is_used && self.length(queue).await?.is_some() {
+            self.executor.call(&[b"DEL", &self.vhost.key(queue)]).await?;
+        }
+        Ok(())
     }
 
     /// Deletes the ready messages of a queue.

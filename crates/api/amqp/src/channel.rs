@@ -6,7 +6,7 @@
 
 use crate::access::Resource;
 use crate::broker::ChannelInfo;
-use crate::failover::mirror::Mirrored;
+use crate::failover::mirror::{KeptRoutes, Mirrored};
 use crate::publish::Destination;
 use crate::topology::Name;
 use base::TimeMs;
@@ -62,6 +62,8 @@ pub struct ChannelConsumer {
     pub is_exclusive: bool,
     /// It is the single active consumer of its queue.
     pub is_active: bool,
+    /// When it has subscribed, in microseconds of the wall clock.
+    pub since_us: i64,
     /// Its prefetch limit; 0 is unlimited.
     pub prefetch: u32,
     /// Its argument `x-priority`.
@@ -185,6 +187,8 @@ pub struct Transaction {
     pub deletions: u64,
     /// The [`Incoming::offset`] of the first message.
     pub first_offset: Option<u64>,
+    /// The routes of the messages from there on. Only a session has them.
+    pub routes: KeptRoutes,
     /// The buffered acknowledgements and rejections, with their delivery tags.
     pub settled: Vec<(u64, Delivery, Settlement)>,
 }
@@ -243,7 +247,8 @@ impl Channel {
             .transaction
             .as_ref()
             .map_or(0, |open| open.messages.len() + open.reply_bytes + size_of_val(&open.targets[..]));
-        size_of::<Channel>() + 2 * (incoming + transaction)
+        let routes = self.transaction.as_ref().map_or(0, |open| open.routes.bytes());
+        size_of::<Channel>() + 2 * (incoming + transaction) + routes
     }
 
     /// A channel that waits for channel.close-ok.
@@ -410,6 +415,7 @@ mod tests {
             prefetch,
             is_exclusive: false,
             is_active: false,
+            since_us: 0,
             priority: 0,
             unacked: 0,
             counts_deliveries: false,

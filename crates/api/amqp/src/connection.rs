@@ -721,7 +721,10 @@ impl AmqpConnection {
                         }
                     }
                 }
-                Notification::DirectReply { channel: number, key, properties, body } => {
+                Notification::DirectReply { channel: number, origin, key, properties, body } => {
+                    if self.peer.uplink().zip(origin).is_some_and(|(uplink, origin)| !uplink.note_reply(origin)) {
+                        continue;
+                    }
                     let Some(channel) = self.channels.get_mut(&number) else { continue };
                     let Some(consumer) = channel.reply_consumer.clone() else { continue };
                     channel.awaited_replies = channel.awaited_replies.saturating_sub(1);

@@ -33,6 +33,15 @@ pub struct ConsumeOptions<'w> {
     pub priority: i32,
 }
 
+/// The place of a consumer among those of its queue.
+#[derive(Clone, Copy)]
+pub struct Place {
+    /// It is the single active consumer.
+    pub is_active: bool,
+    /// See [`Consumer::since_us`].
+    pub since_us: i64,
+}
+
 /// Groups message ids by their queue, and keeps their order.
 pub fn by_queue(ids: Vec<Vec<u8>>) -> BTreeMap<Name, Vec<Vec<u8>>> {
     let mut groups: BTreeMap<Name, Vec<Vec<u8>>> = BTreeMap::new();
@@ -77,21 +86,23 @@ impl AmqpConnection {
         self.access().check(Permission::Consume, Resource::Queue, queue)?;
         self.consumer_last += 1;
         let id = self.consumer_id(number, self.consumer_last);
-        self.subscribe(id, queue, &ConsumeOptions { tag: &tag, ..*options }, prefetch, false)?;
+        self.subscribe(id, queue, &ConsumeOptions { tag: &tag, ..*options }, prefetch, None)?;
         Ok(tag)
     }
 
-    /// Adds a consumer to its queue and its channel. With `was_active`, it was the single active consumer before a failover.
+    /// Adds a consumer to its queue and its channel. After a failover, it gets its `former` place.
     pub(super) fn subscribe(
         &mut self,
         id: ConsumerId,
         queue: &[u8],
         options: &ConsumeOptions<'_>,
         prefetch: u32,
-        was_active: bool,
+        former: Option<Place>,
     ) -> Result<(), Refusal> {
         self.note_queue(queue);
         let tag = Name::from(options.tag);
+        let Place { is_active, since_us } =
+            former.unwrap_or_else(|| Place { is_active: false, since_us: clients::wall_us() });
         // A session also leases the messages that need no acknowledgement, but no prefetch limit counts them.
         let shared = if options.no_ack {
             Credit::unlimited().messages
@@ -119,12 +130,13 @@ impl AmqpConnection {
                 no_ack: options.no_ack,
                 prefetch,
                 priority: options.priority,
+                since_us,
                 has_credit: true,
                 credit: Arc::clone(&credit),
                 mailbox: Arc::clone(&self.mailbox),
             });
-            if was_active {
-                declared.reinstate_last_consumer();
+            if former.is_some() {
+                declared.reinstate_last_consumer(is_active);
             }
         }
         let consumer = ChannelConsumer {
@@ -134,7 +146,8 @@ impl AmqpConnection {
             prefetch,
             priority: options.priority,
             is_exclusive: options.is_exclusive,
-            is_active: was_active,
+            is_active,
+            since_us,
             unacked: 0,
             counts_deliveries: false,
             credit,

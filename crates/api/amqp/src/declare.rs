@@ -6,7 +6,7 @@ use crate::access::{Permission, Resource};
 use crate::broker::Vhost;
 use crate::changes;
 use crate::connection::AmqpConnection;
-use crate::names::generated;
+use crate::names;
 use crate::publish::REPLY_TO;
 use crate::refusal::{MethodError, Refusal};
 use crate::topology::{Binding, ExchangeKind, Name, Queue, Target, Topology};
@@ -185,6 +185,11 @@ impl AmqpConnection {
         self.access().check(Permission::Delete, Resource::Queue, name)?;
         let broker = Arc::clone(&self.broker);
         let mut changes = changes::begin(&broker, vhost).await;
+        if let Some(count) = self.earlier_reply() {
+            // The earlier session may have removed only the declaration.
+            changes.delete_orphaned_key(name).await?;
+            return Ok(u32::try_from(count).unwrap_or(u32::MAX));
+        }
         let is_used = match self.declared(&mut vhost.topology.lock(), vhost, name) {
             Ok(queue) => !queue.consumers.is_empty(),
             // Deleting a missing queue succeeds.
@@ -200,6 +205,10 @@ impl AmqpConnection {
         }
         if if_unused && is_used {
             return Err(refuse("in use"));
+        }
+        if let Some(uplink) = self.peer.uplink() {
+            let count = changes.length(name).await?.unwrap_or(0);
+            changes.receipt = Some((uplink.ticket, (self.offset, count.into())));
         }
         let message_count = changes.delete_queue(name).await?;
         self.executor.depend_on(changes.token());
@@ -231,7 +240,10 @@ impl AmqpConnection {
         }
         let name: Name = match queue {
             b"" if passive => self.named(number, queue)?,
-            b"" => generated(&broker.server, "amq.gen-"),
+            b"" => match self.peer.uplink() {
+                Some(uplink) => std::mem::replace(&mut uplink.next_name, names::of_queue(&broker.server)),
+                None => names::of_queue(&broker.server),
+            },
             queue => queue.into(),
         };
         broker.seats.await_owner(&vhost, &name).await;

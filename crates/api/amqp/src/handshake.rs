@@ -169,6 +169,7 @@ impl AmqpConnection {
         Ok(Settings {
             id: RealEntropy.random_u64().map_err(End::from)? | RELAYED_ID,
             attempt: 0,
+            reply_secret: RealEntropy.random_u64().map_err(End::from)?,
             db,
             frame_bytes_max: self.frame_bytes_max,
             channel_max: self.channel_max,
@@ -200,6 +201,7 @@ impl AmqpConnection {
             return Err(End::Forwarded.into());
         };
         self.handshake = Vec::new();
+        self.reply_secret = RealEntropy.random_u64().map_err(End::from)?;
         self.enter_vhost(vhost, &name)?;
         self.write_frame(0, &Method::OpenOk { reserved: b"" });
         Ok(())
@@ -216,7 +218,6 @@ impl AmqpConnection {
         crate::quotas::admit_connection(self.executor.session())?;
         self.executor.session().db = vhost.db;
         self.executor.update_registry();
-        self.reply_secret = RealEntropy.random_u64().map_err(End::from)?;
         let info = ConnectionInfo {
             address: self.executor.client().address().to_owned(),
             user: self.user.clone(),

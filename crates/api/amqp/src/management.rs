@@ -71,7 +71,7 @@ pub async fn publish(
     properties.encode(&mut bytes);
     if exchange.is_empty() && key.starts_with(REPLY_TO) {
         access.check_direct_reply()?;
-        return Ok(broker.deliver_direct_reply(access.vhost(), key, &bytes, body));
+        return Ok(broker.deliver_direct_reply(access.vhost(), key, &bytes, body, None));
     }
     let (route, deletions) = route(access, exchange, key, properties)?;
     if route.is_empty() {

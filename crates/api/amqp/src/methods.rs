@@ -5,6 +5,7 @@ use crate::changes;
 use crate::channel::{Confirms, Settlement, Transaction};
 use crate::connection::AmqpConnection;
 use crate::consume::ConsumeOptions;
+use crate::failover::seats;
 use crate::failover::state::Loss;
 use crate::refusal::{MethodError, Refusal};
 use keyspace::queue::parse_id;
@@ -70,6 +71,9 @@ impl AmqpConnection {
                     return Err(Refusal::precondition_failed(text).into());
                 }
                 let priority = priority_of(&arguments)?;
+                if exclusive {
+                    seats::await_consumers(&self.vhost(), &queue).await;
+                }
                 let tag =
                     self.consume(number, &queue, &ConsumeOptions { tag, no_ack, is_exclusive: exclusive, priority })?;
                 self.mark_consumed(&queue).await?;
@@ -135,8 +139,8 @@ impl AmqpConnection {
             self.channel(number).transaction = Some(transaction);
             return Err(Loss::DirectReply.into());
         }
-        for reply in &transaction.replies {
-            self.send_reply(number, reply);
+        for (index, reply) in transaction.replies.iter().enumerate() {
+            self.send_reply(number, reply, index as u64);
         }
         self.return_unroutable(number, &transaction);
         self.channel(number).transaction = Some(Transaction::default());

@@ -17,6 +17,11 @@ pub fn generated(server: &Server, head: &str) -> Name {
     name.into()
 }
 
+/// The name of a server-named queue.
+pub fn of_queue(server: &Server) -> Name {
+    generated(server, "amq.gen-")
+}
+
 /// Whether only the server may create something with this name.
 pub fn is_reserved(name: &[u8]) -> bool {
     name.starts_with(b"amq.")

@@ -8,7 +8,7 @@
 //! Invariant: if one queue refuses a message, no queue stores it.
 
 use crate::access::{Access, Permission, Resource};
-use crate::broker::{Broker, Mailbox, Notification, Vhost};
+use crate::broker::{Broker, Mailbox, Notification, ReplyOrigin, Vhost};
 use crate::changes;
 use crate::channel::{Incoming, Transaction};
 use crate::connection::AmqpConnection;
@@ -25,6 +25,7 @@ use keyspace::queue::BATCH_JOBS_MAX;
 use service::executor::{CallError, ErrorCode, Executor};
 use service::shards::sessions::Ticket;
 use smallvec::SmallVec;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -234,7 +235,7 @@ pub fn route(
 impl AmqpConnection {
     /// Publishes a complete message, and records its confirm.
     pub(super) async fn publish(&mut self, number: u16, message: Incoming) -> Result<(), MethodError> {
-        if crate::quotas::throttles(self.executor.session()) {
+        if crate::quotas::throttles(self.executor.session()) && !self.is_overtaken(number) {
             self.block_publish_for(number, message, crate::quotas::THROTTLED);
             return Ok(());
         }
@@ -243,13 +244,7 @@ impl AmqpConnection {
             self.block_publish(number, message);
             return Ok(());
         }
-        let channel = self.channel(number);
-        if let Some(transaction) = &mut channel.transaction
-            && (transaction.message_count != 0 || !transaction.replies.is_empty())
-        {
-            transaction.first_offset.get_or_insert(message.offset);
-        }
-        let Some(confirms) = &mut channel.confirms else { return Ok(()) };
+        let Some(confirms) = &mut self.channel(number).confirms else { return Ok(()) };
         confirms.last += 1;
         let tag = confirms.last;
         if result == PublishResult::Refused {
@@ -284,11 +279,51 @@ impl AmqpConnection {
         self.channel(number).transaction.is_none().then_some(result)
     }
 
+    /// As [`route`], but breaks with the outcome of a message that is neither stored now nor added to a transaction.
+    fn route_message(
+        &mut self,
+        number: u16,
+        message: &Incoming,
+        properties: &Properties<'_>,
+    ) -> Result<ControlFlow<PublishResult, (Route, u64)>, MethodError> {
+        let is_overtaken = self.is_overtaken(number);
+        let found = match self.kept_route(number)? {
+            Some(kept) => Ok(kept),
+            None => route(self.access(), &message.exchange, &message.key, properties),
+        };
+        let is_unroutable = found.as_ref().is_ok_and(|(route, _)| route.is_empty());
+        let channel = self.channel(number);
+        if channel.transaction.is_none() {
+            if !is_unroutable && !is_overtaken {
+                return Ok(ControlFlow::Continue(found?));
+            }
+            // The earlier session has not stored an overtaken message. Now it would follow later ones.
+            if !is_unroutable && channel.confirms.is_some() {
+                return Ok(ControlFlow::Break(PublishResult::Refused));
+            }
+            if message.is_mandatory {
+                self.return_message(number, message);
+            }
+            return Ok(ControlFlow::Break(PublishResult::Accepted));
+        }
+        // A transaction returns a mandatory message when it commits. One that has committed already cannot fail any more.
+        if (is_unroutable && !message.is_mandatory) || (is_overtaken && found.is_err()) {
+            self.keep_route(number, message.offset, &[]);
+            return Ok(ControlFlow::Break(PublishResult::Accepted));
+        }
+        let found = found?;
+        if !is_overtaken && self.executor.server().growth_refusal().is_some() {
+            return Ok(ControlFlow::Break(PublishResult::Blocked));
+        }
+        self.keep_route(number, message.offset, &found.0);
+        Ok(ControlFlow::Continue(found))
+    }
+
     async fn send_message(&mut self, number: u16, message: &Incoming) -> Result<PublishResult, MethodError> {
         let Incoming { exchange, key, properties: bytes, body, .. } = message;
         let properties = Properties::decode(bytes).unwrap_or_default();
         if let Some(result) = self.earlier_result(number) {
-            // The stored message has the reply address of the earlier session.
+            // Its reply may have gone to the earlier session.
             return if properties.reply_to == Some(REPLY_TO) { Err(Loss::DirectReply.into()) } else { Ok(result) };
         }
         let expiration_ms = validate_properties(&self.user, &properties)?;
@@ -296,14 +331,10 @@ impl AmqpConnection {
             self.reply_directly(number, message)?;
             return Ok(PublishResult::Accepted);
         }
-        let (route, deletions) = route(self.access(), exchange, key, &properties)?;
-        // A transaction returns a mandatory message when it commits.
-        if route.is_empty() && !(message.is_mandatory && self.channel(number).transaction.is_some()) {
-            if message.is_mandatory {
-                self.return_message(number, message);
-            }
-            return Ok(PublishResult::Accepted);
-        }
+        let (route, deletions) = match self.route_message(number, message, &properties)? {
+            ControlFlow::Continue(found) => found,
+            ControlFlow::Break(result) => return Ok(result),
+        };
         let own_key;
         let mut changed = Vec::new();
         let bytes = if properties.reply_to == Some(REPLY_TO) {
@@ -316,11 +347,7 @@ impl AmqpConnection {
         let mut envelope = Vec::with_capacity(exchange.len() + key.len() + bytes.len() + 4);
         Envelope { exchange, key, properties: bytes }.encode(&mut envelope);
         let targets: Vec<Destination> = route.iter().map(|one| address(one, &properties, expiration_ms)).collect();
-        let is_full = |this: &Self| this.executor.server().growth_refusal().is_some();
         if self.channel(number).transaction.is_some() {
-            if is_full(self) {
-                return Ok(PublishResult::Blocked);
-            }
             self.add_to_transaction(number, message, &envelope, targets, deletions)?;
             return Ok(PublishResult::Accepted);
         }
@@ -362,15 +389,17 @@ impl AmqpConnection {
             let transaction = self.channel(number).transaction.get_or_insert_default();
             transaction.replies.push(message.clone());
             transaction.reply_bytes += bytes;
+            transaction.first_offset.get_or_insert(message.offset);
         } else {
-            self.send_reply(number, message);
+            self.send_reply(number, message, 0);
         }
         Ok(())
     }
 
-    /// Sends a reply over direct reply-to now.
-    pub(super) fn send_reply(&mut self, number: u16, message: &Incoming) {
-        if !self.broker.deliver_direct_reply(&self.vhost(), &message.key, &message.properties, &message.body)
+    /// Sends a reply over direct reply-to now. `index` is its place in a transaction.
+    pub(super) fn send_reply(&mut self, number: u16, message: &Incoming, index: u64) {
+        let origin = self.peer.uplink().map(|_| ReplyOrigin { connection: self.id, position: (self.offset, index) });
+        if !self.broker.deliver_direct_reply(&self.vhost(), &message.key, &message.properties, &message.body, origin)
             && message.is_mandatory
         {
             self.return_message(number, message);
@@ -453,12 +482,11 @@ impl AmqpConnection {
 
     /// The routing key at which a channel receives direct replies.
     fn reply_key(&mut self, number: u16) -> Result<Vec<u8>, Refusal> {
-        let client = self.executor.client().id();
         if self.channel(number).reply_consumer.is_none() {
             return Err(Refusal::precondition_failed("fast reply consumer does not exist"));
         }
         self.channel(number).awaited_replies += 1;
-        Ok([REPLY_TO, format!(".{client}.{number}.{}", self.reply_secret).as_bytes()].concat())
+        Ok([REPLY_TO, format!(".{}.{number}.{}", self.id, self.reply_secret).as_bytes()].concat())
     }
 
     /// Sets or removes the direct reply-to consumer of a channel.
@@ -476,7 +504,8 @@ impl Broker {
     pub(super) fn find_reply_consumer(&self, vhost: &Vhost, key: &[u8]) -> Option<(Arc<Mailbox>, u16)> {
         let mut fields = key.strip_prefix(REPLY_TO)?.strip_prefix(b".")?.split(|byte| *byte == b'.');
         let mut number = || parse_u64(fields.next()?);
-        let (client, channel, secret) = (number()?, u16::try_from(number()?).ok()?, number()?);
+        let (id, channel, secret) = (number()?, u16::try_from(number()?).ok()?, number()?);
+        let client = self.seats.client_of(id)?;
         let connections = self.connections.lock();
         let info = connections.get(&client)?;
         (info.reply_secret == secret && info.vhost == vhost.name && info.reply_channels.contains(&channel))
@@ -484,9 +513,16 @@ impl Broker {
     }
 
     /// Puts a direct reply into the requester's mailbox. Returns false if the requester is gone or its mailbox is full.
-    pub(super) fn deliver_direct_reply(&self, vhost: &Vhost, key: &[u8], properties: &[u8], body: &[u8]) -> bool {
+    pub(super) fn deliver_direct_reply(
+        &self,
+        vhost: &Vhost,
+        key: &[u8],
+        properties: &[u8],
+        body: &[u8],
+        origin: Option<ReplyOrigin>,
+    ) -> bool {
         let Some((mailbox, channel)) = self.find_reply_consumer(vhost, key) else { return false };
         let (key, properties, body) = (key.to_vec(), visible_properties(properties, None).into_owned(), body.to_vec());
-        mailbox.put(Notification::DirectReply { channel, key, properties, body })
+        mailbox.put(Notification::DirectReply { channel, origin, key, properties, body })
     }
 }

@@ -154,6 +154,8 @@ pub struct Consumer {
     pub prefetch: u32,
     /// It gets no messages while a consumer with a higher priority has credit.
     pub priority: i32,
+    /// When it has subscribed, in microseconds of the wall clock. That restores the order after a failover.
+    pub since_us: i64,
     /// Consumers with a lower priority must wait for it.
     pub has_credit: bool,
     /// Tells since when it can receive messages.
@@ -247,11 +249,25 @@ impl Queue {
         self.awaited_until.is_some_and(|until| Instant::now() < until)
     }
 
-    /// Makes the newest consumer the single active one again, unless another has succeeded it.
-    pub(crate) fn reinstate_last_consumer(&mut self) {
-        if std::mem::take(&mut self.awaits_active) {
-            self.consumers.rotate_right(1);
+    /// Ends the wait for consumers, unless it lasts beyond `until_max`. Returns whether the queue needs maintenance now.
+    pub(crate) fn stop_awaiting(&mut self, until_max: Instant) -> bool {
+        let stops = self.awaits_consumers() && self.awaited_until <= Some(until_max);
+        if stops {
+            self.awaited_until = Some(Instant::now());
         }
+        stops && (self.awaits_active || self.unused_until().is_some())
+    }
+
+    /// Moves the newest consumer to the place that it had before a failover. It displaces no single active consumer.
+    pub(crate) fn reinstate_last_consumer(&mut self, was_active: bool) {
+        let Some((last, others)) = self.consumers.split_last() else { return };
+        let place = if was_active && std::mem::take(&mut self.awaits_active) {
+            0
+        } else {
+            let movable = others.iter().skip(usize::from(self.policy.has_single_consumer && !self.awaits_active));
+            others.len() - movable.rev().take_while(|one| last.since_us < one.since_us).count()
+        };
+        self.consumers[place..].rotate_right(1);
     }
 
     /// Activates the next consumer if the active one has not returned in time. Returns when to check again.
@@ -515,16 +531,18 @@ impl Topology {
                 open.push(alternate.into());
             }
         }
-        let routed = |(queue, delay_ms): (Name, Option<u64>)| {
-            let policy = if delay_ms.is_some() { Arc::default() } else { Arc::clone(&self.queues.get(&queue)?.policy) };
-            let key = if self.key_prefix.is_empty() {
-                Arc::clone(&queue)
-            } else {
-                [&self.key_prefix[..], &queue].concat().into()
-            };
-            Some(Routed { queue, key, policy, delay_ms })
+        (queues.into_iter().filter_map(|(queue, delay_ms)| self.routed(queue, delay_ms)).collect(), depends)
+    }
+
+    /// A queue as a part of a route. `None` if it does not exist.
+    pub(crate) fn routed(&self, queue: Name, delay_ms: Option<u64>) -> Option<Routed> {
+        let policy = if delay_ms.is_some() { Arc::default() } else { Arc::clone(&self.queues.get(&queue)?.policy) };
+        let key = if self.key_prefix.is_empty() {
+            Arc::clone(&queue)
+        } else {
+            [&self.key_prefix[..], &queue].concat().into()
         };
-        (queues.into_iter().filter_map(routed).collect(), depends)
+        Some(Routed { queue, key, policy, delay_ms })
     }
 
     /// Whether a message in these queues can be dead-lettered to the default exchange with its own routing keys.
@@ -749,6 +767,7 @@ mod tests {
                 no_ack: false,
                 prefetch: 1,
                 priority,
+                since_us: 0,
                 has_credit: true,
                 credit,
                 mailbox: Arc::default(),

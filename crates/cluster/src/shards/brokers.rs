@@ -123,6 +123,7 @@ async fn answer_here(server: Arc<Server>, db: DbId, topic: Topic, body: Vec<u8>)
         Topic::Spread => Some(check_brokers(&server, db).await.err().unwrap_or_default().into_bytes()),
         Topic::Amqp => server.protocol_of(Port::Amqp)?.answer(body).await,
         Topic::Management => server.protocol_of(Port::AmqpHttp)?.answer(body).await,
+        Topic::RollCall => None,
     }
 }
 
@@ -130,6 +131,9 @@ async fn answer_here(server: Arc<Server>, db: DbId, topic: Topic, body: Vec<u8>)
 pub(crate) async fn answer(coordinator: &Coordinator, question: &[u8]) -> Vec<u8> {
     let [db, topic, body @ ..] = question else { return Vec::new() };
     let topic = Topic::decode(*topic);
+    if topic == Some(Topic::RollCall) {
+        return super::roll_call::answer(&coordinator.server, body).unwrap_or_default();
+    }
     let (Some(db), Some(topic)) = ((usize::from(*db) < DB_COUNT).then_some(DbId(*db)), topic) else {
         return Vec::new();
     };

@@ -27,6 +27,7 @@
 //! | `guests` | has the leader of shard 0 list the clients of this node |
 //! | `messages`, `events` | relay messages and invalidations to the subscribers |
 //! | `relays` | links the relay of an AMQP connection to that leader |
+//! | `roll_call` | asks all members for their relays, and whether they have restarted |
 //! | `subscriptions` | each node sends its subscription counts to all others |
 //! | `figures` | keys over several shards, for INFO and the metrics |
 //! | `cut`, `pins` | the files of all shards at one moment, for a backup |
@@ -57,6 +58,7 @@ pub(crate) mod replica;
 pub(crate) mod reports;
 pub mod requests;
 pub(crate) mod rescue;
+mod roll_call;
 mod router;
 pub mod rows;
 pub mod shutdown;
@@ -106,6 +108,8 @@ pub struct ShardManager {
     /// The connections for the frames of all replicas, by node and by whether the frames are urgent.
     frame_connections: Mutex<BTreeMap<(MemberId, bool), Arc<SharedConnection>>>,
     splits: split::Splits,
+    /// The new shards that this process has activated. Their first leader follows no restart.
+    activated: Mutex<BTreeSet<u32>>,
     horizons: tickets::Horizons,
     pins: pins::Pins,
     trials: requests::TrialCounts,

@@ -1,6 +1,7 @@
 //! Links the relay of an AMQP connection to the leader of its database (ADR 0074).
 //!
-//! A link opens as in `to_shard.rs`, with [`RELAYED`] added to the database.
+//! A link opens as in `to_shard.rs`, with [`RELAYED`] added to the database. The leader then sends 1, or 0 if `maxclients` refuses
+//! the client.
 //!
 //! Deliberately not here: what is sent on it (`api_amqp::failover`).
 
@@ -12,6 +13,7 @@ use service::Server;
 use service::forwarding::client::{ClientProtocol, ForwardedClient};
 use service::protocol::Leader;
 use std::sync::Arc;
+use tokio::io::AsyncReadExt;
 use tokio::time::timeout;
 
 /// Implements [`Router::reach_leader`](service::hooks::Router::reach_leader).
@@ -27,12 +29,18 @@ pub(super) async fn reach_leader(main: &Arc<Server>, db: DbId, login: &Forwarded
             let shard = search.shard();
             let server = Arc::clone(main);
             let mut replaced = Box::pin(async move { ShardManager::of(&server).await_successor(shard, node).await });
-            let stream = tokio::select! {
-                offered = timeout(DIAL_TIME_MAX, offer(main, node, db.0 | RELAYED, &state)) => offered.ok().and_then(Result::ok),
+            let opening = async {
+                let mut stream = timeout(DIAL_TIME_MAX, offer(main, node, db.0 | RELAYED, &state)).await.ok()?.ok()?;
+                Some((timeout(DIAL_TIME_MAX, stream.read_u8()).await.ok()?.ok()?, stream))
+            };
+            let opened = tokio::select! {
+                opened = opening => opened,
                 () = &mut replaced => None,
             };
-            if let Some(stream) = stream {
-                return Ok(Leader::Remote { link: Box::new(stream), replaced });
+            match opened {
+                Some((0, _)) => return Err("max number of clients reached".to_owned()),
+                Some((_, stream)) => return Ok(Leader::Remote { link: Box::new(stream), replaced }),
+                None => {}
             }
         }
         search.pause().await?;

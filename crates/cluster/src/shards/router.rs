@@ -20,6 +20,7 @@ use service::hooks::Router;
 use service::protocol::Leader;
 use service::shards::databases::Topic;
 use service::socket::Socket;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::task::AbortHandle;
 
@@ -119,6 +120,14 @@ impl Router for ShardManager {
         login: &'f ForwardedClient,
     ) -> BoxFuture<'f, Result<Leader, String>> {
         Box::pin(super::relays::reach_leader(main, db, login))
+    }
+
+    fn open_relays<'f>(&self, server: &'f Server) -> BoxFuture<'f, Option<BTreeSet<u64>>> {
+        Box::pin(super::roll_call::open_relays(server))
+    }
+
+    fn has_restarted<'f>(&self, server: &'f Server) -> BoxFuture<'f, bool> {
+        Box::pin(super::roll_call::has_restarted(server))
     }
 
     fn ask_leader<'f>(&'f self, db: DbId, topic: Topic, body: &'f [u8]) -> BoxFuture<'f, Result<Vec<u8>, String>> {

@@ -51,6 +51,9 @@ pub(crate) async fn answer(coordinator: &Arc<Coordinator>, body: &[u8]) -> Resul
 /// Lets a child serve its share. Returns when that is committed.
 pub(super) async fn activate(server: &Arc<Server>, share: Share) -> Result<(), String> {
     let (own, epoch, is_first) = (Arc::clone(server), server.node.leader_epoch(), server.node.is_being_filled());
+    if is_first {
+        ShardManager::of(server).activated.lock().insert(server.shard());
+    }
     let end = run_blocking(move || node::split::activate(&*own.node, share, || _ = own.read_libraries())).await;
     let end = end.map_err(|error| error.to_string())?;
     if is_first {

@@ -130,16 +130,21 @@ async fn serve_relayed(
     server: Arc<Server>,
     epoch: LeaderEpoch,
     login: ForwardedClient,
-    stream: Stream,
+    mut stream: Stream,
 ) -> io::Result<()> {
     let addresses = (login.address().unwrap_or(stream.tcp().peer_addr()?), stream.tcp().local_addr()?);
     let Some(protocol) = server.protocol_of(Port::Amqp) else { return Ok(()) };
-    let Some(client) = server.register_client(Port::Amqp, None, addresses, stream.tcp()) else { return Ok(()) };
+    let Some(client) = server.register_client(Port::Amqp, None, addresses, stream.tcp()) else {
+        stream.write_u8(0).await?;
+        return stream.flush().await;
+    };
     // The relay has seen it log in, and closes it if it is silent.
     client.set_forwarded(true);
     let clients = Arc::clone(&server.clients);
     let id = client.id();
-    protocol.serve_relayed(Relayed { server, epoch, client, login, link: Box::new(stream) }).await;
+    if stream.write_u8(1).await.is_ok() && stream.flush().await.is_ok() {
+        protocol.serve_relayed(Relayed { server, epoch, client, is_remote: true, login, link: Box::new(stream) }).await;
+    }
     clients.unregister(id);
     Ok(())
 }

@@ -217,6 +217,12 @@ fn split_headers<'j>(job: &Job<'j>) -> (Option<TimeMs>, &'j [u8]) {
     (expires, reader.rest())
 }
 
+/// The worker of a lease as clients see it. The consumer of TAKE can end with `\0amqp#ID`, which only LEASES returns.
+pub(super) fn without_connection(worker: &[u8]) -> &[u8] {
+    let digit_count = worker.iter().rev().take_while(|byte| byte.is_ascii_digit()).count();
+    worker[..worker.len() - digit_count].strip_suffix(b"\0amqp#").unwrap_or(worker)
+}
+
 /// Whether a message is offered to a consumer that has been available since `since`.
 fn is_offered(job: &Job<'_>, since: Option<TimeMs>, now: TimeMs) -> bool {
     job.attempts() == 0 && since.is_some_and(|since| since <= job.added_at) && now.0 - OFFER_MS < job.added_at.0

@@ -203,7 +203,7 @@ fn write_job(
         ("key", job.options.key.unwrap_or_default()),
         ("queue", key),
         ("state", state_name(job.state).as_bytes()),
-        ("worker", worker),
+        ("worker", super::amqp::without_connection(worker)),
         ("error", error),
         ("body", body),
     ];

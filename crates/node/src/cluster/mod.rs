@@ -199,6 +199,7 @@ pub struct Cluster {
     /// The last entry that the applier has finished.
     applied_index: AtomicU64,
     commit_index: AtomicU64,
+    first_term: AtomicU64,
     /// Held by a checkpoint cycle, a merge, or the applier while it loads the live state.
     maintenance: Mutex<()>,
     drafts: Mutex<Drafts>,
@@ -264,6 +265,7 @@ impl Cluster {
             applied_end: AtomicU64::new(Position::ZERO.to_raw()),
             applied_index: AtomicU64::new(0),
             commit_index: AtomicU64::new(0),
+            first_term: AtomicU64::new(0),
             maintenance: Mutex::default(),
             drafts: Mutex::default(),
             drafts_changed: Condvar::new(),

@@ -40,6 +40,9 @@ impl StatusPublisher {
         let is_changed = leader != self.leader;
         if is_changed {
             (self.leader, self.since_ns) = (leader, now_ns);
+            if leader.is_some() && cluster.first_term() == 0 {
+                cluster.first_term.store(driver.term(), Ordering::Release);
+            }
         }
         if is_changed || self.published_ns + driver.tick_ns() * 3 / 4 <= now_ns {
             self.published_ns = now_ns;
@@ -108,6 +111,11 @@ impl Cluster {
     /// The end of the committed part of the journal, while this node leads.
     pub fn committed_end(&self) -> Position {
         self.gate.committed()
+    }
+
+    /// The first term in which this process has known a leader; 0 if there is none yet.
+    pub fn first_term(&self) -> u64 {
+        self.first_term.load(Ordering::Acquire)
     }
 
     /// The index of a recently committed entry. Every write that begins from now on gets a later one.

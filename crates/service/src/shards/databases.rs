@@ -111,6 +111,8 @@ net::tags! {
         Amqp = 2,
         /// A question for the protocol of `amqp-http-port`.
         Management = 3,
+        /// What a member has kept from before an election. Any member answers it.
+        RollCall = 4,
     }
 }
 

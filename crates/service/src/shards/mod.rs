@@ -68,6 +68,8 @@ pub struct Shards {
     pub wake: Notify,
     /// The keys that clients of any node watch here, by their tokens.
     pub watches: Mutex<HashMap<u64, Watched>>,
+    /// The AMQP connections of this node that a new leader would continue, by their ids.
+    pub amqp_relays: Mutex<BTreeMap<u64, base::DbId>>,
     /// The clients of other nodes that call this one.
     pub guests: Arc<guests::Guests>,
     /// The clients of other nodes to which clients of this one redirect their invalidations.

@@ -1,7 +1,7 @@
 //! What the session of a relayed connection needs from its leader (ADR 0074): the client's login, and receipts for its writes.
 //!
-//! A session is one long call. Each of its receipts has two integer replies: a number that the session has chosen for the write,
-//! and the reply of the command.
+//! A session is one long call. Each of its receipts has pairs of replies: a number that the session has chosen for the write,
+//! and its result.
 //!
 //! Deliberately not here: fencing. The protocol stops a session before it reads that session's receipts.
 
@@ -34,11 +34,6 @@ impl Server {
     /// Whether this node is in a cluster with the feature `failover`.
     pub fn has_relays(&self) -> bool {
         self.is_cluster_member() && self.main().node.features.is_enabled(Features::FAILOVER)
-    }
-
-    /// Whether the connections of an earlier leader may still be open.
-    pub fn expects_relays(&self) -> bool {
-        self.has_relays() && self.main().node.cluster.as_ref().is_some_and(|cluster| 1 < cluster.members().list().len())
     }
 
     /// The reply of each write that [`write_with_receipt`] has committed after the ticket's horizon, by its number.
@@ -78,10 +73,32 @@ pub async fn write_with_receipt(
     number: u64,
     args: &[&[u8]],
 ) -> Result<i64, CallError> {
+    write_after(executor, ticket, &[number as i64], args).await
+}
+
+/// As [`write_with_receipt`], but the receipt has `result` for `number`. The command's own reply gets the number 0.
+pub async fn write_with_result(
+    executor: &mut Executor,
+    ticket: Ticket,
+    (number, result): (u64, i64),
+    args: &[&[u8]],
+) -> Result<(), CallError> {
+    write_after(executor, ticket, &[number as i64, result, 0], args).await.map(drop)
+}
+
+/// Runs a command whose receipt begins with `integers`.
+async fn write_after(
+    executor: &mut Executor,
+    ticket: Ticket,
+    integers: &[i64],
+    args: &[&[u8]],
+) -> Result<i64, CallError> {
     executor.begin();
-    Reply::new(&mut executor.out, Protocol::Resp3).integer(number as i64);
     let mut receipts = Receipts::new(ticket.call, ticket.horizon.term, Arc::default());
-    receipts.add_reply(executor.out.len());
+    for integer in integers {
+        Reply::new(&mut executor.out, Protocol::Resp3).integer(*integer);
+        receipts.add_reply(executor.out.len());
+    }
     executor.session.receipts = Some(Box::new(receipts));
     let reply = executor.execute_own(args, &mut Unwatched).await;
     executor.session.receipts = None;

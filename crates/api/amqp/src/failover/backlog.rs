@@ -61,6 +61,8 @@ pub struct Backlog {
     kept_bytes: usize,
     /// The channels of the kept frames, as last reported.
     unstored: Vec<(u16, u64)>,
+    /// The frames before this offset were not kept, for lack of memory.
+    forgotten: u64,
 }
 
 impl Backlog {
@@ -74,16 +76,40 @@ impl Backlog {
         self.input.len() + self.kept_bytes + size_of_val(&self.kept[..])
     }
 
+    /// Drops the kept frames. No new session can continue until their messages are stored.
+    pub fn forget_kept(&mut self) {
+        self.kept = Vec::new();
+        self.kept_bytes = 0;
+        self.forgotten = self.offset;
+    }
+
+    /// Whether it has all that a new session needs.
+    pub fn is_whole(&self) -> bool {
+        self.unstored.iter().all(|(_, first)| self.forgotten < *first)
+    }
+
+    /// Drops the unsent input from its first barrier on.
+    pub fn drop_from_barrier(&mut self) {
+        let mut end = self.sent_bytes;
+        while let Ok(Some((frame, bytes))) = amqp::read(&self.input[end..], self.frame_bytes_max)
+            && role_of(&frame) != Role::Barrier
+        {
+            end += bytes;
+        }
+        self.input.truncate(end);
+    }
+
     /// Whether more may be read from the client.
     pub fn has_room(&self) -> bool {
         self.input.len() < INPUT_BYTES_MAX
     }
 
-    /// Whether the session has input for which it may leave a receipt: a message, tx.commit or queue.purge.
+    /// Whether the session has input for which it may leave a receipt: a message, tx.commit, queue.purge or queue.delete.
     pub fn has_sent_writes(&self) -> bool {
         let mut sent = &self.input[..self.sent_bytes];
         while let Ok(Some((frame, bytes))) = amqp::read(sent, self.frame_bytes_max) {
-            if role_of(&frame) == Role::Content || matches!(frame.payload, [0, 90, 0, 20, ..] | [0, 50, 0, 30, ..]) {
+            if role_of(&frame) == Role::Content || matches!(frame.payload, [0, 90, 0, 20, ..] | [0, 50, 0, 30 | 40, ..])
+            {
                 return true;
             }
             sent = &sent[bytes..];

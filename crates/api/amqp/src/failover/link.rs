@@ -3,8 +3,8 @@
 //! ```text
 //! message      kind:u8 body:bytes
 //!
-//! 1 open       id attempt db frame_max channel_max blocked cancel (user vhost properties):bytes    the connection's settings
-//!              offset may_have_written entry*                                                      where the session begins
+//! 1 open       id attempt secret db frame_max channel_max blocked cancel (user vhost properties):bytes    the connection's settings
+//!              offset may_have_written entry*                                                             where the session begins
 //! 2 input      the client's frames
 //! 3 progress   received unsent wants_report
 //! 4 close
@@ -43,6 +43,8 @@ pub struct Settings {
     pub id: u64,
     /// Counts its links.
     pub attempt: u64,
+    /// The secret part of its direct reply-to addresses.
+    pub reply_secret: u64,
     /// The database of its virtual host.
     pub db: DbId,
     /// The negotiated frame size.
@@ -154,7 +156,7 @@ pub fn read_flag(reader: &mut Reader<'_>) -> Result<bool, Truncated> {
 
 impl Settings {
     fn put(&self, out: &mut Vec<u8>) {
-        put_numbers(out, [self.id, self.attempt, self.db.0.into(), self.frame_bytes_max as u64]);
+        put_numbers(out, [self.id, self.attempt, self.reply_secret, self.db.0.into(), self.frame_bytes_max as u64]);
         put_numbers(out, [self.channel_max.into(), self.supports_blocked.into(), self.supports_cancel.into()]);
         for text in [self.user.as_bytes(), &self.vhost, &self.properties] {
             put_bytes(out, text);
@@ -165,6 +167,7 @@ impl Settings {
         let settings = Settings {
             id: reader.varint()?,
             attempt: reader.varint()?,
+            reply_secret: reader.varint()?,
             db: DbId(read_number(reader)?),
             frame_bytes_max: read_number(reader)?,
             channel_max: read_number(reader)?,
@@ -347,6 +350,7 @@ mod tests {
         let settings = Settings {
             id: u64::MAX,
             attempt: 2,
+            reply_secret: 77,
             db: DbId(3),
             frame_bytes_max: 4096,
             channel_max: 2047,

@@ -1,10 +1,11 @@
 //! A relay's copy of its session's state: a map whose values only sessions understand (`state.rs`).
 //!
 //! ```text
-//! entry   channel kind number value:bytes      kind 0: the channel, or the connection in channel 0; 1: a consumer; 2: a delivery
+//! entry   channel kind number value:bytes      kind 0: the channel, or the connection in channel 0; 1: a consumer;
+//!                                              2: a delivery; 3: a route
 //! ```
 //!
-//! An empty value removes the item. Removing a channel also removes its consumers and deliveries.
+//! An empty value removes the item. Removing a channel also removes its other items.
 
 use super::link::{put_numbers, read_number};
 use base::codec::put_bytes;
@@ -18,8 +19,10 @@ pub enum Item {
     Consumer(u64),
     /// The unsettled delivery with this tag.
     Delivery(u64),
-    /// Everything else.
+    /// The settings and counters.
     Modes,
+    /// The route with this index in the open transaction.
+    Route(u64),
 }
 
 /// Appends an entry.
@@ -28,6 +31,7 @@ pub fn put_entry(out: &mut Vec<u8>, channel: u16, item: Item, value: &[u8]) {
         Item::Modes => (0, 0),
         Item::Consumer(number) => (1, number),
         Item::Delivery(tag) => (2, tag),
+        Item::Route(index) => (3, index),
     };
     put_numbers(out, [channel.into(), kind, number]);
     put_bytes(out, value);
@@ -40,6 +44,7 @@ pub fn read_entry<'e>(reader: &mut Reader<'e>) -> Result<(u16, Item, &'e [u8]), 
         (0, _) => Item::Modes,
         (1, number) => Item::Consumer(number),
         (2, tag) => Item::Delivery(tag),
+        (3, index) => Item::Route(index),
         _ => return Err(Truncated),
     };
     Ok((channel, item, reader.bytes()?))
@@ -91,4 +96,48 @@ pub struct Mirrored {
     pub settled: Vec<u64>,
     /// The numbers of the consumers that were added, changed or removed.
     pub consumers: Vec<u64>,
+    /// The number of its routes.
+    pub route_count: usize,
+}
+
+/// The encoded routes of the messages in an open transaction. A new session gets the messages again, and must not route them anew.
+#[derive(Default)]
+pub struct KeptRoutes {
+    all: Vec<Vec<u8>>,
+    bytes: usize,
+    /// How many of their messages have arrived in this session, and how many of them the mirror has.
+    arrived_count: usize,
+    mirrored_count: usize,
+}
+
+impl KeptRoutes {
+    /// Their memory.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Appends a route.
+    pub fn push(&mut self, route: Vec<u8>) {
+        self.bytes += size_of_val(&route) + route.len();
+        self.all.push(route);
+    }
+
+    /// The route of the next message, if it is known.
+    pub fn upcoming(&self) -> Option<&[u8]> {
+        self.all.get(self.arrived_count).map(Vec::as_slice)
+    }
+
+    /// Notes that the next message has arrived.
+    pub fn advance(&mut self) {
+        self.arrived_count += 1;
+    }
+
+    /// Appends the entries that bring the mirror up to date. It may have the routes of an earlier transaction.
+    pub fn put_changes(&mut self, out: &mut Vec<u8>, channel: u16, mirrored: &mut Mirrored) {
+        for index in self.mirrored_count..self.all.len().max(mirrored.route_count) {
+            put_entry(out, channel, Item::Route(index as u64), self.all.get(index).map_or(&[], Vec::as_slice));
+        }
+        self.mirrored_count = self.all.len();
+        mirrored.route_count = self.all.len();
+    }
 }

@@ -170,7 +170,8 @@ impl Relay {
         let Some(protocol) = server.protocol_of(Port::Amqp) else { return ControlFlow::Continue(()) };
         let (near, far) = tokio::io::duplex(LOCAL_LINK_BYTES);
         let epoch = server.leader_epoch();
-        let relayed = Relayed { server, epoch, client, login: self.login.clone(), link: Box::new(far) };
+        let relayed =
+            Relayed { server, epoch, client, is_remote: false, login: self.login.clone(), link: Box::new(far) };
         tokio::join!(self.serve_link(Box::new(near), Box::pin(pending())), protocol.serve_relayed(relayed)).0
     }
 
@@ -178,6 +179,11 @@ impl Relay {
     async fn serve_link(&mut self, stream: Box<dyn LinkStream>, replaced: BoxFuture<'static, ()>) -> ControlFlow<()> {
         match self.exchange(Link::new(stream), replaced).await {
             Ok(()) if self.is_closing => self.close(Farewell::ByServer).await,
+            Ok(()) if !self.backlog.is_whole() => {
+                let farewell = self
+                    .give_up("the connection cannot continue after a failover: its node had no memory for a message");
+                self.close(farewell).await
+            }
             Ok(()) => ControlFlow::Continue(()),
             Err(farewell) => self.close(farewell).await,
         }
@@ -209,15 +215,32 @@ impl Relay {
             }
             self.is_client_gone |= self.socket.send_some(&mut self.unsent).await.is_err();
             self.output_memory.force(self.unsent.len());
-            self.input_memory.resize_or_evict(self.backlog.bytes());
+            self.reserve_backlog();
             if self.link.is_established && !self.link.has_sent_close {
                 self.feed(&mut link);
             }
         }
     }
 
+    /// Counts the memory of the backlog. A lack of it must not refuse a message that the leader accepts.
+    fn reserve_backlog(&mut self) {
+        // A session on this node has reserved room for a second copy of its unstored messages.
+        let own_bytes = self.input_memory.bytes() + self.output_memory.bytes();
+        let shared_bytes = self.socket.client().memory().bytes().saturating_sub(own_bytes);
+        if !self.input_memory.try_resize(self.backlog.bytes().saturating_sub(shared_bytes)) {
+            self.backlog.forget_kept();
+            self.input_memory.force(self.backlog.bytes().saturating_sub(shared_bytes));
+        }
+    }
+
     fn apply(&mut self, report: Report<'_>) -> Result<(), Truncated> {
         self.backlog.advance(report.handled, report.unstored)?;
+        if self.mirror.is_empty() {
+            self.server.shards().amqp_relays.lock().insert(self.settings.id, self.settings.db);
+        } else if self.is_client_gone && !self.link.is_established {
+            // The client has left during the pause. A late purge or deletion could undo what it has done elsewhere since.
+            self.backlog.drop_from_barrier();
+        }
         self.mirror.apply(report.entries)?;
         self.is_closing |= report.is_closing;
         self.link.is_established = true;
@@ -318,7 +341,7 @@ impl Relay {
         }
     }
 
-    /// Queues connection.close, because no leader can be reached.
+    /// Queues connection.close, because no session can continue.
     fn give_up(&mut self, reason: &str) -> Farewell {
         self.server.statistics.failures.note(Failure::Unavailable, reason);
         let Refusal { code, text } = Refusal::connection_forced(reason);
@@ -328,13 +351,25 @@ impl Relay {
         Farewell::ByServer
     }
 
+    /// Lets a roll call show that no session will continue the connection.
+    fn unlist(&self) {
+        self.server.shards().amqp_relays.lock().remove(&self.settings.id);
+    }
+
     /// Ends the client's stream. Errors are ignored, because the connection ends in any case.
     async fn close(&mut self, farewell: Farewell) -> ControlFlow<()> {
+        self.unlist();
         _ = self.socket.send_some(&mut self.unsent).await;
         if farewell != Farewell::Abrupt {
             _ = linger(&mut self.socket, &mut self.unsent, farewell).await;
         }
         _ = timeout(TICK_MAX, self.socket.shut()).await;
         ControlFlow::Break(())
+    }
+}
+
+impl Drop for Relay {
+    fn drop(&mut self) {
+        self.unlist();
     }
 }

@@ -6,7 +6,8 @@
 //!                                            └── GRACE passes ─► messages requeued, queues deleted ─► removed
 //! ```
 //!
-//! A lease names its connection in the worker, `ADDRESS#ID`, and an exclusive queue in its row.
+//! A lease names its connection in the worker, and an exclusive queue in its row. The grace period ends early if a *roll call* of
+//! all members shows that the relay is gone.
 //!
 //! Invariant: only the task that has locked a connection's [`Holdings`] changes its leases.
 
@@ -14,8 +15,7 @@ use crate::broker::{Broker, Vhost};
 use crate::changes;
 use crate::dead_letters::{self, IDS_MAX, RETRY, Reason};
 use crate::refusal::logged;
-use crate::topology::Name;
-use base::number::parse_u64;
+use crate::topology::{Name, Queue};
 use parking_lot::Mutex;
 use service::executor::{CallError, Executor};
 use service::protocol::LeaderEpoch;
@@ -23,14 +23,20 @@ use service::shards::sessions::await_epoch_end;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::sync::{OwnedMutexGuard, watch};
+use tokio::sync::{Notify, OwnedMutexGuard, watch};
 use tokio::time::sleep;
 
 /// How long a leader waits for a connection to continue.
 pub const GRACE: Duration = Duration::from_secs(7);
+/// How long a queue waits for its consumers. It is longer, so that the next consumer gets the requeued messages first.
+pub const CONSUMER_GRACE: Duration = GRACE.saturating_add(Duration::from_millis(250));
+/// The pause before each roll call. Most connections return within it.
+const ROLL_CALL_INTERVAL: Duration = Duration::from_millis(200);
 /// This bit distinguishes the id of a relayed connection from a client id.
 pub const RELAYED_ID: u64 = 1 << 63;
-/// How often a declaration checks whether the owner of its queue has returned.
+/// Precedes that id in the worker of a lease. SHOW leaves both out.
+const CONNECTION_MARK: &str = "\0amqp#";
+/// How often a request checks whether the owner or the consumers of its queue have returned.
 const OWNER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How often each leased message has been delivered, by its id.
@@ -52,11 +58,13 @@ struct Seat {
     /// The number of its latest link. The session has the receiver.
     attempt: watch::Sender<u64>,
     holdings: Arc<tokio::sync::Mutex<Holdings>>,
+    /// The client id of its session, once that has restored the connection. `None` while the connection is *absent*.
+    client: Option<u64>,
 }
 
 impl Seat {
     fn new(holdings: Holdings) -> Seat {
-        Seat { attempt: watch::Sender::new(0), holdings: Arc::new(holdings.into()) }
+        Seat { attempt: watch::Sender::new(0), holdings: Arc::new(holdings.into()), client: None }
     }
 }
 
@@ -66,6 +74,8 @@ pub struct Seats {
     all: Mutex<HashMap<u64, Seat>>,
     /// Until then, a connection without a seat has had nothing to release.
     awaited_until: Mutex<Option<Instant>>,
+    /// Starts the roll calls.
+    vacated: Notify,
 }
 
 impl Seats {
@@ -93,6 +103,21 @@ impl Seats {
         is_latest.then_some((holdings, successor))
     }
 
+    /// Notes that a session has restored a connection, or with `None`, that it leaves the connection to another.
+    pub fn set_client(&self, id: u64, client: Option<u64>) {
+        if let Some(seat) = self.all.lock().get_mut(&id) {
+            seat.client = client;
+        }
+        if client.is_none() {
+            self.vacated.notify_one();
+        }
+    }
+
+    /// The client id that a connection has on this node. `None` if it is absent.
+    pub fn client_of(&self, id: u64) -> Option<u64> {
+        if id & RELAYED_ID == 0 { Some(id) } else { self.all.lock().get(&id)?.client }
+    }
+
     /// Removes a seat, unless a later session has arrived.
     fn remove(&self, id: u64, attempt: u64) {
         let mut all = self.all.lock();
@@ -105,20 +130,25 @@ impl Seats {
     /// again at once. It must neither find them locked, nor lose them when the grace period ends.
     pub async fn await_owner(&self, vhost: &Vhost, queue: &[u8]) {
         let is_absent = |id| self.all.lock().get(&id).is_some_and(|seat| seat.attempt.is_closed());
-        let is_vacant = || {
-            let topology = vhost.topology.lock();
-            topology.queues.get(queue).is_some_and(|queue| queue.is_abandoned() || queue.owner.is_some_and(is_absent))
-        };
-        let begun = Instant::now();
-        while is_vacant() && begun.elapsed() < 2 * GRACE {
-            sleep(OWNER_POLL_INTERVAL).await;
-        }
+        wait_while(vhost, queue, |queue| queue.is_abandoned() || queue.owner.is_some_and(is_absent)).await;
+    }
+}
+
+/// Waits while a queue has no consumers, but some may return. A new exclusive consumer would lock them out.
+pub async fn await_consumers(vhost: &Vhost, queue: &[u8]) {
+    wait_while(vhost, queue, |queue| queue.consumers.is_empty() && queue.awaits_consumers()).await;
+}
+
+async fn wait_while(vhost: &Vhost, queue: &[u8], condition: impl Fn(&Queue) -> bool) {
+    let begun = Instant::now();
+    while vhost.topology.lock().queues.get(queue).is_some_and(&condition) && begun.elapsed() < 2 * GRACE {
+        sleep(OWNER_POLL_INTERVAL).await;
     }
 }
 
 /// The worker in the leases of a relayed connection.
 pub fn worker_of(address: &str, id: u64) -> String {
-    format!("{address}#{}", id & !RELAYED_ID)
+    format!("{address}{CONNECTION_MARK}{id}")
 }
 
 /// The leases in a queue, by the relayed connection that has them.
@@ -127,8 +157,8 @@ async fn list_leases(broker: &Broker, vhost: &Vhost, queue: &[u8]) -> Result<BTr
     let reply = executor.query(&[b"AMQP", b"LEASES", &vhost.key(queue)]).await?;
     let mut leases = BTreeMap::<_, Leases>::new();
     for [id, attempts, worker] in reply.elements().as_chunks::<3>().0 {
-        let number = worker.as_bytes().and_then(|worker| parse_u64(worker.split(|byte| *byte == b'#').nth(1)?));
-        let own = leases.entry(number.map(|number| number | RELAYED_ID)).or_default();
+        let parts = worker.as_bytes().and_then(|worker| str::from_utf8(worker).ok()?.rsplit_once(CONNECTION_MARK));
+        let own = leases.entry(parts.and_then(|(_, connection)| connection.parse().ok())).or_default();
         own.insert(id.as_bytes().unwrap_or_default().to_vec(), attempts.integer() as u64);
     }
     Ok(leases)
@@ -185,51 +215,97 @@ pub async fn load(broker: &Arc<Broker>, epoch: LeaderEpoch) -> Result<(), CallEr
             }
         }
     }
-    let until = Instant::now() + GRACE;
+    let now = Instant::now();
     for vhost in &vhosts {
         for queue in vhost.topology.lock().queues.values_mut() {
-            queue.await_consumers(until, true);
+            queue.await_consumers(now + CONSUMER_GRACE, true);
         }
     }
-    *broker.seats.awaited_until.lock() = Some(until);
+    *broker.seats.awaited_until.lock() = Some(now + GRACE);
     let ids: Vec<u64> = found.keys().copied().collect();
     *broker.seats.all.lock() = found.into_iter().map(|(id, holdings)| (id, Seat::new(holdings))).collect();
     for id in ids {
         release_later(broker, epoch, id, 0);
     }
+    if vhosts.iter().any(|vhost| !vhost.topology.lock().queues.is_empty()) {
+        broker.seats.vacated.notify_one();
+    }
     Ok(())
+}
+
+/// Runs `work` in a task that ends with the leader's epoch.
+fn spawn_in_epoch(broker: Arc<Broker>, epoch: LeaderEpoch, work: impl Future<Output = ()> + Send + 'static) {
+    tokio::spawn(async move {
+        tokio::select! {
+            biased;
+            () = await_epoch_end(&broker.server, epoch) => {}
+            () = broker.server.await_closed() => {}
+            () = work => {}
+        }
+    });
 }
 
 /// Releases what a connection holds, unless a session after `attempt` arrives within [`GRACE`].
 pub fn release_later(broker: &Arc<Broker>, epoch: LeaderEpoch, id: u64, attempt: u64) {
     let broker = Arc::clone(broker);
-    tokio::spawn(async move {
-        let releasing = async {
-            sleep(GRACE).await;
-            // The disk may be full, or a transfer of the leadership may be aborted.
-            while broker.server.leader_epoch() == epoch && release(&broker, id, attempt).await.is_err() {
-                sleep(RETRY).await;
+    spawn_in_epoch(Arc::clone(&broker), epoch, async move {
+        sleep(GRACE).await;
+        // The disk may be full, or a transfer of the leadership may be aborted.
+        while broker.server.leader_epoch() == epoch && !release(&broker, id, attempt).await.unwrap_or(false) {
+            sleep(RETRY).await;
+        }
+        broker.seats.remove(id, attempt);
+    });
+}
+
+/// Calls the roll while connections are absent.
+pub fn watch_absences(broker: &Arc<Broker>, epoch: LeaderEpoch) {
+    let broker = Arc::clone(broker);
+    spawn_in_epoch(Arc::clone(&broker), epoch, async move {
+        loop {
+            broker.seats.vacated.notified().await;
+            let begun = Instant::now();
+            while begun.elapsed() < GRACE {
+                sleep(ROLL_CALL_INTERVAL).await;
+                if call_roll(&broker).await {
+                    break;
+                }
             }
-        };
-        tokio::select! {
-            biased;
-            () = await_epoch_end(&broker.server, epoch) => {}
-            () = broker.server.await_closed() => {}
-            () = releasing => {}
         }
     });
 }
 
-async fn release(broker: &Arc<Broker>, id: u64, attempt: u64) -> Result<(), CallError> {
+/// Releases what the connections hold whose relays are gone. If no other is absent, the queues stop waiting, and it returns true.
+async fn call_roll(broker: &Arc<Broker>) -> bool {
+    // The answers say nothing about a connection that leaves after the question.
+    let asked_at = Instant::now();
+    let if_absent = |(id, seat): (&u64, &Seat)| seat.client.is_none().then(|| (*id, *seat.attempt.borrow()));
+    let absent: Vec<_> = broker.seats.all.lock().iter().filter_map(if_absent).collect();
+    let Some(open) = broker.server.router().open_relays(&broker.server).await else { return false };
+    let mut is_settled = open.iter().all(|id| broker.seats.client_of(*id).is_some());
+    for (id, attempt) in absent {
+        is_settled &= open.contains(&id) || release(broker, id, attempt).await.unwrap_or(false);
+    }
+    if is_settled {
+        for vhost in broker.vhosts() {
+            for (name, queue) in &mut vhost.topology.lock().queues {
+                if queue.stop_awaiting(asked_at + CONSUMER_GRACE) {
+                    broker.schedule(&vhost, name, Instant::now());
+                }
+            }
+        }
+    }
+    is_settled
+}
+
+/// Returns false if it must be tried again, because another task has the holdings.
+async fn release(broker: &Arc<Broker>, id: u64, attempt: u64) -> Result<bool, CallError> {
     // Locked under the lock of the seats, so that no later session comes in between.
-    let locked = broker
-        .seats
-        .all
-        .lock()
-        .get(&id)
-        .filter(|seat| *seat.attempt.borrow() == attempt)
-        .and_then(|seat| Arc::clone(&seat.holdings).try_lock_owned().ok());
-    let Some(mut holdings) = locked else { return Ok(()) };
+    let locked = match broker.seats.all.lock().get(&id) {
+        Some(seat) if *seat.attempt.borrow() == attempt => Arc::clone(&seat.holdings).try_lock_owned(),
+        _ => return Ok(true),
+    };
+    let Ok(mut holdings) = locked else { return Ok(false) };
     holdings.is_intact = false;
     if let Some(vhost) = holdings.vhost.clone().filter(|vhost| !vhost.is_deleted() && broker.server.has_whole(vhost.db))
     {
@@ -243,8 +319,8 @@ async fn release(broker: &Arc<Broker>, id: u64, attempt: u64) -> Result<(), Call
             changes.delete_queue(&queue).await?;
         }
     }
-    broker.seats.remove(id, attempt);
-    Ok(())
+    holdings.vhost = None;
+    Ok(true)
 }
 
 /// The leases of a connection in a queue. They are no longer `known` afterwards, because the caller changes them.

@@ -7,10 +7,11 @@
 //! ```
 
 use super::link::{Link, Message, Opening};
-use super::seats::{self, GRACE, Holdings};
+use super::seats::{self, CONSUMER_GRACE, Holdings};
 use super::uplink::{SILENCE_MAX, Uplink};
 use crate::broker::Broker;
 use crate::connection::{AmqpConnection, Stage};
+use crate::names;
 use crate::peer::Peer;
 use crate::refusal::{MethodError, Refusal};
 use engine::receipts::CallId;
@@ -50,7 +51,7 @@ async fn read_opening(link: &mut Link) -> Option<Box<Opening>> {
 
 async fn serve_in_epoch(broker: &Arc<Broker>, relayed: Relayed) {
     let executor = relayed.executor("amqp");
-    let Relayed { epoch, client, link, .. } = relayed;
+    let Relayed { epoch, client, is_remote, link, .. } = relayed;
     let mut link = Link::new(link);
     let Some(opening) = read_opening(&mut link).await else { return };
     if broker.server.must_forward() || !broker.load().await {
@@ -60,7 +61,8 @@ async fn serve_in_epoch(broker: &Arc<Broker>, relayed: Relayed) {
     let attempt = opening.settings.attempt;
     let Some((mut holdings, successor)) = broker.seats.take(id, attempt).await else { return };
     let ticket = Ticket { call: CallId { run: id, number: attempt }, horizon: broker.server.horizon() };
-    let uplink = Uplink::new(link, client, successor, ticket, opening.offset);
+    let uplink =
+        Uplink::new(link, (client, is_remote), successor, ticket, opening.offset, names::of_queue(&broker.server));
     let mut connection = AmqpConnection::with(Arc::clone(broker), executor, Peer::Relay(Box::new(uplink)));
     connection.epoch = epoch;
     connection.run_session(opening, &mut holdings).await;
@@ -74,6 +76,9 @@ impl AmqpConnection {
     async fn run_session(&mut self, opening: Box<Opening>, holdings: &mut Holdings) {
         let opened = self.open_session(&opening, holdings).await;
         let is_restored = opened.is_ok();
+        if is_restored {
+            self.broker.seats.set_client(self.id, Some(self.executor.client().id()));
+        }
         let method = if opening.entries.is_empty() { (10, 40) } else { (0, 0) };
         drop(opening);
         let mut input = Vec::new();
@@ -112,6 +117,7 @@ impl AmqpConnection {
     async fn open_session(&mut self, opening: &Opening, holdings: &mut Holdings) -> Result<(), MethodError> {
         let settings = &opening.settings;
         self.id = settings.id;
+        self.reply_secret = settings.reply_secret;
         self.worker = seats::worker_of(self.executor.client().address(), settings.id).into();
         self.offset = opening.offset;
         self.frame_bytes_max = settings.frame_bytes_max;
@@ -148,6 +154,7 @@ impl AmqpConnection {
 
     /// Withdraws the consumers, and leaves their messages and queues for the next session.
     async fn suspend(&mut self) {
+        self.broker.seats.set_client(self.id, None);
         for (channel_number, channel) in std::mem::take(&mut self.channels) {
             for (number, mut consumer) in channel.consumers {
                 if let Some(pending) = consumer.take_wait() {
@@ -155,7 +162,7 @@ impl AmqpConnection {
                     drop(pending.cancel().await);
                 }
                 let vhost = self.vhost();
-                let until = Instant::now() + GRACE;
+                let until = Instant::now() + CONSUMER_GRACE;
                 if let Some(queue) = vhost.topology.lock().queues.get_mut(&consumer.queue) {
                     queue.await_consumers(until, consumer.is_active);
                     queue.remove_consumer(self.consumer_id(channel_number, number));
@@ -174,6 +181,11 @@ impl AmqpConnection {
     #[inline]
     pub(crate) fn earlier_reply(&mut self) -> Option<i64> {
         self.peer.uplink()?.written.get(&self.offset).copied()
+    }
+
+    /// Whether an earlier session has handled the current frame, and has committed a later write of its channel.
+    pub(crate) fn is_overtaken(&mut self, channel: u16) -> bool {
+        self.peer.uplink().is_some_and(|uplink| uplink.has_later_write(channel, self.offset))
     }
 
     /// Runs the write of the current frame, whose reply is an integer. A session leaves a receipt for it.

@@ -2,10 +2,12 @@
 //!
 //! ```text
 //! connection   time shard ticket consumer_last is_blocked has_queues count (offset reply)* acknowledged:ids requeued:ids
-//! consumer     tag:bytes queue:bytes no_ack is_exclusive priority prefetch is_active
+//!              next_name:bytes (connection offset index)*       the last direct reply from each connection
+//! consumer     tag:bytes queue:bytes no_ack is_exclusive priority prefetch is_active since
 //! delivery     id:bytes consumer attempts                       consumer 0: basic.get
 //! modes        is_closing is_stopped prefetch shared_prefetch tag_last awaited_replies queue_last:bytes reply_consumer:bytes
 //!              0 │ 1 confirmed │ 2 (tag settlement)*            plain │ with confirms │ with transactions
+//! route        count (queue:bytes delay)*                       delay 0: none; otherwise one more than its milliseconds
 //! ids          count id:bytes*
 //! ```
 //!
@@ -15,17 +17,19 @@ use super::link::{Opening, Report, put_numbers, read_flag, read_number};
 use super::mirror::{Item, Mirrored, put_entry, read_entry};
 use super::seats::{self, Holdings, Leases};
 use super::uplink::refusal_number;
+use crate::broker::ReplyOrigin;
 use crate::channel::{Channel, ChannelConsumer, Confirms, Delivery, Settlement, Transaction};
 use crate::connection::{AmqpConnection, Stage};
-use crate::consume::{ConsumeOptions, by_queue};
+use crate::consume::{ConsumeOptions, Place, by_queue};
 use crate::refusal::{MethodError, Refusal};
-use crate::topology::Name;
+use crate::topology::{Name, Route, Routed, Topology};
 use base::codec::{put_bytes, put_varint};
 use base::{Reader, Truncated};
 use clients::failures::Failure;
 use service::shards::sessions::{ResolveError, Ticket};
 use service::socket::End;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 use wire::amqp::Method;
 
@@ -94,7 +98,28 @@ fn put_consumer(out: &mut Vec<u8>, consumer: &ChannelConsumer) {
     put_bytes(out, &consumer.tag);
     put_bytes(out, &consumer.queue);
     put_numbers(out, [consumer.no_ack.into(), consumer.is_exclusive.into(), consumer.priority.cast_unsigned().into()]);
-    put_numbers(out, [consumer.prefetch.into(), consumer.is_active.into()]);
+    put_numbers(out, [consumer.prefetch.into(), consumer.is_active.into(), consumer.since_us.cast_unsigned()]);
+}
+
+fn encode_route(route: &[Routed]) -> Vec<u8> {
+    let mut out = Vec::new();
+    put_varint(&mut out, route.len() as u64);
+    for one in route {
+        put_bytes(&mut out, &one.queue);
+        put_varint(&mut out, one.delay_ms.map_or(0, |ms| ms + 1));
+    }
+    out
+}
+
+/// Decodes a route, without the queues that were deleted since.
+fn decode_route(bytes: &[u8], topology: &Topology) -> Result<Route, Truncated> {
+    let mut reader = Reader::new(bytes);
+    let mut route = Vec::new();
+    for _ in 0..reader.varint()? {
+        let routed = topology.routed(reader.bytes()?.into(), reader.varint()?.checked_sub(1));
+        route.extend(routed.filter(|one| topology.uses_key(&one.queue)));
+    }
+    Ok(route.into())
 }
 
 fn put_modes(out: &mut Vec<u8>, channel: &Channel) {
@@ -175,6 +200,9 @@ fn put_changes(out: &mut Vec<u8>, value: &mut Vec<u8>, number: u16, channel: &mu
         mirrored.modes.clone_from(value);
         put_entry(out, number, Item::Modes, value);
     }
+    if let Some(transaction) = &mut channel.transaction {
+        transaction.routes.put_changes(out, number, &mut mirrored);
+    }
     channel.mirrored = Some(mirrored);
 }
 
@@ -202,6 +230,26 @@ fn restore_delivery(
 }
 
 impl AmqpConnection {
+    /// The route that an earlier session has found for the next message of a transaction, and the number of deleted queues.
+    pub(crate) fn kept_route(&self, number: u16) -> Result<Option<(Route, u64)>, Truncated> {
+        let upcoming = self.channels.get(&number).and_then(|channel| channel.transaction.as_ref()?.routes.upcoming());
+        let Some(bytes) = upcoming else { return Ok(None) };
+        let vhost = self.vhost();
+        let topology = vhost.topology.lock();
+        Ok(Some((decode_route(bytes, &topology)?, vhost.deletions.load(Ordering::SeqCst))))
+    }
+
+    /// Keeps the route of a message in a session's transaction. The relay keeps its frames, from `offset` on.
+    pub(crate) fn keep_route(&mut self, number: u16, offset: u64, route: &[Routed]) {
+        let is_session = self.peer.uplink().is_some();
+        let Some(transaction) = self.channel(number).transaction.as_mut().filter(|_| is_session) else { return };
+        if transaction.routes.upcoming().is_none() {
+            transaction.routes.push(encode_route(route));
+        }
+        transaction.routes.advance();
+        transaction.first_offset.get_or_insert(offset);
+    }
+
     /// Waits for the commit, and queues a report, if there is output or the relay waits for one. Call it only between two frames.
     pub(crate) async fn report(&mut self) -> Result<(), End> {
         let handled = self.offset;
@@ -257,6 +305,10 @@ impl AmqpConnection {
         }
         put_ids(&mut out, self.done.iter().chain(uplink.in_transit()));
         put_ids(&mut out, self.returned.iter());
+        put_bytes(&mut out, &uplink.next_name);
+        for ReplyOrigin { connection, position: (offset, index) } in uplink.last_replies() {
+            put_numbers(&mut out, [connection, offset, index]);
+        }
         out
     }
 
@@ -286,12 +338,12 @@ impl AmqpConnection {
             match item {
                 Item::Consumer(consumer) => is_complete &= self.restore_consumer(reader, number, consumer)?,
                 Item::Delivery(tag) => is_complete &= restore_delivery(reader, channel, tag, &mut leases)?,
+                Item::Route(_) => channel.transaction.as_mut().ok_or(Truncated)?.routes.push(value.to_vec()),
                 Item::Modes => {
                     read_modes(reader, channel)?;
                     if channel.awaited_replies != 0 {
                         return Err(Loss::DirectReply.into());
                     }
-                    // Its address is a new one, so a reply that another session repeats does not arrive.
                     let tag = channel.reply_consumer.take();
                     self.set_reply_consumer(number, tag);
                     self.uplink().channels.push(number);
@@ -332,6 +384,11 @@ impl AmqpConnection {
         }
         self.done = claim_ids(reader, leases)?;
         self.returned = claim_ids(reader, leases)?;
+        self.uplink().next_name = reader.bytes()?.into();
+        while !reader.is_empty() {
+            let origin = ReplyOrigin { connection: reader.varint()?, position: (reader.varint()?, reader.varint()?) };
+            self.uplink().note_reply(origin);
+        }
         if may_have_written {
             match server.writes_of(ticket).await {
                 Ok(written) => self.uplink().written.extend(written),
@@ -359,8 +416,8 @@ impl AmqpConnection {
             priority: read_number::<u32>(reader)?.cast_signed(),
         };
         let prefetch = read_number(reader)?;
-        let was_active = read_flag(reader)?;
-        match self.subscribe(self.consumer_id(channel, number), queue, &options, prefetch, was_active) {
+        let place = Place { is_active: read_flag(reader)?, since_us: reader.varint()?.cast_signed() };
+        match self.subscribe(self.consumer_id(channel, number), queue, &options, prefetch, Some(place)) {
             Err(refusal) if refusal.code == 403 => return Err(Loss::Exclusivity.into()),
             Err(_) if self.supports_cancel => self.write_frame(channel, &Method::Cancel { tag, no_wait: true }),
             Err(_) => {}

@@ -3,6 +3,8 @@
 //! Deliberately not here: the contents of a report (`state.rs`).
 
 use super::link::{Farewell, Link, Message, PING_INTERVAL, Progress, Report};
+use crate::broker::ReplyOrigin;
+use crate::topology::Name;
 use clients::Client;
 use service::executor::Transport;
 use service::shards::sessions::Ticket;
@@ -18,6 +20,9 @@ use tokio::time::{Instant, sleep_until, timeout};
 /// A link has failed if nothing arrives for this long. A node that is frozen or cut off closes no connection.
 pub const SILENCE_MAX: Duration = PING_INTERVAL.saturating_mul(3);
 
+/// A session recognizes the repeated direct replies of this many connections. Each report lists them.
+const REPLIERS_MAX: usize = 64;
+
 /// The number in the receipt for the dead letter of a refused message, whose last frame ends at `offset`. No frame ends there.
 pub fn refusal_number(offset: u64) -> u64 {
     offset.saturating_sub(1)
@@ -29,6 +34,8 @@ pub struct Uplink {
     client: Arc<Client>,
     /// Changes when another session wants to continue the connection.
     successor: watch::Receiver<u64>,
+    /// No socket on this node counts the client's bytes.
+    is_remote: bool,
     /// Input that the connection has not taken yet.
     input: Vec<u8>,
     /// The offsets up to which input has arrived, is wanted in a report, and was reported.
@@ -47,6 +54,12 @@ pub struct Uplink {
     pub ticket: Ticket,
     /// The replies of the writes that earlier sessions have committed, by the offset after their last frame.
     pub written: BTreeMap<u64, i64>,
+    /// For each channel, the last of those offsets that the input has reached.
+    last_written: BTreeMap<u16, u64>,
+    /// The last direct reply from each connection, the latest last.
+    last_replies: VecDeque<ReplyOrigin>,
+    /// The name of the next server-named queue. It is reported in advance, so that a repeated declaration finds its queue.
+    pub next_name: Name,
     /// The channels in the mirror.
     pub channels: Vec<u16>,
     /// The queues in which the session may have leases.
@@ -59,15 +72,17 @@ impl Uplink {
     /// The link of a session whose input begins at `offset`.
     pub fn new(
         link: Link,
-        client: Arc<Client>,
+        (client, is_remote): (Arc<Client>, bool),
         successor: watch::Receiver<u64>,
         ticket: Ticket,
         offset: u64,
+        next_name: Name,
     ) -> Uplink {
         Uplink {
             link,
             client,
             successor,
+            is_remote,
             input: Vec::new(),
             received: offset,
             wanted: offset,
@@ -80,6 +95,9 @@ impl Uplink {
             in_transit: VecDeque::new(),
             ticket,
             written: BTreeMap::new(),
+            last_written: BTreeMap::new(),
+            last_replies: VecDeque::new(),
+            next_name,
             channels: Vec::new(),
             queues: BTreeSet::new(),
             farewell: Farewell::Abrupt,
@@ -104,7 +122,45 @@ impl Uplink {
         }
         self.reported = report.handled;
         self.sent_bytes += report.output.len() as u64;
+        if self.is_remote {
+            self.client.count_out(report.output.len());
+        }
         self.link.send(&Message::Report(report));
+    }
+
+    /// Whether an earlier session has committed a write of this channel after `offset`. So it has handled the frames up to there.
+    pub fn has_later_write(&self, channel: u16, offset: u64) -> bool {
+        self.last_written.get(&channel).is_some_and(|last| offset < *last)
+    }
+
+    /// Finds the channels of the earlier sessions' writes in the input from `start` on.
+    fn find_written(&mut self, mut start: usize) {
+        while !self.written.is_empty()
+            && let Ok(Some((frame, bytes))) = wire::amqp::read(&self.input[start..], u32::MAX as usize)
+        {
+            start += bytes;
+            let end = self.received - (self.input.len() - start) as u64;
+            if self.written.range(refusal_number(end)..=end).next().is_some() {
+                self.last_written.insert(frame.channel, end);
+            }
+        }
+    }
+
+    /// Notes that a direct reply is delivered. Returns false if that has happened before.
+    pub fn note_reply(&mut self, origin: ReplyOrigin) -> bool {
+        match self.last_replies.iter().position(|last| last.connection == origin.connection) {
+            Some(at) if origin.position <= self.last_replies[at].position => return false,
+            Some(at) => _ = self.last_replies.remove(at),
+            None if self.last_replies.len() == REPLIERS_MAX => _ = self.last_replies.pop_front(),
+            None => {}
+        }
+        self.last_replies.push_back(origin);
+        true
+    }
+
+    /// What [`Uplink::note_reply`] remembers.
+    pub fn last_replies(&self) -> impl Iterator<Item = ReplyOrigin> {
+        self.last_replies.iter().copied()
     }
 
     /// Notes that the next report delivers a message that the client will not acknowledge.
@@ -129,7 +185,8 @@ impl Uplink {
         self.link.queued_bytes()
     }
 
-    /// Sends and receives until something has arrived. Returns how many bytes it has appended to `input`. The relay limits them.
+    /// Sends and receives until something has arrived, or all is sent. Returns how many bytes it has appended to `input`. The
+    /// relay limits them.
     pub async fn exchange(&mut self, input: &mut Vec<u8>) -> Result<usize, End> {
         if self.input.is_empty() {
             let mut successor = self.successor.clone();
@@ -142,7 +199,11 @@ impl Uplink {
             }
         }
         let count = self.input.len();
-        input.extend(std::mem::take(&mut self.input));
+        if input.is_empty() {
+            *input = std::mem::take(&mut self.input);
+        } else {
+            input.extend(std::mem::take(&mut self.input));
+        }
         Ok(count)
     }
 
@@ -153,13 +214,22 @@ impl Uplink {
         if self.client.is_killed(ctx) {
             return Poll::Ready(Err(End::Killed));
         }
-        std::task::ready!(self.link.poll_exchange(ctx))?;
+        let was_sending = self.link.queued_bytes() != 0;
+        if self.link.poll_exchange(ctx)?.is_pending() {
+            // The connection must stop counting the output, because the relay counts it now.
+            return if was_sending && self.link.queued_bytes() == 0 { Poll::Ready(Ok(())) } else { Poll::Pending };
+        }
         self.heard_at = Instant::now();
         while let Some(message) = self.link.take().map_err(|_| End::Protocol)? {
             match message {
                 Message::Input(bytes) => {
+                    let start = self.input.len();
                     self.input.extend_from_slice(bytes);
                     self.received += bytes.len() as u64;
+                    if self.is_remote {
+                        self.client.count_in(bytes.len());
+                    }
+                    self.find_written(start);
                 }
                 Message::Progress(progress, wants_report) => {
                     self.progress = progress;
