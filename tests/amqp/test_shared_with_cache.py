@@ -150,10 +150,12 @@ def test_a_script_can_abort_or_repeat_a_flush_that_copies_a_queue(broker):
 
 @pytest.mark.long
 @needs_old_release
-def test_a_follower_of_the_previous_release_replays_a_flush_that_copies_a_queue(cluster):
-    leader, follower = cluster.leader(), cluster.follower()
-    follower.program = OLD
-    follower.restart()
+def test_a_follower_of_the_previous_release_replays_a_flush_that_copies_a_queue(start_cluster):
+    cluster = start_cluster(program=OLD)
+    follower, leader = cluster.leader(), cluster.follower()
+    leader.program = LARDER
+    leader.restart()
+    cluster.make_leader(leader)
     declare(leader, port=open_amqp_port(leader))
     crowd(leader)
     wait_until(lambda: follower.call("LEVEL", "ONE", "DBSIZE") == 1001, "the follower has the keys")

@@ -4,11 +4,10 @@ import contextlib
 import os
 import shutil
 import signal
-import subprocess
 
 import pytest
 
-from tests.harness import Refused, Server, run_larder, wait_until
+from tests.harness import LARDER, Refused, Server, run_larder, wait_until
 from tests.harness.disk import Disk
 from tests.harness.releases import OLD, needs_old_release
 from tests.operations.backups import restore, take_backup
@@ -156,23 +155,12 @@ def test_a_real_power_failure(start_server, is_full):
 
 @pytest.mark.long
 @needs_old_release
-@pytest.mark.parametrize("end", ["stop", "early kill", "late kill"])
-def test_the_previous_release_reads_raised_versions(start_server, end):
-    server, old = start_server(FLAGS), start_server(FLAGS, program=OLD, start=False)
+def test_the_previous_release_takes_raised_versions_for_a_newer_format_and_not_for_damage(start_server):
+    server = start_server(FLAGS, program=OLD)
     write(server)
+    server.program = LARDER
     server.restart(kill=True)
-    version, job = write(server)
-    if end == "stop":
-        assert server.stop() == 0
-        server.dir.replace(old.dir)
-    elif end == "late kill":
-        wait_until(lambda: int(server.info()["rdb_saves"]), "a checkpoint follows the raise")
-        server.kill()
-        server.dir.replace(old.dir)
-    else:
-        server.kill()
-        subprocess.run([str(OLD), "restore", server.dir, "--data-dir", old.dir], check=True, capture_output=True)
-    old.start()
-    assert old.call("GETVER", "key") == [b"value", version]
-    assert old.call("ACKJOB", job) == 1
-    assert version < write(old)[0]
+    server.kill()
+    server.program = OLD
+    server.spawn()
+    assert server.wait() == 9

@@ -58,8 +58,11 @@ def test_cold_keys_count_as_they_do_in_memory(start_server, program, command):
 
 @needs_old_release
 @pytest.mark.long
-def test_the_previous_release_ignores_the_sizes_in_checkpoints(start_server):
-    server = start_server("--partitions 1")
+def test_the_previous_release_ignores_the_sizes_in_checkpoints(start_cluster):
+    """A member can return to that release until its cluster is upgraded."""
+    [server] = start_cluster("--partitions 1", size=1, program=OLD).nodes
+    server.program = LARDER
+    server.restart()
     fill(server, small_hash)
     server.flags += ["--maxmemory", "200kb"]
     server.restart()

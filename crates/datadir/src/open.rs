@@ -72,14 +72,15 @@ pub fn open_node(settings: &Settings, memory: MemoryLimit) -> Result<Node, OpenE
     let log = ProgressLog { last: Mutex::new(started) };
     let is_new = !data_dir::holds_data(&data_dir);
     let mut node = Node::open(disk, Arc::new(RealClock::new()), &RealEntropy, options, &log)?;
-    if !is_new {
-        node.raise_after_unclean_stop()?;
-    }
-    node.limit_disk_reserve(sizes::reserve_bytes_max(settings));
     node.set_compression(settings.compression());
     if let Err(error) = node.upgrade_at_start() {
         tracing::warn!(%error, "cannot upgrade the data directory; the next start tries again");
     }
+    // After the upgrade, because an earlier release would take the raise for damage.
+    if !is_new {
+        node.raise_after_unclean_stop()?;
+    }
+    node.limit_disk_reserve(sizes::reserve_bytes_max(settings));
     if let Some(torn) = &node.recovered.torn {
         tracing::warn!("the journal ends with a torn write, as after a crash: {torn} were truncated");
     }

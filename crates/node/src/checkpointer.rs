@@ -66,8 +66,6 @@ pub(crate) struct Checkpoints {
     tail_bytes_due: AtomicU64,
     tail_bytes_due_quiet: AtomicU64,
     tail_bytes_min: u64,
-    /// When the first cycle starts, even if the tail is short.
-    pub(crate) first_due_ns: Option<u64>,
     pub(crate) pieces: PieceLimits,
     /// See [`Node::set_filed_bytes_min`].
     filed_bytes_min: AtomicUsize,
@@ -171,7 +169,6 @@ impl Checkpoints {
             tail_bytes_due: AtomicU64::new(tail_bytes_min.max(entry_count * ENTRY_BYTES_TYPICAL)),
             tail_bytes_due_quiet: AtomicU64::new(QUIET_TAIL_BYTES),
             tail_bytes_min,
-            first_due_ns: None,
             pieces,
             filed_bytes_min: AtomicUsize::new(FILED_BYTES_MIN),
             key_files: Mutex::new(key_files),
@@ -258,8 +255,7 @@ impl Housekeeper {
         };
         let is_more_than = |bytes: &AtomicU64| bytes.load(Ordering::Relaxed) < tail_bytes;
         let is_due = is_more_than(&node.checkpoints.tail_bytes_due)
-            || (self.quiet_polls == QUIET_POLLS && is_more_than(&node.checkpoints.tail_bytes_due_quiet))
-            || node.is_first_checkpoint_due();
+            || (self.quiet_polls == QUIET_POLLS && is_more_than(&node.checkpoints.tail_bytes_due_quiet));
         let is_scrubbing = self.scrubber.turn(node);
         node.repair_turn();
         let step = self.compactor.turn(node);
@@ -383,13 +379,6 @@ impl Node {
             }
         }
         bytes
-    }
-
-    /// On a full disk, that checkpoint waits, because deletes need the space.
-    fn is_first_checkpoint_due(&self) -> bool {
-        self.checkpoint_took().is_none()
-            && self.checkpoints.first_due_ns.is_some_and(|due_ns| due_ns <= self.clock.monotonic_ns())
-            && !self.journal.is_full()
     }
 
     /// The end of a pause of `factor` times the last cycle's duration.

@@ -25,8 +25,6 @@ use keyspace::batch::{self, Batch};
 pub const STOPPED_PATH: &str = "STOPPED";
 /// No raise goes beyond this version, so that endless restarts leave versions for writes, within the 14 digits that Lua prints.
 const RAISED_VERSION_MAX: u64 = 90_000_000_000_000;
-/// A checkpoint follows a raise after this time, in which clients reconnect.
-const CHECKPOINT_DELAY_NS: u64 = 5_000_000_000;
 
 fn stopped_text(end: Position) -> Vec<u8> {
     format!("{end}\n").into_bytes()
@@ -71,8 +69,6 @@ impl Node {
         for batch in batches {
             self.keyspace.lock(batch.partition).set_version(batch.version);
         }
-        // Until a checkpoint covers the raise, 0.3.0 takes it for damage.
-        self.checkpoints.first_due_ns = Some(self.clock.monotonic_ns() + CHECKPOINT_DELAY_NS);
         match self.journal.sync() {
             Ok(()) | Err(journal::Error::Full(_)) => Ok(()),
             Err(error) => Err(error.into()),

@@ -5,8 +5,7 @@
 //! another answers ─► a text: empty for yes, else the reason
 //! ```
 //! Numbers are big-endian. Step 1 only asks, so an upgrade that is blocked changes nothing. In step 2 the member syncs the
-//! features to its manifest before it answers. Step 3 is no part of an upgrade: it asks whether the member keeps ACL rules
-//! about commands that it lacks. Release 2f690ea closes the connection during the handshake.
+//! features to its manifest before it answers. Release 2f690ea closes the connection during the handshake.
 //!
 //! Deliberately not here: the order of an upgrade (`admin::upgrade`).
 
@@ -29,7 +28,7 @@ use tokio::task::JoinSet;
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(4);
 const OLD_RELEASE: &str = "runs an old release";
 
-/// The numbers are sent between nodes: never reuse one.
+/// The numbers are sent between nodes: never reuse one. 3 is retired.
 #[derive(Clone, Copy)]
 #[repr(u8)]
 pub(crate) enum Step {
@@ -37,8 +36,6 @@ pub(crate) enum Step {
     Check = 1,
     /// Accept them.
     Accept = 2,
-    /// Do you keep ACL rules about commands that you lack?
-    KeepsRules = 3,
 }
 
 #[derive(Clone, Copy)]
@@ -54,12 +51,11 @@ pub(crate) async fn unable_to_read(server: &Server, feature: Features) -> Vec<St
     let (Some(cluster), Some(credentials)) = (&server.node.cluster, server.cluster_credentials()) else {
         return Vec::new();
     };
-    if feature != Features::FAILOVER {
-        return ask_others(cluster, &cluster.members(), credentials, Step::Check, feature).await;
+    let mut blockers = ask_others(cluster, &cluster.members(), credentials, Step::Check, feature).await;
+    if feature == Features::FAILOVER {
+        // Nothing suggests that a silent member is old, and users must stay changeable while one is down.
+        blockers.retain(|blocker| blocker.ends_with(OLD_RELEASE));
     }
-    let mut blockers = ask_others(cluster, &cluster.members(), credentials, Step::KeepsRules, Features::NONE).await;
-    // Nothing suggests that a silent member is old, and users must stay changeable while one is down.
-    blockers.retain(|blocker| blocker.ends_with(OLD_RELEASE));
     blockers
 }
 
@@ -127,7 +123,7 @@ pub(crate) async fn serve(node: &Node, mut stream: Stream) -> io::Result<()> {
         Err("cannot be reached: another node has its address".to_owned())
     } else if !Features::NEGOTIATED.has(features) {
         Err(OLD_RELEASE.to_owned())
-    } else if step == Step::Check as u8 || step == Step::KeepsRules as u8 {
+    } else if step == Step::Check as u8 {
         Ok(())
     } else if step == Step::Accept as u8 {
         accept(node, features)
