@@ -48,9 +48,15 @@ def count_round(server: Counted, load: str) -> float:
 def main() -> int:
     parser = argument_parser(__doc__)
     parser.add_argument("programs", nargs="+", type=Path, help="builds of larder")
+    parser.add_argument("--leader", action="store_true", help="make each server the only member of a cluster")
+    options = parser.parse_args()
+    ports = ["cluster"] if options.leader else []
     print("| program | SET | GET |\n|---|---:|---:|")
-    for program in parser.parse_args().programs:
-        with tempfile.TemporaryDirectory() as path, Counted("--io-threads 1", sync="os", program=program) as server:
+    for program in options.programs:
+        with (
+            tempfile.TemporaryDirectory() as path,
+            Counted("--io-threads 1", sync="os", program=program, ports=ports) as server,
+        ):
             server.counts_dir = Path(path)
             server.start()
             count_round(server, "SET")
