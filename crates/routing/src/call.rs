@@ -237,6 +237,19 @@ impl Call {
         Ok(&command[..command.len() - reader.rest().len()])
     }
 
+    /// The first argument of each command that has one.
+    pub fn first_arguments(&self) -> impl Iterator<Item = &[u8]> {
+        let mut reader = Reader::new(&self.commands);
+        let next = move || {
+            let mut first = None;
+            for index in 0..reader.varint().ok()? {
+                first = first.or(Some(reader.bytes().ok()?).filter(|_| index == 1));
+            }
+            Some(first)
+        };
+        std::iter::from_fn(next).flatten()
+    }
+
     /// The body of its request.
     pub fn encode(&self, ticket: Option<Ticket>) -> Vec<u8> {
         let mut out = Vec::with_capacity(self.commands.len() + 128);

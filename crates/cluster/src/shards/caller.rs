@@ -10,10 +10,12 @@ use net::future::BoxFuture;
 use net::rpc::{Kind, Request};
 use placement::NodeId;
 use replication::MemberId;
-use routing::call::{Answer, Call, Failure};
+use routing::call::{Answer, Call, Failure, Outcome};
 use routing::ticket::Ticket;
 use service::Server;
 use service::executor;
+use service::shards::LEADER_WAIT_MAX;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -83,20 +85,27 @@ impl ShardManager {
             (node, Callee::Remote(node))
         };
         // A write at the level ONE is answered before it is committed, so a receipt would promise nothing more.
+        let mut ticket = None;
         if call.leaves_receipts && !call.reads_anywhere && call.level != Level::One && coordinator.server.has_receipts()
         {
-            return self.call_with_ticket(&coordinator, (node, &callee), call, cancel).await;
+            ticket = Some(self.issue_ticket(&coordinator, &callee, call.shard).await.ok_or(Failure::NotSent)?);
         }
-        Ok((node, self.send(&coordinator, &callee, call, None, cancel).await?))
+        match (self.send(&coordinator, &callee, call, &mut ticket, cancel).await, ticket) {
+            (Ok(Answer { outcome: Outcome::Unknown, .. }) | Err(Lost::Interrupted), Some(ticket)) => {
+                let resolved = Box::pin(timeout(LEADER_WAIT_MAX, self.resolve(call, ticket))).await;
+                resolved.ok().flatten().ok_or(Failure::Unknown)
+            }
+            (answer, _) => Ok((node, answer?)),
+        }
     }
 
-    /// Sends a call once, and waits for its answer.
-    pub(super) async fn send(
+    /// Sends a call once, and waits for its answer. The prompt answer to a quick call needs no timer.
+    async fn send(
         &self,
         coordinator: &Coordinator,
         callee: &Callee,
         call: &Call,
-        ticket: Option<Ticket>,
+        ticket: &mut Option<Ticket>,
         mut cancel: BoxFuture<'_, ()>,
     ) -> Result<Answer, Lost> {
         if !call.may_block && cancel.as_mut().now_or_never().is_some() {
@@ -104,18 +113,20 @@ impl ShardManager {
         }
         let node = match callee {
             Callee::Local(server) => {
-                return run(server, call, ticket, cancel).await.ok_or(Lost::NotSent);
+                let ran = pin!(run(server, call, *ticket, cancel));
+                let me = coordinator.cluster().me().0;
+                return self.renewing((me, callee), call.shard, ticket, ran).await.ok_or(Lost::NotSent);
             }
             Callee::Remote(node) => *node,
         };
         let kind = if ticket.is_some() { Kind::TicketedCall } else { Kind::Call };
         let sent = if let Some(connection) = coordinator.connections.find(node, kind) {
-            connection.send(kind, call.commands.len(), |out| call.put(ticket, out)).ok()
+            connection.send(kind, call.commands.len(), |out| call.put(*ticket, out)).ok()
         } else {
             tokio::select! {
                 biased;
                 () = &mut cancel, if !call.may_block => None,
-                sent = Box::pin(self.send_while_leading(coordinator, (call.shard, node), kind, call.encode(ticket))) => sent,
+                sent = Box::pin(self.send_while_leading(coordinator, (call.shard, node), kind, call.encode(*ticket))) => sent,
             }
         };
         let mut request = sent.ok_or(Lost::NotSent)?;
@@ -124,7 +135,9 @@ impl ShardManager {
             answer.map_err(|_| Lost::Interrupted)?
         } else {
             let may_leave = ticket.is_some() || call.is_repeatable;
-            Box::pin(self.await_answer(&coordinator.server, (call.shard, node), may_leave, request, cancel)).await?
+            let answer =
+                Box::pin(self.await_answer(&coordinator.server, (call.shard, node), may_leave, request, cancel));
+            self.renewing((node, callee), call.shard, ticket, answer).await?
         };
         let start = if ticket.is_some() { self.horizons.take_from(call.shard, node, &bytes)? } else { 0 };
         Answer::decode(bytes, start).map_err(|_| Lost::Interrupted)

@@ -8,14 +8,12 @@ use super::caller::{Callee, Lost, SEND_TIME_MAX};
 use crate::member::coordinator::Coordinator;
 use base::Reader;
 use engine::receipts::CallId;
-use net::future::BoxFuture;
 use net::rpc::Kind;
 use parking_lot::Mutex;
 use placement::NodeId;
-use routing::call::{Answer, Call, Failure, Outcome};
+use routing::call::{Answer, Call};
 use routing::ticket::{Horizon, Question, Ticket};
 use service::Server;
-use service::shards::LEADER_WAIT_MAX;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::OnceLock;
@@ -59,29 +57,26 @@ pub(crate) async fn answer(main: &Server, body: &[u8]) -> Vec<u8> {
 }
 
 impl ShardManager {
-    /// Makes a call that leaves receipts, and recovers its answer if that is lost.
-    pub(super) async fn call_with_ticket(
-        &self,
-        coordinator: &Coordinator,
-        (node, callee): (NodeId, &Callee),
-        call: &Call,
-        cancel: BoxFuture<'_, ()>,
-    ) -> Result<(NodeId, Answer), Failure> {
+    /// The ticket for a new call; `None` if the callee does not answer as the leader.
+    pub(super) async fn issue_ticket(&self, coordinator: &Coordinator, callee: &Callee, shard: u32) -> Option<Ticket> {
         let run = *self.horizons.run.get_or_init(|| coordinator.node.random());
-        let id = CallId { run, number: self.horizons.call_count.fetch_add(1, Ordering::Relaxed) + 1 };
-        let mut ticket = Ticket { call: id, horizon: self.horizon(callee, call.shard).await.ok_or(Failure::NotSent)? };
-        let sent = self.send(coordinator, callee, call, Some(ticket), cancel);
-        let answer = tokio::select! {
+        let call = CallId { run, number: self.horizons.call_count.fetch_add(1, Ordering::Relaxed) + 1 };
+        Some(Ticket { call, horizon: self.horizon(callee, shard).await? })
+    }
+
+    /// Waits for the answer to a call, and keeps its ticket up to date meanwhile.
+    pub(super) async fn renewing<T>(
+        &self,
+        callee: (NodeId, &Callee),
+        shard: u32,
+        ticket: &mut Option<Ticket>,
+        answer: impl Future<Output = T>,
+    ) -> T {
+        let Some(ticket) = ticket else { return answer.await };
+        tokio::select! {
             biased;
-            answer = sent => answer,
-            never = self.keep_renewing((node, callee), call.shard, &mut ticket) => match never {},
-        };
-        match answer {
-            Ok(Answer { outcome: Outcome::Unknown, .. }) | Err(Lost::Interrupted) => {
-                let resolved = timeout(LEADER_WAIT_MAX, Box::pin(self.resolve(call, ticket))).await;
-                resolved.ok().flatten().ok_or(Failure::Unknown)
-            }
-            answer => Ok((node, answer?)),
+            answer = answer => answer,
+            never = Box::pin(self.keep_renewing(callee, shard, ticket)) => match never {},
         }
     }
 
@@ -128,7 +123,7 @@ impl ShardManager {
     }
 
     /// Asks until a leader answers, and returns that node, too. `None` if the outcome stays unknown.
-    async fn resolve(&self, call: &Call, ticket: Ticket) -> Option<(NodeId, Answer)> {
+    pub(super) async fn resolve(&self, call: &Call, ticket: Ticket) -> Option<(NodeId, Answer)> {
         let question = if call.step.is_some() { Question::ResolveStep(ticket) } else { Question::Resolve(ticket) };
         while call.shard == 0 || !self.is_down(call.shard) {
             if let Some(node) = self.leader_of(call.shard)

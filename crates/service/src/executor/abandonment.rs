@@ -39,6 +39,18 @@ async fn has_closed(transport: &mut dyn Transport) -> bool {
     poll_fn(|ctx| Poll::Ready(transport.has_closed(ctx))).await
 }
 
+async fn await_next_poll() {
+    let mut was_polled = false;
+    poll_fn(|ctx| {
+        if std::mem::replace(&mut was_polled, true) {
+            return Poll::Ready(());
+        }
+        ctx.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
+}
+
 /// Lets a command examine its connection while it holds its locks.
 struct WaitObserver<'a> {
     inner: NestedObserver<'a>,
@@ -148,12 +160,18 @@ impl Executor {
             if is_pinned {
                 return pending().await;
             }
+            let mut is_first = true;
             loop {
                 let remaining = GRACE.saturating_sub(elapsed(since_ns));
                 if is_abandoned || (remaining.is_zero() && has_closed(transport).await) {
                     return;
                 }
-                tokio::time::sleep(if remaining.is_zero() { POLL_INTERVAL } else { remaining }).await;
+                if std::mem::take(&mut is_first) {
+                    // Most calls poll this only once, before they are sent. A timer would be wasted on them.
+                    await_next_poll().await;
+                } else {
+                    Box::pin(tokio::time::sleep(if remaining.is_zero() { POLL_INTERVAL } else { remaining })).await;
+                }
             }
         }
     }

@@ -10,6 +10,8 @@
 use super::caller::Caller;
 use super::{Callee, Link};
 use crate::Server;
+use keyspace::Keyspace;
+use keyspace::prefetch::{Depth, LookAhead};
 use net::future::BoxFuture;
 use net::rpc::Responder;
 use routing::call::Call;
@@ -18,6 +20,11 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::Poll;
 use wire::args::Ranges;
+
+/// So many keys are enough for their cache misses to overlap.
+const PREFETCHED_KEYS_MIN: usize = 16;
+/// Further keys of one call would push the first ones out of the cache.
+const PREFETCHED_KEYS_MAX: usize = 128;
 
 /// A call of another node.
 pub struct Arrived {
@@ -46,7 +53,13 @@ pub fn run_batch(server: Arc<Server>, link: Link, calls: Vec<Arrived>) -> BoxFut
     Box::pin(async move {
         let mut buffers = Buffers::default();
         let mut uncommitted = Vec::new();
-        for Arrived { call, ticket, responder, cancel } in calls {
+        let (mut calls, mut ahead, mut prefetched_count) = (calls.into_iter(), LookAhead::default(), 0);
+        loop {
+            if prefetched_count == 0 {
+                prefetched_count = prefetch(&server.node.keyspace, calls.as_slice(), &mut ahead);
+            }
+            let Some(Arrived { call, ticket, responder, cancel }) = calls.next() else { break };
+            prefetched_count -= 1;
             let caller = Caller::remote(responder, ticket.is_some(), cancel);
             let mut callee = Box::new(Callee::new(Arc::clone(&server), &call, link, caller));
             Buffers { out: callee.executor.out, ends: callee.caller.ends, ranges: callee.ranges } =
@@ -69,6 +82,25 @@ pub fn run_batch(server: Arc<Server>, link: Link, calls: Vec<Arrived>) -> BoxFut
             answer(callee, &mut buffers).await;
         }
     })
+}
+
+/// Prefetches the keys of the first calls, and returns the number of those calls.
+fn prefetch(keyspace: &Keyspace, calls: &[Arrived], ahead: &mut LookAhead) -> usize {
+    let Some(db) = calls.first().map(|first| first.call.db) else { return 0 };
+    let (mut call_count, mut key_count) = (0, 0);
+    for Arrived { call, .. } in calls.iter().take_while(|next| next.call.db == db) {
+        // The first argument of a quick command is nearly always a key, and a wrong guess does no harm.
+        for key in call.first_arguments().take(if call.is_quick { PREFETCHED_KEYS_MAX } else { 0 }) {
+            ahead.note(keyspace, key, Depth::Entry);
+            key_count += 1;
+        }
+        call_count += 1;
+        if PREFETCHED_KEYS_MIN <= key_count {
+            break;
+        }
+    }
+    ahead.fetch(keyspace, db);
+    call_count
 }
 
 fn may_wait_after_commit(callee: &Callee<'_>) -> bool {

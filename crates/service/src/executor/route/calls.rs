@@ -273,9 +273,11 @@ impl Dispatcher<'_> {
         }
         let scripts = self.executor.routing.as_ref().map_or(&[][..], |routing| &routing.scripts[..]);
         let held = self.executor.client.hold();
-        let abandoned = self.executor.await_abandonment(since_ns, self.transport).shared();
-        let called = call_with_scripts(&self.executor.server, call, scripts, abandoned);
-        let called = self.executor.client.unless_aborted(called).await.ok_or(End::Killed)?;
+        let called = {
+            let abandoned = self.executor.await_abandonment(since_ns, self.transport);
+            let called = pin!(call_with_scripts(&self.executor.server, call, scripts, abandoned));
+            self.executor.client.unless_aborted(called).await.ok_or(End::Killed)?
+        };
         drop(held);
         self.executor.note_wait(since_ns, self.transport).await;
         self.executor.mark_settled();

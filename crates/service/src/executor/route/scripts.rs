@@ -15,9 +15,11 @@ use engine::route::State;
 use engine::run::Resolved;
 use engine::scripts::eval::{NAME_BYTES, is_missing, is_named, preload, text_of};
 use engine::table;
+use futures_util::future::maybe_done;
 use routing::call::{Answer, Call, Outcome};
 use std::collections::BTreeSet;
 use std::future::pending;
+use std::pin::pin;
 use wire::args::{Args, Ranges};
 use wire::value::{Decoded, Value};
 
@@ -68,9 +70,11 @@ pub(super) async fn call_with_scripts(
     server: &Server,
     call: &Call,
     own: &[Vec<u8>],
-    abandoned: impl Future<Output = ()> + Send + Clone,
+    abandoned: impl Future<Output = ()> + Send,
 ) -> Called {
-    match server.router().call(call, cancel_of(call, abandoned.clone())).await {
+    let mut abandoned = pin!(maybe_done(abandoned));
+    let called = server.router().call(call, cancel_of(call, abandoned.as_mut())).await;
+    match called {
         Ok((_, Answer { outcome: Outcome::NoScript, replies, .. })) => {
             let call = Box::pin(with_texts(server, call, own, &replies)).await;
             server.router().call(&call, cancel_of(&call, abandoned)).await
