@@ -145,6 +145,13 @@ impl<'c> Callee<'c> {
             Ok(commands) => commands,
             Err(outcome) => return self.caller.outcome = outcome,
         };
+        // It has arrived, so it cannot be refused. But this node's own clients must leave room for it.
+        let _request_memory =
+            (self.executor.guest.is_some() && budget::UNCOUNTED_BYTES_MAX < commands.len()).then(|| {
+                let mut memory = self.executor.client.memory().reservation();
+                memory.force(commands.len());
+                memory
+            });
         // The other steps change nothing, or end a transaction that is decided.
         let is_decision = call.step.as_ref().is_some_and(|step| step.request.kind == Kind::Run);
         self.caller.outcome = if is_decision && self.caller.is_canceled() {

@@ -38,6 +38,7 @@ impl Connection {
             return false;
         }
         self.input.drain(..std::mem::take(&mut self.done));
+        self.input_memory.force(0);
         match forward(&mut self.executor, &mut self.link.0, Port::Resp, &mut self.input).await {
             ForwardResult::BecameLeader => self.executor.resume_shard_channels(),
             // The leader hands back no connection that has subscriptions.

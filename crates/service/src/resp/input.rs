@@ -25,6 +25,8 @@ use std::task::Poll;
 const READ_BYTES_MAX: usize = IDLE_BUFFER_BYTES_MAX;
 /// Once one eighth of an announced argument has arrived, there is room for all of it.
 const PREALLOCATE_DIVISOR: usize = 8;
+/// A follower holds a command as its input, in a call, and in a frame.
+const CALL_COPY_COUNT: usize = 3;
 
 /// The input while its commands run.
 pub(super) enum SharedInput {
@@ -131,6 +133,9 @@ impl Connection {
     /// error and ends the connection.
     #[cold]
     async fn reserve_input(&mut self, bytes_missing: usize, batch: &mut Batch) -> Result<(), End> {
+        if self.executor.session.is_authenticated && self.executor.may_forward_instead() {
+            return self.reserve_call(bytes_missing, batch);
+        }
         if self.try_reserve_input(bytes_missing, batch).await {
             return Ok(());
         }
@@ -163,10 +168,29 @@ impl Connection {
             bytes_missing
         };
         let fits = clients::reserve(&mut self.input_memory, held + ahead).await;
-        if fits && IDLE_BUFFER_BYTES_MAX.max(come + ahead) < self.input.capacity() / 4 {
-            self.input = self.input[std::mem::take(&mut self.done)..].to_vec();
+        if fits {
+            self.shrink_input(come + ahead);
         }
         fits
+    }
+
+    /// Reserves the memory for a command that will be sent in a call. If there is none, the leader must receive it itself.
+    fn reserve_call(&mut self, bytes_missing: usize, batch: &mut Batch) -> Result<(), End> {
+        let come = self.input.len() - self.done;
+        let (positions_bytes, ahead) = (batch.positions_bytes(0 < come), room_for(come, bytes_missing));
+        let needed = |ahead| positions_bytes + CALL_COPY_COUNT * (come + ahead);
+        if !self.input_memory.could_fit(needed(bytes_missing)) || !self.input_memory.try_resize(needed(ahead)) {
+            return Err(End::Forwarded);
+        }
+        self.shrink_input(come + ahead);
+        Ok(())
+    }
+
+    /// Replaces a buffer that is much larger than `bytes`.
+    fn shrink_input(&mut self, bytes: usize) {
+        if IDLE_BUFFER_BYTES_MAX.max(bytes) < self.input.capacity() / 4 {
+            self.input = self.input[std::mem::take(&mut self.done)..].to_vec();
+        }
     }
 
     /// Moves an unfinished command to the front and grows the buffer. The buffer at most doubles until one eighth of

@@ -49,6 +49,11 @@ impl Executor {
         self.stays && !self.session.monitors
     }
 
+    /// Whether the next command would be sent in a call, although the leader could also take the connection over.
+    pub(crate) fn may_forward_instead(&self) -> bool {
+        self.follows_leader() && self.uses_whole_database() && self.server.must_forward() && !self.is_pinned()
+    }
+
     /// Whether a command begins a debugging session, for which the leader needs the connection itself.
     pub(super) fn begins_debugging(&self, resolved: &Resolved) -> bool {
         self.session.debugs.is_some()
