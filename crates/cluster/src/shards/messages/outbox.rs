@@ -19,7 +19,7 @@ use placement::NodeId;
 use service::Server;
 use service::readiness::has_cluster_mode;
 use service::shards::LEADER_WAIT_MAX;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
@@ -38,6 +38,8 @@ struct State {
     next: Option<(u64, Instant)>,
     /// The nodes that have lost messages of the previous leader, until their streams know that.
     gaps: Vec<NodeId>,
+    /// The nodes that may have restarted while this one did not lead.
+    without_scripts: BTreeSet<NodeId>,
     streams: BTreeMap<NodeId, (Arc<Stream>, AbortHandle)>,
 }
 
@@ -176,9 +178,12 @@ impl Outbox {
         });
     }
 
-    /// Sends the scripts to a node that may have restarted, if this one leads.
+    /// Sends the scripts to a node that may have restarted, once this one leads.
     pub(in crate::shards) fn add_scripts_for(self: &Arc<Self>, node: NodeId) {
-        let Some(server) = self.server.upgrade().filter(|server| server.leader_epoch().leads()) else { return };
+        let Some(server) = self.server.upgrade().filter(|server| server.leader_epoch().leads()) else {
+            self.state.lock().without_scripts.insert(node);
+            return;
+        };
         // They are read under the lock, so none follows the SCRIPT FLUSH that has removed it.
         self.with_state(&server, |state| {
             let tenure = state.tenure;
@@ -196,6 +201,8 @@ impl Outbox {
             stream.progress.send_modify(|progress| progress.done = u64::MAX);
         }
         let Some(cluster) = server.node.cluster.as_ref().filter(|cluster| cluster.serves()) else { return };
+        let restarted = std::mem::take(&mut self.state.lock().without_scripts);
+        members.iter().filter(|node| restarted.contains(node)).for_each(|node| self.add_scripts_for(*node));
         self.with_state(&server, |state| {
             let gaps = std::mem::take(&mut state.gaps);
             let tenure = state.tenure;
