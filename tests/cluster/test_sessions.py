@@ -480,3 +480,46 @@ def test_unread_replies_leave_a_follower_room_for_another_user():
         )
         request()
         assert max(leader.peak_bytes(), follower.peak_bytes()) < tenants.CAP_BYTES
+
+
+@pytest.mark.long
+def test_a_follower_counts_the_copies_of_a_large_command_or_leaves_it_to_the_leader(start_cluster):
+    def await_reserved(node, mebibytes):
+        wait_until(lambda: mebibytes << 20 <= memory_parts(node)["clients"]["used"], "the memory is reserved")
+
+    cluster = start_cluster("--maxmemory-clients 16mb", size=2)
+    leader, follower = cluster.leader(), cluster.follower()
+    with follower.connect() as client:
+        assert client.call("SELECT", 2) == b"OK"
+        for size, holder, held in [(2, follower, 6), (9, leader, 9), (3, follower, 9)]:
+            request = encode("SET", "large", b"x" * (size << 20))
+            client.send(request[:-1000])
+            await_reserved(holder, held)
+            client.send(request[-1000:])
+            assert (client.read(), client.call("STRLEN", "large")) == (b"OK", size << 20)
+        assert client.pipeline(commands("SELECT 0; EXISTS large")) == [b"OK", 0]
+
+
+@pytest.mark.long
+def test_a_transaction_in_a_detached_database_runs_no_script_that_was_meant_for_the_debugger(start_cluster):
+    cluster = start_cluster("--partitions 4", size=1)
+    detach(cluster, 0)
+    cluster.leader().connect().pipeline([("SCRIPT", "DEBUG", "YES"), ("MULTI",), ("EVAL", COUNT, 1, "key"), ("EXEC",)])
+    assert cluster.leader().call("GET", "key") is None
+
+
+@pytest.mark.long
+@pytest.mark.elections
+def test_a_node_that_restarts_before_the_election_gets_the_scripts(start_cluster):
+    cluster = start_cluster(size=2)
+    leader, follower = cluster.leader(), cluster.follower()
+    name = leader.call("SCRIPT", "LOAD", "return 'kept'")
+    leader.restart(kill=True)
+    cluster.make_leader(follower)
+
+    def has_script():
+        return leader.info("memory")["number_of_cached_scripts"] == "1"
+
+    wait_until(has_script, "the script arrives")
+    cluster.make_leader(leader)
+    assert leader.call("EVALSHA", name, 0) == b"kept"
