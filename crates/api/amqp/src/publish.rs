@@ -308,6 +308,9 @@ impl AmqpConnection {
         }
         // A transaction returns a mandatory message when it commits. One that has committed already cannot fail any more.
         if (is_unroutable && !message.is_mandatory) || (is_overtaken && found.is_err()) {
+            if is_overtaken && properties.reply_to == Some(REPLY_TO) {
+                return Err(Loss::DirectReply.into());
+            }
             self.keep_route(number, message.offset, &[]);
             return Ok(ControlFlow::Break(PublishResult::Accepted));
         }

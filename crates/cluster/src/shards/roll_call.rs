@@ -90,7 +90,11 @@ pub(super) async fn has_restarted(server: &Server) -> bool {
     let Some(mut asked) = ask_all(server) else { return members.list().len() == 1 };
     let mut restarted_count = 0;
     while let Some(joined) = asked.join_next().await {
-        let Ok(Ok(answer)) = joined else { continue };
+        let answer = match joined {
+            Ok(Ok(answer)) => answer,
+            Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => continue,
+            _ => return false,
+        };
         if earlier_terms.contains(&answer.first_term) || !answer.relays.is_empty() {
             return false;
         }

@@ -88,11 +88,11 @@ impl Backlog {
         self.unstored.iter().all(|(_, first)| self.forgotten < *first)
     }
 
-    /// Drops the unsent input from its first barrier on.
-    pub fn drop_from_barrier(&mut self) {
+    /// Drops the unsent input from its first method on an exchange or a queue on.
+    pub fn drop_from_first_change(&mut self) {
         let mut end = self.sent_bytes;
         while let Ok(Some((frame, bytes))) = amqp::read(&self.input[end..], self.frame_bytes_max)
-            && role_of(&frame) != Role::Barrier
+            && !matches!((frame.kind, frame.payload), (FrameKind::Method, [0, 40 | 50, ..]))
         {
             end += bytes;
         }

@@ -239,7 +239,7 @@ impl Relay {
             self.server.shards().amqp_relays.lock().insert(self.settings.id, self.settings.db);
         } else if self.is_client_gone && !self.link.is_established {
             // The client has left during the pause. A late purge or deletion could undo what it has done elsewhere since.
-            self.backlog.drop_from_barrier();
+            self.backlog.drop_from_first_change();
         }
         self.mirror.apply(report.entries)?;
         self.is_closing |= report.is_closing;
