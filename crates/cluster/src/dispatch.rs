@@ -162,6 +162,7 @@ pub(crate) fn answer(
             | Kind::Cancel
             | Kind::Unwatch
             | Kind::Guest
+            | Kind::Meter
             | Kind::NextPart => Err(io::ErrorKind::InvalidData.into()),
         }
     })
@@ -246,6 +247,9 @@ impl rpc::Handler for Requests<'_> {
                 };
                 let listing = server.shards().guests.list(&server.clients, &profile, session, responder);
                 self.guests.extend(listing.map(|listing| (id, listing)));
+            }
+            Kind::Meter => {
+                responder.send(server.shards().guests.meter(server.host().users(), &body).unwrap_or_default())
             }
             Kind::NextPart => {
                 server.shards().guests.request_part(body.try_into().map_or(0, u64::from_le_bytes), responder);

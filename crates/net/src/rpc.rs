@@ -70,6 +70,8 @@ crate::tags! {
         Guest = 42,
         /// Asks for the next part of a large reply to such a client.
         NextPart = 43,
+        /// Counts a request of such a client towards the quotas of its user.
+        Meter = 47,
         /// Messages for subscribers, with the feature `failover` (`messages`).
         Messages = 51,
         /// As `Subscriptions`, from a node on which clients track keys.

@@ -174,6 +174,8 @@ pub struct Executor {
     has_reached_level: bool,
     /// The last command that ran here has written.
     has_written: bool,
+    /// The leader of shard 0 has counted the current request towards the quotas of its user.
+    is_metered_by_leader: bool,
     /// Set if a quota of the user refuses the current command.
     throttled: Option<Box<quotas::Throttled>>,
     /// The client has closed its connection during a long wait. No further command runs.
@@ -237,6 +239,7 @@ impl Executor {
             is_settled: false,
             has_reached_level: false,
             has_written: false,
+            is_metered_by_leader: false,
             throttled: None,
             is_abandoned: false,
             was_held_long: false,

@@ -31,6 +31,7 @@ pub enum ForwardResult {
 /// Forwards a client to the leader, or hands it back to its first node. `input` is what the client has sent and has no response
 /// to yet.
 pub async fn forward(executor: &mut Executor, socket: &mut Socket, port: Port, input: &mut Vec<u8>) -> ForwardResult {
+    executor.free_slot_on_leader(socket).await;
     let result = Arc::clone(executor.server.router()).forward(executor, socket, port, input).await;
     if result == ForwardResult::NoLeader {
         executor.server.statistics.failures.note(Failure::Unavailable, NO_LEADER);

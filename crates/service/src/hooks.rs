@@ -79,6 +79,9 @@ pub trait Router: Send + Sync {
         in_use: Arc<tokio::sync::Mutex<()>>,
     ) -> BoxFuture<'_, Option<AbortHandle>>;
 
+    /// Has the leader of shard 0 count an encoded [`Usage`](crate::shards::meter::Usage). `None` if no leader answers.
+    fn meter(&self, usage: Vec<u8>) -> BoxFuture<'_, Option<Vec<u8>>>;
+
     /// Asks `node` for the next part of its reply to a client.
     fn next_part(&self, node: NodeId, client: u64) -> BoxFuture<'_, Option<Answer>>;
 

@@ -24,6 +24,7 @@ use crate::dispatch::{Api, Dispatcher};
 use crate::incoming::Incoming;
 use crate::placement::{self, Calls};
 use crate::problem::{refuse, refuse_error};
+use crate::quotas;
 use crate::request::{Method, Request};
 use crate::request_buffers::RequestBuffers;
 use crate::response::{Date, Response};
@@ -332,7 +333,14 @@ impl HttpConnection {
         let has_body = head.body != BodyLength::Bytes(0);
         let admitted = {
             let (dispatcher, mut ctx) = self.context(buffers, request);
-            dispatcher.admit(&mut ctx).await?
+            let admitted = dispatcher.admit(&mut ctx).await?;
+            if !matches!(admitted, Admission::No) && quotas::apply_to(&mut ctx) {
+                let is_for_leader = placement::counts_on_leader(&ctx, dispatcher.extension(), head, after_head);
+                if Box::pin(quotas::refuse(&mut ctx, is_for_leader)).await {
+                    return Ok((0, !has_body));
+                }
+            }
+            admitted
         };
         let (api, body_bytes_max, may_wait) = match admitted {
             Admission::Yes { endpoint, body_bytes_max, may_wait } => (endpoint, body_bytes_max, may_wait),

@@ -13,7 +13,7 @@ use crate::incoming::Incoming;
 use crate::options::{self, HeaderOption};
 use crate::problem::{refuse, refuse_error};
 use crate::request::Method;
-use crate::{console, quotas, rabbitmq, reset, v1};
+use crate::{console, rabbitmq, reset, v1};
 use config::Port;
 use service::executor::{CallError, OrEnded};
 use service::socket::End;
@@ -73,9 +73,6 @@ impl Dispatcher {
     #[inline]
     pub async fn admit(&mut self, ctx: &mut RequestContext<'_>) -> Result<Admission<Api>, End> {
         let admitted = pin!(self.choose(ctx)).await.or_ended()?;
-        if matches!(admitted, Ok(Admission::Yes { .. } | Admission::Streams)) && quotas::refuses(ctx) {
-            return Ok(Admission::No);
-        }
         Ok(admitted.unwrap_or_else(|error| {
             refuse_error(ctx.response, &error);
             Admission::No

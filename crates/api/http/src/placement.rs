@@ -6,7 +6,7 @@
 //! Neither does a request that only runs commands: the first node serves it with calls ([`calls_for`]). Without the feature
 //! `failover`, that applies only to detached and spread databases, and to blobs.
 
-use crate::context::has_v1;
+use crate::context::{RequestContext, has_v1};
 use crate::extension::Extension;
 use crate::rabbitmq::is_health_check;
 use crate::request::{Method, Request};
@@ -86,6 +86,21 @@ pub fn needs_leader(server: &Server, extension: &dyn Extension, port: Port, requ
         _ if !has_v1(port) && extension.reads_on_follower(server, port, request) => false,
         path => !(is_at_one() && server.is_readable() && v1::only_reads(request.method, path)),
     }
+}
+
+/// Whether a follower has the leader count a request towards the quotas of its user: unless it is about the node, reads the node's
+/// own replica, or transfers a blob in `/v1`.
+pub fn counts_on_leader(
+    ctx: &RequestContext<'_>,
+    extension: &dyn Extension,
+    head: &Head<'_>,
+    after_head: &[u8],
+) -> bool {
+    let (server, port, request) = (ctx.executor.server(), ctx.port, ctx.request);
+    server.must_forward()
+        && is_about_node(port, head, request, after_head) != Some(true)
+        && needs_leader(server, extension, port, request)
+        && !(has_v1(port) && calls_for(server, extension, port, request) == Some(Calls::Blob))
 }
 
 /// Why the first node can serve a request with calls.

@@ -7,17 +7,24 @@ use crate::v1::cors;
 use config::Port;
 use std::sync::Arc;
 
-/// Counts a request that an API has accepted, and its connection. If it is refused, the response is set.
+/// Whether a request that an API has accepted must be counted.
 #[inline]
-pub(crate) fn refuses(ctx: &mut RequestContext<'_>) -> bool {
+pub(crate) fn apply_to(ctx: &mut RequestContext<'_>) -> bool {
     let session = ctx.executor.session();
     // The slot may be that of an earlier request's user.
     let counts = (session.user.meter().has_quota() || session.slot.is_taken()) && session.is_authenticated;
-    if !counts || only_deletes(ctx.port, ctx.request) {
-        return false;
-    }
-    let user = Arc::clone(&session.user);
-    let Err(error) = ctx.executor.admit_request(&user) else { return false };
+    counts && !only_deletes(ctx.port, ctx.request)
+}
+
+/// Counts such a request, and its connection. If it is refused, the response is set.
+pub(crate) async fn refuse(ctx: &mut RequestContext<'_>, is_for_leader: bool) -> bool {
+    let admitted = if is_for_leader {
+        ctx.executor.admit_request_on_leader(ctx.socket).await
+    } else {
+        let user = Arc::clone(&ctx.executor.session().user);
+        ctx.executor.admit_request(&user)
+    };
+    let Err(error) = admitted else { return false };
     refuse_error(ctx.response, &error);
     if is_v1(ctx.port, ctx.request.path) {
         cors::allow(ctx);

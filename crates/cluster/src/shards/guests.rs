@@ -1,4 +1,4 @@
-//! Has the leader of shard 0 list a client of this node, and fetches the parts of its large replies.
+//! Has the leader of shard 0 list and meter a client of this node, and fetches the parts of its large replies.
 //!
 //! Deliberately not here: the leader's part (`service::shards::guests`).
 
@@ -12,7 +12,7 @@ use service::shards::LEADER_WAIT_MAX;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::AbortHandle;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -52,6 +52,16 @@ impl ShardManager {
             drop(listed);
         });
         Some(task.abort_handle())
+    }
+
+    /// See [`Router::meter`](service::hooks::Router::meter).
+    pub(super) async fn meter(&self, usage: Vec<u8>) -> Option<Vec<u8>> {
+        let coordinator = self.coordinator().ok()?;
+        let leader = coordinator.cluster().leader().filter(|_| coordinator.server.has_quorum())?;
+        tokio::select! {
+            answer = timeout(LEADER_WAIT_MAX / 2, coordinator.ask(leader.0, Kind::Meter, usage)) => answer.ok()?.ok(),
+            _ = coordinator.cluster().await_new_leader(leader) => None,
+        }
     }
 
     /// See [`Router::next_part`](service::hooks::Router::next_part).

@@ -64,6 +64,10 @@ impl Router for ShardManager {
         Box::pin(ShardManager::list_guest(self, node, client, profile, in_use))
     }
 
+    fn meter(&self, usage: Vec<u8>) -> BoxFuture<'_, Option<Vec<u8>>> {
+        Box::pin(ShardManager::meter(self, usage))
+    }
+
     fn next_part(&self, node: NodeId, client: u64) -> BoxFuture<'_, Option<Answer>> {
         Box::pin(ShardManager::next_part(self, node, client))
     }

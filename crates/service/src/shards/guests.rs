@@ -8,8 +8,10 @@
 //!
 //! Invariant: losing a guest loses nothing. Each call has the user and the modes with which its commands run.
 
+use super::meter::Usage;
 use clients::{Client, ClientRegistry};
 use engine::Session;
+use engine::acl::Users;
 use engine::host::Clients;
 use engine::quotas::users::ConnectionSlot;
 use net::rpc::Responder;
@@ -82,15 +84,24 @@ impl Guests {
         // It has another number here if a forwarded connection still has its own.
         session.id = guest.client.id();
         clients.update(&session);
-        if session.is_authenticated {
+        let mut slot = guest.slot.lock();
+        // An HTTP connection counts from its first metered request on.
+        if session.is_authenticated && (guest.is_resp || slot.is_taken()) {
             // If a quota forbids it, the next command is refused.
-            drop(guest.slot.lock().take(&session.user));
+            drop(slot.take(&session.user));
         }
         Some(Listing { guests: Arc::clone(self), clients: Arc::clone(clients), id })
     }
 
     pub(crate) fn find(&self, id: u64) -> Option<Arc<Guest>> {
         self.0.lock().get(&id).map(|(guest, _)| Arc::clone(guest))
+    }
+
+    /// Counts the encoded [`Usage`] of a guest, and returns the verdict. `None` if the guest or its user is unknown.
+    pub fn meter(&self, users: &Users, usage: &[u8]) -> Option<Vec<u8>> {
+        let (usage, id, user) = Usage::decode(usage).ok()?;
+        let (guest, user) = (self.find(id)?, users.find(user)?);
+        Some(usage.count(&user, &mut guest.slot.lock()).encode())
     }
 
     /// Passes the request for the next part of a reply to its call. The answer is empty if that has ended.

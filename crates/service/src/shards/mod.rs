@@ -6,6 +6,7 @@
 //! | `databases.rs` | what protocols know about the shards of databases |
 //! | `figures.rs` | memory and counters over all replicas of this node |
 //! | `guests.rs` | the clients of other nodes that the leader lists |
+//! | `meter.rs` | counts their requests towards the quotas of users |
 //! | `receipts.rs` | finds out what a call has done whose answer was lost |
 //! | `tickets.rs` | the state for that |
 //! | `sessions.rs` | logins and receipts for the sessions of relayed connections |
@@ -17,6 +18,7 @@ pub mod contacts;
 pub mod databases;
 mod figures;
 pub mod guests;
+pub mod meter;
 mod receipts;
 pub mod sessions;
 pub mod tickets;
