@@ -54,4 +54,4 @@ pub use members::{Copying, LACKS_ANY_PATH, LOOK_EVERY, ReplicationHook};
 pub use placed::{PLACED_PATH, Trim};
 pub use retained::retained_path;
 pub use store::{Changes, Pins, Store, Unnamed, places};
-pub use writer::{BUFFER_BYTES, Writer};
+pub use writer::{BUFFER_BYTES, Draft, Writer};

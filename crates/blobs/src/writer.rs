@@ -4,6 +4,7 @@
 //!
 //! Invariant: a file whose writer was dropped before [`Writer::finish`] is removed.
 
+use crate::blob_file::{BlobFile, ReadError};
 use crate::layout::{BLOB_FILE_BYTES_MAX, BLOCK_BYTES, Footer};
 use crate::members::Copying;
 use crate::space::Reservation;
@@ -42,6 +43,22 @@ pub struct Writer {
     is_finished: bool,
 }
 
+/// Keeps the bytes of a [`Writer`] readable, even after their file was removed.
+pub struct Draft {
+    id: BlobFileId,
+    file: Arc<dyn File>,
+}
+
+impl Draft {
+    /// Opens the file. [`Writer::finish`] must have completed it, but may have failed to replicate it.
+    ///
+    /// # Errors
+    /// See [`ReadError`].
+    pub fn open(self) -> Result<BlobFile, ReadError> {
+        BlobFile::open(self.id, self.file)
+    }
+}
+
 impl Writer {
     pub(crate) fn new(
         store: Arc<Store>,
@@ -70,6 +87,11 @@ impl Writer {
     /// Whether another member sends it.
     fn is_received(&self) -> bool {
         self.path != new_path(self.id)
+    }
+
+    /// Another handle of the file.
+    pub fn draft(&self) -> Draft {
+        Draft { id: self.id, file: Arc::clone(&self.file) }
     }
 
     /// Data so far.

@@ -3,6 +3,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `blob_io/upload.rs` | writes an upload to files |
+//! | `blob_io/offer.rs` | makes these files available to the command that names them |
 //! | `blob_io/download.rs` | reads files for a download |
 //! | `blob_io/blob_info.rs` | the reply of BLOB OPEN |
 //! | `blob_io/remote.rs` | what the other members do for this one |
@@ -16,6 +17,7 @@
 pub mod blob_info;
 pub mod direct;
 pub mod download;
+pub mod offer;
 pub mod remote;
 pub mod upload;
 pub mod volume;
@@ -40,9 +42,7 @@ use std::time::Duration;
 /// Most bytes of an upload that a protocol reads at a time.
 pub const PART_BYTES_MAX: usize = 128 << 10;
 
-/// Why a command may have failed if the leader has changed since [`BlobIo::offer`].
-pub const OFFER_LOST: &str = "the leader changed during the upload; send it again";
-/// A member that does not lead receives uploads only while it has room for the largest file.
+/// A member that does not lead receives any upload while it has room for the largest file.
 const ROOM_BYTES_MIN: u64 = 5 << 30;
 
 /// Keeps the files of a blob readable.
@@ -96,7 +96,18 @@ impl BlobIo<'_> {
             return false;
         }
         let store = Arc::clone(&self.0.node.blobs.store);
-        run_blocking(move || store.room_bytes()).await.is_ok_and(|room| bytes.max(ROOM_BYTES_MIN) <= room)
+        let Ok(room) = run_blocking(move || store.room_bytes()).await else { return false };
+        if bytes.max(ROOM_BYTES_MIN) <= room {
+            return true;
+        }
+        // A forwarded upload fails with its leader. That is worth it only if the leader's disk is better for it.
+        let is_better = |other: u64| room < other / 2 || (room < bytes && bytes <= other);
+        self.0.has_failover() && !self.0.remote_blobs().room_of_leader().await.is_some_and(is_better)
+    }
+
+    /// Whether another member leads, and had clients that listen to bucket events at the last [`BlobIo::may_serve`].
+    pub fn has_remote_listeners(self) -> bool {
+        self.is_remote() && self.0.remote_blobs().has_listeners()
     }
 
     /// Keeps the files of a blob until the pins are dropped, even if the blob is deleted.
@@ -184,36 +195,6 @@ impl BlobIo<'_> {
         run_blocking(move || concatenate(&server, &files, &mut checksums).map(|joined| (joined, checksums)))
             .await
             .inspect_err(|error| self.note_copy(error))
-    }
-
-    /// Makes files available to a command that names them. Returns the id by which BLOB COMMIT and BLOB PART take them.
-    /// After the command, call [`BlobIo::withdraw`].
-    ///
-    /// Returns `None` and removes the files if too many uploads wait, or if another node has led the cluster meanwhile.
-    pub async fn offer(self, files: Vec<Unnamed>) -> Option<Vec<u8>> {
-        let (id, now_ns) = (random_id(self.0).to_string().into_bytes(), env::monotonic_ns());
-        let refused = || {
-            self.0.statistics.failures.note(Failure::Interrupted, "the leader did not take the files of an upload");
-            None
-        };
-        if files.iter().any(|file| file.lease.is_some()) {
-            return self.0.remote_blobs().offer(&id, files).await.then_some(id).or_else(refused);
-        }
-        match self.0.node.blobs.uploads.offer(&id, files, now_ns) {
-            Ok(()) => Some(id),
-            Err(files) => {
-                run_blocking(move || drop(files)).await;
-                refused()
-            }
-        }
-    }
-
-    /// Removes offered files unless a command has taken them.
-    pub async fn withdraw(self, id: &[u8]) {
-        self.0.remote_blobs().end_offer(id);
-        if let Some(files) = self.0.node.blobs.uploads.take(id) {
-            run_blocking(move || drop(files)).await;
-        }
     }
 }
 

@@ -36,6 +36,7 @@ use config::Port;
 use service::executor::{CommitError, ErrorReply, Executor, NO_LEADER};
 use service::forwarding::{ForwardResult, forward};
 use service::protocol::Accepted;
+use service::shards::LEADER_WAIT_MAX;
 use service::socket::{CLIENT_MIN_RATE, End, MinRate, Received, Socket};
 use std::pin::pin;
 use std::sync::Arc;
@@ -458,9 +459,16 @@ impl HttpConnection {
     /// Decides whether this follower exchanges the bytes of a blob with the client.
     async fn route_blob(&mut self, head: &Head<'_>, request: &Request<'_>) -> Routing {
         let length = if let BodyLength::Bytes(bytes) = head.body { bytes } else { 0 };
-        let (server, upload_bytes) =
-            (Arc::clone(self.executor.server()), (request.method == Method::Put).then_some(length));
-        if !server.blob_io().may_serve(upload_bytes, Duration::ZERO).await {
+        let (server, upload_bytes) = (
+            Arc::clone(self.executor.server()),
+            matches!(request.method, Method::Put | Method::Post).then_some(length),
+        );
+        // A transfer that begins during an election must outlast the next one, too.
+        let patience = if self.executor.stays() { LEADER_WAIT_MAX / 2 } else { Duration::ZERO };
+        let begun = Instant::now();
+        let may_serve = server.blob_io().may_serve(upload_bytes, patience).await;
+        self.executor.note_wait_of(begun.elapsed(), &mut self.socket).await;
+        if !may_serve {
             return Routing::Elsewhere;
         }
         self.has_called = true;

@@ -50,7 +50,7 @@ pub fn status_of(error: &ErrorReply) -> u16 {
         Code::MaxLen | Code::Misconf | Code::Oom | Code::Quota => 507,
         Code::Err | Code::Other if matches!(error.detail(), b"no such key" | b"index out of range") => 404,
         // The same request never succeeds, wherever the slots are.
-        Code::CrossShard | Code::CrossSlot | Code::Err | Code::Other => 400,
+        Code::CrossShard | Code::CrossSlot | Code::Err | Code::NoFile | Code::Other => 400,
     }
 }
 

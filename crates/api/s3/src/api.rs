@@ -139,7 +139,7 @@ impl Api {
     }
 
     /// Runs the commands of `work` without waiting for each commit, and then waits once for all. They are not atomic.
-    /// On a follower, each call waits for its commit, so `work` should make them concurrently.
+    /// If another node may lead, each waits for its own commit, so `work` should run them concurrently.
     pub(super) async fn pipelined<T>(&self, work: impl Future<Output = S3Result<T>>) -> S3Result<T> {
         self.executor.lock().await.begin_turn();
         self.is_pipelined.store(true, Ordering::Relaxed);
@@ -161,6 +161,7 @@ pub(super) fn map_error(error: &ErrorReply) -> S3Error {
         ErrorCode::BucketExists => S3ErrorCode::BucketAlreadyExists,
         ErrorCode::NoBlob => S3ErrorCode::NoSuchKey,
         ErrorCode::NoBucket => S3ErrorCode::NoSuchBucket,
+        ErrorCode::NoFile => no_such_file(),
         ErrorCode::NoPart => S3ErrorCode::InvalidPart,
         ErrorCode::NoPerm | ErrorCode::NoAuth => S3ErrorCode::AccessDenied,
         ErrorCode::NotEmpty => S3ErrorCode::BucketNotEmpty,
@@ -175,6 +176,11 @@ pub(super) fn map_error(error: &ErrorReply) -> S3Error {
         _ => S3ErrorCode::ServiceUnavailable,
     };
     S3Error::with_message(code, String::from_utf8_lossy(error.detail()).into_owned())
+}
+
+/// The code with which BLOB PART fails if the leader does not know its files. No client receives it.
+pub(super) fn no_such_file() -> S3ErrorCode {
+    S3ErrorCode::Custom("NoSuchFile".into())
 }
 
 /// An error with status 400 and a code that `s3s` does not define.
@@ -213,10 +219,6 @@ impl ArgsBuilder {
     pub fn append(&mut self, other: &ArgsBuilder) -> &mut ArgsBuilder {
         self.0.extend_from_slice(&other.0);
         self
-    }
-
-    pub fn insert(&mut self, at: usize, arg: &[u8]) {
-        self.0.insert(at, arg.to_vec());
     }
 
     pub fn slices(&self) -> Vec<&[u8]> {

@@ -5,7 +5,7 @@
 //!
 //! A follower serves a connection itself, and sends only commands to the leader (ADR 0044). If the leader does not agree, the
 //! follower forwards the connection, unless it is a health check. It also forwards one that begins with a request for the event
-//! stream. When the leader changes, the connections that it has served end after the current request, and clients reconnect.
+//! stream. When the leader changes, forwarded connections end after the current request, and clients reconnect.
 //!
 //! Limits: a request head has at most [`HEAD_BYTES_MAX`] and must arrive within [`HEAD_SECONDS_MAX`]; XML has at most
 //! [`XML_BYTES_MAX`]. Request and response bodies have the same minimum transfer rate as in the HTTP API.
@@ -23,14 +23,16 @@ use crate::interim::Interim;
 use crate::listen::{self, Listen};
 use crate::presence::Presence;
 use crate::query::Query;
+use crate::receive::OBJECT_BYTES_MAX;
 use crate::signature::{self, Signing};
 use crate::startup::StartupBuckets;
 use crate::table::Table;
 use crate::withheld::{self, SecondPass};
 use crate::{browsers, forms, minio_paths, root_key, signature_v2, signature_v4, workarounds, xml_body};
+use base::number::parse_u64;
 use clients::Client;
 use hyper::body::Incoming;
-use hyper::header::{CONNECTION, HeaderName, HeaderValue};
+use hyper::header::{CONNECTION, CONTENT_LENGTH, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -48,7 +50,7 @@ use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::time::{Sleep, sleep, timeout};
+use tokio::time::{Instant, Sleep, sleep, timeout};
 
 /// Maximum size of a request head.
 const HEAD_BYTES_MAX: usize = 64 << 10;
@@ -169,6 +171,13 @@ async fn first_bytes(socket: &mut Socket) -> Option<Vec<u8>> {
     (0 < bytes).then_some(start)
 }
 
+/// The length of the body, if these first bytes of a connection have it. Otherwise 0.
+fn announced_bytes(start: &[u8]) -> u64 {
+    let head = start.to_ascii_lowercase();
+    let length = head.split(|byte| *byte == b'\n').find_map(|line| line.strip_prefix(b"content-length:"));
+    length.and_then(|length| parse_u64(length.trim_ascii())).unwrap_or(0).min(OBJECT_BYTES_MAX)
+}
+
 /// Serves a client until its connection ends.
 pub async fn serve(accepted: Accepted, buckets: Arc<StartupBuckets>) {
     let mut executor = accepted.executor("s3");
@@ -178,16 +187,20 @@ pub async fn serve(accepted: Accepted, buckets: Arc<StartupBuckets>) {
     let (mut is_local_check, mut calls_leader) = (false, false);
     if server.must_forward() {
         let Some(start) = first_bytes(&mut socket).await else { return };
+        let begun = Instant::now();
         is_local_check = minio_paths::begins_health_check(&start);
         // A connection that is opened during an election must outlive the next one, too.
         let patience = if server.has_failover() { LEADER_WAIT_MAX / 2 } else { Duration::ZERO };
         calls_leader = !is_local_check
             && !listen::begins_request(&start)
             && forwarded.is_none()
-            && server.blob_io().may_serve(Some(0), patience).await;
+            && server.blob_io().may_serve(Some(announced_bytes(&start)), patience).await;
         if calls_leader {
             server.tell_leader(config::Port::S3, &[], LEADER_WAIT_MAX).await;
-        } else if !is_local_check
+        }
+        executor.note_wait_of(begun.elapsed(), &mut socket).await;
+        if !calls_leader
+            && !is_local_check
             && forward(&mut executor, &mut socket, port, &mut Vec::new()).await != ForwardResult::BecameLeader
         {
             return;
@@ -296,7 +309,9 @@ async fn respond(
 }
 
 async fn may_serve_as_follower(api: &Api, parts: &Parts) -> bool {
-    let upload_bytes = matches!(parts.method, Method::PUT | Method::POST).then_some(0);
+    let length = parts.headers.get(CONTENT_LENGTH).and_then(|length| parse_u64(length.as_bytes()));
+    let upload_bytes =
+        matches!(parts.method, Method::PUT | Method::POST).then_some(length.unwrap_or(0).min(OBJECT_BYTES_MAX));
     api.calls_leader && api.server.blob_io().may_serve(upload_bytes, LEADER_WAIT_MAX).await
 }
 

@@ -184,7 +184,7 @@ pub async fn object(api: &Api, request: S3Request<CopyObjectInput>) -> S3Result<
         } else {
             let Some(files) = linked(api, &blob).await? else { continue };
             let mut args = ArgsBuilder::blob("COMMIT", &input.bucket, &input.key);
-            api.commit_files(&input.bucket, files, args.append(&options), 4).await?
+            api.commit_files(&input.bucket, files, args.append(&options)).await?
         };
         let mut result = CopyObjectResult {
             e_tag: Some(strong_etag(&String::from_utf8_lossy(&etag))),

@@ -150,8 +150,9 @@ impl CorsRequest {
     /// As [`CorsRequest::response_headers`], but without rules `s3-cors-origins` decides. `sent` are the other headers of the
     /// response.
     pub async fn allowing_headers(&self, api: &Api, bucket: &str, sent: &HeaderMap) -> Option<HeaderMap> {
-        // A follower answers only health checks and errors, and must not wait for a leader.
-        let settings = if api.server.must_forward() { None } else { api.settings(bucket).await.ok() };
+        // Health checks and errors must not wait for a leader.
+        let has_leader = !api.server.must_forward() || (api.calls_leader && api.server.has_quorum());
+        let settings = if has_leader { api.settings(bucket).await.ok() } else { None };
         if let Some(rules) = settings.as_ref().and_then(|settings| settings.get("cors")) {
             return self.headers_of(&decode(rules));
         }

@@ -25,7 +25,8 @@ impl Api {
         let document = settings.get(ConfigKind::Notification.row());
         let args: [&[u8]; 5] = [b"BLOB", b"ACCESSED", bucket.as_bytes(), key.as_bytes(), method.as_bytes()];
         let listeners = self.server.host().bucket_listeners();
-        let has_listener = listeners.is_some_and(|all| all.wants_reads(bucket.as_bytes(), key.as_bytes()));
+        let has_listener = listeners.is_some_and(|all| all.wants_reads(bucket.as_bytes(), key.as_bytes()))
+            || self.server.blob_io().has_remote_listeners();
         if (has_listener || document.is_some_and(|text| notifies_reads(text.as_bytes(), key.as_bytes())))
             && let Err(error) = self.call_as(root(), &args).await
         {

@@ -27,9 +27,11 @@ use s3s::dto::{
 use s3s::{S3Error, S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
 use service::blob_io::blob_info::BlobInfo;
 use service::blob_io::download::BlobReader;
+use service::blob_io::offer::{OFFER_LOST, Offer};
 use service::blob_io::upload::run_blocking;
 use service::blob_io::{ReadError, Unnamed};
 use std::time::{Duration, SystemTime};
+use wire::value::Value;
 
 /// How often a read is attempted if the object is replaced concurrently.
 pub const ATTEMPTS_MAX: usize = 5;
@@ -90,25 +92,40 @@ pub fn put_conditions(args: &mut ArgsBuilder, if_match: Option<&ETagCondition>, 
 }
 
 impl Api {
-    /// Runs the command that commits these files. If it is refused, they are removed.
+    /// Runs BLOB COMMIT for these files. If it is refused, they are removed.
     pub(super) async fn commit_files(
         &self,
         bucket: &str,
         files: Vec<Unnamed>,
-        args: &mut ArgsBuilder,
-        at: usize,
+        args: &ArgsBuilder,
     ) -> S3Result<Vec<u8>> {
-        let leader = self.server.leader();
-        let Some(id) = self.server.blob_io().offer(files).await else {
+        Ok(self.name_files(bucket, files, (args, 4), S3ErrorCode::NoSuchUpload).await?.to_bytes())
+    }
+
+    /// Runs a command that takes the ID of these files as its argument `at`, and fails with `lost` if it does not find them.
+    pub(super) async fn name_files(
+        &self,
+        bucket: &str,
+        files: Vec<Unnamed>,
+        (args, at): (&ArgsBuilder, usize),
+        lost: S3ErrorCode,
+    ) -> S3Result<Value> {
+        let Some(mut offer) = Offer::new(&self.server, files).await else {
             return Err(s3_error!(SlowDown, "there are too many uploads"));
         };
-        args.insert(at, &id);
-        let stored = self.run(RequiredAccess::Write(bucket), &args.slices()).await;
-        self.server.blob_io().withdraw(&id).await;
-        if stored.is_err() && self.server.leader() != leader {
-            return Err(s3_error!(ServiceUnavailable, "{}", service::blob_io::OFFER_LOST));
-        }
-        Ok(stored?.to_bytes())
+        let stored = loop {
+            let mut args = args.slices();
+            args.insert(at, offer.id());
+            match self.run(RequiredAccess::Write(bucket), &args).await {
+                Err(error) if *error.code() == lost => {}
+                stored => break stored,
+            }
+            if !offer.renew().await {
+                break Err(s3_error!(ServiceUnavailable, "{OFFER_LOST}"));
+            }
+        };
+        offer.withdraw().await;
+        stored
     }
 
     /// Stores an object that was received. `options` are the command's arguments after the name and the body.
@@ -129,7 +146,7 @@ impl Api {
             Stored::Files(files) => {
                 let mut args = ArgsBuilder::blob("COMMIT", bucket, key);
                 args.append(options).add("ETAG").add(&md5);
-                self.commit_files(bucket, files, &mut args, 4).await?
+                self.commit_files(bucket, files, &args).await?
             }
         };
         Ok(String::from_utf8_lossy(&etag).into_owned())

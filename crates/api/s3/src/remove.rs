@@ -14,7 +14,7 @@ use s3s::{S3ErrorCode, S3Request, S3Response, S3Result, s3_error};
 
 /// Maximum objects that one request deletes, as in S3.
 const REMOVED_MAX: usize = 1000;
-/// The deletions that a follower sends to the leader at a time.
+/// The deletions that share a commit in a cluster.
 const CONCURRENT_MAX: usize = 250;
 
 /// The conditions under which an object is deleted.
@@ -101,7 +101,7 @@ async fn delete_each(api: &Api, input: DeleteObjectsInput) -> S3Result<S3Respons
     }
     let (mut deleted, mut errors) = (Vec::new(), Vec::new());
     let mut results = Vec::new();
-    for group in delete.objects.chunks(if api.calls_leader && api.server.must_forward() { CONCURRENT_MAX } else { 1 }) {
+    for group in delete.objects.chunks(if api.calls_leader { CONCURRENT_MAX } else { 1 }) {
         results.extend(join_all(group.iter().map(|object| remove_listed(api, &bucket, object))).await);
     }
     for (object, result) in delete.objects.into_iter().zip(results) {

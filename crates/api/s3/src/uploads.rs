@@ -9,7 +9,7 @@
 //! Deliberately not here: removing abandoned uploads (`idle_uploads.rs`).
 
 use crate::access::RequiredAccess;
-use crate::api::{Api, ArgsBuilder};
+use crate::api::{Api, ArgsBuilder, no_such_file};
 use crate::checksums::{Algorithm, StoredChecksum, combine, multipart_etag, part_checksums_text};
 use crate::errors::WithDetail;
 use crate::listing::{Encoding, count_of, delimiter, owner_named, text};
@@ -87,19 +87,10 @@ fn ensure_number(number: i32) -> S3Result<()> {
 
 /// Adds a part to an upload. Returns its ETag.
 pub async fn put_part(api: &Api, bucket: &str, key: &str, upload: &str, number: i32, part: Part) -> S3Result<String> {
-    let leader = api.server.leader();
-    let Some(file) = api.server.blob_io().offer(part.files).await else {
-        return Err(s3_error!(SlowDown, "there are too many uploads"));
-    };
     let mut args = ArgsBuilder::blob("PART", bucket, key);
-    args.add(upload).add(number.to_string()).add(&file).add("ETAG").add(&part.md5);
+    args.add(upload).add(number.to_string()).add("ETAG").add(&part.md5);
     args.meta(":checksum", part.sum.as_ref().map(StoredChecksum::text));
-    let stored = api.run(RequiredAccess::Write(bucket), &args.slices()).await;
-    api.server.blob_io().withdraw(&file).await;
-    if stored.is_err() && api.server.leader() != leader {
-        return Err(s3_error!(ServiceUnavailable, "{}", service::blob_io::OFFER_LOST));
-    }
-    Ok(text(&stored?.elements()[0]))
+    Ok(text(&api.name_files(bucket, part.files, (&args, 6), no_such_file()).await?.elements()[0]))
 }
 
 pub async fn part(api: &Api, request: S3Request<UploadPartInput>) -> S3Result<S3Response<UploadPartOutput>> {

@@ -55,6 +55,8 @@ pub(super) struct Leases {
     offered: Mutex<BTreeMap<Vec<u8>, Vec<Arc<Lease>>>>,
     /// The last layout from the leader, and when it arrived.
     layout: Mutex<Option<(Layout, Instant)>>,
+    /// Whether clients of the leader listened to bucket events at its last answer.
+    pub(super) has_listeners: AtomicBool,
 }
 
 /// Files that the leader protects until this is dropped.
@@ -230,16 +232,22 @@ impl Placer {
     }
 }
 
+/// The bytes that uploads may still take on the leader's disk.
+pub(crate) async fn room_of_leader(server: &Server) -> Option<u64> {
+    let reply = ask(server, server.leader()?, Kind::Room, BlobFileId([0; 16]), &[]).await.ok()?;
+    Reader::new(&reply).varint().ok()
+}
+
 /// Whether this member may serve a blob request itself. It waits up to `patience` for a leader that answers.
 pub(crate) async fn may_serve(server: &Server, patience: Duration) -> bool {
     let Some(cluster) = server.node.cluster.as_ref().filter(|_| server.node.features.is_enabled(Features::SHARDS))
     else {
         return false;
     };
-    let begun = Instant::now();
+    let (kind, begun) = (if server.has_failover() { Kind::Survey } else { Kind::Describe }, Instant::now());
     let reply = loop {
         if let Some(leader) = cluster.leader()
-            && let Ok(reply) = ask(server, leader.0, Kind::Describe, BlobFileId([0; 16]), &[]).await
+            && let Ok(reply) = ask(server, leader.0, kind, BlobFileId([0; 16]), &[]).await
         {
             break reply;
         }
@@ -249,6 +257,9 @@ pub(crate) async fn may_serve(server: &Server, patience: Duration) -> bool {
         sleep(POLL_INTERVAL).await;
     };
     let (mut reader, answered) = (Reader::new(&reply), Instant::now());
+    if kind == Kind::Survey {
+        Placer::of(server).leases.has_listeners.store(matches!(reader.u8(), Ok(1)), Ordering::Relaxed);
+    }
     let Ok(version) = reader.varint() else { return false };
     while lessor::catalog_version(server) < version {
         if CATALOG_TIME_MAX < answered.elapsed() {

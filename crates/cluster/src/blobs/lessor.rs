@@ -44,6 +44,10 @@ net::tags! {
         Offer = 5,
         /// `is_in_place`. Ends the lease.
         Release = 6,
+        /// Returns whether clients listen to bucket events, and then what `Describe` does. It needs the feature `failover`.
+        Survey = 7,
+        /// Returns the bytes that uploads may still take on the leader's disk. It needs that feature, too.
+        Room = 8,
     }
 }
 
@@ -139,7 +143,7 @@ fn refusal() -> io::Error {
 
 /// Answers a request of another member.
 pub(crate) async fn answer(coordinator: &Arc<Coordinator>, request: &[u8]) -> Result<Vec<u8>, Truncated> {
-    use Kind::{Describe, Hold, Link, Offer, Release, Reserve};
+    use Kind::{Describe, Hold, Link, Offer, Release, Reserve, Room, Survey};
     let reader = &mut Reader::new(request);
     let (number, token) = (reader.u8()?, BlobFileId(reader.array()?));
     let kind = Kind::decode(number);
@@ -153,6 +157,14 @@ pub(crate) async fn answer(coordinator: &Arc<Coordinator>, request: &[u8]) -> Re
         }
         _ if server.must_forward() => Err(refusal()),
         Describe => Ok([numbers([catalog_version(server)]), fingerprint(server)].concat()),
+        Survey => {
+            let has_listeners = server.host().bucket_listeners().is_some_and(|all| !all.is_empty());
+            Ok([numbers([has_listeners.into(), catalog_version(server)]), fingerprint(server)].concat())
+        }
+        Room => {
+            let store = Arc::clone(store);
+            run_blocking(move || store.room_bytes()).await.map(|bytes| numbers([bytes]))
+        }
         Hold => {
             let ids = read_ids(reader)?;
             grants.renew(token, |granted| _ = granted.pins.get_or_insert_with(|| store.pin(ids)));

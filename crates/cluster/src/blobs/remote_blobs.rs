@@ -10,6 +10,7 @@ use service::blob_io::remote::{FileLease, RemoteBlobs, RemoteFile};
 use service::blob_io::volume::{MemberVolume, VolumeApi};
 use std::io;
 use std::ops::Range;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 impl RemoteBlobs for Placer {
@@ -18,6 +19,14 @@ impl RemoteBlobs for Placer {
             let Ok(coordinator) = self.coordinator() else { return false };
             lease::may_serve(&coordinator.server, patience).await
         })
+    }
+
+    fn has_listeners(&self) -> bool {
+        self.leases.has_listeners.load(Ordering::Relaxed)
+    }
+
+    fn room_of_leader(&self) -> BoxFuture<'_, Option<u64>> {
+        Box::pin(async move { lease::room_of_leader(&self.coordinator().ok()?.server).await })
     }
 
     fn lease(&self, ids: Vec<BlobFileId>) -> BoxFuture<'_, io::Result<FileLease>> {

@@ -183,8 +183,7 @@ impl Copying for Copies {
     }
 
     fn settle(self: Box<Self>) -> io::Result<()> {
-        let runtime = self.outgoing.coordinator.runtime.clone();
-        runtime.block_on(self.settled())
+        Arc::clone(&self.outgoing).wait_for(self.settled())
     }
 }
 
@@ -231,6 +230,22 @@ impl Copies {
 }
 
 impl OutgoingPiece {
+    /// The only leader that may name it.
+    fn leader(&self) -> MemberId {
+        self.lease.as_ref().map_or_else(|| self.coordinator.cluster().me(), |lease| MemberId(lease.leader))
+    }
+
+    /// Blocks until enough members have it. Fails once that is of no use, because another member leads.
+    pub(super) fn wait_for(&self, settled: impl Future<Output = io::Result<()>>) -> io::Result<()> {
+        self.coordinator.runtime.block_on(async {
+            tokio::select! {
+                biased;
+                _ = self.coordinator.cluster().await_new_leader(self.leader()) => Err(io::ErrorKind::NotConnected.into()),
+                settled = settled => settled,
+            }
+        })
+    }
+
     /// Sends it to a member, if need be several times.
     pub(crate) async fn send(&self, member: &Member) -> io::Result<MemberId> {
         let _permit =
@@ -247,9 +262,7 @@ impl OutgoingPiece {
     }
 
     async fn send_once(&self, member: &Member) -> io::Result<()> {
-        let me = self.coordinator.node.cluster.as_ref().map_or(0, |cluster| cluster.me().0);
-        let leader = self.lease.as_ref().map_or(me, |lease| lease.leader);
-        let request = [&[PUT][..], &leader.to_be_bytes(), &self.id.0, &self.source.0].concat();
+        let request = [&[PUT][..], &self.leader().0.to_be_bytes(), &self.id.0, &self.source.0].concat();
         let (mut stream, mut reply) = send_request(&self.coordinator, member, &request).await?;
         if reply == SEND {
             self.send_data(&mut stream).await?;

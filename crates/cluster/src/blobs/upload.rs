@@ -150,7 +150,6 @@ impl Copying for PlacedCopies {
     }
 
     fn settle(self: Box<Self>) -> io::Result<()> {
-        let runtime = self.outgoing.coordinator.runtime.clone();
-        runtime.block_on(self.settled())
+        Arc::clone(&self.outgoing).wait_for(self.settled())
     }
 }

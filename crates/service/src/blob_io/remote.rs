@@ -19,6 +19,12 @@ pub trait RemoteBlobs: Send + Sync {
     /// Whether this member may serve a blob request itself. It waits up to `patience` for a leader that answers.
     fn may_serve(&self, patience: Duration) -> BoxFuture<'_, bool>;
 
+    /// Whether the leader had clients that listen to bucket events at the last [`RemoteBlobs::may_serve`].
+    fn has_listeners(&self) -> bool;
+
+    /// The bytes that uploads may still take on the leader's disk. `None` if no leader answers.
+    fn room_of_leader(&self) -> BoxFuture<'_, Option<u64>>;
+
     /// Has the leader keep these files, even if their blob is deleted.
     fn lease(&self, ids: Vec<BlobFileId>) -> BoxFuture<'_, io::Result<FileLease>>;
 

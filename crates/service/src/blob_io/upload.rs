@@ -6,6 +6,9 @@
 //!
 //! Another thread writes the files and computes the checksums, so no other client waits for that.
 //!
+//! Only the leader that has known a file from its start may name it. So if the leader changes, the writer completes its file, and then
+//! copies it to a new one.
+//!
 //! Deliberately not here: names, and how bytes arrive.
 //!
 //! Limits: [`acquire_upload_permit`] limits concurrent uploads, so that their buffers stay within their limit. Others wait.
@@ -14,15 +17,23 @@ use super::remote::FileLease;
 use super::watch::{note_upload, watched};
 use super::{PART_BYTES_MAX, ROOM_BYTES_MIN, random_id};
 use crate::Server;
-use blobs::{BUFFER_BYTES, Md5, Unnamed, Writer};
+use crate::shards::LEADER_WAIT_MAX;
+use blobs::{BUFFER_BYTES, BlobFile, Draft, Md5, Unnamed, Writer};
 use budget::{Charge, Part};
 use clients::fair_slots::FairSlots;
+use env::ReadMode;
 use node::writers::Job;
 use std::io;
 use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
 /// The buffers of one upload.
 const UPLOAD_BYTES: usize = BUFFER_BYTES + PART_BYTES_MAX;
+/// How often the bytes of an upload are copied for another leader.
+pub(super) const REWRITE_COUNT_MAX: usize = 3;
+/// The pause before a leader is asked again to reserve a file.
+const RESERVE_INTERVAL: Duration = Duration::from_millis(50);
 
 static UPLOADS: LazyLock<FairSlots> =
     LazyLock::new(|| FairSlots::new((Part::Uploads.bytes_max() / UPLOAD_BYTES).max(16)));
@@ -109,6 +120,10 @@ pub struct BlobWriter<S> {
     writer: Option<Writer>,
     /// The leader's reservation of the current file, if this member does not lead.
     lease: Option<FileLease>,
+    /// The member that led when the current file was begun.
+    leader: Option<u64>,
+    /// How many more changes of leader it may outlast.
+    rewrite_count: usize,
 }
 
 impl<S: Checksummer> BlobWriter<S> {
@@ -120,7 +135,14 @@ impl<S: Checksummer> BlobWriter<S> {
             checksums: Some(checksums),
             writer: None,
             lease: None,
+            leader: None,
+            rewrite_count: if server.has_failover() { REWRITE_COUNT_MAX } else { 0 },
         }
+    }
+
+    /// As [`BlobWriter::new`], for files that this node will name itself. It fails if another member leads.
+    pub(crate) fn on_leader(server: &Arc<Server>, checksums: S) -> BlobWriter<S> {
+        BlobWriter { rewrite_count: 0, ..BlobWriter::new(server, checksums) }
     }
 
     /// Begins a file. `left` are the bytes still to come, if that is known.
@@ -137,15 +159,31 @@ impl<S: Checksummer> BlobWriter<S> {
     }
 
     async fn create(&mut self, left: Option<u64>) -> io::Result<()> {
-        let (store, id) = (Arc::clone(&self.server.node.blobs.store), random_id(&self.server));
-        let bytes = left.unwrap_or(0).min(blobs::BLOB_FILE_BYTES_MAX);
-        if self.server.blob_io().is_remote() {
-            self.lease = Some(self.server.remote_blobs().reserve(id, bytes).await?);
-        } else {
-            self.server.remote_blobs().ensure_room(bytes)?;
-        }
+        let (bytes, begun) = (left.unwrap_or(0).min(blobs::BLOB_FILE_BYTES_MAX), Instant::now());
+        let id = loop {
+            let (id, remote) = (random_id(&self.server), self.server.remote_blobs());
+            self.leader = self.server.leader();
+            if !self.server.blob_io().is_remote() {
+                remote.ensure_room(bytes)?;
+                break id;
+            }
+            match remote.reserve(id, bytes).await {
+                Err(error) if self.may_retry(&error) && begun.elapsed() < LEADER_WAIT_MAX => {
+                    sleep(RESERVE_INTERVAL).await
+                }
+                reserved => {
+                    self.lease = Some(reserved?);
+                    break id;
+                }
+            }
+        };
+        let store = Arc::clone(&self.server.node.blobs.store);
         self.writer = Some(run_blocking(move || store.begin(id, left)).await?);
         Ok(())
+    }
+
+    fn may_retry(&self, error: &io::Error) -> bool {
+        error.kind() == io::ErrorKind::NotConnected && 0 < self.rewrite_count
     }
 
     /// Completes the last file. Then all of them survive power loss.
@@ -153,20 +191,47 @@ impl<S: Checksummer> BlobWriter<S> {
     /// # Errors
     /// As [`BlobWriter::begin`].
     pub async fn finish(&mut self) -> io::Result<()> {
-        if let Some(writer) = self.writer.take() {
-            let mut checksums = self.checksums.take().expect("they are computed nowhere else");
-            let finish = move || {
-                checksums.update(writer.unwritten());
-                (checksums, writer.finish())
-            };
-            let failures = &self.server.statistics.failures;
-            let (checksums, finished) = watched(failures, run_blocking(finish)).await;
-            self.checksums = Some(checksums);
-            let mut blob_file = note_upload(failures, finished)?;
-            blob_file.lease = self.lease.take();
-            self.blob_files.push(blob_file);
+        let Some(writer) = self.writer.take() else { return Ok(()) };
+        let (mut checksums, draft) = (self.checksums.take().expect("they are computed nowhere else"), writer.draft());
+        let finish = move || {
+            checksums.update(writer.unwritten());
+            (checksums, writer.finish())
+        };
+        let (checksums, finished) = watched(&self.server.statistics.failures, run_blocking(finish)).await;
+        self.checksums = Some(checksums);
+        Box::pin(self.keep(finished, draft)).await
+    }
+
+    /// Adds a finished file, or a copy of it if a change of leader has interrupted its replication.
+    async fn keep(&mut self, mut finished: io::Result<Unnamed>, draft: Draft) -> io::Result<()> {
+        let server = Arc::clone(&self.server);
+        if finished.is_err() {
+            let source = run_blocking(move || draft.open()).await.ok().map(Arc::new);
+            while let Some(source) = &source
+                && finished.as_ref().is_err_and(|error| self.may_retry(error))
+                && server.remote_blobs().may_serve(LEADER_WAIT_MAX).await
+                && server.leader() != self.leader
+            {
+                finished = self.rewrite(Arc::clone(source)).await;
+                self.rewrite_count -= 1;
+            }
+            // Closing a removed file frees its space, which can take long.
+            run_blocking(move || drop(source)).await;
+        } else if let Ok(file) = &mut finished {
+            file.lease = self.lease.take();
         }
+        self.blob_files.push(note_upload(&server.statistics.failures, finished)?);
         Ok(())
+    }
+
+    /// Copies a file to a new one, which the present leader may name. The checksums do not change.
+    pub(super) async fn rewrite(&mut self, source: Arc<BlobFile>) -> io::Result<Unnamed> {
+        self.lease = None;
+        self.create(Some(source.data_bytes())).await?;
+        let writer = self.writer.take().expect("it was just begun");
+        let mut file = run_blocking(move || copy(&source, writer)).await?;
+        file.lease = self.lease.take();
+        Ok(file)
     }
 
     /// Takes the next bytes.
@@ -203,6 +268,19 @@ impl<S: Checksummer> BlobWriter<S> {
     pub fn into_parts(self) -> (Vec<Unnamed>, S) {
         (self.blob_files, self.checksums.expect("they are computed nowhere else"))
     }
+}
+
+fn copy(source: &BlobFile, mut writer: Writer) -> io::Result<Unnamed> {
+    let mut block = Vec::new();
+    for index in 0..source.block_count() {
+        source.read_block(index, &mut block, ReadMode::Wait).map_err(io::Error::other)?;
+        let taken_bytes = writer.take(&block);
+        assert!(taken_bytes == block.len(), "the buffer has room for whole blocks");
+        if writer.must_flush() {
+            writer.flush()?;
+        }
+    }
+    writer.finish()
 }
 
 #[cfg(test)]

@@ -44,6 +44,7 @@ codes! {
     NoAuth = "NOAUTH",
     NoBlob = "NOBLOB",
     NoBucket = "NOBUCKET",
+    NoFile = "NOFILE",
     NoGroup = "NOGROUP",
     NoJob = "NOJOB",
     NoPart = "NOPART",

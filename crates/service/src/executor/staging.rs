@@ -52,10 +52,15 @@ impl Executor {
             Some(transaction) if resolved.spec.scope == Scope::Queued => large_bodies(transaction).collect(),
             _ => large_body(resolved.spec, args).into_iter().collect(),
         };
+        let leader = self.server.leader();
         let _permit = acquire_upload_permit(self.session.user.name()).await;
         let mut staged = Staged { node: Arc::clone(&self.server.node), uploads: BTreeMap::new() };
         for body in bodies {
-            let files = write(&self.server, body).await.map_err(|error| refusal(&error))?;
+            let files = match write(&self.server, body).await {
+                // When the command runs again, it is sent to the new leader.
+                Err(_) if self.server.leader() != leader => break,
+                written => written.map_err(|error| refusal(&error))?,
+            };
             let blob_files = files.iter().map(|file| (file.id(), file.bytes())).collect();
             staged.uploads.insert(body.as_ptr().addr(), Upload { blob_files, crc64: crc64_of(&files) });
             staged.node.blobs.staged.add(files);
@@ -66,7 +71,7 @@ impl Executor {
 
 /// Writes a body to files, which are durable on return.
 async fn write(server: &Arc<Server>, body: &[u8]) -> io::Result<Vec<Unnamed>> {
-    let mut writer = BlobWriter::new(server, None::<Md5>);
+    let mut writer = BlobWriter::on_leader(server, None::<Md5>);
     let written = async {
         writer.begin(Some(body.len() as u64)).await?;
         writer.take(body).await?;

@@ -30,8 +30,8 @@ use base::number::parse_u64;
 use config::redact::UserData;
 use engine::blob_record::is_property;
 use engine::staging::INLINE_BYTES_MAX;
-use service::blob_io::OFFER_LOST;
 use service::blob_io::blob_info::BlobInfo;
+use service::blob_io::offer::{OFFER_LOST, Offer};
 use service::blob_io::upload::{self, BlobWriter, run_blocking};
 use service::blob_io::{ReadError, Unnamed};
 use service::executor::{CallError, ErrorCode, OrEnded};
@@ -421,19 +421,22 @@ async fn name(
     blob_files: Vec<Unnamed>,
     source: Option<&BlobInfo>,
 ) -> Result<(), Failed> {
-    let leader = ctx.executor.server().leader();
     let since_ns = env::monotonic_ns();
-    let Some(id) = ctx.executor.server().blob_io().offer(blob_files).await else {
+    let Some(mut offer) = Offer::new(ctx.executor.server(), blob_files).await else {
         return Err(fail(ctx, 503, TOO_MANY));
     };
-    ctx.executor.note_wait(since_ns, ctx.socket).await;
-    let stored = commit(blob_ref, ctx, &id, source).await;
-    // If the command has refused it, its files go.
-    ctx.executor.server().blob_io().withdraw(&id).await;
-    if matches!(stored, Err(CallError::Reply(_))) && ctx.executor.server().leader() != leader {
-        return Err(fail(ctx, 503, OFFER_LOST));
-    }
-    stored.map_err(Failed::Call)
+    let stored = loop {
+        ctx.executor.note_wait(since_ns, ctx.socket).await;
+        match commit(blob_ref, ctx, offer.id(), source).await {
+            Err(CallError::Reply(error)) if error.code() == ErrorCode::NoUpload => {}
+            stored => break stored.map_err(Failed::Call),
+        }
+        if !offer.renew().await {
+            break Err(fail(ctx, 503, OFFER_LOST));
+        }
+    };
+    offer.withdraw().await;
+    stored
 }
 
 async fn may_store(blob_ref: BlobRef<'_>, ctx: &mut RequestContext<'_>, bytes: Option<u64>) -> Result<bool, Failed> {
@@ -533,19 +536,22 @@ async fn add_part(
     offset: u64,
     blob_files: Vec<Unnamed>,
 ) -> Result<(), Failed> {
-    let leader = ctx.executor.server().leader();
-    let Some(file) = ctx.executor.server().blob_io().offer(blob_files).await else {
+    let Some(mut offer) = Offer::new(ctx.executor.server(), blob_files).await else {
         return Err(fail(ctx, 503, TOO_MANY));
     };
-    begin(blob_ref, ctx, b"PART");
-    ctx.arguments.add(upload).add(b"0").add(&file).add(b"OFFSET").add(offset.to_string().as_bytes());
-    let reply = ctx.execute().await;
-    // If the command has refused it, its files go.
-    ctx.executor.server().blob_io().withdraw(&file).await;
-    if matches!(reply, Err(CallError::Reply(_))) && ctx.executor.server().leader() != leader {
-        return Err(fail(ctx, 503, OFFER_LOST));
-    }
-    if matches!(&reply, Err(CallError::Reply(error)) if error.code() == ErrorCode::Offset) {
+    let reply = loop {
+        begin(blob_ref, ctx, b"PART");
+        ctx.arguments.add(upload).add(b"0").add(offer.id()).add(b"OFFSET").add(offset.to_string().as_bytes());
+        match ctx.execute().await {
+            Err(CallError::Reply(error)) if error.code() == ErrorCode::NoFile => {}
+            reply => break reply.map_err(Failed::Call),
+        }
+        if !offer.renew().await {
+            break Err(fail(ctx, 503, OFFER_LOST));
+        }
+    };
+    offer.withdraw().await;
+    if matches!(&reply, Err(Failed::Call(CallError::Reply(error))) if error.code() == ErrorCode::Offset) {
         // Another client was faster.
         let bytes = upload_bytes(blob_ref, ctx, upload).await?.ok_or(Failed::Responded)?;
         return Err(refuse_offset(ctx, bytes));

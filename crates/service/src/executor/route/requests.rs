@@ -30,9 +30,9 @@ impl Executor {
         self.calls_main
     }
 
-    /// Another executor for this request, if commands for shard 0 are sent as calls. Concurrent calls share their commits.
+    /// Another executor for this request, if commands for shard 0 may be sent as calls. Concurrent commands share their commits.
     pub fn for_concurrent_call(&self) -> Option<Executor> {
-        if !(self.calls_leader && self.server.must_forward()) {
+        if !(self.stays || (self.calls_leader && self.server.must_forward())) {
             return None;
         }
         let (server, id) = (Arc::clone(&self.server), self.session.id);
