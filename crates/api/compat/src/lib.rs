@@ -30,7 +30,7 @@ mod minikeyvalue;
 mod placement;
 
 use self::dispatch::{CompatHandler, CompatState};
-use api_http::extension::{Extension, Handler};
+use api_http::extension::{Calls, Extension, Handler};
 use api_http::request::{Method, Request};
 use base::DbId;
 use config::Port;
@@ -72,8 +72,8 @@ impl Extension for Compat {
         port == Port::Minikeyvalue && matches!(request.method, Method::Put | Method::Post)
     }
 
-    fn is_stateless(&self, port: Port, request: &Request<'_>) -> bool {
-        placement::is_stateless(port, request)
+    fn calls_for(&self, server: &Server, port: Port, request: &Request<'_>) -> Option<Calls> {
+        placement::calls_for(server, port, request)
     }
 
     fn reads_on_follower(&self, server: &Server, port: Port, request: &Request<'_>) -> bool {

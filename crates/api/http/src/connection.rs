@@ -19,10 +19,11 @@
 
 use crate::arguments::ARGUMENTS_BYTES;
 use crate::auth::Login;
-use crate::context::{Admission, RequestContext};
+use crate::context::{Admission, RequestContext, is_v1};
 use crate::dispatch::{Api, Dispatcher};
+use crate::extension::Calls;
 use crate::incoming::Incoming;
-use crate::placement::{self, Calls};
+use crate::placement;
 use crate::problem::{refuse, refuse_error};
 use crate::quotas;
 use crate::request::{Method, Request};
@@ -62,6 +63,9 @@ const IDLE_BUFFER_BYTES_MAX: usize = 64 << 10;
 /// meanwhile.
 pub const LINGER_SECONDS_MAX: u64 = 30;
 const LINGER_MIN_RATE: MinRate = MinRate { grace: Duration::from_secs(1), bytes_per_second_min: 64 << 10 };
+/// A forwarded connection returns to its first node when it has not needed the leader's memory for this long. Returning at once could
+/// cost each request a new connection between the nodes.
+const RETURN_AFTER: Duration = Duration::from_millis(200);
 
 /// The state of one HTTP/1.1 client connection.
 pub struct HttpConnection {
@@ -78,8 +82,8 @@ pub struct HttpConnection {
     out_memory: Reservation,
     /// By when the head that has partly arrived must be complete.
     head_deadline: Option<Instant>,
-    /// [`HttpConnection::route`] has decided on an earlier request.
-    has_routed: bool,
+    /// When the last request began that the first node could not serve. `None` before the first request.
+    needed_leader_at: Option<Instant>,
     /// The client is connected to another node.
     is_forwarded: bool,
     /// This node has served a request with calls since the connection was last forwarded.
@@ -134,7 +138,7 @@ impl HttpConnection {
             date: Date::default(),
             out: Vec::new(),
             head_deadline: None,
-            has_routed: false,
+            needed_leader_at: None,
             has_called: false,
             needs_no_commit: false,
         }
@@ -436,12 +440,16 @@ impl HttpConnection {
         };
         let (server, extension) = (self.executor.server(), self.dispatcher.extension());
         // The first node has just decided against serving the first request itself.
-        let may_hand_back = std::mem::replace(&mut self.has_routed, true) && self.socket.has_first_node();
+        let may_hand_back = self.needed_leader_at.is_some() && self.socket.has_first_node();
+        let needed_leader_at = self.needed_leader_at.filter(|_| calls.is_some()).unwrap_or_else(Instant::now);
+        self.needed_leader_at = Some(needed_leader_at);
+        // Clients of the other APIs often alternate, as between hustcache and hustdb.
+        let returns = || is_v1(self.port, request.path) || RETURN_AFTER <= needed_leader_at.elapsed();
         let is_first_node = !self.is_forwarded;
         let (routing, calls_leader) = match calls {
             _ if is_about_node && may_hand_back => (Routing::Elsewhere, false),
             _ if is_about_node => (Routing::Here, false),
-            Some(Calls::Routed | Calls::Blob) if may_hand_back => (Routing::Elsewhere, false),
+            Some(Calls::Routed | Calls::Blob) if may_hand_back && returns() => (Routing::Elsewhere, false),
             Some(Calls::Routed) if is_first_node => (Routing::Here, true),
             _ if !server.must_forward() => (Routing::Here, false),
             Some(Calls::Blob) if is_first_node => (Routing::Blob, false),
@@ -677,7 +685,7 @@ impl HttpConnection {
                 *input = Vec::new();
             }
             if self.socket.has_first_node() {
-                Box::pin(self.socket.await_request()).await?;
+                Box::pin(self.await_forwarded_request()).await?;
             }
         } else if self.head_deadline.is_none() {
             self.head_deadline = Some(Instant::now() + Duration::from_secs(HEAD_SECONDS_MAX));
@@ -693,6 +701,14 @@ impl HttpConnection {
             return Err(End::TooSlow);
         }
         Ok(())
+    }
+
+    /// Waits for the next request of a forwarded connection. An idle one is handed back, so that it outlives this node.
+    async fn await_forwarded_request(&mut self) -> Result<(), End> {
+        if !self.executor.server().has_failover() {
+            return self.socket.await_request().await;
+        }
+        tokio::time::timeout(RETURN_AFTER, self.socket.await_request()).await.unwrap_or(Err(End::Forwarded))
     }
 
     /// Lets a client that is still sending read its response. If the connection closed at once, the system would drop the

@@ -10,6 +10,18 @@ use config::Port;
 use service::Server;
 use service::executor::{BoxFuture, CallError};
 
+/// Why the node that a client connected to can serve a request with calls.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Calls {
+    /// It only runs commands.
+    Routed,
+    /// It reads or writes the bytes of a blob. The leader must agree.
+    Blob,
+    /// It runs one data command in shard 0, without the feature `failover`. Forwarding is then cheaper, unless the connection would
+    /// soon come back.
+    Optional,
+}
+
 /// A set of HTTP APIs that this crate does not name, and the state that their connections share.
 pub trait Extension: Send + Sync {
     /// Creates the handler of one connection, at the first request that needs it.
@@ -21,8 +33,8 @@ pub trait Extension: Send + Sync {
     /// Whether this write never replaces a value, and so satisfies `If-None-Match: *`.
     fn only_creates(&self, port: Port, request: &Request<'_>) -> bool;
 
-    /// Whether a request uses only database 0, and nothing that the leader of shard 0 keeps in memory.
-    fn is_stateless(&self, port: Port, request: &Request<'_>) -> bool;
+    /// Whether any node can serve a request with calls, because it needs nothing that the leader of shard 0 keeps in memory.
+    fn calls_for(&self, server: &Server, port: Port, request: &Request<'_>) -> Option<Calls>;
 
     /// Whether this follower tries to serve a read itself instead of forwarding it. Not called for a port that has `/v1`.
     fn reads_on_follower(&self, server: &Server, port: Port, request: &Request<'_>) -> bool;

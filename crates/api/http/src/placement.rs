@@ -7,7 +7,7 @@
 //! `failover`, that applies only to detached and spread databases, and to blobs.
 
 use crate::context::{RequestContext, has_v1};
-use crate::extension::Extension;
+use crate::extension::{Calls, Extension};
 use crate::rabbitmq::is_health_check;
 use crate::request::{Method, Request};
 use crate::v1::routes::{Action, ArgSource};
@@ -103,50 +103,45 @@ pub fn counts_on_leader(
         && !(has_v1(port) && calls_for(server, extension, port, request) == Some(Calls::Blob))
 }
 
-/// Why the first node can serve a request with calls.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Calls {
-    /// It only runs commands.
-    Routed,
-    /// It reads or writes the bytes of a blob. The leader must agree.
-    Blob,
-    /// It runs one data command in shard 0. Forwarding is cheaper, unless the connection would soon come back.
-    Optional,
-}
-
 /// Whether the first node can serve a request with calls, and why.
 pub fn calls_for(server: &Server, extension: &dyn Extension, port: Port, request: &Request<'_>) -> Option<Calls> {
     if !server.has_calls() {
         return None;
     }
-    if has_v1(port) && request.path.starts_with("/v1") {
-        return calls_for_v1(server, request);
+    if !(has_v1(port) && request.path.starts_with("/v1")) {
+        return extension.calls_for(server, port, request).filter(|_| port != Port::AmqpHttp);
     }
-    let is_stateless = port != Port::AmqpHttp && extension.is_stateless(port, request);
-    (is_stateless && (server.has_failover() || server.is_routed(DbId(0)))).then_some(Calls::Routed)
-}
-
-fn calls_for_v1(server: &Server, request: &Request<'_>) -> Option<Calls> {
-    let Match::Found(found) = routing::find(request.method, request.path) else { return None };
-    let db = request.parameter("db").map_or(Some(0), |text| parse_u64(&text.ok()?));
-    let is_routed = server.has_failover() || server.is_routed(DbId(db.filter(|db| *db < DB_COUNT as u64)? as u8));
-    match found.route().action {
+    let Match::Found(found) = routing::find(request.method, request.path) else {
+        // It is refused, or it is a CORS preflight.
+        return server.has_failover().then_some(Calls::Routed);
+    };
+    let has_s3 = || [Port::S3, Port::S3Tls].iter().any(|port| server.settings.number(port.setting()) != 0);
+    match &found.route().action {
         // The leader notices if two connections send the same part of a resumable upload.
         Action::BlobPut if request.parameter("upload").is_some() => None,
         Action::BlobPut => Some(Calls::Blob),
         Action::BlobGet if request.method == Method::Get => Some(Calls::Blob),
+        // The leader of shard 0 hears from all members, and asks the brokers of the other shards.
+        Action::Cluster | Action::Topology | Action::MessagePublish => None,
+        // The link names the S3 port of the node that signs it.
+        Action::BlobShare if !has_s3() => None,
+        _ if server.has_failover() => Some(Calls::Routed),
+        action => calls_before_upgrade(server, action, request),
+    }
+}
+
+/// Continues [`calls_for`] in a cluster without the feature `failover`.
+fn calls_before_upgrade(server: &Server, action: &Action, request: &Request<'_>) -> Option<Calls> {
+    let db = request.parameter("db").map_or(Some(0), |text| parse_u64(&text.ok()?));
+    let is_routed = server.is_routed(DbId(db.filter(|db| *db < DB_COUNT as u64)? as u8));
+    match action {
         Action::BlobGet
         | Action::BlobPost
         | Action::BlobDelete
         | Action::BlobList
-        | Action::Run([ArgSource::Is("BLOB"), ..], _) => {
-            Some(if server.has_failover() { Calls::Routed } else { Calls::Optional })
-        }
-        Action::Subscribe | Action::SubscribeHosted | Action::Changes if server.has_failover() => Some(Calls::Routed),
-        // Otherwise subscribers are on the leader of shard 0, to which the other shards relay their events.
-        Action::Subscribe | Action::SubscribeHosted | Action::Changes | Action::Cluster => None,
-        // The leader of shard 0 has the access keys, and asks the brokers of the other shards.
-        Action::Topology | Action::MessagePublish | Action::BlobShare => None,
+        | Action::Run([ArgSource::Is("BLOB"), ..], _) => Some(Calls::Optional),
+        // The leader of shard 0 has the access keys, and the subscribers, to which the other shards relay their events.
+        Action::Subscribe | Action::SubscribeHosted | Action::Changes | Action::BlobShare => None,
         _ if is_routed => Some(Calls::Routed),
         Action::KvGet
         | Action::KvPut

@@ -15,19 +15,18 @@
 //! | file | contents |
 //! |---|---|
 //! | `relay.rs` | the first node's end of a link |
-//! | `shared.rs` | the connection that carries the links of all RESP clients |
 //! | `unframed.rs` | forwarding without frames |
+//! | `mixed/` | what only a cluster without the feature `failover` uses |
 //!
 //! The frames are in `net::link`, the leader's end in `net::forwarded`, and a client's state in `service::forwarding`.
 //!
 //! Invariant: with frames, a client's bytes pass through at most two nodes. Without, it is forwarded at most [`HOPS_MAX`] times.
 
+pub(crate) mod mixed;
 mod relay;
-pub(crate) mod shared;
 pub(crate) mod unframed;
 
 use crate::member::coordinator::{Coordinator, dial_member};
-use crate::member::shared_connection::SharedConnection;
 use clients::Client;
 use config::Port;
 use engine::host::Clients;
@@ -70,9 +69,7 @@ const HTTP_QUORUM_POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub async fn forward(executor: &mut Executor, socket: &mut Socket, port: Port, input: &mut Vec<u8>) -> ForwardResult {
     let (server, client) = (Arc::clone(&executor.server), Arc::clone(&socket.client));
     let protocol = ClientProtocol::of(port);
-    let has_frames = matches!(protocol, ClientProtocol::Resp | ClientProtocol::Http)
-        && executor.session.hops == 0
-        && server.node.features.is_enabled(Features::FRAMED_FORWARDING);
+    let has_frames = executor.session.hops == 0 && has_frames(&server, protocol);
     // A RESP client may be far ahead. Its first node sends that in frames, not with the state.
     let reads_ahead = has_frames && protocol == ClientProtocol::Resp && !socket.has_first_node();
     if !reads_ahead {
@@ -107,7 +104,7 @@ pub async fn forward(executor: &mut Executor, socket: &mut Socket, port: Port, i
         ClientProtocol::Resp | ClientProtocol::Amqp => ForwardedClient::new(&server, &executor.session, &client, input),
         _ => ForwardedClient::before_login(&server, &executor.session, &client, input),
     };
-    let opening = Opening { state, protocol, has_frames, shared: server.process.extension(SharedConnection::default) };
+    let opening = Opening { state, protocol, has_frames, server: &server };
     #[cfg(debug_assertions)]
     server.reach(client.id(), 0, || net::faults::Step::Forward).await;
     let held = client.hold();
@@ -142,6 +139,15 @@ pub async fn forward(executor: &mut Executor, socket: &mut Socket, port: Port, i
     ForwardResult::HandedBack
 }
 
+/// Whether the connections of a protocol are forwarded in frames, so that they can return.
+fn has_frames(server: &Server, protocol: ClientProtocol) -> bool {
+    match protocol {
+        ClientProtocol::Resp | ClientProtocol::Http => server.node.features.is_enabled(Features::FRAMED_FORWARDING),
+        ClientProtocol::Amqp | ClientProtocol::Gearman | ClientProtocol::S3 => false,
+        _ => server.has_failover(),
+    }
+}
+
 /// Waits until another node leads, or this node has lost its quorum. A leader that is frozen or cut off closes no connection.
 pub(crate) async fn await_recall(cluster: &Cluster, leader: MemberId, protocol: ClientProtocol) {
     let interval = if protocol == ClientProtocol::Http { HTTP_QUORUM_POLL_INTERVAL } else { QUORUM_POLL_INTERVAL };
@@ -165,7 +171,7 @@ struct Opening<'s> {
     state: ForwardedClient,
     protocol: ClientProtocol,
     has_frames: bool,
-    shared: &'s SharedConnection,
+    server: &'s Server,
 }
 
 impl Opening<'_> {
@@ -189,7 +195,7 @@ impl Opening<'_> {
                 return Err(ForwardResult::BecameLeader);
             }
             tokio::select! {
-                sent = self.send_to(cluster, leader, credentials) => if let Ok(upstream) = sent {
+                sent = mixed::open(&self, cluster, leader, credentials) => if let Ok(upstream) = sent {
                     return Ok((leader, upstream));
                 },
                 _ = cluster.await_new_leader(leader) => {}
@@ -200,28 +206,15 @@ impl Opening<'_> {
     }
 
     async fn send_to(&self, cluster: &Cluster, leader: MemberId, credentials: &Credentials) -> io::Result<Stream> {
-        let (purpose, state) = if self.has_frames {
-            (Purpose::FramedClient, self.state.encode_framed(self.protocol))
-        } else {
-            (Purpose::Client, self.state.encode(self.protocol))
-        };
-        let is_shared = self.has_frames && self.protocol == ClientProtocol::Resp;
-        let channel = if is_shared {
-            Some(self.shared.open(cluster, leader, credentials, Purpose::SharedClients).await)
-        } else {
-            None
-        };
-        // A leader that does not know shared connections refuses the handshake.
-        let is_refused = |error: &io::Error| error.kind() == io::ErrorKind::PermissionDenied;
-        let mut upstream = match channel.filter(|channel| !channel.as_ref().is_err_and(is_refused)) {
-            Some(channel) => channel?,
-            None => dial_member(cluster, leader, credentials, purpose).await?,
-        };
+        let purpose = if self.has_frames { Purpose::FramedClient } else { Purpose::Client };
+        self.send_on(dial_member(cluster, leader, credentials, purpose).await?).await
+    }
+
+    async fn send_on(&self, mut upstream: Stream) -> io::Result<Stream> {
+        let state =
+            if self.has_frames { self.state.encode_framed(self.protocol) } else { self.state.encode(self.protocol) };
         upstream.write_all(&state).await?;
         upstream.flush().await?;
-        if self.protocol == ClientProtocol::Amqp {
-            unframed::skip_amqp_start(&mut upstream).await?;
-        }
         Ok(upstream)
     }
 }

@@ -1,6 +1,6 @@
 //! Forwards a connection without frames: after the client's state, both nodes only copy bytes.
 //!
-//! This is for protocols without commands about a node, and for all clients until the feature `framed-forwarding` is enabled.
+//! This is for gearman and S3, and for the other protocols until the cluster has the feature that gives them frames.
 //! The connection never returns to its first node. A former leader forwards it again.
 
 use super::SILENCE_MAX;
@@ -12,7 +12,7 @@ use std::io;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Copies bytes in both directions, until the client or the leader disconnects. `replaced` is ready when another node leads.
 pub(crate) async fn relay(replaced: impl Future<Output = ()>, socket: &mut Socket, upstream: Stream) {
@@ -27,15 +27,6 @@ pub(crate) async fn relay(replaced: impl Future<Output = ()>, socket: &mut Socke
         () = killed => {}
         () = await_silent_ex_leader(replaced, &activity) => {}
     }
-}
-
-/// Reads and drops the leader's connection.start: the client has received that of this node.
-pub(super) async fn skip_amqp_start(upstream: &mut Stream) -> io::Result<()> {
-    let mut type_and_channel = [0; 3];
-    upstream.read_exact(&mut type_and_channel).await?;
-    // The payload is followed by one byte that ends the frame.
-    let rest_bytes = u64::from(upstream.read_u32().await?) + 1;
-    tokio::io::copy(&mut upstream.take(rest_bytes), &mut tokio::io::sink()).await.map(drop)
 }
 
 /// Returns when another member leads and `leader` has stopped sending. It may have crashed, and many clients would

@@ -298,7 +298,10 @@ async fn report_durability(ctx: &mut RequestContext<'_>) -> Result<(), CallError
     }
     let is_member = ctx.executor.server().is_cluster_member();
     let level = ctx.executor.session().level;
+    // `set_level` may have raised it. With one shard, a follower responds as the leader does.
+    let wants_one = || ctx.request.header("larder-level").and_then(Level::named) == Some(Level::One);
     let reached = match level {
+        Level::Quorum if is_member && wants_one() && !ctx.executor.server().shards().is_sharded() => "disk",
         Level::All if is_member => "all",
         Level::Quorum | Level::Strong if is_member => "majority",
         _ if ctx.executor.is_durable() => "disk",

@@ -22,6 +22,7 @@ use percent_encoding::{percent_encode, utf8_percent_encode};
 use ring::{digest, hmac};
 use serde_json::json;
 use service::executor::{CallError, Executor};
+use service::socket::End;
 use std::fmt::Write;
 use wire::http::{ESCAPED, percent_decode};
 use wire::value::Value;
@@ -104,6 +105,7 @@ pub async fn create(found: RouteMatch, ctx: &mut RequestContext<'_>) -> Result<(
 /// The ID and the secret of the user's oldest access key that is not suspended.
 async fn access_key(ctx: &mut RequestContext<'_>) -> Result<Option<(Vec<u8>, Vec<u8>)>, CallError> {
     let mut executor = Executor::privileged(ctx.executor.server(), DbId(0));
+    executor.set_stays(ctx.executor.stays());
     let user = Value::Bulk(ctx.executor.session().user.name().into());
     let listed = executor.query(&[b"ACCESSKEY", b"LIST"]).await?;
     let own = listed.elements().iter().filter_map(|key| match key.elements() {
@@ -116,7 +118,7 @@ async fn access_key(ctx: &mut RequestContext<'_>) -> Result<Option<(Vec<u8>, Vec
         if let [owner, secret] = executor.query(&[b"ACCESSKEY", b"GET", id]).await?.elements()
             && *owner == user
         {
-            ctx.executor.depend_on(executor.commit_token());
+            executor.wait_committed().await.map_err(|_| End::Io)?;
             return Ok(secret.as_bytes().map(|secret| (id.to_vec(), secret.to_vec())));
         }
     }

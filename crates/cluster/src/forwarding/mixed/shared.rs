@@ -1,14 +1,33 @@
 //! The connection to the leader that the forwarded RESP clients of a node share. Each has a channel of it (ADR 0046).
 
-use super::{Upstream, serve_client};
+use crate::forwarding::{Upstream, serve_client};
 use crate::member::coordinator::Coordinator;
+use crate::member::shared_connection::SharedConnection;
 use config::Port;
 use net::forwarded::ForwardedStream;
+use net::handshake::{Credentials, Purpose};
 use net::multiplex::Multiplexer;
 use net::stream::Stream;
+use node::cluster::Cluster;
+use replication::MemberId;
+use service::Server;
 use service::forwarding::client::ForwardedClient;
 use std::io;
 use std::sync::Arc;
+
+/// Opens a channel for a client. Returns `None` if the leader does not know shared connections.
+pub(super) async fn open(
+    server: &Server,
+    cluster: &Cluster,
+    leader: MemberId,
+    credentials: &Credentials,
+) -> io::Result<Option<Stream>> {
+    let shared = server.process.extension(SharedConnection::default);
+    match shared.open(cluster, leader, credentials, Purpose::SharedClients).await {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(None),
+        opened => opened.map(Some),
+    }
+}
 
 /// Serves the clients of a connection that another node has opened.
 pub(crate) async fn serve(coordinator: &Coordinator, stream: Stream) -> io::Result<()> {
