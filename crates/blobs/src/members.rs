@@ -187,7 +187,9 @@ impl Store {
     pub fn accept_received(&self, blob_file: crate::Unnamed) -> io::Result<()> {
         let id = blob_file.name();
         let _moves = self.moves.lock();
-        if self.is_wanted(id) || self.is_placed() { self.move_to_settled(id).map(drop) } else { Ok(()) }
+        // A file that was fetched while its upload was still arriving comes twice.
+        let settles = self.is_wanted(id) || self.is_placed() || self.is_settled(id)?;
+        if settles { self.move_to_settled(id).map(drop) } else { Ok(()) }
     }
 
     /// As [`Store::accept_received`], but creates the file `id` as a hard link to the local file `source`.
