@@ -13,6 +13,7 @@ from redis.exceptions import NoPermissionError, RedisClusterException
 from redis.sentinel import Sentinel
 
 from tests.harness import Background, Cluster, Connection, wait_until
+from tests.harness.features import start_forwarding_cluster
 from tests.harness.nodejs import node_with_kills
 
 FLAGS = "--segment-bytes 1048576"
@@ -93,7 +94,7 @@ def test_a_rolling_restart_refuses_and_loses_nothing(start_cluster):
 @pytest.mark.patient
 def test_a_forwarded_client_is_disconnected_when_the_leader_vanishes():
     """The client has no timeout, so it would otherwise wait forever for its reply."""
-    with Cluster(FLAGS, elections=True) as cluster:
+    with start_forwarding_cluster(Cluster, FLAGS, elections=True) as cluster:
         leader = None
         while leader is not cluster.leader():  # An election may happen in between.
             leader, follower = cluster.leader(), cluster.follower()

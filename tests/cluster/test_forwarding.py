@@ -1,6 +1,10 @@
-"""Commands about a node act on the node that the client connected to, also after the connection was forwarded."""
+"""What the clients of a follower see, whether it forwards their connections or makes calls (the feature `failover`).
+
+Commands about a node act on the node that the client connected to, also after the connection has used the leader.
+"""
 
 import concurrent.futures
+import functools
 import socket
 from collections.abc import Iterator
 
@@ -9,17 +13,28 @@ import pytest
 import redis
 
 from tests.harness import Cluster, Connection, Http, Node, encode, wait_until
-from tests.harness.features import clear_features, upgrade, wait_until_upgraded
+from tests.harness.features import clear_features, features, start_forwarding_cluster, upgrade, wait_until_upgraded
 from tests.harness.resp import Closed
 
 ZONE = "availability-zone"
 
 
+@pytest.fixture(scope="module", params=["forwarding", "calls"])
+def forwards(request) -> bool:
+    return request.param == "forwarding"
+
+
 @pytest.fixture(scope="module")
-def cluster() -> Iterator[Cluster]:
+def cluster(forwards) -> Iterator[Cluster]:
     """The tests of this file share it. They must leave all nodes running and without a password."""
-    with Cluster() as cluster:
+    with start_forwarding_cluster(Cluster) if forwards else Cluster() as cluster:
+        assert (b"failover" in features(cluster.follower())[b"pending"]) == forwards
         yield cluster
+
+
+@pytest.fixture
+def start_either(start_cluster, forwards):
+    return functools.partial(start_forwarding_cluster, start_cluster) if forwards else start_cluster
 
 
 def forwarded(node: Node, *login: str) -> Connection:
@@ -119,12 +134,13 @@ def test_a_client_that_has_stopped_sending_gets_all_replies(cluster):
         assert client.makefile("rb").read() == b"$-1\r\n$40\r\n%s\r\n$-1\r\n" % follower.call("CLUSTER", "MYID")
 
 
-def test_watched_keys_subscriptions_and_tracking_survive(cluster):
+def test_watched_keys_subscriptions_and_tracking_survive(cluster, forwards):
     leader, follower = cluster.leader(), cluster.follower()
     connection = follower.connect()
     assert connection.call("WATCH", "watched") == b"OK"
     assert connection.call("CONFIG", "GET", "port") == own_port(follower)
-    assert "watches, subscribes or tracks" in str(connection.call("MONITOR"))
+    if forwards:
+        assert "watches, subscribes or tracks" in str(connection.call("MONITOR"))
     leader.call("INCR", "watched")
     assert connection.pipeline([("MULTI",), ("INCR", "watched"), ("EXEC",)])[-1] is None
 
@@ -276,8 +292,8 @@ def test_a_transfer_to_a_named_member_works_through_a_follower(cluster):
 
 
 @pytest.mark.long
-def test_a_busy_connection_loses_nothing_when_the_leader_changes(cluster):
-    """A connection may be closed. While it is open, each command runs exactly once."""
+def test_a_busy_connection_loses_nothing_when_the_leader_changes(cluster, forwards):
+    """A forwarded connection may be closed. While it is open, each command runs exactly once."""
 
     def count(node: Node, transfers: concurrent.futures.Future) -> None:
         while not transfers.done():
@@ -290,6 +306,8 @@ def test_a_busy_connection_loses_nothing_when_the_leader_changes(cluster):
                         assert replies[::2] == list(range(last + 1, last + 6))
                         last += 5
             except OSError:
+                if not forwards:
+                    raise
                 # The former leader may still run commands of the closed connection.
                 return
 
@@ -301,8 +319,8 @@ def test_a_busy_connection_loses_nothing_when_the_leader_changes(cluster):
 
 @pytest.mark.long
 @pytest.mark.elections
-def test_a_password_is_set_on_each_node_and_shutdown_stops_the_dialled_one(start_cluster):
-    cluster = start_cluster()
+def test_a_password_is_set_on_each_node_and_shutdown_stops_the_dialled_one(start_either):
+    cluster = start_either()
     for connection in [forwarded(node) for node in cluster.nodes]:
         assert connection.call("CONFIG", "SET", "requirepass", "secret") == b"OK"
     for node in cluster.nodes:
@@ -327,8 +345,8 @@ def test_shutdown_safe_spares_the_leader(start_cluster):
 @pytest.mark.long
 @pytest.mark.crash
 @pytest.mark.elections
-def test_failover_force_promotes_a_follower_after_the_leader_has_failed(start_cluster):
-    cluster = start_cluster()
+def test_failover_force_promotes_a_follower_after_the_leader_has_failed(start_either):
+    cluster = start_either()
     cluster.write("acknowledged")
     term, follower = cluster.term(), cluster.follower()
     cluster.leader().kill()
@@ -379,20 +397,56 @@ def test_a_forwarded_client_cannot_become_the_open_default_user_of_the_leader(st
 
 @pytest.mark.long
 @pytest.mark.elections
-def test_a_follower_without_a_quorum_closes_the_connections_to_a_frozen_leader(start_cluster):
-    cluster = start_cluster()
+def test_a_follower_without_a_quorum_closes_the_connections_to_a_frozen_leader(start_either):
+    cluster = start_either()
     follower = cluster.follower()
-    with forwarded(follower) as client:
-        for node in set(cluster.nodes) - {follower}:
-            node.pause()
-        client.send(encode("BLPOP", "missing", 0))
+    blocked, subscriber, tracker = connections = [forwarded(follower) for _ in range(3)]
+    subscriber.call("SUBSCRIBE", "news")
+    tracker.call("CLIENT", "TRACKING", "ON")
+    blocked.send(encode("BLPOP", "missing", 0))
+    wait_until(lambda: b"cmd=blpop" in cluster.leader().call("CLIENT", "LIST"), "the leader has the pop")
+    for node in set(cluster.nodes) - {follower}:
+        node.pause()
+    for connection in connections:
         with pytest.raises(Closed):
-            client.read()
+            connection.read()
 
 
 @pytest.mark.long
-def test_a_follower_outlives_its_amqp_clients(start_cluster):
-    cluster = start_cluster(amqp=True)
+@pytest.mark.elections
+def test_connections_that_were_forwarded_before_the_upgrade_outlive_the_leader(start_cluster):
+    cluster = start_forwarding_cluster(start_cluster, elections=False)
+    leader, follower = cluster.leader(), cluster.follower()
+    plain, queued, blocked, subscriber = connections = [forwarded(follower) for _ in range(4)]
+    http = forwarded_http(follower)
+    plain.pipeline([("SELECT", 1), ("CLIENT", "SETNAME", "kept"), ("SET", "own", "x")])
+    queued.pipeline([("MULTI",), ("INCR", "count")])
+    blocked.send(encode("BLPOP", "list", 0))
+    subscriber.call("SUBSCRIBE", "news")
+
+    upgrade(leader)
+    wait_until_upgraded(*cluster.nodes)
+    assert queued.call("EXEC") == [1]
+    assert http.request("POST", "/v1/pipeline", [["RPUSH", "list", "x"], ["PUBLISH", "news", "y"]]).status == 200
+    assert (blocked.read(), subscriber.read()[2]) == ([b"list", b"x"], b"y")
+    subscriber.call("UNSUBSCRIBE")
+
+    def has_returned(connection: Connection) -> bool:
+        """The node that has the session runs ECHO."""
+        follower.call("CONFIG", "RESETSTAT")
+        return connection.call("ECHO", "x") == b"x" and "cmdstat_echo" in follower.info("commandstats")
+
+    wait_until(lambda: all(map(has_returned, connections)), "the sessions are on the follower")
+    cluster.allow_elections()
+    leader.kill()
+    assert plain.pipeline([("GET", "own"), ("CLIENT", "GETNAME")]) == [b"x", b"kept"]
+    assert [connection.call("INCR", "count") for connection in connections[1:]] == [2, 3, 4]
+    assert http.request("GET", "/v1/incr/count").json() == {"result": 5}
+
+
+@pytest.mark.long
+def test_a_follower_outlives_its_amqp_clients(start_either):
+    cluster = start_either(amqp=True)
     follower = cluster.follower()
 
     def declares() -> bool:

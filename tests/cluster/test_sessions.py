@@ -1,14 +1,13 @@
 """A session stays on its client's node. It works as on the leader, and outlives a change of leader."""
 
 import contextlib
-import functools
 import itertools
 import socket
 from collections.abc import Iterator
 
 import pytest
 
-from tests.harness import Background, Cluster, Connection, Node, encode, run_threads, tenants, wait_until
+from tests.harness import Background, Cluster, Connection, Node, encode, tenants, wait_until
 from tests.harness.confined import HAS_NAMESPACES, memory_parts
 from tests.harness.resp import Closed
 from tests.harness.shards import detach, spread, stabilize
@@ -406,20 +405,6 @@ def test_a_subscriber_that_has_missed_a_message_is_disconnected(start_cluster):
             pass
 
 
-def test_a_busy_connection_stays_open_while_the_leader_changes(cluster):
-    def count(node):
-        key, last = f"count:{node.port}", 0
-        with node.connect() as connection:
-            while not transfers.done():
-                replies = connection.pipeline([("INCR", key), ("CONFIG", "GET", "port")] * 5)
-                assert replies[1::2] == [[b"port", b"%d" % node.port]] * 5
-                assert replies[::2] == list(range(last + 1, last + 6))
-                last += 5
-
-    transfers = Background(lambda: [cluster.follower().cli("transfer") for _ in range(6)])
-    run_threads(*(functools.partial(count, node) for node in cluster.nodes))
-
-
 @pytest.mark.long
 @pytest.mark.netns
 def test_a_client_of_a_follower_continues_when_the_leader_vanishes():
@@ -430,22 +415,6 @@ def test_a_client_of_a_follower_continues_when_the_leader_vanishes():
         cluster.allow_elections()
         cluster.unplug(leader)
         assert [connection.call("INCR", "waits") for _ in range(3)] == [2, 3, 4]
-
-
-@pytest.mark.long
-@pytest.mark.elections
-def test_a_follower_without_a_quorum_closes_the_connections_that_wait_for_the_leader(start_cluster):
-    cluster = start_cluster()
-    follower = cluster.follower()
-    connections = [follower.connect(), subscriber(follower, "news"), follower.connect()]
-    connections[2].call("CLIENT", "TRACKING", "ON")
-    send(connections[0], "BLPOP missing 0")
-    wait_until(lambda: b"cmd=blpop" in cluster.leader().call("CLIENT", "LIST"), "the leader has the pop")
-    for node in set(cluster.nodes) - {follower}:
-        node.pause()
-    for connection in connections:
-        with pytest.raises(Closed):
-            connection.read()
 
 
 @pytest.mark.long

@@ -1,6 +1,7 @@
 """Negotiated features: a cluster that is not upgraded yet, and its upgrade."""
 
 import struct
+from collections.abc import Callable
 
 from tests.harness.cluster import Cluster, Node, StartCluster
 from tests.harness.server import Server
@@ -8,6 +9,7 @@ from tests.harness.waiting import wait_until
 
 # Bits in the low byte of a feature word. With FURTHER, the high byte is the count of the features after number 16.
 SHARDS, FURTHER, BLOB_PLACEMENT, CATALOG, RESERVED = 8, 16, 32, 64, 128
+FURTHER_BEFORE_FAILOVER = 8
 NAMES = [
     b"shards",
     b"blob-placement",
@@ -56,12 +58,30 @@ def clear_features(server: Server) -> None:
     (server.dir / "CATALOG").unlink(missing_ok=True)
 
 
+def clear_failover(server: Server) -> None:
+    """Leaves a member's directory that has never seen an upgrade command with the features before `failover`."""
+    for name, offset in (("MANIFEST", 15), ("FEATURES", 17)):
+        content = bytearray((server.dir / name).read_bytes()[:-4])
+        content[offset] = FURTHER_BEFORE_FAILOVER
+        (server.dir / name).write_bytes(with_checksum(bytes(content)))
+
+
+def start_forwarding_cluster(start_cluster: StartCluster, *flags: object, size: int = 3, **options: object) -> Cluster:
+    """Starts a cluster whose followers forward connections, because it lacks only the feature `failover`."""
+    cluster = _start_cleared(clear_failover, start_cluster(*flags, size=1, **options), size)
+    cluster.term()
+    return cluster
+
+
 def start_pending_cluster(start_cluster: StartCluster, size: int, **options: object) -> Cluster:
     """Starts a cluster that is not upgraded yet."""
-    cluster = start_cluster(size=1, **options)
+    return _start_cleared(clear_features, start_cluster(size=1, **options), size)
+
+
+def _start_cleared(clear: Callable[[Server], None], cluster: Cluster, size: int) -> Cluster:
     first = cluster.nodes[0]
     first.stop()
-    clear_features(first)
+    clear(first)
     first.start()
     cluster.wait_until_serving()
     for _ in range(size - 1):

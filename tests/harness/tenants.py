@@ -14,6 +14,7 @@ from pika.exceptions import AMQPError
 
 from tests.harness.broker import basic, open_channel
 from tests.harness.confined import Confined
+from tests.harness.features import clear_failover
 from tests.harness.http import Http
 from tests.harness.resp import Closed, Connection, encode
 from tests.harness.s3_server import s3_client
@@ -30,7 +31,9 @@ class Shared(Confined):
 
     def __init__(self, *flags: object, ports: Iterable[str] = ()) -> None:
         options: dict[str, Any] = {"http": True, "s3": True, "amqp": True, "admin": True, "password": SECRET}
-        super().__init__(f"--maxmemory {MAXMEMORY_BYTES}", *flags, group_bytes=CAP_BYTES, ports=["amqp-http", *ports], **options)
+        super().__init__(
+            f"--maxmemory {MAXMEMORY_BYTES}", *flags, group_bytes=CAP_BYTES, ports=["amqp-http", *ports], **options
+        )
 
     def add_tenants(self) -> None:
         """Creates the users, each with an access key and a bucket of its name."""
@@ -48,16 +51,22 @@ class Shared(Confined):
 
 
 @contextlib.contextmanager
-def shared_server(*, is_follower: bool = False) -> Iterator[list[Shared]]:
-    """Yields the running servers. Clients use the last one."""
+def shared_server(*, is_follower: bool = False, forwards: bool = False) -> Iterator[list[Shared]]:
+    """Yields the running servers. Clients use the last one. With `forwards`, a cluster lacks the feature `failover`."""
     with ExitStack() as stack:
         cluster = f"--cluster-secret {SECRET}"
         first = stack.enter_context(Shared(cluster, ports=["cluster"]) if is_follower else Shared())
         first.start()
+        if is_follower and forwards:
+            first.stop()
+            clear_failover(first)
+            first.start()
         first.add_tenants()
         servers = [first]
         if is_follower:
-            second = stack.enter_context(Shared(f"--join 127.0.0.1:{first.ports['cluster']}", cluster, ports=["cluster"]))
+            second = stack.enter_context(
+                Shared(f"--join 127.0.0.1:{first.ports['cluster']}", cluster, ports=["cluster"])
+            )
             second.start()
             wait_until(lambda: b"powerless" in second.call("ACL", "USERS"), "the follower knows the users")
             servers.append(second)
@@ -195,7 +204,9 @@ def unfinished_forms(server: Shared, scale: int, held: ExitStack) -> None:
 def slow_uploads(server: Shared, scale: int, held: ExitStack) -> None:
     headers = f"Host: localhost\r\nAuthorization: {basic(f'greedy:{SECRET}')}\r\nContent-Length: 9999999"
     for number in range(175 * scale):
-        _begin(held, server.http_port, f"PUT /v1/blobs/greedy/{number} HTTP/1.1\r\n{headers}\r\n\r\n".encode() + VALUE * 3)
+        _begin(
+            held, server.http_port, f"PUT /v1/blobs/greedy/{number} HTTP/1.1\r\n{headers}\r\n\r\n".encode() + VALUE * 3
+        )
 
 
 def silent_connections(server: Shared, scale: int, held: ExitStack) -> None:

@@ -36,8 +36,8 @@ def time_requests(server: Shared, pipe: Pipe) -> None:
 def latencies(load: Load, scale: int, is_apart: bool = False) -> str:
     """Returns the p99 without and with the load, their ratio, and the longest request."""
     is_follower = load is tenants.unread_through_follower
-    with shared_server(is_follower=is_follower) as servers, contextlib.ExitStack() as held:
-        loaded = held.enter_context(shared_server(is_follower=is_follower)) if is_apart else servers
+    with shared_server(is_follower=is_follower, forwards=True) as servers, contextlib.ExitStack() as held:
+        loaded = held.enter_context(shared_server(is_follower=is_follower, forwards=True)) if is_apart else servers
         ours, theirs = multiprocessing.Pipe()
         timer = multiprocessing.get_context("fork").Process(target=time_requests, args=(servers[-1], theirs))
         timer.start()
@@ -56,7 +56,10 @@ def latencies(load: Load, scale: int, is_apart: bool = False) -> str:
 
 def memory(load: Load, scale: int) -> str:
     """Returns the peak of the process, and which share of its memory the named parts explain in the end."""
-    with shared_server(is_follower=load is tenants.unread_through_follower) as servers, contextlib.ExitStack() as held:
+    with (
+        shared_server(is_follower=load is tenants.unread_through_follower, forwards=True) as servers,
+        contextlib.ExitStack() as held,
+    ):
         request, greedy = modest_requests(servers[-1]), Background(load, servers[-1], scale, held)
         while not greedy.done():
             request()
@@ -75,9 +78,16 @@ def main() -> None:
     parser.add_argument("--apart", action="store_true", help="time another server, which shares only the machine")
     options = parser.parse_args()
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
-    print("| load | quiet p99, ms | p99, ms | ratio | longest, ms | peak, MiB | explained | other, MiB |\n|---|" + "---:|" * 7)
+    print(
+        "| load | quiet p99, ms | p99, ms | ratio | longest, ms | peak, MiB | explained | other, MiB |\n|---|"
+        + "---:|" * 7
+    )
     for load in (one for one in LOADS if not options.loads or one.__name__ in options.loads):
-        cells = [load.__name__.replace("_", " "), latencies(load, options.scale, options.apart), memory(load, options.scale)]
+        cells = [
+            load.__name__.replace("_", " "),
+            latencies(load, options.scale, options.apart),
+            memory(load, options.scale),
+        ]
         print(f"| {' | '.join(cells)} |", flush=True)
 
 

@@ -32,7 +32,10 @@ def server():
 @pytest.mark.long
 @pytest.mark.parametrize("load", [pytest.param(one, marks=[pytest.mark.slow] * (one in SLOW)) for one in LOADS])
 def test_another_user_is_served(load):
-    with shared_server(is_follower=load is tenants.unread_through_follower) as servers, contextlib.ExitStack() as held:
+    with (
+        shared_server(is_follower=load is tenants.unread_through_follower, forwards=True) as servers,
+        contextlib.ExitStack() as held,
+    ):
         request = modest_requests(servers[-1])
         greedy = Background(load, servers[-1], 1, held)
         wait_until(lambda: request() or greedy.done(), "the load has been sent", timeout=300)
@@ -64,7 +67,9 @@ def test_the_parts_add_up_to_the_memory_of_the_process(server):
         assert f'larder_memory_part_bytes{{part="scripts"}} {parts["scripts"]["used"]}' in metrics
         assert wait_for_finding(server, "memory-refused")["detail"] == "the script cache is full"
     assert server.call("SCRIPT", "FLUSH") == b"OK"
-    wait_until(lambda: sum(memory_parts(server)[name]["used"] for name in ("clients", "scripts")) < 1 << 20, "it is freed")
+    wait_until(
+        lambda: sum(memory_parts(server)[name]["used"] for name in ("clients", "scripts")) < 1 << 20, "it is freed"
+    )
 
 
 def test_a_lower_limit_evicts_clients_except_with_no_evict(server):
@@ -126,11 +131,13 @@ def test_no_element_is_lost_because_its_reply_is_too_large(server):
 
 @pytest.mark.long
 def test_a_follower_delivers_replies_above_its_limit():
-    with shared_server(is_follower=True) as [leader, follower], follower.connect("modest") as client:
+    with shared_server(is_follower=True, forwards=True) as [leader, follower], follower.connect("modest") as client:
         assert leader.call("RPUSH", "list", *[tenants.VALUE] * 120) == 120
         assert follower.call("CONFIG", "SET", "maxmemory-clients", "1mb") == b"OK"
         client.send(b"LPOP list 120\r\n")
-        wait_until(lambda: memory_parts(follower)["clients"]["used"] > 2 << 20, "the reply waits on the follower", timeout=20)
+        wait_until(
+            lambda: memory_parts(follower)["clients"]["used"] > 2 << 20, "the reply waits on the follower", timeout=20
+        )
         assert client.read() == [tenants.VALUE] * 120
 
 
@@ -181,7 +188,9 @@ def test_users_share_the_connections_and_an_administrator_has_its_own(server):
 
         def connect_all(user):
             clients = []
-            while (reply := (client := held.enter_context(Connection(server.port))).call("AUTH", user, SECRET)) == b"OK":
+            while (
+                reply := (client := held.enter_context(Connection(server.port))).call("AUTH", user, SECRET)
+            ) == b"OK":
                 clients.append(client)
             assert reply == TOO_MANY
             return clients

@@ -241,3 +241,16 @@ def test_mc_mirror_follows_changes_through_a_follower(start_cluster, start_serve
             wait_until(lambda: copied() == ["a b/ü+%.txt", "second"])
         finally:
             mirror.kill()
+
+
+@pytest.mark.long
+def test_a_read_through_a_follower_is_reported(start_cluster, listen):
+    cluster = start_cluster(s3=True)
+    cluster.leader().call("ACCESSKEY", "ADD", "default", KEY, SECRET)
+    client = s3_client(cluster.follower().s3_port)
+    client.create_bucket(Bucket="box")
+    client.put_object(Bucket="box", Key="a", Body=b"x")
+    stream = listen(cluster.leader(), events=("s3:ObjectAccessed:*", *CHANGES))
+    client.get_object(Bucket="box", Key="a")["Body"].read()
+    client.delete_object(Bucket="box", Key="a")
+    assert take(stream, 1)[0]["eventName"] == "s3:ObjectAccessed:Get"

@@ -171,7 +171,9 @@ def test_a_download_outlives_its_blob_and_a_refused_upload_leaves_no_file(cluste
         wait_until(lambda: holders(cluster.nodes).keys() == {file}, "only the marker's file is deleted")
         assert response.read() == body
     with socket.create_connection((node.host, node.http_port)) as client:
-        client.sendall(f"PUT {path} HTTP/1.1\r\nHost: localhost\r\nIf-None-Match: *\r\nContent-Length: {MIB}\r\n\r\n".encode())
+        client.sendall(
+            f"PUT {path} HTTP/1.1\r\nHost: localhost\r\nIf-None-Match: *\r\nContent-Length: {MIB}\r\n\r\n".encode()
+        )
         client.sendall(body[: MIB - 1])
         wait_until(lambda: holders([node]).keys() - {file}, "the upload has begun")
         assert send(node, "PUT", path, b"faster").status == 204
@@ -259,7 +261,7 @@ def test_policies_and_passwords_apply_on_a_follower(cluster):
 
 
 @pytest.mark.long
-def test_an_upload_is_refused_if_the_leader_that_reserved_it_is_replaced(whole):
+def test_an_upload_outlasts_the_leader_that_reserved_it(whole):
     node, bucket, body = storage_member(whole), new_bucket(whole), body_of("a", MIB)
     path = f"/v1/blobs/{bucket}/a"
     delete_blobs(whole)
@@ -268,9 +270,9 @@ def test_an_upload_is_refused_if_the_leader_that_reserved_it_is_replaced(whole):
         wait_until(lambda: holders(whole.nodes).keys(), "the upload has begun")
         whole.make_leader(whole.follower())
         client.sendall(body[-1:])
-        assert client.recv(12) == b"HTTP/1.1 503"
-    wait_until(lambda: get(node, path).status == 404, "the blob has no name")
-    wait_until(lambda: send(node, "PUT", path, body).status == 204, "the new leader accepts the upload")
+        assert client.recv(12) == b"HTTP/1.1 204"
+    assert all(get(reader, path).body == body for reader in whole.nodes)
+    wait_for_copies(whole, 1)
 
 
 def test_hustdb_keeps_its_databases_together(sharded):
@@ -310,7 +312,14 @@ def test_the_resources_work_through_every_node(sharded, db):
         assert at(other, "GET", f"jobs/{job}/result").json()["result"] == "done"
         atomic = at(node, "POST", "multi-exec", [["INCR", f"{{s{n}}}a"], ["GET", f"s{n}"]])
         assert atomic.json() == [{"result": 1}, {"result": "two"}]
-        mixed = [["GET", f"s{n}"], ["PUBLISH", "none", "x"], ["PING"], ["BLOB", "BUCKETS"], ["CLUSTER", "BLOBS"], ["DBSIZE"]]
+        mixed = [
+            ["GET", f"s{n}"],
+            ["PUBLISH", "none", "x"],
+            ["PING"],
+            ["BLOB", "BUCKETS"],
+            ["CLUSTER", "BLOBS"],
+            ["DBSIZE"],
+        ]
         assert all("result" in item for item in at(node, "POST", "pipeline", mixed).json())
         keys, cursor = [], None
         while cursor != "0":
@@ -322,7 +331,12 @@ def test_the_resources_work_through_every_node(sharded, db):
 @pytest.mark.long
 def test_conflicts_between_slots_and_shards_are_bad_requests(sharded):
     for node in sharded.nodes:
-        both = send(node, "POST", "/v1/batch", {"atomic": True, "commands": [["SET", "a", "1"], ["RENAME", "a", "b"], ["DEL", "b"]]})
+        both = send(
+            node,
+            "POST",
+            "/v1/batch",
+            {"atomic": True, "commands": [["SET", "a", "1"], ["RENAME", "a", "b"], ["DEL", "b"]]},
+        )
         assert both.json()["results"] == [{"result": "OK"}, {"result": "OK"}, {"result": 1}]
         slots = send(node, "POST", "/v1/batch", {"atomic": True, "commands": [["SET", "a", "1"], ["SCAN", "0"]]})
         assert (slots.status, slots.json()["code"]) == (400, "CROSSSLOT")
@@ -341,7 +355,10 @@ def test_one_connection_alternates_between_shards_in_a_pipeline(sharded):
         head = "{} /v1/kv/{} HTTP/1.1\r\nHost: localhost\r\n"
         put, read = head.format("PUT", "{}") + "Content-Length: 4\r\n\r\n{:04}", head.format("GET", "{}") + "\r\n"
         requests = [(read if turn % 4 > 1 else put).format(paths[turn % 2], turn) for turn in range(count)]
-        with socket.create_connection((node.host, node.http_port), timeout=60) as client, client.makefile("rb") as stream:
+        with (
+            socket.create_connection((node.host, node.http_port), timeout=60) as client,
+            client.makefile("rb") as stream,
+        ):
             client.sendall("".join(requests).encode())
             for turn in range(count):
                 status = stream.readline().split()[1]
@@ -388,10 +405,17 @@ def test_the_peers_of_hustdb_are_the_shards_and_list_each_item_once(sharded):
         listed = names_of(get(node, f"/hustdb/keys?file={file}&offset=0&size=1000"))
         pages = [get(node, f"/hustdb/keys?file={file}&offset={at}&size=5") for at in range(0, len(listed) + 1, 5)]
         assert [name for page in pages for name in names_of(page)] == listed
-        assert [name for peer in peers for name in names_of(ha(f"/keys?peer={peer}&file={file}&offset=0&size=99"))] == listed
+        assert [
+            name for peer in peers for name in names_of(ha(f"/keys?peer={peer}&file={file}&offset=0&size=99"))
+        ] == listed
         everything += listed
     assert sorted(everything) == sorted([*names, "field"])
-    assert sorted(names_of(ha(f"/hkeys?peer={peer}&tb=table&offset=0&size=9")) for peer in peers) == [[], [], [], ["field"]]
+    assert sorted(names_of(ha(f"/hkeys?peer={peer}&tb=table&offset=0&size=9")) for peer in peers) == [
+        [],
+        [],
+        [],
+        ["field"],
+    ]
     assert sorted(ha(f"/stat?peer={peer}&tb=table").json()["count"] for peer in peers) == [0, 0, 0, 1]
     counts = [ha(f"/stat?peer={peer}").json()["TOTALIZE"]["KVPAIR"]["count"] for peer in peers]
     assert sum(counts) == len(names) and all(counts)
@@ -415,7 +439,10 @@ def test_hustmq_and_the_json_store_work_in_a_spread_database(sharded):
     for node, queue in zip(sharded.nodes, queues, strict=True):
         assert sorted(row["queue"] for row in get(node, "/stat_all", "hustmq-ha").json()) == sorted(queues)
         path, wanted = f"/hustmq/worker?queue={queue}", [f"worker{node.number}"]
-        wait_until(lambda path=path, wanted=wanted: [row["w"] for row in get(sharded.nodes[0], path).json()] == wanted, "it is listed")
+        wait_until(
+            lambda path=path, wanted=wanted: [row["w"] for row in get(sharded.nodes[0], path).json()] == wanted,
+            "it is listed",
+        )
 
 
 @pytest.mark.long
@@ -461,8 +488,12 @@ def test_a_shard_serves_requests_while_shard_0_has_no_leader(sharded):
         for shard, replicas in zip(shards, nodes, strict=True):
             key = key_in(shard)
             if survivors <= replicas:
-                wait_until(lambda key=key: send(node, "PUT", f"/v1/kv/{key}", b"x").status == 204, "it is written", timeout=60)
-                assert get(node, f"/hustdb/get?key={key}").body == get(node, f"/get?key={key}", "hustdb-ha").body == b"x"
+                wait_until(
+                    lambda key=key: send(node, "PUT", f"/v1/kv/{key}", b"x").status == 204, "it is written", timeout=60
+                )
+                assert (
+                    get(node, f"/hustdb/get?key={key}").body == get(node, f"/get?key={key}", "hustdb-ha").body == b"x"
+                )
                 assert get(node, f"/hustmq/put?queue={name_in(shard)}&item=x").status == 200
             else:
                 for reply in (get(node, f"/v1/kv/{key}"), get(node, f"/get?key={key}", "hustdb-ha")):
@@ -501,7 +532,9 @@ def test_no_acknowledged_upload_is_lost_while_nodes_are_killed(start_cluster, si
     for number, node in enumerate(cluster.nodes):
         check_readable(node, stored[number::size])
     # An upload whose response was lost may have a name, too.
-    [count] = [value for name, value in itertools.pairwise(cluster.leader().call("BLOB", "STAT", "box")) if name == b"blobs"]
+    [count] = [
+        value for name, value in itertools.pairwise(cluster.leader().call("BLOB", "STAT", "box")) if name == b"blobs"
+    ]
 
     def has_all_copies():
         return sum(len(nodes) == 3 for nodes in holders(cluster.nodes).values()) >= count >= len(stored)

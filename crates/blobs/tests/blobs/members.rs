@@ -51,6 +51,17 @@ fn is_here(store: &Store) -> bool {
 }
 
 #[test]
+fn a_blob_file_that_arrives_twice_is_kept_once() {
+    let store = member(&SimDisk::new());
+    store.settle(&named()).unwrap();
+    for _ in 0..2 {
+        store.accept_received(received(&store)).unwrap();
+    }
+    assert!(is_here(&store));
+    assert_eq!(store.unnamed().unwrap(), []);
+}
+
+#[test]
 fn a_blob_file_with_a_name_is_here_or_wanted_after_every_crash() {
     let disk = SimDisk::new();
     let store = member(&disk);

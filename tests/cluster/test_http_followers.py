@@ -1,0 +1,301 @@
+"""The HTTP APIs and S3 through a follower: they behave as with forwarding, and outlast a change of leader."""
+
+import contextlib
+import http.client
+import json
+import random
+import socket
+import time
+from collections.abc import Iterator
+from urllib.parse import urlsplit
+
+import pytest
+
+from tests.harness import Background, Cluster, Http, Node, encode, wait_until
+from tests.harness.features import start_forwarding_cluster
+from tests.harness.s3_server import KEY, SECRET, s3_client
+
+OPTIONS = {"s3": True, "ports": ["hustdb", "kalavara", "kalavara-volume", "minikeyvalue"]}
+BODY = random.Random(1).randbytes(600_000)
+CORS = {"CORSRules": [{"AllowedMethods": ["GET"], "AllowedOrigins": ["https://shop.example"]}]}
+
+
+def prepared(cluster: Cluster) -> Cluster:
+    assert isinstance(cluster.leader().call("ACCESSKEY", "ADD", "default", KEY, SECRET), list)
+    assert cluster.leader().call("BLOB", "CREATE", "box") == b"OK"
+    return cluster
+
+
+@pytest.fixture(scope="module", params=["forwarding", "calls"])
+def either(request) -> Iterator[Cluster]:
+    flags = "--hustdb-binlog-interval 1"
+    forwards = request.param == "forwarding"
+    with start_forwarding_cluster(Cluster, flags, **OPTIONS) if forwards else Cluster(flags, **OPTIONS) as cluster:
+        yield prepared(cluster)
+
+
+def tenant(cluster: Cluster, name: str, quota: str, limit: int) -> list[Http]:
+    """Creates a user with a quota. Returns its client of each node, that of the leader last."""
+    leader = cluster.leader()
+    assert leader.call("ACL", "SETUSER", name, "on", ">pw", "~*", "+@all", "-@admin") == b"OK"
+    assert leader.call("QUOTA", "SET", quota, name, limit) == b"OK"
+    clients = [node.http() for node in sorted(cluster.nodes, key=lambda node: node is leader)]
+    for client in clients:
+        client.headers["Authorization"] = f"Bearer {name}:pw"
+    return clients
+
+
+def presigned(node: Node, operation: str, **parameters: object) -> str:
+    url = urlsplit(
+        s3_client(node.s3_port, host=node.host).generate_presigned_url(operation, {"Bucket": "box", **parameters})
+    )
+    return f"{url.path}?{url.query}"
+
+
+def new_files(node: Node) -> set[str]:
+    return {path.name for path in node.dir.glob("blobs/new/*") if path.suffix != ".part"}
+
+
+def begin_upload(node: Node, port: str, path: str) -> http.client.HTTPConnection:
+    """Sends all of `BODY` but its last byte, and waits until the node itself writes a file."""
+    before, connection = new_files(node), http.client.HTTPConnection(node.host, node.ports[port], timeout=60)
+    connection.request("PUT", path, BODY[:-1], {"Content-Length": str(len(BODY))})
+    wait_until(lambda: new_files(node) - before, f"the node receives {path}")
+    return connection
+
+
+def end_uploads(uploads: list[http.client.HTTPConnection]) -> list[int]:
+    for upload in uploads:
+        upload.send(BODY[-1:])
+    return [upload.getresponse().status for upload in uploads]
+
+
+def stream(node: Node, path: str) -> Iterator[dict]:
+    connection = node.http().connection
+    connection.request("GET", path)
+    return (json.loads(line[6:]) for line in connection.getresponse() if line.startswith(b"data: "))
+
+
+def test_the_requests_of_a_user_count_once_for_the_cluster(either):
+    clients, begun = tenant(either, "hasty", "user-requests", 3), time.monotonic()
+    replies = [client.request("GET", "/v1/kv/missing") for client in clients * 4]
+    # A slow run earns further requests.
+    assert 3 <= sum(reply.status == 404 for reply in replies) <= 3 + 3 * (time.monotonic() - begun)
+    assert all(reply.status == 404 or (reply.status == 429 and reply.headers["Retry-After"]) for reply in replies)
+
+
+def test_the_commands_of_a_batch_count_on_the_leader(either):
+    client = tenant(either, "batcher", "user-requests", 1000)[0]
+
+    def is_counted() -> bool:
+        client.request("POST", "/v1/pipeline", [["GET", "missing"]] * 200)
+        rows = [dict(zip(row[::2], row[1::2], strict=True)) for row in either.leader().call("QUOTA", "LIST")]
+        return any(b"batcher" in row.values() and row[b"used"] >= 199 for row in rows)
+
+    wait_until(is_counted, "the leader shows the usage")
+
+
+def test_the_connections_of_a_user_count_once_for_the_cluster(either):
+    first, *others = tenant(either, "single", "user-connections", 1)
+    # A download counts on its own node.
+    assert others[0].request("GET", "/v1/blobs/box/missing").status == 404
+    for _ in range(5):
+        assert first.request("GET", "/hustcache/exist?key=missing").status == 404
+        assert first.request("GET", "/v1/kv/missing").status == 404
+    others[0].close()
+    assert [client.request("GET", "/v1/kv/missing").status for client in others] == [429, 429]
+    first.close()
+    wait_until(lambda: others[0].request("GET", "/v1/kv/missing").status == 404, "the slot is free")
+
+
+@pytest.mark.parametrize(
+    ("level", "sync", "durability"), [("one", "disk", "disk"), ("quorum", "os", "majority"), ("all", "disk", "all")]
+)
+def test_every_node_reports_the_same_durability(either, level, sync, durability):
+    for node in either.nodes:
+        reply = node.http().request("PUT", "/v1/kv/durable", b"x", larder_level=level, larder_sync=sync)
+        assert reply.headers["Larder-Durability"] == durability
+
+
+@pytest.mark.long
+def test_a_binlog_record_that_a_follower_has_taken_is_replayed(either, server):
+    client = either.follower().http()
+    # The first one may be found by the replay that follows the start.
+    for key in ("first", "second"):
+        assert client.request("GET", f"/hustdb/put?key={key}&val=v").status == 200
+        assert (
+            client.request("GET", f"/hustdb/binlog?host=127.0.0.1:{server.http_port}&method=1&key={key}").status == 200
+        )
+        wait_until(lambda key=key: server.call("GET", key) == b"v", "the other server has the value")
+
+
+def test_the_cors_rules_of_a_bucket_apply_on_a_follower(either):
+    s3_client(either.leader().s3_port).put_bucket_cors(Bucket="box", CORSConfiguration=CORS)
+    client = Http(either.follower().s3_port)
+    for origin, status in (("https://shop.example", 200), ("https://other.example", 403)):
+        assert client.request("OPTIONS", "/box/a", origin=origin, access_control_request_method="GET").status == status
+
+
+def test_a_follower_without_room_lets_the_leader_receive_uploads(either):
+    follower = either.follower()
+    before = follower.call("CONFIG", "GET", "blob-free-min")[1]
+    assert follower.call("CONFIG", "SET", "blob-free-min", 1 << 50) == b"OK"
+    try:
+        assert Http(follower.s3_port).request("PUT", presigned(follower, "put_object", Key="roomy"), BODY).status == 200
+        assert follower.http().request("PUT", "/v1/blobs/box/roomy", BODY).status == 204
+        assert Http(follower.ports["minikeyvalue"]).request("PUT", "/roomy", BODY).status == 201
+    finally:
+        follower.call("CONFIG", "SET", "blob-free-min", before)
+
+
+@pytest.mark.long
+def test_before_the_upgrade_an_upload_is_refused_if_its_leader_is_replaced(start_cluster):
+    cluster = prepared(start_forwarding_cluster(start_cluster))
+    node, path = cluster.follower(), "/v1/blobs/box/a"
+    upload = begin_upload(node, "http", path)
+    cluster.make_leader(node)
+    assert end_uploads([upload]) == [503]
+    assert node.http().request("GET", path).status == 404
+    assert node.http().request("PUT", path, BODY).status == 204
+
+
+@pytest.mark.long
+@pytest.mark.elections
+@pytest.mark.parametrize("fault", ["transfer", "two transfers", "kill", "kill before the commit"])
+def test_uploads_outlast_their_leader(start_cluster, fault):
+    cluster = prepared(start_cluster(elections=False, **OPTIONS))
+    leader = cluster.leader()
+    nodes = [node for node in cluster.nodes if node is not leader or "transfer" in fault]
+    multipart = {
+        "Key": "parts",
+        "UploadId": s3_client(leader.s3_port).create_multipart_upload(Bucket="box", Key="parts")["UploadId"],
+    }
+    # Signing is slow, and a body must not pause for long.
+    targets = [
+        (node, port, path)
+        for node in nodes
+        for port, path in [
+            ("http", f"/v1/blobs/box/native{node.number}"),
+            ("s3", presigned(node, "put_object", Key=f"s3-{node.number}")),
+            ("s3", presigned(node, "upload_part", PartNumber=node.number, **multipart)),
+            ("minikeyvalue", f"/{node.number}"),
+            ("kalavara-volume", f"/{node.number}"),
+        ]
+    ]
+    uploads = [begin_upload(*target) for target in targets]
+    if fault == "kill before the commit":
+        assert leader.call("CLIENT", "PAUSE", 100_000, "WRITE") == b"OK"
+        before = new_files(leader)
+        ended = Background(end_uploads, uploads)
+        wait_until(lambda: len(new_files(leader) - before) == len(uploads), "the leader has the files")
+    if "transfer" in fault:
+        for successor in [cluster.follower(), leader][: 1 + (fault == "two transfers")]:
+            cluster.make_leader(successor)
+    else:
+        cluster.allow_elections()
+        leader.kill()
+    statuses = ended.result() if fault == "kill before the commit" else end_uploads(uploads)
+    assert statuses == [204, 200, 200, 201, 201] * len(nodes)
+    for reader, node in zip(nodes, nodes[1:] + nodes[:1], strict=True):
+        for name in ("box/native", "box/s3-", "minikeyvalue/%2F", "kalavara/"):
+            assert reader.http().request("GET", f"/v1/blobs/{name}{node.number}").body == BODY, name
+    parts = s3_client(nodes[0].s3_port).list_parts(Bucket="box", **multipart)["Parts"]
+    assert [part["Size"] for part in parts] == [len(BODY)] * len(nodes)
+    wait_until(lambda: not any(map(new_files, nodes)), "the files without a name are removed")
+
+
+@pytest.mark.long
+def test_blob_put_outlasts_transfers(start_cluster):
+    cluster = prepared(start_cluster())
+    clients = [node.connect() for node in cluster.nodes]
+    transfers = Background(lambda: [cluster.make_leader(cluster.follower()) for _ in range(4)])
+    while not transfers.done():
+        for client in clients:
+            client.send(encode("BLOB", "PUT", "box", "a", BODY))
+        replies = [client.read() for client in clients]
+        assert all(isinstance(reply, bytes) for reply in replies), replies
+    transfers.result()
+
+
+@pytest.mark.long
+@pytest.mark.netns
+def test_a_follower_serves_s3_itself_if_all_disks_are_small():
+    with Cluster("--blob-free-min 1mb", s3=True) as cluster:
+        node = prepared(cluster).follower()
+        upload = begin_upload(node, "s3", presigned(node, "put_object", Key="a"))
+        cluster.make_leader(node)
+        assert end_uploads([upload]) == [200]
+
+
+@pytest.mark.long
+@pytest.mark.elections
+def test_idle_connections_and_streams_outlive_the_leader(start_cluster):
+    cluster = prepared(start_cluster(elections=False, **OPTIONS))
+    leader, node = cluster.leader(), cluster.follower()
+    requests = [("http", "/v1/cluster", 200), ("hustdb", "/hustcache/exist?key=a", 404), ("kalavara", "/store/a", 404)]
+    idle = [(Http(node.ports[port]), path, status) for port, path, status in requests]
+    assert all(client.request("GET", path).status == status for client, path, status in idle)
+    wait_until(lambda: b"lib-name=http" not in leader.call("CLIENT", "LIST"), "the idle connections have returned")
+    client, messages, jobs = (
+        node.http(),
+        stream(node, "/v1/subscribe?channel=news"),
+        stream(node, "/v1/queues/mail/stream"),
+    )
+    for body in ("first", "second"):
+        node.call("ADDJOB", "mail", body, 0)
+    held = next(jobs)
+    cluster.allow_elections()
+    assert client.request("PUT", "/v1/blobs/box/a", b"shared").status == 204
+    assert client.request("OPTIONS", "/v1/kv/a").status == 204
+    assert client.request("POST", "/v1/share/box/a").status == 200
+
+    leader.kill()
+    link = urlsplit(client.request("POST", "/v1/share/box/a").json()["url"])
+    assert Http(node.s3_port).request("GET", f"{link.path}?{link.query}").body == b"shared"
+    assert all(client.request("GET", path).status == status for client, path, status in idle)
+    assert node.call("ACKJOB", held["id"]) == node.call("PUBLISH", "news", "after") == 1
+    assert (held["body"], next(jobs)["body"], next(messages)["message"]) == ("first", "second", "after")
+
+
+@pytest.mark.long
+@pytest.mark.elections
+def test_a_deposed_leader_repeats_the_deletions_of_one_request(start_cluster):
+    cluster = prepared(start_cluster(elections=False, s3=True))
+    former, names = cluster.leader(), [{"Key": f"marker-{number}"} for number in range(3)]
+    followers, client = [node for node in cluster.nodes if node is not former], s3_client(former.s3_port)
+    for name in names:
+        client.put_object(Bucket="box", Body=b"x", **name)
+    cluster.allow_elections(2000)
+    operator = former.connect()
+    assert operator.pipeline([("CONFIG", "RESETSTAT"), ("CLIENT", "PAUSE", 100_000, "WRITE")]) == [b"OK"] * 2
+    deleted = Background(lambda: client.delete_objects(Bucket="box", Delete={"Objects": names}))
+    wait_until(lambda: b"cmdstat_accesskey" in operator.call("INFO", "commandstats"), "the request has arrived")
+    for node in followers:
+        node.pause()
+    operator.send(encode("CLIENT", "UNPAUSE"))
+    wait_until(lambda: "no longer the leader" in former.log(), "the leader steps down")
+    for node in followers:
+        node.resume()
+    assert deleted.result()["Deleted"] == names
+    assert client.list_objects_v2(Bucket="box")["KeyCount"] == 0
+
+
+@pytest.mark.long
+@pytest.mark.elections
+def test_no_upload_waits_for_a_leader_after_its_client_has_gone(start_cluster):
+    cluster = prepared(start_cluster(elections=False, s3=True))
+    leader, node = cluster.leader(), cluster.follower()
+    paths = {"http": "/v1/blobs/box/native", "s3": presigned(node, "put_object", Key="s3")}
+    leader.pause()
+    with contextlib.ExitStack() as stack:
+        clients = [stack.enter_context(socket.create_connection((node.host, node.ports[port]))) for port in paths]
+        for client, (port, path) in zip(clients, paths.items(), strict=True):
+            client.sendall(
+                f"PUT {path} HTTP/1.1\r\nHost: {node.host}:{node.ports[port]}\r\nContent-Length: 1\r\n\r\nx".encode()
+            )
+            client.shutdown(socket.SHUT_WR)
+        # Above the second after which a node drops a command.
+        time.sleep(3)
+        leader.resume()
+        assert not any(client.makefile("rb").read().startswith(b"HTTP/1.1 2") for client in clients)
+    assert s3_client(node.s3_port).list_objects_v2(Bucket="box")["KeyCount"] == 0
