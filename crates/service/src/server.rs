@@ -329,6 +329,12 @@ impl Server {
         }
     }
 
+    /// The bug that a test has planted in this node, if any.
+    #[cfg(debug_assertions)]
+    pub(crate) fn planted_bug(&self) -> Option<net::faults::Bug> {
+        net::faults::injector()?.bug(&self.settings.data_dir())
+    }
+
     /// The node as commands see it.
     pub fn host(&self) -> &dyn Host {
         self

@@ -31,7 +31,7 @@ const SEEDED_SIMULATIONS: &[&str] = &["clients_are_told_the_truth_while", "split
 /// That number in the merge check. The simulation of splits needs so many to meet each of its events.
 const QUICK_SEED_COUNT: &str = "30";
 /// The tests of the in-process cluster, which wait for real elections and leases.
-const CLUSTER_ROUNDS: &[&str] = &["at_any_step", "many_of_its_clients_wait"];
+const CLUSTER_ROUNDS: &[&str] = &["a_round_detects_each", "at_any_step", "many_of_its_clients_wait"];
 /// Other tests that bound wall time.
 const TIMED_TESTS: &[&str] = &["is_read_in_no_time", "nobody_leads_does_not_wait"];
 /// Lets a test that bounds time run alone.

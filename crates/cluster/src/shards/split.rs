@@ -16,6 +16,8 @@ use crate::replicas::shard_copies;
 use datadir::layout::dir_of;
 use env::{Entropy, RealDisk, RealEntropy};
 use keyspace::{CATALOG_PARTITION, Share};
+#[cfg(debug_assertions)]
+use net::faults::{NO_CLIENT, SplitStep, Step};
 use node::cluster::files::COPIED_DIRS;
 use node::key_files::is_key_file;
 use node::manifest::{Features, MANIFEST_PATH, Manifest};
@@ -222,6 +224,8 @@ async fn run(
             Err(_) => Ok(false),
         };
     shards.splits.note(pending.parent, number, Attempt::Running("waiting for its replicas"));
+    #[cfg(debug_assertions)]
+    parent.reach(NO_CLIENT, pending.parent, || Step::Split(SplitStep::Copy)).await;
     let (mut turn_count, mut next_hold) = (0, Instant::now());
     loop {
         let (begun, is_all);
@@ -255,10 +259,14 @@ async fn run(
             next_hold = Instant::now() + 2 * HOLD_TIME_MAX;
             continue;
         }
+        #[cfg(debug_assertions)]
+        parent.reach(NO_CLIENT, pending.parent, || Step::Split(SplitStep::Decide)).await;
         let epoch = split.epoch();
         let end = run_blocking(move || split.decide(number)).await?;
         parent.note_share_change(false);
         timeout(COMMIT_TIME_MAX, parent.node.settle(epoch, end)).await?.map_err(io::Error::other)?;
+        #[cfg(debug_assertions)]
+        parent.reach(NO_CLIENT, pending.parent, || Step::Split(SplitStep::Activate)).await;
         // If this fails, the controller has the next leader do it.
         drop(timeout(HOLD_TIME_MAX, steps::activate(&child.server, pending.share)).await);
         let held_ms = held.elapsed().as_millis() as u64;

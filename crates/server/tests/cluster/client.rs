@@ -23,10 +23,22 @@ impl Client {
 
     /// Sends a command, and waits for its reply.
     pub async fn call(&mut self, words: &[&str]) -> io::Result<Value> {
+        self.send(&[words.to_vec()]).await?;
+        self.read().await
+    }
+
+    /// Sends commands with one write.
+    pub async fn send(&mut self, commands: &[Vec<&str>]) -> io::Result<()> {
         let mut request = Vec::new();
-        Value::Array(words.iter().map(|word| Value::Bulk(word.as_bytes().to_vec())).collect())
-            .encode(&mut Reply::new(&mut request, Protocol::Resp2));
-        self.stream.write_all(&request).await?;
+        for words in commands {
+            Value::Array(words.iter().map(|word| Value::Bulk(word.as_bytes().to_vec())).collect())
+                .encode(&mut Reply::new(&mut request, Protocol::Resp2));
+        }
+        self.stream.write_all(&request).await
+    }
+
+    /// Waits for the next reply.
+    pub async fn read(&mut self) -> io::Result<Value> {
         loop {
             if let Decoded::Value { value, bytes } = Value::decode(&self.input).expect("a node speaks RESP") {
                 self.input.drain(..bytes);

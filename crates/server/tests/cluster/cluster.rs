@@ -11,6 +11,8 @@ use crate::world::World;
 use config::exit::Exit;
 use config::{Inputs, SettingId, Settings};
 use env::Disk;
+use node::manifest::Features;
+use replication::{FEATURES_PATH, encode_features};
 use sim::{Cut, Loss, SimDisk};
 use std::collections::BTreeMap;
 use std::io;
@@ -74,9 +76,21 @@ struct Run {
     remains: Option<SimDisk>,
 }
 
+/// The kinds of clusters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Setup {
+    Simulated,
+    /// It lacks the feature `failover`, so it forwards the clients of a whole database.
+    Forwarding,
+    /// Its files stay in their directories, because a split copies them outside [`Disk`]. A node cannot restart, because
+    /// the process keeps their locks. So a crash only cuts it off.
+    RealDisks,
+}
+
 /// Three nodes, whose database 0 is spread over two shards.
 pub struct Cluster {
     pub world: Arc<World>,
+    pub setup: Setup,
     root: PathBuf,
     addresses: Vec<SocketAddr>,
     runs: BTreeMap<usize, Run>,
@@ -122,14 +136,14 @@ fn simulate(data_dir: &Path, remains: Option<SimDisk>) -> io::Result<SimDisk> {
 }
 
 impl Cluster {
-    pub async fn start() -> Cluster {
+    pub async fn start(setup: Setup) -> Cluster {
         commands::groups::table();
         // It stays after a failure, because a node whose directory is deleted ends the process.
         let root = tempfile::tempdir().expect("there is a temporary directory").keep();
         let addresses: Vec<SocketAddr> = (0..NODE_COUNT).map(|_| free_address()).collect();
         let data_dirs = (0..NODE_COUNT).map(|node| root.join(node.to_string())).collect();
         let world = World::new(data_dirs, addresses.clone());
-        let mut cluster = Cluster { world, root, addresses, runs: BTreeMap::new(), key_count: 0 };
+        let mut cluster = Cluster { world, setup, root, addresses, runs: BTreeMap::new(), key_count: 0 };
         (0..NODE_COUNT).for_each(|node| cluster.start_node(node));
         let dialer = cluster.dialer(0);
         wait_until("database 0 may be spread", || async {
@@ -138,7 +152,16 @@ impl Cluster {
         })
         .await;
         cluster.await_settled().await;
+        if setup == Setup::RealDisks {
+            return cluster;
+        }
         cluster.stop_all().await;
+        if setup == Setup::Forwarding {
+            let features = encode_features(Features::NEGOTIATED.bits() & (Features::FAILOVER.bits() - 1));
+            for dir in &cluster.world.data_dirs {
+                std::fs::write(dir.join(FEATURES_PATH), &features).expect("a directory of the test");
+            }
+        }
         let disks = cluster.world.data_dirs.iter().map(|dir| simulate(dir, None).expect("a directory of the test"));
         cluster.world.disks.lock().extend(disks);
         (0..NODE_COUNT).for_each(|node| cluster.start_node(node));
@@ -182,12 +205,15 @@ impl Cluster {
 
     /// Waits until every node finds all replicas running, and the two shards of database 0 led by different nodes.
     pub async fn await_settled(&self) {
+        self.await_leaders(|leaders| matches!(leaders, [_, first, second] if first != second)).await;
+    }
+
+    /// Waits until every node finds all replicas running, and such leaders of the shards.
+    pub async fn await_leaders(&self, are_right: impl Fn(&[i64]) -> bool) {
         let is_settled = |groups: &Value| {
             let shards = groups.field("shards").map_or(&[][..], Value::elements);
             let leaders: Vec<_> = shards.iter().map(|shard| shard.field("leader").map_or(0, Value::integer)).collect();
-            groups.field("settled") == Some(&Value::Boolean(true))
-                && !leaders.contains(&0)
-                && matches!(leaders[..], [_, first, second] if first != second)
+            groups.field("settled") == Some(&Value::Boolean(true)) && !leaders.contains(&0) && are_right(&leaders)
         };
         for node in 0..NODE_COUNT {
             wait_until("the shards have settled", || async {
@@ -197,6 +223,17 @@ impl Cluster {
             })
             .await;
         }
+    }
+
+    /// Lets a node lead shard 0.
+    pub async fn make_leader(&self, node: usize) {
+        wait_until("shard 0 has its leader", || async {
+            let mut client = self.dialer(node).client(0).await;
+            client.call(&["CLUSTER", "FAILOVER"]).await.ok()?;
+            let role = client.call(&["ROLE"]).await.ok()?;
+            (role.elements().first()?.as_bytes() == Some(b"master")).then_some(())
+        })
+        .await;
     }
 
     /// Changes the election timeout of each node directly, which needs no leader.
@@ -212,8 +249,19 @@ impl Cluster {
         let run = self.runs.get_mut(&node).expect("the node runs");
         run.has_crashed.send_replace(true);
         self.world.links.set_around(node, State::Dropped);
-        let disk = self.world.disks.lock()[node].clone();
-        run.remains = Some(disk.crash(Cut { ops: disk.trace_count(), bytes: 0 }, Loss::Unsynced));
+        let disk = self.world.disks.lock().get(node).cloned();
+        run.remains = disk.map(|disk| disk.crash(Cut { ops: disk.trace_count(), bytes: 0 }, Loss::Unsynced));
+    }
+
+    /// Lets a node return after a crash.
+    pub async fn revive(&mut self, node: usize) {
+        if self.setup == Setup::RealDisks {
+            self.runs[&node].has_crashed.send_replace(false);
+            self.world.links.set_around(node, State::Open);
+        } else {
+            self.stop(node).await;
+            self.start_node(node);
+        }
     }
 
     /// Stops a node as SIGTERM does, or ends the threads of one that has crashed.

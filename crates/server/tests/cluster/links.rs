@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -45,6 +45,8 @@ struct States {
     current: BTreeMap<Direction, State>,
     /// How often each direction was dropped. A connection breaks even if it sees only the state after that.
     drop_counts: BTreeMap<Direction, u64>,
+    /// How often the connections in each direction were reset.
+    reset_counts: BTreeMap<Direction, u64>,
 }
 
 impl States {
@@ -96,6 +98,12 @@ impl Links {
         }
     }
 
+    /// Breaks the connections that `source` has opened to `target`, apart from those for entries. Only `source` notices that.
+    pub fn reset(&self, source: usize, target: usize) {
+        self.states
+            .send_modify(|states| *states.reset_counts.entry((source, target, Traffic::Other)).or_default() += 1);
+    }
+
     /// The address of the proxy through which `source` reaches `target`.
     pub fn route(&self, source: usize, target: usize, purpose: Purpose) -> io::Result<SocketAddr> {
         let direction = (source, target, if purpose == Purpose::Bulk { Traffic::Entries } else { Traffic::Other });
@@ -124,30 +132,41 @@ impl Links {
 }
 
 async fn proxy(
-    dialed: TcpStream,
+    mut dialed: TcpStream,
     target: SocketAddr,
     forth: Direction,
     mut states: watch::Receiver<States>,
 ) -> io::Result<()> {
     let back = (forth.1, forth.0, forth.2);
     let Some(drop_count) = states.borrow().drop_count([forth, back]) else { return Ok(()) };
-    let accepted = TcpStream::connect(target).await?;
+    let reset_count = states.borrow().reset_counts.get(&forth).copied();
+    let mut accepted = TcpStream::connect(target).await?;
     dialed.set_nodelay(true)?;
     accepted.set_nodelay(true)?;
-    let (requests, to_source) = dialed.into_split();
-    let (answers, to_target) = accepted.into_split();
-    let copied_forth = copy(requests, to_target, forth, states.clone());
-    let copied_back = copy(answers, to_source, back, states.clone());
+    let mut resets = states.clone();
+    let copied = async move {
+        let (requests, to_source) = dialed.split();
+        let (answers, to_target) = accepted.split();
+        let copied_forth = copy(requests, to_target, forth, resets.clone());
+        let copied_back = copy(answers, to_source, back, resets.clone());
+        tokio::select! {
+            biased;
+            _ = resets.wait_for(|states| states.reset_counts.get(&forth).copied() != reset_count) => {}
+            copied = async { tokio::try_join!(copied_forth, copied_back) } => return copied.map(drop),
+        }
+        drop(dialed);
+        tokio::io::copy(&mut accepted, &mut tokio::io::sink()).await.map(drop)
+    };
     tokio::select! {
         biased;
         _ = states.wait_for(|states| states.drop_count([forth, back]) != Some(drop_count)) => Ok(()),
-        copied = async { tokio::try_join!(copied_forth, copied_back) } => copied.map(drop),
+        copied = copied => copied,
     }
 }
 
 async fn copy(
-    mut source: OwnedReadHalf,
-    mut target: OwnedWriteHalf,
+    mut source: ReadHalf<'_>,
+    mut target: WriteHalf<'_>,
     direction: Direction,
     mut states: watch::Receiver<States>,
 ) -> io::Result<()> {
@@ -157,7 +176,7 @@ async fn copy(
         // After the read, so that it also holds the end of the connection.
         states.wait_for(|states| states.of(direction) == State::Open).await.map_err(io::Error::other)?;
         match read? {
-            0 => return Ok(()),
+            0 => return target.shutdown().await,
             bytes => target.write_all(&buffer[..bytes]).await?,
         }
     }

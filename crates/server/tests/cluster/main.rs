@@ -14,7 +14,7 @@
 //! | `history.rs` | searches for a serial order |
 //! | `round.rs` | one round |
 //!
-//! Not tested here: splits, snapshots and backups. They copy files outside [`env::Disk`].
+//! Not tested here: snapshots and backups. They copy files outside [`env::Disk`].
 #![cfg(debug_assertions)]
 
 mod client;
@@ -26,7 +26,8 @@ mod round;
 mod steps;
 mod world;
 
-use cluster::Cluster;
+use cluster::{Cluster, Setup};
+use net::faults::{Bug, SplitStep};
 use operations::{OPERATIONS, WHOLE_OPERATIONS};
 use parking_lot::Mutex;
 use round::{Clients, Fault, ReceiptCheck, Role, Round};
@@ -43,17 +44,33 @@ const POSITIONS: [(Role, Role); 5] = [
     (Role::SecondLeader, Role::SecondLeader),
 ];
 
-/// Runs rounds on several clusters at a time, because a round mostly waits for elections and leases.
 fn run(cluster_count: usize, rounds: impl IntoIterator<Item = Round>) {
+    run_on(Setup::Simulated, cluster_count, rounds);
+}
+
+/// Runs rounds on several clusters at a time, because a round mostly waits for elections and leases.
+fn run_on(setup: Setup, cluster_count: usize, rounds: impl IntoIterator<Item = Round>) {
     let rounds = Arc::new(Mutex::new(Vec::from_iter(rounds)));
     let work = |rounds: Arc<Mutex<Vec<Round>>>| async move {
-        let mut cluster = Cluster::start().await;
+        let mut kept = None;
         let next = || rounds.lock().pop();
         let mut checks = Vec::new();
         while let Some(round) = next() {
+            let mut cluster = match kept.take() {
+                Some(cluster) => cluster,
+                None => Cluster::start(setup).await,
+            };
             checks.push(round.run(&mut cluster).await);
+            // Shards never merge.
+            if round.split.is_some() {
+                cluster.remove().await;
+            } else {
+                kept = Some(cluster);
+            }
         }
-        cluster.remove().await;
+        if let Some(cluster) = kept {
+            cluster.remove().await;
+        }
         checks
     };
     let runtime = tokio::runtime::Runtime::new().expect("the system has threads");
@@ -83,7 +100,7 @@ fn a_test_fails_if_most_of_its_rounds_skip_the_receipts() {
 }
 
 fn at_each_step(fault: Fault, (entry, victim): (Role, Role)) -> Round {
-    Round { operations: OPERATIONS, clients: Clients::OneAtEachStep, fault, entry, victim }
+    Round { operations: OPERATIONS, clients: Clients::OneAtEachStep, fault, entry, victim, split: None, bug: None }
 }
 
 #[test]
@@ -102,6 +119,16 @@ fn the_link_to_a_leader_may_break_at_any_step() {
         1,
         [Role::FirstLeader, Role::SecondLeader].map(|victim| at_each_step(Fault::BreakLink, (Role::Bystander, victim))),
     );
+}
+
+#[test]
+fn a_link_may_break_at_any_step_repeatedly_or_at_one_end() {
+    let rounds = [Fault::BreakLinkAgain, Fault::ResetLink].into_iter().flat_map(|fault| {
+        let spread =
+            [Role::FirstLeader, Role::SecondLeader].map(|victim| at_each_step(fault, (Role::Bystander, victim)));
+        spread.into_iter().chain([in_whole_database(fault, Role::Bystander)])
+    });
+    run(1, rounds);
 }
 
 #[test]
@@ -136,11 +163,66 @@ fn in_whole_database(fault: Fault, entry: Role) -> Round {
 
 #[test]
 fn the_leader_of_a_whole_database_may_fail_at_any_step_and_its_successor_too() {
-    let faults = [Fault::Pause, Fault::BreakLink, Fault::CrashTwice, Fault::CrashTwice];
+    let faults = [Fault::Pause, Fault::Reelect, Fault::BreakLink, Fault::CrashTwice, Fault::CrashTwice];
     run(2, faults.map(|fault| in_whole_database(fault, Role::Bystander)));
 }
 
 #[test]
 fn a_leader_may_be_deposed_at_any_step_of_its_own_clients() {
     run(1, [Fault::Pause, Fault::Depose].map(|fault| in_whole_database(fault, Role::MainLeader)));
+}
+
+#[test]
+fn a_leader_or_its_link_may_fail_at_any_step_while_a_database_is_detached() {
+    let faults = [
+        (SplitStep::Copy, Fault::Crash),
+        (SplitStep::Decide, Fault::LoseWrites),
+        (SplitStep::Decide, Fault::ResetLink),
+        (SplitStep::Activate, Fault::Crash),
+        (SplitStep::Activate, Fault::BreakLink),
+    ];
+    let round = |(step, fault)| Round { split: Some(step), ..in_whole_database(fault, Role::Bystander) };
+    let deposed = Round { entry: Role::MainLeader, ..round((SplitStep::Activate, Fault::Pause)) };
+    run_on(Setup::RealDisks, 1, faults.map(round).into_iter().chain([deposed]));
+}
+
+/// A split is not decided while a transaction across shards is held, so its later steps have only the operations in one shard.
+#[test]
+fn a_leader_or_its_link_may_fail_at_any_step_while_a_shard_is_split() {
+    let in_one_shard = &OPERATIONS[..3];
+    let faults = [
+        (SplitStep::Copy, Fault::Crash, OPERATIONS),
+        (SplitStep::Copy, Fault::BreakLink, OPERATIONS),
+        (SplitStep::Decide, Fault::Pause, in_one_shard),
+        (SplitStep::Activate, Fault::LoseWrites, in_one_shard),
+        (SplitStep::Activate, Fault::ResetLink, in_one_shard),
+    ];
+    let round = |(step, fault, operations)| Round {
+        operations,
+        split: Some(step),
+        ..at_each_step(fault, (Role::Bystander, Role::FirstLeader))
+    };
+    run_on(Setup::RealDisks, 1, faults.map(round));
+}
+
+#[test]
+fn the_leader_of_forwarded_clients_may_fail_at_any_step() {
+    let round = |fault| Round { operations: &WHOLE_OPERATIONS[..1], ..in_whole_database(fault, Role::Bystander) };
+    run_on(Setup::Forwarding, 1, [Fault::LoseWrites, Fault::Stop, Fault::Disconnect].map(round));
+}
+
+/// Other tests run each of these rounds without its bug.
+#[test]
+fn a_round_detects_each_planted_bug() {
+    let bugs = [
+        (Bug::AdmitsInAnyTerm, Fault::Reelect, Role::Bystander),
+        (Bug::ReleasesLostWrites, Fault::Depose, Role::MainLeader),
+        (Bug::RepeatsSurvivingWrites, Fault::Pause, Role::MainLeader),
+        (Bug::RepeatsEarlierReads, Fault::Pause, Role::MainLeader),
+        (Bug::LeavesFenceOpen, Fault::ResetLink, Role::Bystander),
+        (Bug::AdmitsResolvedCall, Fault::ResetLink, Role::Bystander),
+        (Bug::MissesReceipts, Fault::ResetLink, Role::Bystander),
+        (Bug::WritesNoReceipt, Fault::ResetLink, Role::Bystander),
+    ];
+    run(1, bugs.map(|(bug, fault, entry)| Round { bug: Some(bug), ..in_whole_database(fault, entry) }));
 }

@@ -5,6 +5,7 @@
 
 use crate::client::Client;
 use crate::history::Outcome;
+use std::io;
 use wire::value::Value;
 
 /// The two lists in the model.
@@ -44,9 +45,18 @@ const COUNT_SCRIPT: &str = "return redis.call('RPUSH', KEYS[2], redis.call('LLEN
 const EXCHANGE_SCRIPT: &str = "redis.call('RPUSH', KEYS[1], redis.call('LLEN', KEYS[2])) \
                                return redis.call('RPUSH', KEYS[2], redis.call('LLEN', KEYS[1]))";
 
+/// These are sent together. Other clients may come between them, so only the last one uses a list that others see.
+const PIPELINE: &[&[&str]] = &[&["LLEN", "OWN"], &["RPUSH", "OWN", "1"], &["LLEN", "OWN"], &["RPUSH", "A", "1"]];
+
 /// Each is one call to shard 0, or runs on its leader.
 pub const WHOLE_OPERATIONS: &[Operation] = &[
     WHOLE_WRITE,
+    Operation {
+        name: "a pipeline in a whole database",
+        db: 1,
+        commands: PIPELINE,
+        model: |lists| vec![0, 1, 1, push(&mut lists.a, 1)],
+    },
     Operation {
         name: "a transaction in a whole database",
         db: 1,
@@ -186,20 +196,44 @@ fn collect_numbers(reply: &Value, numbers: &mut Vec<i64>) -> bool {
     true
 }
 
+fn is_cluster_down(reply: &Value) -> bool {
+    matches!(reply, Value::Error(text) if text.starts_with(b"CLUSTERDOWN"))
+}
+
+async fn run_pipeline(client: &mut Client, commands: &[Vec<&str>]) -> io::Result<Outcome> {
+    client.send(commands).await?;
+    let mut replies = Vec::new();
+    for _ in commands {
+        replies.push(client.read().await?);
+    }
+    if replies.last().is_some_and(is_cluster_down) {
+        return Ok(Outcome::NotApplied);
+    }
+    let mut numbers = Vec::new();
+    let is_whole = replies.iter().all(|reply| !is_cluster_down(reply) && collect_numbers(reply, &mut numbers));
+    Ok(if is_whole { Outcome::Replied(numbers) } else { Outcome::Applied })
+}
+
 impl Operation {
-    /// Sends the commands one by one. Unless the outcome is `Replied`, the connection must not be used again.
+    /// Sends the commands. Unless the outcome is `Replied`, the connection must not be used again.
     pub async fn run(&self, client: &mut Client, [a, b]: &Keys) -> Outcome {
+        let own = format!("{{{a}}}own");
+        let fill_in = |word: &&'static str| match *word {
+            "A" => a.as_str(),
+            "B" => b,
+            "OWN" => &own,
+            word => word,
+        };
+        let commands: Vec<Vec<&str>> = self.commands.iter().map(|words| words.iter().map(fill_in).collect()).collect();
+        if self.commands == PIPELINE {
+            return run_pipeline(client, &commands).await.unwrap_or(Outcome::Unknown);
+        }
         let mut numbers = Vec::new();
-        for (index, command) in self.commands.iter().enumerate() {
-            let words = command.iter().map(|word| match *word {
-                "A" => a,
-                "B" => b,
-                word => word,
-            });
-            match client.call(&words.collect::<Vec<_>>()).await {
+        for (index, command) in commands.iter().enumerate() {
+            match client.call(command).await {
                 Err(_) if index + 1 < self.commands.len() => return Outcome::NotApplied,
                 Err(_) => return Outcome::Unknown,
-                Ok(Value::Error(text)) if text.starts_with(b"CLUSTERDOWN") => return Outcome::NotApplied,
+                Ok(reply) if is_cluster_down(&reply) => return Outcome::NotApplied,
                 Ok(Value::NullArray) if *command == ["EXEC"] => return Outcome::NotApplied,
                 Ok(reply) if !collect_numbers(&reply, &mut numbers) => return Outcome::Applied,
                 Ok(_) => {}

@@ -6,14 +6,14 @@
 //! Each held request has keys of its own, so one fault tests all steps.
 
 use crate::client::Client;
-use crate::cluster::{Cluster, Dialer, NODE_COUNT, PARTITION_COUNT, POLL_INTERVAL, WAIT_MAX, wait_until};
+use crate::cluster::{Cluster, Dialer, NODE_COUNT, PARTITION_COUNT, POLL_INTERVAL, Setup, WAIT_MAX, wait_until};
 use crate::history::{Entry, Outcome, is_serializable, now};
 use crate::links::{State, Traffic};
 use crate::operations::{FILL, Keys, Operation, READ, RIVALS};
 use crate::steps::Place;
 use crate::world::node_panics;
 use base::slot::{SLOT_COUNT, slot_of};
-use net::faults::Step;
+use net::faults::{Bug, SplitStep, Step};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::fmt;
@@ -64,12 +64,24 @@ pub enum Fault {
     CrashTwice,
     /// As `Pause`, but none of the requests' writes has reached a follower.
     Depose,
+    /// As `Pause`, but its held requests wait until it leads shard 0 again. It does not learn that they were given up.
+    Reelect,
     /// It is shut down.
     Stop,
     /// Its connections to the clients' node break. It keeps leading, and its held requests continue only after the others.
     BreakLink,
+    /// As `BreakLink`. They break again while the calls are being resolved, and while they are being repeated.
+    BreakLinkAgain,
+    /// As `BreakLink`, but it does not notice, and so cancels no call. Its held requests continue after their clients have replies.
+    ResetLink,
     /// No node fails. The clients of the held requests disconnect, and write again on new connections.
     Disconnect,
+}
+
+impl Fault {
+    fn needs_election(self) -> bool {
+        !matches!(self, Fault::Stop | Fault::BreakLink | Fault::BreakLinkAgain | Fault::ResetLink | Fault::Disconnect)
+    }
 }
 
 /// The requests of each operation.
@@ -84,7 +96,7 @@ pub enum Clients {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReceiptCheck {
     Done,
-    /// The outage was longer than [`RESOLVED_OUTAGE_MAX`].
+    /// An election has caused a longer outage than [`RESOLVED_OUTAGE_MAX`].
     Skipped,
     /// The clients' own node has failed, or they have disconnected.
     NotApplicable,
@@ -97,11 +109,17 @@ pub struct Round {
     /// The node of the clients.
     pub entry: Role,
     pub victim: Role,
+    /// The victim fails at this step of a split, which moves the key `A` to a fourth shard.
+    pub split: Option<SplitStep>,
+    /// With a bug, the round fails unless it detects it.
+    pub bug: Option<Bug>,
 }
 
 impl fmt::Display for Round {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:?} of the {:?}, with {:?} on the {:?}", self.fault, self.victim, self.clients, self.entry)
+        write!(f, "{:?} of the {:?}, with {:?} on the {:?}", self.fault, self.victim, self.clients, self.entry)?;
+        self.split.iter().try_for_each(|step| write!(f, ", at the step {step:?} of a split"))?;
+        self.bug.iter().try_for_each(|bug| write!(f, ", with the bug {bug:?}"))
     }
 }
 
@@ -165,7 +183,9 @@ impl Request {
 /// Returns keys in the two shards, in slots that the round has not used. They are outside the partition of the catalog, for whose
 /// commits every step waits.
 fn new_keys(cluster: &mut Cluster, used: &mut BTreeSet<u16>) -> Keys {
-    [SLOT_COUNT / PARTITION_COUNT..SLOT_COUNT / 2, SLOT_COUNT / 2..SLOT_COUNT].map(|slots| {
+    // A split moves the upper half of a shard.
+    let first = SLOT_COUNT / if cluster.setup == Setup::RealDisks { 4 } else { PARTITION_COUNT };
+    [first..SLOT_COUNT / 2, SLOT_COUNT / 2..SLOT_COUNT].map(|slots| {
         loop {
             cluster.key_count += 1;
             let key = format!("key-{}", cluster.key_count);
@@ -202,6 +222,10 @@ async fn await_quiet(cluster: &Cluster, requests: &[Request]) {
     }
 }
 
+async fn await_barrier(cluster: &Cluster, what: &str) {
+    wait_until(what, || async { cluster.world.steps.is_barrier_reached().then_some(()) }).await;
+}
+
 async fn read_all(cases: &[Arc<Case>], dialer: &Dialer) {
     cases.iter().map(|case| Arc::clone(case).read(dialer.clone())).collect::<JoinSet<()>>().join_all().await;
 }
@@ -223,7 +247,11 @@ impl Round {
         if self.fault == Fault::Depose {
             hold_entries(cluster);
         }
+        *cluster.world.bug.lock() = self.bug;
         let mut requests = self.hold_requests(cluster, entry, &cases).await;
+        if let Some(step) = self.split {
+            self.hold_split(cluster, victim, step).await;
+        }
         if matches!(self.fault, Fault::LoseWrites | Fault::CrashTwice) {
             hold_entries(cluster);
         }
@@ -235,6 +263,9 @@ impl Round {
         await_quiet(cluster, &requests).await;
         self.fail(cluster, (entry, victim), &requests).await;
         let mut outage = self.await_service(&cases, &cluster.dialer(survivor)).await;
+        if matches!(self.fault, Fault::ResetLink | Fault::Reelect) {
+            self.finish(std::mem::take(&mut requests)).await;
+        }
         let healed_at = Instant::now();
         self.heal(cluster, victim).await;
         if self.fault == Fault::CrashTwice {
@@ -250,23 +281,47 @@ impl Round {
         }
         let receipt_check = if entry == victim && self.entry != Role::MainLeader {
             ReceiptCheck::NotApplicable
-        } else if outage < RESOLVED_OUTAGE_MAX || self.fault == Fault::Stop {
+        } else if outage < RESOLVED_OUTAGE_MAX || !self.fault.needs_election() {
             ReceiptCheck::Done
         } else {
             println!("{self}: the receipts are not checked after an outage of {outage:.1?}");
             ReceiptCheck::Skipped
         };
+        self.finish(requests).await;
+        if self.split.is_some() {
+            cluster.await_leaders(|leaders| leaders.len() == 4).await;
+        }
+        let served = timeout(WAIT_MAX, read_all(&cases, &cluster.dialer(victim))).await;
+        assert!(served.is_ok(), "{self}: the node does not serve all keys after the fault has ended");
+        if cluster.world.bug.lock().take().is_some() {
+            let is_detected = cases.iter().any(|case| !is_serializable(&case.history.lock()));
+            assert!(is_detected || receipt_check == ReceiptCheck::Skipped, "{self}: the bug is not detected");
+        } else {
+            let has_receipts = cluster.setup != Setup::Forwarding;
+            for case in &cases {
+                self.check(case, has_receipts && receipt_check == ReceiptCheck::Done);
+            }
+        }
+        assert_eq!(node_panics(), [""; 0], "{self}");
+        receipt_check
+    }
+
+    async fn finish(&self, requests: Vec<Request>) {
         for request in requests {
             let ended = timeout(WAIT_MAX, request.task).await;
             ended.unwrap_or_else(|_| panic!("{self}: a request hangs")).expect("a client gets no unexpected error");
         }
-        let served = timeout(WAIT_MAX, read_all(&cases, &cluster.dialer(victim))).await;
-        assert!(served.is_ok(), "{self}: the node does not serve all keys after the fault has ended");
-        for case in &cases {
-            self.check(case, receipt_check == ReceiptCheck::Done);
-        }
-        assert_eq!(node_panics(), [""; 0], "{self}");
-        receipt_check
+    }
+
+    /// Begins a split of the victim's shard, and waits until it is held.
+    async fn hold_split(&self, cluster: &Cluster, victim: usize, step: SplitStep) {
+        cluster.world.steps.close_barrier(victim, Step::Split(step));
+        let command: &[&str] = match self.victim {
+            Role::MainLeader => &["CLUSTER", "DETACH", "1", "FORCE"],
+            _ => &["CLUSTER", "SPREAD", "0", "SHARDS", "3", "FORCE"],
+        };
+        cluster.dialer(victim).client(0).await.must(command).await;
+        await_barrier(cluster, &format!("the split is held ({self})")).await;
     }
 
     /// Checks that a request whose client has gone takes effect before that client's next writes, or never.
@@ -284,10 +339,7 @@ impl Round {
         }
         await_quiet(cluster, &rivals).await;
         cluster.world.steps.release(None);
-        for rival in rivals {
-            let ended = timeout(WAIT_MAX, rival.task).await;
-            ended.unwrap_or_else(|_| panic!("{self}: a request hangs")).expect("a client gets no unexpected error");
-        }
+        self.finish(rivals).await;
         let dialer = cluster.dialer(entry);
         for request in held {
             wait_until("the node has ended the connection", || async {
@@ -334,14 +386,7 @@ impl Round {
             else {
                 continue;
             };
-            let main = cluster.dialer(if self.entry == Role::FirstLeader { second } else { first });
-            wait_until("shard 0 has its leader", || async {
-                let mut client = main.client(0).await;
-                client.call(&["CLUSTER", "FAILOVER"]).await.ok()?;
-                let role = client.call(&["ROLE"]).await.ok()?;
-                (role.elements().first()?.as_bytes() == Some(b"master")).then_some(())
-            })
-            .await;
+            cluster.make_leader(if self.entry == Role::FirstLeader { second } else { first }).await;
             cluster.await_settled().await;
             // A new leader of shard 0 has returned to the timeout in the catalog.
             cluster.set_election_timeout(STABLE_ELECTION_TIMEOUT);
@@ -357,6 +402,8 @@ impl Round {
             let mut stops: Vec<Place> = steps.into_iter().map(|(place, _)| place).collect();
             let count_min = if self.entry == Role::MainLeader { 2 } else { 3 };
             assert!(count_min <= stops.len(), "{self}: {} takes only the steps {stops:?}", operation.name);
+            let is_forwarded = stops.iter().any(|stop| stop.step == Step::Forward);
+            assert_eq!(is_forwarded, cluster.setup == Setup::Forwarding, "{self}: {}", operation.name);
             stops.retain(|stop| self.fault != Fault::Depose || stop.step == Step::EnterGate);
             if self.clients == Clients::Crowd {
                 let arrival = stops.iter().position(|place| matches!(place.step, Step::Receive(_))).unwrap_or(0);
@@ -405,6 +452,11 @@ impl Round {
     /// Lets the victim fail, and the requests continue.
     async fn fail(&self, cluster: &mut Cluster, (entry, victim): (usize, usize), requests: &[Request]) {
         let world = Arc::clone(&cluster.world);
+        let break_link = || {
+            for state in [State::Dropped, State::Open] {
+                world.links.set(entry, victim, Traffic::ALL, state);
+            }
+        };
         match self.fault {
             Fault::Crash => {
                 cluster.crash(victim);
@@ -415,20 +467,36 @@ impl Round {
                 await_quiet(cluster, requests).await;
                 cluster.crash(victim);
             }
-            Fault::Pause | Fault::Depose => {
+            Fault::Pause | Fault::Depose | Fault::Reelect => {
                 world.links.set_around(victim, State::Held);
                 world.steps.release(Some(victim));
             }
             Fault::LoseWrites => {
+                world.steps.open_barrier();
                 world.steps.release(None);
                 await_quiet(cluster, requests).await;
                 cluster.crash(victim);
             }
             // These need no election.
             Fault::BreakLink => {
-                for state in [State::Dropped, State::Open] {
-                    world.links.set(entry, victim, Traffic::ALL, state);
-                }
+                break_link();
+                world.steps.open_barrier();
+                return world.steps.release(Some(victim));
+            }
+            Fault::BreakLinkAgain => {
+                world.steps.close_barrier(victim, Step::Resolve);
+                break_link();
+                await_barrier(cluster, "a call is being resolved").await;
+                break_link();
+                world.steps.release_until_repeated();
+                world.steps.open_barrier();
+                await_quiet(cluster, requests).await;
+                break_link();
+                return world.steps.release(Some(victim));
+            }
+            Fault::ResetLink => {
+                world.links.reset(entry, victim);
+                world.steps.open_barrier();
                 return world.steps.release(Some(victim));
             }
             Fault::Stop => {
@@ -441,15 +509,27 @@ impl Round {
     }
 
     async fn heal(&self, cluster: &mut Cluster, victim: usize) {
+        let world = Arc::clone(&cluster.world);
+        let release = || {
+            world.steps.release(None);
+            wait_until("the held requests continue", || async { world.steps.have_all_continued().then_some(()) })
+        };
+        world.steps.open_barrier();
         match self.fault {
-            Fault::Pause | Fault::Depose | Fault::BreakLink => {
-                cluster.world.links.set_around(victim, State::Open);
-                cluster.world.steps.release(None);
+            Fault::Pause | Fault::Depose | Fault::BreakLink | Fault::BreakLinkAgain | Fault::ResetLink => {
+                world.links.set_around(victim, State::Open);
+                release().await;
             }
-            Fault::Crash | Fault::LoseWrites | Fault::CrashTwice => {
-                cluster.stop(victim).await;
-                cluster.start_node(victim);
+            Fault::Reelect => {
+                (0..NODE_COUNT).for_each(|other| world.links.reset(other, victim));
+                world.links.set_around(victim, State::Open);
+                cluster.await_settled().await;
+                cluster.set_election_timeout(STABLE_ELECTION_TIMEOUT);
+                cluster.make_leader(victim).await;
+                trace(cluster, victim, &self.operations[0]).await.expect("the new leader serves");
+                release().await;
             }
+            Fault::Crash | Fault::LoseWrites | Fault::CrashTwice => cluster.revive(victim).await,
             Fault::Stop => cluster.start_node(victim),
             Fault::Disconnect => unreachable!("no node fails"),
         }

@@ -6,7 +6,7 @@ use crate::links::Links;
 use crate::steps::Steps;
 use config::{LogFormat, LogLevel};
 use env::Disk;
-use net::faults::{Injector, Step};
+use net::faults::{Bug, Injector, Step};
 use net::future::BoxFuture;
 use net::handshake::Purpose;
 use parking_lot::Mutex;
@@ -27,6 +27,8 @@ pub struct World {
     pub disks: Mutex<Vec<SimDisk>>,
     pub links: Links,
     pub steps: Steps,
+    /// The bug that all nodes have.
+    pub bug: Mutex<Option<Bug>>,
 }
 
 impl World {
@@ -41,7 +43,13 @@ impl World {
             }
         });
         let links = Links::new(addresses);
-        let world = Arc::new(World { data_dirs, disks: Mutex::default(), links, steps: Steps::default() });
+        let world = Arc::new(World {
+            data_dirs,
+            disks: Mutex::default(),
+            links,
+            steps: Steps::default(),
+            bug: Mutex::default(),
+        });
         WORLDS.0.lock().push(Arc::downgrade(&world));
         world
     }
@@ -97,5 +105,9 @@ impl Injector for Worlds {
             Some((world, node)) => world.steps.reach(node, client, shard, step),
             None => Box::pin(async {}),
         }
+    }
+
+    fn bug(&self, data_dir: &Path) -> Option<Bug> {
+        *self.find_dir(data_dir)?.0.bug.lock()
     }
 }

@@ -185,6 +185,8 @@ impl Executor {
         let surviving = self.server.node.surviving_end(list.epoch.unwrap_or_default(), list.end());
         let end = self.client.unless_aborted(tokio::time::timeout(LEADER_WAIT_MAX, surviving)).await?.ok()??;
         let undone = list.undone(end)?;
+        #[cfg(debug_assertions)]
+        let undone = list.undone_with_bug(self.server.planted_bug()).unwrap_or(undone);
         tracing::debug!(client = self.client.id(), count = undone.len(), "repeating the commands of a former leader");
         self.session.written = self.session.written.min(end);
         self.session.revealed = Position::ZERO;

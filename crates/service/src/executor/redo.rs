@@ -201,6 +201,20 @@ impl RedoList {
         }
         Some(undone)
     }
+
+    /// What a planted bug makes of [`RedoList::undone`]; `None` if it changes nothing.
+    #[cfg(debug_assertions)]
+    pub(super) fn undone_with_bug(&self, bug: Option<net::faults::Bug>) -> Option<Vec<&Entry>> {
+        use net::faults::Bug;
+        match bug? {
+            Bug::ReleasesLostWrites => self.undone(self.end()),
+            Bug::RepeatsSurvivingWrites => self.undone(Position::ZERO),
+            Bug::RepeatsEarlierReads => {
+                Some(self.entries.iter().filter(|entry| entry.effect == Effect::Read).collect())
+            }
+            _ => None,
+        }
+    }
 }
 
 /// The positions of the arguments in `buffer`, if all are in it.

@@ -16,6 +16,8 @@ use env::Clock;
 use journal::{Journal, Position, Record};
 use keyspace::batch::batches;
 use keyspace::effect::read_receipts;
+#[cfg(debug_assertions)]
+use net::faults::{Bug, NO_CLIENT, Step};
 use node::manifest::Features;
 use replication::Recent;
 use routing::call::{Answer, Outcome};
@@ -40,12 +42,25 @@ impl Server {
 
     /// Lets a call run, unless this node does not lead or the ticket is out of date.
     pub fn admit_call(&self, Ticket { call, horizon }: Ticket) -> Option<(Admission<'_>, Box<Receipts>)> {
+        #[cfg(debug_assertions)]
+        let horizon = match self.planted_bug() {
+            Some(Bug::AdmitsResolvedCall) => Horizon { fence: self.horizon().fence, ..horizon },
+            Some(Bug::AdmitsInAnyTerm) => Horizon { term: self.horizon().term, ..horizon },
+            _ => horizon,
+        };
         let (fence, mut running) = (Arc::<Fence>::default(), self.tickets.running.lock());
         if self.must_forward() || (horizon.term, horizon.fence) != (self.node.journal.term(), running.fence) {
             return None;
         }
         running.calls.insert(call, Arc::clone(&fence));
-        Some((Admission { tickets: &self.tickets, call }, Box::new(Receipts::new(call, horizon.term, fence))))
+        let admission = Admission { tickets: &self.tickets, call };
+        #[cfg(debug_assertions)]
+        let (call, fence) = match self.planted_bug() {
+            Some(Bug::WritesNoReceipt) => (CallId { number: 0, ..call }, fence),
+            Some(Bug::LeavesFenceOpen) => (call, Arc::default()),
+            _ => (call, fence),
+        };
+        Some((admission, Box::new(Receipts::new(call, horizon.term, fence))))
     }
 
     /// The answer to a question; `None` unless this node leads and can answer it.
@@ -72,6 +87,10 @@ impl Server {
                 out = answer.encode(None);
             }
         }
+        #[cfg(debug_assertions)]
+        if matches!(question, Question::Resolve(_) | Question::ResolveStep(_)) {
+            self.reach(NO_CLIENT, self.shard(), || Step::Resolve).await;
+        }
         Some(out)
     }
 
@@ -85,6 +104,11 @@ impl Server {
             self.fence(ticket).await;
         }
         cluster.settle(epoch, self.node.journal.effects_end()).await.ok()?;
+        #[cfg(debug_assertions)]
+        let ticket = match self.planted_bug() {
+            Some(Bug::MissesReceipts) => Ticket { horizon: self.horizon(), ..ticket },
+            _ => ticket,
+        };
         let (sender, answer) = oneshot::channel();
         self.tickets.unread.lock().push((ticket, sender));
         let _reading = self.tickets.reading.lock().await;

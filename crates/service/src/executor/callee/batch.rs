@@ -113,6 +113,10 @@ fn may_wait_after_commit(callee: &Callee<'_>) -> bool {
 }
 
 async fn run(mut callee: Running, call: Call, ticket: Option<Ticket>) -> Running {
+    #[cfg(debug_assertions)]
+    if ticket.is_some() {
+        callee.executor.server.reach(call.client, call.shard, || net::faults::Step::Admit).await;
+    }
     let server = ticket.map(|_| Arc::clone(&callee.executor.server));
     match server.as_ref().zip(ticket).map(|(server, ticket)| server.admit_call(ticket)) {
         Some(None) => callee.caller.send_horizon(&callee.executor),
