@@ -43,8 +43,8 @@ class Pace:
 class Client(threading.Thread):
     """Runs `work` against `node`. Work that needs a second node uses `other_node`.
 
-    No other client uses `key` or `other_key`. In a spread database, they are in different shards, and the node that
-    fails leads the shard of `key`.
+    No other client uses `key` or `other_key`. In a spread database, they are in different shards. If the node that
+    fails leads one of these, it is that of `key`.
     """
 
     def __init__(self, work: "Work", node: Node, other_node: Node, keys: list[str], pace: Pace) -> None:

@@ -19,6 +19,7 @@ import pika
 import redis
 
 from tests.crash.failover_client import Client, expect
+from tests.crash.failover_works import AMQP_DB
 from tests.harness import Node
 from tests.harness.nodejs import node_program
 from tests.harness.waiting import WAIT_SECONDS
@@ -33,7 +34,8 @@ def redis_py(client: Client) -> None:
 
 def pika_queue(client: Client) -> None:
     """Holds one unacknowledged message at all times. With a prefetch limit of 2, a lost ack ends the deliveries."""
-    with pika.BlockingConnection(pika.ConnectionParameters(client.node.host, client.node.amqp_port)) as connection:
+    parameters = pika.ConnectionParameters(client.node.host, client.node.amqp_port, str(AMQP_DB))
+    with pika.BlockingConnection(parameters) as connection:
         publisher = connection.channel()
         publisher.confirm_delivery()
         publisher.queue_declare(client.key, durable=True)
@@ -87,32 +89,38 @@ class NodeLibraries(contextlib.ExitStack):
 
 
 class CeleryWorkers:
-    """For each node, a process with a Celery worker and a producer."""
+    """For each node and broker, a process with a Celery worker and a producer."""
 
     def __init__(self) -> None:
-        self._workers: dict[Node, tuple[multiprocessing.Process, socket.socket]] = {}
+        self._workers: dict[tuple[Node, str], tuple[multiprocessing.Process, socket.socket]] = {}
         self._lock = threading.Lock()
         # The worker of a failed node is replaced by a fork, which is faster than Celery's delay before it reconnects.
         self._context = multiprocessing.get_context("forkserver")
-        modules = ["tests.crash.failover_works", "celery.apps.worker", "celery.worker.consumer", "celery.app.amqp"]
+        modules = ["celery.apps.worker", "celery.worker.consumer", "celery.app.amqp"]
         self._context.set_forkserver_preload([__name__, *modules])
 
-    def celery_tasks(self, client: Client) -> None:
-        node = client.node
+    def celery_on_amqp(self, client: Client) -> None:
+        self._run(client, f"amqp://{client.node.host}:{client.node.amqp_port}/{AMQP_DB}")
+
+    def celery_on_redis(self, client: Client) -> None:
+        self._run(client, f"redis://{client.node.host}:{client.node.port}")
+
+    def _run(self, client: Client, broker: str) -> None:
+        place = (client.node, broker)
         with self._lock:
-            if node not in self._workers:
+            if place not in self._workers:
                 link, far_end = socket.socketpair()
                 with far_end:
-                    args = (f"amqp://{node.host}:{node.amqp_port}", client.key, far_end)
+                    args = (broker, client.key, far_end)
                     process = self._context.Process(target=_run_celery, args=args, daemon=True)
                     process.start()
-                self._workers[node] = (process, link)
-        _request_steps(client, self._workers[node][1])
+                self._workers[place] = (process, link)
+        _request_steps(client, self._workers[place][1])
 
     def keep_only(self, nodes: list[Node]) -> None:
         """Kills the processes of all other nodes."""
-        for node in self._workers.keys() - set(nodes):
-            process, link = self._workers.pop(node)
+        for place in [(node, broker) for node, broker in self._workers if node not in nodes]:
+            process, link = self._workers.pop(place)
             process.kill()
             process.join()
             link.close()

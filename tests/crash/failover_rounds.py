@@ -12,6 +12,8 @@ repeated one all fail the round. The clients go on until the node has returned. 
     transfer       The leader of shard 0 runs CLUSTER FAILOVER. It has clients, too.
     short-freeze   The leader is suspended until it has a successor. It has clients, too.
 
+A spread database refuses AMQP. So those clients have a database of their own, which the layout `spread` detaches.
+
 A client may fail if no leader is elected within 10 seconds, or if a pause reaches a timeout of its library. The
 program counts these exceptions separately, and still checks the other clients of the round.
 """
@@ -37,15 +39,17 @@ from tests.harness.network import enter_namespace, in_namespace
 from tests.harness.s3_requests import send_signed
 from tests.harness.s3_server import KEY, SECRET
 from tests.harness.seed import SEED
-from tests.harness.shards import key_in, node_of, request, spread, wait_for_shards, wait_until_settled
+from tests.harness.shards import detach, key_in, node_of, request, spread, wait_for_shards, wait_until_settled
 from tests.harness.waiting import WAIT_SECONDS
 
 FAULTS = ("kill", "freeze", "stop", "transfer", "short-freeze", "partition", "rolling")
 NODE_COUNT = 3
 NODE_LIBRARIES = NodeLibraries()
 CELERY = CeleryWorkers()
+# Whichever leader fails, one of these waits for its successor.
+PLAIN_WORKS = (works.increment, works.increment_in_amqp_database)
 GROUPS: dict[str, tuple[Work, ...]] = {
-    "incr": (works.increment, works.every_shard),
+    "incr": (*PLAIN_WORKS, works.every_shard),
     "plain": (works.pipeline, works.transaction, works.pipelined_transactions, works.across_shards),
     "scripts": (works.script, works.loaded_script),
     "blocking": (works.blocked_pop, works.blocked_read),
@@ -57,9 +61,9 @@ GROUPS: dict[str, tuple[Work, ...]] = {
     "ioredis": (NODE_LIBRARIES.ioredis,),
     "bullmq": (NODE_LIBRARIES.bullmq,),
     "pika": (pika_queue,),
-    "celery": (CELERY.celery_tasks,),
+    "celery": (CELERY.celery_on_amqp, CELERY.celery_on_redis),
 }
-AMQP_WORKS = GROUPS["pika"] + GROUPS["celery"]
+AMQP_WORKS = (pika_queue, CELERY.celery_on_amqp)
 # Each limit is a little lower than its timeout, which may have begun before the step.
 # A node waits 10 seconds for a leader.
 LEADER_WAIT_S = 9
@@ -99,7 +103,7 @@ def inject(cluster: Cluster, fault: str, victim: Node, clients: list[Client]) ->
             victim.pause()
         case "short-freeze":
             victim.pause()
-            await_progress([one for one in clients if one.work is works.increment and one.node is not victim])
+            await_progress([one for one in clients if one.work in PLAIN_WORKS and one.node is not victim])
             victim.resume()
         case "partition":
             for node in set(cluster.nodes) - {victim}:
@@ -144,13 +148,10 @@ class Rounds:
             flags, size=NODE_COUNT, s3=True, amqp=True, env=env, disk_bytes=DISK_BYTES, elections=True
         ) as cluster:
             cluster.write("first")
-            wait_until(
-                lambda: send_signed(cluster.leader(), "PUT", f"/{works.BUCKET}").status in (200, 409),
-                "the bucket exists",
-                ignore=OSError,
-            )
+            assert send_signed(cluster.leader(), "PUT", f"/{works.BUCKET}").status == 200
             if self.options.layout == "spread":
                 spread(cluster, 0, 2)
+                detach(cluster, works.AMQP_DB)
             try:
                 for number in numbers:
                     fault = self.faults[number % len(self.faults)]
@@ -161,21 +162,20 @@ class Rounds:
                 CELERY.keep_only([])
 
     def _play(self, cluster: Cluster, number: int, fault: str, victim: Node | None, *, splits: bool) -> None:
-        shards = [shard for shard in wait_until_settled(cluster)["shards"] if 0 in shard["databases"]]
-        random.Random(number).shuffle(shards)
-        victim = victim or (cluster.leader() if fault == "transfer" else node_of(cluster, shards[0]["leader"]))
+        used = [shard for shard in wait_until_settled(cluster)["shards"] if {0, works.AMQP_DB} & {*shard["databases"]}]
+        random.Random(number).shuffle(used)
+        victim = victim or (cluster.leader() if fault == "transfer" else node_of(cluster, used[0]["leader"]))
+        shards = [shard for shard in used if 0 in shard["databases"]]
         shards.sort(key=lambda shard: node_of(cluster, shard["leader"]) is not victim)
         nodes = [node for node in cluster.nodes if node is not victim or fault in ("transfer", "short-freeze")]
-        has_amqp = self.options.layout == "whole" and not splits
-        CELERY.keep_only(nodes if has_amqp else [])
+        CELERY.keep_only(nodes)
         pace = Pace(self.options.pace_ms / 1000)
         clients = []
         for group, (index, node) in itertools.product(sorted({"incr", *self.options.clients}), enumerate(nodes)):
             for work in GROUPS[group]:
-                if has_amqp or work not in AMQP_WORKS:
-                    name = f"{number}-{victim.number}-{node.number}-{work.__name__}"
-                    keys = [key_in(shards[0], name), key_in(shards[-1], f"{name}-other")]
-                    clients.append(Client(work, node, nodes[index - 1], keys, pace))
+                name = f"{number}-{victim.number}-{node.number}-{work.__name__}"
+                keys = [key_in(shards[0], name), key_in(shards[-1], f"{name}-other")]
+                clients.append(Client(work, node, nodes[index - 1], keys, pace))
         print(f"round {number}: {fault} of node {victim.number}{' during a split' if splits else ''}", flush=True)
         try:
             self._disturb(cluster, clients, fault, victim, splits=splits)
@@ -215,7 +215,7 @@ class Rounds:
 
     def _note_pauses(self, name: str, counts: dict[Client, int]) -> None:
         pauses = {client: client.pause_s(since=count) for client, count in counts.items()}
-        plain_s = max(pause_s for client, pause_s in pauses.items() if client.work is works.increment)
+        plain_s = max(pause_s for client, pause_s in pauses.items() if client.work in PLAIN_WORKS)
         slowest = max(pauses, key=pauses.__getitem__)
         self.pauses[name].append((plain_s, pauses[slowest], slowest.work.__name__))
 
@@ -281,7 +281,7 @@ def main() -> int:
     parser = argument_parser(__doc__)
     parser.add_argument("--rounds", type=int, default=200)
     parser.add_argument("--only", type=list_of(FAULTS), default=FAULTS, help="the faults, with commas between them")
-    parser.add_argument("--layout", choices=("whole", "spread"), default="spread", help="pika and celery need whole")
+    parser.add_argument("--layout", choices=("whole", "spread"), default="spread")
     parser.add_argument(
         "--clients", type=list_of(GROUPS), default=list(GROUPS), help=f"some of {', '.join(GROUPS)}; incr always runs"
     )

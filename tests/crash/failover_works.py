@@ -13,12 +13,20 @@ from tests.harness.s3_requests import presign, url_of
 
 SCRIPT = "return redis.call('INCR', KEYS[1])"
 BUCKET = "failover"
+AMQP_DB = 2
 # Only sets have keyspace events, so that the other works also test records without events.
 EVENT_CLASSES = "Ks"
 
 
 def increment(client: Client) -> None:
     connection = client.connect()
+    for count in client.steps():
+        expect(connection.call("INCR", client.key), count + 1)
+
+
+def increment_in_amqp_database(client: Client) -> None:
+    connection = client.connect()
+    expect(connection.call("SELECT", AMQP_DB), b"OK")
     for count in client.steps():
         expect(connection.call("INCR", client.key), count + 1)
 

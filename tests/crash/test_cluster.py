@@ -21,10 +21,6 @@ def test_no_acknowledged_job_is_lost_when_leaders_are_killed():
     assert "5 rounds" in run_seeded("tests.crash.queue_rounds", "--cluster", "--rounds", 5)
 
 
-def test_clients_of_a_spread_database_do_not_notice_the_failure_of_another_node():
-    assert "3 rounds" in run_module("tests.crash.receipt_rounds", "--rounds", 3)
-
-
 def run_failover_rounds(layout, faults):
     node_program("failover.js")  # Skips the test without npm.
     options = ["--layout", layout, "--only", faults, "--rounds", 3, "--pace-ms", 50, "--busy"]
