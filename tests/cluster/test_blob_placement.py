@@ -72,7 +72,7 @@ def test_a_cluster_grows_loses_a_node_and_shrinks(start_cluster):
     wait_for_copies(cluster, 80)
     check_readable(cluster.follower(), NAMES + later)
     for name in NAMES + later:
-        assert retried(cluster.nodes[0], "DELETE", f"/{name}")[0] in (204, 404)
+        assert retried(cluster.nodes[0], "DELETE", f"/{name}")[0] == 204
     wait_for_copies(cluster, 0)
 
 
@@ -130,7 +130,7 @@ def test_damaged_missing_and_orphaned_files_are_repaired(start_cluster):
     orphan.parent.mkdir(exist_ok=True)
     orphan.write_bytes(missing.read_bytes())
     name = next(name for name in NAMES if deleted.read_bytes().startswith(body_of(name)))
-    assert retried(cluster.leader(), "DELETE", f"/{name}")[0] in (204, 404)
+    assert retried(cluster.leader(), "DELETE", f"/{name}")[0] == 204
     missing.unlink()
     node.start()
     wait_for_copies(cluster, 39)
@@ -167,16 +167,13 @@ def test_a_download_outlasts_the_deletion_of_its_blob(start_cluster):
     assert retried(cluster.leader(), "POST", f"/large?upload={id_}")[0] == 204
     upload(cluster.leader(), ["marker"])
     wait_for_copies(cluster, 9)
-    term, connection = cluster.term(), http.client.HTTPConnection("127.0.0.1", cluster.leader().http_port)
+    connection = http.client.HTTPConnection("127.0.0.1", cluster.leader().http_port)
     connection.request("GET", f"{BUCKET}/large")
     response = connection.getresponse()
     for name in ("large", "marker"):
-        assert retried(cluster.leader(), "DELETE", f"/{name}")[0] in (204, 404)
+        assert retried(cluster.leader(), "DELETE", f"/{name}")[0] == 204
     wait_until(lambda: len(holders(cluster.nodes)) < 9, "deletions are carried out")
-    try:
-        assert response.read() == b"".join(body_of(part, size) for part in parts)
-    except (http.client.IncompleteRead, OSError):
-        assert cluster.term() != term, "only an election may end the download"
+    assert response.read() == b"".join(body_of(part, size) for part in parts)
     connection.close()
     wait_for_copies(cluster, 0)
 
@@ -192,7 +189,7 @@ def test_a_copy_shares_the_files_of_its_source(start_cluster):
     # A member that is slow to answer gets its copy later, as a file of its own.
     assert statistics.median(path.stat().st_nlink for node in cluster.nodes for path in node.blob_files()) == 2
     for name in NAMES[:12]:
-        assert retried(cluster.leader(), "DELETE", f"/{name}")[0] in (204, 404)
+        assert retried(cluster.leader(), "DELETE", f"/{name}")[0] == 204
     wait_for_copies(cluster, 12)
     for name in NAMES[:12]:
         assert retried(cluster.leader(), "GET", f"/{name}.copy") == (200, body_of(name))

@@ -66,7 +66,7 @@ def test_a_move_is_shown_with_its_progress(start_cluster):
     wait_for_copies(cluster, len(NAMES))
     for node in cluster.nodes:
         change(node, "CONFIG", "SET", "move-rate", "64kb")
-    wait_until(lambda: first.try_call("CLUSTER", "BLOBCOPIES", 4) == b"OK", "a fourth copy is wanted")
+    assert first.call("CLUSTER", "BLOBCOPIES", 4) == b"OK"
 
     def estimated(found):
         return [row["move"] for row in found.values() if row["move"] and row["move"]["seconds-left"]]

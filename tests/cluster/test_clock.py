@@ -18,16 +18,6 @@ IGNORED = "the system clock differs from the server time"
 TRANSFERRED = "system clock is skewed; transferring leadership"
 
 
-def call(server: Server, *args: object):
-    """Retries while the cluster has no leader, or changes it."""
-
-    def attempt():
-        reply = server.call(*args)
-        return None if str(reply).startswith("CLUSTERDOWN") else [reply]
-
-    return wait_until(attempt, f"{args} is answered", ignore=OSError)[0]
-
-
 def skew_days(server: Server) -> int | None:
     metrics = Http(server.admin_port).request("GET", "/metrics").body.decode()
     found = re.search(r"^larder_clock_skew_seconds (\S+)$", metrics, re.MULTILINE)
@@ -35,21 +25,21 @@ def skew_days(server: Server) -> int | None:
 
 
 def days_ahead(server: Server) -> int:
-    return round((int(call(server, "TIME")[0]) - time.time()) / DAY)
+    return round((int(server.call("TIME")[0]) - time.time()) / DAY)
 
 
 def assert_time_runs(server: Server) -> None:
     """A short lock expires."""
-    assert call(server, "SET", "lock", "x", "PX", 100) == b"OK"
-    wait_until(lambda: call(server, "EXISTS", "lock") == 0, "the lock expires", timeout=30)
+    assert server.call("SET", "lock", "x", "PX", 100) == b"OK"
+    wait_until(lambda: server.call("EXISTS", "lock") == 0, "the lock expires", timeout=30)
 
 
 def write_hour(server: Server) -> None:
-    assert call(server, "SET", "hour", "x", "EX", HOUR) == b"OK"
+    assert server.call("SET", "hour", "x", "EX", HOUR) == b"OK"
 
 
 def assert_hour_is_intact(server: Server) -> None:
-    assert HOUR - 300 < call(server, "TTL", "hour") <= HOUR
+    assert HOUR - 300 < server.call("TTL", "hour") <= HOUR
 
 
 def lead_until_transfer(cluster: Cluster, node: Node) -> None:
@@ -184,12 +174,12 @@ def test_a_leader_whose_clock_jumps_transfers_leadership(cluster, days):
 def test_a_step_of_the_majority_is_adopted_and_time_runs_on_after_it_is_undone(cluster):
     clocks = add_clocks(cluster)
     *majority, other = cluster.nodes
-    assert call(other, "SET", "expired", "x", "EX", HOUR) == b"OK"
+    assert other.call("SET", "expired", "x", "EX", HOUR) == b"OK"
     for node in majority:
         clocks[node].shift(DAY)
     wait_until(lambda: [skew_days(node) for node in cluster.nodes] == [0, 0, -1], "all nodes adopt the step")
     wait_until(lambda: any("majority of the members shares" in node.log() for node in cluster.nodes), "it is logged")
-    assert call(other, "GET", "expired") is None
+    assert other.call("GET", "expired") is None
     write_hour(other)
     for node in majority:
         clocks[node].shift(0)
@@ -197,7 +187,7 @@ def test_a_step_of_the_majority_is_adopted_and_time_runs_on_after_it_is_undone(c
     survivor = cluster.running()[0]
     assert_time_runs(survivor)
     assert_hour_is_intact(survivor)
-    assert (call(survivor, "GET", "expired"), days_ahead(survivor)) == (None, 1)
+    assert (survivor.call("GET", "expired"), days_ahead(survivor)) == (None, 1)
 
 
 @pytest.mark.long
@@ -208,7 +198,7 @@ def test_a_member_that_starts_with_a_wrong_clock_can_be_elected_and_keeps_the_ri
     write_hour(wrong)
     # Only `wrong` has the last write, so only it can win the election.
     right.kill()
-    assert call(wrong, "SET", "last", "x") == b"OK"
+    assert wrong.call("SET", "last", "x") == b"OK"
     dead.kill()
     wrong.kill()
     clocks[wrong].shift(DAY)
@@ -216,7 +206,7 @@ def test_a_member_that_starts_with_a_wrong_clock_can_be_elected_and_keeps_the_ri
     assert skew_days(wrong) is None
     wrong.restart()
     right.start()
-    assert call(right, "GET", "last") == b"x"
+    assert right.call("GET", "last") == b"x"
     assert_time_runs(right)
     assert_hour_is_intact(right)
     assert (skew_days(wrong), skew_days(right)) == (1, 0)
@@ -240,8 +230,10 @@ def test_a_leader_ignores_a_jump_before_the_upgrade(start_cluster):
     cluster.make_leader(jumped)
     write_hour(jumped)
     clock.shift(DAY)
-    assert_time_runs(jumped)
+    # Before the upgrade, the transfer closes connections.
+    wait_until(lambda: assert_time_runs(jumped) is None, "a lock expires", ignore=OSError)
     lead_until_transfer(cluster, jumped)
+    cluster.wait_until_serving()
     assert_time_runs(jumped)
     assert_hour_is_intact(jumped)
     assert not any("refused a connection" in node.log() for node in cluster.nodes)
@@ -270,7 +262,7 @@ def test_a_key_that_expired_during_an_outage_is_gone_before_there_is_a_quorum(cl
     node = cluster.nodes[0]
     write_hour(node)
     for key in ("kept", "commits the others"):
-        wait_until(lambda key=key: call(node, "LEVEL", "ALL", "SET", key, "x") == b"OK", "all members have it")
+        wait_until(lambda key=key: node.call("LEVEL", "ALL", "SET", key, "x") == b"OK", "all members have it")
     for member in cluster.nodes:
         member.kill()
     Clock(node).shift(2 * HOUR)

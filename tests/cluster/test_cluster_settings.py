@@ -132,11 +132,11 @@ def test_a_function_library_is_available_at_every_node_after_a_failover(start_cl
     for result, node in enumerate(cluster.nodes):
         change(node, "FUNCTION", "LOAD", "REPLACE", library % result)
         for other in cluster.nodes:
-            wait_until(lambda n=other, r=result: n.call("FCALL_RO", "f", 0) == r, ignore=OSError)
+            assert other.call("FCALL_RO", "f", 0) == result
     cluster.leader().kill()
     for node in cluster.running():
-        wait_until(lambda n=node: n.call("FCALL", "f", 0) == 2, ignore=OSError)
+        assert node.call("FCALL", "f", 0) == 2
     change(cluster.follower(), "FUNCTION", "DELETE", "lib")
     cluster.heal()
     for node in cluster.nodes:
-        wait_until(lambda n=node: "Function not found" in str(n.call("FCALL", "f", 0)), ignore=OSError)
+        assert "Function not found" in str(node.call("FCALL", "f", 0))

@@ -4,9 +4,9 @@ Crashes and partitions are tested in `test_failover.py` and `tests/crash`.
 """
 
 import concurrent.futures
+import contextlib
 import functools
 import hmac
-import http.client
 import json
 import os
 import socket
@@ -34,7 +34,7 @@ COPY, TAKEN, REFUSED = b"\x04", b"\x00", b"\x02"
 # Precedes the connection type if an identity follows.
 IDENTIFIED = b"\x0f"
 
-# Connections fail while nodes restart or the leader changes.
+# Connections fail while nodes restart.
 eventually = functools.partial(wait_until, ignore=(OSError, EOFError, redis.RedisError))
 
 
@@ -45,13 +45,6 @@ def remove_through_itself(cluster, node):
     assert " leader " in ran.stdout
     assert node.wait() == 0
     cluster.discard(node)
-
-
-def is_written(node, key):
-    """Sets a key. Returns False if there is no leader at the moment."""
-    reply = node.call("SET", key, "x")
-    assert not str(reply).startswith("NOPERM"), reply
-    return reply == b"OK"
 
 
 def join_flags(node):
@@ -227,24 +220,13 @@ def test_pipelines_run_once_during_leadership_transfers(cluster):
     is_over = threading.Event()
 
     def count(node: Node) -> None:
-        """Counts in groups of ten. A group that failed may have counted in part."""
-        name, sure, unsure = f"counted:{node.port}", 0, 0
-        while not is_over.is_set() or sure == 0:
-            client = node.http()
-            try:
+        name, total = f"counted:{node.port}", 0
+        with contextlib.closing(node.http()) as client:
+            while not is_over.is_set() or total == 0:
                 answer = client.request("POST", "/v1/pipeline", [["INCR", name]] * COUNTED_AT_ONCE)
-                found = [one.get("result") for one in json.loads(answer.body)] if answer.status == 200 else None
-            except (OSError, http.client.HTTPException):
-                found = None
-            client.close()
-            if found and None not in found:
-                assert found == list(range(found[0], found[0] + COUNTED_AT_ONCE))
-                sure += COUNTED_AT_ONCE
-            else:
-                unsure += COUNTED_AT_ONCE
-        assert sure >= COUNTED_AT_ONCE
-        total = int(cluster.leader().call("GET", name))
-        assert sure <= total <= sure + unsure, f"{total} counted, {sure} for sure, {unsure} perhaps"
+                assert answer.json() == [{"result": total + 1 + index} for index in range(COUNTED_AT_ONCE)]
+                total += COUNTED_AT_ONCE
+        assert int(node.call("GET", name)) == total
 
     with concurrent.futures.ThreadPoolExecutor() as pool:
         counts = [pool.submit(count, node) for node in cluster.nodes]
@@ -266,13 +248,13 @@ def test_a_member_that_is_too_far_behind_gets_a_snapshot(cluster):
     behind.kill()
     rest = [node for node in cluster.nodes if node is not behind]
     for number in range(100):
-        eventually(lambda number=number: is_written(rest[0], f"missed:{number}"), "it is written")
+        assert rest[0].call("SET", f"missed:{number}", "x") == b"OK"
     for node in rest:
         assert node.call("SAVE") == b"OK"
     for node in rest:
         node.stop()
         node.start()
-        eventually(lambda: cluster.leader().call("SET", "behind", "x") == b"OK", "a leader")
+        assert cluster.leader().call("SET", "behind", "x") == b"OK"
     behind.start()
     eventually(lambda: "installed the snapshot" in behind.log(), "it gets a copy")
 

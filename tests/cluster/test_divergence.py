@@ -10,7 +10,6 @@ import pytest
 
 from tests.harness import Background, Cluster, Http, Node, Refused, run_larder, wait_until
 from tests.harness.catalog import change
-from tests.harness.cluster import has_succeeded
 from tests.harness.features import clear_features, upgrade
 from tests.harness.health import findings, wait_for_finding
 
@@ -55,8 +54,8 @@ def rewrite_journal(node: Node) -> None:
 
 
 def write(cluster: Cluster, *command: object) -> None:
-    """Repeats the command if a change of the leader interrupts it."""
-    wait_until(lambda: has_succeeded(cluster.leader().call(*command)), str(command[:2]), ignore=OSError)
+    reply = cluster.leader().call(*command)
+    assert not isinstance(reply, Refused), (command[:2], reply)
 
 
 def configure(cluster: Cluster, *settings: object) -> None:

@@ -240,7 +240,7 @@ def test_a_second_cluster_stops_when_the_older_one_returns_but_a_rescued_one_doe
     assert "--join 127.0.0.1:" in first.log()
     again = run_larder(*first.command()[1:])
     assert again.returncode == 2 and "does not serve a second cluster" in again.stderr, again
-    wait_until(lambda: others[0].call("GET", "key") == b"value", "the older cluster serves", ignore=OSError)
+    wait_until(lambda: others[0].call("GET", "key") == b"value", "the older cluster serves")
 
     (first.dir / "FENCED").unlink()
     assert run_larder("cluster", "rescue", "--data-dir", first.dir).returncode == 0

@@ -12,9 +12,9 @@ CONSUMERS_PER_NODE = 8
 POPS_MIN = 200
 
 
-def consume(connection, command, received):
+def consume(connection, command, received, may_close):
     """Pops until the connection ends or the element `end` arrives."""
-    with contextlib.suppress(Closed), connection:
+    with contextlib.suppress(Closed) if may_close else contextlib.nullcontext(), connection:
         while True:
             reply = connection.call(*command)
             element = reply[1] if isinstance(reply, list) else reply
@@ -23,9 +23,9 @@ def consume(connection, command, received):
             received.append(int(element))
 
 
-def start_consumers(cluster, received, *command):
-    connections = [node.connect() for node in cluster.nodes for _ in range(CONSUMERS_PER_NODE)]
-    return [Background(consume, connection, command, received) for connection in connections]
+def start_consumers(cluster, stopping, received, *command):
+    connections = [(node, node.connect()) for node in cluster.nodes for _ in range(CONSUMERS_PER_NODE)]
+    return [Background(consume, connection, command, received, node is stopping) for node, connection in connections]
 
 
 @pytest.mark.long
@@ -35,14 +35,15 @@ def test_no_popped_element_is_lost(cluster, role):
     cluster.term()
     assert cluster.leader().call("RPUSH", "list", *range(ELEMENT_COUNT)) == ELEMENT_COUNT
     received = []
-    consumers = start_consumers(cluster, received, "LPOP", "list")
+    stopping = getattr(cluster, role)()
+    consumers = start_consumers(cluster, stopping, received, "LPOP", "list")
     wait_until(lambda: len(received) >= POPS_MIN, "the consumers run")
-    assert getattr(cluster, role)().stop() == 0
+    assert stopping.stop() == 0
     cluster.wait_until_serving()
     left, _ = cluster.leader().connect().pipeline([["MULTI"], ["LLEN", "list"], ["DEL", "list"], ["EXEC"]])[-1]
     for consumer in consumers:
         consumer.result()
-    assert set(range(ELEMENT_COUNT - left)) - set(received) == set()
+    assert sorted(received) == list(range(ELEMENT_COUNT - left))
 
 
 @pytest.mark.long
@@ -50,7 +51,7 @@ def test_no_popped_element_is_lost(cluster, role):
 def test_no_element_for_a_blocked_client_is_lost(cluster):
     cluster.term()
     leader, received, pushed = cluster.leader(), [], []
-    consumers = start_consumers(cluster, received, "BLPOP", "list", 0)
+    consumers = start_consumers(cluster, leader, received, "BLPOP", "list", 0)
 
     def produce(connection):
         with contextlib.suppress(Closed):

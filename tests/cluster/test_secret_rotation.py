@@ -18,7 +18,7 @@ def test_two_rolling_restarts_replace_the_secret(start_cluster, start_server):
             node.env["LARDER_CLUSTER_PREVIOUS_SECRET"] = previous
             node.restart()
             # Two voters commit only if each can connect to the other.
-            wait_until(lambda node=node: node.try_call("SET", "key", "x") == b"OK", "a write is committed")
+            wait_until(lambda node=node: node.call("SET", "key", "x") == b"OK", "a write is committed")
     first = cluster.nodes[0]
     assert "--cluster-secret the-new-secret" in first.cli("add").stdout
     join = f"--join {first.host}:{first.cluster_port} --cluster-secret {PEERS_SECRET}"

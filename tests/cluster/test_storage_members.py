@@ -33,7 +33,7 @@ def fill(cluster):
 
 
 def check_filled(node):
-    wait_until(lambda: node.call("GET", "key-499") == b"499", "the keys are readable", ignore=TRANSIENT)
+    wait_until(lambda: node.call("GET", "key-499") == b"499", "the keys are readable")
     check_readable(node, NAMES)
 
 

@@ -6,7 +6,6 @@ import re
 import pytest
 from playwright.sync_api import expect
 
-from tests.harness import wait_until
 from tests.harness.catalog import change
 from tests.harness.console import Console
 from tests.harness.placement import upload, wait_for_copies
@@ -28,7 +27,7 @@ def test_nodes_page_shows_disks_moves_and_missing_copies(start_cluster, browser)
         wait_for_copies(cluster, 40)
         for node in cluster.nodes:
             change(node, "CONFIG", "SET", "move-rate", "64kb")
-        wait_until(lambda: first.try_call("CLUSTER", "BLOBCOPIES", 4) == b"OK", "a fourth copy is wanted")
+        assert first.call("CLUSTER", "BLOBCOPIES", 4) == b"OK"
         expect(moves).to_contain_text(re.compile(r"[1-9]\d* of \d+.*B\d+ (s|min)"))
 
         new.kill()

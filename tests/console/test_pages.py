@@ -263,7 +263,7 @@ def test_nodes_page_transfers_leadership_and_shows_a_failed_node(cluster: Cluste
             return row(target).get_by_role("cell", name="leader", exact=True).is_visible()
 
         wait_until(leads, "the node is the leader")
-        wait_until(lambda: seen_from.try_call("SET", "note", "text") == b"OK", "writes succeed")
+        assert seen_from.call("SET", "note", "text") == b"OK"
         other.kill()
         expect(row(other)).to_contain_text(re.compile("Suspect|Unreachable"))
         expect(page.get_by_text("If one more node fails, the cluster loses its quorum.")).to_be_visible()

@@ -382,7 +382,7 @@ def test_a_shard_accepts_only_what_its_full_followers_can_store(start_cluster):
     assert [node.call("GET", key) for node in cluster.nodes] == [b"old"] * 3
     for node in cluster.nodes:
         node.disk.repair()
-    wait_until(lambda: leader.try_call("SET", key, "new") == b"OK", "writes resume", timeout=RESUME_SECONDS)
+    wait_until(lambda: leader.call("SET", key, "new") == b"OK", "writes resume", timeout=RESUME_SECONDS)
 
 
 def leave_free(node, free_bytes):
@@ -414,11 +414,11 @@ def test_a_write_that_no_majority_can_store_is_discarded(start_cluster, is_sprea
     with leader.connect() as client, contextlib.suppress(OSError):
         assert isinstance(client.call("MSET", key, "new", *itertools.chain(*values.items())), Refused)
     for node in cluster.nodes:
-        wait_until(lambda node=node: node.try_call("GET", key) == b"old", "reads go on", timeout=RESUME_SECONDS)
-    wait_until(lambda: leader.try_call("DEL", key) in (0, 1), "deletes go on", timeout=RESUME_SECONDS)
+        wait_until(lambda node=node: node.call("GET", key) == b"old", "reads go on", timeout=RESUME_SECONDS)
+    wait_until(lambda: leader.call("DEL", key) == 1, "deletes go on", timeout=RESUME_SECONDS)
     for node in cluster.nodes:
         node.disk.repair()
-    wait_until(lambda: leader.try_call("SET", key, LARGE) == b"OK", "writes resume", timeout=RESUME_SECONDS)
+    wait_until(lambda: leader.call("SET", key, LARGE) == b"OK", "writes resume", timeout=RESUME_SECONDS)
     assert leader.call("EXISTS", *values) == 0
 
 
@@ -556,7 +556,7 @@ def test_a_leader_that_cannot_write_hands_over_and_resumes(start_cluster, fault,
         wait_until(has_handed_over, "other nodes lead", timeout=HAND_OVER_SECONDS, ignore=(OSError, AssertionError))
     wait_until_healthy(victim)
     other.kill()
-    wait_until(lambda: [victim.try_call("GET", key) for key in keys] == [LARGE] * len(keys), timeout=RESUME_SECONDS)
+    wait_until(lambda: [victim.call("GET", key) for key in keys] == [LARGE] * len(keys), timeout=RESUME_SECONDS)
     wait_for_writes(victim, RESUME_SECONDS, keys)
 
 

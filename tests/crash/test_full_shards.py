@@ -106,4 +106,4 @@ def test_a_decided_transaction_waits_alone_if_the_disks_fill_up(start_cluster):
     assert (survivor.call("GET", shards.other), survivor.call("DEL", shards.other)) == (b"old", 1)
     for node in shards.cluster.nodes:
         node.disk.repair()
-    wait_until(lambda: survivor.try_call("MGET", small, source, copy) == [b"1", value, value], timeout=RESUME_SECONDS)
+    wait_until(lambda: survivor.call("MGET", small, source, copy) == [b"1", value, value], timeout=RESUME_SECONDS)

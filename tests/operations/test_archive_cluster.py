@@ -156,7 +156,7 @@ def test_row_job_and_blob_are_recovered_together_across_failovers(start_cluster,
 def test_a_failing_archive_loses_nothing_across_restarts_and_a_lost_leader(start_cluster, target):
     cluster = start_cluster(FLAGS, "--archive", target.link)
     # Each file is on only two of the members.
-    wait_until(lambda: cluster.leader().try_call("CLUSTER", "BLOBCOPIES", 2) == b"OK", "the number of copies is set")
+    wait_until(lambda: cluster.leader().call("CLUSTER", "BLOBCOPIES", 2) == b"OK", "the number of copies is set")
     wait_for_base(cluster.leader())
     target.fail()
     leader = cluster.leader()
@@ -190,7 +190,7 @@ def test_a_failing_archive_loses_nothing_across_restarts_and_a_lost_leader(start
 def test_a_write_that_was_never_committed_is_not_archived(start_cluster, target):
     cluster = start_cluster(FLAGS, "--archive", target.dir)
     # A backup then reads from the journal which files it needs.
-    wait_until(lambda: cluster.leader().try_call("CLUSTER", "BLOBCOPIES", 2) == b"OK", "the number of copies is set")
+    wait_until(lambda: cluster.leader().call("CLUSTER", "BLOBCOPIES", 2) == b"OK", "the number of copies is set")
     wait_until(lambda: all((node.dir / "blobs/PLACED").exists() for node in cluster.nodes), "the files are placed")
     put(cluster.leader(), "kept")
     wait_for_base(cluster.leader())

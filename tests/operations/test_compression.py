@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.harness import run_larder, wait_until
+from tests.harness import run_larder
 from tests.operations.backups import restore, take_backup
 
 
@@ -32,8 +32,8 @@ def test_each_codec_can_be_chosen_while_the_server_runs(start_server, tmp_path):
 @pytest.mark.long
 def test_members_replicate_compressed_writes(start_cluster):
     cluster = start_cluster("--segment-bytes 1mb --compression-write-threshold 1")
-    wait_until(lambda: cluster.nodes[0].try_call("SET", 1, value(1)) == b"OK", "the write succeeds")
+    assert cluster.nodes[0].call("SET", 1, value(1)) == b"OK"
     follower = cluster.follower()
     cluster.make_leader(follower)
-    wait_until(lambda: follower.try_call("GET", 1) == value(1), "the new leader has the value")
+    assert follower.call("GET", 1) == value(1)
     assert not is_stored_plainly(follower, 1)

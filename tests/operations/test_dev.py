@@ -333,7 +333,7 @@ def test_a_cluster_survives_a_node_and_starts_again(tmp_path):
         for node in range(3):
             wait_until(lambda node=node: cluster.call("SET", node, "kept", node=node) == b"OK", ignore=OSError)
         os.kill(cluster.pids()[3], signal.SIGKILL)
-        wait_until(lambda: cluster.call("SET", "later", "kept") == b"OK", "the others continue", ignore=OSError)
+        assert cluster.call("SET", "later", "kept") == b"OK", "the others continue"
         assert cluster.interrupt() == 0
     assert all(map(has_ended, cluster.pids()))
     with dev("--data-dir", tmp_path) as cluster:
@@ -341,10 +341,10 @@ def test_a_cluster_survives_a_node_and_starts_again(tmp_path):
         for node in cluster.info["nodes"]:
             follower = s3_client(node["s3_port"], "testing", "testing")
             wait_until(follower.list_buckets, "every node accepts the test keys", ignore=Exception)
-            wait_until(lambda: cluster.call("SET", "key", "value") == b"OK", ignore=OSError)
+            assert cluster.call("SET", "key", "value") == b"OK"
             with contextlib.closing(Http(node["http_port"])) as client:
                 wait_until(lambda: client.request("POST", "/dev/reset").status == 204, "it resets", ignore=OSError)
-            wait_until(lambda: cluster.call("DBSIZE") == 0, ignore=OSError)
+            assert cluster.call("DBSIZE") == 0
 
 
 @pytest.mark.long

@@ -42,7 +42,7 @@ def change(server, db=0):
 def assert_changed(server, db=0):
     expected = [None] * 20 + [b"new"] * 20 + [f"old {number}".encode() for number in range(40, COUNT)]
     reads = [("MGET", *(f"key:{number}" for number in range(COUNT))), ("DBSIZE",)]
-    wait_until(lambda: call_in(server, db, reads) == [expected, COUNT - 20], "all keys are right", ignore=OSError)
+    wait_until(lambda: call_in(server, db, reads) == [expected, COUNT - 20], "all keys are right")
 
 
 def with_two_generations(server, db=0):

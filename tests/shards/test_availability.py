@@ -7,12 +7,10 @@ import pytest
 
 from tests.harness.cluster import Cluster
 from tests.harness.http import Http
-from tests.harness.shards import TRANSIENT, detach, groups, key_in, node_of, shards_of, spread, wait_until_settled
+from tests.harness.shards import detach, groups, key_in, node_of, shards_of, spread, wait_until_settled
 from tests.harness.waiting import wait_until
 
 pytestmark = pytest.mark.long
-
-eventually = functools.partial(wait_until, ignore=TRANSIENT)
 
 
 def replies(node, *commands):
@@ -39,13 +37,13 @@ def test_waits_count_the_copies_wherever_the_leaders_are(start_cluster):
             commands = [("SELECT", db), ("WAIT", 2, 0), ("MSET", "a", 1, "b", 2), ("WAIT", 2, 0), ("WAITAOF", 1, 2, 0)]
             expected = [b"OK", 2, b"OK", 2, [1, 2], 2]
             ask = functools.partial(replies, node, *commands, ("WAIT", 3, 10))
-            eventually(lambda ask=ask, expected=expected: ask() == expected, "the copies are counted", timeout=20)
+            wait_until(lambda ask=ask, expected=expected: ask() == expected, "the copies are counted", timeout=20)
 
     main = cluster.leader()
     with main.connect() as client:
         number = client.pipeline([("SELECT", 1), ("CLIENT", "ID")])[1]
         client.send(b"WAIT 3 0\r\n")
-        eventually(lambda: main.call("CLIENT", "UNBLOCK", number) == 1, "the client is unblocked")
+        wait_until(lambda: main.call("CLIENT", "UNBLOCK", number) == 1, "the client is unblocked")
         assert client.read() == 2
 
     # A write at level ONE may be lost with its leader, so no other leader confirms it.
@@ -68,7 +66,7 @@ def test_six_nodes_form_two_cells_that_fail_separately(start_cluster):
     spread(cluster, 1, 4)
     for _ in range(3):
         cluster.add()
-    eventually(lambda: any(6 in members_of(one) for one in shards_of(cluster.leader(), 1)), "node 6 has a replica")
+    wait_until(lambda: any(6 in members_of(one) for one in shards_of(cluster.leader(), 1)), "node 6 has a replica")
     shards = wait_until_settled(cluster)["shards"]
     assert sorted(sorted(members_of(shard)) for shard in shards) == [[1, 2, 3]] * 3 + [[4, 5, 6]] * 2
     node = cluster.nodes[-1]
@@ -78,20 +76,20 @@ def test_six_nodes_form_two_cells_that_fail_separately(start_cluster):
     near, far = (next(key_in(shard) for shard in shards[1:] if member in members_of(shard)) for member in (6, 1))
     cluster.nodes[3].kill()
     commands = [("SELECT", 1), ("SET", far, 1), ("WAIT", 2, 0), ("SET", near, 1), ("SELECT", 0), ("WAIT", 2, 100)]
-    eventually(lambda: replies(node, *commands)[2::3] == [2, 1], "WAIT covers exactly the shards with writes")
+    wait_until(lambda: replies(node, *commands)[2::3] == [2, 1], "WAIT covers exactly the shards with writes")
     # The write in database 0 forwards the connection to the leader of shard 0.
     commands = [("SELECT", 1), ("SET", near, 1), ("SELECT", 0), ("SET", "key", 1), ("WAIT", 2, 100)]
     for one in cluster.nodes[:3]:
-        eventually(lambda one=one: replies(one, *commands) == [b"OK"] * 4 + [1], "WAIT covers the earlier write")
+        wait_until(lambda one=one: replies(one, *commands) == [b"OK"] * 4 + [1], "WAIT covers the earlier write")
 
     for lost in cluster.nodes[:2]:
         lost.kill()
-    eventually(lambda: status_of(node.s3_port, "/minio/health/cluster") == 503, "blobs are unavailable")
-    eventually(lambda: groups(node)["tolerated-failures"] == 0, "no further failure is tolerated")
-    eventually(lambda: replies(node, ("SELECT", 1), ("SET", near, 2), ("WAIT", 1, 0))[2] == 1, "the other cell serves")
+    wait_until(lambda: status_of(node.s3_port, "/minio/health/cluster") == 503, "blobs are unavailable")
+    wait_until(lambda: groups(node)["tolerated-failures"] == 0, "no further failure is tolerated")
+    wait_until(lambda: replies(node, ("SELECT", 1), ("SET", near, 2), ("WAIT", 1, 0))[2] == 1, "the other cell serves")
     assert [status_of(one.admin_port, "/health/ready") for one in cluster.running()] == [200] * 3
     cluster.nodes[4].kill()
-    eventually(lambda: status_of(node.admin_port, "/health/ready") == 503, "no shard serves")
+    wait_until(lambda: status_of(node.admin_port, "/health/ready") == 503, "no shard serves")
 
 
 @pytest.mark.netns
@@ -114,9 +112,9 @@ def test_a_node_with_a_full_disk_gets_no_leadership():
         assert led()
         offset = len(node.log())
         full.disk.fill()
-        eventually(has_given_up, "the node leads no shard")
+        wait_until(has_given_up, "the node leads no shard")
         wait_until_settled(cluster, timeout=20)
         assert not led()
         assert f"transferring leadership to node {number}" not in node.log()[offset:]
         cluster.heal()
-        eventually(led, "it leads again")
+        wait_until(led, "it leads again")

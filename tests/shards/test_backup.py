@@ -59,16 +59,18 @@ def places(cluster, prefix):
 
 
 def call(node, db, *words):
-    """Runs an idempotent command, and repeats it after an election."""
+    """Runs a command. An election with the longest timeout outlasts its wait for a leader, so it is repeated then."""
 
     def attempt():
         with contextlib.closing(node.connect()) as client:
             client.call("SELECT", db)
             reply = client.call(*words)
+        if str(reply).startswith("CLUSTERDOWN"):
+            return None
         assert isinstance(reply, bytes | int | None), reply
         return [reply]
 
-    return wait_until(attempt, f"{words[0]} is answered", ignore=TRANSIENT)[0]
+    return wait_until(attempt, f"{words[0]} is answered")[0]
 
 
 def write(node, keys, value):

@@ -4,7 +4,6 @@ import pytest
 
 from tests.harness import Authority, Refused, encode, wait_until
 from tests.harness.catalog import accepts, change
-from tests.harness.cluster import has_succeeded
 from tests.harness.features import start_pending_cluster, upgrade
 from tests.harness.shards import (
     TRANSIENT,
@@ -26,16 +25,11 @@ def call_in(node, db, *commands):
 
 
 def write(node, db, *commands):
-    """Repeats the commands if a change of the leader interrupts them."""
-    wait_until(lambda: has_succeeded(*call_in(node, db, *commands)), "the commands succeed", ignore=(OSError, EOFError))
+    assert not [reply for reply in call_in(node, db, *commands) if isinstance(reply, Refused)]
 
 
 def expect(node, db, commands, replies):
-    def is_equal():
-        assert call_in(node, db, *commands) == replies
-        return True
-
-    wait_until(is_equal, "the replies are as expected", ignore=TRANSIENT)
+    assert call_in(node, db, *commands) == replies
 
 
 def replica_numbers(node):
@@ -166,7 +160,6 @@ def test_a_blocked_xread_misses_no_entry_in_a_failover(start_cluster):
         wait_until(
             lambda: call_in(other, 1, ("XADD", "news", "2-0", "field", "new"), ("XLEN", "news"))[1] == 2,
             "an entry is added",
-            ignore=TRANSIENT,
         )
         dialed.resume()
         wait_until_settled(cluster)
@@ -243,7 +236,7 @@ def test_shards_follow_the_nodes_and_fail_one_by_one(start_cluster):
     assert available
     write(survivor, 0, *(("SET", key, key) for key in available))
     down = f"CLUSTERDOWN shard {shards[0]['shard']} (slots 0 to"
-    wait_until(lambda: down in str(survivor.call("GET", key_in(shards[0]))), "the shard is down", ignore=TRANSIENT)
+    wait_until(lambda: down in str(survivor.call("GET", key_in(shards[0]))), "the shard is down")
 
     cluster.heal()
     cluster.remove(cluster.nodes[0])
@@ -298,9 +291,7 @@ def test_without_eviction_a_full_node_refuses_writes_in_every_shard(start_cluste
 
     wait_until(is_refused, "the small shard refuses writes")
     assert node.call("DEL", "large") == 1
-    wait_until(
-        lambda: call_in(node, 1, ("SET", "small", 2)) == [b"OK"], "the memory is free", ignore=(OSError, EOFError)
-    )
+    wait_until(lambda: call_in(node, 1, ("SET", "small", 2)) == [b"OK"], "the memory is free")
 
 
 @pytest.mark.long

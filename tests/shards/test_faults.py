@@ -93,8 +93,8 @@ def test_a_write_is_not_reported_as_copied_to_a_node_that_is_down(start_cluster)
     next(node for node in cluster.nodes if node not in leaders).kill()
     node = cluster.running()[0]
     commands = [("LEVEL", "ONE"), ("SET", "key", 1), ("WAIT", 2, 100)]
-    assert eventually(lambda: call_in(node, 1, *commands), "the node replies")[2] < 2
-    reply = eventually(lambda: call_in(node, 1, ("LEVEL", "ALL", "SET", "key", 2)), "the node replies")
+    assert call_in(node, 1, *commands)[2] < 2
+    reply = call_in(node, 1, ("LEVEL", "ALL", "SET", "key", 2))
     assert "NOREPLICAS" in str(reply)
 
 

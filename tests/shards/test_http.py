@@ -20,7 +20,6 @@ from tests.harness.placement import body_of, check_readable, holders, upload, wa
 from tests.harness.placement import request as blob_request
 from tests.harness.s3_server import KEY, SECRET, s3_client
 from tests.harness.shards import (
-    TRANSIENT,
     detach,
     key_in,
     node_of,
@@ -457,22 +456,14 @@ def test_blobs_do_not_depend_on_database_0(sharded):
 @pytest.mark.long
 def test_etags_stay_valid_across_a_split(sharded):
     node = storage_member(sharded)
-
-    def until_served(method, path, body=None, **headers):
-        def attempt():
-            reply = send(node, method, path, body, **headers)
-            return None if reply.status == 503 else reply
-
-        return wait_until(attempt, "the request is served", ignore=TRANSIENT)
-
     paths = [f"/v1/kv/key{number}?db={SPLIT}" for number in range(10)]
-    etags = [until_served("PUT", path, b"old").headers["etag"] for path in paths]
+    etags = [send(node, "PUT", path, b"old").headers["etag"] for path in paths]
     request(sharded, "SPREAD", SPLIT, "SHARDS", 2, "FORCE")
     wait_for_shards(sharded, SPLIT, 2)
     for path, etag in zip(paths, etags, strict=True):
-        assert until_served("GET", path).headers["etag"] == etag
-        assert int(until_served("PUT", path, b"new").headers["etag"].strip('"')) > int(etag.strip('"'))
-        assert until_served("PUT", path, b"late", if_match=etag).status == 412
+        assert send(node, "GET", path).headers["etag"] == etag
+        assert int(send(node, "PUT", path, b"new").headers["etag"].strip('"')) > int(etag.strip('"'))
+        assert send(node, "PUT", path, b"late", if_match=etag).status == 412
 
 
 @pytest.mark.slow

@@ -26,7 +26,7 @@ def rescue(node, *flags, status=0):
 
 
 def call(node, db, *words):
-    """Runs an idempotent command, and repeats it after an election."""
+    """Runs an idempotent command, and repeats it while a rescue restarts the node."""
 
     def attempt():
         with contextlib.closing(node.connect()) as client:
