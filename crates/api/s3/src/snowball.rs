@@ -19,6 +19,7 @@ use crate::options;
 use crate::properties::Properties;
 use crate::receive::{IncomingBody, Received, Stored};
 use clients::fair_slots::FairSlots;
+use futures_util::future::join_all;
 use hyper::header::{HeaderName, HeaderValue};
 use s3s::dto::Metadata;
 use s3s::{S3Error, S3Result, s3_error};
@@ -190,14 +191,20 @@ impl<'r> Snowball<'r> {
     async fn store_batch(&self, batch: &mut Vec<(Object, Received)>) -> S3Result<()> {
         let batch = std::mem::take(batch);
         let work = async {
-            for (object, received) in batch {
-                self.store(object, received).await?;
+            let stores: Vec<_> = batch.into_iter().map(|(object, received)| self.store(object, received)).collect();
+            if self.api.calls_leader {
+                // Each then waits for its commit, which only concurrent commands share.
+                return join_all(stores).await.into_iter().collect();
+            }
+            for store in stores {
+                store.await?;
             }
             Ok(())
         };
         self.api.pipelined(work).await
     }
 
+    /// Of two entries with one name, the later counts.
     async fn store_all(&self, files: &[Unnamed], needs_end: bool) -> S3Result<()> {
         let (mut entries, mut batch) = (archive::entries(self.api, files, needs_end).await?, Vec::new());
         while let Some(entry) = entries.recv().await {
@@ -207,12 +214,14 @@ impl<'r> Snowball<'r> {
             let incoming = IncomingBody { body, bytes, wanted, trailers: None, announced: None };
             let received = incoming.receive(self.api, true).await?;
             if matches!(received.stored, Stored::Small(_)) {
+                if batch.iter().any(|(other, _): &(Object, _)| other.key == object.key) {
+                    self.store_batch(&mut batch).await?;
+                }
                 batch.push((object, received));
                 if batch.len() == BATCH_COUNT_MAX {
                     self.store_batch(&mut batch).await?;
                 }
             } else {
-                // Of two entries with one name, the later counts.
                 self.store_batch(&mut batch).await?;
                 self.store(object, received).await?;
             }
