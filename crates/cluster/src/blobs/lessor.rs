@@ -158,7 +158,7 @@ pub(crate) async fn answer(coordinator: &Arc<Coordinator>, request: &[u8]) -> Re
         _ if server.must_forward() => Err(refusal()),
         Describe => Ok([numbers([catalog_version(server)]), fingerprint(server)].concat()),
         Survey => {
-            let has_listeners = server.host().bucket_listeners().is_some_and(|all| !all.is_empty());
+            let has_listeners = server.host().bucket_listeners().is_some_and(|all| all.wants_any_reads());
             Ok([numbers([has_listeners.into(), catalog_version(server)]), fingerprint(server)].concat())
         }
         Room => {

@@ -174,6 +174,12 @@ impl Listeners {
         self.inboxes.lock().iter().filter(|inbox| inbox.filter.matches(event, bucket, name)).cloned().collect()
     }
 
+    /// Whether a listener wants the reads of any blob.
+    pub fn wants_any_reads(&self) -> bool {
+        let reads = 1 << StreamEvent::GET.0 | 1 << StreamEvent::HEAD.0;
+        !self.is_empty() && self.inboxes.lock().iter().any(|inbox| inbox.filter.events & reads != 0)
+    }
+
     /// Whether a listener wants the reads of a blob, so that they need BLOB ACCESSED.
     pub fn wants_reads(&self, bucket: &[u8], name: &[u8]) -> bool {
         [StreamEvent::GET, StreamEvent::HEAD].into_iter().any(|event| !self.matching(event, bucket, name).is_empty())
