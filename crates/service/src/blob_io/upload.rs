@@ -210,7 +210,8 @@ impl<S: Checksummer> BlobWriter<S> {
             while let Some(source) = &source
                 && finished.as_ref().is_err_and(|error| self.may_retry(error))
                 && server.remote_blobs().may_serve(LEADER_WAIT_MAX).await
-                && server.leader() != self.leader
+                // The same node may lead again, so one attempt is made in any case.
+                && (server.leader() != self.leader || self.rewrite_count == REWRITE_COUNT_MAX)
             {
                 finished = self.rewrite(Arc::clone(source)).await;
                 self.rewrite_count -= 1;

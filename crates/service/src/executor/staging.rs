@@ -58,7 +58,7 @@ impl Executor {
         for body in bodies {
             let files = match write(&self.server, body).await {
                 // When the command runs again, it is sent to the new leader.
-                Err(_) if self.server.leader() != leader => break,
+                Err(_) if self.server.must_forward() || self.server.leader() != leader => break,
                 written => written.map_err(|error| refusal(&error))?,
             };
             let blob_files = files.iter().map(|file| (file.id(), file.bytes())).collect();
