@@ -40,6 +40,9 @@ def tenant(cluster: Cluster, name: str, quota: str, limit: int) -> list[Http]:
     assert leader.call("ACL", "SETUSER", name, "on", ">pw", "~*", "+@all", "-@admin") == b"OK"
     assert leader.call("QUOTA", "SET", quota, name, limit) == b"OK"
     clients = [node.http() for node in sorted(cluster.nodes, key=lambda node: node is leader)]
+    for node in cluster.nodes:
+        # This waits until the node has the quota.
+        assert node.http().request("GET", "/v1/blobs/box/missing").status == 404
     for client in clients:
         client.headers["Authorization"] = f"Bearer {name}:pw"
     return clients

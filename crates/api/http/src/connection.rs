@@ -705,7 +705,9 @@ impl HttpConnection {
 
     /// Waits for the next request of a forwarded connection. An idle one is handed back, so that it outlives this node.
     async fn await_forwarded_request(&mut self) -> Result<(), End> {
-        if !self.executor.server().has_failover() {
+        // Its first node would not count it towards the user's connections.
+        let is_counted = self.executor.session.slot.is_taken() && self.executor.session.user.meter().has_quota();
+        if !self.executor.server().has_failover() || is_counted {
             return self.socket.await_request().await;
         }
         tokio::time::timeout(RETURN_AFTER, self.socket.await_request()).await.unwrap_or(Err(End::Forwarded))
