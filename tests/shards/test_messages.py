@@ -6,6 +6,7 @@ import pytest
 from redis.cluster import RedisCluster
 
 from tests.harness import Cluster, wait_until
+from tests.harness.features import start_forwarding_cluster
 from tests.harness.nodejs import node_with_kills
 from tests.harness.shards import (
     detach,
@@ -179,7 +180,8 @@ def test_shard_channels_work_while_the_leader_of_shard_0_hangs(sharded):
 
 @pytest.mark.long
 def test_a_new_leader_does_not_count_the_subscribers_of_its_frozen_predecessor(start_cluster):
-    cluster = start_cluster("--partitions 4")
+    """Without the feature `failover`, they cannot get the message any more."""
+    cluster = start_forwarding_cluster(start_cluster, "--partitions 4")
     detach(cluster, DETACHED)
     leader = cluster.leader()
     with leader.connect() as subscriber:
