@@ -249,7 +249,7 @@ impl rpc::Handler for Requests<'_> {
                 self.guests.extend(listing.map(|listing| (id, listing)));
             }
             Kind::Meter => {
-                responder.send(server.shards().guests.meter(server.host().users(), &body).unwrap_or_default())
+                responder.send(server.shards().guests.meter(server.host().users(), &body).unwrap_or_default());
             }
             Kind::NextPart => {
                 server.shards().guests.request_part(body.try_into().map_or(0, u64::from_le_bytes), responder);

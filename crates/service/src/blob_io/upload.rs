@@ -169,7 +169,7 @@ impl<S: Checksummer> BlobWriter<S> {
             }
             match remote.reserve(id, bytes).await {
                 Err(error) if self.may_retry(&error) && begun.elapsed() < LEADER_WAIT_MAX => {
-                    sleep(RESERVE_INTERVAL).await
+                    sleep(RESERVE_INTERVAL).await;
                 }
                 reserved => {
                     self.lease = Some(reserved?);
