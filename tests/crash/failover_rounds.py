@@ -121,7 +121,8 @@ def inject(cluster: Cluster, fault: str, victim: Node, clients: list[Client]) ->
 
 def has_stalled(client: Client, pause_s: float) -> bool:
     """Returns whether a node that answered late explains the failure of a subscriber or a tracking client."""
-    if client.work not in GROUPS["pubsub"] + GROUPS["tracking"]:
+    # A Celery worker subscribes to its commands, and to the events of the others.
+    if client.work not in (*GROUPS["pubsub"], *GROUPS["tracking"], CELERY.celery_on_redis):
         return False
     is_logged = any(SUBSCRIBERS_CLOSED in log for log in client.logs())
     has_subscribed_late = client.count == 1 and SUBSCRIBE_WAIT_S <= client.pause_s()
