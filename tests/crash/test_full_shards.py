@@ -46,8 +46,10 @@ class Shards:
         assert self.leader.call("DEL", self.other) == 1
 
 
+@pytest.mark.serial
 @pytest.mark.parametrize("size", [1, 3])
 def test_a_transaction_aborts_if_only_its_intent_fits(start_cluster, size):
+    """An attempt that outlasts its lease of two seconds is repeated, and the disks have no room for a second intent."""
     shards, value = Shards(start_cluster, size), os.urandom(12 << 20)
     (small, large), leader = shards.keys(), shards.leader
     for node in shards.followers or {leader}:
