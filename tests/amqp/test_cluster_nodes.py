@@ -121,6 +121,21 @@ def test_transient_queues_and_exchanges_end_only_with_a_restart_of_all_nodes(sta
 
 
 @pytest.mark.elections
+def test_transient_queues_stay_while_the_only_node_that_has_not_restarted_hangs(start_cluster):
+    cluster = start_cluster("--partitions 4", amqp=True)
+    *restarted, hanging = cluster.nodes
+    with open_channel(hanging) as channel:
+        channel.queue_declare("transient")
+    hanging.pause()
+    for node in restarted:
+        node.kill()
+    for node in restarted:
+        node.start()
+    with open_channel(cluster.leader()) as channel:
+        assert count(channel, "transient") == 0
+
+
+@pytest.mark.elections
 @pytest.mark.serial
 @pytest.mark.parametrize("db", [0, DETACHED])
 @pytest.mark.parametrize("role", ["leader", "follower"])

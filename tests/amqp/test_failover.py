@@ -375,9 +375,8 @@ def test_a_client_that_has_left_during_the_pause_purges_nothing(cluster):
             for other in others(cluster, leader):
                 other.pause()
             wait_until(lambda: leader.call("ROLE")[0] != b"master", "the leader steps down", ignore=OSError)
-            wire.socket.sendall(
-                amqp.message(queue, b"kept") + amqp.method(1, PURGE, bytes(2) + amqp.short(queue) + b"\0")
-            )
+            purge = amqp.method(1, PURGE, bytes(2) + amqp.short(queue) + b"\0")
+            wire.socket.sendall(amqp.method(1, amqp.QOS, bytes(7)) + amqp.message(queue, b"kept") + purge)
         cluster.heal()
         wait_until(lambda: address not in leader.call("CLIENT", "LIST"), "the connection has ended")
         assert drain(channel, queue) == [b"kept"]

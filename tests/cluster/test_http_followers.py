@@ -111,6 +111,14 @@ def test_the_connections_of_a_user_count_once_for_the_cluster(either):
     wait_until(lambda: others[0].request("GET", "/v1/kv/missing").status == 404, "the slot is free")
 
 
+def test_a_forwarded_connection_counts_while_it_is_idle(either):
+    first, second, _ = tenant(either, "idle", "user-connections", 1)
+    assert first.request("GET", "/hustcache/exist?key=missing").status == 404
+    # Other idle connections return to their nodes in this time.
+    time.sleep(0.6)
+    assert second.request("GET", "/hustcache/exist?key=missing").status == 429
+
+
 @pytest.mark.parametrize(
     ("level", "sync", "durability"), [("one", "disk", "disk"), ("quorum", "os", "majority"), ("all", "disk", "all")]
 )

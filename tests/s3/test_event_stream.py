@@ -254,3 +254,16 @@ def test_a_read_through_a_follower_is_reported(start_cluster, listen):
     client.get_object(Bucket="box", Key="a")["Body"].read()
     client.delete_object(Bucket="box", Key="a")
     assert take(stream, 1)[0]["eventName"] == "s3:ObjectAccessed:Get"
+
+
+@pytest.mark.long
+def test_a_listener_for_changes_lets_a_follower_read_while_writes_are_paused(start_cluster, listen):
+    cluster = start_cluster(size=2, s3=True)
+    leader, follower = cluster.leader(), cluster.follower()
+    assert isinstance(leader.call("ACCESSKEY", "ADD", "default", KEY, SECRET), list)
+    s3 = s3_client(follower.s3_port)
+    s3.create_bucket(Bucket="box")
+    s3.put_object(Bucket="box", Key="a", Body=b"x")
+    assert listen(leader).status == 200
+    assert leader.call("CLIENT", "PAUSE", 1_000_000, "WRITE") == b"OK"
+    assert s3.get_object(Bucket="box", Key="a")["Body"].read() == b"x"

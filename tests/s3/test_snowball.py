@@ -3,11 +3,12 @@
 import gzip
 import io
 import random
+import re
 import tarfile
 
 import pytest
 
-from tests.harness import wait_until
+from tests.harness import Http, wait_until
 from tests.harness.buckets import configure, notification, policy, statement, summary, take_events
 from tests.harness.s3_requests import contents, error_of, send
 from tests.harness.s3_server import KEY, SECRET, S3Server, s3_client
@@ -176,3 +177,16 @@ def test_a_follower_unpacks_an_archive(start_cluster):
     s3.create_bucket(Bucket="box")
     assert upload(s3, archive(FILES)) is None
     assert contents(s3_client(cluster.leader().s3_port), "box") == FILES
+
+
+@pytest.mark.long
+def test_the_objects_of_an_archive_share_their_commits_in_a_cluster(start_cluster):
+    [node] = start_cluster(size=1, s3=True).nodes
+    assert isinstance(node.call("ACCESSKEY", "ADD", "default", KEY, SECRET), list)
+    s3 = s3_client(node.s3_port)
+    s3.create_bucket(Bucket="box")
+    files = {str(number): b"first" for number in range(1000)}
+    assert upload(s3, archive(files, entry("last", b"first"), entry("last", b"second"))) is None
+    metrics = Http(node.admin_port).request("GET", "/metrics").body
+    assert int(re.search(rb"\nlarder_journal_syncs_total (\d+)", metrics)[1]) < len(files)
+    assert s3.get_object(Bucket="box", Key="last")["Body"].read() == b"second"
