@@ -2,15 +2,16 @@
 
 import contextlib
 import itertools
+import random
 import socket
 from collections.abc import Iterator
 
 import pytest
 
 from tests.harness import Background, Cluster, Connection, Node, encode, tenants, wait_until
-from tests.harness.confined import HAS_NAMESPACES, memory_parts
+from tests.harness.confined import HAS_NAMESPACES, memory_parts, peak_bytes
 from tests.harness.resp import Closed
-from tests.harness.shards import detach, spread, stabilize
+from tests.harness.shards import detach, node_of, spread, stabilize, wait_until_settled
 
 COUNT = "return redis.call('INCR', KEYS[1])"
 # A leader without a majority keeps running commands for this long.
@@ -452,21 +453,50 @@ def test_unread_replies_leave_a_follower_room_for_another_user():
 
 
 @pytest.mark.long
-def test_a_follower_counts_the_copies_of_a_large_command_or_leaves_it_to_the_leader(start_cluster):
+def test_a_follower_leaves_a_command_that_does_not_fit_to_the_leader(start_cluster):
     def await_reserved(node, mebibytes):
         wait_until(lambda: mebibytes << 20 <= memory_parts(node)["clients"]["used"], "the memory is reserved")
 
-    cluster = start_cluster("--maxmemory-clients 16mb", size=2)
+    cluster = start_cluster(size=2)
     leader, follower = cluster.leader(), cluster.follower()
+    assert follower.call("CONFIG", "SET", "maxmemory-clients", "8mb") == b"OK"
     with follower.connect() as client:
         assert client.call("SELECT", 2) == b"OK"
-        for size, holder, held in [(2, follower, 6), (9, leader, 9), (3, follower, 9)]:
+        for size, holder in [(2, follower), (9, leader), (6, follower)]:
             request = encode("SET", "large", b"x" * (size << 20))
             client.send(request[:-1000])
-            await_reserved(holder, held)
+            await_reserved(holder, size)
             client.send(request[-1000:])
             assert (client.read(), client.call("STRLEN", "large")) == (b"OK", size << 20)
         assert client.pipeline(commands("SELECT 0; EXISTS large")) == [b"OK", 0]
+
+
+@pytest.mark.long
+@pytest.mark.serial
+@pytest.mark.parametrize("kind", ["plain", "watching", "tracking", "detached", "detached, on its leader"])
+def test_a_node_holds_a_large_command_once(start_cluster, kind):
+    cluster = start_cluster("--partitions 4", size=2)
+    node = cluster.follower()
+    if kind.startswith("detached"):
+        detach(cluster, 0)
+        [shard] = [shard for shard in wait_until_settled(cluster)["shards"] if 0 in shard["databases"]]
+        leader = node_of(cluster, shard["leader"])
+        [node] = [node for node in cluster.nodes if (node is leader) == kind.endswith("leader")]
+    setup = {"watching": "WATCH other", "tracking": "CLIENT TRACKING ON"}.get(kind, "SET other 1")
+    value = b"x" * (64 << 20)
+    with node.connect() as client:
+        assert client.call(*setup.split()) == b"OK"
+        assert client.call("SET", "key", 1) == b"OK"
+        before = peak_bytes(node)
+        # The key exists, so no replica stores the value.
+        assert client.call("SET", "key", value, "NX") is None
+        assert peak_bytes(node) - before < 1.5 * len(value)
+        # The shard may lack a script, and gets it together with the command.
+        assert client.call("EVAL", "return #ARGV[1]", 1, "key", value[: 1 << 20]) == 1 << 20
+        name = client.call("SCRIPT", "LOAD", "return redis.call('SET', KEYS[1], ARGV[1])")
+        value = random.randbytes(1 << 20)
+        assert client.pipeline([("EVALSHA", name, 1, "key", value), ("APPEND", "key", value)]) == [b"OK", 2 << 20]
+        assert client.call("GET", "key") == value * 2
 
 
 @pytest.mark.long

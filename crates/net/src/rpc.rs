@@ -11,6 +11,8 @@
 
 mod frames;
 
+pub use self::frames::Body;
+
 use self::frames::{FrameReader, Outgoing};
 use crate::stream::Stream;
 use foldhash::fast::FixedState;
@@ -251,7 +253,7 @@ impl Connections {
         &self,
         node: NodeId,
         kind: Kind,
-        body: Vec<u8>,
+        body: Body,
         dial: impl FnOnce() -> F,
     ) -> io::Result<Request> {
         let connection = match self.find(node, kind) {
@@ -296,7 +298,7 @@ pub struct Responder {
 impl Responder {
     /// Sends the answer, unless the connection is broken.
     pub fn send(self, body: Vec<u8>) {
-        self.answers.add_owned(self.id, Kind::Answer, body);
+        self.answers.add_owned(self.id, Kind::Answer, body.into());
     }
 
     /// As [`Responder::send`], for a body of about `bytes` that `put` appends.

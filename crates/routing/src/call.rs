@@ -13,13 +13,16 @@
 //!
 //! Invariant: a shard runs the commands of a call in order, and none after one that it has refused.
 
+use super::large::LargeCommand;
 use super::step::Step;
 use super::ticket::{Horizon, Ticket};
 use base::codec::{put_bytes, put_varint};
 use base::{DB_COUNT, DbId, Reader, Truncated, Version};
 use engine::level::Level;
+use engine::run::Resolved;
 use keyspace::Share;
-use wire::args::Ranges;
+use std::sync::Arc;
+use wire::args::{Args, Ranges};
 
 /// The flag of a call that has an [`S3Context`].
 const HAS_S3_REQUEST: u64 = 1 << 13;
@@ -151,6 +154,8 @@ pub struct Call {
     pub is_repeatable: bool,
     /// The commands, as [`Call::put_command`] appends them.
     pub commands: Vec<u8>,
+    /// A further command. Another node receives it as the end of `commands`.
+    pub large: Option<Arc<LargeCommand>>,
 }
 
 /// How a call ended. The numbers are sent between nodes: never reuse one.
@@ -208,6 +213,13 @@ pub(crate) fn read_db(reader: &mut Reader<'_>) -> Result<DbId, Truncated> {
     Some(reader.u8()?).filter(|db| usize::from(*db) < DB_COUNT).map(DbId).ok_or(Truncated)
 }
 
+/// The name of a command as its client has spelled it, for MONITOR and the slow log. A renamed one gets its original name.
+#[inline]
+pub fn spelling<'a>(resolved: &Resolved, args: &Args<'a>) -> &'a [u8] {
+    let name = resolved.row.spec.name.as_bytes();
+    if args.at(0).eq_ignore_ascii_case(name) { args.at(0) } else { name }
+}
+
 impl Call {
     /// What it asks for, in one word.
     #[cfg(debug_assertions)]
@@ -250,7 +262,7 @@ impl Call {
         std::iter::from_fn(next).flatten()
     }
 
-    /// The body of its request.
+    /// The body of its request, without [`Call::large`].
     pub fn encode(&self, ticket: Option<Ticket>) -> Vec<u8> {
         let mut out = Vec::with_capacity(self.commands.len() + 128);
         self.put(ticket, &mut out);
@@ -282,7 +294,7 @@ impl Call {
         flags.iter().fold(0, |bits, (flag, is_set)| bits | if *is_set { *flag } else { 0 })
     }
 
-    /// Appends the body of its request.
+    /// Appends what [`Call::encode`] returns.
     pub fn put(&self, ticket: Option<Ticket>, out: &mut Vec<u8>) {
         ticket.inspect(|ticket| ticket.put(out));
         put_varint(out, self.shard.into());
@@ -365,6 +377,7 @@ impl Call {
             leaves_receipts: false,
             is_repeatable: false,
             commands: bytes,
+            large: None,
         };
         Ok((ticket, call))
     }

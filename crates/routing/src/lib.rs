@@ -10,6 +10,7 @@
 //! | `probes.rs` | rewrites pops, moves and reads of streams as commands with one key |
 //! | `written.rs` | the shards that WAIT covers |
 //! | `call.rs` | the commands that one node has another run, and their answer |
+//! | `large.rs` | a large command in a call, which is not copied |
 //! | `guest.rs` | what the leader lists about a client of another node |
 //! | `step.rs` | what a call carries for a transaction over several shards |
 //! | `ticket.rs` | what a call carries so that a lost answer can be recovered |
@@ -23,6 +24,7 @@ pub mod division;
 #[doc(hidden)]
 pub mod fixtures;
 pub mod guest;
+pub mod large;
 pub mod merge;
 pub mod plan;
 pub mod probes;

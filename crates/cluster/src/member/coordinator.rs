@@ -8,7 +8,7 @@ use net::address::{Address, Seeds};
 use net::future::BoxFuture;
 use net::handshake::{self, Credentials, Purpose};
 use net::identity::Identity;
-use net::rpc::{Connections, Kind, Request};
+use net::rpc::{Body, Connections, Kind, Request};
 use net::stream::Stream;
 use node::Node;
 use node::cluster::Cluster;
@@ -67,9 +67,9 @@ impl Coordinator {
     ///
     /// # Errors
     /// It was not sent.
-    pub(crate) async fn send(&self, node: NodeId, kind: Kind, body: Vec<u8>) -> io::Result<Request> {
+    pub(crate) async fn send(&self, node: NodeId, kind: Kind, body: impl Into<Body>) -> io::Result<Request> {
         let dial = || dial_member(self.cluster(), MemberId(node), &self.credentials, Purpose::Requests);
-        self.connections.send(node, kind, body, dial).await
+        self.connections.send(node, kind, body.into(), dial).await
     }
 
     /// Has any node, which may be this one, answer a request other than a call.

@@ -7,7 +7,7 @@ use crate::member::coordinator::Coordinator;
 use engine::level::Level;
 use futures_util::FutureExt;
 use net::future::BoxFuture;
-use net::rpc::{Kind, Request};
+use net::rpc::{Body, Kind, Request};
 use placement::NodeId;
 use replication::MemberId;
 use routing::call::{Answer, Call, Failure, Outcome};
@@ -56,6 +56,14 @@ async fn run(server: &Arc<Server>, call: &Call, ticket: Option<Ticket>, cancel: 
         None => (None, None),
     };
     Some(executor::run_call(Arc::clone(server), call, receipts, cancel).await)
+}
+
+/// The request for a call.
+fn body_of(call: &Call, ticket: Option<Ticket>) -> Body {
+    match &call.large {
+        Some(large) => Body::in_pieces(call.encode(ticket), large.encoded_bytes(), Arc::clone(large).pieces()),
+        None => call.encode(ticket).into(),
+    }
 }
 
 /// The replica that is to run a call.
@@ -120,13 +128,13 @@ impl ShardManager {
             Callee::Remote(node) => *node,
         };
         let kind = if ticket.is_some() { Kind::TicketedCall } else { Kind::Call };
-        let sent = if let Some(connection) = coordinator.connections.find(node, kind) {
+        let sent = if let Some(connection) = coordinator.connections.find(node, kind).filter(|_| call.large.is_none()) {
             connection.send(kind, call.commands.len(), |out| call.put(*ticket, out)).ok()
         } else {
             tokio::select! {
                 biased;
                 () = &mut cancel, if !call.may_block => None,
-                sent = Box::pin(self.send_while_leading(coordinator, (call.shard, node), kind, call.encode(*ticket))) => sent,
+                sent = Box::pin(self.send_while_leading(coordinator, (call.shard, node), kind, body_of(call, *ticket))) => sent,
             }
         };
         let mut request = sent.ok_or(Lost::NotSent)?;
@@ -149,7 +157,7 @@ impl ShardManager {
         coordinator: &Coordinator,
         (shard, node): (u32, NodeId),
         kind: Kind,
-        body: Vec<u8>,
+        body: Body,
     ) -> Option<Request> {
         tokio::select! {
             biased;

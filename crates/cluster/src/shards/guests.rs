@@ -35,7 +35,7 @@ impl ShardManager {
         in_use: Arc<tokio::sync::Mutex<()>>,
     ) -> Option<AbortHandle> {
         let coordinator = self.coordinator().ok()?;
-        let mut listed = Listed(self.send_while_leading(&coordinator, (0, node), Kind::Guest, profile).await?);
+        let mut listed = Listed(self.send_while_leading(&coordinator, (0, node), Kind::Guest, profile.into()).await?);
         let task = net::tasks::spawn(async move {
             let replaced = async {
                 coordinator.cluster().await_new_leader(MemberId(node)).await;

@@ -26,10 +26,32 @@ fn read_head(bytes: &[u8]) -> Result<(u64, u64, u8), Truncated> {
     Ok((reader.u64()?, reader.u64()?, reader.u8()?))
 }
 
+type Pieces = Box<dyn Iterator<Item = Vec<u8>> + Send>;
+
+/// The body of a frame.
+pub struct Body {
+    start: Vec<u8>,
+    /// The size of the remaining bytes, and their source.
+    rest: Option<(usize, Pieces)>,
+}
+
+impl From<Vec<u8>> for Body {
+    fn from(start: Vec<u8>) -> Body {
+        Body { start, rest: None }
+    }
+}
+
+impl Body {
+    /// A body that continues after `start` with `pieces`, which have `bytes` together. Each is made when the previous one is written.
+    pub fn in_pieces(start: Vec<u8>, bytes: usize, pieces: impl Iterator<Item = Vec<u8>> + Send + 'static) -> Body {
+        Body { start, rest: Some((bytes, Box::new(pieces))) }
+    }
+}
+
 #[derive(Default)]
 struct Buffers {
     /// These are written before `last`.
-    earlier: Vec<Vec<u8>>,
+    earlier: Vec<Body>,
     last: Vec<u8>,
 }
 
@@ -47,7 +69,7 @@ impl Outgoing {
         if BUFFER_BYTES < bytes {
             let mut body = Vec::with_capacity(bytes + BUFFER_BYTES / 16);
             put(&mut body);
-            return self.add_owned(id, kind, body);
+            return self.add_owned(id, kind, body.into());
         }
         self.change(|Buffers { last, .. }| {
             let start = last.len();
@@ -58,13 +80,13 @@ impl Outgoing {
         });
     }
 
-    pub(super) fn add_owned(&self, id: u64, kind: Kind, body: Vec<u8>) {
+    pub(super) fn add_owned(&self, id: u64, kind: Kind, body: Body) {
         self.change(|Buffers { earlier, last }| {
-            put_head(last, body.len(), id, kind);
-            if BUFFER_BYTES < body.len() {
-                earlier.extend([std::mem::take(last), body]);
+            put_head(last, body.start.len() + body.rest.as_ref().map_or(0, |(bytes, _)| *bytes), id, kind);
+            if BUFFER_BYTES < body.start.len() || body.rest.is_some() {
+                earlier.extend([std::mem::take(last).into(), body]);
             } else {
-                last.extend_from_slice(&body);
+                last.extend_from_slice(&body.start);
             }
         });
     }
@@ -100,8 +122,14 @@ impl Outgoing {
             // Other tasks that are ready may have frames, too.
             tokio::task::yield_now().await;
             std::mem::swap(&mut taken, &mut *self.buffers.lock());
-            for buffer in taken.earlier.drain(..) {
-                writer.write_all(&buffer).await?;
+            for Body { start, rest } in taken.earlier.drain(..) {
+                writer.write_all(&start).await?;
+                let Some((mut missing_bytes, pieces)) = rest else { continue };
+                for piece in pieces {
+                    missing_bytes -= piece.len();
+                    writer.write_all(&piece).await?;
+                }
+                assert!(missing_bytes == 0, "a body has the size that its head announces");
             }
             writer.write_all(&taken.last).await?;
             writer.flush().await?;
@@ -152,7 +180,13 @@ mod tests {
             let (writer, reader) = tokio::io::duplex(pipe_bytes);
             let outgoing = Outgoing::default();
             for (id, body) in &sent {
-                outgoing.add(*id, Kind::Call, body.len(), |out| out.extend_from_slice(body));
+                if id % 2 == 0 {
+                    outgoing.add(*id, Kind::Call, body.len(), |out| out.extend_from_slice(body));
+                } else {
+                    let pieces: Vec<_> = body[1..].chunks(1000).map(<[u8]>::to_vec).collect();
+                    let body = Body::in_pieces(body[..1].to_vec(), body.len() - 1, pieces.into_iter());
+                    outgoing.add_owned(*id, Kind::Call, body);
+                }
             }
             let mut reader = FrameReader::new(reader);
             let mut received = Vec::new();

@@ -215,12 +215,20 @@ impl<'c> Callee<'c> {
         let mut has_read_ahead = false;
         let mut previous: Option<Resolved> = None;
         let takes_parts = call.takes_parts && executor.guest.is_some();
-        while !reader.is_empty() {
-            let Ok(command) = Call::read_command(&mut reader, ranges) else { return Outcome::Unknown };
-            let args = ranges.args(command);
-            let repeated =
-                previous.filter(|row| args.at(0).eq_ignore_ascii_case(row.row.spec.name.as_bytes()) && row.fits(&args));
-            let resolved = repeated.map_or_else(|| resolve_internal(table(), &args), Ok);
+        let mut large = call.large.as_deref();
+        loop {
+            let (args, resolved) = if !reader.is_empty() {
+                let Ok(command) = Call::read_command(&mut reader, ranges) else { return Outcome::Unknown };
+                let args = ranges.args(command);
+                let repeated = previous
+                    .filter(|row| args.at(0).eq_ignore_ascii_case(row.row.spec.name.as_bytes()) && row.fits(&args));
+                (args, repeated.map_or_else(|| resolve_internal(table(), &args), Ok))
+            } else if let Some(large) = large.take() {
+                executor.lend(Some(&large.buffer));
+                (large.args(), Ok(large.resolved))
+            } else {
+                break;
+            };
             previous = resolved.as_ref().ok().copied();
             let was_open = executor.is_in_transaction();
             // A blocking command is canceled as soon as its client half-closes, but still takes what is there.

@@ -317,7 +317,10 @@ impl<'t> Substitute<'t> {
         self.executor.session.level = if list.is_strong { Level::Strong } else { Level::Quorum };
         match &entry.source {
             Source::Copied(resolved, index) => self.run(*resolved, list.copies.args(*index)).await,
-            Source::Shared(resolved, shared) => self.run(*resolved, shared.0.args(&shared.1)).await,
+            Source::Shared(large) => {
+                self.executor.lend(Some(&large.buffer));
+                self.run(large.resolved, large.args()).await
+            }
             Source::Waiter(waiter, _) => {
                 let ranges = request_of(waiter);
                 let args = ranges.args(&[]);

@@ -13,11 +13,11 @@ use engine::transaction::Transaction;
 use engine::waiting::Waiter;
 use engine::{Flags, Session};
 use journal::Position;
-use keyspace::SHARED_BYTES_MIN;
 use node::cluster::LeaderEpoch;
+use routing::large::LargeCommand;
 use std::ops::Range;
 use std::sync::Arc;
-use wire::args::{Args, ArgsQueue, Ranges};
+use wire::args::{Args, ArgsQueue};
 use wire::reply::Protocol;
 
 /// Most bytes of arguments that are copied.
@@ -51,7 +51,7 @@ pub(super) enum Source {
     /// With its index in [`RedoList::copies`].
     Copied(Resolved, usize),
     /// Its large arguments are still in the receive buffer.
-    Shared(Resolved, Box<(Ranges, Arc<Vec<u8>>)>),
+    Shared(Arc<LargeCommand>),
     Transaction(Box<Transaction>),
     /// A blocking command that was served, and when it began to wait, by [`env::monotonic_ns`].
     Waiter(Arc<Waiter>, u64),
@@ -61,7 +61,8 @@ pub(super) enum Source {
 impl Source {
     pub(super) fn may_block(&self) -> bool {
         match self {
-            Source::Copied(resolved, _) | Source::Shared(resolved, _) => resolved.spec.flags.has(Flags::BLOCKING),
+            Source::Copied(resolved, _) => resolved.spec.flags.has(Flags::BLOCKING),
+            Source::Shared(large) => large.resolved.spec.flags.has(Flags::BLOCKING),
             Source::Waiter(..) => true,
             Source::Transaction(_) | Source::Missing => false,
         }
@@ -140,13 +141,10 @@ impl RedoList {
 
     #[inline(never)]
     fn keep_large(&mut self, resolved: &Resolved, args: &Args<'_>, buffer: Option<&Arc<Vec<u8>>>) -> Source {
-        let bytes: usize = args.iter().map(<[u8]>::len).sum();
-        if let Some(buffer) = buffer.filter(|_| SHARED_BYTES_MIN <= bytes)
-            && let Some(ranges) = ranges_within(args, buffer)
-        {
-            return Source::Shared(*resolved, Box::new((ranges, Arc::clone(buffer))));
+        if let Some(large) = LargeCommand::new(resolved, args, buffer) {
+            return Source::Shared(large);
         }
-        if COPIED_BYTES_MAX < self.copies.bytes() + bytes {
+        if COPIED_BYTES_MAX < self.copies.bytes() + args.iter().map(<[u8]>::len).sum::<usize>() {
             return Source::Missing;
         }
         self.copies.push(args.iter());
@@ -215,17 +213,6 @@ impl RedoList {
             _ => None,
         }
     }
-}
-
-/// The positions of the arguments in `buffer`, if all are in it.
-fn ranges_within(args: &Args<'_>, buffer: &[u8]) -> Option<Ranges> {
-    let mut ranges = Ranges::new();
-    for arg in args.iter() {
-        let offset = arg.as_ptr().addr().checked_sub(buffer.as_ptr().addr())?;
-        buffer.get(offset..offset + arg.len())?;
-        ranges.place(offset, arg.len());
-    }
-    Some(ranges)
 }
 
 #[cfg(test)]

@@ -36,7 +36,7 @@
 
 mod across;
 mod calls;
-use self::calls::{Attempt, Retries, UNCERTAIN, spelling};
+use self::calls::{Attempt, Retries, UNCERTAIN};
 use self::pipeline::Pipeline;
 use self::streams::LastIds;
 use self::transaction::RemoteWatch;
@@ -321,8 +321,7 @@ impl Dispatcher<'_> {
         let reply = loop {
             self.update_listing().await;
             let waited_ms = env::monotonic_ns().saturating_sub(begun_ns) / 1_000_000;
-            let mut call =
-                Call { reads_anywhere: false, waited_ms, ..self.call_with(0, resolved, args.iter().skip(1)) };
+            let mut call = Call { reads_anywhere: false, waited_ms, ..self.call_of(0, resolved, args) };
             call.first_message = self.executor.session.message_number;
             call.is_repeatable |= call.first_message != 0;
             if let Attempt::Replied(reply) = self.attempt(&call, resolved.spec.flags).await? {
@@ -405,8 +404,11 @@ impl Dispatcher<'_> {
                 if shard == 0 {
                     self.update_listing().await;
                 }
-                let mut call = self.call_for(shard, resolved);
-                Call::put_command(&mut call.commands, spelling(resolved, args), last_ids.replace(args).skip(1));
+                let mut call = if last_ids.is_empty() {
+                    self.call_of(shard, resolved, args)
+                } else {
+                    self.call_with(shard, resolved, last_ids.replace(args).skip(1))
+                };
                 call.waited_ms = blocked_at.map_or(0, |at| self.executor.waited_ms + at.elapsed().as_millis() as u64);
                 call.first_message = first_message;
                 call.is_repeatable |= is_numbered;

@@ -25,8 +25,6 @@ use std::task::Poll;
 const READ_BYTES_MAX: usize = IDLE_BUFFER_BYTES_MAX;
 /// Once one eighth of an announced argument has arrived, there is room for all of it.
 const PREALLOCATE_DIVISOR: usize = 8;
-/// A follower holds a command as its input, in a call, and in a frame.
-const CALL_COPY_COUNT: usize = 3;
 
 /// The input while its commands run.
 pub(super) enum SharedInput {
@@ -178,7 +176,7 @@ impl Connection {
     fn reserve_call(&mut self, bytes_missing: usize, batch: &mut Batch) -> Result<(), End> {
         let come = self.input.len() - self.done;
         let (positions_bytes, ahead) = (batch.positions_bytes(0 < come), room_for(come, bytes_missing));
-        let needed = |ahead| positions_bytes + CALL_COPY_COUNT * (come + ahead);
+        let needed = |ahead| positions_bytes + come + ahead;
         if !self.input_memory.could_fit(needed(bytes_missing)) || !self.input_memory.try_resize(needed(ahead)) {
             return Err(End::Forwarded);
         }

@@ -17,7 +17,8 @@ use futures_util::future::join_all;
 use keyspace::Needs;
 use net::future::BoxFuture;
 use placement::NodeId;
-use routing::call::{Answer, Call, Failure, Outcome, S3Context};
+use routing::call::{Answer, Call, Failure, Outcome, S3Context, spelling};
+use routing::large::LargeCommand;
 use routing::site::{is_repeatable, publishes};
 use sharding::transactions::Kind;
 use std::future::pending;
@@ -35,6 +36,8 @@ const DOWN_WAIT_MAX: Duration = Duration::from_millis(500);
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 /// A call that was refused after this long has been blocked. Its wait for a leader begins anew.
 const BLOCKED_AFTER: Duration = Duration::from_secs(3);
+/// [`Call::commands`] is in the call, and in its frame.
+const COPY_COUNT: usize = 2;
 /// The shard of a client that waits for a call. No loss of leadership on this node closes it.
 pub(in crate::executor) const NO_SHARD: u32 = u32::MAX;
 
@@ -130,13 +133,6 @@ pub(super) fn cancel_of<'a>(call: &Call, abandoned: impl Future<Output = ()> + S
     if is_cancelable(call) { Box::pin(abandoned) } else { Box::pin(pending()) }
 }
 
-/// The name of a command as its client has spelled it, for MONITOR and the slow log. A renamed one gets its original name.
-#[inline]
-pub(super) fn spelling<'a>(resolved: &Resolved, args: &Args<'a>) -> &'a [u8] {
-    let name = resolved.row.spec.name.as_bytes();
-    if args.at(0).eq_ignore_ascii_case(name) { args.at(0) } else { name }
-}
-
 /// A user as [`Call::user`] names it.
 fn name_of(user: &Arc<Account>) -> &[u8] {
     match user.name() {
@@ -197,8 +193,33 @@ impl Dispatcher<'_> {
         call
     }
 
+    /// A call with the command that the client has sent. A large one is not copied.
+    pub(super) fn call_of(&self, shard: u32, resolved: &Resolved, args: &Args<'_>) -> Call {
+        let mut call = self.call_for(shard, resolved);
+        call.large = LargeCommand::new(resolved, args, self.executor.scratch.source.as_ref());
+        if call.large.is_none() {
+            Call::put_command(&mut call.commands, spelling(resolved, args), args.skip(1).iter());
+        }
+        call
+    }
+
+    /// Counts the memory that calls need besides the client's input. That is not refused, because the input was accepted.
+    fn count_copies(&self, calls: &[Call]) -> Option<budget::Reservation> {
+        // The copies of a transaction were counted when its commands were queued.
+        let counted = calls.iter().filter(|call| !call.is_transaction && call.step.is_none());
+        let bytes_of = |call: &Call| {
+            COPY_COUNT * call.commands.len() + call.large.as_deref().map_or(0, LargeCommand::positions_bytes)
+        };
+        let bytes = counted.map(bytes_of).sum();
+        (budget::UNCOUNTED_BYTES_MAX < bytes).then(|| {
+            let mut memory = self.executor.client.memory().reservation();
+            memory.force(bytes);
+            memory
+        })
+    }
+
     /// An empty call for one command.
-    pub(super) fn call_for(&self, shard: u32, resolved: &Resolved) -> Call {
+    fn call_for(&self, shard: u32, resolved: &Resolved) -> Call {
         let mut call = self.new_call(shard, resolved.spec.flags);
         call.leaves_receipts = leaves_receipt(resolved.spec);
         call.is_repeatable |= self.executor.stays && is_repeatable(resolved.spec) && !publishes(resolved.spec);
@@ -223,6 +244,7 @@ impl Dispatcher<'_> {
             self.executor.settle(self.transport).await.map_err(|_| End::Io)?;
         }
         let (server, client) = (Arc::clone(&self.executor.server), Arc::clone(&self.executor.client));
+        let _copies = self.count_copies(calls);
         let called = if may_block && self.executor.is_abandoned {
             vec![Err(Failure::NotSent); calls.len()]
         } else if may_block {
@@ -272,6 +294,7 @@ impl Dispatcher<'_> {
             Box::pin(self.executor.settle(self.transport)).await.map_err(|_| End::Io)?;
         }
         let scripts = self.executor.routing.as_ref().map_or(&[][..], |routing| &routing.scripts[..]);
+        let _copies = self.count_copies(std::slice::from_ref(call));
         let held = self.executor.client.hold();
         let called = {
             let abandoned = self.executor.await_abandonment(since_ns, self.transport);

@@ -8,7 +8,7 @@
 //! Invariant: the user, the database and the modes of the session do not change while commands are collected.
 
 use super::Dispatcher;
-use super::calls::{Retries, spelling};
+use super::calls::Retries;
 use super::transaction::put_transaction;
 use crate::executor::calls::ranges_of;
 use crate::executor::recovery::Substitute;
@@ -21,7 +21,8 @@ use engine::run::{Resolved, resolve_internal};
 use engine::session::ReplyMode;
 use engine::transaction::{Transaction, is_local};
 use engine::{Error, Flags, Group, Scope, Spec, table};
-use routing::call::{Answer, Call, Failure, Outcome};
+use routing::call::{Answer, Call, Failure, Outcome, spelling};
+use routing::large::is_large;
 use routing::site::{Site, publishes};
 use wire::args::{Args, Ranges};
 
@@ -154,6 +155,7 @@ impl Dispatcher<'_> {
         }
         let kinds = self.executor.server.shards().kinds();
         if self.reads_here(resolved, args)
+            || is_large(args)
             || !self.is_for_main(|| Footprint::of(resolved, args, self.executor.session.db))
         {
             return false;

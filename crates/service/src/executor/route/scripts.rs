@@ -123,13 +123,20 @@ pub(in crate::executor) fn accept_scripts<'c>(server: &Server, call: &'c Call) -
                 return Ok(reader.rest());
             }
             name if table().find(name).is_some_and(|row| row.spec.route.state == State::ScriptDigest) => {
-                missing
-                    .extend(args.nth(1).filter(|name| is_missing(server.host(), name)).map(<[u8]>::to_ascii_lowercase));
+                missing.extend(missing_script(server, &args));
             }
             _ => {}
         }
     }
+    if let Some(large) = call.large.as_ref().filter(|large| large.resolved.spec.route.state == State::ScriptDigest) {
+        missing.extend(missing_script(server, &large.args()));
+    }
     if missing.is_empty() { Ok(&call.commands) } else { Err(missing.into_iter().flatten().collect()) }
+}
+
+/// The name of the script that EVALSHA asks for, if this shard lacks it.
+fn missing_script(server: &Server, args: &Args<'_>) -> Option<Vec<u8>> {
+    args.nth(1).filter(|name| is_missing(server.host(), name)).map(<[u8]>::to_ascii_lowercase)
 }
 
 #[cfg(test)]

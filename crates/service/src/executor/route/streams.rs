@@ -36,6 +36,11 @@ impl LastIds {
         LastIds { open, known: Vec::new() }
     }
 
+    /// Whether [`LastIds::replace`] changes nothing.
+    pub(super) fn is_empty(&self) -> bool {
+        self.known.is_empty()
+    }
+
     /// The arguments, with the known IDs in place of `$`.
     pub(super) fn replace<'a>(&'a self, args: &'a Args<'_>) -> impl ExactSizeIterator<Item = &'a [u8]> {
         (0..args.count()).map(|position| match self.known.binary_search_by_key(&position, |(at, _)| *at) {

@@ -3,7 +3,7 @@
 //! Invariant: if that leader has lost the watched keys, as after a failover or a split, EXEC fails as if one had changed.
 
 use super::Dispatcher;
-use super::calls::{Attempt, Retries, spelling};
+use super::calls::{Attempt, Retries};
 use crate::executor::Origin;
 use crate::hooks::Router;
 use crate::socket::End;
@@ -16,7 +16,7 @@ use engine::run::Resolved;
 use engine::transaction::Transaction;
 use engine::{Error, Flags};
 use placement::NodeId;
-use routing::call::{Answer, Call, Outcome, Watch};
+use routing::call::{Answer, Call, Outcome, Watch, spelling};
 use routing::site::runs_here;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
