@@ -1,6 +1,7 @@
 """An AMQP connection stays open while its node runs and reaches a majority. No client here reconnects."""
 
 import contextlib
+import select
 import socket
 import struct
 import threading
@@ -25,7 +26,10 @@ REPLY_TO = "amq.rabbitmq.reply-to"
 SINGLE_ACTIVE = {"x-single-active-consumer": True}
 CONFIRM_SELECT, CONFIRM_SELECT_OK, ACK, NACK = (85, 10), (85, 11), (60, 80), (60, 120)
 TX_SELECT, TX_SELECT_OK, TX_COMMIT, TX_COMMIT_OK = (90, 10), (90, 11), (90, 20), (90, 21)
-PURGE, DELETE, DELETE_OK = (50, 30), (50, 40), (50, 41)
+PURGE, PURGE_OK, DELETE, DELETE_OK = (50, 30), (50, 31), (50, 40), (50, 41)
+BIND, BIND_OK, UNBIND, UNBIND_OK = (50, 20), (50, 21), (50, 50), (50, 51)
+EXCHANGE_DECLARE, EXCHANGE_DECLARE_OK, EXCHANGE_DELETE, EXCHANGE_DELETE_OK = (40, 10), (40, 11), (40, 20), (40, 21)
+CANCEL, CANCEL_OK = (60, 30), (60, 31)
 
 
 @pytest.fixture(scope="module")
@@ -56,6 +60,12 @@ def declare(channel, **options):
 
 def bodies(deliveries):
     return [delivery.body for delivery in deliveries]
+
+
+def response(wire):
+    """Returns the next method and its arguments."""
+    payload = wire.frame()[2]
+    return struct.unpack_from(">HH", payload), payload[4:]
 
 
 class Traffic:
@@ -317,10 +327,6 @@ def test_requests_whose_responses_are_lost_have_their_first_outcome():
         channel.queue_declare(deleted)
         leader.kill()
 
-        def response(wire):
-            payload = wire.frame()[2]
-            return struct.unpack_from(">HH", payload), payload[4:]
-
         responses = [response(wire) for wire in (committer, publisher, deleter)]
         assert responses == [(TX_COMMIT_OK, b""), (NACK, struct.pack(">QB", 1, 0)), (DELETE_OK, struct.pack(">I", 3))]
         assert [declarer.wait(amqp.DECLARE_OK)[1:-8].decode()] == queues("amq.gen-")
@@ -333,6 +339,110 @@ def test_requests_whose_responses_are_lost_have_their_first_outcome():
         replier.socket.sendall(amqp.message(address, b"second"))
         receive_until(channel, lambda: b"second" in bodies(replies))
         assert bodies(replies) == [b"first", b"second"]
+
+
+@pytest.mark.long
+@pytest.mark.netns
+def test_a_request_whose_response_is_lost_undoes_no_later_change():
+    """Another client reverts each request before the failover. The requests' node hears nothing from the leader."""
+
+    def names(*texts):
+        return bytes(2) + b"".join(map(amqp.short, texts))
+
+    table = amqp.long(b"")
+    requests = {
+        "queue.delete": (DELETE, names("deleted") + b"\0", (DELETE_OK, struct.pack(">I", 2))),
+        "queue.purge": (PURGE, names("purged") + b"\0", (PURGE_OK, struct.pack(">I", 2))),
+        "queue.declare": (amqp.DECLARE, names("new") + b"\0" + table, (amqp.DECLARE_OK, amqp.short("new") + bytes(8))),
+        "queue.bind": (BIND, names("target", "amq.direct", "bound") + b"\0" + table, (BIND_OK, b"")),
+        "queue.unbind": (UNBIND, names("target", "amq.direct", "unbound") + table, (UNBIND_OK, b"")),
+        "exchange.declare": (EXCHANGE_DECLARE, names("new", "fanout") + b"\0" + table, (EXCHANGE_DECLARE_OK, b"")),
+        "exchange.delete": (EXCHANGE_DELETE, names("deleted") + b"\0", (EXCHANGE_DELETE_OK, b"")),
+        "basic.cancel": (CANCEL, amqp.short("tag") + b"\0", (CANCEL_OK, amqp.short("tag"))),
+    }
+    with Cluster("--partitions 4", amqp=True, elections=True) as cluster, contextlib.ExitStack() as stack:
+        leader = cluster.leader()
+        node, third = others(cluster, leader)
+        channel = stack.enter_context(open_channel(third))
+        wires = {
+            name: stack.enter_context(contextlib.closing(amqp.Wire(node.amqp_port, host=node.host)))
+            for name in requests
+        }
+        for queue in ("deleted", "purged"):
+            channel.queue_declare(queue)
+            publish(channel, queue, 2)
+        channel.queue_declare("target")
+        channel.queue_bind("target", "amq.direct", "unbound")
+        channel.exchange_declare("deleted", "fanout")
+        channel.queue_declare("brief", auto_delete=True)
+        wires["basic.cancel"].call(amqp.CONSUME, names("brief", "tag") + b"\x02" + table, amqp.CONSUME_OK)
+
+        def rows():
+            return set(third.call("AMQP", "TOPOLOGY", "amqp:topology")[::2])
+
+        before = rows()
+        cluster.block(leader, node)
+        for name, (method, arguments, _) in requests.items():
+            wires[name].socket.sendall(amqp.method(1, method, arguments))
+        wait_until(lambda: len(rows() ^ before) == 7 and not count(channel, "purged"), "all requests have run")
+        assert isinstance(third.call("ADDJOB", "deleted", "job", 0), bytes)
+        channel.queue_delete("purged")
+        channel.queue_delete("new")
+        channel.queue_unbind("target", "amq.direct", "bound")
+        channel.queue_bind("target", "amq.direct", "unbound")
+        channel.exchange_delete("new")
+        channel.exchange_declare("deleted", "fanout")
+        channel.queue_declare("brief", auto_delete=True)
+        publish(channel, "brief", 1)
+        assert count(channel, "brief") == 1
+        reverted = rows()
+        leader.kill()
+
+        responses = {name: response(wire) for name, wire in wires.items()}
+        outcome = {**responses, "rows": rows(), "jobs": third.call("QLEN", "deleted"), "brief": drain(channel, "brief")}
+        expected = {name: reply for name, (_, _, reply) in requests.items()}
+        assert outcome == {**expected, "rows": reverted, "jobs": 1, "brief": [b"0"]}
+
+
+@pytest.mark.long
+@pytest.mark.netns
+def test_an_exclusive_queue_exists_when_its_declaration_is_answered_after_the_grace_period():
+    with Cluster("--partitions 4", amqp=True, elections=True) as cluster:
+        leader = cluster.leader()
+        node, third = others(cluster, leader)
+
+        def is_declared():
+            return b"queue:own" in third.call("AMQP", "TOPOLOGY", "amqp:topology")
+
+        with contextlib.closing(amqp.Wire(node.amqp_port, host=node.host)) as wire:
+            cluster.block(leader, node)
+            wire.socket.sendall(amqp.method(1, amqp.DECLARE, bytes(2) + amqp.short("own") + b"\x04" + amqp.long(b"")))
+            wait_until(is_declared, "the queue is declared")
+            node.pause()
+            cluster.make_leader(third)
+            wait_until(lambda: not is_declared(), "the grace period ends")
+            node.resume()
+            method, arguments = response(wire)
+            # On a slow machine, the node gives up first.
+            assert is_declared() if method == amqp.DECLARE_OK else b"has no leader" in arguments
+
+
+@pytest.mark.long
+def test_a_queue_is_in_use_while_its_consumer_may_return(cluster):
+    node, successor = others(cluster, cluster.leader())
+    with open_channel(node) as channel, contextlib.closing(amqp.Wire(successor.amqp_port)) as deleter:
+        queue = declare(channel)
+        received = consume(channel, queue)
+        node.pause()
+        cluster.make_leader(successor)
+        deleter.declare("resumed")
+        deleter.socket.sendall(amqp.method(1, DELETE, bytes(2) + amqp.short(queue) + b"\x01"))
+        # The request must arrive before the consumer.
+        select.select([deleter.socket], [], [], 0.3)
+        node.resume()
+        assert b"in use" in deleter.frame()[2]
+        publish(channel, queue, 1)
+        receive_until(channel, lambda: received)
 
 
 @pytest.mark.long

@@ -9,7 +9,7 @@ use crate::refusal::{MethodError, Refusal, logged};
 use crate::rows::{self, Row, StoredQueue};
 use crate::topology::{Binding, Exchange, ExchangeKind, Name, Queue, Target};
 use crate::vhosts::Metadata;
-use service::executor::{CallError, CommitToken, ErrorCode, ErrorReply, Executor};
+use service::executor::{CallError, CommitToken, ErrorCode, ErrorReply, Executor, OrEnded};
 use service::shards::sessions::{Ticket, write_with_result};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -30,8 +30,8 @@ pub struct Changes<'c> {
     broker: &'c Arc<Broker>,
     vhost: &'c Vhost,
     executor: Executor,
-    /// The ticket, number and result of a receipt that the next change of rows leaves.
-    pub(crate) receipt: Option<(Ticket, (u64, i64))>,
+    /// The ticket and the number of a receipt that the next change of rows leaves.
+    pub(crate) receipt: Option<(Ticket, u64)>,
     _change_lock: MutexGuard<'c, ()>,
 }
 
@@ -104,11 +104,12 @@ impl Changes<'_> {
 
     /// Adds or removes rows of the topology.
     async fn write(&mut self, adds: bool, rows: &[Row]) -> Result<(), CallError> {
-        self.write_with_queue(adds, rows, rows::KEY).await
+        self.write_with_queue(adds, rows, rows::KEY).await.map(drop)
     }
 
-    /// As [`Changes::write`]. Together with the last row, it marks `queue` as declared, or removes that mark.
-    async fn write_with_queue(&mut self, adds: bool, rows: &[Row], queue: &[u8]) -> Result<(), CallError> {
+    /// As [`Changes::write`]. Together with the last row, it marks `queue` as declared, or deletes it with its messages. Returns
+    /// the number of its ready messages, which is also the result in the receipt.
+    async fn write_with_queue(&mut self, adds: bool, rows: &[Row], queue: &[u8]) -> Result<u32, CallError> {
         if self.vhost.is_deleted() {
             return Err(CallError::Reply(ErrorReply::new("ERR the virtual host no longer exists")));
         }
@@ -116,6 +117,8 @@ impl Changes<'_> {
         if adds && !self.vhost.topology.lock().admits(bytes) {
             return Err(CallError::Reply(ErrorReply::new(TOPOLOGY_FULL)));
         }
+        // A queue that cannot be read must still lose its mark, or no command could delete it.
+        let length = if queue == rows::KEY { None } else { self.length(queue).await.or_ended()?.ok().flatten() };
         let queue = if queue == rows::KEY { queue.into() } else { self.vhost.key(queue) };
         let count = rows.len().div_ceil(ROWS_MAX);
         for (index, part) in rows.chunks(ROWS_MAX).enumerate() {
@@ -129,16 +132,44 @@ impl Changes<'_> {
                     args.push(value);
                 }
             }
-            match self.receipt.take_if(|_| index + 1 == count) {
-                Some((ticket, result)) => write_with_result(&mut self.executor, ticket, result, &args).await?,
-                None => _ = self.executor.call(&args).await?,
+            match length {
+                _ if index + 1 < count => _ = self.executor.call(&args).await?,
+                Some(length) if !adds => self.write_atomically(&[&args, &[b"DEL", &queue]], length).await?,
+                _ => self.write_last(&args, length.unwrap_or(0)).await?,
             }
         }
-        Ok(())
+        Ok(length.unwrap_or(0))
     }
 
-    /// Removes the row of a queue or an exchange and those of its bindings. Returns the bindings.
-    async fn remove_rows(&mut self, target: &Target, field: Vec<u8>) -> Result<Vec<(Name, Binding)>, CallError> {
+    /// Runs the command that completes a change of rows. Its receipt, if one is wanted, has `result`.
+    async fn write_last(&mut self, args: &[&[u8]], result: u32) -> Result<(), CallError> {
+        match self.receipt.take() {
+            Some((ticket, number)) => {
+                write_with_result(&mut self.executor, ticket, (number, result.into()), args).await
+            }
+            None => self.executor.call(args).await.map(drop),
+        }
+    }
+
+    /// As [`Changes::write_last`], for several commands that make one record.
+    async fn write_atomically(&mut self, commands: &[&[&[u8]]], result: u32) -> Result<(), CallError> {
+        let written = async {
+            self.executor.call(&[b"MULTI"]).await?;
+            self.executor.call(&[b"ATOMIC"]).await?;
+            for args in commands {
+                self.executor.call(args).await?;
+            }
+            self.write_last(&[b"EXEC"], result).await
+        }
+        .await;
+        // After an error, the transaction may still be open.
+        self.executor.session().transaction = None;
+        written
+    }
+
+    /// Removes the row of a queue or an exchange, those of its bindings, and its messages. Returns the bindings, and the number of
+    /// ready messages.
+    async fn remove_rows(&mut self, target: &Target, field: Vec<u8>) -> Result<(Vec<(Name, Binding)>, u32), CallError> {
         let bindings = self.vhost.topology.lock().bindings_of(target);
         let mut gone: Vec<Row> = bindings.iter().map(|(source, binding)| rows::of_binding(source, binding)).collect();
         // Last, so that an interrupted removal leaves no binding without its queue or exchange.
@@ -150,8 +181,7 @@ impl Changes<'_> {
                 topology.exchanges.get(name).map_or_else(|| rows::KEY.into(), |exchange| key_of(name, exchange))
             }
         };
-        self.write_with_queue(false, &gone, &queue).await?;
-        Ok(bindings)
+        Ok((bindings, self.write_with_queue(false, &gone, &queue).await?))
     }
 
     /// How many messages are ready in a queue. `None` if the key has another type.
@@ -229,7 +259,7 @@ impl Changes<'_> {
         if !self.vhost.topology.lock().queues.contains_key(name) {
             return Ok(0);
         }
-        let bindings = self.remove_rows(&Target::Queue(Arc::clone(name)), rows::queue_field(name)).await?;
+        let (bindings, length) = self.remove_rows(&Target::Queue(Arc::clone(name)), rows::queue_field(name)).await?;
         let queue = {
             let mut topology = self.vhost.topology.lock();
             // Under the lock, so that publishers that have found the queue notice.
@@ -239,16 +269,14 @@ impl Changes<'_> {
         for consumer in queue.into_iter().flat_map(|queue| queue.consumers) {
             consumer.mailbox.put(Notification::Cancelled { channel: consumer.id.channel, tag: consumer.tag });
         }
-        let length = self.length(name).await?;
-        if length.is_some() {
-            self.executor.call(&[b"DEL", &self.vhost.key(name)]).await?;
-        }
+        // A publisher may have recreated the key before it could notice.
+        self.delete_orphaned_key(name).await?;
         self.delete_unbound(bindings).await?;
-        Ok(length.unwrap_or(0))
+        Ok(length)
     }
 
     /// Deletes the key of a deleted queue, unless a client has declared the queue again.
-    pub(crate) async fn delete_orphaned_key(&mut self, queue: &[u8]) -> Result<(), CallError> {
+    async fn delete_orphaned_key(&mut self, queue: &[u8]) -> Result<(), CallError> {
         let is_used = self.vhost.topology.lock().uses_key(queue);
         if !is_used && self.length(queue).await?.is_some() {
             self.executor.call(&[b"DEL", &self.vhost.key(queue)]).await?;
@@ -274,7 +302,8 @@ impl Changes<'_> {
     pub async fn delete_exchange(&mut self, name: &Name) -> Result<(), CallError> {
         let mut names = vec![Arc::clone(name)];
         while let Some(name) = names.pop() {
-            let bindings = self.remove_rows(&Target::Exchange(Arc::clone(&name)), rows::exchange_field(&name)).await?;
+            let (bindings, _) =
+                self.remove_rows(&Target::Exchange(Arc::clone(&name)), rows::exchange_field(&name)).await?;
             let is_delayed = {
                 let mut topology = self.vhost.topology.lock();
                 let is_delayed = topology.exchanges.get(&name).is_some_and(|one| one.kind == ExchangeKind::Delayed);
@@ -283,9 +312,8 @@ impl Changes<'_> {
                 topology.remove_exchange(&name);
                 is_delayed
             };
-            let queue = delayed::queue_of(&name);
-            if is_delayed && self.length(&queue).await?.is_some() {
-                self.executor.call(&[b"DEL", &self.vhost.key(&queue)]).await?;
+            if is_delayed {
+                self.delete_orphaned_key(&delayed::queue_of(&name)).await?;
             }
             names.extend(self.unbound(&bindings));
         }

@@ -1,11 +1,14 @@
 //! The methods that declare, bind and delete exchanges and queues.
 //!
 //! Deliberately not here: validation (`validation.rs`) and storage (`changes.rs`).
+//!
+//! Invariant: in a session, a method that changes anything leaves a receipt, so that a failover undoes no later change.
 
 use crate::access::{Permission, Resource};
-use crate::broker::Vhost;
-use crate::changes;
+use crate::broker::{Broker, Vhost};
+use crate::changes::{self, Changes};
 use crate::connection::AmqpConnection;
+use crate::failover::seats;
 use crate::names;
 use crate::publish::REPLY_TO;
 use crate::refusal::{MethodError, Refusal};
@@ -48,6 +51,13 @@ impl AmqpConnection {
         }
     }
 
+    /// Acquires the lock for the change that the current frame requests.
+    async fn begin_change<'c>(&mut self, broker: &'c Arc<Broker>, vhost: &'c Vhost) -> Changes<'c> {
+        let mut changes = changes::begin(broker, vhost).await;
+        changes.receipt = self.peer.uplink().map(|uplink| (uplink.ticket, self.offset));
+        changes
+    }
+
     /// Handles the methods of exchanges and queues. Returns false for any other method.
     pub(super) async fn handle_declaration(&mut self, number: u16, method: &Method<'_>) -> Result<bool, MethodError> {
         let always_writes = matches!(
@@ -64,25 +74,12 @@ impl AmqpConnection {
             // need.
             self.wait_for_unpause().await?;
         }
-        let (vhost, broker) = (self.vhost(), Arc::clone(&self.broker));
+        let vhost = self.vhost();
         match *method {
             Method::ExchangeDeclare { .. } => self.declare_exchange(number, method).await?,
             Method::QueueDeclare { .. } => self.declare_queue(number, method).await?,
             Method::ExchangeDelete { exchange, if_unused, no_wait, .. } => {
-                refuse_reserved("exchange", exchange)?;
-                self.access().check(Permission::Delete, Resource::Exchange, exchange)?;
-                let mut changes = changes::begin(&broker, &vhost).await;
-                let is_used = vhost.topology.lock().exchanges.get(exchange).is_some_and(|one| !one.bindings.is_empty());
-                if if_unused && is_used {
-                    let name = text(exchange);
-                    return Err(Refusal::precondition_failed(format_args!(
-                        "exchange '{name}' in vhost '{}' in use",
-                        vhost.name
-                    ))
-                    .into());
-                }
-                changes.delete_exchange(&exchange.into()).await?;
-                self.executor.depend_on(changes.token());
+                self.delete_exchange(&vhost, exchange, if_unused).await?;
                 self.reply_unless(no_wait, number, &Method::ExchangeDeleteOk {});
             }
             Method::ExchangeBind { destination, source, routing_key, no_wait, arguments, .. } => {
@@ -112,12 +109,7 @@ impl AmqpConnection {
             }
             Method::QueuePurge { queue, no_wait, .. } => {
                 let name = self.named(number, queue)?;
-                self.access().check(Permission::Delete, Resource::Queue, &name)?;
-                self.declared(&mut vhost.topology.lock(), &vhost, &name)?;
-                let count = match self.earlier_reply() {
-                    Some(count) => count,
-                    None => self.write_once(&[b"QPURGE", &vhost.key(&name)]).await?,
-                };
+                let count = self.purge_queue(&vhost, &name).await?;
                 let message_count = u32::try_from(count).unwrap_or(u32::MAX);
                 self.reply_unless(no_wait, number, &Method::QueuePurgeOk { message_count });
             }
@@ -131,6 +123,24 @@ impl AmqpConnection {
         Ok(true)
     }
 
+    async fn delete_exchange(&mut self, vhost: &Vhost, name: &[u8], if_unused: bool) -> Result<(), MethodError> {
+        if self.earlier_reply().is_some() {
+            return Ok(());
+        }
+        refuse_reserved("exchange", name)?;
+        self.access().check(Permission::Delete, Resource::Exchange, name)?;
+        let broker = Arc::clone(&self.broker);
+        let mut changes = self.begin_change(&broker, vhost).await;
+        let is_used = vhost.topology.lock().exchanges.get(name).is_some_and(|one| !one.bindings.is_empty());
+        if if_unused && is_used {
+            let refusal = format!("exchange '{}' in vhost '{}' in use", text(name), vhost.name);
+            return Err(Refusal::precondition_failed(refusal).into());
+        }
+        changes.delete_exchange(&name.into()).await?;
+        self.executor.depend_on(changes.token());
+        Ok(())
+    }
+
     async fn change_binding(
         &mut self,
         vhost: &Vhost,
@@ -138,8 +148,11 @@ impl AmqpConnection {
         binding: Binding,
         adds: bool,
     ) -> Result<(), MethodError> {
+        if self.earlier_reply().is_some() {
+            return Ok(());
+        }
         let broker = Arc::clone(&self.broker);
-        let mut changes = changes::begin(&broker, vhost).await;
+        let mut changes = self.begin_change(&broker, vhost).await;
         if source.is_empty() || binding.target == Target::Exchange([][..].into()) {
             return Err(Refusal::access_refused("operation not permitted on the default exchange").into());
         }
@@ -175,6 +188,15 @@ impl AmqpConnection {
         Ok(())
     }
 
+    async fn purge_queue(&mut self, vhost: &Vhost, name: &Name) -> Result<i64, MethodError> {
+        if let Some(count) = self.earlier_reply() {
+            return Ok(count);
+        }
+        self.access().check(Permission::Delete, Resource::Queue, name)?;
+        self.declared(&mut vhost.topology.lock(), vhost, name)?;
+        Ok(self.write_once(&[b"QPURGE", &vhost.key(name)]).await?)
+    }
+
     async fn delete_queue(
         &mut self,
         vhost: &Vhost,
@@ -182,14 +204,15 @@ impl AmqpConnection {
         if_unused: bool,
         if_empty: bool,
     ) -> Result<u32, MethodError> {
-        self.access().check(Permission::Delete, Resource::Queue, name)?;
-        let broker = Arc::clone(&self.broker);
-        let mut changes = changes::begin(&broker, vhost).await;
         if let Some(count) = self.earlier_reply() {
-            // The earlier session may have removed only the declaration.
-            changes.delete_orphaned_key(name).await?;
             return Ok(u32::try_from(count).unwrap_or(u32::MAX));
         }
+        self.access().check(Permission::Delete, Resource::Queue, name)?;
+        if if_unused {
+            seats::await_consumers(vhost, name).await;
+        }
+        let broker = Arc::clone(&self.broker);
+        let mut changes = self.begin_change(&broker, vhost).await;
         let is_used = match self.declared(&mut vhost.topology.lock(), vhost, name) {
             Ok(queue) => !queue.consumers.is_empty(),
             // Deleting a missing queue succeeds.
@@ -205,10 +228,6 @@ impl AmqpConnection {
         }
         if if_unused && is_used {
             return Err(refuse("in use"));
-        }
-        if let Some(uplink) = self.peer.uplink() {
-            let count = changes.length(name).await?.unwrap_or(0);
-            changes.receipt = Some((uplink.ticket, (self.offset, count.into())));
         }
         let message_count = changes.delete_queue(name).await?;
         self.executor.depend_on(changes.token());
@@ -246,11 +265,19 @@ impl AmqpConnection {
             },
             queue => queue.into(),
         };
+        // An exclusive queue is declared again, because the end of the grace period may have deleted it.
+        if let Some(count) = self.earlier_reply().filter(|_| !exclusive) {
+            let message_count = u32::try_from(count).unwrap_or(u32::MAX);
+            let response = Method::QueueDeclareOk { queue: &name, message_count, consumer_count: 0 };
+            self.reply_unless(no_wait, number, &response);
+            self.channel(number).queue_last = Some(name);
+            return Ok(());
+        }
         broker.seats.await_owner(&vhost, &name).await;
         if !passive && !vhost.topology.lock().queues.contains_key(&name) {
             self.wait_for_unpause().await?;
         }
-        let mut changes = changes::begin(&broker, &vhost).await;
+        let mut changes = self.begin_change(&broker, &vhost).await;
         check_declare(self.access(), Resource::Queue, &name, passive)?;
         let declaration =
             Declaration { is_durable: durable, is_exclusive: exclusive, is_auto_delete: auto_delete, arguments };
@@ -312,11 +339,15 @@ impl AmqpConnection {
         else {
             return Ok(());
         };
+        if self.earlier_reply().is_some() {
+            self.reply_unless(no_wait, number, &Method::ExchangeDeclareOk {});
+            return Ok(());
+        }
         let (vhost, broker) = (self.vhost(), Arc::clone(&self.broker));
         if !passive && !vhost.topology.lock().exchanges.contains_key(name) {
             self.wait_for_unpause().await?;
         }
-        let mut changes = changes::begin(&broker, &vhost).await;
+        let mut changes = self.begin_change(&broker, &vhost).await;
         let known = ExchangeKind::of(kind);
         if !passive && known.is_none() {
             return Err(Refusal::command_invalid(format_args!("unknown exchange type '{}'", text(kind))).into());

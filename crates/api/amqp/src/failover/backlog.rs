@@ -8,7 +8,7 @@
 //! *Kept frames* were handled, but their messages are not stored: they are incomplete, blocked, or in an open transaction.
 //!
 //! Invariant: a *barrier* is the only frame that is sent and not reported as handled. So a method that is repeated, such as
-//! queue.delete, never undoes a later one of its connection.
+//! a queue.purge that has found no message, never undoes a later one of its connection.
 
 use base::Truncated;
 use wire::amqp::{self, Frame, FrameKind};
@@ -104,12 +104,11 @@ impl Backlog {
         self.input.len() < INPUT_BYTES_MAX
     }
 
-    /// Whether the session has input for which it may leave a receipt: a message, tx.commit, queue.purge or queue.delete.
+    /// Whether the session has input for which it may leave a receipt: a message, tx.commit, or a method on an exchange or a queue.
     pub fn has_sent_writes(&self) -> bool {
         let mut sent = &self.input[..self.sent_bytes];
         while let Ok(Some((frame, bytes))) = amqp::read(sent, self.frame_bytes_max) {
-            if role_of(&frame) == Role::Content || matches!(frame.payload, [0, 90, 0, 20, ..] | [0, 50, 0, 30 | 40, ..])
-            {
+            if role_of(&frame) == Role::Content || matches!(frame.payload, [0, 90, 0, 20, ..] | [0, 40 | 50, ..]) {
                 return true;
             }
             sent = &sent[bytes..];

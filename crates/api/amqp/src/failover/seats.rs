@@ -134,7 +134,7 @@ impl Seats {
     }
 }
 
-/// Waits while a queue has no consumers, but some may return. A new exclusive consumer would lock them out.
+/// Waits while a queue has no consumers, but some may return. Until then, it is open whether the queue is in use.
 pub async fn await_consumers(vhost: &Vhost, queue: &[u8]) {
     wait_while(vhost, queue, |queue| queue.consumers.is_empty() && queue.awaits_consumers()).await;
 }

@@ -417,11 +417,18 @@ impl AmqpConnection {
         };
         let prefetch = read_number(reader)?;
         let place = Place { is_active: read_flag(reader)?, since_us: reader.varint()?.cast_signed() };
-        match self.subscribe(self.consumer_id(channel, number), queue, &options, prefetch, Some(place)) {
-            Err(refusal) if refusal.code == 403 => return Err(Loss::Exclusivity.into()),
-            Err(_) if self.supports_cancel => self.write_frame(channel, &Method::Cancel { tag, no_wait: true }),
-            Err(_) => {}
-            Ok(()) => return Ok(true),
+        // Its own queue has had a consumer. The previous session may have deleted that one, for a basic.cancel or a channel.close.
+        let is_redeclared =
+            self.vhost().topology.lock().queues.get(queue).is_some_and(|one| one.is_auto_delete && !one.was_consumed);
+        if !is_redeclared {
+            match self.subscribe(self.consumer_id(channel, number), queue, &options, prefetch, Some(place)) {
+                Ok(()) => return Ok(true),
+                Err(refusal) if refusal.code == 403 => return Err(Loss::Exclusivity.into()),
+                Err(_) => {}
+            }
+        }
+        if self.supports_cancel {
+            self.write_frame(channel, &Method::Cancel { tag, no_wait: true });
         }
         Ok(false)
     }

@@ -1,0 +1,44 @@
+"""A queue is deleted together with its messages."""
+
+import os
+
+import pytest
+
+from tests.amqp.support import publish
+from tests.harness import Cluster, Refused
+from tests.harness.broker import open_channel
+
+
+def test_a_torn_deletion_leaves_no_messages_without_their_queue(broker):
+    with broker.channel() as channel:
+        channel.queue_declare("q", durable=True)
+        publish(channel, "q", 2)
+        assert channel.queue_delete("q").method.message_count == 2
+    broker.kill()
+    segment = max(path for path in broker.dir.glob("journal/*.seg") if b"queue:q" in path.read_bytes())
+    with segment.open("r+b") as file:
+        file.seek(len(file.read().rstrip(b"\0")) - 1)
+        file.write(b"\0")
+    broker.start()
+    is_declared = b"queue:q" in broker.call("AMQP", "TOPOLOGY", "amqp:topology")
+    assert (is_declared, broker.call("QLEN", "q")) in [(True, 2), (False, 0)]
+
+
+@pytest.mark.long
+@pytest.mark.netns
+def test_a_queue_can_be_deleted_on_a_full_disk_and_at_the_memory_limit():
+    with Cluster(size=1, amqp=True, elections=True) as cluster, open_channel(cluster.leader()) as channel:
+        (node,) = cluster.nodes
+        if node.disk is None:
+            pytest.skip("loop devices are not available")
+        channel.confirm_delivery()
+        channel.queue_declare("q")
+        publish(channel, "q", 20)
+        node.disk.fill()
+        with node.connect() as connection:
+            for size in 1 << 19, 1 << 14, 1 << 8, 1:
+                while not isinstance(connection.call("SET", "ballast", os.urandom(size)), Refused):
+                    pass
+        assert node.call("CONFIG", "SET", "maxmemory-policy", "noeviction", "maxmemory", 1) == b"OK"
+        assert channel.queue_delete("q").method.message_count == 20
+        assert node.call("EXISTS", "q") == 0
