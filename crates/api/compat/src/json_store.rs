@@ -9,6 +9,7 @@
 //! the native API for them.
 
 use api_http::auth::AuthResult;
+use api_http::bulk_limit;
 use api_http::context::{Admission, RequestContext};
 use api_http::problem::status_of;
 use api_http::request::Method;
@@ -64,7 +65,7 @@ pub async fn admit(ctx: &mut RequestContext<'_>) -> Result<Admission<KeyAction>,
     };
     let session = ctx.executor.session();
     (session.protocol, session.db) = (Protocol::Resp3, DbId(0));
-    let body_bytes_max = ctx.executor.server().settings.bulk_bytes_max();
+    let body_bytes_max = bulk_limit::of_body(ctx).await;
     Ok(Admission::Yes { endpoint: action, body_bytes_max, may_wait: false })
 }
 

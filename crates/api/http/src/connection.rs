@@ -504,6 +504,9 @@ impl HttpConnection {
     }
 
     /// Receives the body. Returns `None` if it was refused.
+    ///
+    /// # Errors
+    /// `Forwarded`: this follower has no memory for it, and has read nothing of it.
     async fn body(
         &mut self,
         buffers: &mut RequestBuffers,
@@ -519,6 +522,9 @@ impl HttpConnection {
             return Ok(refuse_body(buffers, 413, &too_large(bytes_max)));
         }
         if !self.body_memory.could_fit(announced) && !self.body_memory.resize(announced) {
+            if self.executor.stays() && self.executor.server().must_forward() {
+                return Err(End::Forwarded);
+            }
             return Ok(refuse_for_memory(buffers));
         }
         if head.expects_continue && after_head.is_empty() {

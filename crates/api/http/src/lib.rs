@@ -23,6 +23,7 @@
 //! | `request.rs`         | a parsed request                                                    |
 //! | `arguments.rs`       | the body of a request, and the arguments of its commands            |
 //! | `incoming.rs`        | a body that is received in parts, of any size                       |
+//! | `bulk_limit.rs`      | the value of `proto-max-bulk-len` that applies to a request         |
 //! | `options.rs`         | headers that change the meaning of a request                        |
 //! | `auth.rs`            | the user of a request                                               |
 //! | `response.rs`        | the response to a request                                           |
@@ -55,6 +56,7 @@
 pub mod arguments;
 pub mod auth;
 pub mod blobs;
+pub mod bulk_limit;
 mod connection;
 pub mod console;
 pub mod context;

@@ -123,6 +123,7 @@ async fn answer_here(server: Arc<Server>, db: DbId, topic: Topic, body: Vec<u8>)
         Topic::Spread => Some(check_brokers(&server, db).await.err().unwrap_or_default().into_bytes()),
         Topic::Amqp => server.protocol_of(Port::Amqp)?.answer(body).await,
         Topic::Management => server.protocol_of(Port::AmqpHttp)?.answer(body).await,
+        Topic::Setting => server.answer_setting(&body),
         Topic::RollCall => None,
     }
 }

@@ -113,6 +113,8 @@ net::tags! {
         Management = 3,
         /// What a member has kept from before an election. Any member answers it.
         RollCall = 4,
+        /// The value of a node setting. It needs the feature `failover`.
+        Setting = 5,
     }
 }
 

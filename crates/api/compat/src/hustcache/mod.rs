@@ -74,7 +74,7 @@ pub fn find(name: &str) -> Option<Endpoint> {
 /// # Errors
 /// [`CallError::Ended`] if the connection must close.
 pub async fn admit(name: &str, ctx: &mut HustContext<'_>) -> Result<Admission<Endpoint>, CallError> {
-    ensure_address(ctx)?;
+    ensure_address(ctx).await?;
     if bytes_max(ctx) == 0 {
         ctx.response.status(500);
         return Ok(Admission::No);

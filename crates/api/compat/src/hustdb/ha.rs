@@ -206,7 +206,7 @@ fn own_address(server: &Server, placement: &Placement) -> Result<Option<SocketAd
 /// # Errors
 /// [`CallError::Ended`] if the connection must close.
 pub async fn admit(name: &str, ctx: &mut HustContext<'_>) -> Result<Admission<&'static Endpoint>, CallError> {
-    ensure_address(ctx)?;
+    ensure_address(ctx).await?;
     if !is_logged_in(ctx).await? {
         return Ok(Admission::No);
     }

@@ -34,6 +34,7 @@ use service::executor::{CallError, ErrorCode, ErrorReply};
 use service::socket::End;
 use std::net::IpAddr;
 use std::ops::Range;
+use tokio::time::Instant;
 use wire::reply::Protocol;
 
 /// A parameter is invalid.
@@ -152,15 +153,23 @@ fn find_item(name: &str) -> Option<&'static Item> {
     ITEMS.binary_search_by_key(&name, |item| item.name).ok().map(|index| &ITEMS[index])
 }
 
-/// Closes the connection if the client's address is not allowed.
-pub fn ensure_address(ctx: &HustContext<'_>) -> Result<(), CallError> {
-    let allowed = ctx.executor.server().settings.text(const { SettingId::of("hustdb-allow") });
-    if allowed.is_empty() {
-        return Ok(());
-    }
-    let peer = ctx.socket.peer();
-    let is_it = |address: &str| address.parse::<IpAddr>().ok() == peer;
-    if allowed.split_whitespace().any(is_it) { Ok(()) } else { Err(End::Closed.into()) }
+/// Closes the connection if the client's address is not allowed. If database 0 is whole, the leader's list decides.
+pub async fn ensure_address(ctx: &mut HustContext<'_>) -> Result<(), CallError> {
+    let id = const { SettingId::of("hustdb-allow") };
+    let client = &*ctx.socket;
+    let admits = |allowed: &str| {
+        allowed.is_empty() || allowed.split_whitespace().any(|address| address.parse::<IpAddr>().ok() == client.peer())
+    };
+    let server = ctx.executor.server();
+    let is_allowed = if server.follows_leader_settings(DbId(0)) {
+        let begun = Instant::now();
+        let is_allowed = admits(&Box::pin(server.leader_setting(DbId(0), id, admits)).await);
+        ctx.executor.note_wait_of(begun.elapsed(), ctx.socket).await;
+        is_allowed
+    } else {
+        admits(&server.settings.text(id))
+    };
+    if is_allowed { Ok(()) } else { Err(End::Closed.into()) }
 }
 
 /// Checks the password. If it is missing or wrong, responds and returns false.
@@ -185,7 +194,7 @@ pub fn unauthorized(response: &mut Response) {
 /// # Errors
 /// [`CallError::Ended`] if the connection must close.
 pub async fn admit(name: &str, ctx: &mut HustContext<'_>) -> Result<Admission<HustdbPath>, CallError> {
-    ensure_address(ctx)?;
+    ensure_address(ctx).await?;
     if !is_logged_in(ctx).await? {
         return Ok(Admission::No);
     }

@@ -103,7 +103,7 @@ static ENDPOINTS: &[Endpoint] = &[
 /// # Errors
 /// [`CallError::Ended`] if the connection must close.
 pub async fn admit(name: &str, ctx: &mut HustContext<'_>) -> Result<Admission<&'static Endpoint>, CallError> {
-    ensure_address(ctx)?;
+    ensure_address(ctx).await?;
     if !is_logged_in(ctx).await? {
         return Ok(Admission::No);
     }

@@ -78,7 +78,7 @@ static ENDPOINTS: &[Endpoint] = &[
 /// # Errors
 /// [`CallError::Ended`] if the connection must close.
 pub async fn admit(name: &str, ctx: &mut HustContext<'_>) -> Result<Admission<Endpoint>, CallError> {
-    ensure_address(ctx)?;
+    ensure_address(ctx).await?;
     if !is_logged_in(ctx).await? {
         return Ok(Admission::No);
     }

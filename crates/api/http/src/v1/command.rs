@@ -11,6 +11,7 @@ use super::reply::{Bytes, put_json};
 use super::routing::RouteMatch;
 use crate::context::RequestContext;
 use crate::problem::{refuse, status_of};
+use crate::{bulk_limit, placement};
 use base::json::put_string;
 use engine::acl::may_run;
 use engine::run;
@@ -166,7 +167,12 @@ fn first_replies(reply: &[u8], count: usize) -> Value {
 /// exceed the largest size of an argument, no further command runs.
 async fn each(ctx: &mut RequestContext<'_>, commands: &ArgsQueue) -> Result<Value, CallError> {
     ctx.executor.await_turns(commands, ctx.socket).await?;
-    let bytes_max = ctx.executor.server().settings.bulk_bytes_max();
+    // Reports about a node must not wait for a leader.
+    let bytes_max = if placement::has_only_reports(commands) {
+        ctx.executor.server().settings.bulk_bytes_max()
+    } else {
+        bulk_limit::of_replies(ctx).await
+    };
     let (mut replies, earlier_write) = (Vec::with_capacity(commands.count()), ctx.executor.last_write());
     let mut timeslice = clients::Timeslice::default();
     while replies.len() < commands.count() {

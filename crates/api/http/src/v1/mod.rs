@@ -59,6 +59,7 @@ mod subscribe;
 mod validation;
 
 use crate::auth::AuthResult;
+use crate::bulk_limit;
 use crate::context::{Admission, RequestContext};
 use crate::event_stream::Events;
 use crate::incoming::Incoming;
@@ -96,7 +97,7 @@ pub async fn admit(ctx: &mut RequestContext<'_>) -> Result<Admission<RouteMatch>
         if matches!(found.route().action, Action::BlobPut) {
             return Ok(Admission::Streams);
         }
-        let body_bytes_max = ctx.executor.server().settings.bulk_bytes_max();
+        let body_bytes_max = bulk_limit::of_body(ctx).await;
         return Ok(Admission::Yes { endpoint: found, body_bytes_max, may_wait: found.route().may_wait });
     }
     cors::allow(ctx);
