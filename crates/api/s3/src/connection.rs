@@ -4,8 +4,9 @@
 //! waited for over a second, its remaining commands are refused.
 //!
 //! A follower serves a connection itself, and sends only commands to the leader (ADR 0044). If the leader does not agree, the
-//! follower forwards the connection, unless it is a health check. It also forwards one that begins with a request for the event
-//! stream. When the leader changes, forwarded connections end after the current request, and clients reconnect.
+//! follower forwards the connection, unless it is a health check. With the feature `failover`, it can do so at any request, such as an
+//! upload for which only the leader has room. It also forwards a connection that begins with a request for the event stream. When the
+//! leader changes, forwarded connections end after the current request, and clients reconnect.
 //!
 //! Limits: a request head has at most [`HEAD_BYTES_MAX`] and must arrive within [`HEAD_SECONDS_MAX`]; XML has at most
 //! [`XML_BYTES_MAX`]. Request and response bodies have the same minimum transfer rate as in the HTTP API.
@@ -28,11 +29,11 @@ use crate::signature::{self, Signing};
 use crate::startup::StartupBuckets;
 use crate::table::Table;
 use crate::withheld::{self, SecondPass};
-use crate::{browsers, forms, minio_paths, root_key, signature_v2, signature_v4, workarounds, xml_body};
+use crate::{browsers, forms, minio_paths, root_key, signature_v2, signature_v4, unread, workarounds, xml_body};
 use base::number::parse_u64;
 use clients::Client;
 use hyper::body::Incoming;
-use hyper::header::{CONNECTION, CONTENT_LENGTH, HeaderName, HeaderValue};
+use hyper::header::{CONNECTION, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -44,12 +45,14 @@ use s3s::{Body, HttpError, S3Error, S3Result, s3_error};
 use service::forwarding::{ForwardResult, forward};
 use service::protocol::Accepted;
 use service::socket::{CLIENT_MIN_RATE, Socket};
+use std::collections::VecDeque;
 use std::io::{self, IoSlice};
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
 /// Maximum size of a request head.
@@ -60,6 +63,8 @@ const HEAD_SECONDS_MAX: u64 = 60;
 const LEADER_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Maximum size of an XML request body.
 const XML_BYTES_MAX: usize = 4 << 20;
+/// The headers with the length of an upload. One that is sent in chunks has only the second.
+const LENGTH_HEADERS: [&str; 2] = ["content-length", "x-amz-decoded-content-length"];
 
 /// Settings of `s3s`.
 static CONFIG: LazyLock<Arc<StaticConfigProvider>> = LazyLock::new(|| config(None));
@@ -77,6 +82,8 @@ fn config(skew_seconds_max: Option<u32>) -> Arc<StaticConfigProvider> {
 /// The client's socket: counts its bytes, and ends if the client is killed or reads too slowly.
 struct ClientStream {
     presence: Arc<Presence>,
+    /// What was read from the socket before `hyper` got it, here or on the client's node.
+    read_ahead: VecDeque<u8>,
     client: Arc<Client>,
     /// The write timeout, which runs while the client does not read.
     timeout: Option<Pin<Box<Sleep>>>,
@@ -85,7 +92,7 @@ struct ClientStream {
 
 impl Drop for ClientStream {
     fn drop(&mut self) {
-        self.presence.close();
+        drop(self.presence.take());
     }
 }
 
@@ -94,9 +101,13 @@ fn killed() -> io::Error {
 }
 
 impl AsyncRead for ClientStream {
-    fn poll_read(self: Pin<&mut Self>, ctx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(mut self: Pin<&mut Self>, ctx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if self.client.was_killed() {
             return Poll::Ready(Err(killed()));
+        }
+        if !self.read_ahead.is_empty() {
+            let read = io::Read::read(&mut self.read_ahead, buffer.initialize_unfilled());
+            return Poll::Ready(read.map(|bytes| buffer.advance(bytes)));
         }
         let before = buffer.filled().len();
         let read = Pin::new(&mut *self.presence.stream()).poll_read(ctx, buffer);
@@ -115,6 +126,15 @@ impl AsyncRead for ClientStream {
 }
 
 impl ClientStream {
+    /// A socket whose next read returns `unread`. `None` if `hyper` has not written all of an earlier response.
+    fn into_socket(mut self, unread: Vec<u8>) -> Option<Socket> {
+        let stream = self.presence.take().filter(|_| self.timeout.is_none())?;
+        let mut socket = Socket::new(stream, Arc::clone(&self.client));
+        socket.read_ahead = unread.into();
+        socket.read_ahead.append(&mut self.read_ahead);
+        Some(socket)
+    }
+
     /// Counts the bytes of a write, or fails it if it must not wait any longer.
     fn after_write(&mut self, ctx: &mut Context<'_>, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         match written {
@@ -174,19 +194,32 @@ async fn first_bytes(socket: &mut Socket) -> Option<Vec<u8>> {
 /// The length of the body, if these first bytes of a connection have it. Otherwise 0.
 fn announced_bytes(start: &[u8]) -> u64 {
     let head = start.to_ascii_lowercase();
-    let length = head.split(|byte| *byte == b'\n').find_map(|line| line.strip_prefix(b"content-length:"));
+    let lines = || head.split(|byte| *byte == b'\n');
+    length_of(|name| lines().find_map(|line| line.strip_prefix(name.as_bytes())?.strip_prefix(b":")))
+}
+
+/// The length of an upload, or 0 if it is unknown. `header` returns the value of a header.
+fn length_of<'h>(header: impl Fn(&str) -> Option<&'h [u8]>) -> u64 {
+    let length = LENGTH_HEADERS.into_iter().find_map(header);
     length.and_then(|length| parse_u64(length.trim_ascii())).unwrap_or(0).min(OBJECT_BYTES_MAX)
 }
 
 /// Serves a client until its connection ends.
-pub async fn serve(accepted: Accepted, buckets: Arc<StartupBuckets>) {
+pub async fn serve(mut accepted: Accepted, buckets: Arc<StartupBuckets>) {
+    while let Some(returned) = serve_until_unread(accepted, Arc::clone(&buckets)).await {
+        accepted = returned;
+    }
+}
+
+/// Returns the connection if the leader must serve its next request, which is then in [`Socket::read_ahead`].
+async fn serve_until_unread(accepted: Accepted, buckets: Arc<StartupBuckets>) -> Option<Accepted> {
     let mut executor = accepted.executor("s3");
-    let Accepted { server, port, mut socket, forwarded, .. } = accepted;
+    let Accepted { server, port, mut socket, forwarded, is_replayed } = accepted;
     // Set before forwarding, so that it also applies on a leader without a root key.
     executor.session().needs_password |= root_key::is_set(&server.settings);
     let (mut is_local_check, mut calls_leader) = (false, false);
-    if server.must_forward() {
-        let Some(start) = first_bytes(&mut socket).await else { return };
+    if server.must_forward() && socket.read_ahead.is_empty() {
+        let start = first_bytes(&mut socket).await?;
         let begun = Instant::now();
         is_local_check = minio_paths::begins_health_check(&start);
         // A connection that is opened during an election must outlive the next one, too.
@@ -199,47 +232,72 @@ pub async fn serve(accepted: Accepted, buckets: Arc<StartupBuckets>) {
             server.tell_leader(config::Port::S3, &[], LEADER_WAIT_MAX).await;
         }
         executor.note_wait_of(begun.elapsed(), &mut socket).await;
-        if !calls_leader
-            && !is_local_check
-            && forward(&mut executor, &mut socket, port, &mut Vec::new()).await != ForwardResult::BecameLeader
-        {
-            return;
+    }
+    if server.must_forward() && !calls_leader && !is_local_check {
+        let mut input = Vec::new();
+        if forward(&mut executor, &mut socket, port, &mut input).await != ForwardResult::BecameLeader {
+            return None;
         }
+        socket.unread(&input);
     }
     calls_leader |= forwarded.is_none() && !is_local_check && server.has_failover();
     let is_loopback = socket.peer().is_some_and(|peer| peer.is_loopback());
     let client = Arc::clone(socket.client());
+    let read_ahead = std::mem::take(&mut socket.read_ahead);
     let presence = Arc::new(Presence::new(socket.into_stream()));
-    let port = forwarded.is_none().then_some(port);
-    let api = Arc::new(Api::new(executor, Arc::clone(&presence), is_loopback, port, calls_leader));
-    let (service, interim) = (builder_of(&api, &CONFIG).build(), Arc::<Interim>::default());
-    let stream = TokioIo::new(ClientStream { presence, client, timeout: None, interim: Arc::clone(&interim) });
+    let own_port = forwarded.is_none().then_some(port);
+    let api = Arc::new(Api::new(executor, Arc::clone(&presence), is_loopback, own_port, calls_leader));
+    let stream = ClientStream { presence, read_ahead, client, timeout: None, interim: Arc::default() };
+    let socket = serve_requests(api, buckets, stream, is_local_check).await?;
+    Some(Accepted { server, port, socket, forwarded, is_replayed })
+}
+
+/// Lets `hyper` serve a connection. Returns its socket as [`serve_until_unread`] does.
+async fn serve_requests(
+    api: Arc<Api>,
+    buckets: Arc<StartupBuckets>,
+    stream: ClientStream,
+    is_local_check: bool,
+) -> Option<Socket> {
+    let server = Arc::clone(&api.server);
+    let needs_leadership = !is_local_check && !api.calls_leader;
+    let service = builder_of(&api, &CONFIG).build();
+    let interim = Arc::clone(&stream.interim);
+    let (to_leader, mut for_leader) = mpsc::channel(1);
     let handler = service_fn(move |request| {
         let continued = interim.schedule(&request);
-        let task = tokio::spawn(respond(Arc::clone(&api), Arc::clone(&buckets), service.clone(), request));
+        let responded = respond(Arc::clone(&api), Arc::clone(&buckets), service.clone(), request, to_leader.clone());
+        let task = tokio::spawn(responded);
         async {
             if let Some(continued) = continued {
                 _ = continued.await;
             }
             // The task is cancelled when the server stops.
-            task.await.unwrap_or_else(|error| Err(HttpError::new(Box::new(error))))
+            match task.await.unwrap_or_else(|error| Err(HttpError::new(Box::new(error)))).transpose() {
+                Some(response) => response,
+                None => std::future::pending().await,
+            }
         }
     });
-    let served = http1::Builder::new()
+    let mut served = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(Duration::from_secs(HEAD_SECONDS_MAX))
         .max_buf_size(HEAD_BYTES_MAX)
         .keep_alive(!is_local_check)
-        .serve_connection(stream, handler);
-    let mut served = pin!(served);
+        .serve_connection(TokioIo::new(stream), handler);
     let ended = tokio::select! {
-        ended = served.as_mut() => ended,
-        () = server.await_leadership_loss(), if !is_local_check && !calls_leader => {
-            served.as_mut().graceful_shutdown();
+        ended = &mut served => ended,
+        () = server.await_leadership_loss(), if needs_leadership => {
+            Pin::new(&mut served).graceful_shutdown();
             served.await
+        }
+        Some(request) = for_leader.recv() => {
+            let http1::Parts { io, read_buf, .. } = served.into_parts();
+            return io.into_inner().into_socket(unread::bytes_of(request, &read_buf));
         }
     };
     tracing::debug!(?ended, "S3 connection closed");
+    None
 }
 
 fn builder_of(api: &Arc<Api>, config: &Arc<StaticConfigProvider>) -> S3ServiceBuilder {
@@ -262,12 +320,15 @@ fn ask_to_reconnect() -> Result<Response<Body>, HttpError> {
     Ok(response)
 }
 
+/// Returns `None` if it has passed the request to `to_leader` instead.
 async fn respond(
     api: Arc<Api>,
     buckets: Arc<StartupBuckets>,
     service: S3Service,
     request: Request<Incoming>,
-) -> Result<Response<Body>, HttpError> {
+    to_leader: mpsc::Sender<Request<Incoming>>,
+) -> Result<Option<Response<Body>>, HttpError> {
+    let may_forward = api.calls_leader && api.server.has_failover() && unread::is_possible(&request);
     let (parts, body) = request.into_parts();
     api.begin_request();
     let summary = RequestSummary::of(&parts);
@@ -275,6 +336,11 @@ async fn respond(
     let mut response = if let Some(response) = minio_paths::respond(&api, &buckets, &parts).await {
         response
     } else if api.server.must_forward() && !may_serve_as_follower(&api, &parts).await {
+        if may_forward && api.server.has_quorum() {
+            // If this fails, the connection has ended.
+            drop(to_leader.try_send(Request::from_parts(parts, body)));
+            return Ok(None);
+        }
         ask_to_reconnect()?
     } else {
         if !api.server.must_forward() {
@@ -305,13 +371,12 @@ async fn respond(
     {
         response.headers_mut().extend(headers);
     }
-    Ok(response)
+    Ok(Some(response))
 }
 
 async fn may_serve_as_follower(api: &Api, parts: &Parts) -> bool {
-    let length = parts.headers.get(CONTENT_LENGTH).and_then(|length| parse_u64(length.as_bytes()));
-    let upload_bytes =
-        matches!(parts.method, Method::PUT | Method::POST).then_some(length.unwrap_or(0).min(OBJECT_BYTES_MAX));
+    let length = length_of(|name| parts.headers.get(name).map(HeaderValue::as_bytes));
+    let upload_bytes = matches!(parts.method, Method::PUT | Method::POST).then_some(length);
     api.calls_leader && api.server.blob_io().may_serve(upload_bytes, LEADER_WAIT_MAX).await
 }
 

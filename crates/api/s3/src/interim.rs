@@ -26,11 +26,17 @@ struct Unsent {
     _sent: oneshot::Sender<()>,
 }
 
+/// Whether a request asks for `100 Continue`. Then `hyper` reads nothing of its body until that is polled.
+pub fn is_expected(request: &Request<Incoming>) -> bool {
+    let expectation = request.headers().get_all(EXPECT).iter().next_back();
+    request.version() == Version::HTTP_11
+        && expectation.is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"))
+}
+
 impl Interim {
     /// Schedules `100 Continue` if the request needs it. The receiver completes when it is sent.
     pub fn schedule(&self, request: &Request<Incoming>) -> Option<oneshot::Receiver<()>> {
-        let expects = request.headers().get(EXPECT)?.as_bytes().eq_ignore_ascii_case(b"100-continue");
-        (expects && request.version() == Version::HTTP_11 && request.body().is_end_stream()).then(|| {
+        (is_expected(request) && request.body().is_end_stream()).then(|| {
             let (sender, receiver) = oneshot::channel();
             *self.0.lock() = Some(Unsent { rest: CONTINUE, _sent: sender });
             receiver

@@ -9,6 +9,7 @@
 //! |---|---|
 //! | `connection.rs` | serves a connection |
 //! | `presence.rs` | whether the client of a request has given up |
+//! | `unread.rs` | takes a request back from `hyper`, to forward it |
 //! | `interim.rs` | `100 Continue` for an empty body |
 //! | `root_key.rs`, `startup.rs`, `minio_paths.rs` | the root key, buckets created at startup, and MinIO's health checks |
 //! | `test_keys.rs` | the well-known access keys of `larder dev` |
@@ -81,6 +82,7 @@ mod snowball;
 mod startup;
 mod table;
 mod test_keys;
+mod unread;
 mod uploads;
 mod withheld;
 mod workarounds;

@@ -24,14 +24,14 @@ impl Presence {
         Presence { stream: Mutex::new(Some(stream)), received_at: Mutex::new(Instant::now()) }
     }
 
-    /// The socket, for the connection. It must not have called [`Presence::close`].
+    /// The socket, for the connection. It must not have called [`Presence::take`].
     pub fn stream(&self) -> MappedMutexGuard<'_, Stream> {
         MutexGuard::map(self.stream.lock(), |stream| stream.as_mut().expect("the connection has not ended"))
     }
 
-    /// Closes the socket, although a request may still run.
-    pub fn close(&self) {
-        *self.stream.lock() = None;
+    /// Takes the socket away, although a request may still run.
+    pub fn take(&self) -> Option<Stream> {
+        self.stream.lock().take()
     }
 
     /// Notes that bytes have arrived.
