@@ -27,8 +27,9 @@ pub use blobs::{Md5, ReadError, Unnamed};
 
 use self::download::BlobReader;
 use self::remote::FileLease;
-use self::upload::{Checksummer, run_blocking};
+use self::upload::{Checksummer, REWRITE_COUNT_MAX, run_blocking};
 use crate::Server;
+use crate::shards::LEADER_WAIT_MAX;
 use base::BlobFileId;
 use base::checksum::Crc64;
 use clients::failures::Failure;
@@ -158,17 +159,30 @@ impl BlobIo<'_> {
         }
     }
 
-    /// Makes links to the files of a blob, for a copy.
+    /// Makes links to the files of a blob, for a copy. If the leader changes meanwhile, the next one makes them.
     ///
     /// # Errors
     /// `Absent` if the blob was deleted or replaced meanwhile.
     pub async fn link(self, blob_files: &[(BlobFileId, u64)]) -> Result<Vec<Unnamed>, ReadError> {
-        let linked = if self.is_remote() {
-            self.0.remote_blobs().link_on_leader(blob_files).await
-        } else {
-            self.link_here(blob_files).await
-        };
-        linked.inspect_err(|error| self.note_copy(error))
+        let mut retry_count = 0;
+        loop {
+            let leader = self.0.leader();
+            let linked = if self.is_remote() {
+                self.0.remote_blobs().link_on_leader(blob_files).await
+            } else {
+                self.link_here(blob_files).await
+            };
+            let retries = matches!(&linked, Err(ReadError::Io(error)) if error.kind() == io::ErrorKind::NotConnected)
+                && self.0.has_failover()
+                && retry_count < REWRITE_COUNT_MAX
+                && self.0.remote_blobs().may_serve(LEADER_WAIT_MAX).await
+                // The same node may lead again, so one attempt is made in any case.
+                && (self.0.leader() != leader || retry_count == 0);
+            if !retries {
+                return linked.inspect_err(|error| self.note_copy(error));
+            }
+            retry_count += 1;
+        }
     }
 
     /// As [`BlobIo::link`], on the leader.

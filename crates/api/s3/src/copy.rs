@@ -2,12 +2,16 @@
 //!
 //! The bytes of large objects are not copied: both objects link to the same files. A range that does not cover whole
 //! files is read and written again.
+//!
+//! Only the leader that has made a link may name it. So if the leader changes before that, the copy begins again.
 
 use crate::access::RequiredAccess;
 use crate::api::{Api, ArgsBuilder};
 use crate::checksums::{Algorithm, BodyHasher, ExpectedChecksums, StoredChecksum};
 use crate::errors::{WithDetail, precondition_failed};
-use crate::objects::{ATTEMPTS_MAX, ensure_version, parts_count, put_conditions, set_checksum, strong_etag, timestamp};
+use crate::objects::{
+    ATTEMPTS_MAX, NamingError, ensure_version, parts_count, put_conditions, set_checksum, strong_etag, timestamp,
+};
 use crate::properties::{Properties, checksum_of, properties};
 use crate::receive::{requested_algorithm, write_error};
 use crate::uploads::{Part, put_part};
@@ -184,7 +188,10 @@ pub async fn object(api: &Api, request: S3Request<CopyObjectInput>) -> S3Result<
         } else {
             let Some(files) = linked(api, &blob).await? else { continue };
             let mut args = ArgsBuilder::blob("COMMIT", &input.bucket, &input.key);
-            api.commit_files(&input.bucket, files, args.append(&options)).await?
+            match api.commit_files(&input.bucket, files, args.append(&options)).await {
+                Err(NamingError::Lost(_)) if api.server.has_failover() => continue,
+                committed => committed?,
+            }
         };
         let mut result = CopyObjectResult {
             e_tag: Some(strong_etag(&String::from_utf8_lossy(&etag))),
@@ -198,7 +205,7 @@ pub async fn object(api: &Api, request: S3Request<CopyObjectInput>) -> S3Result<
             ..CopyObjectOutput::default()
         }));
     }
-    Err(s3_error!(SlowDown, "the source is replaced all the time"))
+    Err(s3_error!(SlowDown, "the source is replaced all the time, or there are too many uploads"))
 }
 
 /// The bytes `first-last` that a header names, both included.
@@ -262,9 +269,12 @@ pub async fn part(api: &Api, request: S3Request<UploadPartCopyInput>) -> S3Resul
         let mut result =
             CopyPartResult { last_modified: Some(timestamp(api.server.now().0)), ..CopyPartResult::default() };
         set_checksum!(result, &part.sum);
-        let etag = put_part(api, &input.bucket, &input.key, &input.upload_id, input.part_number, part).await?;
+        let etag = match put_part(api, &input.bucket, &input.key, &input.upload_id, input.part_number, part).await {
+            Err(NamingError::Lost(_)) if api.server.has_failover() => continue,
+            stored => stored?,
+        };
         result.e_tag = Some(strong_etag(&etag));
         return Ok(S3Response::new(UploadPartCopyOutput { copy_part_result: Some(result), ..Default::default() }));
     }
-    Err(s3_error!(SlowDown, "the source is replaced all the time"))
+    Err(s3_error!(SlowDown, "the source is replaced all the time, or there are too many uploads"))
 }

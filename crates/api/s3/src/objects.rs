@@ -36,6 +36,21 @@ use wire::value::Value;
 /// How often a read is attempted if the object is replaced concurrently.
 pub const ATTEMPTS_MAX: usize = 5;
 
+/// Why files got no name.
+pub enum NamingError {
+    /// No leader took them, so the command has changed nothing.
+    Lost(S3Error),
+    /// The command has failed, or its outcome is unknown.
+    Command(S3Error),
+}
+
+impl From<NamingError> for S3Error {
+    fn from(error: NamingError) -> S3Error {
+        let (NamingError::Lost(error) | NamingError::Command(error)) = error;
+        error
+    }
+}
+
 /// A year after 9999 cannot be written as a date.
 pub const TIME_MS_MAX: i64 = 253_402_214_400_000;
 
@@ -98,7 +113,7 @@ impl Api {
         bucket: &str,
         files: Vec<Unnamed>,
         args: &ArgsBuilder,
-    ) -> S3Result<Vec<u8>> {
+    ) -> Result<Vec<u8>, NamingError> {
         Ok(self.name_files(bucket, files, (args, 4), S3ErrorCode::NoSuchUpload).await?.to_bytes())
     }
 
@@ -109,19 +124,19 @@ impl Api {
         files: Vec<Unnamed>,
         (args, at): (&ArgsBuilder, usize),
         lost: S3ErrorCode,
-    ) -> S3Result<Value> {
+    ) -> Result<Value, NamingError> {
         let Some(mut offer) = Offer::new(&self.server, files).await else {
-            return Err(s3_error!(SlowDown, "there are too many uploads"));
+            return Err(NamingError::Lost(s3_error!(SlowDown, "there are too many uploads")));
         };
         let stored = loop {
             let mut args = args.slices();
             args.insert(at, offer.id());
             match self.run(RequiredAccess::Write(bucket), &args).await {
                 Err(error) if *error.code() == lost => {}
-                stored => break stored,
+                stored => break stored.map_err(NamingError::Command),
             }
             if !offer.renew().await {
-                break Err(s3_error!(ServiceUnavailable, "{OFFER_LOST}"));
+                break Err(NamingError::Lost(s3_error!(ServiceUnavailable, "{OFFER_LOST}")));
             }
         };
         offer.withdraw().await;

@@ -13,7 +13,7 @@ use crate::api::{Api, ArgsBuilder, no_such_file};
 use crate::checksums::{Algorithm, StoredChecksum, combine, multipart_etag, part_checksums_text};
 use crate::errors::WithDetail;
 use crate::listing::{Encoding, count_of, delimiter, owner_named, text};
-use crate::objects::{checksum_type, put_conditions, set_checksum, strong_etag, timestamp};
+use crate::objects::{NamingError, checksum_type, put_conditions, set_checksum, strong_etag, timestamp};
 use crate::properties::{checksum_of, properties};
 use crate::receive::{IncomingBody, Stored, algorithm_of_trailer, expected_checksums, requested_algorithm};
 use crate::workarounds::echoed;
@@ -86,7 +86,14 @@ fn ensure_number(number: i32) -> S3Result<()> {
 }
 
 /// Adds a part to an upload. Returns its ETag.
-pub async fn put_part(api: &Api, bucket: &str, key: &str, upload: &str, number: i32, part: Part) -> S3Result<String> {
+pub async fn put_part(
+    api: &Api,
+    bucket: &str,
+    key: &str,
+    upload: &str,
+    number: i32,
+    part: Part,
+) -> Result<String, NamingError> {
     let mut args = ArgsBuilder::blob("PART", bucket, key);
     args.add(upload).add(number.to_string()).add("ETAG").add(&part.md5);
     args.meta(":checksum", part.sum.as_ref().map(StoredChecksum::text));

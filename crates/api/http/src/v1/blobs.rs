@@ -308,7 +308,7 @@ pub async fn put_files(
     ctx: &mut RequestContext<'_>,
     files: Vec<Unnamed>,
 ) -> Result<(), CallError> {
-    let done = name(blob_ref, ctx, files, None).await;
+    let done = name(blob_ref, ctx, files).await;
     finish_response(ctx, done)
 }
 
@@ -375,7 +375,7 @@ async fn put_whole(blob_ref: BlobRef<'_>, ctx: &mut RequestContext<'_>, incoming
         }
     }
     let (blob_files, _) = receive(ctx, incoming, &first, false).await?;
-    name(BlobRef { md5: incoming.md5(), ..blob_ref }, ctx, blob_files, None).await
+    name(BlobRef { md5: incoming.md5(), ..blob_ref }, ctx, blob_files).await
 }
 
 /// Stores a blob with the bytes of another one. Large ones are not copied: both have links to the same files.
@@ -401,7 +401,12 @@ async fn copy(blob_ref: BlobRef<'_>, ctx: &mut RequestContext<'_>, source: BlobR
         let linked = ctx.executor.server().blob_io().link(&blob.blob_files).await;
         ctx.executor.note_wait(since_ns, ctx.socket).await;
         match linked {
-            Ok(blob_files) => return name(blob_ref, ctx, blob_files, Some(&blob)).await,
+            Ok(blob_files) => match try_name(blob_ref, ctx, blob_files, Some(&blob)).await? {
+                Naming::Done => return Ok(()),
+                // Only the leader that has made a link may name it.
+                Naming::Lost(_) if ctx.executor.server().has_failover() => {}
+                Naming::Lost(detail) => return Err(fail(ctx, 503, detail)),
+            },
             // It was replaced at this moment.
             Err(ReadError::Absent(_)) => {}
             Err(ReadError::Io(error)) => return Err(unwritable(ctx, &error)),
@@ -411,28 +416,44 @@ async fn copy(blob_ref: BlobRef<'_>, ctx: &mut RequestContext<'_>, source: BlobR
             }
         }
     }
-    Err(fail(ctx, 503, "the source is replaced all the time"))
+    Err(fail(ctx, 503, "the source is replaced all the time, or there are too many uploads"))
+}
+
+/// The result of [`try_name`].
+enum Naming {
+    Done,
+    /// No leader took the files, so nothing has changed. With the reason for a client.
+    Lost(&'static str),
 }
 
 /// Gives these files a name, or removes them.
-async fn name(
+async fn name(blob_ref: BlobRef<'_>, ctx: &mut RequestContext<'_>, blob_files: Vec<Unnamed>) -> Result<(), Failed> {
+    match try_name(blob_ref, ctx, blob_files, None).await? {
+        Naming::Done => Ok(()),
+        Naming::Lost(detail) => Err(fail(ctx, 503, detail)),
+    }
+}
+
+/// As [`name`], but sets no response if the files are lost. A copy gets the fields of its `source`.
+async fn try_name(
     blob_ref: BlobRef<'_>,
     ctx: &mut RequestContext<'_>,
     blob_files: Vec<Unnamed>,
     source: Option<&BlobInfo>,
-) -> Result<(), Failed> {
+) -> Result<Naming, Failed> {
     let since_ns = env::monotonic_ns();
     let Some(mut offer) = Offer::new(ctx.executor.server(), blob_files).await else {
-        return Err(fail(ctx, 503, TOO_MANY));
+        ctx.executor.note_wait(since_ns, ctx.socket).await;
+        return Ok(Naming::Lost(TOO_MANY));
     };
     let stored = loop {
         ctx.executor.note_wait(since_ns, ctx.socket).await;
         match commit(blob_ref, ctx, offer.id(), source).await {
             Err(CallError::Reply(error)) if error.code() == ErrorCode::NoUpload => {}
-            stored => break stored.map_err(Failed::Call),
+            stored => break stored.map(|()| Naming::Done).map_err(Failed::Call),
         }
         if !offer.renew().await {
-            break Err(fail(ctx, 503, OFFER_LOST));
+            break Ok(Naming::Lost(OFFER_LOST));
         }
     };
     offer.withdraw().await;
