@@ -4,18 +4,22 @@ import contextlib
 import http.client
 import json
 import random
+import shutil
 import socket
 import time
-from collections.abc import Iterator
+import uuid
+from collections.abc import Callable, Iterator
 from urllib.parse import urlsplit
 
 import pytest
 
 from tests.harness import Background, Cluster, Http, Node, encode, wait_until
 from tests.harness.features import start_forwarding_cluster
+from tests.harness.placement import holders, wait_for_copies
 from tests.harness.s3_server import KEY, SECRET, s3_client
+from tests.harness.shards import detach
 
-OPTIONS = {"s3": True, "ports": ["hustdb", "kalavara", "kalavara-volume", "minikeyvalue"]}
+OPTIONS = {"s3": True, "ports": ["hustdb", "json", "kalavara", "kalavara-volume", "minikeyvalue"]}
 BODY = random.Random(1).randbytes(600_000)
 CORS = {"CORSRules": [{"AllowedMethods": ["GET"], "AllowedOrigins": ["https://shop.example"]}]}
 
@@ -48,11 +52,32 @@ def tenant(cluster: Cluster, name: str, quota: str, limit: int) -> list[Http]:
     return clients
 
 
+@contextlib.contextmanager
+def configured(node: Node, name: str, value: object) -> Iterator[None]:
+    before = node.call("CONFIG", "GET", name)[1]
+    assert node.call("CONFIG", "SET", name, value) == b"OK"
+    try:
+        yield
+    finally:
+        assert node.call("CONFIG", "SET", name, before) == b"OK"
+
+
+def admits_hustdb(node: Node) -> bool:
+    try:
+        return Http(node.ports["hustdb"], host=node.host).request("GET", "/hustdb/exist?key=missing").status == 404
+    except ConnectionError:
+        return False
+
+
 def presigned(node: Node, operation: str, **parameters: object) -> str:
     url = urlsplit(
         s3_client(node.s3_port, host=node.host).generate_presigned_url(operation, {"Bucket": "box", **parameters})
     )
     return f"{url.path}?{url.query}"
+
+
+def send_checksum_in_trailer(params: dict, **_: object) -> None:
+    params["context"]["checksum"]["request_algorithm"]["in"] = "trailer"
 
 
 def new_files(node: Node) -> set[str]:
@@ -149,14 +174,75 @@ def test_the_cors_rules_of_a_bucket_apply_on_a_follower(either):
 
 def test_a_follower_without_room_lets_the_leader_receive_uploads(either):
     follower = either.follower()
-    before = follower.call("CONFIG", "GET", "blob-free-min")[1]
-    assert follower.call("CONFIG", "SET", "blob-free-min", 1 << 50) == b"OK"
-    try:
+    with configured(follower, "blob-free-min", 1 << 50):
         assert Http(follower.s3_port).request("PUT", presigned(follower, "put_object", Key="roomy"), BODY).status == 200
         assert follower.http().request("PUT", "/v1/blobs/box/roomy", BODY).status == 204
         assert Http(follower.ports["minikeyvalue"]).request("PUT", "/roomy", BODY).status == 201
-    finally:
-        follower.call("CONFIG", "SET", "blob-free-min", before)
+
+
+@pytest.mark.parametrize("setting", ["proto-max-bulk-len", "maxmemory-clients"])
+def test_a_follower_takes_a_body_that_only_its_leader_allows(either, setting):
+    follower, value = either.follower(), "x" * (2 << 20)
+    with configured(follower, setting, "1mb"):
+        assert follower.http().request("PUT", "/v1/kv/large", value).status == 204
+        assert Http(follower.ports["json"]).request("POST", "/large", {"value": value}).status == 200
+
+
+def test_the_leader_limits_chunks_and_the_replies_of_a_pipeline(either):
+    follower, value = either.follower(), b"x" * (2 << 20)
+    with configured(follower, "proto-max-bulk-len", "1mb"):
+        assert follower.http().request("PUT", "/v1/kv/large", iter([value])).status == 204
+        replies = follower.http().request("POST", "/v1/pipeline", [["GET", "large"], ["PING"]]).json()
+        assert replies[1] == {"result": "PONG"}
+        with configured(either.leader(), "proto-max-bulk-len", "1mb"):
+            head = {"Content-Length": str(len(value)), "Expect": "100-continue"}
+            wait_until(
+                lambda: follower.http().request("PUT", "/v1/kv/large", value, head).status == 413,
+                "a body is refused if both nodes refuse it",
+                ignore=(ConnectionError,),
+            )
+
+
+@pytest.mark.long
+def test_the_leader_decides_which_addresses_may_use_hustdb(either):
+    leader, follower = either.leader(), either.follower()
+    with configured(follower, "hustdb-allow", "192.0.2.1"):
+        assert admits_hustdb(follower)
+    with configured(leader, "hustdb-allow", "192.0.2.1"):
+        wait_until(lambda: not admits_hustdb(follower), "the follower refuses the address")
+    assert admits_hustdb(follower)
+
+
+@pytest.mark.long
+def test_a_follower_applies_its_own_settings_to_a_detached_database(start_cluster):
+    cluster = start_cluster(**OPTIONS)
+    detach(cluster, 0)
+    follower = cluster.follower()
+    with configured(follower, "hustdb-allow", "192.0.2.1"):
+        assert not admits_hustdb(follower)
+
+
+@pytest.mark.long
+@pytest.mark.netns
+@pytest.mark.parametrize("framing", ["length", "continue", "chunks"])
+def test_a_later_upload_of_an_s3_connection_needs_room_only_on_the_leader(framing):
+    with Cluster("--blob-free-min 1mb", s3=True) as cluster:
+        follower, body = prepared(cluster).follower(), random.randbytes(16 << 20)
+        for node, room in ((follower, 12 << 20), (cluster.leader(), 20 << 20)):
+            assert node.call("CONFIG", "SET", "blob-free-min", shutil.disk_usage(node.dir).free - room) == b"OK"
+        client, path = Http(follower.s3_port, host=follower.host), presigned(follower, "put_object", Key="a")
+        assert client.request("PUT", path, b"small").status == 200
+        if framing == "chunks":
+            client.close()
+            signed = s3_client(follower.s3_port, host=follower.host)
+            signed.put_object(Bucket="box", Key="a", Body=b"small")
+            # Without TLS, boto3 would send the checksum in a header.
+            signed.meta.events.register("before-call.s3.PutObject", send_checksum_in_trailer)
+            signed.put_object(Bucket="box", Key="a", Body=body)
+        else:
+            reply = client.request("PUT", path, body, {"Expect": "100-continue"} if framing == "continue" else {})
+            assert reply.status == 200, reply
+        assert client.request("GET", presigned(follower, "get_object", Key="a")).body == body
 
 
 @pytest.mark.long
@@ -213,6 +299,68 @@ def test_uploads_outlast_their_leader(start_cluster, fault):
     parts = s3_client(nodes[0].s3_port).list_parts(Bucket="box", **multipart)["Parts"]
     assert [part["Size"] for part in parts] == [len(BODY)] * len(nodes)
     wait_until(lambda: not any(map(new_files, nodes)), "the files without a name are removed")
+
+
+def copiers(node: Node) -> list[Callable[[], object]]:
+    """Each copies the blob `source` in another way. A copy to a name fails if it is applied twice."""
+    client, source = s3_client(node.s3_port), {"Bucket": "box", "CopySource": "box/source"}
+    multipart = {"Key": "parts", "UploadId": client.create_multipart_upload(Bucket="box", Key="parts")["UploadId"]}
+
+    def copy_over_http() -> None:
+        path = f"/v1/blobs/box/{uuid.uuid4()}"
+        reply = node.http().request("PUT", path, larder_copy_from="box/source", if_none_match="*")
+        assert reply.status == 204, reply
+
+    return [
+        copy_over_http,
+        lambda: client.copy_object(Key=str(uuid.uuid4()), IfNoneMatch="*", **source),
+        lambda: client.upload_part_copy(PartNumber=1, **multipart, **source),
+    ]
+
+
+@pytest.mark.long
+@pytest.mark.elections
+def test_copies_outlast_the_leader_that_has_linked_their_files(start_cluster):
+    cluster = prepared(start_cluster(size=6, elections=False, s3=True))
+    leader = cluster.leader()
+    s3_client(leader.s3_port).put_object(Bucket="box", Key="source", Body=BODY)
+    (with_source,) = wait_for_copies(cluster, 1).values()
+    # The client's node has no file that it could send to the next leader.
+    node, stopped, *_ = (other for other in cluster.nodes if other is not leader and other not in with_source)
+    every = copiers(node)
+    # The leader waits for this member while it links a file.
+    stopped.pause()
+    copies = [Background(copy) for copy in every]
+    wait_until(lambda: len(holders(cluster.nodes)) == 1 + len(copies), "the files are linked")
+    assert leader.call("CLIENT", "PAUSE", 100_000, "WRITE") == b"OK"
+    stopped.resume()
+    cluster.allow_elections()
+    leader.kill()
+    for copy in copies:
+        copy.result()
+    names = [item["Key"] for item in s3_client(node.s3_port).list_objects_v2(Bucket="box")["Contents"]]
+    assert [node.http().request("GET", f"/v1/blobs/box/{name}").body == BODY for name in names] == [True] * 3
+
+
+@pytest.mark.long
+def test_copies_outlast_transfers(start_cluster):
+    cluster = prepared(start_cluster(s3=True))
+    s3_client(cluster.leader().s3_port).put_object(Bucket="box", Key="source", Body=BODY)
+    every = [copy for node in cluster.nodes for copy in copiers(node)]
+
+    def transfer() -> None:
+        for _ in range(10):
+            # A copy outlasts only a few changes of leader.
+            time.sleep(0.5)
+            cluster.make_leader(cluster.follower())
+
+    def repeat(copy: Callable[[], object]) -> None:
+        while not transfers.done():
+            copy()
+
+    transfers = Background(transfer)
+    for task in [transfers, *[Background(repeat, copy) for copy in every]]:
+        task.result()
 
 
 @pytest.mark.long
