@@ -28,13 +28,15 @@ class Counted(Server):
         return ["valgrind", *options, *super().command()]
 
     def take_count(self) -> int:
-        """Returns the instructions of the busiest thread since the last call."""
+        """Returns the instructions of the worker since the last call. It can have continued on another thread."""
         subprocess.run(["callgrind_control", "--dump", str(self.pid)], check=True, capture_output=True)
         counts: list[int] = []
         for path in self.counts_dir.glob("counts.*"):
-            counts += map(int, re.findall(r"^totals: (\d+)", path.read_text(), re.MULTILINE))
+            if "RequestParser" in (profile := path.read_text()):
+                counts += map(int, re.findall(r"^totals: (\d+)", profile, re.MULTILINE))
             path.unlink()
-        return max(counts)
+        assert counts, "the program has no symbols"
+        return sum(counts)
 
 
 def count_round(server: Counted, load: str) -> float:
