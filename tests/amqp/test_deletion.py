@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from tests.amqp.support import publish
+from tests.amqp.support import consume, publish, receive_until
 from tests.harness import Cluster, Refused
 from tests.harness.broker import open_channel
 
@@ -34,11 +34,37 @@ def test_a_queue_can_be_deleted_on_a_full_disk_and_at_the_memory_limit():
         channel.confirm_delivery()
         channel.queue_declare("q")
         publish(channel, "q", 20)
+        assert node.call("SET", "lasting", 1) == b"OK"
         node.disk.fill()
         with node.connect() as connection:
             for size in 1 << 19, 1 << 14, 1 << 8, 1:
                 while not isinstance(connection.call("SET", "ballast", os.urandom(size)), Refused):
                     pass
+            # Transactions may use up half of the journal's reserve.
+            spend = [("MULTI",), ("EXPIRE", "lasting", 1_000_000), ("EXEC",)]
+            assert any(isinstance(connection.pipeline(spend * 200)[-1], Refused) for _ in range(5000))
         assert node.call("CONFIG", "SET", "maxmemory-policy", "noeviction", "maxmemory", 1) == b"OK"
         assert channel.queue_delete("q").method.message_count == 20
         assert node.call("EXISTS", "q") == 0
+
+
+@pytest.mark.long
+@pytest.mark.netns
+def test_a_consumer_outlasts_a_failover_although_its_queue_could_not_be_marked_as_used():
+    with Cluster(amqp=True, elections=True) as cluster, open_channel(cluster.follower()) as channel:
+        if cluster.leader().disk is None:
+            pytest.skip("loop devices are not available")
+        channel.queue_declare("brief", auto_delete=True)
+        for node in cluster.nodes:
+            node.disk.fill()
+        with cluster.follower().connect() as connection:
+            for size in 1 << 19, 1 << 14, 1 << 8, 1:
+                while not isinstance(connection.call("SET", "ballast", os.urandom(size)), Refused):
+                    pass
+        received = consume(channel, "brief")
+        for node in cluster.nodes:
+            node.disk.repair()
+        cluster.make_leader(cluster.follower())
+        cluster.write("room")
+        publish(channel, "brief", 1)
+        receive_until(channel, lambda: received)

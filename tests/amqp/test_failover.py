@@ -1,5 +1,6 @@
 """An AMQP connection stays open while its node runs and reaches a majority. No client here reconnects."""
 
+import concurrent.futures
 import contextlib
 import select
 import socket
@@ -441,6 +442,23 @@ def test_a_queue_is_in_use_while_its_consumer_may_return(cluster):
         select.select([deleter.socket], [], [], 0.3)
         node.resume()
         assert b"in use" in deleter.frame()[2]
+        publish(channel, queue, 1)
+        receive_until(channel, lambda: received)
+
+
+@pytest.mark.long
+def test_the_management_api_waits_for_a_consumer_that_may_return(cluster):
+    node, successor = others(cluster, cluster.leader())
+    with open_channel(node) as channel:
+        queue = declare(channel)
+        received = consume(channel, queue)
+        node.pause()
+        cluster.make_leader(successor)
+        deletion = Background(manage, successor, "DELETE", f"queues/%2F/{queue}?if-unused=true")
+        # The request must arrive before the consumer.
+        concurrent.futures.wait([deletion.future], 0.5)
+        node.resume()
+        assert deletion.result().status == 400
         publish(channel, queue, 1)
         receive_until(channel, lambda: received)
 

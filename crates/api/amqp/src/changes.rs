@@ -134,7 +134,7 @@ impl Changes<'_> {
             }
             match length {
                 _ if index + 1 < count => _ = self.executor.call(&args).await?,
-                Some(length) if !adds => self.write_atomically(&[&args, &[b"DEL", &queue]], length).await?,
+                Some(length) if !adds => self.write_with_deletion(&args, &queue, length).await?,
                 _ => self.write_last(&args, length.unwrap_or(0)).await?,
             }
         }
@@ -151,20 +151,24 @@ impl Changes<'_> {
         }
     }
 
-    /// As [`Changes::write_last`], for several commands that make one record.
-    async fn write_atomically(&mut self, commands: &[&[&[u8]]], result: u32) -> Result<(), CallError> {
+    /// As [`Changes::write_last`], and deletes `key` in the same record. If that is refused, the caller must delete the key.
+    async fn write_with_deletion(&mut self, args: &[&[u8]], key: &[u8], result: u32) -> Result<(), CallError> {
+        let receipt = self.receipt;
         let written = async {
-            self.executor.call(&[b"MULTI"]).await?;
-            self.executor.call(&[b"ATOMIC"]).await?;
-            for args in commands {
-                self.executor.call(args).await?;
+            for queued in [&[&b"MULTI"[..]], &[&b"ATOMIC"[..]], args, &[b"DEL", key]] {
+                self.executor.call(queued).await?;
             }
             self.write_last(&[b"EXEC"], result).await
         }
         .await;
         // After an error, the transaction may still be open.
         self.executor.session().transaction = None;
-        written
+        if !matches!(written, Err(CallError::Reply(_))) {
+            return written;
+        }
+        // On a full disk, single commands may use more of the journal's reserve than a transaction.
+        self.receipt = receipt;
+        self.write_last(args, result).await
     }
 
     /// Removes the row of a queue or an exchange, those of its bindings, and its messages. Returns the bindings, and the number of
@@ -269,7 +273,7 @@ impl Changes<'_> {
         for consumer in queue.into_iter().flat_map(|queue| queue.consumers) {
             consumer.mailbox.put(Notification::Cancelled { channel: consumer.id.channel, tag: consumer.tag });
         }
-        // A publisher may have recreated the key before it could notice.
+        // A publisher may have recreated the key before it could notice, or the disk was too full to delete it with the row.
         self.delete_orphaned_key(name).await?;
         self.delete_unbound(bindings).await?;
         Ok(length)

@@ -56,6 +56,8 @@ pub struct ChannelConsumer {
     pub tag: Name,
     /// Its queue.
     pub queue: Name,
+    /// The row of its queue says that it has had a consumer.
+    pub is_queue_marked: bool,
     /// Its messages need no acknowledgement.
     pub no_ack: bool,
     /// No other consumer may use its queue.
@@ -411,6 +413,7 @@ mod tests {
         let consumer = ChannelConsumer {
             tag: b"c"[..].into(),
             queue: b"q"[..].into(),
+            is_queue_marked: false,
             no_ack,
             prefetch,
             is_exclusive: false,

@@ -110,7 +110,7 @@ impl AmqpConnection {
             Arc::clone(&self.channel(id.channel).shared_prefetch.left)
         };
         let credit = Arc::new(Credit::new(&shared, &self.output_allowance));
-        {
+        let is_queue_marked = {
             let vhost = self.vhost();
             let mut topology = vhost.topology.lock();
             let declared = self.declared(&mut topology, &vhost, queue)?;
@@ -138,10 +138,12 @@ impl AmqpConnection {
             if former.is_some() {
                 declared.reinstate_last_consumer(is_active);
             }
-        }
+            declared.was_consumed
+        };
         let consumer = ChannelConsumer {
             tag: Arc::clone(&tag),
             queue: queue.into(),
+            is_queue_marked,
             no_ack: options.no_ack,
             prefetch,
             priority: options.priority,
@@ -159,8 +161,8 @@ impl AmqpConnection {
         Ok(())
     }
 
-    /// Stores that an auto-delete queue has had a consumer, so that the next leader deletes it if none returns.
-    pub(super) async fn mark_consumed(&mut self, queue: &Name) -> Result<(), End> {
+    /// Stores that an auto-delete queue has had a consumer, the last one of channel `number`, so that the next leader deletes it if none returns.
+    pub(super) async fn mark_consumed(&mut self, number: u16, queue: &Name) -> Result<(), End> {
         let vhost = self.vhost();
         let is_unmarked =
             || vhost.topology.lock().queues.get(queue).is_some_and(|one| one.is_auto_delete && !one.was_consumed);
@@ -168,6 +170,11 @@ impl AmqpConnection {
             self.wait_for_unpause().await?;
             let mut changes = changes::begin(&self.broker, &vhost).await;
             logged(changes.mark_consumed(queue).await, "mark an auto-delete queue")?;
+            drop(changes);
+            let last = self.consumer_last;
+            if let Some(consumer) = self.channel(number).consumers.get_mut(&last).filter(|one| one.queue == *queue) {
+                consumer.is_queue_marked = !is_unmarked();
+            }
         }
         Ok(())
     }

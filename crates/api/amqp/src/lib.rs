@@ -78,3 +78,4 @@ pub mod validation;
 pub mod vhosts;
 
 pub use self::broker::Broker;
+pub use self::failover::seats::await_consumers;

@@ -76,7 +76,7 @@ impl AmqpConnection {
                 }
                 let tag =
                     self.consume(number, &queue, &ConsumeOptions { tag, no_ack, is_exclusive: exclusive, priority })?;
-                self.mark_consumed(&queue).await?;
+                self.mark_consumed(number, &queue).await?;
                 if !no_wait {
                     self.write_frame(number, &Method::ConsumeOk { tag: &tag });
                 }

@@ -99,6 +99,7 @@ fn put_consumer(out: &mut Vec<u8>, consumer: &ChannelConsumer) {
     put_bytes(out, &consumer.queue);
     put_numbers(out, [consumer.no_ack.into(), consumer.is_exclusive.into(), consumer.priority.cast_unsigned().into()]);
     put_numbers(out, [consumer.prefetch.into(), consumer.is_active.into(), consumer.since_us.cast_unsigned()]);
+    put_numbers(out, [consumer.is_queue_marked.into()]);
 }
 
 fn encode_route(route: &[Routed]) -> Vec<u8> {
@@ -139,20 +140,25 @@ fn put_modes(out: &mut Vec<u8>, channel: &Channel) {
     }
 }
 
+/// Reads a number that the session will increment. Refuses one that could overflow.
+fn read_counter(reader: &mut Reader<'_>) -> Result<u64, Truncated> {
+    read_number::<i64>(reader).map(i64::cast_unsigned)
+}
+
 /// Restores what [`put_modes`] has written, after the channel's deliveries.
 fn read_modes(reader: &mut Reader<'_>, channel: &mut Channel) -> Result<(), Truncated> {
     channel.is_closing = read_flag(reader)?;
     channel.is_stopped = read_flag(reader)?;
     channel.prefetch = read_number(reader)?;
     channel.shared_prefetch.set_limit(read_number(reader)?);
-    channel.tag_last = reader.varint()?;
-    channel.awaited_replies = reader.varint()?;
+    channel.tag_last = read_counter(reader)?;
+    channel.awaited_replies = read_counter(reader)?;
     channel.queue_last = read_name(reader)?;
     channel.reply_consumer = read_name(reader)?;
     match reader.varint()? {
         0 => {}
         1 => {
-            let last = reader.varint()?;
+            let last = read_counter(reader)?;
             channel.confirms = Some(Confirms { last, done: last, confirmed: last });
         }
         2 => {
@@ -373,7 +379,7 @@ impl AmqpConnection {
             return Err(Loss::Shard.into());
         }
         let ticket = Ticket::read(reader)?;
-        self.consumer_last = reader.varint()?;
+        self.consumer_last = read_counter(reader)?;
         if read_flag(reader)? {
             // The message arrives again, and blocks again if it must.
             self.write_frame(0, &Method::Unblocked {});
@@ -417,9 +423,16 @@ impl AmqpConnection {
         };
         let prefetch = read_number(reader)?;
         let place = Place { is_active: read_flag(reader)?, since_us: reader.varint()?.cast_signed() };
-        // Its own queue has had a consumer. The previous session may have deleted that one, for a basic.cancel or a channel.close.
-        let is_redeclared =
-            self.vhost().topology.lock().queues.get(queue).is_some_and(|one| one.is_auto_delete && !one.was_consumed);
+        let was_queue_marked = !reader.is_empty() && read_flag(reader)?;
+        // The previous session may have deleted the marked queue, for a basic.cancel or a channel.close.
+        let is_redeclared = was_queue_marked
+            && self
+                .vhost()
+                .topology
+                .lock()
+                .queues
+                .get(queue)
+                .is_some_and(|one| one.is_auto_delete && !one.was_consumed);
         if !is_redeclared {
             match self.subscribe(self.consumer_id(channel, number), queue, &options, prefetch, Some(place)) {
                 Ok(()) => return Ok(true),

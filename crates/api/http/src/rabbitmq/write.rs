@@ -60,6 +60,11 @@ pub async fn change(
     let (server, method) = (Arc::clone(ctx.executor.server()), ctx.request.method);
     let access = Access::new(&server, ctx.executor.session(), vhost);
     let body = Body::read(ctx.body)?;
+    if let (Method::Delete, ["queues", _, name]) = (method, segments)
+        && Conditions::read(ctx.request)?.if_unused
+    {
+        api_amqp::await_consumers(vhost, name.as_bytes()).await;
+    }
     let mut changes = changes::begin(ctx.broker, vhost).await;
     let changed = match (method, segments) {
         (Method::Put, ["queues", _, name]) => put_queue(&access, &mut changes, &name_of(name), &body).await?,
