@@ -1,5 +1,6 @@
 """The HTTP APIs and S3 through a follower: they behave as with forwarding, and outlast a change of leader."""
 
+import concurrent.futures
 import contextlib
 import http.client
 import json
@@ -211,6 +212,22 @@ def test_the_leader_decides_which_addresses_may_use_hustdb(either):
     with configured(leader, "hustdb-allow", "192.0.2.1"):
         wait_until(lambda: not admits_hustdb(follower), "the follower refuses the address")
     assert admits_hustdb(follower)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("silence_s", [2, 7])
+def test_a_silent_leader_makes_hustdb_admit_no_further_address(start_cluster, silence_s):
+    cluster = start_cluster(**OPTIONS)
+    leader, follower = cluster.leader(), cluster.follower()
+    assert admits_hustdb(follower)
+    assert leader.call("CONFIG", "SET", "hustdb-allow", "192.0.2.1") == b"OK"
+    leader.pause()
+    # The follower's last answer must have expired.
+    time.sleep(1.1)
+    admitted = Background(admits_hustdb, follower)
+    concurrent.futures.wait([admitted.future], silence_s)
+    leader.resume()
+    assert not admitted.result()
 
 
 @pytest.mark.long

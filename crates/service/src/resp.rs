@@ -32,13 +32,14 @@ use crate::executor::{Executor, Progress, Transport};
 use crate::protocol::Accepted;
 use crate::socket::{End, Socket};
 use clients::statistics::Counter;
+use config::SettingId;
 use engine::Debugging;
 use net::forwarded::ForwardedStream;
 use net::future::BoxFuture;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use wire::request::{Limits, Login, Parsed, RequestParser};
+use wire::request::{Limits, Login, Parsed, ProtocolError, RequestParser};
 
 /// Once replies have this many bytes, they are sent, even if further commands are already in the buffer.
 const REPLIES_BYTES_MAX: usize = 256 << 10;
@@ -53,6 +54,8 @@ struct Connection {
     /// Bytes of `input` that are processed.
     done: usize,
     parser: RequestParser,
+    /// The leader's `proto-max-bulk-len`, while the input has an argument above this node's. Otherwise 0.
+    leader_bulk_bytes_max: usize,
 }
 
 /// The socket of a RESP connection. Unlike those of other protocols, it takes replies as the executor writes them.
@@ -109,9 +112,9 @@ pub(crate) async fn serve(Accepted { server, mut socket, forwarded, .. }: Accept
     executor.begin_pipeline();
     let input = std::mem::take(&mut socket.read_ahead).into();
     let input_memory = executor.client.memory().reservation();
-    Connection { executor, link: RespTransport(socket), input, input_memory, done: 0, parser: RequestParser::new() }
-        .serve()
-        .await;
+    let link = RespTransport(socket);
+    let parser = RequestParser::new();
+    Connection { executor, link, input, input_memory, done: 0, parser, leader_bulk_bytes_max: 0 }.serve().await;
 }
 
 impl Connection {
@@ -150,6 +153,7 @@ impl Connection {
             Next::Close(end) => Err(end),
             Next::NeedsInput { bytes_missing } => {
                 if self.input.is_empty() {
+                    self.leader_bulk_bytes_max = 0;
                     self.executor.begin_pipeline();
                     if self.executor.session.has_first_node && self.may_return() {
                         return Err(End::Forwarded);
@@ -238,6 +242,11 @@ impl Connection {
                 None => {}
                 Some(Ok(Parsed::Incomplete { bytes_missing })) => return Ok(Next::NeedsInput { bytes_missing }),
                 Some(Ok(Parsed::Command { .. } | Parsed::Empty { .. })) => unreachable!("these do not end a batch"),
+                Some(Err(ProtocolError::BulkLength)) if Box::pin(self.adopt_bulk_limit()).await => {
+                    self.parser = RequestParser::new();
+                    batch.unfinished = 0;
+                    return Ok(Next::Flush);
+                }
                 Some(Err(error)) => {
                     self.executor.reply_error(&format!("ERR {error}"));
                     return Ok(Next::Close(End::Protocol));
@@ -248,6 +257,26 @@ impl Connection {
 
     fn limits(&self) -> Limits {
         let login = if self.executor.session.is_authenticated { Login::Done } else { Login::Required };
-        Limits { bulk_bytes_max: self.executor.server.settings.bulk_bytes_max(), ..Limits::standard(login) }
+        let bulk_bytes_max = self.executor.server.settings.bulk_bytes_max().max(self.leader_bulk_bytes_max);
+        Limits { bulk_bytes_max, ..Limits::standard(login) }
+    }
+
+    /// Adopts the leader's `proto-max-bulk-len`. Returns whether that is higher than the limit so far.
+    async fn adopt_bulk_limit(&mut self) -> bool {
+        let earlier = self.limits().bulk_bytes_max;
+        self.leader_bulk_bytes_max = self.leader_limit(const { SettingId::of("proto-max-bulk-len") }, u64::MAX).await;
+        earlier < self.leader_bulk_bytes_max
+    }
+
+    /// The leader's value of a limit that the input exceeds on this node; 0 if only this node's value applies.
+    async fn leader_limit(&mut self, id: SettingId, needed_bytes: u64) -> usize {
+        let Executor { server, session, .. } = &self.executor;
+        if !session.is_authenticated || !server.follows_leader_settings(session.db) {
+            return 0;
+        }
+        let since_ns = env::monotonic_ns();
+        let bytes_max = server.leader_limit(session.db, id, needed_bytes).await;
+        self.executor.note_wait(since_ns, &mut self.link).await;
+        bytes_max
     }
 }

@@ -34,9 +34,8 @@ fn follows_leader(ctx: &RequestContext<'_>) -> bool {
 async fn of_leader(ctx: &mut RequestContext<'_>, needed_bytes: u64) -> usize {
     let server = Arc::clone(ctx.executor.server());
     let since_ns = env::monotonic_ns();
-    let bytes_of = |value: &str| parse_u64(value.as_bytes()).unwrap_or(0);
     let id = const { SettingId::of("proto-max-bulk-len") };
-    let value = server.leader_setting(ctx.executor.session.db, id, |value| needed_bytes <= bytes_of(value)).await;
+    let bytes_max = server.leader_limit(ctx.executor.session.db, id, needed_bytes).await;
     ctx.executor.note_wait(since_ns, ctx.socket).await;
-    usize::try_from(bytes_of(&value)).unwrap_or(usize::MAX)
+    bytes_max
 }

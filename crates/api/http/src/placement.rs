@@ -60,7 +60,7 @@ pub fn needs_no_commit(port: Port, path: &str) -> bool {
 }
 
 /// Whether a batch only reads statistics of a node. Other commands could ask for the leader midway.
-pub fn has_only_reports(commands: &ArgsQueue) -> bool {
+fn has_only_reports(commands: &ArgsQueue) -> bool {
     (0..commands.count()).map(|index| commands.args(index)).all(|args| {
         let name = args.nth(0).unwrap_or_default();
         ["cluster", "health", "info", "latency", "slowlog", "time"]

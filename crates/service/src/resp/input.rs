@@ -13,6 +13,7 @@ use super::{Connection, output};
 use crate::executor::IDLE_BUFFER_BYTES_MAX;
 use crate::socket::End;
 use clients::statistics::Counter;
+use config::SettingId;
 use engine::room::NO_MEMORY;
 use keyspace::SHARED_BYTES_MIN;
 use net::stream::READ_BYTES;
@@ -21,6 +22,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::task::Poll;
 
+const QUERY_LIMIT: SettingId = SettingId::of("client-query-buffer-limit");
 /// Bytes requested after reads that filled the buffer. More commands at a time share a sync.
 const READ_BYTES_MAX: usize = IDLE_BUFFER_BYTES_MAX;
 /// Once one eighth of an announced argument has arrived, there is room for all of it.
@@ -91,7 +93,10 @@ impl Connection {
         self.executor.client.set_buffers(query_bytes, free_bytes, self.executor.out.len());
         let queued_bytes =
             self.executor.session.transaction.as_ref().map_or(0, |transaction| transaction.queued_bytes());
-        if self.executor.server.settings.query_bytes_max() < query_bytes + queued_bytes {
+        let bytes = query_bytes + queued_bytes;
+        if self.executor.server.settings.query_bytes_max() < bytes
+            && Box::pin(self.leader_limit(QUERY_LIMIT, bytes as u64)).await < bytes
+        {
             self.executor.server.statistics.count(Counter::QueryLimitReached, 1);
             let client = self.executor.client.id();
             tracing::warn!(client, "connection closed: its commands exceed client-query-buffer-limit");

@@ -163,7 +163,9 @@ pub async fn ensure_address(ctx: &mut HustContext<'_>) -> Result<(), CallError> 
     let server = ctx.executor.server();
     let is_allowed = if server.follows_leader_settings(DbId(0)) {
         let begun = Instant::now();
-        let is_allowed = admits(&Box::pin(server.leader_setting(DbId(0), id, admits)).await);
+        let allowed = Box::pin(server.leader_setting(DbId(0), id, admits)).await;
+        // Without an answer, only the leader can check the address.
+        let is_allowed = admits(&allowed.ok_or(End::Forwarded)?);
         ctx.executor.note_wait_of(begun.elapsed(), ctx.socket).await;
         is_allowed
     } else {

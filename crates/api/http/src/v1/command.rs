@@ -9,9 +9,9 @@
 use super::body::{self, BadRequest, BatchMode};
 use super::reply::{Bytes, put_json};
 use super::routing::RouteMatch;
+use crate::bulk_limit;
 use crate::context::RequestContext;
 use crate::problem::{refuse, status_of};
-use crate::{bulk_limit, placement};
 use base::json::put_string;
 use engine::acl::may_run;
 use engine::run;
@@ -167,12 +167,8 @@ fn first_replies(reply: &[u8], count: usize) -> Value {
 /// exceed the largest size of an argument, no further command runs.
 async fn each(ctx: &mut RequestContext<'_>, commands: &ArgsQueue) -> Result<Value, CallError> {
     ctx.executor.await_turns(commands, ctx.socket).await?;
-    // Reports about a node must not wait for a leader.
-    let bytes_max = if placement::has_only_reports(commands) {
-        ctx.executor.server().settings.bulk_bytes_max()
-    } else {
-        bulk_limit::of_replies(ctx).await
-    };
+    let mut bytes_max = ctx.executor.server().settings.bulk_bytes_max();
+    let mut may_ask_leader = true;
     let (mut replies, earlier_write) = (Vec::with_capacity(commands.count()), ctx.executor.last_write());
     let mut timeslice = clients::Timeslice::default();
     while replies.len() < commands.count() {
@@ -180,6 +176,10 @@ async fn each(ctx: &mut RequestContext<'_>, commands: &ArgsQueue) -> Result<Valu
         let index = replies.len();
         replies.extend(Box::pin(ctx.executor.execute_together(commands, index, bytes_max, ctx.socket)).await?);
         if index < replies.len() {
+            continue;
+        }
+        if bytes_max < ctx.executor.replies().len() && std::mem::take(&mut may_ask_leader) {
+            bytes_max = bulk_limit::of_replies(ctx).await;
             continue;
         }
         let reply = if ctx.executor.replies().len() <= bytes_max {
