@@ -471,6 +471,45 @@ def test_a_follower_leaves_a_command_that_does_not_fit_to_the_leader(start_clust
         assert client.pipeline(commands("SELECT 0; EXISTS large")) == [b"OK", 0]
 
 
+@pytest.mark.parametrize("role", ["leader", "follower"])
+@pytest.mark.parametrize("kind", ["", "P", "S"])
+def test_a_subscription_ends_after_the_messages_that_its_client_knows_of(cluster, role, kind):
+    node = getattr(cluster, role)()
+    publish = "SPUBLISH" if kind == "S" else "PUBLISH"
+
+    def assert_message_before_end(client):
+        replies = [client.read(), client.read()]
+        assert any(b"known" in reply for reply in replies if isinstance(reply, list)), replies
+        assert client.read()[0] == f"{kind}unsubscribe".lower().encode()
+
+    with node.connect() as client, cluster.leader().connect() as other:
+        client.call("HELLO", 3)
+        for _ in range(3):
+            client.call(f"{kind}SUBSCRIBE", "ending")
+            send(client, f"{publish} ending known; {kind}UNSUBSCRIBE ending")
+            assert_message_before_end(client)
+            client.call(f"{kind}SUBSCRIBE", "ending")
+            send(client, f"BLPOP ending 0; {kind}UNSUBSCRIBE ending")
+            wait_until(lambda: cluster.leader().info("clients")["blocked_clients"] == "1", "the client blocks")
+            assert other.pipeline(commands(f"MULTI; {publish} ending known; RPUSH ending x; EXEC"))[-1] == [1, 1]
+            assert_message_before_end(client)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("setting", ["proto-max-bulk-len", "client-query-buffer-limit"])
+def test_a_follower_takes_a_command_that_only_its_leader_allows(start_cluster, setting):
+    cluster = start_cluster(size=2)
+    assert cluster.follower().call("CONFIG", "SET", setting, "1mb") == b"OK"
+    assert cluster.leader().call("CONFIG", "SET", setting, "4mb") == b"OK"
+    with cluster.follower().connect() as client:
+        assert client.call("WATCH", "other") == b"OK"
+        requests = [("SET", "key", 1), ("APPEND", "key", b"x" * (3 << 20)), ("STRLEN", "key")]
+        assert client.pipeline(requests) == [b"OK", (3 << 20) + 1, (3 << 20) + 1]
+        with pytest.raises((Closed, ConnectionError)):
+            client.pipeline([("SET", "key", b"x" * (40 << 20)), ("PING",)])
+    assert cluster.leader().call("STRLEN", "key") == (3 << 20) + 1
+
+
 @pytest.mark.long
 @pytest.mark.serial
 @pytest.mark.parametrize("kind", ["plain", "watching", "tracking", "detached", "detached, on its leader"])

@@ -5,6 +5,7 @@
 use engine::placement::Placement;
 use engine::route::Dispatch;
 use engine::run::Resolved;
+use engine::touches::ChannelArgs;
 use engine::transaction::is_local;
 use engine::{Flags, Group, Spec};
 
@@ -44,6 +45,13 @@ pub fn publishes(spec: &Spec) -> bool {
     spec.group == Group::Pubsub && spec.flags.is_held()
 }
 
+/// Whether a command only ends subscriptions.
+pub fn unsubscribes(spec: &Spec) -> bool {
+    spec.group == Group::Pubsub
+        && spec.flags.has(Flags::OF_CONNECTION)
+        && !matches!(spec.touches.channels, ChannelArgs::All | ChannelArgs::Patterns)
+}
+
 /// Whether a second run of a command does no harm. A message must have a [number](crate::call::Call::first_message) for that.
 #[inline]
 pub fn is_repeatable(spec: &Spec) -> bool {
@@ -68,6 +76,15 @@ mod tests {
                 assert_eq!(Site::of(&Command::new(line).resolved()), site, "{line}");
             }
         }
+    }
+
+    #[test]
+    fn unsubscribing_is_told_from_the_other_commands_on_channels() {
+        let ends = |line: &str| unsubscribes(Command::new(line).resolved().spec);
+        assert!(["UNSUBSCRIBE", "PUNSUBSCRIBE a*", "SUNSUBSCRIBE a"].into_iter().all(ends));
+        assert!(
+            !["SUBSCRIBE a", "PSUBSCRIBE a*", "SSUBSCRIBE a", "PUBLISH a b", "PUBSUB NUMPAT"].into_iter().any(ends)
+        );
     }
 
     #[test]

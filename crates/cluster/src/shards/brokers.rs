@@ -124,6 +124,7 @@ async fn answer_here(server: Arc<Server>, db: DbId, topic: Topic, body: Vec<u8>)
         Topic::Amqp => server.protocol_of(Port::Amqp)?.answer(body).await,
         Topic::Management => server.protocol_of(Port::AmqpHttp)?.answer(body).await,
         Topic::Setting => server.answer_setting(&body),
+        Topic::Messages => server.router().await_messages(server.shard()).await.then(Vec::new),
         Topic::RollCall => None,
     }
 }

@@ -5,15 +5,21 @@
 
 use super::waits::GRACE;
 use super::{Executor, Origin, Transport};
+use crate::shards::databases::Topic;
 use crate::socket::End;
 use base::Wait;
 use clients::failures::Failure;
 use engine::level::Level;
+use engine::{Spec, table};
 use journal::Position;
+use routing::site::unsubscribes;
 use std::sync::Arc;
 use std::time::Duration;
 
 pub use node::gate::GateError as CommitError;
+
+/// Longest wait for messages before a subscription ends.
+const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// What must be durable before a reply is sent. A protocol that passes a reply from one executor to the client of another
 /// passes the token along, with [`Executor::depend_on`].
@@ -162,6 +168,31 @@ impl Executor {
         }
         self.note_hold(since_ns);
         Ok(())
+    }
+
+    /// Whether a command needs [`Executor::catch_up_on_messages`] first.
+    #[inline]
+    pub(super) fn must_catch_up(&self, spec: &Spec) -> bool {
+        self.session.subscription_count != 0
+            && self.stays
+            && unsubscribes(spec)
+            && !self.session.queues(spec)
+            && !self.follows_unsubscribing()
+    }
+
+    /// Whether the previous command has caught up already, because it was one of the same pipeline that unsubscribed.
+    #[cold]
+    fn follows_unsubscribing(&self) -> bool {
+        !self.out.is_empty() && self.client.command().is_some_and(|last| unsubscribes(table().by_number(last)))
+    }
+
+    /// Waits until this node has the messages that the leader of the selected database has published so far. The client may know of
+    /// them, for example from a job that was added in the same transaction, so its subscriptions must not end before.
+    pub(super) async fn catch_up_on_messages(&mut self) {
+        if self.server.has_quorum() && !self.server.shards().kinds().is_spread(self.session.db) {
+            let asked = self.server.ask_leader(self.session.db, Topic::Messages, &[]);
+            drop(tokio::time::timeout(CATCH_UP_TIME_MAX, asked).await); // A client can unsubscribe without a leader.
+        }
     }
 
     /// Lets a test hold a command at a step.

@@ -130,7 +130,7 @@ impl RedoList {
     }
 
     /// Keeps the arguments of a command. `buffer` may contain them.
-    #[inline]
+    #[inline(always)]
     pub(super) fn keep(&mut self, resolved: &Resolved, args: &Args<'_>, buffer: Option<&Arc<Vec<u8>>>) -> Source {
         if SOURCE_BYTES_MAX < args.within_bytes() {
             return self.keep_large(resolved, args, buffer);

@@ -85,7 +85,7 @@ impl Executor {
         moment: &mut Moment,
     ) -> Progress {
         let Ok(resolved) = resolved else { return Progress::NotBegun };
-        if self.is_abandoned {
+        if self.is_abandoned || self.must_catch_up(resolved.spec) {
             return Progress::NotBegun;
         }
         self.look_for_leader();
@@ -325,6 +325,9 @@ impl Executor {
             return Ok(ran);
         }
         let since_ns = env::monotonic_ns();
+        if resolved.as_ref().is_ok_and(|resolved| self.must_catch_up(resolved.spec)) {
+            Box::pin(self.catch_up_on_messages()).await;
+        }
         let refused = loop {
             if self.is_abandoned {
                 break None;

@@ -115,6 +115,8 @@ net::tags! {
         RollCall = 4,
         /// The value of a node setting. It needs the feature `failover`.
         Setting = 5,
+        /// The answer is empty, and follows the messages that the shard has published so far. It needs the feature `failover`.
+        Messages = 6,
     }
 }
 

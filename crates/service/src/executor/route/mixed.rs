@@ -9,9 +9,8 @@ use crate::socket::End;
 use engine::Group;
 use engine::messages::channels::ChannelKind;
 use engine::run::Resolved;
-use engine::touches::ChannelArgs;
 use engine::transaction::Transaction;
-use routing::site::runs_here;
+use routing::site::{runs_here, unsubscribes};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use wire::args::Args;
@@ -34,7 +33,7 @@ impl Dispatcher<'_> {
         let mut replies = VecDeque::new();
         for (resolved, args) in transaction.commands() {
             if resolved.spec.group == Group::Pubsub && runs_here(&resolved) {
-                if !matches!(resolved.spec.touches.channels, ChannelArgs::All | ChannelArgs::Patterns) {
+                if unsubscribes(resolved.spec) {
                     break;
                 }
                 replies.push_back(self.run_here(resolved, &args)?);
