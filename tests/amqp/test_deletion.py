@@ -26,7 +26,8 @@ def test_a_torn_deletion_leaves_no_messages_without_their_queue(broker):
 
 @pytest.mark.long
 @pytest.mark.netns
-def test_a_queue_can_be_deleted_on_a_full_disk_and_at_the_memory_limit():
+@pytest.mark.parametrize("maxmemory", [0, 1])
+def test_a_queue_can_be_deleted_on_a_full_disk_and_at_the_memory_limit(maxmemory):
     with Cluster(size=1, amqp=True, elections=True) as cluster, open_channel(cluster.leader()) as channel:
         (node,) = cluster.nodes
         if node.disk is None:
@@ -43,7 +44,7 @@ def test_a_queue_can_be_deleted_on_a_full_disk_and_at_the_memory_limit():
             # Transactions may use up half of the journal's reserve.
             spend = [("MULTI",), ("EXPIRE", "lasting", 1_000_000), ("EXEC",)]
             assert any(isinstance(connection.pipeline(spend * 200)[-1], Refused) for _ in range(5000))
-        assert node.call("CONFIG", "SET", "maxmemory-policy", "noeviction", "maxmemory", 1) == b"OK"
+        assert node.call("CONFIG", "SET", "maxmemory-policy", "noeviction", "maxmemory", maxmemory) == b"OK"
         assert channel.queue_delete("q").method.message_count == 20
         assert node.call("EXISTS", "q") == 0
 
