@@ -36,6 +36,7 @@ from tests.crash.failover_libraries import CeleryWorkers, NodeLibraries, pika_qu
 from tests.harness import Cluster, Node, wait_until
 from tests.harness.modules import argument_parser
 from tests.harness.network import enter_namespace, in_namespace
+from tests.harness.nodejs import node_program
 from tests.harness.s3_requests import send_signed
 from tests.harness.s3_server import KEY, SECRET
 from tests.harness.seed import SEED
@@ -299,6 +300,9 @@ def main() -> int:
         help="for an overloaded machine: any node may stall, and any number of rounds may have an exception",
     )
     options = parser.parse_args()
+    if {"ioredis", "bullmq"} & set(options.clients):
+        # This installs the libraries, which is impossible in the private network.
+        node_program("failover.js")
     if "partition" in options.only:
         enter_namespace()
     options.only = [fault for fault in options.only if fault != "partition" or in_namespace()]
