@@ -4,6 +4,7 @@ import contextlib
 import itertools
 import random
 import socket
+import time
 from collections.abc import Iterator
 
 import pytest
@@ -404,6 +405,28 @@ def test_a_subscriber_that_has_missed_a_message_is_disconnected(start_cluster):
     with pytest.raises(Closed):
         while listening.read()[2] != b"kept":
             pass
+
+
+@pytest.mark.long
+@pytest.mark.serial
+def test_a_planned_change_of_leader_lets_a_slow_node_catch_up_first(start_cluster):
+    cluster = start_cluster()
+    leader = cluster.leader()
+    slow, successor = [node for node in cluster.nodes if node is not leader]
+    successor_id = cluster.member_id(successor)
+    with subscriber(slow, "news") as listening, leader.connect() as operator:
+        slow.pause()
+        assert [leader.call("PUBLISH", "news", message) for message in ("sent", "kept")] == [1, 1]
+        operator.send(encode("CLUSTER", "FAILOVER", "TO", successor_id))
+        time.sleep(0.3)
+        slow.resume()
+        assert operator.read() == b"OK"
+        wait_until(lambda: cluster.leader() is successor, "the successor leads")
+        assert successor.call("PUBLISH", "news", "later") == 1
+        assert [listening.read()[2] for _ in range(3)] == [b"sent", b"kept", b"later"]
+        # The next leader reports a gap only with a later packet.
+        time.sleep(1.5)
+        assert listening.call("PING") == [b"pong", b""]
 
 
 @pytest.mark.long

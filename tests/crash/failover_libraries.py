@@ -6,6 +6,7 @@ line, which it answers with `ok` or with an error.
 
 import contextlib
 import json
+import logging
 import multiprocessing
 import queue
 import socket
@@ -127,6 +128,8 @@ class CeleryWorkers:
 
 
 def _run_celery(broker: str, name: str, link: socket.socket) -> None:
+    # Celery's warnings say why it has reconnected.
+    logging.basicConfig(format=f"{name}: %(message)s")
     app = celery.Celery(broker=broker)
     app.conf.task_default_queue = name
     numbers: queue.Queue[int] = queue.Queue()

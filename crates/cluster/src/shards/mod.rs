@@ -173,6 +173,17 @@ impl ShardManager {
         self.replicas.read().values().map(|replica| &replica.relay).chain(self.main_relay.get()).cloned().collect()
     }
 
+    /// Call this before a planned change of leader. It spares the subscribers of a node that has just been slow a disconnect.
+    pub(crate) async fn await_subscribers(&self, shard: u32) {
+        let relay = match self.replica(shard) {
+            Some(replica) => Some(Arc::clone(&replica.relay)),
+            None => self.main_relay.get().filter(|_| shard == 0).cloned(),
+        };
+        if let Some(relay) = relay {
+            relay.outbox.await_caught_up().await;
+        }
+    }
+
     /// Makes an open replica known. Returns false if the node is stopping.
     fn add_replica(&self, replica: &Arc<Replica>) -> bool {
         let mut replicas = self.replicas.write();

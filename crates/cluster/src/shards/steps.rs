@@ -71,6 +71,7 @@ async fn change(server: &Server, action: Action, expected: &Membership) -> Resul
             // Writes wait during a transfer, and one to a node that has just stopped would only time out.
             Operation::Transfer(to) if !can_lead(to) => Err(format!("node {} cannot lead now", node_of(to))),
             Operation::Transfer(to) => {
+                ShardManager::of(server).await_subscribers(server.shard()).await;
                 let transferred = cluster.transfer_leadership(Some(to), TRANSFER_TIME_MAX).await;
                 transferred.map_err(|refused| refused.map(|refused| refused.to_string()).unwrap_or_default())
             }

@@ -261,6 +261,23 @@ impl Outbox {
         }
     }
 
+    /// Waits until the stalled nodes that are reachable have caught up, and all nodes know that. Gives up after a second.
+    pub(in crate::shards) async fn await_caught_up(&self) {
+        let mut streams: Vec<_> =
+            self.state.lock().streams.values().map(|(stream, _)| stream.progress.subscribe()).collect();
+        streams.retain(|progress| progress.borrow().excused != 0);
+        if streams.is_empty() {
+            return;
+        }
+        let caught_up = async {
+            for mut progress in streams {
+                drop(progress.wait_for(|progress| progress.is_failing || !progress.is_stalled()).await);
+            }
+            self.announce_and_wait().await;
+        };
+        drop(timeout(REPLY_DELAY_MAX, caught_up).await); // A node that stays behind closes its subscribers' connections.
+    }
+
     async fn is_confirmed_leader(&self) -> bool {
         let Some(server) = self.server.upgrade() else { return false };
         let Some(cluster) = &server.node.cluster else { return false };
