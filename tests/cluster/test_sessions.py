@@ -430,6 +430,27 @@ def test_a_planned_change_of_leader_lets_a_slow_node_catch_up_first(start_cluste
 
 
 @pytest.mark.long
+@pytest.mark.serial
+def test_subscribers_outlast_a_change_of_leader_right_after_a_checkpoint(start_cluster):
+    cluster = start_cluster("--segment-bytes 1mb")
+    leader, successor = cluster.leader(), cluster.follower()
+    with subscriber(leader, "news") as listening:
+        for turn in range(3):
+            # A node's position among the messages follows the log by a second or two.
+            time.sleep(2.5)
+            for _ in range(12):
+                assert leader.call("SET", "filler", random.randbytes(300_000)) == b"OK"
+            assert leader.call("DEL", "filler") == 1
+            # The followers learn that all members have these entries.
+            time.sleep(0.3)
+            assert successor.call("SAVE") == b"OK"
+            cluster.make_leader(successor)
+            assert successor.call("PUBLISH", "news", turn) == 1
+            assert listening.read()[2] == b"%d" % turn
+            leader, successor = successor, leader
+
+
+@pytest.mark.long
 @pytest.mark.netns
 def test_a_client_of_a_follower_continues_when_the_leader_vanishes():
     with Cluster() as cluster:

@@ -8,7 +8,7 @@
 //!
 //! A segment is removed when it is before the start of every checkpoint, no checkpoint may point into it, and no key
 //! points into it now. The second condition does not follow from the third: to change a value in place, replay may need
-//! the value as it was when the checkpoint was written.
+//! the value as it was when the checkpoint was written. A member also keeps its last segments (`recent_segments.rs`).
 //!
 //! Invariants: a checkpoint is renamed only when everything it points to is durable; at most one cycle runs at a time.
 
@@ -245,6 +245,7 @@ pub(crate) struct Housekeeper {
 
 impl Housekeeper {
     pub(crate) fn turn(&mut self, node: &Node) -> Next {
+        node.note_active_segment();
         let wanted = node.housekeeping.state.lock().cycles.wanted;
         let (tail, tail_bytes) = (node.journal.content_end(), node.tail_bytes());
         self.quiet_polls = match self.tail_last.replace(tail) {
@@ -621,6 +622,7 @@ impl Node {
 
     /// Removes segments that no restart needs and no key points into.
     fn remove_segments(&self) -> Result<(), CheckpointError> {
+        let first_recent = self.first_recent_segment();
         let _files = self.files_lock.lock();
         let log_start = self.cluster.as_ref().map(|cluster| cluster.log_start().segment);
         let mut needed: BTreeSet<u32> = BTreeSet::new();
@@ -637,6 +639,7 @@ impl Node {
         for segment in self.journal.segments() {
             let before_all = first_needed.is_some_and(|first| segment.id < first)
                 && log_start.is_none_or(|start| segment.id < start)
+                && segment.id < first_recent
                 && segment.id.0 < self.kept_from.load(Ordering::Relaxed)
                 && segment.id.0 < self.split_from.load(Ordering::Relaxed);
             if before_all && segment.sealed && !needed.contains(&segment.id.0) {
@@ -647,10 +650,11 @@ impl Node {
         Ok(())
     }
 
-    /// The first segment that a restart may replay. Merges skip it and all later ones, because emptying them frees
-    /// nothing before the next checkpoint.
+    /// The first segment that a restart or a failover may read. Merges skip it and all later ones, because emptying them frees
+    /// nothing yet.
     pub(crate) fn first_tail_segment(&self) -> SegmentId {
-        self.checkpoints.state.lock().tail.segment
+        let first_recent = self.first_recent_segment();
+        self.checkpoints.state.lock().tail.segment.min(first_recent)
     }
 }
 

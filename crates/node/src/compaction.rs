@@ -297,9 +297,14 @@ impl Node {
         self.tasks.housekeeper.wake();
     }
 
+    /// Whether a requested compaction has not ended yet.
+    pub(crate) fn is_compaction_requested(&self) -> bool {
+        self.compaction.rounds.is_pending()
+    }
+
     /// Whether a requested compaction has not ended yet, or another one is merging segments.
     pub fn is_compacting(&self) -> bool {
-        self.compaction.rounds.is_pending() || 0 < self.compaction_progress().1
+        self.is_compaction_requested() || 0 < self.compaction_progress().1
     }
 
     /// How many segments the running compaction has merged, and how many it has chosen.
@@ -340,8 +345,10 @@ impl Node {
         let index_bytes = self.compaction.checkpoint_index_bytes.load(Ordering::Relaxed).max(1);
         let left = u128::from(self.index_bytes().min(index_bytes));
         let needed_bytes = (u128::from(checkpoint_bytes) * left / u128::from(index_bytes)) as u64;
-        let usage = self.segment_usage();
+        let mut usage = self.segment_usage();
         let live_bytes = needed_bytes + usage.iter().map(|one| one.live_bytes).sum::<u64>();
+        let first_recent = self.first_recent_segment();
+        usage.retain(|one| one.segment.id < first_recent);
         let dead_bytes = checkpoint_bytes - needed_bytes + mergeable_bytes(&usage);
         dead_bytes_min < dead_bytes && live_bytes * WASTE_PERCENT_MAX < dead_bytes * 100
     }
@@ -360,6 +367,7 @@ impl Node {
         // Merging a segment that a restart or another member needs would only take more space.
         let start = self.checkpoints_start();
         let needed = self.cluster.as_ref().map_or(start, |cluster| cluster.log_start().min(start)).segment;
+        let needed = needed.min(self.first_recent_segment());
         usage.retain(|one| one.segment.id < needed && one.is_worth_merging() && self.may_merge(one.segment.id));
         usage.sort_by_key(|one| one.live_bytes * 1000 / one.segment.bytes.max(1));
         let mut dead_bytes = mergeable_bytes(&usage);

@@ -21,6 +21,7 @@
 //! | [`cold_keys`]    | decides when keys leave memory                                        |
 //! | [`merge`]        | moves live values out of mostly dead segments                         |
 //! | `compaction`     | frees the remaining dead space: when quiet, or with COMPACT           |
+//! | `recent_segments` | keeps the last segments of a member for a failover                   |
 //! | [`repair`]       | repairs damaged values, pages and batches                             |
 //! | [`blobs`]        | blob files, and uploads that have no blob name yet                    |
 //! | [`blob_files`]   | `larder check` verifies the blob files                                |
@@ -68,6 +69,7 @@ pub mod node;
 pub mod open;
 mod paging;
 mod pool;
+mod recent_segments;
 pub mod repair;
 mod replayer;
 mod rounds;

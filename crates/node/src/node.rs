@@ -28,6 +28,7 @@ use crate::memory_limit::MemoryLimit;
 use crate::open::{self, Loading, OpenError, Opened, Progress};
 use crate::paging::Paging;
 use crate::pool::{Duty, Next, Pools, Task};
+use crate::recent_segments::RecentSegments;
 use crate::repair::Repairs;
 use crate::timer::Timer;
 use base::{Reader, TimeMs};
@@ -131,6 +132,7 @@ pub struct Node {
     pub(crate) kept_from: AtomicU32,
     /// As `kept_from`, for a split that has yet to read these segments.
     pub(crate) split_from: AtomicU32,
+    pub(crate) recent_segments: Mutex<RecentSegments>,
     /// False for a replica of a shard other than 0. Only shard 0 sets the clock, and has blobs.
     pub(crate) is_main: bool,
     /// Held while checkpoints are installed or segments are removed, and while the files of a snapshot are listed.
@@ -311,6 +313,7 @@ impl Node {
             pause_check: OnceLock::new(),
             cluster,
             kept_from: AtomicU32::new(u32::MAX),
+            recent_segments: Mutex::default(),
             files_lock: Mutex::default(),
             hash_seed,
             clock,

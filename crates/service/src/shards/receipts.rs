@@ -147,12 +147,20 @@ fn read_answers(journal: &Journal, recent: &Recent, tickets: &[Ticket]) -> Vec<A
         let read = entry.each_record(journal, Position::ZERO, &mut |_, record| {
             add_receipt(&mut answers, record).map_err(|_| "a receipt is malformed".into())
         });
-        if read.is_err() {
+        if let Err(error) = read {
+            tracing::debug!(%error, index = entry.index, "cannot read the receipts of an entry");
             read_after = entry.index;
         }
     }
     let answer_of = |ticket: &Ticket| {
         if ticket.horizon.index < read_after {
+            let (needed_after, listed_after) = (ticket.horizon.index, recent.after);
+            tracing::warn!(
+                needed_after,
+                listed_after,
+                read_after,
+                "the outcome of a request is unknown: its log entries are gone"
+            );
             Answer { outcome: Outcome::Unknown, ..Answer::default() }
         } else {
             answers[&ticket.call].clone()

@@ -43,6 +43,7 @@ pub(super) fn encode(record: RecordId, items: &BTreeMap<NodeId, Vec<u8>>, is_dis
 pub(super) async fn missed(server: &Server, node: NodeId, horizon: u64, term: u64) -> Option<Vec<u8>> {
     let recent = server.node.cluster.as_ref()?.recent(horizon, 0..=term.checked_sub(1)?).await?;
     if horizon < recent.after {
+        tracing::warn!(node, horizon, after = recent.after, "the log entries with a node's messages are gone");
         return None;
     }
     let replica = Arc::clone(&server.node);
@@ -52,6 +53,9 @@ pub(super) async fn missed(server: &Server, node: NodeId, horizon: u64, term: u6
             let read = entry.each_record(&replica.journal, Position::ZERO, &mut |_, record| {
                 add_groups(&mut groups, node, record).map_err(|_| "a note is malformed".into())
             });
+            let read = read.inspect_err(
+                |error| tracing::warn!(%error, node, index = entry.index, "cannot read a node's messages from the log"),
+            );
             read.ok().filter(|()| groups.len() <= MISSED_BYTES_MAX)?;
         }
         Some(groups)
