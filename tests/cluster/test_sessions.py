@@ -451,6 +451,29 @@ def test_subscribers_outlast_a_change_of_leader_right_after_a_checkpoint(start_c
 
 
 @pytest.mark.long
+@pytest.mark.serial
+@pytest.mark.parametrize("change", ["transfer", "stop"])
+def test_subscribers_outlast_a_planned_change_of_leader_right_after_a_restart(start_cluster, change):
+    cluster = start_cluster()
+    leader = cluster.leader()
+    # Among equals, a leader that stops chooses the last member.
+    third, restarted = [node for node in cluster.nodes if node is not leader]
+    with subscriber(third, "news") as listening:
+        # A node's position among the messages follows the log by a second or two.
+        time.sleep(2.5)
+        for number in range(5):
+            assert leader.call("SET", "key", number) == b"OK"
+        time.sleep(0.2)
+        restarted.restart()
+        if change == "transfer":
+            cluster.make_leader(restarted)
+        else:
+            leader.stop()
+        assert third.call("PUBLISH", "news", "later") == 1
+        assert listening.read()[2] == b"later"
+
+
+@pytest.mark.long
 @pytest.mark.netns
 def test_a_client_of_a_follower_continues_when_the_leader_vanishes():
     with Cluster() as cluster:

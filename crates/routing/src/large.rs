@@ -112,7 +112,7 @@ mod tests {
     #[test]
     fn the_pieces_are_small_and_add_up_to_the_encoding_of_a_copy() {
         let edges = [0, 127, 128, PIECE_BYTES - 1, PIECE_BYTES, PIECE_BYTES + 1, 0, 5 * PIECE_BYTES, 0];
-        for sizes in [&edges[..], &[7; 100_000]] {
+        for sizes in [&edges[..], &vec![7; 100_000]] {
             let elements = sizes.iter().map(|bytes| (0..*bytes).map(|index| (index % 251) as u8).collect());
             let all: Vec<Vec<u8>> = [b"renamed".to_vec()].into_iter().chain(elements).collect();
             let (resolved, ranges, buffer) = command(&all);

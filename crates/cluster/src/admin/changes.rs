@@ -89,7 +89,7 @@ pub async fn change(server: &Arc<Server>, change: ClusterChange) -> Result<Chang
         }
         ClusterChange::Shard(request) => crate::shards::requests::request(server, request).await?,
         ClusterChange::HandOver(to) => {
-            crate::shards::ShardManager::of(server).await_subscribers(server.shard()).await;
+            crate::shards::ShardManager::of(server).prepare_transfer(server.shard()).await;
             transfer_leadership(cluster, to.map(MemberId)).await?;
         }
     }

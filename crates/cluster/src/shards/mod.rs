@@ -173,8 +173,10 @@ impl ShardManager {
         self.replicas.read().values().map(|replica| &replica.relay).chain(self.main_relay.get()).cloned().collect()
     }
 
-    /// Call this before a planned change of leader. It spares the subscribers of a node that has just been slow a disconnect.
-    pub(crate) async fn await_subscribers(&self, shard: u32) {
+    /// Call this before a planned change of leader. It waits for nodes that have just restarted or been slow, so that no client is
+    /// disconnected.
+    pub(crate) async fn prepare_transfer(&self, shard: u32) {
+        tokio::time::sleep(self.subscriptions.warm_up_time(|_| true)).await;
         let relay = match self.replica(shard) {
             Some(replica) => Some(Arc::clone(&replica.relay)),
             None => self.main_relay.get().filter(|_| shard == 0).cloned(),

@@ -37,7 +37,11 @@ impl ShardManager {
 
     /// Transfers the leadership of one shard, if this node has it and another one can take it.
     async fn resign(&self, cluster: &Cluster) {
-        if let Some(successor) = self.successors(cluster).into_iter().max_by_key(View::fitness) {
+        let rank = |voter: &MemberStatus| {
+            let is_warm = self.subscriptions.warm_up_time(|node| node == node_of(voter.member.id)).is_zero();
+            (is_warm && !voter.is_full && !voter.lacks_blob_files, View::fitness(voter))
+        };
+        if let Some(successor) = self.successors(cluster).into_iter().max_by_key(rank) {
             tokio::select! {
                 // If it does not take over, the others elect a leader later.
                 _ = cluster.transfer_leadership(Some(successor.member.id), TRANSFER_TIME_MAX) => {}

@@ -66,12 +66,14 @@ async fn change(server: &Server, action: Action, expected: &Membership) -> Resul
     let (node, cluster) = (&server.node, server.node.cluster.as_ref().ok_or("this node does not belong to a cluster")?);
     let can_lead = |to| ShardManager::of(server).successors(cluster).iter().any(|voter| voter.member.id == to);
     for operation in operations(server.shard(), &cluster.members(), action, expected)? {
+        if matches!(operation, Operation::Transfer(_)) {
+            ShardManager::of(server).prepare_transfer(server.shard()).await;
+        }
         let done = match operation {
             Operation::Change(change) => change_members(node, change).await,
             // Writes wait during a transfer, and one to a node that has just stopped would only time out.
             Operation::Transfer(to) if !can_lead(to) => Err(format!("node {} cannot lead now", node_of(to))),
             Operation::Transfer(to) => {
-                ShardManager::of(server).await_subscribers(server.shard()).await;
                 let transferred = cluster.transfer_leadership(Some(to), TRANSFER_TIME_MAX).await;
                 transferred.map_err(|refused| refused.map(|refused| refused.to_string()).unwrap_or_default())
             }

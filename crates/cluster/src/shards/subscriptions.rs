@@ -34,6 +34,8 @@ const TICK: Duration = Duration::from_millis(100);
 const CUT_OFF_AFTER: Duration = LEADER_WAIT_MAX;
 /// For this long, messages wait for a silent node.
 const KEPT_TIME: Duration = CUT_OFF_AFTER.saturating_mul(2);
+/// After a clean stop, a node's log begins at its last checkpoint. The horizons of subscribers and AMQP sessions pass that within this time.
+const WARM_UP_TIME: Duration = Duration::from_secs(3);
 /// How long a reply waits for another node. Later replies do not wait for that node until it has answered.
 pub(super) const REPLY_DELAY_MAX: Duration = Duration::from_secs(1);
 
@@ -48,12 +50,21 @@ pub(super) struct Progress {
     is_tracking: AtomicBool,
     /// The other nodes on which they do.
     tracking_nodes: Mutex<BTreeSet<NodeId>>,
+    /// When each node may have restarted. `None` after its first update.
+    restarted_at: Mutex<BTreeMap<NodeId, Option<Instant>>>,
 }
 
 impl Progress {
     /// The other nodes that need invalidations.
     pub(super) fn tracking_nodes(&self) -> Vec<NodeId> {
         self.tracking_nodes.lock().iter().copied().collect()
+    }
+
+    /// How long it takes until a node that has restarted has the part of the log that a new leader must read.
+    pub(super) fn warm_up_time(&self, is_meant: impl Fn(NodeId) -> bool) -> Duration {
+        let restarted_at = self.restarted_at.lock();
+        let last = restarted_at.iter().filter(|(node, _)| is_meant(**node)).filter_map(|(_, at)| *at).max();
+        last.map_or(Duration::ZERO, |at| WARM_UP_TIME.saturating_sub(at.elapsed()))
     }
 
     fn follow_tracking(&self, server: &Server) {
@@ -198,6 +209,7 @@ pub(crate) fn receive(server: &Server, update: &[u8], is_tracking: bool) -> Resu
         shards.subscriptions.tracking_nodes.lock().remove(&node);
     }
     if is_complete {
+        shards.subscriptions.restarted_at.lock().entry(node).and_modify(|at| *at = Some(Instant::now())).or_default();
         // The node may have restarted, and needs a horizon then.
         shards.relays().iter().for_each(|relay| relay.outbox.touch(|other| other == node, false));
         if let Some(relay) = shards.main_relay.get().filter(|_| server.has_failover()) {
