@@ -29,7 +29,7 @@ use std::sync::{Arc, OnceLock};
 use tokio::sync::Notify;
 
 /// Most types that [`Process::extension`] can hold.
-const EXTENSIONS_MAX: usize = 16;
+const EXTENSIONS_MAX: usize = 32;
 
 /// The state that all replicas and all connections of a process share.
 pub struct Process {

@@ -30,7 +30,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The last answer for each of [`SETTINGS`], and when it was asked for.
 #[derive(Default)]
-pub(super) struct LeaderSettings(Mutex<[Option<(String, Instant)>; SETTINGS.len()]>);
+struct LeaderSettings(Mutex<[Option<(String, Instant)>; SETTINGS.len()]>);
 
 impl Server {
     /// Whether the requests for a database follow [`Server::leader_setting`] instead of this node's value.
@@ -48,7 +48,7 @@ impl Server {
     /// If leaders do not send this setting.
     pub async fn leader_setting(&self, db: DbId, id: SettingId, admits: impl Fn(&str) -> bool) -> Option<String> {
         let index = SETTINGS.iter().position(|known| *known == id).expect("leaders send this setting");
-        let answers = &self.shards().leader_settings.0;
+        let answers = &self.process.extension(LeaderSettings::default).0;
         let last = answers.lock()[index].clone();
         if let Some((value, _)) = last.filter(|(value, asked_at)| admits(value) && asked_at.elapsed() < AGE_MAX) {
             return Some(value);

@@ -6,7 +6,7 @@
 //! | `databases.rs` | what protocols know about the shards of databases |
 //! | `figures.rs` | memory and counters over all replicas of this node |
 //! | `guests.rs` | the clients of other nodes that the leader lists |
-//! | `leader_settings.rs` | the leader's values of the node settings that admit HTTP requests |
+//! | `leader_settings.rs` | the leader's values of the node settings that admit requests |
 //! | `meter.rs` | counts their requests towards the quotas of users |
 //! | `receipts.rs` | finds out what a call has done whose answer was lost |
 //! | `tickets.rs` | the state for that |
@@ -86,7 +86,6 @@ pub struct Shards {
     pub(crate) blocked: Mutex<HashMap<BlockedOn, Arc<tokio::sync::Mutex<()>>>>,
     /// The committed transactions of which another shard was found to have lost its part.
     pub(crate) partial_count: AtomicU64,
-    leader_settings: leader_settings::LeaderSettings,
     last_token: AtomicU64,
     message_count: AtomicU64,
     /// The most memory that all replicas of this node were seen to use together.
