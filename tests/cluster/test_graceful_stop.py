@@ -2,6 +2,7 @@
 
 import contextlib
 import itertools
+import subprocess
 
 import pytest
 
@@ -95,3 +96,19 @@ def test_the_last_voter_does_not_wait_for_a_successor_that_has_just_stopped(star
     log = leader.log().partition("stopping on SIGTERM")[2]
     # On a busy machine, the follower may have been silent for so long that no transfer begins.
     assert ("transferring leadership" in log) == ("no other voter is left" in log), log
+
+
+@pytest.mark.long
+def test_a_follower_writes_its_final_checkpoint_while_the_others_write(cluster):
+    leader, follower = cluster.leader(), cluster.follower()
+    load = ["redis-benchmark", "-h", leader.host, "-p", str(leader.port), "-l", "-r", "1000", "-t", "set"]
+    with subprocess.Popen(load, stdout=subprocess.DEVNULL) as writers:
+        try:
+            wait_until(lambda: leader.call("DBSIZE"), "the clients write")
+            for _ in range(8):
+                assert follower.stop() == 0
+                assert "cannot write the final checkpoint" not in follower.log()
+                follower.start()
+                wait_until(lambda: follower.try_call("WAIT", 2, 100) == 2, "the follower has caught up")
+        finally:
+            writers.kill()

@@ -379,12 +379,14 @@ async fn serve_node(
     server.unregister_protocols();
     server.clients.close_all().await;
     if let Some(cluster) = &node.cluster {
-        // The last checkpoint needs that, and is written after the connections to the other members have ended.
         cluster.await_commits(COMMITS_TIME_MAX).await;
         backups.finish_shards(left_of(SHARD_ARCHIVES_TIME_MAX));
         shutdown::close_replicas(&server, server.process.wants_checkpoint()).await;
         // While blob files can still be read from the other members. No task runs on this thread.
         backups.finish(left_of(ARCHIVE_TIME_MAX).max(ARCHIVE_TIME_MIN));
+        // The last checkpoint needs a committed log, and is written after the connections to the other members have ended.
+        cluster.end_log();
+        cluster.await_commits(COMMITS_TIME_MAX).await;
     }
     Stopped { exit, checkpoint: server.process.wants_checkpoint(), scripts, restarts: server.process.wants_restart() }
 }

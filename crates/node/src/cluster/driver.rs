@@ -20,6 +20,7 @@ use journal::Journal;
 use replication::{Action, Driver, Event, Frame, LogEnd, Recent, Refused};
 use std::collections::VecDeque;
 use std::ops::{ControlFlow, RangeInclusive};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -123,16 +124,21 @@ impl Cluster {
 
 impl Active {
     fn step(&mut self, cluster: &Cluster, input: Input) {
+        let has_ended_log = cluster.has_ended_log.load(Ordering::Acquire);
         let event = match input {
             // The leader sends the entries again, or steps down.
-            Input::Event(Event::Frame(frame)) if Frame::is_append(&frame) && !self.admit(&frame) => Event::Time,
+            Input::Event(Event::Frame(frame)) if Frame::is_append(&frame) && (has_ended_log || !self.admit(&frame)) => {
+                Event::Time
+            }
             Input::Event(event) => event,
             Input::Proposal => Event::Journaled { end: cluster.gate.begin_proposal(&self.node.journal) },
         };
         self.driver.set_room(self.node.journal.room());
         let leader = self.driver.leader();
-        if let Err(refused) = self.driver.step(env::monotonic_ns(), event) {
-            tracing::warn!(%refused, "cluster");
+        match self.driver.step(env::monotonic_ns(), event) {
+            // The end of the leadership also ends the reads that wait for its confirmation.
+            Ok(()) | Err(Refused::NotLeader { .. }) => {}
+            Err(refused) => tracing::warn!(%refused, "cluster"),
         }
         if self.driver.leader() != leader {
             self.node.journal.forget_declined();

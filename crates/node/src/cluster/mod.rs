@@ -170,6 +170,8 @@ pub struct Cluster {
     is_running: Mutex<bool>,
     /// Whether the tasks were asked to end.
     is_ending: AtomicBool,
+    /// See [`Cluster::end_log`].
+    pub(super) has_ended_log: AtomicBool,
     /// Whether the driver task waits until it can write a file. It handles no events meanwhile.
     awaits_disk: AtomicBool,
     vote_file: Mutex<VoteFile>,
@@ -245,6 +247,7 @@ impl Cluster {
             start: Mutex::default(),
             is_running: Mutex::default(),
             is_ending: AtomicBool::new(false),
+            has_ended_log: AtomicBool::new(false),
             awaits_disk: AtomicBool::new(false),
             vote_file: Mutex::default(),
             hooks: OnceLock::new(),
@@ -436,6 +439,11 @@ impl Cluster {
             }
         }
         Ok(()) // This node is not the leader. It does not wait for one, because there may be no majority.
+    }
+
+    /// Takes no further entries from a leader. Under load, a log otherwise always ends with one that is not known to be committed.
+    pub fn end_log(&self) {
+        self.has_ended_log.store(true, Ordering::Release);
     }
 
     /// Waits up to `timeout` until this follower knows that its whole log is committed. Only a leader can report that,
