@@ -190,6 +190,21 @@ def test_traffic_survives_a_partition_and_a_broken_link():
 
 
 @pytest.mark.long
+@pytest.mark.netns
+def test_a_connection_continues_if_only_its_link_loses_all_packets():
+    with Cluster("--partitions 4", amqp=True) as cluster:
+        leader, node = cluster.leader(), cluster.follower()
+        with open_channel(node) as other:
+            queue = declare(other)
+            before = cluster.network.link_ports(node.number, leader.number)
+            with open_channel(node) as channel:
+                for port in cluster.network.link_ports(node.number, leader.number) - before:
+                    cluster.network.block_port(leader.number, port)
+                Background(channel.basic_publish, "", queue, b"once").result(timeout=60)
+                assert drain(channel, queue) == [b"once"]
+
+
+@pytest.mark.long
 def test_a_message_that_is_committed_without_a_confirm_is_stored_once(cluster):
     """The leader steps down with the message in its log, and in the socket buffers of its followers."""
     leader = cluster.leader()

@@ -95,6 +95,16 @@ class Network:
         _ip("-n", f"node{source}", "neighbour", "replace", f"{SUBNET}.{target}", *unused)
         self._blocked.add((source, target))
 
+    def link_ports(self, source: int, target: int) -> set[int]:
+        """Returns the local ports of the TCP connections of `source` with `target`."""
+        command = [*self.prefix(source), "ss", "-Htn", "state", "established", "dst", f"{SUBNET}.{target}"]
+        lines = subprocess.run(command, check=True, capture_output=True, text=True).stdout.splitlines()
+        return {int(line.split()[2].rpartition(":")[2]) for line in lines}
+
+    def block_port(self, source: int, port: int) -> None:
+        """Drops every packet from `source` to this TCP port, as a firewall that has forgotten one connection does."""
+        _ip("-n", f"node{source}", "rule", "add", "ipproto", "tcp", "dport", port, "blackhole")
+
     def heal(self) -> None:
         """Undoes `unplug` and `block`."""
         for source, target in self._blocked:

@@ -281,10 +281,18 @@ pub(crate) fn set_keepalive(stream: &TcpStream, purpose: Purpose) -> io::Result<
     #[cfg(target_os = "linux")]
     if purpose.is_timely() {
         socket.set_tcp_user_timeout(Some(SILENCE_MAX))?;
-    } else if is_shared {
-        // Many clients share this connection, so it must work again soon after a partition.
-        socket.set_tcp_user_timeout(Some(3 * SILENCE_MAX))?;
     }
+    // Many clients share this connection, so it must work again soon after a partition.
+    if is_shared { limit_retransmission(stream) } else { Ok(()) }
+}
+
+/// Has a connection fail if its bytes are not acknowledged for some seconds. The other end must never stop reading.
+///
+/// # Errors
+/// The system refuses the option.
+pub fn limit_retransmission(stream: &TcpStream) -> io::Result<()> {
+    #[cfg(target_os = "linux")]
+    SockRef::from(stream).set_tcp_user_timeout(Some(3 * SILENCE_MAX))?;
     Ok(())
 }
 

@@ -31,6 +31,8 @@ pub(super) async fn reach_leader(main: &Arc<Server>, db: DbId, login: &Forwarded
             let mut replaced = Box::pin(async move { ShardManager::of(&server).await_successor(shard, node).await });
             let opening = async {
                 let mut stream = timeout(DIAL_TIME_MAX, offer(main, node, db.0 | RELAYED, &state)).await.ok()?.ok()?;
+                // A firewall may drop only this connection. The relay must resume before its session's grace period ends.
+                net::handshake::limit_retransmission(stream.tcp()).ok()?;
                 Some((timeout(DIAL_TIME_MAX, stream.read_u8()).await.ok()?.ok()?, stream))
             };
             let opened = tokio::select! {
