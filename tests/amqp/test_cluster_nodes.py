@@ -60,6 +60,23 @@ def test_a_message_needs_as_much_memory_on_the_leader_as_on_a_single_node(cluste
         assert drain(channel, "large") == [body]
 
 
+def test_a_follower_counts_what_it_remembers_of_unacknowledged_messages(cluster):
+    node, message_count = cluster.follower(), 2000
+
+    def used_bytes():
+        return int(node.info("memory")["mem_clients_normal"])
+
+    with open_channel(node) as channel:
+        channel.queue_declare("held")
+        publish(channel, "held", message_count)
+        before = used_bytes()
+        deliveries = consume(channel, "held")
+        receive_until(channel, lambda: len(deliveries) == message_count)
+        wait_until(lambda: before + 80 * message_count < used_bytes(), "the deliveries are counted")
+        channel.basic_ack(0, multiple=True)
+        wait_until(lambda: used_bytes() < before + 40 * message_count, "they are released")
+
+
 @pytest.mark.elections
 def test_a_follower_without_memory_for_a_message_passes_it_on(cluster):
     leader, node = cluster.leader(), cluster.follower()

@@ -52,23 +52,44 @@ pub fn read_entry<'e>(reader: &mut Reader<'e>) -> Result<(u16, Item, &'e [u8]), 
 
 /// The items of each channel.
 #[derive(Default)]
-pub struct Mirror(BTreeMap<u16, BTreeMap<Item, Vec<u8>>>);
+pub struct Mirror {
+    channels: BTreeMap<u16, BTreeMap<Item, Vec<u8>>>,
+    bytes: usize,
+}
+
+/// The memory of an item with this value. The nodes of a map are at least half full.
+fn item_bytes(value: &[u8]) -> usize {
+    2 * size_of::<(Item, Vec<u8>)>() + value.len()
+}
 
 impl Mirror {
     /// Whether no session has reported yet.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.channels.is_empty()
+    }
+
+    /// Its memory.
+    pub fn bytes(&self) -> usize {
+        self.bytes
     }
 
     /// Applies the entries of a report.
     pub fn apply(&mut self, entries: &[u8]) -> Result<(), Truncated> {
         let mut reader = Reader::new(entries);
         while !reader.is_empty() {
-            match read_entry(&mut reader)? {
-                (channel, Item::Modes, []) => _ = self.0.remove(&channel),
-                (channel, item, []) => _ = self.0.entry(channel).or_default().remove(&item),
-                (channel, item, value) => _ = self.0.entry(channel).or_default().insert(item, value.to_vec()),
-            }
+            let replaced = match read_entry(&mut reader)? {
+                (channel, Item::Modes, []) => {
+                    let items = self.channels.remove(&channel).unwrap_or_default();
+                    self.bytes -= items.values().map(|value| item_bytes(value)).sum::<usize>();
+                    None
+                }
+                (channel, item, []) => self.channels.entry(channel).or_default().remove(&item),
+                (channel, item, value) => {
+                    self.bytes += item_bytes(value);
+                    self.channels.entry(channel).or_default().insert(item, value.to_vec())
+                }
+            };
+            self.bytes -= replaced.map_or(0, |value| item_bytes(&value));
         }
         Ok(())
     }
@@ -76,7 +97,7 @@ impl Mirror {
     /// An entry for each item, in order.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
-        for (channel, items) in &self.0 {
+        for (channel, items) in &self.channels {
             for (item, value) in items {
                 put_entry(&mut out, *channel, *item, value);
             }

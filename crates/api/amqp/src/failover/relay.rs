@@ -69,6 +69,7 @@ pub struct Relay {
     mirror: Mirror,
     unsent: Unsent,
     input_memory: Reservation,
+    /// Counts the mirror, too.
     output_memory: Reservation,
     link: LinkState,
     /// The session whose ticket is in the mirror may have written after its last report.
@@ -214,7 +215,7 @@ impl Relay {
                 }
             }
             self.is_client_gone |= self.socket.send_some(&mut self.unsent).await.is_err();
-            self.output_memory.force(self.unsent.len());
+            self.output_memory.force(self.unsent.len() + self.mirror.bytes());
             self.reserve_backlog();
             if self.link.is_established && !self.link.has_sent_close {
                 self.feed(&mut link);
