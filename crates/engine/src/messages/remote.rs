@@ -49,6 +49,8 @@ enum Contact {
     Current,
     /// The node may have stopped. Its subscribers are not counted. It may have new ones, so all messages wait for it.
     Silent,
+    /// It was silent, and runs again. Its known subscribers are counted, and all messages still wait for it.
+    Returned,
     /// It has sent no update yet, so any channel may have subscribers there.
     Expected,
 }
@@ -64,11 +66,15 @@ struct NodeCounts {
 
 impl NodeCounts {
     fn is_counted(&self) -> bool {
+        matches!(self.contact, Contact::Current | Contact::Returned)
+    }
+
+    fn is_current(&self) -> bool {
         self.contact == Contact::Current
     }
 
     fn may_deliver(&self, kind: ChannelKind, channel: &[u8]) -> bool {
-        !self.is_counted() || self.receiver_count(kind, channel) != 0
+        !self.is_current() || self.receiver_count(kind, channel) != 0
     }
 
     fn receiver_count(&self, kind: ChannelKind, channel: &[u8]) -> usize {
@@ -129,6 +135,15 @@ impl RemoteSubscriptions {
         }
     }
 
+    /// Counts the subscribers of a silent node again, because it has sent commands. They can arrive before its next update.
+    pub fn note_return(&self, node: u64, now_ns: impl FnOnce() -> u64) {
+        if self.0.read().get(&node).is_some_and(|known| known.contact == Contact::Silent)
+            && let Some(known) = self.0.write().get_mut(&node)
+        {
+            (known.contact, known.received_ns) = (Contact::Returned, now_ns());
+        }
+    }
+
     /// Forgets the nodes whose last update arrived before `cutoff_ns`, and returns them.
     pub fn expire(&self, cutoff_ns: u64) -> Vec<u64> {
         self.0.write().extract_if(.., |_, known| known.received_ns < cutoff_ns).map(|(node, _)| node).collect()
@@ -150,7 +165,7 @@ impl RemoteSubscriptions {
 
     /// Whether there may be subscribers that are not counted.
     pub(super) fn has_uncounted(&self) -> bool {
-        self.0.read().values().any(|known| !known.is_counted())
+        self.0.read().values().any(|known| !known.is_current())
     }
 
     /// How many times the other nodes would deliver a message on `channel`.
@@ -178,5 +193,25 @@ impl RemoteSubscriptions {
             names.sort_unstable();
             names.dedup();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_silent_node_that_sends_commands_is_counted_again_and_still_gets_every_message() {
+        let (remote, kind) = (RemoteSubscriptions::default(), ChannelKind::Channel);
+        let update = Update { is_complete: true, counts: vec![(kind, Arc::from(&b"news"[..]), 2)] };
+        assert_eq!(remote.apply(&update.encode(7, 1), 0), Ok(true));
+        remote.stop_counting(|_, received_ns| received_ns < 5);
+        assert_eq!(remote.receiver_count(kind, b"news"), 0);
+        remote.note_return(7, || 6);
+        remote.stop_counting(|_, received_ns| received_ns < 5);
+        assert_eq!(remote.receiver_count(kind, b"news"), 2);
+        assert_eq!(remote.nodes_of(kind, b"other"), [7]);
+        remote.stop_counting(|_, received_ns| received_ns < 10);
+        assert_eq!(remote.receiver_count(kind, b"news"), 0);
     }
 }

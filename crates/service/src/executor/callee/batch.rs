@@ -51,6 +51,9 @@ struct Buffers {
 /// Runs calls that have arrived on `link`, and answers them.
 pub fn run_batch(server: Arc<Server>, link: Link, calls: Vec<Arrived>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
+        if let Some(node) = link.node {
+            server.clients.channels().remote().note_return(node, env::monotonic_ns);
+        }
         let mut buffers = Buffers::default();
         let mut uncommitted = Vec::new();
         let (mut calls, mut ahead, mut prefetched_count) = (calls.into_iter(), LookAhead::default(), 0);
