@@ -137,7 +137,6 @@ def test_every_member_takes_a_large_put_over_resp_and_http(start_cluster):
         with node.connect() as client:
             assert client.call("SELECT", 1) == b"OK"
             assert isinstance(execute(client, ("BLOB", "PUT", "box", names[1], text))[0], bytes)
-            assert str(execute(client, ("SET", "row", 1), ("BLOB", "PUT", "box", "no", text))).startswith("CROSSSHARD")
         with contextlib.closing(node.http()) as api:
             commands = [["BLOB", "PUT", "box", name, text] for name in (names[2], "")]
             stored, refused = api.request("POST", "/v1/multi-exec", commands).json()

@@ -31,6 +31,7 @@ NAMES = [
     b"key-files",
     b"receipts",
     b"failover",
+    b"wide-transactions",
 ]
 
 
@@ -67,7 +68,7 @@ def clear_failover(server: Server) -> None:
 
 
 def start_forwarding_cluster(start_cluster: StartCluster, *flags: object, size: int = 3, **options: object) -> Cluster:
-    """Starts a cluster whose followers forward connections, because it lacks only the feature `failover`."""
+    """Starts a cluster whose followers forward connections, because it lacks the features from `failover` on."""
     cluster = _start_cleared(clear_failover, start_cluster(*flags, size=1, **options), size)
     cluster.term()
     return cluster

@@ -58,10 +58,13 @@ def main() -> None:
             within = latency_ms(new, [(key, f"{{{key}}}2") for key in keys])
             across = latency_ms(new, list(zip(keys, keys[1:] + keys[:1], strict=True)))
             reads = [load(cluster, 20_000, "-r", 10_000, "MGET", *[KEY] * 10)[1] for cluster in (new, old)]
+            hundred = [word for _ in range(100) for word in (KEY, "v")]
+            writes = [load(cluster, 2000, "-c", 20, "-r", 1_000_000, "MSET", *hundred)[1] for cluster in (new, old)]
             for name, figure in {
                 "ms of a transaction in one slot": within,
                 "latency over two shards ÷ in one slot": across / within,
                 "CPU time of MGET of 10 keys ÷ the earlier release": reads[0] / reads[1],
+                "CPU time of MSET of 100 keys ÷ the earlier release": writes[0] / writes[1],
                 "MSETs per second, 2 of 10,000 keys": load(
                     new, 5000, "-r", 10_000, "MSET", KEY, "v" * 100, KEY, "v" * 100
                 )[0],

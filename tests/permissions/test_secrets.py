@@ -92,7 +92,7 @@ def test_a_trial_shows_key_names_only_to_users_who_may_read_them(start_cluster):
     change(node, "ACL", "SETUSER", "ann", "on", ">pw", "~ann:*", "+@all")
     assert node.call("CLUSTER", "SPREAD", 2, "TRY") == b"OK"
     with node.connect() as client:
-        client.pipeline([["SELECT", 2], ["SET", "private", 1], ["EVAL", "return redis.call('TYPE', 'private')", 0]])
+        client.pipeline([["SELECT", 2], ["QSET", "private", "DEADTO", "other"]])
     wait_until(lambda: groups(node)["databases"][0]["would-refuse"] == 1, "the command is counted")
     assert b"private" in groups(node)["databases"][0]["last-refusal"]
     shown = str(node.connect("ann", "pw").call("CLUSTER", "GROUPS"))

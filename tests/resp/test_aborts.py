@@ -280,7 +280,7 @@ def other_shard(place):
     place.ok("SET", place.subject, "text")
     place.check(WAYS, ["MOVE", place.subject, str(1 - place.db)], "CROSSSHARD")
     if place.db != 0:
-        place.check(SCRIPTS, ["SET", "undeclared", "1"], "CROSSSLOT")
+        place.check(SCRIPTS, ["DBSIZE"], "CROSSSLOT")
 
 
 def errors_of_commands(place):
@@ -422,7 +422,7 @@ def test_a_script_catches_a_limit_before_its_first_write_in_a_spread_database(sh
 
 
 def test_a_script_without_keys_cannot_catch_a_limit_after_a_write_in_any_shard(shared):
-    keyless = ("EVAL", "redis.pcall('GET', 'undeclared')", 0)
+    keyless = ("EVAL", "redis.pcall('DBSIZE')", 0)
     for place in across_shards(shared):
         place.ok("SET", place.counter, 7)
         place.ok("DEL", place.subject)

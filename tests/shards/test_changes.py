@@ -44,6 +44,7 @@ def test_a_database_with_keys_needs_a_trial_without_refusals(start_cluster):
     assert node.call("CLUSTER", "SPREAD", 2, "TRY") == b"OK"
     assert call_in(node, 2, ("MGET", "a", "b"), ("RENAME", "a", "c")) == [[b"1", b"2"], b"OK"]
     assert call_in(node, 2, ("EVAL", "return redis.call('TYPE', 'b')", 1, "c")) == [b"string"]
+    assert call_in(node, 2, ("EVAL", "return redis.call('DBSIZE')", 1, "c")) == [2]
     wait_until(lambda: groups(node)["databases"][0]["would-refuse"] == 1, "the command is counted")
     assert "CROSSSLOT" in str(node.call("CLUSTER", "SPREAD", 2))
     assert node.call("CLUSTER", "SPREAD", 2, "CANCEL") == node.call("CLUSTER", "DETACH", 2, "TRY") == b"OK"

@@ -197,7 +197,7 @@ def test_a_trial_is_shown_and_blocks_the_change(sharded):
         assert client.call("SET", "a", 1) == b"OK"
         assert "--try" in node.cli("spread", TRIED).stderr
         assert "trial of database 5 has begun" in cli(node, "spread", TRIED, "--try")
-        assert client.call("EVAL", "return redis.call('TYPE', 'a')", 0) == b"string"
+        assert client.call("EVAL", "return redis.call('DBSIZE')", 0) == 1
     shown = r"Trial to spread database 5: 1 of the commands .*\n  CROSSSLOT"
     wait_until(lambda: re.search(shown, cli(node, "status")), "the refusal is counted")
     refused = node.cli("spread", TRIED)

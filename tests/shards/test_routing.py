@@ -94,7 +94,7 @@ def test_errors_name_the_keys_or_databases_and_the_remedy(sharded):
         assert client.pipeline([("RENAME", "a", "{a}b"), ("GET", "{a}b")]) == [b"OK", b"1"]
         assert is_error(client.call("MOVE", "{a}b", DETACHED), "CROSSSHARD", "3", "4")
         assert is_error(client.call("SWAPDB", MAIN, DETACHED), "CROSSSHARD", "0", "3")
-        assert is_error(client.call("EVAL", "return redis.call('SET', 'b', 1)", 1, "a"), "CROSSSLOT")
+        assert is_error(client.call("EVAL", "return redis.call('DBSIZE')", 1, "a"), "CROSSSLOT", "any of its keys")
         replies = client.pipeline([("MULTI",), ("MSET", "a", 2, "b", 2), ("SCAN", 0), ("EXEC",), ("MGET", "a", "b")])
         assert "CROSSSLOT" in str(replies[:4])
         assert replies[4] == [None, None]

@@ -1,5 +1,6 @@
 """Commands and transactions over several slots of a spread database."""
 
+import contextlib
 import hashlib
 
 import pytest
@@ -99,7 +100,6 @@ def test_scripts_and_functions_use_the_slots_of_their_declared_keys(sharded):
     with sharded.nodes[2].connect() as client:
         client.call("MSET", b"{%s}name" % a, "n", b"{%s}n" % b, 6)
         assert client.call("EVAL", chase, 2, a, b) == 7
-        assert is_error(client.call("EVAL", "return redis.call('GET', ARGV[1])", 2, a, b, c), "CROSSSLOT", "detached")
         wait = "redis.call('DEL', KEYS[2]) repeat until redis.call('GET', '{' .. KEYS[1] .. '}name') return 1"
         assert client.call("EVAL", wait, 2, a, b) == 1
         assert client.call("EVAL", count, 1, a) == 1
@@ -211,8 +211,11 @@ def test_the_trial_predicts_the_limits_and_a_refusal_changes_nothing(start_clust
     client.call("RPUSH", "b", *(f"element {number:030}" for number in range(2000)))
     client.call("SADD", "set", *(f"member {number}" for number in range(100)))
     # b and c are in different slots of one shard.
-    refused = [("COPY", "b", "a"), ("COPY", "b", "c"), ("EVAL", "return redis.call('TYPE', 'c')", 1, "b")]
+    type_of_c = ("EVAL", "return redis.call('TYPE', 'c')", 1)
+    with_queue = ("EVAL", "redis.call('QLEN', KEYS[1]) return redis.call('TYPE', 'c')", 1, "jobs")
+    refused = [("COPY", "b", "a"), ("COPY", "b", "c"), (*type_of_c, "b"), with_queue]
     accepted = [("COPY", "b", "{b}1"), ("RPOPLPUSH", "b", "a"), ("SUNIONSTORE", "union", "set"), ("DEL", "a", "c")]
+    accepted.append((*type_of_c, "set"))
     assert client.call("CLUSTER", "SPREAD", 0, "TRY") == b"OK"
     assert not any(isinstance(client.call(*command), Refused) for command in refused + accepted)
     atomically(client, ("SET", "x", 1), ("SET", "y", 1))
@@ -222,16 +225,41 @@ def test_the_trial_predicts_the_limits_and_a_refusal_changes_nothing(start_clust
     trial = wait_until(
         lambda: [row for row in groups(cluster.nodes[0])["databases"] if row["would-reorder"]], "all is counted"
     )[0]
-    assert (trial["would-refuse"], trial["would-reorder"]) == (4, 1)
+    assert (trial["would-refuse"], trial["would-reorder"]) == (5, 1)
     assert "1 pipelines wrote to several slots" in cluster.nodes[0].cli("shards").stdout
     spread(cluster, 0, 2)
     assert all(is_error(client.call(*command), "CROSSSLOT") for command in refused)
     assert client.call("EXISTS", "a", "c") == 0
-    assert [client.call(*command) for command in accepted] == [0, b"element %030d" % 1998, 100, 1]
+    assert [client.call(*command) for command in accepted] == [0, b"element %030d" % 1998, 100, 1, b"none"]
     assert client.call("CONFIG", "SET", "maxmemory-policy", "noeviction") == b"OK"
     eventually(lambda: all(is_error(client.call("SET", key, 1), "OOM") for key in "ac"), "memory is full")
     assert is_error(atomically(client, ("DEL", "b"), ("SET", "a", 2)), "EXECABORT", "OOM")
     assert client.call("DEL", "b", "x") == 2
+
+
+@contextlib.contextmanager
+def holding_locks(node, *commands):
+    """Prepares a transaction, whose first shard then runs a script until the block ends."""
+    with node.connect() as client:
+        client.send(b"".join(encode(*words) for words in [("MULTI",), ("EVAL", "while true do end", 0), *commands, ("EXEC",)]))
+        yield
+        eventually(lambda: node.call("SCRIPT", "KILL") == b"OK", "the script is slow enough to be killed")
+        for _ in range(len(commands) + 3):
+            client.read()
+
+
+def test_only_the_keys_of_a_transaction_wait_for_it(sharded):
+    (a, primary), (b, other) = keys_by_leader(sharded)
+    neighbour, third = f"{{{b}}}neighbour", fresh_keys(sharded, "third")[-1]
+    other.call("DEL", b, neighbour)
+    with holding_locks(other, ("SET", a, 1), ("SET", b, 1)):
+        wait_until(lambda: int(other.info("clients")["locking_transactions"]), "the key is locked")
+        locked = Background(other.call, "GET", b)
+        assert other.call("INCR", neighbour) == 1
+        assert other.call("MSET", neighbour, 2, third, 2) == b"OK"
+        assert not locked.done()
+    locked.result()
+    wait_for_info(primary, "locking_transactions", 0)
 
 
 @pytest.mark.long

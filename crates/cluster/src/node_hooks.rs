@@ -36,6 +36,7 @@ impl ClusterHooks for NodeHooks {
         let server = &self.coordinator.server;
         server.read_libraries();
         server.enforce_stored_rows();
+        server.follow_leadership();
         requests::note_empty_databases(server);
         if let Err(error) = server.operations().refresh_role(server) {
             tracing::error!("{error}");
@@ -60,6 +61,7 @@ impl ClusterHooks for NodeHooks {
     }
 
     fn end_serving(&self) {
+        self.coordinator.server.follow_leadership();
         self.coordinator.server.clients.close_waiting(0);
     }
 

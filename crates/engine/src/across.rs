@@ -5,7 +5,7 @@
 //! Invariant: the method, and so each refusal, depends on the slots of the keys and never on their shards.
 
 use crate::call::Call;
-use crate::error::Error;
+use crate::error::{Error, Limit};
 use crate::footprint::{Conflict, Footprint, keys_of, quoted};
 use crate::refuse;
 use crate::route::{Data, Dispatch};
@@ -14,6 +14,13 @@ use crate::spec::{Group, Scope, Spec};
 use base::DbId;
 use keyspace::{Kind, Tx};
 use wire::args::Args;
+
+/// The reason why a transaction with blobs and a script cannot run on copies.
+pub const NOT_WITH_BLOBS: Error = Error::at(
+    Limit::Slot,
+    "CROSSSHARD a transaction with blobs and a script works on copies of its keys. It cannot use job queues, the whole database, \
+     or more than cross-slot-copy-bytes",
+);
 
 /// How commands on several slots run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,6 +38,11 @@ pub(super) fn runs_on_copies(spec: &Spec) -> bool {
     spec.group != Group::Queue
         && matches!(spec.route.data, Data::Keys | Data::KeysAndPatterns | Data::Nothing)
         && spec.route.dispatch != Dispatch::Alone
+}
+
+/// Whether one of the commands runs a script or a function.
+pub fn has_script(commands: &[(Resolved, Args<'_>)]) -> bool {
+    commands.iter().any(|(resolved, _)| resolved.spec.scope == Scope::Script)
 }
 
 fn prevents_copies(spec: &Spec, footprint: &Footprint) -> bool {
@@ -84,6 +96,31 @@ impl Method {
         }
         obstacle.filter(|_| method == Method::Copies).map_or(Ok(method), |resolved| Err(not_on_copies(resolved, db)))
     }
+
+    /// The method of a transaction that also uses blobs, which are in shard 0.
+    ///
+    /// # Errors
+    /// It has a script or combines keys of several slots, and cannot run on copies.
+    pub fn with_blobs(commands: &[(Resolved, Args<'_>)], db: DbId, is_spread: bool) -> Result<Method, Error> {
+        if has_script(commands) {
+            Method::of_scripts(commands, db).map_err(|_| NOT_WITH_BLOBS)
+        } else if is_spread {
+            Method::of_transaction(commands, db)
+        } else {
+            Ok(Method::Parts)
+        }
+    }
+
+    /// The method of commands whose scripts cannot run in one shard.
+    ///
+    /// # Errors
+    /// They cannot run on copies.
+    pub fn of_scripts(commands: &[(Resolved, Args<'_>)], db: DbId) -> Result<Method, Error> {
+        let is_obstacle = |(resolved, args): &&(Resolved, Args<'_>)| {
+            prevents_copies(resolved.spec, &Footprint::of(resolved, args, db))
+        };
+        commands.iter().find(is_obstacle).map_or(Ok(Method::Copies), |(resolved, _)| Err(not_on_copies(resolved, db)))
+    }
 }
 
 /// Adds the size of the copies of `keys` to `bytes`.
@@ -97,7 +134,7 @@ pub fn measure_copies<'k>(
     bytes_max: u64,
 ) -> Result<u64, Error> {
     for key in keys {
-        if tx.peek(key).is_some_and(|found| tx.entry(found).kind() == Kind::Queue) {
+        if tx.peek(key).is_some_and(|found| tx.entry(found).kind() == Kind::Queue) || tx.belongs_to_amqp(key) {
             return Err(refuse!(
                 Slot: "CROSSSLOT the queue {} cannot be combined with keys of other slots in a spread database. Give them the \
                  same hash tag",

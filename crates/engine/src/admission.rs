@@ -1,23 +1,25 @@
-//! Checks each command of a shard against its share and its locked slots, and counts it for the trials.
+//! Checks each command of a shard against its share and its locked keys, and counts it for the trials.
+//!
+//! Deliberately not here: the commands that a script calls (`script_slots.rs`).
 //!
 //! Invariant: the checks run under the locks of the command's partitions. A split and a transaction over several shards take
 //! those locks after they have changed what is checked here.
 
-use crate::across::{Method, measure_copies, not_on_copies, runs_on_copies};
+use crate::across::{Method, has_script, measure_copies};
 use crate::call::Call;
 use crate::error::Error;
-use crate::footprint::{Conflict, Footprint, Kinds, keys_of, quoted, slots_of};
+use crate::footprint::{Conflict, Footprint, Kinds, key_set_of, keys_of};
 use crate::host::Host;
-use crate::nested::Origin;
-use crate::refuse;
 use crate::route::Dispatch;
 use crate::run::{Resolved, Retry};
+use crate::scripts::run::Located;
 use crate::session::{PipelineWrites, Session};
 use crate::spec::{Flags, Keys, Scope, Spec};
 use crate::touches::Dbs;
 use crate::transaction::Transaction;
-use base::slot::{SLOT_COUNT, slot_of};
 use base::{DB_COUNT, DbId};
+use keyspace::key_set::KeySet;
+use keyspace::locks::Mode;
 use keyspace::share::Trials;
 use keyspace::{Keyspace, Share, Tx};
 use std::collections::BTreeSet;
@@ -30,7 +32,7 @@ fn is_divisible(spec: &Spec) -> bool {
 }
 
 /// Counts the error that `check` returns for each database of the footprint, as if it were detached or spread.
-fn count_trials(
+pub(crate) fn count_trials(
     host: &dyn Host,
     trials: Trials,
     footprint: &Footprint,
@@ -54,17 +56,16 @@ fn count_refused(
 ) {
     let keys = || commands.iter().flat_map(|(resolved, args)| keys_of(resolved, args));
     count_trials(host, tx.keyspace().trials(), footprint, |kinds| {
-        match (footprint.conflict(kinds), host.copy_bytes_max()) {
-            (None, _) => Ok(()),
-            (Some(Conflict::Slots(db) | Conflict::WholeDatabase(db)), Some(bytes_max)) => match method(db)? {
-                Method::Copies => {
-                    let keys: BTreeSet<&[u8]> = keys().filter(|key| tx.has_locked(key)).collect();
-                    measure_copies(tx, keys, 0, bytes_max).map(drop)
-                }
-                Method::Parts | Method::Probes => Ok(()),
-            },
-            (Some(conflict), _) => Err(conflict.error(&keys().collect::<Vec<_>>())),
-        }
+        let (method, bytes_max) = match (footprint.conflict(kinds), host.copy_bytes_max()) {
+            (None, _) => return Ok(()),
+            (Some(Conflict::Slots(db) | Conflict::WholeDatabase(db)), Some(bytes_max)) => (method(db)?, bytes_max),
+            (Some(Conflict::Blobs(db)), Some(bytes_max)) if host.has_wide_transactions() => {
+                (Method::with_blobs(commands, db, kinds.is_spread(db))?, bytes_max)
+            }
+            (Some(conflict), _) => return Err(conflict.error(&keys().collect::<Vec<_>>())),
+        };
+        let keys: BTreeSet<&[u8]> = keys().filter(|key| method == Method::Copies && tx.has_locked(key)).collect();
+        measure_copies(tx, keys, 0, bytes_max).map(drop)
     });
 }
 
@@ -82,36 +83,52 @@ fn count_reordered(host: &dyn Host, trials: Trials, session: &mut Session, footp
     }
 }
 
-/// Checks that a shard with the share `expected` has a footprint, and that none of its slots is locked.
+/// What the locks must know of some commands.
+struct Access<F> {
+    flags: Flags,
+    /// One is a script that may use undeclared keys.
+    may_use_undeclared: bool,
+    /// Returns the keys that they name, or their slots.
+    keys: F,
+}
+
+/// Checks that a shard with the share `expected` has a footprint, and that none of its keys is locked.
 #[inline]
 fn ensure_served(
     keyspace: &Keyspace,
     (footprint, expected): (&Footprint, Option<Share>),
-    flags: Flags,
-    slots: impl Fn() -> BTreeSet<u16>,
+    Access { flags, may_use_undeclared, keys }: Access<impl Fn() -> KeySet>,
 ) -> Result<(), Retry> {
-    let (locks, share) = (&keyspace.slot_locks, keyspace.share());
+    let (locks, share) = (&keyspace.key_locks, keyspace.share());
     if !footprint.is_within(share, expected) {
         return Err(Retry::OtherShard);
     }
-    let slots = match footprint.slots {
-        _ if !share.is_spread => return Ok(()),
-        Some((low, high)) if low == high && !(locks.is_used() && locks.has_any([low])) => {
-            if flags.is_held() {
-                locks.note_write(low);
-            }
-            return Ok(());
-        }
-        Some(_) if flags.is_held() || locks.is_used() => slots(),
-        None if flags.is_held() && (footprint.is_whole_db || footprint.is_everywhere) => {
-            (share.first..share.end).collect()
-        }
-        _ => return Ok(()),
-    };
-    if locks.is_used() && locks.has_any(slots.iter().copied()) {
-        return Err(Retry::AwaitSlots(slots));
+    if share.is_main {
+        return Ok(());
     }
-    slots.into_iter().filter(|_| flags.is_held()).for_each(|slot| locks.note_write(slot));
+    let only_slot = footprint.slots.filter(|(low, high)| low == high).map(|(slot, _)| slot);
+    // In a spread database, a script stays in its slot, and a read of the whole database is atomic only within each shard.
+    let is_wide = if share.is_spread {
+        flags.is_held() && (footprint.is_whole_db || footprint.is_everywhere)
+    } else {
+        may_use_undeclared || footprint.names_no_keys()
+    };
+    if locks.is_used() {
+        if is_wide {
+            return Err(Retry::AwaitLocks(KeySet::default(), Mode::WidePass));
+        }
+        let keys = only_slot.is_none_or(|slot| locks.has_slot(slot)).then(&keys);
+        if let Some(keys) = keys.filter(|keys| locks.has_any(keys)) {
+            return Err(Retry::AwaitLocks(keys, Mode::Pass));
+        }
+    }
+    if share.is_spread && flags.is_held() {
+        match only_slot {
+            _ if is_wide => (share.first..share.end).for_each(|slot| locks.note_write(slot)),
+            Some(slot) => locks.note_write(slot),
+            None => keys().slots().for_each(|slot| locks.note_write(slot)),
+        }
+    }
     Ok(())
 }
 
@@ -121,8 +138,10 @@ impl Call<'_> {
     pub(super) fn admit_command(&mut self, resolved: &Resolved) -> Result<(), Retry> {
         let (keyspace, spec, command) = (self.tx.keyspace(), resolved.spec, [(*resolved, self.args)]);
         self.footprint = Footprint::of(resolved, &self.args, self.session.db);
+        let mut may_use_undeclared = false;
         if spec.scope == Scope::Script {
             self.declare_slots(resolved);
+            may_use_undeclared = !self.state().located.as_ref().is_some_and(Located::uses_only_declared_keys);
         }
         if keyspace.trials() != Trials::default() && self.session.waiter.is_none() {
             if !is_divisible(spec) {
@@ -133,7 +152,8 @@ impl Call<'_> {
                 count_reordered(self.host, keyspace.trials(), self.session, self.footprint);
             }
         }
-        ensure_served(keyspace, (&self.footprint, self.session.expected_share), spec.flags, || slots_of(&command))
+        let access = Access { flags: spec.flags, may_use_undeclared, keys: || key_set_of(&command) };
+        ensure_served(keyspace, (&self.footprint, self.session.expected_share), access)
     }
 
     /// As [`Call::admit_command`], for EXEC.
@@ -148,65 +168,15 @@ impl Call<'_> {
                 refused => count_trials(self.host, keyspace.trials(), &self.footprint, |_| refused.clone()),
             }
         }
-        let slots =
-            || slots_of(&commands).into_iter().chain(queued.watched_keys().map(|(_, key)| slot_of(key))).collect();
-        ensure_served(keyspace, (&self.footprint, None), queued.flags(), slots)
-    }
-
-    /// Tells the following scripts that they are part of a transaction over several slots.
-    pub fn span_slots(&mut self) {
-        self.footprint.add_slot(self.session.db, 0);
-        self.footprint.add_slot(self.session.db, SLOT_COUNT - 1);
-    }
-
-    /// If the footprint has several slots, a script runs on copies, and only of the slots of its own keys.
-    fn declare_slots(&mut self, script: &Resolved) {
-        let is_on_copies = self.footprint.has_several_slots();
-        self.state().declared_slots = if is_on_copies { slots_of(&[(*script, self.args)]) } else { BTreeSet::new() };
-    }
-
-    /// Refuses a command of a script that leaves the shard, or the slots of its declared keys.
-    #[inline]
-    pub(crate) fn check_share(&mut self, resolved: &Resolved, origin: Origin) -> Result<(), Error> {
-        if self.tx.keyspace().checks_share() { self.check_nested(resolved, origin) } else { Ok(()) }
-    }
-
-    #[cold]
-    fn check_nested(&mut self, resolved: &Resolved, origin: Origin) -> Result<(), Error> {
-        if origin != Origin::Script {
-            if resolved.spec.scope == Scope::Script {
-                self.declare_slots(resolved);
-            }
-            return Ok(());
-        }
-        let (keyspace, mut footprint) = (self.tx.keyspace(), Footprint { is_whole_db: false, ..self.footprint });
-        footprint.add(resolved, &self.args, self.session.db);
-        let check = |kinds: Kinds| match footprint.conflict(kinds) {
-            None | Some(Conflict::Slots(_)) => {
-                footprint.db().filter(|db| kinds.is_spread(*db)).map_or(Ok(()), |db| self.check_declared(resolved, db))
-            }
-            Some(conflict) => Err(conflict.error(&[])),
+        let keys = || {
+            let mut keys = key_set_of(&commands);
+            queued.watched_keys().for_each(|(_, key)| keys.add_key(key));
+            // A script without keys may use the slot of the other commands.
+            let only_slot = self.footprint.slots.filter(|(low, high)| low == high && has_script(&commands));
+            only_slot.inspect(|(slot, _)| keys.add_slot(*slot));
+            keys
         };
-        count_trials(self.host, keyspace.trials(), &footprint, check);
-        check(Kinds::seen_from(keyspace.share()))
-    }
-
-    fn check_declared(&self, resolved: &Resolved, db: DbId) -> Result<(), Error> {
-        let (declared, mut stray) = (self.state.as_ref().map(|state| &state.declared_slots), None);
-        let is_declared =
-            |slot| self.footprint.slots == Some((slot, slot)) || declared.is_some_and(|slots| slots.contains(&slot));
-        resolved.spec.keys.each_name(&self.args, |key| stray = stray.or((!is_declared(slot_of(key))).then_some(key)));
-        match stray {
-            Some(key) => Err(refuse!(
-                Slot: "CROSSSLOT key {} is not in the slot of a declared key, and database {} is spread. Pass it to the script \
-                 as a key, give it the hash tag of one, or use a detached database",
-                quoted(key),
-                db.0
-            )),
-            None if self.footprint.has_several_slots() && !runs_on_copies(resolved.spec) => {
-                Err(not_on_copies(resolved, db))
-            }
-            None => Ok(()),
-        }
+        let access = Access { flags: queued.flags(), may_use_undeclared: has_script(&commands), keys };
+        ensure_served(keyspace, (&self.footprint, None), access)
     }
 }

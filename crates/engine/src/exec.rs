@@ -175,7 +175,7 @@ fn exec_locked<'e>(runner: &mut Runner<'e>, transaction: &'e Transaction) -> Ran
             return runner.retry();
         }
     }
-    if !transaction.commands().all(|(resolved, args)| lock_further_keys(&mut call.tx, resolved, &args)) {
+    if !lock_all_further_keys(transaction, &mut call.tx) {
         call.state().locks_all = true;
         return runner.retry();
     }
@@ -183,7 +183,8 @@ fn exec_locked<'e>(runner: &mut Runner<'e>, transaction: &'e Transaction) -> Ran
     call.reply.array(transaction.commands().len());
     call.observer.begins();
     let ran = runner.run_all(transaction, transaction.flags().is_held(), None);
-    if runner.call.awaits_repair(|| transaction.commands().all(|(resolved, _)| is_reversible(resolved))) {
+    let is_repeatable = || transaction.commands().all(|(resolved, _)| is_reversible(resolved));
+    if runner.call.has_strayed() || runner.call.awaits_repair(is_repeatable) {
         runner.call.reply.rewind(start);
         runner.call.session.db = selected;
         return runner.retry();
@@ -215,6 +216,11 @@ pub fn locks(keyspace: &Keyspace, transaction: &Transaction) -> SmallVec<[Partit
     ids.sort_unstable();
     ids.dedup();
     ids
+}
+
+/// Locks the [further keys](crate::further_keys) of all queued commands. Returns false if one is in use.
+pub fn lock_all_further_keys(transaction: &Transaction, tx: &mut Tx<'_>) -> bool {
+    transaction.commands().all(|(resolved, args)| lock_further_keys(tx, resolved, &args))
 }
 
 /// Whether a watched key has changed.

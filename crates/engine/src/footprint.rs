@@ -9,13 +9,14 @@ use crate::error::Error;
 use crate::refuse;
 use crate::route::{Data, State};
 use crate::run::Resolved;
-use crate::spec::{Flags, Keys, Scope};
+use crate::spec::{Flags, Keys, Scope, Spec};
 use crate::touches::Dbs;
 use crate::transaction::{Transaction, selected_by};
 use base::number::parse_u64;
 use base::slot::{SLOT_COUNT, slot_of};
 use base::{DB_COUNT, DbId};
 use keyspace::Share;
+use keyspace::key_set::KeySet;
 use std::collections::BTreeSet;
 use wire::args::Args;
 
@@ -170,6 +171,11 @@ impl Footprint {
         self.slots.is_some_and(|(low, high)| low != high)
     }
 
+    /// Whether it uses a database without naming a key.
+    pub fn names_no_keys(&self) -> bool {
+        self.is_whole_db || self.is_everywhere || (self.dbs != 0 && self.slots.is_none())
+    }
+
     /// The lowest of the databases.
     pub fn db(&self) -> Option<DbId> {
         lowest(self.dbs)
@@ -183,9 +189,9 @@ impl Footprint {
         let db = lowest(self.dbs & kinds.detached)?;
         match lowest(self.dbs & !(1 << db.0)) {
             Some(other) => Some(Conflict::Databases(db, other)),
+            None if self.is_broker && kinds.is_spread(db) => Some(Conflict::Broker(db)),
             None if self.needs_main => Some(Conflict::Blobs(db)),
             None if !kinds.is_spread(db) => None,
-            None if self.is_broker => Some(Conflict::Broker(db)),
             None if self.is_whole_db => Some(Conflict::WholeDatabase(db)),
             None => self.has_several_slots().then_some(Conflict::Slots(db)),
         }
@@ -211,6 +217,21 @@ pub fn slots_of(commands: &[(Resolved, Args<'_>)]) -> BTreeSet<u16> {
     slots
 }
 
+/// Whether a command uses no other keys than those that it names. Otherwise it may use any key of their slots.
+pub fn names_all_keys(spec: &Spec) -> bool {
+    spec.scope == Scope::Keys && matches!(spec.route.data, Data::Keys | Data::KeysAndPatterns)
+}
+
+/// The keys that some commands may use in the slots of the keys that they name.
+pub fn key_set_of(commands: &[(Resolved, Args<'_>)]) -> KeySet {
+    let mut keys = KeySet::default();
+    for (Resolved { spec, .. }, args) in commands {
+        let is_exact = names_all_keys(spec);
+        spec.keys.each_name(args, |key| if is_exact { keys.add_key(key) } else { keys.add_slot(slot_of(key)) });
+    }
+    keys
+}
+
 /// The keys of a command.
 pub fn keys_of<'a>(resolved: &Resolved, args: &Args<'a>) -> Vec<&'a [u8]> {
     let mut keys = Vec::new();
@@ -232,8 +253,8 @@ impl Conflict {
                  transaction or script; DUMP and RESTORE copy a key between them"
             ),
             Conflict::Blobs(DbId(db)) => refuse!(
-                Slot: "CROSSSHARD database {db} and the blobs are in different shards. Write the blob first, outside the \
-                 transaction, or use a database in shard 0"
+                Slot: "CROSSSHARD database {db} and the blobs are in different shards. A script cannot use both, and a transaction \
+                 can only after `larder cluster upgrade`"
             ),
             Conflict::Everywhere => {
                 refuse!(Slot: "CROSSSHARD this command runs on every shard. Send it outside transactions and scripts")

@@ -267,6 +267,11 @@ pub trait Host: UndoMemory + Send + Sync {
         None
     }
 
+    /// Whether the feature `wide-transactions` is enabled.
+    fn has_wide_transactions(&self) -> bool {
+        false
+    }
+
     /// The cluster that this node belongs to; `None` for a single node.
     fn cluster(&self) -> Option<ClusterView> {
         None

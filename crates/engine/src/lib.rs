@@ -26,6 +26,8 @@
 //! | `level.rs`       | what a reply promises in a cluster                      |
 //! | `placement.rs`   | which node of a cluster runs a command                  |
 //! | `footprint.rs`   | which shard can run a command                           |
+//! | `admission.rs`   | whether this shard may run a command now                |
+//! | `script_slots.rs` | which keys a script may use in a shard                 |
 //! | `shards.rs`      | the shards, as commands see them                        |
 //! | `transaction.rs` | what MULTI and WATCH collected                          |
 //! | `exec.rs`        | runs what MULTI collected                               |
@@ -98,6 +100,7 @@ pub mod room;
 pub mod route;
 pub mod run;
 pub mod runner;
+mod script_slots;
 pub mod scripts;
 pub mod session;
 pub mod shards;

@@ -150,6 +150,10 @@ impl<'c> Call<'c> {
                 self.note_failure(Some(resolved), &error, origin);
                 self.reply.rewind(start);
                 self.reply.error(error.reply());
+                if self.has_strayed() {
+                    // It runs again, so no statistic counts it as failed.
+                    return Stepped { flow: Flow::Done, is_refused: true, limit };
+                }
                 (Flow::Done, Verdict::of(&error))
             }
         };

@@ -27,10 +27,10 @@ use crate::table::{Row, Table, full_name};
 use crate::transaction::Transaction;
 use base::{DbId, PartitionId};
 use journal::{Journal, Position};
+use keyspace::key_set::KeySet;
 use keyspace::waiting::Ready;
 use keyspace::{BeginError, Garbage, Keyspace, Lookups, Spilled};
 use smallvec::SmallVec;
-use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::sync::Arc;
 use wire::args::Args;
@@ -155,8 +155,10 @@ pub enum Retry {
     Yielded,
     /// Its large bodies must be written to files first.
     Stage,
-    /// A transaction over several shards has locked some of these slots.
-    AwaitSlots(BTreeSet<u16>),
+    /// A transaction over several shards has locked some of these keys. The command needs this kind of pass.
+    AwaitLocks(KeySet, keyspace::locks::Mode),
+    /// Its script has used a key outside its slots, so it must run as a transaction over several slots.
+    Strayed,
     /// Another node of the cluster leads, or none does now.
     NotLeader,
     /// The keys belong to another shard.
@@ -405,7 +407,7 @@ fn run_locked(runner: &mut Runner<'_>, resolved: Resolved, is_unlocked: bool, so
             let error = failed.err().unwrap_or(NO_MEMORY);
             call.reply.rewind(start);
             call.note_damage(&error);
-            if call.awaits_repair(|| true) {
+            if call.has_strayed() || call.awaits_repair(|| true) {
                 return runner.retry();
             }
             call.reply.error(error.reply());

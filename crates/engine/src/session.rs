@@ -175,6 +175,8 @@ pub struct Session {
     /// Commands that take elements, jobs or entries only report whether they could. If so, they reply OK, or with the element
     /// that they would move. If they would block but may not, they reply with their timeout in milliseconds.
     pub probes: bool,
+    /// A script that uses a key outside its slots ends with [`Retry::Strayed`](crate::run::Retry::Strayed) instead of an error.
+    pub may_stray: bool,
     /// What the current pipeline has written during a trial.
     pub pipeline_writes: PipelineWrites,
     /// Whether the caller can finish replies that come in slices ([`Flow::Begun`](crate::Flow::Begun)). Otherwise
@@ -243,6 +245,7 @@ impl Session {
             caller_address: None,
             expected_share: None,
             probes: false,
+            may_stray: false,
             pipeline_writes: PipelineWrites::None,
             takes_slices: false,
             takes_string_slices: false,

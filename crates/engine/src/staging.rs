@@ -32,7 +32,7 @@ impl Call<'_> {
     }
 
     /// Whether a queued body has no file yet.
-    pub(super) fn lacks_staged(&self, transaction: &Transaction) -> bool {
+    pub fn lacks_staged(&self, transaction: &Transaction) -> bool {
         INLINE_BYTES_MAX < transaction.queued_bytes()
             && large_bodies(transaction).any(|body| self.find_staged(body).is_none())
     }

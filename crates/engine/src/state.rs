@@ -6,11 +6,11 @@
 use crate::abort::Undo;
 use crate::choices::Choices;
 use crate::run::Retry;
+use crate::script_slots::ScriptSlots;
 use crate::scripts::run::Located;
 use crate::staging::StagedBodies;
 use std::any::Any;
 use std::cell::RefCell;
-use std::collections::BTreeSet;
 
 /// The state of one command, or of one EXEC.
 #[derive(Default)]
@@ -31,8 +31,8 @@ pub struct CommandState {
     pub staged: Option<Box<dyn StagedBodies>>,
     /// The script that it names.
     pub(crate) located: Option<Located>,
-    /// The slots that the running script may use, if the footprint has several.
-    pub(crate) declared_slots: BTreeSet<u16>,
+    /// What the running script has declared and used, if a database is spread or being tried.
+    pub(crate) script_slots: ScriptSlots,
     /// One bit for each database that is above a quota with EVICT, and has nothing left to evict.
     pub(crate) full_dbs: u16,
     /// See [`Call::judge_as_worker`](crate::Call::judge_as_worker).

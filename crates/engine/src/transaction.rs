@@ -126,6 +126,12 @@ impl Transaction {
         }
     }
 
+    /// Returns to the state before MULTI, and keeps watching the keys.
+    pub fn unqueue(&mut self) {
+        let (watched, watched_bytes) = (std::mem::take(&mut self.watched), self.watched_bytes);
+        *self = Transaction { watched, watched_bytes, ..Transaction::new(TransactionPhase::Watching) };
+    }
+
     /// As [`Transaction::abort`], for a cause that only the reply to EXEC can report.
     pub fn abort_for(&mut self, cause: Error) {
         self.abort();

@@ -27,6 +27,8 @@ use crate::session::Session;
 use base::number::{parse_f64, parse_i64};
 use base::{DbId, TimeMs};
 use journal::Position;
+use keyspace::key_set::KeySet;
+use keyspace::locks::Mode;
 use keyspace::partition::has_expired;
 use keyspace::waiting::{Offer, Ready, WakeWhen};
 use keyspace::{Keyspace, Spilled, Tx};
@@ -379,7 +381,8 @@ fn serve_queue(engine: Engine<'_>, ready: &Ready, moment: &Moment, scratch: &mut
                     while !waiter.unclaim() {} // The queue is served again after the fetch.
                     return Some(wanted);
                 }
-                Rerun::Nothing => {
+                Rerun::Locked(keys) if !engine.keyspace.key_locks.defer(ready, &keys) => {}
+                Rerun::Nothing | Rerun::Locked(_) => {
                     if waiter.unclaim() {
                         break;
                     }
@@ -405,6 +408,8 @@ fn next_waiter(keyspace: &Keyspace, ready: &Ready, order: u64, now: TimeMs) -> O
 enum Rerun {
     Served(Outcome),
     Nothing,
+    /// A transaction over several shards has locked some of these keys.
+    Locked(KeySet),
     Spilled(Vec<Spilled>),
 }
 
@@ -425,6 +430,7 @@ fn rerun(engine: Engine<'_>, waiter: &Arc<Waiter>, moment: &Moment, scratch: &mu
     scratch.apart.want(wants_apart);
     match ran {
         Ran::Retry(Retry::Fetch(wanted), _) => Rerun::Spilled(wanted),
+        Ran::Retry(Retry::AwaitLocks(keys, Mode::Pass), _) => Rerun::Locked(keys),
         Ran::Done { flow: Flow::Await(_), .. } | Ran::Retry(..) => Rerun::Nothing,
         Ran::Queued => unreachable!("who waits is in no transaction"),
         Ran::Done { revealed, verdict, .. } => {

@@ -22,14 +22,20 @@ pub fn row(partition: &Partition, journal: &Journal, name: &[u8]) -> Result<Opti
     partition.find(CATALOG_DB, name).map(read).transpose()
 }
 
-/// All rows.
+/// The rows whose names are wanted.
 ///
 /// # Errors
 /// As [`row`].
-pub fn rows(partition: &Partition, journal: &Journal) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, ReadError> {
+pub fn rows(
+    partition: &Partition,
+    journal: &Journal,
+    is_wanted: impl Fn(&[u8]) -> bool,
+) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, ReadError> {
     let mut found = Vec::new();
     partition.index(CATALOG_DB).each(|entry| {
-        found.push(read_string(journal, CATALOG_DB, &entry).map(|value| (entry.key().to_vec(), value)));
+        if is_wanted(entry.key()) {
+            found.push(read_string(journal, CATALOG_DB, &entry).map(|value| (entry.key().to_vec(), value)));
+        }
     });
     found.into_iter().collect()
 }

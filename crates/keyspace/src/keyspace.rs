@@ -3,7 +3,7 @@
 use crate::events::{Interests, Listener};
 use crate::headroom::Headroom;
 use crate::key_file::KeyStore;
-use crate::locks::SlotLocks;
+use crate::locks::KeyLocks;
 use crate::names::BlobFileChanges;
 use crate::partition::Partition;
 use crate::share::ShareState;
@@ -33,8 +33,8 @@ pub struct Keyspace {
     partitions: Vec<Padded>,
     slot_shift: u32,
     pub(crate) share: ShareState,
-    /// The slots that transactions over several shards have locked.
-    pub slot_locks: Arc<SlotLocks>,
+    /// The keys that transactions over several shards have locked.
+    pub key_locks: Arc<KeyLocks>,
     /// The bytes of the databases that have a quota.
     pub usage: Box<Usage>,
     /// The memory that values and pages may still take.
@@ -90,7 +90,7 @@ impl Keyspace {
             transfer_bans: AtomicUsize::new(0),
             slot_shift: (SLOT_COUNT / partition_count).trailing_zeros(),
             share: ShareState::default(),
-            slot_locks: Arc::default(),
+            key_locks: Arc::default(),
             usage: Box::default(),
             keeps_expired: AtomicBool::new(false),
             counts_uses: AtomicBool::new(false),

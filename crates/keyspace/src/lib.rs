@@ -37,6 +37,7 @@ pub mod hasher;
 pub mod headroom;
 pub mod index;
 pub mod key_file;
+pub mod key_set;
 pub mod keyspace;
 pub mod library;
 mod limits;

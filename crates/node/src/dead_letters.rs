@@ -64,7 +64,7 @@ impl Node {
             if !share.has_db(job.db) || !share.has_slot(slot_of(&job.queue)) {
                 return false; // The queue is moving to another shard.
             }
-            if [&job.queue, &job.target].iter().any(|key| self.keyspace.slot_locks.has_key(key)) {
+            if [&job.queue, &job.target].iter().any(|key| self.keyspace.key_locks.has_key(key)) {
                 return true; // The job stays due.
             }
             let moved = if !share.has_slot(slot_of(&job.target)) {

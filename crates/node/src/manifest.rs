@@ -85,6 +85,8 @@ negotiated_features! {
     RECEIPTS = 24, "receipts";
     /// Sessions stay on the node of their client, and outlive a change of leader.
     FAILOVER = 25, "failover";
+    /// Transactions across shards lock single keys, may include the blobs of shard 0, and run scripts with undeclared keys.
+    WIDE_TRANSACTIONS = 26, "wide-transactions";
 }
 
 const _: () = assert!(

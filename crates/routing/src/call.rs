@@ -44,6 +44,9 @@ const TAKES_PARTS: u64 = 1 << 11;
 const JOINS_TRANSACTIONS: u64 = 1 << 12;
 const DEBUGS: u64 = 1 << 27;
 
+/// The flag of [`Call::may_stray`]. It needs the feature `wide-transactions`.
+const MAY_STRAY: u64 = 1 << 28;
+
 /// The flag of [`Call::ignores_quota`].
 const IGNORES_QUOTA: u64 = 1 << 8;
 
@@ -146,6 +149,8 @@ pub struct Call {
     pub joins_transactions: bool,
     /// Its client has sent SCRIPT DEBUG, so no script may run without the debugger.
     pub debugs: bool,
+    /// The caller understands [`Outcome::Strayed`].
+    pub may_stray: bool,
     /// It may wait for a key. This is not sent.
     pub may_block: bool,
     /// It may write, and its receipts would show whether it has. This is not sent: the caller adds a [ticket](crate::ticket).
@@ -179,6 +184,8 @@ pub enum Outcome {
     Continues = 7,
     /// The client's connection must end after these replies.
     Closes = 8,
+    /// The command after the last reply has changed nothing, because its script uses a key outside its slots. No later one has run.
+    Strayed = 9,
 }
 
 /// The replies to a call.
@@ -285,6 +292,7 @@ impl Call {
             (TAKES_PARTS, self.takes_parts),
             (JOINS_TRANSACTIONS, self.joins_transactions),
             (DEBUGS, self.debugs),
+            (MAY_STRAY, self.may_stray),
             (HAS_S3_REQUEST, self.s3_request.is_some()),
             (HAS_STEP, self.step.is_some()),
             (PROBES, self.probes),
@@ -373,6 +381,7 @@ impl Call {
             takes_parts: flags & TAKES_PARTS != 0,
             joins_transactions: flags & JOINS_TRANSACTIONS != 0,
             debugs: flags & DEBUGS != 0,
+            may_stray: flags & MAY_STRAY != 0,
             may_block: false,
             leaves_receipts: false,
             is_repeatable: false,
@@ -412,10 +421,10 @@ impl Answer {
 
     /// Reads the body of an answer, from `start` on.
     pub fn decode(mut bytes: Vec<u8>, start: usize) -> Result<Answer, Truncated> {
-        use Outcome::{Canceled, Closes, Continues, NoScript, Ran, Refused, Unknown, WatchLost};
+        use Outcome::{Canceled, Closes, Continues, NoScript, Ran, Refused, Strayed, Unknown, WatchLost};
         let mut reader = Reader::new(&bytes[start..]);
         let number = reader.u8()?;
-        let outcome = [Ran, Refused, Canceled, WatchLost, Unknown, NoScript, Continues, Closes]
+        let outcome = [Ran, Refused, Canceled, WatchLost, Unknown, NoScript, Continues, Closes, Strayed]
             .into_iter()
             .find(|outcome| *outcome as u8 == number);
         let (db, version) = (read_db(&mut reader)?, reader.varint()?.checked_sub(1).map(Version));
@@ -440,7 +449,7 @@ mod tests {
         let mut call = Call { shard: 7, user: b"ann".to_vec(), db: DbId(3), is_tracked: true, ..Call::default() };
         (call.expected_share, call.watch) = (Some(Share::WHOLE), Watch::Continue(u64::MAX));
         (call.wants_term, call.ignores_quota, call.waited_ms) = (true, true, 300);
-        call = Call { first_message: 9, debugs: true, is_quick: true, takes_parts: true, ..call };
+        call = Call { first_message: 9, debugs: true, is_quick: true, takes_parts: true, may_stray: true, ..call };
         call.s3_request = Some(S3Context { operation: "PutObject".into(), id: "7".into(), user: Some(Vec::new()) });
         Call::put_command(&mut call.commands, "set", [&b"key"[..], b""].into_iter());
         let (_, read) = Call::decode(call.encode(None), false).unwrap();

@@ -139,6 +139,8 @@ pub struct Executor {
     earlier_writes: (Position, u64),
     origin: Origin,
     ignores_memory_limit: bool,
+    /// The command of a call has ended with `End::Forwarded` because its script has [strayed](engine::run::Retry::Strayed).
+    has_strayed: bool,
     /// This executor works for the one that has paused all clients.
     pub(crate) ignores_pause: bool,
     /// A command that CLIENT PAUSE would delay fails instead.
@@ -221,6 +223,7 @@ impl Executor {
             earlier_writes: (Position::ZERO, 0),
             origin,
             ignores_memory_limit: false,
+            has_strayed: false,
             ignores_pause: false,
             fails_during_pause: false,
             credentials: None,

@@ -413,6 +413,10 @@ impl Host for Server {
             .then(|| self.settings.number(const { config::SettingId::of("cross-slot-copy-bytes") }) as u64)
     }
 
+    fn has_wide_transactions(&self) -> bool {
+        Server::has_wide_transactions(self)
+    }
+
     fn cluster(&self) -> Option<ClusterView> {
         self.try_hooks()?.admin.view(self.main())
     }

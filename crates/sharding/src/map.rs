@@ -58,7 +58,7 @@ pub struct ShardMap {
 
 /// Whether a row of the catalog's database is about the shard itself, and not part of the catalog.
 pub fn is_own_row(name: &[u8]) -> bool {
-    name == SHARE_ROW || name == SPLIT_ROW
+    name == SHARE_ROW || name == SPLIT_ROW || crate::transactions::is_row(name)
 }
 
 /// Whether a row of the catalog is that of a shard that serves. It is written when a split is complete.

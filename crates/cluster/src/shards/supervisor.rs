@@ -156,6 +156,9 @@ impl Supervisor {
             self.watch(replica);
             self.shards.collect_counters(replica.node(), &main.node);
         }
+        if self.coordinator.cluster().serves() {
+            main.recover_transactions();
+        }
         let own = main.node.has_keys().then_some(&main);
         let servers: Vec<&Arc<Server>> =
             own.into_iter().chain(replicas.iter().map(|replica| &replica.server)).collect();

@@ -83,7 +83,7 @@ pub enum Located {
 
 impl Located {
     /// Whether it is known to use only its declared keys.
-    fn uses_only_declared_keys(&self) -> bool {
+    pub(crate) fn uses_only_declared_keys(&self) -> bool {
         match self {
             Located::Script { script, .. } => script.as_ref().is_some_and(|script| script.locks == Locks::DeclaredKeys),
             Located::Invalid(_) => true,
@@ -640,7 +640,7 @@ impl Within<'_, '_> {
     #[cold]
     fn must_abort(&mut self) -> bool {
         self.catchable = self.call.take_catchable_cause().or(self.catchable.take());
-        self.call.is_aborting()
+        self.call.is_aborting() || self.call.has_strayed()
     }
 
     #[cold]

@@ -22,7 +22,7 @@ impl Tx<'_> {
     /// of keys and hashes affected. Also removes deadlines whose entry no longer exists.
     pub fn remove_expired(&mut self, limit: usize, bytes_max: usize) -> u64 {
         self.read_expiring_hashes(limit);
-        let (now, locks) = (self.now, &self.keyspace.slot_locks);
+        let (now, locks) = (self.now, &self.keyspace.key_locks);
         let unreadable = self.load_annotations_due(limit);
         let reports = self.interests.wants_events();
         self.parts[0].attach_value();

@@ -236,7 +236,7 @@ impl Search<'_> {
 
     /// Whether a transaction across shards keeps the key from being removed.
     fn is_locked(&self, entry: &EntryRef<'_>) -> bool {
-        self.rule.deletes() && self.keyspace.slot_locks.has_key(entry.key())
+        self.rule.deletes() && self.keyspace.key_locks.has_key(entry.key())
     }
 }
 

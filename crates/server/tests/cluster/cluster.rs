@@ -152,6 +152,7 @@ impl Cluster {
         })
         .await;
         cluster.await_settled().await;
+        dialer.client(0).await.must(&["BLOB", "CREATE", crate::operations::BUCKET]).await;
         if setup == Setup::RealDisks {
             return cluster;
         }

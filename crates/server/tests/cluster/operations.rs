@@ -8,11 +8,12 @@ use crate::history::Outcome;
 use std::io;
 use wire::value::Value;
 
-/// The two lists in the model.
+/// The two lists in the model, and the blob with the name of the first one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Lists {
     a: Vec<i64>,
     b: Vec<i64>,
+    blob: Option<i64>,
 }
 
 /// The names of the two lists.
@@ -44,6 +45,11 @@ fn pop(list: &mut Vec<i64>) -> Option<i64> {
 const COUNT_SCRIPT: &str = "return redis.call('RPUSH', KEYS[2], redis.call('LLEN', KEYS[1]))";
 const EXCHANGE_SCRIPT: &str = "redis.call('RPUSH', KEYS[1], redis.call('LLEN', KEYS[2])) \
                                return redis.call('RPUSH', KEYS[2], redis.call('LLEN', KEYS[1]))";
+
+const STRAYING_SCRIPT: &str = "return redis.call('RPUSH', ARGV[1], redis.call('RPUSH', KEYS[1], 1))";
+
+/// The bucket that every cluster has.
+pub const BUCKET: &str = "box";
 
 /// These are sent together. Other clients may come between them, so only the last one uses a list that others see.
 const PIPELINE: &[&[&str]] = &[&["LLEN", "OWN"], &["RPUSH", "OWN", "1"], &["LLEN", "OWN"], &["RPUSH", "A", "1"]];
@@ -138,6 +144,24 @@ pub const OPERATIONS: &[Operation] = &[
         },
     },
     Operation {
+        name: "a script that writes an undeclared key in the first shard",
+        db: 0,
+        commands: &[&["EVAL", STRAYING_SCRIPT, "1", "B", "A"]],
+        model: |lists| {
+            let b_length = push(&mut lists.b, 1);
+            vec![push(&mut lists.a, b_length)]
+        },
+    },
+    Operation {
+        name: "a transaction with a blob, which reads the first shard and writes in the second",
+        db: 0,
+        commands: &[&["MULTI"], &["LLEN", "A"], &["BLOB", "PUT", BUCKET, "A", "3"], &["RPUSH", "B", "1"], &["EXEC"]],
+        model: |lists| {
+            lists.blob = Some(3);
+            vec![length(&lists.a), push(&mut lists.b, 1)]
+        },
+    },
+    Operation {
         name: "a move",
         db: 0,
         commands: &[&["LMOVE", "A", "B", "LEFT", "RIGHT"]],
@@ -183,6 +207,20 @@ pub const READ: Operation = Operation {
     model: |lists| [&[length(&lists.a)], &lists.a[..], &lists.b[..]].concat(),
 };
 
+const READ_WITH_BLOB: Operation = Operation {
+    name: "a read of both lists and the blob",
+    db: 0,
+    commands: &[
+        &["MULTI"],
+        &["LLEN", "A"],
+        &["LRANGE", "A", "0", "-1"],
+        &["LRANGE", "B", "0", "-1"],
+        &["BLOB", "GET", BUCKET, "A"],
+        &["EXEC"],
+    ],
+    model: |lists| [&[length(&lists.a)], &lists.a[..], &lists.b[..], lists.blob.as_slice()].concat(),
+};
+
 /// Appends the numbers in a reply. Returns false if a part of the reply was lost.
 fn collect_numbers(reply: &Value, numbers: &mut Vec<i64>) -> bool {
     match reply {
@@ -215,6 +253,11 @@ async fn run_pipeline(client: &mut Client, commands: &[Vec<&str>]) -> io::Result
 }
 
 impl Operation {
+    /// The operation that reads all that this one writes.
+    pub fn reader(&self) -> &'static Operation {
+        if self.commands.iter().any(|words| words[0] == "BLOB") { &READ_WITH_BLOB } else { &READ }
+    }
+
     /// Sends the commands. Unless the outcome is `Replied`, the connection must not be used again.
     pub async fn run(&self, client: &mut Client, [a, b]: &Keys) -> Outcome {
         let own = format!("{{{a}}}own");

@@ -144,8 +144,9 @@ impl Case {
     /// Reads the keys, as soon as a node serves them.
     async fn read(self: Arc<Self>, dialer: Dialer) {
         let mut client = dialer.client(self.operation.db).await;
-        while !self.run(&READ, &mut client).await {
-            self.history.lock().retain(|entry| entry.operation.name != READ.name || entry.outcome != Outcome::Unknown);
+        let read = self.operation.reader();
+        while !self.run(read, &mut client).await {
+            self.history.lock().retain(|entry| entry.operation.name != read.name || entry.outcome != Outcome::Unknown);
             client = dialer.client(self.operation.db).await;
         }
     }

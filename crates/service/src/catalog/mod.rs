@@ -301,9 +301,8 @@ impl Server {
     }
 
     fn stored_rows(&self, partition: &Partition) -> Result<Rows, String> {
-        let mut rows = keyspace::catalog::rows(partition, &self.node.journal).map_err(unreadable)?;
-        rows.retain(|name, _| name != datadir::replicaof::NAME && !sharding::is_own_row(name));
-        Ok(rows)
+        let is_of_catalog = |name: &[u8]| name != datadir::replicaof::NAME && !sharding::is_own_row(name);
+        keyspace::catalog::rows(partition, &self.node.journal, is_of_catalog).map_err(unreadable)
     }
 
     /// Enforces the rows in the journal. A member calls this before it serves as the leader.

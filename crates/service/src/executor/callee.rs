@@ -127,6 +127,7 @@ impl<'c> Callee<'c> {
         session.imports = call.imports;
         session.expected_share = call.expected_share;
         session.probes = call.probes;
+        session.may_stray = call.may_stray;
         session.debugs = call.debugs.then_some(engine::DebugMode::Apart);
         session.protocol = if call.is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
         session.ignores_database_quota = call.ignores_quota || call.ignores_memory_limit;
@@ -255,6 +256,11 @@ impl<'c> Callee<'c> {
                     Ok(Some(_)) if executor.guest.is_some() => {
                         caller.ends.push(executor.out.len());
                         return Outcome::Closes;
+                    }
+                    Err(End::Forwarded) if executor.has_strayed => {
+                        // The transaction over several slots that follows depends on the same watched keys.
+                        executor.session.transaction.iter_mut().for_each(|transaction| transaction.unqueue());
+                        return Outcome::Strayed;
                     }
                     Err(End::Forwarded) => return Outcome::Refused,
                     Err(End::Closed) => return Outcome::Canceled,

@@ -1,7 +1,7 @@
 //! Carries out one step of a transaction over several shards, at the leader of a shard.
 //!
 //! ```text
-//! lock the slots ─► lock the partitions ─► check ─► participant ─► its rows and the work, in one batch ─► unlock ─► gate
+//! lock the keys ─► lock the partitions ─► check ─► participant ─► its rows and the work, in one batch ─► unlock ─► gate
 //! ```
 //! Deliberately not here: the protocol (`sharding::transactions`), and commands on copies (`scratch.rs`).
 //!
@@ -11,10 +11,13 @@
 //! - `Prepare` succeeds only if a majority has the disk space for `Apply`. If that is gone nevertheless, `Apply` waits for it.
 //! - `Apply` checks nothing else. Its changes depend only on the locked keys and on the intent, which has the choices of the trial.
 //! - Only `Run` and `Read` get commands without keys. So no intent has a script.
+//! - Shard 0 gets its commands with `Lock`, and runs them at `Run`. It locks no blob, because the other shards keep their keys
+//!   locked until after that.
 //! - Every answer that depends on keys passes the gate, also a refusal. Other shards commit work that is based on it.
 
 use super::observe::NestedObserver;
 use super::scratch::{compute, copy_keys};
+use super::staging::{KeptBodies, KeptWork};
 use super::{Executor, Transport, root};
 use crate::Server;
 use crate::shards::transactions::{KeptReplies, SMALL_RECORD_BYTES};
@@ -22,7 +25,7 @@ use base::slot::slot_of;
 use base::{PartitionId, Reader, TimeMs, Truncated};
 use engine::acl::Account;
 use engine::exec;
-use engine::footprint::{keys_of, slots_of};
+use engine::footprint::{key_set_of, keys_of};
 use engine::level::Level;
 use engine::nested::Origin;
 use engine::route::Dispatch;
@@ -34,15 +37,15 @@ use engine::{Error, Flags, Flow, Limit, refuse};
 use env::Clock;
 use futures_util::FutureExt;
 use keyspace::events::Notice;
+use keyspace::key_set::KeySet;
 use keyspace::locks::{Mode, Ticket};
 use keyspace::reserve::Claim;
-use keyspace::{BeginError, CATALOG_PARTITION, STRING_BYTES_MAX, Shortage, Spilled, Tx};
+use keyspace::{BeginError, CATALOG_PARTITION, STRING_BYTES_MAX, Share, Shortage, Spilled, Tx};
 use placement::NodeId;
 use routing::call::{Call, Outcome};
 use routing::step::{AS_WORKER, Changes, IF_WORKER, Receipt, Step, Work, read_strings};
 use sharding::transactions::{Kind, Status};
 use std::cell::Cell;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use wire::args::Ranges;
 use wire::reply::Protocol;
@@ -65,8 +68,12 @@ pub(super) enum Stop {
     Error(Error),
     /// These values must be read first.
     Spilled(Vec<Spilled>),
-    /// A read must wait for these slots.
-    Locked(BTreeSet<u16>),
+    /// A read must wait for these keys.
+    Locked(KeySet),
+    /// It needs all partitions, for the queues that get the events of a bucket.
+    LockAll,
+    /// A script without keys has used one.
+    Strayed,
 }
 
 impl From<Error> for Stop {
@@ -85,7 +92,9 @@ impl From<Truncated> for Stop {
 struct Task<'t> {
     step: &'t Step,
     work: Work<'t>,
-    commands: Transaction,
+    commands: &'t Transaction,
+    /// The work of shard 0.
+    kept: Option<&'t Arc<KeptWork>>,
     changes: Changes<'t>,
     /// The keys to copy.
     copied: Vec<&'t [u8]>,
@@ -99,6 +108,7 @@ struct Progress<'p> {
     /// The lock, before the participant has taken it and after it has released it.
     ticket: Option<Ticket>,
     is_fetched: bool,
+    locks_all: bool,
     /// The node that has sent the step, unless it is this one.
     sender: Option<NodeId>,
     /// Where each reply ends.
@@ -139,12 +149,15 @@ impl Executor {
         let (server, watched) = (Arc::clone(&self.server), self.session.transaction.take());
         server.node.clock.raise(step.time);
         sender.inspect(|node| server.shards().contacts.note(*node));
-        let mut progress = Progress { ticket: None, is_fetched: false, sender, ends };
+        let mut progress = Progress { ticket: None, is_fetched: false, locks_all: false, sender, ends };
         let taken = self.take_step(step, commands, watched.as_deref(), &mut progress, transport).await;
         self.session.transaction = watched;
-        if let Some(ticket) = progress.ticket {
-            server.release_slots(ticket, &mut self.scratch).await;
+        // Blocked commands could not run while their keys were locked, so they go before the next transaction.
+        self.scratch.ready.extend(progress.ticket.iter().flat_map(Ticket::downgrade));
+        if !self.scratch.ready.is_empty() {
+            server.serve_waiters(&server.node.moment(), &mut self.scratch).await;
         }
+        drop(progress.ticket);
         if !self.scratch.garbage.is_empty() {
             server.node.discard(std::mem::take(&mut self.scratch.garbage));
         }
@@ -168,9 +181,9 @@ impl Executor {
             Err(stop) => match self.confirm_stop(stop).await {
                 Stop::Error(error) => self.reply_error(error.reply()),
                 Stop::Changed => return Outcome::WatchLost,
-                Stop::Elsewhere | Stop::Spilled(_) | Stop::Locked(_) => {
+                stop @ (Stop::Elsewhere | Stop::Spilled(_) | Stop::Locked(_) | Stop::LockAll | Stop::Strayed) => {
                     ends.clear();
-                    return Outcome::Refused;
+                    return if matches!(stop, Stop::Strayed) { Outcome::Strayed } else { Outcome::Refused };
                 }
             },
         }
@@ -209,20 +222,24 @@ impl Executor {
         transport: &mut dyn Transport,
     ) -> Result<Receipt, Stop> {
         let (server, request, is_awaited) = (Arc::clone(&self.server), &step.request, self.session.id != 0);
-        if server.must_forward() || !server.share().is_spread {
+        if server.must_forward() || server.share() == Share::NONE {
             return Err(Stop::Elsewhere);
+        }
+        let is_main = server.shard() == 0;
+        if is_main && request.kind != Kind::Lock && !(commands.is_empty() && request.keys.is_empty()) {
+            return Err(Truncated.into());
         }
         if request.kind == Kind::Apply && !server.has_space_to_apply(request.id()).await {
             return Err(Stop::Elsewhere);
         }
         let intent =
             (request.kind == Kind::Apply).then(|| server.transactions.participant.lock().work_of(request.id()));
-        let work = match (intent.as_ref().and_then(Option::as_ref), request.kind) {
+        let mut work = match (intent.as_ref().and_then(Option::as_ref), request.kind) {
             (Some(intent), _) => self.resume(Work::decode(intent)?)?,
             (None, Kind::Prepare | Kind::Run) => Work { commands, changes: &step.payload, ..Work::default() },
             (None, _) => Work { commands, ..Work::default() },
         };
-        let (commands, changes) = (parse(work.commands)?, Changes::decode(work.changes, self.session.db)?);
+        let (mut commands, changes) = (parse(work.commands)?, Changes::decode(work.changes, self.session.db)?);
         if self.may_have_to_wait() && intent.is_none() {
             let first = commands.commands().max_by_key(|(resolved, _)| resolved.spec.flags.is_held());
             if let Some((resolved, args)) = first {
@@ -233,17 +250,27 @@ impl Executor {
         if request.kind == Kind::Compute {
             return compute(self, &commands, &step.payload, progress.ends);
         }
-        if !request.slots.is_empty() && request.waits {
+        let kept = match request.kind {
+            Kind::Lock if is_main => {
+                work.commands = &[];
+                Some(self.keep_work(std::mem::replace(&mut commands, Transaction::empty())).await?)
+            }
+            Kind::Run if is_main => server.transactions.participant.lock().attached::<KeptWork>(request.id()),
+            _ => None,
+        };
+        if !request.keys.is_empty() && request.waits {
             progress.ticket =
-                Some(self.await_slots(request.slots.clone(), Mode::Lock, progress.sender, transport).await?);
-        } else if !request.slots.is_empty() {
-            progress.ticket = server.node.keyspace.slot_locks.acquire(request.slots.clone(), Mode::Lock).now_or_never();
+                Some(self.await_keys(request.keys.clone(), Mode::Lock, progress.sender, transport).await?);
+        } else if !request.keys.is_empty() && !request.extends {
+            progress.ticket = server.node.keyspace.key_locks.acquire(request.keys.clone(), Mode::Lock).now_or_never();
             if progress.ticket.is_none() {
                 return Ok(Receipt::new(Status::Pending));
             }
         }
         let copied = if request.kind == Kind::Lock { read_strings(&step.payload)? } else { Vec::new() };
-        let (task, mut pass) = (Task { step, work, commands, changes, copied, watched, is_awaited }, None);
+        let kept = kept.as_ref();
+        let commands = kept.filter(|_| request.kind == Kind::Run).map_or(&commands, |kept| &kept.commands);
+        let (task, mut pass) = (Task { step, work, commands, kept, changes, copied, watched, is_awaited }, None);
         loop {
             match self.run_task(&task, progress) {
                 Err(Stop::Spilled(wanted)) => match server.node.fetch(wanted).await {
@@ -254,20 +281,21 @@ impl Executor {
                     }
                     _ => {}
                 },
-                Err(Stop::Locked(slots)) => {
+                Err(Stop::Locked(keys)) => {
                     drop(pass.take());
-                    pass = Some(self.await_slots(slots, Mode::Pass, progress.sender, transport).await?);
+                    pass = Some(self.await_keys(keys, Mode::Pass, progress.sender, transport).await?);
                 }
+                Err(Stop::LockAll) => progress.locks_all = true,
                 done => return done,
             }
         }
     }
 
     /// Waits for a lock or a pass, but only while the sender waits for the answer. Otherwise each step that a dead node has left in
-    /// the queue would keep the slots for a whole lease.
-    async fn await_slots(
+    /// the queue would keep the keys for a whole lease.
+    async fn await_keys(
         &mut self,
-        slots: BTreeSet<u16>,
+        keys: KeySet,
         mode: Mode,
         sender: Option<NodeId>,
         transport: &mut dyn Transport,
@@ -276,7 +304,7 @@ impl Executor {
         let acquired = async {
             tokio::select! {
                 biased;
-                ticket = server.acquire_slots(slots, mode) => Ok(ticket?),
+                ticket = server.acquire_keys(keys, mode) => Ok(ticket?),
                 () = server.shards().contacts.await_silence(sender) => Err(Stop::Elsewhere),
             }
         };
@@ -300,7 +328,8 @@ impl Executor {
         let (moment, kind, server) = (self.moment(), task.step.request.kind, &*self.server);
         let observer = NestedObserver { server, client: &self.client, timer: Cell::new(server.statistics.timer()) };
         let engine = server.engine(if kind == Kind::Lock { &() } else { &observer });
-        let (ids, no_args) = (task.partitions(server), Ranges::new());
+        let ids = if progress.locks_all { server.node.keyspace.ids().collect() } else { task.partitions(server) };
+        let no_args = Ranges::new();
         let work = runner::Work {
             mode: if kind == Kind::Apply { runner::Mode::Prepared } else { runner::Mode::Client },
             partitions: &ids,
@@ -320,15 +349,25 @@ impl Executor {
         call.tx.set_origin(call.session.id);
         call.span_slots();
         if !std::mem::replace(&mut progress.is_fetched, true) && kind != Kind::Validate {
-            exec::fetch_ahead(&task.commands, call.session.db, &mut call.tx);
+            exec::fetch_ahead(task.commands, call.session.db, &mut call.tx);
             if 0 < call.tx.missing_count() {
                 return Err(Stop::Spilled(call.tx.take_spilled()));
+            }
+        }
+        if let Some(kept) = task.kept {
+            call.state().staged = Some(Box::new(KeptBodies(Arc::clone(kept))));
+            if call.lacks_staged(task.commands) {
+                return Err(Stop::Elsewhere);
+            }
+            if !exec::lock_all_further_keys(task.commands, &mut call.tx) {
+                return Err(Stop::LockAll);
             }
         }
         let receipt = match kind {
             Kind::Read | Kind::Validate => task.read(server, &mut runner, progress.ends),
             _ => task.take_part(server, &mut runner, progress),
         };
+        let receipt = if runner.call.has_strayed() { Err(Stop::Strayed) } else { receipt };
         if receipt.as_ref().is_ok_and(|receipt| receipt.statuses == [Status::Done]) {
             if let Some(receipts) = &mut runner.call.session.receipts {
                 progress.ends.iter().for_each(|end| receipts.add_reply(*end));
@@ -341,8 +380,6 @@ impl Executor {
             server.node.journal.set_promised_bytes(participant.promised_bytes());
         }
         drop(runner);
-        // Blocked commands are served when the lock is released.
-        self.scratch.ready.clear();
         if task.uses_keys() {
             self.session.revealed = self.session.revealed.max(committed.revealed);
         }
@@ -353,11 +390,14 @@ impl Executor {
     }
 }
 
-fn ensure_served(tx: &Tx<'_>, slots: &BTreeSet<u16>) -> Result<(), Stop> {
+fn ensure_served(tx: &Tx<'_>, keys: &KeySet) -> Result<(), Stop> {
     let share = tx.keyspace().share();
-    let has_all =
-        share.has_db(tx.db()) && slots.first().into_iter().chain(slots.last()).all(|slot| share.has_slot(*slot));
-    if has_all { Ok(()) } else { Err(Stop::Elsewhere) }
+    let mut ends = keys.slots().take(1).chain(keys.slots().next_back());
+    if share.is_main || ends.all(|slot| share.has_db(tx.db()) && share.has_slot(slot)) {
+        Ok(())
+    } else {
+        Err(Stop::Elsewhere)
+    }
 }
 
 impl<'t> Task<'t> {
@@ -373,12 +413,12 @@ impl<'t> Task<'t> {
     /// The partitions to lock, ascending.
     fn partitions(&self, server: &Server) -> Vec<PartitionId> {
         let (keyspace, request) = (&server.node.keyspace, &self.step.request);
-        let mut ids = exec::locks(keyspace, &self.commands).to_vec();
+        let mut ids = exec::locks(keyspace, self.commands).to_vec();
         if matches!(request.kind, Kind::Read | Kind::Validate) {
             return ids;
         }
         let keys = self.changes.effects.iter().map(|(key, _)| key).chain(&self.copied);
-        let slots = keys.map(|key| slot_of(key)).chain(request.slots.iter().copied());
+        let slots = keys.map(|key| slot_of(key)).chain(request.keys.slots());
         ids.extend(slots.map(|slot| keyspace.partition_of_slot(slot)).chain([CATALOG_PARTITION]));
         ids.extend(self.watched.into_iter().flat_map(|watched| exec::locks(keyspace, watched)));
         ids.sort_unstable();
@@ -389,11 +429,11 @@ impl<'t> Task<'t> {
     /// Returns a number that changes whenever one of the keys does. A `Read` also runs the commands.
     fn read(&'t self, server: &Server, runner: &mut Runner<'t>, ends: &mut Vec<usize>) -> Result<Receipt, Stop> {
         let call = &mut runner.call;
-        let (locks, commands) = (&server.node.keyspace.slot_locks, self.commands.commands().collect::<Vec<_>>());
-        let slots = slots_of(&commands);
-        ensure_served(&call.tx, &slots)?;
-        if locks.is_used() && locks.has_any(slots.iter().copied()) {
-            return Err(Stop::Locked(slots));
+        let (locks, commands) = (&server.node.keyspace.key_locks, self.commands.commands().collect::<Vec<_>>());
+        let keys = key_set_of(&commands);
+        ensure_served(&call.tx, &keys)?;
+        if locks.is_used() && locks.has_any(&keys) {
+            return Err(Stop::Locked(keys));
         }
         // Keys expire and are evicted without a write. A write counts for more than all of that together.
         let (mut absent_count, mut key_count) = (0, 0);
@@ -403,11 +443,11 @@ impl<'t> Task<'t> {
                 key_count += 1;
             });
         }
-        let write_count = slots.iter().fold(0_u32, |sum, slot| sum.wrapping_add(locks.write_count(*slot)));
+        let write_count = keys.slots().fold(0_u32, |sum, slot| sum.wrapping_add(locks.write_count(slot)));
         let number = u64::from(write_count).wrapping_mul(key_count + 1).wrapping_add(absent_count);
         if self.step.request.kind == Kind::Read {
-            check_commands(call, &self.commands)?;
-            runner.run_all(&self.commands, false, Some(ends)).inspect_err(|_| ends.clear())?;
+            check_commands(call, self.commands)?;
+            runner.run_all(self.commands, false, Some(ends)).inspect_err(|_| ends.clear())?;
         }
         Ok(Receipt { number: number ^ server.node.journal.term().reverse_bits(), ..Receipt::new(Status::Done) })
     }
@@ -419,11 +459,16 @@ impl<'t> Task<'t> {
         progress: &mut Progress<'_>,
     ) -> Result<Receipt, Stop> {
         let (request, now, start) = (&self.step.request, runner.call.tx.now(), runner.call.reply.mark());
-        ensure_served(&runner.call.tx, &request.slots)?;
+        ensure_served(&runner.call.tx, &request.keys)?;
+        if request.extends
+            && let Err(status) = server.transactions.participant.lock().extend(request, now)
+        {
+            return Ok(Receipt::new(status));
+        }
         let (mut intent, mut promised_bytes) = (Vec::new(), 0);
         if matches!(request.kind, Kind::Prepare | Kind::Run) {
             let locked_at = server.transactions.participant.lock().lock_of(request.id()).map(|(_, time)| time);
-            let time = locked_at.unwrap_or(now).max(self.changes.time);
+            let time = locked_at.filter(|_| self.kept.is_none()).unwrap_or(now).max(self.changes.time);
             runner.call.tx.set_time(time);
             self.check(&mut runner.call)?;
             if matches!(self.step.number, AS_WORKER | IF_WORKER) {
@@ -444,6 +489,7 @@ impl<'t> Task<'t> {
         let (call, mut participant) = (&mut runner.call, server.transactions.participant.lock());
         if let Some(ticket) = progress.ticket.take() {
             participant.hold(request, ticket, now, progress.sender);
+            self.kept.into_iter().for_each(|kept| participant.attach(request.id(), Arc::<KeptWork>::clone(kept)));
         }
         let step = participant.handle(request, &intent, self.first_key());
         if request.kind == Kind::Prepare && step.statuses == [Status::Done] {
@@ -467,7 +513,7 @@ impl<'t> Task<'t> {
             (receipt.number, receipt.payload) = copy_keys(call, &self.copied, self.step.number)?;
         }
         if let Some(ticket) = progress.ticket.as_ref().filter(|_| call.tx.has_changes()) {
-            ticket.slots().iter().for_each(|slot| server.node.keyspace.slot_locks.note_write(*slot));
+            ticket.keys().slots().for_each(|slot| server.node.keyspace.key_locks.note_write(slot));
         }
         if request.kind == Kind::Apply {
             let mut kept = server.transactions.kept_replies.lock();
@@ -498,7 +544,7 @@ impl<'t> Task<'t> {
 
     /// Checks everything that could keep the work from being done.
     fn check(&self, call: &mut engine::Call<'_>) -> Result<(), Stop> {
-        check_commands(call, &self.commands)?;
+        check_commands(call, self.commands)?;
         if self.watched.is_some_and(|watched| exec::has_changed(watched, &mut call.tx)) {
             return Err(Stop::Changed);
         }
@@ -513,7 +559,8 @@ impl<'t> Task<'t> {
                 refuse!(Size: "ERR a transaction over several slots may write {STRING_BYTES_MAX} bytes at most").into(),
             );
         }
-        if self.writes() && (LARGE_WORK_BYTES < bytes || call.refuse_growth.is_some()) {
+        // Shard 0 writes a record even if its commands only read.
+        if (self.writes() || self.kept.is_some()) && (LARGE_WORK_BYTES < bytes || call.refuse_growth.is_some()) {
             let refusal = call.tx.refuse_changes(Claim::Batch, bytes + FRAME_BYTES);
             return refusal.map_or(Ok(()), |shortage| Err(Error::from(shortage).into()));
         }
@@ -534,7 +581,7 @@ impl<'t> Task<'t> {
     fn prepare(&'t self, server: &Server, runner: &mut Runner<'t>) -> Result<(Vec<u8>, usize), Stop> {
         let (choices, changed_bytes) = if self.may_abort() {
             runner.call.follow_session();
-            let (choices, changed_bytes) = runner.try_out(&self.commands)?;
+            let (choices, changed_bytes) = runner.try_out(self.commands)?;
             self.check_room(&runner.call, choices.len())?;
             (choices, changed_bytes)
         } else {
@@ -582,7 +629,7 @@ impl<'t> Task<'t> {
             runner.call.begin_undo(self.commands.is_atomic());
         }
         self.apply_changes(&mut runner.call).inspect_err(|_| runner.call.abort())?;
-        runner.run_all(&self.commands, false, Some(ends)).inspect_err(|_| ends.clear())?;
+        runner.run_all(self.commands, false, Some(ends)).inspect_err(|_| ends.clear())?;
         if must_take && !runner.call.has_taken() {
             runner.call.abort();
             runner.call.reply.rewind(start);
@@ -612,7 +659,7 @@ impl<'t> Task<'t> {
     }
 
     fn apply_changes(&self, call: &mut engine::Call<'_>) -> Result<(), Error> {
-        assert!(call.tx.keyspace().slot_locks.is_used(), "work runs while its slots are locked");
+        assert!(call.tx.keyspace().key_locks.is_used(), "work runs while its keys are locked");
         if !self.changes.effects.is_empty() && !call.tx.has_changes() {
             call.tx.set_catalog_row(MARK_ROW, Some(b"0"));
         }

@@ -3,7 +3,7 @@
 //! ```text
 //! command ─► footprint ─► shard 0            here if this node leads it, or else in a call
 //!                      ├► one other shard    a call to its leader, on this node or another
-//!                      ├► several slots      a transaction over their shards
+//!                      ├► several slots      a transaction over their shards, and over shard 0 for blobs
 //!                      ├► a whole database   sent to each shard, and the replies merged
 //!                      └► a conflict         CROSSSLOT or CROSSSHARD
 //! ```
@@ -20,7 +20,7 @@
 //! | `route/mixed.rs` | its transactions that also act on the connection |
 //! | `route/scripts.rs` | sends a shard the scripts that it lacks |
 //! | `route/several.rs` | commands for several shards |
-//! | `route/across/` | transactions over several slots |
+//! | `route/across/` | transactions over several slots, or with blobs |
 //! | `route/streams.rs` | resolves the `$` of XREAD once |
 //! | `route/messages.rs` | sharded Pub/Sub and broadcast tracking |
 //! | `route/hustdb.rs` | hustdb's listings of several shards |
@@ -420,6 +420,7 @@ impl Dispatcher<'_> {
             };
             match attempt {
                 Attempt::Replied(reply) => return Ok(Some(reply)),
+                Attempt::Strayed => return Box::pin(self.run_strayed(resolved, args)).await.map(Some),
                 Attempt::Again => {}
             }
             if blocked_at.is_none() && shard == 0 {
@@ -510,9 +511,7 @@ impl Dispatcher<'_> {
             let Executor { server, session, .. } = &*self.executor;
             server.clients.tracking().remember(session.id, keys_of(resolved, args).into_iter());
             // Only the leader learns which other keys it reads, so its reply must not stay in the cache.
-            if self.executor.uses_whole_database()
-                && engine::may_use_undeclared_keys(server.scripts(), resolved.spec, args)
-            {
+            if self.may_use_undeclared_keys(resolved, args) {
                 server.clients.tracking().invalidate_all_of(session.id);
             }
         }

@@ -35,7 +35,6 @@ use engine::waiting::Waiter;
 use engine::{Await, Flags, Flow, Scope, Session};
 use journal::{LONG_WAIT_AFTER, Position};
 use keyspace::Lookups;
-use keyspace::locks::Mode;
 use net::future::BoxFuture;
 use routing::site::removes_member;
 use std::cell::Cell;
@@ -549,10 +548,10 @@ impl Executor {
                     *moment = self.moment();
                     None
                 }
-                Ran::Retry(Retry::AwaitSlots(slots), _) => {
+                Ran::Retry(Retry::AwaitLocks(keys, mode), _) => {
                     let server = Arc::clone(&self.server);
                     drop(pass.take());
-                    let acquired = self.unless_killed(transport, server.acquire_slots(slots, Mode::Pass)).await;
+                    let acquired = self.unless_killed(transport, server.acquire_keys(keys, mode)).await;
                     match acquired.map_err(|end| self.end_before_run(end))? {
                         Ok(ticket) => pass = Some(ticket),
                         Err(error) => {
@@ -563,6 +562,10 @@ impl Executor {
                     waits += Waits::of(Wait::Lock, env::monotonic_ns().saturating_sub(begun_ns));
                     *moment = self.moment();
                     None
+                }
+                Ran::Retry(Retry::Strayed, _) => {
+                    self.has_strayed = true;
+                    return Err(End::Forwarded);
                 }
                 Ran::Retry(Retry::NotLeader | Retry::OtherShard, _) => {
                     self.look_for_leader();

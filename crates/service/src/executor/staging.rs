@@ -3,6 +3,8 @@
 //! A queued body stays an argument until EXEC has asked for its file (`engine::staging`). So DISCARD, a failed WATCH
 //! and a lost connection leave nothing to remove, and a transaction is sent to another node like any other.
 //!
+//! In a transaction across shards, shard 0 writes them before any key is locked, and [keeps](KeptWork) them for its decision.
+//!
 //! Invariant: the files are released when the command ends in any way. The node removes those that no batch has named.
 
 use super::Executor;
@@ -10,19 +12,23 @@ use crate::Server;
 use crate::blob_io::upload::{BlobWriter, acquire_upload_permit, run_blocking};
 use crate::blob_io::{Md5, Unnamed, crc64_of, write_error_cause};
 use base::BlobFileId;
+use budget::Reservation;
 use engine::host::Upload;
 use engine::run::Resolved;
 use engine::staging::{StagedBodies, large_bodies, large_body};
+use engine::transaction::Transaction;
 use engine::{Error, Scope, refuse};
 use node::Node;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use tokio::runtime::Handle;
 use wire::args::Args;
 
 /// The files of one command or transaction.
 pub(super) struct Staged {
     node: Arc<Node>,
+    runtime: Handle,
     /// By the address of the argument, which does not move while its command is stopped.
     uploads: BTreeMap<usize, Upload>,
 }
@@ -38,10 +44,24 @@ impl Drop for Staged {
     fn drop(&mut self) {
         let node = Arc::clone(&self.node);
         let ids: Vec<BlobFileId> = self.uploads.values().flat_map(|one| &one.blob_files).map(|(id, _)| *id).collect();
-        // Without a runtime, the process is ending, and the next start removes the files.
-        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn_blocking(move || node.release_staged(&ids));
-        }
+        // If the runtime has ended, so has the process, and the next start removes the files.
+        self.runtime.spawn_blocking(move || node.release_staged(&ids));
+    }
+}
+
+/// The commands of a transaction across shards that shard 0 will run, with the files for their bodies.
+pub(super) struct KeptWork {
+    pub(super) commands: Transaction,
+    staged: Option<Staged>,
+    _memory: Reservation,
+}
+
+/// Lets the commands of kept work find their files.
+pub(super) struct KeptBodies(pub(super) Arc<KeptWork>);
+
+impl StagedBodies for KeptBodies {
+    fn find(&self, body: &[u8]) -> Option<Upload> {
+        self.0.staged.as_ref()?.find(body)
     }
 }
 
@@ -52,21 +72,39 @@ impl Executor {
             Some(transaction) if resolved.spec.scope == Scope::Queued => large_bodies(transaction).collect(),
             _ => large_body(resolved.spec, args).into_iter().collect(),
         };
-        let leader = self.server.leader();
-        let _permit = acquire_upload_permit(self.session.user.name()).await;
-        let mut staged = Staged { node: Arc::clone(&self.server.node), uploads: BTreeMap::new() };
-        for body in bodies {
-            let files = match write(&self.server, body).await {
-                // When the command runs again, it is sent to the new leader.
-                Err(_) if self.server.must_forward() || self.server.leader() != leader => break,
-                written => written.map_err(|error| refusal(&error))?,
-            };
-            let blob_files = files.iter().map(|file| (file.id(), file.bytes())).collect();
-            staged.uploads.insert(body.as_ptr().addr(), Upload { blob_files, crc64: crc64_of(&files) });
-            staged.node.blobs.staged.add(files);
-        }
-        Ok(staged)
+        stage_bodies(&self.server, self.session.user.name(), bodies).await
     }
+
+    /// Writes the large bodies of commands that run in a later call.
+    pub(super) async fn keep_work(&mut self, commands: Transaction) -> Result<Arc<KeptWork>, Error> {
+        // They have arrived, so they cannot be refused.
+        let mut memory = self.client.memory().reservation();
+        memory.force(commands.queued_bytes());
+        let bodies: Vec<&[u8]> = large_bodies(&commands).collect();
+        let staged = if bodies.is_empty() {
+            None
+        } else {
+            Some(stage_bodies(&self.server, self.session.user.name(), bodies).await?)
+        };
+        Ok(Arc::new(KeptWork { commands, staged, _memory: memory }))
+    }
+}
+
+async fn stage_bodies(server: &Arc<Server>, user: &[u8], bodies: Vec<&[u8]>) -> Result<Staged, Error> {
+    let leader = server.leader();
+    let _permit = acquire_upload_permit(user).await;
+    let mut staged = Staged { node: Arc::clone(&server.node), runtime: Handle::current(), uploads: BTreeMap::new() };
+    for body in bodies {
+        let files = match write(server, body).await {
+            // When the command runs again, it is sent to the new leader.
+            Err(_) if server.must_forward() || server.leader() != leader => break,
+            written => written.map_err(|error| refusal(&error))?,
+        };
+        let blob_files = files.iter().map(|file| (file.id(), file.bytes())).collect();
+        staged.uploads.insert(body.as_ptr().addr(), Upload { blob_files, crc64: crc64_of(&files) });
+        staged.node.blobs.staged.add(files);
+    }
+    Ok(staged)
 }
 
 /// Writes a body to files, which are durable on return.

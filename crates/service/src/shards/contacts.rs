@@ -1,4 +1,4 @@
-//! Records when each other node was last heard from, so that a node that fails does not keep slots locked here.
+//! Records when each other node was last heard from, so that a node that fails does not keep keys locked here.
 //!
 //! A node that is frozen or cut off closes no connection. But every node sends a report at least every two seconds, so its
 //! silence shows the failure.

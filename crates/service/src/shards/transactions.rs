@@ -7,21 +7,19 @@
 use super::LEADER_WAIT_MAX;
 use crate::Server;
 use base::TimeMs;
-use base::slot::slot_of;
 use engine::Error;
-use engine::run::Scratch;
 use env::Clock;
 use futures_util::future::join_all;
+use keyspace::key_set::KeySet;
 use keyspace::locks::{Mode, Ticket};
-use keyspace::waiting::Ready;
 use keyspace::{CATALOG_PARTITION, Share};
 use node::cluster::LeaderEpoch;
 use node::manifest::Features;
 use parking_lot::Mutex;
 use routing::call::Call;
 use routing::step::{Receipt, Step, Work};
-use sharding::transactions::{Id, Kind, Network, Participant, Request, Status};
-use std::collections::{BTreeMap, BTreeSet};
+use sharding::transactions::{Id, Kind, Network, Participant, Request, Status, is_row};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -93,6 +91,11 @@ impl Server {
         self.main().node.features.is_enabled(Features::TRANSACTIONS)
     }
 
+    /// Whether the feature `wide-transactions` is enabled.
+    pub fn has_wide_transactions(&self) -> bool {
+        self.main().node.features.is_enabled(Features::WIDE_TRANSACTIONS)
+    }
+
     /// Locks the slots of the intents if this node has begun to lead, and drops all locks if it has stopped. The partitions
     /// must be closed.
     pub fn follow_leadership(&self) {
@@ -106,9 +109,9 @@ impl Server {
         if !epoch.leads() {
             return;
         }
-        let rows = keyspace::catalog::rows(&node.keyspace.lock(CATALOG_PARTITION), &node.journal);
+        let rows = keyspace::catalog::rows(&node.keyspace.lock(CATALOG_PARTITION), &node.journal, is_row);
         let read =
-            |rows| Participant::recover(&rows, &node.keyspace.slot_locks).map_err(|_| "an intent is malformed".into());
+            |rows| Participant::recover(&rows, &node.keyspace.key_locks).map_err(|_| "an intent is malformed".into());
         match rows.map_err(Into::into).and_then(read) {
             Ok(mut participant) => {
                 participant.restore_promises(|work| Some(Work::decode(work).ok()?.record_bytes? as usize));
@@ -145,7 +148,8 @@ impl Server {
     /// The transactions that have locks in the shards that this node leads.
     pub(crate) fn locking_count(&self) -> usize {
         let servers = self.shards().other_servers();
-        servers.iter().map(|server| server.transactions.participant.lock().lock_times().len()).sum()
+        let count_of = |server: &Server| server.transactions.participant.lock().lock_times().len();
+        count_of(self.main()) + servers.iter().map(|server| count_of(server)).sum::<usize>()
     }
 
     /// Has a majority allocate the space for records that will apply intents. Returns whether it has, if it answers in time.
@@ -187,8 +191,8 @@ impl Server {
     ///
     /// # Errors
     /// That took too long.
-    pub(crate) async fn acquire_slots(&self, slots: BTreeSet<u16>, mode: Mode) -> Result<Ticket, Error> {
-        let mut acquired = std::pin::pin!(self.node.keyspace.slot_locks.acquire(slots, mode));
+    pub(crate) async fn acquire_keys(&self, keys: KeySet, mode: Mode) -> Result<Ticket, Error> {
+        let mut acquired = std::pin::pin!(self.node.keyspace.key_locks.acquire(keys, mode));
         loop {
             if let Ok(ticket) = timeout(STALLED_WAIT_MAX, &mut acquired).await {
                 return Ok(ticket);
@@ -203,24 +207,8 @@ impl Server {
     /// Waits until the transactions over several shards in `share` have ended, and keeps new ones out until the result is
     /// dropped. Returns `None` after `time_max`.
     pub async fn drain_transactions(&self, share: Share, time_max: Duration) -> Option<Ticket> {
-        timeout(time_max, self.node.keyspace.slot_locks.acquire((share.first..share.end).collect(), Mode::Pass))
+        timeout(time_max, self.node.keyspace.key_locks.acquire((share.first..share.end).collect(), Mode::Pass))
             .await
             .ok()
-    }
-
-    /// Drops a lock. Commands that are blocked on its keys could not run meanwhile, so they go before the next transaction.
-    pub(crate) async fn release_slots(&self, ticket: Ticket, scratch: &mut Scratch) {
-        let (keyspace, db) = (&self.node.keyspace, self.share().db());
-        ticket.downgrade();
-        let mut ids: Vec<_> = ticket.slots().iter().map(|slot| keyspace.partition_of_slot(*slot)).collect();
-        ids.dedup();
-        for partition in ids {
-            let locked = keyspace.lock(partition);
-            let keys = locked.waiting.keys(db).filter(|key| ticket.slots().contains(&slot_of(key)));
-            scratch.ready.extend(keys.map(|key| Ready { partition, db, key: key.to_vec() }));
-        }
-        if !scratch.ready.is_empty() {
-            self.serve_waiters(&self.node.moment(), scratch).await;
-        }
     }
 }

@@ -3,12 +3,13 @@
 //! Invariant: an intent is aborted only if the primary has not decided, and no longer can.
 
 use super::{Id, Kind, Network, Request, Status};
+use keyspace::key_set::KeySet;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How a transaction has ended for its coordinator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// Every shard has done its work, or will before its slots are used again.
+    /// Every shard has done its work, or will before its keys are used again.
     Committed,
     /// No shard does its work, because this one gave that answer.
     Aborted(u32, Status),
@@ -20,23 +21,23 @@ pub enum Outcome {
 pub struct Coordinator {
     id: Id,
     lease_ms: u64,
-    /// The slots of the shards that were not asked to lock yet.
-    unlocked: BTreeMap<u32, BTreeSet<u16>>,
+    /// The keys of the shards that were not asked to lock yet.
+    unlocked: BTreeMap<u32, KeySet>,
     /// The shards that may have a lock.
     locked: BTreeSet<u32>,
 }
 
 impl Coordinator {
-    /// A transaction on these slots of these shards. Each shard must have one.
-    pub fn new(id: Id, slots: BTreeMap<u32, BTreeSet<u16>>, lease_ms: u64) -> Coordinator {
-        assert!(!slots.is_empty() && slots.values().all(|slots| !slots.is_empty()), "a transaction locks something");
-        Coordinator { id, lease_ms, unlocked: slots, locked: BTreeSet::new() }
+    /// A transaction on these keys of these shards. Each shard must have one.
+    pub fn new(id: Id, keys: BTreeMap<u32, KeySet>, lease_ms: u64) -> Coordinator {
+        assert!(!keys.is_empty() && keys.values().all(|keys| !keys.is_empty()), "a transaction locks something");
+        Coordinator { id, lease_ms, unlocked: keys, locked: BTreeSet::new() }
     }
 
     fn request(&mut self, kind: Kind, shard: u32, shards: &[u32], waits: bool) -> (u32, Request) {
-        let (slots, lease_ms) = (self.unlocked.remove(&shard).unwrap_or_default(), self.lease_ms);
+        let (keys, lease_ms) = (self.unlocked.remove(&shard).unwrap_or_default(), self.lease_ms);
         self.locked.insert(shard);
-        (shard, Request { slots, waits, lease_ms, shards: shards.to_vec(), ..Request::new(kind, self.id) })
+        (shard, Request { keys, waits, lease_ms, shards: shards.to_vec(), ..Request::new(kind, self.id) })
     }
 
     /// Sends requests that precede the decision, and aborts unless all are carried out.
@@ -56,7 +57,7 @@ impl Coordinator {
         result
     }
 
-    /// Locks the slots of one shard, or checks that they are still locked.
+    /// Locks the keys of one shard.
     ///
     /// # Errors
     /// The transaction was aborted.
@@ -66,7 +67,18 @@ impl Coordinator {
         self.require(network, vec![request]).await
     }
 
-    /// Locks the slots of all remaining shards, one after the other.
+    /// Locks further whole slots of any shard, after [`Coordinator::lock_all`]. Without slots, it checks that the lock has not ended.
+    ///
+    /// # Errors
+    /// The transaction was aborted. The status is `Pending` if one of them is in use.
+    pub async fn extend(&mut self, network: &mut impl Network, shard: u32, slots: KeySet) -> Result<(), Outcome> {
+        assert!(self.unlocked.is_empty(), "no lock is waited for after one was taken out of order");
+        let extends = self.locked.contains(&shard) && !slots.is_empty();
+        let (_, request) = self.request(Kind::Lock, shard, &[], false);
+        self.require(network, vec![(shard, Request { keys: slots, extends, ..request })]).await
+    }
+
+    /// Locks the keys of all remaining shards, one after the other.
     ///
     /// # Errors
     /// The transaction was aborted.
@@ -86,7 +98,7 @@ impl Coordinator {
 
     /// Has every shard do its work. `writers` are those whose work may change something, in ascending order.
     ///
-    /// Shards that are not locked yet are asked at the same time, which fails if a slot is in use. The next attempt should then
+    /// Shards that are not locked yet are asked at the same time, which fails if a key is in use. The next attempt should then
     /// begin with [`Coordinator::lock_all`].
     pub async fn commit(mut self, network: &mut impl Network, writers: &[u32]) -> Outcome {
         let recorded = if 1 < writers.len() { writers } else { &[] };

@@ -1,10 +1,10 @@
-//! Two-phase commit between the shards of a spread database (ADR 0058).
+//! Two-phase commit between the shards of a database, and shard 0 (ADR 0058).
 //!
 //! The client's node is the *coordinator*, and stores nothing. The first shard that writes is the *primary*.
 //!
 //! ```text
-//! Lock      primary        locks its slots, in memory
-//! Prepare   each other     locks its slots, and commits an intent: its work, which it may no longer refuse
+//! Lock      primary        locks its keys, in memory
+//! Prepare   each other     locks its keys, and commits an intent: its work, which it may no longer refuse
 //! Run       primary        does its work and commits a record in one batch, if it still has its lock. This decides
 //! Apply     each other     does its work, and replaces its intent with a record in one batch
 //! ```
@@ -23,7 +23,8 @@
 //! - A lock without an intent ends with its lease, its leader or its coordinator's node. An intent ends only when the outcome is known.
 //! - `Lock`, `Prepare` and `Run` are sent once. A retry is a new transaction with a new ID.
 //! - An answer leaves only after what it reveals is committed, and only from a leader.
-//! - A coordinator waits for locks only in the order of the shards' numbers.
+//! - A coordinator waits for locks only in the order of the shards' numbers. It takes further ones only if they are free.
+//! - Shard 0 takes part only as the primary, so it has no intents.
 
 mod coordinator;
 mod participant;
@@ -32,14 +33,19 @@ mod recovery;
 mod tests;
 
 pub use coordinator::{Coordinator, Outcome};
-pub use participant::{Participant, Step};
+pub use participant::{Participant, Step, is_row, recorded_shards};
 pub use recovery::Recovery;
 
 use crate::reports::{put_list, put_numbers, read_list};
 use base::codec::put_varint;
 use base::slot::SLOT_COUNT;
 use base::{Reader, TimeMs, Truncated};
-use std::collections::BTreeSet;
+use keyspace::key_set::KeySet;
+
+/// The flags of a request. All but the first need the feature `wide-transactions`.
+const WAITS: u64 = 1;
+const EXTENDS: u64 = 1 << 1;
+const HAS_CHECKSUMS: u64 = 1 << 2;
 
 /// Identifies a transaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -104,10 +110,12 @@ pub struct Request {
     pub kind: Kind,
     /// The transaction. Only `Ask` and `Forget` have several.
     pub ids: Vec<Id>,
-    /// The slots to lock first. Empty if they are locked already.
-    pub slots: BTreeSet<u16>,
+    /// The keys to lock first. Empty if they are locked already.
+    pub keys: KeySet,
     /// Whether it waits for them. Otherwise it is refused if one is in use.
     pub waits: bool,
+    /// Whether they are added to the lock that the transaction has. It is refused if that has ended.
+    pub extends: bool,
     /// How long they stay locked without an intent.
     pub lease_ms: u64,
     /// The shards that write, with the primary first. Empty unless there are several.
@@ -131,12 +139,24 @@ impl Status {
     }
 }
 
-fn put_slots(out: &mut Vec<u8>, slots: &BTreeSet<u16>) {
-    put_varint(out, slots.len() as u64);
-    put_numbers(out, slots.iter().map(|slot| u64::from(*slot)));
+fn put_slots(out: &mut Vec<u8>, keys: &KeySet) {
+    put_varint(out, keys.slots().len() as u64);
+    put_numbers(out, keys.slots().map(u64::from));
 }
 
-fn read_slots(reader: &mut Reader<'_>) -> Result<BTreeSet<u16>, Truncated> {
+/// Reads the checksums of the keys in each of `slots`.
+fn read_checksums(reader: &mut Reader<'_>, slots: &KeySet) -> Result<KeySet, Truncated> {
+    let mut keys = KeySet::default();
+    for slot in slots.slots() {
+        match reader.varint()? {
+            0 => keys.add_slot(slot),
+            count => (0..count).try_for_each(|_| reader.u32().map(|checksum| keys.add_checksum(slot, checksum)))?,
+        }
+    }
+    Ok(keys)
+}
+
+fn read_slots(reader: &mut Reader<'_>) -> Result<KeySet, Truncated> {
     let slot = |number| u16::try_from(number).ok().filter(|slot| *slot < SLOT_COUNT).ok_or(Truncated);
     (0..reader.varint()?).map(|_| slot(reader.varint()?)).collect()
 }
@@ -164,12 +184,19 @@ impl Request {
         self.ids.first().copied().unwrap_or_default()
     }
 
-    /// Appends `kind waits lease ids slots shards`. Numbers are varints, and lists have their length in front.
+    /// Appends `kind flags lease ids slots shards [checksums]`. Numbers are varints, and lists have their length in front. Each slot
+    /// has a list of checksums, which are little-endian `u32`. An empty one stands for all its keys.
     pub fn put(&self, out: &mut Vec<u8>) {
-        put_numbers(out, [self.kind as u64, self.waits.into(), self.lease_ms]);
+        let has_checksums = self.keys.iter().any(|(_, keys)| !keys.checksums().is_empty());
+        let flags = [(WAITS, self.waits), (EXTENDS, self.extends), (HAS_CHECKSUMS, has_checksums)];
+        let flags = flags.iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag).sum();
+        put_numbers(out, [self.kind as u64, flags, self.lease_ms]);
         put_list(out, &self.ids, |out, id| put_numbers(out, [id.time_ms, id.token]));
-        put_slots(out, &self.slots);
+        put_slots(out, &self.keys);
         put_shards(out, &self.shards);
+        for (_, keys) in self.keys.iter().filter(|_| has_checksums) {
+            put_list(out, keys.checksums(), |out, checksum| out.extend(checksum.to_le_bytes()));
+        }
     }
 
     /// Reads what [`Request::put`] wrote.
@@ -177,13 +204,19 @@ impl Request {
         use Kind::{Abort, Apply, Ask, Compute, Expire, Forget, Lock, Prepare, Read, Run, Validate};
         let (kinds, number) =
             ([Lock, Prepare, Run, Apply, Abort, Expire, Ask, Forget, Read, Validate, Compute], reader.varint()?);
-        Ok(Request {
+        let flags = reader.varint()?;
+        let mut request = Request {
             kind: kinds.into_iter().find(|kind| *kind as u64 == number).ok_or(Truncated)?,
-            waits: reader.varint()? != 0,
+            waits: flags & WAITS != 0,
+            extends: flags & EXTENDS != 0,
             lease_ms: reader.varint()?,
             ids: read_list(reader, |reader| Ok(Id { time_ms: reader.varint()?, token: reader.varint()? }))?,
-            slots: read_slots(reader)?,
+            keys: read_slots(reader)?,
             shards: read_shards(reader)?,
-        })
+        };
+        if flags & HAS_CHECKSUMS != 0 {
+            request.keys = read_checksums(reader, &request.keys)?;
+        }
+        Ok(request)
     }
 }

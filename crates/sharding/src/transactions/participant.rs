@@ -5,7 +5,8 @@
 //! tx:r ID         record      shards label
 //! tx:forgotten    the time of the newest ID whose record was deleted
 //! ```
-//! An ID is two big-endian `u64`. Other numbers are varints, and lists have their length in front.
+//! An ID is two big-endian `u64`. Other numbers are varints, and lists have their length in front. An intent names no keys, so the
+//! next leader locks its whole slots.
 //!
 //! Invariant: the caller journals the rows of a step together with its work, and in the order of the steps.
 
@@ -13,11 +14,14 @@ use super::recovery::Recovery;
 use super::{Id, Kind, Request, Status, put_shards, put_slots, read_shards, read_slots, read_time};
 use base::codec::{put_varint, put_varint_signed};
 use base::{Reader, TimeMs, Truncated};
-use keyspace::locks::{SlotLocks, Ticket};
+use keyspace::key_set::KeySet;
+use keyspace::locks::{KeyLocks, Ticket};
 use placement::NodeId;
-use std::collections::{BTreeMap, BTreeSet};
+use std::any::Any;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+const PREFIX: &[u8] = b"tx:";
 const INTENT_PREFIX: &[u8] = b"tx:i";
 const RECORD_PREFIX: &[u8] = b"tx:r";
 const FORGOTTEN_ROW: &[u8] = b"tx:forgotten";
@@ -39,7 +43,7 @@ pub struct Participant {
     forgotten_ms: Option<u64>,
 }
 
-/// A transaction that has locked slots.
+/// A transaction that has locked keys.
 struct Holder {
     ticket: Ticket,
     /// When it got them. Its work runs at this time, so that no key expires between its steps.
@@ -52,7 +56,11 @@ struct Holder {
     intent: Option<(Vec<u32>, Arc<[u8]>)>,
     /// About the size of the record that will apply the intent.
     promised_bytes: usize,
+    /// See [`Participant::attach`].
+    attached: Option<Attached>,
 }
+
+type Attached = Arc<dyn Any + Send + Sync>;
 
 /// What the caller must do for a request.
 #[derive(Default)]
@@ -65,6 +73,16 @@ pub struct Step {
     pub runs_at: Option<TimeMs>,
     /// The lock to drop afterwards.
     pub released: Option<Ticket>,
+}
+
+/// Whether a row of the catalog's database belongs to transactions.
+pub fn is_row(name: &[u8]) -> bool {
+    name.starts_with(PREFIX)
+}
+
+/// The shards that have written for a transaction, if this row is its record.
+pub fn recorded_shards(name: &[u8], value: &[u8]) -> Option<Vec<u32>> {
+    id_in(RECORD_PREFIX, name).and_then(|_| read_shards(&mut Reader::new(value)).ok())
 }
 
 fn row_name(prefix: &[u8], id: Id) -> Vec<u8> {
@@ -85,7 +103,7 @@ impl Participant {
     ///
     /// # Errors
     /// A row is malformed.
-    pub fn recover(rows: &BTreeMap<Vec<u8>, Vec<u8>>, locks: &Arc<SlotLocks>) -> Result<Participant, Truncated> {
+    pub fn recover(rows: &BTreeMap<Vec<u8>, Vec<u8>>, locks: &Arc<KeyLocks>) -> Result<Participant, Truncated> {
         let mut participant = Participant::default();
         for (name, value) in rows {
             let mut reader = Reader::new(value);
@@ -93,7 +111,8 @@ impl Participant {
                 let (time, shards) = (read_time(&mut reader)?, read_shards(&mut reader)?);
                 let (ticket, due) = (locks.seize(read_slots(&mut reader)?), after(time, INTENT_WAIT_MS));
                 let (intent, promised_bytes) = (Some((shards, reader.rest().into())), value.len());
-                participant.holders.insert(id, Holder { ticket, time, due, coordinator: None, intent, promised_bytes });
+                let holder = Holder { ticket, time, due, coordinator: None, intent, promised_bytes, attached: None };
+                participant.holders.insert(id, holder);
             } else if let Some(id) = id_in(RECORD_PREFIX, name) {
                 participant.records.insert(id, value.clone());
             } else if name == FORGOTTEN_ROW {
@@ -103,9 +122,9 @@ impl Participant {
         Ok(participant)
     }
 
-    /// Takes over the lock that the caller has acquired for the slots of a request.
+    /// Takes over the lock that the caller has acquired for the keys of a request.
     pub fn hold(&mut self, request: &Request, ticket: Ticket, now: TimeMs, coordinator: Option<NodeId>) {
-        assert!(*ticket.slots() == request.slots, "a transaction locks the slots that it names");
+        assert!(*ticket.keys() == request.keys, "a transaction locks the keys that it names");
         let holder = Holder {
             ticket,
             time: now,
@@ -113,8 +132,33 @@ impl Participant {
             coordinator,
             intent: None,
             promised_bytes: 0,
+            attached: None,
         };
         self.holders.entry(request.id()).or_insert(holder);
+    }
+
+    /// Adds the slots of a request to the lock of its transaction, which then counts as taken `now`.
+    ///
+    /// # Errors
+    /// The answer to the request.
+    pub fn extend(&mut self, request: &Request, now: TimeMs) -> Result<(), Status> {
+        let status = self.status(request.id());
+        let holder = self.holders.get_mut(&request.id()).filter(|holder| holder.intent.is_none()).ok_or(status)?;
+        if !holder.ticket.try_extend(&request.keys) {
+            return Err(Status::Pending);
+        }
+        (holder.time, holder.due) = (now, after(now, request.lease_ms));
+        Ok(())
+    }
+
+    /// Keeps a value for as long as a transaction has its lock.
+    pub fn attach(&mut self, id: Id, value: Attached) {
+        self.holders.entry(id).and_modify(|holder| holder.attached = Some(value));
+    }
+
+    /// That value.
+    pub fn attached<T: Any + Send + Sync>(&self, id: Id) -> Option<Arc<T>> {
+        self.holders.get(&id)?.attached.clone()?.downcast().ok()
     }
 
     /// Makes the transactions of failed nodes due at once, however long their leases are. That is safe even if a node has not
@@ -125,9 +169,9 @@ impl Participant {
         }
     }
 
-    /// The slots that a transaction has locked, and since when.
-    pub fn lock_of(&self, id: Id) -> Option<(&BTreeSet<u16>, TimeMs)> {
-        self.holders.get(&id).map(|holder| (holder.ticket.slots(), holder.time))
+    /// The keys that a transaction has locked, and since when.
+    pub fn lock_of(&self, id: Id) -> Option<(&KeySet, TimeMs)> {
+        self.holders.get(&id).map(|holder| (holder.ticket.keys(), holder.time))
     }
 
     /// The work in the intent of a transaction.
@@ -182,7 +226,7 @@ impl Participant {
                 let mut value = Vec::new();
                 put_varint_signed(&mut value, holder.time.0);
                 put_shards(&mut value, &request.shards);
-                put_slots(&mut value, holder.ticket.slots());
+                put_slots(&mut value, holder.ticket.keys());
                 value.extend_from_slice(work);
                 step.rows.push((row_name(INTENT_PREFIX, id), Some(value)));
                 holder.intent = Some((request.shards.clone(), work.into()));

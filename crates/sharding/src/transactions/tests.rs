@@ -4,7 +4,8 @@
 
 use super::{Coordinator, Id, Kind, Network, Outcome, Participant, Request, Status};
 use base::TimeMs;
-use keyspace::locks::{Mode, SlotLocks};
+use keyspace::key_set::KeySet;
+use keyspace::locks::{KeyLocks, Mode};
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
@@ -25,6 +26,7 @@ enum Bug {
     LocksNotRebuilt,
     UnknownIsRefused,
     PrimaryNotLocked,
+    BusyExtensionIgnored,
 }
 
 type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -41,7 +43,7 @@ struct Shard {
     committed: Data,
     live: Data,
     epoch: u64,
-    locks: Arc<SlotLocks>,
+    locks: Arc<KeyLocks>,
     participant: Participant,
 }
 
@@ -65,6 +67,10 @@ struct World {
     lost_count: usize,
 }
 
+fn shard_of(slot: u16) -> u32 {
+    u32::from(slot) % SHARD_COUNT
+}
+
 impl World {
     fn below(&mut self, bound: u64) -> u64 {
         self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -76,11 +82,7 @@ impl World {
     }
 
     fn slots_in(&self, number: usize, shard: u32) -> impl Iterator<Item = (u16, bool)> + use<> {
-        self.transactions[number]
-            .slots
-            .clone()
-            .into_iter()
-            .filter(move |(slot, _)| u32::from(*slot) % SHARD_COUNT == shard)
+        self.transactions[number].slots.clone().into_iter().filter(move |(slot, _)| shard_of(*slot) == shard)
     }
 
     fn elect(&mut self, shard: u32) {
@@ -135,15 +137,21 @@ impl Cluster {
             let is_unlocked =
                 request.kind == Kind::Run && world.shards[index].participant.lock_of(request.id()).is_none();
             if is_unlocked && matches!(world.bug, Some(Bug::NextLeaderDecides | Bug::PrimaryNotLocked)) {
-                (request.slots, request.waits) = (world.slots_in(number, at).map(|(slot, _)| slot).collect(), false);
+                (request.keys, request.waits) = (world.slots_in(number, at).map(|(slot, _)| slot).collect(), false);
             }
             (world.bug, Arc::clone(&world.shards[index].locks), world.shards[index].epoch)
         };
         if bug == Some(Bug::PrimaryNotLocked) && request.kind == Kind::Lock && at == 0 {
             return Ok(vec![Status::Done]);
         }
-        if !request.slots.is_empty() {
-            let mut acquired = pin!(locks.acquire(request.slots.clone(), Mode::Lock));
+        if request.extends {
+            let World { shards, now_ms, .. } = &mut *self.world();
+            match shards[index].participant.extend(&request, TimeMs(*now_ms)) {
+                Err(Status::Pending) if bug == Some(Bug::BusyExtensionIgnored) => {}
+                extended => extended?,
+            }
+        } else if !request.keys.is_empty() {
+            let mut acquired = pin!(locks.acquire(request.keys.clone(), Mode::Lock));
             let ticket = match std::future::poll_fn(|ctx| Poll::Ready(acquired.as_mut().poll(ctx))).await {
                 Poll::Ready(ticket) => ticket,
                 Poll::Pending if request.waits => acquired.await,
@@ -192,20 +200,34 @@ impl Cluster {
     }
 
     async fn transact(mut self) {
-        let (id, slots, writers, locks_first) = {
+        let (id, slots, late, writers, locks_first) = {
             let mut world = self.world();
             let slots =
                 (0..=world.below(4)).map(|_| (world.below(SLOT_COUNT.into()) as u16, 0 < world.below(4))).collect();
             let (number, begun) = (world.transactions.len(), world.turn);
             world.transactions.push(Transaction { slots, begun, ended: None });
-            let of = |shard| (shard, world.slots_in(number, shard).map(|(slot, _)| slot).collect::<BTreeSet<_>>());
+            // As a script does, it finds one of its slots only when it has the others.
+            let mut all: Vec<u16> = world.transactions[number].slots.keys().copied().collect();
+            let late =
+                (1 < all.len() && world.below(3) == 0).then(|| all.remove(world.below(all.len() as u64) as usize));
+            let of = |shard| (shard, all.iter().copied().filter(|slot| shard_of(*slot) == shard).collect::<KeySet>());
             let slots = (0..SHARD_COUNT).map(of).filter(|(_, slots)| !slots.is_empty()).collect();
             let writers: Vec<u32> =
                 (0..SHARD_COUNT).filter(|shard| world.slots_in(number, *shard).any(|(_, writes)| writes)).collect();
-            (Id { time_ms: world.now_ms as u64, token: number as u64 }, slots, writers, world.below(3) == 0)
+            (
+                Id { time_ms: world.now_ms as u64, token: number as u64 },
+                slots,
+                late,
+                writers,
+                late.is_some() || world.below(3) == 0,
+            )
         };
         let mut coordinator = Coordinator::new(id, slots, 2000);
-        let outcome = match if locks_first { coordinator.lock_all(&mut self).await } else { Ok(()) } {
+        let mut locked = if locks_first { coordinator.lock_all(&mut self).await } else { Ok(()) };
+        if let (Ok(()), Some(slot)) = (locked, late) {
+            locked = coordinator.extend(&mut self, shard_of(slot), KeySet::from_iter([slot])).await;
+        }
+        let outcome = match locked {
             Ok(()) => coordinator.commit(&mut self, &writers).await,
             Err(aborted) => aborted,
         };
@@ -340,6 +362,7 @@ fn each_planted_bug_is_found() {
         Bug::LocksNotRebuilt,
         Bug::UnknownIsRefused,
         Bug::PrimaryNotLocked,
+        Bug::BusyExtensionIgnored,
     ] {
         assert!((0..1000).any(|seed| simulate(seed, Some(bug)).is_err()), "{bug:?}");
     }
@@ -351,7 +374,11 @@ fn a_transaction_of_which_a_shard_has_lost_its_part_is_reported_once() {
     cluster.world().transactions.push(Transaction { slots: [(0, true), (1, true)].into(), begun: 0, ended: None });
     let observer = cluster.clone();
     let mut tasks: Vec<Task> = vec![Box::pin(async move {
-        let coordinator = Coordinator::new(Id::default(), [(0, [0].into()), (1, [1].into())].into(), 2000);
+        let coordinator = Coordinator::new(
+            Id::default(),
+            [0, 1].map(|slot| (shard_of(slot), KeySet::from_iter([slot]))).into(),
+            2000,
+        );
         assert_eq!(coordinator.commit(&mut cluster, &[0, 1]).await, Outcome::Committed);
         // As after a rescue from a shorter log.
         cluster.world().shards[0] = Shard::default();
@@ -363,4 +390,22 @@ fn a_transaction_of_which_a_shard_has_lost_its_part_is_reported_once() {
         tasks.append(&mut observer.world().spawned);
     }
     assert_eq!(observer.world().lost_count, 1);
+}
+
+#[test]
+fn a_request_for_whole_slots_has_the_earlier_format_and_one_for_keys_reads_back() {
+    let encode = |request: &Request| {
+        let mut out = Vec::new();
+        request.put(&mut out);
+        out
+    };
+    let mut request = Request { keys: KeySet::from_iter([5]), waits: true, ..Request::new(Kind::Lock, Id::default()) };
+    assert_eq!(encode(&request), [1, 1, 0, 1, 0, 0, 1, 5, 0]);
+    for key in ["a", "{a}1", "b"] {
+        request.keys.add_key(key.as_bytes());
+    }
+    request.extends = true;
+    let bytes = encode(&request);
+    assert_eq!(Request::read(&mut base::Reader::new(&bytes)), Ok(request));
+    assert!((0..bytes.len()).all(|cut| Request::read(&mut base::Reader::new(&bytes[..cut])).is_err()));
 }

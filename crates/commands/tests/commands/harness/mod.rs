@@ -281,7 +281,10 @@ impl Node {
                 Ran::Queued => return Answer { reply, flow: Flow::Done },
                 Ran::Retry(Retry::Stage, _) => unreachable!("the node has no files"),
                 Ran::Retry(Retry::LockAll | Retry::Yielded, state) => self.scratch.resumed = state,
-                Ran::Retry(Retry::NotLeader | Retry::OtherShard | Retry::AwaitSlots(_) | Retry::Repair, _) => {
+                Ran::Retry(
+                    Retry::NotLeader | Retry::OtherShard | Retry::AwaitLocks(..) | Retry::Strayed | Retry::Repair,
+                    _,
+                ) => {
                     unreachable!("the node is alone")
                 }
                 Ran::Retry(Retry::Fetch(missing), state) => {

@@ -26,7 +26,7 @@ use base::{BlobFileId, TimeMs};
 use node::OpenError;
 use node::manifest::{Features, MANIFEST_PATH, Manifest};
 use replication::{FEATURES_PATH, LogEnd, decode_features, encode_features};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
@@ -322,6 +322,8 @@ impl<'s> LogInventory<'s> {
         }
         if let (Some(chain), Some(head), true) = (self.chain_of(base), base.head, is_replayed) {
             let is_member = manifest.features.has(Features::CLUSTER);
+            restored.notices.extend(ends.get(&0).map(|common| end_notice(base, 0, chain, Some(*common))));
+            let time = ends.get(&0).map_or(time, |end| time.min(*end));
             let end = chain.end_position(time.0, self.mixed_after(base));
             let mut replay = Replay { storage: self.storage, chain, end, is_member, found: Found::default() };
             replay.append_to(head, time, &mut destination, Path::new(""))?;
@@ -370,24 +372,37 @@ impl<'s> LogInventory<'s> {
         })
     }
 
-    /// For each shard, the time that the archives of all shards of its database reach. Further writes could be parts of
+    /// For each shard that shares transactions with others, the time that all their archives reach. Further writes could be parts of
     /// transactions. `dir` has the backup, which has these features.
     fn common_ends(&self, base: &Backup, dir: &Path, features: Features) -> Result<BTreeMap<u32, TimeMs>, Error> {
-        let mut ends = Vec::new();
         let features = self.chain_of(base).map_or(features, |chain| features.with(chain.tip.features));
-        for (shard, dir) in replica_dirs(dir).into_iter().filter(|_| features.has(Features::TRANSACTIONS)) {
-            let disk: Arc<dyn env::Disk> = Arc::new(env::RealDisk::open(&dir).at(&dir)?);
-            let db = node::stored_share::read(&disk, &read_manifest(&dir)?)?.db();
-            ends.push((shard, db, self.chain_of_shard(base, shard).map_or(i64::MIN, |chain| chain.tip.until_ms)));
+        if !features.has(Features::TRANSACTIONS) {
+            return Ok(BTreeMap::new());
         }
-        let common = |(shard, db, _): &(u32, _, i64)| {
-            let of_db: Vec<i64> = ends.iter().filter(|(_, of, _)| of == db).map(|(.., end)| *end).collect();
-            Some((*shard, TimeMs(*of_db.iter().min().filter(|_| 1 < of_db.len())?)))
+        let chain_of = |shard| if shard == 0 { self.chain_of(base) } else { self.chain_of_shard(base, shard) };
+        // The shards of a group have one end. A group is a database, or `None` for shard 0.
+        let mut groups = BTreeMap::from([(0, None)]);
+        for (shard, dir) in replica_dirs(dir) {
+            let disk: Arc<dyn env::Disk> = Arc::new(env::RealDisk::open(&dir).at(&dir)?);
+            groups.insert(shard, Some(node::stored_share::read(&disk, &read_manifest(&dir)?)?.db()));
+        }
+        if 1 < groups.len() {
+            let chains = groups.keys().filter_map(|shard| chain_of(*shard));
+            let partners =
+                chains.flat_map(|chain| shards::partners_of_main(self.storage, chain, self.archived_ms(base)));
+            let joined: BTreeSet<_> = partners.filter_map(|shard| groups.get(&shard).copied()).collect();
+            groups.values_mut().filter(|group| joined.contains(*group)).for_each(|group| *group = None);
+        }
+        let common = |(shard, group): (&u32, _)| {
+            let members = groups.iter().filter(|(_, of)| *of == group);
+            let ends: Vec<i64> =
+                members.map(|(member, _)| chain_of(*member).map_or(i64::MIN, |chain| chain.tip.until_ms)).collect();
+            Some((*shard, TimeMs(*ends.iter().min().filter(|_| 1 < ends.len())?)))
         };
-        Ok(ends.iter().filter_map(common).collect())
+        Ok(groups.iter().filter_map(common).collect())
     }
 
-    /// Continues a shard other than 0 up to `time`, or else up to the common end of its database.
+    /// Continues a shard other than 0 up to `time`, or else up to the end that it shares with others.
     fn recover_shard(
         &self,
         base: &Backup,
@@ -406,14 +421,7 @@ impl<'s> LogInventory<'s> {
         };
         if time.0 == i64::MAX {
             chain.damage.clone().map_or(Ok(()), |damage| Err(Error::Damaged(damage)))?;
-            let end = Until::Millisecond(chain.tip.until_ms);
-            let cut = common_end.filter(|common| common.0 < chain.tip.until_ms).map(|common| {
-                let common = Until::Millisecond(common.0.max(base.first_ms()));
-                format!(", but it is restored up to {common}, as are the other shards of its database")
-            });
-            restored
-                .notices
-                .push(format!("the archive of shard {shard} has all writes up to {end}{}", cut.unwrap_or_default()));
+            restored.notices.push(end_notice(base, shard, chain, common_end));
         }
         let time = common_end.map_or(time, |end| end.min(time));
         let relative = dir_of(Path::new(""), shard);
@@ -431,6 +439,16 @@ impl<'s> LogInventory<'s> {
         let ranges = describe_ranges([self.ranges(), other_ranges].concat());
         Error::Refused(format!("{} cannot recover {until}; {ranges}", self.storage.root().display()))
     }
+}
+
+/// Says how far the archive of a shard reaches, and how far it is used.
+fn end_notice(base: &Backup, shard: u32, chain: &Chain, common_end: Option<TimeMs>) -> String {
+    let end = Until::Millisecond(chain.tip.until_ms);
+    let cut = common_end.filter(|common| common.0 < chain.tip.until_ms).map(|common| {
+        let common = Until::Millisecond(common.0.max(base.first_ms()));
+        format!(", but it is restored up to {common}, as are the other shards of its transactions")
+    });
+    format!("the archive of shard {shard} has all writes up to {end}{}", cut.unwrap_or_default())
 }
 
 /// Restores the backup `name` in a bucket, without later writes. An empty name is the bucket's prefix itself.

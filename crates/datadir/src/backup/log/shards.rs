@@ -21,7 +21,8 @@ use base::codec::{put_bytes, put_varint};
 use base::{Reader, Truncated};
 use replication::{LogEnd, MEMBERS_PATH, Members};
 use sharding::activates;
-use std::collections::BTreeMap;
+use sharding::transactions::recorded_shards;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 /// The file in a backup that says where its shards end.
@@ -105,6 +106,22 @@ pub fn reach_ms(storage: &Storage, stream: u128, shards: &[u32]) -> Result<Optio
         reach_ms = reach_ms.min(chain.load(storage)?.tip.until_ms);
     }
     Ok(Some(reach_ms))
+}
+
+/// The shards of the transactions with shard 0 that a chain has committed after `time_ms`, or shortly before.
+pub(super) fn partners_of_main(storage: &Storage, chain: &Chain, time_ms: i64) -> BTreeSet<u32> {
+    let mut partners = BTreeSet::new();
+    // The recovery itself reports a damaged chunk.
+    let chunks = chain.starts.iter().rev().map_while(|start| chain.chunk(storage, *start).ok());
+    for chunk in chunks.take_while(|chunk| time_ms <= chunk.head.until_ms) {
+        for batch in chunk.batches() {
+            node::stored_share::each_catalog_row(&batch.head, batch.body, |name, value| {
+                partners
+                    .extend(recorded_shards(name, value).into_iter().filter(|shards| shards.contains(&0)).flatten());
+            });
+        }
+    }
+    partners
 }
 
 /// Refuses a batch that completes a split, in the parent or in the catalog.

@@ -11,7 +11,7 @@ use engine::host::Unblock;
 use engine::level::Level;
 use engine::receipts::leaves_receipt;
 use engine::run::Resolved;
-use engine::{Error, Flags};
+use engine::{Error, Flags, Scope};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use keyspace::Needs;
@@ -54,6 +54,8 @@ pub(super) enum Attempt {
     Replied(Vec<u8>),
     /// It did not run, or only reads.
     Again,
+    /// It has changed nothing, and must run as a transaction over several slots.
+    Strayed,
 }
 
 /// The repetitions of one command.
@@ -222,6 +224,7 @@ impl Dispatcher<'_> {
     fn call_for(&self, shard: u32, resolved: &Resolved) -> Call {
         let mut call = self.new_call(shard, resolved.spec.flags);
         call.leaves_receipts = leaves_receipt(resolved.spec);
+        call.may_stray = resolved.spec.scope == Scope::Script && self.lets_scripts_stray();
         call.is_repeatable |= self.executor.stays && is_repeatable(resolved.spec) && !publishes(resolved.spec);
         call
     }
@@ -391,6 +394,7 @@ pub(super) fn attempt_of(called: Called, flags: Flags) -> Result<Attempt, End> {
             answer.last().map(|reply| Attempt::Replied(reply.to_vec())).ok_or(End::Io)
         }
         Ok(Answer { outcome: Outcome::Refused | Outcome::WatchLost, .. }) | Err(Failure::NotSent) => Ok(Attempt::Again),
+        Ok(Answer { outcome: Outcome::Strayed, .. }) => Ok(Attempt::Strayed),
         Ok(Answer { outcome: Outcome::Closes | Outcome::Canceled, .. }) => Err(End::Closed),
         _ if only_reads(flags) => Ok(Attempt::Again),
         _ => Err(End::Io),

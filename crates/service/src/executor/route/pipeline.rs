@@ -1,7 +1,8 @@
 //! Collects the commands of a RESP pipeline, and sends each shard its part in one call. So they share one commit.
 //!
 //! Invariant: commands are sent again only after all calls of the last round have been answered. A shard runs a prefix of its
-//! call, so commands for one slot stay in order even while that slot moves.
+//! call, so commands for one slot stay in order even while that slot moves. No command overtakes a script that may use its key
+//! without declaring it.
 
 use super::Dispatcher;
 use super::calls::{Called, Retries, UNCERTAIN, only_reads};
@@ -45,6 +46,25 @@ struct Item {
     footprint: Footprint,
     bytes: Range<usize>,
     reply: Option<Bytes>,
+    straying: Straying,
+}
+
+/// Whether a script uses keys outside its slot.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Straying {
+    /// It is a script, for which that has not mattered yet.
+    Unknown,
+    No,
+    Possible,
+    /// Its shard has found that it does.
+    Found,
+}
+
+impl Item {
+    /// Reads its arguments into `ranges`, and returns the bytes to which they refer.
+    fn read<'c>(&self, commands: &'c [u8], ranges: &mut Ranges) -> &'c [u8] {
+        Call::read_command(&mut Reader::new(&commands[self.bytes.clone()]), ranges).expect("it was written here")
+    }
 }
 
 /// Whether a command may be in one call with others.
@@ -63,12 +83,19 @@ fn is_for_one_shard(footprint: &Footprint, db: DbId, kinds: Kinds) -> bool {
 fn next_round(items: &[Item], map: &ShardMap, db: DbId) -> Vec<(u32, Vec<usize>)> {
     let is_crowded = EARLY_BYTES_MAX < items.iter().filter_map(|item| item.reply.as_ref()).map(Bytes::len).sum();
     let (kinds, mut parts) = (map.kinds(), Vec::<(u32, Vec<usize>)>::new());
+    let mut only_shard = None;
     for (index, item) in items.iter().enumerate().filter(|(_, item)| item.reply.is_none()) {
-        // The database has been spread since the command was collected.
-        if item.footprint.conflict(kinds).is_some() {
+        // A conflict means that the database has been spread since the command was collected.
+        if item.footprint.conflict(kinds).is_some() || item.straying == Straying::Found {
             break;
         }
         let shard = map.shard_of(&item.footprint, db);
+        if only_shard.is_some_and(|only| only != shard) {
+            break;
+        }
+        if item.straying == Straying::Possible {
+            only_shard = Some(shard);
+        }
         match parts.iter().position(|(called, _)| *called == shard) {
             Some(at) => parts[at].1.push(index),
             None if is_crowded && !parts.is_empty() => {}
@@ -89,7 +116,10 @@ fn store_replies(items: &mut [Item], part: &[usize], called: Called) -> bool {
             (start, answered) = (end, answered + 1);
         }
     }
-    matches!(outcome, Ok(Outcome::Ran | Outcome::Refused) | Err(Failure::NotSent))
+    if let (Ok(Outcome::Strayed), Some(index)) = (outcome, part.get(answered)) {
+        items[*index].straying = Straying::Found;
+    }
+    matches!(outcome, Ok(Outcome::Ran | Outcome::Refused | Outcome::Strayed) | Err(Failure::NotSent))
         || part[answered..].iter().all(|index| only_reads(items[*index].resolved.spec.flags))
 }
 
@@ -126,7 +156,8 @@ impl Dispatcher<'_> {
         }
         let start = commands.len();
         Call::put_command(commands, resolved.row.spec.name, args.iter().skip(1));
-        items.push(Item { resolved: *resolved, footprint, bytes: start..commands.len(), reply: None });
+        let straying = if spec.scope == Scope::Script { Straying::Unknown } else { Straying::No };
+        items.push(Item { resolved: *resolved, footprint, bytes: start..commands.len(), reply: None, straying });
         self.executor.client.begin_command(resolved.number());
         true
     }
@@ -155,15 +186,33 @@ impl Dispatcher<'_> {
         Ok(())
     }
 
+    /// Marks the scripts that later commands must not overtake.
+    fn find_straying(&self, commands: &[u8], items: &mut [Item]) {
+        let mut ranges = Ranges::new();
+        for item in items.iter_mut().rev().skip(1).filter(|item| item.straying == Straying::Unknown) {
+            let command = item.read(commands, &mut ranges);
+            let may_stray =
+                self.lets_scripts_stray() && self.may_use_undeclared_keys(&item.resolved, &ranges.args(command));
+            item.straying = if may_stray { Straying::Possible } else { Straying::No };
+        }
+    }
+
     /// Sends each shard its commands that have no reply, and stores the replies. Returns false if the outcome of a write is
     /// unknown, and the client would repeat no other write along with it.
     async fn run_round(&mut self, commands: &[u8], items: &mut [Item], retries: &mut Retries) -> Result<bool, End> {
-        let parts = next_round(items, &self.executor.server.shards().map(), self.executor.session.db);
+        let (map, db) = (self.executor.server.shards().map(), self.executor.session.db);
+        if map.kinds().is_spread(db) {
+            self.find_straying(commands, items);
+        }
+        let parts = next_round(items, &map, db);
         if parts.is_empty() {
             let (item, mut ranges) = (&mut items[0], Ranges::new());
-            let command = Call::read_command(&mut Reader::new(&commands[item.bytes.clone()]), &mut ranges)
-                .expect("it was written here");
-            let reply = Box::pin(self.dispatch(&item.resolved, &ranges.args(command))).await?;
+            let command = item.read(commands, &mut ranges);
+            let reply = if item.straying == Straying::Found {
+                Some(Box::pin(self.run_strayed(&item.resolved, &ranges.args(command))).await?)
+            } else {
+                Box::pin(self.dispatch(&item.resolved, &ranges.args(command))).await?
+            };
             item.reply = reply.map(Bytes::from);
             return Ok(item.reply.is_some());
         }
@@ -174,6 +223,7 @@ impl Dispatcher<'_> {
                 call.reads_anywhere &=
                     self.executor.session.needs(item.resolved.spec.flags) == keyspace::Needs::AnyNode;
                 call.is_quick &= super::ordered::is_quick(item.resolved.spec);
+                call.may_stray |= item.resolved.spec.scope == Scope::Script && self.lets_scripts_stray();
                 call.leaves_receipts |= leaves_receipt(item.resolved.spec);
                 call.is_repeatable &= only_reads(item.resolved.spec.flags);
                 call.commands.extend_from_slice(&commands[item.bytes.clone()]);
@@ -187,7 +237,7 @@ impl Dispatcher<'_> {
         for (called, (shard, part)) in self.call_each(&calls).await?.into_iter().zip(parts) {
             if !store_replies(items, &part, called) {
                 uncertain.push(part);
-            } else if items[part[0]].reply.is_none() {
+            } else if items[part[0]].reply.is_none() && items[part[0]].straying != Straying::Found {
                 refused.push((shard, part));
             }
         }
@@ -228,6 +278,7 @@ mod tests {
             footprint: command.footprint(SPREAD),
             bytes: 0..0,
             reply: None,
+            straying: Straying::No,
         };
         lines.iter().copied().map(Command::new).map(item).collect()
     }
@@ -269,6 +320,16 @@ mod tests {
     fn no_command_overtakes_one_that_a_split_has_put_in_several_shards() {
         let items = items_of(&["SET a 1", "MGET a b", "SET b 2"]);
         assert_eq!(next_round(&items, &map(), SPREAD), [(2, vec![0])]);
+        assert_eq!(next_round(&items[1..], &map(), SPREAD), []);
+    }
+
+    #[test]
+    fn no_command_overtakes_a_script_that_may_stray() {
+        let mut items = items_of(&["SET b 1", "EVAL return 1 a", "GET a", "GET b", "GET a"]);
+        items[1].straying = Straying::Possible;
+        assert_eq!(next_round(&items, &map(), SPREAD), [(1, vec![0]), (2, vec![1, 2])]);
+        assert!(store_replies(&mut items, &[1, 2], Ok(answer(Outcome::Strayed, ""))));
+        assert_eq!(next_round(&items, &map(), SPREAD), [(1, vec![0])]);
         assert_eq!(next_round(&items[1..], &map(), SPREAD), []);
     }
 

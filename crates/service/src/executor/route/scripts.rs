@@ -47,6 +47,23 @@ impl Dispatcher<'_> {
             preload(self.executor.server.host(), args.at(at.into()));
         }
     }
+
+    /// Whether a script may use undeclared keys. This node compiles it to find out, if it has the text.
+    pub(super) fn may_use_undeclared_keys(&self, resolved: &Resolved, args: &Args<'_>) -> bool {
+        let server = &self.executor.server;
+        let own = self.executor.routing.as_ref().map_or(&[][..], |routing| &routing.scripts[..]);
+        let text = match resolved.spec.route.state {
+            State::ScriptText { at } => args.nth(at.into()),
+            State::ScriptDigest => missing_script(server, args)
+                .and_then(|name| own.iter().find(|text| is_named(text, &name)))
+                .map(Vec::as_slice),
+            _ => None,
+        };
+        if let Some(text) = text {
+            preload(server.host(), text);
+        }
+        engine::may_use_undeclared_keys(server.scripts(), resolved.spec, args)
+    }
 }
 
 /// Applies a command to the scripts that a connection remembers.

@@ -101,7 +101,7 @@ impl Dispatcher<'_> {
                         values.push(value);
                         sources.push(shard);
                     }
-                    Attempt::Again => match retries.exhausted(self.executor, shard) {
+                    Attempt::Again | Attempt::Strayed => match retries.exhausted(self.executor, shard) {
                         _ if is_optional && !values.is_empty() && retries.has_failed_for(OPTIONAL_WAIT_MAX) => {}
                         Some(error) => missing.push((shard, error)),
                         None => {
@@ -188,7 +188,7 @@ impl Dispatcher<'_> {
             for (called, (shard, part)) in self.call_each(&calls).await?.into_iter().zip(parts) {
                 match attempt_of(called, spec.flags)? {
                     Attempt::Replied(reply) => division.add_reply(part, decode(&reply)?),
-                    Attempt::Again => match retries.exhausted(self.executor, shard) {
+                    Attempt::Again | Attempt::Strayed => match retries.exhausted(self.executor, shard) {
                         Some(error) => return Ok(self.error_reply(args, &error)),
                         None => division.retry(part),
                     },

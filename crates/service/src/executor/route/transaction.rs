@@ -3,22 +3,25 @@
 //! Invariant: if that leader has lost the watched keys, as after a failover or a split, EXEC fails as if one had changed.
 
 use super::Dispatcher;
+use super::across::Reach;
 use super::calls::{Attempt, Retries};
 use crate::executor::Origin;
 use crate::hooks::Router;
 use crate::socket::End;
+use base::DbId;
 use base::slot::slot_of;
 use engine::exec::{discarded, ensure_reversible};
-use engine::footprint::{Conflict, Footprint, keys_of};
+use engine::footprint::{Conflict, Footprint, Kinds, keys_of};
 use engine::host::Unblock;
 use engine::receipts::leaves_receipt;
 use engine::run::Resolved;
 use engine::transaction::Transaction;
-use engine::{Error, Flags};
+use engine::{Error, Flags, Scope};
+use keyspace::key_set::KeySet;
 use placement::NodeId;
 use routing::call::{Answer, Call, Outcome, Watch, spelling};
 use routing::site::runs_here;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use wire::args::Args;
 
@@ -37,7 +40,7 @@ pub(super) struct RemoteWatch {
 pub(super) struct ShardWatch {
     pub(super) token: u64,
     node: NodeId,
-    pub(super) slots: BTreeSet<u16>,
+    pub(super) keys: KeySet,
 }
 
 impl Drop for RemoteWatch {
@@ -122,8 +125,10 @@ impl Dispatcher<'_> {
                 // If the earlier keys are lost, the transaction will fail anyway.
                 Ok((node, Answer { outcome: Outcome::Ran | Outcome::WatchLost, .. })) => {
                     let watched =
-                        watch.shards.entry(shard).or_insert(ShardWatch { token, node, slots: BTreeSet::new() });
-                    watched.slots.extend(keys.into_iter().map(slot_of));
+                        watch.shards.entry(shard).or_insert(ShardWatch { token, node, keys: KeySet::default() });
+                    for key in keys {
+                        watched.keys.add_key(key);
+                    }
                     open = others;
                 }
                 _ => {
@@ -165,6 +170,19 @@ impl Dispatcher<'_> {
         Ok(Some(if let Some(early) = early { self.complete_here(&transaction, reply, early)? } else { reply }))
     }
 
+    /// The database of a transaction that one shard cannot run, and the reason.
+    fn reach_of(&self, footprint: &Footprint, kinds: Kinds) -> Result<Option<(DbId, Reach)>, Conflict> {
+        match footprint.conflict(kinds) {
+            Some(Conflict::Blobs(db)) if self.executor.server.has_wide_transactions() => {
+                self.reach_of(&Footprint { needs_main: false, ..*footprint }, kinds).map(|_| Some((db, Reach::Blobs)))
+            }
+            Some(Conflict::Slots(db) | Conflict::WholeDatabase(db)) if self.spans_slots() => {
+                Ok(Some((db, Reach::Slots)))
+            }
+            conflict => conflict.map_or(Ok(None), Err),
+        }
+    }
+
     async fn send_transaction(
         &mut self,
         transaction: &Transaction,
@@ -194,17 +212,16 @@ impl Dispatcher<'_> {
             {
                 return Ok(Err(error));
             }
-            let spread = match footprint.conflict(map.kinds()) {
-                Some(Conflict::Slots(db) | Conflict::WholeDatabase(db)) if self.spans_slots() => Some(db),
-                Some(conflict) => return Ok(Err(conflict_error(conflict, transaction, watch.as_ref()))),
-                None => None,
+            let across = match self.reach_of(&footprint, map.kinds()) {
+                Ok(across) => across,
+                Err(conflict) => return Ok(Err(conflict_error(conflict, transaction, watch.as_ref()))),
             };
             // These keys were watched before their database left shard 0.
             if transaction.watched_count() != 0 {
                 return Ok(Ok(failed));
             }
-            if let Some(db) = spread {
-                return Box::pin(self.exec_across(db, transaction, watch.as_ref())).await;
+            if let Some((db, reach)) = across {
+                return Box::pin(self.exec_across(db, reach, transaction, watch.as_ref())).await;
             }
             let shard = map.shard_of(&footprint, self.executor.session.db);
             if watch.as_ref().is_some_and(|watch| !watch.shards.keys().eq([&shard])) {
@@ -217,9 +234,14 @@ impl Dispatcher<'_> {
                 Call { is_transaction: true, leaves_receipts, commands, ..self.new_call(shard, Flags::WRITE) };
             call.watch = watch.as_ref().map_or(Watch::None, |watch| Watch::Continue(watch.shards[&shard].token));
             call.is_repeatable = !leaves_receipts && !transaction.flags().is_held();
+            call.may_stray = transaction.commands().any(|(resolved, _)| resolved.spec.scope == Scope::Script)
+                && self.lets_scripts_stray();
             call.takes_parts = call.is_of_guest && self.executor.session.is_replied_to() && !is_mixed;
             let called = self.call_one(&call).await?;
             commands = std::mem::take(&mut call.commands);
+            if let (Ok((_, Answer { outcome: Outcome::Strayed, .. })), Some(db)) = (&called, footprint.db()) {
+                return Box::pin(self.exec_across(db, Reach::Strayed, transaction, watch.as_ref())).await;
+            }
             match (&called, &mut watch) {
                 (Ok((_, Answer { outcome: Outcome::WatchLost | Outcome::Refused, .. })), Some(_)) => {
                     return Ok(Ok(failed));

@@ -6,23 +6,27 @@ use crate::executor::route::calls::{Called, Retries};
 use crate::executor::route::transaction::RemoteWatch;
 use crate::socket::End;
 use base::DbId;
+use base::slot::slot_of;
 use engine::level::Level;
 use engine::run::Resolved;
 use engine::transaction::is_atomic_command;
 use engine::{Flags, refuse};
 use env::Clock;
+use keyspace::key_set::KeySet;
 use routing::call::{Call, Failure, Outcome, Watch};
 use routing::step::{AS_WORKER, IF_WORKER, Receipt, Step};
 use sharding::ShardMap;
 use sharding::transactions::{self, Coordinator, Id, Kind, Network, Request, Status};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use wire::args::Args;
 
 /// Why an attempt has no replies.
 pub(super) enum Failed {
-    /// A slot was in use. The next attempt waits for its locks.
+    /// A key was in use. The next attempt waits for its locks.
     Conflict,
+    /// A script without keys has used one. The next attempt runs it on copies.
+    Strayed,
     /// This shard has lost its lock.
     Unlocked(u32),
     /// This shard has no leader, or no longer has the slots.
@@ -36,9 +40,11 @@ pub(super) enum Failed {
 /// The work of one shard, and its last answer.
 #[derive(Default)]
 pub(super) struct Part {
-    slots: BTreeSet<u16>,
+    /// The keys that it has not been asked to lock yet.
+    pub(super) keys: KeySet,
     commands: Vec<u8>,
     command_count: usize,
+    is_atomic: bool,
     pub(super) payload: Vec<u8>,
     pub(super) writes: bool,
     watch: Watch,
@@ -57,6 +63,8 @@ pub(super) struct Attempt<'a> {
     pub(super) db: DbId,
     pub(super) map: Arc<ShardMap>,
     pub(super) parts: BTreeMap<u32, Part>,
+    /// Whether the feature `wide-transactions` is enabled.
+    pub(super) is_wide: bool,
     /// Whether `Lock` carries the work. It must then change nothing.
     pub(super) locks_with_work: bool,
     /// The flags of the command that these commands replace, if they do. Its permissions were checked, and its limits apply.
@@ -77,6 +85,7 @@ impl<'a> Attempt<'a> {
     pub(super) fn new(dispatcher: Dispatcher<'a>, db: DbId, lease_ms: u64) -> Attempt<'a> {
         Attempt {
             map: dispatcher.executor.server.shards().map(),
+            is_wide: dispatcher.executor.server.has_wide_transactions(),
             dispatcher,
             db,
             parts: BTreeMap::new(),
@@ -98,13 +107,40 @@ impl<'a> Attempt<'a> {
 
     /// The shard that runs the commands without keys.
     pub(super) fn first_shard(&self) -> u32 {
-        *self.parts.keys().next().expect("the slots are added first")
+        *self.parts.keys().next().expect("the keys are added first")
+    }
+
+    /// The shards of the database, ascending.
+    pub(super) fn key_shards(&self) -> impl Iterator<Item = u32> {
+        self.parts.keys().copied().filter(|shard| *shard != 0)
+    }
+
+    pub(super) fn first_key_shard(&self) -> u32 {
+        self.key_shards().next().expect("the keys are added first")
+    }
+
+    /// Lets shard 0 take part. Its lock is only the right to decide, so it is for a key that no other transaction names.
+    pub(super) fn add_main(&mut self) {
+        let token = self.dispatcher.executor.server.shards().next_token();
+        self.part(0).keys.add_key(&token.to_le_bytes());
+    }
+
+    pub(super) fn has_main(&self) -> bool {
+        self.parts.contains_key(&0)
     }
 
     /// Adds a slot to those that are locked, and returns its shard.
     pub(super) fn add_slot(&mut self, slot: u16) -> u32 {
         let shard = self.map.locate(self.db, slot);
-        self.part(shard).slots.insert(slot);
+        self.part(shard).keys.add_slot(slot);
+        shard
+    }
+
+    /// The same for one key.
+    pub(super) fn add_key(&mut self, key: &[u8]) -> u32 {
+        let slot = slot_of(key);
+        let shard = self.map.locate(self.db, slot);
+        self.part(shard).keys.add_in(slot, key);
         shard
     }
 
@@ -112,7 +148,8 @@ impl<'a> Attempt<'a> {
     pub(super) fn add_watches(&mut self, watch: Option<&RemoteWatch>) -> bool {
         watch.into_iter().flat_map(|watch| &watch.shards).all(|(shard, watched)| {
             self.part(*shard).watch = Watch::Continue(watched.token);
-            watched.slots.iter().all(|slot| self.add_slot(*slot) == *shard)
+            self.part(*shard).keys.add_all(&watched.keys);
+            watched.keys.slots().all(|slot| self.map.locate(self.db, slot) == *shard)
         })
     }
 
@@ -133,15 +170,17 @@ impl<'a> Attempt<'a> {
     pub(super) fn add_atomic(&mut self, commands: &[(Resolved, Args<'_>)]) -> bool {
         let is_atomic = commands.iter().any(|(resolved, _)| is_atomic_command(resolved));
         for part in self.parts.values_mut().filter(|part| is_atomic && part.command_count != 0) {
-            Call::put_command(&mut part.commands, "atomic", [].into_iter());
+            if !std::mem::replace(&mut part.is_atomic, true) {
+                Call::put_command(&mut part.commands, "atomic", [].into_iter());
+            }
         }
         is_atomic
     }
 
-    /// Removes the work of all shards, and its replies.
+    /// Removes the work of the database's shards, and its replies.
     pub(super) fn clear_work(&mut self) {
-        for part in self.parts.values_mut() {
-            *part = Part { slots: std::mem::take(&mut part.slots), watch: part.watch, ..Part::default() };
+        for (_, part) in self.parts.range_mut(1..) {
+            *part = Part { keys: std::mem::take(&mut part.keys), watch: part.watch, ..Part::default() };
         }
     }
 
@@ -150,16 +189,21 @@ impl<'a> Attempt<'a> {
         self.part(shard).replies.get_mut(index).map(std::mem::take)
     }
 
-    /// Begins a transaction on the slots that were added.
+    /// Begins a transaction on the keys that were added.
     pub(super) fn begin(&mut self) -> Coordinator {
         let server = &self.dispatcher.executor.server;
         let id = Id { time_ms: server.node.clock.wall_ms().0 as u64, token: server.shards().next_token() };
-        let slots = self.parts.iter_mut().map(|(shard, part)| (*shard, std::mem::take(&mut part.slots)));
-        Coordinator::new(id, slots.collect(), self.lease_ms)
+        let widen = |keys: KeySet| if self.is_wide { keys } else { keys.slots().collect() };
+        let keys = self.parts.iter_mut().map(|(shard, part)| (*shard, widen(std::mem::take(&mut part.keys))));
+        Coordinator::new(id, keys.collect(), self.lease_ms)
     }
 
     /// Has all shards do their work.
     pub(super) async fn commit(&mut self, coordinator: Coordinator) -> Result<(), Failed> {
+        if self.has_main() {
+            // Shard 0 locks no blob. So a shard that only reads must keep its lock until the decision, as one that writes does.
+            self.parts.values_mut().for_each(|part| part.writes = true);
+        }
         let writers: Vec<u32> = self.parts.iter().filter(|(_, part)| part.writes).map(|(shard, _)| *shard).collect();
         self.locks_with_work = false;
         match coordinator.commit(self, &writers).await {
@@ -172,7 +216,7 @@ impl<'a> Attempt<'a> {
 
     /// Whether the work neither writes nor depends on watched keys.
     pub(super) fn only_reads(&self) -> bool {
-        self.parts.values().all(|part| !part.writes && part.watch == Watch::None)
+        !self.has_main() && self.parts.values().all(|part| !part.writes && part.watch == Watch::None)
     }
 
     /// Has all shards do work that only reads, without locks. If no key has changed by a second round, the replies show the
@@ -206,9 +250,11 @@ impl<'a> Attempt<'a> {
 
     fn call_for(&self, shard: u32, request: Request) -> Call {
         let (part, kind, mut call) = (&self.parts[&shard], request.kind, self.dispatcher.new_call(shard, Flags::WRITE));
-        let has_work = !matches!(kind, Kind::Apply | Kind::Abort) && (kind != Kind::Lock || self.locks_with_work);
+        let has_work =
+            !matches!(kind, Kind::Apply | Kind::Abort) && (kind != Kind::Lock || self.locks_with_work || shard == 0);
+        let is_kept = shard == 0 && kind == Kind::Run;
         let (commands, payload) =
-            if has_work { (part.commands.clone(), part.payload.clone()) } else { Default::default() };
+            if has_work && !is_kept { (part.commands.clone(), part.payload.clone()) } else { Default::default() };
         if self.replaced.is_some() || !has_work {
             call.user.clear();
         }
@@ -239,6 +285,8 @@ impl<'a> Attempt<'a> {
             db: self.db,
             commands,
             probes,
+            may_stray: self.is_wide,
+            is_of_guest: false,
             leaves_receipts,
             is_repeatable: !leaves_receipts,
             step: Some(Box::new(step)),
@@ -255,6 +303,10 @@ impl<'a> Attempt<'a> {
         let ended = match (answer.outcome, answer.last()) {
             (Outcome::Refused, _) => return Status::Refused,
             (Outcome::WatchLost, _) => Ended::Changed,
+            (Outcome::Strayed, _) => {
+                self.failed.get_or_insert(Failed::Strayed);
+                return Status::Refused;
+            }
             (Outcome::Ran, Some([b'-', text @ ..])) => {
                 Ended::Refused(refuse!("{}", String::from_utf8_lossy(text).trim_end()))
             }

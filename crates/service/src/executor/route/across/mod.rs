@@ -1,4 +1,4 @@
-//! Coordinates commands and transactions over several slots of a spread database (ADR 0058).
+//! Coordinates commands and transactions over several slots of a spread database, and transactions with blobs (ADR 0058).
 //!
 //! | file | contents |
 //! |---|---|
@@ -23,12 +23,14 @@ use crate::socket::End;
 use base::DbId;
 use engine::Error;
 use engine::abort::is_reversible;
-use engine::across::Method;
+use engine::across::{Method, NOT_WITH_BLOBS, has_script};
 use engine::exec::{discarded, ensure_reversible};
+use engine::footprint::Kinds;
 use engine::host::Unblock;
 use engine::quotas::databases::may_take;
 use engine::run::Resolved;
 use engine::transaction::Transaction;
+use std::collections::BTreeSet;
 use wire::args::Args;
 use wire::reply::Reply;
 
@@ -39,13 +41,35 @@ const LEASE_MS_MAX: u64 = 1 << 20;
 const REPLY_LOST: &str =
     "UNCERTAIN the transaction is committed, but the reply to this command was lost with the leader of its shard";
 
+/// Why one shard cannot run some commands.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reach {
+    /// Their keys have several slots.
+    Slots,
+    /// A script has used a key outside its slots.
+    Strayed,
+    /// They use blobs, too.
+    Blobs,
+}
+
 /// Commands that run together.
 #[derive(Clone, Copy)]
 struct Job<'j> {
     db: DbId,
+    reach: Reach,
     method: Method,
     commands: &'j [(Resolved, Args<'j>)],
     watch: Option<&'j RemoteWatch>,
+}
+
+impl Reach {
+    fn method_of(self, commands: &[(Resolved, Args<'_>)], db: DbId, kinds: Kinds) -> Result<Method, Error> {
+        match self {
+            Reach::Slots => Method::of_transaction(commands, db),
+            Reach::Strayed => Method::of_scripts(commands, db),
+            Reach::Blobs => Method::with_blobs(commands, db, kinds.is_spread(db)),
+        }
+    }
 }
 
 /// How a job has ended.
@@ -67,14 +91,34 @@ impl Dispatcher<'_> {
         self.executor.server.has_transactions() && !self.redirects_to_slots()
     }
 
+    /// Whether this client's scripts may use keys outside the slots of their declared keys.
+    pub(super) fn lets_scripts_stray(&self) -> bool {
+        self.executor.server.has_wide_transactions() && self.spans_slots()
+    }
+
+    /// The reply to a script that has strayed.
+    pub(super) async fn run_strayed(&mut self, resolved: &Resolved, args: &Args<'_>) -> Result<Vec<u8>, End> {
+        let (db, commands) = (self.executor.session.db, &[(*resolved, *args)]);
+        let ended =
+            self.run_job(Job { db, reach: Reach::Strayed, method: Method::Copies, commands, watch: None }).await?;
+        self.reply_after(ended, args)
+    }
+
     /// The reply to a command on several slots.
     pub(super) async fn run_across(&mut self, db: DbId, resolved: &Resolved, args: &Args<'_>) -> Result<Vec<u8>, End> {
         self.remember_reads(resolved, args);
         let ended = match Method::of_command(resolved, args, db) {
             Ok(Method::Probes) => self.run_blocking(db, resolved, args).await?,
-            Ok(method) => self.run_job(Job { db, method, commands: &[(*resolved, *args)], watch: None }).await?,
+            Ok(method) => {
+                self.run_job(Job { db, reach: Reach::Slots, method, commands: &[(*resolved, *args)], watch: None })
+                    .await?
+            }
             Err(error) => Ended::Refused(error),
         };
+        self.reply_after(ended, args)
+    }
+
+    fn reply_after(&mut self, ended: Ended, args: &Args<'_>) -> Result<Vec<u8>, End> {
         match ended {
             Ended::Committed(mut replies) => replies.pop().flatten().ok_or_else(|| self.uncertain()),
             Ended::BelowLevel(reply) => Ok(reply),
@@ -83,10 +127,11 @@ impl Dispatcher<'_> {
         }
     }
 
-    /// The reply to EXEC for a transaction on several slots.
+    /// The reply to EXEC for a transaction that one shard cannot run.
     pub(super) async fn exec_across(
         &mut self,
         db: DbId,
+        reach: Reach,
         transaction: &Transaction,
         watch: Option<&RemoteWatch>,
     ) -> Result<Result<Vec<u8>, Error>, End> {
@@ -94,15 +139,12 @@ impl Dispatcher<'_> {
             return Ok(Err(discarded(&error)));
         }
         let commands: Vec<_> = transaction.commands().collect();
-        let method = match Method::of_transaction(&commands, db) {
+        let method = match reach.method_of(&commands, db, self.executor.server.shards().kinds()) {
             Ok(method) => method,
             Err(error) => return Ok(Err(error)),
         };
-        let is_of_routing = |error: &Error| {
-            matches!(ErrorCode::of(error.reply().as_bytes()), ErrorCode::CrossSlot | ErrorCode::ClusterDown)
-        };
         let mut out = Vec::new();
-        match self.run_transaction(Job { db, method, commands: &commands, watch }).await? {
+        match self.run_transaction(Job { db, reach, method, commands: &commands, watch }).await? {
             Ended::Committed(replies) => {
                 let mut array = Reply::new(&mut out, self.executor.session.protocol);
                 array.array(replies.len());
@@ -115,7 +157,14 @@ impl Dispatcher<'_> {
             }
             Ended::BelowLevel(reply) => out = reply,
             Ended::Blocks(_) | Ended::Changed => return Ok(Ok(self.unblocked_reply(Unblock::Timeout))),
-            Ended::Refused(error) => return Ok(Err(if is_of_routing(&error) { error } else { discarded(&error) })),
+            Ended::Refused(error) => {
+                return Ok(Err(match ErrorCode::of(error.reply().as_bytes()) {
+                    // No hash tag would help.
+                    ErrorCode::CrossSlot if reach == Reach::Blobs && has_script(&commands) => NOT_WITH_BLOBS,
+                    ErrorCode::CrossSlot | ErrorCode::CrossShard | ErrorCode::ClusterDown => error,
+                    _ => discarded(&error),
+                }));
+            }
         }
         if let Some(selected) = transaction.selected() {
             self.executor.session.db = selected;
@@ -145,16 +194,27 @@ impl Dispatcher<'_> {
         self.run_attempts(job, false).await
     }
 
-    async fn run_attempts(&mut self, job: Job<'_>, is_of_worker: bool) -> Result<Ended, End> {
+    async fn run_attempts(&mut self, mut job: Job<'_>, is_of_worker: bool) -> Result<Ended, End> {
         let (mut retries, mut lease_ms, mut is_first) = (Retries::new(self.executor), LEASE_MS_MIN, true);
+        let mut script_slots = BTreeSet::new();
         loop {
             let begun = tokio::time::Instant::now();
             let mut attempt = Attempt::new(self.reborrow(), job.db, lease_ms);
             attempt.is_of_worker = is_of_worker;
+            if job.reach != Reach::Slots {
+                // A script may have strayed in the last attempt, or a detached database may have been spread since.
+                match job.reach.method_of(job.commands, job.db, attempt.map.kinds()) {
+                    Ok(method) => job.method = method,
+                    Err(error) => return Ok(Ended::Refused(error)),
+                }
+            }
+            if job.reach == Reach::Blobs {
+                attempt.add_main();
+            }
             let ran = match job.method {
                 _ if !attempt.add_watches(job.watch) => Ok(Ended::Changed),
                 Method::Parts => attempt.run_parts(job.commands, is_first).await,
-                Method::Copies => attempt.run_on_copies(job.commands).await,
+                Method::Copies => attempt.run_on_copies(job.commands, &mut script_slots).await,
                 Method::Probes => attempt.run_probes(&job.commands[0], is_first).await,
             };
             let shard = match ran {
@@ -163,6 +223,10 @@ impl Dispatcher<'_> {
                 Err(Failed::Closed(end)) => return Err(end),
                 Err(Failed::Unknown) => return Err(self.uncertain()),
                 Err(Failed::Conflict) => None,
+                Err(Failed::Strayed) => {
+                    job.reach = Reach::Strayed;
+                    None
+                }
                 Err(Failed::Unlocked(shard)) => {
                     lease_ms = (2 * begun.elapsed().as_millis() as u64).clamp(lease_ms, LEASE_MS_MAX);
                     Some(shard)

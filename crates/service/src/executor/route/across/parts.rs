@@ -5,7 +5,7 @@ use super::attempt::{Attempt, Failed, Place};
 use crate::executor::calls::ranges_of;
 use crate::executor::route::replies::decode;
 use base::slot::{SLOT_COUNT, slot_of};
-use engine::footprint::Footprint;
+use engine::footprint::{Footprint, names_all_keys};
 use engine::refuse;
 use engine::route::{Dispatch, Merge, State};
 use engine::run::{Resolved, resolve_internal};
@@ -43,14 +43,21 @@ impl Attempt<'_> {
     ) -> Result<Ended, Failed> {
         let footprints: Vec<_> =
             commands.iter().map(|(resolved, args)| Footprint::of(resolved, args, self.db)).collect();
-        let is_whole_db = footprints.iter().any(|footprint| footprint.is_whole_db);
+        let is_spread = self.map.kinds().is_spread(self.db);
+        let is_whole_db = footprints
+            .iter()
+            .any(|footprint| if is_spread { footprint.is_whole_db } else { footprint.names_no_keys() });
         if is_whole_db {
             (0..SLOT_COUNT).for_each(|slot| _ = self.add_slot(slot));
         }
         for ((resolved, args), footprint) in commands.iter().zip(&footprints) {
             match footprint.slots {
+                None => {}
+                Some(_) if names_all_keys(resolved.spec) => {
+                    resolved.spec.keys.each_name(args, |key| _ = self.add_key(key));
+                }
                 Some((low, high)) if low == high => _ = self.add_slot(low),
-                _ => resolved.spec.keys.each_name(args, |key| _ = self.add_slot(slot_of(key))),
+                Some(_) => resolved.spec.keys.each_name(args, |key| _ = self.add_slot(slot_of(key))),
             }
         }
         let sources: Vec<_> =
@@ -64,6 +71,8 @@ impl Attempt<'_> {
             let mut coordinator = self.begin();
             if !is_first {
                 coordinator.lock_all(self).await.map_err(|outcome| self.failure(outcome))?;
+            } else if self.has_main() {
+                coordinator.lock(self, 0).await.map_err(|outcome| self.failure(outcome))?;
             }
             self.commit(coordinator).await?;
         }
@@ -76,8 +85,11 @@ impl Attempt<'_> {
         if is_atomic_command(resolved) || (spec.route.state == State::Select && selected_by(args).is_some()) {
             return Source::Known(b"+OK\r\n".to_vec());
         }
+        if footprint.dbs != 0 && !self.map.kinds().is_spread(self.db) {
+            return Source::One(self.add_command(self.map.locate(self.db, 0), row, args.iter().skip(1)));
+        }
         if let Dispatch::WholeDatabase(merge) = spec.route.dispatch {
-            let shards: Vec<u32> = self.parts.keys().copied().collect();
+            let shards: Vec<u32> = self.key_shards().collect();
             let places = shards.into_iter().map(|shard| self.add_command(shard, row, args.iter().skip(1)));
             return Source::Each(merge, places.collect());
         }
@@ -94,7 +106,7 @@ impl Attempt<'_> {
                 Source::Divided(Box::new(division), places)
             }
             Err(malformed) => match resolve_internal(table(), &ranges_of(&malformed).args(&[])) {
-                Ok(_) => Source::One(self.add_command(self.first_shard(), row, malformed.into_iter().skip(1))),
+                Ok(_) => Source::One(self.add_command(self.first_key_shard(), row, malformed.into_iter().skip(1))),
                 Err(error) => Source::Known(self.dispatcher.error_reply(args, &error)),
             },
         }

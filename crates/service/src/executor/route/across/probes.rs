@@ -10,7 +10,7 @@
 //! Invariant: a blocked probe can be dropped at any time.
 
 use super::attempt::{Attempt, Failed, Place};
-use super::{Ended, Job};
+use super::{Ended, Job, Reach};
 use crate::Server;
 use crate::executor::calls::ranges_of;
 use crate::executor::route::Dispatcher;
@@ -48,7 +48,7 @@ fn ended_with(reply: Option<Vec<u8>>) -> Ended {
 impl Attempt<'_> {
     fn add_singles(&mut self, singles: &[Single<'_>], flags: Flags) -> Vec<Place> {
         let add = |single: &Single<'_>| {
-            let shard = self.add_slot(slot_of(single.key));
+            let shard = self.add_key(single.key);
             self.add_command(shard, (single.name, flags), single.args.iter().copied())
         };
         singles.iter().map(add).collect()
@@ -125,7 +125,7 @@ impl Dispatcher<'_> {
         let (commands, dispatch, mut turn) = ([(*resolved, ranges.args(&[]))], resolved.spec.route.dispatch, None);
         let (server, client) = (Arc::clone(&self.executor.server), Arc::clone(&self.executor.client));
         loop {
-            let job = Job { db, method: Method::Probes, commands: &commands, watch: None };
+            let job = Job { db, reach: Reach::Slots, method: Method::Probes, commands: &commands, watch: None };
             let time_max = match self.run_job(job).await? {
                 Ended::Blocks(0) => Duration::MAX,
                 Ended::Blocks(timeout_ms) => Duration::from_millis(timeout_ms).saturating_sub(begun.elapsed()),
