@@ -619,12 +619,14 @@ def test_a_node_that_restarts_before_the_election_gets_the_scripts(start_cluster
     cluster = start_cluster(size=2)
     leader, follower = cluster.leader(), cluster.follower()
     name = leader.call("SCRIPT", "LOAD", "return 'kept'")
+
+    def wait_for_script(node):
+        wait_until(lambda: node.info("memory")["number_of_cached_scripts"] == "1", f"node {node.number} has the script")
+
+    # The reply to SCRIPT LOAD does not wait for that.
+    wait_for_script(follower)
     leader.restart(kill=True)
     cluster.make_leader(follower)
-
-    def has_script():
-        return leader.info("memory")["number_of_cached_scripts"] == "1"
-
-    wait_until(has_script, "the script arrives")
+    wait_for_script(leader)
     cluster.make_leader(leader)
     assert leader.call("EVALSHA", name, 0) == b"kept"

@@ -42,7 +42,7 @@ NOT_RUN = (
             "cluster/test_upgrade.py::test_an_old_*",
         ),
     ),
-    NotRun("a build of release fa9fc56", "LARDER_FA9FC56", ("operations/test_further_features.py::*fa9fc56*",)),
+    NotRun("a build of release fa9fc56", "(?i)FA9FC56", ("operations/test_further_features.py::*fa9fc56*",)),
     NotRun(
         "Redis 8, Valkey or MinIO, which are installed only with micromamba",
         "LARDER_TEST_PEERS|MinIO",

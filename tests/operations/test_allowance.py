@@ -126,7 +126,8 @@ def test_a_quota_has_an_allowance_until_it_changes(start_server, options):
         assert "database 0" in wait_for_finding(server, FINDING)["summary"]
         server.restart(kill=True)
     assert_limited(server, 220 if options else 240)
-    assert server.call("DEL", *server.call("KEYS", "*")[:30]) == 30
+    # In one step, because keys may still be evicted.
+    assert server.call("EVAL", "return redis.call('DEL', unpack(redis.call('KEYS', '*'), 1, 30))", 0) == 30
     assert server.call("QUOTA", "SET", "database-bytes", 0, "3mb", *options) == b"OK"
     assert add(server, "last", 1) == len(options)
     assert (server.call("DBSIZE") < 160) == bool(options)

@@ -150,7 +150,7 @@ def test_the_rest_of_a_pipeline_is_dropped_after_a_long_wait_for_the_majority(cl
     assert all(is_dropped(reply) for reply in replies[run_count:])
 
 
-def test_a_write_that_waits_for_a_slot_lock_is_canceled(start_cluster):
+def test_a_write_that_waits_for_a_locked_key_is_canceled(start_cluster):
     cluster = start_cluster()
     spread(cluster, 0, 2)
     stabilize(cluster)
@@ -163,20 +163,22 @@ def test_a_write_that_waits_for_a_slot_lock_is_canceled(start_cluster):
     assert leader.call("MSET", key, "paid", other, "paid") == b"OK"
     assert paused.call("CLIENT", "PAUSE", 100_000, "WRITE") == b"OK"
     with contextlib.ExitStack() as stack:
-        # Each in turn locks the slot of `key` for a lease of two seconds, while it waits for the paused node.
+        # Each in turn locks `key` for a lease of two seconds, while it waits for the paused node.
         holders = [stack.enter_context(leader.connect()) for _ in range(20)]
+        held = [f"{{{name}}}held" for name in (key, other)]
         for holder in holders:
-            holder.send(encode("MSET", f"{{{key}}}held", 1, f"{{{other}}}held", 1))
-        wait_until(lambda: leader.info()["locking_transactions"] == "1", "the slot is locked")
+            assert holder.pipeline([("MULTI",), ("EXISTS", key), ("MSET", held[0], 1, held[1], 1)])[-1] == b"QUEUED"
+            holder.send(encode("EXEC"))
+        wait_until(lambda: leader.info()["locking_transactions"] == "1", "the key is locked")
         assert follower.call("SET", key_in(shards[0], "free"), 1) == b"OK"
         patient = stack.enter_context(follower.connect())
-        patient.send(encode("SET", f"{{{key}}}patient", 1))
+        patient.send(encode("SET", held[0], 2))
         writes = [("SET", key, "pending"), ("MSET", key, "pending", other, "pending")]
         clients = [send_and_close(node, write, ("DEL", key)) for node in (leader, follower) for write in writes]
         await_replies([client.socket for client in clients])
         assert paused.call("CLIENT", "UNPAUSE") == b"OK"
         replies = [replies_of(client) for client in clients]
-        assert {client.read() for client in [*holders, patient]} == {b"OK"}
+        assert [holder.read() for holder in holders] == [[1, b"OK"]] * len(holders) and patient.read() == b"OK"
     assert leader.call("MGET", key, other) == [b"paid"] * 2
     assert [[is_dropped(reply) for reply in one] for one in replies] == [[True, True]] * len(clients), replies
 
