@@ -3,7 +3,6 @@
 //! Invariant: if that leader has lost the watched keys, as after a failover or a split, EXEC fails as if one had changed.
 
 use super::Dispatcher;
-use super::across::Reach;
 use super::calls::{Attempt, Retries};
 use crate::executor::Origin;
 use crate::hooks::Router;
@@ -26,6 +25,17 @@ use std::sync::Arc;
 use wire::args::Args;
 
 const ABORTED: Error = Error::text("EXECABORT Transaction discarded because of previous errors.");
+
+/// Why one shard cannot run some commands.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reach {
+    /// Their keys have several slots.
+    Slots,
+    /// A script has used a key outside its slots.
+    Strayed,
+    /// They use blobs, too.
+    Blobs,
+}
 
 /// Keys that the leaders of shards watch for this client. Dropping it ends that.
 pub(super) struct RemoteWatch {

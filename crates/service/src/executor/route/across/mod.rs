@@ -16,7 +16,7 @@ mod probes;
 
 use self::attempt::{Attempt, Failed};
 use super::calls::Retries;
-use super::transaction::RemoteWatch;
+use super::transaction::{Reach, RemoteWatch};
 use crate::executor::ErrorCode;
 use crate::executor::route::Dispatcher;
 use crate::socket::End;
@@ -40,17 +40,6 @@ const LEASE_MS_MAX: u64 = 1 << 20;
 
 const REPLY_LOST: &str =
     "UNCERTAIN the transaction is committed, but the reply to this command was lost with the leader of its shard";
-
-/// Why one shard cannot run some commands.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Reach {
-    /// Their keys have several slots.
-    Slots,
-    /// A script has used a key outside its slots.
-    Strayed,
-    /// They use blobs, too.
-    Blobs,
-}
 
 /// Commands that run together.
 #[derive(Clone, Copy)]

@@ -10,13 +10,14 @@
 //! Invariant: a blocked probe can be dropped at any time.
 
 use super::attempt::{Attempt, Failed, Place};
-use super::{Ended, Job, Reach};
+use super::{Ended, Job};
 use crate::Server;
 use crate::executor::calls::ranges_of;
 use crate::executor::route::Dispatcher;
 use crate::executor::route::calls::{NO_SHARD, Retries};
 use crate::executor::route::replies::decode;
 use crate::executor::route::streams::LastIds;
+use crate::executor::route::transaction::Reach;
 use crate::socket::End;
 use base::DbId;
 use base::number::parse_u64;
