@@ -411,12 +411,12 @@ def test_a_script_catches_a_limit_before_its_first_write_in_a_spread_database(sh
     for place in (one_slot, *across_shards(shared)):
         place.ok("DEL", *place.keys)
         large = ["SETRANGE", place.subject, "2000000", "x"]
-        for failing in (["SET", "undeclared", "1"], ["MOVE", place.subject, "0"], large):
+        for failing in (["DBSIZE"], ["MOVE", place.subject, "0"], large):
             commands = json.dumps([failing, ["INCR", place.counter]])
             catching = ("EVAL", CATCHING, 2, *place.keys, commands)
             assert place.ok(*catching) == b"done"
             assert multi(place, [("GET", place.counter), catching, ("GETDEL", place.counter)]) == [b"1", b"done", b"2"]
-        assert place.ok("EXISTS", place.subject, "undeclared") == 0
+        assert place.ok("EXISTS", place.subject) == 0
     one_slot.ok("QUOTA", "DEL", "database-bytes", 1)
     wait_until(lambda: not any(node.call("QUOTA", "LIST") for node in shared.nodes), "the quota has ended")
 
