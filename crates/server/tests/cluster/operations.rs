@@ -228,6 +228,7 @@ fn collect_numbers(reply: &Value, numbers: &mut Vec<i64>) -> bool {
         Value::Bulk(text) => numbers.extend(base::number::parse_i64(text)),
         Value::Array(elements) => return elements.iter().all(|element| collect_numbers(element, numbers)),
         Value::Error(text) if text.starts_with(b"UNCERTAIN the transaction is committed") => return false,
+        Value::Error(text) if text.starts_with(b"NOBLOB") => {}
         Value::Error(text) => panic!("a client gets the error {}", String::from_utf8_lossy(text)),
         _ => {}
     }
