@@ -77,6 +77,10 @@ def presigned(node: Node, operation: str, **parameters: object) -> str:
     return f"{url.path}?{url.query}"
 
 
+def send_without_expect(request, **_):
+    del request.headers["Expect"]
+
+
 def send_checksum_in_trailer(params: dict, **_: object) -> None:
     params["context"]["checksum"]["request_algorithm"]["in"] = "trailer"
 
@@ -241,7 +245,7 @@ def test_a_follower_applies_its_own_settings_to_a_detached_database(start_cluste
 
 @pytest.mark.long
 @pytest.mark.netns
-@pytest.mark.parametrize("framing", ["length", "continue", "chunks"])
+@pytest.mark.parametrize("framing", ["length", "continue", "chunks", "bare chunks"])
 def test_a_later_upload_of_an_s3_connection_needs_room_only_on_the_leader(framing):
     with Cluster("--blob-free-min 1mb", s3=True) as cluster:
         follower, body = prepared(cluster).follower(), random.randbytes(16 << 20)
@@ -249,13 +253,15 @@ def test_a_later_upload_of_an_s3_connection_needs_room_only_on_the_leader(framin
             assert node.call("CONFIG", "SET", "blob-free-min", shutil.disk_usage(node.dir).free - room) == b"OK"
         client, path = Http(follower.s3_port, host=follower.host), presigned(follower, "put_object", Key="a")
         assert client.request("PUT", path, b"small").status == 200
-        if framing == "chunks":
+        if "chunks" in framing:
             client.close()
             signed = s3_client(follower.s3_port, host=follower.host)
             signed.put_object(Bucket="box", Key="a", Body=b"small")
             # Without TLS, boto3 would send the checksum in a header.
             signed.meta.events.register("before-call.s3.PutObject", send_checksum_in_trailer)
-            signed.put_object(Bucket="box", Key="a", Body=body)
+            if framing == "bare chunks":
+                signed.meta.events.register("before-send.s3.PutObject", send_without_expect)
+            assert signed.put_object(Bucket="box", Key="a", Body=body)["ResponseMetadata"]["RetryAttempts"] == 0
         else:
             reply = client.request("PUT", path, body, {"Expect": "100-continue"} if framing == "continue" else {})
             assert reply.status == 200, reply

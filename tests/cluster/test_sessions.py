@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import random
+import select
 import socket
 import time
 from collections.abc import Iterator
@@ -17,6 +18,7 @@ from tests.harness.shards import detach, node_of, spread, stabilize, wait_until_
 COUNT = "return redis.call('INCR', KEYS[1])"
 # A leader without a majority keeps running commands for this long.
 ELECTION_MS = 5000
+LARGE = b"x" * (2 << 20)
 
 
 @pytest.fixture(scope="module")
@@ -76,6 +78,29 @@ def test_a_follower_replies_as_the_leader_does(cluster, text):
                 sent = commands(text)
                 replies.append(repr(client.pipeline(sent) if is_pipelined else [client.call(*one) for one in sent]))
     assert replies == [replies[0]] * 4
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "SUBSCRIBE a; MULTI; PUBLISH a 1; UNSUBSCRIBE a; PUBLISH a 2; EXEC",
+        "MULTI; PUBLISH a 1; SUBSCRIBE a; PUBLISH a 2; EXEC",
+        "MULTI; SUBSCRIBE a; PUBLISH a 1; UNSUBSCRIBE; PUBLISH a 2; SUBSCRIBE a b; PUBLISH a 3; PUBLISH b 4; EXEC",
+        "MULTI; SUBSCRIBE a; UNSUBSCRIBE x; SUBSCRIBE b; PUBLISH b 1; PUBLISH a 2; EXEC",
+        "PSUBSCRIBE a*; SUBSCRIBE a; MULTI; PUBLISH a 1; PUNSUBSCRIBE a*; PUBLISH a 1; PUBLISH ab 2; EXEC",
+        "SSUBSCRIBE a; SUBSCRIBE a; MULTI; SUNSUBSCRIBE; SPUBLISH a 1; PUBLISH a 2; SSUBSCRIBE b; SPUBLISH b 3; EXEC",
+    ],
+)
+def test_a_transaction_that_changes_subscriptions_gets_its_messages_as_on_a_single_node(cluster, server, text):
+    results = []
+    for node in (server, cluster.leader(), cluster.follower()):
+        with node.connect() as client:
+            client.call("HELLO", 3)
+            replies = [client.call(*command) for command in commands(text)]
+            send(client, "PING")
+            results.append(replies + list(iter(client.read, b"PONG")))
+            assert client.call("RESET") == b"RESET"
+    assert results == [results[0]] * 3
 
 
 @pytest.mark.parametrize("state", ["PING", "WATCH a", "SUBSCRIBE c", "CLIENT TRACKING ON"])
@@ -376,6 +401,20 @@ def test_the_subscribers_of_a_frozen_leader_cease_to_count_and_miss_nothing_sile
             assert listening.read()[2] == b"meanwhile"
 
 
+def test_all_nodes_have_a_script_before_its_client_gets_the_name(cluster):
+    assert cluster.leader().call("SCRIPT", "FLUSH") == b"OK"
+    slow = cluster.follower()
+    with cluster.leader().connect() as client:
+        slow.pause()
+        try:
+            send(client, "SCRIPT LOAD return(71)")
+            assert not select.select([client.socket], [], [], 0.3)[0], "the reply waits"
+        finally:
+            slow.resume()
+        assert len(client.read()) == 40
+    wait_until(lambda: slow.info("memory")["number_of_cached_scripts"] == "1", "the slow node has the script")
+
+
 @pytest.mark.long
 def test_a_restarted_node_gets_the_scripts(cluster):
     name = cluster.leader().call("SCRIPT", "LOAD", "return 'kept'")
@@ -538,6 +577,56 @@ def test_a_follower_leaves_a_command_that_does_not_fit_to_the_leader(start_clust
         assert client.pipeline(commands("SELECT 0; EXISTS large")) == [b"OK", 0]
 
 
+@pytest.fixture
+def small_follower(cluster):
+    """A follower that has no room for `LARGE`."""
+    follower = cluster.follower()
+    assert follower.call("DEL", "large", "watched", "count") in range(4)
+    assert follower.call("CONFIG", "SET", "maxmemory-clients", "1mb") == b"OK"
+    yield follower
+    assert follower.call("CONFIG", "SET", "maxmemory-clients", "0") == b"OK"
+
+
+@pytest.mark.parametrize("is_changed", [False, True])
+@pytest.mark.parametrize("is_queued", [False, True])
+def test_a_command_that_does_not_fit_keeps_the_transaction_of_its_client(small_follower, is_queued, is_changed):
+    large, rest = [("SET", "large", LARGE)], commands("MULTI; INCR count")
+    with small_follower.connect() as client:
+        assert client.call("WATCH", "watched") == b"OK"
+        if is_changed:
+            small_follower.call("SET", "watched", 1)
+        replies = client.pipeline((rest + large if is_queued else large + rest) + commands("INCR count; EXEC"))
+        executed = [1, b"OK", 2] if is_queued else [1, 2]
+        assert set(replies[:-1]) == {b"OK", b"QUEUED"} and replies[-1] == (None if is_changed else executed)
+        assert client.call("STRLEN", "large") == (0 if is_queued and is_changed else len(LARGE))
+        small_follower.call("SET", "watched", 2)
+        assert client.pipeline(commands("MULTI; DEL count; EXEC"))[-1] == [0 if is_changed else 1]
+
+
+def test_a_command_that_does_not_fit_leaves_a_refused_transaction_refused(small_follower):
+    with small_follower.connect() as client:
+        client.pipeline(commands("MULTI; INCR count; NOSUCH"))
+        assert "EXECABORT" in str(client.pipeline([("SET", "large", LARGE), ("EXEC",)])[-1])
+        assert client.call("EXISTS", "count", "large") == 0
+
+
+def test_a_transaction_that_does_not_fit_cannot_change_its_connection(small_follower):
+    large = ("SET", "large", LARGE)
+    with tracker(small_follower) as client:
+        replies = client.pipeline([("MULTI",), large, ("CLIENT", "TRACKING", "OFF"), ("EXEC",)])
+        assert "OOM" in str(replies[2]) and "EXECABORT" in str(replies[3])
+        assert (client.read(), client.call("EXISTS", "large")) == ([b"invalidate", None], 0)
+
+
+def test_a_command_that_does_not_fit_keeps_subscriptions_and_tracking(small_follower):
+    with tracker(small_follower) as client:
+        client.call("SUBSCRIBE", "kept")
+        replies = client.pipeline([("MULTI",), ("SET", "large", LARGE), ("GET", "watched"), ("EXEC",)])
+        assert (replies[-1], client.read()) == ([b"OK", None], [b"invalidate", None])
+        assert small_follower.call("PUBLISH", "kept", "x") == 1
+        assert client.read() == [b"message", b"kept", b"x"]
+
+
 @pytest.mark.parametrize("role", ["leader", "follower"])
 @pytest.mark.parametrize("kind", ["", "P", "S"])
 def test_a_subscription_ends_after_the_messages_that_its_client_knows_of(cluster, role, kind):
@@ -619,14 +708,8 @@ def test_a_node_that_restarts_before_the_election_gets_the_scripts(start_cluster
     cluster = start_cluster(size=2)
     leader, follower = cluster.leader(), cluster.follower()
     name = leader.call("SCRIPT", "LOAD", "return 'kept'")
-
-    def wait_for_script(node):
-        wait_until(lambda: node.info("memory")["number_of_cached_scripts"] == "1", f"node {node.number} has the script")
-
-    # The reply to SCRIPT LOAD does not wait for that.
-    wait_for_script(follower)
     leader.restart(kill=True)
     cluster.make_leader(follower)
-    wait_for_script(leader)
+    wait_until(lambda: leader.info("memory")["number_of_cached_scripts"] == "1", "the restarted node has the script")
     cluster.make_leader(leader)
     assert leader.call("EVALSHA", name, 0) == b"kept"

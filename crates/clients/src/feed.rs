@@ -15,6 +15,7 @@
 use budget::Reservation;
 use journal::Position;
 use parking_lot::Mutex;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 /// Limit for one connection if `client-output-buffer-limit` sets none.
@@ -209,6 +210,14 @@ impl Feed {
             state.waiting_memory.force(0);
         }
         state.revealed
+    }
+
+    /// Removes the push that `find` locates in the waiting bytes.
+    pub fn withdraw(&self, find: impl FnOnce(&[u8]) -> Option<Range<usize>>) {
+        let waiting = &mut self.state.lock().waiting;
+        if let Some(push) = find(waiting) {
+            waiting.drain(push);
+        }
     }
 
     /// The taken bytes have been written.

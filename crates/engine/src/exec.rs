@@ -231,7 +231,7 @@ pub fn has_changed(transaction: &Transaction, tx: &mut Tx<'_>) -> bool {
         watched.has_changed(tx, key)
     });
     tx.set_db(selected);
-    has_changed
+    has_changed || transaction.has_lost_watch
 }
 
 /// Asks for the values that the queued commands will probably need.

@@ -134,6 +134,8 @@ pub struct Session {
     pub hops: u8,
     /// The client connected to another node, which runs its [commands about a node](crate::placement).
     pub has_first_node: bool,
+    /// Its first node keeps state for it, and has only lent it to the leader. The bytes have the transaction that goes along.
+    pub loan: Option<Arc<[u8]>>,
     /// MONITOR: the connection is shown the commands of all clients.
     pub monitors: bool,
     /// Number of channels and patterns it has subscribed to.
@@ -225,6 +227,7 @@ impl Session {
             level: Level::default(),
             hops: 0,
             has_first_node: false,
+            loan: None,
             monitors: false,
             subscription_count: 0,
             has_unsent_messages: false,
@@ -262,6 +265,7 @@ impl Session {
         *self = Session {
             hops: self.hops,
             has_first_node: self.has_first_node,
+            loan: self.loan.take(),
             needs_password: self.needs_password,
             is_authenticated: self.may_skip_login(users),
             written: self.written,

@@ -68,6 +68,8 @@ pub struct Transaction {
     watched_bytes: usize,
     /// ATOMIC is queued.
     is_atomic: bool,
+    /// Keys were watched on a node that no longer leads, so they count as changed.
+    pub has_lost_watch: bool,
 }
 
 impl Transaction {
@@ -82,6 +84,7 @@ impl Transaction {
             watched: HashMap::new(),
             watched_bytes: 0,
             is_atomic: false,
+            has_lost_watch: false,
         }
     }
 
@@ -91,7 +94,7 @@ impl Transaction {
     }
 
     /// MULTI.
-    pub(crate) fn open(transaction: &mut Option<Box<Transaction>>) {
+    pub fn open(transaction: &mut Option<Box<Transaction>>) {
         transaction.get_or_insert_with(|| Box::new(Transaction::new(TransactionPhase::Watching))).phase =
             TransactionPhase::Open;
     }

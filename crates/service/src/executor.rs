@@ -413,7 +413,7 @@ impl Executor {
 
     /// Whether commands are queued for EXEC.
     #[inline]
-    fn is_in_transaction(&self) -> bool {
+    pub(crate) fn is_in_transaction(&self) -> bool {
         self.session.transaction.as_ref().is_some_and(|transaction| transaction.is_open())
     }
 

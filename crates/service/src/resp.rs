@@ -14,6 +14,7 @@
 //! | `resp/input.rs`, `resp/output.rs` | receives bytes, sends replies |
 //! | `resp/login.rs` | admits a connection beyond `maxclients` |
 //! | `resp/forward.rs` | forwards the connection to the leader, or hands it back |
+//! | `resp/loan.rs` | what goes along if the connection has state |
 //! | `resp/debugger.rs` | connects the client to the script debugger |
 //!
 //! Deliberately not here: running commands (`executor.rs`), accepting connections (`listener.rs`).
@@ -24,6 +25,7 @@ mod batch;
 mod debugger;
 mod forward;
 mod input;
+mod loan;
 mod login;
 mod output;
 
@@ -119,7 +121,8 @@ pub(crate) async fn serve(Accepted { server, mut socket, forwarded, .. }: Accept
 
 impl Connection {
     async fn serve(mut self) {
-        if self.executor.client.is_provisional() && !Box::pin(self.claim_slot()).await {
+        if self.accept_loan().is_err() || (self.executor.client.is_provisional() && !Box::pin(self.claim_slot()).await)
+        {
             return self.link.0.close().await;
         }
         let mut batch = Batch::default();

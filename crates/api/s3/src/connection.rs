@@ -28,6 +28,7 @@ use crate::receive::OBJECT_BYTES_MAX;
 use crate::signature::{self, Signing};
 use crate::startup::StartupBuckets;
 use crate::table::Table;
+use crate::unread::BodyGate;
 use crate::withheld::{self, SecondPass};
 use crate::{browsers, forms, minio_paths, root_key, signature_v2, signature_v4, unread, workarounds, xml_body};
 use base::number::parse_u64;
@@ -88,6 +89,7 @@ struct ClientStream {
     /// The write timeout, which runs while the client does not read.
     timeout: Option<Pin<Box<Sleep>>>,
     interim: Arc<Interim>,
+    gate: Arc<BodyGate>,
 }
 
 impl Drop for ClientStream {
@@ -105,6 +107,20 @@ impl AsyncRead for ClientStream {
         if self.client.was_killed() {
             return Poll::Ready(Err(killed()));
         }
+        ready!(self.gate.poll_open(ctx));
+        let start = buffer.filled().len();
+        ready!(self.poll_receive(ctx, buffer))?;
+        let end = start + self.gate.admit(&buffer.filled()[start..]);
+        let withheld = &buffer.filled()[end..];
+        self.read_ahead.extend(withheld);
+        self.read_ahead.rotate_right(withheld.len());
+        buffer.set_filled(end);
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl ClientStream {
+    fn poll_receive(&mut self, ctx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if !self.read_ahead.is_empty() {
             let read = io::Read::read(&mut self.read_ahead, buffer.initialize_unfilled());
             return Poll::Ready(read.map(|bytes| buffer.advance(bytes)));
@@ -123,9 +139,7 @@ impl AsyncRead for ClientStream {
             }
         }
     }
-}
 
-impl ClientStream {
     /// A socket whose next read returns `unread`. `None` if `hyper` has not written all of an earlier response.
     fn into_socket(mut self, unread: Vec<u8>) -> Option<Socket> {
         let stream = self.presence.take().filter(|_| self.timeout.is_none())?;
@@ -247,7 +261,8 @@ async fn serve_until_unread(accepted: Accepted, buckets: Arc<StartupBuckets>) ->
     let presence = Arc::new(Presence::new(socket.into_stream()));
     let own_port = forwarded.is_none().then_some(port);
     let api = Arc::new(Api::new(executor, Arc::clone(&presence), is_loopback, own_port, calls_leader));
-    let stream = ClientStream { presence, read_ahead, client, timeout: None, interim: Arc::default() };
+    let stream =
+        ClientStream { presence, read_ahead, client, timeout: None, interim: Arc::default(), gate: Arc::default() };
     let socket = serve_requests(api, buckets, stream, is_local_check).await?;
     Some(Accepted { server, port, socket, forwarded, is_replayed })
 }
@@ -263,10 +278,16 @@ async fn serve_requests(
     let needs_leadership = !is_local_check && !api.calls_leader;
     let service = builder_of(&api, &CONFIG).build();
     let interim = Arc::clone(&stream.interim);
+    let gate = Arc::clone(&stream.gate);
+    if api.calls_leader {
+        gate.await_head();
+    }
     let (to_leader, mut for_leader) = mpsc::channel(1);
     let handler = service_fn(move |request| {
         let continued = interim.schedule(&request);
-        let responded = respond(Arc::clone(&api), Arc::clone(&buckets), service.clone(), request, to_leader.clone());
+        let may_forward = gate.begin(&request) && api.calls_leader && api.server.has_failover();
+        let handover = Handover { gate: Arc::clone(&gate), to_leader: may_forward.then(|| to_leader.clone()) };
+        let responded = respond(Arc::clone(&api), Arc::clone(&buckets), service.clone(), request, handover);
         let task = tokio::spawn(responded);
         async {
             if let Some(continued) = continued {
@@ -320,15 +341,21 @@ fn ask_to_reconnect() -> Result<Response<Body>, HttpError> {
     Ok(response)
 }
 
-/// Returns `None` if it has passed the request to `to_leader` instead.
+/// How a request gets to the leader.
+struct Handover {
+    gate: Arc<BodyGate>,
+    /// `None` if it cannot.
+    to_leader: Option<mpsc::Sender<Request<Incoming>>>,
+}
+
+/// Returns `None` if it has passed the request to the leader instead.
 async fn respond(
     api: Arc<Api>,
     buckets: Arc<StartupBuckets>,
     service: S3Service,
     request: Request<Incoming>,
-    to_leader: mpsc::Sender<Request<Incoming>>,
+    Handover { gate, to_leader }: Handover,
 ) -> Result<Option<Response<Body>>, HttpError> {
-    let may_forward = api.calls_leader && api.server.has_failover() && unread::is_possible(&request);
     let (parts, body) = request.into_parts();
     api.begin_request();
     let summary = RequestSummary::of(&parts);
@@ -336,13 +363,14 @@ async fn respond(
     let mut response = if let Some(response) = minio_paths::respond(&api, &buckets, &parts).await {
         response
     } else if api.server.must_forward() && !may_serve_as_follower(&api, &parts).await {
-        if may_forward && api.server.has_quorum() {
+        if let Some(to_leader) = to_leader.filter(|_| api.server.has_quorum()) {
             // If this fails, the connection has ended.
             drop(to_leader.try_send(Request::from_parts(parts, body)));
             return Ok(None);
         }
         ask_to_reconnect()?
     } else {
+        gate.open();
         if !api.server.must_forward() {
             buckets.ensure(&api.server).await;
         }
@@ -370,6 +398,9 @@ async fn respond(
         && let Some(headers) = cors_request.allowing_headers(&api, &bucket, response.headers()).await
     {
         response.headers_mut().extend(headers);
+    }
+    if api.calls_leader {
+        gate.await_head();
     }
     Ok(Some(response))
 }

@@ -11,15 +11,80 @@ use http_body_util::BodyExt;
 use hyper::Request;
 use hyper::body::{Body, Incoming};
 use hyper::header::TRANSFER_ENCODING;
+use parking_lot::Mutex;
+use std::task::{Context, Poll, Waker};
 
-/// Whether [`bytes_of`] can restore a request whose body has not been polled.
-pub fn is_possible(request: &Request<Incoming>) -> bool {
-    if interim::is_expected(request) {
-        // For an empty body, the client would get a second `100 Continue`.
-        !request.body().is_end_stream()
-    } else {
-        // `hyper` has begun to decode the chunks.
-        !request.headers().contains_key(TRANSFER_ENCODING)
+/// Keeps a body in chunks from `hyper` until this node has decided to serve its request. Once `hyper` has begun to decode the chunks,
+/// they could not be restored.
+#[derive(Default)]
+pub struct BodyGate(Mutex<Phase>);
+
+#[derive(Default)]
+enum Phase {
+    #[default]
+    Open,
+    /// A read ends with the first empty line. These are the last two bytes so far.
+    InHead([u8; 2]),
+    /// The last read has ended with an empty line.
+    AfterHead,
+    Closed(Option<Waker>),
+}
+
+impl BodyGate {
+    fn enter(&self, phase: Phase) {
+        if let Phase::Closed(Some(waker)) = std::mem::replace(&mut *self.0.lock(), phase) {
+            waker.wake();
+        }
+    }
+
+    /// Call this before a response is sent.
+    pub fn await_head(&self) {
+        self.enter(Phase::InHead([0; 2]));
+    }
+
+    /// Lets `hyper` read the body.
+    pub fn open(&self) {
+        self.enter(Phase::Open);
+    }
+
+    /// Call this as soon as `hyper` has parsed a head. Returns whether [`bytes_of`] can restore the request until [`BodyGate::open`].
+    pub fn begin(&self, request: &Request<Incoming>) -> bool {
+        let is_expected = interim::is_expected(request);
+        let phase = &mut *self.0.lock();
+        if is_expected || !request.headers().contains_key(TRANSFER_ENCODING) {
+            *phase = Phase::Open;
+            // For an empty body, the client would get a second `100 Continue`.
+            return !(is_expected && request.body().is_end_stream());
+        }
+        let is_unread = matches!(phase, Phase::AfterHead);
+        *phase = if is_unread { Phase::Closed(None) } else { Phase::Open };
+        is_unread
+    }
+
+    /// Ready when `hyper` may read.
+    pub fn poll_open(&self, ctx: &Context<'_>) -> Poll<()> {
+        let Phase::Closed(waker) = &mut *self.0.lock() else { return Poll::Ready(()) };
+        *waker = Some(ctx.waker().clone());
+        Poll::Pending
+    }
+
+    /// How many of the bytes of a read `hyper` gets now.
+    pub fn admit(&self, bytes: &[u8]) -> usize {
+        let phase = &mut *self.0.lock();
+        let mut last = match *phase {
+            Phase::InHead(last) => last,
+            Phase::AfterHead => [0; 2],
+            Phase::Open | Phase::Closed(_) => return bytes.len(),
+        };
+        for (index, byte) in bytes.iter().enumerate() {
+            if *byte == b'\n' && matches!(last, [_, b'\n'] | [b'\n', b'\r']) {
+                *phase = Phase::AfterHead;
+                return index + 1;
+            }
+            last = [last[1], *byte];
+        }
+        *phase = Phase::InHead(last);
+        bytes.len()
     }
 }
 

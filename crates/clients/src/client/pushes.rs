@@ -9,34 +9,38 @@ use journal::Position;
 use std::sync::atomic::Ordering;
 use wire::reply::{Protocol, Reply};
 
+/// Appends the push for a message.
+pub fn put_delivery(out: &mut Vec<u8>, protocol: Protocol, delivery: &Delivery<'_>) {
+    let Delivery { kind, pattern, channel, message, .. } = *delivery;
+    let mut reply = Reply::new(out, protocol);
+    match kind {
+        ChannelKind::Channel => {
+            reply.push(3);
+            reply.bulk(b"message");
+        }
+        ChannelKind::Shard => {
+            reply.push(3);
+            reply.bulk(b"smessage");
+        }
+        ChannelKind::Pattern => {
+            reply.push(4);
+            reply.bulk(b"pmessage");
+            reply.bulk(pattern);
+        }
+    }
+    reply.bulk(channel);
+    reply.bulk(message);
+}
+
 impl Receiver for Client {
     fn receive(&self, delivery: &Delivery<'_>) {
-        let Delivery { kind, pattern, channel, message, revealed, master } = *delivery;
+        let Delivery { revealed, master, .. } = *delivery;
         // A forwarded connection keeps the number that its first node has given it.
         if master.is_some_and(|master| master != self.id / IDS_PER_MEMBER) && self.follows_slots.load(Ordering::Relaxed)
         {
             return;
         }
-        self.push(self.limits.pubsub.get(), revealed, |out, protocol| {
-            let mut reply = Reply::new(out, protocol);
-            match kind {
-                ChannelKind::Channel => {
-                    reply.push(3);
-                    reply.bulk(b"message");
-                }
-                ChannelKind::Shard => {
-                    reply.push(3);
-                    reply.bulk(b"smessage");
-                }
-                ChannelKind::Pattern => {
-                    reply.push(4);
-                    reply.bulk(b"pmessage");
-                    reply.bulk(pattern);
-                }
-            }
-            reply.bulk(channel);
-            reply.bulk(message);
-        });
+        self.push(self.limits.pubsub.get(), revealed, |out, protocol| put_delivery(out, protocol, delivery));
     }
 
     fn invalidate(&self, keys: Option<&[&[u8]]>, is_redirected: bool, revealed: Position) {

@@ -201,10 +201,7 @@ impl<'c> Callee<'c> {
             Outcome::NoScript
         })?;
         if let Watch::Continue(token) = call.watch {
-            let is_current =
-                |watched: &Watched| watched.epoch == *epoch && watched.server.as_ptr() == Arc::as_ptr(server);
-            let watched = server.shards().watches.lock().remove(&token).filter(is_current).ok_or(Outcome::WatchLost)?;
-            session.transaction = Some(watched.transaction);
+            session.transaction = Some(server.take_watched(token, *epoch).ok_or(Outcome::WatchLost)?);
         }
         Ok(commands)
     }

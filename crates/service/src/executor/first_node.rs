@@ -41,6 +41,16 @@ impl Executor {
             || self.server.clients.receives_pushes(&self.client)
     }
 
+    /// Whether the connection is only lent to this node, and a command needs the state that its first node has kept.
+    pub(super) fn exceeds_loan(&self, resolved: &Resolved) -> bool {
+        self.session.loan.is_some()
+            && match resolved.spec.group {
+                engine::Group::Transactions => !self.is_in_transaction(),
+                // SYNC needs the connection itself.
+                _ => routing::site::runs_here(resolved) && !resolved.spec.flags.has(engine::Flags::NO_MULTI),
+            }
+    }
+
     /// Keeps the credentials with which a request has logged in, until [`Executor::log_out`]. If the client has a first node,
     /// that checks them, too, before it runs a command.
     pub fn remember_credentials(&mut self, user: Vec<u8>, password: Vec<u8>) {

@@ -18,6 +18,7 @@
 //! | `route/whole.rs` | what a client of a whole database needs of the leader of shard 0 |
 //! | `route/ordered.rs` | its pipelines, which keep their order |
 //! | `route/mixed.rs` | its transactions that also act on the connection |
+//! | `route/own_messages.rs` | what it gets of the messages of such a transaction |
 //! | `route/scripts.rs` | sends a shard the scripts that it lacks |
 //! | `route/several.rs` | commands for several shards |
 //! | `route/across/` | transactions over several slots, or with blobs |
@@ -63,6 +64,7 @@ mod hustdb;
 mod messages;
 mod mixed;
 mod ordered;
+mod own_messages;
 mod pipeline;
 mod replies;
 mod requests;
@@ -138,12 +140,12 @@ impl Executor {
     }
 
     /// Whether the connection watches keys in another shard.
-    pub(super) fn watches_remotely(&self) -> bool {
+    pub(crate) fn watches_remotely(&self) -> bool {
         self.routing.as_ref().is_some_and(|routing| routing.watch.is_some())
     }
 
     /// Forgets the keys that the connection watches in another shard.
-    pub(super) fn unwatch_remotely(&mut self) {
+    pub(crate) fn unwatch_remotely(&mut self) {
         self.routing.iter_mut().for_each(|routing| routing.watch = None);
     }
 

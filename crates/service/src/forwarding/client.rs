@@ -3,7 +3,7 @@
 //! ```text
 //! hops:u8 speaks:u8 flags:u8 db:u8 protocol:u8 replies:u8 (bytes:u32 content)*6: address, user, name, library, its version, input
 //! ```
-//! On a connection with frames, `id:u64 flags:u8 bytes:u32 local_address [count:u32 (bytes:u32 shard_channel)*]` follows.
+//! On a connection with frames, `id:u64 flags:u8 bytes:u32 local_address [count:u32 (bytes:u32 shard_channel)*] [bytes:u32 loan]` follows.
 //! Numbers are big-endian.
 //!
 //! Only the user's name is sent, so a forwarded client has the permissions that the receiving node gives to that user.
@@ -53,6 +53,8 @@ const HAS_CHANNELS: u8 = 1 << 2;
 /// The modes of SCRIPT DEBUG. They need the feature `failover`.
 const DEBUGS_APART: u8 = 1 << 3;
 const DEBUGS_SYNC: u8 = 1 << 4;
+/// It needs the feature `failover`, too.
+const HAS_LOAN: u8 = 1 << 5;
 
 /// The protocol of a client. The numbers are sent between nodes: never reuse one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -165,6 +167,7 @@ struct FramedFields {
     follows_slots: bool,
     debugs: Option<DebugMode>,
     shard_channels: Vec<Arc<[u8]>>,
+    loan: Option<Arc<[u8]>>,
     local_address: Vec<u8>,
 }
 
@@ -201,6 +204,7 @@ impl ForwardedClient {
                 follows_slots: !session.has_selected && server.shares_subscriptions(),
                 debugs: session.debugs.filter(|_| server.has_failover()),
                 shard_channels: session.suspended_channels.clone(),
+                loan: session.loan.clone(),
                 local_address: client.local_address().as_bytes().to_vec(),
             },
         }
@@ -241,6 +245,7 @@ impl ForwardedClient {
             (HAS_CHANNELS, !channels.is_empty()),
             (DEBUGS_APART, self.framed.debugs == Some(DebugMode::Apart)),
             (DEBUGS_SYNC, self.framed.debugs == Some(DebugMode::Sync)),
+            (HAS_LOAN, self.framed.loan.is_some()),
         ];
         out.push(flags.into_iter().filter(|(_, is_set)| *is_set).map(|(flag, _)| flag).sum());
         put_part(&mut out, &self.framed.local_address);
@@ -249,6 +254,9 @@ impl ForwardedClient {
             for channel in channels {
                 put_part(&mut out, channel);
             }
+        }
+        if let Some(loan) = &self.framed.loan {
+            put_part(&mut out, loan);
         }
         out
     }
@@ -292,9 +300,10 @@ impl ForwardedClient {
                 shard_channels.push(read_part(stream).await?.into());
             }
         }
+        let loan = if flags & HAS_LOAN != 0 { Some(read_part(stream).await?.into()) } else { None };
         let modes = [(DEBUGS_APART, DebugMode::Apart), (DEBUGS_SYNC, DebugMode::Sync)];
         let debugs = modes.into_iter().find(|(flag, _)| flags & flag != 0).map(|(_, mode)| mode);
-        client.framed = FramedFields { id, redirects, follows_slots, debugs, shard_channels, local_address };
+        client.framed = FramedFields { id, redirects, follows_slots, debugs, shard_channels, loan, local_address };
         Ok((client, port))
     }
 
@@ -345,6 +354,7 @@ impl ForwardedClient {
         session.hops = self.hops;
         session.has_selected = !self.framed.follows_slots;
         session.suspended_channels.clone_from(&self.framed.shard_channels);
+        session.loan.clone_from(&self.framed.loan);
         self.apply_login(server, session);
         self.take_over(server, session);
     }

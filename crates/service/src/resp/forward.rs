@@ -1,6 +1,7 @@
 //! Forwards a RESP connection to the node that leads the cluster, or hands it back to its first node.
 
 use super::batch::Batch;
+use super::loan::loan_of;
 use super::{Connection, output};
 use crate::executor::{Executor, NO_LEADER};
 use crate::forwarding::{ForwardResult, forward};
@@ -26,8 +27,8 @@ impl Connection {
 
     /// Lets another node serve the client, from the command at `done` on. Returns true if this node must continue itself.
     pub(super) async fn forward(&mut self, batch: &mut Batch) -> bool {
-        // A session that stays keeps its state here. The leader runs one command, and then closes or returns the connection.
         let stays = self.executor.stays();
+        let is_lent = stays && self.executor.is_pinned();
         if stays {
             self.executor.end_listing();
         } else {
@@ -38,8 +39,14 @@ impl Connection {
             return false;
         }
         self.input.drain(..std::mem::take(&mut self.done));
-        self.input_memory.force(0);
-        match forward(&mut self.executor, &mut self.link.0, Port::Resp, &mut self.input).await {
+        // A transaction stays here until the leader has ended it.
+        let kept_bytes = self.executor.session.transaction.as_ref().map_or(0, |transaction| transaction.needed_bytes());
+        self.input_memory.force(kept_bytes.min(self.input_memory.bytes()));
+        self.executor.session.loan = is_lent.then(|| loan_of(&self.executor));
+        let result = forward(&mut self.executor, &mut self.link.0, Port::Resp, &mut self.input).await;
+        self.executor.session.loan = None;
+        match result {
+            ForwardResult::HandedBack if is_lent => self.end_loan(),
             ForwardResult::BecameLeader => self.executor.resume_shard_channels(),
             // The leader hands back no connection that has subscriptions.
             ForwardResult::HandedBack => self.executor.session.suspended_channels.clear(),

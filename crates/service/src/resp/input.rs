@@ -9,6 +9,7 @@
 //! Invariant: bytes that a key refers to are never overwritten. Bytes that follow them go to a new buffer.
 
 use super::batch::Batch;
+use super::loan::may_lend;
 use super::{Connection, output};
 use crate::executor::IDLE_BUFFER_BYTES_MAX;
 use crate::socket::End;
@@ -136,11 +137,16 @@ impl Connection {
     /// error and ends the connection.
     #[cold]
     async fn reserve_input(&mut self, bytes_missing: usize, batch: &mut Batch) -> Result<(), End> {
-        if self.executor.session.is_authenticated && self.executor.may_forward_instead() {
+        let may_forward = self.executor.session.is_authenticated && self.executor.may_forward_instead();
+        if may_forward && !self.executor.is_pinned() {
             return self.reserve_call(bytes_missing, batch);
         }
         if self.try_reserve_input(bytes_missing, batch).await {
             return Ok(());
+        }
+        let has_work = self.done < self.input.len() || self.executor.is_in_transaction();
+        if may_forward && has_work && may_lend(&self.executor) {
+            return Err(End::Forwarded);
         }
         let client = self.executor.client.id();
         if let Some(open) = self.executor.session.transaction.as_mut().filter(|open| 0 < open.queued_bytes()) {

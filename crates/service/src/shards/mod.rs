@@ -54,6 +54,14 @@ pub struct Watched {
     pub link: u64,
 }
 
+impl Server {
+    /// Removes the keys that a client watches under `token`. Returns `None` if this replica may have missed a change of them.
+    pub(crate) fn take_watched(&self, token: u64, epoch: LeaderEpoch) -> Option<Box<Transaction>> {
+        let is_current = |watched: &Watched| watched.epoch == epoch && std::ptr::eq(watched.server.as_ptr(), self);
+        self.shards().watches.lock().remove(&token).filter(is_current).map(|watched| watched.transaction)
+    }
+}
+
 /// A database, a command, and its keys in ascending order.
 type BlockedOn = (base::DbId, &'static str, Vec<Vec<u8>>);
 

@@ -126,7 +126,7 @@ pub struct Mirrored {
 pub struct KeptRoutes {
     all: Vec<Vec<u8>>,
     bytes: usize,
-    /// How many of their messages have arrived in this session, and how many of them the mirror has.
+    /// How many of their messages have arrived in the present AMQP session, and how many of them the mirror has.
     arrived_count: usize,
     mirrored_count: usize,
 }

@@ -172,8 +172,7 @@ impl Outbox {
         let group = text.map_or((Group::ScriptFlush, &[][..]), |text| (Group::Script, text));
         self.with_state(&server, |state| {
             for (_, (stream, _)) in state.streams.iter().filter(|(node, _)| Some(**node) != server.member()) {
-                // A node that is down must not delay every SCRIPT LOAD. One that lacks a script only has its client load it again.
-                stream.add(state.tenure, group, Position::ZERO, text.is_none());
+                stream.add(state.tenure, group, Position::ZERO, true);
             }
         });
     }

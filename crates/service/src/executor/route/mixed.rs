@@ -4,32 +4,33 @@
 //! Subscriptions begin before, so that no message after the commit is missed, and are undone if there is no commit.
 
 use super::Dispatcher;
+use super::own_messages::{Published, Subscriptions, redeliver};
 use super::replies::{after_head, reply_bytes};
 use crate::socket::End;
 use engine::Group;
-use engine::messages::channels::ChannelKind;
 use engine::run::Resolved;
 use engine::transaction::Transaction;
-use routing::site::{runs_here, unsubscribes};
+use routing::site::{publishes, runs_here, unsubscribes};
 use std::collections::VecDeque;
-use std::sync::Arc;
 use wire::args::Args;
 use wire::reply::Reply;
-
-const KINDS: [ChannelKind; 3] = [ChannelKind::Channel, ChannelKind::Pattern, ChannelKind::Shard];
 
 /// The subscriptions that have begun before the transaction.
 pub(super) struct EarlySubscriptions {
     replies: VecDeque<Vec<u8>>,
-    /// The names of each kind that the connection had before, sorted.
-    before: [Vec<Arc<[u8]>>; 3],
+    before: Subscriptions,
+}
+
+/// The number of an integer reply.
+fn count_in(reply: &[u8]) -> Option<usize> {
+    base::number::parse_u64(reply.strip_prefix(b":")?.trim_ascii_end()).map(|count| count as usize)
 }
 
 impl Dispatcher<'_> {
     /// Runs the commands that subscribe, up to the first one that unsubscribes.
     pub(super) async fn subscribe_early(&mut self, transaction: &Transaction) -> Result<EarlySubscriptions, End> {
         self.executor.settle(self.transport).await.map_err(|_| End::Io)?;
-        let before = KINDS.map(|kind| self.executor.server.clients.channels().names_of(self.executor.session.id, kind));
+        let before = self.subscriptions();
         let mut replies = VecDeque::new();
         for (resolved, args) in transaction.commands() {
             if resolved.spec.group == Group::Pubsub && runs_here(&resolved) {
@@ -43,14 +44,17 @@ impl Dispatcher<'_> {
         Ok(EarlySubscriptions { replies, before })
     }
 
+    fn subscriptions(&self) -> Subscriptions {
+        Subscriptions::of(self.executor.server.clients.channels(), self.executor.session.id)
+    }
+
     fn undo_subscriptions(&mut self, early: &EarlySubscriptions) {
+        let present = self.subscriptions();
         let executor = &mut *self.executor;
         let channels = executor.server.clients.channels();
         let id = executor.session.id;
-        for (kind, before) in KINDS.into_iter().zip(&early.before) {
-            for name in channels.names_of(id, kind).iter().filter(|name| before.binary_search(name).is_err()) {
-                executor.session.subscription_count = channels.unsubscribe(id, kind, name).total();
-            }
+        for (kind, name) in present.without(&early.before) {
+            executor.session.subscription_count = channels.unsubscribe(id, *kind, name).total();
         }
         executor.update_registry();
         executor.session.has_unsent_messages = true;
@@ -83,20 +87,34 @@ impl Dispatcher<'_> {
         let mut complete = Vec::new();
         Reply::new(&mut complete, self.executor.session.protocol).array(transaction.commands().len());
         let mut changes_tracking = false;
+        let (at_commit, mut at_command, mut published) = (self.subscriptions(), early.before, Vec::new());
         for (resolved, args) in transaction.commands() {
+            let spec = resolved.spec;
             if !runs_here(&resolved) {
                 let (element, rest) = elements.split_at(reply_bytes(elements).ok_or(End::Io)?);
-                complete.extend_from_slice(element);
                 elements = rest;
-            } else if resolved.spec.group == Group::Pubsub
-                && let Some(reply) = early.replies.pop_front()
-            {
-                complete.extend(reply);
+                let Some(count) = count_in(element).filter(|_| publishes(spec)) else {
+                    complete.extend_from_slice(element);
+                    continue;
+                };
+                let served = at_commit.matching(spec, &args);
+                let count = count.saturating_sub(served.count()) + at_command.matching(spec, &args).count();
+                Reply::new(&mut complete, self.executor.session.protocol).count(count);
+                published.push((spec, args, served, count));
+            } else if spec.group == Group::Pubsub {
+                at_command.apply(spec, &args);
+                complete.extend(early.replies.pop_front().map_or_else(|| self.run_here(resolved, &args), Ok)?);
             } else {
                 complete.extend(self.run_here(resolved, &args)?);
                 changes_tracking |= self.executor.session.caching != caching || resolved.spec.name == "caching";
             }
         }
+        let correct = |(spec, args, served, count)| {
+            let wanted = if count == 0 { Subscriptions::default() } else { at_command.matching(spec, &args) };
+            Published { args, served, wanted }
+        };
+        let published: Vec<Published<'_>> = published.into_iter().map(correct).collect();
+        redeliver(&self.executor.client, self.executor.session.protocol, &published);
         // The keys were read before that.
         if changes_tracking && transaction.commands().any(|(resolved, _)| !runs_here(&resolved)) {
             self.executor.server.clients.tracking().invalidate_all_of(self.executor.session.id);

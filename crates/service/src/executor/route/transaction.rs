@@ -227,7 +227,7 @@ impl Dispatcher<'_> {
                 Err(conflict) => return Ok(Err(conflict_error(conflict, transaction, watch.as_ref()))),
             };
             // These keys were watched before their database left shard 0.
-            if transaction.watched_count() != 0 {
+            if transaction.watched_count() != 0 || transaction.has_lost_watch {
                 return Ok(Ok(failed));
             }
             if let Some((db, reach)) = across {

@@ -51,7 +51,7 @@ impl Executor {
 
     /// Whether the next command would be sent in a call, although the leader could also take the connection over.
     pub(crate) fn may_forward_instead(&self) -> bool {
-        self.follows_leader() && self.uses_whole_database() && self.server.must_forward() && !self.is_pinned()
+        self.follows_leader() && self.uses_whole_database() && self.server.must_forward()
     }
 
     /// Whether a command begins a debugging session, for which the leader needs the connection itself.
@@ -60,6 +60,12 @@ impl Executor {
             && self.uses_whole_database()
             && resolved.spec.scope == Scope::Script
             && matches!(resolved.spec.route.state, State::ScriptText { .. })
+    }
+
+    /// The token under which the leader of shard 0 has all keys that this client watches.
+    pub(crate) fn main_watch_token(&self) -> Option<u64> {
+        let shards = &self.routing.as_ref()?.watch.as_ref()?.shards;
+        shards.get(&0).filter(|_| shards.len() == 1).map(|watch| watch.token)
     }
 
     /// Removes this client from the leader's list, until its next call.
