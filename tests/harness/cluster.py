@@ -20,7 +20,6 @@ from tests.harness.catalog import change
 from tests.harness.disk import DISK_BYTES, Disk
 from tests.harness.http import Http
 from tests.harness.network import Network, in_namespace
-from tests.harness.resp import Refused
 from tests.harness.server import Server, ServerDied, run_larder
 from tests.harness.waiting import wait_until
 
@@ -28,13 +27,6 @@ PEERS_SECRET = "the-secret-of-all-peers"
 ELECTION_SETTING = "cluster-election-timeout"
 ELECTION_MS_DEFAULT, ELECTION_MS_MAX = 1000, 10_000
 READY_PROBE_SECONDS = 5
-
-
-def has_succeeded(*replies: object) -> bool:
-    """Returns False if a change of the leader has interrupted a command on keys. Any other error fails the test."""
-    errors = [str(reply) for reply in replies if isinstance(reply, Refused)]
-    assert all(error.startswith(("CLUSTERDOWN", "TRYAGAIN", "UNCERTAIN")) for error in errors), errors
-    return not errors
 
 
 class Node(Server):
@@ -350,14 +342,8 @@ class Cluster(NodeGroup):
         wait_until(lambda: all(node.is_serving() for node in self.running()), "all nodes serve clients")
 
     def write(self, key: str) -> None:
-        """Sets `key` to "x". Retries during an election, but fails at once if the write is denied."""
-
-        def is_written() -> bool:
-            reply = self.leader().try_call("SET", key, "x")
-            assert not str(reply).startswith("NOPERM"), reply
-            return bool(reply == b"OK")
-
-        wait_until(is_written, f"{key} is written")
+        """Sets `key` to "x"."""
+        assert self.leader().call("SET", key, "x") == b"OK"
 
     def remove(self, node: Node) -> None:
         """Removes a node from the cluster, whether it runs or not, and deletes its directory."""

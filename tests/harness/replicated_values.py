@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
-from tests.harness.cluster import Cluster, Node, has_succeeded
+from tests.harness.cluster import Cluster, Node
 from tests.harness.damage import CONNECTION_ERRORS, content, damage
 from tests.harness.resp import Refused
 from tests.harness.shards import node_of, shards_of
@@ -98,9 +98,9 @@ def write_to_all(node: Node, db: int, commands: Iterable[Command] = ()) -> None:
 
     def is_written() -> bool:
         replies = call_in(node, db, commands)
-        return has_succeeded(*(reply for reply in replies if not str(reply).startswith("NOREPLICAS"))) and (
-            replies[-1] == b"OK"
-        )
+        errors = [str(reply) for reply in replies if isinstance(reply, Refused)]
+        assert all(error.startswith("NOREPLICAS") for error in errors), errors
+        return bool(replies[-1] == b"OK")
 
     wait_until(is_written, "all members have the writes", ignore=CONNECTION_ERRORS)
 
@@ -134,7 +134,8 @@ def check(node: Node, items: Iterable[Item]) -> None:
     def is_equal(db: int) -> bool:
         reads = [read for item in items if item.db == db for read in item.reads()]
         replies = call_in(node, db, (("LEVEL", "ONE", *command) for command, _ in reads))
-        return has_succeeded(*replies) and replies == [expected for _, expected in reads]
+        assert not any(isinstance(reply, Refused) for reply in replies), replies
+        return replies == [expected for _, expected in reads]
 
     for db in {item.db for item in items}:
         wait_until(functools.partial(is_equal, db), f"node {node.number} has the values", ignore=CONNECTION_ERRORS)

@@ -4,8 +4,7 @@ import select
 
 import pytest
 
-from tests.harness import Cluster, Connection, Refused, encode
-from tests.harness.cluster import has_succeeded
+from tests.harness import Cluster, Connection, encode
 from tests.harness.server import DENY_WRITES
 
 
@@ -58,13 +57,6 @@ def test_a_restarted_follower_knows_its_leader(cluster):
     for kill in (False, True, True):
         follower.restart(kill=kill)
         assert follower.call("ROLE")[2] == leader.port
-
-
-def test_only_the_errors_of_a_failover_count_as_interruptions():
-    assert has_succeeded(b"OK", None)
-    assert not has_succeeded(b"OK", Refused("CLUSTERDOWN no leader"))
-    with pytest.raises(AssertionError, match="WRONGTYPE"):
-        has_succeeded(Refused("TRYAGAIN later"), Refused("WRONGTYPE"))
 
 
 @pytest.mark.long

@@ -52,16 +52,6 @@ DAMAGE_FLAGS = "--compression none --partitions 4"
 needs_disk = pytest.mark.skipif(not os.access("/dev/loop-control", os.W_OK), reason="loop devices need root")
 
 
-class Interrupted(Exception):
-    """A shard has changed its leader."""
-
-
-def uninterrupted(reply):
-    if isinstance(reply, Refused) and re.search("CLUSTERDOWN|TRYAGAIN|UNCERTAIN", str(reply)):
-        raise Interrupted(reply)
-    return reply
-
-
 class Place:
     """A node and a database with two keys: a counter, and the subject of the command that fails."""
 
@@ -77,10 +67,10 @@ class Place:
         self.node = self.find_node()
         self.client, self.listener = self.node.connect(), self.node.connect()
         self.ok("SELECT", self.db)
-        uninterrupted(self.listener.call("SUBSCRIBE", "news"))
+        assert self.listener.call("SUBSCRIBE", "news")[0] == b"subscribe"
 
     def ok(self, *command):
-        reply = uninterrupted(self.client.call(*command))
+        reply = self.client.call(*command)
         assert not isinstance(reply, Refused), (command[:2], reply)
         return reply
 
@@ -93,22 +83,16 @@ class Place:
             self.check_way(way, failing, code)
 
     def check_way(self, way, failing, code):
-        reply, cell = uninterrupted(way(self, self.commands(failing))), (way.__name__, failing[0], self.keys)
+        reply, cell = way(self, self.commands(failing)), (way.__name__, failing[0], self.keys)
         assert isinstance(reply, Refused) and re.search(code, str(reply)), (cell, str(reply)[:300])
         assert self.ok("GET", self.counter) == b"7", cell
         self.ok("PUBLISH", "news", "late")
         assert self.listener.read()[-1] == b"late", cell
 
     def check_amid_failovers(self, ways, failing, code):
-        """A full disk and damage make a leader hand over. The counter stays 7 in every attempt, also in an interrupted one."""
+        """A full disk and damage make a leader hand over. The counter stays 7."""
         for way in ways:
-
-            def is_checked(way=way):
-                self.connect()
-                self.check_way(way, failing, code)
-                return True
-
-            wait_until(is_checked, f"{way.__name__} meets the limit", ignore=(Interrupted, OSError))
+            self.check_way(way, failing, code)
 
 
 def alone(place, commands):
@@ -504,7 +488,7 @@ def test_a_new_leader_repeats_the_choices_of_the_trial(start_cluster):
         preparing.stop()
         signal.call("SUBSCRIBE", "go")
         assert client.read()[2] == 1
-    wait_until(lambda: place.ok("EXISTS", long), "the new leader serves", ignore=Interrupted)
+    assert place.ok("EXISTS", long)
     assert [place.ok("SMEMBERS", key) for key in sets] == [[b"1"]] * 4
     assert (place.ok("GET", place.subject), place.ok("STRLEN", long)) == (b"2", (2 << 20) + 1)
 
