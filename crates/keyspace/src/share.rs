@@ -158,6 +158,17 @@ impl Keyspace {
         share == Share::NONE || share.has_slot(self.first_slot(id))
     }
 
+    /// One bit for each physical database of a locked partition that is outside the share in force. Expiry and eviction leave these
+    /// alone during the hold of a split, because the child would not get the change, while a recovery would.
+    pub fn unserved(&self, partition: &Partition) -> u64 {
+        let share = self.share();
+        if !self.holds(partition.id()) {
+            return u64::MAX;
+        }
+        let moved = (0..DB_COUNT as u8).map(DbId).filter(|db| share.is_main && !share.has_db(*db));
+        moved.map(|db| 1 << partition.physical(db)).sum()
+    }
+
     /// The trials.
     pub fn trials(&self) -> Trials {
         let bits = self.share.trials.load(Ordering::Relaxed);

@@ -773,6 +773,9 @@ impl Node {
         let tx = Tx::begin_command(&self.keyspace, &self.journal, &[id], || Needs::Leader, begin, &mut spare);
         // Only the leader moves bodies into strings. Followers replicate that.
         let Ok(mut tx) = tx else { return 0 };
+        if tx.partitions().any(|partition| self.keyspace.unserved(partition) >> db & 1 == 1) {
+            return 0;
+        }
         let (count, freed) = tx.queue_spill_bodies(db, key, BODIES_PER_LOCK);
         let mut garbage = Vec::new();
         tx.commit(&mut garbage);

@@ -10,7 +10,7 @@ use engine::run::{Engine, Moment, Ran, Scratch, Verdict, resolve, run};
 use engine::runner::{Mode, Runner, Work};
 use env::Clock;
 use keyspace::access::AccessClock;
-use keyspace::{Begin, Tx};
+use keyspace::{Begin, Share, Tx};
 use std::cell::RefCell;
 use wire::args::{Args, ArgsQueue};
 use wire::reply::Protocol;
@@ -204,6 +204,27 @@ fn a_transaction_of_more_partitions_than_a_byte_counts_finds_its_keys() {
     }
     assert!(tx.commit(&mut garbage).wrote);
     assert_eq!(node.replayed().dump(), node.dump());
+}
+
+#[test]
+fn nothing_expires_in_a_database_that_a_split_holds() {
+    let mut node = Node::with_partitions(1);
+    let mut session = Node::connect(1);
+    for line in ["set stays v px 1", "select 1", "set moves v px 1", "set moves-too v px 1", "swapdb 1 2"] {
+        node.line(&mut session, line);
+    }
+    node.clock.advance_ms(10);
+    let clock = AccessClock { seconds: 0, frequency: None, random: 1 };
+    let removed_count = |share| {
+        let (mut spare, begin) = (Vec::new(), Begin { db: DbId(0), now: node.clock.wall_ms(), clock, no_touch: true });
+        let mut tx = Tx::begin(&node.keyspace, &node.journal, &[PartitionId(0)], begin, &mut spare);
+        tx.restrict_share(share);
+        let count = tx.remove_expired(100, 1 << 20);
+        tx.commit(&mut Vec::new());
+        count
+    };
+    assert_eq!(removed_count(Share::WHOLE.without(Share::of_database(DbId(2), false))), 1);
+    assert_eq!(removed_count(Share::WHOLE), 2);
 }
 
 #[test]

@@ -27,7 +27,7 @@ impl Tx<'_> {
         let reports = self.interests.wants_events();
         self.parts[0].attach_value();
         let Part { guard, effects, .. } = &mut self.parts[0];
-        let start = effects.len();
+        let (start, unserved) = (effects.len(), self.keyspace.unserved(guard));
         // Check this first: the last annotation may be removed below.
         let had_annotations = guard.has_annotations();
         let mut body = Vec::new();
@@ -35,6 +35,9 @@ impl Tx<'_> {
         let (version, job_count) = (guard.version().next(), &mut self.job_count);
         let mut next_number = || JobNumber::next_of(version, job_count);
         guard.each_expired(now, limit, |db, entry, expiring| {
+            if unserved >> db & 1 == 1 {
+                return ControlFlow::Continue(());
+            }
             // The transaction that has locked it runs at an earlier time.
             if locks.has_key(entry.key()) || unreadable.iter().any(|(of, key)| *of == db && key == entry.key()) {
                 return ControlFlow::Continue(());

@@ -219,8 +219,9 @@ impl Search<'_> {
 
     /// Evicts a victim in a transaction that has its partition, if it is [confirmed](Search::confirm). Returns whether it did.
     pub fn evict(&self, tx: &mut Tx<'_>, victim: &Victim) -> bool {
-        // A split may have taken the partition since the census.
-        if !self.keyspace.holds(victim.partition) {
+        // A split may have taken the key since the census.
+        let is_unserved = |partition| self.keyspace.unserved(partition) >> victim.db & 1 == 1;
+        if tx.partition(victim.partition).is_some_and(is_unserved) {
             return false;
         }
         let changed_bytes = tx.changed_bytes();
