@@ -239,7 +239,7 @@ def test_every_shard_is_recovered_to_a_time_across_a_failover(sharded, archive):
 
 
 @pytest.mark.long
-def test_recovery_does_not_cross_a_split_and_a_backup_follows_it(sharded, archive, tmp_path):
+def test_a_backup_follows_a_split_and_replaces_the_start_of_the_new_archive(sharded, archive, tmp_path):
     node, db = sharded.leader(), 5
     wait_until_archived(node)
     wait_for_base(node)
@@ -247,18 +247,21 @@ def test_recovery_does_not_cross_a_split_and_a_backup_follows_it(sharded, archiv
     call(node, db, "SET", "moved", "before")
     detach(sharded, db)
     call(node, db, "SET", "moved", "after")
+    wait_until(lambda: set(archive.glob("2*Z")) - earlier, "a backup follows")
+    wait_for_base(sharded.leader())
     wait_until_archived(sharded.leader())
-    assert (
-        run_larder("check", "--data-dir", shutil.copytree(archive, tmp_path / "log", ignore=unfinished)).returncode == 0
-    )
-    with restored(archive, "--until", "latest") as server:
+    copy = shutil.copytree(archive, tmp_path / "log", ignore=unfinished)
+    # An earlier release writes no such notes.
+    for note in copy.glob("log/shards/*/*/*.origin"):
+        note.unlink()
+    assert run_larder("check", "--data-dir", copy).returncode == 0
+    with restored(copy, "--until", "latest") as server:
         assert call(server, db, "GET", "moved") == b"after"
-    # Without the backup after the split, its shard has no base.
-    for later in set(archive.glob("2*Z")) - earlier:
-        shutil.rmtree(tmp_path / "log" / later.name)
-    result = run_larder("restore", tmp_path / "log", "--until", "latest", "--data-dir", tmp_path / "new")
+    for later in {backup.name for backup in copy.glob("2*Z")} - {backup.name for backup in earlier}:
+        shutil.rmtree(copy / later)
+    result = run_larder("restore", copy, "--until", "latest", "--data-dir", tmp_path / "new")
     assert (result.returncode, (tmp_path / "new").exists()) == (USAGE, False), result
-    with restored(tmp_path / "log", "--until", re.search("Use `--until (.*?)`", result.stderr)[1]) as server:
+    with restored(copy, "--until", re.search("Use `--until (.*?)`", result.stderr)[1]) as server:
         assert call(server, db, "GET", "moved") == b"before"
 
 

@@ -1,6 +1,5 @@
 //! Links and copies files.
 
-use crate::backup::inventory::segment_number;
 use env::{File, Pace, ReadMode};
 use node::cluster::files::CopiedFile;
 use node::key_files::is_key_file;
@@ -9,6 +8,11 @@ use std::io::{self, Write};
 use std::path::Path;
 
 const COPIED_BYTES: usize = 64 << 10;
+
+/// The number of the segment at `path` in a data directory. `None` for other files.
+pub fn segment_number(path: &str) -> Option<u32> {
+    path.strip_prefix(journal::JOURNAL_DIR)?.strip_prefix('/')?.strip_suffix(".seg")?.parse().ok()
+}
 
 /// Gives a file a second name, or copies it if that is not possible.
 pub fn link_or_copy(from: &Path, to: &Path) -> io::Result<()> {

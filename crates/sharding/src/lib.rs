@@ -26,5 +26,5 @@ pub mod reports;
 pub mod steps;
 pub mod transactions;
 
-pub use map::{PendingShard, ShardMap, activates, is_own_row};
+pub use map::{PendingShard, ShardMap, is_own_row, shard_in_row};
 pub use member::{ERA_SHIFT, NODE_BITS, era_of, member_on, node_of};

@@ -61,9 +61,10 @@ pub fn is_own_row(name: &[u8]) -> bool {
     name == SHARE_ROW || name == SPLIT_ROW || crate::transactions::is_row(name)
 }
 
-/// Whether a row of the catalog is that of a shard that serves. It is written when a split is complete.
-pub fn activates(name: &[u8], value: &[u8]) -> bool {
-    name.starts_with(SHARD.as_bytes()) && !value.contains(&b' ')
+/// The shard that a row of the catalog is about, and whether its split is complete.
+pub fn shard_in_row(name: &[u8], value: &[u8]) -> Option<(u32, bool)> {
+    let number = str::from_utf8(name.strip_prefix(SHARD.as_bytes())?).ok()?.parse().ok()?;
+    Some((number, !value.contains(&b' ')))
 }
 
 fn with_prefix<'r>(rows: &'r Rows, prefix: &'static str) -> impl Iterator<Item = (u32, Vec<&'r str>)> {

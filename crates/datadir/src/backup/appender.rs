@@ -70,10 +70,10 @@ impl Appender {
         Ok(())
     }
 
-    /// Makes the batches durable.
-    pub fn close(mut self) -> Result<(), journal::Error> {
+    /// Makes the batches durable. Returns the end of a member's log.
+    pub fn close(mut self) -> Result<Option<LogEnd>, journal::Error> {
         self.end_entry()?;
         self.journal.sync()?;
-        self.journal.close()
+        self.journal.close().map(|()| self.log_end)
     }
 }

@@ -19,6 +19,7 @@ use super::log::POSITION_PATH;
 use super::log::chunk::Chunk;
 use super::time::{Until, end_of, name_of, second_of};
 use super::{all, node_of, read_manifest, second_in_name};
+use crate::files::segment_number;
 use journal::{JOURNAL_DIR, SegmentId, segment_path};
 use node::manifest::MANIFEST_PATH;
 use std::collections::{BTreeMap, BTreeSet};
@@ -148,11 +149,6 @@ impl Source {
     fn run_from(&self, first: u32) -> Option<u32> {
         (first..=u32::MAX).take_while(|number| self.segments.contains_key(number)).last()
     }
-}
-
-/// The number of the segment at `path` in a data directory. `None` for other files.
-pub fn segment_number(path: &str) -> Option<u32> {
-    path.strip_prefix(JOURNAL_DIR)?.strip_prefix('/')?.strip_suffix(".seg")?.parse().ok()
 }
 
 /// The numbers of the segment files in a backup or an archive, ascending.

@@ -52,22 +52,22 @@ fn raised(highest: Version, written: TimeMs, now: TimeMs) -> Version {
     Version(u64::try_from(start).map_or(limit, |start| start.min(limit)))
 }
 
-/// The greatest version in the checkpoints, and where the replay starts.
-fn read_checkpoints(dir: &Path, manifest: &Manifest) -> Result<(Version, Option<Position>), Error> {
-    let (mut highest, mut starts) = (Version(0), Vec::new());
-    for id in (0..manifest.partition_count).map(PartitionId) {
+/// The version of each partition's checkpoint, and where the replay starts.
+pub(super) fn read_checkpoints(dir: &Path, partition_count: u16) -> Result<(Vec<Version>, Option<Position>), Error> {
+    let (mut versions, mut starts) = (vec![Version(0); partition_count.into()], Vec::new());
+    for id in (0..partition_count).map(PartitionId) {
         let (path, mut bytes) = (dir.join(node::open::checkpoint_path(id)), Vec::new());
         match File::open(&path).and_then(|file| file.take(CHECKPOINT_HEAD_BYTES).read_to_end(&mut bytes)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => starts.push(Position::ZERO),
             read => {
                 read.at(&path)?;
                 let header = checkpoint::read_header(&bytes).map_err(|_| Error::damaged(&path, "invalid header"))?;
-                highest = highest.max(header.start_version);
+                versions[id.index()] = header.start_version;
                 starts.push(header.start);
             }
         }
     }
-    Ok((highest, starts.into_iter().min().filter(|start| *start != Position::ZERO)))
+    Ok((versions, starts.into_iter().min().filter(|start| *start != Position::ZERO)))
 }
 
 /// The greatest version in the journal from `start` on, and the time of the last batch, or else of the first record. Later
@@ -103,14 +103,15 @@ pub(super) fn raise(dir: &Path) -> Result<(), Error> {
     if is_member && !owns_log(&disk, &manifest)? {
         return Ok(());
     }
-    let (checkpointed, start) = read_checkpoints(dir, &manifest)?;
+    let (checkpointed, start) = read_checkpoints(dir, manifest.partition_count)?;
     let (journaled, mut written) = read_journal(&disk, start)?;
     if journaled == Version(0) {
         // The checkpoints have the last write.
         written = read_journal(&disk, start.map(|start| Position { offset: HEADER_BYTES, ..start }))?.1;
     }
     let (written, now) = (written.unwrap_or(manifest.created), RealClock::new().wall_ms());
-    let (version, time) = (raised(checkpointed.max(journaled), written, now), written.max(now));
+    let (version, time) =
+        (raised(checkpointed.into_iter().fold(journaled, Version::max), written, now), written.max(now));
     let (kind, body) = match manifest.partition_count {
         1 => (RecordKind::Batch, Vec::new()),
         count => {
@@ -125,7 +126,8 @@ pub(super) fn raise(dir: &Path) -> Result<(), Error> {
     let log_end = is_member.then(|| blob_files::log_end(&disk, manifest.partition_count)).transpose()?;
     let mut out = Appender::open_from(dir, log_end, start, SEGMENT_BYTES)?;
     let head = RecordHead { kind, partition: PartitionId(0), version, time, term: 0 };
-    Ok(out.push(head, &body).and_then(|()| out.close()).map_err(OpenError::from)?)
+    out.push(head, &body).and_then(|()| out.close()).map_err(OpenError::from)?;
+    Ok(())
 }
 
 /// Raises the versions of the node or replica in `dir` after a rescue or a repair. If it is damaged, its repair does that.

@@ -5,15 +5,17 @@
 //!
 //! Invariant: an entry is returned only if it is committed, and follows the previous one by index and term.
 
+use base::TimeMs;
 use cluster::member::view::await_applied;
 use datadir::backup::blob_archive::Named;
 use datadir::backup::checksum::Checksum;
 use datadir::backup::error::{At, Error};
 use datadir::backup::log::chunk::{Chunk, Head, Mark};
 use datadir::backup::log::lineage::Fingerprint;
-use datadir::backup::log::server_id;
+use datadir::backup::log::{server_id, splits};
 use env::{Disk, RealDisk};
 use journal::{HEADER_BYTES, Journal, Position, Record, SegmentId, segment_path};
+use keyspace::Share;
 use node::manifest::Features;
 use node::{Node, blob_files};
 use replication::{Entry, EntryRecord, LogEnd};
@@ -141,6 +143,36 @@ pub fn ensure_ends_with(
     }
     reader.check_generation(journal)?;
     if is_same { Ok(()) } else { Err(Error::Diverged) }
+}
+
+/// The batch with which a shard began to serve.
+pub struct Activation {
+    /// The entry before it.
+    pub after: Mark,
+    pub time: TimeMs,
+    pub share: Share,
+}
+
+/// Finds the activation of a shard among its entries up to `applied`. `None` if the journal no longer has it.
+pub fn find_activation(journal: &Journal, applied: u64) -> Result<Option<Activation>, Error> {
+    // Entry 1 has no such record. The segments before entry 2 may be the parent's, with the entries of another log.
+    let mut reader = EntryReader::after(journal, Mark { position: 1, check: 0 })?;
+    reader.scan_to(journal, journal.tail().min(first_in(reader.scanned.segment.next())))?;
+    // The records of the first entry may be in a segment that is gone.
+    let Some(first) = reader.pending.pop_front() else { return Ok(None) };
+    reader.last = Mark { position: first.entry.index, check: first.entry.term };
+    let mut found = None;
+    while found.is_none() && reader.last.position < applied {
+        let after = reader.last;
+        let Some(entry) = reader.next(journal, applied)? else { break };
+        let read = entry.each_record(journal, Position::ZERO, &mut |_, record| {
+            let share = splits::activated_share(&record.head, record.body);
+            found = found.take().or(share.map(|share| Activation { after, time: record.head.time, share }));
+            Ok(())
+        });
+        read.map_err(journal_error)?;
+    }
+    reader.check_generation(journal).map(|()| found)
 }
 
 /// Reads the committed entries of a member, in order.

@@ -14,7 +14,7 @@
 use super::archived_blobs::{Retained, store_all};
 use super::history::{self, stream_of};
 use super::jobs::{Archiving, archive_interval};
-use super::log_reader::{EntryReader, ensure_ends_with, features_of, read_journal};
+use super::log_reader::{EntryReader, ensure_ends_with, features_of, find_activation, read_journal};
 use super::own_backups;
 use super::sharing::{self, Watch};
 use super::status::Status;
@@ -25,6 +25,7 @@ use datadir::backup::error::{At, Error};
 use datadir::backup::log::chunk::{Chunk, Head, Mark};
 use datadir::backup::log::forks::{Backlog, Fork};
 use datadir::backup::log::lineage::{self, Fingerprint};
+use datadir::backup::log::splits::{Origin, has_origin};
 use datadir::backup::log::{Backup, Chain, POSITION_PATH, read_chunk, server_id, shards};
 use datadir::backup::staging::Staging;
 use datadir::backup::storage::Storage;
@@ -193,6 +194,12 @@ impl<'s> LogArchive<'s> {
         let newest = Chain::list(&self.storage, shard)?.into_iter().rfind(|chain| chain.stream == stream);
         let mut chain = newest.map(|chain| chain.load(&self.storage)).transpose()?;
         let horizon = self.horizon(is_last)?;
+        // A writer may have stopped between the tip and the note of the origin.
+        let is_new = chain.as_ref().is_none_or(|chain| chain.origin.is_none() && chain.starts.is_empty());
+        let begun = chain.as_ref().map(|chain| chain.begun);
+        if is_new && horizon.until_ms.is_some() && self.begin_at_activation(begun, horizon)? {
+            return Ok(None);
+        }
         let continued = match &mut chain {
             None => Err(Error::Diverged),
             Some(chain) if horizon.until_ms.is_none() => self.follow(chain, horizon, is_last),
@@ -245,6 +252,31 @@ impl<'s> LogArchive<'s> {
             return Ok(());
         }
         Backlog { start: chunk.head.start, covered_ms, archived_ms: self.server.now().0 }.write(&self.storage, chain)
+    }
+
+    /// Starts the chain of a new shard with its activation, so that the earlier backups can be recovered across its split. Returns
+    /// false if there is no such backup, or if the journal no longer has the activation. `begun` is that of an empty chain.
+    fn begin_at_activation(&mut self, begun: Option<i64>, horizon: Horizon) -> Result<bool, Error> {
+        let (shard, main_stream) = (self.server.shard(), stream_of(self.server.main()));
+        let is_earlier = |backup: &Backup| {
+            backup.head.is_some_and(|head| head.stream == main_stream) && !backup.shards.contains_key(&shard)
+        };
+        let Some(earlier) = Backup::all(&self.storage)?.into_iter().rfind(is_earlier) else { return Ok(false) };
+        // A rescued shard has another stream, and may have lost writes.
+        if begun.is_some_and(|begun| begun != earlier.taken) || has_origin(&self.storage, shard, main_stream)? {
+            return Ok(false);
+        }
+        let activation = match find_activation(&self.server.node.journal, horizon.position) {
+            Ok(Some(activation)) => activation,
+            Ok(None) | Err(Error::Damaged(_) | Error::Diverged) => return Ok(false),
+            Err(error) => return Err(error),
+        };
+        let (stream, end) = (stream_of(self.server), activation.after);
+        let mut chain = Chain::new(shard, stream, earlier.taken);
+        chain.tip = Head { stream, end, until_ms: activation.time.0 - 1, ..Head::default() };
+        self.storage.replace(&chain.tip_path(), chain.tip.encode_end())?;
+        Origin { stream: main_stream, share: activation.share, start: end.position }.write(&self.storage, &chain)?;
+        self.append(&mut chain, horizon).map(|()| true)
     }
 
     /// Starts a chain of a shard from the oldest backup after `begun` that its journal continues, or else asks for a backup.
@@ -396,8 +428,18 @@ impl<'s> LogArchive<'s> {
             tracing::warn!("point-in-time recovery has no backup to start from; writing one");
             return self.write_base().map(drop);
         };
-        // Recovery cannot cross a split.
-        let (status, numbers) = (Status::of(self.server), self.server.shards().stable_numbers());
+        // A backup need not have the shards whose splits a recovery can repeat.
+        let (status, mut repeated) = (Status::of(self.server), Vec::new());
+        let numbers = self.server.shards().stable_numbers();
+        for shard in numbers.iter().flatten() {
+            if backups.iter().any(|backup| !backup.shards.contains_key(shard))
+                && has_origin(&self.storage, *shard, chain.stream)?
+            {
+                repeated.push(*shard);
+            }
+        }
+        let numbers: Option<Vec<u32>> =
+            numbers.map(|numbers| numbers.into_iter().filter(|shard| !repeated.contains(shard)).collect());
         let is_base = |backup: &&Backup| chain.position_of(backup).is_some() && !backup.lacks_shards(numbers.clone());
         status.note_archive_start(backups.iter().find(is_base).map(|backup| backup.first_ms().div_euclid(1000)));
         status.note_backup(newest.taken);

@@ -20,7 +20,6 @@ use datadir::backup::error::{At, Error};
 use datadir::backup::file_list::{
     COPY_PATH, FORKED_PATH, FileList, INCOMPLETE_PATH, KEEP_PATH, Kind, LIST_PATH, STANDALONE_PATH,
 };
-use datadir::backup::inventory::segment_number;
 use datadir::backup::log::{self, Backup, POSITION_PATH};
 use datadir::backup::s3::Bucket;
 use datadir::backup::s3::upload::Upload;
@@ -28,6 +27,7 @@ use datadir::backup::staging::Staging;
 use datadir::backup::storage::{Storage, as_url};
 use datadir::backup::time::{name_of, second_of};
 use datadir::backup::{DRAFT, LOCK_PATH, node_of, shards};
+use datadir::files::segment_number;
 use datadir::files::{copy_prefix, has_bytes, link_snapshot};
 use datadir::layout::dir_of;
 use env::{DirLock, Disk, LockError, Pace, RealDisk};

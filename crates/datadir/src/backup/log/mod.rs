@@ -13,8 +13,10 @@
 //! |---|---|
 //! | `chunk.rs` | the format of the files |
 //! | `restore.rs` | chooses a backup, and replays the archive into it |
+//! | `replay.rs` | appends the batches of one chain |
 //! | `lineage.rs` | whether a backup has the writes of a chain, or those of a snapshot |
 //! | `shards.rs` | what differs for the shards other than 0 |
+//! | `splits.rs` | recovery across a split |
 //! | `forks.rs` | where a cluster and its snapshot may both have written |
 //! | `markers.rs` | the members that do not share the archive |
 //! | `verify.rs` | `larder check` |
@@ -28,12 +30,15 @@ pub mod chunk;
 pub mod forks;
 pub mod lineage;
 pub mod markers;
+mod replay;
 pub mod restore;
 pub mod shards;
+pub mod splits;
 pub mod verify;
 
 use self::chunk::{Chunk, Head, Mark};
 use self::forks::Backlog;
+use self::splits::Origin;
 use super::blob_archive::BLOBS_DIR;
 use super::error::{At, Error};
 use super::file_list::{INCOMPLETE_PATH, KEEP_PATH, LIST_PATH, STANDALONE_PATH};
@@ -183,6 +188,8 @@ pub struct Chain {
     pub starts: Vec<u64>,
     /// The chunks that were archived long after their writes.
     backlogs: Vec<Backlog>,
+    /// `None` unless it begins with the activation of its shard.
+    pub origin: Option<Origin>,
     /// Where and when it ends.
     pub tip: Head,
     /// Why its end is not known. `tip` is an earlier position then.
@@ -193,7 +200,8 @@ impl Chain {
     /// An empty chain that starts at the backup of the second `begun`.
     pub fn new(shard: u32, stream: u128, begun: i64) -> Chain {
         let dir = format!("{}/{stream:032x}.{}", shards::log_dir(shard), name_of(begun));
-        Chain { dir, stream, begun, starts: Vec::new(), backlogs: Vec::new(), tip: Head::default(), damage: None }
+        let (starts, backlogs) = Default::default();
+        Chain { dir, stream, begun, starts, backlogs, origin: None, tip: Head::default(), damage: None }
     }
 
     /// The chains of a shard, oldest first. They are not loaded yet.
@@ -220,6 +228,7 @@ impl Chain {
         let names = storage.list(&self.dir)?;
         self.starts = names.iter().filter_map(start).collect();
         self.backlogs = names.iter().filter_map(|name| Backlog::parse(name)).collect();
+        self.origin = names.iter().find_map(|name| Origin::parse(name));
         (self.tip, self.damage) = (tip.unwrap_or_default(), None);
         // A writer may have stopped between a chunk and the tip, or a slow one may have written an old tip.
         for start in self.starts.iter().rev().take_while(|start| self.tip.end.position <= **start) {
@@ -343,7 +352,8 @@ pub fn continues(dir: &Path) -> Result<bool, Error> {
 /// Removes the chunks and chains of `stream` that no recovery from the `kept` backups reads.
 pub fn remove_unneeded(storage: &Storage, stream: u128, kept: &[Backup]) -> Result<(), Error> {
     let newest = kept.last().into_iter().flat_map(|backup| &backup.shards);
-    for (shard, head) in newest {
+    // A recovery from an earlier backup repeats the split, and needs all that follows.
+    for (shard, head) in newest.filter(|(shard, _)| kept.iter().all(|backup| backup.shards.contains_key(shard))) {
         let parts: Vec<Backup> = kept.iter().filter_map(|backup| backup.of_shard(*shard)).collect();
         remove_unneeded_of(storage, *shard, head.stream, &parts)?;
     }

@@ -6,12 +6,12 @@
 //! In the backup of a member, the batches become new entries after its last one. Changes of the membership are left out,
 //! because the result is the only member of a new cluster.
 
-use super::chunk::Head;
+use super::chunk::{Head, Mark};
 use super::forks::{self, Backlog, Fork};
 use super::lineage::{Comparison, Lineage};
+use super::replay::{Found, Replay};
+use super::splits::{Child, Origin};
 use super::{Backup, Chain, POSITION_PATH, shards};
-use crate::backup::appender::Appender;
-use crate::backup::blob_archive::{self, Named};
 use crate::backup::checksum::Checksum;
 use crate::backup::destination::Destination;
 use crate::backup::error::{At, Error};
@@ -22,8 +22,7 @@ use crate::backup::storage::Storage;
 use crate::backup::time::{Until, name_of};
 use crate::backup::{decode_manifest, read_manifest, write_atomically};
 use crate::layout::{dir_of, replica_dirs};
-use base::{BlobFileId, TimeMs};
-use node::OpenError;
+use base::TimeMs;
 use node::manifest::{Features, MANIFEST_PATH, Manifest};
 use replication::{FEATURES_PATH, LogEnd, decode_features, encode_features};
 use std::collections::{BTreeMap, BTreeSet};
@@ -78,17 +77,34 @@ impl<'s> LogInventory<'s> {
         self
     }
 
-    /// The chain that continues another shard of `backup` furthest.
+    /// The chain that continues another shard of `backup` furthest, or with which a later shard begins.
     fn chain_of_shard(&self, backup: &Backup, shard: u32) -> Option<&Chain> {
-        self.shards.get(&shard)?.chain_of(&backup.of_shard(shard)?)
+        let inventory = self.shards.get(&shard)?;
+        let Some(part) = backup.of_shard(shard) else {
+            let stream = backup.head.filter(|_| !backup.is_standalone)?.stream;
+            return inventory.chains.iter().find(|chain| chain.origin.is_some_and(|origin| origin.stream == stream));
+        };
+        inventory.chain_of(&part)
+    }
+
+    /// How the shards have begun that were split off after `backup`.
+    fn origins(&self, backup: &Backup) -> BTreeMap<u32, Origin> {
+        let later = self.shards.keys().filter(|shard| !backup.shards.contains_key(shard));
+        later.filter_map(|shard| Some((*shard, self.chain_of_shard(backup, *shard)?.origin?))).collect()
+    }
+
+    /// The chain of each shard other than 0 that a recovery from `backup` may have.
+    fn other_chains(&self, backup: &Backup) -> Vec<Option<&Chain>> {
+        let shards = backup.shards.keys().copied().chain(self.origins(backup).into_keys());
+        shards.map(|shard| self.chain_of_shard(backup, shard)).collect()
     }
 
     /// The time after which the archives of the shards of `backup` may have the writes of two clusters.
     fn mixed_after(&self, backup: &Backup) -> Option<i64> {
-        let stream = backup.head.filter(|_| !backup.shards.is_empty())?.stream;
+        let others = self.other_chains(backup);
+        let stream = backup.head.filter(|_| !others.is_empty())?.stream;
         let since_ms = forks::mixed_after(&self.forks, stream, self.archived_ms(backup))?;
-        let others = backup.shards.keys().filter_map(|shard| self.chain_of_shard(backup, *shard));
-        let chains: Vec<&Chain> = others.chain(self.chain_of(backup)).collect();
+        let chains: Vec<&Chain> = others.into_iter().flatten().chain(self.chain_of(backup)).collect();
         // The writer of the shortest chain may have stopped before the other cluster accepted its first write.
         let after_ms = chains.iter().map(|chain| chain.tip.until_ms).fold(since_ms, i64::min);
         Some(forks::before_backlogs(chains.iter().flat_map(|chain| &chain.backlogs).copied().collect(), after_ms))
@@ -106,7 +122,7 @@ impl<'s> LogInventory<'s> {
 
     /// The earliest end of the archives that continue the shards of `backup`.
     fn archived_ms(&self, backup: &Backup) -> i64 {
-        let others = backup.shards.keys().map(|shard| self.chain_of_shard(backup, *shard));
+        let others = self.other_chains(backup).into_iter();
         let ends =
             others.chain([self.chain_of(backup)]).map(|chain| chain.map_or(i64::MIN, |chain| chain.tip.until_ms));
         ends.min().unwrap_or(i64::MIN)
@@ -192,7 +208,7 @@ impl<'s> LogInventory<'s> {
 
     /// The directories of the chains that continue the shards of `backup`.
     fn chains_of(&self, backup: &Backup) -> Vec<Option<&str>> {
-        let others = backup.shards.keys().map(|shard| self.chain_of_shard(backup, *shard));
+        let others = self.other_chains(backup).into_iter();
         others.chain([self.chain_of(backup)]).map(|chain| Some(chain?.dir.as_str())).collect()
     }
 
@@ -295,8 +311,9 @@ impl<'s> LogInventory<'s> {
             return Err(Error::damaged(&path, "missing or damaged"));
         }
         // A backup stands for its second if an archive lacks the rest of that. Then no shard may go further.
-        let is_replayed =
-            base.shards.is_empty() || time.0 == i64::MAX && !self.is_doubtful(base) || time.0 <= self.reach_ms(base);
+        let is_replayed = self.other_chains(base).is_empty()
+            || time.0 == i64::MAX && !self.is_doubtful(base)
+            || time.0 <= self.reach_ms(base);
         let ends = if time.0 == i64::MAX {
             self.common_ends(base, &destination.dir, manifest.features)?
         } else {
@@ -311,28 +328,23 @@ impl<'s> LogInventory<'s> {
             )
         }));
         let time = mixed_after.map_or(time, TimeMs);
+        let (origins, children, planned) = (self.origins(base), BTreeMap::new(), BTreeMap::new());
+        let mut recovery = Recovery { inventory: self, base, time, ends, origins, children, planned };
         for (shard, head) in base.shards.iter().filter(|_| is_replayed) {
-            self.recover_shard(
-                base,
-                (*shard, *head),
-                (time, ends.get(shard).copied()),
-                &mut destination,
-                &mut restored,
-            )?;
+            let log_end = LogEnd { index: head.end.position, term: head.end.check };
+            recovery.continue_shard((*shard, log_end), None, &mut destination, &mut restored)?;
         }
         if let (Some(chain), Some(head), true) = (self.chain_of(base), base.head, is_replayed) {
-            let is_member = manifest.features.has(Features::CLUSTER);
-            restored.notices.extend(ends.get(&0).map(|common| end_notice(base, 0, chain, Some(*common))));
-            let time = ends.get(&0).map_or(time, |end| time.min(*end));
-            let end = chain.end_position(time.0, self.mixed_after(base));
-            let mut replay = Replay { storage: self.storage, chain, end, is_member, found: Found::default() };
-            replay.append_to(head, time, &mut destination, Path::new(""))?;
-            replay.add_blobs(&mut destination, &mut restored)?;
-            let features = replay.found.features;
-            manifest.features = manifest.features.with(features);
-            if is_member {
-                enable(features, &mut destination)?;
-            }
+            recovery.continue_main((chain, head), &mut manifest, &mut destination, &mut restored)?;
+        }
+        if let Some(split) = recovery.partial_split() {
+            drop(destination);
+            let time = TimeMs(self.reach_ms(base).clamp(base.first_ms().min(split.0 - 1), split.0 - 1));
+            let until = Until::Millisecond(time.0);
+            let gap = (choice.time.0 == i64::MAX)
+                .then(|| format!("the archive has only a part of a split, so the writes after {until} are left out"));
+            let state = format!("to the state at {until}, before a split");
+            return self.recover_from(base, &Choice { base: base.clone(), time, state, gap }, data_dir);
         }
         if mixed_after.is_none() && is_replayed {
             restored.notices.extend(self.unconfirmed_notice(base, time));
@@ -353,10 +365,16 @@ impl<'s> LogInventory<'s> {
     /// A snapshot that has not yet reached that chain leaves the same files as a failover, so these writes are not left out.
     fn unconfirmed_notice(&self, base: &Backup, time: TimeMs) -> Option<String> {
         let shortest_ms = self.archived_ms(base);
-        if base.shards.is_empty() || shortest_ms == i64::MIN {
+        if self.other_chains(base).is_empty() || shortest_ms == i64::MIN {
             return None;
         }
-        let others = base.shards.iter().filter_map(|(shard, head)| self.chain_of_shard(base, *shard).zip(Some(*head)));
+        // If all writes of a new shard are late, they count as those of a new leader.
+        let begun = self
+            .origins(base)
+            .into_iter()
+            .map(|(shard, origin)| (shard, Head { end: Mark { position: origin.start, check: 0 }, ..Head::default() }));
+        let heads = base.shards.iter().map(|(shard, head)| (*shard, *head)).chain(begun);
+        let others = heads.filter_map(|(shard, head)| self.chain_of_shard(base, shard).zip(Some(head)));
         let chains: Vec<(&Chain, Head)> = others.chain(self.chain_of(base).zip(base.head)).collect();
         let backlogs: Vec<Backlog> = chains.iter().flat_map(|(chain, _)| &chain.backlogs).copied().collect();
         let has_backlog = backlogs.iter().any(|backlog| shortest_ms <= backlog.archived_ms);
@@ -386,6 +404,7 @@ impl<'s> LogInventory<'s> {
             let disk: Arc<dyn env::Disk> = Arc::new(env::RealDisk::open(&dir).at(&dir)?);
             groups.insert(shard, Some(node::stored_share::read(&disk, &read_manifest(&dir)?)?.db()));
         }
+        groups.extend(self.origins(base).into_iter().map(|(shard, origin)| (shard, Some(origin.share.db()))));
         if 1 < groups.len() {
             let chains = groups.keys().filter_map(|shard| chain_of(*shard));
             let partners =
@@ -402,42 +421,126 @@ impl<'s> LogInventory<'s> {
         Ok(groups.iter().filter_map(common).collect())
     }
 
-    /// Continues a shard other than 0 up to `time`, or else up to the end that it shares with others.
-    fn recover_shard(
-        &self,
-        base: &Backup,
-        (shard, head): (u32, Head),
-        (time, common_end): (TimeMs, Option<TimeMs>),
+    /// The error for a time that cannot be recovered. `other_ranges` can be recovered without a log archive.
+    pub fn refusal(&self, until: Until, other_ranges: Vec<(i64, i64)>) -> Error {
+        let ranges = describe_ranges([self.ranges(), other_ranges].concat());
+        Error::Refused(format!("{} cannot recover {until}; {ranges}", self.storage.root().display()))
+    }
+}
+
+/// A recovery that has copied its backup.
+struct Recovery<'r> {
+    inventory: &'r LogInventory<'r>,
+    base: &'r Backup,
+    time: TimeMs,
+    /// The shards that end earlier, because they share transactions with others.
+    ends: BTreeMap<u32, TimeMs>,
+    origins: BTreeMap<u32, Origin>,
+    /// When each new shard was split off.
+    children: BTreeMap<u32, TimeMs>,
+    /// See [`Found::planned`].
+    planned: BTreeMap<u32, Option<TimeMs>>,
+}
+
+impl Recovery<'_> {
+    /// The earliest step of a split whose previous step is missing. The archives of the parent and of shard 0 may end at different
+    /// times, and the clocks of their leaders may differ.
+    fn partial_split(&self) -> Option<TimeMs> {
+        let unplanned = self.children.iter().filter(|(shard, _)| !self.planned.contains_key(shard));
+        let is_known = |shard| self.children.contains_key(shard) || self.base.shards.contains_key(shard);
+        let undecided = self.planned.iter().filter(|(shard, _)| !is_known(*shard)).filter_map(|(_, at)| *at);
+        unplanned.map(|(_, at)| *at).chain(undecided).min()
+    }
+
+    fn time_of(&self, shard: u32) -> TimeMs {
+        self.ends.get(&shard).map_or(self.time, |end| self.time.min(*end))
+    }
+
+    fn replay<'c>(&'c self, shard: u32, chain: &'c Chain, after: u64, manifest: &Manifest) -> Replay<'c> {
+        Replay {
+            storage: self.inventory.storage,
+            chain,
+            after,
+            end: chain.end_position(self.time_of(shard).0, self.inventory.mixed_after(self.base)),
+            log_end: None,
+            partition_count: manifest.partition_count,
+            origins: &self.origins,
+            child: None,
+            found: Found::default(),
+        }
+    }
+
+    /// Continues shard 0, or a single node.
+    fn continue_main(
+        &mut self,
+        (chain, head): (&Chain, Head),
+        manifest: &mut Manifest,
         destination: &mut Destination,
         restored: &mut Restored,
     ) -> Result<(), Error> {
-        let Some(chain) = self.chain_of_shard(base, shard) else {
-            let dir = self.storage.locate(&base.name);
+        let is_member = manifest.features.has(Features::CLUSTER);
+        restored.notices.extend(self.ends.get(&0).map(|common| end_notice(self.base, 0, chain, Some(*common))));
+        let log_end = is_member.then_some(LogEnd { index: head.end.position, term: head.end.check });
+        let mut replay = Replay { log_end, ..self.replay(0, chain, head.end.position, manifest) };
+        replay.append_to(self.time_of(0), destination, Path::new(""))?;
+        replay.add_blobs(destination, restored)?;
+        manifest.features = manifest.features.with(replay.found.features);
+        if is_member {
+            enable(replay.found.features, destination)?;
+        }
+        let Found { children, planned, .. } = replay.found;
+        self.planned = planned;
+        self.continue_children(&children, manifest, destination, restored)
+    }
+
+    /// Continues a shard other than 0, whose log ends at `log_end`.
+    fn continue_shard(
+        &mut self,
+        (shard, log_end): (u32, LogEnd),
+        child: Option<&Child>,
+        destination: &mut Destination,
+        restored: &mut Restored,
+    ) -> Result<(), Error> {
+        let Some(chain) = self.inventory.chain_of_shard(self.base, shard) else {
+            let dir = self.inventory.storage.locate(&self.base.name);
             restored.gaps.push(format!(
                 "no archive continues shard {shard} of {}, so its later writes are missing",
                 dir.display()
             ));
             return Ok(());
         };
-        if time.0 == i64::MAX {
+        if self.time.0 == i64::MAX {
             chain.damage.clone().map_or(Ok(()), |damage| Err(Error::Damaged(damage)))?;
-            restored.notices.push(end_notice(base, shard, chain, common_end));
+            restored.notices.push(end_notice(self.base, shard, chain, self.ends.get(&shard).copied()));
         }
-        let time = common_end.map_or(time, |end| end.min(time));
         let relative = dir_of(Path::new(""), shard);
-        let end = chain.end_position(time.0, self.mixed_after(base));
-        let mut replay = Replay { storage: self.storage, chain, end, is_member: true, found: Found::default() };
-        replay.append_to(head, time, destination, &relative)?;
-        let dir = destination.dir.join(relative);
+        let dir = destination.dir.join(&relative);
         let mut manifest = read_manifest(&dir)?;
+        let after = self.origins.get(&shard).map_or(log_end.index, |origin| origin.start);
+        let mut replay = Replay { log_end: Some(log_end), child, ..self.replay(shard, chain, after, &manifest) };
+        replay.append_to(self.time_of(shard), destination, &relative)?;
         manifest.features = manifest.features.with(replay.found.features);
-        write_atomically(&dir, MANIFEST_PATH, &manifest.encode())
+        write_atomically(&dir, MANIFEST_PATH, &manifest.encode())?;
+        let children = replay.found.children;
+        self.continue_children(&children, &manifest, destination, restored)
     }
 
-    /// The error for a time that cannot be recovered. `other_ranges` can be recovered without a log archive.
-    pub fn refusal(&self, until: Until, other_ranges: Vec<(i64, i64)>) -> Error {
-        let ranges = describe_ranges([self.ranges(), other_ranges].concat());
-        Error::Refused(format!("{} cannot recover {until}; {ranges}", self.storage.root().display()))
+    fn continue_children(
+        &mut self,
+        children: &[Child],
+        parent: &Manifest,
+        destination: &mut Destination,
+        restored: &mut Restored,
+    ) -> Result<(), Error> {
+        let manifest = Manifest { features: parent.features.without(Features::BLOBS), ..*parent };
+        for child in children {
+            self.children.insert(child.shard, child.time);
+            let relative = dir_of(Path::new(""), child.shard);
+            destination.add_file(relative.join(MANIFEST_PATH))?;
+            write_atomically(&destination.dir.join(relative), MANIFEST_PATH, &manifest.encode())?;
+            self.continue_shard((child.shard, child.log_end), Some(child), destination, restored)?;
+        }
+        Ok(())
     }
 }
 
@@ -495,92 +598,4 @@ fn enable(features: Features, destination: &mut Destination) -> Result<(), Error
     }
     let before = fs::read(destination.add_file(FEATURES_PATH)?).ok().and_then(|bytes| decode_features(&bytes).ok());
     write_atomically(&destination.dir, FEATURES_PATH, &encode_features(bits | before.unwrap_or(0)))
-}
-
-/// What the replayed batches need.
-#[derive(Default)]
-struct Found {
-    named: Named,
-    /// The start of the chunk that named each blob file.
-    chunks: BTreeMap<BlobFileId, u64>,
-    features: Features,
-}
-
-/// Continues a copy of a backup with the batches of a chain.
-struct Replay<'r> {
-    storage: &'r Storage,
-    chain: &'r Chain,
-    /// The position after which the chain is not used.
-    end: u64,
-    is_member: bool,
-    found: Found,
-}
-
-impl Replay<'_> {
-    /// As [`Replay::append`], to the directory `relative` of a restore.
-    fn append_to(
-        &mut self,
-        base: Head,
-        time: TimeMs,
-        destination: &mut Destination,
-        relative: &Path,
-    ) -> Result<(), Error> {
-        let appended = self.append(base, time, &destination.dir.join(relative));
-        destination.add_segments(relative).and(appended)
-    }
-
-    /// Appends the batches after `base`, up to the first one that is later than `time`.
-    fn append(&mut self, base: Head, time: TimeMs, dir: &Path) -> Result<(), Error> {
-        let (chain, after) = (self.chain, base.end.position);
-        if self.end <= after {
-            return Ok(());
-        }
-        let log_end = self.is_member.then_some(LogEnd { index: after, term: base.end.check });
-        let mut out = Appender::open(dir, log_end)?;
-        let mut start = chain.starts.iter().copied().rfind(|start| *start <= after).unwrap_or(after);
-        // A chunk is read only if it can have a batch up to `time`, so later damage does not matter.
-        'chunks: while start < self.end {
-            let chunk = chain.chunk(self.storage, start)?;
-            if let Some(features) = chunk.head.features.unknown() {
-                return Err(OpenError::Features { features }.into());
-            }
-            self.found.features = self.found.features.with(chunk.head.features);
-            for batch in chunk.batches().filter(|batch| after < batch.position) {
-                if time < batch.head.time {
-                    break 'chunks;
-                }
-                shards::ensure_no_split(&batch)?;
-                out.push(batch.head, batch.body).map_err(OpenError::from)?;
-                let mut named = Named::default();
-                named.note(&batch.head, batch.body);
-                self.found.chunks.extend(named.kept.iter().map(|id| (*id, start)));
-                self.found.named.kept.extend(named.kept);
-                self.found.named.dropped.extend(named.dropped);
-            }
-            if time.0 <= chunk.head.until_ms && after <= chunk.head.end.position {
-                break;
-            }
-            start = chunk.head.end.position;
-        }
-        Ok(out.close().map_err(OpenError::from)?)
-    }
-
-    fn add_blobs(&self, destination: &mut Destination, restored: &mut Restored) -> Result<(), Error> {
-        for id in self.found.named.missing_in(&destination.dir) {
-            let [home, ..] = blobs::places(id);
-            let (from, to) =
-                (format!("{}/{id}", self.chain.blobs_dir(self.found.chunks[&id])), destination.add_file(home)?);
-            self.storage.download(&from, &to)?;
-            if 0 < fs::metadata(&to).at(&to)?.len() {
-                blob_archive::verify(id, &to, &self.storage.locate(&from))?;
-                continue;
-            }
-            fs::remove_file(&to).at(&to)?;
-            // For a single node, the final check names the blob.
-            if self.is_member {
-                restored.lost_blobs.push(format!("the blob file {id} was lost before it could be archived"));
-            }
-        }
-        Ok(())
-    }
 }

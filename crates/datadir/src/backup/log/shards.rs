@@ -6,21 +6,17 @@
 //! TARGET/log/shards/NNNN/NEEDS_BACKUP      its leader has no backup to start a chain from
 //! ```
 //! A shard never writes a backup of its own. The leader of shard 0 writes one of all shards if any needs it.
-//!
-//! Invariant: a recovery does not cross a split, because the log of the new shard has no base before it.
 
-use super::chunk::{Batch, Chunk, Head, Mark};
+use super::chunk::{Chunk, Head, Mark};
 use super::{Backup, Chain, LOG_DIR};
 use crate::backup::error::{At, Error};
 use crate::backup::read_manifest;
 use crate::backup::storage::Storage;
-use crate::backup::time::Until;
 use crate::data_dir;
 use crate::layout::SHARDS_DIR;
 use base::codec::{put_bytes, put_varint};
 use base::{Reader, Truncated};
 use replication::{LogEnd, MEMBERS_PATH, Members};
-use sharding::activates;
 use sharding::transactions::recorded_shards;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -122,20 +118,4 @@ pub(super) fn partners_of_main(storage: &Storage, chain: &Chain, time_ms: i64) -
         }
     }
     partners
-}
-
-/// Refuses a batch that completes a split, in the parent or in the catalog.
-pub(super) fn ensure_no_split(batch: &Batch<'_>) -> Result<(), Error> {
-    let mut is_split = false;
-    node::stored_share::each_catalog_row(&batch.head, batch.body, |name, value| {
-        is_split |= name == keyspace::share::SHARE_ROW || activates(name, value);
-    });
-    if !is_split {
-        return Ok(());
-    }
-    let [at, before] = [0, 1].map(|earlier_ms| Until::Millisecond(batch.head.time.0 - earlier_ms));
-    Err(Error::Refused(format!(
-        "a shard was split at {at}, and recovery cannot cross a split. Use `--until {before}`, or a time after the next \
-         backup, which the cluster writes after each split"
-    )))
 }

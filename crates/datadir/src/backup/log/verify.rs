@@ -22,7 +22,10 @@ impl LogInventory<'_> {
             report.note(chain.damage.clone().map_or(Ok(()), |damage| Err(Error::Damaged(damage))))?;
             self.check_chunks(chain, report)?;
             let is_open = self.chains.iter().all(|other| other.stream != chain.stream || other.begun <= chain.begun);
-            if is_open && self.backups.iter().all(|backup| chain.position_of(backup).is_none()) {
+            if is_open
+                && chain.origin.is_none()
+                && self.backups.iter().all(|backup| chain.position_of(backup).is_none())
+            {
                 let advice = "put that back, or remove the archive";
                 report.problems.push(format!("{}: the archive has no base backup; {advice}", dir.display()));
             }
