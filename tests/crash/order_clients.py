@@ -52,6 +52,14 @@ def audit_orders(server: Server) -> list[int]:
     return numbers
 
 
+def is_clean(server: Server, numbers: set[int]) -> bool:
+    """Whether a node has no lock, and exactly the files of these orders. Those that wait for an archive do not count."""
+    info = server.info("clients")
+    files = [path for path in server.blob_files() if path.name != "RETAIN" and "retained" not in path.parts]
+    is_unlocked = info["locking_transactions"] == info["partial_transactions"] == "0"
+    return is_unlocked and len(files) == sum(map(has_file, numbers))
+
+
 class Orders:
     """The clients of one cluster."""
 
@@ -96,12 +104,9 @@ class Orders:
         """Checks the orders against the replies, and waits until no lock and no file without a blob is left."""
         numbers = set(audit_orders(self.nodes[0]))
         assert self.stored <= numbers and not self.refused & numbers
-
-        def is_clean(node: Server) -> bool:
-            info = node.info("clients")
-            is_unlocked = info["locking_transactions"] == info["partial_transactions"] == "0"
-            return is_unlocked and len(node.blob_files()) == sum(map(has_file, numbers))
-
         wait_until(
-            lambda: all(map(is_clean, self.nodes)), "no lock or stray file is left", timeout=120, ignore=TRANSIENT
+            lambda: all(is_clean(node, numbers) for node in self.nodes),
+            "no lock or stray file is left",
+            timeout=120,
+            ignore=TRANSIENT,
         )

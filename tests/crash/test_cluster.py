@@ -59,3 +59,7 @@ def test_a_loss_planted_after_an_operators_fault_is_reported():
 
 def test_histories_are_linearizable_under_faults_during_splits_and_moves():
     assert "3 rounds" in run_seeded("tests.crash.shard_rounds", "--rounds", 3)
+
+
+def test_orders_stay_whole_under_faults_and_in_each_restore():
+    assert "3 rounds" in run_seeded("tests.crash.order_rounds", "--rounds", 3)
