@@ -19,6 +19,8 @@ use wire::reply::Reply;
 pub(super) struct EarlySubscriptions {
     replies: VecDeque<Vec<u8>>,
     before: Subscriptions,
+    /// The subscriptions after the commands of `replies`.
+    replied: Subscriptions,
 }
 
 /// The number of an integer reply.
@@ -27,21 +29,26 @@ fn count_in(reply: &[u8]) -> Option<usize> {
 }
 
 impl Dispatcher<'_> {
-    /// Runs the commands that subscribe, up to the first one that unsubscribes.
+    /// Runs the commands that subscribe, up to the first one that unsubscribes. The later ones subscribe without a reply.
     pub(super) async fn subscribe_early(&mut self, transaction: &Transaction) -> Result<EarlySubscriptions, End> {
         self.executor.settle(self.transport).await.map_err(|_| End::Io)?;
-        let before = self.subscriptions();
-        let mut replies = VecDeque::new();
-        for (resolved, args) in transaction.commands() {
-            if resolved.spec.group == Group::Pubsub && runs_here(&resolved) {
-                if unsubscribes(resolved.spec) {
-                    break;
-                }
-                replies.push_back(self.run_here(resolved, &args)?);
-            }
+        let (before, mut replies) = (self.subscriptions(), VecDeque::new());
+        let mut commands =
+            transaction.commands().filter(|(resolved, _)| resolved.spec.group == Group::Pubsub && runs_here(resolved));
+        for (resolved, args) in commands.by_ref().take_while(|(resolved, _)| !unsubscribes(resolved.spec)) {
+            replies.push_back(self.run_here(resolved, &args)?);
+        }
+        let (replied, mut later) = (self.subscriptions(), Subscriptions::default());
+        for (resolved, args) in commands.filter(|(resolved, _)| !unsubscribes(resolved.spec)) {
+            later.apply(resolved.spec, &args);
+        }
+        let (clients, id) = (&self.executor.server.clients, self.executor.session.id);
+        for (kind, name) in later.without(&replied) {
+            clients.channels().subscribe(id, *kind, name, &clients.receiver(id).ok_or(End::Killed)?);
+            self.executor.session.has_unsent_messages = true;
         }
         self.executor.wait_for_messages().await.map_err(|_| End::Io)?;
-        Ok(EarlySubscriptions { replies, before })
+        Ok(EarlySubscriptions { replies, before, replied })
     }
 
     fn subscriptions(&self) -> Subscriptions {
@@ -88,6 +95,10 @@ impl Dispatcher<'_> {
         Reply::new(&mut complete, self.executor.session.protocol).array(transaction.commands().len());
         let mut changes_tracking = false;
         let (at_commit, mut at_command, mut published) = (self.subscriptions(), early.before, Vec::new());
+        // Their commands run now, and the replies before theirs must not count them.
+        for (kind, name) in at_commit.without(&early.replied) {
+            self.executor.server.clients.channels().unsubscribe(self.executor.session.id, *kind, name);
+        }
         for (resolved, args) in transaction.commands() {
             let spec = resolved.spec;
             if !runs_here(&resolved) {
