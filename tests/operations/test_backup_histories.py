@@ -69,7 +69,8 @@ def chains(target):
 
 
 def shard_chains(target):
-    return list(target.glob("log/shards/*/*/TIP"))
+    """Returns the chains of the shards that are in a backup. That of a new shard begins earlier."""
+    return [tip for tip in target.glob("log/shards/*/*/TIP") if any(target.glob(f"2*Z/shards/{tip.parents[1].name}"))]
 
 
 def run_side_by_side(original, twin, kind, db=0):
@@ -117,6 +118,7 @@ def test_a_shard_that_another_member_leads_makes_the_cluster_start_a_new_history
     detach(cluster, 1)
     push(cluster.leader(), "common", 1)
     wait_until(lambda: shard_chains(target.dir), "the shard is archived")
+    wait_until_archived(cluster.leader())
 
     def restart(change):
         for node in cluster.nodes:

@@ -256,6 +256,8 @@ def spill(cluster, node):
 
 
 def damage(place):
+    # Its node was restarted, so that the values are only on disk.
+    place.connect()
     for failing in (["GET", place.subject], ["APPEND", place.subject, "x"], ["RENAME", place.subject, place.counter]):
         place.check_amid_failovers(WAYS, failing, "could not be read")
 
