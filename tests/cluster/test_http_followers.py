@@ -81,6 +81,23 @@ def send_without_expect(request, **_):
     del request.headers["Expect"]
 
 
+def upload_in_chunks(node: Node, body: bytes) -> bytes:
+    """Returns the bytes of a signed request without `Expect`."""
+
+    def encode_request(request, **_):
+        headers = {"host": urlsplit(request.url).netloc.encode(), **request.headers}
+        lines = b"".join(b"%s: %s\r\n" % (name.encode(), value) for name, value in headers.items() if name != "Expect")
+        chunk = request.body.read()
+        raise InterruptedError(b"PUT /box/a HTTP/1.1\r\n%s\r\n%x\r\n%s\r\n0\r\n\r\n" % (lines, len(chunk), chunk))
+
+    signed = s3_client(node.s3_port, host=node.host)
+    signed.meta.events.register("before-call.s3.PutObject", send_checksum_in_trailer)
+    signed.meta.events.register("before-send.s3.PutObject", encode_request)
+    with pytest.raises(InterruptedError) as interrupted:
+        signed.put_object(Bucket="box", Key="a", Body=body)
+    return interrupted.value.args[0]
+
+
 def send_checksum_in_trailer(params: dict, **_: object) -> None:
     params["context"]["checksum"]["request_algorithm"]["in"] = "trailer"
 
@@ -245,7 +262,7 @@ def test_a_follower_applies_its_own_settings_to_a_detached_database(start_cluste
 
 @pytest.mark.long
 @pytest.mark.netns
-@pytest.mark.parametrize("framing", ["length", "continue", "chunks", "bare chunks"])
+@pytest.mark.parametrize("framing", ["length", "continue", "chunks", "bare chunks", "pipeline"])
 def test_a_later_upload_of_an_s3_connection_needs_room_only_on_the_leader(framing):
     with Cluster("--blob-free-min 1mb", s3=True) as cluster:
         follower, body = prepared(cluster).follower(), random.randbytes(16 << 20)
@@ -262,6 +279,12 @@ def test_a_later_upload_of_an_s3_connection_needs_room_only_on_the_leader(framin
             if framing == "bare chunks":
                 signed.meta.events.register("before-send.s3.PutObject", send_without_expect)
             assert signed.put_object(Bucket="box", Key="a", Body=body)["ResponseMetadata"]["RetryAttempts"] == 0
+        elif framing == "pipeline":
+            with socket.create_connection((follower.host, follower.s3_port), timeout=60) as uploader:
+                uploader.sendall(upload_in_chunks(follower, b"small") + upload_in_chunks(follower, body))
+                statuses = (line.split()[1] for line in uploader.makefile("rb") if line.startswith(b"HTTP/"))
+                assert [next(statuses), next(statuses)] == [b"200", b"200"]
+            client.close()
         else:
             reply = client.request("PUT", path, body, {"Expect": "100-continue"} if framing == "continue" else {})
             assert reply.status == 200, reply

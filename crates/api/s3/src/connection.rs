@@ -280,7 +280,7 @@ async fn serve_requests(
     let interim = Arc::clone(&stream.interim);
     let gate = Arc::clone(&stream.gate);
     if api.calls_leader {
-        gate.await_head();
+        gate.follow_requests();
     }
     let (to_leader, mut for_leader) = mpsc::channel(1);
     let handler = service_fn(move |request| {
@@ -399,9 +399,8 @@ async fn respond(
     {
         response.headers_mut().extend(headers);
     }
-    if api.calls_leader {
-        gate.await_head();
-    }
+    // `hyper` skips a body that has not been read.
+    gate.open();
     Ok(Some(response))
 }
 
