@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import random
+import re
 import select
 import socket
 import time
@@ -90,6 +91,13 @@ def test_a_follower_replies_as_the_leader_does(cluster, text):
         "MULTI; UNSUBSCRIBE x; SUBSCRIBE b; EVAL return(redis.call('PUBLISH','b',1)) 0; EXEC",
         "PSUBSCRIBE a*; SUBSCRIBE a; MULTI; PUBLISH a 1; PUNSUBSCRIBE a*; PUBLISH a 1; PUBLISH ab 2; EXEC",
         "SSUBSCRIBE a; SUBSCRIBE a; MULTI; SUNSUBSCRIBE; SPUBLISH a 1; PUBLISH a 2; SSUBSCRIBE b; SPUBLISH b 3; EXEC",
+        "SUBSCRIBE a; MULTI; EVAL {publish} 0 a; UNSUBSCRIBE; EVAL {publish} 0 a; EXEC",
+        "MULTI; EVAL {publish} 0 a; SUBSCRIBE a; EVAL {publish} 0 a; CLIENT SETNAME n; EXEC; CLIENT GETNAME",
+        "MULTI; PSUBSCRIBE *; EVAL {publish} 0 a; PUNSUBSCRIBE; PUNSUBSCRIBE; EXEC",
+        "SUBSCRIBE a; MULTI; PUBSUB NUMSUB a b; UNSUBSCRIBE; SUBSCRIBE b; PUBSUB NUMSUB a b; PUBSUB CHANNELS ?; EXEC",
+        "MULTI; PSUBSCRIBE a* b*; PUBSUB NUMPAT; PUNSUBSCRIBE a*; PUBSUB NUMPAT; EXEC",
+        "SUBSCRIBE __keyspace@0__:a; MULTI; SET a 1; UNSUBSCRIBE; SUBSCRIBE __keyspace@0__:b; SET b 1; EXEC",
+        "SUBSCRIBE a; WATCH b; SET b 1; MULTI; UNSUBSCRIBE; SUBSCRIBE b; EXEC; PUBLISH a 1; PUBLISH b 2",
     ],
 )
 def test_a_transaction_that_changes_subscriptions_gets_its_messages_as_on_a_single_node(cluster, server, text):
@@ -97,11 +105,33 @@ def test_a_transaction_that_changes_subscriptions_gets_its_messages_as_on_a_sing
     for node in (server, cluster.leader(), cluster.follower()):
         with node.connect() as client:
             client.call("HELLO", 3)
-            replies = [client.call(*command) for command in commands(text)]
+            client.call("CONFIG", "SET", "notify-keyspace-events", "K$")
+            sent = commands(text.format(publish="return(redis.call('PUBLISH',ARGV[1],1))"))
+            replies = [client.call(*command) for command in sent]
             send(client, "PING")
             results.append(replies + list(iter(client.read, b"PONG")))
             assert client.call("RESET") == b"RESET"
+            client.call("CONFIG", "SET", "notify-keyspace-events", "")
     assert results == [results[0]] * 3
+
+
+def test_client_info_in_a_transaction_counts_the_subscriptions_at_its_place(cluster):
+    with cluster.follower().connect() as client:
+        text = "HELLO 3; SUBSCRIBE a; MULTI; UNSUBSCRIBE; CLIENT INFO; SUBSCRIBE b c; CLIENT INFO; EXEC"
+        replies = [*client.pipeline(commands(text)), client.read()]
+        assert re.findall(r" sub=(\d)", repr(replies)) == ["0", "2"]
+
+
+def test_a_subscription_that_a_transaction_ends_gets_no_event_of_the_clients_that_it_wakes(cluster):
+    leader = cluster.leader()
+    assert leader.call("CONFIG", "SET", "notify-keyspace-events", "El") == b"OK"
+    with cluster.follower().connect() as client, leader.connect() as worker:
+        send(worker, "BLPOP woken 0")
+        wait_until(lambda: leader.info("clients")["blocked_clients"] == "1", "the worker blocks")
+        client.pipeline(commands("HELLO 3; SUBSCRIBE __keyevent@0__:lpop; MULTI; UNSUBSCRIBE; RPUSH woken x"))
+        replies = [client.call("EXEC")[1], worker.read(), client.call("PING")]
+    assert leader.call("CONFIG", "SET", "notify-keyspace-events", "") == b"OK"
+    assert replies == [1, [b"woken", b"x"], b"PONG"]
 
 
 @pytest.mark.parametrize("state", ["PING", "WATCH a", "SUBSCRIBE c", "CLIENT TRACKING ON"])
@@ -611,12 +641,42 @@ def test_a_command_that_does_not_fit_leaves_a_refused_transaction_refused(small_
         assert client.call("EXISTS", "count", "large") == 0
 
 
-def test_a_transaction_that_does_not_fit_cannot_change_its_connection(small_follower):
-    large = ("SET", "large", LARGE)
-    with tracker(small_follower) as client:
-        replies = client.pipeline([("MULTI",), large, ("CLIENT", "TRACKING", "OFF"), ("EXEC",)])
-        assert "OOM" in str(replies[2]) and "EXECABORT" in str(replies[3])
-        assert (client.read(), client.call("EXISTS", "large")) == ([b"invalidate", None], 0)
+@pytest.mark.parametrize(
+    "text",
+    [
+        "HELLO 3; CLIENT TRACKING ON; MULTI; SET large LARGE; CLIENT TRACKING OFF; EXEC; CLIENT TRACKINGINFO",
+        "MULTI; CLIENT SETNAME a; SET large LARGE; INCR count; EXEC; CLIENT GETNAME",
+        "WATCH watched; MULTI; INCR count; SET large LARGE; CLIENT SETNAME a; EXEC; CLIENT GETNAME",
+        "WATCH watched; SET watched 1; MULTI; SET large LARGE; CLIENT SETNAME a; EXEC; CLIENT GETNAME",
+        "MULTI; SET large LARGE; CLIENT SETNAME a; NOSUCH; EXEC; CLIENT GETNAME",
+        "HELLO 3; SUBSCRIBE a; MULTI; SET large LARGE; UNSUBSCRIBE; SUBSCRIBE b; PUBLISH a 1; EXEC; PUBSUB NUMSUB a b",
+        "WATCH watched; MULTI; SET large LARGE; RESET; SET watched 1; MULTI; EXISTS large; EXEC",
+        "WATCH other; WATCH watched LARGE; SET watched 1; MULTI; INCR count; EXEC",
+        "SUBSCRIBE a; UNSUBSCRIBE LARGE; UNSUBSCRIBE LARGE; GET LARGE; PING",
+    ],
+)
+def test_a_command_that_does_not_fit_can_use_the_state_of_its_connection(small_follower, server, text):
+    sent = [[LARGE if word == "LARGE" else word for word in command] for command in commands(text)]
+    results = []
+    for node in (server, small_follower):
+        node.call("DEL", "large", "watched", "count")
+        with node.connect() as client:
+            replies = client.pipeline(sent)[text.startswith("HELLO") :]
+            results.append(repr([*replies, node.call("STRLEN", "large")]).replace(LARGE.decode(), "LARGE"))
+    assert results[1] == results[0]
+
+
+@pytest.mark.long
+def test_a_transaction_that_does_not_fit_depends_on_keys_of_another_shard_as_a_small_one(start_cluster):
+    cluster = start_cluster(size=2)
+    detach(cluster, 1)
+    follower, replies = cluster.follower(), []
+    assert follower.call("CONFIG", "SET", "maxmemory-clients", "1mb") == b"OK"
+    for value in (b"small", LARGE):
+        with follower.connect() as client:
+            client.pipeline(commands("SELECT 1; WATCH a; SELECT 0; MULTI"))
+            replies.append(repr(client.pipeline([("SET", "a", value), ("EXEC",)])))
+    assert replies[1] == replies[0]
 
 
 def test_a_command_that_does_not_fit_keeps_subscriptions_and_tracking(small_follower):

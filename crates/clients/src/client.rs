@@ -6,7 +6,7 @@
 //! Invariant: closing a connection wakes its task, which sees it at its next poll.
 
 mod guest;
-pub(crate) mod pushes;
+mod pushes;
 pub(crate) mod registry;
 pub(crate) mod slots;
 

@@ -15,7 +15,6 @@
 use budget::Reservation;
 use journal::Position;
 use parking_lot::Mutex;
-use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 /// Limit for one connection if `client-output-buffer-limit` sets none.
@@ -212,12 +211,9 @@ impl Feed {
         state.revealed
     }
 
-    /// Removes the push that `find` locates in the waiting bytes.
-    pub fn withdraw(&self, find: impl FnOnce(&[u8]) -> Option<Range<usize>>) {
-        let waiting = &mut self.state.lock().waiting;
-        if let Some(push) = find(waiting) {
-            waiting.drain(push);
-        }
+    /// Lets `remove` take pushes out of the waiting bytes.
+    pub fn withdraw(&self, remove: impl FnOnce(&mut Vec<u8>)) {
+        remove(&mut self.state.lock().waiting);
     }
 
     /// The taken bytes have been written.

@@ -29,7 +29,6 @@ pub mod statistics;
 pub mod throttle;
 pub mod workers;
 
-pub use self::client::pushes::put_delivery;
 pub use self::client::registry::{ClientRegistry, ClientTotals};
 pub use self::client::slots::Claim;
 pub use self::client::{Client, FeedLimits, wall_us};

@@ -134,12 +134,14 @@ pub struct Session {
     pub hops: u8,
     /// The client connected to another node, which runs its [commands about a node](crate::placement).
     pub has_first_node: bool,
-    /// Its first node keeps state for it, and has only lent it to the leader. The bytes have the transaction that goes along.
+    /// What goes along while the connection is lent to the leader, or returns from there.
     pub loan: Option<Arc<[u8]>>,
     /// MONITOR: the connection is shown the commands of all clients.
     pub monitors: bool,
     /// Number of channels and patterns it has subscribed to.
     pub subscription_count: usize,
+    /// In a call, the subscriptions that its client has on another node.
+    pub lent_subscriptions: Option<Box<crate::messages::lent::LentSubscriptions>>,
     /// It has published or changed subscriptions, and its replies must wait until other nodes know that.
     pub has_unsent_messages: bool,
     /// The [number](keyspace::events::Message::number) of the message that the current command publishes.
@@ -230,6 +232,7 @@ impl Session {
             loan: None,
             monitors: false,
             subscription_count: 0,
+            lent_subscriptions: None,
             has_unsent_messages: false,
             message_number: 0,
             suspended_channels: Vec::new(),
@@ -265,7 +268,6 @@ impl Session {
         *self = Session {
             hops: self.hops,
             has_first_node: self.has_first_node,
-            loan: self.loan.take(),
             needs_password: self.needs_password,
             is_authenticated: self.may_skip_login(users),
             written: self.written,

@@ -110,6 +110,14 @@ impl Transaction {
         });
     }
 
+    /// Watches the keys of another transaction instead of its own. `None` means that they are lost.
+    pub fn adopt_watches(&mut self, other: Option<Box<Transaction>>) {
+        match other {
+            Some(other) => (self.watched, self.watched_bytes) = (other.watched, other.watched_bytes),
+            None => self.has_lost_watch = true,
+        }
+    }
+
     /// Whether MULTI was called.
     pub fn is_open(&self) -> bool {
         self.phase != TransactionPhase::Watching

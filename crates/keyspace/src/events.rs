@@ -151,6 +151,13 @@ pub enum Notice {
     Event(KeyEvent),
     /// A message for a channel.
     Message(Message),
+    /// The transaction ends subscriptions that its client has on another node. They must not get its other notices.
+    Unsubscribed {
+        /// The ID of the connection.
+        client: u64,
+        /// Its node knows the transaction by this number.
+        token: u64,
+    },
 }
 
 /// A message for a channel.

@@ -152,6 +152,10 @@ impl Link {
             let mut missing_bytes = 0;
             if let Some((&[kind, a, b, c, d], rest)) = self.received[self.payload.end..].split_first_chunk() {
                 let bytes = u32::from_be_bytes([a, b, c, d]) as usize;
+                // The leader has admitted the input in it, so the connection must not be evicted for that.
+                if kind == Kind::HandBack as u8 {
+                    self.memory = budget::Reservation::default();
+                }
                 if bytes <= rest.len() {
                     let start = self.payload.end + HEADER_BYTES;
                     self.payload = start..start + bytes;

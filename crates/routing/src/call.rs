@@ -1,7 +1,7 @@
 //! Calls: commands that a client's node has the leader of a shard run.
 //!
 //! ```text
-//! call     shard client address user db level flags share watch token [s3] [step] [waited] [first_message] commands
+//! call     shard client address user db level flags share watch token [s3] [step] [subscriptions] [waited] [first_message] commands
 //! s3       operation id has_user user
 //! command  count (argument)*
 //! answer   outcome db version count (end)* replies [term:u64]
@@ -19,6 +19,7 @@ use super::ticket::{Horizon, Ticket};
 use base::codec::{put_bytes, put_varint};
 use base::{DB_COUNT, DbId, Reader, Truncated, Version};
 use engine::level::Level;
+use engine::messages::lent::LentSubscriptions;
 use engine::run::Resolved;
 use keyspace::Share;
 use std::sync::Arc;
@@ -43,6 +44,7 @@ const IS_OF_GUEST: u64 = 1 << 10;
 const TAKES_PARTS: u64 = 1 << 11;
 const JOINS_TRANSACTIONS: u64 = 1 << 12;
 const DEBUGS: u64 = 1 << 27;
+const HAS_SUBSCRIPTIONS: u64 = 1 << 29;
 
 /// The flag of [`Call::may_stray`]. It needs the feature `wide-transactions`.
 const MAY_STRAY: u64 = 1 << 28;
@@ -133,6 +135,8 @@ pub struct Call {
     pub s3_request: Option<S3Context>,
     /// The commands belong to a transaction over several shards.
     pub step: Option<Box<Step>>,
+    /// The client's subscriptions, for a transaction that changes them.
+    pub subscriptions: Option<Arc<LentSubscriptions>>,
     /// See [`Session::probes`](engine::Session::probes).
     pub probes: bool,
     /// How long its blocking command has waited in earlier calls. Not zero only with the feature `receipts`.
@@ -295,6 +299,7 @@ impl Call {
             (MAY_STRAY, self.may_stray),
             (HAS_S3_REQUEST, self.s3_request.is_some()),
             (HAS_STEP, self.step.is_some()),
+            (HAS_SUBSCRIPTIONS, self.subscriptions.is_some()),
             (PROBES, self.probes),
             (HAS_WAITED, self.waited_ms != 0),
             (HAS_MESSAGES, self.first_message != 0),
@@ -321,6 +326,7 @@ impl Call {
         }
         self.s3_request.iter().for_each(|request| request.put(out));
         self.step.iter().for_each(|step| step.put(out));
+        self.subscriptions.iter().for_each(|subscriptions| subscriptions.put(out));
         for number in [self.waited_ms, self.first_message] {
             if number != 0 {
                 put_varint(out, number);
@@ -349,6 +355,8 @@ impl Call {
         };
         let s3_request = (flags & HAS_S3_REQUEST != 0).then(|| S3Context::read(&mut reader)).transpose()?;
         let step = (flags & HAS_STEP != 0).then(|| Step::read(&mut reader).map(Box::new)).transpose()?;
+        let subscriptions =
+            (flags & HAS_SUBSCRIPTIONS != 0).then(|| LentSubscriptions::read(&mut reader).map(Arc::new)).transpose()?;
         let waited_ms = if flags & HAS_WAITED == 0 { 0 } else { reader.varint()? };
         let first_message = if flags & HAS_MESSAGES == 0 { 0 } else { reader.varint()? };
         let head_bytes = bytes.len() - reader.rest().len();
@@ -372,6 +380,7 @@ impl Call {
             watch,
             s3_request,
             step,
+            subscriptions,
             ignores_quota: flags & IGNORES_QUOTA != 0,
             probes: flags & PROBES != 0,
             waited_ms,

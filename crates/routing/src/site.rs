@@ -33,6 +33,11 @@ pub fn runs_here(resolved: &Resolved) -> bool {
     is_local(resolved) && Site::of(resolved) != Site::Leader && Placement::of(resolved) != Placement::NodeReport
 }
 
+/// Whether the leader does not even get a queued command. It runs those on subscriptions with a [copy](engine::messages::lent).
+pub fn is_left_here(resolved: &Resolved) -> bool {
+    runs_here(resolved) && !changes_subscriptions(resolved.spec)
+}
+
 /// Whether a command may remove the client's own node. Only the leader can describe the cluster afterwards, so the connection is
 /// forwarded.
 pub fn removes_member(spec: &Spec) -> bool {
@@ -45,11 +50,14 @@ pub fn publishes(spec: &Spec) -> bool {
     spec.group == Group::Pubsub && spec.flags.is_held()
 }
 
+/// Whether a command begins or ends subscriptions.
+pub fn changes_subscriptions(spec: &Spec) -> bool {
+    spec.group == Group::Pubsub && spec.flags.has(Flags::OF_CONNECTION)
+}
+
 /// Whether a command only ends subscriptions.
 pub fn unsubscribes(spec: &Spec) -> bool {
-    spec.group == Group::Pubsub
-        && spec.flags.has(Flags::OF_CONNECTION)
-        && !matches!(spec.touches.channels, ChannelArgs::All | ChannelArgs::Patterns)
+    changes_subscriptions(spec) && !matches!(spec.touches.channels, ChannelArgs::All | ChannelArgs::Patterns)
 }
 
 /// Whether a second run of a command does no harm. A message must have a [number](crate::call::Call::first_message) for that.

@@ -236,8 +236,8 @@ impl<'c> Changes<'c> {
         put_bytes(&mut out, effects);
         for notice in notices {
             let (class, name, subject) = match notice {
-                // Applying the effects reports it.
-                Notice::Event(KeyEvent { event: Event::New, .. }) => continue,
+                // Applying the effects reports the first, and only a whole database has the second.
+                Notice::Event(KeyEvent { event: Event::New, .. }) | Notice::Unsubscribed { .. } => continue,
                 Notice::Event(event) => (event.event as u64, event.name.as_bytes(), &event.key),
                 Notice::Message(message) => (message.is_shard.into(), &*message.channel, &message.message),
             };

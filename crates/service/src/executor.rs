@@ -70,6 +70,7 @@ pub use self::blocking::{Completed, Pending, Started};
 pub use self::callee::{Arrived, Link, run_batch, run_call};
 pub use self::commit::{CommitError, CommitToken};
 pub use self::error::{CallError, ErrorCode, ErrorReply, OrEnded};
+pub(crate) use self::first_node::Loan;
 pub(crate) use self::observe::NestedObserver;
 pub use self::permissions::{may, may_with_other_keys, readable_keys};
 pub use self::resolve::renamed_refusal;
@@ -149,6 +150,7 @@ pub struct Executor {
     credentials: Option<Box<[Vec<u8>; 2]>>,
     /// The session may have changed since the client's first node last heard of it.
     has_unreported_modes: bool,
+    pub(crate) loan: Option<Box<Loan>>,
     /// How many times in a row another node has handed the connection back without a reply.
     pub bounces_count: u32,
     /// Created when the first command is sent to another shard.
@@ -228,6 +230,7 @@ impl Executor {
             fails_during_pause: false,
             credentials: None,
             has_unreported_modes: false,
+            loan: None,
             bounces_count: 0,
             routing: None,
             is_pinned: false,

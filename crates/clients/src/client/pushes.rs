@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use wire::reply::{Protocol, Reply};
 
 /// Appends the push for a message.
-pub fn put_delivery(out: &mut Vec<u8>, protocol: Protocol, delivery: &Delivery<'_>) {
+fn put_delivery(out: &mut Vec<u8>, protocol: Protocol, delivery: &Delivery<'_>) {
     let Delivery { kind, pattern, channel, message, .. } = *delivery;
     let mut reply = Reply::new(out, protocol);
     match kind {

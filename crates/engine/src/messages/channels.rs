@@ -38,7 +38,7 @@ pub enum ChannelKind {
     Shard,
 }
 
-const KINDS: [ChannelKind; 3] = [ChannelKind::Channel, ChannelKind::Pattern, ChannelKind::Shard];
+pub(super) const KINDS: [ChannelKind; 3] = [ChannelKind::Channel, ChannelKind::Pattern, ChannelKind::Shard];
 
 /// A message for one subscriber.
 #[derive(Clone, Copy, Debug)]
@@ -113,6 +113,8 @@ struct Subscriptions {
     names: [HashMap<Name, Subscribers, FixedState>; 3],
     /// Subscribed names by connection and kind.
     own: HashMap<u64, [BTreeSet<Name>; 3], FixedState>,
+    /// By connection, the token and the names of [`Channels::end_at_commit`].
+    ending: HashMap<u64, (u64, Vec<(ChannelKind, Name)>), FixedState>,
     /// For each node that gets updates, the names whose counts have changed since its last one.
     unsent: BTreeMap<u64, BTreeSet<(ChannelKind, Name)>>,
     on_change: Option<Box<dyn Fn() + Send + Sync>>,
@@ -152,6 +154,15 @@ impl Subscriptions {
         }
         if subscribers.is_empty() {
             names.remove(name);
+        }
+    }
+
+    fn unsubscribe(&mut self, id: u64, kind: ChannelKind, name: &[u8]) {
+        if self.own.get_mut(&id).is_some_and(|own| own[kind as usize].remove(name)) {
+            self.remove(id, kind, name);
+            if self.counts(id).total() == 0 {
+                self.own.remove(&id);
+            }
         }
     }
 
@@ -197,15 +208,27 @@ impl Channels {
     /// Removes a subscription, if there is one. Returns the connection's counts.
     pub fn unsubscribe(&self, id: u64, kind: ChannelKind, name: &[u8]) -> SubscriptionCounts {
         let state = &mut *self.state.lock();
-        let own = state.own.get_mut(&id);
-        if own.is_some_and(|own| own[kind as usize].remove(name)) {
-            state.remove(id, kind, name);
-            if state.counts(id).total() == 0 {
-                state.own.remove(&id);
-            }
-        }
+        state.unsubscribe(id, kind, name);
         self.subscriber_count.store(state.own.len(), Ordering::Relaxed);
         state.counts(id)
+    }
+
+    /// Has [`Channels::note_commit`] end these subscriptions of a connection, instead of those of an earlier call.
+    pub fn end_at_commit(&self, id: u64, token: u64, names: Vec<(ChannelKind, Arc<[u8]>)>) {
+        let ending = &mut self.state.lock().ending;
+        ending.remove(&id);
+        ending.extend((!names.is_empty()).then_some((id, (token, names))));
+    }
+
+    /// The messages of the transaction with this token are the next ones to be delivered.
+    pub fn note_commit(&self, id: u64, token: u64) {
+        let state = &mut *self.state.lock();
+        if state.ending.get(&id).is_some_and(|(expected, _)| *expected == token) {
+            for (kind, name) in state.ending.remove(&id).into_iter().flat_map(|(_, names)| names) {
+                state.unsubscribe(id, kind, &name);
+            }
+            self.subscriber_count.store(state.own.len(), Ordering::Relaxed);
+        }
     }
 
     /// Removes all subscriptions of a connection. Returns whether it had any.
@@ -214,6 +237,7 @@ impl Channels {
             return false;
         }
         let state = &mut *self.state.lock();
+        state.ending.remove(&id);
         let Some(own) = state.own.remove(&id) else { return false };
         for (kind, names) in KINDS.into_iter().zip(own) {
             for name in &names {
@@ -372,6 +396,7 @@ pub fn each_message(
             Notice::Message(Message { is_shard, channel, message, .. }) => {
                 each(if *is_shard { ChannelKind::Shard } else { ChannelKind::Channel }, channel, message, None);
             }
+            Notice::Unsubscribed { .. } => {}
             Notice::Event(KeyEvent { name, db, key, .. }) => {
                 if interests.by_key() {
                     let channel = [format!("__keyspace@{}__:", db.0).as_bytes(), key].concat();

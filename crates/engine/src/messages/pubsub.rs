@@ -17,8 +17,10 @@ use crate::route::{Dispatch, Route, State};
 use crate::spec::{Arity, Flags, Group, Keys, Scope, Spec};
 use crate::touches::{ChannelArgs, Touches};
 use base::DbId;
+use base::glob::{Case, glob_matches};
 use keyspace::Share;
 use keyspace::events::Message;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 const ROW: Spec = Spec {
@@ -206,6 +208,13 @@ fn ssubscribe(call: &mut Call<'_>) -> Result<Flow, Error> {
 }
 
 fn subscribe_all(call: &mut Call<'_>, kind: ChannelKind, word: &[u8]) -> Result<Flow, Error> {
+    if call.session.lent_subscriptions.is_some() {
+        for name in call.args.skip(1).iter() {
+            let counts = change_lent(call, kind, |names| _ = names.insert(name.into()));
+            answer(call, word, Some(name), kind, counts);
+        }
+        return Ok(Flow::Done);
+    }
     let Some(receiver) = call.host.receiver(call.session.id) else { return Ok(Flow::Close) };
     for name in call.args.skip(1).iter() {
         if receiver.is_closing() {
@@ -233,6 +242,10 @@ fn sunsubscribe(call: &mut Call<'_>) -> Result<Flow, Error> {
 }
 
 fn unsubscribe_all(call: &mut Call<'_>, kind: ChannelKind, word: &[u8]) -> Result<Flow, Error> {
+    if call.session.lent_subscriptions.is_some() {
+        unsubscribe_lent(call, kind, word);
+        return Ok(Flow::Done);
+    }
     let (channels, id) = (call.host.channels(), call.session.id);
     let mut is_answered = false;
     let mut end = |call: &mut Call<'_>, name: &[u8]| {
@@ -250,6 +263,33 @@ fn unsubscribe_all(call: &mut Call<'_>, kind: ChannelKind, word: &[u8]) -> Resul
     }
     call.host.clients().update(call.session);
     Ok(Flow::Unsubscribed)
+}
+
+/// Changes the lent subscriptions of one kind, and returns their counts.
+fn change_lent(
+    call: &mut Call<'_>,
+    kind: ChannelKind,
+    change: impl FnOnce(&mut BTreeSet<Arc<[u8]>>),
+) -> SubscriptionCounts {
+    let lent = call.session.lent_subscriptions.as_mut().expect("the caller has checked that");
+    change(lent.current.names(kind));
+    lent.current.counts()
+}
+
+fn unsubscribe_lent(call: &mut Call<'_>, kind: ChannelKind, word: &[u8]) {
+    let mut ending: Vec<Arc<[u8]>> = call.args.skip(1).iter().map(Arc::from).collect();
+    let is_all = ending.is_empty();
+    let counts = change_lent(call, kind, |names| ending.extend(names.iter().take_while(|_| is_all).cloned()));
+    if ending.is_empty() {
+        answer(call, word, None, kind, counts);
+    }
+    for name in &ending {
+        let counts = change_lent(call, kind, |names| _ = names.remove(name));
+        answer(call, word, Some(name), kind, counts);
+    }
+    if let Some(lent) = call.session.lent_subscriptions.as_ref().filter(|lent| lent.token != 0) {
+        call.tx.notify_unsubscribed(call.session.id, lent.token);
+    }
 }
 
 /// Writes the answer for one name, and stores the connection's new count.
@@ -277,9 +317,15 @@ fn publish_to(call: &mut Call<'_>, kind: ChannelKind) -> Result<Flow, Error> {
     let (channel, message) = (call.arg(1), call.arg(2));
     let (channels, is_main) = (call.host.channels(), call.tx.keyspace().share().is_main);
     let remote_count = if has_remote(call, kind) { channels.remote().receiver_count(kind, channel) } else { 0 };
-    let receiver_count = channels.receiver_count(kind, channel) + remote_count;
+    let mut receiver_count = channels.receiver_count(kind, channel) + remote_count;
+    let mut has_receivers = receiver_count > 0;
+    if let Some(lent) = &call.session.lent_subscriptions {
+        // The client may have disconnected, so the subscriptions that end could be mistaken for those of others.
+        has_receivers = lent.remaining.receiver_count(kind, channel) < receiver_count;
+        receiver_count = lent.receiver_count(kind, channel, receiver_count);
+    }
     // Other shards relay a message in any case, because they may not know its subscribers.
-    if receiver_count > 0 || !is_main || channels.remote().has_uncounted() {
+    if has_receivers || receiver_count > 0 || !is_main || channels.remote().has_uncounted() {
         call.session.has_unsent_messages |= remote_count > 0 || !is_main || call.tx.journals_notices();
         // The message may depend on everything that this connection has read.
         call.tx.reveal(call.session.revealed);
@@ -329,6 +375,14 @@ fn subscribed_names(call: &Call<'_>, kind: ChannelKind, glob: Option<&[u8]>) -> 
     let mut names = call.host.channels().names(kind, glob);
     if shows_remote(call, kind) {
         call.host.channels().remote().add_names(kind, glob, &mut names);
+        if let Some(lent) = &call.session.lent_subscriptions {
+            let fits = |name: &[u8]| glob.is_none_or(|glob| glob_matches(glob, name, Case::Sensitive));
+            let added = lent.current.without(&lent.counted).filter(|(other, name)| *other == kind && fits(name));
+            names.extend(added.map(|(_, name)| Arc::clone(name)));
+            names.sort_unstable();
+            names.dedup();
+            names.retain(|name| subscribers_of(call, kind, name) != 0);
+        }
     }
     names
 }
@@ -340,7 +394,9 @@ fn wrong_subcommand(call: &Call<'_>) -> Error {
 
 fn number_of_patterns(call: &mut Call<'_>) -> Result<Flow, Error> {
     let kind = ChannelKind::Pattern;
-    let count = if has_remote(call, kind) && call.host.channels().remote().has_nodes() {
+    let count = if has_remote(call, kind)
+        && (call.host.channels().remote().has_nodes() || call.session.lent_subscriptions.is_some())
+    {
         subscribed_names(call, kind, None).len()
     } else {
         call.host.channels().name_count(kind)
@@ -354,8 +410,18 @@ fn number_of_subscribers(call: &mut Call<'_>, kind: ChannelKind) -> Result<Flow,
     call.reply.array(2 * names.count());
     for name in names.iter() {
         call.reply.bulk(name);
-        let remote_count = if is_global { channels.remote().subscribers_of(kind, name) } else { 0 };
-        call.reply.count(channels.subscribers_of(kind, name) + remote_count);
+        call.reply.count(if is_global {
+            subscribers_of(call, kind, name)
+        } else {
+            channels.subscribers_of(kind, name)
+        });
     }
     Ok(Flow::Done)
+}
+
+/// The number of connections of all nodes that have subscribed to a name.
+fn subscribers_of(call: &Call<'_>, kind: ChannelKind, name: &[u8]) -> usize {
+    let channels = call.host.channels();
+    let count = channels.subscribers_of(kind, name) + channels.remote().subscribers_of(kind, name);
+    call.session.lent_subscriptions.as_ref().map_or(count, |lent| lent.subscribers_of(kind, name, count))
 }

@@ -40,6 +40,11 @@ impl Tx<'_> {
         self.rare().notices.push(Notice::Message(message));
     }
 
+    /// Reports [`Notice::Unsubscribed`].
+    pub fn notify_unsubscribed(&mut self, client: u64, token: u64) {
+        self.rare().notices.push(Notice::Unsubscribed { client, token });
+    }
+
     /// Whether the commit will send a message.
     pub fn has_messages(&self) -> bool {
         self.rare.as_ref().is_some_and(|rare| rare.notices.iter().any(|notice| matches!(notice, Notice::Message(_))))

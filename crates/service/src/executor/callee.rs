@@ -127,6 +127,7 @@ impl<'c> Callee<'c> {
         session.imports = call.imports;
         session.expected_share = call.expected_share;
         session.probes = call.probes;
+        session.lent_subscriptions = call.subscriptions.as_deref().cloned().map(Box::new);
         session.may_stray = call.may_stray;
         session.debugs = call.debugs.then_some(engine::DebugMode::Apart);
         session.protocol = if call.is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
@@ -169,6 +170,7 @@ impl<'c> Callee<'c> {
         // A client that tracks keys gets the invalidations for its own writes together with their replies, from any shard.
         let awaits_notifications = call.is_tracked || self.executor.awaits_notifications();
         let Executor { server, session, epoch, .. } = &mut self.executor;
+        session.subscription_count = 0;
         session.has_unsent_messages |= awaits_notifications && self.caller.has_written(session);
         if let (Watch::Begin(token) | Watch::Continue(token), Some(transaction)) =
             (call.watch, session.transaction.take())

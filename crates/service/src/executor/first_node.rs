@@ -21,9 +21,10 @@ use engine::route::State;
 use engine::run::{self, Moment, Resolved};
 use engine::session::ReplyMode;
 use engine::table;
-use engine::{Flags, Flow};
+use engine::{Flags, Flow, Group, Scope};
 use journal::Position;
 use net::future::BoxFuture;
+use routing::site::runs_here;
 use wire::args::Args;
 
 const MONITOR_PINNED: &str =
@@ -31,6 +32,19 @@ const MONITOR_PINNED: &str =
 
 /// Where a command's reply begins, what earlier replies have revealed, and what follows.
 type Replied = (usize, Position, Flow);
+
+/// What the leader remembers of a connection that is lent to it.
+#[derive(Default)]
+pub(crate) struct Loan {
+    /// The first node must run the command or the transaction in any case.
+    pub(crate) only_receives: bool,
+    /// The queued commands that the first node has, too.
+    pub(crate) command_count: usize,
+    /// The token of the watched keys. They remain under it unless EXEC runs here.
+    pub(crate) watch: Option<u64>,
+    /// The current command must run on the first node.
+    pub(crate) is_due: bool,
+}
 
 impl Executor {
     /// Whether the session has state that cannot move to another node.
@@ -41,14 +55,31 @@ impl Executor {
             || self.server.clients.receives_pushes(&self.client)
     }
 
-    /// Whether the connection is only lent to this node, and a command needs the state that its first node has kept.
-    pub(super) fn exceeds_loan(&self, resolved: &Resolved) -> bool {
-        self.session.loan.is_some()
-            && match resolved.spec.group {
-                engine::Group::Transactions => !self.is_in_transaction(),
-                // SYNC needs the connection itself.
-                _ => routing::site::runs_here(resolved) && !resolved.spec.flags.has(engine::Flags::NO_MULTI),
+    /// Whether the connection is only lent to this node, and must return for a command that needs what its first node has kept.
+    /// Otherwise it gives EXEC the watched keys.
+    pub(super) fn exceeds_loan(&mut self, resolved: &Resolved) -> bool {
+        let transaction = self.session.transaction.as_deref().filter(|transaction| transaction.is_open());
+        let Some(loan) = &mut self.loan else { return false };
+        let spec = resolved.spec;
+        loan.is_due = match transaction {
+            Some(transaction) if spec.scope == Scope::Queued => {
+                let has_local = transaction.commands().any(|(queued, _)| runs_here(&queued));
+                !transaction.is_aborted() && (has_local || loan.only_receives)
             }
+            Some(_) => spec.flags.has(Flags::UNQUEUED) && spec.group != Group::Transactions,
+            // SYNC needs the connection itself.
+            None => {
+                let is_local = runs_here(resolved) && !spec.flags.has(Flags::NO_MULTI);
+                is_local || loan.only_receives || spec.group == Group::Transactions
+            }
+        };
+        if spec.scope == Scope::Queued
+            && !loan.is_due
+            && let Some((token, transaction)) = loan.watch.take().zip(self.session.transaction.as_mut())
+        {
+            transaction.adopt_watches(self.server.take_watched(token, self.epoch));
+        }
+        loan.is_due
     }
 
     /// Keeps the credentials with which a request has logged in, until [`Executor::log_out`]. If the client has a first node,

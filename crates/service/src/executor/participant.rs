@@ -669,6 +669,7 @@ impl<'t> Task<'t> {
         for notice in &self.changes.notices {
             match notice {
                 Notice::Event(event) => call.tx.notify(event.event, event.name, &event.key),
+                Notice::Unsubscribed { .. } => {}
                 Notice::Message(message) => {
                     call.tx.publish(message.clone());
                     call.session.has_unsent_messages = true;

@@ -18,7 +18,6 @@
 //! | `route/whole.rs` | what a client of a whole database needs of the leader of shard 0 |
 //! | `route/ordered.rs` | its pipelines, which keep their order |
 //! | `route/mixed.rs` | its transactions that also act on the connection |
-//! | `route/own_messages.rs` | what it gets of the messages of such a transaction |
 //! | `route/scripts.rs` | sends a shard the scripts that it lacks |
 //! | `route/several.rs` | commands for several shards |
 //! | `route/across/` | transactions over several slots, or with blobs |
@@ -64,7 +63,6 @@ mod hustdb;
 mod messages;
 mod mixed;
 mod ordered;
-mod own_messages;
 mod pipeline;
 mod replies;
 mod requests;

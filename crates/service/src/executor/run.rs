@@ -103,8 +103,7 @@ impl Executor {
         if self.may_have_to_wait() || self.server.scripts().is_busy() || !self.session.is_replied_to() {
             return Progress::NotBegun;
         }
-        if self.session.has_first_node && (Placement::of(resolved) != Placement::Leader || self.session.loan.is_some())
-        {
+        if self.session.has_first_node && (Placement::of(resolved) != Placement::Leader || self.loan.is_some()) {
             return Progress::NotBegun;
         }
         self.recheck_memory(moment);
@@ -320,10 +319,7 @@ impl Executor {
         if let Ok(resolved) = resolved
             && self.exceeds_loan(resolved)
         {
-            let start = self.out.len();
-            self.session.begin_reply();
-            let error = self.session.turn_away(resolved.spec, engine::Error::text(budget::NO_MEMORY));
-            return Ok((start, self.session.revealed, self.refuse(args, error.reply())));
+            return Err(End::Forwarded);
         }
         if let Ok(resolved) = resolved
             && !self.is_abandoned

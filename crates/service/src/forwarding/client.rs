@@ -354,7 +354,6 @@ impl ForwardedClient {
         session.hops = self.hops;
         session.has_selected = !self.framed.follows_slots;
         session.suspended_channels.clone_from(&self.framed.shard_channels);
-        session.loan.clone_from(&self.framed.loan);
         self.apply_login(server, session);
         self.take_over(server, session);
     }
@@ -364,6 +363,7 @@ impl ForwardedClient {
         // Earlier writes of this client are committed before this position.
         session.written = server.node.cluster.as_ref().map_or(session.written, node::cluster::Cluster::committed_end);
         session.has_moved = true;
+        session.loan.clone_from(&self.framed.loan);
         session.reply_mode = self.replies;
         session.debugs = self.framed.debugs;
         self.apply_modes(session);

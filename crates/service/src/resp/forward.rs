@@ -27,7 +27,7 @@ impl Connection {
 
     /// Lets another node serve the client, from the command at `done` on. Returns true if this node must continue itself.
     pub(super) async fn forward(&mut self, batch: &mut Batch) -> bool {
-        let stays = self.executor.stays();
+        let (stays, returned) = (self.executor.stays(), self.return_loan());
         let is_lent = stays && self.executor.is_pinned();
         if stays {
             self.executor.end_listing();
@@ -42,11 +42,15 @@ impl Connection {
         // A transaction stays here until the leader has ended it.
         let kept_bytes = self.executor.session.transaction.as_ref().map_or(0, |transaction| transaction.needed_bytes());
         self.input_memory.force(kept_bytes.min(self.input_memory.bytes()));
-        self.executor.session.loan = is_lent.then(|| loan_of(&self.executor));
+        self.executor.session.loan = returned.or_else(|| is_lent.then(|| loan_of(&self.executor)));
         let result = forward(&mut self.executor, &mut self.link.0, Port::Resp, &mut self.input).await;
-        self.executor.session.loan = None;
+        let returned = self.executor.session.loan.take();
         match result {
-            ForwardResult::HandedBack if is_lent => self.end_loan(),
+            ForwardResult::HandedBack if is_lent => {
+                if self.end_loan(returned.as_deref()).is_err() {
+                    return false;
+                }
+            }
             ForwardResult::BecameLeader => self.executor.resume_shard_channels(),
             // The leader hands back no connection that has subscriptions.
             ForwardResult::HandedBack => self.executor.session.suspended_channels.clear(),

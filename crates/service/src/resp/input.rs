@@ -9,7 +9,6 @@
 //! Invariant: bytes that a key refers to are never overwritten. Bytes that follow them go to a new buffer.
 
 use super::batch::Batch;
-use super::loan::may_lend;
 use super::{Connection, output};
 use crate::executor::IDLE_BUFFER_BYTES_MAX;
 use crate::socket::End;
@@ -138,15 +137,11 @@ impl Connection {
     #[cold]
     async fn reserve_input(&mut self, bytes_missing: usize, batch: &mut Batch) -> Result<(), End> {
         let may_forward = self.executor.session.is_authenticated && self.executor.may_forward_instead();
-        if may_forward && !self.executor.is_pinned() {
+        if may_forward && (self.done < self.input.len() || self.executor.is_in_transaction()) {
             return self.reserve_call(bytes_missing, batch);
         }
         if self.try_reserve_input(bytes_missing, batch).await {
             return Ok(());
-        }
-        let has_work = self.done < self.input.len() || self.executor.is_in_transaction();
-        if may_forward && has_work && may_lend(&self.executor) {
-            return Err(End::Forwarded);
         }
         let client = self.executor.client.id();
         if let Some(open) = self.executor.session.transaction.as_mut().filter(|open| 0 < open.queued_bytes()) {
@@ -166,10 +161,16 @@ impl Connection {
         Err(End::OverLimit)
     }
 
-    async fn try_reserve_input(&mut self, bytes_missing: usize, batch: &mut Batch) -> bool {
+    /// The memory of the unfinished command and of the transaction.
+    fn held_bytes(&self, batch: &mut Batch) -> usize {
         let come = self.input.len() - self.done;
         let transaction_bytes = self.executor.session.transaction.as_ref().map_or(0, |open| open.needed_bytes());
-        let held = come + batch.positions_bytes(0 < come) + transaction_bytes;
+        come + batch.positions_bytes(0 < come) + transaction_bytes
+    }
+
+    async fn try_reserve_input(&mut self, bytes_missing: usize, batch: &mut Batch) -> bool {
+        let come = self.input.len() - self.done;
+        let held = self.held_bytes(batch);
         // A command that can never fit is refused before it arrives.
         let ahead = if self.input_memory.could_fit(held + bytes_missing) {
             room_for(come, bytes_missing)
@@ -186,9 +187,8 @@ impl Connection {
     /// Reserves the memory for a command that will be sent in a call. If there is none, the leader must receive it itself.
     fn reserve_call(&mut self, bytes_missing: usize, batch: &mut Batch) -> Result<(), End> {
         let come = self.input.len() - self.done;
-        let (positions_bytes, ahead) = (batch.positions_bytes(0 < come), room_for(come, bytes_missing));
-        let needed = |ahead| positions_bytes + come + ahead;
-        if !self.input_memory.could_fit(needed(bytes_missing)) || !self.input_memory.try_resize(needed(ahead)) {
+        let (held, ahead) = (self.held_bytes(batch), room_for(come, bytes_missing));
+        if !self.input_memory.could_fit(held + bytes_missing) || !self.input_memory.try_resize(held + ahead) {
             return Err(End::Forwarded);
         }
         self.shrink_input(come + ahead);

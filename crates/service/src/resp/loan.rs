@@ -1,13 +1,17 @@
-//! Lends a connection that has state to the leader, for a command that its own node cannot run (ADR 0072).
+//! Lends a connection that has state to the leader, for a command that its own node cannot receive or run (ADR 0072).
 //!
 //! ```text
-//! loan   phase:u8 watch:u8 token command*
+//! loan     phase:u8 watch:u8 token command*
+//! return   phase:u8 command*
 //! ```
 //! An open transaction goes along, and the leader returns the connection after its EXEC. Otherwise it returns it after one command.
-//! Subscriptions and tracking stay on the client's node, where their pushes wait. So the leader refuses commands on the connection.
+//!
+//! Subscriptions and tracking stay on the client's node, where their pushes wait. If a command or a transaction needs them, the leader
+//! only receives it, and returns the connection before it runs. The client's node then holds it briefly, even beyond its limit.
 
 use super::Connection;
-use crate::executor::Executor;
+use crate::Server;
+use crate::executor::{Executor, Loan};
 use base::codec::put_varint;
 use base::{Reader, Truncated};
 use engine::flags_of;
@@ -15,7 +19,6 @@ use engine::run::resolve_internal;
 use engine::table;
 use engine::transaction::Transaction;
 use routing::call::{Call, spelling};
-use routing::site::runs_here;
 use std::sync::Arc;
 use wire::args::Ranges;
 
@@ -23,76 +26,106 @@ use wire::args::Ranges;
 const CLOSED: u8 = 0;
 const OPEN: u8 = 1;
 const ABORTED: u8 = 2;
+/// There is none, and the client is a subscriber in RESP2.
+const LISTENING: u8 = 3;
 
 const NO_WATCH: u8 = 0;
 /// The leader has the watched keys under the token.
 const WATCHED: u8 = 1;
 /// They were watched on another node.
 const WATCH_LOST: u8 = 2;
+/// Other shards have some of them.
+const WATCHED_ELSEWHERE: u8 = 3;
 
-/// Whether the leader could continue a connection with this state.
-pub(super) fn may_lend(executor: &Executor) -> bool {
-    let mut queued = executor.session.transaction.iter().flat_map(|transaction| transaction.commands());
-    !executor.session.only_listens()
-        && !queued.any(|(resolved, _)| runs_here(&resolved))
-        && executor.watches_remotely() == executor.main_watch_token().is_some()
+fn phase_of(transaction: &Transaction) -> u8 {
+    if transaction.is_aborted() { ABORTED } else { OPEN }
+}
+
+fn put_commands(out: &mut Vec<u8>, transaction: &Transaction, first: usize) {
+    for (resolved, args) in transaction.commands().skip(first) {
+        Call::put_command(out, spelling(&resolved, &args), args.iter().skip(1));
+    }
+}
+
+/// Queues the commands of another node. That has checked the permissions, and EXEC does so again.
+fn queue_commands(
+    server: &Server,
+    transaction: &mut Transaction,
+    phase: u8,
+    mut reader: Reader<'_>,
+) -> Result<(), Truncated> {
+    let mut ranges = Ranges::new();
+    while !reader.is_empty() {
+        let command = Call::read_command(&mut reader, &mut ranges)?;
+        let args = ranges.args(command);
+        let resolved = resolve_internal(table(), &args).map_err(|_| Truncated)?;
+        transaction.queue(resolved, &args, flags_of(server.scripts(), &server.node.keyspace, resolved.spec, &args));
+    }
+    if phase == ABORTED {
+        transaction.abort();
+    }
+    Ok(())
 }
 
 /// What the leader needs of a session.
 pub(super) fn loan_of(executor: &Executor) -> Arc<[u8]> {
     let Some(transaction) = executor.session.transaction.as_deref().filter(|transaction| transaction.is_open()) else {
-        return Arc::new([CLOSED]);
+        return Arc::new([if executor.session.only_listens() { LISTENING } else { CLOSED }]);
     };
     let token = executor.main_watch_token();
     let watch = match token {
-        _ if transaction.watched_count() != 0 => WATCH_LOST,
+        _ if transaction.watched_count() != 0 || transaction.has_lost_watch => WATCH_LOST,
         Some(_) => WATCHED,
+        None if executor.watches_remotely() => WATCHED_ELSEWHERE,
         None => NO_WATCH,
     };
-    let mut loan = vec![if transaction.is_aborted() { ABORTED } else { OPEN }, watch];
+    let mut loan = vec![phase_of(transaction), watch];
     put_varint(&mut loan, token.unwrap_or(0));
-    for (resolved, args) in transaction.commands() {
-        Call::put_command(&mut loan, spelling(&resolved, &args), args.iter().skip(1));
-    }
+    put_commands(&mut loan, transaction, 0);
     loan.into()
 }
 
 impl Connection {
     /// Continues the transaction of a connection that is lent to this node.
     pub(super) fn accept_loan(&mut self) -> Result<(), Truncated> {
-        let Executor { server, session, .. } = &mut self.executor;
-        let Some(loan) = session.loan.as_mut().map(std::mem::take) else { return Ok(()) };
-        let mut reader = Reader::new(&loan);
+        let Executor { server, session, loan, .. } = &mut self.executor;
+        let Some(bytes) = session.loan.take() else { return Ok(()) };
+        let mut reader = Reader::new(&bytes);
         let phase = reader.u8()?;
-        if phase == CLOSED {
+        let loan = loan.insert(Box::new(Loan { only_receives: phase == LISTENING, ..Loan::default() }));
+        if matches!(phase, CLOSED | LISTENING) {
             return Ok(());
         }
         let (watch, token) = (reader.u8()?, reader.varint()?);
-        if watch == WATCHED {
-            session.transaction = server.take_watched(token, server.leader_epoch());
-        }
-        let is_lost = watch != NO_WATCH && session.transaction.is_none();
-        let mut transaction = session.transaction.take();
-        Transaction::open(&mut transaction);
-        let (mut transaction, mut ranges) = (transaction.ok_or(Truncated)?, Ranges::new());
-        // The client's node has checked the permissions, and EXEC does so again.
-        while !reader.is_empty() {
-            let command = Call::read_command(&mut reader, &mut ranges)?;
-            let args = ranges.args(command);
-            let resolved = resolve_internal(table(), &args).map_err(|_| Truncated)?;
-            transaction.queue(resolved, &args, flags_of(server.scripts(), &server.node.keyspace, resolved.spec, &args));
-        }
-        if phase == ABORTED {
-            transaction.abort();
-        }
-        transaction.has_lost_watch = is_lost;
-        session.transaction = Some(transaction);
+        loan.watch = (watch == WATCHED).then_some(token);
+        loan.only_receives = watch == WATCHED_ELSEWHERE;
+        let transaction = session.transaction.insert(Box::new(Transaction::empty()));
+        queue_commands(server, transaction, phase, reader)?;
+        transaction.has_lost_watch = watch == WATCH_LOST;
+        loan.command_count = transaction.commands().len();
         Ok(())
     }
 
-    /// Updates the session when the leader has returned the connection.
-    pub(super) fn end_loan(&mut self) {
+    /// What the first node needs to run the current command, if it must.
+    pub(super) fn return_loan(&mut self) -> Option<Arc<[u8]>> {
+        let loan = self.executor.loan.take_if(|loan| loan.is_due)?;
+        let Some(transaction) = self.executor.session.transaction.take() else { return Some(Arc::new([CLOSED])) };
+        let mut returned = vec![phase_of(&transaction)];
+        put_commands(&mut returned, &transaction, loan.command_count);
+        Some(returned.into())
+    }
+
+    /// Updates the session when the leader has handed the connection back. `returned` is the result of [`Connection::return_loan`].
+    pub(super) fn end_loan(&mut self, returned: Option<&[u8]>) -> Result<(), Truncated> {
         let executor = &mut self.executor;
+        if let Some(returned) = returned {
+            executor.bounces_count = 0;
+            let mut reader = Reader::new(returned);
+            return match (reader.u8()?, &mut executor.session.transaction) {
+                (CLOSED, _) | (_, None) => Ok(()),
+                (phase, Some(transaction)) => queue_commands(&executor.server, transaction, phase, reader),
+            };
+        }
         if executor.is_in_transaction() {
             executor.session.transaction = None;
             executor.client.set_transaction(None);
@@ -101,5 +134,6 @@ impl Connection {
         // The leader has not tracked what it has read.
         executor.session.forget_caching();
         executor.server.clients.tracking().invalidate_all_of(executor.session.id);
+        Ok(())
     }
 }

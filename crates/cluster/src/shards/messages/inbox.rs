@@ -3,7 +3,9 @@
 //! Invariant: no message of a term is delivered before the journaled messages of all earlier terms. So the versions of a
 //! partition's records only grow, and one version for each partition identifies all duplicates.
 
-use super::packet::{ALL_CHANGED, CHANGED, Group, Head, MASTER_EVENT, MESSAGE, PacketAnswer, SHARD_MESSAGE};
+use super::packet::{
+    ALL_CHANGED, CHANGED, Group, Head, MASTER_EVENT, MESSAGE, PacketAnswer, SHARD_MESSAGE, UNSUBSCRIBED,
+};
 use base::{PartitionId, Reader, Truncated, Version};
 use engine::messages::channels::ChannelKind;
 use journal::Position;
@@ -157,6 +159,7 @@ pub(in crate::shards) fn deliver(server: &Server, items: &[u8]) -> Result<(), Tr
             MESSAGE => channels.publish(ChannelKind::Channel, reader.bytes()?, reader.bytes()?, Position::ZERO),
             SHARD_MESSAGE => channels.publish(ChannelKind::Shard, reader.bytes()?, reader.bytes()?, Position::ZERO),
             MASTER_EVENT => channels.publish_event(reader.varint()?, reader.bytes()?, reader.bytes()?),
+            UNSUBSCRIBED => channels.note_commit(reader.varint()?, reader.varint()?),
             CHANGED => {
                 let origin = reader.varint()?;
                 effect.clear();

@@ -4,7 +4,7 @@
 //! for it, and all nodes learn that. If this leader fails before it has caught up, the next one has it close its subscribers.
 
 use super::notes;
-use super::packet::{Group, put_changes, put_message};
+use super::packet::{Group, put_changes, put_message, unsubscribed_item};
 use super::stream::{Siblings, Stream, Tenure};
 use crate::shards::ShardManager;
 use crate::shards::subscriptions::REPLY_DELAY_MAX;
@@ -51,7 +51,12 @@ pub(in crate::shards) struct Outbox {
 }
 
 /// The items of some notices for each node that has subscribers.
-fn items_by_node(server: &Server, interests: Interests, notices: &[Notice]) -> BTreeMap<NodeId, Vec<u8>> {
+fn items_by_node(
+    server: &Server,
+    interests: Interests,
+    notices: &[Notice],
+    has_record: bool,
+) -> BTreeMap<NodeId, Vec<u8>> {
     let channels = server.clients.channels();
     let me = server.main().member();
     let mut items = BTreeMap::<NodeId, Vec<u8>>::new();
@@ -63,6 +68,14 @@ fn items_by_node(server: &Server, interests: Interests, notices: &[Notice]) -> B
             put_message(items.entry(node).or_default(), kind, master, channel, message);
         }
     });
+    if let Some(&Notice::Unsubscribed { client, token }) =
+        notices.iter().find(|notice| matches!(notice, Notice::Unsubscribed { .. }))
+        && let node = ClientRegistry::member_of(client).0
+        // Without a record, the transaction may be repeated after a failover, and then fail.
+        && (has_record || items.contains_key(&node))
+    {
+        items.entry(node).or_default().splice(..0, unsubscribed_item(client, token));
+    }
     items
 }
 
@@ -111,14 +124,14 @@ impl Outbox {
         interests: Interests,
         notices: &[Notice],
     ) -> Option<Vec<u8>> {
-        let items = Some(items_by_node(server, interests, notices)).filter(|items| !items.is_empty())?;
+        let items = Some(items_by_node(server, interests, notices, true)).filter(|items| !items.is_empty())?;
         self.with_state(server, |_| ());
         Some(notes::encode(record, &items, server.node.journal.refusal().is_some()))
     }
 
     /// Adds what a transaction reports. One lock covers all streams, so all nodes get messages in the same order.
     pub(in crate::shards) fn add(self: &Arc<Self>, server: &Arc<Server>, report: &CommitReport<'_>) {
-        let items = items_by_node(server, report.interests, report.notices);
+        let items = items_by_node(server, report.interests, report.notices, report.record.is_some());
         let has_changes = report.interests.wants_changes() && (report.flushes || !report.changes.is_empty());
         let mut trackers =
             if has_changes { ShardManager::of(server).subscriptions.tracking_nodes() } else { Vec::new() };
@@ -129,7 +142,7 @@ impl Outbox {
         }
         let message = report.notices.iter().find_map(|notice| match notice {
             Notice::Message(message) => Some(message),
-            Notice::Event(_) => None,
+            Notice::Event(_) | Notice::Unsubscribed { .. } => None,
         });
         let group = match (report.record, message) {
             (Some(record), _) => Group::Journaled(record),

@@ -3,11 +3,11 @@
 //! ```text
 //! packet   shard sender term seq horizon flags:u8 count (stalled node)* group*
 //! group    kind:u8 first second bytes         `bytes` has items, or the text of a script
-//! item     1 channel message | 2 shard-channel message | 3 client key | 4 | 5 master channel message
+//! item     1 channel message | 2 shard-channel message | 3 client key | 4 | 5 master channel message | 6 client token
 //! answer   1 (stalled node)* | 2 horizon
 //! ```
 //! Numbers are varints, and strings have their length in front. Item 3 invalidates a key, and 4 all keys. 5 is a keyspace event of
-//! database 0 with `cluster-enabled`. All these numbers are sent between nodes: never reuse one.
+//! database 0 with `cluster-enabled`. 6 precedes the items of a transaction that ends subscriptions. All these numbers are sent between nodes: never reuse one.
 
 use base::codec::{put_bytes, put_varint};
 use base::{PartitionId, Reader, Truncated, Version};
@@ -20,6 +20,7 @@ pub(in crate::shards) const SHARD_MESSAGE: u8 = 2;
 pub(in crate::shards) const CHANGED: u8 = 3;
 pub(in crate::shards) const ALL_CHANGED: u8 = 4;
 pub(in crate::shards) const MASTER_EVENT: u8 = 5;
+pub(super) const UNSUBSCRIBED: u8 = 6;
 
 /// Appends the item for a message. See [`Delivery::master`](engine::messages::channels::Delivery::master).
 pub(in crate::shards) fn put_message(
@@ -37,6 +38,14 @@ pub(in crate::shards) fn put_message(
     }
     put_bytes(out, channel);
     put_bytes(out, message);
+}
+
+/// The item for [`Notice::Unsubscribed`](keyspace::events::Notice::Unsubscribed).
+pub(super) fn unsubscribed_item(client: u64, token: u64) -> Vec<u8> {
+    let mut item = vec![UNSUBSCRIBED];
+    put_varint(&mut item, client);
+    put_varint(&mut item, token);
+    item
 }
 
 /// Appends the items for the keys that a transaction has changed.

@@ -12,6 +12,7 @@ use base::slot::slot_of;
 use engine::exec::{discarded, ensure_reversible};
 use engine::footprint::{Conflict, Footprint, Kinds, keys_of};
 use engine::host::Unblock;
+use engine::messages::lent::LentSubscriptions;
 use engine::receipts::leaves_receipt;
 use engine::run::Resolved;
 use engine::transaction::Transaction;
@@ -19,7 +20,7 @@ use engine::{Error, Flags, Scope};
 use keyspace::key_set::KeySet;
 use placement::NodeId;
 use routing::call::{Answer, Call, Outcome, Watch, spelling};
-use routing::site::runs_here;
+use routing::site::{is_left_here, runs_here};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use wire::args::Args;
@@ -70,7 +71,7 @@ fn joined(mut footprint: Footprint, watched: &Footprint) -> Footprint {
 /// Appends MULTI, the commands for the leader, and EXEC.
 pub(super) fn put_transaction(commands: &mut Vec<u8>, transaction: &Transaction) {
     Call::put_command(commands, "MULTI", [].into_iter());
-    for (resolved, args) in transaction.commands().filter(|(resolved, _)| !runs_here(resolved)) {
+    for (resolved, args) in transaction.commands().filter(|(resolved, _)| !is_left_here(resolved)) {
         Call::put_command(commands, spelling(&resolved, &args), args.iter().skip(1));
     }
     Call::put_command(commands, "EXEC", [].into_iter());
@@ -170,14 +171,14 @@ impl Dispatcher<'_> {
         self.executor.client.set_transaction(None);
         let is_mixed =
             self.executor.uses_whole_database() && transaction.commands().any(|(resolved, _)| runs_here(&resolved));
-        let early = if is_mixed { Some(self.subscribe_early(&transaction).await?) } else { None };
-        let reply = match self.send_transaction(&transaction, footprint, watch).await? {
+        let lent = if is_mixed { self.lend_subscriptions(&transaction).await? } else { None };
+        let reply = match self.send_transaction(&transaction, footprint, watch, lent.as_ref()).await? {
             Ok(reply) => reply,
             Err(error) => {
                 self.error_reply(&crate::executor::calls::ranges_of(&[exec.spec.name.as_bytes()]).args(&[]), &error)
             }
         };
-        Ok(Some(if let Some(early) = early { self.complete_here(&transaction, reply, early)? } else { reply }))
+        Ok(Some(if is_mixed { self.complete_here(&transaction, reply, lent.as_deref()).await? } else { reply }))
     }
 
     /// The database of a transaction that one shard cannot run, and the reason.
@@ -198,6 +199,7 @@ impl Dispatcher<'_> {
         transaction: &Transaction,
         footprint: Footprint,
         mut watch: Option<RemoteWatch>,
+        lent: Option<&Arc<LentSubscriptions>>,
     ) -> Result<Result<Vec<u8>, Error>, End> {
         if transaction.is_aborted() {
             return Ok(Err(transaction.abort_cause().map_or(ABORTED, discarded)));
@@ -243,6 +245,7 @@ impl Dispatcher<'_> {
             let mut call =
                 Call { is_transaction: true, leaves_receipts, commands, ..self.new_call(shard, Flags::WRITE) };
             call.watch = watch.as_ref().map_or(Watch::None, |watch| Watch::Continue(watch.shards[&shard].token));
+            call.subscriptions = lent.cloned();
             call.is_repeatable = !leaves_receipts && !transaction.flags().is_held();
             call.may_stray = transaction.commands().any(|(resolved, _)| resolved.spec.scope == Scope::Script)
                 && self.lets_scripts_stray();
