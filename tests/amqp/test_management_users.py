@@ -133,10 +133,10 @@ def test_permissions_end_with_their_virtual_host(broker):
 def test_concurrent_changes_through_a_follower_reach_all_members(start_cluster):
     cluster = start_cluster(size=2, amqp=True, ports=["amqp-http"])
     node, vhosts = cluster.follower(), [str(number) for number in range(1, 9)]
-    wait_until(lambda: manage(node, "PUT", "users/ann", ANN).status < 300, "the user is created", ignore=OSError)
+    assert manage(node, "PUT", "users/ann", ANN).status == 201
 
     def put(vhost):
-        wait_until(lambda: grant(node, vhost=vhost).status < 300, "the permission is set", ignore=OSError)
+        assert grant(node, vhost=vhost).status < 300
 
     run_threads(*(lambda vhost=vhost: put(vhost) for vhost in vhosts))
     for member in cluster.nodes:

@@ -266,19 +266,13 @@ def test_a_queue_takes_its_bodies_to_another_database(server, queues, command):
 def test_followers_store_the_body_once_and_free_it_after_a_failover(cluster):
     cluster.write("key")
     targets = [word for queue in QUEUES for word in (queue, "ADD", "0 - 1")]
-
-    def is_published():
-        # The length limit of 1 makes a retry after an election harmless.
-        cluster.follower().try_call("AMQP", "PUBLISH", "", BODY, *targets)
-        return cluster.leader().try_call("QLEN", "q0") == 1
-
-    wait_until(is_published, "the message is stored")
+    cluster.follower().call("AMQP", "PUBLISH", "", BODY, *targets)
     for node in cluster.nodes:
         wait_for_copies(node, 1)
     cluster.leader().kill()
+    survivor = cluster.running()[0]
     for queue in QUEUES:
-        wait_until(lambda queue=queue: peek(cluster.leader(), queue) == [BODY], ignore=(OSError, TypeError))
-        wait_until(lambda queue=queue: cluster.leader().try_call("DEL", queue) in (0, 1))
+        assert (peek(survivor, queue), survivor.call("DEL", queue)) == ([BODY], 1)
     for node in cluster.running():
         wait_for_copies(node, 0)
 

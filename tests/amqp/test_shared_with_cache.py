@@ -5,7 +5,6 @@ import json
 
 import pika
 import pytest
-from pika.exceptions import AMQPError
 
 from tests.amqp.support import drain
 from tests.harness import LARDER, Refused, free_port, run_larder, wait_until
@@ -308,11 +307,6 @@ def open_amqp_port(node):
     return port
 
 
-def retry(action):
-    """Repeats an action that an election may interrupt."""
-    wait_until(lambda: action() or True, "the cluster answers", ignore=(OSError, AMQPError))
-
-
 @pytest.mark.long
 @pytest.mark.crash
 @pytest.mark.elections
@@ -320,21 +314,16 @@ def test_a_flush_through_a_follower_and_a_failover_keep_the_queue(cluster):
     cluster.write("cached")
     ports = {node: open_amqp_port(node) for node in cluster.nodes}
     follower = cluster.follower()
-    retry(lambda: declare(follower, port=ports[follower]))
-    wait_until(lambda: follower.try_call("SET", "{orders}key", "x") == b"OK")
-    wait_until(lambda: follower.try_call("FLUSHDB") == b"OK")
-    length = wait_until(lambda: isinstance(reply := follower.try_call("QLEN", "orders"), int) and reply)
+    declare(follower, port=ports[follower])
+    assert [follower.call("SET", "{orders}key", "x"), follower.call("FLUSHDB")] == [b"OK", b"OK"]
+    length = follower.call("QLEN", "orders")
+    assert length > 0
     cluster.leader().kill()
-    node = cluster.leader()
-    wait_until(lambda: node.try_call("KEYS", "*") == [b"orders"])
-    wait_until(lambda: node.try_call("QLEN", "orders") == length)
-    wait_until(lambda: is_protected(node), ignore=OSError)
-
-    def publish():
-        with open_channel(node, ports[node]) as channel:
-            channel.basic_publish("shop", "order.new", b"new", mandatory=True)
-
-    retry(publish)
+    node = cluster.running()[0]
+    assert [node.call("KEYS", "*"), node.call("QLEN", "orders")] == [[b"orders"], length]
+    assert is_protected(node)
+    with open_channel(node, ports[node]) as channel:
+        channel.basic_publish("shop", "order.new", b"new", mandatory=True)
 
 
 @pytest.mark.long

@@ -1,10 +1,11 @@
 """Named virtual hosts, and RabbitMQ's variables for the default user and virtual host."""
 
 import contextlib
+import functools
 
 import pytest
 from pika import BasicProperties
-from pika.exceptions import AMQPConnectionError, AMQPError, ChannelClosedByBroker, NackError
+from pika.exceptions import AMQPConnectionError, ChannelClosedByBroker, NackError
 
 from tests.amqp.support import DLK, DLX, consume, count, drain, get, receive_until
 from tests.harness import Http, run_larder, wait_until
@@ -239,23 +240,16 @@ def test_a_thousand_hosts_survive_a_crash_and_a_backup(broker, api, start_server
 
 
 def manage(node, method, path):
-    """Repeats a request that an election may interrupt."""
-
-    def is_done():
-        with contextlib.closing(Http(node.ports["amqp-http"])) as http:
-            return http.request(method, f"/api/{path}").status in ((404,) if method == "DELETE" else (201, 204))
-
-    wait_until(is_done, "the cluster answers", ignore=OSError)
+    with contextlib.closing(Http(node.ports["amqp-http"])) as http:
+        assert http.request(method, f"/api/{path}").status in (201, 204)
 
 
 def use(node, vhost, action):
-    """Returns the result of `action` for a channel, which must be true. An election may interrupt it."""
-
-    def attempt():
-        with open_channel(node, vhost) as channel:
-            return action(channel)
-
-    return wait_until(attempt, "the cluster answers", ignore=(OSError, AMQPError))
+    """Returns the result of `action` for a channel, which must be true."""
+    with open_channel(node, vhost) as channel:
+        result = action(channel)
+    assert result
+    return result
 
 
 @pytest.mark.long
@@ -289,7 +283,8 @@ def test_hosts_wait_for_the_upgrade(start_cluster):
     assert_refused(node, "shop")
     upgrade(node)
     manage(node, "PUT", "vhosts/new")
-    use(node, "shop", lambda channel: channel.is_open)
+    is_open = functools.partial(use, node, "shop", lambda channel: channel.is_open)
+    wait_until(is_open, "the node has created its default host", ignore=AMQPConnectionError)
 
 
 def test_the_default_user_replaces_guest(start_server):

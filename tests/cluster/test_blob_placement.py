@@ -18,7 +18,7 @@ from tests.harness.placement import (
     check_readable,
     holders,
     report,
-    retried,
+    request,
     upload,
     wait_for_copies,
     wait_for_report,
@@ -72,7 +72,7 @@ def test_a_cluster_grows_loses_a_node_and_shrinks(start_cluster):
     wait_for_copies(cluster, 80)
     check_readable(cluster.follower(), NAMES + later)
     for name in NAMES + later:
-        assert retried(cluster.nodes[0], "DELETE", f"/{name}")[0] == 204
+        assert request(cluster.nodes[0], "DELETE", f"/{name}")[0] == 204
     wait_for_copies(cluster, 0)
 
 
@@ -110,7 +110,7 @@ def test_a_full_node_gets_no_files_and_too_many_refuse_uploads(start_cluster):
     wait_for_copies(cluster, 20)
     assert set(one.blob_files()) == before
     fill(other, 2)
-    status, body = retried(leader, "PUT", "/refused", body_of("refused"))
+    status, body = request(leader, "PUT", "/refused", body_of("refused"))
     assert status == 507 and b"needs 3 copies, but 2 of the 4 members" in body, body
     check_readable(leader, NAMES[:20])
     wait_for_copies(cluster, 20)
@@ -130,7 +130,7 @@ def test_damaged_missing_and_orphaned_files_are_repaired(start_cluster):
     orphan.parent.mkdir(exist_ok=True)
     orphan.write_bytes(missing.read_bytes())
     name = next(name for name in NAMES if deleted.read_bytes().startswith(body_of(name)))
-    assert retried(cluster.leader(), "DELETE", f"/{name}")[0] == 204
+    assert request(cluster.leader(), "DELETE", f"/{name}")[0] == 204
     missing.unlink()
     node.start()
     wait_for_copies(cluster, 39)
@@ -145,7 +145,7 @@ def test_damaged_missing_and_orphaned_files_are_repaired(start_cluster):
 
     for holder in found:
         cluster.make_leader(holder)
-        assert retried(holder, "GET", f"/{damaged}") == (200, body_of(damaged))
+        assert request(holder, "GET", f"/{damaged}") == (200, body_of(damaged))
 
     def is_repaired():
         return all(path.read_bytes() == intact for path in paths)
@@ -158,20 +158,20 @@ def test_a_download_outlasts_the_deletion_of_its_blob(start_cluster):
     cluster = start_cluster(size=5)
     size, parts = 4 << 20, [f"part-{number}" for number in range(8)]
     upload(cluster.leader(), [])
-    id_ = json.loads(retried(cluster.leader(), "POST", "/large")[1])["upload"]
+    id_ = json.loads(request(cluster.leader(), "POST", "/large")[1])["upload"]
     for number, part in enumerate(parts):
         assert (
-            retried(cluster.leader(), "PUT", f"/large?upload={id_}&offset={number * size}", body_of(part, size))[0]
+            request(cluster.leader(), "PUT", f"/large?upload={id_}&offset={number * size}", body_of(part, size))[0]
             == 204
         )
-    assert retried(cluster.leader(), "POST", f"/large?upload={id_}")[0] == 204
+    assert request(cluster.leader(), "POST", f"/large?upload={id_}")[0] == 204
     upload(cluster.leader(), ["marker"])
     wait_for_copies(cluster, 9)
     connection = http.client.HTTPConnection("127.0.0.1", cluster.leader().http_port)
     connection.request("GET", f"{BUCKET}/large")
     response = connection.getresponse()
     for name in ("large", "marker"):
-        assert retried(cluster.leader(), "DELETE", f"/{name}")[0] == 204
+        assert request(cluster.leader(), "DELETE", f"/{name}")[0] == 204
     wait_until(lambda: len(holders(cluster.nodes)) < 9, "deletions are carried out")
     assert response.read() == b"".join(body_of(part, size) for part in parts)
     connection.close()
@@ -184,15 +184,15 @@ def test_a_copy_shares_the_files_of_its_source(start_cluster):
     upload(cluster.leader(), NAMES[:12])
     wait_for_copies(cluster, 12)
     for name in NAMES[:12]:
-        assert retried(cluster.follower(), "PUT", f"/{name}.copy", b"", larder_copy_from=f"box/{name}")[0] == 204
+        assert request(cluster.follower(), "PUT", f"/{name}.copy", b"", larder_copy_from=f"box/{name}")[0] == 204
     wait_for_copies(cluster, 24)
     # A member that is slow to answer gets its copy later, as a file of its own.
     assert statistics.median(path.stat().st_nlink for node in cluster.nodes for path in node.blob_files()) == 2
     for name in NAMES[:12]:
-        assert retried(cluster.leader(), "DELETE", f"/{name}")[0] == 204
+        assert request(cluster.leader(), "DELETE", f"/{name}")[0] == 204
     wait_for_copies(cluster, 12)
     for name in NAMES[:12]:
-        assert retried(cluster.leader(), "GET", f"/{name}.copy") == (200, body_of(name))
+        assert request(cluster.leader(), "GET", f"/{name}.copy") == (200, body_of(name))
 
 
 @pytest.mark.long
@@ -296,7 +296,7 @@ def test_a_read_reports_a_lost_file(start_cluster):
     for node in cluster.nodes:
         for path in node.blob_files():
             path.unlink()
-    assert retried(cluster.leader(), "GET", "/lost")[0] == 500
+    assert request(cluster.leader(), "GET", "/lost")[0] == 500
     wait_for_report(cluster, state="degraded", unavailable=1)
 
 
@@ -307,7 +307,7 @@ def test_a_full_leader_transfers_the_leadership(start_cluster):
     assert full.call("CONFIG", "SET", "blob-free-min", 1 << 60) == b"OK"
     wait_until(lambda: cluster.leader() is not full, "another member leads")
     upload(full, [])
-    wait_until(lambda: retried(full, "PUT", "/one", body_of("one"))[0] == 204, "uploads are accepted")
+    wait_until(lambda: request(full, "PUT", "/one", body_of("one"))[0] == 204, "uploads are accepted")
 
 
 def test_setting_the_copies_does_not_count_as_using_blobs(start_cluster):

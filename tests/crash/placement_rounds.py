@@ -14,7 +14,7 @@ from tests.harness import LARDER
 from tests.harness.catalog import change
 from tests.harness.cluster import Cluster
 from tests.harness.features import upgrade
-from tests.harness.placement import body_of, check_readable, holders, request, retried, upload, wait_for_copies
+from tests.harness.placement import body_of, check_readable, holders, request, upload, wait_for_copies
 from tests.harness.waiting import wait_until
 
 # Five of the nodes vote, so that any two can be killed.
@@ -115,7 +115,7 @@ def run(rounds: int, seed: int, old: str | None) -> str:
             task.result()
         names = [name for writer in writers for name in writer.stored]
         for name in (name for writer in writers for name in writer.uncertain):
-            status, body = retried(cluster.leader(), "GET", f"/{name}")
+            status, body = request(cluster.leader(), "GET", f"/{name}")
             assert status == 404 or body == body_of(name), (name, status)
             names += [name] * (status == 200)
         wait_for_copies(cluster, len(names))

@@ -31,31 +31,20 @@ def request(node: Server, method: str, path: str, body: bytes | None = None, **h
     return reply.status, reply.body
 
 
-def retried(node: Server, method: str, path: str, body: bytes | None = None, **headers: str) -> tuple[int, bytes]:
-    """Like `request`, but repeats it after status 503, because a busy machine can cause an election."""
-
-    def attempt() -> tuple[int, bytes] | None:
-        reply = request(node, method, path, body, **headers)
-        return None if reply[0] == 503 else reply
-
-    reply: tuple[int, bytes] = wait_until(attempt, f"{method} {path} is served")
-    return reply
-
-
 def upload(node: Server, names: Iterable[str], size: int = BODY_BYTES) -> None:
     """Creates the bucket if necessary, and stores a blob for each name."""
-    assert retried(node, "PUT", "", b"")[0] in (204, 409)
+    assert request(node, "PUT", "", b"")[0] in (204, 409)
     for name in names:
-        assert retried(node, "PUT", f"/{name}", body_of(name, size)) == (204, b"")
+        assert request(node, "PUT", f"/{name}", body_of(name, size)) == (204, b"")
 
 
 def check_readable(node: Server, names: Iterable[str], size: int = BODY_BYTES) -> None:
     """Checks the contents of blobs, and a range of each."""
     for name in names:
         body = body_of(name, size)
-        status, found = retried(node, "GET", f"/{name}")
+        status, found = request(node, "GET", f"/{name}")
         assert (status, found == body) == (200, True), (name, status, found[:200])
-        assert retried(node, "GET", f"/{name}", range="bytes=65530-65549") == (206, body[65530:65550]), name
+        assert request(node, "GET", f"/{name}", range="bytes=65530-65549") == (206, body[65530:65550]), name
 
 
 def holders(nodes: Iterable[Node]) -> dict[str, set[Node]]:

@@ -19,7 +19,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from tests.harness import Cluster, Node, wait_until
 from tests.harness.modules import argument_parser
-from tests.harness.placement import BODY_BYTES, holders, report, retried, upload
+from tests.harness.placement import BODY_BYTES, holders, report, request, upload
 
 MIB = 1 << 20
 COPIES = 3
@@ -102,13 +102,13 @@ def measure_growth(blob_count: int, quiet_seconds: float, flags: str) -> None:
 def create_files(leader: Node, file_count: int) -> None:
     """Creates this many files, rounded up to a whole blob."""
     upload(leader, [])
-    upload_id = json.loads(retried(leader, "POST", "/source")[1])["upload"]
+    upload_id = json.loads(request(leader, "POST", "/source")[1])["upload"]
     for offset in range(PARTS):
-        assert retried(leader, "PUT", f"/source?upload={upload_id}&offset={offset}", b"x")[0] == 204
-    assert retried(leader, "POST", f"/source?upload={upload_id}")[0] == 204
+        assert request(leader, "PUT", f"/source?upload={upload_id}&offset={offset}", b"x")[0] == 204
+    assert request(leader, "POST", f"/source?upload={upload_id}")[0] == 204
 
     def copy(number: int) -> None:
-        reply = retried(leader, "PUT", f"/copy-{number}", b"", larder_copy_from="box/source")
+        reply = request(leader, "PUT", f"/copy-{number}", b"", larder_copy_from="box/source")
         assert reply[0] == 204, reply
 
     in_parallel(copy, math.ceil(file_count / PARTS) - 1)

@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from tests.harness import Http, Server, run_larder, wait_until
-from tests.harness.placement import body_of, retried
+from tests.harness.placement import body_of, request
 
 # Larger than the blobs that are stored in the journal.
 BLOB_BYTES = 70_000
@@ -61,22 +61,22 @@ def wait_for_full_retention(target: Path | Callable[[], Iterable[str]]) -> None:
 
 def put(server: Server, name: str, content: str | None = None, size: int = BLOB_BYTES) -> None:
     """Stores a blob whose bytes are derived from `content`, or else from its name."""
-    assert retried(server, "PUT", "", b"")[0] in (204, 409)
-    assert retried(server, "PUT", f"/{name}", body_of(content or name, size))[0] == 204
+    assert request(server, "PUT", "", b"")[0] in (204, 409)
+    assert request(server, "PUT", f"/{name}", body_of(content or name, size))[0] == 204
 
 
 def delete(server: Server, name: str) -> None:
     """Deletes a blob."""
-    assert retried(server, "DELETE", f"/{name}")[0] in (204, 404)
+    assert request(server, "DELETE", f"/{name}")[0] in (204, 404)
 
 
 def assert_blobs(server: Server, expected: dict[str, str], size: int = BLOB_BYTES) -> None:
     """Checks that the server has exactly these blobs. The values are the `content` of `put`."""
-    status, listing = retried(server, "GET", "")
+    status, listing = request(server, "GET", "")
     names = {blob["name"] for blob in json.loads(listing)["blobs"]} if status == 200 else set()
     assert names == set(expected)
     for name, content in expected.items():
-        status, body = retried(server, "GET", f"/{name}")
+        status, body = request(server, "GET", f"/{name}")
         assert (status, body == body_of(content, size)) == (200, True), name
 
 

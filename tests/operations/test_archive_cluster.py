@@ -12,7 +12,7 @@ from datetime import UTC, datetime
 import pytest
 
 from tests.harness import Background, ServerDied, run_larder, wait_until
-from tests.harness.placement import BUCKET, body_of, request, retried
+from tests.harness.placement import BUCKET, body_of, request
 from tests.harness.seed import SEED
 from tests.operations.backups import (
     DAMAGES,
@@ -127,7 +127,7 @@ class Orders:
 )
 def test_row_job_and_blob_are_recovered_together_across_failovers(start_cluster, target, size, kills, restores, flags):
     cluster = start_cluster(FLAGS, flags, "--archive", target.dir, size=size)
-    assert retried(cluster.leader(), "PUT", "", b"")[0] in (204, 409)
+    assert request(cluster.leader(), "PUT", "", b"")[0] in (204, 409)
     wait_for_base(cluster.leader())
     orders, first = Orders(cluster), int(cluster.leader().call("TIME")[0])
     writer = Background(orders.run)

@@ -59,18 +59,11 @@ def places(cluster, prefix):
 
 
 def call(node, db, *words):
-    """Runs a command. An election with the longest timeout outlasts its wait for a leader, so it is repeated then."""
-
-    def attempt():
-        with contextlib.closing(node.connect()) as client:
-            client.call("SELECT", db)
-            reply = client.call(*words)
-        if str(reply).startswith("CLUSTERDOWN"):
-            return None
-        assert isinstance(reply, bytes | int | None), reply
-        return [reply]
-
-    return wait_until(attempt, f"{words[0]} is answered")[0]
+    with contextlib.closing(node.connect()) as client:
+        client.call("SELECT", db)
+        reply = client.call(*words)
+    assert isinstance(reply, bytes | int | None), reply
+    return reply
 
 
 def write(node, keys, value):

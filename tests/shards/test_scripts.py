@@ -13,7 +13,6 @@ SPREAD = 1
 
 @pytest.fixture(scope="module")
 def node():
-    """One node, so that no election makes a shard forget its scripts."""
     with Cluster(size=1) as cluster:
         cluster.nodes[0].call("SCRIPT", "LOAD", "return 'early'")
         spread(cluster, SPREAD, 2)

@@ -323,11 +323,9 @@ def test_a_failing_node_does_not_make_a_pipeline_repeat_its_other_writes(sharded
     (a, failing), (b, healthy) = sorted(pair, key=lambda one: one[1] is sharded.leader())
     with healthy.connect() as client:
         assert client.call("MSET", a, 0, b, 0) == b"OK"
+        sharded.allow_elections()
         failing.pause()
         client.send(encode("INCR", a) + encode("INCR", b))
         eventually(lambda: healthy.call("GET", b) == b"1", "the healthy shard has written")
         failing.restart(kill=True)
-        # The election can outlast the wait for a leader.
-        reply = client.read()
-        assert reply == 1 or is_error(reply, "UNCERTAIN") or is_error(reply, "CLUSTERDOWN")
-        assert client.read() == 1 and client.call("GET", b) == b"1"
+        assert [client.read(), client.read(), client.call("MGET", a, b)] == [1, 1, [b"1", b"1"]]
