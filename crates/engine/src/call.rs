@@ -89,6 +89,13 @@ pub enum Await {
     /// The client steps through a script. It receives nothing else until the script has replied; then the connection
     /// closes.
     Debug(Box<Debugging>),
+    /// All members of a cluster with several shards have a new role (REPLICAOF): its status is the reply.
+    Role {
+        /// The host and the port to follow, or `None` for a promotion.
+        primary: Option<Box<(String, u16)>>,
+        /// The command has REPLACE or FORCE.
+        is_forced: bool,
+    },
     /// The leader of the cluster must run this command. The connection passes the client on.
     Leader,
     /// The rest of the arguments, from the third on, is a command to run at this level.

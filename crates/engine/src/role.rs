@@ -6,6 +6,7 @@
 use crate::call::Call;
 use crate::error::Error;
 use crate::host::Host;
+use crate::runner::Mode;
 use crate::session::Session;
 use crate::spec::{Flags, Group, Spec};
 
@@ -71,6 +72,11 @@ impl Call<'_> {
     /// Refuses a command that the server's role does not allow. A replica keeps expired keys, which is faster to check.
     #[inline]
     pub(crate) fn check_role(&self, spec: &Spec) -> Result<(), Error> {
-        if self.tx.keeps_expired() { ensure_role_allows(self.host, self.session, spec) } else { Ok(()) }
+        // A transaction that is decided must be applied in all its shards.
+        if self.tx.keeps_expired() && self.mode != Mode::Prepared {
+            ensure_role_allows(self.host, self.session, spec)
+        } else {
+            Ok(())
+        }
     }
 }

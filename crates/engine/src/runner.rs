@@ -258,7 +258,7 @@ impl Call<'_> {
     #[inline(always)]
     pub fn follow_session(&mut self) {
         self.tx.set_origin(self.session.id);
-        if self.session.imports && self.tx.keeps_expired() {
+        if (self.session.imports || self.session.is_primary) && self.tx.keeps_expired() {
             self.tx.see_expired();
         }
     }

@@ -29,7 +29,23 @@ impl Operations for Ops {
     }
 
     fn change_role(&self, server: &Server, tx: &mut Tx<'_>, change: RoleChange<'_>) -> Result<&'static str, String> {
-        ReplicaOf::of(server).change_role(&server.node, tx, change, None)
+        ReplicaOf::of(server).change_role(server, tx, change, None, server.shards().is_sharded())
+    }
+
+    fn change_role_everywhere<'f>(
+        &self,
+        server: &'f Arc<Server>,
+        change: RoleChange<'f>,
+    ) -> BoxFuture<'f, Result<&'static str, String>> {
+        Box::pin(crate::replicaof::change_everywhere(server, change, None))
+    }
+
+    fn has_announced_write(&self, server: &Server) -> bool {
+        ReplicaOf::of(server).has_announced_write(&server.node)
+    }
+
+    fn store_position(&self, server: &Server, tx: &mut Tx<'_>) {
+        ReplicaOf::of(server).store_position(tx);
     }
 
     fn notified_databases(&self, tx: &mut Tx<'_>) -> Result<Vec<(base::DbId, Vec<u8>)>, engine::Error> {

@@ -46,8 +46,9 @@ const JOINS_TRANSACTIONS: u64 = 1 << 12;
 const DEBUGS: u64 = 1 << 27;
 const HAS_SUBSCRIPTIONS: u64 = 1 << 29;
 
-/// The flag of [`Call::may_stray`]. It needs the feature `wide-transactions`.
+/// The flags of [`Call::may_stray`] and [`Call::is_primary`]. They need the feature `wide-transactions`.
 const MAY_STRAY: u64 = 1 << 28;
+const IS_PRIMARY: u64 = 1 << 30;
 
 /// The flag of [`Call::ignores_quota`].
 const IGNORES_QUOTA: u64 = 1 << 8;
@@ -155,6 +156,8 @@ pub struct Call {
     pub debugs: bool,
     /// The caller understands [`Outcome::Strayed`].
     pub may_stray: bool,
+    /// See [`Session::is_primary`](engine::Session::is_primary).
+    pub is_primary: bool,
     /// It may wait for a key. This is not sent.
     pub may_block: bool,
     /// It may write, and its receipts would show whether it has. This is not sent: the caller adds a [ticket](crate::ticket).
@@ -297,6 +300,7 @@ impl Call {
             (JOINS_TRANSACTIONS, self.joins_transactions),
             (DEBUGS, self.debugs),
             (MAY_STRAY, self.may_stray),
+            (IS_PRIMARY, self.is_primary),
             (HAS_S3_REQUEST, self.s3_request.is_some()),
             (HAS_STEP, self.step.is_some()),
             (HAS_SUBSCRIPTIONS, self.subscriptions.is_some()),
@@ -391,6 +395,7 @@ impl Call {
             joins_transactions: flags & JOINS_TRANSACTIONS != 0,
             debugs: flags & DEBUGS != 0,
             may_stray: flags & MAY_STRAY != 0,
+            is_primary: flags & IS_PRIMARY != 0,
             may_block: false,
             leaves_receipts: false,
             is_repeatable: false,

@@ -35,6 +35,8 @@ const INTERNED_MAX: usize = 1024;
 const HAS_CHOICES: u8 = 1 << 3;
 /// The flag of work that has [`Work::record_bytes`].
 const HAS_RECORD_BYTES: u8 = 1 << 4;
+/// The flag of [`Work::is_primary`]. It needs the feature `wide-transactions`.
+const IS_PRIMARY: u8 = 1 << 5;
 
 /// The number of a step that a quota judges as part of a worker's transaction. Earlier releases ignore it.
 pub const AS_WORKER: u64 = u64::MAX;
@@ -74,6 +76,8 @@ pub struct Work<'w> {
     pub db: DbId,
     /// RESP3, CLIENT NO-TOUCH, and CLIENT IMPORT-SOURCE.
     pub flags: [bool; 3],
+    /// It comes from the Redis primary that the cluster follows.
+    pub is_primary: bool,
     /// The ID of the client's connection.
     pub client: u64,
     /// The name of its user.
@@ -181,6 +185,7 @@ impl<'w> Work<'w> {
     /// The form that an intent stores.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = vec![self.db.0, self.flags.iter().rev().fold(0, |bits, flag| bits << 1 | u8::from(*flag))];
+        out[1] |= if self.is_primary { IS_PRIMARY } else { 0 };
         let mut echo = Vec::new();
         if let Some(bytes) = self.record_bytes {
             out[1] |= HAS_CHOICES | HAS_RECORD_BYTES;
@@ -212,7 +217,18 @@ impl<'w> Work<'w> {
             Some((choices, bytes)) if bits & HAS_RECORD_BYTES != 0 => (choices, Some(u32::from_le_bytes(*bytes))),
             _ => (choices, None),
         };
-        Ok(Work { db, flags, client, user, rules, changes, commands, choices, record_bytes })
+        Ok(Work {
+            db,
+            flags,
+            is_primary: bits & IS_PRIMARY != 0,
+            client,
+            user,
+            rules,
+            changes,
+            commands,
+            choices,
+            record_bytes,
+        })
     }
 }
 

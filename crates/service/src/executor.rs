@@ -70,7 +70,6 @@ pub use self::blocking::{Completed, Pending, Started};
 pub use self::callee::{Arrived, Link, run_batch, run_call};
 pub use self::commit::{CommitError, CommitToken};
 pub use self::error::{CallError, ErrorCode, ErrorReply, OrEnded};
-pub(crate) use self::first_node::Loan;
 pub(crate) use self::observe::NestedObserver;
 pub use self::permissions::{may, may_with_other_keys, readable_keys};
 pub use self::resolve::renamed_refusal;
@@ -190,6 +189,19 @@ pub struct Executor {
     lock_wait: Duration,
 }
 
+/// What the leader remembers of a connection that is lent to it.
+#[derive(Default)]
+pub(crate) struct Loan {
+    /// The first node must run the command or the transaction in any case.
+    pub(crate) only_receives: bool,
+    /// The queued commands that the first node has, too.
+    pub(crate) command_count: usize,
+    /// The token of the watched keys. They remain under it unless EXEC runs here.
+    pub(crate) watch: Option<u64>,
+    /// The current command must run on the first node.
+    pub(crate) is_due: bool,
+}
+
 impl Executor {
     fn with(server: Arc<Server>, client: Arc<Client>, mut session: Session, origin: Origin) -> Executor {
         session.takes_slices = true;
@@ -303,6 +315,14 @@ impl Executor {
     pub fn maintenance(server: &Arc<Server>, db: DbId) -> Executor {
         let mut executor = Executor { origin: Origin::Maintenance, ..Executor::privileged(server, db) };
         executor.session.ignores_database_quota = true;
+        executor
+    }
+
+    /// As [`Executor::maintenance`], for the link to a Redis primary. Its commands may write on a replica, and see expired keys.
+    pub fn for_primary(server: &Arc<Server>, db: DbId) -> Executor {
+        let mut executor = Executor::maintenance(server, db);
+        // For the ID 0, shards would keep the replies of transactions, as for a coordinator that has failed.
+        (executor.session.id, executor.session.is_primary) = (i64::MAX as u64, true);
         executor
     }
 

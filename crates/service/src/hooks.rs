@@ -242,6 +242,19 @@ pub trait Operations: Send + Sync {
     /// Runs REPLICAOF in a transaction that has locked all partitions. Both results are the text of the reply.
     fn change_role(&self, server: &Server, tx: &mut Tx<'_>, change: RoleChange<'_>) -> Result<&'static str, String>;
 
+    /// Runs REPLICAOF on the leader of a cluster with several shards. Returns when all ALIVE members have the new role.
+    fn change_role_everywhere<'f>(
+        &self,
+        server: &'f Arc<Server>,
+        change: RoleChange<'f>,
+    ) -> BoxFuture<'f, Result<&'static str, String>>;
+
+    /// Whether the current link to a primary is writing to other shards. The partition of the catalog must be locked.
+    fn has_announced_write(&self, server: &Server) -> bool;
+
+    /// Stores the position in the primary's stream that this write reaches, if it has one.
+    fn store_position(&self, server: &Server, tx: &mut Tx<'_>);
+
     /// The databases to which the notifications of buckets add jobs, with those buckets. All partitions must be locked.
     fn notified_databases(&self, tx: &mut Tx<'_>) -> Result<Vec<(base::DbId, Vec<u8>)>, engine::Error>;
 

@@ -371,12 +371,6 @@ impl Host for Server {
     }
 
     fn change_role(&self, tx: &mut keyspace::Tx<'_>, change: RoleChange<'_>) -> Result<&'static str, String> {
-        let map = self.shards().map();
-        if matches!(change, RoleChange::Follow { .. })
-            && (self.shards().is_sharded() || !map.goals.is_empty() || !map.pending.is_empty())
-        {
-            return Err("ERR a cluster with several shards cannot follow a primary".to_owned());
-        }
         self.try_hooks()
             .filter(|_| self.shard() == 0)
             .ok_or("ERR REPLICAOF cannot run here")?

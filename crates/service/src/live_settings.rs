@@ -115,7 +115,7 @@ pub fn configure_replica(replica: &Server, main: &Server) {
     node.keyspace
         .set_interests(Interests::of_letters(&settings.text(const { SettingId::of("notify-keyspace-events") })));
     set_election_timeout(node, settings.number(ELECTION_TIMEOUT));
-    node.keyspace.set_keeps_expired(settings.import_mode() != 0);
+    replica.follow_role();
     node.keyspace.set_stream_limits(stream_limits(settings));
     node.set_compression(settings.compression());
     node.expiry_enabled.store(main.node.expiry_enabled.load(Ordering::Relaxed), Ordering::Relaxed);

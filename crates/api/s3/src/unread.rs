@@ -140,16 +140,16 @@ mod tests {
 
     #[test]
     fn a_read_ends_with_the_head_that_follows_a_body() {
-        let bodies: [(fn() -> Phase, &str); 3] = [
-            (|| Phase::InBody(4), "\r\n\r\n"),
-            (|| SIZE, "0\r\n\r\n"),
-            (|| SIZE, "A;a=1\r\n\r\n0\r\n\r\n...\r\n01\r\n\n\r\n00\r\nsum: 1\r\n\r\n"),
+        let bodies = [
+            (Some(4), "\r\n\r\n"),
+            (None, "0\r\n\r\n"),
+            (None, "A;a=1\r\n\r\n0\r\n\r\n...\r\n01\r\n\n\r\n00\r\nsum: 1\r\n\r\n"),
         ];
-        for (phase, body) in bodies {
+        for (length, body) in bodies {
             let admitted = format!("{body}PUT / HTTP/1.1\r\nhost: a\r\n\r\n");
             let bytes = format!("{admitted}0\r\n\r\n").into_bytes();
             for cut in 0..admitted.len() {
-                let gate = BodyGate(Mutex::new(phase()));
+                let gate = BodyGate(Mutex::new(length.map_or(SIZE, Phase::InBody)));
                 assert_eq!(gate.admit(&bytes[..cut]) + gate.admit(&bytes[cut..]), admitted.len(), "{body:?}");
             }
         }

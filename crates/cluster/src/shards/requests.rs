@@ -203,8 +203,8 @@ async fn begin_trial(server: &Arc<Server>, db: DbId, goal: Goal) -> Result<(), S
 
 /// Refuses a goal that FORCE does not allow either.
 async fn check_allowed(server: &Arc<Server>, db: DbId, goal: Goal) -> Result<(), String> {
-    if server.role() != Role::Primary {
-        return Err("ERR this cluster follows a Redis primary; run REPLICAOF NO ONE first".to_owned());
+    if server.role() != Role::Primary && !server.has_wide_transactions() {
+        return Err("ERR this cluster follows a Redis primary; run `larder cluster upgrade` first".to_owned());
     }
     if goal != Goal::Detached && server.node.manifest.partition_count < 2 {
         return Err("ERR a spread database needs at least two `partitions`".to_owned());

@@ -4,7 +4,8 @@
 
 use crate::server::cluster::for_leader;
 use base::number::parse_u64;
-use engine::call::{Call, Flow};
+use base::{DB_COUNT, DbId};
+use engine::call::{Await, Call, Flow};
 use engine::error::Error;
 use engine::role::{Role, RoleChange};
 use engine::route::Route;
@@ -52,6 +53,15 @@ fn replicaof(call: &mut Call<'_>) -> Result<Flow, Error> {
     if call.host.has_catalog() {
         if let Some(flow) = call.host.cluster().and_then(|view| for_leader(call, &view)) {
             return Ok(flow);
+        }
+        let is_elsewhere = |db| !call.tx.keyspace().share().has_db(db) || call.host.leaves_main_shard(db);
+        if call.may_wait && !changes_nothing && (0..DB_COUNT as u8).map(DbId).any(is_elsewhere) {
+            return Ok(Flow::Await(match change {
+                RoleChange::Follow { host, port, replaces } => {
+                    Await::Role { primary: Some(Box::new((host.to_owned(), port))), is_forced: replaces }
+                }
+                RoleChange::Promote { is_forced } => Await::Role { primary: None, is_forced },
+            }));
         }
         if call.tx.keyspace().ids().all(|id| call.tx.lock_partition_also(id)) {
             let status = call.host.change_role(&mut call.tx, change).map_err(|error| Error::Reply(error.into()))?;

@@ -103,6 +103,7 @@ impl SubscriptionCounts {
 }
 
 type Name = Arc<[u8]>;
+type Names = Vec<(ChannelKind, Name)>;
 
 /// Subscribers by the id of their connection.
 type Subscribers = BTreeMap<u64, Arc<dyn Receiver>>;
@@ -114,7 +115,7 @@ struct Subscriptions {
     /// Subscribed names by connection and kind.
     own: HashMap<u64, [BTreeSet<Name>; 3], FixedState>,
     /// By connection, the token and the names of [`Channels::end_at_commit`].
-    ending: HashMap<u64, (u64, Vec<(ChannelKind, Name)>), FixedState>,
+    ending: HashMap<u64, (u64, Names), FixedState>,
     /// For each node that gets updates, the names whose counts have changed since its last one.
     unsent: BTreeMap<u64, BTreeSet<(ChannelKind, Name)>>,
     on_change: Option<Box<dyn Fn() + Send + Sync>>,

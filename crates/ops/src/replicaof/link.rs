@@ -7,17 +7,22 @@
 
 use super::connection::{Connection, Resync};
 use super::report::{Phase, Progress};
-use super::{ReplicaOf, apply_setting, promote_recovered, snapshot, stream};
-use base::{DbId, PartitionId};
+use super::{
+    Announced, ReplicaOf, apply_setting_with, change_everywhere, change_here, promote_recovered, role_of, shards,
+    snapshot, stream,
+};
+use base::{DB_COUNT, DbId, PartitionId};
 use datadir::replicaof::{StreamPosition, Upstream};
+use engine::footprint::Kinds;
 use engine::run::Shortage;
 use journal::Position;
-use keyspace::{Begin, Tx};
+use keyspace::{Begin, CATALOG_PARTITION, Tx};
 use node::cluster::LeaderEpoch;
 use node::manifest::Features;
-use parking_lot::MutexGuard;
+use parking_lot::{Mutex, MutexGuard};
 use service::Server;
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
@@ -69,7 +74,7 @@ impl<'w> WritePermit<'w> {
     pub(super) fn take(server: &'w Server, tx: &Tx<'_>) -> Option<WritePermit<'w>> {
         let replica = ReplicaOf::of(server);
         let permit = WritePermit { server, _writing: replica.writing.lock() };
-        let is_barred = replica.is_stopped.load(Ordering::Acquire) || tx.partitions().any(|one| one.is_closed);
+        let is_barred = replica.is_stopped() || tx.partitions().any(|one| one.is_closed);
         (!is_barred).then_some(permit)
     }
 }
@@ -97,20 +102,22 @@ impl<'w> Write<'w> {
 
 /// The link to one primary, during one time as the leader.
 pub(super) struct PrimaryConnection<'l> {
-    pub server: &'l Server,
+    pub server: &'l Arc<Server>,
     replica: &'l ReplicaOf,
     runtime: &'l Handle,
     generation: u64,
     epoch: LeaderEpoch,
+    /// Which databases had left shard 0 when it connected.
+    kinds: Mutex<Kinds>,
 }
 
 /// The thread. It runs until the server stops.
-pub(super) fn run(server: &Server, runtime: &Handle) {
+pub(super) fn run(server: &Arc<Server>, runtime: &Handle) {
     let (node, replica) = (&*server.node, ReplicaOf::of(server));
     let (mut failed, mut configured_in) = (None, None);
-    while !replica.is_stopped.load(Ordering::Acquire) {
+    while !replica.is_stopped() {
         let (generation, epoch) = (replica.generation.load(Ordering::Acquire), node.leader_epoch());
-        let link = PrimaryConnection { server, replica, runtime, generation, epoch };
+        let link = PrimaryConnection { server, replica, runtime, generation, epoch, kinds: Mutex::default() };
         let leads = !node.must_forward();
         if node.cluster.is_some() {
             if let Err(error) = replica.refresh(node) {
@@ -118,13 +125,19 @@ pub(super) fn run(server: &Server, runtime: &Handle) {
             }
             if leads && node.features.is_enabled(Features::CATALOG) && configured_in.replace(epoch) != Some(epoch) {
                 replica.state.lock().progress = Progress::default();
-                if let Err(problem) = apply_setting(server) {
-                    tracing::warn!("{problem}");
+                if !link.apply_setting() {
+                    configured_in = None;
+                    link.pause(Some(RETRY_AFTER_MAX));
                 }
                 continue;
             }
         }
-        if leads && link.upstream().is_ok() && failed != Some((generation, epoch)) {
+        if leads {
+            // The next turn tries again.
+            drop(link.list_role());
+        }
+        let is_decided = replica.deciding.try_lock().is_ok();
+        if leads && is_decided && link.upstream().is_ok() && failed != Some((generation, epoch)) {
             if let Stop::Failed(error) = link.follow() {
                 failed = Some((generation, epoch));
                 link.report(|progress| {
@@ -141,6 +154,22 @@ pub(super) fn run(server: &Server, runtime: &Handle) {
 }
 
 impl PrimaryConnection<'_> {
+    /// Applies the setting `replicaof` on the leader of a cluster. Returns false if that may succeed later.
+    fn apply_setting(&self) -> bool {
+        let mut is_final = true;
+        let applied = apply_setting_with(self.server, |change, configured| {
+            if !self.server.shards().is_or_becomes_sharded() {
+                return change_here(self.server, change, Some(configured), false).unwrap_or(Ok("OK"));
+            }
+            let changed = self.request(change_everywhere(self.server, change, Some(configured))).unwrap_or(Ok("OK"));
+            changed.inspect_err(|error| is_final = !shards::is_transient(error))
+        });
+        if let Err(problem) = applied {
+            tracing::warn!("{problem}");
+        }
+        is_final
+    }
+
     /// Connects again after each broken connection.
     fn follow(&self) -> Stop {
         let mut delay = POLL_INTERVAL;
@@ -154,8 +183,8 @@ impl PrimaryConnection<'_> {
                 }
             });
             let Stop::Broken(error) = stop else { return stop };
-            if let Err(stop) = self.ensure_current() {
-                return stop;
+            if let Err(Stop::Canceled) = self.ensure_current() {
+                return Stop::Canceled;
             }
             self.report(|progress| progress.set_error(&error));
             delay = match phase {
@@ -171,6 +200,8 @@ impl PrimaryConnection<'_> {
         if !promote_recovered(self.server) {
             return Err(Stop::Broken("the recovered replica cannot be promoted yet".to_owned()));
         }
+        self.list_role()?;
+        *self.kinds.lock() = self.server.database_kinds();
         self.ensure_current()?;
         let upstream = self.upstream()?;
         let mut connection = Connection::open(self, &upstream.host, upstream.port)?;
@@ -196,7 +227,7 @@ impl PrimaryConnection<'_> {
     }
 
     /// Sleeps for `time_max`, or without a limit. REPLICAOF and the shutdown end the sleep.
-    fn pause(&self, time_max: Option<Duration>) {
+    pub(super) fn pause(&self, time_max: Option<Duration>) {
         let mut state = self.replica.state.lock();
         match time_max {
             _ if !self.is_wanted() => {}
@@ -206,13 +237,68 @@ impl PrimaryConnection<'_> {
     }
 
     fn is_wanted(&self) -> bool {
-        self.replica.generation.load(Ordering::Acquire) == self.generation
-            && !self.replica.is_stopped.load(Ordering::Acquire)
+        self.replica.generation.load(Ordering::Acquire) == self.generation && !self.replica.is_stopped()
     }
 
-    /// Returns `Canceled` if this link must end.
+    /// Returns `Canceled` if this link must end. Returns `Broken` if a database has left shard 0 since it has connected, because it may
+    /// have chosen the shard for some writes already. That cannot happen while the caller has locked a partition.
     pub(super) fn ensure_current(&self) -> Result<(), Stop> {
-        if self.is_wanted() && self.server.node.leader_epoch() == self.epoch { Ok(()) } else { Err(Stop::Canceled) }
+        if !self.is_wanted() || self.server.node.leader_epoch() != self.epoch {
+            return Err(Stop::Canceled);
+        }
+        let (share, kinds) = (self.server.node.keyspace.share(), *self.kinds.lock());
+        match (0..DB_COUNT as u8).find(|db| share.has_db(DbId(*db)) == kinds.is_detached(DbId(*db))) {
+            Some(db) => Err(Stop::Broken(format!("database {db} is moving to another shard"))),
+            None => Ok(()),
+        }
+    }
+
+    /// Runs a request to other shards or members, unless the server stops. Its timers must not outlive the runtime.
+    pub(super) fn request<T>(&self, request: impl Future<Output = T>) -> Result<T, Stop> {
+        let _requesting = self.replica.requesting.read();
+        let mut is_stopped = self.replica.is_stopped.subscribe();
+        self.runtime.block_on(async {
+            tokio::select! {
+                biased;
+                _ = is_stopped.wait_for(|is_stopped| *is_stopped) => Err(Stop::Canceled),
+                done = request => Ok(done),
+            }
+        })
+    }
+
+    /// Puts the role into the catalog if that lacks it, as after the first CLUSTER SPREAD. Returns when all members have it.
+    pub(super) fn list_role(&self) -> Result<(), Stop> {
+        let role = || role_of(self.replica.state.lock().row.upstream.as_ref());
+        if !self.server.must_list(role()) {
+            return Ok(());
+        }
+        let mut spare = Vec::new();
+        let mut write = Write::begin(self.server, Some(CATALOG_PARTITION), &mut spare).ok_or(Stop::Canceled)?;
+        let listed = self.server.list_role(&mut write.tx, role());
+        write.commit();
+        listed.map_err(Stop::Broken)?;
+        self.await_members();
+        Ok(())
+    }
+
+    /// Waits until the members have the role, if they take it from the catalog.
+    pub(super) fn await_members(&self) {
+        if self.server.process.role.listed().is_some() {
+            // A member that is late refuses the link's writes until it has the role.
+            drop(self.request(self.server.spread_catalog()));
+        }
+    }
+
+    /// Lets shard 0 commit the next write to other shards, and store `position` with it.
+    pub(super) fn announce(&self, position: Option<StreamPosition>) {
+        self.replica.state.lock().announced =
+            Some(Announced { generation: self.generation, epoch: self.epoch, position });
+    }
+
+    /// Ends the report of a pause.
+    pub(super) fn report_continued(&self) {
+        tracing::info!("replication from the primary continues");
+        self.report(|progress| progress.error = None);
     }
 
     /// The stored state.
@@ -243,6 +329,11 @@ impl PrimaryConnection<'_> {
         }
         state.row.write(tx);
         self.replica.publish(&self.server.node, &state);
+        let role = role_of(state.row.upstream.as_ref());
+        drop(state);
+        if let Err(error) = self.server.list_role(tx, role) {
+            tracing::debug!(error, "cannot put the role into the catalog; will retry");
+        }
     }
 
     /// Waits until everything before `end` is as safe as an acknowledged write. This also limits the uncommitted writes.
@@ -276,8 +367,7 @@ impl PrimaryConnection<'_> {
             self.pause(Some(if problem.is_some() { POLL_INTERVAL } else { CROWDED_PAUSE }));
         }
         if was_paused {
-            tracing::info!("replication from the primary continues");
-            self.report(|progress| progress.error = None);
+            self.report_continued();
         }
         Ok(())
     }

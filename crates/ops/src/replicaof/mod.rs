@@ -11,6 +11,8 @@
 //! | `connection.rs` | the socket and the handshake |
 //! | `snapshot.rs` | the full sync |
 //! | `stream.rs` | applies the primary's commands |
+//! | `plan.rs`, `rewrite.rs` | turn them into transactions, if there are several shards |
+//! | `shards.rs` | commits those |
 //! | `report.rs` | INFO and ROLE |
 //!
 //! The stored state is in `datadir::replicaof`.
@@ -18,29 +20,33 @@
 //! Invariants:
 //! - The role in memory follows the row, and changes only while the partition of the catalog is locked.
 //! - While the data follows a primary, nothing expires and nothing is evicted: the primary sends the deletions.
-//! - Locks are taken in the order partitions, `writing`, `state`.
+//! - Locks are taken in the order partitions, `writing`, `state`. The catalog is not changed under `state`.
 
 mod connection;
 mod link;
+mod plan;
 mod report;
+mod rewrite;
+mod shards;
 mod snapshot;
 mod stream;
 
 use self::report::{Phase, Progress};
 use base::{DB_COUNT, DbId};
 use config::{Entry, SettingId, Source};
-use datadir::replicaof::{OFFLINE_VARIABLE, RECOVERED_PATH, Row, Upstream};
+use datadir::replicaof::{OFFLINE_VARIABLE, RECOVERED_PATH, Row, StreamPosition, Upstream};
 use engine::role::{Role, RoleChange};
 use engine::run::Shortage;
 use keyspace::databases::LIBRARY_DB;
 use keyspace::{CATALOG_PARTITION, Partition, Tx};
 use net::address::joined;
 use node::Node;
-use parking_lot::{Condvar, Mutex};
+use node::cluster::LeaderEpoch;
+use parking_lot::{Condvar, Mutex, RwLock};
 use service::Server;
 use service::role::SharedRole;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// Upper bound for a record with only the row.
@@ -63,7 +69,11 @@ pub(crate) struct ReplicaOf {
     role: Arc<SharedRole>,
     /// Counts the changes of the role. A link may write only in the generation in which it began.
     generation: AtomicU64,
-    is_stopped: AtomicBool,
+    is_stopped: tokio::sync::watch::Sender<bool>,
+    /// Shared while the thread waits for other shards or members.
+    requesting: RwLock<()>,
+    /// Held until REPLICAOF knows that no shard has keys to lose. No link begins meanwhile.
+    deciding: tokio::sync::Mutex<()>,
     /// Held while the thread has a transaction.
     writing: Mutex<()>,
 }
@@ -74,6 +84,18 @@ struct State {
     /// The setting `import-mode`, which keeps expired keys, too.
     imports: bool,
     progress: Progress,
+    announced: Option<Announced>,
+}
+
+/// The write to other shards that a link has begun last.
+struct Announced {
+    generation: u64,
+    epoch: LeaderEpoch,
+    position: Option<StreamPosition>,
+}
+
+fn role_of(upstream: Option<&Upstream>) -> Role {
+    upstream.map_or(Role::Primary, |upstream| if upstream.is_incomplete { Role::Loading } else { Role::Replica })
 }
 
 /// Whether there are keys or function libraries. All partitions must be locked.
@@ -90,6 +112,10 @@ impl ReplicaOf {
         server.process.extension(|| ReplicaOf { role: Arc::clone(&server.process.role), ..ReplicaOf::default() })
     }
 
+    fn is_stopped(&self) -> bool {
+        *self.is_stopped.borrow()
+    }
+
     fn role(&self) -> Role {
         self.role.get()
     }
@@ -104,8 +130,7 @@ impl ReplicaOf {
     /// Makes commands and the expiry timer follow `state`.
     fn publish(&self, node: &Node, state: &State) {
         let upstream = state.row.upstream.as_ref();
-        let of_replica = |upstream: &Upstream| if upstream.is_incomplete { Role::Loading } else { Role::Replica };
-        self.role.set(upstream.map_or(Role::Primary, of_replica));
+        self.role.set(role_of(upstream));
         node.keyspace.set_keeps_expired(state.imports || upstream.is_some());
     }
 
@@ -126,14 +151,21 @@ impl ReplicaOf {
     /// `replicaof`, if that asks for the change. Both results are the text of the reply.
     pub(crate) fn change_role(
         &self,
-        node: &Node,
+        server: &Server,
         tx: &mut Tx<'_>,
         change: RoleChange<'_>,
         configured: Option<&str>,
+        has_keys_elsewhere: bool,
     ) -> Result<&'static str, String> {
+        let node = &*server.node;
+        let has_shards = server.shards().is_or_becomes_sharded();
+        if has_shards && !server.has_wide_transactions() && matches!(change, RoleChange::Follow { .. }) {
+            return Err(
+                "ERR a cluster with several shards can follow a primary after `larder cluster upgrade`".to_owned()
+            );
+        }
         let before = Row::read(tx.catalog_partition(), &node.journal).map_err(|error| format!("ERR {error}"))?;
-        let mut state = self.state.lock();
-        let has_failed = state.progress.phase == Phase::Failed;
+        let has_failed = self.state.lock().progress.phase == Phase::Failed;
         let upstream = match (change, &before.upstream) {
             (RoleChange::Promote { .. }, None) => return Ok("OK"),
             (RoleChange::Promote { is_forced: false }, Some(Upstream { is_incomplete: true, .. })) => {
@@ -151,7 +183,7 @@ impl ReplicaOf {
             (RoleChange::Follow { host, port, replaces }, present) => {
                 // Another primary may continue the stream, as after a failover of Redis. A full sync needs REPLACE.
                 let position = present.as_ref().and_then(|present| present.position.clone()).filter(|_| !replaces);
-                let is_empty = !has_data(tx);
+                let is_empty = !has_keys_elsewhere && !has_data(tx);
                 let is_incomplete =
                     present.as_ref().is_some_and(|present| present.is_incomplete) || (is_empty && position.is_none());
                 let may_replace = replaces || is_incomplete || is_empty;
@@ -164,6 +196,8 @@ impl ReplicaOf {
         if !node.journal.has_reserve(ROW_BYTES_MAX) {
             return Err(Shortage::of_journal(&node.journal).reply().to_owned());
         }
+        server.list_role(tx, role_of(upstream.as_ref()))?;
+        let mut state = self.state.lock();
         match (&upstream, &state.progress.error) {
             (Some(upstream), _) => {
                 tracing::info!(primary = joined(&upstream.host, upstream.port), "following a primary");
@@ -182,11 +216,67 @@ impl ReplicaOf {
         Ok("OK")
     }
 
+    /// See [`Operations::has_announced_write`](service::hooks::Operations::has_announced_write).
+    pub(crate) fn has_announced_write(&self, node: &Node) -> bool {
+        let current = (self.generation.load(Ordering::Acquire), node.leader_epoch());
+        !self.is_stopped()
+            && self.state.lock().announced.as_ref().is_some_and(|write| (write.generation, write.epoch) == current)
+    }
+
+    /// Stores the position of the announced write.
+    pub(crate) fn store_position(&self, tx: &mut Tx<'_>) {
+        let state = &mut *self.state.lock();
+        let position = state.announced.take().and_then(|write| write.position);
+        if let Some((position, upstream)) = position.zip(state.row.upstream.as_mut()) {
+            upstream.position = Some(position);
+            state.row.write(tx);
+        }
+    }
+
     /// The present primary, as the setting `replicaof` spells it.
     pub(crate) fn primary(&self) -> String {
         let state = self.state.lock();
         state.row.upstream.as_ref().map_or_else(String::new, |upstream| format!("{} {}", upstream.host, upstream.port))
     }
+}
+
+/// Changes the role in a transaction of its own. Returns `None` if this node does not lead, or stops.
+fn change_here(
+    server: &Server,
+    change: RoleChange<'_>,
+    configured: Option<&str>,
+    has_keys_elsewhere: bool,
+) -> Option<Result<&'static str, String>> {
+    let mut spare = Vec::new();
+    let mut write = link::Write::begin(server, None, &mut spare)?;
+    let changed = ReplicaOf::of(server).change_role(server, &mut write.tx, change, configured, has_keys_elsewhere);
+    write.commit();
+    Some(changed)
+}
+
+/// See [`Operations::change_role_everywhere`](service::hooks::Operations::change_role_everywhere).
+pub(crate) async fn change_everywhere(
+    server: &Arc<Server>,
+    change: RoleChange<'_>,
+    configured: Option<&str>,
+) -> Result<&'static str, String> {
+    let commit = async |change, has_keys| {
+        let changed = tokio::task::block_in_place(|| change_here(server, change, configured, has_keys));
+        changed.unwrap_or_else(|| Err("TRYAGAIN the leader is changing".to_owned()))
+    };
+    let replica = ReplicaOf::of(server);
+    let _deciding = replica.deciding.lock().await;
+    let keeps_keys = matches!(change, RoleChange::Follow { replaces: false, .. }) && server.has_wide_transactions();
+    let must_be_empty = keeps_keys && replica.role() == Role::Primary;
+    let status = commit(change, keeps_keys && shards::has_keys(server).await?).await?;
+    let spread = server.spread_catalog().await;
+    // The other shards have taken writes until now.
+    let refusal = if must_be_empty { shards::has_keys(server).await } else { Ok(false) };
+    if let Some(refusal) = refusal.map_or_else(Some, |has_keys| has_keys.then(|| HAS_DATA.to_owned())) {
+        commit(RoleChange::Promote { is_forced: true }, true).await?;
+        return server.spread_catalog().await.and(Err(refusal));
+    }
+    spread.map(|()| status)
 }
 
 /// Applies the setting `import-mode`, now and whenever it changes.
@@ -224,7 +314,7 @@ fn promote_recovered(server: &Server) -> bool {
     if replica.role() != Role::Primary {
         wait_for_journal(node);
         let Some(mut write) = link::Write::begin(server, None, &mut spare) else { return false };
-        let promoted = replica.change_role(node, &mut write.tx, RoleChange::Promote { is_forced: true }, None);
+        let promoted = replica.change_role(server, &mut write.tx, RoleChange::Promote { is_forced: true }, None, true);
         write.commit();
         if let Err(error) = promoted.and_then(|_| node.journal.sync().map_err(|error| error.to_string())) {
             tracing::error!("cannot promote the recovered replica: {error}");
@@ -242,6 +332,16 @@ fn promote_recovered(server: &Server) -> bool {
 /// # Errors
 /// A sentence that says why the server remains a primary, and what to do.
 pub fn apply_setting(server: &Server) -> Result<(), String> {
+    apply_setting_with(server, |change, configured| {
+        change_here(server, change, Some(configured), false).unwrap_or(Ok("OK"))
+    })
+}
+
+/// `change_role` gets the change, and the value of the setting.
+fn apply_setting_with(
+    server: &Server,
+    change_role: impl FnOnce(RoleChange<'_>, &str) -> Result<&'static str, String>,
+) -> Result<(), String> {
     promote_recovered(server);
     let (node, replica) = (&*server.node, ReplicaOf::of(server));
     let Entry { value, source, .. } = server.settings.entry(SettingId::of("replicaof"));
@@ -256,12 +356,9 @@ pub fn apply_setting(server: &Server) -> Result<(), String> {
         return Ok(());
     }
     wait_for_journal(node);
-    let mut spare = Vec::new();
-    let Some(mut write) = link::Write::begin(server, None, &mut spare) else { return Ok(()) };
-    let change = RoleChange::Follow { host, port, replaces: false };
-    let changed = replica.change_role(node, &mut write.tx, change, Some(&configured));
-    write.commit();
-    let Err(error) = changed else { return Ok(()) };
+    let Err(error) = change_role(RoleChange::Follow { host, port, replaces: false }, &configured) else {
+        return Ok(());
+    };
     let problem = format!("`replicaof {configured}` is not applied: {}", error.trim_start_matches("ERR "));
     // Earlier releases ignored the directive in a `redis.conf`, and their servers must still start.
     if replica.role() == Role::Primary && !matches!(source, Source::File { .. }) {
@@ -295,7 +392,8 @@ pub fn start(server: &Arc<Server>) {
 /// Ends the link. On return, the thread writes nothing more.
 pub fn stop(server: &Server) {
     let replica = ReplicaOf::of(server);
-    replica.is_stopped.store(true, Ordering::Release);
+    replica.is_stopped.send_replace(true);
+    drop(replica.requesting.write());
     drop(replica.writing.lock());
     let _state = replica.state.lock();
     replica.changed.notify_all();

@@ -20,9 +20,10 @@ use base::{DB_COUNT, DbId, PartitionId, TimeMs};
 use commands::keys::dump::image_of;
 use commands::keys::store_parts::{StoreError, store_part};
 use datadir::replicaof::StreamPosition;
-use keyspace::{CATALOG_PARTITION, Kind};
+use keyspace::{Begin, CATALOG_PARTITION, Keyspace, Kind, Tx, effect};
 use node::manifest::Features;
 use rdb::{Encoded, FileError, FileReader, Item, Key, Object, Part, Value};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read, Seek, Write};
 use std::ops::Range;
@@ -62,7 +63,8 @@ pub(super) fn sync(
         (progress.phase, progress.error, progress.snapshot_bytes) = (Phase::Sync, None, None);
         (progress.snapshot_read_bytes, progress.loaded_key_count) = (0, 0);
     });
-    let keeps_data = !link.upstream()?.is_incomplete && has_data(&link.write(None, &mut spare)?.tx);
+    let keeps_data = !link.upstream()?.is_incomplete
+        && (link.server.shards().is_sharded() || has_data(&link.write(None, &mut spare)?.tx));
     let mut transfer = Transfer::begin(link, connection)?;
     transfer.spool = keeps_data.then(|| create_spool(link)).transpose().map_err(spool_error)?;
     let mut reader = FileReader::open(&mut transfer)?;
@@ -79,6 +81,7 @@ pub(super) fn sync(
     let mut write = link.write(Some(CATALOG_PARTITION), &mut spare)?;
     link.store(&mut write.tx, |upstream| (upstream.is_incomplete, upstream.position) = (false, Some(position.clone())));
     link.settle(write.commit())?;
+    link.await_members();
     link.report(|progress| {
         progress.full_sync_count += 1;
         let (keys, milliseconds) = (progress.loaded_key_count, begun.elapsed().as_millis() as u64);
@@ -250,7 +253,7 @@ fn decode(
             Item::Database(number) => db = number,
             Item::Key(key) => {
                 chunk.add(link, db, &key)?;
-                if chunk.part.is_some() || CHUNK_BYTES <= chunk.bytes.len() + chunk.keys.len() * KEY_FRAME_BYTES {
+                if chunk.part.is_some() || CHUNK_BYTES <= chunk.bytes() {
                     send(&mut chunk)?;
                 }
             }
@@ -275,6 +278,9 @@ struct Chunk {
     /// Their names and values.
     bytes: Vec<u8>,
     keys: Vec<ChunkKey>,
+    /// The effects that store the keys of other shards, by database, and the number of those keys.
+    effects: BTreeMap<DbId, Vec<u8>>,
+    remote_count: u64,
     /// A part of a large collection, which ends the chunk.
     part: Option<ChunkPart>,
 }
@@ -288,9 +294,9 @@ struct ChunkPart {
 }
 
 impl ChunkPart {
-    fn store(&self, link: &PrimaryConnection<'_>, spare: &mut Vec<u8>) -> Result<(), Stop> {
+    fn store_here(&self, link: &PrimaryConnection<'_>, spare: &mut Vec<u8>) -> Result<(), StoreError<Stop>> {
         let node = &link.server.node;
-        let stored = store_part(&self.name, &self.object, self.part, self.expires, &mut |bytes, change| {
+        store_part(&self.name, &self.object, self.part, self.expires, &mut |bytes, change| {
             node.spill_excess();
             link.wait_for_capacity(bytes)?;
             let mut write = link.write(Some(node.keyspace.partition_of(&self.name)), spare)?;
@@ -299,7 +305,35 @@ impl ChunkPart {
             change(&mut write.tx);
             write.commit();
             Ok(())
-        });
+        })
+    }
+
+    /// Stores the part in a scratch keyspace, and sends the effects to the key's shard. They append to the earlier parts there.
+    fn store_in_shard(&self, link: &PrimaryConnection<'_>, spare: &mut Vec<u8>) -> Result<(), StoreError<Stop>> {
+        let (node, keyspace) = (&link.server.node, Keyspace::new(1));
+        let mut is_begun = false;
+        // As the first part, it begins by creating what the elements need.
+        store_part(&self.name, &self.object, Part { is_first: true, ..self.part }, None, &mut |_, change| {
+            let moment = node.moment();
+            let begin = Begin { db: self.db, now: moment.now, clock: moment.clock, no_touch: false };
+            let mut tx = Tx::begin(&keyspace, &node.journal, &[CATALOG_PARTITION], begin, spare);
+            tx.see_expired();
+            change(&mut tx);
+            let (effects, _) = tx.take_changes();
+            drop(tx);
+            let is_wanted = std::mem::replace(&mut is_begun, true) || self.part.is_first;
+            if is_wanted { link.load_into_shards(self.db, &effects) } else { Ok(()) }
+        })?;
+        let mut effects = Vec::new();
+        if self.part.is_last && self.expires.is_some() {
+            effect::put_expire(&mut effects, self.db.0, &self.name, self.expires);
+        }
+        link.load_into_shards(self.db, &effects).map_err(StoreError::Write)
+    }
+
+    fn store(&self, link: &PrimaryConnection<'_>, spare: &mut Vec<u8>) -> Result<(), Stop> {
+        let is_here = !link.server.database_kinds().is_detached(self.db);
+        let stored = if is_here { self.store_here(link, spare) } else { self.store_in_shard(link, spare) };
         stored.map_err(|error| match error {
             StoreError::Refused(why) => refused(self.db.0.into(), &self.name, why),
             StoreError::Write(stop) => stop,
@@ -326,6 +360,10 @@ impl ChunkKey {
 }
 
 impl Chunk {
+    fn bytes(&self) -> usize {
+        self.bytes.len() + self.keys.len() * KEY_FRAME_BYTES + self.effects.values().map(Vec::len).sum::<usize>()
+    }
+
     /// Adds a key, even if it has expired: a later command of the primary may still change it.
     fn add(&mut self, link: &PrimaryConnection<'_>, number: u64, key: &Key<'_>) -> Result<(), Stop> {
         let (db, encoded) = supported(link, number, key)?;
@@ -346,6 +384,14 @@ impl Chunk {
         let Some((kind, image)) = image else { return Ok(()) };
         if IMAGE_BYTES_MAX < key.name.len() + image.len() {
             return Err(refuse("its value exceeds the record size limit of 1 GiB"));
+        }
+        if link.server.database_kinds().is_detached(db) {
+            match (self.effects.entry(db).or_default(), kind) {
+                (out, Kind::String) => effect::put_string(out, db.0, key.name, expires, &image),
+                (out, kind) => effect::put_image(out, db.0, key.name, kind, expires, &image),
+            }
+            self.remote_count += 1;
+            return Ok(());
         }
         let name = self.bytes.len()..self.bytes.len() + key.name.len();
         self.bytes.extend_from_slice(key.name);
@@ -373,7 +419,10 @@ fn store_chunks(link: &PrimaryConnection<'_>, chunks: &Receiver<Chunk>) -> Resul
             (record, rest) = rest.split_at(fitting.count().max(1));
             store_record(link, &chunk.bytes, record, &mut spare)?;
         }
-        link.report(|progress| progress.loaded_key_count += chunk.keys.len() as u64);
+        for (db, effects) in &chunk.effects {
+            link.load_into_shards(*db, effects)?;
+        }
+        link.report(|progress| progress.loaded_key_count += chunk.keys.len() as u64 + chunk.remote_count);
         if let Some(part) = &chunk.part {
             part.store(link, &mut spare)?;
         }

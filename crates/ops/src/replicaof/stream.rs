@@ -5,12 +5,14 @@
 //! ```
 //! The commands see expired keys, as on a replica of Redis: they ran on the primary while these keys existed.
 //!
-//! Invariants: a MULTI of the primary is never split between two batches. No command is skipped: the stored offset
+//! Invariants: a MULTI of the primary is never split between two batches, but see `plan.rs`. No command is skipped: the stored offset
 //! stays before the first one that fails.
 
 use super::connection::Connection;
 use super::link::{POLL_INTERVAL, PrimaryConnection, Stop, WritePermit};
+use super::plan::{Run, Target, divide, join_first};
 use super::report::Phase;
+use super::rewrite::{self, Rewritten};
 use base::number::parse_u64;
 use base::{DB_COUNT, DbId};
 use commands::groups::table;
@@ -24,6 +26,7 @@ use keyspace::CATALOG_PARTITION;
 use service::executor::root;
 use service::migrate::translate::translated;
 use std::convert::Infallible;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Instant;
 use wire::args::{Args, ArgsQueue, Ranges};
@@ -49,6 +52,8 @@ struct Step {
     db: DbId,
     /// Where the stream can continue if this command fails; `None` after the first command of a MULTI.
     resume: Option<Boundary>,
+    /// The offset at which it begins.
+    offset: u64,
 }
 
 /// Commands with their arguments.
@@ -113,6 +118,7 @@ pub(super) fn follow(
         applier.apply()?;
         applier.unsettled.take().map_or(Ok(()), |end| link.settle(end))?;
         parsed?;
+        link.list_role()?;
         if std::mem::take(&mut applier.wants_ack) || connection.is_heartbeat_due() {
             connection.acknowledge(applier.applied.offset)?;
         }
@@ -170,9 +176,9 @@ impl<'a> Applier<'a> {
         } else if !is("ping") {
             let resume = (self.complete_count == self.batch.steps.len()).then_some(self.complete);
             match translated(args) {
-                None => self.batch.push(args, self.parsed.db, resume)?,
+                None => self.batch.push(args, self.parsed, resume)?,
                 Some(commands) if commands.count() == 0 => {}
-                Some(commands) => self.batch.push(&commands.args(0), self.parsed.db, resume)?,
+                Some(commands) => self.batch.push(&commands.args(0), self.parsed, resume)?,
             }
         }
         Ok(())
@@ -188,16 +194,97 @@ impl<'a> Applier<'a> {
         if POLL_INTERVAL <= self.timestamped_at.elapsed() {
             self.write_timestamp()?;
         }
-        let (id, complete) = (&self.id, self.complete);
-        self.unsettled = Some(self.batch.run(link, range, &mut self.scratch, |upstream, failed| {
-            let end = failed.unwrap_or(Some(complete));
-            upstream.position = end.map(|Boundary { offset, db }| StreamPosition { id: id.clone(), offset, db });
-        })?);
+        if link.server.shards().is_sharded() && !range.is_empty() {
+            self.apply_in_shards(range)?;
+        } else {
+            self.apply_in_main(range)?;
+        }
         (self.applied, self.applied_count) = (self.complete, self.complete_count);
         if self.applied_count == self.batch.steps.len() {
             (self.batch, self.applied_count, self.complete_count) = (Batch::default(), 0, 0);
         }
         Ok(())
+    }
+
+    /// Where the stream continues with a command of the batch. That may be inside a MULTI, whose EXEC is then ignored.
+    fn position_of(&self, index: usize) -> StreamPosition {
+        let step = self.batch.steps[..self.complete_count].get(index);
+        let inside = |step: &Step| Boundary { offset: step.offset, db: step.db };
+        let Boundary { offset, db } = step.map_or(self.complete, |step| step.resume.unwrap_or_else(|| inside(step)));
+        StreamPosition { id: self.id.clone(), offset, db }
+    }
+
+    fn apply_in_main(&mut self, range: Range<usize>) -> Result<(), Stop> {
+        let (start, end) = (self.position_of(range.start), self.position_of(range.end));
+        self.unsettled = Some(self.batch.run(self.link, range, &mut self.scratch, |upstream, failed| {
+            upstream.position = Some(match failed {
+                None => end,
+                Some(None) => start,
+                Some(Some(Boundary { offset, db })) => StreamPosition { offset, db, ..start },
+            });
+        })?);
+        Ok(())
+    }
+
+    fn apply_in_shards(&mut self, range: Range<usize>) -> Result<(), Stop> {
+        let kinds = self.link.server.database_kinds();
+        let runs = divide(range.map(|index| {
+            let step = &self.batch.steps[index];
+            (index, Target::of(&step.resolved, &self.batch.args.args(index), step.db, kinds), step.resume.is_none())
+        }));
+        let (mut rest, mut joins) = (&runs[..], true);
+        while !rest.is_empty() {
+            let (run, count) = join_first(if joins { rest } else { &rest[..1] });
+            match self.apply_run(&run)? {
+                Ok(()) => rest = &rest[count..],
+                // The runs before the one that fails must be applied.
+                Err(_) if 1 < count => joins = false,
+                Err(error) => {
+                    let first = run.indices.start;
+                    return Err(refused(&self.batch.args.args(first), self.batch.steps[first].db, &error));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// After the inner error, the stored position is still that of the first command.
+    fn apply_run(&mut self, Run { target, indices }: &Run) -> Result<Result<(), String>, Stop> {
+        let (link, end) = (self.link, self.position_of(indices.end));
+        let (step, args) = (&self.batch.steps[indices.start], self.batch.args.args(indices.start));
+        let rewritten = match *target {
+            Target::Any | Target::Main => return self.apply_in_main(indices.clone()).map(Ok),
+            Target::Everywhere => {
+                link.run_in_other_shards(step.resolved, args)?;
+                return self.apply_in_main(indices.clone()).map(Ok);
+            }
+            Target::Shards(db) | Target::Copies(db) | Target::Flush(db) => {
+                return link.write_to_shards(db, (&self.batch.commands(indices.clone()), &[]), Some(end));
+            }
+            Target::ListMove(db) => rewrite::list_move(link, db, &args)?.map(|one| vec![one]),
+            Target::SetMove(db) => Ok(vec![rewrite::set_move(db, &args)]),
+            Target::Databases => rewrite::transfer(link, step.db, &step.resolved, &args)?,
+        };
+        rewritten.map_or_else(|error| Ok(Err(error)), |rewritten| self.apply_rewritten(&rewritten, end))
+    }
+
+    /// The last transaction stores `end`.
+    fn apply_rewritten(&mut self, transactions: &[Rewritten], end: StreamPosition) -> Result<Result<(), String>, Stop> {
+        let (link, nothing) = (self.link, [(DbId(0), Vec::new())]);
+        let transactions = if transactions.is_empty() { &nothing } else { transactions };
+        for (index, (db, commands)) in transactions.iter().enumerate() {
+            let batch = Batch::of(*db, commands.iter().map(|command| command.iter().map(Vec::as_slice)))?;
+            let (all, position) = (0..commands.len(), (index + 1 == transactions.len()).then(|| end.clone()));
+            if commands.is_empty() || !link.server.database_kinds().is_detached(*db) {
+                link.wait_for_capacity(batch.args.bytes())?;
+                self.unsettled = Some(batch.run(link, all, &mut self.scratch, |upstream, failed| {
+                    upstream.position = position.filter(|_| failed.is_none()).or(upstream.position.take());
+                })?);
+            } else if let Err(error) = link.write_to_shards(*db, (&batch.commands(all), &[]), position)? {
+                return Ok(Err(error));
+            }
+        }
+        Ok(Ok(()))
     }
 
     /// Stores the position in a record with the present time. Records that see expired keys have no time, and
@@ -215,14 +302,33 @@ impl<'a> Applier<'a> {
 }
 
 impl Batch {
+    /// Commands that are not from the stream. They run as one MULTI.
+    fn of<'c>(db: DbId, commands: impl Iterator<Item = impl Iterator<Item = &'c [u8]>>) -> Result<Batch, Stop> {
+        let (mut batch, mut queue) = (Batch::default(), ArgsQueue::default());
+        for (index, command) in commands.enumerate() {
+            queue.push(command);
+            batch.push(&queue.args(index), Boundary { offset: 0, db }, None).map_err(Stop::Failed)?;
+        }
+        Ok(batch)
+    }
+
+    fn commands(&self, range: Range<usize>) -> Vec<(Resolved, Args<'_>)> {
+        range.map(|index| (self.steps[index].resolved, self.args.args(index))).collect()
+    }
+
     /// Adds a command. The error says why it cannot run.
-    fn push(&mut self, args: &Args<'_>, db: DbId, resume: Option<Boundary>) -> Result<(), String> {
+    fn push(
+        &mut self,
+        args: &Args<'_>,
+        Boundary { offset, db }: Boundary,
+        resume: Option<Boundary>,
+    ) -> Result<(), String> {
         table().find(args.at(0)).ok_or("Larder does not have this command")?;
         self.args.push(args.iter());
         let resolved = resolve_internal(table(), &self.args.args(self.steps.len()));
         let resolved = resolved.map_err(|error| error.reply().to_owned())?;
         ensure_replicable(resolved)?;
-        self.steps.push(Step { resolved, db, resume });
+        self.steps.push(Step { resolved, db, resume, offset });
         Ok(())
     }
 
@@ -231,7 +337,7 @@ impl Batch {
     fn run(
         &self,
         link: &PrimaryConnection<'_>,
-        range: std::ops::Range<usize>,
+        range: Range<usize>,
         scratch: &mut Scratch,
         update: impl FnOnce(&mut Upstream, Option<Option<Boundary>>),
     ) -> Result<Position, Stop> {
@@ -285,23 +391,24 @@ impl Batch {
     }
 }
 
-/// Runs commands that are not from the stream, and changes the stored state in the same transaction unless one fails.
+/// Runs commands on all shards that are not from the stream. Shard 0 comes first, and changes the stored state with them unless one fails.
 pub(super) fn run_own(
     link: &PrimaryConnection<'_>,
     commands: &[&[&[u8]]],
     update: impl FnOnce(&mut Upstream),
 ) -> Result<(), Stop> {
-    let (mut batch, mut queue) = (Batch::default(), ArgsQueue::default());
-    for (index, command) in commands.iter().enumerate() {
-        queue.push(command.iter().copied());
-        batch.push(&queue.args(index), DbId(0), None).map_err(Stop::Failed)?;
-    }
+    let batch = Batch::of(DbId(0), commands.iter().map(|command| command.iter().copied()))?;
     let update = |upstream: &mut Upstream, failed: Option<Option<Boundary>>| {
         if failed.is_none() {
             update(upstream);
         }
     };
-    batch.run(link, 0..commands.len(), &mut Scratch::default(), update).map(drop)
+    batch.run(link, 0..commands.len(), &mut Scratch::default(), update)?;
+    link.await_members();
+    batch
+        .commands(0..commands.len())
+        .into_iter()
+        .try_for_each(|(resolved, args)| link.run_in_other_shards(resolved, args))
 }
 
 /// Refuses commands that a primary has no reason to send, and those that may have another result here.

@@ -19,6 +19,7 @@ pub mod new_rules;
 pub mod settings;
 
 use crate::Server;
+use crate::role::{ROLE_ROW, row_value};
 use crate::users;
 use base::{DbId, TimeMs};
 use clients::Client;
@@ -29,6 +30,7 @@ use engine::acl::Account;
 use engine::acl::catalog::{
     self as rows, Changes, Edit, Edited, Origin, REQUIREPASS, Rows, SETTING, USER, VERSION, version,
 };
+use engine::role::Role;
 use engine::run::Shortage;
 use engine::table;
 use keyspace::{Begin, BeginError, CATALOG_PARTITION, Needs, Partition, Share, Tx};
@@ -227,6 +229,8 @@ impl Server {
             }
         }
         self.enforce_settings(&wanted);
+        self.process.role.follow_row(wanted.get(ROLE_ROW).map(Vec::as_slice));
+        self.shards().other_servers().iter().for_each(|replica| replica.follow_role());
         (state.current, state.enforced) = (current, Some(wanted));
     }
 
@@ -353,6 +357,37 @@ impl Server {
             self.prepare_upgrade(&rows);
         }
         Ok((rows, changes))
+    }
+
+    /// Has this replica of a shard other than 0 keep expired keys, if the role or `import-mode` needs that.
+    pub(crate) fn follow_role(&self) {
+        let follows = self.process.role.get() != Role::Primary;
+        self.node.keyspace.set_keeps_expired(follows || self.settings.import_mode() != 0);
+    }
+
+    /// Puts the role into the catalog, if other shards need it there. The other members receive it soon after the commit.
+    ///
+    /// # Errors
+    /// An error reply.
+    pub fn list_role(&self, tx: &mut Tx<'_>, role: Role) -> Result<(), String> {
+        let changes = || Changes::from([(ROLE_ROW.to_vec(), Some(row_value(role).to_vec()))]);
+        if self.must_list(role) { self.write_rows(tx, |_| Ok(changes())).map(drop) } else { Ok(()) }
+    }
+
+    /// Whether [`Server::list_role`] would change the catalog.
+    pub fn must_list(&self, role: Role) -> bool {
+        match self.process.role.listed() {
+            Some(listed) => listed != role,
+            None => role != Role::Primary && self.shards().is_or_becomes_sharded(),
+        }
+    }
+
+    /// Waits until the rows in the leader's journal are committed, and all ALIVE members enforce them.
+    ///
+    /// # Errors
+    /// An error reply.
+    pub async fn spread_catalog(self: &Arc<Self>) -> Result<(), String> {
+        self.admin().submit_catalog(self, None, &Edit::Saved(Changes::new())).await.map(drop)
     }
 
     /// Makes an edit inside MULTI. The other members receive it soon after the commit.

@@ -125,6 +125,7 @@ impl<'c> Callee<'c> {
         session.readonly = call.reads_anywhere;
         session.no_touch = call.no_touch;
         session.imports = call.imports;
+        session.is_primary = call.is_primary;
         session.expected_share = call.expected_share;
         session.probes = call.probes;
         session.lent_subscriptions = call.subscriptions.as_deref().cloned().map(Box::new);

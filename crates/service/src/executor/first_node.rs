@@ -33,19 +33,6 @@ const MONITOR_PINNED: &str =
 /// Where a command's reply begins, what earlier replies have revealed, and what follows.
 type Replied = (usize, Position, Flow);
 
-/// What the leader remembers of a connection that is lent to it.
-#[derive(Default)]
-pub(crate) struct Loan {
-    /// The first node must run the command or the transaction in any case.
-    pub(crate) only_receives: bool,
-    /// The queued commands that the first node has, too.
-    pub(crate) command_count: usize,
-    /// The token of the watched keys. They remain under it unless EXEC runs here.
-    pub(crate) watch: Option<u64>,
-    /// The current command must run on the first node.
-    pub(crate) is_due: bool,
-}
-
 impl Executor {
     /// Whether the session has state that cannot move to another node.
     pub(crate) fn is_pinned(&self) -> bool {

@@ -28,7 +28,8 @@ use engine::exec;
 use engine::footprint::{key_set_of, keys_of};
 use engine::level::Level;
 use engine::nested::Origin;
-use engine::route::Dispatch;
+use engine::role::Role;
+use engine::route::{Data, Dispatch};
 use engine::run::{Resolved, resolve_internal};
 use engine::runner::{self, Runner};
 use engine::table;
@@ -135,6 +136,24 @@ pub(super) fn check_commands(call: &engine::Call<'_>, queued: &Transaction) -> R
         ));
     }
     call.refuse_growth.filter(|_| queued.flags().has(Flags::DENYOOM)).map_or(Ok(()), |shortage| Err(shortage.into()))
+}
+
+/// Refuses the writes of a Redis primary until this node knows its role, and has room for them.
+async fn admit_replicated(server: &Server, may_grow: bool) -> Result<(), Error> {
+    let node = &server.node;
+    if !node.keyspace.keeps_expired() || server.process.role.get() == Role::Primary {
+        return Err(Error::text("TRYAGAIN this shard does not know yet that the cluster follows a primary"));
+    }
+    if may_grow {
+        // A load can outrun the periodic check.
+        let node = Arc::clone(node);
+        drop(tokio::task::spawn_blocking(move || node.spill_excess()).await); // It is canceled only when the server stops.
+    }
+    if node.throttles_loads() && node.has_stopped_spilling() {
+        node.restart_spill_sweep();
+    }
+    let shortage = node.refuse_growth().or(node.throttles_loads().then_some(Shortage::MaxMemory));
+    shortage.filter(|_| may_grow).map_or(Ok(()), |shortage| Err(shortage.into()))
 }
 
 impl Executor {
@@ -247,6 +266,9 @@ impl Executor {
                 admitted.map_err(|_| Stop::Elsewhere)?.map_or(Ok(()), Err)?;
             }
         }
+        if self.session.is_primary && request.kind == Kind::Prepare {
+            admit_replicated(&server, commands.flags().has(Flags::DENYOOM) || !changes.effects.is_empty()).await?;
+        }
         if request.kind == Kind::Compute {
             return compute(self, &commands, &step.payload, progress.ends);
         }
@@ -315,6 +337,7 @@ impl Executor {
     fn resume<'w>(&mut self, work: Work<'w>) -> Result<Work<'w>, Truncated> {
         let (session, [is_resp3, no_touch, imports]) = (&mut self.session, work.flags);
         (session.id, session.db, session.no_touch, session.imports) = (work.client, work.db, no_touch, imports);
+        session.is_primary = work.is_primary;
         session.protocol = if is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
         session.user = match work.rules {
             [] => Arc::clone(root()),
@@ -327,7 +350,7 @@ impl Executor {
     fn run_task(&mut self, task: &Task<'_>, progress: &mut Progress<'_>) -> Result<Receipt, Stop> {
         let (moment, kind, server) = (self.moment(), task.step.request.kind, &*self.server);
         let observer = NestedObserver { server, client: &self.client, timer: Cell::new(server.statistics.timer()) };
-        let engine = server.engine(if kind == Kind::Lock { &() } else { &observer });
+        let engine = server.engine(if kind == Kind::Lock || self.session.is_primary { &() } else { &observer });
         let ids = if progress.locks_all { server.node.keyspace.ids().collect() } else { task.partitions(server) };
         let no_args = Ranges::new();
         let work = runner::Work {
@@ -479,8 +502,15 @@ impl<'t> Task<'t> {
             }
             runner.call.tx.set_time(now);
             if request.kind == Kind::Run && (locked_at.is_some() || progress.ticket.is_some()) {
+                let is_of_link = runner.call.session.is_primary && server.shard() == 0;
+                if is_of_link && (progress.sender.is_some() || !server.operations().has_announced_write(server)) {
+                    return Err(Error::text("TRYAGAIN this link to the primary has ended").into());
+                }
                 self.go_back(&mut runner.call, time, !request.shards.is_empty());
                 self.run_or_abort(runner, progress.ends)?;
+                if is_of_link {
+                    server.operations().store_position(server, &mut runner.call.tx);
+                }
             }
         }
         if request.kind == Kind::Apply {
@@ -530,7 +560,8 @@ impl<'t> Task<'t> {
 
     /// Lets the work see an earlier time, which is also that of its batch.
     fn go_back(&self, call: &mut engine::Call<'_>, time: TimeMs, is_recorded: bool) {
-        let sees_expired = call.session.imports && call.tx.keeps_expired() && self.work.changes.is_empty();
+        let imports = call.session.imports && call.tx.keeps_expired() && self.work.changes.is_empty();
+        let sees_expired = imports || call.session.is_primary;
         // A restore ends before the first batch that is too late. This one keeps the work behind the steps that led to it.
         if is_recorded && (time < self.step.time || sees_expired) {
             call.tx.set_catalog_row(MARK_ROW, Some(b"0"));
@@ -567,14 +598,17 @@ impl<'t> Task<'t> {
         Ok(())
     }
 
-    /// False for the parts of MSET and DEL, which only a quota can refuse once [`Task::check`] has passed.
+    /// False for the parts of MSET and DEL, which only a quota can refuse once [`Task::check`] has passed. Also false for a Redis
+    /// primary's changes of functions, which cannot be undone.
     fn may_abort(&self) -> bool {
         let is_plain = |Resolved { spec, .. }| {
             spec.flags.has(Flags::BLIND)
                 && spec.flags.has(Flags::WRITE)
                 && matches!(spec.route.dispatch, Dispatch::Divided { .. })
         };
-        self.commands.commands().any(|(resolved, _)| engine::quotas::has_database_quotas() || !is_plain(resolved))
+        let mut undoable =
+            self.commands.commands().filter(|(resolved, _)| resolved.spec.route.data != Data::Everywhere);
+        undoable.any(|(resolved, _)| engine::quotas::has_database_quotas() || !is_plain(resolved))
     }
 
     /// Tries the commands out. Returns the intent, and about the size of the record that will apply it.
@@ -607,6 +641,7 @@ impl<'t> Task<'t> {
             commands: self.work.commands.strip_suffix(&atomic[..]).unwrap_or(self.work.commands),
             db: session.db,
             flags: [session.protocol == Protocol::Resp3, session.no_touch, session.imports],
+            is_primary: session.is_primary,
             client: session.id,
             user: session.user.name(),
             rules: &session.user.encode_rules(),

@@ -92,6 +92,7 @@ pub(super) fn compute(
     let keyspace = Keyspace::new(1);
     keyspace.set_interests(server.node.keyspace.interests());
     keyspace.set_stream_limits(server.node.keyspace.stream_limits());
+    keyspace.set_keeps_expired(executor.session.is_primary);
     let (parts, mut copied, mut refuse_growth) = (read_strings(payload)?, BTreeSet::new(), None);
     for [refusal, names, _] in parts.as_chunks().0 {
         refuse_growth = Shortage::of_reply(refusal).or(refuse_growth);
@@ -112,6 +113,9 @@ pub(super) fn compute(
     let mut runner = begun.map_err(|_| Stop::Elsewhere)?;
     let call = &mut runner.call;
     call.span_slots();
+    if call.session.is_primary {
+        call.tx.see_expired();
+    }
     call.tx.restrict_share(Share::of_database(db, true));
     for [_, _, copies] in parts.as_chunks().0 {
         call.tx.load_copies(copies)?;

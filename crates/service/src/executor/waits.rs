@@ -16,6 +16,7 @@ use crate::socket::{End, Socket};
 use engine::acl::catalog::Edit;
 use engine::host::Unblock;
 use engine::placement::Placement;
+use engine::role::RoleChange;
 use engine::run::{Moment, Resolved, Scratch};
 use engine::waiting::{Outcome, Waiter};
 use engine::{Await, Debugging, Flags, Scope};
@@ -487,6 +488,16 @@ impl Executor {
                 match changed {
                     Ok(Changed::Done) => Reply::new(&mut self.out, self.session.protocol).ok(),
                     Ok(Changed::Elsewhere) => return Err(End::Forwarded),
+                    Err(error) => self.reply_error(&error),
+                }
+            }
+            Await::Role { ref primary, is_forced } => {
+                let change = match primary.as_deref() {
+                    Some((host, port)) => RoleChange::Follow { host, port: *port, replaces: is_forced },
+                    None => RoleChange::Promote { is_forced },
+                };
+                match server.operations().change_role_everywhere(&server, change).await {
+                    Ok(status) => Reply::new(&mut self.out, self.session.protocol).simple(status),
                     Err(error) => self.reply_error(&error),
                 }
             }

@@ -109,6 +109,12 @@ impl Shards {
         self.kinds.load(Ordering::Relaxed) != 0
     }
 
+    /// Whether a database has left shard 0, is leaving it, or is meant to.
+    pub fn is_or_becomes_sharded(&self) -> bool {
+        let map = self.map();
+        self.is_sharded() || !map.goals.is_empty() || !map.pending.is_empty()
+    }
+
     /// Which databases have left shard 0.
     #[inline]
     pub fn kinds(&self) -> Kinds {

@@ -169,6 +169,7 @@ impl Dispatcher<'_> {
         call.is_resp3 = session.protocol == Protocol::Resp3;
         call.no_touch = session.no_touch;
         call.imports = session.imports;
+        call.is_primary = session.is_primary;
         call.debugs = session.debugs.is_some() && self.executor.stays;
         call.ignores_memory_limit = self.executor.ignores_memory_limit;
         call.ignores_quota = session.ignores_database_quota;

@@ -13,6 +13,7 @@ use super::attempt::{Attempt, Failed};
 use super::parts::Source;
 use base::codec::put_bytes;
 use base::slot::{SLOT_COUNT, slot_of};
+use base::{Reader, TimeMs, Truncated};
 use engine::across::has_script;
 use engine::footprint::{Footprint, keys_of};
 use engine::route::Data;
@@ -20,6 +21,7 @@ use engine::run::Resolved;
 use engine::{Scope, refuse};
 use keyspace::events::Notice;
 use keyspace::key_set::KeySet;
+use keyspace::tx::read_keyed_effect;
 use routing::step::{Changes, read_strings};
 use sharding::transactions::{Coordinator, Id, Kind, Network, Outcome, Request, Status};
 use std::collections::{BTreeMap, BTreeSet};
@@ -142,6 +144,18 @@ impl Attempt<'_> {
             Slot: "CROSSSLOT after {RUNS_MAX} runs, a script that uses several slots still uses new undeclared keys. Declare them, \
              or use a detached database"
         ))))
+    }
+
+    /// Adds effects that were made without any key, and locks their keys.
+    pub(super) fn add_effects(&mut self, effects: &[u8]) -> Result<(), Truncated> {
+        let (mut reader, mut keyed) = (Reader::new(effects), Vec::new());
+        while !reader.is_empty() {
+            let (key, effect) = read_keyed_effect(&mut reader)?;
+            self.add_key(key);
+            keyed.push((key, effect));
+        }
+        self.add_changes(Changes { time: TimeMs(0), effects: keyed, notices: Vec::new() });
+        Ok(())
     }
 
     fn add_changes(&mut self, Changes { time, effects, notices }: Changes<'_>) {

@@ -17,8 +17,10 @@ mod probes;
 use self::attempt::{Attempt, Failed};
 use super::calls::Retries;
 use super::transaction::{Reach, RemoteWatch};
-use crate::executor::ErrorCode;
+use crate::executor::calls::ranges_of;
 use crate::executor::route::Dispatcher;
+use crate::executor::waits::NoSocket;
+use crate::executor::{CallError, ErrorCode, ErrorReply, Executor};
 use crate::socket::End;
 use base::DbId;
 use engine::Error;
@@ -28,6 +30,7 @@ use engine::exec::{discarded, ensure_reversible};
 use engine::footprint::Kinds;
 use engine::host::Unblock;
 use engine::quotas::databases::may_take;
+use engine::route::Data;
 use engine::run::Resolved;
 use engine::transaction::Transaction;
 use std::collections::BTreeSet;
@@ -48,6 +51,8 @@ struct Job<'j> {
     reach: Reach,
     method: Method,
     commands: &'j [(Resolved, Args<'j>)],
+    /// Effects on keys, which precede the commands.
+    effects: &'j [u8],
     watch: Option<&'j RemoteWatch>,
 }
 
@@ -74,6 +79,24 @@ enum Ended {
     Refused(Error),
 }
 
+impl Executor {
+    /// Commits effects and commands of a Redis primary in the selected database, which has left shard 0. Shard 0 takes part, too.
+    ///
+    /// # Errors
+    /// After an error reply, nothing has changed.
+    pub async fn run_replicated(&mut self, commands: &[(Resolved, Args<'_>)], effects: &[u8]) -> Result<(), CallError> {
+        let (db, ranges) = (self.session.db, ranges_of(&[b"ATOMIC"]));
+        let atomic = (Resolved::of(engine::table(), "atomic"), ranges.args(&[]));
+        let is_undoable = commands.iter().all(|(resolved, _)| resolved.spec.route.data != Data::Everywhere);
+        let commands: Vec<_> = commands.iter().copied().chain(is_undoable.then_some(atomic)).collect();
+        let job = Job { db, reach: Reach::Blobs, method: Method::Parts, commands: &commands, effects, watch: None };
+        match self.dispatcher(&mut NoSocket).run_job(job).await? {
+            Ended::Refused(error) => Err(ErrorReply::new(error.reply().as_bytes()).into()),
+            _ => Ok(()),
+        }
+    }
+}
+
 impl Dispatcher<'_> {
     /// Whether this client's commands may use several slots.
     pub(super) fn spans_slots(&self) -> bool {
@@ -88,8 +111,9 @@ impl Dispatcher<'_> {
     /// The reply to a script that has strayed.
     pub(super) async fn run_strayed(&mut self, resolved: &Resolved, args: &Args<'_>) -> Result<Vec<u8>, End> {
         let (db, commands) = (self.executor.session.db, &[(*resolved, *args)]);
-        let ended =
-            self.run_job(Job { db, reach: Reach::Strayed, method: Method::Copies, commands, watch: None }).await?;
+        let ended = self
+            .run_job(Job { db, reach: Reach::Strayed, method: Method::Copies, commands, effects: &[], watch: None })
+            .await?;
         self.reply_after(ended, args)
     }
 
@@ -99,8 +123,15 @@ impl Dispatcher<'_> {
         let ended = match Method::of_command(resolved, args, db) {
             Ok(Method::Probes) => self.run_blocking(db, resolved, args).await?,
             Ok(method) => {
-                self.run_job(Job { db, reach: Reach::Slots, method, commands: &[(*resolved, *args)], watch: None })
-                    .await?
+                self.run_job(Job {
+                    db,
+                    reach: Reach::Slots,
+                    method,
+                    commands: &[(*resolved, *args)],
+                    effects: &[],
+                    watch: None,
+                })
+                .await?
             }
             Err(error) => Ended::Refused(error),
         };
@@ -133,7 +164,7 @@ impl Dispatcher<'_> {
             Err(error) => return Ok(Err(error)),
         };
         let mut out = Vec::new();
-        match self.run_transaction(Job { db, reach, method, commands: &commands, watch }).await? {
+        match self.run_transaction(Job { db, reach, method, commands: &commands, effects: &[], watch }).await? {
             Ended::Committed(replies) => {
                 let mut array = Reply::new(&mut out, self.executor.session.protocol);
                 array.array(replies.len());
@@ -199,6 +230,9 @@ impl Dispatcher<'_> {
             }
             if job.reach == Reach::Blobs {
                 attempt.add_main();
+            }
+            if !job.effects.is_empty() {
+                attempt.add_effects(job.effects).map_err(|_| End::Io)?;
             }
             let ran = match job.method {
                 _ if !attempt.add_watches(job.watch) => Ok(Ended::Changed),

@@ -44,9 +44,9 @@ impl Attempt<'_> {
         let footprints: Vec<_> =
             commands.iter().map(|(resolved, args)| Footprint::of(resolved, args, self.db)).collect();
         let is_spread = self.map.kinds().is_spread(self.db);
-        let is_whole_db = footprints
-            .iter()
-            .any(|footprint| if is_spread { footprint.is_whole_db } else { footprint.names_no_keys() });
+        let is_whole_db = footprints.iter().any(|footprint| {
+            if is_spread { footprint.is_whole_db || footprint.is_everywhere } else { footprint.names_no_keys() }
+        });
         if is_whole_db {
             (0..SLOT_COUNT).for_each(|slot| _ = self.add_slot(slot));
         }
@@ -88,7 +88,11 @@ impl Attempt<'_> {
         if footprint.dbs != 0 && !self.map.kinds().is_spread(self.db) {
             return Source::One(self.add_command(self.map.locate(self.db, 0), row, args.iter().skip(1)));
         }
-        if let Dispatch::WholeDatabase(merge) = spec.route.dispatch {
+        let merge = match spec.route.dispatch {
+            Dispatch::WholeDatabase(merge) => Some(merge),
+            _ => footprint.is_everywhere.then_some(Merge::Same),
+        };
+        if let Some(merge) = merge {
             let shards: Vec<u32> = self.key_shards().collect();
             let places = shards.into_iter().map(|shard| self.add_command(shard, row, args.iter().skip(1)));
             return Source::Each(merge, places.collect());

@@ -126,7 +126,8 @@ impl Dispatcher<'_> {
         let (commands, dispatch, mut turn) = ([(*resolved, ranges.args(&[]))], resolved.spec.route.dispatch, None);
         let (server, client) = (Arc::clone(&self.executor.server), Arc::clone(&self.executor.client));
         loop {
-            let job = Job { db, reach: Reach::Slots, method: Method::Probes, commands: &commands, watch: None };
+            let job =
+                Job { db, reach: Reach::Slots, method: Method::Probes, commands: &commands, effects: &[], watch: None };
             let time_max = match self.run_job(job).await? {
                 Ended::Blocks(0) => Duration::MAX,
                 Ended::Blocks(timeout_ms) => Duration::from_millis(timeout_ms).saturating_sub(begun.elapsed()),
