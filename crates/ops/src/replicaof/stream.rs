@@ -36,6 +36,8 @@ use wire::request::{Limits, Login, Parsed, RequestParser};
 const READ_BYTES: usize = 256 << 10;
 /// A batch is applied when its commands take this much memory. It locks all partitions meanwhile.
 const BATCH_BYTES: usize = 32 << 10;
+/// The same with several shards, where each batch takes three commits in a row.
+const SHARDED_BATCH_BYTES: usize = 512 << 10;
 /// Bytes of a name that a message shows.
 const SHOWN_BYTES_MAX: usize = 100;
 
@@ -100,6 +102,7 @@ pub(super) fn follow(
         buffer.resize(filled + READ_BYTES, 0);
         filled += connection.poll(&mut buffer[filled..])?;
         let mut start = 0;
+        let batch_bytes = if link.server.shards().is_sharded() { SHARDED_BATCH_BYTES } else { BATCH_BYTES };
         let parsed = loop {
             let (bytes, args) = match parser.parse(&buffer[start..filled], &limits, &mut ranges) {
                 Ok(Parsed::Incomplete { .. }) => break Ok(()),
@@ -111,7 +114,7 @@ pub(super) fn follow(
                 break Err(stop);
             }
             start += bytes;
-            if !applier.is_in_multi && BATCH_BYTES <= applier.batch.args.bytes() {
+            if !applier.is_in_multi && batch_bytes <= applier.batch.args.bytes() {
                 applier.apply()?;
             }
         };
