@@ -228,7 +228,7 @@ impl ReplicaOf {
         let state = &mut *self.state.lock();
         let position = state.announced.take().and_then(|write| write.position);
         if let Some((position, upstream)) = position.zip(state.row.upstream.as_mut()) {
-            upstream.position = Some(position);
+            state.progress.applied = upstream.position.replace(position);
             state.row.write(tx);
         }
     }

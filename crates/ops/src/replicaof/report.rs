@@ -2,9 +2,9 @@
 //!
 //! Fields with Redis's names have Redis's meaning. Larder's own begin with `replicaof_`.
 
-use super::ReplicaOf;
+use super::{ReplicaOf, State};
 use config::redact::UserData;
-use datadir::replicaof::Upstream;
+use datadir::replicaof::{StreamPosition, Upstream};
 use engine::role::LinkView;
 use net::address::joined;
 use node::Node;
@@ -32,6 +32,8 @@ pub(super) struct Progress {
     pub phase: Phase,
     /// Why the link is down or paused.
     pub error: Option<String>,
+    /// Shown instead of the stored position, until the other shards have applied the transaction that has stored it.
+    pub applied: Option<StreamPosition>,
     pub received_at: Option<Instant>,
     pub down_since: Option<Instant>,
     /// The size of the snapshot. A diskless primary does not send it.
@@ -62,6 +64,14 @@ impl Progress {
     }
 }
 
+impl State {
+    fn shown_upstream(&self) -> Option<Upstream> {
+        let mut upstream = self.row.upstream.clone()?;
+        upstream.position = self.progress.applied.clone().or(upstream.position);
+        Some(upstream)
+    }
+}
+
 fn offset_of(upstream: &Upstream) -> i64 {
     upstream.position.as_ref().map_or(-1, |position| position.offset as i64)
 }
@@ -75,7 +85,7 @@ impl ReplicaOf {
     /// The link for ROLE. Returns `None` unless this node runs one.
     pub(crate) fn view(&self, node: &Node) -> Option<LinkView> {
         let state = self.state.lock();
-        let upstream = state.row.upstream.as_ref().filter(|_| !node.must_forward())?;
+        let upstream = &state.shown_upstream().filter(|_| !node.must_forward())?;
         let name = match state.progress.phase {
             Phase::Connecting => "connect",
             Phase::Sync => "sync",
@@ -96,7 +106,7 @@ impl ReplicaOf {
     pub(crate) fn info(&self, node: &Node) -> LinkInfo {
         let state = self.state.lock();
         let mut info = LinkInfo::default();
-        let Some(upstream) = &state.row.upstream else { return info };
+        let Some(upstream) = &state.shown_upstream() else { return info };
         let progress = (!node.must_forward()).then_some(&state.progress);
         info.position = progress.map(|progress| write_role_fields(upstream, progress, &mut info.role_fields));
         write_own_fields(upstream, progress, &mut info.own_fields);

@@ -82,7 +82,9 @@ impl PrimaryConnection<'_> {
         position: Option<StreamPosition>,
     ) -> Result<Result<(), String>, Stop> {
         self.announce(position);
-        self.insist(db, async |executor| executor.run_replicated(commands, effects).await)
+        let written = self.insist(db, async |executor| executor.run_replicated(commands, effects).await);
+        self.report(|progress| progress.applied = None);
+        written
     }
 
     /// Stores keys of a snapshot.
