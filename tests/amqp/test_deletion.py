@@ -5,7 +5,7 @@ import os
 import pytest
 
 from tests.amqp.support import consume, publish, receive_until
-from tests.harness import Cluster, Refused
+from tests.harness import Cluster, Refused, wait_until
 from tests.harness.broker import open_channel
 
 
@@ -66,6 +66,6 @@ def test_a_consumer_outlasts_a_failover_although_its_queue_could_not_be_marked_a
         for node in cluster.nodes:
             node.disk.repair()
         cluster.make_leader(cluster.follower())
-        cluster.write("room")
+        wait_until(lambda: cluster.leader().call("SET", "room", 1) == b"OK", "the leader has found the free space")
         publish(channel, "brief", 1)
         receive_until(channel, lambda: received)

@@ -419,6 +419,21 @@ def test_a_message_that_is_repeated_across_a_split_arrives_once(start_cluster):
 
 @pytest.mark.long
 @pytest.mark.elections
+def test_a_transaction_that_changes_subscriptions_outlasts_its_leader(start_cluster):
+    cluster = start_cluster()
+    leader = cluster.leader()
+    with cluster.follower().connect() as client:
+        text = "HELLO 3; SUBSCRIBE a; MULTI; UNSUBSCRIBE; SUBSCRIBE b; PUBLISH a 1; PUBLISH b 2; INCR count"
+        client.pipeline(commands(text))
+        leader.pause()
+        send(client, "EXEC")
+        leader.kill()
+        assert client.read() == [[b"unsubscribe", b"a", 0], [b"subscribe", b"b", 1], 0, 1, 1]
+        assert [client.read(), client.call("PING")] == [[b"message", b"b", b"2"], b"PONG"]
+
+
+@pytest.mark.long
+@pytest.mark.elections
 def test_the_subscribers_of_a_frozen_leader_cease_to_count_and_miss_nothing_silently(start_cluster):
     cluster = start_cluster()
     former = cluster.leader()

@@ -88,6 +88,12 @@ class Node(Server):
         if self.process:
             self.process.send_signal(signal.SIGSTOP)
             self.is_paused = True
+            wait_until(self._is_suspended, "the process has stopped", ignore=OSError)
+
+    def _is_suspended(self) -> bool:
+        """The other threads run on until the one that gets the signal is scheduled. One that waits for a disk stops later."""
+        threads = Path(f"/proc/{self._running().pid}/task").glob("*/stat")
+        return not any(stat.read_text().rpartition(") ")[2][0] in "RS" for stat in threads)
 
     def resume(self) -> None:
         """Undoes `pause`."""
