@@ -215,7 +215,12 @@ impl Call<'_> {
     pub fn aborts_at(&mut self, error: &Error) -> bool {
         // After the first write, nothing undoes a step whose error is caught. So its reply must show how far it has come.
         let is_limit = error.limit().is_some() && (self.is_before_first_write() || !self.may_catch(error));
-        self.undo().is_some_and(|undo| is_limit || undo.is_script_atomic.unwrap_or(undo.is_atomic))
+        (is_limit && self.is_undoable()) || self.is_atomic()
+    }
+
+    /// Whether the innermost transaction or script is atomic.
+    pub(crate) fn is_atomic(&mut self) -> bool {
+        self.undo().is_some_and(|undo| undo.is_script_atomic.unwrap_or(undo.is_atomic))
     }
 
     /// Notes that a script begins, with or without the flag `atomic`, or that it has ended.

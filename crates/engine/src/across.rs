@@ -4,9 +4,12 @@
 //!
 //! Invariant: the method, and so each refusal, depends on the slots of the keys and never on their shards.
 
+use crate::abort::is_reversible;
 use crate::call::Call;
 use crate::error::{Error, Limit};
 use crate::footprint::{Conflict, Footprint, keys_of, quoted};
+use crate::nested::Origin;
+use crate::random::Random;
 use crate::refuse;
 use crate::route::{Data, Dispatch};
 use crate::run::Resolved;
@@ -14,6 +17,7 @@ use crate::spec::{Group, Scope, Spec};
 use base::DbId;
 use keyspace::{Kind, Tx};
 use wire::args::Args;
+use wire::reply::Protocol;
 
 /// The reason why a transaction with blobs and a script cannot run on copies.
 pub const NOT_WITH_BLOBS: Error = Error::at(
@@ -123,6 +127,86 @@ impl Method {
     }
 }
 
+/// How a command on copies uses its keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyUse {
+    /// It has one key, whose shard can run it.
+    One,
+    /// It can be replaced by commands with one key each.
+    Separate,
+    /// It needs copies of all its keys.
+    Combined,
+}
+
+impl KeyUse {
+    /// A script itself uses none of its keys.
+    pub fn of(resolved: &Resolved, args: &Args<'_>) -> KeyUse {
+        let (spec, keys) = (resolved.spec, keys_of(resolved, args));
+        match spec.route.dispatch {
+            _ if spec.scope == Scope::Script => KeyUse::Separate,
+            _ if spec.route.data == Data::Nothing || !is_reversible(*resolved) => KeyUse::Combined,
+            _ if keys.iter().all(|key| *key == keys[0]) => KeyUse::One,
+            Dispatch::Divided { .. } | Dispatch::FirstReady | Dispatch::ListMove | Dispatch::SetMove => {
+                KeyUse::Separate
+            }
+            Dispatch::StreamRead | Dispatch::GroupRead => KeyUse::Separate,
+            _ => KeyUse::Combined,
+        }
+    }
+}
+
+/// The time and the random numbers of a run on copies. With the same draws and the same replies, a script repeats its commands.
+#[derive(Clone, Copy, Debug)]
+pub struct Draws {
+    /// What TIME returns next.
+    pub time_us: i64,
+    /// The seed of the next random number.
+    pub seed: u64,
+}
+
+/// What a command depends on besides its arguments, its key and the time.
+#[derive(Clone, Copy)]
+pub struct Surroundings {
+    protocol: Protocol,
+    is_atomic: bool,
+    is_probe: bool,
+}
+
+impl Surroundings {
+    /// Those of the present command.
+    pub fn of(call: &mut Call<'_>) -> Surroundings {
+        Surroundings { protocol: call.reply.protocol(), is_atomic: call.is_atomic(), is_probe: call.session.probes }
+    }
+
+    /// Their encoding.
+    pub fn byte(self) -> u8 {
+        u8::from(self.protocol == Protocol::Resp3) | u8::from(self.is_atomic) << 1 | u8::from(self.is_probe) << 2
+    }
+
+    /// Reads what [`Surroundings::byte`] returned.
+    pub fn of_byte(byte: u8) -> Surroundings {
+        let protocol = if byte & 1 == 0 { Protocol::Resp2 } else { Protocol::Resp3 };
+        Surroundings { protocol, is_atomic: byte & 2 != 0, is_probe: byte & 4 != 0 }
+    }
+}
+
+/// Refuses a queue, which work on copies cannot use.
+pub fn ensure_no_queue(tx: &mut Tx<'_>, key: &[u8]) -> Result<(), Error> {
+    if tx.peek(key).is_some_and(|found| tx.entry(found).kind() == Kind::Queue) || tx.belongs_to_amqp(key) {
+        return Err(refuse!(
+            Slot: "CROSSSLOT the queue {} cannot be combined with keys of other slots in a spread database. Give them the \
+             same hash tag",
+            quoted(key)
+        ));
+    }
+    Ok(())
+}
+
+/// The keys that work on copies must copy for a command.
+pub fn keys_to_copy<'a>(resolved: &Resolved, args: &Args<'a>, is_wide: bool) -> Vec<&'a [u8]> {
+    if is_wide && KeyUse::of(resolved, args) != KeyUse::Combined { Vec::new() } else { keys_of(resolved, args) }
+}
+
 /// Adds the size of the copies of `keys` to `bytes`.
 ///
 /// # Errors
@@ -134,13 +218,7 @@ pub fn measure_copies<'k>(
     bytes_max: u64,
 ) -> Result<u64, Error> {
     for key in keys {
-        if tx.peek(key).is_some_and(|found| tx.entry(found).kind() == Kind::Queue) || tx.belongs_to_amqp(key) {
-            return Err(refuse!(
-                Slot: "CROSSSLOT the queue {} cannot be combined with keys of other slots in a spread database. Give them the \
-                 same hash tag",
-                quoted(key)
-            ));
-        }
+        ensure_no_queue(tx, key)?;
         bytes = bytes.saturating_add(tx.copy_bytes(key) as u64);
         if bytes_max < bytes {
             return Err(refuse!(
@@ -154,6 +232,64 @@ pub fn measure_copies<'k>(
 }
 
 impl Call<'_> {
+    /// Runs a command that work on copies has sent to this shard, and writes its reply to `out`. Returns the limit that has refused it.
+    pub fn run_remote(
+        &mut self,
+        resolved: Resolved,
+        args: Args<'_>,
+        surroundings: Surroundings,
+        out: &mut Vec<u8>,
+    ) -> Option<Limit> {
+        self.set_script(Some(surroundings.is_atomic));
+        self.session.probes = surroundings.is_probe;
+        let stepped =
+            self.lend(args, out, surroundings.protocol, |call, args| call.step(resolved, args, Origin::Queue));
+        self.session.probes = false;
+        stepped.limit
+    }
+
+    /// Runs a command that replaces a part of the present one, which has passed the checks. Its reply is written to `out`.
+    ///
+    /// # Errors
+    /// Those of the command.
+    pub fn run_part(
+        &mut self,
+        resolved: Resolved,
+        args: Args<'_>,
+        is_probe: bool,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Error> {
+        self.session.probes = is_probe;
+        let outcome = self.lend(args, out, self.reply.protocol(), |call, args| {
+            call.args = args;
+            call.relay_or_handle(resolved, Origin::Queue)
+        });
+        self.session.probes = false;
+        outcome.map(drop)
+    }
+
+    fn draws(&mut self) -> Option<&mut Draws> {
+        self.state.as_mut()?.draws.as_mut()
+    }
+
+    /// A random number, which is the same in each run on copies.
+    pub fn random(&mut self) -> u64 {
+        self.repeated_random().unwrap_or_else(|| self.host.random())
+    }
+
+    pub(crate) fn repeated_random(&mut self) -> Option<u64> {
+        let draws = self.draws()?;
+        draws.seed = Random::new(draws.seed).draw();
+        Some(draws.seed)
+    }
+
+    /// The time of day. On copies, each call advances it by a microsecond, so that a script that waits for it ends.
+    pub fn wall_us(&mut self) -> i64 {
+        let Some(draws) = self.draws() else { return self.host.wall_us() };
+        draws.time_us += 1;
+        draws.time_us - 1
+    }
+
     /// A handler calls this when it is about to take something. If the session only [probes](crate::Session::probes), this
     /// replies OK and returns true, and the handler must take nothing.
     #[inline]

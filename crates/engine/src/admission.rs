@@ -5,7 +5,7 @@
 //! Invariant: the checks run under the locks of the command's partitions. A split and a transaction over several shards take
 //! those locks after they have changed what is checked here.
 
-use crate::across::{Method, has_script, measure_copies};
+use crate::across::{Method, ensure_no_queue, has_script, keys_to_copy, measure_copies};
 use crate::call::Call;
 use crate::error::Error;
 use crate::footprint::{Conflict, Footprint, Kinds, key_set_of, keys_of};
@@ -64,8 +64,14 @@ fn count_refused(
             }
             (Some(conflict), _) => return Err(conflict.error(&keys().collect::<Vec<_>>())),
         };
-        let keys: BTreeSet<&[u8]> = keys().filter(|key| method == Method::Copies && tx.has_locked(key)).collect();
-        measure_copies(tx, keys, 0, bytes_max).map(drop)
+        if method != Method::Copies {
+            return Ok(());
+        }
+        keys().try_for_each(|key| if tx.has_locked(key) { ensure_no_queue(tx, key) } else { Ok(()) })?;
+        let copied =
+            commands.iter().flat_map(|(resolved, args)| keys_to_copy(resolved, args, host.has_wide_transactions()));
+        let copied: BTreeSet<&[u8]> = copied.filter(|key| tx.has_locked(key)).collect();
+        measure_copies(tx, copied, 0, bytes_max).map(drop)
     });
 }
 

@@ -55,6 +55,16 @@ pub enum Limit {
     Stopped,
 }
 
+impl Limit {
+    /// The limit whose discriminant is `number`.
+    pub fn of_number(number: u8) -> Option<Limit> {
+        use Limit::{Damage, Disk, Feature, Memory, Queue, Quota, Size, Slot, Stopped};
+        [Memory, Disk, Quota, Size, Queue, Damage, Slot, Feature, Stopped]
+            .into_iter()
+            .find(|limit| *limit as u8 == number)
+    }
+}
+
 impl Error {
     /// As [`Error::text`], for a limit.
     pub const fn at(limit: Limit, text: &'static str) -> Error {

@@ -70,6 +70,11 @@ pub trait Observer {
         None
     }
 
+    /// Gets each command that is about to run on copies. Returns its outcome if it has run in another way.
+    fn relay(&self, _call: &mut Call<'_>, _resolved: Resolved) -> Option<Result<Flow, Error>> {
+        None
+    }
+
     /// A command has run.
     fn ran(&self, inner: &Inner<'_>);
 
@@ -185,7 +190,7 @@ impl<'c> Call<'c> {
     }
 
     /// Runs `work` with this call, but with other arguments and another buffer for the reply.
-    fn lend<'s, R>(
+    pub(crate) fn lend<'s, R>(
         &'s mut self,
         args: Args<'s>,
         out: &'s mut Vec<u8>,

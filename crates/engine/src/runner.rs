@@ -285,7 +285,20 @@ impl Call<'_> {
         if quotas::has_database_quotas() {
             self.handle_under_quota(resolved, origin)
         } else {
-            self.handle(spec, origin)
+            self.relay_or_handle(resolved, origin)
         }
+    }
+
+    /// Calls the handler, unless the command is for a key that is not among the copies.
+    #[inline(always)]
+    pub(crate) fn relay_or_handle(&mut self, resolved: Resolved, origin: Origin) -> Result<Flow, Error> {
+        let observer = self.observer;
+        if origin != Origin::Client
+            && self.mode == Mode::OnCopies
+            && let Some(outcome) = observer.relay(self, resolved)
+        {
+            return outcome;
+        }
+        self.handle(resolved.spec, origin)
     }
 }

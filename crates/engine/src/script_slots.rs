@@ -5,11 +5,11 @@
 //! | where it runs | what happens then |
 //! |---|---|
 //! | on the keys themselves | It aborts, and the client's node runs it again on copies. |
-//! | on copies | It continues. The client's node then locks and copies those keys, too, and runs it again. |
+//! | on copies | It continues. The client's node then locks those keys, too, and runs it again. |
 //! | for a Redis Cluster client, or before the feature `wide-transactions` | The command is refused. |
 //! | in a trial | It continues, and is counted if it could not run on copies. |
 
-use crate::across::{measure_copies, not_on_copies, runs_on_copies};
+use crate::across::{KeyUse, ensure_no_queue, measure_copies, not_on_copies, runs_on_copies};
 use crate::admission::count_trials;
 use crate::call::Call;
 use crate::error::{Error, Limit};
@@ -21,7 +21,8 @@ use crate::runner::Mode;
 use crate::spec::Scope;
 use base::DbId;
 use base::slot::{SLOT_COUNT, slot_of};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use wire::args::Args;
 
 /// No client sees it.
 const STRAYED: Error = Error::at(Limit::Stopped, "ERR the script runs again with the keys of further slots");
@@ -41,15 +42,19 @@ struct Tried {
     has_strayed: bool,
     /// A command that cannot run on copies.
     obstacle: Option<Resolved>,
-    keys: BTreeSet<Vec<u8>>,
-    /// Those of `keys` that `copied_bytes` lacks.
-    unmeasured: Vec<Vec<u8>>,
+    /// The keys that it must copy.
+    copied: BTreeSet<Vec<u8>>,
+    /// The keys that were not checked yet, and whether `copied_bytes` lacks them.
+    unchecked: BTreeMap<Vec<u8>, bool>,
     copied_bytes: u64,
 }
 
 impl Tried {
-    fn add_keys(&mut self, keys: Vec<&[u8]>) {
-        self.unmeasured.extend(keys.into_iter().map(<[u8]>::to_vec).filter(|key| self.keys.insert(key.clone())));
+    fn add_keys(&mut self, resolved: &Resolved, args: &Args<'_>) {
+        let is_combined = KeyUse::of(resolved, args) == KeyUse::Combined;
+        for key in keys_of(resolved, args) {
+            *self.unchecked.entry(key.to_vec()).or_default() |= is_combined && self.copied.insert(key.to_vec());
+        }
     }
 }
 
@@ -71,7 +76,7 @@ impl Call<'_> {
         let declared = if has_several { slots_of(&[(*script, self.args)]) } else { BTreeSet::new() };
         let mut tried = (self.tx.keyspace().trials().spread != 0).then(Tried::default);
         if let Some(tried) = &mut tried {
-            tried.add_keys(keys_of(script, &self.args));
+            tried.add_keys(script, &self.args);
         }
         self.state().script_slots = ScriptSlots { declared, tried };
     }
@@ -139,15 +144,21 @@ impl Call<'_> {
         let Some(mut tried) = self.state().script_slots.tried.take() else { return Ok(()) };
         tried.has_strayed |= self.find_stray(resolved).is_some();
         tried.obstacle = tried.obstacle.or((!runs_on_copies(resolved.spec)).then_some(*resolved));
-        tried.add_keys(keys_of(resolved, &self.args));
+        tried.add_keys(resolved, &self.args);
         if let Some(obstacle) = tried.obstacle.filter(|_| tried.has_strayed || self.footprint.has_several_slots()) {
             return Err(not_on_copies(&obstacle, db));
         }
-        if tried.has_strayed {
-            let (mut keys, bytes_max) = (std::mem::take(&mut tried.unmeasured), self.host.copy_bytes_max());
-            keys.retain(|key| self.tx.has_locked(key));
-            let keys = keys.iter().map(Vec::as_slice);
-            tried.copied_bytes = measure_copies(&mut self.tx, keys, tried.copied_bytes, bytes_max.unwrap_or(u64::MAX))?;
+        if tried.has_strayed || self.footprint.has_several_slots() {
+            let bytes_max = self.host.copy_bytes_max().unwrap_or(u64::MAX);
+            for (key, is_copied) in std::mem::take(&mut tried.unchecked) {
+                match (self.tx.has_locked(&key), is_copied) {
+                    (false, _) => {}
+                    (true, false) => ensure_no_queue(&mut self.tx, &key)?,
+                    (true, true) => {
+                        tried.copied_bytes = measure_copies(&mut self.tx, [&key[..]], tried.copied_bytes, bytes_max)?;
+                    }
+                }
+            }
         }
         self.state().script_slots.tried = Some(tried);
         Ok(())

@@ -4,6 +4,7 @@
 //! [`Scratch::resumed`](crate::run::Scratch::resumed). Most commands have none.
 
 use crate::abort::Undo;
+use crate::across::Draws;
 use crate::choices::Choices;
 use crate::run::Retry;
 use crate::script_slots::ScriptSlots;
@@ -43,6 +44,8 @@ pub struct CommandState {
     pub is_unrepairable: bool,
     /// Set while its changes can be undone.
     pub(crate) undo: Option<Undo>,
+    /// Set in a run on copies that may be repeated.
+    pub draws: Option<Draws>,
     /// Set in a trial, and in the run that repeats it.
     pub(crate) choices: Option<RefCell<Choices>>,
 }

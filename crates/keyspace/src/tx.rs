@@ -65,7 +65,7 @@ mod transfer;
 mod waiting;
 
 pub use abort::{Savepoint, UndoMemory};
-pub use copies::read_keyed_effect;
+pub use copies::{ChangeMark, KeyChanges, read_keyed_effect};
 pub use names::Walk;
 pub use queue::Bodies;
 pub use queue_copy::SeparateBodies;
@@ -218,6 +218,8 @@ struct Rare {
     body_count: u64,
     /// How many shared bodies it has stored.
     shared_body_count: u64,
+    /// See [`Tx::add_remote_changes`].
+    remote_grown_bytes: i64,
     eviction: room::Eviction,
     /// The last paged string that was read whole.
     assembled: Option<base::SharedBytes>,

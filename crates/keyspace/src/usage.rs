@@ -117,6 +117,11 @@ impl Tx<'_> {
     /// A write can increase the size of a key without adding data, because it drops the kept size. A read can do the same to the stored
     /// bytes. So only what both have gained is growth.
     pub fn grown_bytes(&self, db: DbId) -> u64 {
+        u64::try_from(self.growth(db) + self.remote_grown_bytes()).unwrap_or(0)
+    }
+
+    /// The same for the keys of this keyspace, and negative if they have shrunk.
+    pub(crate) fn growth(&self, db: DbId) -> i64 {
         let mut counted = 0;
         let mut stored = 0;
         for partition in self.partitions().filter(|partition| partition.is_undoable()) {
@@ -124,7 +129,7 @@ impl Tx<'_> {
             counted += bytes_of(partition, db).cast_signed() - before.bytes.load(Relaxed).cast_signed();
             stored += stored_bytes_of(partition, db).cast_signed() - before.stored_bytes.load(Relaxed).cast_signed();
         }
-        u64::try_from(i64::min(counted, stored)).unwrap_or(0)
+        i64::min(counted, stored)
     }
 
     /// Whether a database has more than `limit` bytes in all shards, without [`Tx::grown_bytes`]. `dbs` has a bit for each database

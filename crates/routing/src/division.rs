@@ -70,6 +70,11 @@ impl<'a> Division<'a> {
         parts
     }
 
+    /// Takes the keys that must be sent, in their order.
+    pub fn take_keys(&mut self) -> Vec<usize> {
+        std::mem::take(&mut self.open)
+    }
+
     /// The arguments of the command for some of its keys, without its name.
     pub fn args_of(&self, part: &[usize]) -> Vec<&'a [u8]> {
         let own = part.iter().flat_map(|at| *at..at + self.step);

@@ -8,6 +8,7 @@
 //! | `cursor.rs` | follows a cursor through the shards |
 //! | `merge.rs` | merges the replies of several shards |
 //! | `probes.rs` | rewrites pops, moves and reads of streams as commands with one key |
+//! | `remote/` | lets work on copies use large keys without copying them |
 //! | `written.rs` | the shards that WAIT covers |
 //! | `call.rs` | the commands that one node has another run, and their answer |
 //! | `large.rs` | a large command in a call, which is not copied |
@@ -28,6 +29,7 @@ pub mod large;
 pub mod merge;
 pub mod plan;
 pub mod probes;
+pub mod remote;
 pub mod site;
 pub mod step;
 pub mod ticket;

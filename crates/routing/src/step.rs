@@ -13,8 +13,8 @@
 //!
 //! | request | its payload | that of the receipt | the number |
 //! |---|---|---|---|
-//! | `Lock` | keys | `refusal keys copies` | the bytes copied so far |
-//! | `Compute` | the payloads of those receipts | changes, or the missing keys if the status is `Pending` | |
+//! | `Lock` | a [`Fetch`](crate::remote::Fetch) | a [`Fetched`](crate::remote::Fetched) | the bytes copied so far |
+//! | `Compute` | a [`Rerun`](crate::remote::Rerun) | changes, or a `Fetch` if the status is `Pending` | the receipt has the commands that were shown |
 //! | `Prepare`, `Run`, `Apply` | changes, if any | the error of the consistency level, if any | may be [`AS_WORKER`] or [`IF_WORKER`]; the receipt then has 1 if elements were taken |
 //! | `Read`, `Validate` | | | changes with the keys |
 

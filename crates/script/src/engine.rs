@@ -429,6 +429,11 @@ impl Engine {
         Ok(())
     }
 
+    /// Sets the state of `math.random`, and returns the previous one.
+    pub fn replace_seed(&self, seed: u64) -> u64 {
+        self.shared.seed.replace(seed)
+    }
+
     /// Runs a script or a function to its end and writes its reply.
     ///
     /// # Errors

@@ -190,7 +190,7 @@ pub(crate) fn wanted(call: &Call<'_>, with: &str) -> Result<RandomRequest, Error
 fn random(call: &mut Call<'_>) -> Result<Flow, Error> {
     let (wanted, now) = (wanted(call, "WITHVALUES")?, call.expiry_cutoff());
     let with_values = call.arg_count() == 4;
-    let mut random = Random::new(call.host.random());
+    let mut random = Random::new(call.random());
     let hash = call.tx.hash(call.args.at(1))?;
     let live_count = live_count(hash, now);
     let (Some(hash), 1..) = (hash, live_count) else {

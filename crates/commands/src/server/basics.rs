@@ -169,7 +169,7 @@ pub static COMMANDS: &[Spec] = &[
 ];
 
 fn time(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let now_us = call.host.wall_us();
+    let now_us = call.wall_us();
     call.reply.array(2);
     call.reply.bulk_integer(now_us.div_euclid(1_000_000));
     call.reply.bulk_integer(now_us.rem_euclid(1_000_000));

@@ -58,7 +58,7 @@ fn pop(call: &mut Call<'_>) -> Result<Flow, Error> {
 }
 
 fn pop_one(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let (key, random) = (call.arg(1), call.host.random());
+    let (key, random) = (call.arg(1), call.random());
     let Some(member) = call.tx.set(key)?.and_then(|set| set.sample(Random::new(random).draw())) else {
         call.reply.null();
         return Ok(Flow::Done);
@@ -77,7 +77,7 @@ fn pop_one(call: &mut Call<'_>) -> Result<Flow, Error> {
 fn pop_many(call: &mut Call<'_>) -> Result<Flow, Error> {
     let count = call.integer(2).ok().and_then(|count| usize::try_from(count).ok());
     let count = count.ok_or(Error::text("ERR value is out of range, must be positive"))?;
-    let (key, mut random) = (call.arg(1), Random::new(call.host.random()));
+    let (key, mut random) = (call.arg(1), Random::new(call.random()));
     call.ensure_loadable(key, count)?;
     let Some(set) = call.tx.set(key)? else {
         call.reply.set(0);
@@ -139,7 +139,7 @@ fn random(call: &mut Call<'_>) -> Result<Flow, Error> {
         return Err(refuse!("ERR value is out of range, value must between {} and {}", -i64::MAX, i64::MAX));
     }
     call.ensure_loadable(call.args.at(1), count.map_or(1, |count| count.unsigned_abs() as usize))?;
-    let mut random = Random::new(call.host.random());
+    let mut random = Random::new(call.random());
     let set = call.tx.set(call.args.at(1))?;
     let Some(count) = count else {
         match set.and_then(|set| set.sample(random.draw())) {

@@ -73,7 +73,7 @@ fn scan(call: &mut Call<'_>) -> Result<Flow, Error> {
 fn random(call: &mut Call<'_>) -> Result<Flow, Error> {
     let wanted = wanted(call, "WITHSCORES")?;
     let with_scores = call.arg_count() == 4;
-    let mut random = Random::new(call.host.random());
+    let mut random = Random::new(call.random());
     let Some(set) = call.tx.sorted_set(call.args.at(1))? else {
         match wanted {
             RandomRequest::One => call.reply.null(),

@@ -124,7 +124,7 @@ impl Call<'_> {
             self.note_repeatability(resolved);
         }
         if !spec.flags.has(Flags::WRITE) {
-            return self.handle(spec, origin);
+            return self.relay_or_handle(resolved, origin);
         }
         let mut writes = Writes::of(self.table, spec, &self.args);
         if writes.adds && origin == Origin::Client && self.is_under_quota() {
@@ -132,7 +132,7 @@ impl Call<'_> {
         }
         let (start, changed_bytes, db) = (self.reply.mark(), self.tx.changed_bytes(), self.session.db);
         let taken_before = self.tx.taken_count();
-        let flow = self.with_undo_limit(|call| call.handle(spec, origin))?;
+        let flow = self.with_undo_limit(|call| call.relay_or_handle(resolved, origin))?;
         if self.tx.changed_bytes() == changed_bytes {
             return Ok(flow);
         }

@@ -442,6 +442,7 @@ fn run_once(call: &mut Call<'_>, spec: &Spec, program: &Program<'_>) -> Result<F
         // It runs in one shard, and cannot know whether its transaction has written in another.
         call.note_write();
     }
+    let own_seed = call.repeated_random().map(|seed| lua.replace_seed(seed));
     let start = (is_atomic && call.is_undoable()).then(|| call.savepoint());
     call.set_script(Some(is_atomic));
     let mut within = Within {
@@ -462,6 +463,8 @@ fn run_once(call: &mut Call<'_>, spec: &Spec, program: &Program<'_>) -> Result<F
     };
     let run = Run { target, params, key_count };
     let ended = lua.run(&run, &mut within, &mut Reply::new(reply, protocol));
+    // Otherwise the scripts after two runs would draw the same numbers.
+    own_seed.inspect(|seed| _ = lua.replace_seed(*seed));
     let has_written = within.has_written;
     if let Some(limit) = within.catchable.take().filter(|limit| is_uncaught(limit, &ended, reply)) {
         call.note_failure(None, &limit, Origin::Script);

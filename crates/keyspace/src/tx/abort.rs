@@ -31,6 +31,7 @@ pub struct Savepoint {
     list_lengths: [usize; 3],
     /// The jobs, bodies of blobs and shared bodies so far.
     counts: [u64; 3],
+    remote_grown_bytes: i64,
     flushes: bool,
 }
 
@@ -93,6 +94,7 @@ impl<'a> Tx<'a> {
                 rare.map_or(0, |rare| rare.body_count),
                 rare.map_or(0, |rare| rare.shared_body_count),
             ],
+            remote_grown_bytes: self.remote_grown_bytes(),
             flushes: self.flushes,
         }
     }
@@ -133,6 +135,7 @@ impl<'a> Tx<'a> {
             rare.ready.truncate(ready_count);
             rare.created.truncate(created_count);
             [_, rare.body_count, rare.shared_body_count] = savepoint.counts;
+            rare.remote_grown_bytes = savepoint.remote_grown_bytes;
         }
         if let Ok(part) = self.position_of(LIBRARY_PARTITION) {
             self.change_encoded(part, &lasting);

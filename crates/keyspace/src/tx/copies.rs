@@ -27,7 +27,71 @@ pub fn read_keyed_effect<'e>(reader: &mut Reader<'e>) -> Result<(&'e [u8], &'e [
     Ok((key, &bytes[..bytes.len() - reader.rest().len()]))
 }
 
+/// What one command has done to one key.
+#[derive(Default)]
+pub struct KeyChanges {
+    /// The encoded effects.
+    pub effects: Vec<u8>,
+    /// The events.
+    pub notices: Vec<Notice>,
+    /// See [`Tx::taken_count`].
+    pub taken_count: u64,
+    /// By how much the database has grown, if it has a quota.
+    pub grown_bytes: i64,
+}
+
+/// The state of a transaction before that command.
+pub struct ChangeMark {
+    effect_bytes: usize,
+    notice_count: usize,
+    taken_count: u64,
+    grown_bytes: i64,
+}
+
 impl Tx<'_> {
+    /// Prepares [`Tx::changes_since`].
+    pub fn mark_changes(&mut self, key: &[u8]) -> ChangeMark {
+        let part = self.part_of(key);
+        self.parts[part].attach_value();
+        let is_measured = self.counted_dbs >> self.db.0 & 1 == 1;
+        ChangeMark {
+            effect_bytes: self.parts[part].effects.len(),
+            notice_count: self.rare.as_ref().map_or(0, |rare| rare.notices.len()),
+            taken_count: self.taken_count,
+            grown_bytes: if is_measured { self.growth(self.db) } else { 0 },
+        }
+    }
+
+    /// What has been done to `key` since `mark`. No other key may have changed.
+    pub fn changes_since(&mut self, key: &[u8], mark: &ChangeMark) -> KeyChanges {
+        let now = self.mark_changes(key);
+        KeyChanges {
+            effects: self.parts[self.part_of(key)].effects[mark.effect_bytes..].to_vec(),
+            notices: self.rare.as_mut().map(|rare| rare.notices.split_off(mark.notice_count)).unwrap_or_default(),
+            taken_count: now.taken_count - mark.taken_count,
+            grown_bytes: now.grown_bytes - mark.grown_bytes,
+        }
+    }
+
+    /// Records the changes of a key that this scratch keyspace lacks, without applying them. A rollback drops them like any others.
+    pub fn add_remote_changes(&mut self, mut changes: KeyChanges) {
+        if !changes.effects.is_empty() {
+            self.stamp(0);
+            let part = &mut self.parts[0];
+            part.begin_effect(self.spare);
+            part.effects.append(&mut changes.effects);
+            part.single_put = None;
+        }
+        self.taken_count += changes.taken_count;
+        let rare = self.rare();
+        rare.notices.append(&mut changes.notices);
+        rare.remote_grown_bytes += changes.grown_bytes;
+    }
+
+    pub(crate) fn remote_grown_bytes(&self) -> i64 {
+        self.rare.as_ref().map_or(0, |rare| rare.remote_grown_bytes)
+    }
+
     /// Sets the time that commands see, which is also that of the next record.
     pub fn set_time(&mut self, time: TimeMs) {
         assert!(!self.has_changes(), "a transaction sees everything at one time");
@@ -91,12 +155,12 @@ impl Tx<'_> {
     }
 
     /// Applies an effect that [`read_keyed_effect`] has returned, in the selected database. The transaction must have a change
-    /// already, so that a spilled value is read under its locks.
+    /// already or [read in place](Tx::read_in_place), so that a spilled value is read under its locks.
     ///
     /// # Errors
     /// There is a savepoint, and the value cannot be read. Without one, that stops the journal.
     pub fn apply_copied(&mut self, key: &[u8], effect: &[u8]) -> Result<(), Stop> {
-        assert!(self.has_changes(), "a prepared transaction cannot be repeated");
+        assert!(self.has_changes() || self.reads_in_place, "a prepared transaction cannot be repeated");
         if LIBRARY_DB <= effect[1] {
             // All other effects on annotations follow from those on their keys.
             if let Ok((_, Effect::PutString { value, .. })) = Effect::decode(&mut Reader::new(effect)) {

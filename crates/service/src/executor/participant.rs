@@ -16,7 +16,7 @@
 //! - Every answer that depends on keys passes the gate, also a refusal. Other shards commit work that is based on it.
 
 use super::observe::NestedObserver;
-use super::scratch::{compute, copy_keys};
+use super::scratch::compute;
 use super::staging::{KeptBodies, KeptWork};
 use super::{Executor, Transport, root};
 use crate::Server;
@@ -44,7 +44,8 @@ use keyspace::reserve::Claim;
 use keyspace::{BeginError, CATALOG_PARTITION, STRING_BYTES_MAX, Share, Shortage, Spilled, Tx};
 use placement::NodeId;
 use routing::call::{Call, Outcome};
-use routing::step::{AS_WORKER, Changes, IF_WORKER, Receipt, Step, Work, read_strings};
+use routing::remote::{Fetch, serve_fetch};
+use routing::step::{AS_WORKER, Changes, IF_WORKER, Receipt, Step, Work};
 use sharding::transactions::{Kind, Status};
 use std::cell::Cell;
 use std::sync::Arc;
@@ -97,8 +98,7 @@ struct Task<'t> {
     /// The work of shard 0.
     kept: Option<&'t Arc<KeptWork>>,
     changes: Changes<'t>,
-    /// The keys to copy.
-    copied: Vec<&'t [u8]>,
+    fetch: Fetch<'t>,
     watched: Option<&'t Transaction>,
     /// Whether the coordinator waits for the replies.
     is_awaited: bool,
@@ -289,10 +289,11 @@ impl Executor {
                 return Ok(Receipt::new(Status::Pending));
             }
         }
-        let copied = if request.kind == Kind::Lock { read_strings(&step.payload)? } else { Vec::new() };
+        let fetch =
+            Fetch::decode(if request.kind == Kind::Lock { &step.payload } else { &[] }, self.session.may_stray)?;
         let kept = kept.as_ref();
         let commands = kept.filter(|_| request.kind == Kind::Run).map_or(&commands, |kept| &kept.commands);
-        let (task, mut pass) = (Task { step, work, commands, kept, changes, copied, watched, is_awaited }, None);
+        let (task, mut pass) = (Task { step, work, commands, kept, changes, fetch, watched, is_awaited }, None);
         loop {
             match self.run_task(&task, progress) {
                 Err(Stop::Spilled(wanted)) => match server.node.fetch(wanted).await {
@@ -426,7 +427,7 @@ fn ensure_served(tx: &Tx<'_>, keys: &KeySet) -> Result<(), Stop> {
 impl<'t> Task<'t> {
     /// False for a `Lock` without work. It reveals nothing, so it need not wait for the commits of other clients.
     fn uses_keys(&self) -> bool {
-        self.step.request.kind != Kind::Lock || !self.work.commands.is_empty() || !self.copied.is_empty()
+        self.step.request.kind != Kind::Lock || !self.work.commands.is_empty() || self.fetch.keys().next().is_some()
     }
 
     fn writes(&self) -> bool {
@@ -440,8 +441,8 @@ impl<'t> Task<'t> {
         if matches!(request.kind, Kind::Read | Kind::Validate) {
             return ids;
         }
-        let keys = self.changes.effects.iter().map(|(key, _)| key).chain(&self.copied);
-        let slots = keys.map(|key| slot_of(key)).chain(request.keys.slots());
+        let keys = self.changes.effects.iter().map(|(key, _)| *key).chain(self.fetch.keys());
+        let slots = keys.map(slot_of).chain(request.keys.slots());
         ids.extend(slots.map(|slot| keyspace.partition_of_slot(slot)).chain([CATALOG_PARTITION]));
         ids.extend(self.watched.into_iter().flat_map(|watched| exec::locks(keyspace, watched)));
         ids.sort_unstable();
@@ -491,7 +492,7 @@ impl<'t> Task<'t> {
         let (mut intent, mut promised_bytes) = (Vec::new(), 0);
         if matches!(request.kind, Kind::Prepare | Kind::Run) {
             let locked_at = server.transactions.participant.lock().lock_of(request.id()).map(|(_, time)| time);
-            let time = locked_at.filter(|_| self.kept.is_none()).unwrap_or(now).max(self.changes.time);
+            let time = self.time_of_work(locked_at.filter(|_| self.kept.is_none()).unwrap_or(now));
             runner.call.tx.set_time(time);
             self.check(&mut runner.call)?;
             if matches!(self.step.number, AS_WORKER | IF_WORKER) {
@@ -506,7 +507,8 @@ impl<'t> Task<'t> {
                 if is_of_link && (progress.sender.is_some() || !server.operations().has_announced_write(server)) {
                     return Err(Error::text("TRYAGAIN this link to the primary has ended").into());
                 }
-                self.go_back(&mut runner.call, time, !request.shards.is_empty());
+                let is_overtaken = locked_at.is_some_and(|locked_at| time < locked_at);
+                self.go_back(&mut runner.call, time, !request.shards.is_empty() || is_overtaken);
                 self.run_or_abort(runner, progress.ends)?;
                 if is_of_link {
                     server.operations().store_position(server, &mut runner.call.tx);
@@ -529,7 +531,7 @@ impl<'t> Task<'t> {
         drop(participant);
         progress.ticket = step.released;
         assert!(step.runs_at.is_some() || !call.tx.has_changes(), "only work that has its lock has run");
-        let runs_at = step.runs_at.filter(|_| request.kind != Kind::Run).map(|time| time.max(self.changes.time));
+        let runs_at = step.runs_at.filter(|_| request.kind != Kind::Run).map(|time| self.time_of_work(time));
         if let Some(time) = runs_at {
             self.go_back(call, time, !step.rows.is_empty());
         }
@@ -540,7 +542,10 @@ impl<'t> Task<'t> {
             Receipt { statuses: step.statuses, number: call.has_taken().into(), ..Receipt::new(Status::Done) };
         if runs_at.is_some() {
             self.run(server, call, progress.ends)?;
-            (receipt.number, receipt.payload) = copy_keys(call, &self.copied, self.step.number)?;
+            if !self.set_fetch_time(call, now) {
+                return Ok(Receipt::new(Status::Pending));
+            }
+            (receipt.number, receipt.payload) = serve_fetch(call, &self.fetch, self.step.number)?;
         }
         if let Some(ticket) = progress.ticket.as_ref().filter(|_| call.tx.has_changes()) {
             ticket.keys().slots().for_each(|slot| server.node.keyspace.key_locks.note_write(slot));
@@ -556,6 +561,26 @@ impl<'t> Task<'t> {
             }
         }
         Ok(receipt)
+    }
+
+    /// Changes are applied at the time at which they were made. A script may have locked their keys after that.
+    fn time_of_work(&self, locked_at: TimeMs) -> TimeMs {
+        if self.changes.time == TimeMs(0) { locked_at } else { self.changes.time }
+    }
+
+    /// Lets a fetch see the time of its script. Returns false if a key has expired between that time and its lock, because another
+    /// client may then have found it absent.
+    fn set_fetch_time(&self, call: &mut engine::Call<'_>, now: TimeMs) -> bool {
+        let Some(time) = self.fetch.time else { return true };
+        call.tx.set_time(time);
+        if call.session.is_primary {
+            call.tx.see_expired();
+            return true;
+        }
+        self.fetch.keys().filter(|key| self.step.request.keys.has_slot(slot_of(key))).all(|key| {
+            let expires = call.tx.peek(key).and_then(|found| call.tx.entry(found).expires());
+            expires.is_none_or(|expires| now < expires)
+        })
     }
 
     /// Lets the work see an earlier time, which is also that of its batch.

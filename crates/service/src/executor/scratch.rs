@@ -1,52 +1,34 @@
-//! Copies keys for a transaction over several slots, and runs its commands on the copies.
+//! Runs the commands of a transaction over several slots on copies of their keys.
 //!
 //! Invariant: nothing that happens in the scratch keyspace is journaled or published. Only its changes are returned.
 
 use super::Executor;
 use super::observe::NestedObserver;
 use super::participant::{Stop, check_commands};
-use base::codec::put_bytes;
-use engine::across::measure_copies;
+use base::TimeMs;
 use engine::nested::{Inner, Observer};
-use engine::run::{Engine, Moment};
+use engine::run::{Engine, Moment, Resolved};
 use engine::runner::{Mode, Runner, Work};
 use engine::transaction::Transaction;
-use engine::{Call, Error, Limit};
+use engine::{Call, Error, Flow};
 use keyspace::{CATALOG_PARTITION, Keyspace, Share, Shortage};
+use routing::remote::{Relay, Rerun};
 use routing::step::{Changes, Receipt, read_strings};
 use sharding::transactions::Status;
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use wire::args::Ranges;
 
 /// A script sees a missing key as absent, and might then never end. It runs on for so many ticks, to find further ones.
 const BLIND_TICKS_MAX: u32 = 5;
 
-/// Returns the bytes that the transaction has copied with these keys, and `refusal names copies`.
-pub(super) fn copy_keys(call: &mut Call<'_>, keys: &[&[u8]], earlier_bytes: u64) -> Result<(u64, Vec<u8>), Error> {
-    if keys.is_empty() {
-        return Ok((earlier_bytes, Vec::new()));
-    }
-    // This node may not know yet that the cluster is upgraded.
-    let bytes_max = call.host.copy_bytes_max().unwrap_or(u64::MAX);
-    let bytes = measure_copies(&mut call.tx, keys.iter().copied(), earlier_bytes, bytes_max)?;
-    let (mut names, mut copies, mut out) = (Vec::new(), Vec::new(), Vec::new());
-    call.tx.read_in_place();
-    for key in keys {
-        put_bytes(&mut names, key);
-        call.tx.put_copy(key, &mut copies)?;
-    }
-    for part in [call.refuse_growth.map_or("", Shortage::reply).as_bytes(), &names, &copies] {
-        put_bytes(&mut out, part);
-    }
-    Ok((bytes, out))
-}
-
-/// Notes the keys that a script has used although they were not copied.
+/// Relays the commands on keys that were not copied.
 struct KeyObserver<'k> {
     inner: NestedObserver<'k>,
-    copied: BTreeSet<&'k [u8]>,
-    missing: RefCell<BTreeSet<Vec<u8>>>,
+    relay: Relay<'k>,
+    /// The commands that have run before the first guess, and how many of them an earlier run has shown.
+    ran_count: Cell<u64>,
+    shown_count: u64,
     /// How often the script was asked to go on since a key was missing.
     blind_ticks: Cell<u32>,
     is_deposed: Cell<bool>,
@@ -60,21 +42,22 @@ impl KeyObserver<'_> {
 
 impl Observer for KeyObserver<'_> {
     fn discards_script(&self) -> bool {
-        self.blind_ticks.update(|ticks| ticks + u32::from(!self.missing.borrow().is_empty()));
+        self.blind_ticks.update(|ticks| ticks + u32::from(self.relay.has_guessed()));
         self.is_deposed.update(|was_deposed| was_deposed || self.inner.server.must_forward());
         self.has_stopped()
     }
 
+    fn relay(&self, call: &mut Call<'_>, resolved: Resolved) -> Option<Result<Flow, Error>> {
+        self.relay.run(call, resolved)
+    }
+
     fn ran(&self, inner: &Inner<'_>) {
-        let mut missing = self.missing.borrow_mut();
-        if inner.limit != Some(Limit::Slot) {
-            inner
-                .resolved
-                .spec
-                .keys
-                .each_name(&inner.args, |key| missing.extend((!self.copied.contains(key)).then(|| key.to_vec())));
+        if self.relay.has_guessed() {
+            return;
         }
-        if missing.is_empty() {
+        if self.ran_count.replace(self.ran_count.get() + 1) < self.shown_count {
+            self.inner.begins();
+        } else {
             self.inner.ran(inner);
         }
     }
@@ -93,26 +76,30 @@ pub(super) fn compute(
     keyspace.set_interests(server.node.keyspace.interests());
     keyspace.set_stream_limits(server.node.keyspace.stream_limits());
     keyspace.set_keeps_expired(executor.session.is_primary);
-    let (parts, mut copied, mut refuse_growth) = (read_strings(payload)?, BTreeSet::new(), None);
+    let Rerun { known, draws, shown_count } = Rerun::decode(payload, executor.session.may_stray)?;
+    let (parts, mut copied, mut refuse_growth) = (read_strings(known.copies)?, BTreeSet::new(), None);
     for [refusal, names, _] in parts.as_chunks().0 {
         refuse_growth = Shortage::of_reply(refusal).or(refuse_growth);
         copied.extend(read_strings(names)?);
     }
     let observer = KeyObserver {
         inner: NestedObserver { server, client: &executor.client, timer: Cell::new(server.statistics.timer()) },
-        copied,
-        missing: RefCell::default(),
+        relay: Relay::new(copied, &known.results, draws.is_some()),
+        ran_count: Cell::new(0),
+        shown_count,
         blind_ticks: Cell::new(0),
         is_deposed: Cell::new(false),
     };
     let (engine, no_args) = (Engine { keyspace: &keyspace, ..server.engine(&observer) }, Ranges::new());
     let (partitions, args) = (&[CATALOG_PARTITION], no_args.args(&[]));
     let work = Work { mode: Mode::OnCopies, partitions, flags: queued.flags(), args, has_steps: true };
-    let moment = Moment { refuse_growth, ..moment };
+    let now = draws.map_or(moment.now, |draws| TimeMs(draws.time_us / 1000));
+    let moment = Moment { now, refuse_growth, ..moment };
     let begun = Runner::begin(engine, &mut executor.session, work, &moment, &mut executor.out, &mut executor.scratch);
     let mut runner = begun.map_err(|_| Stop::Elsewhere)?;
     let call = &mut runner.call;
     call.span_slots();
+    call.state().draws = draws;
     if call.session.is_primary {
         call.tx.see_expired();
     }
@@ -123,20 +110,20 @@ pub(super) fn compute(
     call.tx.adopt_usage(&server.node.keyspace);
     check_commands(call, queued)?;
     let ran = runner.run_all(queued, true, Some(ends)).inspect_err(|_| ends.clear());
+    if observer.relay.has_guessed() {
+        runner.call.abort();
+    }
     runner.call.end_undo();
     // The end of the leadership stops scripts halfway.
     if observer.is_deposed.get() || server.must_forward() {
         return Err(Stop::Elsewhere);
     }
-    let ((effects, notices), missing) = (runner.call.tx.take_changes(), observer.missing.take());
+    let (effects, notices) = runner.call.tx.take_changes();
     // An error counts only if it does not come from a key that seemed to be absent.
-    if missing.is_empty() {
-        ran?;
-        return Ok(Receipt { payload: Changes::encode(moment.now, &effects, &notices), ..Receipt::new(Status::Done) });
+    if observer.relay.has_guessed() {
+        let (number, payload) = (observer.ran_count.get(), observer.relay.encode_fetch());
+        return Ok(Receipt { number, payload, ..Receipt::new(Status::Pending) });
     }
-    let mut receipt = Receipt::new(Status::Pending);
-    for key in missing {
-        put_bytes(&mut receipt.payload, &key);
-    }
-    Ok(receipt)
+    ran?;
+    Ok(Receipt { payload: Changes::encode(now, &effects, &notices), ..Receipt::new(Status::Done) })
 }

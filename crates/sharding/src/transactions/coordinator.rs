@@ -67,15 +67,18 @@ impl Coordinator {
         self.require(network, vec![request]).await
     }
 
-    /// Locks further whole slots of any shard, after [`Coordinator::lock_all`]. Without slots, it checks that the lock has not ended.
+    /// Locks further whole slots of any shards, after [`Coordinator::lock_all`]. A shard without slots checks that its lock has not ended.
     ///
     /// # Errors
     /// The transaction was aborted. The status is `Pending` if one of them is in use.
-    pub async fn extend(&mut self, network: &mut impl Network, shard: u32, slots: KeySet) -> Result<(), Outcome> {
+    pub async fn extend(&mut self, network: &mut impl Network, slots: BTreeMap<u32, KeySet>) -> Result<(), Outcome> {
         assert!(self.unlocked.is_empty(), "no lock is waited for after one was taken out of order");
-        let extends = self.locked.contains(&shard) && !slots.is_empty();
-        let (_, request) = self.request(Kind::Lock, shard, &[], false);
-        self.require(network, vec![(shard, Request { keys: slots, extends, ..request })]).await
+        let mut requests = Vec::new();
+        for (shard, keys) in slots {
+            let extends = self.locked.contains(&shard) && !keys.is_empty();
+            requests.push((shard, Request { keys, extends, ..self.request(Kind::Lock, shard, &[], false).1 }));
+        }
+        self.require(network, requests).await
     }
 
     /// Locks the keys of all remaining shards, one after the other.

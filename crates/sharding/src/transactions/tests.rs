@@ -225,7 +225,7 @@ impl Cluster {
         let mut coordinator = Coordinator::new(id, slots, 2000);
         let mut locked = if locks_first { coordinator.lock_all(&mut self).await } else { Ok(()) };
         if let (Ok(()), Some(slot)) = (locked, late) {
-            locked = coordinator.extend(&mut self, shard_of(slot), KeySet::from_iter([slot])).await;
+            locked = coordinator.extend(&mut self, [(shard_of(slot), KeySet::from_iter([slot]))].into()).await;
         }
         let outcome = match locked {
             Ok(()) => coordinator.commit(&mut self, &writers).await,

@@ -50,7 +50,7 @@ pub(super) struct Part {
     watch: Watch,
     replies: Vec<Vec<u8>>,
     /// The number and the payload of the receipt.
-    number: u64,
+    pub(super) number: u64,
     pub(super) output: Vec<u8>,
 }
 
@@ -75,7 +75,9 @@ pub(super) struct Attempt<'a> {
     takes: bool,
     pub(super) level_error: Option<Vec<u8>>,
     lease_ms: u64,
-    copied_bytes: u64,
+    pub(super) copied_bytes: u64,
+    /// Its value when the last requests were sent.
+    asked_copied_bytes: u64,
     retries: Option<Retries>,
     /// The first reason that rules out another attempt.
     failed: Option<Failed>,
@@ -96,6 +98,7 @@ impl<'a> Attempt<'a> {
             level_error: None,
             lease_ms,
             copied_bytes: 0,
+            asked_copied_bytes: 0,
             retries: None,
             failed: None,
         }
@@ -255,7 +258,8 @@ impl<'a> Attempt<'a> {
         let is_kept = shard == 0 && kind == Kind::Run;
         let (commands, payload) =
             if has_work && !is_kept { (part.commands.clone(), part.payload.clone()) } else { Default::default() };
-        if self.replaced.is_some() || !has_work {
+        // The commands of a fetch may replace others, too.
+        if self.replaced.is_some() || !has_work || (kind == Kind::Lock && shard != 0) {
             call.user.clear();
         }
         if let Some(flags) = self.replaced {
@@ -329,7 +333,11 @@ impl<'a> Attempt<'a> {
         self.part(shard).number = receipt.number;
         self.takes |= kind == Kind::Prepare && receipt.number != 0;
         match kind {
-            Kind::Lock => (self.copied_bytes, self.part(shard).output) = (receipt.number, receipt.payload),
+            Kind::Lock => {
+                // Shards that are asked at the same time have begun with the same number.
+                self.copied_bytes += receipt.number.saturating_sub(self.asked_copied_bytes);
+                self.part(shard).output = receipt.payload;
+            }
             Kind::Compute => self.part(shard).output = receipt.payload,
             _ if !receipt.payload.is_empty() => self.level_error = Some(receipt.payload),
             _ => {}
@@ -343,6 +351,7 @@ impl Network for Attempt<'_> {
         if requests.is_empty() {
             return Vec::new();
         }
+        self.asked_copied_bytes = self.copied_bytes;
         let asked: Vec<(u32, Kind)> = requests.iter().map(|(shard, request)| (*shard, request.kind)).collect();
         let calls: Vec<Call> = requests.into_iter().map(|(shard, request)| self.call_for(shard, request)).collect();
         match Box::pin(self.dispatcher.call_each(&calls)).await {

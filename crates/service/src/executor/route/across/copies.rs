@@ -1,9 +1,9 @@
 //! Runs commands on copies of their keys, and has each shard apply the effects on its own.
 //!
 //! ```text
-//! lock and copy, shard by shard ─► Compute on the first shard ─► commit the changes
-//!              ▲                      │
-//!              └──────────────────────┘ a script has used further keys
+//! lock and fetch, shard by shard ─► Compute on the first shard ─► commit the changes
+//!              ▲                       │
+//!              └───────────────────────┘ it has used further keys, or large ones (`routing::remote`)
 //! ```
 //! Scripts lock whole slots. If a further slot is in use, the attempt ends, because waiting for it could deadlock. The next one
 //! locks that slot from the start.
@@ -11,24 +11,22 @@
 use super::Ended;
 use super::attempt::{Attempt, Failed};
 use super::parts::Source;
-use base::codec::put_bytes;
 use base::slot::{SLOT_COUNT, slot_of};
 use base::{Reader, TimeMs, Truncated};
-use engine::across::has_script;
+use engine::Scope;
+use engine::across::{Draws, has_script, keys_to_copy};
 use engine::footprint::{Footprint, keys_of};
 use engine::route::Data;
 use engine::run::Resolved;
-use engine::{Scope, refuse};
+use env::Clock;
 use keyspace::events::Notice;
 use keyspace::key_set::KeySet;
 use keyspace::tx::read_keyed_effect;
-use routing::step::{Changes, read_strings};
+use routing::remote::{Fetch, KeyRequest, Runs};
+use routing::step::Changes;
 use sharding::transactions::{Coordinator, Id, Kind, Network, Outcome, Request, Status};
 use std::collections::{BTreeMap, BTreeSet};
 use wire::args::Args;
-
-/// How often a script runs. Each run finds the undeclared keys whose names the keys of the earlier runs have.
-const RUNS_MAX: usize = 32;
 
 impl Attempt<'_> {
     /// `script_slots` has the slots that scripts have needed in earlier attempts, and gets those of this one.
@@ -37,8 +35,11 @@ impl Attempt<'_> {
         commands: &[(Resolved, Args<'_>)],
         script_slots: &mut BTreeSet<u16>,
     ) -> Result<Ended, Failed> {
-        let computed = commands.iter().filter(|command| self.is_computed(command));
-        let keys: BTreeSet<&[u8]> = computed.flat_map(|(resolved, args)| keys_of(resolved, args)).collect();
+        let (mut keys, mut copied) = (BTreeSet::new(), BTreeSet::new());
+        for (resolved, args) in commands.iter().filter(|command| self.is_computed(command)) {
+            keys.extend(keys_of(resolved, args));
+            copied.extend(keys_to_copy(resolved, args, self.is_wide));
+        }
         if has_script(commands) {
             script_slots.extend(keys.iter().map(|key| slot_of(key)));
             if script_slots.is_empty() {
@@ -49,10 +50,12 @@ impl Attempt<'_> {
                 self.add_slot(*slot);
             }
         }
-        for key in keys {
-            let shard = self.add_key(key);
-            put_bytes(&mut self.part(shard).payload, key);
+        for key in &keys {
+            self.add_key(key);
         }
+        let mut runs = Runs::new(self.is_wide, self.dispatcher.executor.server.host().copy_bytes_max().unwrap_or(0));
+        let requests = keys.difference(&copied).map(|key| KeyRequest { key, ..KeyRequest::default() }).collect();
+        self.add_fetch(&runs, &Fetch { copied: copied.into_iter().collect(), requests, ..Fetch::default() });
         // Shard 0 gets its commands with its lock.
         let add_early =
             |command| (self.has_main() && !self.is_computed(command)).then(|| self.add(command, &Footprint::default()));
@@ -61,7 +64,7 @@ impl Attempt<'_> {
         let mut coordinator = self.begin();
         self.locks_with_work = true;
         coordinator.lock_all(self).await.map_err(|outcome| self.failure(outcome))?;
-        let replies = match self.compute(&mut coordinator, commands, script_slots).await {
+        let replies = match self.compute(&mut coordinator, commands, &mut runs, script_slots).await {
             Ok(replies) => replies,
             Err(failed) => {
                 coordinator.abort(self).await;
@@ -84,25 +87,57 @@ impl Attempt<'_> {
             || (spec.route.data != Data::Main && !keys_of(resolved, args).is_empty())
     }
 
-    /// Copies the keys that a script has missed, and locks those of their slots that are not among `script_slots`.
-    async fn copy_missing(
+    /// Makes the parts of a fetch the work of their shards.
+    fn add_fetch(&mut self, runs: &Runs, fetch: &Fetch<'_>) {
+        for (shard, payload) in runs.divide(fetch, |key| self.map.locate(self.db, slot_of(key))) {
+            self.part(shard).payload = payload;
+        }
+    }
+
+    /// Moves what the shards have answered to `runs`.
+    fn take_fetched(&mut self, runs: &mut Runs) -> Result<(), Failed> {
+        let outputs = self.parts.values().map(|part| &part.output[..]);
+        runs.add_fetched(outputs).map_err(|_| Failed::Unavailable(self.first_key_shard()))?;
+        self.clear_work();
+        Ok(())
+    }
+
+    /// Draws a time that is not before any lock of the transaction.
+    fn draw(&self) -> Draws {
+        let server = &self.dispatcher.executor.server;
+        let time_us = server.host().wall_us().max(server.node.clock.wall_ms().0 * 1000);
+        Draws { time_us, seed: server.node.random() }
+    }
+
+    /// Fetches what a run has lacked. For a script, it also locks the slots that are not among `script_slots`.
+    async fn fetch(
         &mut self,
         coordinator: &mut Coordinator,
-        keys: Vec<&[u8]>,
-        script_slots: &mut BTreeSet<u16>,
+        runs: &mut Runs,
+        lacked: Fetch<'_>,
+        mut script_slots: Option<&mut BTreeSet<u16>>,
     ) -> Result<(), Failed> {
+        let offered = runs.prepare(&lacked).map_err(|error| Failed::Final(Ended::Refused(error)))?;
+        let offers = offered.iter().map(|key| KeyRequest { key, ..KeyRequest::default() });
+        let fetch = Fetch { requests: lacked.requests.into_iter().chain(offers).collect(), ..lacked };
+        self.add_fetch(runs, &fetch);
         let mut further = BTreeMap::<u32, KeySet>::new();
-        for key in keys {
-            let slot = slot_of(key);
-            let shard = self.map.locate(self.db, slot);
-            put_bytes(&mut self.part(shard).payload, key);
-            let slots = further.entry(shard).or_default();
-            if script_slots.insert(slot) {
+        for slot in fetch.keys().map(slot_of) {
+            let slots = further.entry(self.map.locate(self.db, slot)).or_default();
+            if script_slots.as_mut().is_some_and(|locked| locked.insert(slot)) {
                 slots.add_slot(slot);
             }
         }
-        for (shard, slots) in further {
-            coordinator.extend(self, shard, slots).await.map_err(|outcome| self.failure(outcome))?;
+        let copied_bytes = self.copied_bytes;
+        while let Some(first) = further.pop_first() {
+            // Keys that must be copied can use up the whole limit, so each shard must know what the others have copied.
+            let mut slots = if fetch.copied.is_empty() { std::mem::take(&mut further) } else { BTreeMap::new() };
+            slots.extend([first]);
+            coordinator.extend(self, slots).await.map_err(|outcome| self.failure(outcome))?;
+        }
+        self.take_fetched(runs)?;
+        if copied_bytes < self.copied_bytes {
+            runs.redraw_if_possible(self.draw());
         }
         Ok(())
     }
@@ -112,38 +147,35 @@ impl Attempt<'_> {
         &mut self,
         coordinator: &mut Coordinator,
         commands: &[(Resolved, Args<'_>)],
+        runs: &mut Runs,
         script_slots: &mut BTreeSet<u16>,
     ) -> Result<Vec<Option<Vec<u8>>>, Failed> {
-        let (first, mut copies) = (self.first_key_shard(), Vec::new());
-        for _ in 0..RUNS_MAX {
-            self.parts.values().for_each(|part| copies.extend_from_slice(&part.output));
-            self.clear_work();
+        let first = self.first_key_shard();
+        self.take_fetched(runs)?;
+        runs.redraw_if_possible(self.draw());
+        loop {
             let mut places = Vec::new();
             for command @ (resolved, args) in commands {
                 let row = (resolved.row.spec.name, resolved.spec.flags);
                 places.push(self.is_computed(command).then(|| self.add_command(first, row, args.iter().skip(1))));
             }
             self.add_atomic(commands);
-            self.part(first).payload = copies;
+            self.part(first).payload = runs.begin();
             let status = self.send(vec![(first, Request::new(Kind::Compute, Id::default()))]).await[0];
             let replies = places.into_iter().map(|place| self.take_reply(place?)).collect();
             let output = std::mem::take(&mut self.part(first).output);
-            copies = std::mem::take(&mut self.part(first).payload);
+            runs.note_shown(self.part(first).number);
             self.clear_work();
-            let missing = match status {
+            let lacked = match status {
                 Status::Done => {
                     self.add_changes(Changes::decode(&output, self.db).map_err(|_| Failed::Unavailable(first))?);
                     return Ok(replies);
                 }
-                Status::Pending => read_strings(&output).map_err(|_| Failed::Unavailable(first))?,
+                Status::Pending => Fetch::decode(&output, self.is_wide).map_err(|_| Failed::Unavailable(first))?,
                 _ => return Err(self.failure(Outcome::Aborted(first, status))),
             };
-            self.copy_missing(coordinator, missing, script_slots).await?;
+            self.fetch(coordinator, runs, lacked, has_script(commands).then_some(&mut *script_slots)).await?;
         }
-        Err(Failed::Final(Ended::Refused(refuse!(
-            Slot: "CROSSSLOT after {RUNS_MAX} runs, a script that uses several slots still uses new undeclared keys. Declare them, \
-             or use a detached database"
-        ))))
     }
 
     /// Adds effects that were made without any key, and locks their keys.

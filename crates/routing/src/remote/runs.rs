@@ -1,0 +1,140 @@
+//! What the client's node keeps between the runs of one attempt, and when a remote key is copied after all.
+//!
+//! If each command of a script depends on the last reply, each takes a run, and each run repeats the earlier commands. So a key is
+//! copied once the runs have cost as much as its copy would. That limits the cost to about twice that of the better way.
+
+use super::format::{Fetch, Fetched, Rerun};
+use base::{TimeMs, Truncated};
+use engine::across::Draws;
+use engine::{Error, refuse};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A key of this size is copied at once. That takes about as long as one more run.
+const SMALL_KEY_BYTES: u64 = 16 << 10;
+/// What a run costs for each earlier run, besides its payload, in bytes of a copy.
+const REPETITION_BYTES: u64 = 1 << 10;
+/// A script is refused once it has had so many runs, and they have cost so much. That allows at most 1,448 runs.
+const RUNS_MIN: u64 = 32;
+const SPENT_BYTES_MAX: u64 = 1 << 30;
+/// The results may have this size, or twice that of `cross-slot-copy-bytes`. A key that can be copied gets fewer than that.
+const RESULTS_BYTES_MIN: u64 = 16 << 20;
+/// From this run on, all remote keys are considered for a copy whenever the number of runs has doubled.
+const OFFER_RUNS_MIN: u64 = 8;
+
+/// The input of the next run.
+#[derive(Default)]
+pub struct Runs {
+    is_wide: bool,
+    copies: Vec<u8>,
+    /// The remote keys and their results.
+    results: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// The keys of the present fetch, with the results that they keep if they stay remote.
+    asked: BTreeMap<Vec<u8>, Vec<u8>>,
+    results_bytes_max: u64,
+    draws: Option<Draws>,
+    shown_count: u64,
+    run_count: u64,
+    spent_bytes: u64,
+}
+
+impl Runs {
+    /// `is_wide` is whether the feature `wide-transactions` is enabled.
+    pub fn new(is_wide: bool, copy_bytes_max: u64) -> Runs {
+        Runs { is_wide, results_bytes_max: RESULTS_BYTES_MIN.max(2 * copy_bytes_max), ..Runs::default() }
+    }
+
+    fn room_bytes(&self) -> u64 {
+        let bytes: usize = self.results.values().chain(self.asked.values()).map(Vec::len).sum();
+        self.results_bytes_max.saturating_sub(bytes as u64)
+    }
+
+    /// Lets the next runs see another time, unless a result depends on the present one.
+    pub fn redraw_if_possible(&mut self, draws: Draws) {
+        if self.is_wide && self.results.values().all(Vec::is_empty) {
+            self.draws = Some(Draws { seed: self.draws.unwrap_or(draws).seed, ..draws });
+        }
+    }
+
+    /// Returns the payload of the next run.
+    pub fn begin(&mut self) -> Vec<u8> {
+        let results = self.results.iter().map(|(key, results)| (&key[..], &results[..])).collect();
+        let known = Fetched { copies: &self.copies, results };
+        let payload = Rerun { known, draws: self.draws, shown_count: self.shown_count }.encode();
+        self.spent_bytes += payload.len() as u64 + self.run_count * REPETITION_BYTES;
+        self.run_count += 1;
+        payload
+    }
+
+    /// Notes how many commands a run has shown to monitors and statistics.
+    pub fn note_shown(&mut self, count: u64) {
+        self.shown_count = self.shown_count.max(count);
+    }
+
+    /// Drops the results that a run has not used. Returns further keys that the fetch is to name, so that they may be copied.
+    ///
+    /// # Errors
+    /// The runs have reached a limit.
+    pub fn prepare(&mut self, lacked: &Fetch<'_>) -> Result<Vec<Vec<u8>>, Error> {
+        if RUNS_MIN <= self.run_count && SPENT_BYTES_MAX < self.spent_bytes {
+            return Err(refuse!(
+                Slot: "CROSSSLOT after {} runs, a script that uses several slots still needs further replies. Give its keys the \
+                 same hash tag, or use a detached database",
+                self.run_count
+            ));
+        }
+        for key in &lacked.copied {
+            self.results.remove(*key);
+        }
+        for request in &lacked.requests {
+            let mut results = self.results.remove(request.key).unwrap_or_default();
+            results.truncate(request.kept_bytes);
+            self.asked.insert(request.key.to_vec(), results);
+        }
+        if self.room_bytes() == 0 {
+            return Err(refuse!(
+                Slot: "CROSSSLOT this would send more than {} bytes of commands and replies between the slots of a spread \
+                 database. Give the keys the same hash tag, or raise cross-slot-copy-bytes",
+                self.results_bytes_max
+            ));
+        }
+        if self.run_count < OFFER_RUNS_MIN || !self.run_count.is_power_of_two() {
+            return Ok(Vec::new());
+        }
+        let offered = self.results.keys().cloned().collect();
+        self.asked.append(&mut self.results);
+        Ok(offered)
+    }
+
+    /// Returns the payload of a fetch for each shard.
+    pub fn divide(&self, fetch: &Fetch<'_>, shard_of: impl Fn(&[u8]) -> u32) -> Vec<(u32, Vec<u8>)> {
+        let shards: BTreeSet<u32> = fetch.keys().map(&shard_of).collect();
+        let shard_count = shards.len().max(1) as u64;
+        let room_bytes = self.room_bytes().div_ceil(shard_count);
+        let time = self.draws.map(|draws| TimeMs(draws.time_us / 1000));
+        let allowance_bytes = SMALL_KEY_BYTES + self.spent_bytes;
+        let empty = |shard| (shard, Fetch { time, allowance_bytes, room_bytes, shard_count, ..Fetch::default() });
+        let mut parts: BTreeMap<u32, Fetch<'_>> = shards.into_iter().map(empty).collect();
+        for key in &fetch.copied {
+            parts.entry(shard_of(key)).or_default().copied.push(key);
+        }
+        for request in &fetch.requests {
+            parts.entry(shard_of(request.key)).or_default().requests.push(*request);
+        }
+        parts.into_iter().map(|(shard, part)| (shard, part.encode(self.is_wide))).collect()
+    }
+
+    /// Adds the answers of all shards to a fetch.
+    pub fn add_fetched<'p>(&mut self, payloads: impl Iterator<Item = &'p [u8]>) -> Result<(), Truncated> {
+        let mut asked = std::mem::take(&mut self.asked);
+        for payload in payloads {
+            let fetched = Fetched::decode(payload, self.is_wide)?;
+            self.copies.extend_from_slice(fetched.copies);
+            for (key, added) in fetched.results {
+                let mut results = asked.remove(key).unwrap_or_default();
+                results.extend_from_slice(added);
+                self.results.insert(key.to_vec(), results);
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,258 @@
+"""Scripts and transactions over several slots send their commands to large keys, instead of copying these."""
+
+import json
+import random
+
+import pytest
+import redis
+import rq
+
+from tests.crash.transaction_clients import atomically
+from tests.harness import Cluster, Refused, run_threads, wait_until
+from tests.harness.catalog import change
+from tests.harness.seed import SEED
+from tests.harness.shards import spread
+from tests.shards.test_like_whole import configured
+from tests.shards.test_routing import is_error
+from tests.shards.test_transactions import fresh_keys
+
+SPREAD, WHOLE = 0, 1
+# Runs the commands in its argument. `$` stands for the last reply, if that was a string.
+INTERPRETER = """
+    local replies, last = {}, 'none'
+    redis.setresp(tonumber(ARGV[2]))
+    for index, words in ipairs(cjson.decode(ARGV[1])) do
+        for at, word in ipairs(words) do words[at] = word == '$' and last or word end
+        local reply = redis.pcall(unpack(words))
+        last = type(reply) == 'string' and #reply < 99 and reply or last
+        replies[index] = reply == nil and 'null' or reply
+    end
+    return replies"""
+NAMES = {kind: [f"{kind}:{name}" for name in ("large", "big", "small", "absent")] for kind in "lszhxt"}
+
+
+@pytest.fixture(scope="module")
+def shared():
+    """Every key of more than 20 KB must stay remote, because a copy would be refused."""
+    with Cluster("--partitions 4 --cross-slot-copy-bytes 20kb --notify-keyspace-events KEA") as cluster:
+        spread(cluster, SPREAD, 4)
+        yield cluster
+
+
+def elements(count):
+    return [f"element {number:022}" for number in range(count)]
+
+
+def fill(client):
+    client.call("FLUSHDB")
+    for index, count in enumerate((3000, 1500, 3)):
+        values, key = elements(count), {kind: names[index] for kind, names in NAMES.items()}
+        pairs = [word for number, value in enumerate(values) for word in (number, value)]
+        commands = [("RPUSH", key["l"], *values), ("SADD", key["s"], *values), ("ZADD", key["z"], *pairs)]
+        commands += [("HSET", key["h"], *pairs), ("SET", key["t"], "".join(values))]
+        commands += [("XADD", key["x"], f"1-{number}", "f", value) for number, value in enumerate(values)]
+        client.pipeline([*commands, ("XGROUP", "CREATE", key["x"], "group", f"1-{count - 3}")])
+
+
+def random_command(rng):
+    def key(kind):
+        return rng.choice(NAMES[kind if rng.random() < 0.93 else rng.choice("lszhxt")])
+
+    member, number = rng.choice(["$", "new", *elements(3)]), rng.randrange(4)
+    lines = [
+        f"LPOP {key('l')}|RPUSH {key('l')} @|LRANGE {key('l')} 0 2|LREM {key('l')} 1 @|LTRIM {key('l')} 1 -2",
+        f"LMOVE {key('l')} {key('l')} LEFT RIGHT|RPOPLPUSH {key('l')} {key('l')}|BLMOVE {key('l')} {key('l')} RIGHT LEFT 1",
+        f"BLPOP {key('l')} {key('l')} 0|LMPOP 2 {key('l')} {key('l')} RIGHT COUNT 2|LMOVE {key('l')} {key('l')} UP DOWN",
+        f"SADD {key('s')} @|SREM {key('s')} @|SMOVE {key('s')} {key('s')} @|SCARD {key('s')}",
+        f"ZADD {key('z')} {number} @|ZSCORE {key('z')} @|ZREMRANGEBYRANK {key('z')} 0 {number}|ZPOPMAX {key('z')}",
+        f"ZMPOP 2 {key('z')} {key('z')} MIN|BZPOPMIN {key('z')} {key('z')} 1|ZRANGE {key('z')} 0 1 WITHSCORES",
+        f"HSET {key('h')} {number} @|HGET {key('h')} {number}|HDEL {key('h')} {number}|HINCRBY {key('h')} {number} 1",
+        f"XADD {key('x')} MAXLEN 2990 2-* f @|XLEN {key('x')}|XACK {key('x')} group 1-2999",
+        f"XREAD COUNT 1 STREAMS {key('x')} {key('x')} 1-1 1-1600",
+        f"XREADGROUP GROUP group one COUNT 1 STREAMS {NAMES['x'][number % 2]} {NAMES['x'][2 + number // 3]} > >",
+        f"APPEND {key('t')} @|GETRANGE {key('t')} -9 -1|SETRANGE {key('t')} {number} @|MGET {key('h')} t:small {key('l')}",
+        f"EXISTS {key('l')} {key('z')} {key('z')}|PEXPIREAT {key('z')} 9999999999999|PEXPIRETIME {key('z')}",
+        f"DEL {key('s')} {key('t')}|MSET {key('t')} @ {key('t')} 1|MSET {key('t')} 1 {key('t')}|TYPE {key('t')}",
+    ]
+    return [member if word == "@" else word for word in rng.choice(rng.choice(lines).split("|")).split()]
+
+
+def contents(client):
+    reads = {b"list": "LRANGE ? 0 -1", b"set": "SORT ? ALPHA", b"zset": "ZRANGE ? 0 -1 WITHSCORES", b"string": "GET ?"}
+    reads |= {b"hash": "HMGET ? 0 1 2 3 4", b"stream": "XRANGE ? - +"}
+    found = {}
+    for key in client.call("KEYS", "*"):
+        words = [key if word == "?" else word for word in reads[client.call("TYPE", key)].split()]
+        found[key] = client.pipeline([words, ("PEXPIRETIME", key), ("XPENDING", key, "group")])
+    return repr(sorted(found.items()))
+
+
+@pytest.mark.parametrize("copy_bytes", ["20kb", "64mb"])
+def test_random_scripts_and_transactions_agree_with_a_whole_database(sharded, copy_bytes):
+    rng = random.Random(SEED)
+    with configured(sharded, {"cross-slot-copy-bytes": copy_bytes}):
+        with sharded.nodes[1].connect() as ours, sharded.nodes[1].connect() as whole:
+            whole.call("SELECT", WHOLE)
+            fill(ours)
+            fill(whole)
+            for _ in range(60):
+                commands = [random_command(rng) for _ in range(rng.choice([2, 8, 20]))]
+                declared = sorted({word for words in commands for word in words if ":" in word})[: rng.randrange(6)]
+                script = ("EVAL", INTERPRETER, len(declared), *declared, json.dumps(commands), rng.choice([2, 3]))
+                queued = [words for words in (random_command(rng) for _ in range(3)) if words[0] != "MSET"]
+                if rng.random() < 0.5:
+                    assert repr(ours.call(*script)) == repr(whole.call(*script)), commands
+                else:
+                    replies = [atomically(client, *queued[:1], script, *queued[1:]) for client in (ours, whole)]
+                    assert repr(replies[0]) == repr(replies[1]), (commands, queued)
+            assert contents(ours) == contents(whole)
+
+
+def test_events_and_waiting_clients_follow_only_the_last_run(sharded):
+    large, small, *_ = fresh_keys(sharded, "events")
+    script = "for _ = 1, 3 do redis.call('RPUSH', KEYS[2], redis.call('LPOP', KEYS[1])) end"
+    with sharded.nodes[0].connect() as client, sharded.nodes[1].connect() as listener:
+        client.call("RPUSH", large, *elements(3000))
+        listener.call("SUBSCRIBE", b"__keyspace@0__:" + large)
+        client.pipeline([("EVAL", script, 2, large, small), ("EXPIRE", large, 900)])
+        events = []
+        while b"expire" not in events:
+            events.append(listener.read()[2])
+        assert [event for event in events if event != b"rpush"] == [b"lpop"] * 3 + [b"expire"]
+        assert client.pipeline([("LLEN", large), ("LLEN", small)]) == [2997, 3]
+
+
+def calls_of(cluster, name):
+    rows = [node.info("commandstats").get(f"cmdstat_{name}", "calls=0") for node in cluster.nodes]
+    return sum(int(row.split(",")[0].removeprefix("calls=")) for row in rows)
+
+
+def test_a_chain_of_commands_is_counted_once_and_may_be_long(sharded):
+    large, other, *_ = fresh_keys(sharded, "chain")
+    script = "local at = '0' for _ = 1, ARGV[1] do at = redis.call('HGET', KEYS[1], at) end return at"
+    with sharded.nodes[2].connect() as client:
+        client.call("HSET", large, *(word for number in range(9000) for word in (number, number + 1)))
+        before = calls_of(sharded, "hget")
+        assert client.call("EVAL", script, 2, large, other, 100) == b"100"
+        assert calls_of(sharded, "hget") == before + 100
+        with configured(sharded, {"cross-slot-copy-bytes": "64mb"}):
+            assert client.call("EVAL", script, 2, large, other, 9000) == b"9000", "the key is copied after all"
+
+
+@pytest.mark.long
+def test_a_script_that_never_settles_is_refused_and_changes_nothing(sharded):
+    large, other, *_ = fresh_keys(sharded, "endless")
+    script = "redis.call('INCR', KEYS[2]) local at = '0' while at do at = redis.call('HGET', KEYS[1], at) end"
+    with sharded.nodes[2].connect() as client:
+        client.call("HSET", large, *(word for number in range(9000) for word in (number, number + 1)))
+        assert is_error(client.call("EVAL", script, 2, large, other), "CROSSSLOT", "runs")
+        assert client.call("EXISTS", other) == 0
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "table.concat(redis.call('TIME'))",
+        "math.random(1e9)",
+        "redis.call('SPOP', KEYS[2])",
+        "redis.call('XADD', KEYS[3], '*', 'f', 'v')",
+    ],
+)
+def test_a_script_may_use_the_time_and_random_numbers_for_keys_and_members(sharded, name):
+    large, small, stream, _ = fresh_keys(sharded, "draws")
+    script = f"local name = {name} redis.call('SET', 'drawn:' .. name, 1) redis.call('SADD', KEYS[1], name) return name .. ''"
+    with sharded.nodes[0].connect() as client:
+        client.pipeline([("SADD", large, *elements(3000)), ("SADD", small, *range(1000, 1400))])
+        names = {client.call("EVAL", script, 3, large, small, stream) for _ in range(10)}
+        assert client.call("EXISTS", *(b"drawn:" + name for name in names)) == len(names) == 10
+        assert client.call("SMISMEMBER", large, *names) == [1] * 10
+
+
+def test_a_key_that_expires_during_the_runs_keeps_its_deadline(sharded):
+    large, other, *_ = fresh_keys(sharded, "expiry")
+    # Each run takes a while, and the last one follows a new lock in the shard of the large key.
+    script = """
+        redis.call('PEXPIRE', KEYS[1], 1)
+        local field = redis.call('HGET', KEYS[1], 'next')
+        for _ = 1, 1e6 do end
+        redis.call('GET', field or '')
+        return redis.call('HSET', KEYS[1], 'late', 1)"""
+    neighbour = fresh_keys(sharded, "neighbour")[0]
+    with sharded.nodes[0].connect() as client:
+        client.call("HSET", large, "next", neighbour, *elements(3000))
+        assert client.call("EVAL", script, 2, large, other) == 1
+        wait_until(lambda: client.call("EXISTS", large) == 0, "the whole hash expires")
+
+
+def test_an_atomic_script_that_fails_leaves_a_large_key_as_it_was_for_later_commands(sharded):
+    large, other, *_ = fresh_keys(sharded, "atomic")
+    failing = "#!lua flags=atomic\nredis.call('LPOP', KEYS[1]) redis.call('SET', KEYS[2], 1) redis.call('INCR', KEYS[1])"
+    with sharded.nodes[1].connect() as client:
+        client.call("RPUSH", large, *range(20_000))
+        first, failed, second = atomically(client, ("LPOP", large), ("EVAL", failing, 2, large, other), ("LPOP", large))
+        assert (first, second) == (b"0", b"1") and is_error(failed, "WRONGTYPE")
+        aborted = atomically(client, ("ATOMIC",), ("EVAL", "redis.call('LPOP', KEYS[1])", 2, large, other), ("INCR", large))
+        assert is_error(aborted, "EXECABORT", "WRONGTYPE")
+        assert client.pipeline([("LINDEX", large, 0), ("EXISTS", other)]) == [b"2", 0]
+
+
+def test_a_quota_counts_what_a_script_adds_to_a_large_key(sharded):
+    large, other, *_ = fresh_keys(sharded, "quota")
+    with sharded.nodes[0].connect() as client:
+        client.pipeline([("FLUSHDB",), ("SADD", large, *elements(3000))])
+        change(sharded.leader(), "QUOTA", "SET", "database-bytes", SPREAD, 1000)
+        try:
+            wait_until(lambda: "QUOTA" in str(client.call("SET", b"{%s}full" % large, "v" * 999)), "the quota applies")
+            script = "return redis.call(ARGV[1], KEYS[1], ARGV[2])"
+            assert is_error(client.call("EVAL", script, 2, large, other, "SADD", "v" * 9999), "QUOTA")
+            assert client.call("EVAL", script, 2, large, other, "SREM", elements(1)[0]) == 1
+        finally:
+            change(sharded.leader(), "QUOTA", "DEL", "database-bytes", SPREAD)
+        assert client.call("SCARD", large) == 2999
+        for key in fresh_keys(sharded, "quota"):
+            wait_until(lambda key=key: client.call("SET", key, "v" * 999) == b"OK", "the quota has ended")
+
+
+def test_a_user_needs_only_the_commands_of_its_script(sharded):
+    source, target, *_ = fresh_keys(sharded, "mover")
+    change(sharded.leader(), "ACL", "SETUSER", "mover", "on", ">pw", "~mover*", "+eval", "+rpoplpush")
+    for key in (source, target):
+        sharded.nodes[0].call("RPUSH", key, *elements(3000))
+    with sharded.nodes[1].connect("mover", "pw") as client:
+        script = "return redis.call(unpack(ARGV))"
+        assert client.call("EVAL", script, 2, source, target, "RPOPLPUSH", source, target) == elements(3000)[-1].encode()
+        assert is_error(client.call("EVAL", script, 2, source, target, "RPOP", source), "ERR ACL failure")
+
+
+def test_concurrent_scripts_move_each_element_once(sharded):
+    source, target, *_ = fresh_keys(sharded, "concurrent")
+    for key in (source, target):
+        sharded.nodes[0].call("RPUSH", key, *elements(3000))
+
+    def work(index):
+        with sharded.nodes[index % 3].connect() as client:
+            script = "return redis.call('LMOVE', KEYS[1], ARGV[1], 'LEFT', 'RIGHT')"
+            return [client.call("EVAL", script, 1, source, target) for _ in range(10)]
+
+    moved = [one for part in run_threads(*(lambda index=index: work(index) for index in range(6))) for one in part]
+    assert sorted(moved) == [value.encode() for value in elements(60)] == sharded.nodes[0].call("LRANGE", target, 3000, -1)
+
+
+def test_rq_empties_a_queue_whose_jobs_exceed_the_limit_of_copies(sharded):
+    node = sharded.nodes[2]
+    with redis.Redis(node.host, node.port) as connection:
+        queue = rq.Queue("emptied", connection=connection)
+        jobs = queue.enqueue_many([rq.Queue.prepare_data("operator.mul", (6, 7)) for _ in range(1500)])
+        assert queue.empty() == 1500
+        assert connection.exists(queue.key, *(job.key for job in jobs)) == 0
+
+
+def test_a_command_that_combines_values_still_needs_copies(sharded):
+    large, other, *_ = fresh_keys(sharded, "combine")
+    script = "redis.call('SADD', KEYS[1], 'new') return redis.call('SUNIONSTORE', KEYS[2], KEYS[1])"
+    with sharded.nodes[0].connect() as client:
+        client.call("SADD", large, *elements(3000))
+        assert is_error(client.call("EVAL", script, 2, large, other), "CROSSSLOT", "cross-slot-copy-bytes")
+        with configured(sharded, {"cross-slot-copy-bytes": "1mb"}):
+            assert not isinstance(count := client.call("EVAL", script, 2, large, other), Refused)
+        assert count == client.call("SCARD", large) == 3001
