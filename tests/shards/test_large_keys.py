@@ -11,7 +11,7 @@ from tests.crash.transaction_clients import atomically
 from tests.harness import Cluster, Refused, run_threads, wait_until
 from tests.harness.catalog import change
 from tests.harness.seed import SEED
-from tests.harness.shards import spread
+from tests.harness.shards import key_in, shards_of, spread
 from tests.shards.test_like_whole import configured
 from tests.shards.test_routing import is_error
 from tests.shards.test_transactions import fresh_keys
@@ -211,6 +211,58 @@ def test_a_quota_counts_what_a_script_adds_to_a_large_key(sharded):
         assert client.call("SCARD", large) == 2999
         for key in fresh_keys(sharded, "quota"):
             wait_until(lambda key=key: client.call("SET", key, "v" * 999) == b"OK", "the quota has ended")
+
+
+def test_only_its_own_database_is_charged_for_a_large_key(sharded):
+    large, other, *_ = fresh_keys(sharded, "charged")
+    change(sharded.leader(), "QUOTA", "SET", "database-bytes", SPREAD, 1 << 30)
+    change(sharded.leader(), "QUOTA", "SET", "database-bytes", 5, 1000)
+    try:
+        with sharded.nodes[0].connect() as client:
+            client.call("RPUSH", large, *elements(3000))
+            script = "return redis.call('RPUSH', KEYS[1], ARGV[1])"
+            for count in range(3001, 3020):
+                assert client.call("EVAL", script, 2, large, other, random.randbytes(9999)) == count
+    finally:
+        for db in (SPREAD, 5):
+            change(sharded.leader(), "QUOTA", "DEL", "database-bytes", db)
+
+
+def test_a_script_can_compare_the_version_of_its_own_write(sharded):
+    large, other, *_ = fresh_keys(sharded, "version")
+    script = """
+        redis.call('APPEND', KEYS[1], 'x')
+        local version = redis.call('OBJECT', 'VERSION', KEYS[1])
+        return redis.call('SET', KEYS[1], 'small', 'IFVER', version)"""
+    value, ended = random.randbytes(200_000), []
+
+    def write_neighbour():
+        with sharded.nodes[1].connect() as client:
+            while not ended:
+                client.call("INCR", neighbour)
+
+    def run_scripts():
+        try:
+            with sharded.nodes[0].connect() as client:
+                return [client.pipeline([("SET", large, value), ("EVAL", script, 2, large, other)])[1] for _ in range(15)]
+        finally:
+            ended.append(True)
+
+    neighbour = key_in(min(shards_of(sharded.nodes[0], SPREAD), key=lambda shard: shard["shard"]), "beside")
+    with configured(sharded, {"cross-slot-copy-bytes": "1mb"}):
+        assert run_threads(write_neighbour, run_scripts)[1] == [b"OK"] * 15
+
+
+@pytest.mark.long
+def test_neither_commands_nor_replies_for_a_large_key_pile_up(sharded):
+    large, other, *_ = fresh_keys(sharded, "pile")
+    with sharded.nodes[0].connect() as client:
+        script = "for _ = 1, 3000 do redis.call('SISMEMBER', ARGV[1], ARGV[2]) end return 1"
+        assert client.call("EVAL", script, 1, other, large, "m" * 500_000) == 1
+        assert max(node.rss_bytes("VmHWM") for node in sharded.nodes) < 1 << 30
+        client.call("SETRANGE", large, 20 << 20, "end")
+        assert is_error(client.call("EVAL", "return redis.call('GET', KEYS[1])", 2, large, other), "CROSSSLOT")
+        assert client.call("EVAL", "return redis.call('GETRANGE', KEYS[1], -3, -1)", 2, large, other) == b"end"
 
 
 def test_a_user_needs_only_the_commands_of_its_script(sharded):

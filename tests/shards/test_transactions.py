@@ -213,9 +213,9 @@ def test_the_trial_predicts_the_limits_and_a_refusal_changes_nothing(start_clust
     # b and c are in different slots of one shard.
     type_of_c = ("EVAL", "return redis.call('TYPE', 'c')", 1)
     with_queue = ("EVAL", "redis.call('QLEN', KEYS[1]) return redis.call('TYPE', 'c')", 1, "jobs")
-    refused = [("COPY", "b", "a"), ("COPY", "b", "c"), (*type_of_c, "b"), with_queue]
+    refused = [("COPY", "b", "a"), ("COPY", "b", "c"), ("EVAL", "redis.call('COPY', KEYS[1], 'c')", 1, "b"), with_queue]
     accepted = [("COPY", "b", "{b}1"), ("RPOPLPUSH", "b", "a"), ("SUNIONSTORE", "union", "set"), ("DEL", "a", "c")]
-    accepted.append((*type_of_c, "set"))
+    accepted.append((*type_of_c, "b"))
     assert client.call("CLUSTER", "SPREAD", 0, "TRY") == b"OK"
     assert not any(isinstance(client.call(*command), Refused) for command in refused + accepted)
     atomically(client, ("SET", "x", 1), ("SET", "y", 1))

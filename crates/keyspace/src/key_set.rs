@@ -74,11 +74,6 @@ impl KeySet {
         self.0.is_empty()
     }
 
-    /// Whether it has a key of this slot.
-    pub fn has_slot(&self, slot: u16) -> bool {
-        self.0.contains_key(&slot)
-    }
-
     /// The slots in which it has keys, ascending.
     pub fn slots(&self) -> impl DoubleEndedIterator<Item = u16> + ExactSizeIterator {
         self.0.keys().copied()

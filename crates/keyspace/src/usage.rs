@@ -117,7 +117,8 @@ impl Tx<'_> {
     /// A write can increase the size of a key without adding data, because it drops the kept size. A read can do the same to the stored
     /// bytes. So only what both have gained is growth.
     pub fn grown_bytes(&self, db: DbId) -> u64 {
-        u64::try_from(self.growth(db) + self.remote_grown_bytes()).unwrap_or(0)
+        let remote_bytes = if db == self.db() { self.remote_grown_bytes() } else { 0 };
+        u64::try_from(self.growth(db) + remote_bytes).unwrap_or(0)
     }
 
     /// The same for the keys of this keyspace, and negative if they have shrunk.

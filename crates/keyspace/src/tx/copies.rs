@@ -12,8 +12,9 @@ use crate::databases::{LIBRARY_DB, annotations_db};
 use crate::effect::{Effect, put_expires, read_expires};
 use crate::entry::{Home, Stored};
 use crate::events::Notice;
+use crate::hash::Hash;
 use crate::partition::Stamp;
-use crate::value::read_kind;
+use crate::value::{Kind, read_kind};
 use base::codec::{put_bytes, put_varint};
 use base::{Reader, TimeMs, Truncated, Version};
 
@@ -105,6 +106,14 @@ impl Tx<'_> {
             Stored::Boxed(value) => value.bytes(),
             _ => entry.text_bytes(),
         })
+    }
+
+    /// The earliest expiry of `key` and its fields. That of a field may have passed.
+    pub fn next_expiry(&mut self, key: &[u8]) -> Option<TimeMs> {
+        let found = self.peek(key)?;
+        let (expires, is_hash) = (self.entry(found).expires(), self.entry(found).kind() == Kind::Hash);
+        let of_field = if is_hash { self.hash(key).ok().flatten().and_then(Hash::next_expiry) } else { None };
+        expires.into_iter().chain(of_field).min()
     }
 
     /// Appends a copy of `key`, if it exists.

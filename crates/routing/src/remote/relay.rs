@@ -19,11 +19,14 @@ use engine::{Call, Error, Flow, Scope};
 use keyspace::tx::KeyChanges;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use wire::args::Args;
 
 /// The longest cycle of commands on one key that is recognized as a loop.
 const CYCLE_COMMANDS_MAX: usize = 4;
 /// A loop is expected to go on for this many times its length so far.
 const LOOP_GROWTH: usize = 3;
+/// Once the open commands of a run have this size, it notes only the names of further keys.
+const OPEN_BYTES_MAX: usize = 4 << 20;
 
 /// What one run knows of the keys.
 pub struct Relay<'r> {
@@ -36,6 +39,7 @@ pub struct Relay<'r> {
     /// The results with effects that the run has used, oldest first.
     writes: RefCell<Vec<Write>>,
     has_guessed: Cell<bool>,
+    open_bytes: Cell<usize>,
 }
 
 #[derive(Default)]
@@ -45,7 +49,8 @@ struct RemoteKey<'r> {
     /// The commands of the used results, and their effects.
     used: Vec<&'r [u8]>,
     effects: Vec<u8>,
-    /// The commands since the first that had no result.
+    /// Whether a command has had no result, and the commands since then.
+    is_open: bool,
     open: Vec<Vec<u8>>,
 }
 
@@ -62,7 +67,7 @@ impl<'r> RemoteKey<'r> {
     fn take_result(&mut self, command: &[u8]) -> Option<CommandResult<'r>> {
         let mut reader = Reader::new(&self.results[self.used_bytes..]);
         let result = CommandResult::read(&mut reader).ok()?;
-        if !self.open.is_empty() || result.command != command || result.base_bytes != self.effects.len() {
+        if self.is_open || result.command != command || result.base_bytes != self.effects.len() {
             return None;
         }
         self.used_bytes = self.results.len() - reader.rest().len();
@@ -79,11 +84,20 @@ impl<'r> RemoteKey<'r> {
         let (cycle, count) = cycles.max_by_key(|(_, count)| *count).unwrap_or_default();
         let turn = &all[all.len().saturating_sub(cycle)..];
         let mut out = Vec::new();
-        for command in all[self.used.len()..].iter().chain(turn.iter().cycle().take(LOOP_GROWTH * count)) {
+        self.open.iter().for_each(|command| put_bytes(&mut out, command));
+        for command in turn.iter().cycle().take(LOOP_GROWTH * count) {
+            if OPEN_BYTES_MAX < out.len() {
+                break;
+            }
             put_bytes(&mut out, command);
         }
         out
     }
+}
+
+fn may_compare_version(resolved: &Resolved, args: &Args<'_>) -> bool {
+    resolved.spec.name == "delifver"
+        || (resolved.spec.syntax.contains("IFVER") && args.iter().any(|arg| arg.eq_ignore_ascii_case(b"IFVER")))
 }
 
 fn encode_command(resolved: &Resolved, call: &mut Call<'_>) -> Vec<u8> {
@@ -116,6 +130,7 @@ impl<'r> Relay<'r> {
             missing: RefCell::default(),
             writes: RefCell::default(),
             has_guessed: Cell::new(false),
+            open_bytes: Cell::new(0),
         }
     }
 
@@ -131,10 +146,14 @@ impl<'r> Relay<'r> {
         let mut keys = keys_of(&resolved, &args);
         keys.retain(|key| spec.scope != Scope::Script && !self.copied.contains(key));
         let key = *keys.first()?;
+        // The version of a write that is undone differs from one fetch to the next.
+        let is_written = || self.remote.borrow().get(key).is_some_and(|key| !key.effects.is_empty());
         match if self.is_wide { KeyUse::of(&resolved, &args) } else { KeyUse::Combined } {
-            KeyUse::One => self.run_on(key, call, &resolved),
+            KeyUse::One if !(is_written() && may_compare_version(&resolved, &args)) => {
+                self.run_on(key, call, &resolved)
+            }
             KeyUse::Separate => run_in_parts(call, &resolved),
-            KeyUse::Combined => {
+            KeyUse::One | KeyUse::Combined => {
                 self.missing.borrow_mut().extend(keys.into_iter().map(<[u8]>::to_vec));
                 self.has_guessed.set(true);
                 None
@@ -146,8 +165,8 @@ impl<'r> Relay<'r> {
     fn follow_rollback(&self, changed_bytes: usize) {
         let mut writes = self.writes.borrow_mut();
         while let Some(write) = writes.pop_if(|write| changed_bytes < write.changed_bytes) {
-            // Open commands keep the effects that preceded them. Their results then fit no later run, if they must not.
-            if let Some(key) = self.remote.borrow_mut().get_mut(&write.key).filter(|key| key.open.is_empty()) {
+            // Open commands are run after the effects that preceded the first of them.
+            if let Some(key) = self.remote.borrow_mut().get_mut(&write.key).filter(|key| !key.is_open) {
                 key.effects.truncate(write.base_bytes);
             }
         }
@@ -158,7 +177,11 @@ impl<'r> Relay<'r> {
         let mut remote = self.remote.borrow_mut();
         let key = remote.entry(name.to_vec()).or_default();
         let Some(result) = key.take_result(&command) else {
-            key.open.push(command);
+            if self.open_bytes.get() < OPEN_BYTES_MAX {
+                self.open_bytes.update(|bytes| bytes + command.len());
+                key.open.push(command);
+            }
+            key.is_open = true;
             self.has_guessed.set(true);
             return None;
         };
@@ -181,7 +204,7 @@ impl<'r> Relay<'r> {
     /// Ends a run that has guessed. Returns an encoded [`Fetch`] for what it has lacked.
     pub fn encode_fetch(&self) -> Vec<u8> {
         let (missing, remote) = (self.missing.borrow(), self.remote.borrow());
-        let open = remote.iter().filter(|(name, key)| !key.open.is_empty() && !missing.contains(*name));
+        let open = remote.iter().filter(|(name, key)| key.is_open && !missing.contains(*name));
         let open: Vec<_> = open.map(|(name, key)| (name, key, key.commands())).collect();
         let requests = open.iter().map(|(name, key, commands)| KeyRequest {
             key: name,

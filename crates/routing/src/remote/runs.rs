@@ -6,7 +6,7 @@
 use super::format::{Fetch, Fetched, Rerun};
 use base::{TimeMs, Truncated};
 use engine::across::Draws;
-use engine::{Error, refuse};
+use engine::{Error, Limit, refuse};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A key of this size is copied at once. That takes about as long as one more run.
@@ -20,6 +20,12 @@ const SPENT_BYTES_MAX: u64 = 1 << 30;
 const RESULTS_BYTES_MIN: u64 = 16 << 20;
 /// From this run on, all remote keys are considered for a copy whenever the number of runs has doubled.
 const OFFER_RUNS_MIN: u64 = 8;
+
+pub(super) const TOO_MANY_BYTES: Error = Error::at(
+    Limit::Slot,
+    "CROSSSLOT this would send too many bytes of commands and replies between the slots of a spread database. Give the keys the \
+     same hash tag, or raise cross-slot-copy-bytes",
+);
 
 /// The input of the next run.
 #[derive(Default)]
@@ -91,11 +97,7 @@ impl Runs {
             self.asked.insert(request.key.to_vec(), results);
         }
         if self.room_bytes() == 0 {
-            return Err(refuse!(
-                Slot: "CROSSSLOT this would send more than {} bytes of commands and replies between the slots of a spread \
-                 database. Give the keys the same hash tag, or raise cross-slot-copy-bytes",
-                self.results_bytes_max
-            ));
+            return Err(TOO_MANY_BYTES);
         }
         if self.run_count < OFFER_RUNS_MIN || !self.run_count.is_power_of_two() {
             return Ok(Vec::new());

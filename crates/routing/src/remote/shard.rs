@@ -3,6 +3,7 @@
 //! Invariant: the shard keeps nothing between two fetches. Each brings the effects of the key's earlier commands.
 
 use super::format::{CommandResult, Fetch, Fetched, KeyRequest};
+use super::runs::TOO_MANY_BYTES;
 use crate::step::{Changes, read_strings};
 use base::codec::put_bytes;
 use base::{Reader, Truncated};
@@ -10,7 +11,7 @@ use engine::across::{Surroundings, ensure_no_queue, measure_copies};
 use engine::run::resolve_internal;
 use engine::{Call, Error};
 use keyspace::Shortage;
-use keyspace::tx::read_keyed_effect;
+use keyspace::tx::{KeyChanges, read_keyed_effect};
 use wire::args::Ranges;
 
 pub(super) fn malformed(_: Truncated) -> Error {
@@ -42,10 +43,10 @@ pub fn serve_fetch(call: &mut Call<'_>, fetch: &Fetch<'_>, earlier_bytes: u64) -
         if !fits || fetch.allowance_bytes < saved_bytes {
             let results_bytes_max = if fits { saved_bytes.min(room_bytes) } else { room_bytes };
             call.begin_undo(false);
-            let results = run_commands(call, request, results_bytes_max);
+            let results = run_commands(call, request, results_bytes_max, fetch.room_bytes * fetch.shard_count);
             call.abort();
-            let results = results?;
-            if !fits || (results.len() as u64) < results_bytes_max {
+            let (results, is_whole) = results?;
+            if !fits || (is_whole && (results.len() as u64) < results_bytes_max) {
                 room_bytes = room_bytes.saturating_sub(results.len() as u64);
                 remote.push((request.key, results));
                 continue;
@@ -72,8 +73,14 @@ fn copy_keys(call: &mut Call<'_>, keys: &[&[u8]]) -> Result<Vec<u8>, Error> {
     Ok(out)
 }
 
-/// Runs commands until their results have `bytes_max`, or a limit has refused one.
-fn run_commands(call: &mut Call<'_>, request: &KeyRequest<'_>, bytes_max: u64) -> Result<Vec<u8>, Error> {
+/// Runs commands until their results have `bytes_max`, or a limit has refused one. Also returns false if a result would
+/// exceed `result_bytes_max`.
+fn run_commands(
+    call: &mut Call<'_>,
+    request: &KeyRequest<'_>,
+    bytes_max: u64,
+    result_bytes_max: u64,
+) -> Result<(Vec<u8>, bool), Error> {
     let mut effects = Reader::new(request.effects);
     while !effects.is_empty() {
         call.tx.apply_copied(request.key, read_keyed_effect(&mut effects).map_err(malformed)?.1)?;
@@ -91,17 +98,22 @@ fn run_commands(call: &mut Call<'_>, request: &KeyRequest<'_>, bytes_max: u64) -
         let resolved = resolve_internal(call.table, &args)?;
         let mark = call.tx.mark_changes(request.key);
         reply.clear();
-        let limit = call.run_remote(resolved, args, surroundings, &mut reply);
+        let mut limit = call.run_remote(resolved, args, surroundings, &mut reply);
         // A limit may have stopped it halfway.
-        let done = if limit.is_none() { call.tx.changes_since(request.key, &mark) } else { Default::default() };
+        let mut done = if limit.is_none() { call.tx.changes_since(request.key, &mark) } else { KeyChanges::default() };
+        if result_bytes_max < (reply.len() + done.effects.len()) as u64 {
+            reply = format!("-{}\r\n", TOO_MANY_BYTES.reply()).into_bytes();
+            limit = TOO_MANY_BYTES.limit();
+            done = KeyChanges::default();
+        }
         let changes = Changes::encode(call.now(), &done.effects, &done.notices);
         let (taken_count, grown_bytes) = (done.taken_count, done.grown_bytes);
         CommandResult { command, base_bytes, limit, reply: &reply, changes: &changes, taken_count, grown_bytes }
             .put(&mut results);
         base_bytes += done.effects.len();
         if limit.is_some() {
-            break;
+            return Ok((results, limit != TOO_MANY_BYTES.limit()));
         }
     }
-    Ok(results)
+    Ok((results, true))
 }

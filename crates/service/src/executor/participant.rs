@@ -542,10 +542,14 @@ impl<'t> Task<'t> {
             Receipt { statuses: step.statuses, number: call.has_taken().into(), ..Receipt::new(Status::Done) };
         if runs_at.is_some() {
             self.run(server, call, progress.ends)?;
-            if !self.set_fetch_time(call, now) {
+            if !self.set_fetch_time(call) {
                 return Ok(Receipt::new(Status::Pending));
             }
-            (receipt.number, receipt.payload) = serve_fetch(call, &self.fetch, self.step.number)?;
+            // The run that has made the commands of a fetch has checked its permissions, and may have replaced commands.
+            let user = std::mem::replace(&mut call.session.user, Arc::clone(root()));
+            let fetched = serve_fetch(call, &self.fetch, self.step.number);
+            call.session.user = user;
+            (receipt.number, receipt.payload) = fetched?;
         }
         if let Some(ticket) = progress.ticket.as_ref().filter(|_| call.tx.has_changes()) {
             ticket.keys().slots().for_each(|slot| server.node.keyspace.key_locks.note_write(slot));
@@ -568,19 +572,18 @@ impl<'t> Task<'t> {
         if self.changes.time == TimeMs(0) { locked_at } else { self.changes.time }
     }
 
-    /// Lets a fetch see the time of its script. Returns false if a key has expired between that time and its lock, because another
-    /// client may then have found it absent.
-    fn set_fetch_time(&self, call: &mut engine::Call<'_>, now: TimeMs) -> bool {
-        let Some(time) = self.fetch.time else { return true };
+    /// Lets a fetch see the time of its script instead of that of the last lock. Returns false if a key or a field may have expired
+    /// between the two, because another client may then have found it absent.
+    fn set_fetch_time(&self, call: &mut engine::Call<'_>) -> bool {
+        let (Some(time), locked_at) = (self.fetch.time, call.tx.now()) else { return true };
         call.tx.set_time(time);
         if call.session.is_primary {
             call.tx.see_expired();
             return true;
         }
-        self.fetch.keys().filter(|key| self.step.request.keys.has_slot(slot_of(key))).all(|key| {
-            let expires = call.tx.peek(key).and_then(|found| call.tx.entry(found).expires());
-            expires.is_none_or(|expires| now < expires)
-        })
+        call.tx.read_in_place();
+        locked_at <= time
+            || self.fetch.keys().all(|key| call.tx.next_expiry(key).is_none_or(|expires| locked_at < expires))
     }
 
     /// Lets the work see an earlier time, which is also that of its batch.

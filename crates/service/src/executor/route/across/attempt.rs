@@ -258,8 +258,7 @@ impl<'a> Attempt<'a> {
         let is_kept = shard == 0 && kind == Kind::Run;
         let (commands, payload) =
             if has_work && !is_kept { (part.commands.clone(), part.payload.clone()) } else { Default::default() };
-        // The commands of a fetch may replace others, too.
-        if self.replaced.is_some() || !has_work || (kind == Kind::Lock && shard != 0) {
+        if self.replaced.is_some() || !has_work {
             call.user.clear();
         }
         if let Some(flags) = self.replaced {
