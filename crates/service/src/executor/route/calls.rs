@@ -37,7 +37,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(20);
 /// A call that was refused after this long has been blocked. Its wait for a leader begins anew.
 const BLOCKED_AFTER: Duration = Duration::from_secs(3);
 /// [`Call::commands`] is in the call, and in its frame.
-const COPY_COUNT: usize = 2;
+pub(super) const COPY_COUNT: usize = 2;
 /// The shard of a client that waits for a call. No loss of leadership on this node closes it.
 pub(in crate::executor) const NO_SHARD: u32 = u32::MAX;
 
@@ -208,12 +208,15 @@ impl Dispatcher<'_> {
 
     /// Counts the memory that calls need besides the client's input. That is not refused, because the input was accepted.
     fn count_copies(&self, calls: &[Call]) -> Option<budget::Reservation> {
-        // The copies of a transaction were counted when its commands were queued.
+        // The copies of a transaction were counted when its commands were queued, or when it began.
         let counted = calls.iter().filter(|call| !call.is_transaction && call.step.is_none());
         let bytes_of = |call: &Call| {
             COPY_COUNT * call.commands.len() + call.large.as_deref().map_or(0, LargeCommand::positions_bytes)
         };
-        let bytes = counted.map(bytes_of).sum();
+        self.count_bytes(counted.map(bytes_of).sum())
+    }
+
+    pub(super) fn count_bytes(&self, bytes: usize) -> Option<budget::Reservation> {
         (budget::UNCOUNTED_BYTES_MAX < bytes).then(|| {
             let mut memory = self.executor.client.memory().reservation();
             memory.force(bytes);

@@ -251,13 +251,24 @@ impl<'a> Attempt<'a> {
         })
     }
 
-    fn call_for(&self, shard: u32, request: Request) -> Call {
-        let (part, kind, mut call) = (&self.parts[&shard], request.kind, self.dispatcher.new_call(shard, Flags::WRITE));
+    /// The commands and the payload for a request. They are copied only if a later one needs them, too.
+    fn work_for(&mut self, shard: u32, kind: Kind) -> (Vec<u8>, Vec<u8>) {
+        let part = self.part(shard);
+        match kind {
+            Kind::Run if shard == 0 => Default::default(),
+            Kind::Prepare | Kind::Run | Kind::Compute => {
+                (std::mem::take(&mut part.commands), std::mem::take(&mut part.payload))
+            }
+            _ => (part.commands.clone(), part.payload.clone()),
+        }
+    }
+
+    fn call_for(&mut self, shard: u32, request: Request) -> Call {
+        let (kind, mut call) = (request.kind, self.dispatcher.new_call(shard, Flags::WRITE));
         let has_work =
             !matches!(kind, Kind::Apply | Kind::Abort) && (kind != Kind::Lock || self.locks_with_work || shard == 0);
-        let is_kept = shard == 0 && kind == Kind::Run;
-        let (commands, payload) =
-            if has_work && !is_kept { (part.commands.clone(), part.payload.clone()) } else { Default::default() };
+        let (commands, payload) = if has_work { self.work_for(shard, kind) } else { Default::default() };
+        let part = &self.parts[&shard];
         if self.replaced.is_some() || !has_work {
             call.user.clear();
         }

@@ -15,7 +15,7 @@ mod parts;
 mod probes;
 
 use self::attempt::{Attempt, Failed};
-use super::calls::Retries;
+use super::calls::{COPY_COUNT, Retries};
 use super::transaction::{Reach, RemoteWatch};
 use crate::executor::calls::ranges_of;
 use crate::executor::route::Dispatcher;
@@ -111,6 +111,7 @@ impl Dispatcher<'_> {
     /// The reply to a script that has strayed.
     pub(super) async fn run_strayed(&mut self, resolved: &Resolved, args: &Args<'_>) -> Result<Vec<u8>, End> {
         let (db, commands) = (self.executor.session.db, &[(*resolved, *args)]);
+        let _copies = self.count_bytes(COPY_COUNT * args.within_bytes());
         let ended = self
             .run_job(Job { db, reach: Reach::Strayed, method: Method::Copies, commands, effects: &[], watch: None })
             .await?;
@@ -120,6 +121,7 @@ impl Dispatcher<'_> {
     /// The reply to a command on several slots.
     pub(super) async fn run_across(&mut self, db: DbId, resolved: &Resolved, args: &Args<'_>) -> Result<Vec<u8>, End> {
         self.remember_reads(resolved, args);
+        let _copies = self.count_bytes(COPY_COUNT * args.within_bytes());
         let ended = match Method::of_command(resolved, args, db) {
             Ok(Method::Probes) => self.run_blocking(db, resolved, args).await?,
             Ok(method) => {
