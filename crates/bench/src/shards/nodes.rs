@@ -12,7 +12,7 @@ use crate::resp::Reply;
 use crate::server::{AofRewrite, Contestant, Launch, Place, Server, Sync, free_port};
 use crate::setup::Setup;
 
-/// Shards of Larder, whatever the number of nodes.
+/// Shards of Larder, whatever the number of nodes. Cluster clients know the leaders of at most so many.
 pub const SHARD_COUNT: u16 = 16;
 const COPY_COUNT: usize = 3;
 const WAIT_MAX: Duration = Duration::from_mins(3);
@@ -34,7 +34,6 @@ pub enum Kind {
 pub enum Shards {
     Whole,
     Default,
-    /// Cluster clients need [`SHARD_COUNT`].
     Fixed(u16),
 }
 
@@ -169,6 +168,11 @@ impl Nodes {
             Kind::Routing => vec![self.port_for(client, 0)],
             _ => (0..self.processes.len()).map(|node| self.first(node).port()).collect(),
         }
+    }
+
+    /// The port of a node.
+    pub fn port_of(&self, node: usize) -> u16 {
+        self.first(node).port()
     }
 
     /// The port to which a client sends a command for this slot.
