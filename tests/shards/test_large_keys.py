@@ -8,13 +8,14 @@ import redis
 import rq
 
 from tests.crash.transaction_clients import atomically
-from tests.harness import Cluster, Refused, run_threads, wait_until
+from tests.harness import Cluster, Refused, encode, run_threads, wait_until
 from tests.harness.catalog import change
+from tests.harness.confined import memory_parts
 from tests.harness.seed import SEED
-from tests.harness.shards import key_in, shards_of, spread
+from tests.harness.shards import key_in, node_of, shards_of, spread
 from tests.shards.test_like_whole import configured
 from tests.shards.test_routing import is_error
-from tests.shards.test_transactions import fresh_keys
+from tests.shards.test_transactions import fresh_keys, holding_locks
 
 SPREAD, WHOLE = 0, 1
 # Runs the commands in its argument. `$` stands for the last reply, if that was a string.
@@ -90,25 +91,25 @@ def contents(client):
 @pytest.mark.parametrize("copy_bytes", ["20kb", "64mb"])
 def test_random_scripts_and_transactions_agree_with_a_whole_database(sharded, copy_bytes):
     rng = random.Random(SEED)
-    with configured(sharded, {"cross-slot-copy-bytes": copy_bytes}):
-        with sharded.nodes[1].connect() as ours, sharded.nodes[1].connect() as whole:
-            whole.call("SELECT", WHOLE)
-            fill(ours)
-            fill(whole)
-            for _ in range(60):
-                commands = [random_command(rng) for _ in range(rng.choice([2, 8, 20]))]
-                declared = sorted({word for words in commands for word in words if ":" in word})[: rng.randrange(6)]
-                script = ("EVAL", INTERPRETER, len(declared), *declared, json.dumps(commands), rng.choice([2, 3]))
-                queued = [words for words in (random_command(rng) for _ in range(3)) if words[0] != "MSET"]
-                if rng.random() < 0.5:
-                    assert repr(ours.call(*script)) == repr(whole.call(*script)), commands
-                else:
-                    replies = [atomically(client, *queued[:1], script, *queued[1:]) for client in (ours, whole)]
-                    assert repr(replies[0]) == repr(replies[1]), (commands, queued)
-            assert contents(ours) == contents(whole)
+    node = sharded.nodes[1]
+    with configured(sharded, {"cross-slot-copy-bytes": copy_bytes}), node.connect() as ours, node.connect() as whole:
+        whole.call("SELECT", WHOLE)
+        fill(ours)
+        fill(whole)
+        for _ in range(60):
+            commands = [random_command(rng) for _ in range(rng.choice([2, 8, 20]))]
+            declared = sorted({word for words in commands for word in words if ":" in word})[: rng.randrange(6)]
+            script = ("EVAL", INTERPRETER, len(declared), *declared, json.dumps(commands), rng.choice([2, 3]))
+            queued = [words for words in (random_command(rng) for _ in range(3)) if words[0] != "MSET"]
+            if rng.random() < 0.5:
+                assert repr(ours.call(*script)) == repr(whole.call(*script)), commands
+            else:
+                replies = [atomically(client, *queued[:1], script, *queued[1:]) for client in (ours, whole)]
+                assert repr(replies[0]) == repr(replies[1]), (commands, queued)
+        assert contents(ours) == contents(whole)
 
 
-def test_events_and_waiting_clients_follow_only_the_last_run(sharded):
+def test_events_follow_only_the_last_run(sharded):
     large, small, *_ = fresh_keys(sharded, "events")
     script = "for _ = 1, 3 do redis.call('RPUSH', KEYS[2], redis.call('LPOP', KEYS[1])) end"
     with sharded.nodes[0].connect() as client, sharded.nodes[1].connect() as listener:
@@ -186,12 +187,16 @@ def test_a_key_that_expires_during_the_runs_keeps_its_deadline(sharded):
 
 def test_an_atomic_script_that_fails_leaves_a_large_key_as_it_was_for_later_commands(sharded):
     large, other, *_ = fresh_keys(sharded, "atomic")
-    failing = "#!lua flags=atomic\nredis.call('LPOP', KEYS[1]) redis.call('SET', KEYS[2], 1) redis.call('INCR', KEYS[1])"
+    failing = (
+        "#!lua flags=atomic\nredis.call('LPOP', KEYS[1]) redis.call('SET', KEYS[2], 1) redis.call('INCR', KEYS[1])"
+    )
     with sharded.nodes[1].connect() as client:
         client.call("RPUSH", large, *range(20_000))
         first, failed, second = atomically(client, ("LPOP", large), ("EVAL", failing, 2, large, other), ("LPOP", large))
         assert (first, second) == (b"0", b"1") and is_error(failed, "WRONGTYPE")
-        aborted = atomically(client, ("ATOMIC",), ("EVAL", "redis.call('LPOP', KEYS[1])", 2, large, other), ("INCR", large))
+        aborted = atomically(
+            client, ("ATOMIC",), ("EVAL", "redis.call('LPOP', KEYS[1])", 2, large, other), ("INCR", large)
+        )
         assert is_error(aborted, "EXECABORT", "WRONGTYPE")
         assert client.pipeline([("LINDEX", large, 0), ("EXISTS", other)]) == [b"2", 0]
 
@@ -244,7 +249,9 @@ def test_a_script_can_compare_the_version_of_its_own_write(sharded):
     def run_scripts():
         try:
             with sharded.nodes[0].connect() as client:
-                return [client.pipeline([("SET", large, value), ("EVAL", script, 2, large, other)])[1] for _ in range(15)]
+                return [
+                    client.pipeline([("SET", large, value), ("EVAL", script, 2, large, other)])[1] for _ in range(15)
+                ]
         finally:
             ended.append(True)
 
@@ -272,7 +279,9 @@ def test_a_user_needs_only_the_commands_of_its_script(sharded):
         sharded.nodes[0].call("RPUSH", key, *elements(3000))
     with sharded.nodes[1].connect("mover", "pw") as client:
         script = "return redis.call(unpack(ARGV))"
-        assert client.call("EVAL", script, 2, source, target, "RPOPLPUSH", source, target) == elements(3000)[-1].encode()
+        assert (
+            client.call("EVAL", script, 2, source, target, "RPOPLPUSH", source, target) == elements(3000)[-1].encode()
+        )
         assert is_error(client.call("EVAL", script, 2, source, target, "RPOP", source), "ERR ACL failure")
 
 
@@ -287,7 +296,55 @@ def test_concurrent_scripts_move_each_element_once(sharded):
             return [client.call("EVAL", script, 1, source, target) for _ in range(10)]
 
     moved = [one for part in run_threads(*(lambda index=index: work(index) for index in range(6))) for one in part]
-    assert sorted(moved) == [value.encode() for value in elements(60)] == sharded.nodes[0].call("LRANGE", target, 3000, -1)
+    assert (
+        sorted(moved) == [value.encode() for value in elements(60)] == sharded.nodes[0].call("LRANGE", target, 3000, -1)
+    )
+
+
+@pytest.mark.long
+@pytest.mark.crash
+def test_scripts_move_each_element_once_while_a_node_is_killed(start_cluster):
+    cluster = start_cluster("--partitions 4 --cross-slot-copy-bytes 20kb", elections=True)
+    spread(cluster, SPREAD, 4)
+    keys = fresh_keys(cluster, "killed")
+    shards = sorted(shards_of(cluster.nodes[0], SPREAD), key=lambda shard: shard["shard"])
+    victim = node_of(cluster, shards[1]["leader"])
+    node = next(node for node in cluster.nodes if node is not victim)
+    node.call("RPUSH", keys[1], *elements(30_000))
+    script = "local job = redis.call('LPOP', KEYS[1]) redis.call('RPUSH', ARGV[1], job) return job"
+    moved, ended = [], []
+
+    def work():
+        with node.connect() as client:
+            while not ended:
+                moved.append(client.call("EVAL", script, 1, keys[1], keys[3]))
+
+    def disturb():
+        try:
+            wait_until(lambda: len(moved) > 100, "the scripts run")
+            victim.kill()
+            wanted = len(moved) + 100
+            wait_until(lambda: len(moved) > wanted, "they run again")
+        finally:
+            ended.append(True)
+
+    run_threads(work, work, work, disturb)
+    expected = [value.encode() for value in elements(30_000)]
+    assert sorted(moved) == expected[: len(moved)]
+    assert node.call("LRANGE", keys[3], 0, -1) + node.call("LRANGE", keys[1], 0, -1) == expected
+
+
+@pytest.mark.long
+def test_a_large_command_over_several_slots_counts_its_copies(sharded):
+    keys, node = fresh_keys(sharded, "counted"), sharded.nodes[0]
+    with node.connect() as client, holding_locks(node, ("SET", keys[0], 1), ("SET", keys[1], 1)):
+        wait_until(
+            lambda: any(int(one.info("clients")["locking_transactions"]) for one in sharded.nodes), "a key is locked"
+        )
+        client.send(encode("MSET", keys[0], "v" * (8 << 20), keys[1], "v" * (8 << 20)))
+        wait_until(
+            lambda: memory_parts(node)["clients"]["used"] > 40 << 20, "the input and two copies count", timeout=4
+        )
 
 
 def test_rq_empties_a_queue_whose_jobs_exceed_the_limit_of_copies(sharded):

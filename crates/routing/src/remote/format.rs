@@ -47,13 +47,16 @@ pub struct KeyRequest<'r> {
     pub commands: &'r [u8],
 }
 
+/// Keys, each with its encoded results.
+type Results<'r> = Vec<(&'r [u8], &'r [u8])>;
+
 /// A shard's answer to a [`Fetch`].
 #[derive(Default)]
 pub struct Fetched<'f> {
     /// `refusal names copies`, or nothing.
     pub copies: &'f [u8],
     /// The keys that stay remote, each with its new results.
-    pub results: Vec<(&'f [u8], &'f [u8])>,
+    pub results: Results<'f>,
 }
 
 /// All that a run depends on besides its commands.
@@ -154,7 +157,7 @@ fn put_results(results: &[(&[u8], &[u8])], out: &mut Vec<u8>) {
     }
 }
 
-fn read_results(bytes: &[u8]) -> Result<Vec<(&[u8], &[u8])>, Truncated> {
+fn read_results(bytes: &[u8]) -> Result<Results<'_>, Truncated> {
     Ok(read_strings(bytes)?.as_chunks().0.iter().map(|[key, results]| (*key, *results)).collect())
 }
 

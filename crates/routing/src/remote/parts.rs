@@ -29,7 +29,9 @@ fn run_part(call: &mut Call<'_>, name: &str, args: &[&[u8]], is_probe: bool) -> 
     let mut ranges = Ranges::new();
     ranges.begin_own();
     ranges.add(name.as_bytes());
-    args.iter().for_each(|arg| ranges.add(arg));
+    for arg in args {
+        ranges.add(arg);
+    }
     let mut reply = Vec::new();
     match call.run_part(Resolved::of(call.table, name), ranges.args(&[]), is_probe, &mut reply) {
         Ok(()) => {}

@@ -1,7 +1,7 @@
 //! What the client's node keeps between the runs of one attempt, and when a remote key is copied after all.
 //!
 //! If each command of a script depends on the last reply, each takes a run, and each run repeats the earlier commands. So a key is
-//! copied once the runs have cost as much as its copy would. That limits the cost to about twice that of the better way.
+//! copied once the runs have cost as much as its copy would. That limits the cost to a small multiple of that of the better way.
 
 use super::format::{Fetch, Fetched, Rerun};
 use base::{TimeMs, Truncated};
