@@ -140,6 +140,38 @@ def test_a_chain_of_commands_is_counted_once_and_may_be_long(sharded):
             assert client.call("EVAL", script, 2, large, other, 9000) == b"9000", "the key is copied after all"
 
 
+def test_commands_that_need_their_key_are_sent_together(sharded):
+    large, other, *_ = fresh_keys(sharded, "together")
+    script = "for at = 0, 2999 do redis.call('LSET', KEYS[1], at, at) end return redis.call('LINDEX', KEYS[1], -1)"
+    sharded.nodes[0].call("RPUSH", large, *elements(3000))
+    assert sharded.nodes[0].call("EVAL", script, 2, large, other) == b"2999"
+
+
+def test_a_key_may_use_the_whole_limit_although_each_run_asks_two_shards(sharded):
+    large, other, *_ = fresh_keys(sharded, "share")
+    script = """
+        for at = 1, 3000 do
+            local name = redis.call('LINDEX', KEYS[1], at - 1)
+            redis.call('DEL', '{' .. KEYS[2] .. '}' .. at)
+            if not name then return end
+        end
+        return 1"""
+    with sharded.nodes[0].connect() as client, configured(sharded, {"cross-slot-copy-bytes": "1mb"}):
+        client.call("RPUSH", large, *(random.randbytes(230) for _ in range(3000)))
+        assert client.call("EVAL", script, 2, large, other) == 1
+
+
+def test_a_key_that_a_script_creates_is_no_miss(sharded):
+    large, other, *_ = fresh_keys(sharded, "miss")
+    script = "redis.call('HGET', KEYS[1], 'field') return redis.call('SET', '{' .. KEYS[1] .. '}new', 1)"
+    with configured(sharded, {"notify-keyspace-events": "Em"}), sharded.nodes[0].connect() as listener:
+        sharded.nodes[0].call("HSET", large, *elements(3000))
+        listener.call("SUBSCRIBE", "__keyevent@0__:keymiss")
+        assert sharded.nodes[0].call("EVAL", script, 2, large, other) == b"OK"
+        assert sharded.nodes[0].call("GET", b"{%s}absent" % large) is None
+        assert listener.read()[2] == b"{%s}absent" % large
+
+
 @pytest.mark.long
 def test_a_script_that_never_settles_is_refused_and_changes_nothing(sharded):
     large, other, *_ = fresh_keys(sharded, "endless")

@@ -12,9 +12,8 @@ use crate::databases::{LIBRARY_DB, annotations_db};
 use crate::effect::{Effect, put_expires, read_expires};
 use crate::entry::{Home, Stored};
 use crate::events::Notice;
-use crate::hash::Hash;
-use crate::partition::Stamp;
-use crate::value::{Kind, read_kind};
+use crate::partition::{Stamp, has_expired};
+use crate::value::read_kind;
 use base::codec::{put_bytes, put_varint};
 use base::{Reader, TimeMs, Truncated, Version};
 
@@ -108,12 +107,15 @@ impl Tx<'_> {
         })
     }
 
-    /// The earliest expiry of `key` and its fields. That of a field may have passed.
-    pub fn next_expiry(&mut self, key: &[u8]) -> Option<TimeMs> {
-        let found = self.peek(key)?;
-        let (expires, is_hash) = (self.entry(found).expires(), self.entry(found).kind() == Kind::Hash);
-        let of_field = if is_hash { self.hash(key).ok().flatten().and_then(Hash::next_expiry) } else { None };
-        expires.into_iter().chain(of_field).min()
+    /// Whether `key` or one of its fields exists now, and has expired at `time`.
+    pub fn expires_by(&mut self, key: &[u8], time: TimeMs) -> bool {
+        let (Some(found), now) = (self.peek(key), self.now) else { return false };
+        if has_expired(self.entry(found).expires(), time) {
+            return true;
+        }
+        let Ok(Some(hash)) = self.hash(key) else { return false };
+        let is_any_due = || hash.count_expired(now) < hash.count_expired(time);
+        has_expired(hash.next_expiry(), time) && crate::pages::catch_unreadable(is_any_due).unwrap_or(false)
     }
 
     /// Appends a copy of `key`, if it exists.

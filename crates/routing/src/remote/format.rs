@@ -1,7 +1,7 @@
 //! What the steps `Lock` and `Compute` carry for work on copies.
 //!
 //! ```text
-//! fetch      key*                                    | time allowance room shard_count request*
+//! fetch      key*                                    | time allowance room result_max shard_count request*
 //! request    key kept_bytes effects commands
 //! fetched    refusal names copies                    | (key results)*
 //! rerun      (refusal names copies)*                 | time_us seed shown_count (key results)*
@@ -30,7 +30,9 @@ pub struct Fetch<'f> {
     pub allowance_bytes: u64,
     /// The shard runs no further command once its results have this size.
     pub room_bytes: u64,
-    /// So many shards may be asked at the same time. They share what is left of `cross-slot-copy-bytes`.
+    /// A command with a larger result is refused.
+    pub result_bytes_max: u64,
+    /// So many shards are asked at the same time. They share what is left of `cross-slot-copy-bytes`.
     pub shard_count: u64,
 }
 
@@ -118,6 +120,7 @@ impl<'f> Fetch<'f> {
             put_varint_signed(&mut out, self.time.map_or(-1, |time| time.0));
             put_varint(&mut out, self.allowance_bytes);
             put_varint(&mut out, self.room_bytes);
+            put_varint(&mut out, self.result_bytes_max);
             put_varint(&mut out, self.shard_count);
         }
         for request in &self.requests {
@@ -137,6 +140,7 @@ impl<'f> Fetch<'f> {
         fetch.time = Some(TimeMs(reader.varint_signed()?)).filter(|time| 0 <= time.0);
         fetch.allowance_bytes = reader.varint()?;
         fetch.room_bytes = reader.varint()?;
+        fetch.result_bytes_max = reader.varint()?;
         fetch.shard_count = reader.varint()?;
         while !reader.is_empty() {
             fetch.requests.push(KeyRequest {

@@ -95,6 +95,19 @@ impl<'r> RemoteKey<'r> {
     }
 }
 
+/// Runs a command on the absent key. One that needs its key, as LSET does, probably succeeds on the real one.
+fn guess(call: &mut Call<'_>, resolved: &Resolved) -> Result<Flow, Error> {
+    let start = call.reply.mark();
+    (resolved.spec.handler)(call).or_else(|error| {
+        if error.limit().is_some() {
+            return Err(error);
+        }
+        call.reply.rewind(start);
+        call.reply.ok();
+        Ok(Flow::Done)
+    })
+}
+
 fn may_compare_version(resolved: &Resolved, args: &Args<'_>) -> bool {
     resolved.spec.name == "delifver"
         || (resolved.spec.syntax.contains("IFVER") && args.iter().any(|arg| arg.eq_ignore_ascii_case(b"IFVER")))
@@ -150,7 +163,7 @@ impl<'r> Relay<'r> {
         let is_written = || self.remote.borrow().get(key).is_some_and(|key| !key.effects.is_empty());
         match if self.is_wide { KeyUse::of(&resolved, &args) } else { KeyUse::Combined } {
             KeyUse::One if !(is_written() && may_compare_version(&resolved, &args)) => {
-                self.run_on(key, call, &resolved)
+                Some(self.run_on(key, call, &resolved))
             }
             KeyUse::Separate => run_in_parts(call, &resolved),
             KeyUse::One | KeyUse::Combined => {
@@ -172,7 +185,7 @@ impl<'r> Relay<'r> {
         }
     }
 
-    fn run_on(&self, name: &[u8], call: &mut Call<'_>, resolved: &Resolved) -> Option<Result<Flow, Error>> {
+    fn run_on(&self, name: &[u8], call: &mut Call<'_>, resolved: &Resolved) -> Result<Flow, Error> {
         let command = encode_command(resolved, call);
         let mut remote = self.remote.borrow_mut();
         let key = remote.entry(name.to_vec()).or_default();
@@ -183,11 +196,11 @@ impl<'r> Relay<'r> {
             }
             key.is_open = true;
             self.has_guessed.set(true);
-            return None;
+            return guess(call, resolved);
         };
         let Changes { effects, notices, .. } = match Changes::decode(result.changes, call.tx.db()) {
             Ok(changes) => changes,
-            Err(truncated) => return Some(Err(malformed(truncated))),
+            Err(truncated) => return Err(malformed(truncated)),
         };
         let effects: Vec<u8> = effects.into_iter().flat_map(|(_, effect)| effect).copied().collect();
         key.effects.extend_from_slice(&effects);
@@ -198,7 +211,7 @@ impl<'r> Relay<'r> {
                 Write { key: name.to_vec(), base_bytes: result.base_bytes, changed_bytes: call.tx.changed_bytes() };
             self.writes.borrow_mut().push(write);
         }
-        Some(conclude(call, result.reply, result.limit))
+        conclude(call, result.reply, result.limit)
     }
 
     /// Ends a run that has guessed. Returns an encoded [`Fetch`] for what it has lacked.

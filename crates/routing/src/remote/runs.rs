@@ -8,11 +8,14 @@ use base::{TimeMs, Truncated};
 use engine::across::Draws;
 use engine::{Error, Limit, refuse};
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 /// A key of this size is copied at once. That takes about as long as one more run.
 const SMALL_KEY_BYTES: u64 = 16 << 10;
 /// What a run costs for each earlier run, besides its payload, in bytes of a copy.
 const REPETITION_BYTES: u64 = 1 << 10;
+/// About the speed of a copy, with its encoding and decoding.
+const COPY_BYTES_PER_US: u64 = 20;
 /// A script is refused once it has had so many runs, and they have cost so much. That allows at most 1,448 runs.
 const RUNS_MIN: u64 = 32;
 const SPENT_BYTES_MAX: u64 = 1 << 30;
@@ -36,22 +39,24 @@ pub struct Runs {
     results: BTreeMap<Vec<u8>, Vec<u8>>,
     /// The keys of the present fetch, with the results that they keep if they stay remote.
     asked: BTreeMap<Vec<u8>, Vec<u8>>,
-    results_bytes_max: u64,
+    copy_bytes_max: u64,
     draws: Option<Draws>,
     shown_count: u64,
     run_count: u64,
+    /// What the runs have cost, by their payloads and by their time.
     spent_bytes: u64,
+    waited_bytes: u64,
 }
 
 impl Runs {
     /// `is_wide` is whether the feature `wide-transactions` is enabled.
     pub fn new(is_wide: bool, copy_bytes_max: u64) -> Runs {
-        Runs { is_wide, results_bytes_max: RESULTS_BYTES_MIN.max(2 * copy_bytes_max), ..Runs::default() }
+        Runs { is_wide, copy_bytes_max, ..Runs::default() }
     }
 
     fn room_bytes(&self) -> u64 {
         let bytes: usize = self.results.values().chain(self.asked.values()).map(Vec::len).sum();
-        self.results_bytes_max.saturating_sub(bytes as u64)
+        RESULTS_BYTES_MIN.max(2 * self.copy_bytes_max).saturating_sub(bytes as u64)
     }
 
     /// Lets the next runs see another time, unless a result depends on the present one.
@@ -71,9 +76,10 @@ impl Runs {
         payload
     }
 
-    /// Notes how many commands a run has shown to monitors and statistics.
-    pub fn note_shown(&mut self, count: u64) {
-        self.shown_count = self.shown_count.max(count);
+    /// Notes how long a run has taken, and how many commands it has shown to monitors and statistics.
+    pub fn end(&mut self, time: Duration, shown_count: u64) {
+        self.waited_bytes += time.as_micros() as u64 * COPY_BYTES_PER_US;
+        self.shown_count = self.shown_count.max(shown_count);
     }
 
     /// Drops the results that a run has not used. Returns further keys that the fetch is to name, so that they may be copied.
@@ -107,22 +113,36 @@ impl Runs {
         Ok(offered)
     }
 
-    /// Returns the payload of a fetch for each shard.
-    pub fn divide(&self, fetch: &Fetch<'_>, shard_of: impl Fn(&[u8]) -> u32) -> Vec<(u32, Vec<u8>)> {
+    /// Returns the payload of a fetch for each shard, and whether these must be asked in turn. That is so if one of them may need more
+    /// than its share of what the `copied_bytes` so far have left.
+    pub fn divide(
+        &self,
+        fetch: &Fetch<'_>,
+        copied_bytes: u64,
+        shard_of: impl Fn(&[u8]) -> u32,
+    ) -> (Vec<(u32, Vec<u8>)>, bool) {
         let shards: BTreeSet<u32> = fetch.keys().map(&shard_of).collect();
-        let shard_count = shards.len().max(1) as u64;
-        let room_bytes = self.room_bytes().div_ceil(shard_count);
-        let time = self.draws.map(|draws| TimeMs(draws.time_us / 1000));
-        let allowance_bytes = SMALL_KEY_BYTES + self.spent_bytes;
-        let empty = |shard| (shard, Fetch { time, allowance_bytes, room_bytes, shard_count, ..Fetch::default() });
-        let mut parts: BTreeMap<u32, Fetch<'_>> = shards.into_iter().map(empty).collect();
+        let count = shards.len().max(1) as u64;
+        let allowance_bytes = SMALL_KEY_BYTES + self.spent_bytes.max(self.waited_bytes);
+        let is_in_turn =
+            !fetch.copied.is_empty() || self.copy_bytes_max.saturating_sub(copied_bytes) / count < allowance_bytes;
+        let result_bytes_max = self.room_bytes();
+        let empty = || Fetch {
+            time: self.draws.map(|draws| TimeMs(draws.time_us / 1000)),
+            allowance_bytes,
+            room_bytes: result_bytes_max.div_ceil(count),
+            result_bytes_max,
+            shard_count: if is_in_turn { 1 } else { count },
+            ..Fetch::default()
+        };
+        let mut parts: BTreeMap<u32, Fetch<'_>> = shards.into_iter().map(|shard| (shard, empty())).collect();
         for key in &fetch.copied {
             parts.entry(shard_of(key)).or_default().copied.push(key);
         }
         for request in &fetch.requests {
             parts.entry(shard_of(request.key)).or_default().requests.push(*request);
         }
-        parts.into_iter().map(|(shard, part)| (shard, part.encode(self.is_wide))).collect()
+        (parts.into_iter().map(|(shard, part)| (shard, part.encode(self.is_wide))).collect(), is_in_turn)
     }
 
     /// Adds the answers of all shards to a fetch.

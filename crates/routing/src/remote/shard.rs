@@ -43,7 +43,7 @@ pub fn serve_fetch(call: &mut Call<'_>, fetch: &Fetch<'_>, earlier_bytes: u64) -
         if !fits || fetch.allowance_bytes < saved_bytes {
             let results_bytes_max = if fits { saved_bytes.min(room_bytes) } else { room_bytes };
             call.begin_undo(false);
-            let results = run_commands(call, request, results_bytes_max, fetch.room_bytes * fetch.shard_count);
+            let results = run_commands(call, request, results_bytes_max, fetch.result_bytes_max);
             call.abort();
             let (results, is_whole) = results?;
             if !fits || (is_whole && (results.len() as u64) < results_bytes_max) {
@@ -55,6 +55,7 @@ pub fn serve_fetch(call: &mut Call<'_>, fetch: &Fetch<'_>, earlier_bytes: u64) -
         bytes += key_bytes;
         copied.push(request.key);
     }
+    call.tx.report_misses(false);
     let copies = copy_keys(call, &copied)?;
     let results = remote.iter().map(|(key, results)| (*key, &results[..])).collect();
     Ok((bytes, Fetched { copies: &copies, results }.encode(call.session.may_stray)))

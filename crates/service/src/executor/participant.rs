@@ -572,7 +572,7 @@ impl<'t> Task<'t> {
         if self.changes.time == TimeMs(0) { locked_at } else { self.changes.time }
     }
 
-    /// Lets a fetch see the time of its script instead of that of the last lock. Returns false if a key or a field may have expired
+    /// Lets a fetch see the time of its script instead of that of the last lock. Returns false if a key or a field has expired
     /// between the two, because another client may then have found it absent.
     fn set_fetch_time(&self, call: &mut engine::Call<'_>) -> bool {
         let (Some(time), locked_at) = (self.fetch.time, call.tx.now()) else { return true };
@@ -582,8 +582,7 @@ impl<'t> Task<'t> {
             return true;
         }
         call.tx.read_in_place();
-        locked_at <= time
-            || self.fetch.keys().all(|key| call.tx.next_expiry(key).is_none_or(|expires| locked_at < expires))
+        locked_at <= time || !self.fetch.keys().any(|key| call.tx.expires_by(key, locked_at))
     }
 
     /// Lets the work see an earlier time, which is also that of its batch.

@@ -87,11 +87,14 @@ impl Attempt<'_> {
             || (spec.route.data != Data::Main && !keys_of(resolved, args).is_empty())
     }
 
-    /// Makes the parts of a fetch the work of their shards.
-    fn add_fetch(&mut self, runs: &Runs, fetch: &Fetch<'_>) {
-        for (shard, payload) in runs.divide(fetch, |key| self.map.locate(self.db, slot_of(key))) {
+    /// Makes the parts of a fetch the work of their shards. Returns whether these must be asked in turn.
+    fn add_fetch(&mut self, runs: &Runs, fetch: &Fetch<'_>) -> bool {
+        let (payloads, is_in_turn) =
+            runs.divide(fetch, self.copied_bytes, |key| self.map.locate(self.db, slot_of(key)));
+        for (shard, payload) in payloads {
             self.part(shard).payload = payload;
         }
+        is_in_turn
     }
 
     /// Moves what the shards have answered to `runs`.
@@ -120,7 +123,7 @@ impl Attempt<'_> {
         let offered = runs.prepare(&lacked).map_err(|error| Failed::Final(Ended::Refused(error)))?;
         let offers = offered.iter().map(|key| KeyRequest { key, ..KeyRequest::default() });
         let fetch = Fetch { requests: lacked.requests.into_iter().chain(offers).collect(), ..lacked };
-        self.add_fetch(runs, &fetch);
+        let is_in_turn = self.add_fetch(runs, &fetch);
         let mut further = BTreeMap::<u32, KeySet>::new();
         for slot in fetch.keys().map(slot_of) {
             let slots = further.entry(self.map.locate(self.db, slot)).or_default();
@@ -130,8 +133,7 @@ impl Attempt<'_> {
         }
         let copied_bytes = self.copied_bytes;
         while let Some(first) = further.pop_first() {
-            // Keys that must be copied can use up the whole limit, so each shard must know what the others have copied.
-            let mut slots = if fetch.copied.is_empty() { std::mem::take(&mut further) } else { BTreeMap::new() };
+            let mut slots = if is_in_turn { BTreeMap::new() } else { std::mem::take(&mut further) };
             slots.extend([first]);
             coordinator.extend(self, slots).await.map_err(|outcome| self.failure(outcome))?;
         }
@@ -154,6 +156,7 @@ impl Attempt<'_> {
         self.take_fetched(runs)?;
         runs.redraw_if_possible(self.draw());
         loop {
+            let begun = tokio::time::Instant::now();
             let mut places = Vec::new();
             for command @ (resolved, args) in commands {
                 let row = (resolved.row.spec.name, resolved.spec.flags);
@@ -164,7 +167,7 @@ impl Attempt<'_> {
             let status = self.send(vec![(first, Request::new(Kind::Compute, Id::default()))]).await[0];
             let replies = places.into_iter().map(|place| self.take_reply(place?)).collect();
             let output = std::mem::take(&mut self.part(first).output);
-            runs.note_shown(self.part(first).number);
+            runs.end(begun.elapsed(), self.part(first).number);
             self.clear_work();
             let lacked = match status {
                 Status::Done => {
