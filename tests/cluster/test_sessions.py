@@ -285,9 +285,13 @@ def test_the_state_of_each_connection_outlives_a_transfer(cluster):
 def test_sentinel_clients_learn_of_a_new_leader(cluster):
     former, successor = cluster.leader(), cluster.follower()
     with subscriber(former, "+switch-master") as client:
-        cluster.make_leader(successor)
-        expected = f"mymaster {former.host} {former.port} {successor.host} {successor.port}".encode()
-        wait_until(lambda: client.read()[2] == expected, "the change is announced")
+        # Each leader lasts only briefly.
+        changes = [(former, successor), (successor, former)] * 3
+        for _, new in changes:
+            cluster.make_leader(new)
+        for old, new in changes:
+            expected = f"mymaster {old.host} {old.port} {new.host} {new.port}".encode()
+            wait_until(lambda expected=expected: client.read()[2] == expected, "the change is announced")
 
 
 @pytest.mark.long

@@ -139,6 +139,7 @@ pub(super) async fn run(server: Arc<Server>) {
                     .or_insert_with(|| net::tasks::spawn(send_to(Arc::clone(&server), *node)).abort_handle());
             }
         }
+        let leader = cluster.leader();
         progress.follow_tracking(&server);
         server.follow_trackers(progress.is_tracking.load(Ordering::Relaxed) || !progress.tracking_nodes().is_empty());
         if server.has_failover() {
@@ -148,7 +149,9 @@ pub(super) async fn run(server: Arc<Server>) {
         }
         contact.checked_at = Instant::now();
         expire(&server, &contact);
-        sleep(TICK).await;
+        // Sentinel clients may have been given a leader that lasts less than a tick. No member has the ID 0.
+        let changed = cluster.await_new_leader(leader.unwrap_or(replication::MemberId(0)));
+        let _ = tokio::time::timeout(TICK, changed).await; // Either ends the pause.
     }
 }
 
