@@ -211,12 +211,16 @@ impl Keyspace {
     /// Prefetches the bucket of a key that will be added soon.
     pub fn prefetch_bucket(&self, key: &[u8], db: DbId) {
         let Some(partition) = self.try_lock(self.partition_of(key)) else { return };
-        let table = partition.index(partition.physical(db)).table();
-        table.line_of(hash_bytes(key), ChainLevel::First).into_iter().for_each(prefetch);
+        partition.prefetch_bucket(partition.physical(db), key);
     }
 }
 
 impl Partition {
+    /// Prefetches the bucket of a key.
+    pub(crate) fn prefetch_bucket(&self, db: u8, key: &[u8]) {
+        self.index(db).table().line_of(hash_bytes(key), ChainLevel::First).into_iter().for_each(prefetch);
+    }
+
     /// Prefetches the entries of `bucket_count` buckets from `cursor` on, for a walk that follows.
     pub fn prefetch_buckets(&self, db: u8, mut cursor: u64, bucket_count: usize) {
         for _ in 0..bucket_count {

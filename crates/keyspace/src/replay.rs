@@ -218,6 +218,9 @@ fn replay_locked(
     for (partition, batch) in locked.iter().zip(batches) {
         admitted.push(order.admits(partition, batch)?);
     }
+    if 1 < batches.len() {
+        locked.iter().zip(batches).for_each(|(partition, batch)| prefetch_keys(partition, batch));
+    }
     let mut kept_bytes = 0;
     for ((partition, batch), _) in locked.iter_mut().zip(batches).zip(&admitted).filter(|(_, admitted)| **admitted) {
         load_keys(partition, batch, &mut kept_bytes)?;
@@ -272,6 +275,14 @@ fn replay_locked(
         }
     }
     Ok(())
+}
+
+/// Lets the cache misses for the first keys of several batches overlap.
+fn prefetch_keys(partition: &Partition, batch: &Batch<'_>) {
+    const KEYS_MAX: usize = 4;
+    let mut reader = Reader::new(batch.effects);
+    let effects = std::iter::from_fn(|| Effect::decode(&mut reader).ok()).take(KEYS_MAX);
+    effects.for_each(|(db, effect)| effect.key().into_iter().for_each(|key| partition.prefetch_bucket(db, key)));
 }
 
 /// Loads the cold keys that a batch needs. If that fails, nothing has changed yet.

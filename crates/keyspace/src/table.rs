@@ -483,6 +483,8 @@ impl Table {
         let mut more: Vec<u64> = Vec::new(); // Only a chain of five buckets or more gets here.
         let mut moved_count = 0;
         self.empty_chain(index, |_, slot| {
+            // A slot is usually an address, and `hash_of` reads from it.
+            crate::prefetch::prefetch(crate::entry::Slot(slot).address());
             if let Some(free) = moved.get_mut(moved_count) {
                 *free = slot;
                 moved_count += 1;

@@ -22,7 +22,7 @@ use super::{Executor, Transport, root};
 use crate::Server;
 use crate::shards::transactions::{KeptReplies, SMALL_RECORD_BYTES};
 use base::slot::slot_of;
-use base::{PartitionId, Reader, TimeMs, Truncated};
+use base::{DbId, PartitionId, Reader, TimeMs, Truncated};
 use engine::acl::Account;
 use engine::exec;
 use engine::footprint::{key_set_of, keys_of};
@@ -40,8 +40,9 @@ use futures_util::FutureExt;
 use keyspace::events::Notice;
 use keyspace::key_set::KeySet;
 use keyspace::locks::{Mode, Ticket};
+use keyspace::prefetch::{Depth, LookAhead};
 use keyspace::reserve::Claim;
-use keyspace::{BeginError, CATALOG_PARTITION, STRING_BYTES_MAX, Share, Shortage, Spilled, Tx};
+use keyspace::{BeginError, CATALOG_PARTITION, Keyspace, STRING_BYTES_MAX, Share, Shortage, Spilled, Tx};
 use placement::NodeId;
 use routing::call::{Call, Outcome};
 use routing::remote::{Fetch, serve_fetch};
@@ -353,6 +354,9 @@ impl Executor {
         let observer = NestedObserver { server, client: &self.client, timer: Cell::new(server.statistics.timer()) };
         let engine = server.engine(if kind == Kind::Lock || self.session.is_primary { &() } else { &observer });
         let ids = if progress.locks_all { server.node.keyspace.ids().collect() } else { task.partitions(server) };
+        if matches!(kind, Kind::Apply | Kind::Run | Kind::Read) {
+            task.prefetch(&server.node.keyspace, self.session.db);
+        }
         let no_args = Ranges::new();
         let work = runner::Work {
             mode: if kind == Kind::Apply { runner::Mode::Prepared } else { runner::Mode::Client },
@@ -432,6 +436,15 @@ impl<'t> Task<'t> {
 
     fn writes(&self) -> bool {
         self.commands.flags().is_held() || !self.work.changes.is_empty()
+    }
+
+    /// Lets the cache misses of its keys overlap. No partition may be locked yet.
+    fn prefetch(&self, keyspace: &Keyspace, db: DbId) {
+        let mut ahead = LookAhead::default();
+        for (resolved, args) in self.commands.commands() {
+            resolved.spec.keys.each_name(&args, |key| ahead.note(keyspace, key, Depth::Entry));
+        }
+        ahead.fetch(keyspace, db);
     }
 
     /// The partitions to lock, ascending.
