@@ -27,6 +27,7 @@
 
 mod bitmap;
 mod body;
+mod cbor;
 mod crc64;
 mod decode;
 mod downgrade;

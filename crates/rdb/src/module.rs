@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! value       id (form part)… 0         the id has the type's name and its encoding
-//! ReJSON-RL   encoding 3: text
+//! ReJSON-RL   encoding 3: text; encoding 4, which is only read: CBOR
 //! MBbloom--   encoding 4: items layers options expansion (capacity error hashes bits_per_item bits log2 bytes items)…
 //! ```
 //! Deliberately not here: whether the text is JSON.
@@ -27,6 +27,7 @@ pub(crate) const MODULE_STRING: u64 = 5;
 
 const ENCODING_MASK: u64 = 0x3ff;
 const JSON_ID: u64 = 0x45e2_5238_df91_2c03;
+const JSON_CBOR_ID: u64 = JSON_ID + 1;
 const BLOOM_ID: u64 = 0x3016_e5a2_89be_f804;
 
 const INVALID: DumpError = DumpError::BadFormat("a module's value is not valid or not supported");
@@ -41,12 +42,13 @@ pub(crate) fn module_name(id: u64) -> String {
 pub(crate) fn unreadable(value: &[u8]) -> Option<String> {
     let id = string::length(&mut Reader::new(value)).ok()?;
     let (name, encoding) = (module_name(id), id & ENCODING_MASK);
-    match [JSON_ID, BLOOM_ID].into_iter().find(|known| known ^ id <= ENCODING_MASK) {
-        Some(known) if known == id => None,
-        Some(known) => {
-            Some(format!("{name} in encoding {encoding}; Larder reads only encoding {}", known & ENCODING_MASK))
-        }
-        None => Some(name),
+    let known = [JSON_ID, JSON_CBOR_ID, BLOOM_ID];
+    let of_type = known.iter().filter(|known| *known ^ id <= ENCODING_MASK);
+    let encodings: Vec<_> = of_type.map(|known| (known & ENCODING_MASK).to_string()).collect();
+    match encodings.join(" or ") {
+        _ if known.contains(&id) => None,
+        list if list.is_empty() => Some(name),
+        list => Some(format!("{name} in encoding {encoding}; Larder reads only encoding {list}")),
     }
 }
 
@@ -66,6 +68,7 @@ fn double(body: &mut Body<'_>) -> Result<f64, DumpError> {
 pub(crate) fn decode(body: &mut Body<'_>) -> Result<Object, DumpError> {
     let object = match body.length()? {
         JSON_ID => Object::Json(expect(body, MODULE_STRING)?.kept_string()?),
+        JSON_CBOR_ID => Object::Json(crate::cbor::to_text(&expect(body, MODULE_STRING)?.string()?, body)?),
         BLOOM_ID => Object::Bloom(decode_filter(body)?),
         _ => return Err(INVALID),
     };
