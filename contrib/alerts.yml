@@ -125,6 +125,12 @@ groups:
         annotations:
           finding: replication-interrupted
           summary: "The link from {{ $labels.instance }} to its Redis primary is down or paused. INFO REPLICATION says why"
+      - alert: LarderReplicatedKeysStale
+        expr: larder_health_findings{code="replicated-keys-stale"} > 0
+        for: 5m
+        annotations:
+          finding: replicated-keys-stale
+          summary: "Keys of {{ $labels.instance }} may differ from those of its Redis primary, and are not being fetched"
       - alert: LarderCheckpointFailing
         expr: larder_health_findings{code="checkpoint-failing"} > 0
         for: 15m

@@ -32,6 +32,7 @@ NAMES = [
     b"receipts",
     b"failover",
     b"wide-transactions",
+    b"redis-8",
 ]
 
 

@@ -83,7 +83,11 @@ class ScriptedPrimary:
                 if args[0] == b"PSYNC":
                     self._requests.put((peer, args[1:]))
                     return
-                peer.sendall(b"+OK\r\n")
+                peer.sendall(self.answer(peer, args))
+
+    def answer(self, peer: socket.socket, args: list[bytes]) -> bytes:
+        """Returns the reply to any command but PSYNC."""
+        return b"+OK\r\n"
 
     def accept(self) -> tuple[socket.socket, list[bytes]]:
         """Waits for a replica. Returns its socket and the arguments of its PSYNC."""

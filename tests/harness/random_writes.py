@@ -43,6 +43,8 @@ XGROUP DELCONSUMER $x $group $f; XGROUP DESTROY $x g2
 SET $s $v IFNE $v; DELEX $s IFNE $v; INCREX $c BYINT 2 PX $t; XDELEX $x DELREF IDS 1 $n-0; XDELEX $x ACKED IDS 1 $n-0
 XACKDEL $x $group ACKED IDS 2 $n-0 $n-0; XADD $x DELREF MAXLEN ~ $n LIMIT 9 * $f $v; XTRIM $x MAXLEN $n ACKED
 XREADGROUP GROUP $group $f CLAIM 0 COUNT 2 STREAMS $x >
+XNACK $x $group FAIL IDS 2 $n-0 $n-0; XNACK $x $group SILENT IDS 1 $n-0 FORCE; XADD $x IDMP $f $v * $f $v
+XADD $x IDMPAUTO $f MAXLEN ~ $n * $f $v; XCFGSET $x IDMP-MAXSIZE $n; XIDMPRECORD $x $f $v $n-0
 DEL $k; UNLINK $k; PEXPIRE $k $t; PEXPIRE $k $t; PEXPIRE $k $t LT; EXPIRE $k 9000 NX; PERSIST $k; PEXPIREAT $k 1
 RENAME $l $l; RENAMENX $h $h; COPY $z $z REPLACE; COPY $x $x DB $db; MOVE $k $db; SELECT $db; PUBLISH news $v
 """.strip()

@@ -70,7 +70,7 @@ def check_released_entries(client: Connection):
     """Entries released in Redis 8.8 stay pending, so they can still be claimed."""
     pending = client.call("XPENDING", "stream-5", "g", "-", "+", 10)
     owners = [(one[0], one[1]) for one in pending]
-    assert owners == [(b"5-1", b"xnack"), (b"5-3", b"ada")], str(owners)
+    assert owners == [(b"5-1", b""), (b"5-3", b"ada")], str(owners)
 
 
 def member_expiry(member: str, at_ms: int) -> bytes:

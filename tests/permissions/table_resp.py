@@ -94,7 +94,7 @@ TABLE = {
     """,
     WRITE: """
         APPEND str x; DECR num; DECRBY num 1; DELIFEQ num 1; DELIFVER str $version; GETDEL str; GETEX str EX 9000
-        GETSET str x; INCR num; INCRBY num 1; INCRBYFLOAT num 1; MSET other x str x; MSETEX 2 other x str x EX 9000
+        GETSET str x; INCR num; INCRBY num 1; INCRBYFLOAT num 1; INCREX num; MSET other x str x; MSETEX 2 other x str x EX 9000
         MSETNX others x new x; PSETEX str 9000000 x; SET str x; SET str x GET; SETEX str 9000 x; SETNX new x
         SETRANGE str 0 x; BITFIELD str SET u8 0 1; BITOP NOT other str; BITOP NOT str other; SETBIT str 0 1
         PFADD hll x; PFMERGE others hll; PFDEBUG|TODENSE hll
@@ -126,6 +126,7 @@ TABLE = {
         XGROUP|CREATE stream h 0; XGROUP|CREATECONSUMER stream g d; XGROUP|DELCONSUMER stream g c
         XGROUP|DESTROY stream g; XGROUP|SETID stream g 0; ~XREADGROUP GROUP g c STREAMS stream >; XSETID stream 9-9
         XTRIM stream MAXLEN 0; XDELEX stream DELREF IDS 1 1-1; XACKDEL stream g IDS 1 1-1
+        XNACK stream g FAIL IDS 1 1-1; XCFGSET stream IDMP-MAXSIZE 5; XIDMPRECORD stream p m 1-1
         MIGRATE 127.0.0.1 $port str 1 60000 AUTH2 admin $password
         DELEX str; DELEX num IFEQ 1; SET str x IFNE y
         ACKJOB $leased; DELJOB $job; DEQUEUE $job; ENQUEUE $dead; FASTACK $leased; NACK $leased

@@ -124,8 +124,8 @@ def test_replicaof_skips_auxiliary_data_and_names_an_unknown_encoding(server):
     commands = ["BF.RESERVE f 0.001 1 NONSCALING", "BF.ADD f a", "BF.ADD f b", "JSON.ARRAPPEND doc $.a 2"]
     with ScriptedPrimary() as primary:
         server.call("REPLICAOF", "127.0.0.1", primary.port)
-        primary.full_sync(snapshot(4))
-        assert "ReJSON-RL in encoding 4" in wait_for_state(server, "failed")["replicaof_error"]
+        primary.full_sync(snapshot(5))
+        assert "ReJSON-RL in encoding 5" in wait_for_state(server, "failed")["replicaof_error"]
         server.call("REPLICAOF", "127.0.0.1", primary.port)
         primary.full_sync(snapshot(3)).sendall(b"".join(encode(*command.split()) for command in commands))
         wait_until(lambda: server.call("JSON.GET", "doc") == b'{"a":[1,2]}', "the commands are applied")

@@ -1,6 +1,6 @@
 //! Exact decimal sums for `INCRBYFLOAT` and `HINCRBYFLOAT`: 10.5 + 0.1 is 10.6, not 10.59999999999999964.
 //!
-//! This is not a number type. It reads two texts, adds them and writes one; there is no other arithmetic.
+//! This is not a number type. It reads two texts, adds or compares them, and writes one.
 //!
 //! Redis adds in the platform's `long double` (64 bits of mantissa on x86-64, 113 on AArch64) and prints `%.17Lf`
 //! without trailing zeros. Binary noise is invisible only if it is beyond the seventeenth decimal. Here the sum is
@@ -66,6 +66,28 @@ impl Decimal {
     /// Whether this is a number and not an infinity.
     pub fn is_finite(&self) -> bool {
         self.magnitude != Magnitude::Infinite
+    }
+
+    /// The number with the other sign.
+    #[must_use]
+    pub fn negated(&self) -> Decimal {
+        Decimal { negative: !self.negative, magnitude: self.magnitude.clone() }
+    }
+
+    /// Whether this is less than `other`.
+    pub fn is_below(&self, other: &Decimal) -> bool {
+        fn order_of(number: &Decimal) -> (i8, (i32, &[u8])) {
+            let sign = if number.negative { -1 } else { 1 };
+            match &number.magnitude {
+                Magnitude::Infinite => (sign, (i32::MAX, &[])),
+                Magnitude::Finite { digits, .. } if digits.is_empty() => (0, (0, &[])),
+                Magnitude::Finite { digits, exponent } => (sign, (digits.len() as i32 + exponent, digits)),
+            }
+        }
+        match (order_of(self), order_of(other)) {
+            ((-1, own), (-1, others)) => others < own,
+            (own, others) => own < others,
+        }
     }
 
     /// The exact sum, or `None` when it would be infinite or not a number.

@@ -10,7 +10,7 @@ use crate::hash::ItemHash;
 use base::{Reader, Truncated};
 
 /// The size of all layers of a filter.
-pub const FILTER_BYTES_MAX: u64 = 512 << 20;
+pub const FILTER_BYTES_MAX: u64 = 2 << 30;
 /// The smallest error rate needs fewer hashes than this, and is reached after fewer layers.
 const HALVINGS_MAX: u32 = 1100;
 /// Sums of counts up to this fit a signed integer.

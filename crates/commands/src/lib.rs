@@ -6,9 +6,9 @@
 #![expect(clippy::unnecessary_wraps, reason = "handlers have one signature, whether or not they can refuse")]
 
 pub mod blobs;
-mod documents;
+pub mod documents;
 mod drawing;
-mod filters;
+pub mod filters;
 pub mod groups;
 pub mod hashes;
 mod hll;

@@ -48,5 +48,11 @@ pub const RDB_VERSION_CHECKS: &[Choice] = &[Choice::same("strict"), Choice::same
 /// When a script may catch a limit of the server.
 pub const CATCH_LIMITS: &[Choice] = &[Choice::same("before-write"), Choice::same("always"), Choice::same("never")];
 
+/// The versions of Redis that the server can report. The same as `engine::connection::hello::REDIS_VERSIONS`.
+pub const REDIS_VERSIONS: &[Choice] = &[Choice::same("7.2.4"), Choice::same("7.4.0"), Choice::same("8.8.0")];
+
+/// Whose results JSON commands have.
+pub const JSON_DIALECTS: &[Choice] = &[Choice::same("larder"), Choice::same("redis")];
+
 /// A flag that also accepts `off` and `on`. Its number is 0 or 1.
 pub const SWITCH: &[Choice] = &[Choice { larder: "no", redis: "off" }, Choice { larder: "yes", redis: "on" }];

@@ -131,6 +131,8 @@ macro_rules! readers {
 }
 
 readers! {
+    /// 1 for the dialect of Redis.
+    json_dialect: u8 = "json-dialect";
     /// Port for clients of the Redis protocol; 0 serves none.
     port: u16 = "port";
     /// Port for clients of the Redis protocol over TLS; 0 serves none.

@@ -18,6 +18,7 @@ mod cluster;
 mod health;
 mod kalavara;
 mod pages;
+mod redis;
 mod replica;
 mod s3;
 
@@ -47,9 +48,10 @@ const MONITORING: Setting = Setting {
 
 /// Every setting that has an effect.
 pub static SETTINGS: &[Setting] = &{
-    const PARTS: [&[Setting]; 7] = [
+    const PARTS: [&[Setting]; 8] = [
         NODE_SETTINGS,
         pages::SETTINGS,
+        redis::SETTINGS,
         health::SETTINGS,
         s3::SETTINGS,
         kalavara::SETTINGS,

@@ -2,9 +2,12 @@
 //!
 //! ```text
 //! row        configured:bytes [upstream]
-//! upstream   host:bytes port:varint flags:u8 [position]      flags: 1 may replace, 2 incomplete
+//! upstream   host:bytes port:varint flags:u8 [position [stale]]      flags: 1 may replace, 2 incomplete, 4 skipped an index
 //! position   id:bytes offset:varint db:u8
+//! stale      count:varint [exact_offset:varint]
 //! ```
+//! With the feature `redis-8`, each stale key has a row of its own. Its name is [`STALE_PREFIX`], `db:u8` and the key. Its value is an
+//! offset at which the key was exact, in decimal digits.
 //!
 //! Invariant: a position is written in the same journal record as the last write that it covers.
 
@@ -16,9 +19,12 @@ use node::Node;
 
 /// The name of the row. It has no version and is not sent to members with the other rows.
 pub const NAME: &[u8] = b"replicaof";
+/// The beginning of the rows that mark stale keys. It begins with [`NAME`].
+pub const STALE_PREFIX: &[u8] = b"replicaof:stale:";
 
 const MAY_REPLACE: u8 = 1;
 const INCOMPLETE: u8 = 2;
+const SKIPPED_INDEX: u8 = 4;
 
 /// The contents of the row.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -42,6 +48,19 @@ pub struct Upstream {
     pub is_incomplete: bool,
     /// Where a partial resync can continue.
     pub position: Option<StreamPosition>,
+    /// The primary has defined a search index.
+    pub has_skipped_index: bool,
+    /// The keys that may differ from the primary's.
+    pub stale: StaleCount,
+}
+
+/// A summary of the rows that mark stale keys.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct StaleCount {
+    /// Their number.
+    pub count: u64,
+    /// An offset at which all of them were exact. `None` if they cannot be fetched.
+    pub exact_offset: Option<u64>,
 }
 
 /// A position in the primary's stream of commands.
@@ -76,11 +95,20 @@ impl Row {
         let Some(upstream) = &self.upstream else { return out };
         put_bytes(&mut out, upstream.host.as_bytes());
         put_varint(&mut out, u64::from(upstream.port));
-        out.push(u8::from(upstream.may_replace) * MAY_REPLACE + u8::from(upstream.is_incomplete) * INCOMPLETE);
+        let flags = [
+            (upstream.may_replace, MAY_REPLACE),
+            (upstream.is_incomplete, INCOMPLETE),
+            (upstream.has_skipped_index, SKIPPED_INDEX),
+        ];
+        out.push(flags.iter().map(|(is_set, flag)| u8::from(*is_set) * flag).sum());
         if let Some(position) = &upstream.position {
             put_bytes(&mut out, position.id.as_bytes());
             put_varint(&mut out, position.offset);
             out.push(position.db.0);
+            if 0 < upstream.stale.count {
+                put_varint(&mut out, upstream.stale.count);
+                upstream.stale.exact_offset.into_iter().for_each(|offset| put_varint(&mut out, offset));
+            }
         }
         out
     }
@@ -101,7 +129,11 @@ impl Row {
             Some(StreamPosition { id, offset, db: (usize::from(db) < DB_COUNT).then_some(DbId(db)).ok_or(Truncated)? })
         };
         let (may_replace, is_incomplete) = (flags & MAY_REPLACE != 0, flags & INCOMPLETE != 0);
-        Ok(Row { configured, upstream: Some(Upstream { host, port, may_replace, is_incomplete, position }) })
+        let mut optional = || (!reader.is_empty()).then(|| reader.varint()).transpose();
+        let stale = StaleCount { count: optional()?.unwrap_or(0), exact_offset: optional()? };
+        let has_skipped_index = flags & SKIPPED_INDEX != 0;
+        let upstream = Upstream { host, port, may_replace, is_incomplete, position, has_skipped_index, stale };
+        Ok(Row { configured, upstream: Some(upstream) })
     }
 }
 
@@ -122,11 +154,23 @@ mod tests {
     #[test]
     fn the_layout_is_fixed() {
         let position = Some(StreamPosition { id: "id".to_owned(), offset: 300, db: DbId(3) });
-        let upstream = Upstream { host: "h".to_owned(), port: 7, may_replace: true, is_incomplete: false, position };
+        let upstream = Upstream {
+            host: "h".to_owned(),
+            port: 7,
+            may_replace: true,
+            is_incomplete: false,
+            position,
+            has_skipped_index: false,
+            stale: StaleCount::default(),
+        };
         let row = Row { configured: "h 7".to_owned(), upstream: Some(upstream) };
         let bytes = b"\x03h 7\x01h\x07\x01\x02id\xac\x02\x03";
         assert_eq!(row.encode(), bytes);
-        assert_eq!(Row::decode(bytes), Ok(row));
+        assert_eq!(Row::decode(bytes).as_ref(), Ok(&row));
+        let stale = StaleCount { count: 2, exact_offset: Some(9) };
+        let row = Row { upstream: row.upstream.map(|old| Upstream { has_skipped_index: true, stale, ..old }), ..row };
+        assert_eq!(row.encode(), b"\x03h 7\x01h\x07\x05\x02id\xac\x02\x03\x02\x09");
+        assert_eq!(Row::decode(&row.encode()), Ok(row));
         assert_eq!(Row::decode(b"\0"), Ok(Row::default()));
         assert_eq!(Row::decode(&bytes[..bytes.len() - 1]), Err(Truncated));
     }

@@ -221,6 +221,16 @@ pub trait Host: UndoMemory + Send + Sync {
         true
     }
 
+    /// Whether the feature `redis-8` is enabled.
+    fn has_redis_8(&self) -> bool {
+        true
+    }
+
+    /// Whether `json-dialect` is `redis`.
+    fn has_redis_dialect(&self) -> bool {
+        self.setting("json-dialect").is_some_and(|dialect| dialect == "redis")
+    }
+
     /// Whether the feature `shared-bodies` is enabled.
     fn has_shared_bodies(&self) -> bool {
         true

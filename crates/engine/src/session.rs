@@ -112,6 +112,8 @@ pub struct Session {
     pub imports: bool,
     /// The commands come from the primary that this server follows.
     pub is_primary: bool,
+    /// A command of the primary is refused if its result here may differ, as by the dialect of JSON.
+    pub is_exact: bool,
     /// Its writes are replicated, or move data that is already stored, so `database-bytes` does not refuse them.
     pub ignores_database_quota: bool,
     /// Counts the connection toward `user-connections`.
@@ -218,6 +220,7 @@ impl Session {
             no_touch: false,
             imports: false,
             is_primary: false,
+            is_exact: false,
             ignores_database_quota: false,
             slot: ConnectionSlot::default(),
             takes_slot_at_login: true,

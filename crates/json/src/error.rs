@@ -38,6 +38,8 @@ pub enum Error {
     TooCostly,
     /// The result of a calculation is not finite.
     NotFinite,
+    /// The result of a calculation does not fit an integer of Redis.
+    Overflow,
     /// A path that selects nothing does not name one place for a new value.
     NotSingular,
     /// An array has no such element.
@@ -54,6 +56,7 @@ impl fmt::Display for Error {
             Error::TooDeep => write!(f, "a JSON document may not be nested deeper than {DEPTH_MAX} levels"),
             Error::TooCostly => f.write_str("the JSON path needs too much work, or its result is too large"),
             Error::NotFinite => f.write_str("result is not a number"),
+            Error::Overflow => f.write_str("numeric overflow"),
             Error::NotSingular => f.write_str("wrong static path"),
             Error::NoSuchIndex => f.write_str("index out of bounds"),
         }

@@ -13,6 +13,7 @@
 //! Source: RFC 8259 (JSON), RFC 9535 (JSONPath), RFC 7396 (JSON Merge Patch).
 
 mod compare;
+mod dialect;
 mod document;
 mod edit;
 mod error;
@@ -23,6 +24,7 @@ mod path;
 mod string;
 
 pub use compare::is_identical;
+pub use dialect::Dialect;
 pub use document::{Document, Node, Type};
 pub use edit::{Edits, Splice, apply, outermost};
 pub use error::{DEPTH_MAX, DOCUMENT_BYTES_MAX, Error, RESULT_BYTES_MAX};

@@ -321,6 +321,7 @@ impl ValueChecksum {
                 let Some((name, group)) = stream.groups().nth(index) else {
                     let Counters { last_id: last, max_deleted_id: deleted, entries_added } = stream.counters();
                     _ = self.add(&[last.ms, last.seq, deleted.ms, deleted.seq, entries_added], &[]);
+                    stream.producers().into_iter().for_each(|producers| self.add_producers(producers));
                     return true;
                 };
                 let next = self.add_group(name, group, from);
@@ -328,6 +329,14 @@ impl ValueChecksum {
             }
         });
         false
+    }
+
+    fn add_producers(&mut self, producers: &crate::stream::Producers) {
+        let state = producers.state();
+        _ = self.add(&[state.window.seconds, state.window.count_max, state.added_count, state.duplicate_count], &[]);
+        for (name, entry) in producers.messages() {
+            _ = self.add(&[entry.ms, entry.seq], &[name.producer, name.message]);
+        }
     }
 
     /// Returns the first entry that was not added.

@@ -21,7 +21,7 @@
 //! collection would normally be deleted, losing its expiry and revision. So replay keeps such a key up to `until`, even
 //! if it is empty. At `until` it is exact and not empty, because the key existed when the last piece was written.
 //!
-//! *Streams.* Groups, pending entries and counters are written as of the first piece, and so are entries up to the last
+//! *Streams.* Groups, producers and counters are written as of the first piece, and so are entries up to the last
 //! id at that time. Replay adds later entries, with the blocks that they opened. A replayed deletion updates the
 //! largest deleted id, even if its entry is already gone.
 //!
@@ -196,7 +196,7 @@ impl Partition {
     /// Appends the next piece of the value that was started in `db`. Anything but [`Piece::More`] is the end.
     ///
     /// # Cost
-    /// Bounded by `limits`, with two exceptions: an element is never split, and all groups of a stream are one piece.
+    /// Bounded by `limits`, with two exceptions: an element is never split, and the groups and producers of a stream are one piece.
     pub fn next_piece(&mut self, db: u8, limits: &PieceLimits, out: &mut Vec<u8>) -> Piece {
         let Some(mut pending) = self.dbs[usize::from(db)].in_pieces.take() else { return Piece::Aborted };
         let place = self.index(db).find(pending.hash, &pending.key).expect("a key that goes takes its row along");
@@ -213,6 +213,7 @@ impl Partition {
             (Value::Stream(stream), Next::Stream { from, is_first, counters }) => {
                 if std::mem::take(is_first) {
                     put_groups(stream, out);
+                    put_producers(stream, out);
                 }
                 put_stream(stream, from, *counters, limits, out)
             }
@@ -397,6 +398,14 @@ fn put_groups(stream: &Stream, out: &mut Vec<u8>) {
             let held: Vec<_> = pending.map(|one| (one.id, one.delivered_at, one.delivery_count)).collect();
             stream_effects::put_stream_claim(out, 0, NAMELESS, who, &held);
         }
+    }
+}
+
+fn put_producers(stream: &Stream, out: &mut Vec<u8>) {
+    let Some(producers) = stream.producers() else { return };
+    stream_effects::put_stream_producers(out, 0, NAMELESS, producers.state());
+    for (name, entry) in producers.messages() {
+        stream_effects::put_stream_message(out, 0, NAMELESS, name, Some(entry));
     }
 }
 

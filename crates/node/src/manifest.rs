@@ -87,6 +87,8 @@ negotiated_features! {
     FAILOVER = 25, "failover";
     /// Transactions across shards lock single keys, may include the blobs of shard 0, and run scripts with undeclared keys.
     WIDE_TRANSACTIONS = 26, "wide-transactions";
+    /// Streams may have idempotent producers, and a replica of Redis may mark keys as stale.
+    REDIS_8 = 27, "redis-8";
 }
 
 const _: () = assert!(

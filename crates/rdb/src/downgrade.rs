@@ -11,6 +11,8 @@
 use crate::decode::{REDIS_EXPIRE_MS_MAX, decode_dump_within};
 use crate::encode::encode_dump;
 use crate::format::{Encoding, VERSION_REDIS_7_2, VERSION_REDIS_7_4, Versions, put_payload};
+use crate::format::{VERSION_REDIS_8_6, VERSION_REDIS_8_8, VERSIONS_VALKEY};
+use crate::object::{NO_CONSUMER, StreamConsumer, StreamState};
 use crate::string::{put_length, put_string};
 use crate::{DumpError, HashField, Object};
 use base::TimeMs;
@@ -22,6 +24,10 @@ pub enum Attribute {
     FieldExpiry,
     /// When a stream consumer last received an entry. Readers use the time of its last command instead.
     ConsumerActiveTime,
+    /// The messages by which a stream recognizes duplicates of idempotent producers.
+    Producers,
+    /// That a pending entry belongs to no consumer. It is pending with the consumer `xnack` instead.
+    Release,
 }
 
 /// A value in an older version.
@@ -33,7 +39,7 @@ pub struct Downgraded {
     pub dropped: Option<Attribute>,
 }
 
-/// Rewrites `payload` for a reader of `version_max`, which is at least 10 and less than the payload's version.
+/// Rewrites `payload` for a reader of `version_max`, which is at least 10 and cannot read the payload.
 ///
 /// Fields that expired before `now` are removed, because without their expiry time they would exist again. Returns
 /// `None` if no field remains.
@@ -60,17 +66,36 @@ pub fn downgrade(payload: &[u8], version_max: u16, now: TimeMs) -> Result<Option
                 return Ok(Some(Downgraded { payload, dropped }));
             }
         }
-        Object::Stream(stream) if version_max < VERSION_REDIS_7_2 => {
-            for consumer in stream.state.groups.iter_mut().flat_map(|group| &mut group.consumers) {
-                if consumer.active_at.replace(consumer.seen_at) != Some(consumer.seen_at) {
-                    dropped = Some(Attribute::ConsumerActiveTime);
-                }
-            }
-        }
+        Object::Stream(stream) => dropped = downgrade_stream(&mut stream.state, version_max),
         _ => {}
     }
     encode_dump(&object, &mut payload);
     Ok(Some(Downgraded { payload, dropped }))
+}
+
+/// Returns the most important loss.
+fn downgrade_stream(state: &mut StreamState, version_max: u16) -> Option<Attribute> {
+    let lacks = |version| version_max < version || VERSIONS_VALKEY.contains(&version_max);
+    let mut dropped = None;
+    if version_max < VERSION_REDIS_7_2 {
+        for consumer in state.groups.iter_mut().flat_map(|group| &mut group.consumers) {
+            if consumer.active_at.replace(consumer.seen_at) != Some(consumer.seen_at) {
+                dropped = Some(Attribute::ConsumerActiveTime);
+            }
+        }
+    }
+    for group in state.groups.iter_mut().filter(|_| lacks(VERSION_REDIS_8_8)) {
+        let Some(at) = group.consumers.iter().position(|consumer| consumer.name == NO_CONSUMER) else { continue };
+        let released = StreamConsumer { name: b"xnack".to_vec(), ..group.consumers.remove(at) };
+        if let Some(same) = group.consumers.iter_mut().find(|consumer| consumer.name == released.name) {
+            same.pending.extend(released.pending);
+            same.pending.sort_unstable_by_key(|entry| entry.id);
+        } else {
+            group.consumers.push(released);
+        }
+        dropped = Some(Attribute::Release);
+    }
+    state.producers.take_if(|_| lacks(VERSION_REDIS_8_6)).map(|_| Attribute::Producers).or(dropped)
 }
 
 /// Redis 7.4: `earliest:i64 count (ttl name value)…`. `ttl` is 0 for no expiry, otherwise 1 more than the time after

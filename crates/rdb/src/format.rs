@@ -19,6 +19,8 @@ pub(crate) const VERSIONS_REDIS: RangeInclusive<u16> = 1..=17;
 /// Versions of Valkey since it has its own. 9.0 and 9.1 write 80, 9.2 writes 81.
 pub(crate) const VERSIONS_VALKEY: RangeInclusive<u16> = 80..=81;
 const VERSION_VALKEY_9_0: u16 = 80;
+pub(crate) const VERSION_REDIS_8_8: u16 = 14;
+pub(crate) const VERSION_REDIS_8_6: u16 = 13;
 pub(crate) const VERSION_REDIS_7_4: u16 = 12;
 pub(crate) const VERSION_REDIS_7_2: u16 = 11;
 pub(crate) const VERSION_REDIS_7_0: u16 = 10;
@@ -157,6 +159,8 @@ impl Encoding {
         match self {
             Encoding::HashExpiring => VERSION_VALKEY_9_0,
             Encoding::HashMetadata => VERSION_REDIS_7_4,
+            Encoding::StreamV5 => VERSION_REDIS_8_8,
+            Encoding::StreamV4 => VERSION_REDIS_8_6,
             Encoding::StreamV3 => VERSION_REDIS_7_2,
             _ => VERSION_REDIS_7_0,
         }

@@ -63,6 +63,7 @@ pub use functions::{decode_functions, dump_functions};
 pub use join::Joined;
 pub use module::{dump_bloom, dump_json};
 pub use object::{
-    Extras, HashField, Object, Stream, StreamConsumer, StreamEntry, StreamGroup, StreamId, StreamPending, StreamState,
+    Extras, HashField, NO_CONSUMER, Object, Stream, StreamConsumer, StreamEntry, StreamGroup, StreamId, StreamMessage,
+    StreamPending, StreamProducers, StreamState, WINDOW_DEFAULT,
 };
 pub use stream_encode::dump_stream;

@@ -47,8 +47,6 @@ impl Object {
 pub struct Extras {
     /// Members of a set that expire, and when.
     pub member_expiries: Vec<(Vec<u8>, TimeMs)>,
-    /// Number of ids by which a stream recognises entries that a producer sends again.
-    pub producer_id_count: u64,
 }
 
 /// The id of a stream entry, ordered by time first.
@@ -107,7 +105,33 @@ pub struct StreamState {
     pub entries_added: u64,
     /// Consumer groups, each name once.
     pub groups: Vec<StreamGroup>,
+    /// `None` if the stream has the default window, and has never had an idempotent producer.
+    pub producers: Option<StreamProducers>,
 }
+
+/// By default, a stream recognizes this many messages of each producer, for as many seconds.
+pub const WINDOW_DEFAULT: u64 = 100;
+
+/// The name of the consumer that holds the pending entries which belong to no consumer, after XNACK. Part of the disk format.
+pub const NO_CONSUMER: &[u8] = b"\xff\0no consumer";
+
+/// What a stream remembers of its idempotent producers.
+#[derive(Clone, Debug, PartialEq)]
+pub struct StreamProducers {
+    /// How long a message is recognized.
+    pub seconds: u64,
+    /// How many messages of each producer are recognized.
+    pub count_max: u64,
+    /// The messages that were ever remembered.
+    pub added_count: u64,
+    /// The messages that were ever recognized.
+    pub duplicate_count: u64,
+    /// The name of each producer, and its messages from the oldest on.
+    pub messages: Vec<(Vec<u8>, Vec<StreamMessage>)>,
+}
+
+/// The ID that a producer gave a message, and the entry that it became.
+pub type StreamMessage = (Vec<u8>, StreamId);
 
 /// A consumer group.
 #[derive(Clone, Debug, PartialEq)]

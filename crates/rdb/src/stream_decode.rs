@@ -23,6 +23,7 @@ use crate::DumpError;
 use crate::body::Body;
 use crate::decode::refuse_duplicates;
 use crate::listpack::ListpackReader;
+use crate::object::{NO_CONSUMER, StreamProducers, WINDOW_DEFAULT};
 use crate::object::{Span, Stream, StreamConsumer, StreamEntry, StreamGroup, StreamId, StreamPending, StreamState};
 use base::TimeMs;
 use std::sync::Arc;
@@ -38,9 +39,6 @@ pub(crate) const UNKNOWN: i64 = -1;
 
 const BROKEN: DumpError = DumpError::BadFormat("stream node is malformed");
 const DISORDER: DumpError = DumpError::BadFormat("stream entries are not in order");
-/// Holds a group's pending entries that were taken from their consumers (XNACK) and belong to no other consumer yet.
-const CONSUMER_OF_RELEASED: &[u8] = b"xnack";
-
 const BAD_PENDING: DumpError = DumpError::BadFormat("pending entry has no consumer, or two");
 
 /// The versions of the format. Each has everything of the one before.
@@ -71,6 +69,7 @@ pub(crate) fn stream(body: &mut Body<'_>, form: StreamForm) -> Result<Stream, Du
         max_deleted_id: StreamId::default(),
         entries_added: body.entries.count,
         groups: Vec::new(),
+        producers: None,
     };
     if StreamForm::V2 <= form {
         id(body)?; // The first id. The entries are more reliable.
@@ -84,24 +83,19 @@ pub(crate) fn stream(body: &mut Body<'_>, form: StreamForm) -> Result<Stream, Du
     stream.state.groups = body.counted(|body| group(body, form, &stream))?;
     refuse_duplicates(stream.state.groups.iter().map(|group| group.name.as_slice()))?;
     if StreamForm::V4 <= form {
-        producers(body)?;
+        stream.state.producers = producers(body)?;
     }
     Ok(stream)
 }
 
-/// Ids by which a server recognises entries that a producer sends again. They are only counted.
-fn producers(body: &mut Body<'_>) -> Result<(), DumpError> {
-    let (_seconds, _count_max) = (body.length()?, body.length()?);
-    for _ in 0..body.length()? {
-        body.string()?;
-        for _ in 0..body.length()? {
-            body.string()?;
-            id(body)?;
-            body.extras.producer_id_count += 1;
-        }
-    }
-    let (_added, _repeated) = (body.length()?, body.length()?);
-    Ok(())
+fn producers(body: &mut Body<'_>) -> Result<Option<StreamProducers>, DumpError> {
+    let (seconds, count_max) = (body.length()?, body.length()?);
+    let message = |body: &mut Body<'_>| Ok((body.kept_string()?, id(body)?));
+    let messages = body.counted(|body| Ok((body.kept_string()?, body.counted(message)?)))?;
+    refuse_duplicates(messages.iter().map(|(producer, _)| producer.as_slice()))?;
+    let (added_count, duplicate_count) = (body.length()?, body.length()?);
+    let is_unused = [seconds, count_max] == [WINDOW_DEFAULT; 2] && added_count == 0 && messages.is_empty();
+    Ok((!is_unused).then_some(StreamProducers { seconds, count_max, added_count, duplicate_count, messages }))
 }
 
 fn id(body: &mut Body<'_>) -> Result<StreamId, DumpError> {
@@ -217,28 +211,16 @@ fn group(body: &mut Body<'_>, form: StreamForm, stream: &Stream) -> Result<Strea
     let mut pending = pending(body)?;
     let mut consumers = body.counted(|body| consumer(body, form, &mut pending))?;
     if StreamForm::V5 <= form {
-        let released = body.counted(|body| claim(&mut pending, raw_id(body)?))?;
-        give_released(&mut consumers, released);
+        let mut pending = body.counted(|body| claim(&mut pending, raw_id(body)?))?;
+        pending.sort_unstable_by_key(|entry| entry.id);
+        let released = StreamConsumer { name: NO_CONSUMER.to_vec(), seen_at: TimeMs(0), active_at: None, pending };
+        consumers.extend(Some(released).filter(|released| !released.pending.is_empty()));
     }
     refuse_duplicates(consumers.iter().map(|consumer| consumer.name.as_slice()))?;
     if pending.iter().any(|(_, owner)| *owner == Owner::Nobody) {
         return Err(BAD_PENDING);
     }
     Ok(StreamGroup { name, last_id, entries_read, consumers })
-}
-
-fn give_released(consumers: &mut Vec<StreamConsumer>, released: Vec<StreamPending>) {
-    if released.is_empty() {
-        return;
-    }
-    let at = consumers.iter().position(|consumer| consumer.name == CONSUMER_OF_RELEASED).unwrap_or_else(|| {
-        let (name, seen_at) = (CONSUMER_OF_RELEASED.to_vec(), TimeMs(0));
-        consumers.push(StreamConsumer { name, seen_at, active_at: None, pending: Vec::new() });
-        consumers.len() - 1
-    });
-    let pending = &mut consumers[at].pending;
-    pending.extend(released);
-    pending.sort_unstable_by_key(|entry| entry.id);
 }
 
 fn entries_read(body: &mut Body<'_>) -> Result<Option<u64>, DumpError> {

@@ -1,11 +1,12 @@
 //! Writes the payloads of streams. `stream_decode` describes the layout.
 //!
 //! Uses the second form (Redis 7.0), or the third (7.2) if a consumer's last command and last delivery were at
-//! different times. Nodes have the sizes that Redis uses by default. Each node has the field names of its first entry.
+//! different times. Idempotent producers need the fourth (8.6), and entries without a consumer the fifth (8.8). Nodes have the sizes that Redis uses by default. Each node has the field names of its first entry.
 
 use crate::encode::put_length_before;
 use crate::format::{Encoding, put_payload};
 use crate::listpack::ListpackWriter;
+use crate::object::{NO_CONSUMER, StreamProducers, WINDOW_DEFAULT};
 use crate::object::{Span, StreamConsumer, StreamGroup, StreamId, StreamPending, StreamState};
 use crate::stream_decode::{ENTRY_ELEMENTS, FLAG_SAME_NAMES, StreamForm, UNKNOWN};
 use crate::string::{put_length, put_string};
@@ -48,12 +49,37 @@ pub(crate) fn put_state(out: &mut Vec<u8>, span: Span, state: &StreamState) {
     put_length(out, state.groups.len() as u64);
     let (_, form) = form_of(state);
     state.groups.iter().for_each(|group| put_group(out, group, form));
+    if StreamForm::V4 <= form {
+        let (seconds, count_max, messages) = (WINDOW_DEFAULT, WINDOW_DEFAULT, Vec::new());
+        let unused = StreamProducers { seconds, count_max, added_count: 0, duplicate_count: 0, messages };
+        put_producers(out, state.producers.as_ref().unwrap_or(&unused));
+    }
+}
+
+fn put_producers(out: &mut Vec<u8>, producers: &StreamProducers) {
+    put_length(out, producers.seconds);
+    put_length(out, producers.count_max);
+    put_length(out, producers.messages.len() as u64);
+    for (producer, messages) in &producers.messages {
+        put_string(out, producer);
+        put_length(out, messages.len() as u64);
+        for (message, entry) in messages {
+            put_string(out, message);
+            put_id(out, *entry);
+        }
+    }
+    put_length(out, producers.added_count);
+    put_length(out, producers.duplicate_count);
 }
 
 /// The oldest form that holds the state.
 fn form_of(state: &StreamState) -> (Encoding, StreamForm) {
     let mut consumers = state.groups.iter().flat_map(|group| &group.consumers);
-    if consumers.all(|consumer| consumer.active_at == Some(consumer.seen_at)) {
+    if consumers.clone().any(|consumer| consumer.name == NO_CONSUMER) {
+        (Encoding::StreamV5, StreamForm::V5)
+    } else if state.producers.is_some() {
+        (Encoding::StreamV4, StreamForm::V4)
+    } else if consumers.all(|consumer| consumer.active_at == Some(consumer.seen_at)) {
         (Encoding::StreamV2, StreamForm::V2)
     } else {
         (Encoding::StreamV3, StreamForm::V3)
@@ -177,8 +203,14 @@ fn put_group(out: &mut Vec<u8>, group: &StreamGroup, form: StreamForm) {
     put_id(out, group.last_id);
     put_length(out, group.entries_read.unwrap_or(UNKNOWN as u64));
     put_group_pending(out, group);
-    put_length(out, group.consumers.len() as u64);
-    group.consumers.iter().for_each(|consumer| put_consumer(out, consumer, form));
+    let (released, named): (Vec<_>, Vec<_>) = group.consumers.iter().partition(|one| one.name == NO_CONSUMER);
+    put_length(out, named.len() as u64);
+    for consumer in named {
+        put_consumer(out, consumer, form);
+    }
+    if StreamForm::V5 <= form {
+        put_ids(out, released.first().map_or(&[], |consumer| &consumer.pending));
+    }
 }
 
 /// The group's own list: what is pending with any consumer, ascending by id.
@@ -200,8 +232,14 @@ fn put_consumer(out: &mut Vec<u8>, consumer: &StreamConsumer, form: StreamForm) 
     if StreamForm::V3 <= form {
         out.extend_from_slice(&consumer.active_at.map_or(UNKNOWN, |at| at.0).to_le_bytes());
     }
-    put_length(out, consumer.pending.len() as u64);
-    consumer.pending.iter().for_each(|entry| put_raw_id(out, entry.id));
+    put_ids(out, &consumer.pending);
+}
+
+fn put_ids(out: &mut Vec<u8>, pending: &[StreamPending]) {
+    put_length(out, pending.len() as u64);
+    for entry in pending {
+        put_raw_id(out, entry.id);
+    }
 }
 
 const _: () = assert!(RAW_ID_BYTES == size_of::<StreamId>(), "a raw id is two 64-bit words");

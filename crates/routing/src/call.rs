@@ -50,6 +50,9 @@ const HAS_SUBSCRIPTIONS: u64 = 1 << 29;
 const MAY_STRAY: u64 = 1 << 28;
 const IS_PRIMARY: u64 = 1 << 30;
 
+/// The flag of [`Call::is_exact`]. It needs the feature `redis-8`.
+const IS_EXACT: u64 = 1 << 31;
+
 /// The flag of [`Call::ignores_quota`].
 const IGNORES_QUOTA: u64 = 1 << 8;
 
@@ -158,6 +161,8 @@ pub struct Call {
     pub may_stray: bool,
     /// See [`Session::is_primary`](engine::Session::is_primary).
     pub is_primary: bool,
+    /// See [`Session::is_exact`](engine::Session::is_exact).
+    pub is_exact: bool,
     /// It may wait for a key. This is not sent.
     pub may_block: bool,
     /// It may write, and its receipts would show whether it has. This is not sent: the caller adds a [ticket](crate::ticket).
@@ -301,6 +306,7 @@ impl Call {
             (DEBUGS, self.debugs),
             (MAY_STRAY, self.may_stray),
             (IS_PRIMARY, self.is_primary),
+            (IS_EXACT, self.is_exact),
             (HAS_S3_REQUEST, self.s3_request.is_some()),
             (HAS_STEP, self.step.is_some()),
             (HAS_SUBSCRIPTIONS, self.subscriptions.is_some()),
@@ -396,6 +402,7 @@ impl Call {
             debugs: flags & DEBUGS != 0,
             may_stray: flags & MAY_STRAY != 0,
             is_primary: flags & IS_PRIMARY != 0,
+            is_exact: flags & IS_EXACT != 0,
             may_block: false,
             leaves_receipts: false,
             is_repeatable: false,

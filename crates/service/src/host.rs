@@ -39,7 +39,7 @@ impl Server {
 
     /// Applies a changed setting that has no hook.
     pub(crate) fn setting_changed(&self, name: &str) {
-        if name == "lua-enable-insecure-api" {
+        if matches!(name, "lua-enable-insecure-api" | "redis-version") {
             self.main().scripts.renew();
             self.shards().other_servers().iter().for_each(|server| server.scripts.renew());
         }
@@ -352,6 +352,14 @@ impl Host for Server {
 
     fn spare_memory_bytes(&self) -> u64 {
         crate::memory::page_read_bytes_max(self)
+    }
+
+    fn has_redis_8(&self) -> bool {
+        self.main().node.features.is_enabled(node::manifest::Features::REDIS_8)
+    }
+
+    fn has_redis_dialect(&self) -> bool {
+        self.settings.json_dialect() != 0
     }
 
     fn has_json_bloom(&self) -> bool {

@@ -5,11 +5,12 @@
 //!
 //! Invariant: a command computes all of its splices before it changes the key.
 
+use super::portable;
 use engine::call::{Call, Flow};
 use engine::error::Error;
 use engine::modules::ensure_enabled;
 use engine::refuse;
-use json::{Document, Edits, Node, Number, Path, Splice, Type};
+use json::{Dialect, Document, Edits, Node, Normalized, Number, Path, Splice, Type};
 use keyspace::{Event, Kind};
 use std::collections::BTreeSet;
 use wire::reply::Reply;
@@ -20,6 +21,19 @@ const WHOLE_BYTES_MAX: usize = 4 << 10;
 const SPLICE_FRAME_BYTES: usize = 12;
 
 pub(super) const NO_KEY: Error = Error::text("ERR could not perform this operation on a key that doesn't exist");
+
+/// The dialect of the setting `json-dialect`. It does not apply to the commands of a primary.
+pub(super) fn dialect(call: &Call<'_>) -> Dialect {
+    if call.host.has_redis_dialect() && !call.session.is_primary { Dialect::Redis } else { Dialect::Larder }
+}
+
+pub(super) fn parse_path(call: &Call<'_>, text: &[u8]) -> Result<Path, Error> {
+    Ok(Path::parse(text)?.in_dialect(dialect(call)))
+}
+
+pub(super) fn parse_value(call: &Call<'_>, text: &[u8]) -> Result<Normalized, Error> {
+    Ok(json::normalize(text)?.spelled_in(dialect(call))?)
+}
 
 /// The path after the key, in a command with at most `count_max` arguments. The default is the root.
 pub(super) fn optional_path<'c>(call: &Call<'c>, count_max: usize) -> Result<&'c [u8], Error> {
@@ -44,12 +58,18 @@ fn kind_name(kind: Type) -> &'static str {
 }
 
 /// As JSON.TYPE spells it.
-pub(super) fn type_name(node: Node<'_>) -> &'static str {
-    if node.number().and_then(Number::to_i64).is_some() { "integer" } else { kind_name(node.kind()) }
+pub(super) fn type_name(node: Node<'_>, dialect: Dialect) -> &'static str {
+    let is_integer =
+        |number: Number| number.to_i64().is_some() || (dialect == Dialect::Redis && number.is_redis_integer());
+    if node.number().is_some_and(is_integer) { "integer" } else { kind_name(node.kind()) }
 }
 
 fn wrong_type(expected: Type, found: Node<'_>) -> Error {
-    refuse!("WRONGTYPE wrong type of path value - expected {} but found {}", kind_name(expected), type_name(found))
+    refuse!(
+        "WRONGTYPE wrong type of path value - expected {} but found {}",
+        kind_name(expected),
+        type_name(found, Dialect::Larder)
+    )
 }
 
 /// What may be absent for a read with a legacy path. The reply is then null.
@@ -68,7 +88,7 @@ pub(super) fn read_each(
     may_lack: MayLack,
     put: impl Fn(&mut Reply<'_>, Node<'_>) -> Result<(), Error>,
 ) -> Result<Flow, Error> {
-    let (path, reply) = (Path::parse(path_text)?, &mut call.reply);
+    let (path, reply) = (parse_path(call, path_text)?, &mut call.reply);
     let text = call.tx.document(call.args.at(1))?;
     if text.is_none() && path.is_legacy() && may_lack != MayLack::Nothing {
         reply.null();
@@ -130,11 +150,14 @@ pub(super) fn change_each<T>(
     path_text: &[u8],
     kind: Type,
     event: &'static str,
-    change: impl Fn(&mut Edits<'_>, Node<'_>) -> Result<T, json::Error>,
+    change: impl Fn(&mut Edits<'_>, Node<'_>) -> Result<T, Error>,
 ) -> Result<Results<T>, Error> {
-    let (key, path) = (call.arg(1), Path::parse(path_text)?);
+    let (key, path) = (call.arg(1), parse_path(call, path_text)?);
     let document = Document::new(call.tx.document(key)?.ok_or(NO_KEY)?);
     let (mut nodes, mut edits, mut seen) = (path.select(&document)?, Edits::new(&document), BTreeSet::new());
+    if call.session.is_exact {
+        portable::ensure_selection(&path, &nodes)?;
+    }
     if !nodes.is_sorted_by(|one, next| one.start() < next.start()) {
         nodes.retain(|node| seen.insert(node.start()));
     }

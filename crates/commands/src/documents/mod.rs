@@ -8,6 +8,8 @@
 //! | `write.rs` | SET, MSET, MERGE, DEL, CLEAR |
 //! | `scalars.rs` | NUMINCRBY, STRAPPEND, TOGGLE |
 //! | `arrays.rs` | ARRAPPEND, ARRINDEX, ARRINSERT, ARRPOP, ARRTRIM |
+//! | `format.rs` | the option FORMAT |
+//! | `portable.rs` | which commands of a primary a replica may repeat |
 //!
 //! Deliberately not here: JSON and paths (the crate `json`).
 //!
@@ -15,10 +17,15 @@
 
 mod access;
 mod arrays;
+mod format;
+mod portable;
 mod read;
 mod rows;
 mod scalars;
 mod write;
+
+pub(crate) use portable::INEXACT;
+pub use portable::is_portable;
 
 use engine::spec::Spec;
 

@@ -1,6 +1,9 @@
 //! Commands that read JSON documents.
 
-use super::access::{MayLack, fetch_all, no_path, optional_path, put_number, read_each, type_name};
+use super::access::{
+    MayLack, dialect, fetch_all, no_path, optional_path, parse_path, put_number, read_each, type_name,
+};
+use super::format::{Expansion, ensure_resp3, is_format};
 use crate::repetition::RepetitionGuard;
 use engine::call::{Call, Flow};
 use engine::error::Error;
@@ -38,21 +41,49 @@ fn selected_by_path(document: &Document<'_>, paths: &[(&[u8], Path)]) -> Result<
     Ok(out)
 }
 
+/// Replies with an array of the selected values for each path.
+fn put_expanded(
+    reply: &mut Reply<'_>,
+    document: &Document<'_>,
+    paths: &[(&[u8], Path)],
+    expansion: Expansion,
+) -> Result<Flow, Error> {
+    let mut left_bytes = RESULT_BYTES_MAX;
+    reply.array(paths.len());
+    for (_, path) in paths {
+        let nodes = path.select(document)?;
+        reply.array(nodes.len());
+        for node in nodes {
+            left_bytes = left_bytes.checked_sub(node.text().len()).ok_or(json::Error::TooCostly)?;
+            expansion.put(reply, node);
+        }
+    }
+    Ok(Flow::Done)
+}
+
 /// JSON.GET
 pub(super) fn get(call: &mut Call<'_>) -> Result<Flow, Error> {
     /// A parsed path is many times larger than its text.
     const PATHS_BYTES_MAX: usize = 1 << 20;
     let (mut layout, mut paths, mut paths_bytes) = (Layout::default(), Vec::new(), 0);
-    let mut args = call.args.iter().skip(2);
+    let (mut args, mut expansion) = (call.args.iter().skip(2).peekable(), None);
     while let Some(arg) = args.next() {
         let options = [("INDENT", &mut layout.indent), ("NEWLINE", &mut layout.newline), ("SPACE", &mut layout.space)];
         match options.into_iter().find(|(name, _)| arg.eq_ignore_ascii_case(name.as_bytes())) {
             Some((_, option)) => *option = args.next().ok_or(Error::Syntax)?,
             None if arg.eq_ignore_ascii_case(b"NOESCAPE") => {}
+            None if arg.eq_ignore_ascii_case(b"FORMAT") && args.peek().is_some_and(|word| is_format(word)) => {
+                expansion = Expansion::parse(args.next().unwrap_or_default(), b"STRING")?;
+                // Redis ignores the option in RESP2 if it follows a path.
+                match ensure_resp3(&call.reply) {
+                    Err(_) if !paths.is_empty() => expansion = None,
+                    checked => checked?,
+                }
+            }
             None if PATHS_BYTES_MAX < paths_bytes => return Err(json::Error::TooCostly.into()),
             None => {
                 paths_bytes += arg.len();
-                paths.push((arg, Path::parse(arg)?));
+                paths.push((arg, parse_path(call, arg)?));
             }
         }
     }
@@ -60,6 +91,12 @@ pub(super) fn get(call: &mut Call<'_>) -> Result<Flow, Error> {
         call.reply.null();
         return Ok(Flow::Done);
     };
+    if let Some(expansion) = expansion {
+        if paths.is_empty() {
+            paths.push((b"$", Path::parse(b"$")?));
+        }
+        return put_expanded(&mut call.reply, &document, &paths, expansion);
+    }
     let text = match &paths[..] {
         [] => document.root().text().into(),
         [(text, path)] => selected(&document, path, path.is_legacy())?.ok_or_else(|| no_path(text))?,
@@ -71,7 +108,7 @@ pub(super) fn get(call: &mut Call<'_>) -> Result<Flow, Error> {
 
 /// JSON.GETVER
 pub(super) fn getver(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let (key, path) = (call.arg(1), Path::parse(optional_path(call, 3)?)?);
+    let (key, path) = (call.arg(1), parse_path(call, optional_path(call, 3)?)?);
     let version = call.tx.peek(key).map_or(0, |found| call.tx.entry(found).version().0);
     let document = call.tx.document(key)?.map(Document::new);
     match document.as_ref().map_or(Ok(None), |document| selected(document, &path, path.is_singular()))? {
@@ -88,7 +125,7 @@ pub(super) fn getver(call: &mut Call<'_>) -> Result<Flow, Error> {
 /// JSON.MGET
 pub(super) fn mget(call: &mut Call<'_>) -> Result<Flow, Error> {
     let (args, last) = (call.args, call.arg_count() - 1);
-    let (keys, path) = (|| (1..last).map(|index| args.at(index)), Path::parse(args.at(last))?);
+    let (keys, path) = (|| (1..last).map(|index| args.at(index)), parse_path(call, args.at(last))?);
     fetch_all(call, keys())?;
     call.reply.array(last - 1);
     let (mut guard, mut excess) = (RepetitionGuard::new(&call.reply), 0);
@@ -108,7 +145,12 @@ pub(super) fn mget(call: &mut Call<'_>) -> Result<Flow, Error> {
 }
 
 /// Replies with what `put` writes for values of any type. Returns false, without a reply, if a legacy path selects nothing.
-fn describe(reply: &mut Reply<'_>, text: &[u8], path: &Path, put: fn(&mut Reply<'_>, Node<'_>)) -> Result<bool, Error> {
+fn describe(
+    reply: &mut Reply<'_>,
+    text: &[u8],
+    path: &Path,
+    put: impl Fn(&mut Reply<'_>, Node<'_>),
+) -> Result<bool, Error> {
     let document = Document::new(text);
     let mut nodes = path.select(&document)?;
     if path.is_legacy() {
@@ -124,11 +166,11 @@ fn describe(reply: &mut Reply<'_>, text: &[u8], path: &Path, put: fn(&mut Reply<
 
 /// JSON.TYPE
 pub(super) fn type_of(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let (path, reply) = (Path::parse(optional_path(call, 3)?)?, &mut call.reply);
+    let (dialect, path, reply) = (dialect(call), parse_path(call, optional_path(call, 3)?)?, &mut call.reply);
     if reply.protocol() == Protocol::Resp3 {
         reply.array(1);
     }
-    let put = |text| describe(reply, text, &path, |reply, node| reply.bulk(type_name(node).as_bytes()));
+    let put = |text| describe(reply, text, &path, |reply, node| reply.bulk(type_name(node, dialect).as_bytes()));
     if !call.tx.document(call.args.at(1))?.map_or(Ok(false), put)? {
         reply.null();
     }
@@ -138,8 +180,9 @@ pub(super) fn type_of(call: &mut Call<'_>) -> Result<Flow, Error> {
 /// JSON.RESP
 pub(super) fn resp(call: &mut Call<'_>) -> Result<Flow, Error> {
     let path = optional_path(call, 3)?;
+    let parsed = parse_path(call, path);
     match call.tx.document(call.args.at(1))? {
-        Some(text) if describe(&mut call.reply, text, &Path::parse(path)?, put_resp)? => {}
+        Some(text) if describe(&mut call.reply, text, &parsed?, put_resp)? => {}
         Some(_) => return Err(no_path(path)),
         None => call.reply.null(),
     }
@@ -171,7 +214,7 @@ fn put_resp(reply: &mut Reply<'_>, node: Node<'_>) {
 /// JSON.DEBUG MEMORY
 pub(super) fn memory(call: &mut Call<'_>) -> Result<Flow, Error> {
     let path_text = call.args.nth(3).unwrap_or(b".");
-    let (path, reply) = (Path::parse(path_text)?, &mut call.reply);
+    let (path, reply) = (parse_path(call, path_text)?, &mut call.reply);
     match call.tx.document(call.args.at(2))? {
         Some(text) if describe(reply, text, &path, |reply, node| reply.count(node.text().len()))? => {}
         Some(_) => return Err(no_path(path_text)),
@@ -186,24 +229,29 @@ fn put_length(reply: &mut Reply<'_>, node: Node<'_>) -> Result<(), Error> {
     Ok(())
 }
 
+/// The path, or the root. As in Redis, further arguments are ignored.
+fn first_path<'c>(call: &Call<'c>) -> &'c [u8] {
+    call.args.nth(2).unwrap_or(b".")
+}
+
 /// JSON.STRLEN
 pub(super) fn strlen(call: &mut Call<'_>) -> Result<Flow, Error> {
-    read_each(call, optional_path(call, 3)?, Type::String, MayLack::Key, put_length)
+    read_each(call, first_path(call), Type::String, MayLack::Key, put_length)
 }
 
 /// JSON.ARRLEN
 pub(super) fn arrlen(call: &mut Call<'_>) -> Result<Flow, Error> {
-    read_each(call, optional_path(call, 3)?, Type::Array, MayLack::Key, put_length)
+    read_each(call, first_path(call), Type::Array, MayLack::Key, put_length)
 }
 
 /// JSON.OBJLEN
 pub(super) fn objlen(call: &mut Call<'_>) -> Result<Flow, Error> {
-    read_each(call, optional_path(call, 3)?, Type::Object, MayLack::KeyOrPath, put_length)
+    read_each(call, first_path(call), Type::Object, MayLack::KeyOrPath, put_length)
 }
 
 /// JSON.OBJKEYS
 pub(super) fn objkeys(call: &mut Call<'_>) -> Result<Flow, Error> {
-    read_each(call, optional_path(call, 3)?, Type::Object, MayLack::KeyOrPath, |reply, object| {
+    read_each(call, first_path(call), Type::Object, MayLack::KeyOrPath, |reply, object| {
         reply.array(object.children().count());
         object.children().for_each(|member| reply.bulk(&unquote(member.name())));
         Ok(())

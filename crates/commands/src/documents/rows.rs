@@ -67,7 +67,7 @@ pub(super) static COMMANDS: &[Spec] = &[
         name: "json.arrpop",
         arity: Arity::AtLeast(2),
         summary: "Removes and returns an element of JSON arrays, by default the last.",
-        syntax: "key [path [index]]",
+        syntax: "key [FORMAT STRINGS | EXPAND1 | EXPAND] [path [index]]",
         handler: arrays::arrpop,
         ..SHRINKS
     },
@@ -119,7 +119,7 @@ pub(super) static COMMANDS: &[Spec] = &[
         name: "json.get",
         arity: Arity::AtLeast(2),
         summary: "Returns JSON values as text.",
-        syntax: "key [INDENT indent] [NEWLINE newline] [SPACE space] [path [path ...]]",
+        syntax: "key [INDENT indent] [NEWLINE newline] [SPACE space] [FORMAT STRING | EXPAND1 | EXPAND] [path [path ...]]",
         handler: read::get,
         ..READS
     },

@@ -1,10 +1,11 @@
 //! Commands that set and remove JSON values of any type.
 
-use super::access::{NO_KEY, fetch_all, optional_path, store, store_splices};
+use super::access::{NO_KEY, dialect, fetch_all, optional_path, parse_path, parse_value, store, store_splices};
+use super::portable::{INEXACT, ensure_clearable, ensure_no_float, ensure_selection};
 use base::number::parse_u64;
 use engine::call::{Call, Flow};
 use engine::error::Error;
-use json::{Document, Edits, Normalized, Path, Splice, Type, normalize, outermost};
+use json::{Dialect, Document, Edits, Normalized, Path, Splice, Type, outermost};
 use keyspace::{Event, Kind};
 use std::collections::BTreeMap;
 
@@ -24,12 +25,16 @@ struct Conditions {
     exists: Option<bool>,
     /// IFVER. An absent key has version 0.
     version: Option<u64>,
+    /// See `portable.rs`.
+    is_exact: bool,
 }
 
 impl Conditions {
     fn parse(call: &Call<'_>) -> Result<Conditions, Error> {
-        let (mut conditions, mut args) =
-            (Conditions::default(), call.args.iter().skip(4).map(<[u8]>::to_ascii_uppercase));
+        let (mut conditions, mut args) = (
+            Conditions { is_exact: call.session.is_exact, ..Conditions::default() },
+            call.args.iter().skip(4).map(<[u8]>::to_ascii_uppercase),
+        );
         while let Some(option) = args.next() {
             match &option[..] {
                 b"NX" | b"XX" if conditions.exists.is_none() => conditions.exists = Some(option == b"XX"),
@@ -38,6 +43,10 @@ impl Conditions {
                 }
                 // Redis rounds arrays of floats to this type. Larder keeps their digits.
                 b"FPHA" if matches!(args.next().as_deref(), Some(b"BF16" | b"FP16" | b"FP32" | b"FP64")) => {}
+                b"FORMAT" => match args.next().as_deref() {
+                    Some(b"JSON" | b"STRING") => {}
+                    _ => return Err(Error::text("ERR wrong format; a value must be JSON text")),
+                },
                 _ => return Err(Error::Syntax),
             }
         }
@@ -58,6 +67,10 @@ fn placed(
     conditions: Conditions,
 ) -> Result<Vec<Splice>, Error> {
     let (nodes, mut edits) = (path.select(document)?, Edits::new(document));
+    if conditions.is_exact {
+        ensure_selection(path, &nodes)?;
+        ensure_no_float(nodes.first().copied())?;
+    }
     if !conditions.allow(!nodes.is_empty()) {
         return Ok(Vec::new());
     }
@@ -76,7 +89,7 @@ fn placed(
 /// Returns whether it has written.
 fn try_put(call: &mut Call<'_>, mode: Mode, event: &'static str) -> Result<bool, Error> {
     let (key, conditions) = (call.arg(1), Conditions::parse(call)?);
-    let (path, value) = (Path::parse(call.arg(2))?, normalize(call.arg(3))?);
+    let (path, value) = (parse_path(call, call.arg(2))?, parse_value(call, call.arg(3))?);
     let version = match call.tx.find(key).map(|found| call.tx.entry(found)) {
         Some(entry) if entry.kind() != Kind::Json => return Err(Error::WrongType),
         entry => entry.map(|entry| entry.version().0),
@@ -123,14 +136,21 @@ pub(super) fn mset(call: &mut Call<'_>) -> Result<Flow, Error> {
     }
     let (args, mut copies, mut bytes) = (call.args, BTreeMap::<&[u8], Vec<u8>>::new(), 0);
     fetch_all(call, args.iter().skip(1).step_by(3))?;
-    let mut excess = 0;
+    let (mut excess, conditions) = (0, Conditions { is_exact: call.session.is_exact, ..Conditions::default() });
     for at in (1..args.count()).step_by(3) {
-        let (key, path, value) = (args.at(at), Path::parse(args.at(at + 1))?, normalize(args.at(at + 2))?);
-        let new = match copies.get(key).map(Vec::as_slice).or(call.tx.document(key)?) {
+        let (key, path, value) = (args.at(at), parse_path(call, args.at(at + 1))?, parse_value(call, args.at(at + 2))?);
+        let original = call.tx.document(key)?;
+        let new = match copies.get(key).map(Vec::as_slice).or(original) {
             _ if path.is_root() => value.text,
             Some(old) => {
                 let document = Document::following(old, excess);
-                let splices = placed(&document, &path, &value, Mode::Replace, Conditions::default())?;
+                let mut splices = placed(&document, &path, &value, Mode::Replace, conditions);
+                // An earlier triple may have removed the value. Redis then skips this one.
+                if splices.is_err() && path.select(&document)?.is_empty() {
+                    let original = Document::following(original.unwrap_or(old), document.excess_work());
+                    splices = if path.select(&original)?.is_empty() { splices } else { Ok(Vec::new()) };
+                }
+                let splices = splices?;
                 excess = document.excess_work();
                 json::apply(old, &splices)
             }
@@ -158,33 +178,44 @@ pub(super) fn mset(call: &mut Call<'_>) -> Result<Flow, Error> {
 
 /// JSON.DEL and JSON.FORGET
 pub(super) fn del(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let (key, path) = (call.arg(1), Path::parse(optional_path(call, 3)?)?);
-    let count = match call.tx.document(key)?.map(Document::new) {
-        None => 0,
-        Some(_) if path.is_root() => {
-            call.tx.delete(key);
-            call.notify(Event::Module, "json.del", key);
-            1
-        }
-        Some(document) => {
-            let (nodes, mut edits) = (outermost(path.select(&document)?), Edits::new(&document));
-            let count = nodes.len();
-            edits.remove(nodes);
-            let splices = edits.finish()?;
-            store_splices(call, key, &splices, "json.del")?;
-            count
-        }
+    let (key, path) = (call.arg(1), parse_path(call, optional_path(call, 3)?)?);
+    let (dialect, is_exact) = (dialect(call), call.session.is_exact);
+    let Some(text) = call.tx.document(key)? else {
+        call.reply.count(0);
+        return Ok(Flow::Done);
     };
+    let document = Document::new(text);
+    let (nodes, mut edits) = (outermost(path.select(&document)?), Edits::new(&document));
+    if is_exact {
+        ensure_selection(&path, &nodes)?;
+    }
+    let count = nodes.len();
+    edits.remove(nodes.into_iter().filter(|node| !node.is_root()));
+    let splices = edits.finish()?;
+    // Only the brackets are left.
+    let is_emptied = matches!(&splices[..], [(removed, _)] if removed.len() + 2 == text.len());
+    if is_emptied && is_exact {
+        return Err(INEXACT);
+    } else if path.is_root() || (is_emptied && dialect == Dialect::Redis) {
+        call.tx.delete(key);
+        call.notify(Event::Module, "json.del", key);
+    } else {
+        store_splices(call, key, &splices, "json.del")?;
+    }
     call.reply.count(count);
     Ok(Flow::Done)
 }
 
 /// JSON.CLEAR
 pub(super) fn clear(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let (key, path) = (call.arg(1), Path::parse(optional_path(call, 3)?)?);
+    let (key, path) = (call.arg(1), parse_path(call, optional_path(call, 3)?)?);
     let document = Document::new(call.tx.document(key)?.ok_or(NO_KEY)?);
-    let mut edits = Edits::new(&document);
-    for node in path.select(&document)? {
+    let (nodes, mut edits) = (path.select(&document)?, Edits::new(&document));
+    if call.session.is_exact {
+        ensure_selection(&path, &nodes)?;
+        nodes.iter().copied().try_for_each(ensure_clearable)?;
+    }
+    for node in nodes {
         let cleared = match node.kind() {
             Type::Array if !node.is_empty() => "[]",
             Type::Object if !node.is_empty() => "{}",

@@ -1,34 +1,40 @@
 //! Commands that create Bloom filters, add items and look them up.
 
+use crate::documents::INEXACT;
 use base::number::{parse_f64, parse_i64};
 use bloom::{ItemHash, Shape};
 use engine::call::{Call, Flow};
 use engine::error::{Error, Limit};
+use engine::host::Host;
 use engine::modules::ensure_enabled;
 use engine::room::ensure_elements_fit;
 use keyspace::effect::FilterChange;
 use keyspace::{Event, Kind, Stop};
 
+/// Releases before 0.4 cannot read a larger filter.
+const EARLIER_BYTES_MAX: u64 = 512 << 20;
+/// Redis 8 lowers a higher error rate to this one, and earlier releases do not.
+const PORTABLE_ERROR_RATE_MAX: f64 = 0.25;
 const EXPANSION_MAX: i64 = 32768;
 /// What an item takes in the journal, apart from the key.
 const ITEM_BYTES: usize = 24;
 
 pub(super) const NOT_FOUND: Error = Error::text("ERR not found");
 const FULL: Error = Error::text("ERR non scaling filter is full");
-const TOO_LARGE: Error = Error::at(Limit::Size, "ERR the filter would exceed 512 MiB or the smallest error rate");
+const TOO_LARGE: Error = Error::at(Limit::Size, "ERR the filter would exceed 2 GiB or the smallest error rate");
 
 /// How an absent filter is created.
 #[derive(Clone, Copy)]
 struct Options {
-    capacity: u64,
-    error_rate: f64,
+    capacity: Option<u64>,
+    error_rate: Option<f64>,
     expansion: Option<u32>,
     is_scaling: bool,
     may_create: bool,
 }
 
 const DEFAULTS: Options =
-    Options { capacity: 100, error_rate: 0.01, expansion: None, is_scaling: true, may_create: true };
+    Options { capacity: None, error_rate: None, expansion: None, is_scaling: true, may_create: true };
 
 fn capacity(arg: &[u8]) -> Result<u64, Error> {
     let capacity = parse_i64(arg).ok_or(Error::text("ERR bad capacity"))?;
@@ -54,8 +60,8 @@ impl Options {
                 call.args.nth(at).ok_or(Error::Syntax)
             };
             match &option.to_ascii_uppercase()[..] {
-                b"CAPACITY" => self.capacity = capacity(operand()?)?,
-                b"ERROR" => self.error_rate = error_rate(operand()?)?,
+                b"CAPACITY" => self.capacity = Some(capacity(operand()?)?),
+                b"ERROR" => self.error_rate = Some(error_rate(operand()?)?),
                 b"EXPANSION" => self.expansion = Some(expansion(operand()?)?),
                 b"NONSCALING" => self.is_scaling = false,
                 b"NOCREATE" => self.may_create = false,
@@ -71,21 +77,47 @@ impl Options {
         if !self.may_create {
             return Err(NOT_FOUND);
         }
-        let expansion = Some(self.expansion.unwrap_or(2)).filter(|factor| self.is_scaling && 0 < *factor);
-        put_shape(call, &Shape::new(self.capacity, self.error_rate, expansion).ok_or(TOO_LARGE)?)
+        // A primary takes the missing options from settings of its own.
+        let is_complete = self.capacity.is_some() && self.is_scaling && self.expansion.is_some_and(|factor| 0 < factor);
+        if call.session.is_exact
+            && !(is_complete && self.error_rate.is_some_and(|rate| rate <= PORTABLE_ERROR_RATE_MAX))
+        {
+            return Err(INEXACT);
+        }
+        put_shape(call, &self.shape().ok_or(TOO_LARGE)?)
     }
+
+    fn shape(self) -> Option<Shape> {
+        let expansion = Some(self.expansion.unwrap_or(2)).filter(|factor| self.is_scaling && 0 < *factor);
+        Shape::new(self.capacity.unwrap_or(100), self.error_rate.unwrap_or(0.01), expansion)
+    }
+}
+
+/// Whether a filter of this shape may be stored.
+///
+/// # Errors
+/// Another member may run a release that cannot read it.
+pub fn ensure_storable(host: &dyn Host, shape: &Shape) -> Result<(), Error> {
+    if EARLIER_BYTES_MAX < shape.bytes() && !host.has_redis_8() {
+        return Err(Error::at(
+            Limit::Feature,
+            "ERR a filter above 512 MiB is available after `larder cluster upgrade`",
+        ));
+    }
+    ensure_enabled(host, Kind::Bloom)
 }
 
 /// Creates the filter at the command's key, or lets it grow.
 pub(super) fn put_shape(call: &mut Call<'_>, shape: &Shape) -> Result<(), Error> {
-    ensure_enabled(call.host, Kind::Bloom)?;
+    ensure_storable(call.host, shape)?;
     call.tx.change_filter(call.args.at(1), FilterChange::Shape(&shape.encode()));
     Ok(())
 }
 
 /// BF.RESERVE
 pub(super) fn reserve(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let mut options = Options { error_rate: error_rate(call.arg(2))?, capacity: capacity(call.arg(3))?, ..DEFAULTS };
+    let mut options =
+        Options { error_rate: Some(error_rate(call.arg(2))?), capacity: Some(capacity(call.arg(3))?), ..DEFAULTS };
     if options.parse(call, 4)? < call.arg_count() {
         return Err(Error::Syntax);
     }
@@ -110,7 +142,7 @@ fn ensure_blocks_fit(call: &mut Call<'_>, options: Options) -> Result<(), Error>
     };
     let bytes = match call.tx.filter(call.args.at(1))? {
         Some(filter) => bytes_of(filter.shape(), filter.heap_bytes()),
-        None => Shape::new(options.capacity, options.error_rate, None).map_or(0, |shape| bytes_of(&shape, 0)),
+        None => options.shape().map_or(0, |shape| bytes_of(&shape, 0)),
     };
     ensure_elements_fit(&call.reply, 1, bytes)
 }

@@ -12,6 +12,8 @@ mod items;
 mod rows;
 mod whole;
 
+pub use items::ensure_storable;
+
 use engine::spec::Spec;
 
 /// The rows of this folder.

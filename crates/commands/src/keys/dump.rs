@@ -268,7 +268,13 @@ fn decoded(call: &Call<'_>, payload: &[u8]) -> Result<Object, Error> {
         }
         object => object,
     };
-    object.map_err(|error| refuse!("ERR {error}"))
+    let mut object = object.map_err(|error| refuse!("ERR {error}"))?;
+    match &mut object {
+        Object::Stream(stream) if !call.host.has_redis_8() => stream.state.producers = None,
+        Object::Bloom(filter) => crate::filters::ensure_storable(call.host, &filter.shape)?,
+        _ => {}
+    }
+    Ok(object)
 }
 
 fn restore(call: &mut Call<'_>) -> Result<Flow, Error> {

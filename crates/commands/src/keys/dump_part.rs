@@ -9,7 +9,7 @@
 //! Invariant: if no call fails, the parts have each element of one version of the key exactly once.
 
 use super::dump::{QUEUE, payload};
-use crate::streams::dump::{dump_group, given};
+use crate::streams::dump::{dump_state, given};
 use base::TimeMs;
 use engine::call::{Call, Flow};
 use engine::error::Error;
@@ -19,7 +19,7 @@ use keyspace::hasher::hash_bytes;
 use keyspace::list::End;
 use keyspace::pages::Reach;
 use keyspace::partition::has_expired;
-use keyspace::stream::{Counters, Stream, StreamId};
+use keyspace::stream::{Stream, StreamId};
 use rdb::{Object, PART_BYTES};
 use std::ops::ControlFlow;
 
@@ -205,11 +205,7 @@ impl Walk {
             self.pass(entry.fields().map(|(name, value)| name.len() + value.len() + ELEMENT_BYTES).sum())
         });
         let is_last = walked.is_continue() || self.count as u64 == stream.len();
-        let Counters { last_id, max_deleted_id, entries_added } = stream.counters();
-        let groups = stream.groups().filter(|_| is_last).map(|(name, group)| dump_group(name, group, entries_added));
-        let (last_id, max_deleted_id) = (given(last_id), given(max_deleted_id));
-        let state = rdb::StreamState { last_id, max_deleted_id, entries_added, groups: groups.collect() };
-        rdb::dump_stream(&mut out, entries.into_iter(), &state);
+        rdb::dump_stream(&mut out, entries.into_iter(), &dump_state(stream, is_last));
         Ok((Some(out), is_last))
     }
 }

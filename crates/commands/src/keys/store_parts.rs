@@ -5,8 +5,9 @@
 //!
 //! Invariant: nothing else writes the key meanwhile.
 
-use crate::streams::dump::taken;
+use crate::streams::dump::{taken, taken_producers};
 use base::TimeMs;
+use keyspace::effect::FilterChange;
 use keyspace::effect::stream::ConsumerName;
 use keyspace::list::End;
 use keyspace::partition::has_expired;
@@ -19,6 +20,8 @@ const BATCH_COUNT_MAX: usize = 512;
 /// Upper bound for the bytes that an element takes in a record, beside its strings.
 const FRAME_BYTES: usize = 48;
 const RECORD_BYTES_MAX: usize = 1 << 30;
+/// The bits of a Bloom filter in one transaction.
+const FILTER_CHUNK_BYTES: usize = 1 << 20;
 
 /// Waits until there is room for this many bytes, and commits a change in the key's partition and database.
 pub type Transact<'t, E> = dyn FnMut(usize, &mut dyn FnMut(&mut Tx<'_>)) -> Result<(), E> + 't;
@@ -29,6 +32,11 @@ pub enum StoreError<E> {
     Refused(&'static str),
     /// The error of [`Transact`].
     Write(E),
+}
+
+/// Whether a value that was decoded whole should go through [`store_part`] nevertheless.
+pub fn is_stored_in_parts(object: &Object) -> bool {
+    matches!(object, Object::Bloom(filter) if 16 * FILTER_CHUNK_BYTES < filter.bits.len())
 }
 
 /// Stores the next part of the collection at `key`. The first part replaces the key. Expired fields are left out.
@@ -105,8 +113,20 @@ impl<E> Store<'_, '_, E> {
     fn elements(&mut self, object: &Object) -> Result<(), StoreError<E>> {
         let key = self.key;
         match object {
-            Object::String(_) | Object::Json(_) | Object::Bloom(_) => {
-                Err(StoreError::Refused("only collections have parts"))
+            Object::String(_) | Object::Json(_) => Err(StoreError::Refused("only collections have parts")),
+            Object::Bloom(filter) => {
+                let mut write = |bytes, change| {
+                    self.write(bytes, |tx| {
+                        tx.filter(key)?;
+                        tx.change_filter(key, change);
+                        Ok(true)
+                    })
+                };
+                let header = filter.shape.encode();
+                write(header.len(), FilterChange::Shape(&header))?;
+                let chunks = (0..).step_by(FILTER_CHUNK_BYTES).zip(filter.bits.chunks(FILTER_CHUNK_BYTES));
+                let mut used = chunks.filter(|(_, chunk)| chunk.iter().any(|byte| *byte != 0));
+                used.try_for_each(|(offset, chunk)| write(chunk.len(), FilterChange::Write(offset, chunk)))
             }
             Object::List(items) => self.batches(items, Vec::len, |tx, batch| {
                 tx.list_push(key, End::Back, batch.iter().map(Vec::as_slice)).map(|_| true)
@@ -164,6 +184,17 @@ impl<E> Store<'_, '_, E> {
                     write(name_bytes + held.len() * FRAME_BYTES, &|tx| tx.stream_claim(key, who, &held))?;
                 }
             }
+        }
+        let Some((state, messages)) = state.producers.as_ref().map(taken_producers) else { return Ok(()) };
+        write(0, &|tx| tx.stream_set_producers(key, state))?;
+        for batch in messages.collect::<Vec<_>>().chunks(BATCH_COUNT_MAX) {
+            let bytes =
+                batch.iter().map(|(name, _)| key.len() + name.producer.len() + name.message.len() + FRAME_BYTES);
+            write(bytes.sum(), &|tx| {
+                for (name, entry) in batch {
+                    tx.stream_set_message(key, *name, Some(*entry));
+                }
+            })?;
         }
         Ok(())
     }

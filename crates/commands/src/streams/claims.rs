@@ -8,6 +8,7 @@ use crate::repetition::ensure_fits;
 use crate::streams::entries::WRITE;
 use crate::streams::groups::{CONSUMER_CREATED, no_group};
 use crate::streams::ids::{parse_id, parse_start, write_entry, write_id};
+use crate::streams::release::next_count;
 use base::TimeMs;
 use engine::call::{Call, Flow};
 use engine::error::Error;
@@ -190,8 +191,8 @@ fn claim(call: &mut Call<'_>) -> Result<Flow, Error> {
             ensure_fits(call.reply.since(mark).len())?;
         }
         let before_count = pending.map_or(1, |(_, count)| count); // An entry that FORCE adds counts as delivered once.
-        let more_count = u64::from(!options.just_id);
-        taken.held.insert(id, (at, options.delivery_count.unwrap_or(before_count.saturating_add(more_count))));
+        let after_count = if options.just_id { before_count } else { next_count(before_count) };
+        taken.held.insert(id, (at, options.delivery_count.unwrap_or(after_count)));
         write_claimed(&mut call.reply, stream, id, options.just_id);
         count += 1;
     }
@@ -241,7 +242,7 @@ fn claim_idle(call: &mut Call<'_>) -> Result<Flow, Error> {
         } else if 0 < idle_ms_min && now.0.saturating_sub(one.delivered_at.0) < idle_ms_min {
             continue;
         } else {
-            taken.held.insert(one.id, (now, one.delivery_count.saturating_add(u64::from(!just_id))));
+            taken.held.insert(one.id, (now, if just_id { one.delivery_count } else { next_count(one.delivery_count) }));
         }
         left_count -= 1;
     }

@@ -3,7 +3,8 @@
 //! Deliberately not here: the bytes of a payload, which the crate `rdb` handles.
 
 use keyspace::effect::stream::PendingEntry;
-use keyspace::stream::{BlockLimits, Counters, Group, Pending, Progress, Stream, StreamId};
+use keyspace::stream::{BlockLimits, Consumer, Counters, Group, Pending, Progress, Stream, StreamId};
+use keyspace::stream::{MessageName, ProducerState, Producers, Window};
 
 pub(crate) fn given(id: StreamId) -> rdb::StreamId {
     rdb::StreamId { ms: id.ms, seq: id.seq }
@@ -15,19 +16,46 @@ pub(crate) fn taken(id: rdb::StreamId) -> StreamId {
 
 /// Appends the payload of a stream.
 pub(crate) fn dump(out: &mut Vec<u8>, stream: &Stream) {
+    let entries = stream.range(StreamId::MIN, StreamId::MAX);
+    rdb::dump_stream(out, entries.map(|entry| (given(entry.id), entry.fields())), &dump_state(stream, true));
+}
+
+/// What follows the entries. Only the last part of a stream has its groups and producers.
+pub(crate) fn dump_state(stream: &Stream, is_last: bool) -> rdb::StreamState {
     let Counters { last_id, max_deleted_id, entries_added } = stream.counters();
-    let state = rdb::StreamState {
+    let groups = stream.groups().filter(|_| is_last).map(|(name, group)| dump_group(name, group, entries_added));
+    rdb::StreamState {
         last_id: given(last_id),
         max_deleted_id: given(max_deleted_id),
         entries_added,
-        groups: stream.groups().map(|(name, group)| dump_group(name, group, entries_added)).collect(),
-    };
-    let entries = stream.range(StreamId::MIN, StreamId::MAX);
-    rdb::dump_stream(out, entries.map(|entry| (given(entry.id), entry.fields())), &state);
+        groups: groups.collect(),
+        producers: stream.producers().filter(|_| is_last).map(dump_producers),
+    }
 }
 
-pub(crate) fn dump_group(name: &[u8], group: &Group, entries_added: u64) -> rdb::StreamGroup {
-    let consumers = group.consumers().map(|consumer| {
+fn dump_producers(producers: &Producers) -> rdb::StreamProducers {
+    let ProducerState { window: Window { seconds, count_max }, added_count, duplicate_count } = producers.state();
+    let messages = producers.oldest().map(|(producer, _)| {
+        let own = producers.messages_of(producer).map(|(name, entry)| (name.message.to_vec(), given(entry)));
+        (producer.to_vec(), own.collect())
+    });
+    rdb::StreamProducers { seconds, count_max, added_count, duplicate_count, messages: messages.collect() }
+}
+
+/// The state of the producers in a payload, and their messages.
+pub(crate) fn taken_producers(
+    source: &rdb::StreamProducers,
+) -> (ProducerState, impl Iterator<Item = (MessageName<'_>, StreamId)>) {
+    let rdb::StreamProducers { seconds, count_max, added_count, duplicate_count, .. } = *source;
+    let messages = source.messages.iter().flat_map(|(producer, messages)| {
+        messages.iter().map(move |(message, entry)| (MessageName { producer, message }, taken(*entry)))
+    });
+    (ProducerState { window: Window { seconds, count_max }, added_count, duplicate_count }, messages)
+}
+
+fn dump_group(name: &[u8], group: &Group, entries_added: u64) -> rdb::StreamGroup {
+    let is_needed = |consumer: &&Consumer| consumer.name() != rdb::NO_CONSUMER || 0 < consumer.pending_count();
+    let consumers = group.consumers().filter(is_needed).map(|consumer| {
         let pending = group.pending_with(consumer, StreamId::MIN, StreamId::MAX);
         let pending = pending.map(|Pending { id, delivered_at, delivery_count, .. }| rdb::StreamPending {
             id: given(id),
@@ -58,7 +86,7 @@ pub(crate) fn restored(source: &rdb::Stream) -> Option<Stream> {
             return None;
         }
     }
-    let rdb::StreamState { last_id, max_deleted_id, entries_added, groups } = &source.state;
+    let rdb::StreamState { last_id, max_deleted_id, entries_added, groups, producers } = &source.state;
     let (last_id, max_deleted_id) = (taken(*last_id), taken(*max_deleted_id));
     stream.set_counters(Counters { last_id, max_deleted_id, entries_added: *entries_added });
     for group in groups {
@@ -71,6 +99,10 @@ pub(crate) fn restored(source: &rdb::Stream) -> Option<Stream> {
                 .map(|one| -> PendingEntry { (taken(one.id), one.delivered_at, one.delivery_count) });
             stream.put_consumer(&group.name, &consumer.name, consumer.seen_at, consumer.active_at, held);
         }
+    }
+    if let Some((state, messages)) = producers.as_ref().map(taken_producers) {
+        stream.set_producers(state);
+        messages.for_each(|(name, entry)| stream.set_message(name, Some(entry)));
     }
     Some(stream)
 }

@@ -10,6 +10,7 @@ use crate::streams::ids::write_id;
 use crate::streams::ids::{
     INVALID_ID, halves, parse_end, parse_half, parse_id, parse_ids, parse_start, write_entries, write_entry,
 };
+use crate::streams::producers::Idempotence;
 use crate::streams::references::{References, release_through, trim_acknowledged};
 use engine::call::{Call, Flow};
 use engine::elements::Elements;
@@ -52,8 +53,8 @@ pub static COMMANDS: &[Spec] = &[
         flags: Flags::WRITE.and(Flags::DENYOOM).and(Flags::FAST),
         complexity: "O(1) when adding, O(N) for N entries trimmed",
         summary: "Adds an entry at the end of a stream, and returns its id. Creates the stream if necessary.",
-        syntax: "key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] \
-                 <* | id> field value [field value ...]",
+        syntax: "key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [IDMPAUTO producer | IDMP producer message] \
+                 [<MAXLEN | MINID> [= | ~] threshold [LIMIT count]] <* | id> field value [field value ...]",
         handler: add,
         ..WRITE
     },
@@ -137,17 +138,18 @@ impl Trimming {
 
 /// The options between the key and an id, or between the key and the end.
 #[derive(Default)]
-struct TrimOptions {
+struct TrimOptions<'a> {
     trim: Option<(Trim, bool)>,
     limit: Option<u64>,
     no_create: bool,
     references: Option<References>,
+    idempotence: Option<Idempotence<'a>>,
     /// The position of the first argument that is no option.
     end: usize,
 }
 
-impl TrimOptions {
-    fn parse(call: &Call<'_>) -> Result<TrimOptions, Error> {
+impl<'a> TrimOptions<'a> {
+    fn parse(call: &Call<'a>) -> Result<TrimOptions<'a>, Error> {
         let mut options = TrimOptions { end: 2, ..TrimOptions::default() };
         while options.end < call.arg_count() {
             let has_value = options.end + 1 < call.arg_count();
@@ -172,6 +174,11 @@ impl TrimOptions {
             } else if let (None, Some(references)) = (options.references, References::at(call, options.end)) {
                 options.references = Some(references);
                 options.end += 1;
+            } else if let Some((option, count)) = Idempotence::at(call, options.end)? {
+                if options.idempotence.replace(option).is_some() {
+                    return Err(Error::text("ERR syntax error, IDMP/IDMPAUTO specified multiple times"));
+                }
+                options.end += count;
             } else {
                 break;
             }
@@ -262,6 +269,22 @@ fn add(call: &mut Call<'_>) -> Result<Flow, Error> {
     if matches!(new_id, NewId::Exactly(StreamId::MIN)) {
         return Err(Error::text("ERR The ID specified in XADD must be greater than 0-0"));
     }
+    let message = options.idempotence.map_or(Ok(None), |option| option.message(call, fields))?;
+    if let Some(message) = &message {
+        // A primary and its append-only file name the ID that the entry got.
+        let is_recorded = call.session.is_primary || call.session.imports;
+        let duplicate = match new_id {
+            NewId::Next => message.recognize(call)?,
+            NewId::Exactly(id) if is_recorded => {
+                call.tx.stream(key)?.and_then(|stream| (id <= stream.counters().last_id).then_some(id))
+            }
+            _ => return Err(Error::text("ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs")),
+        };
+        if let Some(id) = duplicate {
+            write_id(&mut call.reply, id);
+            return Ok(Flow::Done);
+        }
+    }
     let now_ms = u64::try_from(call.now().0).unwrap_or(0);
     let stream = call.tx.stream(key)?;
     if stream.is_none() && options.no_create {
@@ -282,6 +305,7 @@ fn add(call: &mut Call<'_>) -> Result<Flow, Error> {
     let opens = stream.is_some_and(|stream| stream.is_block_full(entry_bytes, limits));
     let pairs = (0..fields.count() / 2).map(|pair| (fields.at(2 * pair), fields.at(2 * pair + 1)));
     call.tx.stream_add(key, id, opens, pairs);
+    message.map_or(Ok(()), |message| message.remember(call, id))?;
     call.notify(Event::Stream, "xadd", key);
     if let Some(trimming) = trimming {
         trim_now(call, trimming)?;
@@ -311,7 +335,7 @@ fn trim_now(call: &mut Call<'_>, trimming: Trimming) -> Result<u64, Error> {
 
 fn trim(call: &mut Call<'_>) -> Result<Flow, Error> {
     let options = TrimOptions::parse(call)?;
-    if options.end < call.arg_count() || options.no_create {
+    if options.end < call.arg_count() || options.no_create || options.idempotence.is_some() {
         return Err(Error::Syntax);
     }
     if options.trim.is_none() && options.limit.is_none_or(|limit| limit == 0) {

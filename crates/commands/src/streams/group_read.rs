@@ -13,6 +13,7 @@ use crate::streams::entries::WRITE;
 use crate::streams::groups::CONSUMER_CREATED;
 use crate::streams::ids::{parse_id, write_entry, write_entry_with_history, write_id};
 use crate::streams::read::{KeysAndIds, OPTIONS, ReadOptions};
+use crate::streams::release::next_count;
 use base::TimeMs;
 use engine::call::{Await, Call, Flow};
 use engine::elements::Elements;
@@ -273,7 +274,7 @@ fn read_new(call: &mut Call<'_>, key: &[u8], read: &GroupRead<'_>) -> Result<boo
     for pending in claimable(stream, group, read, now) {
         let entry = stream.entry(pending.id).ok_or(Error::Unreadable)?;
         write_entry_with_history(&mut call.reply, &entry, idle_ms(&pending, now), pending.delivery_count);
-        claimed.push((pending.id, now, pending.delivery_count.saturating_add(1)));
+        claimed.push((pending.id, now, next_count(pending.delivery_count)));
     }
     if let Some(start) = start {
         stream.each((start, StreamId::MAX), false, read.options.most() - claimed.len(), |entry| {
@@ -323,7 +324,7 @@ fn read_pending(call: &mut Call<'_>, key: &[u8], read: &GroupRead<'_>, after: St
         let _ = group.visit_pending(Some(consumer), (start, StreamId::MAX), |pending| {
             count += 1;
             if 0 < stream.each((pending.id, pending.id), false, 1, |entry| write_entry(&mut call.reply, entry)) {
-                held.push((pending.id, now, pending.delivery_count.saturating_add(1)));
+                held.push((pending.id, now, next_count(pending.delivery_count)));
             } else {
                 call.reply.array(2);
                 write_id(&mut call.reply, pending.id);

@@ -7,6 +7,7 @@
 
 use crate::streams::entries::{READ, WRITE};
 use crate::streams::ids::{parse_end, parse_id, parse_id_or_edge, parse_ids, parse_start, write_id};
+use crate::streams::release::{consumers_of, owner_of};
 use base::TimeMs;
 use engine::call::{Call, Flow};
 use engine::elements::Elements;
@@ -318,7 +319,7 @@ fn write_pending_sum(reply: &mut wire::reply::Reply<'_>, group: &Group) {
     };
     write_id(reply, first);
     write_id(reply, last);
-    let busy = || group.consumers().filter(|consumer| consumer.pending_count() > 0);
+    let busy = || consumers_of(group).filter(|consumer| consumer.pending_count() > 0);
     reply.array(busy().count());
     for consumer in busy() {
         reply.array(2);
@@ -340,8 +341,8 @@ fn write_pending(
         if count < shown.count && (shown.idle_ms_min == 0 || shown.idle_ms_min <= idle_ms) {
             reply.array(4);
             write_id(reply, pending.id);
-            reply.bulk(pending.consumer);
-            reply.integer(idle_ms.max(0));
+            reply.bulk(owner_of(&pending).unwrap_or_default());
+            reply.integer(owner_of(&pending).map_or(-1, |_| idle_ms.max(0)));
             reply.integer(pending.delivery_count as i64);
             count += 1;
         }

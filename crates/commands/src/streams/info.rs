@@ -5,12 +5,14 @@
 use crate::streams::entries::READ;
 use crate::streams::groups::{bad_subcommand, no_group_of};
 use crate::streams::ids::{write_entries, write_entry, write_id};
+use crate::streams::producers::is_outside;
+use crate::streams::release::{consumer_count, consumers_of, owner_of};
 use base::TimeMs;
 use engine::call::{Call, Flow};
 use engine::error::Error;
 use engine::help::{HELP, help};
 use engine::spec::{Arity, Flags, Keys, Scope, Spec};
-use keyspace::stream::{Consumer, Group, Pending, Stream, StreamId};
+use keyspace::stream::{Consumer, Group, Pending, Producers, Stream, StreamId};
 use std::ops::ControlFlow;
 use wire::reply::Reply;
 
@@ -90,8 +92,8 @@ fn consumers(call: &mut Call<'_>) -> Result<Flow, Error> {
     let (key, name, now) = (call.arg(2), call.arg(3), call.now());
     let stream = call.tx.stream(key)?.ok_or(Error::NoSuchKey)?;
     let group = stream.group(name).ok_or_else(|| no_group_of(key, name))?;
-    call.reply.array(group.consumers().len());
-    for consumer in group.consumers() {
+    call.reply.array(consumer_count(group));
+    for consumer in consumers_of(group) {
         let reply = &mut call.reply;
         reply.map(4);
         named(reply, "name").bulk(consumer.name());
@@ -110,7 +112,7 @@ fn groups(call: &mut Call<'_>) -> Result<Flow, Error> {
         let reply = &mut call.reply;
         reply.map(6);
         named(reply, "name").bulk(name);
-        named(reply, "consumers").count(group.consumers().len());
+        named(reply, "consumers").count(consumer_count(group));
         named(reply, "pending").count(group.pending_count());
         write_progress(reply, stream, group);
     }
@@ -149,10 +151,11 @@ fn full_count(call: &Call<'_>) -> Result<Option<usize>, Error> {
 }
 
 fn stream(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let full_count = full_count(call)?;
+    let (full_count, now) = (full_count(call)?, call.now());
     let stream = call.tx.stream(call.args.at(2))?.ok_or(Error::NoSuchKey)?;
     let reply = &mut call.reply;
-    reply.map(if full_count.is_some() { 9 } else { 10 });
+    // Clients that predate the fields of producers may count the fields.
+    reply.map(if full_count.is_some() { 9 } else { 10 } + stream.producers().map_or(0, |_| 6));
     named(reply, "length").integer(stream.len() as i64);
     // Here the index of the blocks is no radix tree. These fields still grow with the stream, which is what tools for
     // Redis look at.
@@ -163,11 +166,27 @@ fn stream(call: &mut Call<'_>) -> Result<Flow, Error> {
     write_id(named(reply, "max-deleted-entry-id"), counters.max_deleted_id);
     named(reply, "entries-added").integer(counters.entries_added as i64);
     write_id(named(reply, "recorded-first-entry-id"), stream.first_id().unwrap_or_default());
+    stream.producers().into_iter().for_each(|producers| write_producers(reply, producers, now));
     match full_count {
         Some(count) => write_full(reply, stream, count),
         None => write_brief(reply, stream),
     }
     Ok(Flow::Done)
+}
+
+fn write_producers(reply: &mut Reply<'_>, producers: &Producers, now: TimeMs) {
+    let state = producers.state();
+    let count_of = |(producer, _)| {
+        let old = producers.messages_of(producer).take_while(|(_, entry)| is_outside(state.window, *entry, now));
+        producers.count_of(producer) - old.count()
+    };
+    let counts = || producers.oldest().map(count_of).filter(|count| 0 < *count);
+    named(reply, "idmp-duration").integer(state.window.seconds as i64);
+    named(reply, "idmp-maxsize").integer(state.window.count_max as i64);
+    named(reply, "pids-tracked").count(counts().count());
+    named(reply, "iids-tracked").count(counts().sum());
+    named(reply, "iids-added").integer(state.added_count as i64);
+    named(reply, "iids-duplicates").integer(state.duplicate_count as i64);
 }
 
 fn write_brief(reply: &mut Reply<'_>, stream: &Stream) {
@@ -186,20 +205,22 @@ fn write_full(reply: &mut Reply<'_>, stream: &Stream, count: usize) {
     write_entries(named(reply, "entries"), stream, (StreamId::MIN, StreamId::MAX), false, count);
     named(reply, "groups").array(stream.groups().len());
     for (name, group) in stream.groups() {
-        reply.map(7);
+        let released = group.consumer(rdb::NO_CONSUMER);
+        reply.map(7 + usize::from(released.is_some()));
         named(reply, "name").bulk(name);
         write_progress(reply, stream, group);
         named(reply, "pel-count").count(group.pending_count());
+        released.into_iter().for_each(|released| named(reply, "nacked-count").count(released.pending_count()));
         named(reply, "pending").array(group.pending_count().min(count));
         each_pending(group, None, count, |pending| {
             reply.array(4);
             write_id(reply, pending.id);
-            reply.bulk(pending.consumer);
+            reply.bulk(owner_of(&pending).unwrap_or_default());
             reply.integer(pending.delivered_at.0);
             reply.integer(pending.delivery_count as i64);
         });
-        named(reply, "consumers").array(group.consumers().len());
-        for consumer in group.consumers() {
+        named(reply, "consumers").array(consumer_count(group));
+        for consumer in consumers_of(group) {
             write_full_consumer(reply, group, consumer, count);
         }
     }

@@ -8,6 +8,8 @@
 //! | `groups.rs`     | XGROUP, XACK, XPENDING                  |
 //! | `group_read.rs` | XREADGROUP                              |
 //! | `claims.rs`     | XCLAIM, XAUTOCLAIM                      |
+//! | `release.rs`    | XNACK                                   |
+//! | `producers.rs`  | IDMP of XADD; XCFGSET, XIDMPRECORD      |
 //! | `info.rs`       | XINFO                                   |
 //! | `ids.rs`        | ids of entries as clients write them    |
 //! | `dump.rs`       | streams in the form of DUMP and RESTORE |
@@ -19,8 +21,10 @@ pub(crate) mod group_read;
 pub(crate) mod groups;
 mod ids;
 pub(crate) mod info;
+mod producers;
 pub mod read;
 mod references;
+mod release;
 
 use engine::spec::Spec;
 
@@ -33,4 +37,6 @@ pub(crate) static ROWS: &[&[Spec]] = &[
     claims::COMMANDS,
     info::COMMANDS,
     references::COMMANDS,
+    release::COMMANDS,
+    producers::COMMANDS,
 ];

@@ -45,7 +45,7 @@ fn add(call: &mut Call<'_>, by: i64) -> Result<Flow, Error> {
 }
 
 /// The integer at a key that was found. In the usual case, this needs no second lookup.
-fn integer_at(call: &mut Call<'_>, key: &[u8], found: FoundKey) -> Result<i64, Error> {
+pub(super) fn integer_at(call: &mut Call<'_>, key: &[u8], found: FoundKey) -> Result<i64, Error> {
     if let Stored::Int(number) = call.tx.entry(found).stored() {
         return Ok(number);
     }
@@ -65,9 +65,8 @@ fn is_too_long(call: &Call<'_>, key: &[u8]) -> bool {
     call.tx.has_pages() && call.tx.paged_length(key).is_some_and(|length| NUMBER_BYTES_MAX < length)
 }
 
-/// INCRBYFLOAT key increment
-pub(crate) fn incrbyfloat(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let (key, by) = (call.arg(1), call.arg(2));
+/// The number at a key, or 0 if it is absent.
+pub(super) fn decimal_at(call: &mut Call<'_>, key: &[u8]) -> Result<Decimal, Error> {
     if is_too_long(call, key) {
         return Err(Error::NotFloat);
     }
@@ -75,7 +74,13 @@ pub(crate) fn incrbyfloat(call: &mut Call<'_>) -> Result<Flow, Error> {
         None => Decimal::parse(b"0"),
         Some(string) => Decimal::parse(&string.bytes()),
     };
-    let (old, by) = (old.ok_or(Error::NotFloat)?, Decimal::parse(by).ok_or(Error::NotFloat)?);
+    old.ok_or(Error::NotFloat)
+}
+
+/// INCRBYFLOAT key increment
+pub(crate) fn incrbyfloat(call: &mut Call<'_>) -> Result<Flow, Error> {
+    let key = call.arg(1);
+    let (old, by) = (decimal_at(call, key)?, Decimal::parse(call.arg(2)).ok_or(Error::NotFloat)?);
     let new = old.sum(&by).ok_or(Error::text("ERR increment would produce NaN or Infinity"))?.to_text();
     let expires = call.tx.peek(key).and_then(|found| call.tx.entry(found).expires());
     call.tx.put_string(key, &new, expires);

@@ -8,6 +8,7 @@
 //! | `options.rs`   | the options of SET, GETEX and MSETEX                               |
 //! | `compare.rs`   | DIGEST, DELEX, and the conditions that SET shares with it          |
 //! | `counters.rs`  | INCR, DECR, INCRBYFLOAT                                            |
+//! | `bounded.rs`   | INCREX                                                             |
 //! | `lcs.rs`       | LCS                                                                |
 //! | `bits.rs`      | GETBIT, SETBIT, BITCOUNT, BITPOS; the rows of all commands on bits |
 //! | `bits_op.rs`   | BITOP                                                              |
@@ -18,6 +19,7 @@ mod bitfield;
 pub mod bits;
 mod bits_op;
 mod bits_span;
+mod bounded;
 mod compare;
 mod counters;
 mod lcs;

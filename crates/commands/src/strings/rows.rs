@@ -174,6 +174,16 @@ pub static COMMANDS: &[Spec] = &[
         ..WRITE_FAST
     },
     Spec {
+        name: "increx",
+        arity: Arity::AtLeast(2),
+        since: "8.8.0",
+        summary: "Increments the number at a key within bounds, and sets its expiry time. Returns the number and its change.",
+        syntax: "key [BYINT integer | BYFLOAT float] [LBOUND lower] [UBOUND upper] [SATURATE] [EX seconds | PX milliseconds | \
+                 EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST] [ENX]",
+        handler: super::bounded::increx,
+        ..WRITE_FAST
+    },
+    Spec {
         name: "lcs",
         arity: Arity::AtLeast(3),
         flags: Flags::READONLY,

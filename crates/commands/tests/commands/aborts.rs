@@ -217,7 +217,7 @@ fn an_abort_undoes_changes_anywhere_in_a_long_list() {
 
 /// A change of the stream `x`, whose entries have the IDs from 1 on.
 fn change_of_stream() -> impl Strategy<Value = String> {
-    (0..26, 1..60usize, 1..60usize, 0..2, 0..4).prop_map(|(kind, id, other, group, consumer)| match kind {
+    (0..32, 1..60usize, 1..60usize, 0..2, 0..4).prop_map(|(kind, id, other, group, consumer)| match kind {
         0..4 => format!("xadd x * f{group} {}", "v".repeat(id * 30)),
         4 => format!("xadd x * f {}", "v".repeat(17_000)),
         5..8 => format!("xdel x {id} {other} {}-{consumer}", crate::harness::START_MS),
@@ -231,6 +231,9 @@ fn change_of_stream() -> impl Strategy<Value = String> {
         21 => format!("xgroup destroy x g{group}"),
         22..24 => format!("xgroup create x g{group} 0"),
         24 => format!("xgroup setid x g{group} {id}"),
+        25..27 => format!("xnack x g{group} silent ids 2 {id} {other} force"),
+        27..30 => format!("xadd x idmp p{group} m{consumer} * f v"),
+        30 => format!("xcfgset x idmp-maxsize {}", consumer + 1),
         _ => ["copy x y replace", "rename y x", "rename x y", "flushdb"][consumer as usize].into(),
     })
 }

@@ -123,6 +123,7 @@ pub const TEMPLATES: &[(&str, &str)] = &[
     ("incr", "key"),
     ("incrby", "key int"),
     ("incrbyfloat", "key float"),
+    ("increx", "key|key BYINT int UBOUND 9 SATURATE EX secs|key BYFLOAT float LBOUND 0 PX ms ENX|key PERSIST"),
     ("linsert", "list BEFORE element element|list AFTER element element"),
     ("lmove", "list list LEFT RIGHT|list list RIGHT LEFT|list list LEFT LEFT|list list RIGHT RIGHT"),
     ("lmpop", "1 list LEFT|2 list list RIGHT COUNT 2"),
@@ -201,8 +202,12 @@ pub const TEMPLATES: &[(&str, &str)] = &[
     ("working", "job"),
     (
         "xadd",
-        "stream * field value|stream entry_at field value|stream MAXLEN 3 entry_at field value field value|stream MINID ~ id * field value|stream NOMKSTREAM * field value",
+        "stream * field value|stream entry_at field value|stream MAXLEN 3 entry_at field value field value|stream MINID ~ id * field value|stream NOMKSTREAM * field value|\
+         stream IDMP consumer field * field value|stream IDMPAUTO consumer MAXLEN 3 * field bit",
     ),
+    ("xcfgset", "stream IDMP-DURATION secs|stream IDMP-MAXSIZE secs"),
+    ("xidmprecord", "stream consumer field 3|stream consumer field id"),
+    ("xnack", "stream group FAIL IDS 2 3 id|stream group SILENT IDS 2 4 id FORCE|stream group FATAL IDS 1 3"),
     ("xack", "stream group 3 4 5|stream group 1700000000000 1700000000001 id id"),
     ("xautoclaim", "stream group consumer 0 0|stream group consumer ms 0 COUNT 1 JUSTID"),
     ("bf.add", "filter member"),

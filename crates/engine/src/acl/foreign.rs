@@ -30,7 +30,6 @@ const COMMANDS: &[&str] = &[
     "arseek",
     "arset",
     "failover",
-    "increx",
     "psync",
     "restore-asking",
     "sflush",
@@ -48,9 +47,6 @@ const COMMANDS: &[&str] = &[
     "vrem",
     "vsetattr",
     "vsim",
-    "xcfgset",
-    "xidmprecord",
-    "xnack",
 ];
 /// Commands of which this release has only some subcommands.
 const CONTAINERS: [&str; 3] = ["cluster", "module", "sentinel"];

@@ -6,6 +6,7 @@ use crate::acl;
 use crate::call::{Await, Call, Flow};
 use crate::elements::Elements;
 use crate::error::Error;
+use crate::host::Host;
 use crate::level::Level;
 use crate::refuse;
 use crate::route::{Data, Route, State};
@@ -15,11 +16,13 @@ use base::number::parse_i64;
 use base::{DB_COUNT, DbId};
 use wire::reply::Protocol;
 
-/// The version of Redis that clients see. Many clients choose their commands by it.
-pub const REDIS_VERSION: &str = "7.2.4";
+/// The values of `redis-version`.
+pub const REDIS_VERSIONS: [&str; 3] = ["7.2.4", REDIS_VERSION, "8.8.0"];
+/// The default among them.
+pub const REDIS_VERSION: &str = "7.4.0";
 /// Larder's own release.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
-/// The name of the server in HELLO.
+/// The name of the server in INFO.
 pub const SERVER_NAME: &str = "larder";
 
 const WRONG_PASSWORD: Error = Error::text("WRONGPASS invalid username-password pair or user is disabled.");
@@ -334,11 +337,20 @@ fn hello(call: &mut Call<'_>) -> Result<Flow, Error> {
     Ok(Flow::Done)
 }
 
+/// The version of Redis that clients see. Many clients choose their commands by it.
+pub fn redis_version(host: &dyn Host) -> &'static str {
+    let chosen = host.setting("redis-version");
+    REDIS_VERSIONS.into_iter().find(|version| Some(*version) == chosen.as_deref()).unwrap_or(REDIS_VERSION)
+}
+
 fn hello_reply(call: &mut Call<'_>) {
     let zone = call.host.setting("availability-zone").filter(|zone| !zone.is_empty());
+    let version = redis_version(call.host);
+    // redis-py enables its client-side cache only for this name. The oldest version is answered as by release 0.3.
+    let server = if version == REDIS_VERSIONS[0] { SERVER_NAME } else { "redis" };
     let reply = &mut call.reply;
     reply.map(7 + usize::from(zone.is_some()));
-    for (name, value) in [("server", SERVER_NAME), ("version", REDIS_VERSION)] {
+    for (name, value) in [("server", server), ("version", version)] {
         reply.bulk(name.as_bytes());
         reply.bulk(value.as_bytes());
     }

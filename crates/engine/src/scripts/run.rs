@@ -45,8 +45,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use wire::args::Args;
 use wire::reply::{Protocol, Reply};
 
-/// The Redis version that scripts see.
-const VERSION: &str = "7.2.4";
 /// Most arguments, and most bytes of each, that are kept of a command that runs a script.
 const SHOWN_ARGS_COUNT_MAX: usize = 32;
 const SHOWN_ARG_BYTES_MAX: usize = 128;
@@ -227,7 +225,7 @@ fn take_lua(host: &dyn Host, kind: Kind) -> OfThread {
 /// The options of a new Lua state.
 pub(crate) fn lua_options(host: &dyn Host, kind: Kind) -> Options {
     let insecure = host.setting("lua-enable-insecure-api").is_some_and(|value| value == "yes");
-    Options { kind, insecure, version: VERSION, seed: host.random() }
+    Options { kind, insecure, version: crate::connection::hello::redis_version(host), seed: host.random() }
 }
 
 fn give_back(mut of_thread: OfThread) {

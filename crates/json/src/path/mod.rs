@@ -12,6 +12,7 @@ mod pattern;
 mod query;
 mod select;
 
+use crate::dialect::Dialect;
 use crate::document::{Document, Node, Type};
 use crate::error::{Error, RESULT_BYTES_MAX};
 use query::{Segment, Selector};
@@ -22,13 +23,25 @@ use select::Evaluation;
 pub struct Path {
     segments: Vec<Segment>,
     is_legacy: bool,
+    dialect: Dialect,
 }
 
 impl Path {
     /// Parses either syntax.
     pub fn parse(text: &[u8]) -> Result<Path, Error> {
         let is_legacy = !matches!(text, [b'$'] | [b'$', b'.' | b'[' | b' ' | b'\t' | b'\n' | b'\r', ..]);
-        Ok(Path { segments: parse::segments(text, is_legacy)?, is_legacy })
+        Ok(Path { segments: parse::segments(text, is_legacy)?, is_legacy, dialect: Dialect::Larder })
+    }
+
+    /// The path with the results of another dialect.
+    #[must_use]
+    pub fn in_dialect(self, dialect: Dialect) -> Path {
+        Path { dialect, ..self }
+    }
+
+    /// Whether an index counts from the end of its array.
+    pub fn has_negative_index(&self) -> bool {
+        self.segments.iter().flat_map(|segment| &segment.selectors).any(|one| matches!(one, Selector::Index(..0)))
     }
 
     /// Whether it has the legacy syntax.
@@ -51,7 +64,7 @@ impl Path {
     /// # Errors
     /// `TooCostly`, `Pattern`.
     pub fn select<'a>(&self, document: &'a Document<'a>) -> Result<Vec<Node<'a>>, Error> {
-        let nodes = Evaluation::new(document).select(&self.segments, document.root())?;
+        let nodes = Evaluation::new(document, self.dialect).select(&self.segments, document.root())?;
         if 1 < nodes.len() {
             nodes.iter().try_fold(RESULT_BYTES_MAX, |left, node| {
                 document.charge(0)?;
@@ -65,7 +78,7 @@ impl Path {
     pub(crate) fn vacancy<'a>(&self, document: &'a Document<'a>) -> Result<Option<(Node<'a>, &[u8])>, Error> {
         let (last, parents) = self.segments.split_last().filter(|_| self.is_singular()).ok_or(Error::NotSingular)?;
         let [Selector::Name(name)] = &last.selectors[..] else { return Err(Error::NoSuchIndex) };
-        let parent = Evaluation::new(document).select(parents, document.root())?.pop();
+        let parent = Evaluation::new(document, self.dialect).select(parents, document.root())?.pop();
         Ok(parent.filter(|parent| parent.kind() == Type::Object).map(|parent| (parent, &name[..])))
     }
 }

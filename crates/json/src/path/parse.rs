@@ -1,6 +1,7 @@
 //! The syntax of paths: RFC 9535, with the additions that Redis clients use.
 //!
-//! The additions are a dot before a bracket, more characters in names without quotes, and the operator `=~`.
+//! The additions are a dot before a bracket, more characters in names without quotes, the operator `=~`, and comparisons
+//! with a path that selects several values.
 
 use super::query::{Matching, Operand, Operator, Query, Segment, Selector, Test};
 use crate::error::Error;
@@ -45,6 +46,10 @@ pub(super) fn segments(text: &[u8], is_legacy: bool) -> Result<Vec<Segment>, Err
     }
     parser.segments(&mut segments)?;
     if parser.rest().is_empty() { Ok(segments) } else { Err(parser.error("expected `.` or `[`")) }
+}
+
+fn compared(query: Query) -> Operand {
+    if query.segments.iter().all(Segment::is_singular) { Operand::Value(query) } else { Operand::Any(query) }
 }
 
 impl<'a> Parser<'a> {
@@ -193,13 +198,14 @@ impl<'a> Parser<'a> {
             if !self.skip().starts_with(['=', '!', '<', '>']) {
                 return Ok(Test::Exists(query));
             }
-            self.singular(query)?
+            compared(query)
         } else {
             self.operand()?
         };
         let operator = OPERATORS.into_iter().find(|(token, _)| self.accept(token));
         let (_, operator) = operator.ok_or_else(|| self.error("expected a comparison"))?;
-        Ok(Test::Compare(left, operator, self.operand()?))
+        let right = if self.skip().starts_with(['@', '$']) { compared(self.query()?) } else { self.operand()? };
+        Ok(Test::Compare(left, operator, right))
     }
 
     /// A test in parentheses, or a function that is one.

@@ -64,6 +64,8 @@ pub(super) enum Operand {
     Literal(Vec<u8>),
     /// The only value that the query selects.
     Value(Query),
+    /// Each value that the query selects. A comparison holds if it does for one of them.
+    Any(Query),
     Length(Box<Operand>),
     Count(Query),
 }

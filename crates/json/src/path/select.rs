@@ -5,6 +5,7 @@
 use super::pattern::{Pattern, compile_work};
 use super::query::{Matching, Operand, Operator, Query, Segment, Selector, Test};
 use crate::compare::{is_equal, is_less};
+use crate::dialect::Dialect;
 use crate::document::{Document, Node, Type};
 use crate::error::Error;
 use crate::string::unquote;
@@ -20,6 +21,7 @@ type Found<'a> = (usize, Option<Node<'a>>);
 
 pub(super) struct Evaluation<'a> {
     document: &'a Document<'a>,
+    dialect: Dialect,
     absolute: BTreeMap<usize, Found<'a>>,
     patterns: BTreeMap<(Matching, Vec<u8>), Pattern>,
 }
@@ -51,8 +53,8 @@ fn length(text: &[u8]) -> Option<usize> {
 }
 
 impl<'a> Evaluation<'a> {
-    pub fn new(document: &'a Document<'a>) -> Self {
-        Evaluation { document, absolute: BTreeMap::new(), patterns: BTreeMap::new() }
+    pub fn new(document: &'a Document<'a>, dialect: Dialect) -> Self {
+        Evaluation { document, dialect, absolute: BTreeMap::new(), patterns: BTreeMap::new() }
     }
 
     pub fn select(&mut self, segments: &[Segment], start: Node<'a>) -> Result<Vec<Node<'a>>, Error> {
@@ -91,6 +93,7 @@ impl<'a> Evaluation<'a> {
             (Selector::Name(name), Type::Object) => out.extend(node.children().find(|child| child.name() == name)),
             (Selector::Index(index), Type::Array) => {
                 let index = if *index < 0 { index + node.children().count() as i64 } else { *index };
+                let index = if self.dialect == Dialect::Redis { index.max(0) } else { index };
                 out.extend(usize::try_from(index).ok().and_then(|index| node.children().nth(index)));
             }
             (Selector::Slice { start, end, step }, Type::Array) => slice(node, *start, *end, *step, out),
@@ -126,6 +129,10 @@ impl<'a> Evaluation<'a> {
             Test::All(tests) => !has(tests, false)?,
             Test::Not(test) => !self.test(test, current)?,
             Test::Exists(query) => 0 < self.query(query, current)?.0,
+            Test::Compare(left @ Operand::Any(_), operator, right)
+            | Test::Compare(left, operator, right @ Operand::Any(_)) => {
+                self.compare_any(left, *operator, right, current)?
+            }
             Test::Compare(left, operator, right) => {
                 let (left, right) = (self.operand(left, current)?, self.operand(right, current)?);
                 self.compare(&left, *operator, &right)?
@@ -141,7 +148,7 @@ impl<'a> Evaluation<'a> {
         let number = |count: usize| Cow::Owned(count.to_string().into_bytes());
         let text = match operand {
             Operand::Literal(text) => Cow::Borrowed(&text[..]),
-            Operand::Value(query) => match self.query(query, current)? {
+            Operand::Value(query) | Operand::Any(query) => match self.query(query, current)? {
                 (1, Some(node)) => Cow::Borrowed(node.text()),
                 _ => Cow::default(),
             },
@@ -151,7 +158,57 @@ impl<'a> Evaluation<'a> {
         self.document.charge(text.len()).map(|()| text)
     }
 
+    /// The stored texts of an operand. There are none for a missing value.
+    fn operands<'o>(&mut self, operand: &'o Operand, current: Node<'a>) -> Result<Vec<Cow<'o, [u8]>>, Error>
+    where
+        'a: 'o,
+    {
+        let Operand::Any(query) = operand else {
+            return Ok(Vec::from_iter(Some(self.operand(operand, current)?).filter(|text| !text.is_empty())));
+        };
+        let nodes = self.select(&query.segments, query.absolute_at.map_or(current, |_| self.document.root()))?;
+        nodes.into_iter().map(|node| self.document.charge(0).map(|()| node.text().into())).collect()
+    }
+
+    /// As in Redis, `!=` holds if no pair of values is equal.
+    fn compare_any(
+        &mut self,
+        left: &Operand,
+        operator: Operator,
+        right: &Operand,
+        current: Node<'a>,
+    ) -> Result<bool, Error> {
+        let is_negated = matches!(operator, Operator::NotEqual);
+        let (lefts, rights) = (self.operands(left, current)?, self.operands(right, current)?);
+        for (left, right) in lefts.iter().flat_map(|left| rights.iter().map(move |right| (left, right))) {
+            self.document.charge(left.len() + right.len())?;
+            if self.compare(left, if is_negated { Operator::Equal } else { operator }, right)? {
+                return Ok(!is_negated);
+            }
+        }
+        Ok(is_negated)
+    }
+
+    /// The result in Redis, where it differs: a missing value equals nothing, false is below true, and containers have no order.
+    fn compare_in_redis(left: &[u8], operator: Operator, right: &[u8]) -> Option<bool> {
+        let are_booleans = [left, right].iter().all(|text| matches!(*text, b"true" | b"false"));
+        match operator {
+            _ if left.is_empty() || right.is_empty() => Some(matches!(operator, Operator::NotEqual)),
+            Operator::LessOrEqual | Operator::GreaterOrEqual if matches!(left[0], b'[' | b'{') => Some(false),
+            Operator::Less if are_booleans => Some(left < right),
+            Operator::LessOrEqual if are_booleans => Some(left <= right),
+            Operator::Greater if are_booleans => Some(right < left),
+            Operator::GreaterOrEqual if are_booleans => Some(right <= left),
+            _ => None,
+        }
+    }
+
     fn compare(&mut self, left: &[u8], operator: Operator, right: &[u8]) -> Result<bool, Error> {
+        if self.dialect == Dialect::Redis
+            && let Some(holds) = Self::compare_in_redis(left, operator, right)
+        {
+            return Ok(holds);
+        }
         let is_equal = || is_equal(self.document, left, right);
         Ok(match operator {
             Operator::Equal => is_equal()?,

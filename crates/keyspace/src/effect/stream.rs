@@ -12,6 +12,8 @@
 //! 38 deliver          group consumer at:time last_id entries_read ids
 //! 39 claim            group consumer count:varint (id delivered_at:time delivery_count:varint)*
 //! 40 release          group ids
+//! 41 set producers    state                                 these two need the feature `redis-8`; see `stream/producers.rs`
+//! 42 set message      producer message (0:u8 | 1:u8 entry:id)
 //! ids                 count:varint, then each id as its difference to the one before
 //! ```
 //!
@@ -20,7 +22,7 @@
 //! counts.
 
 use super::{Items, read_items};
-use crate::stream::{Counters, Progress, StreamId};
+use crate::stream::{Counters, MessageName, ProducerState, Progress, StreamId};
 use crate::stream::{put_count_known, put_id, put_id_after, put_time_known};
 use crate::stream::{read_count_known, read_id, read_id_after, read_time_known};
 use base::codec::{put_bytes, put_varint, put_varint_signed};
@@ -37,9 +39,11 @@ const REMOVE_CONSUMER: u8 = 37;
 const DELIVER: u8 = 38;
 const CLAIM: u8 = 39;
 const RELEASE: u8 = 40;
+const SET_PRODUCERS: u8 = 41;
+const SET_MESSAGE: u8 = 42;
 
 /// The tags of effects on streams.
-pub(super) const TAGS: std::ops::RangeInclusive<u8> = ADD..=RELEASE;
+pub(super) const TAGS: std::ops::RangeInclusive<u8> = ADD..=SET_MESSAGE;
 
 /// A consumer of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,6 +128,15 @@ pub enum StreamChange<'a> {
         group: &'a [u8],
         /// The entries.
         ids: Items<'a>,
+    },
+    /// The state of the idempotent producers is set. If their window changes, their messages are forgotten.
+    SetProducers(ProducerState),
+    /// The message of an idempotent producer is remembered, or forgotten.
+    SetMessage {
+        /// The message.
+        name: MessageName<'a>,
+        /// The entry that it became.
+        entry: Option<StreamId>,
     },
 }
 
@@ -243,6 +256,11 @@ impl<'a> StreamChange<'a> {
                 pending: read_items(reader, |reader| read_held(reader).map(drop))?,
             },
             RELEASE => StreamChange::Release { group: reader.bytes()?, ids: read_ids(reader)? },
+            SET_PRODUCERS => StreamChange::SetProducers(ProducerState::read(reader)?),
+            SET_MESSAGE => StreamChange::SetMessage {
+                name: MessageName::read(reader)?,
+                entry: (reader.u8()? != 0).then(|| read_id(reader)).transpose()?,
+            },
             _ => return Err(Truncated),
         })
     }
@@ -382,13 +400,27 @@ pub fn put_stream_release(out: &mut Vec<u8>, db: u8, key: &[u8], group: &[u8], i
     put_ids(out, ids);
 }
 
+/// Writes a `SetProducers`.
+pub fn put_stream_producers(out: &mut Vec<u8>, db: u8, key: &[u8], state: ProducerState) {
+    put_head(out, SET_PRODUCERS, db, key);
+    state.put(out);
+}
+
+/// Writes a `SetMessage`.
+pub fn put_stream_message(out: &mut Vec<u8>, db: u8, key: &[u8], name: MessageName<'_>, entry: Option<StreamId>) {
+    put_head(out, SET_MESSAGE, db, key);
+    name.put(out);
+    out.push(u8::from(entry.is_some()));
+    entry.into_iter().for_each(|entry| put_id(out, entry));
+}
+
 /// One of each, for the tests of all effects.
 #[cfg(test)]
 pub(super) fn one_of_each() -> Vec<Vec<u8>> {
     let (id, ids) = (StreamId { ms: 5, seq: 1 }, [StreamId { ms: 5, seq: 1 }, StreamId { ms: 5, seq: 9 }]);
     let (who, at) = (ConsumerName { group: b"g", consumer: b"c" }, TimeMs(7));
     let progress = Progress { last_id: id, entries_read: Some(3) };
-    let mut all = vec![Vec::new(); 11];
+    let mut all = vec![Vec::new(); 13];
     put_stream_add(&mut all[0], 1, b"key", id, true, [(&b"f"[..], &b"v"[..])].into_iter());
     put_stream_trim(&mut all[1], 0, b"key", id);
     put_stream_delete(&mut all[2], 0, b"key", &ids);
@@ -400,6 +432,9 @@ pub(super) fn one_of_each() -> Vec<Vec<u8>> {
     put_stream_deliver(&mut all[8], 0, b"key", who, at, progress, &ids);
     put_stream_claim(&mut all[9], 0, b"key", who, &[(id, at, 2)]);
     put_stream_release(&mut all[10], 0, b"key", b"g", &ids);
+    let window = crate::stream::Window { seconds: 300, count_max: 1 };
+    put_stream_producers(&mut all[11], 0, b"key", ProducerState { window, added_count: 2, duplicate_count: 3 });
+    put_stream_message(&mut all[12], 0, b"key", MessageName { producer: b"p", message: b"m" }, Some(id));
     all
 }
 

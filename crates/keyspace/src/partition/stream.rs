@@ -97,5 +97,13 @@ fn apply(stream: &mut Stream, change: &StreamChange<'_>) -> Applied {
         StreamChange::Release { group, ids } => {
             stream.with_group(group, |group| removed(ids.ids().map(|id| u64::from(group.release(id))).sum()))
         }
+        StreamChange::SetProducers(state) => {
+            stream.set_producers(*state);
+            Applied::default()
+        }
+        StreamChange::SetMessage { name, entry } => {
+            stream.set_message(*name, *entry);
+            Applied::default()
+        }
     }
 }

@@ -1,13 +1,14 @@
 //! The image of a stream: the bytes that hold it in the journal and in checkpoints.
 //!
 //! ```text
-//! image      last_id max_deleted_id entries_added:varint | block_count:varint block* | group_count:varint group*
+//! image      last_id max_deleted_id entries_added:varint | block_count:varint block* | group_count:varint group* | [producers]
 //! id         ms:varint seq:varint
 //! block      first:id count:varint | names_bytes:varint names | entries_bytes:varint entries        see `block`
 //! group      name_bytes:varint name last_id:id entries_read:varint, 0 = unknown, else + 1
 //!            consumer_count:varint consumer* | pending_count:varint pending*
 //! consumer   name_bytes:varint name seen_at:time active_at:time?
 //! pending    id, beyond the one before | consumer:varint, counted from 0 | delivered_at:time delivery_count:varint
+//! producers  only with the feature `redis-8`; see `producers`
 //! time       zigzag varint of milliseconds; `?` has 0:u8 or 1:u8 in front, for none and for one
 //! ```
 //!
@@ -16,7 +17,7 @@
 
 use super::id::{put_id, put_id_after, read_id, read_id_after};
 use super::log::Log;
-use super::{Counters, Group, Paged, Pending, Progress, Stream, StreamId};
+use super::{Counters, Group, Paged, Pending, Producers, Progress, Stream, StreamId};
 use crate::pages::PageMap;
 use base::codec::{put_bytes, put_varint, put_varint_signed};
 use base::{Reader, TimeMs, Truncated};
@@ -62,6 +63,7 @@ impl Stream {
                 encode_group(out, group, group.unpaged().len(), group.unpaged());
             }
         }
+        self.producers.iter().for_each(|producers| producers.encode(out));
     }
 
     /// Rebuilds a stream from its image, which must fill `image` exactly.
@@ -84,6 +86,9 @@ impl Stream {
             if !decode_group(&mut reader, &mut stream, name)? {
                 return Err(Truncated);
             }
+        }
+        if !reader.is_empty() {
+            stream.producers = Some(Box::new(Producers::decode(&mut reader)?));
         }
         if reader.is_empty() { Ok(stream) } else { Err(Truncated) }
     }

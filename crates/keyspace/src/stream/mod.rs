@@ -16,6 +16,7 @@ mod image;
 mod log;
 mod paged;
 mod paged_pending;
+mod producers;
 #[cfg(test)]
 mod tests;
 mod undo;
@@ -28,6 +29,7 @@ pub(crate) use id::{put_id, put_id_after, read_id, read_id_after};
 pub(crate) use image::{put_count_known, put_time_known, read_count_known, read_time_known};
 pub use log::Trim;
 pub(crate) use paged::{Paged, entry_of};
+pub use producers::{MessageName, ProducerState, Producers, Window};
 pub(crate) use undo::{MapName, SavedMap, SavedStream};
 
 use crate::pages::{Load, Lost, PageMap, Reach};
@@ -73,6 +75,7 @@ pub struct Stream {
     counters: Counters,
     groups: BTreeMap<Box<[u8]>, Group>,
     group_bytes: usize,
+    producers: Option<Box<Producers>>,
 }
 
 impl Stream {
@@ -180,7 +183,7 @@ impl Stream {
     /// Constant: each change updates the number.
     #[inline]
     pub fn bytes(&self) -> usize {
-        size_of::<Stream>() + self.log.bytes() + self.group_bytes
+        size_of::<Stream>() + self.log.bytes() + self.group_bytes + self.producers().map_or(0, Producers::bytes)
     }
 
     /// Number of blocks and pending entries, which are freed one by one.
@@ -277,6 +280,25 @@ impl Stream {
     /// The group with this name.
     pub fn group(&self, name: &[u8]) -> Option<&Group> {
         self.groups.get(name)
+    }
+
+    /// Its idempotent producers, if it has ever had one or was configured for them.
+    #[inline]
+    pub fn producers(&self) -> Option<&Producers> {
+        self.producers.as_deref()
+    }
+
+    /// Sets the state of the producers. If that changes their window, their messages are forgotten.
+    pub fn set_producers(&mut self, state: ProducerState) {
+        match &mut self.producers {
+            Some(producers) if producers.state.window == state.window => producers.state = state,
+            other => *other = Some(Box::new(Producers::new(state))),
+        }
+    }
+
+    /// Remembers the entry of a message, or forgets the message. Does nothing before [`Stream::set_producers`].
+    pub fn set_message(&mut self, name: MessageName<'_>, entry: Option<StreamId>) {
+        self.producers.iter_mut().for_each(|producers| producers.set(name, entry));
     }
 
     /// Whether an entry after `id` may have been deleted by its id.
@@ -428,6 +450,7 @@ impl PartialEq for Stream {
             && all(self) == all(other)
             && self.range(StreamId::MIN, StreamId::MAX).eq(other.range(StreamId::MIN, StreamId::MAX))
             && self.groups == other.groups
+            && self.producers == other.producers
     }
 }
 
@@ -445,7 +468,7 @@ impl fmt::Debug for Stream {
         for (name, group) in self.groups() {
             write!(f, ", group \"{}\" {group:?}", name.escape_ascii())?;
         }
-        Ok(())
+        self.producers().map_or(Ok(()), |producers| write!(f, ", {producers:?}"))
     }
 }
 

@@ -13,7 +13,7 @@ use super::block::Block;
 use super::group::SavedReading;
 use super::log::SavedEntries;
 use super::paged_pending::PagedPending;
-use super::{Counters, Group, Paged, Stream, StreamId};
+use super::{Counters, Group, MessageName, Paged, ProducerState, Producers, Stream, StreamId};
 use crate::effect::stream::StreamChange;
 use crate::pages::PageMap;
 
@@ -38,6 +38,10 @@ enum Part {
     Detached(SavedEntries),
     Group(Box<[u8]>, Option<Box<Group>>),
     Reading(Box<[u8]>, Box<SavedReading>),
+    Producers(Option<Box<Producers>>),
+    ProducerState(ProducerState),
+    /// The producer, the message, and its entry.
+    Message(Box<[u8]>, Box<[u8]>, Option<StreamId>),
 }
 
 /// One of the maps of a paged stream.
@@ -67,7 +71,9 @@ impl SavedStream {
     pub fn bytes(&self) -> usize {
         size_of::<Self>()
             + match &self.part {
-                Part::Nothing | Part::Added(..) | Part::Detached(_) => 0,
+                Part::Nothing | Part::Added(..) | Part::Detached(_) | Part::ProducerState(_) => 0,
+                Part::Producers(producers) => producers.as_deref().map_or(0, Producers::bytes),
+                Part::Message(producer, message, _) => producer.len() + message.len(),
                 Part::Tail(block) => size_of::<Block>() + block.heap_bytes(),
                 Part::Removed(entries) => entries.heap_bytes(),
                 Part::Group(name, _) => name.len(),
@@ -98,6 +104,9 @@ impl Stream {
             StreamChange::RemoveConsumer { who } => {
                 let consumer = self.group(who.group).and_then(|group| group.consumer(who.consumer));
                 consumer.map_or(0, |consumer| consumer.unpaged_ids().len() * SAVED_PENDING_BYTES)
+            }
+            StreamChange::SetProducers(state) => {
+                self.producers().filter(|old| old.state.window != state.window).map_or(0, Producers::bytes)
             }
             _ => 0,
         }
@@ -147,6 +156,14 @@ impl Stream {
                 reading(who.group, Some(who.consumer), &mut pending.held().map(|held| held.0), pending.count())
             }
             StreamChange::Release { group, ids } => reading(group, None, &mut ids.ids(), 0),
+            StreamChange::SetProducers(state) => match self.producers() {
+                Some(old) if old.state.window == state.window => (Part::ProducerState(old.state), false),
+                _ => (Part::Producers(self.producers.clone()), false),
+            },
+            StreamChange::SetMessage { name, .. } => {
+                let entry = self.producers().and_then(|producers| producers.entry_of(*name));
+                (Part::Message(name.producer.into(), name.message.into(), entry), false)
+            }
         };
         SavedStream { counters: self.counters, part, changes_pages }
     }
@@ -178,6 +195,11 @@ impl Stream {
                 self.groups.insert(name, *group);
             }
             Part::Reading(name, reading) => self.with_group(&name, |group| group.restore(*reading)),
+            Part::Producers(producers) => self.producers = producers,
+            Part::ProducerState(state) => self.set_producers(state),
+            Part::Message(producer, message, entry) => {
+                self.set_message(MessageName { producer: &producer, message: &message }, entry);
+            }
         }
         self.log.paged = paged;
     }

@@ -6,7 +6,7 @@
 use super::{Stop, Tx};
 use crate::effect::stream::{self as effects, ConsumerName, PendingEntry};
 use crate::entry::Stored;
-use crate::stream::{BlockLimits, Counters, Progress, Stream, StreamId};
+use crate::stream::{BlockLimits, Counters, MessageName, ProducerState, Progress, Stream, StreamId};
 use crate::value::{Kind, Value};
 use base::TimeMs;
 
@@ -122,6 +122,22 @@ impl Tx<'_> {
     pub fn stream_claim(&mut self, key: &[u8], who: ConsumerName<'_>, pending: &[PendingEntry]) {
         self.count_taken(pending.len() as u64);
         self.change_stream_silently(key, |out, db| effects::put_stream_claim(out, db, key, who, pending));
+    }
+
+    /// Makes entries pending with a consumer that stands for nobody, and wakes blocked consumers. Creates it if absent.
+    pub fn stream_return(&mut self, key: &[u8], who: ConsumerName<'_>, pending: &[PendingEntry]) {
+        self.change_stream(key, |out, db| effects::put_stream_see(out, db, key, who, TimeMs(0), None));
+        self.stream_claim(key, who, pending);
+    }
+
+    /// See [`Stream::set_producers`].
+    pub fn stream_set_producers(&mut self, key: &[u8], state: ProducerState) {
+        self.change_stream_silently(key, |out, db| effects::put_stream_producers(out, db, key, state));
+    }
+
+    /// See [`Stream::set_message`].
+    pub fn stream_set_message(&mut self, key: &[u8], name: MessageName<'_>, entry: Option<StreamId>) {
+        self.change_stream_silently(key, |out, db| effects::put_stream_message(out, db, key, name, entry));
     }
 
     /// Acknowledges entries with ascending ids. Returns how many were pending.

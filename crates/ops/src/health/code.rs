@@ -95,6 +95,8 @@ codes! {
         "This is expected when a leader fails. If it continues, check the network and the disks.";
     ReplicationInterrupted, "replication-interrupted", Warning,
         "See `replicaof_error` in `INFO REPLICATION`. The server retries automatically.";
+    ReplicatedKeysStale, "replicated-keys-stale", Warning,
+        "Do not promote yet. Give `masteruser` `+multi +exec +select +dump +pexpiretime +pttl +info ~*` on the primary.";
     MemberDown, "member-down", Warning,
         "Start the node, or repair its network. If it is lost permanently, add a new node and run `larder cluster remove`.";
     MemberLeftBehind, "member-left-behind", Warning,
@@ -137,6 +139,8 @@ codes! {
         "Set `LARDER_REQUIREPASS` or `requirepass`, or disable the user `default`.";
     NoFaultTolerance, "no-fault-tolerance", Notice,
         "Run at least three nodes, with `shard-copies` of 3 or more.";
+    SearchIndexSkipped, "search-index-skipped", Notice,
+        "Larder has the documents, but no `FT` commands. Before you promote it, move the applications that search.";
     QueuePaused, "queue-paused", Notice,
         "Jobs are not delivered until you resume the queue.";
     UpgradeAllowance, "upgrade-allowance", Notice,

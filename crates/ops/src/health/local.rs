@@ -227,7 +227,16 @@ impl Checks<'_> {
     }
 
     fn replication(&mut self) {
-        let Some((error, has_failed)) = ReplicaOf::of(self.server).problem(&self.server.node) else { return };
+        let (replica, node) = (ReplicaOf::of(self.server), &self.server.node);
+        if let Some((count, detail)) = replica.lasting_stale_keys(node) {
+            let summary = format!("Keys may differ from those of the primary: {count}.");
+            self.report.add(Code::ReplicatedKeysStale, self.member, summary).detail = Some(detail);
+        }
+        if replica.has_skipped_index(node) {
+            let summary = "The primary has search indexes, which are not copied.".to_owned();
+            self.report.add(Code::SearchIndexSkipped, self.member, summary);
+        }
+        let Some((error, has_failed)) = replica.problem(node) else { return };
         let (code, state) = if has_failed {
             (Code::ReplicationFailed, "has stopped, and does not continue by itself")
         } else {

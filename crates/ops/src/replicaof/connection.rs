@@ -1,7 +1,7 @@
 //! The connection to the primary: TCP or TLS, the handshake, and acknowledgments.
 //!
 //! ```text
-//! AUTH, REPLCONF …, HELLO, [CLUSTER NODES], PSYNC id offset ─► +CONTINUE [id]          the stream follows
+//! AUTH, HELLO, REPLCONF …, [CLUSTER NODES], PSYNC id offset ─► +CONTINUE [id]          the stream follows
 //!                                                           └► +FULLRESYNC id offset   a snapshot follows, then the stream
 //! ```
 //! Source: `replication.c` of Redis 6 to 8 and Valkey 9.
@@ -41,12 +41,21 @@ trait Transport: Read + Write {}
 
 impl<T: Read + Write> Transport for T {}
 
+/// What the reply to HELLO says about a primary.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Primary {
+    pub is_cluster: bool,
+    /// Whether it has PEXPIRETIME.
+    pub has_expiry_times: bool,
+}
+
 /// A blocking connection. Reads fail when the link is canceled, or after `repl-timeout` without data.
 pub(super) struct Connection<'c> {
     link: &'c PrimaryConnection<'c>,
     stream: Box<dyn Transport>,
     received_at: Instant,
     sent_at: Instant,
+    pub primary: Primary,
 }
 
 impl From<io::Error> for Stop {
@@ -70,6 +79,14 @@ fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
 impl<'c> Connection<'c> {
     /// Connects, authenticates, and introduces this server as a replica.
     pub(super) fn open(link: &'c PrimaryConnection<'c>, host: &str, port: u16) -> Result<Connection<'c>, Stop> {
+        let mut connection = Connection::open_plain(link, host, port)?;
+        connection.introduce()?;
+        connection.ensure_all_slots()?;
+        Ok(connection)
+    }
+
+    /// Connects and authenticates as an ordinary client.
+    pub(super) fn open_plain(link: &'c PrimaryConnection<'c>, host: &str, port: u16) -> Result<Connection<'c>, Stop> {
         let settings = &link.server.settings;
         let uses_tls = settings.number(SettingId::of("tls-replication")) != 0;
         let tls = uses_tls.then(|| net::tls::replica_client(settings, host)).transpose().map_err(Stop::Broken)?;
@@ -82,13 +99,18 @@ impl<'c> Connection<'c> {
             Some(client) => Box::new(StreamOwned::new(client, socket)),
             None => Box::new(socket),
         };
-        let mut connection = Connection { link, stream, received_at: Instant::now(), sent_at: Instant::now() };
-        connection.introduce()?;
-        connection.ensure_all_slots()?;
+        let mut connection = Connection {
+            link,
+            stream,
+            received_at: Instant::now(),
+            sent_at: Instant::now(),
+            primary: Primary::default(),
+        };
+        connection.greet()?;
         Ok(connection)
     }
 
-    fn introduce(&mut self) -> Result<(), Stop> {
+    fn greet(&mut self) -> Result<(), Stop> {
         let settings = &self.link.server.settings;
         let [user, password] = ["masteruser", "masterauth"].map(|name| settings.text(SettingId::of(name)));
         match (user.as_bytes(), password.as_bytes()) {
@@ -96,6 +118,17 @@ impl<'c> Connection<'c> {
             (b"", password) => _ = self.require(&[b"AUTH", password])?,
             (user, password) => _ = self.require(&[b"AUTH", user, password])?,
         }
+        // HELLO needs no permission, unlike INFO.
+        let hello = self.query(&[b"HELLO", b"2"])?;
+        let field =
+            |name: &[u8]| hello.elements().chunks_exact(2).find(|pair| pair[0].as_bytes() == Some(name))?[1].as_bytes();
+        let has_expiry_times = field(b"version").is_some_and(|version| !version.starts_with(b"6."));
+        self.primary = Primary { is_cluster: field(b"mode") == Some(b"cluster"), has_expiry_times };
+        Ok(())
+    }
+
+    fn introduce(&mut self) -> Result<(), Stop> {
+        let settings = &self.link.server.settings;
         let port =
             if settings.port() == 0 { settings.number(SettingId::of("tls-port")) } else { settings.port().into() };
         self.require(&[b"REPLCONF", b"listening-port", port.to_string().as_bytes()])?;
@@ -106,10 +139,9 @@ impl<'c> Connection<'c> {
         Ok(())
     }
 
-    /// Refuses a primary that is one shard of a Redis Cluster. HELLO needs no permission, unlike INFO.
+    /// Refuses a primary that is one shard of a Redis Cluster.
     fn ensure_all_slots(&mut self) -> Result<(), Stop> {
-        let is_cluster = |pair: &[Value]| pair[0].as_bytes() == Some(b"mode") && pair[1].as_bytes() == Some(b"cluster");
-        if !self.query(&[b"HELLO", b"2"])?.elements().chunks_exact(2).any(is_cluster) {
+        if !self.primary.is_cluster {
             return Ok(());
         }
         if let Value::Bulk(nodes) = self.query(&[b"CLUSTER", b"NODES"])? {
@@ -183,13 +215,13 @@ impl<'c> Connection<'c> {
     }
 
     fn send(&mut self, command: &[&[u8]]) -> io::Result<()> {
-        let mut request = Vec::new();
-        let mut writer = Reply::new(&mut request, Protocol::Resp2);
-        writer.array(command.len());
-        for arg in command {
-            writer.bulk(arg);
-        }
-        self.send_bytes(&request)
+        self.send_bytes(&encoded(&[command]))
+    }
+
+    /// Sends a pipeline. `repl-timeout` counts from now on.
+    pub(super) fn send_all(&mut self, commands: &[Vec<Vec<u8>>]) -> io::Result<()> {
+        self.received_at = Instant::now();
+        self.send_bytes(&encoded(commands))
     }
 
     fn send_bytes(&mut self, mut bytes: &[u8]) -> io::Result<()> {
@@ -251,6 +283,16 @@ impl<'c> Connection<'c> {
         }
         Ok(())
     }
+}
+
+fn encoded<Arg: AsRef<[u8]>>(commands: &[impl AsRef<[Arg]>]) -> Vec<u8> {
+    let mut request = Vec::new();
+    let mut writer = Reply::new(&mut request, Protocol::Resp2);
+    for command in commands {
+        writer.array(command.as_ref().len());
+        command.as_ref().iter().for_each(|arg| writer.bulk(arg.as_ref()));
+    }
+    request
 }
 
 fn closed() -> io::Error {

@@ -7,11 +7,13 @@
 
 use super::connection::{Connection, Resync};
 use super::report::{Phase, Progress};
+use super::stale::Marks;
 use super::{
     Announced, ReplicaOf, apply_setting_with, change_everywhere, change_here, promote_recovered, role_of, shards,
     snapshot, stream,
 };
 use base::{DB_COUNT, DbId, PartitionId};
+use config::redact::UserData;
 use datadir::replicaof::{StreamPosition, Upstream};
 use engine::footprint::Kinds;
 use engine::run::Shortage;
@@ -114,7 +116,7 @@ pub(super) struct PrimaryConnection<'l> {
 /// The thread. It runs until the server stops.
 pub(super) fn run(server: &Arc<Server>, runtime: &Handle) {
     let (node, replica) = (&*server.node, ReplicaOf::of(server));
-    let (mut failed, mut configured_in) = (None, None);
+    let (mut failed, mut configured_in, mut cleaned) = (None, None, None);
     while !replica.is_stopped() {
         let (generation, epoch) = (replica.generation.load(Ordering::Acquire), node.leader_epoch());
         let link = PrimaryConnection { server, replica, runtime, generation, epoch, kinds: Mutex::default() };
@@ -137,6 +139,9 @@ pub(super) fn run(server: &Arc<Server>, runtime: &Handle) {
             drop(link.list_role());
         }
         let is_decided = replica.deciding.try_lock().is_ok();
+        if leads && link.upstream().is_err() && cleaned != Some((generation, epoch)) {
+            cleaned = link.discard_marks().ok().map(|()| (generation, epoch));
+        }
         if leads && is_decided && link.upstream().is_ok() && failed != Some((generation, epoch)) {
             if let Stop::Failed(error) = link.follow() {
                 failed = Some((generation, epoch));
@@ -240,12 +245,24 @@ impl PrimaryConnection<'_> {
         self.replica.generation.load(Ordering::Acquire) == self.generation && !self.replica.is_stopped()
     }
 
-    /// Returns `Canceled` if this link must end. Returns `Broken` if a database has left shard 0 since it has connected, because it may
+    /// Returns `Canceled` if this link must end.
+    pub(super) fn ensure_wanted(&self) -> Result<(), Stop> {
+        if self.is_wanted() && self.server.node.leader_epoch() == self.epoch { Ok(()) } else { Err(Stop::Canceled) }
+    }
+
+    /// Removes the marks of stale keys that a promotion has left.
+    fn discard_marks(&self) -> Result<(), Stop> {
+        let marks = Marks::read(self.server)?;
+        if 0 < marks.count() {
+            tracing::warn!(keys = %UserData(&marks.sample()), "promoted while keys were stale; they may lack the last writes");
+        }
+        marks.discard(self)
+    }
+
+    /// As [`Self::ensure_wanted`]. Also returns `Broken` if a database has left shard 0 since it has connected, because it may
     /// have chosen the shard for some writes already. That cannot happen while the caller has locked a partition.
     pub(super) fn ensure_current(&self) -> Result<(), Stop> {
-        if !self.is_wanted() || self.server.node.leader_epoch() != self.epoch {
-            return Err(Stop::Canceled);
-        }
+        self.ensure_wanted()?;
         let (share, kinds) = (self.server.node.keyspace.share(), *self.kinds.lock());
         match (0..DB_COUNT as u8).find(|db| share.has_db(DbId(*db)) == kinds.is_detached(DbId(*db))) {
             Some(db) => Err(Stop::Broken(format!("database {db} is moving to another shard"))),

@@ -10,7 +10,9 @@
 //! | `link.rs` | the thread, and how it writes to the node |
 //! | `connection.rs` | the socket and the handshake |
 //! | `snapshot.rs` | the full sync |
-//! | `stream.rs` | applies the primary's commands |
+//! | `stream.rs`, `batch.rs` | apply the primary's commands |
+//! | `stale.rs` | marks the keys whose commands cannot be repeated exactly |
+//! | `repair.rs`, `fetch.rs` | fetch their values |
 //! | `plan.rs`, `rewrite.rs` | turn them into transactions, if there are several shards |
 //! | `shards.rs` | commits those |
 //! | `report.rs` | INFO and ROLE |
@@ -22,13 +24,17 @@
 //! - While the data follows a primary, nothing expires and nothing is evicted: the primary sends the deletions.
 //! - Locks are taken in the order partitions, `writing`, `state`. The catalog is not changed under `state`.
 
+mod batch;
 mod connection;
+mod fetch;
 mod link;
 mod plan;
+mod repair;
 mod report;
 mod rewrite;
 mod shards;
 mod snapshot;
+mod stale;
 mod stream;
 
 use self::report::{Phase, Progress};
@@ -190,7 +196,18 @@ impl ReplicaOf {
                 if !may_replace && position.is_none() {
                     return Err(HAS_DATA.to_owned());
                 }
-                Some(Upstream { host: host.to_owned(), port, may_replace, is_incomplete, position })
+                let kept = present.as_ref().filter(|_| position.is_some());
+                let (stale, has_skipped_index) =
+                    kept.map(|kept| (kept.stale, kept.has_skipped_index)).unwrap_or_default();
+                Some(Upstream {
+                    host: host.to_owned(),
+                    port,
+                    may_replace,
+                    is_incomplete,
+                    has_skipped_index,
+                    position,
+                    stale,
+                })
             }
         };
         if !node.journal.has_reserve(ROW_BYTES_MAX) {

@@ -10,7 +10,10 @@ use net::address::joined;
 use node::Node;
 use service::hooks::LinkInfo;
 use std::fmt::{Display, Write};
-use std::time::Instant;
+use std::time::{Duration, Instant};
+
+/// Stale keys are a finding if none has been repaired for this long.
+const REPAIR_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// What the link is doing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -42,6 +45,13 @@ pub(super) struct Progress {
     pub loaded_key_count: u64,
     pub full_sync_count: u64,
     pub partial_sync_count: u64,
+    /// The names of the oldest stale keys.
+    pub stale_keys: String,
+    /// Why the primary does not let them be fetched.
+    pub fetch_refusal: Option<String>,
+    pub fetched_key_count: u64,
+    /// When fetched values were last installed, or the first key became stale.
+    pub repaired_at: Option<Instant>,
 }
 
 impl Progress {
@@ -68,6 +78,10 @@ impl State {
     fn shown_upstream(&self) -> Option<Upstream> {
         let mut upstream = self.row.upstream.clone()?;
         upstream.position = self.progress.applied.clone().or(upstream.position);
+        // A client that waits for an offset must find every key as the primary had it there.
+        if let Some((position, exact_offset)) = upstream.position.as_mut().zip(upstream.stale.exact_offset) {
+            position.offset = position.offset.min(exact_offset);
+        }
         Some(upstream)
     }
 }
@@ -100,6 +114,25 @@ impl ReplicaOf {
         let state = self.state.lock();
         state.row.upstream.as_ref().filter(|_| !node.must_forward())?;
         Some((state.progress.error.clone()?, state.progress.phase == Phase::Failed))
+    }
+
+    /// The number of stale keys and some of their names, if they are not being repaired.
+    pub(crate) fn lasting_stale_keys(&self, node: &Node) -> Option<(u64, String)> {
+        let State { row, progress, .. } = &*self.state.lock();
+        let count = row.upstream.as_ref().filter(|_| !node.must_forward())?.stale.count;
+        let is_recent = |at: Option<Instant>| at.is_some_and(|at| at.elapsed() < REPAIR_TIME_MAX);
+        let detail = match &progress.fetch_refusal {
+            Some(refusal) => format!("{}. The primary does not let them be fetched: {refusal}", progress.stale_keys),
+            None if progress.phase == Phase::Connected && is_recent(progress.repaired_at) => return None,
+            None => progress.stale_keys.clone(),
+        };
+        (0 < count).then_some((count, detail))
+    }
+
+    /// Whether the definition of a search index has been skipped since the last full sync began.
+    pub(crate) fn has_skipped_index(&self, node: &Node) -> bool {
+        !node.must_forward()
+            && self.state.lock().row.upstream.as_ref().is_some_and(|upstream| upstream.has_skipped_index)
     }
 
     /// The link for INFO. All fields are read under one lock, so they agree with each other.
@@ -152,6 +185,7 @@ fn write_role_fields(upstream: &Upstream, progress: &Progress, out: &mut String)
 fn write_own_fields(upstream: &Upstream, progress: Option<&Progress>, out: &mut String) {
     field(out, "replicaof_primary", joined(&upstream.host, upstream.port));
     field(out, "replicaof_offset", offset_of(upstream));
+    field(out, "replicaof_stale_keys", upstream.stale.count);
     let Some(progress) = progress else { return field(out, "replicaof_state", "on-leader") };
     let name = match progress.phase {
         Phase::Connecting => "connecting",
@@ -162,6 +196,7 @@ fn write_own_fields(upstream: &Upstream, progress: Option<&Progress>, out: &mut 
     field(out, "replicaof_state", name);
     field(out, "replicaof_error", progress.error.as_deref().unwrap_or_default());
     field(out, "replicaof_loaded_keys", progress.loaded_key_count);
+    field(out, "replicaof_fetched_keys", progress.fetched_key_count);
     field(out, "replicaof_full_syncs", progress.full_sync_count);
     field(out, "replicaof_partial_syncs", progress.partial_sync_count);
 }

@@ -12,7 +12,7 @@ use wire::value::Value;
 /// The commands of one transaction, and their database.
 pub(super) type Rewritten = (DbId, Vec<Vec<Vec<u8>>>);
 
-fn command(words: &[&[u8]]) -> Vec<Vec<u8>> {
+pub(super) fn command(words: &[&[u8]]) -> Vec<Vec<u8>> {
     words.iter().map(|word| word.to_vec()).collect()
 }
 

@@ -80,9 +80,10 @@ impl PrimaryConnection<'_> {
         db: DbId,
         (commands, effects): (&[(Resolved, Args<'_>)], &[u8]),
         position: Option<StreamPosition>,
+        is_exact: bool,
     ) -> Result<Result<(), String>, Stop> {
         self.announce(position);
-        let written = self.insist(db, async |executor| executor.run_replicated(commands, effects).await);
+        let written = self.insist(db, async |executor| executor.run_replicated(commands, effects, is_exact).await);
         self.report(|progress| progress.applied = None);
         written
     }
@@ -90,7 +91,11 @@ impl PrimaryConnection<'_> {
     /// Stores keys of a snapshot.
     pub(super) fn load_into_shards(&self, db: DbId, effects: &[u8]) -> Result<(), Stop> {
         let refused = |error| Stop::Failed(format!("the keys of database {} cannot be stored: {error}", db.0));
-        if effects.is_empty() { Ok(()) } else { self.write_to_shards(db, (&[], effects), None)?.map_err(refused) }
+        if effects.is_empty() {
+            Ok(())
+        } else {
+            self.write_to_shards(db, (&[], effects), None, false)?.map_err(refused)
+        }
     }
 
     /// Runs a command that only reads.
@@ -108,7 +113,7 @@ impl PrimaryConnection<'_> {
         for db in detached(self.server) {
             let refused =
                 |error| Stop::Failed(format!("'{}' fails in database {}: {error}", resolved.full_name(), db.0));
-            self.write_to_shards(db, (&commands, &[]), None)?.map_err(refused)?;
+            self.write_to_shards(db, (&commands, &[]), None, false)?.map_err(refused)?;
         }
         Ok(())
     }

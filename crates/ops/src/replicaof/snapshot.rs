@@ -11,15 +11,16 @@
 //!
 //! Invariants: only a few chunks are in memory. The row says "incomplete" from the flush until the last key is stored.
 
+use super::batch::{REMOVE_IT, printable, run_own};
 use super::connection::Connection;
 use super::has_data;
 use super::link::{PrimaryConnection, Stop};
 use super::report::Phase;
-use super::stream::{printable, run_own};
+use super::stale::Marks;
 use base::{DB_COUNT, DbId, PartitionId, TimeMs};
 use commands::keys::dump::image_of;
-use commands::keys::store_parts::{StoreError, store_part};
-use datadir::replicaof::StreamPosition;
+use commands::keys::store_parts::{StoreError, is_stored_in_parts, store_part};
+use datadir::replicaof::{StaleCount, StreamPosition};
 use keyspace::{Begin, CATALOG_PARTITION, Keyspace, Kind, Tx, effect};
 use node::manifest::Features;
 use rdb::{Encoded, FileError, FileReader, Item, Key, Object, Part, Value};
@@ -40,6 +41,8 @@ const KEY_FRAME_BYTES: usize = 16;
 /// Largest key and value that fit one record.
 const IMAGE_BYTES_MAX: usize = 1 << 30;
 const MARK_BYTES: usize = 40;
+/// The types under which Redis and Valkey store the definitions of search indexes.
+const SEARCH_MODULES: [&str; 2] = ["ft_index", "Vk-Search"];
 const SPOOL_NAME: &str = "snapshot.rdb.tmp";
 
 impl From<FileError> for Stop {
@@ -186,8 +189,8 @@ fn supported<'k>(link: &PrimaryConnection<'_>, number: u64, key: &Key<'k>) -> Re
             "its type is available after `larder cluster upgrade`".to_owned()
         }
         (Value::Encoded(encoded), Some(db), None) => return Ok((db, *encoded)),
-        (Value::Module(module), ..) => format!("it is a value of the module {module}"),
-        (Value::Foreign(what), ..) => format!("it is {what}"),
+        (Value::Module(module), ..) => format!("it is a value of the module {module}. {REMOVE_IT}"),
+        (Value::Foreign(what), ..) => format!("it is {what}. {REMOVE_IT}"),
         (Value::TooLarge, ..) => "its value is too large".to_owned(),
     };
     Err(refused(number, key.name, &why))
@@ -221,7 +224,9 @@ fn check(link: &PrimaryConnection<'_>, reader: &mut FileReader<impl Read>) -> Re
 fn load(link: &PrimaryConnection<'_>, reader: &mut FileReader<impl Read>) -> Result<DbId, Stop> {
     run_own(link, &[&[b"FLUSHALL"], &[b"FUNCTION", b"FLUSH"]], |upstream| {
         (upstream.is_incomplete, upstream.position) = (true, None);
+        (upstream.stale, upstream.has_skipped_index) = (StaleCount::default(), false);
     })?;
+    Marks::read(link.server)?.discard(link)?;
     link.server.node.measure_memory();
     // Without pages, the collection could be spilled and read back whole for each part.
     if link.server.node.features.is_enabled(Features::PAGES) {
@@ -257,7 +262,12 @@ fn decode(
                     send(&mut chunk)?;
                 }
             }
-            Item::ModuleNote(module) => tracing::warn!(module, "skipped a module's auxiliary data in the snapshot"),
+            Item::ModuleNote(module) => {
+                tracing::warn!(module, "skipped a module's auxiliary data in the snapshot");
+                if SEARCH_MODULES.iter().any(|name| module.starts_with(name)) {
+                    run_own(link, &[], |upstream| upstream.has_skipped_index = true)?;
+                }
+            }
             Item::Library(code) => run_own(link, &[&[b"FUNCTION", b"LOAD", code]], |_| {})?,
             Item::Note { name: b"repl-stream-db", text } => {
                 if let Some(number) = base::number::parse_u64(text) {
@@ -368,15 +378,22 @@ impl Chunk {
     fn add(&mut self, link: &PrimaryConnection<'_>, number: u64, key: &Key<'_>) -> Result<(), Stop> {
         let (db, encoded) = supported(link, number, key)?;
         let refuse = |why: &str| refused(number, key.name, why);
-        let (object, extras) = encoded.object_and_extras().map_err(|error| refuse(&error.to_string()))?;
+        let (mut object, extras) = encoded.object_and_extras().map_err(|error| refuse(&error.to_string()))?;
         if !extras.member_expiries.is_empty() {
             return Err(refuse("members of sets cannot expire in Larder"));
         }
-        if 0 < extras.producer_id_count {
-            return Err(refuse("Larder would lose the stream's idempotent producer IDs"));
+        if let Object::Stream(stream) = &mut object
+            && !link.server.node.features.is_enabled(Features::REDIS_8)
+            && stream.state.producers.take().is_some_and(|producers| !producers.messages.is_empty())
+        {
+            return Err(refuse("its idempotent producers are available after `larder cluster upgrade`"));
         }
         let expires = key.expires.map(|at| TimeMs(at.0.max(1)));
-        if key.part != Part::WHOLE {
+        if let Object::Bloom(filter) = &object {
+            commands::filters::ensure_storable(link.server.host(), &filter.shape)
+                .map_err(|error| refuse(error.reply()))?;
+        }
+        if key.part != Part::WHOLE || is_stored_in_parts(&object) {
             self.part = Some(ChunkPart { db, name: key.name.to_vec(), expires, object, part: key.part });
             return Ok(());
         }

@@ -3,33 +3,32 @@
 //! ```text
 //! read ─► parse, check ─► batch ─► one transaction: its commands and the new offset ─► commit ─► REPLCONF ACK
 //! ```
-//! The commands see expired keys, as on a replica of Redis: they ran on the primary while these keys existed.
+//! A command that may have another result here is skipped, and its keys are fetched (`stale.rs`, `repair.rs`).
 //!
-//! Invariants: a MULTI of the primary is never split between two batches, but see `plan.rs`. No command is skipped: the stored offset
-//! stays before the first one that fails.
+//! Invariants: a MULTI of the primary is never split between two batches, but see `plan.rs`. The stored offset stays before the
+//! first command that fails, unless its keys are marked as stale.
 
+use super::batch::{Batch, Boundary, Refusal, Step, defines_index, refused};
 use super::connection::Connection;
-use super::link::{POLL_INTERVAL, PrimaryConnection, Stop, WritePermit};
+use super::fetch::installation;
+use super::link::{POLL_INTERVAL, PrimaryConnection, Stop};
 use super::plan::{Run, Target, divide, join_first};
+use super::repair::Repair;
 use super::report::Phase;
 use super::rewrite::{self, Rewritten};
 use base::number::parse_u64;
 use base::{DB_COUNT, DbId};
-use commands::groups::table;
-use datadir::replicaof::{StreamPosition, Upstream};
-use engine::nested::Origin;
-use engine::run::{Moment, Resolved, Scratch, resolve_internal};
-use engine::runner::{Mode, Runner, Work};
-use engine::{Flags, Group, Scope, Session};
+use datadir::replicaof::StreamPosition;
+use engine::Group;
+use engine::run::Scratch;
 use journal::Position;
 use keyspace::CATALOG_PARTITION;
-use service::executor::root;
+use node::manifest::Features;
 use service::migrate::translate::translated;
 use std::convert::Infallible;
 use std::ops::Range;
-use std::sync::Arc;
 use std::time::Instant;
-use wire::args::{Args, ArgsQueue, Ranges};
+use wire::args::{Args, Ranges};
 use wire::request::{Limits, Login, Parsed, RequestParser};
 
 /// Bytes that are read from the socket at a time.
@@ -38,32 +37,6 @@ const READ_BYTES: usize = 256 << 10;
 const BATCH_BYTES: usize = 32 << 10;
 /// The same with several shards, where each batch takes three commits in a row.
 const SHARDED_BATCH_BYTES: usize = 512 << 10;
-/// Bytes of a name that a message shows.
-const SHOWN_BYTES_MAX: usize = 100;
-
-/// A place between two commands of the stream, outside MULTI.
-#[derive(Clone, Copy, PartialEq, Eq)]
-struct Boundary {
-    offset: u64,
-    db: DbId,
-}
-
-/// A command that is ready to run.
-struct Step {
-    resolved: Resolved,
-    db: DbId,
-    /// Where the stream can continue if this command fails; `None` after the first command of a MULTI.
-    resume: Option<Boundary>,
-    /// The offset at which it begins.
-    offset: u64,
-}
-
-/// Commands with their arguments.
-#[derive(Default)]
-struct Batch {
-    steps: Vec<Step>,
-    args: ArgsQueue,
-}
 
 /// The state of the stream on one connection.
 struct Applier<'a> {
@@ -84,6 +57,11 @@ struct Applier<'a> {
     unsettled: Option<Position>,
     timestamped_at: Instant,
     scratch: Scratch,
+    repair: Repair<'a>,
+    /// How many MULTIs share a transaction over several shards. It is low after one has failed.
+    joined_count_max: usize,
+    /// Whether a definition of a search index has been skipped, and that is not stored yet.
+    has_skipped_index: bool,
 }
 
 /// Applies the stream from `position` on, until the link ends.
@@ -92,15 +70,18 @@ pub(super) fn follow(
     connection: &mut Connection<'_>,
     position: StreamPosition,
 ) -> Result<Infallible, Stop> {
-    let mut applier = Applier::new(link, position);
+    let mut applier = Applier::new(link, position)?;
     applier.write_timestamp()?;
-    connection.acknowledge(applier.applied.offset)?;
+    connection.acknowledge(applier.repair.exact_offset(applier.applied.offset))?;
     link.report(|progress| (progress.phase, progress.error) = (Phase::Connected, None));
     let limits = Limits::standard(Login::Done);
     let (mut parser, mut ranges, mut buffer, mut filled) = (RequestParser::new(), Ranges::new(), Vec::new(), 0);
     loop {
         buffer.resize(filled + READ_BYTES, 0);
-        filled += connection.poll(&mut buffer[filled..])?;
+        // An idle primary must not delay the next fetch.
+        if !applier.repair.is_due() {
+            filled += connection.poll(&mut buffer[filled..])?;
+        }
         let mut start = 0;
         let batch_bytes = if link.server.shards().is_sharded() { SHARDED_BATCH_BYTES } else { BATCH_BYTES };
         let parsed = loop {
@@ -114,16 +95,22 @@ pub(super) fn follow(
                 break Err(stop);
             }
             start += bytes;
-            if !applier.is_in_multi && batch_bytes <= applier.batch.args.bytes() {
+            let is_due = batch_bytes <= applier.batch.args.bytes() || applier.repair.has_reached(applier.parsed.offset);
+            if !applier.is_in_multi && is_due {
                 applier.apply()?;
+                applier.install()?;
             }
         };
         applier.apply()?;
+        if parsed.is_ok() {
+            applier.repair.fetch(&applier.id)?;
+            applier.install()?;
+        }
         applier.unsettled.take().map_or(Ok(()), |end| link.settle(end))?;
         parsed?;
         link.list_role()?;
         if std::mem::take(&mut applier.wants_ack) || connection.is_heartbeat_due() {
-            connection.acknowledge(applier.applied.offset)?;
+            connection.acknowledge(applier.repair.exact_offset(applier.applied.offset))?;
         }
         if 0 < start {
             buffer.copy_within(start..filled, 0);
@@ -135,9 +122,9 @@ pub(super) fn follow(
 }
 
 impl<'a> Applier<'a> {
-    fn new(link: &'a PrimaryConnection<'a>, StreamPosition { id, offset, db }: StreamPosition) -> Self {
+    fn new(link: &'a PrimaryConnection<'a>, StreamPosition { id, offset, db }: StreamPosition) -> Result<Self, Stop> {
         let start = Boundary { offset, db };
-        Applier {
+        Ok(Applier {
             link,
             id,
             batch: Batch::default(),
@@ -151,7 +138,10 @@ impl<'a> Applier<'a> {
             unsettled: None,
             timestamped_at: Instant::now(),
             scratch: Scratch::default(),
-        }
+            repair: Repair::new(link)?,
+            joined_count_max: usize::MAX,
+            has_skipped_index: false,
+        })
     }
 
     /// Takes the next `bytes` of the stream, which are a command or an empty line.
@@ -176,6 +166,8 @@ impl<'a> Applier<'a> {
             self.is_in_multi = is("multi");
         } else if is("replconf") {
             self.wants_ack = true;
+        } else if defines_index(args) {
+            self.has_skipped_index = true;
         } else if !is("ping") {
             let resume = (self.complete_count == self.batch.steps.len()).then_some(self.complete);
             match translated(args) {
@@ -194,14 +186,10 @@ impl<'a> Applier<'a> {
         }
         let (link, range) = (self.link, self.applied_count..self.complete_count);
         link.wait_for_capacity((self.complete.offset - self.applied.offset) as usize)?;
-        if POLL_INTERVAL <= self.timestamped_at.elapsed() {
+        if POLL_INTERVAL <= self.timestamped_at.elapsed() || self.has_skipped_index {
             self.write_timestamp()?;
         }
-        if link.server.shards().is_sharded() && !range.is_empty() {
-            self.apply_in_shards(range)?;
-        } else {
-            self.apply_in_main(range)?;
-        }
+        self.apply_or_mark(range)?;
         (self.applied, self.applied_count) = (self.complete, self.complete_count);
         if self.applied_count == self.batch.steps.len() {
             (self.batch, self.applied_count, self.complete_count) = (Batch::default(), 0, 0);
@@ -217,58 +205,145 @@ impl<'a> Applier<'a> {
         StreamPosition { id: self.id.clone(), offset, db }
     }
 
-    fn apply_in_main(&mut self, range: Range<usize>) -> Result<(), Stop> {
-        let (start, end) = (self.position_of(range.start), self.position_of(range.end));
-        self.unsettled = Some(self.batch.run(self.link, range, &mut self.scratch, |upstream, failed| {
-            upstream.position = Some(match failed {
-                None => end,
-                Some(None) => start,
-                Some(Some(Boundary { offset, db })) => StreamPosition { offset, db, ..start },
-            });
-        })?);
-        Ok(())
-    }
-
-    fn apply_in_shards(&mut self, range: Range<usize>) -> Result<(), Stop> {
-        let kinds = self.link.server.database_kinds();
-        let runs = divide(range.map(|index| {
-            let step = &self.batch.steps[index];
-            (index, Target::of(&step.resolved, &self.batch.args.args(index), step.db, kinds), step.resume.is_none())
-        }));
-        let (mut rest, mut joins) = (&runs[..], true);
-        while !rest.is_empty() {
-            let (run, count) = join_first(if joins { rest } else { &rest[..1] });
-            match self.apply_run(&run)? {
-                Ok(()) => rest = &rest[count..],
-                // The runs before the one that fails must be applied.
-                Err(_) if 1 < count => joins = false,
-                Err(error) => {
-                    let first = run.indices.start;
-                    return Err(refused(&self.batch.args.args(first), self.batch.steps[first].db, &error));
+    /// Applies commands, and marks the keys of those whose result may differ from the primary's.
+    fn apply_or_mark(&mut self, mut range: Range<usize>) -> Result<(), Stop> {
+        // Until a cluster is upgraded, it cannot store marks.
+        let is_exact = self.link.server.node.features.is_enabled(Features::REDIS_8);
+        loop {
+            let may_skip = is_exact && self.screen(range.clone())?;
+            let Some(Refusal { first, stop }) = self.try_apply(range.clone(), is_exact)? else { return Ok(()) };
+            let end = (first + 1..range.end).find(|index| self.batch.steps[*index].resume.is_some());
+            let multi = first..end.unwrap_or(range.end);
+            // Only the commands of modules refuse to be inexact. Which of them it was is not known with several shards.
+            let is_suspect = |step: &&mut Step| {
+                is_exact && !step.is_skipped && matches!(step.resolved.spec.group, Group::Json | Group::Bloom)
+            };
+            let suspects = self.batch.steps[multi.clone()].iter_mut().filter(is_suspect);
+            if suspects.map(|step| step.is_inexact = true).count() == 0 {
+                return self.fail(stop);
+            }
+            range.start = first;
+            if !may_skip && !self.screen(multi.clone())? {
+                // The keys cannot be fetched, so the commands are repeated as well as possible.
+                if let Some(refusal) = self.try_apply(multi.clone(), false)? {
+                    return self.fail(refusal.stop);
                 }
+                range.start = multi.end;
             }
         }
-        Ok(())
     }
 
-    /// After the inner error, the stored position is still that of the first command.
-    fn apply_run(&mut self, Run { target, indices }: &Run) -> Result<Result<(), String>, Stop> {
-        let (link, end) = (self.link, self.position_of(indices.end));
-        let (step, args) = (&self.batch.steps[indices.start], self.batch.args.args(indices.start));
+    fn fail(&mut self, stop: Stop) -> Result<(), Stop> {
+        self.unsettled.take().map_or(Ok(()), |end| self.link.settle(end)).and(Err(stop))
+    }
+
+    /// Marks the keys that commands make stale. Returns whether stale keys can be fetched; those commands are then skipped.
+    fn screen(&mut self, range: Range<usize>) -> Result<bool, Stop> {
+        let (marks, offset, mut affected) = (&mut self.repair.marks, self.applied.offset, Vec::new());
+        for index in range {
+            let (step, args) = (&self.batch.steps[index], self.batch.args.args(index));
+            let command = (&step.resolved, &args, step.db);
+            if !step.is_skipped && (step.is_inexact || marks.affect(command, offset)) {
+                marks.mark(command, offset);
+                affected.push(index);
+            }
+        }
+        let may_skip = self.repair.store_marks(&self.id)?;
+        for index in affected {
+            self.batch.steps[index].is_skipped = may_skip;
+        }
+        Ok(may_skip)
+    }
+
+    fn try_apply(&mut self, range: Range<usize>, is_exact: bool) -> Result<Option<Refusal>, Stop> {
+        if self.link.server.shards().is_sharded() && !range.is_empty() {
+            self.apply_in_shards(range, is_exact)
+        } else {
+            self.apply_in_main(range, is_exact)
+        }
+    }
+
+    fn apply_in_main(&mut self, range: Range<usize>, is_exact: bool) -> Result<Option<Refusal>, Stop> {
+        let (start, end) = (self.position_of(range.start), self.position_of(range.end));
+        let (record_end, refusal) =
+            self.batch.run(self.link, (range, is_exact), &mut self.scratch, |upstream, failed| {
+                upstream.position = Some(match failed {
+                    None => end,
+                    Some(None) => start,
+                    Some(Some(Boundary { offset, db })) => StreamPosition { offset, db, ..start },
+                });
+            })?;
+        self.unsettled = Some(record_end);
+        Ok(refusal)
+    }
+
+    fn apply_in_shards(&mut self, range: Range<usize>, is_exact: bool) -> Result<Option<Refusal>, Stop> {
+        let kinds = self.link.server.database_kinds();
+        let runs = divide(range.map(|index| {
+            let (step, args) = (&self.batch.steps[index], self.batch.args.args(index));
+            let target = if step.is_skipped { Target::Any } else { Target::of(&step.resolved, &args, step.db, kinds) };
+            (index, target, step.resume.is_none())
+        }));
+        let mut rest = &runs[..];
+        while !rest.is_empty() {
+            let (run, count) = join_first(&rest[..rest.len().min(self.joined_count_max)]);
+            match self.apply_run(&run, is_exact)? {
+                None => (rest, self.joined_count_max) = (&rest[count..], self.joined_count_max.saturating_mul(2)),
+                // The runs before the one that fails must be applied.
+                Some(Refusal { first, .. }) if 1 < count && !matches!(run.target, Target::Any | Target::Main) => {
+                    assert!(first == run.indices.start, "a transaction over shards is applied whole or not at all");
+                    self.joined_count_max = count.div_ceil(4);
+                }
+                refusal => return Ok(refusal),
+            }
+        }
+        Ok(None)
+    }
+
+    fn apply_run(&mut self, Run { target, indices }: &Run, is_exact: bool) -> Result<Option<Refusal>, Stop> {
+        let (link, end, first) = (self.link, self.position_of(indices.end), indices.start);
+        let (step, args) = (&self.batch.steps[first], self.batch.args.args(first));
         let rewritten = match *target {
-            Target::Any | Target::Main => return self.apply_in_main(indices.clone()).map(Ok),
+            Target::Any | Target::Main => return self.apply_in_main(indices.clone(), is_exact),
             Target::Everywhere => {
                 link.run_in_other_shards(step.resolved, args)?;
-                return self.apply_in_main(indices.clone()).map(Ok);
+                return self.apply_in_main(indices.clone(), is_exact);
             }
             Target::Shards(db) | Target::Copies(db) | Target::Flush(db) => {
-                return link.write_to_shards(db, (&self.batch.commands(indices.clone()), &[]), Some(end));
+                let commands = self.batch.commands(indices.clone());
+                let written = link.write_to_shards(db, (&commands, &[]), Some(end), is_exact)?;
+                return Ok(written.err().map(|error| Refusal { first, stop: refused(&args, db, &error) }));
             }
             Target::ListMove(db) => rewrite::list_move(link, db, &args)?.map(|one| vec![one]),
             Target::SetMove(db) => Ok(vec![rewrite::set_move(db, &args)]),
             Target::Databases => rewrite::transfer(link, step.db, &step.resolved, &args)?,
         };
-        rewritten.map_or_else(|error| Ok(Err(error)), |rewritten| self.apply_rewritten(&rewritten, end))
+        let applied =
+            rewritten.map_or_else(|error| Ok(Err(error)), |rewritten| self.apply_rewritten(&rewritten, end))?;
+        let stop = |error: String| refused(&self.batch.args.args(first), self.batch.steps[first].db, &error);
+        Ok(applied.err().map(|error| Refusal { first, stop: stop(error) }))
+    }
+
+    /// Installs the fetched values, if the stream has been applied up to their offset.
+    fn install(&mut self) -> Result<(), Stop> {
+        let values = self.repair.take_values(self.applied.offset)?;
+        let (count, mut transactions) = (values.len(), Vec::<Rewritten>::new());
+        for (name, payload, expires) in values {
+            match (&mut installation(&name, payload, expires)?[..], transactions.last_mut()) {
+                ([(db, commands)], Some(last)) if last.0 == *db => last.1.append(commands),
+                (own, _) => transactions.extend(own.iter_mut().map(std::mem::take)),
+            }
+        }
+        if 0 < count {
+            let position = StreamPosition { id: self.id.clone(), offset: self.applied.offset, db: self.applied.db };
+            if let Err(error) = self.apply_rewritten(&transactions, position)? {
+                let keys = self.repair.marks.sample();
+                return Err(Stop::Failed(format!("one of the stale keys {keys} cannot be stored: {error}")));
+            }
+            self.wants_ack = true;
+            self.repair.finish(count)?;
+        }
+        Ok(())
     }
 
     /// The last transaction stores `end`.
@@ -280,10 +355,12 @@ impl<'a> Applier<'a> {
             let (all, position) = (0..commands.len(), (index + 1 == transactions.len()).then(|| end.clone()));
             if commands.is_empty() || !link.server.database_kinds().is_detached(*db) {
                 link.wait_for_capacity(batch.args.bytes())?;
-                self.unsettled = Some(batch.run(link, all, &mut self.scratch, |upstream, failed| {
+                let (record_end, refusal) = batch.run(link, (all, false), &mut self.scratch, |upstream, failed| {
                     upstream.position = position.filter(|_| failed.is_none()).or(upstream.position.take());
-                })?);
-            } else if let Err(error) = link.write_to_shards(*db, (&batch.commands(all), &[]), position)? {
+                })?;
+                self.unsettled = Some(record_end);
+                refusal.map_or(Ok(()), |refusal| self.fail(refusal.stop))?;
+            } else if let Err(error) = link.write_to_shards(*db, (&batch.commands(all), &[]), position, false)? {
                 return Ok(Err(error));
             }
         }
@@ -297,149 +374,12 @@ impl<'a> Applier<'a> {
         let mut spare = Vec::new();
         let mut write = self.link.write(Some(CATALOG_PARTITION), &mut spare)?;
         // The keys are now a copy of this primary's, so a later full sync may replace them.
-        self.link.store(&mut write.tx, |upstream| (upstream.position, upstream.may_replace) = (Some(position), true));
+        self.link.store(&mut write.tx, |upstream| {
+            (upstream.position, upstream.may_replace) = (Some(position), true);
+            upstream.has_skipped_index |= std::mem::take(&mut self.has_skipped_index);
+        });
         self.unsettled = Some(write.commit());
         self.timestamped_at = Instant::now();
         Ok(())
     }
-}
-
-impl Batch {
-    /// Commands that are not from the stream. They run as one MULTI.
-    fn of<'c>(db: DbId, commands: impl Iterator<Item = impl Iterator<Item = &'c [u8]>>) -> Result<Batch, Stop> {
-        let (mut batch, mut queue) = (Batch::default(), ArgsQueue::default());
-        for (index, command) in commands.enumerate() {
-            queue.push(command);
-            batch.push(&queue.args(index), Boundary { offset: 0, db }, None).map_err(Stop::Failed)?;
-        }
-        Ok(batch)
-    }
-
-    fn commands(&self, range: Range<usize>) -> Vec<(Resolved, Args<'_>)> {
-        range.map(|index| (self.steps[index].resolved, self.args.args(index))).collect()
-    }
-
-    /// Adds a command. The error says why it cannot run.
-    fn push(
-        &mut self,
-        args: &Args<'_>,
-        Boundary { offset, db }: Boundary,
-        resume: Option<Boundary>,
-    ) -> Result<(), String> {
-        table().find(args.at(0)).ok_or("Larder does not have this command")?;
-        self.args.push(args.iter());
-        let resolved = resolve_internal(table(), &self.args.args(self.steps.len()));
-        let resolved = resolved.map_err(|error| error.reply().to_owned())?;
-        ensure_replicable(resolved)?;
-        self.steps.push(Step { resolved, db, resume, offset });
-        Ok(())
-    }
-
-    /// Runs commands in one transaction, up to the first that fails or its MULTI. `update` changes the stored state in the same
-    /// transaction. After a failure it receives the place where the stream can continue. Returns the end of the record.
-    fn run(
-        &self,
-        link: &PrimaryConnection<'_>,
-        range: Range<usize>,
-        scratch: &mut Scratch,
-        update: impl FnOnce(&mut Upstream, Option<Option<Boundary>>),
-    ) -> Result<Position, Stop> {
-        let (server, node) = (link.server, &link.server.node);
-        let (mut session, mut out, no_args) = (Session::new(0, server.host().users()), Vec::new(), Ranges::new());
-        (session.user, session.is_authenticated, session.is_primary) = (Arc::clone(root()), true, true);
-        let ids: Vec<_> = node.keyspace.ids().collect();
-        let work = Work {
-            mode: Mode::Replicated,
-            partitions: &ids,
-            flags: Flags::WRITE,
-            args: no_args.args(&[]),
-            has_steps: true,
-        };
-        let moment = Moment { refuse_growth: None, accounts_memory: false, ..node.moment() };
-        let begun = Runner::begin(server.engine(&()), &mut session, work, &moment, &mut out, scratch);
-        let mut runner = begun.map_err(|_| Stop::Canceled)?;
-        let call = &mut runner.call;
-        let permit = WritePermit::take(server, &call.tx).ok_or(Stop::Canceled)?;
-        link.ensure_current()?;
-        call.tx.see_expired();
-        let (start, mut failed, mut resume) = (call.reply.mark(), None, None);
-        for index in range {
-            let (step, args) = (&self.steps[index], self.args.args(index));
-            if step.resume.is_some() {
-                call.end_undo();
-                resume = step.resume;
-            }
-            if self.steps.get(index + 1).is_some_and(|next| next.resume.is_none()) {
-                call.begin_undo(false);
-            }
-            call.session.db = step.db;
-            if call.step(step.resolved, args, Origin::Queue).is_refused {
-                let error = String::from_utf8_lossy(call.reply.since(start));
-                failed = Some(refused(&args, step.db, error.trim_start_matches('-').trim_end()));
-                call.abort();
-                break;
-            }
-            call.reply.rewind(start);
-        }
-        call.end_undo();
-        link.store(&mut call.tx, |upstream| update(upstream, failed.as_ref().map(|_| resume)));
-        let end = runner.finish(false).revealed;
-        drop((runner, permit));
-        node.discard(std::mem::take(&mut scratch.garbage));
-        node.serve_blocked(std::mem::take(&mut scratch.ready));
-        match failed {
-            None => Ok(end),
-            Some(stop) => link.settle(end).and(Err(stop)),
-        }
-    }
-}
-
-/// Runs commands on all shards that are not from the stream. Shard 0 comes first, and changes the stored state with them unless one fails.
-pub(super) fn run_own(
-    link: &PrimaryConnection<'_>,
-    commands: &[&[&[u8]]],
-    update: impl FnOnce(&mut Upstream),
-) -> Result<(), Stop> {
-    let batch = Batch::of(DbId(0), commands.iter().map(|command| command.iter().copied()))?;
-    let update = |upstream: &mut Upstream, failed: Option<Option<Boundary>>| {
-        if failed.is_none() {
-            update(upstream);
-        }
-    };
-    batch.run(link, 0..commands.len(), &mut Scratch::default(), update)?;
-    link.await_members();
-    batch
-        .commands(0..commands.len())
-        .into_iter()
-        .try_for_each(|(resolved, args)| link.run_in_other_shards(resolved, args))
-}
-
-/// Refuses commands that a primary has no reason to send, and those that may have another result here.
-fn ensure_replicable(Resolved { row, spec }: Resolved) -> Result<(), &'static str> {
-    if spec.scope == Scope::Script {
-        return Err("Larder follows only the effects of scripts; set `lua-replicate-commands yes` on the primary");
-    }
-    if spec.since.starts_with("larder") || matches!(spec.group, Group::Queue | Group::Blob) {
-        return Err("Larder's command of this name is not Redis's");
-    }
-    // Redis 6 also sends SCRIPT LOAD and SCRIPT FLUSH.
-    let is_sent = spec.flags.has(Flags::WRITE) || spec.flags.has(Flags::MAY_REPLICATE) || row.spec.name == "script";
-    if is_sent { Ok(()) } else { Err("it is not a command that changes data") }
-}
-
-/// A name in quotes, shortened and escaped for a message.
-pub(super) fn printable(name: &[u8]) -> String {
-    let rest = if SHOWN_BYTES_MAX < name.len() { "..." } else { "" };
-    format!("'{}{rest}'", name[..name.len().min(SHOWN_BYTES_MAX)].escape_ascii())
-}
-
-/// The error for a command that cannot be applied. It shows the first argument, which is usually the key.
-fn refused(args: &Args<'_>, db: DbId, why: &str) -> Stop {
-    let name = printable(&args.at(0).to_ascii_uppercase());
-    let first = args.nth(1).map_or_else(String::new, |first| format!(" {}", printable(first)));
-    Stop::Failed(format!(
-        "the command {}{first} in database {} cannot be applied: {why}",
-        name.trim_matches('\''),
-        db.0
-    ))
 }

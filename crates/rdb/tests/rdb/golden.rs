@@ -63,8 +63,8 @@ fn content(golden: &Golden) -> Object {
         "hash_template_packed" | "hash_template_array" => hash(&[("age", "42", None), ("name", "ada", None)]),
         "set_metadata" | "set_listpack_ex" => set(&["apple", "pear"]),
         "bitmap" => Object::String([&[0x80, 0x40][..], &[0; 8190], &[0xff, 0]].concat()),
-        "stream_with_producers" => stream_short("ada"),
-        "stream_with_released" => stream_short("xnack"),
+        "stream_with_producers" => stream_short(false),
+        "stream_with_released" => stream_short(true),
         "sorted_set_small" => sorted_set(&[
             (f64::NEG_INFINITY, "c"),
             (-5000.0, "f"),
@@ -151,18 +151,29 @@ fn consumer(name: &str, active_at: Option<TimeMs>, pending: &[(StreamId, i64, u6
     StreamConsumer { name: bytes(name), seen_at: TimeMs(0), active_at, pending: pending.collect() }
 }
 
-/// Two entries, both pending: the first with `owner`, the second with ada.
-fn stream_short(owner: &str) -> Object {
+/// Two entries, both pending: the second with ada, and the first too unless it is released.
+fn stream_short(is_released: bool) -> Object {
     let (first, second) = ((id(5, 1), 1_700_000_000_000, 1), (id(5, 3), 1_700_000_000_000, 1));
     let seen = Some(TimeMs(0));
-    let consumers = match owner {
-        "ada" => vec![consumer("ada", seen, &[first, second])],
-        _ => vec![consumer("ada", seen, &[second]), consumer(owner, None, &[first])],
+    let consumers = if is_released {
+        let released = StreamConsumer { name: rdb::NO_CONSUMER.to_vec(), ..consumer("", None, &[first]) };
+        vec![consumer("ada", seen, &[second]), released]
+    } else {
+        vec![consumer("ada", seen, &[first, second])]
     };
+    let messages = vec![(bytes("pay"), vec![(bytes("order-7"), id(5, 3))])];
+    let producers =
+        Some(rdb::StreamProducers { seconds: 100, count_max: 50, added_count: 1, duplicate_count: 0, messages });
     let group = StreamGroup { name: bytes("g"), last_id: id(5, 3), entries_read: Some(3), consumers };
     Object::Stream(Stream {
         entries: vec![entry(id(5, 1), &[("f", "a")]), entry(id(5, 3), &[("g", "b")])],
-        state: StreamState { last_id: id(5, 3), max_deleted_id: id(5, 2), entries_added: 3, groups: vec![group] },
+        state: StreamState {
+            last_id: id(5, 3),
+            max_deleted_id: id(5, 2),
+            entries_added: 3,
+            groups: vec![group],
+            producers,
+        },
     })
 }
 
@@ -190,6 +201,7 @@ fn stream(file: &str) -> Object {
             entry(id(7, 0), &[("a", "last"), ("b", "0")]),
         ],
         state: StreamState {
+            producers: None,
             last_id: id(7, 0),
             max_deleted_id: if counts { id(6, 0) } else { id(0, 0) },
             entries_added: if counts { 5 } else { 4 },

@@ -159,7 +159,8 @@ fn stream() -> impl Strategy<Value = Object> {
                 .map(|(id, (names, values))| StreamEntry { id, names: names.into(), values })
                 .collect();
             let groups = groups.into_iter().map(|(name, group)| StreamGroup { name, ..group }).collect();
-            let state = StreamState { last_id: last_id.max(newest), max_deleted_id, entries_added, groups };
+            let state =
+                StreamState { last_id: last_id.max(newest), max_deleted_id, entries_added, groups, producers: None };
             Object::Stream(Stream { entries, state })
         },
     )

@@ -305,7 +305,7 @@ impl Server {
     }
 
     fn stored_rows(&self, partition: &Partition) -> Result<Rows, String> {
-        let is_of_catalog = |name: &[u8]| name != datadir::replicaof::NAME && !sharding::is_own_row(name);
+        let is_of_catalog = |name: &[u8]| !name.starts_with(datadir::replicaof::NAME) && !sharding::is_own_row(name);
         keyspace::catalog::rows(partition, &self.node.journal, is_of_catalog).map_err(unreadable)
     }
 

@@ -126,6 +126,7 @@ impl<'c> Callee<'c> {
         session.no_touch = call.no_touch;
         session.imports = call.imports;
         session.is_primary = call.is_primary;
+        session.is_exact = call.is_exact;
         session.expected_share = call.expected_share;
         session.probes = call.probes;
         session.lent_subscriptions = call.subscriptions.as_deref().cloned().map(Box::new);

@@ -127,7 +127,7 @@ fn message(error: CallError) -> String {
 /// The payload for an older server, or for Redis instead of Valkey. `None` if that would lose an expiry time.
 fn downgraded(payload: &[u8]) -> Option<Vec<u8>> {
     let version = match rdb::payload_version(payload).ok()? {
-        11 => 10,
+        11 | 13 | 14 => 10,
         80 => 12,
         _ => return None,
     };

@@ -4,9 +4,7 @@
 //! ```text
 //! RESTORE-ASKING key …                     RESTORE key …            a slot was moved in a cluster
 //! BRPOPLPUSH from to timeout               RPOPLPUSH from to        Redis before 4.0 records it unchanged
-//! XADD key IDMP producer id … 1-1 …        XADD key … 1-1 …         the entry was added
 //! XADD key IDMP producer id … * …          nothing                  it was a duplicate, so `*` was not replaced
-//! XCFGSET, XIDMPRECORD                     nothing                  they only affect later XADDs with IDMP
 //! XTRIM key MAXLEN = 5 LIMIT 9             XTRIM key MAXLEN = 5     `~` became the exact result; also in XADD
 //! SET key value IFDEQ digest               SET key value            recorded only if the condition held
 //! ```
@@ -18,8 +16,7 @@
 use wire::args::{Args, ArgsQueue};
 
 /// The commands that may need a translation.
-const NAMES: [&[u8]; 8] =
-    [b"set", b"xadd", b"xtrim", b"xcfgset", b"xidmprecord", b"restore-asking", b"brpoplpush", b"blmove"];
+const NAMES: [&[u8]; 6] = [b"set", b"xadd", b"xtrim", b"restore-asking", b"brpoplpush", b"blmove"];
 
 /// What to run instead of `args`: one command or none. Returns `None` if `args` runs as it is.
 pub fn translated(args: &Args<'_>) -> Option<ArgsQueue> {
@@ -37,17 +34,18 @@ pub fn translated(args: &Args<'_>) -> Option<ArgsQueue> {
         (b"restore-asking", rest) => put("restore", &[rest]),
         (b"brpoplpush", [from, to, _]) => put("rpoplpush", &[&[from, to]]),
         (b"blmove", [from, to, from_end, to_end, _]) => put("lmove", &[&[from, to, from_end, to_end]]),
-        (b"set", [key, value, rest @ ..]) => put("set", &[&[key, value], &without(rest, &SET_WORDS)?.0]),
+        (b"set", [key, value, rest @ ..]) => {
+            put("set", &[&[key, value], &changed(without(rest, &SET_WORDS)?.0, rest)?])
+        }
         (b"xadd", [key, rest @ ..]) => {
             let (kept, entry) = without(rest, &STREAM_WORDS)?;
             let options = &rest[..rest.len() - entry.len()];
             let is_idempotent = options.iter().any(|word| word.to_ascii_uppercase().starts_with(b"IDMP"));
             if !(is_idempotent && matches!(entry, [b"*", ..])) {
-                put("xadd", &[&[key], &kept]);
+                put("xadd", &[&[key], &changed(kept, rest)?]);
             }
         }
-        (b"xtrim", [key, rest @ ..]) => put("xtrim", &[&[key], &without(rest, &STREAM_WORDS)?.0]),
-        (b"xcfgset" | b"xidmprecord", _) => {}
+        (b"xtrim", [key, rest @ ..]) => put("xtrim", &[&[key], &changed(without(rest, &STREAM_WORDS)?.0, rest)?]),
         _ => return None,
     }
     Some(commands)
@@ -78,15 +76,15 @@ const STREAM_WORDS: [Known; 9] = [
     (b"KEEPREF", 0, true),
     (b"DELREF", 0, true),
     (b"ACKED", 0, true),
-    (b"IDMPAUTO", 1, false),
-    (b"IDMP", 2, false),
+    (b"IDMPAUTO", 1, true),
+    (b"IDMP", 2, true),
 ];
 
 /// The arguments of a command.
 type Words<'w> = [&'w [u8]];
 
-/// `words`, which begin with options, without those that are dropped, and the words after the options. `None` if no
-/// option is dropped.
+/// `words`, which begin with options, without those that are dropped, and the words after the options. `None` if an
+/// option is incomplete.
 fn without<'s, 'w>(words: &'s Words<'w>, options: &[Known]) -> Option<(Vec<&'w [u8]>, &'s Words<'w>)> {
     let find = |word: &&[u8]| options.iter().find(|(name, ..)| name.eq_ignore_ascii_case(word));
     let (mut kept, mut rest) = (Vec::new(), words);
@@ -97,7 +95,11 @@ fn without<'s, 'w>(words: &'s Words<'w>, options: &[Known]) -> Option<(Vec<&'w [
         rest = behind;
     }
     kept.extend_from_slice(rest);
-    (kept.len() < words.len()).then_some((kept, rest))
+    Some((kept, rest))
+}
+
+fn changed<'w>(kept: Vec<&'w [u8]>, words: &Words<'w>) -> Option<Vec<&'w [u8]>> {
+    (kept.len() < words.len()).then_some(kept)
 }
 
 #[cfg(test)]
@@ -121,8 +123,8 @@ mod tests {
             ("BLMOVE a b LEFT RIGHT 0", "lmove a b LEFT RIGHT"),
             ("SET k v EX 5 IFNE old", "set k v EX 5"),
             ("SET k v IFDEQ 0123 PXAT 5", "set k v PXAT 5"),
-            ("XADD s NOMKSTREAM IDMP p i MINID 3 1-1 f v", "xadd s NOMKSTREAM MINID 3 1-1 f v"),
-            ("XADD s DELREF IDMPAUTO p MAXLEN = 9 1-1 f v", "xadd s DELREF MAXLEN = 9 1-1 f v"),
+            ("XADD s NOMKSTREAM IDMP p i MINID 3 1-1 f v", ""),
+            ("XADD s IDMPAUTO p MAXLEN = 9 LIMIT 5 1-1 f v", "xadd s IDMPAUTO p MAXLEN = 9 1-1 f v"),
             ("XTRIM s LIMIT 9 MAXLEN = 5", "xtrim s MAXLEN = 5"),
             ("XADD s 1-1 f IDMPAUTO", ""),
             ("XDELEX s DELREF IDS 1 1-1", ""),

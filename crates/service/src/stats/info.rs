@@ -13,7 +13,7 @@ use clients::distribution::percentile_ns;
 use clients::rates::Flow;
 use clients::statistics::{Counter, Totals};
 use engine::cluster::{ClusterView, MemberView};
-use engine::connection::hello::{REDIS_VERSION, SERVER_NAME, VERSION};
+use engine::connection::hello::{SERVER_NAME, VERSION, redis_version};
 use engine::host::{Host, Memory, PauseMode};
 use engine::messages::channels::ChannelKind;
 use engine::modules::{MODULE_VERSION, MODULES};
@@ -112,7 +112,7 @@ fn server(ctx: &InfoContext<'_>, out: &mut String) {
     let executable = std::env::current_exe().map(|path| path.display().to_string()).unwrap_or_default();
     let is_supervised = std::env::var_os("NOTIFY_SOCKET").is_some_and(|name| !name.is_empty());
     fields! { out,
-        "redis_version": REDIS_VERSION,
+        "redis_version": redis_version(host),
         "server_name": SERVER_NAME,
         "larder_version": VERSION,
         "redis_git_sha1": "00000000",

@@ -74,8 +74,8 @@ impl ExportRequest {
 
 /// Parses an RDB version. The error explains the numbers, because users often give the server's version instead.
 fn rdb_version(text: &str) -> Result<u16, String> {
-    let hint = "specify an RDB version: 10 for Redis 7.0, 11 for Redis 7.2 and Valkey 8, 12 for Redis 7.4 and later, 80 for \
-     Valkey 9";
+    let hint = "specify an RDB version: 10 for Redis 7.0, 11 for Redis 7.2 and Valkey 8, 12 for Redis 7.4 and later, 14 for \
+     Redis 8.8, 80 for Valkey 9";
     text.parse().ok().filter(|version| 10 <= *version).ok_or_else(|| hint.to_owned())
 }
 

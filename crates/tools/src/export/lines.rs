@@ -12,7 +12,7 @@ use base::TimeMs;
 use base::base64;
 use base::json::put_string;
 use base::number::format_f64;
-use rdb::{Object, Part, StreamId, StreamState};
+use rdb::{Object, Part, StreamId, StreamMessage, StreamProducers, StreamState};
 use std::fmt::Write;
 
 /// The JSON object for a key, followed by a newline. The texts of a collection's parts form its line together.
@@ -119,6 +119,18 @@ fn put_state(out: &mut String, state: &StreamState) {
         });
         out.push('}');
     });
+    state.producers.iter().for_each(|producers| put_producers(out, producers));
+    out.push('}');
+}
+
+fn put_producers(out: &mut String, producers: &StreamProducers) {
+    let StreamProducers { seconds, count_max, added_count, duplicate_count, messages } = producers;
+    let _ = write!(out, r#","producers":{{"duration":{seconds},"maxsize":{count_max},"added":{added_count},"#);
+    let _ = write!(out, r#""duplicates":{duplicate_count},"messages":"#);
+    let put_message = |out: &mut String, (message, entry): &StreamMessage| {
+        put_pair(out, message, |out| _ = write!(out, "\"{}\"", id(*entry)));
+    };
+    put_all(out, messages, |out, (producer, own)| put_pair(out, producer, |out| put_all(out, own, put_message)));
     out.push('}');
 }
 

@@ -136,7 +136,14 @@ impl Target {
     fn convert(&mut self, payload: Vec<u8>) -> io::Result<Option<Vec<u8>>> {
         let version = rdb::payload_version(&payload).map_err(io::Error::other)?;
         // Version 11 adds only a statistic. Unless it was asked for, that must not exclude Redis 7.0.
-        let target = if version == 11 && self.prefers_lowest { 10 } else { self.version_max.unwrap_or(version) };
+        // Versions 13 and 14 must be asked for, too, because a file cannot have them together with Valkey's.
+        let is_of_redis_8 = matches!(version, 13 | 14);
+        let target = match self.version_max {
+            Some(max @ 13..80) if is_of_redis_8 => max,
+            _ if self.prefers_lowest && (version == 11 || is_of_redis_8) => 10,
+            Some(max) if is_of_redis_8 => max.min(11),
+            max => max.unwrap_or(version),
+        };
         if version <= target {
             return Ok(Some(payload));
         }
@@ -157,6 +164,13 @@ fn describe(attribute: Attribute, target: u16) -> (Loss, &'static str) {
     match (attribute, target) {
         (Attribute::ConsumerActiveTime, _) => {
             (Loss::Note, "streams without the active time of consumers, which needs --rdb-version 11, 12 or 80")
+        }
+        (Attribute::Producers, _) => (
+            Loss::Note,
+            "streams without the recent messages of idempotent producers, which need --rdb-version 13 or 14",
+        ),
+        (Attribute::Release, _) => {
+            (Loss::Note, "streams whose released entries belong to a consumer `xnack`; --rdb-version 14 avoids that")
         }
         (Attribute::FieldExpiry, ..12) => {
             (Loss::Attribute, "hashes without the expiry times of fields, which need --rdb-version 12 or 80")

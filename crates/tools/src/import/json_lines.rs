@@ -9,7 +9,8 @@ use base::{TimeMs, base64};
 use config::text_file::without_mark;
 use queues::{JsonQueue, QueueItem};
 use rdb::{
-    Object, PART_BYTES, Part, Stream, StreamConsumer, StreamEntry, StreamGroup, StreamId, StreamPending, StreamState,
+    Object, PART_BYTES, Part, Stream, StreamConsumer, StreamEntry, StreamGroup, StreamId, StreamPending,
+    StreamProducers, StreamState,
 };
 use serde_json::Value;
 use serde_json::value::RawValue;
@@ -252,7 +253,20 @@ fn stream(value: &Value, state: &Value) -> Result<Stream, Problem> {
     let max_deleted_id = optional(&state["max_deleted_id"], id)?.unwrap_or_default();
     let last_id = ids().chain(optional(&state["last_id"], id)?.or(read)).fold(max_deleted_id, Ord::max);
     let entries_added = optional(&state["entries_added"], count)?.unwrap_or(0).max(entries.len() as u64);
-    Ok(Stream { entries, state: StreamState { last_id, max_deleted_id, entries_added, groups } })
+    let producers = optional(&state["producers"], producers)?;
+    Ok(Stream { entries, state: StreamState { last_id, max_deleted_id, entries_added, groups, producers } })
+}
+
+fn producers(value: &Value) -> Result<StreamProducers, Problem> {
+    let message = |value: &Value| pair(value).and_then(|[message, entry]| Ok((text(message)?, id(entry)?)));
+    let producer = |value: &Value| pair(value).and_then(|[name, messages]| Ok((text(name)?, each(messages, message)?)));
+    Ok(StreamProducers {
+        seconds: count(&value["duration"])?,
+        count_max: count(&value["maxsize"])?,
+        added_count: count(&value["added"])?,
+        duplicate_count: count(&value["duplicates"])?,
+        messages: each(&value["messages"], producer)?,
+    })
 }
 
 fn group(named: &Value, state: &Value) -> Result<StreamGroup, Problem> {

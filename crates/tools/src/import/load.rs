@@ -22,7 +22,7 @@ use super::{Failure, slots};
 use base::{DB_COUNT, DbId, PartitionId, TimeMs};
 use commands::groups::table;
 use commands::keys::dump::image_of;
-use commands::keys::store_parts::{StoreError, store_part};
+use commands::keys::store_parts::{StoreError, is_stored_in_parts, store_part};
 use config::size::format_bytes;
 use config::{MaxmemoryPolicy, Settings};
 use engine::acl::Users;
@@ -223,7 +223,7 @@ impl<'l> Loader<'l> {
 
     fn put(&mut self, key: &Key<'_>, db: DbId, object: Object) -> Result<(), Failure> {
         let expires = key.expires.map(|at| TimeMs(at.0.max(1)));
-        if key.part != Part::WHOLE {
+        if key.part != Part::WHOLE || is_stored_in_parts(&object) {
             return self.put_part(key, db, &object, expires);
         }
         let expiry_cutoff = if self.keeps_expired { BEGINNING } else { self.node.moment().now };
@@ -324,10 +324,6 @@ impl<'l> Loader<'l> {
         }
         for what in key.attached.iter().filter(|_| key.part.is_last) {
             self.not_imported(key.name, &format!("imported without {what}"));
-        }
-        if 0 < extras.producer_id_count {
-            let count = extras.producer_id_count;
-            self.not_imported(key.name, &format!("imported without its idempotent producer IDs: {count}"));
         }
         let expiries = extras.member_expiries.into_iter();
         let expiries: Vec<MemberExpiry> =

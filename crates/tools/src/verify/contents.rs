@@ -1,7 +1,7 @@
 //! The contents of a key, in a form that is equal on two servers with the same data.
 //!
 //! It leaves out what Redis does not replicate exactly, even to its own replicas: the order in hashes and sets, the
-//! cached count of a `HyperLogLog`, and in streams the counters, idle consumers, and times and counts of deliveries.
+//! cached count of a `HyperLogLog`, and in streams the counters, idle consumers, idempotent producers, and times and counts of deliveries.
 //!
 //! A value is reduced to a digest part by part, so a collection is never in memory as a whole.
 
@@ -196,6 +196,7 @@ impl Digest {
 
 fn normalize_stream(state: &mut StreamState) {
     (state.max_deleted_id, state.entries_added) = (StreamId::default(), 0);
+    state.producers = None;
     state.groups.sort_unstable_by(|one, other| one.name.cmp(&other.name));
     for group in &mut state.groups {
         group.entries_read = None;

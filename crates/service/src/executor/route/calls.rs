@@ -170,6 +170,7 @@ impl Dispatcher<'_> {
         call.no_touch = session.no_touch;
         call.imports = session.imports;
         call.is_primary = session.is_primary;
+        call.is_exact = session.is_exact;
         call.debugs = session.debugs.is_some() && self.executor.stays;
         call.ignores_memory_limit = self.executor.ignores_memory_limit;
         call.ignores_quota = session.ignores_database_quota;

@@ -84,7 +84,13 @@ impl Executor {
     ///
     /// # Errors
     /// After an error reply, nothing has changed.
-    pub async fn run_replicated(&mut self, commands: &[(Resolved, Args<'_>)], effects: &[u8]) -> Result<(), CallError> {
+    pub async fn run_replicated(
+        &mut self,
+        commands: &[(Resolved, Args<'_>)],
+        effects: &[u8],
+        is_exact: bool,
+    ) -> Result<(), CallError> {
+        self.session.is_exact = is_exact;
         let (db, ranges) = (self.session.db, ranges_of(&[b"ATOMIC"]));
         let atomic = (Resolved::of(engine::table(), "atomic"), ranges.args(&[]));
         let is_undoable = commands.iter().all(|(resolved, _)| resolved.spec.route.data != Data::Everywhere);

@@ -1,0 +1,162 @@
+//! Fetches the values of stale keys from the primary, over a second connection (ADR 0082).
+//!
+//! ```text
+//! MULTI  (SELECT db  DUMP key  PEXPIRETIME key)…  INFO replication  EXEC
+//! ```
+//! The transaction gives the values together with the offset at which the primary had them. The link installs them when it has
+//! applied the stream up to that offset.
+
+use super::connection::Connection;
+use super::link::{PrimaryConnection, Stop};
+use super::rewrite::{Rewritten, command};
+use super::stale::Name;
+use base::number::parse_i64;
+use base::slot::slot_of;
+use config::redact::without_arguments;
+use env::{Clock, RealClock};
+use std::io::{self, BufRead, BufReader, Read};
+use std::time::{Duration, Instant};
+
+/// The keys of one fetch. The number starts at 1, and doubles while the values are small, because DUMP blocks the primary.
+const KEY_COUNT_MAX: usize = 1024;
+const SMALL_BYTES_MAX: usize = 4 << 20;
+/// Once the values of a fetch exceed this, further ones are dropped, and stay stale.
+const KEPT_BYTES_MAX: usize = 64 << 20;
+/// A larger Bloom filter is installed in chunks, because it may not fit one record.
+const WHOLE_FILTER_BYTES_MAX: usize = 16 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
+const LINE_BYTES_MAX: u64 = 4 << 10;
+/// The type byte of a module's value.
+const MODULE_TYPE: u8 = 7;
+
+/// Why a fetch has failed.
+pub(super) enum FetchError {
+    /// The primary does not let this user run a command, with this error.
+    Forbidden(String),
+    /// The next attempt may succeed.
+    Transient(String),
+}
+
+impl From<io::Error> for FetchError {
+    fn from(error: io::Error) -> FetchError {
+        FetchError::Transient(error.to_string())
+    }
+}
+
+/// Keys as the primary had them at one offset.
+pub(super) struct Fetched {
+    pub offset: u64,
+    /// The first of the requested keys: the reply to DUMP, and the expiry time or 0.
+    pub values: Vec<(Name, Option<Vec<u8>>, i64)>,
+    /// How long the fetch took.
+    pub time: Duration,
+}
+
+/// The second connection.
+pub(super) struct Fetcher<'f> {
+    reader: BufReader<Connection<'f>>,
+    key_count: usize,
+}
+
+fn malformed() -> FetchError {
+    FetchError::Transient("the primary's reply is malformed".to_owned())
+}
+
+impl<'f> Fetcher<'f> {
+    pub(super) fn open(link: &'f PrimaryConnection<'f>) -> Result<Fetcher<'f>, Stop> {
+        let upstream = link.upstream()?;
+        Ok(Fetcher {
+            reader: BufReader::new(Connection::open_plain(link, &upstream.host, upstream.port)?),
+            key_count: 1,
+        })
+    }
+
+    /// Fetches the first few of `names`. The primary must still have the replication ID `id`. After an error, drop the fetcher.
+    pub(super) fn fetch<'n>(&mut self, names: impl Iterator<Item = &'n Name>, id: &str) -> Result<Fetched, FetchError> {
+        let (begun, mut names) = (Instant::now(), names.take(self.key_count).collect::<Vec<_>>());
+        let primary = self.reader.get_ref().primary;
+        if primary.is_cluster {
+            let has_first_slot = |name: &&&Name| slot_of(name.key()) == slot_of(names[0].key());
+            names.truncate(names.iter().take_while(has_first_slot).count());
+        }
+        let expiry: &[u8] = if primary.has_expiry_times { b"PEXPIRETIME" } else { b"PTTL" };
+        let mut commands = vec![command(&[b"MULTI"])];
+        for name in &names {
+            let db = name.db().0.to_string();
+            commands.extend(
+                [[b"SELECT", db.as_bytes()], [b"DUMP", name.key()], [expiry, name.key()]].map(|one| command(&one)),
+            );
+        }
+        commands.extend([command(&[b"INFO", b"replication"]), command(&[b"EXEC"])]);
+        self.reader.get_mut().send_all(&commands)?;
+        // Each command has a line, also EXEC.
+        commands.iter().try_for_each(|_| self.line().map(drop))?;
+        let (mut values, mut bytes) = (Vec::new(), 0);
+        for name in names {
+            self.line()?;
+            let is_kept = bytes <= KEPT_BYTES_MAX;
+            let (payload, time) = (self.bulk(is_kept)?, parse_i64(&self.line()?).ok_or_else(malformed)?);
+            let base_ms = if primary.has_expiry_times { 0 } else { RealClock::new().wall_ms().0 };
+            bytes += payload.as_ref().map_or(0, Vec::len);
+            values.extend(is_kept.then(|| (name.clone(), payload, if time < 0 { 0 } else { base_ms + time })));
+        }
+        self.key_count =
+            if bytes <= SMALL_BYTES_MAX { KEY_COUNT_MAX.min(2 * self.key_count) } else { values.len().div_ceil(2) };
+        let info = self.bulk(true)?.unwrap_or_default();
+        let info = String::from_utf8_lossy(&info);
+        let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+        if field("master_replid") != Some(id) {
+            return Err(FetchError::Transient("the primary has another replication ID".to_owned()));
+        }
+        let offset = field("master_repl_offset").and_then(|digits| digits.parse().ok()).ok_or_else(malformed)?;
+        Ok(Fetched { offset, values, time: begun.elapsed() })
+    }
+
+    /// The next line without its first byte, unless it is an error.
+    fn line(&mut self) -> Result<Vec<u8>, FetchError> {
+        let mut line = Vec::new();
+        self.reader.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line)?;
+        match line.strip_suffix(b"\r\n").ok_or_else(malformed)? {
+            [b'-', error @ ..] => {
+                let is_forbidden = error.starts_with(b"NOPERM") || error.starts_with(b"ERR unknown command");
+                let error = without_arguments(&String::from_utf8_lossy(error)).to_string();
+                Err(if is_forbidden { FetchError::Forbidden(error) } else { FetchError::Transient(error) })
+            }
+            line => Ok(line.get(1..).unwrap_or_default().to_vec()),
+        }
+    }
+
+    /// The next string, or `None` for null. It is empty unless it `is_kept`.
+    fn bulk(&mut self, is_kept: bool) -> Result<Option<Vec<u8>>, FetchError> {
+        let Ok(bytes) = u64::try_from(parse_i64(&self.line()?).ok_or_else(malformed)?) else { return Ok(None) };
+        let (mut string, mut rest) = (Vec::new(), self.reader.by_ref().take(bytes));
+        if is_kept && bytes <= rdb::VALUE_BYTES_MAX as u64 {
+            rest.read_to_end(&mut string)?;
+        }
+        io::copy(&mut rest, &mut io::sink())?;
+        self.line().map(|_| Some(string))
+    }
+}
+
+/// The transactions that give a key its fetched value.
+pub(super) fn installation(name: &Name, payload: Option<Vec<u8>>, expires: i64) -> Result<Vec<Rewritten>, Stop> {
+    let (db, key, time) = (name.db(), name.key(), expires.to_string());
+    let Some(payload) = payload else { return Ok(vec![(db, vec![command(&[b"DEL", key])])]) };
+    match (payload.first() == Some(&MODULE_TYPE)).then(|| rdb::decode_dump(&payload)) {
+        Some(Err(_)) => Err(Stop::Failed(format!(
+            "the key {name} cannot be stored: Larder lacks its type, or it is too large. Delete it on the primary, and \
+             repeat REPLICAOF"
+        ))),
+        Some(Ok(rdb::Object::Bloom(filter))) if WHOLE_FILTER_BYTES_MAX < filter.bits.len() => {
+            let load = |end: usize, chunk| command(&[b"BF.LOADCHUNK", key, (end + 1).to_string().as_bytes(), chunk]);
+            let chunks =
+                filter.bits.chunks(CHUNK_BYTES).enumerate().filter(|(_, chunk)| chunk.iter().any(|byte| *byte != 0));
+            let header = filter.shape.encode();
+            let loads = [load(0, &header)].into_iter();
+            let loads = loads.chain(chunks.map(|(index, chunk)| load(index * CHUNK_BYTES + chunk.len(), chunk)));
+            let expire = (expires != 0).then(|| command(&[b"PEXPIREAT", key, time.as_bytes()]));
+            Ok(loads.chain(expire).map(|one| (db, vec![one])).collect())
+        }
+        _ => Ok(vec![(db, vec![command(&[b"RESTORE", key, time.as_bytes(), &payload, b"REPLACE", b"ABSTTL"])])]),
+    }
+}

@@ -1,0 +1,122 @@
+//! Decides when the stale keys are fetched, and what happens if the primary forbids that (ADR 0082).
+//!
+//! Invariant: at most one fetch waits for its offset, and it has the oldest marks.
+
+use super::fetch::{FetchError, Fetched, Fetcher};
+use super::link::{PrimaryConnection, Stop};
+use super::stale::{Marks, Name};
+use std::time::{Duration, Instant};
+
+/// The pause after a fetch that has left no older mark. It grows with the fetch's time, so that a busy key loads the primary little.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_FACTOR: u32 = 4;
+/// The pause after the primary has forbidden a fetch.
+const FORBIDDEN_PAUSE: Duration = Duration::from_secs(2);
+
+/// The stale keys of one connection, and their way back to being exact.
+pub(super) struct Repair<'r> {
+    link: &'r PrimaryConnection<'r>,
+    pub marks: Marks,
+    fetcher: Option<Fetcher<'r>>,
+    /// Whether the primary allows fetches; `None` until it has been asked.
+    is_allowed: Option<bool>,
+    fetched: Option<Fetched>,
+    due_at: Instant,
+}
+
+impl<'r> Repair<'r> {
+    pub(super) fn new(link: &'r PrimaryConnection<'r>) -> Result<Repair<'r>, Stop> {
+        let marks = Marks::read(link.server)?;
+        link.report(|progress| progress.stale_keys = marks.sample());
+        Ok(Repair { link, marks, fetcher: None, is_allowed: None, fetched: None, due_at: Instant::now() })
+    }
+
+    /// Journals the new marks. Returns whether the commands on stale keys may be skipped, because those keys can be fetched.
+    pub(super) fn store_marks(&mut self, id: &str) -> Result<bool, Stop> {
+        if self.is_allowed.is_none() && 0 < self.marks.count() {
+            // Its values are not kept, because the stream may already have been parsed up to their offset.
+            self.try_fetch(id)?;
+        }
+        let is_allowed = self.is_allowed == Some(true);
+        self.marks.store(self.link, is_allowed).map(|()| is_allowed)
+    }
+
+    /// Whether [`Repair::fetch`] would ask the primary.
+    pub(super) fn is_due(&self) -> bool {
+        0 < self.marks.count() && self.fetched.is_none() && self.due_at <= Instant::now()
+    }
+
+    /// Fetches the oldest stale keys, if that is due.
+    pub(super) fn fetch(&mut self, id: &str) -> Result<(), Stop> {
+        if !self.is_due() {
+            return Ok(());
+        }
+        let was_allowed = self.is_allowed;
+        self.fetched = self.try_fetch(id)?;
+        let pause = match &self.fetched {
+            None => FORBIDDEN_PAUSE,
+            Some(fetched) if fetched.values.len() < self.marks.count() => Duration::ZERO,
+            Some(fetched) => PAUSE_MIN + PAUSE_FACTOR * fetched.time,
+        };
+        self.due_at = Instant::now() + pause;
+        if was_allowed == self.is_allowed { Ok(()) } else { self.marks.remove(self.link, 0, self.fetched.is_some()) }
+    }
+
+    /// Returns `None` if the primary forbids it, and has not allowed it before.
+    fn try_fetch(&mut self, id: &str) -> Result<Option<Fetched>, Stop> {
+        let (link, names) = (self.link, || self.marks.names());
+        // The primary may have closed a connection that was idle.
+        let reused = self.fetcher.as_mut().and_then(|fetcher| fetcher.fetch(names(), id).ok());
+        let fetched = match reused {
+            Some(fetched) => Ok(fetched),
+            None => self.fetcher.insert(Fetcher::open(link)?).fetch(names(), id),
+        };
+        match fetched {
+            Ok(fetched) => {
+                self.is_allowed = Some(true);
+                link.report(|progress| progress.fetch_refusal = None);
+                Ok(Some(fetched))
+            }
+            Err(FetchError::Transient(error)) => Err(Stop::Broken(format!("cannot fetch stale keys: {error}"))),
+            // Commands have been skipped, so the keys would only get worse.
+            Err(FetchError::Forbidden(error)) if self.is_allowed == Some(true) => Err(Stop::Failed(format!(
+                "cannot fetch the stale keys {}: {error}. Let `masteruser` read them, and repeat REPLICAOF",
+                self.marks.sample()
+            ))),
+            Err(FetchError::Forbidden(error)) => {
+                (self.fetcher, self.is_allowed) = (None, Some(false));
+                link.report(|progress| progress.fetch_refusal = Some(error));
+                Ok(None)
+            }
+        }
+    }
+
+    /// Whether a fetch waits for this offset, or for an earlier one.
+    pub(super) fn has_reached(&self, offset: u64) -> bool {
+        self.fetched.as_ref().is_some_and(|fetched| fetched.offset <= offset)
+    }
+
+    /// Takes the values that belong at `offset`.
+    pub(super) fn take_values(&mut self, offset: u64) -> Result<Vec<(Name, Option<Vec<u8>>, i64)>, Stop> {
+        match self.fetched.take_if(|fetched| fetched.offset <= offset) {
+            Some(fetched) if fetched.offset < offset => {
+                Err(Stop::Broken(format!("the primary's offset {} is not between two commands", fetched.offset)))
+            }
+            fetched => Ok(fetched.map_or_else(Vec::new, |fetched| fetched.values)),
+        }
+    }
+
+    /// Ends the marks of the values that were taken and installed.
+    pub(super) fn finish(&mut self, count: usize) -> Result<(), Stop> {
+        self.link.report(|progress| {
+            progress.fetched_key_count += count as u64;
+            progress.repaired_at = Some(Instant::now());
+        });
+        self.marks.remove(self.link, count, true)
+    }
+
+    /// The offset that the primary is told: that of `applied`, unless a key is about to be repaired.
+    pub(super) fn exact_offset(&self, applied: u64) -> u64 {
+        self.marks.exact_offset().filter(|_| self.is_allowed != Some(false)).unwrap_or(applied)
+    }
+}
