@@ -64,22 +64,6 @@ def test_message_keeps_its_properties(broker: Broker):
         assert job[0][2] == b"body"
 
 
-def test_publish_to_several_queues_is_atomic(broker: Broker):
-    """If one queue rejects the message, no queue gets it."""
-    with broker.channel() as channel:
-        channel.confirm_delivery()
-        channel.queue_declare("wide")
-        channel.queue_declare("narrow", arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
-        for queue in ("wide", "narrow"):
-            channel.queue_bind(queue, "amq.fanout")
-        channel.basic_publish("amq.fanout", "", b"1")
-        with pytest.raises(pika.exceptions.NackError):
-            channel.basic_publish("amq.fanout", "", b"2")
-        for queue in ("wide", "narrow"):
-            assert channel.queue_declare(queue, passive=True).method.message_count == 1
-            channel.queue_delete(queue)
-
-
 def test_dead_letters_record_queue_and_reason(broker: Broker):
     with broker.channel() as channel:
         channel.queue_declare("dead")

@@ -211,6 +211,8 @@ def test_a_message_that_is_committed_without_a_confirm_is_stored_once(cluster):
     with open_channel(leader) as channel, contextlib.closing(amqp.Wire(leader.amqp_port)) as wire:
         queue = declare(channel)
         full = declare(channel, arguments={"x-max-length": 0, "x-overflow": "reject-publish-dlx", DLX: "", DLK: queue})
+        for bound in (queue, declare(channel, arguments={"x-max-length": 0, "x-overflow": "reject-publish"})):
+            channel.queue_bind(bound, "amq.direct", queue)
         wire.call(CONFIRM_SELECT, b"\0", CONFIRM_SELECT_OK)
         large = amqp.message(queue, bytes(1 << 20))
         wire.socket.sendall(large[:-100])
@@ -220,12 +222,12 @@ def test_a_message_that_is_committed_without_a_confirm_is_stored_once(cluster):
         assert wire.wait(ACK) == struct.pack(">QB", 1, 0)
         for other in others(cluster, leader):
             other.pause()
-        wire.socket.sendall(amqp.message(queue, b"once") + amqp.message(full, b"dead"))
+        wire.socket.sendall(amqp.message(queue, b"once") + amqp.message(full, b"dead") + amqp.message(queue, b"copy", "amq.direct"))
         wait_until(lambda: leader.call("ROLE")[0] != b"master", "the leader steps down", ignore=OSError)
         cluster.heal()
         assert wire.wait(ACK) == struct.pack(">QB", 2, 0)
-        assert wire.wait(NACK) == struct.pack(">QB", 3, 0)
-        assert drain(channel, queue) == [bytes(1 << 20), b"once", b"dead"]
+        assert [wire.wait(NACK) for _ in range(2)] == [struct.pack(">QB", tag, 0) for tag in (3, 4)]
+        assert drain(channel, queue) == [bytes(1 << 20), b"once", b"dead", b"copy"]
 
 
 @pytest.mark.long

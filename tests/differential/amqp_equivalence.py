@@ -161,12 +161,10 @@ class Rules:
     def messages(outcome: Outcome, tags: list[str]) -> list[Any]:
         return [message for tag in tags for message in outcome.get(f"consumer {tag}", [])]
 
-    def excuse(self, step: Step, before: Outcome, larder: Outcome, rabbitmq: Outcome) -> str | None:
+    def excuse(self, larder: Outcome, rabbitmq: Outcome) -> str | None:
         """Returns the documented difference that a step has caused, if any. The servers diverge from then on."""
         if larder != rabbitmq and self.differ_in_turns(larder, rabbitmq):
             return "consumers take turns in another order"
-        if step.method == "Basic.Publish" and self.differ_in_copies(step, before, larder, rabbitmq):
-            return "no queue receives a message that one refuses"
         return None
 
     def differ_in_turns(self, larder: Outcome, rabbitmq: Outcome) -> bool:
@@ -180,22 +178,3 @@ class Rules:
                 for outcome, tag in itertools.product((larder, rabbitmq), tags):
                     outcome.pop(f"consumer {tag}", None)
         return larder == rabbitmq
-
-    def differ_in_copies(self, step: Step, before: Outcome, larder: Outcome, rabbitmq: Outcome) -> bool:
-        """Whether both servers refused a message, and only RabbitMQ gave it to other queues."""
-        confirms = larder.get("confirms", [])
-        if [name for name, _ in confirms] != ["Basic.Nack"] or confirms != rabbitmq.get("confirms"):
-            return False
-        headers = step.arguments["properties"].get("headers", {})
-        if len(before) < 2 or not (step.arguments["exchange"] or "CC" in headers or "BCC" in headers):
-            return False
-        if larder == rabbitmq:
-            # The counts do not show a copy that has displaced another message.
-            limited = (one for one in before if self.has(one, "x-max-length") or self.has(one, "x-max-length-bytes"))
-            return any(before[queue]["messages"] and not self.has(queue, "x-overflow") for queue in limited)
-        # The dead letter of the refused message may still have arrived somewhere.
-        sources = [queue for queue in before if self.arguments[queue].get("x-overflow") == "reject-publish-dlx"]
-        targets = {queue for queue in before if any(self.feeds(source, queue) for source in sources)}
-        reachable = targets | {f"consumer {tag}" for tag, one in self.client.consumers.items() if one.queue in targets}
-        changed = {name for name in larder if larder[name] != before.get(name)}
-        return changed <= reachable | {"confirms"}

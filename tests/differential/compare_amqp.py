@@ -175,7 +175,7 @@ class Run:
         deadline = time.monotonic() + self.patience.timeout_s
         for larder, rabbitmq in self.outcomes():
             self.rules.observe(step, before, rabbitmq)
-            if excuse := self.rules.excuse(step, before, larder, rabbitmq):
+            if excuse := self.rules.excuse(larder, rabbitmq):
                 self.early_end = f"documented difference: {excuse}"
                 break
             # The exclusive queues of a closed connection are locked until they are deleted.

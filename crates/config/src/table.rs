@@ -14,6 +14,7 @@ use crate::choices::{
 use crate::kind::Kind;
 use crate::{Setting, special};
 
+mod amqp;
 mod cluster;
 mod health;
 mod kalavara;
@@ -50,6 +51,7 @@ const MONITORING: Setting = Setting {
 pub static SETTINGS: &[Setting] = &{
     const PARTS: [&[Setting]; 8] = [
         NODE_SETTINGS,
+        amqp::SETTINGS,
         pages::SETTINGS,
         redis::SETTINGS,
         health::SETTINGS,

@@ -136,6 +136,8 @@ pub struct AmqpConnection {
     /// stored.
     pub(super) blocked_publish: Option<(u16, Incoming)>,
     pub(super) has_sent_blocked: bool,
+    /// The next output confirms a message that must be on disk first.
+    pub(super) awaits_sync: bool,
     /// Acknowledgements and deliveries wait for the end of CLIENT PAUSE or of a slow script.
     is_deferring: bool,
     read_bytes: usize,
@@ -203,6 +205,7 @@ impl AmqpConnection {
             stage_since: now,
             blocked_publish: None,
             has_sent_blocked: false,
+            awaits_sync: false,
             is_deferring: false,
             read_bytes: READ_BYTES_MIN,
             received_at: now,
@@ -506,18 +509,11 @@ impl AmqpConnection {
         self.access.as_ref().expect("methods of channels come after connection.open")
     }
 
-    /// Runs AMQP PUBLISH or AMQP COMMIT for messages that [`Access`] has allowed. The user needs no permission for the
-    /// queues that are bound to an exchange, so the command runs without key checks.
-    pub(super) async fn store_messages(&mut self, args: &[&[u8]]) -> Result<(), CallError> {
-        let session = self.executor.session();
-        let user = session.user.is_limited().then(|| std::mem::replace(&mut session.user, Arc::clone(root())));
-        let reply = match self.peer {
-            Peer::Client(..) => self.executor.call(args).await.map(drop),
-            Peer::Relay(_) => self.write_once(args).await.map(drop),
-        };
-        if let Some(user) = user {
-            self.executor.session().user = user;
-        }
+    /// As [`AmqpConnection::write_once`], without key checks, for a write that [`Access`] has allowed.
+    pub(super) async fn write_allowed(&mut self, args: &[&[u8]]) -> Result<i64, CallError> {
+        let user = std::mem::replace(&mut self.executor.session().user, Arc::clone(root()));
+        let reply = self.write_once(args).await;
+        self.executor.session().user = user;
         reply
     }
 
@@ -569,6 +565,9 @@ impl AmqpConnection {
         let unsent_bytes = if let Peer::Client(socket, unsent) = &mut self.peer {
             if !self.out.is_empty() {
                 // The outcome is unknown, so the connection ends and the client reconnects.
+                if std::mem::take(&mut self.awaits_sync) {
+                    self.executor.wait_synced().await.map_err(|_| End::Io)?;
+                }
                 self.executor.wait_committed().await.map_err(|_| End::Io)?;
                 unsent.add(&mut self.out);
                 self.sent_at = Instant::now();

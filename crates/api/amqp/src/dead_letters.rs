@@ -361,7 +361,7 @@ impl<'u> DeadLetterRouter<'u> {
         let skips_full = message.id.is_empty() || !self.policy.holds_dead_letters();
         let mut full = Vec::new();
         for one in &targets {
-            if skips_full && one.dead_letters_refused(&mut self.executor, moved.body).await {
+            if skips_full && one.policy().dead_letters_refused && one.is_full(&mut self.executor, moved.body).await {
                 full.push(one);
             }
         }

@@ -20,7 +20,7 @@
 //! | `access.rs` | permissions |
 //! | `channel.rs` | the state of a channel |
 //! | `declare.rs`, `validation.rs` | declaring, binding and deleting; validation of declarations |
-//! | `publish.rs` | publishing and publisher confirms |
+//! | `publish.rs`, `store.rs` | publishing and publisher confirms; storing a message in its queues |
 //! | `consume.rs`, `dispatch.rs` | consumers and acknowledgements; deliveries |
 //! | `management.rs` | publishing and getting messages for the management API |
 //! | `dead_letters.rs` | dead-lettering |
@@ -72,6 +72,7 @@ mod quotas;
 pub mod refusal;
 mod rows;
 mod shards;
+mod store;
 mod topics;
 pub mod topology;
 pub mod validation;

@@ -5,15 +5,16 @@
 
 use crate::access::{Access, Permission, Resource};
 use crate::broker::Broker;
-use crate::changes;
 use crate::dead_letters::{self, Reason};
 use crate::delayed;
 use crate::message::{Envelope, MessageReader, QueuedMessage, visible_properties};
-use crate::publish::{Destination, REPLY_TO, address, dead_letter_refused, route, validate_properties};
+use crate::publish::{Destination, REPLY_TO, address, route, validate_properties};
 use crate::refusal::{MethodError, Refusal};
+use crate::store::{Publication, needs_sync};
 use crate::topology::Name;
 use crate::validation::{no_queue, text};
-use service::executor::{CallError, ErrorCode, Executor};
+use service::executor::{CallError, Executor};
+use service::socket::End;
 use std::sync::Arc;
 use std::time::Instant;
 use wire::amqp::Properties;
@@ -80,25 +81,16 @@ pub async fn publish(
     let targets: Vec<Destination> = route.iter().map(|one| address(one, properties, expiration_ms)).collect();
     let envelope = Envelope { exchange, key, properties: &bytes };
     envelope.encode(&mut encoded);
-    let mut args: Vec<&[u8]> = vec![b"AMQP", b"PUBLISH", &encoded, body];
-    for one in &targets {
-        one.add_args(&mut args, false);
-    }
+    let publication = Publication { envelope, headers: &encoded, body, targets: &targets, deletions, receipt: None };
     // The user needs no permission for the queues that are bound to the exchange.
-    let (vhost, mut executor) = (access.vhost(), broker.executor(access.vhost()));
-    match executor.call(&args).await {
-        Ok(_) => {}
-        Err(CallError::Reply(error)) if matches!(error.code(), ErrorCode::MaxLen | ErrorCode::Paused) => {
-            dead_letter_refused(broker, vhost, &targets, &QueuedMessage { id: b"", attempts: 0, envelope, body }, None)
-                .await;
-            return Err(Refusal::precondition_failed("Unable to publish message. Check queue limits.").into());
-        }
-        Err(error) => return Err(error.into()),
-    }
+    let mut executor = broker.executor(access.vhost());
+    let is_complete = publication.store(broker, access.vhost(), &mut executor).await?;
     client.depend_on(executor.commit_token());
-    changes::delete_orphaned_keys(broker, vhost, deletions, targets.iter().map(Destination::queue)).await;
-    for one in &targets {
-        one.after_publish(broker, vhost, false).await;
+    if !is_complete {
+        return Err(Refusal::precondition_failed("Unable to publish message. Check queue limits.").into());
+    }
+    if needs_sync(broker, targets.iter()) {
+        executor.wait_synced().await.map_err(|_| End::Io)?;
     }
     Ok(true)
 }

@@ -8,6 +8,7 @@ use crate::consume::ConsumeOptions;
 use crate::failover::seats;
 use crate::failover::state::Loss;
 use crate::refusal::{MethodError, Refusal};
+use crate::store::needs_sync;
 use keyspace::queue::parse_id;
 use std::sync::Arc;
 use wire::amqp::{Method, Table};
@@ -190,6 +191,8 @@ impl AmqpConnection {
         if args.len() == 3 {
             return Ok(());
         }
-        Ok(self.store_messages(&args).await?)
+        self.write_allowed(&args).await?;
+        self.awaits_sync |= needs_sync(&self.broker, targets.iter().map(|(_, one)| one));
+        Ok(())
     }
 }

@@ -1,29 +1,29 @@
 //! basic.publish, confirms and transactions.
 //!
 //! ```text
-//! message ─► route ─► AMQP PUBLISH: all queues or none ─► gate ─► basic.ack for all until here, or basic.nack for one
+//! message ─► route ─► the queues that have room ─► gate, sync ─► basic.ack for all until here, or basic.nack for one
 //!              └─► unroutable ─► basic.return if it is mandatory
 //! ```
 //!
-//! Invariant: if one queue refuses a message, no queue stores it.
+//! Deliberately not here: storing a message (`store.rs`).
 
 use crate::access::{Access, Permission, Resource};
 use crate::broker::{Broker, Mailbox, Notification, ReplyOrigin, Vhost};
-use crate::changes;
 use crate::channel::{Incoming, Transaction};
 use crate::connection::AmqpConnection;
-use crate::dead_letters::{self, DeadLetterRouter, Refusals};
+use crate::dead_letters::{self, DeadLetterRouter};
 use crate::failover::state::Loss;
 use crate::failover::uplink::refusal_number;
-use crate::message::{Envelope, QueuedMessage, cc_keys, visible_properties};
+use crate::message::{Envelope, cc_keys, visible_properties};
+use crate::policy::Policy;
 use crate::refusal::{MethodError, Refusal};
+use crate::store::{Publication, needs_sync};
 use crate::topology::{Name, Route, Routed};
 use base::Reader;
 use base::codec::put_bytes;
 use base::number::parse_u64;
 use keyspace::queue::BATCH_JOBS_MAX;
-use service::executor::{CallError, ErrorCode, Executor};
-use service::shards::sessions::Ticket;
+use service::executor::{CallError, ErrorCode, Executor, root};
 use smallvec::SmallVec;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -37,6 +37,8 @@ pub const REPLY_TO: &[u8] = b"amq.rabbitmq.reply-to";
 /// A message with a shorter TTL could expire before an available consumer has taken it, so the queue's own timer must not
 /// remove it.
 const SHORT_TTL_MS: u64 = 100;
+/// The `delivery_mode` of a persistent message.
+const PERSISTENT: u8 = 2;
 
 /// A queue that receives a message, with the options for storing it there.
 pub struct Destination {
@@ -44,14 +46,17 @@ pub struct Destination {
     terms: String,
     /// The time after which the queue needs maintenance: the message expires, or its delay ends.
     ttl: Option<Duration>,
+    is_persistent: bool,
 }
 
 /// Computes the options with which a message is added to a queue.
 pub fn address(routed: &Routed, properties: &Properties<'_>, expiration_ms: Option<u64>) -> Destination {
+    // A quorum queue treats every message as persistent.
+    let is_persistent = routed.is_durable && (properties.delivery_mode == Some(PERSISTENT) || routed.policy.is_quorum);
     if let Some(delay_ms) = routed.delay_ms {
         // Its TTL begins after the delay.
         let (terms, ttl) = (format!("0 - - 0 - {delay_ms}"), Some(Duration::from_millis(delay_ms)));
-        return Destination { routed: routed.clone(), terms, ttl };
+        return Destination { routed: routed.clone(), terms, ttl, is_persistent };
     }
     let policy = &routed.policy;
     let priority = properties.priority.unwrap_or(0).min(policy.priority_max);
@@ -72,7 +77,8 @@ pub fn address(routed: &Routed, properties: &Properties<'_>, expiration_ms: Opti
         // The queue counts bytes even if it drops messages instead of refusing them.
         terms = if policy.refuses { format!("{terms} {bytes_max} - 1") } else { terms + " 0" };
     }
-    Destination { routed: routed.clone(), terms, ttl: ttl_ms.filter(|_| expiry != 0).map(Duration::from_millis) }
+    let ttl = ttl_ms.filter(|_| expiry != 0).map(Duration::from_millis);
+    Destination { routed: routed.clone(), terms, ttl, is_persistent }
 }
 
 impl Destination {
@@ -86,6 +92,16 @@ impl Destination {
         &self.routed.key
     }
 
+    /// The effective settings of the queue.
+    pub fn policy(&self) -> &Policy {
+        &self.routed.policy
+    }
+
+    /// Whether RabbitMQ would have the message on disk before it confirms it.
+    pub fn is_persistent(&self) -> bool {
+        self.is_persistent
+    }
+
     /// The options, in the format of AMQP PUBLISH.
     pub fn terms(&self) -> &str {
         &self.terms
@@ -96,10 +112,10 @@ impl Destination {
         args.extend([self.key(), if is_optional { b"TRY" } else { b"ADD" }, self.terms.as_bytes()]);
     }
 
-    /// Whether the queue has `reject-publish-dlx`, and no room for this body.
-    pub async fn dead_letters_refused(&self, executor: &mut Executor, body: &[u8]) -> bool {
+    /// Whether the queue has `reject-publish` or `reject-publish-dlx`, and no room for this body.
+    pub async fn is_full(&self, executor: &mut Executor, body: &[u8]) -> bool {
         let args = [&b"AMQP"[..], b"PUBLISH", b"", body, self.key(), b"CHECK", self.terms.as_bytes()];
-        self.routed.policy.dead_letters_refused
+        self.routed.policy.refuses
             && matches!(executor.call(&args).await, Err(CallError::Reply(error)) if error.code() == ErrorCode::MaxLen)
     }
 
@@ -158,25 +174,6 @@ enum PublishResult {
     Refused,
     /// There is no memory or disk space for the message now.
     Blocked,
-}
-
-/// Dead-letters a refused message for each full queue that has `reject-publish-dlx`.
-pub async fn dead_letter_refused(
-    broker: &Arc<Broker>,
-    vhost: &Vhost,
-    route: &[Destination],
-    message: &QueuedMessage<'_>,
-    receipt: Option<(Ticket, u64)>,
-) {
-    let (mut executor, mut full) = (broker.executor(vhost), Vec::new());
-    for one in route {
-        if one.dead_letters_refused(&mut executor, message.body).await {
-            full.push(one);
-        }
-    }
-    for one in full {
-        one.router(broker, vhost).copy_refused(message, &mut Refusals::with_receipt(receipt)).await;
-    }
 }
 
 /// Validates the properties that the server interprets. Returns the message's TTL.
@@ -354,32 +351,34 @@ impl AmqpConnection {
             self.add_to_transaction(number, message, &envelope, targets, deletions)?;
             return Ok(PublishResult::Accepted);
         }
-        let mut args: Vec<&[u8]> = vec![b"AMQP", b"PUBLISH", &envelope, body];
-        for one in &targets {
-            one.add_args(&mut args, false);
+        let receipt = self.peer.uplink().map(|uplink| (uplink.ticket, self.offset));
+        let (headers, envelope) = (&envelope, Envelope { exchange, key, properties: bytes });
+        self.store(number, &Publication { envelope, headers, body, targets: &targets, deletions, receipt }).await
+    }
+
+    /// Stores a message that [`route`] has allowed. The user needs no permission for the queues that are bound to an exchange.
+    async fn store(&mut self, number: u16, publication: &Publication<'_>) -> Result<PublishResult, MethodError> {
+        let vhost = self.vhost();
+        let session = self.executor.session();
+        let user = session.user.is_limited().then(|| std::mem::replace(&mut session.user, Arc::clone(root())));
+        let stored = publication.store(&self.broker, &vhost, &mut self.executor).await;
+        if let Some(user) = user {
+            self.executor.session().user = user;
         }
-        match self.store_messages(&args).await {
-            Ok(()) => {}
+        match stored {
+            Ok(true) => {
+                let is_confirmed = self.channel(number).confirms.is_some();
+                self.awaits_sync |= is_confirmed && needs_sync(&self.broker, publication.targets.iter());
+                Ok(PublishResult::Accepted)
+            }
+            Ok(false) => Ok(PublishResult::Refused),
             Err(CallError::Reply(error))
                 if error.is_out_of_space() && error.message() != budget::NO_MEMORY.as_bytes() =>
             {
-                return Ok(PublishResult::Blocked);
+                Ok(PublishResult::Blocked)
             }
-            Err(CallError::Reply(error)) if matches!(error.code(), ErrorCode::MaxLen | ErrorCode::Paused) => {
-                let envelope = Envelope { exchange, key, properties: bytes };
-                let message = QueuedMessage { id: b"", attempts: 0, envelope, body };
-                let receipt = self.peer.uplink().map(|uplink| (uplink.ticket, refusal_number(self.offset)));
-                dead_letter_refused(&self.broker, &self.vhost(), &targets, &message, receipt).await;
-                return Ok(PublishResult::Refused);
-            }
-            Err(error) => return Err(error.into()),
+            Err(error) => Err(error.into()),
         }
-        let (broker, vhost) = (Arc::clone(&self.broker), self.vhost());
-        changes::delete_orphaned_keys(&broker, &vhost, deletions, route.iter().map(|one| &one.queue)).await;
-        for one in targets.iter().filter(|one| one.needs_after_publish()) {
-            one.after_publish(&broker, &vhost, false).await;
-        }
-        Ok(PublishResult::Accepted)
     }
 
     /// Sends a reply over direct reply-to, or keeps it for tx.commit.

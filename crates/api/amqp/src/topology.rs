@@ -367,6 +367,8 @@ pub struct Routed {
     pub key: Name,
     /// Its effective settings.
     pub policy: Arc<Policy>,
+    /// It survives a restart.
+    pub is_durable: bool,
     /// The message's delay, if this is the queue in which a delayed-message exchange keeps it.
     pub delay_ms: Option<u64>,
 }
@@ -536,13 +538,16 @@ impl Topology {
 
     /// A queue as a part of a route. `None` if it does not exist.
     pub(crate) fn routed(&self, queue: Name, delay_ms: Option<u64>) -> Option<Routed> {
-        let policy = if delay_ms.is_some() { Arc::default() } else { Arc::clone(&self.queues.get(&queue)?.policy) };
+        let (policy, is_durable) = match delay_ms {
+            Some(_) => (Arc::default(), true),
+            None => self.queues.get(&queue).map(|declared| (Arc::clone(&declared.policy), declared.is_durable))?,
+        };
         let key = if self.key_prefix.is_empty() {
             Arc::clone(&queue)
         } else {
             [&self.key_prefix[..], &queue].concat().into()
         };
-        Some(Routed { queue, key, policy, delay_ms })
+        Some(Routed { queue, key, policy, is_durable, delay_ms })
     }
 
     /// Whether a message in these queues can be dead-lettered to the default exchange with its own routing keys.

@@ -240,6 +240,23 @@ impl Executor {
         synced.inspect_err(|error| self.note_interrupted(error)).map_err(|_| End::Io)
     }
 
+    /// On a single node, waits until everything that this executor wrote is on disk. Concurrent callers share a sync. A cluster
+    /// has synced what it commits, so there this returns at once.
+    ///
+    /// # Errors
+    /// As [`Executor::wait_committed`].
+    pub async fn wait_synced(&mut self) -> Result<(), CommitError> {
+        if self.server.is_cluster_member() {
+            return Ok(());
+        }
+        let _held = self.client.hold();
+        let begun_ns = env::monotonic_ns();
+        self.server.node.durable(self.session.written).await.inspect_err(|error| self.note_interrupted(error))?;
+        let held_ns = env::monotonic_ns().saturating_sub(begun_ns);
+        self.server.statistics.record_commit_wait(Wait::Sync, held_ns, &self.client);
+        Ok(())
+    }
+
     /// Whether everything that this executor wrote is on disk, or will be when [`Executor::wait_committed`] returns.
     pub fn is_durable(&self) -> bool {
         let journal = &self.server.node.journal;

@@ -23,7 +23,7 @@ pub const SILENCE_MAX: Duration = PING_INTERVAL.saturating_mul(3);
 /// A session recognizes the repeated direct replies of this many connections. Each report lists them.
 const REPLIERS_MAX: usize = 64;
 
-/// The number in the receipt for the dead letter of a refused message, whose last frame ends at `offset`. No frame ends there.
+/// The number in the receipts for the copies and dead letters of a refused message, whose last frame ends at `offset`. No frame ends there.
 pub fn refusal_number(offset: u64) -> u64 {
     offset.saturating_sub(1)
 }

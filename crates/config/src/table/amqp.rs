@@ -1,0 +1,19 @@
+//! The settings for the behaviour of AMQP.
+//!
+//! Deliberately not here: its ports, and the users and definitions that it creates at startup (`../table.rs`).
+
+use super::cluster::CLUSTER;
+use crate::Group::Storage;
+use crate::Reload::Live;
+use crate::Setting;
+use crate::kind::Kind;
+
+pub(super) const SETTINGS: &[Setting] = &[Setting {
+    name: "amqp-sync-confirms",
+    kind: Kind::Flag,
+    default: "yes",
+    reload: Live,
+    group: Storage,
+    summary: "A single node syncs before it confirms or commits a persistent AMQP message in a durable queue. With `no`, only `sync` decides",
+    ..CLUSTER
+}];
