@@ -1,5 +1,6 @@
 """Patterns, topologies and numbers at their extremes neither stop the server nor keep it busy."""
 
+import time
 import urllib.parse
 
 import pika
@@ -32,6 +33,35 @@ def test_patterns_within_the_limits_match(broker):
     for pattern in (r"^(a\g<1>?b)$", r"^(?!aab$)", deep, chain, "(" * 120 + "aabb" + ")+" * 120):
         reply = manage(broker, "GET", f"queues?use_regex=true&name={urllib.parse.quote(pattern)}")
         assert [queue["name"] for queue in reply.json()] == ["aabb"], pattern
+
+
+@pytest.mark.long
+def test_backtracking_is_limited_for_a_whole_request(broker):
+    costly = {"pattern": r"^(a|a?)+(?=b)\1$", "definition": {"max-length": 1}}
+    queues = [{"vhost": "/", "name": "a" * 40 + str(number)} for number in range(400)]
+    file = {"queues": queues, "policies": [costly | {"vhost": "/", "name": "p"}]}
+    (skipped,) = manage(broker, "POST", "definitions", file).json()["skipped"]
+    assert "backtracks too much" in skipped["reason"]
+    for reply in (
+        manage(broker, "PUT", "policies/%2F/p", costly),
+        manage(broker, "GET", f"queues?use_regex=true&name={urllib.parse.quote(costly['pattern'])}"),
+    ):
+        assert (reply.status, "backtracks too much" in reply.json()["reason"]) == (400, True)
+    assert manage(broker, "GET", "policies").json() == []
+    assert manage(broker, "PUT", "policies/%2F/p", costly | {"pattern": r"^(?!amq\.).*"}).status == 201
+
+
+@pytest.mark.long
+def test_a_costly_policy_matches_each_later_queue_only_once(broker):
+    policy = {"pattern": r"^(a|a?)+(?=b)\1$", "definition": {"max-length": 1}}
+    assert manage(broker, "PUT", "policies/%2F/costly", policy).status == 201
+    begun = time.monotonic()
+    for number in range(100):
+        manage(broker, "PUT", f"queues/%2F/{'a' * 40}{number}", {})
+    declared = time.monotonic()
+    assert manage(broker, "PUT", "policies/%2F/other", policy | {"pattern": "^none"}).status == 201
+    assert len(manage(broker, "GET", "queues").json()) == 100
+    assert time.monotonic() - declared < (declared - begun) / 2
 
 
 def test_full_queues_that_dead_letter_to_each_other_refuse_a_message_in_time(channel):

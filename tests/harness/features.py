@@ -33,6 +33,7 @@ NAMES = [
     b"failover",
     b"wide-transactions",
     b"redis-8",
+    b"amqp-permissions",
 ]
 
 

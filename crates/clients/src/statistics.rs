@@ -13,6 +13,7 @@
 //! Invariant: every shard but the last is written by one thread only.
 
 mod counters;
+pub mod flows;
 pub mod queues;
 
 use self::counters::{CommandShard, Shard};

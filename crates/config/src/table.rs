@@ -49,7 +49,7 @@ const MONITORING: Setting = Setting {
 
 /// Every setting that has an effect.
 pub static SETTINGS: &[Setting] = &{
-    const PARTS: [&[Setting]; 8] = [
+    const PARTS: [&[Setting]; 9] = [
         NODE_SETTINGS,
         amqp::SETTINGS,
         pages::SETTINGS,

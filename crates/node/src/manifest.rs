@@ -89,6 +89,8 @@ negotiated_features! {
     WIDE_TRANSACTIONS = 26, "wide-transactions";
     /// Streams may have idempotent producers, and a replica of Redis may mark keys as stale.
     REDIS_8 = 27, "redis-8";
+    /// Users may have RabbitMQ's tags and permissions. The AMQP topology may contain negative delivery limits and consumer timeouts.
+    AMQP_PERMISSIONS = 28, "amqp-permissions";
 }
 
 const _: () = assert!(

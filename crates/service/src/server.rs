@@ -247,6 +247,11 @@ impl Server {
         self.node.features.is_enabled(node::manifest::Features::AMQP_VHOSTS)
     }
 
+    /// Whether the feature `amqp-permissions` is enabled.
+    pub fn has_amqp_permissions(&self) -> bool {
+        self.main().node.features.is_enabled(node::manifest::Features::AMQP_PERMISSIONS)
+    }
+
     /// Where this server's commands run.
     #[inline]
     pub fn engine<'e>(&'e self, observer: &'e dyn Observer) -> Engine<'e> {

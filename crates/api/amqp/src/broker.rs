@@ -305,6 +305,12 @@ impl Broker {
         Executor::privileged(&self.server, vhost.db).pinned()
     }
 
+    /// A queue whose messages are counted from now on.
+    pub(crate) fn watched(&self, vhost: &Vhost, name: &[u8], mut queue: Queue) -> Queue {
+        queue.flow = Some(Arc::new(self.server.statistics.queues.flows.watch(vhost.db, &vhost.key(name))));
+        queue
+    }
+
     /// Schedules maintenance of a queue, unless it is already scheduled earlier.
     pub fn schedule(&self, vhost: &Vhost, queue: &Name, at: Instant) {
         let mut timers = self.timers.lock();
@@ -446,7 +452,7 @@ impl Broker {
                     }
                     let table = Table::of(&stored.arguments).unwrap_or_default();
                     let policy = Policy::read(&table, "", "").unwrap_or_default();
-                    topology.add_queue(&name, Queue::new(stored, owner, policy));
+                    topology.add_queue(&name, self.watched(vhost, &name, Queue::new(stored, owner, policy)));
                 }
             }
         }

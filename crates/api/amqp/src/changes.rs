@@ -102,6 +102,11 @@ impl Changes<'_> {
         require_feature(self.broker.server.has_amqp_vhosts(), what)
     }
 
+    /// As [`Changes::require_extensions`], for the feature `amqp-permissions`.
+    pub fn require_permissions(&self, what: &str) -> Result<(), Refusal> {
+        require_feature(self.broker.server.has_amqp_permissions(), what)
+    }
+
     /// Adds or removes rows of the topology.
     async fn write(&mut self, adds: bool, rows: &[Row]) -> Result<(), CallError> {
         self.write_with_queue(adds, rows, rows::KEY).await.map(drop)
@@ -236,7 +241,7 @@ impl Changes<'_> {
         let existed = self.executor.query(&[b"EXISTS", &self.vhost.key(name)]).await?.integer() != 0;
         self.write_with_queue(true, &[rows::of_queue(name, &stored(&queue))], name).await?;
         let mut topology = self.vhost.topology.lock();
-        topology.add_queue(name, queue);
+        topology.add_queue(name, self.broker.watched(self.vhost, name, queue));
         if existed && let Some(queue) = topology.queues.get_mut(name) {
             queue.retry_held_at = queue.policy.dead_letter_exchange.as_ref().map(|_| Instant::now());
             self.broker.schedule(self.vhost, name, Instant::now() + DECLARATION_GRACE);

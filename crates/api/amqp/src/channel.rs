@@ -5,6 +5,7 @@
 //! - A consumer in the state [`ConsumerState::Queued`] is in exactly one of `ready`, `starved` and `paused`.
 
 use crate::access::Resource;
+use crate::ack_timeout::AckDeadline;
 use crate::broker::ChannelInfo;
 use crate::failover::mirror::{KeptRoutes, Mirrored};
 use crate::publish::Destination;
@@ -144,6 +145,8 @@ pub struct Delivery {
     pub consumer: Option<u64>,
     /// The number of earlier deliveries.
     pub attempts: u64,
+    /// When it must be settled.
+    pub deadline: Option<AckDeadline>,
 }
 
 /// The state of publisher confirms.
@@ -436,7 +439,7 @@ mod tests {
         assert_eq!(channel.shared_prefetch.left.reserve(1), 1);
         channel.consumers.get_mut(&number).expect("a consumer").unacked += 1;
         channel.schedule(number, NOW);
-        Some(Delivery { id: Vec::new(), tag: 0, consumer: Some(number), attempts: 0 })
+        Some(Delivery { id: Vec::new(), tag: 0, consumer: Some(number), attempts: 0, deadline: None })
     }
 
     #[test]

@@ -138,6 +138,8 @@ pub struct AmqpConnection {
     pub(super) has_sent_blocked: bool,
     /// The next output confirms a message that must be on disk first.
     pub(super) awaits_sync: bool,
+    /// When the deadlines of unacknowledged messages are checked next.
+    pub(super) ack_check_at: Option<Instant>,
     /// Acknowledgements and deliveries wait for the end of CLIENT PAUSE or of a slow script.
     is_deferring: bool,
     read_bytes: usize,
@@ -206,6 +208,7 @@ impl AmqpConnection {
             blocked_publish: None,
             has_sent_blocked: false,
             awaits_sync: false,
+            ack_check_at: None,
             is_deferring: false,
             read_bytes: READ_BYTES_MIN,
             received_at: now,
@@ -365,6 +368,9 @@ impl AmqpConnection {
         }
         let has_frames = self.handle_frames(input).await?;
         self.reserve_input().await?;
+        if self.stage == Stage::Ready && self.ack_check_at.is_some_and(|at| at <= Instant::now()) {
+            Box::pin(self.enforce_ack_deadlines()).await?;
+        }
         // A background executor that waits would stop heartbeats, and would notice neither CLIENT KILL nor a disconnect.
         self.is_deferring = if self.stage == Stage::Ready {
             self.flush_settled_unless_paused().await?
@@ -607,9 +613,10 @@ impl AmqpConnection {
             let until = self.stage_since + HANDSHAKE_TIMEOUT;
             return if until <= now { Err(End::TooSlow) } else { Ok(Some(until)) };
         }
-        let room_at = (self.blocked_publish.is_some() || self.is_deferring).then(|| now + RETRY_DELAY);
+        let retry_at = (self.blocked_publish.is_some() || self.is_deferring).then(|| now + RETRY_DELAY);
+        let work_at = retry_at.into_iter().chain(self.ack_check_at).min();
         if self.heartbeat.is_zero() {
-            return Ok(room_at);
+            return Ok(work_at);
         }
         if self.sent_at + self.heartbeat / 2 <= now {
             if self.peer.unread_bytes() == 0 {
@@ -620,7 +627,7 @@ impl AmqpConnection {
         // The client's heartbeats cannot arrive while the server does not read.
         let silent_until = if self.may_read() { self.received_at + self.heartbeat * 2 } else { now + self.heartbeat };
         let next = silent_until.min(self.sent_at + self.heartbeat / 2);
-        Ok(Some(room_at.map_or(next, |at| at.min(next))))
+        Ok(Some(work_at.map_or(next, |at| at.min(next))))
     }
 
     /// Ends a connection that has missed two heartbeats. Call it only after a read has found nothing.

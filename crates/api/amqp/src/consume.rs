@@ -248,11 +248,12 @@ impl AmqpConnection {
         };
         let message_count = u32::try_from(messages.first).unwrap_or(u32::MAX);
         let Some(QueuedMessage { id, attempts, envelope, body }) = messages.next() else { return Ok(()) };
+        let deadline = if no_ack { None } else { self.ack_deadline(queue) };
         let channel = self.channel(number);
         channel.tag_last += 1;
         let tag = channel.tag_last;
         if !no_ack {
-            channel.unacked.insert(tag, Delivery { id: id.to_vec(), tag, consumer: None, attempts });
+            channel.unacked.insert(tag, Delivery { id: id.to_vec(), tag, consumer: None, attempts, deadline });
         } else if let Some(uplink) = self.peer.uplink() {
             uplink.add_in_transit(id);
         }

@@ -209,6 +209,9 @@ impl AmqpConnection {
         // These leases end with the server anyway. A session waits for them when it reports.
         self.executor.depend_on(outcome.token.without_leases());
         let Some(messages) = outcome.reply.as_deref().ok().and_then(MessageReader::read) else { return 0 };
+        let consumer = self.channels.get(&id.channel).and_then(|channel| channel.consumers.get(&id.number));
+        let queue = consumer.filter(|consumer| !consumer.no_ack).map(|consumer| Arc::clone(&consumer.queue));
+        let deadline = queue.and_then(|queue| self.ack_deadline(&queue));
         let Some(channel) = self.channels.get_mut(&id.channel).filter(|one| one.consumers.contains_key(&id.number))
         else {
             self.returned.extend(messages.map(|message| message.id.to_vec()));
@@ -221,7 +224,9 @@ impl AmqpConnection {
             let tag = channel.tag_last;
             if !consumer.no_ack {
                 count += 1;
-                channel.unacked.insert(tag, Delivery { id: job.to_vec(), tag, consumer: Some(id.number), attempts });
+                channel
+                    .unacked
+                    .insert(tag, Delivery { id: job.to_vec(), tag, consumer: Some(id.number), attempts, deadline });
             } else if let Some(uplink) = self.peer.uplink() {
                 uplink.add_in_transit(job);
             }

@@ -22,6 +22,7 @@
 //! | `declare.rs`, `validation.rs` | declaring, binding and deleting; validation of declarations |
 //! | `publish.rs`, `store.rs` | publishing and publisher confirms; storing a message in its queues |
 //! | `consume.rs`, `dispatch.rs` | consumers and acknowledgements; deliveries |
+//! | `ack_timeout.rs` | the time limit for acknowledgements |
 //! | `management.rs` | publishing and getting messages for the management API |
 //! | `dead_letters.rs` | dead-lettering |
 //! | `topology.rs`, `bindings.rs`, `topics.rs` | routing |
@@ -42,6 +43,7 @@
 //! Source: the AMQP 0-9-1 specification, and the behaviour of RabbitMQ 3.10.8 where it differs.
 
 pub mod access;
+mod ack_timeout;
 pub mod bindings;
 pub mod broker;
 pub mod changes;

@@ -5,6 +5,7 @@ use crate::policy::Policy;
 use crate::rows;
 use crate::topology::{Exchange, Name, Queue, Routed};
 use budget::{Charge, Part};
+use clients::statistics::flows::Flow;
 use std::collections::BTreeMap;
 
 /// Cached routes of one virtual host: at most, and while the caches of all together are full.
@@ -33,7 +34,7 @@ impl Default for TopologyMemory {
 }
 
 fn queue_bytes(name: &[u8], queue: &Queue) -> usize {
-    2 * size_of::<Queue>() + size_of::<Policy>() + name.len() + queue.arguments.len()
+    2 * size_of::<Queue>() + size_of::<Policy>() + 2 * size_of::<Flow>() + 3 * name.len() + queue.arguments.len()
 }
 
 impl TopologyMemory {

@@ -4,18 +4,21 @@
 //! If several policies match, only the one with the highest priority applies, even if it has no key for that kind of
 //! resource. No policy applies to the default exchange.
 
-use crate::pattern::Pattern;
-use crate::policy::{Policy, is_at_least_once};
+use crate::pattern::{MATCH_TIME, MatchBudget, Pattern};
+use crate::policy::{Policy, is_at_least_once, is_unlimited};
 use crate::refusal::Refusal;
 use crate::topology::Name;
-use std::collections::BTreeMap;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::Instant;
 use wire::amqp::fields::put_entry;
 use wire::amqp::{FieldValue, Table};
 
 /// The only key of a definition that affects exchanges.
 const ALTERNATE_EXCHANGE: &[u8] = b"alternate-exchange";
 /// The keys of a definition that affect queues.
-const QUEUE_KEYS: [&[u8]; 9] = [
+const QUEUE_KEYS: [&[u8]; 10] = [
     b"message-ttl",
     b"expires",
     b"max-length",
@@ -25,6 +28,7 @@ const QUEUE_KEYS: [&[u8]; 9] = [
     b"dead-letter-routing-key",
     b"dead-letter-strategy",
     b"delivery-limit",
+    b"consumer-timeout",
 ];
 
 /// The kinds of resources to which a policy applies.
@@ -72,6 +76,8 @@ pub struct NamedPolicy {
     /// The settings, as an encoded field table with the API's keys.
     pub definition: Box<[u8]>,
     regex: Pattern,
+    /// The results for the declared names that were slow to match, so that each of them is matched only once.
+    slow_matches: Arc<Mutex<HashMap<Name, bool>>>,
     policy: Policy,
     alternate_exchange: Option<Name>,
 }
@@ -110,8 +116,44 @@ impl NamedPolicy {
             return Err(Refusal::precondition_failed("dead-letter-strategy must be at-most-once or at-least-once"));
         }
         let policy = Policy::read(&Table::of(&arguments).unwrap_or_default(), pattern, "")?;
+        if definition.find(b"consumer-timeout").is_some() && policy.consumer_timeout_ms.is_none() {
+            return Err(Refusal::precondition_failed("consumer-timeout must be a positive number of milliseconds"));
+        }
         let (pattern, definition) = (pattern.to_owned(), definition.as_bytes().into());
-        Ok(NamedPolicy { pattern, applies_to, priority, definition, regex, policy, alternate_exchange })
+        let slow_matches = Arc::default();
+        Ok(NamedPolicy { pattern, applies_to, priority, definition, regex, slow_matches, policy, alternate_exchange })
+    }
+
+    /// Refuses a pattern that takes longer for these names than `budget` allows.
+    pub fn ensure_affordable(&self, names: &[impl AsRef<[u8]>], budget: &mut MatchBudget) -> Result<(), Refusal> {
+        if matches!(self.regex, Pattern::Backtracking(_)) {
+            budget::expect_work(names.len(), MATCH_TIME.as_nanos() as usize);
+            for name in names {
+                budget.is_match(&self.regex, name.as_ref())?;
+            }
+        }
+        Ok(())
+    }
+
+    fn matches(&self, name: &[u8]) -> bool {
+        if matches!(self.regex, Pattern::Linear(_)) {
+            return self.regex.is_match(name);
+        }
+        if let Some(is_match) = self.slow_matches.lock().get(name) {
+            return *is_match;
+        }
+        let begun = Instant::now();
+        let is_match = self.regex.is_match(name);
+        if MATCH_TIME < begun.elapsed() {
+            self.slow_matches.lock().insert(name.into(), is_match);
+        }
+        is_match
+    }
+
+    /// Whether releases without the feature `amqp-permissions` would ignore the stored policy.
+    pub fn needs_permissions(&self) -> bool {
+        let delivery_limit = Table::of(&self.definition).unwrap_or_default().find(b"delivery-limit");
+        self.policy.consumer_timeout_ms.is_some() || delivery_limit.is_some_and(|limit| is_unlimited(&limit))
     }
 
     /// Whether releases without the feature `amqp-extensions` would ignore the stored policy.
@@ -152,9 +194,16 @@ impl NamedPolicies {
         self.of_exchange(exchange)?.1.alternate_exchange.as_deref()
     }
 
+    /// Forgets the results for the name of a deleted queue or exchange.
+    pub fn forget(&self, name: &[u8]) {
+        for named_policy in self.0.values() {
+            named_policy.slow_matches.lock().remove(name);
+        }
+    }
+
     fn find(&self, kinds: &[AppliesTo], name: &[u8]) -> Option<(&Name, &NamedPolicy)> {
         let matches =
-            |named_policy: &NamedPolicy| kinds.contains(&named_policy.applies_to) && named_policy.regex.is_match(name);
+            |named_policy: &NamedPolicy| kinds.contains(&named_policy.applies_to) && named_policy.matches(name);
         self.0
             .iter()
             .filter(|(_, named_policy)| matches(named_policy))

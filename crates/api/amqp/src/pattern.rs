@@ -4,6 +4,7 @@
 
 use crate::refusal::Refusal;
 use fancy_regex::{BytesMode, Expr};
+use std::time::{Duration, Instant};
 
 /// Memory that one pattern may need.
 const PATTERN_BYTES_MAX: usize = 1 << 20;
@@ -14,6 +15,12 @@ const PARTS_MAX: usize = 20_000;
 const DEPTH_MAX: usize = 256;
 /// How often the compiler expands a group within itself.
 const RECURSIONS_MAX: usize = 19;
+/// The time that a request may spend on backtracking: this much once, and [`MATCH_TIME`] for each name.
+const REQUEST_TIME: Duration = Duration::from_millis(100);
+/// See [`MatchBudget`]. An ordinary look-ahead takes a small part of this.
+pub(crate) const MATCH_TIME: Duration = Duration::from_micros(50);
+/// One match counts as at most this long, so that a thread that was descheduled does not fail its request.
+const MATCH_TIME_MAX: Duration = Duration::from_millis(20);
 
 /// A compiled regular expression, which matches bytes.
 #[derive(Clone, Debug)]
@@ -55,6 +62,35 @@ impl Pattern {
             Pattern::Linear(regex) => regex.is_match(name),
             Pattern::Backtracking(regex) => regex.is_match(name).unwrap_or(false),
         }
+    }
+}
+
+/// The time that one request has left for backtracking.
+pub struct MatchBudget(Duration);
+
+impl Default for MatchBudget {
+    fn default() -> MatchBudget {
+        MatchBudget(REQUEST_TIME)
+    }
+}
+
+impl MatchBudget {
+    /// As [`Pattern::is_match`].
+    ///
+    /// # Errors
+    /// The budget is used up.
+    pub fn is_match(&mut self, pattern: &Pattern, name: &[u8]) -> Result<bool, Refusal> {
+        if matches!(pattern, Pattern::Linear(_)) {
+            return Ok(pattern.is_match(name));
+        }
+        let begun = Instant::now();
+        let is_match = pattern.is_match(name);
+        self.0 = (self.0 + MATCH_TIME).checked_sub(begun.elapsed().min(MATCH_TIME_MAX)).ok_or_else(|| {
+            Refusal::precondition_failed(
+                "invalid pattern: it backtracks too much; anchor it with ^, and avoid nested repetitions",
+            )
+        })?;
+        Ok(is_match)
     }
 }
 

@@ -2,6 +2,7 @@
 
 use crate::refusal::Refusal;
 use crate::topology::Name;
+use std::num::NonZeroU64;
 use std::time::Duration;
 use wire::amqp::{FieldValue, Table};
 
@@ -32,6 +33,8 @@ pub struct Policy {
     pub priority_max: u8,
     /// A message that is requeued more often is dead-lettered.
     pub delivery_limit: Option<u64>,
+    /// A delivery that stays unacknowledged for this long closes its channel.
+    pub consumer_timeout_ms: Option<NonZeroU64>,
     /// Only one consumer gets messages at a time.
     pub has_single_consumer: bool,
     /// It was declared as a quorum queue.
@@ -50,6 +53,11 @@ pub fn is_at_least_once(strategy: &FieldValue<'_>) -> Option<bool> {
         b"at-most-once" => Some(false),
         _ => None,
     }
+}
+
+/// Whether a delivery limit means that there is none. Releases without the feature `amqp-permissions` cannot read such a value.
+pub fn is_unlimited(delivery_limit: &FieldValue<'_>) -> bool {
+    delivery_limit.as_int().is_some_and(i64::is_negative)
 }
 
 impl Policy {
@@ -73,6 +81,7 @@ impl Policy {
             dead_letter_key: self.dead_letter_key.or(named_policy.dead_letter_key.filter(|_| !has_exchange)),
             is_at_least_once: self.is_at_least_once.or(named_policy.is_at_least_once),
             delivery_limit: least(self.delivery_limit, named_policy.delivery_limit),
+            consumer_timeout_ms: least(self.consumer_timeout_ms, named_policy.consumer_timeout_ms),
             priority_max: self.priority_max,
             has_single_consumer: self.has_single_consumer,
             is_quorum: self.is_quorum,
@@ -126,6 +135,9 @@ impl Policy {
                     ms => policy.expires = Some(Duration::from_millis(ms)),
                 },
                 "x-max-length" => policy.length_max = Some(number()?),
+                "x-delivery-limit" if is_unlimited(&value) => {}
+                // Earlier releases accepted any value, so an invalid one has no effect.
+                "x-consumer-timeout" => policy.consumer_timeout_ms = number().ok().and_then(NonZeroU64::new),
                 "x-delivery-limit" => policy.delivery_limit = Some(number()?),
                 "x-max-priority" => policy.priority_max = number()?.min(255) as u8,
                 "x-dead-letter-exchange" => policy.dead_letter_exchange = Some(text()?.into()),

@@ -21,6 +21,7 @@ use crate::named_policies::NamedPolicies;
 use crate::policy::Policy;
 use crate::rows::StoredQueue;
 use base::TimeMs;
+use clients::statistics::flows::FlowWatch;
 use engine::credit::Credit;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -186,6 +187,8 @@ pub struct Queue {
     pub policy: Arc<Policy>,
     /// Its consumers, oldest first. A single active consumer precedes all others.
     pub consumers: Vec<Consumer>,
+    /// The totals and rates of its messages.
+    pub flow: Option<Arc<FlowWatch>>,
     /// When a client last used it.
     pub used_at: Instant,
     /// When its held messages are next offered to the dead-letter exchange.
@@ -212,6 +215,7 @@ impl Queue {
             arguments,
             policy,
             consumers,
+            flow: None,
             used_at,
             retry_held_at: None,
             has_priorities: false,
@@ -627,6 +631,7 @@ impl Topology {
     pub fn remove_queue(&mut self, name: &[u8]) -> Option<Queue> {
         let queue = self.queues.remove(name)?;
         self.memory.remove_queue(name, &queue);
+        self.policies.forget(name);
         if let Some(owner) = queue.owner
             && let Some(owned) = self.owned.get_mut(&owner)
         {
@@ -642,6 +647,7 @@ impl Topology {
     /// Removes an exchange and the bindings from it and to it.
     pub fn remove_exchange(&mut self, name: &[u8]) {
         self.exchanges.remove(name);
+        self.policies.forget(name);
         self.remove_bindings_to(&Target::Exchange(name.into()));
     }
 

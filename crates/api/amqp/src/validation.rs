@@ -7,7 +7,8 @@ use crate::consistent_hash::{HashSource, weight};
 use crate::delayed;
 use crate::named_policies::NamedPolicy;
 use crate::names::is_reserved;
-use crate::policy::{Policy, is_at_least_once};
+use crate::pattern::MatchBudget;
+use crate::policy::{Policy, is_at_least_once, is_unlimited};
 use crate::refusal::{MethodError, Refusal};
 use crate::rows::{self, StoredQueue};
 use crate::topology::{Binding, Exchange, ExchangeKind, Name, Queue, Topology};
@@ -326,6 +327,9 @@ pub async fn add_queue(
     validate_queue_arguments(vhost, name, &declaration.arguments)?;
     let policy = Policy::read(&declaration.arguments, &text(name), &vhost.name)?;
     access.check_dead_letter_exchange(name, &policy)?;
+    if declaration.arguments.iter().any(|(name, value)| name == b"x-delivery-limit" && is_unlimited(&value)) {
+        changes.require_permissions("a negative x-delivery-limit")?;
+    }
     let forbidden = [
         ("durable", !declaration.is_durable),
         ("exclusive", declaration.is_exclusive),
@@ -363,6 +367,7 @@ pub async fn set_policy(
     changes: &mut Changes<'_>,
     name: &Name,
     policy: NamedPolicy,
+    budget: &mut MatchBudget,
 ) -> Result<bool, MethodError> {
     // It may concern every queue and exchange, including later ones.
     access.check_all_keys("policies")?;
@@ -370,6 +375,11 @@ pub async fn set_policy(
         access.check_reading_all("policies that reroute messages")?;
     }
     require_policy_features(changes, &policy)?;
+    let names: Vec<Name> = {
+        let topology = access.vhost().topology.lock();
+        topology.queues.keys().chain(topology.exchanges.keys()).cloned().collect()
+    };
+    policy.ensure_affordable(&names, budget)?;
     Ok(changes.set_policy(name, Some(policy)).await?)
 }
 
@@ -377,6 +387,9 @@ pub async fn set_policy(
 pub fn require_policy_features(changes: &Changes<'_>, policy: &NamedPolicy) -> Result<(), Refusal> {
     if policy.needs_extensions() {
         changes.require_extensions("this policy")?;
+    }
+    if policy.needs_permissions() {
+        changes.require_permissions("a policy with consumer-timeout or a negative delivery-limit")?;
     }
     if policy.needs_vhosts() {
         changes.require_vhosts("a policy with alternate-exchange or for one queue type")?;

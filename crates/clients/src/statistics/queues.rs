@@ -14,6 +14,7 @@
 //! Limits: [`QUEUES_MAX`] queues have metrics of their own. When there are more, queues that are gone make room; else the
 //! counts of further ones are added up under [`OTHERS`].
 
+use super::flows::QueueFlows;
 use base::{DB_COUNT, DbId, PartitionId, TimeMs};
 use engine::host::JobEvent;
 use keyspace::entry::Stored;
@@ -37,6 +38,8 @@ type Name = (DbId, Box<[u8]>);
 /// The job counters of each queue, for metrics.
 #[derive(Default)]
 pub struct QueueCounts {
+    /// The totals and rates of the queues that are declared over AMQP.
+    pub flows: QueueFlows,
     counts: RwLock<BTreeMap<Name, Counts>>,
     others: Counts,
     /// One for each replica.
@@ -77,6 +80,7 @@ impl QueueCounts {
     /// A shared lock and a look-up.
     pub fn count(&self, db: DbId, queue: &[u8], event: JobEvent, count: u64) {
         let name: Name = (db, queue.into());
+        self.flows.count(&name, event, count);
         let counts = self.counts.read();
         if let Some(counts) = counts.get(&name) {
             counts[event as usize].fetch_add(count, Ordering::Relaxed);

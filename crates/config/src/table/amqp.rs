@@ -3,17 +3,29 @@
 //! Deliberately not here: its ports, and the users and definitions that it creates at startup (`../table.rs`).
 
 use super::cluster::CLUSTER;
-use crate::Group::Storage;
-use crate::Reload::Live;
+use crate::Group::{Network, Storage};
+use crate::Reload::{Live, Shared};
 use crate::Setting;
 use crate::kind::Kind;
 
-pub(super) const SETTINGS: &[Setting] = &[Setting {
-    name: "amqp-sync-confirms",
-    kind: Kind::Flag,
-    default: "yes",
-    reload: Live,
-    group: Storage,
-    summary: "A single node syncs before it confirms or commits a persistent AMQP message in a durable queue. With `no`, only `sync` decides",
-    ..CLUSTER
-}];
+pub(super) const SETTINGS: &[Setting] = &[
+    Setting {
+        name: "amqp-consumer-timeout",
+        also: &["consumer-timeout"],
+        kind: Kind::Integer { min: 0, max: i64::MAX },
+        default: "0",
+        reload: Shared,
+        group: Network,
+        summary: "Milliseconds after which an unacknowledged AMQP delivery closes its channel, unless its queue has its own limit; 0 disables it",
+        ..CLUSTER
+    },
+    Setting {
+        name: "amqp-sync-confirms",
+        kind: Kind::Flag,
+        default: "yes",
+        reload: Live,
+        group: Storage,
+        summary: "A single node syncs before it confirms or commits a persistent AMQP message in a durable queue. With `no`, only `sync` decides",
+        ..CLUSTER
+    },
+];

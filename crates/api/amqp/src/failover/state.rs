@@ -225,7 +225,7 @@ fn restore_delivery(
     // Otherwise the previous session has settled it after its last report. Another consumer may have the message by now.
     let is_leased = leases.get(id) == Some(&attempts.saturating_add(1)) && leases.remove(id).is_some();
     let id = if is_leased { id.to_vec() } else { Vec::new() };
-    channel.unacked.insert(tag, Delivery { id, tag, consumer, attempts });
+    channel.unacked.insert(tag, Delivery { id, tag, consumer, attempts, deadline: None });
     if let Some(number) = consumer {
         channel.shared_prefetch.left.add(-1);
         if let Some(consumer) = channel.consumers.get_mut(&number) {
@@ -359,6 +359,7 @@ impl AmqpConnection {
         if !is_complete && !holdings.is_intact {
             return Err(Loss::Holdings.into());
         }
+        self.restart_ack_deadlines();
         // The client has never seen the remaining messages.
         for (queue, ids) in by_queue(leases.into_keys().collect()) {
             seats::run_for_ids(&broker, &vhost, &[b"AMQP", b"RECOVER", &vhost.key(&queue), b"UNSENT"], &ids).await?;

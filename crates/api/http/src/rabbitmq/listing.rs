@@ -3,7 +3,7 @@
 //! `columns` and the parameters for statistics only make RabbitMQ's response smaller, so they have no effect here.
 
 use crate::request::Request;
-use api_amqp::pattern::Pattern;
+use api_amqp::pattern::{MatchBudget, Pattern};
 use api_amqp::refusal::Refusal;
 use serde_json::{Value as Json, json};
 use std::cmp::Ordering;
@@ -17,13 +17,12 @@ pub fn arrange(request: &Request<'_>, mut items: Vec<Json>) -> Result<Json, Refu
     if let Some(name) = parameter(request, "name")? {
         let pattern = if flag(request, "use_regex")? { name } else { regex::escape(&name) };
         let pattern = Pattern::new(&pattern, true)?;
-        let mut filter =
-            || items.retain(|item| item["name"].as_str().is_none_or(|name| pattern.is_match(name.as_bytes())));
-        match &pattern {
+        let mut filter = || filter_by_name(std::mem::take(&mut items), &pattern);
+        items = match &pattern {
             Pattern::Linear(_) => filter(),
             // Each name can take milliseconds, so other clients get another thread.
             Pattern::Backtracking(_) => tokio::task::block_in_place(filter),
-        }
+        }?;
     }
     if let Some(field) = parameter(request, "sort")? {
         let pointer = format!("/{}", field.replace('.', "/"));
@@ -51,6 +50,17 @@ pub fn arrange(request: &Request<'_>, mut items: Vec<Json>) -> Result<Json, Refu
         "page_count": page_count,
         "items": items,
     }))
+}
+
+/// The items that have no name, or one that matches.
+fn filter_by_name(items: Vec<Json>, pattern: &Pattern) -> Result<Vec<Json>, Refusal> {
+    let (mut budget, mut kept) = (MatchBudget::default(), Vec::new());
+    for item in items {
+        if item["name"].as_str().map_or(Ok(true), |name| budget.is_match(pattern, name.as_bytes()))? {
+            kept.push(item);
+        }
+    }
+    Ok(kept)
 }
 
 /// A Boolean query parameter; false if it is absent.

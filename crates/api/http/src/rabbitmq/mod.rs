@@ -2,7 +2,7 @@
 //!
 //! | GET under `/api/` | |
 //! |---|---|
-//! | `overview`, `whoami`, `cluster-name` | the server |
+//! | `overview`, `whoami`, `cluster-name`, `feature-flags` | the server |
 //! | `vhosts[/name]` | virtual hosts |
 //! | `queues[/vhost[/name]]`, `exchanges[/vhost[/name]]`, `bindings[/vhost]` | the topology |
 //! | `policies[/vhost[/name]]` | policies, which apply to queues and exchanges by name |
@@ -15,7 +15,7 @@
 //! `shards.rs` asks the shards of detached databases. `native.rs` offers some of this in `/v1`. `startup.rs` imports
 //! the file of `amqp-definitions`.
 //!
-//! Deliberately not here: requests that make changes (`write.rs`, `messages.rs`, `vhosts.rs`) and rates. `message_stats` has totals.
+//! Deliberately not here: requests that make changes (`write.rs`, `messages.rs`, `vhosts.rs`), and `message_stats` (`rates.rs`).
 //!
 //! Source: RabbitMQ's description of its HTTP API, and the responses of 3.10.8.
 
@@ -26,6 +26,7 @@ mod limits;
 mod listing;
 mod messages;
 pub mod native;
+mod rates;
 mod shards;
 mod startup;
 mod users;
@@ -63,6 +64,15 @@ use wire::value::Value;
 const BODY_BYTES_MAX: usize = 1 << 20;
 /// The resources of RabbitMQ that Larder does not have. Their listings are empty, and none can be created.
 const ABSENT: [&str; 4] = ["global-parameters", "operator-policies", "parameters", "topic-permissions"];
+/// The feature flags of RabbitMQ 3.10 that clients check, with what they stand for here.
+const FEATURE_FLAGS: [(&str, &str); 5] = [
+    ("implicit_default_bindings", "Every queue is bound to the default exchange"),
+    ("quorum_queue", "Queues may have the type `quorum`"),
+    // NServiceBus does not start without it, although it declares no stream.
+    ("stream_queue", "Quorum queues have `at-least-once` dead-lettering. Streams are not supported"),
+    ("user_limits", "Users may have a connection limit"),
+    ("virtual_host_metadata", "Virtual hosts may have a description and tags"),
+];
 
 /// A request of a user that has logged in, in the shard that handles it.
 pub(crate) struct Context<'v> {
@@ -218,6 +228,7 @@ async fn read(ctx: &mut Context<'_>, segments: &[&str]) -> Result<Answer, CallEr
         ["nodes"] => Some(Json::Array(health::nodes(ctx))),
         ["nodes", name] => health::nodes(ctx).into_iter().find(|one| one["name"] == name),
         ["cluster-name"] => Some(json!({"name": "larder"})),
+        ["feature-flags"] => Some(FEATURE_FLAGS.iter().map(|(name, summary)| feature_flag(name, summary)).collect()),
         ["vhosts"] => Some(Json::Array(vhosts_with_counts(ctx, &vhosts).await?)),
         ["vhosts", _] => vhosts_with_counts(ctx, &vhosts).await?.pop(),
         ["vhosts", _, "connections" | "channels"] => vhosts.first().map(|access| {
@@ -359,6 +370,10 @@ fn json_of(value: &FieldValue<'_>) -> Json {
     }
 }
 
+fn feature_flag(name: &str, summary: &str) -> Json {
+    json!({"name": name, "desc": summary, "doc_url": "", "state": "enabled", "stability": "stable", "provided_by": "rabbit"})
+}
+
 async fn overview(ctx: &mut Context<'_>, vhosts: &[Access]) -> Result<Json, CallError> {
     let mut all = Vec::new();
     for access in vhosts {
@@ -377,6 +392,9 @@ async fn overview(ctx: &mut Context<'_>, vhosts: &[Access]) -> Result<Json, Call
         "product_version": env!("CARGO_PKG_VERSION"),
         "cluster_name": "larder",
         "node": own_node(ctx.executor.server()),
+        "disable_stats": false,
+        "rates_mode": "basic",
+        "message_stats": rates::sum_of(&all),
         "queue_totals": {
             "messages": ready + unacknowledged,
             "messages_ready": ready,
@@ -400,6 +418,7 @@ async fn vhosts_with_counts(ctx: &mut Context<'_>, vhosts: &[Access]) -> Result<
         for field in ["messages", "messages_ready", "messages_unacknowledged"] {
             described[field] = queues.iter().filter_map(|queue| queue[field].as_i64()).sum::<i64>().into();
         }
+        described["message_stats"] = rates::sum_of(&queues);
         all.push(described);
     }
     Ok(all)
@@ -408,11 +427,13 @@ async fn vhosts_with_counts(ctx: &mut Context<'_>, vhosts: &[Access]) -> Result<
 /// The queues of a virtual host, or one of them, that the user may see.
 async fn queues(ctx: &mut Context<'_>, access: &Access, only: Option<&str>) -> Result<Vec<Json>, CallError> {
     let vhost = access.vhost();
-    let mut declared: Vec<(Name, Queue, Option<String>)> = {
+    let mut declared: Vec<(Name, Queue, Option<(String, Json)>)> = {
         let topology = vhost.topology.lock();
         let wanted = topology.queues.iter().filter(|(name, _)| only.is_none_or(|only| only.as_bytes() == &name[..]));
         let wanted = wanted.filter(|(name, _)| access.allows_command(&[b"QSTAT", &vhost.key(name)]));
-        let rule = |queue: &Name, is_quorum| topology.policies.of_queue(queue, is_quorum).map(|(rule, _)| text(rule));
+        let rule = |queue: &Name, is_quorum| {
+            topology.policies.of_queue(queue, is_quorum).map(|(name, rule)| (text(name), object(&rule.definition)))
+        };
         wanted.map(|(name, queue)| (Arc::clone(name), queue.clone(), rule(name, queue.policy.is_quorum))).collect()
     };
     declared.sort_by(|(one, ..), (other, ..)| one.cmp(other));
@@ -424,7 +445,8 @@ async fn queues(ctx: &mut Context<'_>, access: &Access, only: Option<&str>) -> R
         let number = |name: &str| statistics.field(name).map_or(0, Value::integer);
         let (ready, leased) = (number("len"), number("leased"));
         let is_paused = statistics.field("pause").and_then(Value::as_bytes).is_some_and(|pause| pause != b"none");
-        all.push(json!({
+        let (rule, definition) = rule.unzip();
+        let mut described = json!({
             "name": text(&name),
             "vhost": vhost.name,
             "durable": queue.is_durable,
@@ -432,6 +454,7 @@ async fn queues(ctx: &mut Context<'_>, access: &Access, only: Option<&str>) -> R
             "exclusive": queue.owner.is_some(),
             "arguments": object(&queue.arguments),
             "policy": rule,
+            "effective_policy_definition": definition.unwrap_or_else(|| json!({})),
             "type": if queue.policy.is_quorum { "quorum" } else { "classic" },
             "state": if is_paused { "stopped" } else { "running" },
             "node": node,
@@ -439,12 +462,12 @@ async fn queues(ctx: &mut Context<'_>, access: &Access, only: Option<&str>) -> R
             "messages": ready + leased,
             "messages_ready": ready,
             "messages_unacknowledged": leased,
-            "message_stats": {
-                "publish": number("jobs-in"),
-                "deliver_get": number("jobs-out"),
-                "ack": number("jobs-done"),
-            },
-        }));
+            "message_stats": rates::message_stats(Some(&queue)),
+        });
+        if queue.policy.counts_deliveries() {
+            described["delivery_limit"] = queue.policy.delivery_limit.map_or_else(|| "unlimited".into(), Json::from);
+        }
+        all.push(described);
     }
     Ok(all)
 }

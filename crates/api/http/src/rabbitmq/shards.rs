@@ -9,14 +9,14 @@
 //! Invariant: a listing is complete. If a shard that is not spread does not answer, the request fails and names it.
 
 use super::write::Body;
-use super::{Answer, Context, answer_here, native, segments_of, vhosts};
+use super::{Answer, Context, answer_here, native, rates, segments_of, vhosts};
 use crate::problem::status_of;
 use crate::request::{Method, Request};
 use api_amqp::Broker;
 use base::codec::put_bytes;
 use base::{DbId, Reader};
 use config::Port;
-use serde_json::{Value as Json, json};
+use serde_json::Value as Json;
 use service::executor::{BoxFuture, CallError, Executor};
 use service::protocol::{Accepted, Protocol};
 use service::shards::databases::{Topic, databases_in};
@@ -171,18 +171,12 @@ fn merge(all: &mut Json, part: Json) {
         (Json::Object(all), Json::Object(part)) => {
             for (name, value) in part {
                 match all.get_mut(&name) {
-                    Some(known) if name.ends_with("_totals") => add_counts(known, &value),
+                    Some(known) if name.ends_with("_totals") || name == "message_stats" => rates::add(known, &value),
                     Some(known) if SECTIONS.contains(&name.as_str()) => merge(known, value),
                     _ => {}
                 }
             }
         }
         _ => {}
-    }
-}
-
-fn add_counts(all: &mut Json, part: &Json) {
-    for (name, count) in all.as_object_mut().into_iter().flatten() {
-        *count = json!(count.as_i64().unwrap_or(0) + part[name].as_i64().unwrap_or(0));
     }
 }

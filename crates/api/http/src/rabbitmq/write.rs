@@ -17,6 +17,7 @@ use api_amqp::access::{Access, Permission, Resource};
 use api_amqp::broker::Vhost;
 use api_amqp::changes::{self, Changes};
 use api_amqp::named_policies::{AppliesTo, NamedPolicy};
+use api_amqp::pattern::MatchBudget;
 use api_amqp::refusal::{MethodError, Refusal};
 use api_amqp::topology::{Binding, ExchangeKind, Name, Queue, Target};
 use api_amqp::validation::{
@@ -118,7 +119,8 @@ pub async fn change(
         (Method::Put, ["policies", _, name]) => {
             // First, so that only permitted users can make the server compile a pattern.
             access.check_all_keys("policies")?;
-            let was_there = set_policy(&access, &mut changes, &name_of(name), rule_of(&body)?).await?;
+            let budget = &mut MatchBudget::default();
+            let was_there = set_policy(&access, &mut changes, &name_of(name), rule_of(&body)?, budget).await?;
             if was_there { Changed::Done } else { Changed::Created }
         }
         (Method::Delete, ["policies", _, name]) => {

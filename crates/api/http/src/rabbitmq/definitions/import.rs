@@ -100,7 +100,7 @@ pub async fn import(ctx: &mut Context<'_>, only: Option<&str>) -> Result<Changed
         import_vhosts(ctx, &file, &mut hosts, &mut report).await?;
         list_aliases(ctx, &file, &hosts, &mut report);
     }
-    let mut policies = Policies::default();
+    let mut policies = Policies::new(&file);
     for section in TOPOLOGY {
         let mut ordered: Vec<&Json> = items(&file, section).iter().collect();
         if section == "policies" {

@@ -5,11 +5,12 @@
 //! the policies below it in its virtual host lose the keys that discard messages.
 
 use super::access_of;
-use super::file::Report;
+use super::file::{Report, items};
 use super::import::required;
 use crate::rabbitmq::Context;
 use crate::rabbitmq::write::{Body, name_of, priority_of, rule_of, wrong_type};
 use api_amqp::changes::{self, Changes};
+use api_amqp::pattern::MatchBudget;
 use api_amqp::refusal::{MethodError, Refusal};
 use api_amqp::validation::{require_policy_features, set_policy};
 use api_amqp::vhosts::Vhost;
@@ -22,13 +23,24 @@ use std::sync::Arc;
 const DISCARDING: [&str; 5] = ["message-ttl", "expires", "max-length", "max-length-bytes", "delivery-limit"];
 
 /// Imports the policies of a file, which must come in the order of descending priority.
-#[derive(Default)]
 pub struct Policies<'f> {
+    /// The names of the file's queues and exchanges, by the field `vhost`. They are declared after the policies.
+    names: BTreeMap<Option<&'f str>, Vec<&'f str>>,
+    budget: MatchBudget,
     /// By virtual host, the first policy for queues that was left out.
     missing: BTreeMap<String, &'f Json>,
 }
 
 impl<'f> Policies<'f> {
+    /// Begins the import of a file's policies.
+    pub fn new(file: &'f Json) -> Policies<'f> {
+        let mut names: BTreeMap<Option<&str>, Vec<&str>> = BTreeMap::new();
+        for item in items(file, "queues").iter().chain(items(file, "exchanges")) {
+            names.entry(item["vhost"].as_str()).or_default().extend(item["name"].as_str());
+        }
+        Policies { names, budget: MatchBudget::default(), missing: BTreeMap::new() }
+    }
+
     /// Imports one policy, and lists the keys that it loses.
     pub async fn import(
         &mut self,
@@ -57,7 +69,9 @@ impl<'f> Policies<'f> {
             let name = Some(required(item, "name")?).filter(|name| !name.is_empty());
             let name = name_of(name.ok_or_else(|| wrong_type("name", "given"))?);
             let policy = rule_of(&Body::of(reduced)?)?;
-            set_policy(&access, &mut changes, &name, policy).await
+            let names = self.names.get(&item["vhost"].as_str()).map_or(&[][..], Vec::as_slice);
+            policy.ensure_affordable(names, &mut self.budget)?;
+            set_policy(&access, &mut changes, &name, policy, &mut self.budget).await
         }
         .await;
         if result.is_err() && !matches!(item["apply-to"].as_str(), Some("exchanges" | "streams")) {
