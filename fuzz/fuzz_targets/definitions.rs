@@ -9,8 +9,10 @@ extern crate self as engine;
 
 #[path = "../../crates/engine/src/acl"]
 mod acl {
+    mod amqp;
     mod vhosts;
 
+    pub use amqp::{AmqpGrants, TopicGrant, VhostGrant};
     pub use keyspace::databases::TOPOLOGY_KEY;
     pub use vhosts::{VHOST_PREFIX, split_vhost};
 }
@@ -31,17 +33,20 @@ use serde_json::Value as Json;
 const COMMANDS: [&str; 6] = ["-@all", "+amqp|take", "+amqp|read", "+amqp|publish", "+qstat", "+qpurge"];
 
 fn scope_of(permission: &Json) -> Result<Scope, String> {
-    match permission["vhost"].as_str() {
-        Some("/") => Ok(Scope { prefix: String::new(), db: 0 }),
-        Some("1") => Ok(Scope { prefix: String::new(), db: 1 }),
-        Some(name @ ("shop" | "mail")) => Ok(Scope { prefix: format!("amq.vhost:{name}:"), db: 0 }),
-        _ => Err("no such vhost".to_owned()),
-    }
+    let name = permission["vhost"].as_str().unwrap_or_default();
+    let (prefix, db) = match name {
+        "/" => (String::new(), 0),
+        "1" => (String::new(), 1),
+        "shop" | "mail" => (format!("amq.vhost:{name}:"), 0),
+        _ => return Err("no such vhost".to_owned()),
+    };
+    Ok(Scope { name: name.to_owned(), prefix, db })
 }
 
 /// The selectors after an import, sorted. `None` if the user is skipped.
 fn plan(name: &str, description: Option<&str>, entries: &Entries<'_>) -> Option<Vec<String>> {
     let mut change = Change::begin(name, description).ok()?;
+    change.grants = Some(acl::AmqpGrants::default());
     change.apply(entries, true, scope_of, &mut Report::default());
     let mut selectors: Vec<String> = change.rules().into_iter().filter(|rule| rule.starts_with('(')).collect();
     selectors.sort();

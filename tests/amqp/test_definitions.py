@@ -68,16 +68,11 @@ def test_the_import_lists_what_it_leaves_out(api):
         ("bindings", "log"),
         ("parameters", "cap"),
         ("parameters", "limits"),
-        *[("permissions", "picky")] * 3,
-        ("permissions", "sender"),
-        ("permissions", "sensor"),
         ("queues", "log"),
-        ("topic_permissions", "sensor"),
         ("users", "guest"),
-        ("users", "ops"),
     ]
     counts = {"vhosts": 3, "policies": 1, "exchanges": 3, "queues": 5, "bindings": 4, "users": 8, "permissions": 8}
-    assert report["imported"] == counts
+    assert report["imported"] == counts | {"topic_permissions": 1}
     assert report["users"]["file"] is None and "only in memory" not in str(report["users"]["warnings"])
 
 
@@ -110,6 +105,9 @@ def test_no_permission_is_widened_over_amqp(broker, api):
         ("root-app", "1", lambda channel: None),
     ]
     assert [name for name, vhost, action in refused if is_allowed(broker, name, action, vhost)] == []
+    assert is_allowed(broker, "sender", lambda channel: channel.basic_publish("events", "", b""))
+    assert is_allowed(broker, "sensor", lambda channel: channel.basic_publish("amq.topic", "sensor.1", b""))
+    assert is_allowed(broker, "picky", lambda channel: channel.queue_declare("open"), "/billing")
     assert is_allowed(broker, "root-app", lambda channel: channel.queue_delete("orders"), "/")
     assert is_allowed(broker, "legacy", lambda channel: channel.queue_declare("invoices.new"), "/billing")
 
@@ -123,7 +121,7 @@ def test_no_permission_is_widened_in_other_protocols(broker, api):
         assert "NOPERM" in str(connection.call("QPURGE", "amq.vhost:/billing:invoices"))
         headers = {"authorization": basic(f"{name}:{name}-secret")}
         for method in ("GET", "POST"):
-            assert api.request(method, "/api/definitions", FILE, headers).status == 403
+            assert api.request(method, "/api/definitions", FILE, headers).status == (200 if name == "ops" else 403)
     load(api, user("maker", tags="policymaker"))
     logins = {
         "ops:ops-secret": "shop",
@@ -157,7 +155,7 @@ def test_an_expression_does_not_reach_a_special_key(broker, api, regex, key):
 
 
 @pytest.mark.long
-def test_patterns_equal_their_expression_or_are_listed_as_narrower(broker, api):
+def test_patterns_for_other_protocols_equal_their_expression_or_are_narrower(broker, api):
     rng = random.Random(1)
     atoms = [
         "x",
@@ -181,16 +179,15 @@ def test_patterns_equal_their_expression_or_are_listed_as_narrower(broker, api):
     exact = 0
     for _ in range(80):
         regex = rng.choice(["^", "^", ""]) + "".join(rng.choices(atoms, k=rng.randint(1, 3))) + rng.choice(["$", ""])
-        skipped = load(api, user("ann", regex, "shop"))["skipped"]
-        is_exact = not any("no key patterns" in one["reason"] for one in skipped)
+        assert load(api, user("ann", regex, "shop"))["skipped"] == []
         allowed = {
             name for name in names if broker.call("ACL", "DRYRUN", "ann", "QPURGE", f"amq.vhost:shop:{name}") == b"OK"
         }
         expected = {name for name in names if re.search(regex, name)}
-        assert allowed == expected if is_exact else allowed <= expected, regex
+        assert allowed <= expected, regex
         exported = api.request("GET", "/api/definitions").json()["permissions"]
-        assert {name for name in names for one in exported if re.search(one["read"], name)} == allowed, regex
-        exact += is_exact
+        assert [one["read"] for one in exported] == [regex]
+        exact += allowed == expected
     assert 40 < exact < 80
 
 
@@ -235,8 +232,10 @@ def test_an_export_has_what_was_imported(broker, api, start_server):
         exported = api.request("GET", "/api/definitions").json()
     for section in ("policies", "exchanges", "queues", "bindings"):
         assert items(exported, section) == [item for item in items(FILE, section) if '"log"' not in item]
-    hashes = {one["name"]: one["password_hash"] for one in FILE["users"] if one["name"] != "guest"}
-    assert {one["name"]: one["password_hash"] for one in exported["users"]} == hashes
+    for section in ("permissions", "topic_permissions"):
+        assert items(exported, section) == [item for item in items(FILE, section) if '"guest"' not in item]
+    users = {one["name"]: (one["password_hash"], one["tags"]) for one in FILE["users"] if one["name"] != "guest"}
+    assert {one["name"]: (one["password_hash"], one["tags"]) for one in exported["users"]} == users
     with contextlib.closing(Http(start_server(kind=Broker, ports=["amqp-http"]).ports["amqp-http"])) as other:
         assert load(other, exported)["skipped"] == []
         assert other.request("GET", "/api/definitions").json() == exported

@@ -37,7 +37,7 @@ def test_a_user_gets_and_loses_permissions(start_server, tmp_path):
     assert [grant(broker, regex).status for regex in (".*", "^own.*")] == [201, 204]
     broker.restart()
     assert [may_declare(broker, queue) for queue in ("own", "other")] == [True, False]
-    permission = {"user": "ann", "vhost": "/"} | dict.fromkeys(("configure", "write", "read"), "^own.*$")
+    permission = {"user": "ann", "vhost": "/"} | dict.fromkeys(("configure", "write", "read"), "^own.*")
     assert manage(broker, "GET", "permissions/%2F/ann").json() == permission
     assert manage(broker, "GET", "users/ann/permissions").json() == [permission]
     assert [manage(broker, "DELETE", "permissions/%2F/ann").status for _ in range(2)] == [204, 404]
@@ -67,7 +67,7 @@ def test_listings_and_responses_show_what_a_user_really_has(broker):
     manage(broker, "PUT", "users/ann", ANN)
     grant(broker, vhost="3")
     assert [one["vhost"] for one in manage(broker, "GET", "users/ann/permissions").json()] == ["3"]
-    assert "allows nothing" in str(grant(broker, "").json()["skipped"])
+    assert grant(broker, "").status == 201 and manage(broker, "GET", "permissions/%2F/ann").json()["read"] == ""
     assert broker.call("ACL", "SETUSER", "bob", "on", ">pw", "resetdbs", "(~* +qpurge)") == b"OK"
     assert grant(broker, user="bob").status == 400
 
@@ -94,17 +94,13 @@ def test_invalid_requests_change_nothing(broker):
     assert broker.call("ACL", "LIST") == before
 
 
-def test_a_user_never_gets_more_than_in_rabbitmq(broker):
-    reply = manage(broker, "PUT", "users/ann", ANN | {"tags": "administrator"})
-    assert (reply.status, "'administrator' has no equivalent" in reply.json()["skipped"][0]["reason"]) == (201, True)
+def test_a_user_gets_nothing_beyond_queues(broker):
+    assert manage(broker, "PUT", "users/ann", ANN | {"tags": "administrator"}).status == 201
     assert grant(broker).status == 201
-    assert manage(broker, "PUT", "users/bob", ANN, "ann:pw").status == 403
     with broker.connect("ann", "pw") as client:
         assert all("NOPERM" in str(client.call(*words)) for words in (("GET", "a"), ("ACL", "SETUSER", "ann", "+@all")))
-    reply = grant(broker, "^q[0-9]+$")
-    assert (reply.status, len(reply.json()["skipped"]) > 0) == (200, True)
-    assert [may_declare(broker, queue) for queue in ("q1", "qx")] == [True, False]
-    assert "not imported" in broker.log()
+    assert grant(broker, "^q[0-9]+$").status == 204
+    assert [may_declare(broker, queue) for queue in ("q1", "q12", "qx")] == [True, True, False]
 
 
 @pytest.mark.parametrize("vhost", ["%2F", "shop"])
@@ -117,7 +113,8 @@ def test_the_tag_policymaker_applies_in_any_order(broker, vhost):
     assert (grant(broker, vhost=vhost).status, may_set_policy()) == (201, True)
     assert (manage(broker, "PUT", "users/ann", ANN).status, may_set_policy()) == (204, False)
     assert (manage(broker, "PUT", "users/ann", ANN | {"tags": ["policymaker"]}).status, may_set_policy()) == (204, True)
-    assert (grant(broker, "^q", vhost).status, may_set_policy()) == (200, False)
+    assert (grant(broker, "^q", vhost).status, may_set_policy()) == (204, True)
+    assert (manage(broker, "DELETE", f"permissions/{vhost}/ann").status, may_set_policy()) == (204, False)
 
 
 def test_permissions_end_with_their_virtual_host(broker):

@@ -123,3 +123,15 @@ def test_a_rule_is_refused_while_a_member_could_not_read_it(start_cluster, tmp_p
     wait_until_upgraded(*cluster.nodes)
     last.stop()
     change(leader, "ACL", "SETUSER", "third", rule)
+
+
+@needs_old_release
+def test_rabbitmqs_tags_are_refused_while_a_member_could_not_read_them(start_cluster):
+    cluster = start_cluster(size=2, program=OLD)
+    new, old = cluster.nodes
+    new.program = LARDER
+    new.restart()
+    cluster.make_leader(new)
+    change(new, "ACL", "SETUSER", "app", "on", ">pw")
+    assert "would lock the user 'app' out" in str(new.call("ACL", "SETUSER", "app", "amqp-tags=monitoring"))
+    assert accepts(old, "app", "pw")

@@ -123,9 +123,10 @@ UNEXPECTED = [
 
 ROUTES = {
     LOGIN: """
-        GET overview; GET whoami; GET nodes; GET cluster-name; GET vhosts; GET health/checks/{check:alarms}
+        GET overview; GET whoami; GET nodes; GET cluster-name; GET vhosts; GET feature-flags; GET health/checks/{check:alarms}
         GET vhosts/{vhost:%2F}; GET nodes/{name:rabbit@larder}; GET channels
         GET vhosts/{vhost:%2F}/connections; GET vhosts/{vhost:%2F}/channels
+        GET topic-permissions; GET topic-permissions/{vhost:%2F}
         GET aliveness-test/{vhost:%2F}; GET connections; GET queues/{vhost:%2F}/{name:other-queue}/bindings
         GET bindings/{vhost:%2F}/e/{source:exchange}/{kind:q}/{name:queue}
     """,
@@ -162,6 +163,10 @@ ROUTES = {
         DELETE users/{name:rabbit}; POST users/bulk-delete {"users":["rabbit"]}
         PUT permissions/{vhost:%2F}/{name:rabbit} {"configure":".*","write":".*","read":".*"}
         DELETE permissions/{vhost:%2F}/{name:rabbit}
+        GET topic-permissions/{vhost:%2F}/{name:rabbit}; GET vhosts/{vhost:%2F}/topic-permissions
+        PUT topic-permissions/{vhost:%2F}/{name:rabbit} {"exchange":"new","write":"","read":""}
+        DELETE topic-permissions/{vhost:%2F}/{name:rabbit}
+        DELETE topic-permissions/{vhost:%2F}/{name:rabbit}/{key:exchange}
     """,
 }
 
@@ -279,6 +284,7 @@ class Management(HttpProtocol):
         manage("PUT", "vhosts/old")
         manage("PUT", "users/rabbit", json.dumps({"password": PASSWORD, "tags": ""}))
         manage("PUT", "permissions/%2F/rabbit", json.dumps({"configure": "", "write": "", "read": ".*"}))
+        manage("PUT", "topic-permissions/%2F/rabbit", json.dumps({"exchange": "exchange", "write": CANARY, "read": ""}))
         world.reset()
         assert converse(world, ADMIN, TOPOLOGY)[0] is Outcome.OK
         for name, pattern in (("policy", "^queue"), (CANARY, f"^{CANARY}")):

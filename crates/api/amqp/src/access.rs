@@ -1,30 +1,35 @@
-//! Permissions of AMQP and management API clients: RabbitMQ's configure, write and read checks as ACL rules.
+//! Permissions of AMQP and management API clients. A user may do what its ACL rules allow, and what its *grant* allows: RabbitMQ's
+//! three regular expressions for the virtual host. With `amqp-strict-permissions`, a grant replaces the rules.
 //!
 //! The name of an exchange or a queue, after the prefix of its virtual host, is matched against the user's key patterns.
 //! Each permission is that of a command with that key, so categories, selectors and database rules apply as they do over RESP.
 //!
-//! | permission | command | pattern |
-//! |---|---|---|
-//! | write (publish, create, bind to) | AMQP PUBLISH | `%W~` |
-//! | delete, purge | QPURGE | `%W~` |
-//! | read (bind from) | AMQP READ or AMQP TAKE | `%R~` |
-//! | consume | AMQP TAKE | `~` |
+//! | permission | grant | command | pattern |
+//! |---|---|---|---|
+//! | create | configure | AMQP PUBLISH | `%W~` |
+//! | write (publish, bind to) | write | AMQP PUBLISH | `%W~` |
+//! | delete; purge | configure; read | QPURGE | `%W~` |
+//! | read (bind from) | read | AMQP READ or AMQP TAKE | `%R~` |
+//! | consume | read | AMQP TAKE | `~` |
 //!
 //! Invariants:
 //! - Every check reads the user's current rules.
-//! - A message reaches a queue through the default exchange only if the user that chose its routing key may write to
-//!   that queue. A binding needs no check when it is used, because its creator was checked.
+//! - A grant counts only over AMQP, and in the management API for a user with a tag for it.
+//! - Without a grant, a message reaches a queue through the default exchange only if the user that chose its routing key may
+//!   write to that queue. A binding needs no check when it is used, because its creator was checked.
 //!
 //! Source: RabbitMQ's guide "Authentication, Authorisation, Access Control".
 
 use crate::broker::Vhost;
+use crate::grants::{DEFAULT_EXCHANGE, matches, matches_topic};
 use crate::policy::Policy;
 use crate::refusal::Refusal;
 use crate::rows;
-use crate::topology::{Binding, Routed, Target, Topology};
+use crate::topology::{Binding, ExchangeKind, Routed, Target, Topology};
 use crate::validation::text;
+use config::SettingId;
 use engine::Session;
-use engine::acl::{may_run, pattern_in_vhost, permit};
+use engine::acl::{AmqpGrants, Tag, TopicGrant, VhostGrant, may_run, pattern_in_vhost, permit};
 use engine::run::resolve;
 use engine::table;
 use service::Server;
@@ -45,10 +50,16 @@ pub enum Resource {
 /// What a user does with an exchange or a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Permission {
-    /// Create it, or send messages to it.
+    /// Create it.
+    Create,
+    /// Repeat its declaration.
+    Redeclare,
+    /// Send messages to it.
     Write,
-    /// Delete it, or all of its messages.
+    /// Delete it.
     Delete,
+    /// Delete all of its messages.
+    Purge,
     /// Route its messages elsewhere.
     Read,
     /// Take its messages.
@@ -59,8 +70,25 @@ pub enum Permission {
     Inspect,
 }
 
+/// The API through which a user acts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Api {
+    /// AMQP.
+    Amqp,
+    /// The management API.
+    Management,
+    /// Any other. Only ACL rules count there.
+    Other,
+}
+
+/// Whether `amqp-strict-permissions` is set.
+pub fn is_strict(server: &Server) -> bool {
+    server.settings.number(const { SettingId::of("amqp-strict-permissions") }) != 0
+}
+
 /// The permissions of one user in one virtual host.
 pub struct Access {
+    api: Api,
     server: Arc<Server>,
     vhost: Arc<Vhost>,
     session: Session,
@@ -68,10 +96,10 @@ pub struct Access {
 
 impl Access {
     /// The permissions of the session's user in `vhost`.
-    pub fn new(server: &Arc<Server>, session: &Session, vhost: &Arc<Vhost>) -> Access {
+    pub fn new(server: &Arc<Server>, session: &Session, vhost: &Arc<Vhost>, api: Api) -> Access {
         let mut session = session.clone();
         session.db = vhost.db;
-        Access { server: Arc::clone(server), vhost: Arc::clone(vhost), session }
+        Access { api, server: Arc::clone(server), vhost: Arc::clone(vhost), session }
     }
 
     /// The virtual host.
@@ -86,7 +114,13 @@ impl Access {
 
     /// Whether the user may open the virtual host.
     pub fn allows_vhost(&self) -> bool {
-        self.session.user.user().allows_vhost(self.vhost.db, &self.vhost.prefix)
+        self.is_granted(Permission::Inspect, b"")
+            || self.session.user.user().allows_vhost(self.vhost.db, &self.vhost.prefix)
+    }
+
+    /// Whether the user has a tag that counts in this API.
+    pub fn has_tag(&self, tag: Tag) -> bool {
+        self.test_grants(|grants| grants.has(tag))
     }
 
     /// Whether the user is an administrator: one that could give itself every permission.
@@ -99,14 +133,23 @@ impl Access {
         if self.vhost.is_named() { b"" } else { rows::KEY }
     }
 
-    /// Whether the user may run a command.
-    pub fn allows_command(&self, command: &[&[u8]]) -> bool {
-        self.allows_everything() || self.test(command, false)
+    /// Whether the user may see a queue with its numbers of messages.
+    pub fn allows_statistics(&self, queue: &[u8]) -> bool {
+        self.allows_everything()
+            || self.is_granted(Permission::List, queue)
+            || self.test(&[b"QSTAT", &self.vhost.key(queue)], false)
+    }
+
+    /// Whether only a grant lets the user take messages from a queue, so that the command must run with the server's permissions.
+    pub fn consumes_by_grant(&self, queue: &[u8]) -> bool {
+        self.is_limited()
+            && self.is_granted(Permission::Consume, queue)
+            && !self.rules_allow(&[b"AMQP", b"TAKE", b"", b"0", b"0", &self.vhost.key(queue), b"1"], false)
     }
 
     /// Whether the user has a permission for a name. Logs nothing.
     pub fn allows(&self, permission: Permission, name: &[u8]) -> bool {
-        self.allows_everything() || self.test_permission(permission, name, false)
+        self.allows_everything() || self.is_granted(permission, name) || self.test_permission(permission, name, false)
     }
 
     /// The patterns of the names for which the user has the permission to write, to delete, or otherwise to consume.
@@ -130,6 +173,15 @@ impl Access {
 
     /// Refuses a name for which the user lacks a permission, and records that in ACL LOG.
     pub fn check(&self, permission: Permission, resource: Resource, name: &[u8]) -> Result<(), Refusal> {
+        if self.is_limited() && self.is_granted(permission, name) {
+            Ok(())
+        } else {
+            self.check_rules(permission, resource, name)
+        }
+    }
+
+    /// As [`Access::check`], without the user's grant.
+    fn check_rules(&self, permission: Permission, resource: Resource, name: &[u8]) -> Result<(), Refusal> {
         if self.allows_everything() || self.test_permission(permission, name, true) {
             return Ok(());
         }
@@ -141,56 +193,123 @@ impl Access {
     }
 
     /// Refuses a user whose patterns do not cover the whole virtual host. `what` names the request in the refusal.
-    pub fn check_all_keys(&self, what: &str) -> Result<(), Refusal> {
+    fn check_all_keys(&self, what: &str) -> Result<(), Refusal> {
         // As for the topology's key, a pattern for everything must allow reading, too.
         if self.vhost.is_named() {
-            self.check(Permission::List, Resource::Queue, self.name_of_all()).map_err(|_| self.refusal(what))?;
+            self.check_rules(Permission::List, Resource::Queue, self.name_of_all()).map_err(|_| self.refusal(what))?;
         }
-        self.check(Permission::Write, Resource::Queue, self.name_of_all()).map_err(|_| self.refusal(what))
+        self.check_rules(Permission::Write, Resource::Queue, self.name_of_all()).map_err(|_| self.refusal(what))
     }
 
-    /// As [`Access::check_all_keys`], for the permission to read.
-    pub fn check_reading_all(&self, what: &str) -> Result<(), Refusal> {
-        self.check(Permission::Read, Resource::Queue, self.name_of_all()).map_err(|_| self.refusal(what))
+    /// Checks a change of policies, which may concern every queue and exchange, including later ones.
+    pub fn check_policies(&self) -> Result<(), Refusal> {
+        if self.is_policymaker() { Ok(()) } else { self.check_all_keys("policies") }
+    }
+
+    /// Checks a policy that sends messages to another exchange, after [`Access::check_policies`].
+    pub fn check_rerouting_policy(&self) -> Result<(), Refusal> {
+        if self.is_policymaker() || self.check_rules(Permission::Read, Resource::Queue, self.name_of_all()).is_ok() {
+            return Ok(());
+        }
+        Err(self.refusal("policies that reroute messages"))
+    }
+
+    fn is_policymaker(&self) -> bool {
+        self.has_tag(Tag::Policymaker) && self.is_granted(Permission::List, b"")
+    }
+
+    /// Whether the user's grant allows a message with these routing keys. If so, it needs no further check.
+    pub fn grants_publish(&self, exchange: &[u8], keys: &[&[u8]]) -> bool {
+        self.is_limited()
+            && self.is_granted(Permission::Write, exchange)
+            && self.allows_topic(exchange, |topic| &topic.write, keys)
+    }
+
+    /// Checks a message by the user's rules.
+    pub fn check_publish(&self, exchange: &[u8], keys: &[&[u8]]) -> Result<(), Refusal> {
+        if exchange.is_empty() {
+            // The default exchange has no bindings that anyone has authorized: each routing key names a queue.
+            return keys.iter().try_for_each(|queue| self.check_rules(Permission::Write, Resource::Queue, queue));
+        }
+        let checked = self.check_rules(Permission::Write, Resource::Exchange, exchange);
+        checked.map_err(|refusal| {
+            self.topic_refusal(Permission::Write, exchange, keys, |topic| &topic.write).unwrap_or(refusal)
+        })
+    }
+
+    /// Checks again, at tx.commit, an exchange or a queue behind the default exchange to which the user has published.
+    pub fn check_commit(&self, resource: Resource, name: &[u8]) -> Result<(), Refusal> {
+        let exchange = if resource == Resource::Queue { b"" } else { name };
+        if self.is_granted(Permission::Write, exchange) {
+            Ok(())
+        } else {
+            self.check_rules(Permission::Write, resource, name)
+        }
     }
 
     /// Checks a reply over direct reply-to. Its address is a secret, so no key pattern is needed.
     pub fn check_direct_reply(&self) -> Result<(), Refusal> {
-        if self.allows_everything() || self.test(&[b"AMQP", b"PUBLISH", b"", b""], true) {
+        if self.allows_everything()
+            || self.is_granted(Permission::Write, b"")
+            || self.test(&[b"AMQP", b"PUBLISH", b"", b""], true)
+        {
             return Ok(());
         }
         Err(self.refusal("exchange 'amq.default'"))
     }
 
-    /// Checks the removal of a binding: write permission for its destination and read permission for its source.
-    pub fn check_unbind(&self, source: &[u8], target: &Target) -> Result<(), Refusal> {
-        let (resource, name) = resource_of(target);
-        self.check(Permission::Write, resource, name)?;
-        // A producer with only `%W~celery` binds the queue `celery` to the exchange `celery`. This discloses nothing,
-        // because the same pattern governs reading both.
-        if name == source { Ok(()) } else { self.check(Permission::Read, Resource::Exchange, source) }
+    fn grants_binding(&self, source: &[u8], binding: &Binding) -> bool {
+        self.is_granted(Permission::Write, resource_of(&binding.target).1)
+            && self.is_granted(Permission::Read, source)
+            && self.allows_topic(source, |topic| &topic.read, &[&binding.key])
     }
 
-    /// Checks a new binding as [`Access::check_unbind`] does. Repeating an existing one changes nothing and needs less.
-    pub fn check_bind(&self, source: &[u8], binding: &Binding) -> Result<(), Refusal> {
-        let is_new = self.vhost.topology.lock().equivalent_bindings(source, binding).is_empty();
-        if is_new {
-            return self.check_unbind(source, &binding.target);
+    /// Checks the removal of a binding: write permission for its destination and read permission for its source.
+    pub fn check_unbind(&self, source: &[u8], binding: &Binding) -> Result<(), Refusal> {
+        if self.grants_binding(source, binding) {
+            return Ok(());
         }
         let (resource, name) = resource_of(&binding.target);
-        self.check(Permission::Inspect, resource, name)?;
-        self.check(Permission::Inspect, Resource::Exchange, source)
+        let mut checked = self.check_rules(Permission::Write, resource, name);
+        // A producer with only `%W~celery` binds the queue `celery` to the exchange `celery`. This discloses nothing,
+        // because the same pattern governs reading both.
+        if checked.is_ok() && name != source {
+            checked = self.check_rules(Permission::Read, Resource::Exchange, source);
+        }
+        checked.map_err(|refusal| {
+            if !self.is_granted(Permission::Write, name) {
+                return refusal;
+            }
+            let of_topic = self.topic_refusal(Permission::Read, source, &[&binding.key], |topic| &topic.read);
+            of_topic.unwrap_or_else(|| self.refusal(format_args!("exchange '{}'", text(source))))
+        })
+    }
+
+    /// Checks a new binding as [`Access::check_unbind`] does. Repeating an existing one changes nothing, so rules need less.
+    pub fn check_bind(&self, source: &[u8], binding: &Binding) -> Result<(), Refusal> {
+        let is_new = self.vhost.topology.lock().equivalent_bindings(source, binding).is_empty();
+        if is_new || self.grants_binding(source, binding) {
+            return self.check_unbind(source, binding);
+        }
+        let (resource, name) = resource_of(&binding.target);
+        self.check_rules(Permission::Inspect, resource, name)?;
+        self.check_rules(Permission::Inspect, Resource::Exchange, source)
     }
 
     /// Checks the dead-letter exchange of a new queue. The server moves dead letters on behalf of the queue's creator.
     pub fn check_dead_letter_exchange(&self, queue: &[u8], policy: &Policy) -> Result<(), Refusal> {
         let Some(exchange) = &policy.dead_letter_exchange else { return Ok(()) };
         self.check(Permission::Read, Resource::Queue, queue)?;
+        if self.is_granted(Permission::Write, exchange) {
+            return Ok(());
+        }
+        let writes_every_name =
+            || !self.ignores_rules() && self.patterns(Permission::Write).iter().any(|one| one == b"?*");
         match (&exchange[..], &policy.dead_letter_key) {
-            (b"", Some(key)) => self.check(Permission::Write, Resource::Queue, key)?,
-            (b"", None) if self.patterns(Permission::Write).iter().any(|pattern| pattern == b"?*") => {}
+            (b"", Some(key)) => self.check_rules(Permission::Write, Resource::Queue, key)?,
+            (b"", None) if writes_every_name() => {}
             (b"", None) => self.check_all_keys("every queue (the default exchange without a routing key)")?,
-            _ => self.check(Permission::Write, Resource::Exchange, exchange)?,
+            _ => self.check_rules(Permission::Write, Resource::Exchange, exchange)?,
         }
         let Some(key) = &policy.dead_letter_key else { return Ok(()) };
         let mut topology = self.vhost.topology.lock();
@@ -215,26 +334,83 @@ impl Access {
         let others: Vec<&[u8]> = keys.iter().copied().filter(is_other_queue).collect();
         if !others.is_empty() && topology.dead_letters_to_default(route, keys, properties) {
             for queue in others {
-                self.check(Permission::Write, Resource::Queue, queue)?;
+                self.check_rules(Permission::Write, Resource::Queue, queue)?;
             }
         }
         Ok(())
     }
 
+    /// Tests the user's tags and permissions, if they count in this API.
+    fn test_grants(&self, test: impl FnOnce(&AmqpGrants) -> bool) -> bool {
+        let user = self.session.user.user();
+        let counts = match self.api {
+            Api::Amqp => true,
+            Api::Management => user.amqp().has(Tag::Management),
+            Api::Other => false,
+        };
+        counts && test(user.amqp()) && !table().is_renamed(b"AMQP")
+    }
+
+    /// Whether the user's grant gives a permission. An empty name is that of the default exchange.
+    fn is_granted(&self, permission: Permission, name: &[u8]) -> bool {
+        let name = if name.is_empty() { DEFAULT_EXCHANGE } else { name };
+        self.test_grants(|grants| {
+            if permission == Permission::List && self.api == Api::Management && grants.has(Tag::Administrator) {
+                return true;
+            }
+            let Some(VhostGrant { configure, write, read }) = grants.permissions.get(&self.vhost.name) else {
+                return false;
+            };
+            match permission {
+                Permission::Delete | Permission::Purge if table().is_renamed(b"QPURGE") => false,
+                Permission::Create | Permission::Redeclare | Permission::Delete => matches(configure, name),
+                Permission::Write => matches(write, name),
+                Permission::Purge | Permission::Read | Permission::Consume => matches(read, name),
+                Permission::List | Permission::Inspect => true,
+            }
+        })
+    }
+
+    /// Whether the user's topic permission for an exchange, if it has one, allows these routing keys.
+    fn allows_topic(&self, exchange: &[u8], regex_of: fn(&TopicGrant) -> &String, keys: &[&[u8]]) -> bool {
+        let (user, vhost) = (self.session.user.user(), &self.vhost.name);
+        let topic = user.amqp().topics.get(vhost).and_then(|topics| topics.get(str::from_utf8(exchange).ok()?));
+        let Some(topic) = topic else { return true };
+        let is_topic =
+            self.vhost.topology.lock().exchanges.get(exchange).is_some_and(|one| one.kind == ExchangeKind::Topic);
+        !is_topic || matches_topic(regex_of(topic), &text(self.session.user.name()), vhost, keys)
+    }
+
+    /// The refusal for a routing key, if only a topic permission keeps the user's grant from allowing it.
+    fn topic_refusal(
+        &self,
+        permission: Permission,
+        exchange: &[u8],
+        keys: &[&[u8]],
+        regex_of: fn(&TopicGrant) -> &String,
+    ) -> Option<Refusal> {
+        let is_refused = self.is_granted(permission, exchange) && !self.allows_topic(exchange, regex_of, keys);
+        let key = keys.first().filter(|_| is_refused)?;
+        Some(self.refusal(format_args!("topic '{}' in exchange '{}'", text(key), text(exchange))))
+    }
+
+    fn ignores_rules(&self) -> bool {
+        is_strict(&self.server) && self.is_limited() && self.is_granted(Permission::Inspect, b"")
+    }
+
     fn test_permission(&self, permission: Permission, name: &[u8], logs: bool) -> bool {
         let key = &*self.vhost.key(name);
+        let has = |other| self.test_permission(other, name, false);
         match permission {
-            Permission::Write => self.test(&[b"AMQP", b"PUBLISH", b"", b"", key, b"ADD", b"0"], logs),
-            Permission::Delete => self.test(&[b"QPURGE", key], logs),
-            Permission::Consume => self.test(&[b"AMQP", b"TAKE", b"", b"0", b"0", key, b"1"], logs),
-            Permission::Read => {
-                self.allows(Permission::Consume, name) || self.test(&[b"AMQP", b"READ", key, b""], logs)
+            Permission::Create | Permission::Write => {
+                self.test(&[b"AMQP", b"PUBLISH", b"", b"", key, b"ADD", b"0"], logs)
             }
-            Permission::List => self.allows(Permission::Read, name) || self.test(&[b"QSTAT", key], logs),
-            Permission::Inspect => {
-                self.allows(Permission::Write, name)
-                    || self.allows(Permission::Delete, name)
-                    || self.test_permission(Permission::List, name, logs)
+            Permission::Delete | Permission::Purge => self.test(&[b"QPURGE", key], logs),
+            Permission::Consume => self.test(&[b"AMQP", b"TAKE", b"", b"0", b"0", key, b"1"], logs),
+            Permission::Read => has(Permission::Consume) || self.test(&[b"AMQP", b"READ", key, b""], logs),
+            Permission::List => has(Permission::Read) || self.test(&[b"QSTAT", key], logs),
+            Permission::Redeclare | Permission::Inspect => {
+                has(Permission::Write) || has(Permission::Delete) || self.test_permission(Permission::List, name, logs)
             }
         }
     }
@@ -244,6 +420,10 @@ impl Access {
     }
 
     fn test(&self, command: &[&[u8]], logs: bool) -> bool {
+        self.rules_allow(command, logs) && !self.ignores_rules()
+    }
+
+    fn rules_allow(&self, command: &[&[u8]], logs: bool) -> bool {
         // Without the command AMQP, the protocol is disabled as a whole.
         if table().is_renamed(b"AMQP") {
             return false;

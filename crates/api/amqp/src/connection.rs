@@ -25,6 +25,7 @@ use crate::refusal::{Refusal, logged};
 use base::DbId;
 use budget::Reservation;
 use config::Port;
+use engine::acl::Account;
 use engine::credit::Allowance;
 use parking_lot::Mutex;
 use service::executor::{CallError, ErrorCode, Executor, root};
@@ -70,7 +71,7 @@ pub(super) enum Stage {
 
 /// The executors of an open connection that work independently of its requests.
 pub(super) struct Background {
-    /// Takes messages for consumers, with the user's permissions.
+    /// Takes messages for consumers, as [`AmqpConnection::consuming_user`].
     pub consumer: Executor,
     /// Acknowledges and requeues messages, also after the connection was killed.
     pub system: Executor,
@@ -542,11 +543,27 @@ impl AmqpConnection {
         }
     }
 
-    /// Runs a command that takes messages. If the client disconnects while the command waits, it does not run.
-    pub(super) async fn execute_unless_disconnected(&mut self, args: &[&[u8]]) -> Result<Vec<u8>, CallError> {
+    /// The user that takes messages from a queue. Where its own rules allow that, they also stop a blocked command when they change.
+    pub(super) fn consuming_user(&mut self, queue: &[u8]) -> Arc<Account> {
+        if self.access().consumes_by_grant(queue) {
+            Arc::clone(root())
+        } else {
+            Arc::clone(&self.executor.session().user)
+        }
+    }
+
+    /// Runs a command that takes messages from `queue`. If the client disconnects while the command waits, it does not run.
+    pub(super) async fn execute_unless_disconnected(
+        &mut self,
+        queue: &[u8],
+        args: &[&[u8]],
+    ) -> Result<Vec<u8>, CallError> {
         self.executor.begin();
-        let reply = self.executor.execute_own(args, self.peer.transport()).await?;
-        let reply = self.executor.replies()[reply].to_vec();
+        let user = self.consuming_user(queue);
+        let user = std::mem::replace(&mut self.executor.session().user, user);
+        let reply = self.executor.execute_own(args, self.peer.transport()).await;
+        self.executor.session().user = user;
+        let reply = self.executor.replies()[reply?].to_vec();
         self.executor.begin();
         Ok(reply)
     }

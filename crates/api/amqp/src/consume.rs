@@ -152,6 +152,7 @@ impl AmqpConnection {
             since_us,
             unacked: 0,
             counts_deliveries: false,
+            takes_by_grant: false,
             credit,
             waker: self.mailbox.waker(id),
             state: ConsumerState::Parked,
@@ -234,13 +235,13 @@ impl AmqpConnection {
         let args = [b"AMQP", b"TAKE", name.as_bytes(), b"0", BATCH_BYTES, &vhost.key(queue), count];
         let credit = Arc::new(Credit::unlimited());
         self.executor.session().credit = Some(Arc::clone(&credit));
-        let mut reply = self.execute_unless_disconnected(&args).await?;
+        let mut reply = self.execute_unless_disconnected(queue, &args).await?;
         // AMQP TAKE skips only a limited number of expired messages.
         while MessageReader::read(&reply).is_none()
             && policy.dead_letter_exchange.is_some()
             && Box::pin(dead_letters::cut(&self.broker, &vhost, &queue.into(), &policy)).await
         {
-            reply = self.execute_unless_disconnected(&args).await?;
+            reply = self.execute_unless_disconnected(queue, &args).await?;
         }
         let Some(mut messages) = MessageReader::read(&reply) else {
             self.write_frame(number, &Method::GetEmpty { reserved: b"" });

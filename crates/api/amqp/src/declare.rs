@@ -171,7 +171,7 @@ impl AmqpConnection {
             }
             validate_binding(&topology.exchanges[source], &binding)?;
         } else {
-            self.access().check_unbind(source, &binding.target)?;
+            self.access().check_unbind(source, &binding)?;
             // Removing a missing binding succeeds, but those of an exclusive queue belong to its connection.
             let exists = !vhost.topology.lock().equivalent_bindings(source, &binding).is_empty();
             if exists && let Target::Queue(name) = &binding.target {
@@ -192,9 +192,9 @@ impl AmqpConnection {
         if let Some(count) = self.earlier_reply() {
             return Ok(count);
         }
-        self.access().check(Permission::Delete, Resource::Queue, name)?;
+        self.access().check(Permission::Purge, Resource::Queue, name)?;
         self.declared(&mut vhost.topology.lock(), vhost, name)?;
-        Ok(self.write_once(&[b"QPURGE", &vhost.key(name)]).await?)
+        Ok(self.write_allowed(&[b"QPURGE", &vhost.key(name)]).await?)
     }
 
     async fn delete_queue(

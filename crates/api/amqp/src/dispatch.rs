@@ -10,6 +10,7 @@
 //!
 //! Invariant: a message that was taken for a consumer is in `unacked`, acknowledged, or requeued.
 
+use crate::access::{Permission, Resource};
 use crate::channel::{ConsumerState, Delivery};
 use crate::connection::AmqpConnection;
 use crate::message::{MessageReader, QueuedMessage, visible_properties};
@@ -149,7 +150,11 @@ impl AmqpConnection {
         let name = Arc::clone(&self.worker);
         let args = [b"AMQP", b"TAKE", name.as_bytes(), b"1", BATCH_BYTES, &vhost.key(&queue), count.as_bytes()];
         self.update_output_allowance();
+        let user = self.consuming_user(&queue);
+        let consumer = self.channel(id.channel).consumers.get_mut(&id.number).expect("it was just found");
+        consumer.takes_by_grant = user.is_server();
         let executor = &mut self.background().consumer;
+        executor.session().user = user;
         executor.session().credit = Some(credit);
         executor.set_fails_during_pause(true);
         let outcome = match executor.start_blocking(&args).await? {
@@ -194,14 +199,32 @@ impl AmqpConnection {
         }
     }
 
-    /// As [`AmqpConnection::deliver`], but closes the channel if the result is an error.
+    /// As [`AmqpConnection::deliver`], but closes the channel if the result is an error, or the user has lost its permission.
     async fn deliver_or_refuse(&mut self, id: ConsumerId, outcome: &Completed) -> Result<u32, End> {
-        if let Err(error) = &outcome.reply
-            && self.channels.get(&id.channel).is_some_and(|channel| !channel.is_closing)
-        {
-            Box::pin(self.refuse(id.channel, &Refusal::of_error(error), (60, 20))).await?;
+        if let Some(refusal) = self.refusal_of(id, outcome) {
+            Box::pin(self.refuse(id.channel, &refusal, (60, 20))).await?;
         }
         Ok(self.deliver(id, outcome))
+    }
+
+    fn refusal_of(&self, id: ConsumerId, outcome: &Completed) -> Option<Refusal> {
+        let consumer = self.channels.get(&id.channel).filter(|channel| !channel.is_closing)?.consumers.get(&id.number);
+        match &outcome.reply {
+            // The user's permissions have changed while the command was blocked. The next one runs by its grant.
+            Err(error)
+                if error.code() == ErrorCode::NoPerm
+                    && consumer
+                        .is_some_and(|one| !one.takes_by_grant && self.access().consumes_by_grant(&one.queue)) =>
+            {
+                None
+            }
+            Err(error) => Some(Refusal::of_error(error)),
+            // With `no_ack`, these messages have left their queue, so only the next command is refused.
+            Ok(_) => {
+                let consumer = consumer.filter(|one| one.takes_by_grant && !one.no_ack)?;
+                self.access().check(Permission::Consume, Resource::Queue, &consumer.queue).err()
+            }
+        }
     }
 
     /// Sends the messages that AMQP TAKE has returned for a consumer. Returns how many need an acknowledgement.

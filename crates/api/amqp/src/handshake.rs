@@ -1,6 +1,6 @@
 //! The opening and closing handshakes: the methods of channel 0.
 
-use crate::access::Access;
+use crate::access::{Access, Api};
 use crate::broker::{ConnectionInfo, Vhost};
 use crate::connection::{AmqpConnection, Background, Stage};
 use crate::failover::link::Settings;
@@ -210,7 +210,7 @@ impl AmqpConnection {
     /// Checks the user's permissions and quota, and lists the connection in a virtual host of this leader.
     pub(super) fn enter_vhost(&mut self, vhost: Arc<Vhost>, name: &str) -> Result<(), MethodError> {
         let broker = Arc::clone(&self.broker);
-        let access = Access::new(&broker.server, self.executor.session(), &vhost);
+        let access = Access::new(&broker.server, self.executor.session(), &vhost, Api::Amqp);
         if !access.allows_vhost() {
             let user = &self.user;
             return Err(Refusal::not_allowed(format_args!("access to vhost '{name}' refused for user '{user}'")).into());

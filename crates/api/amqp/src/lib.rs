@@ -17,7 +17,7 @@
 //! | `frames.rs` | frame dispatch and message assembly |
 //! | `methods.rs` | the basic, confirm and tx methods |
 //! | `login.rs` | authentication |
-//! | `access.rs` | permissions |
+//! | `access.rs`, `grants.rs` | permissions; matching RabbitMQ's regular expressions |
 //! | `channel.rs` | the state of a channel |
 //! | `declare.rs`, `validation.rs` | declaring, binding and deleting; validation of declarations |
 //! | `publish.rs`, `store.rs` | publishing and publisher confirms; storing a message in its queues |
@@ -57,6 +57,7 @@ mod delayed;
 mod dispatch;
 mod failover;
 mod frames;
+pub mod grants;
 mod handshake;
 pub mod login;
 pub mod management;

@@ -64,7 +64,7 @@ pub async fn publish(
     message: &Outgoing<'_>,
 ) -> Result<bool, MethodError> {
     let Outgoing { exchange, key, properties, body } = message;
-    let expiration_ms = validate_properties(login, properties)?;
+    let expiration_ms = validate_properties(access, login, properties)?;
     if properties.reply_to == Some(REPLY_TO) {
         return Err(Refusal::precondition_failed("fast reply consumer does not exist").into());
     }

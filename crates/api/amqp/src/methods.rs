@@ -1,6 +1,5 @@
 //! Dispatches the basic, confirm and tx methods to `publish.rs` and `consume.rs`, and commits transactions.
 
-use crate::access::Permission;
 use crate::changes;
 use crate::channel::{Confirms, Settlement, Transaction};
 use crate::connection::AmqpConnection;
@@ -173,7 +172,7 @@ impl AmqpConnection {
         }
         // The user's permissions may have changed since it published.
         for (resource, name) in &transaction.destinations {
-            self.access().check(Permission::Write, *resource, name)?;
+            self.access().check_commit(*resource, name)?;
         }
         if !transaction.replies.is_empty() {
             self.access().check_direct_reply()?;

@@ -1,4 +1,4 @@
-//! Regular expressions of the management API.
+//! Regular expressions of policies, permissions and listings.
 //!
 //! RabbitMQ uses PCRE. Most patterns are matched in linear time; only look-around and backreferences need backtracking.
 
@@ -41,6 +41,20 @@ impl Pattern {
         if let Ok(regex) = linear.unicode(false).case_insensitive(ignores_case).size_limit(PATTERN_BYTES_MAX).build() {
             return Ok(Pattern::Linear(regex));
         }
+        Pattern::backtracking(text, ignores_case)
+    }
+
+    /// As [`Pattern::new`], for a permission. The linear engine takes a possessive quantifier for two ordinary ones, which match
+    /// more names.
+    ///
+    /// # Errors
+    /// It is invalid or too large.
+    pub fn of_permission(text: &str) -> Result<Pattern, Refusal> {
+        let may_be_possessive = ["*+", "++", "?+", "}+"].iter().any(|quantifier| text.contains(quantifier));
+        if may_be_possessive { Pattern::backtracking(text, false) } else { Pattern::new(text, false) }
+    }
+
+    fn backtracking(text: &str, ignores_case: bool) -> Result<Pattern, Refusal> {
         let invalid = |error| Refusal::precondition_failed(format_args!("invalid pattern: {error}"));
         // No flags, as in `BytesMode::Ascii`.
         if !Expansion::fits(&Expr::parse_tree_with_flags(text, 0).map_err(invalid)?.expr) {

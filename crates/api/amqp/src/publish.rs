@@ -7,7 +7,7 @@
 //!
 //! Deliberately not here: storing a message (`store.rs`).
 
-use crate::access::{Access, Permission, Resource};
+use crate::access::{Access, Resource};
 use crate::broker::{Broker, Mailbox, Notification, ReplyOrigin, Vhost};
 use crate::channel::{Incoming, Transaction};
 use crate::connection::AmqpConnection;
@@ -22,6 +22,7 @@ use crate::topology::{Name, Route, Routed};
 use base::Reader;
 use base::codec::put_bytes;
 use base::number::parse_u64;
+use engine::acl::Tag;
 use keyspace::queue::BATCH_JOBS_MAX;
 use service::executor::{CallError, ErrorCode, Executor, root};
 use smallvec::SmallVec;
@@ -177,9 +178,10 @@ enum PublishResult {
 }
 
 /// Validates the properties that the server interprets. Returns the message's TTL.
-pub fn validate_properties(login: &str, properties: &Properties<'_>) -> Result<Option<u64>, Refusal> {
+pub fn validate_properties(access: &Access, login: &str, properties: &Properties<'_>) -> Result<Option<u64>, Refusal> {
     if let Some(user) = properties.user_id
         && user != login.as_bytes()
+        && !access.has_tag(Tag::Impersonator)
     {
         let claimed = String::from_utf8_lossy(user);
         return Err(Refusal::precondition_failed(format_args!(
@@ -203,13 +205,9 @@ pub fn route(
 ) -> Result<(Route, u64), Refusal> {
     validate_cc(properties)?;
     let keys = routing_keys(key, properties);
-    if exchange.is_empty() {
-        // The default exchange has no bindings that anyone has authorized: each routing key names a queue.
-        for queue in &keys {
-            access.check(Permission::Write, Resource::Queue, queue)?;
-        }
-    } else {
-        access.check(Permission::Write, Resource::Exchange, exchange)?;
+    let is_granted = access.grants_publish(exchange, &keys);
+    if !is_granted {
+        access.check_publish(exchange, &keys)?;
     }
     let vhost = access.vhost();
     let mut topology = vhost.topology.lock();
@@ -225,7 +223,9 @@ pub fn route(
     let route = topology.route_all(exchange, &keys, properties);
     let route =
         route.ok_or_else(|| Refusal::not_found(format_args!("no exchange '{}' in vhost '{}'", name(), vhost.name)))?;
-    access.check_dead_letter_route(&mut topology, &route, &keys, properties)?;
+    if !is_granted {
+        access.check_dead_letter_route(&mut topology, &route, &keys, properties)?;
+    }
     Ok((route, deletions))
 }
 
@@ -326,7 +326,7 @@ impl AmqpConnection {
             // Its reply may have gone to the earlier session.
             return if properties.reply_to == Some(REPLY_TO) { Err(Loss::DirectReply.into()) } else { Ok(result) };
         }
-        let expiration_ms = validate_properties(&self.user, &properties)?;
+        let expiration_ms = validate_properties(self.access(), &self.user, &properties)?;
         if exchange.is_empty() && key.starts_with(REPLY_TO) {
             self.reply_directly(number, message)?;
             return Ok(PublishResult::Accepted);

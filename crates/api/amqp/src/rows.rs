@@ -17,6 +17,8 @@
 //!
 //! With the feature `failover`, a queue can have the flags `OWNED`, which announces the owner, and `CONSUMED`.
 //!
+//! With the feature `amqp-permissions`, a delivery limit can be negative, and a policy can have `consumer-timeout`.
+//!
 //! Arguments are an AMQP field table. A value with another first byte was written by a later release.
 //!
 //! Deliberately not here: the predeclared exchanges, and consumers.

@@ -199,10 +199,14 @@ pub fn compare_exchange(
     comparison.arguments(&["alternate-exchange"], &declaration.arguments, &current)
 }
 
-/// Checks the permission to declare something. Declaring what exists changes nothing, so any permission is enough.
+/// Checks the permission to declare something.
 pub fn check_declare(access: &Access, resource: Resource, name: &[u8], is_passive: bool) -> Result<(), Refusal> {
-    let creates = !is_passive && !exists(access.vhost(), resource, name);
-    access.check(if creates { Permission::Write } else { Permission::Inspect }, resource, name)
+    let permission = match is_passive {
+        true => Permission::Inspect,
+        false if exists(access.vhost(), resource, name) => Permission::Redeclare,
+        false => Permission::Create,
+    };
+    access.check(permission, resource, name)
 }
 
 /// Whether a queue or an exchange is declared.
@@ -369,10 +373,9 @@ pub async fn set_policy(
     policy: NamedPolicy,
     budget: &mut MatchBudget,
 ) -> Result<bool, MethodError> {
-    // It may concern every queue and exchange, including later ones.
-    access.check_all_keys("policies")?;
+    access.check_policies()?;
     if policy.reroutes() {
-        access.check_reading_all("policies that reroute messages")?;
+        access.check_rerouting_policy()?;
     }
     require_policy_features(changes, &policy)?;
     let names: Vec<Name> = {

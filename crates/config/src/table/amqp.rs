@@ -3,7 +3,7 @@
 //! Deliberately not here: its ports, and the users and definitions that it creates at startup (`../table.rs`).
 
 use super::cluster::CLUSTER;
-use crate::Group::{Network, Storage};
+use crate::Group::{Network, Security, Storage};
 use crate::Reload::{Live, Shared};
 use crate::Setting;
 use crate::kind::Kind;
@@ -17,6 +17,15 @@ pub(super) const SETTINGS: &[Setting] = &[
         reload: Shared,
         group: Network,
         summary: "Milliseconds after which an unacknowledged AMQP delivery closes its channel, unless its queue has its own limit; 0 disables it",
+        ..CLUSTER
+    },
+    Setting {
+        name: "amqp-strict-permissions",
+        kind: Kind::Flag,
+        default: "no",
+        reload: Shared,
+        group: Security,
+        summary: "Over AMQP and the management API, a user with RabbitMQ's tags and permissions gets only what RabbitMQ allows, and not also what its ACL rules allow",
         ..CLUSTER
     },
     Setting {

@@ -18,6 +18,7 @@
 //!
 //! Source: behaviour of Redis 7.2 and Valkey 9.1, `acl.c`; rules for databases are Valkey's.
 
+mod amqp;
 pub mod catalog;
 mod categories;
 mod check;
@@ -34,6 +35,7 @@ mod user;
 mod users;
 mod vhosts;
 
+pub use amqp::{AMQP_RULE_PREFIX, AmqpGrants, Tag, TopicGrant, VhostGrant};
 pub use categories::Categories;
 pub use check::ANY_BLOB_NAME;
 pub use check::{Denied, Reason, check};

@@ -1,7 +1,8 @@
-//! A user: its passwords, whether it is enabled, and its selectors.
+//! A user: its passwords, whether it is enabled, its selectors, and what it has from RabbitMQ.
 //!
 //! Invariant: [`User::changed`] applies all of several rules or none.
 
+use super::amqp::{AMQP_RULE_PREFIX, AmqpGrants};
 use super::selector::{Selector, is_in_channels};
 use super::text::{join_parentheses, words_of};
 use super::vhosts::{VHOST_PREFIX, pattern_in_vhost};
@@ -117,13 +118,21 @@ pub struct User {
     root: Selector,
     /// The selectors in parentheses.
     more: Vec<Selector>,
+    amqp: AmqpGrants,
 }
 
 impl User {
     /// A disabled user without permissions.
     pub fn new(defaults: Defaults) -> Self {
         let root = Selector::new(defaults);
-        User { is_enabled: false, is_open: false, passwords: Vec::new(), root, more: Vec::new() }
+        User {
+            is_enabled: false,
+            is_open: false,
+            passwords: Vec::new(),
+            root,
+            more: Vec::new(),
+            amqp: AmqpGrants::default(),
+        }
     }
 
     /// A user that may do everything and has this password. If it is empty, every password is accepted.
@@ -133,7 +142,7 @@ impl User {
         for rule in [&b"allkeys"[..], b"allchannels", b"alldbs"] {
             root.apply(rule).expect("these rules need nothing");
         }
-        let mut user = User { is_enabled: true, is_open: true, passwords: Vec::new(), root, more: Vec::new() };
+        let mut user = User { is_enabled: true, root, ..User::new(Defaults { table, all_channels: true }) };
         user.set_password(password);
         user
     }
@@ -195,6 +204,16 @@ impl User {
         let allows =
             |one: &&Selector| one.allows_db(u32::from(db.0)) && one.commands.allow(resolved.number(), args.nth(1));
         self.selectors().filter(allows).flat_map(|one| one.patterns(key_use)).map(<[u8]>::to_vec).collect()
+    }
+
+    /// Its tags and permissions for AMQP and the management API.
+    pub fn amqp(&self) -> &AmqpGrants {
+        &self.amqp
+    }
+
+    /// Removes what [`User::amqp`] returns.
+    pub(super) fn clear_amqp(&mut self) {
+        self.amqp = AmqpGrants::default();
     }
 
     /// Whether the user is enabled.
@@ -264,7 +283,11 @@ impl User {
             b"sanitize-payload" | b"skip-sanitize-payload" => {}
             b"nopass" => (self.is_open, self.passwords) = (true, Vec::new()),
             b"resetpass" => (self.is_open, self.passwords) = (false, Vec::new()),
-            b"clearselectors" => self.more.clear(),
+            // An imported user has had only selectors, so scripts revoke its permissions with this rule.
+            b"clearselectors" => {
+                self.more.clear();
+                self.clear_amqp();
+            }
             b"reset" => *self = User::new(defaults),
             _ => return self.apply_with_argument(rule, defaults),
         }
@@ -285,6 +308,7 @@ impl User {
                 words_of(rules).try_for_each(|rule| selector.apply(rule))?;
                 self.more.push(selector);
             }
+            _ if rule.starts_with(AMQP_RULE_PREFIX) => return self.amqp.apply(rule).ok_or(RuleError::Syntax),
             _ => return self.root.apply(rule),
         }
         Ok(())
@@ -352,6 +376,10 @@ impl User {
         }
         for hash in self.password_hashes() {
             out.extend_from_slice(format!("#{hash} ").as_bytes());
+        }
+        for rule in self.amqp.rules() {
+            out.extend_from_slice(rule.as_bytes());
+            out.push(b' ');
         }
         self.root.describe(&mut out);
         for selector in &self.more {

@@ -68,13 +68,14 @@ impl Account {
         })
     }
 
-    /// Its permissions, without its passwords. Empty if it may do everything.
+    /// Its permissions for commands, without its passwords. Empty if it may do everything.
     pub fn encode_rules(&self) -> Vec<u8> {
         if !self.is_limited() {
             return Vec::new();
         }
         let mut user = User::clone(&self.user());
         user.set_password(b"");
+        user.clear_amqp();
         user.encode()
     }
 

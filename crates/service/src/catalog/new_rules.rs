@@ -1,11 +1,13 @@
 //! Finds the ACL rules that would lock a user out of a member with an earlier release.
 //!
 //! Releases before 0.4 disable a user whose row names a command that they lack. Later ones keep such a rule without effect.
+//! The same releases disable a user that has RabbitMQ's tags or permissions.
 //!
 //! Deliberately not here: how the members are asked (`cluster::member::features`).
 
 use crate::Server;
 use clients::workers::run_aside;
+use engine::acl::AMQP_RULE_PREFIX;
 use engine::acl::catalog::{Changes, Rows, USER};
 use engine::table;
 use node::manifest::Features;
@@ -61,6 +63,11 @@ fn command_rules(value: &[u8]) -> impl Iterator<Item = &[u8]> {
     words.map(|word| word.strip_suffix(b")").unwrap_or(word))
 }
 
+/// The first rule with RabbitMQ's tags or permissions in the row of a user.
+fn amqp_rule(value: &[u8]) -> Option<&[u8]> {
+    value.split(u8::is_ascii_whitespace).find(|word| word.starts_with(AMQP_RULE_PREFIX))
+}
+
 /// The first release that can read a rule about the command `name`, and a feature that no earlier one has.
 fn first_reader(name: &[u8]) -> Option<(&'static str, Features)> {
     // Every release accepts a name with a dot, as that of a module's command.
@@ -84,6 +91,11 @@ impl Server {
         for (row, value) in changes {
             let (Some(user), Some(value)) = (row.strip_prefix(USER), value) else { continue };
             let before = rows.get(row).map_or(&[][..], Vec::as_slice);
+            if let Some(rule) = amqp_rule(value).filter(|_| !self.has_amqp_permissions() && amqp_rule(before).is_none())
+            {
+                let feature = Features::AMQP_PERMISSIONS;
+                found.push(NewRule { user: user.to_vec(), rule: rule.to_vec(), release: "0.4", feature });
+            }
             for rule in command_rules(value) {
                 let name = &rule[1..];
                 let parent = name.split(|byte| *byte == b'|').next().unwrap_or(name);

@@ -1,10 +1,11 @@
 //! The management API's listings of connections and channels.
 //!
-//! Invariant: a user sees only its own connections, unless it may run CLIENT LIST.
+//! Invariant: a user sees only its own connections, unless it may run CLIENT LIST or has the tag `monitoring`.
 
 use super::health::own_node;
-use super::{Context, object};
+use super::{Context, object, tags};
 use api_amqp::broker::{ChannelInfo, ConnectionInfo};
+use engine::acl::Tag;
 use serde_json::{Value as Json, json};
 use service::executor::may;
 use std::sync::Arc;
@@ -25,8 +26,8 @@ pub fn read(ctx: &mut Context<'_>, segments: &[&str]) -> Option<Json> {
 
 /// The connections that the user may see, each with its client ID.
 fn visible(ctx: &mut Context<'_>) -> Vec<(u64, ConnectionInfo)> {
+    let sees_all = tags::has(ctx, Tag::Monitoring) || may(ctx.executor.session(), &[b"CLIENT", b"LIST"]);
     let session = ctx.executor.session();
-    let sees_all = may(session, &[b"CLIENT", b"LIST"]);
     let all = ctx.broker.connections.lock();
     let visible = all.iter().filter(|(_, info)| sees_all || Arc::ptr_eq(&info.account, &session.user));
     visible.map(|(id, info)| (*id, info.clone())).collect()

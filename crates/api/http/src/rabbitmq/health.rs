@@ -13,8 +13,9 @@
 //!
 //! Invariant: the node that a client connects to answers these checks itself, also without a leader.
 
-use super::{Answer, Context};
+use super::{Answer, Context, tags};
 use config::{Port, SettingId};
+use engine::acl::Tag;
 use engine::cluster::{ClusterView, MemberState, MemberView};
 use engine::shards::ShardView;
 use env::process;
@@ -48,9 +49,9 @@ fn is_down(member: &MemberView) -> bool {
     matches!(member.state, MemberState::Suspect | MemberState::Dead)
 }
 
-/// All nodes with their alarms. A user that may run INFO also gets the figures of the node that answers.
+/// All nodes with their alarms. A user that may run INFO, or has the tag `monitoring`, also gets the figures of the node that answers.
 pub fn nodes(ctx: &mut Context<'_>) -> Vec<Json> {
-    let has_figures = may(ctx.executor.session(), &[b"INFO"]);
+    let has_figures = may(ctx.executor.session(), &[b"INFO"]) || tags::has(ctx, Tag::Monitoring);
     let server = ctx.executor.server();
     let members: Vec<(Option<u64>, bool)> = match server.host().cluster() {
         Some(view) => view.members.iter().map(|member| (Some(member.id), !is_down(member))).collect(),

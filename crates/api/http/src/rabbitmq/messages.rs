@@ -11,7 +11,6 @@ use super::write::{Body, wrong_type};
 use super::{object, text};
 use crate::rabbitmq::Context;
 use crate::request::Method;
-use api_amqp::access::Access;
 use api_amqp::broker::Vhost;
 use api_amqp::management::{self, Outgoing, Received, Settlement};
 use api_amqp::refusal::{MethodError, Refusal};
@@ -48,8 +47,7 @@ pub async fn publish(ctx: &mut Context<'_>, vhost: &Arc<Vhost>, exchange: &str) 
         properties: read_properties(&body.json["properties"], &headers)?,
         body: &payload,
     };
-    let server = Arc::clone(ctx.executor.server());
-    let access = Access::new(&server, ctx.executor.session(), vhost);
+    let access = ctx.access(vhost);
     Ok(json!({"routed": management::publish(ctx.broker, &access, ctx.executor, ctx.login, &message).await?}))
 }
 
@@ -68,8 +66,7 @@ async fn get(ctx: &mut Context<'_>, vhost: &Arc<Vhost>, queue: &str) -> Result<J
         _ => return Err(wrong_type("encoding", "auto or base64").into()),
     };
     let payload_bytes_max = number(&body.json, "truncate")?.unwrap_or(usize::MAX);
-    let server = Arc::clone(ctx.executor.server());
-    let access = Access::new(&server, ctx.executor.session(), vhost);
+    let access = ctx.access(vhost);
     let messages = management::get(ctx.broker, &access, ctx.executor, &queue.as_bytes().into(), (count, how)).await?;
     Ok(messages.iter().map(|message| describe(message, prefers_text, payload_bytes_max)).collect())
 }

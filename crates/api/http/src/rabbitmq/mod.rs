@@ -8,10 +8,11 @@
 //! | `policies[/vhost[/name]]` | policies, which apply to queues and exchanges by name |
 //! | `connections[/name]`, `channels[/name]`, `consumers[/vhost]` | clients (`clients.rs`) |
 //! | `users[/name]`, `permissions[/vhost/user]` | users (`users.rs`) |
+//! | `topic-permissions[/vhost/user]` | topic permissions (`topics.rs`) |
 //! | `definitions[/vhost]` | an export (`definitions/`) |
 //! | `nodes[/name]`, `health/checks/*`, `aliveness-test/vhost` | alarms and health checks (`health.rs`) |
 //!
-//! Listings and totals include only what the user may see (`api_amqp::access`). `listing.rs` filters and paginates them.
+//! Listings and totals include only what the user may see (`api_amqp::access`, `tags.rs`). `listing.rs` filters and paginates them.
 //! `shards.rs` asks the shards of detached databases. `native.rs` offers some of this in `/v1`. `startup.rs` imports
 //! the file of `amqp-definitions`.
 //!
@@ -29,6 +30,8 @@ pub mod native;
 mod rates;
 mod shards;
 mod startup;
+mod tags;
+mod topics;
 mod users;
 mod vhosts;
 mod write;
@@ -46,14 +49,15 @@ use crate::context::{Admission, RequestContext};
 use crate::problem::status_of;
 use crate::request::{Method, Request};
 use api_amqp::Broker;
-use api_amqp::access::{Access, Permission, resource_of};
+use api_amqp::access::{Access, Api, Permission, resource_of};
 use api_amqp::broker::Vhost;
 use api_amqp::login::{authenticate, is_barred};
 use api_amqp::refusal::{MethodError, Refusal};
-use api_amqp::topology::{Binding, Consumer, Exchange, ExchangeKind, Name, Queue, Target};
+use api_amqp::topology::{Binding, Consumer, Exchange, ExchangeKind, Name, Target};
+use engine::acl::Tag;
 use percent_encoding::{percent_decode_str, utf8_percent_encode};
 use serde_json::{Map, Value as Json, json};
-use service::executor::{BoxFuture, CallError, Executor, OrEnded};
+use service::executor::{BoxFuture, CallError, Executor, OrEnded, root};
 use std::sync::Arc;
 use wire::amqp::{FieldValue, Table};
 use wire::http::ESCAPED;
@@ -63,7 +67,7 @@ use wire::value::Value;
 /// Largest body of a request.
 const BODY_BYTES_MAX: usize = 1 << 20;
 /// The resources of RabbitMQ that Larder does not have. Their listings are empty, and none can be created.
-const ABSENT: [&str; 4] = ["global-parameters", "operator-policies", "parameters", "topic-permissions"];
+const ABSENT: [&str; 3] = ["global-parameters", "operator-policies", "parameters"];
 /// The feature flags of RabbitMQ 3.10 that clients check, with what they stand for here.
 const FEATURE_FLAGS: [(&str, &str); 5] = [
     ("implicit_default_bindings", "Every queue is bound to the default exchange"),
@@ -82,6 +86,18 @@ pub(crate) struct Context<'v> {
     body: &'v [u8],
     /// The name with which the user logged in.
     login: &'v str,
+}
+
+impl Context<'_> {
+    fn api(&self) -> Api {
+        if self.request.path.starts_with("/api/") { Api::Management } else { Api::Other }
+    }
+
+    /// The permissions of the request's user in a virtual host.
+    fn access(&mut self, vhost: &Arc<Vhost>) -> Access {
+        let (server, api) = (Arc::clone(self.executor.server()), self.api());
+        Access::new(&server, self.executor.session(), vhost, api)
+    }
 }
 
 /// A response. A body that is null is not sent.
@@ -127,8 +143,7 @@ pub async fn admit(ctx: &mut RequestContext<'_>) -> Result<Admission<()>, CallEr
         return Ok(Admission::No);
     }
     ctx.executor.session().protocol = Protocol::Resp3;
-    let is_import =
-        ctx.request.path.starts_with("/api/definitions") && Access::is_administrator(ctx.executor.session());
+    let is_import = ctx.request.path.starts_with("/api/definitions") && tags::is_administrator(ctx.executor);
     let body_bytes_max = if is_import { definitions::BODY_BYTES_MAX } else { BODY_BYTES_MAX };
     Ok(Admission::Yes { endpoint: (), body_bytes_max, may_wait: false })
 }
@@ -160,6 +175,16 @@ fn only_reads(request: &Request<'_>) -> bool {
 pub async fn handle(http: &mut RequestContext<'_>) -> Result<(), CallError> {
     let (request, broker, segments) = (http.request, http.broker, segments_of(http.request));
     let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
+    let is_strict = tags::are_binding(http.executor);
+    if is_strict
+        && let Some(reason) = tags::refusal(
+            &mut Context { request, executor: &mut *http.executor, broker, body: &[], login: "" },
+            &segments,
+        )
+    {
+        respond(http, Answer::error(401, "not_authorised", reason));
+        return Ok(());
+    }
     if let ["health", "checks", check @ ..] = &segments[..] {
         let answer =
             if only_reads(request) { health::check(http.executor.server(), check) } else { answer_of(Ok(None))? };
@@ -188,6 +213,9 @@ pub async fn handle(http: &mut RequestContext<'_>) -> Result<(), CallError> {
             Err(refusal) => Answer::error(400, "bad_request", &refusal.text),
         };
     }
+    if is_strict && answer.status == 403 {
+        answer.status = 401;
+    }
     respond(http, answer);
     Ok(())
 }
@@ -205,6 +233,9 @@ async fn answer(ctx: &mut Context<'_>, segments: &[&str]) -> Result<Answer, Call
 fn answer_here<'f>(ctx: &'f mut Context<'_>, segments: &'f [&str]) -> BoxFuture<'f, Result<Answer, CallError>> {
     Box::pin(async move {
         match segments {
+            ["topic-permissions", ..] | ["users" | "vhosts", _, "topic-permissions", ..] => {
+                answer_of(Box::pin(topics::handle(ctx, segments)).await)
+            }
             ["users" | "permissions", ..] | ["vhosts", _, "permissions"] => {
                 answer_of(Box::pin(users::handle(ctx, segments)).await)
             }
@@ -222,8 +253,7 @@ async fn read(ctx: &mut Context<'_>, segments: &[&str]) -> Result<Answer, CallEr
         ["overview"] => Some(overview(ctx, &vhosts).await?),
         ["whoami"] => {
             let session = ctx.executor.session();
-            let tag = if Access::is_administrator(session) { "administrator" } else { "management" };
-            Some(json!({"name": text(session.user.name()), "tags": [tag]}))
+            Some(json!({"name": text(session.user.name()), "tags": definitions::tags_of_user(session)}))
         }
         ["nodes"] => Some(Json::Array(health::nodes(ctx))),
         ["nodes", name] => health::nodes(ctx).into_iter().find(|one| one["name"] == name),
@@ -285,13 +315,18 @@ async fn read(ctx: &mut Context<'_>, segments: &[&str]) -> Result<Answer, CallEr
 
 /// The user's permissions in each virtual host that a request is about and that the user may use.
 fn visible_vhosts(ctx: &mut Context<'_>, segments: &[&str]) -> Vec<Access> {
-    let server = Arc::clone(ctx.executor.server());
     let vhosts: Vec<Arc<Vhost>> = match segments.get(1) {
         Some(name) => ctx.broker.vhost(name.as_bytes()).into_iter().collect(),
         None => ctx.broker.vhosts().into_iter().filter(|vhost| vhosts::is_listed(vhost)).collect(),
     };
-    let session = ctx.executor.session();
-    vhosts.iter().map(|vhost| Access::new(&server, session, vhost)).filter(Access::allows_vhost).collect()
+    // As in RabbitMQ, `monitoring` shows the totals and the clients of every virtual host, but not its queues.
+    let is_monitored = matches!(segments, ["overview" | "vhosts"] | ["consumers", ..]);
+    if segments[0] != "aliveness-test"
+        && tags::has(ctx, if is_monitored { Tag::Monitoring } else { Tag::Administrator })
+    {
+        return vhosts.iter().map(|vhost| definitions::access_of(ctx, root(), vhost)).collect();
+    }
+    vhosts.iter().map(|vhost| ctx.access(vhost)).filter(Access::allows_vhost).collect()
 }
 
 /// Handles a request that changes something.
@@ -427,21 +462,21 @@ async fn vhosts_with_counts(ctx: &mut Context<'_>, vhosts: &[Access]) -> Result<
 /// The queues of a virtual host, or one of them, that the user may see.
 async fn queues(ctx: &mut Context<'_>, access: &Access, only: Option<&str>) -> Result<Vec<Json>, CallError> {
     let vhost = access.vhost();
-    let mut declared: Vec<(Name, Queue, Option<(String, Json)>)> = {
+    let mut declared: Vec<_> = {
         let topology = vhost.topology.lock();
         let wanted = topology.queues.iter().filter(|(name, _)| only.is_none_or(|only| only.as_bytes() == &name[..]));
-        let wanted = wanted.filter(|(name, _)| access.allows_command(&[b"QSTAT", &vhost.key(name)]));
+        let wanted = wanted.filter(|(name, _)| access.allows_statistics(name));
         let rule = |queue: &Name, is_quorum| {
             topology.policies.of_queue(queue, is_quorum).map(|(name, rule)| (text(name), object(&rule.definition)))
         };
         wanted.map(|(name, queue)| (Arc::clone(name), queue.clone(), rule(name, queue.policy.is_quorum))).collect()
     };
     declared.sort_by(|(one, ..), (other, ..)| one.cmp(other));
-    ctx.executor.session().db = vhost.db;
+    let mut executor = ctx.broker.executor(vhost);
     let (mut all, node) = (Vec::with_capacity(declared.len()), own_node(ctx.executor.server()));
     for (name, queue, rule) in declared {
-        // The user may not read it, or the key is no longer a queue.
-        let Ok(statistics) = ctx.executor.query(&[b"QSTAT", &vhost.key(&name)]).await.or_ended()? else { continue };
+        // The key is no longer a queue.
+        let Ok(statistics) = executor.query(&[b"QSTAT", &vhost.key(&name)]).await.or_ended()? else { continue };
         let number = |name: &str| statistics.field(name).map_or(0, Value::integer);
         let (ready, leased) = (number("len"), number("leased"));
         let is_paused = statistics.field("pause").and_then(Value::as_bytes).is_some_and(|pause| pause != b"none");
@@ -469,6 +504,7 @@ async fn queues(ctx: &mut Context<'_>, access: &Access, only: Option<&str>) -> R
         }
         all.push(described);
     }
+    ctx.executor.depend_on(executor.commit_token());
     Ok(all)
 }
 

@@ -2,7 +2,7 @@
 //!
 //! The leader of shard 0 receives each request, and passes one about a detached database to that shard (`shards.rs`).
 //!
-//! Invariant: listings show what the management API shows to the same user, and nothing else.
+//! Invariant: listings show what the management API shows by the user's ACL rules, and nothing else.
 
 use super::clients::connections;
 use super::listing::parameter;
@@ -18,7 +18,6 @@ use base::{DbId, base64};
 use serde_json::{Value as Json, json};
 use service::executor::CallError;
 use std::collections::HashMap;
-use std::sync::Arc;
 
 /// The lists that describe a virtual host.
 const LISTS: [&str; 4] = ["queues", "exchanges", "bindings", "consumers"];
@@ -66,11 +65,9 @@ pub(super) async fn answer_here(ctx: &mut Context<'_>) -> Result<Answer, CallErr
 async fn publish(ctx: &mut Context<'_>, db: DbId) -> Result<Changed, MethodError> {
     let name = parameter(ctx.request, "vhost")?.unwrap_or_else(|| db.0.to_string());
     let exchange = parameter(ctx.request, "exchange")?.unwrap_or_default();
-    let server = Arc::clone(ctx.executor.server());
     let vhost = ctx.broker.vhost(name.as_bytes()).filter(|vhost| vhost.db == db);
     // A user does not learn the names of other users' virtual hosts.
-    let vhost =
-        vhost.filter(|vhost| !vhost.is_named() || Access::new(&server, ctx.executor.session(), vhost).allows_vhost());
+    let vhost = vhost.filter(|vhost| !vhost.is_named() || ctx.access(vhost).allows_vhost());
     let missing = |reason: &str| Changed::Responded(Answer::error(404, "not_found", reason));
     let Some(vhost) = vhost else { return Ok(missing("this database has no such virtual host")) };
     match messages::publish(ctx, &vhost, &exchange).await {
@@ -88,9 +85,8 @@ fn topology(ctx: &mut Context<'_>, db: DbId) -> Result<Json, Refusal> {
     }
     let clients = if wanted.contains(&"consumers") { connections(ctx) } else { Vec::new() };
     let clients: HashMap<String, &Json> = clients.iter().map(|client| (client["pid"].to_string(), client)).collect();
-    let (server, vhosts) = (Arc::clone(ctx.executor.server()), ctx.broker.vhosts());
-    let session = ctx.executor.session();
-    let accesses = vhosts.iter().filter(|vhost| vhost.db == db).map(|vhost| Access::new(&server, session, vhost));
+    let vhosts = ctx.broker.vhosts();
+    let accesses = vhosts.iter().filter(|vhost| vhost.db == db).map(|vhost| ctx.access(vhost));
     let describe = |access: Access| {
         let mut host = json!({"name": access.vhost().name, "prefix": text(&access.vhost().prefix)});
         for name in LISTS.into_iter().filter(|name| wanted.contains(name)) {
@@ -112,7 +108,7 @@ fn queues(access: &Access) -> Vec<Json> {
     let (vhost, topology) = (access.vhost(), access.vhost().topology.lock());
     let describe = |(name, queue): (&Name, &Queue)| {
         let key = vhost.key(name);
-        access.allows_command(&[b"QSTAT", &key]).then(|| {
+        access.allows_statistics(name).then(|| {
             json!({
                 "name": text(name),
                 "key": str::from_utf8(&key).map_or_else(|_| json!({"base64": base64::encode(&key)}), Json::from),

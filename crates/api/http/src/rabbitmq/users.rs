@@ -2,8 +2,8 @@
 //!
 //! | request under `/api/` | |
 //! |---|---|
-//! | GET `users[/name]`, `users/without-permissions` | every ACL user |
-//! | GET `permissions[/vhost/user]`, `users/name/permissions`, `vhosts/name/permissions` | what their rules allow over AMQP |
+//! | GET `users[/name]`, `users/without-permissions` | every ACL user that the administrator may see (`tags.rs`) |
+//! | GET `permissions[/vhost/user]`, `users/name/permissions`, `vhosts/name/permissions` | their permissions, or what their rules allow over AMQP |
 //! | PUT, DELETE `users/name`, `permissions/vhost/user`; POST `users/bulk-delete` | changes |
 //!
 //! The rules of the definitions import apply (`definitions/rules.rs`). If a user gets less than the request asks for, the
@@ -15,13 +15,13 @@ use super::definitions::users::{CHANGING, begin, commit, scope_of, store};
 use super::definitions::{describe_user, log_skipped, permission_of};
 use super::shards::{self, Place};
 use super::write::{Body, Changed, wrong_type};
-use super::{Answer, Context, only_reads, text, vhosts};
+use super::{Answer, Context, only_reads, tags, text, vhosts};
 use crate::request::Method;
-use api_amqp::pattern::Pattern;
+use api_amqp::grants;
 use api_amqp::refusal::{MethodError, Refusal};
 use api_amqp::vhosts::Vhost;
 use base::DbId;
-use engine::acl::Account;
+use engine::acl::{Account, User};
 use serde_json::{Value as Json, json};
 use service::executor::CallError;
 use std::sync::Arc;
@@ -55,18 +55,29 @@ pub async fn handle(ctx: &mut Context<'_>, segments: &[&str]) -> Result<Option<C
     }))
 }
 
-/// All accounts, sorted by name.
-pub fn accounts(ctx: &Context<'_>) -> Vec<Arc<Account>> {
+/// The accounts that an administrator may see, sorted by name.
+pub fn accounts(ctx: &mut Context<'_>) -> Vec<Arc<Account>> {
     let users = ctx.executor.server().host().users();
-    users.all().iter().filter_map(|(name, _)| users.find(name)).collect()
+    let mut all: Vec<Arc<Account>> = users.all().iter().filter_map(|(name, _)| users.find(name)).collect();
+    all.retain(|account| tags::may_see(ctx, account));
+    all
 }
 
-fn find_account(ctx: &Context<'_>, name: &str) -> Option<Arc<Account>> {
-    ctx.executor.server().host().users().find(name.as_bytes())
+/// An account, if an administrator may see it.
+pub fn find_account(ctx: &mut Context<'_>, name: &str) -> Option<Arc<Account>> {
+    let account = ctx.executor.server().host().users().find(name.as_bytes());
+    account.filter(|account| tags::may_see(ctx, account))
+}
+
+/// The regular expression in the field `kind` of a permission. Refuses an invalid one.
+pub fn regex_of(permission: &Json, kind: &str) -> Result<String, Refusal> {
+    let regex = permission[kind].as_str().ok_or_else(|| wrong_type(kind, "a string"))?;
+    grants::validate(regex).map_err(|Refusal { code, text }| Refusal { code, text: format!("{text} (in {kind})") })?;
+    Ok(regex.to_owned())
 }
 
 /// Finds a virtual host in any shard.
-async fn find_vhost(ctx: &mut Context<'_>, name: &str) -> Result<Option<Arc<Vhost>>, Answer> {
+pub async fn find_vhost(ctx: &mut Context<'_>, name: &str) -> Result<Option<Arc<Vhost>>, Answer> {
     let is_sharded = ctx.broker.databases() != u16::MAX;
     Ok(match if is_sharded { shards::place_of(ctx.broker, name, None).await? } else { Place::Here } {
         Place::Here => ctx.broker.vhost(name.as_bytes()),
@@ -79,11 +90,11 @@ fn read(ctx: &mut Context<'_>, segments: &[&str]) -> Option<Json> {
     let (accounts, hosts): (Vec<Arc<Account>>, Vec<Arc<Vhost>>) = match *segments {
         ["users"] => return Some(accounts(ctx).iter().map(|account| describe(ctx, account)).collect()),
         ["users", "without-permissions"] => {
-            let without = accounts(ctx).into_iter().filter(|account| !account.user().has_key_patterns());
+            let has_none = |user: &User| !user.has_key_patterns() && user.amqp().permissions.is_empty();
+            let without = accounts(ctx).into_iter().filter(|account| has_none(&account.user()));
             return Some(without.map(|account| describe(ctx, &account)).collect());
         }
         ["users", name] => return find_account(ctx, name).map(|account| describe(ctx, &account)),
-        ["users", name, "topic-permissions"] => return find_account(ctx, name).map(|_| json!([])),
         ["users", name, "permissions"] => (vec![find_account(ctx, name)?], ctx.broker.vhosts()),
         ["vhosts", name, "permissions"] => (accounts(ctx), vec![ctx.broker.vhost(name.as_bytes())?]),
         ["permissions"] => (accounts(ctx), ctx.broker.vhosts()),
@@ -98,10 +109,11 @@ fn read(ctx: &mut Context<'_>, segments: &[&str]) -> Option<Json> {
     Some(pairs.into_iter().filter_map(|(account, vhost)| permission_of(ctx, account, vhost)).collect())
 }
 
-/// An account as listings show it. An export lacks the tag `policymaker`, because it allows more in RabbitMQ.
+/// An account as listings show it. Without stored tags, an export lacks `policymaker`, because it allows more in RabbitMQ.
 fn describe(ctx: &mut Context<'_>, account: &Arc<Account>) -> Json {
     let mut described = describe_user(ctx, account);
-    if begin(ctx, &text(account.name())).is_ok_and(|change| change.is_policymaker) {
+    let has_tags = account.user().amqp().tags.is_some();
+    if !has_tags && begin(ctx, &text(account.name())).is_ok_and(|change| change.is_policymaker) {
         described["tags"] = json!(["policymaker"]);
     }
     described["limits"] = json!({});
@@ -109,12 +121,12 @@ fn describe(ctx: &mut Context<'_>, account: &Arc<Account>) -> Json {
 }
 
 /// Begins a change of a user. Refuses one that must not be changed.
-fn begin_or_refuse(ctx: &Context<'_>, name: &str) -> Result<Change, Refusal> {
+pub fn begin_or_refuse(ctx: &Context<'_>, name: &str) -> Result<Change, Refusal> {
     begin(ctx, name).map_err(|reason| Refusal::precondition_failed(format_args!("user '{name}': {reason}")))
 }
 
 /// Makes and stores a change. `is_new` says whether it creates the resource of the request.
-async fn finish(
+pub async fn finish(
     ctx: &mut Context<'_>,
     name: &str,
     change: &Change,
@@ -173,7 +185,7 @@ async fn delete_users(ctx: &mut Context<'_>, names: &[&str]) -> Result<Changed, 
         args.push(name.as_bytes());
     }
     if !names.is_empty() {
-        ctx.executor.call(&args).await?;
+        tags::administer(ctx, &args).await?;
         store(ctx);
     }
     Ok(Changed::Done)
@@ -201,9 +213,7 @@ async fn handle_permission(
     if method == Method::Put {
         let (body, mut permission) = (Body::read(ctx.body)?, json!({"user": name, "vhost": vhost.name}));
         for kind in ["configure", "write", "read"] {
-            let regex = body.text(kind)?.ok_or_else(|| wrong_type(kind, "given"))?;
-            Pattern::new(regex, false)?;
-            permission[kind] = regex.into();
+            permission[kind] = regex_of(&body.json, kind)?.into();
         }
         change.set_permission(&scope, &permission, &[], &mut report);
     } else if !existed {
@@ -219,7 +229,7 @@ pub async fn forget_vhost(ctx: &mut Context<'_>, vhost: &str) -> Result<(), Call
     for account in accounts(ctx) {
         let name = text(account.name());
         if let Ok(mut change) = begin(ctx, &name)
-            && change.remove_permission(&scope)
+            && (change.remove_permission(&scope) | change.remove_topics(&scope, None))
         {
             commit(ctx, &name, &change).await?;
             has_changed = true;

@@ -2,10 +2,10 @@
 //! `/api/definitions[/vhost]`.
 
 use super::definitions::{self, file::tags_of};
+use super::tags;
 use super::write::{Body, Changed, wrong_type};
 use crate::rabbitmq::Context;
 use crate::request::Method;
-use api_amqp::access::Access;
 use api_amqp::changes;
 use api_amqp::refusal::{MethodError, Refusal};
 use api_amqp::vhosts::{Metadata, Vhost};
@@ -58,7 +58,7 @@ pub async fn set_default_queue_type(ctx: &mut Context<'_>, vhost: &Vhost, json: 
 
 /// Refuses a user that is not an administrator.
 pub fn check_administrator(ctx: &mut Context<'_>) -> Result<(), Refusal> {
-    if Access::is_administrator(ctx.executor.session()) {
+    if tags::is_administrator(ctx.executor) {
         return Ok(());
     }
     Err(Refusal::access_refused("Not administrator user"))

@@ -10,7 +10,7 @@
 //! The same validation and permissions apply as for AMQP clients.
 
 use super::listing::flag;
-use super::{Answer, properties_key, text};
+use super::{Answer, properties_key, tags, text};
 use crate::rabbitmq::Context;
 use crate::request::{Method, Request};
 use api_amqp::access::{Access, Permission, Resource};
@@ -24,6 +24,7 @@ use api_amqp::validation::{
     Declaration, add_exchange, add_queue, check_declare, compare_exchange, compare_queue, refuse_reserved, set_policy,
     validate_binding,
 };
+use engine::acl::Tag;
 use engine::host::Clients;
 use engine::job_properties::table_field;
 use serde_json::Value as Json;
@@ -58,8 +59,8 @@ pub async fn change(
         Err(MethodError::Refused(Refusal { code: 404, .. })) => return Ok(Some(Changed::Missing)),
         answered => return Ok(answered?.map(Changed::Answered)),
     }
-    let (server, method) = (Arc::clone(ctx.executor.server()), ctx.request.method);
-    let access = Access::new(&server, ctx.executor.session(), vhost);
+    let method = ctx.request.method;
+    let access = ctx.access(vhost);
     let body = Body::read(ctx.body)?;
     if let (Method::Delete, ["queues", _, name]) = (method, segments)
         && Conditions::read(ctx.request)?.if_unused
@@ -74,7 +75,7 @@ pub async fn change(
             delete_queue(&access, &mut changes, &name_of(name), conditions).await?
         }
         (Method::Delete, ["queues", _, name, "contents"]) => {
-            access.check(Permission::Delete, Resource::Queue, name.as_bytes())?;
+            access.check(Permission::Purge, Resource::Queue, name.as_bytes())?;
             if consumer_count(vhost, name.as_bytes())?.is_none() {
                 return Ok(Some(Changed::Missing));
             }
@@ -105,26 +106,27 @@ pub async fn change(
         }
         (Method::Delete, ["bindings", _, "e", source, kind @ ("q" | "e"), target, key]) => {
             let target = target_of(kind, target);
-            access.check_unbind(source.as_bytes(), &target)?;
             let binding = {
                 let topology = vhost.topology.lock();
                 let bindings =
                     topology.exchanges.get(source.as_bytes()).into_iter().flat_map(|one| one.bindings.iter());
                 bindings.into_iter().find(|one| one.target == target && properties_key(one) == *key).cloned()
             };
+            let missing = Binding { key: name_of(key), target, arguments: [].into() };
+            access.check_unbind(source.as_bytes(), binding.as_ref().unwrap_or(&missing))?;
             let Some(binding) = binding else { return Ok(Some(Changed::Missing)) };
             changes.unbind(&name_of(source), binding).await?;
             Changed::Done
         }
         (Method::Put, ["policies", _, name]) => {
             // First, so that only permitted users can make the server compile a pattern.
-            access.check_all_keys("policies")?;
+            access.check_policies()?;
             let budget = &mut MatchBudget::default();
             let was_there = set_policy(&access, &mut changes, &name_of(name), rule_of(&body)?, budget).await?;
             if was_there { Changed::Done } else { Changed::Created }
         }
         (Method::Delete, ["policies", _, name]) => {
-            access.check_all_keys("policies")?;
+            access.check_policies()?;
             if changes.set_policy(&name_of(name), None).await? { Changed::Done } else { Changed::Missing }
         }
         _ => return Ok(None),
@@ -135,16 +137,18 @@ pub async fn change(
 
 /// Closes a connection. Returns false if it is not there.
 pub fn close_connection(ctx: &mut Context<'_>, name: &str) -> Result<bool, Refusal> {
-    if !service::executor::may(ctx.executor.session(), &[b"CLIENT", b"KILL", b"ID", b"0"]) {
+    let closes_all = tags::has(ctx, Tag::Administrator)
+        || service::executor::may(ctx.executor.session(), &[b"CLIENT", b"KILL", b"ID", b"0"]);
+    let found = {
+        let connections = ctx.broker.connections.lock();
+        connections.iter().find(|(_, shown)| shown.address == name).map(|(id, shown)| (*id, Arc::clone(&shown.account)))
+    };
+    // Without this connection, another shard may have it.
+    let is_own = found.as_ref().is_none_or(|(_, account)| Arc::ptr_eq(account, &ctx.executor.session().user));
+    if !(closes_all || (is_own && tags::has(ctx, Tag::Management))) {
         return Err(Refusal::access_refused("the user may not close connections"));
     }
-    let server = Arc::clone(ctx.executor.server());
-    let connections = ctx.broker.connections.lock();
-    let Some(id) = connections.iter().find(|(_, shown)| shown.address == name).map(|(id, _)| *id) else {
-        return Ok(false);
-    };
-    drop(connections);
-    Ok(server.clients.kill(id))
+    Ok(found.is_some_and(|(id, _)| ctx.executor.server().clients.kill(id)))
 }
 
 /// A name from a path or a body.

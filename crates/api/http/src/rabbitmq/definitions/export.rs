@@ -8,7 +8,8 @@ use crate::rabbitmq::{bindings, exchanges, object, policies, text, vhosts};
 use api_amqp::access::{Access, Permission};
 use api_amqp::vhosts::Vhost;
 use base::{base64, hex};
-use engine::acl::{Account, User};
+use engine::Session;
+use engine::acl::{Account, TopicGrant, User, VhostGrant};
 use serde_json::{Value as Json, json};
 use service::executor::root;
 use std::sync::Arc;
@@ -38,7 +39,13 @@ pub fn export(ctx: &mut Context<'_>, only: Option<&str>) -> Option<Json> {
     if only.is_none() {
         file["vhosts"] = hosts.iter().map(|vhost| vhosts::describe(vhost)).collect();
         (file["users"], file["permissions"]) = users(ctx, &hosts);
-        (file["topic_permissions"], file["global_parameters"]) = (json!([]), json!([]));
+        let mut topics: Vec<Json> = accounts(ctx).iter().flat_map(|account| topic_permissions_of(account)).collect();
+        let is_unlisted = |item: &Json| {
+            let vhost = item["vhost"].as_str().and_then(|name| ctx.broker.vhost(name.as_bytes()));
+            vhost.is_some_and(|vhost| !vhosts::is_listed(&vhost))
+        };
+        topics.retain(|item| !is_unlisted(item));
+        (file["topic_permissions"], file["global_parameters"]) = (Json::Array(topics), json!([]));
     }
     Some(file)
 }
@@ -94,8 +101,28 @@ pub fn describe_user(ctx: &mut Context<'_>, account: &Arc<Account>) -> Json {
         "name": text(account.name()),
         "password_hash": password_hash(&account.user()).unwrap_or_default(),
         "hashing_algorithm": "rabbit_password_hashing_sha256",
-        "tags": [if Access::is_administrator(&session) { "administrator" } else { "management" }],
+        "tags": tags_of_user(&session),
     })
+}
+
+/// The stored tags of a session's user, or else the one that its rules amount to.
+pub fn tags_of_user(session: &Session) -> Json {
+    match &session.user.user().amqp().tags {
+        _ if Access::is_administrator(session) => json!(["administrator"]),
+        Some(tags) => json!(tags),
+        None => json!(["management"]),
+    }
+}
+
+/// The topic permissions of an account, as items of `topic_permissions`.
+pub fn topic_permissions_of(account: &Account) -> Vec<Json> {
+    let (user, name, mut all) = (account.user(), text(account.name()), Vec::new());
+    for (vhost, topics) in &user.amqp().topics {
+        for (exchange, TopicGrant { write, read }) in topics {
+            all.push(json!({"user": name, "vhost": vhost, "exchange": exchange, "write": write, "read": read}));
+        }
+    }
+    all
 }
 
 /// A password in RabbitMQ's format, which needs a salt. Without one, the user cannot log in there.
@@ -106,6 +133,10 @@ fn password_hash(user: &User) -> Option<String> {
 
 /// What an account may do in a virtual host, as an item of `permissions`. `None` if that is nothing.
 pub fn permission_of(ctx: &mut Context<'_>, account: &Arc<Account>, vhost: &Arc<Vhost>) -> Option<Json> {
+    if let Some(VhostGrant { configure, write, read }) = account.user().amqp().permissions.get(&vhost.name) {
+        let user = text(account.name());
+        return Some(json!({"user": user, "vhost": vhost.name, "configure": configure, "write": write, "read": read}));
+    }
     let access = Some(access_of(ctx, account, vhost)).filter(Access::allows_vhost)?;
     let globs = |permission| access.patterns(permission).iter().filter_map(|one| Glob::parse(one)).collect::<Vec<_>>();
     let (write, read) = (globs(Permission::Write), globs(Permission::Consume));

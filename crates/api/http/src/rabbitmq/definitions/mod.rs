@@ -20,11 +20,11 @@ mod policies;
 pub mod rules;
 pub mod users;
 
-pub use self::export::{describe_user, export, permission_of};
+pub use self::export::{describe_user, export, permission_of, tags_of_user, topic_permissions_of};
 pub use self::import::{import, log_skipped};
 
 use crate::rabbitmq::Context;
-use api_amqp::access::Access;
+use api_amqp::access::{Access, Api};
 use api_amqp::vhosts::Vhost;
 use engine::acl::Account;
 use std::sync::Arc;
@@ -32,9 +32,9 @@ use std::sync::Arc;
 /// Largest file that can be imported.
 pub const BODY_BYTES_MAX: usize = 64 << 20;
 
-/// The permissions of an account in a virtual host.
-fn access_of(ctx: &mut Context<'_>, account: &Arc<Account>, vhost: &Arc<Vhost>) -> Access {
+/// What the ACL rules of an account allow in a virtual host.
+pub fn access_of(ctx: &mut Context<'_>, account: &Arc<Account>, vhost: &Arc<Vhost>) -> Access {
     let mut session = ctx.executor.session().clone();
     session.user = Arc::clone(account);
-    Access::new(ctx.executor.server(), &session, vhost)
+    Access::new(ctx.executor.server(), &session, vhost, Api::Other)
 }

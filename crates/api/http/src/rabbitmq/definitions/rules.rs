@@ -1,4 +1,5 @@
-//! Converts RabbitMQ's users and permissions to ACL rules. A user gets up to three selectors for each virtual host:
+//! Converts RabbitMQ's users and permissions to ACL rules. With the feature `amqp-permissions`, the rules store them unchanged.
+//! For other protocols, and without that feature for AMQP too, a user gets up to three selectors for each virtual host:
 //!
 //! | RabbitMQ's permissions for a name | selector | what it allows |
 //! |---|---|---|
@@ -21,8 +22,8 @@
 use super::file::{Report, items, tags_of};
 use super::globs::{self, Glob};
 use base::{base64, hex};
-use engine::acl::{TOPOLOGY_KEY, VHOST_PREFIX, split_vhost};
-use serde_json::Value as Json;
+use engine::acl::{AmqpGrants, TOPOLOGY_KEY, TopicGrant, VHOST_PREFIX, VhostGrant, split_vhost};
+use serde_json::{Value as Json, json};
 use std::collections::BTreeMap;
 
 /// The rules of a user outside its selectors. As a selector, they record the tag `policymaker`.
@@ -38,6 +39,8 @@ const HASH_BYTES: usize = SALT_BYTES + 32;
 
 /// Where the keys of a virtual host are.
 pub struct Scope {
+    /// Its name.
+    pub name: String,
     /// The beginning of each key; empty for a numbered virtual host.
     pub prefix: String,
     /// Their database.
@@ -81,6 +84,8 @@ pub struct Change {
     selectors: Vec<String>,
     /// It has the tag `policymaker`.
     pub is_policymaker: bool,
+    /// Its tags and permissions; `None` if the server cannot store them.
+    pub grants: Option<AmqpGrants>,
 }
 
 impl Change {
@@ -102,6 +107,7 @@ impl Change {
             passwords: Vec::new(),
             selectors: Vec::new(),
             is_policymaker: false,
+            grants: None,
         };
         let Some(description) = description else { return Ok(change) };
         let mut parts = description.split(" (");
@@ -153,7 +159,16 @@ impl Change {
             }
         }
         for topic in topic_permissions {
-            if permissions.iter().all(|permission| permission["vhost"] != topic["vhost"]) {
+            if self.grants.is_some() {
+                // An expression that is missing or invalid allows no routing key.
+                let [exchange, write, read] = ["exchange", "write", "read"].map(|field| text_of(topic, field));
+                let grant = TopicGrant { write, read };
+                match scope_of(topic).and_then(|scope| self.set_topic(&scope, &exchange, grant).map_err(str::to_owned))
+                {
+                    Ok(_) => report.count("topic_permissions"),
+                    Err(reason) => report.skip("topic_permissions", topic, reason),
+                }
+            } else if permissions.iter().all(|permission| permission["vhost"] != topic["vhost"]) {
                 let reason = "the file has no other permission of this user for this virtual host";
                 report.skip("topic_permissions", topic, reason);
             }
@@ -179,16 +194,67 @@ impl Change {
         }
         let tags = tags_of(&user["tags"]).unwrap_or_default();
         self.is_policymaker = tags.iter().any(|tag| tag == "policymaker" || tag == "administrator");
-        for tag in tags.iter().filter(|tag| *tag != "management" && *tag != "policymaker") {
-            report.skip("users", user, format_args!("the tag '{tag}' has no equivalent that is limited to AMQP"));
+        if let Some(grants) = &mut self.grants {
+            grants.tags = Some(tags);
+        } else {
+            for tag in tags.iter().filter(|tag| *tag != "management" && *tag != "policymaker") {
+                report.skip("users", user, format_args!("the tag '{tag}' is available after `larder cluster upgrade`"));
+            }
         }
         if user["limits"].as_object().is_some_and(|limits| !limits.is_empty()) {
             report.skip("users", user, "it was created without its limits");
         }
     }
 
-    /// Replaces the permissions in a virtual host with an item of `permissions`. `topics` are the user's topic permissions there.
+    /// Replaces the permissions in a virtual host with an item of `permissions`. `topics` are the topic permissions of the same file.
     pub fn set_permission(&mut self, scope: &Scope, permission: &Json, topics: &[&Json], report: &mut Report) {
+        let Some(grants) = &mut self.grants else { return self.set_selectors(scope, permission, topics, report) };
+        let [configure, write, read] = ["configure", "write", "read"].map(|kind| text_of(permission, kind));
+        grants.permissions.insert(scope.name.clone(), VhostGrant { configure, write, read });
+        self.derive_selectors(scope);
+    }
+
+    /// Sets a topic permission. Returns whether the user had one for this exchange.
+    ///
+    /// # Errors
+    /// Why it would not limit the user.
+    pub fn set_topic(&mut self, scope: &Scope, exchange: &str, topic: TopicGrant) -> Result<bool, &'static str> {
+        let grants = self.grants.as_mut().ok_or("topic permissions are available after `larder cluster upgrade`")?;
+        if !grants.permissions.contains_key(&scope.name) && self.selectors.iter().any(|selector| is_in(selector, scope))
+        {
+            return Err("an earlier release has converted this user's permission to key patterns; set it again first");
+        }
+        let earlier = grants.topics.entry(scope.name.clone()).or_default().insert(exchange.to_owned(), topic);
+        self.derive_selectors(scope);
+        Ok(earlier.is_some())
+    }
+
+    /// Removes the topic permissions in a virtual host, or only that for one exchange. Returns whether there were any.
+    pub fn remove_topics(&mut self, scope: &Scope, exchange: Option<&str>) -> bool {
+        let Some(topics) = self.grants.as_mut().and_then(|grants| grants.topics.get_mut(&scope.name)) else {
+            return false;
+        };
+        let count = topics.len();
+        topics.retain(|name, _| exchange.is_some_and(|exchange| exchange != name));
+        let has_changed = topics.len() != count;
+        self.derive_selectors(scope);
+        has_changed
+    }
+
+    /// Makes the selectors for a virtual host follow the stored permissions there, if there are any.
+    fn derive_selectors(&mut self, scope: &Scope) {
+        let Some(grants) = &self.grants else { return };
+        let Some(VhostGrant { configure, write, read }) = grants.permissions.get(&scope.name) else { return };
+        let permission = json!({"configure": configure, "write": write, "read": read});
+        let topics = grants.topics.get(&scope.name).into_iter().flatten();
+        let topics: Vec<Json> = topics
+            .map(|(exchange, topic)| json!({"exchange": exchange, "write": topic.write, "read": topic.read}))
+            .collect();
+        // Over AMQP the user has all of it, so nothing is reported as skipped.
+        self.set_selectors(scope, &permission, &topics.iter().collect::<Vec<_>>(), &mut Report::default());
+    }
+
+    fn set_selectors(&mut self, scope: &Scope, permission: &Json, topics: &[&Json], report: &mut Report) {
         let skipped_count = report.skipped.len();
         let [configure, write, read] =
             ["configure", "write", "read"].map(|kind| globs_of(kind, permission, topics, report));
@@ -210,8 +276,8 @@ impl Change {
         if self.is_policymaker && !has_everything {
             report.skip("permissions", permission, "setting policies needs all permissions for all names");
         }
-        self.remove_permission(scope);
-        let (Scope { prefix, db }, count) = (scope, self.selectors.len());
+        self.selectors.retain(|selector| !is_in(selector, scope));
+        let (Scope { prefix, db, .. }, count) = (scope, self.selectors.len());
         for (sign, globs, commands) in [("~", read, CONSUME), ("%W~", deletable, DELETE), ("%W~", writable, WRITE)] {
             let rules: Vec<String> =
                 globs.iter().filter_map(name_pattern).map(|pattern| format!("{sign}{prefix}{pattern}")).collect();
@@ -227,20 +293,19 @@ impl Change {
     /// Removes the permissions in a virtual host. Returns whether there were any.
     pub fn remove_permission(&mut self, scope: &Scope) -> bool {
         let count = self.selectors.len();
-        self.selectors.retain(|selector| {
-            let (prefix, db) = scope_of_selector(selector);
-            // The name of a named virtual host identifies it, in whichever database it is.
-            prefix != scope.prefix || (prefix.is_empty() && db != Some(scope.db))
-        });
-        self.selectors.len() != count
+        self.selectors.retain(|selector| !is_in(selector, scope));
+        let stored = self.grants.as_mut().and_then(|grants| grants.permissions.remove(&scope.name));
+        stored.is_some() || self.selectors.len() != count
     }
 
     /// The rules for ACL SETUSER.
     pub fn rules(&self) -> Vec<String> {
-        let root = std::iter::once("on").chain(NOTHING.split(' ')).filter(|_| self.is_new).map(str::to_owned);
+        // Another client may have given the user more since `begin`. That must not combine with the password of this change.
+        let root = self.is_new.then_some("on").into_iter().chain(NOTHING.split(' ')).map(str::to_owned);
         let selectors = self.selectors.iter().map(|selector| self.with_policy_key(selector));
         let selectors = selectors.chain(self.is_policymaker.then(|| NOTHING.to_owned()));
         let rules = root.chain(self.passwords.iter().cloned()).chain(["clearselectors".to_owned()]);
+        let rules = rules.chain(self.grants.iter().flat_map(AmqpGrants::rules));
         rules.chain(selectors.map(|selector| format!("({selector})"))).collect()
     }
 
@@ -293,6 +358,17 @@ fn is_policy_key(rule: &str) -> bool {
         .is_some_and(|(prefix, name)| if prefix.is_empty() { name.as_bytes() == TOPOLOGY_KEY } else { name.is_empty() })
 }
 
+/// Whether a selector is for this virtual host. The name of a named one identifies it, in whichever database it is.
+fn is_in(selector: &str, scope: &Scope) -> bool {
+    let (prefix, db) = scope_of_selector(selector);
+    prefix == scope.prefix && (!prefix.is_empty() || db == Some(scope.db))
+}
+
+/// A field that is a string, or else an empty one.
+fn text_of(item: &Json, field: &str) -> String {
+    item[field].as_str().unwrap_or_default().to_owned()
+}
+
 /// The prefix and the database of a selector's virtual host.
 fn scope_of_selector(selector: &str) -> (&str, Option<u8>) {
     let prefix = selector.split(' ').find_map(split_rule).map_or("", |(prefix, _)| prefix);
@@ -309,7 +385,7 @@ fn globs_of(kind: &str, permission: &Json, topics: &[&Json], report: &mut Report
             format!("{kind}: no key patterns equal {}; imported as {}", permission[kind], globs::to_regex(&globs));
         report.skip("permissions", permission, reason);
     }
-    // Larder does not check routing keys, so the user gets no permission for such an exchange.
+    // Key patterns cannot limit routing keys, so the user gets no permission for such an exchange.
     for topic in topics.iter().filter(|_| kind != "configure") {
         if !topic[kind].as_str().is_some_and(|regex| globs::from_regex(regex).0.iter().any(Glob::is_everything)) {
             globs.retain(|glob| !glob.matches(topic["exchange"].as_str().unwrap_or_default().as_bytes()));

@@ -5,11 +5,12 @@
 use super::file::Report;
 use super::import::Hosts;
 use super::rules::{Change, Scope, entries_by_user};
-use crate::rabbitmq::{Context, text};
+use crate::rabbitmq::users::regex_of;
+use crate::rabbitmq::{Context, tags, text};
 use api_amqp::refusal::MethodError;
 use api_amqp::vhosts::Vhost;
 use config::SettingId;
-use engine::acl::print_users;
+use engine::acl::{Tag, print_users};
 use serde_json::{Value as Json, json};
 use service::executor::{CallError, OrEnded, may};
 
@@ -24,7 +25,12 @@ pub async fn import(
     report: &mut Report,
 ) -> Result<Json, MethodError> {
     let mut has_changed = false;
-    for (name, entries) in entries_by_user(file, report) {
+    for (name, mut entries) in entries_by_user(file, report) {
+        entries.permissions.retain(|item| is_valid("permissions", item, &["configure", "write", "read"], report));
+        // An invalid one stays and matches nothing, because without it the user could use every routing key.
+        for item in &entries.topic_permissions {
+            is_valid("topic_permissions", item, &["write", "read"], report);
+        }
         let _one_at_a_time = CHANGING.lock().await;
         let result = match begin(ctx, name) {
             Ok(change) if change.is_new && entries.user.is_none() => {
@@ -50,28 +56,37 @@ pub async fn import(
     Ok(if has_changed { store(ctx) } else { Json::Null })
 }
 
-/// Begins a change of a user, or says why it must not be changed.
-pub fn begin(ctx: &Context<'_>, name: &str) -> Result<Change, &'static str> {
-    let account = ctx.executor.server().host().users().find(name.as_bytes());
-    Change::begin(name, account.map(|account| text(&account.user().describe())).as_deref())
+/// Whether these fields of an item are regular expressions. Otherwise lists the item.
+fn is_valid(section: &str, item: &Json, fields: &[&str], report: &mut Report) -> bool {
+    let checked = fields.iter().try_for_each(|field| regex_of(item, field).map(drop));
+    checked.map_err(|refusal| report.skip(section, item, refusal.text)).is_ok()
 }
 
-/// Makes a change, with the permissions of the request's user.
+/// Begins a change of a user, or says why it must not be changed.
+pub fn begin(ctx: &Context<'_>, name: &str) -> Result<Change, &'static str> {
+    let server = ctx.executor.server();
+    let user = server.host().users().find(name.as_bytes()).map(|account| account.user());
+    let mut change = Change::begin(name, user.as_ref().map(|user| text(&user.describe())).as_deref())?;
+    change.grants = server.has_amqp_permissions().then(|| user.map(|user| user.amqp().clone()).unwrap_or_default());
+    Ok(change)
+}
+
+/// Makes a change, if the request's user is an administrator.
 pub async fn commit(ctx: &mut Context<'_>, name: &str, change: &Change) -> Result<(), CallError> {
     let rules = change.rules();
     let mut args: Vec<&[u8]> = vec![b"ACL", b"SETUSER", name.as_bytes()];
     args.extend(rules.iter().map(String::as_bytes));
-    ctx.executor.call(&args).await.map(drop)
+    tags::administer(ctx, &args).await
 }
 
 /// Where the keys of a virtual host are.
 pub fn scope_of(vhost: &Vhost) -> Scope {
-    Scope { prefix: text(&vhost.prefix), db: vhost.db.0 }
+    Scope { name: vhost.name.clone(), prefix: text(&vhost.prefix), db: vhost.db.0 }
 }
 
 /// As ACL SAVE, but without the users that only reflect a setting. In the file, they would override a later value.
 fn save(ctx: &mut Context<'_>) -> Result<(), String> {
-    if !may(ctx.executor.session(), &[b"ACL", b"SAVE"]) {
+    if !may(ctx.executor.session(), &[b"ACL", b"SAVE"]) && !tags::has(ctx, Tag::Administrator) {
         return Err("this user may not run ACL SAVE".to_owned());
     }
     // Otherwise a concurrent import could replace the file with an older list.
