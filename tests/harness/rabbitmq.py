@@ -1,4 +1,4 @@
-"""Debian's RabbitMQ, for programs that compare Larder with it."""
+"""RabbitMQ, for programs that compare Larder with it."""
 
 import contextlib
 import os
@@ -15,6 +15,8 @@ from tests.harness.ports import free_port
 from tests.harness.waiting import wait_until
 
 RABBITMQ = "/usr/lib/rabbitmq/bin/rabbitmq-server"
+# The program of a later release, with its Erlang in the same folder. `.ci/long` installs it.
+RECENT = os.environ.get("LARDER_TEST_RABBITMQ", "")
 # Erlang flags for one scheduler that does not spin while it is idle.
 LOW_CPU = "+S 1 +sbwt none +sbwtdcpu none +sbwtdio none"
 TICKS_PER_S = os.sysconf("SC_CLK_TCK")
@@ -47,16 +49,20 @@ class Processes:
 
 
 class RabbitMq:
-    """Debian's RabbitMQ without its wrapper, which would change the user."""
+    """RabbitMQ, by default Debian's without its wrapper, which would change the user."""
 
-    def __init__(self, port: int = 0, erlang_flags: str = "") -> None:
-        """Starts it in a session of its own, with all files in one directory. Without a port, it takes a free one."""
+    def __init__(self, port: int = 0, erlang_flags: str = "", *, program: str = RABBITMQ, http_port: int = 0) -> None:
+        """Starts it in a session of its own, with all files in one directory. Without a port, it takes a free one.
+
+        With `http_port`, it serves the management API there.
+        """
         self.port, names_port = port or free_port(), free_port()
         self.home = pathlib.Path(tempfile.mkdtemp(prefix="larder-test-rabbitmq-"))
         (self.home / "empty").touch()
-        (self.home / "plugins").write_text("[].\n")
+        (self.home / "plugins").write_text("[rabbitmq_management].\n" if http_port else "[].\n")
+        management = f"management.tcp.ip = 127.0.0.1\nmanagement.tcp.port = {http_port}\ncollect_statistics_interval = 500\n"
         (self.home / "rabbitmq.conf").write_text(
-            f"listeners.tcp.default = 127.0.0.1:{self.port}\nlog.console.level = error\n"
+            f"listeners.tcp.default = 127.0.0.1:{self.port}\nlog.console.level = error\n{management if http_port else ''}"
         )
         places = {
             "HOME": "",
@@ -71,6 +77,7 @@ class RabbitMq:
         }
         environment = os.environ | {name: str(self.home / file) for name, file in places.items()}
         environment |= {
+            "PATH": f"{pathlib.Path(program).parent}:{os.environ['PATH']}",
             "RABBITMQ_NODENAME": f"load{self.port}@localhost",
             "RABBITMQ_DIST_PORT": str(free_port()),
             "ERL_EPMD_PORT": str(names_port),
@@ -80,7 +87,7 @@ class RabbitMq:
         with open(self.home / "output", "wb") as log:
             quiet: dict[str, Any] = {"stdin": subprocess.DEVNULL, "stdout": log, "stderr": log}
             self.names = subprocess.Popen(["epmd", "-address", "127.0.0.1", "-port", str(names_port)], **quiet)
-            self.process = subprocess.Popen([RABBITMQ], env=environment, start_new_session=True, **quiet)
+            self.process = subprocess.Popen([program], env=environment, start_new_session=True, **quiet)
         self.processes = Processes(self.process.pid)
         try:
             self.wait()

@@ -50,6 +50,12 @@ NOT_RUN = (
         applies=not shutil.which("micromamba"),
     ),
     NotRun(
+        "RabbitMQ 4, which is installed only with micromamba",
+        "LARDER_TEST_RABBITMQ",
+        ("differential/test_rabbitmq_permissions.py::*",),
+        applies=not shutil.which("micromamba"),
+    ),
+    NotRun(
         "actionlint, which is installed only with micromamba",
         "actionlint",
         ("operations/test_install.py::test_the_workflow_is_valid*",),
