@@ -16,7 +16,7 @@ class DumpingPrimary(ScriptedPrimary):
         # The payload and the expiry time of each key, by database and name.
         self.values: dict[tuple[int, bytes], tuple[bytes, int]] = {}
         self.offset = 0
-        self.forbids_dump = False
+        self.dump_error: bytes | None = None
         self.fetched: set[tuple[int, bytes]] = set()
         self._queued: dict[socket.socket, list[list[bytes]]] = {}
         super().__init__()
@@ -26,8 +26,8 @@ class DumpingPrimary(ScriptedPrimary):
             return b"*2\r\n" + _bulk(b"version") + _bulk(b"8.8.0")
         if args[0] == b"EXEC":
             return self._run(self._queued.pop(peer))
-        if args[0] == b"DUMP" and self.forbids_dump:
-            return b"-NOPERM User replica has no permissions to run the 'dump' command\r\n"
+        if args[0] == b"DUMP" and self.dump_error:
+            return b"-%s\r\n" % self.dump_error
         if peer in self._queued:
             self._queued[peer].append(args)
             return b"+QUEUED\r\n"

@@ -13,6 +13,7 @@ from tests.resp.test_json_and_bloom import MODULE, module_id
 FAR = 4_102_444_800_000
 # Valkey keeps the last element, and Larder does not.
 DELETION = stream('JSON.SET doc $ [{"s":"x"},{"s":"y"},{"id":1}]; JSON.DEL doc $[?(@.s!="x")]')
+NOPERM = b"NOPERM User replica has no permissions to run the 'dump' command"
 KEPT = b'[{"s":"x"},{"id":1}]'
 
 
@@ -99,18 +100,89 @@ def test_a_result_that_depends_on_the_document_or_on_settings_is_fetched(server,
     assert server.call("JSON.GET", "exact") == b'{"a":3}'
 
 
-def test_without_permission_the_link_repeats_the_commands_and_reports_their_keys(start_server, primary):
+@pytest.mark.parametrize("error", [NOPERM, b"MOVED 3168 127.0.0.1:1"])
+def test_if_no_fetch_succeeds_the_link_repeats_the_commands_and_reports_their_keys(start_server, primary, error):
     server, commands = start_server(http=True), DELETION + stream("BF.ADD filter a")
-    primary.offset, primary.values, primary.forbids_dump = len(commands), {(0, b"doc"): (document(KEPT), -1)}, True
+    primary.offset, primary.values, primary.dump_error = len(commands), {(0, b"doc"): (document(KEPT), -1)}, error
     follow(server, primary).sendall(commands)
     wait_for(server, stale_keys=2, offset=len(commands))
     assert [server.call("JSON.GET", "doc"), server.call("BF.EXISTS", "filter", "a")] == [b'[{"s":"x"}]', 1]
     detail = wait_for_finding(server, "replicated-keys-stale")["detail"]
     assert "'doc' in database 0" in detail
-    assert "NOPERM" in detail
-    primary.forbids_dump = False
+    assert error.split()[0].decode() in detail
+    primary.dump_error = None
     wait_for(server, stale_keys=0)
     assert server.call("JSON.GET", "doc") == KEPT
+
+
+def test_keys_that_cannot_be_fetched_never_stop_the_link(start_server, primary):
+    server, primary.dump_error = start_server(http=True), NOPERM
+    link, offset = follow(server, primary), 0
+    for number in range(20):
+        key = b"%d" % number + b"k" * (1 << 20)
+        link.sendall(commands := encode("BF.ADD", key, "a") + encode("DEL", key))
+        primary.offset = offset = offset + len(commands)
+        wait_for(server, offset=offset)
+    assert int(server.info("replication")["replicaof_stale_keys"]) < 20
+    server.restart()
+    primary.dump_error = None
+    resume(primary)
+    wait_for(server, stale_keys=1, offset=offset)
+    assert "too many keys to mark" in wait_for_finding(server, "replicated-keys-stale")["detail"]
+
+
+def test_skipped_commands_are_not_acknowledged_after_a_restart_without_permission(server, primary):
+    primary.offset = len(DELETION) + 1000
+    follow(server, primary).sendall(DELETION)
+    wait_for(server, stale_keys=1)
+    server.stop()
+    primary.dump_error = NOPERM
+    server.start()
+    resume(primary)
+    info = wait_for_state(server, "failed")
+    assert "cannot fetch the stale keys 'doc'" in info["replicaof_error"]
+    assert int(info["replicaof_offset"]) < len(DELETION)
+
+
+@pytest.mark.parametrize("error", [None, NOPERM])
+def test_many_new_filters_are_marked_together(server, primary, error):
+    server.call("BF.ADD", "old", "a")
+    dumped = server.call("DUMP", "old")
+    server.call("FLUSHALL")
+    commands = encode("RESTORE", "old", 0, dumped) + b"".join(encode("BF.ADD", f"f{n}", "a") for n in range(100)) + stream("BF.ADD old b")
+    primary.offset, primary.dump_error = len(commands), error
+    primary.values = {(0, b"f%d" % n): (dumped, -1) for n in range(100)}
+    follow(server, primary).sendall(commands)
+    wait_for(server, offset=len(commands))
+    assert [server.call("DBSIZE"), server.call("BF.EXISTS", "f99", "a"), server.call("BF.EXISTS", "old", "b")] == [101, 1, 1]
+    assert len(primary.fetched) + int(server.info("replication")["replicaof_stale_keys"]) >= 100
+    assert (0, b"old") not in primary.fetched
+
+
+def test_a_large_filter_replaces_a_key_of_another_type(server, primary):
+    commands = stream("SET k x; BF.INSERT new CAPACITY 10 ERROR 0.01 EXPANSION 2 ITEMS a; RENAME new k")
+    server.call("BF.INSERT", "k", "CAPACITY", 10_000_000, "ERROR", 0.001, "ITEMS", "a")
+    primary.offset, primary.values = len(commands), {(0, b"k"): (server.call("DUMP", "k"), FAR)}
+    server.call("FLUSHALL")
+    follow(server, primary).sendall(commands)
+    wait_for(server, stale_keys=0, offset=len(commands))
+    assert [server.call("BF.INFO", "k", "CAPACITY"), server.call("BF.EXISTS", "k", "a")] == [[10_000_000], 1]
+    assert server.call("PEXPIRETIME", "k") == FAR
+
+
+def test_a_new_stream_gets_the_window_of_the_primary(server, primary):
+    server.call("XADD", "s", "1-1", "f", "v")
+    server.call("XCFGSET", "s", "IDMP-MAXSIZE", 777)
+    commands = stream("XADD s IDMP p 1 1-1 f v")
+    primary.offset, primary.values = len(commands), {(0, b"s"): (server.call("DUMP", "s"), -1)}
+    server.call("FLUSHALL")
+    link = follow(server, primary)
+    link.sendall(commands)
+    wait_for(server, stale_keys=0, offset=len(commands))
+    link.sendall(later := stream("XADD s IDMP p 2 1-2 f v"))
+    wait_for(server, stale_keys=0, offset=len(commands + later))
+    info = server.call("XINFO", "STREAM", "s")
+    assert [info[info.index(name) + 1] for name in (b"length", b"idmp-maxsize")] == [2, 777]
 
 
 def test_a_fetched_value_of_an_unknown_type_stops_the_link_until_it_is_gone(server, primary):

@@ -8,6 +8,7 @@ import redis
 from redis.cache import CacheConfig
 
 from tests.harness import RedisServer, Refused, encode, run_larder, wait_until
+from tests.harness.features import start_forwarding_cluster, upgrade, wait_until_upgraded
 from tests.harness.importing import run_import, serve_copy
 from tests.harness.redis8 import redis8
 from tests.resp.test_redis8_commands import SYNTAX, WRONGTYPE, check, either  # noqa: F401
@@ -156,6 +157,20 @@ def test_producers_and_released_entries_survive_restarts_and_exports(server, tmp
     done = run_larder("export", tmp_path / "old.rdb", "--port", server.port)
     assert (done.returncode, (tmp_path / "old.rdb").read_bytes()[:9]) == (0, b"REDIS0010")
     assert "idempotent producers" in done.stdout + done.stderr
+
+
+@pytest.mark.long
+def test_producers_and_released_entries_wait_for_the_upgrade_of_a_cluster(server, start_cluster):
+    for command in ["XADD s 1-1 f v", "XGROUP CREATE s g 0", "XREADGROUP GROUP g ada STREAMS s >", "XNACK s g FAIL IDS 1 1-1"]:
+        server.call(*command.split())
+    node = start_forwarding_cluster(start_cluster, size=1).leader()
+    assert node.call("RESTORE", "s", 0, server.call("DUMP", "s")) == b"OK"
+    assert node.call("XPENDING", "s", "g")[3] == [[b"xnack", b"1"]]
+    later = [command.split() for command in ("XNACK s g FAIL IDS 1 1-1", "XADD s IDMP p 1 * f v", "XCFGSET s IDMP-MAXSIZE 5")]
+    assert all("larder cluster upgrade" in str(node.call(*command)) for command in later)
+    upgrade(node)
+    wait_until_upgraded(node)
+    assert not any(isinstance(node.call(*command), Refused) for command in later)
 
 
 def test_producers_and_released_entries_move_to_redis_and_back(server, start_server):

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! row        configured:bytes [upstream]
-//! upstream   host:bytes port:varint flags:u8 [position [stale]]      flags: 1 may replace, 2 incomplete, 4 skipped an index
+//! upstream   host:bytes port:varint flags:u8 [position [stale]]      flags: 1 may replace, 2 incomplete, 4 skipped an index, 8 marks are partial
 //! position   id:bytes offset:varint db:u8
 //! stale      count:varint [exact_offset:varint]
 //! ```
@@ -25,6 +25,7 @@ pub const STALE_PREFIX: &[u8] = b"replicaof:stale:";
 const MAY_REPLACE: u8 = 1;
 const INCOMPLETE: u8 = 2;
 const SKIPPED_INDEX: u8 = 4;
+const PARTIAL_MARKS: u8 = 8;
 
 /// The contents of the row.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -61,6 +62,8 @@ pub struct StaleCount {
     pub count: u64,
     /// An offset at which all of them were exact. `None` if they cannot be fetched.
     pub exact_offset: Option<u64>,
+    /// Further keys may be stale without a mark, until the next full sync.
+    pub is_partial: bool,
 }
 
 /// A position in the primary's stream of commands.
@@ -99,6 +102,7 @@ impl Row {
             (upstream.may_replace, MAY_REPLACE),
             (upstream.is_incomplete, INCOMPLETE),
             (upstream.has_skipped_index, SKIPPED_INDEX),
+            (upstream.stale.is_partial, PARTIAL_MARKS),
         ];
         out.push(flags.iter().map(|(is_set, flag)| u8::from(*is_set) * flag).sum());
         if let Some(position) = &upstream.position {
@@ -130,7 +134,8 @@ impl Row {
         };
         let (may_replace, is_incomplete) = (flags & MAY_REPLACE != 0, flags & INCOMPLETE != 0);
         let mut optional = || (!reader.is_empty()).then(|| reader.varint()).transpose();
-        let stale = StaleCount { count: optional()?.unwrap_or(0), exact_offset: optional()? };
+        let is_partial = flags & PARTIAL_MARKS != 0;
+        let stale = StaleCount { count: optional()?.unwrap_or(0), exact_offset: optional()?, is_partial };
         let has_skipped_index = flags & SKIPPED_INDEX != 0;
         let upstream = Upstream { host, port, may_replace, is_incomplete, position, has_skipped_index, stale };
         Ok(Row { configured, upstream: Some(upstream) })
@@ -167,9 +172,9 @@ mod tests {
         let bytes = b"\x03h 7\x01h\x07\x01\x02id\xac\x02\x03";
         assert_eq!(row.encode(), bytes);
         assert_eq!(Row::decode(bytes).as_ref(), Ok(&row));
-        let stale = StaleCount { count: 2, exact_offset: Some(9) };
+        let stale = StaleCount { count: 2, exact_offset: Some(9), is_partial: true };
         let row = Row { upstream: row.upstream.map(|old| Upstream { has_skipped_index: true, stale, ..old }), ..row };
-        assert_eq!(row.encode(), b"\x03h 7\x01h\x07\x05\x02id\xac\x02\x03\x02\x09");
+        assert_eq!(row.encode(), b"\x03h 7\x01h\x07\x0d\x02id\xac\x02\x03\x02\x09");
         assert_eq!(Row::decode(&row.encode()), Ok(row));
         assert_eq!(Row::decode(b"\0"), Ok(Row::default()));
         assert_eq!(Row::decode(&bytes[..bytes.len() - 1]), Err(Truncated));

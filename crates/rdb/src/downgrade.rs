@@ -73,6 +73,13 @@ pub fn downgrade(payload: &[u8], version_max: u16, now: TimeMs) -> Result<Option
     Ok(Some(Downgraded { payload, dropped }))
 }
 
+impl StreamState {
+    /// Removes what Redis 7 lacks: idempotent producers are dropped, and released entries go to the consumer `xnack`.
+    pub fn downgrade_to_redis_7(&mut self) {
+        downgrade_stream(self, VERSION_REDIS_7_2);
+    }
+}
+
 /// Returns the most important loss.
 fn downgrade_stream(state: &mut StreamState, version_max: u16) -> Option<Attribute> {
     let lacks = |version| version_max < version || VERSIONS_VALKEY.contains(&version_max);

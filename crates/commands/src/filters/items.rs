@@ -13,8 +13,6 @@ use keyspace::{Event, Kind, Stop};
 
 /// Releases before 0.4 cannot read a larger filter.
 const EARLIER_BYTES_MAX: u64 = 512 << 20;
-/// Redis 8 lowers a higher error rate to this one, and earlier releases do not.
-const PORTABLE_ERROR_RATE_MAX: f64 = 0.25;
 const EXPANSION_MAX: i64 = 32768;
 /// What an item takes in the journal, apart from the key.
 const ITEM_BYTES: usize = 24;
@@ -26,15 +24,15 @@ const TOO_LARGE: Error = Error::at(Limit::Size, "ERR the filter would exceed 2 G
 /// How an absent filter is created.
 #[derive(Clone, Copy)]
 struct Options {
-    capacity: Option<u64>,
-    error_rate: Option<f64>,
+    capacity: u64,
+    error_rate: f64,
     expansion: Option<u32>,
     is_scaling: bool,
     may_create: bool,
 }
 
 const DEFAULTS: Options =
-    Options { capacity: None, error_rate: None, expansion: None, is_scaling: true, may_create: true };
+    Options { capacity: 100, error_rate: 0.01, expansion: None, is_scaling: true, may_create: true };
 
 fn capacity(arg: &[u8]) -> Result<u64, Error> {
     let capacity = parse_i64(arg).ok_or(Error::text("ERR bad capacity"))?;
@@ -60,8 +58,8 @@ impl Options {
                 call.args.nth(at).ok_or(Error::Syntax)
             };
             match &option.to_ascii_uppercase()[..] {
-                b"CAPACITY" => self.capacity = Some(capacity(operand()?)?),
-                b"ERROR" => self.error_rate = Some(error_rate(operand()?)?),
+                b"CAPACITY" => self.capacity = capacity(operand()?)?,
+                b"ERROR" => self.error_rate = error_rate(operand()?)?,
                 b"EXPANSION" => self.expansion = Some(expansion(operand()?)?),
                 b"NONSCALING" => self.is_scaling = false,
                 b"NOCREATE" => self.may_create = false,
@@ -77,11 +75,8 @@ impl Options {
         if !self.may_create {
             return Err(NOT_FOUND);
         }
-        // A primary takes the missing options from settings of its own.
-        let is_complete = self.capacity.is_some() && self.is_scaling && self.expansion.is_some_and(|factor| 0 < factor);
-        if call.session.is_exact
-            && !(is_complete && self.error_rate.is_some_and(|rate| rate <= PORTABLE_ERROR_RATE_MAX))
-        {
+        // The settings of a primary supply the missing options, and can override the others.
+        if call.session.is_exact {
             return Err(INEXACT);
         }
         put_shape(call, &self.shape().ok_or(TOO_LARGE)?)
@@ -89,7 +84,7 @@ impl Options {
 
     fn shape(self) -> Option<Shape> {
         let expansion = Some(self.expansion.unwrap_or(2)).filter(|factor| self.is_scaling && 0 < *factor);
-        Shape::new(self.capacity.unwrap_or(100), self.error_rate.unwrap_or(0.01), expansion)
+        Shape::new(self.capacity, self.error_rate, expansion)
     }
 }
 
@@ -116,8 +111,7 @@ pub(super) fn put_shape(call: &mut Call<'_>, shape: &Shape) -> Result<(), Error>
 
 /// BF.RESERVE
 pub(super) fn reserve(call: &mut Call<'_>) -> Result<Flow, Error> {
-    let mut options =
-        Options { error_rate: Some(error_rate(call.arg(2))?), capacity: Some(capacity(call.arg(3))?), ..DEFAULTS };
+    let mut options = Options { error_rate: error_rate(call.arg(2))?, capacity: capacity(call.arg(3))?, ..DEFAULTS };
     if options.parse(call, 4)? < call.arg_count() {
         return Err(Error::Syntax);
     }

@@ -270,7 +270,7 @@ fn decoded(call: &Call<'_>, payload: &[u8]) -> Result<Object, Error> {
     };
     let mut object = object.map_err(|error| refuse!("ERR {error}"))?;
     match &mut object {
-        Object::Stream(stream) if !call.host.has_redis_8() => stream.state.producers = None,
+        Object::Stream(stream) if !call.host.has_redis_8() => stream.state.downgrade_to_redis_7(),
         Object::Bloom(filter) => crate::filters::ensure_storable(call.host, &filter.shape)?,
         _ => {}
     }

@@ -4,6 +4,7 @@
 //!
 //! Source: behaviour of Redis 8.8.
 
+use crate::documents::INEXACT;
 use crate::streams::entries::WRITE;
 use crate::streams::ids::parse_id;
 use base::TimeMs;
@@ -21,6 +22,8 @@ const SECONDS_MAX: i64 = 86_400;
 const COUNT_MAX: i64 = 10_000;
 /// The old messages that a new one removes. More than one, so that a stream shrinks after a burst.
 const REMOVED_COUNT_MAX: usize = 8;
+/// A replica fetches a stream with up to this many entries to learn its window. A longer one takes the replica's settings.
+const FETCHED_COUNT_MAX: u64 = 1000;
 
 /// The rows, sorted by name.
 pub static COMMANDS: &[Spec] = &[
@@ -76,7 +79,7 @@ impl<'a> Idempotence<'a> {
     }
 
     /// The message that an entry with these fields is. Returns `None` if the option is to be ignored.
-    pub fn message(self, call: &Call<'_>, fields: Args<'_>) -> Result<Option<Message<'a>>, Error> {
+    pub fn message(self, call: &mut Call<'_>, fields: Args<'_>) -> Result<Option<Message<'a>>, Error> {
         let id = || self.message.map_or_else(|| Cow::Owned(hash_of(fields).into()), Cow::Borrowed);
         Ok(is_enabled(call)?.then(|| Message { producer: self.producer, id: id() }))
     }
@@ -101,8 +104,12 @@ fn hash_of(fields: Args<'_>) -> [u8; 16] {
 }
 
 /// Until a cluster is upgraded, clients are refused, and a replica copies only the entries.
-fn is_enabled(call: &Call<'_>) -> Result<bool, Error> {
+fn is_enabled(call: &mut Call<'_>) -> Result<bool, Error> {
     const LATER: &str = "ERR idempotent producers are available after `larder cluster upgrade`";
+    let needs_window = |stream: &Stream| stream.producers().is_none() && stream.len() <= FETCHED_COUNT_MAX;
+    if call.session.is_exact && call.tx.stream(call.args.at(1))?.is_none_or(needs_window) {
+        return Err(INEXACT);
+    }
     let is_enabled = call.host.has_redis_8();
     if is_enabled || call.session.is_primary { Ok(is_enabled) } else { Err(Error::at(Limit::Feature, LATER)) }
 }

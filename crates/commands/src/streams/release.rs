@@ -9,7 +9,7 @@ use crate::streams::groups::no_group;
 use crate::streams::ids::parse_id;
 use base::TimeMs;
 use engine::call::{Call, Flow};
-use engine::error::Error;
+use engine::error::{Error, Limit};
 use engine::refuse;
 use engine::spec::{Arity, Spec};
 use engine::touches::{KeyUse, Touches};
@@ -94,6 +94,9 @@ impl Options {
 
 fn release(call: &mut Call<'_>) -> Result<Flow, Error> {
     let (key, name, args) = (call.arg(1), call.arg(2), call.args);
+    if !call.host.has_redis_8() {
+        return Err(Error::at(Limit::Feature, "ERR XNACK is available after `larder cluster upgrade`"));
+    }
     let options = Options::parse(call);
     let found = call.tx.stream(key)?.and_then(|stream| Some((stream, stream.group(name)?)));
     let (stream, group) = found.ok_or_else(|| no_group(key, name))?;

@@ -411,7 +411,9 @@ pub fn put_stream_message(out: &mut Vec<u8>, db: u8, key: &[u8], name: MessageNa
     put_head(out, SET_MESSAGE, db, key);
     name.put(out);
     out.push(u8::from(entry.is_some()));
-    entry.into_iter().for_each(|entry| put_id(out, entry));
+    if let Some(entry) = entry {
+        put_id(out, entry);
+    }
 }
 
 /// One of each, for the tests of all effects.

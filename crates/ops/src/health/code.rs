@@ -96,7 +96,7 @@ codes! {
     ReplicationInterrupted, "replication-interrupted", Warning,
         "See `replicaof_error` in `INFO REPLICATION`. The server retries automatically.";
     ReplicatedKeysStale, "replicated-keys-stale", Warning,
-        "Do not promote yet. Give `masteruser` `+multi +exec +select +dump +pexpiretime +pttl +info ~*` on the primary.";
+        "Do not promote yet. Give `masteruser` `allkeys +multi +exec +select +dump +pexpiretime +info` on the primary.";
     MemberDown, "member-down", Warning,
         "Start the node, or repair its network. If it is lost permanently, add a new node and run `larder cluster remove`.";
     MemberLeftBehind, "member-left-behind", Warning,

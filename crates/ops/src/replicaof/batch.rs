@@ -79,6 +79,19 @@ impl Batch {
             .collect()
     }
 
+    /// Whether a command may refuse to run because it [must be exact](Session::is_exact).
+    pub(super) fn may_be_inexact(&self, index: usize) -> bool {
+        let (Step { resolved: Resolved { spec, .. }, is_skipped, .. }, args) =
+            (&self.steps[index], self.args.args(index));
+        let is_idempotent = |word: &[u8]| word.eq_ignore_ascii_case(b"IDMP") || word.eq_ignore_ascii_case(b"IDMPAUTO");
+        !is_skipped
+            && match spec.name {
+                "xadd" => args.iter().skip(2).any(is_idempotent),
+                "xcfgset" | "xidmprecord" => true,
+                _ => matches!(spec.group, Group::Json | Group::Bloom),
+            }
+    }
+
     /// Adds a command. The error says why it cannot run.
     pub(super) fn push(
         &mut self,

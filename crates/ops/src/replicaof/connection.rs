@@ -155,7 +155,7 @@ impl<'c> Connection<'c> {
     }
 
     /// Runs a command, and reads its reply and nothing after it.
-    fn query(&mut self, command: &[&[u8]]) -> io::Result<Value> {
+    pub(super) fn query(&mut self, command: &[&[u8]]) -> io::Result<Value> {
         self.send(command)?;
         let mut reply = Vec::new();
         loop {

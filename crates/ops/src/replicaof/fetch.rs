@@ -65,10 +65,12 @@ fn malformed() -> FetchError {
 impl<'f> Fetcher<'f> {
     pub(super) fn open(link: &'f PrimaryConnection<'f>) -> Result<Fetcher<'f>, Stop> {
         let upstream = link.upstream()?;
-        Ok(Fetcher {
-            reader: BufReader::new(Connection::open_plain(link, &upstream.host, upstream.port)?),
-            key_count: 1,
-        })
+        let mut connection = Connection::open_plain(link, &upstream.host, upstream.port)?;
+        // The primary may itself be a replica, which otherwise redirects reads.
+        if connection.primary.is_cluster {
+            connection.query(&[b"READONLY"])?;
+        }
+        Ok(Fetcher { reader: BufReader::new(connection), key_count: 1 })
     }
 
     /// Fetches the first few of `names`. The primary must still have the replication ID `id`. After an error, drop the fetcher.
@@ -152,10 +154,10 @@ pub(super) fn installation(name: &Name, payload: Option<Vec<u8>>, expires: i64) 
             let chunks =
                 filter.bits.chunks(CHUNK_BYTES).enumerate().filter(|(_, chunk)| chunk.iter().any(|byte| *byte != 0));
             let header = filter.shape.encode();
-            let loads = [load(0, &header)].into_iter();
-            let loads = loads.chain(chunks.map(|(index, chunk)| load(index * CHUNK_BYTES + chunk.len(), chunk)));
+            let first = (db, vec![command(&[b"DEL", key]), load(0, &header)]);
+            let loads = chunks.map(|(index, chunk)| load(index * CHUNK_BYTES + chunk.len(), chunk));
             let expire = (expires != 0).then(|| command(&[b"PEXPIREAT", key, time.as_bytes()]));
-            Ok(loads.chain(expire).map(|one| (db, vec![one])).collect())
+            Ok([first].into_iter().chain(loads.chain(expire).map(|one| (db, vec![one]))).collect())
         }
         _ => Ok(vec![(db, vec![command(&[b"RESTORE", key, time.as_bytes(), &payload, b"REPLACE", b"ABSTTL"])])]),
     }

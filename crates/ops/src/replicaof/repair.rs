@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 /// The pause after a fetch that has left no older mark. It grows with the fetch's time, so that a busy key loads the primary little.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_FACTOR: u32 = 4;
-/// The pause after the primary has forbidden a fetch.
+/// The pause after a first fetch has failed.
 const FORBIDDEN_PAUSE: Duration = Duration::from_secs(2);
 
 /// The stale keys of one connection, and their way back to being exact.
@@ -28,7 +28,14 @@ impl<'r> Repair<'r> {
     pub(super) fn new(link: &'r PrimaryConnection<'r>) -> Result<Repair<'r>, Stop> {
         let marks = Marks::read(link.server)?;
         link.report(|progress| progress.stale_keys = marks.sample());
-        Ok(Repair { link, marks, fetcher: None, is_allowed: None, fetched: None, due_at: Instant::now() })
+        // The stored offset is held only if commands have been skipped.
+        let is_allowed = link.upstream()?.stale.exact_offset.map(|_| true);
+        Ok(Repair { link, marks, fetcher: None, is_allowed, fetched: None, due_at: Instant::now() })
+    }
+
+    /// Whether commands are repeated without further marks, because too many keys cannot be fetched.
+    pub(super) fn gives_up(&mut self) -> Result<bool, Stop> {
+        if self.is_allowed == Some(false) { self.marks.give_up(self.link) } else { Ok(false) }
     }
 
     /// Journals the new marks. Returns whether the commands on stale keys may be skipped, because those keys can be fetched.
@@ -51,10 +58,10 @@ impl<'r> Repair<'r> {
         if !self.is_due() {
             return Ok(());
         }
-        let was_allowed = self.is_allowed;
+        let (was_allowed, begun) = (self.is_allowed, Instant::now());
         self.fetched = self.try_fetch(id)?;
         let pause = match &self.fetched {
-            None => FORBIDDEN_PAUSE,
+            None => FORBIDDEN_PAUSE + PAUSE_FACTOR * begun.elapsed(),
             Some(fetched) if fetched.values.len() < self.marks.count() => Duration::ZERO,
             Some(fetched) => PAUSE_MIN + PAUSE_FACTOR * fetched.time,
         };
@@ -62,14 +69,18 @@ impl<'r> Repair<'r> {
         if was_allowed == self.is_allowed { Ok(()) } else { self.marks.remove(self.link, 0, self.fetched.is_some()) }
     }
 
-    /// Returns `None` if the primary forbids it, and has not allowed it before.
+    /// Returns `None` if it fails, and none has succeeded before.
     fn try_fetch(&mut self, id: &str) -> Result<Option<Fetched>, Stop> {
         let (link, names) = (self.link, || self.marks.names());
         // The primary may have closed a connection that was idle.
         let reused = self.fetcher.as_mut().and_then(|fetcher| fetcher.fetch(names(), id).ok());
         let fetched = match reused {
             Some(fetched) => Ok(fetched),
-            None => self.fetcher.insert(Fetcher::open(link)?).fetch(names(), id),
+            None => match Fetcher::open(link) {
+                Ok(fetcher) => self.fetcher.insert(fetcher).fetch(names(), id),
+                Err(Stop::Broken(error)) => Err(FetchError::Transient(error)),
+                Err(stop) => return Err(stop),
+            },
         };
         match fetched {
             Ok(fetched) => {
@@ -77,17 +88,18 @@ impl<'r> Repair<'r> {
                 link.report(|progress| progress.fetch_refusal = None);
                 Ok(Some(fetched))
             }
-            Err(FetchError::Transient(error)) => Err(Stop::Broken(format!("cannot fetch stale keys: {error}"))),
-            // Commands have been skipped, so the keys would only get worse.
-            Err(FetchError::Forbidden(error)) if self.is_allowed == Some(true) => Err(Stop::Failed(format!(
-                "cannot fetch the stale keys {}: {error}. Let `masteruser` read them, and repeat REPLICAOF",
-                self.marks.sample()
-            ))),
-            Err(FetchError::Forbidden(error)) => {
+            Err(FetchError::Forbidden(error) | FetchError::Transient(error)) if self.is_allowed != Some(true) => {
+                link.ensure_current()?;
                 (self.fetcher, self.is_allowed) = (None, Some(false));
                 link.report(|progress| progress.fetch_refusal = Some(error));
                 Ok(None)
             }
+            Err(FetchError::Transient(error)) => Err(Stop::Broken(format!("cannot fetch stale keys: {error}"))),
+            // Commands have been skipped, so the keys would only get worse.
+            Err(FetchError::Forbidden(error)) => Err(Stop::Failed(format!(
+                "cannot fetch the stale keys {}: {error}. Let `masteruser` read them, and repeat REPLICAOF",
+                self.marks.sample()
+            ))),
         }
     }
 

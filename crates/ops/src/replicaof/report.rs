@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 /// Stale keys are a finding if none has been repaired for this long.
 const REPAIR_TIME_MAX: Duration = Duration::from_secs(10);
+const UNMARKED: &str = "There were too many keys to mark. Once they can be fetched, run REPLICAOF with REPLACE";
 
 /// What the link is doing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -119,14 +120,16 @@ impl ReplicaOf {
     /// The number of stale keys and some of their names, if they are not being repaired.
     pub(crate) fn lasting_stale_keys(&self, node: &Node) -> Option<(u64, String)> {
         let State { row, progress, .. } = &*self.state.lock();
-        let count = row.upstream.as_ref().filter(|_| !node.must_forward())?.stale.count;
+        let stale = row.upstream.as_ref().filter(|_| !node.must_forward())?.stale;
         let is_recent = |at: Option<Instant>| at.is_some_and(|at| at.elapsed() < REPAIR_TIME_MAX);
         let detail = match &progress.fetch_refusal {
             Some(refusal) => format!("{}. The primary does not let them be fetched: {refusal}", progress.stale_keys),
+            None if stale.is_partial => return Some((stale_count(stale), UNMARKED.to_owned())),
             None if progress.phase == Phase::Connected && is_recent(progress.repaired_at) => return None,
             None => progress.stale_keys.clone(),
         };
-        (0 < count).then_some((count, detail))
+        let detail = if stale.is_partial { format!("{detail}. {UNMARKED}") } else { detail };
+        Some((stale_count(stale), detail)).filter(|(count, _)| 0 < *count)
     }
 
     /// Whether the definition of a search index has been skipped since the last full sync began.
@@ -148,6 +151,11 @@ impl ReplicaOf {
 }
 
 /// Writes Redis's fields of a replica. Returns the replication ID and offset.
+/// The number of stale keys. It is never 0 if some have no mark.
+fn stale_count(stale: datadir::replicaof::StaleCount) -> u64 {
+    stale.count.max(stale.is_partial.into())
+}
+
 fn write_role_fields(upstream: &Upstream, progress: &Progress, out: &mut String) -> (String, u64) {
     let seconds_since = |at: Option<Instant>| at.map_or(-1, |at| at.elapsed().as_secs() as i64);
     let is_up = progress.phase == Phase::Connected;
@@ -185,7 +193,7 @@ fn write_role_fields(upstream: &Upstream, progress: &Progress, out: &mut String)
 fn write_own_fields(upstream: &Upstream, progress: Option<&Progress>, out: &mut String) {
     field(out, "replicaof_primary", joined(&upstream.host, upstream.port));
     field(out, "replicaof_offset", offset_of(upstream));
-    field(out, "replicaof_stale_keys", upstream.stale.count);
+    field(out, "replicaof_stale_keys", stale_count(upstream.stale));
     let Some(progress) = progress else { return field(out, "replicaof_state", "on-leader") };
     let name = match progress.phase {
         Phase::Connecting => "connecting",

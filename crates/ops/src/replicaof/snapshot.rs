@@ -384,9 +384,11 @@ impl Chunk {
         }
         if let Object::Stream(stream) = &mut object
             && !link.server.node.features.is_enabled(Features::REDIS_8)
-            && stream.state.producers.take().is_some_and(|producers| !producers.messages.is_empty())
         {
-            return Err(refuse("its idempotent producers are available after `larder cluster upgrade`"));
+            if stream.state.producers.as_ref().is_some_and(|producers| !producers.messages.is_empty()) {
+                return Err(refuse("its idempotent producers are available after `larder cluster upgrade`"));
+            }
+            stream.state.downgrade_to_redis_7();
         }
         let expires = key.expires.map(|at| TimeMs(at.0.max(1)));
         if let Object::Bloom(filter) = &object {

@@ -1,7 +1,8 @@
 //! The keys that may differ from the primary's, because a command on them was not repeated exactly (ADR 0082).
 //!
 //! Invariants:
-//! - A key is marked in the journal before the stored offset passes the command that has made it stale.
+//! - A key is marked in the journal before the stored offset passes the command that has made it stale, unless the marks are
+//!   known to be partial.
 //! - A command that uses a stale key makes the keys stale that it writes.
 //! - A mark is removed only after the key's value has been installed. So a crash leaves too many marks, but never too few.
 
@@ -20,6 +21,8 @@ use wire::args::Args;
 
 /// The memory of all marks.
 const BYTES_MAX: usize = 256 << 20;
+/// The same while they cannot be fetched. Further keys then get no mark.
+const UNFETCHED_BYTES_MAX: usize = 32 << 20;
 /// What a mark takes beside its name, here and in the catalog.
 const MARK_BYTES: usize = 160;
 /// The marks of one record.
@@ -68,6 +71,8 @@ pub(super) struct Marks {
     /// The newest ones, which are not in the journal yet.
     unstored_count: usize,
     bytes: usize,
+    /// See [`StaleCount::is_partial`].
+    is_partial: bool,
 }
 
 /// The keys of a command in each database that it uses, and whether it writes them.
@@ -161,7 +166,7 @@ impl Marks {
 
     /// Journals the new marks. `holds_offset` is whether the replica reports only the offset at which all keys were exact.
     pub(super) fn store(&mut self, link: &PrimaryConnection<'_>, holds_offset: bool) -> Result<(), Stop> {
-        if BYTES_MAX < self.bytes {
+        if holds_offset && BYTES_MAX < self.bytes {
             return Err(Stop::Failed(format!(
                 "{} keys are stale, and more cannot be marked. Write less to JSON documents and Bloom filters for a \
                  while, and run REPLICAOF with REPLACE",
@@ -181,6 +186,15 @@ impl Marks {
             self.unstored_count = self.unstored_count.saturating_sub(RECORD_COUNT_MAX);
         }
         Ok(())
+    }
+
+    /// Whether there are so many marks that cannot be fetched that no more are added. That is journaled first.
+    pub(super) fn give_up(&mut self, link: &PrimaryConnection<'_>) -> Result<bool, Stop> {
+        let is_full = UNFETCHED_BYTES_MAX < self.bytes;
+        if is_full && !std::mem::replace(&mut self.is_partial, true) {
+            self.commit(link, false, |_| ())?;
+        }
+        Ok(is_full)
     }
 
     fn pop(&mut self, count: usize) -> Vec<Name> {
@@ -214,7 +228,10 @@ impl Marks {
         let mut write = link.write(Some(CATALOG_PARTITION), &mut spare)?;
         change(&mut write.tx);
         let exact_offset = self.exact_offset().filter(|_| holds_offset);
-        link.store(&mut write.tx, |upstream| upstream.stale = StaleCount { count: self.count() as u64, exact_offset });
+        link.store(&mut write.tx, |upstream| {
+            let is_partial = self.is_partial || upstream.stale.is_partial;
+            upstream.stale = StaleCount { count: self.count() as u64, exact_offset, is_partial };
+        });
         write.commit();
         link.report(|progress| progress.stale_keys = self.sample());
         Ok(())

@@ -30,6 +30,7 @@ use std::ops::Range;
 use std::time::Instant;
 use wire::args::{Args, Ranges};
 use wire::request::{Limits, Login, Parsed, RequestParser};
+use wire::value::Value;
 
 /// Bytes that are read from the socket at a time.
 const READ_BYTES: usize = 256 << 10;
@@ -37,6 +38,8 @@ const READ_BYTES: usize = 256 << 10;
 const BATCH_BYTES: usize = 32 << 10;
 /// The same with several shards, where each batch takes three commits in a row.
 const SHARDED_BATCH_BYTES: usize = 512 << 10;
+/// After this many refusals in a batch, each of which costs a commit, the others are guessed.
+const REFUSAL_COUNT_MAX: usize = 16;
 
 /// The state of the stream on one connection.
 struct Applier<'a> {
@@ -208,21 +211,25 @@ impl<'a> Applier<'a> {
     /// Applies commands, and marks the keys of those whose result may differ from the primary's.
     fn apply_or_mark(&mut self, mut range: Range<usize>) -> Result<(), Stop> {
         // Until a cluster is upgraded, it cannot store marks.
-        let is_exact = self.link.server.node.features.is_enabled(Features::REDIS_8);
+        let is_exact = self.link.server.node.features.is_enabled(Features::REDIS_8) && !self.repair.gives_up()?;
+        let mut refusal_count = 0;
         loop {
             let may_skip = is_exact && self.screen(range.clone())?;
-            let Some(Refusal { first, stop }) = self.try_apply(range.clone(), is_exact)? else { return Ok(()) };
+            let may_refuse = is_exact && (may_skip || refusal_count < REFUSAL_COUNT_MAX);
+            let Some(Refusal { first, stop }) = self.try_apply(range.clone(), may_refuse)? else { return Ok(()) };
             let end = (first + 1..range.end).find(|index| self.batch.steps[*index].resume.is_some());
             let multi = first..end.unwrap_or(range.end);
-            // Only the commands of modules refuse to be inexact. Which of them it was is not known with several shards.
-            let is_suspect = |step: &&mut Step| {
-                is_exact && !step.is_skipped && matches!(step.resolved.spec.group, Group::Json | Group::Bloom)
-            };
-            let suspects = self.batch.steps[multi.clone()].iter_mut().filter(is_suspect);
-            if suspects.map(|step| step.is_inexact = true).count() == 0 {
+            // With several shards, it is not known which command has refused.
+            let suspects: Vec<_> =
+                multi.clone().filter(|index| is_exact && self.batch.may_be_inexact(*index)).collect();
+            if suspects.is_empty() {
                 return self.fail(stop);
             }
-            range.start = first;
+            suspects.into_iter().for_each(|index| self.batch.steps[index].is_inexact = true);
+            (range.start, refusal_count) = (first, refusal_count + 1);
+            if refusal_count == REFUSAL_COUNT_MAX {
+                self.guess_refusals(multi.end..range.end, may_skip)?;
+            }
             if !may_skip && !self.screen(multi.clone())? {
                 // The keys cannot be fetched, so the commands are repeated as well as possible.
                 if let Some(refusal) = self.try_apply(multi.clone(), false)? {
@@ -231,6 +238,20 @@ impl<'a> Applier<'a> {
                 range.start = multi.end;
             }
         }
+    }
+
+    /// Takes all changes of documents for inexact, and the commands that create filters and streams. Those that exist may be large,
+    /// which matters only if they would be fetched.
+    fn guess_refusals(&mut self, range: Range<usize>, may_fetch: bool) -> Result<(), Stop> {
+        for index in range {
+            if self.batch.may_be_inexact(index) {
+                let (step, key) = (&mut self.batch.steps[index], self.batch.args.args(index).at(1));
+                step.is_inexact |= !may_fetch
+                    || step.resolved.spec.group == Group::Json
+                    || matches!(self.link.query(step.db, &[b"EXISTS", key])?, Ok(Value::Integer(0)));
+            }
+        }
+        Ok(())
     }
 
     fn fail(&mut self, stop: Stop) -> Result<(), Stop> {
