@@ -133,6 +133,25 @@ def test_an_import_with_invalid_expressions_widens_nothing(broker):
     assert "Syntax error" in str(broker.call("ACL", "SETUSER", "ann", "amqp-permission=/,a"))
 
 
+def test_an_import_takes_the_syntax_of_pcre_and_many_topic_permissions(broker):
+    pair = {"user": "ann", "vhost": "/"}
+    file = {
+        "users": [{"name": "ann", "password": "pw", "tags": []}],
+        "permissions": [pair | {"configure": r"^\Qtmp.\E", "write": "^amq", "read": "^$"}],
+        "topic_permissions": [pair | {"exchange": f"x{number}", "write": "^a", "read": ""} for number in range(2000)],
+    }
+    assert manage(broker, "POST", "definitions", file).json()["skipped"] == []
+    assert [may(broker, "ann", lambda channel, name=name: channel.queue_declare(name)) for name in ("tmp.1", "tmp1")] == [True, False]
+    assert len(manage(broker, "GET", "users/ann/topic-permissions").json()) == 2000
+    assert broker.call("ACL", "GETUSER", "ann")[-2] == b"amqp"
+
+
+def test_an_administrator_does_not_see_a_user_whose_name_is_not_text(broker):
+    add_user(broker, "ops", tags="administrator")
+    assert broker.call("ACL", "SETUSER", b"r\xf6ot", "on", "#00000000:" + "0" * 64, "~*", "+@all") == b"OK"
+    assert [user["name"] for user in manage(broker, "GET", "users", None, "ops:pw").json()] == ["ops"]
+
+
 def test_an_administrator_manages_only_users_of_queues(broker):
     add_user(broker, "ops", tags="administrator")
     assert broker.call("ACL", "SETUSER", "cache", "on", "#00000000:" + "0" * 64, "~*", "+get") == b"OK"

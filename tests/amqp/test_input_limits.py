@@ -48,7 +48,8 @@ def test_backtracking_is_limited_for_a_whole_request(broker):
     ):
         assert (reply.status, "backtracks too much" in reply.json()["reason"]) == (400, True)
     assert manage(broker, "GET", "policies").json() == []
-    assert manage(broker, "PUT", "policies/%2F/p", costly | {"pattern": r"^(?!amq\.).*"}).status == 201
+    for ordinary in (r"^(?!amq\.).*", r".*(?<![0-9a])$"):
+        assert manage(broker, "PUT", "policies/%2F/p", costly | {"pattern": ordinary}).status in (201, 204)
 
 
 @pytest.mark.long

@@ -68,6 +68,7 @@ mod migration;
 pub mod named_policies;
 mod names;
 pub mod pattern;
+mod pcre;
 mod peer;
 pub mod policy;
 mod publish;

@@ -15,9 +15,11 @@ const PARTS_MAX: usize = 20_000;
 const DEPTH_MAX: usize = 256;
 /// How often the compiler expands a group within itself.
 const RECURSIONS_MAX: usize = 19;
-/// The time that a request may spend on backtracking: this much once, and [`MATCH_TIME`] for each name.
+/// The time that a request may spend on backtracking: this much once, and [`NAME_TIME`] for each name.
 const REQUEST_TIME: Duration = Duration::from_millis(100);
-/// See [`MatchBudget`]. An ordinary look-ahead takes a small part of this.
+/// A tenth of the time of [`BACKTRACKS_MAX`] steps, and enough for a pattern that reads a name again from each of its bytes.
+const NAME_TIME: Duration = Duration::from_micros(500);
+/// An ordinary look-ahead takes a small part of this.
 pub(crate) const MATCH_TIME: Duration = Duration::from_micros(50);
 /// One match counts as at most this long, so that a thread that was descheduled does not fail its request.
 const MATCH_TIME_MAX: Duration = Duration::from_millis(20);
@@ -50,12 +52,15 @@ impl Pattern {
     /// # Errors
     /// It is invalid or too large.
     pub fn of_permission(text: &str) -> Result<Pattern, Refusal> {
+        let text = &crate::pcre::translate(text);
         let may_be_possessive = ["*+", "++", "?+", "}+"].iter().any(|quantifier| text.contains(quantifier));
         if may_be_possessive { Pattern::backtracking(text, false) } else { Pattern::new(text, false) }
     }
 
     fn backtracking(text: &str, ignores_case: bool) -> Result<Pattern, Refusal> {
         let invalid = |error| Refusal::precondition_failed(format_args!("invalid pattern: {error}"));
+        // Any match may begin anywhere, so a leading `.*` only multiplies the work.
+        let text = text.strip_prefix(".*").filter(|rest| !rest.starts_with(['+', '?', '*', '{'])).unwrap_or(text);
         // No flags, as in `BytesMode::Ascii`.
         if !Expansion::fits(&Expr::parse_tree_with_flags(text, 0).map_err(invalid)?.expr) {
             return Err(Refusal::precondition_failed("invalid pattern: it is too large or nested too deeply"));
@@ -99,7 +104,7 @@ impl MatchBudget {
         }
         let begun = Instant::now();
         let is_match = pattern.is_match(name);
-        self.0 = (self.0 + MATCH_TIME).checked_sub(begun.elapsed().min(MATCH_TIME_MAX)).ok_or_else(|| {
+        self.0 = (self.0 + NAME_TIME).checked_sub(begun.elapsed().min(MATCH_TIME_MAX)).ok_or_else(|| {
             Refusal::precondition_failed(
                 "invalid pattern: it backtracks too much; anchor it with ^, and avoid nested repetitions",
             )

@@ -210,7 +210,9 @@ fn write_full(reply: &mut Reply<'_>, stream: &Stream, count: usize) {
         named(reply, "name").bulk(name);
         write_progress(reply, stream, group);
         named(reply, "pel-count").count(group.pending_count());
-        released.into_iter().for_each(|released| named(reply, "nacked-count").count(released.pending_count()));
+        if let Some(released) = released {
+            named(reply, "nacked-count").count(released.pending_count());
+        }
         named(reply, "pending").array(group.pending_count().min(count));
         each_pending(group, None, count, |pending| {
             reply.array(4);

@@ -326,7 +326,8 @@ fn getuser(call: &mut Call<'_>) -> Result<Flow, Error> {
     };
     let user = account.user();
     let reply = &mut call.reply;
-    reply.map(7);
+    let amqp_rules = user.amqp().rules();
+    reply.map(7 + usize::from(!amqp_rules.is_empty()));
     reply.bulk(b"flags");
     // RESTORE always checks its payloads.
     let flags = user.flags().chain(["sanitize-payload"]);
@@ -341,6 +342,10 @@ fn getuser(call: &mut Call<'_>) -> Result<Flow, Error> {
     for selector in user.more() {
         call.reply.map(4);
         put_selector(call, selector);
+    }
+    if !amqp_rules.is_empty() {
+        call.reply.bulk(b"amqp");
+        call.reply.bulk(amqp_rules.join(" ").as_bytes());
     }
     Ok(Flow::Done)
 }

@@ -43,11 +43,14 @@ impl From<io::Error> for FetchError {
     }
 }
 
+/// A key, the reply to DUMP, and the expiry time or 0.
+pub(super) type FetchedKey = (Name, Option<Vec<u8>>, i64);
+
 /// Keys as the primary had them at one offset.
 pub(super) struct Fetched {
     pub offset: u64,
-    /// The first of the requested keys: the reply to DUMP, and the expiry time or 0.
-    pub values: Vec<(Name, Option<Vec<u8>>, i64)>,
+    /// The first of the requested keys.
+    pub values: Vec<FetchedKey>,
     /// How long the fetch took.
     pub time: Duration,
 }

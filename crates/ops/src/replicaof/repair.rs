@@ -2,9 +2,9 @@
 //!
 //! Invariant: at most one fetch waits for its offset, and it has the oldest marks.
 
-use super::fetch::{FetchError, Fetched, Fetcher};
+use super::fetch::{FetchError, Fetched, FetchedKey, Fetcher};
 use super::link::{PrimaryConnection, Stop};
-use super::stale::{Marks, Name};
+use super::stale::Marks;
 use std::time::{Duration, Instant};
 
 /// The pause after a fetch that has left no older mark. It grows with the fetch's time, so that a busy key loads the primary little.
@@ -109,7 +109,7 @@ impl<'r> Repair<'r> {
     }
 
     /// Takes the values that belong at `offset`.
-    pub(super) fn take_values(&mut self, offset: u64) -> Result<Vec<(Name, Option<Vec<u8>>, i64)>, Stop> {
+    pub(super) fn take_values(&mut self, offset: u64) -> Result<Vec<FetchedKey>, Stop> {
         match self.fetched.take_if(|fetched| fetched.offset <= offset) {
             Some(fetched) if fetched.offset < offset => {
                 Err(Stop::Broken(format!("the primary's offset {} is not between two commands", fetched.offset)))

@@ -225,7 +225,9 @@ impl<'a> Applier<'a> {
             if suspects.is_empty() {
                 return self.fail(stop);
             }
-            suspects.into_iter().for_each(|index| self.batch.steps[index].is_inexact = true);
+            for index in suspects {
+                self.batch.steps[index].is_inexact = true;
+            }
             (range.start, refusal_count) = (first, refusal_count + 1);
             if refusal_count == REFUSAL_COUNT_MAX {
                 self.guess_refusals(multi.end..range.end, may_skip)?;

@@ -35,7 +35,7 @@ pub fn translated(args: &Args<'_>) -> Option<ArgsQueue> {
         (b"brpoplpush", [from, to, _]) => put("rpoplpush", &[&[from, to]]),
         (b"blmove", [from, to, from_end, to_end, _]) => put("lmove", &[&[from, to, from_end, to_end]]),
         (b"set", [key, value, rest @ ..]) => {
-            put("set", &[&[key, value], &changed(without(rest, &SET_WORDS)?.0, rest)?])
+            put("set", &[&[key, value], &changed(without(rest, &SET_WORDS)?.0, rest)?]);
         }
         (b"xadd", [key, rest @ ..]) => {
             let (kept, entry) = without(rest, &STREAM_WORDS)?;

@@ -5,7 +5,7 @@
 //! - The tag `administrator` neither shows nor changes a user with rules for anything but queues.
 
 use super::definitions::users::begin;
-use super::{Context, only_reads, text};
+use super::{Context, only_reads};
 use api_amqp::access::{Access, Api, is_strict};
 use base::DbId;
 use engine::acl::{Account, Tag};
@@ -25,7 +25,8 @@ pub fn is_administrator(executor: &mut Executor) -> bool {
 
 /// Whether the request's user, an administrator, may see an account.
 pub fn may_see(ctx: &mut Context<'_>, account: &Account) -> bool {
-    Access::is_administrator(ctx.executor.session()) || begin(ctx, &text(account.name())).is_ok()
+    Access::is_administrator(ctx.executor.session())
+        || str::from_utf8(account.name()).is_ok_and(|name| begin(ctx, name).is_ok_and(|change| !change.is_new))
 }
 
 /// Runs a command about users or quotas. If the user is an administrator only by its tag, the command runs with the server's

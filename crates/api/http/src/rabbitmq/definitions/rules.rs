@@ -158,13 +158,17 @@ impl Change {
                 Err(reason) => report.skip("permissions", permission, reason),
             }
         }
+        let mut scopes = BTreeMap::new();
         for topic in topic_permissions {
             if self.grants.is_some() {
                 // An expression that is missing or invalid allows no routing key.
                 let [exchange, write, read] = ["exchange", "write", "read"].map(|field| text_of(topic, field));
                 let grant = TopicGrant { write, read };
-                match scope_of(topic).and_then(|scope| self.set_topic(&scope, &exchange, grant).map_err(str::to_owned))
-                {
+                let inserted = scope_of(topic).and_then(|scope| {
+                    self.insert_topic(&scope, &exchange, grant)?;
+                    Ok(scopes.insert(scope.name.clone(), scope))
+                });
+                match inserted {
                     Ok(_) => report.count("topic_permissions"),
                     Err(reason) => report.skip("topic_permissions", topic, reason),
                 }
@@ -172,6 +176,9 @@ impl Change {
                 let reason = "the file has no other permission of this user for this virtual host";
                 report.skip("topic_permissions", topic, reason);
             }
+        }
+        for scope in scopes.values() {
+            self.derive_selectors(scope);
         }
     }
 
@@ -219,13 +226,17 @@ impl Change {
     /// # Errors
     /// Why it would not limit the user.
     pub fn set_topic(&mut self, scope: &Scope, exchange: &str, topic: TopicGrant) -> Result<bool, &'static str> {
+        self.insert_topic(scope, exchange, topic).inspect(|_| self.derive_selectors(scope))
+    }
+
+    /// As [`Change::set_topic`], but the caller derives the selectors.
+    fn insert_topic(&mut self, scope: &Scope, exchange: &str, topic: TopicGrant) -> Result<bool, &'static str> {
         let grants = self.grants.as_mut().ok_or("topic permissions are available after `larder cluster upgrade`")?;
         if !grants.permissions.contains_key(&scope.name) && self.selectors.iter().any(|selector| is_in(selector, scope))
         {
             return Err("an earlier release has converted this user's permission to key patterns; set it again first");
         }
         let earlier = grants.topics.entry(scope.name.clone()).or_default().insert(exchange.to_owned(), topic);
-        self.derive_selectors(scope);
         Ok(earlier.is_some())
     }
 
