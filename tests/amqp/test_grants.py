@@ -146,6 +146,12 @@ def test_an_import_takes_the_syntax_of_pcre_and_many_topic_permissions(broker):
     assert broker.call("ACL", "GETUSER", "ann")[-2] == b"amqp"
 
 
+def test_a_refusal_names_the_default_exchange(broker):
+    add_user(broker, "ann", ("", "^events$", ""))
+    with open_channel(broker, "/", "ann:pw") as channel, pytest.raises(ChannelClosedByBroker, match=r"exchange 'amq\.default'"):
+        send()(channel)
+
+
 def test_an_administrator_does_not_see_a_user_whose_name_is_not_text(broker):
     add_user(broker, "ops", tags="administrator")
     assert broker.call("ACL", "SETUSER", b"r\xf6ot", "on", "#00000000:" + "0" * 64, "~*", "+@all") == b"OK"

@@ -2,15 +2,15 @@
 
 import random
 import re
+from collections.abc import Callable
 
-NUMBERS = """0 1 -1 2 7 300 70000 0.5 1.5 19.99 0.1 200.25 1.10 1e2 -0 -0.0 3.0 1e-7 0.10000000149011612 0.30000000000000004
-9007199254740991 9007199254740993 9223372036854775807 18446744073709551615 18446744073709551616 123456.789""".split()
+NUMBER_TEXTS = """0 1 -1 2 7 300 70000 0.5 1.5 19.99 0.1 200.25 1.10 1e2 -0 -0.0 3.0 1e-7 0.10000000149011612 0.30000000000000004
+9007199254740991 9007199254740993 9223372036854775807 18446744073709551615 18446744073709551616 123456.789"""
+NUMBERS = NUMBER_TEXTS.split()
 SCALARS = ['"x"', '"y"', '""', r'"\u00e9\n\/"', "true", "false", "null"]
-SELECTORS = [
-    *[".a", ".b", ".s", "[0]", "[1]"] * 4,
-    *"""[-1] [-5] [9] ["a"] ['b'] .[0] .0 .* [*] ..a ..* [0,0] [0,1] [1:] [-2:9:2] ["a","s"] [?(@.s!="x")] [?(@>1)]
-    [?(@.a==@.b)] [?(@.a[*]==1)] [?(@<=true)] [?(@.s)] ["\\u0061"]""".split(),
-]
+RARE_SELECTORS = """[-1] [-5] [9] ["a"] ['b'] .[0] .0 .* [*] ..a ..* [0,0] [0,1] [1:] [-2:9:2] ["a","s"] [?(@.s!="x")] [?(@>1)]
+[?(@.a==@.b)] [?(@.a[*]==1)] [?(@<=true)] [?(@.s)] ["\\u0061"]"""
+SELECTORS = [".a", ".b", ".s", "[0]", "[1]"] * 4 + RARE_SELECTORS.split()
 # `$j` and `$m` are keys of documents, and `$b` that of a filter. valkey-json 1.0.2 can crash if JSON.MSET names a key twice.
 JSON_COMMANDS = """
 JSON.SET $j $path $json; JSON.SET $j $path $json; JSON.SET $j $path $json NX; JSON.SET $j $path $json XX
@@ -64,7 +64,7 @@ class ModuleWrites:
     def command(self, templates: str, number: int, key_count: int) -> list[str]:
         """Returns one of the commands in `templates`. Its keys have one of `key_count` numbers from `number` on."""
         pick = self._pick
-        makers = {
+        makers: dict[str, Callable[[], str]] = {
             "j": lambda: f"j:{number + pick.randrange(key_count)}",
             "m": lambda: f"m:{number + pick.randrange(key_count)}",
             "": lambda: "$",

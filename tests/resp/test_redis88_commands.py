@@ -156,7 +156,9 @@ def test_producers_and_released_entries_survive_restarts_and_exports(server, tmp
             check_both(copy, ids)
     done = run_larder("export", tmp_path / "old.rdb", "--port", server.port)
     assert (done.returncode, (tmp_path / "old.rdb").read_bytes()[:9]) == (0, b"REDIS0010")
-    assert "idempotent producers" in done.stdout + done.stderr
+    assert all(loss in done.stdout + done.stderr for loss in ("idempotent producers", "xnack"))
+    done = run_larder("export", tmp_path / "new.rdb", "--port", server.port, "--rdb-version", 14)
+    assert "for Redis 8.8 or later" in done.stdout + done.stderr
 
 
 @pytest.mark.long
@@ -191,6 +193,17 @@ def test_the_reported_version_follows_its_setting(start_server, flags, name, ver
         assert (info["server_name"], info["redis_version"]) == ("larder", expected[1])
         assert server.call("EVAL", "return redis.REDIS_VERSION", 0).decode() == expected[1]
         assert server.call("CONFIG", "SET", "redis-version", "8.8.0") == b"OK"
+
+
+def test_a_field_that_is_about_to_expire_has_a_second_left(either):  # noqa: F811
+    commands = [("MULTI",), ("HSET", "h", "f", 1), ("HPEXPIRE", "h", 400, "FIELDS", 1, "f"), ("HTTL", "h", "FIELDS", 1, "f"), ("EXEC",)]
+    with either.connect() as connection:
+        assert connection.pipeline(commands)[-1][-1] == [1]
+
+
+def test_replies_that_change_by_themselves_are_marked_for_caches(either):  # noqa: F811
+    tips = [info[7] for info in either.call("COMMAND", "INFO", "hpttl", "srandmember", "get")]
+    assert tips == [[b"nondeterministic_output"], [b"nondeterministic_output"], []]
 
 
 def test_redis_py_uses_its_client_side_cache(server):

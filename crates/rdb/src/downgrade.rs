@@ -28,6 +28,8 @@ pub enum Attribute {
     Producers,
     /// That a pending entry belongs to no consumer. It is pending with the consumer `xnack` instead.
     Release,
+    /// Both of those.
+    ProducersAndRelease,
 }
 
 /// A value in an older version.
@@ -102,7 +104,8 @@ fn downgrade_stream(state: &mut StreamState, version_max: u16) -> Option<Attribu
         }
         dropped = Some(Attribute::Release);
     }
-    state.producers.take_if(|_| lacks(VERSION_REDIS_8_6)).map(|_| Attribute::Producers).or(dropped)
+    let lost = if dropped == Some(Attribute::Release) { Attribute::ProducersAndRelease } else { Attribute::Producers };
+    state.producers.take_if(|_| lacks(VERSION_REDIS_8_6)).map(|_| lost).or(dropped)
 }
 
 /// Redis 7.4: `earliest:i64 count (ttl name value)…`. `ttl` is 0 for no expiry, otherwise 1 more than the time after

@@ -229,7 +229,10 @@ impl Access {
     pub fn check_publish(&self, exchange: &[u8], keys: &[&[u8]]) -> Result<(), Refusal> {
         if exchange.is_empty() {
             // The default exchange has no bindings that anyone has authorized: each routing key names a queue.
-            return keys.iter().try_for_each(|queue| self.check_rules(Permission::Write, Resource::Queue, queue));
+            let checked = keys.iter().try_for_each(|queue| self.check_rules(Permission::Write, Resource::Queue, queue));
+            let has_grant = || self.is_granted(Permission::Inspect, b"");
+            return checked
+                .map_err(|refusal| if has_grant() { self.refusal("exchange 'amq.default'") } else { refusal });
         }
         let checked = self.check_rules(Permission::Write, Resource::Exchange, exchange);
         checked.map_err(|refusal| {

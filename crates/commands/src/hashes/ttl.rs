@@ -302,7 +302,8 @@ fn ttl(call: &mut Call<'_>, unit: Unit, origin: CountedFrom) -> Result<Flow, Err
         let answer = match FieldState::of(hash, name, expiry_cutoff) {
             FieldState::Absent => ABSENT,
             FieldState::Ends(None) => ENDLESS,
-            FieldState::Ends(Some(at)) => time_left(at, now, unit, origin),
+            // Redis rounds up, and Redis OM takes 0 for a field that does not expire.
+            FieldState::Ends(Some(at)) => time_left(at, now, unit, origin).max((now < at).into()),
         };
         call.reply.integer(answer);
     }

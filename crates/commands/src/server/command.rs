@@ -154,6 +154,10 @@ fn info(call: &mut Call<'_>) -> Result<Flow, Error> {
     Ok(Flow::Done)
 }
 
+/// The commands whose reply can change although no key does. A client-side cache must not keep it.
+const NONDETERMINISTIC: &str = "dump hpttl hrandfield hscan httl info lastsave migrate pttl randomkey scan spop srandmember sscan time \
+                                ttl xadd xautoclaim xclaim xpending xtrim zrandmember zscan";
+
 fn write_info(table: &Table, number: u16, reply: &mut Reply<'_>) {
     let spec = table.by_number(number);
     reply.array(10);
@@ -168,7 +172,11 @@ fn write_info(table: &Table, number: u16, reply: &mut Reply<'_>) {
     let categories = Categories::of(spec);
     reply.set(categories.names().count());
     categories.names().for_each(|name| reply.simple(&format!("@{name}")));
-    reply.set(0);
+    let varies = NONDETERMINISTIC.split(' ').any(|name| name == table.full_name(number));
+    reply.set(varies.into());
+    if varies {
+        reply.bulk(b"nondeterministic_output");
+    }
     write_key_specs(spec, reply);
     let subcommands = subcommand_numbers(table, number);
     reply.array(subcommands.len());

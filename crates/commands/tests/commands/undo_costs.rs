@@ -220,7 +220,7 @@ const STREAMS: Subject = Subject {
         "xclaim k g c1 0 #",
         "xnack k g fail ids 1 #",
         "xadd k idmp p m# * field #",
-        "xidmprecord k p r# #",
+        "xidmprecord k p r# 1",
         "xcfgset k idmp-maxsize 7",
         "xautoclaim k g c1 0 # count 1",
         "xreadgroup group unread c count 1 streams k >",

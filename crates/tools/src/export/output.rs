@@ -172,6 +172,11 @@ fn describe(attribute: Attribute, target: u16) -> (Loss, &'static str) {
         (Attribute::Release, _) => {
             (Loss::Note, "streams whose released entries belong to a consumer `xnack`; --rdb-version 14 avoids that")
         }
+        (Attribute::ProducersAndRelease, _) => (
+            Loss::Note,
+            "streams without the recent messages of idempotent producers, whose released entries belong to a consumer \
+             `xnack`; --rdb-version 14 avoids both",
+        ),
         (Attribute::FieldExpiry, ..12) => {
             (Loss::Attribute, "hashes without the expiry times of fields, which need --rdb-version 12 or 80")
         }

@@ -65,7 +65,9 @@ fn readers_of(version: u16) -> &'static str {
     match version {
         ..=10 => "Redis 7.0 or later, or Valkey",
         11 => "Redis 7.2 or later, or Valkey",
-        12..=79 => "Redis 7.4 or later",
+        12 => "Redis 7.4 or later",
+        13 => "Redis 8.6 or later",
+        14..=79 => "Redis 8.8 or later",
         _ => "Valkey 9 or later",
     }
 }
