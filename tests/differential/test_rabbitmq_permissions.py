@@ -226,6 +226,8 @@ class Target:
 
     def prepare(self, user: User) -> None:
         """Restores the fixtures, and creates `ann`."""
+        # RabbitMQ closes a connection that was idle for some seconds, as while Larder is tested.
+        self.http.close()
         for path in ("queues/shop/{}-new", "exchanges/shop/{}-new", "exchanges/shop/own-new-{}", "exchanges/shop/{}-topic"):
             for side in SIDES:
                 self.manage("DELETE", path.format(side))

@@ -178,6 +178,8 @@ def test_a_script_that_never_settles_is_refused_and_changes_nothing(sharded):
     script = "redis.call('INCR', KEYS[2]) local at = '0' while at do at = redis.call('HGET', KEYS[1], at) end"
     with sharded.nodes[2].connect() as client:
         client.call("HSET", large, *(word for number in range(9000) for word in (number, number + 1)))
+        # Its 1,400 runs make a million calls together, which can take minutes on a busy machine.
+        client.socket.settimeout(600)
         assert is_error(client.call("EVAL", script, 2, large, other), "CROSSSLOT", "runs")
         assert client.call("EXISTS", other) == 0
 
