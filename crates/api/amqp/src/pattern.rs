@@ -53,7 +53,8 @@ impl Pattern {
     /// It is invalid or too large.
     pub fn of_permission(text: &str) -> Result<Pattern, Refusal> {
         let text = &crate::pcre::translate(text);
-        let may_be_possessive = ["*+", "++", "?+", "}+"].iter().any(|quantifier| text.contains(quantifier));
+        let may_be_possessive = ["*+", "++", "?+"].iter().any(|quantifier| text.contains(quantifier))
+            || text.as_bytes().windows(3).any(|three| matches!(three, [b'0'..=b'9' | b',', b'}', b'+']));
         if may_be_possessive { Pattern::backtracking(text, false) } else { Pattern::new(text, false) }
     }
 

@@ -151,7 +151,7 @@ fn every_payload_reads_alike_from_a_file() {
 
 #[test]
 fn what_stands_between_keys_is_passed_and_told() {
-    let module_id: u64 = [17u64, 30, 9, 18, 14, 13, 62, 17, 11].iter().fold(0, |id, letter| id << 6 | letter) << 10 | 4;
+    let module_id: u64 = [17u64, 30, 9, 18, 14, 13, 62, 17, 11].iter().fold(0, |id, letter| id << 6 | letter) << 10 | 5;
     let id = [&[0x81][..], &module_id.to_be_bytes()].concat();
     let parts = [&[2u8, 5, 1, 7, 3][..], &[0; 4], &[4], &[0; 8], &[5, 2, b'h', b'i', 0]].concat();
     let file = sealed(
@@ -177,7 +177,7 @@ fn what_stands_between_keys_is_passed_and_told() {
         [
             "database 2",
             "note of ReJSON-RL",
-            "key m ends -295000000000: Module(\"ReJSON-RL in encoding 4; Larder reads only encoding 3\")",
+            "key m ends -295000000000: Module(\"ReJSON-RL in encoding 5; Larder reads only encoding 3 or 4\")",
             "key s ends 1000 idle: string 7",
             "key b: malformed",
             "key t: string v",
