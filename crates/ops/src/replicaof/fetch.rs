@@ -94,8 +94,11 @@ impl<'f> Fetcher<'f> {
         }
         commands.extend([command(&[b"INFO", b"replication"]), command(&[b"EXEC"])]);
         self.reader.get_mut().send_all(&commands)?;
-        // Each command has a line, also EXEC.
-        commands.iter().try_for_each(|_| self.line().map(drop))?;
+        // Each command has a line. That of EXEC has the number of replies that follow.
+        commands[1..].iter().try_for_each(|_| self.line().map(drop))?;
+        if parse_i64(&self.line()?) != Some(commands.len() as i64 - 2) {
+            return Err(malformed());
+        }
         let (mut values, mut bytes) = (Vec::new(), 0);
         for name in names {
             self.line()?;
