@@ -175,6 +175,7 @@ def test_producers_and_released_entries_wait_for_the_upgrade_of_a_cluster(server
     assert not any(isinstance(node.call(*command), Refused) for command in later)
 
 
+@pytest.mark.long
 def test_producers_and_released_entries_move_to_redis_and_back(server, start_server):
     peer = start_server(kind=RedisServer, program=redis8())
     for source, target in [(server, peer), (peer, server)]:

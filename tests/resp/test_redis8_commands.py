@@ -17,7 +17,7 @@ SYNTAX = Refused("ERR syntax error")
 WRONGTYPE = Refused("WRONGTYPE Operation against a key holding the wrong kind of value")
 
 
-@pytest.fixture(params=["larder", "redis8"])
+@pytest.fixture(params=["larder", pytest.param("redis8", marks=pytest.mark.long)])
 def either(request, start_server) -> Server:
     return start_server() if request.param == "larder" else start_server(kind=RedisServer, program=redis8())
 
