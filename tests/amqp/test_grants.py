@@ -1,10 +1,13 @@
 """RabbitMQ's permissions and tags, stored as they are. `tests/differential/test_rabbitmq_permissions.py` compares each check."""
 
+import contextlib
+
 import pytest
 from pika.exceptions import AMQPConnectionError, ChannelClosedByBroker
 
-from tests.amqp.support import consume, count, drain, manage, receive_until
+from tests.amqp.support import consume, count, drain, manage, publish, receive_until
 from tests.harness import LARDER, Http, wait_until
+from tests.harness.amqp import CHANNEL_CLOSE, Wire
 from tests.harness.broker import Broker, basic, open_channel
 from tests.harness.features import start_pending_cluster, upgrade
 from tests.harness.releases import OLD, needs_old_release
@@ -100,6 +103,18 @@ def test_a_waiting_consumer_loses_its_permission(broker, channel, revoke):
             receive_until(ann, lambda: False)
         assert [one.body for one in deliveries] == [b"allowed"]
     wait_until(lambda: count(channel, "q") == 2, "both are requeued")
+
+
+def test_a_refused_delivery_is_requeued_before_the_channel_is_closed(broker, channel):
+    channel.queue_declare("q")
+    add_user(broker, "ann", ("", "", OPEN))
+    with contextlib.closing(Wire(broker.amqp_port, login="ann:pw")) as ann:
+        ann.consume("q")
+        grant(broker, "ann", ("", "", "^other$"))
+        bodies = publish(channel, "q", 3)
+        # The client never answers, so nothing that it sends can cause the requeueing.
+        ann.wait(CHANNEL_CLOSE)
+        assert drain(channel, "q") == bodies
 
 
 def test_a_topic_permission_narrows_every_protocol_until_it_is_deleted(broker):

@@ -6,10 +6,12 @@ import itertools
 import os
 import resource
 import shutil
+import struct
 
 import pytest
 
 from tests.harness import LARDER, Http, Refused, wait_until
+from tests.harness.amqp import ACK, CHANNEL_CLOSE, CHANNEL_CLOSE_OK, DELIVER, Wire, message, method
 from tests.harness.disk import Disk, run
 from tests.harness.health import QUIET_DISK, findings
 from tests.harness.releases import OLD, needs_old_release
@@ -73,8 +75,8 @@ CAUSES = {
 
 
 @contextlib.contextmanager
-def on_own_disk(start_server, flags=FLAGS):
-    server = start_server(flags, http=True, admin=True, start=False)
+def on_own_disk(start_server, flags=FLAGS, **options):
+    server = start_server(flags, http=True, admin=True, start=False, **options)
     with contextlib.closing(Disk(server.dir, server.home / "disk.img", DISK_BYTES)) as server.disk:
         server.start()
         assert request(server, "PUT", "") < 300
@@ -225,6 +227,39 @@ def test_scripts_and_transactions_leave_the_reserve_to_deletions(start_server, w
             assert client.call("DEL", "deleted") == 1
             assert client.call("FLUSHALL") == b"OK"
             wait_for_writes(server, RESUME_SECONDS)
+
+
+@pytest.mark.long
+@needs_disk
+@pytest.mark.netns
+@pytest.mark.parametrize("disconnects", [False, True])
+def test_amqp_messages_are_settled_when_the_disk_has_room_again(start_server, disconnects):
+    with (
+        on_own_disk(start_server, amqp=True) as server,
+        server.connect() as client,
+        contextlib.closing(Wire(server.amqp_port)) as consumer,
+    ):
+        consumer.declare("q")
+        consumer.consume("q")
+        consumer.socket.sendall(message("q", b"x") * 20)
+        for _ in range(20):
+            consumer.wait(DELIVER)
+        assert client.call("SET", "lasting", 1) == b"OK"
+        with no_space(server):
+            write_until_refused(client)
+            server.disk.fill()
+            assert any(
+                isinstance(client.pipeline([("EXPIRE", "lasting", 1_000_000)] * 200)[-1], Refused) for _ in range(5000)
+            )
+            # The first 10 are acknowledged. Closing the channel requeues the others.
+            consumer.socket.sendall(method(1, ACK, struct.pack(">QB", 10, 1)))
+            consumer.call(CHANNEL_CLOSE, bytes(7), CHANNEL_CLOSE_OK)
+            if disconnects:
+                consumer.close()
+                wait_until(lambda: len(client.call("CLIENT", "LIST").splitlines()) == 1, "the connection has ended")
+            assert client.call("AMQP", "LEASES", "q")
+        wait_until(lambda: client.call("AMQP", "LEASES", "q") == [], "all are settled", timeout=RESUME_SECONDS)
+        assert client.call("QLEN", "q") == 10
 
 
 @pytest.mark.long

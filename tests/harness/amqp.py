@@ -15,9 +15,9 @@ PART_BYTES = (128 << 10) - 8
 # Classes and methods.
 START, START_OK, TUNE, TUNE_OK, OPEN, OPEN_OK = ((10, number) for number in (10, 11, 30, 31, 40, 41))
 CLOSE, CLOSE_OK = (10, 50), (10, 51)
-CHANNEL_OPEN, CHANNEL_OPEN_OK = (20, 10), (20, 11)
+CHANNEL_OPEN, CHANNEL_OPEN_OK, CHANNEL_CLOSE, CHANNEL_CLOSE_OK = ((20, number) for number in (10, 11, 40, 41))
 DECLARE, DECLARE_OK = (50, 10), (50, 11)
-QOS, QOS_OK, CONSUME, CONSUME_OK, PUBLISH, DELIVER = ((60, number) for number in (10, 11, 20, 21, 40, 60))
+QOS, QOS_OK, CONSUME, CONSUME_OK, PUBLISH, DELIVER, ACK = ((60, number) for number in (10, 11, 20, 21, 40, 60, 80))
 
 
 def short(text: str) -> bytes:
@@ -47,23 +47,35 @@ def message(key: str, body: bytes, exchange: str = "") -> bytes:
     return out + b"".join(frame(BODY, 1, body[at : at + PART_BYTES]) for at in range(0, len(body), PART_BYTES))
 
 
-CREDENTIALS = short("PLAIN") + long(b"\0guest\0guest") + short("en_US")
-LOGIN = long(b"") + CREDENTIALS
+def credentials(login: str) -> bytes:
+    """The arguments of connection.start-ok that follow the client properties. `login` is "user:password"."""
+    user, password = login.split(":")
+    return short("PLAIN") + long(f"\0{user}\0{password}".encode()) + short("en_US")
+
+
+LOGIN = long(b"") + credentials("guest:guest")
 
 
 class Wire:
     """A connection with an open channel, number 1."""
 
     def __init__(
-        self, port: int, timeout_s: float = 60, properties: bytes = b"", host: str = "127.0.0.1", heartbeat_s: int = 0
+        self,
+        port: int,
+        timeout_s: float = 60,
+        properties: bytes = b"",
+        host: str = "127.0.0.1",
+        heartbeat_s: int = 0,
+        *,
+        login: str = "guest:guest",
     ) -> None:
-        """Logs in as `guest`. `properties` are the encoded entries of the client properties."""
+        """Logs in. `properties` are the encoded entries of the client properties."""
         self.socket = socket.create_connection((host, port), timeout_s)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.input = bytearray()
         self.socket.sendall(HEADER)
         self.wait(START)
-        self.socket.sendall(method(0, START_OK, long(properties) + CREDENTIALS))
+        self.socket.sendall(method(0, START_OK, long(properties) + credentials(login)))
         tune = self.wait(TUNE)
         # What the server proposes, by default without heartbeats.
         tuned = tune[:6] + struct.pack(">H", heartbeat_s)

@@ -54,7 +54,7 @@ const IDLE_BUFFER_BYTES_MAX: usize = 16 << 10;
 const UNREAD_BYTES: usize = 1 << 20;
 /// With this much unsent output, the server stops reading.
 const UNREAD_BYTES_MAX: usize = 16 << 20;
-/// Delay before a blocked publish, or work that CLIENT PAUSE has deferred, is tried again.
+/// Delay before a blocked publish, or work that CLIENT PAUSE or a full disk has deferred, is tried again.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The stage of a connection's life cycle.
@@ -95,7 +95,7 @@ pub struct AmqpConnection {
     pub(super) frame_bytes_max: usize,
     /// The name with which the client logged in.
     pub(super) user: String,
-    /// Ids of messages to acknowledge, and of messages to requeue. They are flushed once in each turn.
+    /// Ids of messages to acknowledge, and of messages to requeue. A turn leaves some only during a pause or on a full disk.
     pub(super) done: Vec<Vec<u8>>,
     pub(super) returned: Vec<Vec<u8>>,
     /// The round-robin counter for channels.
@@ -307,9 +307,9 @@ impl AmqpConnection {
         self.stop_deliveries();
         if let Some(uplink) = self.peer.uplink() {
             self.done.extend(uplink.take_arrived(true));
-            if self.flush_settled().await.is_err() {
-                return;
-            }
+        }
+        if self.flush_settled().await.is_err() {
+            return;
         }
         let numbers: Vec<u16> = self.channels.keys().copied().collect();
         for number in numbers {
@@ -319,6 +319,10 @@ impl AmqpConnection {
             }
         }
         let Some(vhost) = self.vhost.clone() else { return };
+        // Those of a session are released with its seat.
+        if self.has_unsettled() && self.peer.uplink().is_none() {
+            self.settle_later();
+        }
         let broker = Arc::clone(&self.broker);
         let own = vhost.topology.lock().owned_by(id);
         for queue in own {
@@ -383,6 +387,10 @@ impl AmqpConnection {
             self.handle_woken_consumers().await?;
         }
         let has_messages = self.stage == Stage::Ready && !self.is_deferring && Box::pin(self.serve_consumers()).await?;
+        if !self.returned.is_empty() && self.stage == Stage::Ready {
+            // These were taken for a consumer that has been refused since. The client may never cause another turn.
+            self.is_deferring = self.flush_settled_unless_paused().await?;
+        }
         self.report_activity();
         self.flush().await?;
         let is_due = (has_messages && !self.reads_slowly()) || (has_frames && self.may_read());
@@ -630,7 +638,8 @@ impl AmqpConnection {
             let until = self.stage_since + HANDSHAKE_TIMEOUT;
             return if until <= now { Err(End::TooSlow) } else { Ok(Some(until)) };
         }
-        let retry_at = (self.blocked_publish.is_some() || self.is_deferring).then(|| now + RETRY_DELAY);
+        let must_retry = self.blocked_publish.is_some() || self.is_deferring || self.has_unsettled();
+        let retry_at = must_retry.then(|| now + RETRY_DELAY);
         let work_at = retry_at.into_iter().chain(self.ack_check_at).min();
         if self.heartbeat.is_zero() {
             return Ok(work_at);

@@ -5,8 +5,9 @@
 use crate::access::{Permission, Resource};
 use crate::channel::{ChannelConsumer, ConsumerState, Delivery, Settlement};
 use crate::connection::AmqpConnection;
-use crate::dead_letters::{self, IDS_MAX, Reason};
+use crate::dead_letters::{self, IDS_MAX, RETRY, Reason};
 use crate::dispatch::BATCH_BYTES;
+use crate::failover::seats;
 use crate::message::{MessageReader, QueuedMessage, visible_properties};
 use crate::publish::REPLY_TO;
 use crate::refusal::{MethodError, Refusal, logged};
@@ -14,11 +15,12 @@ use crate::topology::{Consumer, ConsumerId, Name};
 use crate::vhosts::queue_of_id;
 use crate::{changes, names};
 use engine::credit::Credit;
-use service::executor::{ErrorCode, OrEnded};
+use service::executor::{CallError, ErrorCode, OrEnded};
 use service::socket::End;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
+use tokio::time::sleep;
 use wire::amqp::{self, Method};
 
 /// The options of basic.consume.
@@ -399,9 +401,36 @@ impl AmqpConnection {
         self.run_settled(false).await.map(drop)
     }
 
+    /// Whether acknowledgements or requeues are buffered.
+    pub(super) fn has_unsettled(&self) -> bool {
+        !self.done.is_empty() || !self.returned.is_empty()
+    }
+
+    /// Leaves the acknowledgements and requeues that a full disk has refused to a task that outlives the connection.
+    pub(super) fn settle_later(&mut self) {
+        let (broker, vhost) = (Arc::clone(&self.broker), self.vhost());
+        let (done, returned) = (std::mem::take(&mut self.done), std::mem::take(&mut self.returned));
+        seats::spawn_in_epoch(Arc::clone(&broker), self.epoch, async move {
+            for (command, ids) in [(&b"FASTACK"[..], done), (b"ENQUEUE", returned)] {
+                for (queue, ids) in by_queue(ids) {
+                    // A batch that has run must not be repeated, because another consumer may have its messages.
+                    for ids in ids.chunks(IDS_MAX) {
+                        while let Err(CallError::Reply(error)) =
+                            seats::run_for_ids(&broker, &vhost, &[command], ids).await
+                            && matches!(error.code(), ErrorCode::Misconf | ErrorCode::TryAgain)
+                        {
+                            sleep(RETRY).await;
+                        }
+                    }
+                    broker.schedule(&vhost, &queue, Instant::now());
+                }
+            }
+        });
+    }
+
     /// Returns whether a pause has kept some in the buffers.
     async fn run_settled(&mut self, fails_during_pause: bool) -> Result<bool, End> {
-        if self.done.is_empty() && self.returned.is_empty() {
+        if !self.has_unsettled() {
             return Ok(false);
         }
         self.done.retain(|id| !id.is_empty());
@@ -422,7 +451,7 @@ impl AmqpConnection {
                 let Err(error) = reply.or_ended()? else { continue };
                 is_paused |= error.code() == ErrorCode::TryAgain;
                 if matches!(error.code(), ErrorCode::Misconf | ErrorCode::TryAgain) {
-                    // The disk is full, or a pause has begun. Retry with the next batch.
+                    // The disk is full, or a pause has begun. A later turn tries again.
                     let later = if command == b"FASTACK" { &mut self.done } else { &mut self.returned };
                     later.extend_from_slice(ids);
                 } else if 1 < ids.len() {

@@ -234,7 +234,7 @@ pub async fn load(broker: &Arc<Broker>, epoch: LeaderEpoch) -> Result<(), CallEr
 }
 
 /// Runs `work` in a task that ends with the leader's epoch.
-fn spawn_in_epoch(broker: Arc<Broker>, epoch: LeaderEpoch, work: impl Future<Output = ()> + Send + 'static) {
+pub fn spawn_in_epoch(broker: Arc<Broker>, epoch: LeaderEpoch, work: impl Future<Output = ()> + Send + 'static) {
     tokio::spawn(async move {
         tokio::select! {
             biased;

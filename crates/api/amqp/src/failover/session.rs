@@ -109,7 +109,7 @@ impl AmqpConnection {
         self.broker.connections.lock().remove(&self.executor.client().id());
         self.uplink().end().await;
         Box::pin(self.clean_up()).await;
-        if is_restored && self.done.is_empty() && self.returned.is_empty() && !self.broker.server.must_forward() {
+        if is_restored && !self.has_unsettled() && !self.broker.server.must_forward() {
             holdings.queues.clear();
         }
     }
