@@ -3,7 +3,9 @@
 //! Each AMQP consumer has its own blocked command, which runs on the thread of a publisher. The limits that several
 //! consumers share are therefore atomic counters, which the command reads from its session.
 
+use crate::acl::{Account, User};
 use base::TimeMs;
+use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
@@ -37,7 +39,7 @@ impl Allowance {
 }
 
 /// What one consumer may receive, apart from its own prefetch limit.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct Credit {
     /// The unacknowledged messages that its channel may still receive.
     pub messages: Arc<Allowance>,
@@ -46,6 +48,14 @@ pub struct Credit {
     since_ms: AtomicI64,
     is_outranked: AtomicBool,
     needs_cut: AtomicBool,
+    /// The consumer's account, and its rules at the time of the last check.
+    checked: Mutex<Option<(Arc<Account>, Arc<User>)>>,
+}
+
+impl std::fmt::Debug for Credit {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Credit").field("messages", &self.messages).field("bytes", &self.bytes).finish_non_exhaustive()
+    }
 }
 
 impl Credit {
@@ -58,6 +68,18 @@ impl Credit {
     pub fn unlimited() -> Credit {
         let unlimited = || Arc::new(Allowance(AtomicI64::new(i64::MAX)));
         Credit { messages: unlimited(), bytes: unlimited(), ..Credit::default() }
+    }
+
+    /// Makes the credit valid until the rules of `account` change. The command may run with the server's permissions, so that its own
+    /// check does not notice that.
+    pub fn tie_to_rules(&self, account: &Arc<Account>) {
+        *self.checked.lock() = Some((Arc::clone(account), account.user()));
+    }
+
+    /// Whether the consumer may receive nothing at the moment, whatever its prefetch limit.
+    pub fn is_withheld(&self) -> bool {
+        let have_changed = |(account, rules): &(Arc<Account>, Arc<User>)| !Arc::ptr_eq(&account.user(), rules);
+        self.bytes.get() <= 0 || self.is_outranked() || self.checked.lock().as_ref().is_some_and(have_changed)
     }
 
     /// Records that a message has come to the front that has expired, or that expires earlier than the one before it.

@@ -75,8 +75,6 @@ pub struct ChannelConsumer {
     pub unacked: u32,
     /// Its redelivered messages get the header `x-delivery-count`.
     pub counts_deliveries: bool,
-    /// Its last AMQP TAKE has run with the server's permissions.
-    pub takes_by_grant: bool,
     /// The limits that it shares with other consumers.
     pub credit: Arc<Credit>,
     /// Reports the end of its blocked AMQP TAKE to the connection.
@@ -427,7 +425,6 @@ mod tests {
             priority: 0,
             unacked: 0,
             counts_deliveries: false,
-            takes_by_grant: false,
             credit: Arc::default(),
             waker: Waker::noop().clone(),
             state: ConsumerState::Parked,

@@ -154,7 +154,6 @@ impl AmqpConnection {
             since_us,
             unacked: 0,
             counts_deliveries: false,
-            takes_by_grant: false,
             credit,
             waker: self.mailbox.waker(id),
             state: ConsumerState::Parked,

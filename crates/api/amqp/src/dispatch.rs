@@ -10,7 +10,6 @@
 //!
 //! Invariant: a message that was taken for a consumer is in `unacked`, acknowledged, or requeued.
 
-use crate::access::{Permission, Resource};
 use crate::channel::{ConsumerState, Delivery};
 use crate::connection::AmqpConnection;
 use crate::message::{MessageReader, QueuedMessage, visible_properties};
@@ -150,9 +149,8 @@ impl AmqpConnection {
         let name = Arc::clone(&self.worker);
         let args = [b"AMQP", b"TAKE", name.as_bytes(), b"1", BATCH_BYTES, &vhost.key(&queue), count.as_bytes()];
         self.update_output_allowance();
+        credit.tie_to_rules(&self.executor.session().user);
         let user = self.consuming_user(&queue);
-        let consumer = self.channel(id.channel).consumers.get_mut(&id.number).expect("it was just found");
-        consumer.takes_by_grant = user.is_server();
         let executor = &mut self.background().consumer;
         executor.session().user = user;
         executor.session().credit = Some(credit);
@@ -199,7 +197,7 @@ impl AmqpConnection {
         }
     }
 
-    /// As [`AmqpConnection::deliver`], but closes the channel if the result is an error, or the user has lost its permission.
+    /// As [`AmqpConnection::deliver`], but closes the channel if the result is an error.
     async fn deliver_or_refuse(&mut self, id: ConsumerId, outcome: &Completed) -> Result<u32, End> {
         if let Some(refusal) = self.refusal_of(id, outcome) {
             Box::pin(self.refuse(id.channel, &refusal, (60, 20))).await?;
@@ -209,22 +207,10 @@ impl AmqpConnection {
 
     fn refusal_of(&self, id: ConsumerId, outcome: &Completed) -> Option<Refusal> {
         let consumer = self.channels.get(&id.channel).filter(|channel| !channel.is_closing)?.consumers.get(&id.number);
-        match &outcome.reply {
-            // The user's permissions have changed while the command was blocked. The next one runs by its grant.
-            Err(error)
-                if error.code() == ErrorCode::NoPerm
-                    && consumer
-                        .is_some_and(|one| !one.takes_by_grant && self.access().consumes_by_grant(&one.queue)) =>
-            {
-                None
-            }
-            Err(error) => Some(Refusal::of_error(error)),
-            // With `no_ack`, these messages have left their queue, so only the next command is refused.
-            Ok(_) => {
-                let consumer = consumer.filter(|one| one.takes_by_grant && !one.no_ack)?;
-                self.access().check(Permission::Consume, Resource::Queue, &consumer.queue).err()
-            }
-        }
+        let error = outcome.reply.as_ref().err()?;
+        // The user's permissions have changed while the command was blocked. The next one runs by its grant.
+        let has_grant = || consumer.is_some_and(|one| self.access().consumes_by_grant(&one.queue));
+        (error.code() != ErrorCode::NoPerm || !has_grant()).then(|| Refusal::of_error(error))
     }
 
     /// Sends the messages that AMQP TAKE has returned for a consumer. Returns how many need an acknowledgement.

@@ -549,7 +549,7 @@ fn take_from(call: &mut Call<'_>, key: &[u8], worker: &[u8], bytes_max: usize, c
     if taken.is_empty() {
         return Ok(false);
     }
-    if credit.as_ref().is_some_and(|credit| credit.bytes.get() <= 0 || credit.is_outranked()) {
+    if credit.as_ref().is_some_and(|credit| credit.is_withheld()) {
         taken.clear();
     } else if let Some(shared) = shared {
         taken.truncate(shared.reserve(taken.len()));
