@@ -105,6 +105,23 @@ def test_a_waiting_consumer_loses_its_permission(broker, channel, revoke):
     wait_until(lambda: count(channel, "q") == 2, "both are requeued")
 
 
+def test_a_consumer_without_acknowledgements_gets_nothing_after_losing_its_permission(broker, channel):
+    channel.queue_declare("q")
+    add_user(broker, "ann", ("", "", OPEN))
+    with open_channel(broker, "/", "ann:pw") as ann:
+        deliveries = consume(ann, "q", auto_ack=True)
+        grant(broker, "ann", ("", "", OPEN + "q"))
+        channel.basic_publish("", "q", b"allowed")
+        receive_until(ann, lambda: deliveries)
+        # After a round trip, the consumer waits again.
+        ann.basic_qos(prefetch_count=0)
+        grant(broker, "ann", ("", "", "^other$"))
+        channel.basic_publish("", "q", b"refused")
+        with pytest.raises(ChannelClosedByBroker, match="403"):
+            receive_until(ann, lambda: False)
+    assert drain(channel, "q") == [b"refused"]
+
+
 def test_a_refused_delivery_is_requeued_before_the_channel_is_closed(broker, channel):
     channel.queue_declare("q")
     add_user(broker, "ann", ("", "", OPEN))
@@ -132,6 +149,15 @@ def test_a_topic_permission_narrows_every_protocol_until_it_is_deleted(broker):
     assert broker.call("ACL", "LIST") == before
     assert [manage(broker, "DELETE", "topic-permissions/%2F/ann/amq.topic").status for _ in range(2)] == [204, 404]
     assert may(broker, "ann", send("amq.topic", "bob.a")) and broker.call(*command) == b"OK"
+
+
+def test_a_topic_permission_can_refuse_the_empty_routing_key(broker, channel):
+    channel.queue_declare("q")
+    add_user(broker, "ann", (".*",) * 3)
+    topic = {"exchange": "amq.topic", "write": ".+", "read": ".+"}
+    assert manage(broker, "PUT", "topic-permissions/%2F/ann", topic).status == 201
+    assert [may(broker, "ann", send("amq.topic", key)) for key in ("a", "")] == [True, False]
+    assert [may(broker, "ann", lambda ann, key=key: ann.queue_bind("q", "amq.topic", key)) for key in ("a", "")] == [True, False]
 
 
 def test_an_import_with_invalid_expressions_widens_nothing(broker):

@@ -234,10 +234,8 @@ impl Access {
             return checked
                 .map_err(|refusal| if has_grant() { self.refusal("exchange 'amq.default'") } else { refusal });
         }
-        let checked = self.check_rules(Permission::Write, Resource::Exchange, exchange);
-        checked.map_err(|refusal| {
-            self.topic_refusal(Permission::Write, exchange, keys, |topic| &topic.write).unwrap_or(refusal)
-        })
+        self.check_topic(Permission::Write, exchange, keys, |topic| &topic.write)?;
+        self.check_rules(Permission::Write, Resource::Exchange, exchange)
     }
 
     /// Checks again, at tx.commit, an exchange or a queue behind the default exchange to which the user has published.
@@ -273,6 +271,9 @@ impl Access {
             return Ok(());
         }
         let (resource, name) = resource_of(&binding.target);
+        if self.is_granted(Permission::Write, name) {
+            self.check_topic(Permission::Read, source, &[&binding.key], |topic| &topic.read)?;
+        }
         let mut checked = self.check_rules(Permission::Write, resource, name);
         // A producer with only `%W~celery` binds the queue `celery` to the exchange `celery`. This discloses nothing,
         // because the same pattern governs reading both.
@@ -280,11 +281,8 @@ impl Access {
             checked = self.check_rules(Permission::Read, Resource::Exchange, source);
         }
         checked.map_err(|refusal| {
-            if !self.is_granted(Permission::Write, name) {
-                return refusal;
-            }
-            let of_topic = self.topic_refusal(Permission::Read, source, &[&binding.key], |topic| &topic.read);
-            of_topic.unwrap_or_else(|| self.refusal(format_args!("exchange '{}'", text(source))))
+            let is_for_source = self.is_granted(Permission::Write, name);
+            if is_for_source { self.refusal(format_args!("exchange '{}'", text(source))) } else { refusal }
         })
     }
 
@@ -384,17 +382,18 @@ impl Access {
         !is_topic || matches_topic(regex_of(topic), &text(self.session.user.name()), vhost, keys)
     }
 
-    /// The refusal for a routing key, if only a topic permission keeps the user's grant from allowing it.
-    fn topic_refusal(
+    /// Refuses routing keys if only a topic permission keeps the user's grant from allowing them. Its rules cannot override that.
+    fn check_topic(
         &self,
         permission: Permission,
         exchange: &[u8],
         keys: &[&[u8]],
         regex_of: fn(&TopicGrant) -> &String,
-    ) -> Option<Refusal> {
-        let is_refused = self.is_granted(permission, exchange) && !self.allows_topic(exchange, regex_of, keys);
-        let key = keys.first().filter(|_| is_refused)?;
-        Some(self.refusal(format_args!("topic '{}' in exchange '{}'", text(key), text(exchange))))
+    ) -> Result<(), Refusal> {
+        let is_refused =
+            self.is_limited() && self.is_granted(permission, exchange) && !self.allows_topic(exchange, regex_of, keys);
+        let Some(key) = keys.first().filter(|_| is_refused) else { return Ok(()) };
+        Err(self.refusal(format_args!("topic '{}' in exchange '{}'", text(key), text(exchange))))
     }
 
     fn ignores_rules(&self) -> bool {
