@@ -1,6 +1,7 @@
 """What autoscalers and frameworks read from the management API."""
 
 import pytest
+from pika.exceptions import NackError
 
 from tests.amqp.support import QUORUM, drain, manage, publish
 from tests.harness import wait_until
@@ -23,6 +24,14 @@ def test_totals_outlast_an_empty_queue_but_not_its_deletion(broker, channel):
     channel.queue_delete("q")
     channel.queue_declare("q")
     assert stats(broker) == {name: 0 for name in TOTALS} | {f"{name}_details": {"rate": 0} for name in TOTALS}
+
+
+def test_a_message_that_a_full_queue_refuses_counts_as_published(broker, channel):
+    channel.queue_declare("q", arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
+    publish(channel, "q", 1)
+    with pytest.raises(NackError):
+        publish(channel, "q", 1)
+    assert stats(broker)["publish"] == 2
 
 
 @pytest.mark.long

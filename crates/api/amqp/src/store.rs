@@ -78,6 +78,11 @@ impl Publication<'_> {
         for one in open.iter().filter(|one| one.needs_after_publish()) {
             one.after_publish(broker, vhost, false).await;
         }
+        // Autoscalers read the rate of publishing, so it must not fall when a queue is full.
+        for one in &full {
+            let topology = vhost.topology.lock();
+            topology.queues.get(one.queue()).and_then(|queue| queue.flow.as_ref()).inspect(|flow| flow.count_refused());
+        }
         let message = QueuedMessage { id: b"", attempts: 0, envelope: self.envelope, body: self.body };
         for one in full.iter().filter(|one| one.policy().dead_letters_refused) {
             one.router(broker, vhost).copy_refused(&message, &mut Refusals::with_receipt(self.receipt_of(false))).await;

@@ -90,6 +90,11 @@ impl QueueFlows {
 }
 
 impl FlowWatch {
+    /// Counts a job that was sent to the queue, but refused because the queue is full.
+    pub fn count_refused(&self) {
+        self.flow.lock().add(JobEvent::Added, 1, env::monotonic_ns());
+    }
+
     /// The flow as of now.
     pub fn read(&self) -> Flow {
         let mut flow = self.flow.lock().clone();
